@@ -34,8 +34,8 @@ fn collect(dir: &Path, marks: &mut Vec<String>) {
             && !path.ends_with("runtime/src/probe.rs")
         {
             let text = std::fs::read_to_string(&path).unwrap_or_default();
-            for begins in ["sometimes!(\"", "buggify!(\""] {
-                let named = text.split(begins).skip(1);
+            for prefix in ["sometimes!(\"", "buggify!(\""] {
+                let named = text.split(prefix).skip(1);
                 marks.extend(named.filter_map(|part| part.split('"').next()).map(str::to_owned));
             }
         }

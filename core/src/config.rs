@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use basalt_base::limits;
-use basalt_consensus::group::GroupTimes;
+use basalt_consensus::group::GroupTiming;
 use basalt_exec::slice::SLICE_ROWS;
 use basalt_pgwire::scram;
 use serde::{Deserialize, Serialize};
@@ -90,11 +90,11 @@ fn spill_from() -> usize {
 }
 
 fn temporary() -> u64 {
-    TEMPORARY_TIMES << 30
+    TEMPORARY_MEMORY_MULTIPLE << 30
 }
 
 /// The limit on temporary files, as a multiple of the instance's memory limit.
-const TEMPORARY_TIMES: u64 = 16;
+const TEMPORARY_MEMORY_MULTIPLE: u64 = 16;
 
 fn statements_memory() -> usize {
     512 << 20
@@ -108,7 +108,7 @@ fn uncommitted_max() -> u64 {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Times {
-    pub group: GroupTimes,
+    pub group: GroupTiming,
     /// The interval between status reports to the ring leader.
     pub report: Duration,
     /// How long a statement waits for a leader before it fails.
@@ -145,18 +145,18 @@ impl Limits {
     /// - Spilling starts at three quarters of the statement limit, and temporary files may take 16
     ///   times the memory.
     /// - A Raft log is compacted at an eighth of the memory, clamped to between 8 and 128 MiB.
-    pub fn of_memory(memory: u64) -> Limits {
-        let usual = Limits::default();
-        let part = |n: u64, least: u64| (memory / n).max(least);
-        let statement_memory = part(4, 16 << 20) as usize;
+    pub fn for_memory(memory: u64) -> Limits {
+        let defaults = Limits::default();
+        let fraction = |n: u64, min: u64| (memory / n).max(min);
+        let statement_memory = fraction(4, 16 << 20) as usize;
         Limits {
             memory,
-            log_before_snapshot: usual.log_before_snapshot.min(part(8, 8 << 20)),
+            log_before_snapshot: defaults.log_before_snapshot.min(fraction(8, 8 << 20)),
             statement_memory,
             spill_from: statement_memory / 4 * 3,
-            temporary: memory.saturating_mul(TEMPORARY_TIMES),
-            statements_memory: (part(2, 32 << 20) as usize).max(2 * statement_memory),
-            ..usual
+            temporary: memory.saturating_mul(TEMPORARY_MEMORY_MULTIPLE),
+            statements_memory: (fraction(2, 32 << 20) as usize).max(2 * statement_memory),
+            ..defaults
         }
     }
 }
@@ -167,16 +167,16 @@ impl Times {
     ///
     /// All members of a cluster must use the same timings, because a leader's lease relies on the
     /// followers' election timeout.
-    pub fn of_servers() -> Times {
-        let usual = Times::default();
-        Times { group: GroupTimes { election_ticks: 30, ..usual.group }, ..usual }
+    pub fn production() -> Times {
+        let defaults = Times::default();
+        Times { group: GroupTiming { election_ticks: 30, ..defaults.group }, ..defaults }
     }
 }
 
 impl Default for Times {
     fn default() -> Times {
         Times {
-            group: GroupTimes::default(),
+            group: GroupTiming::default(),
             report: Duration::from_millis(250),
             statement_patience: Duration::from_secs(10),
             join_retry: Duration::from_millis(250),
@@ -189,9 +189,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn memory_is_shared_by_rows_statements_and_logs() {
+    fn limits_scale_with_memory() {
         let bounds = |memory: u64| {
-            let limits = Limits::of_memory(memory);
+            let limits = Limits::for_memory(memory);
             let statements = (limits.statement_memory >> 20, limits.statements_memory >> 20);
             (limits.memory >> 20, limits.log_before_snapshot >> 20, statements)
         };

@@ -9,11 +9,11 @@ use crate::membership::phase::Phase;
 /// The times at which timers and housekeeping are next due, and the state that housekeeping last
 /// saw.
 #[derive(Debug, Default)]
-pub struct Dues {
+pub struct Deadlines {
     /// The earliest time at which any timed work is due, as of the end of the last turn.
-    pub by_itself: Mono,
+    pub next_timer: Mono,
     pub housekeeping: Mono,
-    pub seen: HousekeepingView,
+    pub last_view: HousekeepingView,
 }
 
 /// A summary of the state that housekeeping depends on. Housekeeping runs immediately when it
@@ -43,14 +43,14 @@ pub struct GroupView {
 }
 
 impl GroupView {
-    pub fn of(group: &Group, applied: LogIndex) -> GroupView {
-        let known = group.membership();
+    pub fn new(group: &Group, applied: LogIndex) -> GroupView {
+        let membership = group.membership();
         GroupView {
             term: group.term(),
             leader: group.leader(),
-            voters: known.voters.len(),
-            learners: known.learners.len(),
-            is_joint: known.is_joint(),
+            voters: membership.voters.len(),
+            learners: membership.learners.len(),
+            is_joint: membership.is_joint(),
             is_changing: group.change_pending(applied),
         }
     }

@@ -27,5 +27,5 @@ pub fn outcome_unknown() -> SqlError {
 
 /// Returns the outcome of a failed statement whose response need not wait for a commit.
 pub fn failed(error: SqlError) -> Outcome {
-    Outcome { result: Err(error), gate: None }
+    Outcome { result: Err(error), barrier: None }
 }

@@ -18,7 +18,7 @@
 //!
 //! | module | responsibility |
 //! |---|---|
-//! | [`config`], [`errors`], [`message`], [`result_rows`] | startup configuration, client errors, peer messages |
+//! | [`config`], [`errors`], [`step`], [`result_rows`] | startup configuration, client errors, peer messages |
 //! | [`state`] | the instance's state, including its two Raft replicas (ring and data); no tasks |
 //! | [`wait`], [`rpc`], [`everyone`] | async waits; RPCs to an instance or a leader; broadcasts |
 //! | [`rows`], [`memory`] | synchronous access to the local shard; memory admission control |
@@ -28,7 +28,7 @@
 //! | [`statement`] | planning, routing, and local, forwarded or distributed execution; `COMMIT` |
 //! | [`advisory_locks`] | cluster-wide `pg_advisory_lock` and `LOCK TABLE` |
 //! | [`ddl`] | catalog changes, table rewrites and constraint validation |
-//! | [`governing`] | execution of the governor's steps on the ring leader |
+//! | [`governor`] | execution of the governor's steps on the ring leader |
 //! | [`serve`], [`engine`], [`clients`] | entry points for peers, sessions and client connections |
 //! | [`turn`], [`inspect`], [`watch`], [`replay`] | the event loop; introspection for the host and the simulator; replay of recordings |
 
@@ -50,22 +50,22 @@ use crate::rebalance::migration;
 use crate::replication::log_compaction;
 use crate::replication::snapshot::{install, send};
 use crate::rpc::message::{Body, JoinReply, Msg, Response, ResponseKind};
-use crate::state::{Shared, State};
+use crate::state::{InstanceHandle, State};
 use crate::txn::{commit, deadlocks, in_doubt};
 
 /// The interval at which a WAL write is retried on a full disk. The instance stops after
 /// [`DISK_FULL_TIMEOUT`].
-const ROOM_RETRY: Duration = Duration::from_millis(100);
-const ROOM_PATIENCE: Duration = Duration::from_secs(5);
+const DISK_FULL_RETRY_INTERVAL: Duration = Duration::from_millis(100);
+const DISK_FULL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A database instance: one replica of a replica set and one replica of the ring.
 pub struct Instance {
     pub(crate) executor: Executor,
-    pub(crate) state: Shared,
+    pub(crate) state: InstanceHandle,
     /// Whether an event since the last turn requires a full turn.
-    stirred: bool,
+    has_events: bool,
     /// Whether the last turn left unfinished work.
-    more: bool,
+    has_more_work: bool,
 }
 
 impl Instance {
@@ -77,9 +77,14 @@ impl Instance {
             config,
             Rng::from_seed(seed),
             executor.spawner(),
-            crate::rpc::dispatch::serve_own,
+            crate::rpc::dispatch::dispatch_local,
         );
-        Instance { executor, state: Rc::new(RefCell::new(state)), stirred: false, more: false }
+        Instance {
+            executor,
+            state: Rc::new(RefCell::new(state)),
+            has_events: false,
+            has_more_work: false,
+        }
     }
 
     /// Dispatches one event. Its effects are emitted no later than the next [`Instance::end_turn`].
@@ -89,46 +94,47 @@ impl Instance {
         if state.phase == Phase::Stopped {
             return;
         }
-        self.stirred |= !matches!(event, Event::Tick | Event::Flushed { .. } | Event::Memory(_));
+        self.has_events |= !matches!(event, Event::Tick | Event::Flushed { .. } | Event::Memory(_));
         match event {
             Event::Boot => {
-                state.counting.booted(now);
+                state.collector.booted(now);
                 state.spawner.spawn(boot::boot(self.state.clone()));
             }
-            Event::Tick => state.asked_wake = Mono::NEVER,
+            Event::Tick => state.requested_wake = Mono::NEVER,
             Event::Accepted { conn, kind, remote } => {
-                crate::clients::accepted(&self.state, state, conn, kind, &remote);
+                crate::clients::on_accept(&self.state, state, conn, kind, &remote);
             }
             Event::Bytes { conn, bytes } => {
-                crate::clients::received(&self.state, state, conn, bytes)
+                crate::clients::on_receive(&self.state, state, conn, bytes)
             }
             Event::Flushed { conn, bytes } => state.clients.flushed(conn, bytes),
             Event::Closed { conn } => {
                 let closed = state.clients.closed(conn);
-                state.counting.metrics.connections_closed += u64::from(closed);
+                state.collector.metrics.connections_closed += u64::from(closed);
             }
-            Event::Peer { from, msg } => Self::peer(&self.state, state, from, msg),
+            Event::Peer { from, msg } => Self::on_peer_message(&self.state, state, from, msg),
             Event::LinkUp { peer } => {
                 state.broken_links.remove(&peer);
             }
-            Event::LinkDown { peer } => state.link_down(&peer),
+            Event::LinkDown { peer } => state.on_link_down(&peer),
             Event::DiskDone { op, result } => {
                 if let Some(result) = state.disk.complete(op, result) {
-                    state.log_done(&self.state, op, &result);
+                    state.on_wal_io_done(&self.state, op, &result);
                 }
             }
             Event::Inspect { request, what: Inspect::Cluster } => {
-                state
-                    .spawner
-                    .spawn(crate::monitor::inspect::show_cluster(self.state.clone(), request));
+                state.spawner.spawn(crate::monitor::inspect::handle_cluster_page(
+                    self.state.clone(),
+                    request,
+                ));
             }
             Event::Inspect { request, what } => {
                 let body = state.inspect(what);
                 effects.push(Effect::Inspected { request, body });
             }
-            Event::Memory(held) => state.memory_measured(held),
+            Event::Memory(held) => state.record_memory_sample(held),
             Event::Shutdown => {
-                state.spawner.spawn(shutdown::leave(self.state.clone()));
+                state.spawner.spawn(shutdown::shut_down(self.state.clone()));
             }
         }
     }
@@ -147,25 +153,25 @@ impl Instance {
     /// Ends a turn: runs the work triggered by its events and by expired timers, and appends the
     /// effects, including the next wakeup, to `effects`.
     pub fn end_turn(&mut self, now: Now, effects: &mut Effects<Msg>) {
-        let keeps_house = {
+        let runs_housekeeping = {
             let state = &mut *self.state.borrow_mut();
             state.now = now;
             if state.phase == Phase::Stopped {
                 effects.append(&mut state.effects);
                 return;
             }
-            let stirred = std::mem::take(&mut self.stirred) || self.more;
-            if !stirred && !self.executor.has_ready() && state.is_quiet() {
-                state.end_quietly();
+            let has_events = std::mem::take(&mut self.has_events) || self.has_more_work;
+            if !has_events && !self.executor.has_ready() && state.is_idle() {
+                state.end_idle_turn();
                 effects.append(&mut state.effects);
                 return;
             }
             let is_due = state.advance_time();
-            state.keeps_house(is_due)
+            state.housekeeping_due(is_due)
         };
-        boot::end_if_lost(&self.state);
-        if keeps_house {
-            self.state.borrow_mut().tidy();
+        boot::stop_if_entries_lost(&self.state);
+        if runs_housekeeping {
+            self.state.borrow_mut().run_maintenance();
             commit::advance(&self.state);
             in_doubt::advance(&self.state);
             deadlocks::advance(&self.state);
@@ -175,30 +181,30 @@ impl Instance {
             peer_list::advance(&self.state);
             readiness::advance(&self.state);
         }
-        let mut more = true;
+        let mut has_more_work = true;
         let rounds =
             if basalt_runtime::buggify!("turn: one round") { 1 } else { crate::turn::MAX_ROUNDS };
         for _ in 0..rounds {
             self.executor.run_until_stalled();
-            let moved = self.state.borrow_mut().drive_groups();
-            more = moved || self.executor.has_ready();
-            if !more {
+            let progressed = self.state.borrow_mut().drive_groups();
+            has_more_work = progressed || self.executor.has_ready();
+            if !has_more_work {
                 break;
             }
         }
         let state = &mut *self.state.borrow_mut();
         let disk = state.disk.clone();
-        state.durability.flush(&disk);
+        state.persistence.flush(&disk);
         state
             .effects
-            .extend(disk.take_ops().into_iter().map(|(op, what)| Effect::Disk { op, what }));
+            .extend(disk.take_ops().into_iter().map(|(op, kind)| Effect::Disk { op, what: kind }));
         state.flush_raft();
-        state.follow_leaders();
+        state.track_leader_changes();
         state.flush_clients();
-        state.count_turn();
+        state.record_turn_metrics();
         // Flushing output can unblock a session, so check for ready tasks again.
-        self.more = more || self.executor.has_ready();
-        state.schedule(self.more);
+        self.has_more_work = has_more_work || self.executor.has_ready();
+        state.schedule(self.has_more_work);
         effects.append(&mut state.effects);
     }
 
@@ -207,68 +213,68 @@ impl Instance {
         self.state.borrow().work.take()
     }
 
-    fn peer(shared: &Shared, state: &mut State, from: PeerAddr, msg: Msg) {
-        state.counting.metrics.messages_received += 1;
+    fn on_peer_message(shared: &InstanceHandle, state: &mut State, from: PeerAddr, msg: Msg) {
+        state.collector.metrics.messages_received += 1;
         let own = state.cluster_tag();
-        let stranger = matches!(
+        let is_cluster_agnostic = matches!(
             msg.body,
             Body::Join(_)
                 | Body::JoinReply(_)
                 | Body::Status { .. }
                 | Body::Expel { .. }
                 | Body::ExpelReplicaset { .. }
-                | Body::Stranger { .. }
+                | Body::UnknownPeer { .. }
         );
-        if msg.cluster != own && !stranger {
+        if msg.cluster != own && !is_cluster_agnostic {
             // This is expected during a join: members may contact the new instance before it learns
             // that it was accepted.
             tracing::debug!(from = %from.0, "dropped a message from another cluster or before joining");
-            state.answer_stranger(from, msg.cluster, &msg.body);
+            state.handle_foreign_message(from, msg.cluster, &msg.body);
             return;
         }
         match msg.body {
             Body::Raft(messages) => {
                 for (group, message) in messages {
-                    state.raft_message(shared, &from, group, message);
+                    state.on_raft_message(shared, &from, group, message);
                 }
             }
             Body::Join(join) if matches!(state.phase, Phase::Booting | Phase::Joining) => {
-                let reply = JoinReply::Later(state.why_nobody_joins_here(&join).into());
+                let reply = JoinReply::RetryLater(state.join_deferral_reason(&join).into());
                 state.send(from, Lane::Fast, Body::JoinReply(reply));
             }
             Body::Join(join) => {
-                state.spawner.spawn(admit::answer_join(shared.clone(), from, *join));
+                state.spawner.spawn(admit::handle_join(shared.clone(), from, *join));
             }
-            Body::JoinReply(reply) => state.join_replied(reply),
-            Body::Request(request) if request.boot != Some(state.arrived.boot) => {
-                let what = ResponseKind::OtherBoot(state.arrived.boot);
-                state.send(from, Lane::Fast, Body::Response(Response { id: request.id, what }));
+            Body::JoinReply(reply) => state.on_join_reply(reply),
+            Body::Request(request) if request.boot != Some(state.request_dedup.boot) => {
+                let kind = ResponseKind::WrongBootId(state.request_dedup.boot);
+                state.send(from, Lane::Fast, Body::Response(Response { id: request.id, kind }));
             }
             Body::Request(request) => {
-                if !state.arrived.is_new(&from, request.id) {
+                if !state.request_dedup.is_new(&from, request.id) {
                     return;
                 }
-                let me = shared.clone();
-                state.spawner.spawn(crate::rpc::dispatch::answer(
-                    me,
+                let instance = shared.clone();
+                state.spawner.spawn(crate::rpc::dispatch::handle_request(
+                    instance,
                     from,
                     request.id,
-                    request.what,
+                    request.kind,
                 ));
             }
-            Body::Response(response) => state.response_arrived(from, response),
+            Body::Response(response) => state.on_response(from, response),
             Body::SnapshotPull(pull) => {
                 state.spawner.spawn(send::send_chunks(shared.clone(), from, pull));
             }
-            Body::SnapshotChunk(chunk) => state.snapshots.arrived(&from, chunk),
+            Body::SnapshotChunk(chunk) => state.snapshots.on_chunk(&from, chunk),
             Body::Report(report) => {
                 if state.is_member(report.from, &from) {
-                    state.learned(report.from, &from);
-                    state.governing.reported(state.now.mono, report);
+                    state.learn_address(report.from, &from);
+                    state.governor.record_report(state.now.mono, report);
                 }
             }
             Body::Status { request } => {
-                state.spawner.spawn(crate::monitor::inspect::tell_status(
+                state.spawner.spawn(crate::monitor::inspect::handle_status_request(
                     shared.clone(),
                     from,
                     request,
@@ -287,19 +293,22 @@ impl Instance {
                 ));
             }
             Body::Expelled(id) => {
-                let runs = matches!(state.phase, Phase::Running | Phase::Leaving);
-                if id == state.me() && runs && !std::mem::replace(&mut state.is_expelled, true) {
-                    state.phase = Phase::Leaving;
-                    state.spawner.spawn(shutdown::leave_for_good(shared.clone()));
+                let runs = matches!(state.phase, Phase::Running | Phase::ShuttingDown);
+                if id == state.instance_id()
+                    && runs
+                    && !std::mem::replace(&mut state.is_expelled, true)
+                {
+                    state.phase = Phase::ShuttingDown;
+                    state.spawner.spawn(shutdown::stop_expelled(shared.clone()));
                 }
             }
-            Body::Stranger { cluster } => state.met_stranger(from, cluster),
-            Body::Withdraw { request } => state.serving.withdrawn(&from, request),
+            Body::UnknownPeer { cluster } => state.record_unknown_peer(from, cluster),
+            Body::CancelRequest { request } => state.inflight.cancel(&from, request),
             Body::StatusReply { .. } | Body::ExpelReply { .. } => {}
-            Body::Hello(hello) => state.hello_arrived(from, hello),
+            Body::Hello(hello) => state.on_hello(from, hello),
             Body::Envelope(envelope) => {
-                if let Some((from, msg)) = state.envelope_arrived(envelope) {
-                    Self::peer(shared, state, from, msg);
+                if let Some((from, msg)) = state.on_envelope(envelope) {
+                    Self::on_peer_message(shared, state, from, msg);
                 }
             }
         }
@@ -307,54 +316,54 @@ impl Instance {
 }
 
 impl State {
-    fn raft_message(
+    fn on_raft_message(
         &mut self,
-        shared: &Shared,
+        shared: &InstanceHandle,
         from: &PeerAddr,
         group: basalt_base::GroupId,
         message: basalt_consensus::raft::Message,
     ) {
         let idle = matches!(self.phase, Phase::Booting | Phase::Joining | Phase::Damaged);
-        if message.to() != self.me() || idle {
+        if message.to() != self.instance_id() || idle {
             return;
         }
-        self.learned(message.from(), from);
+        self.learn_address(message.from(), from);
         if let Some(offer) = message.snapshot() {
-            install::offered(shared, self, group, offer, message);
+            install::on_snapshot_offer(shared, self, group, offer, message);
             return;
         }
         let now = self.now.mono;
         if let Some(member) = self.group_mut(group) {
-            member.message(now, message);
+            member.step(now, message);
         }
     }
 
-    fn response_arrived(&mut self, from: PeerAddr, Response { id, what }: Response) {
+    fn on_response(&mut self, from: PeerAddr, Response { id, kind }: Response) {
         let Some(sender) = self.instance_at(&from) else { return };
-        match what {
+        match kind {
             ResponseKind::StillRunning => {
                 let deadline = self.now.mono + self.config.times.statement_patience;
-                self.requests.goes_on(id, sender, deadline);
+                self.requests.extend_deadline(id, sender, deadline);
             }
-            ResponseKind::OtherBoot(boot) => {
+            ResponseKind::WrongBootId(boot) => {
                 if let Some(request) = self.requests.readdress(id, sender, boot) {
                     self.send(from, Lane::Fast, Body::Request(request));
                 }
             }
-            what => self.requests.answered(id, sender, what),
+            kind => self.requests.complete(id, sender, kind),
         }
     }
 
-    fn link_down(&mut self, peer: &PeerAddr) {
-        if !peer.is_only_for_answers() {
+    fn on_link_down(&mut self, peer: &PeerAddr) {
+        if !peer.is_reply_only() {
             self.broken_links.insert(peer.clone());
         }
-        if self.reach.detour(peer).is_none() {
-            self.serving.link_down(peer);
+        if self.reachability.relay_for(peer).is_none() {
+            self.inflight.link_down(peer);
         }
         let Some(id) = self.instance_at(peer) else { return };
         self.requests.forget_boot(id);
-        if self.reach.detour(peer).is_none() {
+        if self.reachability.relay_for(peer).is_none() {
             let deadline = self.now.mono + self.config.times.group.heartbeat();
             self.requests.link_down(id, deadline);
             // The peer may have crashed, and its sessions would then never end their transactions.
@@ -371,40 +380,40 @@ impl State {
 
     /// Passes the completion of a disk operation that no task awaits to the WAL, which ignores
     /// operations that it did not start.
-    fn log_done(
+    fn on_wal_io_done(
         &mut self,
-        shared: &Shared,
+        shared: &InstanceHandle,
         op: basalt_base::OpId,
         result: &basalt_runtime::DiskResult,
     ) {
         let disk = self.disk.clone();
-        let Some(wal) = self.durability.wal_mut() else { return };
+        let Some(wal) = self.persistence.wal_mut() else { return };
         let done = Ok(DiskOk::Done);
         let result = if basalt_runtime::canary!(IgnoreSyncError) { &done } else { result };
         match wal.disk_done(op, result, &disk) {
             WalEvent::Failed(error) => self.stop(StopReason::DiskFailed(error)),
-            WalEvent::NoRoom(error) => self.wait_for_room(shared, error),
+            WalEvent::DiskFull(error) => self.retry_on_full_disk(shared, error),
             WalEvent::Durable(_) => {
-                self.durability.no_room_since = None;
-                self.counting.log_durable(self.now.mono);
+                self.persistence.disk_full_since = None;
+                self.collector.record_wal_sync(self.now.mono);
             }
-            WalEvent::NotMine | WalEvent::Progress => {}
+            WalEvent::Unrelated | WalEvent::Progress => {}
         }
     }
 
     /// Schedules a retry of a WAL write that failed on a full disk, because space may be freed
     /// soon, for example by an abandoned snapshot. Writes wait in the meantime. Stops the instance
     /// after [`DISK_FULL_TIMEOUT`].
-    fn wait_for_room(&mut self, shared: &Shared, error: DiskError) {
+    fn retry_on_full_disk(&mut self, shared: &InstanceHandle, error: DiskError) {
         let now = self.now.mono;
-        let since = *self.durability.no_room_since.get_or_insert(now);
-        if now.since(since) > ROOM_PATIENCE {
+        let since = *self.persistence.disk_full_since.get_or_insert(now);
+        if now.since(since) > DISK_FULL_TIMEOUT {
             return self.stop(StopReason::DiskFailed(error));
         }
-        let (me, pause) = (shared.clone(), self.sleep_until(now + ROOM_RETRY));
+        let (instance, pause) = (shared.clone(), self.sleep_until(now + DISK_FULL_RETRY_INTERVAL));
         self.spawner.spawn(async move {
             pause.await;
-            me.borrow_mut().durability.wal_mut().into_iter().for_each(Wal::try_again);
+            instance.borrow_mut().persistence.wal_mut().into_iter().for_each(Wal::retry_allocation);
         });
     }
 }

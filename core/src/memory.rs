@@ -20,25 +20,25 @@ use basalt_base::SqlResult;
 use basalt_consensus::group::Group;
 use basalt_exec::Memory;
 use basalt_runtime::HeldMemory;
-use basalt_runtime::memory::{Demand, MemoryUse, Wanted};
+use basalt_runtime::memory::{MemoryDemand, MemoryRequest, MemoryUse};
 use basalt_session::Interrupt;
-use basalt_shard::ShardMember;
+use basalt_shard::ShardReplica;
 
-use super::state::{Shared, State};
+use super::state::{InstanceHandle, State};
 use super::wait;
-use crate::query::resources::Measured;
+use crate::query::resources::MemorySample;
 
 /// The memory, in bytes, that running statements may always use together, even when the instance is
 /// full. It is enough to read and delete rows.
-const STATEMENTS_MIN: usize = 16 << 20;
+const STATEMENT_POOL_MIN_BYTES: usize = 16 << 20;
 /// The estimated memory of one session, in bytes.
 const SESSION_BYTES: u64 = 32 << 10;
 /// How long memory pressure lasts after a write is refused. Logs are compacted early during that
 /// time.
-const WANTED_FOR: Duration = Duration::from_secs(1);
+const PRESSURE_DURATION: Duration = Duration::from_secs(1);
 /// Under memory pressure, a log is compacted when it exceeds the memory limit divided by this
 /// number.
-const SHORT_LOG_PART: u64 = 32;
+const PRESSURE_LOG_DIVISOR: u64 = 32;
 /// The number of rows with obsolete versions above which a write waits for garbage collection.
 /// Constant updates always leave a few.
 const GARBAGE_ROWS: usize = 1_000;
@@ -49,7 +49,7 @@ impl State {
     pub fn counted_bytes(&self) -> u64 {
         let logs = self.groups().map(|group| group.node().log_bytes() as u64);
         let rows = self.shard.as_ref().map_or(0, |s| s.store.bytes() + s.uncommitted_bytes());
-        let statements = self.workbench.memory.used() + self.workbench.results.used();
+        let statements = self.resources.memory.used() + self.resources.results.used();
         logs.sum::<u64>() + rows + statements as u64
     }
 
@@ -61,24 +61,26 @@ impl State {
     /// Returns the current memory use and the limit.
     pub fn memory_use(&self) -> MemoryUse {
         let counted = self.counted_bytes();
-        let Measured { uncounted, resident, .. } = self.measured;
+        let MemorySample { uncounted, resident, .. } = self.memory_sample;
         let limit = self.config.limits.memory;
         MemoryUse { limit, counted, held: counted + uncounted, resident }
     }
 
     /// Records a memory measurement from the host and resizes the statement memory pools to the
     /// remaining capacity. Clears the plan cache if no capacity remains.
-    pub fn memory_measured(&mut self, held: HeldMemory) {
+    pub fn record_memory_sample(&mut self, held: HeldMemory) {
         let uncounted = held.allocated.saturating_sub(self.counted_bytes());
-        self.measured = Measured { uncounted, resident: held.resident, ..self.measured };
-        if self.memory_use().room(Demand::Delete) == 0 {
-            self.workbench.plans.clear();
+        self.memory_sample =
+            MemorySample { uncounted, resident: held.resident, ..self.memory_sample };
+        if self.memory_use().available(MemoryDemand::Delete) == 0 {
+            self.resources.plans.clear();
         }
-        let left = usize::try_from(self.memory_use().room(Demand::Delete)).unwrap_or(usize::MAX);
-        let most = self.config.limits.statements_memory;
-        for pool in [&self.workbench.memory, &self.workbench.results] {
-            let room = pool.used().saturating_add(left).max(STATEMENTS_MIN);
-            pool.set_limit(room.min(most));
+        let available = usize::try_from(self.memory_use().available(MemoryDemand::Delete))
+            .unwrap_or(usize::MAX);
+        let max_bytes = self.config.limits.statements_memory;
+        for pool in [&self.resources.memory, &self.resources.results] {
+            let capacity = pool.used().saturating_add(available).max(STATEMENT_POOL_MIN_BYTES);
+            pool.set_limit(capacity.min(max_bytes));
         }
     }
 
@@ -86,8 +88,8 @@ impl State {
     /// temporary files above the spill threshold.
     pub fn statement_memory(&self) -> Memory {
         let limits = &self.config.limits;
-        let memory = Memory::new(limits.statement_memory, &self.workbench.memory);
-        memory.spilling(&self.temporary, limits.spill_from)
+        let memory = Memory::new(limits.statement_memory, &self.resources.memory);
+        memory.with_spill(&self.temporary, limits.spill_from)
     }
 
     /// Checks that there is memory for the allocation `wanted`. A refusal starts a period of memory
@@ -95,9 +97,9 @@ impl State {
     ///
     /// # Errors
     /// `53200`. A retry may succeed soon if [`State::is_reclaiming_memory`].
-    pub fn admit(&mut self, wanted: Wanted) -> SqlResult<()> {
+    pub fn admit(&mut self, wanted: MemoryRequest) -> SqlResult<()> {
         self.memory_use().admit(wanted).inspect_err(|_| {
-            self.measured.wanted_until = self.now.mono + WANTED_FOR;
+            self.memory_sample.pressure_until = self.now.mono + PRESSURE_DURATION;
         })
     }
 
@@ -107,38 +109,42 @@ impl State {
     /// # Errors
     /// `53200`.
     pub fn admit_session(&self) -> SqlResult<()> {
-        if self.measured.resident == 0 {
+        if self.memory_sample.resident == 0 {
             return Ok(());
         }
-        self.memory_use().admit(Wanted { bytes: SESSION_BYTES, demand: Demand::Delete })
+        self.memory_use()
+            .admit(MemoryRequest { bytes: SESSION_BYTES, demand: MemoryDemand::Delete })
     }
 
     /// Returns whether a write was recently refused for lack of memory.
-    pub fn is_short_of_memory(&self) -> bool {
-        self.now.mono < self.measured.wanted_until
+    pub fn is_under_memory_pressure(&self) -> bool {
+        self.now.mono < self.memory_sample.pressure_until
     }
 
     /// Returns the in-memory size of a Raft log, in bytes, above which it is compacted. The
     /// threshold is lower under memory pressure.
     pub fn log_limit(&self) -> u64 {
         let limits = &self.config.limits;
-        let part =
-            if self.is_short_of_memory() { limits.memory / SHORT_LOG_PART } else { u64::MAX };
-        limits.log_before_snapshot.min(part)
+        let pressure_limit = if self.is_under_memory_pressure() {
+            limits.memory / PRESSURE_LOG_DIVISOR
+        } else {
+            u64::MAX
+        };
+        limits.log_before_snapshot.min(pressure_limit)
     }
 
     /// Returns whether log compaction or MVCC garbage collection is about to free memory.
-    pub fn frees_memory(&self) -> bool {
+    pub fn is_reclaiming_memory(&self) -> bool {
         let limit = self.log_limit();
-        let will_be_cut = |group: &Group| {
+        let will_be_compacted = |group: &Group| {
             group.node().log_bytes_to_free() as u64 > limit
                 && !self.snapshots.failures.contains_key(&group.id())
         };
-        let has_garbage = |shard: &ShardMember| {
-            shard.store.superseded() > GARBAGE_ROWS && shard.store.holds() == 0
+        let has_garbage = |shard: &ShardReplica| {
+            shard.store.superseded() > GARBAGE_ROWS && shard.store.pins() == 0
         };
-        self.snapshots.under_way() > 0
-            || self.groups().any(will_be_cut)
+        self.snapshots.in_progress() > 0
+            || self.groups().any(will_be_compacted)
             || self.shard.as_ref().is_some_and(has_garbage)
     }
 }
@@ -148,16 +154,21 @@ impl State {
 ///
 /// # Errors
 /// `53200`, or the error of `interrupt`.
-pub async fn wait_for_room(me: &Shared, wanted: Wanted, interrupt: &Interrupt) -> SqlResult<()> {
-    let deadline = me.borrow().now.mono + me.borrow().config.times.statement_patience;
+pub async fn wait_for_memory(
+    instance: &InstanceHandle,
+    wanted: MemoryRequest,
+    interrupt: &Interrupt,
+) -> SqlResult<()> {
+    let deadline = instance.borrow().now.mono + instance.borrow().config.times.statement_patience;
     loop {
-        let refused = me.borrow_mut().admit(wanted);
-        let is_hopeless = !me.borrow().frees_memory() || me.borrow().now.mono >= deadline;
-        if refused.is_ok() || is_hopeless {
-            return refused;
+        let admitted = instance.borrow_mut().admit(wanted);
+        let should_give_up =
+            !instance.borrow().is_reclaiming_memory() || instance.borrow().now.mono >= deadline;
+        if admitted.is_ok() || should_give_up {
+            return admitted;
         }
         basalt_runtime::sometimes!("memory: write waits for reclamation");
         interrupt.check()?;
-        wait::pause(me).await;
+        wait::pause(instance).await;
     }
 }

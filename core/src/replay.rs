@@ -5,8 +5,8 @@
 //! the code is nondeterministic or differs from the code that made the recording.
 
 use basalt_runtime::{
-    BadRecording, Effects, Event, Item, Now, RecordingHeader, RecordingReader, RecordingWriter,
-    TooLong, Trace,
+    BadRecording, Effects, Event, Now, RecordTooLarge, RecordingHeader, RecordingItem,
+    RecordingReader, RecordingWriter, Trace,
 };
 
 use super::{Config, Instance, Msg};
@@ -16,7 +16,7 @@ impl Config {
     ///
     /// # Errors
     /// The serialized configuration exceeds the maximum record length.
-    pub fn begin_recording(&self, seed: [u8; 32]) -> Result<RecordingWriter, TooLong> {
+    pub fn begin_recording(&self, seed: [u8; 32]) -> Result<RecordingWriter, RecordTooLarge> {
         let program = env!("CARGO_PKG_VERSION").to_owned();
         let config = serde_json::to_string(self).expect("the configuration is serializable");
         RecordingWriter::new(&RecordingHeader { seed, program, config })
@@ -36,7 +36,7 @@ pub enum ReplayError {
 pub struct Replay {
     reader: RecordingReader,
     /// The instance and the recorded program version, once the header has been read.
-    begun: Option<(Instance, String)>,
+    started: Option<(Instance, String)>,
     trace: Trace,
     turns: u64,
     events: Vec<(Now, Event<Msg>)>,
@@ -57,7 +57,7 @@ pub struct Turn {
 
 impl Turn {
     /// Returns whether the replayed trace hash matches the recorded one, or none was recorded.
-    pub fn is_same(&self) -> bool {
+    pub fn matches_recording(&self) -> bool {
         self.recorded.is_none_or(|recorded| recorded == self.replayed)
     }
 }
@@ -72,7 +72,7 @@ impl Replay {
     pub fn new() -> Replay {
         Replay {
             reader: RecordingReader::new(),
-            begun: None,
+            started: None,
             trace: Trace::new(),
             turns: 0,
             events: Vec::new(),
@@ -87,13 +87,13 @@ impl Replay {
     /// Returns the version of the program that made the recording, or `None` until the header has
     /// been read.
     pub fn program(&self) -> Option<&str> {
-        self.begun.as_ref().map(|(_, program)| program.as_str())
+        self.started.as_ref().map(|(_, program)| program.as_str())
     }
 
     /// Returns the number of buffered bytes that are not yet consumed. At the end of the input,
     /// these are a truncated record.
     pub fn bytes_left(&self) -> usize {
-        self.reader.left()
+        self.reader.buffered_bytes()
     }
 
     /// Replays the next turn. Returns `None` if more input is needed.
@@ -101,16 +101,16 @@ impl Replay {
     /// # Errors
     /// The recording is corrupt or was made by an incompatible program.
     pub fn next_turn(&mut self) -> Result<Option<Turn>, ReplayError> {
-        if self.begun.is_none() {
+        if self.started.is_none() {
             let Some(header) = self.reader.header()? else { return Ok(None) };
             let config: Config =
                 serde_json::from_str(&header.config).map_err(ReplayError::Config)?;
-            self.begun = Some((Instance::new(config, header.seed), header.program));
+            self.started = Some((Instance::new(config, header.seed), header.program));
         }
         while let Some(item) = self.reader.next_item()? {
             match item {
-                Item::Event(now, event) => self.events.push((now, event)),
-                Item::EndOfTurn(now, hash) => return Ok(self.carry_out(now, Some(hash))),
+                RecordingItem::Event(now, event) => self.events.push((now, event)),
+                RecordingItem::EndOfTurn(now, hash) => return Ok(self.run_turn(now, Some(hash))),
             }
         }
         Ok(None)
@@ -121,11 +121,11 @@ impl Replay {
     /// replayed afterward.
     pub fn unfinished_turn(&mut self) -> Option<Turn> {
         let (now, _) = *self.events.last()?;
-        self.carry_out(now, None)
+        self.run_turn(now, None)
     }
 
-    fn carry_out(&mut self, now: Now, recorded: Option<u64>) -> Option<Turn> {
-        let (instance, _) = self.begun.as_mut()?;
+    fn run_turn(&mut self, now: Now, recorded: Option<u64>) -> Option<Turn> {
+        let (instance, _) = self.started.as_mut()?;
         let events = std::mem::take(&mut self.events);
         let mut effects = Vec::new();
         for (now, event) in &events {

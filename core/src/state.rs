@@ -12,50 +12,52 @@ use std::rc::Rc;
 
 use basalt_base::{CatalogVersion, GroupId, InstanceId, TransactionId};
 use basalt_cluster::activity::WaitEvent;
-use basalt_cluster::topology::Presence;
+use basalt_cluster::topology::InstanceState;
 use basalt_consensus::group::Group;
 use basalt_consensus::raft;
 use basalt_runtime::{
     Completion, Effect, Effects, Lane, Mono, Now, PeerAddr, Resolver, Rng, Spawner, StopReason,
     WorkMeter,
 };
-use basalt_shard::ShardMember;
+use basalt_shard::ShardReplica;
 use basalt_shard::sequences::Sequences;
 use basalt_shard::transactions::Transactions;
 use basalt_storage::disk::DiskHandle;
-use basalt_storage::{Store, TemporarySpace};
+use basalt_storage::{SpillSpace, Store};
 
 use crate::advisory::held_locks::AdvisoryClaims;
 use crate::advisory::lock_table::AdvisoryTable;
 use crate::clients::state::Clients;
 use crate::config::Config;
-use crate::deadlines::Dues;
-use crate::governor::state::Governing;
+use crate::deadlines::Deadlines;
+use crate::governor::state::GovernorState;
 use crate::membership::discovery_state::Discovery;
 use crate::membership::identity::Identity;
-use crate::membership::peer_file::Remembered;
-use crate::monitor::metrics::Counting;
-use crate::monitor::wait_events::{Waiting, Waits};
-use crate::query::resources::{Measured, Workbench};
-use crate::query::scheduler::Slices;
-use crate::rebalance::bucket_map::Routes;
-use crate::replication::persist::Durability;
-use crate::replication::ring_replica::RingMember;
-use crate::replication::snapshot::state::Snapshots;
-use crate::rpc::inflight::Serving;
+use crate::membership::peer_file::PeerFile;
+use crate::monitor::metrics::MetricsCollector;
+use crate::monitor::wait_events::{SessionWait, WaitEvents};
+use crate::query::resources::{MemorySample, StatementResources};
+use crate::query::scheduler::SliceScheduler;
+use crate::rebalance::bucket_map::BucketMap;
+use crate::replication::persist::RaftPersistence;
+use crate::replication::ring_replica::RingReplica;
+use crate::replication::snapshot::state::SnapshotState;
+use crate::rpc::inflight::InflightRequests;
 use crate::rpc::message::{Body, BootId, Envelope, JoinReply, Msg, RequestKind, ResponseKind};
-use crate::rpc::pending::{Arrived, Requests};
-use crate::rpc::relay_state::Reach;
+use crate::rpc::pending::{PendingRequests, RequestDedup};
+use crate::rpc::relay_state::Reachability;
 use crate::timers::Timers;
-use crate::txn::leader_state::{Deadlocks, Frozen, LockedTables, Moving, TwoPhase};
+use crate::txn::leader_state::{
+    CommitFreezes, DeadlockDetectorState, LockedTables, MigrationState, TwoPhaseState,
+};
 
 /// A task's shared handle to the instance's [`State`].
-pub type Shared = Rc<RefCell<State>>;
+pub type InstanceHandle = Rc<RefCell<State>>;
 
 /// The function that executes a request that the instance sends to itself. It is a function pointer
 /// because the RPC client is layered below the RPC server.
 pub type Handler =
-    for<'a> fn(&'a Shared, RequestKind) -> Pin<Box<dyn Future<Output = ResponseKind> + 'a>>;
+    for<'a> fn(&'a InstanceHandle, RequestKind) -> Pin<Box<dyn Future<Output = ResponseKind> + 'a>>;
 
 /// All mutable state of one instance.
 pub struct State {
@@ -68,12 +70,12 @@ pub struct State {
     /// The Raft messages produced in this turn, batched by recipient.
     raft_batches: Vec<RaftBatch>,
     /// The time of the pending wakeup request, or `Mono::NEVER` if there is none.
-    pub asked_wake: Mono,
-    pub dues: Dues,
+    pub requested_wake: Mono,
+    pub deadlines: Deadlines,
     pub spawner: Spawner,
     pub disk: DiskHandle,
     /// The temporary files to which statements spill.
-    pub temporary: TemporarySpace,
+    pub temporary: SpillSpace,
     /// The counters of the work done in this turn.
     pub work: WorkMeter,
     pub phase: Phase,
@@ -82,60 +84,60 @@ pub struct State {
     pub caught_up: bool,
     /// Whether the local data replica has caught up with its replica set at least once since
     /// startup.
-    pub has_rows: bool,
+    pub replica_caught_up: bool,
     /// Whether this instance has been notified that it was expelled.
     pub is_expelled: bool,
     /// Whether the local catalog lags behind the schema of the replica set that this instance
     /// leads.
     pub catalog_lag: CatalogLag,
     pub identity: Option<Identity>,
-    pub durability: Durability,
-    pub workbench: Workbench,
-    pub measured: Measured,
+    pub persistence: RaftPersistence,
+    pub resources: StatementResources,
+    pub memory_sample: MemorySample,
     /// The metrics served at `/metrics`.
-    pub counting: Counting,
-    pub ring: Option<RingMember>,
-    pub shard: Option<ShardMember>,
+    pub collector: MetricsCollector,
+    pub ring: Option<RingReplica>,
+    pub shard: Option<ShardReplica>,
     /// The peer addresses learned from incoming messages and gossip. They take precedence over
     /// those in the ring.
     pub addresses: BTreeMap<InstanceId, PeerAddr>,
     /// The bucket-to-replica-set map, as of the end of the last turn.
-    pub routes: Rc<Routes>,
+    pub bucket_map: Rc<BucketMap>,
     /// The last observed leader of each group, for detecting leader changes.
     pub leaders: BTreeMap<GroupId, InstanceId>,
     /// The presumed leaders of other replica sets, used while the ring has no leader to track them.
-    pub redirects: BTreeMap<GroupId, InstanceId>,
+    pub leader_hints: BTreeMap<GroupId, InstanceId>,
     /// The tasks waiting for a group to have a known leader.
     pub waiting_for_leader: Vec<(GroupId, Resolver<()>)>,
     /// The peers whose direct link is known to be down.
     pub broken_links: BTreeSet<PeerAddr>,
-    pub reach: Reach,
+    pub reachability: Reachability,
     pub discovery: Discovery,
-    pub requests: Requests,
-    pub serving: Serving,
-    pub slices: Slices,
+    pub requests: PendingRequests,
+    pub inflight: InflightRequests,
+    pub scheduler: SliceScheduler,
     pub sequences: RefCell<Sequences>,
     pub transactions: Transactions,
-    pub large: LockedTables,
-    pub two_phase: TwoPhase,
-    pub deadlocks: Deadlocks,
-    pub frozen: Frozen,
-    pub moving: Moving,
+    pub large_commit_lock: LockedTables,
+    pub two_phase: TwoPhaseState,
+    pub deadlocks: DeadlockDetectorState,
+    pub freezes: CommitFreezes,
+    pub migration: MigrationState,
     /// An empty write buffer, used for statements that track reads but have no buffered writes.
-    pub no_writes: Store,
+    pub empty_write_buffer: Store,
     /// The version of the schema change whose backfill is running on this instance.
-    pub changing_rows: Option<CatalogVersion>,
-    pub waits: Waits,
+    pub backfill_version: Option<CatalogVersion>,
+    pub wait_events: WaitEvents,
     /// The advisory locks of this instance's sessions.
     pub advisory: AdvisoryClaims,
     /// The cluster-wide advisory lock table, used while this instance is the ring leader.
     pub advisory_table: AdvisoryTable,
-    pub arrived: Arrived,
+    pub request_dedup: RequestDedup,
     pub timers: Timers,
     pub clients: Clients,
-    pub snapshots: Snapshots,
-    pub members: Remembered,
-    pub governing: Governing,
+    pub snapshots: SnapshotState,
+    pub peer_file: PeerFile,
+    pub governor: GovernorState,
     /// The unprocessed replies to this instance's join requests, in arrival order.
     pub join_replies: Vec<JoinReply>,
 }
@@ -153,77 +155,77 @@ const RAFT_BATCH_BYTES: usize = 256 << 10;
 impl State {
     pub fn new(config: Config, rng: Rng, spawner: Spawner, handler: Handler) -> State {
         let memory = config.limits.statements_memory;
-        let drawn = match rng.fork("statements") {
+        let statement_rng = match rng.fork("statements") {
             _ if basalt_runtime::canary!(SameRandomNumbers) => Rng::from_u64(0),
-            drawn => drawn,
+            statement_rng => statement_rng,
         };
-        let workbench = Workbench::new(drawn, memory);
+        let resources = StatementResources::new(statement_rng, memory);
         let disk = DiskHandle::new(spawner.clone());
-        let temporary = TemporarySpace::new(&disk, config.limits.temporary);
+        let temporary = SpillSpace::new(&disk, config.limits.temporary);
         let work = WorkMeter::default();
         let boot = BootId(rng.fork("requests").next_u64());
-        let requests = Requests::new(boot.0);
+        let requests = PendingRequests::new(boot.0);
         let transactions = Transactions::new(rng.fork("transactions").next_u64(), &work);
         State {
-            workbench,
-            measured: Measured::default(),
-            counting: Counting::default(),
+            resources,
+            memory_sample: MemorySample::default(),
+            collector: MetricsCollector::default(),
             config,
             handler,
             rng,
             now: Now::default(),
             effects: Vec::new(),
             raft_batches: Vec::new(),
-            asked_wake: Mono::NEVER,
-            dues: Dues::default(),
+            requested_wake: Mono::NEVER,
+            deadlines: Deadlines::default(),
             disk,
             temporary,
             work,
             spawner,
             phase: Phase::Booting,
             caught_up: false,
-            has_rows: false,
+            replica_caught_up: false,
             is_expelled: false,
             catalog_lag: CatalogLag::default(),
             identity: None,
-            durability: Durability::default(),
+            persistence: RaftPersistence::default(),
             ring: None,
             shard: None,
             addresses: BTreeMap::new(),
-            routes: Rc::default(),
+            bucket_map: Rc::default(),
             leaders: BTreeMap::new(),
-            redirects: BTreeMap::new(),
+            leader_hints: BTreeMap::new(),
             waiting_for_leader: Vec::new(),
             broken_links: BTreeSet::new(),
-            reach: Reach::default(),
+            reachability: Reachability::default(),
             discovery: Discovery::default(),
             requests,
-            serving: Serving::default(),
-            slices: Slices::default(),
+            inflight: InflightRequests::default(),
+            scheduler: SliceScheduler::default(),
             sequences: RefCell::default(),
             transactions,
-            large: LockedTables::default(),
-            two_phase: TwoPhase::default(),
-            deadlocks: Deadlocks::default(),
-            frozen: Frozen::default(),
-            moving: Moving::default(),
-            no_writes: Store::new(),
-            changing_rows: None,
-            waits: Waits::default(),
+            large_commit_lock: LockedTables::default(),
+            two_phase: TwoPhaseState::default(),
+            deadlocks: DeadlockDetectorState::default(),
+            freezes: CommitFreezes::default(),
+            migration: MigrationState::default(),
+            empty_write_buffer: Store::new(),
+            backfill_version: None,
+            wait_events: WaitEvents::default(),
             advisory: AdvisoryClaims::default(),
             advisory_table: AdvisoryTable::default(),
-            arrived: Arrived::new(boot),
+            request_dedup: RequestDedup::new(boot),
             timers: Timers::default(),
             clients: Clients::default(),
-            snapshots: Snapshots::default(),
-            members: Remembered::default(),
-            governing: Governing::default(),
+            snapshots: SnapshotState::default(),
+            peer_file: PeerFile::default(),
+            governor: GovernorState::default(),
             join_replies: Vec::new(),
         }
     }
 
     /// Returns this instance's ID, or 0 before it has an identity.
-    pub fn me(&self) -> InstanceId {
+    pub fn instance_id(&self) -> InstanceId {
         self.identity.as_ref().map_or(InstanceId(0), |i| i.id)
     }
 
@@ -280,14 +282,16 @@ impl State {
 
     pub fn send(&mut self, to: PeerAddr, lane: Lane, body: Body) {
         let msg = Msg { cluster: self.cluster_tag(), body };
-        let leaving = self.on_its_way(to, lane, msg);
-        self.effects.push(leaving);
+        let effect = self.route_message(to, lane, msg);
+        self.effects.push(effect);
     }
 
     /// Returns the effect that sends `msg` to `to`, either directly or in an envelope through a
     /// relay.
-    fn on_its_way(&self, to: PeerAddr, lane: Lane, msg: Msg) -> Effect<Msg> {
-        let Some(via) = self.reach.detour(&to) else { return Effect::Send { to, lane, msg } };
+    fn route_message(&self, to: PeerAddr, lane: Lane, msg: Msg) -> Effect<Msg> {
+        let Some(via) = self.reachability.relay_for(&to) else {
+            return Effect::Send { to, lane, msg };
+        };
         let mut message = Vec::new();
         msg.encode(&mut message);
         let envelope = Envelope {
@@ -320,7 +324,7 @@ impl State {
     pub fn is_member(&mut self, id: InstanceId, at: &PeerAddr) -> bool {
         let ring = self.ring.as_ref().map(|ring| &ring.state);
         let Some(instance) = ring.and_then(|ring| ring.instances.get(&id)) else { return false };
-        let expelled = instance.current.presence == Presence::Expelled;
+        let expelled = instance.current.state == InstanceState::Expelled;
         if expelled {
             self.send(at.clone(), Lane::Fast, Body::Expelled(id));
         }
@@ -330,11 +334,11 @@ impl State {
     /// Records that the instance `id` is at `address`, unless a newer instance is live there. In
     /// that case `id` lost its data and rejoined as the newer instance, so the information is
     /// stale.
-    pub fn learned(&mut self, id: InstanceId, address: &PeerAddr) {
+    pub fn learn_address(&mut self, id: InstanceId, address: &PeerAddr) {
         if self.addresses.get(&id) == Some(address) {
             return;
         }
-        let is_newer = |other: &InstanceId| *other > id && self.reach.hears(*other);
+        let is_newer = |other: &InstanceId| *other > id && self.reachability.hears(*other);
         if self.addresses.iter().any(|(other, at)| at == address && is_newer(other)) {
             return;
         }
@@ -394,7 +398,7 @@ impl State {
     }
 
     /// Returns the deadline for a wait for a leader that starts now.
-    pub fn patience_ends(&self) -> Mono {
+    pub fn leader_wait_deadline(&self) -> Mono {
         self.now.mono + self.config.times.statement_patience
     }
 
@@ -402,7 +406,7 @@ impl State {
     /// a row lock wait, `transaction` is the waiting transaction.
     pub fn begin_wait(&mut self, pid: i32, event: WaitEvent, transaction: Option<TransactionId>) {
         let since = self.now.wall.since_2000();
-        self.waits.0.insert(pid, Waiting { event, since, transaction });
+        self.wait_events.0.insert(pid, SessionWait { event, since, transaction });
     }
 
     /// Returns `N` bytes from the instance's seeded random number generator.

@@ -6,7 +6,7 @@ use basalt_runtime::{Completion, Mono, Resolver, Spawner};
 
 /// The purpose of a timer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Kind {
+enum TimerKind {
     /// A sleep: the task waits only for the timer.
     Sleep,
     /// A timeout on a wait for something else.
@@ -15,7 +15,7 @@ enum Kind {
 
 #[derive(Debug)]
 struct Timer {
-    kind: Kind,
+    kind: TimerKind,
     resolver: Resolver<()>,
 }
 
@@ -27,26 +27,26 @@ pub struct Timers {
     queue: BTreeMap<(Mono, u64), Timer>,
     next: u64,
     /// The number of timers that survived the last sweep for abandoned ones.
-    kept: usize,
+    live_after_sweep: usize,
 }
 
 /// The number of timers below which abandoned ones are not swept.
-const FEW: usize = 64;
+const SWEEP_MIN_TIMERS: usize = 64;
 
 impl Timers {
     /// Returns a completion that resolves at `at`, or in the next turn if that time has passed. The
     /// awaiting task counts as asleep.
     pub fn sleep_until(&mut self, spawner: &Spawner, at: Mono) -> Completion<()> {
-        self.add(spawner, at, Kind::Sleep)
+        self.add(spawner, at, TimerKind::Sleep)
     }
 
     /// Like [`Timers::sleep_until`], but for use as a timeout. The awaiting task does not count as
     /// asleep.
     pub fn deadline(&mut self, spawner: &Spawner, at: Mono) -> Completion<()> {
-        self.add(spawner, at, Kind::Deadline)
+        self.add(spawner, at, TimerKind::Deadline)
     }
 
-    fn add(&mut self, spawner: &Spawner, at: Mono, kind: Kind) -> Completion<()> {
+    fn add(&mut self, spawner: &Spawner, at: Mono, kind: TimerKind) -> Completion<()> {
         self.clear_abandoned();
         let (completion, resolver) = spawner.completion();
         self.queue.insert((at, self.next), Timer { kind, resolver });
@@ -58,11 +58,11 @@ impl Timers {
     /// The sweep runs whenever the queue has doubled, so the amortized cost per timer is constant
     /// and the queue stays within about twice the live timers of the last sweep.
     fn clear_abandoned(&mut self) {
-        if self.queue.len() < FEW + 2 * self.kept {
+        if self.queue.len() < SWEEP_MIN_TIMERS + 2 * self.live_after_sweep {
             return;
         }
         self.queue.retain(|_, timer| !timer.resolver.is_abandoned());
-        self.kept = self.queue.len();
+        self.live_after_sweep = self.queue.len();
     }
 
     /// Fires all timers that have expired by `now`.
@@ -76,8 +76,8 @@ impl Timers {
     }
 
     /// Returns the number of tasks that are waiting only for sleep timers.
-    pub fn asleep(&self) -> usize {
-        let sleepers = self.queue.values().filter(|timer| timer.kind == Kind::Sleep);
+    pub fn sleeping_tasks(&self) -> usize {
+        let sleepers = self.queue.values().filter(|timer| timer.kind == TimerKind::Sleep);
         sleepers.filter_map(|timer| timer.resolver.waiter()).collect::<BTreeSet<_>>().len()
     }
 
@@ -94,7 +94,7 @@ mod tests {
     use basalt_runtime::Executor;
 
     #[test]
-    fn timers_that_nobody_waits_for_are_let_go() {
+    fn abandoned_timers_are_removed() {
         let (mut timers, mut executor) = (Timers::default(), Executor::new());
         let spawner = executor.spawner();
         let slept = [1, 2].map(|at| timers.sleep_until(&spawner, Mono(at << 40)));
@@ -104,11 +104,15 @@ mod tests {
             (0..100).map(|at| timers.deadline(&spawner, Mono((2 << 40) + at))).collect();
         for at in 0..10_000 {
             drop(timers.deadline(&spawner, Mono((3 << 40) + at)));
-            assert!(timers.queue.len() <= FEW + 2 * 102, "{}", timers.queue.len());
+            assert!(timers.queue.len() <= SWEEP_MIN_TIMERS + 2 * 102, "{}", timers.queue.len());
         }
-        assert_eq!(timers.asleep(), 1, "one task sleeps on two timers, and deadlines do not count");
+        assert_eq!(
+            timers.sleeping_tasks(),
+            1,
+            "one task sleeps on two timers, and deadlines do not count"
+        );
         drop(executor);
-        assert_eq!(timers.asleep(), 0);
+        assert_eq!(timers.sleeping_tasks(), 0);
         waited.truncate(1);
         timers.clear_abandoned();
         timers.fire(Mono(4 << 40));

@@ -14,13 +14,13 @@ use basalt_base::{GroupId, LogIndex};
 use basalt_consensus::group::Group;
 use basalt_consensus::raft::Ready;
 use basalt_runtime::{Effect, Lane, Mono, StopReason};
-use basalt_shard::ShardMember;
+use basalt_shard::ShardReplica;
 
 use super::state::State;
 use crate::deadlines::{GroupView, HousekeepingView};
 use crate::membership::phase::Phase;
-use crate::rebalance::bucket_map::Routes;
-use crate::replication::ring_replica::RingMember;
+use crate::rebalance::bucket_map::BucketMap;
+use crate::replication::ring_replica::RingReplica;
 use crate::rpc::message::{Body, Response, ResponseKind};
 
 /// The maximum number of rounds of tasks and Raft per turn. Remaining work runs in the next turn,
@@ -29,23 +29,23 @@ pub const MAX_ROUNDS: usize = 64;
 /// A deposed ring leader gets the leader wait timeout divided by this number to report the outcome
 /// of a proposal. Proposals get this extra time because one with an unknown outcome cannot be
 /// retried.
-const CHANGE_PATIENCE_PART: u32 = 5;
+const PROPOSAL_GRACE_DIVISOR: u32 = 5;
 
 impl State {
     /// Fires timers, expires requests, ticks the Raft groups, and handles role changes caused by
     /// this turn's messages. Returns whether any timed work was due.
     pub fn advance_time(&mut self) -> bool {
         let now = self.now.mono;
-        let is_due = now >= self.dues.by_itself;
+        let is_due = now >= self.deadlines.next_timer;
         if is_due {
             self.timers.fire(now);
             self.requests.expire(now);
-            for (asker, id) in self.serving.notices(now) {
-                let going_on = Response { id, what: ResponseKind::StillRunning };
-                self.send(asker, Lane::Fast, Body::Response(going_on));
+            for (caller, id) in self.inflight.due_keepalives(now) {
+                let keepalive = Response { id, kind: ResponseKind::StillRunning };
+                self.send(caller, Lane::Fast, Body::Response(keepalive));
             }
         }
-        self.slices.give();
+        self.scheduler.begin_turn();
         self.clients.begin_turn();
         let until = now + self.config.times.statement_patience;
         let advances = |group: &Group| is_due || group.has_new_role();
@@ -53,58 +53,58 @@ impl State {
             && advances(&ring.group)
         {
             ring.group.advance(now);
-            ring.follow_role(now, until);
+            ring.sync_role(now, until);
             ring.expire(now);
-            self.governing_advance();
+            self.update_governor_role();
         }
-        self.shard.iter_mut().for_each(ShardMember::begin_turn);
+        self.shard.iter_mut().for_each(ShardReplica::begin_turn);
         if let Some(shard) = &mut self.shard
             && advances(&shard.group)
         {
             shard.group.advance(now);
             // Handle role changes now, before any statement runs in this turn.
-            shard.follow_role(until);
+            shard.handle_role_change(until);
             shard.expire(now);
         }
-        if is_due && matches!(self.phase, Phase::Running | Phase::Leaving) {
-            self.reach_advance();
+        if is_due && matches!(self.phase, Phase::Running | Phase::ShuttingDown) {
+            self.advance_reachability();
         }
         is_due
     }
 
     /// Returns whether housekeeping should run in this turn: when timed work is due, at least once
     /// per Raft tick, and whenever its inputs have changed.
-    pub fn keeps_house(&mut self, is_due: bool) -> bool {
+    pub fn housekeeping_due(&mut self, is_due: bool) -> bool {
         let now = self.now.mono;
         let view = self.housekeeping_view();
-        let keeps = is_due
-            || now >= self.dues.housekeeping
-            || view != self.dues.seen
-            || self.governing.wants_to_plan();
-        if keeps {
-            self.dues.housekeeping = now + self.config.times.group.tick;
-            self.dues.seen = view;
+        let should_run = is_due
+            || now >= self.deadlines.housekeeping
+            || view != self.deadlines.last_view
+            || self.governor.needs_planning();
+        if should_run {
+            self.deadlines.housekeeping = now + self.config.times.group.tick;
+            self.deadlines.last_view = view;
         }
-        keeps
+        should_run
     }
 
     /// Runs storage and transaction maintenance as part of housekeeping: garbage collection, index
     /// builds, and aborting stale transactions and intents.
-    pub fn tidy(&mut self) {
-        self.shard.iter_mut().for_each(ShardMember::tidy);
-        self.forget_transactions();
-        self.end_orphaned_intents();
+    pub fn run_maintenance(&mut self) {
+        self.shard.iter_mut().for_each(ShardReplica::run_maintenance);
+        self.expire_transactions();
+        self.abort_orphaned_intents();
     }
 
     fn housekeeping_view(&self) -> HousekeepingView {
         let (ring, shard) = (self.ring.as_ref(), self.shard.as_ref());
-        let refused = shard.and_then(|s| s.refused.as_ref()).map(|(version, _)| *version);
+        let refused = shard.and_then(|s| s.rejected_schema.as_ref()).map(|(version, _)| *version);
         HousekeepingView {
             phase: Some(self.phase),
-            ring: ring.map(|r| GroupView::of(&r.group, r.applied)),
+            ring: ring.map(|r| GroupView::new(&r.group, r.applied)),
             ring_applied: ring.map_or(LogIndex(0), |r| r.applied),
             leads_ring: ring.is_some_and(|r| r.group.may_serve(self.now.mono)),
-            shard: shard.map(|s| GroupView::of(&s.group, s.applied)),
+            shard: shard.map(|s| GroupView::new(&s.group, s.applied)),
             schema: (shard.map_or_else(Default::default, |s| s.schema), refused),
         }
     }
@@ -123,30 +123,30 @@ impl State {
 
     /// Notifies Raft of newly durable `Ready`s, and sends the messages that were waiting for them.
     fn release_durable(&mut self) {
-        let durable = self.durability.durable();
+        let durable = self.persistence.durable_lsn();
         if let Some(ring) = &mut self.ring {
-            let answers = ring.group.durable(durable);
+            let responses = ring.group.durable(durable);
             ring.group.applied(ring.applied);
-            self.send_raft(GroupId::RING, answers);
+            self.send_raft(GroupId::RING, responses);
         }
         if let Some(shard) = &mut self.shard {
-            let answers = shard.group.durable(durable);
+            let responses = shard.group.durable(durable);
             let group = shard.group.id();
             shard.group.applied(shard.applied);
-            self.send_raft(group, answers);
+            self.send_raft(group, responses);
         }
     }
 
     /// Refreshes the bucket map, shortens the deadlines of requests to deposed leaders, and wakes
     /// the tasks that are waiting for a leader.
-    pub fn follow_leaders(&mut self) {
+    pub fn track_leader_changes(&mut self) {
         let now = self.now.mono;
         let soon = now + self.config.times.group.election_timeout();
-        let later = now + self.config.times.statement_patience / CHANGE_PATIENCE_PART;
+        let later = now + self.config.times.statement_patience / PROPOSAL_GRACE_DIVISOR;
         if let Some(ring) = &self.ring {
-            Routes::follow(&mut self.routes, &ring.state);
+            BucketMap::refresh(&mut self.bucket_map, &ring.state);
         }
-        let routes = self.routes.clone();
+        let routes = self.bucket_map.clone();
         for group in [GroupId::RING].iter().chain(routes.groups()).copied() {
             let leader = self.leader_of(group);
             if let Some(leader) = leader
@@ -167,11 +167,11 @@ impl State {
     fn drive_ring(&mut self) -> bool {
         let Some(ring) = &mut self.ring else { return false };
         let Some(mut ready) = ring.group.take_ready() else { return false };
-        let ticket = self.durability.persist(GroupId::RING, &ready);
+        let ticket = self.persistence.persist(GroupId::RING, &ready);
         let persisted = std::mem::take(&mut ready.persisted_messages);
         ring.group.hold(ready.number, ticket, persisted);
-        ring.follow_role(self.now.mono, self.now.mono + self.config.times.statement_patience);
-        self.take_over_snapshot(GroupId::RING, &ready);
+        ring.sync_role(self.now.mono, self.now.mono + self.config.times.statement_patience);
+        self.install_snapshot(GroupId::RING, &ready);
         self.send_ready(GroupId::RING, &mut ready);
         let Some(ring) = &mut self.ring else { return true };
         let applied = ready.committed.iter().try_for_each(|entry| ring.apply(entry));
@@ -189,14 +189,14 @@ impl State {
             return false;
         };
         let group = shard.group.id();
-        let ticket = self.durability.persist(group, &ready);
+        let ticket = self.persistence.persist(group, &ready);
         let persisted = std::mem::take(&mut ready.persisted_messages);
         shard.group.hold(ready.number, ticket, persisted);
-        shard.follow_role(self.now.mono + self.config.times.statement_patience);
-        self.take_over_snapshot(group, &ready);
+        shard.handle_role_change(self.now.mono + self.config.times.statement_patience);
+        self.install_snapshot(group, &ready);
         self.send_ready(group, &mut ready);
         let Some(shard) = &mut self.shard else { return true };
-        shard.committed(ready.committed);
+        shard.enqueue_committed(ready.committed);
         shard.advance();
         shard.group.applied(shard.applied);
         !shard.has_backlog()
@@ -210,73 +210,73 @@ impl State {
     /// Requests the next wakeup from the host. With `more_work`, the next turn follows immediately.
     pub fn schedule(&mut self, more_work: bool) {
         let at = if more_work { self.now.mono } else { self.next_work() };
-        self.dues.by_itself = at;
+        self.deadlines.next_timer = at;
         self.wake_at(at);
     }
 
     /// Returns whether no timed or background work is due, so that a turn without significant
     /// events can be skipped.
-    pub fn is_quiet(&self) -> bool {
-        self.next_work() > self.now.mono && !self.governing.wants_to_plan()
+    pub fn is_idle(&self) -> bool {
+        self.next_work() > self.now.mono && !self.governor.needs_planning()
     }
 
     /// Ends a turn that has no work, only scheduling the next wakeup.
-    pub fn end_quietly(&mut self) {
-        self.counting.metrics.turns += 1;
+    pub fn end_idle_turn(&mut self) {
+        self.collector.metrics.turns += 1;
         self.schedule(false);
     }
 
     /// Requests a wakeup at `at`, unless one that is at least as early is pending. That turn then
     /// schedules the next one.
     fn wake_at(&mut self, at: Mono) {
-        if at < self.asked_wake && self.phase != Phase::Stopped {
-            self.asked_wake = at;
+        if at < self.requested_wake && self.phase != Phase::Stopped {
+            self.requested_wake = at;
             self.effects.push(Effect::Wake { at });
         }
     }
 
     /// Returns the earliest time at which there is work if no events arrive.
     fn next_work(&self) -> Mono {
-        let has_more = |shard: &ShardMember| shard.is_untidy() || shard.has_backlog();
-        let untidy = self.shard.as_ref().is_some_and(has_more);
-        if untidy || self.slices.are_wanted() || self.clients.want_a_turn() {
+        let has_more = |shard: &ShardReplica| shard.needs_maintenance() || shard.has_backlog();
+        let has_background_work = self.shard.as_ref().is_some_and(has_more);
+        if has_background_work || self.scheduler.has_waiters() || self.clients.has_pending_work() {
             return self.now.mono;
         }
         let mut at = self.timers.next_wake().min(self.requests.next_wake());
-        at = at.min(self.serving.next_wake());
-        let ring = self.ring.as_ref().map(RingMember::next_wake);
-        let shard = self.shard.as_ref().map(ShardMember::next_wake);
+        at = at.min(self.inflight.next_wake());
+        let ring = self.ring.as_ref().map(RingReplica::next_wake);
+        let shard = self.shard.as_ref().map(ShardReplica::next_wake);
         at = ring.into_iter().chain(shard).fold(at, Mono::min);
-        if matches!(self.phase, Phase::Running | Phase::Leaving) {
-            at = at.min(self.governing.next_wake()).min(self.reach.next_wake());
+        if matches!(self.phase, Phase::Running | Phase::ShuttingDown) {
+            at = at.min(self.governor.next_wake()).min(self.reachability.next_wake());
         }
         at
     }
 
     /// Updates the metrics at the end of a turn.
-    pub fn count_turn(&mut self) {
+    pub fn record_turn_metrics(&mut self) {
         let now = self.now.mono;
-        self.counting.metrics.turns += 1;
-        if self.counting.is_period_over(now) {
+        self.collector.metrics.turns += 1;
+        if self.collector.is_period_over(now) {
             let statements = self.clients.counters().statements;
-            self.counting.end_period(now, statements);
+            self.collector.end_period(now, statements);
         }
         let sent =
             self.effects.iter().filter(|effect| matches!(effect, Effect::Send { .. })).count();
-        self.counting.metrics.messages_sent += sent as u64;
+        self.collector.metrics.messages_sent += sent as u64;
         if let Some(ring) = &self.ring {
-            self.counting.look_at(&ring.group);
+            self.collector.record_leadership(&ring.group);
         }
         if let Some(shard) = &self.shard {
-            self.counting.look_at(&shard.group);
+            self.collector.record_leadership(&shard.group);
             let committed = shard.group.is_leader().then(|| shard.group.committed());
-            self.counting.committed(now, committed);
+            self.collector.record_commit(now, committed);
         }
-        if let Some(wal) = self.durability.wal() {
+        if let Some(wal) = self.persistence.wal() {
             let written = wal.written();
-            self.counting.metrics.wal_batches = written.batches;
-            self.counting.metrics.wal_bytes = written.bytes;
-            self.counting.log_written(now, written.batches);
+            self.collector.metrics.wal_batches = written.batches;
+            self.collector.metrics.wal_bytes = written.bytes;
+            self.collector.record_wal_batch(now, written.batches);
         }
     }
 }

@@ -10,32 +10,32 @@ use std::task::Poll;
 use std::time::Duration;
 
 use basalt_base::{GroupId, LogIndex};
-use basalt_consensus::group::commit_waiters::Release;
+use basalt_consensus::group::commit_waiters::EntryOutcome;
 use basalt_runtime::{Completion, Mono};
 use basalt_session::Interrupt;
 
-use super::state::Shared;
+use super::state::InstanceHandle;
 use crate::membership::phase::Phase;
 use crate::rpc::message::ResponseKind;
 
 /// The default delay between retries, for example when looking for a leader.
-pub const RETRY: Duration = Duration::from_millis(20);
+pub const RETRY_DELAY: Duration = Duration::from_millis(20);
 /// The longest that a task waits for a leader to become known before it retries anyway.
 const LEADERLESS_PAUSE: Duration = Duration::from_millis(250);
 /// The interval at which a blocked or sleeping statement checks for interrupts and deadlines.
-pub const LOCK_LOOK: Duration = Duration::from_millis(100);
+pub const INTERRUPT_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The interval for polling whether the WAL is durable.
-const LOG_POLL: Duration = Duration::from_millis(1);
+const WAL_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Sleeps for [`RETRY_DELAY`].
-pub async fn pause(me: &Shared) {
-    pause_for(me, RETRY).await;
+pub async fn pause(instance: &InstanceHandle) {
+    pause_for(instance, RETRY_DELAY).await;
 }
 
 /// Sleeps for `time`.
-pub async fn pause_for(me: &Shared, time: Duration) {
+pub async fn pause_for(instance: &InstanceHandle, time: Duration) {
     let pause = {
-        let state = &mut *me.borrow_mut();
+        let state = &mut *instance.borrow_mut();
         let at = state.now.mono + time;
         state.sleep_until(at)
     };
@@ -44,21 +44,26 @@ pub async fn pause_for(me: &Shared, time: Duration) {
 
 /// Waits before retrying a request to the leader of `group`. If a leader is known, sleeps for
 /// `time`. Otherwise waits for one, at most for [`LEADERLESS_PAUSE`] or until `deadline`.
-pub async fn pause_for_leader(me: &Shared, group: GroupId, time: Duration, deadline: Mono) {
+pub async fn pause_for_leader(
+    instance: &InstanceHandle,
+    group: GroupId,
+    time: Duration,
+    deadline: Mono,
+) {
     let leaderless = {
-        let state = &mut *me.borrow_mut();
-        let late = deadline.min(state.now.mono + LEADERLESS_PAUSE);
-        let is_led = state.leader_of(group).is_some();
-        (!is_led).then(|| (state.wait_for_leader(group), state.deadline(late)))
+        let state = &mut *instance.borrow_mut();
+        let timer = deadline.min(state.now.mono + LEADERLESS_PAUSE);
+        let has_leader = state.leader_of(group).is_some();
+        (!has_leader).then(|| (state.wait_for_leader(group), state.deadline(timer)))
     };
     match leaderless {
-        Some((led, late)) => drop(in_time(led, late).await),
-        None => pause_for(me, time).await,
+        Some((leader_known, timer)) => drop(with_timeout(leader_known, timer).await),
+        None => pause_for(instance, time).await,
     }
 }
 
 /// Suspends the task once, until a waker that it has already registered fires.
-pub async fn woken() {
+pub async fn suspend_once() {
     let mut is_woken = false;
     poll_fn(|_| match std::mem::replace(&mut is_woken, true) {
         true => Poll::Ready(()),
@@ -68,28 +73,31 @@ pub async fn woken() {
 }
 
 /// Yields until the scheduler gives this task a time slice in a later turn.
-pub async fn next_turn(me: &Shared) {
+pub async fn next_turn(instance: &InstanceHandle) {
     let turn = {
-        let state = &mut *me.borrow_mut();
-        state.slices.next(&state.spawner)
+        let state = &mut *instance.borrow_mut();
+        state.scheduler.enqueue(&state.spawner)
     };
     turn.await;
 }
 
 /// Yields like [`next_turn`], but only if a time slice's worth of work has been done in this turn.
 /// Call it before each small unit of work.
-pub async fn share_turn(me: &Shared) {
-    let is_spent = me.borrow().slices.is_one_spent();
+pub async fn yield_if_slice_spent(instance: &InstanceHandle) {
+    let is_spent = instance.borrow().scheduler.is_slice_spent();
     if is_spent {
-        next_turn(me).await;
+        next_turn(instance).await;
     }
 }
 
 /// Waits for `future`, or returns `None` when `timer` fires first.
-pub async fn in_time<T>(what: impl Future<Output = Option<T>>, late: Completion<()>) -> Option<T> {
-    let (mut what, mut late) = (pin!(what), pin!(late));
-    poll_fn(|context| match what.as_mut().poll(context) {
-        Poll::Pending => late.as_mut().poll(context).map(|_| None),
+pub async fn with_timeout<T>(
+    future: impl Future<Output = Option<T>>,
+    timer: Completion<()>,
+) -> Option<T> {
+    let (mut future, mut timer) = (pin!(future), pin!(timer));
+    poll_fn(|context| match future.as_mut().poll(context) {
+        Poll::Pending => timer.as_mut().poll(context).map(|_| None),
         ended => ended,
     })
     .await
@@ -128,28 +136,28 @@ pub async fn join<F: Future>(futures: impl IntoIterator<Item = F>) -> Vec<F::Out
 
 /// Waits for `future` while also polling `background`, which never completes and is dropped
 /// afterward.
-pub async fn beside<T>(
-    what: impl Future<Output = T>,
-    meanwhile: impl Future<Output = Infallible>,
+pub async fn with_background<T>(
+    future: impl Future<Output = T>,
+    background: impl Future<Output = Infallible>,
 ) -> T {
-    let (mut what, mut meanwhile) = (pin!(what), pin!(meanwhile));
-    poll_fn(|context| match what.as_mut().poll(context) {
-        Poll::Pending => meanwhile.as_mut().poll(context).map(|never| match never {}),
+    let (mut future, mut background) = (pin!(future), pin!(background));
+    poll_fn(|context| match future.as_mut().poll(context) {
+        Poll::Pending => background.as_mut().poll(context).map(|never| match never {}),
         ended => ended,
     })
     .await
 }
 
 /// Waits until all WAL records appended so far are durable, or the instance has stopped.
-pub async fn log_is_durable(me: &Shared) {
-    let target = me.borrow().durability.wal().map_or(0, |wal| wal.last_lsn().0);
+pub async fn wait_wal_durable(instance: &InstanceHandle) {
+    let target = instance.borrow().persistence.wal().map_or(0, |wal| wal.last_lsn().0);
     loop {
         let pause = {
-            let state = &mut *me.borrow_mut();
-            if state.phase == Phase::Stopped || state.durability.durable() >= target {
+            let state = &mut *instance.borrow_mut();
+            if state.phase == Phase::Stopped || state.persistence.durable_lsn() >= target {
                 return;
             }
-            let at = state.now.mono + LOG_POLL;
+            let at = state.now.mono + WAL_POLL_INTERVAL;
             state.sleep_until(at)
         };
         pause.await;
@@ -159,16 +167,20 @@ pub async fn log_is_durable(me: &Shared) {
 /// Returns `response` once the replica set's log is committed up to `index`, or immediately if that
 /// is `None`. Returns `NotLeader` if the entry is overwritten or its fate is unknown, so that the
 /// caller retries on the next leader.
-pub async fn settled(me: &Shared, index: Option<LogIndex>, response: ResponseKind) -> ResponseKind {
+pub async fn respond_when_committed(
+    instance: &InstanceHandle,
+    index: Option<LogIndex>,
+    response: ResponseKind,
+) -> ResponseKind {
     let waiting = {
-        let state = &mut *me.borrow_mut();
+        let state = &mut *instance.borrow_mut();
         let spawner = state.spawner.clone();
         let shard = state.shard.as_mut();
         index.and_then(|index| shard.map(|shard| shard.wait_committed(&spawner, index)))
     };
     let Some(waiting) = waiting else { return response };
     match waiting.await {
-        Some(Release::Committed) => response,
+        Some(EntryOutcome::Committed) => response,
         _ => ResponseKind::NotLeader(None),
     }
 }

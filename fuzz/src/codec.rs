@@ -17,7 +17,7 @@ use basalt_core::catalog::ddl::SchemaChange;
 use basalt_core::cluster::{RingEntry, RingState};
 use basalt_core::expr::Expr;
 use basalt_core::rpc::message::Msg;
-use basalt_core::runtime::{Item, RecordingReader, RecordingWriter};
+use basalt_core::runtime::{RecordingItem, RecordingReader, RecordingWriter};
 use basalt_core::shard::txn::entry::ShardEntry;
 use basalt_core::storage::Store;
 use basalt_core::storage::snapshot::{SnapshotLoad, SnapshotMeta};
@@ -34,13 +34,13 @@ pub fn run(data: &[u8]) {
     let mut bytes = bytes.to_vec();
     let repair = kind & REPAIR != 0;
     match kind & !REPAIR {
-        0 => same(bytes.into(), Msg::decode, |msg| {
+        0 => check_round_trip(bytes.into(), Msg::decode, |msg| {
             let mut out = Vec::new();
             msg.encode(&mut out);
             out.into()
         }),
-        1 => same(bytes.into(), RingEntry::decode, RingEntry::encode),
-        2 => same(bytes.into(), ShardEntry::decode, ShardEntry::encode),
+        1 => check_round_trip(bytes.into(), RingEntry::decode, RingEntry::encode),
+        2 => check_round_trip(bytes.into(), ShardEntry::decode, ShardEntry::encode),
         3 => {
             if repair {
                 repair_chunks(&mut bytes);
@@ -53,36 +53,36 @@ pub fn run(data: &[u8]) {
             }
             recording(&bytes);
         }
-        5 => same(bytes.into(), RingState::decode_snapshot, RingState::encode_snapshot),
-        6 => same_bytes(bytes.into(), decode_expr, encode_expr),
-        7 => same(bytes.into(), SchemaChange::decode, |change| change.encode().into()),
+        5 => check_round_trip(bytes.into(), RingState::decode_snapshot, RingState::encode_snapshot),
+        6 => check_stable_encoding(bytes.into(), decode_expr, encode_expr),
+        7 => check_round_trip(bytes.into(), SchemaChange::decode, |change| change.encode().into()),
         _ => {}
     }
 }
 
 /// Checks that a decodable input round-trips to an equal value and has a stable encoding.
-fn same<T: PartialEq + std::fmt::Debug>(
+fn check_round_trip<T: PartialEq + std::fmt::Debug>(
     bytes: Bytes,
     decode: impl Fn(Bytes) -> CodecResult<T>,
     encode: impl Fn(&T) -> Bytes,
 ) {
     let Ok(value) = decode(bytes.clone()) else { return };
-    let again = decode(encode(&value)).expect("an encoded value must decode");
-    assert_eq!(value, again, "value changed in round trip");
-    same_bytes(bytes, decode, encode);
+    let decoded = decode(encode(&value)).expect("an encoded value must decode");
+    assert_eq!(value, decoded, "value changed in round trip");
+    check_stable_encoding(bytes, decode, encode);
 }
 
 /// Checks only that the encoding is stable, for values that cannot be compared because they may
 /// contain NaN.
-fn same_bytes<T>(
+fn check_stable_encoding<T>(
     bytes: Bytes,
     decode: impl Fn(Bytes) -> CodecResult<T>,
     encode: impl Fn(&T) -> Bytes,
 ) {
     let Ok(value) = decode(bytes) else { return };
     let first = encode(&value);
-    let again = decode(first.clone()).expect("an encoded value must decode");
-    assert_eq!(first, encode(&again), "encoding is not stable");
+    let decoded = decode(first.clone()).expect("an encoded value must decode");
+    assert_eq!(first, encode(&decoded), "encoding is not stable");
 }
 
 fn decode_expr(bytes: Bytes) -> CodecResult<Expr> {
@@ -164,23 +164,23 @@ fn repair_recording(bytes: &mut [u8]) {
 
 /// Checks that rewriting a recording is idempotent.
 fn recording(bytes: &[u8]) {
-    let Some(first) = rewritten(bytes) else { return };
-    let second = rewritten(&first).expect("a rewritten recording must be readable");
+    let Some(first) = rewrite_recording(bytes) else { return };
+    let second = rewrite_recording(&first).expect("a rewritten recording must be readable");
     assert_eq!(first, second, "rewriting a recording is not idempotent");
 }
 
 /// Re-encodes a recording up to its first unreadable record, dropping effects. Returns `None` if
 /// the header is invalid.
-fn rewritten(bytes: &[u8]) -> Option<Vec<u8>> {
+fn rewrite_recording(bytes: &[u8]) -> Option<Vec<u8>> {
     let mut reader = RecordingReader::new();
     reader.feed(bytes);
     let mut writer = RecordingWriter::new(&reader.header().ok()??).ok()?;
     while let Ok(Some(item)) = reader.next_item::<Msg>() {
         match item {
-            Item::Event(now, event) => {
+            RecordingItem::Event(now, event) => {
                 writer.event(now, &event).expect("a decoded event fits in a record")
             }
-            Item::EndOfTurn(now, _) => writer.end_turn::<Msg>(now, &[]),
+            RecordingItem::EndOfTurn(now, _) => writer.end_turn::<Msg>(now, &[]),
         }
     }
     Some(writer.bytes().to_vec())

@@ -21,34 +21,35 @@ pub fn run(data: &[u8]) {
     let mut u = Unstructured::new(rest);
     // Running out of input is not a failure.
     let _ = match mode % 4 {
-        0 => values_of_keys(&mut u),
-        1 => bytes_of_a_key(&mut u),
-        2 => bytes_of_a_row(&mut u),
-        _ => values_of_a_row(&mut u),
+        0 => fuzz_key_order(&mut u),
+        1 => fuzz_key_decoding(&mut u),
+        2 => fuzz_row_decoding(&mut u),
+        _ => fuzz_row_round_trip(&mut u),
     };
 }
 
-fn draw_type(u: &mut Unstructured<'_>) -> Result<SqlType> {
+fn arbitrary_type(u: &mut Unstructured<'_>) -> Result<SqlType> {
     let ty = *u.choose(&SqlType::ALL)?;
     Ok(if memcomparable::is_orderable(ty) { ty } else { SqlType::Text })
 }
 
-fn draw_order(u: &mut Unstructured<'_>) -> Result<KeyOrder> {
+fn arbitrary_order(u: &mut Unstructured<'_>) -> Result<KeyOrder> {
     Ok(KeyOrder { descending: u.arbitrary()?, nulls_first: u.arbitrary()? })
 }
 
 /// Generates a value of type `ty`, or NULL.
-fn draw(ty: SqlType, u: &mut Unstructured<'_>) -> Result<Datum> {
+fn arbitrary_value(ty: SqlType, u: &mut Unstructured<'_>) -> Result<Datum> {
     if u.ratio(1, 16)? {
         return Ok(Datum::Null);
     }
     if let Some(element) = ty.element() {
         let count = u.int_in_range(0..=4)?;
-        let elements: Result<Vec<Datum>> = (0..count).map(|_| draw(element, u)).collect();
+        let elements: Result<Vec<Datum>> =
+            (0..count).map(|_| arbitrary_value(element, u)).collect();
         return Ok(Datum::Array(elements?.into()));
     }
     if ty == SqlType::Numeric {
-        return draw_numeric(u).map(Datum::Numeric);
+        return arbitrary_numeric(u).map(Datum::Numeric);
     }
     let len = match ty.info().len {
         len if len > 0 && ty != SqlType::Name => len as usize,
@@ -58,7 +59,7 @@ fn draw(ty: SqlType, u: &mut Unstructured<'_>) -> Result<Datum> {
     Ok(binary_format::receive(ty, bytes).unwrap_or(Datum::Null))
 }
 
-fn draw_numeric(u: &mut Unstructured<'_>) -> Result<Numeric> {
+fn arbitrary_numeric(u: &mut Unstructured<'_>) -> Result<Numeric> {
     Ok(match u.int_in_range(0..=9)? {
         0 => Numeric::NaN,
         1 => Numeric::Infinity,
@@ -76,9 +77,9 @@ fn encoded(ty: SqlType, value: &Datum, order: KeyOrder) -> Vec<u8> {
     key
 }
 
-fn values_of_keys(u: &mut Unstructured<'_>) -> Result<()> {
-    let (ty, order) = (draw_type(u)?, draw_order(u)?);
-    let (a, b) = (draw(ty, u)?, draw(ty, u)?);
+fn fuzz_key_order(u: &mut Unstructured<'_>) -> Result<()> {
+    let (ty, order) = (arbitrary_type(u)?, arbitrary_order(u)?);
+    let (a, b) = (arbitrary_value(ty, u)?, arbitrary_value(ty, u)?);
     let (key_a, key_b) = (encoded(ty, &a, order), encoded(ty, &b, order));
     let expected = compare::compare_ordered(ty, &a, &b, order);
     assert_eq!(key_a.cmp(&key_b), expected, "{ty:?} {order:?}: {a:?} and {b:?}");
@@ -95,8 +96,8 @@ fn values_of_keys(u: &mut Unstructured<'_>) -> Result<()> {
     Ok(())
 }
 
-fn bytes_of_a_key(u: &mut Unstructured<'_>) -> Result<()> {
-    let (ty, order) = (draw_type(u)?, draw_order(u)?);
+fn fuzz_key_decoding(u: &mut Unstructured<'_>) -> Result<()> {
+    let (ty, order) = (arbitrary_type(u)?, arbitrary_order(u)?);
     let mut rest = u.peek_bytes(u.len()).unwrap_or_default();
     while !rest.is_empty() {
         let Ok(value) = memcomparable::decode(ty, order, &mut rest) else { break };
@@ -112,13 +113,13 @@ fn bytes_of_a_key(u: &mut Unstructured<'_>) -> Result<()> {
     Ok(())
 }
 
-fn draw_columns(u: &mut Unstructured<'_>) -> Result<Vec<SqlType>> {
+fn arbitrary_columns(u: &mut Unstructured<'_>) -> Result<Vec<SqlType>> {
     let count = u.int_in_range(0..=9)?;
-    (0..count).map(|_| draw_type(u)).collect()
+    (0..count).map(|_| arbitrary_type(u)).collect()
 }
 
-fn bytes_of_a_row(u: &mut Unstructured<'_>) -> Result<()> {
-    let layout = RowLayout::of_types(draw_columns(u)?, 1);
+fn fuzz_row_decoding(u: &mut Unstructured<'_>) -> Result<()> {
+    let layout = RowLayout::from_types(arbitrary_columns(u)?, 1);
     let bytes = u.peek_bytes(u.len()).unwrap_or_default();
     let Ok(row) = RowRef::new(&layout, bytes) else { return Ok(()) };
     for column in 0..row.len() {
@@ -131,10 +132,10 @@ fn bytes_of_a_row(u: &mut Unstructured<'_>) -> Result<()> {
     Ok(())
 }
 
-fn values_of_a_row(u: &mut Unstructured<'_>) -> Result<()> {
-    let types = draw_columns(u)?;
-    let values: Result<Vec<Datum>> = types.iter().map(|ty| draw(*ty, u)).collect();
-    check_row(&RowLayout::of_types(types, 1), &values?);
+fn fuzz_row_round_trip(u: &mut Unstructured<'_>) -> Result<()> {
+    let types = arbitrary_columns(u)?;
+    let values: Result<Vec<Datum>> = types.iter().map(|ty| arbitrary_value(*ty, u)).collect();
+    check_row(&RowLayout::from_types(types, 1), &values?);
     Ok(())
 }
 

@@ -99,21 +99,21 @@ impl Builder<'_> {
             2 => {
                 w.varint(self.number()?);
                 w.varint(self.number()?);
-                w.varint(self.below_last(group)?);
+                w.varint(self.index_in_log(group)?);
             }
             3 => {
-                w.varint(self.below_last(group)?);
+                w.varint(self.index_in_log(group)?);
                 w.varint(self.number()?);
                 w.bytes(b"conf");
             }
-            4 => w.varint(self.below_last(group)?),
+            4 => w.varint(self.index_in_log(group)?),
             _ => {}
         }
         Ok(())
     }
 
     /// Generates an index that is usually within the group's log.
-    fn below_last(&mut self, group: u8) -> Result<u64> {
+    fn index_in_log(&mut self, group: u8) -> Result<u64> {
         let last = self.last[usize::from(group)];
         if self.u.ratio(1, 4)? { self.number() } else { self.u.int_in_range(0..=last) }
     }

@@ -52,13 +52,13 @@ impl MemoryDisk {
             let ops = disk.take_ops();
             assert!(!ops.is_empty(), "task is blocked with no pending disk operation");
             for (id, op) in ops {
-                disk.complete(id, self.carry_out(op));
+                disk.complete(id, self.execute(op));
             }
         }
     }
 
     /// Executes one disk operation synchronously.
-    pub fn carry_out(&mut self, op: DiskOp) -> DiskResult {
+    pub fn execute(&mut self, op: DiskOp) -> DiskResult {
         match op {
             DiskOp::Open { file, path, mode } => return self.open(file, &path, mode),
             DiskOp::Close { file } => drop(self.open.remove(&file)),

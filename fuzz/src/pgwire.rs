@@ -8,13 +8,13 @@
 //! bytes        the client's input
 //! ```
 
-use basalt_core::pgwire::{Connection, Item, Message, client, scram};
+use basalt_core::pgwire::{Connection, ConnectionEvent, Message, client, scram};
 use basalt_core::runtime::Rng;
 use bytes::{Bytes, BytesMut};
 
 use crate::Seeds;
 
-const ASKS: u8 = 1;
+const REQUIRE_PASSWORD: u8 = 1;
 const LOGGED_IN: u8 = 2;
 const FRAMED: u8 = 4;
 const MESSAGE_LIMIT: usize = 1 << 16;
@@ -24,9 +24,9 @@ pub fn run(data: &[u8]) {
     let [flags, step, bytes @ ..] = data else { return };
     let framed = if flags & FRAMED != 0 { frames(bytes) } else { bytes.to_vec() };
     let bytes = framed.as_slice();
-    let whole = converse(*flags, std::iter::once(bytes));
-    let cut = converse(*flags, pieces(bytes, usize::from(*step)));
-    assert_eq!(whole, cut, "result depends on how the input is split");
+    let whole = run_connection(*flags, std::iter::once(bytes));
+    let chunked = run_connection(*flags, split_chunks(bytes, usize::from(*step)));
+    assert_eq!(whole, chunked, "result depends on how the input is split");
 }
 
 /// Converts `tag, length, body` messages with one-byte lengths to protocol framing.
@@ -56,63 +56,63 @@ fn unframed(mut rest: &[u8]) -> Vec<u8> {
 }
 
 /// Splits `bytes` into chunks of varying length.
-fn pieces(bytes: &[u8], step: usize) -> impl Iterator<Item = &[u8]> {
+fn split_chunks(bytes: &[u8], step: usize) -> impl Iterator<Item = &[u8]> {
     let (mut rest, mut size) = (bytes, 0);
     std::iter::from_fn(move || {
         size = (size + step) % 61;
-        let (piece, after) = rest.split_at(rest.len().min(size + 1));
+        let (chunk, after) = rest.split_at(rest.len().min(size + 1));
         rest = after;
-        (!piece.is_empty()).then_some(piece)
+        (!chunk.is_empty()).then_some(chunk)
     })
 }
 
 /// Feeds the chunks to a new connection, and returns the items that it decoded and the bytes that
 /// it sent.
-fn converse<'a>(flags: u8, pieces: impl Iterator<Item = &'a [u8]>) -> (Vec<String>, Vec<u8>) {
+fn run_connection<'a>(flags: u8, chunks: impl Iterator<Item = &'a [u8]>) -> (Vec<String>, Vec<u8>) {
     let mut rng = Rng::from_u64(1);
     let mut connection = Connection::new(MESSAGE_LIMIT);
-    let (mut seen, mut out) = (Vec::new(), Vec::new());
+    let (mut items, mut out) = (Vec::new(), Vec::new());
     let mut login = BytesMut::new();
     if flags & LOGGED_IN != 0 {
         client::startup_packet(&mut login, 0, &[("user", "u")]);
     }
     connection.push(login.freeze());
-    take_items(&mut connection, flags & !ASKS, &mut rng, &mut seen, &mut out);
-    for piece in pieces {
-        connection.push(Bytes::copy_from_slice(piece));
-        take_items(&mut connection, flags, &mut rng, &mut seen, &mut out);
+    take_items(&mut connection, flags & !REQUIRE_PASSWORD, &mut rng, &mut items, &mut out);
+    for chunk in chunks {
+        connection.push(Bytes::copy_from_slice(chunk));
+        take_items(&mut connection, flags, &mut rng, &mut items, &mut out);
     }
-    (seen, out)
+    (items, out)
 }
 
 fn take_items(
     connection: &mut Connection,
     flags: u8,
     rng: &mut Rng,
-    seen: &mut Vec<String>,
+    items: &mut Vec<String>,
     out: &mut Vec<u8>,
 ) {
     loop {
         let item = connection.next(out);
         match &item {
-            Item::Wait => return,
-            Item::Startup(startup) if flags & ASKS != 0 => {
+            ConnectionEvent::Wait => return,
+            ConnectionEvent::Startup(startup) if flags & REQUIRE_PASSWORD != 0 => {
                 let server = scram::Server::new(&startup.user, None, &[7; 32], rng);
                 connection.challenge(server, out);
             }
-            Item::Startup(_) => {
+            ConnectionEvent::Startup(_) => {
                 connection.trust(out);
             }
-            Item::Frame(frame) => match frame.message() {
-                Ok(message) => seen.push(read_all(&message)),
+            ConnectionEvent::Frame(frame) => match frame.message() {
+                Ok(message) => items.push(read_all(&message)),
                 Err(error) => {
-                    seen.push(error.to_string());
+                    items.push(error.to_string());
                     connection.skip_to_sync();
                 }
             },
             _ => {}
         }
-        seen.push(format!("{item:?}"));
+        items.push(format!("{item:?}"));
     }
 }
 
@@ -123,8 +123,9 @@ fn read_all(message: &Message<'_>) -> String {
         Message::Bind(bind) => {
             let values: Vec<_> = bind.parameters.iter().collect();
             assert_eq!(values.len(), bind.parameters.count(), "parameters of a checked message");
-            let formats: Vec<_> = (0..values.len()).map(|k| bind.parameter_formats.of(k)).collect();
-            format!("{values:?} {formats:?} {:?}", bind.result_formats.of(values.len()))
+            let formats: Vec<_> =
+                (0..values.len()).map(|k| bind.parameter_formats.get(k)).collect();
+            format!("{values:?} {formats:?} {:?}", bind.result_formats.get(values.len()))
         }
         other => format!("{other:?}"),
     }
@@ -165,7 +166,7 @@ pub fn seeds() -> Seeds {
             client::query(out, "SELECT 1; SELECT 2");
             client::terminate(out);
         }),
-        start("password", ASKS, &|out| {
+        start("password", REQUIRE_PASSWORD, &|out| {
             client::startup_packet(out, 0, login);
             let first = b"n,,n=,r=rOprNGfwEbeRWgbNEkqO";
             let mut body = b"SCRAM-SHA-256\0".to_vec();

@@ -11,7 +11,7 @@ use basalt_core::types::schema::{
     TableDef, TableRef,
 };
 use basalt_core::types::user_type::TypeDef;
-use basalt_core::types::{SqlType, TextStyle, memcomparable};
+use basalt_core::types::{FormatSettings, SqlType, memcomparable};
 
 /// A [`Catalog`] with the tables `accounts`, `everything` and `settings`.
 pub struct Schema {
@@ -39,7 +39,7 @@ impl Schema {
             catalog: self,
             search_path: &self.search_path,
             user: UserId(1),
-            style: TextStyle::plain(),
+            style: FormatSettings::defaults(),
         }
     }
 }
@@ -153,7 +153,7 @@ impl Catalog for Schema {
         Some(1 << (id.0 % 3 * 15))
     }
 
-    fn is_spread(&self) -> bool {
+    fn is_distributed(&self) -> bool {
         false
     }
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use basalt_core::base::SqlResult;
-use basalt_core::parser::{self, Parsed, Source};
+use basalt_core::parser::{self, ParsedStatement, Source};
 use basalt_core::plan::{Explain, Plan, Prepared, explain};
 use basalt_core::planner::prepare;
 
@@ -24,9 +24,9 @@ pub fn plan_all(text: &str) -> usize {
         assert!(text.get(statement.range.clone()).is_some(), "{:?} of {text:?}", statement.range);
         let source = statement.source(text);
         let first = plan(&source, statement);
-        let again = plan(&source, statement);
-        let (shown, shown_again) = (format!("{first:?}"), format!("{again:?}"));
-        assert_eq!(shown, shown_again, "planning is not deterministic: {text:?}");
+        let second = plan(&source, statement);
+        let (first_text, second_text) = (format!("{first:?}"), format!("{second:?}"));
+        assert_eq!(first_text, second_text, "planning is not deterministic: {text:?}");
         if let Ok(prepared) = first {
             planned += 1;
             explain_all(prepared);
@@ -35,7 +35,7 @@ pub fn plan_all(text: &str) -> usize {
     planned
 }
 
-fn plan(source: &Source<'_>, statement: &Parsed) -> SqlResult<Prepared> {
+fn plan(source: &Source<'_>, statement: &ParsedStatement) -> SqlResult<Prepared> {
     prepare(&statement.stmt, source, Schema::get().context(), Vec::new())
 }
 
@@ -49,7 +49,7 @@ fn explain_all(prepared: Prepared) {
     }
     let of = Arc::new(prepared);
     for json in [false, true] {
-        let explain = Explain { of: of.clone(), buckets: true, json };
+        let explain = Explain { statement: of.clone(), buckets: true, json };
         assert!(!explain::lines(&explain, None).is_empty());
     }
 }

@@ -167,7 +167,7 @@ const FUNCTIONS: [&str; 40] = [
 struct List<T>(Vec<T>);
 
 impl<T> List<T> {
-    fn of(
+    fn generate(
         u: &mut Unstructured<'_>,
         max: usize,
         mut one: impl FnMut(&mut Unstructured<'_>) -> Result<T>,
@@ -201,15 +201,15 @@ impl<'a> Arbitrary<'a> for Statement {
         let table = *u.choose(&TABLES[..5])?;
         Ok(Statement(match u.int_in_range(0..=9)? {
             0 => {
-                let columns = List::of(u, 4, |u| Ok(*u.choose(&COLUMNS)?))?;
-                let rows = List::of(u, 3, |u| {
-                    Ok(format!("({})", List::of(u, 4, |u| expression(u, depth))?))
+                let columns = List::generate(u, 4, |u| Ok(*u.choose(&COLUMNS)?))?;
+                let rows = List::generate(u, 3, |u| {
+                    Ok(format!("({})", List::generate(u, 4, |u| expression(u, depth))?))
                 })?;
                 format!("INSERT INTO {table} ({columns}) VALUES {rows}{}", conflict(u)?)
             }
             1 => format!("INSERT INTO {table} {}", query(u, depth)?),
             2 => {
-                let set = List::of(u, 3, |u| {
+                let set = List::generate(u, 3, |u| {
                     Ok(format!("{} = {}", u.choose(&COLUMNS)?, expression(u, depth)?))
                 })?;
                 format!("UPDATE {table} SET {set}{}", tail(u, depth)?)
@@ -217,7 +217,7 @@ impl<'a> Arbitrary<'a> for Statement {
             3 => format!("DELETE FROM {table}{}", tail(u, depth)?),
             4 => format!("EXPLAIN {}", query(u, depth)?),
             5 => {
-                let columns = List::of(u, 4, |u| {
+                let columns = List::generate(u, 4, |u| {
                     Ok(format!("{} {}", u.choose(&COLUMNS[..6])?, u.choose(&TYPES)?))
                 })?;
                 format!("CREATE TABLE t ({columns}, PRIMARY KEY ({}))", u.choose(&COLUMNS[..6])?)
@@ -245,7 +245,7 @@ fn conflict(u: &mut Unstructured<'_>) -> Result<String> {
     Ok(match u.int_in_range(0..=3)? {
         0 => " ON CONFLICT DO NOTHING".into(),
         1 => updated(u)?,
-        2 => format!(" RETURNING {}", List::of(u, 3, |u| expression(u, 2))?),
+        2 => format!(" RETURNING {}", List::generate(u, 3, |u| expression(u, 2))?),
         _ => String::new(),
     })
 }
@@ -260,11 +260,16 @@ fn query(u: &mut Unstructured<'_>, depth: usize) -> Result<String> {
     let depth = depth.saturating_sub(1);
     let distinct = *u.choose(&["", "DISTINCT ", ""])?;
     let items =
-        List::of(u, 3, |u| if u.ratio(1, 5)? { Ok("*".into()) } else { expression(u, depth) })?;
+        List::generate(
+            u,
+            3,
+            |u| if u.ratio(1, 5)? { Ok("*".into()) } else { expression(u, depth) },
+        )?;
     let mut text = format!("SELECT {distinct}{items}");
     text += &maybe(u, |u| Ok(format!(" FROM {}", from(u, depth)?)))?;
     text += &maybe(u, |u| Ok(format!(" WHERE {}", expression(u, depth)?)))?;
-    text += &maybe(u, |u| Ok(format!(" GROUP BY {}", List::of(u, 2, |u| expression(u, 1))?)))?;
+    text +=
+        &maybe(u, |u| Ok(format!(" GROUP BY {}", List::generate(u, 2, |u| expression(u, 1))?)))?;
     text += &maybe(u, |u| Ok(format!(" HAVING {}", expression(u, depth)?)))?;
     if depth > 0 && u.ratio(1, 6)? {
         let set = *u.choose(&["UNION", "UNION ALL", "EXCEPT", "INTERSECT", "EXCEPT ALL"])?;
@@ -272,7 +277,7 @@ fn query(u: &mut Unstructured<'_>, depth: usize) -> Result<String> {
     }
     text += &maybe(u, |u| {
         let order = *u.choose(&["", " DESC", " NULLS FIRST"])?;
-        Ok(format!(" ORDER BY {}{order}", List::of(u, 2, |u| expression(u, 1))?))
+        Ok(format!(" ORDER BY {}{order}", List::generate(u, 2, |u| expression(u, 1))?))
     })?;
     text += &maybe(u, |u| Ok(format!(" LIMIT {}", u.choose(&LITERALS)?)))?;
     text += &maybe(u, |u| Ok(format!(" OFFSET {}", u.choose(&LITERALS)?)))?;
@@ -313,7 +318,7 @@ fn expression(u: &mut Unstructured<'_>, depth: usize) -> Result<String> {
         9 => format!("({})::{}", expression(u, depth)?, u.choose(&TYPES)?),
         10 | 11 => {
             let name = *u.choose(&FUNCTIONS)?;
-            format!("{name}({})", List::of(u, 3, |u| expression(u, depth))?)
+            format!("{name}({})", List::generate(u, 3, |u| expression(u, depth))?)
         }
         12 => format!(
             "CASE WHEN {} THEN {} ELSE {} END",
@@ -322,7 +327,7 @@ fn expression(u: &mut Unstructured<'_>, depth: usize) -> Result<String> {
             expression(u, depth)?
         ),
         13 => {
-            let list = List::of(u, 3, |u| expression(u, depth))?;
+            let list = List::generate(u, 3, |u| expression(u, depth))?;
             format!("({} {} ({list}))", expression(u, depth)?, u.choose(&["IN", "NOT IN"])?)
         }
         14 => format!(

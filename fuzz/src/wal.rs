@@ -10,8 +10,8 @@
 use basalt_core::base::{GroupId, InstanceId, LogIndex, Term};
 use basalt_core::storage::DiskHandle;
 use basalt_core::storage::wal::{
-    HardState, LogEntry, Record, Recovered, RecoveredGroup, SnapshotMark, Wal, WalConfig,
-    WalDamage, WalEvent, WalOwner, recover,
+    HardState, LogEntry, Record, RecoveredGroup, RecoveredWal, SnapshotMark, Wal, WalConfig,
+    WalError, WalEvent, WalOwner, recover,
 };
 use bytes::Bytes;
 
@@ -19,48 +19,50 @@ use crate::memory_disk::MemoryDisk;
 use crate::{Seeds, log_builder};
 
 const REPAIR: u8 = 1;
-const BUILT: u8 = 2;
+const GENERATED: u8 = 2;
 pub(crate) const SECTOR: usize = 512;
 pub(crate) const HEADER: usize = 44;
 /// The number of batch header bytes that precede the checksum.
-const CHECKED: usize = 40;
+const CHECKSUM_OFFSET: usize = 40;
 const SALT: u64 = 7;
 const OWNER: WalOwner = WalOwner { cluster: [1; 16], instance: [2; 16] };
-const CONFIG: WalConfig = WalConfig { segment_bytes: 4096, spare_segments: 1, piece_bytes: 1536 };
+const CONFIG: WalConfig =
+    WalConfig { segment_bytes: 4096, spare_segments: 1, allocation_step_bytes: 1536 };
 /// The group for the record that is appended after recovery.
 const GROUP: GroupId = GroupId(77);
 
-type Outcome = Result<(Wal, Recovered), WalDamage>;
+type Outcome = Result<(Wal, RecoveredWal), WalError>;
 
 /// Runs the target on one input, in the format given in the module documentation.
 pub fn run(data: &[u8]) {
     let Some((flags, segments)) = data.split_first() else { return };
-    let built = flags & BUILT != 0;
-    let segments = if built { log_builder::segments(segments, OWNER) } else { split(segments) };
+    let is_generated = flags & GENERATED != 0;
+    let segments =
+        if is_generated { log_builder::segments(segments, OWNER) } else { split(segments) };
     let mut disk = MemoryDisk::default();
     for (seq, mut bytes) in segments {
-        if built || flags & REPAIR != 0 {
+        if is_generated || flags & REPAIR != 0 {
             repair(seq, &mut bytes);
         }
         disk.put(format!("wal/{seq:016x}"), bytes);
     }
-    let Ok((_, first)) = recovered(&mut disk) else { return };
+    let Ok((_, first)) = recover_wal(&mut disk) else { return };
     check_contiguous(&first);
     if first.durable.0 >= u64::MAX >> 1 {
         // This is the highest LSN that recovery accepts, so no record can be appended.
         return;
     }
-    let (wal, second) = recovered(&mut disk).expect("a second recovery must succeed");
+    let (wal, second) = recover_wal(&mut disk).expect("a second recovery must succeed");
     assert_eq!((&first.groups, first.durable), (&second.groups, second.durable));
-    go_on(wal, &mut disk);
-    let (_, third) = recovered(&mut disk).expect("recovery must succeed after an append");
+    append_record(wal, &mut disk);
+    let (_, third) = recover_wal(&mut disk).expect("recovery must succeed after an append");
     assert_eq!(third.durable.0, first.durable.0 + 1, "one record was added");
     let mut expected = first.groups;
-    expected.entry(GROUP).or_default().hard_state = added().1;
+    expected.entry(GROUP).or_default().hard_state = appended_record().1;
     for (id, group) in expected {
         // Recovery may omit a group that has no state.
         let found = third.groups.get(&id).cloned().unwrap_or_default();
-        assert_eq!(needed(found), needed(group), "of group {id}");
+        assert_eq!(without_older_marks(found), without_older_marks(group), "of group {id}");
     }
 }
 
@@ -83,22 +85,22 @@ fn repair(seq: u64, segment: &mut [u8]) {
             continue;
         }
         batch[8..16].copy_from_slice(&seq.to_le_bytes());
-        batch[32..CHECKED].copy_from_slice(&SALT.to_le_bytes());
+        batch[32..CHECKSUM_OFFSET].copy_from_slice(&SALT.to_le_bytes());
         let len = u32::from_le_bytes([batch[28], batch[29], batch[30], batch[31]]) as usize;
         let Some(payload) = batch.get(HEADER..HEADER + len) else { continue };
         let mut hasher = crc32fast::Hasher::new();
         hasher.update(&seq.to_le_bytes());
-        hasher.update(&batch[..CHECKED]);
+        hasher.update(&batch[..CHECKSUM_OFFSET]);
         hasher.update(payload);
-        batch[CHECKED..HEADER].copy_from_slice(&hasher.finalize().to_le_bytes());
+        batch[CHECKSUM_OFFSET..HEADER].copy_from_slice(&hasher.finalize().to_le_bytes());
     }
 }
 
-fn recovered(disk: &mut MemoryDisk) -> Outcome {
+fn recover_wal(disk: &mut MemoryDisk) -> Outcome {
     disk.block_on(|handle| recover(handle, OWNER, CONFIG, SALT))
 }
 
-fn check_contiguous(recovered: &Recovered) {
+fn check_contiguous(recovered: &RecoveredWal) {
     for (id, group) in &recovered.groups {
         for pair in group.entries.windows(2) {
             assert_eq!(pair[0].index.0 + 1, pair[1].index.0, "entries of group {id}");
@@ -115,21 +117,21 @@ fn check_contiguous(recovered: &Recovered) {
 
 /// Drops the older snapshot marks before a comparison. They may or may not survive, because only
 /// logs written by the real WAL repeat them in each segment header.
-fn needed(mut group: RecoveredGroup) -> RecoveredGroup {
+fn without_older_marks(mut group: RecoveredGroup) -> RecoveredGroup {
     group.older_marks.clear();
     group
 }
 
-fn added() -> (Record, HardState) {
+fn appended_record() -> (Record, HardState) {
     let state = HardState { term: Term(9), vote: InstanceId(0), commit: LogIndex(0) };
     (Record::HardState(GROUP, state), state)
 }
 
 /// Appends a record and executes the WAL's disk operations until it is durable.
-fn go_on(mut wal: Wal, disk: &mut MemoryDisk) {
+fn append_record(mut wal: Wal, disk: &mut MemoryDisk) {
     let executor = basalt_core::runtime::Executor::new();
     let handle = DiskHandle::new(executor.spawner());
-    let lsn = wal.append(&[added().0]);
+    let lsn = wal.append(&[appended_record().0]);
     drain(&mut wal, &handle, disk);
     assert_eq!(wal.durable(), lsn, "the appended record must be durable");
 }
@@ -142,7 +144,7 @@ fn drain(wal: &mut Wal, handle: &DiskHandle, disk: &mut MemoryDisk) {
             return;
         }
         for (id, op) in ops {
-            let event = wal.disk_done(id, &disk.carry_out(op), handle);
+            let event = wal.disk_done(id, &disk.execute(op), handle);
             assert!(matches!(event, WalEvent::Durable(_) | WalEvent::Progress), "{event:?}");
         }
         wal.flush(handle);
@@ -156,11 +158,11 @@ pub fn seeds() -> Seeds {
     let mut seeds = Seeds::new();
     for (name, batches) in [("empty", 0), ("one-batch", 1), ("three", 3), ("many-segments", 12)] {
         let mut disk = MemoryDisk::default();
-        let (mut wal, _) = recovered(&mut disk).expect("an empty disk is an empty log");
+        let (mut wal, _) = recover_wal(&mut disk).expect("an empty disk is an empty log");
         let executor = basalt_core::runtime::Executor::new();
         let handle = DiskHandle::new(executor.spawner());
         for number in 1..=batches {
-            wal.append(&history(number));
+            wal.append(&seed_batch(number));
             drain(&mut wal, &handle, &mut disk);
         }
         seeds.push((name.to_owned(), input(&disk)));
@@ -168,7 +170,7 @@ pub fn seeds() -> Seeds {
     seeds.push(("torn".into(), torn(&seeds[2].1)));
     for step in [1, 5, 37, 101, 183] {
         let choices = (0..120u8).map(|k| k.wrapping_mul(step));
-        seeds.push((format!("built-{step}"), [BUILT].into_iter().chain(choices).collect()));
+        seeds.push((format!("built-{step}"), [GENERATED].into_iter().chain(choices).collect()));
     }
     seeds
 }
@@ -181,7 +183,7 @@ fn torn(whole: &[u8]) -> Vec<u8> {
 }
 
 /// Returns the records for the one-based batch `number` of a seed.
-fn history(number: u64) -> Vec<Record> {
+fn seed_batch(number: u64) -> Vec<Record> {
     let (group, index) = (GroupId(1 + number % 2), LogIndex(1 + (number - 1) / 2));
     let data = Bytes::from(vec![number as u8; 300]);
     let entry = LogEntry { index, term: Term(2), kind: 1, data };

@@ -89,87 +89,84 @@ pub struct Arguments {
 /// Returns a one-line message if the options conflict, the history cannot be read or checked, or an
 /// output file cannot be written.
 pub fn run(arguments: &Arguments) -> Result<bool, String> {
-    let promised = promised(arguments)?;
-    let clock = Clock::start();
+    let expected_model = required_model(arguments)?;
+    let clock = Stopwatch::start();
     let (history, bytes) = read(arguments)?;
     let reading = clock.stop();
-    let clock = Clock::start();
+    let clock = Stopwatch::start();
     let verdict = check(arguments, &history)?;
     let checking = clock.stop();
-    draw_all(arguments, &history, &verdict)?;
-    let is_valid = match promised {
+    write_reports(arguments, &history, &verdict)?;
+    let is_valid = match expected_model {
         Some(model) => verdict.satisfies(model),
         None => verdict.is_clean(),
     };
-    print(&verdict, promised, is_valid)?;
+    print(&verdict, expected_model, is_valid)?;
     let megabytes = bytes as f64 / 1e6;
     let Statistics { operations, keys, edges, components } = verdict.statistics;
     eprintln!(
         "{}; read {megabytes:.1} MB in {} ({} MB/s); checked {operations} operations in {} \
          ({} k/s), {keys} keys, {edges} edges, {components} components; peak memory {} MB",
-        machine(),
+        cpu_description(),
         reading.seconds(),
         reading.rate(megabytes),
         checking.seconds(),
         checking.rate(operations as f64 / 1e3),
-        memory_bytes_max() / 1_000_000,
+        peak_memory_bytes() / 1_000_000,
     );
     Ok(is_valid)
 }
 
 /// The wall-clock time and process CPU time at which a phase of the check started.
-struct Clock {
+struct Stopwatch {
     wall: Instant,
-    processor_s: f64,
+    cpu_s: f64,
 }
 
 /// The duration of a phase, in seconds of wall-clock time and of CPU time. CPU time is the more
 /// reliable measure on a busy machine.
-struct Took {
+struct Elapsed {
     wall_s: f64,
-    processor_s: f64,
+    cpu_s: f64,
 }
 
-impl Clock {
-    fn start() -> Clock {
-        Clock { wall: Instant::now(), processor_s: processor_s() }
+impl Stopwatch {
+    fn start() -> Stopwatch {
+        Stopwatch { wall: Instant::now(), cpu_s: processor_s() }
     }
 
-    fn stop(&self) -> Took {
-        Took {
-            wall_s: self.wall.elapsed().as_secs_f64(),
-            processor_s: processor_s() - self.processor_s,
-        }
+    fn stop(&self) -> Elapsed {
+        Elapsed { wall_s: self.wall.elapsed().as_secs_f64(), cpu_s: processor_s() - self.cpu_s }
     }
 }
 
-impl Took {
+impl Elapsed {
     fn seconds(&self) -> String {
-        format!("{:.2} s, {:.2} s CPU", self.wall_s, self.processor_s)
+        format!("{:.2} s, {:.2} s CPU", self.wall_s, self.cpu_s)
     }
 
     /// Formats `amount` per second of wall-clock time and per second of CPU time.
     fn rate(&self, amount: f64) -> String {
         const SHORTEST_S: f64 = 0.01;
         let rate = |seconds: f64| amount / seconds.max(SHORTEST_S);
-        format!("{:.0} wall, {:.0} CPU", rate(self.wall_s), rate(self.processor_s))
+        format!("{:.0} wall, {:.0} CPU", rate(self.wall_s), rate(self.cpu_s))
     }
 }
 
 /// Returns the CPU time used by all threads of this process, in seconds, or 0 if `/proc` is
 /// unavailable.
 fn processor_s() -> f64 {
-    const TICKS_A_SECOND: f64 = 100.0;
+    const TICKS_PER_SECOND: f64 = 100.0;
     let text = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
     // The parenthesized command name may contain spaces, so parsing starts after it. It is followed
     // by the state, ten numeric fields, and then the user and system times (see proc(5)).
     let fields = text.rsplit(") ").next().unwrap_or_default().split(' ').skip(11);
     let ticks: f64 = fields.take(2).filter_map(|field| field.parse::<f64>().ok()).sum();
-    ticks / TICKS_A_SECOND
+    ticks / TICKS_PER_SECOND
 }
 
 /// Returns the peak resident set size of this process in bytes, or 0 if `/proc` is unavailable.
-fn memory_bytes_max() -> u64 {
+fn peak_memory_bytes() -> u64 {
     let text = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let line = text.lines().find_map(|line| line.strip_prefix("VmHWM:"));
     let kib = line.and_then(|line| line.trim().strip_suffix(" kB")?.parse::<u64>().ok());
@@ -178,8 +175,8 @@ fn memory_bytes_max() -> u64 {
 
 /// Returns the consistency model to check against, or `None` for a workload that checks an
 /// invariant instead. Fails if `--consistency` is unknown or does not apply to the workload.
-fn promised(arguments: &Arguments) -> Result<Option<Model>, String> {
-    let fits = |model: Model| match arguments.model {
+fn required_model(arguments: &Arguments) -> Result<Option<Model>, String> {
+    let applies = |model: Model| match arguments.model {
         Workload::Register => model == Model::Linearizable,
         Workload::ListAppend
         | Workload::RwRegister
@@ -190,10 +187,10 @@ fn promised(arguments: &Arguments) -> Result<Option<Model>, String> {
     match (&arguments.consistency, arguments.model) {
         (Some(name), _) => {
             let known = Model::TRANSACTIONAL.map(|model| model.name()).join(", ");
-            let model = Model::named(name).ok_or_else(|| {
+            let model = Model::from_name(name).ok_or_else(|| {
                 format!("unknown consistency model {name}; expected one of {known}, linearizable")
             })?;
-            match fits(model) {
+            match applies(model) {
                 true => Ok(Some(model)),
                 false => Err(format!("consistency model {name} does not apply to this workload")),
             }
@@ -211,12 +208,12 @@ fn promised(arguments: &Arguments) -> Result<Option<Model>, String> {
 }
 
 /// A reader that counts the bytes read through it.
-struct Counted<R> {
+struct CountingReader<R> {
     source: R,
     bytes: u64,
 }
 
-impl<R: Read> Read for Counted<R> {
+impl<R: Read> Read for CountingReader<R> {
     fn read(&mut self, buffer: &mut [u8]) -> std::io::Result<usize> {
         let count = self.source.read(buffer)?;
         self.bytes += count as u64;
@@ -242,7 +239,7 @@ fn read(arguments: &Arguments) -> Result<(History, u64), String> {
         Some(_) => Format::JsonLines,
         None => guess_format(&path.to_string_lossy(), &head),
     };
-    let mut counted = Counted { source: head.as_slice().chain(source), bytes: 0 };
+    let mut counted = CountingReader { source: head.as_slice().chain(source), bytes: 0 };
     let history = match threads(arguments) {
         1 => read_history(&mut counted, format),
         _ => read_history_on_two_threads(&mut counted, format),
@@ -276,10 +273,14 @@ fn check(arguments: &Arguments, history: &History) -> Result<Verdict, String> {
     .map_err(|error| format!("{}: {error}", arguments.file.display()))
 }
 
-fn draw_all(arguments: &Arguments, history: &History, verdict: &Verdict) -> Result<(), String> {
-    let write = |path: &Option<PathBuf>, picture: &dyn Fn() -> String| match path {
+fn write_reports(
+    arguments: &Arguments,
+    history: &History,
+    verdict: &Verdict,
+) -> Result<(), String> {
+    let write = |path: &Option<PathBuf>, render: &dyn Fn() -> String| match path {
         None => Ok(()),
-        Some(path) => std::fs::write(path, picture())
+        Some(path) => std::fs::write(path, render())
             .map_err(|error| format!("cannot write {}: {error}", path.display())),
     };
     write(&arguments.dot, &|| render::dot(history, verdict))?;
@@ -290,19 +291,24 @@ fn draw_all(arguments: &Arguments, history: &History, verdict: &Verdict) -> Resu
 
 /// Prints the verdict to stdout, followed by a `valid` or `invalid` line. An `invalid` line lists
 /// the anomalies that `expected_model` forbids, or all anomalies if it is `None`.
-pub fn print(verdict: &Verdict, promised: Option<Model>, is_valid: bool) -> Result<(), String> {
+pub fn print(
+    verdict: &Verdict,
+    expected_model: Option<Model>,
+    is_valid: bool,
+) -> Result<(), String> {
     let mut text = verdict.to_string();
-    let promise = promised.map_or_else(String::new, |model| format!(" under {}", model.name()));
+    let suffix =
+        expected_model.map_or_else(String::new, |model| format!(" under {}", model.name()));
     if is_valid {
-        text += &format!("valid{promise}\n");
+        text += &format!("valid{suffix}\n");
     } else {
         let forbidden = verdict
             .counts
             .iter()
             .map(|(kind, _)| *kind)
-            .filter(|kind| promised.is_none_or(|model| model.forbids(*kind)));
+            .filter(|kind| expected_model.is_none_or(|model| model.forbids(*kind)));
         let names: Vec<&str> = forbidden.map(|kind| kind.name()).collect();
-        text += &format!("invalid{promise}: {}\n", names.join(", "));
+        text += &format!("invalid{suffix}: {}\n", names.join(", "));
     }
     match std::io::stdout().write_all(text.as_bytes()) {
         // A broken pipe is not an error, because a reader such as `head` may exit early.
@@ -314,7 +320,7 @@ pub fn print(verdict: &Verdict, promised: Option<Model>, is_valid: bool) -> Resu
 }
 
 /// Returns the core count and CPU model for the timing report.
-fn machine() -> String {
+fn cpu_description() -> String {
     let text = std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
     let model = text.lines().find_map(|line| line.strip_prefix("model name")?.split(": ").nth(1));
     format!("{} × {}", cores(), model.unwrap_or("unknown CPU"))

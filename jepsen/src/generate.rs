@@ -69,7 +69,7 @@ pub struct Arguments {
 /// Generates a history and writes it to the output file. Returns a one-line message if the engine
 /// is unknown or the write fails.
 pub fn run(arguments: &Arguments) -> Result<(), String> {
-    let engine = Engine::named(&arguments.engine).ok_or_else(|| {
+    let engine = Engine::from_name(&arguments.engine).ok_or_else(|| {
         let known = Engine::ALL.map(Engine::name).join(", ");
         format!("unknown engine {}; expected one of {known}", arguments.engine)
     })?;

@@ -35,6 +35,6 @@ pub use transaction::{
     check_closed_predicate, check_list_append, check_long_fork, check_rw_register,
 };
 pub use verdict::{
-    Anomaly, AnomalyKind, CheckError, CheckOptions, CycleClass, CycleEdge, EdgeReason, Family,
+    Anomaly, AnomalyKind, CheckError, CheckOptions, CycleClass, CycleEdge, CycleFamily, EdgeReason,
     Model, Statistics, Verdict,
 };

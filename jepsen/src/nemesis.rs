@@ -10,14 +10,14 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use crate::rng::Dice;
+use crate::rng::SeededRng;
 
 /// Number of data centers across which the nodes are distributed.
-pub const DATA_CENTRES: usize = 3;
+pub const DATA_CENTERS: usize = 3;
 
 /// Returns the data center of a node. Nodes and data centers are numbered from 0.
-pub fn data_centre(node: usize) -> usize {
-    node % DATA_CENTRES
+pub fn data_center(node: usize) -> usize {
+    node % DATA_CENTERS
 }
 
 /// A category of faults that `--nemesis` can enable.
@@ -30,7 +30,7 @@ pub enum FaultKind {
     /// Partitions the network between nodes, possibly in one direction only.
     Partition,
     /// Isolates one data center from the others.
-    DataCentre,
+    DataCenter,
     /// Fills a node's disk and restarts the node on the full disk.
     Disk,
     /// Expels a node or deletes its data, and starts a new node in its place.
@@ -42,7 +42,7 @@ impl FaultKind {
         FaultKind::Kill,
         FaultKind::Pause,
         FaultKind::Partition,
-        FaultKind::DataCentre,
+        FaultKind::DataCenter,
         FaultKind::Disk,
         FaultKind::Member,
     ];
@@ -52,7 +52,7 @@ impl FaultKind {
             FaultKind::Kill => "kill",
             FaultKind::Pause => "pause",
             FaultKind::Partition => "partition",
-            FaultKind::DataCentre => "dc",
+            FaultKind::DataCenter => "dc",
             FaultKind::Disk => "disk",
             FaultKind::Member => "member",
         }
@@ -87,7 +87,7 @@ pub struct Episode {
     pub ends: Duration,
     pub fault: Fault,
     /// A human-readable description of the fault.
-    pub words: String,
+    pub description: String,
 }
 
 /// Upper limit on the fault-free periods at the start and end of a run, each of which otherwise
@@ -104,64 +104,64 @@ const PAUSE_BETWEEN_MS: (usize, usize) = (300, 4_000);
 pub fn plan(seed: u64, kinds: &[FaultKind], nodes: usize, length: Duration) -> Vec<Episode> {
     let quiet = (length / QUIET_SHARE).min(QUIET_MAX);
     let end = length - quiet;
-    let mut dice = Dice::new(seed);
+    let mut rng = SeededRng::new(seed);
     let mut episodes = Vec::new();
-    let mut turn = Vec::new();
+    let mut remaining_kinds = Vec::new();
     let mut at = quiet;
     // Cap the durations so that every kind gets a share of even a short run.
     let share_ms = (end.saturating_sub(quiet) / (kinds.len().max(1) as u32)).as_millis() as usize;
     while !kinds.is_empty() {
-        if turn.is_empty() {
-            turn = kinds.to_vec();
+        if remaining_kinds.is_empty() {
+            remaining_kinds = kinds.to_vec();
         }
-        let kind = turn.swap_remove(dice.roll(turn.len()));
-        let ends = at + draw_ms(&mut dice, FAULT_MS, share_ms * 3 / 4);
+        let kind = remaining_kinds.swap_remove(rng.below(remaining_kinds.len()));
+        let ends = at + random_duration(&mut rng, FAULT_MS, share_ms * 3 / 4);
         if ends > end {
             break;
         }
-        let (fault, words) = draw_fault(&mut dice, kind, nodes);
-        episodes.push(Episode { begins: at, ends, fault, words });
-        at = ends + draw_ms(&mut dice, PAUSE_BETWEEN_MS, share_ms / 4);
+        let (fault, description) = random_fault(&mut rng, kind, nodes);
+        episodes.push(Episode { begins: at, ends, fault, description });
+        at = ends + random_duration(&mut rng, PAUSE_BETWEEN_MS, share_ms / 4);
     }
     episodes
 }
 
 /// Returns a random duration within `range`, in milliseconds. The upper end is lowered to `limit`,
 /// but never below the lower end.
-fn draw_ms(dice: &mut Dice, range: (usize, usize), most: usize) -> Duration {
-    let high = range.1.min(most).max(range.0 + 1);
-    Duration::from_millis((range.0 + dice.roll(high - range.0)) as u64)
+fn random_duration(rng: &mut SeededRng, range: (usize, usize), limit: usize) -> Duration {
+    let high = range.1.min(limit).max(range.0 + 1);
+    Duration::from_millis((range.0 + rng.below(high - range.0)) as u64)
 }
 
-fn draw_fault(dice: &mut Dice, kind: FaultKind, nodes: usize) -> (Fault, String) {
+fn random_fault(rng: &mut SeededRng, kind: FaultKind, nodes: usize) -> (Fault, String) {
     match kind {
         FaultKind::Kill => {
-            let victims = draw_victims(dice, nodes);
-            let words = format!("kill {}", names(&victims));
-            (Fault::Kill(victims), words)
+            let victims = random_victims(rng, nodes);
+            let description = format!("kill {}", names(&victims));
+            (Fault::Kill(victims), description)
         }
         FaultKind::Pause => {
-            let victims = draw_victims(dice, nodes);
-            let words = format!("pause {}", names(&victims));
-            (Fault::Pause(victims), words)
+            let victims = random_victims(rng, nodes);
+            let description = format!("pause {}", names(&victims));
+            (Fault::Pause(victims), description)
         }
         FaultKind::Partition => {
-            let (links, words) = draw_partition(dice, nodes);
-            (Fault::Cut(links), words)
+            let (links, description) = random_partition(rng, nodes);
+            (Fault::Cut(links), description)
         }
-        FaultKind::DataCentre => {
-            let centre = dice.roll(DATA_CENTRES.min(nodes));
-            let inside = (0..nodes).filter(|&node| data_centre(node) == centre).collect();
-            let words = format!("isolate data center dc{} ({})", centre + 1, names(&inside));
-            (Fault::Cut(apart(&inside, &complement(&inside, nodes))), words)
+        FaultKind::DataCenter => {
+            let center = rng.below(DATA_CENTERS.min(nodes));
+            let inside = (0..nodes).filter(|&node| data_center(node) == center).collect();
+            let description = format!("isolate data center dc{} ({})", center + 1, names(&inside));
+            (Fault::Cut(links_between(&inside, &complement(&inside, nodes))), description)
         }
         FaultKind::Disk => {
-            let node = dice.roll(nodes);
+            let node = rng.below(nodes);
             (Fault::FillDisk(node), format!("fill the disk of n{} and restart it", node + 1))
         }
         FaultKind::Member => {
-            let node = dice.roll(nodes);
-            match dice.roll(2) {
+            let node = rng.below(nodes);
+            match rng.below(2) {
                 0 => (Fault::Expel(node), format!("expel and replace n{}", node + 1)),
                 _ => (Fault::LoseData(node), format!("wipe and replace n{}", node + 1)),
             }
@@ -171,52 +171,52 @@ fn draw_fault(dice: &mut Dice, kind: FaultKind, nodes: usize) -> (Fault, String)
 
 /// Chooses the nodes to kill or pause: usually one, but sometimes a data center, a random subset or
 /// all nodes.
-fn draw_victims(dice: &mut Dice, nodes: usize) -> BTreeSet<usize> {
-    match dice.roll(8) {
+fn random_victims(rng: &mut SeededRng, nodes: usize) -> BTreeSet<usize> {
+    match rng.below(8) {
         0 => (0..nodes).collect(),
-        1 => draw_part(dice, nodes),
+        1 => random_subset(rng, nodes),
         2 | 3 => {
-            let centre = dice.roll(DATA_CENTRES.min(nodes));
-            (0..nodes).filter(|&node| data_centre(node) == centre).collect()
+            let center = rng.below(DATA_CENTERS.min(nodes));
+            (0..nodes).filter(|&node| data_center(node) == center).collect()
         }
-        _ => BTreeSet::from([dice.roll(nodes)]),
+        _ => BTreeSet::from([rng.below(nodes)]),
     }
 }
 
 /// Returns a random nonempty subset of the nodes, which is a proper subset if there is more than
 /// one node.
-fn draw_part(dice: &mut Dice, nodes: usize) -> BTreeSet<usize> {
-    let count = 1 + dice.roll(nodes.max(2) - 1);
+fn random_subset(rng: &mut SeededRng, nodes: usize) -> BTreeSet<usize> {
+    let count = 1 + rng.below(nodes.max(2) - 1);
     let mut rest: Vec<usize> = (0..nodes).collect();
-    (0..count).map(|_| rest.swap_remove(dice.roll(rest.len()))).collect()
+    (0..count).map(|_| rest.swap_remove(rng.below(rest.len()))).collect()
 }
 
-fn draw_partition(dice: &mut Dice, nodes: usize) -> (BTreeSet<Link>, String) {
-    let one = BTreeSet::from([dice.roll(nodes)]);
+fn random_partition(rng: &mut SeededRng, nodes: usize) -> (BTreeSet<Link>, String) {
+    let one = BTreeSet::from([rng.below(nodes)]);
     let others = complement(&one, nodes);
-    match dice.roll(6) {
+    match rng.below(6) {
         0 => {
-            let half = draw_part(dice, nodes);
+            let half = random_subset(rng, nodes);
             let rest = complement(&half, nodes);
-            let words = format!("partition {} from {}", names(&half), names(&rest));
-            (apart(&half, &rest), words)
+            let description = format!("partition {} from {}", names(&half), names(&rest));
+            (links_between(&half, &rest), description)
         }
         1 if nodes > 2 => {
-            let sides = draw_part(dice, nodes);
-            let bridge = dice.roll(nodes);
+            let sides = random_subset(rng, nodes);
+            let bridge = rng.below(nodes);
             let without = |mut side: BTreeSet<usize>| {
                 side.remove(&bridge);
                 side
             };
             let (half, rest) = (without(sides.clone()), without(complement(&sides, nodes)));
             let (half_names, rest_names) = (names(&half), names(&rest));
-            let words =
+            let description =
                 format!("partition {half_names} from {rest_names}, bridged by n{}", bridge + 1);
-            (apart(&half, &rest), words)
+            (links_between(&half, &rest), description)
         }
         2 => (links(&one, &others), format!("block traffic from {}", names(&one))),
         3 => (links(&others, &one), format!("block traffic to {}", names(&one))),
-        _ => (apart(&one, &others), format!("isolate {}", names(&one))),
+        _ => (links_between(&one, &others), format!("isolate {}", names(&one))),
     }
 }
 
@@ -230,7 +230,7 @@ fn links(from: &BTreeSet<usize>, to: &BTreeSet<usize>) -> BTreeSet<Link> {
 }
 
 /// Returns the links in both directions between two sets of nodes.
-fn apart(one: &BTreeSet<usize>, other: &BTreeSet<usize>) -> BTreeSet<Link> {
+fn links_between(one: &BTreeSet<usize>, other: &BTreeSet<usize>) -> BTreeSet<Link> {
     &links(one, other) | &links(other, one)
 }
 
@@ -244,10 +244,10 @@ mod tests {
     use super::*;
 
     const KINDS: [FaultKind; 4] =
-        [FaultKind::Kill, FaultKind::Pause, FaultKind::Partition, FaultKind::DataCentre];
+        [FaultKind::Kill, FaultKind::Pause, FaultKind::Partition, FaultKind::DataCenter];
 
     #[test]
-    fn a_seed_has_its_plan() {
+    fn schedule_is_determined_by_seed() {
         let of_seed = |seed| plan(seed, &KINDS, 6, Duration::from_secs(120));
         assert_eq!(of_seed(1), of_seed(1));
         assert_ne!(of_seed(1), of_seed(2));
@@ -271,23 +271,23 @@ mod tests {
     }
 
     #[test]
-    fn each_kind_has_its_turn_in_twenty_seconds() {
+    fn each_kind_occurs_within_twenty_seconds() {
         let kinds = [FaultKind::Kill, FaultKind::Pause, FaultKind::Partition];
         for seed in 0..100 {
             let episodes = plan(seed, &kinds, 6, Duration::from_secs(20));
-            let is_there = |is: fn(&Fault) -> bool| episodes.iter().any(|e| is(&e.fault));
-            assert!(is_there(|fault| matches!(fault, Fault::Kill(_))), "seed {seed}");
-            assert!(is_there(|fault| matches!(fault, Fault::Pause(_))), "seed {seed}");
-            assert!(is_there(|fault| matches!(fault, Fault::Cut(_))), "seed {seed}");
+            let occurs = |is: fn(&Fault) -> bool| episodes.iter().any(|e| is(&e.fault));
+            assert!(occurs(|fault| matches!(fault, Fault::Kill(_))), "seed {seed}");
+            assert!(occurs(|fault| matches!(fault, Fault::Pause(_))), "seed {seed}");
+            assert!(occurs(|fault| matches!(fault, Fault::Cut(_))), "seed {seed}");
         }
     }
 
     #[test]
-    fn a_data_centre_is_cut_off_both_ways_and_whole_inside() {
-        let mut dice = Dice::new(3);
-        let (fault, words) = draw_fault(&mut dice, FaultKind::DataCentre, 6);
+    fn data_center_fault_cuts_only_external_links() {
+        let mut rng = SeededRng::new(3);
+        let (fault, description) = random_fault(&mut rng, FaultKind::DataCenter, 6);
         let Fault::Cut(links) = fault else { panic!("{fault:?}") };
-        assert_eq!(links.len(), 2 * 2 * 4, "{words}: {links:?}");
-        assert!(links.iter().all(|link| data_centre(link.from) != data_centre(link.to)));
+        assert_eq!(links.len(), 2 * 2 * 4, "{description}: {links:?}");
+        assert!(links.iter().all(|link| data_center(link.from) != data_center(link.to)));
     }
 }

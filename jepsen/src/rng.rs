@@ -3,11 +3,11 @@
 
 /// A SplitMix64 generator. Not suitable for cryptography.
 #[derive(Clone, Debug)]
-pub struct Dice(u64);
+pub struct SeededRng(u64);
 
-impl Dice {
-    pub fn new(seed: u64) -> Dice {
-        Dice(seed)
+impl SeededRng {
+    pub fn new(seed: u64) -> SeededRng {
+        SeededRng(seed)
     }
 
     fn next(&mut self) -> u64 {
@@ -18,8 +18,8 @@ impl Dice {
     }
 
     /// Returns a uniformly distributed number in `0..bound`. `bound` must be positive.
-    pub fn roll(&mut self, sides: usize) -> usize {
-        ((u128::from(self.next()) * sides as u128) >> 64) as usize
+    pub fn below(&mut self, bound: usize) -> usize {
+        ((u128::from(self.next()) * bound as u128) >> 64) as usize
     }
 
     /// Returns true with the given probability, from 0.0 to 1.0.

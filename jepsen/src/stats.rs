@@ -5,7 +5,7 @@ use crate::history::{History, NEVER, Outcome};
 /// Outcome counts of the operations that completed in one time window, and the latency of the
 /// successful ones.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Figures {
+pub struct WindowStats {
     pub ok: usize,
     pub failed: usize,
     pub unknown: usize,
@@ -22,32 +22,33 @@ pub struct Latency {
 
 /// Groups operations by completion time into consecutive windows of `width_ns`, starting at time 0,
 /// and returns the statistics of each window. Operations that never completed are not counted.
-pub fn figures(history: &History, width_ns: i64) -> Vec<Figures> {
+pub fn window_stats(history: &History, width_ns: i64) -> Vec<WindowStats> {
     let ended = history.operations().filter(|(_, operation)| operation.completed != NEVER);
-    let mut windows: Vec<(Figures, Vec<i64>)> = Vec::new();
+    let mut windows: Vec<(WindowStats, Vec<i64>)> = Vec::new();
     for (_, operation) in ended {
         let window = (operation.completed_ns.max(0) / width_ns) as usize;
         if windows.len() <= window {
             windows.resize_with(window + 1, Default::default);
         }
-        let (figures, latencies) = &mut windows[window];
+        let (stats, latencies) = &mut windows[window];
         match operation.outcome {
             Outcome::Ok => {
-                figures.ok += 1;
+                stats.ok += 1;
                 latencies.push(operation.completed_ns - operation.invoked_ns);
             }
-            Outcome::Fail => figures.failed += 1,
-            Outcome::Info => figures.unknown += 1,
+            Outcome::Fail => stats.failed += 1,
+            Outcome::Info => stats.unknown += 1,
         }
     }
-    let finished = windows
-        .into_iter()
-        .map(|(figures, latencies)| Figures { latency: Latency::of(latencies), ..figures });
+    let finished = windows.into_iter().map(|(stats, latencies)| WindowStats {
+        latency: Latency::from_samples(latencies),
+        ..stats
+    });
     finished.collect()
 }
 
 impl Latency {
-    fn of(mut latencies: Vec<i64>) -> Latency {
+    fn from_samples(mut latencies: Vec<i64>) -> Latency {
         latencies.sort_unstable();
         let at = |percent: usize| {
             let rank = (latencies.len() * percent).div_ceil(100).max(1);
@@ -58,14 +59,14 @@ impl Latency {
 }
 
 /// The sorted completion times of all successful operations, in nanoseconds.
-pub struct Successes(Vec<i64>);
+pub struct SuccessTimes(Vec<i64>);
 
-impl Successes {
-    pub fn of(history: &History) -> Successes {
+impl SuccessTimes {
+    pub fn from_history(history: &History) -> SuccessTimes {
         let ok = history.operations().filter(|(_, operation)| operation.outcome == Outcome::Ok);
         let mut times: Vec<i64> = ok.map(|(_, operation)| operation.completed_ns).collect();
         times.sort_unstable();
-        Successes(times)
+        SuccessTimes(times)
     }
 
     /// Returns the length of the longest interval between `from_ns` and `until_ns` in which no
@@ -80,13 +81,13 @@ impl Successes {
 
     /// Returns the longest stall before `until_ns`. A stall is the length of an interval without a
     /// successful operation, minus its overlap with the `(start, end)` intervals in `faults`.
-    pub fn longest_stall_ns(&self, broken: &[(i64, i64)], until_ns: i64) -> i64 {
+    pub fn longest_stall_ns(&self, faults: &[(i64, i64)], until_ns: i64) -> i64 {
         let inside = self.0.iter().copied().take_while(|&time| time < until_ns);
         let mut last = 0;
         let stalls = inside.chain([until_ns]).map(|time| {
             let from = std::mem::replace(&mut last, time);
             let inside = |&(begins, ends): &(i64, i64)| (ends.min(time) - begins.max(from)).max(0);
-            time - from - broken.iter().map(inside).sum::<i64>()
+            time - from - faults.iter().map(inside).sum::<i64>()
         });
         stalls.max().unwrap_or(0)
     }
@@ -110,19 +111,19 @@ mod tests {
     }
 
     #[test]
-    fn operations_count_where_they_end() {
+    fn operations_are_counted_by_completion_time() {
         let ends = [(5, Outcome::Ok), (7, Outcome::Ok), (8, Outcome::Fail), (31, Outcome::Info)];
-        let windows = figures(&history(&ends), 10);
+        let windows = window_stats(&history(&ends), 10);
         let latency = Latency { p50_ns: 5, p99_ns: 7, max_ns: 7 };
-        assert_eq!(windows[0], Figures { ok: 2, failed: 1, unknown: 0, latency });
-        assert_eq!(windows[1..3], [Figures::default(); 2]);
-        assert_eq!(windows[3], Figures { unknown: 1, ..Figures::default() });
+        assert_eq!(windows[0], WindowStats { ok: 2, failed: 1, unknown: 0, latency });
+        assert_eq!(windows[1..3], [WindowStats::default(); 2]);
+        assert_eq!(windows[3], WindowStats { unknown: 1, ..WindowStats::default() });
     }
 
     #[test]
-    fn a_gap_is_cut_at_the_ends_of_what_is_asked() {
+    fn gap_is_clamped_to_requested_interval() {
         let ends = [(10, Outcome::Ok), (50, Outcome::Fail), (60, Outcome::Ok), (65, Outcome::Ok)];
-        let successes = Successes::of(&history(&ends));
+        let successes = SuccessTimes::from_history(&history(&ends));
         assert_eq!(successes.longest_gap_ns(0, 100), 50);
         assert_eq!(successes.longest_gap_ns(20, 64), 40);
         assert_eq!(successes.longest_gap_ns(62, 100), 35);
@@ -130,9 +131,9 @@ mod tests {
     }
 
     #[test]
-    fn what_was_broken_is_no_stall() {
+    fn stall_excludes_fault_intervals() {
         let ends = [(10, Outcome::Ok), (60, Outcome::Ok), (65, Outcome::Ok)];
-        let successes = Successes::of(&history(&ends));
+        let successes = SuccessTimes::from_history(&history(&ends));
         assert_eq!(successes.longest_stall_ns(&[], 100), 50);
         assert_eq!(successes.longest_stall_ns(&[(5, 30), (40, 50)], 100), 35, "the last one");
         assert_eq!(successes.longest_stall_ns(&[(5, 30), (40, 50), (70, 90)], 100), 20);

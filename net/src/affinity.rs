@@ -6,27 +6,27 @@ use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 
 /// A set of CPU cores.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Cores(CpuSet);
+pub struct CpuAffinity(CpuSet);
 
-impl Cores {
+impl CpuAffinity {
     /// Returns the current thread's CPU affinity.
-    pub fn of_this_thread() -> io::Result<Cores> {
-        Ok(Cores(sched_getaffinity(None)?))
+    pub fn current() -> io::Result<CpuAffinity> {
+        Ok(CpuAffinity(sched_getaffinity(None)?))
     }
 
     /// Returns the set containing only `core`. Fails if the number exceeds the size of an affinity
     /// mask.
-    pub fn only(core: usize) -> io::Result<Cores> {
+    pub fn single(core: usize) -> io::Result<CpuAffinity> {
         if core >= CpuSet::MAX_CPU {
             return Err(io::ErrorKind::InvalidInput.into());
         }
         let mut cores = CpuSet::new();
         cores.set(core);
-        Ok(Cores(cores))
+        Ok(CpuAffinity(cores))
     }
 
     /// Pins the current thread to these cores. Fails if none of them is available to this process.
-    pub fn take(&self) -> io::Result<()> {
+    pub fn apply(&self) -> io::Result<()> {
         Ok(sched_setaffinity(None, &self.0)?)
     }
 }

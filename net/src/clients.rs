@@ -27,11 +27,11 @@ use basalt_core::runtime::{ConnKind, Event};
 use bytes::Bytes;
 
 use crate::counters::add;
-use crate::flow_control::Gate;
-use crate::inbox::{Inbox, Input, OutletId, READ_BYTES_MAX, step_back};
-use crate::platform::{Encryption, Listener, Platform, Writer, within};
-use crate::slab::Slots;
-use crate::write_buffer::Outlet;
+use crate::flow_control::FlowControl;
+use crate::inbox::{Inbox, READ_BYTES_MAX, ReactorInput, WriteBufferId, yield_once};
+use crate::platform::{Listener, Platform, TlsNegotiation, Writer, with_timeout};
+use crate::slab::ConnSlab;
+use crate::write_buffer::WriteBuffer;
 
 /// The number of written bytes at which a connection reports `Event::Flushed` without waiting for a
 /// tick.
@@ -42,46 +42,46 @@ const LINGER: Duration = Duration::from_secs(2);
 /// The delay before retrying a failed accept, for example when file descriptors are exhausted.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 /// The time within which a client must send its first message and complete any TLS handshake.
-const ADMITTED_WITHIN: Duration = Duration::from_secs(60);
+const NEGOTIATION_TIMEOUT: Duration = Duration::from_secs(60);
 /// The number of connections that a listener accepts before yielding to the reactor, which rejects
 /// any over the limit.
-const ACCEPTS_A_TURN: usize = 32;
+const ACCEPTS_PER_TURN: usize = 32;
 /// The maximum number of rejected connections that wait for their startup message before receiving
 /// the error. Further ones get the error at once and are closed, which the client may see as a
 /// reset.
 const REFUSALS_MAX: usize = 64;
 
 struct Client<W> {
-    outlet: Outlet<W>,
+    buffer: WriteBuffer<W>,
     /// The bytes written to the socket but not yet reported in `Event::Flushed`.
     unreported_bytes: usize,
     /// Whether the connection is in `Clients::report_pending`.
-    owed: bool,
+    is_report_pending: bool,
     dirty: bool,
-    end: End,
+    close_state: CloseState,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum End {
-    No,
+enum CloseState {
+    Open,
     /// The instance asked to close the connection once its write buffer is empty.
-    Wanted,
+    Requested,
     /// The instance has been notified that the connection is closed.
-    Told,
+    Reported,
 }
 
 /// The client connections of one reactor.
 pub struct Clients<P: Platform, M> {
     platform: P,
     inbox: Rc<Inbox<P, M>>,
-    slots: Slots<Client<P::Writer>>,
+    slots: ConnSlab<Client<P::Writer>>,
     /// The connections that need a flush at the end of this turn.
     dirty: Vec<ConnId>,
     /// The connections with unreported bytes, without duplicates. Entries may be stale.
-    owed: Vec<ConnId>,
+    report_pending: Vec<ConnId>,
     /// The connections closed by the client. They get one last flush at the end of the turn and are
     /// then removed.
-    leaving: Vec<ConnId>,
+    disconnected: Vec<ConnId>,
     connections_max: usize,
     refusals: Rc<()>,
 }
@@ -91,10 +91,10 @@ impl<P: Platform, M: 'static> Clients<P, M> {
         Clients {
             platform,
             inbox,
-            slots: Slots::default(),
+            slots: ConnSlab::default(),
             dirty: Vec::new(),
-            owed: Vec::new(),
-            leaving: Vec::new(),
+            report_pending: Vec::new(),
+            disconnected: Vec::new(),
             connections_max,
             refusals: Rc::new(()),
         }
@@ -113,13 +113,24 @@ impl<P: Platform, M: 'static> Clients<P, M> {
             self.refuse(reader, writer);
             return None;
         }
-        let gate = Rc::new(Gate::default());
-        let outlet = Outlet::new(Some(writer), gate.clone());
-        let client =
-            Client { outlet, unreported_bytes: 0, owed: false, dirty: false, end: End::No };
+        let flow_control = Rc::new(FlowControl::default());
+        let buffer = WriteBuffer::new(Some(writer), flow_control.clone());
+        let client = Client {
+            buffer,
+            unreported_bytes: 0,
+            is_report_pending: false,
+            dirty: false,
+            close_state: CloseState::Open,
+        };
         let conn = self.slots.insert(client)?;
         add(&self.inbox.counters.connections_accepted, 1);
-        self.platform.spawn(read(self.platform.clone(), self.inbox.clone(), conn, reader, gate));
+        self.platform.spawn(read(
+            self.platform.clone(),
+            self.inbox.clone(),
+            conn,
+            reader,
+            flow_control,
+        ));
         Some(Event::Accepted { conn, kind, remote: remote.into_boxed_str() })
     }
 
@@ -130,7 +141,7 @@ impl<P: Platform, M: 'static> Clients<P, M> {
             let (platform, inbox) = (self.platform.clone(), self.inbox.clone());
             self.platform.spawn(async move {
                 let _permit = permit;
-                tell_too_many(platform, inbox, reader, writer).await;
+                reject_too_many_clients(platform, inbox, reader, writer).await;
             });
         } else {
             let mut context = Context::from_waker(Waker::noop());
@@ -141,7 +152,7 @@ impl<P: Platform, M: 'static> Clients<P, M> {
 
     pub fn write(&mut self, conn: ConnId, bytes: Bytes) {
         let Some(client) = self.slots.get_mut(conn) else { return };
-        client.outlet.push(bytes);
+        client.buffer.push(bytes);
         if !client.dirty {
             client.dirty = true;
             self.dirty.push(conn);
@@ -150,22 +161,23 @@ impl<P: Platform, M: 'static> Clients<P, M> {
 
     pub fn close(&mut self, conn: ConnId) {
         let Some(client) = self.slots.get_mut(conn) else { return };
-        if client.end != End::No {
+        if client.close_state != CloseState::Open {
             return;
         }
-        client.end = End::Wanted;
+        client.close_state = CloseState::Requested;
         if !client.dirty {
             client.dirty = true;
             self.dirty.push(conn);
         }
         // A client that stops reading must not hold its connection forever. Shutting it down ends
         // the draining task, which reports the close.
-        let (platform, gate) = (self.platform.clone(), Rc::downgrade(client.outlet.gate()));
-        if !client.outlet.is_idle() {
+        let (platform, flow_control) =
+            (self.platform.clone(), Rc::downgrade(client.buffer.flow_control()));
+        if !client.buffer.is_idle() {
             self.platform.spawn(async move {
                 platform.sleep(LINGER).await;
-                if let Some(gate) = gate.upgrade() {
-                    gate.shut();
+                if let Some(flow_control) = flow_control.upgrade() {
+                    flow_control.shut_down();
                 }
             });
         }
@@ -173,30 +185,37 @@ impl<P: Platform, M: 'static> Clients<P, M> {
 
     pub fn throttle(&mut self, conn: ConnId, paused: bool) {
         if let Some(client) = self.slots.get_mut(conn) {
-            client.outlet.gate().set_paused(paused);
+            client.buffer.flow_control().set_paused(paused);
         }
     }
 
     /// Converts bytes read from a client into an event, unless the connection has been closed
     /// since.
-    pub fn heard(&mut self, conn: ConnId, bytes: Bytes) -> Option<Event<M>> {
-        self.slots.get_mut(conn).filter(|client| client.end != End::Told)?;
+    pub fn on_bytes(&mut self, conn: ConnId, bytes: Bytes) -> Option<Event<M>> {
+        self.slots.get_mut(conn).filter(|client| client.close_state != CloseState::Reported)?;
         Some(Event::Bytes { conn, bytes })
     }
 
     /// Handles a disconnect by the client. Output produced in this turn still gets one write
     /// attempt.
-    pub fn gone(&mut self, conn: ConnId) -> Option<Event<M>> {
-        let client = self.slots.get_mut(conn).filter(|client| client.end != End::Told)?;
-        client.end = End::Told;
-        self.leaving.push(conn);
+    pub fn on_disconnect(&mut self, conn: ConnId) -> Option<Event<M>> {
+        let client =
+            self.slots.get_mut(conn).filter(|client| client.close_state != CloseState::Reported)?;
+        client.close_state = CloseState::Reported;
+        self.disconnected.push(conn);
         Some(Event::Closed { conn })
     }
 
     /// Takes back the writer of a blocked connection after its draining task has written `bytes`.
-    pub fn drained(&mut self, conn: ConnId, writer: P::Writer, bytes: usize) -> Option<Event<M>> {
-        let client = self.slots.get_mut(conn).filter(|client| client.end != End::Told)?;
-        client.outlet.put_back(writer);
+    pub fn on_drained(
+        &mut self,
+        conn: ConnId,
+        writer: P::Writer,
+        bytes: usize,
+    ) -> Option<Event<M>> {
+        let client =
+            self.slots.get_mut(conn).filter(|client| client.close_state != CloseState::Reported)?;
+        client.buffer.set_writer(writer);
         if !client.dirty {
             client.dirty = true;
             self.dirty.push(conn);
@@ -209,11 +228,11 @@ impl<P: Platform, M: 'static> Clients<P, M> {
     /// Emits `Event::Flushed` for all unreported bytes. Called before a tick, when the state
     /// machine checks timeouts.
     pub fn report_flushed(&mut self, events: &mut Vec<Event<M>>) {
-        for conn in self.owed.drain(..) {
+        for conn in self.report_pending.drain(..) {
             let Some(client) = self.slots.get_mut(conn) else { continue };
-            client.owed = false;
+            client.is_report_pending = false;
             let bytes = std::mem::take(&mut client.unreported_bytes);
-            if bytes > 0 && client.end != End::Told {
+            if bytes > 0 && client.close_state != CloseState::Reported {
                 events.push(Event::Flushed { conn, bytes });
             }
         }
@@ -227,9 +246,9 @@ impl<P: Platform, M: 'static> Clients<P, M> {
             self.flush_one(conn, events);
         }
         self.dirty = dirty;
-        for conn in std::mem::take(&mut self.leaving) {
+        for conn in std::mem::take(&mut self.disconnected) {
             if let Some(client) = self.slots.remove(conn) {
-                client.outlet.gate().shut();
+                client.buffer.flow_control().shut_down();
             }
         }
     }
@@ -237,31 +256,33 @@ impl<P: Platform, M: 'static> Clients<P, M> {
     fn flush_one(&mut self, conn: ConnId, events: &mut Vec<Event<M>>) {
         let Some(client) = self.slots.get_mut(conn) else { return };
         client.dirty = false;
-        match client.outlet.flush(&self.platform, &self.inbox, || OutletId::Client(conn)) {
+        match client.buffer.flush(&self.platform, &self.inbox, || WriteBufferId::Client(conn)) {
             Ok(bytes) => {
                 add(&self.inbox.counters.client_bytes_sent, bytes);
                 client.unreported_bytes += bytes;
-                if client.unreported_bytes >= FLUSHED_BYTES_MIN && client.end != End::Told {
+                if client.unreported_bytes >= FLUSHED_BYTES_MIN
+                    && client.close_state != CloseState::Reported
+                {
                     let bytes = std::mem::take(&mut client.unreported_bytes);
                     events.push(Event::Flushed { conn, bytes });
-                } else if client.unreported_bytes > 0 && !client.owed {
-                    client.owed = true;
-                    self.owed.push(conn);
+                } else if client.unreported_bytes > 0 && !client.is_report_pending {
+                    client.is_report_pending = true;
+                    self.report_pending.push(conn);
                 }
-                if client.end == End::Wanted && client.outlet.is_idle() {
-                    client.outlet.shut_down();
-                    self.forget(conn, events);
+                if client.close_state == CloseState::Requested && client.buffer.is_idle() {
+                    client.buffer.shut_down();
+                    self.remove(conn, events);
                 }
             }
             // Removing the connection also stops its read task, if that is still running.
-            Err(_) => self.forget(conn, events),
+            Err(_) => self.remove(conn, events),
         }
     }
 
-    fn forget(&mut self, conn: ConnId, events: &mut Vec<Event<M>>) {
+    fn remove(&mut self, conn: ConnId, events: &mut Vec<Event<M>>) {
         if let Some(client) = self.slots.remove(conn) {
-            client.outlet.gate().shut();
-            if client.end != End::Told {
+            client.buffer.flow_control().shut_down();
+            if client.close_state != CloseState::Reported {
                 events.push(Event::Closed { conn });
             }
         }
@@ -275,23 +296,23 @@ pub async fn accept<P: Platform, M: 'static>(
     inbox: Rc<Inbox<P, M>>,
     listener: P::Listener,
     kind: ConnKind,
-    strangers_max: usize,
+    handshakes_max: usize,
 ) {
-    let strangers = Rc::new(());
+    let handshakes = Rc::new(());
     accept_each(&platform, &listener, |reader, writer, remote| {
-        if kind != ConnKind::Postgres || !platform.encrypts() {
-            return inbox.push(Input::Accepted { kind, reader, writer, remote });
+        if kind != ConnKind::Postgres || !platform.has_tls() {
+            return inbox.push(ReactorInput::Accepted { kind, reader, writer, remote });
         }
-        if Rc::strong_count(&strangers) > strangers_max {
+        if Rc::strong_count(&handshakes) > handshakes_max {
             return add(&inbox.counters.connections_refused, 1);
         }
-        let (at, inbox, stranger) = (platform.clone(), inbox.clone(), strangers.clone());
+        let (task_platform, inbox, permit) = (platform.clone(), inbox.clone(), handshakes.clone());
         platform.spawn(async move {
-            let _stranger = stranger;
-            let admitted = at.admit(Encryption::OnRequest, reader, writer);
-            match within(&at, ADMITTED_WITHIN, admitted).await {
+            let _permit = permit;
+            let admitted = task_platform.negotiate_tls(TlsNegotiation::SslRequest, reader, writer);
+            match with_timeout(&task_platform, NEGOTIATION_TIMEOUT, admitted).await {
                 Some(Ok((reader, writer))) => {
-                    inbox.push(Input::Accepted { kind, reader, writer, remote });
+                    inbox.push(ReactorInput::Accepted { kind, reader, writer, remote });
                 }
                 Some(Err(error)) => {
                     tracing::debug!(remote, %error, "TLS negotiation with client failed")
@@ -310,11 +331,11 @@ pub async fn accept_each<P: Platform>(
     mut take: impl FnMut(P::Reader, P::Writer, String),
 ) {
     let mut failing = false;
-    let mut taken = 0;
+    let mut accepted = 0;
     loop {
-        taken += 1;
-        if taken % ACCEPTS_A_TURN == 0 {
-            step_back().await;
+        accepted += 1;
+        if accepted % ACCEPTS_PER_TURN == 0 {
+            yield_once().await;
         }
         match listener.accept().await {
             Ok((reader, writer, remote)) => {
@@ -334,10 +355,10 @@ pub async fn accept_each<P: Platform>(
     }
 }
 
-enum Heard {
+enum ReadOutcome {
     Bytes(Bytes),
-    Gone,
-    Shut,
+    Disconnected,
+    ShutDown,
 }
 
 async fn read<P: Platform, M: 'static>(
@@ -345,28 +366,30 @@ async fn read<P: Platform, M: 'static>(
     inbox: Rc<Inbox<P, M>>,
     conn: ConnId,
     mut reader: P::Reader,
-    gate: Rc<Gate>,
+    flow_control: Rc<FlowControl>,
 ) {
     loop {
-        let heard = poll_fn(|context| match gate.poll_may_read(context) {
+        let read_outcome = poll_fn(|context| match flow_control.poll_may_read(context) {
             Poll::Pending => Poll::Pending,
-            Poll::Ready(Err(_)) => Poll::Ready(Heard::Shut),
-            Poll::Ready(Ok(())) => inbox
-                .poll_read(&mut reader, context, Bytes::copy_from_slice)
-                .map(|outcome| outcome.ok().flatten().map_or(Heard::Gone, Heard::Bytes)),
+            Poll::Ready(Err(_)) => Poll::Ready(ReadOutcome::ShutDown),
+            Poll::Ready(Ok(())) => {
+                inbox.poll_read(&mut reader, context, Bytes::copy_from_slice).map(|outcome| {
+                    outcome.ok().flatten().map_or(ReadOutcome::Disconnected, ReadOutcome::Bytes)
+                })
+            }
         })
         .await;
-        match heard {
-            Heard::Bytes(bytes) => {
+        match read_outcome {
+            ReadOutcome::Bytes(bytes) => {
                 let full = bytes.len() == READ_BYTES_MAX;
                 add(&inbox.counters.client_bytes_received, bytes.len());
-                inbox.push(Input::Bytes { conn, bytes });
+                inbox.push(ReactorInput::Bytes { conn, bytes });
                 if full {
-                    step_back().await;
+                    yield_once().await;
                 }
             }
-            Heard::Gone => return inbox.push(Input::Gone { conn }),
-            Heard::Shut => return linger(&platform, &inbox, &mut reader).await,
+            ReadOutcome::Disconnected => return inbox.push(ReactorInput::Disconnected { conn }),
+            ReadOutcome::ShutDown => return linger(&platform, &inbox, &mut reader).await,
         }
     }
 }
@@ -402,20 +425,20 @@ const GSS_REQUEST: [u8; 8] = [0, 0, 0, 8, 4, 210, 22, 48];
 /// Rejects a client that is over the connection limit by answering its startup message with a
 /// `FATAL` error. PostgreSQL uses SQLSTATE 53300, but 57P03 makes multi-host clients try the next
 /// host.
-async fn tell_too_many<P: Platform, M: 'static>(
+async fn reject_too_many_clients<P: Platform, M: 'static>(
     platform: P,
     inbox: Rc<Inbox<P, M>>,
     mut reader: P::Reader,
     mut writer: P::Writer,
 ) {
     let mut limit = std::pin::pin!(platform.sleep(LINGER));
-    let mut answer = Vec::new();
+    let mut response = Vec::new();
     poll_fn(|context| {
         use std::future::Future;
         if limit.as_mut().poll(context).is_ready() {
             return Poll::Ready(());
         }
-        while answer.is_empty() {
+        while response.is_empty() {
             let wants_encryption =
                 |bytes: &[u8]| bytes == SSL_REQUEST.as_slice() || bytes == GSS_REQUEST.as_slice();
             match inbox.poll_read(&mut reader, context, wants_encryption) {
@@ -423,11 +446,11 @@ async fn tell_too_many<P: Platform, M: 'static>(
                 Poll::Ready(Ok(Some(true))) => {
                     let _ = writer.poll_write(context, &[IoSlice::new(b"N")]);
                 }
-                Poll::Ready(Ok(Some(false))) => answer = too_many_clients(),
+                Poll::Ready(Ok(Some(false))) => response = too_many_clients(),
                 Poll::Ready(Ok(None) | Err(_)) => return Poll::Ready(()),
             }
         }
-        let _ = writer.poll_write(context, &[IoSlice::new(&answer)]);
+        let _ = writer.poll_write(context, &[IoSlice::new(&response)]);
         let _ = writer.poll_shutdown(context);
         Poll::Ready(())
     })

@@ -3,13 +3,13 @@
 use std::cell::{Cell, RefCell};
 use std::fmt::Write;
 
-use crate::stall_detector::TurnTimes;
+use crate::stall_detector::StallDetector;
 
 /// The cumulative counters of one reactor.
 #[derive(Debug, Default)]
 pub struct Counters {
     pub turns: Cell<u64>,
-    pub turn_times: RefCell<TurnTimes>,
+    pub stall_detector: RefCell<StallDetector>,
     pub events: Cell<u64>,
     pub parks: Cell<u64>,
     pub connections_accepted: Cell<u64>,
@@ -55,6 +55,6 @@ impl Counters {
                  basalt_net_{name}_total {value}\n"
             );
         }
-        self.turn_times.borrow().render(out);
+        self.stall_detector.borrow().render(out);
     }
 }

@@ -52,12 +52,12 @@ impl Doorbell {
     /// Registers `waker` to be woken by the next ring. The caller must check for work once more
     /// before sleeping.
     pub(crate) fn park(&self, waker: &Waker) {
-        let mut left = self.waker.lock().unwrap_or_else(PoisonError::into_inner);
-        match &mut *left {
+        let mut stored = self.waker.lock().unwrap_or_else(PoisonError::into_inner);
+        match &mut *stored {
             Some(old) => old.clone_from(waker),
-            None => *left = Some(waker.clone()),
+            None => *stored = Some(waker.clone()),
         }
-        drop(left);
+        drop(stored);
         self.parked.store(true, Ordering::Relaxed);
         fence(Ordering::SeqCst);
     }

@@ -23,26 +23,26 @@ use crate::reactor::PEER_CONNECTIONS_MAX;
 /// The descriptors reserved for everything but clients and inbound peers: 64 refusals, 64 HTTP
 /// connections, one turn's accepts on three listeners, and the WAL files.
 const RESERVED: usize = 320;
-const PATIENCE: Duration = Duration::from_secs(10);
-const PAUSE: Duration = Duration::from_millis(10);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
+const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The maximum numbers of client and inbound peer connections of one instance.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Budget {
+pub struct ConnectionBudget {
     pub clients: usize,
     pub peers: usize,
 }
 
-impl Budget {
+impl ConnectionBudget {
     /// Computes the budget of one of this process's `instances`, which is configured for `clients`
     /// connections. Logs a warning if the open file limit allows fewer.
     ///
     /// With `tls_enabled`, as many descriptors again are set aside for clients that are still
     /// negotiating encryption.
-    pub fn of_process(instances: usize, clients: usize, may_ask: bool) -> Budget {
+    pub fn for_process(instances: usize, clients: usize, tls_enabled: bool) -> ConnectionBudget {
         let limit = getrlimit(Resource::Nofile).current;
         let limit = limit.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(usize::MAX);
-        let budget = Budget::of_share(limit / instances.max(1), clients, may_ask);
+        let budget = ConnectionBudget::for_share(limit / instances.max(1), clients, tls_enabled);
         if budget.clients < clients {
             tracing::warn!(
                 wanted = clients,
@@ -53,22 +53,22 @@ impl Budget {
         budget
     }
 
-    fn of_share(share: usize, clients: usize, may_ask: bool) -> Budget {
-        let left = share - RESERVED.min(share / 2);
-        let peers = (left / 4).min(PEER_CONNECTIONS_MAX);
-        let most = if may_ask { (left - peers) / 2 } else { left - peers };
-        Budget { clients: clients.min(most), peers }
+    fn for_share(share: usize, clients: usize, tls_enabled: bool) -> ConnectionBudget {
+        let available = share - RESERVED.min(share / 2);
+        let peers = (available / 4).min(PEER_CONNECTIONS_MAX);
+        let clients_max = if tls_enabled { (available - peers) / 2 } else { available - peers };
+        ConnectionBudget { clients: clients.min(clients_max), peers }
     }
 }
 
 /// Runs `action`, retrying for up to `RETRY_TIMEOUT` while it fails for lack of file descriptors.
 /// Blocks the calling thread.
-pub fn patiently<T>(mut action: impl FnMut() -> io::Result<T>) -> io::Result<T> {
-    let end = Instant::now() + PATIENCE;
+pub fn retry_on_fd_exhaustion<T>(mut action: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+    let deadline = Instant::now() + RETRY_TIMEOUT;
     loop {
         match action() {
-            Err(error) if is_exhaustion(&error) && Instant::now() < end => {
-                std::thread::sleep(PAUSE);
+            Err(error) if is_exhaustion(&error) && Instant::now() < deadline => {
+                std::thread::sleep(RETRY_INTERVAL);
             }
             outcome => return outcome,
         }
@@ -86,10 +86,14 @@ mod tests {
     #[test]
     fn connections_leave_descriptors_for_the_log() {
         let budget = |share, clients| {
-            let Budget { clients, peers } = Budget::of_share(share, clients, false);
+            let ConnectionBudget { clients, peers } =
+                ConnectionBudget::for_share(share, clients, false);
             (clients, peers)
         };
-        assert_eq!(Budget::of_share(1_024, 10_000, true), Budget { clients: 264, peers: 176 });
+        assert_eq!(
+            ConnectionBudget::for_share(1_024, 10_000, true),
+            ConnectionBudget { clients: 264, peers: 176 }
+        );
         assert_eq!(budget(20_000, 10_000), (10_000, 4_920));
         assert_eq!(budget(usize::MAX, 10_000), (10_000, PEER_CONNECTIONS_MAX));
         assert_eq!(budget(1_024, 10_000), (528, 176));
@@ -99,14 +103,14 @@ mod tests {
     }
 
     #[test]
-    fn what_needs_a_descriptor_is_tried_again_and_what_fails_otherwise_is_not() {
+    fn only_descriptor_exhaustion_is_retried() {
         let mut tries = 0;
-        let outcome = patiently(|| {
+        let outcome = retry_on_fd_exhaustion(|| {
             tries += 1;
             if tries < 3 { Err(Errno::MFILE.into()) } else { Ok(tries) }
         });
         assert_eq!(outcome.unwrap(), 3);
-        let outcome: io::Result<()> = patiently(|| {
+        let outcome: io::Result<()> = retry_on_fd_exhaustion(|| {
             tries += 1;
             Err(Errno::NOENT.into())
         });

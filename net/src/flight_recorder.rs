@@ -20,7 +20,7 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use basalt_core::runtime::{
-    Effect, Effects, Event, Now, Recorded, RecordingWriter, TooLong, Traced, TurnWork,
+    Effect, Effects, Event, Now, RecordTooLarge, Recorded, RecordingWriter, Traced, TurnWork,
 };
 use uuid::Uuid;
 
@@ -70,53 +70,56 @@ impl RecordingFile {
 /// A state machine wrapper that optionally records every event.
 pub struct FlightRecorder<M: Machine> {
     machine: M,
-    tape: Option<Tape<M::Msg>>,
+    recording: Option<ActiveRecording<M::Msg>>,
 }
 
-struct Tape<T> {
+struct ActiveRecording<T> {
     file: RecordingFile,
     writer: RecordingWriter,
     /// The events of the current turn, which have not been delivered yet.
-    held: Vec<(Now, Event<T>)>,
+    pending: Vec<(Now, Event<T>)>,
 }
 
 /// An error that stops a recording.
 #[derive(Debug, thiserror::Error)]
-enum TapeError {
+enum RecordingWriteError {
     #[error(transparent)]
     Write(#[from] io::Error),
     #[error(transparent)]
-    TooLong(#[from] TooLong),
+    TooLong(#[from] RecordTooLarge),
 }
 
 impl<M: Machine> FlightRecorder<M> {
     /// Wraps `machine` without recording.
     pub fn off(machine: M) -> FlightRecorder<M> {
-        FlightRecorder { machine, tape: None }
+        FlightRecorder { machine, recording: None }
     }
 
     /// Wraps `machine` and records it from its first event. `writer` must already contain the
     /// recording's header.
     pub fn on(machine: M, file: RecordingFile, writer: RecordingWriter) -> FlightRecorder<M> {
-        FlightRecorder { machine, tape: Some(Tape { file, writer, held: Vec::new() }) }
+        FlightRecorder {
+            machine,
+            recording: Some(ActiveRecording { file, writer, pending: Vec::new() }),
+        }
     }
 }
 
-impl<T: Recorded + Traced> Tape<T> {
+impl<T: Recorded + Traced> ActiveRecording<T> {
     /// Writes the events of the turn, before they are delivered to the machine.
-    fn begin(&mut self) -> Result<(), TapeError> {
-        for (now, event) in &self.held {
+    fn begin(&mut self) -> Result<(), RecordingWriteError> {
+        for (now, event) in &self.pending {
             self.writer.event(*now, event)?;
         }
         self.write()
     }
 
-    fn end(&mut self, now: Now, effects: &[Effect<T>]) -> Result<(), TapeError> {
+    fn end(&mut self, now: Now, effects: &[Effect<T>]) -> Result<(), RecordingWriteError> {
         self.writer.end_turn(now, effects);
         self.write()
     }
 
-    fn write(&mut self) -> Result<(), TapeError> {
+    fn write(&mut self) -> Result<(), RecordingWriteError> {
         self.file.is_empty = false;
         self.file.file.write_all(self.writer.bytes())?;
         self.writer.clear();
@@ -131,8 +134,8 @@ where
     type Msg = M::Msg;
 
     fn step(&mut self, now: Now, event: Event<M::Msg>, effects: &mut Effects<M::Msg>) {
-        match &mut self.tape {
-            Some(tape) => tape.held.push((now, event)),
+        match &mut self.recording {
+            Some(recording) => recording.pending.push((now, event)),
             None => self.machine.step(now, event, effects),
         }
     }
@@ -146,18 +149,20 @@ where
     }
 
     fn end_turn(&mut self, now: Now, effects: &mut Effects<M::Msg>) {
-        let Some(tape) = &mut self.tape else { return self.machine.end_turn(now, effects) };
-        let begun = tape.begin();
-        let of_this_turn = effects.len();
-        for (now, event) in tape.held.drain(..) {
+        let Some(recording) = &mut self.recording else {
+            return self.machine.end_turn(now, effects);
+        };
+        let begun = recording.begin();
+        let first_effect = effects.len();
+        for (now, event) in recording.pending.drain(..) {
             self.machine.step(now, event, effects);
         }
         self.machine.end_turn(now, effects);
-        let recorded = begun.and_then(|()| tape.end(now, &effects[of_this_turn..]));
+        let recorded = begun.and_then(|()| recording.end(now, &effects[first_effect..]));
         if let Err(error) = recorded {
-            let path = tape.file.path.display();
+            let path = recording.file.path.display();
             tracing::error!(%path, %error, "could not write flight recording; recording stopped");
-            self.tape = None;
+            self.recording = None;
         }
     }
 
@@ -171,31 +176,33 @@ mod tests {
     use super::*;
     use basalt_core::base::ConnId;
     use basalt_core::base::codec::CodecResult;
-    use basalt_core::runtime::{Item, Mono, RecordingHeader, RecordingReader, Trace, Wall};
+    use basalt_core::runtime::{
+        Mono, RecordingHeader, RecordingItem, RecordingReader, Trace, Wall,
+    };
     use bytes::Bytes;
 
     use crate::machine::Wire;
 
     #[derive(Debug)]
-    struct Silence;
+    struct EmptyMessage;
 
-    impl Wire for Silence {
+    impl Wire for EmptyMessage {
         fn encode(&self, _out: &mut Vec<u8>) {}
-        fn decode(_bytes: Bytes) -> CodecResult<Silence> {
-            Ok(Silence)
+        fn decode(_bytes: Bytes) -> CodecResult<EmptyMessage> {
+            Ok(EmptyMessage)
         }
     }
 
-    impl Recorded for Silence {
+    impl Recorded for EmptyMessage {
         fn to_wire(&self) -> Vec<u8> {
             Vec::new()
         }
-        fn from_wire(_bytes: Bytes) -> CodecResult<Silence> {
-            Ok(Silence)
+        fn from_wire(_bytes: Bytes) -> CodecResult<EmptyMessage> {
+            Ok(EmptyMessage)
         }
     }
 
-    impl Traced for Silence {
+    impl Traced for EmptyMessage {
         fn with_wire(&self, see: &mut dyn FnMut(&[u8])) {
             see(&[]);
         }
@@ -204,14 +211,19 @@ mod tests {
     /// A machine that closes each connection that sent bytes at the end of the turn. It can also
     /// check that the recording was written first.
     struct Closer {
-        heard: Vec<ConnId>,
+        senders: Vec<ConnId>,
         watched: Option<PathBuf>,
     }
 
     impl Machine for Closer {
-        type Msg = Silence;
+        type Msg = EmptyMessage;
 
-        fn step(&mut self, _now: Now, event: Event<Silence>, _effects: &mut Effects<Silence>) {
+        fn step(
+            &mut self,
+            _now: Now,
+            event: Event<EmptyMessage>,
+            _effects: &mut Effects<EmptyMessage>,
+        ) {
             let Event::Bytes { conn, .. } = event else { return };
             if let Some(path) = &self.watched {
                 let written = std::fs::read(path).unwrap();
@@ -220,11 +232,11 @@ mod tests {
                     "event was not recorded first"
                 );
             }
-            self.heard.push(conn);
+            self.senders.push(conn);
         }
 
-        fn end_turn(&mut self, _now: Now, effects: &mut Effects<Silence>) {
-            effects.extend(self.heard.drain(..).map(|conn| Effect::Close { conn }));
+        fn end_turn(&mut self, _now: Now, effects: &mut Effects<EmptyMessage>) {
+            effects.extend(self.senders.drain(..).map(|conn| Effect::Close { conn }));
         }
     }
 
@@ -234,7 +246,7 @@ mod tests {
     }
 
     /// Runs one turn with two events and returns the effects.
-    fn turn(machine: &mut impl Machine<Msg = Silence>, at: u64) -> Effects<Silence> {
+    fn turn(machine: &mut impl Machine<Msg = EmptyMessage>, at: u64) -> Effects<EmptyMessage> {
         let now = Now { mono: Mono(at), wall: Wall(at) };
         // An effect left over from an earlier turn must not be recorded as part of this one.
         let mut effects = vec![Effect::Wake { at: Mono(at) }];
@@ -247,13 +259,13 @@ mod tests {
     }
 
     #[test]
-    fn a_recorded_machine_does_what_it_did_and_its_file_says_what() {
+    fn recording_preserves_behavior_and_matches_the_trace() {
         let directory = tempfile::tempdir().unwrap();
         let file = RecordingFile::create(&directory.path().join("new"), "a").unwrap();
         let path = file.path().to_owned();
-        let closer = Closer { heard: Vec::new(), watched: Some(path.clone()) };
+        let closer = Closer { senders: Vec::new(), watched: Some(path.clone()) };
         let mut recorded = FlightRecorder::on(closer, file, writer());
-        let mut plain = FlightRecorder::off(Closer { heard: Vec::new(), watched: None });
+        let mut plain = FlightRecorder::off(Closer { senders: Vec::new(), watched: None });
         for at in 0..3 {
             let (a, b) = (turn(&mut recorded, at), turn(&mut plain, at));
             assert_eq!(format!("{a:?}"), format!("{b:?}"));
@@ -262,23 +274,23 @@ mod tests {
         reader.feed(&std::fs::read(path).unwrap());
         assert_eq!(reader.header().unwrap().unwrap().config, "{}");
         let (mut trace, mut turns) = (Trace::new(), 0);
-        while let Some(item) = reader.next_item::<Silence>().unwrap() {
+        while let Some(item) = reader.next_item::<EmptyMessage>().unwrap() {
             match item {
-                Item::Event(now, event) => trace.event(now, &event),
-                Item::EndOfTurn(_, hash) => {
+                RecordingItem::Event(now, event) => trace.event(now, &event),
+                RecordingItem::EndOfTurn(_, hash) => {
                     turns += 1;
                     for conn in [1, 2] {
-                        trace.effect::<Silence>(&Effect::Close { conn: ConnId(conn) });
+                        trace.effect::<EmptyMessage>(&Effect::Close { conn: ConnId(conn) });
                     }
                     assert_eq!(hash, trace.digest(), "turn {turns}");
                 }
             }
         }
-        assert_eq!((turns, reader.left()), (3, 0));
+        assert_eq!((turns, reader.buffered_bytes()), (3, 0));
     }
 
     #[test]
-    fn each_recording_has_a_file_of_its_own_for_its_owner_only() {
+    fn each_recording_gets_a_new_owner_only_file() {
         use std::os::unix::fs::PermissionsExt;
         let directory = tempfile::tempdir().unwrap();
         let unused = RecordingFile::create(directory.path(), "basalt-0").unwrap();
@@ -286,11 +298,11 @@ mod tests {
         drop(unused);
         assert!(!path.exists(), "nothing was recorded");
         let names = [(); 3].map(|()| {
-            let mut made = RecordingFile::create(directory.path(), "basalt-0").unwrap();
-            made.is_empty = false;
-            let mode = std::fs::metadata(made.path()).unwrap().permissions().mode();
+            let mut file = RecordingFile::create(directory.path(), "basalt-0").unwrap();
+            file.is_empty = false;
+            let mode = std::fs::metadata(file.path()).unwrap().permissions().mode();
             assert_eq!(mode & 0o777, 0o600);
-            made.path().file_name().unwrap().to_str().unwrap().to_owned()
+            file.path().file_name().unwrap().to_str().unwrap().to_owned()
         });
         assert_eq!(names, [1, 2, 3].map(|k| format!("basalt-0-00{k}.flight")));
         let inside_a_file = directory.path().join(&names[0]).join("deeper");
@@ -298,14 +310,14 @@ mod tests {
     }
 
     #[test]
-    fn on_a_full_disk_the_recording_ends_and_the_machine_goes_on() {
+    fn a_full_disk_stops_only_the_recording() {
         let full = OpenOptions::new().write(true).open("/dev/full").unwrap();
         let file = RecordingFile { path: "/dev/full".into(), file: full, is_empty: false };
-        let closer = Closer { heard: Vec::new(), watched: None };
+        let closer = Closer { senders: Vec::new(), watched: None };
         let mut machine = FlightRecorder::on(closer, file, writer());
         for at in 0..3 {
             assert_eq!(turn(&mut machine, at).len(), 3, "turn {at}");
         }
-        assert!(machine.tape.is_none());
+        assert!(machine.recording.is_none());
     }
 }

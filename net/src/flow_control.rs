@@ -4,80 +4,80 @@ use std::cell::{Cell, RefCell};
 use std::task::{Context, Poll, Waker};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum State {
+enum FlowState {
     Open,
     /// Reading is paused, but writing continues.
     Paused,
     /// Both tasks must exit.
-    Shut,
+    ShutDown,
 }
 
 /// The state that the reactor shares with a connection's read task and draining task, with their
 /// wakers.
 #[derive(Debug)]
-pub struct Gate {
-    state: Cell<State>,
-    reading: RefCell<Option<Waker>>,
-    writing: RefCell<Option<Waker>>,
+pub struct FlowControl {
+    state: Cell<FlowState>,
+    read_waker: RefCell<Option<Waker>>,
+    write_waker: RefCell<Option<Waker>>,
 }
 
 /// The error that tells a connection's task to exit because the connection was shut down.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Shut;
+pub struct ConnectionShutDown;
 
-impl Default for Gate {
-    fn default() -> Gate {
-        Gate {
-            state: Cell::new(State::Open),
-            reading: RefCell::new(None),
-            writing: RefCell::new(None),
+impl Default for FlowControl {
+    fn default() -> FlowControl {
+        FlowControl {
+            state: Cell::new(FlowState::Open),
+            read_waker: RefCell::new(None),
+            write_waker: RefCell::new(None),
         }
     }
 }
 
-impl Gate {
+impl FlowControl {
     /// Pauses or resumes reading. Has no effect after shutdown.
     pub fn set_paused(&self, paused: bool) {
         match (self.state.get(), paused) {
-            (State::Open, true) => self.state.set(State::Paused),
-            (State::Paused, false) => {
-                self.state.set(State::Open);
-                wake(&self.reading);
+            (FlowState::Open, true) => self.state.set(FlowState::Paused),
+            (FlowState::Paused, false) => {
+                self.state.set(FlowState::Open);
+                wake(&self.read_waker);
             }
             _ => {}
         }
     }
 
     /// Shuts the connection down and wakes both tasks so that they exit.
-    pub fn shut(&self) {
-        self.state.set(State::Shut);
-        wake(&self.reading);
-        wake(&self.writing);
+    pub fn shut_down(&self) {
+        self.state.set(FlowState::ShutDown);
+        wake(&self.read_waker);
+        wake(&self.write_waker);
     }
 
-    pub fn is_shut(&self) -> bool {
-        self.state.get() == State::Shut
+    pub fn is_shut_down(&self) -> bool {
+        self.state.get() == FlowState::ShutDown
     }
 
     /// Returns `Ready(Ok)` if the task may read, `Pending` while reading is paused, and
     /// `Ready(Err)` after shutdown. The task is woken on resume or shutdown.
-    pub fn poll_may_read(&self, context: &mut Context<'_>) -> Poll<Result<(), Shut>> {
-        let answer = match self.state.get() {
-            State::Open => Poll::Ready(Ok(())),
-            State::Paused => Poll::Pending,
-            State::Shut => return Poll::Ready(Err(Shut)),
+    pub fn poll_may_read(&self, context: &mut Context<'_>) -> Poll<Result<(), ConnectionShutDown>> {
+        let result = match self.state.get() {
+            FlowState::Open => Poll::Ready(Ok(())),
+            FlowState::Paused => Poll::Pending,
+            FlowState::ShutDown => return Poll::Ready(Err(ConnectionShutDown)),
         };
-        leave(&self.reading, context);
-        answer
+        register_waker(&self.read_waker, context);
+        result
     }
 
     /// Returns an error if the connection is shut down. Otherwise, registers the task to be woken
     /// on shutdown.
-    pub fn poll_may_write(&self, context: &mut Context<'_>) -> Result<(), Shut> {
-        if self.is_shut() {
-            return Err(Shut);
+    pub fn poll_may_write(&self, context: &mut Context<'_>) -> Result<(), ConnectionShutDown> {
+        if self.is_shut_down() {
+            return Err(ConnectionShutDown);
         }
-        leave(&self.writing, context);
+        register_waker(&self.write_waker, context);
         Ok(())
     }
 }
@@ -88,9 +88,9 @@ fn wake(slot: &RefCell<Option<Waker>>) {
     }
 }
 
-fn leave(slot: &RefCell<Option<Waker>>, context: &Context<'_>) {
+fn register_waker(slot: &RefCell<Option<Waker>>, context: &Context<'_>) {
     let mut slot = slot.borrow_mut();
-    if !slot.as_ref().is_some_and(|left| left.will_wake(context.waker())) {
+    if !slot.as_ref().is_some_and(|registered| registered.will_wake(context.waker())) {
         *slot = Some(context.waker().clone());
     }
 }

@@ -46,7 +46,7 @@ pub enum FrameError {
 
 /// The type of a frame: a message on one of the lanes, or a step of the handshake.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Kind {
+pub enum FrameKind {
     Message(Lane),
     Hello,
     Challenge,
@@ -54,26 +54,26 @@ pub enum Kind {
     Refusal,
 }
 
-impl Kind {
+impl FrameKind {
     fn byte(self) -> u8 {
         match self {
-            Kind::Message(Lane::Fast) => 0,
-            Kind::Message(Lane::Bulk) => 1,
-            Kind::Hello => 2,
-            Kind::Challenge => 3,
-            Kind::Proof => 4,
-            Kind::Refusal => 5,
+            FrameKind::Message(Lane::Fast) => 0,
+            FrameKind::Message(Lane::Bulk) => 1,
+            FrameKind::Hello => 2,
+            FrameKind::Challenge => 3,
+            FrameKind::Proof => 4,
+            FrameKind::Refusal => 5,
         }
     }
 
-    fn from_byte(byte: u8) -> Result<Kind, FrameError> {
+    fn from_byte(byte: u8) -> Result<FrameKind, FrameError> {
         match byte {
-            0 => Ok(Kind::Message(Lane::Fast)),
-            1 => Ok(Kind::Message(Lane::Bulk)),
-            2 => Ok(Kind::Hello),
-            3 => Ok(Kind::Challenge),
-            4 => Ok(Kind::Proof),
-            5 => Ok(Kind::Refusal),
+            0 => Ok(FrameKind::Message(Lane::Fast)),
+            1 => Ok(FrameKind::Message(Lane::Bulk)),
+            2 => Ok(FrameKind::Hello),
+            3 => Ok(FrameKind::Challenge),
+            4 => Ok(FrameKind::Proof),
+            5 => Ok(FrameKind::Refusal),
             other => Err(FrameError::UnknownKind(other)),
         }
     }
@@ -83,7 +83,7 @@ impl Kind {
 /// `out` is left unchanged.
 pub fn append(
     out: &mut Vec<u8>,
-    kind: Kind,
+    kind: FrameKind,
     write: impl FnOnce(&mut Vec<u8>),
 ) -> Result<(), FrameError> {
     let start = out.len();
@@ -105,16 +105,16 @@ pub fn append(
 
 /// An incremental decoder that splits a byte stream into frames.
 #[derive(Debug)]
-pub struct Decoder {
+pub struct FrameDecoder {
     buffer: BytesMut,
     limit: usize,
 }
 
-impl Decoder {
+impl FrameDecoder {
     /// Creates a decoder that accepts only small handshake frames until
     /// [`FrameDecoder::allow_messages`] is called.
-    pub fn new() -> Decoder {
-        Decoder { buffer: BytesMut::new(), limit: HELLO_BYTES_MAX }
+    pub fn new() -> FrameDecoder {
+        FrameDecoder { buffer: BytesMut::new(), limit: HELLO_BYTES_MAX }
     }
 
     pub fn allow_messages(&mut self) {
@@ -127,7 +127,7 @@ impl Decoder {
 
     /// Returns the next complete frame, or `None` if more bytes are needed. After an error, the
     /// stream cannot be decoded any further.
-    pub fn next_frame(&mut self) -> Result<Option<(Kind, Bytes)>, FrameError> {
+    pub fn next_frame(&mut self) -> Result<Option<(FrameKind, Bytes)>, FrameError> {
         let Some(header) = self.buffer.get(..HEADER_BYTES) else { return Ok(None) };
         let mut header = header;
         let len = header.get_u32_le() as usize;
@@ -147,14 +147,14 @@ impl Decoder {
         if crc32fast::hash(&body) != checksum {
             return Err(FrameError::Checksum);
         }
-        let kind = Kind::from_byte(body.get_u8())?;
+        let kind = FrameKind::from_byte(body.get_u8())?;
         Ok(Some((kind, body)))
     }
 }
 
-impl Default for Decoder {
-    fn default() -> Decoder {
-        Decoder::new()
+impl Default for FrameDecoder {
+    fn default() -> FrameDecoder {
+        FrameDecoder::new()
     }
 }
 
@@ -163,18 +163,18 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn kind() -> impl Strategy<Value = Kind> {
+    fn kind() -> impl Strategy<Value = FrameKind> {
         prop_oneof![
-            Just(Kind::Message(Lane::Fast)),
-            Just(Kind::Message(Lane::Bulk)),
-            Just(Kind::Hello),
-            Just(Kind::Challenge),
-            Just(Kind::Proof),
-            Just(Kind::Refusal)
+            Just(FrameKind::Message(Lane::Fast)),
+            Just(FrameKind::Message(Lane::Bulk)),
+            Just(FrameKind::Hello),
+            Just(FrameKind::Challenge),
+            Just(FrameKind::Proof),
+            Just(FrameKind::Refusal)
         ]
     }
 
-    fn decode_all(decoder: &mut Decoder) -> Result<Vec<(Kind, Bytes)>, FrameError> {
+    fn decode_all(decoder: &mut FrameDecoder) -> Result<Vec<(FrameKind, Bytes)>, FrameError> {
         let mut frames = Vec::new();
         while let Some(frame) = decoder.next_frame()? {
             frames.push(frame);
@@ -184,7 +184,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn frames_come_out_as_they_went_in_however_the_stream_is_cut(
+        fn frames_round_trip_for_any_chunking(
             frames in prop::collection::vec((kind(), prop::collection::vec(any::<u8>(), 0..300)), 0..20),
             cuts in prop::collection::vec(1usize..200, 1..20),
         ) {
@@ -192,7 +192,7 @@ mod tests {
             for (kind, payload) in &frames {
                 append(&mut stream, *kind, |out| out.extend_from_slice(payload)).unwrap();
             }
-            let mut decoder = Decoder::new();
+            let mut decoder = FrameDecoder::new();
             decoder.allow_messages();
             let mut out = Vec::new();
             let mut rest = &stream[..];
@@ -217,35 +217,35 @@ mod tests {
             flip in 1u8..=255,
         ) {
             let mut stream = Vec::new();
-            append(&mut stream, Kind::Message(Lane::Fast), |out| out.extend_from_slice(&payload))
+            append(&mut stream, FrameKind::Message(Lane::Fast), |out| out.extend_from_slice(&payload))
                 .unwrap();
             let position = position.index(stream.len());
             stream[position] ^= flip;
-            let mut decoder = Decoder::new();
+            let mut decoder = FrameDecoder::new();
             decoder.allow_messages();
             decoder.push(&stream);
             prop_assert!(!matches!(decoder.next_frame(), Ok(Some(_))));
         }
 
         #[test]
-        fn no_bytes_make_a_decoder_panic(stream in prop::collection::vec(any::<u8>(), 0..500)) {
-            let mut decoder = Decoder::new();
+        fn decoding_never_panics(stream in prop::collection::vec(any::<u8>(), 0..500)) {
+            let mut decoder = FrameDecoder::new();
             decoder.push(&stream);
             let _ = decode_all(&mut decoder);
         }
     }
 
     #[test]
-    fn a_stranger_cannot_make_us_wait_for_a_large_frame() {
-        let mut decoder = Decoder::new();
+    fn large_frames_are_rejected_before_the_handshake() {
+        let mut decoder = FrameDecoder::new();
         decoder.push(b"GET / HTTP/1.1\r\n");
         assert!(matches!(decoder.next_frame(), Err(FrameError::TooLarge { .. })));
     }
 
     #[test]
-    fn no_length_makes_us_wait_for_more_than_a_frame_may_have() {
+    fn oversized_lengths_are_rejected_immediately() {
         for len in [FRAME_BYTES_MAX as u32, i32::MAX as u32, u32::MAX] {
-            let mut decoder = Decoder::new();
+            let mut decoder = FrameDecoder::new();
             decoder.allow_messages();
             decoder.push(&len.to_le_bytes());
             decoder.push(&[0; 4]);

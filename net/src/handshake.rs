@@ -31,7 +31,7 @@ use hmac::{Hmac, Mac};
 use sha2::Sha256;
 use uuid::Uuid;
 
-use crate::frame::{self, FrameError, Kind};
+use crate::frame::{self, FrameError, FrameKind};
 use crate::secret::{Secret, SecretName, Secrets};
 
 /// The protocol version of the framing and the handshake.
@@ -42,15 +42,15 @@ pub const VERSION_OLDEST: u16 = 2;
 const MAGIC: &[u8; 4] = b"BSLT";
 const PROOF_BYTES: usize = 32;
 /// The labels that start each side's HMAC input, so that a proof cannot be reflected.
-const CALLS: &[u8] = b"basalt peer calls";
-const ANSWERS: &[u8] = b"basalt peer answers";
+const INITIATOR_LABEL: &[u8] = b"basalt peer calls";
+const RESPONDER_LABEL: &[u8] = b"basalt peer answers";
 
 /// A random value that is used for only one handshake.
 pub type Nonce = [u8; 32];
 
 /// The identity that one side presents in the handshake.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Introduction {
+pub struct PeerIdentity {
     /// The cluster ID, or `None` if this side has not joined a cluster yet.
     pub cluster: Option<Uuid>,
     /// The advertised address, or `None` if this side accepts no connections.
@@ -59,7 +59,7 @@ pub struct Introduction {
 
 /// A peer that has proved knowledge of a cluster secret.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Met {
+pub struct AuthenticatedPeer {
     pub address: Option<PeerAddr>,
     /// The name of the secret that authenticated the peer.
     pub secret: SecretName,
@@ -67,7 +67,7 @@ pub struct Met {
 
 /// The reason for refusing a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Refusal {
+pub enum PeerRefusal {
     #[error("peer does not have the cluster secret")]
     Secret,
     #[error("peer belongs to another cluster")]
@@ -76,12 +76,12 @@ pub enum Refusal {
     Version,
 }
 
-impl Refusal {
+impl PeerRefusal {
     fn byte(self) -> u8 {
         match self {
-            Refusal::Secret => 1,
-            Refusal::Cluster => 2,
-            Refusal::Version => 3,
+            PeerRefusal::Secret => 1,
+            PeerRefusal::Cluster => 2,
+            PeerRefusal::Version => 3,
         }
     }
 
@@ -89,14 +89,14 @@ impl Refusal {
     /// operator.
     fn advice(self) -> &'static str {
         match self {
-            Refusal::Secret => {
+            PeerRefusal::Secret => {
                 "the cluster secrets differ; --cluster-secret-file must name a copy of cluster.secret, which is in \
                  the data directory of each member"
             }
-            Refusal::Cluster => {
+            PeerRefusal::Cluster => {
                 "the peer belongs to another cluster; --peer must name a member of this cluster"
             }
-            Refusal::Version => "the peer runs an incompatible version of Basalt",
+            PeerRefusal::Version => "the peer runs an incompatible version of Basalt",
         }
     }
 }
@@ -109,102 +109,114 @@ pub enum HandshakeError {
     #[error("not a Basalt peer: {0}")]
     Codec(#[from] CodecError),
     #[error("unexpected handshake frame")]
-    Order,
+    UnexpectedFrame,
     /// This side refused the peer.
     #[error(transparent)]
-    Untrusted(#[from] Refusal),
+    Untrusted(#[from] PeerRefusal),
     /// The peer refused this side.
     #[error("refused: {}", .0.advice())]
-    Refused(Refusal),
+    Refused(PeerRefusal),
 }
 
 /// The handshake state of the connecting side, between sending the hello and receiving the
 /// response.
 #[derive(Debug)]
-pub struct Caller {
-    me: Introduction,
+pub struct Initiator {
+    identity: PeerIdentity,
     secrets: Secrets,
     hello: Bytes,
 }
 
-impl Caller {
-    pub fn new(me: Introduction, secrets: Secrets, nonce: Nonce) -> Caller {
+impl Initiator {
+    pub fn new(local: PeerIdentity, secrets: Secrets, nonce: Nonce) -> Initiator {
         let mut w = Writer::new();
         w.raw(MAGIC);
         w.u16(VERSION);
         w.u16(VERSION_OLDEST);
-        write_introduction(&mut w, &me);
+        write_identity(&mut w, &local);
         w.raw(&nonce);
         w.list(&secrets.names().collect::<Vec<_>>(), |w, name| w.raw(&name.0));
-        Caller { me, secrets, hello: w.into_bytes() }
+        Initiator { identity: local, secrets, hello: w.into_bytes() }
     }
 
     /// Returns the hello frame, which opens the handshake.
     pub fn hello(&self) -> Result<Bytes, FrameError> {
-        frame(Kind::Hello, &self.hello)
+        frame(FrameKind::Hello, &self.hello)
     }
 
     /// Verifies the responder's challenge, or reports its refusal. Returns the proof frame that
     /// completes the handshake, and the authenticated peer.
-    pub fn answered(self, kind: Kind, payload: Bytes) -> Result<(Bytes, Met), HandshakeError> {
+    pub fn on_response(
+        self,
+        kind: FrameKind,
+        payload: Bytes,
+    ) -> Result<(Bytes, AuthenticatedPeer), HandshakeError> {
         match kind {
-            Kind::Challenge => {}
-            Kind::Refusal => return Err(HandshakeError::Refused(read_refusal(payload)?)),
-            _ => return Err(HandshakeError::Order),
+            FrameKind::Challenge => {}
+            FrameKind::Refusal => return Err(HandshakeError::Refused(read_refusal(payload)?)),
+            _ => return Err(HandshakeError::UnexpectedFrame),
         }
         let Some(signed_bytes) = payload.len().checked_sub(PROOF_BYTES) else {
-            return Err(HandshakeError::Order);
+            return Err(HandshakeError::UnexpectedFrame);
         };
         let (challenge, proof) = (payload.slice(..signed_bytes), payload.slice(signed_bytes..));
-        let (callee, name) = read_challenge(challenge.clone())?;
-        let secret = self.secrets.get(name).ok_or(Refusal::Secret)?;
-        check(secret, ANSWERS, &self.hello, &challenge, &proof)?;
-        check_cluster(&self.me, &callee)?;
-        let proof = signature(secret, CALLS, &self.hello, &challenge).finalize().into_bytes();
-        Ok((frame(Kind::Proof, &proof)?, Met { address: callee.address, secret: name }))
+        let (responder, name) = read_challenge(challenge.clone())?;
+        let secret = self.secrets.get(name).ok_or(PeerRefusal::Secret)?;
+        verify_proof(secret, RESPONDER_LABEL, &self.hello, &challenge, &proof)?;
+        check_cluster(&self.identity, &responder)?;
+        let proof =
+            signature(secret, INITIATOR_LABEL, &self.hello, &challenge).finalize().into_bytes();
+        Ok((
+            frame(FrameKind::Proof, &proof)?,
+            AuthenticatedPeer { address: responder.address, secret: name },
+        ))
     }
 }
 
 /// The handshake state of the accepting side, between sending the challenge and receiving the
 /// proof.
 #[derive(Debug)]
-pub struct Callee {
+pub struct Responder {
     secret: Secret,
-    caller: Introduction,
+    initiator: PeerIdentity,
     hello: Bytes,
     challenge: Bytes,
 }
 
-impl Callee {
+impl Responder {
     /// Processes a hello, and returns the new state and the challenge frame to send. Fails if the
     /// versions, secrets or clusters do not match.
-    pub fn greeted(
-        me: &Introduction,
+    pub fn on_hello(
+        local: &PeerIdentity,
         secrets: &Secrets,
         nonce: Nonce,
         hello: Bytes,
-    ) -> Result<(Callee, Bytes), HandshakeError> {
-        let (caller, names) = read_hello(hello.clone())?;
+    ) -> Result<(Responder, Bytes), HandshakeError> {
+        let (initiator, names) = read_hello(hello.clone())?;
         let common = secrets.names().find(|name| names.contains(name));
-        let secret = common.and_then(|name| secrets.get(name)).ok_or(Refusal::Secret)?;
-        check_cluster(me, &caller)?;
+        let secret = common.and_then(|name| secrets.get(name)).ok_or(PeerRefusal::Secret)?;
+        check_cluster(local, &initiator)?;
         let mut w = Writer::new();
-        write_introduction(&mut w, me);
+        write_identity(&mut w, local);
         w.raw(&nonce);
         w.raw(&secret.name().0);
         let challenge = w.into_bytes();
-        let proof = signature(secret, ANSWERS, &hello, &challenge).finalize().into_bytes();
-        let out = frame(Kind::Challenge, &[&challenge[..], &proof[..]].concat())?;
-        Ok((Callee { secret: secret.clone(), caller, hello, challenge }, out))
+        let proof = signature(secret, RESPONDER_LABEL, &hello, &challenge).finalize().into_bytes();
+        let out = frame(FrameKind::Challenge, &[&challenge[..], &proof[..]].concat())?;
+        Ok((Responder { secret: secret.clone(), initiator, hello, challenge }, out))
     }
 
     /// Verifies the initiator's proof and returns the authenticated peer.
-    pub fn proved(self, kind: Kind, payload: &Bytes) -> Result<Met, HandshakeError> {
-        if kind != Kind::Proof {
-            return Err(HandshakeError::Order);
+    pub fn on_proof(
+        self,
+        kind: FrameKind,
+        payload: &Bytes,
+    ) -> Result<AuthenticatedPeer, HandshakeError> {
+        if kind != FrameKind::Proof {
+            return Err(HandshakeError::UnexpectedFrame);
         }
-        check(&self.secret, CALLS, &self.hello, &self.challenge, payload)?;
-        Ok(Met { address: self.caller.address, secret: self.secret.name() })
+        verify_proof(&self.secret, INITIATOR_LABEL, &self.hello, &self.challenge, payload)?;
+        Ok(AuthenticatedPeer { address: self.initiator.address, secret: self.secret.name() })
     }
 }
 
@@ -212,10 +224,10 @@ impl Callee {
 /// unauthenticated peers.
 pub fn refusal(error: &HandshakeError) -> Option<Bytes> {
     let HandshakeError::Untrusted(reason) = error else { return None };
-    frame(Kind::Refusal, &[reason.byte()]).ok()
+    frame(FrameKind::Refusal, &[reason.byte()]).ok()
 }
 
-fn frame(kind: Kind, payload: &[u8]) -> Result<Bytes, FrameError> {
+fn frame(kind: FrameKind, payload: &[u8]) -> Result<Bytes, FrameError> {
     let mut out = Vec::new();
     frame::append(&mut out, kind, |out| out.extend_from_slice(payload))?;
     Ok(Bytes::from(out))
@@ -228,48 +240,48 @@ fn signature(secret: &Secret, label: &[u8], hello: &[u8], challenge: &[u8]) -> H
 }
 
 /// Verifies `proof` in constant time.
-fn check(
+fn verify_proof(
     secret: &Secret,
     label: &[u8],
     hello: &[u8],
     challenge: &[u8],
     proof: &[u8],
-) -> Result<(), Refusal> {
-    signature(secret, label, hello, challenge).verify_slice(proof).map_err(|_| Refusal::Secret)
+) -> Result<(), PeerRefusal> {
+    signature(secret, label, hello, challenge).verify_slice(proof).map_err(|_| PeerRefusal::Secret)
 }
 
 /// Fails if the two sides belong to different clusters. A side that has not joined a cluster yet
 /// matches any cluster.
-fn check_cluster(me: &Introduction, other: &Introduction) -> Result<(), Refusal> {
-    match (me.cluster, other.cluster) {
-        (Some(mine), Some(theirs)) if mine != theirs => Err(Refusal::Cluster),
+fn check_cluster(local: &PeerIdentity, other: &PeerIdentity) -> Result<(), PeerRefusal> {
+    match (local.cluster, other.cluster) {
+        (Some(mine), Some(theirs)) if mine != theirs => Err(PeerRefusal::Cluster),
         _ => Ok(()),
     }
 }
 
-fn write_introduction(w: &mut Writer, me: &Introduction) {
-    w.str(me.address.as_ref().map_or("", |address| &address.0));
-    w.raw(me.cluster.unwrap_or_default().as_bytes());
+fn write_identity(w: &mut Writer, local: &PeerIdentity) {
+    w.str(local.address.as_ref().map_or("", |address| &address.0));
+    w.raw(local.cluster.unwrap_or_default().as_bytes());
 }
 
-fn read_introduction(r: &mut Reader) -> CodecResult<Introduction> {
+fn read_identity(r: &mut Reader) -> CodecResult<PeerIdentity> {
     let address = r.string()?;
     let cluster = Uuid::from_bytes(array(r)?);
-    Ok(Introduction {
+    Ok(PeerIdentity {
         cluster: (!cluster.is_nil()).then_some(cluster),
         address: (!address.is_empty()).then(|| PeerAddr::new(address)),
     })
 }
 
-fn read_hello(payload: Bytes) -> Result<(Introduction, Vec<SecretName>), HandshakeError> {
+fn read_hello(payload: Bytes) -> Result<(PeerIdentity, Vec<SecretName>), HandshakeError> {
     let mut r = Reader::new(payload, "peer hello");
     let (version, oldest) = read_versions(&mut r)?;
     if oldest > VERSION || version < VERSION_OLDEST {
-        return Err(Refusal::Version.into());
+        return Err(PeerRefusal::Version.into());
     }
-    let caller = read_introduction(&mut r)?;
+    let initiator = read_identity(&mut r)?;
     let _nonce: Nonce = array(&mut r)?;
-    Ok((caller, r.list(|r| Ok(SecretName(array(r)?)))?))
+    Ok((initiator, r.list(|r| Ok(SecretName(array(r)?)))?))
 }
 
 fn read_versions(r: &mut Reader) -> CodecResult<(u16, u16)> {
@@ -279,17 +291,17 @@ fn read_versions(r: &mut Reader) -> CodecResult<(u16, u16)> {
     Ok((r.u16()?, r.u16()?))
 }
 
-fn read_challenge(signed: Bytes) -> CodecResult<(Introduction, SecretName)> {
+fn read_challenge(signed: Bytes) -> CodecResult<(PeerIdentity, SecretName)> {
     let mut r = Reader::new(signed, "peer challenge");
-    let callee = read_introduction(&mut r)?;
+    let responder = read_identity(&mut r)?;
     let _nonce: Nonce = array(&mut r)?;
-    Ok((callee, SecretName(array(&mut r)?)))
+    Ok((responder, SecretName(array(&mut r)?)))
 }
 
-fn read_refusal(payload: Bytes) -> CodecResult<Refusal> {
+fn read_refusal(payload: Bytes) -> CodecResult<PeerRefusal> {
     let mut r = Reader::new(payload, "peer refusal");
     let byte = r.u8()?;
-    let all = [Refusal::Secret, Refusal::Cluster, Refusal::Version];
+    let all = [PeerRefusal::Secret, PeerRefusal::Cluster, PeerRefusal::Version];
     all.into_iter().find(|reason| reason.byte() == byte).map_or_else(|| r.unknown_tag(byte), Ok)
 }
 
@@ -303,7 +315,7 @@ fn array<const N: usize>(r: &mut Reader) -> CodecResult<[u8; N]> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::frame::Decoder;
+    use crate::frame::FrameDecoder;
     use proptest::prelude::*;
 
     const OLD: &str = "old-secret-old-secret-old-secret";
@@ -313,114 +325,126 @@ mod tests {
         Secrets::parse(&lines.join("\n")).unwrap()
     }
 
-    fn of(cluster: u128, address: &str) -> Introduction {
+    fn identity(cluster: u128, address: &str) -> PeerIdentity {
         let address = (!address.is_empty()).then(|| PeerAddr::new(address));
-        Introduction { cluster: (cluster > 0).then(|| Uuid::from_u128(cluster)), address }
+        PeerIdentity { cluster: (cluster > 0).then(|| Uuid::from_u128(cluster)), address }
     }
 
-    fn payload(frame: &[u8]) -> (Kind, Bytes) {
-        let mut decoder = Decoder::new();
+    fn payload(frame: &[u8]) -> (FrameKind, Bytes) {
+        let mut decoder = FrameDecoder::new();
         decoder.push(frame);
         decoder.next_frame().unwrap().unwrap()
     }
 
     /// Runs a handshake and returns the initiator's result and the responder's.
-    fn shake(
-        caller: (Introduction, &[&str]),
-        callee: (Introduction, &[&str]),
-    ) -> (Result<Met, HandshakeError>, Result<Met, HandshakeError>) {
-        let calls = Caller::new(caller.0, secrets(caller.1), [1; 32]);
-        let hello = payload(&calls.hello().unwrap()).1;
-        match Callee::greeted(&callee.0, &secrets(callee.1), [2; 32], hello) {
+    fn run_handshake(
+        initiator: (PeerIdentity, &[&str]),
+        responder: (PeerIdentity, &[&str]),
+    ) -> (Result<AuthenticatedPeer, HandshakeError>, Result<AuthenticatedPeer, HandshakeError>)
+    {
+        let connecting = Initiator::new(initiator.0, secrets(initiator.1), [1; 32]);
+        let hello = payload(&connecting.hello().unwrap()).1;
+        match Responder::on_hello(&responder.0, &secrets(responder.1), [2; 32], hello) {
             Err(error) => {
-                let (kind, told) = payload(&refusal(&error).unwrap());
-                (calls.answered(kind, told).map(|(_, met)| met), Err(error))
+                let (kind, message) = payload(&refusal(&error).unwrap());
+                (connecting.on_response(kind, message).map(|(_, peer)| peer), Err(error))
             }
-            Ok((answers, challenge)) => {
+            Ok((accepting, challenge)) => {
                 let (kind, challenge) = payload(&challenge);
-                let (proof, met) = calls.answered(kind, challenge).unwrap();
+                let (proof, peer) = connecting.on_response(kind, challenge).unwrap();
                 let (kind, proof) = payload(&proof);
-                (Ok(met), answers.proved(kind, &proof))
+                (Ok(peer), accepting.on_proof(kind, &proof))
             }
         }
     }
 
     #[test]
-    fn two_that_share_a_secret_learn_each_others_address() {
-        let met = |address: &str| {
+    fn peers_sharing_a_secret_exchange_addresses() {
+        let peer = |address: &str| {
             let address = (!address.is_empty()).then(|| PeerAddr::new(address));
-            Ok(Met { address, secret: secrets(&[OLD]).names().next().unwrap() })
+            Ok(AuthenticatedPeer { address, secret: secrets(&[OLD]).names().next().unwrap() })
         };
         for address in ["a:1", ""] {
             for cluster in [0, 7] {
-                let (caller, callee) =
-                    shake((of(cluster, address), &[OLD]), (of(7, "b:2"), &[NEW, OLD]));
-                assert_eq!((caller, callee), (met("b:2"), met(address)));
+                let (initiator, responder) = run_handshake(
+                    (identity(cluster, address), &[OLD]),
+                    (identity(7, "b:2"), &[NEW, OLD]),
+                );
+                assert_eq!((initiator, responder), (peer("b:2"), peer(address)));
             }
         }
     }
 
     #[test]
-    fn a_secret_is_replaced_one_file_after_the_other() {
+    fn secrets_can_be_rotated_one_instance_at_a_time() {
         let files: [&[&str]; 5] = [&[OLD], &[OLD, NEW], &[NEW, OLD], &[OLD, NEW], &[NEW]];
         for pair in files.windows(2) {
-            for (caller, callee) in [(pair[0], pair[1]), (pair[1], pair[0])] {
-                let (one, other) = shake((of(7, "a:1"), caller), (of(7, "b:2"), callee));
-                assert!(one.is_ok() && other.is_ok(), "{caller:?} {callee:?}");
+            for (initiator, responder) in [(pair[0], pair[1]), (pair[1], pair[0])] {
+                let (one, other) =
+                    run_handshake((identity(7, "a:1"), initiator), (identity(7, "b:2"), responder));
+                assert!(one.is_ok() && other.is_ok(), "{initiator:?} {responder:?}");
             }
         }
     }
 
     #[test]
-    fn strangers_are_refused_and_told_why() {
+    fn untrusted_peers_are_refused_with_a_reason() {
         let refused = |reason| (Err(HandshakeError::Refused(reason)), Err(reason.into()));
-        let stranger = shake((of(0, "a:1"), &[NEW]), (of(7, "b:2"), &[OLD]));
-        assert_eq!(stranger, refused(Refusal::Secret));
-        let told = stranger.0.unwrap_err().to_string();
-        assert!(told.contains("--cluster-secret-file"), "{told}");
-        let other = shake((of(8, "a:1"), &[OLD]), (of(7, "b:2"), &[OLD]));
-        assert_eq!(other, refused(Refusal::Cluster));
+        let untrusted = run_handshake((identity(0, "a:1"), &[NEW]), (identity(7, "b:2"), &[OLD]));
+        assert_eq!(untrusted, refused(PeerRefusal::Secret));
+        let message = untrusted.0.unwrap_err().to_string();
+        assert!(message.contains("--cluster-secret-file"), "{message}");
+        let other = run_handshake((identity(8, "a:1"), &[OLD]), (identity(7, "b:2"), &[OLD]));
+        assert_eq!(other, refused(PeerRefusal::Cluster));
     }
 
     /// The attacker knows the names of the secrets, which are sent in the clear, and has recorded
     /// old proofs.
     #[test]
-    fn a_proof_is_good_for_one_handshake_and_one_side() {
+    fn proofs_cannot_be_replayed_or_reflected() {
         let known = secrets(&[OLD]);
-        let caller = |nonce| Caller::new(of(7, "a:1"), known.clone(), [nonce; 32]);
-        let callee = |caller: &Caller, nonce| {
-            Callee::greeted(&of(7, "b:2"), &known, [nonce; 32], caller.hello.clone()).unwrap()
+        let initiator = |nonce| Initiator::new(identity(7, "a:1"), known.clone(), [nonce; 32]);
+        let responder = |initiator: &Initiator, nonce| {
+            Responder::on_hello(&identity(7, "b:2"), &known, [nonce; 32], initiator.hello.clone())
+                .unwrap()
         };
-        let first = caller(1);
-        let (answers, challenge) = callee(&first, 2);
+        let first = initiator(1);
+        let (accepting, challenge) = responder(&first, 2);
         let (kind, challenge) = payload(&challenge);
         // Reflection: the responder's own proof is sent back to it.
         let mirrored = challenge.slice(challenge.len() - PROOF_BYTES..);
-        assert_eq!(answers.proved(Kind::Proof, &mirrored), Err(Refusal::Secret.into()));
-        let proof = payload(&first.answered(kind, challenge.clone()).unwrap().0).1;
+        assert_eq!(
+            accepting.on_proof(FrameKind::Proof, &mirrored),
+            Err(PeerRefusal::Secret.into())
+        );
+        let proof = payload(&first.on_response(kind, challenge.clone()).unwrap().0).1;
         // Replay against an initiator with a different nonce, and against a responder with one.
-        assert_eq!(caller(3).answered(kind, challenge).unwrap_err(), Refusal::Secret.into());
-        let (answers, _) = callee(&caller(1), 4);
-        assert_eq!(answers.proved(Kind::Proof, &proof), Err(Refusal::Secret.into()));
-        let (answers, _) = callee(&caller(1), 2);
+        assert_eq!(
+            initiator(3).on_response(kind, challenge).unwrap_err(),
+            PeerRefusal::Secret.into()
+        );
+        let (accepting, _) = responder(&initiator(1), 4);
+        assert_eq!(accepting.on_proof(FrameKind::Proof, &proof), Err(PeerRefusal::Secret.into()));
+        let (accepting, _) = responder(&initiator(1), 2);
         assert!(
-            answers.proved(Kind::Proof, &proof).is_ok(),
+            accepting.on_proof(FrameKind::Proof, &proof).is_ok(),
             "the proof is valid for the same nonces"
         );
     }
 
     #[test]
-    fn a_version_that_we_cannot_speak_is_named() {
-        let mut hello = Caller::new(of(0, ""), secrets(&[OLD]), [0; 32]).hello.to_vec();
+    fn an_incompatible_version_is_reported() {
+        let mut hello = Initiator::new(identity(0, ""), secrets(&[OLD]), [0; 32]).hello.to_vec();
         hello[4..6].copy_from_slice(&(VERSION + 2).to_le_bytes());
         hello[6..8].copy_from_slice(&(VERSION + 1).to_le_bytes());
-        let met = Callee::greeted(&of(0, "b:2"), &secrets(&[OLD]), [0; 32], hello.into());
-        assert_eq!(met.unwrap_err(), Refusal::Version.into());
+        let peer =
+            Responder::on_hello(&identity(0, "b:2"), &secrets(&[OLD]), [0; 32], hello.into());
+        assert_eq!(peer.unwrap_err(), PeerRefusal::Version.into());
     }
 
     proptest! {
         #[test]
-        fn no_changed_byte_is_accepted(
+        fn any_corrupted_byte_is_rejected(
             at in any::<prop::sample::Index>(),
             flip in 1u8..=255,
             which in 0..3,
@@ -434,28 +458,28 @@ mod tests {
                 Bytes::from(payload)
             };
             let known = secrets(&[OLD]);
-            let caller = Caller::new(of(7, "a:1"), known.clone(), [1; 32]);
-            let hello = damage(caller.hello.clone(), which == 0);
-            let Ok((callee, challenge)) = Callee::greeted(&of(7, "b:2"), &known, [2; 32], hello)
+            let initiator = Initiator::new(identity(7, "a:1"), known.clone(), [1; 32]);
+            let hello = damage(initiator.hello.clone(), which == 0);
+            let Ok((responder, challenge)) = Responder::on_hello(&identity(7, "b:2"), &known, [2; 32], hello)
             else {
                 return Ok(());
             };
             let (kind, challenge) = payload(&challenge);
-            let Ok((proof, _)) = caller.answered(kind, damage(challenge, which == 1)) else {
+            let Ok((proof, _)) = initiator.on_response(kind, damage(challenge, which == 1)) else {
                 return Ok(());
             };
             let (kind, proof) = payload(&proof);
-            prop_assert!(callee.proved(kind, &damage(proof, which == 2)).is_err());
+            prop_assert!(responder.on_proof(kind, &damage(proof, which == 2)).is_err());
         }
 
         #[test]
-        fn no_bytes_make_a_side_panic(bytes in prop::collection::vec(any::<u8>(), 0..300)) {
-            let (me, known) = (of(7, "a:1"), secrets(&[OLD]));
+        fn arbitrary_input_never_panics(bytes in prop::collection::vec(any::<u8>(), 0..300)) {
+            let (local, known) = (identity(7, "a:1"), secrets(&[OLD]));
             let bytes = Bytes::from(bytes);
-            let _ = Callee::greeted(&me, &known, [2; 32], bytes.clone());
-            for kind in [Kind::Hello, Kind::Challenge, Kind::Refusal] {
-                let caller = Caller::new(me.clone(), known.clone(), [1; 32]);
-                prop_assert!(caller.answered(kind, bytes.clone()).is_err());
+            let _ = Responder::on_hello(&local, &known, [2; 32], bytes.clone());
+            for kind in [FrameKind::Hello, FrameKind::Challenge, FrameKind::Refusal] {
+                let initiator = Initiator::new(local.clone(), known.clone(), [1; 32]);
+                prop_assert!(initiator.on_response(kind, bytes.clone()).is_err());
             }
         }
     }

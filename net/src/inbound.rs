@@ -10,18 +10,18 @@ use basalt_core::runtime::PeerAddr;
 
 use crate::clients::accept_each;
 use crate::counters::add;
-use crate::flow_control::Gate;
-use crate::frame::{Decoder, FrameError, Kind};
-use crate::inbox::{Inbox, Input, READ_BYTES_MAX, step_back};
+use crate::flow_control::FlowControl;
+use crate::frame::{FrameDecoder, FrameError, FrameKind};
+use crate::inbox::{Inbox, READ_BYTES_MAX, ReactorInput, yield_once};
 use crate::machine::Wire;
-use crate::peer_auth::{Accepted, GREETING_WITHIN, GreetingError, Membership};
-use crate::platform::{Encryption, Platform, within};
+use crate::peer_auth::{HANDSHAKE_TIMEOUT, PeerAuthError, PeerAuthenticator, SecretWatch};
+use crate::platform::{Platform, TlsNegotiation, with_timeout};
 
 /// The reason for dropping an inbound peer connection.
 #[derive(Debug, thiserror::Error)]
-enum Fault {
+enum InboundError {
     #[error(transparent)]
-    Greeting(#[from] GreetingError),
+    Auth(#[from] PeerAuthError),
     #[error(transparent)]
     Frame(#[from] FrameError),
     #[error("could not decode message: {0}")]
@@ -37,7 +37,7 @@ enum Fault {
 pub async fn accept<P: Platform, M: Wire>(
     platform: P,
     inbox: Rc<Inbox<P, M>>,
-    membership: Rc<Membership>,
+    authenticator: Rc<PeerAuthenticator>,
     listener: P::Listener,
     connections_max: usize,
 ) {
@@ -52,18 +52,21 @@ pub async fn accept<P: Platform, M: Wire>(
             return;
         }
         full = false;
-        let (at, inbox, open) = (platform.clone(), inbox.clone(), open.clone());
-        let membership = membership.clone();
+        let (task_platform, inbox, open) = (platform.clone(), inbox.clone(), open.clone());
+        let authenticator = authenticator.clone();
         platform.spawn(async move {
             let _open = open;
-            let Err(fault) = serve(&at, &inbox, &membership, reader, writer).await else { return };
+            let Err(failure) = serve(&task_platform, &inbox, &authenticator, reader, writer).await
+            else {
+                return;
+            };
             // TCP health checks connect without a handshake, which is not worth a warning.
-            if matches!(&fault, Fault::Greeting(error) if !error.is_distrust()) {
-                return tracing::debug!(remote, reason = %fault, "no handshake on the peer port");
+            if matches!(&failure, InboundError::Auth(error) if !error.is_rejection()) {
+                return tracing::debug!(remote, reason = %failure, "no handshake on the peer port");
             }
             add(&inbox.counters.peers_refused, 1);
-            if membership.is_worth_a_line(&remote, at.now().mono) {
-                tracing::warn!(remote, reason = %fault, "refused a connection to the peer port");
+            if authenticator.should_log(&remote, task_platform.now().mono) {
+                tracing::warn!(remote, reason = %failure, "refused a connection to the peer port");
             }
         });
     })
@@ -74,64 +77,70 @@ pub async fn accept<P: Platform, M: Wire>(
 async fn serve<P: Platform, M: Wire>(
     platform: &P,
     inbox: &Rc<Inbox<P, M>>,
-    membership: &Membership,
+    authenticator: &PeerAuthenticator,
     reader: P::Reader,
     writer: P::Writer,
-) -> Result<(), Fault> {
-    let admitted = platform.admit(Encryption::AtOnce, reader, writer);
-    let admitted = within(platform, GREETING_WITHIN, admitted).await;
+) -> Result<(), InboundError> {
+    let admitted = platform.negotiate_tls(TlsNegotiation::Direct, reader, writer);
+    let admitted = with_timeout(platform, HANDSHAKE_TIMEOUT, admitted).await;
     let (mut reader, mut writer) =
-        admitted.unwrap_or_else(|| Err(ErrorKind::TimedOut.into())).map_err(GreetingError::Io)?;
-    let mut decoder = Decoder::new();
-    let met = membership.answer(platform, inbox, &mut reader, &mut writer, &mut decoder).await?;
+        admitted.unwrap_or_else(|| Err(ErrorKind::TimedOut.into())).map_err(PeerAuthError::Io)?;
+    let mut decoder = FrameDecoder::new();
+    let authenticated =
+        authenticator.respond(platform, inbox, &mut reader, &mut writer, &mut decoder).await?;
     decoder.allow_messages();
-    let gate = Rc::new(Gate::default());
-    let from = match met.address {
+    let flow_control = Rc::new(FlowControl::default());
+    let from = match authenticated.address {
         Some(peer) => {
-            inbox.push(Input::PeerCame { peer: peer.clone() });
-            From::Peer(peer, writer)
+            inbox.push(ReactorInput::PeerSeen { peer: peer.clone() });
+            RemoteEnd::Peer(peer, writer)
         }
         None => {
-            let asker = inbox.name_asker();
-            inbox.push(Input::AskerCame { asker: asker.clone(), writer, gate: gate.clone() });
-            From::Asker(asker)
+            let requester = inbox.next_requester_address();
+            inbox.push(ReactorInput::RequesterConnected {
+                requester: requester.clone(),
+                writer,
+                flow_control: flow_control.clone(),
+            });
+            RemoteEnd::Requester(requester)
         }
     };
-    let accepted = membership.accepted(met.secret);
-    let mut connection = Inbound { inbox: inbox.clone(), decoder, from, accepted, gate };
+    let secret_watch = authenticator.watch_secret(authenticated.secret);
+    let mut connection =
+        Inbound { inbox: inbox.clone(), decoder, from, secret_watch, gate: flow_control };
     let outcome = connection.read(&mut reader).await;
-    if let From::Asker(asker) = connection.from {
-        inbox.push(Input::AskerGone { asker });
+    if let RemoteEnd::Requester(requester) = connection.from {
+        inbox.push(ReactorInput::RequesterDisconnected { requester });
     }
     outcome
 }
 
 /// The sender at the other end of an inbound connection.
-enum From<W> {
+enum RemoteEnd<W> {
     /// An instance with its own address. The writer is kept because dropping it would close the
     /// connection.
     Peer(PeerAddr, W),
     /// A client without an address, which gets its responses on this connection.
-    Asker(PeerAddr),
+    Requester(PeerAddr),
 }
 
 struct Inbound<P: Platform, M> {
     inbox: Rc<Inbox<P, M>>,
-    decoder: Decoder,
-    from: From<P::Writer>,
-    accepted: Accepted,
-    gate: Rc<Gate>,
+    decoder: FrameDecoder,
+    from: RemoteEnd<P::Writer>,
+    secret_watch: SecretWatch,
+    gate: Rc<FlowControl>,
 }
 
 impl<P: Platform, M: Wire> Inbound<P, M> {
     /// Delivers the peer's messages to the inbox until the connection closes.
-    async fn read(&mut self, reader: &mut P::Reader) -> Result<(), Fault> {
+    async fn read(&mut self, reader: &mut P::Reader) -> Result<(), InboundError> {
         loop {
             // The first messages may have arrived together with the end of the handshake.
             self.deliver()?;
-            let (inbox, decoder, gate) = (&self.inbox, &mut self.decoder, &self.gate);
+            let (inbox, decoder, flow_control) = (&self.inbox, &mut self.decoder, &self.gate);
             let len = poll_fn(|context| {
-                if let Poll::Ready(Err(_)) = gate.poll_may_read(context) {
+                if let Poll::Ready(Err(_)) = flow_control.poll_may_read(context) {
                     return Poll::Ready(None);
                 }
                 let keep = |bytes: &[u8]| {
@@ -143,7 +152,7 @@ impl<P: Platform, M: Wire> Inbound<P, M> {
             .await;
             match len {
                 None => return Ok(()),
-                Some(READ_BYTES_MAX) => step_back().await,
+                Some(READ_BYTES_MAX) => yield_once().await,
                 Some(_) => {}
             }
         }
@@ -151,16 +160,16 @@ impl<P: Platform, M: Wire> Inbound<P, M> {
 
     /// Delivers all complete messages in the buffer. Fails if the connection's secret has been
     /// revoked.
-    fn deliver(&mut self) -> Result<(), Fault> {
-        if !self.accepted.is_valid() {
-            return Err(Fault::Revoked);
+    fn deliver(&mut self) -> Result<(), InboundError> {
+        if !self.secret_watch.is_valid() {
+            return Err(InboundError::Revoked);
         }
         while let Some((kind, payload)) = self.decoder.next_frame()? {
-            let Kind::Message(_) = kind else { return Err(Fault::SecondHandshake) };
+            let FrameKind::Message(_) = kind else { return Err(InboundError::SecondHandshake) };
             let msg = M::decode(payload)?;
             add(&self.inbox.counters.peer_messages_received, 1);
-            let (From::Peer(from, _) | From::Asker(from)) = &self.from;
-            self.inbox.push(Input::Peer { from: from.clone(), msg });
+            let (RemoteEnd::Peer(from, _) | RemoteEnd::Requester(from)) = &self.from;
+            self.inbox.push(ReactorInput::Peer { from: from.clone(), msg });
         }
         Ok(())
     }

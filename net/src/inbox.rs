@@ -12,7 +12,7 @@ use tokio::sync::oneshot;
 
 use crate::counters::Counters;
 use crate::doorbell::Doorbell;
-use crate::flow_control::Gate;
+use crate::flow_control::FlowControl;
 use crate::platform::Platform;
 
 /// The maximum number of bytes that a connection's task reads at once.
@@ -20,7 +20,7 @@ pub const READ_BYTES_MAX: usize = 64 << 10;
 
 /// The identity of the connection that owns a write buffer.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum OutletId {
+pub enum WriteBufferId {
     Client(ConnId),
     /// An outbound peer connection. `dial` distinguishes successive connections to the same peer.
     Peer {
@@ -29,11 +29,11 @@ pub enum OutletId {
         dial: u64,
     },
     /// An inbound connection from a client of the peer port that has no address of its own.
-    Asker(PeerAddr),
+    Requester(PeerAddr),
 }
 
 /// A notification from a connection task to the reactor.
-pub enum Input<P: Platform, M> {
+pub enum ReactorInput<P: Platform, M> {
     Accepted {
         kind: ConnKind,
         reader: P::Reader,
@@ -45,21 +45,21 @@ pub enum Input<P: Platform, M> {
         bytes: Bytes,
     },
     /// A client connection was closed by the client or failed.
-    Gone {
+    Disconnected {
         conn: ConnId,
     },
     /// A blocked write buffer has been written out completely, and its writer is returned.
     Drained {
-        outlet: OutletId,
+        buffer: WriteBufferId,
         writer: P::Writer,
         bytes: usize,
     },
     /// A write failed, or the connection was shut down before its buffer was written out.
-    Broken {
-        outlet: OutletId,
+    WriteFailed {
+        buffer: WriteBufferId,
     },
     /// An outbound peer connection was established and authenticated.
-    Dialled {
+    Connected {
         peer: PeerAddr,
         lane: Lane,
         dial: u64,
@@ -70,22 +70,22 @@ pub enum Input<P: Platform, M> {
         lane: Lane,
     },
     /// An outbound peer connection was closed.
-    Hung {
+    PeerClosed {
         peer: PeerAddr,
         lane: Lane,
         dial: u64,
     },
     /// A peer with an address connected to this instance, so it is probably reachable.
-    PeerCame {
+    PeerSeen {
         peer: PeerAddr,
     },
-    AskerCame {
-        asker: PeerAddr,
+    RequesterConnected {
+        requester: PeerAddr,
         writer: P::Writer,
-        gate: Rc<Gate>,
+        flow_control: Rc<FlowControl>,
     },
-    AskerGone {
-        asker: PeerAddr,
+    RequesterDisconnected {
+        requester: PeerAddr,
     },
     Peer {
         from: PeerAddr,
@@ -99,11 +99,11 @@ pub enum Input<P: Platform, M> {
 
 /// The reactor's input queue, and the other state that its tasks share.
 pub struct Inbox<P: Platform, M> {
-    queue: RefCell<Vec<Input<P, M>>>,
+    queue: RefCell<Vec<ReactorInput<P, M>>>,
     doorbell: Arc<Doorbell>,
     /// The read buffer shared by all connections, so that an idle connection needs none.
     scratch: RefCell<Box<[u8]>>,
-    next_asker: Cell<u64>,
+    next_requester: Cell<u64>,
     pub counters: Counters,
 }
 
@@ -113,12 +113,12 @@ impl<P: Platform, M> Inbox<P, M> {
             queue: RefCell::new(Vec::new()),
             doorbell,
             scratch: RefCell::new(vec![0; READ_BYTES_MAX].into_boxed_slice()),
-            next_asker: Cell::new(1),
+            next_requester: Cell::new(1),
             counters: Counters::default(),
         }
     }
 
-    pub fn push(&self, input: Input<P, M>) {
+    pub fn push(&self, input: ReactorInput<P, M>) {
         self.queue.borrow_mut().push(input);
         self.doorbell.ring();
     }
@@ -128,15 +128,15 @@ impl<P: Platform, M> Inbox<P, M> {
     }
 
     /// Takes all queued inputs by swapping the queue with `empty`, which reuses both allocations.
-    pub fn take(&self, empty: &mut Vec<Input<P, M>>) {
+    pub fn take(&self, empty: &mut Vec<ReactorInput<P, M>>) {
         debug_assert!(empty.is_empty());
         std::mem::swap(&mut *self.queue.borrow_mut(), empty);
     }
 
     /// Allocates a synthetic address (`client:N`) for sending responses to a peer that has none.
-    pub fn name_asker(&self) -> PeerAddr {
-        let number = self.next_asker.get();
-        self.next_asker.set(number + 1);
+    pub fn next_requester_address(&self) -> PeerAddr {
+        let number = self.next_requester.get();
+        self.next_requester.set(number + 1);
         PeerAddr::new(format!("client:{number}"))
     }
 
@@ -160,13 +160,13 @@ impl<P: Platform, M> Inbox<P, M> {
 }
 
 /// Yields once, so that all tasks that are currently ready run first.
-pub async fn step_back() {
-    let mut stepped = false;
+pub async fn yield_once() {
+    let mut yielded = false;
     std::future::poll_fn(|context| {
-        if stepped {
+        if yielded {
             return Poll::Ready(());
         }
-        stepped = true;
+        yielded = true;
         context.waker().wake_by_ref();
         Poll::Pending
     })

@@ -6,13 +6,13 @@ use std::thread::JoinHandle;
 use basalt_core::runtime::StopReason;
 use tokio::sync::watch;
 
-use crate::affinity::Cores;
+use crate::affinity::CpuAffinity;
 use crate::disk::DataDir;
 use crate::doorbell::Doorbell;
-use crate::fd_limit::Budget;
+use crate::fd_limit::ConnectionBudget;
 use crate::machine::Machine;
-use crate::mailbox::Neighbours;
-use crate::reactor::{self, Bound, Config, StartError};
+use crate::mailbox::Neighbors;
+use crate::reactor::{self, BoundAddresses, Config, StartError};
 use crate::tokio_platform::{Tls, TokioPlatform, block_on};
 
 /// The configuration of an instance's thread.
@@ -40,15 +40,15 @@ impl InstanceThread {
     /// sockets are bound, and `on_exit` receives the outcome.
     pub fn spawn<M: Machine>(
         config: ThreadConfig,
-        neighbours: Neighbours<M::Msg>,
-        make: impl FnOnce(&Bound, [u8; 32]) -> M + Send + 'static,
-        ended: impl FnOnce(Result<StopReason, StartError>) + Send + 'static,
+        neighbors: Neighbors<M::Msg>,
+        make: impl FnOnce(&BoundAddresses, [u8; 32]) -> M + Send + 'static,
+        on_exit: impl FnOnce(Result<StopReason, StartError>) + Send + 'static,
     ) -> Result<InstanceThread, StartError> {
-        let doorbell = neighbours.doorbell().clone();
+        let doorbell = neighbors.doorbell().clone();
         let thread = std::thread::Builder::new()
             .name(config.name.clone())
             .stack_size(basalt_core::base::limits::STACK_BYTES)
-            .spawn(move || ended(run(config, neighbours, make)))
+            .spawn(move || on_exit(run(config, neighbors, make)))
             .map_err(StartError::Thread)?;
         Ok(InstanceThread { doorbell, thread })
     }
@@ -67,22 +67,24 @@ impl InstanceThread {
 
 fn run<M: Machine>(
     mut config: ThreadConfig,
-    neighbours: Neighbours<M::Msg>,
-    make: impl FnOnce(&Bound, [u8; 32]) -> M + 'static,
+    neighbors: Neighbors<M::Msg>,
+    make: impl FnOnce(&BoundAddresses, [u8; 32]) -> M + 'static,
 ) -> Result<StopReason, StartError> {
-    let instances = neighbours.addresses().count() + 1;
-    let budget =
-        Budget::of_process(instances, config.reactor.connections_max, config.tls.is_some());
+    let instances = neighbors.addresses().count() + 1;
+    let budget = ConnectionBudget::for_process(
+        instances,
+        config.reactor.connections_max,
+        config.tls.is_some(),
+    );
     config.reactor.connections_max = budget.clients;
     config.reactor.peer_connections_max = config.reactor.peer_connections_max.min(budget.peers);
     // The disk threads keep the unpinned affinity, so that they do not compete with the reactor for
     // its core.
-    let disk_cores = Cores::of_this_thread().ok();
+    let disk_cores = CpuAffinity::current().ok();
     if let Some(core) = config.core {
-        let pinned = Cores::only(core).and_then(|one| one.take());
+        let pinned = CpuAffinity::single(core).and_then(|one| one.apply());
         pinned.map_err(|source| StartError::Pin { core, source })?;
     }
     let platform = TokioPlatform::new(config.data_dir.path().to_owned(), disk_cores, config.tls);
-    block_on(reactor::run(platform, config.reactor, neighbours, make))
-        .map_err(StartError::Thread)?
+    block_on(reactor::run(platform, config.reactor, neighbors, make)).map_err(StartError::Thread)?
 }

@@ -27,7 +27,6 @@
 
 mod affinity;
 pub mod clients;
-mod instance_adapter;
 pub mod counters;
 pub mod disk;
 pub mod doorbell;
@@ -40,6 +39,7 @@ pub mod http;
 pub mod inbound;
 pub mod inbox;
 pub mod instance;
+mod instance_adapter;
 pub mod machine;
 pub mod mailbox;
 pub mod memory;
@@ -58,9 +58,9 @@ pub use doorbell::Doorbell;
 pub use flight_recorder::{FlightRecorder, RecordingFile};
 pub use instance::{InstanceThread, ThreadConfig};
 pub use machine::{Machine, Wire};
-pub use mailbox::Neighbours;
+pub use mailbox::Neighbors;
 pub use memory::ProcessMemory;
 pub use platform::Platform;
-pub use reactor::{Bound, Config, StartError};
+pub use reactor::{BoundAddresses, Config, StartError};
 pub use secret::Secrets;
 pub use tokio_platform::Tls;

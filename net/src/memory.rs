@@ -11,7 +11,7 @@ use std::time::Duration;
 use basalt_core::runtime::{HeldMemory, Mono};
 
 /// The interval between measurements. A busy instance can allocate a few megabytes in this time.
-const PERIOD: Duration = Duration::from_millis(50);
+const MEASURE_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The memory measurement shared by all instances of the process.
 #[derive(Debug)]
@@ -47,7 +47,7 @@ impl MemoryShare {
         if now < self.next {
             return None;
         }
-        self.next = now + PERIOD;
+        self.next = now + MEASURE_INTERVAL;
         let own = counted().max(1);
         // Wrapping arithmetic makes the delta correct even if it is negative.
         let change = own.wrapping_sub(std::mem::replace(&mut self.counted, own));
@@ -70,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn instances_share_in_proportion_to_what_they_count() {
+    fn shares_are_proportional_to_counted_bytes() {
         let process = ProcessMemory::new(|| HeldMemory { allocated: 1200, resident: 2400 });
         let mut first = MemoryShare::new(process.clone());
         let mut second = MemoryShare::new(process.clone());
@@ -82,14 +82,14 @@ mod tests {
         );
         assert_eq!(first.measure(Mono(1), || unreachable!("too early")), None);
         assert_eq!(second.measure(Mono(0), || 100), held(300, 600));
-        let later = Mono(0) + PERIOD;
+        let later = Mono(0) + MEASURE_INTERVAL;
         assert_eq!(first.measure(later, || 300), held(900, 1800));
         assert_eq!(
-            first.measure(later + PERIOD, || 0),
+            first.measure(later + MEASURE_INTERVAL, || 0),
             held(11, 23),
             "the share must shrink with the counted bytes"
         );
         drop(second);
-        assert_eq!(first.measure(later + 2 * PERIOD, || 5), held(1200, 2400));
+        assert_eq!(first.measure(later + 2 * MEASURE_INTERVAL, || 5), held(1200, 2400));
     }
 }

@@ -32,72 +32,76 @@ use basalt_core::runtime::{Event, Lane, Mono, PeerAddr, Rng};
 use bytes::Bytes;
 
 use crate::counters::add;
-use crate::flow_control::Gate;
-use crate::frame::{self, Kind};
-use crate::handshake::Met;
-use crate::inbox::{Inbox, Input, OutletId};
+use crate::flow_control::FlowControl;
+use crate::frame::{self, FrameKind};
+use crate::handshake::AuthenticatedPeer;
+use crate::inbox::{Inbox, ReactorInput, WriteBufferId};
 use crate::machine::Wire;
-use crate::peer_auth::{GreetingError, Membership};
+use crate::peer_auth::{PeerAuthError, PeerAuthenticator};
 use crate::platform::Platform;
-use crate::write_buffer::Outlet;
+use crate::write_buffer::WriteBuffer;
 
 /// The number of queued bytes per connection at which further messages are dropped.
 pub const QUEUE_BYTES_MAX: usize = 64 << 20;
 const BACKOFF_MIN: Duration = Duration::from_millis(10);
 const BACKOFF_MAX: Duration = Duration::from_millis(500);
 /// Dialing an unreachable peer stops once no message has been sent to it for this long.
-const UNUSED_MAX: Duration = Duration::from_secs(60);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum State {
-    Dialling,
+enum LinkState {
+    Dialing,
     Up,
 }
 
 /// The state of the outbound connection for one peer and lane.
-struct Path<W> {
-    state: State,
+struct PeerLink<W> {
+    state: LinkState,
     /// The ID of the current connection, used to ignore late notifications from earlier ones.
     dial: u64,
-    outlet: Outlet<W>,
-    nudge: Rc<Nudge>,
+    buffer: WriteBuffer<W>,
+    wakeup: Rc<BackoffWakeup>,
     /// The frames encoded during this turn.
     frames: Vec<u8>,
-    used: Mono,
+    last_used: Mono,
     dirty: bool,
 }
 
 /// The inbound connection of a peer without an address, on which responses are sent.
-struct Asker<W> {
-    outlet: Outlet<W>,
+struct Requester<W> {
+    buffer: WriteBuffer<W>,
     frames: Vec<u8>,
     dirty: bool,
 }
 
 /// All connections on which this reactor sends to peers.
-pub struct Links<P: Platform, M> {
+pub struct OutboundLinks<P: Platform, M> {
     platform: P,
     inbox: Rc<Inbox<P, M>>,
-    membership: Rc<Membership>,
-    paths: BTreeMap<(PeerAddr, Lane), Path<P::Writer>>,
-    askers: BTreeMap<PeerAddr, Asker<P::Writer>>,
+    authenticator: Rc<PeerAuthenticator>,
+    links: BTreeMap<(PeerAddr, Lane), PeerLink<P::Writer>>,
+    requesters: BTreeMap<PeerAddr, Requester<P::Writer>>,
     dirty: Vec<(PeerAddr, Lane)>,
-    dirty_askers: Vec<PeerAddr>,
+    dirty_requesters: Vec<PeerAddr>,
     jitter: Rng,
     next_dial: u64,
 }
 
-impl<P: Platform, M: Wire> Links<P, M> {
-    pub fn new(platform: P, inbox: Rc<Inbox<P, M>>, membership: Rc<Membership>) -> Links<P, M> {
+impl<P: Platform, M: Wire> OutboundLinks<P, M> {
+    pub fn new(
+        platform: P,
+        inbox: Rc<Inbox<P, M>>,
+        authenticator: Rc<PeerAuthenticator>,
+    ) -> OutboundLinks<P, M> {
         let jitter = Rng::from_seed(platform.seed()).fork("net/jitter");
-        Links {
+        OutboundLinks {
             platform,
             inbox,
-            membership,
-            paths: BTreeMap::new(),
-            askers: BTreeMap::new(),
+            authenticator,
+            links: BTreeMap::new(),
+            requesters: BTreeMap::new(),
             dirty: Vec::new(),
-            dirty_askers: Vec::new(),
+            dirty_requesters: Vec::new(),
             jitter,
             next_dial: 1,
         }
@@ -106,85 +110,85 @@ impl<P: Platform, M: Wire> Links<P, M> {
     /// Queues a message to be written at the end of the turn, dialing the peer if necessary. The
     /// message is dropped if the queue is full.
     pub fn send(&mut self, to: PeerAddr, lane: Lane, msg: &M, now: Mono) {
-        if to.is_only_for_answers() {
-            return self.answer(to, lane, msg);
+        if to.is_reply_only() {
+            return self.send_to_requester(to, lane, msg);
         }
         let key = (to, lane);
-        if !self.paths.contains_key(&key) {
+        if !self.links.contains_key(&key) {
             self.open(key.clone(), now);
         }
-        let Some(path) = self.paths.get_mut(&key) else { return };
-        path.used = now;
-        let queued_bytes = path.outlet.queued_bytes() + path.frames.len();
-        if !queue(&mut path.frames, queued_bytes, lane, msg) {
+        let Some(link) = self.links.get_mut(&key) else { return };
+        link.last_used = now;
+        let queued_bytes = link.buffer.queued_bytes() + link.frames.len();
+        if !queue(&mut link.frames, queued_bytes, lane, msg) {
             return add(&self.inbox.counters.peer_messages_dropped, 1);
         }
         add(&self.inbox.counters.peer_messages_sent, 1);
-        if !path.dirty {
-            path.dirty = true;
+        if !link.dirty {
+            link.dirty = true;
             self.dirty.push(key);
         }
     }
 
-    fn answer(&mut self, to: PeerAddr, lane: Lane, msg: &M) {
-        let sent = self.askers.get_mut(&to).is_some_and(|asker| {
-            let queued_bytes = asker.outlet.queued_bytes() + asker.frames.len();
-            queue(&mut asker.frames, queued_bytes, lane, msg)
+    fn send_to_requester(&mut self, to: PeerAddr, lane: Lane, msg: &M) {
+        let sent = self.requesters.get_mut(&to).is_some_and(|requester| {
+            let queued_bytes = requester.buffer.queued_bytes() + requester.frames.len();
+            queue(&mut requester.frames, queued_bytes, lane, msg)
         });
         if !sent {
             return add(&self.inbox.counters.peer_messages_dropped, 1);
         }
         add(&self.inbox.counters.peer_messages_sent, 1);
-        if let Some(asker) = self.askers.get_mut(&to).filter(|asker| !asker.dirty) {
-            asker.dirty = true;
-            self.dirty_askers.push(to);
+        if let Some(requester) = self.requesters.get_mut(&to).filter(|requester| !requester.dirty) {
+            requester.dirty = true;
+            self.dirty_requesters.push(to);
         }
     }
 
     /// Creates the link for a peer and lane, and spawns the task that dials it.
     fn open(&mut self, key: (PeerAddr, Lane), now: Mono) {
-        let gate = Rc::new(Gate::default());
-        let outlet = Outlet::new(None, gate.clone());
-        let nudge = Rc::new(Nudge::default());
-        let path = Path {
-            state: State::Dialling,
+        let flow_control = Rc::new(FlowControl::default());
+        let buffer = WriteBuffer::new(None, flow_control.clone());
+        let wakeup = Rc::new(BackoffWakeup::default());
+        let link = PeerLink {
+            state: LinkState::Dialing,
             dial: 0,
-            outlet,
-            nudge: nudge.clone(),
+            buffer,
+            wakeup: wakeup.clone(),
             frames: Vec::new(),
-            used: now,
+            last_used: now,
             dirty: false,
         };
-        self.paths.insert(key.clone(), path);
-        let dialler = Dialler {
+        self.links.insert(key.clone(), link);
+        let dialer = Dialer {
             platform: self.platform.clone(),
             inbox: self.inbox.clone(),
-            membership: self.membership.clone(),
+            authenticator: self.authenticator.clone(),
             peer: key.0,
             lane: key.1,
-            gate,
-            nudge,
+            flow_control,
+            wakeup,
             jitter: Rng::from_u64(self.jitter.next_u64()),
             // Each link numbers its connections in its own range, so IDs are unique across links.
             dial: self.next_dial << 32,
         };
         self.next_dial += 1;
-        self.platform.spawn(dialler.run());
+        self.platform.spawn(dialer.run());
     }
 
-    pub fn dialled(
+    pub fn on_connected(
         &mut self,
         peer: PeerAddr,
         lane: Lane,
         dial: u64,
         writer: P::Writer,
     ) -> Option<Event<M>> {
-        let path = self.paths.get_mut(&(peer.clone(), lane))?;
-        path.state = State::Up;
-        path.dial = dial;
-        path.outlet.put_back(writer);
-        if !path.dirty {
-            path.dirty = true;
+        let link = self.links.get_mut(&(peer.clone(), lane))?;
+        link.state = LinkState::Up;
+        link.dial = dial;
+        link.buffer.set_writer(writer);
+        if !link.dirty {
+            link.dirty = true;
             self.dirty.push((peer.clone(), lane));
         }
         tracing::debug!(peer = %peer.0, ?lane, "connected to peer");
@@ -193,70 +197,76 @@ impl<P: Platform, M: Wire> Links<P, M> {
 
     /// Drops queued messages after a failed dial, because they would be stale on reconnect. Removes
     /// the link if it has been idle for too long.
-    pub fn dial_failed(&mut self, peer: PeerAddr, lane: Lane, now: Mono) {
+    pub fn on_dial_failed(&mut self, peer: PeerAddr, lane: Lane, now: Mono) {
         add(&self.inbox.counters.peer_dials_failed, 1);
         let key = (peer, lane);
-        let Some(path) = self.paths.get_mut(&key) else { return };
-        path.outlet.reset();
-        path.frames.clear();
-        if now.since(path.used) >= UNUSED_MAX {
-            path.outlet.gate().shut();
-            self.paths.remove(&key);
+        let Some(link) = self.links.get_mut(&key) else { return };
+        link.buffer.reset();
+        link.frames.clear();
+        if now.since(link.last_used) >= IDLE_TIMEOUT {
+            link.buffer.flow_control().shut_down();
+            self.links.remove(&key);
         }
     }
 
     /// Ends the dial backoff for `peer`, which has just connected to this instance and so is
     /// reachable.
-    pub fn peer_came(&self, peer: &PeerAddr) {
-        let lanes = [Lane::Fast, Lane::Bulk].map(|lane| self.paths.get(&(peer.clone(), lane)));
-        let dialling = lanes.into_iter().flatten().filter(|path| path.state == State::Dialling);
-        dialling.for_each(|path| path.nudge.give());
+    pub fn on_peer_seen(&self, peer: &PeerAddr) {
+        let lanes = [Lane::Fast, Lane::Bulk].map(|lane| self.links.get(&(peer.clone(), lane)));
+        let dialing = lanes.into_iter().flatten().filter(|link| link.state == LinkState::Dialing);
+        dialing.for_each(|link| link.wakeup.signal());
     }
 
     /// Handles the close of connection `dial`: drops its queue and, for the fast lane, returns
     /// `LinkDown`. The dialer reconnects by itself.
-    pub fn hung(&mut self, peer: PeerAddr, lane: Lane, dial: u64) -> Option<Event<M>> {
-        let path = self.paths.get_mut(&(peer.clone(), lane))?;
-        if path.dial != dial || path.state != State::Up {
+    pub fn on_closed(&mut self, peer: PeerAddr, lane: Lane, dial: u64) -> Option<Event<M>> {
+        let link = self.links.get_mut(&(peer.clone(), lane))?;
+        if link.dial != dial || link.state != LinkState::Up {
             return None;
         }
-        path.state = State::Dialling;
-        path.outlet.reset();
-        path.frames.clear();
+        link.state = LinkState::Dialing;
+        link.buffer.reset();
+        link.frames.clear();
         tracing::debug!(peer = %peer.0, ?lane, "lost connection to peer");
         (lane == Lane::Fast).then_some(Event::LinkDown { peer })
     }
 
     /// Takes back the writer of a blocked connection after its buffer has drained.
-    pub fn drained(&mut self, peer: PeerAddr, lane: Lane, dial: u64, writer: P::Writer) {
-        let Some(path) = self.paths.get_mut(&(peer.clone(), lane)) else { return };
-        if path.dial == dial && path.state == State::Up {
-            path.outlet.put_back(writer);
-            if !path.dirty {
-                path.dirty = true;
+    pub fn on_drained(&mut self, peer: PeerAddr, lane: Lane, dial: u64, writer: P::Writer) {
+        let Some(link) = self.links.get_mut(&(peer.clone(), lane)) else { return };
+        if link.dial == dial && link.state == LinkState::Up {
+            link.buffer.set_writer(writer);
+            if !link.dirty {
+                link.dirty = true;
                 self.dirty.push((peer, lane));
             }
         }
     }
 
-    pub fn asker_came(&mut self, asker: PeerAddr, writer: P::Writer, gate: Rc<Gate>) -> Event<M> {
-        let outlet = Outlet::new(Some(writer), gate);
-        self.askers.insert(asker.clone(), Asker { outlet, frames: Vec::new(), dirty: false });
-        Event::LinkUp { peer: asker }
+    pub fn on_requester_connected(
+        &mut self,
+        requester: PeerAddr,
+        writer: P::Writer,
+        flow_control: Rc<FlowControl>,
+    ) -> Event<M> {
+        let buffer = WriteBuffer::new(Some(writer), flow_control);
+        self.requesters
+            .insert(requester.clone(), Requester { buffer, frames: Vec::new(), dirty: false });
+        Event::LinkUp { peer: requester }
     }
 
-    pub fn asker_gone(&mut self, asker: PeerAddr) -> Option<Event<M>> {
-        let gone = self.askers.remove(&asker)?;
-        gone.outlet.gate().shut();
-        Some(Event::LinkDown { peer: asker })
+    pub fn on_requester_disconnected(&mut self, requester: PeerAddr) -> Option<Event<M>> {
+        let gone = self.requesters.remove(&requester)?;
+        gone.buffer.flow_control().shut_down();
+        Some(Event::LinkDown { peer: requester })
     }
 
-    pub fn asker_drained(&mut self, asker: PeerAddr, writer: P::Writer) {
-        let Some(held) = self.askers.get_mut(&asker) else { return };
-        held.outlet.put_back(writer);
-        if !held.dirty {
-            held.dirty = true;
-            self.dirty_askers.push(asker);
+    pub fn on_requester_drained(&mut self, requester: PeerAddr, writer: P::Writer) {
+        let Some(connection) = self.requesters.get_mut(&requester) else { return };
+        connection.buffer.set_writer(writer);
+        if !connection.dirty {
+            connection.dirty = true;
+            self.dirty_requesters.push(requester);
         }
     }
 
@@ -265,24 +275,24 @@ impl<P: Platform, M: Wire> Links<P, M> {
     pub fn flush(&mut self, events: &mut Vec<Event<M>>) {
         let mut dirty = std::mem::take(&mut self.dirty);
         for (peer, lane) in dirty.drain(..) {
-            let Some(path) = self.paths.get_mut(&(peer.clone(), lane)) else { continue };
-            path.dirty = false;
-            path.outlet.push(Bytes::from(std::mem::take(&mut path.frames)));
-            let dial = path.dial;
-            let id = || OutletId::Peer { peer: peer.clone(), lane, dial };
-            if path.outlet.flush(&self.platform, &self.inbox, id).is_err() {
+            let Some(link) = self.links.get_mut(&(peer.clone(), lane)) else { continue };
+            link.dirty = false;
+            link.buffer.push(Bytes::from(std::mem::take(&mut link.frames)));
+            let dial = link.dial;
+            let id = || WriteBufferId::Peer { peer: peer.clone(), lane, dial };
+            if link.buffer.flush(&self.platform, &self.inbox, id).is_err() {
                 // The dialer sees the same failure on its read half and reconnects.
-                events.extend(self.hung(peer, lane, dial));
+                events.extend(self.on_closed(peer, lane, dial));
             }
         }
         self.dirty = dirty;
-        for asker in std::mem::take(&mut self.dirty_askers) {
-            let Some(held) = self.askers.get_mut(&asker) else { continue };
-            held.dirty = false;
-            held.outlet.push(Bytes::from(std::mem::take(&mut held.frames)));
-            let id = || OutletId::Asker(asker.clone());
-            if held.outlet.flush(&self.platform, &self.inbox, id).is_err() {
-                events.extend(self.asker_gone(asker));
+        for requester in std::mem::take(&mut self.dirty_requesters) {
+            let Some(connection) = self.requesters.get_mut(&requester) else { continue };
+            connection.dirty = false;
+            connection.buffer.push(Bytes::from(std::mem::take(&mut connection.frames)));
+            let id = || WriteBufferId::Requester(requester.clone());
+            if connection.buffer.flush(&self.platform, &self.inbox, id).is_err() {
+                events.extend(self.on_requester_disconnected(requester));
             }
         }
     }
@@ -293,7 +303,7 @@ fn queue<M: Wire>(frames: &mut Vec<u8>, queued_bytes: usize, lane: Lane, msg: &M
     if queued_bytes >= QUEUE_BYTES_MAX {
         return false;
     }
-    match frame::append(frames, Kind::Message(lane), |out| msg.encode(out)) {
+    match frame::append(frames, FrameKind::Message(lane), |out| msg.encode(out)) {
         Ok(()) => true,
         Err(error) => {
             tracing::error!(%error, "could not encode peer message; dropping it");
@@ -304,27 +314,27 @@ fn queue<M: Wire>(frames: &mut Vec<u8>, queued_bytes: usize, lane: Lane, msg: &M
 
 /// A signal that ends a dialer's backoff early.
 #[derive(Debug, Default)]
-struct Nudge {
-    given: Cell<bool>,
-    waiting: RefCell<Option<Waker>>,
+struct BackoffWakeup {
+    signaled: Cell<bool>,
+    waker: RefCell<Option<Waker>>,
 }
 
-impl Nudge {
-    fn give(&self) {
-        self.given.set(true);
-        if let Some(waiting) = self.waiting.take() {
-            waiting.wake();
+impl BackoffWakeup {
+    fn signal(&self) {
+        self.signaled.set(true);
+        if let Some(waker) = self.waker.take() {
+            waker.wake();
         }
     }
 
     /// Waits until `sleep` completes or the signal arrives. Returns whether the signal arrived.
-    async fn cuts_short(&self, sleep: impl Future<Output = ()>) -> bool {
+    async fn interrupts(&self, sleep: impl Future<Output = ()>) -> bool {
         let mut sleep = pin!(sleep);
         poll_fn(|context| {
-            if self.given.take() {
+            if self.signaled.take() {
                 return Poll::Ready(true);
             }
-            self.waiting.replace(Some(context.waker().clone()));
+            self.waker.replace(Some(context.waker().clone()));
             sleep.as_mut().poll(context).map(|()| false)
         })
         .await
@@ -332,50 +342,55 @@ impl Nudge {
 }
 
 /// The task that keeps one link connected, redialing with exponential backoff.
-struct Dialler<P: Platform, M> {
+struct Dialer<P: Platform, M> {
     platform: P,
     inbox: Rc<Inbox<P, M>>,
-    membership: Rc<Membership>,
+    authenticator: Rc<PeerAuthenticator>,
     peer: PeerAddr,
     lane: Lane,
-    gate: Rc<Gate>,
-    nudge: Rc<Nudge>,
+    flow_control: Rc<FlowControl>,
+    wakeup: Rc<BackoffWakeup>,
     jitter: Rng,
     dial: u64,
 }
 
-impl<P: Platform, M: Wire> Dialler<P, M> {
+impl<P: Platform, M: Wire> Dialer<P, M> {
     async fn run(mut self) {
         let mut backoff = BACKOFF_MIN;
-        while !self.gate.is_shut() {
+        while !self.flow_control.is_shut_down() {
             self.dial += 1;
             let (peer, lane, dial) = (self.peer.clone(), self.lane, self.dial);
             let mut connected = false;
             match self.connect().await {
-                Ok((mut reader, writer, met)) => {
+                Ok((mut reader, writer, authenticated)) => {
                     connected = true;
-                    self.inbox.push(Input::Dialled { peer: peer.clone(), lane, dial, writer });
-                    if self.hold(&mut reader, &met).await {
+                    self.inbox.push(ReactorInput::Connected {
+                        peer: peer.clone(),
+                        lane,
+                        dial,
+                        writer,
+                    });
+                    if self.wait_until_closed(&mut reader, &authenticated).await {
                         backoff = BACKOFF_MIN;
                     }
-                    self.inbox.push(Input::Hung { peer, lane, dial });
+                    self.inbox.push(ReactorInput::PeerClosed { peer, lane, dial });
                 }
                 Err(error) => {
-                    self.complain(&error);
-                    self.inbox.push(Input::DialFailed { peer, lane });
+                    self.log_failure(&error);
+                    self.inbox.push(ReactorInput::DialFailed { peer, lane });
                 }
             }
             // The minimum delay cannot be interrupted, because another host may claim the peer's
             // address any number of times.
-            let least = self.jittered(BACKOFF_MIN);
-            self.platform.sleep(least).await;
-            let rest = self.jittered(backoff - BACKOFF_MIN);
+            let min_delay = self.jittered(BACKOFF_MIN);
+            self.platform.sleep(min_delay).await;
+            let remaining_delay = self.jittered(backoff - BACKOFF_MIN);
             if connected {
                 // Ignore the signal, or two peers that keep disconnecting each other would never
                 // back off.
-                self.platform.sleep(rest).await;
-                self.nudge.given.set(false);
-            } else if self.nudge.cuts_short(self.platform.sleep(rest)).await {
+                self.platform.sleep(remaining_delay).await;
+                self.wakeup.signaled.set(false);
+            } else if self.wakeup.interrupts(self.platform.sleep(remaining_delay)).await {
                 backoff = BACKOFF_MIN;
                 continue;
             }
@@ -389,19 +404,21 @@ impl<P: Platform, M: Wire> Dialler<P, M> {
         Duration::from_nanos(half + self.jitter.below(half + 1))
     }
 
-    async fn connect(&self) -> Result<(P::Reader, P::Writer, Met), GreetingError> {
+    async fn connect(&self) -> Result<(P::Reader, P::Writer, AuthenticatedPeer), PeerAuthError> {
         let (mut reader, mut writer) = self.platform.connect(&self.peer.0).await?;
-        let greeting =
-            self.membership.call(&self.platform, &self.inbox, &mut reader, &mut writer).await;
-        Ok((reader, writer, greeting?))
+        let handshake = self
+            .authenticator
+            .initiate(&self.platform, &self.inbox, &mut reader, &mut writer)
+            .await;
+        Ok((reader, writer, handshake?))
     }
 
     /// Logs a failed dial. An authentication failure is a rate-limited warning, because it needs an
     /// operator. An unreachable peer is logged at debug level, because higher layers report it.
-    fn complain(&self, error: &GreetingError) {
+    fn log_failure(&self, error: &PeerAuthError) {
         let peer = &self.peer.0;
         let now = self.platform.now().mono;
-        if error.is_distrust() && self.membership.is_worth_a_line(peer, now) {
+        if error.is_rejection() && self.authenticator.should_log(peer, now) {
             tracing::warn!(%peer, "peer authentication failed: {error}");
         } else {
             tracing::debug!(%peer, %error, "could not connect to peer");
@@ -410,11 +427,15 @@ impl<P: Platform, M: Wire> Dialler<P, M> {
 
     /// Waits until the connection closes or its secret is revoked. Returns whether it lasted long
     /// enough to reset the backoff.
-    async fn hold(&self, reader: &mut P::Reader, met: &Met) -> bool {
+    async fn wait_until_closed(
+        &self,
+        reader: &mut P::Reader,
+        authenticated: &AuthenticatedPeer,
+    ) -> bool {
         let start = self.platform.now().mono;
-        let mut revoked = pin!(self.membership.accepted(met.secret).revoked());
+        let mut revoked = pin!(self.authenticator.watch_secret(authenticated.secret).revoked());
         poll_fn(|context| {
-            let is_shut = matches!(self.gate.poll_may_read(context), Poll::Ready(Err(_)));
+            let is_shut = matches!(self.flow_control.poll_may_read(context), Poll::Ready(Err(_)));
             if is_shut || revoked.as_mut().poll(context).is_ready() {
                 return Poll::Ready(());
             }
@@ -433,19 +454,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_nudge_ends_a_wait_once_and_is_not_missed_before_it() {
-        let nudge = Nudge::default();
+    fn a_wakeup_interrupts_one_wait_and_is_never_lost() {
+        let wakeup = BackoffWakeup::default();
         let mut context = Context::from_waker(Waker::noop());
-        let mut waits = |nudge: &Nudge| {
-            let mut wait = Box::pin(nudge.cuts_short(std::future::pending()));
+        let mut waits = |wakeup: &BackoffWakeup| {
+            let mut wait = Box::pin(wakeup.interrupts(std::future::pending()));
             let first = wait.as_mut().poll(&mut context);
-            nudge.give();
+            wakeup.signal();
             (first, wait.as_mut().poll(&mut context))
         };
-        assert_eq!(waits(&nudge), (Poll::Pending, Poll::Ready(true)));
-        assert_eq!(waits(&nudge), (Poll::Pending, Poll::Ready(true)));
-        nudge.give();
-        assert_eq!(pin!(nudge.cuts_short(async {})).poll(&mut context), Poll::Ready(true));
-        assert_eq!(pin!(nudge.cuts_short(async {})).poll(&mut context), Poll::Ready(false));
+        assert_eq!(waits(&wakeup), (Poll::Pending, Poll::Ready(true)));
+        assert_eq!(waits(&wakeup), (Poll::Pending, Poll::Ready(true)));
+        wakeup.signal();
+        assert_eq!(pin!(wakeup.interrupts(async {})).poll(&mut context), Poll::Ready(true));
+        assert_eq!(pin!(wakeup.interrupts(async {})).poll(&mut context), Poll::Ready(false));
     }
 }

@@ -9,19 +9,19 @@ use basalt_core::base::codec::CodecError;
 use basalt_core::runtime::Lane;
 use bytes::Bytes;
 
-use crate::frame::{self, Decoder, FrameError, Kind};
-use crate::handshake::{Caller, HandshakeError, Introduction};
+use crate::frame::{self, FrameDecoder, FrameError, FrameKind};
+use crate::handshake::{HandshakeError, Initiator, PeerIdentity};
 use crate::machine::Wire;
 use crate::secret::Secrets;
 use crate::tokio_platform::fresh_seed;
 
 /// An error connecting to an instance or receiving its response.
 #[derive(Debug, thiserror::Error)]
-pub enum AskError {
+pub enum PeerClientError {
     #[error("cannot connect to {address}: {source}")]
     Connect { address: String, source: io::Error },
     #[error("{address} did not respond: {source}")]
-    Silent { address: String, source: io::Error },
+    NoResponse { address: String, source: io::Error },
     #[error("{0} closed the connection without responding; is it the peer port of an instance?")]
     Closed(String),
     #[error("{address}: {source}")]
@@ -37,7 +37,7 @@ pub enum AskError {
 pub struct PeerClient {
     address: String,
     stream: TcpStream,
-    decoder: Decoder,
+    decoder: FrameDecoder,
 }
 
 impl PeerClient {
@@ -45,80 +45,83 @@ impl PeerClient {
     /// the two steps.
     pub fn connect(
         address: &str,
-        within: Duration,
+        timeout: Duration,
         secrets: &Secrets,
-    ) -> Result<PeerClient, AskError> {
-        let failed = |source| AskError::Connect { address: address.to_owned(), source };
+    ) -> Result<PeerClient, PeerClientError> {
+        let failed = |source| PeerClientError::Connect { address: address.to_owned(), source };
         let mut failure = failed(io::ErrorKind::NotFound.into());
         for resolved in address.to_socket_addrs().map_err(failed)? {
-            match TcpStream::connect_timeout(&resolved, within) {
-                Ok(stream) => return PeerClient::greet(address, stream, within, secrets),
+            match TcpStream::connect_timeout(&resolved, timeout) {
+                Ok(stream) => return PeerClient::authenticate(address, stream, timeout, secrets),
                 Err(error) => failure = failed(error),
             }
         }
         Err(failure)
     }
 
-    fn greet(
+    fn authenticate(
         address: &str,
         stream: TcpStream,
-        within: Duration,
+        timeout: Duration,
         secrets: &Secrets,
-    ) -> Result<PeerClient, AskError> {
-        let connect = |source| AskError::Connect { address: address.to_owned(), source };
-        let handshake = |source| AskError::Handshake { address: address.to_owned(), source };
+    ) -> Result<PeerClient, PeerClientError> {
+        let connect = |source| PeerClientError::Connect { address: address.to_owned(), source };
+        let handshake = |source| PeerClientError::Handshake { address: address.to_owned(), source };
         stream.set_nodelay(true).map_err(connect)?;
-        let decoder = Decoder::new();
+        let decoder = FrameDecoder::new();
         let mut client = PeerClient { address: address.to_owned(), stream, decoder };
-        let me = Introduction { cluster: None, address: None };
-        let caller = Caller::new(me, secrets.clone(), fresh_seed());
-        client.write(&caller.hello()?)?;
-        let (kind, payload) = client.next_frame(within)?;
-        let (proof, _) = caller.answered(kind, payload).map_err(handshake)?;
+        let identity = PeerIdentity { cluster: None, address: None };
+        let initiator = Initiator::new(identity, secrets.clone(), fresh_seed());
+        client.write(&initiator.hello()?)?;
+        let (kind, payload) = client.next_frame(timeout)?;
+        let (proof, _) = initiator.on_response(kind, payload).map_err(handshake)?;
         client.write(&proof)?;
         client.decoder.allow_messages();
         Ok(client)
     }
 
-    fn write(&mut self, bytes: &[u8]) -> Result<(), AskError> {
+    fn write(&mut self, bytes: &[u8]) -> Result<(), PeerClientError> {
         let sent = self.stream.write_all(bytes);
-        sent.map_err(|source| AskError::Silent { address: self.address.clone(), source })
+        sent.map_err(|source| PeerClientError::NoResponse { address: self.address.clone(), source })
     }
 
-    pub fn send<M: Wire>(&mut self, msg: &M) -> Result<(), AskError> {
+    pub fn send<M: Wire>(&mut self, msg: &M) -> Result<(), PeerClientError> {
         let mut out = Vec::new();
-        frame::append(&mut out, Kind::Message(Lane::Fast), |out| msg.encode(out))?;
+        frame::append(&mut out, FrameKind::Message(Lane::Fast), |out| msg.encode(out))?;
         self.write(&out)
     }
 
     /// Receives the next message, which must arrive completely within `timeout`.
-    pub fn receive<M: Wire>(&mut self, within: Duration) -> Result<M, AskError> {
-        Ok(M::decode(self.next_frame(within)?.1)?)
+    pub fn receive<M: Wire>(&mut self, timeout: Duration) -> Result<M, PeerClientError> {
+        Ok(M::decode(self.next_frame(timeout)?.1)?)
     }
 
-    fn next_frame(&mut self, within: Duration) -> Result<(Kind, Bytes), AskError> {
-        let end = Instant::now() + within;
+    fn next_frame(&mut self, timeout: Duration) -> Result<(FrameKind, Bytes), PeerClientError> {
+        let deadline = Instant::now() + timeout;
         let mut buffer = vec![0; 64 << 10];
         loop {
             if let Some(frame) = self.decoder.next_frame()? {
                 return Ok(frame);
             }
-            let left = end.saturating_duration_since(Instant::now());
-            let read = if left.is_zero() {
+            let remaining = deadline.saturating_duration_since(Instant::now());
+            let read = if remaining.is_zero() {
                 Err(io::ErrorKind::TimedOut.into())
             } else {
                 self.stream
-                    .set_read_timeout(Some(left))
+                    .set_read_timeout(Some(remaining))
                     .and_then(|()| self.stream.read(&mut buffer))
             };
             match read {
-                Ok(0) => return Err(AskError::Closed(self.address.clone())),
+                Ok(0) => return Err(PeerClientError::Closed(self.address.clone())),
                 Ok(len) => self.decoder.push(&buffer[..len]),
                 // A read timeout is reported as `WouldBlock`. The next iteration checks the
                 // deadline.
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
                 Err(source) => {
-                    return Err(AskError::Silent { address: self.address.clone(), source });
+                    return Err(PeerClientError::NoResponse {
+                        address: self.address.clone(),
+                        source,
+                    });
                 }
             }
         }

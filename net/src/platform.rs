@@ -28,11 +28,11 @@ pub enum Endpoint {
 
 /// The way in which the client of an accepted connection starts TLS.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Encryption {
+pub enum TlsNegotiation {
     /// The client starts with a TLS ClientHello.
-    AtOnce,
+    Direct,
     /// The client first sends PostgreSQL's `SSLRequest`.
-    OnRequest,
+    SslRequest,
 }
 
 /// The clocks, network, task spawner and disk of one instance. Clones are handles to the same
@@ -56,15 +56,15 @@ pub trait Platform: Clone + 'static {
 
     /// Returns whether TLS is configured, so that [`Platform::negotiate_tls`] may encrypt
     /// connections.
-    fn encrypts(&self) -> bool {
+    fn has_tls(&self) -> bool {
         false
     }
 
     /// Upgrades an accepted connection to TLS if the client requests it, and otherwise returns it
     /// unchanged.
-    async fn admit(
+    async fn negotiate_tls(
         &self,
-        _how: Encryption,
+        _negotiation: TlsNegotiation,
         reader: Self::Reader,
         writer: Self::Writer,
     ) -> io::Result<(Self::Reader, Self::Writer)> {
@@ -124,17 +124,17 @@ pub trait Writer: 'static {
 /// An asynchronous executor of disk operations. Operations on the same file run in submission
 /// order.
 pub trait Disk: 'static {
-    fn submit(&mut self, op: OpId, what: DiskOp);
+    fn submit(&mut self, op: OpId, operation: DiskOp);
 
     /// Returns whether [`Disk::take_completions`] would return any completion.
-    fn has_done(&self) -> bool;
+    fn has_completions(&self) -> bool;
 
     /// Appends the results of the operations completed since the last call.
-    fn take_done(&mut self, done: &mut Vec<(OpId, DiskResult)>);
+    fn take_completions(&mut self, done: &mut Vec<(OpId, DiskResult)>);
 }
 
 /// Runs `future` with a timeout. Returns `None` if it does not finish within `limit`.
-pub async fn within<P: Platform, T>(
+pub async fn with_timeout<P: Platform, T>(
     platform: &P,
     limit: Duration,
     future: impl Future<Output = T>,

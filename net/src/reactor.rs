@@ -25,12 +25,12 @@ use tokio::sync::{oneshot, watch};
 use crate::clients::{self, Clients};
 use crate::counters::add;
 use crate::doorbell::Doorbell;
-use crate::inbox::{Inbox, Input, OutletId};
+use crate::inbox::{Inbox, ReactorInput, WriteBufferId};
 use crate::machine::Machine;
-use crate::mailbox::Neighbours;
+use crate::mailbox::Neighbors;
 use crate::memory::{MemoryShare, ProcessMemory};
-use crate::outbound::Links;
-use crate::peer_auth::Membership;
+use crate::outbound::OutboundLinks;
+use crate::peer_auth::PeerAuthenticator;
 use crate::platform::{Disk, Endpoint, Listener, Platform};
 use crate::secret::Secrets;
 use crate::{http, inbound};
@@ -65,7 +65,7 @@ pub struct Config {
 
 /// The addresses that a reactor's listeners are bound to.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Bound {
+pub struct BoundAddresses {
     pub listen: String,
     pub advertise: PeerAddr,
     pub pg: Option<String>,
@@ -97,17 +97,17 @@ struct Listeners<P: Platform> {
 pub async fn run<P: Platform, M: Machine>(
     platform: P,
     config: Config,
-    neighbours: Neighbours<M::Msg>,
-    make: impl FnOnce(&Bound, [u8; 32]) -> M,
+    neighbors: Neighbors<M::Msg>,
+    make: impl FnOnce(&BoundAddresses, [u8; 32]) -> M,
 ) -> Result<StopReason, StartError> {
     let listeners = Listeners::open(&platform, &config).await?;
-    let disk = platform.disk(neighbours.doorbell().clone()).map_err(StartError::Thread)?;
+    let disk = platform.disk(neighbors.doorbell().clone()).map_err(StartError::Thread)?;
     let bound = listeners.bound(&config);
     let machine = make(&bound, platform.seed());
-    let inbox = Rc::new(Inbox::new(neighbours.doorbell().clone()));
-    let membership = Rc::new(Membership::new(bound.advertise, config.secrets.clone()));
-    listeners.serve(&platform, &inbox, &membership, &config);
-    let reactor = Reactor::new(platform, inbox, disk, machine, &config, membership, neighbours);
+    let inbox = Rc::new(Inbox::new(neighbors.doorbell().clone()));
+    let authenticator = Rc::new(PeerAuthenticator::new(bound.advertise, config.secrets.clone()));
+    listeners.serve(&platform, &inbox, &authenticator, &config);
+    let reactor = Reactor::new(platform, inbox, disk, machine, &config, authenticator, neighbors);
     Ok(reactor.run().await)
 }
 
@@ -129,10 +129,10 @@ impl<P: Platform> Listeners<P> {
         Ok(listeners)
     }
 
-    fn bound(&self, config: &Config) -> Bound {
+    fn bound(&self, config: &Config) -> BoundAddresses {
         let listen = self.peer.address();
         let address = |listener: &Option<P::Listener>| listener.as_ref().map(Listener::address);
-        Bound {
+        BoundAddresses {
             advertise: PeerAddr::new(config.advertise.clone().unwrap_or_else(|| listen.clone())),
             listen,
             pg: address(&self.pg),
@@ -145,12 +145,12 @@ impl<P: Platform> Listeners<P> {
         self,
         platform: &P,
         inbox: &Rc<Inbox<P, M>>,
-        membership: &Rc<Membership>,
+        authenticator: &Rc<PeerAuthenticator>,
         config: &Config,
     ) {
         let (clients_max, peers_max) = (config.connections_max, config.peer_connections_max);
         let (p, i) = (|| platform.clone(), || inbox.clone());
-        platform.spawn(inbound::accept(p(), i(), membership.clone(), self.peer, peers_max));
+        platform.spawn(inbound::accept(p(), i(), authenticator.clone(), self.peer, peers_max));
         if let Some(listener) = self.pg {
             platform.spawn(clients::accept(p(), i(), listener, ConnKind::Postgres, clients_max));
         }
@@ -184,18 +184,18 @@ struct Reactor<P: Platform, M: Machine> {
     disk: P::Disk,
     machine: M,
     clients: Clients<P, M::Msg>,
-    links: Links<P, M::Msg>,
-    neighbours: Neighbours<M::Msg>,
-    membership: Rc<Membership>,
+    links: OutboundLinks<P, M::Msg>,
+    neighbors: Neighbors<M::Msg>,
+    authenticator: Rc<PeerAuthenticator>,
     inspections: BTreeMap<u64, oneshot::Sender<String>>,
     next_inspection: u64,
     timer: Timer,
-    spin: Spin,
+    spin: SpinPolicy,
     memory: Option<MemoryShare>,
     /// The events collected so far for the next turn.
     events: Vec<Event<M::Msg>>,
     /// Scratch buffers that are empty between turns and kept to reuse their allocations.
-    inputs: Vec<Input<P, M::Msg>>,
+    inputs: Vec<ReactorInput<P, M::Msg>>,
     completions: Vec<(OpId, DiskResult)>,
     effects: Effects<M::Msg>,
 }
@@ -207,23 +207,23 @@ impl<P: Platform, M: Machine> Reactor<P, M> {
         disk: P::Disk,
         machine: M,
         config: &Config,
-        membership: Rc<Membership>,
-        neighbours: Neighbours<M::Msg>,
+        authenticator: Rc<PeerAuthenticator>,
+        neighbors: Neighbors<M::Msg>,
     ) -> Reactor<P, M> {
         let mut events = vec![Event::Boot];
-        events.extend(neighbours.addresses().map(|peer| Event::LinkUp { peer: peer.clone() }));
+        events.extend(neighbors.addresses().map(|peer| Event::LinkUp { peer: peer.clone() }));
         Reactor {
-            doorbell: neighbours.doorbell().clone(),
+            doorbell: neighbors.doorbell().clone(),
             disk,
             machine,
             clients: Clients::new(platform.clone(), inbox.clone(), config.connections_max),
-            links: Links::new(platform.clone(), inbox.clone(), membership.clone()),
-            neighbours,
-            membership,
+            links: OutboundLinks::new(platform.clone(), inbox.clone(), authenticator.clone()),
+            neighbors,
+            authenticator,
             inspections: BTreeMap::new(),
             next_inspection: 1,
             timer: Timer { at: Mono::NEVER, armed: None },
-            spin: Spin { limit: config.spin, callers: 0, misses: 0, skip: 0 },
+            spin: SpinPolicy { limit: config.spin, callers: 0, misses: 0, skip: 0 },
             memory: config.memory.clone().map(MemoryShare::new),
             events,
             inputs: Vec::new(),
@@ -246,8 +246,8 @@ impl<P: Platform, M: Machine> Reactor<P, M> {
     fn has_work(&self) -> bool {
         !self.events.is_empty()
             || !self.inbox.is_empty()
-            || self.disk.has_done()
-            || self.neighbours.has_news()
+            || self.disk.has_completions()
+            || self.neighbors.has_pending()
             || self.doorbell.shutdown_requested()
             || (self.timer.at != Mono::NEVER && self.platform.now().mono >= self.timer.at)
     }
@@ -261,7 +261,7 @@ impl<P: Platform, M: Machine> Reactor<P, M> {
             }
             return;
         }
-        if self.spin.is_worth_it() {
+        if self.spin.should_spin() {
             let end = self.platform.now().mono + self.spin.limit;
             while self.platform.now().mono < end {
                 self.platform.yield_now().await;
@@ -301,13 +301,17 @@ impl<P: Platform, M: Machine> Reactor<P, M> {
             self.events.extend(held.map(Event::Memory));
         }
         self.step_all(now);
-        self.membership.learn_cluster(|| self.machine.cluster());
-        let stop = self.carry_out(now.mono);
+        self.authenticator.learn_cluster(|| self.machine.cluster());
+        let stop = self.execute_effects(now.mono);
         self.clients.flush(&mut self.events);
         self.links.flush(&mut self.events);
         let ended = self.platform.now().mono;
         let work = self.machine.take_work();
-        self.inbox.counters.turn_times.borrow_mut().observe(ended, ended.since(now.mono), &work);
+        self.inbox.counters.stall_detector.borrow_mut().observe(
+            ended,
+            ended.since(now.mono),
+            &work,
+        );
         stop
     }
 
@@ -316,21 +320,21 @@ impl<P: Platform, M: Machine> Reactor<P, M> {
         self.inbox.take(&mut inputs);
         self.spin.callers = inputs.len();
         for input in inputs.drain(..) {
-            let event = self.event_of(input);
+            let event = self.input_to_event(input);
             self.events.extend(event);
         }
         self.inputs = inputs;
         let (events, counters) = (&mut self.events, &self.inbox.counters);
-        let mut gone = Vec::new();
-        self.neighbours.receive(
+        let mut link_down_events = Vec::new();
+        self.neighbors.receive(
             |from, msg| {
                 add(&counters.peer_messages_received, 1);
                 events.push(Event::Peer { from: from.clone(), msg });
             },
-            |peer| gone.push(Event::LinkDown { peer: peer.clone() }),
+            |peer| link_down_events.push(Event::LinkDown { peer: peer.clone() }),
         );
-        events.append(&mut gone);
-        self.disk.take_done(&mut self.completions);
+        events.append(&mut link_down_events);
+        self.disk.take_completions(&mut self.completions);
         self.spin.callers += self.completions.len();
         let done = self.completions.drain(..);
         self.events.extend(done.map(|(op, result)| Event::DiskDone { op, result }));
@@ -340,47 +344,51 @@ impl<P: Platform, M: Machine> Reactor<P, M> {
     }
 
     /// Updates the connection state for `input` and returns the event for the machine, if any.
-    fn event_of(&mut self, input: Input<P, M::Msg>) -> Option<Event<M::Msg>> {
+    fn input_to_event(&mut self, input: ReactorInput<P, M::Msg>) -> Option<Event<M::Msg>> {
         match input {
-            Input::Accepted { kind, reader, writer, remote } => {
+            ReactorInput::Accepted { kind, reader, writer, remote } => {
                 self.clients.accept(kind, reader, writer, remote)
             }
-            Input::Bytes { conn, bytes } => self.clients.heard(conn, bytes),
-            Input::Gone { conn } => self.clients.gone(conn),
-            Input::Drained { outlet, writer, bytes } => match outlet {
-                OutletId::Client(conn) => self.clients.drained(conn, writer, bytes),
-                OutletId::Peer { peer, lane, dial } => {
-                    self.links.drained(peer, lane, dial, writer);
+            ReactorInput::Bytes { conn, bytes } => self.clients.on_bytes(conn, bytes),
+            ReactorInput::Disconnected { conn } => self.clients.on_disconnect(conn),
+            ReactorInput::Drained { buffer, writer, bytes } => match buffer {
+                WriteBufferId::Client(conn) => self.clients.on_drained(conn, writer, bytes),
+                WriteBufferId::Peer { peer, lane, dial } => {
+                    self.links.on_drained(peer, lane, dial, writer);
                     None
                 }
-                OutletId::Asker(asker) => {
-                    self.links.asker_drained(asker, writer);
+                WriteBufferId::Requester(requester) => {
+                    self.links.on_requester_drained(requester, writer);
                     None
                 }
             },
-            Input::Broken { outlet } => match outlet {
-                OutletId::Client(conn) => self.clients.gone(conn),
-                OutletId::Peer { peer, lane, dial } => self.links.hung(peer, lane, dial),
-                OutletId::Asker(asker) => self.links.asker_gone(asker),
+            ReactorInput::WriteFailed { buffer } => match buffer {
+                WriteBufferId::Client(conn) => self.clients.on_disconnect(conn),
+                WriteBufferId::Peer { peer, lane, dial } => self.links.on_closed(peer, lane, dial),
+                WriteBufferId::Requester(requester) => {
+                    self.links.on_requester_disconnected(requester)
+                }
             },
-            Input::Dialled { peer, lane, dial, writer } => {
-                self.links.dialled(peer, lane, dial, writer)
+            ReactorInput::Connected { peer, lane, dial, writer } => {
+                self.links.on_connected(peer, lane, dial, writer)
             }
-            Input::DialFailed { peer, lane } => {
-                self.links.dial_failed(peer, lane, self.platform.now().mono);
+            ReactorInput::DialFailed { peer, lane } => {
+                self.links.on_dial_failed(peer, lane, self.platform.now().mono);
                 None
             }
-            Input::Hung { peer, lane, dial } => self.links.hung(peer, lane, dial),
-            Input::PeerCame { peer } => {
-                self.links.peer_came(&peer);
+            ReactorInput::PeerClosed { peer, lane, dial } => self.links.on_closed(peer, lane, dial),
+            ReactorInput::PeerSeen { peer } => {
+                self.links.on_peer_seen(&peer);
                 None
             }
-            Input::AskerCame { asker, writer, gate } => {
-                Some(self.links.asker_came(asker, writer, gate))
+            ReactorInput::RequesterConnected { requester, writer, flow_control } => {
+                Some(self.links.on_requester_connected(requester, writer, flow_control))
             }
-            Input::AskerGone { asker } => self.links.asker_gone(asker),
-            Input::Peer { from, msg } => Some(Event::Peer { from, msg }),
-            Input::Inspect { what, reply } => {
+            ReactorInput::RequesterDisconnected { requester } => {
+                self.links.on_requester_disconnected(requester)
+            }
+            ReactorInput::Peer { from, msg } => Some(Event::Peer { from, msg }),
+            ReactorInput::Inspect { what, reply } => {
                 let request = self.next_inspection;
                 self.next_inspection += 1;
                 self.inspections.insert(request, reply);
@@ -398,17 +406,17 @@ impl<P: Platform, M: Machine> Reactor<P, M> {
         self.machine.end_turn(now, &mut self.effects);
     }
 
-    fn carry_out(&mut self, now: Mono) -> Option<StopReason> {
+    fn execute_effects(&mut self, now: Mono) -> Option<StopReason> {
         let mut stop = None;
         let mut effects = std::mem::take(&mut self.effects);
         for effect in effects.drain(..) {
             match effect {
                 Effect::Write { conn, bytes } => self.clients.write(conn, bytes),
-                Effect::Send { to, lane, msg } if to == *self.membership.advertised() => {
+                Effect::Send { to, lane, msg } if to == *self.authenticator.advertised() => {
                     let _ = lane;
                     self.events.push(Event::Peer { from: to, msg });
                 }
-                Effect::Send { to, lane, msg } => match self.neighbours.send(&to, msg) {
+                Effect::Send { to, lane, msg } => match self.neighbors.send(&to, msg) {
                     Ok(true) => add(&self.inbox.counters.peer_messages_sent, 1),
                     Ok(false) => add(&self.inbox.counters.peer_messages_dropped, 1),
                     Err(msg) => self.links.send(to, lane, &msg, now),
@@ -465,7 +473,7 @@ impl Timer {
 }
 
 /// The adaptive policy for polling briefly before sleeping.
-struct Spin {
+struct SpinPolicy {
     limit: Duration,
     /// The number of inputs and disk completions in the last turn.
     callers: usize,
@@ -475,10 +483,10 @@ struct Spin {
     skip: u32,
 }
 
-impl Spin {
+impl SpinPolicy {
     const MISSES_MIN: u32 = 4;
 
-    fn is_worth_it(&mut self) -> bool {
+    fn should_spin(&mut self) -> bool {
         if self.limit.is_zero() || !(1..=SPIN_CALLERS_MAX).contains(&self.callers) {
             return false;
         }

@@ -17,9 +17,9 @@ pub const SECRET_CHARS_MIN: usize = 32;
 /// The maximum number of secrets in one file, so that all their names fit in a hello frame.
 pub const SECRETS_MAX: usize = 8;
 /// The HMAC label from which a secret's name is derived.
-const NAMED: &[u8] = b"basalt peer names";
+const NAME_LABEL: &[u8] = b"basalt peer names";
 
-const EXPLANATION: &str = "\
+const FILE_HEADER: &str = "\
 # The secret of this cluster. Protect it like a password: it allows joining the cluster
 # and reading every row. Pass a copy of this file to other instances with --cluster-secret-file.
 # Two instances can connect if their files have a secret in common. To rotate the secret online,
@@ -47,7 +47,7 @@ impl fmt::Debug for Secret {
 impl Secret {
     fn new(text: &str) -> Secret {
         let mut secret = Secret { text: text.to_owned(), name: SecretName([0; 8]) };
-        let digest = secret.mac().chain_update(NAMED).finalize().into_bytes();
+        let digest = secret.mac().chain_update(NAME_LABEL).finalize().into_bytes();
         secret.name.0.copy_from_slice(&digest[..8]);
         secret
     }
@@ -102,7 +102,7 @@ impl Secrets {
     /// Returns the contents of a new secret file: an explanatory comment and one secret, which is
     /// `random` in hexadecimal.
     pub fn new_file(random: [u8; 32]) -> String {
-        let mut text = EXPLANATION.to_owned();
+        let mut text = FILE_HEADER.to_owned();
         for byte in random {
             write!(text, "{byte:02x}").expect("writing to a string cannot fail");
         }
@@ -123,7 +123,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_new_file_can_be_read_and_explains_itself() {
+    fn a_new_file_parses_and_has_a_header() {
         let text = Secrets::new_file([7; 32]);
         let secrets = Secrets::parse(&text).unwrap();
         assert_eq!(secrets, Secrets::parse(&"07".repeat(32)).unwrap());
@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_without_a_good_secret_is_refused() {
+    fn invalid_secret_files_are_rejected() {
         let long = "x".repeat(SECRET_CHARS_MIN);
         let cases = [
             (String::new(), SecretError::None),

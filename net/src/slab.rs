@@ -12,19 +12,19 @@ pub const CAPACITY: usize = 1 << INDEX_BITS;
 
 /// A slab that stores values under connection IDs that it assigns.
 #[derive(Debug)]
-pub struct Slots<T> {
+pub struct ConnSlab<T> {
     slots: Vec<Option<(ConnId, T)>>,
     free: Vec<usize>,
     serial: u64,
 }
 
-impl<T> Default for Slots<T> {
-    fn default() -> Slots<T> {
-        Slots { slots: Vec::new(), free: Vec::new(), serial: 0 }
+impl<T> Default for ConnSlab<T> {
+    fn default() -> ConnSlab<T> {
+        ConnSlab { slots: Vec::new(), free: Vec::new(), serial: 0 }
     }
 }
 
-impl<T> Slots<T> {
+impl<T> ConnSlab<T> {
     pub fn len(&self) -> usize {
         self.slots.len() - self.free.len()
     }
@@ -51,7 +51,7 @@ impl<T> Slots<T> {
 
     pub fn get_mut(&mut self, id: ConnId) -> Option<&mut T> {
         match self.slots.get_mut(index(id)) {
-            Some(Some((held, value))) if *held == id => Some(value),
+            Some(Some((stored_id, value))) if *stored_id == id => Some(value),
             _ => None,
         }
     }
@@ -72,8 +72,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_id_that_outlived_its_value_finds_nothing() {
-        let mut slots = Slots::default();
+    fn a_stale_id_does_not_match_a_reused_slot() {
+        let mut slots = ConnSlab::default();
         let first = slots.insert("first").unwrap();
         assert_eq!(slots.remove(first), Some("first"));
         let second = slots.insert("second").unwrap();

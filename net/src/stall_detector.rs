@@ -20,50 +20,50 @@ use basalt_core::cluster::admin::metrics;
 use basalt_core::runtime::{Mono, TurnWork, WorkKind};
 
 /// The turn duration that is logged as a stall, because it is enough to delay a heartbeat.
-pub const STALL: Duration = Duration::from_millis(50);
+pub const STALL_THRESHOLD: Duration = Duration::from_millis(50);
 /// The minimum interval between stall warnings for the same kind of work.
-const QUIET: Duration = Duration::from_secs(10);
+const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 /// A turn is attributed to its counted work only if that work's estimated cost is at least the
 /// turn's duration divided by this.
-const EXPLAINED_PART: u32 = 8;
+const ATTRIBUTION_DIVISOR: u32 = 8;
 
 /// The cumulative turn duration statistics of one reactor.
 #[derive(Debug, Default)]
-pub struct TurnTimes {
+pub struct StallDetector {
     all: Histogram,
-    other: OfKind,
-    kinds: [OfKind; WorkKind::ALL.len()],
+    other: StallStats,
+    kinds: [StallStats; WorkKind::ALL.len()],
 }
 
 /// The statistics of the turns dominated by one kind of work.
 #[derive(Clone, Copy, Debug, Default)]
-struct OfKind {
+struct StallStats {
     longest: Duration,
     /// The time of the last stall warning.
-    logged: Option<Mono>,
+    last_logged: Option<Mono>,
     /// The number of stalls suppressed since the last warning.
-    unlogged: u64,
+    suppressed: u64,
 }
 
-impl TurnTimes {
+impl StallDetector {
     /// Records a turn that ended at `now`, and logs a warning if it was a stall.
     pub fn observe(&mut self, now: Mono, took: Duration, work: &TurnWork) {
         self.all.observe(took);
-        let explains = Duration::from_nanos(work.cost_ns()) >= took / EXPLAINED_PART;
+        let explains = Duration::from_nanos(work.cost_ns()) >= took / ATTRIBUTION_DIVISOR;
         let dominant = work.dominant().filter(|_| explains);
-        let of_kind = match dominant {
+        let stats = match dominant {
             Some((kind, _)) => &mut self.kinds[kind as usize],
             None => &mut self.other,
         };
-        of_kind.longest = of_kind.longest.max(took);
-        if let Some(unlogged) = of_kind.is_to_be_logged(now, took) {
+        stats.longest = stats.longest.max(took);
+        if let Some(suppressed) = stats.should_log(now, took) {
             let (kind, units) = dominant.map_or(("other", 0), |(kind, units)| (kind.name(), units));
             let took_ms = took.as_millis() as u64;
             tracing::warn!(
                 took_ms,
                 work = kind,
                 units,
-                others_since_last_warning = unlogged,
+                others_since_last_warning = suppressed,
                 "event loop stalled"
             );
         }
@@ -85,19 +85,19 @@ impl TurnTimes {
     }
 }
 
-impl OfKind {
+impl StallStats {
     /// Decides whether to log a turn of duration `took`. If so, returns the number of stalls
     /// suppressed since the last warning.
-    fn is_to_be_logged(&mut self, now: Mono, took: Duration) -> Option<u64> {
-        if took < STALL {
+    fn should_log(&mut self, now: Mono, took: Duration) -> Option<u64> {
+        if took < STALL_THRESHOLD {
             return None;
         }
-        if self.logged.is_some_and(|logged| now.since(logged) < QUIET) {
-            self.unlogged += 1;
+        if self.last_logged.is_some_and(|logged| now.since(logged) < WARNING_INTERVAL) {
+            self.suppressed += 1;
             return None;
         }
-        self.logged = Some(now);
-        Some(std::mem::take(&mut self.unlogged))
+        self.last_logged = Some(now);
+        Some(std::mem::take(&mut self.suppressed))
     }
 }
 
@@ -118,8 +118,8 @@ mod tests {
     }
 
     #[test]
-    fn a_turn_is_told_by_what_took_most_of_it() {
-        let mut times = TurnTimes::default();
+    fn turns_are_attributed_to_their_dominant_work() {
+        let mut times = StallDetector::default();
         times.observe(Mono(0), ms(300), &work(WorkKind::Apply, ms(200)));
         times.observe(Mono(0), ms(70), &work(WorkKind::Apply, ms(70)));
         times.observe(Mono(0), ms(40), &work(WorkKind::Undo, ms(30)));
@@ -141,12 +141,12 @@ mod tests {
 
     #[test]
     fn long_turns_of_one_kind_are_logged_once_in_ten_seconds() {
-        let mut turns = OfKind::default();
+        let mut turns = StallStats::default();
         let at = |s: u64| Mono(s * 1_000_000_000);
-        assert_eq!(turns.is_to_be_logged(at(1), ms(49)), None);
-        assert_eq!(turns.is_to_be_logged(at(1), ms(50)), Some(0));
-        assert_eq!(turns.is_to_be_logged(at(2), ms(400)), None);
-        assert_eq!(turns.is_to_be_logged(at(10), ms(50)), None);
-        assert_eq!(turns.is_to_be_logged(at(11), ms(50)), Some(2), "two stalls were suppressed");
+        assert_eq!(turns.should_log(at(1), ms(49)), None);
+        assert_eq!(turns.should_log(at(1), ms(50)), Some(0));
+        assert_eq!(turns.should_log(at(2), ms(400)), None);
+        assert_eq!(turns.should_log(at(10), ms(50)), None);
+        assert_eq!(turns.should_log(at(11), ms(50)), Some(2), "two stalls were suppressed");
     }
 }

@@ -18,35 +18,35 @@ use std::task::{Context, Poll, Waker};
 
 use bytes::{Buf, Bytes};
 
-use crate::flow_control::Gate;
-use crate::inbox::{Inbox, Input, OutletId};
+use crate::flow_control::FlowControl;
+use crate::inbox::{Inbox, ReactorInput, WriteBufferId};
 use crate::platform::{Platform, Writer};
 
 /// The maximum number of chunks per vectored write.
-const CHUNKS_A_WRITE: usize = 64;
+const CHUNKS_PER_WRITE: usize = 64;
 
 /// The queued output of one connection.
 #[derive(Debug)]
-pub struct Outlet<W> {
+pub struct WriteBuffer<W> {
     /// The socket's write half. `None` while a draining task has it, and before a link is
     /// connected.
     writer: Option<W>,
     queue: VecDeque<Bytes>,
     queued_bytes: usize,
-    gate: Rc<Gate>,
+    flow_control: Rc<FlowControl>,
 }
 
 /// A write error, after which the connection is unusable.
 #[derive(Debug)]
-pub struct Broken(pub io::Error);
+pub struct WriteFailure(pub io::Error);
 
-impl<W: Writer> Outlet<W> {
-    pub fn new(writer: Option<W>, gate: Rc<Gate>) -> Outlet<W> {
-        Outlet { writer, queue: VecDeque::new(), queued_bytes: 0, gate }
+impl<W: Writer> WriteBuffer<W> {
+    pub fn new(writer: Option<W>, flow_control: Rc<FlowControl>) -> WriteBuffer<W> {
+        WriteBuffer { writer, queue: VecDeque::new(), queued_bytes: 0, flow_control }
     }
 
-    pub fn gate(&self) -> &Rc<Gate> {
-        &self.gate
+    pub fn flow_control(&self) -> &Rc<FlowControl> {
+        &self.flow_control
     }
 
     pub fn push(&mut self, bytes: Bytes) {
@@ -66,7 +66,7 @@ impl<W: Writer> Outlet<W> {
         self.queue.is_empty() && self.writer.is_some()
     }
 
-    pub fn put_back(&mut self, writer: W) {
+    pub fn set_writer(&mut self, writer: W) {
         self.writer = Some(writer);
     }
 
@@ -90,8 +90,8 @@ impl<W: Writer> Outlet<W> {
         &mut self,
         platform: &P,
         inbox: &Rc<Inbox<P, M>>,
-        id: impl FnOnce() -> OutletId,
-    ) -> Result<usize, Broken>
+        id: impl FnOnce() -> WriteBufferId,
+    ) -> Result<usize, WriteFailure>
     where
         P: Platform<Writer = W>,
         M: 'static,
@@ -102,13 +102,13 @@ impl<W: Writer> Outlet<W> {
         while !self.queue.is_empty() {
             match poll_write_front(writer, &mut self.queue, &mut context) {
                 Poll::Ready(Ok(bytes)) => written += bytes,
-                Poll::Ready(Err(error)) => return Err(Broken(error)),
+                Poll::Ready(Err(error)) => return Err(WriteFailure(error)),
                 Poll::Pending => {
                     let queue = std::mem::take(&mut self.queue);
                     self.queued_bytes = 0;
                     if let Some(writer) = self.writer.take() {
-                        let gate = self.gate.clone();
-                        platform.spawn(drain(writer, queue, gate, inbox.clone(), id()));
+                        let flow_control = self.flow_control.clone();
+                        platform.spawn(drain(writer, queue, flow_control, inbox.clone(), id()));
                     }
                     return Ok(written);
                 }
@@ -124,14 +124,14 @@ impl<W: Writer> Outlet<W> {
 async fn drain<P: Platform, M>(
     mut writer: P::Writer,
     mut queue: VecDeque<Bytes>,
-    gate: Rc<Gate>,
+    flow_control: Rc<FlowControl>,
     inbox: Rc<Inbox<P, M>>,
-    outlet: OutletId,
+    buffer: WriteBufferId,
 ) {
     let bytes = queue.iter().map(Bytes::len).sum();
     let drained = poll_fn(|context| {
         while !queue.is_empty() {
-            if gate.poll_may_write(context).is_err() {
+            if flow_control.poll_may_write(context).is_err() {
                 return Poll::Ready(false);
             }
             match poll_write_front(&mut writer, &mut queue, context) {
@@ -144,8 +144,8 @@ async fn drain<P: Platform, M>(
     })
     .await;
     inbox.push(match drained {
-        true => Input::Drained { outlet, writer, bytes },
-        false => Input::Broken { outlet },
+        true => ReactorInput::Drained { buffer, writer, bytes },
+        false => ReactorInput::WriteFailed { buffer },
     });
 }
 
@@ -155,7 +155,7 @@ fn poll_write_front<W: Writer>(
     queue: &mut VecDeque<Bytes>,
     context: &mut Context<'_>,
 ) -> Poll<io::Result<usize>> {
-    let mut slices = [IoSlice::new(&[]); CHUNKS_A_WRITE];
+    let mut slices = [IoSlice::new(&[]); CHUNKS_PER_WRITE];
     let mut count = 0;
     for (slice, chunk) in slices.iter_mut().zip(queue.iter()) {
         *slice = IoSlice::new(chunk);
@@ -166,13 +166,13 @@ fn poll_write_front<W: Writer>(
         Poll::Ready(Ok(written)) => written,
         other => return other,
     };
-    let mut left = written;
+    let mut remaining = written;
     while let Some(front) = queue.front_mut() {
-        if front.len() > left {
-            front.advance(left);
+        if front.len() > remaining {
+            front.advance(remaining);
             break;
         }
-        left -= front.len();
+        remaining -= front.len();
         queue.pop_front();
     }
     Poll::Ready(Ok(written))
@@ -185,24 +185,24 @@ mod tests {
 
     /// A writer that accepts a scripted number of bytes per call, cycling through the script. 0
     /// means that the socket is full.
-    struct Stingy {
+    struct PartialWriter {
         script: Vec<usize>,
         calls: usize,
         taken: Vec<u8>,
     }
 
-    impl Writer for Stingy {
+    impl Writer for PartialWriter {
         fn poll_write(
             &mut self,
             _: &mut Context<'_>,
             chunks: &[IoSlice<'_>],
         ) -> Poll<io::Result<usize>> {
-            let room = self.script[self.calls % self.script.len()];
+            let capacity = self.script[self.calls % self.script.len()];
             self.calls += 1;
-            if room == 0 {
+            if capacity == 0 {
                 return Poll::Pending;
             }
-            let bytes = chunks.iter().flat_map(|chunk| chunk.iter().copied()).take(room);
+            let bytes = chunks.iter().flat_map(|chunk| chunk.iter().copied()).take(capacity);
             let before = self.taken.len();
             self.taken.extend(bytes);
             Poll::Ready(Ok(self.taken.len() - before))
@@ -215,12 +215,12 @@ mod tests {
 
     proptest! {
         #[test]
-        fn every_byte_leaves_once_and_in_order_however_little_fits(
+        fn partial_writes_preserve_all_bytes_in_order(
             chunks in prop::collection::vec(prop::collection::vec(any::<u8>(), 1..20), 0..100),
             mut script in prop::collection::vec(0usize..50, 0..10),
         ) {
             script.push(1);
-            let mut writer = Stingy { script, calls: 0, taken: Vec::new() };
+            let mut writer = PartialWriter { script, calls: 0, taken: Vec::new() };
             let mut queue: VecDeque<Bytes> = chunks.iter().cloned().map(Bytes::from).collect();
             let mut context = Context::from_waker(Waker::noop());
             let mut written = 0;

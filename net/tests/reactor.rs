@@ -36,13 +36,13 @@ use basalt_core::runtime::{
 use basalt_net::disk::DataDir;
 use basalt_net::peer_client::PeerClient;
 use basalt_net::{
-    Bound, Config, InstanceThread, Machine, Neighbours, Secrets, StartError, ThreadConfig, Tls,
-    Wire,
+    BoundAddresses, Config, InstanceThread, Machine, Neighbors, Secrets, StartError, ThreadConfig,
+    Tls, Wire,
 };
 use bytes::Bytes;
 use tokio::sync::watch;
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 #[derive(Debug, PartialEq)]
 struct Text(Bytes);
@@ -96,15 +96,15 @@ impl Machine for Toy {
                 }
             }
             Event::Bytes { conn, bytes } => {
-                let mut held =
+                let mut buffered =
                     self.lines.remove(&conn).expect("bytes must belong to an open connection");
-                held.extend_from_slice(&bytes);
-                while let Some(end) = held.iter().position(|byte| *byte == b'\n') {
-                    let line: Vec<u8> = held.drain(..=end).collect();
+                buffered.extend_from_slice(&bytes);
+                while let Some(end) = buffered.iter().position(|byte| *byte == b'\n') {
+                    let line: Vec<u8> = buffered.drain(..=end).collect();
                     let line = String::from_utf8_lossy(&line[..end]).into_owned();
                     self.command(now, conn, &line, effects);
                 }
-                self.lines.insert(conn, held);
+                self.lines.insert(conn, buffered);
             }
             Event::Flushed { conn, bytes } => {
                 assert!(self.lines.contains_key(&conn), "event for a closed connection");
@@ -215,16 +215,16 @@ fn reply(effects: &mut Effects<Text>, conn: ConnId, text: &str) {
     effects.push(Effect::Write { conn, bytes: Bytes::from(format!("{text}\n")) });
 }
 
-struct Running {
-    bound: Bound,
+struct RunningToy {
+    bound: BoundAddresses,
     thread: InstanceThread,
     ended: Receiver<Result<StopReason, StartError>>,
 }
 
-impl Running {
+impl RunningToy {
     fn stop(self) -> StopReason {
         self.thread.request_shutdown();
-        let outcome = self.ended.recv_timeout(PATIENCE).unwrap().unwrap();
+        let outcome = self.ended.recv_timeout(TIMEOUT).unwrap().unwrap();
         self.thread.join();
         outcome
     }
@@ -260,20 +260,20 @@ fn secrets(words: &str) -> Secrets {
 fn try_start(
     data_dir: &Path,
     reactor: Config,
-    neighbours: Neighbours<Text>,
-) -> Result<Running, StartError> {
-    start_machine(data_dir, reactor, None, neighbours, |_| Toy::default())
+    neighbors: Neighbors<Text>,
+) -> Result<RunningToy, StartError> {
+    start_machine(data_dir, reactor, None, neighbors, |_| Toy::default())
 }
 
 /// Starts a toy with the certificate signed by `authority` in `certificates/`. It uses TLS for
 /// outbound connections.
-fn start_encrypted(data_dir: &Path, authority: &str) -> Running {
+fn start_encrypted(data_dir: &Path, authority: &str) -> RunningToy {
     let file = |end: &str| {
         let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/certificates");
         std::fs::read(directory.join(format!("{authority}.{end}"))).unwrap()
     };
     let tls = Tls::new(&file("pem"), &file("key"), Some(&file("ca.pem"))).unwrap();
-    let (tls, none) = (Some(watch::channel(tls).1), Neighbours::none());
+    let (tls, none) = (Some(watch::channel(tls).1), Neighbors::none());
     start_machine(data_dir, config(data_dir), tls, none, |_| Toy::default()).unwrap()
 }
 
@@ -281,35 +281,35 @@ fn start_machine<M: Machine<Msg = Text>>(
     data_dir: &Path,
     reactor: Config,
     tls: Option<watch::Receiver<Tls>>,
-    neighbours: Neighbours<Text>,
-    make: impl FnOnce(&Bound) -> M + Send + 'static,
-) -> Result<Running, StartError> {
+    neighbors: Neighbors<Text>,
+    make: impl FnOnce(&BoundAddresses) -> M + Send + 'static,
+) -> Result<RunningToy, StartError> {
     let data_dir = DataDir::lock(data_dir).unwrap();
     let (send_bound, bound) = channel();
     let (send_ended, ended) = channel();
     let config = ThreadConfig { name: "toy".to_owned(), core: None, data_dir, reactor, tls };
-    let make = move |bound: &Bound, _| {
+    let make = move |bound: &BoundAddresses, _| {
         send_bound.send(bound.clone()).unwrap();
         make(bound)
     };
-    let thread = InstanceThread::spawn(config, neighbours, make, move |outcome| {
+    let thread = InstanceThread::spawn(config, neighbors, make, move |outcome| {
         let _ = send_ended.send(outcome);
     })?;
-    match bound.recv_timeout(PATIENCE) {
-        Ok(bound) => Ok(Running { bound, thread, ended }),
-        Err(_) => Err(ended.recv_timeout(PATIENCE).unwrap().unwrap_err()),
+    match bound.recv_timeout(TIMEOUT) {
+        Ok(bound) => Ok(RunningToy { bound, thread, ended }),
+        Err(_) => Err(ended.recv_timeout(TIMEOUT).unwrap().unwrap_err()),
     }
 }
 
-fn start(data_dir: &Path, config: Config) -> Running {
-    try_start(data_dir, config, Neighbours::none()).unwrap()
+fn start(data_dir: &Path, config: Config) -> RunningToy {
+    try_start(data_dir, config, Neighbors::none()).unwrap()
 }
 
 struct Client<S: Read + Write>(BufReader<S>);
 
 fn client(address: &str) -> Client<TcpStream> {
     let stream = TcpStream::connect(address).unwrap();
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     stream.set_nodelay(true).unwrap();
     Client(BufReader::new(stream))
 }
@@ -325,20 +325,20 @@ impl<S: Read + Write> Client<S> {
         line.trim_end_matches('\n').to_owned()
     }
 
-    fn ask(&mut self, text: &str) -> String {
+    fn request(&mut self, text: &str) -> String {
         self.write(&format!("{text}\n"));
         self.line()
     }
 
     /// Repeats the request until `predicate` accepts the response.
-    fn ask_until(&mut self, text: &str, wished: impl Fn(&str) -> bool) -> String {
+    fn request_until(&mut self, text: &str, predicate: impl Fn(&str) -> bool) -> String {
         let start = Instant::now();
         loop {
-            let answer = self.ask(text);
-            if wished(&answer) {
-                return answer;
+            let response = self.request(text);
+            if predicate(&response) {
+                return response;
             }
-            assert!(start.elapsed() < PATIENCE, "{text}: {answer}");
+            assert!(start.elapsed() < TIMEOUT, "{text}: {response}");
         }
     }
 }
@@ -355,7 +355,7 @@ fn free_port() -> String {
 }
 
 #[test]
-fn many_connections_get_their_own_answers_in_order() {
+fn each_connection_gets_its_responses_in_order() {
     let dir = tempfile::tempdir().unwrap();
     let toy = start(dir.path(), config(dir.path()));
     let mut clients: Vec<_> = (0..200).map(|_| toy.client()).collect();
@@ -379,29 +379,29 @@ fn a_reply_larger_than_the_sockets_buffer_arrives_whole_and_is_reported_flushed(
     let mut slow = toy.client();
     slow.write("big 30000000\nbig 1000000\nlast\n");
     // Another connection is served while this one is blocked.
-    assert_eq!(toy.client().ask("hello"), "hello");
+    assert_eq!(toy.client().request("hello"), "hello");
     assert_eq!(slow.line().len(), 30_000_000);
     assert_eq!(slow.line().len(), 1_000_000);
     assert_eq!(slow.line(), "last");
     let near = |flushed: &str| flushed.parse::<usize>().unwrap() > 31_000_000 - 16_384;
-    toy.client().ask_until("flushed", near);
+    toy.client().request_until("flushed", near);
     toy.stop();
 }
 
 #[test]
-fn a_machine_that_always_has_work_hears_its_clients() {
+fn a_busy_machine_does_not_starve_clients() {
     let dir = tempfile::tempdir().unwrap();
     let toy = start(dir.path(), config(dir.path()));
-    assert_eq!(toy.client().ask("busy"), "ok");
+    assert_eq!(toy.client().request("busy"), "ok");
     let mut other = toy.client();
     for _ in 0..50 {
-        other.ask("flushed");
+        other.request("flushed");
     }
     toy.stop();
 }
 
 #[test]
-fn closing_delivers_the_last_words_and_a_deaf_client_cannot_prevent_it() {
+fn close_flushes_output_and_times_out_stalled_clients() {
     let dir = tempfile::tempdir().unwrap();
     let toy = start(dir.path(), config(dir.path()));
     for size in [0, 100_000, 400_000, 1_000_000, 3_000_000] {
@@ -417,12 +417,12 @@ fn closing_delivers_the_last_words_and_a_deaf_client_cannot_prevent_it() {
         let mut rest = Vec::new();
         polite.0.read_to_end(&mut rest).unwrap();
     }
-    let mut deaf = toy.client();
-    deaf.write("big 30000000\nquit\n");
+    let mut stalled = toy.client();
+    stalled.write("big 30000000\nquit\n");
     let mut other = toy.client();
-    assert_eq!(other.ask("still here"), "still here");
+    assert_eq!(other.request("still here"), "still here");
     // The machine is notified of the close even though the client keeps its socket open.
-    other.ask_until("open", |count| count == "0");
+    other.request_until("open", |count| count == "0");
     let half_closed = toy.client();
     half_closed.0.get_ref().shutdown(std::net::Shutdown::Write).unwrap();
     toy.stop();
@@ -434,12 +434,12 @@ fn a_paused_connection_is_not_read_until_resumed() {
     let toy = start(dir.path(), config(dir.path()));
     let mut paused = toy.client();
     let start = Instant::now();
-    assert_eq!(paused.ask("warm"), "warm");
+    assert_eq!(paused.request("warm"), "warm");
     paused.write("pause 300\n");
-    assert_eq!(toy.client().ask("other"), "other");
+    assert_eq!(toy.client().request("other"), "other");
     assert!(start.elapsed() < Duration::from_millis(250), "the pause blocked other clients");
     // This is sent after the pause took effect, as the other client's response shows.
-    assert_eq!(paused.ask("late"), "late");
+    assert_eq!(paused.request("late"), "late");
     assert!(start.elapsed() >= Duration::from_millis(290));
     toy.stop();
 }
@@ -450,7 +450,7 @@ fn a_timer_fires_at_its_time() {
     let toy = start(dir.path(), config(dir.path()));
     for ms in [0, 1, 30] {
         let start = Instant::now();
-        assert_eq!(toy.client().ask(&format!("tick {ms}")), "tick");
+        assert_eq!(toy.client().request(&format!("tick {ms}")), "tick");
         assert!(start.elapsed() >= Duration::from_millis(ms));
         assert!(start.elapsed() < Duration::from_millis(ms + 500));
     }
@@ -461,13 +461,13 @@ fn a_timer_fires_at_its_time() {
 fn a_write_is_on_disk_when_it_completes() {
     let dir = tempfile::tempdir().unwrap();
     let toy = start(dir.path(), config(dir.path()));
-    assert_eq!(toy.client().ask("disk words"), "synced");
+    assert_eq!(toy.client().request("disk words"), "synced");
     assert_eq!(std::fs::read(dir.path().join("toy")).unwrap(), b"words");
     toy.stop();
 }
 
 #[test]
-fn peers_exchange_messages_and_find_each_other_again_after_a_restart() {
+fn peers_exchange_messages_and_reconnect_after_a_restart() {
     let (dir_a, dir_b) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let a = start(dir_a.path(), config(dir_a.path()));
     let address_b = free_port();
@@ -476,48 +476,48 @@ fn peers_exchange_messages_and_find_each_other_again_after_a_restart() {
     let mut client_a = a.client();
     let mut client_b = b.client();
     for number in 0..100 {
-        assert_eq!(client_a.ask(&format!("send {address_b} number {number}")), "ok");
+        assert_eq!(client_a.request(&format!("send {address_b} number {number}")), "ok");
     }
     let expected = (0..100).fold("boot".to_owned(), |log, number| {
         format!("{log}|{} says number {number}", a.address())
     });
-    client_b.ask_until("log", |log| log == expected);
-    assert_eq!(client_a.ask("log"), format!("boot|up {address_b}"));
-    assert_eq!(client_b.ask(&format!("send {} back", a.address())), "ok");
-    client_a.ask_until("log", |log| log.ends_with(&format!("{address_b} says back")));
+    client_b.request_until("log", |log| log == expected);
+    assert_eq!(client_a.request("log"), format!("boot|up {address_b}"));
+    assert_eq!(client_b.request(&format!("send {} back", a.address())), "ok");
+    client_a.request_until("log", |log| log.ends_with(&format!("{address_b} says back")));
 
     b.stop();
-    client_a.ask_until("log", |log| log.ends_with(&format!("down {address_b}")));
+    client_a.request_until("log", |log| log.ends_with(&format!("down {address_b}")));
     let b = start(dir_b.path(), config_b);
-    client_a.ask_until("log", |log| log.ends_with(&format!("down {address_b}|up {address_b}")));
-    assert_eq!(client_a.ask(&format!("send {address_b} again")), "ok");
-    b.client().ask_until("log", |log| log == format!("boot|{} says again", a.address()));
+    client_a.request_until("log", |log| log.ends_with(&format!("down {address_b}|up {address_b}")));
+    assert_eq!(client_a.request(&format!("send {address_b} again")), "ok");
+    b.client().request_until("log", |log| log == format!("boot|{} says again", a.address()));
     a.stop();
     b.stop();
 }
 
 #[test]
-fn bulk_messages_do_not_hold_up_fast_ones_and_arrive_whole() {
+fn bulk_messages_arrive_intact_without_blocking_fast_ones() {
     let (dir_a, dir_b) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let a = start(dir_a.path(), config(dir_a.path()));
     let b = start(dir_b.path(), config(dir_b.path()));
     let mut client_a = a.client();
-    assert_eq!(client_a.ask(&format!("flood {} 40 1000000", b.address())), "ok");
-    assert_eq!(client_a.ask(&format!("send {} quick", b.address())), "ok");
+    assert_eq!(client_a.request(&format!("flood {} 40 1000000", b.address())), "ok");
+    assert_eq!(client_a.request(&format!("send {} quick", b.address())), "ok");
     let mut client_b = b.client();
-    client_b.ask_until("log", |log| log.ends_with("quick"));
-    client_b.ask_until("bulk", |bulk| bulk == "40000000");
+    client_b.request_until("log", |log| log.ends_with("quick"));
+    client_b.request_until("bulk", |bulk| bulk == "40000000");
     a.stop();
     b.stop();
 }
 
 #[test]
-fn a_message_to_oneself_comes_back() {
+fn a_message_to_self_is_delivered() {
     let dir = tempfile::tempdir().unwrap();
     let toy = start(dir.path(), config(dir.path()));
     let address = toy.address().to_owned();
-    toy.client().ask(&format!("send {address} hi"));
-    toy.client().ask_until("log", |log| log == format!("boot|{address} says hi"));
+    toy.client().request(&format!("send {address} hi"));
+    toy.client().request_until("log", |log| log == format!("boot|{address} says hi"));
     toy.stop();
 }
 
@@ -525,21 +525,21 @@ fn a_message_to_oneself_comes_back() {
 fn instances_of_one_process_use_their_mailboxes() {
     let dirs = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
     let addresses = [free_port(), free_port()].map(PeerAddr::new);
-    let mut running: Vec<_> = Neighbours::connect(&addresses)
+    let mut running: Vec<_> = Neighbors::connect(&addresses)
         .into_iter()
         .zip(&dirs)
         .zip(&addresses)
-        .map(|((neighbours, dir), address)| {
+        .map(|((neighbors, dir), address)| {
             let config = Config { listen: address.0.to_string(), ..config(dir.path()) };
-            try_start(dir.path(), config, neighbours).unwrap()
+            try_start(dir.path(), config, neighbors).unwrap()
         })
         .collect();
     let mut first = running[0].client();
-    assert_eq!(first.ask(&format!("send {} over", addresses[1].0)), "ok");
+    assert_eq!(first.request(&format!("send {} over", addresses[1].0)), "ok");
     let expected = format!("boot|up {}|{} says over", addresses[0].0, addresses[0].0);
-    running[1].client().ask_until("log", |log| log == expected);
+    running[1].client().request_until("log", |log| log == expected);
     running.pop().unwrap().stop();
-    first.ask_until("log", |log| log.ends_with(&format!("down {}", addresses[1].0)));
+    first.request_until("log", |log| log.ends_with(&format!("down {}", addresses[1].0)));
     running.pop().unwrap().stop();
 }
 
@@ -549,44 +549,47 @@ fn garbage_on_the_peer_port_ends_that_connection_only() {
     let toy = start(dir.path(), config(dir.path()));
     for garbage in [&b"GET / HTTP/1.1\r\nHost: x\r\n\r\n"[..], &[0xff; 1000], &[0; 100]] {
         let mut stream = TcpStream::connect(toy.address()).unwrap();
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
         stream.write_all(garbage).unwrap();
         let mut rest = Vec::new();
         // A reset also counts as the end of the connection.
         let _ = stream.read_to_end(&mut rest);
         assert!(rest.is_empty());
     }
-    assert_eq!(toy.client().ask("fine"), "fine");
+    assert_eq!(toy.client().request("fine"), "fine");
     toy.stop();
 }
 
 #[test]
-fn an_asker_without_an_address_is_answered_on_its_connection() {
+fn a_peer_without_an_address_gets_responses_on_its_connection() {
     let dir = tempfile::tempdir().unwrap();
     let toy = start(dir.path(), config(dir.path()));
     let known = secrets("known to all of them");
-    let mut asker = PeerClient::connect(toy.address(), PATIENCE, &known).unwrap();
-    asker.send(&Text(Bytes::from_static(b"hi"))).unwrap();
-    assert_eq!(asker.receive::<Text>(PATIENCE).unwrap(), Text(Bytes::from_static(b"you said hi")));
-    drop(asker);
-    toy.client().ask_until("log", |log| log == "boot|up client:1|down client:1");
+    let mut requester = PeerClient::connect(toy.address(), TIMEOUT, &known).unwrap();
+    requester.send(&Text(Bytes::from_static(b"hi"))).unwrap();
+    assert_eq!(
+        requester.receive::<Text>(TIMEOUT).unwrap(),
+        Text(Bytes::from_static(b"you said hi"))
+    );
+    drop(requester);
+    toy.client().request_until("log", |log| log == "boot|up client:1|down client:1");
     toy.stop();
 }
 
 #[test]
-fn encrypted_instances_talk_where_one_authority_has_signed_for_both() {
+fn tls_peers_connect_only_with_a_common_ca() {
     let dirs = [(); 3].map(|()| tempfile::tempdir().unwrap());
     let authorities = [("one", &dirs[0]), ("one", &dirs[1]), ("other", &dirs[2])];
     let [a, b, c] = authorities.map(|(authority, dir)| start_encrypted(dir.path(), authority));
     let mut client = a.client();
-    client.ask(&format!("send {} stranger", c.address()));
+    client.request(&format!("send {} stranger", c.address()));
     let large = "x".repeat(3_000_000);
-    client.ask(&format!("send {} {large}", b.address()));
-    b.client().ask_until("log", |log| log.ends_with(&format!(" says {large}")));
-    assert_eq!(c.client().ask("log"), "boot");
+    client.request(&format!("send {} {large}", b.address()));
+    b.client().request_until("log", |log| log.ends_with(&format!(" says {large}")));
+    assert_eq!(c.client().request("log"), "boot");
     // Outbound connections start with a TLS handshake.
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    client.ask(&format!("send {} hello", listener.local_addr().unwrap()));
+    client.request(&format!("send {} hello", listener.local_addr().unwrap()));
     let mut head = [0; 2];
     listener.accept().unwrap().0.read_exact(&mut head).unwrap();
     assert_eq!(head, [0x16, 0x03]);
@@ -594,18 +597,18 @@ fn encrypted_instances_talk_where_one_authority_has_signed_for_both() {
 }
 
 #[test]
-fn who_does_not_know_the_secret_is_refused_and_told_what_to_do() {
+fn a_wrong_secret_is_refused_with_a_hint() {
     let dir = tempfile::tempdir().unwrap();
     let toy = start(dir.path(), config(dir.path()));
-    let asked = PeerClient::connect(toy.address(), PATIENCE, &secrets("a guess of an outsider"));
-    let told = asked.unwrap_err().to_string();
-    assert!(told.contains("refused") && told.contains("--cluster-secret-file"), "{told}");
-    toy.client().ask_until("log", |log| log == "boot");
+    let result = PeerClient::connect(toy.address(), TIMEOUT, &secrets("a guess of an outsider"));
+    let message = result.unwrap_err().to_string();
+    assert!(message.contains("refused") && message.contains("--cluster-secret-file"), "{message}");
+    toy.client().request_until("log", |log| log == "boot");
     toy.stop();
 }
 
 #[test]
-fn a_new_secret_counts_at_once_and_the_old_one_no_more() {
+fn secret_rotation_takes_effect_immediately() {
     let dirs = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
     let old = secrets("known to all of them");
     let new = secrets("known to all of them from now on");
@@ -616,35 +619,36 @@ fn a_new_secret_counts_at_once_and_the_old_one_no_more() {
     });
     let (mut client_a, mut client_b) = (a.client(), b.client());
     let (to_b, from_a) = (b.address(), format!("{} says ", a.address()));
-    client_a.ask(&format!("send {to_b} first"));
-    client_b.ask_until("log", |log| log.ends_with("first"));
-    let mut asker = PeerClient::connect(to_b, PATIENCE, &old).unwrap();
+    client_a.request(&format!("send {to_b} first"));
+    client_b.request_until("log", |log| log.ends_with("first"));
+    let mut requester = PeerClient::connect(to_b, TIMEOUT, &old).unwrap();
     changes[0].0.send(new.clone()).unwrap();
-    client_a.ask_until("log", |log| log.ends_with(&format!("down {to_b}")));
+    client_a.request_until("log", |log| log.ends_with(&format!("down {to_b}")));
     changes[1].0.send(new).unwrap();
-    client_a.ask_until("log", |log| log.ends_with(&format!("down {to_b}|up {to_b}")));
-    client_a.ask(&format!("send {to_b} second"));
-    client_b.ask_until("log", |log| log.ends_with(&format!("{from_a}second")));
-    let answer =
-        asker.send(&Text(Bytes::from_static(b"hi"))).and_then(|()| asker.receive::<Text>(PATIENCE));
-    assert!(answer.is_err() && PeerClient::connect(to_b, PATIENCE, &old).is_err());
+    client_a.request_until("log", |log| log.ends_with(&format!("down {to_b}|up {to_b}")));
+    client_a.request(&format!("send {to_b} second"));
+    client_b.request_until("log", |log| log.ends_with(&format!("{from_a}second")));
+    let response = requester
+        .send(&Text(Bytes::from_static(b"hi")))
+        .and_then(|()| requester.receive::<Text>(TIMEOUT));
+    assert!(response.is_err() && PeerClient::connect(to_b, TIMEOUT, &old).is_err());
     a.stop();
     b.stop();
 }
 
 #[test]
-fn a_client_too_many_is_refused_in_its_own_protocol() {
+fn a_client_over_the_limit_gets_a_postgres_error() {
     let dir = tempfile::tempdir().unwrap();
     let toy = start(dir.path(), Config { connections_max: 2, ..config(dir.path()) });
     let mut first = toy.client();
     let mut second = toy.client();
-    assert_eq!((first.ask("1"), second.ask("2")), ("1".to_owned(), "2".to_owned()));
+    assert_eq!((first.request("1"), second.request("2")), ("1".to_owned(), "2".to_owned()));
     let mut third = TcpStream::connect(toy.bound.pg.as_ref().unwrap()).unwrap();
-    third.set_read_timeout(Some(PATIENCE)).unwrap();
+    third.set_read_timeout(Some(TIMEOUT)).unwrap();
     third.write_all(&[0, 0, 0, 8, 4, 210, 22, 47]).unwrap();
-    let mut answer = [0];
-    third.read_exact(&mut answer).unwrap();
-    assert_eq!(&answer, b"N");
+    let mut response = [0];
+    third.read_exact(&mut response).unwrap();
+    assert_eq!(&response, b"N");
     third.write_all(&[0, 0, 0, 9, 0, 3, 0, 0, 0]).unwrap();
     let mut rest = Vec::new();
     third.read_to_end(&mut rest).unwrap();
@@ -655,11 +659,11 @@ fn a_client_too_many_is_refused_in_its_own_protocol() {
     drop(first);
     // The slot becomes free once the server has seen the disconnect.
     let start = Instant::now();
-    while start.elapsed() < PATIENCE {
+    while start.elapsed() < TIMEOUT {
         let mut stream = TcpStream::connect(toy.bound.pg.as_ref().unwrap()).unwrap();
         stream.write_all(b"again\n").unwrap();
-        let mut answer = [0; 6];
-        if stream.read_exact(&mut answer).is_ok() && &answer == b"again\n" {
+        let mut response = [0; 6];
+        if stream.read_exact(&mut response).is_ok() && &response == b"again\n" {
             toy.stop();
             return;
         }
@@ -669,11 +673,11 @@ fn a_client_too_many_is_refused_in_its_own_protocol() {
 
 fn get(address: &str, path: &str) -> (String, String) {
     let mut stream = TcpStream::connect(address).unwrap();
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     write!(stream, "GET {path} HTTP/1.1\r\nHost: x\r\n\r\n").unwrap();
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).unwrap();
-    let (head, body) = answer.split_once("\r\n\r\n").unwrap();
+    let mut response = String::new();
+    stream.read_to_string(&mut response).unwrap();
+    let (head, body) = response.split_once("\r\n\r\n").unwrap();
     (head.lines().next().unwrap().to_owned(), body.to_owned())
 }
 
@@ -694,7 +698,7 @@ fn http_serves_metrics_health_and_pages() {
 }
 
 #[test]
-fn the_admin_socket_is_its_owners_and_is_taken_over_from_the_dead_only() {
+fn admin_socket_is_owner_only_and_replaces_only_stale_files() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("admin.sock");
     drop(std::os::unix::net::UnixListener::bind(&path).unwrap());
@@ -703,21 +707,21 @@ fn the_admin_socket_is_its_owners_and_is_taken_over_from_the_dead_only() {
     assert_eq!(mode & 0o777, 0o600);
     let mut admin = Client(BufReader::new(UnixStream::connect(&path).unwrap()));
     assert_eq!(admin.line(), "hello admin");
-    assert_eq!(admin.ask("echo"), "echo");
+    assert_eq!(admin.request("echo"), "echo");
     let other = tempfile::tempdir().unwrap();
-    let error = try_start(other.path(), config(dir.path()), Neighbours::none()).err().unwrap();
+    let error = try_start(other.path(), config(dir.path()), Neighbors::none()).err().unwrap();
     assert!(error.to_string().contains("for the admin console"), "{error}");
     toy.stop();
     assert!(!path.exists());
 }
 
 #[test]
-fn a_port_in_use_is_named() {
+fn a_port_in_use_is_named_in_the_error() {
     let dir = tempfile::tempdir().unwrap();
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let address: SocketAddr = taken.local_addr().unwrap();
     let config = Config { pg_listen: Some(address.to_string()), ..config(dir.path()) };
-    let error = try_start(dir.path(), config, Neighbours::none()).err().unwrap();
+    let error = try_start(dir.path(), config, Neighbors::none()).err().unwrap();
     let text = error.to_string();
     assert!(
         text.starts_with(&format!("cannot listen on {address} for PostgreSQL clients: ")),

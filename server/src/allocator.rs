@@ -19,7 +19,7 @@ static SETTINGS: Option<&'static c_char> =
     Some(unsafe { &*c"background_thread:true,dirty_decay_ms:1000,muzzy_decay_ms:0".as_ptr() });
 
 /// Returns the bytes currently allocated and resident in this process, according to jemalloc.
-pub fn held() -> HeldMemory {
+pub fn memory_usage() -> HeldMemory {
     // Refreshing and reading the statistics fail only if jemalloc was built without them.
     let _ = epoch::advance();
     let bytes = |read: tikv_jemalloc_ctl::Result<usize>| read.map_or(0, |bytes| bytes as u64);
@@ -34,10 +34,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_allocated_is_told_and_the_settings_are_in_force() {
-        let before = held();
+    fn allocations_are_reported_and_options_apply() {
+        let before = memory_usage();
         let block = vec![1u8; 64 << 20];
-        let after = held();
+        let after = memory_usage();
         // Allow some slack, because concurrent tests may free memory.
         let grown = after.allocated.saturating_sub(before.allocated);
         assert!(grown >= block.len() as u64 / 2, "{before:?} {after:?}");

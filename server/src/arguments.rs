@@ -223,7 +223,7 @@ impl FromArgMatches for RunArguments {
 impl Arguments {
     /// Parses the process's arguments. For help, version or a usage error, prints the text and
     /// returns the exit status as `Err`.
-    pub fn read() -> Result<Arguments, ExitCode> {
+    pub fn parse_or_report() -> Result<Arguments, ExitCode> {
         Arguments::try_parse().map_err(|error| match error.kind() {
             ErrorKind::DisplayHelp | ErrorKind::DisplayVersion => {
                 let _ = error.print();
@@ -234,7 +234,10 @@ impl Arguments {
                 ExitCode::from(2)
             }
             _ => {
-                crate::complain(&format!("basalt: {}\n", mistake(&error.render().to_string())));
+                crate::print_stderr(&format!(
+                    "basalt: {}\n",
+                    usage_error_line(&error.render().to_string())
+                ));
                 ExitCode::from(2)
             }
         })
@@ -242,7 +245,7 @@ impl Arguments {
 }
 
 /// Reduces a rendered clap error to one line, without the usage text and tips.
-fn mistake(rendered: &str) -> String {
+fn usage_error_line(rendered: &str) -> String {
     let first_paragraph = rendered.split("\n\n").next().unwrap_or_default();
     crate::one_line(first_paragraph.trim_start_matches("error: "))
 }
@@ -252,9 +255,9 @@ mod tests {
     use super::*;
     use clap::CommandFactory;
 
-    fn run_sources(words: &[&str]) -> Sources {
-        let arguments = Arguments::try_parse_from(words).unwrap();
-        let Command::Run(run) = arguments.command else { panic!("{words:?} is not a run") };
+    fn run_sources(args: &[&str]) -> Sources {
+        let arguments = Arguments::try_parse_from(args).unwrap();
+        let Command::Run(run) = arguments.command else { panic!("{args:?} is not a run") };
         Sources { flags: run.flags, overrides: run.overrides, ..Sources::default() }
     }
 
@@ -264,10 +267,10 @@ mod tests {
     }
 
     #[test]
-    fn the_decks_commands_are_understood() {
-        let words = "basalt run --instance-dir tmp/i1 --iproto-listen :3301 --peer :3301 --peer a:1,b:2 \
+    fn aliases_and_repeated_peers_are_accepted() {
+        let args = "basalt run --instance-dir tmp/i1 --iproto-listen :3301 --peer :3301 --peer a:1,b:2 \
                      --init-replication-factor 2 --failure-domain {\"dc\":\"dc1\"}";
-        let options = run_sources(&words.split_whitespace().collect::<Vec<_>>()).resolve().unwrap();
+        let options = run_sources(&args.split_whitespace().collect::<Vec<_>>()).resolve().unwrap();
         assert_eq!(options.data_dir, PathBuf::from("tmp/i1"));
         assert_eq!(options.listen.to_string(), "127.0.0.1:3301");
         let peers: Vec<_> = options.peers.iter().map(ToString::to_string).collect();
@@ -277,8 +280,8 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_are_one_line() {
-        for words in [
+    fn usage_errors_are_one_line() {
+        for args in [
             &["basalt", "run", "--nonsense"][..],
             &["basalt", "run", "--listen", "a:1", "--listen", "b:1"],
             &["basalt", "admin"],
@@ -286,9 +289,9 @@ mod tests {
             &["basalt", "fly"],
             &["basalt", "admin", "x.sock", "-t", "-j"],
         ] {
-            let error = Arguments::try_parse_from(words).unwrap_err();
-            let line = mistake(&error.render().to_string());
-            assert!(!line.is_empty() && !line.contains(['\n', '\u{1b}']), "{words:?}: {line:?}");
+            let error = Arguments::try_parse_from(args).unwrap_err();
+            let line = usage_error_line(&error.render().to_string());
+            assert!(!line.is_empty() && !line.contains(['\n', '\u{1b}']), "{args:?}: {line:?}");
         }
     }
 }

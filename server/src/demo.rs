@@ -16,10 +16,10 @@ use tokio::sync::watch;
 use crate::admin::Client;
 use crate::arguments::DemoArguments;
 use crate::instances::InstanceOptions;
-use crate::process::{Process, Signals, judge, runtime};
+use crate::process::{Process, Signals, check_outcome, runtime};
 use crate::secret::{self, SecretFile};
 use crate::settings::{HostPort, LogFormat};
-use crate::{logging, say};
+use crate::{logging, print_stdout};
 
 /// How long the cluster may take to be ready.
 const READY_WITHIN: Duration = Duration::from_secs(60);
@@ -65,20 +65,20 @@ async fn serve(mut process: Process, mut signals: Signals, directory: &Directory
     });
     let outcome = tokio::select! {
         biased;
-        outcome = process.ended() => outcome,
+        outcome = process.wait_for_exit() => outcome,
         () = signals.next() => None,
         done = async { match greeting.await? { Ok(text) => {
-            say(&text);
+            print_stdout(&text);
             std::future::pending::<Result<()>>().await
         }, Err(error) => Err(error) } } => { done?; None }
     };
-    say("\nStopping.\n");
+    print_stdout("\nStopping.\n");
     let stopped = tokio::select! {
         biased;
         stopped = process.stop() => stopped,
         () = signals.next() => Ok(()),
     };
-    outcome.map_or(Ok(()), judge)?;
+    outcome.map_or(Ok(()), check_outcome)?;
     stopped
 }
 
@@ -139,7 +139,7 @@ fn nodes(count: u8, replication_factor: u8, directory: &Path) -> Result<Vec<Inst
             replication_factor,
             failure_domain: BTreeMap::new(),
             limits,
-            times: basalt_core::Times::of_servers(),
+            times: basalt_core::Times::production(),
         };
         InstanceOptions { data_dir, address: listen, core: None, record: None, reactor, instance }
     });

@@ -8,11 +8,11 @@ use basalt_core::rpc::message::{Body, Msg};
 use basalt_net::peer_client::PeerClient;
 
 use crate::arguments::ExpelArguments;
-use crate::{peers, say, secret};
+use crate::{peers, print_stdout, secret};
 
 /// Timeout for connecting and for the response. It exceeds the time that an instance waits for a
 /// ring leader.
-const PATIENCE: Duration = Duration::from_secs(15);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Sends the expel request to the first peer that accepts a connection and prints the response.
 /// Once sent, the request is not retried on another peer.
@@ -22,14 +22,14 @@ pub fn run(arguments: &ExpelArguments) -> Result<ExitCode> {
         (None, Some(uuid)) => Body::Expel { request: 1, uuid, force: arguments.force },
         (None, None) => bail!("an instance UUID or --replicaset is required"),
     };
-    let secrets = secret::of_command(&arguments.cluster.cluster_secret_file)?;
-    let (mut client, peer) = peers::first_of(&arguments.cluster.peer, |peer| {
-        Ok((PeerClient::connect(peer, PATIENCE, &secrets)?, peer.to_owned()))
+    let secrets = secret::read_for_command(&arguments.cluster.cluster_secret_file)?;
+    let (mut client, peer) = peers::try_each(&arguments.cluster.peer, |peer| {
+        Ok((PeerClient::connect(peer, REQUEST_TIMEOUT, &secrets)?, peer.to_owned()))
     })?;
     client.send(&Msg { cluster: 0, body })?;
-    match client.receive::<Msg>(PATIENCE)?.body {
+    match client.receive::<Msg>(REQUEST_TIMEOUT)?.body {
         Body::ExpelReply { outcome: Ok(text), .. } => {
-            say(&format!("{text}\n"));
+            print_stdout(&format!("{text}\n"));
             Ok(ExitCode::SUCCESS)
         }
         Body::ExpelReply { outcome: Err(error), .. } => match &error.fields.hint {

@@ -13,7 +13,7 @@ use crate::settings::{HostPort, ServerOptions};
 const SPIN: Duration = Duration::from_micros(20);
 
 /// Number of numbered subdirectories to check for the data of a multi-core server.
-const CORES_LOOKED_AT: usize = 256;
+const INSTANCE_DIRS_MAX: usize = 256;
 
 /// The configuration of one instance in this process.
 #[derive(Clone, Debug)]
@@ -38,19 +38,19 @@ pub struct InstanceOptions {
 /// Fails if a port would exceed 65535. Also fails if the data directory has the single-instance
 /// layout and several instances are requested, or the reverse, because the existing data would not
 /// be found.
-pub fn of_server(
+pub fn for_server(
     options: &ServerOptions,
     secrets: &watch::Receiver<Secrets>,
 ) -> Result<Vec<InstanceOptions>> {
     let count = options.cores.len().max(1);
-    refuse_other_layout(&options.data_dir, count)?;
+    check_directory_layout(&options.data_dir, count)?;
     let spin = if count < available_cores() { SPIN } else { Duration::ZERO };
-    (0..count).map(|k| one(options, k, count, spin, secrets.clone())).collect()
+    (0..count).map(|k| instance_options(options, k, count, spin, secrets.clone())).collect()
 }
 
 /// Returns whether the server bootstraps a new cluster when its data directory is empty, which is
 /// the case if every `--peer` refers to the server itself.
-pub fn starts_cluster(options: &ServerOptions) -> Result<bool> {
+pub fn bootstraps_cluster(options: &ServerOptions) -> Result<bool> {
     for peer in &options.peers {
         if own_address(options, options.cores.len().max(1), peer)?.is_none() {
             return Ok(false);
@@ -59,7 +59,7 @@ pub fn starts_cluster(options: &ServerOptions) -> Result<bool> {
     Ok(true)
 }
 
-fn one(
+fn instance_options(
     options: &ServerOptions,
     k: usize,
     count: usize,
@@ -67,11 +67,11 @@ fn one(
     secrets: watch::Receiver<Secrets>,
 ) -> Result<InstanceOptions> {
     let several = count > 1;
-    let listen = options.listen.shifted(k)?;
+    let listen = options.listen.with_port_offset(k)?;
     let advertised = options.advertise.as_ref().unwrap_or(&options.listen);
-    let address = advertised.shifted(k)?;
-    let pg_listen = options.pg_listen.shifted(k)?;
-    let http_listen = options.http_listen.shifted(k)?;
+    let address = advertised.with_port_offset(k)?;
+    let pg_listen = options.pg_listen.with_port_offset(k)?;
+    let http_listen = options.http_listen.with_port_offset(k)?;
     let data_dir = match several {
         true => options.data_dir.join(k.to_string()),
         false => options.data_dir.clone(),
@@ -95,7 +95,7 @@ fn one(
         true => format!("{name}_{k}"),
         false => name.clone(),
     });
-    let limits = basalt_core::Limits::of_memory(options.memory_bytes);
+    let limits = basalt_core::Limits::for_memory(options.memory_bytes);
     let reactor = reactor::Config {
         listen: listen.to_string(),
         // With port 0, the reactor advertises the address that it binds.
@@ -111,8 +111,8 @@ fn one(
     };
     let instance = basalt_core::Config {
         address: address.to_string(),
-        pg_address: reachable(&pg_listen, &address).to_string(),
-        http_address: reachable(&http_listen, &address).to_string(),
+        pg_address: client_address(&pg_listen, &address).to_string(),
+        http_address: client_address(&http_listen, &address).to_string(),
         peers,
         cluster_name: options.cluster_name.clone(),
         instance_name,
@@ -121,7 +121,7 @@ fn one(
         replication_factor: options.init_replication_factor,
         failure_domain: options.failure_domain.clone(),
         limits,
-        times: basalt_core::Times::of_servers(),
+        times: basalt_core::Times::production(),
     };
     Ok(InstanceOptions {
         data_dir,
@@ -139,7 +139,8 @@ fn one(
 fn own_address(options: &ServerOptions, count: usize, peer: &HostPort) -> Result<Option<HostPort>> {
     let advertised = options.advertise.as_ref().unwrap_or(&options.listen);
     for k in 0..count {
-        let (listen, advertised) = (options.listen.shifted(k)?, advertised.shifted(k)?);
+        let (listen, advertised) =
+            (options.listen.with_port_offset(k)?, advertised.with_port_offset(k)?);
         if listen.is_reached_at(peer) || advertised == *peer {
             return Ok(Some(advertised));
         }
@@ -147,8 +148,8 @@ fn own_address(options: &ServerOptions, count: usize, peer: &HostPort) -> Result
     Ok(None)
 }
 
-fn refuse_other_layout(data_dir: &Path, count: usize) -> Result<()> {
-    let shown = data_dir.display();
+fn check_directory_layout(data_dir: &Path, count: usize) -> Result<()> {
+    let dir_name = data_dir.display();
     if holds_instance(data_dir) {
         // Numbered subdirectories are irrelevant when a single instance uses the top-level
         // directory.
@@ -156,15 +157,15 @@ fn refuse_other_layout(data_dir: &Path, count: usize) -> Result<()> {
             return Ok(());
         }
         bail!(
-            "data directory {shown} holds one instance, but --cores specifies {count}: start it with one \
+            "data directory {dir_name} holds one instance, but --cores specifies {count}: start it with one \
              core, or use a different --data-dir for the {count} instances"
         );
     }
-    let numbered = (0..CORES_LOOKED_AT).find(|k| holds_instance(&data_dir.join(k.to_string())));
+    let numbered = (0..INSTANCE_DIRS_MAX).find(|k| holds_instance(&data_dir.join(k.to_string())));
     if let Some(k) = numbered.filter(|_| count == 1) {
         bail!(
-            "data directory {shown} holds one instance per core (for example in {shown}/{k}): \
-             use the same --cores as before, or --data-dir {shown}/{k} to run only that instance"
+            "data directory {dir_name} holds one instance per core (for example in {dir_name}/{k}): \
+             use the same --cores as before, or --data-dir {dir_name}/{k} to run only that instance"
         );
     }
     Ok(())
@@ -176,7 +177,7 @@ fn holds_instance(directory: &Path) -> bool {
 
 /// Returns the address at which clients reach `listen`, replacing a wildcard host with the
 /// advertised host.
-fn reachable(listen: &HostPort, advertised: &HostPort) -> HostPort {
+fn client_address(listen: &HostPort, advertised: &HostPort) -> HostPort {
     match listen.is_wildcard() {
         true => HostPort { host: advertised.host.clone(), port: listen.port },
         false => listen.clone(),
@@ -192,9 +193,9 @@ mod tests {
     use super::*;
     use crate::settings::Sources;
 
-    fn of_server(options: &ServerOptions) -> Result<Vec<InstanceOptions>> {
+    fn for_server(options: &ServerOptions) -> Result<Vec<InstanceOptions>> {
         let secrets = Secrets::parse(&Secrets::new_file([0; 32]))?;
-        super::of_server(options, &watch::channel(secrets).1)
+        super::for_server(options, &watch::channel(secrets).1)
     }
 
     fn options(flags: &[(&'static str, &str)]) -> ServerOptions {
@@ -206,8 +207,8 @@ mod tests {
     }
 
     #[test]
-    fn one_instance_gets_what_the_process_was_told() {
-        let all = of_server(&options(&[
+    fn single_instance_uses_server_options() {
+        let all = for_server(&options(&[
             ("data-dir", "d"),
             ("listen", "0.0.0.0:3301"),
             ("advertise", "db1:3301"),
@@ -225,43 +226,46 @@ mod tests {
     }
 
     #[test]
-    fn a_peer_that_is_an_instance_of_the_process_itself_goes_by_the_name_that_others_know() {
+    fn local_peer_resolves_to_advertised_address() {
         let peers = |flags: &[(&'static str, &str)]| {
-            let all = of_server(&options(flags)).unwrap();
+            let all = for_server(&options(flags)).unwrap();
             all.into_iter()
                 .map(|one| (one.instance.address, one.instance.peers))
                 .collect::<Vec<_>>()
         };
         let own = "127.0.0.1:3301".to_owned();
         assert_eq!(peers(&[("peer", "localhost:3301")]), [(own.clone(), vec![own.clone()])]);
-        let far =
+        let remote =
             [("listen", "0.0.0.0:3301"), ("advertise", "db1:3301"), ("peer", ":3301,db2:3301")];
-        assert_eq!(peers(&far), [("db1:3301".into(), vec!["db1:3301".into(), "db2:3301".into()])]);
-        let starts = |peer: &str| starts_cluster(&options(&[("peer", peer)])).unwrap();
+        assert_eq!(
+            peers(&remote),
+            [("db1:3301".into(), vec!["db1:3301".into(), "db2:3301".into()])]
+        );
+        let starts = |peer: &str| bootstraps_cluster(&options(&[("peer", peer)])).unwrap();
         assert!(starts("") && starts("localhost:3301") && !starts("localhost:3301,db2:3301"));
         let both = peers(&[("cores", "0,1"), ("peer", "localhost:3302")]);
         assert!(both.iter().all(|(_, peers)| *peers == ["127.0.0.1:3302"]), "{both:?}");
     }
 
     #[test]
-    fn a_directory_of_one_instance_is_not_taken_for_that_of_several_nor_the_other_way_round() {
+    fn mismatched_directory_layout_is_rejected() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().to_str().unwrap().to_owned();
-        let start = |cores: &str| of_server(&options(&[("data-dir", &path), ("cores", cores)]));
-        for of_one in [true, false] {
-            let holder = directory.path().join(if of_one { "" } else { "1" });
+        let start = |cores: &str| for_server(&options(&[("data-dir", &path), ("cores", cores)]));
+        for is_single in [true, false] {
+            let holder = directory.path().join(if is_single { "" } else { "1" });
             assert!(start("0").is_ok() && start("0-1").is_ok(), "the directory is empty");
             std::fs::create_dir_all(&holder).unwrap();
             std::fs::write(holder.join(basalt_core::IDENTITY_FILE), "x").unwrap();
-            assert_eq!((start("0").is_ok(), start("0-1").is_ok()), (of_one, !of_one));
-            let refused = start(if of_one { "0-1" } else { "0" }).unwrap_err().to_string();
-            assert!(refused.contains(&path) && refused.contains("--cores"), "{refused}");
+            assert_eq!((start("0").is_ok(), start("0-1").is_ok()), (is_single, !is_single));
+            let error = start(if is_single { "0-1" } else { "0" }).unwrap_err().to_string();
+            assert!(error.contains(&path) && error.contains("--cores"), "{error}");
             std::fs::remove_file(holder.join(basalt_core::IDENTITY_FILE)).unwrap();
         }
     }
 
     #[test]
-    fn one_instance_in_a_directory_of_both_layouts_starts_and_several_do_not() {
+    fn mixed_directory_layout_allows_only_single_instance() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().to_str().unwrap().to_owned();
         for holder in ["", "0"] {
@@ -269,7 +273,7 @@ mod tests {
             std::fs::create_dir_all(&holder).unwrap();
             std::fs::write(holder.join(basalt_core::IDENTITY_FILE), "x").unwrap();
         }
-        let start = |cores: &str| of_server(&options(&[("data-dir", &path), ("cores", cores)]));
+        let start = |cores: &str| for_server(&options(&[("data-dir", &path), ("cores", cores)]));
         assert_eq!(start("0").unwrap()[0].data_dir, directory.path());
         assert!(start("0-1").unwrap_err().to_string().contains("holds one instance"));
     }
@@ -277,7 +281,7 @@ mod tests {
     #[test]
     fn instances_of_one_process_have_their_own_ports_directories_and_cores() {
         let all =
-            of_server(&options(&[("data-dir", "d"), ("cores", "4,7"), ("instance-name", "i")]));
+            for_server(&options(&[("data-dir", "d"), ("cores", "4,7"), ("instance-name", "i")]));
         let [first, second] = &all.unwrap()[..] else { panic!("two instances") };
         assert_eq!((first.core, second.core), (Some(4), Some(7)));
         assert_eq!(second.data_dir, PathBuf::from("d/1"));

@@ -41,7 +41,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_misspelt_level_is_refused() {
+    fn misspelled_level_is_rejected() {
         for level in ["off", "error", "WARN", "info", "debug", "trace", "info,basalt_core=debug"] {
             assert!(filter(level).is_ok(), "{level}");
         }

@@ -33,7 +33,7 @@ use arguments::{Arguments, Command, ConfigCommand};
 /// Installs a panic hook that aborts the process. After a panic, in-memory state cannot be trusted,
 /// so the server must restart and recover from disk. Unwinding would leave the other threads
 /// serving requests.
-fn end_at_panics() {
+fn abort_on_panic() {
     let print = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
         print(panic);
@@ -42,21 +42,21 @@ fn end_at_panics() {
 }
 
 fn main() -> ExitCode {
-    end_at_panics();
-    let command = match Arguments::read() {
+    abort_on_panic();
+    let command = match Arguments::parse_or_report() {
         Ok(arguments) => arguments.command,
         Err(status) => return status,
     };
-    match carry_out(command) {
+    match execute(command) {
         Ok(status) => status,
         Err(error) => {
-            complain(&format!("basalt: {}\n", one_line(&with_causes(&error))));
+            print_stderr(&format!("basalt: {}\n", one_line(&format_error_chain(&error))));
             ExitCode::FAILURE
         }
     }
 }
 
-fn carry_out(command: Command) -> anyhow::Result<ExitCode> {
+fn execute(command: Command) -> anyhow::Result<ExitCode> {
     match command {
         Command::Run(arguments) => run::run(&arguments.sources()?.resolve()?),
         Command::Admin(arguments) => admin::run(&arguments),
@@ -64,35 +64,35 @@ fn carry_out(command: Command) -> anyhow::Result<ExitCode> {
         Command::Expel(arguments) => expel::run(&arguments),
         Command::Demo(arguments) => demo::run(&arguments),
         Command::Version => {
-            say(&format!("basalt {}\n", env!("CARGO_PKG_VERSION")));
+            print_stdout(&format!("basalt {}\n", env!("CARGO_PKG_VERSION")));
             Ok(ExitCode::SUCCESS)
         }
         Command::Config(ConfigCommand::Default) => {
-            say(&settings::default_file());
+            print_stdout(&settings::default_file());
             Ok(ExitCode::SUCCESS)
         }
     }
 }
 
 /// Writes `text` to stdout and flushes it. Errors such as a closed pipe are ignored.
-fn say(text: &str) {
-    put(text.as_bytes());
+fn print_stdout(text: &str) {
+    write_stdout(text.as_bytes());
 }
 
 /// Writes raw bytes to stdout and flushes them, ignoring errors.
-fn put(bytes: &[u8]) {
+fn write_stdout(bytes: &[u8]) {
     let mut out = std::io::stdout().lock();
     let _ = out.write_all(bytes).and_then(|()| out.flush());
 }
 
 /// Writes `text` to stderr, ignoring errors.
-fn complain(text: &str) {
+fn print_stderr(text: &str) {
     let _ = std::io::stderr().lock().write_all(text.as_bytes());
 }
 
 /// Formats an error and its causes, separated by colons. A cause is skipped if the text already
 /// ends with it.
-fn with_causes(error: &anyhow::Error) -> String {
+fn format_error_chain(error: &anyhow::Error) -> String {
     let mut text = String::new();
     for cause in error.chain().map(ToString::to_string) {
         if !text.ends_with(&cause) {
@@ -118,9 +118,13 @@ mod tests {
     fn each_cause_is_named_once() {
         let refused = || std::io::Error::from(std::io::ErrorKind::ConnectionRefused);
         let address = "n1:3301".to_owned();
-        let named = basalt_net::peer_client::AskError::Connect { address, source: refused() };
-        assert_eq!(with_causes(&named.into()), "cannot connect to n1:3301: connection refused");
+        let named =
+            basalt_net::peer_client::PeerClientError::Connect { address, source: refused() };
+        assert_eq!(
+            format_error_chain(&named.into()),
+            "cannot connect to n1:3301: connection refused"
+        );
         let context = Err::<(), _>(refused()).context("no answer").unwrap_err();
-        assert_eq!(with_causes(&context), "no answer: connection refused");
+        assert_eq!(format_error_chain(&context), "no answer: connection refused");
     }
 }

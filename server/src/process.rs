@@ -9,8 +9,8 @@ use basalt_core::runtime::{PeerAddr, StopReason, probe};
 use basalt_core::{Config, Instance};
 use basalt_net::disk::DataDir;
 use basalt_net::{
-    Bound, FlightRecorder, InstanceThread, Neighbours, ProcessMemory, RecordingFile, StartError,
-    ThreadConfig, Tls,
+    BoundAddresses, FlightRecorder, InstanceThread, Neighbors, ProcessMemory, RecordingFile,
+    StartError, ThreadConfig, Tls,
 };
 use tokio::runtime::Runtime;
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -20,7 +20,7 @@ use crate::allocator;
 use crate::instances::InstanceOptions;
 
 /// Maximum time for the instances to transfer leadership and shut down.
-const STOP_WITHIN: Duration = Duration::from_secs(30);
+const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The reason that an instance stopped, or the error that prevented it from starting.
 pub type Outcome = Result<StopReason, StartError>;
@@ -31,7 +31,7 @@ pub struct Process {
     running: usize,
     outcomes: channel::UnboundedReceiver<Outcome>,
     /// The addresses that each instance listens on, in start order.
-    pub bound: Vec<Bound>,
+    pub bound: Vec<BoundAddresses>,
 }
 
 impl Process {
@@ -40,36 +40,36 @@ impl Process {
     pub fn start(all: Vec<InstanceOptions>, tls: Option<&watch::Receiver<Tls>>) -> Result<Process> {
         raise_open_files_limit();
         let addresses: Vec<_> =
-            all.iter().map(|one| PeerAddr::new(one.address.to_string())).collect();
+            all.iter().map(|options| PeerAddr::new(options.address.to_string())).collect();
         let (sender, mut outcomes) = channel::unbounded_channel();
         let mut starting = Vec::new();
-        let memory = ProcessMemory::new(allocator::held);
-        for (number, (mut one, neighbours)) in
-            all.into_iter().zip(Neighbours::connect(&addresses)).enumerate()
+        let memory = ProcessMemory::new(allocator::memory_usage);
+        for (number, (mut options, neighbors)) in
+            all.into_iter().zip(Neighbors::connect(&addresses)).enumerate()
         {
-            let data_dir = DataDir::lock(&one.data_dir)?;
-            one.reactor.memory = Some(memory.clone());
+            let data_dir = DataDir::lock(&options.data_dir)?;
+            options.reactor.memory = Some(memory.clone());
             let name = format!("basalt-{number}");
-            let recording = one.record.map(|directory| new_recording(&directory, &name));
+            let recording = options.record.map(|directory| new_recording(&directory, &name));
             let recording = recording.transpose()?;
             let (send_bound, bound) = mpsc::channel();
-            let (core, reactor, tls) = (one.core, one.reactor, tls.cloned());
+            let (core, reactor, tls) = (options.core, options.reactor, tls.cloned());
             let config = ThreadConfig { name, core, data_dir, reactor, tls };
-            let make = move |bound: &Bound, seed| {
+            let make = move |bound: &BoundAddresses, seed| {
                 let _ = send_bound.send(bound.clone());
-                new_instance(with_chosen_ports(one.instance, bound), seed, recording)
+                new_instance(with_bound_ports(options.instance, bound), seed, recording)
             };
             let sender = sender.clone();
-            let ended = move |outcome| {
+            let on_exit = move |outcome| {
                 let _ = sender.send(outcome);
             };
-            starting.push((InstanceThread::spawn(config, neighbours, make, ended)?, bound));
+            starting.push((InstanceThread::spawn(config, neighbors, make, on_exit)?, bound));
         }
         let (mut threads, mut all_bound) = (Vec::new(), Vec::new());
         for (thread, bound) in starting {
             match bound.recv() {
                 Ok(bound) => all_bound.push(bound),
-                Err(_) => bail!(failure(outcomes.blocking_recv())),
+                Err(_) => bail!(stop_error(outcomes.blocking_recv())),
             }
             threads.push(thread);
         }
@@ -84,7 +84,7 @@ impl Process {
 
     /// Waits for an instance to stop and returns its outcome, or `None` if no instance is left. An
     /// expelled instance is ignored while others are still running.
-    pub async fn ended(&mut self) -> Option<Outcome> {
+    pub async fn wait_for_exit(&mut self) -> Option<Outcome> {
         loop {
             let outcome = self.outcomes.recv().await;
             self.running = self.running.saturating_sub(1);
@@ -103,34 +103,34 @@ impl Process {
         for thread in &self.threads {
             thread.request_shutdown();
         }
-        let mut failed = None;
-        let all_ended = async {
+        let mut first_error = None;
+        let all_stopped = async {
             while let Some(outcome) = self.outcomes.recv().await {
-                if let Err(error) = judge(outcome) {
-                    failed.get_or_insert(error);
+                if let Err(error) = check_outcome(outcome) {
+                    first_error.get_or_insert(error);
                 }
             }
         };
-        if tokio::time::timeout(STOP_WITHIN, all_ended).await.is_err() {
-            bail!("instances did not stop within {} s", STOP_WITHIN.as_secs());
+        if tokio::time::timeout(STOP_TIMEOUT, all_stopped).await.is_err() {
+            bail!("instances did not stop within {} s", STOP_TIMEOUT.as_secs());
         }
         for thread in self.threads {
             thread.join();
         }
-        failed.map_or(Ok(()), Err)
+        first_error.map_or(Ok(()), Err)
     }
 }
 
 /// Returns `Ok` if the instance was shut down or expelled, and otherwise an error that describes
 /// why it stopped.
-pub fn judge(outcome: Outcome) -> Result<()> {
+pub fn check_outcome(outcome: Outcome) -> Result<()> {
     match outcome {
         Ok(StopReason::Shutdown | StopReason::Expelled) => Ok(()),
-        outcome => Err(failure(Some(outcome))),
+        outcome => Err(stop_error(Some(outcome))),
     }
 }
 
-fn failure(outcome: Option<Outcome>) -> anyhow::Error {
+fn stop_error(outcome: Option<Outcome>) -> anyhow::Error {
     match outcome {
         Some(Err(error)) => error.into(),
         Some(Ok(StopReason::DiskFailed(error))) => anyhow!("the disk failed: {}", error.message),
@@ -143,7 +143,9 @@ fn failure(outcome: Option<Outcome>) -> anyhow::Error {
                  damaged/ and recover from the other replicas"
             )
         }
-        Some(Ok(StopReason::Refused(text))) => anyhow!("the cluster refused this instance: {text}"),
+        Some(Ok(StopReason::Rejected(text))) => {
+            anyhow!("the cluster refused this instance: {text}")
+        }
         Some(Ok(StopReason::Shutdown)) => anyhow!("an instance stopped during startup"),
         Some(Ok(StopReason::Expelled)) => anyhow!("this instance was expelled from its cluster"),
         None => anyhow!("an instance stopped unexpectedly"),
@@ -175,7 +177,7 @@ fn new_instance(
 
 /// Replaces each address that has port 0 with the address that was bound. Other addresses are left
 /// exactly as configured, because peers identify an instance by that text.
-fn with_chosen_ports(mut config: Config, bound: &Bound) -> Config {
+fn with_bound_ports(mut config: Config, bound: &BoundAddresses) -> Config {
     let choose = |address: &mut String, bound: Option<&str>| {
         if let Some(bound) = bound.filter(|_| address.ends_with(":0")) {
             bound.clone_into(address);

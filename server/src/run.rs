@@ -5,8 +5,8 @@ use std::process::ExitCode;
 use anyhow::{Result, bail};
 use basalt_core::runtime::StopReason;
 
-use crate::process::{Process, Signals, judge, runtime};
-use crate::reload::{Hangups, Reloaded};
+use crate::process::{Process, Signals, check_outcome, runtime};
+use crate::reload::{Reloadable, SighupListener};
 use crate::secret::SecretFile;
 use crate::settings::ServerOptions;
 use crate::{instances, logging, tls};
@@ -20,13 +20,13 @@ pub fn run(options: &ServerOptions) -> Result<ExitCode> {
     logging::start(&options.log_level, options.log_format)?;
     let runtime = runtime()?;
     let signals = Signals::listen(&runtime)?;
-    let mut hangups = runtime.block_on(async { Hangups::listen() })?;
-    let file = SecretFile::of_server(options, instances::starts_cluster(options)?)?;
+    let mut sighup = runtime.block_on(async { SighupListener::listen() })?;
+    let file = SecretFile::for_server(options, instances::bootstraps_cluster(options)?)?;
     let mut secrets =
-        Reloaded::new("the cluster secret", vec![file.path.clone()], move || file.read())?;
-    let mut tls = options.tls.clone().map(tls::follow).transpose()?;
-    let certificates = tls.as_ref().map(Reloaded::follow);
-    let all = instances::of_server(options, &secrets.follow())?;
+        Reloadable::new("the cluster secret", vec![file.path.clone()], move || file.read())?;
+    let mut tls = options.tls.clone().map(tls::load).transpose()?;
+    let certificates = tls.as_ref().map(Reloadable::subscribe);
+    let all = instances::for_server(options, &secrets.subscribe())?;
     let process = Process::start(all, certificates.as_ref())?;
     for bound in &process.bound {
         tracing::info!(
@@ -42,9 +42,9 @@ pub fn run(options: &ServerOptions) -> Result<ExitCode> {
         tokio::select! {
             biased;
             outcome = serve(process, signals) => outcome,
-            never = hangups.follow(|must| {
-                secrets.refresh(must);
-                tls.iter_mut().for_each(|tls| tls.refresh(must));
+            never = sighup.run(|force| {
+                secrets.refresh(force);
+                tls.iter_mut().for_each(|tls| tls.refresh(force));
             }) => match never {},
         }
     })?;
@@ -54,7 +54,7 @@ pub fn run(options: &ServerOptions) -> Result<ExitCode> {
 async fn serve(mut process: Process, mut signals: Signals) -> Result<()> {
     let first = tokio::select! {
         biased;
-        outcome = process.ended() => outcome,
+        outcome = process.wait_for_exit() => outcome,
         () = signals.next() => {
             tracing::info!("shutting down; send a second signal to exit immediately");
             None
@@ -69,7 +69,7 @@ async fn serve(mut process: Process, mut signals: Signals) -> Result<()> {
         Some(Ok(StopReason::Expelled)) => tracing::warn!(
             "expelled from the cluster; to rejoin, start with an empty data directory"
         ),
-        Some(outcome) => judge(outcome)?,
+        Some(outcome) => check_outcome(outcome)?,
         None => {}
     }
     if let Err(error) = stopped {

@@ -18,7 +18,7 @@ use crate::settings::ServerOptions;
 
 /// The name of the secret file within a data directory.
 pub const FILE: &str = "cluster.secret";
-const WHERE: &str = "cluster.secret from the data directory of any instance";
+const SECRET_HINT: &str = "cluster.secret from the data directory of any instance";
 
 /// The source of a server's cluster secret and the location of its local copy.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -26,7 +26,7 @@ pub struct SecretFile {
     /// The file from which the secret is read.
     pub path: PathBuf,
     /// The copy in the data directory. It may be the same file as `path`.
-    own: PathBuf,
+    local_copy: PathBuf,
 }
 
 impl SecretFile {
@@ -35,86 +35,91 @@ impl SecretFile {
     ///
     /// # Errors
     /// Fails if a joining server has no secret, or if the file cannot be created.
-    pub fn of_server(options: &ServerOptions, starts_cluster: bool) -> Result<SecretFile> {
-        let own = options.data_dir.join(FILE);
+    pub fn for_server(options: &ServerOptions, bootstraps: bool) -> Result<SecretFile> {
+        let local_copy = options.data_dir.join(FILE);
         let path = match &options.cluster_secret_file {
-            Some(given) if given.exists() || !own.exists() => given.clone(),
+            Some(given) if given.exists() || !local_copy.exists() => given.clone(),
             Some(given) => {
-                let (given, own) = (given.display(), own.display());
-                tracing::warn!(%given, %own, "cluster secret file not found; using the local copy");
+                let (given, local_copy) = (given.display(), local_copy.display());
+                tracing::warn!(%given, %local_copy, "cluster secret file not found; using the local copy");
                 options.data_dir.join(FILE)
             }
-            None => own.clone(),
+            None => local_copy.clone(),
         };
         if !path.exists() {
-            if !starts_cluster {
+            if !bootstraps {
                 let missing = match &options.cluster_secret_file {
                     Some(given) => format!("file {} does not exist", given.display()),
                     None => "the cluster secret is required to join a cluster".to_owned(),
                 };
-                bail!("{missing}; --cluster-secret-file must point to a copy of {WHERE}");
+                bail!("{missing}; --cluster-secret-file must point to a copy of {SECRET_HINT}");
             }
-            DataDir::make(&options.data_dir)
+            DataDir::create(&options.data_dir)
                 .with_context(|| format!("data directory {}", options.data_dir.display()))?;
-            make(&path)?;
+            generate(&path)?;
         }
-        Ok(SecretFile { path, own })
+        Ok(SecretFile { path, local_copy })
     }
 
     /// Returns the secret file in `directory`, generating a new secret if it does not exist.
     pub fn in_directory(directory: &Path) -> Result<SecretFile> {
         let path = directory.join(FILE);
         if !path.exists() {
-            make(&path)?;
+            generate(&path)?;
         }
-        Ok(SecretFile { own: path.clone(), path })
+        Ok(SecretFile { local_copy: path.clone(), path })
     }
 
     /// Reads and parses the secret, and atomically updates the copy in the data directory if it
     /// differs.
     pub fn read(&self) -> Result<Secrets> {
         let (text, secrets) = read(&self.path)?;
-        if std::fs::read_to_string(&self.own).ok().as_ref() != Some(&text) {
-            let keep = || {
-                let directory = self.own.parent().unwrap_or(Path::new("."));
-                DataDir::make(directory)?;
-                written(directory, &text)?.persist(&self.own).map_err(|error| error.error)
+        if std::fs::read_to_string(&self.local_copy).ok().as_ref() != Some(&text) {
+            let save_copy = || {
+                let directory = self.local_copy.parent().unwrap_or(Path::new("."));
+                DataDir::create(directory)?;
+                write_temporary(directory, &text)?
+                    .persist(&self.local_copy)
+                    .map_err(|error| error.error)
             };
-            keep().with_context(|| format!("cannot write {}", self.own.display()))?;
+            save_copy().with_context(|| format!("cannot write {}", self.local_copy.display()))?;
         }
         Ok(secrets)
     }
 }
 
 /// Reads the secret for a client command such as `basalt status`.
-pub fn of_command(path: &Path) -> Result<Secrets> {
-    let read = read(path).with_context(|| format!("--cluster-secret-file must point to {WHERE}"));
+pub fn read_for_command(path: &Path) -> Result<Secrets> {
+    let read =
+        read(path).with_context(|| format!("--cluster-secret-file must point to {SECRET_HINT}"));
     Ok(read?.1)
 }
 
 fn read(path: &Path) -> Result<(String, Secrets)> {
-    let shown = path.display();
+    let file_name = path.display();
     let text = std::fs::read_to_string(path)
-        .with_context(|| format!("cannot read cluster secret file {shown}"))?;
-    let secrets = Secrets::parse(&text).with_context(|| format!("cluster secret file {shown}"))?;
+        .with_context(|| format!("cannot read cluster secret file {file_name}"))?;
+    let secrets =
+        Secrets::parse(&text).with_context(|| format!("cluster secret file {file_name}"))?;
     let mode = path.metadata().map_or(0, |file| file.permissions().mode() & 0o777);
     if mode & 0o077 != 0 {
         let mode = format!("{mode:o}");
-        tracing::warn!(file = %shown, mode, "cluster secret file has group or world access; use mode 600");
+        tracing::warn!(file = %file_name, mode, "cluster secret file has group or world access; use mode 600");
     }
     Ok((text, secrets))
 }
 
 /// Atomically creates a file with a new random secret. If another process creates the file first,
 /// that file is kept.
-fn make(path: &Path) -> Result<()> {
+fn generate(path: &Path) -> Result<()> {
     let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty());
-    let file = written(directory.unwrap_or(Path::new(".")), &Secrets::new_file(fresh_seed()));
-    let made = file.and_then(|file| match file.persist_noclobber(path) {
+    let file =
+        write_temporary(directory.unwrap_or(Path::new(".")), &Secrets::new_file(fresh_seed()));
+    let created = file.and_then(|file| match file.persist_noclobber(path) {
         Err(error) if error.error.kind() != ErrorKind::AlreadyExists => Err(error.error),
         _ => Ok(()),
     });
-    made.with_context(|| format!("cannot create cluster secret file {}", path.display()))?;
+    created.with_context(|| format!("cannot create cluster secret file {}", path.display()))?;
     let file = path.display();
     tracing::info!(%file, "generated a cluster secret; other instances need a copy to join");
     Ok(())
@@ -122,7 +127,7 @@ fn make(path: &Path) -> Result<()> {
 
 /// Writes `text` to a temporary file in `directory` that only its owner can read, and syncs it to
 /// disk.
-fn written(directory: &Path, text: &str) -> std::io::Result<NamedTempFile> {
+fn write_temporary(directory: &Path, text: &str) -> std::io::Result<NamedTempFile> {
     let mut file = NamedTempFile::new_in(directory)?;
     file.write_all(text.as_bytes())?;
     file.as_file().sync_all()?;
@@ -145,37 +150,37 @@ mod tests {
     }
 
     #[test]
-    fn the_first_makes_it_and_the_others_keep_a_copy() {
+    fn first_instance_generates_secret_and_others_copy_it() {
         let directory = tempfile::tempdir().unwrap();
         let [first, second] = ["i1", "i2"].map(|name| directory.path().join(name));
-        let made = SecretFile::of_server(&options(&first, None), true).unwrap();
-        let secrets = made.read().unwrap();
-        assert_eq!(made.path, first.join(FILE));
-        assert_eq!(made.path.metadata().unwrap().permissions().mode() & 0o777, 0o600);
+        let created = SecretFile::for_server(&options(&first, None), true).unwrap();
+        let secrets = created.read().unwrap();
+        assert_eq!(created.path, first.join(FILE));
+        assert_eq!(created.path.metadata().unwrap().permissions().mode() & 0o777, 0o600);
 
-        let refused = SecretFile::of_server(&options(&second, None), false).unwrap_err();
-        assert!(refused.to_string().contains("--cluster-secret-file must point to a copy"));
-        let given = options(&second, Some(&made.path));
-        assert_eq!(SecretFile::of_server(&given, false).unwrap().read().unwrap(), secrets);
+        let error = SecretFile::for_server(&options(&second, None), false).unwrap_err();
+        assert!(error.to_string().contains("--cluster-secret-file must point to a copy"));
+        let given = options(&second, Some(&created.path));
+        assert_eq!(SecretFile::for_server(&given, false).unwrap().read().unwrap(), secrets);
         // From now on the instance needs neither the flag nor the original file.
-        let alone = SecretFile::of_server(&options(&second, None), false).unwrap();
+        let alone = SecretFile::for_server(&options(&second, None), false).unwrap();
         assert_eq!(alone.read().unwrap(), secrets);
-        std::fs::remove_file(&made.path).unwrap();
-        assert_eq!(SecretFile::of_server(&given, false).unwrap(), alone);
+        std::fs::remove_file(&created.path).unwrap();
+        assert_eq!(SecretFile::for_server(&given, false).unwrap(), alone);
     }
 
     #[test]
-    fn a_changed_file_changes_the_copy() {
+    fn changed_secret_updates_local_copy() {
         let directory = tempfile::tempdir().unwrap();
         let given = directory.path().join("given");
         let file =
-            SecretFile::of_server(&options(&directory.path().join("i1"), Some(&given)), true);
+            SecretFile::for_server(&options(&directory.path().join("i1"), Some(&given)), true);
         let file = file.unwrap();
         let before = file.read().unwrap();
         std::fs::write(&given, Secrets::new_file([1; 32])).unwrap();
         let after = file.read().unwrap();
         assert_ne!(before, after);
-        assert_eq!(of_command(&file.own).unwrap(), after);
+        assert_eq!(read_for_command(&file.local_copy).unwrap(), after);
         std::fs::write(&given, "short").unwrap();
         let error = format!("{:#}", file.read().unwrap_err());
         assert!(error.contains("given: line 1 has 5 characters"), "{error}");

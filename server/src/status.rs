@@ -9,23 +9,23 @@ use basalt_net::Secrets;
 use basalt_net::peer_client::PeerClient;
 
 use crate::arguments::ClusterArguments;
-use crate::{peers, say, secret};
+use crate::{peers, print_stdout, secret};
 
-const PATIENCE: Duration = Duration::from_secs(5);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Prints the cluster status as reported by the first peer that responds.
 pub fn run(cluster: &ClusterArguments) -> Result<ExitCode> {
-    let secrets = secret::of_command(&cluster.cluster_secret_file)?;
-    let text = peers::first_of(&cluster.peer, |peer| ask(peer, &secrets))?;
-    say(&format!("{}\n", text.trim_end()));
+    let secrets = secret::read_for_command(&cluster.cluster_secret_file)?;
+    let text = peers::try_each(&cluster.peer, |peer| request_status(peer, &secrets))?;
+    print_stdout(&format!("{}\n", text.trim_end()));
     Ok(ExitCode::SUCCESS)
 }
 
-fn ask(peer: &str, secrets: &Secrets) -> Result<String> {
-    let mut client = PeerClient::connect(peer, PATIENCE, secrets)?;
+fn request_status(peer: &str, secrets: &Secrets) -> Result<String> {
+    let mut client = PeerClient::connect(peer, REQUEST_TIMEOUT, secrets)?;
     let request = 1;
     client.send(&Msg { cluster: 0, body: Body::Status { request } })?;
-    match client.receive::<Msg>(PATIENCE)?.body {
+    match client.receive::<Msg>(REQUEST_TIMEOUT)?.body {
         Body::StatusReply { text, .. } => Ok(text),
         other => bail!("unexpected response from {peer}: {other:?}"),
     }

@@ -25,9 +25,9 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 const ROUNDS: u64 = 5;
 /// The number of plans that `basalt-sim` runs per round.
-const PLANS: u64 = 40;
+const PLANS_PER_ROUND: u64 = 40;
 /// The simulated time that madsim covers per round.
-const SIMULATED: Duration = Duration::from_secs(600);
+const SIMULATED_PER_ROUND: Duration = Duration::from_secs(600);
 const NODES: u8 = 3;
 /// The interval at which each madsim node sends a message to every other node.
 const PERIOD: Duration = Duration::from_millis(10);
@@ -36,35 +36,35 @@ fn main() {
     let (mut ours, mut theirs, mut ratios) = (Vec::new(), Vec::new(), Vec::new());
     println!("events per second on one core     basalt-sim    empty madsim     ratio");
     for round in 0..ROUNDS {
-        let own = a_second(|| database(round * PLANS));
-        let other = a_second(|| empty_madsim(round));
+        let own = events_per_second(|| run_database(round * PLANS_PER_ROUND));
+        let other = events_per_second(|| run_madsim_baseline(round));
         println!("round {round} {own:>38.0} {other:>15.0} {:>9.2}", own / other);
         ours.push(own);
         theirs.push(other);
         ratios.push(own / other);
     }
     for (name, all) in [("basalt-sim", ours), ("empty madsim", theirs), ("ratio", ratios)] {
-        let [least, median, most] = spread(all);
-        println!("{name:<12} min {least:.2}, median {median:.2}, max {most:.2}");
+        let [min, median, max] = min_median_max(all);
+        println!("{name:<12} min {min:.2}, median {median:.2}, max {max:.2}");
     }
 }
 
 /// Returns the minimum, median and maximum of an odd number of samples.
-fn spread(mut all: Vec<f64>) -> [f64; 3] {
+fn min_median_max(mut all: Vec<f64>) -> [f64; 3] {
     all.sort_by(f64::total_cmp);
     [all[0], all[all.len() / 2], all[all.len() - 1]]
 }
 
-fn a_second(events: impl FnOnce() -> u64) -> f64 {
-    let began = Instant::now();
+fn events_per_second(events: impl FnOnce() -> u64) -> f64 {
+    let started = Instant::now();
     let events = events();
-    events as f64 / began.elapsed().as_secs_f64()
+    events as f64 / started.elapsed().as_secs_f64()
 }
 
 /// Runs `PLANS` consecutive seeds, starting at `first`, and returns the total event count.
-fn database(first: u64) -> u64 {
+fn run_database(first: u64) -> u64 {
     let net = Scenario::by_name("net").expect("the scenario exists");
-    let events = (first..first + PLANS).map(|seed| {
+    let events = (first..first + PLANS_PER_ROUND).map(|seed| {
         let verdict = run(&plan(net, seed, SUBJECTS[0]));
         assert!(verdict.failure.is_none(), "seed {seed}: {:?}", verdict.failure);
         verdict.events
@@ -72,7 +72,7 @@ fn database(first: u64) -> u64 {
     events.sum()
 }
 
-fn empty_madsim(seed: u64) -> u64 {
+fn run_madsim_baseline(seed: u64) -> u64 {
     let runtime = Runtime::with_seed_and_config(seed, madsim::Config::default());
     let events = Arc::new(AtomicU64::new(0));
     let addresses = (1..=NODES).map(|node| SocketAddr::from(([10, 0, 0, node], 1)));
@@ -80,22 +80,22 @@ fn empty_madsim(seed: u64) -> u64 {
     for own in &addresses {
         let others = addresses.iter().copied().filter(|other| other != own).collect();
         let node = runtime.create_node().ip(own.ip()).build();
-        node.spawn(speak_and_hear(*own, others, events.clone()));
+        node.spawn(exchange_messages(*own, others, events.clone()));
     }
     // madsim allows sleeping only inside its runtime.
     runtime.block_on(async {
-        madsim::time::sleep(SIMULATED).await;
+        madsim::time::sleep(SIMULATED_PER_ROUND).await;
     });
     events.load(Ordering::Relaxed)
 }
 
-async fn speak_and_hear(own: SocketAddr, others: Vec<SocketAddr>, events: Arc<AtomicU64>) {
+async fn exchange_messages(own: SocketAddr, others: Vec<SocketAddr>, events: Arc<AtomicU64>) {
     let endpoint = Arc::new(Endpoint::bind(own).await.expect("the address is free"));
-    let (ears, heard) = (endpoint.clone(), events.clone());
+    let (receiver, received) = (endpoint.clone(), events.clone());
     madsim::task::spawn(async move {
         let mut message = [0; 64];
-        while ears.recv_from(0, &mut message).await.is_ok() {
-            heard.fetch_add(1, Ordering::Relaxed);
+        while receiver.recv_from(0, &mut message).await.is_ok() {
+            received.fetch_add(1, Ordering::Relaxed);
         }
     });
     loop {

@@ -6,17 +6,17 @@ use std::time::Duration;
 use basalt_core::base::codec::CodecResult;
 use basalt_core::base::{BucketId, GroupId, InstanceId, LogIndex, Term};
 use basalt_core::cluster::placement::voter_count;
-use basalt_core::rpc::message::{Body, PartRequest, Request, RequestKind, ResponseKind};
+use basalt_core::rpc::message::{Body, Request, RequestKind, ResponseKind, ShardRequest};
 use basalt_core::runtime::{Effects, Event, Now, TurnWork};
 use basalt_core::storage::wal::WAL_DIR;
 use basalt_core::{Config, Instance, Limits, Msg, Times};
 use bytes::Bytes;
 
 use crate::node::{
-    BUCKETS_LEAVING, GroupView, Identity, Inspectable, Node, Ownership, PREPARED, SCHEMA_BEHIND,
-    SNAPSHOTS_READ, SURPLUS, Votes,
+    BUCKETS_LEAVING, GroupView, Inspectable, Node, NodeConfig, Ownership, PREPARED, SCHEMA_LAG,
+    SNAPSHOTS_READ, SURPLUS_BYTES, VoterConfig,
 };
-use crate::workload::{NoWire, PgWire, Wire};
+use crate::workload::{ClientProtocol, NoWire, PgWire};
 
 /// A Basalt instance in the simulator. `W` is the protocol that its clients use.
 pub struct Basalt<W> {
@@ -28,7 +28,7 @@ pub struct Basalt<W> {
 }
 
 /// Encodes a message from an operator, which carries no cluster tag.
-fn of_operator(body: Body) -> Bytes {
+fn operator_message(body: Body) -> Bytes {
     let mut bytes = Vec::new();
     Msg { cluster: 0, body }.encode(&mut bytes);
     Bytes::from(bytes)
@@ -36,8 +36,8 @@ fn of_operator(body: Body) -> Bytes {
 
 impl<W> Basalt<W> {
     /// Encodes a request to this instance as if another member of the cluster had sent it.
-    fn request(&self, id: u64, what: RequestKind) -> Bytes {
-        let body = Body::Request(Request { id, boot: Some(self.instance.boot_id()), what });
+    fn request(&self, id: u64, kind: RequestKind) -> Bytes {
+        let body = Body::Request(Request { id, boot: Some(self.instance.boot_id()), kind });
         let mut bytes = Vec::new();
         Msg { cluster: self.instance.cluster_tag(), body }.encode(&mut bytes);
         Bytes::from(bytes)
@@ -45,29 +45,29 @@ impl<W> Basalt<W> {
 }
 
 /// A client protocol that determines the subject name under which [`Basalt`] appears in plans.
-pub trait Spoken: Wire {
+pub trait SubjectProtocol: ClientProtocol {
     const SUBJECT: &'static str;
 }
 
-impl Spoken for PgWire {
+impl SubjectProtocol for PgWire {
     const SUBJECT: &'static str = "basalt";
 }
 
 /// Runs without client traffic, to test only elections, membership and recovery.
-impl Spoken for NoWire {
+impl SubjectProtocol for NoWire {
     const SUBJECT: &'static str = "basalt-idle";
 }
 
-impl<W: Spoken> Node for Basalt<W> {
+impl<W: SubjectProtocol> Node for Basalt<W> {
     type Msg = Msg;
-    type Wire = W;
+    type Protocol = W;
     const SUBJECT: &'static str = W::SUBJECT;
     /// The current WAL segment and the next one.
     const OPEN_FILES: u64 = 2;
     const LOG_DIR: &str = WAL_DIR;
-    const USED_BY_OTHERS: &[&str] = &["inbound requests in progress", SNAPSHOTS_READ];
+    const PEER_RESOURCES: &[&str] = &["inbound requests in progress", SNAPSHOTS_READ];
 
-    fn boot(identity: &Identity, seed: [u8; 32]) -> Basalt<W> {
+    fn boot(identity: &NodeConfig, seed: [u8; 32]) -> Basalt<W> {
         let config = config(identity);
         let Limits { log_before_snapshot, wal_segment, .. } = config.limits;
         Basalt {
@@ -94,44 +94,46 @@ impl<W: Spoken> Node for Basalt<W> {
     }
 
     fn expulsion(&self) -> Option<Bytes> {
-        Some(of_operator(Body::Expel { request: 1, uuid: self.instance.uuid()?, force: true }))
+        Some(operator_message(Body::Expel { request: 1, uuid: self.instance.uuid()?, force: true }))
     }
 
     fn replicaset_expulsion(&self) -> Option<Bytes> {
         let name = self.instance.replicaset_name()?;
-        Some(of_operator(Body::ExpelReplicaset { request: 1, name }))
+        Some(operator_message(Body::ExpelReplicaset { request: 1, name }))
     }
 
-    fn hand_over(&self, id: u64, group: GroupId, to: InstanceId) -> Option<Bytes> {
-        Some(self.request(id, RequestKind::Transfer { group, to }))
+    fn leadership_transfer(&self, id: u64, group: GroupId, to: InstanceId) -> Option<Bytes> {
+        Some(self.request(id, RequestKind::TransferLeadership { group, to }))
     }
 
-    fn give_buckets(
+    fn bucket_migration(
         &self,
         id: u64,
         from: GroupId,
         to: GroupId,
         buckets: &[BucketId],
     ) -> Option<Bytes> {
-        let what = PartRequest::Move { buckets: buckets.to_vec(), to };
-        Some(self.request(id, RequestKind::Part { group: from, what }))
+        let request = ShardRequest::MigrateBuckets { buckets: buckets.to_vec(), to };
+        Some(self.request(id, RequestKind::Shard { group: from, request }))
     }
 
-    fn is_step(msg: &Msg) -> bool {
-        use PartRequest::{Arrive, Decide, End, Fix, Freeze, Own, Prepare, Validate};
+    fn is_protocol_step(msg: &Msg) -> bool {
+        use ShardRequest::{
+            Decide, End, Freeze, IngestRows, PinSnapshot, Prepare, TakeOwnership, Validate,
+        };
         match &msg.body {
-            Body::Request(Request { what: RequestKind::Part { what, .. }, .. }) => matches!(
-                what,
+            Body::Request(Request { kind: RequestKind::Shard { request, .. }, .. }) => matches!(
+                request,
                 Prepare { .. }
                     | Validate { .. }
                     | Decide { .. }
                     | End { .. }
                     | Freeze { .. }
-                    | Fix { .. }
-                    | Arrive { .. }
-                    | Own { .. }
+                    | PinSnapshot { .. }
+                    | IngestRows { .. }
+                    | TakeOwnership { .. }
             ),
-            Body::Response(response) => matches!(response.what, ResponseKind::Prepared { .. }),
+            Body::Response(response) => matches!(response.kind, ResponseKind::Prepared { .. }),
             _ => false,
         }
     }
@@ -158,7 +160,7 @@ impl<W> Inspectable for Basalt<W> {
                 applied: member.applied,
                 lease_until: member.lease_until,
                 vote: member.vote,
-                votes: Votes {
+                voter_config: VoterConfig {
                     voters: member.voters,
                     is_voter: member.is_voter,
                     is_changing: member.changing,
@@ -167,23 +169,23 @@ impl<W> Inspectable for Basalt<W> {
         });
     }
 
-    fn electorates(&self, out: &mut Vec<(GroupId, Vec<InstanceId>)>) {
-        self.instance.electorates(&mut |group, voters| out.push((group, voters.to_vec())));
+    fn voter_sets(&self, out: &mut Vec<(GroupId, Vec<InstanceId>)>) {
+        self.instance.voter_sets(&mut |group, voters| out.push((group, voters.to_vec())));
     }
 
-    fn keeps_state(&self, group: GroupId) -> bool {
-        self.instance.keeps_state(group)
+    fn is_required(&self, group: GroupId) -> bool {
+        self.instance.may_hold_data(group)
     }
 
     fn entry(&self, group: GroupId, index: LogIndex) -> Option<(Term, u64)> {
         self.instance.entry_digest(group, index)
     }
 
-    fn acknowledged(&self, group: GroupId, see: &mut dyn FnMut(InstanceId, LogIndex)) {
-        self.instance.acknowledged(group, see);
+    fn acknowledged(&self, group: GroupId, visit: &mut dyn FnMut(InstanceId, LogIndex)) {
+        self.instance.acknowledged(group, visit);
     }
 
-    fn states(
+    fn state_digests(
         &self,
         wanted: &dyn Fn(GroupId, LogIndex) -> bool,
         out: &mut Vec<(GroupId, LogIndex, u64)>,
@@ -207,40 +209,40 @@ impl<W> Inspectable for Basalt<W> {
     }
 
     fn resources(&self, out: &mut Vec<(&'static str, u64, u64)>) {
-        let kept = self.instance.kept();
+        let usage = self.instance.held_resources();
         // An instance that cannot reach the ring keeps two requests open: one for the ring's
         // progress and one that announces its current address.
-        let asks = if self.instance.is_caught_up() { 0 } else { 2 };
+        let allowed_requests = if self.instance.is_caught_up() { 0 } else { 2 };
         out.extend([
-            ("client sessions", kept.sessions, 0),
-            ("blocked tasks", kept.tasks, asks),
-            ("responses waiting for a commit", kept.gates, 0),
-            ("tasks waiting for the ring", kept.ring_waiters, 0),
-            ("pending outbound requests", kept.requests, asks),
-            ("inbound requests in progress", kept.serving, 0),
-            ("governor steps in progress", kept.steps, 0),
-            ("statements holding exclusive locks", kept.alone, 0),
-            ("open transactions", kept.transactions, 0),
-            (PREPARED, kept.prepared, 0),
-            (BUCKETS_LEAVING, kept.buckets_leaving, 0),
-            ("locked rows", kept.locked_rows, 0),
-            ("statement memory bytes", kept.statement_bytes, 0),
-            ("uncommitted write bytes", kept.uncommitted_bytes, 0),
-            ("MVCC garbage collection pins", kept.holds, 0),
-            ("superseded rows", kept.superseded, 0),
-            ("dropped tables and indexes not freed", kept.doomed, 0),
-            (SURPLUS, self.instance.surplus_bytes(), 0),
-            (SCHEMA_BEHIND, kept.schema_behind, asks),
-            ("index builds in progress", kept.indexes_under_way, 0),
-            ("snapshots in progress", kept.snapshots_under_way, 0),
-            ("fetched snapshots not installed", kept.snapshots_staged, 0),
-            (SNAPSHOTS_READ, kept.snapshot_readers, 0),
-            ("WAL bytes", kept.log_bytes, self.log_bytes_max),
+            ("client sessions", usage.sessions, 0),
+            ("blocked tasks", usage.tasks, allowed_requests),
+            ("responses waiting for a commit", usage.gates, 0),
+            ("tasks waiting for the ring", usage.ring_waiters, 0),
+            ("pending outbound requests", usage.requests, allowed_requests),
+            ("inbound requests in progress", usage.serving, 0),
+            ("governor steps in progress", usage.steps, 0),
+            ("statements holding exclusive locks", usage.alone, 0),
+            ("open transactions", usage.transactions, 0),
+            (PREPARED, usage.prepared, 0),
+            (BUCKETS_LEAVING, usage.buckets_leaving, 0),
+            ("locked rows", usage.locked_rows, 0),
+            ("statement memory bytes", usage.statement_bytes, 0),
+            ("uncommitted write bytes", usage.uncommitted_bytes, 0),
+            ("MVCC garbage collection pins", usage.holds, 0),
+            ("superseded rows", usage.superseded, 0),
+            ("dropped tables and indexes not freed", usage.doomed, 0),
+            (SURPLUS_BYTES, self.instance.surplus_bytes(), 0),
+            (SCHEMA_LAG, usage.schema_behind, allowed_requests),
+            ("index builds in progress", usage.indexes_under_way, 0),
+            ("snapshots in progress", usage.snapshots_under_way, 0),
+            ("fetched snapshots not installed", usage.snapshots_staged, 0),
+            (SNAPSHOTS_READ, usage.snapshot_readers, 0),
+            ("WAL bytes", usage.log_bytes, self.log_bytes_max),
         ]);
     }
 
-    fn business(&self) -> String {
-        format!("; {}", self.instance.describe_business())
+    fn describe_activity(&self) -> String {
+        format!("; {}", self.instance.describe_activity())
     }
 
     fn is_formed(&self, instances: usize) -> bool {
@@ -278,7 +280,7 @@ impl<W> Inspectable for Basalt<W> {
 }
 
 /// Builds an instance's configuration as an operator would, applying the plan's limits.
-pub(crate) fn config(identity: &Identity) -> Config {
+pub(crate) fn config(identity: &NodeConfig) -> Config {
     let address = identity.address.0.to_string();
     let others = identity.peers.iter().filter(|peer| **peer != identity.address);
     let peers = if identity.may_bootstrap {
@@ -309,47 +311,48 @@ pub(crate) fn config(identity: &Identity) -> Config {
     }
 }
 
-fn limits(identity: &Identity) -> Limits {
-    let usual = Limits::default();
-    let limit = |name: &str, usual: u64| identity.limits.get(name).copied().unwrap_or(usual);
+fn limits(identity: &NodeConfig) -> Limits {
+    let default = Limits::default();
+    let limit = |name: &str, default: u64| identity.limits.get(name).copied().unwrap_or(default);
     // The segment size must be a multiple of the page size.
-    let segment = limit("wal_segment_bytes", usual.wal_segment).next_multiple_of(4_096);
-    let size = |name: &str, usual: usize| {
-        usize::try_from(limit(name, usual as u64)).expect("the limit fits in usize")
+    let segment = limit("wal_segment_bytes", default.wal_segment).next_multiple_of(4_096);
+    let size = |name: &str, default: usize| {
+        usize::try_from(limit(name, default as u64)).expect("the limit fits in usize")
     };
-    let statement_memory = size("statement_bytes", usual.statement_memory);
+    let statement_memory = size("statement_bytes", default.statement_memory);
     Limits {
-        memory: limit("memory_bytes", usual.memory),
-        uncommitted: limit("uncommitted_bytes", usual.uncommitted),
-        message: size("message_bytes", usual.message),
+        memory: limit("memory_bytes", default.memory),
+        uncommitted: limit("uncommitted_bytes", default.uncommitted),
+        message: size("message_bytes", default.message),
         statement_memory,
         spill_from: statement_memory / 4 * 3,
-        temporary: usual.temporary,
+        temporary: default.temporary,
         // As in the default configuration, two maximal statements fit at a time.
         statements_memory: 2 * statement_memory,
         wal_segment: segment,
-        log_before_snapshot: limit("log_before_snapshot_bytes", usual.log_before_snapshot),
-        snapshot_chunk: size("snapshot_chunk_bytes", usual.snapshot_chunk),
+        log_before_snapshot: limit("log_before_snapshot_bytes", default.log_before_snapshot),
+        snapshot_chunk: size("snapshot_chunk_bytes", default.snapshot_chunk),
         // Keep logins cheap, because the password hashing cost does not affect correctness.
         scram_iterations: 8,
-        connections: size("connections", usual.connections),
-        slice_rows: size("slice_rows", usual.slice_rows),
+        connections: size("connections", default.connections),
+        slice_rows: size("slice_rows", default.slice_rows),
     }
 }
 
-fn times(identity: &Identity) -> Times {
-    let usual = Times::default();
+fn times(identity: &NodeConfig) -> Times {
+    let default = Times::default();
     let number = |name: &str| identity.limits.get(name).copied();
-    let millis = |name: &str, usual: Duration| number(name).map_or(usual, Duration::from_millis);
-    let ticks = |name: &str, usual: usize| number(name).map_or(usual, |ticks| ticks as usize);
-    let mut group = usual.group;
+    let millis =
+        |name: &str, default: Duration| number(name).map_or(default, Duration::from_millis);
+    let ticks = |name: &str, default: usize| number(name).map_or(default, |ticks| ticks as usize);
+    let mut group = default.group;
     group.tick = millis("tick_ms", group.tick);
     group.election_ticks = ticks("election_ticks", group.election_ticks);
     group.heartbeat_ticks = ticks("heartbeat_ticks", group.heartbeat_ticks);
     Times {
         group,
-        report: millis("report_ms", usual.report),
-        join_retry: millis("join_retry_ms", usual.join_retry),
-        ..usual
+        report: millis("report_ms", default.report),
+        join_retry: millis("join_retry_ms", default.join_retry),
+        ..default
     }
 }

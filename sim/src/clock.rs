@@ -12,38 +12,39 @@ pub const EPOCH_US: u64 = 1_767_225_600_000_000;
 
 /// A linear mapping from true time to a clock reading, both in nanoseconds.
 #[derive(Clone, Copy, Debug)]
-struct Line {
+struct LinearClock {
     anchor_true_ns: u64,
     anchor_shown_ns: u64,
     /// The drift in parts per million. At −1,000,000 the clock is stopped.
     rate_ppm: i64,
 }
 
-const STANDS_STILL_PPM: i64 = -1_000_000;
+const STOPPED_PPM: i64 = -1_000_000;
 
-impl Line {
+impl LinearClock {
     fn at(&self, true_ns: u64) -> u64 {
-        let passed_ns = true_ns.saturating_sub(self.anchor_true_ns);
+        let elapsed_ns = true_ns.saturating_sub(self.anchor_true_ns);
         if self.rate_ppm == 0 {
-            return self.anchor_shown_ns + passed_ns;
+            return self.anchor_shown_ns + elapsed_ns;
         }
-        let passed = i128::from(passed_ns);
-        let shown = passed + passed * i128::from(self.rate_ppm) / 1_000_000;
+        let elapsed = i128::from(elapsed_ns);
+        let shown = elapsed + elapsed * i128::from(self.rate_ppm) / 1_000_000;
         self.anchor_shown_ns + u64::try_from(shown).expect("a clock never runs backward")
     }
 
-    fn bend(&mut self, true_ns: u64, rate_ppm: i64) {
-        assert!(rate_ppm >= STANDS_STILL_PPM, "a rate of {rate_ppm} ppm runs backward");
-        *self = Line { anchor_true_ns: true_ns, anchor_shown_ns: self.at(true_ns), rate_ppm };
+    fn set_rate(&mut self, true_ns: u64, rate_ppm: i64) {
+        assert!(rate_ppm >= STOPPED_PPM, "a rate of {rate_ppm} ppm runs backward");
+        *self =
+            LinearClock { anchor_true_ns: true_ns, anchor_shown_ns: self.at(true_ns), rate_ppm };
     }
 
     /// Returns the earliest true time at which the clock reads `shown_ns`, or `None` if the clock
     /// is stopped before that reading.
-    fn when(&self, shown_ns: u64) -> Option<u64> {
+    fn true_time_of(&self, shown_ns: u64) -> Option<u64> {
         if shown_ns <= self.anchor_shown_ns {
             return Some(self.anchor_true_ns);
         }
-        if self.rate_ppm == STANDS_STILL_PPM {
+        if self.rate_ppm == STOPPED_PPM {
             return None;
         }
         if self.rate_ppm == 0 {
@@ -51,8 +52,8 @@ impl Line {
         }
         let ahead = u128::from(shown_ns - self.anchor_shown_ns);
         let rate = u128::try_from(1_000_000 + self.rate_ppm).expect("the clock is running");
-        let passed = u64::try_from(ahead * 1_000_000 / rate).unwrap_or(u64::MAX);
-        let mut when = self.anchor_true_ns.saturating_add(passed);
+        let elapsed = u64::try_from(ahead * 1_000_000 / rate).unwrap_or(u64::MAX);
+        let mut when = self.anchor_true_ns.saturating_add(elapsed);
         // Correct the rounding error of a nanosecond or two, so that timers fire neither early nor
         // late.
         while when < u64::MAX && self.at(when) < shown_ns {
@@ -75,8 +76,8 @@ struct Strobe {
 /// The monotonic and wall clocks of one machine.
 #[derive(Clone, Debug)]
 pub struct Clock {
-    mono: Line,
-    wall: Line,
+    mono: LinearClock,
+    wall: LinearClock,
     strobe: Option<Strobe>,
 }
 
@@ -86,8 +87,8 @@ impl Clock {
     pub fn new(mono_start_ns: u64, wall_offset_us: i64) -> Clock {
         let wall_us = EPOCH_US.saturating_add_signed(wall_offset_us);
         Clock {
-            mono: Line { anchor_true_ns: 0, anchor_shown_ns: mono_start_ns, rate_ppm: 0 },
-            wall: Line { anchor_true_ns: 0, anchor_shown_ns: wall_us * 1_000, rate_ppm: 0 },
+            mono: LinearClock { anchor_true_ns: 0, anchor_shown_ns: mono_start_ns, rate_ppm: 0 },
+            wall: LinearClock { anchor_true_ns: 0, anchor_shown_ns: wall_us * 1_000, rate_ppm: 0 },
             strobe: None,
         }
     }
@@ -110,24 +111,24 @@ impl Clock {
 
     /// Returns the true time, in nanoseconds, at which the monotonic clock reaches `mono`, or
     /// `None` if the clock is stopped before then.
-    pub fn when(&self, mono: Mono) -> Option<u64> {
-        self.mono.when(mono.0)
+    pub fn true_time_of(&self, mono: Mono) -> Option<u64> {
+        self.mono.true_time_of(mono.0)
     }
 
     /// Sets the drift of both clocks from `true_ns` on, as if they shared one oscillator.
     pub fn set_rate(&mut self, true_ns: u64, rate_ppm: i64) {
-        self.mono.bend(true_ns, rate_ppm);
-        self.wall.bend(true_ns, rate_ppm);
+        self.mono.set_rate(true_ns, rate_ppm);
+        self.wall.set_rate(true_ns, rate_ppm);
     }
 
     /// Sets the drift of the wall clock only, as a leap second smear does.
     pub fn set_wall_rate(&mut self, true_ns: u64, rate_ppm: i64) {
-        self.wall.bend(true_ns, rate_ppm);
+        self.wall.set_rate(true_ns, rate_ppm);
     }
 
     /// Steps the wall clock forward, or backward if `by_us` is negative.
     pub fn step_wall(&mut self, true_ns: u64, by_us: i64) {
-        self.wall.bend(true_ns, self.wall.rate_ppm);
+        self.wall.set_rate(true_ns, self.wall.rate_ppm);
         self.wall.anchor_shown_ns =
             self.wall.anchor_shown_ns.saturating_add_signed(by_us.saturating_mul(1_000));
     }
@@ -135,12 +136,12 @@ impl Clock {
     /// Steps the monotonic clock forward. This violates the fault model, so only beyond-budget runs
     /// do it.
     pub fn step_mono(&mut self, true_ns: u64, by_us: u64) {
-        self.mono.bend(true_ns, self.mono.rate_ppm);
+        self.mono.set_rate(true_ns, self.mono.rate_ppm);
         self.mono.anchor_shown_ns += by_us * 1_000;
     }
 
     pub fn freeze_wall(&mut self, true_ns: u64) {
-        self.set_wall_rate(true_ns, STANDS_STILL_PPM);
+        self.set_wall_rate(true_ns, STOPPED_PPM);
     }
 
     /// Makes the wall clock alternate between its normal reading and one `amplitude_us` ahead,
@@ -152,8 +153,8 @@ impl Clock {
     /// Resets the wall clock to true time, as NTP would, and removes the drift of both clocks.
     pub fn heal(&mut self, true_ns: u64) {
         self.strobe = None;
-        self.mono.bend(true_ns, 0);
-        self.wall = Line {
+        self.mono.set_rate(true_ns, 0);
+        self.wall = LinearClock {
             anchor_true_ns: true_ns,
             anchor_shown_ns: EPOCH_US * 1_000 + true_ns,
             rate_ppm: 0,
@@ -167,7 +168,7 @@ mod tests {
     use basalt_core::runtime::Rng;
 
     #[test]
-    fn the_monotonic_clock_never_goes_back_and_alarms_never_ring_early() {
+    fn monotonic_clock_never_decreases_and_timers_never_fire_early() {
         let mut rng = Rng::from_u64(3).fork("clock");
         let mut clock = Clock::new(5_000, 0);
         let (mut true_ns, mut last) = (0, Mono(0));
@@ -183,14 +184,14 @@ mod tests {
             assert!(now >= last, "{now:?} after {last:?}");
             last = now;
             let alarm = Mono(now.0 + rng.below(10_000_000));
-            let when = clock.when(alarm).unwrap();
+            let when = clock.true_time_of(alarm).unwrap();
             assert!(clock.mono(when) >= alarm);
             assert!(when == 0 || when <= true_ns || clock.mono(when - 1) < alarm);
         }
     }
 
     #[test]
-    fn five_hundred_ppm_is_half_a_millisecond_a_second() {
+    fn five_hundred_ppm_is_half_a_millisecond_per_second() {
         let mut clock = Clock::new(0, 0);
         clock.set_rate(0, 500);
         assert_eq!(clock.mono(1_000_000_000).0, 1_000_500_000);

@@ -15,7 +15,7 @@ use crate::world::CHECKPOINT_EVERY;
 
 /// The digest of a run, which the child process prints as JSON.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Echo {
+pub struct RunDigest {
     pub hash: u64,
     pub failure: Option<String>,
     pub checkpoints: Vec<u64>,
@@ -25,17 +25,17 @@ pub struct Echo {
 
 /// The half-open range of events to list, counted from the start of the run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Window {
+pub struct EventWindow {
     pub from: u64,
     pub to: u64,
 }
 
 /// A function that builds the command for the child process, which must read a plan and print a
 /// [`RunDigest`].
-pub type Other<'a> = &'a (dyn Fn(Option<Window>) -> Command + Sync);
+pub type ChildCommand<'a> = &'a (dyn Fn(Option<EventWindow>) -> Command + Sync);
 
 /// Runs `plan` in this process and returns its digest, listing the events in `window`.
-pub fn echo(plan: &Plan, window: Option<Window>) -> Echo {
+pub fn run_digest(plan: &Plan, window: Option<EventWindow>) -> RunDigest {
     let mut lines = Vec::new();
     let verdict = match window {
         None => run(plan),
@@ -50,7 +50,7 @@ pub fn echo(plan: &Plan, window: Option<Window>) -> Echo {
             run_recorded(plan, Some(&mut record))
         }
     };
-    Echo {
+    RunDigest {
         hash: verdict.trace_hash,
         failure: verdict.failure.map(|f| format!("{}: {}", f.check.name(), f.message)),
         checkpoints: verdict.checkpoints,
@@ -63,37 +63,41 @@ pub fn echo(plan: &Plan, window: Option<Window>) -> Echo {
 /// # Errors
 ///
 /// Describes the first divergent event, or why the child process could not be run.
-pub fn compare(plan: &Plan, verdict: &Verdict, other: Other<'_>) -> Result<(), String> {
-    let there = run_there(plan, other(None))?;
+pub fn compare(
+    plan: &Plan,
+    verdict: &Verdict,
+    child_command: ChildCommand<'_>,
+) -> Result<(), String> {
+    let child = run_in_child(plan, child_command(None))?;
     let failure = verdict.failure.as_ref().map(|f| format!("{}: {}", f.check.name(), f.message));
-    if there.hash == verdict.trace_hash && there.failure == failure {
+    if child.hash == verdict.trace_hash && child.failure == failure {
         return Ok(());
     }
     let equal =
-        verdict.checkpoints.iter().zip(&there.checkpoints).take_while(|(a, b)| a == b).count();
+        verdict.checkpoints.iter().zip(&child.checkpoints).take_while(|(a, b)| a == b).count();
     let from = equal as u64 * CHECKPOINT_EVERY;
     // The window spans two intervals, because a checkpoint is taken only at the end of a turn.
-    let window = Some(Window { from, to: from + 2 * CHECKPOINT_EVERY });
-    let here = echo(plan, window);
-    let there_again = run_there(plan, other(window))?;
-    let first = here.lines.iter().zip(&there_again.lines).position(|(a, b)| a != b);
+    let window = Some(EventWindow { from, to: from + 2 * CHECKPOINT_EVERY });
+    let local = run_digest(plan, window);
+    let child_again = run_in_child(plan, child_command(window))?;
+    let first = local.lines.iter().zip(&child_again.lines).position(|(a, b)| a != b);
     let detail = match first {
         Some(k) => format!(
             "first divergent event is number {}:\n  here:  {}\n  there: {}",
             from + k as u64,
-            here.lines[k],
-            there_again.lines[k]
+            local.lines[k],
+            child_again.lines[k]
         ),
         None => "the repeated runs agree, so the divergence is intermittent".to_owned(),
     };
     Err(format!(
         "hash {:016x} here, {:016x} in another process; checkpoint {equal} is the first to differ; \
          {detail}",
-        verdict.trace_hash, there.hash
+        verdict.trace_hash, child.hash
     ))
 }
 
-fn run_there(plan: &Plan, mut command: Command) -> Result<Echo, String> {
+fn run_in_child(plan: &Plan, mut command: Command) -> Result<RunDigest, String> {
     let mut child = command
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())

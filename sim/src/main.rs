@@ -7,17 +7,17 @@ use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use basalt_sim::check::Check;
-use basalt_sim::determinism::{ECHO_PREFIX, Window, compare, echo};
+use basalt_sim::determinism::{ECHO_PREFIX, EventWindow, compare, run_digest};
 use basalt_sim::faults;
-use basalt_sim::faults::Kind;
-use basalt_sim::mutants::{Catch, Caught, Mutant, hunt, mutants};
+use basalt_sim::faults::FaultKind;
+use basalt_sim::mutants::{Detection, Mutant, MutantResult, mutants, test_mutant};
 use basalt_sim::plan::Plan;
-use basalt_sim::replay::{Replayed, recordings};
+use basalt_sim::replay::{ReplayReport, recordings};
 use basalt_sim::report::{self, Bundle};
 use basalt_sim::run::{MARKS, SUBJECTS, Verdict, run, run_recorded, subject};
 use basalt_sim::scenario::{SCENARIOS, Scenario, plan};
-use basalt_sim::shrink::Bounds;
-use basalt_sim::sweep::{Summary, sweep};
+use basalt_sim::shrink::ShrinkLimits;
+use basalt_sim::sweep::{SweepSummary, sweep};
 use clap::{Args, Parser, Subcommand};
 use indicatif::{ProgressBar, ProgressStyle};
 
@@ -26,15 +26,15 @@ use indicatif::{ProgressBar, ProgressStyle};
 #[command(name = "basalt-sim", version)]
 struct Cli {
     #[command(subcommand)]
-    command: What,
+    command: CliCommand,
 }
 
 #[derive(Subcommand)]
-enum What {
+enum CliCommand {
     /// Runs one seed and prints its verdict and trace hash.
     Run {
         #[command(flatten)]
-        which: Which,
+        which: PlanSource,
         /// Write every event and effect to this file, as one JSON object per line.
         #[arg(long)]
         trace: Option<PathBuf>,
@@ -42,7 +42,7 @@ enum What {
         #[arg(long)]
         report: Option<PathBuf>,
         #[command(flatten)]
-        leaves: Leaves,
+        leaves: BundleOptions,
     },
     /// Runs a range of seeds in parallel.
     Sweep {
@@ -61,19 +61,19 @@ enum What {
         #[arg(long)]
         thorough: bool,
         #[command(flatten)]
-        subject: Subject,
+        subject: SubjectOption,
         #[command(flatten)]
-        leaves: Leaves,
+        leaves: BundleOptions,
     },
     /// Finds a smaller plan that fails the same check.
     Shrink {
         #[command(flatten)]
-        which: Which,
+        which: PlanSource,
         /// Maximum number of runs.
         #[arg(long, default_value_t = 600)]
         runs: u32,
         #[command(flatten)]
-        leaves: Leaves,
+        leaves: BundleOptions,
     },
     /// Plants each known bug and reports how many seeds it takes to detect it.
     Mutants {
@@ -86,12 +86,12 @@ enum What {
         #[arg(long)]
         jobs: Option<usize>,
         #[command(flatten)]
-        subject: Subject,
+        subject: SubjectOption,
     },
     /// Prints the plan of a seed as JSON.
     Plan {
         #[command(flatten)]
-        which: Which,
+        which: PlanSource,
     },
     /// Replays a failure bundle, or recordings made by `basalt run --record`.
     Replay {
@@ -111,7 +111,7 @@ enum What {
 }
 
 #[derive(Args)]
-struct Subject {
+struct SubjectOption {
     /// System under test.
     #[arg(long, default_value = SUBJECTS[0].subject)]
     subject: String,
@@ -119,7 +119,7 @@ struct Subject {
 
 /// Options for the bundles that failing runs write.
 #[derive(Args)]
-struct Leaves {
+struct BundleOptions {
     /// Directory for failure bundles.
     #[arg(long, default_value = "target/sim-failures")]
     bundles: PathBuf,
@@ -129,7 +129,7 @@ struct Leaves {
 }
 
 #[derive(Args)]
-struct Which {
+struct PlanSource {
     #[arg(long, required_unless_present = "plan")]
     seed: Option<u64>,
     #[arg(long, default_value = "everything")]
@@ -141,7 +141,7 @@ struct Which {
     #[arg(long)]
     canary: Vec<String>,
     #[command(flatten)]
-    subject: Subject,
+    subject: SubjectOption,
 }
 
 /// Prints a line to standard output, ignoring errors such as a closed pipe.
@@ -160,7 +160,7 @@ const SHRINK_SECONDS: u64 = 20;
 const SHRUNK_PER_SWEEP: u64 = 8;
 
 /// The exit status for a usage error.
-const USAGE: u8 = 64;
+const USAGE_EXIT_STATUS: u8 = 64;
 
 /// The global allocator. Simulations allocate many small objects, so mimalloc increases throughput
 /// by about 10%.
@@ -172,37 +172,52 @@ fn main() -> ExitCode {
         Ok(cli) => cli,
         Err(error) => {
             let _ = error.print();
-            return if error.use_stderr() { ExitCode::from(USAGE) } else { ExitCode::SUCCESS };
+            return if error.use_stderr() {
+                ExitCode::from(USAGE_EXIT_STATUS)
+            } else {
+                ExitCode::SUCCESS
+            };
         }
     };
     let result = match cli.command {
-        What::Run { which, trace, report, leaves } => {
-            run_one(&which, trace.as_deref(), report.as_deref(), &leaves)
+        CliCommand::Run { which: source, trace, report, leaves: bundle_options } => {
+            run_one(&source, trace.as_deref(), report.as_deref(), &bundle_options)
         }
-        What::Sweep { seeds, scenario, jobs, json, thorough, subject, leaves } => {
-            let out = SweepOut { json: json.as_deref(), thorough, leaves: &leaves };
+        CliCommand::Sweep {
+            seeds,
+            scenario,
+            jobs,
+            json,
+            thorough,
+            subject,
+            leaves: bundle_options,
+        } => {
+            let out =
+                SweepOutput { json: json.as_deref(), thorough, bundle_options: &bundle_options };
             run_sweep(seeds, &scenario, jobs, out, &subject)
         }
-        What::Shrink { which, runs, leaves } => run_shrink(&which, runs, &leaves),
-        What::Mutants { seeds, only, jobs, subject } => {
+        CliCommand::Shrink { which: source, runs, leaves: bundle_options } => {
+            run_shrink(&source, runs, &bundle_options)
+        }
+        CliCommand::Mutants { seeds, only, jobs, subject } => {
             run_mutants(seeds, only.as_deref(), jobs, &subject)
         }
-        What::Plan { which } => chosen_plan(&which).map(|plan| {
+        CliCommand::Plan { which: source } => chosen_plan(&source).map(|plan| {
             say!("{}", plan.to_json());
             0
         }),
-        What::Replay { dir } => replay(&dir),
-        What::List => {
+        CliCommand::Replay { dir } => replay(&dir),
+        CliCommand::List => {
             list();
             Ok(0)
         }
-        What::Echo { from, to } => print_echo(from.zip(to)),
+        CliCommand::Echo { from, to } => print_echo(from.zip(to)),
     };
     match result {
         Ok(status) => ExitCode::from(status),
         Err(message) => {
             eprintln!("basalt-sim: {message}");
-            ExitCode::from(USAGE)
+            ExitCode::from(USAGE_EXIT_STATUS)
         }
     }
 }
@@ -215,19 +230,19 @@ fn seed_range(text: &str) -> Result<(u64, u64), String> {
 }
 
 fn make_plan(subject_name: &str, seed: u64, scenario: &str) -> Result<Plan, String> {
-    let abilities = subject(subject_name).ok_or(format!("unknown subject {subject_name}"))?;
+    let capabilities = subject(subject_name).ok_or(format!("unknown subject {subject_name}"))?;
     let scenario = Scenario::by_name(scenario)
         .ok_or(format!("unknown scenario {scenario}; see basalt-sim list"))?;
-    Ok(plan(scenario, seed, abilities))
+    Ok(plan(scenario, seed, capabilities))
 }
 
-fn chosen_plan(which: &Which) -> Result<Plan, String> {
-    let mut plan = match (&which.plan, which.seed) {
+fn chosen_plan(source: &PlanSource) -> Result<Plan, String> {
+    let mut plan = match (&source.plan, source.seed) {
         (Some(path), _) => read_plan(path)?,
-        (None, Some(seed)) => make_plan(&which.subject.subject, seed, &which.scenario)?,
+        (None, Some(seed)) => make_plan(&source.subject.subject, seed, &source.scenario)?,
         (None, None) => return Err("either --seed or --plan is required".to_owned()),
     };
-    plan.canaries.extend(which.canary.iter().cloned());
+    plan.canaries.extend(source.canary.iter().cloned());
     Ok(plan)
 }
 
@@ -242,7 +257,7 @@ fn write(path: &Path, text: &str) -> Result<(), String> {
 
 /// Builds the command that reruns a plan for the determinism check: this executable's `echo`
 /// subcommand, in a different environment.
-fn other(window: Option<Window>) -> Command {
+fn echo_command(window: Option<EventWindow>) -> Command {
     let mut command = Command::new(std::env::current_exe().expect("the executable has a path"));
     command.arg("echo").env_clear().env("PADDING", "x".repeat(777));
     if let Some(window) = window {
@@ -254,19 +269,19 @@ fn other(window: Option<Window>) -> Command {
 fn print_echo(window: Option<(u64, u64)>) -> Result<u8, String> {
     let text = std::io::read_to_string(std::io::stdin()).map_err(|e| e.to_string())?;
     let plan = Plan::from_json(&text)?;
-    let echo = echo(&plan, window.map(|(from, to)| Window { from, to }));
+    let echo = run_digest(&plan, window.map(|(from, to)| EventWindow { from, to }));
     let line = serde_json::to_string(&echo).map_err(|e| e.to_string())?;
     say!("{ECHO_PREFIX}{line}");
     Ok(0)
 }
 
 fn run_one(
-    which: &Which,
+    source: &PlanSource,
     trace: Option<&Path>,
     diagram: Option<&Path>,
-    leaves: &Leaves,
+    bundle_options: &BundleOptions,
 ) -> Result<u8, String> {
-    let plan = chosen_plan(which)?;
+    let plan = chosen_plan(source)?;
     let verdict = match trace {
         None => run(&plan),
         Some(path) => run_traced(&plan, path)?,
@@ -274,7 +289,7 @@ fn run_one(
     if let Some(path) = diagram {
         write(path, &report::space_time(&plan))?;
     }
-    Ok(finish_one(&plan, &verdict, leaves))
+    Ok(finish_one(&plan, &verdict, bundle_options))
 }
 
 fn run_traced(plan: &Plan, path: &Path) -> Result<Verdict, String> {
@@ -295,33 +310,36 @@ fn run_traced(plan: &Plan, path: &Path) -> Result<Verdict, String> {
     }
 }
 
-fn finish_one(plan: &Plan, verdict: &Verdict, leaves: &Leaves) -> u8 {
-    let dir = report::bundle_dir(&leaves.bundles, plan);
+fn finish_one(plan: &Plan, verdict: &Verdict, bundle_options: &BundleOptions) -> u8 {
+    let dir = report::bundle_dir(&bundle_options.bundles, plan);
     say!("{}", report::describe(plan, verdict, &report::plan_file(&dir)).trim_end());
     say!(
         "simulated {:.1} s, events {}, operations acknowledged {}",
         verdict.simulated_ns as f64 / 1e9,
         verdict.events,
-        verdict.confirmed
+        verdict.acknowledged
     );
     let Some(failure) = &verdict.failure else { return 0 };
-    let bounds = bounds(leaves);
-    match report::write_bundle(&leaves.bundles, plan, verdict, bounds, &mut |_, _| {}) {
+    let bounds = shrink_limits(bundle_options);
+    match report::write_bundle(&bundle_options.bundles, plan, verdict, bounds, &mut |_, _| {}) {
         Ok(bundle) => say!("{}", describe_bundle(plan, &bundle)),
-        Err(error) => no_bundle(leaves, &error),
+        Err(error) => report_bundle_error(bundle_options, &error),
     }
     failure.check.exit_status()
 }
 
 /// Reports that a failure bundle could not be written. This does not affect the exit status.
-fn no_bundle(leaves: &Leaves, error: &std::io::Error) {
-    eprintln!("basalt-sim: could not write a bundle to {}: {error}", leaves.bundles.display());
+fn report_bundle_error(bundle_options: &BundleOptions, error: &std::io::Error) {
+    eprintln!(
+        "basalt-sim: could not write a bundle to {}: {error}",
+        bundle_options.bundles.display()
+    );
 }
 
 /// Returns the limits for shrinking a failing plan in `run` and `sweep`.
-fn bounds(leaves: &Leaves) -> Bounds {
-    let seconds = leaves.shrink_seconds.unwrap_or(SHRINK_SECONDS);
-    Bounds { runs: SHRINK_RUNS, until: Some(Instant::now() + Duration::from_secs(seconds)) }
+fn shrink_limits(bundle_options: &BundleOptions) -> ShrinkLimits {
+    let seconds = bundle_options.shrink_seconds.unwrap_or(SHRINK_SECONDS);
+    ShrinkLimits { runs: SHRINK_RUNS, until: Some(Instant::now() + Duration::from_secs(seconds)) }
 }
 
 fn describe_bundle(plan: &Plan, bundle: &Bundle) -> String {
@@ -330,8 +348,8 @@ fn describe_bundle(plan: &Plan, bundle: &Bundle) -> String {
         Some(shrunk) => format!(
             "bundle: {dir}\nshrunk in {} runs from {} to {}: basalt-sim run --plan {dir}/minimal.json",
             shrunk.runs,
-            size(plan),
-            size(&shrunk.plan)
+            describe_size(plan),
+            describe_size(&shrunk.plan)
         ),
         None => format!("bundle: {dir}"),
     }
@@ -355,7 +373,7 @@ fn replay(dir: &Path) -> Result<u8, String> {
             }
             Err(message) => {
                 eprintln!("basalt-sim: {name}: {message}");
-                USAGE
+                USAGE_EXIT_STATUS
             }
         };
         worst = worst.max(status);
@@ -363,7 +381,7 @@ fn replay(dir: &Path) -> Result<u8, String> {
     Ok(worst)
 }
 
-fn replay_recording(name: &str, path: &Path) -> Result<Replayed, String> {
+fn replay_recording(name: &str, path: &Path) -> Result<ReplayReport, String> {
     let file = std::fs::File::open(path).map_err(|error| error.to_string())?;
     basalt_sim::replay::replay(name, file)
 }
@@ -373,14 +391,14 @@ fn replay_bundle(dir: &Path) -> Result<u8, String> {
     let plan = read_plan(&file)?;
     let verdict = run(&plan);
     say!("{}", report::describe(&plan, &verdict, &file).trim_end());
-    if let Err(message) = compare(&plan, &verdict, &other) {
+    if let Err(message) = compare(&plan, &verdict, &echo_command) {
         say!("check determinism failed: {message}");
         return Ok(Check::Determinism.exit_status());
     }
     Ok(verdict.failure.map_or(0, |failure| failure.check.exit_status()))
 }
 
-fn bar(length: u64) -> ProgressBar {
+fn progress_bar(length: u64) -> ProgressBar {
     let style = "{bar:40} {pos}/{len} {elapsed} (ETA {eta}) {msg}";
     let style = ProgressStyle::with_template(style).expect("the template is valid");
     ProgressBar::new(length).with_style(style)
@@ -392,18 +410,18 @@ fn jobs_or_all(jobs: Option<usize>) -> usize {
 
 /// The output options of a sweep.
 #[derive(Clone, Copy)]
-struct SweepOut<'a> {
+struct SweepOutput<'a> {
     json: Option<&'a Path>,
     thorough: bool,
-    leaves: &'a Leaves,
+    bundle_options: &'a BundleOptions,
 }
 
 fn run_sweep(
     (from, to): (u64, u64),
     scenario: &str,
     jobs: Option<usize>,
-    out: SweepOut<'_>,
-    which: &Subject,
+    out: SweepOutput<'_>,
+    source: &SubjectOption,
 ) -> Result<u8, String> {
     let names: Vec<&str> = match scenario {
         "all" => SCENARIOS.iter().map(|s| s.name).collect(),
@@ -411,42 +429,48 @@ fn run_sweep(
     };
     // Validate the names now, so that a worker thread does not panic on them.
     for name in &names {
-        make_plan(&which.subject, from, name)?;
+        make_plan(&source.subject, from, name)?;
     }
     let plans: Vec<(u64, String)> =
         (from..to).flat_map(|seed| names.iter().map(move |n| (seed, (*n).to_owned()))).collect();
-    let progress = bar(plans.len() as u64);
+    let progress = progress_bar(plans.len() as u64);
     let failed = Mutex::new(0u64);
     let make = |seed: u64, name: &str| {
-        make_plan(&which.subject, seed, name).expect("subject and scenario were validated")
+        make_plan(&source.subject, seed, name).expect("subject and scenario were validated")
     };
-    let leaves = out.leaves;
-    let each = |plan: &Plan, verdict: &Verdict| {
+    let bundle_options = out.bundle_options;
+    let on_result = |plan: &Plan, verdict: &Verdict| {
         if verdict.failure.is_some() {
             let earlier = {
                 let mut failed = failed.lock().expect("no worker panics");
                 *failed += 1;
                 *failed - 1
             };
-            let file = report::plan_file(&report::bundle_dir(&leaves.bundles, plan));
+            let file = report::plan_file(&report::bundle_dir(&bundle_options.bundles, plan));
             let text = report::describe(plan, verdict, &file);
             progress.suspend(|| say!("{}", text.trim_end()));
-            let mut bounds = bounds(leaves);
+            let mut bounds = shrink_limits(bundle_options);
             bounds.runs *= u32::from(earlier < SHRUNK_PER_SWEEP);
-            let bundle =
-                report::write_bundle(&leaves.bundles, plan, verdict, bounds, &mut |_, _| {});
+            let bundle = report::write_bundle(
+                &bundle_options.bundles,
+                plan,
+                verdict,
+                bounds,
+                &mut |_, _| {},
+            );
             let (seed, scenario) = (plan.seed, &plan.scenario);
             progress.suspend(|| match bundle {
                 Ok(b) => say!("seed {seed} scenario {scenario}: {}\n", describe_bundle(plan, &b)),
-                Err(error) => no_bundle(leaves, &error),
+                Err(error) => report_bundle_error(bundle_options, &error),
             });
         }
         progress.set_message(format!("{} failed", failed.lock().expect("no worker panics")));
         progress.inc(1);
     };
-    let summary = sweep(&plans, &make, jobs_or_all(jobs), Some(&other), &each);
+    let summary = sweep(&plans, &make, jobs_or_all(jobs), Some(&echo_command), &on_result);
     progress.finish_and_clear();
-    let gaps = if which.subject.starts_with("toy-") { Vec::new() } else { gaps(&summary) };
+    let gaps =
+        if source.subject.starts_with("toy-") { Vec::new() } else { coverage_gaps(&summary) };
     print_summary(&summary, &gaps);
     if let Some(path) = out.json {
         write(path, &summary_json(&summary))?;
@@ -457,14 +481,14 @@ fn run_sweep(
 
 /// Returns a line for each coverage gap of a sweep: marks that were never reached and faults that
 /// never took effect.
-fn gaps(summary: &Summary) -> Vec<String> {
+fn coverage_gaps(summary: &SweepSummary) -> Vec<String> {
     let unreached = MARKS.iter().filter(|mark| !summary.marks.contains_key(*mark));
-    let idle = summary.idle();
+    let idle = summary.ineffective_faults();
     let idle = idle.iter().map(|kind| format!("fault never took effect: {}", kind.name()));
     unreached.map(|mark| format!("never reached: {mark}")).chain(idle).collect()
 }
 
-fn print_summary(summary: &Summary, gaps: &[String]) {
+fn print_summary(summary: &SweepSummary, gaps: &[String]) {
     for gap in gaps {
         say!("{gap}");
     }
@@ -478,14 +502,14 @@ fn print_summary(summary: &Summary, gaps: &[String]) {
             );
         }
     }
-    if let Some(moves) = summary.moves_line() {
+    if let Some(moves) = summary.migrations_line() {
         say!("{moves}");
     }
     say!("{}", summary.rates_line());
     say!("{}", summary.last_line());
 }
 
-fn summary_json(summary: &Summary) -> String {
+fn summary_json(summary: &SweepSummary) -> String {
     let runs: Vec<serde_json::Value> = summary
         .runs
         .iter()
@@ -496,16 +520,16 @@ fn summary_json(summary: &Summary) -> String {
                 "hash": format!("{:016x}", done.trace_hash),
                 "check": done.failure.as_ref().map(|f| f.check.name()),
                 "message": done.failure.as_ref().map(|f| &f.message),
-                "confirmed": done.confirmed,
+                "confirmed": done.acknowledged,
             })
         })
         .collect();
-    let faults: serde_json::Map<String, serde_json::Value> = Kind::ALL
+    let faults: serde_json::Map<String, serde_json::Value> = FaultKind::ALL
         .iter()
-        .map(|kind| (*kind, summary.planned.of(*kind), summary.struck.of(*kind)))
+        .map(|kind| (*kind, summary.planned.count(*kind), summary.coverage.count(*kind)))
         .filter(|(_, planned, _)| *planned > 0)
-        .map(|(kind, planned, struck)| {
-            let counts = serde_json::json!({ "planned": planned, "struck": struck });
+        .map(|(kind, planned, effective)| {
+            let counts = serde_json::json!({ "planned": planned, "struck": effective });
             (kind.name().to_owned(), counts)
         })
         .collect();
@@ -515,7 +539,7 @@ fn summary_json(summary: &Summary) -> String {
         "simulated_hours": summary.simulated_ns as f64 / 3.6e12,
         "wall_seconds": summary.wall_s,
         "events": summary.events,
-        "confirmed": summary.confirmed,
+        "confirmed": summary.acknowledged,
         "determinism_checked": summary.repeated,
         "marks": summary.marks,
         "faults": faults,
@@ -523,26 +547,31 @@ fn summary_json(summary: &Summary) -> String {
     serde_json::to_string_pretty(&all).expect("the summary is serializable")
 }
 
-fn run_shrink(which: &Which, runs: u32, leaves: &Leaves) -> Result<u8, String> {
-    let plan = chosen_plan(which)?;
+fn run_shrink(
+    source: &PlanSource,
+    runs: u32,
+    bundle_options: &BundleOptions,
+) -> Result<u8, String> {
+    let plan = chosen_plan(source)?;
     let verdict = run(&plan);
     let Some(failure) = &verdict.failure else {
         say!("seed {} scenario {} does not fail", plan.seed, plan.scenario);
         return Ok(0);
     };
-    let progress = bar(u64::from(runs));
+    let progress = progress_bar(u64::from(runs));
     let mut show = |done: u32, best: &Plan| {
         progress.set_position(u64::from(done));
-        progress.set_message(size(best));
+        progress.set_message(describe_size(best));
     };
-    let until = leaves.shrink_seconds.map(|seconds| Instant::now() + Duration::from_secs(seconds));
-    let bounds = Bounds { runs, until };
-    let bundle = report::write_bundle(&leaves.bundles, &plan, &verdict, bounds, &mut show);
+    let until =
+        bundle_options.shrink_seconds.map(|seconds| Instant::now() + Duration::from_secs(seconds));
+    let bounds = ShrinkLimits { runs, until };
+    let bundle = report::write_bundle(&bundle_options.bundles, &plan, &verdict, bounds, &mut show);
     progress.finish_and_clear();
     let bundle = match bundle {
         Ok(bundle) => bundle,
         Err(error) => {
-            no_bundle(leaves, &error);
+            report_bundle_error(bundle_options, &error);
             return Ok(failure.check.exit_status());
         }
     };
@@ -561,7 +590,7 @@ fn run_shrink(which: &Which, runs: u32, leaves: &Leaves) -> Result<u8, String> {
     Ok(failure.check.exit_status())
 }
 
-fn size(plan: &Plan) -> String {
+fn describe_size(plan: &Plan) -> String {
     format!(
         "{} faults, {} operations, {} instances, {:.1} s",
         plan.faults.len(),
@@ -575,12 +604,12 @@ fn run_mutants(
     seeds: u64,
     only: Option<&str>,
     jobs: Option<usize>,
-    which: &Subject,
+    source: &SubjectOption,
 ) -> Result<u8, String> {
-    make_plan(&which.subject, 0, "everything")?;
+    make_plan(&source.subject, 0, "everything")?;
     let wanted: Vec<_> =
-        mutants(&which.subject).into_iter().filter(|m| only.is_none_or(|o| o == m.name)).collect();
-    let progress = bar(wanted.len() as u64);
+        mutants(&source.subject).into_iter().filter(|m| only.is_none_or(|o| o == m.name)).collect();
+    let progress = progress_bar(wanted.len() as u64);
     let queue = Mutex::new(wanted.clone().into_iter());
     let results = Mutex::new(Vec::new());
     std::thread::scope(|scope| {
@@ -590,9 +619,9 @@ fn run_mutants(
                     let next = queue.lock().expect("no worker panics").next();
                     let Some(mutant) = next else { return };
                     let make = |seed: u64, name: &str| {
-                        make_plan(&which.subject, seed, name).expect("the subject was validated")
+                        make_plan(&source.subject, seed, name).expect("the subject was validated")
                     };
-                    let caught = hunt(mutant, seeds, &make);
+                    let caught = test_mutant(mutant, seeds, &make);
                     results.lock().expect("no worker panics").push(caught);
                     progress.inc(1);
                 }
@@ -602,11 +631,12 @@ fn run_mutants(
     progress.finish_and_clear();
     let mut results = results.into_inner().expect("no worker panics");
     results.sort_by_key(|caught| wanted.iter().position(|m| m.name == caught.mutant.name));
-    let is_caught = |caught: &&Caught| caught.before.is_some() || caught.by_fitting.is_some();
+    let is_caught =
+        |caught: &&MutantResult| caught.unexpected.is_some() || caught.expected.is_some();
     let caught = results.iter().filter(is_caught).count();
-    let fitting = results.iter().filter(|caught| caught.by_fitting.is_some()).count();
+    let fitting = results.iter().filter(|caught| caught.expected.is_some()).count();
     for result in &results {
-        print_caught(result);
+        print_mutant_result(result);
     }
     say!("mutants {}, caught {caught}, by an expected check {fitting}", results.len());
     Ok(u8::from(fitting < results.len()))
@@ -614,48 +644,48 @@ fn run_mutants(
 
 /// Prints the result for one mutant: the failure of an expected check, preceded by any earlier
 /// failure of another check.
-fn print_caught(caught: &Caught) {
-    let Mutant { name, fitting, .. } = caught.mutant;
-    let line = |catch: &Catch, note: &str| {
-        let Catch { seeds, check, message } = catch;
+fn print_mutant_result(caught: &MutantResult) {
+    let Mutant { name, expected_checks, .. } = caught.mutant;
+    let line = |catch: &Detection, note: &str| {
+        let Detection { seeds, check, message } = catch;
         let message: String = message.chars().take(100).collect();
-        say!("{name:<20} seeds {seeds:>6}  by {check:<16} {note} {fitting:<36} {message}");
+        say!("{name:<20} seeds {seeds:>6}  by {check:<16} {note} {expected_checks:<36} {message}");
     };
-    if let Some(catch) = &caught.before {
+    if let Some(catch) = &caught.unexpected {
         line(catch, "not in");
     }
-    match &caught.by_fitting {
+    match &caught.expected {
         Some(catch) => line(catch, "one of"),
-        None => say!("{name:<20} missed by {fitting}"),
+        None => say!("{name:<20} missed by {expected_checks}"),
     }
 }
 
 fn list() {
     say!("scenarios");
     for scenario in SCENARIOS {
-        say!("  {:<16} {}", scenario.name, scenario.what);
+        say!("  {:<16} {}", scenario.name, scenario.description);
     }
     say!("faults");
-    for kind in Kind::ALL {
+    for kind in FaultKind::ALL {
         let damage = match kind.damage() {
             faults::Damage::None => "",
             faults::Damage::OneCopy => " (damages one replica)",
             faults::Damage::BeyondBudget => " (beyond budget only)",
         };
-        say!("  {:>2} {:<24} {}{damage}", kind.id(), kind.name(), kind.what());
+        say!("  {:>2} {:<24} {}{damage}", kind.id(), kind.name(), kind.description());
     }
     say!("workloads");
-    for (name, what) in WORKLOADS {
-        say!("  {name:<16} {what}");
+    for (name, description) in WORKLOADS {
+        say!("  {name:<16} {description}");
     }
     say!("checks");
-    for (check, what) in Check::ALL {
-        say!("  {:<16} {what}", check.name());
+    for (check, description) in Check::ALL {
+        say!("  {:<16} {description}", check.name());
     }
     say!("subjects");
-    for abilities in SUBJECTS {
-        let bugs: Vec<&str> = mutants(abilities.subject).iter().map(|m| m.name).collect();
-        say!("  {:<16} bugs: {}", abilities.subject, bugs.join(", "));
+    for capabilities in SUBJECTS {
+        let bugs: Vec<&str> = mutants(capabilities.subject).iter().map(|m| m.name).collect();
+        say!("  {:<16} bugs: {}", capabilities.subject, bugs.join(", "));
     }
 }
 

@@ -13,13 +13,13 @@ use crate::toy;
 pub struct Mutant {
     pub name: &'static str,
     /// The scenario that exposes the bug soonest.
-    pub home: &'static str,
+    pub best_scenario: &'static str,
     /// The names of the checks that are expected to detect the bug, separated by spaces.
-    pub fitting: &'static str,
+    pub expected_checks: &'static str,
 }
 
 /// The scenario that exposes each bug soonest. Bugs that are not listed use `everything`.
-const HOMES: &[(&str, &[&str])] = &[
+const BEST_SCENARIOS: &[(&str, &[&str])] = &[
     (
         "disk",
         &[
@@ -78,14 +78,14 @@ const HOMES: &[(&str, &[&str])] = &[
 
 impl Mutant {
     /// Returns whether `check` is one of the checks that are expected to detect this bug.
-    pub fn fits(&self, check: &str) -> bool {
-        self.fitting.split(' ').any(|name| name == check)
+    pub fn expects(&self, check: &str) -> bool {
+        self.expected_checks.split(' ').any(|name| name == check)
     }
 }
 
 /// A failure caused by a planted bug.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Catch {
+pub struct Detection {
     /// The number of seeds that were run, including the failing one.
     pub seeds: u64,
     pub check: &'static str,
@@ -94,48 +94,52 @@ pub struct Catch {
 
 /// The result of testing one mutant.
 #[derive(Clone, Debug)]
-pub struct Caught {
+pub struct MutantResult {
     pub mutant: Mutant,
     /// The first failure of an unexpected check, such as a crash, if one came first.
-    pub before: Option<Catch>,
+    pub unexpected: Option<Detection>,
     /// The first failure of an expected check, or `None` if the bug was missed.
-    pub by_fitting: Option<Catch>,
+    pub expected: Option<Detection>,
 }
 
 /// Returns the bugs that can be planted in `subject`.
 pub fn mutants(subject: &str) -> Vec<Mutant> {
-    let of = |name: &'static str, fitting: &'static str| {
-        let home = HOMES.iter().find(|(_, names)| names.contains(&name));
-        Mutant { name, home: home.map_or("everything", |(scenario, _)| scenario), fitting }
+    let of = |name: &'static str, expected_checks: &'static str| {
+        let home = BEST_SCENARIOS.iter().find(|(_, names)| names.contains(&name));
+        Mutant {
+            name,
+            best_scenario: home.map_or("everything", |(scenario, _)| scenario),
+            expected_checks,
+        }
     };
     if subject.starts_with("toy-") {
-        return toy::BUGS.iter().map(|(name, fitting)| of(name, fitting)).collect();
+        return toy::BUGS.iter().map(|(name, expected_checks)| of(name, expected_checks)).collect();
     }
-    Canary::ALL.iter().map(|(canary, fitting)| of(canary.name(), fitting)).collect()
+    Canary::ALL.iter().map(|(canary, expected_checks)| of(canary.name(), expected_checks)).collect()
 }
 
 /// Runs plans with the mutant planted until an expected check fails. It tries `seeds` seeds of the
 /// mutant's best scenario, then `seeds` more that cycle through the other scenarios.
-pub fn hunt(mutant: Mutant, seeds: u64, make: &dyn Fn(u64, &str) -> Plan) -> Caught {
-    let mut caught = Caught { mutant, before: None, by_fitting: None };
-    let others = SCENARIOS.iter().map(|s| s.name).filter(|name| *name != mutant.home);
+pub fn test_mutant(mutant: Mutant, seeds: u64, make: &dyn Fn(u64, &str) -> Plan) -> MutantResult {
+    let mut result = MutantResult { mutant, unexpected: None, expected: None };
+    let others = SCENARIOS.iter().map(|s| s.name).filter(|name| *name != mutant.best_scenario);
     let others: Vec<&str> = others.collect();
     let elsewhere = (0..seeds).zip(others.into_iter().cycle());
-    let places = (0..seeds).map(|seed| (seed, mutant.home)).chain(elsewhere);
-    for ((seed, scenario), count) in places.zip(1..) {
+    let runs = (0..seeds).map(|seed| (seed, mutant.best_scenario)).chain(elsewhere);
+    for ((seed, scenario), count) in runs.zip(1..) {
         let mut plan = make(seed, scenario);
         plan.canaries = vec![mutant.name.to_owned()];
         let Some(failure) = run(&plan).failure else { continue };
         let check = failure.check.name();
         let message = format!("{scenario} seed {seed}: {}", failure.message);
-        let catch = Catch { seeds: count, check, message };
-        if mutant.fits(check) {
-            caught.by_fitting = Some(catch);
+        let detection = Detection { seeds: count, check, message };
+        if mutant.expects(check) {
+            result.expected = Some(detection);
             break;
         }
-        caught.before.get_or_insert(catch);
+        result.unexpected.get_or_insert(detection);
     }
-    caught
+    result
 }
 
 #[cfg(test)]
@@ -144,9 +148,9 @@ mod tests {
     use crate::scenario::Scenario;
 
     #[test]
-    fn every_home_is_a_scenario_and_every_bug_in_it_exists() {
+    fn best_scenarios_name_existing_scenarios_and_bugs() {
         let all = mutants("basalt");
-        for (scenario, names) in HOMES {
+        for (scenario, names) in BEST_SCENARIOS {
             assert!(Scenario::by_name(scenario).is_some(), "{scenario}");
             let unknown = names.iter().find(|name| !all.iter().any(|mutant| mutant.name == **name));
             assert_eq!(unknown, None, "unknown bug name");

@@ -12,10 +12,10 @@
 use basalt_core::runtime::{Lane, Rng};
 use bytes::Bytes;
 
-use crate::faults::{Kind, Struck};
+use crate::faults::{FaultCounts, FaultKind};
 use crate::plan::{Fault, Topology};
 use crate::queue::Queue;
-use crate::world::Happening;
+use crate::world::SimEvent;
 
 /// How long a link can be partitioned before its connection is considered dead, in nanoseconds.
 pub const CUT_TIMEOUT_NS: u64 = 1_500_000_000;
@@ -24,7 +24,7 @@ const DIAL_TIMEOUT_NS: u64 = 1_000_000_000;
 const REDIAL_NS: u64 = 50_000_000;
 /// The maximum number of messages queued on a dialing or clogged link. Further messages are
 /// dropped.
-const WAITING_MAX: usize = 4_096;
+const QUEUED_MAX: usize = 4_096;
 /// The bandwidth of a healthy link, in bytes per second.
 const BANDWIDTH: u64 = 1_000_000_000;
 /// The maximum queuing delay on a bandwidth-limited link, in nanoseconds. It bounds the backlog
@@ -32,18 +32,18 @@ const BANDWIDTH: u64 = 1_000_000_000;
 const WIRE_WAIT_NS_MAX: u64 = 2_000_000_000;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum State {
+enum LinkState {
     /// The link has not been dialed yet, or the sending process is down.
     Idle,
-    Dialling,
+    Dialing,
     Up,
 }
 
 /// The combined effect of the active faults on one link.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-struct Rules {
-    cut: Option<Kind>,
-    clogged: Option<Kind>,
+struct LinkFaults {
+    cut: Option<FaultKind>,
+    clogged: Option<FaultKind>,
     extra_ns: u64,
     jitter_ns: u64,
     drop_ppm: u32,
@@ -56,7 +56,7 @@ struct Rules {
 }
 
 struct Link {
-    state: State,
+    state: LinkState,
     /// A counter that increases whenever a connection is established or lost. Events from an
     /// earlier epoch are discarded.
     epoch: u32,
@@ -64,15 +64,15 @@ struct Link {
     clogged: Vec<(Lane, Bytes)>,
     last_arrival_ns: [u64; 2],
     wire_free_ns: u64,
-    rules: Rules,
+    faults: LinkFaults,
     rng: Rng,
 }
 
 /// The corruption that a frame suffers in transit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Damage {
+pub enum FrameDamage {
     FlippedBit,
-    CutShort,
+    Truncated,
 }
 
 /// A scheduled event on a link.
@@ -81,7 +81,7 @@ pub enum LinkEvent {
     Deliver {
         lane: Lane,
         bytes: Bytes,
-        damage: Option<Damage>,
+        damage: Option<FrameDamage>,
     },
     DialDone,
     Redial,
@@ -119,20 +119,20 @@ pub struct Network {
     /// The arrival time of the last message duplicated by a `net.late-replay` fault.
     pub last_replay_ns: u64,
     /// The number of times that each kind of network fault took effect.
-    pub struck: Struck,
+    pub coverage: FaultCounts,
 }
 
 impl Network {
     pub fn new(topology: &Topology, root: &Rng) -> Network {
         let nodes = topology.nodes.len();
         let link = |k: usize| Link {
-            state: State::Idle,
+            state: LinkState::Idle,
             epoch: 0,
             waiting: Vec::new(),
             clogged: Vec::new(),
             last_arrival_ns: [0; 2],
             wire_free_ns: 0,
-            rules: Rules::default(),
+            faults: LinkFaults::default(),
             rng: root.fork(&format!("net/n{}->n{}", k / nodes + 1, k % nodes + 1)),
         };
         Network {
@@ -144,12 +144,12 @@ impl Network {
             healed: Vec::new(),
             messages: 0,
             last_replay_ns: 0,
-            struck: Struck::default(),
+            coverage: FaultCounts::default(),
         }
     }
 
     /// Returns the source and destination nodes of `link`.
-    pub fn ends(&self, link: u32) -> (u16, u16) {
+    pub fn endpoints(&self, link: u32) -> (u16, u16) {
         let link = link as usize;
         ((link / self.nodes) as u16, (link % self.nodes) as u16)
     }
@@ -161,7 +161,7 @@ impl Network {
     }
 
     pub fn is_cut(&self, from: u16, to: u16) -> bool {
-        self.links[self.index(from, to)].rules.cut.is_some()
+        self.links[self.index(from, to)].faults.cut.is_some()
     }
 
     /// Sends a message. If the link is not up, queues the message and dials the link if necessary.
@@ -172,18 +172,18 @@ impl Network {
         to: u16,
         lane: Lane,
         bytes: Bytes,
-        queue: &mut Queue<Happening>,
+        queue: &mut Queue<SimEvent>,
     ) {
         self.messages += 1;
         let k = self.index(from, to);
         match self.links[k].state {
-            State::Up => self.transmit(k, now_ns, lane, bytes, queue),
-            State::Idle | State::Dialling => {
+            LinkState::Up => self.transmit(k, now_ns, lane, bytes, queue),
+            LinkState::Idle | LinkState::Dialing => {
                 let link = &mut self.links[k];
-                if link.waiting.len() < WAITING_MAX {
+                if link.waiting.len() < QUEUED_MAX {
                     link.waiting.push((lane, bytes));
                 }
-                if link.state == State::Idle {
+                if link.state == LinkState::Idle {
                     self.dial(k, now_ns, queue);
                 }
             }
@@ -192,14 +192,14 @@ impl Network {
 
     /// Handles an event that is due on `link`, ignoring it if `epoch` is stale. `receiver_alive` is
     /// whether the destination's process is running.
-    pub fn happen(
+    pub fn handle_event(
         &mut self,
         now_ns: u64,
         link: u32,
         epoch: u32,
         event: LinkEvent,
         receiver_alive: bool,
-        queue: &mut Queue<Happening>,
+        queue: &mut Queue<SimEvent>,
     ) -> LinkOutcome {
         let k = link as usize;
         if self.links[k].epoch != epoch {
@@ -215,7 +215,7 @@ impl Network {
                 LinkOutcome::Nothing
             }
             LinkEvent::Reset => self.break_link(k, now_ns, queue),
-            LinkEvent::CutTimeout if self.links[k].rules.cut.is_some() => {
+            LinkEvent::CutTimeout if self.links[k].faults.cut.is_some() => {
                 self.break_link(k, now_ns, queue)
             }
             LinkEvent::CutTimeout => LinkOutcome::Nothing,
@@ -229,31 +229,31 @@ impl Network {
         now_ns: u64,
         node: u16,
         power: bool,
-        queue: &mut Queue<Happening>,
+        queue: &mut Queue<SimEvent>,
     ) {
         for other in 0..self.nodes as u16 {
             let own = self.index(node, other);
             let link = &mut self.links[own];
-            link.state = State::Idle;
+            link.state = LinkState::Idle;
             link.epoch += 1;
             link.waiting.clear();
             link.clogged.clear();
             let towards = self.index(other, node);
-            if other != node && self.links[towards].state == State::Up {
+            if other != node && self.links[towards].state == LinkState::Up {
                 let after_ns = if power { CUT_TIMEOUT_NS } else { self.base_ns(other, node) };
-                self.later(towards, now_ns + after_ns, LinkEvent::Reset, queue);
+                self.schedule(towards, now_ns + after_ns, LinkEvent::Reset, queue);
             }
         }
     }
 
     /// Handles the start of a process on `node` by resetting the connections that its peers still
     /// hold from before a power failure.
-    pub fn process_began(&mut self, now_ns: u64, node: u16, queue: &mut Queue<Happening>) {
+    pub fn process_started(&mut self, now_ns: u64, node: u16, queue: &mut Queue<SimEvent>) {
         for other in 0..self.nodes as u16 {
             let towards = self.index(other, node);
-            if other != node && self.links[towards].state == State::Up {
+            if other != node && self.links[towards].state == LinkState::Up {
                 let after_ns = self.base_ns(other, node);
-                self.later(towards, now_ns + after_ns, LinkEvent::Reset, queue);
+                self.schedule(towards, now_ns + after_ns, LinkEvent::Reset, queue);
             }
         }
     }
@@ -265,10 +265,10 @@ impl Network {
         for other in (0..self.nodes as u16).filter(|other| *other != node) {
             let towards = self.index(other, node);
             let link = &mut self.links[towards];
-            if link.state == State::Up {
+            if link.state == LinkState::Up {
                 linked.push(other);
             }
-            link.state = State::Idle;
+            link.state = LinkState::Idle;
             link.epoch += 1;
             link.waiting.clear();
             link.clogged.clear();
@@ -282,26 +282,26 @@ impl Network {
         &mut self,
         now_ns: u64,
         active: &[(Fault, Option<u16>)],
-        queue: &mut Queue<Happening>,
+        queue: &mut Queue<SimEvent>,
     ) {
         self.latency_jump_ns = active
             .iter()
-            .filter(|(fault, _)| fault.kind == Kind::DcLatency)
+            .filter(|(fault, _)| fault.kind == FaultKind::DcLatency)
             .map(|(fault, _)| fault.amount * 1_000)
             .sum();
         for k in 0..self.links.len() {
-            let (from, to) = self.ends(k as u32);
-            let mut rules = Rules::default();
+            let (from, to) = self.endpoints(k as u32);
+            let mut rules = LinkFaults::default();
             let is_healed = self.healed.contains(&from) && self.healed.contains(&to);
             for (fault, leader) in active.iter().filter(|_| !is_healed) {
-                add_rule(&mut rules, fault, *leader, from, to, self.nodes as u16);
+                add_fault_effect(&mut rules, fault, *leader, from, to, self.nodes as u16);
             }
-            let newly_cut = rules.cut.is_some() && self.links[k].rules.cut.is_none();
-            self.links[k].rules = rules;
-            if newly_cut && self.links[k].state == State::Up {
-                self.later(k, now_ns + CUT_TIMEOUT_NS, LinkEvent::CutTimeout, queue);
+            let newly_cut = rules.cut.is_some() && self.links[k].faults.cut.is_none();
+            self.links[k].faults = rules;
+            if newly_cut && self.links[k].state == LinkState::Up {
+                self.schedule(k, now_ns + CUT_TIMEOUT_NS, LinkEvent::CutTimeout, queue);
             }
-            if self.links[k].rules.clogged.is_none() {
+            if self.links[k].faults.clogged.is_none() {
                 self.unclog(k, now_ns, queue);
             }
         }
@@ -313,28 +313,28 @@ impl Network {
     }
 
     /// Returns whether `fault` affects any link to or from one of `nodes`.
-    pub fn touches(&self, fault: &Fault, leader: Option<u16>, nodes: &[u16]) -> bool {
-        (0..self.links.len()).map(|k| self.ends(k as u32)).any(|(from, to)| {
-            let mut rules = Rules::default();
-            add_rule(&mut rules, fault, leader, from, to, self.nodes as u16);
-            (nodes.contains(&from) || nodes.contains(&to)) && rules != Rules::default()
+    pub fn affects(&self, fault: &Fault, leader: Option<u16>, nodes: &[u16]) -> bool {
+        (0..self.links.len()).map(|k| self.endpoints(k as u32)).any(|(from, to)| {
+            let mut rules = LinkFaults::default();
+            add_fault_effect(&mut rules, fault, leader, from, to, self.nodes as u16);
+            (nodes.contains(&from) || nodes.contains(&to)) && rules != LinkFaults::default()
         })
     }
 
-    fn unclog(&mut self, k: usize, now_ns: u64, queue: &mut Queue<Happening>) {
+    fn unclog(&mut self, k: usize, now_ns: u64, queue: &mut Queue<SimEvent>) {
         for (lane, bytes) in std::mem::take(&mut self.links[k].clogged) {
             self.transmit(k, now_ns, lane, bytes, queue);
         }
     }
 
-    fn dial(&mut self, k: usize, now_ns: u64, queue: &mut Queue<Happening>) {
-        let (from, to) = self.ends(k as u32);
-        self.links[k].state = State::Dialling;
+    fn dial(&mut self, k: usize, now_ns: u64, queue: &mut Queue<SimEvent>) {
+        let (from, to) = self.endpoints(k as u32);
+        self.links[k].state = LinkState::Dialing;
         let back = self.index(to, from);
-        let cut = self.links[k].rules.cut.or(self.links[back].rules.cut).is_some();
+        let cut = self.links[k].faults.cut.or(self.links[back].faults.cut).is_some();
         let round_trip_ns = self.base_ns(from, to) + self.base_ns(to, from);
         let after_ns = if cut { DIAL_TIMEOUT_NS } else { round_trip_ns };
-        self.later(k, now_ns + after_ns, LinkEvent::DialDone, queue);
+        self.schedule(k, now_ns + after_ns, LinkEvent::DialDone, queue);
     }
 
     fn dial_done(
@@ -342,21 +342,21 @@ impl Network {
         k: usize,
         now_ns: u64,
         receiver_alive: bool,
-        queue: &mut Queue<Happening>,
+        queue: &mut Queue<SimEvent>,
     ) -> LinkOutcome {
-        let (from, to) = self.ends(k as u32);
+        let (from, to) = self.endpoints(k as u32);
         let back = self.index(to, from);
-        let cut = self.links[k].rules.cut.or(self.links[back].rules.cut).is_some();
+        let cut = self.links[k].faults.cut.or(self.links[back].faults.cut).is_some();
         self.links[k].epoch += 1;
         if cut || !receiver_alive {
             // Drop the queued messages, and keep redialing for as long as the sender is running.
             self.links[k].waiting.clear();
             let after_ns = REDIAL_NS + self.links[k].rng.below(REDIAL_NS);
-            self.later(k, now_ns + after_ns, LinkEvent::Redial, queue);
+            self.schedule(k, now_ns + after_ns, LinkEvent::Redial, queue);
             return LinkOutcome::Nothing;
         }
         let link = &mut self.links[k];
-        link.state = State::Up;
+        link.state = LinkState::Up;
         link.last_arrival_ns = [0; 2];
         for (lane, bytes) in std::mem::take(&mut link.waiting) {
             self.transmit(k, now_ns, lane, bytes, queue);
@@ -364,16 +364,16 @@ impl Network {
         LinkOutcome::Up
     }
 
-    fn break_link(&mut self, k: usize, now_ns: u64, queue: &mut Queue<Happening>) -> LinkOutcome {
+    fn break_link(&mut self, k: usize, now_ns: u64, queue: &mut Queue<SimEvent>) -> LinkOutcome {
         let link = &mut self.links[k];
-        if link.state != State::Up {
+        if link.state != LinkState::Up {
             return LinkOutcome::Nothing;
         }
         link.epoch += 1;
         link.clogged.clear();
-        link.state = State::Dialling;
+        link.state = LinkState::Dialing;
         let after_ns = REDIAL_NS + link.rng.below(REDIAL_NS);
-        self.later(k, now_ns + after_ns, LinkEvent::Redial, queue);
+        self.schedule(k, now_ns + after_ns, LinkEvent::Redial, queue);
         LinkOutcome::Down
     }
 
@@ -383,71 +383,71 @@ impl Network {
         now_ns: u64,
         lane: Lane,
         bytes: Bytes,
-        queue: &mut Queue<Happening>,
+        queue: &mut Queue<SimEvent>,
     ) {
-        let (from, to) = self.ends(k as u32);
+        let (from, to) = self.endpoints(k as u32);
         let base_ns = self.base_ns(from, to);
         let jumped = self.latency_jump_ns > 0
             && self.dc_of[usize::from(from)] != self.dc_of[usize::from(to)];
-        self.struck.note_if(jumped, Kind::DcLatency);
-        let (link, struck) = (&mut self.links[k], &mut self.struck);
-        if let Some(kind) = link.rules.cut {
-            struck.note(kind);
+        self.coverage.record_if(jumped, FaultKind::DcLatency);
+        let (link, coverage) = (&mut self.links[k], &mut self.coverage);
+        if let Some(kind) = link.faults.cut {
+            coverage.record(kind);
             return;
         }
-        if link.rng.chance(link.rules.drop_ppm) {
-            struck.note(Kind::NetDrop);
+        if link.rng.chance(link.faults.drop_ppm) {
+            coverage.record(FaultKind::NetDrop);
             return;
         }
-        if let Some(kind) = link.rules.clogged {
-            struck.note(kind);
-            if link.clogged.len() < WAITING_MAX {
+        if let Some(kind) = link.faults.clogged {
+            coverage.record(kind);
+            if link.clogged.len() < QUEUED_MAX {
                 link.clogged.push((lane, bytes));
             }
             return;
         }
-        let rate = link.rules.bandwidth.unwrap_or(BANDWIDTH).max(1);
+        let rate = link.faults.bandwidth.unwrap_or(BANDWIDTH).max(1);
         let queued_ns = now_ns.max(link.wire_free_ns) + bytes.len() as u64 * 1_000_000_000 / rate;
         let sent_ns = queued_ns.min(now_ns + WIRE_WAIT_NS_MAX);
         link.wire_free_ns = sent_ns;
-        let spread_ns = base_ns / 8 + link.rules.jitter_ns;
+        let spread_ns = base_ns / 8 + link.faults.jitter_ns;
         let mut arrival_ns =
-            sent_ns + base_ns + link.rules.extra_ns + link.rng.below(spread_ns + 1);
-        struck.note_if(link.rules.extra_ns > 0, Kind::NetDelay);
-        struck.note_if(link.rules.jitter_ns > 0, Kind::NetJitter);
-        struck.note_if(link.rules.bandwidth.is_some(), Kind::NetBandwidth);
-        let damage = if link.rng.chance(link.rules.corrupt_ppm) {
-            struck.note(Kind::NetCorrupt);
-            Some(Damage::FlippedBit)
-        } else if link.rng.chance(link.rules.truncate_ppm) {
-            struck.note(Kind::NetTruncate);
-            Some(Damage::CutShort)
+            sent_ns + base_ns + link.faults.extra_ns + link.rng.below(spread_ns + 1);
+        coverage.record_if(link.faults.extra_ns > 0, FaultKind::NetDelay);
+        coverage.record_if(link.faults.jitter_ns > 0, FaultKind::NetJitter);
+        coverage.record_if(link.faults.bandwidth.is_some(), FaultKind::NetBandwidth);
+        let damage = if link.rng.chance(link.faults.corrupt_ppm) {
+            coverage.record(FaultKind::NetCorrupt);
+            Some(FrameDamage::FlippedBit)
+        } else if link.rng.chance(link.faults.truncate_ppm) {
+            coverage.record(FaultKind::NetTruncate);
+            Some(FrameDamage::Truncated)
         } else {
             None
         };
-        if link.rng.chance(link.rules.reorder_ppm) {
-            struck.note(Kind::NetReorder);
+        if link.rng.chance(link.faults.reorder_ppm) {
+            coverage.record(FaultKind::NetReorder);
             arrival_ns += link.rng.below(50_000_000);
         } else {
             let last_ns = &mut link.last_arrival_ns[lane as usize];
             arrival_ns = arrival_ns.max(*last_ns);
             *last_ns = arrival_ns;
         }
-        let mut again_ns = [None; 2];
-        if link.rng.chance(link.rules.duplicate_ppm) {
-            struck.note(Kind::NetDuplicate);
-            again_ns[0] = Some(arrival_ns + link.rng.below(5_000_000));
+        let mut duplicates_ns = [None; 2];
+        if link.rng.chance(link.faults.duplicate_ppm) {
+            coverage.record(FaultKind::NetDuplicate);
+            duplicates_ns[0] = Some(arrival_ns + link.rng.below(5_000_000));
         }
-        if link.rng.chance(link.rules.replay_ppm) {
-            struck.note(Kind::NetLateReplay);
-            again_ns[1] = Some(arrival_ns + link.rng.range(500_000_000, 20_000_000_000));
+        if link.rng.chance(link.faults.replay_ppm) {
+            coverage.record(FaultKind::NetLateReplay);
+            duplicates_ns[1] = Some(arrival_ns + link.rng.range(500_000_000, 20_000_000_000));
         }
-        self.last_replay_ns = self.last_replay_ns.max(again_ns[1].unwrap_or(0));
-        let copies = again_ns.into_iter().flatten().map(|at_ns| (at_ns, bytes.clone()));
+        self.last_replay_ns = self.last_replay_ns.max(duplicates_ns[1].unwrap_or(0));
+        let copies = duplicates_ns.into_iter().flatten().map(|at_ns| (at_ns, bytes.clone()));
         let copies: Vec<_> = copies.collect();
-        self.later(k, arrival_ns, LinkEvent::Deliver { lane, bytes, damage }, queue);
+        self.schedule(k, arrival_ns, LinkEvent::Deliver { lane, bytes, damage }, queue);
         for (at_ns, bytes) in copies {
-            self.later(k, at_ns, LinkEvent::Deliver { lane, bytes, damage }, queue);
+            self.schedule(k, at_ns, LinkEvent::Deliver { lane, bytes, damage }, queue);
         }
     }
 
@@ -458,12 +458,12 @@ impl Network {
         now_ns: u64,
         lane: Lane,
         bytes: Bytes,
-        damage: Option<Damage>,
+        damage: Option<FrameDamage>,
         receiver_alive: bool,
-        queue: &mut Queue<Happening>,
+        queue: &mut Queue<SimEvent>,
     ) -> LinkOutcome {
-        if let Some(kind) = self.links[k].rules.cut {
-            self.struck.note(kind);
+        if let Some(kind) = self.links[k].faults.cut {
+            self.coverage.record(kind);
             return LinkOutcome::Nothing;
         }
         if !receiver_alive {
@@ -471,15 +471,15 @@ impl Network {
         }
         let Some(damage) = damage else { return LinkOutcome::Deliver { lane, bytes } };
         let bytes = damaged(&bytes, damage, &mut self.links[k].rng);
-        let (from, to) = self.ends(k as u32);
+        let (from, to) = self.endpoints(k as u32);
         let after_ns = self.base_ns(to, from);
-        self.later(k, now_ns + after_ns, LinkEvent::Reset, queue);
+        self.schedule(k, now_ns + after_ns, LinkEvent::Reset, queue);
         LinkOutcome::Damaged { bytes }
     }
 
-    fn later(&self, k: usize, at_ns: u64, event: LinkEvent, queue: &mut Queue<Happening>) {
+    fn schedule(&self, k: usize, at_ns: u64, event: LinkEvent, queue: &mut Queue<SimEvent>) {
         let (link, epoch) = (k as u32, self.links[k].epoch);
-        queue.push(at_ns, Happening::Link { link, epoch, event });
+        queue.push(at_ns, SimEvent::Link { link, epoch, event });
     }
 
     fn base_ns(&self, from: u16, to: u16) -> u64 {
@@ -495,36 +495,43 @@ impl Network {
 }
 
 /// Returns a copy of a frame with one bit flipped or its end truncated.
-fn damaged(bytes: &Bytes, damage: Damage, rng: &mut Rng) -> Bytes {
+fn damaged(bytes: &Bytes, damage: FrameDamage, rng: &mut Rng) -> Bytes {
     let mut copy = bytes.to_vec();
     if !copy.is_empty() {
         let at = rng.below(copy.len() as u64) as usize;
         match damage {
-            Damage::FlippedBit => copy[at] ^= 1 << rng.below(8),
-            Damage::CutShort => copy.truncate(at),
+            FrameDamage::FlippedBit => copy[at] ^= 1 << rng.below(8),
+            FrameDamage::Truncated => copy.truncate(at),
         }
     }
     Bytes::from(copy)
 }
 
-fn add_rule(rules: &mut Rules, fault: &Fault, leader: Option<u16>, from: u16, to: u16, nodes: u16) {
+fn add_fault_effect(
+    rules: &mut LinkFaults,
+    fault: &Fault,
+    leader: Option<u16>,
+    from: u16,
+    to: u16,
+    nodes: u16,
+) {
     let touches = |list: &[u16]| list.contains(&from) || list.contains(&to);
     let directed = from != to && fault.nodes.contains(&from) && fault.peers.contains(&to);
     let ppm = u32::try_from(fault.amount).unwrap_or(u32::MAX);
     match fault.kind {
-        Kind::NetDelay if directed => rules.extra_ns += fault.amount * 1_000,
-        Kind::NetJitter if directed => rules.jitter_ns += fault.amount * 1_000,
-        Kind::NetReorder if directed => rules.reorder_ppm += ppm,
-        Kind::NetDrop if directed => rules.drop_ppm += ppm,
-        Kind::NetDuplicate if directed => rules.duplicate_ppm += ppm,
-        Kind::NetLateReplay if directed => rules.replay_ppm += ppm,
-        Kind::NetCorrupt if directed => rules.corrupt_ppm += ppm,
-        Kind::NetTruncate if directed => rules.truncate_ppm += ppm,
-        Kind::NetClog if directed => rules.clogged = Some(fault.kind),
-        Kind::NetSwizzle if from != to && touches(&fault.nodes) => {
+        FaultKind::NetDelay if directed => rules.extra_ns += fault.amount * 1_000,
+        FaultKind::NetJitter if directed => rules.jitter_ns += fault.amount * 1_000,
+        FaultKind::NetReorder if directed => rules.reorder_ppm += ppm,
+        FaultKind::NetDrop if directed => rules.drop_ppm += ppm,
+        FaultKind::NetDuplicate if directed => rules.duplicate_ppm += ppm,
+        FaultKind::NetLateReplay if directed => rules.replay_ppm += ppm,
+        FaultKind::NetCorrupt if directed => rules.corrupt_ppm += ppm,
+        FaultKind::NetTruncate if directed => rules.truncate_ppm += ppm,
+        FaultKind::NetClog if directed => rules.clogged = Some(fault.kind),
+        FaultKind::NetSwizzle if from != to && touches(&fault.nodes) => {
             rules.clogged = Some(fault.kind);
         }
-        Kind::NetBandwidth if directed => {
+        FaultKind::NetBandwidth if directed => {
             let here = rules.bandwidth.unwrap_or(u64::MAX);
             rules.bandwidth = Some(here.min(fault.amount));
         }
@@ -535,30 +542,30 @@ fn add_rule(rules: &mut Rules, fault: &Fault, leader: Option<u16>, from: u16, to
 
 /// Returns whether `fault` is a partition that blocks messages from `from` to `to`.
 fn cuts(fault: &Fault, leader: Option<u16>, from: u16, to: u16, nodes: u16) -> bool {
-    let place = |node: u16| fault.nodes.iter().position(|n| *n == node);
+    let position = |node: u16| fault.nodes.iter().position(|n| *n == node);
     match fault.kind {
-        Kind::NetOneWay => fault.nodes.contains(&from) && fault.peers.contains(&to),
-        Kind::NetHalves => {
+        FaultKind::NetOneWay => fault.nodes.contains(&from) && fault.peers.contains(&to),
+        FaultKind::NetHalves => {
             let side = |node: u16| fault.nodes.contains(&node);
             side(from) != side(to)
         }
-        Kind::NetIsolateLeader => {
+        FaultKind::NetIsolateLeader => {
             let alone = leader.or(fault.nodes.first().copied());
             alone == Some(from) || alone == Some(to)
         }
-        Kind::NetBridge => {
-            let side = |node: u16| place(node).filter(|p| *p > 0).map(|p| p % 2);
+        FaultKind::NetBridge => {
+            let side = |node: u16| position(node).filter(|p| *p > 0).map(|p| p % 2);
             matches!((side(from), side(to)), (Some(a), Some(b)) if a != b)
         }
-        Kind::NetRing => {
-            let (Some(a), Some(b)) = (place(from), place(to)) else { return false };
+        FaultKind::NetRing => {
+            let (Some(a), Some(b)) = (position(from), position(to)) else { return false };
             let apart = a.abs_diff(b);
             // Each node reaches its nearest neighbors on both sides, which with itself form a
             // minimal majority.
             let reach = usize::from(nodes / 2).div_ceil(2);
             apart.min(usize::from(nodes) - apart) > reach
         }
-        Kind::DcCut => fault.nodes.contains(&from) != fault.nodes.contains(&to),
+        FaultKind::DcCut => fault.nodes.contains(&from) != fault.nodes.contains(&to),
         _ => false,
     }
 }
@@ -567,7 +574,7 @@ fn cuts(fault: &Fault, leader: Option<u16>, from: u16, to: u16, nodes: u16) -> b
 mod tests {
     use super::*;
 
-    fn fault(kind: Kind, nodes: &[u16], peers: &[u16]) -> Fault {
+    fn fault(kind: FaultKind, nodes: &[u16], peers: &[u16]) -> Fault {
         Fault {
             kind,
             at_ms: 0,
@@ -579,7 +586,7 @@ mod tests {
     }
 
     /// Renders the connectivity matrix with one row per sender, where `x` means reachable.
-    fn picture(fault: &Fault, leader: Option<u16>, nodes: u16) -> String {
+    fn connectivity(fault: &Fault, leader: Option<u16>, nodes: u16) -> String {
         let row = |from: u16| -> String {
             (0..nodes)
                 .map(
@@ -591,21 +598,21 @@ mod tests {
     }
 
     #[test]
-    fn partitions_look_as_their_names_say() {
+    fn partitions_have_the_expected_connectivity() {
         let cases = [
-            (fault(Kind::NetOneWay, &[0], &[1, 2]), "x.. xxx xxx"),
-            (fault(Kind::NetHalves, &[0], &[1, 2]), "x.. .xx .xx"),
-            (fault(Kind::NetIsolateLeader, &[0], &[]), "x.x .x. x.x"),
-            (fault(Kind::NetBridge, &[0, 1, 2], &[]), "xxx xx. x.x"),
+            (fault(FaultKind::NetOneWay, &[0], &[1, 2]), "x.. xxx xxx"),
+            (fault(FaultKind::NetHalves, &[0], &[1, 2]), "x.. .xx .xx"),
+            (fault(FaultKind::NetIsolateLeader, &[0], &[]), "x.x .x. x.x"),
+            (fault(FaultKind::NetBridge, &[0, 1, 2], &[]), "xxx xx. x.x"),
         ];
         for (fault, expected) in cases {
-            assert_eq!(picture(&fault, Some(1), 3), expected, "{}", fault.kind.name());
+            assert_eq!(connectivity(&fault, Some(1), 3), expected, "{}", fault.kind.name());
         }
-        let ring = fault(Kind::NetRing, &[0, 1, 2, 3, 4], &[]);
-        assert_eq!(picture(&ring, None, 5), "xx..x xxx.. .xxx. ..xxx x..xx");
+        let ring = fault(FaultKind::NetRing, &[0, 1, 2, 3, 4], &[]);
+        assert_eq!(connectivity(&ring, None, 5), "xx..x xxx.. .xxx. ..xxx x..xx");
         for nodes in 3..12 {
-            let ring = fault(Kind::NetRing, &(0..nodes).collect::<Vec<u16>>(), &[]);
-            let picture = picture(&ring, None, nodes);
+            let ring = fault(FaultKind::NetRing, &(0..nodes).collect::<Vec<u16>>(), &[]);
+            let picture = connectivity(&ring, None, nodes);
             for row in picture.split(' ') {
                 let seen = row.matches('x').count();
                 let majority = usize::from(nodes) / 2 + 1;
@@ -630,11 +637,11 @@ mod tests {
         network.send(0, 0, 1, Lane::Fast, Bytes::from_static(&[255]), &mut queue);
         let mut seen = Vec::new();
         let mut sent = false;
-        while let Some((now_ns, Happening::Link { link, epoch, event })) = queue.pop() {
+        while let Some((now_ns, SimEvent::Link { link, epoch, event })) = queue.pop() {
             if now_ns > 60_000_000_000 {
                 break;
             }
-            let outcome = network.happen(now_ns, link, epoch, event, true, &mut queue);
+            let outcome = network.handle_event(now_ns, link, epoch, event, true, &mut queue);
             if let LinkOutcome::Deliver { bytes, .. } = &outcome {
                 seen.extend_from_slice(bytes);
             }
@@ -651,7 +658,7 @@ mod tests {
     }
 
     #[test]
-    fn a_quiet_link_delivers_everything_in_order() {
+    fn healthy_link_delivers_everything_in_order() {
         assert_eq!(arrivals(None, 100), (0..100).collect::<Vec<u8>>());
     }
 
@@ -659,27 +666,27 @@ mod tests {
     fn a_damaged_frame_is_one_bit_off_or_shorter() {
         let (frame, mut rng) = (Bytes::from(vec![0; 100]), Rng::from_u64(5));
         for _ in 0..50 {
-            let flipped = damaged(&frame, Damage::FlippedBit, &mut rng);
+            let flipped = damaged(&frame, FrameDamage::FlippedBit, &mut rng);
             assert_eq!(flipped.len(), frame.len());
             assert_eq!(flipped.iter().map(|byte| byte.count_ones()).sum::<u32>(), 1);
-            let cut = damaged(&frame, Damage::CutShort, &mut rng);
+            let cut = damaged(&frame, FrameDamage::Truncated, &mut rng);
             assert!(cut.len() < frame.len() && cut == frame.slice(..cut.len()));
         }
     }
 
     #[test]
-    fn faults_of_a_link_do_what_their_names_say() {
+    fn link_faults_have_the_expected_effects() {
         let with = |kind, amount| arrivals(Some(Fault { amount, ..fault(kind, &[0], &[1]) }), 100);
-        let dropped = with(Kind::NetDrop, 500_000);
+        let dropped = with(FaultKind::NetDrop, 500_000);
         assert!((30..70).contains(&dropped.len()) && dropped.is_sorted(), "{dropped:?}");
-        let reordered = with(Kind::NetReorder, 500_000);
+        let reordered = with(FaultKind::NetReorder, 500_000);
         assert!(reordered.len() == 100 && !reordered.is_sorted());
-        assert!(with(Kind::NetDuplicate, 500_000).len() > 130);
-        assert!(with(Kind::NetOneWay, 1).is_empty());
-        let slow = with(Kind::NetBandwidth, 1);
+        assert!(with(FaultKind::NetDuplicate, 500_000).len() > 130);
+        assert!(with(FaultKind::NetOneWay, 1).is_empty());
+        let slow = with(FaultKind::NetBandwidth, 1);
         assert_eq!(slow.len(), 100, "the queuing delay is bounded even at one byte per second");
-        assert!(with(Kind::NetClog, 1).is_empty(), "nothing passes before the clog clears");
-        for kind in [Kind::NetCorrupt, Kind::NetTruncate] {
+        assert!(with(FaultKind::NetClog, 1).is_empty(), "nothing passes before the clog clears");
+        for kind in [FaultKind::NetCorrupt, FaultKind::NetTruncate] {
             assert!(with(kind, 500_000).len() < 90, "a damaged frame takes the link down");
         }
     }

@@ -8,11 +8,11 @@ use basalt_core::base::{BucketId, GroupId, InstanceId, LogIndex, Term};
 use basalt_core::runtime::{Effects, Event, Mono, Now, PeerAddr, Traced, TurnWork};
 use bytes::Bytes;
 
-use crate::workload::Wire;
+use crate::workload::ClientProtocol;
 
 /// The configuration of an instance, equivalent to its command line and configuration file.
 #[derive(Clone, Debug)]
-pub struct Identity {
+pub struct NodeConfig {
     /// The zero-based index of the instance in the plan's topology. Instance `n1` has index 0.
     pub node: u16,
     pub name: String,
@@ -39,7 +39,7 @@ pub const FILES: &str = "open files";
 /// The name of the resource that counts snapshots being read by followers. Each holds a file open.
 pub const SNAPSHOTS_READ: &str = "snapshots open for followers";
 /// The name of the resource that is nonzero while a replica's schema lags the ring's catalog.
-pub const SCHEMA_BEHIND: &str = "unapplied schema changes";
+pub const SCHEMA_LAG: &str = "unapplied schema changes";
 /// The name of the resource that counts prepared transactions. A partitioned member never learns
 /// their outcome.
 pub const PREPARED: &str = "prepared transactions";
@@ -48,13 +48,13 @@ pub const PREPARED: &str = "prepared transactions";
 pub const BUCKETS_LEAVING: &str = "outgoing bucket migrations";
 /// The name of the resource that counts bytes not used by the newest row versions, including write
 /// intents. A partitioned member never learns the outcome of its intents.
-pub const SURPLUS: &str = "bytes beyond the newest rows";
+pub const SURPLUS_BYTES: &str = "bytes beyond the newest rows";
 
 /// A state machine under test.
 pub trait Node: Inspectable + Sized {
     type Msg: Traced + std::fmt::Debug;
     /// The protocol that clients use to talk to this system.
-    type Wire: Wire;
+    type Protocol: ClientProtocol;
 
     /// The name that identifies this system in a plan.
     const SUBJECT: &'static str;
@@ -63,10 +63,10 @@ pub trait Node: Inspectable + Sized {
     /// The directory that holds the node's WAL.
     const LOG_DIR: &str = "";
     /// The names of resources that a peer can hold on this node, at most one per shared Raft group.
-    const USED_BY_OTHERS: &[&str] = &[];
+    const PEER_RESOURCES: &[&str] = &[];
 
     /// Creates the state machine for a new process. Its first event is `Event::Boot`.
-    fn boot(identity: &Identity, seed: [u8; 32]) -> Self;
+    fn boot(identity: &NodeConfig, seed: [u8; 32]) -> Self;
     fn step(&mut self, now: Now, event: Event<Self::Msg>, effects: &mut Effects<Self::Msg>);
     /// Finishes a turn, after all of its events have been passed to `step`.
     fn end_turn(&mut self, now: Now, effects: &mut Effects<Self::Msg>);
@@ -90,13 +90,13 @@ pub trait Node: Inspectable + Sized {
 
     /// Returns an encoded request for this instance to transfer leadership of `group` to member
     /// `to`, or `None` if the system does not support that. `id` is the request ID.
-    fn hand_over(&self, _id: u64, _group: GroupId, _to: InstanceId) -> Option<Bytes> {
+    fn leadership_transfer(&self, _id: u64, _group: GroupId, _to: InstanceId) -> Option<Bytes> {
         None
     }
 
     /// Returns an encoded request for this instance, as the leader of `from`, to migrate `buckets`
     /// to the replica set `to`. Returns `None` if the system has no buckets.
-    fn give_buckets(
+    fn bucket_migration(
         &self,
         _id: u64,
         _from: GroupId,
@@ -108,7 +108,7 @@ pub trait Node: Inspectable + Sized {
 
     /// Returns whether the message is a step of a distributed commit or a bucket migration, and can
     /// therefore trigger a crash point.
-    fn is_step(_msg: &Self::Msg) -> bool {
+    fn is_protocol_step(_msg: &Self::Msg) -> bool {
         false
     }
 
@@ -134,12 +134,12 @@ pub struct GroupView {
     pub lease_until: Option<Mono>,
     /// The candidate that the member voted for in this term, if any.
     pub vote: Option<InstanceId>,
-    pub votes: Votes,
+    pub voter_config: VoterConfig,
 }
 
 /// A summary of a group's voter configuration, as known to one member.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Votes {
+pub struct VoterConfig {
     pub voters: usize,
     /// Whether this member is a voter.
     pub is_voter: bool,
@@ -176,11 +176,11 @@ pub trait Inspectable {
 
     /// Appends, for each of this node's groups, every set of voters in which a majority is
     /// required.
-    fn electorates(&self, _out: &mut Vec<(GroupId, Vec<InstanceId>)>) {}
+    fn voter_sets(&self, _out: &mut Vec<(GroupId, Vec<InstanceId>)>) {}
 
     /// Returns whether the cluster needs `group` to be available. This is `false` only if the node
     /// knows that the group owns no buckets.
-    fn keeps_state(&self, _group: GroupId) -> bool {
+    fn is_required(&self, _group: GroupId) -> bool {
         true
     }
 
@@ -191,10 +191,10 @@ pub trait Inspectable {
 
     /// If this node leads `group`, calls the visitor with each member and the last index that it
     /// acknowledged.
-    fn acknowledged(&self, _group: GroupId, _see: &mut dyn FnMut(InstanceId, LogIndex)) {}
+    fn acknowledged(&self, _group: GroupId, _visit: &mut dyn FnMut(InstanceId, LogIndex)) {}
 
     /// Appends (group, applied index, state digest) for each group that `wanted` accepts.
-    fn states(
+    fn state_digests(
         &self,
         _wanted: &dyn Fn(GroupId, LogIndex) -> bool,
         _out: &mut Vec<(GroupId, LogIndex, u64)>,
@@ -226,7 +226,7 @@ pub trait Inspectable {
     fn resources(&self, _out: &mut Vec<(&'static str, u64, u64)>) {}
 
     /// Describes the node's work in progress, to help diagnose a resource that exceeds its bound.
-    fn business(&self) -> String {
+    fn describe_activity(&self) -> String {
         String::new()
     }
 

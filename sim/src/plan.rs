@@ -11,8 +11,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::faults::Kind;
-use crate::workload::{Extra, Manner, Op, Tight};
+use crate::faults::FaultKind;
+use crate::workload::{Op, SessionOptions, SetupOption, TightLimit};
 
 /// The version of the plan's JSON format.
 pub const FORMAT: u32 = 1;
@@ -104,16 +104,16 @@ impl Topology {
     /// Returns whether every replica set can have exactly one member in each data center.
     pub fn has_one_in_each_dc(&self) -> bool {
         let dcs = usize::from(self.dcs());
-        dcs == self.copies() && self.nodes.len().is_multiple_of(dcs)
+        dcs == self.replica_set_size() && self.nodes.len().is_multiple_of(dcs)
     }
 
     /// Returns whether the cluster has more than one replica set.
     pub fn has_several_sets(&self) -> bool {
-        self.nodes.len() > self.copies()
+        self.nodes.len() > self.replica_set_size()
     }
 
     /// Returns the number of members in a full replica set.
-    pub fn copies(&self) -> usize {
+    pub fn replica_set_size(&self) -> usize {
         usize::from(self.replication_factor).min(self.nodes.len()).max(1)
     }
 
@@ -121,10 +121,10 @@ impl Topology {
     ///
     /// A group of 2f + 1 or 2f + 2 members tolerates f failures. The smallest replica set
     /// determines the result, because any instance may end up in it, depending on the join order.
-    pub fn survives(&self) -> usize {
-        let rest = self.nodes.len() % self.copies();
-        let least = if rest == 0 { self.copies() } else { rest };
-        (least - 1) / 2
+    pub fn tolerated_failures(&self) -> usize {
+        let rest = self.nodes.len() % self.replica_set_size();
+        let smallest = if rest == 0 { self.replica_set_size() } else { rest };
+        (smallest - 1) / 2
     }
 }
 
@@ -147,8 +147,8 @@ pub struct ClientPlan {
 impl ClientPlan {
     /// Returns whether this client is started after all others, so that it does not shift their
     /// IDs.
-    pub fn comes_last(&self) -> bool {
-        self.ops.iter().any(|op| matches!(op, Op::Transaction(_)) || op.is_of_visitor())
+    pub fn starts_last(&self) -> bool {
+        self.ops.iter().any(|op| matches!(op, Op::Transaction(_)) || op.uses_sequence_or_fk())
     }
 }
 
@@ -159,7 +159,7 @@ fn is_zero(count: &u8) -> bool {
 /// One occurrence of a fault. The meaning of `nodes`, `peers` and `amount` depends on the kind.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Fault {
-    pub kind: Kind,
+    pub kind: FaultKind,
     /// The start time, relative to the start of the fault phase.
     pub at_ms: u64,
     /// The duration, or `None` for a permanent fault. For a power failure it is measured from the
@@ -174,10 +174,10 @@ pub struct Fault {
 impl Fault {
     /// Returns the instances that are unavailable while the fault lasts. For a one-way partition
     /// this is the smaller side, and it is empty if an indirect route remains.
-    pub fn outcasts(&self) -> &[u16] {
+    pub fn unavailable_nodes(&self) -> &[u16] {
         match self.kind {
-            Kind::NetBridge | Kind::NetRing => &[],
-            Kind::NetOneWay if self.peers.len() < self.nodes.len() => &self.peers,
+            FaultKind::NetBridge | FaultKind::NetRing => &[],
+            FaultKind::NetOneWay if self.peers.len() < self.nodes.len() => &self.peers,
             _ => &self.nodes,
         }
     }
@@ -212,59 +212,59 @@ impl Plan {
     }
 
     /// Returns the resource limit that this plan sets low on purpose, if any.
-    pub fn tight(&self) -> Option<Tight> {
+    pub fn tight_limit(&self) -> Option<TightLimit> {
         let name = TIGHT_LIMITS.into_iter().find(|name| self.limits.contains_key(*name))?;
         let bytes = self.limits[name];
         Some(match name {
-            "memory_bytes" => Tight::Rows,
-            "uncommitted_bytes" => Tight::Unconfirmed,
-            "message_bytes" => Tight::Message { bytes },
-            _ => Tight::Statement,
+            "memory_bytes" => TightLimit::Rows,
+            "uncommitted_bytes" => TightLimit::Unreplicated,
+            "message_bytes" => TightLimit::Message { bytes },
+            _ => TightLimit::Statement,
         })
     }
 
     /// Returns the optional tables and settings that this plan needs during setup.
-    pub fn extras(&self) -> Vec<Extra> {
+    pub fn setup_options(&self) -> Vec<SetupOption> {
         let all = [
-            (Extra::Bulk, self.has(|op| op.is_bulk())),
-            (Extra::Visitors, self.has(|op| op.is_of_visitor())),
-            (Extra::Keyless, self.limits.contains_key(KEYLESS)),
-            (Extra::SpreadItems, self.limits.contains_key(SPREADS_ITEMS)),
-            (Extra::MovingBuckets, self.limits.contains_key(MOVES_BUCKETS)),
-            (Extra::FixedLeaders, self.faults.is_empty() && self.topology.has_several_sets()),
+            (SetupOption::Bulk, self.has_op(|op| op.is_bulk())),
+            (SetupOption::SequenceAndForeignKey, self.has_op(|op| op.uses_sequence_or_fk())),
+            (SetupOption::Keyless, self.limits.contains_key(KEYLESS)),
+            (SetupOption::ShardedItems, self.limits.contains_key(SPREADS_ITEMS)),
+            (SetupOption::MovingBuckets, self.limits.contains_key(MOVES_BUCKETS)),
+            (SetupOption::FixedLeaders, self.faults.is_empty() && self.topology.has_several_sets()),
         ];
         all.into_iter().filter(|(_, needed)| *needed).map(|(extra, _)| extra).collect()
     }
 
     /// Returns the session options for this plan's clients.
-    pub fn manner(&self) -> Manner {
-        Manner {
+    pub fn session_options(&self) -> SessionOptions {
+        SessionOptions {
             has_password: self.passwords,
-            tight: self.tight(),
+            tight_limit: self.tight_limit(),
             timeout_ms: self.limits.get(TIMEOUT_MS).copied(),
-            is_interrupted: self.has(|op| matches!(op, Op::Cancel { .. })),
+            may_be_canceled: self.has_op(|op| matches!(op, Op::Cancel { .. })),
         }
     }
 
     /// Returns whether any client has an operation that satisfies the predicate.
-    fn has(&self, is_such: fn(&Op) -> bool) -> bool {
-        self.clients.iter().flat_map(|client| &client.ops).any(is_such)
+    fn has_op(&self, predicate: fn(&Op) -> bool) -> bool {
+        self.clients.iter().flat_map(|client| &client.ops).any(predicate)
     }
 
     /// Returns whether `node` first starts during the fault phase.
     pub fn joins_late(&self, node: u16) -> bool {
-        let joins = |fault: &&Fault| fault.kind == Kind::LateJoin;
+        let joins = |fault: &&Fault| fault.kind == FaultKind::LateJoin;
         self.faults.iter().filter(joins).any(|fault| fault.nodes.contains(&node))
     }
 
     /// Returns the instances that permanent faults make unavailable, in ascending order. The
     /// liveness check and the final reads do not rely on them.
-    pub fn lost_for_good(&self) -> Vec<u16> {
+    pub fn permanently_lost(&self) -> Vec<u16> {
         let mut lost: Vec<u16> = self
             .faults
             .iter()
             .filter(|fault| fault.for_ms.is_none())
-            .flat_map(|fault| fault.outcasts().iter().copied())
+            .flat_map(|fault| fault.unavailable_nodes().iter().copied())
             .collect();
         lost.sort_unstable();
         lost.dedup();
@@ -277,13 +277,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn as_many_may_be_lost_as_the_smallest_replica_set_survives() {
-        let survives = |instances: usize, factor: u8| {
+    fn smallest_replica_set_determines_tolerated_failures() {
+        let tolerated = |instances: usize, factor: u8| {
             let nodes = vec![0; instances];
-            Topology { nodes, replication_factor: factor, latency_us: vec![vec![100]] }.survives()
+            Topology { nodes, replication_factor: factor, latency_us: vec![vec![100]] }
+                .tolerated_failures()
         };
-        assert_eq!([1, 2, 3, 4, 5].map(|n| survives(n, n as u8)), [0, 0, 1, 1, 2]);
-        assert_eq!([4, 5, 6, 7].map(|n| survives(n, 3)), [0, 0, 1, 0]);
-        assert_eq!([survives(3, 1), survives(8, 5), survives(2, 5)], [0, 1, 0]);
+        assert_eq!([1, 2, 3, 4, 5].map(|n| tolerated(n, n as u8)), [0, 0, 1, 1, 2]);
+        assert_eq!([4, 5, 6, 7].map(|n| tolerated(n, 3)), [0, 0, 1, 0]);
+        assert_eq!([tolerated(3, 1), tolerated(8, 5), tolerated(2, 5)], [0, 1, 0]);
     }
 }

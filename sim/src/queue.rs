@@ -96,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn earliest_first_and_ties_in_order_of_arrival() {
+    fn pops_earliest_first_and_ties_in_insertion_order() {
         let mut queue = Queue::default();
         for (at, name) in [(5, "c"), (1, "a"), (5, "d"), (2, "b")] {
             queue.push(at, name);
@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_due_in_the_past_comes_out_now() {
+    fn past_events_are_due_now() {
         let mut queue = Queue::default();
         queue.push(10, 1);
         queue.pop();

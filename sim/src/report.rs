@@ -17,10 +17,10 @@ use std::path::{Path, PathBuf};
 use crate::plan::Plan;
 use crate::run::{Verdict, run_recorded, subject};
 use crate::scenario::{Scenario, plan as plan_of_seed};
-use crate::shrink::{Bounds, Shrunk, shrink};
+use crate::shrink::{ShrinkLimits, ShrinkResult, shrink};
 
 /// The number of event log lines that a bundle keeps.
-pub const STORY_LINES: usize = 200;
+pub const EVENT_LOG_LINES: usize = 200;
 /// The maximum number of events in a space-time diagram.
 const DIAGRAM_EVENTS: usize = 1_500;
 
@@ -29,14 +29,14 @@ const DIAGRAM_EVENTS: usize = 1_500;
 pub struct Bundle {
     pub dir: PathBuf,
     /// The smaller plan in `minimal.json`, if one was found.
-    pub shrunk: Option<Shrunk>,
+    pub shrunk: Option<ShrinkResult>,
 }
 
 /// Returns the bundle directory for `plan` under `root`. An edited plan gets a checksum suffix, so
 /// that running a `minimal.json` does not overwrite the bundle that it came from.
 pub fn bundle_dir(root: &Path, plan: &Plan) -> PathBuf {
     let name = format!("{}-{}", plan.scenario, plan.seed);
-    if is_of_its_seed(plan) {
+    if matches_seed(plan) {
         return root.join(name);
     }
     root.join(format!("{name}-{:08x}", crc32fast::hash(plan.to_json().as_bytes())))
@@ -57,14 +57,14 @@ pub fn write_bundle(
     root: &Path,
     plan: &Plan,
     verdict: &Verdict,
-    bounds: Bounds,
+    bounds: ShrinkLimits,
     progress: &mut dyn FnMut(u32, &Plan),
 ) -> io::Result<Bundle> {
     let dir = bundle_dir(root, plan);
     fs::create_dir_all(&dir)?;
     fs::write(plan_file(&dir), plan.to_json())?;
     fs::write(dir.join("verdict.txt"), describe(plan, verdict, &plan_file(&dir)))?;
-    fs::write(dir.join("story.txt"), story(verdict, STORY_LINES))?;
+    fs::write(dir.join("story.txt"), event_log_tail(verdict, EVENT_LOG_LINES))?;
     fs::write(dir.join("history.edn"), verdict.history.to_edn())?;
     let minimal = dir.join("minimal.json");
     let shrunk = shrink(plan, verdict, bounds, progress).filter(|shrunk| shrunk.plan != *plan);
@@ -96,7 +96,7 @@ pub fn describe(plan: &Plan, verdict: &Verdict, file: &Path) -> String {
                 failure.check.name(),
                 failure.message
             );
-            out.push_str(&story(verdict, 20));
+            out.push_str(&event_log_tail(verdict, 20));
             let _ = writeln!(out, "replay: {}", replay_command(plan, file));
         }
     }
@@ -113,7 +113,7 @@ pub fn replay_command(plan: &Plan, file: &Path) -> String {
 /// Returns the command that reproduces `plan` by seed, or `None` if this build generates a
 /// different plan from that seed.
 pub fn seed_command(plan: &Plan) -> Option<String> {
-    if !is_of_its_seed(plan) {
+    if !matches_seed(plan) {
         return None;
     }
     let mut command = format!("basalt-sim run --seed {} --scenario {}", plan.seed, plan.scenario);
@@ -125,17 +125,20 @@ pub fn seed_command(plan: &Plan) -> Option<String> {
 }
 
 /// Returns whether the plan's seed and scenario generate this plan, ignoring planted bugs.
-fn is_of_its_seed(plan: &Plan) -> bool {
-    let (scenario, abilities) = (Scenario::by_name(&plan.scenario), subject(&plan.subject));
-    let drawn = scenario.zip(abilities).map(|(s, abilities)| plan_of_seed(s, plan.seed, abilities));
-    drawn.is_some_and(|drawn| Plan { canaries: plan.canaries.clone(), ..drawn } == *plan)
+fn matches_seed(plan: &Plan) -> bool {
+    let (scenario, capabilities) = (Scenario::by_name(&plan.scenario), subject(&plan.subject));
+    let generated = scenario
+        .zip(capabilities)
+        .map(|(s, capabilities)| plan_of_seed(s, plan.seed, capabilities));
+    generated
+        .is_some_and(|generated| Plan { canaries: plan.canaries.clone(), ..generated } == *plan)
 }
 
 /// Returns the last `lines` lines of the run's event log.
-pub fn story(verdict: &Verdict, lines: usize) -> String {
-    let skip = verdict.story.len().saturating_sub(lines);
+pub fn event_log_tail(verdict: &Verdict, lines: usize) -> String {
+    let skip = verdict.event_log.len().saturating_sub(lines);
     let mut out = String::new();
-    for line in &verdict.story[skip..] {
+    for line in &verdict.event_log[skip..] {
         let _ = writeln!(out, "{line}");
     }
     out
@@ -164,7 +167,7 @@ pub fn space_time(plan: &Plan) -> String {
         plan.scenario,
         plan.seed,
         escape(&title),
-        escape(&story(&verdict, STORY_LINES))
+        escape(&event_log_tail(&verdict, EVENT_LOG_LINES))
     );
     for node in 1..=nodes {
         let _ = write!(html, "<th>n{node}</th>");
@@ -210,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn the_replay_line_names_what_makes_this_very_plan() {
+    fn replay_command_reproduces_the_exact_plan() {
         let file = Path::new("somewhere/plan.json");
         let mut plan = toy_plan(3);
         plan.canaries = vec!["toy-ack-before-sync".to_owned()];
@@ -229,7 +232,7 @@ mod tests {
         plan.canaries = vec!["toy-ack-before-sync".to_owned()];
         let verdict = run(&plan);
         let root = std::env::temp_dir().join(format!("basalt-bundle-{}", std::process::id()));
-        let bounds = Bounds { runs: 100, until: None };
+        let bounds = ShrinkLimits { runs: 100, until: None };
         let bundle = write_bundle(&root, &plan, &verdict, bounds, &mut |_, _| {}).unwrap();
         let read = |name: &str| fs::read_to_string(bundle.dir.join(name)).unwrap();
         assert_eq!(Plan::from_json(&read("plan.json")).unwrap(), plan);
@@ -239,7 +242,7 @@ mod tests {
         let html = read("space-time.html");
         assert!(html.contains("linearizability") && html.contains("class=\"event\""));
         // With shrinking disabled, the earlier `minimal.json` must be removed.
-        let none = Bounds { runs: 0, until: None };
+        let none = ShrinkLimits { runs: 0, until: None };
         write_bundle(&root, &plan, &verdict, none, &mut |_, _| {}).unwrap();
         assert!(!bundle.dir.join("minimal.json").exists());
         fs::remove_dir_all(root).unwrap();

@@ -6,14 +6,14 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use basalt_core::runtime::Rng;
 use basalt_core::runtime::probe::{self, Canary};
 
-use crate::basalt::{Basalt, Spoken};
-use crate::check::{Calm, Excuses, Failure, judge_history};
-use crate::faults::Struck;
+use crate::basalt::{Basalt, SubjectProtocol};
+use crate::check::{Failure, FaultFreeCheck, Waivers, check_history};
+use crate::faults::FaultCounts;
 use crate::node::Node;
 use crate::plan::Plan;
-use crate::scenario::Abilities;
-use crate::toy::{Clockwork, Quorum};
-use crate::workload::{History, Mix, NoWire, PgWire};
+use crate::scenario::Capabilities;
+use crate::toy::{NoopNode, Quorum};
+use crate::workload::{History, NoWire, PgWire, WorkloadMix};
 use crate::world::{Recorder, World};
 
 include!(concat!(env!("OUT_DIR"), "/marks.rs"));
@@ -28,50 +28,50 @@ pub struct Verdict {
     /// The number of events and effects that crossed the runtime interface.
     pub events: u64,
     /// The number of simulator events that were processed.
-    pub happenings: u64,
+    pub sim_events: u64,
     pub simulated_ns: u64,
     /// The number of client operations that succeeded.
-    pub confirmed: u64,
+    pub acknowledged: u64,
     /// The number of times that each kind of fault took effect.
-    pub struck: Struck,
+    pub coverage: FaultCounts,
     pub history: History,
     /// The event log: timestamped lines that describe faults, phases and failures.
-    pub story: Vec<String>,
+    pub event_log: Vec<String>,
     /// The hit count of each coverage mark that was reached.
     pub marks: std::collections::BTreeMap<&'static str, u64>,
 }
 
 /// The systems that can be tested.
-pub const SUBJECTS: &[Abilities] = &[
-    Abilities {
-        subject: <PgWire as Spoken>::SUBJECT,
-        mix: Mix::Sql,
+pub const SUBJECTS: &[Capabilities] = &[
+    Capabilities {
+        subject: <PgWire as SubjectProtocol>::SUBJECT,
+        mix: WorkloadMix::Sql,
         survives_damage: true,
-        has_members: true,
+        has_membership: true,
     },
-    Abilities {
-        subject: <NoWire as Spoken>::SUBJECT,
-        mix: Mix::Nothing,
+    Capabilities {
+        subject: <NoWire as SubjectProtocol>::SUBJECT,
+        mix: WorkloadMix::Nothing,
         survives_damage: true,
-        has_members: true,
+        has_membership: true,
     },
-    Abilities {
+    Capabilities {
         subject: Quorum::SUBJECT,
-        mix: Mix::Registers,
+        mix: WorkloadMix::Registers,
         survives_damage: false,
-        has_members: false,
+        has_membership: false,
     },
-    Abilities {
-        subject: Clockwork::SUBJECT,
-        mix: Mix::Registers,
+    Capabilities {
+        subject: NoopNode::SUBJECT,
+        mix: WorkloadMix::Registers,
         survives_damage: false,
-        has_members: false,
+        has_membership: false,
     },
 ];
 
 /// Returns the capabilities of the subject called `name`, or `None` if there is no such subject.
-pub fn subject(name: &str) -> Option<Abilities> {
-    SUBJECTS.iter().copied().find(|abilities| abilities.subject == name)
+pub fn subject(name: &str) -> Option<Capabilities> {
+    SUBJECTS.iter().copied().find(|capabilities| capabilities.subject == name)
 }
 
 /// Runs a plan. A panic in the system under test is reported as a failure of the `crash` check.
@@ -82,10 +82,10 @@ pub fn run(plan: &Plan) -> Verdict {
 /// Runs a plan and passes every event and effect to `recorder`.
 pub fn run_recorded<'a>(plan: &'a Plan, recorder: Option<Recorder<'a>>) -> Verdict {
     match plan.subject.as_str() {
-        <PgWire as Spoken>::SUBJECT => run_node::<Basalt<PgWire>>(plan, recorder),
-        <NoWire as Spoken>::SUBJECT => run_node::<Basalt<NoWire>>(plan, recorder),
+        <PgWire as SubjectProtocol>::SUBJECT => run_node::<Basalt<PgWire>>(plan, recorder),
+        <NoWire as SubjectProtocol>::SUBJECT => run_node::<Basalt<NoWire>>(plan, recorder),
         Quorum::SUBJECT => run_node::<Quorum>(plan, recorder),
-        Clockwork::SUBJECT => run_node::<Clockwork>(plan, recorder),
+        NoopNode::SUBJECT => run_node::<NoopNode>(plan, recorder),
         other => panic!("unknown subject {other}"),
     }
 }
@@ -94,12 +94,12 @@ fn run_node<'a, N: Node>(plan: &'a Plan, recorder: Option<Recorder<'a>>) -> Verd
     let planted = plan.canaries.iter().filter_map(|name| Canary::by_name(name)).collect();
     let buggify = plan.buggify.then(|| Rng::from_u64(plan.seed).fork("buggify"));
     probe::begin_run(planted, buggify);
-    quiet_panics();
+    capture_panics();
     // The replay command is needed only if a panic aborts the process.
     if cfg!(panic = "abort") {
-        let of_seed = crate::report::seed_command(plan);
-        RUNNING
-            .set(of_seed.unwrap_or_else(|| "the same command (this plan has no seed)".to_owned()));
+        let by_seed = crate::report::seed_command(plan);
+        REPLAY_COMMAND
+            .set(by_seed.unwrap_or_else(|| "the same command (this plan has no seed)".to_owned()));
     }
     let world = World::<N>::new(plan, recorder);
     let finished = world.run(&last_panic);
@@ -107,30 +107,31 @@ fn run_node<'a, N: Node>(plan: &'a Plan, recorder: Option<Recorder<'a>>) -> Verd
     let marks = probe::marks_reached();
     probe::begin_run(Vec::new(), None);
     // The fault-free check applies only to Basalt, because the toy systems may reject any request.
-    let is_calm = plan.faults.is_empty() && plan.subject == <PgWire as Spoken>::SUBJECT;
-    let calm = is_calm.then(|| Calm::of(plan, finished.buckets_at_rest_ns));
-    let judge = || judge_history(&finished.history, &Excuses::of(plan), calm);
+    let is_fault_free =
+        plan.faults.is_empty() && plan.subject == <PgWire as SubjectProtocol>::SUBJECT;
+    let fault_free = is_fault_free.then(|| FaultFreeCheck::new(plan, finished.last_migration_ns));
+    let check_offline = || check_history(&finished.history, &Waivers::for_plan(plan), fault_free);
     Verdict {
-        failure: finished.failure.clone().or_else(judge),
+        failure: finished.failure.clone().or_else(check_offline),
         trace_hash: finished.trace_hash,
         checkpoints: finished.checkpoints,
         events: finished.events,
-        happenings: finished.happenings,
+        sim_events: finished.sim_events,
         simulated_ns: finished.simulated_ns,
-        confirmed: finished.history.ok_count(),
-        struck: finished.struck,
+        acknowledged: finished.history.ok_count(),
+        coverage: finished.coverage,
         history: finished.history,
-        story: finished.story,
+        event_log: finished.event_log,
         marks,
     }
 }
 
 /// Calls a closure and returns the panic message as an error if it panics. `repeat` is the command
 /// that reproduces the call, which is printed if the panic aborts the process.
-pub(crate) fn guarded<T>(repeat: String, what: impl FnOnce() -> T) -> Result<T, String> {
-    quiet_panics();
-    RUNNING.set(repeat);
-    let done = catch_unwind(AssertUnwindSafe(what));
+pub(crate) fn catch_panic<T>(repeat: String, body: impl FnOnce() -> T) -> Result<T, String> {
+    capture_panics();
+    REPLAY_COMMAND.set(repeat);
+    let done = catch_unwind(AssertUnwindSafe(body));
     IN_RUN.set(false);
     done.map_err(|_| last_panic())
 }
@@ -139,7 +140,7 @@ thread_local! {
     /// The location and message of this thread's last panic.
     static LAST_PANIC: RefCell<Option<String>> = const { RefCell::new(None) };
     /// The command that reproduces this thread's current run.
-    static RUNNING: RefCell<String> = const { RefCell::new(String::new()) };
+    static REPLAY_COMMAND: RefCell<String> = const { RefCell::new(String::new()) };
     /// Whether this thread is running a simulation, so that a panic becomes a check failure.
     static IN_RUN: Cell<bool> = const { Cell::new(false) };
 }
@@ -150,22 +151,22 @@ fn last_panic() -> String {
 
 /// Marks this thread as running a simulation, and installs a panic hook that saves panic messages
 /// instead of printing them.
-fn quiet_panics() {
+fn capture_panics() {
     IN_RUN.set(true);
     static ONCE: std::sync::Once = std::sync::Once::new();
     ONCE.call_once(|| {
-        let usual = std::panic::take_hook();
+        let default_hook = std::panic::take_hook();
         std::panic::set_hook(Box::new(move |info| {
             if IN_RUN.get() {
                 LAST_PANIC.with_borrow_mut(|last| *last = Some(info.to_string()));
                 // No verdict can be returned if panics abort, so report the failure now.
                 if cfg!(panic = "abort") {
-                    let run = RUNNING.with_borrow(String::clone);
+                    let run = REPLAY_COMMAND.with_borrow(String::clone);
                     eprintln!("check crash failed: {info}\nreplay: {run}");
                     std::process::exit(3);
                 }
             } else {
-                usual(info);
+                default_hook(info);
             }
         }));
     });

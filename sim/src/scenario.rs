@@ -30,19 +30,21 @@
 
 use std::collections::BTreeMap;
 
-use basalt_core::consensus::group::GroupTimes;
+use basalt_core::consensus::group::GroupTiming;
 use basalt_core::runtime::Rng;
 
 use crate::faults::budget::shuffle;
-use crate::faults::{Area, Budget, Damage, Kind, cross_shard, leader_transfer, sequences, swarm};
+use crate::faults::{
+    Damage, FaultArea, FaultBudget, FaultKind, cross_shard, leader_transfer, sequences, swarm,
+};
 use crate::plan::{
     ClientPlan, FORMAT, Fault, KEYLESS, MOVES_BUCKETS, Plan, SPREADS_ITEMS, TIGHT_LIMITS,
     TIMEOUT_MS, TIMES_SLOWER, Topology,
 };
 use crate::workload::{
-    Mix, Op, ROWS_OF_SETUP, draw_bank, draw_bulk, draw_bulk_blocks, draw_clients, draw_fill,
-    draw_followers, draw_hot, draw_slow_transactions, draw_transactions, draw_truncations,
-    draw_visitors,
+    Op, SETUP_ROWS, WorkloadMix, add_bulk_transactions, add_followers, add_slow_transactions,
+    add_truncations, generate_bank, generate_bulk, generate_clients, generate_fill, generate_hot,
+    generate_sequence_fk_clients, generate_transactions,
 };
 
 /// A named family of plans, defined by its allowed faults and the shape of its cluster and
@@ -50,9 +52,9 @@ use crate::workload::{
 #[derive(Clone, Copy, Debug)]
 pub struct Scenario {
     pub name: &'static str,
-    pub what: &'static str,
-    areas: &'static [Area],
-    also: &'static [Kind],
+    pub description: &'static str,
+    areas: &'static [FaultArea],
+    extra_kinds: &'static [FaultKind],
     shape: Shape,
 }
 
@@ -70,121 +72,136 @@ enum Shape {
     Membership,
 }
 
-const ALL_AREAS: &[Area] = &[
-    Area::Network,
-    Area::Client,
-    Area::Disk,
-    Area::Files,
-    Area::Clock,
-    Area::Process,
-    Area::Topology,
-    Area::Members,
+const ALL_AREAS: &[FaultArea] = &[
+    FaultArea::Network,
+    FaultArea::Client,
+    FaultArea::Disk,
+    FaultArea::Files,
+    FaultArea::Clock,
+    FaultArea::Process,
+    FaultArea::Topology,
+    FaultArea::Members,
 ];
 
 pub const SCENARIOS: &[Scenario] = &[
     Scenario {
         name: "calm-big",
-        what: "no faults, many operations, every size boundary; a million rows in seeds 77, 177, …",
+        description: "no faults, many operations, every size boundary; a million rows in seeds 77, 177, …",
         areas: &[],
-        also: &[],
+        extra_kinds: &[],
         shape: Shape::Big,
     },
     Scenario {
         name: "bulk",
-        what: "no faults, statements over thousands of rows alongside short ones",
+        description: "no faults, statements over thousands of rows alongside short ones",
         areas: &[],
-        also: &[],
+        extra_kinds: &[],
         shape: Shape::Bulk,
     },
     Scenario {
         name: "storm",
-        what: "two or three hot rows, no think time, the leader isolated every half second",
+        description: "two or three hot rows, no think time, the leader isolated every half second",
         areas: &[],
-        also: &[],
+        extra_kinds: &[],
         shape: Shape::Storm,
     },
     Scenario {
         name: "net",
-        what: "the network and client connections fail, processes die",
-        areas: &[Area::Network, Area::Client],
-        also: &[Kind::ProcessKill, Kind::ProcessPause, Kind::ProcessStop],
+        description: "the network and client connections fail, processes die",
+        areas: &[FaultArea::Network, FaultArea::Client],
+        extra_kinds: &[FaultKind::ProcessKill, FaultKind::ProcessPause, FaultKind::ProcessStop],
         shape: Shape::Any,
     },
     Scenario {
         name: "disk",
-        what: "disks fail, power fails, writes are torn",
-        areas: &[Area::Disk, Area::Files],
-        also: &[
-            Kind::ProcessKill,
-            Kind::ProcessKillIo,
-            Kind::ProcessKillRecovery,
-            Kind::ProcessWiped,
+        description: "disks fail, power fails, writes are torn",
+        areas: &[FaultArea::Disk, FaultArea::Files],
+        extra_kinds: &[
+            FaultKind::ProcessKill,
+            FaultKind::ProcessKillIo,
+            FaultKind::ProcessKillRecovery,
+            FaultKind::ProcessWiped,
         ],
         shape: Shape::Any,
     },
     Scenario {
         name: "clock",
-        what: "clocks drift, jump and stop; processes pause; links are cut or slow",
-        areas: &[Area::Clock],
-        also: &[
-            Kind::ProcessPause,
-            Kind::ProcessSlow,
-            Kind::NetHalves,
-            Kind::NetIsolateLeader,
-            Kind::NetOneWay,
-            Kind::NetDelay,
-            Kind::ProcessKill,
-            Kind::ProcessStop,
+        description: "clocks drift, jump and stop; processes pause; links are cut or slow",
+        areas: &[FaultArea::Clock],
+        extra_kinds: &[
+            FaultKind::ProcessPause,
+            FaultKind::ProcessSlow,
+            FaultKind::NetHalves,
+            FaultKind::NetIsolateLeader,
+            FaultKind::NetOneWay,
+            FaultKind::NetDelay,
+            FaultKind::ProcessKill,
+            FaultKind::ProcessStop,
         ],
         shape: Shape::Any,
     },
     Scenario {
         name: "dc3",
-        what: "three data centers with partitions, outages and high latency",
-        areas: &[Area::Topology, Area::Members],
-        also: &[Kind::NetDelay, Kind::NetDrop, Kind::ProcessKill, Kind::NetOneWay],
+        description: "three data centers with partitions, outages and high latency",
+        areas: &[FaultArea::Topology, FaultArea::Members],
+        extra_kinds: &[
+            FaultKind::NetDelay,
+            FaultKind::NetDrop,
+            FaultKind::ProcessKill,
+            FaultKind::NetOneWay,
+        ],
         shape: Shape::ThreeDcs,
     },
     Scenario {
         name: "everything",
-        what: "all survivable faults",
+        description: "all survivable faults",
         areas: ALL_AREAS,
-        also: &[],
+        extra_kinds: &[],
         shape: Shape::Any,
     },
     Scenario {
         name: "forever",
-        what: "permanent faults: a lost minority, or a one-way or partial partition",
-        areas: &[Area::Network, Area::Process],
-        also: &[],
+        description: "permanent faults: a lost minority, or a one-way or partial partition",
+        areas: &[FaultArea::Network, FaultArea::Process],
+        extra_kinds: &[],
         shape: Shape::Forever,
     },
     Scenario {
         name: "beyond-budget",
-        what: "more faults than a cluster tolerates: it may stop but must stay correct",
-        areas: &[Area::Disk, Area::Process],
-        also: &[],
+        description: "more faults than a cluster tolerates: it may stop but must stay correct",
+        areas: &[FaultArea::Disk, FaultArea::Process],
+        extra_kinds: &[],
         shape: Shape::BeyondBudget,
     },
     Scenario {
         name: "rebalance",
-        what: "buckets move between replica sets while links fail and processes die",
-        areas: &[Area::Network, Area::Client],
-        also: &[Kind::ProcessKill, Kind::ProcessPause, Kind::ProcessStop],
+        description: "buckets move between replica sets while links fail and processes die",
+        areas: &[FaultArea::Network, FaultArea::Client],
+        extra_kinds: &[FaultKind::ProcessKill, FaultKind::ProcessPause, FaultKind::ProcessStop],
         shape: Shape::Rebalance,
     },
     Scenario {
         name: "txn",
-        what: "contended distributed transactions with pauses and crashes at commit steps",
+        description: "contended distributed transactions with pauses and crashes at commit steps",
         areas: &[],
-        also: &[Kind::NetDelay, Kind::NetJitter, Kind::NetIsolateLeader, Kind::DiskLoseUnsynced],
+        extra_kinds: &[
+            FaultKind::NetDelay,
+            FaultKind::NetJitter,
+            FaultKind::NetIsolateLeader,
+            FaultKind::DiskLoseUnsynced,
+        ],
         shape: Shape::Transactions,
     },
     Scenario {
         name: "membership",
-        what: "whole replica sets join and are expelled while links fail and processes die",
+        description: "whole replica sets join and are expelled while links fail and processes die",
         areas: &[],
-        also: &[Kind::NetDelay, Kind::NetHalves, Kind::ProcessKill, Kind::ProcessStop],
+        extra_kinds: &[
+            FaultKind::NetDelay,
+            FaultKind::NetHalves,
+            FaultKind::ProcessKill,
+            FaultKind::ProcessStop,
+        ],
         shape: Shape::Membership,
     },
 ];
@@ -197,14 +214,14 @@ impl Scenario {
 
 /// The workloads and faults that a system under test supports.
 #[derive(Clone, Copy, Debug)]
-pub struct Abilities {
+pub struct Capabilities {
     pub subject: &'static str,
-    pub mix: Mix,
+    pub mix: WorkloadMix,
     /// Whether the system detects corrupted or wiped disks and recovers from them.
     pub survives_damage: bool,
     /// Whether the system supports membership operations: graceful shutdown, expulsion and late
     /// joins.
-    pub has_members: bool,
+    pub has_membership: bool,
 }
 
 /// The `calm-big` seeds for which `seed % FILL_EVERY == FILL_AT` load a million rows into a table.
@@ -224,76 +241,78 @@ const BIGGEST_EVERY: u64 = 12;
 /// This excludes runs in which an instance may lose its data or crash while joining. An empty
 /// instance at a new address does not replace its former identity, so the cluster would wait for
 /// that identity forever.
-const MOVES_EVERY: u64 = 5;
+const NEW_ADDRESS_EVERY: u64 = 5;
 
 /// The inputs shared by the generators for the parts of a plan. Each generator forks `root` under
 /// its own names, so that changing one does not shift the random choices of another.
-struct Draft<'a> {
+struct PlanContext<'a> {
     scenario: &'a Scenario,
-    abilities: Abilities,
+    capabilities: Capabilities,
     topology: &'a Topology,
     chaos_ms: u64,
     root: &'a Rng,
     /// Whether the run loads a million rows into a table.
-    fills: bool,
+    loads_million_rows: bool,
 }
 
 /// Generates the plan for `seed` in `scenario`.
-pub fn plan(scenario: &Scenario, seed: u64, abilities: Abilities) -> Plan {
+pub fn plan(scenario: &Scenario, seed: u64, capabilities: Capabilities) -> Plan {
     let root = &Rng::from_u64(seed).fork(&format!("plan/{}", scenario.name));
-    let topology = &draw_topology(scenario.shape, &mut root.fork("topology"));
+    let topology = &generate_topology(scenario.shape, &mut root.fork("topology"));
     let chaos_ms = match scenario.shape {
         Shape::Big => 20_000,
         Shape::Storm => 4_000,
         Shape::Transactions => root.fork("length").range(4, 8) * 1_000,
         _ => root.fork("length").range(4, 20) * 1_000,
     };
-    let fills =
-        scenario.shape == Shape::Big && abilities.mix == Mix::Sql && seed % FILL_EVERY == FILL_AT;
-    let draft = Draft { scenario, abilities, topology, chaos_ms, root, fills };
-    let (allowed, mut faults) = draw_faults(&draft);
-    let mut clients = draw_all_clients(&draft, !faults.is_empty());
-    let mut limits = draw_limits_for(&draft, &clients, &faults);
-    if abilities.has_members && topology.has_several_sets() && !allowed.is_empty() {
-        faults.extend(draw_faults_of_sets(&draft, &limits));
+    let loads_million_rows = scenario.shape == Shape::Big
+        && capabilities.mix == WorkloadMix::Sql
+        && seed % FILL_EVERY == FILL_AT;
+    let context =
+        PlanContext { scenario, capabilities, topology, chaos_ms, root, loads_million_rows };
+    let (allowed, mut faults) = generate_faults(&context);
+    let mut clients = generate_main_clients(&context, !faults.is_empty());
+    let mut limits = generate_limits(&context, &clients, &faults);
+    if capabilities.has_membership && topology.has_several_sets() && !allowed.is_empty() {
+        faults.extend(generate_cross_shard_faults(&context, &limits));
     }
-    let slow = draw_sequences(&draft, &allowed, &mut faults, &mut limits);
-    if abilities.mix == Mix::Sql && !fills {
-        let others = draw_others(&draft, slow, clients.len());
+    let slow = generate_sequences(&context, &allowed, &mut faults, &mut limits);
+    if capabilities.mix == WorkloadMix::Sql && !loads_million_rows {
+        let others = generate_extra_clients(&context, slow, clients.len());
         // Raise the connection limit to make room for the additional clients.
-        limits.entry("connections".to_owned()).and_modify(|most| *most += others.len() as u64);
+        limits.entry("connections".to_owned()).and_modify(|max| *max += others.len() as u64);
         clients.extend(others);
     }
     let core = match scenario.shape {
         // A plan with a slow link heals fully, because a snapshot transfer over that link would
         // take minutes.
-        Shape::Any | Shape::ThreeDcs if abilities.has_members && slow.is_none() => {
-            draw_core(topology, &faults, &mut root.fork("core"))
+        Shape::Any | Shape::ThreeDcs if capabilities.has_membership && slow.is_none() => {
+            generate_core(topology, &faults, &mut root.fork("core"))
         }
         _ => Vec::new(),
     };
     let founder_is_told_of_nobody =
-        abilities.has_members && root.fork("founder").below(FOUNDER_ALONE_EVERY) == 0;
+        capabilities.has_membership && root.fork("founder").below(FOUNDER_ALONE_EVERY) == 0;
     let mut knobs = root.fork("knobs");
     // Enable `buggify!` in most storm runs, which look for partly logged transactions, because
     // small transactions are split only at `buggify!` sites.
-    let takes_rare_ways = (knobs.below(4) == 0) != (scenario.shape == Shape::Storm);
+    let wants_buggify = (knobs.below(4) == 0) != (scenario.shape == Shape::Storm);
     // `buggify!` also spills tiny sorts to disk, which would always fail on a permanently full
     // disk.
     let stays_full = |fault: &Fault| {
-        fault.kind == Kind::DiskFull && (fault.for_ms.is_none() || !core.is_empty())
+        fault.kind == FaultKind::DiskFull && (fault.for_ms.is_none() || !core.is_empty())
     };
-    let buggify = takes_rare_ways && !faults.iter().any(stays_full);
-    let is_spread = topology.has_several_sets();
+    let buggify = wants_buggify && !faults.iter().any(stays_full);
+    let is_sharded = topology.has_several_sets();
     Plan {
         format: FORMAT,
         seed,
         scenario: scenario.name.to_owned(),
-        subject: abilities.subject.to_owned(),
+        subject: capabilities.subject.to_owned(),
         chaos_ms,
         // Allow more time for large or distributed workloads, because distant clients may still
         // have most of their operations left.
-        heal_ms: if matches!(scenario.shape, Shape::Big) || is_spread { 240_000 } else { 60_000 },
+        heal_ms: if matches!(scenario.shape, Shape::Big) || is_sharded { 240_000 } else { 60_000 },
         clients,
         limits,
         topology: topology.clone(),
@@ -309,19 +328,19 @@ pub fn plan(scenario: &Scenario, seed: u64, abilities: Abilities) -> Plan {
 
 /// Returns the fault kinds that the scenario allows and the generated faults. Cross-shard faults
 /// and most scripted sequences are added separately.
-fn draw_faults(draft: &Draft<'_>) -> (Vec<Kind>, Vec<Fault>) {
-    let Draft { scenario, abilities, topology, chaos_ms, root, .. } = *draft;
+fn generate_faults(context: &PlanContext<'_>) -> (Vec<FaultKind>, Vec<Fault>) {
+    let PlanContext { scenario, capabilities, topology, chaos_ms, root, .. } = *context;
     let beyond = scenario.shape == Shape::BeyondBudget;
     let mut rng = root.fork("faults");
-    let budget = Budget::draw(topology, beyond, &mut rng);
-    let lies = beyond && root.fork("lies").below(4) == 0;
-    let allowed = allowed_kinds(scenario, abilities, lies);
+    let budget = FaultBudget::generate(topology, beyond, &mut rng);
+    let undetectable = beyond && root.fork("lies").below(4) == 0;
+    let allowed = allowed_kinds(scenario, capabilities, undetectable);
     let rate_per_second = rng.range(1, 4);
-    let draw = swarm::Swarm { allowed: &allowed, chaos_ms, rate_per_second };
+    let draw = swarm::SwarmConfig { allowed: &allowed, chaos_ms, rate_per_second };
     let mut faults = if allowed.is_empty() {
         Vec::new()
     } else {
-        swarm::draw(draw, topology, &budget, &mut rng)
+        swarm::generate(draw, topology, &budget, &mut rng)
     };
     if scenario.shape == Shape::Storm {
         faults = sequences::storm(chaos_ms, &mut rng);
@@ -331,21 +350,27 @@ fn draw_faults(draft: &Draft<'_>) -> (Vec<Kind>, Vec<Fault>) {
     }
     let keeps_copies = faults.iter().all(|fault| fault.kind.damage() == Damage::None);
     let joins = scenario.shape == Shape::Membership
-        || faults.iter().any(|fault| fault.kind == Kind::LateJoin);
-    if abilities.has_members && keeps_copies && !joins && root.fork("moves").below(MOVES_EVERY) == 0
+        || faults.iter().any(|fault| fault.kind == FaultKind::LateJoin);
+    if capabilities.has_membership
+        && keeps_copies
+        && !joins
+        && root.fork("moves").below(NEW_ADDRESS_EVERY) == 0
     {
-        let killed = faults.iter_mut().filter(|fault| fault.kind == Kind::ProcessKill);
-        killed.for_each(|fault| fault.kind = Kind::ProcessMoved);
+        let killed = faults.iter_mut().filter(|fault| fault.kind == FaultKind::ProcessKill);
+        killed.for_each(|fault| fault.kind = FaultKind::ProcessMoved);
     }
     (allowed, faults)
 }
 
 /// Generates the faults that need several replica sets: migrations or membership changes, crash
 /// points and partitions.
-fn draw_faults_of_sets(draft: &Draft<'_>, limits: &BTreeMap<String, u64>) -> Vec<Fault> {
-    let Draft { scenario, topology, chaos_ms, root, .. } = *draft;
+fn generate_cross_shard_faults(
+    context: &PlanContext<'_>,
+    limits: &BTreeMap<String, u64>,
+) -> Vec<Fault> {
+    let PlanContext { scenario, topology, chaos_ms, root, .. } = *context;
     let (moves_gap_ms, steps_gap_ms) = match scenario.shape {
-        Shape::Transactions if has_restless_buckets(draft) => (100, 4_000),
+        Shape::Transactions if has_continuous_migrations(context) => (100, 4_000),
         Shape::Transactions => (500, 700),
         _ => (2_000, 4_000),
     };
@@ -355,28 +380,34 @@ fn draw_faults_of_sets(draft: &Draft<'_>, limits: &BTreeMap<String, u64>) -> Vec
         let may_leave = !limits.contains_key("memory_bytes");
         cross_shard::joins_or_leaves(topology, may_leave, chaos_ms, &mut root.fork("members"))
     } else {
-        cross_shard::moves(moves_gap_ms, chaos_ms, &mut root.fork("bucket moves"))
+        cross_shard::migrations(moves_gap_ms, chaos_ms, &mut root.fork("bucket moves"))
     };
-    faults.extend(cross_shard::steps(topology, steps_gap_ms, chaos_ms, &mut root.fork("steps")));
+    faults.extend(cross_shard::crash_points(
+        topology,
+        steps_gap_ms,
+        chaos_ms,
+        &mut root.fork("steps"),
+    ));
     // Only a quarter of the seeds get these partitions, because few transactions commit during one.
     let mut rng = root.fork("cuts");
     if rng.below(4) == 0 {
-        faults.extend(cross_shard::cuts(topology, chaos_ms, &mut rng));
+        faults.extend(cross_shard::partitions(topology, chaos_ms, &mut rng));
     }
     faults
 }
 
 /// Returns whether buckets migrate continuously, as in a third of the `txn` seeds. These runs omit
 /// the bank workload, because its snapshots would block migrations.
-fn has_restless_buckets(draft: &Draft<'_>) -> bool {
-    draft.scenario.shape == Shape::Transactions && draft.root.fork("restless").below(3) == 0
+fn has_continuous_migrations(context: &PlanContext<'_>) -> bool {
+    context.scenario.shape == Shape::Transactions && context.root.fork("restless").below(3) == 0
 }
 
 /// Generates the main workload clients and the bulk clients.
-fn draw_all_clients(draft: &Draft<'_>, has_faults: bool) -> Vec<ClientPlan> {
-    let Draft { scenario, abilities, topology, chaos_ms, root, fills } = *draft;
-    if fills {
-        return draw_fill(FILL_CLIENTS, chaos_ms, topology, &mut root.fork("fill"));
+fn generate_main_clients(context: &PlanContext<'_>, has_faults: bool) -> Vec<ClientPlan> {
+    let PlanContext { scenario, capabilities, topology, chaos_ms, root, loads_million_rows } =
+        *context;
+    if loads_million_rows {
+        return generate_fill(FILL_CLIENTS, chaos_ms, topology, &mut root.fork("fill"));
     }
     let mut rng = root.fork("clients");
     let (count, ops) = match scenario.shape {
@@ -386,21 +417,23 @@ fn draw_all_clients(draft: &Draft<'_>, has_faults: bool) -> Vec<ClientPlan> {
         _ => (rng.range(1, 8) as u16, rng.range(20, 150)),
     };
     let mut clients = match scenario.shape {
-        Shape::Storm => draw_hot(abilities.mix, count, ops, &mut rng),
-        Shape::Transactions if has_restless_buckets(draft) && abilities.mix == Mix::Sql => {
+        Shape::Storm => generate_hot(capabilities.mix, count, ops, &mut rng),
+        Shape::Transactions
+            if has_continuous_migrations(context) && capabilities.mix == WorkloadMix::Sql =>
+        {
             Vec::new()
         }
-        Shape::Transactions => draw_bank(abilities.mix, chaos_ms, topology, &mut rng),
-        _ => draw_clients(abilities.mix, count, ops, chaos_ms, topology, &mut rng),
+        Shape::Transactions => generate_bank(capabilities.mix, chaos_ms, topology, &mut rng),
+        _ => generate_clients(capabilities.mix, count, ops, chaos_ms, topology, &mut rng),
     };
-    if abilities.mix != Mix::Sql {
+    if capabilities.mix != WorkloadMix::Sql {
         return clients;
     }
     if topology.has_several_sets() {
-        draw_truncations(&mut clients, &mut root.fork("truncations"));
+        add_truncations(&mut clients, &mut root.fork("truncations"));
     }
     if has_faults {
-        draw_followers(&mut clients, &mut root.fork("followers"));
+        add_followers(&mut clients, &mut root.fork("followers"));
     }
     let mut rng = root.fork("bulk");
     if matches!(scenario.shape, Shape::Bulk | Shape::Transactions) || rng.below(BULK_EVERY) == 0 {
@@ -411,8 +444,8 @@ fn draw_all_clients(draft: &Draft<'_>, has_faults: bool) -> Vec<ClientPlan> {
             Shape::Transactions => 160,
             _ => BULK_ROWS / 4,
         };
-        let mut bulk = draw_bulk(rows, chaos_ms, topology, &mut rng);
-        draw_bulk_blocks(&mut bulk, &mut root.fork("bulk blocks"));
+        let mut bulk = generate_bulk(rows, chaos_ms, topology, &mut rng);
+        add_bulk_transactions(&mut bulk, &mut root.fork("bulk blocks"));
         clients.extend(bulk);
     }
     clients
@@ -420,15 +453,15 @@ fn draw_all_clients(draft: &Draft<'_>, has_faults: bool) -> Vec<ClientPlan> {
 
 /// Generates [`Plan::limits`]: instance limits and workload options that suit the given clients and
 /// faults.
-fn draw_limits_for(
-    draft: &Draft<'_>,
+fn generate_limits(
+    context: &PlanContext<'_>,
     clients: &[ClientPlan],
     faults: &[Fault],
 ) -> BTreeMap<String, u64> {
-    let Draft { scenario, abilities, topology, root, fills, .. } = *draft;
-    let mut limits = draw_limits(topology, &mut root.fork("limits"));
-    limits.extend(draw_slowness(&mut root.fork("slowness")));
-    if abilities.mix == Mix::Sql && !fills {
+    let PlanContext { scenario, capabilities, topology, root, loads_million_rows, .. } = *context;
+    let mut limits = generate_base_limits(topology, &mut root.fork("limits"));
+    limits.extend(generate_cpu_slowdown(&mut root.fork("slowness")));
+    if capabilities.mix == WorkloadMix::Sql && !loads_million_rows {
         let mut rng = root.fork("sessions");
         let one_in = |n: u64, rng: &mut Rng| rng.below(n) == 0;
         let keyless = one_in(4, &mut rng).then(|| (KEYLESS.to_owned(), 1));
@@ -440,50 +473,51 @@ fn draw_limits_for(
     if faults.iter().any(|fault| NEED_SMALL_FILES.contains(&fault.kind)) {
         limits.extend(small_files());
     }
-    if fills {
-        limits.retain(|name, _| !SIZES.contains(&name.as_str()));
+    if loads_million_rows {
+        limits.retain(|name, _| !SIZE_LIMITS.contains(&name.as_str()));
         limits.extend(large_files());
     } else {
-        fit_snapshots(&mut limits, rows_at_most(clients));
-        limits.extend(draw_slices(clients, &mut root.fork("slices")));
-        limits.extend(draw_tightness(clients, &mut root.fork("tightness")));
+        scale_snapshot_limits(&mut limits, max_rows(clients));
+        limits.extend(generate_slice_limit(clients, &mut root.fork("slices")));
+        limits.extend(generate_tight_limit(clients, &mut root.fork("tightness")));
     }
     if matches!(scenario.shape, Shape::Rebalance | Shape::Membership) {
         limits.insert(MOVES_BUCKETS.to_owned(), 1);
     }
-    limits.extend(draw_connections(topology, clients, &mut root.fork("connections")));
+    limits.extend(generate_connection_limit(topology, clients, &mut root.fork("connections")));
     limits
 }
 
 /// Adds a scripted fault sequence in some seeds. Returns the instance that the sequence puts behind
 /// a slow link, if any.
-fn draw_sequences(
-    draft: &Draft<'_>,
-    allowed: &[Kind],
+fn generate_sequences(
+    context: &PlanContext<'_>,
+    allowed: &[FaultKind],
     faults: &mut Vec<Fault>,
     limits: &mut BTreeMap<String, u64>,
 ) -> Option<u16> {
-    let Draft { abilities, topology, chaos_ms, root, .. } = *draft;
+    let PlanContext { capabilities, topology, chaos_ms, root, .. } = *context;
     let mut rng = root.fork("hand-overs");
     // Skip scenarios that depend on their own faults, because a sequence may replace all other
     // faults.
-    let has_own = matches!(draft.scenario.shape, Shape::Transactions | Shape::Membership);
-    let may_hand_over = abilities.has_members && allowed.contains(&Kind::NetDelay) && !has_own;
-    if !may_hand_over || topology.copies() <= 2 || rng.below(SEQUENCES_EVERY) != 0 {
+    let has_own = matches!(context.scenario.shape, Shape::Transactions | Shape::Membership);
+    let may_hand_over =
+        capabilities.has_membership && allowed.contains(&FaultKind::NetDelay) && !has_own;
+    if !may_hand_over || topology.replica_set_size() <= 2 || rng.below(SEQUENCES_EVERY) != 0 {
         return None;
     }
     let election_ms = election_ms(limits);
     let mut slow = None;
     let sequence = match rng.below(4) {
         0 | 1 => {
-            let drawn = leader_transfer::draw(topology, election_ms, chaos_ms, &mut rng);
-            slow = drawn.as_ref().map(|(node, _)| *node);
-            drawn.map(|(_, faults)| faults).unwrap_or_default()
+            let selected = leader_transfer::generate(topology, election_ms, chaos_ms, &mut rng);
+            slow = selected.as_ref().map(|(node, _)| *node);
+            selected.map(|(_, faults)| faults).unwrap_or_default()
         }
         2 => sequences::stale_lease(topology, election_ms, chaos_ms, &mut rng),
         _ => {
             limits.extend(small_files());
-            sequences::cut_off(topology, chaos_ms, &mut rng)
+            sequences::long_outage(topology, chaos_ms, &mut rng)
         }
     };
     // Drop the random faults in half of the seeds, because they usually disrupt the sequence.
@@ -496,46 +530,61 @@ fn draw_sequences(
 
 /// Generates the clients for multi-statement transactions, sequences and foreign keys. `first` is
 /// the number of existing clients, and `slow` is the instance behind a slow link, if any.
-fn draw_others(draft: &Draft<'_>, slow: Option<u16>, first: usize) -> Vec<ClientPlan> {
-    let Draft { topology, chaos_ms, root, .. } = *draft;
+fn generate_extra_clients(
+    context: &PlanContext<'_>,
+    slow: Option<u16>,
+    first: usize,
+) -> Vec<ClientPlan> {
+    let PlanContext { topology, chaos_ms, root, .. } = *context;
     let mut rng = root.fork("transactions");
-    let mut others = draw_transactions(slow.is_some(), chaos_ms, topology, &mut rng);
-    if slow.is_some() || draft.scenario.shape == Shape::Transactions {
-        draw_slow_transactions(&mut others, &mut root.fork("slow transactions"));
+    let mut others = generate_transactions(slow.is_some(), chaos_ms, topology, &mut rng);
+    if slow.is_some() || context.scenario.shape == Shape::Transactions {
+        add_slow_transactions(&mut others, &mut root.fork("slow transactions"));
     }
     if slow.is_some() {
         // Keep these clients busy, so that they have open transactions when leadership changes.
         for client in &mut others {
             client.stays_on = slow;
-            client.think_us /= BUSY;
+            client.think_us /= THINK_TIME_DIVISOR;
         }
     }
     let first = (first + others.len()) as u16;
-    others.extend(draw_visitors(first, chaos_ms, topology, &mut root.fork("visitors")));
+    others.extend(generate_sequence_fk_clients(
+        first,
+        chaos_ms,
+        topology,
+        &mut root.fork("visitors"),
+    ));
     others
 }
 
 /// The factor by which think time is reduced for clients behind a slow link.
-const BUSY: u64 = 10;
+const THINK_TIME_DIVISOR: u64 = 10;
 
-fn allowed_kinds(scenario: &Scenario, abilities: Abilities, lies: bool) -> Vec<Kind> {
-    let mut kinds = [swarm::survivable(scenario.areas), scenario.also.to_vec()].concat();
-    if lies {
-        kinds.extend(Kind::ALL.iter().filter(|kind| kind.damage() == Damage::BeyondBudget));
+fn allowed_kinds(
+    scenario: &Scenario,
+    capabilities: Capabilities,
+    undetectable: bool,
+) -> Vec<FaultKind> {
+    let mut kinds = [swarm::survivable(scenario.areas), scenario.extra_kinds.to_vec()].concat();
+    if undetectable {
+        kinds.extend(FaultKind::ALL.iter().filter(|kind| kind.damage() == Damage::BeyondBudget));
     }
     kinds.sort();
     kinds.dedup();
     kinds.retain(|kind| match kind {
         // A wiped instance leaves a permanently dead voter behind, which would exceed the budget of
         // this scenario.
-        Kind::ProcessWiped if scenario.shape == Shape::Forever => false,
-        Kind::ProcessStop | Kind::Expel | Kind::LateJoin => abilities.has_members,
-        _ => abilities.survives_damage || kind.damage() == Damage::None,
+        FaultKind::ProcessWiped if scenario.shape == Shape::Forever => false,
+        FaultKind::ProcessStop | FaultKind::Expel | FaultKind::LateJoin => {
+            capabilities.has_membership
+        }
+        _ => capabilities.survives_damage || kind.damage() == Damage::None,
     });
     kinds
 }
 
-fn draw_topology(shape: Shape, rng: &mut Rng) -> Topology {
+fn generate_topology(shape: Shape, rng: &mut Rng) -> Topology {
     let mut beyond = rng.fork("beyond the factor");
     let count = match shape {
         Shape::ThreeDcs => [3, 5][rng.below(2) as usize],
@@ -544,7 +593,7 @@ fn draw_topology(shape: Shape, rng: &mut Rng) -> Topology {
         Shape::Storm => 3,
         _ => [1, 2, 3, 3, 3, 4, 5][rng.below(7) as usize],
     };
-    let (count, factor) = more_than_the_factor(shape, &mut beyond).unwrap_or((count, count));
+    let (count, factor) = choose_sharded_topology(shape, &mut beyond).unwrap_or((count, count));
     let dcs = match shape {
         Shape::ThreeDcs => 3,
         Shape::Storm => 1,
@@ -576,7 +625,7 @@ const SEVERAL_SETS: &[(usize, usize)] =
 /// Picks an instance count and a replication factor that yield several replica sets, or returns
 /// `None` for a single replica set. The cross-shard scenarios always get several, and most others
 /// do in a quarter of the seeds.
-fn more_than_the_factor(shape: Shape, rng: &mut Rng) -> Option<(usize, usize)> {
+fn choose_sharded_topology(shape: Shape, rng: &mut Rng) -> Option<(usize, usize)> {
     let all: &[(usize, usize)] = match shape {
         // Two replica sets, each with one member per data center.
         Shape::ThreeDcs => &[(6, 3)],
@@ -593,21 +642,21 @@ fn more_than_the_factor(shape: Shape, rng: &mut Rng) -> Option<(usize, usize)> {
 }
 
 /// The minimum ratio of the election timeout to the largest one-way latency.
-const ONE_WAYS_IN_ELECTION: u64 = 8;
+const ELECTION_LATENCY_RATIO: u64 = 8;
 
 /// One in this many seeds with network delays gets a scripted fault sequence.
 const SEQUENCES_EVERY: u64 = 3;
 
 fn election_ms(limits: &BTreeMap<String, u64>) -> u64 {
-    let usual = GroupTimes::default();
-    let tick_ms = limits.get("tick_ms").copied().unwrap_or(usual.tick.as_millis() as u64);
-    tick_ms * limits.get("election_ticks").copied().unwrap_or(usual.election_ticks as u64)
+    let default = GroupTiming::default();
+    let tick_ms = limits.get("tick_ms").copied().unwrap_or(default.tick.as_millis() as u64);
+    tick_ms * limits.get("election_ticks").copied().unwrap_or(default.election_ticks as u64)
 }
 
 /// Generates size limits and timeouts far below the production values, so that short runs reach
 /// their boundaries. Each keeps its default in a third of the seeds, except where the default would
 /// only slow the run down.
-fn draw_limits(topology: &Topology, rng: &mut Rng) -> BTreeMap<String, u64> {
+fn generate_base_limits(topology: &Topology, rng: &mut Rng) -> BTreeMap<String, u64> {
     let ranges = [
         ("wal_segment_bytes", 16 << 10, 1 << 20),
         ("log_before_snapshot_bytes", 8 << 10, 4 << 20),
@@ -625,18 +674,18 @@ fn draw_limits(topology: &Topology, rng: &mut Rng) -> BTreeMap<String, u64> {
             limits.insert(name.to_owned(), value);
         }
     }
-    let usual = GroupTimes::default();
-    let ticks = limits.get("election_ticks").copied().unwrap_or(usual.election_ticks as u64);
+    let default = GroupTiming::default();
+    let ticks = limits.get("election_ticks").copied().unwrap_or(default.election_ticks as u64);
     // Send 3 to 8 heartbeats per election timeout, because more would only slow the run down.
     limits.insert("heartbeat_ticks".to_owned(), (ticks / rng.range(3, 8)).max(1));
     // The election timeout must be much longer than a round trip, or no leader could keep its
     // lease.
     let one_way_us = topology.latency_us.iter().flatten().max().copied().unwrap_or(0);
-    let tick_ms = limits.get("tick_ms").copied().unwrap_or(usual.tick.as_millis() as u64);
-    if tick_ms * ticks * 1_000 < one_way_us * ONE_WAYS_IN_ELECTION {
+    let tick_ms = limits.get("tick_ms").copied().unwrap_or(default.tick.as_millis() as u64);
+    if tick_ms * ticks * 1_000 < one_way_us * ELECTION_LATENCY_RATIO {
         limits.insert(
             "tick_ms".to_owned(),
-            (one_way_us * ONE_WAYS_IN_ELECTION).div_ceil(ticks * 1_000),
+            (one_way_us * ELECTION_LATENCY_RATIO).div_ceil(ticks * 1_000),
         );
     }
     limits
@@ -644,12 +693,12 @@ fn draw_limits(topology: &Topology, rng: &mut Rng) -> BTreeMap<String, u64> {
 
 /// The faults that have an effect only during WAL segment rotation or a snapshot write. Plans with
 /// these faults use small files, so that both happen often.
-const NEED_SMALL_FILES: &[Kind] = &[
-    Kind::DiskReorder,
-    Kind::FileLostRename,
-    Kind::FileLostEntry,
-    Kind::FileTruncatedTail,
-    Kind::FileZeroTail,
+const NEED_SMALL_FILES: &[FaultKind] = &[
+    FaultKind::DiskReorder,
+    FaultKind::FileLostRename,
+    FaultKind::FileLostEntry,
+    FaultKind::FileTruncatedTail,
+    FaultKind::FileZeroTail,
 ];
 
 fn small_files() -> [(String, u64); 2] {
@@ -658,7 +707,8 @@ fn small_files() -> [(String, u64); 2] {
 }
 
 /// The size limits whose random values are discarded in runs that load a million rows.
-const SIZES: &[&str] = &["wal_segment_bytes", "log_before_snapshot_bytes", "snapshot_chunk_bytes"];
+const SIZE_LIMITS: &[&str] =
+    &["wal_segment_bytes", "log_before_snapshot_bytes", "snapshot_chunk_bytes"];
 
 /// Returns the WAL limits for runs that load a million rows. With the default of 128 MiB, such a
 /// run would never take a snapshot.
@@ -678,13 +728,13 @@ const SNAPSHOTS_PER_TABLE: u64 = 4;
 const ROW_BYTES: u64 = 64;
 
 /// Returns an upper bound on the number of rows in any table.
-fn rows_at_most(clients: &[ClientPlan]) -> u64 {
+fn max_rows(clients: &[ClientPlan]) -> u64 {
     let ops = clients.iter().flat_map(|client| &client.ops);
-    ROWS_OF_SETUP + ops.map(|op| op.rows_added()).sum::<u64>()
+    SETUP_ROWS + ops.map(|op| op.rows_added()).sum::<u64>()
 }
 
 /// Raises the snapshot chunk size and the snapshot interval to suit a table of `rows` rows.
-fn fit_snapshots(limits: &mut BTreeMap<String, u64>, rows: u64) {
+fn scale_snapshot_limits(limits: &mut BTreeMap<String, u64>, rows: u64) {
     if let Some(chunk) = limits.get_mut("snapshot_chunk_bytes") {
         *chunk = (*chunk).max(rows * ROW_BYTES / CHUNKS_MAX);
     }
@@ -695,26 +745,26 @@ fn fit_snapshots(limits: &mut BTreeMap<String, u64>, rows: u64) {
 
 /// Generates a small `slice_rows` limit, so that statements and index builds yield every few rows.
 /// This applies to a third of the seeds, or half of those with schema changes.
-fn draw_slices(clients: &[ClientPlan], rng: &mut Rng) -> Option<(String, u64)> {
+fn generate_slice_limit(clients: &[ClientPlan], rng: &mut Rng) -> Option<(String, u64)> {
     let mut ops = clients.iter().flat_map(|client| &client.ops);
     let has_changes = ops.any(|op| matches!(op, Op::Schema { .. }));
-    let least = rows_at_most(clients).div_ceil(SLICES_MAX);
-    let drawn = rng.below(if has_changes { 2 } else { 3 }) == 0;
+    let min = max_rows(clients).div_ceil(SLICES_MAX);
+    let selected = rng.below(if has_changes { 2 } else { 3 }) == 0;
     // Use at least 2, because a sorted row counts twice and one-row slices would make the final
     // reads time out.
-    drawn.then(|| ("slice_rows".to_owned(), rng.range(least, least * 8).max(2)))
+    selected.then(|| ("slice_rows".to_owned(), rng.range(min, min * 8).max(2)))
 }
 
 /// Generates a connection limit that may be below the number of clients, in half of the seeds. Any
 /// two instances can accept all clients, so a rejected client can always connect elsewhere.
-fn draw_connections(
+fn generate_connection_limit(
     topology: &Topology,
     clients: &[ClientPlan],
     rng: &mut Rng,
 ) -> Option<(String, u64)> {
     let all: u64 = clients.iter().map(|client| 1 + u64::from(client.followers)).sum();
-    let drawn = rng.below(2) == 0 && topology.nodes.len() > 2;
-    drawn.then(|| ("connections".to_owned(), rng.range(all / 2 + 2, all + 2)))
+    let selected = rng.below(2) == 0 && topology.nodes.len() > 2;
+    selected.then(|| ("connections".to_owned(), rng.range(all / 2 + 2, all + 2)))
 }
 
 /// The memory that the tables use after setup, in bytes. `ROW_MEMORY` is the memory per added row,
@@ -724,7 +774,7 @@ const ROW_MEMORY: u64 = 230;
 
 /// Generates one low resource limit in an eighth of the seeds: for row memory, unreplicated writes,
 /// message size or statement memory. The limit is always high enough for setup to succeed.
-fn draw_tightness(clients: &[ClientPlan], rng: &mut Rng) -> Option<(String, u64)> {
+fn generate_tight_limit(clients: &[ClientPlan], rng: &mut Rng) -> Option<(String, u64)> {
     if rng.below(8) != 0 {
         return None;
     }
@@ -733,8 +783,8 @@ fn draw_tightness(clients: &[ClientPlan], rng: &mut Rng) -> Option<(String, u64)
         "memory_bytes" => {
             let ops = clients.iter().flat_map(|client| &client.ops);
             let added: u64 = ops.map(|op| op.rows_added() * ROW_MEMORY + op.text_bytes()).sum();
-            let most = added / rng.range(1, 8);
-            SETUP_MEMORY + rng.below(most + 1)
+            let max = added / rng.range(1, 8);
+            SETUP_MEMORY + rng.below(max + 1)
         }
         "uncommitted_bytes" => rng.range(512, 8 << 10),
         "message_bytes" => rng.range(4 << 10, 64 << 10),
@@ -758,9 +808,9 @@ const HUGE_ROWS: u64 = 24_000;
 const SLOW_EVERY: u64 = 4;
 const TIMES_SLOWER_MAX: u64 = 6;
 
-fn draw_slowness(rng: &mut Rng) -> Option<(String, u64)> {
-    let drawn = rng.below(SLOW_EVERY) == 0;
-    drawn.then(|| (TIMES_SLOWER.to_owned(), rng.range(2, TIMES_SLOWER_MAX)))
+fn generate_cpu_slowdown(rng: &mut Rng) -> Option<(String, u64)> {
+    let selected = rng.below(SLOW_EVERY) == 0;
+    selected.then(|| (TIMES_SLOWER.to_owned(), rng.range(2, TIMES_SLOWER_MAX)))
 }
 
 /// In one in this many seeds, only a quorum of the instances is healed.
@@ -769,12 +819,12 @@ const CORE_EVERY: u64 = 3;
 /// Generates [`Plan::core`], the order in which instances are chosen for partial healing. Returns
 /// an empty list if the whole cluster heals, which is always the case with a permanent fault or
 /// fewer than three instances.
-fn draw_core(topology: &Topology, faults: &[Fault], rng: &mut Rng) -> Vec<u16> {
+fn generate_core(topology: &Topology, faults: &[Fault], rng: &mut Rng) -> Vec<u16> {
     let mut order: Vec<u16> = (0..topology.nodes.len() as u16).collect();
     shuffle(&mut order, rng);
-    let drawn = rng.below(CORE_EVERY) == 0;
+    let selected = rng.below(CORE_EVERY) == 0;
     let fits = order.len() >= 3 && !faults.is_empty();
-    if drawn && fits && faults.iter().all(|fault| fault.for_ms.is_some()) {
+    if selected && fits && faults.iter().all(|fault| fault.for_ms.is_some()) {
         order
     } else {
         Vec::new()
@@ -786,34 +836,34 @@ fn draw_core(topology: &Topology, faults: &[Fault], rng: &mut Rng) -> Vec<u16> {
 /// all instances keep running under a partial partition.
 fn permanent_fault(
     topology: &Topology,
-    budget: &Budget,
+    budget: &FaultBudget,
     chaos_ms: u64,
     rng: &mut Rng,
 ) -> Option<Fault> {
     let mut all: Vec<u16> = (0..topology.nodes.len() as u16).collect();
-    let budgeted = budget.candidates(Kind::PermanentLoss, topology);
+    let budgeted = budget.candidates(FaultKind::PermanentLoss, topology);
     let mut victims = budgeted.clone();
     victims.truncate(rng.range(1, (victims.len() as u64).max(1)) as usize);
     let rest: Vec<u16> = all.iter().copied().filter(|node| !victims.contains(node)).collect();
     shuffle(&mut all, rng);
     let mut dcs = (0..topology.dcs()).map(|dc| topology.in_dc(dc).collect::<Vec<u16>>());
-    let dark = dcs.find(|nodes| nodes.iter().all(|node| budgeted.contains(node)));
+    let outage_dc = dcs.find(|nodes| nodes.iter().all(|node| budgeted.contains(node)));
     let (kind, nodes, peers) = match rng.below(10) {
-        0 => (Kind::PermanentLoss, victims, Vec::new()),
+        0 => (FaultKind::PermanentLoss, victims, Vec::new()),
         // The victims can receive but not send, or (next arm) send but not receive.
-        1 => (Kind::NetOneWay, victims, rest),
-        2 => (Kind::NetOneWay, rest, victims),
-        3 => (Kind::NetHalves, victims, rest),
+        1 => (FaultKind::NetOneWay, victims, rest),
+        2 => (FaultKind::NetOneWay, rest, victims),
+        3 => (FaultKind::NetHalves, victims, rest),
         // The victims can send to only one of the other instances.
-        4 => (Kind::NetOneWay, victims, rest[1..].to_vec()),
-        5 => (Kind::NetBridge, all, Vec::new()),
-        6 => (Kind::NetRing, all, Vec::new()),
-        7 => (Kind::DcPowerLoss, dark.unwrap_or(victims), Vec::new()),
-        8 => (Kind::DiskFull, victims, Vec::new()),
-        _ => (Kind::DiskSlow, victims, Vec::new()),
+        4 => (FaultKind::NetOneWay, victims, rest[1..].to_vec()),
+        5 => (FaultKind::NetBridge, all, Vec::new()),
+        6 => (FaultKind::NetRing, all, Vec::new()),
+        7 => (FaultKind::DcPowerLoss, outage_dc.unwrap_or(victims), Vec::new()),
+        8 => (FaultKind::DiskFull, victims, Vec::new()),
+        _ => (FaultKind::DiskSlow, victims, Vec::new()),
     };
     let at_ms = rng.below(chaos_ms);
-    let amount = if kind == Kind::DiskSlow { rng.range(20, 200) } else { 1 };
+    let amount = if kind == FaultKind::DiskSlow { rng.range(20, 200) } else { 1 };
     Some(Fault { kind, at_ms, for_ms: None, nodes, peers, amount })
 }
 
@@ -822,38 +872,38 @@ mod tests {
     use super::*;
     use crate::plan::Plan;
 
-    const ABILITIES: Abilities = Abilities {
+    const CAPABILITIES: Capabilities = Capabilities {
         subject: "toy-quorum",
-        mix: Mix::Sql,
+        mix: WorkloadMix::Sql,
         survives_damage: true,
-        has_members: true,
+        has_membership: true,
     };
 
     #[test]
-    fn a_seed_gives_the_same_plan_and_a_plan_survives_json() {
+    fn plans_are_deterministic_and_round_trip_through_json() {
         for scenario in SCENARIOS {
-            let first = plan(scenario, 7, ABILITIES);
-            assert_eq!(first, plan(scenario, 7, ABILITIES));
+            let first = plan(scenario, 7, CAPABILITIES);
+            assert_eq!(first, plan(scenario, 7, CAPABILITIES));
             assert_eq!(Plan::from_json(&first.to_json()).unwrap(), first);
         }
     }
 
     #[test]
-    fn the_founder_is_told_of_nobody_in_about_every_other_seed() {
+    fn bootstrap_instance_has_no_peer_list_in_about_half_of_the_seeds() {
         for scenario in SCENARIOS {
-            let told_of_nobody =
-                |seed: &u64| plan(scenario, *seed, ABILITIES).founder_is_told_of_nobody;
-            let count = (0..100).filter(told_of_nobody).count();
+            let has_no_peers =
+                |seed: &u64| plan(scenario, *seed, CAPABILITIES).founder_is_told_of_nobody;
+            let count = (0..100).filter(has_no_peers).count();
             assert!((30..70).contains(&count), "{}: {count} of 100", scenario.name);
         }
     }
 
     #[test]
-    fn only_beyond_budget_plans_take_more_than_a_minority() {
+    fn only_beyond_budget_plans_exceed_the_fault_budget() {
         for scenario in SCENARIOS.iter().filter(|s| s.shape != Shape::BeyondBudget) {
             for seed in 0..100 {
-                let plan = plan(scenario, seed, ABILITIES);
-                let survivable = Budget::is_survivable(&plan.topology, &plan.faults);
+                let plan = plan(scenario, seed, CAPABILITIES);
+                let survivable = FaultBudget::is_survivable(&plan.topology, &plan.faults);
                 assert!(survivable, "{} seed {seed}: {:?}", scenario.name, plan.faults);
             }
         }

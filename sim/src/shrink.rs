@@ -9,13 +9,13 @@
 use std::time::Instant;
 
 use crate::check::Check;
-use crate::faults::Budget;
+use crate::faults::FaultBudget;
 use crate::plan::{ClientPlan, Plan};
 use crate::run::{Verdict, run};
 
 /// The result of shrinking: the smallest failing plan, its verdict and the number of runs used.
 #[derive(Debug)]
-pub struct Shrunk {
+pub struct ShrinkResult {
     pub plan: Plan,
     pub verdict: Verdict,
     pub runs: u32,
@@ -23,12 +23,12 @@ pub struct Shrunk {
 
 /// The limits on shrinking: at most `runs` runs, none of which starts after `until`.
 #[derive(Clone, Copy, Debug)]
-pub struct Bounds {
+pub struct ShrinkLimits {
     pub runs: u32,
     pub until: Option<Instant>,
 }
 
-impl Bounds {
+impl ShrinkLimits {
     fn are_reached(&self, runs: u32) -> bool {
         runs >= self.runs || self.until.is_some_and(|until| Instant::now() >= until)
     }
@@ -39,7 +39,7 @@ struct Shrinker<'a> {
     best: Plan,
     verdict: Verdict,
     runs: u32,
-    bounds: Bounds,
+    bounds: ShrinkLimits,
     progress: &'a mut dyn FnMut(u32, &Plan),
 }
 
@@ -48,9 +48,9 @@ struct Shrinker<'a> {
 pub fn shrink(
     plan: &Plan,
     verdict: &Verdict,
-    bounds: Bounds,
+    bounds: ShrinkLimits,
     progress: &mut dyn FnMut(u32, &Plan),
-) -> Option<Shrunk> {
+) -> Option<ShrinkResult> {
     let check = verdict.failure.as_ref()?.check;
     if check == Check::Determinism {
         return None;
@@ -59,17 +59,17 @@ pub fn shrink(
     let mut shrinker = Shrinker { check, best, verdict, runs: 0, bounds, progress };
     loop {
         let before = shrinker.best.clone();
-        shrinker.cut_time();
+        shrinker.shorten_fault_phase();
         shrinker.drop_faults();
         shrinker.drop_operations();
         shrinker.drop_instances();
         shrinker.shorten_faults();
-        shrinker.drop_knobs();
+        shrinker.reset_options();
         if shrinker.best == before || bounds.are_reached(shrinker.runs) {
             break;
         }
     }
-    Some(Shrunk { plan: shrinker.best, verdict: shrinker.verdict, runs: shrinker.runs })
+    Some(ShrinkResult { plan: shrinker.best, verdict: shrinker.verdict, runs: shrinker.runs })
 }
 
 impl Shrinker<'_> {
@@ -79,7 +79,7 @@ impl Shrinker<'_> {
             return false;
         }
         if !candidate.beyond_budget
-            && !Budget::is_survivable(&candidate.topology, &candidate.faults)
+            && !FaultBudget::is_survivable(&candidate.topology, &candidate.faults)
         {
             return false;
         }
@@ -94,7 +94,7 @@ impl Shrinker<'_> {
         same
     }
 
-    fn cut_time(&mut self) {
+    fn shorten_fault_phase(&mut self) {
         let mut chaos_ms = self.best.chaos_ms;
         while chaos_ms > 100 {
             chaos_ms /= 2;
@@ -109,15 +109,15 @@ impl Shrinker<'_> {
 
     fn drop_faults(&mut self) {
         let faults = self.best.faults.clone();
-        self.minimise(faults, |plan, faults| plan.faults = faults);
+        self.minimize(faults, |plan, faults| plan.faults = faults);
     }
 
     fn drop_operations(&mut self) {
         let clients = self.best.clients.clone();
-        self.minimise(clients.clone(), |plan, clients| plan.clients = clients);
+        self.minimize(clients.clone(), |plan, clients| plan.clients = clients);
         for k in 0..self.best.clients.len() {
             let ops = self.best.clients[k].ops.clone();
-            self.minimise(ops, |plan, ops| plan.clients[k].ops = ops);
+            self.minimize(ops, |plan, ops| plan.clients[k].ops = ops);
         }
         let mut candidate = self.best.clone();
         candidate.clients.retain(|client: &ClientPlan| !client.ops.is_empty());
@@ -159,7 +159,7 @@ impl Shrinker<'_> {
         }
     }
 
-    fn drop_knobs(&mut self) {
+    fn reset_options(&mut self) {
         let mut candidate = self.best.clone();
         candidate.buggify = false;
         self.attempt(candidate);
@@ -183,7 +183,7 @@ impl Shrinker<'_> {
 
     /// Minimizes a list with ddmin, by trying to remove chunks of decreasing size. `set` stores a
     /// candidate list in a plan.
-    fn minimise<T: Clone>(&mut self, mut items: Vec<T>, set: impl Fn(&mut Plan, Vec<T>)) {
+    fn minimize<T: Clone>(&mut self, mut items: Vec<T>, set: impl Fn(&mut Plan, Vec<T>)) {
         let mut chunk = items.len();
         while chunk > 0 && !items.is_empty() {
             let mut at = 0;

@@ -6,55 +6,56 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Instant;
 
 use crate::check::{Check, Failure};
-use crate::determinism::{Other, compare};
-use crate::faults::{Kind, Struck};
+use crate::determinism::{ChildCommand, compare};
+use crate::faults::{FaultCounts, FaultKind};
 use crate::plan::Plan;
 use crate::run::{Verdict, run};
 
 /// The result of one run in a sweep, without its history.
 #[derive(Clone, Debug)]
-pub struct Done {
+pub struct RunResult {
     pub seed: u64,
     pub scenario: String,
     pub trace_hash: u64,
     pub failure: Option<Failure>,
-    pub confirmed: u64,
+    pub acknowledged: u64,
 }
 
 /// The aggregated results of a sweep.
 #[derive(Debug, Default)]
-pub struct Summary {
-    pub runs: Vec<Done>,
+pub struct SweepSummary {
+    pub runs: Vec<RunResult>,
     pub simulated_ns: u128,
     pub events: u64,
-    pub confirmed: u64,
+    pub acknowledged: u64,
     /// The number of runs that were rerun for the determinism check.
     pub repeated: u64,
     pub wall_s: f64,
     pub marks: BTreeMap<&'static str, u64>,
     /// The number of runs that reached each coverage mark.
-    pub runs_with: BTreeMap<&'static str, u64>,
+    pub runs_per_mark: BTreeMap<&'static str, u64>,
     /// The number of faults of each kind in the plans. `coverage` counts how often they took
     /// effect.
-    pub planned: Struck,
-    pub struck: Struck,
+    pub planned: FaultCounts,
+    pub coverage: FaultCounts,
 }
 
-impl Summary {
-    pub fn failures(&self) -> impl Iterator<Item = &Done> {
+impl SweepSummary {
+    pub fn failures(&self) -> impl Iterator<Item = &RunResult> {
         self.runs.iter().filter(|done| done.failure.is_some())
     }
 
     /// Returns the fault kinds that were planned but never took effect.
-    pub fn idle(&self) -> Vec<Kind> {
-        let is_idle = |kind: &Kind| self.planned.of(*kind) > 0 && self.struck.of(*kind) == 0;
-        Kind::ALL.iter().copied().filter(is_idle).collect()
+    pub fn ineffective_faults(&self) -> Vec<FaultKind> {
+        let is_idle =
+            |kind: &FaultKind| self.planned.count(*kind) > 0 && self.coverage.count(*kind) == 0;
+        FaultKind::ALL.iter().copied().filter(is_idle).collect()
     }
 
     /// Returns a line of bucket migration statistics, or `None` if there were no migrations.
-    pub fn moves_line(&self) -> Option<String> {
+    pub fn migrations_line(&self) -> Option<String> {
         const MOVED: &str = "buckets: migrated to another replica set";
-        let (moves, runs) = (self.marks.get(MOVED)?, self.runs_with.get(MOVED)?);
+        let (moves, runs) = (self.marks.get(MOVED)?, self.runs_per_mark.get(MOVED)?);
         let average = *moves as f64 / *runs as f64;
         Some(format!("bucket migrations {moves}, in {runs} seeds: {average:.1} each"))
     }
@@ -63,7 +64,7 @@ impl Summary {
     pub fn rates_line(&self) -> String {
         format!(
             "operations acknowledged {}, per second: {:.0} simulated s, {:.0} events",
-            self.confirmed,
+            self.acknowledged,
             self.simulated_s() / self.wall_s,
             self.events as f64 / self.wall_s,
         )
@@ -104,13 +105,13 @@ pub fn sweep(
     plans: &[(u64, String)],
     make: &(dyn Fn(u64, &str) -> Plan + Sync),
     jobs: usize,
-    other: Option<Other<'_>>,
-    each: &(dyn Fn(&Plan, &Verdict) + Sync),
-) -> Summary {
-    let began = Instant::now();
+    child_command: Option<ChildCommand<'_>>,
+    on_result: &(dyn Fn(&Plan, &Verdict) + Sync),
+) -> SweepSummary {
+    let started = Instant::now();
     let next = AtomicUsize::new(0);
-    let results: Mutex<Vec<(usize, Done)>> = Mutex::default();
-    let summary: Mutex<Summary> = Mutex::default();
+    let results: Mutex<Vec<(usize, RunResult)>> = Mutex::default();
+    let summary: Mutex<SweepSummary> = Mutex::default();
     std::thread::scope(|scope| {
         for _ in 0..jobs.max(1) {
             let work = || {
@@ -118,10 +119,10 @@ pub fn sweep(
                     let k = next.fetch_add(1, Ordering::Relaxed);
                     let Some((seed, scenario)) = plans.get(k) else { return };
                     let plan = make(*seed, scenario);
-                    let (verdict, repeated) = run_and_compare(&plan, other);
-                    each(&plan, &verdict);
+                    let (verdict, repeated) = run_and_compare(&plan, child_command);
+                    on_result(&plan, &verdict);
                     add(&mut lock(&summary), &plan, &verdict, repeated);
-                    lock(&results).push((k, done(&plan, verdict)));
+                    lock(&results).push((k, run_result(&plan, verdict)));
                 }
             };
             let worker =
@@ -133,7 +134,7 @@ pub fn sweep(
     runs.sort_by_key(|(k, _)| *k);
     let mut summary = summary.into_inner().expect("no worker panics");
     summary.runs = runs.into_iter().map(|(_, done)| done).collect();
-    summary.wall_s = began.elapsed().as_secs_f64();
+    summary.wall_s = started.elapsed().as_secs_f64();
     summary
 }
 
@@ -143,37 +144,37 @@ fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
 
 /// Runs a plan, and returns its verdict and whether it was rerun for the determinism check. The
 /// rerun uses a fresh process, which exposes state leaked by earlier simulations on this thread.
-fn run_and_compare(plan: &Plan, other: Option<Other<'_>>) -> (Verdict, bool) {
+fn run_and_compare(plan: &Plan, child_command: Option<ChildCommand<'_>>) -> (Verdict, bool) {
     let mut verdict = run(plan);
     let wanted = verdict.failure.is_some() || plan.seed.is_multiple_of(10);
-    let Some(other) = other.filter(|_| wanted) else { return (verdict, false) };
-    if let Err(message) = compare(plan, &verdict, other) {
-        verdict.story.push(format!("FAILED determinism: {message}"));
+    let Some(child_command) = child_command.filter(|_| wanted) else { return (verdict, false) };
+    if let Err(message) = compare(plan, &verdict, child_command) {
+        verdict.event_log.push(format!("FAILED determinism: {message}"));
         verdict.failure = Some(Failure::new(Check::Determinism, message));
     }
     (verdict, true)
 }
 
-fn add(summary: &mut Summary, plan: &Plan, verdict: &Verdict, repeated: bool) {
-    plan.faults.iter().for_each(|fault| summary.planned.note(fault.kind));
-    summary.struck.add(&verdict.struck);
+fn add(summary: &mut SweepSummary, plan: &Plan, verdict: &Verdict, repeated: bool) {
+    plan.faults.iter().for_each(|fault| summary.planned.record(fault.kind));
+    summary.coverage.add(&verdict.coverage);
     summary.simulated_ns += u128::from(verdict.simulated_ns);
     summary.events += verdict.events;
-    summary.confirmed += verdict.confirmed;
+    summary.acknowledged += verdict.acknowledged;
     summary.repeated += u64::from(repeated);
     for (mark, count) in &verdict.marks {
         *summary.marks.entry(mark).or_default() += count;
-        *summary.runs_with.entry(mark).or_default() += 1;
+        *summary.runs_per_mark.entry(mark).or_default() += 1;
     }
 }
 
-fn done(plan: &Plan, verdict: Verdict) -> Done {
-    Done {
+fn run_result(plan: &Plan, verdict: Verdict) -> RunResult {
+    RunResult {
         seed: plan.seed,
         scenario: plan.scenario.clone(),
         trace_hash: verdict.trace_hash,
         failure: verdict.failure,
-        confirmed: verdict.confirmed,
+        acknowledged: verdict.acknowledged,
     }
 }
 
@@ -182,13 +183,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_last_line_has_the_form_that_programs_read() {
-        let summary = Summary {
+    fn last_line_has_a_stable_format() {
+        let summary = SweepSummary {
             simulated_ns: 7_200_000_000_000,
             events: 12,
             repeated: 3,
             wall_s: 1.26,
-            ..Summary::default()
+            ..SweepSummary::default()
         };
         assert_eq!(
             summary.last_line(),

@@ -4,13 +4,13 @@
 use std::process::Command;
 
 use crate::check::Check;
-use crate::determinism::{ECHO_PREFIX, Window, compare, echo};
-use crate::faults::Kind;
-use crate::mutants::{hunt, mutants};
+use crate::determinism::{ECHO_PREFIX, EventWindow, compare, run_digest};
+use crate::faults::FaultKind;
+use crate::mutants::{mutants, test_mutant};
 use crate::plan::{Fault, Plan};
 use crate::run::{run, subject};
 use crate::scenario::{SCENARIOS, Scenario, plan};
-use crate::shrink::{Bounds, shrink};
+use crate::shrink::{ShrinkLimits, shrink};
 use crate::toy::BUGS;
 use crate::workload::{Entry, Op, Outcome};
 
@@ -20,17 +20,17 @@ fn toy_plan(scenario: &str, seed: u64) -> crate::plan::Plan {
 }
 
 #[test]
-fn a_sound_toy_passes_every_scenario() {
-    let mut confirmed = 0;
+fn correct_toy_passes_every_scenario() {
+    let mut acknowledged = 0;
     for scenario in SCENARIOS {
         for seed in 0..12 {
             let verdict = run(&toy_plan(scenario.name, seed));
-            let story = verdict.story.join("\n");
-            assert_eq!(verdict.failure, None, "{} seed {seed}\n{story}", scenario.name);
-            confirmed += verdict.confirmed;
+            let event_log = verdict.event_log.join("\n");
+            assert_eq!(verdict.failure, None, "{} seed {seed}\n{event_log}", scenario.name);
+            acknowledged += verdict.acknowledged;
         }
     }
-    assert!(confirmed > 10_000, "{confirmed} operations acknowledged in total");
+    assert!(acknowledged > 10_000, "{acknowledged} operations acknowledged in total");
 }
 
 #[test]
@@ -45,8 +45,8 @@ fn the_same_plan_gives_the_same_trace() {
 }
 
 #[test]
-fn each_planted_bug_is_found_by_a_fitting_check() {
-    for (bug, fitting) in BUGS {
+fn each_toy_bug_is_detected_by_an_expected_check() {
+    for (bug, expected) in BUGS {
         let mut found = Vec::new();
         for seed in 0..60 {
             for scenario in ["everything", "disk", "net"] {
@@ -59,8 +59,8 @@ fn each_planted_bug_is_found_by_a_fitting_check() {
             }
         }
         let names: Vec<_> = found.iter().map(|check: &Check| check.name()).collect();
-        let is_found = fitting.split(' ').any(|name| names.contains(&name));
-        assert!(is_found, "{bug}: expected {fitting}, found {names:?}");
+        let is_found = expected.split(' ').any(|name| names.contains(&name));
+        assert!(is_found, "{bug}: expected {expected}, found {names:?}");
     }
 }
 
@@ -68,15 +68,18 @@ const SEEDS_MAX: u64 = 100;
 
 /// Each bug is planted in the scenario that exposes it soonest.
 #[test]
-fn each_planted_bug_of_the_database_is_found_by_a_fitting_check() {
-    let abilities = subject("basalt").expect("the database");
-    let make = |seed: u64, name: &str| plan(Scenario::by_name(name).unwrap(), seed, abilities);
+fn each_database_bug_is_detected_by_an_expected_check() {
+    let capabilities = subject("basalt").expect("the database");
+    let make = |seed: u64, name: &str| plan(Scenario::by_name(name).unwrap(), seed, capabilities);
     let mut missed = Vec::new();
     for mutant in mutants("basalt") {
-        let caught = hunt(mutant, SEEDS_MAX, &make);
-        println!("{:<20} {:<10} {:?}", mutant.name, mutant.home, caught.by_fitting);
-        if caught.by_fitting.is_none_or(|catch| catch.seeds > SEEDS_MAX) {
-            missed.push(format!("{} in {}, but {:?}", mutant.name, mutant.home, caught.before));
+        let caught = test_mutant(mutant, SEEDS_MAX, &make);
+        println!("{:<20} {:<10} {:?}", mutant.name, mutant.best_scenario, caught.expected);
+        if caught.expected.is_none_or(|catch| catch.seeds > SEEDS_MAX) {
+            missed.push(format!(
+                "{} in {}, but {:?}",
+                mutant.name, mutant.best_scenario, caught.unexpected
+            ));
         }
     }
     assert!(missed.is_empty(), "missed within {SEEDS_MAX} seeds:\n{}", missed.join("\n"));
@@ -87,26 +90,31 @@ fn each_planted_bug_of_the_database_is_found_by_a_fitting_check() {
 fn the_database_passes_every_scenario() {
     let plans: Vec<(u64, String)> =
         SCENARIOS.iter().flat_map(|s| (0..8).map(|seed| (seed, s.name.to_owned()))).collect();
-    let abilities = subject("basalt").expect("the database");
-    let make = |seed: u64, name: &str| plan(Scenario::by_name(name).unwrap(), seed, abilities);
+    let capabilities = subject("basalt").expect("the database");
+    let make = |seed: u64, name: &str| plan(Scenario::by_name(name).unwrap(), seed, capabilities);
     let failures = std::sync::Mutex::new(Vec::new());
-    let each = |plan: &crate::plan::Plan, verdict: &crate::run::Verdict| {
+    let on_result = |plan: &crate::plan::Plan, verdict: &crate::run::Verdict| {
         if verdict.failure.is_some() {
             let nowhere = std::path::Path::new("no bundle is written");
             failures.lock().unwrap().push(crate::report::describe(plan, verdict, nowhere));
         }
     };
-    let summary = crate::sweep::sweep(&plans, &make, 2, Some(&other), &each);
+    let summary = crate::sweep::sweep(&plans, &make, 2, Some(&child_command), &on_result);
     let failures = failures.into_inner().unwrap();
     assert!(failures.is_empty(), "{}\n{}", failures.join("\n"), summary.last_line());
-    assert!(summary.confirmed > 10_000, "{}", summary.last_line());
-    for kind in [Kind::MoveBuckets, Kind::PauseAtStep, Kind::KillAtStep, Kind::CutAtStep] {
-        assert!(summary.struck.of(kind) > 3, "{kind:?}: {}", summary.struck.of(kind));
+    assert!(summary.acknowledged > 10_000, "{}", summary.last_line());
+    for kind in [
+        FaultKind::MoveBuckets,
+        FaultKind::PauseAtStep,
+        FaultKind::KillAtStep,
+        FaultKind::CutAtStep,
+    ] {
+        assert!(summary.coverage.count(kind) > 3, "{kind:?}: {}", summary.coverage.count(kind));
     }
 }
 
 /// Regression seeds, each of which exposed a bug that few other seeds reach.
-const RARE: [(&str, u64); 16] = [
+const REGRESSION_SEEDS: [(&str, u64); 16] = [
     // A snapshot file was deleted before a slow follower had fetched it.
     ("everything", 1484),
     // A new ring leader compacted log entries still needed by a member that had a full disk and led
@@ -147,28 +155,29 @@ const RARE: [(&str, u64); 16] = [
 ];
 
 #[test]
-fn plans_that_found_something_rare_find_it_no_more() {
-    let abilities = subject("basalt").expect("the database");
-    for (name, seed) in RARE {
-        let plan = plan(Scenario::by_name(name).expect("a scenario"), seed, abilities);
+fn regression_seeds_pass() {
+    let capabilities = subject("basalt").expect("the database");
+    for (name, seed) in REGRESSION_SEEDS {
+        let plan = plan(Scenario::by_name(name).expect("a scenario"), seed, capabilities);
         let verdict = run(&plan);
-        assert_eq!(verdict.failure, None, "{name} {seed}\n{}", verdict.story.join("\n"));
+        assert_eq!(verdict.failure, None, "{name} {seed}\n{}", verdict.event_log.join("\n"));
     }
 }
 
 /// At the memory limit, only writes that need more memory are rejected, and deletes free memory for
 /// new writes.
 #[test]
-fn the_database_refuses_what_it_has_no_memory_for_and_goes_on() {
-    let abilities = subject("basalt").expect("the database");
+fn database_rejects_writes_at_the_memory_limit_and_recovers() {
+    let capabilities = subject("basalt").expect("the database");
     let scenario = Scenario::by_name("calm-big").expect("the scenario exists");
     let deletes = |plan: &Plan| {
         let ops = plan.clients.iter().flat_map(|client| &client.ops);
         ops.filter(|op| matches!(op, Op::ItemDelete { .. })).count()
     };
-    let plans = (0..1_000).map(|seed| plan(scenario, seed, abilities));
-    let mut gone_on = 0;
-    for mut plan in plans.filter(|plan| plan.tight().is_none() && deletes(plan) > 10).take(8) {
+    let plans = (0..1_000).map(|seed| plan(scenario, seed, capabilities));
+    let mut recovered = 0;
+    for mut plan in plans.filter(|plan| plan.tight_limit().is_none() && deletes(plan) > 10).take(8)
+    {
         plan.limits.insert("memory_bytes".to_owned(), 60 << 10);
         let verdict = run(&plan);
         assert_eq!(verdict.failure, None, "seed {}", plan.seed);
@@ -182,34 +191,35 @@ fn the_database_refuses_what_it_has_no_memory_for_and_goes_on() {
             matches!(e.op, Op::ItemDelete { .. }) && e.outcome == Outcome::Ok(vec![(1, None)])
         };
         let is_added = |e: &Entry| e.op.rows_added() > 0 && matches!(e.outcome, Outcome::Ok(_));
-        let more = entries.iter().find(|e| is_refused(e) && !e.op.adds());
+        let more = entries.iter().find(|e| is_refused(e) && !e.op.needs_memory());
         assert_eq!(more.map(|e| e.op), None, "seed {}: wrongly rejected for memory", plan.seed);
         let deleted = after(0, &is_refused).and_then(|at| after(at, &is_deleted));
         let added = deleted.and_then(|at| after(at, &is_added));
-        gone_on += u32::from(added.is_some());
+        recovered += u32::from(added.is_some());
     }
-    assert!(gone_on > 1, "{gone_on} of 8 plans hit the limit, deleted rows and recovered");
+    assert!(recovered > 1, "{recovered} of 8 plans hit the limit, deleted rows and recovered");
 }
 
 /// Returns `disk` scenario plans that have a single replica set of three and heal fully.
 fn plans_of_three() -> impl Iterator<Item = Plan> {
-    let abilities = subject("basalt").expect("the database");
+    let capabilities = subject("basalt").expect("the database");
     let scenario = Scenario::by_name("disk").expect("the scenario exists");
-    let all = (0..).map(move |seed| Plan { core: Vec::new(), ..plan(scenario, seed, abilities) });
-    all.filter(|plan| plan.topology.copies() == 3 && plan.topology.nodes.len() == 3)
+    let all =
+        (0..).map(move |seed| Plan { core: Vec::new(), ..plan(scenario, seed, capabilities) });
+    all.filter(|plan| plan.topology.replica_set_size() == 3 && plan.topology.nodes.len() == 3)
 }
 
 #[test]
-fn a_leader_whose_disk_hangs_makes_way_and_is_back_when_it_goes_on() {
-    const MADE_WAY: &str = "group: leader with a stalled disk transfers leadership";
-    let mut made_way = 0;
+fn leader_with_a_stalled_disk_transfers_leadership_and_recovers() {
+    const TRANSFER_MARK: &str = "group: leader with a stalled disk transfers leadership";
+    let mut transfers = 0;
     for mut plan in plans_of_three().take(6) {
         // Use the default election timeout, so that the stall lasts twice as long as a leader
         // tolerates.
         plan.limits.retain(|name, _| !name.contains("tick"));
         for node in 0..3 {
             plan.faults = vec![Fault {
-                kind: Kind::DiskStall,
+                kind: FaultKind::DiskStall,
                 at_ms: 100,
                 for_ms: Some(5_000),
                 nodes: vec![node],
@@ -217,45 +227,57 @@ fn a_leader_whose_disk_hangs_makes_way_and_is_back_when_it_goes_on() {
                 amount: 1,
             }];
             let verdict = run(&plan);
-            assert_eq!(verdict.failure, None, "seed {}\n{}", plan.seed, verdict.story.join("\n"));
-            made_way += verdict.marks.get(MADE_WAY).copied().unwrap_or(0).min(1);
+            assert_eq!(
+                verdict.failure,
+                None,
+                "seed {}\n{}",
+                plan.seed,
+                verdict.event_log.join("\n")
+            );
+            transfers += verdict.marks.get(TRANSFER_MARK).copied().unwrap_or(0).min(1);
         }
     }
-    assert!(made_way > 3, "{made_way} of 18");
+    assert!(transfers > 3, "{transfers} of 18");
 }
 
 /// If its WAL is corrupt, the bootstrap instance contacts the peers in its saved member list. If
 /// its disk is wiped, it contacts the peers that it is then configured with.
 #[test]
-fn a_founder_that_is_told_of_nobody_comes_back() {
-    const ASKED: &str = "boot: peers known only from the members file";
-    let fault = |kind: Kind, at_ms: u64, amount: u64| {
+fn bootstrap_instance_without_a_peer_list_rejoins() {
+    const MEMBER_LIST_MARK: &str = "boot: peers known only from the members file";
+    let fault = |kind: FaultKind, at_ms: u64, amount: u64| {
         let (for_ms, nodes, peers) = (Some(200), vec![0], Vec::new());
         Fault { kind, at_ms, for_ms, nodes, peers, amount }
     };
     // Four bit flips usually hit the WAL but miss the member list.
-    let rots = [fault(Kind::DiskBitRot, 500, 4), fault(Kind::ProcessKill, 600, 1)];
-    let is_wiped = [fault(Kind::ProcessWiped, 600, 1)];
+    let rots = [fault(FaultKind::DiskBitRot, 500, 4), fault(FaultKind::ProcessKill, 600, 1)];
+    let is_wiped = [fault(FaultKind::ProcessWiped, 600, 1)];
     let mut asked = [0; 3];
     for mut plan in plans_of_three().take(12) {
-        let ways = [(true, rots.to_vec()), (false, rots.to_vec()), (true, is_wiped.to_vec())];
-        for ((told_of_nobody, faults), asked) in ways.into_iter().zip(&mut asked) {
-            plan.founder_is_told_of_nobody = told_of_nobody;
+        let cases = [(true, rots.to_vec()), (false, rots.to_vec()), (true, is_wiped.to_vec())];
+        for ((has_no_peers, faults), asked) in cases.into_iter().zip(&mut asked) {
+            plan.founder_is_told_of_nobody = has_no_peers;
             plan.faults = faults;
             let verdict = run(&plan);
-            assert_eq!(verdict.failure, None, "seed {}\n{}", plan.seed, verdict.story.join("\n"));
-            *asked += verdict.marks.get(ASKED).copied().unwrap_or(0).min(1);
+            assert_eq!(
+                verdict.failure,
+                None,
+                "seed {}\n{}",
+                plan.seed,
+                verdict.event_log.join("\n")
+            );
+            *asked += verdict.marks.get(MEMBER_LIST_MARK).copied().unwrap_or(0).min(1);
         }
     }
     assert!(asked[0] > 2 && asked[1..] == [0, 0], "plans that used the member list: {asked:?}");
 }
 
 #[test]
-fn instances_that_all_come_back_at_other_addresses_find_each_other() {
+fn cluster_recovers_when_all_instances_change_address() {
     let mut moved = 0;
     for mut plan in plans_of_three().take(8) {
         let fault = |at_ms, nodes| Fault {
-            kind: Kind::ProcessMoved,
+            kind: FaultKind::ProcessMoved,
             at_ms,
             for_ms: Some(200),
             nodes,
@@ -265,14 +287,14 @@ fn instances_that_all_come_back_at_other_addresses_find_each_other() {
         plan.faults =
             vec![fault(300, vec![0, 1, 2]), fault(2_500, vec![0, 2]), fault(4_000, vec![1])];
         let verdict = run(&plan);
-        assert_eq!(verdict.failure, None, "seed {}\n{}", plan.seed, verdict.story.join("\n"));
-        moved += verdict.struck.of(Kind::ProcessMoved);
+        assert_eq!(verdict.failure, None, "seed {}\n{}", plan.seed, verdict.event_log.join("\n"));
+        moved += verdict.coverage.count(FaultKind::ProcessMoved);
     }
     assert!(moved >= 8 * 3, "{moved} instances moved");
 }
 
 /// Builds the command that runs this test binary as the child process of the determinism check.
-fn other(window: Option<Window>) -> Command {
+fn child_command(window: Option<EventWindow>) -> Command {
     let mut command = Command::new(std::env::current_exe().expect("the test has a path"));
     command.args(["--exact", "tests::repeats_a_plan_when_asked_to", "--nocapture"]);
     command.env_clear().env("BASALT_SIM_ECHO", serde_json::to_string(&window).unwrap());
@@ -287,27 +309,27 @@ fn repeats_a_plan_when_asked_to() {
     if plan.canaries.iter().any(|name| name == "test-other-process-differs") {
         plan.faults.clear();
     }
-    let echo = echo(&plan, serde_json::from_str(&window).unwrap());
+    let echo = run_digest(&plan, serde_json::from_str(&window).unwrap());
     println!("\n{ECHO_PREFIX}{}", serde_json::to_string(&echo).unwrap());
 }
 
 #[test]
-fn another_process_gives_the_same_trace_or_the_difference_is_found() {
+fn determinism_check_passes_or_reports_the_divergence() {
     for seed in 0..3 {
         let plan = toy_plan("everything", seed);
-        compare(&plan, &run(&plan), &other).unwrap();
+        compare(&plan, &run(&plan), &child_command).unwrap();
     }
     let mut plan = toy_plan("net", 1);
     plan.canaries = vec!["test-other-process-differs".to_owned()];
-    let difference = compare(&plan, &run(&plan), &other).unwrap_err();
+    let difference = compare(&plan, &run(&plan), &child_command).unwrap_err();
     assert!(difference.contains("first divergent event is number"), "{difference}");
 }
 
 #[test]
-fn a_failing_plan_shrinks_to_a_handful() {
+fn failing_plan_shrinks_to_a_few_faults_and_operations() {
     let mut plan = toy_plan("disk", 2);
     plan.canaries = vec!["toy-ack-before-sync".to_owned()];
-    let bounds = Bounds { runs: 300, until: None };
+    let bounds = ShrinkLimits { runs: 300, until: None };
     let shrunk = shrink(&plan, &run(&plan), bounds, &mut |_, _| {}).expect("the plan fails");
     let ops: usize = shrunk.plan.clients.iter().map(|client| client.ops.len()).sum();
     assert!(shrunk.plan.faults.len() <= 3, "{:?}", shrunk.plan.faults);

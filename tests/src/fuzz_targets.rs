@@ -34,7 +34,7 @@ mod tests {
 
     /// A small mutation of an input.
     #[derive(Clone, Debug)]
-    enum Change {
+    enum Mutation {
         Set(Index, u8),
         Flip(Index, u8),
         Insert(Index, Vec<u8>),
@@ -43,43 +43,43 @@ mod tests {
         Truncate(Index),
     }
 
-    fn change() -> impl Strategy<Value = Change> {
+    fn mutation() -> impl Strategy<Value = Mutation> {
         let edge = select(vec![0u8, 1, 0x7f, 0x80, 0xff, b'\'', b'(', b'$', b',']);
         let some = prop::collection::vec(any::<u8>(), 1..9);
         prop_oneof![
-            (any::<Index>(), edge).prop_map(|(at, byte)| Change::Set(at, byte)),
-            (any::<Index>(), 0..8u8).prop_map(|(at, bit)| Change::Flip(at, bit)),
-            (any::<Index>(), some).prop_map(|(at, bytes)| Change::Insert(at, bytes)),
-            (any::<Index>(), 1..64usize).prop_map(|(at, len)| Change::Remove(at, len)),
+            (any::<Index>(), edge).prop_map(|(at, byte)| Mutation::Set(at, byte)),
+            (any::<Index>(), 0..8u8).prop_map(|(at, bit)| Mutation::Flip(at, bit)),
+            (any::<Index>(), some).prop_map(|(at, bytes)| Mutation::Insert(at, bytes)),
+            (any::<Index>(), 1..64usize).prop_map(|(at, len)| Mutation::Remove(at, len)),
             (any::<Index>(), any::<Index>(), 1..64usize)
-                .prop_map(|(a, b, n)| Change::Copy(a, b, n)),
-            any::<Index>().prop_map(Change::Truncate),
+                .prop_map(|(a, b, n)| Mutation::Copy(a, b, n)),
+            any::<Index>().prop_map(Mutation::Truncate),
         ]
     }
 
-    fn apply(bytes: &mut Vec<u8>, change: &Change) {
+    fn apply(bytes: &mut Vec<u8>, change: &Mutation) {
         if bytes.is_empty() {
             return;
         }
         let len = bytes.len();
         match change {
-            Change::Set(at, byte) => bytes[at.index(len)] = *byte,
-            Change::Flip(at, bit) => bytes[at.index(len)] ^= 1 << bit,
-            Change::Insert(at, more) => {
+            Mutation::Set(at, byte) => bytes[at.index(len)] = *byte,
+            Mutation::Flip(at, bit) => bytes[at.index(len)] ^= 1 << bit,
+            Mutation::Insert(at, more) => {
                 let at = at.index(len);
                 bytes.splice(at..at, more.iter().copied());
             }
-            Change::Remove(at, count) => {
+            Mutation::Remove(at, count) => {
                 let at = at.index(len);
                 bytes.drain(at..len.min(at + count));
             }
-            Change::Copy(from, to, count) => {
+            Mutation::Copy(from, to, count) => {
                 let from = from.index(len);
                 let piece = bytes[from..len.min(from + count)].to_vec();
                 let to = to.index(len);
                 bytes.splice(to..to, piece);
             }
-            Change::Truncate(at) => bytes.truncate(at.index(len)),
+            Mutation::Truncate(at) => bytes.truncate(at.index(len)),
         }
     }
 
@@ -91,7 +91,7 @@ mod tests {
     /// Generates mostly mutated corpus entries, and some fully random inputs.
     fn inputs(name: &str) -> impl Strategy<Value = Vec<u8>> + use<> {
         let corpus: Vec<Vec<u8>> = corpus(&target(name)).into_iter().map(|(_, b)| b).collect();
-        let changed = (select(corpus), prop::collection::vec(change(), 1..6));
+        let changed = (select(corpus), prop::collection::vec(mutation(), 1..6));
         let near = changed.prop_map(|(mut bytes, changes)| {
             changes.iter().for_each(|change| apply(&mut bytes, change));
             bytes
@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn the_corpus_breaks_no_promise() {
+    fn corpus_passes() {
         for target in basalt_fuzz::TARGETS {
             for (path, bytes) in corpus(&target) {
                 println!("{}", path.display());
@@ -111,7 +111,7 @@ mod tests {
 
     /// Run `WRITE_SEEDS=1 cargo test -p basalt-tests seeds` to regenerate the seed files.
     #[test]
-    fn the_seeds_are_checked_in_as_this_build_writes_them() {
+    fn checked_in_seeds_are_up_to_date() {
         for target in basalt_fuzz::TARGETS {
             if std::env::var_os("WRITE_SEEDS").is_some() {
                 basalt_fuzz::write_seeds(target.name, &(target.seeds)())
@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn the_seeds_of_texts_are_all_planned_or_refused_for_a_reason() {
+    fn enough_sql_seeds_are_planned() {
         let planned: usize = sql_text::seeds()
             .iter()
             .map(|(_, seed)| sql_text::plan_all(std::str::from_utf8(seed).unwrap()))
@@ -183,7 +183,7 @@ mod tests {
     ];
 
     #[test]
-    fn no_statement_is_too_deep_to_be_planned_or_refused() {
+    fn deep_statements_do_not_overflow_the_stack() {
         for (start, open, inner, close) in DEEP {
             for n in [100, 1_900, 20_000] {
                 let text = [start, &open.repeat(n), inner, &close.repeat(n)].concat();
@@ -200,37 +200,37 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(4000))]
 
         #[test]
-        fn what_a_client_sends_may_be_anything(bytes in inputs("pgwire")) {
+        fn fuzz_pgwire(bytes in inputs("pgwire")) {
             pgwire::run(&bytes);
         }
 
         #[test]
-        fn a_query_text_may_be_anything(bytes in inputs("sql_text")) {
+        fn fuzz_sql_text(bytes in inputs("sql_text")) {
             sql_text::run(&bytes);
         }
 
         #[test]
-        fn a_query_may_be_any_that_parses(bytes in inputs("sql_tree")) {
+        fn fuzz_sql_tree(bytes in inputs("sql_tree")) {
             sql_tree::run(&bytes);
         }
 
         #[test]
-        fn a_log_may_be_anything(bytes in inputs("wal")) {
+        fn fuzz_wal(bytes in inputs("wal")) {
             wal::run(&bytes);
         }
 
         #[test]
-        fn messages_and_files_may_be_anything(bytes in inputs("codec")) {
+        fn fuzz_codec(bytes in inputs("codec")) {
             codec::run(&bytes);
         }
 
         #[test]
-        fn keys_and_rows_may_be_anything(bytes in inputs("keys")) {
+        fn fuzz_keys(bytes in inputs("keys")) {
             keys::run(&bytes);
         }
 
         #[test]
-        fn values_may_be_anything(bytes in inputs("values")) {
+        fn fuzz_values(bytes in inputs("values")) {
             values::run(&bytes);
         }
     }

@@ -156,7 +156,7 @@ impl Reader {
     }
 
     /// Returns the number of unread bytes.
-    pub fn left(&self) -> usize {
+    pub fn remaining(&self) -> usize {
         self.rest.len()
     }
 
@@ -310,7 +310,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_written_is_read(a in any::<u64>(), b in any::<Vec<u8>>(), c in any::<Option<u32>>()) {
+        fn fields_round_trip(a in any::<u64>(), b in any::<Vec<u8>>(), c in any::<Option<u32>>()) {
             let mut w = Writer::new();
             w.varint(a);
             w.bytes(&b);
@@ -323,7 +323,7 @@ mod tests {
         }
 
         #[test]
-        fn no_bytes_make_a_reader_panic(input in any::<Vec<u8>>()) {
+        fn arbitrary_bytes_do_not_panic(input in any::<Vec<u8>>()) {
             let mut r = Reader::new(Bytes::from(input), "test");
             let _ = r.list(|r| r.bytes());
             let _ = r.string();

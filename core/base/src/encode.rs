@@ -353,7 +353,7 @@ mod tests {
     }
 
     #[test]
-    fn an_error_survives_the_trip() {
+    fn sql_error_round_trips() {
         let error = SqlError::new(SqlState::UniqueViolation, "no").with_constraint("t_pkey");
         let mut w = Writer::new();
         error.write(&mut w);

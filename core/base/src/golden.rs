@@ -68,8 +68,8 @@ fn compare(
     if actual == script {
         return;
     }
-    let place = script.lines().zip(actual.lines()).position(|(expected, got)| expected != got);
-    let line = place.unwrap_or(0);
+    let mismatch = script.lines().zip(actual.lines()).position(|(expected, got)| expected != got);
+    let line = mismatch.unwrap_or(0);
     panic!(
         "{name}:{}: expected\n  {}\ngot\n  {}\n--- all:\n{actual}--- end",
         line + 1,

@@ -43,13 +43,13 @@ impl Histogram {
     /// Returns the upper bound, in microseconds, of the bucket that contains the given percentile.
     /// The result is capped at the last bound, and is 0 for an empty histogram.
     pub fn percentile_us(&self, percent: u64) -> u64 {
-        let wanted = (self.count * percent).div_ceil(100);
-        let below = self.buckets.iter().scan(0, |below, count| {
-            *below += count;
-            Some(*below)
+        let rank = (self.count * percent).div_ceil(100);
+        let cumulative = self.buckets.iter().scan(0, |cumulative, count| {
+            *cumulative += count;
+            Some(*cumulative)
         });
-        let mut bounds = BOUNDS_US.iter().zip(below);
-        let found = bounds.find(|(_, below)| *below >= wanted).map(|(bound, _)| *bound);
+        let mut bounds = BOUNDS_US.iter().zip(cumulative);
+        let found = bounds.find(|(_, cumulative)| *cumulative >= rank).map(|(bound, _)| *bound);
         if self.count == 0 { 0 } else { found.unwrap_or(BOUNDS_US[BOUNDS_US.len() - 1]) }
     }
 
@@ -64,7 +64,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_time_counts_in_the_first_bucket_it_fits() {
+    fn duration_is_counted_in_the_smallest_matching_bucket() {
         let mut histogram = Histogram::default();
         for us in [0, 10, 11, 10_000_000, 10_000_001] {
             histogram.observe(Duration::from_micros(us));

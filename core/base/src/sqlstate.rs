@@ -19,7 +19,7 @@ macro_rules! states {
             /// Returns whether the error is caused by data rather than by the statement: a
             /// cardinality violation (class 21), data exception (22) or integrity constraint
             /// violation (23).
-            pub fn is_about_data(self) -> bool {
+            pub fn is_data_error(self) -> bool {
                 matches!(&self.code()[..2], "21" | "22" | "23")
             }
 

@@ -12,9 +12,9 @@ pub struct TransactionProgress {
     pub began: i64,
     /// The number of completed statements. Writes by later statements are undone before the next
     /// one runs.
-    pub done: u64,
+    pub completed_statements: u64,
     /// The number of the last completed statement that this replica set executed, or 0 if none.
-    pub last_here: u64,
+    pub last_statement: u64,
     /// The number of the latest attempt to run a statement. It is unique per request, and a later
     /// attempt supersedes an earlier one.
     pub attempt: u64,
@@ -28,36 +28,36 @@ pub struct TransactionProgress {
     pub first_answered: Option<u64>,
     /// The half-open range of attempts whose reads must be ignored, because their statement was
     /// restarted and the client never saw their results.
-    pub void: (u64, u64),
+    pub void_attempts: (u64, u64),
     pub has_written: bool,
     /// Whether other replica sets also participate in the transaction.
-    pub is_elsewhere: bool,
+    pub has_other_participants: bool,
 }
 
 impl Wire for TransactionProgress {
     fn write(&self, w: &mut Writer) {
         self.id.write(w);
         w.u64(self.began.cast_unsigned());
-        w.varint(self.done);
-        w.varint(self.last_here);
+        w.varint(self.completed_statements);
+        w.varint(self.last_statement);
         w.varint(self.attempt);
         w.option(self.first_answered, Writer::varint);
-        self.void.write(w);
+        self.void_attempts.write(w);
         w.bool(self.has_written);
-        w.bool(self.is_elsewhere);
+        w.bool(self.has_other_participants);
     }
 
     fn read(r: &mut Reader) -> CodecResult<TransactionProgress> {
         Ok(TransactionProgress {
             id: Wire::read(r)?,
             began: r.u64()?.cast_signed(),
-            done: r.varint()?,
-            last_here: r.varint()?,
+            completed_statements: r.varint()?,
+            last_statement: r.varint()?,
             attempt: r.varint()?,
             first_answered: r.option(Reader::varint)?,
-            void: Wire::read(r)?,
+            void_attempts: Wire::read(r)?,
             has_written: r.bool()?,
-            is_elsewhere: r.bool()?,
+            has_other_participants: r.bool()?,
         })
     }
 }

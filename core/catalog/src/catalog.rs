@@ -60,11 +60,11 @@ pub enum Access<'a> {
     /// `CREATE SCHEMA`.
     CreateNamespace,
     /// Looking up objects in a schema.
-    Use(&'a Namespace),
+    UseSchema(&'a Namespace),
     /// Creating an object in a schema.
     CreateIn(&'a Namespace),
     /// `ALTER SCHEMA`, `DROP SCHEMA`, `GRANT … ON SCHEMA`.
-    Own(&'a Namespace),
+    OwnSchema(&'a Namespace),
     /// `ALTER TYPE`, `DROP TYPE`.
     OwnType(&'a TypeDef),
     /// `DROP FUNCTION`, `CREATE OR REPLACE FUNCTION`.
@@ -120,56 +120,56 @@ impl Catalog {
     /// Applies a committed schema change to the catalog. Shards apply its effects on rows
     /// separately.
     pub fn apply(&mut self, op: &SchemaOp) {
-        for op in op.each() {
+        for op in op.ops() {
             match op {
-                SchemaOp::TakeCopy { .. }
+                SchemaOp::SwapInCopy { .. }
                 | SchemaOp::CreateTable(_)
                 | SchemaOp::AlterTable(_)
                 | SchemaOp::CreateIndex { .. }
-                | SchemaOp::ChangeRows(_) => {
-                    op.puts_table().into_iter().for_each(|table| self.put_table(table));
+                | SchemaOp::Backfill(_) => {
+                    op.new_definition().into_iter().for_each(|table| self.put_table(table));
                     if let SchemaOp::CreateTable(table) = op {
                         self.apply_default_acls_to(table);
                     }
                 }
                 SchemaOp::DropTable(id) => {
                     if let Some(table) = self.tables.get(*id) {
-                        self.comments.forget_parts(table, None);
+                        self.comments.remove_obsolete(table, None);
                     }
                     self.tables.remove(*id);
-                    self.users.forget(Object::Table(Some(*id)));
+                    self.users.remove_grants_on(Object::Table(Some(*id)));
                 }
                 SchemaOp::PutNamespace(namespace) => {
                     if self.namespaces.by_id(namespace.id).is_none() {
-                        let (maker, kind) = (namespace.owner, DefaultAclKind::Schemas);
+                        let (creator, kind) = (namespace.owner, DefaultAclKind::Schemas);
                         let object = Object::Schema(Some(namespace.id));
-                        let like = DefaultAcl { maker, schema: None, kind };
-                        self.users.apply_default_acls(like, object, self.version.0);
+                        let acl_key = DefaultAcl { creator, schema: None, kind };
+                        self.users.apply_default_acls(acl_key, object, self.version.0);
                     }
                     self.namespaces.put(namespace.clone());
                 }
                 SchemaOp::DropNamespace(id) => {
                     self.namespaces.remove(*id);
-                    self.users.forget(Object::Schema(Some(*id)));
-                    self.comments.forget(PG_NAMESPACE, id.0);
+                    self.users.remove_grants_on(Object::Schema(Some(*id)));
+                    self.comments.remove(PG_NAMESPACE, id.0);
                 }
                 SchemaOp::PutType(def) => self.types.put(def.clone()),
                 SchemaOp::DropType(oid) => {
                     self.types.remove(*oid);
-                    self.comments.forget(PG_TYPE, *oid);
+                    self.comments.remove(PG_TYPE, *oid);
                 }
                 SchemaOp::PutFunction(def) => self.functions.put(def.clone()),
                 SchemaOp::DropFunction(oid) => {
                     self.functions.remove(*oid);
-                    self.comments.forget(PG_PROC, *oid);
+                    self.comments.remove(PG_PROC, *oid);
                 }
                 SchemaOp::PutComment(comment) => self.comments.put(comment),
-                SchemaOp::Close(_)
+                SchemaOp::BlockWrites(_)
                 | SchemaOp::Truncate(_)
-                | SchemaOp::Everything(_)
-                | SchemaOp::Several(_)
-                | SchemaOp::Prepare(_)
-                | SchemaOp::CheckRows(_)
+                | SchemaOp::FullSchema(_)
+                | SchemaOp::Batch(_)
+                | SchemaOp::PrepareCopy(_)
+                | SchemaOp::ValidateGlobally(_)
                 | SchemaOp::Stages(_) => {}
             }
         }
@@ -177,7 +177,7 @@ impl Catalog {
 
     fn put_table(&mut self, table: &TableRef) {
         if let Some(old) = self.tables.get(table.id) {
-            self.comments.forget_parts(old, Some(table));
+            self.comments.remove_obsolete(old, Some(table));
         }
         self.tables.put(table.clone());
     }
@@ -188,8 +188,8 @@ impl Catalog {
             None => DefaultAclKind::Tables,
         };
         let schema = self.namespaces.get(&table.schema).map(|schema| schema.id);
-        let like = DefaultAcl { maker: table.owner, schema, kind };
-        self.users.apply_default_acls(like, Object::Table(Some(table.id)), self.version.0);
+        let acl_key = DefaultAcl { creator: table.owner, schema, kind };
+        self.users.apply_default_acls(acl_key, Object::Table(Some(table.id)), self.version.0);
     }
 
     /// Returns the table with this ID if it exists and is operable.
@@ -211,7 +211,7 @@ impl Catalog {
 
     /// Returns the role that `member` assumes with `SET ROLE name`. Fails with 22023 if the role
     /// does not exist, and with 42501 if `member` is neither a member of it nor a superuser.
-    pub fn role_for(&self, member: UserId, name: &str) -> SqlResult<&User> {
+    pub fn assumable_role(&self, member: UserId, name: &str) -> SqlResult<&User> {
         let Some(role) = self.users.by_name(name).filter(|role| role.id != PUBLIC) else {
             let message = format!("role \"{name}\" does not exist");
             return Err(SqlError::new(SqlState::InvalidParameterValue, message));
@@ -240,7 +240,7 @@ impl Catalog {
         if self.is_superuser(user) || self.allows(user, access) {
             return Ok(());
         }
-        Err(SqlError::new(SqlState::InsufficientPrivilege, refusal(access)))
+        Err(SqlError::new(SqlState::InsufficientPrivilege, permission_denied_message(access)))
     }
 
     fn allows(&self, user: UserId, access: Access<'_>) -> bool {
@@ -257,7 +257,7 @@ impl Catalog {
             Access::DropTable(table) => on_table(Privilege::Drop, table),
             Access::GrantOn(table) => self.users.is_member(user, table.owner),
             Access::CreateNamespace => holds(Privilege::Create, Object::Schema(None)),
-            Access::Use(schema) => {
+            Access::UseSchema(schema) => {
                 self.users.is_member(user, schema.owner)
                     || holds(Privilege::Usage, Object::Schema(Some(schema.id)))
             }
@@ -266,14 +266,14 @@ impl Catalog {
                     || holds(Privilege::Create, Object::Schema(Some(schema.id)))
                     || holds(Privilege::Create, Object::Table(None))
             }
-            Access::Own(schema) => self.users.is_member(user, schema.owner),
+            Access::OwnSchema(schema) => self.users.is_member(user, schema.owner),
             Access::OwnType(def) => self.users.is_member(user, def.owner),
             Access::OwnFunction(def) => self.users.is_member(user, def.owner),
             Access::CreateUser => holds(Privilege::Create, Object::User(None)),
             Access::CreateRole => holds(Privilege::Create, Object::Role(None)),
             // Otherwise, a role that may alter other roles could escalate to superuser.
             Access::AlterUser(other) | Access::DropUser(other)
-                if self.users.has_rights_of_superuser(other.id) =>
+                if self.users.has_superuser_privileges(other.id) =>
             {
                 false
             }
@@ -296,7 +296,7 @@ fn object_of(user: &User) -> Object {
 }
 
 /// Returns the noun that error messages use for this kind of relation, such as "table" or "view".
-pub fn kind_word(table: &TableDef) -> &'static str {
+pub fn relation_kind_name(table: &TableDef) -> &'static str {
     match table.kind {
         RelationKind::Table => "table",
         RelationKind::Sequence(_) => "sequence",
@@ -306,19 +306,19 @@ pub fn kind_word(table: &TableDef) -> &'static str {
 }
 
 /// Returns the error message for a denied access, in PostgreSQL's wording where PostgreSQL has one.
-fn refusal(access: Access<'_>) -> String {
+fn permission_denied_message(access: Access<'_>) -> String {
     match access {
         Access::Read(table) | Access::Write(table) | Access::UseSequence(table) => {
-            format!("permission denied for {} {}", kind_word(table), table.name)
+            format!("permission denied for {} {}", relation_kind_name(table), table.name)
         }
         Access::AlterTable(table) | Access::DropTable(table) | Access::GrantOn(table) => {
-            format!("must be owner of {} {}", kind_word(table), table.name)
+            format!("must be owner of {} {}", relation_kind_name(table), table.name)
         }
         Access::CreateNamespace => format!("permission denied for database {DATABASE}"),
-        Access::Use(schema) | Access::CreateIn(schema) => {
+        Access::UseSchema(schema) | Access::CreateIn(schema) => {
             format!("permission denied for schema {}", schema.name)
         }
-        Access::Own(schema) => format!("must be owner of schema {}", schema.name),
+        Access::OwnSchema(schema) => format!("must be owner of schema {}", schema.name),
         Access::OwnType(def) => format!("must be owner of type {}", def.name()),
         Access::OwnFunction(def) => format!("must be owner of function {}", def.name),
         Access::CreateUser | Access::CreateRole => "permission denied to create role".into(),

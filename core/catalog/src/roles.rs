@@ -158,7 +158,7 @@ pub enum Object {
 /// create.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct DefaultAcl {
-    pub maker: UserId,
+    pub creator: UserId,
     /// The schema that the entry is limited to, or `None` for all schemas.
     pub schema: Option<NamespaceId>,
     pub kind: DefaultAclKind,
@@ -246,7 +246,7 @@ pub enum UserChange {
     Login(bool),
     Superuser(bool),
     /// Converts a role into a user, so that it can log in and have a password.
-    IntoUser,
+    ConvertToUser,
     /// Sets a parameter's initial value for the user's new sessions. A `value` of `None` removes
     /// the setting.
     Setting {
@@ -320,8 +320,8 @@ impl Users {
     /// Returns whether `user` holds `privilege` on `object` directly, through a role or as a
     /// superuser. The caller must check ownership separately.
     pub fn holds(&self, user: UserId, privilege: Privilege, object: Object) -> bool {
-        self.has_rights_of_superuser(user)
-            || self.with_roles(user).iter().any(|&grantee| {
+        self.has_superuser_privileges(user)
+            || self.effective_roles(user).iter().any(|&grantee| {
                 [object, object.all()]
                     .iter()
                     .any(|&object| self.grants.contains_key(&Grant { grantee, object, privilege }))
@@ -329,30 +329,30 @@ impl Users {
     }
 
     /// Returns whether `user` is a superuser or a member of a superuser role.
-    pub fn has_rights_of_superuser(&self, user: UserId) -> bool {
-        self.with_roles(user).iter().any(|id| self.get(*id).is_some_and(|u| u.superuser))
+    pub fn has_superuser_privileges(&self, user: UserId) -> bool {
+        self.effective_roles(user).iter().any(|id| self.get(*id).is_some_and(|u| u.superuser))
     }
 
     /// Returns whether `user` is `role` or a direct or indirect member of it.
     pub fn is_member(&self, user: UserId, role: UserId) -> bool {
-        self.with_roles(user).contains(&role)
+        self.effective_roles(user).contains(&role)
     }
 
     /// Returns `user`, `public`, and all roles of which `user` is a direct or indirect member.
-    fn with_roles(&self, user: UserId) -> BTreeSet<UserId> {
+    fn effective_roles(&self, user: UserId) -> BTreeSet<UserId> {
         let mut found = BTreeSet::from([user, PUBLIC]);
-        let mut open = vec![user];
-        while let Some(member) = open.pop() {
-            for role in self.roles_of(member) {
+        let mut pending = vec![user];
+        while let Some(member) = pending.pop() {
+            for role in self.direct_roles(member) {
                 if found.insert(role) {
-                    open.push(role);
+                    pending.push(role);
                 }
             }
         }
         found
     }
 
-    fn roles_of(&self, member: UserId) -> impl Iterator<Item = UserId> + '_ {
+    fn direct_roles(&self, member: UserId) -> impl Iterator<Item = UserId> + '_ {
         let first = Grant {
             grantee: member,
             object: Object::Role(Some(UserId(0))),
@@ -401,7 +401,7 @@ impl Users {
             self.check_new_name(name)?;
         }
         let is_built_in = id == ADMIN || id == PUBLIC;
-        if is_built_in && matches!(change, UserChange::Superuser(_) | UserChange::IntoUser) {
+        if is_built_in && matches!(change, UserChange::Superuser(_) | UserChange::ConvertToUser) {
             return Err(SqlError::unsupported("changing this attribute of a built-in role"));
         }
         let user = self.by_id.get_mut(&id).ok_or_else(|| undefined_id(id))?;
@@ -413,7 +413,7 @@ impl Users {
             UserChange::Password(verifier) => user.verifier.clone_from(verifier),
             UserChange::Login(login) => user.login = *login,
             UserChange::Superuser(superuser) => user.superuser = *superuser,
-            UserChange::IntoUser => {
+            UserChange::ConvertToUser => {
                 user.kind = UserKind::User;
                 // Grants on the role now apply to a user, except for membership, which remains a
                 // privilege on a role.
@@ -455,7 +455,7 @@ impl Users {
             g.grantee != id
                 && g.object != Object::User(Some(id))
                 && g.object != Object::Role(Some(id))
-                && !matches!(g.object, Object::DefaultAcl(default_acl) if default_acl.maker == id)
+                && !matches!(g.object, Object::DefaultAcl(default_acl) if default_acl.creator == id)
         });
         for user in self.by_id.values_mut().filter(|u| u.owner == id) {
             user.owner = ADMIN;
@@ -484,7 +484,7 @@ impl Users {
 
     fn check_target(&self, grant: Grant) -> SqlResult<()> {
         match grant.object {
-            Object::User(Some(id)) | Object::DefaultAcl(DefaultAcl { maker: id, .. })
+            Object::User(Some(id)) | Object::DefaultAcl(DefaultAcl { creator: id, .. })
                 if self.get(id).is_none() =>
             {
                 Err(undefined_id(id))
@@ -510,7 +510,7 @@ impl Users {
     }
 
     /// Removes all grants on a dropped object, and, for a schema, its default privileges.
-    pub(super) fn forget(&mut self, object: Object) {
+    pub(super) fn remove_grants_on(&mut self, object: Object) {
         let is_within = |default_acl: DefaultAcl| {
             default_acl.schema.is_some_and(|schema| object == Object::Schema(Some(schema)))
         };
@@ -522,15 +522,15 @@ impl Users {
     /// Grants the default privileges that match `scope` on a newly created object.
     pub(super) fn apply_default_acls(
         &mut self,
-        like: DefaultAcl,
+        scope: DefaultAcl,
         object: Object,
         schema_version: u64,
     ) {
-        let anywhere = DefaultAcl { schema: None, ..like };
-        let default_acl = [Object::DefaultAcl(like), Object::DefaultAcl(anywhere)];
-        let is_it = |g: &&Grant| default_acl.contains(&g.object) && g.grantee != like.maker;
-        let given: Vec<Grant> = self.grants.keys().filter(is_it).copied().collect();
-        let by = GrantedBy { grantor: like.maker, schema_version };
+        let all_schemas = DefaultAcl { schema: None, ..scope };
+        let default_acl = [Object::DefaultAcl(scope), Object::DefaultAcl(all_schemas)];
+        let applies = |g: &&Grant| default_acl.contains(&g.object) && g.grantee != scope.creator;
+        let given: Vec<Grant> = self.grants.keys().filter(applies).copied().collect();
+        let by = GrantedBy { grantor: scope.creator, schema_version };
         self.grants.extend(given.into_iter().map(|g| (Grant { object, ..g }, by)));
     }
 }
@@ -614,7 +614,7 @@ impl Wire for UserChange {
                 w.u8(4);
                 superuser.write(w);
             }
-            UserChange::IntoUser => w.u8(5),
+            UserChange::ConvertToUser => w.u8(5),
         }
     }
     fn read(r: &mut Reader) -> CodecResult<Self> {
@@ -624,7 +624,7 @@ impl Wire for UserChange {
             2 => Ok(UserChange::Login(Wire::read(r)?)),
             3 => Ok(UserChange::Setting { name: Wire::read(r)?, value: Wire::read(r)? }),
             4 => Ok(UserChange::Superuser(Wire::read(r)?)),
-            5 => Ok(UserChange::IntoUser),
+            5 => Ok(UserChange::ConvertToUser),
             tag => r.unknown_tag(tag),
         }
     }
@@ -641,7 +641,7 @@ wire_tags!(Privilege {
     Usage = 6
 });
 wire_struct!(User { id, name, kind, superuser, login, verifier, owner, settings, schema_version });
-wire_struct!(DefaultAcl { maker, schema, kind });
+wire_struct!(DefaultAcl { creator, schema, kind });
 wire_struct!(Grant { grantee, object, privilege });
 wire_struct!(GrantedBy { grantor, schema_version });
 wire_struct!(Users { by_id, grants });
@@ -672,7 +672,7 @@ mod tests {
     }
 
     #[test]
-    fn rights_come_through_roles_and_all_and_public() {
+    fn privileges_are_inherited_from_roles_wildcards_and_public() {
         let mut users = Users::default();
         let ann = add(&mut users, 100, "ann", UserKind::User);
         let readers = add(&mut users, 101, "readers", UserKind::Role);
@@ -710,7 +710,7 @@ mod tests {
     }
 
     #[test]
-    fn dropping_a_user_takes_its_rights_along() {
+    fn dropping_user_removes_its_grants() {
         let mut users = Users::default();
         let ann = add(&mut users, 100, "ann", UserKind::User);
         grant(&mut users, ann, Privilege::Create, Object::Table(None));

@@ -22,22 +22,22 @@ use basalt_types::lock_tag::AdvisoryLock;
 pub struct Activity {
     /// The authenticated sessions.
     pub backends: Vec<Backend>,
-    pub waits: Vec<Wait>,
+    pub waits: Vec<StatementWait>,
     /// The transactions that hold row locks.
     pub holders: Vec<LockHolder>,
     /// The advisory locks that are held or awaited. Only the ring leader reports them.
-    pub advisory: Vec<AdvisoryClaim>,
+    pub advisory: Vec<AdvisoryLockStatus>,
     /// The row count of each table on the shards that the reporting instances lead, including
     /// deleted rows that are not yet garbage collected.
     pub rows: BTreeMap<TableId, u64>,
-    pub counts: Counts,
+    pub counts: ActivityCounters,
     /// The last [`LOAD_SAMPLES_MAX`] load samples of each instance, oldest first.
-    pub loads: BTreeMap<InstanceId, Vec<Load>>,
+    pub loads: BTreeMap<InstanceId, Vec<LoadSample>>,
 }
 
 /// The statement count and latency of one instance over one [`LOAD_PERIOD`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Load {
+pub struct LoadSample {
     pub statements: u64,
     pub mean_us: u64,
     pub p99_us: u64,
@@ -46,11 +46,11 @@ pub struct Load {
 /// The interval that one [`LoadSample`] covers.
 pub const LOAD_PERIOD: Duration = Duration::from_secs(5);
 /// The number of load samples retained per instance, which covers five minutes.
-pub const LOADS_MAX: usize = 60;
+pub const LOAD_SAMPLES_MAX: usize = 60;
 
 /// Cumulative transaction and session counters since the instance started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Counts {
+pub struct ActivityCounters {
     pub commits: u64,
     pub rollbacks: u64,
     pub deadlocks: u64,
@@ -60,13 +60,19 @@ pub struct Counts {
 }
 
 /// An empty report, for statements that do not read session activity.
-pub static NONE: Activity = Activity {
+pub static EMPTY: Activity = Activity {
     backends: Vec::new(),
     waits: Vec::new(),
     holders: Vec::new(),
     advisory: Vec::new(),
     rows: BTreeMap::new(),
-    counts: Counts { commits: 0, rollbacks: 0, deadlocks: 0, sessions: 0, sessions_terminated: 0 },
+    counts: ActivityCounters {
+        commits: 0,
+        rollbacks: 0,
+        deadlocks: 0,
+        sessions: 0,
+        sessions_terminated: 0,
+    },
     loads: BTreeMap::new(),
 };
 
@@ -85,7 +91,7 @@ pub struct Backend {
     pub state_changed: i64,
     /// The event that the session is waiting for, if any. A [`StatementWait`] with the same `pid` may
     /// give more detail.
-    pub waits_for: Option<WaitEvent>,
+    pub wait_event: Option<WaitEvent>,
     /// The most recent query text, truncated to [`QUERY_BYTES_MAX`].
     pub query: String,
     pub query_started: Option<i64>,
@@ -162,17 +168,17 @@ impl WaitEvent {
 /// A statement that is waiting on the reporting instance. Its session may be connected to another
 /// instance.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Wait {
+pub struct StatementWait {
     pub pid: i32,
     pub event: WaitEvent,
     pub since: i64,
     /// The requested row lock, if the event is [`WaitEvent::TransactionEnd`].
-    pub lock: Option<WantedLock>,
+    pub lock: Option<RequestedRowLock>,
 }
 
 /// A row lock that a transaction is waiting to acquire.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct WantedLock {
+pub struct RequestedRowLock {
     /// The waiting transaction. A statement outside a transaction block gets its own ID for the
     /// wait.
     pub transaction: TransactionId,
@@ -191,7 +197,7 @@ pub struct LockHolder {
 
 /// An advisory lock that a session holds or is waiting for.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct AdvisoryClaim {
+pub struct AdvisoryLockStatus {
     pub pid: i32,
     pub lock: AdvisoryLock,
     /// The start of the wait in microseconds since 2000-01-01 UTC, or `None` if the lock is
@@ -201,17 +207,17 @@ pub struct AdvisoryClaim {
     pub blockers: Vec<i32>,
 }
 
-impl AdvisoryClaim {
+impl AdvisoryLockStatus {
     /// Returns whether this entry belongs to session `pid` and is not yet granted.
-    pub fn waits(&self, pid: i32) -> bool {
+    pub fn is_awaited_by(&self, pid: i32) -> bool {
         self.pid == pid && self.waits_since.is_some()
     }
 }
 
 wire_struct!(Activity { backends, waits, holders, advisory, rows, counts, loads });
-wire_struct!(AdvisoryClaim { pid, lock, waits_since, blockers });
-wire_struct!(Load { statements, mean_us, p99_us });
-wire_struct!(Counts { commits, rollbacks, deadlocks, sessions, sessions_terminated });
+wire_struct!(AdvisoryLockStatus { pid, lock, waits_since, blockers });
+wire_struct!(LoadSample { statements, mean_us, p99_us });
+wire_struct!(ActivityCounters { commits, rollbacks, deadlocks, sessions, sessions_terminated });
 wire_struct!(Backend {
     pid,
     user,
@@ -220,7 +226,7 @@ wire_struct!(Backend {
     started,
     state,
     state_changed,
-    waits_for,
+    wait_event,
     query,
     query_started,
     transaction,
@@ -235,13 +241,13 @@ wire_tags!(BackendState {
     IdleInFailedTransaction = 4,
 });
 wire_tags!(WaitEvent { ClientRead = 1, ClientWrite = 2, TransactionEnd = 3, Sleep = 4, AdvisoryLock = 5 });
-wire_struct!(Wait { pid, event, since, lock });
-wire_struct!(WantedLock { transaction, table, blockers });
+wire_struct!(StatementWait { pid, event, since, lock });
+wire_struct!(RequestedRowLock { transaction, table, blockers });
 wire_struct!(LockHolder { transaction, tables });
 
 impl Activity {
     /// Merges another instance's report into this one.
-    pub fn add(&mut self, other: Activity) {
+    pub fn merge(&mut self, other: Activity) {
         self.backends.extend(other.backends);
         self.waits.extend(other.waits);
         self.holders.extend(other.holders);
@@ -259,18 +265,18 @@ impl Activity {
     }
 
     /// Maps each known transaction to the process ID of its session.
-    pub fn owners(&self) -> BTreeMap<TransactionId, i32> {
-        let of_blocks = self.backends.iter().filter_map(|b| Some((b.transaction?, b.pid)));
-        let of_statements =
+    pub fn transaction_pids(&self) -> BTreeMap<TransactionId, i32> {
+        let from_blocks = self.backends.iter().filter_map(|b| Some((b.transaction?, b.pid)));
+        let from_statements =
             self.waits.iter().filter_map(|w| Some((w.lock.as_ref()?.transaction, w.pid)));
-        of_blocks.chain(of_statements).collect()
+        from_blocks.chain(from_statements).collect()
     }
 
     /// Maps each session that waits for a lock to the sessions that block it, as `pg_blocking_pids`
     /// does.
     pub fn blocking_pids(&self) -> BTreeMap<i32, Vec<i32>> {
-        let owners = self.owners();
-        let blockers = |wait: &Wait| {
+        let owners = self.transaction_pids();
+        let blockers = |wait: &StatementWait| {
             let lock = wait.lock.as_ref()?;
             let pids = lock.blockers.iter().filter_map(|transaction| owners.get(transaction));
             Some((wait.pid, pids.copied().collect()))
@@ -300,14 +306,15 @@ mod tests {
         TransactionId { instance: InstanceId(1), number }
     }
 
-    fn wait(pid: i32, own: u64, blockers: &[u64]) -> Wait {
+    fn wait(pid: i32, own: u64, blockers: &[u64]) -> StatementWait {
         let blockers = blockers.iter().map(|number| transaction(*number)).collect();
-        let lock = WantedLock { transaction: transaction(own), table: TableId(16_384), blockers };
-        Wait { pid, event: WaitEvent::TransactionEnd, since: 0, lock: Some(lock) }
+        let lock =
+            RequestedRowLock { transaction: transaction(own), table: TableId(16_384), blockers };
+        StatementWait { pid, event: WaitEvent::TransactionEnd, since: 0, lock: Some(lock) }
     }
 
     #[test]
-    fn who_blocks_whom_is_known_only_together() {
+    fn blocking_pids_are_computed_from_merged_reports() {
         let backend = Backend {
             pid: 10,
             user: UserId(1),
@@ -316,7 +323,7 @@ mod tests {
             started: 0,
             state: BackendState::IdleInTransaction,
             state_changed: 0,
-            waits_for: Some(WaitEvent::ClientRead),
+            wait_event: Some(WaitEvent::ClientRead),
             query: String::new(),
             query_started: None,
             transaction: Some(transaction(1)),
@@ -326,12 +333,12 @@ mod tests {
         let mut all = Activity { backends: vec![backend], ..Activity::default() };
         // Session 20 is not in a transaction block, so only its wait links it to a transaction ID.
         let waits = vec![wait(20, 2, &[1]), wait(30, 3, &[1, 2])];
-        all.add(Activity { waits, ..Activity::default() });
+        all.merge(Activity { waits, ..Activity::default() });
         assert_eq!(all.blocking_pids(), [(20, vec![10]), (30, vec![10, 20])].into());
     }
 
     #[test]
-    fn an_xid_is_never_one_with_a_meaning() {
+    fn xid_is_never_a_reserved_value() {
         assert_eq!(xid(transaction(5)), 1 << 24 | 5);
         assert_eq!(xid(TransactionId { instance: InstanceId(256), number: 1 << 24 }), 3);
     }

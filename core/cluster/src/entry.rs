@@ -20,7 +20,7 @@ use bytes::Bytes;
 use uuid::Uuid;
 
 use crate::topology::{
-    Endpoints, FailureDomain, FormatVersion, InstanceSeed, Presence, ReplicasetSeed,
+    Endpoints, FailureDomain, FormatVersion, InstanceSeed, InstanceState, ReplicasetSeed,
     ReplicasetState,
 };
 
@@ -73,8 +73,8 @@ pub enum RingEntry {
     /// Sets an instance's current and target states. `None` leaves the respective state unchanged.
     SetInstanceState {
         id: InstanceId,
-        current: Option<Presence>,
-        target: Option<Presence>,
+        current: Option<InstanceState>,
+        target: Option<InstanceState>,
         reason: String,
         at: Wall,
     },
@@ -101,7 +101,7 @@ pub enum RingEntry {
         weight: u32,
     },
     DdlPrepare {
-        by: UserId,
+        requester: UserId,
         request: Box<DdlRequest>,
     },
     /// Commits the pending schema change with this version, after every shard that owns buckets has
@@ -117,10 +117,10 @@ pub enum RingEntry {
     },
     CreateUser(CreateUser),
     /// Creates a user or role with initial privileges and, optionally, superuser status.
-    CreateUserWith {
+    CreateUserWithPrivileges {
         create: CreateUser,
         superuser: bool,
-        rights: Vec<(Object, Privilege)>,
+        privileges: Vec<(Object, Privilege)>,
     },
     AlterUser {
         id: UserId,
@@ -156,10 +156,10 @@ pub enum RingEntry {
     /// Records the destination replica sets to which a source replica set may be migrating buckets.
     /// The destinations may hold the only copy of some rows, so they cannot be expelled. The entry
     /// is ignored unless `order` is higher than in the source's previous such entry.
-    SetTakers {
-        giver: GroupId,
+    SetMigrationDestinations {
+        source: GroupId,
         order: u64,
-        takers: Vec<GroupId>,
+        destinations: Vec<GroupId>,
     },
 }
 
@@ -187,8 +187,8 @@ mod tag {
     pub const SET_CLUSTER_VERSION: u8 = 18;
     pub const BOOTSTRAP_WITH_SECRET: u8 = 19;
     pub const SET_BUCKET_OWNER: u8 = 20;
-    pub const SET_TAKERS: u8 = 21;
-    pub const CREATE_USER_WITH: u8 = 22;
+    pub const SET_MIGRATION_DESTINATIONS: u8 = 21;
+    pub const CREATE_USER_WITH_PRIVILEGES: u8 = 22;
     pub const EXPEL_REPLICASET: u8 = 23;
 }
 
@@ -255,12 +255,14 @@ impl Wire for RingEntry {
             RingEntry::SetReplicasetState { id, state, weight } => {
                 put!(w, tag::SET_REPLICASET_STATE, id, state, weight);
             }
-            RingEntry::DdlPrepare { by, request } => put!(w, tag::DDL_PREPARE, by, request),
+            RingEntry::DdlPrepare { requester, request } => {
+                put!(w, tag::DDL_PREPARE, requester, request)
+            }
             RingEntry::DdlCommit { version } => put!(w, tag::DDL_COMMIT, version),
             RingEntry::DdlAbort { version, error } => put!(w, tag::DDL_ABORT, version, error),
             RingEntry::CreateUser(create) => put!(w, tag::CREATE_USER, create),
-            RingEntry::CreateUserWith { create, superuser, rights } => {
-                put!(w, tag::CREATE_USER_WITH, create, superuser, rights);
+            RingEntry::CreateUserWithPrivileges { create, superuser, privileges } => {
+                put!(w, tag::CREATE_USER_WITH_PRIVILEGES, create, superuser, privileges);
             }
             RingEntry::AlterUser { id, change } => put!(w, tag::ALTER_USER, id, change),
             RingEntry::DropUser { id } => put!(w, tag::DROP_USER, id),
@@ -275,8 +277,8 @@ impl Wire for RingEntry {
             RingEntry::SetBucketOwner { first, last, owner } => {
                 put!(w, tag::SET_BUCKET_OWNER, first, last, owner);
             }
-            RingEntry::SetTakers { giver, order, takers } => {
-                put!(w, tag::SET_TAKERS, giver, order, takers);
+            RingEntry::SetMigrationDestinations { source, order, destinations } => {
+                put!(w, tag::SET_MIGRATION_DESTINATIONS, source, order, destinations);
             }
         }
     }
@@ -317,17 +319,17 @@ impl Wire for RingEntry {
                 weight: Wire::read(r)?,
             },
             tag::DDL_PREPARE => {
-                RingEntry::DdlPrepare { by: Wire::read(r)?, request: Wire::read(r)? }
+                RingEntry::DdlPrepare { requester: Wire::read(r)?, request: Wire::read(r)? }
             }
             tag::DDL_COMMIT => RingEntry::DdlCommit { version: Wire::read(r)? },
             tag::DDL_ABORT => {
                 RingEntry::DdlAbort { version: Wire::read(r)?, error: Wire::read(r)? }
             }
             tag::CREATE_USER => RingEntry::CreateUser(Wire::read(r)?),
-            tag::CREATE_USER_WITH => RingEntry::CreateUserWith {
+            tag::CREATE_USER_WITH_PRIVILEGES => RingEntry::CreateUserWithPrivileges {
                 create: Wire::read(r)?,
                 superuser: Wire::read(r)?,
-                rights: Wire::read(r)?,
+                privileges: Wire::read(r)?,
             },
             tag::ALTER_USER => RingEntry::AlterUser { id: Wire::read(r)?, change: Wire::read(r)? },
             tag::DROP_USER => RingEntry::DropUser { id: Wire::read(r)? },
@@ -344,10 +346,10 @@ impl Wire for RingEntry {
                 last: Wire::read(r)?,
                 owner: Wire::read(r)?,
             },
-            tag::SET_TAKERS => RingEntry::SetTakers {
-                giver: Wire::read(r)?,
+            tag::SET_MIGRATION_DESTINATIONS => RingEntry::SetMigrationDestinations {
+                source: Wire::read(r)?,
                 order: Wire::read(r)?,
-                takers: Wire::read(r)?,
+                destinations: Wire::read(r)?,
             },
             tag::BOOTSTRAP_WITH_SECRET => {
                 RingEntry::Bootstrap(Wire::read(r)?, Some(Wire::read(r)?))

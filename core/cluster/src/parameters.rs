@@ -19,7 +19,7 @@ pub struct Parameter {
     pub name: &'static str,
     pub kind: ValueKind,
     pub default: &'static str,
-    pub about: &'static str,
+    pub description: &'static str,
 }
 
 /// The number of seconds for which an instance must be unreachable before it is marked Offline.
@@ -43,9 +43,9 @@ const fn parameter(
     name: &'static str,
     kind: ValueKind,
     default: &'static str,
-    about: &'static str,
+    description: &'static str,
 ) -> Parameter {
-    Parameter { name, kind, default, about }
+    Parameter { name, kind, default, description }
 }
 
 /// All parameters, sorted by name.
@@ -158,14 +158,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_default_is_a_value_of_its_parameter() {
+    fn every_default_is_valid() {
         for parameter in &PARAMETERS {
             assert_eq!(parameter.check(parameter.default).unwrap(), parameter.default);
         }
     }
 
     #[test]
-    fn a_wrong_value_is_refused_with_its_range() {
+    fn invalid_value_is_rejected_with_range_hint() {
         let error = find(AUTO_OFFLINE_TIMEOUT).unwrap().check("0").unwrap_err();
         assert_eq!(error.state, SqlState::InvalidParameterValue);
         assert_eq!(error.fields.hint.as_deref(), Some("Use an integer from 1 to 86400."));

@@ -9,37 +9,37 @@ use crate::parameters::{
 };
 
 /// The characters that satisfy `auth_password_enforce_specialchars`.
-const SPECIAL: &str = "&|?!$@";
+const SPECIAL_CHARACTERS: &str = "&|?!$@";
 
 /// A character class: the parameter that requires it, its description and its predicate.
-type Kind = (&'static str, &'static str, fn(char) -> bool);
+type CharacterClass = (&'static str, &'static str, fn(char) -> bool);
 
 /// Checks a new password against the policy. Fails with 22023 if it is too short or lacks a
 /// required character class. The check runs before the verifier is derived, because the ring never
 /// sees the plaintext.
 pub fn check_password(ring: &RingState, password: &str) -> SqlResult<()> {
-    let least = usize::try_from(ring.config_number(PASSWORD_LENGTH_MIN)).unwrap_or(usize::MAX);
-    if password.chars().count() < least {
-        return Err(refused(format!("at least {least} characters")));
+    let min_length = usize::try_from(ring.config_number(PASSWORD_LENGTH_MIN)).unwrap_or(usize::MAX);
+    if password.chars().count() < min_length {
+        return Err(policy_violation(format!("at least {min_length} characters")));
     }
-    let kinds: [Kind; 4] = [
+    let classes: [CharacterClass; 4] = [
         (PASSWORD_UPPERCASE, "an upper-case letter", char::is_uppercase),
         (PASSWORD_LOWERCASE, "a lower-case letter", char::is_lowercase),
         (PASSWORD_DIGITS, "a digit", |c| c.is_ascii_digit()),
-        (PASSWORD_SPECIALCHARS, "one of & | ? ! $ @", |c| SPECIAL.contains(c)),
+        (PASSWORD_SPECIALCHARS, "one of & | ? ! $ @", |c| SPECIAL_CHARACTERS.contains(c)),
     ];
-    for (parameter, what, is_kind) in kinds {
-        if ring.config_bool(parameter) && !password.chars().any(is_kind) {
-            return Err(refused(what.to_owned()));
+    for (parameter, description, is_in_class) in classes {
+        if ring.config_bool(parameter) && !password.chars().any(is_in_class) {
+            return Err(policy_violation(description.to_owned()));
         }
     }
     Ok(())
 }
 
-fn refused(needed: String) -> SqlError {
+fn policy_violation(requirement: String) -> SqlError {
     SqlError::new(
         SqlState::InvalidParameterValue,
-        format!("invalid password: must contain {needed}"),
+        format!("invalid password: must contain {requirement}"),
     )
     .with_hint("Use ALTER SYSTEM SET auth_password_… to change the password policy.")
 }
@@ -51,12 +51,12 @@ mod tests {
     use crate::testing::{apply, cluster};
 
     #[test]
-    fn a_password_is_as_strong_as_the_parameters_ask() {
+    fn password_policy_follows_parameters() {
         let mut state = cluster(1, "");
-        let needs = |state: &RingState, password: &str| {
+        let violation = |state: &RingState, password: &str| {
             check_password(state, password).err().map(|e| e.message)
         };
-        assert_eq!(needs(&state, "T0psecret"), None);
+        assert_eq!(violation(&state, "T0psecret"), None);
         for (password, missing) in [
             ("T0p", "at least 8 characters"),
             ("t0psecret", "an upper-case letter"),
@@ -64,7 +64,7 @@ mod tests {
             ("Topsecret", "a digit"),
         ] {
             let message = format!("invalid password: must contain {missing}");
-            assert_eq!(needs(&state, password), Some(message));
+            assert_eq!(violation(&state, password), Some(message));
         }
         let set = |key: &str, value: &str| RingEntry::SetConfig {
             key: key.into(),
@@ -72,7 +72,7 @@ mod tests {
             value: Some(value.into()),
         };
         apply(&mut state, set(PASSWORD_SPECIALCHARS, "on")).unwrap();
-        assert!(needs(&state, "T0psecret").is_some());
-        assert_eq!(needs(&state, "T0psecret!"), None);
+        assert!(violation(&state, "T0psecret").is_some());
+        assert_eq!(violation(&state, "T0psecret!"), None);
     }
 }

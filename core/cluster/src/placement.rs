@@ -33,7 +33,7 @@ use uuid::Uuid;
 use super::entry::RingEntry;
 use super::ring::RingState;
 use crate::topology::{
-    Endpoints, FailureDomain, FormatVersion, Instance, InstanceSeed, Presence, Replicaset,
+    Endpoints, FailureDomain, FormatVersion, Instance, InstanceSeed, InstanceState, Replicaset,
     ReplicasetSeed, ReplicasetState,
 };
 
@@ -73,24 +73,24 @@ pub enum JoinPlan {
 /// Plans the join of one instance. Errors are permanent and should be returned to the joining
 /// instance.
 pub fn plan_join(state: &RingState, request: &JoinRequest, at: Wall) -> SqlResult<JoinPlan> {
-    if let Some(known) = state.instances.values().find(|i| i.uuid == request.uuid) {
-        if known.is_member() {
-            return Ok(JoinPlan::Member(known.id));
+    if let Some(existing) = state.instances.values().find(|i| i.uuid == request.uuid) {
+        if existing.is_member() {
+            return Ok(JoinPlan::Member(existing.id));
         }
-        return Err(refused(format!("instance {} was expelled", known.name))
+        return Err(join_rejected(format!("instance {} was expelled", existing.name))
             .with_hint("Start it with a new, empty data directory."));
     }
     check_version(state, request)?;
     if state.instances.values().filter(|i| i.is_member()).count() >= INSTANCES_MAX {
-        return Err(refused(format!("a cluster can have at most {INSTANCES_MAX} instances")));
+        return Err(join_rejected(format!("a cluster can have at most {INSTANCES_MAX} instances")));
     }
     let tier = state.tiers.get(&request.tier).ok_or_else(|| {
         let names: Vec<&str> = state.tiers.keys().map(String::as_str).collect();
-        refused(format!("tier \"{}\" does not exist", request.tier))
+        join_rejected(format!("tier \"{}\" does not exist", request.tier))
             .with_hint(format!("Available tiers: {}.", names.join(", ")))
     })?;
     let mut entries = Vec::new();
-    let old = predecessor(state, request);
+    let old = replaced_instance(state, request);
     if let Some(old) = old {
         check_replaceable(state, old)?;
         entries.push(RingEntry::Expel { id: old.id, force: true, at });
@@ -125,16 +125,16 @@ pub fn plan_join(state: &RingState, request: &JoinRequest, at: Wall) -> SqlResul
 
 /// Returns the member that the joining instance replaces: the one that it names, or the one with
 /// the same peer address. Returns `None` if the joining instance is already known.
-pub fn predecessor<'a>(state: &'a RingState, request: &JoinRequest) -> Option<&'a Instance> {
+pub fn replaced_instance<'a>(state: &'a RingState, request: &JoinRequest) -> Option<&'a Instance> {
     if state.instances.values().any(|i| i.uuid == request.uuid) {
         return None;
     }
-    state.instances.values().find(|i| i.is_member() && was(i, request))
+    state.instances.values().find(|i| i.is_member() && is_previous_identity(i, request))
 }
 
 /// Returns whether `instance`, which may be expelled, is a previous identity of the joining
 /// instance.
-fn was(instance: &Instance, request: &JoinRequest) -> bool {
+fn is_previous_identity(instance: &Instance, request: &JoinRequest) -> bool {
     request.replaces == Some(instance.uuid) || instance.endpoints.peer == request.endpoints.peer
 }
 
@@ -144,7 +144,7 @@ fn check_replaceable(state: &RingState, old: &Instance) -> SqlResult<()> {
     let was_online = old.target.incarnation > 0;
     if was_online && state.has_only_copy(old.id) && state.owns_buckets(old.replicaset) {
         let set = state.replicasets.get(&old.replicaset).map_or("", |set| set.name.as_str());
-        return Err(refused(format!(
+        return Err(join_rejected(format!(
             "instance {} previously ran at this location and holds the only copy of replica set \"{set}\"",
             old.name
         ))
@@ -156,10 +156,10 @@ fn check_replaceable(state: &RingState, old: &Instance) -> SqlResult<()> {
 /// Checks that the joining instance can read the format version that the cluster writes.
 fn check_version(state: &RingState, request: &JoinRequest) -> SqlResult<()> {
     let Some(cluster) = &state.cluster else {
-        return Err(refused("there is no cluster yet"));
+        return Err(join_rejected("there is no cluster yet"));
     };
     if request.format_version < cluster.version {
-        return Err(refused(format!(
+        return Err(join_rejected(format!(
             "version {} of the joining instance is too old: the cluster writes format {}, but the instance supports only up to {}",
             request.version, cluster.version, request.format_version
         ))
@@ -190,9 +190,9 @@ pub fn choose_replicaset(
     request: &JoinRequest,
     old: Option<&Instance>,
 ) -> SqlResult<ReplicasetChoice> {
-    let asked_for =
+    let matches_request =
         |set: &Replicaset| request.replicaset_name.as_ref().is_none_or(|n| *n == set.name);
-    if let Some(set) = set_of_others(state, tier, old).filter(|set| asked_for(set)) {
+    if let Some(set) = surviving_replicaset(state, tier, old).filter(|set| matches_request(set)) {
         return Ok(ReplicasetChoice::Existing(set.id));
     }
     if let Some(name) = &request.replicaset_name {
@@ -201,16 +201,16 @@ pub fn choose_replicaset(
     let fits = |set: &&Replicaset| {
         set.tier == tier.name
             && !is_closed(state, set, old)
-            && !waits_for_founder(set)
-            && !is_deserted(state, set.id)
-            && has_room(state, set.id, tier)
+            && !is_reserved(set)
+            && !is_abandoned(state, set.id)
+            && has_free_slot(state, set.id, tier)
             && !state
                 .members(set.id)
-                .any(|member| member.failure_domain.shares_with(&request.failure_domain))
+                .any(|member| member.failure_domain.overlaps(&request.failure_domain))
     };
-    let last = state.instances.values().rfind(|i| was(i, request));
-    let before = last.and_then(|last| state.replicasets.get(&last.replicaset));
-    Ok(match before.into_iter().chain(state.replicasets.values()).find(fits) {
+    let last = state.instances.values().rfind(|i| is_previous_identity(i, request));
+    let previous_set = last.and_then(|last| state.replicasets.get(&last.replicaset));
+    Ok(match previous_set.into_iter().chain(state.replicasets.values()).find(fits) {
         Some(set) => ReplicasetChoice::Existing(set.id),
         None => ReplicasetChoice::New(new_replicaset_name(state, tier)),
     })
@@ -228,7 +228,7 @@ fn named_replicaset(
         return Ok(ReplicasetChoice::New(name.to_owned()));
     };
     if set.tier != tier.name {
-        return Err(refused(format!(
+        return Err(join_rejected(format!(
             "replica set \"{name}\" belongs to tier \"{}\", not \"{}\"",
             set.tier, tier.name
         )));
@@ -237,14 +237,14 @@ fn named_replicaset(
         // The last instance of a retired replica set passes the same name on every start, so it
         // must be placed elsewhere instead of being rejected.
         let is_last = old.is_some_and(|old| state.members(old.replicaset).count() == 1);
-        let was_in_it = |i: &Instance| i.replicaset == set.id && was(i, request);
-        if is_last || state.instances.values().any(was_in_it) {
-            return Ok(in_place_of_ended(state, tier, old));
+        let was_member = |i: &Instance| i.replicaset == set.id && is_previous_identity(i, request);
+        if is_last || state.instances.values().any(was_member) {
+            return Ok(replace_retired_replicaset(state, tier, old));
         }
-        return Err(refused(format!("replica set \"{name}\" was expelled")));
+        return Err(join_rejected(format!("replica set \"{name}\" was expelled")));
     }
-    if !has_room(state, set.id, tier) {
-        return Err(refused(format!(
+    if !has_free_slot(state, set.id, tier) {
+        return Err(join_rejected(format!(
             "replica set \"{name}\" is full: it has {} of {} instances",
             state.members(set.id).count(),
             tier.replication_factor
@@ -256,19 +256,23 @@ fn named_replicaset(
 /// Places an instance whose requested replica set has been retired. Prefers the replica set that it
 /// has been in since then, then an empty one that an earlier attempt may have added, and otherwise
 /// creates a new one.
-fn in_place_of_ended(state: &RingState, tier: &Tier, old: Option<&Instance>) -> ReplicasetChoice {
+fn replace_retired_replicaset(
+    state: &RingState,
+    tier: &Tier,
+    old: Option<&Instance>,
+) -> ReplicasetChoice {
     let unused = || {
         let mut sets = state.replicasets.values();
-        sets.find(|s| s.tier == tier.name && s.founder.is_none() && !waits_for_founder(s))
+        sets.find(|s| s.tier == tier.name && s.founder.is_none() && !is_reserved(s))
     };
-    match set_of_others(state, tier, old).or_else(unused) {
+    match surviving_replicaset(state, tier, old).or_else(unused) {
         Some(set) => ReplicasetChoice::Existing(set.id),
         None => ReplicasetChoice::New(new_replicaset_name(state, tier)),
     }
 }
 
 /// Returns the replica set of the replaced instance if it has another member and is in `tier`.
-fn set_of_others<'a>(
+fn surviving_replicaset<'a>(
     state: &'a RingState,
     tier: &Tier,
     old: Option<&Instance>,
@@ -279,7 +283,7 @@ fn set_of_others<'a>(
 
 /// Returns whether a replica set is still empty and was created by explicit name. It is reserved
 /// for the instance that named it, because an unrelated instance would otherwise take its slot.
-fn waits_for_founder(set: &Replicaset) -> bool {
+fn is_reserved(set: &Replicaset) -> bool {
     let number = set.name.strip_prefix(&set.tier).and_then(|rest| rest.strip_prefix('_'));
     let is_numbered = number.is_some_and(|number| number.parse::<u32>().is_ok());
     set.founder.is_none() && !is_numbered
@@ -297,50 +301,52 @@ fn is_closed(state: &RingState, set: &Replicaset, old: Option<&Instance>) -> boo
 /// Returns whether a replica set owns no buckets and all its members have gone offline, so that
 /// none can admit a new instance. A replica set with buckets is never abandoned, because its
 /// members are expected to return.
-fn is_deserted(state: &RingState, set: GroupId) -> bool {
+fn is_abandoned(state: &RingState, set: GroupId) -> bool {
     // An instance that was just added has incarnation 0 and is expected to come online.
-    let went = |i: &Instance| {
-        !i.is_online() && i.target.presence == Presence::Offline && i.target.incarnation > 0
+    let went_offline = |i: &Instance| {
+        !i.is_online() && i.target.state == InstanceState::Offline && i.target.incarnation > 0
     };
-    !state.owns_buckets(set) && state.members(set).count() > 0 && state.members(set).all(went)
+    !state.owns_buckets(set)
+        && state.members(set).count() > 0
+        && state.members(set).all(went_offline)
 }
 
-fn has_room(state: &RingState, set: GroupId, tier: &Tier) -> bool {
+fn has_free_slot(state: &RingState, set: GroupId, tier: &Tier) -> bool {
     state.members(set).count() < usize::from(tier.replication_factor)
 }
 
 /// Returns the name `<tier>_<k>` with the lowest unused `k`.
 fn new_replicaset_name(state: &RingState, tier: &Tier) -> String {
     let taken: BTreeSet<&str> = state.replicasets.values().map(|set| set.name.as_str()).collect();
-    numbered(&tier.name, &taken)
+    first_unused_name(&tier.name, &taken)
 }
 
 /// Returns the requested instance name, or fails if a remaining member already has it. Without a
 /// request, returns `<replica set>_<n>` with the lowest unused `n`.
 fn instance_name(
     state: &RingState,
-    wanted: Option<&str>,
+    requested: Option<&str>,
     replicaset: &str,
     old: Option<&Instance>,
 ) -> SqlResult<String> {
     let taken: BTreeSet<&str> = state.instances.values().map(|i| i.name.as_str()).collect();
-    let Some(name) = wanted else { return Ok(numbered(replicaset, &taken)) };
+    let Some(name) = requested else { return Ok(first_unused_name(replicaset, &taken)) };
     basalt_catalog::ddl::check_name(name)?;
     let stays = |i: &&Instance| i.is_member() && old.is_none_or(|old| old.id != i.id);
     if state.instances.values().filter(stays).any(|i| i.name == name) {
-        return Err(refused(format!("instance name \"{name}\" is taken")));
+        return Err(join_rejected(format!("instance name \"{name}\" is taken")));
     }
     Ok(name.to_owned())
 }
 
-fn numbered(prefix: &str, taken: &BTreeSet<&str>) -> String {
+fn first_unused_name(prefix: &str, taken: &BTreeSet<&str>) -> String {
     (1u32..)
         .map(|k| format!("{prefix}_{k}"))
         .find(|name| !taken.contains(name.as_str()))
         .expect("fewer than 2^32 names are taken")
 }
 
-fn refused(message: impl Into<String>) -> SqlError {
+fn join_rejected(message: impl Into<String>) -> SqlError {
     SqlError::new(SqlState::ObjectNotInPrerequisiteState, message)
 }
 
@@ -385,7 +391,7 @@ pub fn parse_failure_domain(text: &str) -> SqlResult<FailureDomain> {
         let key = check_label(&key)?.to_uppercase();
         let value = check_label(&value)?.to_owned();
         if domain.contains_key(&key) {
-            return Err(bad_domain(format!("{key} is given twice")));
+            return Err(invalid_failure_domain(format!("{key} is given twice")));
         }
         domain.insert(key, value);
     }
@@ -394,13 +400,15 @@ pub fn parse_failure_domain(text: &str) -> SqlResult<FailureDomain> {
 
 fn json_pairs(text: &str) -> SqlResult<Vec<(String, String)>> {
     let object: serde_json::Map<String, serde_json::Value> =
-        serde_json::from_str(text).map_err(|error| bad_domain(error.to_string()))?;
+        serde_json::from_str(text).map_err(|error| invalid_failure_domain(error.to_string()))?;
     object
         .into_iter()
         .map(|(key, value)| match value {
             serde_json::Value::String(value) => Ok((key, value)),
             serde_json::Value::Number(value) => Ok((key, value.to_string())),
-            _ => Err(bad_domain(format!("the value of {key} is neither text nor a number"))),
+            _ => Err(invalid_failure_domain(format!(
+                "the value of {key} is neither text nor a number"
+            ))),
         })
         .collect()
 }
@@ -412,21 +420,21 @@ fn list_pairs(text: &str) -> SqlResult<Vec<(String, String)>> {
     text.split(',')
         .map(|pair| match pair.split_once('=') {
             Some((key, value)) => Ok((key.trim().to_owned(), value.trim().to_owned())),
-            None => Err(bad_domain(format!("\"{}\" has no '='", pair.trim()))),
+            None => Err(invalid_failure_domain(format!("\"{}\" has no '='", pair.trim()))),
         })
         .collect()
 }
 
 fn check_label(label: &str) -> SqlResult<&str> {
-    let fine = |c: char| c.is_alphanumeric() || matches!(c, '_' | '-' | '.' | ':' | '/');
-    if label.is_empty() || label.len() > 63 || !label.chars().all(fine) {
-        return Err(bad_domain(format!("\"{label}\" is not a label")));
+    let is_valid = |c: char| c.is_alphanumeric() || matches!(c, '_' | '-' | '.' | ':' | '/');
+    if label.is_empty() || label.len() > 63 || !label.chars().all(is_valid) {
+        return Err(invalid_failure_domain(format!("\"{label}\" is not a label")));
     }
     Ok(label)
 }
 
-fn bad_domain(why: String) -> SqlError {
-    SqlError::new(SqlState::InvalidParameterValue, format!("invalid failure domain: {why}"))
+fn invalid_failure_domain(reason: String) -> SqlError {
+    SqlError::new(SqlState::InvalidParameterValue, format!("invalid failure domain: {reason}"))
         .with_hint("Use the form {\"dc\": \"a\", \"rack\": \"7\"} or dc=a,rack=7.")
 }
 
@@ -436,7 +444,7 @@ pub struct VoterCandidate {
     pub id: InstanceId,
     pub failure_domain: FailureDomain,
     pub online: bool,
-    pub votes_now: bool,
+    pub is_voter: bool,
 }
 
 /// Returns the number of ring voters for a number of candidates: 1, 2, 3, 3, 5, 5, …
@@ -457,25 +465,25 @@ pub fn choose_ring_voters(candidates: &[VoterCandidate]) -> BTreeSet<InstanceId>
         let next = candidates
             .iter()
             .filter(|c| chosen.iter().all(|taken| taken.id != c.id))
-            .min_by_key(|c| (!c.online, neighbours(c, &chosen), !c.votes_now, c.id))
+            .min_by_key(|c| (!c.online, count_overlapping(c, &chosen), !c.is_voter, c.id))
             .expect("count is at most the number of candidates");
         chosen.push(next);
     }
-    let now: Vec<&VoterCandidate> = candidates.iter().filter(|c| c.votes_now).collect();
-    let keep = now.len() == count && badness(&now) <= badness(&chosen);
-    let best = if keep { now } else { chosen };
+    let current: Vec<&VoterCandidate> = candidates.iter().filter(|c| c.is_voter).collect();
+    let keep = current.len() == count && voter_set_cost(&current) <= voter_set_cost(&chosen);
+    let best = if keep { current } else { chosen };
     best.into_iter().map(|c| c.id).collect()
 }
 
 /// Returns the number of `others` that share a failure domain with `candidate`.
-fn neighbours(candidate: &VoterCandidate, others: &[&VoterCandidate]) -> usize {
-    others.iter().filter(|o| o.failure_domain.shares_with(&candidate.failure_domain)).count()
+fn count_overlapping(candidate: &VoterCandidate, others: &[&VoterCandidate]) -> usize {
+    others.iter().filter(|o| o.failure_domain.overlaps(&candidate.failure_domain)).count()
 }
 
 /// Returns the cost of a voter set, where lower is better: the number of offline voters, then the
 /// number of pairs that share a failure domain.
-fn badness(set: &[&VoterCandidate]) -> (usize, usize) {
+fn voter_set_cost(set: &[&VoterCandidate]) -> (usize, usize) {
     let offline = set.iter().filter(|c| !c.online).count();
-    let pairs = (0..set.len()).map(|k| neighbours(set[k], &set[..k])).sum();
+    let pairs = (0..set.len()).map(|k| count_overlapping(set[k], &set[..k])).sum();
     (offline, pairs)
 }

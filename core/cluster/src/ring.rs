@@ -35,8 +35,8 @@ use super::entry::{Bootstrap, CreateUser, RingEntry};
 use super::placement;
 use crate::parameters;
 use crate::topology::{
-    BucketRange, Cluster, FormatVersion, Instance, InstanceSeed, Presence, PresenceAt, Replicaset,
-    ReplicasetSeed, ReplicasetState,
+    BucketRange, Cluster, FormatVersion, IncarnationState, Instance, InstanceSeed, InstanceState,
+    Replicaset, ReplicasetSeed, ReplicasetState,
 };
 
 /// The result of applying a ring entry that was not rejected.
@@ -44,7 +44,7 @@ use crate::topology::{
 pub enum Applied {
     Done,
     /// The entry changed nothing. The text is a notice for the client and may be empty.
-    Nothing(String),
+    NoChange(String),
     /// A schema change was accepted. Pass this ticket to [`DdlState::status`] to get its outcome.
     Ddl(LogIndex),
     User(UserId),
@@ -76,7 +76,7 @@ pub struct RingState {
     /// [`RingEntry::SetMigrationDestinations`] and the destinations to which it may be migrating
     /// buckets. A destination may hold the only copy of some rows before `buckets` lists it as
     /// their owner.
-    pub takers: BTreeMap<GroupId, (u64, Vec<GroupId>)>,
+    pub migration_destinations: BTreeMap<GroupId, (u64, Vec<GroupId>)>,
     pub catalog: Arc<Catalog>,
     pub ddl: DdlState,
     /// The explicitly set configuration parameters, keyed by name and tier. An empty tier means the
@@ -158,24 +158,27 @@ impl RingState {
     pub fn owns_buckets(&self, set: GroupId) -> bool {
         self.global_owner() == set
             || self.buckets.values().any(|range| range.owner == set)
-            || self.takers.values().any(|(_, takers)| takers.contains(&set))
+            || self
+                .migration_destinations
+                .values()
+                .any(|(_, destinations)| destinations.contains(&set))
     }
 
     /// Returns whether a replica set's last instance is being expelled but the replica set is not
     /// yet Expelled.
-    pub fn is_ending(&self, set: GroupId) -> bool {
+    pub fn is_retiring(&self, set: GroupId) -> bool {
         let had_instances = self.replicasets.get(&set).is_some_and(|s| s.founder.is_some());
-        had_instances && self.members(set).next().is_none() && !self.has_ended(set)
+        had_instances && self.members(set).next().is_none() && !self.is_replicaset_expelled(set)
     }
 
     /// Returns whether a replica set is [`ReplicasetState::Expelled`].
-    pub fn has_ended(&self, set: GroupId) -> bool {
+    pub fn is_replicaset_expelled(&self, set: GroupId) -> bool {
         self.replicasets.get(&set).is_some_and(|s| s.state == ReplicasetState::Expelled)
     }
 
     /// Returns the replica sets to which `source` may be migrating buckets.
-    pub fn takers_of(&self, giver: GroupId) -> &[GroupId] {
-        self.takers.get(&giver).map_or(&[], |(_, takers)| takers)
+    pub fn migration_destinations_of(&self, source: GroupId) -> &[GroupId] {
+        self.migration_destinations.get(&source).map_or(&[], |(_, destinations)| destinations)
     }
 
     /// Returns the replica set that stores the rows of global tables.
@@ -251,16 +254,18 @@ impl RingState {
                 let before = (set.state, set.weight);
                 (set.state, set.weight) = (*state, *weight);
                 if *state == ReplicasetState::Expelled {
-                    self.takers.remove(id);
+                    self.migration_destinations.remove(id);
                 }
                 Ok(done_if(before != (*state, *weight)))
             }
-            RingEntry::DdlPrepare { by, request } => self.ddl_prepare(index, *by, request),
+            RingEntry::DdlPrepare { requester, request } => {
+                self.ddl_prepare(index, *requester, request)
+            }
             RingEntry::DdlCommit { version } => self.ddl_commit(*version),
             RingEntry::DdlAbort { version, error } => self.ddl_abort(*version, error),
             RingEntry::CreateUser(create) => self.create_user(create, false, &[]),
-            RingEntry::CreateUserWith { create, superuser, rights } => {
-                self.create_user(create, *superuser, rights)
+            RingEntry::CreateUserWithPrivileges { create, superuser, privileges } => {
+                self.create_user(create, *superuser, privileges)
             }
             RingEntry::AlterUser { id, change } => self.alter_user(*id, change),
             RingEntry::DropUser { id } => self.drop_user(*id),
@@ -273,8 +278,8 @@ impl RingState {
             RingEntry::SetBucketOwner { first, last, owner } => {
                 self.set_bucket_owner(*first, *last, *owner)
             }
-            RingEntry::SetTakers { giver, order, takers } => {
-                self.set_takers(*giver, *order, takers)
+            RingEntry::SetMigrationDestinations { source, order, destinations } => {
+                self.set_migration_destinations(*source, *order, destinations)
             }
         }
     }
@@ -345,16 +350,22 @@ impl RingState {
         Ok(done_if(is_new))
     }
 
-    fn set_takers(&mut self, giver: GroupId, order: u64, takers: &[GroupId]) -> ApplyOutcome {
+    fn set_migration_destinations(
+        &mut self,
+        source: GroupId,
+        order: u64,
+        destinations: &[GroupId],
+    ) -> ApplyOutcome {
         let has_no_members = |set: &GroupId| self.members(*set).next().is_none();
-        if let Some(set) = takers.iter().chain([&giver]).find(|set| has_no_members(set)) {
+        if let Some(set) = destinations.iter().chain([&source]).find(|set| has_no_members(set)) {
             return Err(conflict(format!("replica set {set} has no instances")));
         }
-        let is_news = self.takers.get(&giver).is_none_or(|(known, _)| order > *known);
-        if is_news {
-            self.takers.insert(giver, (order, takers.to_vec()));
+        let is_newer =
+            self.migration_destinations.get(&source).is_none_or(|(known, _)| order > *known);
+        if is_newer {
+            self.migration_destinations.insert(source, (order, destinations.to_vec()));
         }
-        Ok(done_if(is_news))
+        Ok(done_if(is_newer))
     }
 
     fn add_replicaset(&mut self, seed: &ReplicasetSeed) -> ApplyOutcome {
@@ -379,9 +390,13 @@ impl RingState {
         if seed.id < self.next_instance_id() {
             return Err(conflict(format!("instance id {} is taken", seed.id)));
         }
-        let twin = |i: &&Instance| i.uuid == seed.uuid || (i.is_member() && i.name == seed.name);
-        if let Some(twin) = self.instances.values().find(twin) {
-            return Err(conflict(format!("instance {} ({}) already exists", twin.name, twin.uuid)));
+        let duplicate =
+            |i: &&Instance| i.uuid == seed.uuid || (i.is_member() && i.name == seed.name);
+        if let Some(duplicate) = self.instances.values().find(duplicate) {
+            return Err(conflict(format!(
+                "instance {} ({}) already exists",
+                duplicate.name, duplicate.uuid
+            )));
         }
         let count = self.members(seed.replicaset).count();
         let Some(set) = self.replicasets.get_mut(&seed.replicaset) else {
@@ -424,32 +439,33 @@ impl RingState {
     pub(super) fn set_instance_state(
         &mut self,
         id: InstanceId,
-        current: Option<Presence>,
-        target: Option<Presence>,
+        current: Option<InstanceState>,
+        target: Option<InstanceState>,
         reason: &str,
         at: Wall,
     ) -> ApplyOutcome {
         let instance = self.instance_mut(id)?;
         let before = (instance.current, instance.target);
-        if instance.current.presence == Presence::Expelled {
+        if instance.current.state == InstanceState::Expelled {
             return Err(conflict(format!("instance {} is expelled", instance.name)));
         }
-        if !instance.is_member() && target.is_some_and(|t| t != Presence::Expelled) {
+        if !instance.is_member() && target.is_some_and(|t| t != InstanceState::Expelled) {
             return Err(conflict(format!("instance {} is being expelled", instance.name)));
         }
-        if let Some(presence) = target.filter(|t| *t != instance.target.presence) {
-            let again = u64::from(presence == Presence::Online);
-            let incarnation = instance.target.incarnation + again;
-            instance.target = PresenceAt { presence, incarnation };
+        if let Some(new_state) = target.filter(|t| *t != instance.target.state) {
+            let increment = u64::from(new_state == InstanceState::Online);
+            let incarnation = instance.target.incarnation + increment;
+            instance.target = IncarnationState { state: new_state, incarnation };
             reason.clone_into(&mut instance.target_reason);
             instance.target_changed = at;
         }
-        if let Some(presence) = current {
+        if let Some(new_state) = current {
             // Only becoming Online advances the current incarnation, because an instance that goes
             // offline earlier has never had the rows.
             let reached =
-                if presence == Presence::Online { instance.target } else { instance.current };
-            instance.current = PresenceAt { presence, incarnation: reached.incarnation };
+                if new_state == InstanceState::Online { instance.target } else { instance.current };
+            instance.current =
+                IncarnationState { state: new_state, incarnation: reached.incarnation };
         }
         Ok(done_if((instance.current, instance.target) != before))
     }
@@ -457,13 +473,13 @@ impl RingState {
     fn expel(&mut self, id: InstanceId, force: bool, at: Wall) -> ApplyOutcome {
         let instance = self.instance_mut(id)?;
         if !instance.is_member() {
-            return Ok(Applied::Nothing(format!("instance {} is expelled", instance.name)));
+            return Ok(Applied::NoChange(format!("instance {} is expelled", instance.name)));
         }
         let (name, set, online) =
             (instance.name.clone(), instance.replicaset, instance.is_online());
-        let (last_of_set, is_alone) = (self.has_only_copy(id), self.members(set).count() == 1);
-        if last_of_set && self.owns_buckets(set) {
-            if !is_alone || !online || !self.can_be_emptied(set) {
+        let (has_only_copy, is_alone) = (self.has_only_copy(id), self.members(set).count() == 1);
+        if has_only_copy && self.owns_buckets(set) {
+            if !is_alone || !online || !self.can_be_drained(set) {
                 return Err(SqlError::new(
                     SqlState::DependentObjectsStillExist,
                     format!(
@@ -473,7 +489,7 @@ impl RingState {
                 .with_hint("Add another instance to the replica set first."));
             }
             self.replicaset_mut(set)?.weight = 0;
-            return Ok(Applied::Nothing(format!(
+            return Ok(Applied::NoChange(format!(
                 "instance {name} will be expelled after its replica set's buckets have moved to other replica sets"
             )));
         }
@@ -483,7 +499,7 @@ impl RingState {
                     "Stop it and wait until `basalt status` shows it Offline, or use --force.",
                 ));
         }
-        if !force && self.owns_buckets(set) && self.has_lost_majority(set) {
+        if !force && self.owns_buckets(set) && self.has_lost_quorum(set) {
             let message = format!(
                 "the replica set of instance {name} has lost its quorum and cannot change its membership"
             );
@@ -495,7 +511,7 @@ impl RingState {
             // Weight 0 keeps the governor from moving buckets to this replica set.
             self.replicaset_mut(set)?.weight = 0;
         }
-        self.set_instance_state(id, None, Some(Presence::Expelled), "expel", at)
+        self.set_instance_state(id, None, Some(InstanceState::Expelled), "expel", at)
     }
 
     /// Starts draining a replica set by setting its weight to 0. The governor then moves its
@@ -503,26 +519,26 @@ impl RingState {
     fn expel_replicaset(&mut self, id: GroupId) -> ApplyOutcome {
         let set = self.replicaset_mut(id)?;
         let name = set.name.clone();
-        let refuse = |why: &str, hint: String| {
-            let message = format!("replica set {name} cannot be expelled: {why}");
+        let reject = |reason: &str, hint: String| {
+            let message = format!("replica set {name} cannot be expelled: {reason}");
             Err(SqlError::new(SqlState::ObjectNotInPrerequisiteState, message).with_hint(hint))
         };
         if set.is_leaving() || set.state == ReplicasetState::Expelled {
             return Ok(done_if(false));
         }
         if set.state == ReplicasetState::NotReady {
-            return refuse(
+            return reject(
                 "it has never reached its replication factor",
                 "Expel its instances one by one.".into(),
             );
         }
-        if self.owns_buckets(id) && !self.has_taker(id) {
+        if self.owns_buckets(id) && !self.has_drain_destination(id) {
             let hint = "Add instances until another replica set is ready.";
-            return refuse("no other replica set can receive its buckets", hint.into());
+            return reject("no other replica set can receive its buckets", hint.into());
         }
         if self.owns_buckets(id) && !self.config_bool(parameters::MOVE_BUCKETS) {
             let hint = format!("Run ALTER SYSTEM SET {} = true first.", parameters::MOVE_BUCKETS);
-            return refuse("rebalancing is disabled", hint);
+            return reject("rebalancing is disabled", hint);
         }
         self.replicaset_mut(id)?.weight = 0;
         Ok(done_if(true))
@@ -530,7 +546,7 @@ impl RingState {
 
     /// Returns whether a replica set has lost its quorum: at most half of its members that have
     /// ever been Online are Online now.
-    fn has_lost_majority(&self, set: GroupId) -> bool {
+    fn has_lost_quorum(&self, set: GroupId) -> bool {
         let replicas = || self.members(set).filter(|member| member.has_been_online());
         let offline = replicas().filter(|member| !member.is_online()).count();
         offline > 0 && 2 * offline >= replicas().count()
@@ -538,21 +554,21 @@ impl RingState {
 
     /// Returns whether a replica set can be drained: rebalancing is enabled and a destination
     /// exists.
-    fn can_be_emptied(&self, id: GroupId) -> bool {
-        self.config_bool(parameters::MOVE_BUCKETS) && self.has_taker(id)
+    fn can_be_drained(&self, id: GroupId) -> bool {
+        self.config_bool(parameters::MOVE_BUCKETS) && self.has_drain_destination(id)
     }
 
     /// Returns whether a replica set is ready and its tier has another ready replica set with a
     /// nonzero weight.
-    fn has_taker(&self, id: GroupId) -> bool {
+    fn has_drain_destination(&self, id: GroupId) -> bool {
         let Some(leaving) = self.replicasets.get(&id) else { return false };
-        let takes = |set: &Replicaset| {
+        let can_receive = |set: &Replicaset| {
             set.id != id
                 && set.tier == leaving.tier
                 && set.state == ReplicasetState::Ready
                 && set.weight > 0
         };
-        leaving.state == ReplicasetState::Ready && self.replicasets.values().any(takes)
+        leaving.state == ReplicasetState::Ready && self.replicasets.values().any(can_receive)
     }
 
     fn set_master(
@@ -574,22 +590,32 @@ impl RingState {
         Ok(done_if(before != (current, target)))
     }
 
-    fn ddl_prepare(&mut self, ticket: LogIndex, by: UserId, request: &DdlRequest) -> ApplyOutcome {
+    fn ddl_prepare(
+        &mut self,
+        ticket: LogIndex,
+        requester: UserId,
+        request: &DdlRequest,
+    ) -> ApplyOutcome {
         if self.ddl.pending.is_some() {
-            self.ddl.enqueue(QueuedDdl { ticket, by, request: request.clone() })?;
+            self.ddl.enqueue(QueuedDdl { ticket, requester, request: request.clone() })?;
         } else {
-            self.start_ddl(ticket, by, request)?;
+            self.start_ddl(ticket, requester, request)?;
         }
         Ok(Applied::Ddl(ticket))
     }
 
     /// Resolves a request and makes it the pending schema change. The change finishes immediately
     /// if it is a no-op or affects only the catalog.
-    fn start_ddl(&mut self, ticket: LogIndex, by: UserId, request: &DdlRequest) -> SqlResult<()> {
-        let mut resolver = self.resolver(by);
+    fn start_ddl(
+        &mut self,
+        ticket: LogIndex,
+        requester: UserId,
+        request: &DdlRequest,
+    ) -> SqlResult<()> {
+        let mut resolver = self.resolver(requester);
         let op = resolver.resolve(request)?;
         let Resolver { version, next_oid, notices, .. } = resolver;
-        let (op, next) = match op {
+        let (op, next_stages) = match op {
             Some(SchemaOp::Stages(mut stages)) if !stages.is_empty() => {
                 (Some(stages.remove(0)), stages)
             }
@@ -600,12 +626,12 @@ impl RingState {
             return Ok(());
         };
         // Check for name conflicts now, because a change cannot be rejected once it commits.
-        self.catalog.check_names([&op].into_iter().chain(&next))?;
+        self.catalog.check_names([&op].into_iter().chain(&next_stages))?;
         let previous = self.catalog.schema_version;
         let catalog = Arc::make_mut(&mut self.catalog);
         catalog.next_oid = next_oid;
         catalog.version = version;
-        if !op.concerns_shards() {
+        if !op.affects_shards() {
             catalog.apply(&op);
             self.ddl.finish(ticket, DdlResult::Done(notices));
             return Ok(());
@@ -614,26 +640,26 @@ impl RingState {
             let table = TableDef { operable: false, ..TableDef::clone(table) };
             catalog.tables.put(Arc::new(table));
         }
-        for op in op.each() {
+        for op in op.ops() {
             if let SchemaOp::DropTable(id) = op {
                 catalog.tables.set_operable(*id, false);
             }
         }
         let change = SchemaChange { previous, version, op };
-        self.ddl.pending = Some(PendingDdl { ticket, by, change, next, notices });
+        self.ddl.pending = Some(PendingDdl { ticket, requester, change, next_stages, notices });
         Ok(())
     }
 
-    /// Returns a resolver for the next schema change, with the privileges of the user `by`.
-    pub fn resolver(&self, by: UserId) -> Resolver<'_> {
+    /// Returns a resolver for the next schema change, with the privileges of the user `requester`.
+    pub fn resolver(&self, requester: UserId) -> Resolver<'_> {
         let version = CatalogVersion(self.catalog.version.0 + 1);
         let global_owner = self.global_owner();
         Resolver {
             catalog: &self.catalog,
             tiers: &self.tiers,
-            is_spread: self.buckets.values().any(|range| range.owner != global_owner),
-            has_several_sets: self.replicasets.len() > 1,
-            by,
+            is_distributed: self.buckets.values().any(|range| range.owner != global_owner),
+            has_multiple_replicasets: self.replicasets.len() > 1,
+            requester,
             version,
             next_oid: self.catalog.next_oid,
             notices: Vec::new(),
@@ -653,8 +679,8 @@ impl RingState {
         let catalog = self.bump_catalog();
         catalog.schema_version = version;
         catalog.apply(&pending.change.op);
-        if !pending.next.is_empty() {
-            let op = pending.next.remove(0);
+        if !pending.next_stages.is_empty() {
+            let op = pending.next_stages.remove(0);
             let change = SchemaChange { previous: version, version: catalog.version, op };
             self.ddl.pending = Some(PendingDdl { change, ..pending });
             return Ok(Applied::Done);
@@ -678,8 +704,8 @@ impl RingState {
         catalog.schema_version = catalog.version;
         match &pending.change.op {
             SchemaOp::CreateTable(table) => catalog.tables.remove(table.id),
-            SchemaOp::CheckRows(check) => {
-                let tables = check.without(&catalog.tables, catalog.version);
+            SchemaOp::ValidateGlobally(check) => {
+                let tables = check.rollback_definitions(&catalog.tables, catalog.version);
                 tables.into_iter().for_each(|table| catalog.apply(&SchemaOp::AlterTable(table)));
             }
             _ => {}
@@ -694,7 +720,7 @@ impl RingState {
     fn start_next_ddl(&mut self) {
         while self.ddl.pending.is_none() {
             let Some(next) = self.ddl.queue.pop_front() else { return };
-            if let Err(error) = self.start_ddl(next.ticket, next.by, &next.request) {
+            if let Err(error) = self.start_ddl(next.ticket, next.requester, &next.request) {
                 self.ddl.finish(next.ticket, DdlResult::Failed(error));
             }
         }
@@ -711,11 +737,11 @@ impl RingState {
         &mut self,
         create: &CreateUser,
         superuser: bool,
-        rights: &[(Object, Privilege)],
+        privileges: &[(Object, Privilege)],
     ) -> ApplyOutcome {
         if create.if_not_exists && self.catalog.users.by_name(&create.name).is_some() {
             let notice = format!("role \"{}\" already exists, skipping", create.name);
-            return Ok(Applied::Nothing(notice));
+            return Ok(Applied::NoChange(notice));
         }
         let mut catalog = Catalog::clone(&self.catalog);
         catalog.version.0 += 1;
@@ -733,7 +759,7 @@ impl RingState {
             schema_version: catalog.version.0,
         })?;
         let by = GrantedBy { grantor: create.owner, schema_version: catalog.version.0 };
-        for (object, privilege) in rights {
+        for (object, privilege) in privileges {
             catalog
                 .users
                 .grant(Grant { grantee: id, object: *object, privilege: *privilege }, by)?;
@@ -797,7 +823,7 @@ impl RingState {
         catalog.version.0 += 1;
         let by = GrantedBy { grantor, schema_version: catalog.version.0 };
         if !catalog.users.grant(*grant, by)? {
-            return Ok(Applied::Nothing(String::new()));
+            return Ok(Applied::NoChange(String::new()));
         }
         self.catalog = Arc::new(catalog);
         Ok(Applied::Done)
@@ -807,7 +833,7 @@ impl RingState {
         let mut catalog = Catalog::clone(&self.catalog);
         catalog.version.0 += 1;
         if !catalog.users.revoke(grant) {
-            return Ok(Applied::Nothing(String::new()));
+            return Ok(Applied::NoChange(String::new()));
         }
         self.catalog = Arc::new(catalog);
         Ok(Applied::Done)
@@ -821,20 +847,21 @@ impl RingState {
                 format!("tier \"{tier}\" does not exist"),
             ));
         }
-        let place = (key.to_owned(), tier.to_owned());
+        let config_key = (key.to_owned(), tier.to_owned());
         let before = match value {
             Some(value) => {
                 let value = parameter.check(value)?;
-                self.config.insert(place.clone(), value)
+                self.config.insert(config_key.clone(), value)
             }
-            None => self.config.remove(&place),
+            None => self.config.remove(&config_key),
         };
-        Ok(done_if(self.config.get(&place) != before.as_ref()))
+        Ok(done_if(self.config.get(&config_key) != before.as_ref()))
     }
 
     fn set_cluster_version(&mut self, version: FormatVersion) -> ApplyOutcome {
-        let behind = self.instances.values().find(|i| i.is_member() && i.format_version < version);
-        if let Some(instance) = behind {
+        let outdated =
+            self.instances.values().find(|i| i.is_member() && i.format_version < version);
+        if let Some(instance) = outdated {
             return Err(conflict(format!(
                 "instance {} supports formats only up to {}",
                 instance.name, instance.format_version
@@ -878,7 +905,7 @@ impl RingState {
         let mut w = Writer::with_capacity(4096);
         let Catalog { types, comments, functions, .. } = &*self.catalog;
         let format = match &self.secret {
-            _ if !self.takers.is_empty() => SNAPSHOT_WITH_TAKERS,
+            _ if !self.migration_destinations.is_empty() => SNAPSHOT_WITH_MIGRATIONS,
             _ if !functions.is_empty() => SNAPSHOT_WITH_FUNCTIONS,
             _ if !comments.is_empty() => SNAPSHOT_WITH_COMMENTS,
             _ if !types.is_empty() => SNAPSHOT_WITH_TYPES,
@@ -909,8 +936,8 @@ impl RingState {
         if format >= SNAPSHOT_WITH_FUNCTIONS {
             functions.write(&mut w);
         }
-        if format >= SNAPSHOT_WITH_TAKERS {
-            self.takers.write(&mut w);
+        if format >= SNAPSHOT_WITH_MIGRATIONS {
+            self.migration_destinations.write(&mut w);
         }
         w.into_bytes()
     }
@@ -918,7 +945,7 @@ impl RingState {
     pub fn decode_snapshot(bytes: Bytes) -> CodecResult<RingState> {
         let mut r = Reader::new(bytes, "ring snapshot");
         let version = r.u8()?;
-        if version > SNAPSHOT_WITH_TAKERS {
+        if version > SNAPSHOT_WITH_MIGRATIONS {
             return Err(CodecError::NewerVersion {
                 what: "ring snapshot",
                 version: version.into(),
@@ -931,7 +958,7 @@ impl RingState {
             replicasets: Wire::read(&mut r)?,
             instances: Wire::read(&mut r)?,
             buckets: Wire::read(&mut r)?,
-            takers: BTreeMap::new(),
+            migration_destinations: BTreeMap::new(),
             catalog: Wire::read(&mut r)?,
             ddl: Wire::read(&mut r)?,
             config: Wire::read(&mut r)?,
@@ -950,8 +977,8 @@ impl RingState {
         if version >= SNAPSHOT_WITH_FUNCTIONS {
             Arc::make_mut(&mut state.catalog).functions = Wire::read(&mut r)?;
         }
-        if version >= SNAPSHOT_WITH_TAKERS {
-            state.takers = Wire::read(&mut r)?;
+        if version >= SNAPSHOT_WITH_MIGRATIONS {
+            state.migration_destinations = Wire::read(&mut r)?;
         }
         r.finish()?;
         Ok(state)
@@ -964,7 +991,7 @@ impl RingState {
     }
 }
 
-const SNAPSHOT_WITH_TAKERS: u8 = 6;
+const SNAPSHOT_WITH_MIGRATIONS: u8 = 6;
 const SNAPSHOT_WITH_FUNCTIONS: u8 = 5;
 const SNAPSHOT_WITH_COMMENTS: u8 = 4;
 const SNAPSHOT_WITH_TYPES: u8 = 3;
@@ -972,7 +999,7 @@ const SNAPSHOT_WITH_SECRET: u8 = 2;
 const SNAPSHOT_FIRST: u8 = 1;
 
 fn done_if(changed: bool) -> Applied {
-    if changed { Applied::Done } else { Applied::Nothing(String::new()) }
+    if changed { Applied::Done } else { Applied::NoChange(String::new()) }
 }
 
 /// Returns the 40001 error that rejects an entry based on stale state. The proposer should reread

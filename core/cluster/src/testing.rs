@@ -13,7 +13,7 @@ use super::RingEntry;
 use super::entry::Bootstrap;
 use super::placement::{JoinPlan, JoinRequest, parse_failure_domain, plan_join};
 use super::ring::{ApplyOutcome, RingState};
-use crate::topology::{Endpoints, FailureDomain, InstanceSeed, Presence, ReplicasetSeed};
+use crate::topology::{Endpoints, FailureDomain, InstanceSeed, InstanceState, ReplicasetSeed};
 
 pub fn uuid(n: u64) -> Uuid {
     Uuid::from_u64_pair(0, n)
@@ -94,7 +94,7 @@ pub fn join(state: &mut RingState, request: &JoinRequest) -> SqlResult<InstanceI
 
 /// Marks an instance Online, as the governor does once the instance has caught up.
 pub fn set_online(state: &mut RingState, id: InstanceId) {
-    let online = Some(Presence::Online);
+    let online = Some(InstanceState::Online);
     let entry = RingEntry::SetInstanceState {
         id,
         current: online,
@@ -127,7 +127,7 @@ pub fn table(name: &str) -> CreateTableRequest {
 }
 
 pub fn prepare(state: &mut RingState, request: DdlRequest) -> ApplyOutcome {
-    apply(state, RingEntry::DdlPrepare { by: ADMIN, request: Box::new(request) })
+    apply(state, RingEntry::DdlPrepare { requester: ADMIN, request: Box::new(request) })
 }
 
 pub fn commit(state: &mut RingState) -> ApplyOutcome {

@@ -90,7 +90,7 @@ impl Replicaset {
 
     /// Returns the state name shown to operators, which is "leaving" while the replica set is being
     /// drained.
-    pub fn shown_state(&self) -> &'static str {
+    pub fn display_state(&self) -> &'static str {
         if self.is_leaving() { "leaving" } else { self.state.name() }
     }
 
@@ -111,35 +111,35 @@ impl Replicaset {
 
 /// The lifecycle state of an instance, used for both its current and its target state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Presence {
+pub enum InstanceState {
     Offline,
     Online,
     /// The instance is removed permanently and can never rejoin under the same ID.
     Expelled,
 }
 
-impl Presence {
+impl InstanceState {
     pub fn name(self) -> &'static str {
         match self {
-            Presence::Offline => "Offline",
-            Presence::Online => "Online",
-            Presence::Expelled => "Expelled",
+            InstanceState::Offline => "Offline",
+            InstanceState::Online => "Online",
+            InstanceState::Expelled => "Expelled",
         }
     }
 }
 
 /// An instance state together with the incarnation that it belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct PresenceAt {
-    pub presence: Presence,
+pub struct IncarnationState {
+    pub state: InstanceState,
     /// In the target state, the number of times that the target has become Online. In the current
     /// state, the incarnation in which the instance was last Online, or 0 if it never was.
     pub incarnation: u64,
 }
 
-impl fmt::Display for PresenceAt {
+impl fmt::Display for IncarnationState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}({})", self.presence.name(), self.incarnation)
+        write!(f, "{}({})", self.state.name(), self.incarnation)
     }
 }
 
@@ -151,7 +151,7 @@ pub struct FailureDomain(pub BTreeMap<String, String>);
 impl FailureDomain {
     /// Returns whether two failure domains have the same value for any key, so that their instances
     /// can fail together.
-    pub fn shares_with(&self, other: &FailureDomain) -> bool {
+    pub fn overlaps(&self, other: &FailureDomain) -> bool {
         self.0.iter().any(|(key, value)| other.0.get(key) == Some(value))
     }
 }
@@ -191,8 +191,8 @@ pub struct Instance {
     pub endpoints: Endpoints,
     pub version: String,
     pub format_version: FormatVersion,
-    pub current: PresenceAt,
-    pub target: PresenceAt,
+    pub current: IncarnationState,
+    pub target: IncarnationState,
     /// The reason for the last change of `target`: `join`, `wakeup`, `unreachable`, `shutdown` or
     /// `expel`.
     pub target_reason: String,
@@ -201,7 +201,7 @@ pub struct Instance {
 
 impl Instance {
     pub fn new(seed: InstanceSeed, tier: String, at: Wall) -> Instance {
-        let offline = PresenceAt { presence: Presence::Offline, incarnation: 0 };
+        let offline = IncarnationState { state: InstanceState::Offline, incarnation: 0 };
         Instance {
             id: seed.id,
             name: seed.name,
@@ -221,11 +221,11 @@ impl Instance {
 
     /// Returns whether the instance is neither expelled nor being expelled.
     pub fn is_member(&self) -> bool {
-        self.target.presence != Presence::Expelled
+        self.target.state != InstanceState::Expelled
     }
 
     pub fn is_online(&self) -> bool {
-        self.current.presence == Presence::Online
+        self.current.state == InstanceState::Online
     }
 
     /// Returns whether the instance has ever been Online, which implies that it had a full copy of
@@ -254,7 +254,7 @@ impl Wire for FailureDomain {
 }
 
 wire_tags!(ReplicasetState { NotReady = 0, Ready = 1, Expelled = 2 });
-wire_tags!(Presence { Offline = 0, Online = 1, Expelled = 2 });
+wire_tags!(InstanceState { Offline = 0, Online = 1, Expelled = 2 });
 wire_struct!(Cluster { uuid, name, version });
 wire_struct!(ReplicasetSeed { id, name, uuid, tier });
 wire_struct!(Replicaset {
@@ -268,7 +268,7 @@ wire_struct!(Replicaset {
     state,
     weight
 });
-wire_struct!(PresenceAt { presence, incarnation });
+wire_struct!(IncarnationState { state, incarnation });
 wire_struct!(Endpoints { peer, pg, http });
 wire_struct!(InstanceSeed {
     id,

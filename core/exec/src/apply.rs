@@ -4,35 +4,35 @@ use std::task::{Poll, ready};
 
 use basalt_base::{SqlError, SqlResult};
 use basalt_expr::{EvalContext, Expr};
-use basalt_plan::logical::{JoinKind, MarkArgument};
+use basalt_plan::logical::{CorrelatedParam, JoinKind};
 use basalt_plan::physical::DependentJoin;
 use basalt_types::{Datum, KeyOrder};
 
 use super::ExecContext;
-use super::operator::{BATCH_ROWS, HeldError, Opened, Operator, Row, open};
+use super::operator::{BATCH_ROWS, DeferredError, ExecNode, Operator, Row, open};
 
 /// The operator for a dependent join. It runs the right side once per left row, with that row's
 /// values as parameters.
-pub struct Applying<'p> {
+pub struct ApplyExec<'p> {
     plan: &'p DependentJoin,
-    left: Opened<'p>,
+    left: ExecNode<'p>,
     /// The left rows of the current batch that have not been joined yet.
-    rest: std::vec::IntoIter<Row>,
-    current: Option<Current<'p>>,
+    pending: std::vec::IntoIter<Row>,
+    current: Option<OuterRow<'p>>,
     /// The joined rows that have not been returned yet.
     ready: Vec<Row>,
-    failed: HeldError,
+    deferred_error: DeferredError,
 }
 
 /// The left row being joined, with its execution of the right side.
-struct Current<'p> {
+struct OuterRow<'p> {
     row: Row,
     /// The statement parameters, with the correlated ones set from `row`.
     params: Vec<Datum>,
-    right: Opened<'p>,
-    found: bool,
+    right: ExecNode<'p>,
+    has_match: bool,
     /// The bytes reserved by this execution of the right side.
-    kept: usize,
+    reserved_bytes: usize,
 }
 
 /// Returns the longest prefix of the sort columns that comes from the left side of a join.
@@ -45,8 +45,8 @@ pub fn leading_left_columns(
 }
 
 /// Returns the statement parameters with the correlated `arguments` evaluated over the outer `row`.
-pub fn with_arguments(
-    arguments: &[MarkArgument],
+pub fn bind_arguments(
+    arguments: &[CorrelatedParam],
     row: &Row,
     context: &ExecContext<'_>,
 ) -> SqlResult<Vec<Datum>> {
@@ -60,28 +60,28 @@ pub fn with_arguments(
     Ok(params)
 }
 
-impl<'p> Applying<'p> {
-    pub fn new(plan: &'p DependentJoin) -> Applying<'p> {
-        let (left, rest) = (open(&plan.left), Vec::new().into_iter());
-        let (ready, failed) = (Vec::new(), HeldError::default());
-        Applying { plan, left, rest, current: None, ready, failed }
+impl<'p> ApplyExec<'p> {
+    pub fn new(plan: &'p DependentJoin) -> ApplyExec<'p> {
+        let (left, pending) = (open(&plan.left), Vec::new().into_iter());
+        let (ready, deferred_error) = (Vec::new(), DeferredError::default());
+        ApplyExec { plan, left, pending, current: None, ready, deferred_error }
     }
 
     /// Starts the right side for the next left row. Returns false if the left side is exhausted.
-    fn begin(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<bool>> {
-        if self.rest.len() == 0 {
+    fn start_left_row(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<bool>> {
+        if self.pending.len() == 0 {
             match ready!(self.left.next(context))? {
-                Some(batch) => self.rest = batch.into_iter(),
+                Some(batch) => self.pending = batch.into_iter(),
                 None => return Poll::Ready(Ok(false)),
             }
         }
-        let Some(row) = self.rest.next() else { return Poll::Ready(Ok(false)) };
-        self.current = Some(Current {
-            params: with_arguments(&self.plan.arguments, &row, context)?,
+        let Some(row) = self.pending.next() else { return Poll::Ready(Ok(false)) };
+        self.current = Some(OuterRow {
+            params: bind_arguments(&self.plan.arguments, &row, context)?,
             row,
             right: open(&self.plan.right),
-            found: false,
-            kept: 0,
+            has_match: false,
+            reserved_bytes: 0,
         });
         Poll::Ready(Ok(true))
     }
@@ -90,19 +90,22 @@ impl<'p> Applying<'p> {
     fn join(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<()>> {
         while self.ready.len() < BATCH_ROWS {
             // A LIMIT above may have enough: return these rows before fetching more left ones.
-            let left_batch_is_done = self.rest.len() == 0 && !self.ready.is_empty();
-            if self.current.is_none() && (left_batch_is_done || !ready!(self.begin(context))?) {
+            let left_batch_is_done = self.pending.len() == 0 && !self.ready.is_empty();
+            if self.current.is_none()
+                && (left_batch_is_done || !ready!(self.start_left_row(context))?)
+            {
                 break;
             }
             let Some(current) = &mut self.current else { break };
-            if context.slice.is_spent() {
+            if context.slice.is_exhausted() {
                 return Poll::Pending;
             }
             let eval = EvalContext { params: &current.params, ..context.eval };
-            let within = ExecContext { eval, ..*context };
-            let Current { right, kept, .. } = current;
-            let batch = ready!(context.memory.measured(kept, || right.next(&within)))?;
-            context.slice.look_at(1);
+            let inner_context = ExecContext { eval, ..*context };
+            let OuterRow { right, reserved_bytes, .. } = current;
+            let batch =
+                ready!(context.memory.track(reserved_bytes, || right.next(&inner_context)))?;
+            context.slice.charge_rows(1);
             if let Some(batch) = batch {
                 for right in batch {
                     let row = [current.row.as_slice(), &right].concat();
@@ -111,20 +114,20 @@ impl<'p> Applying<'p> {
                         None => true,
                     };
                     if holds {
-                        current.found = true;
+                        current.has_match = true;
                         if self.plan.kind.is_left_only() {
                             break;
                         }
                         self.ready.push(row);
                     }
                 }
-                if !current.found || !self.plan.kind.is_left_only() {
+                if !current.has_match || !self.plan.kind.is_left_only() {
                     continue;
                 }
             }
-            context.memory.give(current.kept);
-            let Some(Current { mut row, found, .. }) = self.current.take() else { break };
-            match (self.plan.kind, found) {
+            context.memory.release(current.reserved_bytes);
+            let Some(OuterRow { mut row, has_match, .. }) = self.current.take() else { break };
+            match (self.plan.kind, has_match) {
                 (JoinKind::Semi, true) | (JoinKind::Anti, false) => self.ready.push(row),
                 (JoinKind::Left, false) => {
                     row.resize(row.len() + self.plan.right_width, Datum::Null);
@@ -137,11 +140,11 @@ impl<'p> Applying<'p> {
     }
 }
 
-impl Operator for Applying<'_> {
+impl Operator for ApplyExec<'_> {
     fn next(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<Vec<Row>>>> {
-        self.failed.raise()?;
+        self.deferred_error.raise()?;
         if let Err(error) = ready!(self.join(context)) {
-            self.failed.hold(error, self.ready.len())?;
+            self.deferred_error.defer(error, self.ready.len())?;
         }
         let batch = std::mem::take(&mut self.ready);
         Poll::Ready(Ok((!batch.is_empty()).then_some(batch)))

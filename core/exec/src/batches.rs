@@ -9,13 +9,13 @@ use basalt_types::SqlType;
 use basalt_types::schema::ColumnIndex;
 
 use super::ExecContext;
-use crate::join::vectorized::ColumnJoining;
 use super::operator::Row;
-use super::scan::TableScanning;
+use super::scan::TableScanExec;
+use crate::join::vectorized::VectorizedHashJoin;
 use crate::vectorized::Batch;
 
 /// The result of one step of a vectorized input.
-pub enum Found<T> {
+pub enum BatchOutput<T> {
     /// The value that the caller's closure computed from a whole batch.
     Batch(T),
     /// Plain rows, possibly none, from a batch that could not be processed in vectorized form.
@@ -24,18 +24,18 @@ pub enum Found<T> {
 
 /// An executing plan subtree that produces column batches.
 pub struct BatchInput<'p> {
-    source: Source<'p>,
+    source: BatchSource<'p>,
     /// The types of the output columns.
     types: Vec<SqlType>,
     /// The plan nodes whose output this is, for `EXPLAIN ANALYZE` row counts.
     plans: Vec<&'p Physical>,
-    has_begun: bool,
+    started: bool,
 }
 
-enum Source<'p> {
-    Table(Box<TableScanning<'p>>),
+enum BatchSource<'p> {
+    Table(Box<TableScanExec<'p>>),
     /// A hash join, and the positions of the joined row's columns to output.
-    Join(Box<ColumnJoining<'p>>, Vec<ColumnIndex>),
+    Join(Box<VectorizedHashJoin<'p>>, Vec<ColumnIndex>),
 }
 
 impl<'p> BatchInput<'p> {
@@ -46,30 +46,30 @@ impl<'p> BatchInput<'p> {
             Physical::Scan(scan) => {
                 let types = scan.columns.iter().map(|at| scan.layout.column_type((*at).into()));
                 let types = types.collect::<Option<_>>()?;
-                (Source::Table(Box::new(TableScanning::new(scan, false))), types)
+                (BatchSource::Table(Box::new(TableScanExec::new(scan, false))), types)
             }
             Physical::HashJoin(join) => {
-                let join = ColumnJoining::open(join)?;
+                let join = VectorizedHashJoin::open(join)?;
                 let types = join.types();
                 let columns = (0..types.len()).map(|at| ColumnIndex::try_from(at).ok());
-                (Source::Join(Box::new(join), columns.collect::<Option<_>>()?), types)
+                (BatchSource::Join(Box::new(join), columns.collect::<Option<_>>()?), types)
             }
             Physical::Project { input, exprs } => {
                 let mut input = BatchInput::open(input)?;
-                let Source::Join(_, columns) = &mut input.source else { return None };
+                let BatchSource::Join(_, columns) = &mut input.source else { return None };
                 let column = |expr: &Expr| match expr {
                     Expr::Column { index, .. } => Some(*index),
                     _ => None,
                 };
-                let places: Vec<usize> = exprs.iter().map(column).collect::<Option<_>>()?;
-                *columns = places.iter().map(|at| columns[*at]).collect();
-                input.types = places.iter().map(|at| input.types[*at]).collect();
+                let positions: Vec<usize> = exprs.iter().map(column).collect::<Option<_>>()?;
+                *columns = positions.iter().map(|at| columns[*at]).collect();
+                input.types = positions.iter().map(|at| input.types[*at]).collect();
                 input.plans.push(plan);
                 return Some(input);
             }
             _ => return None,
         };
-        Some(BatchInput { source, types, plans: vec![plan], has_begun: false })
+        Some(BatchInput { source, types, plans: vec![plan], started: false })
     }
 
     /// Returns the types of the output columns.
@@ -83,31 +83,31 @@ impl<'p> BatchInput<'p> {
     pub fn next_with<T>(
         &mut self,
         context: &ExecContext<'_>,
-        make: impl FnOnce(&Batch<'_>, &EvalContext<'_>) -> SqlResult<T>,
-    ) -> Poll<SqlResult<Option<Found<T>>>> {
+        consume: impl FnOnce(&Batch<'_>, &EvalContext<'_>) -> SqlResult<T>,
+    ) -> Poll<SqlResult<Option<BatchOutput<T>>>> {
         if let Some(instrumentation) = context.instrumentation
-            && !std::mem::replace(&mut self.has_begun, true)
+            && !std::mem::replace(&mut self.started, true)
         {
-            self.plans.iter().for_each(|plan| instrumentation.begin(plan));
+            self.plans.iter().for_each(|plan| instrumentation.start_loop(plan));
         }
         let mut count = 0;
-        let make = |batch: &Batch<'_>, eval: &EvalContext<'_>| {
+        let consume = |batch: &Batch<'_>, eval: &EvalContext<'_>| {
             count = batch.len();
-            make(batch, eval)
+            consume(batch, eval)
         };
-        let found = ready!(match &mut self.source {
-            Source::Table(scan) => scan.next_with(context, make),
-            Source::Join(join, columns) => join.next_with(columns, context, make),
+        let output = ready!(match &mut self.source {
+            BatchSource::Table(scan) => scan.next_with(context, consume),
+            BatchSource::Join(join, columns) => join.next_with(columns, context, consume),
         })?;
-        if let Some(Found::Rows(rows)) = &found {
+        if let Some(BatchOutput::Rows(rows)) = &output {
             count = rows.len();
         }
         if let Some(instrumentation) = context.instrumentation {
-            self.plans.iter().for_each(|plan| instrumentation.add(plan, count));
-            if let Source::Join(join, _) = &self.source {
-                instrumentation.note_disk(self.plans[0], join.disk_bytes());
+            self.plans.iter().for_each(|plan| instrumentation.add_rows(plan, count));
+            if let BatchSource::Join(join, _) = &self.source {
+                instrumentation.record_disk_bytes(self.plans[0], join.disk_bytes());
             }
         }
-        Poll::Ready(Ok(found))
+        Poll::Ready(Ok(output))
     }
 }

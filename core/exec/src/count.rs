@@ -5,28 +5,28 @@ use std::task::{Poll, ready};
 use basalt_base::SqlResult;
 use basalt_expr::aggregate::Accumulator;
 use basalt_plan::logical::AggregateCall;
-use basalt_plan::physical::{HashAggregate, Phase, Physical};
+use basalt_plan::physical::{AggregatePhase, HashAggregate, Physical};
 
 use super::ExecContext;
-use super::aggregate::Aggregation;
+use super::aggregate::HashAggregateExec;
 use super::operator::{Operator, Row};
-use super::scan::TableScanning;
+use super::scan::TableScanExec;
 
 /// The operator that counts the rows of a table or key range.
-pub struct RowCounting<'p> {
+pub struct CountExec<'p> {
     plan: &'p HashAggregate,
-    scan: TableScanning<'p>,
+    scan: TableScanExec<'p>,
     count: usize,
-    has_begun: bool,
+    started: bool,
     is_done: bool,
     /// The general aggregation, used when the reader locks rows and each row must be visited.
-    one_by_one: Option<Aggregation<'p>>,
+    fallback: Option<HashAggregateExec<'p>>,
 }
 
-impl<'p> RowCounting<'p> {
+impl<'p> CountExec<'p> {
     /// Returns the operator, or `None` unless the plan computes only `count(*)` over an unfiltered
     /// scan.
-    pub fn new(plan: &'p HashAggregate) -> Option<RowCounting<'p>> {
+    pub fn new(plan: &'p HashAggregate) -> Option<CountExec<'p>> {
         let counts_rows = |call: &AggregateCall| {
             call.aggregate.only_counts()
                 && call.args.is_empty()
@@ -37,14 +37,14 @@ impl<'p> RowCounting<'p> {
             Physical::Scan(scan)
                 if scan.filter.is_none()
                     && !scan.skips_locked
-                    && plan.phase != Phase::Final
+                    && plan.phase != AggregatePhase::Final
                     && plan.keys.is_empty()
                     && plan.sets.is_none()
                     && plan.calls.iter().all(counts_rows) =>
             {
-                let scan = TableScanning::new(scan, false);
-                let (has_begun, is_done) = (false, false);
-                Some(RowCounting { plan, scan, count: 0, has_begun, is_done, one_by_one: None })
+                let scan = TableScanExec::new(scan, false);
+                let (started, is_done) = (false, false);
+                Some(CountExec { plan, scan, count: 0, started, is_done, fallback: None })
             }
             _ => None,
         }
@@ -57,32 +57,32 @@ impl<'p> RowCounting<'p> {
             let mut accumulator = Accumulator::new(call.aggregate);
             accumulator.add_sum(0, 0, self.count as i64)?;
             match self.plan.phase {
-                Phase::Partial => row.extend(accumulator.state()?),
-                Phase::Whole | Phase::Final => row.push(accumulator.finish()?),
+                AggregatePhase::Partial => row.extend(accumulator.state()?),
+                AggregatePhase::Single | AggregatePhase::Final => row.push(accumulator.finish()?),
             }
         }
         Ok(row)
     }
 }
 
-impl Operator for RowCounting<'_> {
+impl Operator for CountExec<'_> {
     fn next(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<Vec<Row>>>> {
         if context.reader.locks_rows() {
             let plan = self.plan;
-            return self.one_by_one.get_or_insert_with(|| Aggregation::new(plan)).next(context);
+            return self.fallback.get_or_insert_with(|| HashAggregateExec::new(plan)).next(context);
         }
         if self.is_done {
             return Poll::Ready(Ok(None));
         }
         if let Some(instrumentation) = context.instrumentation
-            && !std::mem::replace(&mut self.has_begun, true)
+            && !std::mem::replace(&mut self.started, true)
         {
-            instrumentation.begin(&self.plan.input);
+            instrumentation.start_loop(&self.plan.input);
         }
         while let Some(count) = ready!(self.scan.next_count(context))? {
             self.count += count;
             if let Some(instrumentation) = context.instrumentation {
-                instrumentation.add(&self.plan.input, count);
+                instrumentation.add_rows(&self.plan.input, count);
             }
         }
         self.is_done = true;

@@ -17,39 +17,39 @@ use basalt_types::{Datum, SqlType};
 
 use super::ExecContext;
 use super::operator::Row;
-use crate::external_sort::{Keyed, Sorted, Sorter};
+use crate::external_sort::{KeyedRow, SortedRows, Sorter};
 
 /// A filter that passes the first row for each key, in input order, and spills under memory
 /// pressure.
 #[derive(Default)]
-pub struct Firsts {
+pub struct SpillingDistinct {
     keys: BTreeSet<Vec<u8>>,
     /// The bytes reserved for `keys`.
     bytes: usize,
     /// The spilled rows, whose keys are not in `keys`. `None` until memory runs short.
-    rest: Option<Box<Rest>>,
+    spill: Option<Box<DistinctSpill>>,
     disk_bytes: u64,
 }
 
-enum Rest {
+enum DistinctSpill {
     /// Rows are being added to the sort. The integer is the number of rows added so far.
-    Taking(Sorter, i64),
-    Telling {
-        by_key: Sorted,
+    Collect(Sorter, i64),
+    Deduplicate {
+        by_key: SortedRows,
         last: Datum,
-        found: InOrder,
+        found: OrderRestorer,
     },
-    Giving(InOrder),
+    Emit(OrderRestorer),
 }
 
 /// The sequence number that marks a key whose row has already been emitted. It sorts before all
 /// real rows.
-const GONE: Datum = Datum::Int8(0);
+const ALREADY_EMITTED: Datum = Datum::Int8(0);
 
-impl Firsts {
+impl SpillingDistinct {
     /// Returns whether the caller should emit the row with this key now. While spilling, a row that
     /// may be the first is obtained from `row` and returned later by [`Self::poll_spilled`].
-    pub fn take(
+    pub fn insert(
         &mut self,
         key: Vec<u8>,
         row: impl FnOnce() -> Row,
@@ -58,88 +58,94 @@ impl Firsts {
         if self.keys.contains(&key) {
             return Ok(false);
         }
-        if let Some(Rest::Taking(sorter, count)) = self.rest.as_deref_mut() {
+        if let Some(DistinctSpill::Collect(sorter, count)) = self.spill.as_deref_mut() {
             *count += 1;
             let keys = vec![Datum::Bytea(key.into()), Datum::Int8(*count)];
             sorter.add(keys, row(), context.memory)?;
             return Ok(false);
         }
-        self.keep(key, context)?;
+        self.insert_key(key, context)?;
         Ok(true)
     }
 
     /// Records the key of a row that has already been emitted, so that its duplicates are dropped.
-    pub fn add_gone(&mut self, key: Vec<u8>, context: &ExecContext<'_>) -> SqlResult<()> {
-        match self.rest.as_deref_mut() {
-            Some(Rest::Taking(sorter, _)) => {
-                sorter.add(vec![Datum::Bytea(key.into()), GONE], Row::new(), context.memory)
-            }
-            _ => self.keep(key, context),
+    pub fn mark_emitted(&mut self, key: Vec<u8>, context: &ExecContext<'_>) -> SqlResult<()> {
+        match self.spill.as_deref_mut() {
+            Some(DistinctSpill::Collect(sorter, _)) => sorter.add(
+                vec![Datum::Bytea(key.into()), ALREADY_EMITTED],
+                Row::new(),
+                context.memory,
+            ),
+            _ => self.insert_key(key, context),
         }
     }
 
-    fn keep(&mut self, key: Vec<u8>, context: &ExecContext<'_>) -> SqlResult<()> {
+    fn insert_key(&mut self, key: Vec<u8>, context: &ExecContext<'_>) -> SqlResult<()> {
         let memory = context.memory;
-        memory.measured(&mut self.bytes, || memory.overcommit(|| memory.take_key(&key)))?;
+        memory.track(&mut self.bytes, || memory.overcommit(|| memory.reserve_key(&key)))?;
         self.keys.insert(key);
         Ok(())
     }
 
     /// Returns the keys of the emitted rows. Panics if spilling has started.
     pub fn into_keys(self) -> impl Iterator<Item = Vec<u8>> {
-        assert!(self.rest.is_none(), "spilled rows would be lost");
+        assert!(self.spill.is_none(), "spilled rows would be lost");
         self.keys.into_iter()
     }
 
     /// Starts or continues spilling under memory pressure. Must be called between batches, and is
     /// ready when more rows can be added.
-    pub fn poll_room(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<()>> {
-        match self.rest.as_deref_mut() {
-            None if context.memory.is_short(self.bytes) => {
+    pub fn poll_ready(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<()>> {
+        match self.spill.as_deref_mut() {
+            None if context.memory.should_spill(self.bytes) => {
                 basalt_runtime::sometimes!("exec: distinct spills to disk");
                 let sorter = Sorter::by_keys([SqlType::Bytea, SqlType::Int8]);
-                self.rest = Some(Box::new(Rest::Taking(sorter, 0)));
+                self.spill = Some(Box::new(DistinctSpill::Collect(sorter, 0)));
                 Poll::Ready(Ok(()))
             }
-            Some(Rest::Taking(sorter, _)) => sorter.poll_room(context),
+            Some(DistinctSpill::Collect(sorter, _)) => sorter.poll_ready(context),
             _ => Poll::Ready(Ok(())),
         }
     }
 
     /// Returns the next batch of deduplicated spilled rows, or an empty batch at the end. Must be
     /// called after the last input row.
-    pub fn poll_rest(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Vec<Row>>> {
+    pub fn poll_spilled(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Vec<Row>>> {
         loop {
-            let next = match self.rest.as_deref_mut() {
+            let next = match self.spill.as_deref_mut() {
                 None => {
-                    self.forget_keys(context);
+                    self.clear_keys(context);
                     return Poll::Ready(Ok(Vec::new()));
                 }
-                Some(Rest::Taking(sorter, _)) => {
-                    let by_key = ready!(sorter.poll_end(context))?;
+                Some(DistinctSpill::Collect(sorter, _)) => {
+                    let by_key = ready!(sorter.poll_finish(context))?;
                     self.disk_bytes = by_key.disk_bytes();
-                    self.forget_keys(context);
-                    Rest::Telling { by_key, last: Datum::Null, found: InOrder::default() }
+                    self.clear_keys(context);
+                    DistinctSpill::Deduplicate {
+                        by_key,
+                        last: Datum::Null,
+                        found: OrderRestorer::default(),
+                    }
                 }
-                Some(Rest::Telling { by_key, last, found }) => {
-                    ready!(found.poll_take(by_key, context, |(mut keys, row)| {
+                Some(DistinctSpill::Deduplicate { by_key, last, found }) => {
+                    ready!(found.poll_extend(by_key, context, |(mut keys, row)| {
                         let number = keys.split_off(1);
                         let key = keys.pop().unwrap_or(Datum::Null);
-                        let is_first = key != *last && number != [GONE];
+                        let is_first = key != *last && number != [ALREADY_EMITTED];
                         *last = key;
                         Ok(is_first.then_some((number, row)))
                     }))?;
-                    Rest::Giving(std::mem::take(found))
+                    DistinctSpill::Emit(std::mem::take(found))
                 }
-                Some(Rest::Giving(rows)) => return rows.poll_batch(context),
+                Some(DistinctSpill::Emit(rows)) => return rows.poll_batch(context),
             };
-            self.rest = Some(Box::new(next));
+            self.spill = Some(Box::new(next));
         }
     }
 
-    fn forget_keys(&mut self, context: &ExecContext<'_>) {
+    fn clear_keys(&mut self, context: &ExecContext<'_>) {
         self.keys.clear();
-        context.memory.give(std::mem::take(&mut self.bytes));
+        context.memory.release(std::mem::take(&mut self.bytes));
     }
 
     pub fn disk_bytes(&self) -> u64 {
@@ -148,27 +154,27 @@ impl Firsts {
 }
 
 /// An external sort that restores rows to input order by their sequence numbers.
-pub struct InOrder {
+pub struct OrderRestorer {
     sorter: Sorter,
-    sorted: Option<Sorted>,
+    sorted: Option<SortedRows>,
 }
 
-impl Default for InOrder {
-    fn default() -> InOrder {
-        InOrder { sorter: Sorter::by_keys([SqlType::Int8]), sorted: None }
+impl Default for OrderRestorer {
+    fn default() -> OrderRestorer {
+        OrderRestorer { sorter: Sorter::by_keys([SqlType::Int8]), sorted: None }
     }
 }
 
-impl InOrder {
+impl OrderRestorer {
     /// Adds the rows from `from` that `pick` accepts. `pick` must return each row's sequence number
     /// as its key.
-    pub fn poll_take(
+    pub fn poll_extend(
         &mut self,
-        from: &mut Sorted,
+        from: &mut SortedRows,
         context: &ExecContext<'_>,
-        pick: impl FnMut(Keyed) -> SqlResult<Option<Keyed>>,
+        pick: impl FnMut(KeyedRow) -> SqlResult<Option<KeyedRow>>,
     ) -> Poll<SqlResult<()>> {
-        self.sorter.poll_take(from, context, pick)
+        self.sorter.poll_extend(from, context, pick)
     }
 
     /// Returns the next batch in input order, or an empty batch at the end. All rows must have been
@@ -177,15 +183,15 @@ impl InOrder {
         let rows = match &mut self.sorted {
             Some(rows) => rows,
             None => {
-                let rows = ready!(self.sorter.poll_end(context))?;
+                let rows = ready!(self.sorter.poll_finish(context))?;
                 self.sorted.insert(rows)
             }
         };
-        if context.slice.is_spent() {
+        if context.slice.is_exhausted() {
             return Poll::Pending;
         }
         let batch = ready!(rows.poll_batch(context))?;
-        context.slice.look_at(batch.len());
+        context.slice.charge_rows(batch.len());
         Poll::Ready(Ok(batch))
     }
 }

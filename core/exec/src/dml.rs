@@ -8,24 +8,24 @@ use basalt_plan::{ConflictUpdate, Delete, Insert, Merge, OnConflict, Plan, Updat
 use basalt_types::schema::ColumnIndex;
 
 use super::merge::merge_row;
-use super::operator::{Opened, Row, evaluated, open};
+use super::operator::{ExecNode, Row, eval_exprs, open};
 use super::sink::RowSink;
 use super::{CommandTag, ExecContext, next_batch};
-use crate::write_set::{Changes, Conflict, Place};
+use crate::write_set::{Conflict, RowLocation, WriteSet};
 
 /// An executing INSERT, UPDATE, DELETE or MERGE. It buffers its changes in a write set and does not
 /// modify storage.
-pub struct Change<'p> {
-    kind: Kind<'p>,
-    source: Opened<'p>,
+pub struct DmlExec<'p> {
+    kind: DmlKind<'p>,
+    source: ExecNode<'p>,
     /// The source rows of the current batch that have not been processed yet.
-    rest: std::vec::IntoIter<Row>,
-    changes: Changes<'p>,
+    pending: std::vec::IntoIter<Row>,
+    changes: WriteSet<'p>,
     /// The number of rows affected so far.
     count: u64,
 }
 
-enum Kind<'p> {
+enum DmlKind<'p> {
     Insert(&'p Insert),
     /// An UPDATE. If it can change a unique key, `updates` holds the removed rows, of which the
     /// first `reinserted` have been written back and the first `sent` have produced their RETURNING
@@ -33,56 +33,56 @@ enum Kind<'p> {
     Update {
         plan: &'p Update,
         keeps_keys: bool,
-        renewals: Vec<Renewal>,
-        put_back: usize,
+        updates: Vec<PendingUpdate>,
+        reinserted: usize,
         sent: usize,
     },
     Delete(&'p Delete),
     Merge(&'p Merge),
 }
 
-impl Change<'_> {
+impl DmlExec<'_> {
     /// Frees up to `count` buffered rows. Returns false once none are left.
     pub fn free(&mut self, count: usize) -> bool {
         self.changes.free(count)
     }
 }
 
-impl<'p> Change<'p> {
+impl<'p> DmlExec<'p> {
     /// Starts a DML plan, or returns `None` for any other plan. `earlier` holds the write sets of
     /// the statement's completed data-modifying CTEs or main query. The one for the same table, if
     /// any, is taken over and extended.
-    pub fn new(plan: &'p Plan, earlier: &mut Vec<Changes<'p>>) -> Option<Change<'p>> {
+    pub fn new(plan: &'p Plan, earlier: &mut Vec<WriteSet<'p>>) -> Option<DmlExec<'p>> {
         let (kind, source, changes) = match plan {
             Plan::Insert(plan) => {
-                let changes = Changes::new(&plan.table, &plan.layout, &plan.checks);
-                (Kind::Insert(plan), &plan.source, changes)
+                let changes = WriteSet::new(&plan.table, &plan.layout, &plan.checks);
+                (DmlKind::Insert(plan), &plan.source, changes)
             }
             Plan::Update(plan) => {
-                let (keeps_keys, renewals) = (keeps_keys(plan), Vec::new());
-                let changes = Changes::new(&plan.table, &plan.layout, &plan.checks);
-                let kind = Kind::Update { plan, keeps_keys, renewals, put_back: 0, sent: 0 };
+                let (keeps_keys, updates) = (preserves_keys(plan), Vec::new());
+                let changes = WriteSet::new(&plan.table, &plan.layout, &plan.checks);
+                let kind = DmlKind::Update { plan, keeps_keys, updates, reinserted: 0, sent: 0 };
                 (kind, &plan.source, changes)
             }
             Plan::Delete(plan) => {
-                (Kind::Delete(plan), &plan.source, Changes::new(&plan.table, &plan.layout, &[]))
+                (DmlKind::Delete(plan), &plan.source, WriteSet::new(&plan.table, &plan.layout, &[]))
             }
             Plan::Merge(plan) => {
-                let changes = Changes::new(&plan.table, &plan.layout, &plan.checks);
-                (Kind::Merge(plan), &plan.source, changes)
+                let changes = WriteSet::new(&plan.table, &plan.layout, &plan.checks);
+                (DmlKind::Merge(plan), &plan.source, changes)
             }
             _ => return None,
         };
         let same = earlier.iter().position(|other| other.table().id == changes.table().id);
         let changes = match same {
-            Some(at) => earlier.swap_remove(at).checked_as(changes),
+            Some(at) => earlier.swap_remove(at).with_checks_of(changes),
             None => changes,
         };
-        let rest = Vec::new().into_iter();
-        Some(Change { kind, source: open(source), rest, changes, count: 0 })
+        let pending = Vec::new().into_iter();
+        Some(DmlExec { kind, source: open(source), pending, changes, count: 0 })
     }
 
-    pub fn into_changes(self) -> Changes<'p> {
+    pub fn into_write_set(self) -> WriteSet<'p> {
         self.changes
     }
 
@@ -93,50 +93,50 @@ impl<'p> Change<'p> {
         context: &ExecContext<'_>,
         sink: &mut dyn RowSink,
     ) -> Poll<SqlResult<CommandTag>> {
-        ready!(self.take_rows(context, sink))?;
-        let Change { kind, changes, count, .. } = self;
+        ready!(self.consume_source(context, sink))?;
+        let DmlExec { kind, changes, count, .. } = self;
         Poll::Ready(Ok(match kind {
-            Kind::Insert(_) => CommandTag::Insert(*count),
-            Kind::Delete(_) => CommandTag::Delete(*count),
-            Kind::Merge(_) => CommandTag::Merge(*count),
-            Kind::Update { plan, renewals, put_back, sent, .. } => {
-                ready!(put_all_back(plan, renewals, put_back, changes, context))?;
-                ready!(send_all(plan, renewals, sent, context, sink))?;
+            DmlKind::Insert(_) => CommandTag::Insert(*count),
+            DmlKind::Delete(_) => CommandTag::Delete(*count),
+            DmlKind::Merge(_) => CommandTag::Merge(*count),
+            DmlKind::Update { plan, updates, reinserted, sent, .. } => {
+                ready!(reinsert_all(plan, updates, reinserted, changes, context))?;
+                ready!(send_all_returning(plan, updates, sent, context, sink))?;
                 CommandTag::Update(*count)
             }
         }))
     }
 
     /// Consumes the source and applies the per-row part of the statement.
-    fn take_rows(
+    fn consume_source(
         &mut self,
         context: &ExecContext<'_>,
         sink: &mut dyn RowSink,
     ) -> Poll<SqlResult<()>> {
-        let Change { kind, source, rest, changes, count, .. } = self;
+        let DmlExec { kind, source, pending, changes, count, .. } = self;
         loop {
-            if rest.len() == 0 {
+            if pending.len() == 0 {
                 match ready!(next_batch(source, context))? {
-                    Some(batch) => *rest = batch.into_iter(),
+                    Some(batch) => *pending = batch.into_iter(),
                     None => return Poll::Ready(Ok(())),
                 }
-            } else if context.slice.is_spent() {
+            } else if context.slice.is_exhausted() {
                 return Poll::Pending;
             }
-            for row in rest.by_ref() {
+            for row in pending.by_ref() {
                 *count += u64::from(match kind {
-                    Kind::Insert(plan) => insert_row(plan, row, changes, context, sink)?,
-                    Kind::Update { plan, keeps_keys: true, .. } => {
-                        renew(plan, row, changes, context, sink)?
+                    DmlKind::Insert(plan) => insert_row(plan, row, changes, context, sink)?,
+                    DmlKind::Update { plan, keeps_keys: true, .. } => {
+                        update_in_place(plan, row, changes, context, sink)?
                     }
-                    Kind::Update { plan, renewals, .. } => {
-                        take_out(plan, row, renewals, changes, context)?
+                    DmlKind::Update { plan, updates, .. } => {
+                        remove_for_update(plan, row, updates, changes, context)?
                     }
-                    Kind::Delete(plan) => delete_row(plan, row, changes, context, sink)?,
-                    Kind::Merge(plan) => merge_row(plan, &row, changes, context)?,
+                    DmlKind::Delete(plan) => delete_row(plan, row, changes, context, sink)?,
+                    DmlKind::Merge(plan) => merge_row(plan, &row, changes, context)?,
                 });
-                context.slice.change_one();
-                if context.slice.charge() || context.slice.is_spent() {
+                context.slice.charge_write();
+                if context.slice.check_steps() || context.slice.is_exhausted() {
                     break;
                 }
             }
@@ -149,33 +149,33 @@ impl<'p> Change<'p> {
 fn insert_row(
     plan: &Insert,
     row: Row,
-    changes: &mut Changes<'_>,
+    changes: &mut WriteSet<'_>,
     context: &ExecContext<'_>,
     sink: &mut dyn RowSink,
 ) -> SqlResult<bool> {
-    let Some(row) = put_new(plan, row, changes, context)? else { return Ok(false) };
-    send(plan.returning.as_deref(), &row, context, sink)?;
+    let Some(row) = insert_or_resolve(plan, row, changes, context)? else { return Ok(false) };
+    send_returning(plan.returning.as_deref(), &row, context, sink)?;
     Ok(true)
 }
 
 /// Inserts a row, or applies the ON CONFLICT action. Returns the resulting row, or `None` if
 /// nothing was written.
-fn put_new(
+fn insert_or_resolve(
     plan: &Insert,
     mut row: Row,
-    changes: &mut Changes<'_>,
+    changes: &mut WriteSet<'_>,
     context: &ExecContext<'_>,
 ) -> SqlResult<Option<Row>> {
     changes.complete_row(&mut row, context)?;
-    let place = changes.place(&row, context)?;
-    let Some(conflict) = conflict(plan, &place, &row, changes, context)? else {
-        changes.put(place, &row, context)?;
+    let location = changes.locate(&row, context)?;
+    let Some(conflict) = conflict(plan, &location, &row, changes, context)? else {
+        changes.put(location, &row, context)?;
         return Ok(Some(row));
     };
     match &plan.on_conflict {
         OnConflict::Nothing(arbiter) if arbiter.is_none_or(|a| a == conflict.arbiter) => Ok(None),
         OnConflict::Update(update) if update.arbiter == conflict.arbiter => {
-            if conflict.is_ours {
+            if conflict.is_own_write {
                 return Err(SqlError::new(
                     SqlState::CardinalityViolation,
                     "ON CONFLICT DO UPDATE command cannot affect row a second time",
@@ -184,9 +184,9 @@ fn put_new(
                     "Ensure that no rows proposed for insertion within the same command have duplicate constrained values.",
                 ));
             }
-            update_conflicting(update, conflict.place, conflict.row, row, changes, context)
+            update_conflicting(update, conflict.location, conflict.row, row, changes, context)
         }
-        _ => Err(changes.violation(&conflict, &row, context)),
+        _ => Err(changes.unique_violation(&conflict, &row, context)),
     }
 }
 
@@ -194,9 +194,9 @@ fn put_new(
 /// other unique keys.
 fn conflict(
     plan: &Insert,
-    place: &Place,
+    location: &RowLocation,
     row: &Row,
-    changes: &Changes<'_>,
+    changes: &WriteSet<'_>,
     context: &ExecContext<'_>,
 ) -> SqlResult<Option<Conflict>> {
     let arbiter = match &plan.on_conflict {
@@ -205,19 +205,19 @@ fn conflict(
         OnConflict::Update(update) => Some(update.arbiter),
     };
     if let Some(arbiter) = arbiter
-        && let Some(found) = changes.conflict_in(arbiter, place, row, context)?
+        && let Some(found) = changes.conflict_in(arbiter, location, row, context)?
     {
         return Ok(Some(found));
     }
-    changes.conflict(place, row, context)
+    changes.conflict(location, row, context)
 }
 
 fn update_conflicting(
     update: &ConflictUpdate,
-    place: Place,
+    location: RowLocation,
     old: Row,
     excluded: Row,
-    changes: &mut Changes<'_>,
+    changes: &mut WriteSet<'_>,
     context: &ExecContext<'_>,
 ) -> SqlResult<Option<Row>> {
     let width = old.len();
@@ -228,28 +228,28 @@ fn update_conflicting(
     {
         return Ok(None);
     }
-    let mut new = assigned(&both, width, &update.assignments, context)?;
+    let mut new = apply_assignments(&both, width, &update.assignments, context)?;
     changes.complete_row(&mut new, context)?;
-    let new_place = changes.place(&new, context)?;
-    let moved = new_place != place;
+    let new_location = changes.locate(&new, context)?;
+    let moved = new_location != location;
     if moved {
-        changes.delete(place.clone(), context)?;
-        changes.note_move(place, new_place.clone());
+        changes.delete(location.clone(), context)?;
+        changes.record_move(location, new_location.clone());
     }
     let conflict = if moved {
-        changes.conflict(&new_place, &new, context)?
+        changes.conflict(&new_location, &new, context)?
     } else {
-        changes.unique_conflict(&new_place, &new, Some(&both[..width]), context)?
+        changes.unique_conflict(&new_location, &new, Some(&both[..width]), context)?
     };
     if let Some(conflict) = conflict {
-        return Err(changes.violation(&conflict, &new, context));
+        return Err(changes.unique_violation(&conflict, &new, context));
     }
-    changes.put(new_place, &new, context)?;
+    changes.put(new_location, &new, context)?;
     Ok(Some(new))
 }
 
 /// Returns the first `width` columns of `row` with the SET assignments applied.
-fn assigned(
+fn apply_assignments(
     row: &Row,
     width: usize,
     assignments: &[(ColumnIndex, Expr)],
@@ -263,9 +263,9 @@ fn assigned(
 }
 
 /// A row that an UPDATE has removed and will reinsert with new values.
-struct Renewal {
-    old_place: Place,
-    place: Place,
+struct PendingUpdate {
+    old_location: RowLocation,
+    location: RowLocation,
     old: Row,
     new: Row,
     /// The input row for RETURNING, or an empty row if there is no such clause.
@@ -274,7 +274,7 @@ struct Renewal {
 
 /// Returns whether an UPDATE cannot change any primary or unique key column, so that rows neither
 /// move nor conflict.
-fn keeps_keys(plan: &Update) -> bool {
+fn preserves_keys(plan: &Update) -> bool {
     let table = &plan.table;
     let unique = table.indexes.iter().filter(|index| index.unique);
     let mut keys = unique.flat_map(|index| index.columns.iter().map(|indexed| indexed.column));
@@ -287,63 +287,68 @@ fn keeps_keys(plan: &Update) -> bool {
 
 /// Updates a row in place, for an UPDATE that preserves all keys. Returns false if the statement
 /// has already changed the row.
-fn renew(
+fn update_in_place(
     plan: &Update,
     row: Row,
-    changes: &mut Changes<'_>,
+    changes: &mut WriteSet<'_>,
     context: &ExecContext<'_>,
     sink: &mut dyn RowSink,
 ) -> SqlResult<bool> {
     let width = plan.table.columns.len();
-    let place = changes.place(&row[..width], context)?;
-    if changes.has(&place) {
+    let location = changes.locate(&row[..width], context)?;
+    if changes.is_changed(&location) {
         return Ok(false);
     }
-    let mut new = assigned(&row, width, &plan.assignments, context)?;
+    let mut new = apply_assignments(&row, width, &plan.assignments, context)?;
     changes.complete_row(&mut new, context)?;
-    changes.put(place, &new, context)?;
-    send(plan.returning.as_deref(), &renewed(plan.returning.is_some(), &row, &new), context, sink)?;
+    changes.put(location, &new, context)?;
+    send_returning(
+        plan.returning.as_deref(),
+        &returning_input(plan.returning.is_some(), &row, &new),
+        context,
+        sink,
+    )?;
     Ok(true)
 }
 
 /// Removes a row and queues its new version for reinsertion. Returns false if the statement has
 /// already changed the row, so that a row that FROM matches several times is updated once.
-fn take_out(
+fn remove_for_update(
     plan: &Update,
     row: Row,
-    renewals: &mut Vec<Renewal>,
-    changes: &mut Changes<'_>,
+    updates: &mut Vec<PendingUpdate>,
+    changes: &mut WriteSet<'_>,
     context: &ExecContext<'_>,
 ) -> SqlResult<bool> {
     let width = plan.table.columns.len();
-    let old_place = changes.place(&row[..width], context)?;
-    if changes.has(&old_place) {
+    let old_location = changes.locate(&row[..width], context)?;
+    if changes.is_changed(&old_location) {
         return Ok(false);
     }
-    let mut new = assigned(&row, width, &plan.assignments, context)?;
+    let mut new = apply_assignments(&row, width, &plan.assignments, context)?;
     changes.complete_row(&mut new, context)?;
-    let place = changes.place(&new, context)?;
-    changes.delete(old_place.clone(), context)?;
-    context.memory.take_row(&row)?;
-    context.memory.take_row(&new)?;
-    let returned = renewed(plan.returning.is_some(), &row, &new);
-    renewals.push(Renewal { old_place, place, old: row, new, returned });
+    let location = changes.locate(&new, context)?;
+    changes.delete(old_location.clone(), context)?;
+    context.memory.reserve_row(&row)?;
+    context.memory.reserve_row(&new)?;
+    let returned = returning_input(plan.returning.is_some(), &row, &new);
+    updates.push(PendingUpdate { old_location, location, old: row, new, returned });
     Ok(true)
 }
 
-fn put_all_back(
+fn reinsert_all(
     plan: &Update,
-    renewals: &[Renewal],
+    updates: &[PendingUpdate],
     done: &mut usize,
-    changes: &mut Changes<'_>,
+    changes: &mut WriteSet<'_>,
     context: &ExecContext<'_>,
 ) -> Poll<SqlResult<()>> {
-    while let Some(renewal) = renewals.get(*done) {
-        if context.slice.is_spent() {
+    while let Some(update) = updates.get(*done) {
+        if context.slice.is_exhausted() {
             return Poll::Pending;
         }
-        context.slice.look_at(1);
-        put_back(renewal, plan.table.columns.len(), changes, context)?;
+        context.slice.charge_rows(1);
+        reinsert(update, plan.table.columns.len(), changes, context)?;
         *done += 1;
     }
     Poll::Ready(Ok(()))
@@ -351,9 +356,9 @@ fn put_all_back(
 
 /// Emits the RETURNING rows after all updated rows have been reinserted. `done` counts the rows
 /// emitted so far.
-fn send_all(
+fn send_all_returning(
     plan: &Update,
-    renewals: &[Renewal],
+    updates: &[PendingUpdate],
     done: &mut usize,
     context: &ExecContext<'_>,
     sink: &mut dyn RowSink,
@@ -361,46 +366,46 @@ fn send_all(
     if plan.returning.is_none() {
         return Poll::Ready(Ok(()));
     }
-    while let Some(renewal) = renewals.get(*done) {
-        if context.slice.is_spent() {
+    while let Some(update) = updates.get(*done) {
+        if context.slice.is_exhausted() {
             return Poll::Pending;
         }
-        context.slice.look_at(1);
-        send(plan.returning.as_deref(), &renewal.returned, context, sink)?;
+        context.slice.charge_rows(1);
+        send_returning(plan.returning.as_deref(), &update.returned, context, sink)?;
         *done += 1;
-        context.slice.charge();
+        context.slice.check_steps();
     }
     Poll::Ready(Ok(()))
 }
 
 /// Returns the source row with the table's columns replaced by `new`, or an empty row if RETURNING
 /// does not need it.
-fn renewed(needed: bool, row: &Row, new: &Row) -> Row {
+fn returning_input(needed: bool, row: &Row, new: &Row) -> Row {
     if !needed {
         return Row::new();
     }
     new.iter().chain(&row[new.len()..]).cloned().collect()
 }
 
-fn put_back(
-    renewal: &Renewal,
+fn reinsert(
+    update: &PendingUpdate,
     width: usize,
-    changes: &mut Changes<'_>,
+    changes: &mut WriteSet<'_>,
     context: &ExecContext<'_>,
 ) -> SqlResult<()> {
-    let Renewal { old_place, place, old, new, .. } = renewal;
-    let conflict = if place == old_place && !changes.puts(place) {
-        changes.unique_conflict(place, new, Some(&old[..width]), context)?
+    let PendingUpdate { old_location, location, old, new, .. } = update;
+    let conflict = if location == old_location && !changes.has_written(location) {
+        changes.unique_conflict(location, new, Some(&old[..width]), context)?
     } else {
-        changes.conflict(place, new, context)?
+        changes.conflict(location, new, context)?
     };
     if let Some(conflict) = conflict {
-        return Err(changes.violation(&conflict, new, context));
+        return Err(changes.unique_violation(&conflict, new, context));
     }
-    if place != old_place {
-        changes.note_move(old_place.clone(), place.clone());
+    if location != old_location {
+        changes.record_move(old_location.clone(), location.clone());
     }
-    changes.put(place.clone(), new, context)
+    changes.put(location.clone(), new, context)
 }
 
 /// Deletes a row and emits its RETURNING row. Returns false if the statement has already changed
@@ -408,25 +413,25 @@ fn put_back(
 fn delete_row(
     plan: &Delete,
     row: Row,
-    changes: &mut Changes<'_>,
+    changes: &mut WriteSet<'_>,
     context: &ExecContext<'_>,
     sink: &mut dyn RowSink,
 ) -> SqlResult<bool> {
-    let place = changes.place(&row[..plan.table.columns.len()], context)?;
-    if changes.has(&place) {
+    let location = changes.locate(&row[..plan.table.columns.len()], context)?;
+    if changes.is_changed(&location) {
         return Ok(false);
     }
-    changes.delete(place, context)?;
-    send(plan.returning.as_deref(), &row, context, sink)?;
+    changes.delete(location, context)?;
+    send_returning(plan.returning.as_deref(), &row, context, sink)?;
     Ok(true)
 }
 
-fn send(
+fn send_returning(
     returning: Option<&[Expr]>,
     row: &Row,
     context: &ExecContext<'_>,
     sink: &mut dyn RowSink,
 ) -> SqlResult<()> {
     let Some(exprs) = returning else { return Ok(()) };
-    sink.row(&evaluated(exprs.iter(), row, context)?)
+    sink.row(&eval_exprs(exprs.iter(), row, context)?)
 }

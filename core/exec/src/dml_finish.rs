@@ -5,32 +5,32 @@ use std::sync::Arc;
 use std::task::{Poll, ready};
 
 use basalt_base::SqlResult;
-use basalt_plan::References;
+use basalt_plan::ForeignKeyPlan;
 use basalt_types::RowWrite;
 
 use super::{CommandTag, ExecContext, ExecOutcome};
-use crate::foreign_key::{Enforcement, Judged, Orphan};
-use crate::write_set::Changes;
+use crate::foreign_key::{ConstraintModes, DeferredFkCheck, FkEnforcer};
+use crate::write_set::WriteSet;
 
 /// The state of a statement's final phase, which starts after all rows have been changed.
-pub struct Ending<'p> {
+pub struct DmlFinisher<'p> {
     /// The foreign key checks in progress. `None` if there are none or all have passed.
-    enforcement: Option<Enforcement<'p>>,
-    orphans: Vec<Orphan>,
+    enforcer: Option<FkEnforcer<'p>>,
+    deferred_checks: Vec<DeferredFkCheck>,
     /// The write sets of tables that are not involved in any foreign key.
-    changes: Vec<Changes<'p>>,
+    changes: Vec<WriteSet<'p>>,
     writes: Vec<RowWrite>,
 }
 
-impl<'p> Ending<'p> {
+impl<'p> DmlFinisher<'p> {
     /// Starts the final phase. `changes` holds the statement's write sets, one per table.
     pub fn new(
-        references: Option<&'p Arc<References>>,
-        mut changes: Vec<Changes<'p>>,
-        judged: Judged,
-    ) -> Ending<'p> {
-        let enforcement = references.map(|plan| Enforcement::new(plan, &mut changes, judged));
-        Ending { enforcement, orphans: Vec::new(), changes, writes: Vec::new() }
+        references: Option<&'p Arc<ForeignKeyPlan>>,
+        mut changes: Vec<WriteSet<'p>>,
+        modes: ConstraintModes,
+    ) -> DmlFinisher<'p> {
+        let enforcer = references.map(|plan| FkEnforcer::new(plan, &mut changes, modes));
+        DmlFinisher { enforcer, deferred_checks: Vec::new(), changes, writes: Vec::new() }
     }
 
     /// Frees up to `count` buffered rows. Returns false once none are left.
@@ -38,13 +38,13 @@ impl<'p> Ending<'p> {
         let has_writes = !self.writes.is_empty();
         self.writes.truncate(self.writes.len().saturating_sub(count));
         has_writes
-            || self.enforcement.as_mut().is_some_and(|enforcement| enforcement.free(count))
+            || self.enforcer.as_mut().is_some_and(|enforcer| enforcer.free(count))
             || self.changes.iter_mut().any(|changes| changes.free(count))
     }
 
     /// Takes the foreign key checks that were deferred until commit.
-    pub fn take_orphans(&mut self) -> Vec<Orphan> {
-        std::mem::take(&mut self.orphans)
+    pub fn take_deferred_checks(&mut self) -> Vec<DeferredFkCheck> {
+        std::mem::take(&mut self.deferred_checks)
     }
 
     /// Runs the final phase and returns the statement's outcome, or `Pending` if the slice runs out
@@ -54,11 +54,11 @@ impl<'p> Ending<'p> {
         tag: CommandTag,
         context: &ExecContext<'_>,
     ) -> Poll<SqlResult<ExecOutcome>> {
-        if let Some(enforcement) = &mut self.enforcement {
-            ready!(enforcement.advance(context))?;
-            let outcome = ready!(enforcement.finish(tag, context));
-            self.orphans = enforcement.take_orphans();
-            self.enforcement = None;
+        if let Some(enforcer) = &mut self.enforcer {
+            ready!(enforcer.advance(context))?;
+            let outcome = ready!(enforcer.finish(tag, context));
+            self.deferred_checks = enforcer.take_deferred_checks();
+            self.enforcer = None;
             self.write(outcome.writes);
         }
         while let Some(changes) = self.changes.last_mut() {

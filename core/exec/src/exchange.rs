@@ -14,33 +14,33 @@ use super::operator::{Operator, Row};
 use super::reader::GatheredRows;
 
 /// The operator that returns the rows of a query fragment executed on all replica sets.
-pub struct Gathering<'p> {
+pub struct GatherExec<'p> {
     plan: &'p Gather,
     /// The serialized fragment with its parameters resolved, or `None` before the first call.
-    part: Option<Bytes>,
+    fragment: Option<Bytes>,
     rows: Option<GatheredRows>,
 }
 
-impl<'p> Gathering<'p> {
-    pub fn new(plan: &'p Gather) -> Gathering<'p> {
-        Gathering { plan, part: None, rows: None }
+impl<'p> GatherExec<'p> {
+    pub fn new(plan: &'p Gather) -> GatherExec<'p> {
+        GatherExec { plan, fragment: None, rows: None }
     }
 }
 
-impl Operator for Gathering<'_> {
+impl Operator for GatherExec<'_> {
     fn next(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<Vec<Row>>>> {
-        if context.slice.is_spent() {
+        if context.slice.is_exhausted() {
             return Poll::Pending;
         }
         let rows = match &mut self.rows {
             Some(rows) => rows,
             None => {
-                let part = match &self.part {
+                let part = match &self.fragment {
                     Some(part) => part,
                     None => {
-                        let mut part = self.plan.part.clone();
-                        part.close(|expr| close(expr, context))?;
-                        self.part.insert(part.to_bytes())
+                        let mut part = self.plan.fragment.clone();
+                        part.try_rewrite_exprs(|expr| inline_session_values(expr, context))?;
+                        self.fragment.insert(part.to_bytes())
                     }
                 };
                 let Some(rows) = context.reader.gather(part, &self.plan.types)? else {
@@ -51,19 +51,19 @@ impl Operator for Gathering<'_> {
         };
         let rows = rows.by_ref().take(context.slice.batch_rows());
         let batch = rows.collect::<SqlResult<Vec<Row>>>()?;
-        context.slice.look_at(batch.len());
+        context.slice.charge_rows(batch.len());
         Poll::Ready(Ok((!batch.is_empty()).then_some(batch)))
     }
 }
 
 /// Returns a copy of `filter` that another instance can evaluate without parameters or session
 /// state, or `None` if that is impossible.
-pub fn closed(filter: &Expr, context: &ExecContext<'_>) -> Option<Expr> {
+pub fn portable_filter(filter: &Expr, context: &ExecContext<'_>) -> Option<Expr> {
     let mut filter = filter.clone();
-    close(&mut filter, context).ok()?;
-    let mut is_closed = true;
-    filter.walk(&mut |part| is_closed &= !part.depends_on_session());
-    is_closed.then_some(filter)
+    inline_session_values(&mut filter, context).ok()?;
+    let mut is_portable = true;
+    filter.walk(&mut |part| is_portable &= !part.depends_on_session());
+    is_portable.then_some(filter)
 }
 
 /// Replaces row-independent subexpressions that depend on parameters, the session or the time with
@@ -71,11 +71,11 @@ pub fn closed(filter: &Expr, context: &ExecContext<'_>) -> Option<Expr> {
 ///
 /// # Errors
 /// The first error from evaluating such a subexpression.
-pub(super) fn close(expr: &mut Expr, context: &ExecContext<'_>) -> SqlResult<()> {
+pub(super) fn inline_session_values(expr: &mut Expr, context: &ExecContext<'_>) -> SqlResult<()> {
     let mut failed = None;
     expr.rewrite(&mut |part| {
-        let is_known = part.children().iter().all(|child| child.as_constant().is_some());
-        if is_known && part.depends_on_session() && !part.is_volatile_call() {
+        let has_constant_args = part.children().iter().all(|child| child.as_constant().is_some());
+        if has_constant_args && part.depends_on_session() && !part.is_volatile_call() {
             match part.eval(&NoRow, &context.eval) {
                 Ok(value) => *part = Expr::constant(value, part.ty()),
                 Err(error) => drop(failed.get_or_insert(error)),

@@ -32,10 +32,10 @@ use itertools::Itertools;
 use super::ExecContext;
 use super::memory::{Memory, row_bytes};
 use super::operator::{BATCH_BYTES, BATCH_ROWS, Row};
-use crate::spill_file::RowFile;
+use crate::spill_file::RowSpillFile;
 
 /// A row's sort key values, and the row.
-pub type Keyed = (Row, Row);
+pub type KeyedRow = (Row, Row);
 
 /// The number of rows per in-memory run. Runs are sorted as they fill and merged lazily, so that no
 /// single step takes long.
@@ -43,25 +43,25 @@ const RUN_ROWS: usize = 8 * BATCH_ROWS;
 
 /// A comparator for sort key values, with a type and direction per key.
 #[derive(Clone, Default)]
-pub struct Order {
+pub struct KeyComparator {
     columns: Vec<(SqlType, KeyOrder)>,
 }
 
-impl Order {
-    pub fn new(keys: &[SortKey]) -> Order {
-        Order { columns: keys.iter().map(|key| (key.expr.ty(), key.order())).collect() }
+impl KeyComparator {
+    pub fn new(keys: &[SortKey]) -> KeyComparator {
+        KeyComparator { columns: keys.iter().map(|key| (key.expr.ty(), key.order())).collect() }
     }
 
     /// Appends ascending keys of the given types.
     #[must_use]
-    pub fn then(mut self, types: impl Iterator<Item = SqlType>) -> Order {
+    pub fn then(mut self, types: impl Iterator<Item = SqlType>) -> KeyComparator {
         self.columns.extend(types.map(|ty| (ty, KeyOrder::ASCENDING)));
         self
     }
 
     /// Creates a comparator for ascending keys of the given types.
-    pub fn of<const N: usize>(types: [SqlType; N]) -> Order {
-        Order::default().then(types.into_iter())
+    pub fn ascending<const N: usize>(types: [SqlType; N]) -> KeyComparator {
+        KeyComparator::default().then(types.into_iter())
     }
 
     pub fn compare(&self, a: &[Datum], b: &[Datum]) -> Ordering {
@@ -74,26 +74,26 @@ impl Order {
 }
 
 /// The sort order, and the mapping of sort keys to row columns.
-pub struct SortedBy {
-    order: Order,
+pub struct SortSpec {
+    order: KeyComparator,
     /// For each key, the row column that holds it, or `None` for a computed key.
     columns: Vec<Option<usize>>,
 }
 
-impl SortedBy {
-    pub fn new(order: Order, columns: Vec<Option<usize>>) -> SortedBy {
-        SortedBy { order, columns }
+impl SortSpec {
+    pub fn new(order: KeyComparator, columns: Vec<Option<usize>>) -> SortSpec {
+        SortSpec { order, columns }
     }
 
     /// Returns the size in bytes of a row and its keys. The heap data of a key that is a column is
     /// counted only once, with the row.
-    fn bytes(&self, (keys, row): &Keyed) -> usize {
+    fn bytes(&self, (keys, row): &KeyedRow) -> usize {
         let beyond = self.computed(keys).map(|key| key.memory_bytes() - size_of::<Datum>());
         row_bytes(row) + size_of_val(keys.as_slice()) + beyond.sum::<usize>()
     }
 
     /// Appends a row, followed by its computed keys, to a run on disk.
-    fn add_to(&self, run: &mut RowFile, (keys, row): &Keyed) {
+    fn write_row(&self, run: &mut RowSpillFile, (keys, row): &KeyedRow) {
         run.add(row.iter().chain(self.computed(keys)));
     }
 
@@ -104,7 +104,7 @@ impl SortedBy {
     }
 
     /// Reconstructs the keys and row from the values that [`SortSpec::write_row`] wrote.
-    fn keyed(&self, mut values: Row) -> Keyed {
+    fn restore_row(&self, mut values: Row) -> KeyedRow {
         let others = self.columns.iter().filter(|column| column.is_none()).count();
         let mut others = values.split_off(values.len().saturating_sub(others)).into_iter();
         let keys = self.columns.iter().map(|column| match column {
@@ -118,49 +118,49 @@ impl SortedBy {
 
 /// The input phase of an external sort. It accepts rows in any order.
 pub struct Sorter {
-    by: Rc<SortedBy>,
+    spec: Rc<SortSpec>,
     /// The number of rows needed by a top-N sort, or `None` for a full sort.
-    wanted: Option<usize>,
+    limit: Option<usize>,
     /// The sorted in-memory runs, each of [`RUN_ROWS`] rows.
-    sorted: Vec<Vec<Keyed>>,
-    rows: Vec<Keyed>,
+    sorted: Vec<Vec<KeyedRow>>,
+    rows: Vec<KeyedRow>,
     /// The bytes reserved for the rows in memory.
     bytes: usize,
     /// The runs on disk, in input order. Their levels never increase.
     runs: Vec<Run>,
-    writing: Option<Box<Writing>>,
+    writer: Option<Box<RunWriter>>,
     disk_bytes: u64,
 }
 
 struct Run {
-    rows: RowFile,
+    rows: RowSpillFile,
     /// The number of merge passes that produced the run.
     level: u32,
 }
 
 /// A run that is being written to disk, and the source of its rows.
-struct Writing {
-    from: Source,
+struct RunWriter {
+    from: SortedSource,
     to: Run,
 }
 
 impl Sorter {
-    pub fn new(by: SortedBy, wanted: Option<usize>) -> Sorter {
+    pub fn new(spec: SortSpec, limit: Option<usize>) -> Sorter {
         Sorter {
-            by: Rc::new(by),
-            wanted,
+            spec: Rc::new(spec),
+            limit,
             sorted: Vec::new(),
             rows: Vec::new(),
             bytes: 0,
             runs: Vec::new(),
-            writing: None,
+            writer: None,
             disk_bytes: 0,
         }
     }
 
     /// Creates a sorter for ascending computed keys of the given types.
     pub fn by_keys<const N: usize>(types: [SqlType; N]) -> Sorter {
-        Sorter::new(SortedBy::new(Order::of(types), vec![None; N]), None)
+        Sorter::new(SortSpec::new(KeyComparator::ascending(types), vec![None; N]), None)
     }
 
     /// Returns the bytes written for the initial runs, excluding merge passes.
@@ -174,22 +174,22 @@ impl Sorter {
     /// 53200 if the memory limit is exceeded and spilling is disabled.
     pub fn add(&mut self, keys: Row, row: Row, memory: &Memory) -> SqlResult<()> {
         let keyed = (keys, row);
-        let bytes = self.by.bytes(&keyed);
-        if let Err(error) = memory.overcommit(|| memory.take(bytes)) {
+        let bytes = self.spec.bytes(&keyed);
+        if let Err(error) = memory.overcommit(|| memory.reserve(bytes)) {
             // Truncate only if that frees enough rows. Otherwise every new row would trigger a
             // sort.
-            self.cut(self.worth_cutting_to().ok_or(error)?, memory);
-            memory.take(bytes)?;
+            self.truncate(self.truncation_limit().ok_or(error)?, memory);
+            memory.reserve(bytes)?;
         }
         self.bytes += bytes;
         self.rows.push(keyed);
-        match self.wanted {
+        match self.limit {
             None if self.rows.len() == RUN_ROWS => {
                 self.sort();
                 self.sorted.push(std::mem::take(&mut self.rows));
             }
-            Some(wanted) if self.rows.len() >= 2 * wanted.max(BATCH_ROWS) => {
-                self.cut(wanted, memory);
+            Some(limit) if self.rows.len() >= 2 * limit.max(BATCH_ROWS) => {
+                self.truncate(limit, memory);
             }
             _ => {}
         }
@@ -198,33 +198,33 @@ impl Sorter {
 
     /// Spills a run under memory pressure and merges full levels. Ready when more rows can be
     /// added.
-    pub fn poll_room(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<()>> {
-        if self.writing.is_none() && context.memory.is_short(self.bytes) {
-            match self.worth_cutting_to() {
-                Some(wanted) => self.cut(wanted, context.memory),
+    pub fn poll_ready(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<()>> {
+        if self.writer.is_none() && context.memory.should_spill(self.bytes) {
+            match self.truncation_limit() {
+                Some(limit) => self.truncate(limit, context.memory),
                 None => self.begin_run(context.memory)?,
             }
         }
         loop {
             ready!(self.poll_write(context))?;
             let Some(spill) = context.memory.spill() else { return Poll::Ready(Ok(())) };
-            let at_once = spill.files_at_once();
+            let fan_in = spill.merge_fan_in();
             let last = self.runs.last().map_or(0, |run| run.level);
             let of_last_level = self.runs.iter().rev().take_while(|run| run.level == last);
-            if of_last_level.count() < at_once {
+            if of_last_level.count() < fan_in {
                 return Poll::Ready(Ok(()));
             }
-            self.begin_merge(at_once, context.memory)?;
+            self.begin_merge(fan_in, context.memory)?;
         }
     }
 
     /// Discards all but the first `count` rows in sort order and returns the keys of the last one.
     /// Returns `None` if fewer rows are in memory.
-    pub fn last_of(&mut self, count: usize, memory: &Memory) -> Option<&[Datum]> {
+    pub fn nth_keys(&mut self, count: usize, memory: &Memory) -> Option<&[Datum]> {
         if self.rows.len() < count {
             return None;
         }
-        self.cut(count, memory);
+        self.truncate(count, memory);
         self.rows.last().map(|(keys, _)| keys.as_slice())
     }
 
@@ -234,19 +234,22 @@ impl Sorter {
 
     /// Finishes the input and returns the rows in sorted order, up to any top-N limit. Leaves the
     /// sorter empty.
-    pub fn poll_end(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Sorted>> {
-        let is_on_disk = self.writing.is_some() || !self.runs.is_empty();
+    pub fn poll_finish(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<SortedRows>> {
+        let is_on_disk = self.writer.is_some() || !self.runs.is_empty();
         let source = match context.memory.spill() {
             Some(spill) if is_on_disk => {
-                ready!(self.poll_few_runs(spill.files_at_once(), context))?;
-                Source::Disk(Merging::new(std::mem::take(&mut self.runs), self.by.clone()))
+                ready!(self.poll_reduce_runs(spill.merge_fan_in(), context))?;
+                SortedSource::Disk(RunMerger::new(
+                    std::mem::take(&mut self.runs),
+                    self.spec.clone(),
+                ))
             }
             _ => self.take_rows(),
         };
-        Poll::Ready(Ok(Sorted {
+        Poll::Ready(Ok(SortedRows {
             source,
-            by: self.by.clone(),
-            left: self.wanted.unwrap_or(usize::MAX),
+            spec: self.spec.clone(),
+            remaining: self.limit.unwrap_or(usize::MAX),
             bytes: std::mem::take(&mut self.bytes),
             disk_bytes: self.disk_bytes,
         }))
@@ -254,23 +257,23 @@ impl Sorter {
 
     /// Adds the rows from another sort. `pick` returns each row with its new keys, or `None` to
     /// drop it.
-    pub fn poll_take(
+    pub fn poll_extend(
         &mut self,
-        from: &mut Sorted,
+        from: &mut SortedRows,
         context: &ExecContext<'_>,
-        mut pick: impl FnMut(Keyed) -> SqlResult<Option<Keyed>>,
+        mut pick: impl FnMut(KeyedRow) -> SqlResult<Option<KeyedRow>>,
     ) -> Poll<SqlResult<()>> {
         loop {
-            ready!(self.poll_room(context))?;
+            ready!(self.poll_ready(context))?;
             let (mut rows, mut bytes) = (0, 0);
             while rows < BATCH_ROWS && bytes < BATCH_BYTES {
-                if context.slice.is_spent() {
+                if context.slice.is_exhausted() {
                     return Poll::Pending;
                 }
                 let Some(keyed) = ready!(from.poll_next(context))? else {
                     return Poll::Ready(Ok(()));
                 };
-                context.slice.look_at(1);
+                context.slice.charge_rows(1);
                 rows += 1;
                 if let Some((keys, row)) = pick(keyed)? {
                     bytes += row_bytes(&row);
@@ -281,14 +284,18 @@ impl Sorter {
     }
 
     /// Spills the remaining rows and merges runs until at most `fan_in` are left.
-    fn poll_few_runs(&mut self, at_once: usize, context: &ExecContext<'_>) -> Poll<SqlResult<()>> {
+    fn poll_reduce_runs(
+        &mut self,
+        fan_in: usize,
+        context: &ExecContext<'_>,
+    ) -> Poll<SqlResult<()>> {
         loop {
             ready!(self.poll_write(context))?;
             if !self.rows.is_empty() || !self.sorted.is_empty() {
                 self.begin_run(context.memory)?;
-            } else if self.runs.len() > at_once {
-                let too_many = self.runs.len() - at_once;
-                self.begin_merge(at_once.min(too_many + 1), context.memory)?;
+            } else if self.runs.len() > fan_in {
+                let excess = self.runs.len() - fan_in;
+                self.begin_merge(fan_in.min(excess + 1), context.memory)?;
             } else {
                 return Poll::Ready(Ok(()));
             }
@@ -300,9 +307,9 @@ impl Sorter {
         basalt_runtime::sometimes!("exec: sort merges runs on disk");
         let some = self.runs.split_off(self.runs.len() - count);
         let level = some.first().map_or(0, |run| run.level) + 1;
-        let from = Source::Disk(Merging::new(some, self.by.clone()));
+        let from = SortedSource::Disk(RunMerger::new(some, self.spec.clone()));
         let to = Run { rows: new_file(memory)?, level };
-        self.writing = Some(Box::new(Writing { from, to }));
+        self.writer = Some(Box::new(RunWriter { from, to }));
         Ok(())
     }
 
@@ -310,110 +317,111 @@ impl Sorter {
     fn begin_run(&mut self, memory: &Memory) -> SqlResult<()> {
         basalt_runtime::sometimes!("exec: sort spills a run");
         let to = Run { rows: new_file(memory)?, level: 0 };
-        self.writing = Some(Box::new(Writing { from: self.take_rows(), to }));
+        self.writer = Some(Box::new(RunWriter { from: self.take_rows(), to }));
         Ok(())
     }
 
     /// Continues writing the current run, if any. Ready when it is complete.
     fn poll_write(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<()>> {
-        let Some(writing) = &mut self.writing else { return Poll::Ready(Ok(())) };
-        let Writing { from, to } = &mut **writing;
+        let Some(writer) = &mut self.writer else { return Poll::Ready(Ok(())) };
+        let RunWriter { from, to } = &mut **writer;
         loop {
-            if context.slice.is_spent() {
+            if context.slice.is_exhausted() {
                 return Poll::Pending;
             }
-            ready!(to.rows.poll_room(context))?;
+            ready!(to.rows.poll_ready(context))?;
             let Some(keyed) = ready!(from.poll_next(context))? else { break };
-            self.by.add_to(&mut to.rows, &keyed);
-            context.slice.look_at(1);
+            self.spec.write_row(&mut to.rows, &keyed);
+            context.slice.charge_rows(1);
         }
-        ready!(to.rows.poll_end(context))?;
+        ready!(to.rows.poll_finish(context))?;
         if to.level == 0 {
-            context.memory.give(std::mem::take(&mut self.bytes));
+            context.memory.release(std::mem::take(&mut self.bytes));
             self.disk_bytes += to.rows.bytes();
         }
-        self.runs.extend(self.writing.take().map(|writing| writing.to));
+        self.runs.extend(self.writer.take().map(|writer| writer.to));
         Poll::Ready(Ok(()))
     }
 
     /// Returns the top-N limit if truncating to it would discard enough rows to be worth a sort.
-    fn worth_cutting_to(&self) -> Option<usize> {
-        self.wanted.filter(|wanted| self.rows.len() > wanted + wanted / 8)
+    fn truncation_limit(&self) -> Option<usize> {
+        self.limit.filter(|limit| self.rows.len() > limit + limit / 8)
     }
 
     /// Sorts the rows, discards all but the first `limit`, and releases their memory.
-    fn cut(&mut self, wanted: usize, memory: &Memory) {
+    fn truncate(&mut self, limit: usize, memory: &Memory) {
         self.sort();
-        let dropped = self.rows.split_off(wanted.min(self.rows.len()));
-        let bytes = dropped.iter().map(|keyed| self.by.bytes(keyed)).sum();
+        let dropped = self.rows.split_off(limit.min(self.rows.len()));
+        let bytes = dropped.iter().map(|keyed| self.spec.bytes(keyed)).sum();
         self.bytes -= bytes;
-        memory.give(bytes);
+        memory.release(bytes);
     }
 
     fn sort(&mut self) {
-        self.rows.sort_by(|a, b| self.by.order.compare(&a.0, &b.0));
+        self.rows.sort_by(|a, b| self.spec.order.compare(&a.0, &b.0));
     }
 
     /// Removes the in-memory rows and returns them as a sorted stream.
-    fn take_rows(&mut self) -> Source {
+    fn take_rows(&mut self) -> SortedSource {
         self.sort();
         let (mut sorted, rows) = (std::mem::take(&mut self.sorted), std::mem::take(&mut self.rows));
         if sorted.is_empty() {
-            return Source::Memory(Box::new(rows.into_iter()));
+            return SortedSource::Memory(Box::new(rows.into_iter()));
         }
         sorted.push(rows);
-        let by = self.by.clone();
-        let numbered =
-            |(number, run): (usize, Vec<Keyed>)| run.into_iter().map(move |keyed| (keyed, number));
+        let spec = self.spec.clone();
+        let numbered = |(number, run): (usize, Vec<KeyedRow>)| {
+            run.into_iter().map(move |keyed| (keyed, number))
+        };
         let runs = sorted.into_iter().enumerate().map(numbered);
         // Break ties in favor of the earlier run, to keep the sort stable.
         let merged = runs
-            .kmerge_by(move |a, b| by.order.compare(&a.0.0, &b.0.0).then(a.1.cmp(&b.1)).is_lt());
-        Source::Memory(Box::new(merged.map(|(keyed, _)| keyed)))
+            .kmerge_by(move |a, b| spec.order.compare(&a.0.0, &b.0.0).then(a.1.cmp(&b.1)).is_lt());
+        SortedSource::Memory(Box::new(merged.map(|(keyed, _)| keyed)))
     }
 }
 
-fn new_file(memory: &Memory) -> SqlResult<RowFile> {
+fn new_file(memory: &Memory) -> SqlResult<RowSpillFile> {
     let spill = memory
         .spill()
         .ok_or_else(|| SqlError::internal("cannot spill a sort run without temporary files"))?;
-    Ok(RowFile::new(spill))
+    Ok(RowSpillFile::new(spill))
 }
 
 /// A stream of sorted rows, from memory or from disk.
-enum Source {
-    Memory(Box<dyn Iterator<Item = Keyed>>),
-    Disk(Merging),
+enum SortedSource {
+    Memory(Box<dyn Iterator<Item = KeyedRow>>),
+    Disk(RunMerger),
 }
 
-impl Source {
-    fn poll_next(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<Keyed>>> {
+impl SortedSource {
+    fn poll_next(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<KeyedRow>>> {
         match self {
-            Source::Memory(rows) => Poll::Ready(Ok(rows.next())),
-            Source::Disk(runs) => runs.poll_next(context),
+            SortedSource::Memory(rows) => Poll::Ready(Ok(rows.next())),
+            SortedSource::Disk(runs) => runs.poll_next(context),
         }
     }
 }
 
 /// A k-way merge of runs on disk.
-struct Merging {
-    by: Rc<SortedBy>,
+struct RunMerger {
+    spec: Rc<SortSpec>,
     /// The runs. An exhausted run is closed and set to `None`.
-    runs: Vec<Option<RowFile>>,
+    runs: Vec<Option<RowSpillFile>>,
     /// The next row of each run, with the run's index, in descending order.
-    heads: Vec<(Keyed, usize)>,
+    heads: Vec<(KeyedRow, usize)>,
     /// The indexes of the runs whose next row must be read into `heads`.
     unread: Vec<usize>,
 }
 
-impl Merging {
-    fn new(runs: Vec<Run>, by: Rc<SortedBy>) -> Merging {
+impl RunMerger {
+    fn new(runs: Vec<Run>, spec: Rc<SortSpec>) -> RunMerger {
         let (heads, unread) = (Vec::with_capacity(runs.len()), (0..runs.len()).collect());
         let runs = runs.into_iter().map(|run| Some(run.rows)).collect();
-        Merging { by, runs, heads, unread }
+        RunMerger { spec, runs, heads, unread }
     }
 
-    fn poll_next(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<Keyed>>> {
+    fn poll_next(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<KeyedRow>>> {
         while let Some(number) = self.unread.last().copied() {
             let row = match &mut self.runs[number] {
                 Some(run) => ready!(run.poll_next(context))?,
@@ -421,7 +429,7 @@ impl Merging {
             };
             self.unread.pop();
             match row {
-                Some(values) => self.insert(self.by.keyed(values), number),
+                Some(values) => self.insert(self.spec.restore_row(values), number),
                 None => self.runs[number] = None,
             }
         }
@@ -430,46 +438,46 @@ impl Merging {
         Poll::Ready(Ok(first.map(|(keyed, _)| keyed)))
     }
 
-    fn insert(&mut self, keyed: Keyed, number: usize) {
-        let is_behind = |(other, of): &(Keyed, usize)| {
-            self.by.order.compare(&other.0, &keyed.0).then(of.cmp(&number)).is_gt()
+    fn insert(&mut self, keyed: KeyedRow, number: usize) {
+        let sorts_after = |(other, of): &(KeyedRow, usize)| {
+            self.spec.order.compare(&other.0, &keyed.0).then(of.cmp(&number)).is_gt()
         };
-        let at = self.heads.partition_point(is_behind);
+        let at = self.heads.partition_point(sorts_after);
         self.heads.insert(at, (keyed, number));
     }
 }
 
 /// The output phase of an external sort. It returns rows in order.
-pub struct Sorted {
-    source: Source,
-    by: Rc<SortedBy>,
+pub struct SortedRows {
+    source: SortedSource,
+    spec: Rc<SortSpec>,
     /// The number of rows that the top-N limit still allows.
-    left: usize,
+    remaining: usize,
     /// The bytes reserved for the rows that are still in memory.
     bytes: usize,
     disk_bytes: u64,
 }
 
-impl Sorted {
+impl SortedRows {
     /// Returns the bytes written for the initial runs, excluding merge passes.
     pub fn disk_bytes(&self) -> u64 {
         self.disk_bytes
     }
 
     /// Returns the next row with its keys, or `None` at the end.
-    pub fn poll_next(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<Keyed>>> {
-        let next = match self.left {
+    pub fn poll_next(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<KeyedRow>>> {
+        let next = match self.remaining {
             0 => None,
             _ => ready!(self.source.poll_next(context))?,
         };
-        self.left = self.left.saturating_sub(1);
+        self.remaining = self.remaining.saturating_sub(1);
         let released = match &next {
             Some(_) if self.bytes == 0 => 0,
-            Some(keyed) => self.by.bytes(keyed),
+            Some(keyed) => self.spec.bytes(keyed),
             None => self.bytes,
         };
         self.bytes -= released;
-        context.memory.give(released);
+        context.memory.release(released);
         Poll::Ready(Ok(next))
     }
 

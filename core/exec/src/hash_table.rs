@@ -42,13 +42,13 @@ struct Entry<T> {
 
 /// A batch of keys to look up together. An empty key stands for NULL and matches no join key.
 #[derive(Default)]
-pub struct Keys {
+pub struct KeyBatch {
     bytes: Vec<u8>,
     /// The end offset of each key in `bytes`.
     ends: Vec<usize>,
 }
 
-impl Keys {
+impl KeyBatch {
     pub fn push(&mut self, key: &[u8]) {
         self.bytes.extend_from_slice(key);
         self.ends.push(self.bytes.len());
@@ -83,7 +83,7 @@ impl KeyTable {
 
     /// Returns the id of each key, or `None` for an absent one. Each step of the lookup is done for
     /// all keys before the next step, so that the cache misses in a large table overlap.
-    pub fn find_all(&self, keys: &Keys) -> impl Iterator<Item = Option<usize>> {
+    pub fn find_all(&self, keys: &KeyBatch) -> impl Iterator<Item = Option<usize>> {
         let entries = &self.entries;
         let hashes: Vec<u64> = keys.iter().map(xxh3_64).collect();
         let mut found: Vec<u32> = hashes.iter().map(|hash| entries.first(*hash)).collect();
@@ -148,11 +148,11 @@ impl<T> Entries<T> {
     }
 
     #[inline]
-    fn find(&self, hash: u64, is_it: impl Fn(usize) -> bool) -> Option<usize> {
+    fn find(&self, hash: u64, matches_key: impl Fn(usize) -> bool) -> Option<usize> {
         let mut at = self.first(hash);
         while at != NONE {
             let entry = &self.all[at as usize];
-            if entry.hash == hash && is_it(at as usize) {
+            if entry.hash == hash && matches_key(at as usize) {
                 return Some(at as usize);
             }
             at = entry.next;
@@ -207,7 +207,7 @@ mod tests {
     use std::collections::BTreeMap;
 
     #[test]
-    fn numbers_keys_like_a_map() {
+    fn key_table_matches_model() {
         let mut table = KeyTable::default();
         let mut model = BTreeMap::new();
         assert_eq!(table.find(b""), None);
@@ -218,7 +218,7 @@ mod tests {
             assert_eq!(table.find(key), model.get(key).copied());
             assert_eq!(table.insert(key), *model.entry(key.to_vec()).or_insert(count));
         }
-        let mut keys = Keys::default();
+        let mut keys = KeyBatch::default();
         for (key, number) in &model {
             assert_eq!(table.find(key), Some(*number));
             keys.push(key);
@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_codes_like_a_map() {
+    fn code_table_matches_model() {
         let mut table = CodeTable::default();
         let mut model = BTreeMap::new();
         for n in 0u64..20_000 {

@@ -4,9 +4,9 @@
 //! vectorized hash join, and a sort-merge fallback for a build side that does not fit in memory.
 
 mod build_side;
-pub mod vectorized;
 mod matcher;
 mod sort_merge;
+pub mod vectorized;
 
 use std::collections::VecDeque;
 use std::task::{Poll, ready};
@@ -20,32 +20,32 @@ use basalt_types::{Datum, KeyOrder};
 
 use super::ExecContext;
 use super::apply::leading_left_columns;
-use super::operator::{Input, Opened, Operator, Row, open};
-use crate::hash_table::{KeyTable, Keys};
-use matcher::{Matcher, join_key};
-use sort_merge::SortedJoining;
+use super::operator::{ExecNode, Operator, Row, RowInput, open};
+use crate::hash_table::{KeyBatch, KeyTable};
+use matcher::{JoinMatcher, join_key};
+use sort_merge::SortMergeJoin;
 
 /// The probe (left) input of a join, consumed one row at a time.
-struct Left<'p> {
-    operator: Opened<'p>,
-    waiting: VecDeque<Row>,
+struct ProbeInput<'p> {
+    operator: ExecNode<'p>,
+    pending: VecDeque<Row>,
 }
 
-impl<'p> Left<'p> {
-    fn new(plan: &'p Physical) -> Left<'p> {
-        Left { operator: open(plan), waiting: VecDeque::new() }
+impl<'p> ProbeInput<'p> {
+    fn new(plan: &'p Physical) -> ProbeInput<'p> {
+        ProbeInput { operator: open(plan), pending: VecDeque::new() }
     }
 
     /// Ensures that `matcher` has a current left row. Returns false if the left input is exhausted.
     fn feed(
         &mut self,
-        matcher: &mut Matcher<'_>,
+        matcher: &mut JoinMatcher<'_>,
         context: &ExecContext<'_>,
     ) -> Poll<SqlResult<bool>> {
-        if context.slice.is_spent() {
+        if context.slice.is_exhausted() {
             return Poll::Pending;
         }
-        if matcher.joining.is_none() {
+        if matcher.current.is_none() {
             match ready!(self.row(context))? {
                 Some(row) => matcher.begin(row),
                 None => return Poll::Ready(Ok(false)),
@@ -58,7 +58,7 @@ impl<'p> Left<'p> {
     /// input.
     fn push_top_n(
         &mut self,
-        matcher: &Matcher<'_>,
+        matcher: &JoinMatcher<'_>,
         columns: &[(usize, KeyOrder)],
         wanted: usize,
     ) -> usize {
@@ -69,102 +69,102 @@ impl<'p> Left<'p> {
     }
 
     fn row(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<Row>>> {
-        if self.waiting.is_empty() {
+        if self.pending.is_empty() {
             match ready!(self.operator.next(context))? {
-                Some(batch) => self.waiting.extend(batch),
+                Some(batch) => self.pending.extend(batch),
                 None => return Poll::Ready(Ok(None)),
             }
         }
-        Poll::Ready(Ok(self.waiting.pop_front()))
+        Poll::Ready(Ok(self.pending.pop_front()))
     }
 }
 
 /// The row-at-a-time hash join operator, for joins with equality keys.
-pub struct HashJoining<'p> {
+pub struct HashJoinExec<'p> {
     plan: &'p HashJoin,
-    left: Left<'p>,
+    left: ProbeInput<'p>,
     /// The build input, or `None` once it has been consumed.
-    right: Option<Input<'p>>,
+    right: Option<RowInput<'p>>,
     table: KeyTable,
     /// The build rows for each key id in `table`.
-    rows: Vec<Rows>,
+    rows: Vec<BuildRows>,
     /// The key id of the current left row, or `None` if it has no match. The key is evaluated only
     /// once, because it may be expensive or volatile.
-    found: Option<usize>,
+    key_id: Option<usize>,
     /// The key ids looked up in advance for the following left rows.
-    found_next: VecDeque<Option<usize>>,
+    next_key_ids: VecDeque<Option<usize>>,
     /// A scratch buffer for encoding keys.
     key: Vec<u8>,
-    keys: Keys,
-    matcher: Matcher<'p>,
+    keys: KeyBatch,
+    matcher: JoinMatcher<'p>,
     /// The bytes reserved for the build rows and the hash table.
     bytes: usize,
     /// The sort-merge fallback, once the build side has exceeded the memory budget.
-    sorted: Option<Box<SortedJoining<'p>>>,
+    sort_merge: Option<Box<SortMergeJoin<'p>>>,
     /// The build rows that still have to be moved into the sort-merge fallback.
-    moving: VecDeque<Row>,
+    to_spill: VecDeque<Row>,
     /// Whether the left input is exhausted. Only tracked for the sort-merge fallback.
-    left_is_over: bool,
+    left_done: bool,
 }
 
 /// The indexes of the build rows that share a key.
-enum Rows {
+enum BuildRows {
     One(usize),
     Several(Vec<usize>),
 }
 
-impl Rows {
+impl BuildRows {
     fn add(&mut self, row: usize) {
         match self {
-            Rows::One(first) => *self = Rows::Several(vec![*first, row]),
-            Rows::Several(rows) => rows.push(row),
+            BuildRows::One(first) => *self = BuildRows::Several(vec![*first, row]),
+            BuildRows::Several(rows) => rows.push(row),
         }
     }
 
     fn as_slice(&self) -> &[usize] {
         match self {
-            Rows::One(row) => std::slice::from_ref(row),
-            Rows::Several(rows) => rows,
+            BuildRows::One(row) => std::slice::from_ref(row),
+            BuildRows::Several(rows) => rows,
         }
     }
 }
 
-impl<'p> HashJoining<'p> {
-    pub fn new(plan: &'p HashJoin) -> HashJoining<'p> {
+impl<'p> HashJoinExec<'p> {
+    pub fn new(plan: &'p HashJoin) -> HashJoinExec<'p> {
         let condition = plan.condition.as_ref();
-        HashJoining {
-            left: Left::new(&plan.left),
-            right: Some(Input::new(open(&plan.right))),
+        HashJoinExec {
+            left: ProbeInput::new(&plan.left),
+            right: Some(RowInput::new(open(&plan.right))),
             table: KeyTable::default(),
             rows: Vec::new(),
-            found: None,
-            found_next: VecDeque::new(),
+            key_id: None,
+            next_key_ids: VecDeque::new(),
             key: Vec::new(),
-            keys: Keys::default(),
-            matcher: Matcher::new(plan.kind, condition, plan.left_width, plan.right_width),
+            keys: KeyBatch::default(),
+            matcher: JoinMatcher::new(plan.kind, condition, plan.left_width, plan.right_width),
             bytes: 0,
-            sorted: None,
-            moving: VecDeque::new(),
-            left_is_over: false,
+            sort_merge: None,
+            to_spill: VecDeque::new(),
+            left_done: false,
             plan,
         }
     }
 
     fn build(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<()>> {
         while let Some(right) = &mut self.right {
-            if self.sorted.is_none() && context.memory.is_short(self.bytes) {
-                self.sorted = Some(Box::new(SortedJoining::new(self.plan)));
-                self.moving = std::mem::take(&mut self.matcher.right).into();
+            if self.sort_merge.is_none() && context.memory.should_spill(self.bytes) {
+                self.sort_merge = Some(Box::new(SortMergeJoin::new(self.plan)));
+                self.to_spill = std::mem::take(&mut self.matcher.right).into();
                 (self.table, self.rows) = (KeyTable::default(), Vec::new());
             }
-            if let Some(sorted) = &mut self.sorted {
-                ready!(sorted.poll_add(false, &mut self.moving, context))?;
-                context.memory.give(std::mem::take(&mut self.bytes));
+            if let Some(sort_merge) = &mut self.sort_merge {
+                ready!(sort_merge.poll_add(false, &mut self.to_spill, context))?;
+                context.memory.release(std::mem::take(&mut self.bytes));
             }
             let (table, rows, key) = (&mut self.table, &mut self.rows, &mut self.key);
-            let has_more = ready!(right.take_some(context, |row| {
-                if let Some(sorted) = &mut self.sorted {
-                    return sorted.add(false, row, context);
+            let has_more = ready!(right.consume_batch(context, |row| {
+                if let Some(sort_merge) = &mut self.sort_merge {
+                    return sort_merge.add(false, row, context);
                 }
                 let has_key = join_key(&self.plan.right_keys, &row, key, context)?;
                 if self.plan.needs_one_match() && (!has_key || table.find(key).is_some()) {
@@ -173,15 +173,15 @@ impl<'p> HashJoining<'p> {
                 let memory = context.memory;
                 if has_key {
                     memory
-                        .measured(&mut self.bytes, || memory.overcommit(|| memory.take_key(key)))?;
+                        .track(&mut self.bytes, || memory.overcommit(|| memory.reserve_key(key)))?;
                     let (number, at) = (table.insert(key), self.matcher.right.len());
                     match rows.get_mut(number) {
                         Some(rows) => rows.add(at),
-                        None => rows.push(Rows::One(at)),
+                        None => rows.push(BuildRows::One(at)),
                     }
                 }
                 let add = || memory.overcommit(|| self.matcher.add_right(row, context));
-                memory.measured(&mut self.bytes, add)
+                memory.track(&mut self.bytes, add)
             }))?;
             if !has_more {
                 self.right = None;
@@ -191,74 +191,74 @@ impl<'p> HashJoining<'p> {
     }
 
     /// Feeds the remaining left rows to the sort-merge fallback and returns its next batch.
-    fn next_sorted(
-        sorted: &mut SortedJoining<'_>,
-        left: &mut Left<'_>,
-        left_is_over: &mut bool,
+    fn next_sort_merge(
+        sort_merge: &mut SortMergeJoin<'_>,
+        left: &mut ProbeInput<'_>,
+        left_done: &mut bool,
         context: &ExecContext<'_>,
     ) -> Poll<SqlResult<Option<Vec<Row>>>> {
-        while !*left_is_over {
-            ready!(sorted.poll_add(true, &mut left.waiting, context))?;
+        while !*left_done {
+            ready!(sort_merge.poll_add(true, &mut left.pending, context))?;
             match ready!(left.operator.next(context))? {
-                Some(batch) => left.waiting.extend(batch),
-                None => *left_is_over = true,
+                Some(batch) => left.pending.extend(batch),
+                None => *left_done = true,
             }
         }
-        sorted.poll_next(context)
+        sort_merge.poll_next(context)
     }
 }
 
-impl HashJoining<'_> {
+impl HashJoinExec<'_> {
     /// Looks up the key of the current left row. If the keys are plain columns, also looks up the
     /// rest of the left batch, because batched probes are faster.
-    fn look_up(&mut self, context: &ExecContext<'_>) -> SqlResult<()> {
+    fn probe_keys(&mut self, context: &ExecContext<'_>) -> SqlResult<()> {
         let exprs = &self.plan.left_keys;
         let are_columns = exprs.iter().all(|expr| matches!(expr, Expr::Column { .. }));
-        let behind = self.left.waiting.iter().take(if are_columns { usize::MAX } else { 0 });
+        let lookahead = self.left.pending.iter().take(if are_columns { usize::MAX } else { 0 });
         self.keys.clear();
-        for row in self.matcher.joining.iter().map(|joining| &joining.row).chain(behind) {
+        for row in self.matcher.current.iter().map(|current| &current.row).chain(lookahead) {
             let has_key = join_key(exprs, row, &mut self.key, context)?;
             self.keys.push(if has_key { &self.key } else { &[] });
         }
-        self.found_next.extend(self.table.find_all(&self.keys));
+        self.next_key_ids.extend(self.table.find_all(&self.keys));
         Ok(())
     }
 }
 
-impl HashJoining<'_> {
+impl HashJoinExec<'_> {
     /// Joins rows until an output batch is ready or the left input is exhausted.
     fn fill(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<()>> {
-        while self.matcher.wants_more() {
+        while self.matcher.has_capacity() {
             if !ready!(self.left.feed(&mut self.matcher, context))? {
                 self.matcher.finish();
                 break;
             }
-            if self.matcher.joining.as_ref().is_some_and(|joining| joining.next == 0) {
-                if self.found_next.is_empty() {
-                    self.look_up(context)?;
+            if self.matcher.current.as_ref().is_some_and(|current| current.next == 0) {
+                if self.next_key_ids.is_empty() {
+                    self.probe_keys(context)?;
                 }
-                self.found = self.found_next.pop_front().flatten();
+                self.key_id = self.next_key_ids.pop_front().flatten();
             }
-            let candidates = self.found.map_or(&[][..], |found| self.rows[found].as_slice());
+            let candidates = self.key_id.map_or(&[][..], |found| self.rows[found].as_slice());
             self.matcher.join(candidates.len(), |n| candidates[n], context)?;
-            context.slice.charge();
+            context.slice.check_steps();
         }
         Poll::Ready(Ok(()))
     }
 }
 
-impl Operator for HashJoining<'_> {
+impl Operator for HashJoinExec<'_> {
     fn next(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<Vec<Row>>>> {
         ready!(self.build(context))?;
-        if let Some(sorted) = &mut self.sorted {
-            return Self::next_sorted(sorted, &mut self.left, &mut self.left_is_over, context);
+        if let Some(sort_merge) = &mut self.sort_merge {
+            return Self::next_sort_merge(sort_merge, &mut self.left, &mut self.left_done, context);
         }
         let joined = ready!(self.fill(context));
-        Poll::Ready(self.matcher.batch(joined))
+        Poll::Ready(self.matcher.take_batch(joined))
     }
 
     fn disk_bytes(&self) -> u64 {
-        self.sorted.as_ref().map_or(0, |sorted| sorted.disk_bytes())
+        self.sort_merge.as_ref().map_or(0, |sort_merge| sort_merge.disk_bytes())
     }
 
     fn push_top_n(&mut self, columns: &[(usize, KeyOrder)], wanted: usize) -> usize {
@@ -271,20 +271,20 @@ impl Operator for HashJoining<'_> {
 }
 
 /// The nested loop join operator. It materializes the right input and tests every pair of rows.
-pub struct LoopJoining<'p> {
-    left: Left<'p>,
+pub struct NestedLoopJoinExec<'p> {
+    left: ProbeInput<'p>,
     /// The right input, or `None` once it has been materialized in `matcher`.
-    right: Option<Input<'p>>,
-    matcher: Matcher<'p>,
+    right: Option<RowInput<'p>>,
+    matcher: JoinMatcher<'p>,
 }
 
-impl<'p> LoopJoining<'p> {
-    pub fn new(plan: &'p NestedLoop) -> LoopJoining<'p> {
+impl<'p> NestedLoopJoinExec<'p> {
+    pub fn new(plan: &'p NestedLoop) -> NestedLoopJoinExec<'p> {
         let condition = plan.condition.as_ref();
-        LoopJoining {
-            left: Left::new(&plan.left),
-            right: Some(Input::new(open(&plan.right))),
-            matcher: Matcher::new(plan.kind, condition, plan.left_width, plan.right_width),
+        NestedLoopJoinExec {
+            left: ProbeInput::new(&plan.left),
+            right: Some(RowInput::new(open(&plan.right))),
+            matcher: JoinMatcher::new(plan.kind, condition, plan.left_width, plan.right_width),
         }
     }
 
@@ -296,10 +296,10 @@ impl<'p> LoopJoining<'p> {
     }
 }
 
-impl LoopJoining<'_> {
+impl NestedLoopJoinExec<'_> {
     /// Joins rows until an output batch is ready or the left input is exhausted.
     fn fill(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<()>> {
-        while self.matcher.wants_more() {
+        while self.matcher.has_capacity() {
             if !ready!(self.left.feed(&mut self.matcher, context))? {
                 self.matcher.finish();
                 break;
@@ -310,11 +310,11 @@ impl LoopJoining<'_> {
     }
 }
 
-impl Operator for LoopJoining<'_> {
+impl Operator for NestedLoopJoinExec<'_> {
     fn next(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<Vec<Row>>>> {
         ready!(self.build(context))?;
         let joined = ready!(self.fill(context));
-        Poll::Ready(self.matcher.batch(joined))
+        Poll::Ready(self.matcher.take_batch(joined))
     }
 
     fn push_top_n(&mut self, columns: &[(usize, KeyOrder)], wanted: usize) -> usize {

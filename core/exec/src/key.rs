@@ -14,7 +14,7 @@ const NOT_NULL: u8 = 0x01;
 
 /// The result of coercing a value to the type of a key column.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Fit {
+pub enum KeyCoercion {
     Exact(Datum),
     /// The value is smaller than every value of the type.
     Below,
@@ -26,23 +26,21 @@ pub enum Fit {
 
 /// Coerces a value to key type `ty`. Integers are converted between widths, and other values are
 /// unchanged.
-pub fn fit(value: Datum, ty: SqlType) -> Fit {
+pub fn coerce_key(value: Datum, ty: SqlType) -> KeyCoercion {
     let number = match value {
-        Datum::Null => return Fit::Null,
+        Datum::Null => return KeyCoercion::Null,
         Datum::Int2(v) => i64::from(v),
         Datum::Int4(v) => i64::from(v),
         Datum::Int8(v) => v,
-        other => return Fit::Exact(other),
+        other => return KeyCoercion::Exact(other),
     };
-    let outside = |number: i64| if number < 0 { Fit::Below } else { Fit::Above };
+    let outside = |number: i64| if number < 0 { KeyCoercion::Below } else { KeyCoercion::Above };
     match ty {
-        SqlType::Int2 => {
-            i16::try_from(number).map_or_else(|_| outside(number), |v| Fit::Exact(Datum::Int2(v)))
-        }
-        SqlType::Int4 => {
-            i32::try_from(number).map_or_else(|_| outside(number), |v| Fit::Exact(Datum::Int4(v)))
-        }
-        _ => Fit::Exact(Datum::Int8(number)),
+        SqlType::Int2 => i16::try_from(number)
+            .map_or_else(|_| outside(number), |v| KeyCoercion::Exact(Datum::Int2(v))),
+        SqlType::Int4 => i32::try_from(number)
+            .map_or_else(|_| outside(number), |v| KeyCoercion::Exact(Datum::Int4(v))),
+        _ => KeyCoercion::Exact(Datum::Int8(number)),
     }
 }
 
@@ -113,7 +111,7 @@ pub fn prefix_range(prefix: Vec<u8>) -> KeyRange {
 
 /// The lower or upper bound of a range of values.
 #[derive(Clone, Debug, PartialEq)]
-pub struct End {
+pub struct ValueBound {
     pub value: Datum,
     pub inclusive: bool,
 }
@@ -124,13 +122,13 @@ pub fn bounded_range(
     prefix: &[u8],
     ty: SqlType,
     order: KeyOrder,
-    lower: Option<End>,
-    upper: Option<End>,
+    lower: Option<ValueBound>,
+    upper: Option<ValueBound>,
 ) -> SqlResult<Option<KeyRange>> {
-    let Some(lower) = fit_end(lower, ty, Fit::Below) else { return Ok(None) };
-    let Some(upper) = fit_end(upper, ty, Fit::Above) else { return Ok(None) };
+    let Some(lower) = coerce_bound(lower, ty, KeyCoercion::Below) else { return Ok(None) };
+    let Some(upper) = coerce_bound(upper, ty, KeyCoercion::Above) else { return Ok(None) };
     let (first, last) = if order.descending { (upper, lower) } else { (lower, upper) };
-    let encoded = |end: &End| -> SqlResult<Vec<u8>> {
+    let encoded = |end: &ValueBound| -> SqlResult<Vec<u8>> {
         let mut key = prefix.to_vec();
         memcomparable::encode(ty, &end.value, order, &mut key)?;
         Ok(key)
@@ -153,11 +151,15 @@ pub fn bounded_range(
 
 /// Coerces a bound to the column type. Returns `Some(None)` if it excludes no value and `None` if
 /// it excludes all. `unbounded` is the out-of-range direction in which it excludes none.
-fn fit_end(end: Option<End>, ty: SqlType, free: Fit) -> Option<Option<End>> {
-    let Some(End { value, inclusive }) = end else { return Some(None) };
-    match fit(value, ty) {
-        Fit::Exact(value) => Some(Some(End { value, inclusive })),
-        outside if outside == free => Some(None),
+fn coerce_bound(
+    end: Option<ValueBound>,
+    ty: SqlType,
+    unbounded: KeyCoercion,
+) -> Option<Option<ValueBound>> {
+    let Some(ValueBound { value, inclusive }) = end else { return Some(None) };
+    match coerce_key(value, ty) {
+        KeyCoercion::Exact(value) => Some(Some(ValueBound { value, inclusive })),
+        outside if outside == unbounded => Some(None),
         _ => None,
     }
 }
@@ -196,13 +198,13 @@ mod tests {
     proptest! {
         /// A range contains exactly the keys of the values within its bounds.
         #[test]
-        fn ranges_hold_what_is_within(
+        fn range_contains_exactly_the_bounded_values(
             value in any::<i8>(), low in prop::option::of((any::<i64>(), any::<bool>())),
             high in prop::option::of((-200i64..200, any::<bool>())), descending in any::<bool>(),
         ) {
             let order = KeyOrder { descending, nulls_first: descending };
             let end = |end: Option<(i64, bool)>| {
-                end.map(|(v, inclusive)| End { value: Datum::Int8(v), inclusive })
+                end.map(|(v, inclusive)| ValueBound { value: Datum::Int8(v), inclusive })
             };
             let range = bounded_range(b"p", SqlType::Int2, order, end(low), end(high)).unwrap();
             let key = |value: &Datum| {

@@ -51,12 +51,10 @@ pub mod violation;
 mod window;
 mod write_set;
 
-pub use foreign_key::{ConstraintName, Judged, Orphan, When};
+pub use foreign_key::{ConstraintMode, ConstraintModes, ConstraintName, DeferredFkCheck};
 pub use memory::{Memory, Pool};
-pub use reader::{
-    KeyRange, NOT_HERE_YET, Reader, ScanPosition, ScanRequest, ScanSource, StoredRows,
-};
-pub use sink::{Nowhere, RowSink};
+pub use reader::{KeyRange, ROWS_PENDING, Reader, ScanPosition, ScanRequest, ScanSink, ScanSource};
+pub use sink::{NullSink, RowSink};
 pub use slice::Slice;
 
 use std::cell::RefCell;
@@ -66,19 +64,19 @@ use std::rc::Rc;
 use std::task::{Poll, ready};
 
 use basalt_base::{SqlError, SqlResult, SqlState, TableId};
-use basalt_expr::regex::Patterns;
-use basalt_expr::{EvalContext, Failure};
+use basalt_expr::regex::RegexCache;
+use basalt_expr::{EvalContext, ParamFailure};
 use basalt_parser::SessionStmt;
 use basalt_plan::catalog::VirtualTable;
 use basalt_plan::explain::{self, Instrumentation};
 use basalt_plan::{Plan, Prepared, Subquery, SubqueryKind};
 use basalt_types::{Datum, RowWrite};
 
-use dml::Change;
-use dml_finish::Ending;
-use operator::{Opened, Row, open};
-use subquery::{Answer, Inquiry};
-use write_set::Changes;
+use dml::DmlExec;
+use dml_finish::DmlFinisher;
+use operator::{ExecNode, Row, open};
+use subquery::{SubqueryExec, SubqueryResult};
+use write_set::WriteSet;
 
 /// The environment of an executing operator: its snapshot, parameters, memory account and time
 /// slice.
@@ -91,14 +89,14 @@ pub struct ExecContext<'a> {
     pub memory: &'a Memory,
     pub slice: &'a Slice,
     /// The rows of the materialized CTEs.
-    pub shared: &'a SharedRows,
-    pub virtuals: &'a VirtualRows,
+    pub cte_rows: &'a CteRows,
+    pub virtual_cache: &'a VirtualRows,
     /// The row counters for `EXPLAIN ANALYZE`, or `None` for a normal execution.
     pub instrumentation: Option<&'a Instrumentation>,
 }
 
 /// The rows of materialized CTEs, keyed by the parameter number that identifies each CTE.
-pub type SharedRows = BTreeMap<usize, Rc<Vec<Row>>>;
+pub type CteRows = BTreeMap<usize, Rc<Vec<Row>>>;
 
 /// A cache of virtual table rows by table id, so that a statement generates each table only once.
 pub type VirtualRows = RefCell<BTreeMap<TableId, Rc<Vec<Row>>>>;
@@ -106,11 +104,11 @@ pub type VirtualRows = RefCell<BTreeMap<TableId, Rc<Vec<Row>>>>;
 impl ExecContext<'_> {
     /// Returns all rows of a virtual table, generating them on first use.
     fn virtual_rows(&self, table: &VirtualTable) -> SqlResult<Rc<Vec<Row>>> {
-        if let Some(known) = self.virtuals.borrow().get(&table.id) {
+        if let Some(known) = self.virtual_cache.borrow().get(&table.id) {
             return Ok(known.clone());
         }
         let rows = Rc::new(self.reader.virtual_rows(table)?);
-        self.virtuals.borrow_mut().insert(table.id, rows.clone());
+        self.virtual_cache.borrow_mut().insert(table.id, rows.clone());
         Ok(rows)
     }
 }
@@ -187,47 +185,47 @@ pub struct Execution<'p> {
     params: Vec<Datum>,
     memory: Memory,
     /// The index of the next subquery to consider.
-    answered: usize,
+    next_subquery: usize,
     /// The errors of failed subqueries, which are raised only if the result is used.
-    failures: Vec<Failure>,
-    inquiry: Option<Asked<'p>>,
-    judged: Judged,
-    shared: SharedRows,
-    virtuals: VirtualRows,
-    patterns: Patterns,
-    work: Option<Work<'p>>,
+    failures: Vec<ParamFailure>,
+    running_subquery: Option<RunningSubquery<'p>>,
+    constraint_modes: ConstraintModes,
+    cte_rows: CteRows,
+    virtual_cache: VirtualRows,
+    patterns: RegexCache,
+    work: Option<MainExec<'p>>,
     /// The command tag, once the main statement has finished.
     done: Option<CommandTag>,
     /// The write sets of the finished DML statements and CTEs, at most one per table.
-    changes: Vec<Changes<'p>>,
-    ending: Option<Ending<'p>>,
+    changes: Vec<WriteSet<'p>>,
+    finisher: Option<DmlFinisher<'p>>,
     /// The row counters, if the statement is an `EXPLAIN ANALYZE`.
     instrumentation: Option<Instrumentation>,
 }
 
 /// The executing main statement, as opposed to its subqueries and CTEs.
-enum Work<'p> {
-    Query { operator: Opened<'p>, rows: u64 },
-    Change(Box<Change<'p>>),
+enum MainExec<'p> {
+    Query { operator: ExecNode<'p>, rows: u64 },
+    Dml(Box<DmlExec<'p>>),
 }
 
 /// An executing subquery or CTE.
-enum Asked<'p> {
-    Query(Inquiry<'p>),
+enum RunningSubquery<'p> {
+    Query(SubqueryExec<'p>),
     /// A data-modifying CTE, with its RETURNING rows so far.
-    Change(Box<Change<'p>>, Vec<Row>),
+    Dml(Box<DmlExec<'p>>, Vec<Row>),
 }
 
 /// A sink that materializes the RETURNING rows of a data-modifying CTE.
-struct Returned<'a> {
+struct ReturningSink<'a> {
     rows: &'a mut Vec<Row>,
     memory: &'a Memory,
 }
 
-impl RowSink for Returned<'_> {
+impl RowSink for ReturningSink<'_> {
     fn row(&mut self, values: &[Datum]) -> SqlResult<()> {
         let row = values.to_vec();
-        self.memory.take_row(&row)?;
+        self.memory.reserve_row(&row)?;
         self.rows.push(row);
         Ok(())
     }
@@ -241,13 +239,13 @@ impl Execution<'_> {
     /// Frees up to `count` buffered row changes of a statement that has ended, because dropping
     /// them all at once could stall the event loop. Returns false once none are left.
     pub fn free(&mut self, count: usize) -> bool {
-        if let Some(Work::Change(change)) = &mut self.work
+        if let Some(MainExec::Dml(change)) = &mut self.work
             && change.free(count)
         {
             return true;
         }
         self.changes.iter_mut().any(|changes| changes.free(count))
-            || self.ending.as_mut().is_some_and(|ending| ending.free(count))
+            || self.finisher.as_mut().is_some_and(|finisher| finisher.free(count))
     }
 }
 
@@ -274,41 +272,41 @@ impl<'p> Execution<'p> {
         let mut params = params.to_vec();
         let more = prepared.subqueries.len() + prepared.outer_params;
         params.resize(params.len() + more, Datum::Null);
-        let (answered, failures) = (0, Vec::new());
+        let (next_subquery, failures) = (0, Vec::new());
         Ok(Execution {
             prepared,
             params,
             memory,
-            answered,
+            next_subquery,
             failures,
-            inquiry: None,
-            judged: Judged::default(),
-            shared: SharedRows::new(),
-            virtuals: VirtualRows::default(),
-            patterns: Patterns::default(),
+            running_subquery: None,
+            constraint_modes: ConstraintModes::default(),
+            cte_rows: CteRows::new(),
+            virtual_cache: VirtualRows::default(),
+            patterns: RegexCache::default(),
             work: None,
             done: None,
             changes: Vec::new(),
-            ending: None,
-            instrumentation: prepared.analyzes.map(|_| Instrumentation::default()),
+            finisher: None,
+            instrumentation: prepared.analyze.map(|_| Instrumentation::default()),
         })
     }
 
     /// Sets whether foreign keys are checked at the end of the statement or deferred until commit.
     #[must_use]
-    pub fn judged(self, judged: Judged) -> Execution<'p> {
-        Execution { judged, ..self }
+    pub fn constraint_modes(self, modes: ConstraintModes) -> Execution<'p> {
+        Execution { constraint_modes: modes, ..self }
     }
 
     /// Takes the foreign key checks that were deferred until commit.
-    pub fn take_orphans(&mut self) -> Vec<Orphan> {
-        self.ending.as_mut().map_or(Vec::new(), Ending::take_orphans)
+    pub fn take_deferred_checks(&mut self) -> Vec<DeferredFkCheck> {
+        self.finisher.as_mut().map_or(Vec::new(), DmlFinisher::take_deferred_checks)
     }
 
     /// Returns whether the statement is blocked on temporary file I/O, and clears that flag. The
     /// completion wakes the task that last called [`Execution::advance`].
     pub fn waits_for_disk(&self) -> bool {
-        self.memory.takes_disk_wait()
+        self.memory.take_disk_wait()
     }
 
     /// Runs the statement until it finishes or the slice runs out. After `Pending`, it must be
@@ -324,14 +322,14 @@ impl<'p> Execution<'p> {
         sink: &mut dyn RowSink,
     ) -> Poll<SqlResult<ExecOutcome>> {
         // Clear the disk wait flag, because the I/O may have completed since the last call.
-        self.memory.takes_disk_wait();
+        self.memory.take_disk_wait();
         if self.instrumentation.is_none() {
             return self.advance_plan(reader, eval, slice, sink);
         }
-        let outcome = ready!(self.advance_plan(reader, eval, slice, &mut Nowhere))?;
+        let outcome = ready!(self.advance_plan(reader, eval, slice, &mut NullSink))?;
         if let Some(instrumentation) = &self.instrumentation {
             let rows = if let CommandTag::Select(rows) = outcome.tag { rows } else { 0 };
-            for line in explain::analyzed(self.prepared, instrumentation, rows) {
+            for line in explain::analyze_lines(self.prepared, instrumentation, rows) {
                 sink.row(&[Datum::text(line)])?;
             }
         }
@@ -348,36 +346,41 @@ impl<'p> Execution<'p> {
         let tag = match self.done {
             Some(tag) => tag,
             None => {
-                ready!(self.answer_subqueries(false, reader, eval, slice))?;
+                ready!(self.run_subqueries(false, reader, eval, slice))?;
                 let tag = ready!(self.work(reader, eval, slice, sink))?;
-                self.answered = 0;
+                self.next_subquery = 0;
                 *self.done.insert(tag)
             }
         };
-        ready!(self.answer_subqueries(true, reader, eval, slice))?;
-        if self.changes.is_empty() && self.ending.is_none() {
+        ready!(self.run_subqueries(true, reader, eval, slice))?;
+        if self.changes.is_empty() && self.finisher.is_none() {
             return Poll::Ready(Ok(ExecOutcome { tag, writes: Vec::new() }));
         }
         let Execution {
             prepared,
             params,
             memory,
-            failures,
-            shared,
-            virtuals,
-            patterns,
+            failures: param_failures,
+            cte_rows,
+            virtual_cache,
+            patterns: regex_cache,
             instrumentation,
             ..
         } = self;
-        let eval = EvalContext { params, failures, patterns, work: slice.work(), ..eval };
+        let eval =
+            EvalContext { params, param_failures, regex_cache, budget: slice.work(), ..eval };
         let instrumentation = instrumentation.as_ref();
         let context =
-            ExecContext { reader, eval, memory, slice, shared, virtuals, instrumentation };
+            ExecContext { reader, eval, memory, slice, cte_rows, virtual_cache, instrumentation };
         let changes = &mut self.changes;
-        let ending = self.ending.get_or_insert_with(|| {
-            Ending::new(prepared.references.as_ref(), std::mem::take(changes), self.judged.clone())
+        let finisher = self.finisher.get_or_insert_with(|| {
+            DmlFinisher::new(
+                prepared.foreign_keys.as_ref(),
+                std::mem::take(changes),
+                self.constraint_modes.clone(),
+            )
         });
-        ending.advance(tag, &context)
+        finisher.advance(tag, &context)
     }
 
     /// Runs the main statement, excluding the final phase that [`DmlFinisher`] performs.
@@ -393,22 +396,23 @@ impl<'p> Execution<'p> {
             params,
             memory,
             work,
-            failures,
-            shared,
-            virtuals,
-            patterns,
+            failures: param_failures,
+            cte_rows,
+            virtual_cache,
+            patterns: regex_cache,
             changes,
             instrumentation,
             ..
         } = self;
-        let eval = EvalContext { params, failures, patterns, work: slice.work(), ..eval };
+        let eval =
+            EvalContext { params, param_failures, regex_cache, budget: slice.work(), ..eval };
         let instrumentation = instrumentation.as_ref();
         let context =
-            ExecContext { reader, eval, memory, slice, shared, virtuals, instrumentation };
+            ExecContext { reader, eval, memory, slice, cte_rows, virtual_cache, instrumentation };
         let work = match work {
             Some(work) => work,
             None => match &prepared.plan {
-                Plan::Query(plan) => work.insert(Work::Query { operator: open(plan), rows: 0 }),
+                Plan::Query(plan) => work.insert(MainExec::Query { operator: open(plan), rows: 0 }),
                 Plan::Point(plan) => {
                     let mut buffer = point::KeyBuffer::default();
                     let row = point::execute(plan, context.eval.params, reader, &mut buffer)?;
@@ -424,8 +428,8 @@ impl<'p> Execution<'p> {
                 Plan::Session(SessionStmt::SetConstraints { .. }) => {
                     return Poll::Ready(Ok(CommandTag::SetConstraints));
                 }
-                plan => match Change::new(plan, changes) {
-                    Some(change) => work.insert(Work::Change(Box::new(change))),
+                plan => match DmlExec::new(plan, changes) {
+                    Some(change) => work.insert(MainExec::Dml(Box::new(change))),
                     None => {
                         let message = "unexpected utility statement in the executor";
                         return Poll::Ready(Err(SqlError::internal(message)));
@@ -434,63 +438,71 @@ impl<'p> Execution<'p> {
             },
         };
         let tag = match work {
-            Work::Query { operator, rows } => {
+            MainExec::Query { operator, rows } => {
                 ready!(send_rows(operator, rows, &context, sink))?;
                 CommandTag::Select(*rows)
             }
-            Work::Change(change) => ready!(change.advance(&context, sink))?,
+            MainExec::Dml(change) => ready!(change.advance(&context, sink))?,
         };
-        if let Some(Work::Change(change)) = self.work.take() {
-            self.changes.push(change.into_changes());
+        if let Some(MainExec::Dml(change)) = self.work.take() {
+            self.changes.push(change.into_write_set());
         }
         Poll::Ready(Ok(tag))
     }
 
     /// Runs the subqueries that precede the main statement, or those that follow it if `after_main`
     /// is set.
-    fn answer_subqueries(
+    fn run_subqueries(
         &mut self,
-        last: bool,
+        after_main: bool,
         reader: &dyn Reader,
         eval: EvalContext<'_>,
         slice: &Slice,
     ) -> Poll<SqlResult<()>> {
-        while let Some(subquery) = self.prepared.subqueries.get(self.answered) {
-            if subquery.is_last == last {
-                let param = self.prepared.params.len() + self.answered;
-                match ready!(self.answer(subquery, reader, eval, slice)) {
-                    Ok(Answer::Value(value)) => self.params[param] = value,
-                    Ok(Answer::Rows(rows)) => drop(self.shared.insert(param, Rc::new(rows))),
+        while let Some(subquery) = self.prepared.subqueries.get(self.next_subquery) {
+            if subquery.runs_after_main == after_main {
+                let param = self.prepared.params.len() + self.next_subquery;
+                match ready!(self.run_subquery(subquery, reader, eval, slice)) {
+                    Ok(SubqueryResult::Value(value)) => self.params[param] = value,
+                    Ok(SubqueryResult::Rows(rows)) => {
+                        drop(self.cte_rows.insert(param, Rc::new(rows)))
+                    }
                     // Defer the error until the result is used. DML always fails immediately,
                     // because it runs even if its rows are unused.
-                    Err(error) if is_of_values(&error) && is_query(subquery) => {
-                        self.failures.push(Failure { param, error });
+                    Err(error) if is_deferrable_error(&error) && is_query(subquery) => {
+                        self.failures.push(ParamFailure { param, error });
                     }
                     Err(error) => return Poll::Ready(Err(error)),
                 }
-                self.inquiry = None;
+                self.running_subquery = None;
             }
-            self.answered += 1;
+            self.next_subquery += 1;
         }
         Poll::Ready(Ok(()))
     }
 
-    fn answer(
+    fn run_subquery(
         &mut self,
         subquery: &'p Subquery,
         reader: &dyn Reader,
         eval: EvalContext<'_>,
         slice: &Slice,
-    ) -> Poll<SqlResult<Answer>> {
+    ) -> Poll<SqlResult<SubqueryResult>> {
         let changes = &mut self.changes;
-        let asked = match &mut self.inquiry {
-            Some(asked) => asked,
-            asked => asked.insert(match (&subquery.plan, subquery.kind) {
-                (Plan::Query(plan), SubqueryKind::Scalar) => Asked::Query(Inquiry::scalar(plan)),
-                (Plan::Query(plan), SubqueryKind::Exists) => Asked::Query(Inquiry::exists(plan)),
-                (Plan::Query(plan), SubqueryKind::Rows) => Asked::Query(Inquiry::rows(plan)),
-                (plan, _) => match Change::new(plan, changes) {
-                    Some(change) => Asked::Change(Box::new(change), Vec::new()),
+        let running = match &mut self.running_subquery {
+            Some(running) => running,
+            running => running.insert(match (&subquery.plan, subquery.kind) {
+                (Plan::Query(plan), SubqueryKind::Scalar) => {
+                    RunningSubquery::Query(SubqueryExec::scalar(plan))
+                }
+                (Plan::Query(plan), SubqueryKind::Exists) => {
+                    RunningSubquery::Query(SubqueryExec::exists(plan))
+                }
+                (Plan::Query(plan), SubqueryKind::Rows) => {
+                    RunningSubquery::Query(SubqueryExec::rows(plan))
+                }
+                (plan, _) => match DmlExec::new(plan, changes) {
+                    Some(change) => RunningSubquery::Dml(Box::new(change), Vec::new()),
                     None => {
                         let message = "subquery plan is neither a query nor DML";
                         return Poll::Ready(Err(SqlError::internal(message)));
@@ -498,23 +510,24 @@ impl<'p> Execution<'p> {
                 },
             }),
         };
-        let (params, failures, patterns) = (&self.params, &self.failures, &self.patterns);
-        let eval = EvalContext { params, failures, patterns, work: slice.work(), ..eval };
-        let (memory, shared, virtuals) = (&self.memory, &self.shared, &self.virtuals);
+        let (params, param_failures, regex_cache) = (&self.params, &self.failures, &self.patterns);
+        let eval =
+            EvalContext { params, param_failures, regex_cache, budget: slice.work(), ..eval };
+        let (memory, cte_rows, virtual_cache) = (&self.memory, &self.cte_rows, &self.virtual_cache);
         let instrumentation = self.instrumentation.as_ref();
         let context =
-            ExecContext { reader, eval, memory, slice, shared, virtuals, instrumentation };
-        let rows = match asked {
-            Asked::Query(inquiry) => return inquiry.answer(&context),
-            Asked::Change(change, rows) => {
-                ready!(change.advance(&context, &mut Returned { rows, memory }))?;
+            ExecContext { reader, eval, memory, slice, cte_rows, virtual_cache, instrumentation };
+        let rows = match running {
+            RunningSubquery::Query(query) => return query.poll_result(&context),
+            RunningSubquery::Dml(change, rows) => {
+                ready!(change.advance(&context, &mut ReturningSink { rows, memory }))?;
                 std::mem::take(rows)
             }
         };
-        if let Some(Asked::Change(change, _)) = self.inquiry.take() {
-            self.changes.push(change.into_changes());
+        if let Some(RunningSubquery::Dml(change, _)) = self.running_subquery.take() {
+            self.changes.push(change.into_write_set());
         }
-        Poll::Ready(Ok(Answer::Rows(rows)))
+        Poll::Ready(Ok(SubqueryResult::Rows(rows)))
     }
 }
 
@@ -524,12 +537,12 @@ fn is_query(subquery: &Subquery) -> bool {
 
 /// Returns whether an error is in SQLSTATE class 21, 22 or 42, and so matters only if the
 /// subquery's result is used. Errors such as out of memory, a timeout or a stale plan are not.
-fn is_of_values(error: &SqlError) -> bool {
+fn is_deferrable_error(error: &SqlError) -> bool {
     matches!(&error.state.code()[..2], "21" | "22" | "42")
 }
 
 fn send_rows(
-    operator: &mut Opened<'_>,
+    operator: &mut ExecNode<'_>,
     count: &mut u64,
     context: &ExecContext<'_>,
     sink: &mut dyn RowSink,
@@ -546,14 +559,14 @@ fn send_rows(
 /// Returns the next batch from the root operator and counts it against the slice, because rows that
 /// an operator buffered are returned without any scan work.
 fn next_batch(
-    operator: &mut Opened<'_>,
+    operator: &mut ExecNode<'_>,
     context: &ExecContext<'_>,
 ) -> Poll<SqlResult<Option<Vec<Row>>>> {
-    if context.slice.is_spent() {
+    if context.slice.is_exhausted() {
         return Poll::Pending;
     }
     let batch = ready!(operator.next(context))?;
-    context.slice.look_at(batch.as_ref().map_or(0, Vec::len));
+    context.slice.charge_rows(batch.as_ref().map_or(0, Vec::len));
     Poll::Ready(Ok(batch))
 }
 
@@ -569,7 +582,7 @@ pub fn execute(
     sink: &mut dyn RowSink,
 ) -> SqlResult<ExecOutcome> {
     let mut execution = Execution::new(prepared, eval.params, memory)?;
-    match execution.advance(reader, eval, &Slice::endless(), sink) {
+    match execution.advance(reader, eval, &Slice::unlimited(), sink) {
         Poll::Ready(result) => result,
         Poll::Pending => Err(SqlError::internal("execution yielded in an unlimited slice")),
     }

@@ -7,38 +7,38 @@ use basalt_base::SqlResult;
 use basalt_plan::logical::LockedTable;
 use basalt_types::Datum;
 
-use super::operator::{Opened, Operator, Row};
+use super::operator::{ExecNode, Operator, Row};
 use super::{ExecContext, key};
 
 /// The operator for `SKIP LOCKED`. It returns one row per call, so that a LIMIT above it does not
 /// lock extra rows.
-pub struct RowLocking<'p> {
-    input: Opened<'p>,
+pub struct LockRowsExec<'p> {
+    input: ExecNode<'p>,
     tables: &'p [LockedTable],
     /// The input rows of the current batch that have not been locked yet.
-    rest: std::vec::IntoIter<Row>,
+    pending: std::vec::IntoIter<Row>,
 }
 
-impl<'p> RowLocking<'p> {
-    pub fn new(input: Opened<'p>, tables: &'p [LockedTable]) -> RowLocking<'p> {
-        RowLocking { input, tables, rest: Vec::new().into_iter() }
+impl<'p> LockRowsExec<'p> {
+    pub fn new(input: ExecNode<'p>, tables: &'p [LockedTable]) -> LockRowsExec<'p> {
+        LockRowsExec { input, tables, pending: Vec::new().into_iter() }
     }
 }
 
-impl Operator for RowLocking<'_> {
+impl Operator for LockRowsExec<'_> {
     fn next(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<Vec<Row>>>> {
         loop {
-            if context.slice.is_spent() {
+            if context.slice.is_exhausted() {
                 return Poll::Pending;
             }
-            let Some(row) = self.rest.next() else {
+            let Some(row) = self.pending.next() else {
                 match ready!(self.input.next(context))? {
-                    Some(rows) => self.rest = rows.into_iter(),
+                    Some(rows) => self.pending = rows.into_iter(),
                     None => return Poll::Ready(Ok(None)),
                 }
                 continue;
             };
-            context.slice.look_at(1);
+            context.slice.charge_rows(1);
             if lock(self.tables, &row, context)? {
                 return Poll::Ready(Ok(Some(vec![row])));
             }
@@ -49,10 +49,10 @@ impl Operator for RowLocking<'_> {
 /// Locks the table rows from which `row` was derived. Returns false if another transaction holds a
 /// lock on one of them.
 fn lock(tables: &[LockedTable], row: &Row, context: &ExecContext<'_>) -> SqlResult<bool> {
-    for LockedTable { table, key: places } in tables {
+    for LockedTable { table, key: positions } in tables {
         let mut values = vec![Datum::Null; table.columns.len()];
-        for (column, place) in table.primary_key.iter().zip(places) {
-            values[usize::from(*column)] = row[*place].clone();
+        for (column, position) in table.primary_key.iter().zip(positions) {
+            values[usize::from(*column)] = row[*position].clone();
         }
         // A NULL key means that an outer join found no row in this table.
         if table.primary_key.iter().any(|column| values[usize::from(*column)].is_null()) {

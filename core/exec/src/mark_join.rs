@@ -11,154 +11,154 @@ use basalt_plan::physical::MarkJoin;
 use basalt_types::{Datum, KeyOrder, SqlType, compare};
 
 use super::ExecContext;
-use super::apply::{leading_left_columns, with_arguments};
+use super::apply::{bind_arguments, leading_left_columns};
 use super::key::hash_key;
-use super::operator::{BATCH_BYTES, HeldError, Input, Opened, Operator, Row, open};
-use crate::subquery::Inquiry;
+use super::operator::{BATCH_BYTES, DeferredError, ExecNode, Operator, Row, RowInput, open};
+use crate::subquery::SubqueryExec;
 
 /// The mark join operator. It appends the subquery's result to each input row as an extra column.
-pub struct Marking<'p> {
+pub struct MarkJoinExec<'p> {
     plan: &'p MarkJoin,
-    input: Opened<'p>,
+    input: ExecNode<'p>,
     /// The cached result of an uncorrelated subquery, once a row has needed it.
-    known: Option<Answer>,
+    cached: Option<MarkResult>,
     /// The input rows of the current batch that have not been marked yet.
-    rest: std::vec::IntoIter<Row>,
+    pending: std::vec::IntoIter<Row>,
     /// The marked rows that have not been returned yet. `marked_bytes` is the size of their mark
     /// values.
     marked: Vec<Row>,
     marked_bytes: usize,
     /// The subquery execution in progress, if any.
-    asking: Option<Asking<'p>>,
-    failed: HeldError,
+    running: Option<SubqueryRun<'p>>,
+    deferred_error: DeferredError,
     /// Whether to return one row per call, so that a LIMIT above does not run a correlated subquery
     /// for extra rows.
-    one_by_one: bool,
+    row_at_a_time: bool,
 }
 
 /// The result of one execution of the subquery.
-enum Answer {
+enum MarkResult {
     Value(Datum),
     Set(MatchSet),
 }
 
 /// One execution of the subquery.
-struct Asking<'p> {
-    subquery: Subquery<'p>,
+struct SubqueryRun<'p> {
+    subquery: MarkSubquery<'p>,
     /// The parameters with the outer row's values bound, or `None` if the subquery is uncorrelated.
     params: Option<Vec<Datum>>,
     /// The statement's reserved memory in bytes before this execution started.
-    used: usize,
+    memory_before: usize,
 }
 
-enum Subquery<'p> {
-    Value(Inquiry<'p>),
-    Set { rows: Input<'p>, set: MatchSet, matches: &'p [Expr] },
+enum MarkSubquery<'p> {
+    Value(SubqueryExec<'p>),
+    Set { rows: RowInput<'p>, set: MatchSet, matches: &'p [Expr] },
 }
 
-impl<'p> Subquery<'p> {
-    fn new(plan: &'p MarkJoin) -> Subquery<'p> {
+impl<'p> MarkSubquery<'p> {
+    fn new(plan: &'p MarkJoin) -> MarkSubquery<'p> {
         match &plan.kind {
-            MarkKind::Scalar => Subquery::Value(Inquiry::scalar(&plan.subquery)),
-            MarkKind::Exists => Subquery::Value(Inquiry::exists(&plan.subquery)),
-            MarkKind::In { keys, matches } => Subquery::Set {
-                rows: Input::new(open(&plan.subquery)),
+            MarkKind::Scalar => MarkSubquery::Value(SubqueryExec::scalar(&plan.subquery)),
+            MarkKind::Exists => MarkSubquery::Value(SubqueryExec::exists(&plan.subquery)),
+            MarkKind::In { keys, matches } => MarkSubquery::Set {
+                rows: RowInput::new(open(&plan.subquery)),
                 set: MatchSet::new(keys, matches),
                 matches,
             },
         }
     }
 
-    fn answer(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Answer>> {
+    fn poll_result(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<MarkResult>> {
         Poll::Ready(Ok(match self {
-            Subquery::Value(inquiry) => Answer::Value(ready!(inquiry.value(context))?),
-            Subquery::Set { rows, set, matches } => {
+            MarkSubquery::Value(subquery) => MarkResult::Value(ready!(subquery.value(context))?),
+            MarkSubquery::Set { rows, set, matches } => {
                 let add = |row| set.add(matches, &row, context);
                 ready!(rows.drain(context, add))?;
-                Answer::Set(std::mem::take(set))
+                MarkResult::Set(std::mem::take(set))
             }
         }))
     }
 }
 
-impl<'p> Marking<'p> {
+impl<'p> MarkJoinExec<'p> {
     /// Creates the operator. `is_limited` means that the consumer may stop before the last row.
-    pub fn new(plan: &'p MarkJoin, input: Opened<'p>, is_limited: bool) -> Marking<'p> {
-        Marking {
+    pub fn new(plan: &'p MarkJoin, input: ExecNode<'p>, is_limited: bool) -> MarkJoinExec<'p> {
+        MarkJoinExec {
             plan,
             input,
-            known: None,
-            rest: Vec::new().into_iter(),
+            cached: None,
+            pending: Vec::new().into_iter(),
             marked: Vec::new(),
             marked_bytes: 0,
-            asking: None,
-            failed: HeldError::default(),
-            one_by_one: is_limited && !plan.arguments.is_empty(),
+            running: None,
+            deferred_error: DeferredError::default(),
+            row_at_a_time: is_limited && !plan.arguments.is_empty(),
         }
     }
 
     /// Computes the mark value for the next input row.
     fn value(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Datum>> {
-        if !self.is_wanted(context) {
+        if !self.passes_guard(context) {
             return Poll::Ready(Ok(Datum::Null));
         }
         if !self.plan.arguments.is_empty() {
-            let answer = ready!(self.ask(context))?;
-            return Poll::Ready(self.mark(&answer, context));
+            let result = ready!(self.run_subquery(context))?;
+            return Poll::Ready(self.mark(&result, context));
         }
-        let known = match self.known.take() {
-            Some(known) => known,
-            None => ready!(self.ask(context))?,
+        let cached = match self.cached.take() {
+            Some(cached) => cached,
+            None => ready!(self.run_subquery(context))?,
         };
-        let value = self.mark(&known, context);
-        self.known = Some(known);
+        let value = self.mark(&cached, context);
+        self.cached = Some(cached);
         Poll::Ready(value)
     }
 
     fn next_row(&self) -> SqlResult<&Row> {
-        self.rest
+        self.pending
             .as_slice()
             .first()
             .ok_or_else(|| SqlError::internal("mark join has no current row"))
     }
 
     /// Runs the subquery, binding any correlated parameters from the next input row.
-    fn ask(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Answer>> {
-        if self.asking.is_none() {
+    fn run_subquery(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<MarkResult>> {
+        if self.running.is_none() {
             let arguments = &self.plan.arguments;
             let params = match arguments.is_empty() {
                 true => None,
-                false => Some(with_arguments(arguments, self.next_row()?, context)?),
+                false => Some(bind_arguments(arguments, self.next_row()?, context)?),
             };
-            let (subquery, used) = (Subquery::new(self.plan), context.memory.used());
-            self.asking = Some(Asking { subquery, params, used });
+            let (subquery, memory_before) = (MarkSubquery::new(self.plan), context.memory.used());
+            self.running = Some(SubqueryRun { subquery, params, memory_before });
         }
-        let Some(asking) = &mut self.asking else {
+        let Some(running) = &mut self.running else {
             return Poll::Ready(Err(SqlError::internal("mark join subquery was not started")));
         };
-        let params = asking.params.as_deref().unwrap_or(context.eval.params);
+        let params = running.params.as_deref().unwrap_or(context.eval.params);
         let eval = EvalContext { params, ..context.eval };
-        let answer = ready!(asking.subquery.answer(&ExecContext { eval, ..*context }));
-        if asking.params.is_some() {
-            context.memory.keep_at_most(asking.used);
+        let result = ready!(running.subquery.poll_result(&ExecContext { eval, ..*context }));
+        if running.params.is_some() {
+            context.memory.shrink_to(running.memory_before);
         }
-        self.asking = None;
-        Poll::Ready(answer)
+        self.running = None;
+        Poll::Ready(result)
     }
 
     /// Returns whether the plan's guard requires the subquery's value for the next row. A guard
     /// that raises an error counts as false, because the enclosing expression evaluates the same
     /// condition first and reports the error.
-    fn is_wanted(&self, context: &ExecContext<'_>) -> bool {
-        let guard = self.plan.guard.as_ref().filter(|_| self.asking.is_none());
+    fn passes_guard(&self, context: &ExecContext<'_>) -> bool {
+        let guard = self.plan.guard.as_ref().filter(|_| self.running.is_none());
         let (Some(guard), Ok(row)) = (guard, self.next_row()) else { return true };
         !matches!(guard.eval(row, &context.eval), Ok(Datum::Bool(false)) | Err(_))
     }
 
-    fn mark(&self, answer: &Answer, context: &ExecContext<'_>) -> SqlResult<Datum> {
-        match (answer, &self.plan.kind) {
-            (Answer::Value(value), _) => Ok(value.clone()),
-            (Answer::Set(set), MarkKind::In { keys, .. }) => {
+    fn mark(&self, result: &MarkResult, context: &ExecContext<'_>) -> SqlResult<Datum> {
+        match (result, &self.plan.kind) {
+            (MarkResult::Value(value), _) => Ok(value.clone()),
+            (MarkResult::Set(set), MarkKind::In { keys, .. }) => {
                 set.find(keys, self.next_row()?, context)
             }
             _ => Err(SqlError::internal("mark join has a match set but no keys")),
@@ -166,31 +166,31 @@ impl<'p> Marking<'p> {
     }
 }
 
-impl Operator for Marking<'_> {
+impl Operator for MarkJoinExec<'_> {
     fn next(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<Vec<Row>>>> {
-        self.failed.raise()?;
-        if self.rest.len() == 0 {
+        self.deferred_error.raise()?;
+        if self.pending.len() == 0 {
             match ready!(self.input.next(context))? {
-                Some(batch) => self.rest = batch.into_iter(),
+                Some(batch) => self.pending = batch.into_iter(),
                 None => return Poll::Ready(Ok(None)),
             }
-        } else if context.slice.is_spent() {
+        } else if context.slice.is_exhausted() {
             return Poll::Pending;
         }
-        while self.rest.len() > 0 && self.marked_bytes < BATCH_BYTES {
+        while self.pending.len() > 0 && self.marked_bytes < BATCH_BYTES {
             let value = match ready!(self.value(context)) {
                 Ok(value) => value,
                 Err(error) => {
-                    self.failed.hold(error, self.marked.len())?;
+                    self.deferred_error.defer(error, self.marked.len())?;
                     break;
                 }
             };
             self.marked_bytes += value.memory_bytes();
-            self.marked.extend(self.rest.next().map(|mut row| {
+            self.marked.extend(self.pending.next().map(|mut row| {
                 row.push(value);
                 row
             }));
-            if context.slice.charge() || self.one_by_one {
+            if context.slice.check_steps() || self.row_at_a_time {
                 break;
             }
         }
@@ -236,12 +236,12 @@ impl MatchSet {
     }
 
     fn add(&mut self, exprs: &[Expr], row: &Row, context: &ExecContext<'_>) -> SqlResult<()> {
-        let (values, key) = keyed(exprs, row, context)?;
-        context.memory.take_row(&values)?;
+        let (values, key) = eval_keys(exprs, row, context)?;
+        context.memory.reserve_row(&values)?;
         match key {
             None => self.with_null.push(self.rows.len()),
             Some(key) if self.hashable => {
-                context.memory.take_key(&key)?;
+                context.memory.reserve_key(&key)?;
                 self.keys.insert(key);
             }
             Some(_) => {}
@@ -253,7 +253,7 @@ impl MatchSet {
     /// Evaluates `IN` with three-valued logic. Returns true if a row equals the keys, NULL if a row
     /// could equal them depending on NULLs on either side, and false otherwise.
     fn find(&self, keys: &[Expr], row: &Row, context: &ExecContext<'_>) -> SqlResult<Datum> {
-        let (values, key) = keyed(keys, row, context)?;
+        let (values, key) = eval_keys(keys, row, context)?;
         let maybe = match key {
             Some(key) if self.hashable => {
                 if self.keys.contains(&key) {
@@ -282,18 +282,18 @@ impl MatchSet {
 
 /// Evaluates `exprs` over `row`. Returns the values and their hash key, which is `None` if any
 /// value is NULL.
-fn keyed(
+fn eval_keys(
     exprs: &[Expr],
     row: &Row,
     context: &ExecContext<'_>,
 ) -> SqlResult<(Row, Option<Vec<u8>>)> {
     let mut values = Vec::with_capacity(exprs.len());
     let mut key = Vec::new();
-    let mut whole = true;
+    let mut has_key = true;
     for expr in exprs {
         let value = expr.eval(row, &context.eval)?;
-        whole = whole && hash_key(expr.ty(), &value, &mut key)?;
+        has_key = has_key && hash_key(expr.ty(), &value, &mut key)?;
         values.push(value);
     }
-    Ok((values, whole.then_some(key)))
+    Ok((values, has_key.then_some(key)))
 }

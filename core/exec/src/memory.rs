@@ -4,14 +4,14 @@ use std::cell::Cell;
 use std::rc::Rc;
 
 use basalt_base::{SqlError, SqlResult, SqlState};
-use basalt_storage::{TemporaryFile, TemporarySpace};
+use basalt_storage::{SpillFile, SpillSpace};
 use basalt_types::Datum;
 
 /// The estimated overhead in bytes of a buffered row: its `Vec` and its entry in a list or tree.
 const ROW_BYTES: usize = 48;
 /// An operator spills only if it holds more than one part in this many of the spill threshold,
 /// regardless of the memory that other operators hold.
-const SMALLEST_PART: usize = 16;
+const MIN_SPILL_DIVISOR: usize = 16;
 
 /// The memory account of one statement. It tracks the bytes held by sorts, aggregations, joins and
 /// write sets. Memory that an operator frees early may stay reserved until the statement ends.
@@ -29,26 +29,26 @@ pub struct Memory {
 /// The temporary file space and threshold for spilling operators.
 #[derive(Debug)]
 pub struct Spill {
-    space: TemporarySpace,
+    space: SpillSpace,
     /// The statement memory in bytes above which operators spill. Operators that cannot spill
     /// continue up to the limit.
-    from: usize,
+    threshold: usize,
 }
 
 impl Spill {
-    pub fn file(&self) -> TemporaryFile {
+    pub fn file(&self) -> SpillFile {
         self.space.file()
     }
 
     /// Returns the size in bytes of one read or write of a temporary file.
     pub fn block_bytes(&self) -> usize {
-        (self.from / 64).clamp(64, 256 << 10)
+        (self.threshold / 64).clamp(64, 256 << 10)
     }
 
     /// Returns the maximum number of files to merge at once. Each file needs two blocks, one in use
     /// and one being read, and together they should take at most a quarter of the spill threshold.
-    pub fn files_at_once(&self) -> usize {
-        (self.from / 4 / (2 * self.block_bytes())).clamp(2, 64)
+    pub fn merge_fan_in(&self) -> usize {
+        (self.threshold / 4 / (2 * self.block_bytes())).clamp(2, 64)
     }
 }
 
@@ -58,12 +58,12 @@ pub struct Pool {
     used: Cell<usize>,
     limit: Cell<usize>,
     /// The name of the pool's consumers in error messages.
-    what: &'static str,
+    label: &'static str,
 }
 
 impl Pool {
-    pub fn new(limit: usize, what: &'static str) -> Rc<Pool> {
-        Rc::new(Pool { used: Cell::new(0), limit: Cell::new(limit), what })
+    pub fn new(limit: usize, label: &'static str) -> Rc<Pool> {
+        Rc::new(Pool { used: Cell::new(0), limit: Cell::new(limit), label })
     }
 
     pub fn used(&self) -> usize {
@@ -78,12 +78,12 @@ impl Pool {
 
 /// The memory reserved for buffered rows or groups, released gradually as they are emitted.
 #[derive(Debug, Default)]
-pub struct HeldBytes {
+pub struct OutputReservation {
     bytes: usize,
     count: usize,
 }
 
-impl HeldBytes {
+impl OutputReservation {
     pub fn add(&mut self, bytes: usize, count: usize) {
         self.bytes += bytes;
         self.count += count;
@@ -94,7 +94,7 @@ impl HeldBytes {
         let bytes = if count < self.count { self.bytes / self.count * count } else { self.bytes };
         self.bytes -= bytes;
         self.count = self.count.saturating_sub(count);
-        memory.give(bytes);
+        memory.release(bytes);
     }
 }
 
@@ -119,8 +119,8 @@ impl Memory {
     /// Enables spilling to temporary files in `space` once the statement holds more than
     /// `threshold` bytes.
     #[must_use]
-    pub fn spilling(mut self, space: &TemporarySpace, from: usize) -> Memory {
-        self.spill = Some(Spill { space: space.clone(), from });
+    pub fn with_spill(mut self, space: &SpillSpace, threshold: usize) -> Memory {
+        self.spill = Some(Spill { space: space.clone(), threshold });
         self
     }
 
@@ -131,30 +131,31 @@ impl Memory {
 
     /// Returns whether an operator that holds `held` bytes should spill, because memory is running
     /// short and its share is large enough to matter. Requires temporary files to be enabled.
-    pub fn is_short(&self, kept: usize) -> bool {
-        let Some(Spill { from, .. }) = self.spill else { return false };
+    pub fn should_spill(&self, held: usize) -> bool {
+        let Some(Spill { threshold, .. }) = self.spill else { return false };
         // Leave a quarter of the pool for other statements.
-        let of_all = self.pool.limit.get() / 4 * 3;
-        let is_much = self.used.get() > from || self.pool.used.get() > of_all;
-        (is_much && kept > from / SMALLEST_PART)
-            || (kept > 0 && basalt_runtime::buggify!("exec: memory is short"))
+        let pool_threshold = self.pool.limit.get() / 4 * 3;
+        let is_under_pressure =
+            self.used.get() > threshold || self.pool.used.get() > pool_threshold;
+        (is_under_pressure && held > threshold / MIN_SPILL_DIVISOR)
+            || (held > 0 && basalt_runtime::buggify!("exec: memory is short"))
     }
 
     /// Runs `reserve` with the limits lifted if spilling is enabled. The caller must check
     /// [`Memory::should_spill`] soon afterward and spill if necessary. Without spilling, the limits
     /// still apply.
-    pub fn overcommit<T>(&self, keep: impl FnOnce() -> T) -> T {
+    pub fn overcommit<T>(&self, reserve: impl FnOnce() -> T) -> T {
         let before = self.overcommits.replace(self.spill.is_some());
-        let kept = keep();
+        let held = reserve();
         self.overcommits.set(before);
-        kept
+        held
     }
 
     /// Runs `work` and adjusts `held` by the net number of bytes that it reserved.
-    pub fn measured<T>(&self, kept: &mut usize, work: impl FnOnce() -> T) -> T {
+    pub fn track<T>(&self, held: &mut usize, work: impl FnOnce() -> T) -> T {
         let before = self.used();
         let done = work();
-        *kept = (*kept + self.used()).saturating_sub(before);
+        *held = (*held + self.used()).saturating_sub(before);
         done
     }
 
@@ -165,54 +166,54 @@ impl Memory {
     }
 
     /// Returns and clears the flag set by [`Memory::wait_for_disk`].
-    pub fn takes_disk_wait(&self) -> bool {
+    pub fn take_disk_wait(&self) -> bool {
         self.waits_for_disk.take()
     }
 
     /// Reserves `bytes`. Fails with 53200 if that exceeds the statement's or the pool's limit.
-    pub fn take(&self, bytes: usize) -> SqlResult<()> {
+    pub fn reserve(&self, bytes: usize) -> SqlResult<()> {
         let used = self.used.get().saturating_add(bytes);
         let overcommits = self.overcommits.get();
         if used > self.limit && !overcommits {
             let detail = format!("The statement needs more than {} bytes of memory.", self.limit);
             return Err(out_of_memory().with_detail(detail));
         }
-        let together = self.pool.used.get().saturating_add(bytes);
-        if together > self.pool.limit.get() && !overcommits {
-            let (limit, what) = (self.pool.limit.get(), self.pool.what);
-            let detail = format!("{what} need more than {limit} bytes together.");
+        let pool_used = self.pool.used.get().saturating_add(bytes);
+        if pool_used > self.pool.limit.get() && !overcommits {
+            let (limit, label) = (self.pool.limit.get(), self.pool.label);
+            let detail = format!("{label} need more than {limit} bytes together.");
             return Err(out_of_memory().with_detail(detail).with_hint("Retry the statement."));
         }
         self.used.set(used);
-        self.pool.used.set(together);
+        self.pool.used.set(pool_used);
         Ok(())
     }
 
     /// Reserves memory for a buffered row.
-    pub fn take_row(&self, row: &[Datum]) -> SqlResult<()> {
-        self.take(row_bytes(row))
+    pub fn reserve_row(&self, row: &[Datum]) -> SqlResult<()> {
+        self.reserve(row_bytes(row))
     }
 
     /// Reserves memory for a map entry with this key.
-    pub fn take_key(&self, key: &[u8]) -> SqlResult<()> {
-        self.take(ROW_BYTES + key.len())
+    pub fn reserve_key(&self, key: &[u8]) -> SqlResult<()> {
+        self.reserve(ROW_BYTES + key.len())
     }
 
     /// Releases `bytes`, or all reserved bytes if there are fewer.
-    pub fn give(&self, bytes: usize) {
-        let given = bytes.min(self.used.get());
-        self.used.set(self.used.get() - given);
-        self.pool.used.set(self.pool.used.get() - given);
+    pub fn release(&self, bytes: usize) {
+        let released = bytes.min(self.used.get());
+        self.used.set(self.used.get() - released);
+        self.pool.used.set(self.pool.used.get() - released);
     }
 
     /// Releases any reserved memory above `bytes`.
-    pub fn keep_at_most(&self, bytes: usize) {
-        self.give(self.used().saturating_sub(bytes));
+    pub fn shrink_to(&self, bytes: usize) {
+        self.release(self.used().saturating_sub(bytes));
     }
 
     /// Moves up to `bytes` of reserved memory from `other` to this account. Panics if they use
     /// different pools.
-    pub fn take_over(&self, other: &Memory, bytes: usize) {
+    pub fn transfer_from(&self, other: &Memory, bytes: usize) {
         assert!(Rc::ptr_eq(&self.pool, &other.pool), "cannot transfer memory between pools");
         let bytes = bytes.min(other.used());
         other.used.set(other.used() - bytes);
@@ -230,7 +231,7 @@ impl Memory {
 
 impl Drop for Memory {
     fn drop(&mut self) {
-        self.give(self.used());
+        self.release(self.used());
     }
 }
 
@@ -243,23 +244,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn statements_share_what_there_is() {
+    fn statements_share_the_pool_limit() {
         let pool = Pool::new(100, "All");
         let one = Memory::new(80, &pool);
-        one.take(80).unwrap();
-        assert!(one.take(1).unwrap_err().fields.detail.unwrap().contains("more than 80 bytes"));
+        one.reserve(80).unwrap();
+        assert!(one.reserve(1).unwrap_err().fields.detail.unwrap().contains("more than 80 bytes"));
         let other = Memory::new(80, &pool);
-        other.take(20).unwrap();
-        assert!(other.take(1).unwrap_err().fields.detail.unwrap().contains("100 bytes together"));
-        one.give(10);
-        other.take(10).unwrap();
+        other.reserve(20).unwrap();
+        assert!(
+            other.reserve(1).unwrap_err().fields.detail.unwrap().contains("100 bytes together")
+        );
+        one.release(10);
+        other.reserve(10).unwrap();
         drop(one);
         assert_eq!((pool.used(), other.used()), (30, 30));
         let third = Memory::new(80, &pool);
-        third.take_over(&other, usize::MAX);
-        third.keep_at_most(20);
+        third.transfer_from(&other, usize::MAX);
+        third.shrink_to(20);
         assert_eq!((pool.used(), other.used(), third.used()), (20, 0, 20));
-        third.give(1_000);
+        third.release(1_000);
         assert_eq!(pool.used(), 0);
     }
 }

@@ -4,19 +4,19 @@ use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_plan::{Merge, MergeAction};
 
 use super::ExecContext;
-use super::operator::{Row, evaluated};
-use crate::write_set::{Changes, Place};
+use super::operator::{Row, eval_exprs};
+use crate::write_set::{RowLocation, WriteSet};
 
 /// Applies the first matching WHEN clause to a source row. Returns whether a row was inserted,
 /// updated or deleted.
 pub(super) fn merge_row(
     plan: &Merge,
     row: &Row,
-    changes: &mut Changes<'_>,
+    changes: &mut WriteSet<'_>,
     context: &ExecContext<'_>,
 ) -> SqlResult<bool> {
     // Primary key columns are never NULL, so a NULL means that no target row matched.
-    let is_matched = !row[plan.first + usize::from(plan.table.primary_key[0])].is_null();
+    let is_matched = !row[plan.target_offset + usize::from(plan.table.primary_key[0])].is_null();
     for clause in plan.clauses.iter().filter(|clause| clause.is_matched == is_matched) {
         if let Some(condition) = &clause.condition
             && !condition.eval_condition(row, &context.eval)?
@@ -26,25 +26,25 @@ pub(super) fn merge_row(
         match &clause.action {
             MergeAction::Nothing => return Ok(false),
             MergeAction::Delete => {
-                let (place, _) = matched(plan, row, changes, context)?;
-                changes.delete(place, context)?;
+                let (location, _) = target_row(plan, row, changes, context)?;
+                changes.delete(location, context)?;
             }
             MergeAction::Update(assignments) => {
-                let (place, old) = matched(plan, row, changes, context)?;
+                let (location, old) = target_row(plan, row, changes, context)?;
                 let mut new = old.clone();
                 for (column, value) in assignments {
                     new[usize::from(*column)] = value.eval(row, &context.eval)?;
                 }
-                changes.renew(place, &old, new, context)?;
+                changes.update(location, &old, new, context)?;
             }
             MergeAction::Insert(values) => {
-                let mut new = evaluated(values.iter(), row, context)?;
+                let mut new = eval_exprs(values.iter(), row, context)?;
                 changes.complete_row(&mut new, context)?;
-                let place = changes.place(&new, context)?;
-                if let Some(conflict) = changes.conflict(&place, &new, context)? {
-                    return Err(changes.violation(&conflict, &new, context));
+                let location = changes.locate(&new, context)?;
+                if let Some(conflict) = changes.conflict(&location, &new, context)? {
+                    return Err(changes.unique_violation(&conflict, &new, context));
                 }
-                changes.put(place, &new, context)?;
+                changes.put(location, &new, context)?;
             }
         }
         return Ok(true);
@@ -54,18 +54,18 @@ pub(super) fn merge_row(
 
 /// Returns the location and values of the matched target row. Fails with 21000 if the statement has
 /// already changed it.
-fn matched(
+fn target_row(
     plan: &Merge,
     row: &Row,
-    changes: &Changes<'_>,
+    changes: &WriteSet<'_>,
     context: &ExecContext<'_>,
-) -> SqlResult<(Place, Row)> {
-    let old = row[plan.first..plan.first + plan.table.columns.len()].to_vec();
-    let place = changes.place(&old, context)?;
-    if changes.has(&place) {
+) -> SqlResult<(RowLocation, Row)> {
+    let old = row[plan.target_offset..plan.target_offset + plan.table.columns.len()].to_vec();
+    let location = changes.locate(&old, context)?;
+    if changes.is_changed(&location) {
         let message = "MERGE command cannot affect row a second time";
         return Err(SqlError::new(SqlState::CardinalityViolation, message)
             .with_hint("Ensure that not more than one source row matches any one target row."));
     }
-    Ok((place, old))
+    Ok((location, old))
 }

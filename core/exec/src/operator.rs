@@ -14,20 +14,20 @@ use basalt_types::schema::ColumnIndex;
 use basalt_types::{Datum, KeyOrder, RowRef};
 
 use super::ExecContext;
-use super::aggregate::Aggregation;
-use super::apply::Applying;
-use super::count::RowCounting;
-use super::join::{HashJoining, LoopJoining};
-use super::lock_rows::RowLocking;
+use super::aggregate::HashAggregateExec;
+use super::apply::ApplyExec;
+use super::count::CountExec;
+use super::join::{HashJoinExec, NestedLoopJoinExec};
+use super::lock_rows::LockRowsExec;
 use super::memory::row_bytes;
-use super::scan::{SeriesScan, TableScanning, VirtualScanning};
-use super::sort::Sorting;
-use super::window::Windowing;
-use crate::exchange::Gathering;
-use crate::mark_join::Marking;
-use crate::project_set::Expanding;
-use crate::recursive_cte::Recursing;
-use crate::set_op::{Distinguishing, SetMerging};
+use super::scan::{SeriesScanExec, TableScanExec, VirtualScanExec};
+use super::sort::SortExec;
+use super::window::WindowExec;
+use crate::exchange::GatherExec;
+use crate::mark_join::MarkJoinExec;
+use crate::project_set::ProjectSetExec;
+use crate::recursive_cte::RecursiveUnionExec;
+use crate::set_op::{DistinctExec, SetOpExec};
 
 /// The maximum number of rows per batch.
 pub const BATCH_ROWS: usize = 1_024;
@@ -65,20 +65,20 @@ pub trait Operator {
 /// An error that is deferred until the preceding rows have been returned, because a LIMIT may never
 /// ask for the row that failed.
 #[derive(Default)]
-pub struct HeldError(Option<SqlError>);
+pub struct DeferredError(Option<SqlError>);
 
-impl HeldError {
+impl DeferredError {
     /// Returns the deferred error, if any, and clears it.
     pub fn raise(&mut self) -> SqlResult<()> {
         self.0.take().map_or(Ok(()), Err)
     }
 
-    pub fn is_held(&self) -> bool {
+    pub fn is_pending(&self) -> bool {
         self.0.is_some()
     }
 
     /// Defers `error` if `rows_before` is nonzero, and returns it immediately otherwise.
-    pub fn hold(&mut self, error: SqlError, rows_before: usize) -> SqlResult<()> {
+    pub fn defer(&mut self, error: SqlError, rows_before: usize) -> SqlResult<()> {
         if rows_before == 0 {
             return Err(error);
         }
@@ -88,13 +88,13 @@ impl HeldError {
 }
 
 /// An operator together with its plan node. It records row counts for `EXPLAIN ANALYZE`.
-pub struct Opened<'p> {
+pub struct ExecNode<'p> {
     plan: &'p Physical,
     operator: Box<dyn Operator + 'p>,
-    has_begun: bool,
+    started: bool,
 }
 
-impl Opened<'_> {
+impl ExecNode<'_> {
     /// Forwards to [`Operator::push_top_n`].
     pub fn push_top_n(&mut self, columns: &[(usize, KeyOrder)], wanted: usize) -> usize {
         self.operator.push_top_n(columns, wanted)
@@ -110,121 +110,119 @@ impl Opened<'_> {
         let Some(instrumentation) = context.instrumentation else {
             return self.operator.next(context);
         };
-        if !std::mem::replace(&mut self.has_begun, true) {
-            instrumentation.begin(self.plan);
+        if !std::mem::replace(&mut self.started, true) {
+            instrumentation.start_loop(self.plan);
         }
         let batch = ready!(self.operator.next(context))?;
-        instrumentation.add(self.plan, batch.as_ref().map_or(0, Vec::len));
-        instrumentation.note_disk(self.plan, self.operator.disk_bytes());
+        instrumentation.add_rows(self.plan, batch.as_ref().map_or(0, Vec::len));
+        instrumentation.record_disk_bytes(self.plan, self.operator.disk_bytes());
         Poll::Ready(Ok(batch))
     }
 }
 
 /// Builds the operator tree for a plan.
-pub fn open(plan: &Physical) -> Opened<'_> {
-    open_for(plan, false)
+pub fn open(plan: &Physical) -> ExecNode<'_> {
+    open_with_limit(plan, false)
 }
 
 /// Builds the operator tree for a plan. `is_limited` means that the consumer may stop early. The
 /// topmost scans, filters, projections and mark joins then evaluate volatile expressions and
 /// correlated subqueries only for requested rows, so that `SELECT nextval('s') FROM t LIMIT 1`
 /// consumes one value.
-fn open_for(plan: &Physical, is_limited: bool) -> Opened<'_> {
+fn open_with_limit(plan: &Physical, is_limited: bool) -> ExecNode<'_> {
     let operator: Box<dyn Operator + '_> = match plan {
-        Physical::Scan(scan) => Box::new(TableScanning::new(scan, is_limited)),
-        Physical::VirtualScan(scan) => Box::new(VirtualScanning::new(scan)),
-        Physical::Series(series) => Box::new(SeriesScan::new(series)),
-        Physical::Shared(shared) => Box::new(SharedScan { param: shared.param, at: 0 }),
-        Physical::Recursion(node) => Box::new(Recursing::new(node)),
+        Physical::Scan(scan) => Box::new(TableScanExec::new(scan, is_limited)),
+        Physical::VirtualScan(scan) => Box::new(VirtualScanExec::new(scan)),
+        Physical::Series(series) => Box::new(SeriesScanExec::new(series)),
+        Physical::CteScan(shared) => Box::new(CteScanExec { param: shared.param, at: 0 }),
+        Physical::RecursiveUnion(node) => Box::new(RecursiveUnionExec::new(node)),
         Physical::Values { rows } => {
-            Box::new(Literals { rows, at: 0, failed: HeldError::default() })
+            Box::new(ValuesExec { rows, at: 0, deferred_error: DeferredError::default() })
         }
-        Physical::Filter { input, condition } => Box::new(Filtering {
-            input: open_for(input, is_limited),
+        Physical::Filter { input, condition } => Box::new(FilterExec {
+            input: open_with_limit(input, is_limited),
             condition,
-            rest: Vec::new().into_iter(),
-            failed: HeldError::default(),
-            one_by_one: is_limited && condition.is_volatile(),
+            pending: Vec::new().into_iter(),
+            deferred_error: DeferredError::default(),
+            row_at_a_time: is_limited && condition.is_volatile(),
         }),
-        Physical::Project { input, exprs } => Box::new(Projecting {
-            input: open_for(input, is_limited),
+        Physical::Project { input, exprs } => Box::new(ProjectExec {
+            input: open_with_limit(input, is_limited),
             exprs,
-            kept: Vec::new().into_iter(),
-            failed: HeldError::default(),
-            one_by_one: is_limited && exprs.iter().any(Expr::is_volatile),
+            pending: Vec::new().into_iter(),
+            deferred_error: DeferredError::default(),
+            row_at_a_time: is_limited && exprs.iter().any(Expr::is_volatile),
         }),
-        Physical::HashJoin(join) => Box::new(HashJoining::new(join)),
-        Physical::NestedLoop(join) => Box::new(LoopJoining::new(join)),
-        Physical::DependentJoin(join) => Box::new(Applying::new(join)),
+        Physical::HashJoin(join) => Box::new(HashJoinExec::new(join)),
+        Physical::NestedLoop(join) => Box::new(NestedLoopJoinExec::new(join)),
+        Physical::DependentJoin(join) => Box::new(ApplyExec::new(join)),
         Physical::Mark(mark) => {
-            Box::new(Marking::new(mark, open_for(&mark.input, is_limited), is_limited))
+            Box::new(MarkJoinExec::new(mark, open_with_limit(&mark.input, is_limited), is_limited))
         }
-        Physical::Expand(expand) => Box::new(Expanding::new(expand)),
-        Physical::Aggregate(node) => match RowCounting::new(node) {
-            Some(counting) => Box::new(counting),
-            None => Box::new(Aggregation::new(node)),
+        Physical::ProjectSet(expand) => Box::new(ProjectSetExec::new(expand)),
+        Physical::Aggregate(node) => match CountExec::new(node) {
+            Some(count) => Box::new(count),
+            None => Box::new(HashAggregateExec::new(node)),
         },
-        Physical::Gather(gather) => Box::new(Gathering::new(gather)),
-        Physical::Window { input, windows } => Box::new(Windowing::new(input, windows)),
-        Physical::Distinct { input, columns } => {
-            Box::new(Distinguishing::new(open(input), columns))
-        }
+        Physical::Gather(gather) => Box::new(GatherExec::new(gather)),
+        Physical::Window { input, windows } => Box::new(WindowExec::new(input, windows)),
+        Physical::Distinct { input, columns } => Box::new(DistinctExec::new(open(input), columns)),
         Physical::Sort { input, keys, top } => {
-            Box::new(Sorting::new(open(input), keys, top.as_ref()))
+            Box::new(SortExec::new(open(input), keys, top.as_ref()))
         }
-        Physical::LockRows { input, tables } => Box::new(RowLocking::new(open(input), tables)),
+        Physical::LockRows { input, tables } => Box::new(LockRowsExec::new(open(input), tables)),
         Physical::Limit { input, limit, offset } => {
-            Box::new(Limiting::new(open_for(input, true), limit.as_ref(), offset.as_ref()))
+            Box::new(LimitExec::new(open_with_limit(input, true), limit.as_ref(), offset.as_ref()))
         }
         Physical::Append { left, right } => {
-            Box::new(Appending { inputs: [Some(open(left)), Some(open(right))] })
+            Box::new(AppendExec { inputs: [Some(open(left)), Some(open(right))] })
         }
         Physical::SetOperation { kind, all, left, right, types } => {
-            Box::new(SetMerging::new(*kind, *all, open(left), open(right), types))
+            Box::new(SetOpExec::new(*kind, *all, open(left), open(right), types))
         }
     };
-    Opened { plan, operator, has_begun: false }
+    ExecNode { plan, operator, started: false }
 }
 
 /// An adapter that consumes an operator's output row by row and can yield in the middle of a batch.
-pub struct Input<'p> {
-    pub operator: Opened<'p>,
+pub struct RowInput<'p> {
+    pub operator: ExecNode<'p>,
     /// The rows of the current batch that have not been consumed yet.
-    rest: std::vec::IntoIter<Row>,
+    pending: std::vec::IntoIter<Row>,
 }
 
-impl<'p> Input<'p> {
-    pub fn new(operator: Opened<'p>) -> Input<'p> {
-        Input { operator, rest: Vec::new().into_iter() }
+impl<'p> RowInput<'p> {
+    pub fn new(operator: ExecNode<'p>) -> RowInput<'p> {
+        RowInput { operator, pending: Vec::new().into_iter() }
     }
 
     /// Passes every remaining row to `consume`. Returns `Pending` if the slice runs out first.
     pub fn drain(
         &mut self,
         context: &ExecContext<'_>,
-        mut take: impl FnMut(Row) -> SqlResult<()>,
+        mut consume: impl FnMut(Row) -> SqlResult<()>,
     ) -> Poll<SqlResult<()>> {
-        while ready!(self.take_some(context, &mut take))? {}
+        while ready!(self.consume_batch(context, &mut consume))? {}
         Poll::Ready(Ok(()))
     }
 
     /// Passes up to one batch of rows to `consume`. Returns false at the end of the input.
-    pub fn take_some(
+    pub fn consume_batch(
         &mut self,
         context: &ExecContext<'_>,
-        mut take: impl FnMut(Row) -> SqlResult<()>,
+        mut consume: impl FnMut(Row) -> SqlResult<()>,
     ) -> Poll<SqlResult<bool>> {
-        if self.rest.len() == 0 {
+        if self.pending.len() == 0 {
             match ready!(self.operator.next(context))? {
-                Some(batch) => self.rest = batch.into_iter(),
+                Some(batch) => self.pending = batch.into_iter(),
                 None => return Poll::Ready(Ok(false)),
             }
-        } else if context.slice.is_spent() {
+        } else if context.slice.is_exhausted() {
             return Poll::Pending;
         }
-        for row in self.rest.by_ref() {
-            take(row)?;
-            if context.slice.charge() {
+        for row in self.pending.by_ref() {
+            consume(row)?;
+            if context.slice.check_steps() {
                 break;
             }
         }
@@ -234,7 +232,7 @@ impl<'p> Input<'p> {
 
 /// Evaluates `exprs` over `row`. The result is allocated once, which collecting an iterator of
 /// `Result`s would not guarantee.
-pub fn evaluated<'e>(
+pub fn eval_exprs<'e>(
     exprs: impl ExactSizeIterator<Item = &'e Expr>,
     row: &dyn ColumnSource,
     context: &ExecContext<'_>,
@@ -256,86 +254,86 @@ pub fn project(row: RowRef<'_>, columns: &[ColumnIndex]) -> SqlResult<Row> {
 }
 
 /// The operator that scans the rows of a materialized CTE.
-struct SharedScan {
+struct CteScanExec {
     param: usize,
     at: usize,
 }
 
-impl Operator for SharedScan {
+impl Operator for CteScanExec {
     fn next(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<Vec<Row>>>> {
-        let failures = context.eval.failures;
+        let failures = context.eval.param_failures;
         if let Some(failure) = failures.iter().find(|failure| failure.param == self.param) {
             return Poll::Ready(Err(failure.error.clone()));
         }
-        let Some(rows) = context.shared.get(&self.param) else {
+        let Some(rows) = context.cte_rows.get(&self.param) else {
             return Poll::Ready(Err(SqlError::internal("WITH query was not materialized")));
         };
         let rest = &rows[self.at..];
-        if !rest.is_empty() && context.slice.is_spent() {
+        if !rest.is_empty() && context.slice.is_exhausted() {
             return Poll::Pending;
         }
         let batch = rest[..rest.len().min(context.slice.batch_rows())].to_vec();
         self.at += batch.len();
-        context.slice.look_at(batch.len());
+        context.slice.charge_rows(batch.len());
         Poll::Ready(Ok((!batch.is_empty()).then_some(batch)))
     }
 }
 
-struct Literals<'p> {
+struct ValuesExec<'p> {
     rows: &'p [Vec<Expr>],
     at: usize,
-    failed: HeldError,
+    deferred_error: DeferredError,
 }
 
-impl Operator for Literals<'_> {
+impl Operator for ValuesExec<'_> {
     fn next(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<Vec<Row>>>> {
-        self.failed.raise()?;
+        self.deferred_error.raise()?;
         let rows = &self.rows[self.at..];
-        if !rows.is_empty() && context.slice.is_spent() {
+        if !rows.is_empty() && context.slice.is_exhausted() {
             return Poll::Pending;
         }
         let mut rows = rows.iter().take(BATCH_ROWS);
-        let batch = computed(context, &mut self.failed, || {
+        let batch = collect_batch(context, &mut self.deferred_error, || {
             let row = rows.next()?;
-            Some(evaluated(row.iter(), &NoRow, context))
+            Some(eval_exprs(row.iter(), &NoRow, context))
         })?;
         self.at += batch.len();
         Poll::Ready(Ok((!batch.is_empty()).then_some(batch)))
     }
 }
 
-struct Filtering<'p> {
-    input: Opened<'p>,
+struct FilterExec<'p> {
+    input: ExecNode<'p>,
     condition: &'p Expr,
     /// The input rows of the current batch that have not been tested yet.
-    rest: std::vec::IntoIter<Row>,
-    failed: HeldError,
-    one_by_one: bool,
+    pending: std::vec::IntoIter<Row>,
+    deferred_error: DeferredError,
+    row_at_a_time: bool,
 }
 
-impl Operator for Filtering<'_> {
+impl Operator for FilterExec<'_> {
     fn next(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<Vec<Row>>>> {
-        self.failed.raise()?;
+        self.deferred_error.raise()?;
         loop {
-            if self.rest.len() == 0 {
+            if self.pending.len() == 0 {
                 match ready!(self.input.next(context))? {
-                    Some(batch) => self.rest = batch.into_iter(),
+                    Some(batch) => self.pending = batch.into_iter(),
                     None => return Poll::Ready(Ok(None)),
                 }
-            } else if context.slice.is_spent() {
+            } else if context.slice.is_exhausted() {
                 return Poll::Pending;
             }
-            let mut kept = Vec::with_capacity(self.rest.len());
-            for row in self.rest.by_ref() {
+            let mut kept = Vec::with_capacity(self.pending.len());
+            for row in self.pending.by_ref() {
                 match self.condition.eval_condition(&row, &context.eval) {
                     Ok(true) => kept.push(row),
                     Ok(false) => {}
                     Err(error) => {
-                        self.failed.hold(error, kept.len())?;
+                        self.deferred_error.defer(error, kept.len())?;
                         break;
                     }
                 }
-                if context.slice.charge() || self.one_by_one && !kept.is_empty() {
+                if context.slice.check_steps() || self.row_at_a_time && !kept.is_empty() {
                     break;
                 }
             }
@@ -354,35 +352,35 @@ impl Operator for Filtering<'_> {
     }
 }
 
-struct Projecting<'p> {
-    input: Opened<'p>,
+struct ProjectExec<'p> {
+    input: ExecNode<'p>,
     exprs: &'p [Expr],
     /// The input rows of the current batch that have not been projected yet.
-    kept: std::vec::IntoIter<Row>,
-    failed: HeldError,
-    one_by_one: bool,
+    pending: std::vec::IntoIter<Row>,
+    deferred_error: DeferredError,
+    row_at_a_time: bool,
 }
 
-impl Operator for Projecting<'_> {
+impl Operator for ProjectExec<'_> {
     fn next(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<Vec<Row>>>> {
-        self.failed.raise()?;
-        if self.kept.len() == 0 {
+        self.deferred_error.raise()?;
+        if self.pending.len() == 0 {
             let Some(batch) = ready!(self.input.next(context))? else {
                 return Poll::Ready(Ok(None));
             };
-            self.kept = batch.into_iter();
-        } else if context.slice.is_spent() {
+            self.pending = batch.into_iter();
+        } else if context.slice.is_exhausted() {
             return Poll::Pending;
         }
-        if self.one_by_one
-            && let Some(row) = self.kept.next()
+        if self.row_at_a_time
+            && let Some(row) = self.pending.next()
         {
-            context.slice.charge();
-            return Poll::Ready(Ok(Some(vec![evaluated(self.exprs.iter(), &row, context)?])));
+            context.slice.check_steps();
+            return Poll::Ready(Ok(Some(vec![eval_exprs(self.exprs.iter(), &row, context)?])));
         }
-        let batch = computed(context, &mut self.failed, || {
-            let row = self.kept.next()?;
-            Some(evaluated(self.exprs.iter(), &row, context))
+        let batch = collect_batch(context, &mut self.deferred_error, || {
+            let row = self.pending.next()?;
+            Some(eval_exprs(self.exprs.iter(), &row, context))
         });
         Poll::Ready(batch.map(Some))
     }
@@ -406,9 +404,9 @@ impl Operator for Projecting<'_> {
 /// Collects a batch from `next` until it is exhausted, the batch reaches [`BATCH_BYTES`], or the
 /// slice's step budget runs out. A batch that reaches the byte limit is charged as a full batch,
 /// because large values cost as much as many rows.
-fn computed(
+fn collect_batch(
     context: &ExecContext<'_>,
-    failed: &mut HeldError,
+    deferred_error: &mut DeferredError,
     mut next: impl FnMut() -> Option<SqlResult<Row>>,
 ) -> SqlResult<Vec<Row>> {
     let mut batch = Vec::new();
@@ -417,34 +415,38 @@ fn computed(
         let row = match row {
             Ok(row) => row,
             Err(error) => {
-                failed.hold(error, batch.len())?;
+                deferred_error.defer(error, batch.len())?;
                 break;
             }
         };
         bytes += row_bytes(&row);
         batch.push(row);
         if bytes >= BATCH_BYTES {
-            context.slice.look_at(BATCH_ROWS.saturating_sub(batch.len()));
+            context.slice.charge_rows(BATCH_ROWS.saturating_sub(batch.len()));
             break;
         }
-        if context.slice.charge() {
+        if context.slice.check_steps() {
             break;
         }
     }
     Ok(batch)
 }
 
-struct Limiting<'p> {
-    input: Opened<'p>,
+struct LimitExec<'p> {
+    input: ExecNode<'p>,
     limit: Option<&'p Expr>,
     offset: Option<&'p Expr>,
     /// The remaining rows to skip and to return, or `None` before OFFSET and LIMIT are evaluated.
-    left: Option<(u64, u64)>,
+    remaining: Option<(u64, u64)>,
 }
 
-impl<'p> Limiting<'p> {
-    fn new(input: Opened<'p>, limit: Option<&'p Expr>, offset: Option<&'p Expr>) -> Limiting<'p> {
-        Limiting { input, limit, offset, left: None }
+impl<'p> LimitExec<'p> {
+    fn new(
+        input: ExecNode<'p>,
+        limit: Option<&'p Expr>,
+        offset: Option<&'p Expr>,
+    ) -> LimitExec<'p> {
+        LimitExec { input, limit, offset, remaining: None }
     }
 }
 
@@ -474,22 +476,22 @@ fn row_count(
     }
 }
 
-impl Operator for Limiting<'_> {
+impl Operator for LimitExec<'_> {
     fn next(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<Vec<Row>>>> {
-        let (skip, give) = match &mut self.left {
+        let (skip, to_return) = match &mut self.remaining {
             Some(left) => left,
             None => {
                 let skip = offset_value(self.offset, context)?;
-                self.left.insert((skip, limit_value(self.limit, context)?))
+                self.remaining.insert((skip, limit_value(self.limit, context)?))
             }
         };
-        while *give > 0 {
+        while *to_return > 0 {
             let Some(mut batch) = ready!(self.input.next(context))? else { break };
             let skipped = (*skip).min(batch.len() as u64);
             *skip -= skipped;
             batch.drain(..skipped as usize);
-            batch.truncate(usize::try_from(*give).unwrap_or(usize::MAX));
-            *give -= batch.len() as u64;
+            batch.truncate(usize::try_from(*to_return).unwrap_or(usize::MAX));
+            *to_return -= batch.len() as u64;
             if !batch.is_empty() {
                 return Poll::Ready(Ok(Some(batch)));
             }
@@ -498,11 +500,11 @@ impl Operator for Limiting<'_> {
     }
 }
 
-struct Appending<'p> {
-    inputs: [Option<Opened<'p>>; 2],
+struct AppendExec<'p> {
+    inputs: [Option<ExecNode<'p>>; 2],
 }
 
-impl Operator for Appending<'_> {
+impl Operator for AppendExec<'_> {
     fn next(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<Vec<Row>>>> {
         for input in &mut self.inputs {
             let Some(open) = input else { continue };

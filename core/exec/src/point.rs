@@ -10,7 +10,7 @@ use basalt_types::schema::{ColumnIndex, Distribution};
 use basalt_types::{Datum, KeyOrder, RowRef, memcomparable};
 use bytes::Bytes;
 
-use super::key::{self, Fit, fit};
+use super::key::{self, KeyCoercion, coerce_key};
 use super::reader::Reader;
 use super::sink::RowSink;
 
@@ -38,7 +38,7 @@ pub fn locate(
     buffer.bytes.clear();
     let mut distribution_end = 0;
     for (at, slot) in plan.key.iter().enumerate() {
-        let Fit::Exact(value) = slot_value(slot, params)? else { return Ok(None) };
+        let KeyCoercion::Exact(value) = slot_value(slot, params)? else { return Ok(None) };
         memcomparable::encode(slot.ty, &value, KeyOrder::ASCENDING, &mut buffer.bytes)?;
         if plan.distribution_prefix == Some(at + 1) {
             distribution_end = buffer.bytes.len();
@@ -49,7 +49,7 @@ pub fn locate(
         (Distribution::Sharded { .. }, Some(_)) => {
             basalt_types::bucket::bucket_of_key(&buffer.bytes[..distribution_end], bucket_count())
         }
-        (Distribution::Sharded { .. }, None) => scattered_bucket(plan, params, bucket_count)?,
+        (Distribution::Sharded { .. }, None) => non_prefix_bucket(plan, params, bucket_count)?,
     };
     Ok(Some(bucket))
 }
@@ -75,7 +75,7 @@ pub fn send(plan: &PointPlan, row: Option<&[u8]>, sink: &mut dyn RowSink) -> Sql
     Ok(1)
 }
 
-fn slot_value(slot: &KeySlot, params: &[Datum]) -> SqlResult<Fit> {
+fn slot_value(slot: &KeySlot, params: &[Datum]) -> SqlResult<KeyCoercion> {
     let value = match &slot.source {
         SlotSource::Constant(value) => value,
         SlotSource::Param(index) => match params.get(*index) {
@@ -83,11 +83,11 @@ fn slot_value(slot: &KeySlot, params: &[Datum]) -> SqlResult<Fit> {
             None => return Err(SqlError::internal(format!("no value for ${}", index + 1))),
         },
     };
-    Ok(fit(value.clone(), slot.ty))
+    Ok(coerce_key(value.clone(), slot.ty))
 }
 
 /// Computes the bucket when the distribution columns are not a prefix of the primary key.
-fn scattered_bucket(
+fn non_prefix_bucket(
     plan: &PointPlan,
     params: &[Datum],
     bucket_count: impl FnOnce() -> u16,
@@ -95,7 +95,7 @@ fn scattered_bucket(
     let mut values = Vec::with_capacity(plan.key.len());
     for slot in &plan.key {
         match slot_value(slot, params)? {
-            Fit::Exact(value) => values.push(value),
+            KeyCoercion::Exact(value) => values.push(value),
             _ => return Err(SqlError::internal("point query key is NULL or out of range")),
         }
     }

@@ -3,53 +3,53 @@
 use std::task::{Poll, ready};
 
 use basalt_base::SqlResult;
-use basalt_plan::physical::ExpandRows;
+use basalt_plan::physical::PhysicalProjectSet;
 use basalt_types::Datum;
 
 use super::ExecContext;
-use super::operator::{Opened, Operator, Row, evaluated, open};
+use super::operator::{ExecNode, Operator, Row, eval_exprs, open};
 
 /// The operator for set-returning functions. It emits one row per element of each input row's
 /// longest array.
-pub struct Expanding<'p> {
-    plan: &'p ExpandRows,
-    input: Opened<'p>,
+pub struct ProjectSetExec<'p> {
+    plan: &'p PhysicalProjectSet,
+    input: ExecNode<'p>,
     /// The input rows of the current batch that have not been expanded yet.
-    rest: std::vec::IntoIter<Row>,
-    current: Option<Current>,
+    pending: std::vec::IntoIter<Row>,
+    current: Option<RowExpansion>,
 }
 
 /// The input row being expanded, with its evaluated arrays.
-struct Current {
+struct RowExpansion {
     row: Row,
     arrays: Row,
     /// The number of output rows emitted for this input row so far.
-    given: usize,
+    emitted: usize,
     count: usize,
 }
 
-impl<'p> Expanding<'p> {
-    pub fn new(plan: &'p ExpandRows) -> Expanding<'p> {
+impl<'p> ProjectSetExec<'p> {
+    pub fn new(plan: &'p PhysicalProjectSet) -> ProjectSetExec<'p> {
         let input = open(&plan.input);
-        Expanding { plan, input, rest: Vec::new().into_iter(), current: None }
+        ProjectSetExec { plan, input, pending: Vec::new().into_iter(), current: None }
     }
 
-    fn begin(&self, row: Row, context: &ExecContext<'_>) -> SqlResult<Current> {
-        let arrays = evaluated(self.plan.arrays.iter(), &row, context)?;
+    fn begin(&self, row: Row, context: &ExecContext<'_>) -> SqlResult<RowExpansion> {
+        let arrays = eval_exprs(self.plan.arrays.iter(), &row, context)?;
         let length = |array: &Datum| match array {
             Datum::Array(elements) => elements.len(),
             _ => 0,
         };
         let longest = arrays.iter().map(length).max().unwrap_or(0);
         let count = longest.max(usize::from(self.plan.keeps_empty));
-        Ok(Current { row, arrays, given: 0, count })
+        Ok(RowExpansion { row, arrays, emitted: 0, count })
     }
 }
 
-impl Current {
+impl RowExpansion {
     fn next(&mut self, with_ordinality: bool) -> Row {
-        let at = self.given;
-        self.given += 1;
+        let at = self.emitted;
+        self.emitted += 1;
         let mut row = self.row.clone();
         let mut is_empty = true;
         row.extend(self.arrays.iter().map(|array| match array {
@@ -60,26 +60,26 @@ impl Current {
             _ => Datum::Null,
         }));
         if with_ordinality {
-            row.push(if is_empty { Datum::Null } else { Datum::Int8(self.given as i64) });
+            row.push(if is_empty { Datum::Null } else { Datum::Int8(self.emitted as i64) });
         }
         row
     }
 }
 
-impl Operator for Expanding<'_> {
+impl Operator for ProjectSetExec<'_> {
     fn next(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<Vec<Row>>>> {
-        if context.slice.is_spent() {
+        if context.slice.is_exhausted() {
             return Poll::Pending;
         }
         let mut batch = Vec::new();
         while batch.len() < context.slice.batch_rows() {
-            if let Some(current) = self.current.as_mut().filter(|c| c.given < c.count) {
+            if let Some(current) = self.current.as_mut().filter(|c| c.emitted < c.count) {
                 batch.push(current.next(self.plan.with_ordinality));
                 continue;
             }
-            if let Some(row) = self.rest.next() {
+            if let Some(row) = self.pending.next() {
                 self.current = Some(self.begin(row, context)?);
-                if context.slice.charge() {
+                if context.slice.check_steps() {
                     break;
                 }
                 continue;
@@ -90,11 +90,11 @@ impl Operator for Expanding<'_> {
                 break;
             }
             match ready!(self.input.next(context))? {
-                Some(rows) => self.rest = rows.into_iter(),
+                Some(rows) => self.pending = rows.into_iter(),
                 None => return Poll::Ready(Ok(None)),
             }
         }
-        context.slice.look_at(batch.len());
+        context.slice.charge_rows(batch.len());
         if batch.is_empty() { Poll::Pending } else { Poll::Ready(Ok(Some(batch))) }
     }
 }

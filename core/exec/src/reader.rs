@@ -16,11 +16,11 @@ use super::operator::Row;
 
 /// The value that [`Reader::scan`] returns when the next rows must first be fetched from another
 /// instance. The statement must yield until they arrive.
-pub const NOT_HERE_YET: usize = usize::MAX;
+pub const ROWS_PENDING: usize = usize::MAX;
 
 /// A consumer of the encoded rows that a scan finds. `'s` is the lifetime of rows borrowed from
 /// storage.
-pub trait StoredRows<'s> {
+pub trait ScanSink<'s> {
     /// Adds a row that is borrowed from storage.
     fn add(&mut self, row: &'s [u8]);
 
@@ -40,7 +40,7 @@ pub trait StoredRows<'s> {
     fn add_shared(&mut self, row: &Bytes);
 }
 
-impl StoredRows<'_> for Vec<Bytes> {
+impl ScanSink<'_> for Vec<Bytes> {
     fn add(&mut self, row: &[u8]) {
         self.push(Bytes::copy_from_slice(row));
     }
@@ -54,7 +54,7 @@ impl StoredRows<'_> for Vec<Bytes> {
 #[derive(Debug, Default)]
 pub struct RowCounter(pub usize);
 
-impl StoredRows<'_> for RowCounter {
+impl ScanSink<'_> for RowCounter {
     fn add(&mut self, _: &[u8]) {
         self.0 += 1;
     }
@@ -83,7 +83,7 @@ pub trait Reader {
     }
 
     /// Like [`Reader::get`], but the read is not validated at commit.
-    fn get_unchecked(
+    fn get_unvalidated(
         &self,
         table: &TableDef,
         bucket: BucketId,
@@ -101,7 +101,7 @@ pub trait Reader {
         request: &ScanRequest<'_>,
         position: &mut ScanPosition,
         limit: usize,
-        rows: &mut dyn StoredRows<'s>,
+        rows: &mut dyn ScanSink<'s>,
     ) -> SqlResult<usize>;
 
     /// Returns whether some remote rows were reported as absent because they have not been fetched
@@ -132,18 +132,18 @@ pub trait Reader {
     fn note_conflict(&self, _table: &TableDef, _bucket: BucketId, _key: &[u8]) {}
 
     /// Returns whether passing [`ScanRequest::filter`] saves work.
-    fn takes_filters(&self) -> bool {
+    fn supports_filters(&self) -> bool {
         false
     }
 
     /// Returns whether a scan reads less if its range is narrowed between calls.
-    fn takes_narrower_ranges(&self) -> bool {
-        !self.takes_filters()
+    fn supports_range_narrowing(&self) -> bool {
+        !self.supports_filters()
     }
 
     /// Returns the rows that all replica sets produce for a serialized query fragment. Returns
     /// `None` if they have been requested and the query must yield until they arrive.
-    fn gather(&self, _part: &Bytes, _types: &[SqlType]) -> SqlResult<Option<GatheredRows>> {
+    fn gather(&self, _fragment: &Bytes, _types: &[SqlType]) -> SqlResult<Option<GatheredRows>> {
         Err(SqlError::internal("this reader does not support query fragments"))
     }
 }
@@ -161,7 +161,7 @@ pub struct ScanRequest<'a> {
     pub range: KeyRange,
     /// Whether the scan is exempt from validation at commit, because the rows that matter are
     /// locked instead.
-    pub is_unchecked: bool,
+    pub skips_validation: bool,
     /// A serialized condition over all columns of the table. The reader may omit rows that do not
     /// satisfy it.
     pub filter: Option<Bytes>,

@@ -9,34 +9,34 @@ use basalt_expr::context::NoRow;
 use basalt_expr::{EvalContext, Expr};
 use basalt_plan::access_path;
 use basalt_plan::logical::Series;
-use basalt_plan::physical::{Access, Buckets, Limit, RangeExprs, TableScan, VirtualScan};
+use basalt_plan::physical::{Access, BoundExpr, Buckets, RangeExprs, TableScan, VirtualScan};
 use basalt_types::datetime::{Interval, arithmetic};
 use basalt_types::schema::{ColumnIndex, TableDef};
 use basalt_types::{Datum, KeyOrder, RowRef, SqlType, memcomparable};
 
 use super::ExecContext;
-use super::batches::Found;
-use super::key::{self, End, Fit, fit};
-use super::operator::{BATCH_ROWS, HeldError, Operator, Row, project};
-use super::reader::{KeyRange, RowCounter, ScanPosition, ScanRequest, ScanSource, StoredRows};
+use super::batches::BatchOutput;
+use super::key::{self, KeyCoercion, ValueBound, coerce_key};
+use super::operator::{BATCH_ROWS, DeferredError, Operator, Row, project};
+use super::reader::{KeyRange, RowCounter, ScanPosition, ScanRequest, ScanSink, ScanSource};
 use crate::exchange;
-use crate::vectorized::{self, Batch, FoundRows, RowCopies};
+use crate::vectorized::{self, Batch, RowCopies, ScannedRows};
 
 /// The operator that reads a table through its access path.
-pub struct TableScanning<'p> {
+pub struct TableScanExec<'p> {
     plan: &'p TableScan,
     state: ScanState<'p>,
     /// The fetched rows that must be processed one at a time.
     stored: RowCopies,
     /// The number of rows in `stored` that have been processed.
-    looked_at: usize,
+    processed: usize,
     /// The size of the last fetched batch, used as a capacity hint.
     batch_rows: usize,
-    failed: HeldError,
+    deferred_error: DeferredError,
     /// Whether to return one row per call, because the filter is volatile and the consumer may stop
     /// early.
-    one_by_one: bool,
-    first: Option<TopNScan>,
+    row_at_a_time: bool,
+    top_n: Option<TopNScan>,
 }
 
 enum ScanState<'p> {
@@ -75,24 +75,24 @@ struct TopNScan {
 }
 
 /// The minimum size of the first batch of a top-N scan.
-const FIRST_ROWS_MIN: usize = 16;
+const TOP_N_BATCH_ROWS_MIN: usize = 16;
 
 /// The smallest batch worth vectorizing. It is lower in tests, so that small tables exercise both
 /// paths.
 const BATCH_ROWS_MIN: usize = if cfg!(test) { 2 } else { 16 };
 
-impl<'p> TableScanning<'p> {
+impl<'p> TableScanExec<'p> {
     /// Creates the operator. `is_limited` means that the consumer may stop before the last row.
-    pub fn new(plan: &'p TableScan, is_limited: bool) -> TableScanning<'p> {
-        TableScanning {
-            one_by_one: is_limited && plan.filter.as_ref().is_some_and(Expr::is_volatile),
+    pub fn new(plan: &'p TableScan, is_limited: bool) -> TableScanExec<'p> {
+        TableScanExec {
+            row_at_a_time: is_limited && plan.filter.as_ref().is_some_and(Expr::is_volatile),
             plan,
             state: ScanState::New,
             stored: RowCopies::default(),
-            looked_at: 0,
+            processed: 0,
             batch_rows: 0,
-            failed: HeldError::default(),
-            first: None,
+            deferred_error: DeferredError::default(),
+            top_n: None,
         }
     }
 
@@ -102,15 +102,15 @@ impl<'p> TableScanning<'p> {
     pub fn next_with<T>(
         &mut self,
         context: &ExecContext<'_>,
-        make: impl FnOnce(&Batch<'_>, &EvalContext<'_>) -> SqlResult<T>,
-    ) -> Poll<SqlResult<Option<Found<T>>>> {
-        self.failed.raise()?;
-        if context.slice.is_spent() {
+        consume: impl FnOnce(&Batch<'_>, &EvalContext<'_>) -> SqlResult<T>,
+    ) -> Poll<SqlResult<Option<BatchOutput<T>>>> {
+        self.deferred_error.raise()?;
+        if context.slice.is_exhausted() {
             return Poll::Pending;
         }
-        if self.looked_at == self.stored.len() {
-            let mut found = FoundRows::new(std::mem::take(&mut self.stored), self.batch_rows);
-            self.looked_at = 0;
+        if self.processed == self.stored.len() {
+            let mut found = ScannedRows::new(std::mem::take(&mut self.stored), self.batch_rows);
+            self.processed = 0;
             if !self.fetch(&mut found, context)? {
                 return Poll::Ready(Ok(None));
             }
@@ -118,26 +118,26 @@ impl<'p> TableScanning<'p> {
             self.batch_rows = rows.len();
             let is_volatile = self.plan.filter.as_ref().is_some_and(Expr::is_volatile);
             if rows.len() >= BATCH_ROWS_MIN && !context.reader.locks_rows() && !is_volatile {
-                let made = vectorized::try_vectorized(context, |eval| {
+                let output = vectorized::try_vectorized(context, |eval| {
                     let batch = Batch::stored(&self.plan.layout, rows);
                     let batch = match &self.plan.filter {
                         Some(filter) => vectorized::select(filter, batch, eval)?,
                         None => batch,
                     };
-                    make(&batch.with_columns(&self.plan.columns), eval)
+                    consume(&batch.with_columns(&self.plan.columns), eval)
                 });
-                if let Some(made) = made {
-                    return Poll::Ready(Ok(Some(Found::Batch(made))));
+                if let Some(output) = output {
+                    return Poll::Ready(Ok(Some(BatchOutput::Batch(output))));
                 }
             }
             self.stored = found.into_copies();
         }
-        Poll::Ready(self.look_at_rows(context).map(|rows| Some(Found::Rows(rows))))
+        Poll::Ready(self.process_rows(context).map(|rows| Some(BatchOutput::Rows(rows))))
     }
 
     /// Returns the number of rows in the next batch, ignoring the filter, or `None` at the end.
     pub fn next_count(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<usize>>> {
-        if context.slice.is_spent() {
+        if context.slice.is_exhausted() {
             return Poll::Pending;
         }
         let mut counter = RowCounter::default();
@@ -149,13 +149,13 @@ impl<'p> TableScanning<'p> {
     /// end.
     fn fetch<'s>(
         &mut self,
-        found: &mut dyn StoredRows<'s>,
+        found: &mut dyn ScanSink<'s>,
         context: &ExecContext<'s>,
     ) -> SqlResult<bool> {
         if matches!(self.state, ScanState::New) {
             self.state = start(self.plan, context)?;
             if let (Some(first), ScanState::Range { request, position, .. }) =
-                (&self.first, &mut self.state)
+                (&self.top_n, &mut self.state)
             {
                 // Scan backward only within one bucket or index. Across all buckets each one is
                 // small, and a forward scan is faster.
@@ -172,10 +172,10 @@ impl<'p> TableScanning<'p> {
                     return Ok(false);
                 }
                 let end = keys.len().min(*at + context.slice.batch_rows());
-                context.slice.look_at(end - *at);
+                context.slice.charge_rows(end - *at);
                 for (bucket, key) in &keys[*at..end] {
                     let row = match self.plan.skips_locked {
-                        true => context.reader.get_unchecked(table, *bucket, key)?,
+                        true => context.reader.get_unvalidated(table, *bucket, key)?,
                         false => context.reader.get(table, *bucket, key)?,
                     };
                     if let Some(row) = row {
@@ -193,27 +193,27 @@ impl<'p> TableScanning<'p> {
                     *position = ScanPosition { backwards, ..ScanPosition::default() };
                 }
                 let mut limit = context.slice.batch_rows();
-                if let Some(first) = &mut self.first {
+                if let Some(first) = &mut self.top_n {
                     limit = limit.min(first.batch_rows);
                     first.batch_rows = limit * 2;
                 }
-                let looked_at = context.reader.scan(request, position, limit, found)?;
-                context.slice.look_at(looked_at);
+                let examined = context.reader.scan(request, position, limit, found)?;
+                context.slice.charge_rows(examined);
                 Ok(true)
             }
         }
     }
 
     /// Filters and projects the fetched rows one at a time, until the slice runs out.
-    fn look_at_rows(&mut self, context: &ExecContext<'_>) -> SqlResult<Vec<Row>> {
+    fn process_rows(&mut self, context: &ExecContext<'_>) -> SqlResult<Vec<Row>> {
         let locks = context.reader.locks_rows();
         // Lock only the rows that the consumer asks for, because a LIMIT may stop early.
-        let one_by_one = locks || self.one_by_one;
-        let left = self.stored.len() - self.looked_at;
-        let mut batch = Vec::with_capacity(if one_by_one { 1 } else { left });
-        while self.looked_at < self.stored.len() {
-            let row = RowRef::new(&self.plan.layout, self.stored.row(self.looked_at))?;
-            self.looked_at += 1;
+        let row_at_a_time = locks || self.row_at_a_time;
+        let left = self.stored.len() - self.processed;
+        let mut batch = Vec::with_capacity(if row_at_a_time { 1 } else { left });
+        while self.processed < self.stored.len() {
+            let row = RowRef::new(&self.plan.layout, self.stored.row(self.processed))?;
+            self.processed += 1;
             let wanted = match &self.plan.filter {
                 Some(filter) => filter.eval_condition(&row, &context.eval),
                 None => Ok(true),
@@ -221,7 +221,7 @@ impl<'p> TableScanning<'p> {
             let wanted = match wanted {
                 Ok(wanted) => wanted,
                 Err(error) => {
-                    self.failed.hold(error, batch.len())?;
+                    self.deferred_error.defer(error, batch.len())?;
                     break;
                 }
             };
@@ -231,7 +231,7 @@ impl<'p> TableScanning<'p> {
                 }
                 batch.push(project(row, &self.plan.columns)?);
             }
-            if context.slice.charge() || one_by_one && !batch.is_empty() {
+            if context.slice.check_steps() || row_at_a_time && !batch.is_empty() {
                 break;
             }
         }
@@ -239,14 +239,14 @@ impl<'p> TableScanning<'p> {
     }
 }
 
-impl Operator for TableScanning<'_> {
+impl Operator for TableScanExec<'_> {
     fn next(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<Vec<Row>>>> {
         loop {
             let width = self.plan.columns.len();
             let found = ready!(self.next_with(context, |batch, _| batch.to_rows(width)))?;
             match found {
                 None => return Poll::Ready(Ok(None)),
-                Some(Found::Batch(rows) | Found::Rows(rows)) if !rows.is_empty() => {
+                Some(BatchOutput::Batch(rows) | BatchOutput::Rows(rows)) if !rows.is_empty() => {
                     return Poll::Ready(Ok(Some(rows)));
                 }
                 Some(_) => {}
@@ -263,13 +263,13 @@ impl Operator for TableScanning<'_> {
         let found = access_path::matching_key_order(&plan.table, &plan.access, wanted_columns);
         let Some((columns, is_reversed)) = found else { return 0 };
         let count = columns.len();
-        let batch_rows = wanted.clamp(FIRST_ROWS_MIN, BATCH_ROWS);
-        self.first = Some(TopNScan { columns, is_reversed, batch_rows });
+        let batch_rows = wanted.clamp(TOP_N_BATCH_ROWS_MIN, BATCH_ROWS);
+        self.top_n = Some(TopNScan { columns, is_reversed, batch_rows });
         count
     }
 
     fn narrow_range(&mut self, values: &[Datum], excludes_equal: bool) {
-        let Some(TopNScan { columns, is_reversed, .. }) = &self.first else { return };
+        let Some(TopNScan { columns, is_reversed, .. }) = &self.top_n else { return };
         let ScanState::Range { request, prefix, .. } = &mut self.state else { return };
         let mut equal = prefix.clone();
         for ((ty, order), value) in columns.iter().zip(values) {
@@ -299,10 +299,10 @@ fn lock(table: &TableDef, row: &[Datum], context: &ExecContext<'_>) -> SqlResult
 /// Evaluates the access path's expressions to get the keys or key ranges to scan.
 fn start<'p>(plan: &'p TableScan, context: &ExecContext<'_>) -> SqlResult<ScanState<'p>> {
     let table: &TableDef = &plan.table;
-    let nothing = ScanState::Keys { keys: Vec::new(), at: 0 };
+    let empty_scan = ScanState::Keys { keys: Vec::new(), at: 0 };
     let (source, ranges) = match &plan.access {
         Access::Get { keys } => {
-            let keys = whole_keys(table, keys, context)?;
+            let keys = point_keys(table, keys, context)?;
             return Ok(ScanState::Keys { keys, at: 0 });
         }
         Access::Full => (ScanSource::AllBuckets, vec![(Vec::new(), KeyRange::default())]),
@@ -316,7 +316,7 @@ fn start<'p>(plan: &'p TableScan, context: &ExecContext<'_>) -> SqlResult<ScanSt
                 Buckets::All => ScanSource::AllBuckets,
                 Buckets::One(values) => match bucket_of(table, values, context)? {
                     Some(bucket) => ScanSource::Bucket(bucket),
-                    None => return Ok(nothing),
+                    None => return Ok(empty_scan),
                 },
             };
             (source, key_ranges(&columns, range, context)?)
@@ -332,11 +332,17 @@ fn start<'p>(plan: &'p TableScan, context: &ExecContext<'_>) -> SqlResult<ScanSt
         }
     };
     let mut others = ranges.into_iter();
-    let Some((prefix, range)) = others.next() else { return Ok(nothing) };
-    let filter = plan.filter.as_ref().filter(|_| context.reader.takes_filters());
-    let filter = filter.and_then(|filter| exchange::closed(filter, context)).map(|f| f.to_bytes());
-    let request =
-        ScanRequest { table: &plan.table, source, range, is_unchecked: plan.skips_locked, filter };
+    let Some((prefix, range)) = others.next() else { return Ok(empty_scan) };
+    let filter = plan.filter.as_ref().filter(|_| context.reader.supports_filters());
+    let filter =
+        filter.and_then(|filter| exchange::portable_filter(filter, context)).map(|f| f.to_bytes());
+    let request = ScanRequest {
+        table: &plan.table,
+        source,
+        range,
+        skips_validation: plan.skips_locked,
+        filter,
+    };
     Ok(ScanState::Range { request, prefix, position: ScanPosition::default(), others })
 }
 
@@ -356,7 +362,7 @@ fn key_values(
         let mut found = vec![Vec::with_capacity(key.len())];
         for (expr, column) in key.iter().zip(&table.primary_key) {
             let ty = table.columns[usize::from(*column)].ty;
-            let mut values = fitting_values(expr, ty, context)?;
+            let mut values = candidate_values(expr, ty, context)?;
             if let ([key], [_]) = (&mut found[..], &values[..]) {
                 key.append(&mut values);
                 continue;
@@ -374,7 +380,7 @@ fn key_values(
 
 /// Returns the buckets and encoded keys of an `Access::Get`, sorted and deduplicated. Keys that
 /// cannot match any row are omitted.
-fn whole_keys(
+fn point_keys(
     table: &TableDef,
     keys: &[Vec<Expr>],
     context: &ExecContext<'_>,
@@ -404,8 +410,8 @@ fn bucket_of(
     let columns = table.distribution_columns();
     let mut values = Vec::with_capacity(exprs.len());
     for (expr, column) in exprs.iter().zip(columns) {
-        match fit(value(expr, context)?, table.columns[usize::from(*column)].ty) {
-            Fit::Exact(value) => values.push(value),
+        match coerce_key(value(expr, context)?, table.columns[usize::from(*column)].ty) {
+            KeyCoercion::Exact(value) => values.push(value),
             _ => return Ok(None),
         }
     }
@@ -425,18 +431,18 @@ fn key_ranges(
 ) -> SqlResult<Vec<PrefixedRange>> {
     let mut prefix = Vec::new();
     for (expr, (ty, order)) in range.equal.iter().zip(columns) {
-        match fit(value(expr, context)?, *ty) {
-            Fit::Exact(value) => memcomparable::encode(*ty, &value, *order, &mut prefix)?,
+        match coerce_key(value(expr, context)?, *ty) {
+            KeyCoercion::Exact(value) => memcomparable::encode(*ty, &value, *order, &mut prefix)?,
             _ => return Ok(Vec::new()),
         }
     }
     let next = columns.get(range.equal.len());
     let next = next.ok_or_else(|| SqlError::internal("key range has more columns than the key"));
-    if !range.among.is_empty() {
+    if !range.in_list.is_empty() {
         let (ty, order) = next?;
         let mut keys = Vec::new();
-        for expr in &range.among {
-            for value in fitting_values(expr, *ty, context)? {
+        for expr in &range.in_list {
+            for value in candidate_values(expr, *ty, context)? {
                 let mut key = prefix.clone();
                 memcomparable::encode(*ty, &value, *order, &mut key)?;
                 keys.push(key);
@@ -450,34 +456,37 @@ fn key_ranges(
         return Ok(vec![(prefix.clone(), key::prefix_range(prefix))]);
     }
     let (ty, order) = next?;
-    let lower = end(range.lower.as_ref(), context)?;
-    let upper = end(range.upper.as_ref(), context)?;
+    let lower = eval_bound(range.lower.as_ref(), context)?;
+    let upper = eval_bound(range.upper.as_ref(), context)?;
     let range = key::bounded_range(&prefix, *ty, *order, lower, upper)?;
     Ok(range.into_iter().map(|range| (prefix.clone(), range)).collect())
 }
 
 /// Evaluates `expr` into candidate values for a key column of type `ty`. An array yields its
 /// elements unless the column is itself an array. NULL and out-of-range values are omitted.
-fn fitting_values(expr: &Expr, ty: SqlType, context: &ExecContext<'_>) -> SqlResult<Vec<Datum>> {
-    let fitting = |value: Datum| match fit(value, ty) {
-        Fit::Exact(value) => Some(value),
+fn candidate_values(expr: &Expr, ty: SqlType, context: &ExecContext<'_>) -> SqlResult<Vec<Datum>> {
+    let coerce = |value: Datum| match coerce_key(value, ty) {
+        KeyCoercion::Exact(value) => Some(value),
         _ => None,
     };
     Ok(match value(expr, context)? {
         Datum::Array(elements) if ty.element().is_none() => {
-            elements.iter().cloned().filter_map(fitting).collect()
+            elements.iter().cloned().filter_map(coerce).collect()
         }
-        value => fitting(value).into_iter().collect(),
+        value => coerce(value).into_iter().collect(),
     })
 }
 
-fn end(limit: Option<&Limit>, context: &ExecContext<'_>) -> SqlResult<Option<End>> {
+fn eval_bound(
+    limit: Option<&BoundExpr>,
+    context: &ExecContext<'_>,
+) -> SqlResult<Option<ValueBound>> {
     let Some(limit) = limit else { return Ok(None) };
-    Ok(Some(End { value: value(&limit.value, context)?, inclusive: limit.inclusive }))
+    Ok(Some(ValueBound { value: value(&limit.value, context)?, inclusive: limit.inclusive }))
 }
 
 /// The operator that scans a virtual table. Such tables are small and are materialized in full.
-pub struct VirtualScanning<'p> {
+pub struct VirtualScanExec<'p> {
     plan: &'p VirtualScan,
     /// The filter, with parameters and session values inlined.
     filter: Option<Expr>,
@@ -486,15 +495,15 @@ pub struct VirtualScanning<'p> {
     at: usize,
 }
 
-impl<'p> VirtualScanning<'p> {
-    pub fn new(plan: &'p VirtualScan) -> VirtualScanning<'p> {
-        VirtualScanning { plan, filter: None, rows: None, at: 0 }
+impl<'p> VirtualScanExec<'p> {
+    pub fn new(plan: &'p VirtualScan) -> VirtualScanExec<'p> {
+        VirtualScanExec { plan, filter: None, rows: None, at: 0 }
     }
 }
 
-impl Operator for VirtualScanning<'_> {
+impl Operator for VirtualScanExec<'_> {
     fn next(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<Vec<Row>>>> {
-        if context.slice.is_spent() {
+        if context.slice.is_exhausted() {
             return Poll::Pending;
         }
         let rows = match &mut self.rows {
@@ -504,7 +513,7 @@ impl Operator for VirtualScanning<'_> {
                 if let Some(filter) = &mut self.filter {
                     // Ignore errors, because they are raised again by the first row that evaluates
                     // the failing subexpression.
-                    let _ = exchange::close(filter, context);
+                    let _ = exchange::inline_session_values(filter, context);
                 }
                 self.rows.insert(context.virtual_rows(&self.plan.table)?)
             }
@@ -520,11 +529,11 @@ impl Operator for VirtualScanning<'_> {
             if wanted {
                 batch.push(self.plan.columns.iter().map(|at| row[*at].clone()).collect());
             }
-            if batch.len() == BATCH_ROWS || context.slice.charge() {
+            if batch.len() == BATCH_ROWS || context.slice.check_steps() {
                 break;
             }
         }
-        context.slice.look_at(self.at - first);
+        context.slice.charge_rows(self.at - first);
         if batch.is_empty() && self.at < rows.len() {
             return Poll::Pending;
         }
@@ -533,46 +542,47 @@ impl Operator for VirtualScanning<'_> {
 }
 
 /// The operator for `generate_series`.
-pub struct SeriesScan<'p> {
+pub struct SeriesScanExec<'p> {
     plan: &'p Series,
     /// The next value, the stop value and the step. `None` before the first call, and `Some(None)`
     /// at the end.
-    left: Option<Option<(i64, i64, Step)>>,
+    remaining: Option<Option<(i64, i64, SeriesStep)>>,
 }
 
 /// The increment of a series.
 #[derive(Clone, Copy)]
-enum Step {
+enum SeriesStep {
     Number(i64),
     Interval(Interval),
 }
 
-impl Step {
+impl SeriesStep {
     fn sign(self) -> i128 {
         match self {
-            Step::Number(step) => i128::from(step.signum()),
-            Step::Interval(step) => step.span().signum(),
+            SeriesStep::Number(step) => i128::from(step.signum()),
+            SeriesStep::Interval(step) => step.span().signum(),
         }
     }
 }
 
-impl<'p> SeriesScan<'p> {
-    pub fn new(plan: &'p Series) -> SeriesScan<'p> {
-        SeriesScan { plan, left: None }
+impl<'p> SeriesScanExec<'p> {
+    pub fn new(plan: &'p Series) -> SeriesScanExec<'p> {
+        SeriesScanExec { plan, remaining: None }
     }
 
-    fn start(&self, context: &ExecContext<'_>) -> SqlResult<Option<(i64, i64, Step)>> {
-        let bound = |expr| -> SqlResult<Option<Step>> {
+    fn start(&self, context: &ExecContext<'_>) -> SqlResult<Option<(i64, i64, SeriesStep)>> {
+        let bound = |expr| -> SqlResult<Option<SeriesStep>> {
             Ok(match value(expr, context)? {
-                Datum::Int2(v) => Some(Step::Number(i64::from(v))),
-                Datum::Int4(v) => Some(Step::Number(i64::from(v))),
-                Datum::Int8(v) | Datum::Timestamp(v) => Some(Step::Number(v)),
-                Datum::Interval(v) => Some(Step::Interval(v)),
+                Datum::Int2(v) => Some(SeriesStep::Number(i64::from(v))),
+                Datum::Int4(v) => Some(SeriesStep::Number(i64::from(v))),
+                Datum::Int8(v) | Datum::Timestamp(v) => Some(SeriesStep::Number(v)),
+                Datum::Interval(v) => Some(SeriesStep::Interval(v)),
                 _ => None,
             })
         };
         let bounds = (bound(&self.plan.start)?, bound(&self.plan.stop)?, bound(&self.plan.step)?);
-        let (Some(Step::Number(start)), Some(Step::Number(stop)), Some(step)) = bounds else {
+        let (Some(SeriesStep::Number(start)), Some(SeriesStep::Number(stop)), Some(step)) = bounds
+        else {
             return Ok(None);
         };
         if step.sign() == 0 {
@@ -585,23 +595,28 @@ impl<'p> SeriesScan<'p> {
     }
 
     /// Returns the value after `last`, or `None` on integer overflow.
-    fn after(&self, last: i64, step: Step, context: &ExecContext<'_>) -> SqlResult<Option<i64>> {
+    fn after(
+        &self,
+        last: i64,
+        step: SeriesStep,
+        context: &ExecContext<'_>,
+    ) -> SqlResult<Option<i64>> {
         match step {
-            Step::Number(step) => Ok(last.checked_add(step)),
-            Step::Interval(step) if self.plan.ty == SqlType::TimestampTz => {
+            SeriesStep::Number(step) => Ok(last.checked_add(step)),
+            SeriesStep::Interval(step) if self.plan.ty == SqlType::TimestampTz => {
                 arithmetic::add_in_zone(last, step, context.eval.zone()).map(Some)
             }
-            Step::Interval(step) => arithmetic::add(last, step).map(Some),
+            SeriesStep::Interval(step) => arithmetic::add(last, step).map(Some),
         }
     }
 }
 
-impl Operator for SeriesScan<'_> {
+impl Operator for SeriesScanExec<'_> {
     fn next(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<Vec<Row>>>> {
-        if context.slice.is_spent() {
+        if context.slice.is_exhausted() {
             return Poll::Pending;
         }
-        let mut left = match self.left {
+        let mut left = match self.remaining {
             Some(left) => left,
             None => self.start(context)?,
         };
@@ -619,8 +634,8 @@ impl Operator for SeriesScan<'_> {
             }]);
             left = self.after(next, step, context)?.map(|next| (next, stop, step));
         }
-        self.left = Some(left);
-        context.slice.look_at(batch.len());
+        self.remaining = Some(left);
+        context.slice.charge_rows(batch.len());
         Poll::Ready(Ok((!batch.is_empty()).then_some(batch)))
     }
 }

@@ -10,9 +10,9 @@ use basalt_types::{Datum, SqlType};
 
 use super::ExecContext;
 use super::key::group_key;
-use super::operator::{Input, Opened, Operator, Row};
-use crate::distinct::{Firsts, InOrder};
-use crate::external_sort::{Keyed, Sorted, Sorter};
+use super::operator::{ExecNode, Operator, Row, RowInput};
+use crate::distinct::{OrderRestorer, SpillingDistinct};
+use crate::external_sort::{KeyedRow, SortedRows, Sorter};
 
 /// Encodes a whole row as a grouping key, so that rows that are not distinct have equal keys.
 pub fn row_key(types: &[SqlType], row: &Row) -> SqlResult<Vec<u8>> {
@@ -25,99 +25,99 @@ pub fn row_key(types: &[SqlType], row: &Row) -> SqlResult<Vec<u8>> {
 
 /// The operator for DISTINCT and DISTINCT ON. It returns the first row for each combination of
 /// values in `columns`.
-pub struct Distinguishing<'p> {
+pub struct DistinctExec<'p> {
     /// The input, or `None` once it is exhausted.
-    input: Option<Opened<'p>>,
+    input: Option<ExecNode<'p>>,
     columns: &'p [(usize, SqlType)],
-    firsts: Firsts,
+    distinct: SpillingDistinct,
 }
 
-impl<'p> Distinguishing<'p> {
-    pub fn new(input: Opened<'p>, columns: &'p [(usize, SqlType)]) -> Distinguishing<'p> {
-        Distinguishing { input: Some(input), columns, firsts: Firsts::default() }
+impl<'p> DistinctExec<'p> {
+    pub fn new(input: ExecNode<'p>, columns: &'p [(usize, SqlType)]) -> DistinctExec<'p> {
+        DistinctExec { input: Some(input), columns, distinct: SpillingDistinct::default() }
     }
 }
 
-impl Operator for Distinguishing<'_> {
+impl Operator for DistinctExec<'_> {
     fn next(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<Vec<Row>>>> {
         while let Some(input) = &mut self.input {
-            ready!(self.firsts.poll_room(context))?;
+            ready!(self.distinct.poll_ready(context))?;
             let Some(batch) = ready!(input.next(context))? else {
                 self.input = None;
                 break;
             };
-            let mut kept = Vec::new();
+            let mut output = Vec::new();
             for mut row in batch {
                 let mut key = Vec::new();
                 for (column, ty) in self.columns {
                     group_key(*ty, &row.datum(*column)?, &mut key)?;
                 }
-                if self.firsts.take(key, || std::mem::take(&mut row), context)? {
-                    kept.push(row);
+                if self.distinct.insert(key, || std::mem::take(&mut row), context)? {
+                    output.push(row);
                 }
             }
-            if !kept.is_empty() {
-                return Poll::Ready(Ok(Some(kept)));
+            if !output.is_empty() {
+                return Poll::Ready(Ok(Some(output)));
             }
         }
-        let rest = ready!(self.firsts.poll_rest(context))?;
-        Poll::Ready(Ok((!rest.is_empty()).then_some(rest)))
+        let spilled = ready!(self.distinct.poll_spilled(context))?;
+        Poll::Ready(Ok((!spilled.is_empty()).then_some(spilled)))
     }
 
     fn disk_bytes(&self) -> u64 {
-        self.firsts.disk_bytes()
+        self.distinct.disk_bytes()
     }
 }
 
 /// The operator for INTERSECT and EXCEPT. It counts the right rows by key and then filters the left
 /// rows.
-pub struct SetMerging<'p> {
+pub struct SetOpExec<'p> {
     kind: SetKind,
     all: bool,
     /// The left input, or `None` once it is exhausted.
-    left: Option<Input<'p>>,
-    right: Option<Input<'p>>,
+    left: Option<RowInput<'p>>,
+    right: Option<RowInput<'p>>,
     types: &'p [SqlType],
     counts: BTreeMap<Vec<u8>, u64>,
     /// The bytes reserved for `counts`.
     bytes: usize,
-    given: Firsts,
+    distinct: SpillingDistinct,
     /// The sort-based fallback, once `counts` has exceeded the memory budget.
-    sorted: Option<SortedSides>,
+    sorted: Option<SortedSetOp>,
 }
 
-impl<'p> SetMerging<'p> {
+impl<'p> SetOpExec<'p> {
     pub fn new(
         kind: SetKind,
         all: bool,
-        left: Opened<'p>,
-        right: Opened<'p>,
+        left: ExecNode<'p>,
+        right: ExecNode<'p>,
         types: &'p [SqlType],
-    ) -> SetMerging<'p> {
-        SetMerging {
+    ) -> SetOpExec<'p> {
+        SetOpExec {
             kind,
             all,
-            left: Some(Input::new(left)),
-            right: Some(Input::new(right)),
+            left: Some(RowInput::new(left)),
+            right: Some(RowInput::new(right)),
             types,
             counts: BTreeMap::new(),
             bytes: 0,
-            given: Firsts::default(),
+            distinct: SpillingDistinct::default(),
             sorted: None,
         }
     }
 
     fn count_right(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<()>> {
         while let Some(right) = &mut self.right {
-            if self.sorted.is_none() && context.memory.is_short(self.bytes) {
+            if self.sorted.is_none() && context.memory.should_spill(self.bytes) {
                 basalt_runtime::sometimes!("exec: set operation spills to disk");
-                self.sorted = Some(SortedSides::new());
+                self.sorted = Some(SortedSetOp::new());
             }
             if let Some(sorted) = &mut self.sorted {
-                ready!(sorted.take_counts(&mut self.counts, context))?;
-                context.memory.give(std::mem::take(&mut self.bytes));
+                ready!(sorted.drain_counts(&mut self.counts, context))?;
+                context.memory.release(std::mem::take(&mut self.bytes));
             }
-            let has_more = ready!(right.take_some(context, |row| {
+            let has_more = ready!(right.consume_batch(context, |row| {
                 let key = row_key(self.types, &row)?;
                 if let Some(sorted) = &mut self.sorted {
                     return sorted.add_right(key, 1, context);
@@ -127,7 +127,7 @@ impl<'p> SetMerging<'p> {
                     return Ok(());
                 }
                 let memory = context.memory;
-                memory.measured(&mut self.bytes, || memory.overcommit(|| memory.take_key(&key)))?;
+                memory.track(&mut self.bytes, || memory.overcommit(|| memory.reserve_key(&key)))?;
                 self.counts.insert(key, 1);
                 Ok(())
             }))?;
@@ -140,7 +140,7 @@ impl<'p> SetMerging<'p> {
 
     /// Returns whether to emit a left row now. If duplicate elimination is spilling, the row is
     /// obtained from `row` and may be emitted later.
-    fn picks(
+    fn should_emit(
         &mut self,
         key: Vec<u8>,
         row: impl FnOnce() -> Row,
@@ -156,15 +156,16 @@ impl<'p> SetMerging<'p> {
             }
             return Ok(matched == wants_match);
         }
-        Ok(self.counts.contains_key(&key) == wants_match && self.given.take(key, row, context)?)
+        Ok(self.counts.contains_key(&key) == wants_match
+            && self.distinct.insert(key, row, context)?)
     }
 
     /// Feeds the remaining left rows to the sort-based fallback and returns its next batch.
     fn next_sorted(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Vec<Row>>> {
         let Some(sorted) = &mut self.sorted else { return Poll::Ready(Ok(Vec::new())) };
         while let Some(left) = &mut self.left {
-            ready!(sorted.by_key.poll_room(context))?;
-            let has_more = ready!(left.take_some(context, |row| {
+            ready!(sorted.by_key.poll_ready(context))?;
+            let has_more = ready!(left.consume_batch(context, |row| {
                 sorted.add_left(row_key(self.types, &row)?, row, context)
             }))?;
             if !has_more {
@@ -175,7 +176,7 @@ impl<'p> SetMerging<'p> {
     }
 }
 
-impl Operator for SetMerging<'_> {
+impl Operator for SetOpExec<'_> {
     fn next(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<Vec<Row>>>> {
         ready!(self.count_right(context))?;
         if self.sorted.is_some() {
@@ -183,60 +184,60 @@ impl Operator for SetMerging<'_> {
             return Poll::Ready(Ok((!batch.is_empty()).then_some(batch)));
         }
         while let Some(left) = &mut self.left {
-            ready!(self.given.poll_room(context))?;
+            ready!(self.distinct.poll_ready(context))?;
             let Some(batch) = ready!(left.operator.next(context))? else {
                 self.left = None;
                 break;
             };
-            let mut kept = Vec::new();
+            let mut output = Vec::new();
             for mut row in batch {
                 let key = row_key(self.types, &row)?;
-                if self.picks(key, || std::mem::take(&mut row), context)? {
-                    kept.push(row);
+                if self.should_emit(key, || std::mem::take(&mut row), context)? {
+                    output.push(row);
                 }
             }
-            if !kept.is_empty() {
-                return Poll::Ready(Ok(Some(kept)));
+            if !output.is_empty() {
+                return Poll::Ready(Ok(Some(output)));
             }
         }
-        let rest = ready!(self.given.poll_rest(context))?;
-        Poll::Ready(Ok((!rest.is_empty()).then_some(rest)))
+        let spilled = ready!(self.distinct.poll_spilled(context))?;
+        Poll::Ready(Ok((!spilled.is_empty()).then_some(spilled)))
     }
 
     fn disk_bytes(&self) -> u64 {
         let sorted = self.sorted.as_ref().map_or(0, |sorted| sorted.disk_bytes);
-        self.given.disk_bytes() + sorted
+        self.distinct.disk_bytes() + sorted
     }
 }
 
 /// The sort-based fallback of a set operation. For each key, the counts of right rows sort before
 /// the left rows.
-struct SortedSides {
+struct SortedSetOp {
     by_key: Sorter,
     left_rows: i64,
-    sorted: Option<Sorted>,
-    matching: Matching,
-    found: InOrder,
-    is_found: bool,
+    sorted: Option<SortedRows>,
+    matching: KeyMatchState,
+    output: OrderRestorer,
+    is_matching_done: bool,
     disk_bytes: u64,
 }
 
 /// The matching state for the current key of the sorted rows.
 #[derive(Default)]
-struct Matching {
+struct KeyMatchState {
     key: Option<Datum>,
     /// The number of right rows that have not matched a left row yet.
     right: i64,
-    is_given: bool,
+    is_emitted: bool,
 }
 
-impl Matching {
+impl KeyMatchState {
     /// Consumes the next sorted row and returns whether it belongs to the result. Right rows never
     /// do.
-    fn picks(&mut self, key: Datum, is_left: bool, row: &Row, kind: (bool, bool)) -> bool {
+    fn should_emit(&mut self, key: Datum, is_left: bool, row: &Row, kind: (bool, bool)) -> bool {
         let (wants_match, all) = kind;
         if self.key.as_ref() != Some(&key) {
-            *self = Matching { key: Some(key), ..Matching::default() };
+            *self = KeyMatchState { key: Some(key), ..KeyMatchState::default() };
         }
         if !is_left {
             self.right += if let Some(Datum::Int8(count)) = row.first() { *count } else { 0 };
@@ -247,37 +248,37 @@ impl Matching {
             self.right -= i64::from(is_matched);
             return is_matched == wants_match;
         }
-        is_matched == wants_match && !std::mem::replace(&mut self.is_given, true)
+        is_matched == wants_match && !std::mem::replace(&mut self.is_emitted, true)
     }
 }
 
-impl SortedSides {
-    fn new() -> SortedSides {
-        SortedSides {
+impl SortedSetOp {
+    fn new() -> SortedSetOp {
+        SortedSetOp {
             by_key: Sorter::by_keys([SqlType::Bytea, SqlType::Int8]),
             left_rows: 0,
             sorted: None,
-            matching: Matching::default(),
-            found: InOrder::default(),
-            is_found: false,
+            matching: KeyMatchState::default(),
+            output: OrderRestorer::default(),
+            is_matching_done: false,
             disk_bytes: 0,
         }
     }
 
     /// Drains the in-memory counts into the sort. Ready when more right rows can be added.
-    fn take_counts(
+    fn drain_counts(
         &mut self,
         counts: &mut BTreeMap<Vec<u8>, u64>,
         context: &ExecContext<'_>,
     ) -> Poll<SqlResult<()>> {
         loop {
-            ready!(self.by_key.poll_room(context))?;
+            ready!(self.by_key.poll_ready(context))?;
             for _ in 0..context.slice.batch_rows() {
                 let Some((key, count)) = counts.pop_first() else { return Poll::Ready(Ok(())) };
                 self.add_right(key, count as i64, context)?;
-                context.slice.look_at(1);
+                context.slice.charge_rows(1);
             }
-            if context.slice.is_spent() {
+            if context.slice.is_exhausted() {
                 return Poll::Pending;
             }
         }
@@ -304,22 +305,22 @@ impl SortedSides {
         let by_key = match &mut self.sorted {
             Some(sorted) => sorted,
             None => {
-                let sorted = ready!(self.by_key.poll_end(context))?;
+                let sorted = ready!(self.by_key.poll_finish(context))?;
                 self.disk_bytes = sorted.disk_bytes();
                 self.sorted.insert(sorted)
             }
         };
-        if !self.is_found {
+        if !self.is_matching_done {
             let matching = &mut self.matching;
-            ready!(self.found.poll_take(by_key, context, |(mut keys, row): Keyed| {
+            ready!(self.output.poll_extend(by_key, context, |(mut keys, row): KeyedRow| {
                 let number = keys.split_off(1);
                 let key = keys.pop().unwrap_or(Datum::Null);
                 let is_left = number != [Datum::Int8(0)];
-                let is_picked = matching.picks(key, is_left, &row, (wants_match, all));
+                let is_picked = matching.should_emit(key, is_left, &row, (wants_match, all));
                 Ok(is_picked.then_some((number, row)))
             }))?;
-            self.is_found = true;
+            self.is_matching_done = true;
         }
-        self.found.poll_batch(context)
+        self.output.poll_batch(context)
     }
 }

@@ -34,9 +34,9 @@ impl RowSink for Vec<Vec<Datum>> {
 }
 
 /// A sink that discards all rows.
-pub struct Nowhere;
+pub struct NullSink;
 
-impl RowSink for Nowhere {
+impl RowSink for NullSink {
     fn row(&mut self, _: &[Datum]) -> SqlResult<()> {
         Ok(())
     }

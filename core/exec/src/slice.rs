@@ -17,15 +17,15 @@
 
 use std::cell::Cell;
 
-use basalt_expr::budget::{STEPS_MAX, Work};
+use basalt_expr::budget::{STEPS_MAX, StepBudget};
 
 use super::operator::BATCH_ROWS;
-use super::reader::NOT_HERE_YET;
+use super::reader::ROWS_PENDING;
 
 /// The number of rows, or joined pairs, per slice. This is one to three milliseconds of work.
 pub const SLICE_ROWS: usize = 2 * BATCH_ROWS;
 /// The extra cost of modifying a row, in units of rows read.
-const ROWS_A_CHANGE: usize = 4;
+const ROWS_PER_WRITE: usize = 4;
 /// The number of expression evaluation steps per slice. This is also a few milliseconds of work.
 pub const SLICE_STEPS: u64 = 4_000_000;
 
@@ -35,13 +35,13 @@ const _: () = assert!(SLICE_STEPS * 10 <= STEPS_MAX);
 #[derive(Debug)]
 pub struct Slice {
     rows: usize,
-    left: Cell<usize>,
+    remaining: Cell<usize>,
     batch: usize,
     /// Whether the statement is waiting for rows from another instance.
-    waits: Cell<bool>,
-    work: Work,
+    is_waiting: Cell<bool>,
+    work: StepBudget,
     /// Whether the budget of evaluation steps is exhausted.
-    tired: Cell<bool>,
+    steps_exhausted: Cell<bool>,
 }
 
 impl Slice {
@@ -49,54 +49,55 @@ impl Slice {
     /// completed.
     pub fn new(rows: usize) -> Slice {
         let rows = rows.max(1);
-        let (left, batch) = (Cell::new(rows), rows.min(BATCH_ROWS));
-        let (waits, work, tired) = (Cell::default(), Work::default(), Cell::default());
-        Slice { rows, left, batch, waits, work, tired }
+        let (remaining, batch) = (Cell::new(rows), rows.min(BATCH_ROWS));
+        let (is_waiting, work, steps_exhausted) =
+            (Cell::default(), StepBudget::default(), Cell::default());
+        Slice { rows, remaining, batch, is_waiting, work, steps_exhausted }
     }
 
     /// Creates a slice without a budget, for running a statement to completion.
-    pub fn endless() -> Slice {
+    pub fn unlimited() -> Slice {
         Slice::new(usize::MAX)
     }
 
     /// Charges `rows` processed rows to the budget. [`ROWS_PENDING`] instead ends the slice without
     /// charging anything.
-    pub fn look_at(&self, rows: usize) {
-        if rows == NOT_HERE_YET {
-            return self.waits.set(true);
+    pub fn charge_rows(&self, rows: usize) {
+        if rows == ROWS_PENDING {
+            return self.is_waiting.set(true);
         }
-        self.left.set(self.left.get().saturating_sub(rows));
+        self.remaining.set(self.remaining.get().saturating_sub(rows));
     }
 
     /// Charges the extra cost of modifying a row that was already counted as read. Slices smaller
     /// than [`SLICE_ROWS`] only simulate long statements and are not charged.
-    pub fn change_one(&self) {
+    pub fn charge_write(&self) {
         if self.rows >= SLICE_ROWS {
-            self.look_at(ROWS_A_CHANGE);
+            self.charge_rows(ROWS_PER_WRITE);
         }
     }
 
     /// Returns the number of rows charged so far, capped at the budget.
-    pub fn looked_at(&self) -> usize {
-        self.rows - self.left.get()
+    pub fn rows_charged(&self) -> usize {
+        self.rows - self.remaining.get()
     }
 
     /// Returns whether the statement must yield.
-    pub fn is_spent(&self) -> bool {
-        self.left.get() == 0 || self.waits.get() || self.tired.get()
+    pub fn is_exhausted(&self) -> bool {
+        self.remaining.get() == 0 || self.is_waiting.get() || self.steps_exhausted.get()
     }
 
     /// Returns the counter of expression evaluation steps.
-    pub fn work(&self) -> &Work {
+    pub fn work(&self) -> &StepBudget {
         &self.work
     }
 
     /// Ends the slice if its budget of evaluation steps is exhausted, and returns whether it is.
     /// Call this after each row, once the row's result has been saved.
-    pub fn charge(&self) -> bool {
-        let is_endless = self.rows == usize::MAX;
-        self.tired.set(!is_endless && self.work.spent() >= SLICE_STEPS);
-        self.tired.get()
+    pub fn check_steps(&self) -> bool {
+        let is_unlimited = self.rows == usize::MAX;
+        self.steps_exhausted.set(!is_unlimited && self.work.spent() >= SLICE_STEPS);
+        self.steps_exhausted.get()
     }
 
     /// Returns the number of rows to request per batch.

@@ -5,7 +5,7 @@ use std::task::{Poll, ready};
 use basalt_base::codec::{Reader, Writer};
 use basalt_base::{SqlError, SqlResult, SqlState, Wire};
 use basalt_runtime::{DiskError, DiskErrorKind};
-use basalt_storage::TemporaryFile;
+use basalt_storage::SpillFile;
 use basalt_types::Datum;
 use bytes::Bytes;
 
@@ -14,11 +14,11 @@ use super::memory::Spill;
 use super::operator::Row;
 
 /// The name of the data in decoding errors.
-const WHAT: &str = "a temporary file";
+const DECODE_CONTEXT: &str = "a temporary file";
 
 /// A temporary file of rows. All rows are written first and then read back in the same order.
-pub struct RowFile {
-    file: TemporaryFile,
+pub struct RowSpillFile {
+    file: SpillFile,
     /// The size in bytes at which the write buffer is flushed.
     block_bytes: usize,
     /// The encoded rows that have not been written yet.
@@ -27,13 +27,13 @@ pub struct RowFile {
     read: Reader,
 }
 
-impl RowFile {
-    pub fn new(spill: &Spill) -> RowFile {
-        RowFile {
+impl RowSpillFile {
+    pub fn new(spill: &Spill) -> RowSpillFile {
+        RowSpillFile {
             file: spill.file(),
             block_bytes: spill.block_bytes(),
             block: Writer::new(),
-            read: Reader::new(Bytes::new(), WHAT),
+            read: Reader::new(Bytes::new(), DECODE_CONTEXT),
         }
     }
 
@@ -43,7 +43,7 @@ impl RowFile {
     }
 
     /// Flushes the write buffer if it is full. Ready when another row can be added.
-    pub fn poll_room(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<()>> {
+    pub fn poll_ready(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<()>> {
         if self.block.len() < self.block_bytes {
             return Poll::Ready(Ok(()));
         }
@@ -57,16 +57,16 @@ impl RowFile {
     }
 
     /// Flushes the write buffer. Ready when all writes have completed and reading can start.
-    pub fn poll_end(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<()>> {
+    pub fn poll_finish(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<()>> {
         ready!(self.poll_write(context))?;
-        noted(self.file.poll_written(), context)
+        track_disk_wait(self.file.poll_written(), context)
     }
 
     /// Returns the next row, or `None` at the end of the file.
     pub fn poll_next(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<Row>>> {
-        if self.read.left() == 0 {
-            match ready!(noted(self.file.poll_next(), context))? {
-                Some(block) => self.read = Reader::new(block, WHAT),
+        if self.read.remaining() == 0 {
+            match ready!(track_disk_wait(self.file.poll_next(), context))? {
+                Some(block) => self.read = Reader::new(block, DECODE_CONTEXT),
                 None => return Poll::Ready(Ok(None)),
             }
         }
@@ -79,23 +79,26 @@ impl RowFile {
         if self.block.is_empty() {
             return Poll::Ready(Ok(()));
         }
-        ready!(noted(self.file.poll_room(), context))?;
+        ready!(track_disk_wait(self.file.poll_writable(), context))?;
         let next = Writer::with_capacity(self.block.len());
         let block = std::mem::replace(&mut self.block, next);
-        Poll::Ready(self.file.write(block.into_bytes()).map_err(failed))
+        Poll::Ready(self.file.write(block.into_bytes()).map_err(to_sql_error))
     }
 }
 
 /// Converts the result of a disk poll, marking the statement as blocked on I/O if it is pending.
-fn noted<T>(polled: Poll<Result<T, DiskError>>, context: &ExecContext<'_>) -> Poll<SqlResult<T>> {
+fn track_disk_wait<T>(
+    polled: Poll<Result<T, DiskError>>,
+    context: &ExecContext<'_>,
+) -> Poll<SqlResult<T>> {
     if polled.is_pending() {
         context.memory.wait_for_disk();
     }
-    polled.map_err(failed)
+    polled.map_err(to_sql_error)
 }
 
 /// Converts a disk error to 53100 if the disk is full, and to 58030 otherwise.
-fn failed(error: DiskError) -> SqlError {
+fn to_sql_error(error: DiskError) -> SqlError {
     let state = match error.kind {
         DiskErrorKind::NoSpace => SqlState::DiskFull,
         _ => SqlState::IoError,

@@ -8,66 +8,67 @@ use std::task::Poll;
 
 use basalt_base::{BucketId, CatalogVersion, SqlError, SqlResult};
 use basalt_expr::Expr;
-use basalt_plan::{Arbiter, Check, layout_of};
+use basalt_plan::{Arbiter, RowCheckStep, layout_of};
 use basalt_types::row::RowLayout;
 use basalt_types::schema::{ForeignKeyDef, TableRef};
 use basalt_types::sequence::SequenceValue;
 use basalt_types::{Datum, RowRef, RowWrite, SqlType};
 use bytes::Bytes;
 
-use super::operator::{Row, evaluated};
+use super::operator::{Row, eval_exprs};
 use super::reader::{KeyRange, ScanPosition, ScanRequest, ScanSource};
 use super::{CommandTag, ExecContext, violation};
 use crate::foreign_key::has_parent;
-use crate::write_set::{Changes, Place};
+use crate::write_set::{RowLocation, WriteSet};
 
 /// A conversion of a table's rows from its old definition to a new one.
-pub struct Rewrite {
+pub struct TableRewrite {
     from: TableRef,
     from_layout: Arc<RowLayout>,
     into: TableRef,
     layout: Arc<RowLayout>,
     columns: Vec<Expr>,
-    pub numbered: Vec<Numbered>,
-    checks: Vec<Check>,
+    pub sequence_columns: Vec<SequenceColumn>,
+    checks: Vec<RowCheckStep>,
     /// Whether any rewritten row belongs in a different bucket than before.
     pub redistributes: bool,
 }
 
 /// A column that is filled from a sequence during a table rewrite.
-pub struct Numbered {
+pub struct SequenceColumn {
     pub column: usize,
     pub sequence: TableRef,
     /// The current state of the sequence.
-    pub at: SequenceValue,
+    pub state: SequenceValue,
 }
 
-impl Rewrite {
+impl TableRewrite {
     /// Creates a rewrite. `columns` computes a row of `into` from a row of `from`. If it is empty,
     /// rows are only validated.
     ///
     /// # Errors
     /// XX001 if a stored constraint expression cannot be decoded.
-    pub fn new(from: TableRef, into: TableRef, columns: Vec<Expr>) -> SqlResult<Rewrite> {
-        let checks = Check::of_constraints(&into)?.into_iter().zip(&into.constraints.checks);
+    pub fn new(from: TableRef, into: TableRef, columns: Vec<Expr>) -> SqlResult<TableRewrite> {
+        let checks =
+            RowCheckStep::for_constraints(&into)?.into_iter().zip(&into.constraints.checks);
         let validated = checks.filter(|(_, def)| def.is_validated).map(|(check, _)| check);
-        let checks = Check::of_generated(&into)?.into_iter().chain(validated);
-        let checks = checks.chain(Check::of_domains(&into)?).collect();
+        let checks = RowCheckStep::for_generated_columns(&into)?.into_iter().chain(validated);
+        let checks = checks.chain(RowCheckStep::for_domains(&into)?).collect();
         let (from_layout, layout) = (layout_of(&from), layout_of(&into));
-        Ok(Rewrite {
+        Ok(TableRewrite {
             from,
             from_layout,
             into,
             layout,
             columns,
-            numbered: Vec::new(),
+            sequence_columns: Vec::new(),
             checks,
             redistributes: false,
         })
     }
 
     /// Returns the catalog version of the old table definition.
-    pub fn version_before(&self) -> CatalogVersion {
+    pub fn old_version(&self) -> CatalogVersion {
         self.from.version
     }
 
@@ -81,19 +82,19 @@ impl Rewrite {
         position: &mut ScanPosition,
         limit: usize,
         context: &ExecContext<'_>,
-        belongs_here: &dyn Fn(BucketId) -> bool,
+        is_local: &dyn Fn(BucketId) -> bool,
     ) -> SqlResult<Vec<RowWrite>> {
         let source = ScanSource::AllBuckets;
         let request = ScanRequest {
             table: &self.from,
             source,
             range: KeyRange::default(),
-            is_unchecked: false,
+            skips_validation: false,
             filter: None,
         };
         let mut found = Vec::new();
         context.reader.scan(&request, position, limit, &mut found)?;
-        self.write(found, context, belongs_here)
+        self.write(found, context, is_local)
     }
 
     /// Rewrites the given encoded rows and returns the writes for the rows whose new bucket
@@ -105,28 +106,28 @@ impl Rewrite {
         &mut self,
         found: Vec<Bytes>,
         context: &ExecContext<'_>,
-        belongs_here: &dyn Fn(BucketId) -> bool,
+        is_local: &dyn Fn(BucketId) -> bool,
     ) -> SqlResult<Vec<RowWrite>> {
-        let mut changes = Changes::new(&self.into, &self.layout, &self.checks);
+        let mut changes = WriteSet::new(&self.into, &self.layout, &self.checks);
         for bytes in found {
             if self.columns.is_empty() {
                 // Decode with the new layout, in which added columns read as NULL.
                 let mut row = RowRef::new(&self.layout, &bytes)?.datums()?;
-                changes.complete_row(&mut row, context).map_err(violation::of_row_there)?;
+                changes.complete_row(&mut row, context).map_err(violation::for_existing_row)?;
                 continue;
             }
             let old = RowRef::new(&self.from_layout, &bytes)?.datums()?;
             let (bucket, _) =
-                Changes::new(&self.from, &self.from_layout, &[]).place(&old, context)?;
-            let mut row = evaluated(self.columns.iter(), &old, context)?;
-            for numbered in &mut self.numbered {
-                row[numbered.column] = numbered.next(&self.into)?;
+                WriteSet::new(&self.from, &self.from_layout, &[]).locate(&old, context)?;
+            let mut row = eval_exprs(self.columns.iter(), &old, context)?;
+            for serial in &mut self.sequence_columns {
+                row[serial.column] = serial.next(&self.into)?;
             }
-            changes.complete_row(&mut row, context).map_err(violation::of_row_there)?;
-            let place = changes.place(&row, context)?;
-            self.redistributes |= place.0 != bucket;
-            if belongs_here(place.0) {
-                put(row, place, &mut changes, context)?;
+            changes.complete_row(&mut row, context).map_err(violation::for_existing_row)?;
+            let location = changes.locate(&row, context)?;
+            self.redistributes |= location.0 != bucket;
+            if is_local(location.0) {
+                put(row, location, &mut changes, context)?;
             }
         }
         match changes.finish(CommandTag::Insert(0), context.slice) {
@@ -137,7 +138,7 @@ impl Rewrite {
 }
 
 /// A validation of a table's existing rows against a new foreign key.
-pub struct KeyCheck {
+pub struct FkValidator {
     /// The child table's definition as storage currently knows it.
     stored: TableRef,
     /// The child table's new definition, which may have more columns.
@@ -148,14 +149,14 @@ pub struct KeyCheck {
     key: ForeignKeyDef,
 }
 
-impl KeyCheck {
+impl FkValidator {
     pub fn new(
         (stored, child): (TableRef, TableRef),
         parent: TableRef,
         key: ForeignKeyDef,
-    ) -> KeyCheck {
+    ) -> FkValidator {
         let (child_layout, parent_layout) = (layout_of(&child), layout_of(&parent));
-        KeyCheck { stored, child, child_layout, parent, parent_layout, key }
+        FkValidator { stored, child, child_layout, parent, parent_layout, key }
     }
 
     /// Validates up to `limit` more rows. Fails with 23503 if one has no parent.
@@ -165,13 +166,13 @@ impl KeyCheck {
         limit: usize,
         context: &ExecContext<'_>,
     ) -> SqlResult<()> {
-        let KeyCheck { stored, child, parent, key, .. } = self;
+        let FkValidator { stored, child, parent, key, .. } = self;
         let source = ScanSource::AllBuckets;
         let request = ScanRequest {
             table: stored,
             source,
             range: KeyRange::default(),
-            is_unchecked: false,
+            skips_validation: false,
             filter: None,
         };
         let mut found = Vec::new();
@@ -180,7 +181,7 @@ impl KeyCheck {
             Some(at) => Arbiter::Index(at),
             None => Arbiter::PrimaryKey,
         };
-        let parents = Changes::new(parent, &self.parent_layout, &[]);
+        let parents = WriteSet::new(parent, &self.parent_layout, &[]);
         for bytes in found {
             let row = RowRef::new(&self.child_layout, &bytes)?.datums()?;
             let values: Vec<Datum> =
@@ -196,17 +197,17 @@ impl KeyCheck {
 
 fn put(
     row: Row,
-    place: Place,
-    changes: &mut Changes<'_>,
+    location: RowLocation,
+    changes: &mut WriteSet<'_>,
     context: &ExecContext<'_>,
 ) -> SqlResult<()> {
-    match changes.conflict(&place, &row, context)? {
-        Some(conflict) => Err(changes.duplicated(conflict.arbiter, &row)),
-        None => changes.put(place, &row, context).map(drop),
+    match changes.conflict(&location, &row, context)? {
+        Some(conflict) => Err(changes.duplicate_key_error(conflict.arbiter, &row)),
+        None => changes.put(location, &row, context).map(drop),
     }
 }
 
-impl Numbered {
+impl SequenceColumn {
     fn next(&mut self, table: &TableRef) -> SqlResult<Datum> {
         let Some(def) = self.sequence.sequence() else {
             return Err(SqlError::internal(format!(
@@ -214,8 +215,8 @@ impl Numbered {
                 self.sequence.name
             )));
         };
-        let last = def.next(&self.sequence.name, self.at)?;
-        self.at = SequenceValue { last, is_called: true };
+        let last = def.next(&self.sequence.name, self.state)?;
+        self.state = SequenceValue { last, is_called: true };
         // The sequence has the column's type, so its values are in range.
         Ok(match table.columns[self.column].ty {
             SqlType::Int2 => Datum::Int2(last as i16),

@@ -52,10 +52,10 @@ impl Constraint {
         match &self.kind {
             ConstraintKind::NotNull(column) => {
                 let column = &table.columns[usize::from(*column)].name;
-                violation::of_row_there(violation::not_null(table, column, &row))
+                violation::for_existing_row(violation::not_null(table, column, &row))
             }
             ConstraintKind::Check { check, .. } => {
-                violation::of_row_there(violation::check(table, &check.name, &row))
+                violation::for_existing_row(violation::check(table, &check.name, &row))
             }
             ConstraintKind::Unique(index) => {
                 violation::duplicated(table, &index.name, columns, &row)
@@ -81,10 +81,10 @@ impl Constraint {
                 let columns = index.declared_columns().iter().map(|c| c.column);
                 let columns: Vec<ColumnIndex> = columns.collect();
                 let predicate: Vec<ColumnIndex> = index.predicate().into_iter().collect();
-                let is_in_it = self::names(&self.table, &predicate, "c");
+                let in_index = self::names(&self.table, &predicate, "c");
                 let names = names(&self.table, &columns, "c").join(", ");
                 let conditions =
-                    not_null_conditions(&self.table, &columns, "c").into_iter().chain(is_in_it);
+                    not_null_conditions(&self.table, &columns, "c").into_iter().chain(in_index);
                 let conditions = conditions.collect::<Vec<String>>().join(" AND ");
                 let sql = format!(
                     "SELECT {names} FROM {table} c WHERE {conditions} GROUP BY {names} HAVING count(*) > 1 LIMIT 1"

@@ -3,7 +3,7 @@
 use basalt_base::{SqlError, SqlState};
 use basalt_catalog::ddl::not_null_column;
 use basalt_catalog::index_deparse;
-use basalt_expr::deparse::Style;
+use basalt_expr::deparse::DeparseStyle;
 use basalt_types::schema::{ColumnIndex, TableDef};
 use basalt_types::{Datum, text_format};
 
@@ -121,7 +121,7 @@ pub fn out_of_range(table: &TableDef, column: usize) -> SqlError {
 
 /// Rewords a NOT NULL or CHECK violation for a row that existed before the constraint was added.
 /// Other errors are unchanged.
-pub fn of_row_there(error: SqlError) -> SqlError {
+pub fn for_existing_row(error: SqlError) -> SqlError {
     let fields = &error.fields;
     // A domain violation names no table and keeps its wording.
     let Some(table) = fields.table.as_deref() else { return error };
@@ -147,7 +147,7 @@ fn key(table: &TableDef, columns: &[ColumnIndex], row: &[Datum]) -> String {
     let names: Vec<String> = columns
         .iter()
         .map(|column| match table.is_expression(*column) {
-            true => index_deparse::key(table, *column, Style::Pretty),
+            true => index_deparse::deparse_key(table, *column, DeparseStyle::Pretty),
             false => table.columns[usize::from(*column)].name.clone(),
         })
         .collect();

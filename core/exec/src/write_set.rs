@@ -11,7 +11,7 @@ use std::task::Poll;
 
 use basalt_base::{BucketId, SqlError, SqlResult};
 use basalt_expr::domain_violation;
-use basalt_plan::{Arbiter, Check};
+use basalt_plan::{Arbiter, RowCheckStep};
 use basalt_types::schema::{ColumnIndex, IndexDef, TableDef};
 use basalt_types::{Datum, RowLayout, RowRef, RowWrite};
 use bytes::Bytes;
@@ -22,32 +22,32 @@ use super::reader::{ScanPosition, ScanRequest, ScanSource};
 use super::{CommandTag, ExecContext, ExecOutcome, Slice, violation};
 
 /// The location of a row: its bucket and encoded primary key.
-pub type Place = (BucketId, Vec<u8>);
+pub type RowLocation = (BucketId, Vec<u8>);
 
 /// The number of changes that are converted to writes per row of the slice's budget.
-const CHANGES_A_STEP: usize = 2;
+const CHANGES_PER_STEP: usize = 2;
 
 /// The number of rows fetched per call when probing a unique index.
 const PROBE_ROWS: usize = 16;
 
 /// The buffered changes of one statement to one table.
-pub struct Changes<'a> {
+pub struct WriteSet<'a> {
     table: &'a TableDef,
     layout: &'a RowLayout,
-    checks: &'a [Check],
-    rows: BTreeMap<Place, Option<Bytes>>,
+    checks: &'a [RowCheckStep],
+    rows: BTreeMap<RowLocation, Option<Bytes>>,
     /// For each index of the table, the unique keys of the rows written so far and their locations.
     /// Empty for non-unique indexes.
-    uniques: Vec<BTreeMap<Vec<u8>, Place>>,
+    uniques: Vec<BTreeMap<Vec<u8>, RowLocation>>,
     /// The old and new locations of rows whose primary key changed.
-    moved: BTreeMap<Place, Place>,
+    moved: BTreeMap<RowLocation, RowLocation>,
     /// The inverse of `moved`, from new location to old.
-    origins: BTreeMap<Place, Place>,
+    origins: BTreeMap<RowLocation, RowLocation>,
     /// The writes that [`WriteSet::finish`] has drained from `rows` so far.
     writes: Vec<RowWrite>,
 }
 
-impl Changes<'_> {
+impl WriteSet<'_> {
     /// Frees up to `count` buffered rows, so that a large write set can be dropped in time slices.
     /// Returns false once it is empty.
     pub fn free(&mut self, count: usize) -> bool {
@@ -64,17 +64,21 @@ impl Changes<'_> {
 #[derive(Debug)]
 pub struct Conflict {
     pub arbiter: Arbiter,
-    pub place: Place,
+    pub location: RowLocation,
     /// The values of the existing row.
     pub row: Vec<Datum>,
     /// Whether the current statement wrote the existing row.
-    pub is_ours: bool,
+    pub is_own_write: bool,
 }
 
-impl<'a> Changes<'a> {
-    pub fn new(table: &'a TableDef, layout: &'a RowLayout, checks: &'a [Check]) -> Changes<'a> {
+impl<'a> WriteSet<'a> {
+    pub fn new(
+        table: &'a TableDef,
+        layout: &'a RowLayout,
+        checks: &'a [RowCheckStep],
+    ) -> WriteSet<'a> {
         let uniques = table.indexes.iter().map(|_| BTreeMap::new()).collect();
-        Changes {
+        WriteSet {
             table,
             layout,
             checks,
@@ -87,12 +91,12 @@ impl<'a> Changes<'a> {
     }
 
     /// Returns this write set with the row checks of `other`, which apply to subsequent changes.
-    pub fn checked_as(self, other: Changes<'a>) -> Changes<'a> {
-        Changes { checks: other.checks, ..self }
+    pub fn with_checks_of(self, other: WriteSet<'a>) -> WriteSet<'a> {
+        WriteSet { checks: other.checks, ..self }
     }
 
     /// Computes the bucket and encoded primary key of a row.
-    pub fn place(&self, row: &[Datum], context: &ExecContext<'_>) -> SqlResult<Place> {
+    pub fn locate(&self, row: &[Datum], context: &ExecContext<'_>) -> SqlResult<RowLocation> {
         let count = || context.reader.bucket_count(self.table);
         let bucket = bucket(self.table, count, |column| &row[usize::from(column)])?;
         Ok((bucket, primary_key(self.table, row)?))
@@ -103,41 +107,49 @@ impl<'a> Changes<'a> {
     }
 
     /// Returns the first changed location after `after`, or the first of all for `None`.
-    pub fn next_place(&self, after: Option<&Place>) -> Option<Place> {
+    pub fn next_location(&self, after: Option<&RowLocation>) -> Option<RowLocation> {
         let start = after.map_or(Bound::Unbounded, Bound::Excluded);
-        self.rows.range((start, Bound::Unbounded)).next().map(|(place, _)| place.clone())
+        self.rows.range((start, Bound::Unbounded)).next().map(|(location, _)| location.clone())
     }
 
     /// Records that a row's primary key changed, moving it from `from` to `to`.
-    pub fn note_move(&mut self, from: Place, to: Place) {
+    pub fn record_move(&mut self, from: RowLocation, to: RowLocation) {
         self.origins.insert(to.clone(), from.clone());
         self.moved.insert(from, to);
     }
 
     /// Returns the new location of the row that was at `location`, or `None` if it did not move.
-    pub fn destination_of(&self, place: &Place) -> Option<&Place> {
-        self.moved.get(place)
+    pub fn destination_of(&self, location: &RowLocation) -> Option<&RowLocation> {
+        self.moved.get(location)
     }
 
     /// Returns the old location of the row now at `location`, or `None` if it did not move.
-    pub fn origin_of(&self, place: &Place) -> Option<&Place> {
-        self.origins.get(place)
+    pub fn origin_of(&self, location: &RowLocation) -> Option<&RowLocation> {
+        self.origins.get(location)
     }
 
     /// Returns whether the row that was at `location` has moved to another primary key.
-    pub fn has_left(&self, place: &Place) -> bool {
-        self.moved.contains_key(place)
+    pub fn has_moved(&self, location: &RowLocation) -> bool {
+        self.moved.contains_key(location)
     }
 
     /// Returns the row at `location` in the snapshot, ignoring this statement's changes.
-    pub fn stored_row(&self, place: &Place, context: &ExecContext<'_>) -> SqlResult<Option<Row>> {
-        let stored = context.reader.get(self.table, place.0, &place.1)?;
+    pub fn stored_row(
+        &self,
+        location: &RowLocation,
+        context: &ExecContext<'_>,
+    ) -> SqlResult<Option<Row>> {
+        let stored = context.reader.get(self.table, location.0, &location.1)?;
         stored.map(|bytes| RowRef::new(self.layout, &bytes)?.datums()).transpose()
     }
 
     /// Returns the row at `location` with this statement's changes applied.
-    pub fn current_row(&self, place: &Place, context: &ExecContext<'_>) -> SqlResult<Option<Row>> {
-        Ok(self.row_at(place, context)?.map(|found| found.row))
+    pub fn current_row(
+        &self,
+        location: &RowLocation,
+        context: &ExecContext<'_>,
+    ) -> SqlResult<Option<Row>> {
+        Ok(self.row_at(location, context)?.map(|found| found.row))
     }
 
     /// Returns whether a row exists, with this statement's changes applied, that equals `row` in
@@ -150,10 +162,10 @@ impl<'a> Changes<'a> {
     ) -> SqlResult<bool> {
         match key {
             Arbiter::PrimaryKey => {
-                let place = self.place(row, context)?;
-                match self.rows.get(&place) {
+                let location = self.locate(row, context)?;
+                match self.rows.get(&location) {
                     Some(changed) => Ok(changed.is_some()),
-                    None => context.reader.has_row(self.table, place.0, &place.1),
+                    None => context.reader.has_row(self.table, location.0, &location.1),
                 }
             }
             Arbiter::Index(at) => {
@@ -164,59 +176,64 @@ impl<'a> Changes<'a> {
 
     /// Replaces the row at `location` with `new`, checking its constraints immediately. Returns the
     /// new location, which differs if the primary key changed.
-    pub fn renew(
+    pub fn update(
         &mut self,
-        place: Place,
+        location: RowLocation,
         old: &Row,
         mut new: Row,
         context: &ExecContext<'_>,
-    ) -> SqlResult<Place> {
+    ) -> SqlResult<RowLocation> {
         self.complete_row(&mut new, context)?;
-        let new_place = self.place(&new, context)?;
-        let conflict = if new_place == place {
-            self.unique_conflict(&place, &new, Some(old), context)?
+        let new_location = self.locate(&new, context)?;
+        let conflict = if new_location == location {
+            self.unique_conflict(&location, &new, Some(old), context)?
         } else {
-            self.delete(place.clone(), context)?;
-            self.note_move(place, new_place.clone());
-            self.conflict(&new_place, &new, context)?
+            self.delete(location.clone(), context)?;
+            self.record_move(location, new_location.clone());
+            self.conflict(&new_location, &new, context)?
         };
         if let Some(conflict) = conflict {
-            return Err(self.violation(&conflict, &new, context));
+            return Err(self.unique_violation(&conflict, &new, context));
         }
-        self.put(new_place.clone(), &new, context)?;
-        Ok(new_place)
+        self.put(new_location.clone(), &new, context)?;
+        Ok(new_location)
     }
 
     /// Returns whether the statement has already written or deleted the row at `location`.
-    pub fn has(&self, place: &Place) -> bool {
-        self.rows.contains_key(place)
+    pub fn is_changed(&self, location: &RowLocation) -> bool {
+        self.rows.contains_key(location)
     }
 
     /// Returns whether the statement has written a row at `location` and not deleted it since.
-    pub fn puts(&self, place: &Place) -> bool {
-        matches!(self.rows.get(place), Some(Some(_)))
+    pub fn has_written(&self, location: &RowLocation) -> bool {
+        matches!(self.rows.get(location), Some(Some(_)))
     }
 
-    pub fn delete(&mut self, place: Place, context: &ExecContext<'_>) -> SqlResult<()> {
-        context.memory.take_key(&place.1)?;
-        self.rows.insert(place, None);
+    pub fn delete(&mut self, location: RowLocation, context: &ExecContext<'_>) -> SqlResult<()> {
+        context.memory.reserve_key(&location.1)?;
+        self.rows.insert(location, None);
         Ok(())
     }
 
     /// Buffers an insert or an in-place update. The caller must have checked for unique conflicts.
-    pub fn put(&mut self, place: Place, row: &[Datum], context: &ExecContext<'_>) -> SqlResult<()> {
+    pub fn put(
+        &mut self,
+        location: RowLocation,
+        row: &[Datum],
+        context: &ExecContext<'_>,
+    ) -> SqlResult<()> {
         let mut bytes = Vec::new();
         self.layout.encode(row, &mut bytes)?;
-        context.memory.take(2 * place.1.len() + bytes.len())?;
+        context.memory.reserve(2 * location.1.len() + bytes.len())?;
         for (index, keys) in self.table.indexes.iter().zip(&mut self.uniques) {
             if index.unique
                 && let Some(key) = unique_prefix(self.table, index, row)?
             {
                 check_length(&key)?;
-                keys.insert(key, place.clone());
+                keys.insert(key, location.clone());
             }
         }
-        self.rows.insert(place, Some(bytes.into()));
+        self.rows.insert(location, Some(bytes.into()));
         Ok(())
     }
 
@@ -224,26 +241,26 @@ impl<'a> Changes<'a> {
     /// primary key and then each unique index.
     pub fn conflict(
         &self,
-        place: &Place,
+        location: &RowLocation,
         row: &[Datum],
         context: &ExecContext<'_>,
     ) -> SqlResult<Option<Conflict>> {
-        if let Some(found) = self.row_at(place, context)? {
+        if let Some(found) = self.row_at(location, context)? {
             return Ok(Some(found));
         }
-        self.unique_conflict(place, row, None, context)
+        self.unique_conflict(location, row, None, context)
     }
 
     /// Returns the row that conflicts with inserting `row` at `location` on the `arbiter` key only.
     pub fn conflict_in(
         &self,
         arbiter: Arbiter,
-        place: &Place,
+        location: &RowLocation,
         row: &[Datum],
         context: &ExecContext<'_>,
     ) -> SqlResult<Option<Conflict>> {
         match arbiter {
-            Arbiter::PrimaryKey => self.row_at(place, context),
+            Arbiter::PrimaryKey => self.row_at(location, context),
             Arbiter::Index(at) => self.conflict_in_index(at, None, row, None, context),
         }
     }
@@ -253,13 +270,13 @@ impl<'a> Changes<'a> {
     /// whose key is unchanged.
     pub fn unique_conflict(
         &self,
-        place: &Place,
+        location: &RowLocation,
         row: &[Datum],
         before: Option<&[Datum]>,
         context: &ExecContext<'_>,
     ) -> SqlResult<Option<Conflict>> {
         for at in 0..self.table.indexes.len() {
-            let found = self.conflict_in_index(at, Some(place), row, before, context)?;
+            let found = self.conflict_in_index(at, Some(location), row, before, context)?;
             if found.is_some() {
                 return Ok(found);
             }
@@ -272,7 +289,7 @@ impl<'a> Changes<'a> {
     fn conflict_in_index(
         &self,
         at: usize,
-        except: Option<&Place>,
+        except: Option<&RowLocation>,
         row: &[Datum],
         before: Option<&[Datum]>,
         context: &ExecContext<'_>,
@@ -284,7 +301,7 @@ impl<'a> Changes<'a> {
         let Some(key) = unique_prefix(self.table, index, row)? else { return Ok(None) };
         if let Some(other) = self.uniques[at].get(&key)
             && Some(other) != except
-            && self.puts(other)
+            && self.has_written(other)
             && let Some(found) = self.row_at(other, context)?
         {
             return Ok(Some(Conflict { arbiter: Arbiter::Index(at), ..found }));
@@ -297,17 +314,26 @@ impl<'a> Changes<'a> {
     }
 
     /// Returns the current row at `location`, if any, as a primary key conflict.
-    fn row_at(&self, place: &Place, context: &ExecContext<'_>) -> SqlResult<Option<Conflict>> {
-        let (bytes, is_ours) = match self.rows.get(place) {
+    fn row_at(
+        &self,
+        location: &RowLocation,
+        context: &ExecContext<'_>,
+    ) -> SqlResult<Option<Conflict>> {
+        let (bytes, is_own_write) = match self.rows.get(location) {
             Some(Some(bytes)) => (bytes.clone(), true),
             Some(None) => return Ok(None),
-            None => match context.reader.get(self.table, place.0, &place.1)? {
+            None => match context.reader.get(self.table, location.0, &location.1)? {
                 Some(bytes) => (bytes, false),
                 None => return Ok(None),
             },
         };
         let row = RowRef::new(self.layout, &bytes)?.datums()?;
-        Ok(Some(Conflict { arbiter: Arbiter::PrimaryKey, place: place.clone(), row, is_ours }))
+        Ok(Some(Conflict {
+            arbiter: Arbiter::PrimaryKey,
+            location: location.clone(),
+            row,
+            is_own_write,
+        }))
     }
 
     /// Searches the snapshot for a row with this key in a unique index. Rows that the statement has
@@ -317,7 +343,7 @@ impl<'a> Changes<'a> {
         at: usize,
         index: &IndexDef,
         key: Vec<u8>,
-        except: Option<&Place>,
+        except: Option<&RowLocation>,
         context: &ExecContext<'_>,
     ) -> SqlResult<Option<Conflict>> {
         let source = ScanSource::Index(index.id);
@@ -325,7 +351,7 @@ impl<'a> Changes<'a> {
             table: self.table,
             source,
             range: prefix_range(key),
-            is_unchecked: false,
+            skips_validation: false,
             filter: None,
         };
         let mut position = ScanPosition::default();
@@ -334,10 +360,10 @@ impl<'a> Changes<'a> {
             context.reader.scan(&request, &mut position, PROBE_ROWS, &mut found)?;
             for bytes in found {
                 let row = RowRef::new(self.layout, &bytes)?.datums()?;
-                let place = self.place(&row, context)?;
-                if Some(&place) != except && !self.has(&place) {
+                let location = self.locate(&row, context)?;
+                if Some(&location) != except && !self.is_changed(&location) {
                     let arbiter = Arbiter::Index(at);
-                    return Ok(Some(Conflict { arbiter, place, row, is_ours: false }));
+                    return Ok(Some(Conflict { arbiter, location, row, is_own_write: false }));
                 }
             }
         }
@@ -352,9 +378,9 @@ impl<'a> Changes<'a> {
         }
         // Drain the maps incrementally, because dropping a million entries takes longer than a
         // slice.
-        while self.take_some() {
-            slice.look_at(1);
-            if slice.is_spent() {
+        while self.drain_step() {
+            slice.charge_rows(1);
+            if slice.is_exhausted() {
                 return Poll::Pending;
             }
         }
@@ -362,9 +388,9 @@ impl<'a> Changes<'a> {
     }
 
     /// Drains a few entries, about one row's worth of work. Returns false once all maps are empty.
-    fn take_some(&mut self) -> bool {
+    fn drain_step(&mut self) -> bool {
         let table = self.table.id;
-        for _ in 0..CHANGES_A_STEP {
+        for _ in 0..CHANGES_PER_STEP {
             if let Some(((bucket, key), row)) = self.rows.pop_first() {
                 self.writes.push(RowWrite { table, bucket, key: key.into(), row });
             } else if let Some(keys) = self.uniques.last_mut() {
@@ -412,20 +438,20 @@ impl<'a> Changes<'a> {
 
     /// Returns the unique violation (23505) for a conflict of `row`, and reports the conflicting
     /// row to the reader.
-    pub fn violation(
+    pub fn unique_violation(
         &self,
         conflict: &Conflict,
         row: &[Datum],
         context: &ExecContext<'_>,
     ) -> SqlError {
-        let (bucket, key) = &conflict.place;
+        let (bucket, key) = &conflict.location;
         context.reader.note_conflict(self.table, *bucket, key);
         let (name, columns) = self.key(conflict.arbiter);
         violation::unique(self.table, name, &columns, row)
     }
 
     /// Returns the error (23505) for existing rows that violate a new unique key.
-    pub fn duplicated(&self, arbiter: Arbiter, row: &[Datum]) -> SqlError {
+    pub fn duplicate_key_error(&self, arbiter: Arbiter, row: &[Datum]) -> SqlError {
         let (name, columns) = self.key(arbiter);
         violation::duplicated(self.table, name, &columns, row)
     }

@@ -23,12 +23,12 @@ use basalt_types::{Array, Datum, Numeric, SqlType, compare, json, numeric};
 use super::cast::{CastContext, can_coerce, float_overflow};
 use super::function::ANY;
 use super::statistics::{self, Moments, Statistic};
-use crate::overload::{self, Choice};
-use crate::typecheck::untyped;
+use crate::overload::{self, OverloadChoice};
+use crate::typecheck::untyped_argument_error;
 
 /// The computation that an aggregate performs, shared by all of its overloads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Kind {
+enum AggKind {
     CountRows,
     CountValues,
     SumInteger,
@@ -47,7 +47,7 @@ enum Kind {
     BitOr,
     BitXor,
     /// A statistical aggregate: variance, standard deviation, covariance or regression.
-    Spread(Statistic),
+    Statistical(Statistic),
     /// An ordered-set aggregate. The first argument is the fraction, and the last is the sorted
     /// value.
     PercentileCont,
@@ -70,7 +70,7 @@ pub struct Aggregate {
     /// The argument types. Empty for `count(*)`; [`ANY`] accepts every type.
     pub args: &'static [SqlType],
     pub result: SqlType,
-    kind: Kind,
+    kind: AggKind,
 }
 
 impl PartialEq for Aggregate {
@@ -84,7 +84,7 @@ const fn row(
     name: &'static str,
     args: &'static [SqlType],
     result: SqlType,
-    kind: Kind,
+    kind: AggKind,
 ) -> Aggregate {
     Aggregate { oid, name, args, result, kind }
 }
@@ -117,257 +117,257 @@ const JSONB: SqlType = SqlType::Jsonb;
 /// that PostgreSQL reserves for objects created by initdb.
 #[rustfmt::skip]
 pub static AGGREGATES: &[Aggregate] = &[
-    row(2803, "count", &[], INT8, Kind::CountRows),
-    row(2147, "count", &[ANY], INT8, Kind::CountValues),
-    row(2109, "sum", &[INT2], INT8, Kind::SumInteger),
-    row(2108, "sum", &[INT4], INT8, Kind::SumInteger),
-    row(2107, "sum", &[INT8], NUMERIC, Kind::SumInteger),
-    row(2114, "sum", &[NUMERIC], NUMERIC, Kind::SumNumeric),
-    row(2110, "sum", &[FLOAT4], FLOAT4, Kind::SumFloat),
-    row(2111, "sum", &[FLOAT8], FLOAT8, Kind::SumFloat),
-    row(2102, "avg", &[INT2], NUMERIC, Kind::AverageInteger),
-    row(2101, "avg", &[INT4], NUMERIC, Kind::AverageInteger),
-    row(2100, "avg", &[INT8], NUMERIC, Kind::AverageInteger),
-    row(2103, "avg", &[NUMERIC], NUMERIC, Kind::AverageNumeric),
-    row(2104, "avg", &[FLOAT4], FLOAT8, Kind::AverageFloat),
-    row(2105, "avg", &[FLOAT8], FLOAT8, Kind::AverageFloat),
-    row(2113, "sum", &[INTERVAL], INTERVAL, Kind::SumInterval),
-    row(2106, "avg", &[INTERVAL], INTERVAL, Kind::AverageInterval),
-    row(2139, "min", &[TIME], TIME, Kind::Min),
-    row(2140, "min", &[TIMETZ], TIMETZ, Kind::Min),
-    row(2144, "min", &[INTERVAL], INTERVAL, Kind::Min),
-    row(2123, "max", &[TIME], TIME, Kind::Max),
-    row(2124, "max", &[TIMETZ], TIMETZ, Kind::Max),
-    row(2128, "max", &[INTERVAL], INTERVAL, Kind::Max),
-    row(2133, "min", &[INT2], INT2, Kind::Min),
-    row(2132, "min", &[INT4], INT4, Kind::Min),
-    row(2131, "min", &[INT8], INT8, Kind::Min),
-    row(2134, "min", &[OID], OID, Kind::Min),
-    row(2135, "min", &[FLOAT4], FLOAT4, Kind::Min),
-    row(2136, "min", &[FLOAT8], FLOAT8, Kind::Min),
-    row(2146, "min", &[NUMERIC], NUMERIC, Kind::Min),
-    row(2138, "min", &[DATE], DATE, Kind::Min),
-    row(2142, "min", &[TIMESTAMP], TIMESTAMP, Kind::Min),
-    row(2143, "min", &[TIMESTAMPTZ], TIMESTAMPTZ, Kind::Min),
-    row(2145, "min", &[TEXT], TEXT, Kind::Min),
-    row(2245, "min", &[BPCHAR], BPCHAR, Kind::Min),
-    row(3565, "min", &[SqlType::Inet], SqlType::Inet, Kind::Min),
-    row(3564, "max", &[SqlType::Inet], SqlType::Inet, Kind::Max),
-    row(2117, "max", &[INT2], INT2, Kind::Max),
-    row(2116, "max", &[INT4], INT4, Kind::Max),
-    row(2115, "max", &[INT8], INT8, Kind::Max),
-    row(2118, "max", &[OID], OID, Kind::Max),
-    row(2119, "max", &[FLOAT4], FLOAT4, Kind::Max),
-    row(2120, "max", &[FLOAT8], FLOAT8, Kind::Max),
-    row(2130, "max", &[NUMERIC], NUMERIC, Kind::Max),
-    row(2122, "max", &[DATE], DATE, Kind::Max),
-    row(2126, "max", &[TIMESTAMP], TIMESTAMP, Kind::Max),
-    row(2127, "max", &[TIMESTAMPTZ], TIMESTAMPTZ, Kind::Max),
-    row(2129, "max", &[TEXT], TEXT, Kind::Max),
-    row(2244, "max", &[BPCHAR], BPCHAR, Kind::Max),
-    row(2051, "min", &[SqlType::TextArray], SqlType::TextArray, Kind::Min),
-    row(2050, "max", &[SqlType::TextArray], SqlType::TextArray, Kind::Max),
-    row(16_141, "min", &[SqlType::Int4Array], SqlType::Int4Array, Kind::Min),
-    row(16_171, "max", &[SqlType::Int4Array], SqlType::Int4Array, Kind::Max),
-    row(16_142, "min", &[SqlType::Int8Array], SqlType::Int8Array, Kind::Min),
-    row(16_172, "max", &[SqlType::Int8Array], SqlType::Int8Array, Kind::Max),
-    row(16_143, "min", &[SqlType::Int2Array], SqlType::Int2Array, Kind::Min),
-    row(16_173, "max", &[SqlType::Int2Array], SqlType::Int2Array, Kind::Max),
-    row(16_144, "min", &[SqlType::BoolArray], SqlType::BoolArray, Kind::Min),
-    row(16_174, "max", &[SqlType::BoolArray], SqlType::BoolArray, Kind::Max),
-    row(16_145, "min", &[SqlType::Float4Array], SqlType::Float4Array, Kind::Min),
-    row(16_175, "max", &[SqlType::Float4Array], SqlType::Float4Array, Kind::Max),
-    row(16_146, "min", &[SqlType::Float8Array], SqlType::Float8Array, Kind::Min),
-    row(16_176, "max", &[SqlType::Float8Array], SqlType::Float8Array, Kind::Max),
-    row(16_147, "min", &[SqlType::NumericArray], SqlType::NumericArray, Kind::Min),
-    row(16_177, "max", &[SqlType::NumericArray], SqlType::NumericArray, Kind::Max),
-    row(16_148, "min", &[SqlType::VarcharArray], SqlType::VarcharArray, Kind::Min),
-    row(16_178, "max", &[SqlType::VarcharArray], SqlType::VarcharArray, Kind::Max),
-    row(16_149, "min", &[SqlType::BpcharArray], SqlType::BpcharArray, Kind::Min),
-    row(16_179, "max", &[SqlType::BpcharArray], SqlType::BpcharArray, Kind::Max),
-    row(16_150, "min", &[SqlType::NameArray], SqlType::NameArray, Kind::Min),
-    row(16_180, "max", &[SqlType::NameArray], SqlType::NameArray, Kind::Max),
-    row(16_151, "min", &[SqlType::OidArray], SqlType::OidArray, Kind::Min),
-    row(16_181, "max", &[SqlType::OidArray], SqlType::OidArray, Kind::Max),
-    row(16_152, "min", &[SqlType::ByteaArray], SqlType::ByteaArray, Kind::Min),
-    row(16_182, "max", &[SqlType::ByteaArray], SqlType::ByteaArray, Kind::Max),
-    row(16_153, "min", &[SqlType::DateArray], SqlType::DateArray, Kind::Min),
-    row(16_183, "max", &[SqlType::DateArray], SqlType::DateArray, Kind::Max),
-    row(16_154, "min", &[SqlType::TimestampArray], SqlType::TimestampArray, Kind::Min),
-    row(16_184, "max", &[SqlType::TimestampArray], SqlType::TimestampArray, Kind::Max),
-    row(16_155, "min", &[SqlType::TimestampTzArray], SqlType::TimestampTzArray, Kind::Min),
-    row(16_185, "max", &[SqlType::TimestampTzArray], SqlType::TimestampTzArray, Kind::Max),
-    row(16_156, "min", &[SqlType::UuidArray], SqlType::UuidArray, Kind::Min),
-    row(16_186, "max", &[SqlType::UuidArray], SqlType::UuidArray, Kind::Max),
-    row(16_157, "min", &[SqlType::TimeArray], SqlType::TimeArray, Kind::Min),
-    row(16_187, "max", &[SqlType::TimeArray], SqlType::TimeArray, Kind::Max),
-    row(16_158, "min", &[SqlType::TimeTzArray], SqlType::TimeTzArray, Kind::Min),
-    row(16_188, "max", &[SqlType::TimeTzArray], SqlType::TimeTzArray, Kind::Max),
-    row(16_159, "min", &[SqlType::IntervalArray], SqlType::IntervalArray, Kind::Min),
-    row(16_189, "max", &[SqlType::IntervalArray], SqlType::IntervalArray, Kind::Max),
-    row(16_160, "min", &[SqlType::JsonbArray], SqlType::JsonbArray, Kind::Min),
-    row(16_190, "max", &[SqlType::JsonbArray], SqlType::JsonbArray, Kind::Max),
-    row(2517, "bool_and", &[BOOL], BOOL, Kind::BoolAnd),
-    row(2519, "every", &[BOOL], BOOL, Kind::BoolAnd),
-    row(2518, "bool_or", &[BOOL], BOOL, Kind::BoolOr),
-    row(2236, "bit_and", &[INT2], INT2, Kind::BitAnd),
-    row(2238, "bit_and", &[INT4], INT4, Kind::BitAnd),
-    row(2240, "bit_and", &[INT8], INT8, Kind::BitAnd),
-    row(2237, "bit_or", &[INT2], INT2, Kind::BitOr),
-    row(2239, "bit_or", &[INT4], INT4, Kind::BitOr),
-    row(2241, "bit_or", &[INT8], INT8, Kind::BitOr),
-    row(3538, "string_agg", &[TEXT, TEXT], TEXT, Kind::StringAgg),
-    row(3545, "string_agg", &[BYTEA, BYTEA], BYTEA, Kind::StringAgg),
-    row(2335, "array_agg", &[TEXT], SqlType::TextArray, Kind::ArrayAgg),
-    row(16_310, "array_agg", &[INT4], SqlType::Int4Array, Kind::ArrayAgg),
-    row(16_311, "array_agg", &[INT8], SqlType::Int8Array, Kind::ArrayAgg),
-    row(16_312, "array_agg", &[INT2], SqlType::Int2Array, Kind::ArrayAgg),
-    row(16_313, "array_agg", &[BOOL], SqlType::BoolArray, Kind::ArrayAgg),
-    row(16_314, "array_agg", &[FLOAT4], SqlType::Float4Array, Kind::ArrayAgg),
-    row(16_315, "array_agg", &[FLOAT8], SqlType::Float8Array, Kind::ArrayAgg),
-    row(16_316, "array_agg", &[NUMERIC], SqlType::NumericArray, Kind::ArrayAgg),
-    row(16_317, "array_agg", &[SqlType::Varchar], SqlType::VarcharArray, Kind::ArrayAgg),
-    row(16_318, "array_agg", &[BPCHAR], SqlType::BpcharArray, Kind::ArrayAgg),
-    row(16_319, "array_agg", &[SqlType::Name], SqlType::NameArray, Kind::ArrayAgg),
-    row(16_320, "array_agg", &[OID], SqlType::OidArray, Kind::ArrayAgg),
-    row(16_321, "array_agg", &[BYTEA], SqlType::ByteaArray, Kind::ArrayAgg),
-    row(16_322, "array_agg", &[DATE], SqlType::DateArray, Kind::ArrayAgg),
-    row(16_323, "array_agg", &[TIMESTAMP], SqlType::TimestampArray, Kind::ArrayAgg),
-    row(16_324, "array_agg", &[TIMESTAMPTZ], SqlType::TimestampTzArray, Kind::ArrayAgg),
-    row(16_325, "array_agg", &[SqlType::Uuid], SqlType::UuidArray, Kind::ArrayAgg),
-    row(16_326, "array_agg", &[TIME], SqlType::TimeArray, Kind::ArrayAgg),
-    row(16_327, "array_agg", &[TIMETZ], SqlType::TimeTzArray, Kind::ArrayAgg),
-    row(16_328, "array_agg", &[INTERVAL], SqlType::IntervalArray, Kind::ArrayAgg),
-    row(16_381, "array_agg", &[JSON], SqlType::JsonArray, Kind::ArrayAgg),
-    row(16_382, "array_agg", &[JSONB], SqlType::JsonbArray, Kind::ArrayAgg),
+    row(2803, "count", &[], INT8, AggKind::CountRows),
+    row(2147, "count", &[ANY], INT8, AggKind::CountValues),
+    row(2109, "sum", &[INT2], INT8, AggKind::SumInteger),
+    row(2108, "sum", &[INT4], INT8, AggKind::SumInteger),
+    row(2107, "sum", &[INT8], NUMERIC, AggKind::SumInteger),
+    row(2114, "sum", &[NUMERIC], NUMERIC, AggKind::SumNumeric),
+    row(2110, "sum", &[FLOAT4], FLOAT4, AggKind::SumFloat),
+    row(2111, "sum", &[FLOAT8], FLOAT8, AggKind::SumFloat),
+    row(2102, "avg", &[INT2], NUMERIC, AggKind::AverageInteger),
+    row(2101, "avg", &[INT4], NUMERIC, AggKind::AverageInteger),
+    row(2100, "avg", &[INT8], NUMERIC, AggKind::AverageInteger),
+    row(2103, "avg", &[NUMERIC], NUMERIC, AggKind::AverageNumeric),
+    row(2104, "avg", &[FLOAT4], FLOAT8, AggKind::AverageFloat),
+    row(2105, "avg", &[FLOAT8], FLOAT8, AggKind::AverageFloat),
+    row(2113, "sum", &[INTERVAL], INTERVAL, AggKind::SumInterval),
+    row(2106, "avg", &[INTERVAL], INTERVAL, AggKind::AverageInterval),
+    row(2139, "min", &[TIME], TIME, AggKind::Min),
+    row(2140, "min", &[TIMETZ], TIMETZ, AggKind::Min),
+    row(2144, "min", &[INTERVAL], INTERVAL, AggKind::Min),
+    row(2123, "max", &[TIME], TIME, AggKind::Max),
+    row(2124, "max", &[TIMETZ], TIMETZ, AggKind::Max),
+    row(2128, "max", &[INTERVAL], INTERVAL, AggKind::Max),
+    row(2133, "min", &[INT2], INT2, AggKind::Min),
+    row(2132, "min", &[INT4], INT4, AggKind::Min),
+    row(2131, "min", &[INT8], INT8, AggKind::Min),
+    row(2134, "min", &[OID], OID, AggKind::Min),
+    row(2135, "min", &[FLOAT4], FLOAT4, AggKind::Min),
+    row(2136, "min", &[FLOAT8], FLOAT8, AggKind::Min),
+    row(2146, "min", &[NUMERIC], NUMERIC, AggKind::Min),
+    row(2138, "min", &[DATE], DATE, AggKind::Min),
+    row(2142, "min", &[TIMESTAMP], TIMESTAMP, AggKind::Min),
+    row(2143, "min", &[TIMESTAMPTZ], TIMESTAMPTZ, AggKind::Min),
+    row(2145, "min", &[TEXT], TEXT, AggKind::Min),
+    row(2245, "min", &[BPCHAR], BPCHAR, AggKind::Min),
+    row(3565, "min", &[SqlType::Inet], SqlType::Inet, AggKind::Min),
+    row(3564, "max", &[SqlType::Inet], SqlType::Inet, AggKind::Max),
+    row(2117, "max", &[INT2], INT2, AggKind::Max),
+    row(2116, "max", &[INT4], INT4, AggKind::Max),
+    row(2115, "max", &[INT8], INT8, AggKind::Max),
+    row(2118, "max", &[OID], OID, AggKind::Max),
+    row(2119, "max", &[FLOAT4], FLOAT4, AggKind::Max),
+    row(2120, "max", &[FLOAT8], FLOAT8, AggKind::Max),
+    row(2130, "max", &[NUMERIC], NUMERIC, AggKind::Max),
+    row(2122, "max", &[DATE], DATE, AggKind::Max),
+    row(2126, "max", &[TIMESTAMP], TIMESTAMP, AggKind::Max),
+    row(2127, "max", &[TIMESTAMPTZ], TIMESTAMPTZ, AggKind::Max),
+    row(2129, "max", &[TEXT], TEXT, AggKind::Max),
+    row(2244, "max", &[BPCHAR], BPCHAR, AggKind::Max),
+    row(2051, "min", &[SqlType::TextArray], SqlType::TextArray, AggKind::Min),
+    row(2050, "max", &[SqlType::TextArray], SqlType::TextArray, AggKind::Max),
+    row(16_141, "min", &[SqlType::Int4Array], SqlType::Int4Array, AggKind::Min),
+    row(16_171, "max", &[SqlType::Int4Array], SqlType::Int4Array, AggKind::Max),
+    row(16_142, "min", &[SqlType::Int8Array], SqlType::Int8Array, AggKind::Min),
+    row(16_172, "max", &[SqlType::Int8Array], SqlType::Int8Array, AggKind::Max),
+    row(16_143, "min", &[SqlType::Int2Array], SqlType::Int2Array, AggKind::Min),
+    row(16_173, "max", &[SqlType::Int2Array], SqlType::Int2Array, AggKind::Max),
+    row(16_144, "min", &[SqlType::BoolArray], SqlType::BoolArray, AggKind::Min),
+    row(16_174, "max", &[SqlType::BoolArray], SqlType::BoolArray, AggKind::Max),
+    row(16_145, "min", &[SqlType::Float4Array], SqlType::Float4Array, AggKind::Min),
+    row(16_175, "max", &[SqlType::Float4Array], SqlType::Float4Array, AggKind::Max),
+    row(16_146, "min", &[SqlType::Float8Array], SqlType::Float8Array, AggKind::Min),
+    row(16_176, "max", &[SqlType::Float8Array], SqlType::Float8Array, AggKind::Max),
+    row(16_147, "min", &[SqlType::NumericArray], SqlType::NumericArray, AggKind::Min),
+    row(16_177, "max", &[SqlType::NumericArray], SqlType::NumericArray, AggKind::Max),
+    row(16_148, "min", &[SqlType::VarcharArray], SqlType::VarcharArray, AggKind::Min),
+    row(16_178, "max", &[SqlType::VarcharArray], SqlType::VarcharArray, AggKind::Max),
+    row(16_149, "min", &[SqlType::BpcharArray], SqlType::BpcharArray, AggKind::Min),
+    row(16_179, "max", &[SqlType::BpcharArray], SqlType::BpcharArray, AggKind::Max),
+    row(16_150, "min", &[SqlType::NameArray], SqlType::NameArray, AggKind::Min),
+    row(16_180, "max", &[SqlType::NameArray], SqlType::NameArray, AggKind::Max),
+    row(16_151, "min", &[SqlType::OidArray], SqlType::OidArray, AggKind::Min),
+    row(16_181, "max", &[SqlType::OidArray], SqlType::OidArray, AggKind::Max),
+    row(16_152, "min", &[SqlType::ByteaArray], SqlType::ByteaArray, AggKind::Min),
+    row(16_182, "max", &[SqlType::ByteaArray], SqlType::ByteaArray, AggKind::Max),
+    row(16_153, "min", &[SqlType::DateArray], SqlType::DateArray, AggKind::Min),
+    row(16_183, "max", &[SqlType::DateArray], SqlType::DateArray, AggKind::Max),
+    row(16_154, "min", &[SqlType::TimestampArray], SqlType::TimestampArray, AggKind::Min),
+    row(16_184, "max", &[SqlType::TimestampArray], SqlType::TimestampArray, AggKind::Max),
+    row(16_155, "min", &[SqlType::TimestampTzArray], SqlType::TimestampTzArray, AggKind::Min),
+    row(16_185, "max", &[SqlType::TimestampTzArray], SqlType::TimestampTzArray, AggKind::Max),
+    row(16_156, "min", &[SqlType::UuidArray], SqlType::UuidArray, AggKind::Min),
+    row(16_186, "max", &[SqlType::UuidArray], SqlType::UuidArray, AggKind::Max),
+    row(16_157, "min", &[SqlType::TimeArray], SqlType::TimeArray, AggKind::Min),
+    row(16_187, "max", &[SqlType::TimeArray], SqlType::TimeArray, AggKind::Max),
+    row(16_158, "min", &[SqlType::TimeTzArray], SqlType::TimeTzArray, AggKind::Min),
+    row(16_188, "max", &[SqlType::TimeTzArray], SqlType::TimeTzArray, AggKind::Max),
+    row(16_159, "min", &[SqlType::IntervalArray], SqlType::IntervalArray, AggKind::Min),
+    row(16_189, "max", &[SqlType::IntervalArray], SqlType::IntervalArray, AggKind::Max),
+    row(16_160, "min", &[SqlType::JsonbArray], SqlType::JsonbArray, AggKind::Min),
+    row(16_190, "max", &[SqlType::JsonbArray], SqlType::JsonbArray, AggKind::Max),
+    row(2517, "bool_and", &[BOOL], BOOL, AggKind::BoolAnd),
+    row(2519, "every", &[BOOL], BOOL, AggKind::BoolAnd),
+    row(2518, "bool_or", &[BOOL], BOOL, AggKind::BoolOr),
+    row(2236, "bit_and", &[INT2], INT2, AggKind::BitAnd),
+    row(2238, "bit_and", &[INT4], INT4, AggKind::BitAnd),
+    row(2240, "bit_and", &[INT8], INT8, AggKind::BitAnd),
+    row(2237, "bit_or", &[INT2], INT2, AggKind::BitOr),
+    row(2239, "bit_or", &[INT4], INT4, AggKind::BitOr),
+    row(2241, "bit_or", &[INT8], INT8, AggKind::BitOr),
+    row(3538, "string_agg", &[TEXT, TEXT], TEXT, AggKind::StringAgg),
+    row(3545, "string_agg", &[BYTEA, BYTEA], BYTEA, AggKind::StringAgg),
+    row(2335, "array_agg", &[TEXT], SqlType::TextArray, AggKind::ArrayAgg),
+    row(16_310, "array_agg", &[INT4], SqlType::Int4Array, AggKind::ArrayAgg),
+    row(16_311, "array_agg", &[INT8], SqlType::Int8Array, AggKind::ArrayAgg),
+    row(16_312, "array_agg", &[INT2], SqlType::Int2Array, AggKind::ArrayAgg),
+    row(16_313, "array_agg", &[BOOL], SqlType::BoolArray, AggKind::ArrayAgg),
+    row(16_314, "array_agg", &[FLOAT4], SqlType::Float4Array, AggKind::ArrayAgg),
+    row(16_315, "array_agg", &[FLOAT8], SqlType::Float8Array, AggKind::ArrayAgg),
+    row(16_316, "array_agg", &[NUMERIC], SqlType::NumericArray, AggKind::ArrayAgg),
+    row(16_317, "array_agg", &[SqlType::Varchar], SqlType::VarcharArray, AggKind::ArrayAgg),
+    row(16_318, "array_agg", &[BPCHAR], SqlType::BpcharArray, AggKind::ArrayAgg),
+    row(16_319, "array_agg", &[SqlType::Name], SqlType::NameArray, AggKind::ArrayAgg),
+    row(16_320, "array_agg", &[OID], SqlType::OidArray, AggKind::ArrayAgg),
+    row(16_321, "array_agg", &[BYTEA], SqlType::ByteaArray, AggKind::ArrayAgg),
+    row(16_322, "array_agg", &[DATE], SqlType::DateArray, AggKind::ArrayAgg),
+    row(16_323, "array_agg", &[TIMESTAMP], SqlType::TimestampArray, AggKind::ArrayAgg),
+    row(16_324, "array_agg", &[TIMESTAMPTZ], SqlType::TimestampTzArray, AggKind::ArrayAgg),
+    row(16_325, "array_agg", &[SqlType::Uuid], SqlType::UuidArray, AggKind::ArrayAgg),
+    row(16_326, "array_agg", &[TIME], SqlType::TimeArray, AggKind::ArrayAgg),
+    row(16_327, "array_agg", &[TIMETZ], SqlType::TimeTzArray, AggKind::ArrayAgg),
+    row(16_328, "array_agg", &[INTERVAL], SqlType::IntervalArray, AggKind::ArrayAgg),
+    row(16_381, "array_agg", &[JSON], SqlType::JsonArray, AggKind::ArrayAgg),
+    row(16_382, "array_agg", &[JSONB], SqlType::JsonbArray, AggKind::ArrayAgg),
     // Aggregating arrays adds one dimension.
-    row(16_400, "array_agg", &[SqlType::TextArray], SqlType::TextArray, Kind::ArrayAgg),
-    row(16_401, "array_agg", &[SqlType::Int4Array], SqlType::Int4Array, Kind::ArrayAgg),
-    row(16_402, "array_agg", &[SqlType::Int8Array], SqlType::Int8Array, Kind::ArrayAgg),
-    row(16_403, "array_agg", &[SqlType::Int2Array], SqlType::Int2Array, Kind::ArrayAgg),
-    row(16_404, "array_agg", &[SqlType::BoolArray], SqlType::BoolArray, Kind::ArrayAgg),
-    row(16_405, "array_agg", &[SqlType::Float4Array], SqlType::Float4Array, Kind::ArrayAgg),
-    row(16_406, "array_agg", &[SqlType::Float8Array], SqlType::Float8Array, Kind::ArrayAgg),
-    row(16_407, "array_agg", &[SqlType::NumericArray], SqlType::NumericArray, Kind::ArrayAgg),
-    row(16_408, "array_agg", &[SqlType::VarcharArray], SqlType::VarcharArray, Kind::ArrayAgg),
-    row(16_409, "array_agg", &[SqlType::BpcharArray], SqlType::BpcharArray, Kind::ArrayAgg),
-    row(16_410, "array_agg", &[SqlType::NameArray], SqlType::NameArray, Kind::ArrayAgg),
-    row(16_411, "array_agg", &[SqlType::OidArray], SqlType::OidArray, Kind::ArrayAgg),
-    row(16_412, "array_agg", &[SqlType::ByteaArray], SqlType::ByteaArray, Kind::ArrayAgg),
-    row(16_413, "array_agg", &[SqlType::DateArray], SqlType::DateArray, Kind::ArrayAgg),
-    row(16_414, "array_agg", &[SqlType::TimestampArray], SqlType::TimestampArray, Kind::ArrayAgg),
-    row(16_415, "array_agg", &[SqlType::TimestampTzArray], SqlType::TimestampTzArray, Kind::ArrayAgg),
-    row(16_416, "array_agg", &[SqlType::UuidArray], SqlType::UuidArray, Kind::ArrayAgg),
-    row(16_417, "array_agg", &[SqlType::TimeArray], SqlType::TimeArray, Kind::ArrayAgg),
-    row(16_418, "array_agg", &[SqlType::TimeTzArray], SqlType::TimeTzArray, Kind::ArrayAgg),
-    row(16_419, "array_agg", &[SqlType::IntervalArray], SqlType::IntervalArray, Kind::ArrayAgg),
-    row(16_420, "array_agg", &[SqlType::JsonArray], SqlType::JsonArray, Kind::ArrayAgg),
-    row(16_421, "array_agg", &[SqlType::JsonbArray], SqlType::JsonbArray, Kind::ArrayAgg),
-    row(2718, "var_pop", &[INT8], NUMERIC, Kind::Spread(Statistic::VarPop)),
-    row(2719, "var_pop", &[INT4], NUMERIC, Kind::Spread(Statistic::VarPop)),
-    row(2720, "var_pop", &[INT2], NUMERIC, Kind::Spread(Statistic::VarPop)),
-    row(2721, "var_pop", &[FLOAT4], FLOAT8, Kind::Spread(Statistic::VarPop)),
-    row(2722, "var_pop", &[FLOAT8], FLOAT8, Kind::Spread(Statistic::VarPop)),
-    row(2723, "var_pop", &[NUMERIC], NUMERIC, Kind::Spread(Statistic::VarPop)),
-    row(2641, "var_samp", &[INT8], NUMERIC, Kind::Spread(Statistic::VarSamp)),
-    row(2642, "var_samp", &[INT4], NUMERIC, Kind::Spread(Statistic::VarSamp)),
-    row(2643, "var_samp", &[INT2], NUMERIC, Kind::Spread(Statistic::VarSamp)),
-    row(2644, "var_samp", &[FLOAT4], FLOAT8, Kind::Spread(Statistic::VarSamp)),
-    row(2645, "var_samp", &[FLOAT8], FLOAT8, Kind::Spread(Statistic::VarSamp)),
-    row(2646, "var_samp", &[NUMERIC], NUMERIC, Kind::Spread(Statistic::VarSamp)),
-    row(2148, "variance", &[INT8], NUMERIC, Kind::Spread(Statistic::VarSamp)),
-    row(2149, "variance", &[INT4], NUMERIC, Kind::Spread(Statistic::VarSamp)),
-    row(2150, "variance", &[INT2], NUMERIC, Kind::Spread(Statistic::VarSamp)),
-    row(2151, "variance", &[FLOAT4], FLOAT8, Kind::Spread(Statistic::VarSamp)),
-    row(2152, "variance", &[FLOAT8], FLOAT8, Kind::Spread(Statistic::VarSamp)),
-    row(2153, "variance", &[NUMERIC], NUMERIC, Kind::Spread(Statistic::VarSamp)),
-    row(2724, "stddev_pop", &[INT8], NUMERIC, Kind::Spread(Statistic::StddevPop)),
-    row(2725, "stddev_pop", &[INT4], NUMERIC, Kind::Spread(Statistic::StddevPop)),
-    row(2726, "stddev_pop", &[INT2], NUMERIC, Kind::Spread(Statistic::StddevPop)),
-    row(2727, "stddev_pop", &[FLOAT4], FLOAT8, Kind::Spread(Statistic::StddevPop)),
-    row(2728, "stddev_pop", &[FLOAT8], FLOAT8, Kind::Spread(Statistic::StddevPop)),
-    row(2729, "stddev_pop", &[NUMERIC], NUMERIC, Kind::Spread(Statistic::StddevPop)),
-    row(2712, "stddev_samp", &[INT8], NUMERIC, Kind::Spread(Statistic::StddevSamp)),
-    row(2713, "stddev_samp", &[INT4], NUMERIC, Kind::Spread(Statistic::StddevSamp)),
-    row(2714, "stddev_samp", &[INT2], NUMERIC, Kind::Spread(Statistic::StddevSamp)),
-    row(2715, "stddev_samp", &[FLOAT4], FLOAT8, Kind::Spread(Statistic::StddevSamp)),
-    row(2716, "stddev_samp", &[FLOAT8], FLOAT8, Kind::Spread(Statistic::StddevSamp)),
-    row(2717, "stddev_samp", &[NUMERIC], NUMERIC, Kind::Spread(Statistic::StddevSamp)),
-    row(2154, "stddev", &[INT8], NUMERIC, Kind::Spread(Statistic::StddevSamp)),
-    row(2155, "stddev", &[INT4], NUMERIC, Kind::Spread(Statistic::StddevSamp)),
-    row(2156, "stddev", &[INT2], NUMERIC, Kind::Spread(Statistic::StddevSamp)),
-    row(2157, "stddev", &[FLOAT4], FLOAT8, Kind::Spread(Statistic::StddevSamp)),
-    row(2158, "stddev", &[FLOAT8], FLOAT8, Kind::Spread(Statistic::StddevSamp)),
-    row(2159, "stddev", &[NUMERIC], NUMERIC, Kind::Spread(Statistic::StddevSamp)),
-    row(2818, "regr_count", &[FLOAT8, FLOAT8], INT8, Kind::Spread(Statistic::RegrCount)),
-    row(2819, "regr_sxx", &[FLOAT8, FLOAT8], FLOAT8, Kind::Spread(Statistic::RegrSxx)),
-    row(2820, "regr_syy", &[FLOAT8, FLOAT8], FLOAT8, Kind::Spread(Statistic::RegrSyy)),
-    row(2821, "regr_sxy", &[FLOAT8, FLOAT8], FLOAT8, Kind::Spread(Statistic::RegrSxy)),
-    row(2822, "regr_avgx", &[FLOAT8, FLOAT8], FLOAT8, Kind::Spread(Statistic::RegrAvgx)),
-    row(2823, "regr_avgy", &[FLOAT8, FLOAT8], FLOAT8, Kind::Spread(Statistic::RegrAvgy)),
-    row(2824, "regr_r2", &[FLOAT8, FLOAT8], FLOAT8, Kind::Spread(Statistic::RegrR2)),
-    row(2825, "regr_slope", &[FLOAT8, FLOAT8], FLOAT8, Kind::Spread(Statistic::RegrSlope)),
-    row(2826, "regr_intercept", &[FLOAT8, FLOAT8], FLOAT8, Kind::Spread(Statistic::RegrIntercept)),
-    row(2827, "covar_pop", &[FLOAT8, FLOAT8], FLOAT8, Kind::Spread(Statistic::CovarPop)),
-    row(2828, "covar_samp", &[FLOAT8, FLOAT8], FLOAT8, Kind::Spread(Statistic::CovarSamp)),
-    row(2829, "corr", &[FLOAT8, FLOAT8], FLOAT8, Kind::Spread(Statistic::Corr)),
-    row(6164, "bit_xor", &[INT2], INT2, Kind::BitXor),
-    row(6165, "bit_xor", &[INT4], INT4, Kind::BitXor),
-    row(6166, "bit_xor", &[INT8], INT8, Kind::BitXor),
-    row(3974, "percentile_cont", &[FLOAT8, FLOAT8], FLOAT8, Kind::PercentileCont),
-    row(3976, "percentile_cont", &[FLOAT8, INTERVAL], INTERVAL, Kind::PercentileCont),
+    row(16_400, "array_agg", &[SqlType::TextArray], SqlType::TextArray, AggKind::ArrayAgg),
+    row(16_401, "array_agg", &[SqlType::Int4Array], SqlType::Int4Array, AggKind::ArrayAgg),
+    row(16_402, "array_agg", &[SqlType::Int8Array], SqlType::Int8Array, AggKind::ArrayAgg),
+    row(16_403, "array_agg", &[SqlType::Int2Array], SqlType::Int2Array, AggKind::ArrayAgg),
+    row(16_404, "array_agg", &[SqlType::BoolArray], SqlType::BoolArray, AggKind::ArrayAgg),
+    row(16_405, "array_agg", &[SqlType::Float4Array], SqlType::Float4Array, AggKind::ArrayAgg),
+    row(16_406, "array_agg", &[SqlType::Float8Array], SqlType::Float8Array, AggKind::ArrayAgg),
+    row(16_407, "array_agg", &[SqlType::NumericArray], SqlType::NumericArray, AggKind::ArrayAgg),
+    row(16_408, "array_agg", &[SqlType::VarcharArray], SqlType::VarcharArray, AggKind::ArrayAgg),
+    row(16_409, "array_agg", &[SqlType::BpcharArray], SqlType::BpcharArray, AggKind::ArrayAgg),
+    row(16_410, "array_agg", &[SqlType::NameArray], SqlType::NameArray, AggKind::ArrayAgg),
+    row(16_411, "array_agg", &[SqlType::OidArray], SqlType::OidArray, AggKind::ArrayAgg),
+    row(16_412, "array_agg", &[SqlType::ByteaArray], SqlType::ByteaArray, AggKind::ArrayAgg),
+    row(16_413, "array_agg", &[SqlType::DateArray], SqlType::DateArray, AggKind::ArrayAgg),
+    row(16_414, "array_agg", &[SqlType::TimestampArray], SqlType::TimestampArray, AggKind::ArrayAgg),
+    row(16_415, "array_agg", &[SqlType::TimestampTzArray], SqlType::TimestampTzArray, AggKind::ArrayAgg),
+    row(16_416, "array_agg", &[SqlType::UuidArray], SqlType::UuidArray, AggKind::ArrayAgg),
+    row(16_417, "array_agg", &[SqlType::TimeArray], SqlType::TimeArray, AggKind::ArrayAgg),
+    row(16_418, "array_agg", &[SqlType::TimeTzArray], SqlType::TimeTzArray, AggKind::ArrayAgg),
+    row(16_419, "array_agg", &[SqlType::IntervalArray], SqlType::IntervalArray, AggKind::ArrayAgg),
+    row(16_420, "array_agg", &[SqlType::JsonArray], SqlType::JsonArray, AggKind::ArrayAgg),
+    row(16_421, "array_agg", &[SqlType::JsonbArray], SqlType::JsonbArray, AggKind::ArrayAgg),
+    row(2718, "var_pop", &[INT8], NUMERIC, AggKind::Statistical(Statistic::VarPop)),
+    row(2719, "var_pop", &[INT4], NUMERIC, AggKind::Statistical(Statistic::VarPop)),
+    row(2720, "var_pop", &[INT2], NUMERIC, AggKind::Statistical(Statistic::VarPop)),
+    row(2721, "var_pop", &[FLOAT4], FLOAT8, AggKind::Statistical(Statistic::VarPop)),
+    row(2722, "var_pop", &[FLOAT8], FLOAT8, AggKind::Statistical(Statistic::VarPop)),
+    row(2723, "var_pop", &[NUMERIC], NUMERIC, AggKind::Statistical(Statistic::VarPop)),
+    row(2641, "var_samp", &[INT8], NUMERIC, AggKind::Statistical(Statistic::VarSamp)),
+    row(2642, "var_samp", &[INT4], NUMERIC, AggKind::Statistical(Statistic::VarSamp)),
+    row(2643, "var_samp", &[INT2], NUMERIC, AggKind::Statistical(Statistic::VarSamp)),
+    row(2644, "var_samp", &[FLOAT4], FLOAT8, AggKind::Statistical(Statistic::VarSamp)),
+    row(2645, "var_samp", &[FLOAT8], FLOAT8, AggKind::Statistical(Statistic::VarSamp)),
+    row(2646, "var_samp", &[NUMERIC], NUMERIC, AggKind::Statistical(Statistic::VarSamp)),
+    row(2148, "variance", &[INT8], NUMERIC, AggKind::Statistical(Statistic::VarSamp)),
+    row(2149, "variance", &[INT4], NUMERIC, AggKind::Statistical(Statistic::VarSamp)),
+    row(2150, "variance", &[INT2], NUMERIC, AggKind::Statistical(Statistic::VarSamp)),
+    row(2151, "variance", &[FLOAT4], FLOAT8, AggKind::Statistical(Statistic::VarSamp)),
+    row(2152, "variance", &[FLOAT8], FLOAT8, AggKind::Statistical(Statistic::VarSamp)),
+    row(2153, "variance", &[NUMERIC], NUMERIC, AggKind::Statistical(Statistic::VarSamp)),
+    row(2724, "stddev_pop", &[INT8], NUMERIC, AggKind::Statistical(Statistic::StddevPop)),
+    row(2725, "stddev_pop", &[INT4], NUMERIC, AggKind::Statistical(Statistic::StddevPop)),
+    row(2726, "stddev_pop", &[INT2], NUMERIC, AggKind::Statistical(Statistic::StddevPop)),
+    row(2727, "stddev_pop", &[FLOAT4], FLOAT8, AggKind::Statistical(Statistic::StddevPop)),
+    row(2728, "stddev_pop", &[FLOAT8], FLOAT8, AggKind::Statistical(Statistic::StddevPop)),
+    row(2729, "stddev_pop", &[NUMERIC], NUMERIC, AggKind::Statistical(Statistic::StddevPop)),
+    row(2712, "stddev_samp", &[INT8], NUMERIC, AggKind::Statistical(Statistic::StddevSamp)),
+    row(2713, "stddev_samp", &[INT4], NUMERIC, AggKind::Statistical(Statistic::StddevSamp)),
+    row(2714, "stddev_samp", &[INT2], NUMERIC, AggKind::Statistical(Statistic::StddevSamp)),
+    row(2715, "stddev_samp", &[FLOAT4], FLOAT8, AggKind::Statistical(Statistic::StddevSamp)),
+    row(2716, "stddev_samp", &[FLOAT8], FLOAT8, AggKind::Statistical(Statistic::StddevSamp)),
+    row(2717, "stddev_samp", &[NUMERIC], NUMERIC, AggKind::Statistical(Statistic::StddevSamp)),
+    row(2154, "stddev", &[INT8], NUMERIC, AggKind::Statistical(Statistic::StddevSamp)),
+    row(2155, "stddev", &[INT4], NUMERIC, AggKind::Statistical(Statistic::StddevSamp)),
+    row(2156, "stddev", &[INT2], NUMERIC, AggKind::Statistical(Statistic::StddevSamp)),
+    row(2157, "stddev", &[FLOAT4], FLOAT8, AggKind::Statistical(Statistic::StddevSamp)),
+    row(2158, "stddev", &[FLOAT8], FLOAT8, AggKind::Statistical(Statistic::StddevSamp)),
+    row(2159, "stddev", &[NUMERIC], NUMERIC, AggKind::Statistical(Statistic::StddevSamp)),
+    row(2818, "regr_count", &[FLOAT8, FLOAT8], INT8, AggKind::Statistical(Statistic::RegrCount)),
+    row(2819, "regr_sxx", &[FLOAT8, FLOAT8], FLOAT8, AggKind::Statistical(Statistic::RegrSxx)),
+    row(2820, "regr_syy", &[FLOAT8, FLOAT8], FLOAT8, AggKind::Statistical(Statistic::RegrSyy)),
+    row(2821, "regr_sxy", &[FLOAT8, FLOAT8], FLOAT8, AggKind::Statistical(Statistic::RegrSxy)),
+    row(2822, "regr_avgx", &[FLOAT8, FLOAT8], FLOAT8, AggKind::Statistical(Statistic::RegrAvgx)),
+    row(2823, "regr_avgy", &[FLOAT8, FLOAT8], FLOAT8, AggKind::Statistical(Statistic::RegrAvgy)),
+    row(2824, "regr_r2", &[FLOAT8, FLOAT8], FLOAT8, AggKind::Statistical(Statistic::RegrR2)),
+    row(2825, "regr_slope", &[FLOAT8, FLOAT8], FLOAT8, AggKind::Statistical(Statistic::RegrSlope)),
+    row(2826, "regr_intercept", &[FLOAT8, FLOAT8], FLOAT8, AggKind::Statistical(Statistic::RegrIntercept)),
+    row(2827, "covar_pop", &[FLOAT8, FLOAT8], FLOAT8, AggKind::Statistical(Statistic::CovarPop)),
+    row(2828, "covar_samp", &[FLOAT8, FLOAT8], FLOAT8, AggKind::Statistical(Statistic::CovarSamp)),
+    row(2829, "corr", &[FLOAT8, FLOAT8], FLOAT8, AggKind::Statistical(Statistic::Corr)),
+    row(6164, "bit_xor", &[INT2], INT2, AggKind::BitXor),
+    row(6165, "bit_xor", &[INT4], INT4, AggKind::BitXor),
+    row(6166, "bit_xor", &[INT8], INT8, AggKind::BitXor),
+    row(3974, "percentile_cont", &[FLOAT8, FLOAT8], FLOAT8, AggKind::PercentileCont),
+    row(3976, "percentile_cont", &[FLOAT8, INTERVAL], INTERVAL, AggKind::PercentileCont),
     // An array of fractions yields one result per fraction.
-    row(3980, "percentile_cont", &[FLOAT8S, FLOAT8], FLOAT8S, Kind::PercentileCont),
-    row(3982, "percentile_cont", &[FLOAT8S, INTERVAL], SqlType::IntervalArray, Kind::PercentileCont),
-    row(16_240, "percentile_disc", &[FLOAT8S, INT4], SqlType::Int4Array, Kind::PercentileDisc),
-    row(16_241, "percentile_disc", &[FLOAT8S, INT8], SqlType::Int8Array, Kind::PercentileDisc),
-    row(16_242, "percentile_disc", &[FLOAT8S, INT2], SqlType::Int2Array, Kind::PercentileDisc),
-    row(16_243, "percentile_disc", &[FLOAT8S, BOOL], SqlType::BoolArray, Kind::PercentileDisc),
-    row(16_244, "percentile_disc", &[FLOAT8S, FLOAT4], SqlType::Float4Array, Kind::PercentileDisc),
-    row(16_245, "percentile_disc", &[FLOAT8S, FLOAT8], FLOAT8S, Kind::PercentileDisc),
-    row(16_246, "percentile_disc", &[FLOAT8S, NUMERIC], SqlType::NumericArray, Kind::PercentileDisc),
-    row(16_247, "percentile_disc", &[FLOAT8S, TEXT], SqlType::TextArray, Kind::PercentileDisc),
-    row(16_248, "percentile_disc", &[FLOAT8S, BPCHAR], SqlType::BpcharArray, Kind::PercentileDisc),
-    row(16_249, "percentile_disc", &[FLOAT8S, DATE], SqlType::DateArray, Kind::PercentileDisc),
-    row(16_250, "percentile_disc", &[FLOAT8S, TIMESTAMP], SqlType::TimestampArray, Kind::PercentileDisc),
-    row(16_251, "percentile_disc", &[FLOAT8S, TIMESTAMPTZ], SqlType::TimestampTzArray, Kind::PercentileDisc),
-    row(16_252, "percentile_disc", &[FLOAT8S, TIME], SqlType::TimeArray, Kind::PercentileDisc),
-    row(16_253, "percentile_disc", &[FLOAT8S, INTERVAL], SqlType::IntervalArray, Kind::PercentileDisc),
-    row(16_254, "percentile_disc", &[FLOAT8S, SqlType::Uuid], SqlType::UuidArray, Kind::PercentileDisc),
-    row(16_100, "percentile_disc", &[FLOAT8, INT4], INT4, Kind::PercentileDisc),
-    row(16_101, "percentile_disc", &[FLOAT8, INT8], INT8, Kind::PercentileDisc),
-    row(16_102, "percentile_disc", &[FLOAT8, INT2], INT2, Kind::PercentileDisc),
-    row(16_103, "percentile_disc", &[FLOAT8, BOOL], BOOL, Kind::PercentileDisc),
-    row(16_104, "percentile_disc", &[FLOAT8, FLOAT4], FLOAT4, Kind::PercentileDisc),
-    row(16_105, "percentile_disc", &[FLOAT8, FLOAT8], FLOAT8, Kind::PercentileDisc),
-    row(16_106, "percentile_disc", &[FLOAT8, NUMERIC], NUMERIC, Kind::PercentileDisc),
-    row(16_107, "percentile_disc", &[FLOAT8, TEXT], TEXT, Kind::PercentileDisc),
-    row(16_108, "percentile_disc", &[FLOAT8, BPCHAR], BPCHAR, Kind::PercentileDisc),
-    row(16_109, "percentile_disc", &[FLOAT8, DATE], DATE, Kind::PercentileDisc),
-    row(16_110, "percentile_disc", &[FLOAT8, TIMESTAMP], TIMESTAMP, Kind::PercentileDisc),
-    row(16_111, "percentile_disc", &[FLOAT8, TIMESTAMPTZ], TIMESTAMPTZ, Kind::PercentileDisc),
-    row(16_112, "percentile_disc", &[FLOAT8, TIME], TIME, Kind::PercentileDisc),
-    row(16_113, "percentile_disc", &[FLOAT8, INTERVAL], INTERVAL, Kind::PercentileDisc),
-    row(16_114, "percentile_disc", &[FLOAT8, SqlType::Uuid], SqlType::Uuid, Kind::PercentileDisc),
-    row(16_120, "mode", &[INT4], INT4, Kind::Mode),
-    row(16_121, "mode", &[INT8], INT8, Kind::Mode),
-    row(16_122, "mode", &[INT2], INT2, Kind::Mode),
-    row(16_123, "mode", &[BOOL], BOOL, Kind::Mode),
-    row(16_124, "mode", &[FLOAT4], FLOAT4, Kind::Mode),
-    row(16_125, "mode", &[FLOAT8], FLOAT8, Kind::Mode),
-    row(16_126, "mode", &[NUMERIC], NUMERIC, Kind::Mode),
-    row(16_127, "mode", &[TEXT], TEXT, Kind::Mode),
-    row(16_128, "mode", &[BPCHAR], BPCHAR, Kind::Mode),
-    row(16_129, "mode", &[DATE], DATE, Kind::Mode),
-    row(16_130, "mode", &[TIMESTAMP], TIMESTAMP, Kind::Mode),
-    row(16_131, "mode", &[TIMESTAMPTZ], TIMESTAMPTZ, Kind::Mode),
-    row(16_132, "mode", &[TIME], TIME, Kind::Mode),
-    row(16_133, "mode", &[INTERVAL], INTERVAL, Kind::Mode),
-    row(16_134, "mode", &[SqlType::Uuid], SqlType::Uuid, Kind::Mode),
-    row(3175, "json_agg", &[ANY], JSON, Kind::JsonArray),
-    row(3267, "jsonb_agg", &[ANY], JSONB, Kind::JsonArray),
-    row(3197, "json_object_agg", &[ANY, ANY], JSON, Kind::JsonObject),
-    row(3270, "jsonb_object_agg", &[ANY, ANY], JSONB, Kind::JsonObject),
+    row(3980, "percentile_cont", &[FLOAT8S, FLOAT8], FLOAT8S, AggKind::PercentileCont),
+    row(3982, "percentile_cont", &[FLOAT8S, INTERVAL], SqlType::IntervalArray, AggKind::PercentileCont),
+    row(16_240, "percentile_disc", &[FLOAT8S, INT4], SqlType::Int4Array, AggKind::PercentileDisc),
+    row(16_241, "percentile_disc", &[FLOAT8S, INT8], SqlType::Int8Array, AggKind::PercentileDisc),
+    row(16_242, "percentile_disc", &[FLOAT8S, INT2], SqlType::Int2Array, AggKind::PercentileDisc),
+    row(16_243, "percentile_disc", &[FLOAT8S, BOOL], SqlType::BoolArray, AggKind::PercentileDisc),
+    row(16_244, "percentile_disc", &[FLOAT8S, FLOAT4], SqlType::Float4Array, AggKind::PercentileDisc),
+    row(16_245, "percentile_disc", &[FLOAT8S, FLOAT8], FLOAT8S, AggKind::PercentileDisc),
+    row(16_246, "percentile_disc", &[FLOAT8S, NUMERIC], SqlType::NumericArray, AggKind::PercentileDisc),
+    row(16_247, "percentile_disc", &[FLOAT8S, TEXT], SqlType::TextArray, AggKind::PercentileDisc),
+    row(16_248, "percentile_disc", &[FLOAT8S, BPCHAR], SqlType::BpcharArray, AggKind::PercentileDisc),
+    row(16_249, "percentile_disc", &[FLOAT8S, DATE], SqlType::DateArray, AggKind::PercentileDisc),
+    row(16_250, "percentile_disc", &[FLOAT8S, TIMESTAMP], SqlType::TimestampArray, AggKind::PercentileDisc),
+    row(16_251, "percentile_disc", &[FLOAT8S, TIMESTAMPTZ], SqlType::TimestampTzArray, AggKind::PercentileDisc),
+    row(16_252, "percentile_disc", &[FLOAT8S, TIME], SqlType::TimeArray, AggKind::PercentileDisc),
+    row(16_253, "percentile_disc", &[FLOAT8S, INTERVAL], SqlType::IntervalArray, AggKind::PercentileDisc),
+    row(16_254, "percentile_disc", &[FLOAT8S, SqlType::Uuid], SqlType::UuidArray, AggKind::PercentileDisc),
+    row(16_100, "percentile_disc", &[FLOAT8, INT4], INT4, AggKind::PercentileDisc),
+    row(16_101, "percentile_disc", &[FLOAT8, INT8], INT8, AggKind::PercentileDisc),
+    row(16_102, "percentile_disc", &[FLOAT8, INT2], INT2, AggKind::PercentileDisc),
+    row(16_103, "percentile_disc", &[FLOAT8, BOOL], BOOL, AggKind::PercentileDisc),
+    row(16_104, "percentile_disc", &[FLOAT8, FLOAT4], FLOAT4, AggKind::PercentileDisc),
+    row(16_105, "percentile_disc", &[FLOAT8, FLOAT8], FLOAT8, AggKind::PercentileDisc),
+    row(16_106, "percentile_disc", &[FLOAT8, NUMERIC], NUMERIC, AggKind::PercentileDisc),
+    row(16_107, "percentile_disc", &[FLOAT8, TEXT], TEXT, AggKind::PercentileDisc),
+    row(16_108, "percentile_disc", &[FLOAT8, BPCHAR], BPCHAR, AggKind::PercentileDisc),
+    row(16_109, "percentile_disc", &[FLOAT8, DATE], DATE, AggKind::PercentileDisc),
+    row(16_110, "percentile_disc", &[FLOAT8, TIMESTAMP], TIMESTAMP, AggKind::PercentileDisc),
+    row(16_111, "percentile_disc", &[FLOAT8, TIMESTAMPTZ], TIMESTAMPTZ, AggKind::PercentileDisc),
+    row(16_112, "percentile_disc", &[FLOAT8, TIME], TIME, AggKind::PercentileDisc),
+    row(16_113, "percentile_disc", &[FLOAT8, INTERVAL], INTERVAL, AggKind::PercentileDisc),
+    row(16_114, "percentile_disc", &[FLOAT8, SqlType::Uuid], SqlType::Uuid, AggKind::PercentileDisc),
+    row(16_120, "mode", &[INT4], INT4, AggKind::Mode),
+    row(16_121, "mode", &[INT8], INT8, AggKind::Mode),
+    row(16_122, "mode", &[INT2], INT2, AggKind::Mode),
+    row(16_123, "mode", &[BOOL], BOOL, AggKind::Mode),
+    row(16_124, "mode", &[FLOAT4], FLOAT4, AggKind::Mode),
+    row(16_125, "mode", &[FLOAT8], FLOAT8, AggKind::Mode),
+    row(16_126, "mode", &[NUMERIC], NUMERIC, AggKind::Mode),
+    row(16_127, "mode", &[TEXT], TEXT, AggKind::Mode),
+    row(16_128, "mode", &[BPCHAR], BPCHAR, AggKind::Mode),
+    row(16_129, "mode", &[DATE], DATE, AggKind::Mode),
+    row(16_130, "mode", &[TIMESTAMP], TIMESTAMP, AggKind::Mode),
+    row(16_131, "mode", &[TIMESTAMPTZ], TIMESTAMPTZ, AggKind::Mode),
+    row(16_132, "mode", &[TIME], TIME, AggKind::Mode),
+    row(16_133, "mode", &[INTERVAL], INTERVAL, AggKind::Mode),
+    row(16_134, "mode", &[SqlType::Uuid], SqlType::Uuid, AggKind::Mode),
+    row(3175, "json_agg", &[ANY], JSON, AggKind::JsonArray),
+    row(3267, "jsonb_agg", &[ANY], JSONB, AggKind::JsonArray),
+    row(3197, "json_object_agg", &[ANY, ANY], JSON, AggKind::JsonObject),
+    row(3270, "jsonb_object_agg", &[ANY, ANY], JSONB, AggKind::JsonObject),
 ];
 
 /// Returns whether any aggregate is called `name`, regardless of argument types.
@@ -387,50 +387,55 @@ pub fn by_oid(oid: u32) -> Option<&'static Aggregate> {
 pub fn resolve_aggregate(name: &str, args: &[SqlType]) -> SqlResult<&'static Aggregate> {
     if args.last() == Some(&SqlType::Unknown) {
         match name {
-            "json_agg" | "jsonb_agg" | "mode" | "percentile_disc" => return Err(untyped()),
+            "json_agg" | "jsonb_agg" | "mode" | "percentile_disc" => {
+                return Err(untyped_argument_error());
+            }
             "array_agg" => return Err(overload::ambiguous_function(name, args)),
             _ => {}
         }
     }
     let candidates = AGGREGATES.iter().filter(|a| a.name == name && a.args.len() == args.len());
     let with_types = candidates.map(|a| {
-        let wanted = a.args.iter().zip(args).map(|(w, given)| match (*w, *given) {
+        let expected_type = a.args.iter().zip(args).map(|(w, given)| match (*w, *given) {
             (ANY, SqlType::Unknown) => TEXT,
             (ANY, given) => given,
-            (wanted, _) => wanted,
+            (expected_type, _) => expected_type,
         });
-        (a, wanted.collect())
+        (a, expected_type.collect())
     });
-    match overload::choose(with_types.collect(), args, args) {
-        Choice::One(aggregate) => Ok(aggregate),
-        Choice::None => Err(overload::no_function(name, args)),
-        Choice::Many => Err(overload::ambiguous_function(name, args)),
+    match overload::choose_overload(with_types.collect(), args, args) {
+        OverloadChoice::One(aggregate) => Ok(aggregate),
+        OverloadChoice::None => Err(overload::no_function(name, args)),
+        OverloadChoice::Ambiguous => Err(overload::ambiguous_function(name, args)),
     }
 }
 
 impl Aggregate {
     /// Returns the type to which the argument at index `position` is coerced when its actual type
     /// is `given`.
-    pub fn argument_type(&self, at: usize, given: SqlType) -> SqlType {
-        match self.args.get(at) {
+    pub fn argument_type(&self, position: usize, given: SqlType) -> SqlType {
+        match self.args.get(position) {
             Some(&ANY) | None if given == SqlType::Unknown => TEXT,
             Some(&ANY) | None => given,
-            Some(wanted) => {
-                assert!(can_coerce(given, *wanted, CastContext::Implicit), "{self:?} of {given:?}");
-                *wanted
+            Some(expected_type) => {
+                assert!(
+                    can_coerce(given, *expected_type, CastContext::Implicit),
+                    "{self:?} of {given:?}"
+                );
+                *expected_type
             }
         }
     }
 
     /// Returns whether the result can depend on the order of the input rows.
     pub fn depends_on_order(&self) -> bool {
-        use Kind::{ArrayAgg, AverageFloat, JsonArray, JsonObject, StringAgg, SumFloat};
+        use AggKind::{ArrayAgg, AverageFloat, JsonArray, JsonObject, StringAgg, SumFloat};
         matches!(self.kind, SumFloat | AverageFloat | StringAgg | ArrayAgg | JsonArray | JsonObject)
     }
 
     /// Returns whether the aggregate accepts precomputed sums through [`Accumulator::add_sum`].
-    pub fn takes_sums(&self) -> bool {
-        use Kind::{
+    pub fn accepts_sums(&self) -> bool {
+        use AggKind::{
             AverageInteger, AverageNumeric, CountRows, CountValues, SumInteger, SumNumeric,
         };
         matches!(
@@ -442,33 +447,33 @@ impl Aggregate {
     /// Returns whether the aggregate only counts its input, so that [`Accumulator::add_sum`]
     /// ignores the sum.
     pub fn only_counts(&self) -> bool {
-        matches!(self.kind, Kind::CountRows | Kind::CountValues)
+        matches!(self.kind, AggKind::CountRows | AggKind::CountValues)
     }
 
     /// Returns whether this is `array_agg` over arrays, which builds an array with one more
     /// dimension.
     fn stacks_arrays(&self) -> bool {
         let takes_arrays = |ty: &SqlType| *ty != ANY && ty.element().is_some();
-        self.kind == Kind::ArrayAgg && self.args.first().is_some_and(takes_arrays)
+        self.kind == AggKind::ArrayAgg && self.args.first().is_some_and(takes_arrays)
     }
 
     /// Returns `Less` for `min`, `Greater` for `max`, and `None` for every other aggregate.
-    pub fn extreme(&self) -> Option<Ordering> {
+    pub fn min_max_ordering(&self) -> Option<Ordering> {
         match self.kind {
-            Kind::Min => Some(Ordering::Less),
-            Kind::Max => Some(Ordering::Greater),
+            AggKind::Min => Some(Ordering::Less),
+            AggKind::Max => Some(Ordering::Greater),
             _ => None,
         }
     }
 
     /// Returns whether the aggregate keeps a `float8` running sum. See [`Accumulator::float_sum`].
-    pub fn adds_floats(&self) -> bool {
-        matches!(self.kind, Kind::SumFloat | Kind::AverageFloat) && self.result == FLOAT8
+    pub fn has_float_sum(&self) -> bool {
+        matches!(self.kind, AggKind::SumFloat | AggKind::AverageFloat) && self.result == FLOAT8
     }
 
     /// Returns whether this is an ordered-set aggregate, which is called with `WITHIN GROUP`.
     pub fn is_ordered_set(&self) -> bool {
-        matches!(self.kind, Kind::PercentileCont | Kind::PercentileDisc | Kind::Mode)
+        matches!(self.kind, AggKind::PercentileCont | AggKind::PercentileDisc | AggKind::Mode)
     }
 
     /// Returns whether the aggregate computes with `numeric` rather than floating-point sums.
@@ -479,27 +484,27 @@ impl Aggregate {
     /// Returns the types of the partial state that [`Accumulator::state`] exports.
     pub fn state_types(&self) -> Vec<SqlType> {
         match self.kind {
-            Kind::CountRows | Kind::CountValues => vec![INT8],
-            Kind::SumInteger | Kind::SumNumeric => vec![NUMERIC],
-            Kind::SumFloat => vec![self.result],
-            Kind::AverageInteger | Kind::AverageNumeric => vec![NUMERIC, INT8],
-            Kind::AverageFloat => vec![FLOAT8, INT8],
-            Kind::AverageInterval => vec![INTERVAL, INT8],
-            Kind::SumInterval
-            | Kind::Min
-            | Kind::Max
-            | Kind::BoolAnd
-            | Kind::BoolOr
-            | Kind::BitAnd
-            | Kind::BitOr
-            | Kind::BitXor
-            | Kind::ArrayAgg => vec![self.result],
-            Kind::Spread(_) if self.is_exact() => vec![NUMERIC, NUMERIC, INT8],
-            Kind::Spread(_) => vec![FLOAT8; 6],
+            AggKind::CountRows | AggKind::CountValues => vec![INT8],
+            AggKind::SumInteger | AggKind::SumNumeric => vec![NUMERIC],
+            AggKind::SumFloat => vec![self.result],
+            AggKind::AverageInteger | AggKind::AverageNumeric => vec![NUMERIC, INT8],
+            AggKind::AverageFloat => vec![FLOAT8, INT8],
+            AggKind::AverageInterval => vec![INTERVAL, INT8],
+            AggKind::SumInterval
+            | AggKind::Min
+            | AggKind::Max
+            | AggKind::BoolAnd
+            | AggKind::BoolOr
+            | AggKind::BitAnd
+            | AggKind::BitOr
+            | AggKind::BitXor
+            | AggKind::ArrayAgg => vec![self.result],
+            AggKind::Statistical(_) if self.is_exact() => vec![NUMERIC, NUMERIC, INT8],
+            AggKind::Statistical(_) => vec![FLOAT8; 6],
             // Ordered-set aggregates have no partial state, because they need all rows in order.
-            Kind::PercentileCont | Kind::PercentileDisc | Kind::Mode => Vec::new(),
-            Kind::StringAgg => vec![self.result, self.result],
-            Kind::JsonArray | Kind::JsonObject => vec![TEXT],
+            AggKind::PercentileCont | AggKind::PercentileDisc | AggKind::Mode => Vec::new(),
+            AggKind::StringAgg => vec![self.result, self.result],
+            AggKind::JsonArray | AggKind::JsonObject => vec![TEXT],
         }
     }
 }
@@ -548,8 +553,11 @@ impl Accumulator {
 
     /// Returns the heap memory held by the accumulator, in bytes, excluding the struct itself.
     pub fn memory_bytes(&self) -> usize {
-        let beyond = |value: &Datum| value.memory_bytes() - size_of::<Datum>();
-        beyond(&self.value) + beyond(&self.delimiter) + self.joined.len() + self.elements_bytes
+        let heap_bytes = |value: &Datum| value.memory_bytes() - size_of::<Datum>();
+        heap_bytes(&self.value)
+            + heap_bytes(&self.delimiter)
+            + self.joined.len()
+            + self.elements_bytes
     }
 
     /// Accumulates one row. `args` must already have the aggregate's argument types.
@@ -562,10 +570,10 @@ impl Accumulator {
             return Ok(());
         };
         match kind {
-            Kind::ArrayAgg if self.aggregate.stacks_arrays() => return self.add_array(value),
-            Kind::ArrayAgg => return self.add_elements(std::slice::from_ref(value)),
-            Kind::JsonArray | Kind::JsonObject => return self.add_json(args.last()),
-            Kind::PercentileCont | Kind::PercentileDisc | Kind::Mode => {
+            AggKind::ArrayAgg if self.aggregate.stacks_arrays() => return self.add_array(value),
+            AggKind::ArrayAgg => return self.add_elements(std::slice::from_ref(value)),
+            AggKind::JsonArray | AggKind::JsonObject => return self.add_json(args.last()),
+            AggKind::PercentileCont | AggKind::PercentileDisc | AggKind::Mode => {
                 return match args.last() {
                     Some(sorted) if !sorted.is_null() => {
                         self.delimiter = value.clone();
@@ -574,19 +582,19 @@ impl Accumulator {
                     _ => Ok(()),
                 };
             }
-            Kind::Spread(_) if args.iter().any(Datum::is_null) => return Ok(()),
+            AggKind::Statistical(_) if args.iter().any(Datum::is_null) => return Ok(()),
             _ => {}
         }
         if value.is_null() {
             return Ok(());
         }
         match kind {
-            Kind::CountRows | Kind::CountValues => {}
-            Kind::SumInteger | Kind::AverageInteger => {
+            AggKind::CountRows | AggKind::CountValues => {}
+            AggKind::SumInteger | AggKind::AverageInteger => {
                 self.integers += i128::from(self.integer(value)?);
             }
-            Kind::StringAgg => self.add_string(value, args.get(1).unwrap_or(&Datum::Null))?,
-            Kind::Spread(_) => self.add_to_spread(value, args.get(1))?,
+            AggKind::StringAgg => self.add_string(value, args.get(1).unwrap_or(&Datum::Null))?,
+            AggKind::Statistical(_) => self.add_to_statistic(value, args.get(1))?,
             _ => self.combine(value)?,
         }
         self.count += 1;
@@ -600,8 +608,8 @@ impl Accumulator {
     /// The same as [`Accumulator::add`].
     pub fn add_sum(&mut self, digits: i128, scale: u16, count: i64) -> SqlResult<()> {
         match self.aggregate.kind {
-            Kind::CountRows | Kind::CountValues => {}
-            Kind::SumInteger | Kind::AverageInteger => self.integers += digits,
+            AggKind::CountRows | AggKind::CountValues => {}
+            AggKind::SumInteger | AggKind::AverageInteger => self.integers += digits,
             _ if count == 0 => {}
             _ => self.combine(&Datum::Numeric(Numeric::from_digits(digits, scale)))?,
         }
@@ -620,7 +628,7 @@ impl Accumulator {
 
     /// Replaces the running floating-point sum with `sum`, which includes `added` more values.
     pub fn set_float_sum(&mut self, sum: f64, added: i64) {
-        assert!(self.aggregate.adds_floats(), "{:?} has no floating-point sum", self.aggregate);
+        assert!(self.aggregate.has_float_sum(), "{:?} has no floating-point sum", self.aggregate);
         self.value = Datum::Float8(sum);
         self.count += added;
     }
@@ -632,14 +640,20 @@ impl Accumulator {
     pub fn remove(&mut self, args: &[Datum]) -> SqlResult<bool> {
         let is_null = args.first().is_some_and(Datum::is_null);
         match (self.aggregate.kind, args.first()) {
-            (Kind::ArrayAgg | Kind::JsonArray | Kind::JsonObject | Kind::Spread(_), _) => {
+            (
+                AggKind::ArrayAgg
+                | AggKind::JsonArray
+                | AggKind::JsonObject
+                | AggKind::Statistical(_),
+                _,
+            ) => {
                 return Ok(false);
             }
-            (Kind::CountRows | Kind::CountValues, _) => {}
-            (Kind::SumInteger | Kind::AverageInteger, Some(value)) if !is_null => {
+            (AggKind::CountRows | AggKind::CountValues, _) => {}
+            (AggKind::SumInteger | AggKind::AverageInteger, Some(value)) if !is_null => {
                 self.integers -= i128::from(self.integer(value)?);
             }
-            (Kind::SumNumeric | Kind::AverageNumeric, Some(Datum::Numeric(value))) => {
+            (AggKind::SumNumeric | AggKind::AverageNumeric, Some(Datum::Numeric(value))) => {
                 match &self.value {
                     Datum::Numeric(sum) if sum.is_finite() => {
                         self.value = Datum::Numeric(sum.subtract(value)?);
@@ -661,23 +675,23 @@ impl Accumulator {
             _ => Datum::Numeric(Numeric::from_i128(self.integers)),
         };
         Ok(match self.aggregate.kind {
-            Kind::CountRows | Kind::CountValues => vec![Datum::Int8(self.count)],
-            Kind::SumInteger => vec![integers()],
-            Kind::AverageInteger => vec![integers(), Datum::Int8(self.count)],
-            Kind::AverageNumeric | Kind::AverageFloat | Kind::AverageInterval => {
+            AggKind::CountRows | AggKind::CountValues => vec![Datum::Int8(self.count)],
+            AggKind::SumInteger => vec![integers()],
+            AggKind::AverageInteger => vec![integers(), Datum::Int8(self.count)],
+            AggKind::AverageNumeric | AggKind::AverageFloat | AggKind::AverageInterval => {
                 vec![self.value, Datum::Int8(self.count)]
             }
-            Kind::StringAgg => {
+            AggKind::StringAgg => {
                 let delimiter = self.delimiter.clone();
                 vec![self.joined()?, delimiter]
             }
-            Kind::JsonArray | Kind::JsonObject => vec![self.joined()?],
-            Kind::Spread(_) if self.aggregate.is_exact() => {
+            AggKind::JsonArray | AggKind::JsonObject => vec![self.joined()?],
+            AggKind::Statistical(_) if self.aggregate.is_exact() => {
                 vec![self.value, self.squares, Datum::Int8(self.count)]
             }
-            Kind::Spread(_) => self.moments.unwrap_or_default().state(),
-            Kind::ArrayAgg if self.elements.is_empty() => vec![Datum::Null],
-            Kind::ArrayAgg => vec![self.collected()?],
+            AggKind::Statistical(_) => self.moments.unwrap_or_default().state(),
+            AggKind::ArrayAgg if self.elements.is_empty() => vec![Datum::Null],
+            AggKind::ArrayAgg => vec![self.finish_array()?],
             _ => vec![self.value],
         })
     }
@@ -689,7 +703,7 @@ impl Accumulator {
             return Err(SqlError::internal("partial aggregate state is empty"));
         };
         let kind = self.aggregate.kind;
-        if let (Kind::CountRows | Kind::CountValues, Datum::Int8(count)) = (kind, first) {
+        if let (AggKind::CountRows | AggKind::CountValues, Datum::Int8(count)) = (kind, first) {
             self.count += count;
             return Ok(());
         }
@@ -697,15 +711,15 @@ impl Accumulator {
             return Ok(());
         }
         match (kind, first) {
-            (Kind::Spread(_), Datum::Numeric(sum)) => {
+            (AggKind::Statistical(_), Datum::Numeric(sum)) => {
                 let [_, Datum::Numeric(squares), Datum::Int8(count)] = state else {
-                    return Err(self.broken(first));
+                    return Err(self.unexpected_value(first));
                 };
                 self.add_squares(sum.clone(), squares.clone())?;
                 self.count += count;
                 return Ok(());
             }
-            (Kind::Spread(_), Datum::Float8(count)) => {
+            (AggKind::Statistical(_), Datum::Float8(count)) => {
                 let moments = self.moments.get_or_insert_default();
                 moments
                     .merge(state)
@@ -713,18 +727,18 @@ impl Accumulator {
                 self.count += *count as i64;
                 return Ok(());
             }
-            (Kind::SumInteger | Kind::AverageInteger, Datum::Numeric(sum)) => {
-                self.integers += sum.to_i128().ok_or_else(|| self.broken(first))?;
+            (AggKind::SumInteger | AggKind::AverageInteger, Datum::Numeric(sum)) => {
+                self.integers += sum.to_i128().ok_or_else(|| self.unexpected_value(first))?;
             }
-            (Kind::StringAgg, value) => {
+            (AggKind::StringAgg, value) => {
                 let delimiter = second.cloned().unwrap_or(Datum::Null);
                 self.add_string(value, &delimiter)?;
             }
-            (Kind::ArrayAgg, Datum::Array(array)) if self.aggregate.stacks_arrays() => {
-                array.parts().try_for_each(|part| self.add_array(&Datum::Array(part)))?;
+            (AggKind::ArrayAgg, Datum::Array(array)) if self.aggregate.stacks_arrays() => {
+                array.subarrays().try_for_each(|part| self.add_array(&Datum::Array(part)))?;
             }
-            (Kind::ArrayAgg, Datum::Array(elements)) => self.add_elements(elements)?,
-            (Kind::JsonArray | Kind::JsonObject, value) => return self.add_json(Some(value)),
+            (AggKind::ArrayAgg, Datum::Array(elements)) => self.add_elements(elements)?,
+            (AggKind::JsonArray | AggKind::JsonObject, value) => return self.add_json(Some(value)),
             (_, value) => self.combine(value)?,
         }
         self.count += match second {
@@ -739,68 +753,69 @@ impl Accumulator {
     /// Errors: 22003 if a sum overflows the result type.
     pub fn finish(self) -> SqlResult<Datum> {
         let kind = self.aggregate.kind;
-        if matches!(kind, Kind::CountRows | Kind::CountValues) {
+        if matches!(kind, AggKind::CountRows | AggKind::CountValues) {
             return Ok(Datum::Int8(self.count));
         }
-        if kind == Kind::Spread(Statistic::RegrCount) {
+        if kind == AggKind::Statistical(Statistic::RegrCount) {
             return Ok(Datum::Int8(self.count));
         }
         if self.count == 0 {
             return Ok(Datum::Null);
         }
         match kind {
-            Kind::SumInteger if self.aggregate.result == INT8 => match i64::try_from(self.integers)
-            {
-                Ok(sum) => Ok(Datum::Int8(sum)),
-                Err(_) => Err(numeric::out_of_range("bigint")),
-            },
-            Kind::SumInteger => Ok(Datum::Numeric(Numeric::from_i128(self.integers))),
-            Kind::AverageInteger => {
+            AggKind::SumInteger if self.aggregate.result == INT8 => {
+                match i64::try_from(self.integers) {
+                    Ok(sum) => Ok(Datum::Int8(sum)),
+                    Err(_) => Err(numeric::out_of_range("bigint")),
+                }
+            }
+            AggKind::SumInteger => Ok(Datum::Numeric(Numeric::from_i128(self.integers))),
+            AggKind::AverageInteger => {
                 let sum = Numeric::from_i128(self.integers);
                 sum.divide(&Numeric::from(self.count)).map(Datum::Numeric)
             }
-            Kind::AverageNumeric => match &self.value {
+            AggKind::AverageNumeric => match &self.value {
                 Datum::Numeric(sum) => sum.divide(&Numeric::from(self.count)).map(Datum::Numeric),
-                other => Err(self.broken(other)),
+                other => Err(self.unexpected_value(other)),
             },
             // Adding 0 turns -0 into 0, because PostgreSQL starts this sum at 0.
-            Kind::AverageFloat => match &self.value {
+            AggKind::AverageFloat => match &self.value {
                 Datum::Float8(sum) => Ok(Datum::Float8((sum + 0.0) / self.count as f64)),
-                other => Err(self.broken(other)),
+                other => Err(self.unexpected_value(other)),
             },
-            Kind::AverageInterval => match &self.value {
+            AggKind::AverageInterval => match &self.value {
                 Datum::Interval(sum) => sum.divide(self.count as f64).map(Datum::Interval),
-                other => Err(self.broken(other)),
+                other => Err(self.unexpected_value(other)),
             },
-            Kind::ArrayAgg => self.collected(),
-            Kind::Spread(statistic) => match (&self.value, &self.squares, &self.moments) {
+            AggKind::ArrayAgg => self.finish_array(),
+            AggKind::Statistical(statistic) => match (&self.value, &self.squares, &self.moments) {
                 (Datum::Numeric(sum), Datum::Numeric(squares), _) => {
-                    statistics::numeric_spread(statistic, self.count, sum, squares)
+                    statistics::numeric_variance(statistic, self.count, sum, squares)
                 }
                 (_, _, Some(moments)) => Ok(moments.finish(statistic)),
-                (other, ..) => Err(self.broken(other)),
+                (other, ..) => Err(self.unexpected_value(other)),
             },
-            Kind::PercentileCont | Kind::PercentileDisc => {
+            AggKind::PercentileCont | AggKind::PercentileDisc => {
                 let percentile = match kind {
-                    Kind::PercentileCont => statistics::continuous_percentile,
+                    AggKind::PercentileCont => statistics::continuous_percentile,
                     _ => statistics::discrete_percentile,
                 };
                 match &self.delimiter {
-                    Datum::Array(shares) => {
-                        let of = |share: &Datum| percentile(share, &self.elements);
-                        shares.map(of).map(Datum::Array)
+                    Datum::Array(fractions) => {
+                        let percentile_at = |fraction: &Datum| percentile(fraction, &self.elements);
+                        fractions.map(percentile_at).map(Datum::Array)
                     }
-                    share => percentile(share, &self.elements),
+                    fraction => percentile(fraction, &self.elements),
                 }
             }
-            Kind::Mode => Ok(statistics::mode(self.aggregate.result, &self.elements)),
-            Kind::StringAgg => self.joined(),
-            Kind::JsonArray | Kind::JsonObject => self.finish_json(),
+            AggKind::Mode => Ok(statistics::mode(self.aggregate.result, &self.elements)),
+            AggKind::StringAgg => self.joined(),
+            AggKind::JsonArray | AggKind::JsonObject => self.finish_json(),
             _ => Ok(self.value),
         }
     }
 
-    fn broken(&self, value: &Datum) -> SqlError {
+    fn unexpected_value(&self, value: &Datum) -> SqlError {
         SqlError::internal(format!("{:?} got {value:?}", self.aggregate))
     }
 
@@ -809,13 +824,13 @@ impl Accumulator {
             Datum::Int2(v) => Ok(i64::from(*v)),
             Datum::Int4(v) => Ok(i64::from(*v)),
             Datum::Int8(v) => Ok(*v),
-            other => Err(self.broken(other)),
+            other => Err(self.unexpected_value(other)),
         }
     }
 
     /// Accumulates one row of a statistical aggregate. With two arguments, `value` is Y and
     /// `second` is X.
-    fn add_to_spread(&mut self, value: &Datum, second: Option<&Datum>) -> SqlResult<()> {
+    fn add_to_statistic(&mut self, value: &Datum, second: Option<&Datum>) -> SqlResult<()> {
         let float = |value: &Datum| match value {
             Datum::Float4(value) => Some(f64::from(*value)),
             Datum::Float8(value) => Some(*value),
@@ -823,7 +838,7 @@ impl Accumulator {
         };
         match (float(value), second.map(float)) {
             // `regr_count` needs only the row count, and the real values could overflow the sums.
-            _ if self.aggregate.kind == Kind::Spread(Statistic::RegrCount) => {
+            _ if self.aggregate.kind == AggKind::Statistical(Statistic::RegrCount) => {
                 self.moments.get_or_insert_default().add(0.0, 0.0)
             }
             (Some(value), None) => self.moments.get_or_insert_default().add(value, 0.0),
@@ -852,7 +867,7 @@ impl Accumulator {
     fn combine(&mut self, value: &Datum) -> SqlResult<()> {
         // A floating-point average is summed in double precision, even for `float4` input.
         let value = match (self.aggregate.kind, value) {
-            (Kind::AverageFloat, Datum::Float4(v)) => Datum::Float8(f64::from(*v)),
+            (AggKind::AverageFloat, Datum::Float4(v)) => Datum::Float8(f64::from(*v)),
             (_, value) => value.clone(),
         };
         if self.value.is_null() {
@@ -861,43 +876,47 @@ impl Accumulator {
         }
         let ty = self.aggregate.result;
         let joined = match (self.aggregate.kind, &self.value, &value) {
-            (Kind::SumNumeric | Kind::AverageNumeric, Datum::Numeric(a), Datum::Numeric(b)) => {
-                Datum::Numeric(a.add(b)?)
-            }
-            (Kind::SumFloat, Datum::Float4(a), Datum::Float4(b)) => {
+            (
+                AggKind::SumNumeric | AggKind::AverageNumeric,
+                Datum::Numeric(a),
+                Datum::Numeric(b),
+            ) => Datum::Numeric(a.add(b)?),
+            (AggKind::SumFloat, Datum::Float4(a), Datum::Float4(b)) => {
                 let sum = a + b;
                 check_sum(sum.is_infinite(), a.is_infinite() || b.is_infinite())?;
                 Datum::Float4(sum)
             }
-            (Kind::SumFloat | Kind::AverageFloat, Datum::Float8(a), Datum::Float8(b)) => {
+            (AggKind::SumFloat | AggKind::AverageFloat, Datum::Float8(a), Datum::Float8(b)) => {
                 let sum = a + b;
                 check_sum(sum.is_infinite(), a.is_infinite() || b.is_infinite())?;
                 Datum::Float8(sum)
             }
-            (Kind::SumInterval | Kind::AverageInterval, Datum::Interval(a), Datum::Interval(b)) => {
-                Datum::Interval(a.plus(*b)?)
-            }
-            (Kind::Min, a, b) if compare::compare(ty, b, a).is_lt() => value,
-            (Kind::Max, a, b) if compare::compare(ty, b, a).is_gt() => value,
+            (
+                AggKind::SumInterval | AggKind::AverageInterval,
+                Datum::Interval(a),
+                Datum::Interval(b),
+            ) => Datum::Interval(a.plus(*b)?),
+            (AggKind::Min, a, b) if compare::compare(ty, b, a).is_lt() => value,
+            (AggKind::Max, a, b) if compare::compare(ty, b, a).is_gt() => value,
             // Among equal values the last one wins, which is visible for `1.5` and `1.50`.
-            (Kind::Min | Kind::Max, a, b)
+            (AggKind::Min | AggKind::Max, a, b)
                 if ty != SqlType::Bpchar && compare::compare(ty, b, a).is_eq() =>
             {
                 value
             }
-            (Kind::Min | Kind::Max, ..) => return Ok(()),
-            (Kind::BoolAnd, Datum::Bool(a), Datum::Bool(b)) => Datum::Bool(*a && *b),
-            (Kind::BoolOr, Datum::Bool(a), Datum::Bool(b)) => Datum::Bool(*a || *b),
-            (Kind::BitAnd, Datum::Int2(a), Datum::Int2(b)) => Datum::Int2(a & b),
-            (Kind::BitAnd, Datum::Int4(a), Datum::Int4(b)) => Datum::Int4(a & b),
-            (Kind::BitAnd, Datum::Int8(a), Datum::Int8(b)) => Datum::Int8(a & b),
-            (Kind::BitOr, Datum::Int2(a), Datum::Int2(b)) => Datum::Int2(a | b),
-            (Kind::BitOr, Datum::Int4(a), Datum::Int4(b)) => Datum::Int4(a | b),
-            (Kind::BitOr, Datum::Int8(a), Datum::Int8(b)) => Datum::Int8(a | b),
-            (Kind::BitXor, Datum::Int2(a), Datum::Int2(b)) => Datum::Int2(a ^ b),
-            (Kind::BitXor, Datum::Int4(a), Datum::Int4(b)) => Datum::Int4(a ^ b),
-            (Kind::BitXor, Datum::Int8(a), Datum::Int8(b)) => Datum::Int8(a ^ b),
-            (_, _, other) => return Err(self.broken(other)),
+            (AggKind::Min | AggKind::Max, ..) => return Ok(()),
+            (AggKind::BoolAnd, Datum::Bool(a), Datum::Bool(b)) => Datum::Bool(*a && *b),
+            (AggKind::BoolOr, Datum::Bool(a), Datum::Bool(b)) => Datum::Bool(*a || *b),
+            (AggKind::BitAnd, Datum::Int2(a), Datum::Int2(b)) => Datum::Int2(a & b),
+            (AggKind::BitAnd, Datum::Int4(a), Datum::Int4(b)) => Datum::Int4(a & b),
+            (AggKind::BitAnd, Datum::Int8(a), Datum::Int8(b)) => Datum::Int8(a & b),
+            (AggKind::BitOr, Datum::Int2(a), Datum::Int2(b)) => Datum::Int2(a | b),
+            (AggKind::BitOr, Datum::Int4(a), Datum::Int4(b)) => Datum::Int4(a | b),
+            (AggKind::BitOr, Datum::Int8(a), Datum::Int8(b)) => Datum::Int8(a | b),
+            (AggKind::BitXor, Datum::Int2(a), Datum::Int2(b)) => Datum::Int2(a ^ b),
+            (AggKind::BitXor, Datum::Int4(a), Datum::Int4(b)) => Datum::Int4(a ^ b),
+            (AggKind::BitXor, Datum::Int8(a), Datum::Int8(b)) => Datum::Int8(a ^ b),
+            (_, _, other) => return Err(self.unexpected_value(other)),
         };
         self.value = joined;
         Ok(())
@@ -909,13 +928,13 @@ impl Accumulator {
             Datum::Text(text) => Ok(text.as_bytes().to_vec()),
             Datum::Bytea(bytes) => Ok(bytes.to_vec()),
             Datum::Null => Ok(Vec::new()),
-            other => Err(self.broken(other)),
+            other => Err(self.unexpected_value(other)),
         };
-        let (value, between) = (bytes(value)?, bytes(delimiter)?);
+        let (value, separator) = (bytes(value)?, bytes(delimiter)?);
         if self.count == 0 {
             self.delimiter = delimiter.clone();
         } else {
-            self.joined.extend(between);
+            self.joined.extend(separator);
         }
         self.joined.extend(value);
         check_size(self.joined.len())
@@ -937,7 +956,7 @@ impl Accumulator {
     /// Appends already rendered elements of a JSON array, or fields of a JSON object.
     fn add_json(&mut self, parts: Option<&Datum>) -> SqlResult<()> {
         let Some(Datum::Text(parts)) = parts else {
-            return Err(self.broken(parts.unwrap_or(&Datum::Null)));
+            return Err(self.unexpected_value(parts.unwrap_or(&Datum::Null)));
         };
         if self.count > 0 {
             self.joined.extend(b", ");
@@ -952,7 +971,7 @@ impl Accumulator {
         let Datum::Text(parts) = self.joined()? else { return Ok(Datum::Null) };
         let whole = match aggregate.kind {
             // The first element must not start on a new line.
-            Kind::JsonArray => format!("[{}]", parts.trim_start()),
+            AggKind::JsonArray => format!("[{}]", parts.trim_start()),
             _ => format!("{{ {parts} }}"),
         };
         let whole = if aggregate.result == JSONB { json::canonical(&whole)? } else { whole };
@@ -962,22 +981,22 @@ impl Accumulator {
     /// Adds one input array to `array_agg` over arrays. Fails if it is NULL, empty, or has other
     /// dimensions than the first.
     fn add_array(&mut self, value: &Datum) -> SqlResult<()> {
-        let refused = |state, message: &str| Err(SqlError::new(state, message));
+        let error = |state, message: &str| Err(SqlError::new(state, message));
         let Datum::Array(array) = value else {
-            return refused(SqlState::NullValueNotAllowed, "cannot accumulate null arrays");
+            return error(SqlState::NullValueNotAllowed, "cannot accumulate null arrays");
         };
         let subscript_error = SqlState::ArraySubscriptError;
         match self.elements.first() {
-            _ if array.is_empty() => refused(subscript_error, "cannot accumulate empty arrays"),
+            _ if array.is_empty() => error(subscript_error, "cannot accumulate empty arrays"),
             Some(Datum::Array(first)) if first.lengths() != array.lengths() => {
-                refused(subscript_error, "cannot accumulate arrays of different dimensionality")
+                error(subscript_error, "cannot accumulate arrays of different dimensionality")
             }
             _ => self.add_elements(std::slice::from_ref(value)),
         }
     }
 
     /// Returns the result of `array_agg`.
-    fn collected(self) -> SqlResult<Datum> {
+    fn finish_array(self) -> SqlResult<Datum> {
         if !self.aggregate.stacks_arrays() {
             return Ok(Datum::Array(self.elements.into()));
         }
@@ -1024,7 +1043,7 @@ mod tests {
 
     /// Aggregates `rows`, given as text, and returns the result or the error message. With `split`,
     /// the rows are divided between two shards at that index and the partial states are merged.
-    fn over(name: &str, type_name: &str, rows: &[&str], split: Option<usize>) -> String {
+    fn aggregate_rows(name: &str, type_name: &str, rows: &[&str], split: Option<usize>) -> String {
         let given = ty(type_name);
         let mut types = vec![given];
         if name == "string_agg" {
@@ -1034,28 +1053,32 @@ mod tests {
             Ok(aggregate) => aggregate,
             Err(error) => return error.message,
         };
-        let wanted = aggregate.argument_type(0, given);
+        let expected_type = aggregate.argument_type(0, given);
         let add = |accumulator: &mut Accumulator, rows: &[&str]| -> SqlResult<()> {
             for row in rows {
                 let value = match *row {
                     "NULL" => Datum::Null,
-                    text => text_format::parse(wanted, -1, text)?,
+                    text => text_format::parse(expected_type, -1, text)?,
                 };
-                accumulator
-                    .add(&[value, text_format::parse(wanted, -1, ",").unwrap_or(Datum::Null)])?;
+                accumulator.add(&[
+                    value,
+                    text_format::parse(expected_type, -1, ",").unwrap_or(Datum::Null),
+                ])?;
             }
             Ok(())
         };
         let mut whole = Accumulator::new(aggregate);
         let result = match split {
             None => add(&mut whole, rows),
-            Some(at) => [&rows[..at], &rows[at..]].into_iter().try_for_each(|part| {
-                let mut shard = Accumulator::new(aggregate);
-                add(&mut shard, part)?;
-                let state = shard.state()?;
-                assert_eq!(state.len(), aggregate.state_types().len());
-                whole.merge(&state)
-            }),
+            Some(position) => {
+                [&rows[..position], &rows[position..]].into_iter().try_for_each(|part| {
+                    let mut shard = Accumulator::new(aggregate);
+                    add(&mut shard, part)?;
+                    let state = shard.state()?;
+                    assert_eq!(state.len(), aggregate.state_types().len());
+                    whole.merge(&state)
+                })
+            }
         };
         match result.and_then(|()| whole.finish()) {
             Ok(Datum::Null) => "NULL".to_owned(),
@@ -1069,7 +1092,7 @@ mod tests {
 
     /// The expected results are from PostgreSQL 15 and must hold for every split of the rows.
     #[test]
-    fn values_of_groups() {
+    fn results_match_postgres_for_every_split() {
         for (name, ty, rows, expected) in [
             ("count", "int4", &["1", "NULL", "3"][..], "int8 2"),
             ("count", "json", &["{}"], "int8 1"),
@@ -1110,9 +1133,13 @@ mod tests {
                 "_uuid {a0eebc99-9c0b-4ef8-bb6d-6bb9bd380a11}",
             ),
         ] {
-            assert_eq!(over(name, ty, rows, None), expected, "{name} {ty} {rows:?}");
-            for at in 0..=rows.len() {
-                assert_eq!(over(name, ty, rows, Some(at)), expected, "{name} {ty} split at {at}");
+            assert_eq!(aggregate_rows(name, ty, rows, None), expected, "{name} {ty} {rows:?}");
+            for position in 0..=rows.len() {
+                assert_eq!(
+                    aggregate_rows(name, ty, rows, Some(position)),
+                    expected,
+                    "{name} {ty} split at {position}"
+                );
             }
         }
     }
@@ -1126,7 +1153,7 @@ mod tests {
     }
 
     #[test]
-    fn rows_of_the_table_are_distinct() {
+    fn aggregate_oids_are_unique() {
         let oids: BTreeSet<u32> = AGGREGATES.iter().map(|a| a.oid).collect();
         assert_eq!(oids.len(), AGGREGATES.len());
         assert!(AGGREGATES.iter().all(|a| super::super::function::by_oid(a.oid).is_none()));

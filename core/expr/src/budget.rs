@@ -26,25 +26,25 @@ pub const STEPS_MAX: u64 = 200_000_000;
 
 /// A counter of evaluation steps with a limit.
 #[derive(Debug)]
-pub struct Work {
+pub struct StepBudget {
     spent: Cell<u64>,
     limit: u64,
 }
 
-impl Default for Work {
-    fn default() -> Work {
-        Work::new(STEPS_MAX)
+impl Default for StepBudget {
+    fn default() -> StepBudget {
+        StepBudget::new(STEPS_MAX)
     }
 }
 
-impl Work {
-    pub fn new(limit: u64) -> Work {
-        Work { spent: Cell::new(0), limit }
+impl StepBudget {
+    pub fn new(limit: u64) -> StepBudget {
+        StepBudget { spent: Cell::new(0), limit }
     }
 
     /// Charges `steps`, before or after the work is done. Fails with 54000 if the total exceeds the
     /// limit.
-    pub fn spend(&self, steps: u64) -> SqlResult<()> {
+    pub fn charge(&self, steps: u64) -> SqlResult<()> {
         let spent = self.spent.get().saturating_add(steps);
         self.spent.set(spent);
         if spent > self.limit {
@@ -71,7 +71,7 @@ fn bytes(value: &Datum) -> usize {
 }
 
 /// Returns the steps to charge for reading or producing `value`.
-pub fn steps_of(value: &Datum) -> u64 {
+pub fn value_steps(value: &Datum) -> u64 {
     match value {
         Datum::Numeric(Numeric::Large(number)) => {
             let words = number.as_bigint_and_scale().0.bits() / 64;
@@ -97,15 +97,15 @@ mod tests {
 
     #[test]
     fn the_limit_itself_is_allowed() {
-        let work = Work::new(10);
-        work.spend(10).unwrap();
-        let error = work.spend(1).unwrap_err();
+        let budget = StepBudget::new(10);
+        budget.charge(10).unwrap();
+        let error = budget.charge(1).unwrap_err();
         assert_eq!(error.state.code(), "54000");
         assert_eq!(error.message, "expression evaluation exceeded the step limit");
     }
 
     #[test]
-    fn values_count_by_their_length() {
+    fn values_are_charged_by_size() {
         let array = Datum::Array([Datum::text("ab"), Datum::Null].into());
         for (value, steps) in [
             (Datum::Null, 0),
@@ -115,7 +115,7 @@ mod tests {
             (Datum::Numeric(Numeric::parse("12.5").unwrap()), 0),
             (Datum::Numeric(Numeric::parse(&"9".repeat(10_000)).unwrap()), 67_340),
         ] {
-            assert_eq!(steps_of(&value), steps, "{value:?}");
+            assert_eq!(value_steps(&value), steps, "{value:?}");
         }
         check_size(&Datum::text("x".repeat(limits::VALUE_BYTES_MAX))).unwrap();
         let error = check_size(&Datum::text("x".repeat(limits::VALUE_BYTES_MAX + 1))).unwrap_err();

@@ -31,11 +31,11 @@ pub enum CastContext {
 }
 
 /// A source type, its target types, and the most restrictive context that allows these casts.
-type Row = (SqlType, &'static [SqlType], CastContext);
+type CastRule = (SqlType, &'static [SqlType], CastContext);
 
 const INTEGERS_FROM_NUMERIC: &[SqlType] = &[SqlType::Int2, SqlType::Int4, SqlType::Int8];
 
-static CASTS: &[Row] = &[
+static CASTS: &[CastRule] = &[
     (
         SqlType::Int2,
         &[
@@ -125,8 +125,8 @@ pub fn cast_context(from: SqlType, to: SqlType) -> Option<CastContext> {
         return None;
     }
     if from.is_row() && to.is_row() {
-        let is_known = from == SqlType::Record || to == SqlType::Record;
-        return is_known.then_some(Implicit);
+        let has_anonymous_record = from == SqlType::Record || to == SqlType::Record;
+        return has_anonymous_record.then_some(Implicit);
     }
     let listed = CASTS.iter().find(|(source, targets, _)| *source == from && targets.contains(&to));
     if let Some((_, _, context)) = listed {
@@ -135,9 +135,9 @@ pub fn cast_context(from: SqlType, to: SqlType) -> Option<CastContext> {
     match (from.element(), to.element()) {
         (Some(from), Some(to)) => cast_context(from, to),
         // An object identifier type such as `regclass` is an OID that is displayed as a name.
-        _ if from.is_object() && to == SqlType::Oid => Some(Implicit),
-        _ if to.is_object() && is_oid_or_integer(from) => Some(Implicit),
-        _ if from.is_object() && matches!(to, SqlType::Int4 | SqlType::Int8) => Some(Assignment),
+        _ if from.is_oid_alias() && to == SqlType::Oid => Some(Implicit),
+        _ if to.is_oid_alias() && is_oid_or_integer(from) => Some(Implicit),
+        _ if from.is_oid_alias() && matches!(to, SqlType::Int4 | SqlType::Int8) => Some(Assignment),
         _ if is_string(to) => Some(Assignment),
         _ if is_string(from) => Some(Explicit),
         _ => None,
@@ -163,21 +163,21 @@ pub fn is_relabel(from: SqlType, to: SqlType) -> bool {
 pub fn depends_on_session(from: SqlType, to: SqlType) -> bool {
     let (from, to) = (from.element().unwrap_or(from), to.element().unwrap_or(to));
     if from != to && (from.subtype().is_some() || to.subtype().is_some()) {
-        let is_styled = |ty: SqlType| ty.subtype().is_some_and(composite::depends_on_style);
-        return is_styled(from) || is_styled(to);
+        let depends_on_style = |ty: SqlType| ty.subtype().is_some_and(composite::depends_on_style);
+        return depends_on_style(from) || depends_on_style(to);
     }
     let is_text = |ty: SqlType| is_string(ty) || ty == SqlType::Unknown;
     let has_zone = |ty| matches!(ty, SqlType::TimestampTz | SqlType::TimeTz);
-    let is_of_time = |ty: SqlType| matches!(ty.info().category, 'D' | 'T');
-    let is_written =
-        |ty| is_of_time(ty) || matches!(ty, SqlType::Float4 | SqlType::Float8 | SqlType::Bytea);
+    let is_temporal = |ty: SqlType| matches!(ty.info().category, 'D' | 'T');
+    let has_configurable_output =
+        |ty| is_temporal(ty) || matches!(ty, SqlType::Float4 | SqlType::Float8 | SqlType::Bytea);
     if from.is_row() || to.is_row() {
-        let is_styled = |ty| ty == SqlType::Record || composite::depends_on_style(ty);
-        return from != to && (is_styled(from) || is_styled(to));
+        let depends_on_style = |ty| ty == SqlType::Record || composite::depends_on_style(ty);
+        return from != to && (depends_on_style(from) || depends_on_style(to));
     }
     from != to
-        && ((is_text(from) && is_of_time(to))
-            || (is_written(from) && is_text(to))
+        && ((is_text(from) && is_temporal(to))
+            || (has_configurable_output(from) && is_text(to))
             || (has_zone(from) || has_zone(to)))
 }
 
@@ -220,8 +220,8 @@ pub fn convert(
         (Datum::Text(text), SqlType::Int4) if from == SqlType::Char => {
             Ok(Datum::Int4(i32::from(text.bytes().next().unwrap_or(0) as i8)))
         }
-        (Datum::Int8(place), SqlType::Enum(ty)) => {
-            ty.at(u32::try_from(place).map_err(|_| cannot_cast(from, to))?)
+        (Datum::Int8(ordinal), SqlType::Enum(ty)) => {
+            ty.value_by_position(u32::try_from(ordinal).map_err(|_| cannot_cast(from, to))?)
         }
         (Datum::Int4(v), SqlType::Char) => int4_to_char(v),
         (Datum::Int4(v), SqlType::Bool) => Ok(Datum::Bool(v != 0)),
@@ -284,7 +284,7 @@ fn convert_time(
         (Datum::Time(micros), SqlType::Interval) => Datum::Interval(Interval::new(0, 0, *micros)),
         (Datum::Time(micros), SqlType::TimeTz) => {
             let today = arithmetic::to_local(context.now(), zone)?.div_euclid(DAY_MICROS);
-            let east = zone.seconds_of_local(today * DAY_MICROS + micros);
+            let east = zone.seconds_at_local(today * DAY_MICROS + micros);
             Datum::TimeTz(TimeTz { micros: *micros, west: -east })
         }
         (Datum::TimeTz(time), SqlType::Time) => Datum::Time(time.micros),
@@ -314,7 +314,7 @@ fn convert_text(
     context: &TextContext<'_>,
 ) -> SqlResult<Datum> {
     let text = if from == SqlType::Bpchar && to != SqlType::Bpchar {
-        compare::trimmed(&text).into()
+        compare::trim_padding(&text).into()
     } else {
         text
     };
@@ -457,7 +457,7 @@ fn convert_numeric(value: &Numeric, to: SqlType) -> SqlResult<Option<Datum>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use basalt_types::TextStyle;
+    use basalt_types::FormatSettings;
 
     /// Each case is a source type, its input text, a target type, and the result of
     /// `(source 'text')::target`.
@@ -495,7 +495,7 @@ mod tests {
             (Bool, "t", Date, "cannot cast type boolean to date"),
         ] {
             let value = text_format::parse(from, -1, text).unwrap();
-            let context = TextContext::new(TextStyle::plain(), 0);
+            let context = TextContext::new(FormatSettings::defaults(), 0);
             let got = match convert(value, from, to, &context) {
                 Ok(value) => text_format::to_string(to, &value),
                 Err(error) => error.message,

@@ -11,7 +11,7 @@ use basalt_types::{Datum, SqlType, binary_format};
 use bytes::Bytes;
 
 use super::function;
-use super::operator::Action;
+use super::operator::OperatorAction;
 use super::tree::{CaseArm, CompareOp, Expr, Truth};
 
 const CONSTANT: u8 = 0;
@@ -37,7 +37,7 @@ const ANY_ARRAY: u8 = 19;
 const ARRAY: u8 = 20;
 const SUBSCRIPT: u8 = 21;
 /// A simple CASE, whose operand is encoded before its arms.
-const CASE_OF: u8 = 22;
+const SIMPLE_CASE: u8 = 22;
 const CASE_OPERAND: u8 = 23;
 
 fn invalid<T>(why: &'static str) -> CodecResult<T> {
@@ -120,7 +120,7 @@ impl Expr {
             Expr::IsTruth { .. } => IS_TRUTH,
             Expr::IsDistinct { .. } => IS_DISTINCT,
             Expr::Case { operand: None, .. } => CASE,
-            Expr::Case { operand: Some(_), .. } => CASE_OF,
+            Expr::Case { operand: Some(_), .. } => SIMPLE_CASE,
             Expr::CaseOperand { .. } => CASE_OPERAND,
             Expr::Coalesce { .. } => COALESCE,
             Expr::NullIf { .. } => NULL_IF,
@@ -207,36 +207,38 @@ fn compare_op(tag: u8) -> Option<CompareOp> {
 }
 
 /// The first of the four LIKE tags, which follow the tags of [`CompareOp`].
-const MATCHES: u8 = 16;
-const CALLS: u8 = 20;
+const ACTION_LIKE: u8 = 16;
+const ACTION_CALL: u8 = 20;
 
 /// Writes an operator's action: a comparison, one of the four forms of LIKE, or a function OID.
-fn write_action(w: &mut Writer, action: &Action) {
+fn write_action(w: &mut Writer, action: &OperatorAction) {
     match action {
-        Action::Compare(op) => w.u8(*op as u8),
-        Action::Like { negated, case_insensitive } => {
-            w.u8(MATCHES + u8::from(*negated) + 2 * u8::from(*case_insensitive));
+        OperatorAction::Compare(op) => w.u8(*op as u8),
+        OperatorAction::Like { negated, case_insensitive } => {
+            w.u8(ACTION_LIKE + u8::from(*negated) + 2 * u8::from(*case_insensitive));
         }
-        Action::Call(function) => {
-            w.u8(CALLS);
+        OperatorAction::Call(function) => {
+            w.u8(ACTION_CALL);
             w.u32(function.oid);
         }
     }
 }
 
-fn read_action(r: &mut Reader) -> CodecResult<Action> {
+fn read_action(r: &mut Reader) -> CodecResult<OperatorAction> {
     match r.u8()? {
-        CALLS => match function::by_oid(r.u32()?) {
+        ACTION_CALL => match function::by_oid(r.u32()?) {
             Some(function) if function.args.len() == 2 && function.result == SqlType::Bool => {
-                Ok(Action::Call(function))
+                Ok(OperatorAction::Call(function))
             }
             _ => invalid("function is not a boolean operator"),
         },
-        tag @ MATCHES..CALLS => {
+        tag @ ACTION_LIKE..ACTION_CALL => {
             let (negated, case_insensitive) = (tag & 1 == 1, tag & 2 == 2);
-            Ok(Action::Like { negated, case_insensitive })
+            Ok(OperatorAction::Like { negated, case_insensitive })
         }
-        tag => compare_op(tag).map_or_else(|| r.unknown_tag(tag), |op| Ok(Action::Compare(op))),
+        tag => {
+            compare_op(tag).map_or_else(|| r.unknown_tag(tag), |op| Ok(OperatorAction::Compare(op)))
+        }
     }
 }
 
@@ -250,9 +252,13 @@ fn read_truth(r: &mut Reader) -> CodecResult<Truth> {
 }
 
 /// Decodes `count` operands. Each takes at least one byte, so the remaining input bounds `count`.
-fn operands(r: &mut Reader, count: usize, depth: usize) -> CodecResult<Vec<Expr>> {
-    if count > r.left() {
-        return Err(CodecError::Truncated { what: "expression", needed: count, left: r.left() });
+fn decode_operands(r: &mut Reader, count: usize, depth: usize) -> CodecResult<Vec<Expr>> {
+    if count > r.remaining() {
+        return Err(CodecError::Truncated {
+            what: "expression",
+            needed: count,
+            left: r.remaining(),
+        });
     }
     (0..count).map(|_| decode(r, depth)).collect()
 }
@@ -280,7 +286,7 @@ fn decode(r: &mut Reader, depth: usize) -> CodecResult<Expr> {
                 return invalid("unknown function");
             };
             let count = r.varint_as()?;
-            let args = operands(r, count, depth)?;
+            let args = decode_operands(r, count, depth)?;
             let fits = if function.variadic {
                 args.len() >= function.args.len()
             } else {
@@ -301,11 +307,11 @@ fn decode(r: &mut Reader, depth: usize) -> CodecResult<Expr> {
         }
         AND => {
             let count = r.varint_as()?;
-            Expr::And(operands(r, count, depth)?)
+            Expr::And(decode_operands(r, count, depth)?)
         }
         OR => {
             let count = r.varint_as()?;
-            Expr::Or(operands(r, count, depth)?)
+            Expr::Or(decode_operands(r, count, depth)?)
         }
         NOT => Expr::Not(one(r)?),
         IS_NULL => {
@@ -320,10 +326,10 @@ fn decode(r: &mut Reader, depth: usize) -> CodecResult<Expr> {
             let negated = r.bool()?;
             Expr::IsDistinct { left: one(r)?, right: one(r)?, negated }
         }
-        tag @ (CASE | CASE_OF) => {
+        tag @ (CASE | SIMPLE_CASE) => {
             let (count, has_otherwise): (usize, bool) = (r.varint_as()?, r.bool()?);
             let ty = read_type(r)?;
-            let operand = if tag == CASE_OF { Some(one(r)?) } else { None };
+            let operand = if tag == SIMPLE_CASE { Some(one(r)?) } else { None };
             let mut arms = Vec::new();
             for _ in 0..count {
                 arms.push(CaseArm { when: decode(r, depth)?, then: decode(r, depth)? });
@@ -335,7 +341,7 @@ fn decode(r: &mut Reader, depth: usize) -> CodecResult<Expr> {
         tag @ (COALESCE | GREATEST | LEAST | ARRAY) => {
             let count = r.varint_as()?;
             let ty = read_type(r)?;
-            let args = operands(r, count, depth)?;
+            let args = decode_operands(r, count, depth)?;
             match tag {
                 COALESCE => Expr::Coalesce { args, ty },
                 GREATEST => Expr::Greatest { args, ty },
@@ -346,7 +352,7 @@ fn decode(r: &mut Reader, depth: usize) -> CodecResult<Expr> {
         NULL_IF => Expr::NullIf { left: one(r)?, right: one(r)? },
         IN_LIST => {
             let (count, negated) = (r.varint_as()?, r.bool()?);
-            Expr::InList { input: one(r)?, list: operands(r, count, depth)?, negated }
+            Expr::InList { input: one(r)?, list: decode_operands(r, count, depth)?, negated }
         }
         LIKE => {
             let (has_escape, negated, case_insensitive) = (r.bool()?, r.bool()?, r.bool()?);
@@ -410,7 +416,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_is_read() {
+    fn encoding_round_trips() {
         let mut tags = std::collections::BTreeSet::new();
         for expr in samples() {
             expr.walk(&mut |e| {
@@ -426,7 +432,7 @@ mod tests {
     }
 
     #[test]
-    fn deep_bytes_are_refused() {
+    fn excessive_nesting_is_rejected() {
         let mut w = Writer::new();
         for _ in 0..100_000 {
             w.u8(NOT);
@@ -437,13 +443,13 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_bytes_panic(bytes in any::<Vec<u8>>(), at in 0usize..23, cut in any::<u8>()) {
+        fn decoding_never_panics(bytes in any::<Vec<u8>>(), at in 0usize..23, cut in any::<u8>()) {
             let _ = Expr::decode(&mut Reader::new(bytes.into(), "expression"));
             let mut w = Writer::new();
             samples()[at].encode(&mut w);
             let mut damaged = w.into_vec();
-            let place = usize::from(cut) % damaged.len();
-            damaged[place] = damaged[place].wrapping_add(1);
+            let offset = usize::from(cut) % damaged.len();
+            damaged[offset] = damaged[offset].wrapping_add(1);
             let _ = Expr::decode(&mut Reader::new(damaged.into(), "expression"));
         }
     }

@@ -6,11 +6,11 @@ use std::sync::Arc;
 use basalt_base::{SqlError, SqlResult};
 use basalt_runtime::Rng;
 use basalt_types::datetime::zone::TimeZone;
-use basalt_types::{Datum, RowRef, TextContext, TextStyle};
+use basalt_types::{Datum, FormatSettings, RowRef, TextContext};
 
 use super::function::Function;
-use super::regex::Patterns;
-use crate::budget::Work;
+use super::regex::RegexCache;
+use crate::budget::StepBudget;
 
 /// A row whose column values can be read by position.
 pub trait ColumnSource {
@@ -64,7 +64,7 @@ pub struct SessionValues {
     /// The result of `pg_backend_pid()`.
     pub backend_pid: i32,
     /// The settings that control text input and output, such as `DateStyle` and `TimeZone`.
-    pub style: TextStyle,
+    pub style: FormatSettings,
 }
 
 /// The evaluator of functions that read the catalog or session settings. A higher layer implements
@@ -78,7 +78,7 @@ pub trait CatalogFunctions {
 /// The deferred error of a parameter that represents a failed subquery. The error is raised only if
 /// the parameter is evaluated, because CASE and similar constructs may skip it.
 #[derive(Clone, Debug)]
-pub struct Failure {
+pub struct ParamFailure {
     /// The parameter's index, numbered as in `Expr::Param`.
     pub param: usize,
     pub error: SqlError,
@@ -90,7 +90,7 @@ pub struct EvalContext<'a> {
     /// The values of `$1`, `$2` and so on, with the types that the statement assigned to them.
     pub params: &'a [Datum],
     /// The parameters that raise an error instead of yielding a value.
-    pub failures: &'a [Failure],
+    pub param_failures: &'a [ParamFailure],
     /// The transaction's start time in microseconds since 2000-01-01 UTC, returned by `now()`.
     pub transaction_time: i64,
     /// The statement's arrival time in microseconds since 2000-01-01 UTC, returned by
@@ -102,9 +102,9 @@ pub struct EvalContext<'a> {
     /// The evaluator of catalog functions. With `None`, calling one fails with 0A000.
     pub catalog: Option<&'a dyn CatalogFunctions>,
     /// The step budget that bounds uninterruptible evaluation.
-    pub work: &'a Work,
+    pub budget: &'a StepBudget,
     /// The cache of compiled regular expressions.
-    pub patterns: &'a Patterns,
+    pub regex_cache: &'a RegexCache,
     /// The operand of the simple CASE whose WHEN condition is being evaluated.
     pub case_operand: Option<&'a Datum>,
 }
@@ -123,7 +123,7 @@ impl<'a> EvalContext<'a> {
 
 /// Runs `body` with a context that has no session and a budget of `steps`. Use it only for
 /// expressions that do not depend on the session.
-pub fn detached<T>(steps: u64, body: impl FnOnce(&EvalContext) -> T) -> T {
+pub fn with_detached_context<T>(steps: u64, body: impl FnOnce(&EvalContext) -> T) -> T {
     let empty: Arc<str> = "".into();
     let session = SessionValues {
         current_user: empty.clone(),
@@ -131,19 +131,19 @@ pub fn detached<T>(steps: u64, body: impl FnOnce(&EvalContext) -> T) -> T {
         database: empty.clone(),
         version: empty,
         backend_pid: 0,
-        style: TextStyle::default(),
+        style: FormatSettings::default(),
     };
     let rng = RefCell::new(Rng::from_u64(0));
     body(&EvalContext {
         params: &[],
-        failures: &[],
+        param_failures: &[],
         transaction_time: 0,
         statement_time: 0,
         session: &session,
         rng: &rng,
         catalog: None,
-        work: &Work::new(steps),
-        patterns: &Patterns::default(),
+        budget: &StepBudget::new(steps),
+        regex_cache: &RegexCache::default(),
         case_operand: None,
     })
 }
@@ -157,19 +157,19 @@ pub(super) fn test_context<T>(params: &[Datum], body: impl FnOnce(&EvalContext) 
         database: "basalt".into(),
         version: "PostgreSQL 15.0 (Basalt)".into(),
         backend_pid: 42,
-        style: TextStyle::default(),
+        style: FormatSettings::default(),
     };
     let rng = RefCell::new(Rng::from_u64(7));
     body(&EvalContext {
         params,
-        failures: &[],
+        param_failures: &[],
         transaction_time: 646_012_800_000_000,
         statement_time: 646_012_801_000_000,
         session: &session,
         rng: &rng,
         catalog: None,
-        work: &Work::default(),
-        patterns: &Patterns::default(),
+        budget: &StepBudget::default(),
+        regex_cache: &RegexCache::default(),
         case_operand: None,
     })
 }

@@ -20,12 +20,12 @@ use super::tree::{CompareOp, Expr, Truth};
 pub struct Deparser<'a> {
     /// Returns the SQL text of the column at the given position in the row.
     pub column: &'a dyn Fn(usize) -> String,
-    pub style: Style,
+    pub style: DeparseStyle,
 }
 
 /// The layout of a deparsed expression.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Style {
+pub enum DeparseStyle {
     Plan,
     /// The layout for catalog definitions, which puts each arm of a CASE on its own line.
     Definition,
@@ -42,10 +42,10 @@ impl Deparser<'_> {
     /// Returns the SQL text of `expr` as an operand of `parent`, parenthesized if necessary.
     fn operand(&self, expr: &Expr, parent: Option<&Expr>) -> String {
         let text = self.bare(expr);
-        let has_operator = operator_of(expr).is_some();
+        let has_operator = precedence_class(expr).is_some();
         let in_parentheses = match parent {
             _ if !has_operator => false,
-            _ if self.style != Style::Pretty => true,
+            _ if self.style != DeparseStyle::Pretty => true,
             None => false,
             Some(parent) => !binds_tighter(expr, parent),
         };
@@ -82,8 +82,8 @@ impl Deparser<'_> {
             Expr::Cast { input, ty, typmod, .. } => {
                 self.cast(&sub(input), &typmod::format_type(*ty, *typmod))
             }
-            Expr::And(operands) => self.all(operands, expr).join(" AND "),
-            Expr::Or(operands) => self.all(operands, expr).join(" OR "),
+            Expr::And(operands) => self.operands(operands, expr).join(" AND "),
+            Expr::Or(operands) => self.operands(operands, expr).join(" OR "),
             Expr::Not(input) => format!("NOT {}", sub(input)),
             Expr::IsNull { input, negated } => format!("{} IS {}NULL", sub(input), not(*negated)),
             Expr::IsTruth { input, truth, negated } => {
@@ -139,24 +139,25 @@ impl Deparser<'_> {
         };
         let Expr::Call { function, args } = call else { return None };
         let (FIELD_OF, [row, at]) = (function.name, args.as_slice()) else { return None };
-        let (SqlType::Composite(of), Some(Datum::Int4(at))) = (row.ty(), at.as_constant()) else {
+        let (SqlType::Composite(composite), Some(Datum::Int4(at))) = (row.ty(), at.as_constant())
+        else {
             return None;
         };
-        let field = of.def().fields.get(usize::try_from(*at).ok()?)?;
+        let field = composite.def().fields.get(usize::try_from(*at).ok()?)?;
         let name = quote_identifier(&field.name);
         (field.ty == ty).then(|| format!("({}).{name}", self.operand(row, None)))
     }
 
-    fn all(&self, exprs: &[Expr], parent: &Expr) -> Vec<String> {
+    fn operands(&self, exprs: &[Expr], parent: &Expr) -> Vec<String> {
         exprs.iter().map(|expr| self.operand(expr, Some(parent))).collect()
     }
 
     fn list(&self, exprs: &[Expr], parent: &Expr) -> String {
-        self.all(exprs, parent).join(", ")
+        self.operands(exprs, parent).join(", ")
     }
 
     fn cast(&self, input: &str, ty: &str) -> String {
-        if self.style == Style::Pretty {
+        if self.style == DeparseStyle::Pretty {
             format!("{input}::{ty}")
         } else {
             format!("({input})::{ty}")
@@ -167,8 +168,8 @@ impl Deparser<'_> {
         let Expr::Case { operand, arms, otherwise, .. } = expr else { return String::new() };
         let sub = |part: &Expr| self.operand(part, Some(expr));
         let (start, indent, end) = match self.style {
-            Style::Plan => ("", " ", " "),
-            Style::Definition | Style::Pretty => ("\n", "\n    ", "\n"),
+            DeparseStyle::Plan => ("", " ", " "),
+            DeparseStyle::Definition | DeparseStyle::Pretty => ("\n", "\n    ", "\n"),
         };
         let mut text = format!("{start}CASE");
         if let Some(operand) = operand {
@@ -236,36 +237,36 @@ impl Deparser<'_> {
 
 /// The precedence class of an operator expression. Function calls, constants and casts have none.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Kind {
+enum PrecedenceClass {
     And,
     Or,
     Not,
     /// `+` and `-`.
-    Sum,
+    Additive,
     /// `*`, `/` and `%`.
-    Product,
+    Multiplicative,
     /// A comparison with the elements of an array: IN, ANY or ALL.
-    Elements,
+    ArrayComparison,
     Other,
 }
 
-fn operator_of(expr: &Expr) -> Option<Kind> {
+fn precedence_class(expr: &Expr) -> Option<PrecedenceClass> {
     Some(match expr {
-        Expr::And(_) => Kind::And,
-        Expr::Or(_) => Kind::Or,
-        Expr::Not(_) => Kind::Not,
+        Expr::And(_) => PrecedenceClass::And,
+        Expr::Or(_) => PrecedenceClass::Or,
+        Expr::Not(_) => PrecedenceClass::Not,
         Expr::Call { function, args } => match operator::name_of(function)? {
-            "+" | "-" if args.len() == 2 => Kind::Sum,
-            "*" | "/" | "%" => Kind::Product,
-            _ => Kind::Other,
+            "+" | "-" if args.len() == 2 => PrecedenceClass::Additive,
+            "*" | "/" | "%" => PrecedenceClass::Multiplicative,
+            _ => PrecedenceClass::Other,
         },
         Expr::Compare { .. }
         | Expr::IsNull { .. }
         | Expr::IsTruth { .. }
         | Expr::IsDistinct { .. }
-        | Expr::Like { .. } => Kind::Other,
-        Expr::InList { list, .. } if list.len() == 1 => Kind::Other,
-        Expr::InList { .. } | Expr::AnyArray { .. } => Kind::Elements,
+        | Expr::Like { .. } => PrecedenceClass::Other,
+        Expr::InList { list, .. } if list.len() == 1 => PrecedenceClass::Other,
+        Expr::InList { .. } | Expr::AnyArray { .. } => PrecedenceClass::ArrayComparison,
         _ => return None,
     })
 }
@@ -273,15 +274,29 @@ fn operator_of(expr: &Expr) -> Option<Kind> {
 /// Returns whether the operator expression `expr` needs no parentheses inside `parent`, like
 /// PostgreSQL's `isSimpleNode`.
 fn binds_tighter(expr: &Expr, parent: &Expr) -> bool {
-    let Some(of_parent) = operator_of(parent) else {
+    let Some(parent_class) = precedence_class(parent) else {
         return !matches!(parent, Expr::Cast { .. } | Expr::Subscript { .. });
     };
     let is_first = || parent.children().first().is_some_and(|first| std::ptr::eq(*first, expr));
-    match (operator_of(expr), of_parent) {
-        (Some(Kind::And | Kind::Not), Kind::And | Kind::Or) | (Some(Kind::Or), Kind::Or) => true,
-        (Some(Kind::And | Kind::Or | Kind::Not | Kind::Elements), _) => false,
-        (_, Kind::And | Kind::Or | Kind::Not) | (Some(Kind::Product), Kind::Sum) => true,
-        (Some(Kind::Sum), Kind::Sum) | (Some(Kind::Product), Kind::Product) => is_first(),
+    match (precedence_class(expr), parent_class) {
+        (
+            Some(PrecedenceClass::And | PrecedenceClass::Not),
+            PrecedenceClass::And | PrecedenceClass::Or,
+        )
+        | (Some(PrecedenceClass::Or), PrecedenceClass::Or) => true,
+        (
+            Some(
+                PrecedenceClass::And
+                | PrecedenceClass::Or
+                | PrecedenceClass::Not
+                | PrecedenceClass::ArrayComparison,
+            ),
+            _,
+        ) => false,
+        (_, PrecedenceClass::And | PrecedenceClass::Or | PrecedenceClass::Not)
+        | (Some(PrecedenceClass::Multiplicative), PrecedenceClass::Additive) => true,
+        (Some(PrecedenceClass::Additive), PrecedenceClass::Additive)
+        | (Some(PrecedenceClass::Multiplicative), PrecedenceClass::Multiplicative) => is_first(),
         _ => false,
     }
 }

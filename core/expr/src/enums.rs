@@ -6,30 +6,30 @@ use basalt_types::SqlType;
 use super::tree::Expr;
 
 /// The aggregates whose result is one of their input values.
-const OF_ONE: [&str; 4] = ["min", "max", "mode", "percentile_disc"];
+const SELECTING_AGGREGATES: [&str; 4] = ["min", "max", "mode", "percentile_disc"];
 
 /// Replaces the last argument with its ordinal if it is an enum and aggregate `name` returns enum
 /// values. Returns the aggregate's result type in that case, and otherwise `None`.
-pub fn aggregated(name: &str, args: &mut [Expr]) -> Option<SqlType> {
-    let of_several = args.len() > 1 && args[0].ty().element().is_some();
+pub fn rewrite_aggregate_args(name: &str, args: &mut [Expr]) -> Option<SqlType> {
+    let has_fraction_array = args.len() > 1 && args[0].ty().element().is_some();
     let last = args.last_mut()?;
     let SqlType::Enum(ty) = last.ty() else { return None };
     let result = match name {
         "array_agg" => SqlType::EnumArray(ty),
-        "percentile_disc" if of_several => SqlType::EnumArray(ty),
-        name if OF_ONE.contains(&name) => SqlType::Enum(ty),
+        "percentile_disc" if has_fraction_array => SqlType::EnumArray(ty),
+        name if SELECTING_AGGREGATES.contains(&name) => SqlType::Enum(ty),
         _ => return None,
     };
     let value = std::mem::replace(last, Expr::bool(true));
-    *last = converted(value, SqlType::Int8);
+    *last = explicit_cast(value, SqlType::Int8);
     Some(result)
 }
 
 /// Casts ordinals back to `ty`, which is an enum type or an array of one.
-pub fn from_places(places: Expr, ty: SqlType) -> Expr {
-    converted(places, ty)
+pub fn from_ordinals(ordinals: Expr, ty: SqlType) -> Expr {
+    explicit_cast(ordinals, ty)
 }
 
-fn converted(input: Expr, ty: SqlType) -> Expr {
+fn explicit_cast(input: Expr, ty: SqlType) -> Expr {
     Expr::Cast { input: Box::new(input), ty, typmod: -1, explicit: true }
 }

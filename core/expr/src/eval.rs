@@ -1,7 +1,7 @@
 //! Expression evaluation: a tree walk that evaluates operands first, from left to right.
 //!
 //! AND, OR, CASE, COALESCE and IN short-circuit, so an earlier condition can guard a later operand
-//! against errors. Potentially expensive operations charge a step budget (see [`super::work`]).
+//! against errors. Potentially expensive operations charge a step budget (see [`super::budget`]).
 
 use std::cmp::Ordering;
 
@@ -10,7 +10,7 @@ use basalt_types::{Array, Datum, SqlType, compare, typmod as modifier};
 
 use super::context::{ColumnSource, EvalContext};
 use super::function::{Body, Function};
-use super::operator::Action;
+use super::operator::OperatorAction;
 use super::tree::{Expr, Truth};
 use super::{cast, functions, like};
 use crate::budget;
@@ -39,8 +39,8 @@ impl Expr {
                     modifier::apply(*ty, *typmod, value, *explicit)
                 }
             }
-            Expr::And(operands) => junction(operands, false, row, context),
-            Expr::Or(operands) => junction(operands, true, row, context),
+            Expr::And(operands) => eval_and_or(operands, false, row, context),
+            Expr::Or(operands) => eval_and_or(operands, true, row, context),
             Expr::Not(input) => match input.eval(row, context)? {
                 Datum::Bool(v) => Ok(Datum::Bool(!v)),
                 _ => Ok(Datum::Null),
@@ -84,28 +84,32 @@ impl Expr {
                     !a.is_null() && !b.is_null() && order(left.ty(), right.ty(), &a, &b).is_eq();
                 Ok(if same { Datum::Null } else { a })
             }
-            Expr::Greatest { args, ty } => extreme(args, *ty, Ordering::Greater, row, context),
-            Expr::Least { args, ty } => extreme(args, *ty, Ordering::Less, row, context),
+            Expr::Greatest { args, ty } => {
+                eval_greatest_least(args, *ty, Ordering::Greater, row, context)
+            }
+            Expr::Least { args, ty } => {
+                eval_greatest_least(args, *ty, Ordering::Less, row, context)
+            }
             Expr::InList { input, list, negated } => in_list(input, list, *negated, row, context),
             Expr::Like { .. } => self.eval_like(row, context),
             Expr::AnyArray { left, op, array, all } => {
                 let value = left.eval(row, context)?;
                 let elements = array.eval(row, context)?;
                 if let Datum::Array(elements) = &elements {
-                    context.work.spend(elements.len() as u64)?;
+                    context.budget.charge(elements.len() as u64)?;
                 }
                 let ty =
                     if array.ty() == SqlType::BpcharArray { SqlType::Bpchar } else { left.ty() };
                 any_array(&elements, *all, |element| match op {
                     _ if value.is_null() || element.is_null() => Ok(Datum::Null),
-                    Action::Compare(op) => {
+                    OperatorAction::Compare(op) => {
                         Ok(Datum::Bool(op.holds(compare::compare(ty, &value, element))))
                     }
-                    Action::Like { negated, case_insensitive } => {
+                    OperatorAction::Like { negated, case_insensitive } => {
                         let form = (*negated, *case_insensitive);
                         matches_pattern(&value, element, Some('\\'), form, context)
                     }
-                    Action::Call(function) => {
+                    OperatorAction::Call(function) => {
                         apply(function, &[value.clone(), element.clone()], context)
                     }
                 })
@@ -114,7 +118,7 @@ impl Expr {
                 let values = elements.iter().map(|e| e.eval(row, context));
                 let values = values.collect::<SqlResult<Vec<Datum>>>()?;
                 if elements.first().is_some_and(|first| first.ty().element().is_some()) {
-                    return nested(&values);
+                    return stack_subarrays(&values);
                 }
                 Ok(Datum::Array(values.into()))
             }
@@ -146,9 +150,9 @@ impl Expr {
             return Err(SqlError::internal("not a CASE"));
         };
         let value = operand.as_ref().map(|operand| operand.eval(row, context)).transpose()?;
-        let of_conditions = EvalContext { case_operand: value.as_ref(), ..*context };
+        let when_context = EvalContext { case_operand: value.as_ref(), ..*context };
         for arm in arms {
-            if arm.when.eval_condition(row, &of_conditions)? {
+            if arm.when.eval_condition(row, &when_context)? {
                 return arm.then.eval(row, context);
             }
         }
@@ -182,8 +186,8 @@ fn matches_pattern(
     let (Datum::Text(text), Datum::Text(pattern)) = (text, pattern) else {
         return Ok(Datum::Null);
     };
-    let work = context.work;
-    work.spend((text.len() + pattern.len()) as u64)?;
+    let work = context.budget;
+    work.charge((text.len() + pattern.len()) as u64)?;
     let matched = if case_insensitive {
         let (text, pattern) = (functions::lower(text), functions::lower(pattern));
         like::matches(&text, &pattern, escape, work)?
@@ -194,7 +198,7 @@ fn matches_pattern(
 }
 
 fn param(index: usize, context: &EvalContext) -> SqlResult<Datum> {
-    if let Some(failure) = context.failures.iter().find(|failure| failure.param == index) {
+    if let Some(failure) = context.param_failures.iter().find(|failure| failure.param == index) {
         return Err(failure.error.clone());
     }
     match context.params.get(index) {
@@ -232,11 +236,11 @@ fn call(
 /// Casts `value`, charging the step budget. Fails if the input or result exceeds the maximum value
 /// size.
 fn convert(value: Datum, from: SqlType, to: SqlType, context: &EvalContext) -> SqlResult<Datum> {
-    context.work.spend(budget::steps_of(&value))?;
+    context.budget.charge(budget::value_steps(&value))?;
     // An array can share one value among many elements, but its text form repeats that value.
     budget::check_size(&value)?;
     let converted = cast::convert(value, from, to, &context.text())?;
-    context.work.spend(budget::steps_of(&converted))?;
+    context.budget.charge(budget::value_steps(&converted))?;
     budget::check_size(&converted)?;
     Ok(converted)
 }
@@ -252,7 +256,7 @@ pub fn apply(
     if function.strict && args.iter().any(Datum::is_null) {
         return Ok(Datum::Null);
     }
-    context.work.spend(args.iter().map(budget::steps_of).sum())?;
+    context.budget.charge(args.iter().map(budget::value_steps).sum())?;
     let value = match (function.body, context.catalog) {
         (Body::Native(body), _) => body(args, context)?,
         (Body::Catalog, Some(catalog)) => catalog.call(function, args)?,
@@ -261,13 +265,13 @@ pub fn apply(
             return Err(SqlError::unsupported(what));
         }
     };
-    context.work.spend(budget::steps_of(&value))?;
+    context.budget.charge(budget::value_steps(&value))?;
     budget::check_size(&value)?;
     Ok(value)
 }
 
 /// Evaluates AND (`decisive` is false) or OR (`decisive` is true) in three-valued logic.
-fn junction(
+fn eval_and_or(
     operands: &[Expr],
     decisive: bool,
     row: &dyn ColumnSource,
@@ -284,7 +288,7 @@ fn junction(
     Ok(if saw_null { Datum::Null } else { Datum::Bool(!decisive) })
 }
 
-fn extreme(
+fn eval_greatest_least(
     args: &[Expr],
     ty: SqlType,
     wanted: Ordering,
@@ -366,14 +370,14 @@ fn element(array: &Datum, at: &Datum) -> Datum {
 
 /// Builds a multidimensional array from subarrays. The result is empty if all of them are NULL or
 /// empty.
-fn nested(arrays: &[Datum]) -> SqlResult<Datum> {
+fn stack_subarrays(arrays: &[Datum]) -> SqlResult<Datum> {
     let parts = arrays.iter().filter_map(|value| match value {
         Datum::Array(part) if !part.is_empty() => Some(part),
         _ => None,
     });
-    let are_all = [0, arrays.len()].contains(&parts.clone().count());
+    let all_or_none = [0, arrays.len()].contains(&parts.clone().count());
     match Array::stack(parts)? {
-        Some(array) if are_all => Ok(Datum::Array(array)),
+        Some(array) if all_or_none => Ok(Datum::Array(array)),
         _ => Err(SqlError::new(
             SqlState::ArraySubscriptError,
             "multidimensional arrays must have array expressions with matching dimensions",

@@ -5,7 +5,7 @@ use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_types::{Datum, SqlType};
 
 use super::cast;
-use super::context::{NoRow, detached};
+use super::context::{NoRow, with_detached_context};
 use super::function::{Body, Volatility, by_oid};
 use super::functions::{REGEX_SUBSTRING, SIMILAR_SUBSTRING, SIMILAR_TO_ESCAPE};
 use super::tree::Expr;
@@ -57,7 +57,7 @@ fn fold_tree(expr: &mut Expr) -> bool {
         return false;
     }
     inline_similar_substring(expr);
-    let fails = fold_node(expr).is_err_and(|error| comes_in_planning(&error));
+    let fails = fold_node(expr).is_err_and(|error| is_planning_error(&error));
     (has_failing || fails) && expr.as_constant().is_none()
 }
 
@@ -81,7 +81,7 @@ fn fold_node(expr: &mut Expr) -> SqlResult<()> {
     if expr.children().iter().any(|c| c.as_constant().is_none()) {
         return Ok(());
     }
-    let value = detached(STEPS_MAX, |context| expr.eval(&NoRow, context))?;
+    let value = with_detached_context(STEPS_MAX, |context| expr.eval(&NoRow, context))?;
     if may_replace(&value, expr) {
         *expr = Expr::Constant { value, ty: expr.ty() };
     }
@@ -90,7 +90,7 @@ fn fold_node(expr: &mut Expr) -> SqlResult<()> {
 
 /// Returns whether PostgreSQL would raise `error` during planning. It checks domain constraints
 /// later, and it does not have Basalt's limits.
-fn comes_in_planning(error: &SqlError) -> bool {
+fn is_planning_error(error: &SqlError) -> bool {
     !matches!(
         error.state,
         SqlState::ProgramLimitExceeded | SqlState::CheckViolation | SqlState::NotNullViolation
@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn constants_fold_and_the_rest_stays() {
+    fn only_constant_subexpressions_fold() {
         let mut b = ExprBuilder::default();
         let sum = b.binary("+", int(1), int(2)).unwrap();
         assert_eq!(sum.fold(), int(3));
@@ -200,11 +200,14 @@ mod tests {
         assert_eq!(bad.clone().fold(), bad);
         let guarded = b.case(None, vec![(Expr::bool(true), int(1))], Some(bad)).unwrap().fold();
         assert!(guarded.as_constant().is_none());
-        assert_eq!(detached(STEPS_MAX, |c| guarded.eval(&NoRow, c)).unwrap(), Datum::Int4(1));
+        assert_eq!(
+            with_detached_context(STEPS_MAX, |c| guarded.eval(&NoRow, c)).unwrap(),
+            Datum::Int4(1)
+        );
     }
 
     #[test]
-    fn null_decides_about_strict_functions() {
+    fn strict_functions_of_null_fold_to_null() {
         let mut b = ExprBuilder::default();
         let constant = b.binary("/", int(1), int(0)).unwrap();
         let failing = b.binary("+", constant, Expr::null(SqlType::Int4)).unwrap();
@@ -217,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn junctions_drop_what_cannot_matter() {
+    fn and_or_drop_redundant_operands() {
         let column = Expr::column(0, SqlType::Bool);
         let and = |others: Vec<Expr>| Expr::And(others).fold();
         assert_eq!(and(vec![Expr::bool(true), column.clone()]), column);

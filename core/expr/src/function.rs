@@ -110,7 +110,7 @@ impl Function {
     }
 
     /// Marks the function as non-strict, so that its body is called with NULL arguments too.
-    pub(super) const fn sees_nulls(mut self) -> Function {
+    pub(super) const fn non_strict(mut self) -> Function {
         self.strict = false;
         self
     }
@@ -154,7 +154,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     #[test]
-    fn rows_are_distinct() {
+    fn oids_and_signatures_are_unique() {
         let mut oids = BTreeSet::new();
         let mut signatures = BTreeSet::new();
         for f in all() {

@@ -57,7 +57,7 @@ pub mod window;
 
 pub use aggregate::{Accumulator, Aggregate};
 pub use cast::CastContext;
-pub use context::{CatalogFunctions, ColumnSource, EvalContext, Failure, SessionValues};
+pub use context::{CatalogFunctions, ColumnSource, EvalContext, ParamFailure, SessionValues};
 pub use function::{Function, Volatility};
 pub use functions::domain::{DOMAIN_CHECK, violation as domain_violation};
 pub use functions::record::RECORD_OF;

@@ -15,7 +15,7 @@
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 
-use crate::budget::Work;
+use crate::budget::StepBudget;
 
 /// Parses the operand of `ESCAPE`. Returns `None` for the empty string, which disables escaping.
 ///
@@ -33,15 +33,20 @@ pub fn escape_character(escape: &str) -> SqlResult<Option<char>> {
 ///
 /// Errors: 22025 if the pattern ends with the escape character and unmatched text remains; 54000 if
 /// the step budget is exhausted.
-pub fn matches(text: &str, pattern: &str, escape: Option<char>, work: &Work) -> SqlResult<bool> {
-    let (mut segment, mut more) = Segment::cut(pattern, escape);
-    let Some(mut rest) = segment.strip(text) else { return Ok(false) };
+pub fn matches(
+    text: &str,
+    pattern: &str,
+    escape: Option<char>,
+    budget: &StepBudget,
+) -> SqlResult<bool> {
+    let (mut segment, mut more) = Segment::split_first(pattern, escape);
+    let Some(mut rest) = segment.strip_prefix(text) else { return Ok(false) };
     while let Some(pattern) = more {
-        (segment, more) = Segment::cut(pattern, escape);
+        (segment, more) = Segment::split_first(pattern, escape);
         if more.is_none() && !segment.dangling {
-            return Ok(segment.ends(rest));
+            return Ok(segment.is_suffix_of(rest));
         }
-        let Some(after) = segment.find(rest, work)? else { return Ok(false) };
+        let Some(after) = segment.find(rest, budget)? else { return Ok(false) };
         rest = after;
     }
     // The last segment has matched, so no text may remain.
@@ -63,7 +68,7 @@ struct Segment {
 impl Segment {
     /// Splits off the first segment of `pattern`. Also returns the rest of the pattern after the
     /// `%`, if there is one.
-    fn cut(pattern: &str, escape: Option<char>) -> (Segment, Option<&str>) {
+    fn split_first(pattern: &str, escape: Option<char>) -> (Segment, Option<&str>) {
         let mut segment = Segment::default();
         let mut chars = pattern.chars();
         while let Some(c) = chars.next() {
@@ -81,19 +86,22 @@ impl Segment {
     }
 
     /// Returns the rest of `text` if it starts with the segment.
-    fn strip<'t>(&self, text: &'t str) -> Option<&'t str> {
+    fn strip_prefix<'t>(&self, text: &'t str) -> Option<&'t str> {
         let mut rest = text.chars();
-        self.chars.iter().all(|wanted| fits(*wanted, rest.next())).then_some(rest.as_str())
+        self.chars
+            .iter()
+            .all(|expected| char_matches(*expected, rest.next()))
+            .then_some(rest.as_str())
     }
 
     /// Returns whether `text` ends with the segment.
-    fn ends(&self, text: &str) -> bool {
+    fn is_suffix_of(&self, text: &str) -> bool {
         let mut rest = text.chars().rev();
-        self.chars.iter().rev().all(|wanted| fits(*wanted, rest.next()))
+        self.chars.iter().rev().all(|expected| char_matches(*expected, rest.next()))
     }
 
     /// Returns the text after the leftmost match of the segment, or `None` if there is no match.
-    fn find<'t>(&self, text: &'t str, work: &Work) -> SqlResult<Option<&'t str>> {
+    fn find<'t>(&self, text: &'t str, budget: &StepBudget) -> SqlResult<Option<&'t str>> {
         let plain: Option<String> = self.chars.iter().copied().collect();
         if let Some(plain) = plain {
             return Ok(text.find(&plain).map(|at| &text[at + plain.len()..]));
@@ -102,10 +110,11 @@ impl Segment {
         loop {
             let front = from.as_str();
             let pairs = self.chars.iter().zip(front.chars());
-            let fitting = pairs.take_while(|(wanted, c)| fits(**wanted, Some(*c))).count();
-            work.spend(1 + fitting as u64)?;
-            if fitting == self.chars.len() {
-                return Ok(self.strip(front));
+            let matched_len =
+                pairs.take_while(|(expected, c)| char_matches(**expected, Some(*c))).count();
+            budget.charge(1 + matched_len as u64)?;
+            if matched_len == self.chars.len() {
+                return Ok(self.strip_prefix(front));
             }
             if from.next().is_none() {
                 return Ok(None);
@@ -114,8 +123,8 @@ impl Segment {
     }
 }
 
-fn fits(wanted: Option<char>, found: Option<char>) -> bool {
-    found.is_some() && (wanted.is_none() || wanted == found)
+fn char_matches(expected: Option<char>, found: Option<char>) -> bool {
+    found.is_some() && (expected.is_none() || expected == found)
 }
 
 fn dangling_escape() -> SqlError {
@@ -131,7 +140,7 @@ mod tests {
     use proptest::prelude::*;
 
     fn matched(text: &str, pattern: &str, escape: Option<char>) -> SqlResult<bool> {
-        matches(text, pattern, escape, &Work::default())
+        matches(text, pattern, escape, &StepBudget::default())
     }
 
     #[test]
@@ -177,11 +186,11 @@ mod tests {
     fn long_patterns_take_linear_time() {
         let text = "a".repeat(basalt_base::limits::VALUE_BYTES_MAX);
         let plain = format!("%{}b%", "a".repeat(1 << 20));
-        let work = Work::new(100);
-        assert!(!matches(&text, &plain, Some('\\'), &work).unwrap());
+        let budget = StepBudget::new(100);
+        assert!(!matches(&text, &plain, Some('\\'), &budget).unwrap());
         let many = "%a".repeat(1 << 20);
-        assert!(matches(&text, &many, Some('\\'), &work).unwrap());
-        assert_eq!(work.spent(), 0);
+        assert!(matches(&text, &many, Some('\\'), &budget).unwrap());
+        assert_eq!(budget.spent(), 0);
     }
 
     #[test]
@@ -189,8 +198,8 @@ mod tests {
         let text = "a".repeat(1_000);
         let pattern = format!("%_{}b%", "a".repeat(99));
         let steps = |limit| {
-            let work = Work::new(limit);
-            matches(&text, &pattern, Some('\\'), &work).map(|found| (found, work.spent()))
+            let budget = StepBudget::new(limit);
+            matches(&text, &pattern, Some('\\'), &budget).map(|found| (found, budget.spent()))
         };
         let (found, needed) = steps(u64::MAX).unwrap();
         assert!(!found && needed > 90_000, "{needed}");

@@ -11,19 +11,21 @@ use super::tree::CompareOp;
 
 /// The implementation of an operator: a comparison, a function call or a LIKE match.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub enum Action {
+pub enum OperatorAction {
     Compare(CompareOp),
     Call(&'static Function),
     Like { negated: bool, case_insensitive: bool },
 }
 
-impl Action {
+impl OperatorAction {
     /// Returns the operator's SQL name, such as `+` or `~~`.
     pub fn name(&self) -> &'static str {
         match self {
-            Action::Compare(op) => op.name(),
-            Action::Call(function) => name_of(function).unwrap_or(function.name),
-            Action::Like { negated, case_insensitive } => like_name(*negated, *case_insensitive),
+            OperatorAction::Compare(op) => op.name(),
+            OperatorAction::Call(function) => name_of(function).unwrap_or(function.name),
+            OperatorAction::Like { negated, case_insensitive } => {
+                like_name(*negated, *case_insensitive)
+            }
         }
     }
 }
@@ -46,7 +48,7 @@ pub struct Operator {
     pub left: Option<SqlType>,
     pub right: SqlType,
     pub result: SqlType,
-    pub action: Action,
+    pub action: OperatorAction,
 }
 
 /// The pairs of types that can be compared without a cast. PostgreSQL also has operators between
@@ -96,10 +98,10 @@ static COMPARABLE: &[(SqlType, SqlType)] = &[
 ];
 
 /// The types that LIKE accepts as its left operand. The pattern is always `text`.
-const MATCHED: [SqlType; 3] = [SqlType::Text, SqlType::Name, SqlType::Bpchar];
+const LIKE_INPUT_TYPES: [SqlType; 3] = [SqlType::Text, SqlType::Name, SqlType::Bpchar];
 
 /// An operator's name, left operand type, right operand type and function OID.
-type Row = (&'static str, Option<SqlType>, SqlType, u32);
+type OperatorEntry = (&'static str, Option<SqlType>, SqlType, u32);
 
 const INT2: Option<SqlType> = Some(SqlType::Int2);
 const INT4: Option<SqlType> = Some(SqlType::Int4);
@@ -118,7 +120,7 @@ const TIMESTAMPTZ: Option<SqlType> = Some(SqlType::TimestampTz);
 const INTERVAL: Option<SqlType> = Some(SqlType::Interval);
 
 #[rustfmt::skip]
-static CALLS: &[Row] = &[
+static CALLS: &[OperatorEntry] = &[
     ("+", INT2, SqlType::Int2, 176),  ("+", INT2, SqlType::Int4, 178),  ("+", INT2, SqlType::Int8, 841),
     ("+", INT4, SqlType::Int2, 179),  ("+", INT4, SqlType::Int4, 177),  ("+", INT4, SqlType::Int8, 1278),
     ("+", INT8, SqlType::Int2, 837),  ("+", INT8, SqlType::Int4, 1274), ("+", INT8, SqlType::Int8, 463),
@@ -194,7 +196,7 @@ static CALLS: &[Row] = &[
 
 /// The PostgreSQL operators on supported types that Basalt does not implement, as name and operand
 /// types.
-static LACKING: &[(&str, SqlType, SqlType)] = &[
+static UNSUPPORTED: &[(&str, SqlType, SqlType)] = &[
     ("||", SqlType::Bytea, SqlType::Text),
     ("||", SqlType::Text, SqlType::Bytea),
     ("~~", SqlType::Bytea, SqlType::Bytea),
@@ -213,8 +215,8 @@ static LACKING: &[(&str, SqlType, SqlType)] = &[
 ];
 
 /// Returns the operand types of the unimplemented operators called `name`.
-pub fn lacking(name: &str) -> impl Iterator<Item = (SqlType, SqlType)> {
-    LACKING.iter().filter(move |row| row.0 == name).map(|(_, left, right)| (*left, *right))
+pub fn unsupported_overloads(name: &str) -> impl Iterator<Item = (SqlType, SqlType)> {
+    UNSUPPORTED.iter().filter(move |row| row.0 == name).map(|(_, left, right)| (*left, *right))
 }
 
 fn compare_named(name: &str) -> Option<CompareOp> {
@@ -222,10 +224,10 @@ fn compare_named(name: &str) -> Option<CompareOp> {
 }
 
 /// Returns the variant of LIKE that an operator name such as `~~*` denotes, if any.
-fn like_named(name: &str) -> Option<(&'static str, Action)> {
+fn like_named(name: &str) -> Option<(&'static str, OperatorAction)> {
     let forms = [(false, false), (true, false), (false, true), (true, true)];
     let forms = forms.map(|(negated, case_insensitive)| {
-        (like_name(negated, case_insensitive), Action::Like { negated, case_insensitive })
+        (like_name(negated, case_insensitive), OperatorAction::Like { negated, case_insensitive })
     });
     forms.into_iter().find(|(candidate, _)| *candidate == name)
 }
@@ -238,10 +240,12 @@ pub fn named(name: &str, binary: bool) -> impl Iterator<Item = Operator> {
     let compared = op.into_iter().flat_map(|op| {
         let arrays = SqlType::ALL.into_iter().filter(|t| t.element().is_some());
         let pairs = COMPARABLE.iter().copied().chain(arrays.map(|t| (t, t)));
-        pairs.map(move |(left, right)| bool_operator(op.name(), left, right, Action::Compare(op)))
+        pairs.map(move |(left, right)| {
+            bool_operator(op.name(), left, right, OperatorAction::Compare(op))
+        })
     });
     let matched = like.into_iter().flat_map(|(name, action)| {
-        MATCHED.map(|left| bool_operator(name, left, SqlType::Text, action))
+        LIKE_INPUT_TYPES.map(|left| bool_operator(name, left, SqlType::Text, action))
     });
     let called = calls(name).filter(move |o| o.left.is_some() == binary);
     compared.chain(matched).chain(called)
@@ -253,34 +257,39 @@ pub fn name_of(function: &Function) -> Option<&'static str> {
 }
 
 /// Returns all operators that are implemented by a function, including the range operators.
-fn all_calls() -> impl Iterator<Item = Row> {
-    let of_ranges = range::TYPES.into_iter().zip(0..).flat_map(|(range, place)| {
+fn all_calls() -> impl Iterator<Item = OperatorEntry> {
+    let range_operators = range::TYPES.into_iter().zip(0..).flat_map(|(range, block)| {
         let value = range.subtype().unwrap_or(range);
         range::OPERATORS.iter().map(move |(name, left_is_range, right_is_range, function)| {
             let side = |is_range: bool| if is_range { range } else { value };
-            let oid = range::FIRST_OID + 100 * place + function;
+            let oid = range::FIRST_OID + 100 * block + function;
             (*name, Some(side(*left_is_range)), side(*right_is_range), oid)
         })
     });
-    CALLS.iter().copied().chain(of_ranges)
+    CALLS.iter().copied().chain(range_operators)
 }
 
 /// Returns the comparison operator `name` if both operands have the same enum or enum array type.
-pub fn of_enums(name: &str, left: Option<SqlType>, right: SqlType) -> Option<Operator> {
+pub fn enum_comparison(name: &str, left: Option<SqlType>, right: SqlType) -> Option<Operator> {
     let op = compare_named(name).filter(|_| right.is_enum() && left == Some(right))?;
-    Some(bool_operator(op.name(), right, right, Action::Compare(op)))
+    Some(bool_operator(op.name(), right, right, OperatorAction::Compare(op)))
 }
 
-fn bool_operator(name: &'static str, left: SqlType, right: SqlType, action: Action) -> Operator {
+fn bool_operator(
+    name: &'static str,
+    left: SqlType,
+    right: SqlType,
+    action: OperatorAction,
+) -> Operator {
     Operator { name, left: Some(left), right, result: SqlType::Bool, action }
 }
 
 fn calls(name: &str) -> impl Iterator<Item = Operator> {
-    let of_name = all_calls().filter(move |(candidate, ..)| *candidate == name);
-    of_name.filter_map(|(name, left, right, oid)| {
+    let overloads = all_calls().filter(move |(candidate, ..)| *candidate == name);
+    overloads.filter_map(|(name, left, right, oid)| {
         let function = function::by_oid(oid)?;
         let result = function.result;
-        Some(Operator { name, left, right, result, action: Action::Call(function) })
+        Some(Operator { name, left, right, result, action: OperatorAction::Call(function) })
     })
 }
 
@@ -289,7 +298,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rows_agree_with_their_functions() {
+    fn operand_types_match_function_signatures() {
         for (name, left, right, oid) in all_calls() {
             let function = function::by_oid(oid).unwrap_or_else(|| panic!("{name} {oid}"));
             let operands: Vec<SqlType> = left.into_iter().chain([right]).collect();

@@ -18,7 +18,7 @@
 use super::cast::{self, CastContext};
 use super::function::{self, ANY, ANY_ARRAY, Function};
 use super::operator::{self, Operator};
-pub use crate::functions::unsupported::is_absent;
+pub use crate::functions::unsupported::is_unsupported;
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_types::SqlType;
 
@@ -35,7 +35,7 @@ pub fn resolve_operator(name: &str, left: Option<SqlType>, right: SqlType) -> Sq
         (Some(SqlType::Unknown), other) | (Some(other), SqlType::Unknown) => (Some(other), other),
         typed => typed,
     };
-    if let Some(comparison) = operator::of_enums(name, assumed.0, assumed.1) {
+    if let Some(comparison) = operator::enum_comparison(name, assumed.0, assumed.1) {
         return Ok(comparison);
     }
     // Fast path: rule 1 almost always decides, without building a candidate list.
@@ -47,23 +47,25 @@ pub fn resolve_operator(name: &str, left: Option<SqlType>, right: SqlType) -> Sq
     let given: Vec<SqlType> = operands(left, right);
     let candidates: Vec<(Operator, Vec<SqlType>)> =
         operator::named(name, left.is_some()).map(|o| (o, operands(o.left, o.right))).collect();
-    match choose(candidates, &given, &operands(assumed.0, assumed.1)) {
-        Choice::One(operator) => Ok(operator),
-        Choice::None if left.is_some_and(|left| is_lacking(name, left, right)) => {
+    match choose_overload(candidates, &given, &operands(assumed.0, assumed.1)) {
+        OverloadChoice::One(operator) => Ok(operator),
+        OverloadChoice::None
+            if left.is_some_and(|left| is_unsupported_operator(name, left, right)) =>
+        {
             let text = operator_text(name, left, right);
             Err(SqlError::unsupported(format_args!("operator {text}")))
         }
-        Choice::None => Err(no_operator(name, left, right)),
-        Choice::Many => Err(ambiguous_operator(name, left, right)),
+        OverloadChoice::None => Err(no_operator(name, left, right)),
+        OverloadChoice::Ambiguous => Err(ambiguous_operator(name, left, right)),
     }
 }
 
 /// Returns whether PostgreSQL has an operator for these operand types that Basalt does not
 /// implement.
-fn is_lacking(name: &str, left: SqlType, right: SqlType) -> bool {
+fn is_unsupported_operator(name: &str, left: SqlType, right: SqlType) -> bool {
     let sides = [left, right];
-    let rows = operator::lacking(name).map(|(left, right)| ((), vec![left, right]));
-    choose(rows.collect(), &sides, &sides) != Choice::None
+    let rows = operator::unsupported_overloads(name).map(|(left, right)| ((), vec![left, right]));
+    choose_overload(rows.collect(), &sides, &sides) != OverloadChoice::None
 }
 
 fn operator_text(name: &str, left: Option<SqlType>, right: SqlType) -> String {
@@ -99,10 +101,10 @@ fn ambiguous_operator(name: &str, left: Option<SqlType>, right: SqlType) -> SqlE
 pub fn resolve_function(name: &str, args: &[SqlType]) -> SqlResult<&'static Function> {
     let candidates: Vec<(&'static Function, Vec<SqlType>)> =
         function::named(name).filter_map(|f| Some((f, expanded_arguments(f, args)?))).collect();
-    match choose(candidates, args, args) {
-        Choice::One(function) => Ok(function),
-        Choice::None => Err(no_function(name, args)),
-        Choice::Many => Err(ambiguous_function(name, args)),
+    match choose_overload(candidates, args, args) {
+        OverloadChoice::One(function) => Ok(function),
+        OverloadChoice::None => Err(no_function(name, args)),
+        OverloadChoice::Ambiguous => Err(ambiguous_function(name, args)),
     }
 }
 
@@ -140,7 +142,7 @@ fn signature(name: &str, args: &[SqlType]) -> String {
 /// Returns the 42883 error for an undefined scalar or aggregate function, or 0A000 if it is a
 /// PostgreSQL function that is not implemented.
 pub fn no_function(name: &str, args: &[SqlType]) -> SqlError {
-    if is_absent(name) {
+    if is_unsupported(name) {
         return SqlError::unsupported(format_args!("function {name}()"));
     }
     let message = format!("function {} does not exist", signature(name, args));
@@ -160,20 +162,20 @@ pub fn ambiguous_function(name: &str, args: &[SqlType]) -> SqlError {
 
 /// The outcome of overload resolution.
 #[derive(Debug, PartialEq)]
-pub enum Choice<T> {
+pub enum OverloadChoice<T> {
     None,
     One(T),
-    Many,
+    Ambiguous,
 }
 
 /// Selects among `candidates`, each paired with its parameter types, by the rules in the module
 /// documentation. `given` has the actual argument types, and `assumed` has the types to use for the
 /// exact match of rule 1.
-pub fn choose<T>(
+pub fn choose_overload<T>(
     candidates: Vec<(T, Vec<SqlType>)>,
     given: &[SqlType],
     assumed: &[SqlType],
-) -> Choice<T> {
+) -> OverloadChoice<T> {
     let accepts = |wanted: &[SqlType], from: &[SqlType]| {
         wanted.len() == from.len()
             && from
@@ -181,29 +183,29 @@ pub fn choose<T>(
                 .zip(wanted)
                 .all(|(from, to)| cast::can_coerce(*from, *to, CastContext::Implicit))
     };
-    let mut rest: Vec<(T, Vec<SqlType>)> =
+    let mut remaining: Vec<(T, Vec<SqlType>)> =
         candidates.into_iter().filter(|(_, wanted)| accepts(wanted, given)).collect();
-    if let Some(at) = rest.iter().position(|(_, wanted)| wanted == assumed) {
-        return Choice::One(rest.swap_remove(at).0);
+    if let Some(at) = remaining.iter().position(|(_, wanted)| wanted == assumed) {
+        return OverloadChoice::One(remaining.swap_remove(at).0);
     }
-    keep_best(&mut rest, |wanted| {
+    keep_best(&mut remaining, |wanted| {
         pairs(given, wanted).filter(|(given, wanted)| given == wanted).count()
     });
-    keep_best(&mut rest, |wanted| {
+    keep_best(&mut remaining, |wanted| {
         pairs(given, wanted)
             .filter(|(given, wanted)| given == wanted || is_preferred_in(*wanted, *given))
             .count()
     });
-    if rest.len() > 1 && given.contains(&SqlType::Unknown) {
-        keep_by_category(&mut rest, given);
+    if remaining.len() > 1 && given.contains(&SqlType::Unknown) {
+        keep_by_category(&mut remaining, given);
     }
-    if rest.len() > 1 {
-        keep_by_assumption(&mut rest, given);
+    if remaining.len() > 1 {
+        keep_by_assumption(&mut remaining, given);
     }
-    match rest.len() {
-        0 => Choice::None,
-        1 => Choice::One(rest.swap_remove(0).0),
-        _ => Choice::Many,
+    match remaining.len() {
+        0 => OverloadChoice::None,
+        1 => OverloadChoice::One(remaining.swap_remove(0).0),
+        _ => OverloadChoice::Ambiguous,
     }
 }
 
@@ -219,17 +221,18 @@ fn is_preferred_in(ty: SqlType, category_of: SqlType) -> bool {
     ty.info().preferred && ty.info().category == category_of.info().category
 }
 
-fn keep_best<T>(rest: &mut Vec<(T, Vec<SqlType>)>, score: impl Fn(&[SqlType]) -> usize) {
-    let best = rest.iter().map(|(_, wanted)| score(wanted)).max();
-    rest.retain(|(_, wanted)| Some(score(wanted)) == best);
+fn keep_best<T>(remaining: &mut Vec<(T, Vec<SqlType>)>, score: impl Fn(&[SqlType]) -> usize) {
+    let best = remaining.iter().map(|(_, wanted)| score(wanted)).max();
+    remaining.retain(|(_, wanted)| Some(score(wanted)) == best);
 }
 
 /// Applies rule 4. Keeps all candidates if the type categories do not decide.
-fn keep_by_category<T>(rest: &mut Vec<(T, Vec<SqlType>)>, given: &[SqlType]) {
+fn keep_by_category<T>(remaining: &mut Vec<(T, Vec<SqlType>)>, given: &[SqlType]) {
     let unknown = (0..given.len()).filter(|k| given[*k] == SqlType::Unknown);
     let mut wanted_categories = Vec::new();
     for k in unknown {
-        let mut categories: Vec<char> = rest.iter().map(|(_, w)| w[k].info().category).collect();
+        let mut categories: Vec<char> =
+            remaining.iter().map(|(_, w)| w[k].info().category).collect();
         categories.sort_unstable();
         categories.dedup();
         let category = match categories[..] {
@@ -237,8 +240,9 @@ fn keep_by_category<T>(rest: &mut Vec<(T, Vec<SqlType>)>, given: &[SqlType]) {
             _ if categories.contains(&'S') => 'S',
             _ => return,
         };
-        let prefer =
-            rest.iter().any(|(_, w)| w[k].info().category == category && w[k].info().preferred);
+        let prefer = remaining
+            .iter()
+            .any(|(_, w)| w[k].info().category == category && w[k].info().preferred);
         wanted_categories.push((k, category, prefer));
     }
     let fits = |wanted: &[SqlType]| {
@@ -247,13 +251,13 @@ fn keep_by_category<T>(rest: &mut Vec<(T, Vec<SqlType>)>, given: &[SqlType]) {
             info.category == *category && (info.preferred || !prefer)
         })
     };
-    if rest.iter().any(|(_, wanted)| fits(wanted)) {
-        rest.retain(|(_, wanted)| fits(wanted));
+    if remaining.iter().any(|(_, wanted)| fits(wanted)) {
+        remaining.retain(|(_, wanted)| fits(wanted));
     }
 }
 
 /// Applies rule 5, but only if it leaves exactly one candidate.
-fn keep_by_assumption<T>(rest: &mut Vec<(T, Vec<SqlType>)>, given: &[SqlType]) {
+fn keep_by_assumption<T>(remaining: &mut Vec<(T, Vec<SqlType>)>, given: &[SqlType]) {
     let mut known = given.iter().copied().filter(|t| *t != SqlType::Unknown);
     let Some(first) = known.next() else { return };
     if !given.contains(&SqlType::Unknown) || !known.all(|t| t == first) {
@@ -262,8 +266,8 @@ fn keep_by_assumption<T>(rest: &mut Vec<(T, Vec<SqlType>)>, given: &[SqlType]) {
     let accepts = |wanted: &[SqlType]| {
         wanted.iter().all(|to| cast::can_coerce(first, *to, CastContext::Implicit))
     };
-    if rest.iter().filter(|(_, wanted)| accepts(wanted)).count() == 1 {
-        rest.retain(|(_, wanted)| accepts(wanted));
+    if remaining.iter().filter(|(_, wanted)| accepts(wanted)).count() == 1 {
+        remaining.retain(|(_, wanted)| accepts(wanted));
     }
 }
 
@@ -286,9 +290,9 @@ pub fn common_type(construct: &str, types: &[SqlType]) -> SqlResult<SqlType> {
                 format!("{construct} types {chosen} and {next} cannot be matched"),
             ));
         }
-        let forth = cast::can_coerce(chosen, next, CastContext::Implicit);
-        let back = cast::can_coerce(next, chosen, CastContext::Implicit);
-        if !chosen.info().preferred && forth && !back {
+        let casts_to_next = cast::can_coerce(chosen, next, CastContext::Implicit);
+        let casts_from_next = cast::can_coerce(next, chosen, CastContext::Implicit);
+        if !chosen.info().preferred && casts_to_next && !casts_from_next {
             chosen = next;
         }
     }

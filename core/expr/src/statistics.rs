@@ -50,11 +50,11 @@ impl Moments {
         self.x += x;
         self.y += y;
         if before.count > 0.0 {
-            let (from_x, from_y) = (x * self.count - self.x, y * self.count - self.y);
+            let (dx, dy) = (x * self.count - self.x, y * self.count - self.y);
             let scale = self.count * before.count;
-            self.xx += from_x * from_x / scale;
-            self.yy += from_y * from_y / scale;
-            self.xy += from_x * from_y / scale;
+            self.xx += dx * dx / scale;
+            self.yy += dy * dy / scale;
+            self.xy += dx * dy / scale;
         }
         // An infinite sum is an overflow only if its inputs were finite.
         let (x_is_finite, y_is_finite) = (
@@ -102,12 +102,12 @@ impl Moments {
             return Some(());
         }
         let count = self.count + other.count;
-        let from_x = self.x / self.count - other.x / other.count;
-        let from_y = self.y / self.count - other.y / other.count;
+        let dx = self.x / self.count - other.x / other.count;
+        let dy = self.y / self.count - other.y / other.count;
         let scale = self.count * other.count / count;
-        self.xx += other.xx + scale * from_x * from_x;
-        self.yy += other.yy + scale * from_y * from_y;
-        self.xy += other.xy + scale * from_x * from_y;
+        self.xx += other.xx + scale * dx * dx;
+        self.yy += other.yy + scale * dy * dy;
+        self.xy += other.xy + scale * dx * dy;
         (self.count, self.x, self.y) = (count, self.x + other.x, self.y + other.y);
         Some(())
     }
@@ -142,7 +142,7 @@ impl Moments {
 
 /// Computes a variance or standard deviation of `count` numeric values from their sum and sum of
 /// squares.
-pub fn numeric_spread(
+pub fn numeric_variance(
     statistic: Statistic,
     count: i64,
     sum: &Numeric,
@@ -156,26 +156,26 @@ pub fn numeric_spread(
         return Ok(Datum::Numeric(Numeric::NaN));
     }
     let rows = Numeric::from(count);
-    let distance = rows.multiply(squares)?.subtract(&sum.multiply(sum)?)?;
-    if distance <= Numeric::from(0) {
+    let numerator = rows.multiply(squares)?.subtract(&sum.multiply(sum)?)?;
+    if numerator <= Numeric::from(0) {
         return Ok(Datum::Numeric(Numeric::from(0)));
     }
-    let others = if is_sample { Numeric::from(count - 1) } else { rows.clone() };
-    let variance = distance.divide(&rows.multiply(&others)?)?;
+    let degrees_of_freedom = if is_sample { Numeric::from(count - 1) } else { rows.clone() };
+    let variance = numerator.divide(&rows.multiply(&degrees_of_freedom)?)?;
     Ok(Datum::Numeric(match statistic {
-        Statistic::StddevPop | Statistic::StddevSamp => variance.sqrt_at_own_scale()?,
+        Statistic::StddevPop | Statistic::StddevSamp => variance.sqrt_preserving_scale()?,
         _ => variance,
     }))
 }
 
 /// Returns the percentile fraction, or `None` for NULL. Fails with 22003 unless it is between 0 and
 /// 1.
-fn share(fraction: &Datum) -> SqlResult<Option<f64>> {
+fn checked_fraction(fraction: &Datum) -> SqlResult<Option<f64>> {
     match fraction {
-        Datum::Float8(share) if (0.0..=1.0).contains(share) => Ok(Some(*share)),
-        Datum::Float8(share) => Err(SqlError::new(
+        Datum::Float8(proportion) if (0.0..=1.0).contains(proportion) => Ok(Some(*proportion)),
+        Datum::Float8(proportion) => Err(SqlError::new(
             SqlState::NumericValueOutOfRange,
-            format!("percentile value {share} is not between 0 and 1"),
+            format!("percentile value {proportion} is not between 0 and 1"),
         )),
         _ => Ok(None),
     }
@@ -184,10 +184,10 @@ fn share(fraction: &Datum) -> SqlResult<Option<f64>> {
 /// Implements `percentile_cont`: returns the value at `fraction` of the non-empty `sorted` values,
 /// interpolating between neighbors.
 pub fn continuous_percentile(fraction: &Datum, sorted: &[Datum]) -> SqlResult<Datum> {
-    let Some(share) = share(fraction)? else { return Ok(Datum::Null) };
-    let place = share * (sorted.len() - 1) as f64;
-    let (below, above) = (&sorted[place.floor() as usize], &sorted[place.ceil() as usize]);
-    let part = place - place.floor();
+    let Some(proportion) = checked_fraction(fraction)? else { return Ok(Datum::Null) };
+    let position = proportion * (sorted.len() - 1) as f64;
+    let (below, above) = (&sorted[position.floor() as usize], &sorted[position.ceil() as usize]);
+    let part = position - position.floor();
     Ok(match (below, above) {
         _ if part == 0.0 => below.clone(),
         (Datum::Float8(a), Datum::Float8(b)) => Datum::Float8(a + part * (b - a)),
@@ -201,9 +201,9 @@ pub fn continuous_percentile(fraction: &Datum, sorted: &[Datum]) -> SqlResult<Da
 /// Implements `percentile_disc`: returns the first of the non-empty `sorted` values whose position
 /// equals or exceeds `fraction`.
 pub fn discrete_percentile(fraction: &Datum, sorted: &[Datum]) -> SqlResult<Datum> {
-    let Some(share) = share(fraction)? else { return Ok(Datum::Null) };
-    let place = (share * sorted.len() as f64).ceil() as usize;
-    Ok(sorted[place.saturating_sub(1)].clone())
+    let Some(proportion) = checked_fraction(fraction)? else { return Ok(Datum::Null) };
+    let position = (proportion * sorted.len() as f64).ceil() as usize;
+    Ok(sorted[position.saturating_sub(1)].clone())
 }
 
 /// Returns the most frequent of the `sorted` values. The first one wins a tie.

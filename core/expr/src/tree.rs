@@ -9,7 +9,7 @@ use std::cmp::Ordering;
 use basalt_types::{Datum, SqlType};
 
 use super::function::{Function, SAME_ARRAY};
-use super::operator::Action;
+use super::operator::OperatorAction;
 
 /// A comparison operator.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -204,7 +204,7 @@ pub enum Expr {
     /// `left op ANY (array)`, or ALL if `all` is set. The operator returns boolean.
     AnyArray {
         left: Box<Expr>,
-        op: Action,
+        op: OperatorAction,
         array: Box<Expr>,
         all: bool,
     },
@@ -251,7 +251,7 @@ impl Expr {
 
     /// Returns whether the expressions are identical, including the representation of constants.
     /// For example, 1.0 and 1.00 are equal but not identical.
-    pub fn is_same(&self, other: &Expr) -> bool {
+    pub fn is_identical(&self, other: &Expr) -> bool {
         self == other && self.to_bytes() == other.to_bytes()
     }
 

@@ -12,16 +12,16 @@ mod json;
 mod rows;
 
 pub use arrays::{BOUND_OMITTED, SET_ELEMENT, SET_SLICE, SLICE};
-pub(crate) use json::untyped;
+pub(crate) use json::untyped_argument_error;
 
 use basalt_base::{SqlError, SqlResult, SqlState, limits};
-use basalt_types::{Datum, SqlType, TextContext, TextStyle, text_format, typmod as modifier};
+use basalt_types::{Datum, FormatSettings, SqlType, TextContext, text_format, typmod as modifier};
 
 use super::cast::{self, CastContext};
 use super::function::{ANY, Function};
 use super::functions::record::RECORD_OF;
 use super::functions::{ARRAY_TO_STRING, BOOL_OUTPUT, COLUMN_SIZE};
-use super::operator::{Action, Operator, like_name};
+use super::operator::{Operator, OperatorAction, like_name};
 use super::tree::{CaseArm, Expr};
 use super::{function, tree};
 use crate::overload;
@@ -58,7 +58,7 @@ impl ParamTypes {
 
     /// Records the inferred type of a parameter. Fails with 42P08 if it already has a different
     /// type.
-    fn learn(&mut self, index: usize, ty: SqlType) -> SqlResult<()> {
+    fn infer(&mut self, index: usize, ty: SqlType) -> SqlResult<()> {
         let Some(slot) = self.types.get_mut(index) else {
             return Err(SqlError::internal(format!("parameter {index} was never referenced")));
         };
@@ -87,10 +87,10 @@ pub struct LikeForm {
 pub struct ExprBuilder {
     pub params: ParamTypes,
     /// The format settings with which literals are parsed.
-    style: TextStyle,
+    style: FormatSettings,
     /// The number of expression nodes duplicated so far. For example, expanding a row value copies
     /// the row's expression once per field.
-    copied: usize,
+    copied_nodes: usize,
 }
 
 fn mismatch(message: String) -> SqlError {
@@ -102,12 +102,12 @@ fn take(slot: &mut Expr) -> Expr {
 }
 
 impl ExprBuilder {
-    pub fn new(params: ParamTypes, style: TextStyle) -> ExprBuilder {
-        ExprBuilder { params, style, copied: 0 }
+    pub fn new(params: ParamTypes, style: FormatSettings) -> ExprBuilder {
+        ExprBuilder { params, style, copied_nodes: 0 }
     }
 
     /// Sets the format settings for subsequent literals and returns the previous settings.
-    pub fn change_style(&mut self, style: TextStyle) -> TextStyle {
+    pub fn replace_style(&mut self, style: FormatSettings) -> FormatSettings {
         std::mem::replace(&mut self.style, style)
     }
 
@@ -149,20 +149,20 @@ impl ExprBuilder {
             Ok(call) => return Ok(call),
             Err(sides) => sides,
         };
-        let (left, right) = match self.compared_rows(name, left, right)? {
+        let (left, right) = match self.compare_rows(name, left, right)? {
             Ok(compared) => return Ok(compared),
             Err(sides) => sides,
         };
         let (left, right) =
-            if name == "||" { self.concatenable(left, right)? } else { (left, right) };
+            if name == "||" { self.coerce_concat_operands(left, right)? } else { (left, right) };
         let operator = overload::resolve_operator(name, Some(left.ty()), right.ty())?;
-        let (left, right) = self.operands(&operator, left, right)?;
+        let (left, right) = self.coerce_operands(&operator, left, right)?;
         Ok(match operator.action {
-            Action::Compare(op) => {
+            OperatorAction::Compare(op) => {
                 Expr::Compare { op, left: Box::new(left), right: Box::new(right) }
             }
-            Action::Call(function) => Expr::Call { function, args: vec![left, right] },
-            Action::Like { negated, case_insensitive } => Expr::Like {
+            OperatorAction::Call(function) => Expr::Call { function, args: vec![left, right] },
+            OperatorAction::Like { negated, case_insensitive } => Expr::Like {
                 input: Box::new(left),
                 pattern: Box::new(right),
                 escape: None,
@@ -174,7 +174,7 @@ impl ExprBuilder {
 
     /// Casts a non-text operand of `||` to text if the other operand is text, like PostgreSQL's
     /// `text || anynonarray`.
-    fn concatenable(&mut self, left: Expr, right: Expr) -> SqlResult<(Expr, Expr)> {
+    fn coerce_concat_operands(&mut self, left: Expr, right: Expr) -> SqlResult<(Expr, Expr)> {
         let types = [left.ty(), right.ty()];
         if types.contains(&SqlType::Jsonb)
             && types.iter().all(|ty| matches!(ty, SqlType::Jsonb | SqlType::Unknown))
@@ -194,35 +194,35 @@ impl ExprBuilder {
         Ok((left, right))
     }
 
-    fn operands(
+    fn coerce_operands(
         &mut self,
         operator: &Operator,
         left: Expr,
         right: Expr,
     ) -> SqlResult<(Expr, Expr)> {
-        let left = self.argument(left, operator.left.unwrap_or(operator.right))?;
-        let right = self.argument(right, operator.right)?;
+        let left = self.coerce_argument(left, operator.left.unwrap_or(operator.right))?;
+        let right = self.coerce_argument(right, operator.right)?;
         Ok((left, right))
     }
 
     /// Implicitly coerces an operand or argument to `target`. A binary-coercible expression
     /// (`varchar` to `text`) gets no cast node, so that the planner still sees the column.
-    fn argument(&mut self, expr: Expr, wanted: SqlType) -> SqlResult<Expr> {
+    fn coerce_argument(&mut self, expr: Expr, target: SqlType) -> SqlResult<Expr> {
         match expr {
-            Expr::Constant { value, ty } if cast::is_relabel(ty, wanted) => {
-                Ok(Expr::Constant { value, ty: wanted })
+            Expr::Constant { value, ty } if cast::is_relabel(ty, target) => {
+                Ok(Expr::Constant { value, ty: target })
             }
-            expr if cast::is_relabel(expr.ty(), wanted) => Ok(expr),
-            expr => self.coerce(expr, wanted, -1, CastContext::Implicit),
+            expr if cast::is_relabel(expr.ty(), target) => Ok(expr),
+            expr => self.coerce(expr, target, -1, CastContext::Implicit),
         }
     }
 
     /// Builds the prefix operator `name operand`, such as `-`, `+`, `~` or `@`.
     pub fn unary(&mut self, name: &str, operand: Expr) -> SqlResult<Expr> {
         let operator = overload::resolve_operator(name, None, operand.ty())?;
-        let operand = self.argument(operand, operator.right)?;
+        let operand = self.coerce_argument(operand, operator.right)?;
         match operator.action {
-            Action::Call(function) => Ok(Expr::Call { function, args: vec![operand] }),
+            OperatorAction::Call(function) => Ok(Expr::Call { function, args: vec![operand] }),
             action => Err(SqlError::internal(format!("prefix operator {name} is {action:?}"))),
         }
     }
@@ -271,7 +271,7 @@ impl ExprBuilder {
         let types: Vec<SqlType> = args.iter().map(Expr::ty).collect();
         let function = match overload::resolve_function(name, &types) {
             Ok(function) => function,
-            Err(error) => return self.type_call(name, args, error),
+            Err(error) => return self.function_style_cast(name, args, error),
         };
         let counts_from_zero = types.first().is_some_and(|ty| ty.is_vector());
         let call = self.call_function(function, args)?;
@@ -284,7 +284,12 @@ impl ExprBuilder {
 
     /// Builds the function-style cast `typename(x)` after function lookup has failed. Returns
     /// `error` if the call is not such a cast.
-    fn type_call(&mut self, name: &str, mut args: Vec<Expr>, error: SqlError) -> SqlResult<Expr> {
+    fn function_style_cast(
+        &mut self,
+        name: &str,
+        mut args: Vec<Expr>,
+        error: SqlError,
+    ) -> SqlResult<Expr> {
         let ty = SqlType::ALL.into_iter().find(|t| t.info().name == name && t.element().is_none());
         match (ty, args.len()) {
             (Some(ty), 1) if cast::can_coerce(args[0].ty(), ty, CastContext::Explicit) => {
@@ -307,15 +312,15 @@ impl ExprBuilder {
         let declared = function.args;
         let mut converted = Vec::with_capacity(args.len());
         for (k, arg) in args.into_iter().enumerate() {
-            let wanted = declared.get(k).or(declared.last()).copied();
-            converted.push(match wanted {
+            let target = declared.get(k).or(declared.last()).copied();
+            converted.push(match target {
                 Some(ANY) if function.name == COLUMN_SIZE => arg,
-                Some(ANY) => self.shown(arg)?,
+                Some(ANY) => self.to_output_text(arg)?,
                 Some(function::ANY_ARRAY) if function.name == ARRAY_TO_STRING => {
-                    self.with_zones(arg)?
+                    self.preserve_time_zones(arg)?
                 }
                 Some(function::ANY_ARRAY) => arg,
-                Some(wanted) => self.argument(arg, wanted)?,
+                Some(target) => self.coerce_argument(arg, target)?,
                 None => return Err(overload::no_function(function.name, &[])),
             });
         }
@@ -325,7 +330,7 @@ impl ExprBuilder {
     /// Casts a `timestamptz[]` to `text[]` and returns any other array unchanged. A timestamp datum
     /// does not record whether its type has a time zone, so it cannot be formatted without its
     /// type.
-    fn with_zones(&mut self, array: Expr) -> SqlResult<Expr> {
+    fn preserve_time_zones(&mut self, array: Expr) -> SqlResult<Expr> {
         match array.ty() {
             SqlType::TimestampTzArray => {
                 self.coerce(array, SqlType::TextArray, -1, CastContext::Explicit)
@@ -336,13 +341,13 @@ impl ExprBuilder {
 
     /// Builds an anonymous record value from `fields`.
     pub fn record(&mut self, fields: Vec<Expr>) -> SqlResult<Expr> {
-        let fields = fields.into_iter().map(|field| self.shown(field));
+        let fields = fields.into_iter().map(|field| self.to_output_text(field));
         let elements = fields.collect::<SqlResult<Vec<Expr>>>()?;
         self.call(RECORD_OF, vec![Expr::Array { elements, ty: SqlType::TextArray }])
     }
 
     /// Converts an expression of any type to the text that the type's output function produces.
-    fn shown(&mut self, expr: Expr) -> SqlResult<Expr> {
+    fn to_output_text(&mut self, expr: Expr) -> SqlResult<Expr> {
         // A `bpchar` is already text, and a cast would strip its trailing blanks.
         if expr.ty() == SqlType::Bpchar {
             return Ok(expr);
@@ -372,7 +377,7 @@ impl ExprBuilder {
         let from = expr.ty();
         let typed = match expr {
             expr @ (Expr::Constant { value: Datum::Text(_), .. } | Expr::Param { .. })
-                if from == SqlType::Unknown && ty.is_object() =>
+                if from == SqlType::Unknown && ty.is_oid_alias() =>
             {
                 return self.object(expr, ty);
             }
@@ -381,11 +386,11 @@ impl ExprBuilder {
             }
             Expr::Constant { value: Datum::Null, ty: SqlType::Unknown } => Expr::null(ty),
             Expr::Param { index, ty: SqlType::Unknown } => {
-                self.params.learn(index, ty)?;
+                self.params.infer(index, ty)?;
                 Expr::Param { index, ty }
             }
             expr if from == ty => expr,
-            expr if ty.is_object() && cast::can_coerce(from, ty, context) => {
+            expr if ty.is_oid_alias() && cast::can_coerce(from, ty, context) => {
                 return self.object(expr, ty);
             }
             expr if !cast::can_coerce(from, ty, context) => {
@@ -393,7 +398,7 @@ impl ExprBuilder {
                 return Err(cast::cannot_cast(from, ty));
             }
             expr => {
-                Self::check_width(&expr, ty)?;
+                Self::check_field_count(&expr, ty)?;
                 return Ok(self.cast_node(expr, ty, typmod, explicit));
             }
         };
@@ -410,8 +415,8 @@ impl ExprBuilder {
             let context = TextContext::new(&self.style, 0);
             let converted = cast::convert(value.clone(), *from, ty, &context)
                 .and_then(|v| modifier::apply(ty, typmod, v, explicit));
-            let is_settled = typmod < 0 && !context.depends_on_now();
-            if let (Ok(value), true) = (converted, is_settled) {
+            let can_fold = typmod < 0 && !context.depends_on_now();
+            if let (Ok(value), true) = (converted, can_fold) {
                 return Expr::Constant { value, ty };
             }
         }
@@ -512,7 +517,7 @@ impl ExprBuilder {
     /// Coerces both operands as the `=` operator between them requires.
     fn equal_operands(&mut self, left: Expr, right: Expr) -> SqlResult<(Expr, Expr)> {
         let operator = overload::resolve_operator("=", Some(left.ty()), right.ty())?;
-        self.operands(&operator, left, right)
+        self.coerce_operands(&operator, left, right)
     }
 
     /// Builds `left IS [NOT] DISTINCT FROM right`.
@@ -605,10 +610,10 @@ impl ExprBuilder {
             return self.in_disjunction(input, list, negated);
         };
         let operator = overload::resolve_operator("=", Some(input.ty()), common)?;
-        let input = self.argument(input, operator.left.unwrap_or(common))?;
+        let input = self.coerce_argument(input, operator.left.unwrap_or(common))?;
         let list = list
             .into_iter()
-            .map(|e| self.argument(e, operator.right))
+            .map(|e| self.coerce_argument(e, operator.right))
             .collect::<SqlResult<Vec<Expr>>>()?;
         Ok(Expr::InList { input: Box::new(input), list, negated })
     }
@@ -633,8 +638,8 @@ impl ExprBuilder {
     ) -> SqlResult<Expr> {
         let name = like_name(form.negated, form.case_insensitive);
         let operator = overload::resolve_operator(name, Some(input.ty()), pattern.ty())?;
-        let (input, pattern) = self.operands(&operator, input, pattern)?;
-        let escape = escape.map(|e| self.argument(e, SqlType::Text)).transpose()?;
+        let (input, pattern) = self.coerce_operands(&operator, input, pattern)?;
+        let escape = escape.map(|e| self.coerce_argument(e, SqlType::Text)).transpose()?;
         Ok(Expr::Like {
             input: Box::new(input),
             pattern: Box::new(pattern),
@@ -663,11 +668,11 @@ impl ExprBuilder {
             let message = "op ANY/ALL (array) requires operator to yield boolean";
             return Err(SqlError::new(SqlState::WrongObjectType, message));
         }
-        let left = self.argument(left, operator.left.unwrap_or(operator.right))?;
+        let left = self.coerce_argument(left, operator.left.unwrap_or(operator.right))?;
         let array = if cast::is_relabel(element, operator.right) {
             array
         } else {
-            let ty = array_over(operator.right)?;
+            let ty = array_type_of(operator.right)?;
             self.coerce(array, ty, -1, CastContext::Implicit)?
         };
         let (left, array) = (Box::new(left), Box::new(array));
@@ -686,7 +691,7 @@ impl ExprBuilder {
         }
         let common = self.unify_all("ARRAY", &mut elements)?;
         let is_nested = common.element().is_some() && !common.is_vector();
-        let ty = if is_nested { common } else { array_over(common)? };
+        let ty = if is_nested { common } else { array_type_of(common)? };
         Ok(Expr::Array { elements, ty })
     }
 
@@ -715,8 +720,8 @@ impl ExprBuilder {
     /// Builds `array[i][j]…`, which evaluates to NULL if the number of subscripts differs from the
     /// number of dimensions.
     pub fn subscripts(&mut self, array: Expr, mut subscripts: Vec<Expr>) -> SqlResult<Expr> {
-        let several = subscripts.len() > 1 && !array.ty().is_vector();
-        let Some(ty) = array.ty().element().filter(|_| several) else {
+        let is_multidimensional = subscripts.len() > 1 && !array.ty().is_vector();
+        let Some(ty) = array.ty().element().filter(|_| is_multidimensional) else {
             let one = |array, subscript| self.subscript(array, subscript);
             return subscripts.into_iter().try_fold(array, one);
         };
@@ -732,14 +737,14 @@ impl ExprBuilder {
     fn name_subscript(&mut self, name: Expr, subscript: Expr) -> SqlResult<Expr> {
         let one = || Expr::constant(Datum::Int4(1), SqlType::Int4);
         let subscript = self.coerce(subscript, SqlType::Int4, -1, CastContext::Assignment)?;
-        let place = self.binary("+", subscript, one())?;
+        let position = self.binary("+", subscript, one())?;
         let text = self.coerce(name, SqlType::Text, -1, CastContext::Implicit)?;
-        let character = self.call("substr", vec![text, place, one()])?;
+        let character = self.call("substr", vec![text, position, one()])?;
         self.coerce(character, SqlType::Char, -1, CastContext::Explicit)
     }
 }
 
-fn array_over(element: SqlType) -> SqlResult<SqlType> {
+fn array_type_of(element: SqlType) -> SqlResult<SqlType> {
     element
         .array()
         .ok_or_else(|| SqlError::unsupported(format!("type {}[]", element.info().sql_name)))
@@ -767,7 +772,7 @@ mod tests {
         Expr::constant(text_format::parse(ty, -1, text).unwrap(), ty)
     }
 
-    fn shown(expr: SqlResult<Expr>) -> String {
+    fn evaluate_to_text(expr: SqlResult<Expr>) -> String {
         let result = expr.and_then(|e| {
             let value = test_context(&[], |context| e.eval(&NoRow, context))?;
             let ty = e.ty();
@@ -785,7 +790,7 @@ mod tests {
 
     /// Evaluates one call from the golden script: an operator or function name and `type:text`
     /// operands, separated by ` | `.
-    fn answer(call: &str) -> String {
+    fn evaluate_line(call: &str) -> String {
         let mut builder = ExprBuilder::default();
         let operand = |word: &str| {
             let (ty, text) = word.split_once(':').unwrap();
@@ -794,12 +799,12 @@ mod tests {
         let words: Vec<&str> = call.split(" | ").collect();
         match words[..] {
             [name, left, right] if !is_name(name) => {
-                shown(builder.binary(name, operand(left), operand(right)))
+                evaluate_to_text(builder.binary(name, operand(left), operand(right)))
             }
-            [name, only] if !is_name(name) => shown(builder.unary(name, operand(only))),
+            [name, only] if !is_name(name) => evaluate_to_text(builder.unary(name, operand(only))),
             [name, ref args @ ..] => {
                 let args = args.iter().map(|a| operand(a)).collect();
-                shown(builder.call(name, args))
+                evaluate_to_text(builder.call(name, args))
             }
             [] => panic!("empty line"),
         }
@@ -812,19 +817,24 @@ mod tests {
     #[test]
     fn golden_script() {
         let script = include_str!("golden/operators.txt");
-        let mut wrong = Vec::new();
+        let mut mismatches = Vec::new();
         for line in script.lines().filter(|l| !l.starts_with('#')) {
             let (call, expected) = line.split_once(" => ").unwrap();
-            let got = answer(call);
+            let got = evaluate_line(call);
             if got != expected {
-                wrong.push(format!("{call}\n  expected {expected}\n  got      {got}"));
+                mismatches.push(format!("{call}\n  expected {expected}\n  got      {got}"));
             }
         }
-        assert!(wrong.is_empty(), "{} lines differ:\n{}", wrong.len(), wrong.join("\n"));
+        assert!(
+            mismatches.is_empty(),
+            "{} lines differ:\n{}",
+            mismatches.len(),
+            mismatches.join("\n")
+        );
     }
 
     #[test]
-    fn parameters_learn_their_types() {
+    fn parameter_types_are_inferred() {
         let mut builder = ExprBuilder::default();
         let first = builder.param(1).unwrap();
         builder.binary("=", Expr::column(0, SqlType::Uuid), first).unwrap();
@@ -869,9 +879,9 @@ mod tests {
         let error = b.condition("WHERE", int(1)).unwrap_err();
         assert_eq!(error.message, "argument of WHERE must be type boolean, not type integer");
         let arm = || (Expr::bool(true), int(1));
-        assert_eq!(shown(b.case(None, vec![arm()], Some(Expr::literal("7")))), "int4 1");
+        assert_eq!(evaluate_to_text(b.case(None, vec![arm()], Some(Expr::literal("7")))), "int4 1");
         assert_eq!(
-            shown(b.case(
+            evaluate_to_text(b.case(
                 Some(int(2)),
                 vec![(int(1), int(10)), (Expr::literal("2"), int(20))],
                 None
@@ -880,32 +890,38 @@ mod tests {
         );
         let text = Expr::constant(Datum::text("x"), SqlType::Text);
         assert_eq!(
-            shown(b.case(None, vec![arm()], Some(text.clone()))),
+            evaluate_to_text(b.case(None, vec![arm()], Some(text.clone()))),
             "! 42804 CASE types text and integer cannot be matched"
         );
         let numeric = || value("numeric", "2.5");
-        assert_eq!(shown(b.coalesce(vec![Expr::null(SqlType::Int4), numeric()])), "numeric 2.5");
-        assert_eq!(shown(b.null_if(int(1), numeric())), "numeric 1");
-        assert_eq!(shown(b.null_if(int(1), Expr::literal("1"))), "int4 NULL");
-        assert_eq!(shown(b.greatest(vec![int(1), Expr::literal("3"), int(2)])), "int4 3");
-        assert_eq!(shown(b.least(vec![int(1), Expr::null(SqlType::Unknown)])), "int4 1");
-        let null = || Expr::null(SqlType::Unknown);
-        assert_eq!(shown(b.in_list(int(1), vec![int(2), null()], false)), "bool NULL");
-        assert_eq!(shown(b.in_list(int(2), vec![int(2), null()], true)), "bool f");
         assert_eq!(
-            shown(b.in_list(int(2), vec![text], false)),
+            evaluate_to_text(b.coalesce(vec![Expr::null(SqlType::Int4), numeric()])),
+            "numeric 2.5"
+        );
+        assert_eq!(evaluate_to_text(b.null_if(int(1), numeric())), "numeric 1");
+        assert_eq!(evaluate_to_text(b.null_if(int(1), Expr::literal("1"))), "int4 NULL");
+        assert_eq!(
+            evaluate_to_text(b.greatest(vec![int(1), Expr::literal("3"), int(2)])),
+            "int4 3"
+        );
+        assert_eq!(evaluate_to_text(b.least(vec![int(1), Expr::null(SqlType::Unknown)])), "int4 1");
+        let null = || Expr::null(SqlType::Unknown);
+        assert_eq!(evaluate_to_text(b.in_list(int(1), vec![int(2), null()], false)), "bool NULL");
+        assert_eq!(evaluate_to_text(b.in_list(int(2), vec![int(2), null()], true)), "bool f");
+        assert_eq!(
+            evaluate_to_text(b.in_list(int(2), vec![text], false)),
             "! 42883 operator does not exist: integer = text"
         );
-        assert_eq!(shown(b.is_distinct(null(), int(1), false)), "bool t");
+        assert_eq!(evaluate_to_text(b.is_distinct(null(), int(1), false)), "bool t");
         let array = value("_int4", "{1,2,NULL}");
-        assert_eq!(shown(b.any_array(int(2), "=", array.clone(), false)), "bool t");
-        assert_eq!(shown(b.any_array(int(3), "=", array.clone(), false)), "bool NULL");
-        assert_eq!(shown(b.any_array(int(0), "<", array.clone(), true)), "bool NULL");
-        assert_eq!(shown(b.subscript(array, int(2))), "int4 2");
-        assert_eq!(shown(b.array(vec![int(1), Expr::literal("2")])), "_int4 {1,2}");
+        assert_eq!(evaluate_to_text(b.any_array(int(2), "=", array.clone(), false)), "bool t");
+        assert_eq!(evaluate_to_text(b.any_array(int(3), "=", array.clone(), false)), "bool NULL");
+        assert_eq!(evaluate_to_text(b.any_array(int(0), "<", array.clone(), true)), "bool NULL");
+        assert_eq!(evaluate_to_text(b.subscript(array, int(2))), "int4 2");
+        assert_eq!(evaluate_to_text(b.array(vec![int(1), Expr::literal("2")])), "_int4 {1,2}");
         let form = LikeForm { negated: true, case_insensitive: true };
         assert_eq!(
-            shown(b.like(
+            evaluate_to_text(b.like(
                 Expr::literal("ABC"),
                 Expr::literal("a!%"),
                 Some(Expr::literal("!")),
@@ -913,10 +929,11 @@ mod tests {
             )),
             "bool t"
         );
-        let cut = b.coerce(Expr::literal("abcdef"), SqlType::Varchar, 7, CastContext::Explicit);
-        assert_eq!(shown(cut), "varchar abc");
+        let truncated =
+            b.coerce(Expr::literal("abcdef"), SqlType::Varchar, 7, CastContext::Explicit);
+        assert_eq!(evaluate_to_text(truncated), "varchar abc");
         let typeof_null = b.call("pg_typeof", vec![null()]);
-        assert_eq!(shown(typeof_null), "regtype unknown");
+        assert_eq!(evaluate_to_text(typeof_null), "regtype unknown");
     }
 
     #[test]
@@ -929,12 +946,12 @@ mod tests {
             (&n, &n, "bool NULL", "bool NULL"),
             (&t, &f, "bool f", "bool t"),
         ] {
-            assert_eq!(shown(b.and(left.clone(), right.clone())), and);
-            assert_eq!(shown(b.or(left.clone(), right.clone())), or);
-            assert_eq!(shown(b.and(right.clone(), left.clone())), and);
-            assert_eq!(shown(b.or(right.clone(), left.clone())), or);
+            assert_eq!(evaluate_to_text(b.and(left.clone(), right.clone())), and);
+            assert_eq!(evaluate_to_text(b.or(left.clone(), right.clone())), or);
+            assert_eq!(evaluate_to_text(b.and(right.clone(), left.clone())), and);
+            assert_eq!(evaluate_to_text(b.or(right.clone(), left.clone())), or);
         }
-        assert_eq!(shown(b.not(n.clone())), "bool NULL");
-        assert_eq!(shown(b.is_truth(n, tree::Truth::True, true)), "bool t");
+        assert_eq!(evaluate_to_text(b.not(n.clone())), "bool NULL");
+        assert_eq!(evaluate_to_text(b.is_truth(n, tree::Truth::True, true)), "bool t");
     }
 }

@@ -8,7 +8,7 @@ use basalt_base::SqlResult;
 use basalt_types::SqlType;
 
 use crate::overload;
-use crate::typecheck::untyped;
+use crate::typecheck::untyped_argument_error;
 
 /// A built-in window function other than an aggregate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -79,13 +79,13 @@ pub fn is_window_function(name: &str) -> bool {
 /// come from an untyped literal.
 pub fn resolve_window(name: &str, args: &[SqlType]) -> SqlResult<(WindowFunction, SqlType)> {
     let found = SIGNATURES.iter().find(|signature| {
-        let (least, most) = signature.arguments;
-        signature.name == name && (least..=most).contains(&args.len())
+        let (min, max) = signature.arguments;
+        signature.name == name && (min..=max).contains(&args.len())
     });
     let signature = found.ok_or_else(|| overload::no_function(name, args))?;
     // With three arguments, the default value can determine the type.
     if signature.result.is_none() && args.len() < 3 && args.first() == Some(&SqlType::Unknown) {
-        return Err(untyped());
+        return Err(untyped_argument_error());
     }
     let result = signature.result.or(args.first().copied()).unwrap_or(SqlType::Unknown);
     Ok((signature.function, result))

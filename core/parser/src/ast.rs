@@ -15,13 +15,13 @@ use super::{LikeClause, Source};
 
 /// A parsed statement and its location in the query text.
 #[derive(Clone, Debug)]
-pub struct Parsed {
+pub struct ParsedStatement {
     pub stmt: Stmt,
     /// The statement's byte range, without the semicolon and surrounding whitespace.
     pub range: Range<usize>,
 }
 
-impl Parsed {
+impl ParsedStatement {
     /// Returns the statement's part of the query `text`, which is the text that the spans in its
     /// AST refer to.
     pub fn source<'a>(&self, text: &'a str) -> Source<'a> {
@@ -433,7 +433,7 @@ pub enum SessionStmt {
         name: String,
     },
     ResetAll,
-    Discard(DiscardWhat),
+    Discard(DiscardTarget),
     /// `DEALLOCATE`. A `name` of `None` means `ALL`.
     Deallocate {
         name: Option<String>,
@@ -464,7 +464,7 @@ pub enum SessionStmt {
     Fetch {
         name: String,
         fetch: Fetch,
-        moves: bool,
+        is_move: bool,
     },
     /// `LOCK TABLE`. `mode` holds the lock mode's keywords in uppercase.
     Lock {
@@ -504,10 +504,10 @@ pub enum SessionStmt {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CursorOptions {
     /// True for `SCROLL`, false for `NO SCROLL`, and `None` if unspecified.
-    pub scrolls: Option<bool>,
+    pub scroll: Option<bool>,
     pub is_binary: bool,
     /// Whether `WITH HOLD` was specified.
-    pub is_held: bool,
+    pub with_hold: bool,
 }
 
 /// The direction and count of `FETCH` or `MOVE`. A count of `i64::MAX` means `ALL`.
@@ -563,7 +563,7 @@ pub enum SetValue {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum DiscardWhat {
+pub enum DiscardTarget {
     All,
     Plans,
     Sequences,
@@ -582,9 +582,9 @@ pub enum Maintenance {
 /// `COPY`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CopyStmt {
-    pub what: Copied,
+    pub subject: CopySubject,
     pub is_from: bool,
-    pub place: CopyPlace,
+    pub endpoint: CopyEndpoint,
     pub options: Vec<CopyOption>,
     /// The `WHERE` condition of `COPY FROM`, and its byte range in the statement text.
     pub condition: Option<(ast::Expr, Range<usize>)>,
@@ -592,7 +592,7 @@ pub struct CopyStmt {
 
 /// The table or query whose rows `COPY` transfers.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Copied {
+pub enum CopySubject {
     Table {
         name: QualifiedName,
         /// The column list. Empty means all columns.
@@ -604,7 +604,7 @@ pub enum Copied {
 
 /// The external source or destination of `COPY`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum CopyPlace {
+pub enum CopyEndpoint {
     /// `STDIN` or `STDOUT`.
     Client,
     File,
@@ -645,7 +645,7 @@ pub enum AccessStmt {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DefaultPrivileges {
     /// The roles whose new objects are affected (`FOR ROLE`). Empty means the current user.
-    pub makers: Vec<String>,
+    pub creators: Vec<String>,
     /// The schemas that are affected (`IN SCHEMA`). Empty means all schemas.
     pub schemas: Vec<String>,
     pub grant: Grant,
@@ -706,21 +706,21 @@ pub enum AuthMethod {
 /// The contents of a `GRANT` or `REVOKE` statement.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Grant {
-    pub rights: Rights,
+    pub subject: GrantSubject,
     /// The names of the users or roles that gain or lose the privileges.
     pub grantees: Vec<String>,
     /// The role named in `GRANTED BY`, if any.
-    pub by: Option<String>,
+    pub granted_by: Option<String>,
 }
 
 /// The subject of a `GRANT` or `REVOKE`: role memberships or privileges on objects.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Rights {
+pub enum GrantSubject {
     /// Membership in these roles.
     Roles(Vec<String>),
     Privileges {
         privileges: Vec<Privilege>,
-        on: Objects,
+        on: GrantObjects,
     },
 }
 
@@ -741,7 +741,7 @@ pub enum Privilege {
 
 /// The objects on which a privilege is granted or revoked.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Objects {
+pub enum GrantObjects {
     AllTables,
     AllUsers,
     AllRoles,
@@ -756,14 +756,14 @@ pub enum Objects {
     /// `ON DATABASE`. The name is ignored, because there is only one database.
     Database,
     /// Objects that every user may use, and for which access cannot be revoked.
-    Common(CommonObjects),
+    Public(PublicObjects),
     /// A class of future objects, in [`DefaultPrivileges`].
     DefaultAcl(DefaultAclKind),
 }
 
 /// The objects in a `GRANT` or `REVOKE` that every user may always use: functions and types.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum CommonObjects {
+pub enum PublicObjects {
     Functions(Vec<QualifiedName>),
     /// All functions in these schemas.
     FunctionsIn(Vec<String>),

@@ -12,14 +12,14 @@ use sqlparser::ast::{Expr, Ident, Insert, Setting, Statement};
 use sqlparser::parser::Parser;
 use sqlparser::tokenizer::{Token, TokenWithSpan};
 
+use super::bounded_parser;
 use super::cursor::Cursor;
-use super::parser_of;
 use crate::lexer::is_word;
 use crate::span::Source;
 
 /// The key expressions and optional predicate from which `ON CONFLICT` infers its unique index.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Inference {
+pub struct ConflictInference {
     pub keys: Vec<Expr>,
     pub predicate: Option<Expr>,
 }
@@ -29,11 +29,11 @@ const PREDICATE: &str = "conflict predicate";
 
 /// Removes an `ON CONFLICT` target from `tokens` and parses it, unless it is a plain column list.
 /// Returns the remaining tokens and the removed target, if any.
-pub fn taken_out(
+pub fn extract(
     mut tokens: Vec<TokenWithSpan>,
     source: &Source<'_>,
-) -> SqlResult<(Vec<TokenWithSpan>, Option<Inference>)> {
-    let Some((keys, target)) = target(&tokens) else { return Ok((tokens, None)) };
+) -> SqlResult<(Vec<TokenWithSpan>, Option<ConflictInference>)> {
+    let Some((keys, target)) = find_target(&tokens) else { return Ok((tokens, None)) };
     let has_predicate = keys.end + 1 < target.end;
     let is_plain = |token: &TokenWithSpan| {
         matches!(token.token, Token::Word(_) | Token::Comma | Token::Whitespace(_))
@@ -42,7 +42,7 @@ pub fn taken_out(
         return Ok((tokens, None));
     }
     let mut has_operator_class = false;
-    let keys = read(&tokens[keys.clone()], source, |parser| {
+    let keys = parse_all(&tokens[keys.clone()], source, |parser| {
         parser.parse_comma_separated(|parser| {
             let key = parser.parse_expr()?;
             has_operator_class |= matches!(parser.peek_token_ref().token, Token::Word(_))
@@ -55,29 +55,31 @@ pub fn taken_out(
     }
     let predicate = &tokens[target.clone()];
     let predicate = predicate.iter().position(|token| is_word(token, "WHERE"));
-    let predicate = predicate.filter(|_| has_predicate).map(|at| {
-        read(&tokens[target.start + at + 1..target.end], source, |parser| parser.parse_expr())
+    let predicate = predicate.filter(|_| has_predicate).map(|index| {
+        parse_all(&tokens[target.start + index + 1..target.end], source, |parser| {
+            parser.parse_expr()
+        })
     });
-    let inference = Inference { keys, predicate: predicate.transpose()? };
+    let inference = ConflictInference { keys, predicate: predicate.transpose()? };
     tokens.drain(target);
     Ok((tokens, Some(inference)))
 }
 
-fn read<T>(
+fn parse_all<T>(
     tokens: &[TokenWithSpan],
     source: &Source<'_>,
-    what: impl FnOnce(&mut Parser<'_>) -> Result<T, sqlparser::parser::ParserError>,
+    parse: impl FnOnce(&mut Parser<'_>) -> Result<T, sqlparser::parser::ParserError>,
 ) -> SqlResult<T> {
-    let mut cursor = Cursor::new(parser_of(tokens)?, tokens, source);
-    let value = cursor.foreign(what)?;
+    let mut cursor = Cursor::new(bounded_parser(tokens)?, tokens, source);
+    let value = cursor.with_sqlparser(parse)?;
     if cursor.at_end() { Ok(value) } else { Err(cursor.unexpected()) }
 }
 
 /// Locates a top-level `ON CONFLICT` target. Returns the token range of its keys, without the
 /// parentheses, and the range of the whole target up to `DO`.
-fn target(tokens: &[TokenWithSpan]) -> Option<(Range<usize>, Range<usize>)> {
+fn find_target(tokens: &[TokenWithSpan]) -> Option<(Range<usize>, Range<usize>)> {
     let visible = |from: usize| {
-        (from..tokens.len()).find(|at| !matches!(tokens[*at].token, Token::Whitespace(_)))
+        (from..tokens.len()).find(|index| !matches!(tokens[*index].token, Token::Whitespace(_)))
     };
     let mut nesting = 0;
     let mut before: Option<&TokenWithSpan> = None;
@@ -88,25 +90,25 @@ fn target(tokens: &[TokenWithSpan]) -> Option<(Range<usize>, Range<usize>)> {
             Token::Whitespace(_) => return false,
             _ => {}
         }
-        let is_behind_on = before.replace(token).is_some_and(|before| is_word(before, "ON"));
-        nesting == 0 && is_behind_on && is_word(token, "CONFLICT")
+        let follows_on = before.replace(token).is_some_and(|before| is_word(before, "ON"));
+        nesting == 0 && follows_on && is_word(token, "CONFLICT")
     })?;
-    let open = visible(conflict + 1).filter(|at| tokens[*at].token == Token::LParen)?;
+    let open = visible(conflict + 1).filter(|index| tokens[*index].token == Token::LParen)?;
     let (mut depth, mut close) = (0, None);
-    for (at, token) in tokens.iter().enumerate().skip(open) {
+    for (index, token) in tokens.iter().enumerate().skip(open) {
         match token.token {
             Token::LParen => depth += 1,
             Token::RParen => depth -= 1,
             _ => {}
         }
         if depth == 0 && close.is_none() {
-            close = Some(at);
+            close = Some(index);
         }
         if depth == 0 && is_word(token, "DO") {
             let close = close?;
             // Whitespace between the keys and `DO` is not a predicate.
             let next = visible(close + 1)?;
-            let end = if next == at { close + 1 } else { at };
+            let end = if next == index { close + 1 } else { index };
             return Some((open + 1..close, open..end));
         }
     }
@@ -115,10 +117,10 @@ fn target(tokens: &[TokenWithSpan]) -> Option<(Range<usize>, Range<usize>)> {
 
 /// Stores the target in the AST of an `INSERT`. Returns `0A000` if `statement` is not a top-level
 /// `INSERT`.
-pub fn put_into(statement: &mut Statement, inference: Inference) -> SqlResult<()> {
+pub fn attach(statement: &mut Statement, inference: ConflictInference) -> SqlResult<()> {
     let Statement::Insert(insert) = statement else {
-        let what = "ON CONFLICT with an expression or a condition in anything but a plain INSERT";
-        return Err(SqlError::unsupported(what));
+        let parse = "ON CONFLICT with an expression or a condition in anything but a plain INSERT";
+        return Err(SqlError::unsupported(parse));
     };
     let setting = |key: &str, value: Expr| Setting { key: Ident::new(key), value };
     let settings = insert.settings.get_or_insert_default();
@@ -128,9 +130,9 @@ pub fn put_into(statement: &mut Statement, inference: Inference) -> SqlResult<()
 }
 
 /// Returns the target that [`attach`] stored in `insert`, if any.
-pub fn of(insert: &Insert) -> Option<Inference> {
+pub fn get(insert: &Insert) -> Option<ConflictInference> {
     let settings = insert.settings.as_ref()?;
     let value = |key: &str| settings.iter().find(|s| s.key.value == key).map(|s| &s.value);
     let Expr::Tuple(keys) = value(KEYS)? else { return None };
-    Some(Inference { keys: keys.clone(), predicate: value(PREDICATE).cloned() })
+    Some(ConflictInference { keys: keys.clone(), predicate: value(PREDICATE).cloned() })
 }

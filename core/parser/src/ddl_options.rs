@@ -34,10 +34,10 @@ pub fn parse(cursor: &mut Cursor<'_>, base: Statement) -> SqlResult<DdlStmt> {
         options: DdlOptions::default(),
     };
     if matches!(ddl.base, Statement::CreateTable(CreateTable { .. })) {
-        if cursor.word("USING") {
+        if cursor.consume_keyword("USING") {
             ddl.engine = Some(engine(cursor)?);
         }
-        if cursor.word("DISTRIBUTED") {
+        if cursor.consume_keyword("DISTRIBUTED") {
             ddl.distribution = Some(distributed(cursor)?);
         }
     }
@@ -49,19 +49,19 @@ pub fn parse(cursor: &mut Cursor<'_>, base: Statement) -> SqlResult<DdlStmt> {
 /// accepts.
 pub fn options(cursor: &mut Cursor<'_>) -> SqlResult<DdlOptions> {
     let mut options = DdlOptions::default();
-    if cursor.words(&["WAIT", "APPLIED"]) {
+    if cursor.consume_keywords(&["WAIT", "APPLIED"]) {
         options.wait = Some(wait(cursor)?);
     }
-    if cursor.word("OPTION") {
+    if cursor.consume_keyword("OPTION") {
         options.timeout = Some(timeout(cursor)?);
     }
     Ok(options)
 }
 
 fn engine(cursor: &mut Cursor<'_>) -> SqlResult<Engine> {
-    if cursor.word("MEMTX") {
+    if cursor.consume_keyword("MEMTX") {
         Ok(Engine::Memtx)
-    } else if cursor.word("VINYL") {
+    } else if cursor.consume_keyword("VINYL") {
         Ok(Engine::Vinyl)
     } else {
         Err(cursor.unexpected())
@@ -69,24 +69,24 @@ fn engine(cursor: &mut Cursor<'_>) -> SqlResult<Engine> {
 }
 
 fn distributed(cursor: &mut Cursor<'_>) -> SqlResult<DistributedClause> {
-    if cursor.word("GLOBALLY") {
+    if cursor.consume_keyword("GLOBALLY") {
         return Ok(DistributedClause::Globally);
     }
-    cursor.expect_word("BY")?;
+    cursor.expect_keyword("BY")?;
     cursor.expect_token(&Token::LParen)?;
     let mut columns = vec![cursor.ident()?];
-    while cursor.token(&Token::Comma) {
+    while cursor.consume_token(&Token::Comma) {
         columns.push(cursor.ident()?);
     }
     cursor.expect_token(&Token::RParen)?;
-    let tier = if cursor.words(&["IN", "TIER"]) { Some(cursor.name()?) } else { None };
+    let tier = if cursor.consume_keywords(&["IN", "TIER"]) { Some(cursor.name()?) } else { None };
     Ok(DistributedClause::By { columns, tier })
 }
 
 fn wait(cursor: &mut Cursor<'_>) -> SqlResult<WaitApplied> {
-    if cursor.word("GLOBALLY") {
+    if cursor.consume_keyword("GLOBALLY") {
         Ok(WaitApplied::Globally)
-    } else if cursor.word("LOCALLY") {
+    } else if cursor.consume_keyword("LOCALLY") {
         Ok(WaitApplied::Locally)
     } else {
         Err(cursor.unexpected())
@@ -95,7 +95,7 @@ fn wait(cursor: &mut Cursor<'_>) -> SqlResult<WaitApplied> {
 
 fn timeout(cursor: &mut Cursor<'_>) -> SqlResult<Duration> {
     cursor.expect_token(&Token::LParen)?;
-    cursor.expect_word("TIMEOUT")?;
+    cursor.expect_keyword("TIMEOUT")?;
     cursor.expect_token(&Token::Eq)?;
     let timeout = cursor.seconds()?;
     cursor.expect_token(&Token::RParen)?;

@@ -151,7 +151,7 @@ const RESERVED: &[Keyword] = &[
 
 /// Words that are ordinary identifiers in PostgreSQL, but that sqlparser reserves for other
 /// dialects.
-const NAMES: &[Keyword] = &[
+const UNRESERVED: &[Keyword] = &[
     Keyword::CLUSTER,
     Keyword::CONNECT,
     Keyword::DISTRIBUTE,
@@ -244,14 +244,14 @@ impl Dialect for BasaltDialect {
         precedence: u8,
     ) -> Option<Result<Expr, ParserError>> {
         let level = level_of_next(parser);
-        if level.is_some() && open_level(left) == level {
+        if level.is_some() && trailing_level(left) == level {
             return Some(parser.expected_ref("another operator", parser.peek_token_ref()));
         }
         if let Some((tokens, quantified)) = quantified_operator(parser) {
             (0..tokens).for_each(|_| parser.advance_token());
-            return Some(quantified.of(parser, left, precedence));
+            return Some(quantified.parse_right(parser, left, precedence));
         }
-        level.and_then(|_| between_with_word(parser, left))
+        level.and_then(|_| parse_between_symmetry(parser, left))
     }
 
     fn identifier_quote_style(&self, identifier: &str) -> Option<char> {
@@ -276,12 +276,12 @@ impl Dialect for BasaltDialect {
 
     fn is_column_alias(&self, keyword: &Keyword, parser: &mut Parser) -> bool {
         *keyword != Keyword::FOR
-            && (NAMES.contains(keyword) || BASE.is_column_alias(keyword, parser))
+            && (UNRESERVED.contains(keyword) || BASE.is_column_alias(keyword, parser))
     }
 
     fn is_table_alias(&self, keyword: &Keyword, parser: &mut Parser) -> bool {
         !RESERVED.contains(keyword)
-            && (NAMES.contains(keyword) || BASE.is_table_alias(keyword, parser))
+            && (UNRESERVED.contains(keyword) || BASE.is_table_alias(keyword, parser))
     }
 
     fn is_table_factor_alias(
@@ -360,26 +360,26 @@ impl BasaltDialect {
 
 /// A precedence level whose operators are nonassociative.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Level {
+enum NonAssocLevel {
     Is,
     Comparison,
     Pattern,
 }
 
 /// Returns the nonassociative level of the next operator, or `None` if it is not on such a level.
-fn level_of_next(parser: &Parser) -> Option<Level> {
+fn level_of_next(parser: &Parser) -> Option<NonAssocLevel> {
     match &parser.peek_token_ref().token {
         Token::Eq | Token::Neq | Token::Lt | Token::LtEq | Token::Gt | Token::GtEq => {
-            Some(Level::Comparison)
+            Some(NonAssocLevel::Comparison)
         }
         Token::Word(word) => match word.keyword {
-            Keyword::IS | Keyword::NOTNULL => Some(Level::Is),
+            Keyword::IS | Keyword::NOTNULL => Some(NonAssocLevel::Is),
             Keyword::NOT
             | Keyword::BETWEEN
             | Keyword::IN
             | Keyword::LIKE
             | Keyword::ILIKE
-            | Keyword::SIMILAR => Some(Level::Pattern),
+            | Keyword::SIMILAR => Some(NonAssocLevel::Pattern),
             _ => None,
         },
         _ => None,
@@ -387,30 +387,30 @@ fn level_of_next(parser: &Parser) -> Option<Level> {
 }
 
 /// An operator followed by `ANY`, `SOME` or `ALL`.
-struct Quantified {
+struct QuantifiedOperator {
     operator: String,
     quantifier: Keyword,
-    over_query: bool,
+    is_subquery: bool,
 }
 
 /// Recognizes a quantified operator such as `LIKE ANY (…)` or `@> ALL (…)` without consuming it.
 /// Returns the number of tokens before the parenthesis, and the operator. Returns `None` for plain
 /// comparisons, which sqlparser handles itself.
-fn quantified_operator(parser: &Parser) -> Option<(usize, Quantified)> {
+fn quantified_operator(parser: &Parser) -> Option<(usize, QuantifiedOperator)> {
     let token = |nth: usize| &parser.peek_nth_token_ref(nth).token;
     let word = |nth: usize| match token(nth) {
         Token::Word(word) if word.quote_style.is_none() => word.keyword,
         _ => Keyword::NoKeyword,
     };
     let negated = word(0) == Keyword::NOT;
-    let at = usize::from(negated);
-    let quantifier = word(at + 1);
+    let offset = usize::from(negated);
+    let quantifier = word(offset + 1);
     if !matches!(quantifier, Keyword::ANY | Keyword::ALL | Keyword::SOME)
-        || *token(at + 2) != Token::LParen
+        || *token(offset + 2) != Token::LParen
     {
         return None;
     }
-    let operator = match (token(at), word(at), negated) {
+    let operator = match (token(offset), word(offset), negated) {
         (_, Keyword::LIKE, false) => "~~".to_owned(),
         (_, Keyword::LIKE, true) => "!~~".to_owned(),
         (_, Keyword::ILIKE, false) => "~~*".to_owned(),
@@ -422,14 +422,19 @@ fn quantified_operator(parser: &Parser) -> Option<(usize, Quantified)> {
         (_, _, true) => return None,
         (operator, ..) => operator.to_string(),
     };
-    let over_query = matches!(word(at + 3), Keyword::SELECT | Keyword::WITH);
-    Some((at + 2, Quantified { operator, quantifier, over_query }))
+    let is_subquery = matches!(word(offset + 3), Keyword::SELECT | Keyword::WITH);
+    Some((offset + 2, QuantifiedOperator { operator, quantifier, is_subquery }))
 }
 
-impl Quantified {
+impl QuantifiedOperator {
     /// Parses the right operand and returns the complete `ANY` or `ALL` expression.
-    fn of(self, parser: &mut Parser, left: &Expr, precedence: u8) -> Result<Expr, ParserError> {
-        let right = if self.over_query {
+    fn parse_right(
+        self,
+        parser: &mut Parser,
+        left: &Expr,
+        precedence: u8,
+    ) -> Result<Expr, ParserError> {
+        let right = if self.is_subquery {
             parser.parse_subexpr(precedence)?
         } else {
             parser.expect_token(&Token::LParen)?;
@@ -449,26 +454,28 @@ impl Quantified {
 /// Parses `BETWEEN SYMMETRIC` and `BETWEEN ASYMMETRIC`, which sqlparser lacks. Returns `None` if
 /// neither comes next. As in PostgreSQL, the symmetric form expands to two `BETWEEN` tests, which
 /// duplicates its operands.
-fn between_with_word(parser: &mut Parser, left: &Expr) -> Option<Result<Expr, ParserError>> {
+fn parse_between_symmetry(parser: &mut Parser, left: &Expr) -> Option<Result<Expr, ParserError>> {
     let is_next = |nth: usize, keyword| matches!(&parser.peek_nth_token_ref(nth).token, Token::Word(word) if word.keyword == keyword);
     let negated = is_next(0, Keyword::NOT);
-    let at = usize::from(negated);
-    let is_symmetric = is_next(at + 1, Keyword::SYMMETRIC);
-    if !is_next(at, Keyword::BETWEEN) || !is_symmetric && !is_next(at + 1, Keyword::ASYMMETRIC) {
+    let offset = usize::from(negated);
+    let is_symmetric = is_next(offset + 1, Keyword::SYMMETRIC);
+    if !is_next(offset, Keyword::BETWEEN)
+        || !is_symmetric && !is_next(offset + 1, Keyword::ASYMMETRIC)
+    {
         return None;
     }
-    (0..at + 2).for_each(|_| parser.advance_token());
+    (0..offset + 2).for_each(|_| parser.advance_token());
     let between = parser.parse_between(left.clone(), negated);
-    if between.is_ok() && level_of_next(parser) == Some(Level::Pattern) {
+    if between.is_ok() && level_of_next(parser) == Some(NonAssocLevel::Pattern) {
         return Some(parser.expected_ref("another operator", parser.peek_token_ref()));
     }
     Some(between.map(|between| match between {
         Expr::Between { expr, negated, low, high } if is_symmetric => {
             let (expr_again, first, last) = (expr.clone(), high.clone(), low.clone());
-            let turned = Expr::Between { expr: expr_again, negated, low: first, high: last };
+            let swapped = Expr::Between { expr: expr_again, negated, low: first, high: last };
             let op = if negated { BinaryOperator::And } else { BinaryOperator::Or };
             let between = Expr::Between { expr, negated, low, high };
-            let (left, right) = (Box::new(between), Box::new(turned));
+            let (left, right) = (Box::new(between), Box::new(swapped));
             Expr::Nested(Box::new(Expr::BinaryOp { left, op, right }))
         }
         between => between,
@@ -477,16 +484,16 @@ fn between_with_word(parser: &mut Parser, left: &Expr) -> Option<Result<Expr, Pa
 
 /// Returns the nonassociative level of the top operator of `expr` if `expr` ends with an operand of
 /// that operator. Another operator of the same level must not follow.
-fn open_level(expr: &Expr) -> Option<Level> {
+fn trailing_level(expr: &Expr) -> Option<NonAssocLevel> {
     use BinaryOperator as B;
     match expr {
         Expr::BinaryOp { op: B::Eq | B::NotEq | B::Lt | B::LtEq | B::Gt | B::GtEq, .. } => {
-            Some(Level::Comparison)
+            Some(NonAssocLevel::Comparison)
         }
         Expr::Between { .. } | Expr::Like { .. } | Expr::ILike { .. } | Expr::SimilarTo { .. } => {
-            Some(Level::Pattern)
+            Some(NonAssocLevel::Pattern)
         }
-        Expr::IsDistinctFrom(..) | Expr::IsNotDistinctFrom(..) => Some(Level::Is),
+        Expr::IsDistinctFrom(..) | Expr::IsNotDistinctFrom(..) => Some(NonAssocLevel::Is),
         _ => None,
     }
 }

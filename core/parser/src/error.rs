@@ -26,7 +26,7 @@ pub fn unexpected(source: &Source<'_>, token: &TokenWithSpan) -> SqlError {
 
 /// Converts the position of an error from the substring of `text` that starts at byte `start` to
 /// the whole of `text`.
-pub fn moved(mut error: SqlError, text: &str, start: usize) -> SqlError {
+pub fn offset_error_position(mut error: SqlError, text: &str, start: usize) -> SqlError {
     if let Some(position) = &mut error.fields.position {
         let before = text.get(..start).map_or(0, |text| text.chars().count());
         *position = position.saturating_add(u32::try_from(before).unwrap_or(u32::MAX));
@@ -53,25 +53,25 @@ pub fn from_parser(
         }
         ParserError::TokenizerError(text) | ParserError::ParserError(text) => text,
     };
-    let Some(place) = place_in(text) else { return unexpected(source, next) };
-    let found = tokens.iter().find(|token| token.span.start == place);
+    let Some(location) = parse_location(text) else { return unexpected(source, next) };
+    let found = tokens.iter().find(|token| token.span.start == location);
     unexpected(source, found.unwrap_or(next))
 }
 
 /// Converts a sqlparser tokenizer error to PostgreSQL's wording and position.
 pub fn from_tokenizer(source: &Source<'_>, error: &TokenizerError) -> SqlError {
-    let what = tokenizer_words(&error.message);
+    let problem = tokenizer_message(&error.message);
     let near = source.text().get(source.byte(error.location)..).unwrap_or("");
-    let near = if what.is_none() {
+    let near = if problem.is_none() {
         near.get(..near.chars().next().map_or(0, char::len_utf8)).unwrap_or("")
     } else {
         near
     };
-    let what = what.unwrap_or("syntax error");
+    let problem = problem.unwrap_or("syntax error");
     let result = if near.is_empty() {
-        SqlError::new(SqlState::SyntaxError, format!("{what} at end of input"))
+        SqlError::new(SqlState::SyntaxError, format!("{problem} at end of input"))
     } else {
-        SqlError::new(SqlState::SyntaxError, format!("{what} at or near \"{near}\""))
+        SqlError::new(SqlState::SyntaxError, format!("{problem} at or near \"{near}\""))
     };
     match source.position(error.location) {
         Some(position) => result.at(position),
@@ -79,7 +79,7 @@ pub fn from_tokenizer(source: &Source<'_>, error: &TokenizerError) -> SqlError {
     }
 }
 
-fn tokenizer_words(message: &str) -> Option<&'static str> {
+fn tokenizer_message(message: &str) -> Option<&'static str> {
     let has = |part: &str| message.contains(part);
     if has("close delimiter") {
         Some("unterminated quoted identifier")
@@ -95,9 +95,9 @@ fn tokenizer_words(message: &str) -> Option<&'static str> {
 }
 
 /// Parses the trailing ` at Line: 3, Column: 8` of a sqlparser error message.
-fn place_in(message: &str) -> Option<Location> {
-    let (_, place) = message.rsplit_once(" at Line: ")?;
-    let (line, column) = place.split_once(", Column: ")?;
+fn parse_location(message: &str) -> Option<Location> {
+    let (_, location) = message.rsplit_once(" at Line: ")?;
+    let (line, column) = location.split_once(", Column: ")?;
     let digits = column.find(|c: char| !c.is_ascii_digit()).unwrap_or(column.len());
     Some(Location { line: line.parse().ok()?, column: column.get(..digits)?.parse().ok()? })
 }

@@ -28,13 +28,14 @@ use crate::ddl_options;
 /// Parses the next statement with Basalt's own grammar. Returns `None`, without consuming tokens,
 /// if the statement is left to sqlparser.
 pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<Stmt>> {
-    if let Some(what) = ["CREATE", "DROP"].into_iter().find(|verb| cursor.sees(&[verb, "DATABASE"]))
+    if let Some(feature) =
+        ["CREATE", "DROP"].into_iter().find(|verb| cursor.peek_keywords(&[verb, "DATABASE"]))
     {
-        return Err(SqlError::unsupported(format_args!("{what} DATABASE"))
+        return Err(SqlError::unsupported(format_args!("{feature} DATABASE"))
             .with_hint("There is one database; connect to it by any name."));
     }
-    if let Some(what) = unsupported::statement(cursor) {
-        return Err(SqlError::unsupported(what));
+    if let Some(feature) = unsupported::statement(cursor) {
+        return Err(SqlError::unsupported(feature));
     }
     if let Some(stmt) = session::parse(cursor)? {
         return Ok(Some(Stmt::Session(stmt)));
@@ -71,14 +72,14 @@ pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<Stmt>> {
 
 /// Parses an embedded query, or also a DML statement if `allows_dml` is set, and returns its byte
 /// range in the text.
-fn query_text(cursor: &mut Cursor<'_>, changes: bool) -> SqlResult<Range<usize>> {
+fn query_text(cursor: &mut Cursor<'_>, allows_dml: bool) -> SqlResult<Range<usize>> {
     let start = cursor.offset();
-    let begins = |words: &[&str]| words.iter().any(|word| cursor.sees(&[word]));
-    let is_query = begins(&["SELECT", "WITH", "VALUES"]) || cursor.next().token == Token::LParen;
-    let is_change = changes && begins(&["INSERT", "UPDATE", "DELETE", "MERGE"]);
-    if !is_query && !is_change {
+    let begins = |words: &[&str]| words.iter().any(|word| cursor.peek_keywords(&[word]));
+    let is_query = begins(&["SELECT", "WITH", "VALUES"]) || cursor.peek().token == Token::LParen;
+    let is_dml = allows_dml && begins(&["INSERT", "UPDATE", "DELETE", "MERGE"]);
+    if !is_query && !is_dml {
         return Err(cursor.unexpected());
     }
-    cursor.foreign(|parser| parser.parse_statement().map(drop))?;
+    cursor.with_sqlparser(|parser| parser.parse_statement().map(drop))?;
     Ok(start..cursor.offset())
 }

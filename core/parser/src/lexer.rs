@@ -19,63 +19,65 @@ use sqlparser::tokenizer::{Location, Span, Token, TokenWithSpan, Tokenizer};
 use super::{DIALECT, error};
 use crate::span::Source;
 
-const SIGNS: &[u8] = b"+-*/<>=~!@#%^&|?`";
+const OPERATOR_CHARS: &[u8] = b"+-*/<>=~!@#%^&|?`";
 /// The characters that allow a multicharacter operator to end in `+` or `-`.
-const KEEPING: [char; 10] = ['~', '!', '@', '#', '%', '^', '&', '|', '?', '`'];
+const NONSTANDARD_OPERATOR_CHARS: [char; 10] = ['~', '!', '@', '#', '%', '^', '&', '|', '?', '`'];
 
 /// Tokenizes a text, keeping whitespace and comments. Returns `42601` for an invalid or
 /// unterminated token.
 pub fn tokens(source: &Source<'_>) -> SqlResult<Vec<TokenWithSpan>> {
-    let mut tokens = Vec::with_capacity(source.text().len().min(USUAL_BYTES_MAX) / BYTES_A_TOKEN);
+    let mut tokens =
+        Vec::with_capacity(source.text().len().min(PREALLOCATED_BYTES_MAX) / BYTES_PER_TOKEN);
     Tokenizer::new(&DIALECT, source.text())
         .tokenize_with_location_into_buf(&mut tokens)
         .map_err(|e| error::from_tokenizer(source, &e))?;
     tokens.iter_mut().for_each(|token| replace(&mut token.token));
-    Ok(with_is_null(with_whole_operators(tokens, source)))
+    Ok(expand_isnull(normalize_operators(tokens, source)))
 }
 
 /// The estimated number of bytes per token, used to size the token buffer. It is low because
 /// whitespace counts as tokens.
-const BYTES_A_TOKEN: usize = 2;
-const USUAL_BYTES_MAX: usize = 4 << 10;
+const BYTES_PER_TOKEN: usize = 2;
+const PREALLOCATED_BYTES_MAX: usize = 4 << 10;
 
 /// Splits each run of adjacent operator tokens again according to PostgreSQL's rules.
-fn with_whole_operators(tokens: Vec<TokenWithSpan>, source: &Source<'_>) -> Vec<TokenWithSpan> {
-    let touch = |pair: &[TokenWithSpan]| {
-        pair[0].span.end == pair[1].span.start && pair.iter().all(|token| is_sign(&token.token))
+fn normalize_operators(tokens: Vec<TokenWithSpan>, source: &Source<'_>) -> Vec<TokenWithSpan> {
+    let are_adjacent = |pair: &[TokenWithSpan]| {
+        pair[0].span.end == pair[1].span.start
+            && pair.iter().all(|token| is_operator_token(&token.token))
     };
-    if !tokens.windows(2).any(touch) {
+    if !tokens.windows(2).any(are_adjacent) {
         return tokens;
     }
-    let mut whole: Vec<TokenWithSpan> = Vec::with_capacity(tokens.len());
+    let mut result: Vec<TokenWithSpan> = Vec::with_capacity(tokens.len());
     let mut tokens = tokens.into_iter().peekable();
     while let Some(token) = tokens.next() {
-        let mut end = is_sign(&token.token).then_some(token.span.end);
-        let from = whole.len();
-        whole.push(token);
+        let mut end = is_operator_token(&token.token).then_some(token.span.end);
+        let from = result.len();
+        result.push(token);
         while let Some(token) =
-            tokens.next_if(|next| end == Some(next.span.start) && is_sign(&next.token))
+            tokens.next_if(|next| end == Some(next.span.start) && is_operator_token(&next.token))
         {
             end = Some(token.span.end);
-            whole.push(token);
+            result.push(token);
         }
-        cut_anew(&mut whole, from, source);
+        resplit_operators(&mut result, from, source);
     }
-    whole
+    result
 }
 
 /// Replaces each `ISNULL` operator with `IS NULL`. Handling it in the dialect instead would require
 /// cloning its operand.
-fn with_is_null(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
-    let places = isnull_places(&tokens);
-    if places.is_empty() {
+fn expand_isnull(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
+    let indexes = isnull_indexes(&tokens);
+    if indexes.is_empty() {
         return tokens;
     }
-    let mut places = places.into_iter().peekable();
-    let mut result = Vec::with_capacity(tokens.len() + places.len());
-    for (at, mut token) in tokens.into_iter().enumerate() {
+    let mut indexes = indexes.into_iter().peekable();
+    let mut result = Vec::with_capacity(tokens.len() + indexes.len());
+    for (index, mut token) in tokens.into_iter().enumerate() {
         let span = token.span;
-        let is_operator = places.next_if_eq(&at).is_some();
+        let is_operator = indexes.next_if_eq(&index).is_some();
         if let (true, Token::Word(word)) = (is_operator, &mut token.token) {
             word.keyword = Keyword::IS;
         }
@@ -89,28 +91,28 @@ fn with_is_null(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
 
 /// Returns the token indexes at which `ISNULL` is an operator. PostgreSQL treats it as an
 /// identifier only as a function or type name, after `AS`, or after a period.
-fn isnull_places(tokens: &[TokenWithSpan]) -> Vec<usize> {
-    let mut places = Vec::new();
+fn isnull_indexes(tokens: &[TokenWithSpan]) -> Vec<usize> {
+    let mut indexes = Vec::new();
     let mut may_be_name = false;
     let mut open = None;
-    for (at, token) in tokens.iter().enumerate() {
+    for (index, token) in tokens.iter().enumerate() {
         if matches!(token.token, Token::Whitespace(_)) {
             continue;
         }
-        places.extend(open.take().filter(|_| token.token != Token::LParen));
+        indexes.extend(open.take().filter(|_| token.token != Token::LParen));
         let word = match &token.token {
             Token::Word(word) if word.quote_style.is_none() => Some(word),
             _ => None,
         };
         let is_isnull = word.is_some_and(|word| word.value.eq_ignore_ascii_case("ISNULL"));
-        open = (is_isnull && !may_be_name).then_some(at);
+        open = (is_isnull && !may_be_name).then_some(index);
         may_be_name = match &token.token {
             Token::Period | Token::DoubleColon => true,
             _ => word.is_some_and(|word| word.keyword == Keyword::AS),
         };
     }
-    places.extend(open);
-    places
+    indexes.extend(open);
+    indexes
 }
 
 /// Replaces a token that sqlparser would parse or print incorrectly.
@@ -130,7 +132,7 @@ fn replace(token: &mut Token) {
 
 /// Splits `tokens[from..]`, a run of adjacent operator tokens, as PostgreSQL would. A single token
 /// is left unchanged.
-fn cut_anew(tokens: &mut Vec<TokenWithSpan>, from: usize, source: &Source<'_>) {
+fn resplit_operators(tokens: &mut Vec<TokenWithSpan>, from: usize, source: &Source<'_>) {
     let [first, .., last] = &tokens[from..] else { return };
     let mut start = first.span.start;
     let operators = operators(source.slice(Span { start, end: last.span.end }));
@@ -148,12 +150,12 @@ fn cut_anew(tokens: &mut Vec<TokenWithSpan>, from: usize, source: &Source<'_>) {
 
 /// Splits a run of operator characters into operators by PostgreSQL's rule for trailing `+` and
 /// `-`.
-fn operators(signs: &str) -> Vec<&str> {
-    if signs.contains(KEEPING) {
-        return vec![signs];
+fn operators(chars: &str) -> Vec<&str> {
+    if chars.contains(NONSTANDARD_OPERATOR_CHARS) {
+        return vec![chars];
     }
-    let first = signs.trim_end_matches(['+', '-']).len().max(1).min(signs.len());
-    let (first, rest) = signs.split_at(first);
+    let first = chars.trim_end_matches(['+', '-']).len().max(1).min(chars.len());
+    let (first, rest) = chars.split_at(first);
     std::iter::once(first).chain(rest.split_inclusive(|_| true)).collect()
 }
 
@@ -171,19 +173,19 @@ fn unknown(operator: &str) -> Token {
     Token::CustomBinaryOperator(operator.to_owned())
 }
 
-fn is_sign(token: &Token) -> bool {
+fn is_operator_token(token: &Token) -> bool {
     match token {
         Token::Word(_) | Token::Whitespace(_) | Token::Number(..) => false,
         Token::LParen | Token::RParen | Token::Comma | Token::Period | Token::SemiColon => false,
         Token::SingleQuotedString(_) | Token::EscapedStringLiteral(_) => false,
         Token::DollarQuotedString(_) | Token::Placeholder(_) | Token::EOF => false,
         Token::Eq | Token::Lt | Token::Gt | Token::Plus | Token::Minus | Token::Mul => true,
-        other => other.to_string().bytes().all(|byte| SIGNS.contains(&byte)),
+        other => other.to_string().bytes().all(|byte| OPERATOR_CHARS.contains(&byte)),
     }
 }
 
 /// Returns whether `token` is the unquoted keyword `expected`, ignoring case.
-pub fn is_word(token: &TokenWithSpan, wanted: &str) -> bool {
+pub fn is_word(token: &TokenWithSpan, expected: &str) -> bool {
     matches!(&token.token, Token::Word(word)
-        if word.quote_style.is_none() && word.value.eq_ignore_ascii_case(wanted))
+        if word.quote_style.is_none() && word.value.eq_ignore_ascii_case(expected))
 }

@@ -38,14 +38,16 @@ mod table_query;
 mod token_rewrite;
 
 pub use ast::*;
-pub use cache::parse_once;
-pub use error::moved;
-pub use like::{Including, LikeClause};
+pub use cache::parse_cached;
+pub use error::offset_error_position;
+pub use like::{LikeClause, LikeOptions};
 pub use names::{fold, object_name};
-pub use parameterize::{Lifted, lift};
+pub use parameterize::{Parameterized, parameterize};
 pub use span::Source;
-pub use split::{Piece, Pieces};
-pub use token_rewrite::{Dropped, dropped, elements_of_list, excluded_from_frame, with_ties};
+pub use split::{StatementSpan, StatementSplitter};
+pub use token_rewrite::{
+    DropColumnProperty, as_drop_action, in_list_elements, split_frame_exclusion, with_ties,
+};
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use sqlparser::keywords::Keyword;
@@ -76,29 +78,29 @@ const SYMMETRIC_TOKENS_MAX: u128 = 1 << 22;
 const NESTED_JOINS_MAX: usize = 8;
 
 static DIALECT: BasaltDialect = BasaltDialect { nests_joins: true };
-static DIALECT_OF_MANY_JOINS: BasaltDialect = BasaltDialect { nests_joins: false };
+static FLAT_JOIN_DIALECT: BasaltDialect = BasaltDialect { nests_joins: false };
 
 /// Returns an iterator over the unparsed statements of a query text, or `54001` if the text is too
 /// long.
-pub fn pieces(text: &str) -> SqlResult<Pieces<'_>> {
+pub fn split_statements(text: &str) -> SqlResult<StatementSplitter<'_>> {
     if text.len() > TEXT_BYTES_MAX {
         return Err(error::too_complex("The query text is longer than 16 MiB."));
     }
-    Ok(Pieces::new(text))
+    Ok(StatementSplitter::new(text))
 }
 
 /// Parses all statements of a query text, in order. Empty statements are skipped.
-pub fn parse(text: &str) -> SqlResult<Vec<Parsed>> {
-    pieces(text)?.map(|piece| parse_piece(text, piece)).collect()
+pub fn parse(text: &str) -> SqlResult<Vec<ParsedStatement>> {
+    split_statements(text)?.map(|span| parse_statement_at(text, span)).collect()
 }
 
 /// Parses a text that contains at most one statement. Returns `None` if it is empty, and `42601` if
 /// it has several.
-pub fn parse_only(text: &str) -> SqlResult<Option<Parsed>> {
-    let mut pieces = pieces(text)?;
-    let Some(piece) = pieces.next() else { return Ok(None) };
-    let parsed = parse_piece(text, piece)?;
-    if pieces.next().is_some() {
+pub fn parse_only(text: &str) -> SqlResult<Option<ParsedStatement>> {
+    let mut spans = split_statements(text)?;
+    let Some(span) = spans.next() else { return Ok(None) };
+    let parsed = parse_statement_at(text, span)?;
+    if spans.next().is_some() {
         let message = "cannot insert multiple commands into a prepared statement";
         return Err(SqlError::new(SqlState::SyntaxError, message));
     }
@@ -106,51 +108,51 @@ pub fn parse_only(text: &str) -> SqlResult<Option<Parsed>> {
 }
 
 /// Parses the statement at `span` in `text`. Error positions are relative to the whole text.
-pub fn parse_piece(text: &str, piece: Piece) -> SqlResult<Parsed> {
-    let Piece { range, end, closed } = piece;
-    let stmt = statement_of(&text[range.start..end], closed);
-    let stmt = stmt.map_err(|e| moved(e, text, range.start))?;
-    Ok(Parsed { stmt, range })
+pub fn parse_statement_at(text: &str, span: StatementSpan) -> SqlResult<ParsedStatement> {
+    let StatementSpan { range, end, has_semicolon } = span;
+    let stmt = parse_statement_text(&text[range.start..end], has_semicolon);
+    let stmt = stmt.map_err(|e| offset_error_position(e, text, range.start))?;
+    Ok(ParsedStatement { stmt, range })
 }
 
 /// Parses `text` as exactly one statement, which must end with a semicolon if and only if
 /// `has_semicolon` is set.
-fn statement_of(text: &str, closed: bool) -> SqlResult<Stmt> {
+fn parse_statement_text(text: &str, has_semicolon: bool) -> SqlResult<Stmt> {
     let source = Source::new(text);
-    let tokens = table_query::spelled_out(lexer::tokens(&source)?, &source)?;
-    let tokens = token_rewrite::known_to_parser(tokens);
-    let tokens = subscripts::as_names(tokens, &source);
-    let (tokens, overriding) = overriding::taken_out(tokens);
-    let (tokens, inference) = conflict_target::taken_out(tokens, &source)?;
-    let (tokens, into) = select_into::taken_out(tokens, &source)?;
-    let (tokens, likes) = like::taken_out(tokens, &source)?;
-    let mut cursor = Cursor::new(parser_of(&tokens)?, &tokens, &source);
-    let refused = |error| grammar::unsupported::clause(error, &tokens, &source);
-    let mut stmt = parse_one(&mut cursor).map_err(refused)?;
+    let tokens = table_query::expand(lexer::tokens(&source)?, &source)?;
+    let tokens = token_rewrite::rewrite_tokens(tokens);
+    let tokens = subscripts::encode_targets(tokens, &source);
+    let (tokens, overriding) = overriding::extract(tokens);
+    let (tokens, inference) = conflict_target::extract(tokens, &source)?;
+    let (tokens, into) = select_into::extract(tokens, &source)?;
+    let (tokens, likes) = like::extract(tokens, &source)?;
+    let mut cursor = Cursor::new(bounded_parser(&tokens)?, &tokens, &source);
+    let explain_error = |error| grammar::unsupported::clause(error, &tokens, &source);
+    let mut stmt = parse_one(&mut cursor).map_err(explain_error)?;
     if let Stmt::Ddl(ddl) = &mut stmt {
         ddl.likes = likes;
     }
     if let (Some(overriding), Stmt::Sql(statement)) = (overriding, &mut stmt) {
-        overriding::put_into(statement, overriding)?;
+        overriding::attach(statement, overriding)?;
     }
     if let (Some(inference), Stmt::Sql(statement)) = (inference, &mut stmt) {
-        conflict_target::put_into(statement, inference)?;
+        conflict_target::attach(statement, inference)?;
     }
     if let Some(into) = into {
-        stmt = select_into::as_definition(stmt, into, cursor.offset())?;
+        stmt = select_into::into_create_table_as(stmt, into, cursor.offset())?;
     }
-    if cursor.token(&Token::SemiColon) == closed && cursor.at_end() {
+    if cursor.consume_token(&Token::SemiColon) == has_semicolon && cursor.at_end() {
         return Ok(stmt);
     }
-    Err(refused(cursor.unexpected()))
+    Err(explain_error(cursor.unexpected()))
 }
 
 /// Parses `text` as a single expression, such as a stored column default.
 pub fn parse_expression(text: &str) -> SqlResult<sqlparser::ast::Expr> {
     let source = Source::new(text);
     let tokens = lexer::tokens(&source)?;
-    let mut cursor = Cursor::new(parser_of(&tokens)?, &tokens, &source);
-    let expression = cursor.foreign(Parser::parse_expr)?;
+    let mut cursor = Cursor::new(bounded_parser(&tokens)?, &tokens, &source);
+    let expression = cursor.with_sqlparser(Parser::parse_expr)?;
     if cursor.at_end() { Ok(expression) } else { Err(cursor.unexpected()) }
 }
 
@@ -161,7 +163,7 @@ pub fn parse_name(text: &str) -> SqlResult<names::QualifiedName> {
         || SqlError::new(SqlState::InvalidName, format!("invalid name syntax: \"{text}\""));
     let source = Source::new(text);
     let tokens = lexer::tokens(&source).map_err(|_| invalid())?;
-    let mut cursor = Cursor::new(parser_of(&tokens)?, &tokens, &source);
+    let mut cursor = Cursor::new(bounded_parser(&tokens)?, &tokens, &source);
     let name = cursor.qualified_name().map_err(|_| invalid())?;
     if !cursor.at_end() {
         return Err(invalid());
@@ -172,7 +174,7 @@ pub fn parse_name(text: &str) -> SqlResult<names::QualifiedName> {
 
 /// Creates a parser for `tokens` whose recursion is bounded. Returns `54001` if the AST would be
 /// too deep or too large.
-fn parser_of(tokens: &[TokenWithSpan]) -> SqlResult<Parser<'static>> {
+fn bounded_parser(tokens: &[TokenWithSpan]) -> SqlResult<Parser<'static>> {
     check_depth(tokens)?;
     // Each `BETWEEN SYMMETRIC` duplicates its operands, so nesting them grows the AST
     // exponentially.
@@ -181,7 +183,7 @@ fn parser_of(tokens: &[TokenWithSpan]) -> SqlResult<Parser<'static>> {
         return Err(error::too_complex("The statement has too many BETWEEN SYMMETRIC."));
     }
     let joins = tokens.iter().filter(|token| keyword_of(&token.token) == Keyword::JOIN).count();
-    let dialect = if joins <= NESTED_JOINS_MAX { &DIALECT } else { &DIALECT_OF_MANY_JOINS };
+    let dialect = if joins <= NESTED_JOINS_MAX { &DIALECT } else { &FLAT_JOIN_DIALECT };
     Ok(Parser::new(dialect)
         .with_recursion_limit(RECURSION_MAX)
         .with_tokens_with_locations(tokens.to_vec()))
@@ -199,7 +201,7 @@ fn parse_one(cursor: &mut Cursor<'_>) -> SqlResult<Stmt> {
         return Ok(stmt);
     }
     // Box the statement immediately, because it is large and is moved several times.
-    let statement = cursor.foreign(|parser| parser.parse_statement().map(Box::new))?;
+    let statement = cursor.with_sqlparser(|parser| parser.parse_statement().map(Box::new))?;
     if ddl_options::is_ddl(&statement) {
         return Ok(Stmt::Ddl(Box::new(ddl_options::parse(cursor, *statement)?)));
     }
@@ -218,7 +220,7 @@ fn parse_one(cursor: &mut Cursor<'_>) -> SqlResult<Stmt> {
 /// SELECT a, b UNION SELECT c, d + e     1 + 1
 /// ```
 fn check_depth(tokens: &[TokenWithSpan]) -> SqlResult<()> {
-    let mut levels = vec![Level::default()];
+    let mut levels = vec![NestingLevel::default()];
     let mut pending = 0;
     for token in tokens {
         let nested = levels.len() > 1;
@@ -229,17 +231,17 @@ fn check_depth(tokens: &[TokenWithSpan]) -> SqlResult<()> {
                 let operators = usize::from(token.token == Token::LBracket);
                 level.operators += operators;
                 pending += operators;
-                levels.push(Level::default());
+                levels.push(NestingLevel::default());
             }
             Token::RParen | Token::RBracket if nested => {
-                let closed = levels.pop().expect("more than one is open");
-                pending -= closed.pending();
+                let has_semicolon = levels.pop().expect("more than one is open");
+                pending -= has_semicolon.pending();
                 let outer = levels.last_mut().expect("one level is always open");
-                outer.deepest = outer.deepest.max(closed.depth() + 1);
+                outer.deepest = outer.deepest.max(has_semicolon.depth() + 1);
             }
             Token::Comma | Token::SemiColon => {
                 pending -= level.operators;
-                *level = level.behind_comma();
+                *level = level.after_comma();
             }
             other if is_set_operation(other) => {
                 level.set_operations += 1;
@@ -264,17 +266,17 @@ fn check_depth(tokens: &[TokenWithSpan]) -> SqlResult<()> {
 
 /// The depth counters for one level of parentheses in [`check_depth`].
 #[derive(Default)]
-struct Level {
+struct NestingLevel {
     set_operations: usize,
     /// The number of operators since the last comma, excluding set operations.
     operators: usize,
     /// The depth of the deepest parenthesized group since the last comma.
     deepest: usize,
     /// The greatest depth of the list items before the last comma, excluding set operations.
-    before: usize,
+    previous_depth: usize,
 }
 
-impl Level {
+impl NestingLevel {
     fn depth(&self) -> usize {
         self.set_operations + self.depth_of_operand()
     }
@@ -285,12 +287,12 @@ impl Level {
 
     /// Returns the depth of the deepest operand below this level's set operations.
     fn depth_of_operand(&self) -> usize {
-        self.before.max(self.operators + self.deepest)
+        self.previous_depth.max(self.operators + self.deepest)
     }
 
-    fn behind_comma(&self) -> Level {
-        let (set_operations, before) = (self.set_operations, self.depth_of_operand());
-        Level { set_operations, before, ..Level::default() }
+    fn after_comma(&self) -> NestingLevel {
+        let (set_operations, previous_depth) = (self.set_operations, self.depth_of_operand());
+        NestingLevel { set_operations, previous_depth, ..NestingLevel::default() }
     }
 }
 

@@ -20,12 +20,12 @@ pub struct LikeClause {
     pub name: QualifiedName,
     /// The number of column definitions that precede the element.
     pub position: usize,
-    pub including: Including,
+    pub including: LikeOptions,
 }
 
 /// The properties that `LIKE` copies in addition to the column names and types.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Including {
+pub struct LikeOptions {
     /// Whether `CHECK` constraints are copied.
     pub constraints: bool,
     pub defaults: bool,
@@ -41,18 +41,18 @@ const CONSTRAINTS: [&str; 6] = ["CONSTRAINT", "PRIMARY", "UNIQUE", "CHECK", "FOR
 
 /// Removes the `LIKE` elements from the tokens of a `CREATE TABLE`, and returns the remaining
 /// tokens and the parsed elements. Returns `42601` for a malformed element.
-pub fn taken_out(
+pub fn extract(
     tokens: Vec<TokenWithSpan>,
     source: &Source<'_>,
 ) -> SqlResult<(Vec<TokenWithSpan>, Vec<LikeClause>)> {
     let Some(list) = elements(&tokens) else { return Ok((tokens, Vec::new())) };
     let mut depth = 0;
-    let is_between = |token: &TokenWithSpan| {
+    let is_separator = |token: &TokenWithSpan| {
         depth += nesting(&token.token);
         depth == 0 && token.token == Token::Comma
     };
-    let (mut likes, mut kept, mut position) = (Vec::new(), Vec::new(), 0);
-    for element in tokens[list.clone()].split(is_between) {
+    let (mut likes, mut remaining, mut position) = (Vec::new(), Vec::new(), 0);
+    for element in tokens[list.clone()].split(is_separator) {
         let visible = element.iter().filter(|token| !is_blank(token));
         let mut visible = visible.chain([&tokens[list.end]]).peekable();
         if visible.next_if(|first| is_word(first, "LIKE")).is_some() {
@@ -62,13 +62,13 @@ pub fn taken_out(
         let is_constraint =
             visible.peek().is_some_and(|first| CONSTRAINTS.iter().any(|word| is_word(first, word)));
         position += usize::from(!is_constraint);
-        kept.push(element);
+        remaining.push(element);
     }
     if likes.is_empty() {
         return Ok((tokens, likes));
     }
-    let kept = kept.join(&TokenWithSpan::wrap(Token::Comma));
-    Ok(([&tokens[..list.start], &kept, &tokens[list.end..]].concat(), likes))
+    let remaining = remaining.join(&TokenWithSpan::wrap(Token::Comma));
+    Ok(([&tokens[..list.start], &remaining, &tokens[list.end..]].concat(), likes))
 }
 
 /// Returns the token range of the element list of a `CREATE TABLE`, without its parentheses, or
@@ -112,13 +112,13 @@ fn clause<'t>(
 ) -> SqlResult<LikeClause> {
     let name = next_name(tokens).map_err(|at| error::unexpected(source, at))?;
     let name = object_name(&name)?;
-    let mut including = Including::default();
-    while let (Some(token), Some(what)) = (tokens.next(), tokens.next()) {
+    let mut including = LikeOptions::default();
+    while let (Some(token), Some(option)) = (tokens.next(), tokens.next()) {
         let value = is_word(token, "INCLUDING");
         if !value && !is_word(token, "EXCLUDING") {
             return Err(error::unexpected(source, token));
         }
-        let all = is_word(what, "ALL");
+        let all = is_word(option, "ALL");
         let fields = [
             ("CONSTRAINTS", &mut including.constraints),
             ("DEFAULTS", &mut including.defaults),
@@ -126,15 +126,15 @@ fn clause<'t>(
             ("IDENTITY", &mut including.identity),
             ("INDEXES", &mut including.indexes),
         ];
-        let mut is_known = all || WITHOUT_EFFECT.iter().any(|word| is_word(what, word));
+        let mut is_known = all || WITHOUT_EFFECT.iter().any(|word| is_word(option, word));
         for (word, field) in fields {
-            if all || is_word(what, word) {
+            if all || is_word(option, word) {
                 *field = value;
                 is_known = true;
             }
         }
         if !is_known {
-            return Err(error::unexpected(source, what));
+            return Err(error::unexpected(source, option));
         }
     }
     Ok(LikeClause { name, position, including })

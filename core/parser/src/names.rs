@@ -16,11 +16,11 @@ pub fn fold(ident: &Ident) -> String {
         Some(_) => ident.value.clone(),
         None => ident.value.to_lowercase(),
     };
-    cut(name)
+    truncate_name(name)
 }
 
 /// Truncates a name to at most [`NAME_BYTES_MAX`] bytes at a character boundary.
-pub fn cut(mut name: String) -> String {
+pub fn truncate_name(mut name: String) -> String {
     if name.len() > NAME_BYTES_MAX {
         let end = (0..=NAME_BYTES_MAX).rev().find(|at| name.is_char_boundary(*at)).unwrap_or(0);
         name.truncate(end);
@@ -30,7 +30,7 @@ pub fn cut(mut name: String) -> String {
 
 /// Rejects a single-quoted string such as `'t'` (`42601`), which sqlparser accepts as an
 /// identifier.
-pub fn no_string(ident: &Ident) -> SqlResult<()> {
+pub fn reject_string_ident(ident: &Ident) -> SqlResult<()> {
     if ident.quote_style != Some('\'') {
         return Ok(());
     }
@@ -84,7 +84,7 @@ pub fn object_name(name: &ObjectName) -> SqlResult<QualifiedName> {
     for part in &name.0 {
         match part {
             ObjectNamePart::Identifier(ident) => {
-                no_string(ident)?;
+                reject_string_ident(ident)?;
                 parts.push(ident);
             }
             ObjectNamePart::Function(_) => {

@@ -22,14 +22,14 @@ const KEY: &str = "overriding";
 
 /// Removes an `OVERRIDING` clause from `tokens`. Returns the remaining tokens and the clause, if
 /// any.
-pub fn taken_out(mut tokens: Vec<TokenWithSpan>) -> (Vec<TokenWithSpan>, Option<Overriding>) {
+pub fn extract(mut tokens: Vec<TokenWithSpan>) -> (Vec<TokenWithSpan>, Option<Overriding>) {
     let Some(begin) = tokens.iter().position(|token| is_word(token, "OVERRIDING")) else {
         return (tokens, None);
     };
-    let is_blank = |at: &usize| matches!(tokens[*at].token, Token::Whitespace(_));
-    let mut next = (begin + 1..tokens.len()).filter(|at| !is_blank(at));
-    let (Some(whose), Some(end)) = (next.next(), next.next()) else { return (tokens, None) };
-    let overriding = match &tokens[whose] {
+    let is_blank = |index: &usize| matches!(tokens[*index].token, Token::Whitespace(_));
+    let mut next = (begin + 1..tokens.len()).filter(|index| !is_blank(index));
+    let (Some(kind), Some(end)) = (next.next(), next.next()) else { return (tokens, None) };
+    let overriding = match &tokens[kind] {
         token if is_word(token, "SYSTEM") => Overriding::System,
         token if is_word(token, "USER") => Overriding::User,
         _ => return (tokens, None),
@@ -43,7 +43,7 @@ pub fn taken_out(mut tokens: Vec<TokenWithSpan>) -> (Vec<TokenWithSpan>, Option<
 
 /// Stores the clause in the AST of an `INSERT`. Returns `0A000` if `statement` is not a top-level
 /// `INSERT`.
-pub fn put_into(statement: &mut Statement, overriding: Overriding) -> SqlResult<()> {
+pub fn attach(statement: &mut Statement, overriding: Overriding) -> SqlResult<()> {
     let Statement::Insert(insert) = statement else {
         return Err(SqlError::unsupported("OVERRIDING in anything but a plain INSERT"));
     };
@@ -53,7 +53,7 @@ pub fn put_into(statement: &mut Statement, overriding: Overriding) -> SqlResult<
 }
 
 /// Returns the clause that [`attach`] stored in `insert`, if any.
-pub fn of(insert: &Insert) -> Option<Overriding> {
+pub fn get(insert: &Insert) -> Option<Overriding> {
     let setting = insert.settings.as_ref()?.iter().find(|setting| setting.key.value == KEY)?;
     let is_system = setting.value == Expr::Value(Value::Boolean(true).into());
     Some(if is_system { Overriding::System } else { Overriding::User })

@@ -27,7 +27,7 @@ use crate::split::{Lexeme, lexeme};
 /// A statement text whose literals have been replaced by parameters, and the extracted values in
 /// parameter order.
 #[derive(Debug, Default, PartialEq)]
-pub struct Lifted {
+pub struct Parameterized {
     pub text: String,
     /// The type of each parameter. `Unknown` for string literals.
     pub types: Vec<SqlType>,
@@ -41,7 +41,7 @@ const CONSTANTS_MAX: usize = 64;
 
 /// Keywords that disable parameterization, because their statements match expressions against each
 /// other or use numbers as type modifiers.
-const REFUSED_WORDS: &[&str] = &[
+const DISABLING_KEYWORDS: &[&str] = &[
     "ARRAY",
     "CAST",
     "COLLATE",
@@ -63,9 +63,9 @@ const REFUSED_WORDS: &[&str] = &[
 ];
 /// Keywords after which no literal is replaced, because numbers may be output positions or row
 /// counts.
-const LAST_WORDS: &[&str] = &["FETCH", "FOR", "LIMIT", "OFFSET", "ORDER"];
+const STOP_KEYWORDS: &[&str] = &["FETCH", "FOR", "LIMIT", "OFFSET", "ORDER"];
 /// Keywords that are not column names and may be followed by one.
-const BEFORE_COLUMNS: &[&str] = &[
+const OPERAND_PREFIX_KEYWORDS: &[&str] = &[
     "ALL",
     "AND",
     "ANY",
@@ -99,40 +99,40 @@ const OPERATOR_BYTES: &[u8] = b"+-*/<>=~!@#%^&|`?";
 
 /// The scanner's state, which summarizes the lexemes before the current one.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Before {
+enum ScanState {
     Column,
     /// After a column and a comparison operator, `BETWEEN`, or the `AND` of a `BETWEEN`.
-    Compared {
+    Comparison {
         between: bool,
     },
     /// After a column, optionally combined with literals, and an arithmetic operator.
-    Computed,
+    Arithmetic,
     /// After `column IN`. The opening parenthesis then leads to `List`.
     In,
     List,
     /// After a minus sign, at this byte offset, that belongs to the following number.
-    Sign(usize, Place),
-    Lifted(Place),
-    Anything,
+    Sign(usize, LiteralContext),
+    Literal(LiteralContext),
+    Other,
 }
 
 /// The syntactic context of a literal that can be parameterized.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Place {
-    Compared { between: bool },
-    Computed,
+enum LiteralContext {
+    Comparison { between: bool },
+    Arithmetic,
     List,
 }
 
-impl Before {
+impl ScanState {
     /// Returns the context of a literal that follows this state, or `None` if such a literal must
     /// stay in the text.
-    fn place(self) -> Option<Place> {
+    fn literal_context(self) -> Option<LiteralContext> {
         match self {
-            Before::Compared { between } => Some(Place::Compared { between }),
-            Before::Computed => Some(Place::Computed),
-            Before::List => Some(Place::List),
-            Before::Sign(_, place) => Some(place),
+            ScanState::Comparison { between } => Some(LiteralContext::Comparison { between }),
+            ScanState::Arithmetic => Some(LiteralContext::Arithmetic),
+            ScanState::List => Some(LiteralContext::List),
+            ScanState::Sign(_, context) => Some(context),
             _ => None,
         }
     }
@@ -140,48 +140,48 @@ impl Before {
 
 /// Replaces the literals of a statement with parameters. Returns `None` if it has no eligible
 /// literals or must be planned as written.
-pub fn lift(text: &str) -> Option<Lifted> {
+pub fn parameterize(text: &str) -> Option<Parameterized> {
     if text.len() > TEXT_BYTES_MAX {
         return None;
     }
-    let mut reading = Reading::new(text);
-    while reading.next()? {}
-    let Reading { mut lifted, copied, at, .. } = reading;
+    let mut scanner = LiteralScanner::new(text);
+    while scanner.next()? {}
+    let LiteralScanner { output: mut parameterized, copied, offset, .. } = scanner;
     // The unscanned remainder may contain the client's own parameters, whose numbers would clash.
-    let is_whole = !text[at..].contains('$');
-    if !is_whole || lifted.values.is_empty() || lifted.values.len() > CONSTANTS_MAX {
+    let is_whole = !text[offset..].contains('$');
+    if !is_whole || parameterized.values.is_empty() || parameterized.values.len() > CONSTANTS_MAX {
         return None;
     }
-    lifted.text.push_str(&text[copied..]);
-    Some(lifted)
+    parameterized.text.push_str(&text[copied..]);
+    Some(parameterized)
 }
 
-struct Reading<'a> {
+struct LiteralScanner<'a> {
     text: &'a str,
-    at: usize,
-    before: Before,
+    offset: usize,
+    state: ScanState,
     /// Whether an operand is expected next. If so, a word is a column rather than a suffix of the
     /// previous operand, such as an alias.
-    wants_operand: bool,
+    expects_operand: bool,
     /// The parenthesis depth within the `VALUES` list of an `INSERT`, or `None` outside it.
-    values: Option<u32>,
-    inserts: bool,
-    lifted: Lifted,
+    values_depth: Option<u32>,
+    is_insert: bool,
+    output: Parameterized,
     /// The number of input bytes already copied to the output.
     copied: usize,
 }
 
-impl<'a> Reading<'a> {
-    fn new(text: &'a str) -> Reading<'a> {
-        let (before, lifted) = (Before::Anything, Lifted::default());
-        Reading {
+impl<'a> LiteralScanner<'a> {
+    fn new(text: &'a str) -> LiteralScanner<'a> {
+        let (state, parameterized) = (ScanState::Other, Parameterized::default());
+        LiteralScanner {
             text,
-            at: 0,
-            before,
-            wants_operand: false,
-            values: None,
-            inserts: false,
-            lifted,
+            offset: 0,
+            state,
+            expects_operand: false,
+            values_depth: None,
+            is_insert: false,
+            output: parameterized,
             copied: 0,
         }
     }
@@ -189,34 +189,35 @@ impl<'a> Reading<'a> {
     /// Scans one lexeme. Returns `Some(true)` to continue, `Some(false)` if no more literals are to
     /// be replaced, and `None` if the statement must not be parameterized.
     fn next(&mut self) -> Option<bool> {
-        let Some((kind, end)) = lexeme(self.text, self.at) else { return Some(false) };
-        let (start, token) = (self.at, &self.text[self.at..end]);
-        self.at = end;
+        let Some((kind, end)) = lexeme(self.text, self.offset) else { return Some(false) };
+        let (start, token) = (self.offset, &self.text[self.offset..end]);
+        self.offset = end;
         if matches!(kind, Lexeme::Blank) {
             let is_comment = token.starts_with("--") || token.starts_with("/*");
             return (!is_comment).then_some(true);
         }
         let byte = token.as_bytes()[0];
-        let wanted = std::mem::replace(&mut self.wants_operand, false);
-        self.before = match byte {
+        let expected_operand = std::mem::replace(&mut self.expects_operand, false);
+        self.state = match byte {
             b'0'..=b'9' => self.number(start, token)?,
             b'a'..=b'z' | b'A'..=b'Z' | b'_' | b'"' => {
-                if is_one_of(token, LAST_WORDS) {
+                if is_one_of(token, STOP_KEYWORDS) {
                     return Some(false);
                 }
-                self.word(start, token, wanted)?
+                self.word(start, token, expected_operand)?
             }
             b'(' => self.open(),
             b')' => self.close(),
             b',' => {
-                self.wants_operand = true;
-                let is_list = self.before == Before::Lifted(Place::List) || self.values == Some(1);
-                if is_list { Before::List } else { Before::Anything }
+                self.expects_operand = true;
+                let is_list = self.state == ScanState::Literal(LiteralContext::List)
+                    || self.values_depth == Some(1);
+                if is_list { ScanState::List } else { ScanState::Other }
             }
             b'\'' => self.string(start, token)?,
             b'.' => {
-                self.wants_operand = token == ".";
-                Before::Anything
+                self.expects_operand = token == ".";
+                ScanState::Other
             }
             _ if OPERATOR_BYTES.contains(&byte) => self.operator(start)?,
             _ => return None,
@@ -224,137 +225,141 @@ impl<'a> Reading<'a> {
         Some(true)
     }
 
-    fn number(&mut self, start: usize, token: &str) -> Option<Before> {
+    fn number(&mut self, start: usize, token: &str) -> Option<ScanState> {
         if self.is_continued() {
             return None;
         }
-        let Some(place) = self.before.place() else { return Some(Before::Anything) };
-        let (from, sign) = match self.before {
-            Before::Sign(minus, _) => (minus, "-"),
+        let Some(context) = self.state.literal_context() else { return Some(ScanState::Other) };
+        let (from, sign) = match self.state {
+            ScanState::Sign(minus, _) => (minus, "-"),
             _ => (start, ""),
         };
-        let Some(value) = integer(sign, token) else { return Some(Before::Anything) };
-        Some(self.lift(from, value, place))
+        let Some(value) = integer(sign, token) else { return Some(ScanState::Other) };
+        Some(self.replace_literal(from, value, context))
     }
 
-    fn string(&mut self, start: usize, token: &str) -> Option<Before> {
+    fn string(&mut self, start: usize, token: &str) -> Option<ScanState> {
         if self.is_continued() {
             return None;
         }
-        let place = match self.before {
-            Before::Compared { between } => Place::Compared { between },
-            Before::List => Place::List,
+        let context = match self.state {
+            ScanState::Comparison { between } => LiteralContext::Comparison { between },
+            ScanState::List => LiteralContext::List,
             // Adjacent string literals, which form one string if a newline separates them.
-            Before::Lifted(_) => return None,
-            _ => return Some(Before::Anything),
+            ScanState::Literal(_) => return None,
+            _ => return Some(ScanState::Other),
         };
         let inner = token.get(1..)?.strip_suffix('\'')?;
         if inner.replace("''", "").contains('\'') {
             return None;
         }
         let value = Datum::text(inner.replace("''", "'"));
-        Some(self.lift(start, value, place))
+        Some(self.replace_literal(start, value, context))
     }
 
     /// Returns whether the literal just scanned is directly followed by more text, as in `5a`,
     /// `1.5.0` or `'a'b`. The scanner leaves such input to the real lexer.
     fn is_continued(&self) -> bool {
-        let next = self.text.as_bytes().get(self.at).copied();
+        let next = self.text.as_bytes().get(self.offset).copied();
         next.is_some_and(|b| b.is_ascii_alphanumeric() || b"._'\"".contains(&b) || !b.is_ascii())
     }
 
-    fn lift(&mut self, from: usize, value: Datum, place: Place) -> Before {
-        self.lifted.push(&self.text[self.copied..from], value);
-        self.copied = self.at;
-        Before::Lifted(place)
+    fn replace_literal(&mut self, from: usize, value: Datum, context: LiteralContext) -> ScanState {
+        self.output.push(&self.text[self.copied..from], value);
+        self.copied = self.offset;
+        ScanState::Literal(context)
     }
 
-    fn word(&mut self, start: usize, token: &str, wanted: bool) -> Option<Before> {
+    fn word(&mut self, start: usize, token: &str, expected_operand: bool) -> Option<ScanState> {
         let is = |word: &str| token.eq_ignore_ascii_case(word);
         if start == 0 {
-            self.inserts = is("INSERT");
-            return (self.inserts || is("SELECT") || is("UPDATE") || is("DELETE"))
-                .then_some(Before::Anything);
+            self.is_insert = is("INSERT");
+            return (self.is_insert || is("SELECT") || is("UPDATE") || is("DELETE"))
+                .then_some(ScanState::Other);
         }
         // A word that ends in a quote is a prefixed string such as `E'…'`.
-        if is_one_of(token, REFUSED_WORDS) || token.ends_with('\'') {
+        if is_one_of(token, DISABLING_KEYWORDS) || token.ends_with('\'') {
             return None;
         }
-        if is("VALUES") && self.inserts {
-            self.values = Some(0);
-        } else if self.values == Some(0) {
+        if is("VALUES") && self.is_insert {
+            self.values_depth = Some(0);
+        } else if self.values_depth == Some(0) {
             // `ON CONFLICT` or `RETURNING` ends the `VALUES` list.
-            self.values = None;
+            self.values_depth = None;
         }
-        self.wants_operand = is_one_of(token, BEFORE_COLUMNS);
-        Some(match self.before {
-            Before::Column if is("IN") => Before::In,
-            Before::Column if is("BETWEEN") => Before::Compared { between: true },
-            Before::Lifted(Place::Compared { between: true }) if is("AND") => {
-                Before::Compared { between: false }
+        self.expects_operand = is_one_of(token, OPERAND_PREFIX_KEYWORDS);
+        Some(match self.state {
+            ScanState::Column if is("IN") => ScanState::In,
+            ScanState::Column if is("BETWEEN") => ScanState::Comparison { between: true },
+            ScanState::Literal(LiteralContext::Comparison { between: true }) if is("AND") => {
+                ScanState::Comparison { between: false }
             }
             // The list element continues after the literal, so the literal is not a whole value.
-            Before::Lifted(Place::List) => return None,
-            _ if self.wants_operand || !wanted || is_one_of(token, CONSTANT_WORDS) => {
-                Before::Anything
+            ScanState::Literal(LiteralContext::List) => return None,
+            _ if self.expects_operand || !expected_operand || is_one_of(token, CONSTANT_WORDS) => {
+                ScanState::Other
             }
             // SQL value functions such as `CURRENT_DATE` are not columns.
             _ if token.get(..7).is_some_and(|start| start.eq_ignore_ascii_case("CURRENT")) => {
-                Before::Anything
+                ScanState::Other
             }
-            _ => Before::Column,
+            _ => ScanState::Column,
         })
     }
 
-    fn open(&mut self) -> Before {
-        self.wants_operand = true;
-        let depth = self.values.as_mut().map(|depth| {
+    fn open(&mut self) -> ScanState {
+        self.expects_operand = true;
+        let depth = self.values_depth.as_mut().map(|depth| {
             *depth += 1;
             *depth
         });
-        let is_list = self.before == Before::In || depth == Some(1);
-        if is_list { Before::List } else { Before::Anything }
+        let is_list = self.state == ScanState::In || depth == Some(1);
+        if is_list { ScanState::List } else { ScanState::Other }
     }
 
-    fn close(&mut self) -> Before {
-        self.values = self.values.and_then(|depth| depth.checked_sub(1));
-        Before::Anything
+    fn close(&mut self) -> ScanState {
+        self.values_depth = self.values_depth.and_then(|depth| depth.checked_sub(1));
+        ScanState::Other
     }
 
     /// Scans the longest possible operator, except that a minus after a comparison is a sign, as in
     /// `a=-1`. Returns `None` for an operator that disables parameterization.
-    fn operator(&mut self, start: usize) -> Option<Before> {
+    fn operator(&mut self, start: usize) -> Option<ScanState> {
         let rest = &self.text.as_bytes()[start..];
         let length = rest.iter().take_while(|byte| OPERATOR_BYTES.contains(byte)).count();
-        self.at = start + length;
-        self.wants_operand = true;
-        let operator = &self.text[start..self.at];
+        self.offset = start + length;
+        self.expects_operand = true;
+        let operator = &self.text[start..self.offset];
         let (operator, minus) = match operator.strip_suffix('-') {
-            Some(rest) if COMPARISONS.contains(&rest) && rest != "!=" => (rest, Some(self.at - 1)),
+            Some(rest) if COMPARISONS.contains(&rest) && rest != "!=" => {
+                (rest, Some(self.offset - 1))
+            }
             _ => (operator, None),
         };
         let is_comparison = COMPARISONS.contains(&operator);
         if !is_comparison && !ARITHMETIC.contains(&operator) {
             return None;
         }
-        let before = match (self.before, is_comparison) {
-            (Before::Column | Before::Lifted(Place::Computed), true) => {
-                Before::Compared { between: false }
+        let state = match (self.state, is_comparison) {
+            (ScanState::Column | ScanState::Literal(LiteralContext::Arithmetic), true) => {
+                ScanState::Comparison { between: false }
             }
-            (Before::Column | Before::Lifted(Place::Computed), false) => Before::Computed,
+            (ScanState::Column | ScanState::Literal(LiteralContext::Arithmetic), false) => {
+                ScanState::Arithmetic
+            }
             // Keep `k = 2 + 3`, and lists of such expressions, as literals so that the planner can
             // fold them into a key lookup.
-            (Before::Lifted(_), _) => return None,
-            (before, false) if operator == "-" && minus.is_none() => match before.place() {
-                Some(_) if matches!(before, Before::Sign(..)) => return None,
-                Some(place) => return Some(Before::Sign(start, place)),
-                None => Before::Anything,
+            (ScanState::Literal(_), _) => return None,
+            (state, false) if operator == "-" && minus.is_none() => match state.literal_context() {
+                Some(_) if matches!(state, ScanState::Sign(..)) => return None,
+                Some(context) => return Some(ScanState::Sign(start, context)),
+                None => ScanState::Other,
             },
-            _ => Before::Anything,
+            _ => ScanState::Other,
         };
-        match (minus, before.place()) {
-            (Some(minus), Some(place)) => Some(Before::Sign(minus, place)),
-            _ => Some(before),
+        match (minus, state.literal_context()) {
+            (Some(minus), Some(context)) => Some(ScanState::Sign(minus, context)),
+            _ => Some(state),
         }
     }
 }
@@ -363,7 +368,7 @@ fn is_one_of(token: &str, words: &[&str]) -> bool {
     words.iter().any(|word| word.eq_ignore_ascii_case(token))
 }
 
-impl Lifted {
+impl Parameterized {
     /// Converts the extracted literals to `types`, the parameter types that the binder inferred.
     ///
     /// # Errors
@@ -411,7 +416,7 @@ mod tests {
 
     /// Test cases in the form `statement -> parameterized text [values]`, with `-` for a statement
     /// that stays unchanged.
-    const LIFTED: &str = r#"
+    const CASES: &str = r#"
         SELECT v FROM t WHERE k = 17                  -> SELECT v FROM t WHERE k = $1 [17]
         select v from t where k in (1, 3000000000)    -> select v from t where k in ($1, $2) [1 3000000000L]
         UPDATE t SET v = v - 5, w = -7 WHERE k = - 3  -> UPDATE t SET v = v - $1, w = $2 WHERE k = $3 [5 -7 -3]
@@ -461,8 +466,8 @@ mod tests {
     "#;
 
     #[test]
-    fn constants_beside_columns_become_parameters() {
-        for line in LIFTED.lines().map(str::trim).filter(|line| !line.is_empty()) {
+    fn literals_used_with_columns_become_parameters() {
+        for line in CASES.lines().map(str::trim).filter(|line| !line.is_empty()) {
             let (text, expected) = line.split_once("->").unwrap();
             let value = |value: &Datum| match value {
                 Datum::Int4(v) => v.to_string(),
@@ -470,20 +475,20 @@ mod tests {
                 Datum::Text(text) => format!("'{}'", text.replace('\'', "''")),
                 other => panic!("{other:?}"),
             };
-            let shown = lift(text.trim()).map_or("-".to_owned(), |lifted| {
-                let values: Vec<String> = lifted.values.iter().map(value).collect();
-                format!("{} [{}]", lifted.text, values.join(" "))
+            let actual = parameterize(text.trim()).map_or("-".to_owned(), |parameterized| {
+                let values: Vec<String> = parameterized.values.iter().map(value).collect();
+                format!("{} [{}]", parameterized.text, values.join(" "))
             });
-            assert_eq!(shown, expected.trim(), "{text}");
+            assert_eq!(actual, expected.trim(), "{text}");
         }
     }
 
     #[test]
-    fn long_texts_and_many_constants_stay() {
+    fn oversized_statements_are_not_parameterized() {
         let values = |count: usize| format!("INSERT INTO t VALUES (1{})", ", 2".repeat(count - 1));
-        assert_eq!(lift(&values(CONSTANTS_MAX)).unwrap().values.len(), CONSTANTS_MAX);
-        assert_eq!(lift(&values(CONSTANTS_MAX + 1)), None);
-        assert_eq!(lift(&format!("{}{}", values(1), " ".repeat(TEXT_BYTES_MAX))), None);
+        assert_eq!(parameterize(&values(CONSTANTS_MAX)).unwrap().values.len(), CONSTANTS_MAX);
+        assert_eq!(parameterize(&values(CONSTANTS_MAX + 1)), None);
+        assert_eq!(parameterize(&format!("{}{}", values(1), " ".repeat(TEXT_BYTES_MAX))), None);
     }
 
     /// Returns sqlparser's tokens for `text`, without whitespace.
@@ -493,18 +498,19 @@ mod tests {
     }
 
     /// Returns the tokens of a parameterized text with its literals substituted back.
-    fn tokens_with_constants(lifted: &Lifted) -> Option<Vec<Token>> {
+    fn tokens_with_constants(parameterized: &Parameterized) -> Option<Vec<Token>> {
         let number = |value: i64| {
             let number = Token::Number(value.unsigned_abs().to_string(), false);
             if value < 0 { vec![Token::Minus, number] } else { vec![number] }
         };
-        let constant = |name: &str| match &lifted.values[name[1..].parse::<usize>().unwrap() - 1] {
-            Datum::Int4(v) => number(i64::from(*v)),
-            Datum::Int8(v) => number(*v),
-            Datum::Text(text) => vec![Token::SingleQuotedString(text.to_string())],
-            other => panic!("{other:?}"),
-        };
-        let restored = tokens(&lifted.text)?.into_iter().flat_map(|token| match token {
+        let constant =
+            |name: &str| match &parameterized.values[name[1..].parse::<usize>().unwrap() - 1] {
+                Datum::Int4(v) => number(i64::from(*v)),
+                Datum::Int8(v) => number(*v),
+                Datum::Text(text) => vec![Token::SingleQuotedString(text.to_string())],
+                other => panic!("{other:?}"),
+            };
+        let restored = tokens(&parameterized.text)?.into_iter().flat_map(|token| match token {
             Token::Placeholder(name) => constant(&name),
             token => vec![token],
         });
@@ -576,14 +582,14 @@ mod tests {
     proptest! {
         /// For any input, substituting the literals back reproduces the original tokens.
         #[test]
-        fn the_tokens_are_the_same(
+        fn parameterization_preserves_tokens(
             start in prop::sample::select(&["SELECT", "INSERT INTO t VALUES (", "UPDATE t SET a ="][..]),
             words in prop::collection::vec(prop::sample::select(WORDS), 1..14),
             blank in prop::sample::select(&["", " "][..]),
         ) {
             let text = format!("{start} {}", words.join(blank));
-            if let Some(lifted) = lift(&text) {
-                prop_assert_eq!(tokens_with_constants(&lifted), tokens(&text), "{}", text);
+            if let Some(parameterized) = parameterize(&text) {
+                prop_assert_eq!(tokens_with_constants(&parameterized), tokens(&text), "{}", text);
             }
         }
 

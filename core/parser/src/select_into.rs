@@ -16,21 +16,21 @@ use crate::lexer::is_word;
 use crate::span::Source;
 
 /// A parsed `INTO` clause.
-pub struct Into {
+pub struct IntoClause {
     name: QualifiedName,
     unlogged: bool,
     is_temporary: bool,
     /// The byte range of the clause in the statement text.
-    place: Range<usize>,
+    range: Range<usize>,
 }
 
 /// Removes the `INTO` clause from the tokens of a query. Returns the remaining tokens and the
 /// clause, if any.
-pub fn taken_out(
+pub fn extract(
     mut tokens: Vec<TokenWithSpan>,
     source: &Source<'_>,
-) -> SqlResult<(Vec<TokenWithSpan>, Option<Into>)> {
-    let Some(begin) = place(&tokens) else { return Ok((tokens, None)) };
+) -> SqlResult<(Vec<TokenWithSpan>, Option<IntoClause>)> {
+    let Some(begin) = find_into(&tokens) else { return Ok((tokens, None)) };
     let visible = |token: &&TokenWithSpan| !matches!(token.token, Token::Whitespace(_));
     let mut next = tokens[begin + 1..].iter().filter(visible).peekable();
     let is_temporary =
@@ -39,15 +39,15 @@ pub fn taken_out(
     next.next_if(|token| is_word(token, "TABLE"));
     let name = next_name(&mut next).map_err(|at| error::unexpected(source, at))?;
     let end = next.peek().map_or(source.text().len(), |token| source.byte(token.span.start));
-    let place = source.byte(tokens[begin].span.start)..end;
+    let range = source.byte(tokens[begin].span.start)..end;
     let name = object_name(&name)?;
-    tokens.retain(|token| !place.contains(&source.byte(token.span.start)));
-    Ok((tokens, Some(Into { name, unlogged, is_temporary, place })))
+    tokens.retain(|token| !range.contains(&source.byte(token.span.start)));
+    Ok((tokens, Some(IntoClause { name, unlogged, is_temporary, range })))
 }
 
 /// Returns the token index of `INTO` outside parentheses in a query, or `None` if there is none or
 /// the statement is not a query.
-fn place(tokens: &[TokenWithSpan]) -> Option<usize> {
+fn find_into(tokens: &[TokenWithSpan]) -> Option<usize> {
     let mut visible = tokens.iter().filter(|token| !matches!(token.token, Token::Whitespace(_)));
     let first = visible.next()?;
     if !is_word(first, "SELECT") && !is_word(first, "WITH") {
@@ -69,7 +69,7 @@ fn place(tokens: &[TokenWithSpan]) -> Option<usize> {
 
 /// Combines a query and its `INTO` clause into a `CREATE TABLE AS` statement. `end` is the byte
 /// offset at which the query ends. Returns `0A000` if `stmt` is not a query.
-pub fn as_definition(stmt: Stmt, into: Into, end: usize) -> SqlResult<Stmt> {
+pub fn into_create_table_as(stmt: Stmt, into: IntoClause, end: usize) -> SqlResult<Stmt> {
     let query = match stmt {
         Stmt::Sql(statement) => match *statement {
             Statement::Query(query) => query,
@@ -86,7 +86,7 @@ pub fn as_definition(stmt: Stmt, into: Into, end: usize) -> SqlResult<Stmt> {
         query,
         text: 0..end,
         is_view: false,
-        into: Some(into.place),
+        into: Some(into.range),
         with_data: true,
     };
     let definition = Box::new(Definition::CreateTableAs(create));

@@ -15,7 +15,7 @@ pub struct Source<'a> {
     /// The byte offset and character offset at which each line starts.
     lines: Vec<(usize, u32)>,
     /// The byte offset of every [`STEP`]th character, which keeps lookups fast in a very long line.
-    marks: Vec<usize>,
+    checkpoints: Vec<usize>,
 }
 
 const STEP: usize = 256;
@@ -23,18 +23,18 @@ const STEP: usize = 256;
 impl<'a> Source<'a> {
     pub fn new(text: &'a str) -> Source<'a> {
         let mut lines = vec![(0, 0)];
-        let mut marks = Vec::with_capacity(text.len() / STEP + 1);
+        let mut checkpoints = Vec::with_capacity(text.len() / STEP + 1);
         let mut characters = 0;
         for (at, character) in text.char_indices() {
             if (characters as usize).is_multiple_of(STEP) {
-                marks.push(at);
+                checkpoints.push(at);
             }
             characters += 1;
             if character == '\n' {
                 lines.push((at + 1, characters));
             }
         }
-        Source { text, lines, marks }
+        Source { text, lines, checkpoints }
     }
 
     pub fn text(&self) -> &'a str {
@@ -43,19 +43,19 @@ impl<'a> Source<'a> {
 
     /// Returns the 1-based character position of a location, as PostgreSQL reports it. Returns
     /// `None` for the empty location of a synthesized node.
-    pub fn position(&self, place: Location) -> Option<u32> {
-        let (_, first) = self.line(place)?;
-        u32::try_from(place.column).ok()?.checked_add(first)
+    pub fn position(&self, location: Location) -> Option<u32> {
+        let (_, first) = self.line(location)?;
+        u32::try_from(location.column).ok()?.checked_add(first)
     }
 
     /// Returns the byte offset of a location, clamped to the length of the text.
-    pub fn byte(&self, place: Location) -> usize {
-        let Some((_, first)) = self.line(place) else { return 0 };
-        let column = usize::try_from(place.column.saturating_sub(1)).unwrap_or(usize::MAX);
+    pub fn byte(&self, location: Location) -> usize {
+        let Some((_, first)) = self.line(location) else { return 0 };
+        let column = usize::try_from(location.column.saturating_sub(1)).unwrap_or(usize::MAX);
         let index = column.saturating_add(first as usize);
-        let Some(mark) = self.marks.get(index / STEP) else { return self.text.len() };
-        let rest = self.text.get(*mark..).unwrap_or("");
-        mark + rest.char_indices().nth(index % STEP).map_or(rest.len(), |(at, _)| at)
+        let Some(checkpoint) = self.checkpoints.get(index / STEP) else { return self.text.len() };
+        let rest = self.text.get(*checkpoint..).unwrap_or("");
+        checkpoint + rest.char_indices().nth(index % STEP).map_or(rest.len(), |(at, _)| at)
     }
 
     /// Returns the byte range of a span.
@@ -74,8 +74,8 @@ impl<'a> Source<'a> {
         u32::try_from(self.text.chars().count()).map_or(u32::MAX, |count| count.saturating_add(1))
     }
 
-    fn line(&self, place: Location) -> Option<(usize, u32)> {
-        let index = usize::try_from(place.line.checked_sub(1)?).ok()?;
+    fn line(&self, location: Location) -> Option<(usize, u32)> {
+        let index = usize::try_from(location.line.checked_sub(1)?).ok()?;
         self.lines.get(index).copied()
     }
 }
@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn places_in_a_long_line_are_found() {
+    fn locations_in_a_long_line_map_to_byte_offsets() {
         let text = format!("\n{}", "é".repeat(1000));
         let source = Source::new(&text);
         for column in [1, 255, 256, 257, 999, 1000, 1001, 5000] {

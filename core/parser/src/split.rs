@@ -21,37 +21,37 @@ use std::ops::Range;
 
 /// The location of one unparsed statement in a query text.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Piece {
+pub struct StatementSpan {
     /// The byte range from the statement's first token to its last. Never empty.
     pub range: Range<usize>,
     /// The byte offset after the terminating semicolon, or the length of the text.
     pub end: usize,
     /// Whether the statement is terminated by a semicolon.
-    pub closed: bool,
+    pub has_semicolon: bool,
 }
 
 /// An iterator over the statements of a query text. Statements that contain only whitespace and
 /// comments are skipped.
 #[derive(Clone, Copy, Debug)]
-pub struct Pieces<'a> {
+pub struct StatementSplitter<'a> {
     text: &'a str,
-    at: usize,
+    offset: usize,
 }
 
-impl<'a> Pieces<'a> {
-    pub fn new(text: &'a str) -> Pieces<'a> {
-        Pieces { text, at: 0 }
+impl<'a> StatementSplitter<'a> {
+    pub fn new(text: &'a str) -> StatementSplitter<'a> {
+        StatementSplitter { text, offset: 0 }
     }
 }
 
-impl Iterator for Pieces<'_> {
-    type Item = Piece;
+impl Iterator for StatementSplitter<'_> {
+    type Item = StatementSpan;
 
-    fn next(&mut self) -> Option<Piece> {
+    fn next(&mut self) -> Option<StatementSpan> {
         let mut found: Option<Range<usize>> = None;
-        let mut atomic = Atomic::default();
-        while let Some((kind, end)) = lexeme(self.text, self.at) {
-            let start = std::mem::replace(&mut self.at, end);
+        let mut atomic = AtomicBlockTracker::default();
+        while let Some((kind, end)) = lexeme(self.text, self.offset) {
+            let start = std::mem::replace(&mut self.offset, end);
             if let Lexeme::Other = kind {
                 atomic.word(&self.text[start..end]);
             }
@@ -62,29 +62,29 @@ impl Iterator for Pieces<'_> {
                     found = Some(range.start..end)
                 }
                 (Lexeme::Semicolon, Some(range)) => {
-                    return Some(Piece { range, end, closed: true });
+                    return Some(StatementSpan { range, end, has_semicolon: true });
                 }
                 (Lexeme::Other, before) => found = Some(before.map_or(start, |r| r.start)..end),
             }
         }
-        found.map(|range| Piece { range, end: self.text.len(), closed: false })
+        found.map(|range| StatementSpan { range, end: self.text.len(), has_semicolon: false })
     }
 }
 
 /// The state that tracks `BEGIN ATOMIC … END` blocks, within which semicolons do not end the
 /// statement.
 #[derive(Default)]
-struct Atomic {
-    begins: bool,
+struct AtomicBlockTracker {
+    after_begin: bool,
     /// The number of unclosed blocks, including `CASE … END` expressions inside them.
     depth: usize,
 }
 
-impl Atomic {
+impl AtomicBlockTracker {
     fn word(&mut self, word: &str) {
         let is = |other: &str| word.eq_ignore_ascii_case(other);
-        let begins = std::mem::replace(&mut self.begins, is("BEGIN"));
-        if begins && is("ATOMIC") || self.depth > 0 && is("CASE") {
+        let after_begin = std::mem::replace(&mut self.after_begin, is("BEGIN"));
+        if after_begin && is("ATOMIC") || self.depth > 0 && is("CASE") {
             self.depth += 1;
         } else if is("END") {
             self.depth = self.depth.saturating_sub(1);
@@ -101,36 +101,38 @@ pub(super) enum Lexeme {
 
 /// Scans the lexeme that starts at byte `offset`, and returns its kind and end offset, or `None` at
 /// the end of the text. An unterminated string or comment extends to the end of the text.
-pub(super) fn lexeme(text: &str, at: usize) -> Option<(Lexeme, usize)> {
+pub(super) fn lexeme(text: &str, offset: usize) -> Option<(Lexeme, usize)> {
     let bytes = text.as_bytes();
-    let next = bytes.get(at + 1).copied();
-    let found = match *bytes.get(at)? {
-        b' ' | b'\t' | b'\n' | b'\r' | 0x0b | 0x0c => (Lexeme::Blank, at + 1),
-        b';' => (Lexeme::Semicolon, at + 1),
+    let next = bytes.get(offset + 1).copied();
+    let found = match *bytes.get(offset)? {
+        b' ' | b'\t' | b'\n' | b'\r' | 0x0b | 0x0c => (Lexeme::Blank, offset + 1),
+        b';' => (Lexeme::Semicolon, offset + 1),
         b'-' if next == Some(b'-') => {
-            let length = bytes[at..].iter().position(|b| matches!(b, b'\n' | b'\r'));
-            (Lexeme::Blank, length.map_or(bytes.len(), |length| at + length))
+            let length = bytes[offset..].iter().position(|b| matches!(b, b'\n' | b'\r'));
+            (Lexeme::Blank, length.map_or(bytes.len(), |length| offset + length))
         }
-        b'/' if next == Some(b'*') => match comment_end(bytes, at + 2) {
+        b'/' if next == Some(b'*') => match comment_end(bytes, offset + 2) {
             Some(end) => (Lexeme::Blank, end),
             None => (Lexeme::Other, bytes.len()),
         },
-        quote @ (b'\'' | b'"') => (Lexeme::Other, quoted_end(bytes, at + 1, quote, false)),
-        b'$' => (Lexeme::Other, dollar_end(text, at)),
-        b'0'..=b'9' => (Lexeme::Other, number_end(bytes, at)),
-        b'.' if next.is_some_and(|b| b.is_ascii_digit()) => (Lexeme::Other, number_end(bytes, at)),
-        byte if is_word_start(byte) => (Lexeme::Other, word_end(bytes, at)),
-        _ => (Lexeme::Other, at + 1),
+        quote @ (b'\'' | b'"') => (Lexeme::Other, quoted_end(bytes, offset + 1, quote, false)),
+        b'$' => (Lexeme::Other, dollar_end(text, offset)),
+        b'0'..=b'9' => (Lexeme::Other, number_end(bytes, offset)),
+        b'.' if next.is_some_and(|b| b.is_ascii_digit()) => {
+            (Lexeme::Other, number_end(bytes, offset))
+        }
+        byte if is_word_start(byte) => (Lexeme::Other, word_end(bytes, offset)),
+        _ => (Lexeme::Other, offset + 1),
     };
     Some(found)
 }
 
 /// Returns the offset after a block comment, which may be nested, or `None` if it is unterminated.
 /// `offset` points just past the opening `/*`.
-fn comment_end(bytes: &[u8], mut at: usize) -> Option<usize> {
+fn comment_end(bytes: &[u8], mut offset: usize) -> Option<usize> {
     let mut depth = 1;
     while depth > 0 {
-        let step = match bytes.get(at..at + 2)? {
+        let step = match bytes.get(offset..offset + 2)? {
             b"/*" => {
                 depth += 1;
                 2
@@ -141,47 +143,47 @@ fn comment_end(bytes: &[u8], mut at: usize) -> Option<usize> {
             }
             _ => 1,
         };
-        at += step;
+        offset += step;
     }
-    Some(at)
+    Some(offset)
 }
 
 /// Returns the offset after the closing `quote`, or the end of the input. Doubled quotes are
 /// skipped, as are backslash escapes if `escapes` is set.
-fn quoted_end(bytes: &[u8], mut at: usize, quote: u8, escapes: bool) -> usize {
-    while let Some(byte) = bytes.get(at).copied() {
-        let doubled = byte == quote && bytes.get(at + 1) == Some(&quote);
-        at += match byte {
+fn quoted_end(bytes: &[u8], mut offset: usize, quote: u8, escapes: bool) -> usize {
+    while let Some(byte) = bytes.get(offset).copied() {
+        let doubled = byte == quote && bytes.get(offset + 1) == Some(&quote);
+        offset += match byte {
             b'\\' if escapes => 2,
             _ if doubled => 2,
             _ => 1,
         };
         if byte == quote && !doubled {
-            return at;
+            return offset;
         }
     }
     bytes.len()
 }
 
 /// Returns the offset after a parameter (`$1`) or a dollar-quoted string (`$$…$$`, `$tag$…$tag$`).
-fn dollar_end(text: &str, at: usize) -> usize {
-    let rest = &text[at + 1..];
+fn dollar_end(text: &str, offset: usize) -> usize {
+    let rest = &text[offset + 1..];
     let tag = rest.find(|c: char| !c.is_alphanumeric() && c != '_').unwrap_or(rest.len());
-    let behind_tag = at + 1 + tag;
-    if text.as_bytes().get(behind_tag) != Some(&b'$') {
-        return behind_tag;
+    let tag_end = offset + 1 + tag;
+    if text.as_bytes().get(tag_end) != Some(&b'$') {
+        return tag_end;
     }
-    let opening = &text[at..=behind_tag];
-    let body = at + opening.len();
+    let opening = &text[offset..=tag_end];
+    let body = offset + opening.len();
     text[body..].find(opening).map_or(text.len(), |length| body + length + opening.len())
 }
 
 /// Returns the offset after a number. An `E` belongs to the number only if an exponent follows,
 /// because it may otherwise start an escape string.
-fn number_end(bytes: &[u8], at: usize) -> usize {
+fn number_end(bytes: &[u8], offset: usize) -> usize {
     let digits = |from: usize| bytes[from..].iter().take_while(|b| b.is_ascii_digit()).count();
-    let mut end = at + digits(at);
-    if bytes.get(at..end + 1) == Some(b"0x") {
+    let mut end = offset + digits(offset);
+    if bytes.get(offset..end + 1) == Some(b"0x") {
         let hexadecimal = bytes[end + 1..].iter().take_while(|b| b.is_ascii_hexdigit());
         return end + 1 + hexadecimal.count();
     }
@@ -201,10 +203,10 @@ fn number_end(bytes: &[u8], at: usize) -> usize {
 
 /// Returns the offset after a word. For the prefixes in `E'…'` and `X'…'`, the string is included,
 /// with backslash escapes.
-fn word_end(bytes: &[u8], at: usize) -> usize {
-    let length = bytes[at..].iter().take_while(|b| is_word_part(**b)).count();
-    let end = at + length;
-    if bytes.get(end) == Some(&b'\'') && matches!(&bytes[at..end], b"E" | b"e" | b"X" | b"x") {
+fn word_end(bytes: &[u8], offset: usize) -> usize {
+    let length = bytes[offset..].iter().take_while(|b| is_word_part(**b)).count();
+    let end = offset + length;
+    if bytes.get(end) == Some(&b'\'') && matches!(&bytes[offset..end], b"E" | b"e" | b"X" | b"x") {
         return quoted_end(bytes, end + 1, b'\'', true);
     }
     end
@@ -225,11 +227,11 @@ mod tests {
     use sqlparser::tokenizer::{Token, Tokenizer};
 
     fn pieces(text: &str) -> Vec<&str> {
-        Pieces::new(text).map(|piece| &text[piece.range]).collect()
+        StatementSplitter::new(text).map(|span| &text[span.range]).collect()
     }
 
     #[test]
-    fn semicolons_that_end_nothing_are_passed_over() {
+    fn quoted_and_commented_semicolons_do_not_split() {
         for (text, expected) in [
             ("", &[][..]),
             (" ;; -- ;\n /* ; /* ; */ ; */ ;", &[]),
@@ -251,7 +253,7 @@ mod tests {
 
     /// Counts the statements in `text` using sqlparser's tokenizer. Returns `None` if tokenizing
     /// fails.
-    fn by_tokens(text: &str) -> Option<usize> {
+    fn count_with_tokenizer(text: &str) -> Option<usize> {
         let tokens = Tokenizer::new(&super::super::DIALECT, text).tokenize().ok()?;
         let statements = tokens.split(|token| *token == Token::SemiColon);
         Some(
@@ -266,7 +268,7 @@ mod tests {
         /// semicolon. Operators are excluded, because sqlparser treats a comment opener as part of
         /// a preceding operator.
         #[test]
-        fn pieces_are_what_the_tokens_say(
+        fn splitter_agrees_with_tokenizer(
             parts in prop::collection::vec(
                 prop::sample::select(&[
                     ";", ";", ";", "'", "''", "\"", "\\", "$", "$$", "$a$", "$1", "E'", "e'", "x'",
@@ -277,10 +279,10 @@ mod tests {
             ),
         ) {
             let text = parts.concat();
-            if let Some(count) = by_tokens(&text) {
-                let pieces: Vec<Piece> = Pieces::new(&text).collect();
+            if let Some(count) = count_with_tokenizer(&text) {
+                let pieces: Vec<StatementSpan> = StatementSplitter::new(&text).collect();
                 prop_assert_eq!(pieces.len(), count, "{:?}", text);
-                prop_assert!(pieces.iter().all(|piece| text.get(piece.range.clone()).is_some()));
+                prop_assert!(pieces.iter().all(|span| text.get(span.range.clone()).is_some()));
             }
         }
     }

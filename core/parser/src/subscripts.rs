@@ -19,10 +19,10 @@ use super::{keyword_of, parse_expression};
 use crate::lexer::is_word;
 use crate::span::Source;
 
-const MARK: char = '$';
+const SENTINEL_PREFIX: char = '$';
 
 /// Rewrites the subscripts of each assignment target in a `SET` clause to an encoded name part.
-pub fn as_names(tokens: Vec<TokenWithSpan>, source: &Source<'_>) -> Vec<TokenWithSpan> {
+pub fn encode_targets(tokens: Vec<TokenWithSpan>, source: &Source<'_>) -> Vec<TokenWithSpan> {
     let has = |wanted: &dyn Fn(&TokenWithSpan) -> bool| tokens.iter().any(wanted);
     if !has(&|token| token.token == Token::LBracket) || !has(&|token| is_word(token, "SET")) {
         return tokens;
@@ -31,9 +31,9 @@ pub fn as_names(tokens: Vec<TokenWithSpan>, source: &Source<'_>) -> Vec<TokenWit
     // The current bracket depth, and the depth at which each open `SET` clause began.
     let (mut depth, mut clauses) = (0usize, Vec::new());
     let mut begins_target = false;
-    let mut at = 0;
-    while let Some(token) = tokens.get(at) {
-        at += 1;
+    let mut index = 0;
+    while let Some(token) = tokens.get(index) {
+        index += 1;
         result.push(token.clone());
         if matches!(token.token, Token::Whitespace(_)) {
             continue;
@@ -47,16 +47,16 @@ pub fn as_names(tokens: Vec<TokenWithSpan>, source: &Source<'_>) -> Vec<TokenWit
             }
             Token::Comma => begins_target = clauses.last() == Some(&depth),
             Token::Word(_) if is_target => {
-                if let Some(end) = end_of_subscripts(&tokens, at) {
-                    let first = tokens[at..end].iter().find(|t| t.token == Token::LBracket);
+                if let Some(end) = end_of_subscripts(&tokens, index) {
+                    let first = tokens[index..end].iter().find(|t| t.token == Token::LBracket);
                     let (Some(first), last) = (first, &tokens[end - 1]) else { continue };
                     let span = Span { start: first.span.start, end: last.span.end };
-                    let value = format!("{MARK}{}", source.slice(span));
+                    let value = format!("{SENTINEL_PREFIX}{}", source.slice(span));
                     let part = Word { value, quote_style: Some('"'), keyword: Keyword::NoKeyword };
                     for token in [Token::Period, Token::Word(part)] {
                         result.push(TokenWithSpan { token, span });
                     }
-                    at = end;
+                    index = end;
                 }
             }
             other => match keyword_of(other) {
@@ -79,13 +79,13 @@ pub fn as_names(tokens: Vec<TokenWithSpan>, source: &Source<'_>) -> Vec<TokenWit
 /// subscripts followed by `=`.
 fn end_of_subscripts(tokens: &[TokenWithSpan], from: usize) -> Option<usize> {
     let (mut depth, mut end) = (0usize, None);
-    for (at, token) in tokens.iter().enumerate().skip(from) {
+    for (index, token) in tokens.iter().enumerate().skip(from) {
         match token.token {
             Token::Whitespace(_) => {}
             Token::LBracket => depth += 1,
             Token::RBracket => {
                 depth = depth.checked_sub(1)?;
-                end = Some(at + 1);
+                end = Some(index + 1);
             }
             _ if depth > 0 => {}
             Token::Eq => return end,
@@ -97,8 +97,8 @@ fn end_of_subscripts(tokens: &[TokenWithSpan], from: usize) -> Option<usize> {
 
 /// Parses the subscripts encoded in the last part of an assignment target. Returns `None` if the
 /// part is an ordinary field name.
-pub fn of_target(part: &Ident) -> SqlResult<Option<Vec<AccessExpr>>> {
-    let Some(subscripts) = part.value.strip_prefix(MARK) else { return Ok(None) };
+pub fn decode_target(part: &Ident) -> SqlResult<Option<Vec<AccessExpr>>> {
+    let Some(subscripts) = part.value.strip_prefix(SENTINEL_PREFIX) else { return Ok(None) };
     match parse_expression(&format!("x{subscripts}"))? {
         Expr::CompoundFieldAccess { access_chain, .. } => Ok(Some(access_chain)),
         _ => Err(SqlError::internal("invalid encoded subscripts")),
@@ -110,7 +110,7 @@ mod tests {
     use super::super::{Stmt, parse};
 
     #[test]
-    fn only_assigned_columns_have_subscripts_in_their_names() {
+    fn only_assignment_targets_are_encoded() {
         for (text, expected) in [
             (
                 "update t set a [b[1]] [2:] = c[3], d = e[1] = f, g[1]=2 where h[1] = 2 returning i, j[1] = 3",

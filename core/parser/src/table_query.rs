@@ -19,21 +19,18 @@ use crate::span::Source;
 
 /// Replaces each `TABLE` keyword that begins a query with `SELECT * FROM`. Returns `42601` if an
 /// invalid token follows the table name.
-pub fn spelled_out(
-    tokens: Vec<TokenWithSpan>,
-    source: &Source<'_>,
-) -> SqlResult<Vec<TokenWithSpan>> {
+pub fn expand(tokens: Vec<TokenWithSpan>, source: &Source<'_>) -> SqlResult<Vec<TokenWithSpan>> {
     if !tokens.iter().any(|token| keyword_of(&token.token) == Keyword::TABLE) {
         return Ok(tokens);
     }
-    let places = match places(&tokens) {
-        Ok(places) => places,
+    let indexes = match find_table_queries(&tokens) {
+        Ok(indexes) => indexes,
         Err(unexpected) => return Err(error::unexpected(source, &tokens[unexpected])),
     };
-    let mut places = places.into_iter().peekable();
-    let mut result = Vec::with_capacity(tokens.len() + 2 * places.len());
-    for (at, token) in tokens.into_iter().enumerate() {
-        if places.next_if_eq(&at).is_none() {
+    let mut indexes = indexes.into_iter().peekable();
+    let mut result = Vec::with_capacity(tokens.len() + 2 * indexes.len());
+    for (index, token) in tokens.into_iter().enumerate() {
+        if indexes.next_if_eq(&index).is_none() {
             result.push(token);
             continue;
         }
@@ -46,13 +43,13 @@ pub fn spelled_out(
 /// Returns the token indexes at which `TABLE name` begins a query: at the start of the statement,
 /// after an opening parenthesis, or after a set operator. On failure, returns the index of an
 /// invalid token after the name.
-fn places(tokens: &[TokenWithSpan]) -> Result<Vec<usize>, usize> {
-    let is_blank = |at: &usize| matches!(tokens[*at].token, Token::Whitespace(_));
-    let visible: Vec<usize> = (0..tokens.len()).filter(|at| !is_blank(at)).collect();
-    let token = |nth: usize| visible.get(nth).map(|at| &tokens[*at].token);
-    let mut places = Vec::new();
+fn find_table_queries(tokens: &[TokenWithSpan]) -> Result<Vec<usize>, usize> {
+    let is_blank = |index: &usize| matches!(tokens[*index].token, Token::Whitespace(_));
+    let visible: Vec<usize> = (0..tokens.len()).filter(|index| !is_blank(index)).collect();
+    let token = |nth: usize| visible.get(nth).map(|index| &tokens[*index].token);
+    let mut indexes = Vec::new();
     let mut may_begin = true;
-    for nth in begin_of_query(&token)..visible.len() {
+    for nth in query_start(&token)..visible.len() {
         let keyword = token(nth).map_or(Keyword::NoKeyword, keyword_of);
         if may_begin && keyword == Keyword::TABLE && matches!(token(nth + 1), Some(Token::Word(_)))
         {
@@ -60,7 +57,7 @@ fn places(tokens: &[TokenWithSpan]) -> Result<Vec<usize>, usize> {
             if !token(end).is_none_or(may_follow) {
                 return Err(visible[end]);
             }
-            places.push(visible[nth]);
+            indexes.push(visible[nth]);
         }
         may_begin = match keyword {
             Keyword::UNION | Keyword::EXCEPT | Keyword::INTERSECT => true,
@@ -68,12 +65,12 @@ fn places(tokens: &[TokenWithSpan]) -> Result<Vec<usize>, usize> {
             _ => token(nth) == Some(&Token::LParen),
         };
     }
-    Ok(places)
+    Ok(indexes)
 }
 
 /// Returns the index of the first token after a leading `EXPLAIN` and its options, or 0 if there is
 /// no `EXPLAIN`.
-fn begin_of_query<'a>(token: &impl Fn(usize) -> Option<&'a Token>) -> usize {
+fn query_start<'a>(token: &impl Fn(usize) -> Option<&'a Token>) -> usize {
     let keyword = |nth| token(nth).map_or(Keyword::NoKeyword, keyword_of);
     if keyword(0) != Keyword::EXPLAIN {
         return 0;

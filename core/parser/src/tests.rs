@@ -38,8 +38,8 @@ fn shape(stmt: &Stmt) -> String {
         ),
         Stmt::Definition(definition, _) => format!("{definition:?}"),
         Stmt::Session(s) => format!("Session {s:?}"),
-        Stmt::Access(AccessStmt::Grant(g) | AccessStmt::Revoke(g)) => match &g.rights {
-            Rights::Privileges { privileges, on: Objects::Tables(tables) } => format!(
+        Stmt::Access(AccessStmt::Grant(g) | AccessStmt::Revoke(g)) => match &g.subject {
+            GrantSubject::Privileges { privileges, on: GrantObjects::Tables(tables) } => format!(
                 "Access {privileges:?} on {} to {:?}",
                 tables.iter().map(ToString::to_string).collect::<Vec<_>>().join(","),
                 g.grantees
@@ -64,9 +64,9 @@ fn tree(expr: &Expr) -> String {
         Expr::Nested(inner) => tree(inner),
         Expr::BinaryOp { left, op, right } => format!("({} {op} {})", tree(left), tree(right)),
         Expr::UnaryOp { op, expr } => format!("({op} {})", tree(expr)),
-        Expr::IsNull(of) => format!("({} IS NULL)", tree(of)),
-        Expr::IsNotNull(of) => format!("({} IS NOT NULL)", tree(of)),
-        Expr::IsTrue(of) => format!("({} IS TRUE)", tree(of)),
+        Expr::IsNull(operand) => format!("({} IS NULL)", tree(operand)),
+        Expr::IsNotNull(operand) => format!("({} IS NOT NULL)", tree(operand)),
+        Expr::IsTrue(operand) => format!("({} IS TRUE)", tree(operand)),
         Expr::IsDistinctFrom(a, b) => format!("({} IS DISTINCT FROM {})", tree(a), tree(b)),
         Expr::Between { expr, negated, low, high } => {
             let range = format!("{} AND {}", tree(low), tree(high));
@@ -100,7 +100,7 @@ fn precedence_script() {
 
 /// Printing must round-trip, because column defaults are stored as printed text.
 #[test]
-fn what_is_printed_reads_as_the_same_tree() {
+fn printed_expressions_round_trip() {
     let script = include_str!("golden/precedence.txt");
     let strings = [
         "'a''b'",
@@ -121,13 +121,13 @@ fn what_is_printed_reads_as_the_same_tree() {
         let expr = parse_expression(text).map_err(|e| e.message);
         let expr = expr.unwrap_or_else(|e| panic!("{text}: {e}"));
         let printed = expr.to_string();
-        let again = parse_expression(&printed).map_err(|e| e.message);
-        assert_eq!(again, Ok(expr), "{text} is printed as {printed}");
+        let reparsed = parse_expression(&printed).map_err(|e| e.message);
+        assert_eq!(reparsed, Ok(expr), "{text} is printed as {printed}");
     }
 }
 
 #[test]
-fn long_chains_are_refused_before_the_tree_is_built() {
+fn long_chains_are_rejected_before_parsing() {
     let parts = [
         "+1",
         " or 1",
@@ -171,7 +171,7 @@ fn long_chains_are_refused_before_the_tree_is_built() {
 }
 
 #[test]
-fn joins_that_wait_for_their_condition_take_little_stack() {
+fn nested_joins_do_not_overflow_the_stack() {
     let few = "select 1 from a join b join c on b.x = c.x on a.x = b.x";
     assert_eq!(parse(few).unwrap().len(), 1);
     let many = format!("select 1 from t{}", " join t".repeat(OPERATORS_MAX));
@@ -180,12 +180,12 @@ fn joins_that_wait_for_their_condition_take_little_stack() {
 
 proptest! {
     #[test]
-    fn no_text_makes_the_parser_panic(text in "(?s).{0,80}") {
+    fn arbitrary_text_does_not_panic(text in "(?s).{0,80}") {
         let _ = parse(&text);
     }
 
     #[test]
-    fn no_words_make_the_parser_panic(words in prop::collection::vec(prop::sample::select(vec![
+    fn arbitrary_tokens_do_not_panic(words in prop::collection::vec(prop::sample::select(vec![
         "select", "from", "where", "(", ")", ",", ";", "insert", "into", "t", "1", "'a'", "$1", "grant", "on",
         "table", "to", "create", "user", "with", "password", "distributed", "by", "using", "memtx", "set", "=",
         "order", "limit", "values", "case", "when", "end", "::", "int", "in", "not", "exists", "alter", "system",
@@ -199,7 +199,7 @@ proptest! {
 /// The fast path for operands in [`dialect`] gives the same result as sqlparser, including for
 /// inputs that only look like simple operands.
 #[test]
-fn operands_read_at_a_glance_are_those_sqlparser_reads() {
+fn operand_fast_path_matches_sqlparser() {
     let operands = [
         "1",
         "1.5e3",
@@ -244,8 +244,8 @@ fn operands_read_at_a_glance_are_those_sqlparser_reads() {
     ];
     let base = sqlparser::dialect::PostgreSqlDialect {};
     for text in operands {
-        let by_us = Parser::new(&DIALECT).try_with_sql(text).unwrap().parse_expr();
-        let by_sqlparser = Parser::new(&base).try_with_sql(text).unwrap().parse_expr();
-        assert_eq!(by_us, by_sqlparser, "{text}");
+        let actual = Parser::new(&DIALECT).try_with_sql(text).unwrap().parse_expr();
+        let expected = Parser::new(&base).try_with_sql(text).unwrap().parse_expr();
+        assert_eq!(actual, expected, "{text}");
     }
 }

@@ -51,20 +51,24 @@ const PASSES_MAX: usize = 8;
 
 /// The sentinel inserted at the start of an `IN` list that sqlparser would otherwise parse as a
 /// subquery.
-const LIST_MARK: &str = "$list";
+const LIST_SENTINEL: &str = "$list";
 
 /// Returns the elements of an `IN` list as the user wrote them, without the sentinel that the
 /// rewriter may have inserted.
-pub fn elements_of_list(list: &[Expr]) -> &[Expr] {
+pub fn in_list_elements(list: &[Expr]) -> &[Expr] {
     match list {
-        [Expr::Identifier(mark), rest @ ..] if mark.value == LIST_MARK && !rest.is_empty() => rest,
+        [Expr::Identifier(sentinel), rest @ ..]
+            if sentinel.value == LIST_SENTINEL && !rest.is_empty() =>
+        {
+            rest
+        }
         all => all,
     }
 }
 
 /// Applies all rewrites to the tokens of a statement, so that sqlparser can parse them.
-pub fn known_to_parser(mut tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
-    if !tokens.iter().any(|token| may_begin(&token.token)) {
+pub fn rewrite_tokens(mut tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
+    if !tokens.iter().any(|token| may_trigger_rewrite(&token.token)) {
         return tokens;
     }
     for _ in 0..PASSES_MAX {
@@ -81,10 +85,10 @@ pub fn known_to_parser(mut tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
 fn pass(tokens: Vec<TokenWithSpan>) -> (Vec<TokenWithSpan>, bool) {
     let is_blank = |at: &usize| matches!(tokens[*at].token, Token::Whitespace(_));
     let visible: Vec<usize> = (0..tokens.len()).filter(|at| !is_blank(at)).collect();
-    let mut text = Text::new(visible.iter().map(|at| &tokens[*at].token).collect());
+    let mut text = TokenRewriter::new(visible.iter().map(|at| &tokens[*at].token).collect());
     for at in 0..text.tokens.len() {
         if at >= text.moved_to {
-            text.look_at(at);
+            text.rewrite_at(at);
         }
     }
     let (mut edits, is_done) = (text.edits, text.moved_to == 0);
@@ -98,7 +102,7 @@ fn pass(tokens: Vec<TokenWithSpan>) -> (Vec<TokenWithSpan>, bool) {
         let span = tokens[*at].span;
         let mut is_kept = true;
         while let Some(edit) = edits.next_if(|edit| edit.at == nth) {
-            is_kept &= edit.keeps;
+            is_kept &= edit.keeps_original;
             result.extend(edit.tokens.into_iter().map(|token| TokenWithSpan { token, span }));
         }
         if is_kept {
@@ -113,7 +117,7 @@ fn pass(tokens: Vec<TokenWithSpan>) -> (Vec<TokenWithSpan>, bool) {
 }
 
 /// Returns whether `token` can trigger a rewrite. Statements without such a token are skipped.
-fn may_begin(token: &Token) -> bool {
+fn may_trigger_rewrite(token: &Token) -> bool {
     matches!(
         keyword_of(token),
         Keyword::TRIM
@@ -149,21 +153,21 @@ fn is_word(token: &Token, word: &str) -> bool {
 
 /// An edit that inserts `tokens` before the token at index `at`, and deletes that token unless
 /// `keeps_original` is set.
-struct Edit {
+struct TokenEdit {
     at: usize,
     tokens: Vec<Token>,
-    keeps: bool,
+    keeps_original: bool,
 }
 
 /// The state of one rewrite pass: the statement's tokens without whitespace, and the pending edits.
-struct Text<'a> {
+struct TokenRewriter<'a> {
     tokens: Vec<&'a Token>,
-    edits: Vec<Edit>,
+    edits: Vec<TokenEdit>,
     /// The index after the last moved token. Moved tokens are not examined until the next pass.
     moved_to: usize,
     /// The token index at which the source of an `INSERT` starts, which may be a parenthesized
     /// `VALUES` list.
-    source_of_insert: Option<usize>,
+    insert_source: Option<usize>,
 }
 
 fn word(keyword: &str) -> Token {
@@ -174,17 +178,18 @@ fn name(quoted: &str) -> Token {
     Token::Word(Word { value: quoted.into(), quote_style: Some('"'), keyword: Keyword::NoKeyword })
 }
 
-impl<'a> Text<'a> {
-    fn new(tokens: Vec<&'a Token>) -> Text<'a> {
-        let mut text = Text { tokens, edits: Vec::new(), moved_to: 0, source_of_insert: None };
+impl<'a> TokenRewriter<'a> {
+    fn new(tokens: Vec<&'a Token>) -> TokenRewriter<'a> {
+        let mut text =
+            TokenRewriter { tokens, edits: Vec::new(), moved_to: 0, insert_source: None };
         let into = (1..text.tokens.len()).find(|at| {
             text.keyword(*at) == Keyword::INTO && text.keyword(at - 1) == Keyword::INSERT
         });
-        text.source_of_insert = into.and_then(|into| {
-            let behind = text.behind_name(into + 1);
+        text.insert_source = into.and_then(|into| {
+            let after = text.skip_name(into + 1);
             let has_columns =
-                text.is(behind, &Token::LParen) && text.keyword(behind + 1) != Keyword::VALUES;
-            if has_columns { text.closing(behind).map(|close| close + 1) } else { Some(behind) }
+                text.is(after, &Token::LParen) && text.keyword(after + 1) != Keyword::VALUES;
+            if has_columns { text.closing(after).map(|close| close + 1) } else { Some(after) }
         });
         text
     }
@@ -197,12 +202,12 @@ impl<'a> Text<'a> {
         self.tokens.get(at).is_some_and(|found| *found == token)
     }
 
-    fn put(&mut self, at: usize, tokens: Vec<Token>) {
-        self.edits.push(Edit { at, tokens, keeps: true });
+    fn insert(&mut self, at: usize, tokens: Vec<Token>) {
+        self.edits.push(TokenEdit { at, tokens, keeps_original: true });
     }
 
     fn replace(&mut self, at: usize, tokens: Vec<Token>) {
-        self.edits.push(Edit { at, tokens, keeps: false });
+        self.edits.push(TokenEdit { at, tokens, keeps_original: false });
     }
 
     fn remove(&mut self, at: usize) {
@@ -231,7 +236,7 @@ impl<'a> Text<'a> {
 
     /// Returns the index of `keyword` between the parentheses at `open` and `close`, ignoring
     /// nested parentheses.
-    fn within(&self, open: usize, close: usize, keyword: Keyword) -> Option<usize> {
+    fn find_in_parens(&self, open: usize, close: usize, keyword: Keyword) -> Option<usize> {
         let mut depth = 0usize;
         (open..close).find(|at| {
             match self.tokens[*at] {
@@ -245,7 +250,7 @@ impl<'a> Text<'a> {
 
     /// Returns the index after the possibly qualified name that starts at `at`, skipping a leading
     /// `ONLY`.
-    fn behind_name(&self, mut at: usize) -> usize {
+    fn skip_name(&self, mut at: usize) -> usize {
         if self.keyword(at) == Keyword::ONLY {
             at += 1;
         }
@@ -255,7 +260,7 @@ impl<'a> Text<'a> {
         at + 1
     }
 
-    fn look_at(&mut self, at: usize) {
+    fn rewrite_at(&mut self, at: usize) {
         match self.keyword(at) {
             Keyword::TRIM if self.is(at + 1, &Token::LParen) => self.trim(at + 2),
             Keyword::SUBSTRING if self.is(at + 1, &Token::LParen) => self.substring(at + 1),
@@ -265,28 +270,28 @@ impl<'a> Text<'a> {
             Keyword::FOR => self.lock(at),
             Keyword::DELETE if self.keyword(at + 1) == Keyword::FROM => self.star(at + 2),
             Keyword::UPDATE if at == 0 || self.is(at - 1, &Token::RParen) => self.star(at + 1),
-            Keyword::ONLY if at > 0 && self.names_table(at - 1) => self.only(at),
+            Keyword::ONLY if at > 0 && self.precedes_table(at - 1) => self.only(at),
             Keyword::ALL if self.follows(at, &[Keyword::GROUP, Keyword::BY]) => self.remove(at),
             Keyword::AS if self.is(at + 1, &Token::LParen) => self.definitions_without_alias(at),
             Keyword::EXPLAIN if at == 0 => self.explain(),
             Keyword::CONCURRENTLY if at == 2 && self.keyword(0) == Keyword::DROP => self.remove(at),
             Keyword::SELECT => self.select(at),
-            Keyword::CURRENT_SCHEMA | Keyword::CURRENT_ROLE => self.call_without_list(at),
+            Keyword::CURRENT_SCHEMA | Keyword::CURRENT_ROLE => self.add_empty_arguments(at),
             Keyword::BETWEEN => self.between(at),
             Keyword::OPERATOR => self.operator(at),
             Keyword::EXCLUDE => self.exclude(at),
             Keyword::ROW if self.is(at + 1, &Token::LParen) => self.row(at),
             Keyword::VARIADIC if at > 0 && !self.is(at + 1, &Token::RArrow) => {
-                self.put(at + 1, vec![Token::RArrow]);
+                self.insert(at + 1, vec![Token::RArrow]);
             }
             Keyword::IN if at > 0 && self.is(at + 1, &Token::LParen) => self.in_list(at),
             Keyword::UNION | Keyword::EXCEPT | Keyword::INTERSECT => self.set_operation(at),
             Keyword::COLLATE if self.keyword(0) == Keyword::ALTER => self.collation(at),
-            Keyword::DROP if self.keyword(0) == Keyword::ALTER => self.drop_of_column(at),
+            Keyword::DROP if self.keyword(0) == Keyword::ALTER => self.drop_column_property(at),
             Keyword::TABLESPACE if at > 3 => self.tablespace(at),
             Keyword::NoKeyword if at > 1 && is_word(self.tokens[at], "oids") => self.oids(at),
             _ if self.is(at, &Token::Assignment) => self.replace(at, vec![Token::RArrow]),
-            _ if self.is_row_of_table(at) => {
+            _ if self.is_parenthesized_qualifier(at) => {
                 self.remove(at);
                 self.remove(at + 2);
             }
@@ -302,10 +307,10 @@ impl<'a> Text<'a> {
 
     fn only(&mut self, at: usize) {
         self.remove(at);
-        let behind = self.behind_name(at + 2);
-        if self.is(at + 1, &Token::LParen) && self.is(behind, &Token::RParen) {
+        let after = self.skip_name(at + 2);
+        if self.is(at + 1, &Token::LParen) && self.is(after, &Token::RParen) {
             self.remove(at + 1);
-            self.remove(behind);
+            self.remove(after);
         }
     }
 
@@ -328,7 +333,7 @@ impl<'a> Text<'a> {
         let is_item = self.is(open - 2, &Token::Comma)
             || matches!(self.keyword(open - 2), Keyword::FROM | Keyword::JOIN | Keyword::LATERAL);
         if is_item && matches!(self.tokens[open - 1], Token::Word(_)) {
-            self.put(at + 1, vec![self.tokens[open - 1].clone()]);
+            self.insert(at + 1, vec![self.tokens[open - 1].clone()]);
         }
     }
 
@@ -336,7 +341,7 @@ impl<'a> Text<'a> {
         if self.tokens.get(1).is_some_and(|token| is_word(token, "analyse")) {
             self.replace(1, vec![word("ANALYZE")]);
         } else if self.is(1, &Token::LParen) && self.keyword(2) == Keyword::SELECT {
-            self.put(1, vec![Token::LParen, word("FORMAT"), word("TEXT"), Token::RParen]);
+            self.insert(1, vec![Token::LParen, word("FORMAT"), word("TEXT"), Token::RParen]);
         }
     }
 
@@ -357,15 +362,15 @@ impl<'a> Text<'a> {
 
     /// Rewrites `ALTER COLUMN … DROP IDENTITY` and `DROP EXPRESSION IF EXISTS` to `SET DEFAULT`
     /// with a sentinel, because sqlparser can drop only defaults and `NOT NULL`.
-    fn drop_of_column(&mut self, at: usize) {
+    fn drop_column_property(&mut self, at: usize) {
         let before = |count| at.checked_sub(count).map(|at| self.keyword(at));
-        let is_of_column = before(2) == Some(Keyword::ALTER)
+        let is_column_action = before(2) == Some(Keyword::ALTER)
             || (before(3), before(2)) == (Some(Keyword::ALTER), Some(Keyword::COLUMN));
-        let is_here = |words: &str| {
+        let matches_at = |words: &str| {
             let mut words = words.split(' ').enumerate();
             words.all(|(nth, word)| self.tokens.get(at + nth).is_some_and(|t| is_word(t, word)))
         };
-        let found = DROPPED.iter().find(|(words, _)| is_of_column && is_here(words));
+        let found = DROP_ACTIONS.iter().find(|(words, _)| is_column_action && matches_at(words));
         if let Some((words, _)) = found {
             self.replace(at, vec![word("SET"), word("DEFAULT"), name(&format!("${words}"))]);
             (at + 1..at + words.split(' ').count()).for_each(|at| self.remove(at));
@@ -381,9 +386,9 @@ impl<'a> Text<'a> {
         if !is_default || !defines || self.keyword(at - 1) == Keyword::SET {
             return;
         }
-        let is_of_key =
+        let is_index_tablespace =
             (self.keyword(at - 2), self.keyword(at - 1)) == (Keyword::USING, Keyword::INDEX);
-        let first = if is_of_key { at - 2 } else { at };
+        let first = if is_index_tablespace { at - 2 } else { at };
         (first..at + 2).for_each(|at| self.remove(at));
     }
 
@@ -404,7 +409,7 @@ impl<'a> Text<'a> {
     }
 
     /// Returns whether `(t).` starts at `open` and is not the argument list of a function call.
-    fn is_row_of_table(&self, open: usize) -> bool {
+    fn is_parenthesized_qualifier(&self, open: usize) -> bool {
         let is_name = |at: usize| matches!(self.tokens.get(at), Some(Token::Word(_)));
         let is_called =
             open > 0 && is_name(open - 1) && self.keyword(open - 1) == Keyword::NoKeyword;
@@ -426,7 +431,7 @@ impl<'a> Text<'a> {
         }
         let Some(end) = self.closing(open + 1) else { return };
         // If query syntax follows the first subquery, the operand is a query rather than a list.
-        let goes_on = matches!(
+        let continues_query = matches!(
             self.keyword(end + 1),
             Keyword::UNION
                 | Keyword::INTERSECT
@@ -438,10 +443,10 @@ impl<'a> Text<'a> {
                 | Keyword::FOR
         );
         let Some(close) = self.closing(open) else { return };
-        if end + 1 == close || goes_on {
+        if end + 1 == close || continues_query {
             return;
         }
-        self.put(open + 1, vec![name(LIST_MARK), Token::Comma]);
+        self.insert(open + 1, vec![name(LIST_SENTINEL), Token::Comma]);
     }
 
     /// Parenthesizes the lower bound of `BETWEEN` if it contains a comparison, because sqlparser
@@ -453,8 +458,8 @@ impl<'a> Text<'a> {
         for _ in 0..PARTS_MAX {
             match (self.tokens.get(end), self.keyword(end)) {
                 (_, Keyword::AND) if compares => {
-                    self.put(at + 1, vec![Token::LParen]);
-                    return self.put(end, vec![Token::RParen]);
+                    self.insert(at + 1, vec![Token::LParen]);
+                    return self.insert(end, vec![Token::RParen]);
                 }
                 (None | Some(Token::RParen), _)
                 | (
@@ -487,11 +492,11 @@ impl<'a> Text<'a> {
     fn trim(&mut self, at: usize) {
         let blank = || Token::SingleQuotedString(" ".to_owned());
         match self.keyword(at) {
-            Keyword::FROM => self.put(at, vec![word("BOTH"), blank()]),
+            Keyword::FROM => self.insert(at, vec![word("BOTH"), blank()]),
             Keyword::BOTH | Keyword::LEADING | Keyword::TRAILING
                 if self.keyword(at + 1) == Keyword::FROM =>
             {
-                self.put(at + 1, vec![blank()]);
+                self.insert(at + 1, vec![blank()]);
             }
             _ => {}
         }
@@ -499,25 +504,27 @@ impl<'a> Text<'a> {
 
     fn substring(&mut self, open: usize) {
         let Some(close) = self.closing(open) else { return };
-        if let Some(similar) = self.within(open, close, Keyword::SIMILAR) {
-            if let Some(escape) = self.within(open, close, Keyword::ESCAPE) {
+        if let Some(similar) = self.find_in_parens(open, close, Keyword::SIMILAR) {
+            if let Some(escape) = self.find_in_parens(open, close, Keyword::ESCAPE) {
                 self.replace(similar, vec![Token::Comma]);
                 self.replace(escape, vec![Token::Comma]);
             }
             return;
         }
-        let places =
-            (self.within(open, close, Keyword::FOR), self.within(open, close, Keyword::FROM));
-        if let (Some(length), Some(start)) = places
+        let indexes = (
+            self.find_in_parens(open, close, Keyword::FOR),
+            self.find_in_parens(open, close, Keyword::FROM),
+        );
+        if let (Some(length), Some(start)) = indexes
             && length < start
         {
             let taken = |range: std::ops::Range<usize>| range.map(|at| self.tokens[at].clone());
-            let mut turned = vec![Token::Comma];
-            turned.extend(taken(start + 1..close));
-            turned.push(Token::Comma);
-            turned.extend(taken(length + 1..start));
+            let mut reordered = vec![Token::Comma];
+            reordered.extend(taken(start + 1..close));
+            reordered.push(Token::Comma);
+            reordered.extend(taken(length + 1..start));
             (length..close).for_each(|at| self.remove(at));
-            self.put(close, turned);
+            self.insert(close, reordered);
             self.moved_to = close;
         }
     }
@@ -554,23 +561,23 @@ impl<'a> Text<'a> {
         ];
         let Some(close) = self.closing(at + 1) else { return };
         let mut options: Vec<(usize, Vec<Token>)> = Vec::new();
-        for place in at + 2..close {
-            let is_no = self.keyword(place) == Keyword::NO;
-            let option = self.keyword(place + usize::from(is_no));
-            let follows_no = self.keyword(place - 1) == Keyword::NO;
+        for index in at + 2..close {
+            let is_no = self.keyword(index) == Keyword::NO;
+            let option = self.keyword(index + usize::from(is_no));
+            let follows_no = self.keyword(index - 1) == Keyword::NO;
             match ORDER.iter().position(|known| *known == option) {
                 Some(rank) if !follows_no => options.push((rank, Vec::new())),
                 _ if options.is_empty() => return,
                 _ => {}
             }
             if let Some((_, tokens)) = options.last_mut() {
-                tokens.push(self.tokens[place].clone());
+                tokens.push(self.tokens[index].clone());
             }
         }
         if !options.is_sorted_by_key(|(rank, _)| *rank) {
             options.sort_by_key(|(rank, _)| *rank);
             (at + 2..close).for_each(|at| self.remove(at));
-            self.put(close, options.into_iter().flat_map(|(_, tokens)| tokens).collect());
+            self.insert(close, options.into_iter().flat_map(|(_, tokens)| tokens).collect());
         }
     }
 
@@ -578,13 +585,13 @@ impl<'a> Text<'a> {
     /// an expression into a subquery.
     fn values(&mut self, open: usize) {
         let Some(close) = self.closing(open) else { return };
-        if self.source_of_insert == Some(open) {
+        if self.insert_source == Some(open) {
             self.remove(open);
             self.remove(close);
             return;
         }
         if !self.begins_query(open) {
-            self.put_in_from(open, close, "*VALUES*");
+            self.wrap_in_select(open, close, "*VALUES*");
         }
     }
 
@@ -608,10 +615,10 @@ impl<'a> Text<'a> {
     }
 
     /// Rewrites the parenthesized `(query)` to `(SELECT * FROM (query) AS alias)`.
-    fn put_in_from(&mut self, open: usize, close: usize, alias: &str) {
+    fn wrap_in_select(&mut self, open: usize, close: usize, alias: &str) {
         let begin = [word("SELECT"), Token::Mul, word("FROM"), Token::LParen];
-        self.put(open + 1, begin.to_vec());
-        self.put(close, vec![Token::RParen, word("AS"), name(alias)]);
+        self.insert(open + 1, begin.to_vec());
+        self.insert(close, vec![Token::RParen, word("AS"), name(alias)]);
     }
 
     /// Rewrites `((SELECT …) UNION …)` in an expression to a subquery, because sqlparser would
@@ -631,7 +638,7 @@ impl<'a> Text<'a> {
             && !self.begins_query(open)
             && let Some(close) = self.closing(open)
         {
-            self.put_in_from(open, close, "?");
+            self.wrap_in_select(open, close, "?");
         }
     }
 
@@ -669,12 +676,12 @@ impl<'a> Text<'a> {
         if self.keyword(end + 1) != Keyword::OF {
             return;
         }
-        let (mut commas, mut behind) = (Vec::new(), self.behind_name(end + 2));
-        while self.is(behind, &Token::Comma) {
-            commas.push(behind);
-            behind = self.behind_name(behind + 1);
+        let (mut commas, mut after) = (Vec::new(), self.skip_name(end + 2));
+        while self.is(after, &Token::Comma) {
+            commas.push(after);
+            after = self.skip_name(after + 1);
         }
-        let policy: &[&str] = match self.keyword(behind) {
+        let policy: &[&str] = match self.keyword(after) {
             Keyword::SKIP => &["SKIP", "LOCKED"],
             Keyword::NOWAIT => &["NOWAIT"],
             _ => &[],
@@ -686,7 +693,7 @@ impl<'a> Text<'a> {
     }
 
     /// Returns whether the keyword at `at` is followed by a table name.
-    fn names_table(&self, at: usize) -> bool {
+    fn precedes_table(&self, at: usize) -> bool {
         let before = self.keyword(at);
         matches!(
             before,
@@ -696,9 +703,9 @@ impl<'a> Text<'a> {
     }
 
     fn star(&mut self, name: usize) {
-        let behind = self.behind_name(name);
-        if self.is(behind, &Token::Mul) {
-            self.remove(behind);
+        let after = self.skip_name(name);
+        if self.is(after, &Token::Mul) {
+            self.remove(after);
         }
     }
 
@@ -717,13 +724,13 @@ impl<'a> Text<'a> {
         if is_bare {
             let one = Token::Number("1".to_owned(), false);
             let row = [word("FROM"), Token::LParen, word("SELECT"), one, Token::RParen, word("AS")];
-            self.put(at + 1, row.into_iter().chain([name("?")]).collect());
+            self.insert(at + 1, row.into_iter().chain([name("?")]).collect());
         }
     }
 
     /// Appends `()` to `CURRENT_SCHEMA` or `CURRENT_ROLE` where it starts an operand. In other
     /// positions the word is an identifier.
-    fn call_without_list(&mut self, at: usize) {
+    fn add_empty_arguments(&mut self, at: usize) {
         let begins = match at.checked_sub(1).map(|before| self.tokens[before]) {
             None | Some(Token::Period | Token::RParen | Token::Number(..)) => false,
             Some(Token::SingleQuotedString(_)) => false,
@@ -733,7 +740,7 @@ impl<'a> Text<'a> {
             Some(_) => true,
         };
         if begins && !self.is(at + 1, &Token::LParen) && !self.is(at + 1, &Token::Period) {
-            self.put(at + 1, vec![Token::LParen, Token::RParen]);
+            self.insert(at + 1, vec![Token::LParen, Token::RParen]);
         }
     }
 
@@ -782,9 +789,9 @@ impl<'a> Text<'a> {
             }
         }
         let Some(frame) = frame else { return };
-        let mark = Token::Placeholder(format!("${words}"));
+        let sentinel = Token::Placeholder(format!("${words}"));
         let before = if is_ordered { vec![Token::Comma] } else { vec![word("ORDER"), word("BY")] };
-        self.put(frame, before.into_iter().chain([mark]).collect());
+        self.insert(frame, before.into_iter().chain([sentinel]).collect());
         (at..at + words.split(' ').count()).for_each(|at| self.remove(at));
     }
 
@@ -793,9 +800,9 @@ impl<'a> Text<'a> {
             return;
         }
         let Some(close) = self.closing(at + 1) else { return };
-        let over_many =
+        let is_quantified =
             [Keyword::ANY, Keyword::ALL, Keyword::SOME].contains(&self.keyword(close + 1));
-        if over_many {
+        if is_quantified {
             (at..close - 1).chain([close]).for_each(|at| self.remove(at));
         }
     }
@@ -812,7 +819,7 @@ const EXCLUSIONS: &[(&str, Exclusion)] = &[
 /// Splits a window's parsed `ORDER BY` list into the real sort keys and the frame exclusion. The
 /// rewriter encodes the exclusion as a trailing sentinel key, because sqlparser's AST cannot
 /// represent it.
-pub fn excluded_from_frame(order: &[OrderByExpr]) -> (&[OrderByExpr], Exclusion) {
+pub fn split_frame_exclusion(order: &[OrderByExpr]) -> (&[OrderByExpr], Exclusion) {
     if let Some((last, keys)) = order.split_last()
         && let Expr::Value(value) = &last.expr
         && let Value::Placeholder(name) = &value.value
@@ -827,23 +834,23 @@ pub fn excluded_from_frame(order: &[OrderByExpr]) -> (&[OrderByExpr], Exclusion)
 /// An `ALTER COLUMN … DROP` action that sqlparser does not support. The rewriter encodes it as
 /// `SET DEFAULT` of a sentinel identifier that starts with `$`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Dropped {
+pub enum DropColumnProperty {
     Identity { if_exists: bool },
     ExpressionIfExists,
 }
 
-const DROPPED: &[(&str, Dropped)] = &[
-    ("drop identity if exists", Dropped::Identity { if_exists: true }),
-    ("drop identity", Dropped::Identity { if_exists: false }),
-    ("drop expression if exists", Dropped::ExpressionIfExists),
+const DROP_ACTIONS: &[(&str, DropColumnProperty)] = &[
+    ("drop identity if exists", DropColumnProperty::Identity { if_exists: true }),
+    ("drop identity", DropColumnProperty::Identity { if_exists: false }),
+    ("drop expression if exists", DropColumnProperty::ExpressionIfExists),
 ];
 
 /// Returns the `DROP` action that the `SET DEFAULT` expression `value` encodes, or `None` for a
 /// real default.
-pub fn dropped(value: &Expr) -> Option<Dropped> {
+pub fn as_drop_action(value: &Expr) -> Option<DropColumnProperty> {
     let Expr::Identifier(name) = value else { return None };
     let words = name.value.strip_prefix('$')?;
-    DROPPED.iter().find(|(known, _)| *known == words).map(|(_, dropped)| *dropped)
+    DROP_ACTIONS.iter().find(|(known, _)| *known == words).map(|(_, dropped)| *dropped)
 }
 
 /// The sentinel function that wraps the row count of `WITH TIES`. Unquoted user names cannot start
@@ -856,9 +863,9 @@ pub fn with_ties(limit: &Expr) -> Option<&Expr> {
     let Expr::Function(Function { name, args: FunctionArguments::List(list), .. }) = limit else {
         return None;
     };
-    let is_it = matches!(name.0.as_slice(), [part] if part.as_ident().is_some_and(|name| name.value == WITH_TIES));
+    let is_sentinel = matches!(name.0.as_slice(), [part] if part.as_ident().is_some_and(|name| name.value == WITH_TIES));
     match list.args.as_slice() {
-        [FunctionArg::Unnamed(FunctionArgExpr::Expr(count))] if is_it => Some(count),
+        [FunctionArg::Unnamed(FunctionArgExpr::Expr(count))] if is_sentinel => Some(count),
         _ => None,
     }
 }
@@ -879,7 +886,7 @@ mod tests {
     }
 
     #[test]
-    fn spellings_are_read_as_what_they_mean() {
+    fn unsupported_syntax_is_rewritten() {
         for (text, expected) in [
             ("select trim(both from x)", "SELECT TRIM(BOTH ' ' FROM x)"),
             ("select trim(from x)", "SELECT TRIM(BOTH ' ' FROM x)"),

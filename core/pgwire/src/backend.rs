@@ -42,7 +42,7 @@ pub struct Field<'a> {
 #[cfg(test)]
 impl<'a> Field<'a> {
     /// Returns the description of a computed `int4` column in text format.
-    pub fn of_int4(name: &'a str) -> Field<'a> {
+    pub fn int4(name: &'a str) -> Field<'a> {
         let (type_oid, type_len, format) = (23, 4, Format::Text);
         Field { name, table_oid: 0, attnum: 0, type_oid, type_len, typmod: -1, format }
     }
@@ -51,12 +51,12 @@ impl<'a> Field<'a> {
 /// Appends a message with the given tag and the bytes that `body` writes, then fills in the length.
 fn message(out: &mut Vec<u8>, tag: u8, body: impl FnOnce(&mut Vec<u8>)) {
     out.put_u8(tag);
-    let at = out.len();
+    let offset = out.len();
     out.put_i32(0);
     body(out);
     // Only `DataRow` messages can grow without bound, and they are not encoded by this function.
-    let len = length(out.len() - at).expect("the strings in a message have bounded length");
-    out[at..at + 4].copy_from_slice(&len);
+    let len = length(out.len() - offset).expect("the strings in a message have bounded length");
+    out[offset..offset + 4].copy_from_slice(&len);
 }
 
 /// Encodes a length field. Fails with SQLSTATE 54000 if `bytes` does not fit in an `i32`.
@@ -225,16 +225,16 @@ pub fn command_complete(out: &mut Vec<u8>, tag: &str, rows: Option<u64>) {
 
 fn decimal(out: &mut Vec<u8>, mut value: u64) {
     let mut digits = [0u8; 20];
-    let mut at = digits.len();
+    let mut offset = digits.len();
     loop {
-        at -= 1;
-        digits[at] = b'0' + (value % 10) as u8;
+        offset -= 1;
+        digits[offset] = b'0' + (value % 10) as u8;
         value /= 10;
         if value == 0 {
             break;
         }
     }
-    out.put_slice(&digits[at..]);
+    out.put_slice(&digits[offset..]);
 }
 
 /// A `DataRow` message under construction. Complete it with [`DataRow::end`], or remove it with
@@ -242,7 +242,7 @@ fn decimal(out: &mut Vec<u8>, mut value: u64) {
 #[derive(Debug)]
 pub struct DataRow {
     /// The buffer offset of the message's length field.
-    at: usize,
+    length_offset: usize,
 }
 
 impl DataRow {
@@ -251,10 +251,10 @@ impl DataRow {
     pub fn begin(out: &mut Vec<u8>, columns: usize) -> SqlResult<DataRow> {
         let columns = count(columns)?;
         out.put_u8(b'D');
-        let at = out.len();
+        let offset = out.len();
         out.put_i32(0);
         out.put_u16(columns);
-        Ok(DataRow { at })
+        Ok(DataRow { length_offset: offset })
     }
 
     pub fn null(&mut self, out: &mut Vec<u8>) {
@@ -276,15 +276,15 @@ impl DataRow {
         out: &mut Vec<u8>,
         write: impl FnOnce(&mut Vec<u8>) -> SqlResult<()>,
     ) -> SqlResult<()> {
-        let at = out.len();
+        let offset = out.len();
         out.put_i32(0);
-        match write(out).and_then(|()| length(out.len() - at - 4)) {
+        match write(out).and_then(|()| length(out.len() - offset - 4)) {
             Ok(len) => {
-                out[at..at + 4].copy_from_slice(&len);
+                out[offset..offset + 4].copy_from_slice(&len);
                 Ok(())
             }
             Err(error) => {
-                out.truncate(at);
+                out.truncate(offset);
                 Err(error)
             }
         }
@@ -293,14 +293,14 @@ impl DataRow {
     /// Completes the row by filling in its length. Fails with SQLSTATE 54000 if the row is too
     /// long, in which case the caller must abandon it.
     pub fn end(&mut self, out: &mut [u8]) -> SqlResult<()> {
-        let len = length(out.len() - self.at)?;
-        out[self.at..self.at + 4].copy_from_slice(&len);
+        let len = length(out.len() - self.length_offset)?;
+        out[self.length_offset..self.length_offset + 4].copy_from_slice(&len);
         Ok(())
     }
 
     /// Removes the incomplete row from the buffer.
     pub fn abandon(self, out: &mut Vec<u8>) {
-        out.truncate(self.at - 1);
+        out.truncate(self.length_offset - 1);
     }
 }
 
@@ -341,13 +341,13 @@ pub fn copy_done(out: &mut Vec<u8>) {
 }
 
 /// Iterates over the column values in the body of a `DataRow` message. `None` is NULL.
-pub fn values_of(body: &[u8]) -> impl Iterator<Item = Option<&[u8]>> {
+pub fn data_row_values(body: &[u8]) -> impl Iterator<Item = Option<&[u8]>> {
     let mut rest = body.get(2..).unwrap_or_default();
     std::iter::from_fn(move || {
-        let (length, behind) = rest.split_first_chunk::<4>()?;
+        let (length, tail) = rest.split_first_chunk::<4>()?;
         let length = usize::try_from(i32::from_be_bytes(*length)).ok();
-        let (value, behind) = behind.split_at_checked(length.unwrap_or(0))?;
-        rest = behind;
+        let (value, tail) = tail.split_at_checked(length.unwrap_or(0))?;
+        rest = tail;
         Some(length.map(|_| value))
     })
 }
@@ -355,14 +355,14 @@ pub fn values_of(body: &[u8]) -> impl Iterator<Item = Option<&[u8]>> {
 /// Returns the total size in bytes and the number of the first `wanted` messages in `encoded`. The
 /// buffer must hold only complete messages, but may hold fewer than `wanted`.
 pub fn leading_messages(encoded: &[u8], wanted: usize) -> (usize, usize) {
-    let (mut at, mut count) = (0, 0);
+    let (mut offset, mut count) = (0, 0);
     while count < wanted {
-        let Some(length) = encoded.get(at + 1..at + 5) else { break };
+        let Some(length) = encoded.get(offset + 1..offset + 5) else { break };
         let length = u32::from_be_bytes([length[0], length[1], length[2], length[3]]);
-        at += 1 + length as usize;
+        offset += 1 + length as usize;
         count += 1;
     }
-    (at.min(encoded.len()), count)
+    (offset.min(encoded.len()), count)
 }
 
 /// Appends an `ErrorResponse` with all fields that are set in `error`.
@@ -371,12 +371,12 @@ pub fn error_response(out: &mut Vec<u8>, severity: Severity, error: &SqlError) {
         Severity::Error => "ERROR",
         Severity::Fatal => "FATAL",
     };
-    report(out, b'E', severity, error);
+    append_error_fields(out, b'E', severity, error);
 }
 
 /// Appends a `NoticeResponse`. `severity` is `WARNING`, `NOTICE`, `INFO`, `LOG` or `DEBUG`.
 pub fn notice_response(out: &mut Vec<u8>, severity: &str, notice: &SqlError) {
-    report(out, b'N', severity, notice);
+    append_error_fields(out, b'N', severity, notice);
 }
 
 /// Appends a `NotificationResponse`, which delivers a NOTIFY from session `pid` to a listening
@@ -391,7 +391,7 @@ pub fn notification_response(out: &mut Vec<u8>, pid: i32, channel: &str, payload
     });
 }
 
-fn report(out: &mut Vec<u8>, tag: u8, severity: &str, error: &SqlError) {
+fn append_error_fields(out: &mut Vec<u8>, tag: u8, severity: &str, error: &SqlError) {
     let fields = &error.fields;
     let position = fields.position.map(|p| p.to_string());
     message(out, tag, |out| {
@@ -433,7 +433,7 @@ mod tests {
     use pgwire::messages::{Message, data, extendedquery, response};
 
     /// Asserts that our encoder and the `pgwire` crate produce the same bytes.
-    fn same(ours: impl FnOnce(&mut Vec<u8>), theirs: &impl Message) {
+    fn assert_same_encoding(ours: impl FnOnce(&mut Vec<u8>), theirs: &impl Message) {
         let (mut a, mut b) = (Vec::new(), BytesMut::new());
         ours(&mut a);
         theirs.encode(&mut b).unwrap();
@@ -442,28 +442,28 @@ mod tests {
 
     #[test]
     fn login_messages_agree_with_another_implementation() {
-        same(authentication_ok, &Authentication::Ok);
-        same(
+        assert_same_encoding(authentication_ok, &Authentication::Ok);
+        assert_same_encoding(
             |out| authentication_sasl(out, &["SCRAM-SHA-256"]),
             &Authentication::SASL(vec!["SCRAM-SHA-256".into()]),
         );
-        same(
+        assert_same_encoding(
             |out| authentication_sasl_continue(out, "r=x"),
             &Authentication::SASLContinue(Bytes::from_static(b"r=x")),
         );
-        same(
+        assert_same_encoding(
             |out| authentication_sasl_final(out, "v=x"),
             &Authentication::SASLFinal(Bytes::from_static(b"v=x")),
         );
-        same(
+        assert_same_encoding(
             |out| parameter_status(out, "TimeZone", "UTC"),
             &ParameterStatus::new("TimeZone".into(), "UTC".into()),
         );
-        same(
+        assert_same_encoding(
             |out| backend_key_data(out, 7, &[0, 0, 1, 2]),
             &BackendKeyData::new(7, SecretKey::I32(258)),
         );
-        same(
+        assert_same_encoding(
             |out| negotiate_protocol_version(out, 2, &["_pq_.x".into()]),
             &NegotiateProtocolVersion::new(196_610, vec!["_pq_.x".into()]),
         );
@@ -471,21 +471,21 @@ mod tests {
 
     #[test]
     fn small_messages_agree_with_another_implementation() {
-        same(parse_complete, &extendedquery::ParseComplete::new());
-        same(bind_complete, &extendedquery::BindComplete::new());
-        same(close_complete, &extendedquery::CloseComplete::new());
-        same(portal_suspended, &extendedquery::PortalSuspended::new());
-        same(no_data, &data::NoData::new());
-        same(empty_query_response, &response::EmptyQueryResponse::new());
+        assert_same_encoding(parse_complete, &extendedquery::ParseComplete::new());
+        assert_same_encoding(bind_complete, &extendedquery::BindComplete::new());
+        assert_same_encoding(close_complete, &extendedquery::CloseComplete::new());
+        assert_same_encoding(portal_suspended, &extendedquery::PortalSuspended::new());
+        assert_same_encoding(no_data, &data::NoData::new());
+        assert_same_encoding(empty_query_response, &response::EmptyQueryResponse::new());
         let idle = response::TransactionStatus::Idle;
-        same(|out| ready_for_query(out, b'I'), &response::ReadyForQuery::new(idle));
+        assert_same_encoding(|out| ready_for_query(out, b'I'), &response::ReadyForQuery::new(idle));
         for rows in [0, 9, 10, u64::MAX] {
-            same(
+            assert_same_encoding(
                 |out| command_complete(out, "INSERT 0", Some(rows)),
                 &response::CommandComplete::new(format!("INSERT 0 {rows}")),
             );
         }
-        same(
+        assert_same_encoding(
             |out| command_complete(out, "BEGIN", None),
             &response::CommandComplete::new("BEGIN".into()),
         );
@@ -503,17 +503,17 @@ mod tests {
             format: Format::Binary,
         };
         let theirs = data::FieldDescription::new("id".into(), 16_384, 1, 20, 8, -1, 1);
-        same(
+        assert_same_encoding(
             |out| row_description(out, [field].into_iter()).unwrap(),
             &data::RowDescription::new(vec![theirs]),
         );
-        same(
+        assert_same_encoding(
             |out| parameter_description(out, [23, 25].into_iter()).unwrap(),
             &data::ParameterDescription::new(vec![23, 25]),
         );
         let mut values = BytesMut::new();
         values.put_slice(b"\0\0\0\x02ab\xff\xff\xff\xff\0\0\0\0");
-        same(
+        assert_same_encoding(
             |out| {
                 let mut row = DataRow::begin(out, 3).unwrap();
                 row.bytes(out, b"ab").unwrap();
@@ -548,12 +548,12 @@ mod tests {
             text(b'c', "id"),
             text(b'n', "t_pkey"),
         ]);
-        same(|out| error_response(out, Severity::Error, &error), &theirs);
+        assert_same_encoding(|out| error_response(out, Severity::Error, &error), &theirs);
     }
 
     /// Drivers check for this routine name to decide whether to prepare the statement again.
     #[test]
-    fn a_changed_plan_names_its_routine() {
+    fn plan_changed_error_includes_routine_name() {
         let theirs = response::ErrorResponse::new(vec![
             (b'S', "ERROR".to_owned()),
             (b'V', "ERROR".to_owned()),
@@ -561,11 +561,14 @@ mod tests {
             (b'M', "cached plan must not change result type".to_owned()),
             (b'R', "RevalidateCachedQuery".to_owned()),
         ]);
-        same(|out| error_response(out, Severity::Error, &SqlError::plan_changed()), &theirs);
+        assert_same_encoding(
+            |out| error_response(out, Severity::Error, &SqlError::plan_changed()),
+            &theirs,
+        );
     }
 
     #[test]
-    fn a_failed_value_leaves_nothing_behind() {
+    fn failed_value_is_removed_from_the_buffer() {
         let mut out = b"before".to_vec();
         let mut row = DataRow::begin(&mut out, 1).unwrap();
         let no = SqlError::internal("no");
@@ -580,9 +583,9 @@ mod tests {
 
     /// Counts that do not fit in 16 bits are rejected before anything is written.
     #[test]
-    fn what_cannot_be_counted_is_refused() {
+    fn oversized_counts_are_rejected() {
         let mut out = Vec::new();
-        let fields: Vec<Field<'_>> = vec![Field::of_int4("c"); 65_536];
+        let fields: Vec<Field<'_>> = vec![Field::int4("c"); 65_536];
         let oids: Vec<u32> = vec![23; 65_536];
         let errors = [
             row_description(&mut out, fields.into_iter()).unwrap_err(),
@@ -594,7 +597,7 @@ mod tests {
     }
 
     #[test]
-    fn rows_are_counted_off_by_their_lengths() {
+    fn leading_messages_follows_length_fields() {
         let mut out = Vec::new();
         for k in 0..3u8 {
             let mut row = DataRow::begin(&mut out, 1).unwrap();

@@ -26,7 +26,7 @@ use pgwire::messages::{Message, extendedquery, simplequery, startup, terminate};
 use super::connection::CancelKey;
 use super::frontend::{Cursor, Format, Frame};
 use super::{protocol_violation, scram};
-use crate::framing::Input;
+use crate::framing::FrameBuffer;
 
 /// The credentials and database for a connection.
 #[derive(Clone, Copy, Debug)]
@@ -161,7 +161,7 @@ impl Reply {
     }
 
     /// Returns the result set that is still receiving rows, starting a new one if necessary.
-    fn open(&mut self) -> &mut ResultSet {
+    fn open_result(&mut self) -> &mut ResultSet {
         if self.results.last().is_none_or(|result| result.end != ResultEnd::Open) {
             self.results.push(ResultSet::default());
         }
@@ -183,12 +183,12 @@ pub struct Client {
     database: String,
     scram: Option<scram::Client>,
     phase: Phase,
-    input: Input,
+    input: FrameBuffer,
     reply: Reply,
     events: VecDeque<ClientEvent>,
     parameters: BTreeMap<String, String>,
     cancel_key: Option<CancelKey>,
-    greeting: Vec<ServerError>,
+    startup_notices: Vec<ServerError>,
 }
 
 impl Client {
@@ -198,12 +198,12 @@ impl Client {
             database: login.database.to_owned(),
             scram: login.password.map(|p| scram::Client::new(p, login.nonce)),
             phase: Phase::LoggingIn,
-            input: Input::default(),
+            input: FrameBuffer::default(),
             reply: Reply::default(),
             events: VecDeque::new(),
             parameters: BTreeMap::new(),
             cancel_key: None,
-            greeting: Vec::new(),
+            startup_notices: Vec::new(),
         }
     }
 
@@ -224,8 +224,8 @@ impl Client {
     }
 
     /// Returns the notices that the server sent during connection startup.
-    pub fn greeting(&self) -> &[ServerError] {
-        &self.greeting
+    pub fn startup_notices(&self) -> &[ServerError] {
+        &self.startup_notices
     }
 
     /// Returns the key that identifies this connection in a [`cancel_request`], once the server has
@@ -277,11 +277,11 @@ impl Client {
             }
             b'D' => {
                 let row = read_row(&frame.body)?;
-                self.reply.open().rows.push(row);
+                self.reply.open_result().rows.push(row);
             }
-            b'C' => self.reply.open().end = ResultEnd::Complete(body.str()?.to_owned()),
-            b's' => self.reply.open().end = ResultEnd::Suspended,
-            b'I' => self.reply.open().end = ResultEnd::Empty,
+            b'C' => self.reply.open_result().end = ResultEnd::Complete(body.str()?.to_owned()),
+            b's' => self.reply.open_result().end = ResultEnd::Suspended,
+            b'I' => self.reply.open_result().end = ResultEnd::Empty,
             // ParseComplete, BindComplete, CloseComplete, NoData, NegotiateProtocolVersion.
             b'1' | b'2' | b'3' | b'n' | b'v' => {}
             tag => return Err(protocol_violation(format!("unknown reply {tag}"))),
@@ -292,7 +292,7 @@ impl Client {
     fn ready(&mut self, status: u8) {
         if self.phase == Phase::LoggingIn {
             self.phase = Phase::Open;
-            self.greeting = std::mem::take(&mut self.reply).notices;
+            self.startup_notices = std::mem::take(&mut self.reply).notices;
             self.events.push_back(ClientEvent::Ready);
             return;
         }
@@ -319,15 +319,15 @@ impl Client {
         };
         match step {
             10 => {
-                let first = Bytes::from(scram.first());
+                let first = Bytes::from(scram.client_first());
                 let method = scram::MECHANISM.to_owned();
                 append(out, &SASLInitialResponse::new(method, Some(first)));
             }
             11 => {
-                let answer = scram.answer(super::frontend::utf8(body.rest)?)?;
+                let answer = scram.client_final(super::frontend::utf8(body.rest)?)?;
                 append(out, &SASLResponse::new(Bytes::from(answer)));
             }
-            12 => scram.check(super::frontend::utf8(body.rest)?)?,
+            12 => scram.verify_server_final(super::frontend::utf8(body.rest)?)?,
             _ => {
                 let message = format!("authentication method {step} is not supported");
                 return Err(SqlError::new(SqlState::FeatureNotSupported, message));
@@ -407,7 +407,7 @@ pub fn query(out: &mut BytesMut, sql: &str) {
 
 /// Appends a `Parse` message. `types` holds the type OIDs of the leading parameters.
 pub fn parse(out: &mut BytesMut, name: &str, sql: &str, types: &[u32]) {
-    append(out, &extendedquery::Parse::new(some(name), sql.to_owned(), types.to_vec()));
+    append(out, &extendedquery::Parse::new(optional_name(name), sql.to_owned(), types.to_vec()));
 }
 
 /// The arguments of [`bind`]. One format applies to all parameters, and one to all result columns.
@@ -423,8 +423,8 @@ pub struct BindRequest<'a> {
 /// Appends a `Bind` message, which creates a portal from a prepared statement and parameter values.
 pub fn bind(out: &mut BytesMut, request: BindRequest<'_>) {
     let message = extendedquery::Bind::new(
-        some(request.portal),
-        some(request.statement),
+        optional_name(request.portal),
+        optional_name(request.statement),
         vec![request.parameter_format as i16],
         request.parameters,
         vec![request.result_format as i16],
@@ -434,23 +434,23 @@ pub fn bind(out: &mut BytesMut, request: BindRequest<'_>) {
 
 /// Appends an `Execute` message. A `max_rows` of 0 means no limit.
 pub fn execute(out: &mut BytesMut, portal: &str, max_rows: i32) {
-    append(out, &extendedquery::Execute::new(some(portal), max_rows));
+    append(out, &extendedquery::Execute::new(optional_name(portal), max_rows));
 }
 
 pub fn describe_statement(out: &mut BytesMut, name: &str) {
-    append(out, &extendedquery::Describe::new(b'S', some(name)));
+    append(out, &extendedquery::Describe::new(b'S', optional_name(name)));
 }
 
 pub fn describe_portal(out: &mut BytesMut, name: &str) {
-    append(out, &extendedquery::Describe::new(b'P', some(name)));
+    append(out, &extendedquery::Describe::new(b'P', optional_name(name)));
 }
 
 pub fn close_statement(out: &mut BytesMut, name: &str) {
-    append(out, &extendedquery::Close::new(b'S', some(name)));
+    append(out, &extendedquery::Close::new(b'S', optional_name(name)));
 }
 
 pub fn close_portal(out: &mut BytesMut, name: &str) {
-    append(out, &extendedquery::Close::new(b'P', some(name)));
+    append(out, &extendedquery::Close::new(b'P', optional_name(name)));
 }
 
 pub fn flush(out: &mut BytesMut) {
@@ -476,7 +476,7 @@ pub fn extended_query(out: &mut BytesMut, sql: &str, parameters: &[Option<&str>]
     sync(out);
 }
 
-fn some(name: &str) -> Option<String> {
+fn optional_name(name: &str) -> Option<String> {
     Some(name.to_owned())
 }
 
@@ -501,9 +501,9 @@ mod tests {
         client
     }
 
-    fn a_reply() -> Vec<u8> {
+    fn sample_reply() -> Vec<u8> {
         let mut out = Vec::new();
-        let field = backend::Field::of_int4("id");
+        let field = backend::Field::int4("id");
         backend::row_description(&mut out, [field].into_iter()).unwrap();
         let mut row = backend::DataRow::begin(&mut out, 1).unwrap();
         row.bytes(&mut out, b"42").unwrap();
@@ -516,9 +516,9 @@ mod tests {
     }
 
     #[test]
-    fn a_reply_gathers_results_and_error() {
+    fn reply_collects_results_and_error() {
         let mut client = open_client();
-        client.receive(a_reply().into(), &mut BytesMut::new()).unwrap();
+        client.receive(sample_reply().into(), &mut BytesMut::new()).unwrap();
         let Some(ClientEvent::Reply(reply)) = client.event() else { panic!() };
         assert_eq!(reply.single_value(), Some("42"));
         assert_eq!(reply.tag(), Some("SELECT 1"));
@@ -527,7 +527,7 @@ mod tests {
     }
 
     #[test]
-    fn a_fatal_error_closes() {
+    fn fatal_error_closes_the_connection() {
         let mut client = open_client();
         let mut out = Vec::new();
         let error = SqlError::new(SqlState::AdminShutdown, "terminating connection");
@@ -538,9 +538,9 @@ mod tests {
 
     proptest! {
         #[test]
-        fn replies_survive_any_cutting(cut in 1usize..60) {
+        fn replies_decode_with_any_chunk_size(chunk_size in 1usize..60) {
             let mut client = open_client();
-            for chunk in a_reply().chunks(cut) {
+            for chunk in sample_reply().chunks(chunk_size) {
                 client.receive(Bytes::copy_from_slice(chunk), &mut BytesMut::new()).unwrap();
             }
             let reply = client.event();

@@ -22,9 +22,9 @@ use basalt_base::{SqlError, SqlResult, SqlState};
 use bytes::Bytes;
 
 use super::frontend::{Cursor, Frame, unknown_tag};
-use super::scram::{self, Progress};
+use super::scram::{self, ScramStep};
 use super::{backend, protocol_violation};
-use crate::framing::{Input, LOGIN_LIMIT_BYTES};
+use crate::framing::{FrameBuffer, LOGIN_LIMIT_BYTES};
 
 const CODE_CANCEL: i32 = 80_877_102;
 const CODE_SSL: i32 = 80_877_103;
@@ -56,7 +56,7 @@ pub struct Startup {
 
 /// The next event for the session to handle.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Item {
+pub enum ConnectionEvent {
     /// No complete message is buffered.
     Wait,
     /// The startup message has arrived. The session must choose an authentication method to
@@ -77,8 +77,8 @@ pub enum Item {
 #[derive(Debug)]
 enum State {
     Negotiating,
-    Deciding,
-    Proving(Box<scram::Server>),
+    ChoosingAuth,
+    Authenticating(Box<scram::Server>),
     Open,
     Ended,
 }
@@ -86,25 +86,25 @@ enum State {
 /// The server-side protocol state of one client connection.
 #[derive(Debug)]
 pub struct Connection {
-    input: Input,
+    input: FrameBuffer,
     state: State,
     /// The maximum size of a message body after authentication, in bytes.
     message_limit: usize,
     /// The codes of the encryption requests that were already declined. Each may be sent only once.
-    refused: Vec<i32>,
+    declined_encryption: Vec<i32>,
     /// Whether messages are being discarded until the next `Sync`, after an extended-protocol
     /// error.
-    skipping: bool,
+    skipping_to_sync: bool,
 }
 
 impl Connection {
     pub fn new(message_limit: usize) -> Connection {
         Connection {
-            input: Input::default(),
+            input: FrameBuffer::default(),
             state: State::Negotiating,
             message_limit,
-            refused: Vec::new(),
-            skipping: false,
+            declined_encryption: Vec::new(),
+            skipping_to_sync: false,
         }
     }
 
@@ -127,45 +127,45 @@ impl Connection {
 
     /// Returns the next event. Responses that are part of startup and authentication are appended
     /// to `out`.
-    pub fn next(&mut self, out: &mut Vec<u8>) -> Item {
+    pub fn next(&mut self, out: &mut Vec<u8>) -> ConnectionEvent {
         let item = match &mut self.state {
             State::Open => self.next_frame(),
             State::Negotiating => self.negotiate(out),
-            State::Proving(_) => self.prove(out),
-            State::Deciding | State::Ended => return Item::Wait,
+            State::Authenticating(_) => self.authenticate(out),
+            State::ChoosingAuth | State::Ended => return ConnectionEvent::Wait,
         };
         item.unwrap_or_else(|error| {
             self.end();
-            Item::Fatal(error)
+            ConnectionEvent::Fatal(error)
         })
     }
 
     /// Accepts the client without a password (trust authentication).
-    pub fn trust(&mut self, out: &mut Vec<u8>) -> Item {
+    pub fn trust(&mut self, out: &mut Vec<u8>) -> ConnectionEvent {
         assert!(
-            matches!(self.state, State::Deciding),
+            matches!(self.state, State::ChoosingAuth),
             "auth method chosen in state {:?}",
             self.state
         );
         backend::authentication_ok(out);
         self.state = State::Open;
-        Item::Authenticated
+        ConnectionEvent::Authenticated
     }
 
     /// Starts SCRAM authentication.
     pub fn challenge(&mut self, server: scram::Server, out: &mut Vec<u8>) {
         assert!(
-            matches!(self.state, State::Deciding),
+            matches!(self.state, State::ChoosingAuth),
             "auth method chosen in state {:?}",
             self.state
         );
         backend::authentication_sasl(out, &[scram::MECHANISM]);
-        self.state = State::Proving(Box::new(server));
+        self.state = State::Authenticating(Box::new(server));
     }
 
     /// Discards messages until the next `Sync`. The `Sync` itself is still returned.
     pub fn skip_to_sync(&mut self) {
-        self.skipping = true;
+        self.skipping_to_sync = true;
     }
 
     /// Ends the connection and discards all buffered and future input.
@@ -174,26 +174,30 @@ impl Connection {
         self.input.clear();
     }
 
-    fn next_frame(&mut self) -> SqlResult<Item> {
+    fn next_frame(&mut self) -> SqlResult<ConnectionEvent> {
         loop {
-            let Some(frame) = self.input.frame(self.message_limit)? else { return Ok(Item::Wait) };
+            let Some(frame) = self.input.frame(self.message_limit)? else {
+                return Ok(ConnectionEvent::Wait);
+            };
             match frame.tag {
                 b'X' => {
                     self.end();
-                    return Ok(Item::Terminate);
+                    return Ok(ConnectionEvent::Terminate);
                 }
-                b'S' => self.skipping = false,
+                b'S' => self.skipping_to_sync = false,
                 _ if !frame.is_known() => return Err(unknown_tag(frame.tag)),
-                _ if self.skipping => continue,
+                _ if self.skipping_to_sync => continue,
                 _ => {}
             }
-            return Ok(Item::Frame(frame));
+            return Ok(ConnectionEvent::Frame(frame));
         }
     }
 
-    fn negotiate(&mut self, out: &mut Vec<u8>) -> SqlResult<Item> {
+    fn negotiate(&mut self, out: &mut Vec<u8>) -> SqlResult<ConnectionEvent> {
         loop {
-            let Some(packet) = self.input.startup_packet()? else { return Ok(Item::Wait) };
+            let Some(packet) = self.input.startup_packet()? else {
+                return Ok(ConnectionEvent::Wait);
+            };
             let mut body = Cursor { rest: &packet };
             let code = body.i32()?;
             match code {
@@ -201,30 +205,34 @@ impl Connection {
                     let pid = u32::from_be_bytes(body.i32()?.to_be_bytes());
                     let secret = packet.slice(8..);
                     self.end();
-                    return Ok(Item::Cancel(CancelKey { pid, secret }));
+                    return Ok(ConnectionEvent::Cancel(CancelKey { pid, secret }));
                 }
-                CODE_SSL | CODE_GSS if !self.refused.contains(&code) => {
-                    self.refused.push(code);
+                CODE_SSL | CODE_GSS if !self.declined_encryption.contains(&code) => {
+                    self.declined_encryption.push(code);
                     out.extend_from_slice(b"N");
                 }
                 _ => {
                     let startup = startup(code, body.rest, out)?;
-                    self.state = State::Deciding;
-                    return Ok(Item::Startup(startup));
+                    self.state = State::ChoosingAuth;
+                    return Ok(ConnectionEvent::Startup(startup));
                 }
             }
         }
     }
 
-    fn prove(&mut self, out: &mut Vec<u8>) -> SqlResult<Item> {
-        let State::Proving(server) = &mut self.state else { return Ok(Item::Wait) };
+    fn authenticate(&mut self, out: &mut Vec<u8>) -> SqlResult<ConnectionEvent> {
+        let State::Authenticating(server) = &mut self.state else {
+            return Ok(ConnectionEvent::Wait);
+        };
         loop {
-            let Some(frame) = self.input.frame(LOGIN_LIMIT_BYTES)? else { return Ok(Item::Wait) };
+            let Some(frame) = self.input.frame(LOGIN_LIMIT_BYTES)? else {
+                return Ok(ConnectionEvent::Wait);
+            };
             match frame.tag {
                 b'p' => {}
                 b'X' => {
                     self.end();
-                    return Ok(Item::Terminate);
+                    return Ok(ConnectionEvent::Terminate);
                 }
                 tag => {
                     let message = format!("expected SASL response, got message type {tag}");
@@ -234,12 +242,12 @@ impl Connection {
             let first = server.expects_first();
             let data = if first { sasl_initial_response(&frame.body)? } else { &frame.body };
             match server.receive(data)? {
-                Progress::Continue(data) => backend::authentication_sasl_continue(out, &data),
-                Progress::Proven(data) => {
+                ScramStep::Continue(data) => backend::authentication_sasl_continue(out, &data),
+                ScramStep::Authenticated(data) => {
                     backend::authentication_sasl_final(out, &data);
                     backend::authentication_ok(out);
                     self.state = State::Open;
-                    return Ok(Item::Authenticated);
+                    return Ok(ConnectionEvent::Authenticated);
                 }
             }
         }
@@ -269,10 +277,10 @@ fn startup(version: i32, body: &[u8], out: &mut Vec<u8>) -> SqlResult<Startup> {
         );
         return Err(SqlError::new(SqlState::FeatureNotSupported, message));
     }
-    let mut parameters = Parameters::read(body)?;
-    let asked = u16::try_from(minor).unwrap_or(u16::MAX);
-    let minor = if asked >= NEWEST_MINOR { NEWEST_MINOR } else { 0 };
-    if asked > NEWEST_MINOR || !parameters.unknown.is_empty() {
+    let mut parameters = StartupParameters::read(body)?;
+    let requested = u16::try_from(minor).unwrap_or(u16::MAX);
+    let minor = if requested >= NEWEST_MINOR { NEWEST_MINOR } else { 0 };
+    if requested > NEWEST_MINOR || !parameters.unknown.is_empty() {
         backend::negotiate_protocol_version(out, minor, &parameters.unknown);
     }
     let Some(user) = parameters.user.take().filter(|u| !u.is_empty()) else {
@@ -290,7 +298,7 @@ fn startup(version: i32, body: &[u8], out: &mut Vec<u8>) -> SqlResult<Startup> {
 
 /// The name-value pairs of a startup packet, grouped by purpose.
 #[derive(Default)]
-struct Parameters {
+struct StartupParameters {
     user: Option<String>,
     database: Option<String>,
     options: Option<String>,
@@ -299,10 +307,10 @@ struct Parameters {
     unknown: Vec<String>,
 }
 
-impl Parameters {
-    fn read(body: &[u8]) -> SqlResult<Parameters> {
+impl StartupParameters {
+    fn read(body: &[u8]) -> SqlResult<StartupParameters> {
         let mut body = Cursor { rest: body };
-        let mut parameters = Parameters::default();
+        let mut parameters = StartupParameters::default();
         loop {
             let name = body.str()?;
             if name.is_empty() {
@@ -364,20 +372,20 @@ fn bad_option(word: &str) -> SqlError {
 fn split_words(text: &str) -> Vec<String> {
     let mut words = Vec::new();
     let mut word = String::new();
-    let mut inside = false;
+    let mut in_word = false;
     let mut characters = text.chars();
     while let Some(c) = characters.next() {
         if c.is_ascii_whitespace() {
-            if inside {
+            if in_word {
                 words.push(std::mem::take(&mut word));
             }
-            inside = false;
+            in_word = false;
             continue;
         }
-        inside = true;
+        in_word = true;
         word.push(if c == '\\' { characters.next().unwrap_or('\\') } else { c });
     }
-    if inside {
+    if in_word {
         words.push(word);
     }
     words
@@ -397,7 +405,7 @@ mod tests {
         out
     }
 
-    fn first_item(packet: &[u8]) -> (Item, Vec<u8>) {
+    fn first_event(packet: &[u8]) -> (ConnectionEvent, Vec<u8>) {
         let mut connection = Connection::new(1 << 20);
         connection.push(Bytes::copy_from_slice(packet));
         let mut out = Vec::new();
@@ -410,7 +418,7 @@ mod tests {
     #[test]
     fn a_startup_packet_names_user_database_and_settings() {
         let body = b"user\0bob\0options\0-c geqo=off --search-path=a\\ b -cx=1\0DateStyle\0ISO\0\0";
-        let (item, out) = first_item(&packet(V3_0, body));
+        let (item, out) = first_event(&packet(V3_0, body));
         let setting = |name: &str, value: &str| (name.to_owned(), value.to_owned());
         let expected = Startup {
             user: "bob".into(),
@@ -423,18 +431,18 @@ mod tests {
                 setting("DateStyle", "ISO"),
             ],
         };
-        assert_eq!(item, Item::Startup(expected));
+        assert_eq!(item, ConnectionEvent::Startup(expected));
         assert!(out.is_empty());
     }
 
     #[test]
     fn newer_minor_versions_are_negotiated_down() {
-        let (item, out) = first_item(&packet(V3_0 | 9999, b"user\0bob\0_pq_.x\0y\0\0"));
-        let Item::Startup(startup) = item else { panic!("{item:?}") };
+        let (item, out) = first_event(&packet(V3_0 | 9999, b"user\0bob\0_pq_.x\0y\0\0"));
+        let ConnectionEvent::Startup(startup) = item else { panic!("{item:?}") };
         assert_eq!(startup.minor, 2);
         assert_eq!(out, b"v\0\0\0\x13\0\x03\0\x02\0\0\0\x01_pq_.x\0");
-        let (item, out) = first_item(&packet(V3_0 | 2, b"user\0bob\0\0"));
-        assert!(matches!(item, Item::Startup(Startup { minor: 2, .. })));
+        let (item, out) = first_event(&packet(V3_0 | 2, b"user\0bob\0\0"));
+        assert!(matches!(item, ConnectionEvent::Startup(Startup { minor: 2, .. })));
         assert!(out.is_empty());
     }
 
@@ -443,13 +451,13 @@ mod tests {
         let mut stream = packet(CODE_SSL, b"");
         stream.extend(packet(CODE_GSS, b""));
         stream.extend(packet(V3_0, b"user\0bob\0\0"));
-        let (item, out) = first_item(&stream);
-        assert!(matches!(item, Item::Startup(_)));
+        let (item, out) = first_event(&stream);
+        assert!(matches!(item, ConnectionEvent::Startup(_)));
         assert_eq!(out, b"NN");
         let mut twice = packet(CODE_SSL, b"");
         twice.extend(packet(CODE_SSL, b""));
-        let (item, _) = first_item(&twice);
-        let Item::Fatal(error) = item else { panic!("{item:?}") };
+        let (item, _) = first_event(&twice);
+        let ConnectionEvent::Fatal(error) = item else { panic!("{item:?}") };
         assert_eq!(
             error.message,
             "unsupported frontend protocol 1234.5679: server supports 3.0 to 3.2"
@@ -457,11 +465,11 @@ mod tests {
     }
 
     #[test]
-    fn a_cancel_request_is_passed_on() {
-        let (item, _) = first_item(&packet(CODE_CANCEL, b"\0\0\0\x07\x01\x02\x03\x04"));
+    fn cancel_request_is_returned() {
+        let (item, _) = first_event(&packet(CODE_CANCEL, b"\0\0\0\x07\x01\x02\x03\x04"));
         let key = CancelKey { pid: 7, secret: Bytes::from_static(&[1, 2, 3, 4]) };
-        assert_eq!(item, Item::Cancel(key));
-        assert!(matches!(first_item(&packet(CODE_CANCEL, b"\0")).0, Item::Fatal(_)));
+        assert_eq!(item, ConnectionEvent::Cancel(key));
+        assert!(matches!(first_event(&packet(CODE_CANCEL, b"\0")).0, ConnectionEvent::Fatal(_)));
     }
 
     #[test]
@@ -487,8 +495,8 @@ mod tests {
             ),
         ];
         for (body, expected) in script {
-            let (item, _) = first_item(&packet(V3_0, body));
-            let Item::Fatal(error) = item else { panic!("{item:?}") };
+            let (item, _) = first_event(&packet(V3_0, body));
+            let ConnectionEvent::Fatal(error) = item else { panic!("{item:?}") };
             assert_eq!(error.to_string(), expected);
         }
     }
@@ -498,24 +506,24 @@ mod tests {
         let mut connection = Connection::new(1 << 20);
         let mut out = Vec::new();
         connection.push(packet(V3_0, b"user\0bob\0\0").into());
-        assert!(matches!(connection.next(&mut out), Item::Startup(_)));
-        assert_eq!(connection.trust(&mut out), Item::Authenticated);
+        assert!(matches!(connection.next(&mut out), ConnectionEvent::Startup(_)));
+        assert_eq!(connection.trust(&mut out), ConnectionEvent::Authenticated);
         connection.skip_to_sync();
         connection.push(Bytes::from_static(b"B\0\0\0\x04E\0\0\0\x04S\0\0\0\x04H\0\0\0\x04"));
         let tags: Vec<u8> = std::iter::from_fn(|| match connection.next(&mut out) {
-            Item::Frame(frame) => Some(frame.tag),
+            ConnectionEvent::Frame(frame) => Some(frame.tag),
             _ => None,
         })
         .collect();
         assert_eq!(tags, b"SH");
         connection.push(Bytes::from_static(b"z\0\0\0\x04S\0\0\0\x04"));
-        assert!(matches!(connection.next(&mut out), Item::Fatal(_)));
-        assert_eq!(connection.next(&mut out), Item::Wait);
+        assert!(matches!(connection.next(&mut out), ConnectionEvent::Fatal(_)));
+        assert_eq!(connection.next(&mut out), ConnectionEvent::Wait);
     }
 
     proptest! {
         #[test]
-        fn no_bytes_panic(chunks in prop::collection::vec(any::<Vec<u8>>(), 0..8), trust in any::<bool>()) {
+        fn arbitrary_input_does_not_panic(chunks in prop::collection::vec(any::<Vec<u8>>(), 0..8), trust in any::<bool>()) {
             let mut connection = Connection::new(1000);
             let mut rng = basalt_runtime::Rng::from_u64(0);
             let mut out = Vec::new();
@@ -525,15 +533,15 @@ mod tests {
                 connection.push(chunk.into());
                 loop {
                     match connection.next(&mut out) {
-                        Item::Wait => break,
-                        Item::Startup(_) if trust => {
+                        ConnectionEvent::Wait => break,
+                        ConnectionEvent::Startup(_) if trust => {
                             connection.trust(&mut out);
                         }
-                        Item::Startup(startup) => {
+                        ConnectionEvent::Startup(startup) => {
                             let server = scram::Server::new(&startup.user, None, &[0; 32], &mut rng);
                             connection.challenge(server, &mut out);
                         }
-                        Item::Frame(frame) => drop(frame.message()),
+                        ConnectionEvent::Frame(frame) => drop(frame.message()),
                         _ => {}
                     }
                 }

@@ -17,30 +17,30 @@ use super::Frame;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Encoding {
     name: &'static str,
-    form: Form,
+    conversion: Conversion,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum Form {
+enum Conversion {
     /// No conversion: the client uses UTF-8, or `SQL_ASCII`, which leaves bytes uninterpreted.
-    AsTheyAre,
+    Identity,
     /// One byte per character, mapped to the first 256 Unicode code points.
     Latin1,
     Table(&'static rs::Encoding),
 }
 
-impl Eq for Form {}
+impl Eq for Conversion {}
 
 const fn table(name: &'static str, table: &'static rs::Encoding) -> Encoding {
-    Encoding { name, form: Form::Table(table) }
+    Encoding { name, conversion: Conversion::Table(table) }
 }
 
 /// The supported encodings under their PostgreSQL names, each with its aliases reduced to lowercase
 /// letters and digits.
 static ENCODINGS: &[(Encoding, &[&str])] = &[
     (Encoding::UTF8, &["utf8", "unicode"]),
-    (Encoding { name: "SQL_ASCII", form: Form::AsTheyAre }, &["sqlascii"]),
-    (Encoding { name: "LATIN1", form: Form::Latin1 }, &["latin1", "iso88591"]),
+    (Encoding { name: "SQL_ASCII", conversion: Conversion::Identity }, &["sqlascii"]),
+    (Encoding { name: "LATIN1", conversion: Conversion::Latin1 }, &["latin1", "iso88591"]),
     (table("LATIN2", &rs::ISO_8859_2_INIT), &["latin2", "iso88592"]),
     (table("LATIN3", &rs::ISO_8859_3_INIT), &["latin3", "iso88593"]),
     (table("LATIN4", &rs::ISO_8859_4_INIT), &["latin4", "iso88594"]),
@@ -75,14 +75,14 @@ static ENCODINGS: &[(Encoding, &[&str])] = &[
 ];
 
 impl Encoding {
-    pub const UTF8: Encoding = Encoding { name: "UTF8", form: Form::AsTheyAre };
+    pub const UTF8: Encoding = Encoding { name: "UTF8", conversion: Conversion::Identity };
 
     /// Looks up an encoding by name, ignoring case and everything but letters and digits. Returns
     /// `None` if it is not supported.
-    pub fn named(name: &str) -> Option<Encoding> {
-        let plain = name.chars().filter(char::is_ascii_alphanumeric);
-        let plain: String = plain.map(|c| c.to_ascii_lowercase()).collect();
-        let found = ENCODINGS.iter().find(|(_, names)| names.contains(&plain.as_str()));
+    pub fn from_name(name: &str) -> Option<Encoding> {
+        let normalized = name.chars().filter(char::is_ascii_alphanumeric);
+        let normalized: String = normalized.map(|c| c.to_ascii_lowercase()).collect();
+        let found = ENCODINGS.iter().find(|(_, names)| names.contains(&normalized.as_str()));
         found.map(|(encoding, _)| *encoding)
     }
 
@@ -93,7 +93,7 @@ impl Encoding {
 
     /// Returns whether text needs conversion to and from UTF-8.
     pub fn converts(self) -> bool {
-        self.form != Form::AsTheyAre
+        self.conversion != Conversion::Identity
     }
 
     /// Returns whether a byte in the ASCII range can be part of a multibyte character.
@@ -106,26 +106,26 @@ impl Encoding {
     pub fn encode(self, text: &str) -> SqlResult<Cow<'_, [u8]>> {
         let missing = |c: char| {
             let mut bytes = [0; 4];
-            let shown: Vec<String> =
+            let hex_bytes: Vec<String> =
                 c.encode_utf8(&mut bytes).bytes().map(|b| format!("0x{b:02x}")).collect();
             let message = format!(
                 "character with byte sequence {} in encoding \"UTF8\" has no equivalent in encoding \"{}\"",
-                shown.join(" "),
+                hex_bytes.join(" "),
                 self.name
             );
             SqlError::new(SqlState::UntranslatableCharacter, message)
         };
-        match self.form {
+        match self.conversion {
             _ if text.is_ascii() => Ok(Cow::Borrowed(text.as_bytes())),
-            Form::AsTheyAre => Ok(Cow::Borrowed(text.as_bytes())),
-            Form::Latin1 => {
+            Conversion::Identity => Ok(Cow::Borrowed(text.as_bytes())),
+            Conversion::Latin1 => {
                 let bytes = text.chars().map(|c| u8::try_from(c).map_err(|_| missing(c)));
                 bytes.collect::<SqlResult<Vec<u8>>>().map(Cow::Owned)
             }
-            Form::Table(table) => {
+            Conversion::Table(table) => {
                 let mut encoder = table.new_encoder();
-                let room = encoder.max_buffer_length_from_utf8_without_replacement(text.len());
-                let mut out = vec![0; room.unwrap_or(4 * text.len() + 16)];
+                let capacity = encoder.max_buffer_length_from_utf8_without_replacement(text.len());
+                let mut out = vec![0; capacity.unwrap_or(4 * text.len() + 16)];
                 let (result, _, written) =
                     encoder.encode_from_utf8_without_replacement(text, &mut out, true);
                 if let EncoderResult::Unmappable(c) = result {
@@ -140,27 +140,27 @@ impl Encoding {
     /// Converts `bytes` from this encoding to UTF-8. Fails with SQLSTATE 22021 on an invalid byte
     /// sequence.
     pub fn decode(self, bytes: &[u8]) -> SqlResult<Cow<'_, [u8]>> {
-        match self.form {
+        match self.conversion {
             _ if bytes.is_ascii() => Ok(Cow::Borrowed(bytes)),
-            Form::AsTheyAre => Ok(Cow::Borrowed(bytes)),
-            Form::Latin1 => {
+            Conversion::Identity => Ok(Cow::Borrowed(bytes)),
+            Conversion::Latin1 => {
                 let text: String = bytes.iter().map(|byte| char::from(*byte)).collect();
                 Ok(Cow::Owned(text.into_bytes()))
             }
-            Form::Table(table) => {
+            Conversion::Table(table) => {
                 let mut decoder = table.new_decoder_without_bom_handling();
-                let room = decoder.max_utf8_buffer_length_without_replacement(bytes.len());
-                let mut out = vec![0; room.unwrap_or(4 * bytes.len() + 16)];
+                let capacity = decoder.max_utf8_buffer_length_without_replacement(bytes.len());
+                let mut out = vec![0; capacity.unwrap_or(4 * bytes.len() + 16)];
                 let (result, read, written) =
                     decoder.decode_to_utf8_without_replacement(bytes, &mut out, true);
-                if let DecoderResult::Malformed(length, behind) = result {
-                    let end = read - usize::from(behind);
+                if let DecoderResult::Malformed(length, after) = result {
+                    let end = read - usize::from(after);
                     let bad = &bytes[end - usize::from(length)..end];
-                    let shown: Vec<String> = bad.iter().map(|b| format!("0x{b:02x}")).collect();
+                    let hex_bytes: Vec<String> = bad.iter().map(|b| format!("0x{b:02x}")).collect();
                     let message = format!(
                         "invalid byte sequence for encoding \"{}\": {}",
                         self.name,
-                        shown.join(" ")
+                        hex_bytes.join(" ")
                     );
                     return Err(SqlError::new(SqlState::CharacterNotInRepertoire, message));
                 }
@@ -185,11 +185,11 @@ impl Encoding {
         let mut body = BytesMut::with_capacity(2 * frame.body.len());
         let mut rest = &frame.body[..];
         if matches!(frame.tag, b'D' | b'C') {
-            let Some((kind, behind)) = rest.split_first() else {
+            let Some((kind, after)) = rest.split_first() else {
                 return Ok(Cow::Borrowed(frame));
             };
             body.put_u8(*kind);
-            rest = behind;
+            rest = after;
         }
         while texts > 0
             && let Some(end) = rest.iter().position(|byte| *byte == 0)
@@ -223,12 +223,13 @@ impl Encoding {
         }
         while let Some(end) = rest.iter().position(|byte| *byte == 0) {
             let text = String::from_utf8_lossy(&rest[..end]);
-            let known = |c: char| self.encode(c.encode_utf8(&mut [0; 4])).is_ok();
-            let text: String = text.chars().map(|c| if known(c) { c } else { '?' }).collect();
+            let is_encodable = |c: char| self.encode(c.encode_utf8(&mut [0; 4])).is_ok();
+            let text: String =
+                text.chars().map(|c| if is_encodable(c) { c } else { '?' }).collect();
             out.extend_from_slice(&self.encode(&text).unwrap_or_default());
-            let behind = if message[0] == b'T' { end + 1 + COLUMN } else { end + 1 };
-            out.extend_from_slice(&rest[end..behind.min(rest.len())]);
-            rest = &rest[behind.min(rest.len())..];
+            let after = if message[0] == b'T' { end + 1 + COLUMN } else { end + 1 };
+            out.extend_from_slice(&rest[end..after.min(rest.len())]);
+            rest = &rest[after.min(rest.len())..];
         }
         out.extend_from_slice(rest);
         let length = u32::try_from(out.len() - start - 1).unwrap_or(u32::MAX);
@@ -241,7 +242,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn texts_there_and_back() {
+    fn text_round_trips() {
         for (name, text, bytes) in [
             ("latin-1", "käse", &b"k\xe4se"[..]),
             ("WIN1252", "5 €", b"5 \x80"),
@@ -249,27 +250,27 @@ mod tests {
             ("sjis", "日本", b"\x93\xfa\x96\x7b"),
             ("utf-8", "ř", "ř".as_bytes()),
         ] {
-            let encoding = Encoding::named(name).unwrap();
+            let encoding = Encoding::from_name(name).unwrap();
             assert_eq!(&*encoding.encode(text).unwrap(), bytes, "{name}");
             assert_eq!(&*encoding.decode(bytes).unwrap(), text.as_bytes(), "{name}");
         }
-        assert_eq!(Encoding::named("EUC_TW"), None);
+        assert_eq!(Encoding::from_name("EUC_TW"), None);
     }
 
     #[test]
-    fn what_an_encoding_has_not() {
-        let error = Encoding::named("LATIN1").unwrap().encode("€").unwrap_err();
+    fn unconvertible_text_is_an_error() {
+        let error = Encoding::from_name("LATIN1").unwrap().encode("€").unwrap_err();
         assert_eq!(
             error.message,
             "character with byte sequence 0xe2 0x82 0xac in encoding \"UTF8\" has no equivalent in encoding \"LATIN1\""
         );
-        let error = Encoding::named("EUC_JP").unwrap().decode(b"a\xff").unwrap_err();
+        let error = Encoding::from_name("EUC_JP").unwrap().decode(b"a\xff").unwrap_err();
         assert_eq!(error.message, "invalid byte sequence for encoding \"EUC_JP\": 0xff");
     }
 
     #[test]
     fn messages_are_converted_as_a_whole() {
-        let latin1 = Encoding::named("LATIN1").unwrap();
+        let latin1 = Encoding::from_name("LATIN1").unwrap();
         let body = Bytes::from_static(b"\xfc\0select '\xe4'\0\0\0");
         let frame = Frame { tag: b'P', body };
         let frame = latin1.decode_frame(&frame).unwrap();

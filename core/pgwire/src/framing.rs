@@ -26,14 +26,14 @@ pub const LOGIN_LIMIT_BYTES: usize = 65_535;
 /// A buffer of received bytes that have not been consumed. At most one of its two fields is
 /// non-empty.
 #[derive(Debug, Default)]
-pub struct Input {
+pub struct FrameBuffer {
     /// The rest of the last chunk received from the host, not copied.
     chunk: Bytes,
     /// A partial frame, concatenated with the bytes received after it.
     joined: BytesMut,
 }
 
-impl Input {
+impl FrameBuffer {
     pub fn push(&mut self, bytes: Bytes) {
         if self.joined.is_empty() && self.chunk.is_empty() {
             self.chunk = bytes;
@@ -54,7 +54,7 @@ impl Input {
 
     /// Discards all buffered bytes.
     pub fn clear(&mut self) {
-        *self = Input::default();
+        *self = FrameBuffer::default();
     }
 
     /// Returns the next startup packet without its length field, or `None` if it is incomplete.
@@ -153,22 +153,22 @@ mod tests {
     }
 
     #[test]
-    fn a_length_is_judged_before_the_body_arrives() {
-        let mut input = Input::default();
+    fn length_is_checked_before_the_body_arrives() {
+        let mut input = FrameBuffer::default();
         input.push(Bytes::from_static(b"Q\x7f\xff\xff\xff"));
         let error = input.frame(1000).unwrap_err();
         assert_eq!(error.message, "message length 2147483647 exceeds the limit of 1000 bytes");
-        let mut input = Input::default();
+        let mut input = FrameBuffer::default();
         input.push(Bytes::from_static(b"Q\0\0\0\x03"));
         assert_eq!(input.frame(1000).unwrap_err().message, "invalid message length 3");
-        let mut input = Input::default();
+        let mut input = FrameBuffer::default();
         input.push(Bytes::from_static(b"Q\xff\xff\xff\xff"));
         assert_eq!(input.frame(1000).unwrap_err().message, "invalid message length -1");
     }
 
     #[test]
-    fn the_limit_itself_passes() {
-        let mut input = Input::default();
+    fn body_at_the_limit_is_accepted() {
+        let mut input = FrameBuffer::default();
         input.push(frame_bytes(b'd', &[7; 10]).into());
         assert_eq!(input.frame(10).unwrap().unwrap().body.len(), 10);
         input.push(frame_bytes(b'd', &[7; 11]).into());
@@ -177,29 +177,29 @@ mod tests {
 
     #[test]
     fn startup_packets_are_at_most_ten_thousand_bytes() {
-        let mut input = Input::default();
+        let mut input = FrameBuffer::default();
         input.push(Bytes::copy_from_slice(&10_001i32.to_be_bytes()));
         assert!(input.startup_packet().is_err());
-        let mut input = Input::default();
+        let mut input = FrameBuffer::default();
         input.push(Bytes::copy_from_slice(&10_000i32.to_be_bytes()));
         assert_eq!(input.startup_packet(), Ok(None));
-        let mut input = Input::default();
+        let mut input = FrameBuffer::default();
         input.push(Bytes::copy_from_slice(&7i32.to_be_bytes()));
         assert!(input.startup_packet().is_err());
     }
 
     proptest! {
         #[test]
-        fn any_cutting_gives_the_same_frames(
+        fn any_chunking_gives_the_same_frames(
             bodies in prop::collection::vec(prop::collection::vec(any::<u8>(), 0..40), 0..20),
-            cuts in prop::collection::vec(1usize..50, 1..40),
+            chunk_sizes in prop::collection::vec(1usize..50, 1..40),
         ) {
             let stream: Vec<u8> = bodies.iter().flat_map(|b| frame_bytes(b'd', b)).collect();
-            let mut input = Input::default();
+            let mut input = FrameBuffer::default();
             let mut seen = Vec::new();
             let (mut at, mut turn) = (0, 0);
             while at < stream.len() {
-                let end = stream.len().min(at + cuts[turn % cuts.len()]);
+                let end = stream.len().min(at + chunk_sizes[turn % chunk_sizes.len()]);
                 input.push(Bytes::copy_from_slice(&stream[at..end]));
                 (at, turn) = (end, turn + 1);
                 // Sometimes let several chunks accumulate before reading.

@@ -82,12 +82,12 @@ impl Formats<'_> {
     }
 
     /// Returns whether the number of codes is valid for `values` values.
-    pub fn fit(self, values: usize) -> bool {
+    pub fn is_valid_for(self, values: usize) -> bool {
         self.count() <= 1 || self.count() == values
     }
 
     /// Returns the format of value `k`. The number of codes must be valid for the number of values.
-    pub fn of(self, k: usize) -> Format {
+    pub fn get(self, k: usize) -> Format {
         let at = if self.count() > 1 { k } else { 0 };
         match self.0.get(2 * at + 1) {
             Some(1) => Format::Binary,
@@ -127,7 +127,7 @@ impl<'a> Oids<'a> {
 
 impl Frame {
     /// Returns whether this is a `CopyData`, `CopyDone` or `CopyFail` message.
-    pub fn is_of_copy(&self) -> bool {
+    pub fn is_copy_message(&self) -> bool {
         matches!(self.tag, b'd' | b'c' | b'f')
     }
 
@@ -174,9 +174,10 @@ pub fn unknown_tag(tag: u8) -> SqlError {
 pub fn utf8(bytes: &[u8]) -> SqlResult<&str> {
     std::str::from_utf8(bytes).map_err(|e| {
         let bad = &bytes[e.valid_up_to()..];
-        let shown: Vec<String> =
+        let hex_bytes: Vec<String> =
             bad.iter().take(e.error_len().unwrap_or(4)).map(|b| format!("0x{b:02x}")).collect();
-        let message = format!("invalid byte sequence for encoding \"UTF8\": {}", shown.join(" "));
+        let message =
+            format!("invalid byte sequence for encoding \"UTF8\": {}", hex_bytes.join(" "));
         SqlError::new(SqlState::CharacterNotInRepertoire, message)
     })
 }
@@ -269,7 +270,7 @@ impl<'a> Cursor<'a> {
         let (portal, statement) = (self.str()?, self.str()?);
         let parameter_formats = self.formats()?;
         let parameters = self.parameters()?;
-        if !parameter_formats.fit(parameters.count()) {
+        if !parameter_formats.is_valid_for(parameters.count()) {
             return Err(protocol_violation(format!(
                 "bind message has {} parameter formats but {} parameters",
                 parameter_formats.count(),
@@ -300,7 +301,7 @@ mod tests {
     fn frame(message: &impl pgwire::messages::Message) -> Frame {
         let mut bytes = bytes::BytesMut::new();
         message.encode(&mut bytes).unwrap();
-        let mut input = crate::framing::Input::default();
+        let mut input = crate::framing::FrameBuffer::default();
         input.push(bytes.freeze());
         input.frame(1 << 20).unwrap().unwrap()
     }
@@ -338,13 +339,13 @@ mod tests {
         assert_eq!((bind.portal, bind.statement), ("p", "s"));
         let values: Vec<_> = bind.parameters.iter().collect();
         assert_eq!(values, [Some(&b"12"[..]), None, Some(&b"\0\xff"[..])]);
-        let formats: Vec<_> = (0..3).map(|k| bind.parameter_formats.of(k)).collect();
+        let formats: Vec<_> = (0..3).map(|k| bind.parameter_formats.get(k)).collect();
         assert_eq!(formats, [Format::Text, Format::Binary, Format::Binary]);
-        assert!(bind.result_formats.fit(9));
-        assert_eq!(bind.result_formats.of(8), Format::Binary);
+        assert!(bind.result_formats.is_valid_for(9));
+        assert_eq!(bind.result_formats.get(8), Format::Binary);
     }
 
-    fn refused(tag: u8, body: &'static [u8]) -> String {
+    fn parse_error(tag: u8, body: &'static [u8]) -> String {
         Frame { tag, body: Bytes::from_static(body) }.message().unwrap_err().to_string()
     }
 
@@ -372,13 +373,13 @@ mod tests {
             (b'?', b"", "invalid frontend message type 63 (SQLSTATE 08P01)"),
         ];
         for (tag, body, expected) in script {
-            assert_eq!(refused(tag, body), expected);
+            assert_eq!(parse_error(tag, body), expected);
         }
     }
 
     proptest! {
         #[test]
-        fn no_body_panics(tag in prop::sample::select(&b"QPBDECHSXFdcfz"[..]), body in any::<Vec<u8>>()) {
+        fn arbitrary_body_does_not_panic(tag in prop::sample::select(&b"QPBDECHSXFdcfz"[..]), body in any::<Vec<u8>>()) {
             let frame = Frame { tag, body: body.into() };
             if let Ok(Message::Bind(bind)) = frame.message() {
                 prop_assert_eq!(bind.parameters.iter().count(), bind.parameters.count());

@@ -33,7 +33,7 @@ pub mod frontend;
 pub mod scram;
 pub mod transcript;
 
-pub use connection::{CancelKey, Connection, Item, Startup};
+pub use connection::{CancelKey, Connection, ConnectionEvent, Startup};
 pub use encoding::Encoding;
 pub use frontend::{Bind, Format, Formats, Frame, Message, Target};
 

@@ -56,7 +56,7 @@ impl std::fmt::Debug for Verifier {
 
 impl Verifier {
     /// Computes the verifier for `password` with a new random salt.
-    pub fn of_password(password: &str, iterations: u32, rng: &mut Rng) -> Verifier {
+    pub fn from_password(password: &str, iterations: u32, rng: &mut Rng) -> Verifier {
         let mut salt = vec![0; SALT_BYTES];
         rng.fill(&mut salt);
         let salted = salted_password(password, &salt, iterations);
@@ -108,7 +108,7 @@ impl Verifier {
 }
 
 /// Returns the authentication failure error (SQLSTATE 28P01), which does not reveal the cause.
-fn refused(user: &str) -> SqlError {
+fn authentication_failed(user: &str) -> SqlError {
     let message = format!("password authentication failed for user \"{user}\"");
     SqlError::new(SqlState::InvalidPassword, message)
 }
@@ -138,11 +138,11 @@ enum ServerState {
 
 /// The server's next step after a client message.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Progress {
+pub enum ScramStep {
     /// The exchange continues. Send this data in `AuthenticationSASLContinue`.
     Continue(String),
     /// The password is correct. Send this data in `AuthenticationSASLFinal`.
-    Proven(String),
+    Authenticated(String),
 }
 
 impl Server {
@@ -166,19 +166,19 @@ impl Server {
     }
 
     /// Processes the client's next message. Any error is fatal to the connection.
-    pub fn receive(&mut self, message: &[u8]) -> SqlResult<Progress> {
+    pub fn receive(&mut self, message: &[u8]) -> SqlResult<ScramStep> {
         let message = std::str::from_utf8(message)
             .map_err(|_| malformed("The message is not valid UTF-8."))?;
         match std::mem::replace(&mut self.state, ServerState::Done) {
-            ServerState::First => self.first(message),
+            ServerState::First => self.process_client_first(message),
             ServerState::Final { gs2_header, client_first_bare, server_first } => {
-                self.last(message, &gs2_header, &client_first_bare, &server_first)
+                self.process_client_final(message, &gs2_header, &client_first_bare, &server_first)
             }
             ServerState::Done => Err(malformed("The exchange has already ended.")),
         }
     }
 
-    fn first(&mut self, message: &str) -> SqlResult<Progress> {
+    fn process_client_first(&mut self, message: &str) -> SqlResult<ScramStep> {
         let (gs2_header, bare) = split_gs2_header(message)?;
         if bare.starts_with("m=") {
             return Err(malformed("The client requires an unsupported extension."));
@@ -202,16 +202,16 @@ impl Server {
             client_first_bare: bare.to_owned(),
             server_first: server_first.clone(),
         };
-        Ok(Progress::Continue(server_first))
+        Ok(ScramStep::Continue(server_first))
     }
 
-    fn last(
+    fn process_client_final(
         &mut self,
         message: &str,
         gs2_header: &str,
         client_first_bare: &str,
         server_first: &str,
-    ) -> SqlResult<Progress> {
+    ) -> SqlResult<ScramStep> {
         let Some((without_proof, proof)) = message.rsplit_once(",p=") else {
             return Err(malformed("The client's final message has no proof."));
         };
@@ -228,12 +228,13 @@ impl Server {
         let signed = [client_first_bare, ",", server_first, ",", without_proof];
         let signed = signed.map(str::as_bytes);
         let client_key = xor(&proof, &hmac(&self.verifier.stored_key, &signed));
-        let known = same(&Sha256::digest(client_key).into(), &self.verifier.stored_key);
-        if self.doomed || !known {
-            return Err(refused(&self.user));
+        let proof_matches =
+            constant_time_eq(&Sha256::digest(client_key).into(), &self.verifier.stored_key);
+        if self.doomed || !proof_matches {
+            return Err(authentication_failed(&self.user));
         }
         let signature = hmac(&self.verifier.server_key, &signed);
-        Ok(Progress::Proven(format!("v={}", BASE64.encode(signature))))
+        Ok(ScramStep::Authenticated(format!("v={}", BASE64.encode(signature))))
     }
 }
 
@@ -273,13 +274,13 @@ impl Client {
     }
 
     /// Returns the client-first message.
-    pub fn first(&self) -> String {
+    pub fn client_first(&self) -> String {
         format!("n,,n=,r={}", self.nonce)
     }
 
     /// Returns the client-final message in response to `server_first`. Fails if `server_first` is
     /// malformed or does not extend the client's nonce.
-    pub fn answer(&mut self, server_first: &str) -> SqlResult<String> {
+    pub fn client_final(&mut self, server_first: &str) -> SqlResult<String> {
         let mut attributes = server_first.split(',');
         let nonce = attribute(attributes.next(), 'r')?;
         let salt = attribute(attributes.next(), 's')?;
@@ -303,11 +304,11 @@ impl Client {
 
     /// Verifies the signature in the server-final message, which proves that the server has the
     /// password's verifier.
-    pub fn check(&self, server_final: &str) -> SqlResult<()> {
+    pub fn verify_server_final(&self, server_final: &str) -> SqlResult<()> {
         let signature = BASE64.decode(attribute(Some(server_final), 'v')?).ok();
         let signature: Option<Key> = signature.and_then(|s| s.try_into().ok());
         match (signature, self.server_signature) {
-            (Some(a), Some(b)) if same(&a, &b) => Ok(()),
+            (Some(a), Some(b)) if constant_time_eq(&a, &b) => Ok(()),
             _ => Err(malformed("The server's signature is wrong.")),
         }
     }
@@ -352,7 +353,7 @@ fn xor(a: &Key, b: &Key) -> Key {
 
 /// Compares two keys in constant time, so that timing does not reveal the position of the first
 /// difference.
-fn same(a: &Key, b: &Key) -> bool {
+fn constant_time_eq(a: &Key, b: &Key) -> bool {
     a.iter().zip(b).fold(0, |difference, (x, y)| difference | (x ^ y)) == 0
 }
 
@@ -369,22 +370,22 @@ mod tests {
     /// Runs a full exchange. Succeeds if the server accepts the client and the client accepts the
     /// server's signature.
     fn exchange(stored: Option<&str>, offered: &str) -> SqlResult<()> {
-        let verifier = stored.map(|p| Verifier::of_password(p, 8, &mut rng()));
+        let verifier = stored.map(|p| Verifier::from_password(p, 8, &mut rng()));
         let mut server = Server::new("alice", verifier, &SECRET, &mut rng());
         let mut client = Client::new(offered, "fyko+d2lbbFgONRv9qkxdawL");
-        let Progress::Continue(first) = server.receive(client.first().as_bytes())? else {
+        let ScramStep::Continue(first) = server.receive(client.client_first().as_bytes())? else {
             panic!("authenticated too early")
         };
-        let answer = client.answer(&first)?;
-        let Progress::Proven(last) = server.receive(answer.as_bytes())? else {
+        let answer = client.client_final(&first)?;
+        let ScramStep::Authenticated(last) = server.receive(answer.as_bytes())? else {
             panic!("unexpected second challenge")
         };
-        client.check(&last)
+        client.verify_server_final(&last)
     }
 
     /// Checks the client-side computation against the example in RFC 7677, section 3.
     #[test]
-    fn the_example_of_the_rfc() {
+    fn matches_rfc_7677_example() {
         // The RFC's client sends a user name and PostgreSQL clients do not, so `Client` would sign
         // a different message. Compute the proof directly instead.
         let salt = BASE64.decode("W22ZaJ0SNY7soEsUEjb6gQ==").unwrap();
@@ -401,13 +402,13 @@ mod tests {
     }
 
     #[test]
-    fn the_right_password_passes_and_no_other() {
+    fn only_the_correct_password_is_accepted() {
         assert_eq!(exchange(Some("pencil"), "pencil"), Ok(()));
         // SASLprep maps a non-breaking space to a space.
         assert_eq!(exchange(Some("a b"), "a\u{a0}b"), Ok(()));
-        let refusal = exchange(Some("pencil"), "pencils").unwrap_err();
-        assert_eq!(refusal.state, SqlState::InvalidPassword);
-        assert_eq!(refusal.message, "password authentication failed for user \"alice\"");
+        let error = exchange(Some("pencil"), "pencils").unwrap_err();
+        assert_eq!(error.state, SqlState::InvalidPassword);
+        assert_eq!(error.message, "password authentication failed for user \"alice\"");
     }
 
     #[test]
@@ -420,7 +421,7 @@ mod tests {
 
     #[test]
     fn the_stored_form_is_read_back() {
-        let verifier = Verifier::of_password("x", DEFAULT_ITERATIONS, &mut rng());
+        let verifier = Verifier::from_password("x", DEFAULT_ITERATIONS, &mut rng());
         let stored = verifier.stored_form();
         assert!(stored.starts_with("SCRAM-SHA-256$4096:"), "{stored}");
         assert_eq!(Verifier::parse(&stored), Some(verifier));

@@ -7,13 +7,13 @@ use basalt_base::SqlResult;
 use bytes::Bytes;
 
 use super::frontend::{Cursor, Frame};
-use crate::framing::Input;
+use crate::framing::FrameBuffer;
 
 /// Formats each message in `bytes` as one line. Malformed messages and leftover bytes are reported
 /// on lines that start with `?`.
 pub fn transcript(bytes: &[u8]) -> String {
     let mut text = String::new();
-    let mut input = Input::default();
+    let mut input = FrameBuffer::default();
     input.push(Bytes::copy_from_slice(bytes));
     while let Ok(Some(frame)) = input.frame(i32::MAX as usize) {
         let line = line(&frame).unwrap_or_else(|e| format!("? {:?}: {e}", frame.tag as char));
@@ -64,8 +64,8 @@ fn line(frame: &Frame) -> SqlResult<String> {
         }
         b'd' => format!("CopyData {}", frame.body.escape_ascii()),
         b'c' => "CopyDone".into(),
-        b'E' => format!("ErrorResponse {}", report(&mut body)?),
-        b'N' => format!("NoticeResponse {}", report(&mut body)?),
+        b'E' => format!("ErrorResponse {}", error_fields(&mut body)?),
+        b'N' => format!("NoticeResponse {}", error_fields(&mut body)?),
         tag => format!("? {:?}", tag as char),
     })
 }
@@ -109,7 +109,7 @@ fn data_row(body: &mut Cursor<'_>) -> SqlResult<String> {
     Ok(text)
 }
 
-fn report(body: &mut Cursor<'_>) -> SqlResult<String> {
+fn error_fields(body: &mut Cursor<'_>) -> SqlResult<String> {
     let mut text = String::new();
     loop {
         match body.u8()? {

@@ -12,20 +12,20 @@
 //!    scores double.
 //! 4. A primary key range in every bucket, then a scan of one bucket, then a full scan.
 
-use basalt_catalog::ddl::generation_of;
-use basalt_expr::operator::Action;
+use basalt_catalog::ddl::generation_expr;
+use basalt_expr::operator::OperatorAction;
 use basalt_expr::{CompareOp, Expr};
 use basalt_types::schema::{ColumnIndex, IndexColumn, IndexDef, TableDef};
 use basalt_types::{Datum, KeyOrder, SqlType, memcomparable};
 use itertools::Itertools;
 
-use super::physical::{Access, Buckets, Limit, RangeExprs};
+use super::physical::{Access, BoundExpr, Buckets, RangeExprs};
 
 /// An access path and the conditions that it enforces.
-pub struct Path {
+pub struct AccessPath {
     pub access: Access,
     /// The positions of the conditions that the path enforces, which need no filter.
-    pub ensured: Vec<usize>,
+    pub enforced: Vec<usize>,
 }
 
 /// The maximum length of an IN list that can be used for key lookups.
@@ -35,13 +35,13 @@ const KEYS_MAX: usize = 1_000;
 const VALUES_IN_ALL_BUCKETS_MAX: usize = 16;
 
 /// The sargable conditions of a scan, that is, the conditions that can bound a key.
-struct Known<'c> {
-    bounds: Vec<Bound<'c>>,
-    lists: Vec<Listed<'c>>,
+struct SargableConditions<'c> {
+    bounds: Vec<ColumnBound<'c>>,
+    lists: Vec<ListCondition<'c>>,
 }
 
 /// A condition that restricts a column to a list of values.
-struct Listed<'c> {
+struct ListCondition<'c> {
     /// The position of the condition in the scan's list.
     at: usize,
     column: ColumnIndex,
@@ -50,7 +50,7 @@ struct Listed<'c> {
 }
 
 /// A condition that compares a column with a row-independent value.
-struct Bound<'c> {
+struct ColumnBound<'c> {
     /// The position of the condition in the scan's list.
     at: usize,
     column: ColumnIndex,
@@ -59,28 +59,28 @@ struct Bound<'c> {
 }
 
 /// The cost of searching every bucket for a primary key range, in units of one point lookup.
-const ALL_BUCKETS: f64 = 1_000.0;
+const ALL_BUCKETS_COST: f64 = 1_000.0;
 
 /// Returns the cost of finding the rows that satisfy `conditions`, in units of one point lookup.
 /// Returns `None` if no access path has an equality prefix.
-pub fn lookup_work(table: &TableDef, conditions: &[Expr]) -> Option<f64> {
-    let (range, work) = match choose(table, conditions).access {
+pub fn lookup_cost(table: &TableDef, conditions: &[Expr]) -> Option<f64> {
+    let (range, cost) = match choose(table, conditions).access {
         Access::Get { .. } => return Some(1.0),
         Access::Index { range, .. } => (range, 1.0),
         Access::KeyRange { range, buckets } => {
-            (range, if buckets.is_one() { 1.0 } else { ALL_BUCKETS })
+            (range, if buckets.is_one() { 1.0 } else { ALL_BUCKETS_COST })
         }
         Access::Full => return None,
     };
-    (!range.equal.is_empty()).then_some(work)
+    (!range.equal.is_empty()).then_some(cost)
 }
 
 /// Replaces indexed expressions in `conditions` with the hidden columns that store them, so that
 /// expression indexes can match.
-pub fn over_expressions(table: &TableDef, mut conditions: Vec<Expr>) -> Vec<Expr> {
+pub fn substitute_index_exprs(table: &TableDef, mut conditions: Vec<Expr>) -> Vec<Expr> {
     let hidden = table.columns.iter().enumerate().filter(|(_, column)| column.hidden);
     let computed = hidden.filter_map(|(index, column)| {
-        let value = generation_of(column).ok()??.fold();
+        let value = generation_expr(column).ok()??.fold();
         let is_column = matches!(value, Expr::Column { .. });
         let column = Expr::Column { index, ty: column.ty, typmod: column.typmod };
         (!is_column).then_some((value, column))
@@ -88,7 +88,7 @@ pub fn over_expressions(table: &TableDef, mut conditions: Vec<Expr>) -> Vec<Expr
     for (value, column) in computed.collect::<Vec<_>>() {
         for condition in &mut conditions {
             condition.rewrite(&mut |part| {
-                if part.is_same(&value) {
+                if part.is_identical(&value) {
                     *part = column.clone();
                 }
             });
@@ -99,21 +99,21 @@ pub fn over_expressions(table: &TableDef, mut conditions: Vec<Expr>) -> Vec<Expr
 
 /// Chooses the best access path. `conditions` are over the table's columns, and should have been
 /// passed through [`substitute_index_exprs`].
-pub fn choose(table: &TableDef, conditions: &[Expr]) -> Path {
-    let prefixes: Vec<Expr> = conditions.iter().filter_map(begins_with).flatten().collect();
+pub fn choose(table: &TableDef, conditions: &[Expr]) -> AccessPath {
+    let prefixes: Vec<Expr> = conditions.iter().filter_map(like_prefix_bounds).flatten().collect();
     if prefixes.is_empty() {
         return choose_by(table, conditions);
     }
     // Append the bounds implied by LIKE patterns. A path can enforce these bounds, but the pattern
     // itself must remain a filter.
     let mut path = choose_by(table, &[conditions, &prefixes].concat());
-    path.ensured.retain(|at| *at < conditions.len());
+    path.enforced.retain(|at| *at < conditions.len());
     path
 }
 
 /// Derives `column >= 'abc'` and `column < 'abd'` from `column LIKE 'abc%'`. Returns `None` for
 /// other conditions.
-fn begins_with(condition: &Expr) -> Option<[Expr; 2]> {
+fn like_prefix_bounds(condition: &Expr) -> Option<[Expr; 2]> {
     let Expr::Like { input, pattern, escape: None, negated: false, case_insensitive: false } =
         condition
     else {
@@ -134,63 +134,67 @@ fn begins_with(condition: &Expr) -> Option<[Expr; 2]> {
     Some([compare(CompareOp::Ge, &prefix), compare(CompareOp::Lt, &end)])
 }
 
-fn choose_by(table: &TableDef, conditions: &[Expr]) -> Path {
-    let known = Known::new(table, conditions);
-    if let Some(path) = whole_key(table, &known) {
+fn choose_by(table: &TableDef, conditions: &[Expr]) -> AccessPath {
+    let sargable = SargableConditions::new(table, conditions);
+    if let Some(path) = point_lookup_path(table, &sargable) {
         return path;
     }
-    let bucket = one_bucket(table, &known.bounds);
-    let (mut key, mut key_ensured) = range(&known, &table.primary_key);
+    let bucket = one_bucket(table, &sargable.bounds);
+    let (mut key, mut key_enforced) = range(&sargable, &table.primary_key);
     if bucket.is_none() && !fits_all_buckets(table, &key) {
-        (key, key_ensured) = range(&Known { lists: Vec::new(), ..known }, &table.primary_key);
+        (key, key_enforced) =
+            range(&SargableConditions { lists: Vec::new(), ..sargable }, &table.primary_key);
     }
-    let key_bounded = !key_ensured.is_empty();
+    let key_bounded = !key_enforced.is_empty();
     if let (Some(bucket), true) = (&bucket, key_bounded) {
         let buckets = bucket.clone();
-        return Path { access: Access::KeyRange { range: key, buckets }, ensured: key_ensured };
+        return AccessPath {
+            access: Access::KeyRange { range: key, buckets },
+            enforced: key_enforced,
+        };
     }
     let index = best_index(table, conditions);
     match index {
         // The index wins ties, because a primary key range must be searched in every bucket.
         Some((path, found)) if found >= score(&key) || !key_bounded => path,
-        _ if key_bounded => Path {
+        _ if key_bounded => AccessPath {
             access: Access::KeyRange { range: key, buckets: Buckets::All },
-            ensured: key_ensured,
+            enforced: key_enforced,
         },
         _ => match bucket {
-            Some(buckets) if !table.distribution_columns().is_empty() => Path {
+            Some(buckets) if !table.distribution_columns().is_empty() => AccessPath {
                 access: Access::KeyRange { range: RangeExprs::default(), buckets },
-                ensured: Vec::new(),
+                enforced: Vec::new(),
             },
-            _ => Path { access: Access::Full, ensured: Vec::new() },
+            _ => AccessPath { access: Access::Full, enforced: Vec::new() },
         },
     }
 }
 
 /// Returns a path that scans a non-partial index for its sort order. If the first column after the
 /// equality prefix has no other bound, an `IS NOT NULL` condition on it becomes one.
-pub fn in_order_of(table: &TableDef, index: usize, conditions: &[Expr]) -> Path {
+pub fn ordered_index_path(table: &TableDef, index: usize, conditions: &[Expr]) -> AccessPath {
     let columns = indexed_columns(table, &table.indexes[index]);
-    let (mut range, mut ensured) = range(&Known::new(table, conditions), &columns);
+    let (mut range, mut enforced) = range(&SargableConditions::new(table, conditions), &columns);
     let next = columns.get(range.equal.len()).map(|column| usize::from(*column));
-    let is_it = |condition: &Expr| match condition {
+    let is_not_null_test = |condition: &Expr| match condition {
         Expr::IsNull { input, negated: true } => {
             matches!(&**input, Expr::Column { index, .. } if Some(*index) == next)
         }
         _ => false,
     };
-    if range.among.is_empty() && range.lower.is_none() && range.upper.is_none() {
-        let not_null: Vec<usize> = conditions.iter().positions(is_it).collect();
+    if range.in_list.is_empty() && range.lower.is_none() && range.upper.is_none() {
+        let not_null: Vec<usize> = conditions.iter().positions(is_not_null_test).collect();
         range.is_not_null = !not_null.is_empty();
-        ensured.extend(not_null);
+        enforced.extend(not_null);
     }
-    Path { access: Access::Index { index, range }, ensured }
+    AccessPath { access: Access::Index { index, range }, enforced }
 }
 
 /// Scores the selectivity of a range: two points per equality column, and one for a bound or list
 /// on the next column.
 fn score(range: &RangeExprs) -> usize {
-    let is_bounded = !range.among.is_empty() || range.lower.is_some() || range.upper.is_some();
+    let is_bounded = !range.in_list.is_empty() || range.lower.is_some() || range.upper.is_some();
     2 * range.equal.len() + usize::from(is_bounded)
 }
 
@@ -220,7 +224,8 @@ pub fn matching_key_order(
         // Key order differs from sort order for arrays with equal elements but different
         // dimensions.
         let is_ordered = def.ty.element().is_none() && (has_nulls_there || !def.nullable);
-        if column != key || !is_ordered || is_reversed.is_some_and(|known| known != reverses) {
+        if column != key || !is_ordered || is_reversed.is_some_and(|sargable| sargable != reverses)
+        {
             break;
         }
         is_reversed = Some(reverses);
@@ -229,21 +234,25 @@ pub fn matching_key_order(
     Some((columns, is_reversed?))
 }
 
-impl<'c> Known<'c> {
-    fn new(table: &TableDef, conditions: &'c [Expr]) -> Known<'c> {
+impl<'c> SargableConditions<'c> {
+    fn new(table: &TableDef, conditions: &'c [Expr]) -> SargableConditions<'c> {
         let conditions = || conditions.iter().enumerate();
-        Known {
-            bounds: conditions().filter_map(|(at, c)| bound(table, at, c)).collect(),
-            lists: conditions().filter_map(|(at, c)| listed(table, at, c)).collect(),
+        SargableConditions {
+            bounds: conditions().filter_map(|(at, c)| as_column_bound(table, at, c)).collect(),
+            lists: conditions().filter_map(|(at, c)| as_list_condition(table, at, c)).collect(),
         }
     }
 }
 
 /// Parses `column IN (…)` or `column = ANY (array)` if its values can be used as keys.
-fn listed<'c>(table: &TableDef, at: usize, condition: &'c Expr) -> Option<Listed<'c>> {
+fn as_list_condition<'c>(
+    table: &TableDef,
+    at: usize,
+    condition: &'c Expr,
+) -> Option<ListCondition<'c>> {
     let (input, values): (&Expr, Vec<&Expr>) = match condition {
         Expr::InList { input, list, negated: false } => (input, list.iter().collect()),
-        Expr::AnyArray { left, op: Action::Compare(CompareOp::Eq), array, all: false } => {
+        Expr::AnyArray { left, op: OperatorAction::Compare(CompareOp::Eq), array, all: false } => {
             (left, vec![array])
         }
         _ => return None,
@@ -253,14 +262,22 @@ fn listed<'c>(table: &TableDef, at: usize, condition: &'c Expr) -> Option<Listed
     let fits = |value: &&Expr| {
         let of_list = value.ty().element().filter(|_| matches!(condition, Expr::AnyArray { .. }));
         let is_fixed = value.is_row_independent() && !value.is_volatile();
-        is_fixed && ty.element().is_none() && fits_key(ty, of_list.unwrap_or(value.ty()))
+        is_fixed && ty.element().is_none() && is_key_compatible(ty, of_list.unwrap_or(value.ty()))
     };
     let column = ColumnIndex::try_from(*index).ok()?;
-    (values.len() <= KEYS_MAX && values.iter().all(fits)).then_some(Listed { at, column, values })
+    (values.len() <= KEYS_MAX && values.iter().all(fits)).then_some(ListCondition {
+        at,
+        column,
+        values,
+    })
 }
 
 /// Parses a condition as a bound on a column, if a key range can express it.
-fn bound<'c>(table: &TableDef, at: usize, condition: &'c Expr) -> Option<Bound<'c>> {
+fn as_column_bound<'c>(
+    table: &TableDef,
+    at: usize,
+    condition: &'c Expr,
+) -> Option<ColumnBound<'c>> {
     let Expr::Compare { op, left, right } = condition else { return None };
     if *op == CompareOp::Ne {
         return None;
@@ -274,12 +291,12 @@ fn bound<'c>(table: &TableDef, at: usize, condition: &'c Expr) -> Option<Bound<'
     };
     let ty = table.columns.get(column)?.ty;
     let column = ColumnIndex::try_from(column).ok()?;
-    fits_key(ty, value.ty()).then_some(Bound { at, column, op, value })
+    is_key_compatible(ty, value.ty()).then_some(ColumnBound { at, column, op, value })
 }
 
 /// Returns whether a value of type `value` can be coerced to a key of type `column`, or recognized
 /// as out of range.
-fn fits_key(column: SqlType, value: SqlType) -> bool {
+fn is_key_compatible(column: SqlType, value: SqlType) -> bool {
     let is_integer = |ty| matches!(ty, SqlType::Int2 | SqlType::Int4 | SqlType::Int8);
     let is_text = |ty| matches!(ty, SqlType::Text | SqlType::Varchar | SqlType::Name);
     memcomparable::is_orderable(column)
@@ -288,31 +305,34 @@ fn fits_key(column: SqlType, value: SqlType) -> bool {
             || (is_text(column) && is_text(value)))
 }
 
-fn equal_to<'c, 'b>(bounds: &'b [Bound<'c>], column: ColumnIndex) -> Option<&'b Bound<'c>> {
+fn equal_to<'c, 'b>(
+    bounds: &'b [ColumnBound<'c>],
+    column: ColumnIndex,
+) -> Option<&'b ColumnBound<'c>> {
     bounds.iter().find(|bound| bound.column == column && bound.op == CompareOp::Eq)
 }
 
 /// Returns a point lookup path if every primary key column has an equality, or all but one do and
 /// that one has a list of values.
-fn whole_key(table: &TableDef, known: &Known<'_>) -> Option<Path> {
-    let (mut keys, mut ensured) = (vec![Vec::new()], Vec::new());
+fn point_lookup_path(table: &TableDef, sargable: &SargableConditions<'_>) -> Option<AccessPath> {
+    let (mut keys, mut enforced) = (vec![Vec::new()], Vec::new());
     for column in &table.primary_key {
-        if let Some(bound) = equal_to(&known.bounds, *column) {
+        if let Some(bound) = equal_to(&sargable.bounds, *column) {
             keys.iter_mut().for_each(|key| key.push(bound.value.clone()));
-            ensured.push(bound.at);
+            enforced.push(bound.at);
             continue;
         }
-        let list = known.lists.iter().find(|list| list.column == *column)?;
+        let list = sargable.lists.iter().find(|list| list.column == *column)?;
         let [key] = &keys[..] else { return None };
         let with = |value: &&Expr| key.iter().chain([*value]).cloned().collect();
         keys = list.values.iter().map(with).collect();
-        ensured.push(list.at);
+        enforced.push(list.at);
     }
-    Some(Path { access: Access::Get { keys }, ensured })
+    Some(AccessPath { access: Access::Get { keys }, enforced })
 }
 
 /// Returns the single bucket to scan if every distribution column has an equality.
-fn one_bucket(table: &TableDef, bounds: &[Bound<'_>]) -> Option<Buckets> {
+fn one_bucket(table: &TableDef, bounds: &[ColumnBound<'_>]) -> Option<Buckets> {
     let values: Option<Vec<Expr>> = table
         .distribution_columns()
         .iter()
@@ -326,29 +346,29 @@ fn one_bucket(table: &TableDef, bounds: &[Bound<'_>]) -> Option<Buckets> {
 fn fits_all_buckets(table: &TableDef, range: &RangeExprs) -> bool {
     let Some(column) = table.primary_key.get(range.equal.len()) else { return true };
     let ty = table.columns[usize::from(*column)].ty;
-    range.among.len() <= VALUES_IN_ALL_BUCKETS_MAX
-        && range.among.iter().all(|value| fits_key(ty, value.ty()))
+    range.in_list.len() <= VALUES_IN_ALL_BUCKETS_MAX
+        && range.in_list.iter().all(|value| is_key_compatible(ty, value.ty()))
 }
 
 /// Builds the range for a key with these columns: an equality prefix, then a list or bounds on the
 /// next column. Also returns the positions of the conditions that it enforces.
-fn range(known: &Known<'_>, columns: &[ColumnIndex]) -> (RangeExprs, Vec<usize>) {
-    let Known { bounds, lists } = known;
+fn range(sargable: &SargableConditions<'_>, columns: &[ColumnIndex]) -> (RangeExprs, Vec<usize>) {
+    let SargableConditions { bounds, lists } = sargable;
     let mut range = RangeExprs::default();
-    let mut ensured = Vec::new();
+    let mut enforced = Vec::new();
     for column in columns {
         if let Some(bound) = equal_to(bounds, *column) {
             range.equal.push(bound.value.clone());
-            ensured.push(bound.at);
+            enforced.push(bound.at);
             continue;
         }
         if let Some(list) = lists.iter().find(|list| list.column == *column) {
-            range.among = list.values.iter().copied().cloned().collect();
-            ensured.push(list.at);
+            range.in_list = list.values.iter().copied().cloned().collect();
+            enforced.push(list.at);
             break;
         }
         for bound in bounds.iter().filter(|bound| bound.column == *column) {
-            let limit = Limit {
+            let limit = BoundExpr {
                 value: bound.value.clone(),
                 inclusive: matches!(bound.op, CompareOp::Le | CompareOp::Ge),
             };
@@ -358,12 +378,12 @@ fn range(known: &Known<'_>, columns: &[ColumnIndex]) -> (RangeExprs, Vec<usize>)
             };
             if end.is_none() {
                 *end = Some(limit);
-                ensured.push(bound.at);
+                enforced.push(bound.at);
             }
         }
         break;
     }
-    (range, ensured)
+    (range, enforced)
 }
 
 /// Checks whether `conditions` imply the predicate of a partial index. Returns the positions of the
@@ -377,17 +397,17 @@ pub fn implied_by(
     if let Some(at) = conditions.iter().position(is_whole) {
         return Some(vec![at]);
     }
-    let predicate = generation_of(&table.columns[usize::from(predicate)]).ok()??.fold();
+    let predicate = generation_expr(&table.columns[usize::from(predicate)]).ok()??.fold();
     let parts = match predicate {
         Expr::And(parts) => parts,
         part => vec![part],
     };
-    let mut ensured = Vec::new();
+    let mut enforced = Vec::new();
     for part in parts {
         // A comparison implies that its operands are not NULL.
         let given = match &part {
             Expr::IsNull { input, negated: true } => {
-                over_expressions(table, vec![Expr::clone(input)]).pop()
+                substitute_index_exprs(table, vec![Expr::clone(input)]).pop()
             }
             _ => None,
         };
@@ -395,14 +415,14 @@ pub fn implied_by(
             let Expr::Compare { left, right, .. } = condition else { return false };
             [left, right].into_iter().any(|side| Some(&**side) == given.as_ref())
         };
-        let part = over_expressions(table, vec![part]).pop()?;
-        match conditions.iter().position(|condition| condition.is_same(&part)) {
-            Some(same) => ensured.push(same),
+        let part = substitute_index_exprs(table, vec![part]).pop()?;
+        match conditions.iter().position(|condition| condition.is_identical(&part)) {
+            Some(same) => enforced.push(same),
             None if conditions.iter().any(is_given) => {}
             None => return None,
         }
     }
-    Some(ensured)
+    Some(enforced)
 }
 
 /// Returns the leading columns of an index that conditions can bound.
@@ -415,26 +435,26 @@ fn indexed_columns(table: &TableDef, index: &IndexDef) -> Vec<ColumnIndex> {
 }
 
 /// Returns the path and [`score`] of the best secondary index, or `None` if no index is usable.
-fn best_index(table: &TableDef, conditions: &[Expr]) -> Option<(Path, usize)> {
-    let known = Known::new(table, conditions);
-    let mut best: Option<(Path, usize)> = None;
+fn best_index(table: &TableDef, conditions: &[Expr]) -> Option<(AccessPath, usize)> {
+    let sargable = SargableConditions::new(table, conditions);
+    let mut best: Option<(AccessPath, usize)> = None;
     for (index, def) in table.indexes.iter().enumerate().filter(|(_, def)| def.is_tree()) {
         let columns = indexed_columns(table, def);
-        let (mut range, mut ensured) = range(&known, &columns);
+        let (mut range, mut enforced) = range(&sargable, &columns);
         let mut score = score(&range);
         if def.unique && range.equal.len() == columns.len() {
             score *= 2;
         }
         if let Some(predicate) = def.predicate() {
             let Some(implied) = implied_by(table, predicate, conditions) else { continue };
-            ensured.extend(implied);
+            enforced.extend(implied);
             range.equal.insert(0, Expr::constant(Datum::Bool(true), SqlType::Bool));
         }
-        if ensured.is_empty() {
+        if enforced.is_empty() {
             continue;
         }
         if best.as_ref().is_none_or(|(_, best)| score > *best) {
-            best = Some((Path { access: Access::Index { index, range }, ensured }, score));
+            best = Some((AccessPath { access: Access::Index { index, range }, enforced }, score));
         }
     }
     best

@@ -83,7 +83,7 @@ pub trait Catalog {
     }
     fn table(&self, id: TableId) -> Option<TableRef>;
     /// Returns the views whose definitions reference `relation`, in OID order.
-    fn views_of(&self, relation: TableId) -> Vec<TableRef> {
+    fn dependent_views(&self, relation: TableId) -> Vec<TableRef> {
         let _ = relation;
         Vec::new()
     }
@@ -96,5 +96,5 @@ pub trait Catalog {
     /// store the table.
     fn table_bytes(&self, id: TableId) -> Option<u64>;
     /// Returns whether data is distributed over more than one replica set.
-    fn is_spread(&self) -> bool;
+    fn is_distributed(&self) -> bool;
 }

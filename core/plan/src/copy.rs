@@ -104,7 +104,9 @@ impl CopyPages {
         let CopyPages { select, key } = self;
         let order = key.join(", ");
         let condition = match (is_behind, key.first()) {
-            (true, Some(first)) => format!(" WHERE {first} >= $1 AND {}", self.behind(0)),
+            (true, Some(first)) => {
+                format!(" WHERE {first} >= $1 AND {}", self.after_key_condition(0))
+            }
             _ => String::new(),
         };
         let end = match (is_behind, key.first(), end) {
@@ -115,12 +117,12 @@ impl CopyPages {
     }
 
     /// Returns a condition equivalent to `(a, b) > ($1, $2)` for the key columns starting at `at`.
-    fn behind(&self, at: usize) -> String {
+    fn after_key_condition(&self, at: usize) -> String {
         let (column, number) = (&self.key[at], at + 1);
         if number == self.key.len() {
             return format!("{column} > ${number}");
         }
-        let rest = self.behind(at + 1);
+        let rest = self.after_key_condition(at + 1);
         format!("({column} > ${number} OR {column} = ${number} AND {rest})")
     }
 }

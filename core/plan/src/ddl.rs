@@ -15,7 +15,7 @@ pub struct Ddl {
     pub notices: Vec<String>,
     /// The statements that populate the table afterward, for `CREATE TABLE AS` and materialized
     /// views.
-    pub filling: Option<Filling>,
+    pub populate: Option<Populate>,
     /// The `ON COMMIT` action if the statement creates a temporary table.
     pub temporary: Option<OnCommit>,
 }
@@ -30,7 +30,7 @@ pub enum OnCommit {
 
 /// The SQL statements that populate a table from a query.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Filling {
+pub struct Populate {
     /// The `DELETE` to run first, or `None` for a new table.
     pub clear: Option<String>,
     /// The `INSERT`, written so that it does not depend on session settings.
@@ -42,17 +42,17 @@ pub struct Filling {
 
 impl Ddl {
     pub fn new(tag: &'static str, request: DdlRequest) -> Ddl {
-        Ddl { request: Some(request), ..Ddl::none(tag, Vec::new()) }
+        Ddl { request: Some(request), ..Ddl::no_op(tag, Vec::new()) }
     }
 
     /// Creates a no-op plan with one notice, for a statement skipped by `IF [NOT] EXISTS`.
-    pub fn nothing(tag: &'static str, notice: String) -> Ddl {
-        Ddl::none(tag, vec![notice])
+    pub fn skipped(tag: &'static str, notice: String) -> Ddl {
+        Ddl::no_op(tag, vec![notice])
     }
 
     /// Creates a no-op plan that sends `notices` to the client.
-    pub fn none(tag: &'static str, notices: Vec<String>) -> Ddl {
-        Ddl { tag, request: None, notices, filling: None, temporary: None }
+    pub fn no_op(tag: &'static str, notices: Vec<String>) -> Ddl {
+        Ddl { tag, request: None, notices, populate: None, temporary: None }
     }
 
     /// Returns the tables of a `TRUNCATE` and whether it has `RESTART IDENTITY`, or `None` for

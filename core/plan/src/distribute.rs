@@ -15,32 +15,37 @@
 use basalt_expr::Expr;
 
 use super::logical::AggregateCall;
-use super::physical::{Access, Buckets, Gather, HashAggregate, Phase, Physical, TableScan};
+use super::physical::{
+    Access, AggregatePhase, Buckets, Gather, HashAggregate, Physical, TableScan,
+};
 use super::{Plan, Prepared};
-use crate::fragment::{Part, Step};
+use crate::fragment::{Fragment, FragmentStep};
 
 impl Prepared {
     /// Returns a copy of the statement with fragments pushed down to the replica sets, or `None` if
     /// nothing can be pushed down.
     pub fn distributed(&self) -> Option<Prepared> {
-        let mut found = Distribution { known: self.params.len() + self.subqueries.len(), parts: 0 };
+        let mut found = FragmentPlanner {
+            known_params: self.params.len() + self.subqueries.len(),
+            fragments: 0,
+        };
         let mut prepared = self.clone();
         for subquery in &mut prepared.subqueries {
             found.distribute_source(&mut subquery.plan);
         }
         found.distribute_source(&mut prepared.plan);
-        (found.parts > 0).then_some(prepared)
+        (found.fragments > 0).then_some(prepared)
     }
 }
 
-struct Distribution {
+struct FragmentPlanner {
     /// The number of parameters whose values are known before the plan runs. Higher ones are
     /// correlated.
-    known: usize,
-    parts: usize,
+    known_params: usize,
+    fragments: usize,
 }
 
-impl Distribution {
+impl FragmentPlanner {
     /// Distributes a query or the source of an INSERT. Other DML is unchanged, because it needs the
     /// complete target rows.
     fn distribute_source(&mut self, plan: &mut Plan) {
@@ -52,8 +57,8 @@ impl Distribution {
     }
 
     fn distribute(&mut self, plan: &mut Physical) {
-        if let Some(gathered) = self.gathered(plan) {
-            self.parts += 1;
+        if let Some(gathered) = self.push_down(plan) {
+            self.fragments += 1;
             *plan = gathered;
             return;
         }
@@ -62,49 +67,49 @@ impl Distribution {
 
     /// Returns the replacement for a node that can be executed at least partly on the replica sets,
     /// or `None` if it cannot.
-    fn gathered(&self, plan: &Physical) -> Option<Physical> {
-        let gather = |mut part: Part, step: Step| {
-            part.steps.push(step);
-            Box::new(Physical::Gather(Gather { types: part.types(), part }))
+    fn push_down(&self, plan: &Physical) -> Option<Physical> {
+        let gather = |mut fragment: Fragment, step: FragmentStep| {
+            fragment.steps.push(step);
+            Box::new(Physical::Gather(Gather { types: fragment.types(), fragment }))
         };
         Some(match plan {
             Physical::Aggregate(HashAggregate { input, keys, calls, sets: None, .. }) => {
-                let part = self.part(input)?;
+                let fragment = self.to_fragment(input)?;
                 let can_split = |call: &AggregateCall| {
                     let mut exprs = call.args.iter().chain(&call.filter);
-                    !call.distinct && call.order.is_empty() && exprs.all(|e| self.can_travel(e))
+                    !call.distinct && call.order.is_empty() && exprs.all(|e| self.is_shippable(e))
                 };
-                if !calls.iter().all(can_split) || !keys.iter().all(|key| self.can_travel(key)) {
+                if !calls.iter().all(can_split) || !keys.iter().all(|key| self.is_shippable(key)) {
                     return None;
                 }
                 let column = |(at, key): (usize, &Expr)| Expr::column(at, key.ty());
-                let step = Step::Aggregate { keys: keys.clone(), calls: calls.clone() };
+                let step = FragmentStep::Aggregate { keys: keys.clone(), calls: calls.clone() };
                 Physical::Aggregate(HashAggregate {
-                    input: gather(part, step),
+                    input: gather(fragment, step),
                     keys: keys.iter().enumerate().map(column).collect(),
                     calls: calls.clone(),
-                    phase: Phase::Final,
+                    phase: AggregatePhase::Final,
                     sets: None,
                 })
             }
             Physical::Sort { input, keys, top: Some(top) } => {
-                let part = self.part(input)?;
+                let fragment = self.to_fragment(input)?;
                 let bounds = [&top.limit].into_iter().chain(&top.offset);
-                if !keys.iter().map(|key| &key.expr).chain(bounds).all(|e| self.can_travel(e)) {
+                if !keys.iter().map(|key| &key.expr).chain(bounds).all(|e| self.is_shippable(e)) {
                     return None;
                 }
-                let step = Step::Top { keys: keys.clone(), top: top.clone() };
+                let step = FragmentStep::TopN { keys: keys.clone(), top: top.clone() };
                 let (keys, top) = (keys.clone(), Some(top.clone()));
-                Physical::Sort { input: gather(part, step), keys, top }
+                Physical::Sort { input: gather(fragment, step), keys, top }
             }
             Physical::Limit { input, limit: Some(limit), offset: None } => {
-                let part = self.part(input).filter(|_| self.can_travel(limit))?;
-                let input = gather(part, Step::Limit(limit.clone()));
+                let fragment = self.to_fragment(input).filter(|_| self.is_shippable(limit))?;
+                let input = gather(fragment, FragmentStep::Limit(limit.clone()));
                 Physical::Limit { input, limit: Some(limit.clone()), offset: None }
             }
             Physical::Distinct { input, columns } => {
-                let part = self.part(input)?;
-                let input = gather(part, Step::Distinct(columns.clone()));
+                let fragment = self.to_fragment(input)?;
+                let input = gather(fragment, FragmentStep::Distinct(columns.clone()));
                 Physical::Distinct { input, columns: columns.clone() }
             }
             _ => return None,
@@ -112,20 +117,20 @@ impl Distribution {
     }
 
     /// Converts a plan to a fragment, or returns `None` if a replica set cannot execute it alone.
-    fn part(&self, plan: &Physical) -> Option<Part> {
+    fn to_fragment(&self, plan: &Physical) -> Option<Fragment> {
         match plan {
-            Physical::Scan(scan) if self.is_everywhere(scan) => {
-                Some(Part { scan: scan.clone(), steps: Vec::new() })
+            Physical::Scan(scan) if self.is_distributable(scan) => {
+                Some(Fragment { scan: scan.clone(), steps: Vec::new() })
             }
-            Physical::Filter { input, condition } if self.can_travel(condition) => {
-                let mut part = self.part(input)?;
-                part.steps.push(Step::Filter(condition.clone()));
-                Some(part)
+            Physical::Filter { input, condition } if self.is_shippable(condition) => {
+                let mut fragment = self.to_fragment(input)?;
+                fragment.steps.push(FragmentStep::Filter(condition.clone()));
+                Some(fragment)
             }
-            Physical::Project { input, exprs } if exprs.iter().all(|e| self.can_travel(e)) => {
-                let mut part = self.part(input)?;
-                part.steps.push(Step::Project(exprs.clone()));
-                Some(part)
+            Physical::Project { input, exprs } if exprs.iter().all(|e| self.is_shippable(e)) => {
+                let mut fragment = self.to_fragment(input)?;
+                fragment.steps.push(FragmentStep::Project(exprs.clone()));
+                Some(fragment)
             }
             _ => None,
         }
@@ -133,7 +138,7 @@ impl Distribution {
 
     /// Returns whether a scan covers all buckets of a sharded table and its expressions can be
     /// evaluated remotely.
-    fn is_everywhere(&self, scan: &TableScan) -> bool {
+    fn is_distributable(&self, scan: &TableScan) -> bool {
         let range = match &scan.access {
             Access::Full => None,
             Access::KeyRange { range, buckets: Buckets::All } | Access::Index { range, .. } => {
@@ -142,19 +147,19 @@ impl Distribution {
             Access::Get { .. } | Access::KeyRange { .. } => return false,
         };
         let limits = range.iter().flat_map(|range| range.lower.iter().chain(&range.upper));
-        let of_range = range.iter().flat_map(|range| range.equal.iter().chain(&range.among));
+        let of_range = range.iter().flat_map(|range| range.equal.iter().chain(&range.in_list));
         let mut exprs = of_range.chain(limits.map(|limit| &limit.value)).chain(&scan.filter);
-        !scan.table.distribution_columns().is_empty() && exprs.all(|expr| self.can_travel(expr))
+        !scan.table.distribution_columns().is_empty() && exprs.all(|expr| self.is_shippable(expr))
     }
 
     /// Returns whether an expression has the same value on every instance once parameters and
     /// session values are inlined.
-    fn can_travel(&self, expr: &Expr) -> bool {
+    fn is_shippable(&self, expr: &Expr) -> bool {
         if let Expr::Param { index, .. } = expr {
-            return *index < self.known;
+            return *index < self.known_params;
         }
         !expr.is_volatile_call()
             && (!expr.depends_on_session() || expr.is_row_independent())
-            && expr.children().into_iter().all(|child| self.can_travel(child))
+            && expr.children().into_iter().all(|child| self.is_shippable(child))
     }
 }

@@ -11,27 +11,27 @@ use basalt_expr::Expr;
 use basalt_types::row::RowLayout;
 use basalt_types::schema::{ColumnIndex, Deferral, TableRef};
 
-use super::{Arbiter, Check, Physical};
+use super::{Arbiter, Physical, RowCheckStep};
 
 /// The foreign keys that a statement can affect, each listed once, and their tables.
 #[derive(Clone, Debug)]
-pub struct References {
+pub struct ForeignKeyPlan {
     /// The tables that the statement modifies, followed by those reached through foreign keys.
-    pub tables: Vec<Related>,
-    pub keys: Vec<Reference>,
+    pub tables: Vec<FkTable>,
+    pub keys: Vec<FkConstraint>,
 }
 
 /// A table that foreign key enforcement reads or modifies.
 #[derive(Clone, Debug)]
-pub struct Related {
+pub struct FkTable {
     pub table: TableRef,
     pub layout: Arc<RowLayout>,
-    pub checks: Vec<Check>,
+    pub checks: Vec<RowCheckStep>,
 }
 
 /// One foreign key. `child` and `parent` are positions in [`ForeignKeyPlan::tables`].
 #[derive(Clone, Debug)]
-pub struct Reference {
+pub struct FkConstraint {
     pub name: String,
     pub child: usize,
     pub parent: usize,
@@ -45,8 +45,8 @@ pub struct Reference {
     pub deferral: Deferral,
     /// Whether the statement can delete parent rows or change their keys.
     pub may_lose_parents: bool,
-    pub on_delete: Action,
-    pub on_update: Action,
+    pub on_delete: FkAction,
+    pub on_update: FkAction,
     /// A plan that returns complete child rows. If `finds_by_key` is set, it returns only the rows
     /// whose referencing columns equal the parameters.
     pub children: Physical,
@@ -55,7 +55,7 @@ pub struct Reference {
 
 /// The referential action applied to child rows when their parent is deleted or its key changes.
 #[derive(Clone, Debug)]
-pub enum Action {
+pub enum FkAction {
     /// Fails if a child has no parent at the end of the statement.
     NoAction,
     /// Fails immediately if a child exists.

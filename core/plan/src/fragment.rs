@@ -33,19 +33,20 @@ use bytes::Bytes;
 use super::logical::{AggregateCall, SortKey};
 use super::lower::layout_of;
 use super::physical::{
-    Access, Buckets, HashAggregate, Limit, Phase, Physical, RangeExprs, TableScan, Top,
+    Access, AggregatePhase, BoundExpr, Buckets, HashAggregate, Physical, RangeExprs, TableScan,
+    TopN,
 };
 
 /// A table scan and a pipeline of steps that a replica set executes on its own rows.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Part {
+pub struct Fragment {
     pub scan: TableScan,
-    pub steps: Vec<Step>,
+    pub steps: Vec<FragmentStep>,
 }
 
 /// One step of a fragment, applied to the output of the previous step.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Step {
+pub enum FragmentStep {
     Filter(Expr),
     Project(Vec<Expr>),
     /// A partial aggregation. It outputs each group's keys, then its aggregate states.
@@ -54,27 +55,30 @@ pub enum Step {
         calls: Vec<AggregateCall>,
     },
     /// A top-N sort.
-    Top {
+    TopN {
         keys: Vec<SortKey>,
-        top: Top,
+        top: TopN,
     },
     Limit(Expr),
     /// Duplicate elimination on these (position, type) columns.
     Distinct(Vec<(usize, SqlType)>),
 }
 
-impl Part {
+impl Fragment {
     /// Returns the types of the output columns.
     pub fn types(&self) -> Vec<SqlType> {
         let column = |at: &ColumnIndex| self.scan.table.columns[usize::from(*at)].ty;
         let scanned = self.scan.columns.iter().map(column).collect();
         self.steps.iter().fold(scanned, |types, step| match step {
-            Step::Project(exprs) => exprs.iter().map(Expr::ty).collect(),
-            Step::Aggregate { keys, calls } => {
+            FragmentStep::Project(exprs) => exprs.iter().map(Expr::ty).collect(),
+            FragmentStep::Aggregate { keys, calls } => {
                 let states = calls.iter().flat_map(|call| call.aggregate.state_types());
                 keys.iter().map(Expr::ty).chain(states).collect()
             }
-            Step::Filter(_) | Step::Top { .. } | Step::Limit(_) | Step::Distinct(_) => types,
+            FragmentStep::Filter(_)
+            | FragmentStep::TopN { .. }
+            | FragmentStep::Limit(_)
+            | FragmentStep::Distinct(_) => types,
         })
     }
 
@@ -83,15 +87,17 @@ impl Part {
         self.steps.into_iter().fold(Physical::Scan(self.scan), |input, step| {
             let input = Box::new(input);
             match step {
-                Step::Filter(condition) => Physical::Filter { input, condition },
-                Step::Project(exprs) => Physical::Project { input, exprs },
-                Step::Aggregate { keys, calls } => {
-                    let phase = Phase::Partial;
+                FragmentStep::Filter(condition) => Physical::Filter { input, condition },
+                FragmentStep::Project(exprs) => Physical::Project { input, exprs },
+                FragmentStep::Aggregate { keys, calls } => {
+                    let phase = AggregatePhase::Partial;
                     Physical::Aggregate(HashAggregate { input, keys, calls, phase, sets: None })
                 }
-                Step::Top { keys, top } => Physical::Sort { input, keys, top: Some(top) },
-                Step::Limit(limit) => Physical::Limit { input, limit: Some(limit), offset: None },
-                Step::Distinct(columns) => Physical::Distinct { input, columns },
+                FragmentStep::TopN { keys, top } => Physical::Sort { input, keys, top: Some(top) },
+                FragmentStep::Limit(limit) => {
+                    Physical::Limit { input, limit: Some(limit), offset: None }
+                }
+                FragmentStep::Distinct(columns) => Physical::Distinct { input, columns },
             }
         })
     }
@@ -101,12 +107,15 @@ impl Part {
     ///
     /// # Errors
     /// The first error from `rewrite`.
-    pub fn close<E>(&mut self, mut close: impl FnMut(&mut Expr) -> Result<(), E>) -> Result<(), E> {
+    pub fn try_rewrite_exprs<E>(
+        &mut self,
+        mut rewrite: impl FnMut(&mut Expr) -> Result<(), E>,
+    ) -> Result<(), E> {
         for expr in self.scan.exprs_mut() {
-            close(expr)?;
+            rewrite(expr)?;
         }
-        for expr in self.steps.iter_mut().flat_map(Step::exprs_mut) {
-            close(expr)?;
+        for expr in self.steps.iter_mut().flat_map(FragmentStep::exprs_mut) {
+            rewrite(expr)?;
         }
         Ok(())
     }
@@ -131,13 +140,13 @@ impl Part {
     pub fn from_bytes(
         bytes: Bytes,
         find: impl FnOnce(TableId, CatalogVersion) -> Option<TableRef>,
-    ) -> CodecResult<Option<Part>> {
+    ) -> CodecResult<Option<Fragment>> {
         let mut r = Reader::new(bytes, "query fragment");
         let (id, version) = Wire::read(&mut r)?;
         let access = read_access(&mut r)?;
         let filter = r.option(Expr::decode)?;
         let columns: Vec<ColumnIndex> = Wire::read(&mut r)?;
-        let steps = r.list(Step::read)?;
+        let steps = r.list(FragmentStep::read)?;
         r.finish()?;
         let Some(table) = find(id, version) else { return Ok(None) };
         let has_index = match access {
@@ -150,10 +159,10 @@ impl Part {
             return Err(CodecError::Invalid { what: "query fragment", why });
         }
         let (layout, alias) = (layout_of(&table), table.name.clone());
-        let (ensured, skips_locked) = (Vec::new(), false);
+        let (enforced, skips_locked) = (Vec::new(), false);
         let scan =
-            TableScan { table, layout, alias, access, filter, columns, ensured, skips_locked };
-        Ok(Some(Part { scan, steps }))
+            TableScan { table, layout, alias, access, filter, columns, enforced, skips_locked };
+        Ok(Some(Fragment { scan, steps }))
     }
 }
 
@@ -179,37 +188,37 @@ impl TableScan {
 impl RangeExprs {
     fn exprs_mut(&mut self) -> Vec<&mut Expr> {
         let limits = self.lower.iter_mut().chain(&mut self.upper).map(|limit| &mut limit.value);
-        self.equal.iter_mut().chain(&mut self.among).chain(limits).collect()
+        self.equal.iter_mut().chain(&mut self.in_list).chain(limits).collect()
     }
 }
 
-impl Step {
+impl FragmentStep {
     fn exprs_mut(&mut self) -> Vec<&mut Expr> {
         match self {
-            Step::Filter(expr) | Step::Limit(expr) => vec![expr],
-            Step::Project(exprs) => exprs.iter_mut().collect(),
-            Step::Aggregate { keys, calls } => {
+            FragmentStep::Filter(expr) | FragmentStep::Limit(expr) => vec![expr],
+            FragmentStep::Project(exprs) => exprs.iter_mut().collect(),
+            FragmentStep::Aggregate { keys, calls } => {
                 keys.iter_mut().chain(calls.iter_mut().flat_map(AggregateCall::exprs_mut)).collect()
             }
-            Step::Top { keys, top } => {
+            FragmentStep::TopN { keys, top } => {
                 let keys = keys.iter_mut().map(|key| &mut key.expr);
                 keys.chain([&mut top.limit]).chain(&mut top.offset).collect()
             }
-            Step::Distinct(_) => Vec::new(),
+            FragmentStep::Distinct(_) => Vec::new(),
         }
     }
 
     fn write(&self, w: &mut Writer) {
         match self {
-            Step::Filter(condition) => {
+            FragmentStep::Filter(condition) => {
                 w.u8(1);
                 condition.encode(w);
             }
-            Step::Project(exprs) => {
+            FragmentStep::Project(exprs) => {
                 w.u8(2);
                 write_exprs(exprs, w);
             }
-            Step::Aggregate { keys, calls } => {
+            FragmentStep::Aggregate { keys, calls } => {
                 w.u8(3);
                 write_exprs(keys, w);
                 w.list(calls, |w, call| {
@@ -218,7 +227,7 @@ impl Step {
                     w.option(call.filter.as_ref(), |w, filter| filter.encode(w));
                 });
             }
-            Step::Top { keys, top } => {
+            FragmentStep::TopN { keys, top } => {
                 w.u8(4);
                 w.list(keys, |w, key| {
                     key.expr.encode(w);
@@ -228,11 +237,11 @@ impl Step {
                 top.limit.encode(w);
                 w.option(top.offset.as_ref(), |w, offset| offset.encode(w));
             }
-            Step::Limit(limit) => {
+            FragmentStep::Limit(limit) => {
                 w.u8(5);
                 limit.encode(w);
             }
-            Step::Distinct(columns) => {
+            FragmentStep::Distinct(columns) => {
                 w.u8(6);
                 w.list(columns, |w, (at, ty)| {
                     w.varint(*at as u64);
@@ -242,11 +251,11 @@ impl Step {
         }
     }
 
-    fn read(r: &mut Reader) -> CodecResult<Step> {
+    fn read(r: &mut Reader) -> CodecResult<FragmentStep> {
         Ok(match r.u8()? {
-            1 => Step::Filter(Expr::decode(r)?),
-            2 => Step::Project(r.list(Expr::decode)?),
-            3 => Step::Aggregate { keys: r.list(Expr::decode)?, calls: r.list(read_call)? },
+            1 => FragmentStep::Filter(Expr::decode(r)?),
+            2 => FragmentStep::Project(r.list(Expr::decode)?),
+            3 => FragmentStep::Aggregate { keys: r.list(Expr::decode)?, calls: r.list(read_call)? },
             4 => {
                 let key = |r: &mut Reader| {
                     let (expr, descending) = (Expr::decode(r)?, r.bool()?);
@@ -254,10 +263,10 @@ impl Step {
                 };
                 let keys = r.list(key)?;
                 let (limit, offset) = (Expr::decode(r)?, r.option(Expr::decode)?);
-                Step::Top { keys, top: Top { limit, offset } }
+                FragmentStep::TopN { keys, top: TopN { limit, offset } }
             }
-            5 => Step::Limit(Expr::decode(r)?),
-            6 => Step::Distinct(r.list(|r| Ok((r.varint_as()?, read_type(r)?)))?),
+            5 => FragmentStep::Limit(Expr::decode(r)?),
+            6 => FragmentStep::Distinct(r.list(|r| Ok((r.varint_as()?, read_type(r)?)))?),
             tag => return r.unknown_tag(tag),
         })
     }
@@ -300,7 +309,7 @@ fn read_access(r: &mut Reader) -> CodecResult<Access> {
 
 fn write_range(range: &RangeExprs, w: &mut Writer) {
     write_exprs(&range.equal, w);
-    write_exprs(&range.among, w);
+    write_exprs(&range.in_list, w);
     for limit in [&range.lower, &range.upper] {
         w.option(limit.as_ref(), |w, limit| {
             limit.value.encode(w);
@@ -311,8 +320,8 @@ fn write_range(range: &RangeExprs, w: &mut Writer) {
 }
 
 fn read_range(r: &mut Reader) -> CodecResult<RangeExprs> {
-    let limit = |r: &mut Reader| Ok(Limit { value: Expr::decode(r)?, inclusive: r.bool()? });
-    let (equal, among) = (r.list(Expr::decode)?, r.list(Expr::decode)?);
+    let limit = |r: &mut Reader| Ok(BoundExpr { value: Expr::decode(r)?, inclusive: r.bool()? });
+    let (equal, in_list) = (r.list(Expr::decode)?, r.list(Expr::decode)?);
     let (lower, upper) = (r.option(limit)?, r.option(limit)?);
-    Ok(RangeExprs { equal, among, lower, upper, is_not_null: r.bool()? })
+    Ok(RangeExprs { equal, in_list, lower, upper, is_not_null: r.bool()? })
 }

@@ -18,10 +18,10 @@ pub mod physical;
 pub mod point;
 pub mod window;
 
-pub use access_path::lookup_work;
+pub use access_path::lookup_cost;
 pub use copy::Copy;
-pub use ddl::{Ddl, Filling, OnCommit};
-pub use foreign_key::References;
+pub use ddl::{Ddl, OnCommit, Populate};
+pub use foreign_key::ForeignKeyPlan;
 pub use logical::Logical;
 pub use lower::{is_hashable, layout_of, lower, plain_columns};
 pub use physical::Physical;
@@ -30,13 +30,13 @@ pub use point::PointPlan;
 use std::sync::Arc;
 
 use basalt_base::{CatalogVersion, SqlError, SqlResult, SqlState, TableId, UserId};
-use basalt_catalog::ddl::generation_of;
+use basalt_catalog::ddl::generation_expr;
 use basalt_expr::Expr;
 use basalt_parser::{AccessStmt, AlterSystem, DdlOptions, SessionStmt};
 use basalt_types::row::RowLayout;
 use basalt_types::schema::{CheckDef, ColumnIndex, Deferral, TableDef, TableRef};
 use basalt_types::user_type::DomainDef;
-use basalt_types::{SqlType, TextStyle, quote_identifier};
+use basalt_types::{FormatSettings, SqlType, quote_identifier};
 
 use catalog::Catalog;
 
@@ -46,7 +46,7 @@ pub struct Prepared {
     /// The statement text, which is sent when the statement is forwarded to another instance.
     pub text: Arc<str>,
     /// The parameter types that the client declared, with `Unknown` for unspecified ones.
-    pub declared: Vec<SqlType>,
+    pub declared_params: Vec<SqlType>,
     pub plan: Plan,
     /// The resolved types of `$1`, `$2` and so on.
     pub params: Vec<SqlType>,
@@ -60,25 +60,25 @@ pub struct Prepared {
     /// parameter `params.len() + k` for later subqueries and for `plan`.
     pub subqueries: Vec<Subquery>,
     /// The foreign keys affected by the statement's writes, or `None` if there are none.
-    pub references: Option<Arc<References>>,
+    pub foreign_keys: Option<Arc<ForeignKeyPlan>>,
     /// The number of correlated parameters, which are numbered after the subquery results.
     pub outer_params: usize,
-    pub touches: Touches,
+    pub access: TableAccess,
     pub catalog_version: CatalogVersion,
     /// The format settings with which the literals were parsed.
-    pub style: TextStyle,
+    pub style: FormatSettings,
     /// The search path with which names were resolved.
     pub search_path: Arc<[String]>,
     /// The size in bytes of each table at planning time, if the plan depends on table sizes.
     pub planned_bytes: Vec<(TableId, u64)>,
     /// The options of `EXPLAIN ANALYZE`, which executes the statement and returns its plan with row
     /// counts instead of its rows.
-    pub analyzes: Option<Analyze>,
+    pub analyze: Option<AnalyzeOptions>,
 }
 
 /// The output options of `EXPLAIN ANALYZE`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Analyze {
+pub struct AnalyzeOptions {
     pub json: bool,
     /// Whether to append a line that describes the buckets accessed.
     pub buckets: bool,
@@ -87,24 +87,24 @@ pub struct Analyze {
 }
 
 /// The factor by which a table must grow or shrink to make its plans stale.
-const OUTGROWN: u64 = 8;
+const REPLAN_FACTOR: u64 = 8;
 /// Table sizes below this many bytes are treated as equal when checking for stale plans.
 const SMALL_TABLE_BYTES: u64 = 64 << 10;
 
 impl Prepared {
     /// Returns whether the statement may defer a foreign key check until commit.
     pub fn may_defer_keys(&self) -> bool {
-        let keys = self.references.iter().flat_map(|references| &references.keys);
+        let keys = self.foreign_keys.iter().flat_map(|references| &references.keys);
         keys.into_iter().any(|key| key.deferral != Deferral::NotDeferrable)
     }
 
     /// Returns whether a table's size has changed so much since planning that the statement should
     /// be replanned.
-    pub fn is_outgrown(&self, catalog: &dyn Catalog) -> bool {
+    pub fn needs_replan(&self, catalog: &dyn Catalog) -> bool {
         self.planned_bytes.iter().any(|(table, planned)| {
             let now = catalog.table_bytes(*table).unwrap_or(0).max(SMALL_TABLE_BYTES);
             let planned = (*planned).max(SMALL_TABLE_BYTES);
-            now / planned >= OUTGROWN || planned / now >= OUTGROWN
+            now / planned >= REPLAN_FACTOR || planned / now >= REPLAN_FACTOR
         })
     }
 }
@@ -122,20 +122,20 @@ pub struct ResultColumn {
 /// The relations and functions that a statement accesses, for privilege checks, routing and
 /// locking.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Touches {
+pub struct TableAccess {
     /// All relations that are read, directly, through views or for foreign key checks, without
     /// duplicates.
     pub reads: Vec<TableId>,
     /// The relations that the statement reads directly. The current user needs the read privilege
     /// on them.
-    pub own_reads: Vec<TableId>,
+    pub direct_reads: Vec<TableId>,
     /// The relations read through views, each with the view owner, who needs the read privilege.
     pub view_reads: Vec<(TableId, UserId)>,
     /// All tables that are written, including through views and referential actions.
     pub writes: Vec<TableId>,
     /// The relations that the statement writes directly. The current user needs the write privilege
     /// on them.
-    pub own_writes: Vec<TableId>,
+    pub direct_writes: Vec<TableId>,
     /// The relations written through views, each with the view owner, who needs the write
     /// privilege.
     pub view_writes: Vec<(TableId, UserId)>,
@@ -172,47 +172,47 @@ pub enum RowLock {
     Update,
 }
 
-impl Touches {
+impl TableAccess {
     pub fn read(&mut self, id: TableId) {
         insert(&mut self.reads, id);
-        insert(&mut self.own_reads, id);
+        insert(&mut self.direct_reads, id);
     }
 
     /// Requires the read privilege on a relation whose values the statement returns or uses in
     /// expressions.
-    pub fn show(&mut self, id: TableId) {
-        insert(&mut self.own_reads, id);
+    pub fn require_read(&mut self, id: TableId) {
+        insert(&mut self.direct_reads, id);
     }
 
     /// Records a read of the relation through a view owned by `owner`.
-    pub fn read_for(&mut self, id: TableId, owner: UserId) {
+    pub fn read_as_owner(&mut self, id: TableId, owner: UserId) {
         insert(&mut self.reads, id);
         insert(&mut self.view_reads, (id, owner));
     }
 
     /// Records a read for a foreign key check, which requires no privilege.
-    pub fn look_up(&mut self, id: TableId) {
+    pub fn read_for_foreign_key(&mut self, id: TableId) {
         insert(&mut self.reads, id);
     }
 
     pub fn write(&mut self, id: TableId) {
         insert(&mut self.writes, id);
-        insert(&mut self.own_writes, id);
+        insert(&mut self.direct_writes, id);
     }
 
     /// Records a write through a view. The current user needs the write privilege on the view.
     pub fn write_through(&mut self, view: TableId) {
-        insert(&mut self.own_writes, view);
+        insert(&mut self.direct_writes, view);
     }
 
     /// Records that `owner` needs the write privilege on a relation underlying one of its views.
-    pub fn write_for(&mut self, id: TableId, owner: UserId) {
+    pub fn write_as_owner(&mut self, id: TableId, owner: UserId) {
         insert(&mut self.view_writes, (id, owner));
     }
 
     /// Records a write caused by a referential action or made through a view, without requiring a
     /// privilege.
-    pub fn change_along(&mut self, id: TableId) {
+    pub fn write_indirectly(&mut self, id: TableId) {
         insert(&mut self.writes, id);
     }
 
@@ -222,7 +222,7 @@ impl Touches {
     }
 
     /// Returns whether the statement takes only shared row locks.
-    pub fn shares_rows(&self) -> bool {
+    pub fn has_only_shared_locks(&self) -> bool {
         self.locks_rows == Some(RowLock::Share) && self.writes.is_empty()
     }
 
@@ -245,7 +245,7 @@ pub struct Subquery {
     /// A query, or a DML statement whose result is its RETURNING rows.
     pub plan: Plan,
     /// Whether it runs after the main plan, as an unreferenced data-modifying CTE does.
-    pub is_last: bool,
+    pub runs_after_main: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -291,7 +291,7 @@ impl Plan {
 
     /// Returns whether the plan contains a top-N sort, whose best access path depends on the table
     /// size.
-    pub fn wants_first_rows(&self) -> bool {
+    pub fn has_top_n(&self) -> bool {
         fn has_top(plan: &Physical) -> bool {
             matches!(plan, Physical::Sort { top: Some(_), .. })
                 || plan.inputs().into_iter().any(has_top)
@@ -303,7 +303,7 @@ impl Plan {
 /// The plan of `EXPLAIN` without `ANALYZE`.
 #[derive(Clone, Debug)]
 pub struct Explain {
-    pub of: Arc<Prepared>,
+    pub statement: Arc<Prepared>,
     pub buckets: bool,
     pub json: bool,
 }
@@ -317,7 +317,7 @@ pub struct Insert {
     /// and already coerced.
     pub source: Physical,
     pub on_conflict: OnConflict,
-    pub checks: Vec<Check>,
+    pub checks: Vec<RowCheckStep>,
     /// The RETURNING expressions, over the new row.
     pub returning: Option<Vec<Expr>>,
 }
@@ -325,7 +325,7 @@ pub struct Insert {
 /// A step applied to every new row of a table: computing a generated column or checking a
 /// constraint.
 #[derive(Clone, Debug)]
-pub struct Check {
+pub struct RowCheckStep {
     /// The generated column that receives the value of `condition`, or `None` for a constraint.
     /// Generated columns come first in a list and have no name.
     pub generates: Option<ColumnIndex>,
@@ -338,58 +338,58 @@ pub struct Check {
     pub condition: Expr,
 }
 
-impl Check {
+impl RowCheckStep {
     /// Returns all steps for a table in execution order: generated columns, CHECK constraints, then
     /// domain constraints.
     ///
     /// # Errors
     /// XX001 if a stored expression cannot be decoded.
-    pub fn of(table: &TableDef) -> SqlResult<Vec<Check>> {
-        let mut checks = Check::of_generated(table)?;
-        checks.extend(Check::of_constraints(table)?);
-        checks.extend(Check::of_domains(table)?);
+    pub fn for_table(table: &TableDef) -> SqlResult<Vec<RowCheckStep>> {
+        let mut checks = RowCheckStep::for_generated_columns(table)?;
+        checks.extend(RowCheckStep::for_constraints(table)?);
+        checks.extend(RowCheckStep::for_domains(table)?);
         Ok(checks)
     }
 
     /// Returns the steps that compute the table's generated columns.
-    pub fn of_generated(table: &TableDef) -> SqlResult<Vec<Check>> {
+    pub fn for_generated_columns(table: &TableDef) -> SqlResult<Vec<RowCheckStep>> {
         let mut checks = Vec::new();
         for (at, column) in table.columns.iter().enumerate() {
-            let Some(value) = generation_of(column)? else { continue };
+            let Some(value) = generation_expr(column)? else { continue };
             let condition = value.fold();
             let generates = Some(at as ColumnIndex);
-            checks.push(Check { generates, name: String::new(), domain: None, condition });
+            checks.push(RowCheckStep { generates, name: String::new(), domain: None, condition });
         }
         Ok(checks)
     }
 
     /// Returns the table's `CHECK` constraints, in catalog order.
-    pub fn of_constraints(table: &TableDef) -> SqlResult<Vec<Check>> {
+    pub fn for_constraints(table: &TableDef) -> SqlResult<Vec<RowCheckStep>> {
         let check = |def: &CheckDef| {
-            let condition = Check::condition_of(def)?.fold();
-            Ok(Check { generates: None, name: def.name.clone(), domain: None, condition })
+            let condition = RowCheckStep::condition_of(def)?.fold();
+            Ok(RowCheckStep { generates: None, name: def.name.clone(), domain: None, condition })
         };
         table.constraints.checks.iter().map(check).collect()
     }
 
     /// Returns the domain constraints of all the table's columns.
-    pub fn of_domains(table: &TableDef) -> SqlResult<Vec<Check>> {
+    pub fn for_domains(table: &TableDef) -> SqlResult<Vec<RowCheckStep>> {
         let mut checks = Vec::new();
         for (at, column) in table.columns.iter().enumerate() {
             let Some(domain) = &column.domain else { continue };
             let value = Expr::Column { index: at, ty: column.ty, typmod: column.typmod };
-            checks.extend(Check::of_domain(domain, &value)?);
+            checks.extend(RowCheckStep::for_domain(domain, &value)?);
         }
         Ok(checks)
     }
 
     /// Returns the constraints of a domain, applied to the expression `value`.
-    pub fn of_domain(domain: &DomainDef, value: &Expr) -> SqlResult<Vec<Check>> {
+    pub fn for_domain(domain: &DomainDef, value: &Expr) -> SqlResult<Vec<RowCheckStep>> {
         let name = Some(quote_identifier(&domain.name));
         let mut checks = Vec::with_capacity(domain.checks.len() + 1);
         if !domain.nullable {
             let condition = Expr::IsNull { input: Box::new(value.clone()), negated: true };
-            checks.push(Check {
+            checks.push(RowCheckStep {
                 generates: None,
                 name: String::new(),
                 domain: name.clone(),
@@ -397,14 +397,14 @@ impl Check {
             });
         }
         for def in &domain.checks {
-            let mut condition = Check::condition_of(def)?;
+            let mut condition = RowCheckStep::condition_of(def)?;
             condition.rewrite(&mut |part| {
                 if let Expr::Column { .. } = part {
                     *part = value.clone();
                 }
             });
             let condition = condition.fold();
-            checks.push(Check {
+            checks.push(RowCheckStep {
                 generates: None,
                 name: def.name.clone(),
                 domain: name.clone(),
@@ -458,7 +458,7 @@ pub struct Update {
     pub source: Physical,
     /// The SET assignments, over a row of `source`.
     pub assignments: Vec<(ColumnIndex, Expr)>,
-    pub checks: Vec<Check>,
+    pub checks: Vec<RowCheckStep>,
     /// The RETURNING expressions, over a row of `source` with the table's columns updated.
     pub returning: Option<Vec<Expr>>,
 }
@@ -471,8 +471,8 @@ pub struct Merge {
     /// The USING row followed by the matching target row, or by NULLs if there is none.
     pub source: Physical,
     /// The position of the target table's first column in a row of `source`.
-    pub first: usize,
-    pub checks: Vec<Check>,
+    pub target_offset: usize,
+    pub checks: Vec<RowCheckStep>,
     /// The WHEN clauses. The first that applies to a row is executed.
     pub clauses: Vec<MergeClause>,
 }

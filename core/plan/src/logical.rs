@@ -14,8 +14,8 @@ pub enum Logical {
     Scan(Scan),
     Series(Series),
     /// A scan of a CTE that is materialized before the statement runs.
-    Shared(Shared),
-    Recursion(Recursion),
+    CteScan(CteScan),
+    RecursiveCte(RecursiveCte),
     /// Literal rows, each with `width` columns.
     Values {
         width: usize,
@@ -36,8 +36,8 @@ pub enum Logical {
     /// The input columns, then one column with the result of a subquery.
     Mark(Mark),
     /// The input columns, then the results of set-returning functions, with one row per element.
-    Expand(Expand),
-    Aggregate(Group),
+    ProjectSet(ProjectSet),
+    Aggregate(LogicalAggregate),
     /// The input columns, then one column per window function.
     Window {
         input: Box<Logical>,
@@ -112,7 +112,7 @@ pub const WORKING_TABLE: usize = 1 << 22;
 
 /// A reference to a CTE that is evaluated once, however often it is referenced.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Shared {
+pub struct CteScan {
     /// The parameter number that identifies the CTE, assigned like that of any uncorrelated
     /// subquery.
     pub param: usize,
@@ -123,7 +123,7 @@ pub struct Shared {
 /// A recursive CTE. It outputs the rows of `first`, then repeatedly those of `next` over the
 /// previous iteration's rows, until there are none.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Recursion {
+pub struct RecursiveCte {
     pub first: Box<Logical>,
     pub next: Box<Logical>,
     /// The [`CteScan::param`] through which `next` reads the working table.
@@ -142,7 +142,7 @@ pub struct Join {
     pub on: Vec<Expr>,
     /// The parameters that a LATERAL right side takes from the left row. If there are any, the
     /// right side runs once per left row. Always empty for full joins.
-    pub arguments: Vec<MarkArgument>,
+    pub arguments: Vec<CorrelatedParam>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -173,7 +173,7 @@ pub struct Mark {
     pub kind: MarkKind,
     /// The correlated parameters, bound from each input row. If there are none, the subquery runs
     /// once.
-    pub arguments: Vec<MarkArgument>,
+    pub arguments: Vec<CorrelatedParam>,
     /// A condition over the input row. If it is false, the mark column is unused and the subquery
     /// need not run.
     pub guard: Option<Expr>,
@@ -194,7 +194,7 @@ pub enum MarkKind {
 
 /// A correlated parameter of a subquery or of the right side of a dependent join.
 #[derive(Clone, Debug, PartialEq)]
-pub struct MarkArgument {
+pub struct CorrelatedParam {
     /// The [`Expr::Param`] to bind.
     pub param: Expr,
     /// The value to bind, as an expression over the outer row.
@@ -233,10 +233,10 @@ impl Mark {
 
 /// Set-returning functions evaluated for each input row (ProjectSet).
 #[derive(Clone, Debug, PartialEq)]
-pub struct Expand {
+pub struct ProjectSet {
     pub input: Box<Logical>,
     /// The functions, which are expanded in lockstep. Shorter results are padded with NULLs.
-    pub rows: Vec<Rows>,
+    pub sets: Vec<SetExpansion>,
     /// Whether to append a column that numbers the output rows of each input row, from 1.
     pub with_ordinality: bool,
     /// Whether an input row whose sets are all empty is output once, with NULLs.
@@ -245,23 +245,23 @@ pub struct Expand {
 
 /// The result of one set-returning function.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Rows {
+pub struct SetExpansion {
     /// An expression over the input row that yields an array with one element per output row.
     pub array: Expr,
     pub ty: SqlType,
 }
 
-impl Expand {
+impl ProjectSet {
     /// Returns the number of columns appended to the input row.
-    pub fn added(&self) -> usize {
-        self.rows.len() + usize::from(self.with_ordinality)
+    pub fn added_columns(&self) -> usize {
+        self.sets.len() + usize::from(self.with_ordinality)
     }
 }
 
 /// An aggregation. The output has the keys, then the aggregate results. Without keys there is
 /// exactly one group.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Group {
+pub struct LogicalAggregate {
     pub input: Box<Logical>,
     pub keys: Vec<Expr>,
     pub calls: Vec<AggregateCall>,
@@ -314,14 +314,14 @@ impl Logical {
         match self {
             Logical::Scan(scan) => scan.columns.len(),
             Logical::Series(_) => 1,
-            Logical::Shared(shared) => shared.columns.len(),
-            Logical::Recursion(recursion) => recursion.first.width(),
+            Logical::CteScan(shared) => shared.columns.len(),
+            Logical::RecursiveCte(recursion) => recursion.first.width(),
             Logical::Values { width, .. } => *width,
             Logical::Project { exprs, .. } => exprs.len(),
             Logical::Join(join) if join.kind.is_left_only() => join.left.width(),
             Logical::Join(join) => join.left.width() + join.right.width(),
             Logical::Mark(mark) => mark.input.width() + 1,
-            Logical::Expand(expand) => expand.input.width() + expand.added(),
+            Logical::ProjectSet(expand) => expand.input.width() + expand.added_columns(),
             Logical::Aggregate(group) => {
                 group.keys.len() + group.calls.len() + usize::from(group.sets.is_some())
             }
@@ -344,8 +344,8 @@ impl Logical {
                 scan.columns.iter().map(ty).collect()
             }
             Logical::Series(series) => vec![series.ty],
-            Logical::Shared(shared) => shared.columns.iter().map(|(_, ty)| *ty).collect(),
-            Logical::Recursion(recursion) => recursion.first.types(),
+            Logical::CteScan(shared) => shared.columns.iter().map(|(_, ty)| *ty).collect(),
+            Logical::RecursiveCte(recursion) => recursion.first.types(),
             Logical::Values { width, rows } => match rows.first() {
                 Some(row) => of(row),
                 None => vec![SqlType::Unknown; *width],
@@ -354,9 +354,9 @@ impl Logical {
             Logical::Join(join) if join.kind.is_left_only() => join.left.types(),
             Logical::Join(join) => [join.left.types(), join.right.types()].concat(),
             Logical::Mark(mark) => [mark.input.types(), vec![mark.ty]].concat(),
-            Logical::Expand(expand) => {
+            Logical::ProjectSet(expand) => {
                 let mut types = expand.input.types();
-                types.extend(expand.rows.iter().map(|rows| rows.ty));
+                types.extend(expand.sets.iter().map(|rows| rows.ty));
                 types.extend(expand.with_ordinality.then_some(SqlType::Int8));
                 types
             }
@@ -390,10 +390,10 @@ impl Logical {
     }
 
     /// Returns whether the plan scans the CTE or working table identified by `param`.
-    pub fn reads(&mut self, param: usize) -> bool {
+    pub fn reads_cte(&mut self, param: usize) -> bool {
         match self {
-            Logical::Shared(shared) => shared.param == param,
-            other => other.inputs_mut().into_iter().any(|input| input.reads(param)),
+            Logical::CteScan(shared) => shared.param == param,
+            other => other.inputs_mut().into_iter().any(|input| input.reads_cte(param)),
         }
     }
 
@@ -408,9 +408,10 @@ impl Logical {
     /// Returns the child nodes, left before right.
     pub fn inputs_mut(&mut self) -> Vec<&mut Logical> {
         match self {
-            Logical::Scan(_) | Logical::Series(_) | Logical::Shared(_) | Logical::Values { .. } => {
-                Vec::new()
-            }
+            Logical::Scan(_)
+            | Logical::Series(_)
+            | Logical::CteScan(_)
+            | Logical::Values { .. } => Vec::new(),
             Logical::Filter { input, .. }
             | Logical::Project { input, .. }
             | Logical::Window { input, .. }
@@ -419,8 +420,8 @@ impl Logical {
             | Logical::LockRows { input, .. }
             | Logical::Limit { input, .. } => vec![input],
             Logical::Aggregate(group) => vec![&mut group.input],
-            Logical::Expand(expand) => vec![&mut expand.input],
-            Logical::Recursion(recursion) => vec![&mut recursion.first, &mut recursion.next],
+            Logical::ProjectSet(expand) => vec![&mut expand.input],
+            Logical::RecursiveCte(recursion) => vec![&mut recursion.first, &mut recursion.next],
             Logical::Join(join) => vec![&mut join.left, &mut join.right],
             Logical::Mark(mark) => vec![&mut mark.input, &mut mark.subquery],
             Logical::SetOperation { left, right, .. } => vec![left, right],
@@ -443,7 +444,9 @@ impl Logical {
                 join.on.iter_mut().chain(arguments).collect()
             }
             Logical::Mark(mark) => mark.exprs_mut(),
-            Logical::Expand(expand) => expand.rows.iter_mut().map(|rows| &mut rows.array).collect(),
+            Logical::ProjectSet(expand) => {
+                expand.sets.iter_mut().map(|rows| &mut rows.array).collect()
+            }
             Logical::Aggregate(group) => {
                 let calls = group.calls.iter_mut().flat_map(AggregateCall::exprs_mut);
                 group.keys.iter_mut().chain(calls).collect()
@@ -451,8 +454,8 @@ impl Logical {
             Logical::Window { windows, .. } => windows.exprs_mut(),
             Logical::Sort { keys, .. } => keys.iter_mut().map(|key| &mut key.expr).collect(),
             Logical::Limit { limit, offset, .. } => limit.iter_mut().chain(offset).collect(),
-            Logical::Shared(_)
-            | Logical::Recursion(_)
+            Logical::CteScan(_)
+            | Logical::RecursiveCte(_)
             | Logical::Distinct { .. }
             | Logical::LockRows { .. }
             | Logical::SetOperation { .. } => Vec::new(),

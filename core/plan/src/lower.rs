@@ -10,8 +10,8 @@ use basalt_types::{SqlType, memcomparable};
 
 use super::logical::{Join, JoinKind, Logical, Mark, Scan, SetKind, SortKey};
 use super::physical::{
-    Buckets, DependentJoin, ExpandRows, HashAggregate, HashJoin, MarkJoin, NestedLoop, Phase,
-    Physical, Recursive, TableScan, Top, VirtualScan,
+    AggregatePhase, Buckets, DependentJoin, HashAggregate, HashJoin, MarkJoin, NestedLoop,
+    Physical, PhysicalProjectSet, RecursiveUnion, TableScan, TopN, VirtualScan,
 };
 use super::window::Windows;
 use crate::access_path;
@@ -22,8 +22,8 @@ pub fn lower(plan: Logical) -> Physical {
     match plan {
         Logical::Scan(scan) => lower_scan(scan),
         Logical::Series(series) => Physical::Series(series),
-        Logical::Shared(shared) => Physical::Shared(shared),
-        Logical::Recursion(recursion) => Physical::Recursion(Recursive {
+        Logical::CteScan(shared) => Physical::CteScan(shared),
+        Logical::RecursiveCte(recursion) => Physical::RecursiveUnion(RecursiveUnion {
             distinct: (!recursion.all).then(|| recursion.first.types()),
             first: Box::new(lower(*recursion.first)),
             next: Box::new(lower(*recursion.next)),
@@ -36,17 +36,17 @@ pub fn lower(plan: Logical) -> Physical {
         Logical::Project { input, exprs } => lower_project(*input, exprs),
         Logical::Join(join) => lower_join(join),
         Logical::Mark(mark) => lower_mark(mark),
-        Logical::Expand(expand) => Physical::Expand(ExpandRows {
+        Logical::ProjectSet(expand) => Physical::ProjectSet(PhysicalProjectSet {
             input: Box::new(lower(*expand.input)),
-            arrays: expand.rows.into_iter().map(|rows| rows.array).collect(),
+            arrays: expand.sets.into_iter().map(|rows| rows.array).collect(),
             with_ordinality: expand.with_ordinality,
             keeps_empty: expand.keeps_empty,
         }),
         Logical::Aggregate(group) => Physical::Aggregate(HashAggregate {
-            input: Box::new(lower_grouped(*group.input)),
+            input: Box::new(lower_aggregate_input(*group.input)),
             keys: group.keys,
             calls: group.calls,
-            phase: Phase::Whole,
+            phase: AggregatePhase::Single,
             sets: group.sets,
         }),
         Logical::Window { input, windows } => lower_window(*input, windows),
@@ -79,7 +79,7 @@ pub fn lower(plan: Logical) -> Physical {
 
 /// Lowers the input of an aggregation. An empty projection is dropped, because the aggregation
 /// ignores the extra columns.
-fn lower_grouped(input: Logical) -> Physical {
+fn lower_aggregate_input(input: Logical) -> Physical {
     match input {
         Logical::Project { input, exprs } if exprs.is_empty() => lower(*input),
         input => lower(input),
@@ -113,15 +113,15 @@ fn lower_scan(scan: Scan) -> Physical {
             return Physical::VirtualScan(VirtualScan { table, alias, filter, columns });
         }
     };
-    let conditions = access_path::over_expressions(&table, conditions);
+    let conditions = access_path::substitute_index_exprs(&table, conditions);
     let path = match index {
-        Some(index) => access_path::in_order_of(&table, index, &conditions),
+        Some(index) => access_path::ordered_index_path(&table, index, &conditions),
         None => access_path::choose(&table, &conditions),
     };
-    let mut ensured = Vec::new();
+    let mut enforced = Vec::new();
     let mut left = Vec::new();
     for (at, condition) in conditions.into_iter().enumerate() {
-        if path.ensured.contains(&at) { ensured.push(condition) } else { left.push(condition) }
+        if path.enforced.contains(&at) { enforced.push(condition) } else { left.push(condition) }
     }
     Physical::Scan(TableScan {
         layout: layout_of(&table),
@@ -129,7 +129,7 @@ fn lower_scan(scan: Scan) -> Physical {
         access: path.access,
         filter: conjunction(left),
         columns: columns.into_iter().map(|at| at as ColumnIndex).collect(),
-        ensured,
+        enforced,
         skips_locked,
         table,
     })
@@ -176,14 +176,14 @@ pub fn plain_columns(exprs: &[Expr]) -> Option<Vec<usize>> {
 fn lower_limit(input: Logical, limit: Option<Expr>, offset: Option<Expr>) -> Physical {
     let mut input = Box::new(lower(input));
     if let (Some(top), Some(limit)) = (top_of_sort(&mut input), &limit) {
-        *top = Some(Top { limit: limit.clone(), offset: offset.clone() });
+        *top = Some(TopN { limit: limit.clone(), offset: offset.clone() });
     }
     Physical::Limit { input, limit, offset }
 }
 
 /// Returns the top-N slot of the sort below a LIMIT, if the nodes between them preserve the number
 /// and order of rows.
-fn top_of_sort(plan: &mut Physical) -> Option<&mut Option<Top>> {
+fn top_of_sort(plan: &mut Physical) -> Option<&mut Option<TopN>> {
     match plan {
         Physical::Sort { top, .. } => Some(top),
         Physical::Project { input, .. } => top_of_sort(input),
@@ -208,7 +208,7 @@ fn lower_join(join: Join) -> Physical {
     }
     let (mut left_keys, mut right_keys, mut rest) = (Vec::new(), Vec::new(), Vec::new());
     for condition in on {
-        match equal_sides(condition, left_width) {
+        match split_equi_join_keys(condition, left_width) {
             Ok((l, r)) => {
                 left_keys.push(l);
                 right_keys.push(r);
@@ -242,7 +242,7 @@ fn lower_join(join: Join) -> Physical {
 
 /// Splits a hashable equality into a left key and a right key, each over its own side's row.
 /// Returns any other condition unchanged as `Err`.
-fn equal_sides(condition: Expr, left_width: usize) -> Result<(Expr, Expr), Expr> {
+fn split_equi_join_keys(condition: Expr, left_width: usize) -> Result<(Expr, Expr), Expr> {
     let Expr::Compare { op: CompareOp::Eq, left, right } = condition else {
         return Err(condition);
     };

@@ -8,11 +8,12 @@ use basalt_types::row::RowLayout;
 use basalt_types::schema::{ColumnIndex, TableRef};
 
 use super::logical::{
-    AggregateCall, JoinKind, LockedTable, MarkArgument, MarkKind, Series, SetKind, Shared, SortKey,
+    AggregateCall, CorrelatedParam, CteScan, JoinKind, LockedTable, MarkKind, Series, SetKind,
+    SortKey,
 };
 use super::window::Windows;
 use crate::catalog::VirtualTable;
-use crate::fragment::Part;
+use crate::fragment::Fragment;
 
 /// A node of a physical plan. Output rows have the same layout as in the logical plan.
 #[derive(Clone, Debug, PartialEq)]
@@ -20,8 +21,8 @@ pub enum Physical {
     Scan(TableScan),
     VirtualScan(VirtualScan),
     Series(Series),
-    Shared(Shared),
-    Recursion(Recursive),
+    CteScan(CteScan),
+    RecursiveUnion(RecursiveUnion),
     Values {
         rows: Vec<Vec<Expr>>,
     },
@@ -37,7 +38,7 @@ pub enum Physical {
     NestedLoop(NestedLoop),
     DependentJoin(DependentJoin),
     Mark(MarkJoin),
-    Expand(ExpandRows),
+    ProjectSet(PhysicalProjectSet),
     Aggregate(HashAggregate),
     Gather(Gather),
     /// Window functions. The input must be sorted by partition and then by window order.
@@ -54,7 +55,7 @@ pub enum Physical {
     Sort {
         input: Box<Physical>,
         keys: Vec<SortKey>,
-        top: Option<Top>,
+        top: Option<TopN>,
     },
     LockRows {
         input: Box<Physical>,
@@ -84,7 +85,7 @@ pub const TOP_ROWS_MAX: u64 = 16 * 1_024;
 
 /// The LIMIT and OFFSET that make a sort a top-N sort.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Top {
+pub struct TopN {
     pub limit: Expr,
     pub offset: Option<Expr>,
 }
@@ -100,7 +101,7 @@ pub struct TableScan {
     pub filter: Option<Expr>,
     pub columns: Vec<ColumnIndex>,
     /// The conditions that `access` enforces, kept for EXPLAIN.
-    pub ensured: Vec<Expr>,
+    pub enforced: Vec<Expr>,
     /// Whether the rows feed a [`Physical::LockRows`], for `SKIP LOCKED`.
     pub skips_locked: bool,
 }
@@ -141,9 +142,9 @@ pub struct RangeExprs {
     pub equal: Vec<Expr>,
     /// The allowed values of the next column, where an array stands for its elements. If this is
     /// not empty, there are no bounds.
-    pub among: Vec<Expr>,
-    pub lower: Option<Limit>,
-    pub upper: Option<Limit>,
+    pub in_list: Vec<Expr>,
+    pub lower: Option<BoundExpr>,
+    pub upper: Option<BoundExpr>,
     /// Whether NULLs in the next column are excluded, as they also are by any bound.
     pub is_not_null: bool,
 }
@@ -151,7 +152,7 @@ pub struct RangeExprs {
 impl RangeExprs {
     /// Returns the number of leading columns that are constant within each scanned range.
     pub fn fixed_columns(&self) -> usize {
-        self.equal.len() + usize::from(!self.among.is_empty())
+        self.equal.len() + usize::from(!self.in_list.is_empty())
     }
 
     /// Returns whether the range covers all keys.
@@ -165,7 +166,7 @@ impl RangeExprs {
 
 /// The lower or upper bound of a key range.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Limit {
+pub struct BoundExpr {
     pub value: Expr,
     pub inclusive: bool,
 }
@@ -222,7 +223,7 @@ pub struct DependentJoin {
     pub kind: JoinKind,
     pub left: Box<Physical>,
     pub right: Box<Physical>,
-    pub arguments: Vec<MarkArgument>,
+    pub arguments: Vec<CorrelatedParam>,
     pub left_width: usize,
     pub right_width: usize,
     pub condition: Option<Expr>,
@@ -235,7 +236,7 @@ pub struct MarkJoin {
     pub input: Box<Physical>,
     pub subquery: Box<Physical>,
     pub kind: MarkKind,
-    pub arguments: Vec<MarkArgument>,
+    pub arguments: Vec<CorrelatedParam>,
     pub guard: Option<Expr>,
     /// The position of the appended column.
     pub column: usize,
@@ -246,7 +247,7 @@ pub struct MarkJoin {
 /// A ProjectSet node, which outputs one row per array element for each input row. The fields are as
 /// in the logical plan.
 #[derive(Clone, Debug, PartialEq)]
-pub struct ExpandRows {
+pub struct PhysicalProjectSet {
     pub input: Box<Physical>,
     pub arrays: Vec<Expr>,
     pub with_ordinality: bool,
@@ -255,7 +256,7 @@ pub struct ExpandRows {
 
 /// A recursive CTE. The fields are as in the logical plan.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Recursive {
+pub struct RecursiveUnion {
     pub first: Box<Physical>,
     pub next: Box<Physical>,
     pub param: usize,
@@ -270,17 +271,17 @@ pub struct HashAggregate {
     pub input: Box<Physical>,
     pub keys: Vec<Expr>,
     pub calls: Vec<AggregateCall>,
-    pub phase: Phase,
+    pub phase: AggregatePhase,
     /// The grouping sets, as in the logical plan. Only used in single-phase aggregation.
     pub sets: Option<Vec<Vec<usize>>>,
 }
 
 /// The role of an aggregation node in single-phase or two-phase aggregation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Phase {
+pub enum AggregatePhase {
     /// Aggregates input rows into final results.
     #[default]
-    Whole,
+    Single,
     /// Aggregates input rows into partial states.
     Partial,
     /// Merges partial states into final results.
@@ -290,7 +291,7 @@ pub enum Phase {
 /// An exchange that executes a fragment on all replica sets and returns their combined rows.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Gather {
-    pub part: Part,
+    pub fragment: Fragment,
     pub types: Vec<SqlType>,
 }
 
@@ -301,10 +302,10 @@ impl Physical {
             Physical::Scan(_)
             | Physical::VirtualScan(_)
             | Physical::Series(_)
-            | Physical::Shared(_)
+            | Physical::CteScan(_)
             | Physical::Gather(_)
             | Physical::Values { .. } => Vec::new(),
-            Physical::Recursion(node) => vec![&node.first, &node.next],
+            Physical::RecursiveUnion(node) => vec![&node.first, &node.next],
             Physical::Filter { input, .. }
             | Physical::Project { input, .. }
             | Physical::Window { input, .. }
@@ -313,7 +314,7 @@ impl Physical {
             | Physical::LockRows { input, .. }
             | Physical::Limit { input, .. } => vec![input],
             Physical::Aggregate(node) => vec![&node.input],
-            Physical::Expand(node) => vec![&node.input],
+            Physical::ProjectSet(node) => vec![&node.input],
             Physical::HashJoin(join) => vec![&join.left, &join.right],
             Physical::NestedLoop(join) => vec![&join.left, &join.right],
             Physical::DependentJoin(join) => vec![&join.left, &join.right],
@@ -330,10 +331,10 @@ impl Physical {
             Physical::Scan(_)
             | Physical::VirtualScan(_)
             | Physical::Series(_)
-            | Physical::Shared(_)
+            | Physical::CteScan(_)
             | Physical::Gather(_)
             | Physical::Values { .. } => Vec::new(),
-            Physical::Recursion(node) => vec![&mut node.first, &mut node.next],
+            Physical::RecursiveUnion(node) => vec![&mut node.first, &mut node.next],
             Physical::Filter { input, .. }
             | Physical::Project { input, .. }
             | Physical::Window { input, .. }
@@ -342,7 +343,7 @@ impl Physical {
             | Physical::LockRows { input, .. }
             | Physical::Limit { input, .. } => vec![input],
             Physical::Aggregate(node) => vec![&mut node.input],
-            Physical::Expand(node) => vec![&mut node.input],
+            Physical::ProjectSet(node) => vec![&mut node.input],
             Physical::HashJoin(join) => vec![&mut join.left, &mut join.right],
             Physical::NestedLoop(join) => vec![&mut join.left, &mut join.right],
             Physical::DependentJoin(join) => vec![&mut join.left, &mut join.right],

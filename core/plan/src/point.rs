@@ -45,7 +45,7 @@ impl PointPlan {
     /// Returns a point plan if `plan` is an unfiltered lookup of one key made of constants and
     /// statement parameters. `params` is the number of statement parameters. Higher numbers refer
     /// to subquery results.
-    pub fn of(plan: &Physical, params: usize) -> Option<PointPlan> {
+    pub fn from_physical(plan: &Physical, params: usize) -> Option<PointPlan> {
         let Physical::Scan(scan) = plan else { return None };
         let TableScan { access: Access::Get { keys }, filter: None, .. } = scan else {
             return None;

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use basalt_base::CatalogVersion;
 use basalt_plan::Prepared;
-use basalt_types::{SqlType, TextStyle};
+use basalt_types::{FormatSettings, SqlType};
 
 /// A statement text with all the context that affects its plan.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -21,7 +21,7 @@ pub struct CacheKey {
     pub params: Vec<SqlType>,
     pub search_path: Arc<[String]>,
     pub catalog_version: CatalogVersion,
-    pub style: TextStyle,
+    pub style: FormatSettings,
 }
 
 /// An LRU cache of prepared statements.
@@ -29,9 +29,9 @@ pub struct CacheKey {
 pub struct PlanCache {
     entries: BTreeMap<CacheKey, Entry>,
     /// A logical clock that advances on each hit or insertion.
-    uses: u64,
+    clock: u64,
     /// The key of every entry by time of last use. The first is evicted next.
-    by_use: BTreeMap<u64, CacheKey>,
+    lru: BTreeMap<u64, CacheKey>,
     text_bytes: usize,
     limits: CacheLimits,
 }
@@ -39,7 +39,7 @@ pub struct PlanCache {
 #[derive(Debug)]
 struct Entry {
     plan: Arc<Prepared>,
-    used: u64,
+    last_used: u64,
 }
 
 /// The size limits of a plan cache.
@@ -63,8 +63,8 @@ impl PlanCache {
     pub fn new(limits: CacheLimits) -> PlanCache {
         PlanCache {
             entries: BTreeMap::new(),
-            uses: 0,
-            by_use: BTreeMap::new(),
+            clock: 0,
+            lru: BTreeMap::new(),
             text_bytes: 0,
             limits,
         }
@@ -76,10 +76,10 @@ impl PlanCache {
             return None;
         }
         let entry = self.entries.get_mut(key)?;
-        self.uses += 1;
-        let key = self.by_use.remove(&entry.used).expect("every entry is in the LRU index");
-        entry.used = self.uses;
-        self.by_use.insert(self.uses, key);
+        self.clock += 1;
+        let key = self.lru.remove(&entry.last_used).expect("every entry is in the LRU index");
+        entry.last_used = self.clock;
+        self.lru.insert(self.clock, key);
         Some(entry.plan.clone())
     }
 
@@ -90,15 +90,15 @@ impl PlanCache {
         if key.text.len() > longest || self.limits.entries == 0 {
             return;
         }
-        self.uses += 1;
+        self.clock += 1;
         self.text_bytes += key.text.len();
-        self.by_use.insert(self.uses, key.clone());
-        if let Some(old) = self.entries.insert(key, Entry { plan, used: self.uses }) {
-            let key = self.by_use.remove(&old.used).expect("every entry is in the LRU index");
+        self.lru.insert(self.clock, key.clone());
+        if let Some(old) = self.entries.insert(key, Entry { plan, last_used: self.clock }) {
+            let key = self.lru.remove(&old.last_used).expect("every entry is in the LRU index");
             self.text_bytes -= key.text.len();
         }
         while self.entries.len() > self.limits.entries || self.text_bytes > self.limits.text_bytes {
-            let Some((_, oldest)) = self.by_use.pop_first() else { break };
+            let Some((_, oldest)) = self.lru.pop_first() else { break };
             self.entries.remove(&oldest);
             self.text_bytes -= oldest.text.len();
         }
@@ -116,7 +116,7 @@ impl PlanCache {
     /// planning.
     pub fn clear(&mut self) {
         self.entries.clear();
-        self.by_use.clear();
+        self.lru.clear();
         self.text_bytes = 0;
     }
 }
@@ -125,7 +125,7 @@ impl PlanCache {
 mod tests {
     use super::*;
     use basalt_parser::SessionStmt;
-    use basalt_plan::{Plan, Touches};
+    use basalt_plan::{Plan, TableAccess};
 
     fn key(text: &str) -> CacheKey {
         CacheKey {
@@ -133,32 +133,32 @@ mod tests {
             params: vec![],
             search_path: Arc::new([]),
             catalog_version: CatalogVersion(1),
-            style: TextStyle::default(),
+            style: FormatSettings::default(),
         }
     }
 
     fn plan() -> Arc<Prepared> {
         Arc::new(Prepared {
             text: "".into(),
-            declared: vec![],
+            declared_params: vec![],
             plan: Plan::Session(SessionStmt::ShowAll),
             params: vec![],
             columns: None,
             subqueries: vec![],
-            references: None,
+            foreign_keys: None,
             outer_params: 0,
             converts_params: false,
-            touches: Touches::default(),
+            access: TableAccess::default(),
             catalog_version: CatalogVersion(1),
-            style: TextStyle::default(),
+            style: FormatSettings::default(),
             search_path: Arc::new([]),
             planned_bytes: vec![],
-            analyzes: None,
+            analyze: None,
         })
     }
 
     #[test]
-    fn the_one_used_longest_ago_goes_first() {
+    fn evicts_least_recently_used() {
         let mut cache =
             PlanCache::new(CacheLimits { entries: 2, text_bytes: 100, longest_text: 99 });
         cache.insert(key("a"), plan());
@@ -173,6 +173,6 @@ mod tests {
         cache.insert(key(&"x".repeat(100)), plan());
         assert_eq!(cache.len(), 2);
         cache.insert(key("a"), plan());
-        assert_eq!((cache.len(), cache.by_use.len(), cache.text_bytes), (2, 2, 100));
+        assert_eq!((cache.len(), cache.lru.len(), cache.text_bytes), (2, 2, 100));
     }
 }

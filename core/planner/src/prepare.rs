@@ -4,19 +4,19 @@ use std::cell::Cell;
 use std::sync::Arc;
 
 use basalt_base::{SqlResult, TableId};
-use basalt_catalog::ddl::generation_of;
+use basalt_catalog::ddl::generation_expr;
 use basalt_expr::Expr;
 use basalt_parser::{Source, Stmt};
 use basalt_plan::catalog::Catalog;
 use basalt_plan::logical::WORKING_TABLE;
 use basalt_plan::{
     ConflictUpdate, Delete, Explain, Insert, Logical, Merge, MergeAction, MergeClause, OnConflict,
-    Physical, Plan, PointPlan, Prepared, ResultColumn, Subquery, Touches, Update, lower,
+    Physical, Plan, PointPlan, Prepared, ResultColumn, Subquery, TableAccess, Update, lower,
 };
 use basalt_types::SqlType;
 
 use super::bind::{
-    BindContext, Binder, Bound, BoundConflict, BoundSubquery, OUTER_PARAM, Returning,
+    BindContext, Binder, BoundConflict, BoundStatement, BoundSubquery, OUTER_PARAM, Returning,
     SUBQUERY_PARAM, SubqueryBody,
 };
 use crate::optimizer::rewrite;
@@ -32,118 +32,127 @@ pub fn prepare(
     let catalog_version = context.catalog.version();
     let style = context.style.clone();
     let search_path: Arc<[String]> = context.search_path.into();
-    let declared = params.clone();
-    let without_rows = |plan: Plan, touches: Touches| Prepared {
+    let declared_params = params.clone();
+    let without_rows = |plan: Plan, access: TableAccess| Prepared {
         text: source.text().into(),
-        declared: declared.clone(),
+        declared_params: declared_params.clone(),
         plan,
         params: Vec::new(),
         columns: None,
         subqueries: Vec::new(),
-        references: None,
+        foreign_keys: None,
         outer_params: 0,
         converts_params: false,
-        touches,
+        access,
         catalog_version,
         style: style.clone(),
         search_path: search_path.clone(),
         planned_bytes: Vec::new(),
-        analyzes: None,
+        analyze: None,
     };
     let mut binder = Binder::new(context, source, params);
     let statement = match stmt {
         Stmt::Sql(statement) => statement,
         Stmt::Ddl(ddl) => {
             let change = binder.schema_change(ddl)?;
-            return Ok(without_rows(Plan::Ddl(change, ddl.options), binder.touches));
+            return Ok(without_rows(Plan::Ddl(change, ddl.options), binder.access));
         }
         Stmt::Definition(definition, options) => {
             let change = binder.definition(definition)?;
-            return Ok(without_rows(Plan::Ddl(change, *options), binder.touches));
+            return Ok(without_rows(Plan::Ddl(change, *options), binder.access));
         }
         Stmt::Session(stmt) => {
-            return Ok(without_rows(Plan::Session(stmt.clone()), binder.touches));
+            return Ok(without_rows(Plan::Session(stmt.clone()), binder.access));
         }
         Stmt::Access(stmt) => {
-            return Ok(without_rows(Plan::Access(stmt.clone()), binder.touches));
+            return Ok(without_rows(Plan::Access(stmt.clone()), binder.access));
         }
         Stmt::AlterSystem(stmt) => {
-            return Ok(without_rows(Plan::AlterSystem(stmt.clone()), binder.touches));
+            return Ok(without_rows(Plan::AlterSystem(stmt.clone()), binder.access));
         }
         Stmt::Copy(stmt) => {
             let copy = binder.copy(stmt)?;
-            return Ok(without_rows(Plan::Copy(Arc::new(copy)), binder.touches));
+            return Ok(without_rows(Plan::Copy(Arc::new(copy)), binder.access));
         }
     };
     let bound = binder.statement(statement)?;
-    let references = binder.references()?;
+    let foreign_keys = binder.plan_foreign_keys()?;
     let params = binder.param_types()?;
     let subqueries = std::mem::take(&mut binder.subqueries);
-    let finish = Finish::new(params.len(), subqueries, binder.outer_params, context.catalog);
-    let run_before = finish.subqueries.iter().filter(|subquery| subquery.is_shared);
-    let subqueries = run_before.map(|subquery| finish.subquery(subquery)).collect();
+    let planner = Planner::new(params.len(), subqueries, binder.outer_params, context.catalog);
+    let run_before = planner.subqueries.iter().filter(|subquery| subquery.is_shared);
+    let subqueries = run_before.map(|subquery| planner.subquery(subquery)).collect();
     let prepared = Prepared {
         text: source.text().into(),
-        declared,
+        declared_params,
         plan: Plan::Session(basalt_parser::SessionStmt::ShowAll),
         params,
         columns: None,
         subqueries,
-        references,
+        foreign_keys,
         outer_params: 0,
         converts_params: false,
-        touches: std::mem::take(&mut binder.touches),
+        access: std::mem::take(&mut binder.access),
         catalog_version,
         style: style.clone(),
         search_path: search_path.clone(),
         planned_bytes: Vec::new(),
-        analyzes: None,
+        analyze: None,
     };
-    Ok(finish.statement(bound, prepared))
+    Ok(planner.statement(bound, prepared))
 }
 
 /// The planning steps after binding, once the number of parameters is known: renumbering, CTE
 /// inlining, optimization and lowering.
-struct Finish<'a> {
+struct Planner<'a> {
     catalog: &'a dyn Catalog,
     /// The number of the statement's own parameters.
-    own: usize,
+    statement_params: usize,
     /// All uncorrelated subqueries and CTEs. CTEs that are not materialized are inlined into the
     /// plan.
     subqueries: Vec<BoundSubquery>,
     /// The final parameter number of each entry in `subqueries`.
     positions: Vec<usize>,
     /// The number of the first correlated parameter.
-    outer: usize,
+    first_outer_param: usize,
     /// The next unused parameter number.
-    free: Cell<usize>,
+    next_param: Cell<usize>,
     /// See [`Prepared::converts_params`].
     converts_params: Cell<bool>,
 }
 
-impl<'a> Finish<'a> {
+impl<'a> Planner<'a> {
     fn new(
-        own: usize,
+        statement_params: usize,
         subqueries: Vec<BoundSubquery>,
         outer_params: usize,
         catalog: &'a dyn Catalog,
-    ) -> Finish<'a> {
-        let mut outer = own;
+    ) -> Planner<'a> {
+        let mut first_outer_param = statement_params;
         let positions = subqueries.iter().map(|subquery| {
-            let position = outer;
-            outer += usize::from(subquery.is_shared);
+            let position = first_outer_param;
+            first_outer_param += usize::from(subquery.is_shared);
             position
         });
         let positions = positions.collect();
-        let (free, converts_params) = (Cell::new(outer + outer_params), Cell::new(false));
-        Finish { catalog, own, subqueries, positions, outer, free, converts_params }
+        let (next_param, converts_params) =
+            (Cell::new(first_outer_param + outer_params), Cell::new(false));
+        Planner {
+            catalog,
+            statement_params,
+            subqueries,
+            positions,
+            first_outer_param,
+            next_param,
+            converts_params,
+        }
     }
 
-    fn statement(&self, bound: Bound, mut prepared: Prepared) -> Prepared {
-        let touches = &prepared.touches;
+    fn statement(&self, bound: BoundStatement, mut prepared: Prepared) -> Prepared {
+        let access = &prepared.access;
         let (plan, columns) = match bound {
-            Bound::Explain { of, analyze, buckets, json } => {
-                let mut inner = self.statement(*of, prepared.clone());
+            BoundStatement::Explain { statement, analyze, buckets, json } => {
+                let mut inner = self.statement(*statement, prepared.clone());
                 let column = ResultColumn {
                     name: "QUERY PLAN".into(),
                     ty: if json { SqlType::Json } else { SqlType::Text },
@@ -152,28 +161,29 @@ impl<'a> Finish<'a> {
                 };
                 if analyze.is_some() {
                     inner.columns = Some(vec![column]);
-                    inner.analyzes = analyze;
+                    inner.analyze = analyze;
                     return inner;
                 }
-                let plan = Explain { of: Arc::new(inner), buckets, json };
+                let plan = Explain { statement: Arc::new(inner), buckets, json };
                 (Plan::Explain(plan), Some(vec![column]))
             }
             // A point plan cannot lock rows or run data-modifying CTEs.
-            Bound::Query { plan, columns } => {
-                let is_alone = touches.locks_rows.is_none()
-                    && !touches.skips_locked
-                    && touches.own_writes.is_empty();
-                (self.query(plan, is_alone), Some(columns))
+            BoundStatement::Query { plan, columns } => {
+                let allows_point_plan = access.locks_rows.is_none()
+                    && !access.skips_locked
+                    && access.direct_writes.is_empty();
+                (self.query(plan, allows_point_plan), Some(columns))
             }
             change => self.change(change),
         };
         prepared.plan = plan;
         prepared.columns = columns;
         prepared.converts_params = self.converts_params.get()
-            || self.own > 0 && prepared.touches.reads.iter().any(|id| self.has_constant_index(*id));
-        prepared.outer_params = self.free.get() - self.outer;
-        let by_size = prepared.touches.reads.len() > 1 || prepared.plan.wants_first_rows();
-        let read = prepared.touches.reads.iter().filter(|_| by_size);
+            || self.statement_params > 0
+                && prepared.access.reads.iter().any(|id| self.has_constant_index(*id));
+        prepared.outer_params = self.next_param.get() - self.first_outer_param;
+        let by_size = prepared.access.reads.len() > 1 || prepared.plan.has_top_n();
+        let read = prepared.access.reads.iter().filter(|_| by_size);
         let bytes = |id: &TableId| Some((*id, self.catalog.table_bytes(*id)?));
         prepared.planned_bytes = read.filter_map(bytes).collect();
         prepared
@@ -185,7 +195,7 @@ impl<'a> Finish<'a> {
         let Some(table) = self.catalog.table(table) else { return false };
         table.columns.iter().filter(|column| column.hidden).any(|column| {
             let mut has_constant = false;
-            if let Ok(Some(value)) = generation_of(column) {
+            if let Ok(Some(value)) = generation_expr(column) {
                 value.walk(&mut |part| has_constant |= matches!(part, Expr::Constant { .. }));
             }
             has_constant
@@ -193,17 +203,19 @@ impl<'a> Finish<'a> {
     }
 
     fn subquery(&self, subquery: &BoundSubquery) -> Subquery {
-        let (plan, is_last) = match &subquery.body {
+        let (plan, runs_after_main) = match &subquery.body {
             SubqueryBody::Query(plan) => (Plan::Query(self.plan(plan.clone())), false),
-            SubqueryBody::Change { change, is_named } => (self.change(change.clone()).0, !is_named),
+            SubqueryBody::Dml { change, is_referenced } => {
+                (self.change(change.clone()).0, !is_referenced)
+            }
         };
-        Subquery { kind: subquery.kind, plan, is_last }
+        Subquery { kind: subquery.kind, plan, runs_after_main }
     }
 
     /// Plans a bound query or DML statement. Returns the plan and its result columns, if any.
-    fn change(&self, bound: Bound) -> (Plan, Option<Vec<ResultColumn>>) {
+    fn change(&self, bound: BoundStatement) -> (Plan, Option<Vec<ResultColumn>>) {
         match bound {
-            Bound::Insert(insert) => {
+            BoundStatement::Insert(insert) => {
                 let (returning, columns) = self.returning(insert.returning);
                 let source = self.plan(insert.source);
                 // Casts of inserted values do not count, because each is evaluated only once.
@@ -218,7 +230,7 @@ impl<'a> Finish<'a> {
                 };
                 (Plan::Insert(plan), columns)
             }
-            Bound::Update(update) => {
+            BoundStatement::Update(update) => {
                 let (returning, columns) = self.returning(update.returning);
                 let plan = Update {
                     layout: basalt_plan::layout_of(&update.table),
@@ -230,7 +242,7 @@ impl<'a> Finish<'a> {
                 };
                 (Plan::Update(plan), columns)
             }
-            Bound::Delete(delete) => {
+            BoundStatement::Delete(delete) => {
                 let (returning, columns) = self.returning(delete.returning);
                 let plan = Delete {
                     layout: basalt_plan::layout_of(&delete.table),
@@ -240,44 +252,46 @@ impl<'a> Finish<'a> {
                 };
                 (Plan::Delete(plan), columns)
             }
-            Bound::Merge(merge) => {
+            BoundStatement::Merge(merge) => {
                 let clauses = merge.clauses.into_iter().map(|clause| self.merge_clause(clause));
                 let plan = Merge {
                     layout: basalt_plan::layout_of(&merge.table),
                     table: merge.table,
                     source: self.plan(merge.source),
-                    first: merge.first,
+                    target_offset: merge.target_offset,
                     checks: merge.checks,
                     clauses: clauses.collect(),
                 };
                 (Plan::Merge(plan), None)
             }
-            Bound::Query { plan, columns } => (Plan::Query(self.plan(plan)), Some(columns)),
-            Bound::Explain { of, .. } => self.change(*of),
+            BoundStatement::Query { plan, columns } => {
+                (Plan::Query(self.plan(plan)), Some(columns))
+            }
+            BoundStatement::Explain { statement, .. } => self.change(*statement),
         }
     }
 
-    fn query(&self, plan: Logical, is_alone: bool) -> Plan {
+    fn query(&self, plan: Logical, allows_point_plan: bool) -> Plan {
         let plan = self.plan(plan);
-        match PointPlan::of(&plan, self.own) {
-            Some(point) if is_alone => Plan::Point(point),
+        match PointPlan::from_physical(&plan, self.statement_params) {
+            Some(point) if allows_point_plan => Plan::Point(point),
             _ => Plan::Query(plan),
         }
     }
 
     fn plan(&self, mut plan: Logical) -> Physical {
-        self.place_common_tables(&mut plan);
+        self.inline_ctes(&mut plan);
         plan.rewrite_exprs(&mut |expr| {
             self.renumber(expr);
-            expr.walk(&mut |part| self.note_conversion(part));
+            expr.walk(&mut |part| self.record_param_cast(part));
         });
-        lower(rewrite(plan, self.catalog, &self.free))
+        lower(rewrite(plan, self.catalog, &self.next_param))
     }
 
     /// Inlines the CTEs that are not materialized, and assigns final parameter numbers to the
     /// others.
-    fn place_common_tables(&self, plan: &mut Logical) {
-        while let Logical::Shared(shared) = plan {
+    fn inline_ctes(&self, plan: &mut Logical) {
+        while let Logical::CteScan(shared) = plan {
             if shared.param >= WORKING_TABLE {
                 return;
             }
@@ -296,11 +310,11 @@ impl<'a> Finish<'a> {
             };
         }
         for input in plan.inputs_mut() {
-            self.place_common_tables(input);
+            self.inline_ctes(input);
         }
     }
 
-    fn note_conversion(&self, part: &Expr) {
+    fn record_param_cast(&self, part: &Expr) {
         if let Expr::Cast { input, .. } = part
             && matches!(**input, Expr::Param { .. })
         {
@@ -319,7 +333,7 @@ impl<'a> Finish<'a> {
         expr.rewrite(&mut |e| {
             if let Expr::Param { index, .. } = e {
                 if *index >= OUTER_PARAM {
-                    *index = *index - OUTER_PARAM + self.outer;
+                    *index = *index - OUTER_PARAM + self.first_outer_param;
                 } else if *index >= SUBQUERY_PARAM {
                     *index = self.positions[*index - SUBQUERY_PARAM];
                 }

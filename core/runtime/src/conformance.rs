@@ -26,17 +26,17 @@ use super::event::{Event, PeerAddr};
 use super::time::{Mono, Now};
 
 /// The time after which a case that has not passed fails.
-const PATIENCE: Duration = Duration::from_secs(10);
+const CASE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The interval between ticks, except in cases that test timers.
-const BEAT: Duration = Duration::from_millis(10);
+const TICK_INTERVAL: Duration = Duration::from_millis(10);
 /// A response size in bytes that exceeds the socket buffers between a host and a client.
-const LONG_REPLY: usize = 8 << 20;
+const LONG_REPLY_BYTES: usize = 8 << 20;
 const SHORT_PAUSE: Duration = Duration::from_millis(50);
 const FILE: FileId = FileId(1);
 
 /// An event observed since the current case began.
 #[derive(Clone, PartialEq, Eq, Debug)]
-enum Seen {
+enum Observation {
     /// A line from the client, without its line terminator.
     Line(String),
     Closed,
@@ -53,101 +53,116 @@ enum Seen {
 /// A test case for one host guarantee.
 struct Case<M> {
     name: &'static str,
-    ask: fn(&mut Room<M>),
-    holds: fn(&Room<M>) -> bool,
+    start: fn(&mut CaseContext<M>),
+    holds: fn(&CaseContext<M>) -> bool,
     /// The minimum duration of the case. Except in timer cases, the condition must hold throughout.
-    lasts: Duration,
+    min_duration: Duration,
     /// Whether the case tests timers, in which case the periodic tick is disabled.
-    is_of_time: bool,
+    tests_timers: bool,
 }
 
 impl<M> Case<M> {
     /// Creates a case that passes as soon as `holds` returns true.
-    fn new(name: &'static str, ask: fn(&mut Room<M>), holds: fn(&Room<M>) -> bool) -> Case<M> {
-        Case { name, ask, holds, lasts: Duration::ZERO, is_of_time: false }
+    fn new(
+        name: &'static str,
+        start: fn(&mut CaseContext<M>),
+        holds: fn(&CaseContext<M>) -> bool,
+    ) -> Case<M> {
+        Case { name, start, holds, min_duration: Duration::ZERO, tests_timers: false }
     }
 }
 
-fn cases<M: Note>() -> Vec<Case<M>> {
+fn cases<M: ConformanceMessage>() -> Vec<Case<M>> {
     vec![
         Case::new(
             "client bytes are delivered",
-            |room| room.tell("say hello"),
-            |room| room.heard("hello"),
+            |context| context.send_line("say hello"),
+            |context| context.received_line("hello"),
         ),
         Case::new(
             "a short response to an idle client is reported as flushed before the next tick",
-            |room| room.tell("hush"),
-            |room| room.seen.last() == Some(&Seen::Tick) && room.unreported() == 0,
+            |context| context.send_line("hush"),
+            |context| {
+                context.observed.last() == Some(&Observation::Tick)
+                    && context.unflushed_bytes() == 0
+            },
         ),
         Case::new(
             "a response larger than the socket buffers is delivered and reported as flushed",
-            |room| room.send_long(),
-            |room| room.heard(&format!("took {LONG_REPLY}")) && room.unreported() == 0,
+            |context| context.send_long(),
+            |context| {
+                context.received_line(&format!("took {LONG_REPLY_BYTES}"))
+                    && context.unflushed_bytes() == 0
+            },
         ),
         Case {
             name: "a paused connection is not read",
-            ask: |room| {
-                room.throttle(true);
-                room.tell("say later");
+            start: |context| {
+                context.throttle(true);
+                context.send_line("say later");
             },
-            holds: |room| !room.heard("later"),
-            lasts: SHORT_PAUSE,
-            is_of_time: false,
+            holds: |context| !context.received_line("later"),
+            min_duration: SHORT_PAUSE,
+            tests_timers: false,
         },
         Case::new(
             "bytes sent to a paused connection are delivered when it resumes",
-            |room| room.throttle(false),
-            |room| room.heard("later"),
+            |context| context.throttle(false),
+            |context| context.received_line("later"),
         ),
         Case::new(
             "a client's last bytes are delivered before `Closed`",
-            |room| room.tell("leave bye"),
-            |room| room.come_in_order(&[Seen::Line("bye".into()), Seen::Closed]) && room.is_back(),
+            |context| context.send_line("leave bye"),
+            |context| {
+                context.observed_in_order(&[Observation::Line("bye".into()), Observation::Closed])
+                    && context.client_reconnected()
+            },
         ),
         Case::new(
             "closing a connection flushes all output and then reports `Closed`",
-            |room| {
-                room.send_long();
-                let conn = room.conn;
-                room.effects.extend(conn.map(|conn| Effect::Close { conn }));
+            |context| {
+                context.send_long();
+                let conn = context.conn;
+                context.effects.extend(conn.map(|conn| Effect::Close { conn }));
             },
-            |room| room.seen.contains(&Seen::Closed) && room.is_back(),
+            |context| {
+                context.observed.contains(&Observation::Closed) && context.client_reconnected()
+            },
         ),
         Case {
             name: "a `Wake` in the past ticks immediately",
-            ask: |room| room.effects.push(Effect::Wake { at: Mono(0) }),
-            holds: |room| room.seen.contains(&Seen::Tick),
-            lasts: Duration::ZERO,
-            is_of_time: true,
+            start: |context| context.effects.push(Effect::Wake { at: Mono(0) }),
+            holds: |context| context.observed.contains(&Observation::Tick),
+            min_duration: Duration::ZERO,
+            tests_timers: true,
         },
         Case {
             name: "a later `Wake` replaces an earlier one",
-            ask: |room| {
-                for after in [PATIENCE * 100, SHORT_PAUSE] {
-                    room.effects.push(Effect::Wake { at: room.now + after });
+            start: |context| {
+                for after in [CASE_TIMEOUT * 100, SHORT_PAUSE] {
+                    context.effects.push(Effect::Wake { at: context.now + after });
                 }
             },
-            holds: |room| room.seen.contains(&Seen::Tick),
-            lasts: SHORT_PAUSE,
-            is_of_time: true,
+            holds: |context| context.observed.contains(&Observation::Tick),
+            min_duration: SHORT_PAUSE,
+            tests_timers: true,
         },
         Case::new(
             "operations on a file execute in order",
-            |room| {
+            |context| {
                 let data = Bytes::from_static(b"words");
                 let open =
                     DiskOp::Open { file: FILE, path: "exam".into(), mode: OpenMode::Truncate };
-                room.disk(open);
-                room.disk(DiskOp::WriteAt { file: FILE, offset: 0, data, then: Sync::Data });
-                room.disk(DiskOp::ReadAt { file: FILE, offset: 2, len: 10 });
-                room.disk(DiskOp::Close { file: FILE });
+                context.disk(open);
+                context.disk(DiskOp::WriteAt { file: FILE, offset: 0, data, then: Sync::Data });
+                context.disk(DiskOp::ReadAt { file: FILE, offset: 2, len: 10 });
+                context.disk(DiskOp::Close { file: FILE });
             },
             // The execution order is guaranteed, but the order of the completion events is not.
-            |room| {
+            |context| {
                 let times = |ok: DiskOk| {
-                    let wanted = Seen::Disk(Ok(ok));
-                    room.seen.iter().filter(|seen| **seen == wanted).count()
+                    let wanted = Observation::Disk(Ok(ok));
+                    context.observed.iter().filter(|seen| **seen == wanted).count()
                 };
                 times(DiskOk::Opened { len: 0 }) == 1
                     && times(DiskOk::Read(Bytes::from_static(b"rds"))) == 1
@@ -156,50 +171,55 @@ fn cases<M: Note>() -> Vec<Case<M>> {
         ),
         Case::new(
             "a failed disk operation reports its error",
-            |room| {
+            |context| {
                 let mode = OpenMode::Existing;
-                room.disk(DiskOp::Open { file: FILE, path: "nothing".into(), mode });
+                context.disk(DiskOp::Open { file: FILE, path: "nothing".into(), mode });
             },
-            |room| {
-                let not_found = |seen: &Seen| matches!(seen, Seen::Disk(Err(error)) if error.kind == DiskErrorKind::NotFound);
-                room.seen.iter().any(not_found)
+            |context| {
+                let not_found = |seen: &Observation| matches!(seen, Observation::Disk(Err(error)) if error.kind == DiskErrorKind::NotFound);
+                context.observed.iter().any(not_found)
             },
         ),
         Case::new(
             "a message to the instance itself is delivered",
-            |room| room.send(&room.own.clone(), "to myself"),
-            |room| {
-                let (from, text) = (room.own.clone(), "to myself".to_owned());
-                room.seen.contains(&Seen::Message { from, text })
+            |context| context.send(&context.own.clone(), "to myself"),
+            |context| {
+                let (from, text) = (context.own.clone(), "to myself".to_owned());
+                context.observed.contains(&Observation::Message { from, text })
             },
         ),
         Case::new(
             "a new link is reported with `LinkUp`",
-            |room| room.send(&room.other.clone(), "echo first"),
-            |room| room.contract.is_up(&room.other),
+            |context| context.send(&context.other.clone(), "echo first"),
+            |context| context.contract.is_up(&context.other),
         ),
         Case::new(
             "messages of a lane arrive in order",
-            |room| (0..100).for_each(|k| room.send(&room.other.clone(), &format!("echo {k}"))),
-            |room| room.come_in_order(&[0, 50, 99].map(|k| room.echo(&k.to_string()))),
+            |context| {
+                (0..100).for_each(|k| context.send(&context.other.clone(), &format!("echo {k}")))
+            },
+            |context| context.observed_in_order(&[0, 50, 99].map(|k| context.echo(&k.to_string()))),
         ),
         Case::new(
             "a peer restart is reported with `LinkDown` and then `LinkUp`",
-            |room| room.send(&room.other.clone(), "stop"),
-            |room| {
-                room.come_in_order(&[Seen::Down(room.other.clone()), Seen::Up(room.other.clone())])
+            |context| context.send(&context.other.clone(), "stop"),
+            |context| {
+                context.observed_in_order(&[
+                    Observation::Down(context.other.clone()),
+                    Observation::Up(context.other.clone()),
+                ])
             },
         ),
     ]
 }
 
 /// A peer message type that can carry arbitrary bytes, as the conformance test requires.
-pub trait Note: From<Bytes> + AsRef<[u8]> {}
+pub trait ConformanceMessage: From<Bytes> + AsRef<[u8]> {}
 
-impl<M: From<Bytes> + AsRef<[u8]>> Note for M {}
+impl<M: From<Bytes> + AsRef<[u8]>> ConformanceMessage for M {}
 
 /// The state that test cases read and modify.
-struct Room<M> {
+struct CaseContext<M> {
     own: PeerAddr,
     other: PeerAddr,
     contract: Contract,
@@ -210,28 +230,28 @@ struct Room<M> {
     written: usize,
     written_before: usize,
     next_op: u64,
-    seen: Vec<Seen>,
+    observed: Vec<Observation>,
     effects: Effects<M>,
 }
 
 /// The state machine that runs the conformance test.
-pub struct Examiner<M> {
-    room: Room<M>,
+pub struct ConformanceTest<M> {
+    context: CaseContext<M>,
     cases: Vec<Case<M>>,
     /// The index and start time of the current case.
-    at: Option<(usize, Mono)>,
+    current_case: Option<(usize, Mono)>,
     /// The incomplete last line received on each open connection.
     lines: BTreeMap<ConnId, Vec<u8>>,
     /// The first contract violation, if any.
-    breach: Option<String>,
+    violation: Option<String>,
     is_over: bool,
 }
 
-impl<M: Note> Examiner<M> {
+impl<M: ConformanceMessage> ConformanceTest<M> {
     /// Creates the test for the instance at `own`. The instance that the client connects to runs
     /// the cases, and the other instance only responds.
-    pub fn new(own: PeerAddr, other: PeerAddr) -> Examiner<M> {
-        let room = Room {
+    pub fn new(own: PeerAddr, other: PeerAddr) -> ConformanceTest<M> {
+        let context = CaseContext {
             own,
             other,
             contract: Contract::default(),
@@ -240,38 +260,38 @@ impl<M: Note> Examiner<M> {
             written: 0,
             written_before: 0,
             next_op: 1,
-            seen: Vec::new(),
+            observed: Vec::new(),
             effects: Vec::new(),
         };
-        Examiner {
-            room,
+        ConformanceTest {
+            context,
             cases: cases(),
-            at: None,
+            current_case: None,
             lines: BTreeMap::new(),
-            breach: None,
+            violation: None,
             is_over: false,
         }
     }
 
     pub fn step(&mut self, now: Now, event: Event<M>, effects: &mut Effects<M>) {
-        self.room.now = now.mono;
-        if let Err(breach) = self.room.contract.event(now, &event) {
-            self.breach.get_or_insert(breach);
+        self.context.now = now.mono;
+        if let Err(violation) = self.context.contract.event(now, &event) {
+            self.violation.get_or_insert(violation);
         }
         match event {
             Event::Accepted { conn, .. } => {
-                self.room.conn = Some(conn);
-                self.room.written_before = std::mem::take(&mut self.room.written);
+                self.context.conn = Some(conn);
+                self.context.written_before = std::mem::take(&mut self.context.written);
             }
-            Event::Bytes { conn, bytes } => self.hear(conn, &bytes),
+            Event::Bytes { conn, bytes } => self.receive(conn, &bytes),
             Event::Closed { conn } => {
                 self.lines.remove(&conn);
-                self.room.seen.push(Seen::Closed);
+                self.context.observed.push(Observation::Closed);
             }
-            Event::Tick => self.room.seen.push(Seen::Tick),
-            Event::LinkUp { peer } => self.room.seen.push(Seen::Up(peer)),
-            Event::LinkDown { peer } => self.room.seen.push(Seen::Down(peer)),
-            Event::DiskDone { result, .. } => self.room.seen.push(Seen::Disk(result)),
+            Event::Tick => self.context.observed.push(Observation::Tick),
+            Event::LinkUp { peer } => self.context.observed.push(Observation::Up(peer)),
+            Event::LinkDown { peer } => self.context.observed.push(Observation::Down(peer)),
+            Event::DiskDone { result, .. } => self.context.observed.push(Observation::Disk(result)),
             Event::Peer { from, msg } => self.message(from, msg.as_ref()),
             Event::Inspect { request, .. } => {
                 effects.push(Effect::Inspected { request, body: String::new() });
@@ -282,59 +302,61 @@ impl<M: Note> Examiner<M> {
     }
 
     pub fn end_turn(&mut self, now: Now, effects: &mut Effects<M>) {
-        if !self.is_over && self.at.is_some() {
-            self.judge();
+        if !self.is_over && self.current_case.is_some() {
+            self.evaluate_case();
         }
-        if !self.at.is_some_and(|(at, _)| self.cases[at].is_of_time) && !self.is_over {
-            self.room.effects.push(Effect::Wake { at: now.mono + BEAT });
+        if !self.current_case.is_some_and(|(at, _)| self.cases[at].tests_timers) && !self.is_over {
+            self.context.effects.push(Effect::Wake { at: now.mono + TICK_INTERVAL });
         }
-        effects.append(&mut self.room.effects);
-        effects.iter().for_each(|effect| self.room.contract.effect(effect));
-        self.room.contract.end_turn();
+        effects.append(&mut self.context.effects);
+        effects.iter().for_each(|effect| self.context.contract.effect(effect));
+        self.context.contract.end_turn();
     }
 
-    fn hear(&mut self, conn: ConnId, bytes: &[u8]) {
-        let mut held = self.lines.remove(&conn).unwrap_or_default();
-        held.extend_from_slice(bytes);
-        while let Some(line) = take_line(&mut held) {
+    fn receive(&mut self, conn: ConnId, bytes: &[u8]) {
+        let mut buffer = self.lines.remove(&conn).unwrap_or_default();
+        buffer.extend_from_slice(bytes);
+        while let Some(line) = take_line(&mut buffer) {
             if line.starts_with("here ") {
-                self.room.tell("welcome");
-                if self.at.is_none() {
+                self.context.send_line("welcome");
+                if self.current_case.is_none() {
                     self.begin(0);
                 }
             }
-            self.room.seen.push(Seen::Line(line));
+            self.context.observed.push(Observation::Line(line));
         }
-        self.lines.insert(conn, held);
+        self.lines.insert(conn, buffer);
     }
 
     fn message(&mut self, from: PeerAddr, text: &[u8]) {
         let text = String::from_utf8_lossy(text).into_owned();
         if let Some(word) = text.strip_prefix("echo ") {
-            self.room.send(&from, word);
+            self.context.send(&from, word);
         } else if text == "stop" {
-            self.room.effects.push(Effect::Stop(StopReason::Shutdown));
+            self.context.effects.push(Effect::Stop(StopReason::Shutdown));
         } else {
-            self.room.seen.push(Seen::Message { from, text });
+            self.context.observed.push(Observation::Message { from, text });
         }
     }
 
     fn begin(&mut self, at: usize) {
-        self.at = Some((at, self.room.now));
-        self.room.seen.clear();
-        (self.cases[at].ask)(&mut self.room);
+        self.current_case = Some((at, self.context.now));
+        self.context.observed.clear();
+        (self.cases[at].start)(&mut self.context);
     }
 
     /// Evaluates the current case, then keeps waiting, starts the next case or ends the test.
-    fn judge(&mut self) {
-        let Some((at, since)) = self.at else { return };
-        let (case, lasted) = (&self.cases[at], self.room.now.since(since));
-        let holds = (case.holds)(&self.room);
-        if let Some(breach) = &self.breach {
-            self.end(&format!("{}: {breach}", case.name));
-        } else if lasted > PATIENCE || (!holds && !case.lasts.is_zero() && !case.is_of_time) {
-            self.end(&format!("{}: failed; observed {:?}", case.name, self.room.seen));
-        } else if !holds || lasted < case.lasts {
+    fn evaluate_case(&mut self) {
+        let Some((at, since)) = self.current_case else { return };
+        let (case, elapsed) = (&self.cases[at], self.context.now.since(since));
+        let holds = (case.holds)(&self.context);
+        if let Some(violation) = &self.violation {
+            self.end(&format!("{}: {violation}", case.name));
+        } else if elapsed > CASE_TIMEOUT
+            || (!holds && !case.min_duration.is_zero() && !case.tests_timers)
+        {
+            self.end(&format!("{}: failed; observed {:?}", case.name, self.context.observed));
+        } else if !holds || elapsed < case.min_duration {
             // The case is still in progress.
         } else if at + 1 < self.cases.len() {
             self.begin(at + 1);
@@ -345,24 +367,24 @@ impl<M: Note> Examiner<M> {
 
     fn end(&mut self, verdict: &str) {
         self.is_over = true;
-        self.room.tell(&format!("over {verdict}"));
+        self.context.send_line(&format!("over {verdict}"));
     }
 }
 
-impl<M: Note> Room<M> {
+impl<M: ConformanceMessage> CaseContext<M> {
     fn write(&mut self, bytes: Vec<u8>) {
         let Some(conn) = self.conn else { return };
         self.written += bytes.len();
         self.effects.push(Effect::Write { conn, bytes: bytes.into() });
     }
 
-    fn tell(&mut self, line: &str) {
+    fn send_line(&mut self, line: &str) {
         self.write(format!("{line}\n").into_bytes());
     }
 
     fn send_long(&mut self) {
-        self.tell(&format!("take {LONG_REPLY}"));
-        self.write(vec![b'x'; LONG_REPLY]);
+        self.send_line(&format!("take {LONG_REPLY_BYTES}"));
+        self.write(vec![b'x'; LONG_REPLY_BYTES]);
     }
 
     fn throttle(&mut self, paused: bool) {
@@ -379,55 +401,55 @@ impl<M: Note> Room<M> {
         self.effects.push(Effect::Send { to: to.clone(), lane: Lane::Fast, msg });
     }
 
-    fn unreported(&self) -> usize {
-        self.conn.map_or(0, |conn| self.contract.unreported(conn))
+    fn unflushed_bytes(&self) -> usize {
+        self.conn.map_or(0, |conn| self.contract.unflushed_bytes(conn))
     }
 
-    fn heard(&self, line: &str) -> bool {
-        self.seen.contains(&Seen::Line(line.to_owned()))
+    fn received_line(&self, line: &str) -> bool {
+        self.observed.contains(&Observation::Line(line.to_owned()))
     }
 
     /// Returns whether the client has reconnected after reading everything written to its previous
     /// connection.
-    fn is_back(&self) -> bool {
-        self.heard(&format!("here {}", self.written_before))
+    fn client_reconnected(&self) -> bool {
+        self.received_line(&format!("here {}", self.written_before))
     }
 
-    fn echo(&self, text: &str) -> Seen {
-        Seen::Message { from: self.other.clone(), text: text.to_owned() }
+    fn echo(&self, text: &str) -> Observation {
+        Observation::Message { from: self.other.clone(), text: text.to_owned() }
     }
 
     /// Returns whether all of `wanted` were observed in this order, possibly with other events in
     /// between.
-    fn come_in_order(&self, wanted: &[Seen]) -> bool {
-        let mut seen = self.seen.iter();
+    fn observed_in_order(&self, wanted: &[Observation]) -> bool {
+        let mut seen = self.observed.iter();
         wanted.iter().all(|wanted| seen.any(|one| one == wanted))
     }
 }
 
 /// The next action for the conformance client's socket.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Next {
+pub enum ClientAction {
     /// Keep reading.
     Read,
     /// Close the connection and reconnect.
-    Leave,
+    Reconnect,
     /// The test has ended. An error describes the failure.
-    Over(Result<(), String>),
+    Finished(Result<(), String>),
 }
 
 /// The client of the conformance test, without I/O. The caller must reconnect whenever the
 /// connection ends.
 #[derive(Clone, Default, Debug)]
-pub struct Puppet {
-    held: Vec<u8>,
+pub struct ConformanceClient {
+    buffer: Vec<u8>,
     /// The remaining and total bytes of the long response that is being received.
-    taking: Option<(usize, usize)>,
+    long_reply: Option<(usize, usize)>,
     /// The number of bytes received on the current connection.
     read: usize,
 }
 
-impl Puppet {
+impl ConformanceClient {
     /// Resets the client for a new connection and returns the first bytes to send.
     pub fn greeting(&mut self) -> Vec<u8> {
         let last = std::mem::take(self);
@@ -435,33 +457,33 @@ impl Puppet {
     }
 
     /// Processes bytes from the server and appends the response to `out`.
-    pub fn hear(&mut self, bytes: &[u8], out: &mut Vec<u8>) -> Next {
+    pub fn receive(&mut self, bytes: &[u8], out: &mut Vec<u8>) -> ClientAction {
         self.read += bytes.len();
-        self.held.extend_from_slice(bytes);
+        self.buffer.extend_from_slice(bytes);
         loop {
-            if let Some((left, all)) = self.taking {
-                let taken = left.min(self.held.len());
-                self.held.drain(..taken);
+            if let Some((left, all)) = self.long_reply {
+                let taken = left.min(self.buffer.len());
+                self.buffer.drain(..taken);
                 if taken < left {
-                    self.taking = Some((left - taken, all));
-                    return Next::Read;
+                    self.long_reply = Some((left - taken, all));
+                    return ClientAction::Read;
                 }
-                self.taking = None;
+                self.long_reply = None;
                 out.extend_from_slice(format!("took {all}\n").as_bytes());
             }
-            let Some(line) = take_line(&mut self.held) else { return Next::Read };
+            let Some(line) = take_line(&mut self.buffer) else { return ClientAction::Read };
             match line.split_once(' ') {
                 Some(("say", text)) => out.extend_from_slice(format!("{text}\n").as_bytes()),
                 Some(("take", count)) => {
                     let count = count.parse().unwrap_or(0);
-                    self.taking = Some((count, count));
+                    self.long_reply = Some((count, count));
                 }
                 Some(("leave", text)) => {
                     out.extend_from_slice(format!("{text}\n").as_bytes());
-                    return Next::Leave;
+                    return ClientAction::Reconnect;
                 }
-                Some(("over", "passed")) => return Next::Over(Ok(())),
-                Some(("over", why)) => return Next::Over(Err(why.to_owned())),
+                Some(("over", "passed")) => return ClientAction::Finished(Ok(())),
+                Some(("over", why)) => return ClientAction::Finished(Err(why.to_owned())),
                 _ => {}
             }
         }
@@ -469,9 +491,9 @@ impl Puppet {
 }
 
 /// Removes the first complete line from the buffer and returns it without its terminator.
-fn take_line(held: &mut Vec<u8>) -> Option<String> {
-    let end = held.iter().position(|byte| *byte == b'\n')?;
-    let line: Vec<u8> = held.drain(..=end).collect();
+fn take_line(buffer: &mut Vec<u8>) -> Option<String> {
+    let end = buffer.iter().position(|byte| *byte == b'\n')?;
+    let line: Vec<u8> = buffer.drain(..=end).collect();
     Some(String::from_utf8_lossy(&line[..end]).into_owned())
 }
 
@@ -480,16 +502,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_puppet_does_as_it_is_told_however_the_bytes_are_cut() {
-        let told = b"hush\nsay a b\ntake 5\nsay x\nsay y\nleave bye\n";
-        for piece in 1..=told.len() {
-            let (mut puppet, mut out) = (Puppet::default(), Vec::new());
-            let nexts: Vec<Next> = told.chunks(piece).map(|b| puppet.hear(b, &mut out)).collect();
+    fn client_follows_commands_with_any_chunk_size() {
+        let commands = b"hush\nsay a b\ntake 5\nsay x\nsay y\nleave bye\n";
+        for piece in 1..=commands.len() {
+            let (mut client, mut out) = (ConformanceClient::default(), Vec::new());
+            let actions: Vec<ClientAction> =
+                commands.chunks(piece).map(|b| client.receive(b, &mut out)).collect();
             assert_eq!(String::from_utf8_lossy(&out), "a b\ntook 5\ny\nbye\n", "chunks of {piece}");
-            assert_eq!(nexts.last(), Some(&Next::Leave));
-            assert_eq!(puppet.greeting(), format!("here {}\n", told.len()).into_bytes());
+            assert_eq!(actions.last(), Some(&ClientAction::Reconnect));
+            assert_eq!(client.greeting(), format!("here {}\n", commands.len()).into_bytes());
         }
-        let over = Puppet::default().hear(b"over no tick\n", &mut Vec::new());
-        assert_eq!(over, Next::Over(Err("no tick".into())));
+        let over = ConformanceClient::default().receive(b"over no tick\n", &mut Vec::new());
+        assert_eq!(over, ClientAction::Finished(Err("no tick".into())));
     }
 }

@@ -33,7 +33,7 @@ pub struct Contract {
 impl Contract {
     /// Returns the number of bytes written to `conn` that the host has not reported as flushed, or
     /// 0 if the connection is not open.
-    pub fn unreported(&self, conn: ConnId) -> usize {
+    pub fn unflushed_bytes(&self, conn: ConnId) -> usize {
         self.open.get(&conn).copied().unwrap_or(0)
     }
 
@@ -47,12 +47,12 @@ impl Contract {
     /// Returns a description of the guarantee that the event violates.
     pub fn event<M>(&mut self, now: Now, event: &Event<M>) -> Result<(), String> {
         let before = std::mem::replace(&mut self.last, now.mono);
-        keep(now.mono >= before, || {
+        ensure(now.mono >= before, || {
             format!("the clock went back from {before:?} to {:?}", now.mono)
         })?;
-        keep(!self.has_stopped, || "an event after the machine stopped".into())?;
+        ensure(!self.has_stopped, || "an event after the machine stopped".into())?;
         let is_boot = matches!(event, Event::Boot);
-        keep(is_boot != self.has_booted, || "`Boot` must come first, and only once".into())?;
+        ensure(is_boot != self.has_booted, || "`Boot` must come first, and only once".into())?;
         self.has_booted = true;
         match event {
             Event::Boot | Event::Tick | Event::Memory(_) | Event::Shutdown | Event::Peer { .. } => {
@@ -60,42 +60,42 @@ impl Contract {
             }
             Event::Accepted { conn, .. } => {
                 let is_new = !self.closed.contains(conn) && self.open.insert(*conn, 0).is_none();
-                keep(is_new, || format!("{conn:?} was accepted twice"))
+                ensure(is_new, || format!("{conn:?} was accepted twice"))
             }
             Event::Bytes { conn, bytes } => {
-                keep(self.open.contains_key(conn), || {
+                ensure(self.open.contains_key(conn), || {
                     format!("`Bytes` for {conn:?}, which is not open")
                 })?;
-                keep(!bytes.is_empty(), || format!("empty `Bytes` for {conn:?}"))
+                ensure(!bytes.is_empty(), || format!("empty `Bytes` for {conn:?}"))
             }
             Event::Flushed { conn, bytes } => {
-                let Some(unreported) = self.open.get_mut(conn) else {
+                let Some(unflushed) = self.open.get_mut(conn) else {
                     return Err(format!("`Flushed` for {conn:?}, which is not open"));
                 };
-                let (written, flushed) = (*unreported, *bytes);
-                *unreported = written.saturating_sub(flushed);
-                keep(flushed <= written, || {
+                let (written, flushed) = (*unflushed, *bytes);
+                *unflushed = written.saturating_sub(flushed);
+                ensure(flushed <= written, || {
                     format!("{conn:?} flushed {flushed} bytes with only {written} pending")
                 })
             }
             Event::Closed { conn } => {
                 self.closed.insert(*conn);
-                keep(self.open.remove(conn).is_some(), || {
+                ensure(self.open.remove(conn).is_some(), || {
                     format!("`Closed` for {conn:?}, which is not open")
                 })
             }
-            Event::LinkUp { peer } => keep(self.links.insert(peer.clone()), || {
+            Event::LinkUp { peer } => ensure(self.links.insert(peer.clone()), || {
                 format!("duplicate `LinkUp` for {}", peer.0)
             }),
-            Event::LinkDown { peer } => keep(self.links.remove(peer), || {
+            Event::LinkDown { peer } => ensure(self.links.remove(peer), || {
                 format!("`LinkDown` for {}, which is not up", peer.0)
             }),
-            Event::DiskDone { op, .. } => keep(self.disk.remove(op), || {
+            Event::DiskDone { op, .. } => ensure(self.disk.remove(op), || {
                 format!("`DiskDone` for {op:?}, which is not pending")
             }),
-            Event::Inspect { request, .. } => {
-                keep(self.inspections.insert(*request), || format!("duplicate `Inspect` {request}"))
-            }
+            Event::Inspect { request, .. } => ensure(self.inspections.insert(*request), || {
+                format!("duplicate `Inspect` {request}")
+            }),
         }
     }
 
@@ -103,8 +103,8 @@ impl Contract {
     pub fn effect<M>(&mut self, effect: &Effect<M>) {
         match effect {
             Effect::Write { conn, bytes } => {
-                if let Some(unreported) = self.open.get_mut(conn) {
-                    *unreported += bytes.len();
+                if let Some(unflushed) = self.open.get_mut(conn) {
+                    *unflushed += bytes.len();
                 }
             }
             Effect::Disk { op, .. } => {
@@ -121,8 +121,8 @@ impl Contract {
     }
 }
 
-fn keep(is_kept: bool, breach: impl FnOnce() -> String) -> Result<(), String> {
-    if is_kept { Ok(()) } else { Err(breach()) }
+fn ensure(condition: bool, violation: impl FnOnce() -> String) -> Result<(), String> {
+    if condition { Ok(()) } else { Err(violation()) }
 }
 
 #[cfg(test)]
@@ -150,7 +150,7 @@ mod tests {
 
     /// In each sequence, the last event is a violation and the earlier ones are valid.
     #[test]
-    fn every_breach_is_named() {
+    fn every_violation_is_reported() {
         let flushed = |bytes| Event::<()>::Flushed { conn: CONN, bytes };
         let bytes =
             |text: &'static [u8]| Event::Bytes { conn: CONN, bytes: Bytes::from_static(text) };
@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn a_machine_that_stopped_is_left_alone_from_the_next_turn_on() {
+    fn events_after_the_stop_turn_are_violations() {
         let mut contract = booted();
         contract.effect::<()>(&Effect::Stop(StopReason::Shutdown));
         contract.event::<()>(now(2), &Event::Tick).unwrap();

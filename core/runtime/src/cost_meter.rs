@@ -125,7 +125,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_dominant_work_is_the_longest_not_the_most() {
+    fn dominant_kind_is_chosen_by_cost_not_by_count() {
         let meter = WorkMeter::default();
         assert_eq!(meter.take().dominant(), None);
         meter.clone().add(WorkKind::Evaluate, 1_000);

@@ -37,7 +37,7 @@ pub enum StopReason {
     LostEntries(String),
     /// The cluster rejected this instance, for example because of a different cluster ID, an
     /// unknown tier or a newer version.
-    Refused(String),
+    Rejected(String),
 }
 
 /// An action for the host to perform. Effects execute at the end of their turn, in order for each

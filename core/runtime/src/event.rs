@@ -20,7 +20,7 @@ impl PeerAddr {
 
     /// Returns whether the address belongs to a connection that announced no address, and therefore
     /// cannot be redialed.
-    pub fn is_only_for_answers(&self) -> bool {
+    pub fn is_reply_only(&self) -> bool {
         self.0.starts_with("client:")
     }
 }

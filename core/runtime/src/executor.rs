@@ -31,7 +31,7 @@ impl std::fmt::Debug for Task {
 
 /// State shared between the executor and its completions.
 #[derive(Debug, Default)]
-struct Shared {
+struct ExecutorState {
     ready: RefCell<VecDeque<TaskId>>,
     /// The task that is currently being polled.
     current: Cell<Option<TaskId>>,
@@ -40,7 +40,7 @@ struct Shared {
 /// A handle for spawning tasks and creating completions. It is cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub struct Spawner {
-    shared: Rc<Shared>,
+    shared: Rc<ExecutorState>,
     /// Tasks that were spawned but not yet moved into the executor.
     spawned: Rc<RefCell<Vec<(TaskId, Task)>>>,
     next: Rc<Cell<u64>>,
@@ -63,7 +63,7 @@ impl Spawner {
         let slot = Rc::new(Slot {
             value: RefCell::new(None),
             waiter: Cell::new(None),
-            resolver_gone: Cell::new(false),
+            resolver_dropped: Cell::new(false),
         });
         (
             Completion { slot: slot.clone(), shared: self.shared.clone() },
@@ -138,7 +138,7 @@ impl Executor {
 struct Slot<T> {
     value: RefCell<Option<T>>,
     waiter: Cell<Option<TaskId>>,
-    resolver_gone: Cell<bool>,
+    resolver_dropped: Cell<bool>,
 }
 
 /// A future for a value that a later event provides. It yields `None` if its [`Resolver`] is
@@ -146,14 +146,14 @@ struct Slot<T> {
 #[derive(Debug)]
 pub struct Completion<T> {
     slot: Rc<Slot<T>>,
-    shared: Rc<Shared>,
+    shared: Rc<ExecutorState>,
 }
 
 /// The sending side of a [`Completion`].
 #[derive(Debug)]
 pub struct Resolver<T> {
     slot: Rc<Slot<T>>,
-    shared: Rc<Shared>,
+    shared: Rc<ExecutorState>,
 }
 
 impl<T> Resolver<T> {
@@ -176,7 +176,7 @@ impl<T> Resolver<T> {
 
 impl<T> Drop for Resolver<T> {
     fn drop(&mut self) {
-        self.slot.resolver_gone.set(true);
+        self.slot.resolver_dropped.set(true);
         if let Some(task) = self.slot.waiter.take() {
             self.shared.ready.borrow_mut().push_back(task);
         }
@@ -190,7 +190,7 @@ impl<T> Future for Completion<T> {
         if let Some(value) = self.slot.value.borrow_mut().take() {
             return Poll::Ready(Some(value));
         }
-        if self.slot.resolver_gone.get() {
+        if self.slot.resolver_dropped.get() {
             return Poll::Ready(None);
         }
         self.slot.waiter.set(self.shared.current.get());

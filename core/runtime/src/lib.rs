@@ -27,7 +27,8 @@ pub use effect::{Effect, Effects, Lane, StopReason};
 pub use event::{ConnKind, Event, HeldMemory, Inspect, PeerAddr};
 pub use executor::{Completion, Executor, Resolver, Spawner, TaskId};
 pub use recording::{
-    BadRecording, Item, Recorded, RecordingHeader, RecordingReader, RecordingWriter, TooLong,
+    BadRecording, RecordTooLarge, Recorded, RecordingHeader, RecordingItem, RecordingReader,
+    RecordingWriter,
 };
 pub use rng::Rng;
 pub use time::{Mono, Now, Wall};

@@ -20,19 +20,19 @@ pub const fn allocation_bytes(len: usize) -> u64 {
 
 /// The purpose of a memory request, which determines its admission threshold.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Demand {
+pub enum MemoryDemand {
     Growth,
     /// Short-lived memory: tombstones awaiting garbage collection, and the working memory of a
     /// statement.
     Delete,
 }
 
-impl Demand {
+impl MemoryDemand {
     /// Returns the percentage of the memory limit up to which this demand is admitted.
     fn percent(self) -> u64 {
         match self {
-            Demand::Growth => 85,
-            Demand::Delete => 95,
+            MemoryDemand::Growth => 85,
+            MemoryDemand::Delete => 95,
         }
     }
 
@@ -44,21 +44,21 @@ impl Demand {
 }
 
 /// An instance is nearly full when its room for growth is below 1/64 of its memory limit.
-const SPARE_PART: u64 = 64;
+const NEARLY_FULL_DIVISOR: u64 = 64;
 
 /// A request for additional memory.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Wanted {
+pub struct MemoryRequest {
     pub bytes: u64,
-    pub demand: Demand,
+    pub demand: MemoryDemand,
 }
 
-impl Wanted {
+impl MemoryRequest {
     /// Returns the sum of two requests, which counts as growth if either does.
-    pub fn and(self, other: Wanted) -> Wanted {
-        let grows = self.demand == Demand::Growth || other.demand == Demand::Growth;
-        let demand = if grows { Demand::Growth } else { Demand::Delete };
-        Wanted { bytes: self.bytes + other.bytes, demand }
+    pub fn plus(self, other: MemoryRequest) -> MemoryRequest {
+        let grows = self.demand == MemoryDemand::Growth || other.demand == MemoryDemand::Growth;
+        let demand = if grows { MemoryDemand::Growth } else { MemoryDemand::Delete };
+        MemoryRequest { bytes: self.bytes + other.bytes, demand }
     }
 }
 
@@ -79,10 +79,10 @@ wire_struct!(MemoryUse { limit, counted, held, resident });
 impl MemoryUse {
     /// Checks whether the requested memory may be allocated, and fails with SQLSTATE `53200` if
     /// not. Only leaders perform this check.
-    pub fn admit(self, Wanted { bytes: extra, demand }: Wanted) -> SqlResult<()> {
+    pub fn admit(self, MemoryRequest { bytes: extra, demand }: MemoryRequest) -> SqlResult<()> {
         let MemoryUse { limit, held, resident, .. } = self;
-        let fragmented = resident > limit && demand == Demand::Growth;
-        if extra <= self.room(demand) && !fragmented {
+        let fragmented = resident > limit && demand == MemoryDemand::Growth;
+        if extra <= self.available(demand) && !fragmented {
             return Ok(());
         }
         crate::sometimes!("memory: request rejected by the leader");
@@ -100,11 +100,13 @@ impl MemoryUse {
     /// may still fit.
     pub fn is_nearly_full(self) -> bool {
         let MemoryUse { limit, resident, .. } = self;
-        limit > 0 && (self.room(Demand::Growth) < limit / SPARE_PART || resident > limit)
+        limit > 0
+            && (self.available(MemoryDemand::Growth) < limit / NEARLY_FULL_DIVISOR
+                || resident > limit)
     }
 
     /// Returns the bytes that may still be allocated for `demand`.
-    pub fn room(self, demand: Demand) -> u64 {
+    pub fn available(self, demand: MemoryDemand) -> u64 {
         let allowed = u128::from(self.limit) * u128::from(demand.percent()) / 100;
         (allowed as u64).saturating_sub(self.held)
     }
@@ -120,27 +122,29 @@ mod tests {
         assert_eq!(classes, [0, 8, 16, 32, 128, 160, 192, 320, 512, 640, 20_480]);
     }
 
-    fn wanted(bytes: u64, demand: Demand) -> Wanted {
-        Wanted { bytes, demand }
+    fn wanted(bytes: u64, demand: MemoryDemand) -> MemoryRequest {
+        MemoryRequest { bytes, demand }
     }
 
     #[test]
     fn growth_stops_at_85_percent_and_deletes_at_95() {
         let held = |held| MemoryUse { limit: 1000, held, ..MemoryUse::default() };
-        assert!(held(800).admit(wanted(50, Demand::Growth)).is_ok());
-        let refused = held(800).admit(wanted(51, Demand::Growth)).unwrap_err();
+        assert!(held(800).admit(wanted(50, MemoryDemand::Growth)).is_ok());
+        let refused = held(800).admit(wanted(51, MemoryDemand::Growth)).unwrap_err();
         assert_eq!(refused.state, SqlState::OutOfMemory);
-        assert!(held(900).admit(wanted(50, Demand::Delete)).is_ok());
-        assert!(held(900).admit(wanted(51, Demand::Delete)).is_err());
-        assert!(held(u64::MAX).admit(wanted(1, Demand::Growth)).is_err());
+        assert!(held(900).admit(wanted(50, MemoryDemand::Delete)).is_ok());
+        assert!(held(900).admit(wanted(51, MemoryDemand::Delete)).is_err());
+        assert!(held(u64::MAX).admit(wanted(1, MemoryDemand::Growth)).is_err());
     }
 
     #[test]
-    fn a_process_that_has_grown_to_its_limit_in_holes_only_deletes() {
+    fn fragmented_process_admits_only_deletes() {
         let full = MemoryUse { limit: 1000, counted: 300, held: 400, resident: 1001 };
-        let refused = full.admit(wanted(1, Demand::Growth)).unwrap_err();
+        let refused = full.admit(wanted(1, MemoryDemand::Growth)).unwrap_err();
         assert!(refused.fields.detail.unwrap().contains("1001 bytes, 400 of them in use"));
-        assert!(full.admit(wanted(1, Demand::Delete)).is_ok());
-        assert!(MemoryUse { resident: 1000, ..full }.admit(wanted(1, Demand::Growth)).is_ok());
+        assert!(full.admit(wanted(1, MemoryDemand::Delete)).is_ok());
+        assert!(
+            MemoryUse { resident: 1000, ..full }.admit(wanted(1, MemoryDemand::Growth)).is_ok()
+        );
     }
 }

@@ -196,7 +196,7 @@ mod active {
     /// reached.
     const FIRE_PER_MILLION: u32 = 250_000;
     /// The probability, in parts per million, that a site is enabled in a run that uses `buggify!`.
-    const CHOSEN_PER_MILLION: u32 = 250_000;
+    const ENABLED_PER_MILLION: u32 = 250_000;
 
     #[derive(Default)]
     struct Probes {
@@ -204,16 +204,16 @@ mod active {
         marks: BTreeMap<&'static str, u64>,
         root: Option<Rng>,
         /// The state of each `buggify!` site, indexed by site number.
-        sites: Vec<Met>,
+        sites: Vec<SiteState>,
     }
 
     /// The state of a `buggify!` site in the current run.
     #[derive(Default)]
-    enum Met {
+    enum SiteState {
         #[default]
-        NotYet,
-        NotChosen,
-        Chosen(Box<Rng>),
+        Unvisited,
+        Disabled,
+        Enabled(Box<Rng>),
     }
 
     /// The number of sites that any run in this process has reached.
@@ -234,13 +234,13 @@ mod active {
 
         fn number(&self) -> usize {
             match self.number.load(Ordering::Relaxed) {
-                0 => self.meet(),
+                0 => self.assign_number(),
                 number => number - 1,
             }
         }
 
         #[cold]
-        fn meet(&self) -> usize {
+        fn assign_number(&self) -> usize {
             let new = SITES.fetch_add(1, Ordering::Relaxed) + 1;
             // Another thread may be assigning a number concurrently.
             match self.number.compare_exchange(0, new, Ordering::Relaxed, Ordering::Relaxed) {
@@ -281,15 +281,15 @@ mod active {
             let Some(root) = &probes.root else { return false };
             let number = site.number();
             if number >= probes.sites.len() {
-                probes.sites.resize_with(number + 1, Met::default);
+                probes.sites.resize_with(number + 1, SiteState::default);
             }
-            let met = &mut probes.sites[number];
-            if let Met::NotYet = met {
+            let state = &mut probes.sites[number];
+            if let SiteState::Unvisited = state {
                 let mut stream = Box::new(root.fork(site.name));
-                let is_chosen = stream.chance(CHOSEN_PER_MILLION);
-                *met = if is_chosen { Met::Chosen(stream) } else { Met::NotChosen };
+                let is_enabled = stream.chance(ENABLED_PER_MILLION);
+                *state = if is_enabled { SiteState::Enabled(stream) } else { SiteState::Disabled };
             }
-            let Met::Chosen(stream) = met else { return false };
+            let SiteState::Enabled(stream) = state else { return false };
             let fires = stream.chance(FIRE_PER_MILLION);
             if fires {
                 *probes.marks.entry(site.name).or_default() += 1;
@@ -363,7 +363,7 @@ mod tests {
     use crate::Rng;
 
     #[test]
-    fn only_planted_bugs_bite_and_marks_count() {
+    fn only_planted_canaries_are_active_and_marks_are_counted() {
         begin_run(vec![Canary::SkipSync], None);
         assert!(crate::canary!(SkipSync));
         assert!(!crate::canary!(SkipTail));

@@ -62,7 +62,7 @@ pub struct RecordingHeader {
 
 /// A record that follows the header.
 #[derive(Clone, Debug)]
-pub enum Item<M> {
+pub enum RecordingItem<M> {
     Event(Now, Event<M>),
     /// The end of a turn, with the trace hash of all events and effects so far.
     EndOfTurn(Now, u64),
@@ -71,7 +71,7 @@ pub enum Item<M> {
 /// The error for an event that exceeds the maximum record size.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("an event of {bytes} bytes cannot be recorded")]
-pub struct TooLong {
+pub struct RecordTooLarge {
     pub bytes: usize,
 }
 
@@ -87,7 +87,7 @@ impl RecordingWriter {
     ///
     /// # Errors
     /// Fails if the header exceeds the maximum record size.
-    pub fn new(header: &RecordingHeader) -> Result<RecordingWriter, TooLong> {
+    pub fn new(header: &RecordingHeader) -> Result<RecordingWriter, RecordTooLarge> {
         let mut bytes = MAGIC.to_vec();
         bytes.push(VERSION);
         let mut w = Writer::new();
@@ -107,7 +107,7 @@ impl RecordingWriter {
         &mut self,
         now: Now,
         event: &Event<M>,
-    ) -> Result<(), TooLong> {
+    ) -> Result<(), RecordTooLarge> {
         let mut w = Writer::new();
         w.u8(EVENT);
         write_now(&mut w, now);
@@ -142,10 +142,10 @@ impl RecordingWriter {
     }
 }
 
-fn append_record(body: &[u8], out: &mut Vec<u8>) -> Result<(), TooLong> {
+fn append_record(body: &[u8], out: &mut Vec<u8>) -> Result<(), RecordTooLarge> {
     let bytes = body.len();
     let len = u32::try_from(bytes).ok().filter(|_| bytes <= BODY_BYTES_MAX);
-    let Some(len) = len else { return Err(TooLong { bytes }) };
+    let Some(len) = len else { return Err(RecordTooLarge { bytes }) };
     let mut frame = [0; FRAME_BYTES];
     frame[..4].copy_from_slice(&len.to_le_bytes());
     frame[4..8].copy_from_slice(&crc32fast::hash(body).to_le_bytes());
@@ -169,7 +169,7 @@ pub struct BadRecording {
 /// input.
 #[derive(Debug, Default)]
 pub struct RecordingReader {
-    held: BytesMut,
+    buffer: BytesMut,
     /// The offset in the recording at which `buffer` starts.
     offset: u64,
 }
@@ -181,12 +181,12 @@ impl RecordingReader {
 
     /// Appends the next chunk of the recording.
     pub fn feed(&mut self, bytes: &[u8]) {
-        self.held.extend_from_slice(bytes);
+        self.buffer.extend_from_slice(bytes);
     }
 
     /// Returns the number of buffered bytes that have not been decoded yet.
-    pub fn left(&self) -> usize {
-        self.held.len()
+    pub fn buffered_bytes(&self) -> usize {
+        self.buffer.len()
     }
 
     /// Reads the header, which must be done before reading any record. Returns `None` if more bytes
@@ -204,7 +204,7 @@ impl RecordingReader {
     ///
     /// # Errors
     /// Fails if the record is corrupt or this build cannot decode it.
-    pub fn next_item<M: Recorded>(&mut self) -> Result<Option<Item<M>>, BadRecording> {
+    pub fn next_item<M: Recorded>(&mut self) -> Result<Option<RecordingItem<M>>, BadRecording> {
         let offset = self.offset;
         let body = self.body_at(0).map_err(|why| BadRecording { offset, why })?;
         body.map(read_item).transpose().map_err(|why| BadRecording { offset, why })
@@ -212,11 +212,11 @@ impl RecordingReader {
 
     fn try_header(&mut self) -> CodecResult<Option<RecordingHeader>> {
         let what = "recording";
-        let known = self.held.len().min(MAGIC.len());
-        if self.held[..known] != MAGIC[..known] {
+        let known = self.buffer.len().min(MAGIC.len());
+        if self.buffer[..known] != MAGIC[..known] {
             return Err(CodecError::Invalid { what, why: "invalid magic number" });
         }
-        let Some(&version) = self.held.get(MAGIC.len()) else { return Ok(None) };
+        let Some(&version) = self.buffer.get(MAGIC.len()) else { return Ok(None) };
         if version != VERSION {
             return Err(CodecError::NewerVersion { what, version: version.into() });
         }
@@ -238,30 +238,30 @@ impl RecordingReader {
     fn body_at(&mut self, skip: usize) -> CodecResult<Option<Bytes>> {
         let what = "recording";
         let begin = skip + FRAME_BYTES;
-        let Some(frame) = self.held.get(skip..begin) else { return Ok(None) };
+        let Some(frame) = self.buffer.get(skip..begin) else { return Ok(None) };
         let field = |k: usize| u32::from_le_bytes([0, 1, 2, 3].map(|byte| frame[4 * k + byte]));
         let (len, crc, check) = (field(0) as usize, field(1), field(2));
         if crc32fast::hash(&frame[..8]) != check || len > BODY_BYTES_MAX {
             return Err(CodecError::Invalid { what, why: "corrupt record length" });
         }
-        let Some(body) = self.held.get(begin..begin + len) else { return Ok(None) };
+        let Some(body) = self.buffer.get(begin..begin + len) else { return Ok(None) };
         if crc32fast::hash(body) != crc {
             return Err(CodecError::Invalid { what, why: "record checksum mismatch" });
         }
         // Copy the body, because a slice retained by the instance would keep the whole buffer
         // alive.
         let body = Bytes::copy_from_slice(body);
-        self.held.advance(begin + len);
+        self.buffer.advance(begin + len);
         self.offset += (begin + len) as u64;
         Ok(Some(body))
     }
 }
 
-fn read_item<M: Recorded>(body: Bytes) -> CodecResult<Item<M>> {
+fn read_item<M: Recorded>(body: Bytes) -> CodecResult<RecordingItem<M>> {
     let mut r = Reader::new(body, "recorded event");
     let item = match r.u8()? {
-        EVENT => Item::Event(read_now(&mut r)?, read_event(&mut r)?),
-        END_OF_TURN => Item::EndOfTurn(read_now(&mut r)?, r.u64()?),
+        EVENT => RecordingItem::Event(read_now(&mut r)?, read_event(&mut r)?),
+        END_OF_TURN => RecordingItem::EndOfTurn(read_now(&mut r)?, r.u64()?),
         tag => return r.unknown_tag(tag),
     };
     r.finish()?;
@@ -332,10 +332,10 @@ fn write_event<M: Recorded>(w: &mut Writer, event: &Event<M>) {
             });
         }
         Event::Shutdown => w.u8(12),
-        Event::Memory(held) => {
+        Event::Memory(memory) => {
             w.u8(13);
-            w.varint(held.allocated);
-            w.varint(held.resident);
+            w.varint(memory.allocated);
+            w.varint(memory.resident);
         }
     }
 }
@@ -440,8 +440,8 @@ mod tests {
     }
 
     impl Traced for Word {
-        fn with_wire(&self, see: &mut dyn FnMut(&[u8])) {
-            see(&self.0);
+        fn with_wire(&self, visit: &mut dyn FnMut(&[u8])) {
+            visit(&self.0);
         }
     }
 
@@ -479,12 +479,12 @@ mod tests {
     /// Decodes a whole recording, feeding it in chunks of the given size.
     fn read(
         bytes: &[u8],
-        piece: usize,
-    ) -> Result<(Option<RecordingHeader>, Vec<Item<Word>>), BadRecording> {
+        chunk: usize,
+    ) -> Result<(Option<RecordingHeader>, Vec<RecordingItem<Word>>), BadRecording> {
         let mut reader = RecordingReader::new();
         let (mut header, mut items) = (None, Vec::new());
-        for piece in bytes.chunks(piece) {
-            reader.feed(piece);
+        for chunk in bytes.chunks(chunk) {
+            reader.feed(chunk);
             if header.is_none() {
                 header = reader.header()?;
             }
@@ -498,19 +498,19 @@ mod tests {
     }
 
     #[test]
-    fn a_recording_repeats_the_run() {
+    fn replay_reproduces_the_trace_hash() {
         let (header, bytes) = recording();
-        for piece in [1, 7, bytes.len()] {
-            let (found, items) = read(&bytes, piece).unwrap();
+        for chunk in [1, 7, bytes.len()] {
+            let (found, items) = read(&bytes, chunk).unwrap();
             assert_eq!(found.as_ref(), Some(&header));
-            let mut again = Trace::new();
+            let mut replayed = Trace::new();
             let mut turns = 0;
             for item in items {
                 match item {
-                    Item::Event(now, event) => again.event(now, &event),
-                    Item::EndOfTurn(_, hash) => {
-                        again.effect::<Word>(&Effect::Close { conn: ConnId(turns) });
-                        assert_eq!(hash, again.digest());
+                    RecordingItem::Event(now, event) => replayed.event(now, &event),
+                    RecordingItem::EndOfTurn(_, hash) => {
+                        replayed.effect::<Word>(&Effect::Close { conn: ConnId(turns) });
+                        assert_eq!(hash, replayed.digest());
                         turns += 1;
                     }
                 }
@@ -520,7 +520,7 @@ mod tests {
     }
 
     #[test]
-    fn a_recording_cut_short_is_one_of_a_shorter_run() {
+    fn truncated_recording_is_a_valid_prefix() {
         let (_, bytes) = recording();
         let mut last = 0;
         for cut in 0..bytes.len() {
@@ -532,7 +532,7 @@ mod tests {
     }
 
     #[test]
-    fn each_changed_bit_is_found_and_placed() {
+    fn every_bit_flip_is_detected_and_located() {
         let (_, bytes) = recording();
         for bit in 0..bytes.len() * 8 {
             let mut bytes = bytes.clone();
@@ -543,7 +543,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_a_recording_is_refused() {
+    fn bad_magic_and_newer_version_are_rejected() {
         let refused = |bytes: &[u8]| read(bytes, 64).unwrap_err().to_string();
         let expected = "at byte 0: recording: invalid magic number";
         assert_eq!(refused(b"{\"seed\": 7}"), expected);
@@ -554,7 +554,7 @@ mod tests {
 
     proptest::proptest! {
         #[test]
-        fn no_bytes_make_the_reader_panic(tail in proptest::collection::vec(0u8.., 0..99)) {
+        fn arbitrary_input_does_not_panic(tail in proptest::collection::vec(0u8.., 0..99)) {
             let (_, mut bytes) = recording();
             // Wrap the garbage in a valid record, so that the field decoders are reached.
             append_record(&tail, &mut bytes).unwrap();

@@ -14,7 +14,7 @@ use super::time::Now;
 /// A peer message that can be added to the trace hash in its wire format.
 pub trait Traced {
     /// Calls `visit` once with the message's wire encoding.
-    fn with_wire(&self, see: &mut dyn FnMut(&[u8]));
+    fn with_wire(&self, visit: &mut dyn FnMut(&[u8]));
 }
 
 /// The trace tag of `Event::Peer`.
@@ -156,7 +156,7 @@ impl Trace {
                 });
             }
             Event::Shutdown => self.number(12),
-            Event::Memory(held) => self.numbers([13, held.allocated, held.resident]),
+            Event::Memory(memory) => self.numbers([13, memory.allocated, memory.resident]),
         }
     }
 
@@ -206,7 +206,7 @@ impl Trace {
             StopReason::Expelled => (1, ""),
             StopReason::DiskFailed(error) => (2, error.message.as_str()),
             StopReason::Unusable(text) => (3, text.as_str()),
-            StopReason::Refused(text) => (4, text.as_str()),
+            StopReason::Rejected(text) => (4, text.as_str()),
             StopReason::LostEntries(text) => (5, text.as_str()),
             StopReason::NeedsPeer(text) => (6, text.as_str()),
         };

@@ -15,7 +15,7 @@ use super::settings::Settings;
 
 /// The activity state of one session. All times are in microseconds since 2000-01-01 UTC.
 #[derive(Debug)]
-pub(super) struct Status {
+pub(super) struct SessionActivity {
     /// The client's address and port, or `None` for a Unix socket.
     client: Option<(String, u16)>,
     started: i64,
@@ -37,12 +37,12 @@ struct Login {
     settings: Rc<RefCell<Settings>>,
 }
 
-impl Status {
+impl SessionActivity {
     /// Creates the state for a new connection. `remote` is the client's `host:port`, or any other
     /// text for a Unix socket.
-    pub fn new(remote: &str, started: i64) -> Status {
-        Status {
-            client: client_of(remote),
+    pub fn new(remote: &str, started: i64) -> SessionActivity {
+        SessionActivity {
+            client: parse_client_address(remote),
             started,
             login: OnceCell::new(),
             state: Cell::new(BackendState::Active),
@@ -65,27 +65,27 @@ impl Status {
     }
 
     /// Records that the session is now active with the query `text`.
-    pub fn begin(&self, text: &str, now: i64) {
+    pub fn begin_query(&self, text: &str, now: i64) {
         let mut query = self.query.borrow_mut();
         query.clear();
-        query.push_str(text_format::cut(text, QUERY_BYTES_MAX));
+        query.push_str(text_format::truncate_utf8(text, QUERY_BYTES_MAX));
         self.query_started.set(Some(now));
-        self.change(BackendState::Active, now);
+        self.set_state(BackendState::Active, now);
     }
 
     /// Records a change of the session's state at time `now`.
-    pub fn change(&self, state: BackendState, now: i64) {
+    pub fn set_state(&self, state: BackendState, now: i64) {
         self.state.set(state);
         self.changed.set(now);
     }
 
     /// Records the start of a transaction block, or its end if `transaction` is `None`.
-    pub fn within(&self, transaction: Option<Rc<Transaction>>) {
+    pub fn set_transaction(&self, transaction: Option<Rc<Transaction>>) {
         *self.transaction.borrow_mut() = transaction;
     }
 
     /// Records the start of a `COPY`, or its end if `progress` is `None`.
-    pub fn copying(&self, progress: Option<CopyProgress>) {
+    pub fn set_copy_progress(&self, progress: Option<CopyProgress>) {
         self.copy.set(progress);
     }
 
@@ -116,7 +116,7 @@ impl Status {
             started: self.started,
             state,
             state_changed: self.changed.get(),
-            waits_for: match (is_active, is_writing) {
+            wait_event: match (is_active, is_writing) {
                 (false, _) => Some(WaitEvent::ClientRead),
                 (true, true) => Some(WaitEvent::ClientWrite),
                 (true, false) => None,
@@ -134,7 +134,7 @@ impl Status {
 
 /// Parses `host:port` into an address and a port. An IPv4-mapped IPv6 address is returned in IPv4
 /// form.
-fn client_of(remote: &str) -> Option<(String, u16)> {
+fn parse_client_address(remote: &str) -> Option<(String, u16)> {
     let (host, port) = remote.rsplit_once(':')?;
     let host = host.trim_start_matches('[').trim_end_matches(']');
     let host = host.strip_prefix("::ffff:").unwrap_or(host);
@@ -146,8 +146,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn where_a_client_is() {
-        let client = |remote| client_of(remote).map(|(host, port)| format!("{host} {port}"));
+    fn client_address_is_parsed() {
+        let client =
+            |remote| parse_client_address(remote).map(|(host, port)| format!("{host} {port}"));
         assert_eq!(client("10.0.0.1:40000").as_deref(), Some("10.0.0.1 40000"));
         assert_eq!(client("[fe80::1]:1").as_deref(), Some("fe80::1 1"));
         assert_eq!(client("[::ffff:10.0.0.1]:1").as_deref(), Some("10.0.0.1 1"));

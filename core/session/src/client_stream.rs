@@ -7,23 +7,23 @@ use std::task::Poll;
 use std::time::Duration;
 
 use basalt_base::{SqlError, SqlResult, SqlState};
-use basalt_pgwire::{Connection, Encoding, Frame, Item, Severity, backend};
+use basalt_pgwire::{Connection, ConnectionEvent, Encoding, Frame, Severity, backend};
 use basalt_runtime::{Completion, Mono};
 
-use super::engine::{Engine, Notice, Reason};
-use super::handle::Shared;
-use super::output::{Gate, Stretch};
+use super::engine::{Engine, InterruptReason, Notice};
+use super::handle::SessionShared;
+use super::output::{CommitBarrier, OutputSegment};
 use super::sessions::Sessions;
 use crate::listen_notify::Notification;
 
 /// The size at which buffered replies are moved to the output queue while more are being written.
-const HAND_OVER_BYTES: usize = 64 << 10;
+const SUBMIT_BYTES: usize = 64 << 10;
 
 /// An idle timeout, and the reason to report when it ends the session.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct IdleLimit {
     pub timeout: Duration,
-    pub reason: Reason,
+    pub reason: InterruptReason,
 }
 
 /// A client connection as seen by its session task.
@@ -31,19 +31,19 @@ pub(super) struct IdleLimit {
 pub(super) struct ClientStream {
     pub connection: Connection,
     /// Replies that have not been moved to the output queue yet.
-    pub out: Stretch,
+    pub out: OutputSegment,
     /// The offset in `out` at which the preamble of an upcoming reply starts (`ParseComplete`,
     /// `RowDescription`). The preamble is held back and sent together with that reply.
-    announced: Option<usize>,
-    pub shared: Rc<Shared>,
+    preamble_start: Option<usize>,
+    pub shared: Rc<SessionShared>,
     pub sessions: Rc<Sessions>,
     /// The client encoding, used for all text sent and received.
     pub encoding: Encoding,
     /// The lowest severity that is sent, from `client_min_messages`: 0 for notices, 1 for warnings,
     /// 2 for errors only.
-    pub least_notice: usize,
+    pub min_notice_level: usize,
     /// Whether a request is in progress, meaning that its `ReadyForQuery` has not been written yet.
-    pub answering: bool,
+    pub request_in_progress: bool,
     /// Whether the client is in a transaction block.
     in_block: bool,
     /// The idle timeout in effect. Set only between `ReadyForQuery` and the client's next message.
@@ -51,91 +51,91 @@ pub(super) struct ClientStream {
     /// Whether the last statement did nothing because the object to create already existed.
     pub has_skipped: bool,
     /// Whether part of the current response depends on a commit barrier.
-    is_gated: bool,
+    has_barrier: bool,
     /// Whether an earlier response in the open block depended on a commit barrier. The block fails
     /// if that barrier fails.
-    has_gated_block: bool,
+    block_has_barrier: bool,
     /// The error of a statement whose outcome was unknown when the session ended. It is reported
     /// instead of the termination reason, because it matters more to the client.
-    unknown: Option<SqlError>,
+    unknown_outcome: Option<SqlError>,
 }
 
 impl ClientStream {
-    pub fn new(sessions: Rc<Sessions>, shared: Rc<Shared>) -> ClientStream {
+    pub fn new(sessions: Rc<Sessions>, shared: Rc<SessionShared>) -> ClientStream {
         let connection = Connection::new(sessions.limits.message_bytes);
-        let out = Stretch::new(&sessions.results);
+        let out = OutputSegment::new(&sessions.results);
         ClientStream {
             connection,
             out,
-            announced: None,
+            preamble_start: None,
             shared,
             sessions,
             encoding: Encoding::UTF8,
-            least_notice: 0,
-            answering: false,
+            min_notice_level: 0,
+            request_in_progress: false,
             in_block: false,
             idle_limit: None,
             has_skipped: false,
-            is_gated: false,
-            has_gated_block: false,
-            unknown: None,
+            has_barrier: false,
+            block_has_barrier: false,
+            unknown_outcome: None,
         }
     }
 
     /// Waits for the next event to handle. Returns `None` when the session has ended, after sending
     /// the client any fatal error.
-    pub async fn next(&mut self, engine: &impl Engine) -> Option<Item> {
+    pub async fn next(&mut self, engine: &impl Engine) -> Option<ConnectionEvent> {
         loop {
             match self.shared.ending() {
                 Some(
-                    reason @ (Reason::Shutdown
-                    | Reason::Terminated
-                    | Reason::LocksLost
-                    | Reason::LoginTimedOut
-                    | Reason::IdleInTransaction
-                    | Reason::IdleSession),
+                    reason @ (InterruptReason::Shutdown
+                    | InterruptReason::Terminated
+                    | InterruptReason::LocksLost
+                    | InterruptReason::LoginTimedOut
+                    | InterruptReason::IdleInTransaction
+                    | InterruptReason::IdleSession),
                 ) => {
-                    if reason == Reason::Terminated {
+                    if reason == InterruptReason::Terminated {
                         self.sessions.counters.borrow_mut().terminated += 1;
                     }
-                    let error = self.unknown.take().unwrap_or_else(|| reason.error());
+                    let error = self.unknown_outcome.take().unwrap_or_else(|| reason.error());
                     self.fatal(&error);
                     return None;
                 }
                 Some(_) => return None,
-                None if self.shared.is_winding_down() && !self.answering => {
-                    self.fatal(&Reason::Shutdown.error());
+                None if self.shared.is_winding_down() && !self.request_in_progress => {
+                    self.fatal(&InterruptReason::Shutdown.error());
                     return None;
                 }
                 None => {}
             }
             if self.is_output_full() {
-                self.room().await;
+                self.wait_for_capacity().await;
                 continue;
             }
-            if !self.answering && !self.in_block {
-                self.tell_notifications();
+            if !self.request_in_progress && !self.in_block {
+                self.send_notifications();
             }
             match self.connection.next(&mut self.out.bytes) {
-                Item::Wait => match self.shared.take_input() {
+                ConnectionEvent::Wait => match self.shared.take_input() {
                     Some(bytes) => self.connection.push(bytes),
                     None => match self.idle_limit {
-                        Some(limit) => self.change_within(limit, engine).await,
-                        None => self.change().await,
+                        Some(limit) => self.wait_for_change_or_idle_timeout(limit, engine).await,
+                        None => self.wait_for_change().await,
                     },
                 },
-                Item::Terminate => return None,
-                Item::Fatal(error) => {
+                ConnectionEvent::Terminate => return None,
+                ConnectionEvent::Fatal(error) => {
                     self.fatal(&error);
                     return None;
                 }
                 // As in PostgreSQL, COPY messages are ignored outside COPY, because the client may
                 // have sent them before it learned that its COPY failed. They need no response and
                 // do not affect the idle state.
-                Item::Frame(frame) if frame.is_of_copy() => {}
+                ConnectionEvent::Frame(frame) if frame.is_copy_message() => {}
                 item => {
                     self.idle_limit = None;
-                    self.answering = matches!(item, Item::Frame(_));
+                    self.request_in_progress = matches!(item, ConnectionEvent::Frame(_));
                     return Some(item);
                 }
             }
@@ -154,35 +154,35 @@ impl ClientStream {
     ) -> SqlResult<Frame> {
         loop {
             match self.connection.next(&mut self.out.bytes) {
-                Item::Frame(frame) => return Ok(frame),
-                Item::Wait => match self.shared.take_input() {
+                ConnectionEvent::Frame(frame) => return Ok(frame),
+                ConnectionEvent::Wait => match self.shared.take_input() {
                     Some(bytes) => self.connection.push(bytes),
-                    None => self.more_input(engine, until).await?,
+                    None => self.wait_for_input(engine, until).await?,
                 },
                 ended => {
-                    if let Item::Fatal(error) = &ended {
+                    if let ConnectionEvent::Fatal(error) = &ended {
                         self.fatal(error);
                     }
-                    self.shared.end(Reason::Disconnected);
-                    return Err(Reason::Disconnected.error());
+                    self.shared.end(InterruptReason::Disconnected);
+                    return Err(InterruptReason::Disconnected.error());
                 }
             }
         }
     }
 
-    async fn more_input(&mut self, engine: &impl Engine, until: Option<Mono>) -> SqlResult<()> {
-        self.hand_over();
+    async fn wait_for_input(&mut self, engine: &impl Engine, until: Option<Mono>) -> SqlResult<()> {
+        self.submit_output();
         let shared = self.shared.clone();
         let timer = until.map(|at| engine.deadline(at));
         shared.begin_statement();
-        let come = poll_fn(|_| match shared.interrupt.check() {
+        let input = poll_fn(|_| match shared.interrupt.check() {
             Err(error) => Poll::Ready(Err(error)),
             Ok(()) if shared.has_input() => Poll::Ready(Ok(())),
             Ok(()) => Poll::Pending,
         });
-        let come = drive(&shared, &self.sessions, timer, come).await;
+        let input = drive(&shared, &self.sessions, timer, input).await;
         shared.end_statement();
-        come
+        input
     }
 
     /// Returns whether the client's next message is `Sync`, waiting for it to arrive. Waiting is
@@ -191,7 +191,7 @@ impl ClientStream {
         while self.connection.next_tag().is_none() && self.shared.ending().is_none() {
             match self.shared.take_input() {
                 Some(bytes) => self.connection.push(bytes),
-                None => self.change().await,
+                None => self.wait_for_change().await,
             }
         }
         self.connection.next_tag() == Some(b'S')
@@ -199,52 +199,52 @@ impl ClientStream {
 
     /// Moves the buffered replies, except for a pending preamble, to the output queue. They are
     /// sent once their commit barriers allow it.
-    pub fn hand_over(&mut self) {
-        if self.announced == Some(0) && !self.out.is_gated() {
+    pub fn submit_output(&mut self) {
+        if self.preamble_start == Some(0) && !self.out.has_barriers() {
             return;
         }
-        let announcement = self.announced.map(|at| self.out.bytes.split_off(at));
-        self.shared.output.borrow_mut().absorb(&mut self.out);
-        if let Some(announcement) = announcement {
-            self.out.bytes = announcement;
-            self.announced = Some(0);
+        let preamble = self.preamble_start.map(|at| self.out.bytes.split_off(at));
+        self.shared.output.borrow_mut().append(&mut self.out);
+        if let Some(preamble) = preamble {
+            self.out.bytes = preamble;
+            self.preamble_start = Some(0);
         }
     }
 
     /// Moves all buffered replies to the output queue, including a pending preamble.
     pub fn flush(&mut self) {
-        self.announced = None;
-        self.hand_over();
+        self.preamble_start = None;
+        self.submit_output();
     }
 
     /// Marks the following messages as the preamble of an upcoming reply.
-    pub fn announce(&mut self) {
-        self.announced.get_or_insert(self.out.bytes.len());
+    pub fn begin_preamble(&mut self) {
+        self.preamble_start.get_or_insert(self.out.bytes.len());
     }
 
     /// Ends the current reply, so that its preamble can be sent with it.
     pub fn end_reply(&mut self) {
-        self.announced = None;
+        self.preamble_start = None;
     }
 
     /// Discards the preamble of a reply that will not be sent.
-    pub fn withdraw_announcement(&mut self) {
-        if let Some(at) = self.announced.take() {
+    pub fn discard_preamble(&mut self) {
+        if let Some(at) = self.preamble_start.take() {
             self.out.truncate(at);
         }
     }
 
     /// Holds the reply whose rows start at offset `rows`, together with its preamble, until the
     /// commit barrier is passed.
-    pub fn gate(&mut self, rows: usize, gate: &Gate) {
-        self.out.gate(self.announced.unwrap_or(rows), gate);
-        self.is_gated = true;
+    pub fn add_barrier(&mut self, rows: usize, barrier: &CommitBarrier) {
+        self.out.add_barrier(self.preamble_start.unwrap_or(rows), barrier);
+        self.has_barrier = true;
     }
 
     /// Returns whether the current response depends on a commit barrier, and so may still fail or
     /// may already have failed.
-    pub fn is_gated(&self) -> bool {
-        self.is_gated
+    pub fn has_barrier(&self) -> bool {
+        self.has_barrier
     }
 
     /// Returns whether the current response was replaced by an error, in which case no more work is
@@ -254,14 +254,14 @@ impl ClientStream {
     }
 
     /// Returns whether no reply written so far can still be retracted.
-    pub fn is_certain(&self) -> bool {
-        self.out.is_certain() && self.shared.output.borrow().is_certain()
+    pub fn is_confirmed(&self) -> bool {
+        self.out.is_confirmed() && self.shared.output.borrow().is_confirmed()
     }
 
     /// Returns and clears the flag indicating that the open block must wait for an earlier commit
     /// barrier before it does any more work.
-    pub fn take_gated_block(&mut self) -> bool {
-        std::mem::take(&mut self.has_gated_block)
+    pub fn take_block_barrier(&mut self) -> bool {
+        std::mem::take(&mut self.block_has_barrier)
     }
 
     /// Returns and clears the flag indicating that a retracted reply has aborted the transaction
@@ -274,20 +274,21 @@ impl ClientStream {
     pub fn ready(&mut self, status: u8) {
         self.in_block = status != b'I';
         if !self.in_block {
-            self.tell_notifications();
+            self.send_notifications();
         }
         backend::ready_for_query(&mut self.out.bytes, status);
         self.end_reply();
-        self.has_gated_block = std::mem::take(&mut self.is_gated) && status == backend::IN_BLOCK;
+        self.block_has_barrier =
+            std::mem::take(&mut self.has_barrier) && status == backend::IN_BLOCK;
         if self.has_failed() {
             self.flush();
         }
     }
 
     /// Writes the queued notifications to the client.
-    fn tell_notifications(&mut self) {
+    fn send_notifications(&mut self) {
         let shared = self.shared.clone();
-        for Notification { pid, channel, payload } in shared.channels.take_waiting() {
+        for Notification { pid, channel, payload } in shared.channels.take_queued() {
             self.message(|out| backend::notification_response(out, pid, &channel, &payload));
         }
     }
@@ -296,8 +297,8 @@ impl ClientStream {
     /// client receives a fatal error instead.
     pub fn error(&mut self, error: &SqlError) {
         if self.shared.ending().is_some() {
-            if is_unknown(error.state) {
-                self.unknown = Some(error.clone());
+            if is_outcome_unknown(error.state) {
+                self.unknown_outcome = Some(error.clone());
             }
             return;
         }
@@ -320,7 +321,7 @@ impl ClientStream {
     pub fn notice(&mut self, notice: &Notice) {
         // INFO messages are always sent.
         let rank = ["NOTICE", "WARNING"].iter().position(|known| *known == notice.severity);
-        if rank.is_some_and(|rank| rank < self.least_notice) {
+        if rank.is_some_and(|rank| rank < self.min_notice_level) {
             return;
         }
         self.message(|out| backend::notice_response(out, notice.severity, &notice.message));
@@ -338,15 +339,15 @@ impl ClientStream {
 
     /// Submits the buffered replies, then waits until the instance signals a change in the
     /// connection's state.
-    async fn change(&mut self) {
-        self.hand_over();
+    async fn wait_for_change(&mut self) {
+        self.submit_output();
         let _ = self.shared.next_change(&self.sessions.spawner).await;
     }
 
     /// Waits like [`ClientStream::wait_for_change`], but ends the session if the idle timeout
     /// expires. A client that is still reading a response does not count as idle.
-    async fn change_within(&mut self, limit: IdleLimit, engine: &impl Engine) {
-        self.hand_over();
+    async fn wait_for_change_or_idle_timeout(&mut self, limit: IdleLimit, engine: &impl Engine) {
+        self.submit_output();
         let mut change = self.shared.next_change(&self.sessions.spawner);
         let mut timer = engine.deadline(engine.now() + limit.timeout);
         poll_fn(|context| {
@@ -367,20 +368,20 @@ impl ClientStream {
 
     /// Waits like [`ClientStream::wait_for_change`] while the output queue is full and the client
     /// must read first.
-    async fn room(&mut self) {
-        self.shared.waits_for_room.set(true);
-        self.change().await;
-        self.shared.waits_for_room.set(false);
+    async fn wait_for_capacity(&mut self) {
+        self.shared.waits_for_capacity.set(true);
+        self.wait_for_change().await;
+        self.shared.waits_for_capacity.set(false);
     }
 
     /// Yields until a later turn in the middle of a message, and waits while the output queue is
     /// over its limit. Fails if the session is interrupted in the meantime.
     pub async fn pause(&mut self) -> SqlResult<()> {
-        self.hand_over();
+        self.submit_output();
         self.shared.begin_statement();
-        let _ = self.sessions.turns.later(&self.sessions.spawner).await;
+        let _ = self.sessions.turns.wait_for_turn(&self.sessions.spawner).await;
         while self.shared.interrupt.reason().is_none() && self.is_output_full() {
-            self.room().await;
+            self.wait_for_capacity().await;
         }
         let interrupted = self.shared.interrupt.check();
         self.shared.end_statement();
@@ -394,7 +395,7 @@ impl ClientStream {
 
     pub fn is_output_full(&mut self) -> bool {
         let limit = self.sessions.limits.output_bytes;
-        if self.out.bytes.len() > HAND_OVER_BYTES.min(limit) {
+        if self.out.bytes.len() > SUBMIT_BYTES.min(limit) {
             self.flush();
         }
         self.shared.output.borrow().pending() > limit
@@ -402,14 +403,14 @@ impl ClientStream {
 }
 
 /// Returns whether a statement that failed with `state` may nevertheless have taken effect.
-fn is_unknown(state: SqlState) -> bool {
+fn is_outcome_unknown(state: SqlState) -> bool {
     matches!(state, SqlState::TransactionResolutionUnknown | SqlState::StatementCompletionUnknown)
 }
 
 /// Polls `future` to completion. The future is also polled when the session is interrupted, and
 /// when `timer` expires, which raises a timeout interrupt.
 pub(super) async fn drive<F: Future>(
-    shared: &Shared,
+    shared: &SessionShared,
     sessions: &Sessions,
     mut timer: Option<Completion<()>>,
     future: F,
@@ -420,9 +421,9 @@ pub(super) async fn drive<F: Future>(
         while Pin::new(&mut change).poll(context).is_ready() {
             change = shared.next_change(&sessions.spawner);
         }
-        let time_is_up = timer.as_mut().is_some_and(|t| Pin::new(t).poll(context).is_ready());
-        if time_is_up {
-            shared.interrupt.raise(Reason::TimedOut);
+        let timed_out = timer.as_mut().is_some_and(|t| Pin::new(t).poll(context).is_ready());
+        if timed_out {
+            shared.interrupt.raise(InterruptReason::TimedOut);
             timer = None;
         }
         future.as_mut().poll(context)

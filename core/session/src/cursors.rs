@@ -25,13 +25,13 @@ use basalt_sysviews::virtual_table::CursorRow;
 use basalt_types::{Datum, SqlType, binary_format};
 
 use super::engine::{Engine, Tag};
-use super::execution::{self, Execution, Rows};
-use super::rows::{Presentation, ResultFormats, RowWriter};
-use crate::message_loop::{Conversation, execution};
+use super::execution::{self, Execution, RowDestination};
+use super::rows::{ResultEncoding, ResultFormats, RowWriter};
+use crate::message_loop::{Session, execution};
 use crate::portal::PortalState;
 
 /// The number of rows sent before yielding to other sessions.
-const PORTION_ROWS: usize = 256;
+const CHUNK_ROWS: usize = 256;
 /// The format and encoding of materialized rows that the session decodes itself.
 const BINARY: (Format, Encoding) = (Format::Binary, Encoding::UTF8);
 
@@ -42,20 +42,20 @@ pub(super) struct Cursor {
     /// The text of the `DECLARE` statement.
     text: Arc<str>,
     options: CursorOptions,
-    rows: Kept,
+    rows: MaterializedRows,
     /// The 1-based current row: 0 before the first row, and the row count plus one after the last.
-    at: usize,
+    position: usize,
     /// Whether the transaction that declared the cursor has committed.
-    is_lasting: bool,
+    is_committed: bool,
     /// The number of active savepoints when the cursor was declared.
     savepoints: usize,
     /// The creation time, in microseconds since 2000-01-01.
-    made_at: i64,
+    created_at: i64,
 }
 
 /// The materialized result of a statement, stored as `DataRow` messages.
 #[derive(Debug)]
-pub(super) struct Kept {
+pub(super) struct MaterializedRows {
     pub bytes: Vec<u8>,
     /// The memory accounting for `bytes`.
     pub memory: Memory,
@@ -65,7 +65,7 @@ pub(super) struct Kept {
     ends: Vec<usize>,
 }
 
-impl Kept {
+impl MaterializedRows {
     /// Builds the row offset index that [`MaterializedRows::row`] requires.
     pub fn index(&mut self) {
         let mut at = 0;
@@ -78,7 +78,7 @@ impl Kept {
     /// Decodes the row with the given 1-based number. The rows must be in binary format.
     pub fn row(&self, number: usize, columns: &[ResultColumn]) -> SqlResult<Vec<Datum>> {
         let start = if number == 1 { 0 } else { self.ends[number - 2] };
-        let values = backend::values_of(&self.bytes[start + 5..self.ends[number - 1]]);
+        let values = backend::data_row_values(&self.bytes[start + 5..self.ends[number - 1]]);
         let value = |(value, column): (Option<&[u8]>, &ResultColumn)| match value {
             None => Ok(Datum::Null),
             Some(bytes) => binary_format::decode_sent(column.ty, bytes),
@@ -128,20 +128,20 @@ impl Cursors {
 
     /// Returns whether the current transaction has declared a `WITH HOLD` cursor, which will
     /// outlive it.
-    pub fn will_last(&self) -> bool {
-        self.by_name.values().any(|cursor| cursor.options.is_held && !cursor.is_lasting)
+    pub fn has_new_holdable(&self) -> bool {
+        self.by_name.values().any(|cursor| cursor.options.with_hold && !cursor.is_committed)
     }
 
     /// Handles a commit: keeps the `WITH HOLD` cursors and closes all others.
     pub fn commit(&mut self) {
-        self.by_name.retain(|_, cursor| cursor.options.is_held);
-        self.by_name.values_mut().for_each(|cursor| cursor.is_lasting = true);
+        self.by_name.retain(|_, cursor| cursor.options.with_hold);
+        self.by_name.values_mut().for_each(|cursor| cursor.is_committed = true);
     }
 
     /// Closes the current transaction's cursors that were declared with at least `savepoints`
     /// active savepoints. Pass 0 for a full rollback.
     pub fn roll_back(&mut self, savepoints: usize) {
-        self.by_name.retain(|_, cursor| cursor.is_lasting || cursor.savepoints < savepoints);
+        self.by_name.retain(|_, cursor| cursor.is_committed || cursor.savepoints < savepoints);
     }
 
     /// Handles `RELEASE SAVEPOINT`, which leaves `savepoints` savepoints. Cursors declared after
@@ -157,10 +157,10 @@ impl Cursors {
         self.by_name.iter().map(|(name, cursor)| CursorRow {
             name: name.clone(),
             text: cursor.text.clone(),
-            is_holdable: cursor.options.is_held,
+            is_holdable: cursor.options.with_hold,
             is_binary: cursor.options.is_binary,
-            is_scrollable: cursor.options.scrolls != Some(false),
-            created_at: cursor.made_at,
+            is_scrollable: cursor.options.scroll != Some(false),
+            created_at: cursor.created_at,
         })
     }
 }
@@ -171,8 +171,8 @@ impl Cursor {
     ///
     /// # Errors
     /// Fails with SQLSTATE 55000 if a `NO SCROLL` cursor would move backward.
-    fn walk(&mut self, fetch: Fetch) -> SqlResult<Option<(usize, usize)>> {
-        let (at, count) = (self.at as i64, self.rows.ends.len() as i64);
+    fn advance(&mut self, fetch: Fetch) -> SqlResult<Option<(usize, usize)>> {
+        let (at, count) = (self.position as i64, self.rows.ends.len() as i64);
         let (first, target) = match fetch {
             Fetch::Forward(0) => (at, at),
             Fetch::Forward(rows) if rows > 0 => (at + 1, at.saturating_add(rows)),
@@ -185,38 +185,38 @@ impl Cursor {
             Fetch::Relative(rows) => (at.saturating_add(rows), at.saturating_add(rows)),
         };
         let goes_back = target < at || target == at && at > 0;
-        if goes_back && self.options.scrolls == Some(false) {
+        if goes_back && self.options.scroll == Some(false) {
             let message = "cursor can only scan forward";
             return Err(SqlError::new(SqlState::ObjectNotInPrerequisiteState, message)
                 .with_hint("Declare it with SCROLL option to enable backward scan."));
         }
-        self.at = target.clamp(0, count + 1) as usize;
+        self.position = target.clamp(0, count + 1) as usize;
         let is_row = |row: i64| (1..=count).contains(&row);
         let last = if first <= target { target.min(count) } else { target.max(1) };
         Ok((is_row(first) && is_row(last)).then_some((first as usize, last as usize)))
     }
 }
 
-impl<E: Engine> Conversation<E> {
+impl<E: Engine> Session<E> {
     /// Runs a statement and materializes its rows in the given format and encoding. Fails if they
     /// exceed `limit` bytes.
-    pub(super) async fn gather(
+    pub(super) async fn materialize(
         &mut self,
         prepared: &Arc<Prepared>,
         params: &[Datum],
         (format, encoding): (Format, Encoding),
         limit: usize,
-    ) -> SqlResult<Kept> {
+    ) -> SqlResult<MaterializedRows> {
         let formats = ResultFormats::all(format);
         let mut bytes = Vec::new();
         let memory = Memory::new(usize::MAX, &self.client.sessions.results);
-        let to = Rows::Portal(&mut bytes, &memory);
+        let to = RowDestination::Portal(&mut bytes, &memory);
         let execution = execution(&self.context, &self.settings, prepared, params, &formats);
         let execution = Execution { result_bytes: limit, ..execution };
         let own = std::mem::replace(&mut self.client.encoding, encoding);
         let run = execution::run(&mut self.client, &*self.engine, execution, to).await;
         self.client.encoding = own;
-        Ok(Kept { bytes, memory, count: run?.rows.unwrap_or(0), ends: Vec::new() })
+        Ok(MaterializedRows { bytes, memory, count: run?.rows.unwrap_or(0), ends: Vec::new() })
     }
 
     /// Executes `DECLARE`. `declared` is the `DECLARE` statement itself, which supplies the
@@ -235,35 +235,35 @@ impl<E: Engine> Conversation<E> {
         if self.cursors.by_name.len() >= limit {
             return Err(crate::portal::too_many("cursors", limit));
         }
-        let prepared = self.plan(query, &declared.declared).await?;
-        if prepared.touches.locks_rows.is_some() && options.is_held {
+        let prepared = self.plan(query, &declared.declared_params).await?;
+        if prepared.access.locks_rows.is_some() && options.with_hold {
             let message = "DECLARE CURSOR WITH HOLD ... FOR UPDATE is not supported";
             return Err(SqlError::new(SqlState::FeatureNotSupported, message)
                 .with_detail("Holdable cursors must be READ ONLY."));
         }
-        if !prepared.touches.own_writes.is_empty() {
+        if !prepared.access.direct_writes.is_empty() {
             let message = "DECLARE CURSOR must not contain data-modifying statements in WITH";
             return Err(SqlError::new(SqlState::FeatureNotSupported, message));
         }
         self.check_may_run(&prepared)?;
-        let mut rows = self.gather(&prepared, params, BINARY, usize::MAX).await?;
+        let mut rows = self.materialize(&prepared, params, BINARY, usize::MAX).await?;
         rows.index();
-        let is_lasting = self.block.is_none();
-        if is_lasting {
-            self.certainty().await?;
+        let is_committed = self.block.is_none();
+        if is_committed {
+            self.wait_for_barriers().await?;
         }
         let cursor = Cursor {
             prepared,
             text: declared.text.clone(),
             options,
             rows,
-            at: 0,
-            is_lasting,
-            savepoints: self.savepoints(),
-            made_at: self.engine.wall(),
+            position: 0,
+            is_committed,
+            savepoints: self.savepoint_count(),
+            created_at: self.engine.wall(),
         };
         self.cursors.by_name.insert(name.to_owned(), cursor);
-        Ok(Tag { words: "DECLARE CURSOR", rows: None })
+        Ok(Tag { command: "DECLARE CURSOR", rows: None })
     }
 
     /// Executes `FETCH`, or `MOVE` if `moves` is set. `MOVE` returns no rows.
@@ -280,15 +280,15 @@ impl<E: Engine> Conversation<E> {
             return self.move_portal(name, usize::try_from(count).unwrap_or(usize::MAX)).await;
         }
         let mut cursor = self.cursors.by_name.remove(name).ok_or_else(|| no_cursor(name))?;
-        let passed = cursor.walk(fetch);
+        let passed = cursor.advance(fetch);
         let sent = match &passed {
-            Ok(Some(rows)) if !moves => self.send(&cursor, *rows, formats).await,
+            Ok(Some(rows)) if !moves => self.send_cursor_rows(&cursor, *rows, formats).await,
             _ => Ok(()),
         };
         self.cursors.by_name.insert(name.to_owned(), cursor);
         sent?;
         let count = passed?.map_or(0, |(first, last)| first.abs_diff(last) + 1);
-        Ok(Tag { words: if moves { "MOVE" } else { "FETCH" }, rows: Some(count as u64) })
+        Ok(Tag { command: if moves { "MOVE" } else { "FETCH" }, rows: Some(count as u64) })
     }
 
     /// Executes `MOVE` on a portal created by `Bind`, so that its next `Execute` starts after the
@@ -302,17 +302,17 @@ impl<E: Engine> Conversation<E> {
             self.suspend_portal(name, &prepared).await?;
         }
         let mut passed = 0;
-        if let PortalState::Suspended { rows, kept, sent, .. } =
+        if let PortalState::Suspended { rows, memory, sent, .. } =
             &mut self.portals.get_mut(name)?.state
         {
             let (bytes, found) = backend::leading_messages(&rows[*sent..], count);
-            kept.give(bytes);
+            memory.release(bytes);
             (*sent, passed) = (*sent + bytes, found);
         }
-        Ok(Tag { words: "MOVE", rows: Some(passed as u64) })
+        Ok(Tag { command: "MOVE", rows: Some(passed as u64) })
     }
 
-    async fn send(
+    async fn send_cursor_rows(
         &mut self,
         cursor: &Cursor,
         (first, last): (usize, usize),
@@ -321,16 +321,17 @@ impl<E: Engine> Conversation<E> {
         let columns = cursor.prepared.columns.as_deref().unwrap_or_default();
         let count = first.abs_diff(last) + 1;
         let number = |nth: usize| if first <= last { first + nth } else { first - nth };
-        for start in (0..count).step_by(PORTION_ROWS) {
+        for start in (0..count).step_by(CHUNK_ROWS) {
             if start > 0 {
-                self.take_turn(0).await?;
+                self.yield_if_needed(0).await?;
             }
             let (style, encoding) = (&self.context.values.style, self.client.encoding);
-            let shown = Presentation { formats, style, encoding };
+            let presentation = ResultEncoding { formats, style, encoding };
             let limit = self.client.sessions.limits.result_bytes;
             let out = &mut self.client.out;
-            let mut rows = RowWriter::new(&mut out.bytes, columns, shown, limit, &out.kept);
-            for nth in start..count.min(start + PORTION_ROWS) {
+            let mut rows =
+                RowWriter::new(&mut out.bytes, columns, presentation, limit, &out.memory);
+            for nth in start..count.min(start + CHUNK_ROWS) {
                 rows.row(&cursor.rows.row(number(nth), columns)?)?;
             }
         }
@@ -338,11 +339,15 @@ impl<E: Engine> Conversation<E> {
     }
 
     /// Evaluates the SQL expression `text` and casts the result to `ty`.
-    pub(super) async fn value_of(&mut self, text: &str, ty: SqlType) -> SqlResult<Datum> {
+    pub(super) async fn evaluate_expression(
+        &mut self,
+        text: &str,
+        ty: SqlType,
+    ) -> SqlResult<Datum> {
         let ty_name = basalt_types::typmod::format_type(ty, -1);
         let prepared = self.plan(&format!("SELECT CAST(({text}) AS {ty_name})"), &[]).await?;
-        let rows = self.gather(&prepared, &[], BINARY, usize::MAX).await?;
-        match backend::values_of(rows.bytes.get(5..).unwrap_or_default()).next().flatten() {
+        let rows = self.materialize(&prepared, &[], BINARY, usize::MAX).await?;
+        match backend::data_row_values(rows.bytes.get(5..).unwrap_or_default()).next().flatten() {
             Some(bytes) => binary_format::decode_sent(ty, bytes),
             None => Ok(Datum::Null),
         }
@@ -353,42 +358,42 @@ impl<E: Engine> Conversation<E> {
 mod tests {
     use super::*;
     use basalt_exec::Pool;
-    use basalt_plan::{Plan, Touches};
+    use basalt_plan::{Plan, TableAccess};
 
-    fn cursor(rows: usize, scrolls: Option<bool>) -> Cursor {
+    fn cursor(rows: usize, scroll: Option<bool>) -> Cursor {
         let memory = Memory::new(0, &Pool::new(0, "All"));
         let prepared = Prepared {
             text: "".into(),
-            declared: vec![],
+            declared_params: vec![],
             plan: Plan::Session(basalt_parser::SessionStmt::ShowAll),
             params: vec![],
             columns: None,
             subqueries: vec![],
-            references: None,
+            foreign_keys: None,
             outer_params: 0,
             converts_params: false,
-            touches: Touches::default(),
+            access: TableAccess::default(),
             catalog_version: basalt_base::CatalogVersion(1),
             style: Default::default(),
             search_path: Arc::new([]),
             planned_bytes: vec![],
-            analyzes: None,
+            analyze: None,
         };
         Cursor {
             prepared: Arc::new(prepared),
             text: "".into(),
-            options: CursorOptions { scrolls, is_binary: false, is_held: false },
-            rows: Kept { bytes: vec![], memory, count: 0, ends: vec![0; rows] },
-            at: 0,
-            is_lasting: false,
+            options: CursorOptions { scroll, is_binary: false, with_hold: false },
+            rows: MaterializedRows { bytes: vec![], memory, count: 0, ends: vec![0; rows] },
+            position: 0,
+            is_committed: false,
             savepoints: 0,
-            made_at: 0,
+            created_at: 0,
         }
     }
 
     /// The expected rows are those that PostgreSQL 15 returns for `generate_series(1, 5)`.
     #[test]
-    fn a_cursor_goes_every_way() {
+    fn scroll_cursor_moves_in_both_directions() {
         let all = i64::MAX;
         let mut cursor = cursor(5, Some(true));
         for (fetch, expected) in [
@@ -416,19 +421,19 @@ mod tests {
             (Fetch::Absolute(-all), None),
             (Fetch::Forward(all), Some((1, 5))),
         ] {
-            assert_eq!(cursor.walk(fetch), Ok(expected), "{fetch:?}");
+            assert_eq!(cursor.advance(fetch), Ok(expected), "{fetch:?}");
         }
     }
 
     #[test]
-    fn one_that_does_not_scroll_goes_forward() {
+    fn no_scroll_cursor_only_moves_forward() {
         let mut cursor = cursor(5, Some(false));
-        assert_eq!(cursor.walk(Fetch::Forward(2)), Ok(Some((1, 2))));
-        assert_eq!(cursor.walk(Fetch::Absolute(4)), Ok(Some((4, 4))));
+        assert_eq!(cursor.advance(Fetch::Forward(2)), Ok(Some((1, 2))));
+        assert_eq!(cursor.advance(Fetch::Absolute(4)), Ok(Some((4, 4))));
         for back in [Fetch::Forward(-1), Fetch::Forward(0), Fetch::Absolute(3)] {
-            let error = cursor.walk(back).unwrap_err();
+            let error = cursor.advance(back).unwrap_err();
             assert_eq!(error.message, "cursor can only scan forward");
         }
-        assert_eq!(cursor.walk(Fetch::Forward(1)), Ok(Some((5, 5))));
+        assert_eq!(cursor.advance(Fetch::Forward(1)), Ok(Some((5, 5))));
     }
 }

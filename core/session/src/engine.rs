@@ -18,7 +18,7 @@ use basalt_base::{
     TransactionProgress, UserId,
 };
 use basalt_catalog::ddl::SchemaOp;
-use basalt_exec::{CommandTag, Judged, Orphan, When};
+use basalt_exec::{CommandTag, ConstraintMode, ConstraintModes, DeferredFkCheck};
 use basalt_expr::SessionValues;
 use basalt_pgwire::CancelKey;
 use basalt_pgwire::scram::Verifier;
@@ -27,9 +27,9 @@ use basalt_runtime::{Completion, Mono};
 use basalt_sysviews::virtual_table::SessionObjects;
 use basalt_types::lock_tag::AdvisoryLock;
 use basalt_types::schema::TableRef;
-use basalt_types::{Datum, SqlType, TextStyle};
+use basalt_types::{Datum, FormatSettings, SqlType};
 
-use super::output::Gate;
+use super::output::CommitBarrier;
 use super::rows::RowWriter;
 use super::sequences::SessionSequences;
 use super::settings::{SERVER_VERSION, Settings};
@@ -56,7 +56,7 @@ pub trait Engine: 'static {
     fn salt_secret(&self) -> [u8; 32];
 
     /// Returns a notice to send to each client at login, if any.
-    fn greeting(&self) -> Option<Notice> {
+    fn login_notice(&self) -> Option<Notice> {
         None
     }
 
@@ -80,15 +80,15 @@ pub trait Engine: 'static {
     /// # Errors
     /// Fails with SQLSTATE 57P03, with `cause` as its detail, if the latest catalog version cannot
     /// be determined in time. Also fails if `interrupt` is raised.
-    fn renew_catalog<'a>(
+    fn refresh_catalog<'a>(
         &'a self,
-        doubt: &'a SqlError,
+        cause: &'a SqlError,
         interrupt: &'a Interrupt,
     ) -> impl Future<Output = SqlResult<()>> + 'a;
 
     /// Runs a statement if it can complete without waiting. Its rows are written before the call
     /// returns.
-    fn try_execute(&self, call: &Call<'_>, rows: &mut RowWriter<'_>) -> Attempt;
+    fn try_execute(&self, call: &Call<'_>, rows: &mut RowWriter<'_>) -> FastPathResult;
 
     /// Runs a statement for which `try_execute` returned `MustWait`. The future checks
     /// `call.interrupt` on every poll and stops early if that is still safe. It is always polled to
@@ -104,7 +104,7 @@ pub trait Engine: 'static {
 
     /// Commits a transaction if that needs no waiting. The outcome's commit barrier opens once the
     /// commit is durable.
-    fn try_commit(&self, transaction: &Transaction) -> Attempt;
+    fn try_commit(&self, transaction: &Transaction) -> FastPathResult;
 
     /// Commits a transaction for which `try_commit` returned `MustWait`. As with
     /// [`Engine::execute`], the future is always polled to completion.
@@ -118,7 +118,7 @@ pub trait Engine: 'static {
     fn roll_back(&self, transaction: &Transaction);
 
     /// Releases the row locks acquired by the statements that `ROLLBACK TO` has rolled back.
-    fn go_back(&self, transaction: &Transaction) {
+    fn rollback_to_savepoint(&self, transaction: &Transaction) {
         let _ = transaction;
     }
 
@@ -133,7 +133,7 @@ pub trait Engine: 'static {
     ///
     /// # Errors
     /// Returns any error that the statement would raise before it examines rows.
-    fn rehearse(&self, call: &Call<'_>) -> SqlResult<Option<SchemaOp>> {
+    fn dry_run(&self, call: &Call<'_>) -> SqlResult<Option<SchemaOp>> {
         let _ = call;
         Err(SqlError::unsupported("a change of a table that its transaction has used"))
     }
@@ -220,7 +220,7 @@ pub trait Engine: 'static {
     }
 
     /// Releases the advisory locks of session `pid` that `end` selects.
-    fn end_locks(&self, pid: i32, end: LocksEnd) -> impl Future<Output = ()> {
+    fn release_locks(&self, pid: i32, end: LockReleaseScope) -> impl Future<Output = ()> {
         let _ = (pid, end);
         async {}
     }
@@ -232,7 +232,7 @@ pub trait Engine: 'static {
     }
 
     /// Forwards a cancel request to the instance that hosts the session identified by `key`.
-    fn cancel_elsewhere(&self, key: CancelKey) -> impl Future<Output = ()>;
+    fn forward_cancel(&self, key: CancelKey) -> impl Future<Output = ()>;
 }
 
 /// The wait policy for a lock request.
@@ -245,11 +245,11 @@ pub enum LockWait {
 
 /// The scope of the advisory locks to release.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum LocksEnd {
+pub enum LockReleaseScope {
     /// Transaction-level locks acquired after the given [mark](Engine::locks_mark). A mark of 0
     /// selects all of them.
     Transaction {
-        behind: u64,
+        after_mark: u64,
     },
     /// Session-level locks, released by `DISCARD ALL`.
     Discarded,
@@ -284,7 +284,7 @@ pub struct Role {
 
 impl Role {
     /// A role without any privileges, used when the current role has been dropped.
-    pub const NOBODY: Role = Role { id: UserId(0), superuser: false };
+    pub const UNPRIVILEGED: Role = Role { id: UserId(0), superuser: false };
 }
 
 /// The session-side state of a multi-statement transaction.
@@ -294,48 +294,48 @@ pub struct Transaction {
     /// The start time, in microseconds since 2000-01-01.
     began: i64,
     /// The number of statements that have completed and were not rolled back.
-    done: Cell<u64>,
+    completed_statements: Cell<u64>,
     /// The number of the latest attempt to run a statement.
     attempt: Cell<u64>,
     /// The number of the first attempt of the current statement.
-    statement_from: Cell<u64>,
+    statement_first_attempt: Cell<u64>,
     /// See [`TransactionProgress::void_attempts`].
-    void: Cell<(u64, u64)>,
-    reads: Cell<Moments>,
+    void_attempts: Cell<(u64, u64)>,
+    reads: Cell<ReadConsistency>,
     /// Upper estimates of the rows and bytes written through other instances.
     written: Cell<(usize, usize)>,
     /// Whether the request that this copy was built from reported other participants.
-    is_elsewhere: Cell<bool>,
+    has_other_participants: Cell<bool>,
     /// The transaction's state on each participant.
-    parts: RefCell<BTreeMap<GroupId, Part>>,
+    participants: RefCell<BTreeMap<GroupId, ParticipantState>>,
     /// The replica sets that were sent a request and may hold state for the transaction, whether or
     /// not they responded.
-    asked: RefCell<BTreeSet<GroupId>>,
+    contacted: RefCell<BTreeSet<GroupId>>,
     /// Foreign key checks deferred to commit, each with the number of the statement that deferred
     /// it. Used only if the data spans several replica sets.
-    orphans: RefCell<Vec<(u64, Orphan)>>,
+    deferred_checks: RefCell<Vec<(u64, DeferredFkCheck)>>,
     /// The history of `SET CONSTRAINTS` modes, each with the number of the statement after which it
     /// applies. Used only if the data spans several replica sets.
-    judged: RefCell<Vec<(u64, Judged)>>,
+    constraint_modes: RefCell<Vec<(u64, ConstraintModes)>>,
     /// The number of the first statement that locked rows, if any.
-    locked_by: Cell<Option<u64>>,
+    first_locking_statement: Cell<Option<u64>>,
 }
 
 /// The consistency of a transaction's reads across replica sets.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-enum Moments {
+enum ReadConsistency {
     /// The reads may reflect different points in time.
     #[default]
-    Several,
+    Unverified,
     /// The reads so far reflect one point in time, but the next statement may not.
-    One,
+    Consistent,
     /// All past and future reads come from one global snapshot.
-    Snapshot,
+    GlobalSnapshot,
 }
 
 /// A transaction's state on one participating replica set.
 #[derive(Clone, Debug, Default)]
-struct Part {
+struct ParticipantState {
     /// The first attempt that the participant responded to.
     first_answered: Option<u64>,
     /// The numbers of the statements that the participant executed, each with whether it may have
@@ -343,7 +343,7 @@ struct Part {
     statements: Vec<(u64, bool)>,
 }
 
-impl Part {
+impl ParticipantState {
     fn has_written(&self) -> bool {
         self.statements.iter().any(|(_, wrote)| *wrote)
     }
@@ -358,31 +358,35 @@ impl Transaction {
         Transaction {
             id,
             began,
-            done: Cell::new(0),
+            completed_statements: Cell::new(0),
             attempt: Cell::new(0),
-            statement_from: Cell::new(0),
-            void: Cell::default(),
+            statement_first_attempt: Cell::new(0),
+            void_attempts: Cell::default(),
             reads: Cell::default(),
             written: Cell::default(),
-            is_elsewhere: Cell::new(false),
-            parts: RefCell::default(),
-            asked: RefCell::default(),
-            orphans: RefCell::default(),
-            judged: RefCell::default(),
-            locked_by: Cell::default(),
+            has_other_participants: Cell::new(false),
+            participants: RefCell::default(),
+            contacted: RefCell::default(),
+            deferred_checks: RefCell::default(),
+            constraint_modes: RefCell::default(),
+            first_locking_statement: Cell::default(),
         }
     }
 
     /// Reconstructs a transaction on replica set `group` from the progress carried by a request.
-    pub fn at(group: GroupId, progress: TransactionProgress) -> Transaction {
+    pub fn from_progress(group: GroupId, progress: TransactionProgress) -> Transaction {
         let transaction = Transaction::begin(progress.id, progress.began);
-        transaction.done.set(progress.done);
+        transaction.completed_statements.set(progress.completed_statements);
         transaction.attempt.set(progress.attempt);
-        transaction.void.set(progress.void);
-        transaction.is_elsewhere.set(progress.is_elsewhere);
-        let last = (progress.last_here > 0).then_some((progress.last_here, progress.has_written));
+        transaction.void_attempts.set(progress.void_attempts);
+        transaction.has_other_participants.set(progress.has_other_participants);
+        let last = (progress.last_statement > 0)
+            .then_some((progress.last_statement, progress.has_written));
         let (first_answered, statements) = (progress.first_answered, last.into_iter().collect());
-        transaction.parts.borrow_mut().insert(group, Part { first_answered, statements });
+        transaction
+            .participants
+            .borrow_mut()
+            .insert(group, ParticipantState { first_answered, statements });
         transaction
     }
 
@@ -396,186 +400,199 @@ impl Transaction {
     }
 
     /// Returns the number of statements that have completed and were not rolled back.
-    pub fn done(&self) -> u64 {
-        self.done.get()
+    pub fn completed_statements(&self) -> u64 {
+        self.completed_statements.get()
     }
 
     /// Returns the progress to include in a request to replica set `group`.
     pub fn progress(&self, group: GroupId) -> TransactionProgress {
-        let parts = self.parts.borrow();
+        let parts = self.participants.borrow();
         let part = parts.get(&group);
         TransactionProgress {
             id: self.id,
             began: self.began,
-            done: self.done.get(),
-            last_here: part.and_then(|part| part.statements.last()).map_or(0, |(last, _)| *last),
+            completed_statements: self.completed_statements.get(),
+            last_statement: part
+                .and_then(|part| part.statements.last())
+                .map_or(0, |(last, _)| *last),
             attempt: self.attempt.get(),
             first_answered: match part {
-                None if self.reads.get() == Moments::Snapshot => Some(NO_ATTEMPT),
+                None if self.reads.get() == ReadConsistency::GlobalSnapshot => Some(NO_ATTEMPT),
                 _ => part.and_then(|part| part.first_answered),
             },
-            void: self.void.get(),
-            has_written: part.is_some_and(Part::has_written),
-            is_elsewhere: self.is_elsewhere.get() || parts.keys().any(|other| *other != group),
+            void_attempts: self.void_attempts.get(),
+            has_written: part.is_some_and(ParticipantState::has_written),
+            has_other_participants: self.has_other_participants.get()
+                || parts.keys().any(|other| *other != group),
         }
     }
 
     /// Returns the participating replica sets, each with whether it may have writes.
-    pub fn parts(&self) -> Vec<(GroupId, bool)> {
-        self.parts.borrow().iter().map(|(group, part)| (*group, part.has_written())).collect()
+    pub fn participants(&self) -> Vec<(GroupId, bool)> {
+        self.participants
+            .borrow()
+            .iter()
+            .map(|(group, part)| (*group, part.has_written()))
+            .collect()
     }
 
     /// Records that a request is being sent to `group`, which may then hold state for the
     /// transaction even if it never responds.
-    pub fn ask(&self, group: GroupId) {
-        self.asked.borrow_mut().insert(group);
+    pub fn record_request(&self, group: GroupId) {
+        self.contacted.borrow_mut().insert(group);
     }
 
     /// Returns the replica sets that must be notified of the transaction's outcome.
     pub fn involved(&self) -> BTreeSet<GroupId> {
-        let answered = self.parts.borrow().keys().copied().collect();
-        &*self.asked.borrow() | &answered
+        let answered = self.participants.borrow().keys().copied().collect();
+        &*self.contacted.borrow() | &answered
     }
 
     /// Returns whether the transaction may have written on any participant.
     pub fn has_written(&self) -> bool {
-        self.parts.borrow().values().any(Part::has_written)
+        self.participants.borrow().values().any(ParticipantState::has_written)
     }
 
     /// Records a successful statement that ran only on `group`. `wrote` is whether it may have
     /// modified rows.
     pub fn advance(&self, group: GroupId, wrote: bool) {
-        self.take_part(group, wrote);
+        self.record_execution(group, wrote);
         self.next_statement();
     }
 
     /// Records that the current statement executed on `group`. It may also execute on other replica
     /// sets.
-    pub fn take_part(&self, group: GroupId, wrote: bool) {
-        self.look(group);
-        let number = self.done.get() + 1;
-        self.parts.borrow_mut().entry(group).or_default().statements.push((number, wrote));
+    pub fn record_execution(&self, group: GroupId, wrote: bool) {
+        self.record_response(group);
+        let number = self.completed_statements.get() + 1;
+        self.participants.borrow_mut().entry(group).or_default().statements.push((number, wrote));
     }
 
     /// Records that the current statement succeeded on all its participants.
     pub fn next_statement(&self) {
-        self.done.set(self.done.get() + 1);
+        self.completed_statements.set(self.completed_statements.get() + 1);
     }
 
     /// Records that `group` responded to a statement, even if with an error. The rows that it read
     /// may reflect a different point in time than earlier reads.
-    pub fn look(&self, group: GroupId) {
-        if self.reads.get() == Moments::One {
-            self.reads.set(Moments::Several);
+    pub fn record_response(&self, group: GroupId) {
+        if self.reads.get() == ReadConsistency::Consistent {
+            self.reads.set(ReadConsistency::Unverified);
         }
         let attempt = self.attempt.get();
-        let parts = &mut *self.parts.borrow_mut();
+        let parts = &mut *self.participants.borrow_mut();
         parts.entry(group).or_default().first_answered.get_or_insert(attempt);
     }
 
     /// Rolls back to the state after the first `done` statements, and invalidates any request still
     /// in flight.
-    pub fn go_back(&self, done: u64) {
-        assert!(done <= self.done.get(), "cannot roll back to a future statement");
-        self.done.set(done);
-        for part in self.parts.borrow_mut().values_mut() {
+    pub fn roll_back_to(&self, done: u64) {
+        assert!(done <= self.completed_statements.get(), "cannot roll back to a future statement");
+        self.completed_statements.set(done);
+        for part in self.participants.borrow_mut().values_mut() {
             part.statements.retain(|(number, _)| *number <= done);
         }
-        self.orphans.borrow_mut().retain(|(number, _)| *number <= done);
-        self.judged.borrow_mut().retain(|(number, _)| *number <= done);
-        self.locked_by.set(self.locked_by.get().filter(|number| *number <= done));
+        self.deferred_checks.borrow_mut().retain(|(number, _)| *number <= done);
+        self.constraint_modes.borrow_mut().retain(|(number, _)| *number <= done);
+        self.first_locking_statement
+            .set(self.first_locking_statement.get().filter(|number| *number <= done));
         self.next_attempt();
     }
 
     /// Marks the next attempt as the first attempt of a statement that may be
     /// [restarted](Transaction::restart_statement).
     pub fn begin_statement(&self) {
-        self.statement_from.set(self.attempt.get() + 1);
+        self.statement_first_attempt.set(self.attempt.get() + 1);
     }
 
     /// Restarts the current statement, discarding its reads and writes. The client has not seen any
     /// of them.
     pub fn restart_statement(&self) {
-        self.go_back(self.done.get());
-        let from = self.statement_from.get();
-        self.void.set((from, self.attempt.get()));
+        self.roll_back_to(self.completed_statements.get());
+        let from = self.statement_first_attempt.get();
+        self.void_attempts.set((from, self.attempt.get()));
         // The client has seen nothing from participants that joined during this statement, so a new
         // leader may start them again.
-        for part in self.parts.borrow_mut().values_mut() {
+        for part in self.participants.borrow_mut().values_mut() {
             part.first_answered.take_if(|first| *first >= from);
         }
     }
 
     /// Records that the last statement locked rows, which the client relies on until the
     /// transaction ends.
-    pub fn note_locks(&self) {
-        self.locked_by.set(self.locked_by.get().or(Some(self.done.get())));
+    pub fn record_row_locks(&self) {
+        self.first_locking_statement
+            .set(self.first_locking_statement.get().or(Some(self.completed_statements.get())));
     }
 
     /// Returns whether any statement that was not rolled back has locked rows.
     pub fn has_locked(&self) -> bool {
-        self.locked_by.get().is_some()
+        self.first_locking_statement.get().is_some()
     }
 
     /// Returns whether all reads reflect one point in time, in which case a read-only transaction
     /// needs no validation.
-    pub fn is_of_one_moment(&self) -> bool {
-        self.reads.get() != Moments::Several
+    pub fn has_consistent_reads(&self) -> bool {
+        self.reads.get() != ReadConsistency::Unverified
     }
 
     /// Records that all reads so far reflect one point in time.
-    pub fn found_at_one_moment(&self) {
-        if self.reads.get() == Moments::Several {
-            self.reads.set(Moments::One);
+    pub fn mark_reads_consistent(&self) {
+        if self.reads.get() == ReadConsistency::Unverified {
+            self.reads.set(ReadConsistency::Consistent);
         }
     }
 
     /// Records that the transaction reads from a global snapshot from now on.
     pub fn take_global_snapshot(&self) {
-        self.reads.set(Moments::Snapshot);
+        self.reads.set(ReadConsistency::GlobalSnapshot);
     }
 
     /// Returns whether the transaction reads a global snapshot.
     pub fn has_global_snapshot(&self) -> bool {
-        self.reads.get() == Moments::Snapshot
+        self.reads.get() == ReadConsistency::GlobalSnapshot
     }
 
     /// Returns whether a statement on `group` must be validated against the transaction's reads on
     /// other replica sets before its result is sent.
     pub fn needs_validation_after(&self, group: GroupId) -> bool {
-        !self.has_global_snapshot() && self.parts.borrow().keys().any(|other| *other != group)
+        !self.has_global_snapshot()
+            && self.participants.borrow().keys().any(|other| *other != group)
     }
 
     /// Abandons the global snapshot, if any, so that a new one can be taken, possibly over
     /// different replica sets.
     pub fn drop_global_snapshot(&self) {
-        self.reads.set(Moments::Several);
+        self.reads.set(ReadConsistency::Unverified);
     }
 
     /// Defers foreign key checks of the current statement until commit.
-    pub fn defer(&self, orphans: Vec<Orphan>) {
-        let number = self.done.get() + 1;
-        self.orphans.borrow_mut().extend(orphans.into_iter().map(|orphan| (number, orphan)));
+    pub fn defer(&self, checks: Vec<DeferredFkCheck>) {
+        let number = self.completed_statements.get() + 1;
+        self.deferred_checks.borrow_mut().extend(checks.into_iter().map(|check| (number, check)));
     }
 
     /// Returns the foreign key checks deferred until commit.
-    pub fn orphans(&self) -> Vec<Orphan> {
-        self.orphans.borrow().iter().map(|(_, orphan)| orphan.clone()).collect()
+    pub fn deferred_checks(&self) -> Vec<DeferredFkCheck> {
+        self.deferred_checks.borrow().iter().map(|(_, check)| check.clone()).collect()
     }
 
-    pub fn has_orphans(&self) -> bool {
-        !self.orphans.borrow().is_empty()
+    pub fn has_deferred_checks(&self) -> bool {
+        !self.deferred_checks.borrow().is_empty()
     }
 
     /// Returns the constraint modes (immediate or deferred) that apply to the next statement.
-    pub fn judged(&self) -> Judged {
-        let judged = self.judged.borrow();
-        judged.last().map_or_else(|| Judged::all(When::AsDeclared), |(_, judged)| judged.clone())
+    pub fn constraint_modes(&self) -> ConstraintModes {
+        let modes = self.constraint_modes.borrow();
+        modes.last().map_or_else(
+            || ConstraintModes::all(ConstraintMode::AsDeclared),
+            |(_, modes)| modes.clone(),
+        )
     }
 
     /// Records the constraint modes set by the current statement, a `SET CONSTRAINTS`.
-    pub fn set_judged(&self, judged: Judged) {
-        self.judged.borrow_mut().push((self.done.get() + 1, judged));
+    pub fn set_constraint_modes(&self, modes: ConstraintModes) {
+        self.constraint_modes.borrow_mut().push((self.completed_statements.get() + 1, modes));
     }
 
     /// Returns upper estimates of the rows and bytes written through other instances, which
@@ -612,14 +629,14 @@ pub struct SessionContext {
     /// The sequence values for `currval` and `lastval`.
     pub sequences: Rc<RefCell<SessionSequences>>,
     /// Whether the session is on another instance, in which case its settings are read-only.
-    pub is_elsewhere: bool,
+    pub is_remote: bool,
     /// The current multi-statement transaction, or `None` if each statement commits by itself.
     pub transaction: Option<Rc<Transaction>>,
 }
 
 /// Returns the values of session information functions, such as `current_user`, for a new session
 /// of `user`.
-pub fn session_values(user: &Arc<str>, backend_pid: i32, style: &TextStyle) -> SessionValues {
+pub fn session_values(user: &Arc<str>, backend_pid: i32, style: &FormatSettings) -> SessionValues {
     SessionValues {
         current_user: user.clone(),
         session_user: user.clone(),
@@ -642,7 +659,7 @@ pub struct Call<'a> {
 
 /// The result of trying to run a statement without waiting.
 #[derive(Debug)]
-pub enum Attempt {
+pub enum FastPathResult {
     Done(Outcome),
     /// The statement must wait and has had no effect. Run it with [`Engine::execute`].
     MustWait,
@@ -652,15 +669,15 @@ pub enum Attempt {
 #[derive(Debug)]
 pub struct Outcome {
     /// The statement's result. On error, any rows already written are discarded.
-    pub result: SqlResult<Done>,
+    pub result: SqlResult<CommandCompletion>,
     /// The commit barrier that holds back the reply, if any. It also applies to errors, because an
     /// error can reveal uncommitted data.
-    pub gate: Option<Gate>,
+    pub barrier: Option<CommitBarrier>,
 }
 
 /// The command tag and notices of a successful statement.
 #[derive(Debug, Default)]
-pub struct Done {
+pub struct CommandCompletion {
     pub tag: Tag,
     pub notices: Vec<Notice>,
 }
@@ -669,14 +686,14 @@ pub struct Done {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct Tag {
     /// The command name, such as `SELECT`, `INSERT 0` or `CREATE TABLE`.
-    pub words: &'static str,
+    pub command: &'static str,
     /// The number of rows returned or affected, for commands that report one.
     pub rows: Option<u64>,
 }
 
 impl From<CommandTag> for Tag {
     fn from(tag: CommandTag) -> Tag {
-        let (words, rows) = match tag {
+        let (command, rows) = match tag {
             CommandTag::Select(rows) => ("SELECT", Some(rows)),
             CommandTag::Insert(rows) => ("INSERT 0", Some(rows)),
             CommandTag::Update(rows) => ("UPDATE", Some(rows)),
@@ -685,7 +702,7 @@ impl From<CommandTag> for Tag {
             CommandTag::Explain => ("EXPLAIN", None),
             CommandTag::SetConstraints => ("SET CONSTRAINTS", None),
         };
-        Tag { words, rows }
+        Tag { command, rows }
     }
 }
 
@@ -705,7 +722,7 @@ impl Notice {
 
 /// The reason for interrupting a statement or session.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Reason {
+pub enum InterruptReason {
     /// A `CancelRequest` was received.
     Cancelled,
     /// `statement_timeout` expired.
@@ -726,34 +743,36 @@ pub enum Reason {
     Disconnected,
 }
 
-impl Reason {
+impl InterruptReason {
     /// Returns the error to report: SQLSTATE 57014, 57P01, 25P03, 57P05 or 08006.
     pub fn error(self) -> SqlError {
         let (state, message) = match self {
-            Reason::Cancelled => {
+            InterruptReason::Cancelled => {
                 (SqlState::QueryCanceled, "canceling statement due to user request")
             }
-            Reason::TimedOut => {
+            InterruptReason::TimedOut => {
                 (SqlState::QueryCanceled, "canceling statement due to statement timeout")
             }
-            Reason::Shutdown | Reason::Terminated => {
+            InterruptReason::Shutdown | InterruptReason::Terminated => {
                 (SqlState::AdminShutdown, "terminating connection due to administrator command")
             }
-            Reason::LocksLost => (
+            InterruptReason::LocksLost => (
                 SqlState::AdminShutdown,
                 "terminating connection because its advisory locks could not be kept",
             ),
-            Reason::LoginTimedOut => {
+            InterruptReason::LoginTimedOut => {
                 (SqlState::QueryCanceled, "canceling authentication due to timeout")
             }
-            Reason::IdleInTransaction => (
+            InterruptReason::IdleInTransaction => (
                 SqlState::IdleInTransactionSessionTimeout,
                 "terminating connection due to idle-in-transaction timeout",
             ),
-            Reason::IdleSession => {
+            InterruptReason::IdleSession => {
                 (SqlState::IdleSessionTimeout, "terminating connection due to idle-session timeout")
             }
-            Reason::Disconnected => (SqlState::ConnectionFailure, "connection to client lost"),
+            InterruptReason::Disconnected => {
+                (SqlState::ConnectionFailure, "connection to client lost")
+            }
         };
         SqlError::new(state, message)
     }
@@ -762,11 +781,11 @@ impl Reason {
 /// A session's interrupt flag, which the code that executes a statement polls.
 #[derive(Debug, Default)]
 pub struct Interrupt {
-    reason: Cell<Option<Reason>>,
+    reason: Cell<Option<InterruptReason>>,
 }
 
 impl Interrupt {
-    pub fn reason(&self) -> Option<Reason> {
+    pub fn reason(&self) -> Option<InterruptReason> {
         self.reason.get()
     }
 
@@ -777,8 +796,8 @@ impl Interrupt {
 
     /// Raises an interrupt. The first reason is kept, except that `Disconnected` overrides any
     /// other.
-    pub fn raise(&self, reason: Reason) {
-        if self.reason.get().is_none() || reason == Reason::Disconnected {
+    pub fn raise(&self, reason: InterruptReason) {
+        if self.reason.get().is_none() || reason == InterruptReason::Disconnected {
             self.reason.set(Some(reason));
         }
     }
@@ -800,13 +819,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_first_statement_that_is_run_again_may_begin_anywhere() {
+    fn restarted_first_statement_may_run_on_any_leader() {
         let (group, instance) = (GroupId(2), basalt_base::InstanceId(1));
         let transaction = Transaction::begin(TransactionId { instance, number: 1 }, 0);
         let first_answered = || transaction.progress(group).first_answered;
         transaction.begin_statement();
         transaction.next_attempt();
-        transaction.look(group);
+        transaction.record_response(group);
         assert_eq!(first_answered(), Some(1));
         transaction.restart_statement();
         assert_eq!(first_answered(), None);
@@ -823,16 +842,16 @@ mod tests {
     }
 
     #[test]
-    fn what_a_client_has_seen_before_it_went_back_is_not_begun_anew() {
+    fn participant_seen_before_a_rollback_is_not_restarted() {
         let (group, instance) = (GroupId(2), basalt_base::InstanceId(1));
         let transaction = Transaction::begin(TransactionId { instance, number: 1 }, 0);
         transaction.begin_statement();
         transaction.next_attempt();
         transaction.advance(group, false);
-        transaction.go_back(0);
+        transaction.roll_back_to(0);
         transaction.begin_statement();
         transaction.next_attempt();
-        transaction.look(GroupId(3));
+        transaction.record_response(GroupId(3));
         transaction.restart_statement();
         assert_eq!(transaction.progress(group).first_answered, Some(1));
         assert_eq!(transaction.progress(GroupId(3)).first_answered, None);

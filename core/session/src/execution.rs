@@ -6,14 +6,16 @@ use std::time::Duration;
 use basalt_base::SqlResult;
 use basalt_exec::{Memory, RowSink};
 use basalt_pgwire::backend;
-use basalt_plan::{Analyze, Prepared};
+use basalt_plan::{AnalyzeOptions, Prepared};
 use basalt_types::Datum;
 
 use super::client_stream::{ClientStream, drive};
-use super::engine::{Attempt, Call, Done, Engine, Outcome, SessionContext, Tag, Transaction};
-use super::handle::Shared;
-use super::output::Stretch;
-use super::rows::{Presentation, ResultFormats, RowWriter};
+use super::engine::{
+    Call, CommandCompletion, Engine, FastPathResult, Outcome, SessionContext, Tag, Transaction,
+};
+use super::handle::SessionShared;
+use super::output::OutputSegment;
+use super::rows::{ResultEncoding, ResultFormats, RowWriter};
 use super::sessions::Sessions;
 
 /// A statement to execute, with its parameters, result formats and limits.
@@ -29,7 +31,7 @@ pub(super) struct Execution<'a> {
 }
 
 /// The destination of a statement's result rows.
-pub(super) enum Rows<'a> {
+pub(super) enum RowDestination<'a> {
     /// The client's reply buffer.
     Reply,
     /// A portal's buffer, from which the rows are sent incrementally.
@@ -42,38 +44,40 @@ pub(super) async fn run<E: Engine>(
     client: &mut ClientStream,
     engine: &E,
     execution: Execution<'_>,
-    mut rows_to: Rows<'_>,
+    mut rows_to: RowDestination<'_>,
 ) -> SqlResult<Tag> {
     let Execution { prepared, params, formats, context, timeout, result_bytes } = execution;
     let shared = client.shared.clone();
     let call = Call { prepared, params, context, interrupt: &shared.interrupt };
     let columns = prepared.columns.as_deref().unwrap_or(&[]);
     let limit = client.sessions.limits.result_bytes.min(result_bytes);
-    let shown = Presentation { formats, style: &context.values.style, encoding: client.encoding };
+    let presentation =
+        ResultEncoding { formats, style: &context.values.style, encoding: client.encoding };
     // All output after this offset depends on the statement's outcome.
     let mut mark = client.out.bytes.len();
 
     // EXPLAIN ANALYZE must wait, because the clock only advances in the next turn.
-    let must_wait = client.is_in_doubt() || prepared.analyzes.is_some();
-    let (buffer, kept) = rows_to.buffer(&mut client.out);
-    let mut rows = RowWriter::new(buffer, columns, shown, limit, kept);
-    let attempt = if must_wait { Attempt::MustWait } else { engine.try_execute(&call, &mut rows) };
+    let must_wait = client.is_in_doubt() || prepared.analyze.is_some();
+    let (buffer, memory) = rows_to.buffer(&mut client.out);
+    let mut rows = RowWriter::new(buffer, columns, presentation, limit, memory);
+    let attempt =
+        if must_wait { FastPathResult::MustWait } else { engine.try_execute(&call, &mut rows) };
     let outcome = match attempt {
-        Attempt::Done(outcome) => outcome,
-        Attempt::MustWait => {
+        FastPathResult::Done(outcome) => outcome,
+        FastPathResult::MustWait => {
             rows.restart();
             // Replies to earlier statements do not have to wait for this one.
-            client.hand_over();
+            client.submit_output();
             mark = client.out.bytes.len();
-            let (buffer, kept) = rows_to.buffer(&mut client.out);
-            let mut rows = RowWriter::new(buffer, columns, shown, limit, kept);
+            let (buffer, memory) = rows_to.buffer(&mut client.out);
+            let mut rows = RowWriter::new(buffer, columns, presentation, limit, memory);
             let running = async {
                 let began = engine.now();
                 let outcome = engine.execute(&call, &mut rows).await;
-                match (&prepared.analyzes, &outcome.result) {
-                    (Some(Analyze { json: false, summary: true, .. }), Ok(_)) => {
+                match (&prepared.analyze, &outcome.result) {
+                    (Some(AnalyzeOptions { json: false, summary: true, .. }), Ok(_)) => {
                         engine.timer(engine.now()).await;
-                        add_time(outcome, engine.now() - began, &mut rows)
+                        append_execution_time(outcome, engine.now() - began, &mut rows)
                     }
                     _ => outcome,
                 }
@@ -83,16 +87,16 @@ pub(super) async fn run<E: Engine>(
     };
     match &context.transaction {
         None => client.sessions.counters.borrow_mut().transaction(outcome.result.is_ok()),
-        Some(transaction) if outcome.result.is_ok() && prepared.touches.locks_any_rows() => {
-            transaction.note_locks();
+        Some(transaction) if outcome.result.is_ok() && prepared.access.locks_any_rows() => {
+            transaction.record_row_locks();
         }
         Some(_) => {}
     }
-    settle(client, outcome, mark)
+    apply_outcome(client, outcome, mark)
 }
 
 /// Appends the final `Execution Time` line of `EXPLAIN ANALYZE`.
-fn add_time(outcome: Outcome, time: Duration, rows: &mut RowWriter<'_>) -> Outcome {
+fn append_execution_time(outcome: Outcome, time: Duration, rows: &mut RowWriter<'_>) -> Outcome {
     let line = format!("Execution Time: {:.3} ms", time.as_secs_f64() * 1_000.0);
     match rows.row(&[Datum::text(line)]) {
         Ok(()) => outcome,
@@ -107,13 +111,16 @@ pub(super) async fn commit<E: Engine>(
     transaction: &Transaction,
     timeout: Option<Duration>,
 ) -> SqlResult<Tag> {
-    let attempt =
-        if client.is_in_doubt() { Attempt::MustWait } else { engine.try_commit(transaction) };
+    let attempt = if client.is_in_doubt() {
+        FastPathResult::MustWait
+    } else {
+        engine.try_commit(transaction)
+    };
     let mut mark = client.out.bytes.len();
     let outcome = match attempt {
-        Attempt::Done(outcome) => outcome,
-        Attempt::MustWait => {
-            client.hand_over();
+        FastPathResult::Done(outcome) => outcome,
+        FastPathResult::MustWait => {
+            client.submit_output();
             mark = client.out.bytes.len();
             let shared = client.shared.clone();
             let running = engine.commit(transaction, &shared.interrupt);
@@ -121,7 +128,7 @@ pub(super) async fn commit<E: Engine>(
         }
     };
     client.sessions.counters.borrow_mut().transaction(outcome.result.is_ok());
-    settle(client, outcome, mark)
+    apply_outcome(client, outcome, mark)
 }
 
 /// Waits until no reply written so far can be retracted.
@@ -129,35 +136,35 @@ pub(super) async fn commit<E: Engine>(
 /// # Errors
 /// Returns the error sent to the client if the current response has failed. Also fails on an
 /// interrupt.
-pub(super) async fn certainty<E: Engine>(
+pub(super) async fn wait_for_barriers<E: Engine>(
     client: &mut ClientStream,
     engine: &E,
     timeout: Option<Duration>,
 ) -> SqlResult<()> {
-    if client.is_certain() {
+    if client.is_confirmed() {
         return Ok(());
     }
-    client.hand_over();
-    let done = async { Outcome { result: Ok(Done::default()), gate: None } };
+    client.submit_output();
+    let done = async { Outcome { result: Ok(CommandCompletion::default()), barrier: None } };
     wait(engine, (&client.shared, &client.sessions), timeout, done).await.result.map(drop)
 }
 
 /// Awaits an engine operation, interrupting it on cancellation or when `timeout` expires.
 async fn wait<E: Engine>(
     engine: &E,
-    (shared, sessions): (&Shared, &Sessions),
+    (shared, sessions): (&SessionShared, &Sessions),
     timeout: Option<Duration>,
-    asked: impl Future<Output = Outcome>,
+    operation: impl Future<Output = Outcome>,
 ) -> Outcome {
     let timer = timeout.map(|t| engine.deadline(engine.now() + t));
     shared.begin_statement();
     let running = async {
         // The operation may run on a leader that lacks this session's earlier writes, so wait for
         // them to commit first.
-        if let Err(error) = shared.certainty().await {
-            return Outcome { result: Err(error), gate: None };
+        if let Err(error) = shared.wait_for_barriers().await {
+            return Outcome { result: Err(error), barrier: None };
         }
-        asked.await
+        operation.await
     };
     let outcome = drive(shared, sessions, timer, running).await;
     shared.end_statement();
@@ -166,9 +173,9 @@ async fn wait<E: Engine>(
 
 /// Places the outcome's commit barrier before the reply that starts at `mark`. Writes the notices
 /// on success, and discards the reply's rows on error.
-fn settle(client: &mut ClientStream, outcome: Outcome, mark: usize) -> SqlResult<Tag> {
-    if let Some(gate) = &outcome.gate {
-        client.gate(mark, gate);
+fn apply_outcome(client: &mut ClientStream, outcome: Outcome, mark: usize) -> SqlResult<Tag> {
+    if let Some(barrier) = &outcome.barrier {
+        client.add_barrier(mark, barrier);
     }
     match outcome.result {
         Ok(done) => {
@@ -189,15 +196,15 @@ fn settle(client: &mut ClientStream, outcome: Outcome, mark: usize) -> SqlResult
 /// Appends `CommandComplete`.
 pub(super) fn complete(client: &mut ClientStream, tag: Tag) {
     client.sessions.counters.borrow_mut().statements += 1;
-    backend::command_complete(&mut client.out.bytes, tag.words, tag.rows);
+    backend::command_complete(&mut client.out.bytes, tag.command, tag.rows);
     client.end_reply();
 }
 
-impl Rows<'_> {
-    fn buffer<'b>(&'b mut self, reply: &'b mut Stretch) -> (&'b mut Vec<u8>, &'b Memory) {
+impl RowDestination<'_> {
+    fn buffer<'b>(&'b mut self, reply: &'b mut OutputSegment) -> (&'b mut Vec<u8>, &'b Memory) {
         match self {
-            Rows::Reply => (&mut reply.bytes, &reply.kept),
-            Rows::Portal(buffer, kept) => (buffer, kept),
+            RowDestination::Reply => (&mut reply.bytes, &reply.memory),
+            RowDestination::Portal(buffer, memory) => (buffer, memory),
         }
     }
 }

@@ -13,18 +13,18 @@ use basalt_types::{Datum, SqlType, TextContext, binary_format, text_format};
 
 use super::client_stream::ClientStream;
 use super::engine::Engine;
-use super::execution::{self, Rows, complete};
-use super::planning::Patience;
+use super::execution::{self, RowDestination, complete};
+use super::planning::ReplanDeadline;
 use super::rows::{ResultFormats, may_have_text};
-use crate::query_text;
-use crate::message_loop::{Conversation, execution};
+use crate::message_loop::{Session, execution};
 use crate::portal::{Portal, PortalState};
+use crate::query_text;
 use crate::utility;
 
-impl<E: Engine> Conversation<E> {
+impl<E: Engine> Session<E> {
     pub(super) async fn parse(&mut self, name: &str, sql: &str, types: Oids<'_>) -> SqlResult<()> {
-        self.client.shared.status.begin(sql, self.engine.wall());
-        self.take_turn(sql.len()).await?;
+        self.client.shared.status.begin_query(sql, self.engine.wall());
+        self.yield_if_needed(sql.len()).await?;
         let types: Vec<SqlType> = types.iter().map(parameter_type).collect::<SqlResult<_>>()?;
         if name.is_empty() {
             self.statements.remove("");
@@ -32,18 +32,21 @@ impl<E: Engine> Conversation<E> {
         let prepared = match query_text::only_statement(sql)? {
             None => None,
             Some(range) => {
-                self.check_text(&sql[range.clone()])?;
-                let prepared = self.plan_of_client(&sql[range.clone()], &types).await;
-                Some(prepared.map_err(|e| basalt_parser::moved(e, sql, range.start))?)
+                self.check_not_aborted(&sql[range.clone()])?;
+                let prepared = self.plan_client_statement(&sql[range.clone()], &types).await;
+                Some(
+                    prepared
+                        .map_err(|e| basalt_parser::offset_error_position(e, sql, range.start))?,
+                )
             }
         };
         if !name.is_empty() {
-            self.certainty().await?;
+            self.wait_for_barriers().await?;
             self.engine.admit_prepared()?;
         }
         let limit = self.client.sessions.limits.statements;
         self.statements.insert(name, prepared, limit, self.engine.wall())?;
-        self.client.announce();
+        self.client.begin_preamble();
         backend::parse_complete(&mut self.client.out.bytes);
         Ok(())
     }
@@ -55,7 +58,7 @@ impl<E: Engine> Conversation<E> {
         check_counts(bind, types.len(), columns)?;
         let limit = self.client.sessions.limits.portals;
         let now = self.text_context().now();
-        let portal = self.portals.make(bind.portal, limit, self.engine.wall())?;
+        let portal = self.portals.create(bind.portal, limit, self.engine.wall())?;
         let parameters = (bind.parameters, bind.parameter_formats);
         let context = TextContext::new(&self.context.values.style, now);
         let context = (context, self.client.encoding);
@@ -66,7 +69,7 @@ impl<E: Engine> Conversation<E> {
         }
         portal.formats.assign(bind.result_formats);
         portal.prepared = prepared;
-        self.client.announce();
+        self.client.begin_preamble();
         backend::bind_complete(&mut self.client.out.bytes);
         Ok(())
     }
@@ -77,7 +80,7 @@ impl<E: Engine> Conversation<E> {
                 let prepared = self.current_plan(name).await?;
                 let types = prepared.as_ref().map_or(&[][..], |p| &p.params);
                 let oids = types.iter().map(|ty| ty.info().oid);
-                self.client.announce();
+                self.client.begin_preamble();
                 backend::parameter_description(&mut self.client.out.bytes, oids)?;
                 self.describe_rows(prepared.as_ref(), &ResultFormats::default())
             }
@@ -101,7 +104,7 @@ impl<E: Engine> Conversation<E> {
         match prepared {
             Some(prepared) if prepared.columns.is_some() => self.row_description(prepared, formats),
             _ => {
-                self.client.announce();
+                self.client.begin_preamble();
                 backend::no_data(&mut self.client.out.bytes);
                 Ok(())
             }
@@ -113,7 +116,7 @@ impl<E: Engine> Conversation<E> {
         prepared: &Prepared,
         formats: &ResultFormats,
     ) -> SqlResult<()> {
-        self.client.announce();
+        self.client.begin_preamble();
         let columns = prepared.columns.as_deref().unwrap_or(&[]);
         let fields = columns.iter().enumerate().map(|(k, column)| {
             let (table, attnum) = column.origin.map_or((0, 0), |(table, n)| (table.0, n));
@@ -125,24 +128,24 @@ impl<E: Engine> Conversation<E> {
                 type_oid: info.oid,
                 type_len: info.len,
                 typmod: column.typmod,
-                format: formats.of(k),
+                format: formats.get(k),
             }
         });
         self.client.message(|out| backend::row_description(out, fields))
     }
 
     pub(super) async fn execute(&mut self, name: &str, max_rows: u32) -> SqlResult<()> {
-        self.take_turn(0).await?;
+        self.yield_if_needed(0).await?;
         let portal = self.portals.get_mut(name)?;
         let Some(prepared) = &portal.prepared else {
             backend::empty_query_response(&mut self.client.out.bytes);
             self.client.end_reply();
             return Ok(());
         };
-        self.client.shared.status.begin(&prepared.text, self.engine.wall());
+        self.client.shared.status.begin_query(&prepared.text, self.engine.wall());
         match &mut portal.state {
             PortalState::Finished if prepared.columns.is_some() => {
-                let tag = utility::nothing_more(&prepared.plan);
+                let tag = utility::exhausted_portal_tag(&prepared.plan);
                 complete(&mut self.client, tag);
                 Ok(())
             }
@@ -164,7 +167,7 @@ impl<E: Engine> Conversation<E> {
         // A portal runs only once, even if it fails.
         portal.state = PortalState::Finished;
         let is_last = self.client.sync_follows().await;
-        self.join(&prepared, is_last).await?;
+        self.enter_transaction(&prepared, is_last).await?;
         if let Plan::Session(stmt) = &prepared.plan {
             let portal = self.portals.get_mut(name)?;
             let (formats, params) = (portal.formats.clone(), portal.params.clone());
@@ -176,19 +179,19 @@ impl<E: Engine> Conversation<E> {
         if let Plan::Copy(copy) = &prepared.plan {
             let tag = self.copy(&prepared, copy).await?;
             if is_last {
-                self.end_around().await?;
+                self.commit_implicit_keeping_portals().await?;
             }
             complete(&mut self.client, tag);
             return Ok(());
         }
         let mut prepared = prepared;
-        let mut patience = Patience::default();
+        let mut retry = ReplanDeadline::default();
         let timeout = self.settings.borrow().timeouts().statement;
         loop {
-            prepared = self.current(&prepared).await?;
+            prepared = self.revalidate(&prepared).await?;
             match self.run_plan(name, &prepared, max_rows).await {
-                Err(doubt) if patience.lasts(&doubt, self.engine.now(), timeout) => {
-                    self.renew_catalog(&doubt).await?;
+                Err(error) if retry.should_retry(&error, self.engine.now(), timeout) => {
+                    self.refresh_catalog(&error).await?;
                 }
                 done => return done,
             }
@@ -203,17 +206,19 @@ impl<E: Engine> Conversation<E> {
     ) -> SqlResult<()> {
         self.check_may_run(prepared)?;
         if let Some(truncated) = self.truncated_in_block(prepared) {
-            let tag = self.delete_all(truncated).await?;
+            let tag = self.truncate_by_delete(truncated).await?;
             complete(&mut self.client, tag);
             return Ok(());
         }
         if max_rows == 0 || prepared.columns.is_none() {
             let mut prepared = prepared.clone();
-            let noted = self.before_statement(&mut prepared).await?;
+            let ddl_state = self.before_statement(&mut prepared).await?;
             let Portal { params, formats, .. } = self.portals.get_mut(name)?;
             let execution = execution(&self.context, &self.settings, &prepared, params, formats);
-            let ran = execution::run(&mut self.client, &*self.engine, execution, Rows::Reply).await;
-            let tag = self.after_statement(&prepared, noted, ran).await?;
+            let result =
+                execution::run(&mut self.client, &*self.engine, execution, RowDestination::Reply)
+                    .await;
+            let tag = self.after_statement(&prepared, ddl_state, result).await?;
             complete(&mut self.client, tag);
             return Ok(());
         }
@@ -231,12 +236,12 @@ impl<E: Engine> Conversation<E> {
         self.check_may_run(prepared)?;
         let Portal { params, formats, state, .. } = self.portals.get_mut(name)?;
         let mut rows = Vec::new();
-        let kept = Memory::new(usize::MAX, &self.client.sessions.results);
-        let to = Rows::Portal(&mut rows, &kept);
+        let memory = Memory::new(usize::MAX, &self.client.sessions.results);
+        let to = RowDestination::Portal(&mut rows, &memory);
         let execution = execution(&self.context, &self.settings, prepared, params, formats);
         let tag = execution::run(&mut self.client, &*self.engine, execution, to).await?;
-        *state = PortalState::Suspended { rows, kept, sent: 0, tag };
-        self.say(None).await
+        *state = PortalState::Suspended { rows, memory, sent: 0, tag };
+        self.queue_channel_actions(None).await
     }
 
     /// Handles a `Close` message. Closing a nonexistent statement or portal is not an error.
@@ -245,7 +250,7 @@ impl<E: Engine> Conversation<E> {
             Target::Statement(name) => self.statements.remove(name),
             Target::Portal(name) => self.portals.remove(name),
         };
-        self.client.announce();
+        self.client.begin_preamble();
         backend::close_complete(&mut self.client.out.bytes);
     }
 }
@@ -253,21 +258,21 @@ impl<E: Engine> Conversation<E> {
 /// Sends the next `max_rows` rows of a suspended portal, or all of them if `max_rows` is 0. As in
 /// PostgreSQL, the portal stays suspended if the limit is reached exactly at the last row.
 fn send_rows(client: &mut ClientStream, portal: &mut Portal, max_rows: u32) {
-    let PortalState::Suspended { rows, kept, sent, tag } = &mut portal.state else { return };
+    let PortalState::Suspended { rows, memory, sent, tag } = &mut portal.state else { return };
     let rest = &rows[*sent..];
     let wanted = if max_rows == 0 { usize::MAX } else { max_rows as usize };
     let (len, count) = backend::leading_messages(rest, wanted);
-    client.out.kept.take_over(kept, len);
+    client.out.memory.transfer_from(memory, len);
     client.out.bytes.extend_from_slice(&rest[..len]);
     *sent += len;
     if count == wanted {
-        forget_sent(rows, sent);
+        discard_sent(rows, sent);
         backend::portal_suspended(&mut client.out.bytes);
         client.end_reply();
         return;
     }
     let mut tag = *tag;
-    if tag.words == "SELECT" {
+    if tag.command == "SELECT" {
         tag.rows = Some(count as u64);
     }
     portal.state = PortalState::Finished;
@@ -276,7 +281,7 @@ fn send_rows(client: &mut ClientStream, portal: &mut Portal, max_rows: u32) {
 
 /// Frees the sent prefix of `rows` once it is at least as large as the remainder. Sent bytes are no
 /// longer accounted for, so this bounds the unaccounted memory while keeping the copying amortized.
-pub(super) fn forget_sent(rows: &mut Vec<u8>, sent: &mut usize) {
+pub(super) fn discard_sent(rows: &mut Vec<u8>, sent: &mut usize) {
     if *sent >= rows.len() - *sent {
         rows.drain(..*sent);
         rows.shrink_to_fit();
@@ -306,7 +311,7 @@ fn check_counts(bind: &Bind<'_>, parameters: usize, columns: usize) -> SqlResult
         )));
     }
     // Result formats are irrelevant if the statement returns no columns.
-    if columns > 0 && !bind.result_formats.fit(columns) {
+    if columns > 0 && !bind.result_formats.is_valid_for(columns) {
         return Err(basalt_pgwire::protocol_violation(format!(
             "bind message has {} result formats but query has {columns} columns",
             bind.result_formats.count()
@@ -324,7 +329,7 @@ fn fill_parameters(
     for (k, (value, ty)) in values.iter().zip(types).enumerate() {
         params.push(match value {
             None => Datum::Null,
-            Some(bytes) => match formats.of(k) {
+            Some(bytes) => match formats.get(k) {
                 Format::Text => {
                     text_format::parse_in(*ty, -1, utf8(&encoding.decode(bytes)?)?, context)?
                 }
@@ -366,17 +371,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn of_what_a_portal_has_sent_it_keeps_no_more_than_what_is_left() {
+    fn portal_retains_no_more_sent_than_unsent_bytes() {
         let mut rows: Vec<u8> = (0..100).collect();
-        let (mut sent, mut most) = (0, 0);
+        let (mut sent, mut max_slack) = (0, 0);
         while sent < rows.len() {
             let left = rows.len() - sent;
             assert_eq!(usize::from(rows[sent]), 100 - left, "unsent bytes are unchanged");
             sent += 1;
-            forget_sent(&mut rows, &mut sent);
-            most = most.max(rows.capacity() - (rows.len() - sent));
+            discard_sent(&mut rows, &mut sent);
+            max_slack = max_slack.max(rows.capacity() - (rows.len() - sent));
             assert!(rows.capacity() <= 2 * left, "{} for {left}", rows.capacity());
         }
-        assert_eq!(most, 49, "compaction is amortized");
+        assert_eq!(max_slack, 49, "compaction is amortized");
     }
 }

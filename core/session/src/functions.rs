@@ -25,7 +25,7 @@ pub struct SessionFunctions<'a> {
 impl CatalogFunctions for SessionFunctions<'_> {
     fn call(&self, function: &'static Function, args: &[Datum]) -> SqlResult<Datum> {
         match (call(self, function.name, args), self.catalog) {
-            (Some(answer), _) => answer,
+            (Some(result), _) => result,
             (None, Some(catalog)) => catalog.call(function, args),
             (None, None) => Err(SqlError::unsupported(format_args!("{}()", function.name))),
         }
@@ -63,8 +63,8 @@ impl SessionFunctions<'_> {
 
 /// Evaluates `name(args)`, or returns `None` if it is not a session function. The arguments have
 /// the types declared in the function table, and are not NULL for strict functions.
-fn call(of: &SessionFunctions<'_>, name: &str, args: &[Datum]) -> Option<SqlResult<Datum>> {
-    let context = of.context;
+fn call(functions: &SessionFunctions<'_>, name: &str, args: &[Datum]) -> Option<SqlResult<Datum>> {
+    let context = functions.context;
     match (name, args) {
         ("current_setting", [Datum::Text(setting)]) => {
             Some(current_setting(context, setting, false))
@@ -73,7 +73,9 @@ fn call(of: &SessionFunctions<'_>, name: &str, args: &[Datum]) -> Option<SqlResu
             Some(current_setting(context, setting, *missing_ok))
         }
         ("pg_client_encoding", []) => Some(current_setting(context, "client_encoding", false)),
-        ("set_config", [setting, value, local]) => Some(set_config(of, setting, value, local)),
+        ("set_config", [setting, value, local]) => {
+            Some(set_config(functions, setting, value, local))
+        }
         ("pg_notify", [channel, payload]) => Some(notify(context, channel, payload)),
         ("pg_listening_channels", []) => {
             let names = context.channels.names().into_iter();
@@ -85,16 +87,16 @@ fn call(of: &SessionFunctions<'_>, name: &str, args: &[Datum]) -> Option<SqlResu
 
 /// Implements `pg_notify(channel, payload)`. NULL is treated as an empty string.
 fn notify(context: &SessionContext, channel: &Datum, payload: &Datum) -> SqlResult<Datum> {
-    if context.is_elsewhere {
-        let what = "pg_notify() in a statement that runs on another instance";
-        return Err(SqlError::unsupported(what).with_hint("Use NOTIFY, or SELECT it alone."));
+    if context.is_remote {
+        let feature = "pg_notify() in a statement that runs on another instance";
+        return Err(SqlError::unsupported(feature).with_hint("Use NOTIFY, or SELECT it alone."));
     }
     let text = |datum: &Datum| match datum {
         Datum::Text(text) => text.to_string(),
         _ => String::new(),
     };
-    let said = listen_notify::notify(&text(channel), &text(payload))?;
-    context.channels.said.borrow_mut().add(said)?;
+    let action = listen_notify::notify(&text(channel), &text(payload))?;
+    context.channels.statement_actions.borrow_mut().add(action)?;
     Ok(Datum::text(""))
 }
 
@@ -110,17 +112,17 @@ fn current_setting(context: &SessionContext, name: &str, missing_ok: bool) -> Sq
 /// Implements `set_config(name, value, is_local)`. Outside a transaction block, a local change
 /// would end with the statement, so it is validated and then discarded.
 fn set_config(
-    of: &SessionFunctions<'_>,
+    functions: &SessionFunctions<'_>,
     name: &Datum,
     value: &Datum,
     local: &Datum,
 ) -> SqlResult<Datum> {
-    let context = of.context;
+    let context = functions.context;
     let Datum::Text(name) = name else {
         let message = "SET requires parameter name";
         return Err(SqlError::new(SqlState::NullValueNotAllowed, message));
     };
-    let (scope, is_kept) = match local {
+    let (scope, takes_effect) = match local {
         Datum::Bool(true) => (SetScope::Local, context.transaction.is_some()),
         _ => (SetScope::Session, true),
     };
@@ -128,7 +130,7 @@ fn set_config(
     let mut trial = settings.clone();
     match value {
         Datum::Text(value) => {
-            if name.eq_ignore_ascii_case("role") && of.has_role(value)? {
+            if name.eq_ignore_ascii_case("role") && functions.has_role(value)? {
                 trial.allow_role(value);
             }
             trial.set_text(scope, name, value)?;
@@ -136,10 +138,10 @@ fn set_config(
         _ => trial.reset(scope, name)?,
     }
     let shown = Datum::text(&*trial.show(name)?.1);
-    if is_kept {
-        if context.is_elsewhere {
-            let what = "set_config() in a statement that runs on another instance";
-            return Err(SqlError::unsupported(what).with_hint("Use SET, or SELECT it alone."));
+    if takes_effect {
+        if context.is_remote {
+            let feature = "set_config() in a statement that runs on another instance";
+            return Err(SqlError::unsupported(feature).with_hint("Use SET, or SELECT it alone."));
         }
         *settings = trial;
     }
@@ -153,12 +155,12 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::settings::{Fixed, Settings};
+    use crate::settings::{LoginInfo, Settings};
     use basalt_base::UserId;
     use basalt_expr::SessionValues;
 
     fn context() -> SessionContext {
-        let settings = Settings::new(&Fixed { user: "bob", superuser: false });
+        let settings = Settings::new(&LoginInfo { user: "bob", superuser: false });
         let values = SessionValues {
             current_user: "bob".into(),
             session_user: "bob".into(),
@@ -176,7 +178,7 @@ mod tests {
             objects: Rc::default(),
             channels: Rc::default(),
             sequences: Rc::default(),
-            is_elsewhere: false,
+            is_remote: false,
             transaction: None,
         }
     }
@@ -184,9 +186,9 @@ mod tests {
     #[test]
     fn settings_are_read_and_changed() {
         let context = context();
-        let of = SessionFunctions { context: &context, catalog: None };
+        let functions = SessionFunctions { context: &context, catalog: None };
         let text = |s: &str| Datum::text(s);
-        let one = |name: &str, args: &[Datum]| call(&of, name, args).unwrap();
+        let one = |name: &str, args: &[Datum]| call(&functions, name, args).unwrap();
         assert_eq!(one("current_setting", &[text("work_mem")]), Ok(text("4MB")));
         assert!(one("current_setting", &[text("nothing")]).is_err());
         let missing_ok = [text("nothing"), Datum::Bool(true)];
@@ -194,9 +196,9 @@ mod tests {
         let local = [text("work_mem"), text("1MB"), Datum::Bool(true)];
         assert_eq!(one("set_config", &local), Ok(text("1MB")));
         assert_eq!(one("current_setting", &[text("work_mem")]), Ok(text("4MB")));
-        let lasting = [text("search_path"), text("a, \"B\""), Datum::Bool(false)];
-        assert_eq!(one("set_config", &lasting), Ok(text("a, \"B\"")));
+        let session_level = [text("search_path"), text("a, \"B\""), Datum::Bool(false)];
+        assert_eq!(one("set_config", &session_level), Ok(text("a, \"B\"")));
         assert_eq!(context.settings.borrow().search_path(), ["a", "B"]);
-        assert!(call(&of, "pg_get_indexdef", &[]).is_none());
+        assert!(call(&functions, "pg_get_indexdef", &[]).is_none());
     }
 }

@@ -21,14 +21,14 @@ use basalt_cluster::activity::Backend;
 use basalt_runtime::{Completion, Resolver, Spawner};
 use bytes::Bytes;
 
-use super::engine::{Interrupt, Reason};
-use super::output::{FlushTicket, Output};
-use crate::activity::Status;
+use super::engine::{Interrupt, InterruptReason};
+use super::output::{FlushTicket, OutputQueue};
+use crate::activity::SessionActivity;
 use crate::listen_notify::{Channels, Notification};
 
 /// The I/O that the instance must now perform for a connection.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Flush {
+pub struct FlushAction {
     /// The bytes to write. May be empty.
     pub bytes: Bytes,
     /// Whether to close the connection after writing.
@@ -42,11 +42,11 @@ pub struct Flush {
 
 /// A handle to a session. Clones refer to the same session.
 #[derive(Clone, Debug)]
-pub struct Handle {
-    pub(super) shared: Rc<Shared>,
+pub struct SessionHandle {
+    pub(super) shared: Rc<SessionShared>,
 }
 
-impl Handle {
+impl SessionHandle {
     /// Queues bytes received from the client and wakes the session task.
     pub fn receive(&self, bytes: Bytes) {
         let shared = &self.shared;
@@ -64,7 +64,7 @@ impl Handle {
     /// Records that the host has sent `bytes` more bytes of output.
     pub fn flushed(&self, bytes: usize) {
         self.shared.output.borrow_mut().flushed(bytes);
-        if self.shared.waits_for_room.get() {
+        if self.shared.waits_for_capacity.get() {
             self.shared.wake();
         }
     }
@@ -72,13 +72,13 @@ impl Handle {
     /// Ends the session because the connection has closed.
     pub fn closed(&self) {
         self.shared.output.borrow_mut().abandon();
-        self.shared.end(Reason::Disconnected);
+        self.shared.end(InterruptReason::Disconnected);
     }
 
     /// Handles a cancel request by interrupting the running statement, if any.
     pub fn cancel(&self) {
         if self.shared.executing.get() {
-            self.shared.interrupt.raise(Reason::Cancelled);
+            self.shared.interrupt.raise(InterruptReason::Cancelled);
             self.shared.wake();
         }
     }
@@ -86,20 +86,20 @@ impl Handle {
     /// Handles `pg_terminate_backend`: interrupts any running statement, sends a fatal error and
     /// closes the connection.
     pub fn terminate(&self) {
-        self.shared.end(Reason::Terminated);
+        self.shared.end(InterruptReason::Terminated);
     }
 
     /// Terminates the session like [`SessionHandle::terminate`], because other sessions may now
     /// hold its advisory locks.
     pub fn lose_locks(&self) {
-        self.shared.end(Reason::LocksLost);
+        self.shared.end(InterruptReason::LocksLost);
     }
 
     /// Queues a notification if the session listens on its channel. Terminates the session if its
     /// queue overflows.
     pub fn notify(&self, notification: &Notification) {
         match self.shared.channels.notify(notification) {
-            (true, true) => self.shared.end(Reason::Terminated),
+            (true, true) => self.shared.end(InterruptReason::Terminated),
             (true, false) => self.shared.wake(),
             (false, _) => {}
         }
@@ -116,21 +116,21 @@ impl Handle {
     /// Shuts down immediately: interrupts any running statement, sends a fatal error and closes the
     /// connection.
     pub fn shutdown(&self) {
-        self.shared.end(Reason::Shutdown);
+        self.shared.end(InterruptReason::Shutdown);
     }
 
     /// Returns the output that can be sent now, and whether to close or throttle the connection.
-    pub fn drain(&self) -> Flush {
+    pub fn drain(&self) -> FlushAction {
         let shared = &self.shared;
         let drained = shared.output.borrow_mut().drain();
         if drained.close {
-            shared.end(Reason::Disconnected);
-        } else if shared.doubts.replace(false) {
+            shared.end(InterruptReason::Disconnected);
+        } else if shared.waits_for_barrier.replace(false) {
             shared.wake();
         }
         let paused = shared.is_overfull();
         let changed = shared.paused.replace(paused) != paused;
-        Flush {
+        FlushAction {
             bytes: drained.bytes,
             close: drained.close,
             errors: drained.errors,
@@ -145,7 +145,7 @@ impl Handle {
 
     /// Returns the session's `pg_stat_activity` information, or `None` before login.
     pub fn backend(&self) -> Option<Backend> {
-        self.shared.status.backend(self.shared.waits_for_room.get())
+        self.shared.status.backend(self.shared.waits_for_capacity.get())
     }
 
     /// Returns whether the session task has finished.
@@ -156,36 +156,41 @@ impl Handle {
 
 /// The state shared between the instance and a session task.
 #[derive(Debug)]
-pub(super) struct Shared {
+pub(super) struct SessionShared {
     inbox: RefCell<VecDeque<Bytes>>,
     inbox_bytes: Cell<usize>,
     /// The inbox size in bytes above which reading is paused.
     inbox_limit: usize,
     /// The throttle state last reported to the instance.
     paused: Cell<bool>,
-    pub output: RefCell<Output>,
+    pub output: RefCell<OutputQueue>,
     pub interrupt: Interrupt,
-    pub status: Status,
+    pub status: SessionActivity,
     pub channels: Rc<Channels>,
     /// Whether a statement is running and can be interrupted.
     pub executing: Cell<bool>,
     /// The reason to end the session as soon as the task next runs, if any.
-    ending: Cell<Option<Reason>>,
+    ending: Cell<Option<InterruptReason>>,
     /// Whether the session must end once its current request is complete.
     winding_down: Cell<bool>,
     logged_in: Cell<bool>,
     finished: Cell<bool>,
     /// Whether the task is waiting for the commit barrier of an earlier reply.
-    pub doubts: Cell<bool>,
+    pub waits_for_barrier: Cell<bool>,
     /// Whether the task is waiting for the client to read more output.
-    pub waits_for_room: Cell<bool>,
+    pub waits_for_capacity: Cell<bool>,
     waker: RefCell<Option<Resolver<()>>>,
     ticket: FlushTicket,
 }
 
-impl Shared {
-    pub fn new(ticket: FlushTicket, output: Output, inbox_limit: usize, status: Status) -> Shared {
-        Shared {
+impl SessionShared {
+    pub fn new(
+        ticket: FlushTicket,
+        output: OutputQueue,
+        inbox_limit: usize,
+        status: SessionActivity,
+    ) -> SessionShared {
+        SessionShared {
             inbox: RefCell::default(),
             inbox_bytes: Cell::new(0),
             inbox_limit,
@@ -198,8 +203,8 @@ impl Shared {
             ending: Cell::new(None),
             winding_down: Cell::new(false),
             finished: Cell::new(false),
-            doubts: Cell::new(false),
-            waits_for_room: Cell::new(false),
+            waits_for_barrier: Cell::new(false),
+            waits_for_capacity: Cell::new(false),
             logged_in: Cell::new(false),
             waker: RefCell::new(None),
             ticket,
@@ -214,7 +219,7 @@ impl Shared {
         completion
     }
 
-    pub fn ending(&self) -> Option<Reason> {
+    pub fn ending(&self) -> Option<InterruptReason> {
         self.ending.get()
     }
 
@@ -242,9 +247,9 @@ impl Shared {
     }
 
     /// Ends the session if it has not logged in yet. Called when the login timeout expires.
-    pub fn login_is_late(&self) {
+    pub fn expire_login(&self) {
         if !self.logged_in.get() {
-            self.end(Reason::LoginTimedOut);
+            self.end(InterruptReason::LoginTimedOut);
         }
     }
 
@@ -266,7 +271,7 @@ impl Shared {
     /// Waits until no reply written so far can be retracted. Must be polled inside `drive`. Returns
     /// the error sent to the client if the current response has failed, and also fails on an
     /// interrupt.
-    pub async fn certainty(&self) -> SqlResult<()> {
+    pub async fn wait_for_barriers(&self) -> SqlResult<()> {
         poll_fn(|_| {
             if let Err(error) = self.interrupt.check() {
                 return Poll::Ready(Err(error));
@@ -275,11 +280,11 @@ impl Shared {
             if let Some(failure) = output.failure() {
                 return Poll::Ready(Err(failure.clone()));
             }
-            if output.is_certain() {
+            if output.is_confirmed() {
                 return Poll::Ready(Ok(()));
             }
             basalt_runtime::sometimes!("session: a statement waits for the previous one to commit");
-            self.doubts.set(true);
+            self.waits_for_barrier.set(true);
             Poll::Pending
         })
         .await
@@ -295,8 +300,8 @@ impl Shared {
     }
 
     /// Ends the session as soon as the task next runs. The client is sent the first reason given.
-    pub fn end(&self, reason: Reason) {
-        if self.ending.get().is_none() || reason == Reason::Disconnected {
+    pub fn end(&self, reason: InterruptReason) {
+        if self.ending.get().is_none() || reason == InterruptReason::Disconnected {
             self.ending.set(Some(reason));
         }
         self.interrupt.raise(reason);

@@ -57,6 +57,7 @@ pub mod pid;
 mod planning;
 mod portal;
 mod prepare_cursor;
+mod query_text;
 pub mod rows;
 pub mod sequences;
 pub mod sessions;
@@ -65,22 +66,22 @@ mod simple_query;
 mod temporary_tables;
 #[cfg(test)]
 mod tests;
-mod query_text;
 mod transaction_block;
 mod utility;
 
 pub use engine::{
-    Attempt, Call, Credentials, Done, Engine, Interrupt, LockWait, LocksEnd, Notice, Outcome,
-    Reason, Role, SessionContext, Tag, Transaction, depends_on_schema, session_values,
+    Call, CommandCompletion, Credentials, Engine, FastPathResult, Interrupt, InterruptReason,
+    LockReleaseScope, LockWait, Notice, Outcome, Role, SessionContext, Tag, Transaction,
+    depends_on_schema, session_values,
 };
-pub use fairness::Turns;
-pub use handle::{Flush, Handle};
+pub use fairness::TurnQueue;
+pub use handle::{FlushAction, SessionHandle};
 pub use lifecycle::SUPERUSER;
 pub use listen_notify::Notification;
 pub use message_loop::DATABASE;
-pub use output::{FlushList, Gate, GateState, outcome_unknown};
+pub use output::{BarrierState, CommitBarrier, FlushList, outcome_unknown};
 pub use rows::{ResultFormats, RowWriter};
 pub use sequences::SessionSequences;
-pub use sessions::{Counters, SessionLimits, Sessions};
+pub use sessions::{SessionCounters, SessionLimits, Sessions};
 pub use settings::SERVER_VERSION;
-pub use utility::writing;
+pub use utility::write_command;

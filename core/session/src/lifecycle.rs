@@ -4,21 +4,21 @@
 use std::rc::Rc;
 
 use basalt_base::{SqlError, SqlState};
-use basalt_pgwire::{Item, Startup, scram};
+use basalt_pgwire::{ConnectionEvent, Startup, scram};
 use basalt_runtime::ConnKind;
 
 use super::client_stream::ClientStream;
-use super::engine::{Credentials, Engine, LocksEnd, Reason};
-use super::handle::Handle;
+use super::engine::{Credentials, Engine, InterruptReason, LockReleaseScope};
+use super::handle::SessionHandle;
 use super::pid;
 use super::sessions::Sessions;
-use crate::message_loop::Conversation;
+use crate::message_loop::Session;
 
 /// The name of the superuser. Every connection on the admin socket is logged in as this user.
 pub const SUPERUSER: &str = "admin";
 
 /// A client that has authenticated successfully.
-pub(super) struct LoggedIn {
+pub(super) struct AuthenticatedClient {
     pub user: String,
     pub startup: Startup,
     pub credentials: Credentials,
@@ -27,10 +27,10 @@ pub(super) struct LoggedIn {
 pub(super) async fn run<E: Engine>(
     sessions: Rc<Sessions>,
     engine: Rc<E>,
-    handle: Handle,
+    handle: SessionHandle,
     kind: ConnKind,
 ) {
-    watch_login(&sessions, &*engine, &handle);
+    spawn_login_timeout(&sessions, &*engine, &handle);
     let mut client = ClientStream::new(sessions.clone(), handle.shared.clone());
     let Some(login) = log_in(&mut client, &*engine, kind).await else {
         client.flush();
@@ -39,34 +39,34 @@ pub(super) async fn run<E: Engine>(
     };
     handle.shared.logged_in();
     let key = sessions.register(&handle, if login.startup.minor >= 2 { 32 } else { 4 });
-    let mut conversation = Conversation::new(client, engine, login, &key);
-    if conversation.greet(&key) {
+    let mut session = Session::new(client, engine, login, &key);
+    if session.finish_startup(&key) {
         // Box the future, so that a connection that has not logged in does not carry the large
         // state of the message loop.
-        Box::pin(conversation.serve()).await;
-        conversation.roll_back();
+        Box::pin(session.serve()).await;
+        session.roll_back();
     }
-    conversation.flush();
+    session.flush();
     // Undo schema changes before closing the connection, because shutdown only waits for open
     // connections.
-    conversation.undo_changes().await;
+    session.run_pending_undo().await;
     sessions.unregister(key.pid);
     handle.shared.finish();
-    conversation.engine.end_locks(key.pid.cast_signed(), LocksEnd::Session).await;
-    if handle.shared.ending() != Some(Reason::Shutdown) {
-        conversation.close_temporary().await;
+    session.engine.release_locks(key.pid.cast_signed(), LockReleaseScope::Session).await;
+    if handle.shared.ending() != Some(InterruptReason::Shutdown) {
+        session.drop_temp_schema().await;
     }
 }
 
 /// Spawns a timer that ends the session if the client has not logged in in time, because connection
 /// slots are limited.
-fn watch_login<E: Engine>(sessions: &Sessions, engine: &E, handle: &Handle) {
+fn spawn_login_timeout<E: Engine>(sessions: &Sessions, engine: &E, handle: &SessionHandle) {
     let timer = engine.timer(engine.now() + sessions.limits.login);
     let shared = Rc::downgrade(&handle.shared);
     sessions.spawner.spawn(async move {
         timer.await;
         if let Some(shared) = shared.upgrade() {
-            shared.login_is_late();
+            shared.expire_login();
         }
     });
 }
@@ -77,20 +77,20 @@ async fn log_in<E: Engine>(
     client: &mut ClientStream,
     engine: &E,
     kind: ConnKind,
-) -> Option<LoggedIn> {
+) -> Option<AuthenticatedClient> {
     let startup = match client.next(engine).await? {
-        Item::Startup(startup) => startup,
-        Item::Cancel(key) => {
-            if pid::is_of(key.pid, client.sessions.instance) {
+        ConnectionEvent::Startup(startup) => startup,
+        ConnectionEvent::Cancel(key) => {
+            if pid::belongs_to(key.pid, client.sessions.instance) {
                 client.sessions.cancel(&key);
             } else {
                 // Wait for delivery, because the client treats the closing of this connection as
                 // completion.
-                engine.cancel_elsewhere(key).await;
+                engine.forward_cancel(key).await;
             }
             return None;
         }
-        other => unreachable_item(client, &other)?,
+        other => unexpected_event(client, &other)?,
     };
     let user = match kind {
         ConnKind::Admin => SUPERUSER.to_owned(),
@@ -105,14 +105,16 @@ async fn log_in<E: Engine>(
         }
     };
     match (item, found) {
-        (Item::Authenticated, Some(credentials)) => Some(LoggedIn { user, startup, credentials }),
-        (Item::Authenticated, None) => {
+        (ConnectionEvent::Authenticated, Some(credentials)) => {
+            Some(AuthenticatedClient { user, startup, credentials })
+        }
+        (ConnectionEvent::Authenticated, None) => {
             let message = format!("role \"{user}\" does not exist");
             let state = SqlState::InvalidAuthorizationSpecification;
             client.fatal(&SqlError::new(state, message));
             None
         }
-        (other, _) => unreachable_item(client, &other),
+        (other, _) => unexpected_event(client, &other),
     }
 }
 
@@ -129,7 +131,7 @@ fn challenge<E: Engine>(
 }
 
 /// Reports a connection event that is impossible during login as a fatal internal error.
-fn unreachable_item<T>(client: &mut ClientStream, item: &Item) -> Option<T> {
+fn unexpected_event<T>(client: &mut ClientStream, item: &ConnectionEvent) -> Option<T> {
     client.fatal(&SqlError::internal(format!("unexpected event during login: {item:?}")));
     None
 }

@@ -15,15 +15,15 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use basalt_base::{SqlError, SqlResult, SqlState, wire_struct};
 
 use super::engine::Engine;
-use crate::message_loop::Conversation;
+use crate::message_loop::Session;
 
 /// PostgreSQL's size limits for channel names and payloads. Values must be strictly shorter.
 const CHANNEL_BYTES: usize = 64;
 const PAYLOAD_BYTES: usize = 8_000;
 /// The maximum total size of the notifications queued for one client.
-const WAITING_BYTES_MAX: usize = 8 << 20;
+const QUEUED_BYTES_MAX: usize = 8 << 20;
 /// The maximum total size of one transaction's channel actions.
-const SAID_BYTES_MAX: usize = 16 << 20;
+const ACTION_BYTES_MAX: usize = 16 << 20;
 
 /// A notification sent with `NOTIFY` or `pg_notify`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -38,7 +38,7 @@ wire_struct!(Notification { pid, channel, payload });
 
 /// A `LISTEN`, `UNLISTEN` or `NOTIFY` that takes effect when its transaction commits.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Said {
+pub enum ChannelAction {
     Listen(String),
     /// Stops listening on one channel, or on all channels if `None`.
     Unlisten(Option<String>),
@@ -48,71 +48,74 @@ pub enum Said {
     },
 }
 
-impl Said {
+impl ChannelAction {
     fn bytes(&self) -> usize {
         let texts = match self {
-            Said::Listen(channel) | Said::Unlisten(Some(channel)) => channel.len(),
-            Said::Unlisten(None) => 0,
-            Said::Notify { channel, payload } => channel.len() + payload.len(),
+            ChannelAction::Listen(channel) | ChannelAction::Unlisten(Some(channel)) => {
+                channel.len()
+            }
+            ChannelAction::Unlisten(None) => 0,
+            ChannelAction::Notify { channel, payload } => channel.len() + payload.len(),
         };
-        size_of::<Said>() + texts
+        size_of::<ChannelAction>() + texts
     }
 }
 
 /// The deduplicated channel actions of the functions called by one statement, in order of first
 /// occurrence.
 #[derive(Debug, Default)]
-pub struct SaidOnce {
-    places: BTreeMap<Said, usize>,
+pub struct ChannelActionSet {
+    positions: BTreeMap<ChannelAction, usize>,
     bytes: usize,
 }
 
-impl SaidOnce {
+impl ChannelActionSet {
     /// Adds an action unless it is already present.
     ///
     /// # Errors
     /// Fails with SQLSTATE 54000 if the actions exceed the size limit.
-    pub fn add(&mut self, said: Said) -> SqlResult<()> {
-        let (place, bytes) = (self.places.len(), said.bytes());
-        if self.places.contains_key(&said) {
+    pub fn add(&mut self, action: ChannelAction) -> SqlResult<()> {
+        let (position, bytes) = (self.positions.len(), action.bytes());
+        if self.positions.contains_key(&action) {
             return Ok(());
         }
         check_bytes(self.bytes + bytes)?;
         self.bytes += bytes;
-        self.places.insert(said, place);
+        self.positions.insert(action, position);
         Ok(())
     }
 
     pub fn clear(&mut self) {
-        *self = SaidOnce::default();
+        *self = ChannelActionSet::default();
     }
 
     /// Removes and returns all actions, in the order in which they were first added.
-    fn take(&mut self) -> Vec<Said> {
-        let mut all: Vec<(Said, usize)> = std::mem::take(self).places.into_iter().collect();
-        all.sort_unstable_by_key(|(_, place)| *place);
-        all.into_iter().map(|(said, _)| said).collect()
+    fn take(&mut self) -> Vec<ChannelAction> {
+        let mut all: Vec<(ChannelAction, usize)> =
+            std::mem::take(self).positions.into_iter().collect();
+        all.sort_unstable_by_key(|(_, position)| *position);
+        all.into_iter().map(|(action, _)| action).collect()
     }
 }
 
 fn check_bytes(bytes: usize) -> SqlResult<()> {
-    if bytes <= SAID_BYTES_MAX {
+    if bytes <= ACTION_BYTES_MAX {
         return Ok(());
     }
     let message = "too many notifications in one transaction";
     Err(SqlError::new(SqlState::ProgramLimitExceeded, message)
-        .with_hint(format!("The limit is {} MB.", SAID_BYTES_MAX >> 20)))
+        .with_hint(format!("The limit is {} MB.", ACTION_BYTES_MAX >> 20)))
 }
 
 /// A session's `LISTEN`/`NOTIFY` state, shared between the session and its instance.
 #[derive(Debug, Default)]
 pub struct Channels {
     listens: RefCell<BTreeSet<String>>,
-    waiting: RefCell<VecDeque<Notification>>,
+    queued: RefCell<VecDeque<Notification>>,
     /// The total size in bytes of the queued notifications.
-    waiting_bytes: Cell<usize>,
+    queued_bytes: Cell<usize>,
     /// The channel actions of functions called by the current statement.
-    pub said: RefCell<SaidOnce>,
+    pub statement_actions: RefCell<ChannelActionSet>,
 }
 
 impl Channels {
@@ -121,17 +124,17 @@ impl Channels {
         self.listens.borrow().iter().cloned().collect()
     }
 
-    fn apply(&self, said: Said) {
+    fn apply(&self, action: ChannelAction) {
         let listens = &mut *self.listens.borrow_mut();
-        match said {
-            Said::Listen(channel) => {
+        match action {
+            ChannelAction::Listen(channel) => {
                 listens.insert(channel);
             }
-            Said::Unlisten(Some(channel)) => {
+            ChannelAction::Unlisten(Some(channel)) => {
                 listens.remove(&channel);
             }
-            Said::Unlisten(None) => listens.clear(),
-            Said::Notify { .. } => {}
+            ChannelAction::Unlisten(None) => listens.clear(),
+            ChannelAction::Notify { .. } => {}
         }
     }
 
@@ -143,15 +146,15 @@ impl Channels {
         }
         let Notification { channel, payload, .. } = notification;
         let bytes = size_of::<Notification>() + channel.len() + payload.len();
-        self.waiting_bytes.set(self.waiting_bytes.get() + bytes);
-        self.waiting.borrow_mut().push_back(notification.clone());
-        (true, self.waiting_bytes.get() > WAITING_BYTES_MAX)
+        self.queued_bytes.set(self.queued_bytes.get() + bytes);
+        self.queued.borrow_mut().push_back(notification.clone());
+        (true, self.queued_bytes.get() > QUEUED_BYTES_MAX)
     }
 
     /// Removes and returns the queued notifications, oldest first.
-    pub fn take_waiting(&self) -> VecDeque<Notification> {
-        self.waiting_bytes.set(0);
-        std::mem::take(&mut *self.waiting.borrow_mut())
+    pub fn take_queued(&self) -> VecDeque<Notification> {
+        self.queued_bytes.set(0);
+        std::mem::take(&mut *self.queued.borrow_mut())
     }
 }
 
@@ -159,59 +162,67 @@ impl Channels {
 ///
 /// # Errors
 /// Fails with SQLSTATE 22023 if the channel name is empty, or if it or the payload is too long.
-pub fn notify(channel: &str, payload: &str) -> SqlResult<Said> {
+pub fn notify(channel: &str, payload: &str) -> SqlResult<ChannelAction> {
     let invalid = |message| Err(SqlError::new(SqlState::InvalidParameterValue, message));
     match () {
         () if channel.is_empty() => invalid("channel name cannot be empty"),
         () if channel.len() >= CHANNEL_BYTES => invalid("channel name too long"),
         () if payload.len() >= PAYLOAD_BYTES => invalid("payload string too long"),
-        () => Ok(Said::Notify { channel: channel.to_owned(), payload: payload.to_owned() }),
+        () => {
+            Ok(ChannelAction::Notify { channel: channel.to_owned(), payload: payload.to_owned() })
+        }
     }
 }
 
-impl<E: Engine> Conversation<E> {
+impl<E: Engine> Session<E> {
     /// Adds the channel actions of a successful statement to its transaction block. Outside a
     /// block, applies them as soon as the commit is durable.
-    pub(super) async fn say(&mut self, said: Option<Said>) -> SqlResult<()> {
-        let mut all = self.context.channels.said.borrow_mut().take();
-        all.extend(said);
+    pub(super) async fn queue_channel_actions(
+        &mut self,
+        action: Option<ChannelAction>,
+    ) -> SqlResult<()> {
+        let mut all = self.context.channels.statement_actions.borrow_mut().take();
+        all.extend(action);
         if all.is_empty() {
             return Ok(());
         }
         match &mut self.block {
             Some(block) => {
-                let bytes: usize = all.iter().map(Said::bytes).sum();
-                check_bytes(block.said_bytes + bytes)?;
-                block.kept.take(bytes)?;
-                block.said_bytes += bytes;
-                block.said.extend(all);
+                let bytes: usize = all.iter().map(ChannelAction::bytes).sum();
+                check_bytes(block.channel_action_bytes + bytes)?;
+                block.memory.reserve(bytes)?;
+                block.channel_action_bytes += bytes;
+                block.channel_actions.extend(all);
                 Ok(())
             }
-            None => self.settle_channels(all).await,
+            None => self.apply_channel_actions(all).await,
         }
     }
 
     /// Waits until the transaction's commit is durable, then applies its channel actions and sends
     /// its notifications.
-    pub(super) async fn settle_channels(&mut self, said: Vec<Said>) -> SqlResult<()> {
-        if said.is_empty() {
+    pub(super) async fn apply_channel_actions(
+        &mut self,
+        action: Vec<ChannelAction>,
+    ) -> SqlResult<()> {
+        if action.is_empty() {
             return Ok(());
         }
-        self.certainty().await?;
+        self.wait_for_barriers().await?;
         let pid = self.context.values.backend_pid;
         let mut notifications = Vec::new();
-        for (place, said) in said.into_iter().enumerate() {
-            if let Said::Notify { channel, payload } = said {
-                notifications.push((Notification { pid, channel, payload }, place));
+        for (position, action) in action.into_iter().enumerate() {
+            if let ChannelAction::Notify { channel, payload } = action {
+                notifications.push((Notification { pid, channel, payload }, position));
             } else {
-                self.context.channels.apply(said);
+                self.context.channels.apply(action);
             }
         }
         if !notifications.is_empty() {
             // Remove duplicates, keeping the first occurrence of each notification.
             notifications.sort_unstable();
             notifications.dedup_by(|next, first| next.0 == first.0);
-            notifications.sort_unstable_by_key(|(_, place)| *place);
+            notifications.sort_unstable_by_key(|(_, position)| *position);
             let notifications = notifications.into_iter().map(|(notification, _)| notification);
             self.engine.notify(notifications.collect()).await;
         }

@@ -14,10 +14,10 @@ use std::sync::Arc;
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_cluster::activity::BackendState;
-use basalt_pgwire::{CancelKey, Frame, Item, Message, backend};
+use basalt_pgwire::{CancelKey, ConnectionEvent, Frame, Message, backend};
 use basalt_plan::Prepared;
-use basalt_sysviews::virtual_table::{SHOWS_SESSION, SessionObjects};
-use basalt_types::{Datum, TextContext, TextStyle};
+use basalt_sysviews::virtual_table::{SESSION_TABLE_OIDS, SessionObjects};
+use basalt_types::{Datum, FormatSettings, TextContext};
 
 use super::client_stream::{ClientStream, drive};
 use super::cursors::Cursors;
@@ -25,37 +25,37 @@ use super::engine::{Engine, Notice, Role, SessionContext, session_values};
 use super::execution::{self, Execution};
 use super::planning::check_populated;
 use super::rows::ResultFormats;
-use super::settings::{self, Fixed, Settings};
-use crate::temporary_tables::Temporary;
-use crate::ddl::undo_log::Step;
-use crate::fairness::Share;
-use crate::lifecycle::LoggedIn;
+use super::settings::{self, LoginInfo, Settings};
+use crate::ddl::undo_log::UndoStep;
+use crate::fairness::TurnQuota;
+use crate::lifecycle::AuthenticatedClient;
 use crate::portal::{Portals, Statements};
-use crate::transaction_block::Block;
+use crate::temporary_tables::TempTables;
+use crate::transaction_block::TransactionBlock;
 use crate::utility;
 
 /// The name of the only database.
 pub const DATABASE: &str = "basalt";
 
 /// The state of an authenticated session, owned by its task.
-pub(super) struct Conversation<E> {
+pub(super) struct Session<E> {
     pub(super) client: ClientStream,
     pub(super) engine: Rc<E>,
     pub(super) context: SessionContext,
     /// The current transaction block, if any.
-    pub(super) block: Option<Block>,
+    pub(super) block: Option<TransactionBlock>,
     pub(super) settings: Rc<RefCell<Settings>>,
     /// The value of the settings' change counter when they were last applied to `context`.
-    pub(super) changes_in_force: u64,
+    pub(super) applied_settings_version: u64,
     /// The value of the settings' change counter when they were last reported to the client.
-    changes_reported: u64,
+    reported_settings_version: u64,
     pub(super) statements: Statements,
     pub(super) portals: Portals,
     pub(super) cursors: Cursors,
-    pub(super) temporary: Temporary,
+    pub(super) temporary: TempTables,
     /// Undo steps left by ended transactions that still have to be executed.
-    pub(super) undone: Vec<Step>,
-    share: Share,
+    pub(super) pending_undo: Vec<UndoStep>,
+    share: TurnQuota,
     startup_settings: Vec<(String, String)>,
     /// The role that authenticated (the session user).
     login: Role,
@@ -64,19 +64,19 @@ pub(super) struct Conversation<E> {
     pub(super) has_changed_role: bool,
 }
 
-impl<E: Engine> Conversation<E> {
+impl<E: Engine> Session<E> {
     pub fn new(
         client: ClientStream,
         engine: Rc<E>,
-        login: LoggedIn,
+        login: AuthenticatedClient,
         key: &CancelKey,
-    ) -> Conversation<E> {
-        let LoggedIn { user, startup, credentials } = login;
+    ) -> Session<E> {
+        let AuthenticatedClient { user, startup, credentials } = login;
         let superuser = credentials.superuser;
-        let settings = Settings::new(&Fixed { user: &user, superuser });
+        let settings = Settings::new(&LoginInfo { user: &user, superuser });
         let settings = Rc::new(RefCell::new(settings));
         let user: Arc<str> = user.into();
-        let values = session_values(&user, key.pid.cast_signed(), TextStyle::plain());
+        let values = session_values(&user, key.pid.cast_signed(), FormatSettings::defaults());
         client.shared.status.logged_in(key.pid, credentials.id, settings.clone());
         let context = SessionContext {
             user: credentials.id,
@@ -87,23 +87,23 @@ impl<E: Engine> Conversation<E> {
             objects: Rc::default(),
             channels: client.shared.channels.clone(),
             sequences: Rc::default(),
-            is_elsewhere: false,
+            is_remote: false,
             transaction: None,
         };
-        Conversation {
+        Session {
             client,
             engine,
             context,
             block: None,
             settings,
-            changes_in_force: 0,
-            changes_reported: 0,
+            applied_settings_version: 0,
+            reported_settings_version: 0,
             statements: Statements::default(),
             portals: Portals::default(),
             cursors: Cursors::default(),
-            temporary: Temporary::default(),
-            undone: Vec::new(),
-            share: Share::default(),
+            temporary: TempTables::default(),
+            pending_undo: Vec::new(),
+            share: TurnQuota::default(),
             // Settings from the startup packet come last, because they override the role's
             // defaults.
             startup_settings: [credentials.settings, startup.settings].concat(),
@@ -114,11 +114,11 @@ impl<E: Engine> Conversation<E> {
 
     /// Applies the startup settings and sends the first `ReadyForQuery`. Returns `false` after
     /// sending a fatal error if a setting is invalid.
-    pub fn greet(&mut self, key: &CancelKey) -> bool {
+    pub fn finish_startup(&mut self, key: &CancelKey) -> bool {
         for (name, value) in std::mem::take(&mut self.startup_settings) {
             let is_role = name.eq_ignore_ascii_case("role");
             let allowed = if is_role { self.allow_role(&value) } else { Ok(()) };
-            match allowed.and_then(|()| self.settings.borrow_mut().start_with(&name, &value)) {
+            match allowed.and_then(|()| self.settings.borrow_mut().set_startup(&name, &value)) {
                 Ok(None) => {}
                 Ok(Some(warning)) => self.client.notice(&Notice::warning(warning)),
                 Err(error) => {
@@ -127,10 +127,10 @@ impl<E: Engine> Conversation<E> {
                 }
             }
         }
-        if let Some(notice) = self.engine.greeting() {
+        if let Some(notice) = self.engine.login_notice() {
             self.client.notice(&notice);
         }
-        self.put_settings_in_force();
+        self.apply_settings();
         self.report_settings();
         backend::backend_key_data(&mut self.client.out.bytes, key.pid, &key.secret);
         self.ready();
@@ -140,8 +140,8 @@ impl<E: Engine> Conversation<E> {
     /// Processes messages until the connection ends.
     pub async fn serve(&mut self) {
         while let Some(item) = self.client.next(&*self.engine).await {
-            if let Item::Frame(frame) = item {
-                self.frame(&frame).await;
+            if let ConnectionEvent::Frame(frame) = item {
+                self.handle_frame(&frame).await;
             }
         }
     }
@@ -150,38 +150,39 @@ impl<E: Engine> Conversation<E> {
         self.client.flush();
     }
 
-    async fn frame(&mut self, frame: &Frame) {
-        if self.client.take_gated_block()
-            && let Err(error) = execution::certainty(&mut self.client, &*self.engine, None).await
+    async fn handle_frame(&mut self, frame: &Frame) {
+        if self.client.take_block_barrier()
+            && let Err(error) =
+                execution::wait_for_barriers(&mut self.client, &*self.engine, None).await
         {
-            return self.refuse(frame.tag, &error).await;
+            return self.reject_message(frame.tag, &error).await;
         }
         if self.client.take_failed_block() {
             basalt_runtime::sometimes!(
                 "session: a block failed because its last reply was retracted"
             );
-            self.fail();
+            self.abort_block();
         }
         if self.client.has_failed() && frame.tag != b'S' {
             basalt_runtime::sometimes!("session: a message arrived after a retracted reply");
-            self.fail();
+            self.abort_block();
             return self.client.connection.skip_to_sync();
         }
         let decoded = match self.client.encoding.decode_frame(frame) {
             Ok(decoded) => decoded,
-            Err(error) => return self.refuse(frame.tag, &error).await,
+            Err(error) => return self.reject_message(frame.tag, &error).await,
         };
         let frame = &*decoded;
         let message = match frame.message() {
             Ok(message) => message,
-            Err(error) => return self.refuse(frame.tag, &error).await,
+            Err(error) => return self.reject_message(frame.tag, &error).await,
         };
         let done = match message {
             Message::Query(sql) => return self.query(sql).await,
             Message::Sync => return self.sync().await,
             Message::FunctionCall => {
                 let error = SqlError::unsupported("the function call message");
-                return self.refuse(frame.tag, &error).await;
+                return self.reject_message(frame.tag, &error).await;
             }
             Message::Flush => {
                 self.flush();
@@ -202,7 +203,7 @@ impl<E: Engine> Conversation<E> {
             | Message::Terminate => Ok(()),
         };
         if let Err(error) = done {
-            self.fail();
+            self.abort_block();
             self.client.error(&error);
             self.client.connection.skip_to_sync();
         }
@@ -210,8 +211,8 @@ impl<E: Engine> Conversation<E> {
 
     /// Reports an error for a message that was not executed, and resynchronizes the protocol as its
     /// tag requires.
-    async fn refuse(&mut self, tag: u8, error: &SqlError) {
-        self.fail();
+    async fn reject_message(&mut self, tag: u8, error: &SqlError) {
+        self.abort_block();
         self.client.error(error);
         match tag {
             b'Q' | b'F' => self.ready(),
@@ -222,53 +223,53 @@ impl<E: Engine> Conversation<E> {
 
     pub(super) async fn sync(&mut self) {
         if self.client.has_failed() {
-            self.fail();
+            self.abort_block();
         }
-        if let Err(error) = self.end_implicitly().await {
+        if let Err(error) = self.commit_implicit().await {
             self.client.error(&error);
         }
         if self.block.is_none() {
             self.portals.clear();
             self.temporary.end_transaction(true);
-            self.settle_temporary().await;
-            self.undo_changes().await;
+            self.run_temp_table_actions().await;
+            self.run_pending_undo().await;
         }
-        self.end_locks().await;
+        self.release_transaction_locks().await;
         self.ready();
     }
 
     /// Waits until no part of the current response can be retracted. This must precede any change
     /// to session state that outlives the transaction. Fails if the response was retracted or the
     /// session was interrupted.
-    pub(super) async fn certainty(&mut self) -> SqlResult<()> {
-        if !self.client.is_gated() {
+    pub(super) async fn wait_for_barriers(&mut self) -> SqlResult<()> {
+        if !self.client.has_barrier() {
             return Ok(());
         }
         let timeout = self.settings.borrow().timeouts().statement;
-        execution::certainty(&mut self.client, &*self.engine, timeout).await
+        execution::wait_for_barriers(&mut self.client, &*self.engine, timeout).await
     }
 
     fn ready(&mut self) {
-        self.client.answering = false;
+        self.client.request_in_progress = false;
         if self.client.shared.ending().is_some() {
             return;
         }
-        if self.changes_reported != self.settings.borrow().changes() {
+        if self.reported_settings_version != self.settings.borrow().version() {
             self.apply_role();
             self.report_settings();
         }
-        let status = self.status();
-        self.client.shared.status.change(shown_state(status), self.engine.wall());
+        let status = self.transaction_status();
+        self.client.shared.status.set_state(backend_state(status), self.engine.wall());
         self.client.ready(status);
         self.client.idle_limit = self.idle_limit();
     }
 
     fn report_settings(&mut self) {
         let mut settings = self.settings.borrow_mut();
-        self.changes_reported = settings.changes();
+        self.reported_settings_version = settings.version();
         self.client.encoding = settings.client_encoding();
-        self.client.least_notice = settings.least_notice();
-        for (name, value) in settings.unreported() {
+        self.client.min_notice_level = settings.min_notice_level();
+        for (name, value) in settings.take_unreported() {
             self.client.message(|out| backend::parameter_status(out, name, &value));
         }
     }
@@ -299,7 +300,7 @@ impl<E: Engine> Conversation<E> {
         let role = if name == session_user {
             self.login
         } else {
-            self.engine.role(self.login.id, &name).unwrap_or(Role::NOBODY)
+            self.engine.role(self.login.id, &name).unwrap_or(Role::UNPRIVILEGED)
         };
         (self.context.user, self.context.superuser) = (role.id, role.superuser);
         self.context.values.current_user = name;
@@ -307,12 +308,12 @@ impl<E: Engine> Conversation<E> {
     }
 
     /// Copies the current settings into the session context, so that the next statement sees them.
-    pub(super) fn put_settings_in_force(&mut self) {
+    pub(super) fn apply_settings(&mut self) {
         self.apply_role();
         let settings = self.settings.borrow();
-        self.changes_in_force = settings.changes();
+        self.applied_settings_version = settings.version();
         self.client.encoding = settings.client_encoding();
-        self.client.least_notice = settings.least_notice();
+        self.client.min_notice_level = settings.min_notice_level();
         let user = &self.context.values.current_user;
         let named = |name: String| if name == "$user" { user.to_string() } else { name };
         let own = self.temporary.schema().map(str::to_owned);
@@ -336,7 +337,7 @@ impl<E: Engine> Conversation<E> {
 
     /// Yields before a statement if the session has used up its share of this turn, the turn is
     /// full, or the output queue is full. Fails if the session is interrupted while it waits.
-    pub(super) async fn take_turn(&mut self, text_bytes: usize) -> SqlResult<()> {
+    pub(super) async fn yield_if_needed(&mut self, text_bytes: usize) -> SqlResult<()> {
         if self.share.take(&self.client.sessions.turns, text_bytes)
             && !self.engine.turn_is_full()
             && !self.client.is_output_full()
@@ -351,7 +352,7 @@ impl<E: Engine> Conversation<E> {
     /// Runs [`Session::check_writable`], and also fails with SQLSTATE 42809 if the statement
     /// modifies a materialized view.
     pub(super) fn check_may_run(&mut self, prepared: &Prepared) -> SqlResult<()> {
-        if let Some(view) = &prepared.touches.changes_view {
+        if let Some(view) = &prepared.access.changes_view {
             let message = format!("cannot change materialized view \"{view}\"");
             return Err(SqlError::new(SqlState::WrongObjectType, message));
         }
@@ -363,13 +364,14 @@ impl<E: Engine> Conversation<E> {
     pub(super) fn check_writable(&mut self, prepared: &Prepared) -> SqlResult<()> {
         self.check_block(prepared)?;
         check_populated(prepared)?;
-        if prepared.touches.reads.iter().any(|table| SHOWS_SESSION.contains(&table.0)) {
+        if prepared.access.reads.iter().any(|table| SESSION_TABLE_OIDS.contains(&table.0)) {
             let statements = self.statements.rows();
             let cursors = self.portals.rows().into_iter().chain(self.cursors.rows()).collect();
             self.context.objects = Rc::new(SessionObjects { statements, cursors });
         }
-        let writing = utility::writing(&prepared.plan).or_else(|| utility::changing(prepared));
-        match writing.or_else(|| utility::locking(prepared)) {
+        let writing = utility::write_command(&prepared.plan)
+            .or_else(|| utility::modifying_cte_command(prepared));
+        match writing.or_else(|| utility::locking_command(prepared)) {
             Some(words) if self.settings.borrow().read_only() => {
                 let message = format!("cannot execute {words} in a read-only transaction");
                 Err(SqlError::new(SqlState::ReadOnlySqlTransaction, message))
@@ -380,16 +382,16 @@ impl<E: Engine> Conversation<E> {
 
     /// Awaits a future as part of the current statement, subject to the statement timeout and
     /// cancellation.
-    pub(super) async fn wait_for<T>(&mut self, asked: impl Future<Output = T>) -> T {
+    pub(super) async fn wait_for<T>(&mut self, future: impl Future<Output = T>) -> T {
         // Replies to earlier statements do not have to wait for this future.
-        self.client.hand_over();
+        self.client.submit_output();
         let shared = self.client.shared.clone();
         let timeout = self.settings.borrow().timeouts().statement;
         let timer = timeout.map(|t| self.engine.deadline(self.engine.now() + t));
         shared.begin_statement();
-        let answer = drive(&shared, &self.client.sessions, timer, asked).await;
+        let output = drive(&shared, &self.client.sessions, timer, future).await;
         shared.end_statement();
-        answer
+        output
     }
 }
 
@@ -405,7 +407,7 @@ pub(super) fn execution<'a>(
 }
 
 /// Returns the `pg_stat_activity` state that corresponds to a `ReadyForQuery` status.
-fn shown_state(status: u8) -> BackendState {
+fn backend_state(status: u8) -> BackendState {
     match status {
         b'T' => BackendState::IdleInTransaction,
         b'E' => BackendState::IdleInFailedTransaction,

@@ -47,90 +47,93 @@ use bytes::{Bytes, BytesMut};
 
 /// The commit status of the log position that a reply depends on.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum GateState {
+pub enum BarrierState {
     Pending,
     /// Still pending, but leadership has changed, so a different leader will decide the outcome.
-    Doubtful,
+    InDoubt,
     Open,
     /// The log entry was replaced and will never commit.
-    Undone,
+    Aborted,
     /// This instance will never learn whether the entry committed.
-    Lost,
+    Unknown,
 }
 
 /// A barrier that holds replies back until a log position commits. Clones refer to the same
 /// barrier, and one barrier may serve all replies of a turn.
 #[derive(Clone, Debug)]
-pub struct Gate {
-    inner: Rc<GateInner>,
+pub struct CommitBarrier {
+    inner: Rc<BarrierInner>,
 }
 
 #[derive(Debug)]
-struct GateInner {
-    state: Cell<GateState>,
+struct BarrierInner {
+    state: Cell<BarrierState>,
     /// The connections to flush when the barrier is resolved.
     waiting: RefCell<Vec<FlushTicket>>,
 }
 
-impl Default for Gate {
-    fn default() -> Gate {
-        Gate::new()
+impl Default for CommitBarrier {
+    fn default() -> CommitBarrier {
+        CommitBarrier::new()
     }
 }
 
-impl Gate {
+impl CommitBarrier {
     /// Creates a pending barrier.
-    pub fn new() -> Gate {
-        let state = Cell::new(GateState::Pending);
-        Gate { inner: Rc::new(GateInner { state, waiting: RefCell::default() }) }
+    pub fn new() -> CommitBarrier {
+        let state = Cell::new(BarrierState::Pending);
+        CommitBarrier { inner: Rc::new(BarrierInner { state, waiting: RefCell::default() }) }
     }
 
-    pub fn state(&self) -> GateState {
+    pub fn state(&self) -> BarrierState {
         self.inner.state.get()
     }
 
     /// Returns whether the barrier's outcome is still undecided.
-    fn is_closed(&self) -> bool {
-        matches!(self.state(), GateState::Pending | GateState::Doubtful)
+    fn is_unresolved(&self) -> bool {
+        matches!(self.state(), BarrierState::Pending | BarrierState::InDoubt)
     }
 
     fn is_in_doubt(&self) -> bool {
-        !matches!(self.state(), GateState::Pending | GateState::Open)
+        !matches!(self.state(), BarrierState::Pending | BarrierState::Open)
     }
 
     /// Marks the barrier as in doubt after a leader change. It may now take longer to resolve and
     /// have any outcome.
-    pub fn doubt(&self) {
-        assert!(self.is_closed(), "barrier is already resolved as {:?}", self.state());
-        self.inner.state.set(GateState::Doubtful);
+    pub fn mark_in_doubt(&self) {
+        assert!(self.is_unresolved(), "barrier is already resolved as {:?}", self.state());
+        self.inner.state.set(BarrierState::InDoubt);
     }
 
     /// Resolves the barrier as committed, releasing the replies that it holds.
     pub fn open(&self) {
-        self.settle(GateState::Open);
+        self.resolve(BarrierState::Open);
     }
 
     /// Resolves the barrier as aborted. The replies that it holds are replaced by SQLSTATE 40001.
-    pub fn undo(&self) {
-        self.settle(GateState::Undone);
+    pub fn abort(&self) {
+        self.resolve(BarrierState::Aborted);
     }
 
     /// Resolves the barrier with an unknown outcome. The replies that it holds are replaced by
     /// SQLSTATE 08007.
-    pub fn lose(&self) {
-        self.settle(GateState::Lost);
+    pub fn mark_unknown(&self) {
+        self.resolve(BarrierState::Unknown);
     }
 
-    fn settle(&self, state: GateState) {
+    fn resolve(&self, state: BarrierState) {
         let before = self.state();
-        assert!(self.is_closed() || before == state, "barrier went from {before:?} to {state:?}");
+        assert!(
+            self.is_unresolved() || before == state,
+            "barrier went from {before:?} to {state:?}"
+        );
         self.inner.state.set(state);
         for ticket in self.inner.waiting.borrow_mut().drain(..) {
             ticket.request();
         }
     }
 
-    fn notify(&self, ticket: &FlushTicket) {
+    fn add_waiter(&self, ticket: &FlushTicket) {
         self.inner.waiting.borrow_mut().push(ticket.clone());
     }
 }
@@ -179,70 +182,70 @@ impl FlushTicket {
         }
     }
 
-    fn served(&self) {
+    fn mark_flushed(&self) {
         self.inner.listed.set(false);
     }
 }
 
 /// A buffer into which a session writes replies, together with their commit barriers.
 #[derive(Debug)]
-pub struct Stretch {
+pub struct OutputSegment {
     pub bytes: Vec<u8>,
     /// The memory accounting for large results in `bytes`. It never exceeds the buffer's length.
-    pub kept: Memory,
+    pub memory: Memory,
     /// The barriers, each with the offset in `bytes` from which it applies. Offsets never decrease.
-    gates: VecDeque<(usize, Gate)>,
+    barriers: VecDeque<(usize, CommitBarrier)>,
 }
 
-impl Stretch {
+impl OutputSegment {
     /// Creates an empty segment whose large results are charged to the `results` pool.
-    pub fn new(results: &Rc<Pool>) -> Stretch {
-        let kept = Memory::new(usize::MAX, results);
-        Stretch { bytes: Vec::new(), kept, gates: VecDeque::new() }
+    pub fn new(results: &Rc<Pool>) -> OutputSegment {
+        let memory = Memory::new(usize::MAX, results);
+        OutputSegment { bytes: Vec::new(), memory, barriers: VecDeque::new() }
     }
 
     /// Discards all bytes from offset `len` on.
     pub fn truncate(&mut self, len: usize) {
         self.bytes.truncate(len);
-        self.kept.keep_at_most(len);
+        self.memory.shrink_to(len);
     }
 
     /// Holds the bytes from offset `at` on until `barrier` opens. Offsets must not decrease between
     /// calls.
-    pub fn gate(&mut self, at: usize, gate: &Gate) {
+    pub fn add_barrier(&mut self, at: usize, barrier: &CommitBarrier) {
         assert!(at <= self.bytes.len(), "barrier at {at} is past the end {}", self.bytes.len());
-        match self.gates.back() {
-            _ if gate.state() == GateState::Open => return,
+        match self.barriers.back() {
+            _ if barrier.state() == BarrierState::Open => return,
             Some((before, _)) => assert!(*before <= at, "barrier at {at} precedes one at {before}"),
             None => {}
         }
-        self.gates.push_back((at, gate.clone()));
+        self.barriers.push_back((at, barrier.clone()));
     }
 
     pub fn is_empty(&self) -> bool {
-        self.bytes.is_empty() && self.gates.is_empty()
+        self.bytes.is_empty() && self.barriers.is_empty()
     }
 
     /// Returns whether the segment contains any barrier.
-    pub fn is_gated(&self) -> bool {
-        !self.gates.is_empty()
+    pub fn has_barriers(&self) -> bool {
+        !self.barriers.is_empty()
     }
 
     /// Returns whether all barriers in the segment are open.
-    pub fn is_certain(&self) -> bool {
-        are_open(&self.gates)
+    pub fn is_confirmed(&self) -> bool {
+        are_open(&self.barriers)
     }
 
     /// Returns whether the segment's last barrier is in doubt or has failed.
     pub fn is_in_doubt(&self) -> bool {
-        self.gates.back().is_some_and(|(_, gate)| gate.is_in_doubt())
+        self.barriers.back().is_some_and(|(_, barrier)| barrier.is_in_doubt())
     }
 
     /// Empties the segment. The buffer is kept for reuse unless it has grown large.
     fn clear(&mut self) {
-        self.gates.clear();
-        self.kept.keep_at_most(0);
-        if self.bytes.capacity() > KEPT_BYTES {
+        self.barriers.clear();
+        self.memory.shrink_to(0);
+        if self.bytes.capacity() > RETAINED_BYTES {
             self.bytes = Vec::new();
         } else {
             self.bytes.clear();
@@ -251,11 +254,11 @@ impl Stretch {
 }
 
 /// The largest buffer capacity that an idle session retains.
-const KEPT_BYTES: usize = 8 << 10;
+const RETAINED_BYTES: usize = 8 << 10;
 
 /// The output that can be sent now.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Drained {
+pub struct DrainedOutput {
     /// The bytes to send. May be empty.
     pub bytes: Bytes,
     /// Whether to close the connection after sending the bytes.
@@ -266,12 +269,12 @@ pub struct Drained {
 
 /// The output queue of one connection.
 #[derive(Debug)]
-pub struct Output {
+pub struct OutputQueue {
     bytes: BytesMut,
     /// The memory accounting for large results in `bytes` and in flight.
-    kept: Memory,
+    memory: Memory,
     /// The barriers, each with the offset in `bytes` from which it applies. Offsets never decrease.
-    gates: VecDeque<(usize, Gate)>,
+    barriers: VecDeque<(usize, CommitBarrier)>,
     ticket: FlushTicket,
     /// The number of bytes drained but not yet reported as flushed by the host.
     in_flight: usize,
@@ -292,12 +295,12 @@ enum Phase {
     Closed,
 }
 
-impl Output {
-    pub fn new(ticket: FlushTicket, results: &Rc<Pool>) -> Output {
-        Output {
+impl OutputQueue {
+    pub fn new(ticket: FlushTicket, results: &Rc<Pool>) -> OutputQueue {
+        OutputQueue {
             bytes: BytesMut::new(),
-            kept: Memory::new(usize::MAX, results),
-            gates: VecDeque::new(),
+            memory: Memory::new(usize::MAX, results),
+            barriers: VecDeque::new(),
             ticket,
             in_flight: 0,
             failure: None,
@@ -307,17 +310,17 @@ impl Output {
     }
 
     /// Moves the contents of `written` to the end of the queue, leaving it empty for reuse.
-    pub fn absorb(&mut self, written: &mut Stretch) {
+    pub fn append(&mut self, written: &mut OutputSegment) {
         if written.is_empty() {
             return;
         }
         if self.phase == Phase::Open {
             let base = self.bytes.len();
             self.bytes.extend_from_slice(&written.bytes);
-            self.kept.take_over(&written.kept, usize::MAX);
-            for (at, gate) in written.gates.drain(..) {
-                gate.notify(&self.ticket);
-                self.gates.push_back((base + at, gate));
+            self.memory.transfer_from(&written.memory, usize::MAX);
+            for (at, barrier) in written.barriers.drain(..) {
+                barrier.add_waiter(&self.ticket);
+                self.barriers.push_back((base + at, barrier));
             }
             if self.failure.is_some() && self.replace_response(base, &[]) {
                 self.failure = None;
@@ -339,60 +342,60 @@ impl Output {
     pub fn abandon(&mut self) {
         self.phase = Phase::Closed;
         self.bytes = BytesMut::new();
-        self.gates.clear();
+        self.barriers.clear();
         self.in_flight = 0;
-        self.kept.keep_at_most(0);
+        self.memory.shrink_to(0);
     }
 
     /// Removes and returns the output up to the first pending barrier, replacing failed responses
     /// with errors.
-    pub fn drain(&mut self) -> Drained {
-        self.ticket.served();
+    pub fn drain(&mut self) -> DrainedOutput {
+        self.ticket.mark_flushed();
         if self.phase == Phase::Closed {
-            return Drained::default();
+            return DrainedOutput::default();
         }
         let mut errors = Vec::new();
-        while let Some((at, gate)) = self.gates.front() {
+        while let Some((at, barrier)) = self.barriers.front() {
             let at = *at;
-            let error = match gate.state() {
-                GateState::Pending | GateState::Doubtful => break,
-                GateState::Open => {
-                    self.gates.pop_front();
+            let error = match barrier.state() {
+                BarrierState::Pending | BarrierState::InDoubt => break,
+                BarrierState::Open => {
+                    self.barriers.pop_front();
                     continue;
                 }
-                GateState::Undone => undone(),
-                GateState::Lost => outcome_unknown(),
+                BarrierState::Aborted => commit_aborted(),
+                BarrierState::Unknown => outcome_unknown(),
             };
             errors.push(error.state);
             self.fail_response(at, error);
         }
-        let free = self.gates.front().map_or(self.bytes.len(), |(at, _)| *at);
+        let free = self.barriers.front().map_or(self.bytes.len(), |(at, _)| *at);
         let len = if free > 1 && basalt_runtime::buggify!("session: output in pieces") {
             self.ticket.request();
             free / 2
         } else {
             free
         };
-        for (at, _) in &mut self.gates {
+        for (at, _) in &mut self.barriers {
             *at -= len;
         }
         let bytes = self.bytes.split_to(len).freeze();
-        if self.bytes.is_empty() && len > KEPT_BYTES {
+        if self.bytes.is_empty() && len > RETAINED_BYTES {
             // Replace the buffer, because even an empty one would keep the large allocation alive.
             self.bytes = BytesMut::new();
         }
         self.in_flight += len;
-        let close = self.phase != Phase::Open && self.bytes.is_empty() && self.gates.is_empty();
+        let close = self.phase != Phase::Open && self.bytes.is_empty() && self.barriers.is_empty();
         if close {
             self.phase = Phase::Closed;
         }
-        Drained { bytes, close, errors }
+        DrainedOutput { bytes, close, errors }
     }
 
     /// Records that the host has sent `bytes` of the drained bytes.
     pub fn flushed(&mut self, bytes: usize) {
         self.in_flight = self.in_flight.saturating_sub(bytes);
-        self.kept.keep_at_most(self.pending());
+        self.memory.shrink_to(self.pending());
     }
 
     /// Returns the number of bytes not yet known to be sent: held by a barrier, queued, or buffered
@@ -405,12 +408,13 @@ impl Output {
     /// the leader changed before that reply was released.
     pub fn is_in_doubt(&self) -> bool {
         // No statement runs after an in-doubt barrier, so only the last one needs checking.
-        self.failure.is_some() || self.gates.back().is_some_and(|(_, gate)| gate.is_in_doubt())
+        self.failure.is_some()
+            || self.barriers.back().is_some_and(|(_, barrier)| barrier.is_in_doubt())
     }
 
     /// Returns whether no queued reply can still be retracted.
-    pub fn is_certain(&self) -> bool {
-        self.failure.is_none() && are_open(&self.gates)
+    pub fn is_confirmed(&self) -> bool {
+        self.failure.is_none() && are_open(&self.barriers)
     }
 
     /// Returns the error that replaced the response still being written, if any.
@@ -443,7 +447,7 @@ impl Output {
             *status = backend::IN_FAILED_BLOCK;
             self.has_failed_block = true;
         }
-        self.kept.keep_at_most(self.pending());
+        self.memory.shrink_to(self.pending());
     }
 
     /// Returns the status byte of the first `ReadyForQuery` at or after offset `at`.
@@ -465,15 +469,15 @@ impl Output {
             }
         }
         let (old_end, new_end) = (at + end.unwrap_or(old.len()), self.bytes.len());
-        self.gates.retain(|(gated, _)| end.is_some() && *gated > old_end);
-        self.gates.iter_mut().for_each(|(gated, _)| *gated = *gated - old_end + new_end);
+        self.barriers.retain(|(offset, _)| end.is_some() && *offset > old_end);
+        self.barriers.iter_mut().for_each(|(offset, _)| *offset = *offset - old_end + new_end);
         self.bytes.extend_from_slice(&old[end.unwrap_or(old.len())..]);
         end.is_some()
     }
 }
 
-fn are_open(gates: &VecDeque<(usize, Gate)>) -> bool {
-    gates.iter().all(|(_, gate)| gate.state() == GateState::Open)
+fn are_open(barriers: &VecDeque<(usize, CommitBarrier)>) -> bool {
+    barriers.iter().all(|(_, barrier)| barrier.state() == BarrierState::Open)
 }
 
 /// Iterates over the complete protocol messages in `bytes`.
@@ -498,7 +502,7 @@ fn end_of_response(bytes: &[u8]) -> Option<usize> {
     None
 }
 
-fn undone() -> SqlError {
+fn commit_aborted() -> SqlError {
     let message = "could not serialize access: leadership changed before the commit";
     SqlError::new(SqlState::SerializationFailure, message)
         .with_detail("Nothing was changed, because the log entry was replaced by a new leader.")
@@ -521,50 +525,50 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn plenty() -> Rc<Pool> {
+    fn unlimited_pool() -> Rc<Pool> {
         Pool::new(usize::MAX, "All")
     }
 
-    fn output() -> (Output, FlushList) {
+    fn output() -> (OutputQueue, FlushList) {
         let list = FlushList::default();
-        (Output::new(list.ticket(ConnId(1)), &plenty()), list)
+        (OutputQueue::new(list.ticket(ConnId(1)), &unlimited_pool()), list)
     }
 
-    fn write(output: &mut Output, text: &str, gate: Option<&Gate>) {
-        let mut stretch = output.stretch();
-        if let Some(gate) = gate {
-            stretch.gate(0, gate);
+    fn write(output: &mut OutputQueue, text: &str, barrier: Option<&CommitBarrier>) {
+        let mut segment = output.segment();
+        if let Some(barrier) = barrier {
+            segment.add_barrier(0, barrier);
         }
-        stretch.bytes.extend_from_slice(text.as_bytes());
-        output.absorb(&mut stretch);
+        segment.bytes.extend_from_slice(text.as_bytes());
+        output.append(&mut segment);
     }
 
-    impl Output {
-        fn stretch(&self) -> Stretch {
-            Stretch::new(self.kept.pool())
+    impl OutputQueue {
+        fn segment(&self) -> OutputSegment {
+            OutputSegment::new(self.memory.pool())
         }
     }
 
-    fn drained(output: &mut Output) -> String {
+    fn drained(output: &mut OutputQueue) -> String {
         String::from_utf8(output.drain().bytes.to_vec()).unwrap()
     }
 
     #[test]
-    fn what_long_results_count_goes_as_they_are_sent() {
+    fn result_memory_is_released_as_bytes_are_sent() {
         let (mut output, _) = output();
-        let pool = output.kept.pool().clone();
-        let gate = Gate::new();
-        let mut stretch = output.stretch();
-        stretch.gate(0, &gate);
-        stretch.bytes.resize(1_000, 7);
-        stretch.kept.take(900).unwrap();
-        output.absorb(&mut stretch);
-        stretch.bytes.resize(500, 7);
-        stretch.kept.take(400).unwrap();
-        stretch.truncate(100);
-        assert_eq!((stretch.kept.used(), pool.used()), (100, 1_000));
-        drop(stretch);
-        gate.open();
+        let pool = output.memory.pool().clone();
+        let barrier = CommitBarrier::new();
+        let mut segment = output.segment();
+        segment.add_barrier(0, &barrier);
+        segment.bytes.resize(1_000, 7);
+        segment.memory.reserve(900).unwrap();
+        output.append(&mut segment);
+        segment.bytes.resize(500, 7);
+        segment.memory.reserve(400).unwrap();
+        segment.truncate(100);
+        assert_eq!((segment.memory.used(), pool.used()), (100, 1_000));
+        drop(segment);
+        barrier.open();
         assert_eq!(output.drain().bytes.len(), 1_000);
         output.flushed(50);
         assert_eq!(pool.used(), 900, "they are not sent yet");
@@ -575,9 +579,9 @@ mod tests {
     }
 
     #[test]
-    fn replies_leave_in_order_and_only_behind_open_gates() {
+    fn replies_are_sent_in_order_once_barriers_open() {
         let (mut output, _) = output();
-        let (first, second) = (Gate::new(), Gate::new());
+        let (first, second) = (CommitBarrier::new(), CommitBarrier::new());
         write(&mut output, "a", None);
         write(&mut output, "b", Some(&first));
         write(&mut output, "c", None);
@@ -592,25 +596,25 @@ mod tests {
     /// `buggify!` sometimes holds back part of the releasable output, and puts the connection on
     /// the flush list again for a later turn.
     #[test]
-    fn what_leaves_in_pieces_leaves_whole_and_in_order() {
+    fn partial_drains_send_everything_in_order() {
         use basalt_runtime::{Rng, probe};
         let mut in_pieces = 0;
         for seed in 0..400 {
             probe::begin_run(Vec::new(), Some(Rng::from_u64(seed)));
             let (mut output, list) = output();
-            let (open, closed) = (Gate::new(), Gate::new());
+            let (open, closed) = (CommitBarrier::new(), CommitBarrier::new());
             open.open();
             write(&mut output, "one", None);
             write(&mut output, "two", Some(&open));
             write(&mut output, "three", Some(&closed));
-            let (mut left, mut turns) = (String::new(), 0);
+            let (mut sent, mut turns) = (String::new(), 0);
             let mut conns = Vec::new();
             while !list.is_empty() {
                 list.take(&mut conns);
-                left += &drained(&mut output);
+                sent += &drained(&mut output);
                 turns += 1;
             }
-            assert_eq!(left, "onetwo", "seed {seed}");
+            assert_eq!(sent, "onetwo", "seed {seed}");
             assert_eq!(output.pending(), "onetwothree".len());
             closed.open();
             output.finish();
@@ -618,10 +622,10 @@ mod tests {
             while !list.is_empty() {
                 list.take(&mut conns);
                 let last = output.drain();
-                left += std::str::from_utf8(&last.bytes).unwrap();
+                sent += std::str::from_utf8(&last.bytes).unwrap();
                 has_closed = last.close;
             }
-            assert_eq!((left.as_str(), has_closed), ("onetwothree", true), "seed {seed}");
+            assert_eq!((sent.as_str(), has_closed), ("onetwothree", true), "seed {seed}");
             in_pieces += u32::from(turns > 1);
         }
         probe::begin_run(Vec::new(), None);
@@ -629,16 +633,16 @@ mod tests {
     }
 
     #[test]
-    fn an_opened_gate_lists_the_connection_once() {
+    fn opened_barrier_lists_the_connection_once() {
         let (mut output, list) = output();
-        let gate = Gate::new();
-        write(&mut output, "a", Some(&gate));
-        write(&mut output, "b", Some(&gate));
+        let barrier = CommitBarrier::new();
+        write(&mut output, "a", Some(&barrier));
+        write(&mut output, "b", Some(&barrier));
         let mut conns = Vec::new();
         list.take(&mut conns);
         output.drain();
         assert_eq!(conns, [ConnId(1)]);
-        gate.open();
+        barrier.open();
         list.take(&mut conns);
         assert_eq!(conns, [ConnId(1), ConnId(1)]);
         assert_eq!(drained(&mut output), "ab");
@@ -646,85 +650,85 @@ mod tests {
     }
 
     /// Writes one empty message per character of `tags`. `Z` ends a response.
-    fn say(output: &mut Output, tags: &str, gate: Option<&Gate>) {
+    fn write_messages(output: &mut OutputQueue, tags: &str, barrier: Option<&CommitBarrier>) {
         let text: String = tags.chars().map(|tag| format!("{tag}\0\0\0\u{4}")).collect();
-        write(output, &text, gate);
+        write(output, &text, barrier);
     }
 
     /// Returns the tags of the drained messages, with errors shown as their SQLSTATE.
-    fn heard(drained: &Drained) -> String {
-        let told = messages(&drained.bytes).map(|message| {
+    fn sent_tags(drained: &DrainedOutput) -> String {
+        let visible = messages(&drained.bytes).map(|message| {
             let text = String::from_utf8_lossy(message);
             let code = ["40001", "08007"].into_iter().find(|code| text.contains(code));
             code.map_or_else(|| text[..1].to_owned(), |code| format!("({code})"))
         });
-        told.collect()
+        visible.collect()
     }
 
-    fn settle(gates: &mut Vec<(Gate, u8)>) {
-        for (gate, fate) in gates.drain(..) {
-            match fate {
-                0 => gate.open(),
-                1 => gate.undo(),
-                _ => gate.lose(),
+    fn settle(barriers: &mut Vec<(CommitBarrier, u8)>) {
+        for (barrier, outcome) in barriers.drain(..) {
+            match outcome {
+                0 => barrier.open(),
+                1 => barrier.abort(),
+                _ => barrier.mark_unknown(),
             }
         }
     }
 
     #[test]
-    fn a_response_fails_alone() {
+    fn failed_response_does_not_affect_others() {
         let (mut output, _) = output();
-        let [open, undone, lost] = [(); 3].map(|()| Gate::new());
-        say(&mut output, "aa", Some(&open));
-        say(&mut output, "bSbZ", Some(&undone));
-        say(&mut output, "cZ", None);
-        say(&mut output, "dZ", Some(&undone));
-        say(&mut output, "e", Some(&lost));
+        let [open, undone, lost] = [(); 3].map(|()| CommitBarrier::new());
+        write_messages(&mut output, "aa", Some(&open));
+        write_messages(&mut output, "bSbZ", Some(&undone));
+        write_messages(&mut output, "cZ", None);
+        write_messages(&mut output, "dZ", Some(&undone));
+        write_messages(&mut output, "e", Some(&lost));
         open.open();
-        assert_eq!(heard(&output.drain()), "aa");
-        undone.undo();
+        assert_eq!(sent_tags(&output.drain()), "aa");
+        undone.abort();
         let drained = output.drain();
-        assert_eq!(heard(&drained), "(40001)SZcZ(40001)Z");
+        assert_eq!(sent_tags(&drained), "(40001)SZcZ(40001)Z");
         assert_eq!((drained.errors.len(), output.failure()), (2, None));
-        lost.lose();
-        assert_eq!(heard(&output.drain()), "(08007)");
+        lost.mark_unknown();
+        assert_eq!(sent_tags(&output.drain()), "(08007)");
         assert!(output.is_in_doubt(), "the response is still incomplete");
-        say(&mut output, "fS", Some(&Gate::new()));
-        assert_eq!(heard(&output.drain()), "S");
-        say(&mut output, "gZh", None);
+        write_messages(&mut output, "fS", Some(&CommitBarrier::new()));
+        assert_eq!(sent_tags(&output.drain()), "S");
+        write_messages(&mut output, "gZh", None);
         let drained = output.drain();
-        assert_eq!((heard(&drained).as_str(), drained.close), ("Zh", false));
-        assert!(output.is_certain() && !output.is_in_doubt());
+        assert_eq!((sent_tags(&drained).as_str(), drained.close), ("Zh", false));
+        assert!(output.is_confirmed() && !output.is_in_doubt());
     }
 
     #[test]
-    fn a_session_that_ends_ends_with_what_became_of_its_last_change() {
+    fn closing_session_reports_the_outcome_of_its_last_write() {
         let (mut output, _) = output();
-        let gate = Gate::new();
-        say(&mut output, "ab", Some(&gate));
+        let barrier = CommitBarrier::new();
+        write_messages(&mut output, "ab", Some(&barrier));
         output.finish();
-        gate.undo();
+        barrier.abort();
         let last = output.drain();
         assert!(last.close && String::from_utf8_lossy(&last.bytes).contains("FATAL"));
-        assert_eq!(heard(&last), "(40001)");
-        say(&mut output, "more", None);
-        assert_eq!(output.drain(), Drained::default());
+        assert_eq!(sent_tags(&last), "(40001)");
+        write_messages(&mut output, "more", None);
+        assert_eq!(output.drain(), DrainedOutput::default());
     }
 
     #[test]
-    fn finishing_waits_for_gates() {
+    fn finish_waits_for_barriers() {
         let (mut output, _) = output();
-        let gate = Gate::new();
-        write(&mut output, "a", Some(&gate));
+        let barrier = CommitBarrier::new();
+        write(&mut output, "a", Some(&barrier));
         output.finish();
-        assert_eq!(output.drain(), Drained::default());
-        gate.open();
+        assert_eq!(output.drain(), DrainedOutput::default());
+        barrier.open();
         let last = output.drain();
         assert_eq!((&last.bytes[..], last.close), (&b"a"[..], true));
     }
 
     #[test]
-    fn pending_counts_what_the_shell_still_holds() {
+    fn pending_includes_bytes_buffered_in_the_host() {
         let (mut output, _) = output();
         write(&mut output, "abc", None);
         assert_eq!(output.pending(), 3);
@@ -738,67 +742,67 @@ mod tests {
         /// Regardless of when barriers are resolved and replies are submitted, responses are sent
         /// in order and each is complete or ends with its error.
         #[test]
-        fn each_response_is_told_to_its_end_or_has_an_error(
+        fn each_response_is_complete_or_ends_with_an_error(
             responses in prop::collection::vec((1usize..4, 0usize..5, 0u8..3), 1..12),
             order in any::<u64>(),
         ) {
             let (mut output, _) = output();
             let mut rng = basalt_runtime::Rng::from_u64(order);
-            let (mut expected, mut left) = (String::new(), String::new());
-            let mut gates = Vec::new();
-            for (length, gated_at, fate) in responses {
-                let gate = Gate::new();
-                let fails = gated_at < length && fate > 0;
-                let told = if fails { gated_at } else { length };
-                expected += &"m".repeat(told);
-                expected += if fails { ["(40001)", "(08007)"][usize::from(fate) - 1] } else { "" };
+            let (mut expected, mut sent) = (String::new(), String::new());
+            let mut barriers = Vec::new();
+            for (length, barrier_at, outcome) in responses {
+                let barrier = CommitBarrier::new();
+                let fails = barrier_at < length && outcome > 0;
+                let visible = if fails { barrier_at } else { length };
+                expected += &"m".repeat(visible);
+                expected += if fails { ["(40001)", "(08007)"][usize::from(outcome) - 1] } else { "" };
                 expected += "Z";
-                for place in 0..length {
-                    say(&mut output, "m", (place == gated_at).then_some(&gate));
+                for position in 0..length {
+                    write_messages(&mut output, "m", (position == barrier_at).then_some(&barrier));
                 }
-                gates.push((gate, fate));
+                barriers.push((barrier, outcome));
                 if rng.below(2) == 0 {
-                    settle(&mut gates);
-                    left += &heard(&output.drain());
+                    settle(&mut barriers);
+                    sent += &sent_tags(&output.drain());
                 }
-                say(&mut output, "Z", None);
+                write_messages(&mut output, "Z", None);
             }
-            settle(&mut gates);
-            left += &heard(&output.drain());
-            prop_assert_eq!(left, expected);
+            settle(&mut barriers);
+            sent += &sent_tags(&output.drain());
+            prop_assert_eq!(sent, expected);
         }
 
         /// In any order of writing, opening and draining, the bytes sent are the prefix of the
         /// written bytes up to the first pending barrier.
         #[test]
-        fn what_leaves_is_the_longest_released_prefix(
+        fn sent_bytes_are_the_longest_released_prefix(
             steps in prop::collection::vec((0u8..3, 0usize..6), 1..60),
         ) {
             let (mut output, _) = output();
-            let gates: Vec<Gate> = (0..6).map(|_| Gate::new()).collect();
-            let (mut written, mut left) = (Vec::new(), Vec::new());
+            let barriers: Vec<CommitBarrier> = (0..6).map(|_| CommitBarrier::new()).collect();
+            let (mut written, mut sent) = (Vec::new(), Vec::new());
             for (step, k) in steps {
                 match step {
                     0 => {
                         let byte = written.len() as u8;
-                        let gate = (k > 0).then_some(&gates[k]);
-                        let mut stretch = output.stretch();
-                        if let Some(gate) = gate {
-                            stretch.gate(0, gate);
+                        let barrier = (k > 0).then_some(&barriers[k]);
+                        let mut segment = output.segment();
+                        if let Some(barrier) = barrier {
+                            segment.add_barrier(0, barrier);
                         }
-                        stretch.bytes.extend_from_slice(&[byte]);
-                        output.absorb(&mut stretch);
-                        written.push((byte, gate.cloned()));
+                        segment.bytes.extend_from_slice(&[byte]);
+                        output.append(&mut segment);
+                        written.push((byte, barrier.cloned()));
                     }
-                    1 => gates[k].open(),
-                    _ => left.extend_from_slice(&output.drain().bytes),
+                    1 => barriers[k].open(),
+                    _ => sent.extend_from_slice(&output.drain().bytes),
                 }
             }
-            left.extend_from_slice(&output.drain().bytes);
-            let open = |g: &Option<Gate>| g.as_ref().is_none_or(|g| g.state() == GateState::Open);
+            sent.extend_from_slice(&output.drain().bytes);
+            let open = |g: &Option<CommitBarrier>| g.as_ref().is_none_or(|g| g.state() == BarrierState::Open);
             let expected: Vec<u8> =
                 written.iter().take_while(|(_, g)| open(g)).map(|(b, _)| *b).collect();
-            prop_assert_eq!(left, expected);
+            prop_assert_eq!(sent, expected);
         }
     }
 }

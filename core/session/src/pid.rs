@@ -23,7 +23,7 @@ pub fn pid(instance: InstanceId, number: u32) -> u32 {
 }
 
 /// Returns whether `pid` can belong to a session on `instance`.
-pub fn is_of(pid: u32, instance: InstanceId) -> bool {
+pub fn belongs_to(pid: u32, instance: InstanceId) -> bool {
     u64::from(pid >> SESSION_BITS) == instance.0 % INSTANCES && pid & SESSIONS_MAX != 0
 }
 
@@ -32,15 +32,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_id_names_one_instance_and_is_positive() {
+    fn pid_is_positive_and_identifies_one_instance() {
         for instance in [0, 1, 2, INSTANCES - 1].map(InstanceId) {
             for number in [1, 2, SESSIONS_MAX] {
                 let pid = pid(instance, number);
                 assert!(pid.cast_signed() > 0);
-                let owners = (0..INSTANCES).filter(|id| is_of(pid, InstanceId(*id)));
+                let owners = (0..INSTANCES).filter(|id| belongs_to(pid, InstanceId(*id)));
                 assert_eq!(owners.collect::<Vec<_>>(), [instance.0]);
             }
         }
-        assert!(!is_of(0, InstanceId(0)) && !is_of(u32::MAX, InstanceId(INSTANCES - 1)));
+        assert!(!belongs_to(0, InstanceId(0)) && !belongs_to(u32::MAX, InstanceId(INSTANCES - 1)));
     }
 }

@@ -10,15 +10,15 @@ use basalt_runtime::Mono;
 use basalt_types::{Datum, SqlType};
 
 use super::engine::{Engine, SessionContext, depends_on_schema};
+use crate::message_loop::Session;
 use crate::temporary_tables;
-use crate::message_loop::Conversation;
 
-impl<E: Engine> Conversation<E> {
+impl<E: Engine> Session<E> {
     /// Auto-parameterizes `sql`. Returns the plan shared by all statements that differ only in
     /// their constants, and this statement's constants. Returns `None` if the statement must be
     /// planned as written, for example to report an error at the right position.
-    pub(super) fn plan_of_its_shape(&mut self, sql: &str) -> Option<(Arc<Prepared>, Vec<Datum>)> {
-        let lifted = basalt_parser::lift(sql)?;
+    pub(super) fn plan_parameterized(&mut self, sql: &str) -> Option<(Arc<Prepared>, Vec<Datum>)> {
+        let lifted = basalt_parser::parameterize(sql)?;
         let prepared = self.plan_now(&lifted.text, &lifted.types).ok()?;
         if prepared.converts_params {
             return None;
@@ -29,16 +29,18 @@ impl<E: Engine> Conversation<E> {
 
     /// Plans a statement like [`Session::plan`], and creates the session's temporary schema
     /// first if the statement needs it.
-    pub(super) async fn plan_of_client(
+    pub(super) async fn plan_client_statement(
         &mut self,
         sql: &str,
         types: &[SqlType],
     ) -> SqlResult<Arc<Prepared>> {
         let prepared = self.plan(sql, types).await?;
-        if temporary_tables::made_by(&prepared).is_none() || self.temporary.schema().is_some() {
+        if temporary_tables::on_commit_action(&prepared).is_none()
+            || self.temporary.schema().is_some()
+        {
             return Ok(prepared);
         }
-        self.open_temporary().await?;
+        self.ensure_temp_schema().await?;
         self.plan(sql, types).await
     }
 
@@ -47,34 +49,34 @@ impl<E: Engine> Conversation<E> {
     pub(super) async fn plan(&mut self, sql: &str, types: &[SqlType]) -> SqlResult<Arc<Prepared>> {
         match self.plan_now(sql, types) {
             Err(error) if depends_on_schema(&error) => {
-                self.renew_catalog(&error).await?;
+                self.refresh_catalog(&error).await?;
                 self.plan_now(sql, types)
             }
             Ok(prepared) => {
                 let Err(doubt) = check_populated(&prepared) else { return Ok(prepared) };
                 // Another instance may have just refreshed the view.
-                self.renew_catalog(&doubt).await?;
+                self.refresh_catalog(&doubt).await?;
                 self.plan_now(sql, types)
             }
             failed => failed,
         }
     }
 
-    pub(super) async fn renew_catalog(&mut self, doubt: &SqlError) -> SqlResult<()> {
+    pub(super) async fn refresh_catalog(&mut self, error: &SqlError) -> SqlResult<()> {
         let (engine, shared) = (self.engine.clone(), self.client.shared.clone());
-        self.wait_for(engine.renew_catalog(doubt, &shared.interrupt)).await
+        self.wait_for(engine.refresh_catalog(error, &shared.interrupt)).await
     }
 
     /// Plans a statement against the local catalog, filling in the columns and parameters of
     /// utility statements.
     fn plan_now(&mut self, sql: &str, types: &[SqlType]) -> SqlResult<Arc<Prepared>> {
-        if self.changes_in_force != self.settings.borrow().changes() {
-            self.put_settings_in_force();
+        if self.applied_settings_version != self.settings.borrow().version() {
+            self.apply_settings();
         }
         let prepared = self.engine.prepare(&self.context, sql, types)?;
         let Plan::Session(stmt) = &prepared.plan else { return Ok(prepared) };
         let mut own = Prepared::clone(&prepared);
-        (own.columns, own.params) = self.shape_of(stmt, &prepared)?;
+        (own.columns, own.params) = self.describe_utility(stmt, &prepared)?;
         Ok(Arc::new(own))
     }
 
@@ -83,7 +85,7 @@ impl<E: Engine> Conversation<E> {
     /// parameters.
     pub(super) async fn current_plan(&mut self, name: &str) -> SqlResult<Option<Arc<Prepared>>> {
         let Some(prepared) = self.statements.get_mut(name)?.clone() else { return Ok(None) };
-        let new = self.current(&prepared).await?;
+        let new = self.revalidate(&prepared).await?;
         if !Arc::ptr_eq(&prepared, &new) {
             *self.statements.get_mut(name)? = Some(new.clone());
         }
@@ -92,17 +94,20 @@ impl<E: Engine> Conversation<E> {
 
     /// Returns `prepared` if it is still valid, and a new plan for the same statement otherwise.
     /// Fails with SQLSTATE 0A000 if replanning changes its columns or parameters.
-    pub(super) async fn current(&mut self, prepared: &Arc<Prepared>) -> SqlResult<Arc<Prepared>> {
-        if self.changes_in_force != self.settings.borrow().changes() {
-            self.put_settings_in_force();
+    pub(super) async fn revalidate(
+        &mut self,
+        prepared: &Arc<Prepared>,
+    ) -> SqlResult<Arc<Prepared>> {
+        if self.applied_settings_version != self.settings.borrow().version() {
+            self.apply_settings();
         }
         if !self.has_changed_role
             && is_current(prepared, self.engine.catalog_version(), &self.context)
         {
             return Ok(prepared.clone());
         }
-        let new = self.plan_of_client(&prepared.text, &prepared.params).await?;
-        same_shape(prepared, &new)?;
+        let new = self.plan_client_statement(&prepared.text, &prepared.params).await?;
+        check_same_shape(prepared, &new)?;
         Ok(new)
     }
 }
@@ -110,7 +115,7 @@ impl<E: Engine> Conversation<E> {
 /// Fails with SQLSTATE 55000 if the statement reads a materialized view that has not been
 /// populated.
 pub(super) fn check_populated(prepared: &Prepared) -> SqlResult<()> {
-    let Some(view) = &prepared.touches.unpopulated_view else { return Ok(()) };
+    let Some(view) = &prepared.access.unpopulated_view else { return Ok(()) };
     if matches!(prepared.plan, Plan::Ddl(..) | Plan::Explain(_)) {
         return Ok(());
     }
@@ -121,21 +126,25 @@ pub(super) fn check_populated(prepared: &Prepared) -> SqlResult<()> {
 
 /// The time limit for replanning a statement whose tables are being altered. It covers the delay
 /// between a catalog change and its application to the stored rows.
-const REDEFINED_PATIENCE: Duration = Duration::from_secs(5);
+const REPLAN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The retry deadline for a statement that fails because its tables changed.
 #[derive(Default)]
-pub(super) struct Patience {
+pub(super) struct ReplanDeadline {
     until: Option<Mono>,
 }
 
-impl Patience {
+impl ReplanDeadline {
     /// Returns whether a statement that failed with `error` should be replanned and retried.
     /// `timeout` is the statement timeout, which also limits the retries.
-    pub(super) fn lasts(&mut self, doubt: &SqlError, now: Mono, timeout: Option<Duration>) -> bool {
-        let patience =
-            timeout.map_or(REDEFINED_PATIENCE, |timeout| timeout.min(REDEFINED_PATIENCE));
-        doubt.is_table_changed() && now < *self.until.get_or_insert(now + patience)
+    pub(super) fn should_retry(
+        &mut self,
+        error: &SqlError,
+        now: Mono,
+        timeout: Option<Duration>,
+    ) -> bool {
+        let limit = timeout.map_or(REPLAN_TIMEOUT, |timeout| timeout.min(REPLAN_TIMEOUT));
+        error.is_table_changed() && now < *self.until.get_or_insert(now + limit)
     }
 }
 
@@ -156,12 +165,12 @@ fn is_current(prepared: &Prepared, version: CatalogVersion, context: &SessionCon
 
 /// Checks that a new plan has the same parameters and columns that the client was given for the old
 /// one. As in PostgreSQL, the columns may come from a different table with the same name.
-fn same_shape(old: &Prepared, new: &Prepared) -> SqlResult<()> {
-    let told = |prepared: &Prepared| -> Option<Vec<(String, SqlType, i32)>> {
+fn check_same_shape(old: &Prepared, new: &Prepared) -> SqlResult<()> {
+    let description = |prepared: &Prepared| -> Option<Vec<(String, SqlType, i32)>> {
         let columns = prepared.columns.as_ref()?;
         Some(columns.iter().map(|c| (c.name.clone(), c.ty, c.typmod)).collect())
     };
-    if old.params == new.params && told(old) == told(new) {
+    if old.params == new.params && description(old) == description(new) {
         return Ok(());
     }
     Err(SqlError::plan_changed())

@@ -19,11 +19,11 @@ type Statement = Option<Arc<Prepared>>;
 #[derive(Debug, Default)]
 pub(super) struct Statements {
     unnamed: Option<Statement>,
-    named: BTreeMap<String, Named>,
+    named: BTreeMap<String, NamedStatement>,
 }
 
 #[derive(Debug)]
-struct Named {
+struct NamedStatement {
     statement: Statement,
     /// The time of preparation, in microseconds since 2000-01-01.
     prepared_at: i64,
@@ -50,7 +50,7 @@ impl Statements {
         if self.named.len() >= limit {
             return Err(too_many("prepared statements", limit));
         }
-        self.named.insert(name.to_owned(), Named { statement, prepared_at: now });
+        self.named.insert(name.to_owned(), NamedStatement { statement, prepared_at: now });
         Ok(())
     }
 
@@ -74,11 +74,11 @@ impl Statements {
 
     /// Returns the named statements as rows of `pg_prepared_statements`.
     pub fn rows(&self) -> Vec<PreparedRow> {
-        let row = |(name, of): (&String, &Named)| PreparedRow {
+        let row = |(name, entry): (&String, &NamedStatement)| PreparedRow {
             name: name.clone(),
-            text: of.statement.as_ref().map_or_else(|| "".into(), |s| s.text.clone()),
-            prepared_at: of.prepared_at,
-            parameters: of.statement.as_ref().map_or_else(Vec::new, |s| s.params.clone()),
+            text: entry.statement.as_ref().map_or_else(|| "".into(), |s| s.text.clone()),
+            prepared_at: entry.prepared_at,
+            parameters: entry.statement.as_ref().map_or_else(Vec::new, |s| s.params.clone()),
         };
         self.named.iter().map(row).collect()
     }
@@ -107,8 +107,8 @@ pub(super) fn no_statement(name: &str) -> SqlError {
     SqlError::new(SqlState::InvalidSqlStatementName, message)
 }
 
-pub(super) fn too_many(what: &str, limit: usize) -> SqlError {
-    let message = format!("a session may have at most {limit} {what}");
+pub(super) fn too_many(objects: &str, limit: usize) -> SqlError {
+    let message = format!("a session may have at most {limit} {objects}");
     SqlError::new(SqlState::ConfigurationLimitExceeded, message)
         .with_hint("Close the ones that are no longer needed.")
 }
@@ -122,7 +122,7 @@ pub(super) struct Portal {
     pub formats: ResultFormats,
     pub state: PortalState,
     /// The creation time, in microseconds since 2000-01-01.
-    pub made_at: i64,
+    pub created_at: i64,
 }
 
 #[derive(Debug, Default)]
@@ -134,7 +134,7 @@ pub(super) enum PortalState {
     Suspended {
         rows: Vec<u8>,
         /// The memory accounting for `rows`.
-        kept: Memory,
+        memory: Memory,
         sent: usize,
         tag: Tag,
     },
@@ -152,12 +152,12 @@ pub(super) struct Portals {
 impl Portals {
     /// Creates a portal at time `now` for the caller to fill in. Fails if a named portal already
     /// exists or there are `limit` of them. The unnamed portal is replaced.
-    pub fn make(&mut self, name: &str, limit: usize, now: i64) -> SqlResult<&mut Portal> {
+    pub fn create(&mut self, name: &str, limit: usize, now: i64) -> SqlResult<&mut Portal> {
         if name.is_empty() {
             self.unnamed_exists = true;
             self.unnamed.state = PortalState::Fresh;
             self.unnamed.params.clear();
-            self.unnamed.made_at = now;
+            self.unnamed.created_at = now;
             return Ok(&mut self.unnamed);
         }
         if self.named.contains_key(name) {
@@ -167,7 +167,7 @@ impl Portals {
         if self.named.len() >= limit {
             return Err(too_many("portals", limit));
         }
-        let portal = Portal { made_at: now, ..Portal::default() };
+        let portal = Portal { created_at: now, ..Portal::default() };
         Ok(self.named.entry(name.to_owned()).or_insert(portal))
     }
 
@@ -181,7 +181,7 @@ impl Portals {
             is_holdable: false,
             is_binary: false,
             is_scrollable: false,
-            created_at: portal.made_at,
+            created_at: portal.created_at,
         };
         unnamed.into_iter().chain(named).map(row).collect()
     }

@@ -11,19 +11,19 @@ use basalt_parser::SessionStmt;
 use basalt_parser::names::QualifiedName;
 use basalt_pgwire::Format;
 use basalt_plan::{Plan, Prepared, ResultColumn};
-use basalt_planner::bind::type_named;
+use basalt_planner::bind::resolve_type_name;
 use basalt_types::lock_tag::{AdvisoryKey, AdvisoryLock};
 use basalt_types::{Datum, SqlType, quote_identifier};
 
 use super::engine::{Engine, LockWait, Tag};
-use super::execution::{self, Rows};
+use super::execution::{self, RowDestination};
 use super::rows::ResultFormats;
-use crate::message_loop::{Conversation, execution};
+use crate::message_loop::{Session, execution};
 use crate::{transaction_block, utility};
 
-impl<E: Engine> Conversation<E> {
+impl<E: Engine> Session<E> {
     /// Returns the result columns and parameter types of a utility statement.
-    pub(super) fn shape_of(
+    pub(super) fn describe_utility(
         &self,
         stmt: &SessionStmt,
         prepared: &Prepared,
@@ -34,17 +34,17 @@ impl<E: Engine> Conversation<E> {
                     (None, _) => None,
                     (Some(named), None) => named.columns.clone(),
                     (Some(named), Some(explain)) => {
-                        let text = format!("{} {}", part(prepared, explain), named.text);
+                        let text = format!("{} {}", text_range(prepared, explain), named.text);
                         self.engine.prepare(&self.context, &text, &named.params)?.columns.clone()
                     }
                 }
             }
-            SessionStmt::Fetch { name, moves: false, .. } => {
+            SessionStmt::Fetch { name, is_move: false, .. } => {
                 Some(self.cursors.shape(name)?.0.to_vec())
             }
             SessionStmt::Declare { query, .. } => {
-                let query = part(prepared, query);
-                let query = self.engine.prepare(&self.context, query, &prepared.declared)?;
+                let query = text_range(prepared, query);
+                let query = self.engine.prepare(&self.context, query, &prepared.declared_params)?;
                 return Ok((None, query.params.clone()));
             }
             _ => utility::columns(stmt, &self.settings.borrow())?,
@@ -54,7 +54,7 @@ impl<E: Engine> Conversation<E> {
 
     /// Returns the result formats for a statement in the simple protocol: text, except for `FETCH`
     /// from a binary cursor.
-    pub(super) fn formats_of(&self, plan: &Plan) -> ResultFormats {
+    pub(super) fn simple_query_formats(&self, plan: &Plan) -> ResultFormats {
         match plan {
             Plan::Session(SessionStmt::Fetch { name, .. })
                 if self.cursors.shape(name).is_ok_and(|(_, is_binary)| is_binary) =>
@@ -66,7 +66,7 @@ impl<E: Engine> Conversation<E> {
     }
 
     /// Executes `PREPARE`, `EXECUTE`, `DECLARE`, `FETCH`, `MOVE` or `LOCK TABLE`.
-    pub(super) async fn about_named(
+    pub(super) async fn run_named_statement(
         &mut self,
         stmt: &SessionStmt,
         (prepared, params): (&Prepared, &[Datum]),
@@ -74,29 +74,29 @@ impl<E: Engine> Conversation<E> {
     ) -> SqlResult<Tag> {
         match stmt {
             SessionStmt::Prepare { name, types, statement } => {
-                let types = types.iter().map(type_named).collect::<SqlResult<Vec<_>>>()?;
-                let planned = self.plan(part(prepared, statement), &types).await?;
-                self.certainty().await?;
+                let types = types.iter().map(resolve_type_name).collect::<SqlResult<Vec<_>>>()?;
+                let planned = self.plan(text_range(prepared, statement), &types).await?;
+                self.wait_for_barriers().await?;
                 self.engine.admit_prepared()?;
                 let limit = self.client.sessions.limits.statements;
                 self.statements.insert(name, Some(planned), limit, self.engine.wall())?;
-                Ok(Tag { words: "PREPARE", rows: None })
+                Ok(Tag { command: "PREPARE", rows: None })
             }
             SessionStmt::Execute { name, arguments, explain } => {
                 let arguments: Vec<&str> =
-                    arguments.iter().map(|argument| part(prepared, argument)).collect();
-                let explain = explain.as_ref().map(|explain| part(prepared, explain));
+                    arguments.iter().map(|argument| text_range(prepared, argument)).collect();
+                let explain = explain.as_ref().map(|explain| text_range(prepared, explain));
                 self.execute_named(name, &arguments, explain, formats).await
             }
             SessionStmt::Declare { name, options, query } => {
-                if !options.is_held && self.block.is_none() {
+                if !options.with_hold && self.block.is_none() {
                     return Err(transaction_block::only_in_block("DECLARE CURSOR"));
                 }
-                let query = part(prepared, query);
+                let query = text_range(prepared, query);
                 self.declare((name, *options), query, (prepared, params)).await
             }
-            SessionStmt::Fetch { name, fetch, moves } => {
-                self.fetch(name, (*fetch, *moves), formats).await
+            SessionStmt::Fetch { name, fetch, is_move } => {
+                self.fetch(name, (*fetch, *is_move), formats).await
             }
             SessionStmt::Lock { tables, mode, waits } => self.lock(tables, mode, *waits).await,
             _ => Err(SqlError::internal("unexpected statement on the PREPARE and cursor path")),
@@ -122,22 +122,22 @@ impl<E: Engine> Conversation<E> {
         for QualifiedName { schema, name, .. } in tables {
             let schema = schema.as_ref().map(|schema| quote_identifier(schema) + ".");
             let table = schema.unwrap_or_default() + &quote_identifier(name);
-            let look = format!("SELECT 1 FROM {table} LIMIT 0");
+            let probe_query = format!("SELECT 1 FROM {table} LIMIT 0");
             if let Some(is_shared) = is_shared {
                 // Lock before the transaction reads anything, so that it sees the previous holder's
                 // writes.
-                let planned = self.plan(&look, &[]).await?;
-                for table in &planned.touches.reads {
-                    let lock = AdvisoryLock { key: AdvisoryKey::of_table(*table), is_shared };
+                let planned = self.plan(&probe_query, &[]).await?;
+                for table in &planned.access.reads {
+                    let lock = AdvisoryLock { key: AdvisoryKey::for_table(*table), is_shared };
                     if !self.take_lock(lock, waits).await? {
                         let message = format!("could not obtain lock on relation \"{name}\"");
                         return Err(SqlError::new(SqlState::LockNotAvailable, message));
                     }
                 }
             }
-            self.run_own(&look).await?;
+            self.run_generated_sql(&probe_query).await?;
         }
-        Ok(Tag { words: "LOCK TABLE", rows: None })
+        Ok(Tag { command: "LOCK TABLE", rows: None })
     }
 
     async fn take_lock(&mut self, lock: AdvisoryLock, waits: bool) -> SqlResult<bool> {
@@ -186,7 +186,7 @@ impl<E: Engine> Conversation<E> {
         };
         self.check_may_run(&prepared)?;
         let execution = execution(&self.context, &self.settings, &prepared, &params, formats);
-        execution::run(&mut self.client, &*self.engine, execution, Rows::Reply).await
+        execution::run(&mut self.client, &*self.engine, execution, RowDestination::Reply).await
     }
 
     /// Evaluates `text`, an argument of `EXECUTE`, as parameter `number` (1-based) of type `ty`.
@@ -199,7 +199,7 @@ impl<E: Engine> Conversation<E> {
         number: usize,
         ty: SqlType,
     ) -> SqlResult<Datum> {
-        let error = match self.value_of(text, ty).await {
+        let error = match self.evaluate_expression(text, ty).await {
             Err(error) if error.state == SqlState::CannotCoerce => error,
             result => return result,
         };
@@ -216,6 +216,6 @@ impl<E: Engine> Conversation<E> {
 }
 
 /// Returns the given byte range of a statement's text.
-fn part<'p>(prepared: &'p Prepared, place: &Range<usize>) -> &'p str {
-    prepared.text.get(place.clone()).unwrap_or_default()
+fn text_range<'p>(prepared: &'p Prepared, range: &Range<usize>) -> &'p str {
+    prepared.text.get(range.clone()).unwrap_or_default()
 }

@@ -6,41 +6,41 @@
 use std::ops::Range;
 
 use basalt_base::SqlResult;
-use basalt_parser::{Piece, Pieces};
+use basalt_parser::{StatementSpan, StatementSplitter};
 
 /// The statements of a query string, in order.
-pub(super) enum Text<'a> {
+pub(super) enum QueryStatements<'a> {
     /// A single statement that was identified without parsing, or `None` if the string is blank.
     One(Option<Range<usize>>),
     /// An iterator over any number of statements.
-    Pieces(Pieces<'a>),
+    Pieces(StatementSplitter<'a>),
 }
 
 /// Splits `sql` into statements without parsing them. Fails with SQLSTATE 54001 if it is too long.
-pub(super) fn statements(sql: &str) -> SqlResult<Text<'_>> {
-    Ok(match obviously_one(sql) {
-        Some(only) => Text::One((!only.is_empty()).then_some(only)),
-        None => Text::Pieces(basalt_parser::pieces(sql)?),
+pub(super) fn statements(sql: &str) -> SqlResult<QueryStatements<'_>> {
+    Ok(match single_statement_range(sql) {
+        Some(only) => QueryStatements::One((!only.is_empty()).then_some(only)),
+        None => QueryStatements::Pieces(basalt_parser::split_statements(sql)?),
     })
 }
 
 /// Returns the range of the only statement in `sql`, or `None` if it has only whitespace and
 /// comments. Fails with SQLSTATE 42601 if it has several statements.
 pub(super) fn only_statement(sql: &str) -> SqlResult<Option<Range<usize>>> {
-    if let Some(only) = obviously_one(sql) {
+    if let Some(only) = single_statement_range(sql) {
         return Ok((!only.is_empty()).then_some(only));
     }
     Ok(basalt_parser::parse_only(sql)?.map(|parsed| parsed.range))
 }
 
 /// Parses one statement only to check its syntax.
-pub(super) fn check(sql: &str, piece: Piece) -> SqlResult<()> {
-    basalt_parser::parse_piece(sql, piece).map(drop)
+pub(super) fn check(sql: &str, piece: StatementSpan) -> SqlResult<()> {
+    basalt_parser::parse_statement_at(sql, piece).map(drop)
 }
 
 /// Returns the range of the statement if `sql` clearly has at most one. Returns `None` if a
 /// semicolon, comment or quote makes that uncertain.
-fn obviously_one(sql: &str) -> Option<Range<usize>> {
+fn single_statement_range(sql: &str) -> Option<Range<usize>> {
     let blank = |c: char| c.is_ascii_whitespace();
     let text = sql.trim_end_matches(|c| blank(c) || c == ';');
     let start = text.len() - text.trim_start_matches(blank).len();
@@ -64,8 +64,8 @@ mod tests {
 
     fn split(sql: &str) -> Vec<&str> {
         match statements(sql).unwrap() {
-            Text::One(only) => only.into_iter().map(|range| &sql[range]).collect(),
-            Text::Pieces(pieces) => pieces.map(|piece| &sql[piece.range]).collect(),
+            QueryStatements::One(only) => only.into_iter().map(|range| &sql[range]).collect(),
+            QueryStatements::Pieces(pieces) => pieces.map(|piece| &sql[piece.range]).collect(),
         }
     }
 

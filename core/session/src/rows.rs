@@ -10,7 +10,7 @@ use basalt_pgwire::backend::DataRow;
 use basalt_pgwire::{Encoding, Format, Formats};
 use basalt_plan::ResultColumn;
 use basalt_types::schema::ColumnIndex;
-use basalt_types::{Datum, RowRef, SqlType, TextStyle, binary_format, text_format};
+use basalt_types::{Datum, FormatSettings, RowRef, SqlType, binary_format, text_format};
 
 /// The number of bytes of a result that are exempt from memory accounting. Beyond it, memory is
 /// reserved in steps of this size.
@@ -31,10 +31,10 @@ impl ResultFormats {
     /// Replaces the formats with the codes from a `Bind` message, reusing the allocation.
     pub fn assign(&mut self, formats: Formats<'_>) {
         self.codes.clear();
-        self.codes.extend((0..formats.count()).map(|k| formats.of(k)));
+        self.codes.extend((0..formats.count()).map(|k| formats.get(k)));
     }
 
-    pub fn of(&self, column: usize) -> Format {
+    pub fn get(&self, column: usize) -> Format {
         match self.codes.as_slice() {
             [] => Format::Text,
             [all] => *all,
@@ -45,9 +45,9 @@ impl ResultFormats {
 
 /// The formats, settings and encoding that determine how values are encoded for a client.
 #[derive(Clone, Copy, Debug)]
-pub struct Presentation<'a> {
+pub struct ResultEncoding<'a> {
     pub formats: &'a ResultFormats,
-    pub style: &'a TextStyle,
+    pub style: &'a FormatSettings,
     pub encoding: Encoding,
 }
 
@@ -56,12 +56,12 @@ pub struct Presentation<'a> {
 pub struct RowWriter<'a> {
     out: &'a mut Vec<u8>,
     columns: &'a [ResultColumn],
-    shown: Presentation<'a>,
+    presentation: ResultEncoding<'a>,
     /// The maximum length of the buffer.
     limit: usize,
     /// The buffer length up to which memory is reserved. Writing beyond it needs a new reservation.
-    counted: usize,
-    kept: &'a Memory,
+    reserved: usize,
+    memory: &'a Memory,
     rows: u64,
     start: usize,
 }
@@ -72,14 +72,14 @@ impl<'a> RowWriter<'a> {
     pub fn new(
         out: &'a mut Vec<u8>,
         columns: &'a [ResultColumn],
-        shown: Presentation<'a>,
+        presentation: ResultEncoding<'a>,
         limit: usize,
-        kept: &'a Memory,
+        memory: &'a Memory,
     ) -> RowWriter<'a> {
         let start = out.len();
         let limit = start.saturating_add(limit);
-        let counted = limit.min(start + UNCOUNTED_BYTES);
-        RowWriter { out, columns, shown, limit, counted, kept, rows: 0, start }
+        let reserved = limit.min(start + UNCOUNTED_BYTES);
+        RowWriter { out, columns, presentation, limit, reserved, memory, rows: 0, start }
     }
 
     /// Returns the number of rows written so far.
@@ -117,8 +117,8 @@ impl<'a> RowWriter<'a> {
     ) -> SqlResult<()> {
         for k in 0..self.columns.len() {
             column(self, k, data)?;
-            if self.out.len() > self.counted {
-                self.count()?;
+            if self.out.len() > self.reserved {
+                self.reserve()?;
             }
         }
         data.end(self.out)
@@ -126,13 +126,13 @@ impl<'a> RowWriter<'a> {
 
     /// Reserves memory for the bytes written since the last reservation, plus some headroom.
     #[cold]
-    fn count(&mut self) -> SqlResult<()> {
+    fn reserve(&mut self) -> SqlResult<()> {
         if self.out.len() > self.limit {
             return Err(too_large());
         }
-        let reach = self.limit.min(self.out.len() + UNCOUNTED_BYTES);
-        self.kept.take(reach - self.counted)?;
-        self.counted = reach;
+        let new_reserved = self.limit.min(self.out.len() + UNCOUNTED_BYTES);
+        self.memory.reserve(new_reserved - self.reserved)?;
+        self.reserved = new_reserved;
         Ok(())
     }
 
@@ -142,12 +142,12 @@ impl<'a> RowWriter<'a> {
             return Ok(());
         }
         let ty = self.columns[k].ty;
-        if self.shown.encoding.converts() && may_have_text(ty) {
-            return self.converted(k, value, data);
+        if self.presentation.encoding.converts() && may_have_text(ty) {
+            return self.write_converted(k, value, data);
         }
-        match self.shown.formats.of(k) {
+        match self.presentation.formats.get(k) {
             Format::Text => data.value(self.out, |out| {
-                text_format::write_in(ty, value, self.shown.style, out);
+                text_format::write_in(ty, value, self.presentation.style, out);
                 Ok(())
             }),
             Format::Binary => data.value(self.out, |out| binary_format::send(ty, value, out)),
@@ -155,20 +155,20 @@ impl<'a> RowWriter<'a> {
     }
 
     /// Writes a value whose text must be converted to the client encoding.
-    fn converted(&mut self, k: usize, value: &Datum, data: &mut DataRow) -> SqlResult<()> {
+    fn write_converted(&mut self, k: usize, value: &Datum, data: &mut DataRow) -> SqlResult<()> {
         let ty = self.columns[k].ty;
-        let is_binary = self.shown.formats.of(k) == Format::Binary;
+        let is_binary = self.presentation.formats.get(k) == Format::Binary;
         let text = match value {
             Datum::Text(text) => text.to_string(),
-            value => text_format::to_string_in(ty, value, self.shown.style),
+            value => text_format::to_string_in(ty, value, self.presentation.style),
         };
         if !is_binary || matches!(value, Datum::Text(_)) {
-            return data.bytes(self.out, &self.shown.encoding.encode(&text)?);
+            return data.bytes(self.out, &self.presentation.encoding.encode(&text)?);
         }
         if text.is_ascii() {
             return data.value(self.out, |out| binary_format::send(ty, value, out));
         }
-        let name = self.shown.encoding.name();
+        let name = self.presentation.encoding.name();
         Err(SqlError::unsupported(format_args!("a binary array of text in {name}")))
     }
 
@@ -183,8 +183,11 @@ impl<'a> RowWriter<'a> {
             return Ok(());
         };
         let ty = self.columns[k].ty;
-        let converts = self.shown.encoding.converts() && may_have_text(ty);
-        if self.shown.formats.of(k) == Format::Binary && !converts && !ty.is_enum() && !ty.is_row()
+        let converts = self.presentation.encoding.converts() && may_have_text(ty);
+        if self.presentation.formats.get(k) == Format::Binary
+            && !converts
+            && !ty.is_enum()
+            && !ty.is_row()
         {
             return data.bytes(self.out, bytes);
         }
@@ -235,8 +238,8 @@ impl RowSink for RowWriter<'_> {
 
     fn restart(&mut self) {
         self.out.truncate(self.start);
-        self.kept.keep_at_most(self.start);
-        self.counted = self.limit.min(self.start + UNCOUNTED_BYTES);
+        self.memory.shrink_to(self.start);
+        self.reserved = self.limit.min(self.start + UNCOUNTED_BYTES);
         self.rows = 0;
     }
 
@@ -254,12 +257,12 @@ mod tests {
     use basalt_exec::Pool;
     use basalt_types::row::RowLayout;
 
-    fn plenty() -> Memory {
+    fn unlimited_memory() -> Memory {
         Memory::new(usize::MAX, &Pool::new(usize::MAX, "All"))
     }
 
-    fn plain(formats: &ResultFormats) -> Presentation<'_> {
-        Presentation { formats, style: TextStyle::plain(), encoding: Encoding::UTF8 }
+    fn plain(formats: &ResultFormats) -> ResultEncoding<'_> {
+        ResultEncoding { formats, style: FormatSettings::defaults(), encoding: Encoding::UTF8 }
     }
 
     fn column(ty: SqlType) -> ResultColumn {
@@ -284,17 +287,17 @@ mod tests {
     fn stored_rows_and_value_rows_agree() {
         let columns: Vec<ResultColumn> = values().iter().map(|(ty, _)| column(*ty)).collect();
         let datums: Vec<Datum> = values().into_iter().map(|(_, value)| value).collect();
-        let layout = RowLayout::of_types(values().iter().map(|(ty, _)| *ty), 1);
+        let layout = RowLayout::from_types(values().iter().map(|(ty, _)| *ty), 1);
         let mut stored = Vec::new();
         layout.encode(&datums, &mut stored).unwrap();
         let all: Vec<ColumnIndex> = (0..columns.len() as ColumnIndex).collect();
         for codes in [vec![], vec![Format::Binary]] {
             let formats = ResultFormats { codes };
             let (mut a, mut b) = (Vec::new(), Vec::new());
-            RowWriter::new(&mut a, &columns, plain(&formats), 1 << 20, &plenty())
+            RowWriter::new(&mut a, &columns, plain(&formats), 1 << 20, &unlimited_memory())
                 .row(&datums)
                 .unwrap();
-            RowWriter::new(&mut b, &columns, plain(&formats), 1 << 20, &plenty())
+            RowWriter::new(&mut b, &columns, plain(&formats), 1 << 20, &unlimited_memory())
                 .stored(RowRef::new(&layout, &stored).unwrap(), &all)
                 .unwrap();
             assert_eq!(a, b);
@@ -307,8 +310,8 @@ mod tests {
         let columns = [column(SqlType::Text)];
         let formats = ResultFormats::default();
         let mut out = b"earlier".to_vec();
-        let kept = plenty();
-        let mut writer = RowWriter::new(&mut out, &columns, plain(&formats), 40, &kept);
+        let memory = unlimited_memory();
+        let mut writer = RowWriter::new(&mut out, &columns, plain(&formats), 40, &memory);
         writer.row(&[Datum::text("0123456789")]).unwrap();
         let error = writer.row(&[Datum::text("0123456789")]).unwrap_err();
         assert_eq!(error.state, SqlState::ProgramLimitExceeded);
@@ -318,13 +321,13 @@ mod tests {
     }
 
     #[test]
-    fn long_results_count_together_until_they_are_gone() {
+    fn large_results_are_charged_to_the_pool_until_dropped() {
         let columns = [column(SqlType::Text)];
         let formats = ResultFormats::default();
         let pool = Pool::new(1 << 20, "Results");
-        let kept = Memory::new(usize::MAX, &pool);
+        let memory = Memory::new(usize::MAX, &pool);
         let mut out = b"earlier".to_vec();
-        let mut writer = RowWriter::new(&mut out, &columns, plain(&formats), 10 << 20, &kept);
+        let mut writer = RowWriter::new(&mut out, &columns, plain(&formats), 10 << 20, &memory);
         let row = [Datum::text("x".repeat(10_000))];
         let rows = (0..200).take_while(|_| writer.row(&row).is_ok()).count();
         assert!((100..=110).contains(&rows), "{rows}");
@@ -335,8 +338,8 @@ mod tests {
         for _ in 0..50 {
             writer.row(&row).unwrap();
         }
-        assert!(kept.used() <= out.len() && pool.used() > 400_000, "{}", pool.used());
-        drop(kept);
+        assert!(memory.used() <= out.len() && pool.used() > 400_000, "{}", pool.used());
+        drop(memory);
         assert_eq!(pool.used(), 0);
     }
 
@@ -346,14 +349,14 @@ mod tests {
     fn one_row_is_bounded() {
         let columns: Vec<ResultColumn> = (0..1_000).map(|_| column(SqlType::Text)).collect();
         let long = Datum::text("x".repeat(10_000));
-        let layout = RowLayout::of_types([SqlType::Text], 1);
+        let layout = RowLayout::from_types([SqlType::Text], 1);
         let mut stored = Vec::new();
         layout.encode(std::slice::from_ref(&long), &mut stored).unwrap();
         for codes in [vec![], vec![Format::Binary]] {
             let formats = ResultFormats { codes };
             let mut out = b"earlier".to_vec();
-            let kept = plenty();
-            let mut writer = RowWriter::new(&mut out, &columns, plain(&formats), 25_000, &kept);
+            let memory = unlimited_memory();
+            let mut writer = RowWriter::new(&mut out, &columns, plain(&formats), 25_000, &memory);
             let errors = [
                 writer.row(&vec![long.clone(); 1_000]).unwrap_err(),
                 writer.stored(RowRef::new(&layout, &stored).unwrap(), &[0; 1_000]).unwrap_err(),

@@ -14,7 +14,7 @@ pub struct SessionSequences {
 
 impl SessionSequences {
     /// Records a value returned by `nextval`.
-    pub fn given(&mut self, sequence: TableId, value: i64) {
+    pub fn record_nextval(&mut self, sequence: TableId, value: i64) {
         self.last = Some(sequence);
         self.set(sequence, value);
     }

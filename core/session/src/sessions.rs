@@ -13,11 +13,11 @@ use basalt_runtime::{ConnKind, Rng, Spawner};
 use bytes::Bytes;
 
 use super::engine::Engine;
-use super::handle::{Handle, Shared};
-use super::output::{FlushList, Output};
+use super::handle::{SessionHandle, SessionShared};
+use super::output::{FlushList, OutputQueue};
 use super::pid;
-use crate::activity::Status;
-use crate::fairness::Turns;
+use crate::activity::SessionActivity;
+use crate::fairness::TurnQueue;
 use crate::lifecycle;
 use crate::listen_notify::Notification;
 
@@ -63,18 +63,18 @@ pub struct Sessions {
     pub(super) results: Rc<Pool>,
     pub(super) rng: RefCell<Rng>,
     flush: FlushList,
-    pub(super) turns: Turns,
+    pub(super) turns: TurnQueue,
     /// The authenticated sessions, by process ID.
-    cancellable: RefCell<BTreeMap<u32, Cancellable>>,
+    registered: RefCell<BTreeMap<u32, RegisteredSession>>,
     pub(super) instance: InstanceId,
     /// The session number at which the search for a free process ID starts.
     next_number: Cell<u32>,
-    pub(super) counters: RefCell<Counters>,
+    pub(super) counters: RefCell<SessionCounters>,
 }
 
 /// Cumulative statistics over all sessions.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Counters {
+pub struct SessionCounters {
     /// The number of completed statements.
     pub statements: u64,
     /// The number of errors sent to clients, by SQLSTATE.
@@ -86,7 +86,7 @@ pub struct Counters {
     pub terminated: u64,
 }
 
-impl Counters {
+impl SessionCounters {
     pub fn error(&mut self, state: SqlState) {
         *self.errors.entry(state).or_default() += 1;
     }
@@ -99,9 +99,9 @@ impl Counters {
 }
 
 #[derive(Debug)]
-struct Cancellable {
+struct RegisteredSession {
     secret: Bytes,
-    handle: Handle,
+    handle: SessionHandle,
 }
 
 impl Sessions {
@@ -123,8 +123,8 @@ impl Sessions {
             results,
             rng: RefCell::new(rng),
             flush: FlushList::default(),
-            turns: Turns::default(),
-            cancellable: RefCell::default(),
+            turns: TurnQueue::default(),
+            registered: RefCell::default(),
             instance,
             next_number: Cell::new(1 + first),
             counters: RefCell::default(),
@@ -136,7 +136,7 @@ impl Sessions {
         self.counters.borrow_mut().error(state);
     }
 
-    pub fn counters(&self) -> Counters {
+    pub fn counters(&self) -> SessionCounters {
         self.counters.borrow().clone()
     }
 
@@ -148,12 +148,12 @@ impl Sessions {
         conn: ConnId,
         kind: ConnKind,
         (remote, now): (&str, i64),
-    ) -> Handle {
+    ) -> SessionHandle {
         let ticket = self.flush.ticket(conn);
-        let output = Output::new(ticket.clone(), &self.results);
-        let status = Status::new(remote, now);
-        let shared = Rc::new(Shared::new(ticket, output, self.limits.input_bytes, status));
-        let handle = Handle { shared };
+        let output = OutputQueue::new(ticket.clone(), &self.results);
+        let status = SessionActivity::new(remote, now);
+        let shared = Rc::new(SessionShared::new(ticket, output, self.limits.input_bytes, status));
+        let handle = SessionHandle { shared };
         let task = lifecycle::run(self.clone(), engine.clone(), handle.clone(), kind);
         self.spawner.spawn(task);
         handle
@@ -165,37 +165,37 @@ impl Sessions {
     }
 
     /// Returns the queue of sessions that are waiting for a later turn.
-    pub fn turns(&self) -> &Turns {
+    pub fn turns(&self) -> &TurnQueue {
         &self.turns
     }
 
     /// Returns the number of authenticated sessions.
     pub fn count(&self) -> usize {
-        self.cancellable.borrow().len()
+        self.registered.borrow().len()
     }
 
     /// Returns the `pg_stat_activity` information of all authenticated sessions.
     pub fn backends(&self) -> Vec<Backend> {
-        let sessions = self.cancellable.borrow();
+        let sessions = self.registered.borrow();
         sessions.values().filter_map(|session| session.handle.backend()).collect()
     }
 
     /// Returns the session with the given process ID, if any.
-    pub fn by_pid(&self, pid: u32) -> Option<Handle> {
-        self.cancellable.borrow().get(&pid).map(|session| session.handle.clone())
+    pub fn by_pid(&self, pid: u32) -> Option<SessionHandle> {
+        self.registered.borrow().get(&pid).map(|session| session.handle.clone())
     }
 
     /// Delivers a notification to the local sessions that listen on its channel.
     pub fn notify(&self, notification: &Notification) {
-        self.cancellable.borrow().values().for_each(|session| session.handle.notify(notification));
+        self.registered.borrow().values().for_each(|session| session.handle.notify(notification));
     }
 
     /// Cancels the running statement of the session identified by `key`. Does nothing if the key is
     /// wrong.
     pub fn cancel(&self, key: &CancelKey) {
-        let sessions = self.cancellable.borrow();
+        let sessions = self.registered.borrow();
         if let Some(session) = sessions.get(&key.pid)
-            && same(&session.secret, &key.secret)
+            && constant_time_eq(&session.secret, &key.secret)
         {
             session.handle.cancel();
         }
@@ -203,8 +203,8 @@ impl Sessions {
 
     /// Registers an authenticated session and returns its cancel key, with a secret of
     /// `secret_bytes` bytes.
-    pub(super) fn register(&self, handle: &Handle, secret_bytes: usize) -> CancelKey {
-        let mut sessions = self.cancellable.borrow_mut();
+    pub(super) fn register(&self, handle: &SessionHandle, secret_bytes: usize) -> CancelKey {
+        let mut sessions = self.registered.borrow_mut();
         let mut number = self.next_number.get();
         while sessions.contains_key(&pid::pid(self.instance, number)) {
             number = next(number);
@@ -214,13 +214,13 @@ impl Sessions {
         let mut secret = vec![0; secret_bytes];
         self.rng.borrow_mut().fill(&mut secret);
         let secret = Bytes::from(secret);
-        let session = Cancellable { secret: secret.clone(), handle: handle.clone() };
+        let session = RegisteredSession { secret: secret.clone(), handle: handle.clone() };
         sessions.insert(pid, session);
         CancelKey { pid, secret }
     }
 
     pub(super) fn unregister(&self, pid: u32) {
-        self.cancellable.borrow_mut().remove(&pid);
+        self.registered.borrow_mut().remove(&pid);
     }
 }
 
@@ -230,6 +230,6 @@ fn next(number: u32) -> u32 {
 
 /// Compares two secrets in constant time, so that timing does not reveal the position of the first
 /// difference.
-fn same(a: &[u8], b: &[u8]) -> bool {
+fn constant_time_eq(a: &[u8], b: &[u8]) -> bool {
     a.len() == b.len() && a.iter().zip(b).fold(0, |d, (x, y)| d | (x ^ y)) == 0
 }

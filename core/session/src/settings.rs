@@ -26,7 +26,7 @@ use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_parser::SetScope;
 use basalt_pgwire::Encoding;
 use basalt_sysviews::virtual_table::SettingRow;
-use basalt_types::TextStyle;
+use basalt_types::FormatSettings;
 
 use table::{SETTINGS, Setting};
 
@@ -39,7 +39,7 @@ const CUSTOM_BYTES_MAX: usize = 1 << 20;
 
 /// The session properties that are determined at login.
 #[derive(Clone, Debug)]
-pub struct Fixed<'a> {
+pub struct LoginInfo<'a> {
     pub user: &'a str,
     pub superuser: bool,
 }
@@ -52,10 +52,10 @@ pub struct Settings {
     /// The values from the startup packet, keyed by index in the settings table.
     startup: BTreeMap<usize, String>,
     custom_startup: BTreeMap<String, String>,
-    given: Given,
+    overrides: SettingOverrides,
     /// The `SET` values at the start of the current transaction. The transaction's modes come from
     /// their `default_transaction_*` entries, even if those change later.
-    began_with: Option<Rc<Values>>,
+    at_transaction_start: Option<Rc<SettingValues>>,
     /// The role, other than the session user, that `SET ROLE` may currently select.
     allowed_role: Option<String>,
     /// The values of the reported settings as last sent to the client.
@@ -63,42 +63,42 @@ pub struct Settings {
     timeouts: Timeouts,
     read_only: bool,
     requires_snapshot: bool,
-    style: TextStyle,
+    style: FormatSettings,
     encoding: Encoding,
     /// A counter that increases with every change.
-    changes: u64,
+    version: u64,
 }
 
 /// The values assigned with `SET` and `SET LOCAL`.
 #[derive(Clone, Debug, Default)]
-pub struct Given {
-    now: Rc<Values>,
+pub struct SettingOverrides {
+    current: Rc<SettingValues>,
     /// The values that will apply after the transaction ends, if they differ from the current ones.
-    lasting: Option<Rc<Values>>,
+    after_transaction: Option<Rc<SettingValues>>,
 }
 
-impl Given {
+impl SettingOverrides {
     /// Returns whether both share the same allocation for their current values.
-    pub fn shares(&self, other: &Given) -> bool {
-        Rc::ptr_eq(&self.now, &other.now)
+    pub fn shares(&self, other: &SettingOverrides) -> bool {
+        Rc::ptr_eq(&self.current, &other.current)
     }
 
     /// Returns the approximate size in bytes.
     pub fn bytes(&self) -> usize {
-        self.now.custom_bytes() + self.now.known.values().map(String::len).sum::<usize>()
+        self.current.custom_bytes() + self.current.builtin.values().map(String::len).sum::<usize>()
     }
 }
 
-impl Values {
+impl SettingValues {
     fn custom_bytes(&self) -> usize {
         self.custom.iter().map(|(name, value)| name.len() + value.len()).sum()
     }
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct Values {
+struct SettingValues {
     /// The values of built-in settings, keyed by index in the settings table.
-    known: BTreeMap<usize, String>,
+    builtin: BTreeMap<usize, String>,
     custom: BTreeMap<String, String>,
 }
 
@@ -112,37 +112,37 @@ pub struct Timeouts {
 }
 
 impl Settings {
-    pub fn new(fixed: &Fixed<'_>) -> Settings {
+    pub fn new(login: &LoginInfo<'_>) -> Settings {
         Settings {
-            user: fixed.user.to_owned(),
-            superuser: fixed.superuser,
+            user: login.user.to_owned(),
+            superuser: login.superuser,
             startup: BTreeMap::new(),
             custom_startup: BTreeMap::new(),
-            given: Given::default(),
-            began_with: None,
+            overrides: SettingOverrides::default(),
+            at_transaction_start: None,
             allowed_role: None,
             reported: Vec::new(),
             timeouts: Timeouts::default(),
             read_only: false,
             requires_snapshot: false,
-            style: TextStyle::default(),
+            style: FormatSettings::default(),
             encoding: Encoding::UTF8,
-            changes: 0,
+            version: 0,
         }
     }
 
     /// Applies a setting from the startup packet. Returns `Ok(Some(warning))` if the value was not
     /// applied but the connection may proceed.
-    pub fn start_with(&mut self, name: &str, text: &str) -> SqlResult<Option<SqlError>> {
+    pub fn set_startup(&mut self, name: &str, text: &str) -> SqlResult<Option<SqlError>> {
         if is_custom(name) {
             self.custom_startup.insert(name.to_lowercase(), text.to_owned());
             return Ok(None);
         }
         let at = find(name)?;
-        match self.check(at, &words(&SETTINGS[at], text)) {
+        match self.check(at, &split_values(&SETTINGS[at], text)) {
             Ok(value) => self.startup.insert(at, value),
-            Err(refusal) if SETTINGS[at].name == "client_encoding" => {
-                return Ok(Some(refusal));
+            Err(warning) if SETTINGS[at].name == "client_encoding" => {
+                return Ok(Some(warning));
             }
             Err(error) => return Err(error),
         };
@@ -159,21 +159,21 @@ impl Settings {
     pub fn set_for(&mut self, scope: SetScope, name: &str, values: &[String]) -> SqlResult<()> {
         if is_custom(name) {
             let value = values.join(", ");
-            if self.given.now.custom_bytes() + name.len() + value.len() > CUSTOM_BYTES_MAX {
+            if self.overrides.current.custom_bytes() + name.len() + value.len() > CUSTOM_BYTES_MAX {
                 let message = format!("custom settings exceed {CUSTOM_BYTES_MAX} bytes");
                 return Err(SqlError::new(SqlState::ProgramLimitExceeded, message));
             }
-            self.change(scope, |given| {
-                given.custom.insert(name.to_lowercase(), value.clone());
+            self.change(scope, |overrides| {
+                overrides.custom.insert(name.to_lowercase(), value.clone());
             });
             return Ok(());
         }
         let at = find(name)?;
         // The `transaction_*` settings always apply to the current transaction only.
-        let scope = if is_of_transaction(name) { SetScope::Local } else { scope };
+        let scope = if is_transaction_mode(name) { SetScope::Local } else { scope };
         let value = self.check(at, values)?;
-        self.change(scope, |given| {
-            given.known.insert(at, value.clone());
+        self.change(scope, |overrides| {
+            overrides.builtin.insert(at, value.clone());
         });
         Ok(())
     }
@@ -206,31 +206,31 @@ impl Settings {
         self.superuser = superuser;
     }
 
-    fn change(&mut self, scope: SetScope, change: impl Fn(&mut Values)) {
-        let Given { now, lasting } = &mut self.given;
-        match (scope, &mut *lasting) {
-            (SetScope::Local, None) => *lasting = Some(now.clone()),
-            (SetScope::Session, Some(lasting)) => change(Rc::make_mut(lasting)),
+    fn change(&mut self, scope: SetScope, change: impl Fn(&mut SettingValues)) {
+        let SettingOverrides { current, after_transaction } = &mut self.overrides;
+        match (scope, &mut *after_transaction) {
+            (SetScope::Local, None) => *after_transaction = Some(current.clone()),
+            (SetScope::Session, Some(after_transaction)) => change(Rc::make_mut(after_transaction)),
             _ => {}
         }
-        change(Rc::make_mut(now));
+        change(Rc::make_mut(current));
         self.refresh();
     }
 
     /// Returns a snapshot of the `SET` values, for restoring on rollback.
-    pub fn given(&self) -> Given {
-        self.given.clone()
+    pub fn overrides(&self) -> SettingOverrides {
+        self.overrides.clone()
     }
 
     /// Starts a transaction, capturing the current defaults for its modes.
     pub fn begin_transaction(&mut self) {
-        self.began_with = Some(self.given.now.clone());
+        self.at_transaction_start = Some(self.overrides.current.clone());
     }
 
     /// Restores the `SET` values saved at a savepoint.
-    pub fn go_back(&mut self, given: Given) {
-        let changed = self.given.now != given.now;
-        self.given = given;
+    pub fn rollback_to_savepoint(&mut self, overrides: SettingOverrides) {
+        let changed = self.overrides.current != overrides.current;
+        self.overrides = overrides;
         if changed {
             self.refresh();
         }
@@ -238,19 +238,24 @@ impl Settings {
 
     /// Ends a committed transaction, discarding its `SET LOCAL` values.
     pub fn end_transaction(&mut self) {
-        let now = self.given.lasting.take().unwrap_or_else(|| self.given.now.clone());
-        self.leave_transaction(Given { now, lasting: None });
+        let current = self
+            .overrides
+            .after_transaction
+            .take()
+            .unwrap_or_else(|| self.overrides.current.clone());
+        self.leave_transaction(SettingOverrides { current, after_transaction: None });
     }
 
     /// Ends a rolled-back transaction, restoring the `SET` values saved at its start.
-    pub fn roll_back(&mut self, given: Given) {
-        self.leave_transaction(given);
+    pub fn roll_back(&mut self, overrides: SettingOverrides) {
+        self.leave_transaction(overrides);
     }
 
-    fn leave_transaction(&mut self, given: Given) {
-        let has_other_modes = self.began_with.take().is_some_and(|began| began != given.now);
-        let changed = self.given.now != given.now;
-        self.given = given;
+    fn leave_transaction(&mut self, overrides: SettingOverrides) {
+        let has_other_modes =
+            self.at_transaction_start.take().is_some_and(|began| began != overrides.current);
+        let changed = self.overrides.current != overrides.current;
+        self.overrides = overrides;
         if changed || has_other_modes {
             self.refresh();
         }
@@ -261,7 +266,7 @@ impl Settings {
         let values = if is_custom(name) {
             vec![text.to_owned()]
         } else {
-            words(&SETTINGS[find(name)?], text)
+            split_values(&SETTINGS[find(name)?], text)
         };
         self.set_for(scope, name, &values)
     }
@@ -269,8 +274,8 @@ impl Settings {
     /// Executes `RESET name` or `SET name = DEFAULT`.
     pub fn reset(&mut self, scope: SetScope, name: &str) -> SqlResult<()> {
         if is_custom(name) {
-            self.change(scope, |given| {
-                given.custom.remove(&name.to_lowercase());
+            self.change(scope, |overrides| {
+                overrides.custom.remove(&name.to_lowercase());
             });
             return Ok(());
         }
@@ -280,28 +285,28 @@ impl Settings {
             return Ok(());
         }
         SETTINGS[at].check_changeable()?;
-        self.change(scope, |given| {
-            given.known.remove(&at);
+        self.change(scope, |overrides| {
+            overrides.builtin.remove(&at);
         });
         Ok(())
     }
 
     /// Executes `RESET ALL`, which resets everything except the role and the transaction modes.
     pub fn reset_all(&mut self) {
-        self.forget(|name| name != "role");
+        self.reset_matching(|name| name != "role");
     }
 
     /// Resets the settings for `DISCARD ALL`, including the role.
     pub fn discard(&mut self) {
-        self.forget(|_| true);
+        self.reset_matching(|_| true);
     }
 
-    fn forget(&mut self, is_reset: impl Fn(&str) -> bool) {
-        self.change(SetScope::Session, |given| {
-            given.custom.clear();
-            given.known.retain(|at, _| {
+    fn reset_matching(&mut self, is_reset: impl Fn(&str) -> bool) {
+        self.change(SetScope::Session, |overrides| {
+            overrides.custom.clear();
+            overrides.builtin.retain(|at, _| {
                 let name = SETTINGS[*at].name;
-                is_of_transaction(name) || !is_reset(name)
+                is_transaction_mode(name) || !is_reset(name)
             });
         });
     }
@@ -311,41 +316,43 @@ impl Settings {
     pub fn show<'a>(&'a self, name: &'a str) -> SqlResult<(&'a str, Cow<'a, str>)> {
         if is_custom(name) {
             let key = name.to_lowercase();
-            let value = self.given.now.custom.get(&key).or_else(|| self.custom_startup.get(&key));
+            let value =
+                self.overrides.current.custom.get(&key).or_else(|| self.custom_startup.get(&key));
             return match value {
                 Some(value) => Ok((name, Cow::Borrowed(value))),
                 None => Err(unknown(name)),
             };
         }
         let at = find(name)?;
-        Ok((SETTINGS[at].name, self.shown(at)))
+        Ok((SETTINGS[at].name, self.display_value(at)))
     }
 
     /// Iterates over the name, value and description of every built-in setting, sorted by name.
     pub fn all(&self) -> impl Iterator<Item = (&'static str, Cow<'_, str>, &'static str)> {
-        SETTINGS.iter().enumerate().map(|(at, s)| (s.name, self.shown(at), s.description))
+        SETTINGS.iter().enumerate().map(|(at, s)| (s.name, self.display_value(at), s.description))
     }
 
     /// Returns every built-in setting as a row of `pg_settings`.
     pub fn rows(&self) -> Vec<SettingRow> {
         let row = |(at, setting): (usize, &Setting)| SettingRow {
             name: setting.name.to_owned(),
-            value: self.shown(at).into_owned(),
-            default: value::shown(setting, Cow::Borrowed(setting.default)).into_owned(),
+            value: self.display_value(at).into_owned(),
+            default: value::display(setting, Cow::Borrowed(setting.default)).into_owned(),
             description: setting.description.to_owned(),
         };
         SETTINGS.iter().enumerate().map(row).collect()
     }
 
     /// Returns the settings that need a new `ParameterStatus` message, and marks them as reported.
-    pub fn unreported(&mut self) -> Vec<(&'static str, String)> {
+    pub fn take_unreported(&mut self) -> Vec<(&'static str, String)> {
         let reported = (0..SETTINGS.len()).filter(|at| SETTINGS[*at].reported);
-        let now: Vec<(usize, String)> = reported.map(|at| (at, self.shown(at).into())).collect();
+        let now: Vec<(usize, String)> =
+            reported.map(|at| (at, self.display_value(at).into())).collect();
         let known = &self.reported;
-        let news = now.iter().enumerate().filter(|(k, (_, value))| known.get(*k) != Some(value));
-        let news = news.map(|(_, (at, value))| (SETTINGS[*at].name, value.clone())).collect();
+        let updates = now.iter().enumerate().filter(|(k, (_, value))| known.get(*k) != Some(value));
+        let updates = updates.map(|(_, (at, value))| (SETTINGS[*at].name, value.clone())).collect();
         self.reported = now.into_iter().map(|(_, value)| value).collect();
-        news
+        updates
     }
 
     /// Returns all explicitly set values as name-value pairs, in the form that
@@ -353,9 +360,9 @@ impl Settings {
     pub fn changed(&self) -> Vec<(String, String)> {
         let mut own: BTreeMap<usize, &String> =
             self.startup.iter().map(|(at, v)| (*at, v)).collect();
-        own.extend(self.given.now.known.iter().map(|(at, value)| (*at, value)));
+        own.extend(self.overrides.current.builtin.iter().map(|(at, value)| (*at, value)));
         let mut custom = self.custom_startup.clone();
-        custom.extend(self.given.now.custom.clone());
+        custom.extend(self.overrides.current.custom.clone());
         let own = own.into_iter().map(|(at, value)| (SETTINGS[at].name.to_owned(), value.clone()));
         own.chain(custom).collect()
     }
@@ -367,8 +374,8 @@ impl Settings {
     }
 
     /// Returns a counter that increases whenever a setting changes.
-    pub fn changes(&self) -> u64 {
-        self.changes
+    pub fn version(&self) -> u64 {
+        self.version
     }
 
     /// Returns whether the current transaction is read-only.
@@ -386,7 +393,7 @@ impl Settings {
 
     /// Returns the lowest severity to send according to `client_min_messages`: 0 for notices, 1 for
     /// warnings, 2 for errors.
-    pub fn least_notice(&self) -> usize {
+    pub fn min_notice_level(&self) -> usize {
         match &*self.raw(table::position("client_min_messages")) {
             "warning" => 1,
             "error" => 2,
@@ -395,7 +402,7 @@ impl Settings {
     }
 
     /// Returns the settings that control the text input and output of values.
-    pub fn text_style(&self) -> &TextStyle {
+    pub fn text_style(&self) -> &FormatSettings {
         &self.style
     }
 
@@ -415,22 +422,27 @@ impl Settings {
         match setting.name {
             "session_authorization" => return Cow::Borrowed(&self.user),
             "is_superuser" => return Cow::Borrowed(if self.superuser { "on" } else { "off" }),
-            name if is_of_transaction(name) && !self.given.now.known.contains_key(&at) => {
+            name if is_transaction_mode(name)
+                && !self.overrides.current.builtin.contains_key(&at) =>
+            {
                 let default = table::position(&format!("default_{name}"));
-                return self.given_in(self.began_with.as_ref().unwrap_or(&self.given.now), default);
+                return self.value_in(
+                    self.at_transaction_start.as_ref().unwrap_or(&self.overrides.current),
+                    default,
+                );
             }
             _ => {}
         }
-        self.given_in(&self.given.now, at)
+        self.value_in(&self.overrides.current, at)
     }
 
-    fn given_in<'a>(&'a self, values: &'a Values, at: usize) -> Cow<'a, str> {
-        let given = values.known.get(&at).or_else(|| self.startup.get(&at));
-        Cow::Borrowed(given.map_or(SETTINGS[at].default, |value| value.as_str()))
+    fn value_in<'a>(&'a self, values: &'a SettingValues, at: usize) -> Cow<'a, str> {
+        let overrides = values.builtin.get(&at).or_else(|| self.startup.get(&at));
+        Cow::Borrowed(overrides.map_or(SETTINGS[at].default, |value| value.as_str()))
     }
 
-    fn shown(&self, at: usize) -> Cow<'_, str> {
-        value::shown(&SETTINGS[at], self.raw(at))
+    fn display_value(&self, at: usize) -> Cow<'_, str> {
+        value::display(&SETTINGS[at], self.raw(at))
     }
 
     /// Recomputes the cached values that statements use, and increments the version.
@@ -449,10 +461,10 @@ impl Settings {
         let requires_snapshot = read_only
             && (self.raw(table::position("transaction_isolation")) == "repeatable read"
                 || self.raw(table::position("transaction_deferrable")) == "on");
-        let encoding = Encoding::named(&self.raw(table::position("client_encoding")));
+        let encoding = Encoding::from_name(&self.raw(table::position("client_encoding")));
         let encoding = encoding.unwrap_or(Encoding::UTF8);
         let style = value::text_style(|name| self.raw(table::position(name)));
-        self.changes += 1;
+        self.version += 1;
         self.timeouts = timeouts;
         self.read_only = read_only;
         self.requires_snapshot = requires_snapshot;
@@ -463,7 +475,7 @@ impl Settings {
 
 /// Returns whether `name` is a `transaction_*` setting, which lasts only for the current
 /// transaction.
-pub fn is_of_transaction(name: &str) -> bool {
+pub fn is_transaction_mode(name: &str) -> bool {
     name.get(..12).is_some_and(|start| start.eq_ignore_ascii_case("transaction_"))
 }
 
@@ -474,9 +486,9 @@ fn find(name: &str) -> SqlResult<usize> {
 }
 
 /// Converts a single string to the argument list of `SET`, splitting it if the setting is a list.
-fn words(setting: &Setting, text: &str) -> Vec<String> {
+fn split_values(setting: &Setting, text: &str) -> Vec<String> {
     match setting.kind {
-        table::Kind::List => value::split_list(text),
+        table::SettingKind::List => value::split_list(text),
         _ => vec![text.to_owned()],
     }
 }
@@ -493,12 +505,12 @@ fn unknown(name: &str) -> SqlError {
 impl Setting {
     /// Fails with SQLSTATE 55P02 if a session cannot change this setting.
     fn check_changeable(&self) -> SqlResult<()> {
-        let why = match self.kind {
-            table::Kind::Fixed => "cannot be changed",
-            table::Kind::Locked(why) => why,
+        let reason = match self.kind {
+            table::SettingKind::Fixed => "cannot be changed",
+            table::SettingKind::Locked(reason) => reason,
             _ => return Ok(()),
         };
-        let message = format!("parameter \"{}\" {why}", self.name);
+        let message = format!("parameter \"{}\" {reason}", self.name);
         Err(SqlError::new(SqlState::CantChangeRuntimeParam, message))
     }
 }
@@ -509,7 +521,7 @@ mod tests {
     use basalt_types::format_settings::DateStyle;
 
     fn settings() -> Settings {
-        Settings::new(&Fixed { user: "bob", superuser: false })
+        Settings::new(&LoginInfo { user: "bob", superuser: false })
     }
 
     /// Applies each `name = value` line and returns the resulting `SHOW` output or error.
@@ -525,22 +537,22 @@ mod tests {
     }
 
     #[test]
-    fn what_changed_makes_another_session_alike() {
-        let mut here = settings();
-        here.start_with("application_name", "psql").unwrap();
-        here.start_with("my.start", "x, y").unwrap();
-        here.set("search_path", &["a b".into(), "$user".into(), "c\"d".into()]).unwrap();
-        here.set("statement_timeout", &["1500".into()]).unwrap();
-        here.set("application_name", &["it's mine".into()]).unwrap();
-        here.set("my.own", &["a, 'b'".into()]).unwrap();
-        let mut there = settings();
-        for (name, value) in here.changed() {
-            there.set_text(SetScope::Session, &name, &value).unwrap();
+    fn changed_values_reproduce_the_settings_in_another_session() {
+        let mut source = settings();
+        source.set_startup("application_name", "psql").unwrap();
+        source.set_startup("my.start", "x, y").unwrap();
+        source.set("search_path", &["a b".into(), "$user".into(), "c\"d".into()]).unwrap();
+        source.set("statement_timeout", &["1500".into()]).unwrap();
+        source.set("application_name", &["it's mine".into()]).unwrap();
+        source.set("my.own", &["a, 'b'".into()]).unwrap();
+        let mut destination = settings();
+        for (name, value) in source.changed() {
+            destination.set_text(SetScope::Session, &name, &value).unwrap();
         }
-        assert!(here.all().eq(there.all()));
-        assert_eq!(here.search_path(), there.search_path());
+        assert!(source.all().eq(destination.all()));
+        assert_eq!(source.search_path(), destination.search_path());
         for name in ["my.start", "my.own"] {
-            assert_eq!(here.show(name).unwrap(), there.show(name).unwrap());
+            assert_eq!(source.show(name).unwrap(), destination.show(name).unwrap());
         }
     }
 
@@ -627,9 +639,9 @@ mod tests {
     }
 
     #[test]
-    fn reset_goes_back_to_the_startup_packet() {
+    fn reset_restores_the_startup_value() {
         let mut settings = settings();
-        assert_eq!(settings.start_with("application_name", "app"), Ok(None));
+        assert_eq!(settings.set_startup("application_name", "app"), Ok(None));
         settings.set("application_name", &["other".into()]).unwrap();
         assert_eq!(settings.show("application_name").unwrap().1, "other");
         settings.reset(SetScope::Session, "application_name").unwrap();
@@ -640,30 +652,30 @@ mod tests {
     }
 
     #[test]
-    fn a_driver_says_how_it_wants_its_dates() {
+    fn startup_packet_sets_date_formats() {
         let mut settings = settings();
-        assert_eq!(settings.start_with("TimeZone", "Europe/Berlin"), Ok(None));
-        assert_eq!(settings.start_with("DateStyle", "German"), Ok(None));
+        assert_eq!(settings.set_startup("TimeZone", "Europe/Berlin"), Ok(None));
+        assert_eq!(settings.set_startup("DateStyle", "German"), Ok(None));
         assert_eq!(settings.text_style().zone.name(), "Europe/Berlin");
         assert_eq!(settings.text_style().date_style, DateStyle::German);
-        assert!(settings.start_with("TimeZone", "nowhere").is_err());
+        assert!(settings.set_startup("TimeZone", "nowhere").is_err());
     }
 
     #[test]
-    fn an_encoding_of_the_driver_is_a_warning() {
+    fn unsupported_startup_encoding_is_a_warning() {
         let mut settings = settings();
-        assert!(settings.start_with("client_encoding", "JOHAB").unwrap().is_some());
+        assert!(settings.set_startup("client_encoding", "JOHAB").unwrap().is_some());
         assert_eq!(settings.show("client_encoding").unwrap().1, "UTF8");
-        assert_eq!(settings.start_with("client_encoding", "'utf-8'"), Ok(None));
+        assert_eq!(settings.set_startup("client_encoding", "'utf-8'"), Ok(None));
         assert_eq!(settings.show("client_encoding").unwrap().1, "UTF8");
-        assert_eq!(settings.start_with("client_encoding", "SQL_ASCII"), Ok(None));
+        assert_eq!(settings.set_startup("client_encoding", "SQL_ASCII"), Ok(None));
         assert_eq!(settings.show("client_encoding").unwrap().1, "SQL_ASCII");
     }
 
     #[test]
     fn changes_are_reported_once() {
         let mut settings = settings();
-        let names: Vec<&str> = settings.unreported().iter().map(|(name, _)| *name).collect();
+        let names: Vec<&str> = settings.take_unreported().iter().map(|(name, _)| *name).collect();
         let expected = [
             "application_name",
             "client_encoding",
@@ -680,10 +692,10 @@ mod tests {
             "TimeZone",
         ];
         assert_eq!(names, expected);
-        assert_eq!(settings.unreported(), []);
+        assert_eq!(settings.take_unreported(), []);
         settings.set("application_name", &["x".into()]).unwrap();
         settings.set("work_mem", &["1MB".into()]).unwrap();
-        assert_eq!(settings.unreported(), [("application_name", "x".to_owned())]);
+        assert_eq!(settings.take_unreported(), [("application_name", "x".to_owned())]);
     }
 
     #[test]
@@ -699,19 +711,19 @@ mod tests {
     }
 
     #[test]
-    fn lists_come_as_one_text_at_startup() {
+    fn startup_list_values_are_split() {
         let mut settings = settings();
-        assert_eq!(settings.start_with("search_path", "App, \"B c\""), Ok(None));
+        assert_eq!(settings.set_startup("search_path", "App, \"B c\""), Ok(None));
         assert_eq!(settings.search_path(), ["app", "B c"]);
     }
 
     #[test]
-    fn the_table_is_sound() {
+    fn table_is_sorted_and_defaults_are_valid() {
         let lower = |s: &Setting| s.name.to_lowercase();
         assert!(SETTINGS.is_sorted_by(|a, b| lower(a) < lower(b)));
         for setting in SETTINGS.iter() {
             if setting.check_changeable().is_ok() && !setting.default.is_empty() {
-                let values = words(setting, setting.default);
+                let values = split_values(setting, setting.default);
                 let checked = value::check(setting, &values, setting.default);
                 assert_eq!(checked.as_deref(), Ok(setting.default), "{}", setting.name);
             }

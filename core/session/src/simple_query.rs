@@ -10,22 +10,22 @@ use basalt_plan::{Ddl, Plan, Prepared};
 use basalt_types::{Datum, quote_identifier};
 
 use super::engine::{Engine, Tag};
-use super::execution::{self, Rows, complete};
-use super::planning::Patience;
+use super::execution::{self, RowDestination, complete};
+use super::planning::ReplanDeadline;
 use super::rows::ResultFormats;
-use crate::query_text::{self, Text};
-use crate::ddl::undo_log::BeforeChange;
-use crate::message_loop::{Conversation, execution};
+use crate::ddl::undo_log::UndoInfo;
+use crate::message_loop::{Session, execution};
+use crate::query_text::{self, QueryStatements};
 
-impl<E: Engine> Conversation<E> {
+impl<E: Engine> Session<E> {
     pub(super) async fn query(&mut self, sql: &str) {
-        self.client.shared.status.begin(sql, self.engine.wall());
+        self.client.shared.status.begin_query(sql, self.engine.wall());
         self.statements.remove("");
         self.portals.remove("");
         // Any pending preamble belongs to an earlier message, not to this query.
         self.client.end_reply();
-        if let Err(error) = self.batch(sql).await {
-            self.fail();
+        if let Err(error) = self.run_query_string(sql).await {
+            self.abort_block();
             self.client.error(&error);
         }
         self.sync().await;
@@ -33,20 +33,20 @@ impl<E: Engine> Conversation<E> {
 
     /// Executes the statements of a query string. As in PostgreSQL, the whole string is parsed
     /// first, so that nothing runs if it has a syntax error.
-    async fn batch(&mut self, sql: &str) -> SqlResult<()> {
+    async fn run_query_string(&mut self, sql: &str) -> SqlResult<()> {
         let pieces = match query_text::statements(sql)? {
-            Text::One(Some(range)) => {
-                self.take_turn(range.len()).await?;
-                return self.run_part(sql, range, true).await;
+            QueryStatements::One(Some(range)) => {
+                self.yield_if_needed(range.len()).await?;
+                return self.run_simple_statement(sql, range, true).await;
             }
-            Text::One(None) => {
+            QueryStatements::One(None) => {
                 backend::empty_query_response(&mut self.client.out.bytes);
                 return Ok(());
             }
-            Text::Pieces(pieces) => pieces,
+            QueryStatements::Pieces(pieces) => pieces,
         };
         for piece in pieces {
-            self.take_turn(piece.range.len()).await?;
+            self.yield_if_needed(piece.range.len()).await?;
             query_text::check(sql, piece)?;
         }
         let mut pieces = pieces.peekable();
@@ -54,49 +54,57 @@ impl<E: Engine> Conversation<E> {
             backend::empty_query_response(&mut self.client.out.bytes);
         }
         while let Some(piece) = pieces.next() {
-            self.take_turn(piece.range.len()).await?;
+            self.yield_if_needed(piece.range.len()).await?;
             let is_last = pieces.peek().is_none();
-            self.run_part(sql, piece.range, is_last).await?;
+            self.run_simple_statement(sql, piece.range, is_last).await?;
         }
         Ok(())
     }
 
     /// Executes one statement of a query string. After the last one, the implicit transaction is
     /// committed before `CommandComplete` is written.
-    async fn run_part(&mut self, sql: &str, range: Range<usize>, is_last: bool) -> SqlResult<()> {
+    async fn run_simple_statement(
+        &mut self,
+        sql: &str,
+        range: Range<usize>,
+        is_last: bool,
+    ) -> SqlResult<()> {
         let start = range.start;
         let text = &sql[range];
-        self.check_text(text)?;
-        let (prepared, constants) = match self.plan_of_its_shape(text) {
+        self.check_not_aborted(text)?;
+        let (prepared, constants) = match self.plan_parameterized(text) {
             Some(planned) => planned,
             None => {
-                let prepared = self.plan_of_client(text, &[]).await;
-                (prepared.map_err(|e| basalt_parser::moved(e, sql, start))?, Vec::new())
+                let prepared = self.plan_client_statement(text, &[]).await;
+                (
+                    prepared.map_err(|e| basalt_parser::offset_error_position(e, sql, start))?,
+                    Vec::new(),
+                )
             }
         };
-        self.join(&prepared, is_last).await?;
-        let mut done = self.direct(&prepared, &constants).await.map_err(|mut error| {
+        self.enter_transaction(&prepared, is_last).await?;
+        let mut done = self.execute_simple(&prepared, &constants).await.map_err(|mut error| {
             if !constants.is_empty() {
                 // The position refers to the parameterized text, not to the client's.
                 error.fields.position = None;
             }
             error
         });
-        let mut patience = Patience::default();
+        let mut retry = ReplanDeadline::default();
         let timeout = self.settings.borrow().timeouts().statement;
         while let Err(doubt) = &done
-            && patience.lasts(doubt, self.engine.now(), timeout)
+            && retry.should_retry(doubt, self.engine.now(), timeout)
         {
-            self.client.withdraw_announcement();
-            self.renew_catalog(doubt).await?;
-            done = match self.plan_of_client(text, &[]).await {
-                Ok(prepared) => self.direct(&prepared, &[]).await,
+            self.client.discard_preamble();
+            self.refresh_catalog(doubt).await?;
+            done = match self.plan_client_statement(text, &[]).await {
+                Ok(prepared) => self.execute_simple(&prepared, &[]).await,
                 Err(error) => Err(error),
             };
         }
-        let tag = done.map_err(|error| basalt_parser::moved(error, sql, start))?;
+        let tag = done.map_err(|error| basalt_parser::offset_error_position(error, sql, start))?;
         if is_last {
-            self.end_implicitly().await?;
+            self.commit_implicit().await?;
         }
         complete(&mut self.client, tag);
         Ok(())
@@ -104,11 +112,15 @@ impl<E: Engine> Conversation<E> {
 
     /// Executes a statement whose only parameters are its extracted `constants`, and sends its row
     /// description and all its rows.
-    async fn direct(&mut self, prepared: &Arc<Prepared>, constants: &[Datum]) -> SqlResult<Tag> {
+    async fn execute_simple(
+        &mut self,
+        prepared: &Arc<Prepared>,
+        constants: &[Datum],
+    ) -> SqlResult<Tag> {
         if prepared.params.len() != constants.len() {
             return Err(SqlError::new(SqlState::UndefinedParameter, "there is no parameter $1"));
         }
-        let formats = self.formats_of(&prepared.plan);
+        let formats = self.simple_query_formats(&prepared.plan);
         if prepared.columns.is_some() {
             self.row_description(prepared, &formats)?;
         }
@@ -121,44 +133,45 @@ impl<E: Engine> Conversation<E> {
         }
         self.check_may_run(prepared)?;
         if let Some(truncated) = self.truncated_in_block(prepared) {
-            return self.delete_all(truncated).await;
+            return self.truncate_by_delete(truncated).await;
         }
         let mut prepared = prepared.clone();
-        let noted = self.before_statement(&mut prepared).await?;
+        let ddl_state = self.before_statement(&mut prepared).await?;
         let execution = execution(&self.context, &self.settings, &prepared, constants, &formats);
-        let ran = execution::run(&mut self.client, &*self.engine, execution, Rows::Reply).await;
-        self.after_statement(&prepared, noted, ran).await
+        let result =
+            execution::run(&mut self.client, &*self.engine, execution, RowDestination::Reply).await;
+        self.after_statement(&prepared, ddl_state, result).await
     }
 
     /// Records a completed statement's side effects, then populates the table of `CREATE TABLE AS`
     /// or a materialized view. If populating a new table fails, the table is dropped, either
     /// immediately or when the transaction block rolls back.
-    pub(super) async fn fill(
+    pub(super) async fn finish_statement(
         &mut self,
         prepared: &Prepared,
-        before: Option<BeforeChange>,
-        made: Tag,
+        before: Option<UndoInfo>,
+        tag: Tag,
     ) -> SqlResult<Tag> {
-        self.say(None).await?;
-        self.note_temporary(prepared);
-        self.note_change(prepared, before).await;
-        let Plan::Ddl(Ddl { filling: Some(filling), .. }, _) = &prepared.plan else {
-            return Ok(made);
+        self.queue_channel_actions(None).await?;
+        self.register_temp_table(prepared);
+        self.log_change(prepared, before).await;
+        let Plan::Ddl(Ddl { populate: Some(filling), .. }, _) = &prepared.plan else {
+            return Ok(tag);
         };
         if let Some(clear) = &filling.clear {
             // Use one transaction so that other sessions never see the view empty, unless it
             // already was.
             if filling.undo.is_none() {
-                self.begin_implicitly();
+                self.begin_implicit();
             }
-            self.run_own(clear).await?;
+            self.run_generated_sql(clear).await?;
         }
-        match (self.run_own(&filling.insert).await, &filling.undo) {
-            (Ok(_), _) if filling.clear.is_some() => Ok(made),
-            (Ok(Tag { rows, .. }), _) => Ok(Tag { words: "SELECT", rows }),
+        match (self.run_generated_sql(&filling.insert).await, &filling.undo) {
+            (Ok(_), _) if filling.clear.is_some() => Ok(tag),
+            (Ok(Tag { rows, .. }), _) => Ok(Tag { command: "SELECT", rows }),
             (Err(error), Some(undo)) if self.block.is_none() => {
                 // Ignore a failure to drop the table, because the client needs the original error.
-                let _ = self.run_own(undo).await;
+                let _ = self.run_generated_sql(undo).await;
                 Err(error)
             }
             (Err(error), _) => Err(error),
@@ -167,29 +180,30 @@ impl<E: Engine> Conversation<E> {
 
     /// Executes internally generated SQL on the client's behalf, in its transaction and with its
     /// privileges.
-    pub(super) async fn run_own(&mut self, sql: &str) -> SqlResult<Tag> {
+    pub(super) async fn run_generated_sql(&mut self, sql: &str) -> SqlResult<Tag> {
         let formats = ResultFormats::default();
         let prepared = self.plan(sql, &[]).await?;
         self.check_writable(&prepared)?;
         let execution = execution(&self.context, &self.settings, &prepared, &[], &formats);
-        let tag = execution::run(&mut self.client, &*self.engine, execution, Rows::Reply).await?;
-        self.say(None).await.map(|()| tag)
+        let tag = execution::run(&mut self.client, &*self.engine, execution, RowDestination::Reply)
+            .await?;
+        self.queue_channel_actions(None).await.map(|()| tag)
     }
 
     /// Executes `TRUNCATE` transactionally by deleting all rows, and restarts the tables' sequences
     /// if requested.
-    pub(super) async fn delete_all(
+    pub(super) async fn truncate_by_delete(
         &mut self,
         (tables, restarts): (&[ObjectName], bool),
     ) -> SqlResult<Tag> {
         for ObjectName { schema, name } in tables {
             let sql =
                 format!("DELETE FROM {}.{}", quote_identifier(schema), quote_identifier(name));
-            self.run_own(&sql).await?;
+            self.run_generated_sql(&sql).await?;
         }
         for table in tables.iter().filter(|_| restarts) {
             self.restart_sequences(table).await?;
         }
-        Ok(Tag { words: "TRUNCATE TABLE", rows: None })
+        Ok(Tag { command: "TRUNCATE TABLE", rows: None })
     }
 }

@@ -19,24 +19,24 @@ use basalt_plan::{OnCommit, Plan, Prepared};
 use basalt_planner::bind::TEMPORARY_PREFIX;
 use basalt_types::quote_identifier;
 
-use super::engine::{Attempt, Call, Engine, Interrupt, SessionContext};
+use super::engine::{Call, Engine, FastPathResult, Interrupt, SessionContext};
 use super::pid;
-use super::rows::{Presentation, ResultFormats, RowWriter};
-use crate::message_loop::Conversation;
+use super::rows::{ResultEncoding, ResultFormats, RowWriter};
+use crate::message_loop::Session;
 
 /// A session's temporary schema, and the temporary tables that need an action at the end of a
 /// transaction.
 #[derive(Debug, Default)]
-pub(super) struct Temporary {
+pub(super) struct TempTables {
     /// The name of the session's temporary schema, once it has been assigned.
     schema: Option<String>,
-    tables: Vec<Table>,
+    tables: Vec<TempTable>,
     /// The statements to run before the end of the transaction is reported to the client.
-    due: Vec<String>,
+    pending_statements: Vec<String>,
 }
 
 #[derive(Debug)]
-struct Table {
+struct TempTable {
     /// The quoted, schema-qualified table name.
     name: String,
     on_commit: OnCommit,
@@ -44,7 +44,7 @@ struct Table {
     is_new: bool,
 }
 
-impl Temporary {
+impl TempTables {
     /// Returns the name of the temporary schema, which comes first in the search path.
     pub fn schema(&self) -> Option<&str> {
         self.schema.as_deref()
@@ -53,15 +53,15 @@ impl Temporary {
     /// Queues the `ON COMMIT` actions and drops that are due at the end of a transaction, including
     /// a single-statement one.
     pub fn end_transaction(&mut self, is_committed: bool) {
-        let due = &mut self.due;
+        let pending = &mut self.pending_statements;
         self.tables.retain_mut(|table| {
             let name = &table.name;
             if table.on_commit == OnCommit::Drop || (table.is_new && !is_committed) {
-                due.push(format!("DROP TABLE IF EXISTS {name} CASCADE"));
+                pending.push(format!("DROP TABLE IF EXISTS {name} CASCADE"));
                 return false;
             }
             if table.on_commit == OnCommit::DeleteRows && is_committed {
-                due.push(format!("DELETE FROM {name}"));
+                pending.push(format!("DELETE FROM {name}"));
             }
             table.is_new = false;
             table.on_commit != OnCommit::PreserveRows
@@ -70,88 +70,88 @@ impl Temporary {
 }
 
 /// Returns the `ON COMMIT` action if the statement creates a temporary table, and `None` otherwise.
-pub(super) fn made_by(prepared: &Prepared) -> Option<OnCommit> {
+pub(super) fn on_commit_action(prepared: &Prepared) -> Option<OnCommit> {
     match &prepared.plan {
         Plan::Ddl(change, _) => change.temporary,
         _ => None,
     }
 }
 
-impl<E: Engine> Conversation<E> {
+impl<E: Engine> Session<E> {
     /// Assigns the session's temporary schema if it has none, after dropping any orphaned ones of
     /// this instance.
-    pub(super) async fn open_temporary(&mut self) -> SqlResult<()> {
+    pub(super) async fn ensure_temp_schema(&mut self) -> SqlResult<()> {
         if self.temporary.schema.is_some() {
             return Ok(());
         }
         let all = "SELECT string_agg(nspname, ' ') FROM pg_catalog.pg_namespace";
-        if let Some(names) = self.ask_apart(all).await? {
+        if let Some(names) = self.query_internal(all).await? {
             let instance = self.client.sessions.instance;
             for name in names.split(' ') {
                 let pid = name.strip_prefix(TEMPORARY_PREFIX).and_then(|pid| pid.parse().ok());
-                let is_left = |pid: &u32| {
-                    pid::is_of(*pid, instance) && self.client.sessions.by_pid(*pid).is_none()
+                let is_orphaned = |pid: &u32| {
+                    pid::belongs_to(*pid, instance) && self.client.sessions.by_pid(*pid).is_none()
                 };
-                if pid.filter(is_left).is_some() {
-                    self.run_apart(&drop_schema(name)).await?;
+                if pid.filter(is_orphaned).is_some() {
+                    self.run_internal(&drop_schema(name)).await?;
                 }
             }
         }
         let pid = self.context.values.backend_pid;
         self.temporary.schema = Some(format!("{TEMPORARY_PREFIX}{pid}"));
-        self.put_settings_in_force();
+        self.apply_settings();
         Ok(())
     }
 
     /// Registers the temporary table that a statement created, if any.
-    pub(super) fn note_temporary(&mut self, prepared: &Prepared) {
-        let Some(on_commit) = made_by(prepared) else { return };
+    pub(super) fn register_temp_table(&mut self, prepared: &Prepared) {
+        let Some(on_commit) = on_commit_action(prepared) else { return };
         let Plan::Ddl(change, _) = &prepared.plan else { return };
         if let Some(DdlRequest::CreateTable(create)) = &change.request {
             let (schema, name) = (quote_identifier(&create.schema), quote_identifier(&create.name));
             let is_new = self.block.is_some();
             if is_new || on_commit != OnCommit::PreserveRows {
                 let name = format!("{schema}.{name}");
-                self.temporary.tables.push(Table { name, on_commit, is_new });
+                self.temporary.tables.push(TempTable { name, on_commit, is_new });
             }
         }
     }
 
     /// Runs the statements queued at the end of a transaction.
-    pub(super) async fn settle_temporary(&mut self) {
-        for sql in std::mem::take(&mut self.temporary.due) {
+    pub(super) async fn run_temp_table_actions(&mut self) {
+        for sql in std::mem::take(&mut self.temporary.pending_statements) {
             // Ignore errors, because the table may already have been dropped.
-            let _ = self.run_apart(&sql).await;
+            let _ = self.run_internal(&sql).await;
         }
     }
 
     /// Drops the session's temporary schema and all its tables.
-    pub(super) async fn close_temporary(&mut self) {
+    pub(super) async fn drop_temp_schema(&mut self) {
         if let Some(schema) = std::mem::take(&mut self.temporary).schema {
             // If this fails, a later session drops the orphaned schema.
-            let _ = self.run_apart(&drop_schema(&schema)).await;
+            let _ = self.run_internal(&drop_schema(&schema)).await;
         }
     }
 
     /// Runs an internal query with [`Session::run_internal`] and returns its first value as
     /// text, or `None` for NULL or no rows.
-    pub(super) async fn ask_apart(&self, sql: &str) -> SqlResult<Option<String>> {
-        let rows = self.run_apart(sql).await?;
+    pub(super) async fn query_internal(&self, sql: &str) -> SqlResult<Option<String>> {
+        let rows = self.run_internal(sql).await?;
         let row = first_row(&rows).next();
         Ok(row.flatten().map(|value| String::from_utf8_lossy(value).into_owned()))
     }
 
     /// Runs an internal statement as the superuser, outside the client's transaction, and returns
     /// its rows as `DataRow` messages. The client sees no output and cannot interrupt it.
-    pub(super) async fn run_apart(&self, sql: &str) -> SqlResult<Vec<u8>> {
-        let context = self.context_apart();
+    pub(super) async fn run_internal(&self, sql: &str) -> SqlResult<Vec<u8>> {
+        let context = self.internal_context();
         let prepared = self.engine.prepare(&context, sql, &[])?;
-        self.run_prepared_apart(&context, &prepared).await
+        self.run_prepared_internal(&context, &prepared).await
     }
 
     /// Returns the context for internal statements. They run with superuser privileges, so only
     /// `pg_catalog` is searched, because the client could create objects in other schemas.
-    pub(super) fn context_apart(&self) -> SessionContext {
+    pub(super) fn internal_context(&self) -> SessionContext {
         SessionContext {
             user: ADMIN,
             superuser: true,
@@ -161,7 +161,7 @@ impl<E: Engine> Conversation<E> {
         }
     }
 
-    pub(super) async fn run_prepared_apart(
+    pub(super) async fn run_prepared_internal(
         &self,
         context: &SessionContext,
         prepared: &Arc<Prepared>,
@@ -170,14 +170,15 @@ impl<E: Engine> Conversation<E> {
         let call = Call { prepared, params: &[], context, interrupt: &interrupt };
         let (formats, encoding) = (ResultFormats::default(), Encoding::UTF8);
         let columns = prepared.columns.as_deref().unwrap_or_default();
-        let shown = Presentation { formats: &formats, style: &context.values.style, encoding };
+        let presentation =
+            ResultEncoding { formats: &formats, style: &context.values.style, encoding };
         let memory = Memory::new(usize::MAX, &self.client.sessions.results);
         let mut buffer = Vec::new();
         let limit = self.client.sessions.limits.result_bytes;
-        let mut rows = RowWriter::new(&mut buffer, columns, shown, limit, &memory);
+        let mut rows = RowWriter::new(&mut buffer, columns, presentation, limit, &memory);
         let outcome = match self.engine.try_execute(&call, &mut rows) {
-            Attempt::Done(outcome) => outcome,
-            Attempt::MustWait => self.engine.execute(&call, &mut rows).await,
+            FastPathResult::Done(outcome) => outcome,
+            FastPathResult::MustWait => self.engine.execute(&call, &mut rows).await,
         };
         outcome.result.map(|_| buffer)
     }
@@ -188,7 +189,7 @@ const DATA_ROW_HEADER: usize = 5;
 
 /// Iterates over the values of an encoded result that has at most one row.
 pub(super) fn first_row(rows: &[u8]) -> impl Iterator<Item = Option<&[u8]>> {
-    backend::values_of(rows.get(DATA_ROW_HEADER..).unwrap_or_default())
+    backend::data_row_values(rows.get(DATA_ROW_HEADER..).unwrap_or_default())
 }
 
 pub(super) fn drop_schema(name: &str) -> String {

@@ -6,7 +6,7 @@ use std::borrow::Cow;
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_exec::RowSink;
 use basalt_parser::{
-    AccessStmt, DiscardWhat, Grant, Maintenance, Rights, SessionStmt, SetScope, SetValue,
+    AccessStmt, DiscardTarget, Grant, GrantSubject, Maintenance, SessionStmt, SetScope, SetValue,
     TransactionModes,
 };
 use basalt_plan::{Copy, Plan, Prepared, ResultColumn, RowLock};
@@ -15,11 +15,11 @@ use basalt_types::{Datum, SqlType};
 
 use super::cursors::no_cursor;
 use super::engine::{Engine, Notice, Tag};
-use super::rows::{Presentation, ResultFormats, RowWriter};
-use super::settings::{Settings, is_of_transaction};
-use crate::message_loop::Conversation;
+use super::rows::{ResultEncoding, ResultFormats, RowWriter};
+use super::settings::{Settings, is_transaction_mode};
+use crate::message_loop::Session;
 use crate::portal::no_statement;
-use crate::transaction_block::values_of;
+use crate::transaction_block::transaction_mode_settings;
 
 /// Returns the result columns of a utility statement, or `None` if it returns no rows. Fails with
 /// SQLSTATE 42704 for `SHOW` of an unknown setting.
@@ -42,12 +42,12 @@ pub(super) fn columns(
 
 /// Executes a non-blocking utility statement, writing any result rows in `formats`.
 pub(super) fn run<E: Engine>(
-    session: &mut Conversation<E>,
+    session: &mut Session<E>,
     stmt: &SessionStmt,
     prepared: &Prepared,
     formats: &ResultFormats,
 ) -> SqlResult<Tag> {
-    let done = |words| Ok(Tag { words, rows: None });
+    let done = |command| Ok(Tag { command, rows: None });
     match stmt {
         SessionStmt::Set { scope, name, value } => {
             set(session, *scope, name, value)?;
@@ -66,7 +66,7 @@ pub(super) fn run<E: Engine>(
             done("RESET")
         }
         SessionStmt::Show { .. } | SessionStmt::ShowAll => show(session, stmt, prepared, formats),
-        SessionStmt::Discard(what) => done(discard(session, *what)),
+        SessionStmt::Discard(kind) => done(discard(session, *kind)),
         SessionStmt::Deallocate { name: None } => {
             session.statements.clear();
             done("DEALLOCATE ALL")
@@ -88,7 +88,7 @@ pub(super) fn run<E: Engine>(
             }
             done("CLOSE CURSOR")
         }
-        SessionStmt::Maintenance(what) => done(match what {
+        SessionStmt::Maintenance(kind) => done(match kind {
             Maintenance::Vacuum => "VACUUM",
             Maintenance::Analyze => "ANALYZE",
             Maintenance::Checkpoint => "CHECKPOINT",
@@ -136,23 +136,23 @@ pub(super) fn run<E: Engine>(
 
 /// Returns the command name if the statement is a query that locks rows. A query that reads no
 /// table locks nothing.
-pub(super) fn locking(prepared: &Prepared) -> Option<&'static str> {
-    let is_query = matches!(prepared.plan, Plan::Query(_)) && !prepared.touches.reads.is_empty();
-    let skipping = prepared.touches.skips_locked.then_some(RowLock::Update);
-    prepared.touches.locks_rows.or(skipping).filter(|_| is_query).map(|lock| match lock {
+pub(super) fn locking_command(prepared: &Prepared) -> Option<&'static str> {
+    let is_query = matches!(prepared.plan, Plan::Query(_)) && !prepared.access.reads.is_empty();
+    let skipping = prepared.access.skips_locked.then_some(RowLock::Update);
+    prepared.access.locks_rows.or(skipping).filter(|_| is_query).map(|lock| match lock {
         RowLock::Share => "SELECT FOR SHARE",
         RowLock::Update => "SELECT FOR UPDATE",
     })
 }
 
 /// Returns the command name if the statement is a query with a data-modifying `WITH` clause.
-pub(super) fn changing(prepared: &Prepared) -> Option<&'static str> {
+pub(super) fn modifying_cte_command(prepared: &Prepared) -> Option<&'static str> {
     let is_query = matches!(prepared.plan, Plan::Query(_));
-    (is_query && !prepared.touches.own_writes.is_empty()).then_some("SELECT")
+    (is_query && !prepared.access.direct_writes.is_empty()).then_some("SELECT")
 }
 
 /// Returns the command name if the statement modifies rows, the schema or privileges.
-pub fn writing(plan: &Plan) -> Option<&'static str> {
+pub fn write_command(plan: &Plan) -> Option<&'static str> {
     Some(match plan {
         Plan::Insert(_) => "INSERT",
         Plan::Update(_) => "UPDATE",
@@ -166,9 +166,9 @@ pub fn writing(plan: &Plan) -> Option<&'static str> {
             AccessStmt::CreateUser { .. } | AccessStmt::CreateRole { .. } => "CREATE ROLE",
             AccessStmt::AlterUser { .. } => "ALTER ROLE",
             AccessStmt::DropUser { .. } | AccessStmt::DropRole { .. } => "DROP ROLE",
-            AccessStmt::Grant(Grant { rights: Rights::Roles(_), .. }) => "GRANT ROLE",
+            AccessStmt::Grant(Grant { subject: GrantSubject::Roles(_), .. }) => "GRANT ROLE",
             AccessStmt::Grant(_) => "GRANT",
-            AccessStmt::Revoke(Grant { rights: Rights::Roles(_), .. }) => "REVOKE ROLE",
+            AccessStmt::Revoke(Grant { subject: GrantSubject::Roles(_), .. }) => "REVOKE ROLE",
             AccessStmt::Revoke(_) => "REVOKE",
             AccessStmt::DefaultPrivileges(_) => "ALTER DEFAULT PRIVILEGES",
         },
@@ -185,8 +185,8 @@ pub fn writing(plan: &Plan) -> Option<&'static str> {
 }
 
 /// Returns the command tag for an `Execute` of a portal that has already returned all its rows.
-pub(super) fn nothing_more(plan: &Plan) -> Tag {
-    let (words, rows) = match plan {
+pub(super) fn exhausted_portal_tag(plan: &Plan) -> Tag {
+    let (command, rows) = match plan {
         Plan::Insert(_) => ("INSERT 0", Some(0)),
         Plan::Update(_) => ("UPDATE", Some(0)),
         Plan::Delete(_) => ("DELETE", Some(0)),
@@ -195,11 +195,11 @@ pub(super) fn nothing_more(plan: &Plan) -> Tag {
         Plan::Session(_) => ("SHOW", None),
         _ => ("SELECT", Some(0)),
     };
-    Tag { words, rows }
+    Tag { command, rows }
 }
 
 fn set<E: Engine>(
-    session: &mut Conversation<E>,
+    session: &mut Session<E>,
     scope: SetScope,
     name: &str,
     value: &SetValue,
@@ -210,7 +210,7 @@ fn set<E: Engine>(
         session.client.notice(&Notice::warning(warning));
         return Ok(());
     }
-    if session.block.is_none() && is_of_transaction(name) {
+    if session.block.is_none() && is_transaction_mode(name) {
         // Outside a block, the transaction ends with this statement, so the setting has no effect.
         return Ok(());
     }
@@ -229,7 +229,7 @@ fn set<E: Engine>(
 /// Executes `SET SESSION CHARACTERISTICS`, which changes the session defaults, or `SET TRANSACTION`
 /// outside a block, which only warns.
 fn set_transaction<E: Engine>(
-    session: &mut Conversation<E>,
+    session: &mut Session<E>,
     modes: TransactionModes,
     whole_session: bool,
 ) -> SqlResult<()> {
@@ -239,7 +239,7 @@ fn set_transaction<E: Engine>(
         session.client.notice(&Notice::warning(warning));
         return Ok(());
     }
-    for (name, value) in values_of(modes) {
+    for (name, value) in transaction_mode_settings(modes) {
         let name = format!("default_transaction_{name}");
         session.settings.borrow_mut().set(&name, &[value.to_owned()])?;
     }
@@ -247,7 +247,7 @@ fn set_transaction<E: Engine>(
 }
 
 fn show<E: Engine>(
-    session: &mut Conversation<E>,
+    session: &mut Session<E>,
     stmt: &SessionStmt,
     prepared: &Prepared,
     formats: &ResultFormats,
@@ -256,9 +256,9 @@ fn show<E: Engine>(
     let limit = session.client.sessions.limits.result_bytes;
     let settings = session.settings.borrow();
     let (style, encoding) = (&session.context.values.style, session.client.encoding);
-    let shown = Presentation { formats, style, encoding };
+    let presentation = ResultEncoding { formats, style, encoding };
     let out = &mut session.client.out;
-    let mut rows = RowWriter::new(&mut out.bytes, columns, shown, limit, &out.kept);
+    let mut rows = RowWriter::new(&mut out.bytes, columns, presentation, limit, &out.memory);
     let text = |value: Cow<'_, str>| Datum::text(&*value);
     match stmt {
         SessionStmt::Show { name } => rows.row(&[text(settings.show(name)?.1)])?,
@@ -268,12 +268,12 @@ fn show<E: Engine>(
             }
         }
     }
-    Ok(Tag { words: "SHOW", rows: None })
+    Ok(Tag { command: "SHOW", rows: None })
 }
 
-fn discard<E: Engine>(session: &mut Conversation<E>, what: DiscardWhat) -> &'static str {
-    match what {
-        DiscardWhat::All => {
+fn discard<E: Engine>(session: &mut Session<E>, kind: DiscardTarget) -> &'static str {
+    match kind {
+        DiscardTarget::All => {
             session.portals.clear();
             session.cursors.clear();
             session.statements.clear();
@@ -281,11 +281,11 @@ fn discard<E: Engine>(session: &mut Conversation<E>, what: DiscardWhat) -> &'sta
             session.context.sequences.take();
             "DISCARD ALL"
         }
-        DiscardWhat::Plans => "DISCARD PLANS",
-        DiscardWhat::Sequences => {
+        DiscardTarget::Plans => "DISCARD PLANS",
+        DiscardTarget::Sequences => {
             session.context.sequences.take();
             "DISCARD SEQUENCES"
         }
-        DiscardWhat::Temp => "DISCARD TEMP",
+        DiscardTarget::Temp => "DISCARD TEMP",
     }
 }

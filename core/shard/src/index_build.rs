@@ -28,12 +28,12 @@ use std::ops::Bound;
 use basalt_base::{BucketId, CatalogVersion, LogIndex, SqlResult, TableId, Timestamp};
 use basalt_catalog::ddl::{SchemaChange, SchemaOp};
 use basalt_exec::violation;
-use basalt_storage::{AsOf, Hold, Store};
+use basalt_storage::{AsOf, GcPin, Store};
 use basalt_types::schema::{ColumnIndex, IndexDef, TableRef};
 use basalt_types::{Datum, RowLayout, RowRef};
 
-use crate::txn::ledger::HoldingState::Arriving;
 use crate::txn::ledger::Ledger;
+use crate::txn::ledger::OwnershipState::Arriving;
 
 /// An index build in progress.
 #[derive(Debug)]
@@ -49,14 +49,14 @@ pub struct IndexBuild {
     /// skipped, because their owner checks them.
     incomplete: BTreeSet<BucketId>,
     /// Protects the row versions as of the schema change from garbage collection.
-    _hold: Hold,
+    _pin: GcPin,
     is_filled: bool,
-    judgement: Judgement,
+    uniqueness: UniquenessCheck,
 }
 
 /// The progress of the scan for duplicate keys.
 #[derive(Debug, Default)]
-struct Judgement {
+struct UniquenessCheck {
     /// The last index key examined, after which the scan resumes.
     after: Option<Vec<u8>>,
     /// The indexed values of the last row that had no NULL among them.
@@ -78,22 +78,22 @@ impl IndexBuild {
             return None;
         }
         let is_incomplete = |state| matches!(state, Arriving { is_complete: false, .. });
-        let incomplete = ledger.holdings().filter(|(_, held)| is_incomplete(held.state));
+        let incomplete = ledger.ownerships().filter(|(_, held)| is_incomplete(held.state));
         Some(IndexBuild {
             incomplete: incomplete.map(|(bucket, _)| bucket).collect(),
             version: change.version,
             table: table.clone(),
             index: def,
             at,
-            _hold: store.hold(AsOf { ts: Timestamp::MAX, log_index: at }),
+            _pin: store.pin(AsOf { ts: Timestamp::MAX, log_index: at }),
             is_filled: false,
-            judgement: Judgement::default(),
+            uniqueness: UniquenessCheck::default(),
         })
     }
 
     /// Returns the table whose writes must wait for the build, or `None` if the index is not
     /// unique.
-    pub fn closed_to_writers(&self) -> Option<TableId> {
+    pub fn write_blocked_table(&self) -> Option<TableId> {
         self.index.unique.then_some(self.table.id)
     }
 
@@ -110,22 +110,22 @@ impl IndexBuild {
         if !self.index.unique || basalt_runtime::canary!(BuildUniqueBlindly) {
             return Some(Ok(()));
         }
-        self.judge(store, rows).transpose()
+        self.check_uniqueness(store, rows).transpose()
     }
 
     /// Checks up to `rows` more index entries for duplicates. Returns `None` if entries may remain.
-    fn judge(&mut self, store: &Store, rows: usize) -> SqlResult<Option<()>> {
+    fn check_uniqueness(&mut self, store: &Store, rows: usize) -> SqlResult<Option<()>> {
         let layout = RowLayout::new(&self.table.columns, 0);
-        let after = self.judgement.after.take();
+        let after = self.uniqueness.after.take();
         let start = after.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
-        let mut looked_at = 0;
-        for hit in store.scan_building(self.table.id, (start, Bound::Unbounded), self.at) {
+        let mut scanned = 0;
+        for hit in store.scan_backfilled_index(self.table.id, (start, Bound::Unbounded), self.at) {
             if let Some(row) = hit.seen.row.filter(|_| !self.incomplete.contains(&hit.bucket)) {
-                self.judge_row(&RowRef::new(&layout, row)?)?;
+                self.check_row(&RowRef::new(&layout, row)?)?;
             }
-            looked_at += 1;
-            if looked_at == rows {
-                self.judgement.after = Some(hit.index_key.to_vec());
+            scanned += 1;
+            if scanned == rows {
+                self.uniqueness.after = Some(hit.index_key.to_vec());
                 return Ok(None);
             }
         }
@@ -133,18 +133,18 @@ impl IndexBuild {
     }
 
     /// Fails with `23505` if the row's indexed values equal the previous row's. NULLs are distinct.
-    fn judge_row(&mut self, row: &RowRef<'_>) -> SqlResult<()> {
+    fn check_row(&mut self, row: &RowRef<'_>) -> SqlResult<()> {
         let columns = self.index.columns.iter().map(|c| row.datum(usize::from(c.column)));
         let values = columns.collect::<SqlResult<Vec<Datum>>>()?;
         if values.iter().any(Datum::is_null) {
             return Ok(());
         }
-        if self.judgement.last.as_ref() == Some(&values) {
+        if self.uniqueness.last.as_ref() == Some(&values) {
             let columns: Vec<ColumnIndex> = self.index.columns.iter().map(|c| c.column).collect();
             let name = &self.index.name;
             return Err(violation::duplicated(&self.table, name, &columns, &row.datums()?));
         }
-        self.judgement.last = Some(values);
+        self.uniqueness.last = Some(values);
         Ok(())
     }
 }

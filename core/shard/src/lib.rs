@@ -24,4 +24,4 @@ pub mod sequences;
 pub mod transactions;
 pub mod txn;
 
-pub use replica::{ShardMember, ShardPosition, TURN_BYTES, TURN_ROWS};
+pub use replica::{ShardReplica, ShardSnapshotState, TURN_BYTES, TURN_ROWS};

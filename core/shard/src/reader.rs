@@ -15,48 +15,50 @@ use basalt_base::{
 use basalt_cluster::RingState;
 use basalt_cluster::activity::Activity;
 use basalt_exec::{
-    KeyRange, Reader, RowSink, ScanPosition, ScanRequest, ScanSource, StoredRows, point,
+    KeyRange, Reader, RowSink, ScanPosition, ScanRequest, ScanSink, ScanSource, point,
 };
 use basalt_plan::PointPlan;
 use basalt_plan::catalog::VirtualTable;
 use basalt_storage::key::{Key, KeyRef};
-use basalt_storage::{BucketScan, IndexHit, KeyRange as StoredRange, Seen, SettledRows, Store};
-use basalt_sysviews::virtual_table::{self, SessionObjects, SettingRow, View};
+use basalt_storage::{
+    AllVisibleRows, BucketScan, IndexHit, KeyRange as StoredRange, Store, VisibleVersion,
+};
+use basalt_sysviews::virtual_table::{self, SessionObjects, SettingRow, VirtualTableContext};
 use basalt_types::Datum;
 use basalt_types::schema::TableDef;
 use bytes::Bytes;
 use itertools::Either;
 
-use super::row_locks::{Row, RowLocks};
-use crate::replica::ShardMember;
+use super::row_locks::{LockKey, RowLocks};
+use crate::replica::ShardReplica;
 use crate::txn::ReadSet;
 use crate::txn::ledger::Ledger;
 
 /// One statement's view of the local store and the virtual tables.
 pub struct StoreReader<'a> {
     /// The local replica, or `None` for a statement that only reads virtual tables.
-    pub shard: Option<&'a ShardMember>,
+    pub shard: Option<&'a ShardReplica>,
     pub ring: &'a RingState,
     pub user: UserId,
     pub settings: &'a [SettingRow],
     /// The timestamp of the MVCC snapshot.
-    at: Timestamp,
+    snapshot_ts: Timestamp,
     /// The wall-clock time in microseconds since 2000-01-01 UTC.
     now: i64,
     observed: Cell<LogIndex>,
-    own: Option<Own<'a>>,
-    coverage: Coverage,
+    overlay: Option<TxnOverlay<'a>>,
+    coverage: BucketCoverage,
     /// The existing row that caused a uniqueness conflict. See [`Reader::note_conflict`].
-    in_conflict: RefCell<Option<Row>>,
+    conflicting_row: RefCell<Option<LockKey>>,
     /// The cluster activity and session objects that virtual tables expose.
-    around: Option<(&'a Activity, &'a SessionObjects)>,
+    view_context: Option<(&'a Activity, &'a SessionObjects)>,
 }
 
 /// The set of buckets that a full table scan covers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Coverage {
+pub enum BucketCoverage {
     /// All buckets. The scan fails if another replica set owns any of them.
-    Everywhere,
+    All,
     /// The buckets that this replica set owns. The caller scans the other replica sets itself.
     Owned,
     /// The owned buckets, plus fully migrated buckets that this replica set does not own yet.
@@ -65,62 +67,63 @@ pub enum Coverage {
 
 /// The state that a statement's transaction overlays on the store.
 #[derive(Clone, Copy)]
-pub struct Own<'a> {
+pub struct TxnOverlay<'a> {
     /// The transaction's uncommitted writes, which are invisible to other transactions.
     pub writes: &'a Store,
     /// The read set to which this statement's reads are added.
     pub reads: &'a RefCell<ReadSet>,
     /// The row locking context, or `None` if the statement locks no rows.
-    pub locking: Option<Locking<'a>>,
+    pub locking: Option<LockContext<'a>>,
 }
 
 /// The context in which a statement requests row locks.
 #[derive(Clone, Copy)]
-pub struct Locking<'a> {
+pub struct LockContext<'a> {
     /// The rows to lock when the statement ends.
-    pub rows: &'a RefCell<Vec<Row>>,
+    pub rows: &'a RefCell<Vec<LockKey>>,
     /// Whether every row that the statement finds is locked, not only the explicitly requested
     /// ones.
-    pub has_all: bool,
+    pub locks_all: bool,
     pub locks: &'a RowLocks,
-    pub who: Option<TransactionId>,
+    pub transaction: Option<TransactionId>,
 }
 
 /// An entry produced by a scan: its bucket, its key in scan order, and the visible version.
-type Met<'s> = (BucketId, KeyRef<'s>, Seen<'s>);
+type ScanEntry<'s> = (BucketId, KeyRef<'s>, VisibleVersion<'s>);
 
 /// A placeholder for an index entry whose row the transaction has updated or deleted.
-const HIDDEN: Seen<'static> = Seen { row: None, ts: Timestamp(0), log_index: LogIndex(0) };
+const HIDDEN: VisibleVersion<'static> =
+    VisibleVersion { row: None, ts: Timestamp(0), log_index: LogIndex(0) };
 
 impl<'a> StoreReader<'a> {
     pub fn new(
-        shard: Option<&'a ShardMember>,
+        shard: Option<&'a ShardReplica>,
         ring: &'a RingState,
         user: UserId,
         settings: &'a [SettingRow],
-        at: Timestamp,
+        snapshot_ts: Timestamp,
     ) -> StoreReader<'a> {
         let observed = Cell::new(LogIndex(0));
-        let (own, around, coverage) = (None, None, Coverage::Everywhere);
-        let in_conflict = RefCell::default();
+        let (overlay, view_context, coverage) = (None, None, BucketCoverage::All);
+        let conflicting_row = RefCell::default();
         StoreReader {
             shard,
             ring,
             user,
             settings,
-            at,
+            snapshot_ts,
             now: 0,
             observed,
-            own,
+            overlay,
             coverage,
-            in_conflict,
-            around,
+            conflicting_row,
+            view_context,
         }
     }
 
     /// Takes the existing row that caused the statement's uniqueness conflict, if any.
-    pub fn take_conflict(&self) -> Option<Row> {
-        self.in_conflict.take()
+    pub fn take_conflict(&self) -> Option<LockKey> {
+        self.conflicting_row.take()
     }
 
     /// Sets the current time for virtual tables, in microseconds since 2000-01-01 UTC.
@@ -129,27 +132,31 @@ impl<'a> StoreReader<'a> {
     }
 
     /// Overlays the writes of a multi-statement transaction and records reads in its read set.
-    pub fn within(self, own: Option<Own<'a>>) -> StoreReader<'a> {
-        StoreReader { own, ..self }
+    pub fn with_overlay(self, overlay: Option<TxnOverlay<'a>>) -> StoreReader<'a> {
+        StoreReader { overlay, ..self }
     }
 
     /// Sets the buckets that scans cover. By default, a full scan fails unless all buckets are
     /// local.
-    pub fn covering(self, coverage: Coverage) -> StoreReader<'a> {
+    pub fn with_coverage(self, coverage: BucketCoverage) -> StoreReader<'a> {
         StoreReader { coverage, ..self }
     }
 
     /// Returns whether `bucket` is within this reader's coverage.
     fn covers(&self, ledger: &Ledger, bucket: BucketId) -> bool {
         match self.coverage {
-            Coverage::Everywhere | Coverage::Owned => ledger.owns(bucket),
-            Coverage::Stored => ledger.has_rows_of(bucket),
+            BucketCoverage::All | BucketCoverage::Owned => ledger.owns(bucket),
+            BucketCoverage::Stored => ledger.has_rows_of(bucket),
         }
     }
 
     /// Sets the cluster activity and session objects that virtual tables expose.
-    pub fn around(self, activity: &'a Activity, session: &'a SessionObjects) -> StoreReader<'a> {
-        StoreReader { around: Some((activity, session)), ..self }
+    pub fn view_context(
+        self,
+        activity: &'a Activity,
+        session: &'a SessionObjects,
+    ) -> StoreReader<'a> {
+        StoreReader { view_context: Some((activity, session)), ..self }
     }
 
     /// Returns the log index that must commit before the results read so far may be sent.
@@ -170,17 +177,17 @@ impl<'a> StoreReader<'a> {
         let Some(bucket) = point::locate(plan, params, count, buffer)? else { return Ok(0) };
         let store = &self.owner_of(&plan.table, bucket)?.store;
         let (table, key) = (plan.table.id, buffer.key());
-        if let Some(own) = self.own {
+        if let Some(own) = self.overlay {
             own.reads.borrow_mut().add_key(table, bucket, key);
             if let Some(seen) = own.writes.get(table, bucket, key, Timestamp::MAX) {
                 return point::send(plan, seen.row, sink);
             }
         }
-        let seen = store.get(table, bucket, key, self.at);
-        point::send(plan, seen.and_then(|seen| self.note(&seen)), sink)
+        let seen = store.get(table, bucket, key, self.snapshot_ts);
+        point::send(plan, seen.and_then(|seen| self.observe_row(&seen)), sink)
     }
 
-    fn note<'s>(&self, seen: &Seen<'s>) -> Option<&'s [u8]> {
+    fn observe_row<'s>(&self, seen: &VisibleVersion<'s>) -> Option<&'s [u8]> {
         self.observe(seen.log_index);
         seen.row
     }
@@ -190,16 +197,16 @@ impl<'a> StoreReader<'a> {
     }
 
     /// Returns the local replica like [`StoreReader::shard`], but fails if `bucket` is not covered.
-    fn owner_of(&self, table: &TableDef, bucket: BucketId) -> SqlResult<&'a ShardMember> {
+    fn owner_of(&self, table: &TableDef, bucket: BucketId) -> SqlResult<&'a ShardReplica> {
         let shard = self.shard(table)?;
-        let is_here =
+        let is_local =
             self.covers(&shard.ledger, bucket) || basalt_runtime::canary!(ServeForeignBucket);
-        if is_here { Ok(shard) } else { Err(SqlError::rows_elsewhere()) }
+        if is_local { Ok(shard) } else { Err(SqlError::rows_elsewhere()) }
     }
 
     /// Returns the local replica, or a retryable error if its version of `table` differs, because
     /// the plan may be older or newer than the applied schema.
-    fn shard(&self, table: &TableDef) -> SqlResult<&'a ShardMember> {
+    fn shard(&self, table: &TableDef) -> SqlResult<&'a ShardReplica> {
         let shard = self
             .shard
             .ok_or_else(|| SqlError::internal("no local store is available to this statement"))?;
@@ -219,38 +226,40 @@ impl Reader for StoreReader<'_> {
 
     fn get(&self, table: &TableDef, bucket: BucketId, key: &[u8]) -> SqlResult<Option<Bytes>> {
         self.owner_of(table, bucket)?;
-        if let Some(own) = self.own {
+        if let Some(own) = self.overlay {
             own.reads.borrow_mut().add_key(table.id, bucket, key);
         }
-        self.get_unchecked(table, bucket, key)
+        self.get_unvalidated(table, bucket, key)
     }
 
     fn has_row(&self, table: &TableDef, bucket: BucketId, key: &[u8]) -> SqlResult<bool> {
         self.owner_of(table, bucket)?;
-        if let Some(own) = self.own {
+        if let Some(own) = self.overlay {
             own.reads.borrow_mut().add_presence(table.id, bucket, key);
         }
-        Ok(self.get_unchecked(table, bucket, key)?.is_some())
+        Ok(self.get_unvalidated(table, bucket, key)?.is_some())
     }
 
     fn note_conflict(&self, table: &TableDef, bucket: BucketId, key: &[u8]) {
-        *self.in_conflict.borrow_mut() = Some((table.id, bucket, Key::new(key)));
+        *self.conflicting_row.borrow_mut() = Some((table.id, bucket, Key::new(key)));
     }
 
-    fn get_unchecked(
+    fn get_unvalidated(
         &self,
         table: &TableDef,
         bucket: BucketId,
         key: &[u8],
     ) -> SqlResult<Option<Bytes>> {
         let store = &self.owner_of(table, bucket)?.store;
-        if let Some(own) = self.own
+        if let Some(own) = self.overlay
             && let Some(seen) = own.writes.get(table.id, bucket, key, Timestamp::MAX)
         {
             return Ok(seen.row.map(Bytes::copy_from_slice));
         }
-        let Some(seen) = store.get(table.id, bucket, key, self.at) else { return Ok(None) };
-        Ok(self.note(&seen).map(Bytes::copy_from_slice))
+        let Some(seen) = store.get(table.id, bucket, key, self.snapshot_ts) else {
+            return Ok(None);
+        };
+        Ok(self.observe_row(&seen).map(Bytes::copy_from_slice))
     }
 
     fn scan<'s>(
@@ -258,7 +267,7 @@ impl Reader for StoreReader<'_> {
         request: &ScanRequest<'_>,
         position: &mut ScanPosition,
         limit: usize,
-        rows: &mut dyn StoredRows<'s>,
+        rows: &mut dyn ScanSink<'s>,
     ) -> SqlResult<usize> {
         let shard = self.shard(request.table)?;
         let (store, ledger) = (&shard.store, &shard.ledger);
@@ -267,19 +276,19 @@ impl Reader for StoreReader<'_> {
             ScanSource::AllBuckets | ScanSource::Index(_) => None,
         };
         let has_all = bucket.map_or_else(|| ledger.owns_all(), |bucket| ledger.owns(bucket));
-        let is_enough = has_all || self.coverage != Coverage::Everywhere && bucket.is_none();
-        if !is_enough {
+        let is_covered = has_all || self.coverage != BucketCoverage::All && bucket.is_none();
+        if !is_covered {
             return Err(SqlError::rows_elsewhere());
         }
-        if let Some(own) = self.own.filter(|_| !request.is_unchecked) {
+        if let Some(own) = self.overlay.filter(|_| !request.skips_validation) {
             own.reads.borrow_mut().add_buckets(bucket);
         }
         let table = request.table.id;
         let after = position.after.take();
         let resume = after.as_ref().map(|(_, key)| key.as_slice());
         let backwards = position.backwards;
-        let rest = |resume| rest_of(&request.range, resume, backwards);
-        let mut batch = Batch { reader: self, limit, looked_at: 0, rows, position };
+        let rest = |resume| remaining_range(&request.range, resume, backwards);
+        let mut batch = ScanBatch { reader: self, limit, scanned: 0, rows, position };
         let is_full = match request.source {
             ScanSource::Bucket(bucket) => batch.add_bucket(store, table, bucket, rest(resume)),
             ScanSource::AllBuckets => {
@@ -289,20 +298,23 @@ impl Reader for StoreReader<'_> {
                     if !has_all && !self.covers(ledger, bucket) {
                         return false;
                     }
-                    let is_under_way = after.as_ref().is_some_and(|(b, _)| *b == bucket);
-                    let range = rest(resume.filter(|_| is_under_way));
+                    let is_resumed = after.as_ref().is_some_and(|(b, _)| *b == bucket);
+                    let range = rest(resume.filter(|_| is_resumed));
                     batch.add_bucket(store, table, bucket, range)
                 })
             }
             ScanSource::Index(index) => {
                 let range = rest(resume);
-                let hits = directed(store.index_scan(table, index, range, self.at), backwards);
+                let hits = in_direction(
+                    store.index_scan(table, index, range, self.snapshot_ts),
+                    backwards,
+                );
                 let hits = hits.filter(|hit| has_all || self.covers(ledger, hit.bucket));
-                match self.own {
+                match self.overlay {
                     None => {
                         batch.add_all(hits.map(|hit| (hit.bucket, hit.index_key.into(), hit.seen)))
                     }
-                    Some(Own { writes, .. }) => {
+                    Some(TxnOverlay { writes, .. }) => {
                         let is_replaced = |hit: &IndexHit<'_>| {
                             let own =
                                 writes.get(table, hit.bucket, hit.primary_key, Timestamp::MAX);
@@ -315,29 +327,29 @@ impl Reader for StoreReader<'_> {
                             (hit.bucket, hit.index_key.into(), seen)
                         });
                         let own = writes.index_scan(table, index, range, Timestamp::MAX);
-                        let own = directed(own, backwards)
-                            .map(|hit| (hit.bucket, hit.index_key.into(), hit.seen.own()));
-                        batch.add_all(Over::new(hits, own, backwards))
+                        let own = in_direction(own, backwards)
+                            .map(|hit| (hit.bucket, hit.index_key.into(), hit.seen.into_overlay()));
+                        batch.add_all(OverlayMerge::new(hits, own, backwards))
                     }
                 }
             }
         };
-        let looked_at = batch.looked_at;
+        let scanned = batch.scanned;
         if !is_full {
             position.done = true;
         }
-        if !request.is_unchecked {
-            self.note_range(request, resume, position);
+        if !request.skips_validation {
+            self.record_range(request, resume, position);
         }
-        Ok(looked_at)
+        Ok(scanned)
     }
 
     fn locks_rows(&self) -> bool {
-        self.own.and_then(|own| own.locking).is_some_and(|locking| locking.has_all)
+        self.overlay.and_then(|own| own.locking).is_some_and(|locking| locking.locks_all)
     }
 
     fn lock(&self, table: &TableDef, bucket: BucketId, key: &[u8]) {
-        if let Some(locking) = self.own.and_then(|own| own.locking)
+        if let Some(locking) = self.overlay.and_then(|own| own.locking)
             && !basalt_runtime::canary!(LockNothing)
         {
             locking.rows.borrow_mut().push((table.id, bucket, Key::new(key)));
@@ -345,18 +357,19 @@ impl Reader for StoreReader<'_> {
     }
 
     fn try_lock(&self, table: &TableDef, bucket: BucketId, key: &[u8]) -> SqlResult<bool> {
-        let locking = self.own.and_then(|own| Some((own.reads, own.locking?)));
+        let locking = self.overlay.and_then(|own| Some((own.reads, own.locking?)));
         let Some((reads, locking)) = locking else {
             return Err(SqlError::internal("row lock requested by a non-locking statement"));
         };
         let row = (table.id, bucket, Key::new(key));
-        if locking.locks.in_the_way(std::iter::once(row.clone()), locking.who).is_some() {
+        if locking.locks.first_conflict(std::iter::once(row.clone()), locking.transaction).is_some()
+        {
             basalt_runtime::sometimes!("statement: skips a locked row");
             return Ok(false);
         }
         // During a long scan, another transaction may have locked, changed and released the row.
         let newest = self.shard(table)?.store.get(table.id, bucket, key, Timestamp::MAX);
-        if newest.is_some_and(|seen| seen.ts > self.at) {
+        if newest.is_some_and(|seen| seen.ts > self.snapshot_ts) {
             return Ok(false);
         }
         reads.borrow_mut().add_key(table.id, bucket, key);
@@ -368,11 +381,11 @@ impl Reader for StoreReader<'_> {
         let Some(found) = virtual_table::by_oid(table.id.0) else {
             return Err(SqlError::internal(format!("virtual table {} does not exist", table.name)));
         };
-        let Some((activity, session)) = self.around else {
+        let Some((activity, session)) = self.view_context else {
             return Err(SqlError::internal("virtual table read without a session context"));
         };
         let (ring, user, settings, now) = (self.ring, self.user, self.settings, self.now);
-        Ok((found.rows)(&View { ring, user, settings, session, activity, now }))
+        Ok((found.rows)(&VirtualTableContext { ring, user, settings, session, activity, now }))
     }
 }
 
@@ -384,7 +397,8 @@ impl StoreReader<'_> {
         table: TableId,
         first: BucketId,
     ) -> impl Iterator<Item = BucketId> + 's {
-        let own = self.own.into_iter().flat_map(move |own| own.writes.buckets_from(table, first));
+        let own =
+            self.overlay.into_iter().flat_map(move |own| own.writes.buckets_from(table, first));
         let (mut own, mut others) = (own.peekable(), store.buckets_from(table, first).peekable());
         std::iter::from_fn(move || {
             let next = own.peek().into_iter().chain(others.peek()).min().copied()?;
@@ -395,8 +409,13 @@ impl StoreReader<'_> {
     }
 
     /// Adds the key range that one scan batch covered, from `after` to `position`, to the read set.
-    fn note_range(&self, request: &ScanRequest<'_>, after: Option<&[u8]>, position: &ScanPosition) {
-        let Some(own) = self.own.filter(|_| !basalt_runtime::canary!(ForgetReadRanges)) else {
+    fn record_range(
+        &self,
+        request: &ScanRequest<'_>,
+        after: Option<&[u8]>,
+        position: &ScanPosition,
+    ) {
+        let Some(own) = self.overlay.filter(|_| !basalt_runtime::canary!(ForgetReadRanges)) else {
             return;
         };
         let table = request.table.id;
@@ -410,20 +429,27 @@ impl StoreReader<'_> {
                 return own.reads.borrow_mut().add_range(table, None, start, end);
             }
         };
-        let behind = |key: &[u8]| [key, &[0]].concat();
+        let successor = |key: &[u8]| [key, &[0]].concat();
         let KeyRange { start, end } = &request.range;
         let last = position.after.as_ref().map(|(_, key)| key.as_slice());
         let (start, end) = if position.backwards {
             (last.unwrap_or(start).to_vec(), after.map(<[u8]>::to_vec).or_else(|| end.clone()))
         } else {
-            (after.map_or_else(|| start.clone(), behind), last.map(behind).or_else(|| end.clone()))
+            (
+                after.map_or_else(|| start.clone(), successor),
+                last.map(successor).or_else(|| end.clone()),
+            )
         };
         own.reads.borrow_mut().add_range(table, index, &start, end.as_deref());
     }
 }
 
 /// Returns the part of `range` that remains to be scanned after the key `after`.
-fn rest_of<'k>(range: &'k KeyRange, after: Option<&'k [u8]>, backwards: bool) -> StoredRange<'k> {
+fn remaining_range<'k>(
+    range: &'k KeyRange,
+    after: Option<&'k [u8]>,
+    backwards: bool,
+) -> StoredRange<'k> {
     let (start, end) = (range.start.as_slice(), range.end.as_deref());
     // The range may have narrowed since the previous batch, so `after` can be outside it.
     match after {
@@ -438,20 +464,20 @@ fn rest_of<'k>(range: &'k KeyRange, after: Option<&'k [u8]>, backwards: bool) ->
 }
 
 /// Reverses the iterator if `backwards` is set.
-fn directed<I: DoubleEndedIterator>(all: I, backwards: bool) -> Either<I, Rev<I>> {
+fn in_direction<I: DoubleEndedIterator>(all: I, backwards: bool) -> Either<I, Rev<I>> {
     if backwards { Either::Right(all.rev()) } else { Either::Left(all) }
 }
 
 /// The state of one `scan` call, which examines at most `limit` entries.
-struct Batch<'s, 'r> {
+struct ScanBatch<'s, 'r> {
     reader: &'s StoreReader<'s>,
     limit: usize,
-    looked_at: usize,
-    rows: &'r mut dyn StoredRows<'s>,
+    scanned: usize,
+    rows: &'r mut dyn ScanSink<'s>,
     position: &'r mut ScanPosition,
 }
 
-impl<'s> Batch<'s, '_> {
+impl<'s> ScanBatch<'s, '_> {
     /// Adds the rows of a bucket. Returns `true` if the batch is full, with the scan position set
     /// to resume after the last key.
     fn add_bucket(
@@ -462,25 +488,26 @@ impl<'s> Batch<'s, '_> {
         range: StoredRange<'_>,
     ) -> bool {
         let backwards = self.position.backwards;
-        let rows = store.scan(table, bucket, range, self.reader.at);
-        let own = self.reader.own.map(|own| own.writes.scan(table, bucket, range, Timestamp::MAX));
+        let rows = store.scan(table, bucket, range, self.reader.snapshot_ts);
+        let own =
+            self.reader.overlay.map(|own| own.writes.scan(table, bucket, range, Timestamp::MAX));
         let own = own.filter(|own| own.clone().next().is_some());
         if own.is_none() && !backwards {
-            return self.add_found(bucket, rows);
+            return self.add_stored(bucket, rows);
         }
-        let rows = directed(rows, backwards).map(|(key, seen)| (bucket, key, seen));
-        let own = own.into_iter().flat_map(|own| directed(own, backwards));
-        let own = own.map(|(key, seen)| (bucket, key, seen.own()));
-        self.add_all(Over::new(rows, own, backwards))
+        let rows = in_direction(rows, backwards).map(|(key, seen)| (bucket, key, seen));
+        let own = own.into_iter().flat_map(|own| in_direction(own, backwards));
+        let own = own.map(|(key, seen)| (bucket, key, seen.into_overlay()));
+        self.add_all(OverlayMerge::new(rows, own, backwards))
     }
 
     /// Like [`ScanBatch::add_bucket`], for a forward scan of a range without overlay writes. Adds
     /// the rows of a B+tree leaf in bulk where possible.
-    fn add_found(&mut self, bucket: BucketId, mut rows: BucketScan<'s>) -> bool {
+    fn add_stored(&mut self, bucket: BucketId, mut rows: BucketScan<'s>) -> bool {
         loop {
-            let is_full = if let Some(settled) = self.next_settled(&mut rows) {
-                let looks = self.add_settled(&settled);
-                self.go_behind(bucket, settled.last_key(), looks)
+            let is_full = if let Some(run) = self.next_run(&mut rows) {
+                let cost = self.add_run(&run);
+                self.advance_past(bucket, run.last_key(), cost)
             } else if let Some((key, seen)) = rows.next() {
                 self.add(bucket, key, &seen)
             } else {
@@ -494,46 +521,46 @@ impl<'s> Batch<'s, '_> {
 
     /// Returns the next run of rows in a leaf, if both the leaf and the consumer allow bulk
     /// transfer.
-    fn next_settled(&mut self, rows: &mut BucketScan<'s>) -> Option<SettledRows<'s>> {
-        let most = match self.rows.counter() {
+    fn next_run(&mut self, rows: &mut BucketScan<'s>) -> Option<AllVisibleRows<'s>> {
+        let max_rows = match self.rows.counter() {
             Some(_) => usize::MAX,
-            None => self.rows.stored().map(|_| self.limit.saturating_sub(self.looked_at))?,
+            None => self.rows.stored().map(|_| self.limit.saturating_sub(self.scanned))?,
         };
-        rows.next_settled(most)
+        rows.next_all_visible(max_rows)
     }
 
     /// Adds a run of rows and returns its cost against the batch limit: one per row, or one in
     /// total if the rows are only counted.
-    fn add_settled(&mut self, settled: &SettledRows<'s>) -> usize {
+    fn add_run(&mut self, run: &AllVisibleRows<'s>) -> usize {
         if let Some(count) = self.rows.counter() {
-            *count += settled.count();
+            *count += run.count();
             return 1;
         }
         if let Some(rows) = self.rows.stored() {
-            settled.append_to(rows);
+            run.append_to(rows);
         }
-        settled.count()
+        run.count()
     }
 
     /// Adds entries until the batch is full, and returns whether it is.
-    fn add_all(&mut self, mut met: impl Iterator<Item = Met<'s>>) -> bool {
-        met.any(|(bucket, key, seen)| self.add(bucket, key, &seen))
+    fn add_all(&mut self, mut entries: impl Iterator<Item = ScanEntry<'s>>) -> bool {
+        entries.any(|(bucket, key, seen)| self.add(bucket, key, &seen))
     }
 
     /// Adds the row at `key` unless it is deleted. Returns `true` if the batch is full, with the
     /// scan position set to resume after `key`.
-    fn add(&mut self, bucket: BucketId, key: KeyRef<'_>, seen: &Seen<'s>) -> bool {
-        if let Some(row) = self.reader.note(seen) {
+    fn add(&mut self, bucket: BucketId, key: KeyRef<'_>, seen: &VisibleVersion<'s>) -> bool {
+        if let Some(row) = self.reader.observe_row(seen) {
             self.rows.add(row);
         }
-        self.go_behind(bucket, key, 1)
+        self.advance_past(bucket, key, 1)
     }
 
     /// Charges `cost` against the batch limit. If the batch is then full, saves `key` as the scan
     /// position and returns `true`.
-    fn go_behind(&mut self, bucket: BucketId, key: KeyRef<'_>, looks: usize) -> bool {
-        self.looked_at += looks;
-        let full = self.looked_at == self.limit;
+    fn advance_past(&mut self, bucket: BucketId, key: KeyRef<'_>, cost: usize) -> bool {
+        self.scanned += cost;
+        let full = self.scanned == self.limit;
         if full {
             self.position.after = Some((bucket, key.to_vec()));
         }
@@ -543,30 +570,32 @@ impl<'s> Batch<'s, '_> {
 
 /// An iterator that merges a transaction's own writes with stored rows in key order. An own write
 /// hides the stored row with the same key.
-struct Over<F: Iterator, O: Iterator> {
-    found: Peekable<F>,
+struct OverlayMerge<F: Iterator, O: Iterator> {
+    stored: Peekable<F>,
     own: Peekable<O>,
     /// Whether keys are in descending order.
     backwards: bool,
 }
 
-impl<'s, F: Iterator<Item = Met<'s>>, O: Iterator<Item = Met<'s>>> Over<F, O> {
-    fn new(found: F, own: O, backwards: bool) -> Over<F, O> {
-        Over { found: found.peekable(), own: own.peekable(), backwards }
+impl<'s, F: Iterator<Item = ScanEntry<'s>>, O: Iterator<Item = ScanEntry<'s>>> OverlayMerge<F, O> {
+    fn new(found: F, own: O, backwards: bool) -> OverlayMerge<F, O> {
+        OverlayMerge { stored: found.peekable(), own: own.peekable(), backwards }
     }
 }
 
-impl<'s, F: Iterator<Item = Met<'s>>, O: Iterator<Item = Met<'s>>> Iterator for Over<F, O> {
-    type Item = Met<'s>;
+impl<'s, F: Iterator<Item = ScanEntry<'s>>, O: Iterator<Item = ScanEntry<'s>>> Iterator
+    for OverlayMerge<F, O>
+{
+    type Item = ScanEntry<'s>;
 
-    fn next(&mut self) -> Option<Met<'s>> {
-        let Some((_, own, _)) = self.own.peek() else { return self.found.next() };
-        match self.found.peek() {
+    fn next(&mut self) -> Option<ScanEntry<'s>> {
+        let Some((_, own, _)) = self.own.peek() else { return self.stored.next() };
+        match self.stored.peek() {
             Some((_, found, _)) if found != own && (found < own) != self.backwards => {
-                self.found.next()
+                self.stored.next()
             }
             Some((_, found, _)) if found == own => {
-                self.found.next();
+                self.stored.next();
                 self.own.next()
             }
             _ => self.own.next(),

@@ -33,7 +33,7 @@ use basalt_base::{
     CatalogVersion, GroupId, LogIndex, SqlError, TableId, Term, Timestamp, TransactionId,
 };
 use basalt_consensus::group::Group;
-use basalt_consensus::group::commit_waiters::{Gated, Gates, Release};
+use basalt_consensus::group::commit_waiters::{CommitWaiter, CommitWaiters, EntryOutcome};
 use basalt_consensus::raft::{Entry, ProposeError};
 use basalt_exec::slice::SLICE_ROWS;
 use basalt_runtime::{Completion, Mono, Now, Spawner, WorkKind};
@@ -44,19 +44,19 @@ use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::index_build::IndexBuild;
-use crate::txn::ledger::{BucketChange, Prepared};
-use crate::txn::{Clock, Ledger, ReadSet, ShardEntry};
+use crate::txn::ledger::{BucketChange, PreparedTransaction};
+use crate::txn::{HybridClock, Ledger, ReadSet, ShardEntry};
 
 /// The minimum garbage collection budget per turn, in superseded or dropped rows. It equals one
 /// statement slice, which bounds the garbage that long statements together create in a turn.
-const GARBAGE_PER_TURN: usize = SLICE_ROWS;
+const GC_ROWS_PER_TURN_MIN: usize = SLICE_ROWS;
 /// Each turn collects at least 1/N of the garbage backlog, because many short statements can create
 /// more than a slice of garbage per turn. The backlog thus stays below N times the garbage created
 /// per turn.
-const GARBAGE_PART: usize = 16;
+const GC_BACKLOG_DIVISOR: usize = 16;
 /// The maximum garbage collection budget per turn, in rows. It takes about two milliseconds and
 /// exceeds the garbage that one turn's statements can create.
-const GARBAGE_PER_TURN_MAX: usize = 2 * SLICE_ROWS;
+const GC_ROWS_PER_TURN_MAX: usize = 2 * SLICE_ROWS;
 
 /// The number of rows applied, rolled back or resolved per turn: about a millisecond of work.
 pub const TURN_ROWS: usize = 1_000;
@@ -64,12 +64,12 @@ pub const TURN_ROWS: usize = 1_000;
 pub const TURN_BYTES: usize = 256 << 10;
 
 /// This instance's replica of its replica set: the Raft member and the state machine it drives.
-pub struct ShardMember {
+pub struct ShardReplica {
     pub group: Group,
     pub store: Store,
     /// Bucket ownership and the two-phase commit state of distributed transactions.
     pub ledger: Ledger,
-    pub clock: Clock,
+    pub clock: HybridClock,
     /// The index of the last entry that was committed, emitted by Raft and applied.
     pub applied: LogIndex,
     /// The term of the entry at `applied`.
@@ -79,47 +79,47 @@ pub struct ShardMember {
     /// The schema version of the newest schema change in effect.
     pub schema: CatalogVersion,
     /// The most recently rejected schema change and its error.
-    pub refused: Option<(CatalogVersion, SqlError)>,
+    pub rejected_schema: Option<(CatalogVersion, SqlError)>,
     /// The index of the last entry reflected in the store, committed or not. At least `applied`.
     speculated: LogIndex,
     /// The term in which this replica acts as the leader, or `None` on a follower.
-    leading: Option<Term>,
+    leader_term: Option<Term>,
     /// The highest index committed while this replica was the leader. Speculative state up to this
     /// index survives a step-down, whichever entries a later leader appends.
-    settled: LogIndex,
-    gates: Gates,
+    committed_as_leader: LogIndex,
+    commit_waiters: CommitWaiters,
     /// The index build started by the newest schema entry, until it succeeds or fails.
-    building: Option<IndexBuild>,
-    /// Tables whose writes are blocked by `SchemaOp::Close`.
-    closed: BTreeSet<TableId>,
+    index_build: Option<IndexBuild>,
+    /// Tables whose writes are blocked by `SchemaOp::BlockWrites`.
+    write_blocked: BTreeSet<TableId>,
     /// The number of rows that an index build processes per turn.
     index_rows: usize,
     /// Whether the last garbage collection pass left collectable rows.
     has_garbage: bool,
-    uncommitted: Uncommitted,
+    uncommitted: UncommittedEntries,
     /// Committed entries that have not been applied yet.
     backlog: VecDeque<Entry>,
     /// The commit index at startup. Log replay is complete once it is applied.
-    replays_to: LogIndex,
+    replay_target: LogIndex,
     /// The index down to which speculative writes are being rolled back after a loss of leadership.
     /// No entries are applied until the rollback finishes.
-    undoing_to: Option<LogIndex>,
+    rollback_target: Option<LogIndex>,
     /// The term in which the store's intents were written.
     intents_term: Term,
     /// Whether a snapshot is due. No new large transaction starts until the snapshot has begun.
     pub snapshot_is_due: bool,
-    budget: Budget,
+    budget: ApplyBudget,
 }
 
 /// The rows and bytes that may still be applied in the current turn.
 #[derive(Debug, Default)]
-struct Budget {
+struct ApplyBudget {
     rows: usize,
     bytes: usize,
 }
 
-impl Budget {
-    const OF_TURN: Budget = Budget { rows: TURN_ROWS, bytes: TURN_BYTES };
+impl ApplyBudget {
+    const PER_TURN: ApplyBudget = ApplyBudget { rows: TURN_ROWS, bytes: TURN_BYTES };
 
     fn is_spent(&self) -> bool {
         self.rows == 0 || self.bytes == 0
@@ -133,13 +133,13 @@ impl Budget {
 
 /// The sizes of the leader's log entries that are not yet known to be committed.
 #[derive(Debug, Default)]
-struct Uncommitted {
+struct UncommittedEntries {
     /// The index and size in bytes of each entry, in log order.
     entries: VecDeque<(LogIndex, u64)>,
     bytes: u64,
 }
 
-impl Uncommitted {
+impl UncommittedEntries {
     fn push(&mut self, index: LogIndex, bytes: usize) {
         self.entries.push_back((index, bytes as u64));
         self.bytes += bytes as u64;
@@ -156,7 +156,7 @@ impl Uncommitted {
     }
 }
 
-impl std::fmt::Debug for ShardMember {
+impl std::fmt::Debug for ShardReplica {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(
             f,
@@ -168,26 +168,26 @@ impl std::fmt::Debug for ShardMember {
 
 /// The replica state that a shard snapshot stores in addition to the rows.
 #[derive(Clone, Debug, Default)]
-pub struct ShardPosition {
+pub struct ShardSnapshotState {
     pub applied_at: Timestamp,
     pub schema: CatalogVersion,
     pub ledger: Ledger,
-    pub closed: BTreeSet<TableId>,
+    pub write_blocked: BTreeSet<TableId>,
 }
 
-impl ShardMember {
+impl ShardReplica {
     pub fn new(
         group: Group,
         store: Store,
         applied: LogIndex,
         applied_term: Term,
-        position: ShardPosition,
+        position: ShardSnapshotState,
         index_rows: usize,
-    ) -> ShardMember {
-        let replays_to = group.committed();
-        let mut clock = Clock::default();
+    ) -> ShardReplica {
+        let replay_target = group.committed();
+        let mut clock = HybridClock::default();
         clock.observe(position.applied_at);
-        ShardMember {
+        ShardReplica {
             group,
             store,
             ledger: position.ledger,
@@ -196,36 +196,36 @@ impl ShardMember {
             applied_term,
             applied_at: position.applied_at,
             schema: position.schema,
-            refused: None,
+            rejected_schema: None,
             speculated: applied,
-            leading: None,
-            settled: applied,
-            gates: Gates::default(),
-            building: None,
-            closed: position.closed,
+            leader_term: None,
+            committed_as_leader: applied,
+            commit_waiters: CommitWaiters::default(),
+            index_build: None,
+            write_blocked: position.write_blocked,
             index_rows,
             has_garbage: false,
-            uncommitted: Uncommitted::default(),
+            uncommitted: UncommittedEntries::default(),
             backlog: VecDeque::new(),
-            replays_to,
-            undoing_to: None,
+            replay_target,
+            rollback_target: None,
             intents_term: Term(0),
             snapshot_is_due: false,
-            budget: Budget::OF_TURN,
+            budget: ApplyBudget::PER_TURN,
         }
     }
 
     /// Returns whether this replica may run statements at `now`: it is the leader, holds the lease,
     /// and its store reflects its entire log.
     pub fn may_serve(&self, now: Now) -> bool {
-        self.leading == Some(self.group.term())
+        self.leader_term == Some(self.group.term())
             && self.group.may_serve(now.mono)
-            && self.undoing_to.is_none()
+            && self.rollback_target.is_none()
             && self.speculated >= self.group.last_index()
     }
 
     /// Returns whether the store contains speculative entries beyond `applied`.
-    pub fn is_ahead(&self) -> bool {
+    pub fn has_speculative_entries(&self) -> bool {
         self.speculated > self.applied
     }
 
@@ -275,13 +275,13 @@ impl ShardMember {
         &mut self,
         now: Now,
         transaction: TransactionId,
-        anchor: GroupId,
+        primary: GroupId,
         writes: Vec<RowWrite>,
     ) -> Result<LogIndex, ProposeError> {
-        let entry = ShardEntry::Prepare { transaction, anchor, writes };
+        let entry = ShardEntry::Prepare { transaction, primary, writes };
         let index = self.append(now, entry.encode())?;
         let ShardEntry::Prepare { writes, .. } = entry else { return Ok(index) };
-        let prepared = Prepared { anchor, writes, intents: BTreeSet::new() };
+        let prepared = PreparedTransaction { primary, writes, intents: BTreeSet::new() };
         self.ledger.prepare(index, transaction, prepared);
         Ok(index)
     }
@@ -292,17 +292,21 @@ impl ShardMember {
         &mut self,
         now: Now,
         transaction: TransactionId,
-        anchor: GroupId,
+        primary: GroupId,
     ) -> Result<LogIndex, ProposeError> {
-        let entry = ShardEntry::PrepareIntents { transaction, anchor };
+        let entry = ShardEntry::PrepareIntents { transaction, primary };
         let index = self.append(now, entry.encode())?;
-        self.show_prepared_intents(index, transaction, anchor);
+        self.record_prepared_intents(index, transaction, primary);
         Ok(index)
     }
 
-    fn show_prepared_intents(&mut self, index: LogIndex, id: TransactionId, anchor: GroupId) {
+    fn record_prepared_intents(&mut self, index: LogIndex, id: TransactionId, primary: GroupId) {
         let intents = self.store.tables_with_intents();
-        self.ledger.prepare(index, id, Prepared { anchor, writes: Vec::new(), intents });
+        self.ledger.prepare(
+            index,
+            id,
+            PreparedTransaction { primary, writes: Vec::new(), intents },
+        );
     }
 
     /// Proposes the commit or abort of a prepared transaction. On the primary participant, this
@@ -349,7 +353,7 @@ impl ShardMember {
     ///
     /// # Errors
     /// Fails without any effect if this replica is not the leader.
-    pub fn forget(
+    pub fn forget_decisions(
         &mut self,
         now: Now,
         transactions: Vec<TransactionId>,
@@ -375,16 +379,16 @@ impl ShardMember {
 
     /// Returns a prepared transaction, other than `reader`, whose writes may invalidate one of the
     /// read sets. Each read set is paired with its snapshot timestamp.
-    pub fn prepared_over<'r>(
+    pub fn conflicting_prepared<'r>(
         &self,
-        who: Option<TransactionId>,
+        reader: Option<TransactionId>,
         reads: impl Iterator<Item = (&'r ReadSet, Timestamp)> + Clone,
     ) -> Option<TransactionId> {
-        let mut others = self.ledger.prepared().filter(|(id, _)| Some(*id) != who);
-        let touches = |prepared: &Prepared| {
+        let mut others = self.ledger.prepared().filter(|(id, _)| Some(*id) != reader);
+        let touches = |prepared: &PreparedTransaction| {
             self.store.work().add(WorkKind::Validate, prepared.writes.len());
             let touches = |write| {
-                reads.clone().any(|(reads, at)| reads.is_touched_by(&self.store, write, at))
+                reads.clone().any(|(reads, at)| reads.conflicts_with(&self.store, write, at))
             };
             let has_read = |table: &TableId| reads.clone().any(|(reads, _)| reads.has_read(*table));
             prepared.intents.iter().any(has_read) || prepared.writes.iter().any(touches)
@@ -413,31 +417,35 @@ impl ShardMember {
 
     /// Returns the index that must commit before a reply that may reflect any of the store is sent,
     /// or `None` if the store holds only committed data.
-    pub fn unsettled(&self) -> Option<LogIndex> {
+    pub fn uncommitted_index(&self) -> Option<LogIndex> {
         (self.speculated > self.group.committed()).then_some(self.speculated)
     }
 
     /// Registers `waiter` for the outcome of the entry at `index`, which this replica applied as
     /// the leader. The waiter is released immediately if the entry is committed or leadership is
     /// gone.
-    pub fn gate(&mut self, index: LogIndex, waiter: Box<dyn Gated>) {
-        let leads = self.leading == Some(self.group.term());
+    pub fn add_commit_waiter(&mut self, index: LogIndex, waiter: Box<dyn CommitWaiter>) {
+        let leads = self.leader_term == Some(self.group.term());
         match self.group.node().entry_term(index).filter(|_| leads) {
             _ if leads
                 && (index <= self.group.committed()
                     || basalt_runtime::canary!(AckBeforeCommit)) =>
             {
-                waiter.release(Release::Committed);
+                waiter.release(EntryOutcome::Committed);
             }
-            Some(term) => self.gates.add(index, term, waiter),
-            None => waiter.release(Release::Lost),
+            Some(term) => self.commit_waiters.add(index, term, waiter),
+            None => waiter.release(EntryOutcome::Unknown),
         }
     }
 
     /// Returns a completion that resolves to the outcome of the entry at `index`.
-    pub fn wait_committed(&mut self, spawner: &Spawner, index: LogIndex) -> Completion<Release> {
+    pub fn wait_committed(
+        &mut self,
+        spawner: &Spawner,
+        index: LogIndex,
+    ) -> Completion<EntryOutcome> {
         let (completion, resolver) = spawner.completion();
-        self.gate(index, Box::new(resolver));
+        self.add_commit_waiter(index, Box::new(resolver));
         completion
     }
 
@@ -450,13 +458,13 @@ impl ShardMember {
     }
 
     /// Returns the number of replies that are waiting for an entry to commit.
-    pub fn gates(&self) -> usize {
-        self.gates.count()
+    pub fn commit_waiters(&self) -> usize {
+        self.commit_waiters.count()
     }
 
     /// Resets the apply budget at the start of a turn.
     pub fn begin_turn(&mut self) {
-        self.budget = Budget::OF_TURN;
+        self.budget = ApplyBudget::PER_TURN;
         if basalt_runtime::buggify!("shard: apply two rows per turn") {
             self.budget.rows = 2;
         }
@@ -466,24 +474,25 @@ impl ShardMember {
     /// running, and no large transaction is partly written or partly applied. A prepared
     /// transaction does not block snapshots, because its primary participant may be unavailable for
     /// a long time.
-    pub fn is_at_rest(&self) -> bool {
-        let is_prepared = || self.store.has_open_intents() && self.ledger.has_settled_intents();
+    pub fn can_snapshot(&self) -> bool {
+        let is_prepared =
+            || self.store.has_undecided_intents() && self.ledger.has_committed_intent_prepare();
         let is_half_written = self.store.has_intents() && !is_prepared();
         // A leader resolves intents once a quorum has the decision, which may be before its own
         // disk has persisted all of them.
         let is_half_applied = self.applied < self.store.last_resolved_decision();
-        self.has_replayed() && self.building.is_none() && !is_half_written && !is_half_applied
+        self.has_replayed() && self.index_build.is_none() && !is_half_written && !is_half_applied
     }
 
     /// Returns whether all entries that were committed at startup have been applied. Until then, a
     /// large transaction must not wait for a snapshot, because the snapshot waits for the replay.
     pub fn has_replayed(&self) -> bool {
-        self.applied >= self.replays_to
+        self.applied >= self.replay_target
     }
 
     /// Starts a snapshot scan of the applied state. Requires [`ShardReplica::can_snapshot`].
     pub fn begin_snapshot(&mut self, meta: &SnapshotMeta) -> SnapshotScan {
-        assert!(self.is_at_rest(), "snapshot started in an inconsistent state");
+        assert!(self.can_snapshot(), "snapshot started in an inconsistent state");
         // Entries without rows do not advance the store's applied index, so advance it explicitly.
         if self.store.applied() < meta.index {
             self.store.apply(meta.index, meta.ts, &[]);
@@ -494,62 +503,68 @@ impl ShardMember {
     /// Returns the term in which this replica acts as the leader, with that term's proposals
     /// reflected in its store. Returns `None` as soon as leadership is lost, even before
     /// speculative writes are rolled back.
-    pub fn leading(&self) -> Option<Term> {
-        self.leading.filter(|term| self.group.is_leader() && self.group.term() == *term)
+    pub fn leader_term(&self) -> Option<Term> {
+        self.leader_term.filter(|term| self.group.is_leader() && self.group.term() == *term)
     }
 
     /// Releases the in-doubt replies whose deadline has passed, with an unknown outcome.
     pub fn expire(&mut self, now: Mono) {
-        self.gates.expire(now);
+        self.commit_waiters.expire(now);
     }
 
     /// Releases all in-doubt replies with an unknown outcome, because the instance is shutting
     /// down.
     pub fn stop_waiting(&mut self) {
-        self.gates.expire(Mono::NEVER);
+        self.commit_waiters.expire(Mono::NEVER);
     }
 
     /// Returns the time of the replica's next timer.
     pub fn next_wake(&self) -> Mono {
-        self.group.next_wake().min(self.gates.next_wake())
+        self.group.next_wake().min(self.commit_waiters.next_wake())
     }
 
     /// Runs one turn of background work: MVCC garbage collection and the current index build.
-    pub fn tidy(&mut self) {
+    pub fn run_maintenance(&mut self) {
         // `applied_at` is a safe horizon, because new statements read the newest rows, and running
         // statements and snapshot scans pin the versions they need.
-        let part = self.store.superseded() / GARBAGE_PART;
-        let budget = part.clamp(GARBAGE_PER_TURN, GARBAGE_PER_TURN_MAX);
+        let backlog_share = self.store.superseded() / GC_BACKLOG_DIVISOR;
+        let budget = backlog_share.clamp(GC_ROWS_PER_TURN_MIN, GC_ROWS_PER_TURN_MAX);
         let one = self.store.superseded() > 1
             && basalt_runtime::buggify!("shard: collect one garbage row per turn");
         let budget = if one { 1 } else { budget };
         self.has_garbage = self.store.gc(self.applied_at, budget);
         let one =
-            self.building.is_some() && basalt_runtime::buggify!("shard: index one row per turn");
+            self.index_build.is_some() && basalt_runtime::buggify!("shard: index one row per turn");
         self.build_index(if one { 1 } else { self.index_rows });
     }
 
     /// Returns whether [`ShardReplica::run_maintenance`] should run again without delay.
-    pub fn is_untidy(&self) -> bool {
+    pub fn needs_maintenance(&self) -> bool {
         // A small `index_rows` imitates a large table, so such a build only advances in turns that
         // occur anyway.
-        let presses = self.building.is_some() && self.index_rows >= SLICE_ROWS;
-        self.has_garbage || presses
+        let is_build_urgent = self.index_build.is_some() && self.index_rows >= SLICE_ROWS;
+        self.has_garbage || is_build_urgent
     }
 
     /// Replaces the replica's state with a snapshot taken at `index` and `term`.
-    pub fn restore(&mut self, store: Store, index: LogIndex, term: Term, position: ShardPosition) {
+    pub fn restore(
+        &mut self,
+        store: Store,
+        index: LogIndex,
+        term: Term,
+        position: ShardSnapshotState,
+    ) {
         assert!(
             index > self.applied,
             "snapshot at {index} is not after applied index {}",
             self.applied
         );
-        self.building = None;
-        self.closed = position.closed;
+        self.index_build = None;
+        self.write_blocked = position.write_blocked;
         self.backlog.clear();
-        self.undoing_to = None;
+        self.rollback_target = None;
         let replaced = std::mem::replace(&mut self.store, store);
-        self.store.free(replaced);
+        self.store.free_incrementally(replaced);
         self.ledger = position.ledger;
         self.clock.observe(position.applied_at);
         self.applied = index;
@@ -557,7 +572,7 @@ impl ShardMember {
         self.applied_at = position.applied_at;
         self.schema = position.schema;
         self.speculated = index;
-        self.settled = index;
-        self.gates.restored(index);
+        self.committed_as_leader = index;
+        self.commit_waiters.snapshot_installed(index);
     }
 }

@@ -25,7 +25,7 @@ use basalt_base::{
     BucketId, SqlError, SqlResult, SqlState, TableId, TransactionId, TransactionProgress,
     wire_struct,
 };
-use basalt_cluster::activity::WantedLock;
+use basalt_cluster::activity::RequestedRowLock;
 use basalt_runtime::{Completion, Resolver, Spawner, WorkKind, WorkMeter};
 use basalt_storage::Store;
 use basalt_storage::key::Key;
@@ -35,7 +35,7 @@ use basalt_types::RowWrite;
 const LOCKS_MAX: usize = 10_000;
 
 /// The identity of a lockable row, which need not exist.
-pub type Row = (TableId, BucketId, Key);
+pub type LockKey = (TableId, BucketId, Key);
 
 /// A lock requester: a transaction, its current statement and the lock mode. Rolling back to a
 /// savepoint before that statement releases the lock.
@@ -44,28 +44,33 @@ pub struct Locker {
     pub id: TransactionId,
     pub statement: u64,
     /// Whether the transaction may also hold locks on other replica sets.
-    pub is_elsewhere: bool,
+    pub is_distributed: bool,
     /// Whether the lock is requested in shared rather than exclusive mode.
-    pub shares: bool,
+    pub is_shared: bool,
 }
 
 impl Locker {
     /// Returns an exclusive locker for the transaction's next statement.
-    pub fn of(progress: TransactionProgress) -> Locker {
-        let TransactionProgress { id, is_elsewhere, .. } = progress;
-        Locker { id, statement: progress.done + 1, is_elsewhere, shares: false }
+    pub fn for_statement(progress: TransactionProgress) -> Locker {
+        let TransactionProgress { id, has_other_participants, .. } = progress;
+        Locker {
+            id,
+            statement: progress.completed_statements + 1,
+            is_distributed: has_other_participants,
+            is_shared: false,
+        }
     }
 
-    pub fn sharing(self, shares: bool) -> Locker {
-        Locker { shares, ..self }
+    pub fn with_shared(self, is_shared: bool) -> Locker {
+        Locker { is_shared, ..self }
     }
 }
 
 /// The outcome of a lock wait.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Grant {
+pub enum LockWaitOutcome {
     /// No conflicting holder remains.
-    Taken,
+    Granted,
     /// The waiter was chosen as a deadlock victim.
     Deadlock,
 }
@@ -77,7 +82,7 @@ struct Lock {
     /// The additional holders of a shared lock.
     sharers: Vec<TransactionId>,
     is_shared: bool,
-    waiting: VecDeque<Waiting>,
+    waiting: VecDeque<LockWaiter>,
 }
 
 impl Lock {
@@ -87,68 +92,68 @@ impl Lock {
 
     /// Returns whether a request by `transaction` in the given mode is compatible with the current
     /// holders.
-    fn admits(&self, who: Option<TransactionId>, shares: bool) -> bool {
-        self.is_shared && shares || self.holders().all(|holder| Some(holder) == who)
+    fn is_compatible(&self, transaction: Option<TransactionId>, shares: bool) -> bool {
+        self.is_shared && shares || self.holders().all(|holder| Some(holder) == transaction)
     }
 
     /// Returns the holders other than `transaction`. Waiters ahead of it in the queue are not
     /// included.
-    fn others(&self, who: TransactionId) -> impl Iterator<Item = TransactionId> {
-        self.holders().filter(move |holder| *holder != who)
+    fn other_holders(&self, transaction: TransactionId) -> impl Iterator<Item = TransactionId> {
+        self.holders().filter(move |holder| *holder != transaction)
     }
 
     /// Grants the lock to a compatible requester. Returns `false` if it was already a holder.
-    fn grant(&mut self, who: Locker) -> bool {
-        self.is_shared = who.shares && (self.is_shared || self.holder.is_none());
-        let is_new = self.holders().all(|holder| holder != who.id);
+    fn grant(&mut self, transaction: Locker) -> bool {
+        self.is_shared = transaction.is_shared && (self.is_shared || self.holder.is_none());
+        let is_new = self.holders().all(|holder| holder != transaction.id);
         match self.holder {
-            None => self.holder = Some(who.id),
-            Some(_) => self.sharers.extend(is_new.then_some(who.id)),
+            None => self.holder = Some(transaction.id),
+            Some(_) => self.sharers.extend(is_new.then_some(transaction.id)),
         }
         is_new
     }
 
-    fn release(&mut self, who: TransactionId) {
-        if self.holder == Some(who) {
+    fn release(&mut self, transaction: TransactionId) {
+        if self.holder == Some(transaction) {
             self.holder = self.sharers.pop();
         } else {
-            self.sharers.retain(|sharer| *sharer != who);
+            self.sharers.retain(|sharer| *sharer != transaction);
         }
     }
 }
 
 #[derive(Debug)]
-struct Waiting {
-    who: Locker,
+struct LockWaiter {
+    locker: Locker,
     /// The sequence number of the wait. See [`RowWait::number`].
     number: u64,
-    resolver: Resolver<Grant>,
+    resolver: Resolver<LockWaitOutcome>,
 }
 
 /// A waiting transaction and its outgoing edges in the wait-for graph.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RowWait {
-    pub who: TransactionId,
+    pub transaction: TransactionId,
     /// The sequence number of this wait on its leader.
     pub number: u64,
     /// The other holders of the lock, followed by the preceding waiter in the queue, if any.
     pub blockers: Vec<TransactionId>,
 }
 
-wire_struct!(RowWait { who, number, blockers });
+wire_struct!(RowWait { transaction, number, blockers });
 
 /// The row lock table of a leader.
 #[derive(Debug, Default)]
 pub struct RowLocks {
-    rows: BTreeMap<Row, Lock>,
+    rows: BTreeMap<LockKey, Lock>,
     /// The locks held by each transaction, with the number of the statement that acquired them.
-    held: BTreeMap<TransactionId, Vec<(u64, Row)>>,
+    held: BTreeMap<TransactionId, Vec<(u64, LockKey)>>,
     /// The row that each waiting transaction waits for.
-    wanted: BTreeMap<TransactionId, Row>,
+    wanted_locks: BTreeMap<TransactionId, LockKey>,
     /// The sequence number of the latest wait. `latest_distributed_wait` is that of the latest wait
     /// by a transaction that may hold locks on other replica sets.
     waits: u64,
-    spanning_waits: u64,
+    latest_distributed_wait: u64,
     work: WorkMeter,
 }
 
@@ -156,21 +161,21 @@ pub struct RowLocks {
 const UNIQUE_VALUES: BucketId = BucketId(u16::MAX);
 
 /// Returns the identity of the row that `write` modifies.
-fn row_of(write: &RowWrite) -> Row {
+fn lock_key(write: &RowWrite) -> LockKey {
     (write.table, write.bucket, Key::new(&write.key))
 }
 
 /// Returns the locks that `write` requires: one on its row and one on each unique index value it
 /// adds.
-pub fn rows_of(store: &Store, write: &RowWrite) -> impl Iterator<Item = Row> {
+pub fn lock_keys(store: &Store, write: &RowWrite) -> impl Iterator<Item = LockKey> {
     let unique = store.new_unique_keys(write).into_iter();
     let table = write.table;
-    std::iter::once(row_of(write))
+    std::iter::once(lock_key(write))
         .chain(unique.map(move |key| (table, UNIQUE_VALUES, Key::new(&key))))
 }
 
 /// Returns the bucket of a locked row, or `None` for a lock on a unique index value.
-pub fn bucket_of(row: &Row) -> Option<BucketId> {
+pub fn bucket_of(row: &LockKey) -> Option<BucketId> {
     Some(row.1).filter(|bucket| *bucket != UNIQUE_VALUES)
 }
 
@@ -181,37 +186,42 @@ impl RowLocks {
     }
 
     /// Returns the first of `rows` that `transaction` cannot lock exclusively without waiting.
-    pub fn in_the_way(
+    pub fn first_conflict(
         &self,
-        rows: impl Iterator<Item = Row>,
-        who: Option<TransactionId>,
-    ) -> Option<Row> {
-        self.in_the_way_of(rows, who, false)
+        rows: impl Iterator<Item = LockKey>,
+        transaction: Option<TransactionId>,
+    ) -> Option<LockKey> {
+        self.first_conflict_in_mode(rows, transaction, false)
     }
 
     /// Returns the first of `rows` that `transaction` cannot lock in the given mode without
     /// waiting.
-    pub fn in_the_way_of(
+    pub fn first_conflict_in_mode(
         &self,
-        mut rows: impl Iterator<Item = Row>,
-        who: Option<TransactionId>,
+        mut rows: impl Iterator<Item = LockKey>,
+        transaction: Option<TransactionId>,
         shares: bool,
-    ) -> Option<Row> {
+    ) -> Option<LockKey> {
         if self.rows.is_empty() {
             return None;
         }
-        rows.find(|row| self.rows.get(row).is_some_and(|lock| !lock.admits(who, shares)))
+        rows.find(|row| {
+            self.rows.get(row).is_some_and(|lock| !lock.is_compatible(transaction, shares))
+        })
     }
 
     /// Locks `rows`, up to the per-transaction limit. Panics if one has a conflicting holder.
-    pub fn take(&mut self, rows: impl Iterator<Item = Row>, who: Locker) {
-        let room = LOCKS_MAX.saturating_sub(self.held_by(who.id));
-        for row in rows.take(room) {
+    pub fn acquire(&mut self, rows: impl Iterator<Item = LockKey>, transaction: Locker) {
+        let capacity = LOCKS_MAX.saturating_sub(self.held_by(transaction.id));
+        for row in rows.take(capacity) {
             self.work.add(WorkKind::Lock, 1);
             let lock = self.rows.entry(row.clone()).or_default();
-            assert!(lock.admits(Some(who.id), who.shares), "row is locked by another transaction");
-            if lock.grant(who) {
-                self.held.entry(who.id).or_default().push((who.statement, row));
+            assert!(
+                lock.is_compatible(Some(transaction.id), transaction.is_shared),
+                "row is locked by another transaction"
+            );
+            if lock.grant(transaction) {
+                self.held.entry(transaction.id).or_default().push((transaction.statement, row));
             }
         }
     }
@@ -222,14 +232,14 @@ impl RowLocks {
     }
 
     /// Returns the buckets in which `transaction` holds row locks.
-    pub fn buckets_of(&self, who: TransactionId) -> BTreeSet<BucketId> {
-        let held = self.held.get(&who).into_iter().flatten();
+    pub fn buckets_of(&self, transaction: TransactionId) -> BTreeSet<BucketId> {
+        let held = self.held.get(&transaction).into_iter().flatten();
         held.filter_map(|(_, row)| bucket_of(row)).collect()
     }
 
     /// Returns the number of locks that `transaction` holds.
-    pub fn held_by(&self, who: TransactionId) -> usize {
-        self.held.get(&who).map_or(0, Vec::len)
+    pub fn held_by(&self, transaction: TransactionId) -> usize {
+        self.held.get(&transaction).map_or(0, Vec::len)
     }
 
     /// Queues for the lock on `row`. The completion resolves when the lock is granted, or
@@ -241,143 +251,157 @@ impl RowLocks {
     pub fn wait(
         &mut self,
         spawner: &Spawner,
-        row: Row,
-        who: Locker,
-    ) -> SqlResult<Completion<Grant>> {
+        row: LockKey,
+        transaction: Locker,
+    ) -> SqlResult<Completion<LockWaitOutcome>> {
         // A transaction waits for one row at a time. This request replaces the wait of an earlier
         // attempt of the statement, and inherits its queue position.
-        let place = self.wanted.get(&who.id).filter(|wanted| **wanted == row);
-        let place = place.and_then(|row| self.place_of(who.id, row));
-        self.stop_waiting(who.id);
-        if self.waits_for_itself(&row, who.id) {
+        let position = self.wanted_locks.get(&transaction.id).filter(|wanted| **wanted == row);
+        let position = position.and_then(|row| self.queue_position(transaction.id, row));
+        self.stop_waiting(transaction.id);
+        if self.would_deadlock(&row, transaction.id) {
             basalt_runtime::sometimes!("transaction: a deadlock");
             return Err(deadlock());
         }
         let (completion, resolver) = spawner.completion();
-        match self.rows.get_mut(&row).filter(|lock| !lock.admits(Some(who.id), who.shares)) {
+        match self
+            .rows
+            .get_mut(&row)
+            .filter(|lock| !lock.is_compatible(Some(transaction.id), transaction.is_shared))
+        {
             Some(lock) => {
                 basalt_runtime::sometimes!("transaction: waits for a row lock");
                 self.waits += 1;
-                if who.is_elsewhere {
-                    self.spanning_waits = self.waits;
+                if transaction.is_distributed {
+                    self.latest_distributed_wait = self.waits;
                 }
                 // A lock upgrade goes first, because the other waiters wait for this holder anyway.
-                let has_it = lock.holders().any(|holder| holder == who.id);
-                let place = if has_it { 0 } else { place.unwrap_or(usize::MAX) };
-                let at = place.min(lock.waiting.len());
-                lock.waiting.insert(at, Waiting { who, number: self.waits, resolver });
-                self.wanted.insert(who.id, row);
+                let is_holder = lock.holders().any(|holder| holder == transaction.id);
+                let position = if is_holder { 0 } else { position.unwrap_or(usize::MAX) };
+                let at = position.min(lock.waiting.len());
+                lock.waiting
+                    .insert(at, LockWaiter { locker: transaction, number: self.waits, resolver });
+                self.wanted_locks.insert(transaction.id, row);
             }
-            None => resolver.resolve(Grant::Taken),
+            None => resolver.resolve(LockWaitOutcome::Granted),
         }
         Ok(completion)
     }
 
     /// Returns whether a holder of `row` directly or indirectly waits for `transaction`.
-    fn waits_for_itself(&self, row: &Row, who: TransactionId) -> bool {
+    fn would_deadlock(&self, row: &LockKey, transaction: TransactionId) -> bool {
         let (mut next, mut seen) = (Vec::new(), BTreeSet::new());
-        let mut wanted = Some((who, row));
+        let mut wanted = Some((transaction, row));
         loop {
             if let Some((id, row)) = wanted.take() {
-                next.extend(self.rows.get(row).into_iter().flat_map(|lock| lock.others(id)));
+                next.extend(self.rows.get(row).into_iter().flat_map(|lock| lock.other_holders(id)));
             }
             match next.pop() {
                 None => return false,
-                Some(id) if id == who => return true,
-                Some(id) if seen.insert(id) => wanted = self.wanted.get(&id).map(|row| (id, row)),
+                Some(id) if id == transaction => return true,
+                Some(id) if seen.insert(id) => {
+                    wanted = self.wanted_locks.get(&id).map(|row| (id, row))
+                }
                 Some(_) => {}
             }
         }
     }
 
     /// Returns the position of `transaction` in the wait queue of `row`, counted from 0.
-    fn place_of(&self, who: TransactionId, row: &Row) -> Option<usize> {
-        self.rows.get(row)?.waiting.iter().position(|waiting| waiting.who.id == who)
+    fn queue_position(&self, transaction: TransactionId, row: &LockKey) -> Option<usize> {
+        self.rows.get(row)?.waiting.iter().position(|waiting| waiting.locker.id == transaction)
     }
 
     /// Removes `transaction` from the queue it waits in, if any.
-    pub fn stop_waiting(&mut self, who: TransactionId) {
-        let Some(row) = self.wanted.remove(&who) else { return };
+    pub fn stop_waiting(&mut self, transaction: TransactionId) {
+        let Some(row) = self.wanted_locks.remove(&transaction) else { return };
         if let Some(lock) = self.rows.get_mut(&row) {
-            lock.waiting.retain(|waiting| waiting.who.id != who);
+            lock.waiting.retain(|waiting| waiting.locker.id != transaction);
         }
         // The removed waiter may have been blocking shared requests queued after it.
-        self.admit_next(&row);
+        self.grant_waiters(&row);
     }
 
     /// Fails the wait of `transaction` with a deadlock, if it is still the wait with the given
     /// `number`.
-    pub fn refuse(&mut self, who: TransactionId, number: u64) {
-        let Some(row) = self.wanted.get(&who).cloned() else { return };
+    pub fn abort_waiter(&mut self, transaction: TransactionId, number: u64) {
+        let Some(row) = self.wanted_locks.get(&transaction).cloned() else { return };
         let Some(lock) = self.rows.get_mut(&row) else { return };
-        let is_meant = |waiting: &Waiting| (waiting.who.id, waiting.number) == (who, number);
-        let at = lock.waiting.iter().position(is_meant);
+        let is_target =
+            |waiting: &LockWaiter| (waiting.locker.id, waiting.number) == (transaction, number);
+        let at = lock.waiting.iter().position(is_target);
         if let Some(waiting) = at.and_then(|at| lock.waiting.remove(at)) {
-            self.wanted.remove(&who);
-            waiting.resolver.resolve(Grant::Deadlock);
-            self.admit_next(&row);
+            self.wanted_locks.remove(&transaction);
+            waiting.resolver.resolve(LockWaitOutcome::Deadlock);
+            self.grant_waiters(&row);
         }
     }
 
     /// Returns whether any transaction is waiting for a lock.
-    pub fn has_waiting(&self) -> bool {
-        !self.wanted.is_empty()
+    pub fn has_waiters(&self) -> bool {
+        !self.wanted_locks.is_empty()
     }
 
     /// Returns the sequence number of the latest wait by a transaction that may hold locks on other
     /// replica sets.
-    pub fn latest_spanning_wait(&self) -> u64 {
-        self.spanning_waits
+    pub fn latest_distributed_wait(&self) -> u64 {
+        self.latest_distributed_wait
     }
 
     /// Returns the transactions that block others, as the holder of a contended lock or as an
     /// earlier waiter in its queue.
     pub fn blocking(&self) -> BTreeSet<TransactionId> {
-        let rows: BTreeSet<&Row> = self.wanted.values().collect();
+        let rows: BTreeSet<&LockKey> = self.wanted_locks.values().collect();
         let locks = rows.into_iter().filter_map(|row| self.rows.get(row));
         let blocking = |lock: &Lock| {
-            let before_last = lock.waiting.iter().rev().skip(1).map(|waiting| waiting.who.id);
+            let before_last = lock.waiting.iter().rev().skip(1).map(|waiting| waiting.locker.id);
             before_last.chain(lock.holders()).collect::<Vec<_>>()
         };
         locks.flat_map(blocking).collect()
     }
 
     /// Releases all locks of `transaction` and cancels its wait.
-    pub fn release(&mut self, who: TransactionId) {
-        self.stop_waiting(who);
-        self.held.remove(&who).into_iter().flatten().for_each(|(_, row)| self.hand_over(&row, who));
+    pub fn release(&mut self, transaction: TransactionId) {
+        self.stop_waiting(transaction);
+        self.held
+            .remove(&transaction)
+            .into_iter()
+            .flatten()
+            .for_each(|(_, row)| self.release_row(&row, transaction));
     }
 
     /// Releases the locks that `transaction` acquired after its first `done` statements.
-    pub fn release_above(&mut self, who: TransactionId, done: u64) {
-        let Some(held) = self.held.get_mut(&who) else { return };
+    pub fn release_above(&mut self, transaction: TransactionId, done: u64) {
+        let Some(held) = self.held.get_mut(&transaction) else { return };
         let later: Vec<_> = held.extract_if(.., |(statement, _)| *statement > done).collect();
-        later.into_iter().for_each(|(_, row)| self.hand_over(&row, who));
+        later.into_iter().for_each(|(_, row)| self.release_row(&row, transaction));
     }
 
     /// Releases one lock of `transaction` and grants it to the next waiters.
-    fn hand_over(&mut self, row: &Row, who: TransactionId) {
+    fn release_row(&mut self, row: &LockKey, transaction: TransactionId) {
         self.work.add(WorkKind::Lock, 1);
         let Some(lock) = self.rows.get_mut(row) else { return };
         if !lock.waiting.is_empty() && basalt_runtime::canary!(KeepRowLock) {
             return;
         }
-        lock.release(who);
-        self.admit_next(row);
+        lock.release(transaction);
+        self.grant_waiters(row);
     }
 
     /// Grants the lock to the longest compatible prefix of its wait queue, or removes it if unused.
-    fn admit_next(&mut self, row: &Row) {
+    fn grant_waiters(&mut self, row: &LockKey) {
         let Some(lock) = self.rows.get_mut(row) else { return };
-        while let Some(Waiting { who, .. }) = lock.waiting.front()
-            && lock.admits(Some(who.id), who.shares)
+        while let Some(LockWaiter { locker: transaction, .. }) = lock.waiting.front()
+            && lock.is_compatible(Some(transaction.id), transaction.is_shared)
         {
-            let Some(Waiting { who: next, resolver, .. }) = lock.waiting.pop_front() else { break };
+            let Some(LockWaiter { locker: next, resolver, .. }) = lock.waiting.pop_front() else {
+                break;
+            };
             if lock.grant(next) {
                 self.held.entry(next.id).or_default().push((next.statement, row.clone()));
             }
-            self.wanted.remove(&next.id);
-            resolver.resolve(Grant::Taken);
+            self.wanted_locks.remove(&next.id);
+            resolver.resolve(LockWaitOutcome::Granted);
         }
         if lock.holder.is_none() {
             self.rows.remove(row);
@@ -385,27 +409,30 @@ impl RowLocks {
     }
 
     /// Returns the requested lock and the blockers of each waiting transaction.
-    pub fn wanted(&self) -> BTreeMap<TransactionId, WantedLock> {
-        let wanted = |(row, wait): (&Row, RowWait)| {
-            let RowWait { who, blockers, .. } = wait;
-            (who, WantedLock { transaction: who, table: row.0, blockers })
+    pub fn wanted_locks(&self) -> BTreeMap<TransactionId, RequestedRowLock> {
+        let wanted = |(row, wait): (&LockKey, RowWait)| {
+            let RowWait { transaction, blockers, .. } = wait;
+            (transaction, RequestedRowLock { transaction, table: row.0, blockers })
         };
-        self.waits_of_rows().map(wanted).collect()
+        self.waits_with_rows().map(wanted).collect()
     }
 
     /// Returns the local wait-for graph.
     pub fn waits(&self) -> Vec<RowWait> {
-        self.waits_of_rows().map(|(_, wait)| wait).collect()
+        self.waits_with_rows().map(|(_, wait)| wait).collect()
     }
 
-    fn waits_of_rows(&self) -> impl Iterator<Item = (&Row, RowWait)> {
-        let rows: BTreeSet<&Row> = self.wanted.values().collect();
+    fn waits_with_rows(&self) -> impl Iterator<Item = (&LockKey, RowWait)> {
+        let rows: BTreeSet<&LockKey> = self.wanted_locks.values().collect();
         let locks = rows.into_iter().filter_map(|row| Some((row, self.rows.get(row)?)));
         locks.flat_map(|(row, lock)| {
             let mut before = None;
-            lock.waiting.iter().map(move |Waiting { who, number, .. }| {
-                let blockers = lock.others(who.id).chain(before.replace(who.id)).collect();
-                (row, RowWait { who: who.id, number: *number, blockers })
+            lock.waiting.iter().map(move |LockWaiter { locker: transaction, number, .. }| {
+                let blockers = lock
+                    .other_holders(transaction.id)
+                    .chain(before.replace(transaction.id))
+                    .collect();
+                (row, RowWait { transaction: transaction.id, number: *number, blockers })
             })
         })
     }
@@ -443,49 +470,50 @@ mod tests {
             statement += 1;
             let words: Vec<&str> = line.split(' ').collect();
             let id = TransactionId { instance: InstanceId(1), number: words[0].parse().unwrap() };
-            let shares = matches!(words[1], "share" | "wait-to-share");
-            let who = Locker { id, statement, is_elsewhere: false, shares };
+            let is_shared = matches!(words[1], "share" | "wait-to-share");
+            let transaction = Locker { id, statement, is_distributed: false, is_shared };
             let row = |key: &str| RowWrite {
                 table: TableId(1),
                 bucket: BucketId(1),
                 key: Bytes::copy_from_slice(key.as_bytes()),
                 row: None,
             };
-            let mut said = String::new();
+            let mut result = String::new();
             match words[1] {
                 "take" | "share" => {
-                    let row = || std::iter::once(row_of(&row(words[2])));
-                    match locks.in_the_way_of(row(), Some(id), shares) {
-                        Some(_) => said = "conflict".to_owned(),
-                        None => locks.take(row(), who),
+                    let row = || std::iter::once(lock_key(&row(words[2])));
+                    match locks.first_conflict_in_mode(row(), Some(id), is_shared) {
+                        Some(_) => result = "conflict".to_owned(),
+                        None => locks.acquire(row(), transaction),
                     }
                 }
-                "wait" | "wait-to-share" => match locks.wait(&spawner, row_of(&row(words[2])), who)
-                {
-                    Ok(wait) => waits.push(wait),
-                    Err(error) => said = error.state.code().to_owned(),
-                },
+                "wait" | "wait-to-share" => {
+                    match locks.wait(&spawner, lock_key(&row(words[2])), transaction) {
+                        Ok(wait) => waits.push(wait),
+                        Err(error) => result = error.state.code().to_owned(),
+                    }
+                }
                 "release" => locks.release(id),
                 "stop" => locks.stop_waiting(id),
-                "refuse" => locks.refuse(id, words[2].parse().unwrap()),
+                "refuse" => locks.abort_waiter(id, words[2].parse().unwrap()),
                 "back" => locks.release_above(id, statement - 2),
                 _ => unreachable!("{line}"),
             }
             let held = locks.rows.iter().map(|((_, _, key), lock)| {
                 let key = String::from_utf8_lossy(key.as_slice());
-                let waiting = lock.waiting.iter().map(|w| format!(" <{}", w.who.id.number));
+                let waiting = lock.waiting.iter().map(|w| format!(" <{}", w.locker.id.number));
                 let holders: Vec<String> =
                     lock.holders().map(|holder| holder.number.to_string()).collect();
                 format!("{key}:{}{}", holders.join("+"), waiting.collect::<String>())
             });
             let held: Vec<String> = held.collect();
-            format!("{said}[{}]", held.join(", "))
+            format!("{result}[{}]", held.join(", "))
         };
         script.iter().map(&mut one).collect()
     }
 
     #[test]
-    fn rows_go_to_those_that_wait_in_order_and_cycles_are_told() {
+    fn locks_are_granted_in_fifo_order_and_deadlocks_detected() {
         let script = [
             ("1 take a", "[a:1]"),
             ("2 take a", "conflict[a:1]"),
@@ -521,7 +549,7 @@ mod tests {
     }
 
     #[test]
-    fn a_row_is_shared_until_somebody_wants_it_alone() {
+    fn shared_locks_block_exclusive_requests() {
         let script = [
             ("1 share a", "[a:1]"),
             ("2 share a", "[a:1+2]"),

@@ -43,33 +43,33 @@ use basalt_types::sequence::{SequenceDef, SequenceValue};
 use basalt_types::{Datum, RowRef, RowWrite};
 use bytes::Bytes;
 
-use crate::replica::ShardMember;
-use crate::transactions::lost;
+use crate::replica::ShardReplica;
+use crate::transactions::transaction_lost;
 
 /// The number of values that one log entry reserves, like PostgreSQL's `SEQ_LOG_VALS`.
-const BLOCK: u64 = 32;
+const BLOCK_VALUES: u64 = 32;
 
 /// The leader's in-memory state of the sequences in use.
 #[derive(Debug, Default)]
 pub struct Sequences {
-    open: BTreeMap<TableId, Open>,
+    open: BTreeMap<TableId, CachedSequence>,
     /// Sequences whose state must be logged before any of their new values reaches a client.
-    unlogged: BTreeMap<TableId, Unlogged>,
+    unlogged: BTreeMap<TableId, PendingRecord>,
 }
 
 /// The cached state of a sequence. It is invalidated by a new term, a restart of the sequence, or a
 /// migration of its bucket.
 #[derive(Debug)]
-struct Open {
+struct CachedSequence {
     term: Term,
     bucket: BucketId,
     /// The ownership epoch of the bucket. If it changes, another owner may have allocated values.
     epoch: Option<u32>,
     /// The `Store::generation` of the sequence's table when the state was cached.
-    born: u64,
+    generation: u64,
     /// The version of the sequence definition from which `left` was computed.
     version: CatalogVersion,
-    at: SequenceValue,
+    value: SequenceValue,
     /// The number of further values that the log already covers.
     left: u64,
     /// The index of the log entry that covers these values.
@@ -78,11 +78,11 @@ struct Open {
 
 /// An error indicating that this instance is no longer the leader, or is about to step down.
 #[derive(Clone, Copy, Debug)]
-pub struct LeadLost;
+pub struct LeadershipLost;
 
 /// The kind of log record that a sequence needs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Unlogged {
+enum PendingRecord {
     /// A reservation of the next block of values.
     Block,
     /// The exact current value.
@@ -90,7 +90,7 @@ enum Unlogged {
 }
 
 /// Returns the bucket and primary key of a sequence's single row.
-pub fn place(table: &TableDef, buckets: u16) -> SqlResult<(BucketId, Vec<u8>)> {
+pub fn row_location(table: &TableDef, buckets: u16) -> SqlResult<(BucketId, Vec<u8>)> {
     let row = row_of(table, SequenceValue { last: 0, is_called: false }, 0);
     let bucket = key::bucket(table, || buckets, |column| &row[usize::from(column)])?;
     Ok((bucket, key::primary_key(table, &row)?))
@@ -104,15 +104,15 @@ fn row_of(table: &TableDef, at: SequenceValue, left: u64) -> [Datum; 4] {
 
 /// Returns the logged state of a sequence and the index of the entry that wrote it. Without a row,
 /// returns the start value and index 0.
-fn logged(
-    shard: &ShardMember,
+fn logged_value(
+    shard: &ShardReplica,
     (table, def): (&TableDef, &SequenceDef),
     buckets: u16,
 ) -> SqlResult<(SequenceValue, LogIndex)> {
-    let (bucket, key) = place(table, buckets)?;
+    let (bucket, key) = row_location(table, buckets)?;
     let seen = shard.store.get(table.id, bucket, &key, Timestamp::MAX);
     let Some((row, index)) = seen.and_then(|seen| Some((seen.row?, seen.log_index))) else {
-        return Ok((def.begin(), LogIndex(0)));
+        return Ok((def.initial_value(), LogIndex(0)));
     };
     let layout = layout_of(table);
     let row = RowRef::new(&layout, row)?;
@@ -128,8 +128,8 @@ fn logged(
 
 /// A sequence's definition together with the leader replica that stores it.
 #[derive(Clone, Copy)]
-pub struct Counted<'a> {
-    pub shard: &'a ShardMember,
+pub struct SequenceRef<'a> {
+    pub shard: &'a ShardReplica,
     pub table: &'a TableDef,
     pub def: &'a SequenceDef,
     pub buckets: u16,
@@ -138,21 +138,24 @@ pub struct Counted<'a> {
 impl Sequences {
     /// Returns the cached state of a sequence, reloading it from the store if it is missing or
     /// stale.
-    fn open(&mut self, counted: Counted<'_>) -> SqlResult<&mut Open> {
-        let Counted { shard, table, def, buckets } = counted;
-        let Some(term) = shard.leading() else { return Err(lost()) };
-        let Some(born) = shard.store.born(table.id) else {
+    fn open(&mut self, sequence: SequenceRef<'_>) -> SqlResult<&mut CachedSequence> {
+        let SequenceRef { shard, table, def, buckets } = sequence;
+        let Some(term) = shard.leader_term() else { return Err(transaction_lost()) };
+        let Some(generation) = shard.store.generation(table.id) else {
             return Err(SqlError::table_changed().with_table(&table.schema, &table.name));
         };
-        let epoch_of = |bucket| shard.ledger.holding(bucket).map(|held| held.epoch);
-        let is_good = |open: &Open| {
-            open.term == term && open.born == born && open.epoch == epoch_of(open.bucket)
+        let epoch_of = |bucket| shard.ledger.ownership(bucket).map(|held| held.epoch);
+        let is_valid = |open: &CachedSequence| {
+            open.term == term
+                && open.generation == generation
+                && open.epoch == epoch_of(open.bucket)
         };
-        if !self.open.get(&table.id).is_some_and(is_good) {
-            let (at, logged) = logged(shard, (table, def), buckets)?;
-            let (version, (bucket, _)) = (table.version, place(table, buckets)?);
+        if !self.open.get(&table.id).is_some_and(is_valid) {
+            let (value, logged) = logged_value(shard, (table, def), buckets)?;
+            let (version, (bucket, _)) = (table.version, row_location(table, buckets)?);
             let epoch = epoch_of(bucket);
-            let open = Open { term, bucket, epoch, born, version, at, left: 0, logged };
+            let open =
+                CachedSequence { term, bucket, epoch, generation, version, value, left: 0, logged };
             self.open.insert(table.id, open);
         }
         let open = self.open.get_mut(&table.id).expect("the sequence was cached above");
@@ -164,24 +167,24 @@ impl Sequences {
 
     /// Allocates the next value and returns it with the index of the sequence's latest log entry.
     /// If that entry does not cover the value, a new block is queued for [`Sequences::log`].
-    pub fn next(&mut self, counted: Counted<'_>) -> SqlResult<(i64, LogIndex)> {
-        let open = self.open(counted)?;
-        let last = counted.def.next(&counted.table.name, open.at)?;
-        open.at = SequenceValue { last, is_called: true };
+    pub fn next(&mut self, sequence: SequenceRef<'_>) -> SqlResult<(i64, LogIndex)> {
+        let open = self.open(sequence)?;
+        let last = sequence.def.next(&sequence.table.name, open.value)?;
+        open.value = SequenceValue { last, is_called: true };
         let logged = open.logged;
         match open.left.checked_sub(1) {
             Some(left) => open.left = left,
             None => {
-                self.unlogged.insert(counted.table.id, Unlogged::Block);
+                self.unlogged.insert(sequence.table.id, PendingRecord::Block);
             }
         }
         Ok((last, logged))
     }
 
-    pub fn set(&mut self, counted: Counted<'_>, at: SequenceValue) -> SqlResult<()> {
-        let open = self.open(counted)?;
-        (open.at, open.left) = (at, 0);
-        self.unlogged.insert(counted.table.id, Unlogged::Value);
+    pub fn set(&mut self, sequence: SequenceRef<'_>, at: SequenceValue) -> SqlResult<()> {
+        let open = self.open(sequence)?;
+        (open.value, open.left) = (at, 0);
+        self.unlogged.insert(sequence.table.id, PendingRecord::Value);
         Ok(())
     }
 }
@@ -194,32 +197,32 @@ impl Sequences {
     /// Fails if this instance is no longer the leader. The unlogged values must then be discarded.
     pub fn log(
         &mut self,
-        shard: &mut ShardMember,
+        shard: &mut ShardReplica,
         ring: &RingState,
         now: Now,
-    ) -> Result<Option<LogIndex>, LeadLost> {
+    ) -> Result<Option<LogIndex>, LeadershipLost> {
         if self.unlogged.is_empty() {
             return Ok(None);
         }
         let unlogged = std::mem::take(&mut self.unlogged);
         if !shard.may_serve(now) {
             self.open.clear();
-            return Err(LeadLost);
+            return Err(LeadershipLost);
         }
         let mut writes = Vec::with_capacity(unlogged.len());
-        for (id, what) in &unlogged {
+        for (id, record) in &unlogged {
             let Some(table) = shard.store.table(*id) else { continue };
             let RelationKind::Sequence(def) = &table.kind else { continue };
             let Some(open) = self.open.get_mut(id) else { continue };
-            let (left, last) = match what {
-                Unlogged::Block => def.ahead(open.at.last, BLOCK),
-                Unlogged::Value => (0, open.at.last),
+            let (left, last) = match record {
+                PendingRecord::Block => def.advance_within_bounds(open.value.last, BLOCK_VALUES),
+                PendingRecord::Value => (0, open.value.last),
             };
             open.left = left;
-            let at = SequenceValue { last, ..open.at };
-            writes.push(write_of(table, at, ring.bucket_count(table)).map_err(|_| LeadLost)?);
+            let at = SequenceValue { last, ..open.value };
+            writes.push(write_of(table, at, ring.bucket_count(table)).map_err(|_| LeadershipLost)?);
         }
-        let logged = shard.write(now, &writes).map_err(|_| LeadLost)?;
+        let logged = shard.write(now, &writes).map_err(|_| LeadershipLost)?;
         for id in unlogged.keys() {
             if let Some(open) = self.open.get_mut(id) {
                 open.logged = logged;
@@ -230,9 +233,9 @@ impl Sequences {
 
     /// Logs the exact last value of the locally owned sequences among `tables`, so that a statement
     /// that reads their relations sees it.
-    pub fn show(
+    pub fn log_exact_values(
         &mut self,
-        shard: &mut ShardMember,
+        shard: &mut ShardReplica,
         ring: &RingState,
         now: Now,
         tables: &[TableId],
@@ -240,25 +243,25 @@ impl Sequences {
         for table in tables.iter().filter_map(|id| shard.store.table(*id)) {
             if let RelationKind::Sequence(def) = &table.kind {
                 let buckets = ring.bucket_count(table);
-                let (bucket, _) = place(table, buckets)?;
+                let (bucket, _) = row_location(table, buckets)?;
                 if !shard.ledger.owns(bucket) {
                     continue;
                 }
-                let counted = Counted { shard, table, def, buckets };
-                let open = self.open(counted)?;
+                let sequence = SequenceRef { shard, table, def, buckets };
+                let open = self.open(sequence)?;
                 if open.left > 0 || open.logged == LogIndex(0) {
                     open.left = 0;
-                    self.unlogged.insert(table.id, Unlogged::Value);
+                    self.unlogged.insert(table.id, PendingRecord::Value);
                 }
             }
         }
-        self.log(shard, ring, now).map(drop).map_err(|LeadLost| lost())
+        self.log(shard, ring, now).map(drop).map_err(|LeadershipLost| transaction_lost())
     }
 }
 
 /// Returns the row write that stores a sequence's state.
 pub fn write_of(table: &TableDef, at: SequenceValue, buckets: u16) -> SqlResult<RowWrite> {
-    let (bucket, key) = place(table, buckets)?;
+    let (bucket, key) = row_location(table, buckets)?;
     let mut row = Vec::new();
     layout_of(table).encode(&row_of(table, at, 0), &mut row)?;
     Ok(RowWrite { table: table.id, bucket, key: key.into(), row: Some(Bytes::from(row)) })

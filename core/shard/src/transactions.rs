@@ -54,39 +54,39 @@ use basalt_base::{
     TransactionId, TransactionProgress,
 };
 use basalt_cluster::activity::LockHolder;
-use basalt_exec::{Judged, Memory, Orphan, When};
+use basalt_exec::{ConstraintMode, ConstraintModes, DeferredFkCheck, Memory};
 use basalt_runtime::{Mono, WorkMeter};
-use basalt_storage::{ALL_KEYS, AsOf, Hold, Store};
+use basalt_storage::{ALL_KEYS, AsOf, GcPin, Store};
 use basalt_types::schema::{TableDef, TableRef};
 use basalt_types::{RowWrite, row};
 use bytes::Bytes;
 
-use super::row_locks::{Locker, RowLocks, rows_of};
-use crate::replica::{ShardMember, TURN_BYTES, TURN_ROWS};
+use super::row_locks::{Locker, RowLocks, lock_keys};
+use crate::replica::{ShardReplica, TURN_BYTES, TURN_ROWS};
 use crate::txn::ReadSet;
 
 /// A transaction is aborted if more than this many row writes follow its snapshot.
-const BEHIND_MAX: usize = 1_000_000;
+const SNAPSHOT_LAG_MAX: usize = 1_000_000;
 
 /// The value that replaces [`SNAPSHOT_LAG_MAX`] under memory pressure.
-const BEHIND_MAX_SHORT: usize = 10_000;
+const SNAPSHOT_LAG_LOW_MEMORY_MAX: usize = 10_000;
 
 /// The maximum number of buffered rows that one turn checks or indexes for a new table definition.
-const FOLLOWED_ROWS_MAX: u64 = 5_000;
+const REDEFINED_ROWS_MAX: u64 = 5_000;
 
 /// The approximate memory cost of one row lock in bytes.
 const LOCK_BYTES: usize = 160;
 
 /// The number of low bits of a position in [`OpenTransaction::writes`] that identify the batch
 /// within a statement.
-const PART_BITS: u32 = 20;
+const BATCH_BITS: u32 = 20;
 
 /// The value that replaces [`IDLE_PROBE_INTERVAL`] for a transaction that blocks others.
-const SILENCE_OF_BLOCKING: Duration = Duration::from_millis(500);
+const BLOCKER_PROBE_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The idle time after which the leader asks a transaction's instance whether the transaction is
 /// still open, because the message that ended it may have been lost.
-pub const SILENCE: Duration = Duration::from_secs(5);
+pub const IDLE_PROBE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The number of unanswered liveness probes after which a transaction is considered abandoned.
 const UNANSWERED_MAX: u32 = 2;
@@ -95,7 +95,7 @@ const UNANSWERED_MAX: u32 = 2;
 /// clients.
 #[derive(Debug, Default)]
 pub struct Transactions {
-    open: BTreeMap<TransactionId, Open>,
+    open: BTreeMap<TransactionId, OpenTransaction>,
     pub locks: RowLocks,
     /// The counter from which local transaction ids are allocated.
     next: u64,
@@ -107,7 +107,7 @@ pub struct Transactions {
 
 /// The leader's state of one open transaction.
 #[derive(Debug)]
-struct Open {
+struct OpenTransaction {
     /// The leader term in which the transaction started.
     term: Term,
     /// The attempt of the first statement that created this state. State created by a different
@@ -116,25 +116,25 @@ struct Open {
     /// The number of the latest statement attempt.
     attempt: u64,
     /// The snapshot timestamp. All reads so far are valid as of this timestamp.
-    at: Timestamp,
+    snapshot_ts: Timestamp,
     /// Whether a concurrent write has invalidated the read set. The snapshot then stays fixed and
     /// the transaction can only read.
-    is_overtaken: bool,
+    is_invalidated: bool,
     /// Whether any transaction was prepared when the snapshot was taken. Its writes may already
     /// have been visible elsewhere, so the snapshot must not be used once it cannot be refreshed.
-    is_doubtful: bool,
+    had_prepared: bool,
     /// The store's table change counter at the snapshot. Tables created or rewritten later have no
     /// rows in the snapshot.
     table_changes: u64,
-    hold: Hold,
+    gc_pin: GcPin,
     /// Whether the snapshot is part of a global snapshot, taken while writers were paused on all
     /// replica sets. Such a snapshot is never refreshed.
-    is_fixed: bool,
+    is_pinned: bool,
     /// The read set, excluding the latest attempt's reads while that attempt may still be retried.
     reads: ReadSet,
     latest: LatestReads,
     /// The ledger's counter of bucket ownership changes at the snapshot.
-    moves: u64,
+    bucket_changes: u64,
     /// The buffered writes. Their log index encodes the statement and batch number
     /// ([`write_position`]).
     writes: Store,
@@ -142,27 +142,27 @@ struct Open {
     write_bytes: usize,
     /// The foreign key checks deferred until commit, each with the number of the statement that
     /// caused it.
-    orphans: Vec<(u64, Orphan)>,
+    deferred_checks: Vec<(u64, DeferredFkCheck)>,
     /// The `SET CONSTRAINTS` history: each setting applies after the statement with the given
     /// number.
-    judged: Vec<(u64, Judged)>,
+    constraint_modes: Vec<(u64, ConstraintModes)>,
     /// The number of the last statement that completed successfully.
     last: u64,
     /// Whether `writes` contains batches of an incomplete statement after `last`.
-    has_part: bool,
+    has_partial_statement: bool,
     /// The [`Store::incompatible_since`] value of each table at its first use. A different value
     /// now means that the table was changed incompatibly.
     table_versions: BTreeMap<TableId, Option<u64>>,
     /// The [`Store::generation`] of its tables when the transaction last started a schema change. A
     /// different value now means that the rows were replaced.
-    born: BTreeMap<TableId, Option<u64>>,
+    generations: BTreeMap<TableId, Option<u64>>,
     /// Whether the transaction's client is waiting for a schema change, which therefore must not
     /// wait for this transaction.
     is_changing_tables: bool,
     /// The memory reservation for the read set, buffered writes and locks.
     memory: Memory,
     /// The time of the last statement or liveness probe.
-    heard: Mono,
+    last_contact: Mono,
     /// The number of consecutive liveness probes without a response.
     unanswered: u32,
 }
@@ -177,68 +177,68 @@ struct LatestReads {
 
 /// The result of validating a transaction's read set.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Validity {
+pub enum ReadValidity {
     Valid,
     /// Only reads of the current statement were invalidated, so retrying the statement may succeed.
     StatementOutdated,
     /// Reads of an earlier statement were invalidated, so the transaction cannot commit writes.
-    Overtaken,
+    Invalidated,
 }
 
-impl Open {
+impl OpenTransaction {
     /// Returns whether this state is the copy that the client knows and has all of its statements.
-    fn is_whole(&self, progress: TransactionProgress) -> bool {
-        let is_told = progress.first_answered.is_none_or(|first| first == self.begun_by);
-        let is_whole = is_told && progress.last_here <= self.last;
-        if !is_whole {
+    fn is_complete(&self, progress: TransactionProgress) -> bool {
+        let is_acknowledged = progress.first_answered.is_none_or(|first| first == self.begun_by);
+        let is_complete = is_acknowledged && progress.last_statement <= self.last;
+        if !is_complete {
             basalt_runtime::sometimes!(
                 "transaction: a delayed statement started an incomplete copy"
             );
         }
-        is_whole || basalt_runtime::canary!(CommitHalf)
+        is_complete || basalt_runtime::canary!(CommitHalf)
     }
 
     /// Returns whether the transaction has not yet completed a statement, recorded a read or pinned
     /// its snapshot on this leader.
     fn is_new(&self) -> bool {
         let has_read = !self.reads.is_empty() || !self.latest.reads.is_empty();
-        self.last == 0 && !has_read && !self.is_fixed
+        self.last == 0 && !has_read && !self.is_pinned
     }
 
     /// Validates the read set against the writes and bucket migrations since the snapshot.
-    fn validity(&mut self, shard: &ShardMember) -> Validity {
+    fn validity(&mut self, shard: &ShardReplica) -> ReadValidity {
         let holds = |reads: &ReadSet| {
             let has_moved = || {
-                shard.ledger.changed_since(self.moves, reads.buckets())
+                shard.ledger.changed_since(self.bucket_changes, reads.buckets())
                     && !basalt_runtime::canary!(IgnoreBucketMoves)
             };
-            reads.is_empty() || !has_moved() && reads.holds_since(&shard.store, self.at)
+            reads.is_empty() || !has_moved() && reads.is_valid_since(&shard.store, self.snapshot_ts)
         };
-        self.is_overtaken = self.is_overtaken || !holds(&self.reads);
-        match (self.is_overtaken, holds(&self.latest.reads)) {
-            (true, _) => Validity::Overtaken,
-            (false, true) => Validity::Valid,
-            (false, false) => Validity::StatementOutdated,
+        self.is_invalidated = self.is_invalidated || !holds(&self.reads);
+        match (self.is_invalidated, holds(&self.latest.reads)) {
+            (true, _) => ReadValidity::Invalidated,
+            (false, true) => ReadValidity::Valid,
+            (false, false) => ReadValidity::StatementOutdated,
         }
     }
 
     /// Moves the snapshot to the newest commit. All reads must be valid.
-    fn advance_snapshot(&mut self, shard: &mut ShardMember) {
-        (self.at, self.moves) = (shard.clock.last(), shard.ledger.changes());
-        self.hold = shard.store.hold(AsOf::ts(self.at));
-        self.is_doubtful = shard.ledger.has_prepared();
+    fn advance_snapshot(&mut self, shard: &mut ShardReplica) {
+        (self.snapshot_ts, self.bucket_changes) = (shard.clock.last(), shard.ledger.changes());
+        self.gc_pin = shard.store.pin(AsOf::ts(self.snapshot_ts));
+        self.had_prepared = shard.ledger.has_prepared();
         self.table_changes = shard.store.table_changes();
     }
 
     /// Merges the previous attempt's reads into the read set, or discards them if `progress` shows
     /// that the attempt was retried.
-    fn settle_reads(&mut self, progress: TransactionProgress) {
+    fn merge_latest_reads(&mut self, progress: TransactionProgress) {
         if self.latest.attempt == progress.attempt {
             return;
         }
         let next = LatestReads { attempt: progress.attempt, reads: ReadSet::default() };
         let before = std::mem::replace(&mut self.latest, next);
-        let (first, end) = progress.void;
+        let (first, end) = progress.void_attempts;
         if !(first..end).contains(&before.attempt) {
             self.reads.absorb(before.reads);
         }
@@ -246,17 +246,17 @@ impl Open {
 
     /// Rolls back everything after the first `done` statements. Returns `false` if there was
     /// nothing to roll back.
-    fn goes_back(&mut self, done: u64) -> bool {
-        if done >= self.last && !self.has_part {
+    fn roll_back_to(&mut self, done: u64) -> bool {
+        if done >= self.last && !self.has_partial_statement {
             return false;
         }
         let last = self.last.min(done);
-        self.writes.undo_above(LogIndex(position_of(last + 1, 0).0 - 1), usize::MAX);
+        self.writes.undo_above(LogIndex(write_position(last + 1, 0).0 - 1), usize::MAX);
         self.write_bytes = self.writes.writes().map(|write| size_of_write(&write)).sum();
-        self.orphans.retain(|(statement, _)| *statement <= last);
-        self.judged.retain(|(statement, _)| *statement <= last);
+        self.deferred_checks.retain(|(statement, _)| *statement <= last);
+        self.constraint_modes.retain(|(statement, _)| *statement <= last);
         self.last = last;
-        self.has_part = false;
+        self.has_partial_statement = false;
         true
     }
 
@@ -280,7 +280,7 @@ impl Open {
             now.constraints.referenced_by.iter().any(|child| !known.contains(child))
         };
         let keeps = |table: &TableDef| {
-            self.writes.table_keys(table.id) <= FOLLOWED_ROWS_MAX
+            self.writes.table_keys(table.id) <= REDEFINED_ROWS_MAX
                 && self.keeps_referenced(store, table)
         };
         match self.redefined(store).filter(is_new_parent).all(|(_, now)| keeps(now)) {
@@ -294,16 +294,16 @@ impl Open {
     /// # Errors
     /// SQLSTATE `40001` if [`OpenTransaction::check_referenced`] fails or there are too many rows
     /// to index in one turn.
-    fn follow_tables(&mut self, store: &Store) -> SqlResult<()> {
+    fn refresh_table_definitions(&mut self, store: &Store) -> SqlResult<()> {
         self.check_referenced(store)?;
         let has_new_index = |own: &TableRef, now: &TableRef| now.indexes.len() > own.indexes.len();
-        let is_much = |table: &TableRef| self.writes.table_keys(table.id) > FOLLOWED_ROWS_MAX;
+        let is_large = |table: &TableRef| self.writes.table_keys(table.id) > REDEFINED_ROWS_MAX;
         let redefined: Vec<(bool, TableRef)> = self
             .redefined(store)
-            .map(|(own, now)| (has_new_index(own, now) && is_much(own), now.clone()))
+            .map(|(own, now)| (has_new_index(own, now) && is_large(own), now.clone()))
             .collect();
-        for (is_too_much, table) in redefined {
-            if is_too_much {
+        for (is_too_large, table) in redefined {
+            if is_too_large {
                 return Err(conflict("an index was added to a table to which it wrote many rows"));
             }
             basalt_runtime::sometimes!(
@@ -322,9 +322,9 @@ impl Open {
             keys.all(|key| key.references != table.id || key.index == table.primary_key_id);
         let mut written = self.writes.scan_buckets(table.id, ALL_KEYS, Timestamp::MAX);
         written.all(|(bucket, key, seen)| {
-            let there = store.get(table.id, bucket, &key.to_vec(), Timestamp::MAX);
-            let was_there = there.is_some_and(|there| there.row.is_some());
-            !was_there || by_primary_key && seen.row.is_some()
+            let stored = store.get(table.id, bucket, &key.to_vec(), Timestamp::MAX);
+            let existed = stored.is_some_and(|stored| stored.row.is_some());
+            !existed || by_primary_key && seen.row.is_some()
         })
     }
 
@@ -341,9 +341,9 @@ impl Open {
 }
 
 /// Returns the pseudo log index of a statement's write batch in [`OpenTransaction::writes`].
-fn position_of(statement: u64, part: u64) -> LogIndex {
-    assert!(part >> PART_BITS == 0, "statement batch number {part} is out of range");
-    LogIndex(statement << PART_BITS | part)
+fn write_position(statement: u64, part: u64) -> LogIndex {
+    assert!(part >> BATCH_BITS == 0, "statement batch number {part} is out of range");
+    LogIndex(statement << BATCH_BITS | part)
 }
 
 /// Returns the size of a write's key and row in bytes.
@@ -386,16 +386,17 @@ impl Transactions {
 
     /// Returns the idle transactions of other instances that are due for a liveness probe, and
     /// restarts their idle timers.
-    pub fn silent(&mut self, me: InstanceId, now: Mono) -> Vec<TransactionId> {
+    pub fn due_for_probe(&mut self, me: InstanceId, now: Mono) -> Vec<TransactionId> {
         let others = self.open.iter_mut().filter(|(id, _)| id.instance != me);
         let blocking = self.locks.blocking();
-        let patience = |id| if blocking.contains(id) { SILENCE_OF_BLOCKING } else { SILENCE };
-        let silent = others.filter(|(id, open)| open.heard + patience(id) <= now);
-        silent.map(|(id, open)| (open.heard = now, *id).1).collect()
+        let interval =
+            |id| if blocking.contains(id) { BLOCKER_PROBE_INTERVAL } else { IDLE_PROBE_INTERVAL };
+        let silent = others.filter(|(id, open)| open.last_contact + interval(id) <= now);
+        silent.map(|(id, open)| (open.last_contact = now, *id).1).collect()
     }
 
     /// Records that a liveness probe confirmed that the transaction is still open.
-    pub fn goes_on(&mut self, id: TransactionId) {
+    pub fn confirm_alive(&mut self, id: TransactionId) {
         if let Some(open) = self.open.get_mut(&id) {
             open.unanswered = 0;
         }
@@ -403,7 +404,7 @@ impl Transactions {
 
     /// Records an unanswered liveness probe and returns whether the transaction should be aborted.
     /// An abandoned transaction would otherwise pin its snapshot forever.
-    pub fn is_abandoned(&mut self, id: TransactionId) -> bool {
+    pub fn record_failed_probe(&mut self, id: TransactionId) -> bool {
         let Some(open) = self.open.get_mut(&id) else { return false };
         open.unanswered += 1;
         open.unanswered >= UNANSWERED_MAX
@@ -415,7 +416,7 @@ impl Transactions {
     }
 
     /// Returns whether this replica set owns all buckets that the transaction has written to.
-    pub fn has_writes_in_place(&self, shard: &ShardMember, id: TransactionId) -> bool {
+    pub fn owns_written_buckets(&self, shard: &ShardReplica, id: TransactionId) -> bool {
         let Some(writes) = self.writes_of(id) else { return true };
         let mut buckets =
             writes.tables().flat_map(|table| writes.buckets_from(table.id, BucketId(0)));
@@ -428,7 +429,9 @@ impl Transactions {
         id: TransactionId,
     ) -> impl Iterator<Item = (&ReadSet, Timestamp)> + Clone {
         let open = self.open.get(&id).into_iter();
-        open.flat_map(|open| [&open.reads, &open.latest.reads].map(|reads| (reads, open.at)))
+        open.flat_map(|open| {
+            [&open.reads, &open.latest.reads].map(|reads| (reads, open.snapshot_ts))
+        })
     }
 
     /// Takes a transaction's read set, so that a statement can extend it in place. The caller must
@@ -444,7 +447,7 @@ impl Transactions {
 
     /// Returns whether the transaction's writes may be too large for a single log entry.
     pub fn is_large(&self, id: TransactionId) -> bool {
-        let is_large = |open: &Open| {
+        let is_large = |open: &OpenTransaction| {
             let keys = |writes: &Store| -> u64 {
                 writes.tables().map(|table| writes.table_keys(table.id)).sum()
             };
@@ -476,8 +479,9 @@ impl Transactions {
     }
 
     /// Closes the transactions that did not start in the given leader term. `None` closes all.
-    pub fn keep_term(&mut self, leading: Option<Term>) {
-        let is_old = |(_, open): &(&TransactionId, &Open)| Some(open.term) != leading;
+    pub fn retain_term(&mut self, leader_term: Option<Term>) {
+        let is_old =
+            |(_, open): &(&TransactionId, &OpenTransaction)| Some(open.term) != leader_term;
         let old: Vec<TransactionId> = self.open.iter().filter(is_old).map(|(id, _)| *id).collect();
         old.into_iter().for_each(|id| self.close(id));
     }
@@ -485,11 +489,11 @@ impl Transactions {
     /// Aborts the transaction with the oldest snapshot if too many writes follow that snapshot. A
     /// transaction that is still in its first statement is exempt, like an autocommit statement,
     /// because a retry would be no faster.
-    pub fn give_up_the_last(&mut self, shard: &ShardMember, is_short_of_memory: bool) {
+    pub fn abort_oldest_if_lagging(&mut self, shard: &ShardReplica, is_short_of_memory: bool) {
         let open = self.open.iter().filter(|(_, open)| !open.is_new());
-        let last = open.min_by_key(|(_, open)| open.at);
+        let last = open.min_by_key(|(_, open)| open.snapshot_ts);
         let Some((id, open)) = last else { return };
-        let most = match is_short_of_memory {
+        let lag_max = match is_short_of_memory {
             // Only affect some transactions, because a statement queued on a hot row would
             // otherwise be aborted on every attempt.
             _ if basalt_runtime::buggify!("transactions: tiny snapshot lag limit")
@@ -497,10 +501,10 @@ impl Transactions {
             {
                 16
             }
-            true => BEHIND_MAX_SHORT,
-            false => BEHIND_MAX,
+            true => SNAPSHOT_LAG_LOW_MEMORY_MAX,
+            false => SNAPSHOT_LAG_MAX,
         };
-        if shard.store.writes_after(open.at) > most {
+        if shard.store.writes_after(open.snapshot_ts) > lag_max {
             basalt_runtime::sometimes!("transaction: aborted because its snapshot is too old");
             let id = *id;
             self.close(id);
@@ -510,7 +514,7 @@ impl Transactions {
     /// Returns the transactions that hold row locks, with the tables they have written to.
     pub fn lock_holders(&self) -> Vec<LockHolder> {
         let holding = self.open.iter().filter(|(id, _)| self.locks.held_by(**id) > 0);
-        let holder = |(id, open): (&TransactionId, &Open)| LockHolder {
+        let holder = |(id, open): (&TransactionId, &OpenTransaction)| LockHolder {
             transaction: *id,
             tables: open.writes.tables().map(|table| table.id).collect(),
         };
@@ -518,14 +522,14 @@ impl Transactions {
     }
 
     /// Returns whether the transaction reads from a global snapshot of all replica sets.
-    pub fn has_fixed_snapshot(&self, id: TransactionId) -> bool {
-        self.open.get(&id).is_some_and(|open| open.is_fixed)
+    pub fn has_pinned_snapshot(&self, id: TransactionId) -> bool {
+        self.open.get(&id).is_some_and(|open| open.is_pinned)
     }
 
     /// Returns whether outgoing bucket migrations are blocked, because a transaction uses a global
     /// snapshot or holds an unexpired bucket pin.
     pub fn has_pinned_buckets(&self, now: Mono) -> bool {
-        self.open.values().any(|open| open.is_fixed)
+        self.open.values().any(|open| open.is_pinned)
             || self.bucket_pins.values().any(|until| *until > now)
     }
 
@@ -534,7 +538,7 @@ impl Transactions {
     pub fn has_large_writer(&self, now: Mono) -> bool {
         let mut open = self.open.values();
         open.any(|open| {
-            open.write_bytes >= LARGE_WRITE_BYTES && now < open.heard + LARGE_WRITER_PAUSE
+            open.write_bytes >= LARGE_WRITE_BYTES && now < open.last_contact + LARGE_WRITER_PAUSE
         })
     }
 
@@ -567,12 +571,12 @@ impl Transactions {
     /// SQLSTATE `40001` if the transaction cannot continue.
     pub fn begin_statement(
         &mut self,
-        shard: &mut ShardMember,
+        shard: &mut ShardReplica,
         progress: TransactionProgress,
         tables: impl Iterator<Item = TableId>,
         (now, memory): (Mono, impl FnOnce() -> Memory),
     ) -> SqlResult<Timestamp> {
-        let Some(term) = shard.leading() else { return Err(lost()) };
+        let Some(term) = shard.leader_term() else { return Err(transaction_lost()) };
         let id = progress.id;
         if self.open.get(&id).is_some_and(|open| open.term != term) {
             self.close(id);
@@ -580,58 +584,58 @@ impl Transactions {
         let newest = shard.clock.last();
         let open = match self.open.get_mut(&id) {
             Some(open) => open,
-            None if progress.first_answered.is_some() => return Err(lost()),
+            None if progress.first_answered.is_some() => return Err(transaction_lost()),
             None => {
-                let hold = shard.store.hold(AsOf::ts(newest));
-                self.open.entry(id).or_insert(Open {
+                let gc_pin = shard.store.pin(AsOf::ts(newest));
+                self.open.entry(id).or_insert(OpenTransaction {
                     term,
                     begun_by: progress.attempt,
                     attempt: progress.attempt,
-                    at: newest,
-                    is_overtaken: false,
-                    is_doubtful: shard.ledger.has_prepared(),
+                    snapshot_ts: newest,
+                    is_invalidated: false,
+                    had_prepared: shard.ledger.has_prepared(),
                     table_changes: shard.store.table_changes(),
-                    hold,
-                    is_fixed: false,
+                    gc_pin,
+                    is_pinned: false,
                     reads: ReadSet::default(),
                     latest: LatestReads::default(),
-                    moves: shard.ledger.changes(),
+                    bucket_changes: shard.ledger.changes(),
                     writes: Store::with_work(shard.store.work()),
                     write_bytes: 0,
-                    orphans: Vec::new(),
-                    judged: Vec::new(),
+                    deferred_checks: Vec::new(),
+                    constraint_modes: Vec::new(),
                     last: 0,
-                    has_part: false,
+                    has_partial_statement: false,
                     table_versions: BTreeMap::new(),
-                    born: BTreeMap::new(),
+                    generations: BTreeMap::new(),
                     is_changing_tables: false,
                     memory: memory(),
-                    heard: now,
+                    last_contact: now,
                     unanswered: 0,
                 })
             }
         };
-        if progress.attempt < open.attempt || !open.is_whole(progress) {
-            return Err(lost());
+        if progress.attempt < open.attempt || !open.is_complete(progress) {
+            return Err(transaction_lost());
         }
         if progress.first_answered.is_none() {
             open.begun_by = progress.attempt;
         }
-        let (first_void, end_void) = progress.void;
+        let (first_void, end_void) = progress.void_attempts;
         // A single attempt can also run twice, because it may buffer some writes and then have to
         // wait.
-        let runs_again =
+        let is_retry =
             (first_void..end_void).contains(&open.attempt) || progress.attempt == open.attempt;
         open.attempt = progress.attempt;
-        (open.heard, open.unanswered) = (now, 0);
+        (open.last_contact, open.unanswered) = (now, 0);
         open.is_changing_tables = false;
-        open.settle_reads(progress);
+        open.merge_latest_reads(progress);
         // A statement that is retried, because a row changed before it got the lock, keeps its
         // locks. Otherwise other transactions could starve it.
-        if open.goes_back(progress.last_here) && !runs_again {
-            self.locks.release_above(id, progress.done);
+        if open.roll_back_to(progress.last_statement) && !is_retry {
+            self.locks.release_above(id, progress.completed_statements);
         }
-        if progress.done == 0 && open.reads.is_empty() {
+        if progress.completed_statements == 0 && open.reads.is_empty() {
             // The client has not seen any result yet.
             open.table_versions.clear();
         }
@@ -641,53 +645,57 @@ impl Transactions {
             .iter()
             .any(|(table, version)| incompatible_since(table) != *version);
         if !is_changed {
-            open.follow_tables(&shard.store)?;
+            open.refresh_table_definitions(&shard.store)?;
         } else {
             return Err(conflict("a table that it used was changed"));
         }
         let mut newest_table = 0;
         for table in tables {
-            newest_table = newest_table.max(shard.store.born(table).unwrap_or(0));
+            newest_table = newest_table.max(shard.store.generation(table).unwrap_or(0));
             open.table_versions.entry(table).or_insert_with(|| incompatible_since(&table));
         }
         let moves = shard.ledger.changes();
-        if open.is_fixed {
-            if newest_table > open.table_changes && open.at < newest {
+        if open.is_pinned {
+            if newest_table > open.table_changes && open.snapshot_ts < newest {
                 return Err(conflict(
                     "a table was created or rewritten after this transaction's snapshot",
                 ));
             }
-            return if open.moves == moves { Ok(open.at) } else { Err(read_changed()) };
+            return if open.bucket_changes == moves {
+                Ok(open.snapshot_ts)
+            } else {
+                Err(read_conflict())
+            };
         }
-        let mut validity = Validity::Valid;
-        if open.at < newest || open.moves != moves {
+        let mut validity = ReadValidity::Valid;
+        if open.snapshot_ts < newest || open.bucket_changes != moves {
             validity = open.validity(shard);
-            if validity == Validity::Valid || basalt_runtime::canary!(RefreshBlindly) {
+            if validity == ReadValidity::Valid || basalt_runtime::canary!(RefreshBlindly) {
                 open.advance_snapshot(shard);
             }
         }
-        if open.moves != moves || open.is_doubtful && validity != Validity::Valid {
+        if open.bucket_changes != moves || open.had_prepared && validity != ReadValidity::Valid {
             // The old snapshot is unusable, because it lacks migrated rows or prepared writes.
             return Err(match validity {
-                Validity::StatementOutdated => SqlError::statement_outdated(),
-                _ => read_changed(),
+                ReadValidity::StatementOutdated => SqlError::statement_outdated(),
+                _ => read_conflict(),
             });
         }
-        if newest_table > open.table_changes && open.at < newest {
+        if newest_table > open.table_changes && open.snapshot_ts < newest {
             return Err(conflict(
                 "a table was created or rewritten after this transaction's snapshot",
             ));
         }
-        Ok(open.at)
+        Ok(open.snapshot_ts)
     }
 
     /// Refreshes the transaction's snapshot to the latest timestamp and pins it there.
     ///
     /// # Errors
     /// The same as [`Transactions::begin_statement`].
-    pub fn fix_snapshot(
+    pub fn pin_snapshot(
         &mut self,
-        shard: &mut ShardMember,
+        shard: &mut ShardReplica,
         progress: TransactionProgress,
         new: (Mono, impl FnOnce() -> Memory),
     ) -> SqlResult<()> {
@@ -696,53 +704,56 @@ impl Transactions {
             // refresh.
             self.open.remove(&progress.id);
         } else if let Some(open) = self.open.get_mut(&progress.id) {
-            open.is_fixed = false;
+            open.is_pinned = false;
         }
         let newest = shard.clock.last();
         let at = self.begin_statement(shard, progress, std::iter::empty(), new)?;
         if at < newest {
-            return Err(read_changed());
+            return Err(read_conflict());
         }
-        let Some(open) = self.open.get_mut(&progress.id) else { return Err(lost()) };
-        open.is_fixed = true;
+        let Some(open) = self.open.get_mut(&progress.id) else { return Err(transaction_lost()) };
+        open.is_pinned = true;
         Ok(())
     }
 
     /// Returns whether `progress` belongs to the transaction's latest statement attempt.
-    pub fn is_within(&self, progress: TransactionProgress) -> bool {
+    pub fn is_latest_attempt(&self, progress: TransactionProgress) -> bool {
         let open = self.open.get(&progress.id);
         open.is_some_and(|open| open.attempt == progress.attempt)
     }
 
     /// Returns whether the transaction is open on this leader.
-    pub fn is_kept(&self, id: TransactionId) -> bool {
+    pub fn contains(&self, id: TransactionId) -> bool {
         self.open.contains_key(&id)
     }
 
     /// Returns whether the transaction may still write, that is, whether its read set is valid.
-    pub fn may_write(&mut self, shard: &ShardMember, id: TransactionId) -> bool {
-        self.validity(shard, id) == Validity::Valid
+    pub fn may_write(&mut self, shard: &ShardReplica, id: TransactionId) -> bool {
+        self.validity(shard, id) == ReadValidity::Valid
     }
 
     /// Validates the transaction's read set. An unknown transaction counts as invalidated.
-    pub fn validity(&mut self, shard: &ShardMember, id: TransactionId) -> Validity {
-        self.open.get_mut(&id).map_or(Validity::Overtaken, |open| open.validity(shard))
+    pub fn validity(&mut self, shard: &ShardReplica, id: TransactionId) -> ReadValidity {
+        self.open.get_mut(&id).map_or(ReadValidity::Invalidated, |open| open.validity(shard))
     }
 
     /// Moves the snapshot of a transaction that was just validated to the newest commit, so that
     /// the next validation examines only later writes. A global snapshot does not move.
-    pub fn advance_snapshot(&mut self, shard: &mut ShardMember, id: TransactionId) {
-        if let Some(open) = self.open.get_mut(&id).filter(|open| !open.is_fixed) {
+    pub fn advance_snapshot(&mut self, shard: &mut ShardReplica, id: TransactionId) {
+        if let Some(open) = self.open.get_mut(&id).filter(|open| !open.is_pinned) {
             open.advance_snapshot(shard);
         }
     }
 
     /// Returns whether prepared writes overlap the reads of the current statement but not those of
     /// earlier ones. A retry of the statement then waits for their outcome and may succeed.
-    pub fn is_only_statement_in_doubt(&self, shard: &ShardMember, id: TransactionId) -> bool {
+    pub fn is_only_statement_in_doubt(&self, shard: &ShardReplica, id: TransactionId) -> bool {
         self.open.get(&id).is_some_and(|open| {
-            let is_in_doubt =
-                |reads| shard.prepared_over(Some(id), std::iter::once((reads, open.at))).is_some();
+            let is_in_doubt = |reads| {
+                shard
+                    .conflicting_prepared(Some(id), std::iter::once((reads, open.snapshot_ts)))
+                    .is_some()
+            };
             is_in_doubt(&open.latest.reads) && !is_in_doubt(&open.reads)
         })
     }
@@ -751,15 +762,15 @@ impl Transactions {
     ///
     /// # Errors
     /// The same as [`Transactions::record_batch`].
-    pub fn note_reads(
+    pub fn record_reads(
         &mut self,
-        shard: &ShardMember,
+        shard: &ShardReplica,
         progress: TransactionProgress,
         reads: ReadSet,
     ) -> SqlResult<()> {
-        let Some(open) = self.open.get_mut(&progress.id) else { return Err(lost()) };
+        let Some(open) = self.open.get_mut(&progress.id) else { return Err(transaction_lost()) };
         open.latest.reads.absorb(reads);
-        self.record_part(shard, progress, 0, &[])
+        self.record_batch(shard, progress, 0, &[])
     }
 
     /// Records a statement's reads, writes and deferred foreign key checks. `writes` is `None` if
@@ -770,22 +781,22 @@ impl Transactions {
     /// checks.
     pub fn record(
         &mut self,
-        shard: &ShardMember,
+        shard: &ShardReplica,
         progress: TransactionProgress,
         reads: ReadSet,
         writes: Option<&[RowWrite]>,
-        orphans: Vec<Orphan>,
+        deferred_checks: Vec<DeferredFkCheck>,
     ) -> SqlResult<()> {
-        let Some(open) = self.open.get_mut(&progress.id) else { return Err(lost()) };
+        let Some(open) = self.open.get_mut(&progress.id) else { return Err(transaction_lost()) };
         if writes.is_some() || !basalt_runtime::canary!(ForgetFailedReads) {
             open.reads.absorb(reads);
         }
-        if open.orphans.len() + orphans.len() > ORPHANS_MAX {
-            return Err(too_many_orphans());
+        if open.deferred_checks.len() + deferred_checks.len() > DEFERRED_CHECKS_MAX {
+            return Err(too_many_deferred_checks());
         }
-        let number = progress.done + 1;
-        open.orphans.extend(orphans.into_iter().map(|orphan| (number, orphan)));
-        self.record_part(shard, progress, 0, writes.unwrap_or_default())?;
+        let number = progress.completed_statements + 1;
+        open.deferred_checks.extend(deferred_checks.into_iter().map(|check| (number, check)));
+        self.record_batch(shard, progress, 0, writes.unwrap_or_default())?;
         if writes.is_some() {
             self.end_statement(progress);
         }
@@ -798,71 +809,79 @@ impl Transactions {
     ///
     /// # Errors
     /// SQLSTATE `53200` if memory is exhausted, or `40001` if the transaction is no longer open.
-    pub fn record_part(
+    pub fn record_batch(
         &mut self,
-        shard: &ShardMember,
+        shard: &ShardReplica,
         progress: TransactionProgress,
         part: u64,
         writes: &[RowWrite],
     ) -> SqlResult<()> {
-        let Some(open) = self.open.get_mut(&progress.id) else { return Err(lost()) };
+        let Some(open) = self.open.get_mut(&progress.id) else { return Err(transaction_lost()) };
         let locks = self.locks.held_by(progress.id) + writes.len();
         let reads = open.reads.bytes() + open.latest.reads.bytes();
         let bytes = reads + open.writes.bytes() as usize + locks * LOCK_BYTES;
         let more = writes.iter().map(Store::write_bytes).sum::<u64>() as usize;
-        open.memory.take((bytes + more).saturating_sub(open.memory.used()))?;
+        open.memory.reserve((bytes + more).saturating_sub(open.memory.used()))?;
         if writes.is_empty() {
             return Ok(());
         }
         open.write_bytes = open.write_bytes_with(writes);
-        open.has_part = true;
+        open.has_partial_statement = true;
         let tables = writes.iter().filter_map(|write| shard.store.table(write.table));
         for table in tables {
             if open.writes.table(table.id).is_none() {
                 open.writes.create_table(table.clone());
             }
         }
-        let number = progress.done + 1;
-        let position = position_of(number, part);
+        let number = progress.completed_statements + 1;
+        let position = write_position(number, part);
         open.writes.apply(position, Timestamp(position.0), writes);
-        let rows = writes.iter().flat_map(|write| rows_of(&shard.store, write));
-        self.locks.take(rows, Locker::of(progress));
+        let rows = writes.iter().flat_map(|write| lock_keys(&shard.store, write));
+        self.locks.acquire(rows, Locker::for_statement(progress));
         Ok(())
     }
 
     /// Marks the current statement as complete, so that its buffered writes are kept.
     pub fn end_statement(&mut self, progress: TransactionProgress) {
         if let Some(open) = self.open.get_mut(&progress.id) {
-            open.last = progress.done + 1;
-            open.has_part = false;
+            open.last = progress.completed_statements + 1;
+            open.has_partial_statement = false;
         }
     }
 
     /// Returns the foreign key check modes for the transaction's next statement.
-    pub fn judged(&self, id: TransactionId) -> Judged {
-        let last = self.open.get(&id).and_then(|open| open.judged.last());
-        last.map_or_else(|| Judged::all(When::AsDeclared), |(_, judged)| judged.clone())
+    pub fn constraint_modes(&self, id: TransactionId) -> ConstraintModes {
+        let last = self.open.get(&id).and_then(|open| open.constraint_modes.last());
+        last.map_or_else(
+            || ConstraintModes::all(ConstraintMode::AsDeclared),
+            |(_, modes)| modes.clone(),
+        )
     }
 
     /// Implements `SET CONSTRAINTS`: sets the foreign key check modes from the next statement on.
     ///
     /// # Errors
     /// SQLSTATE `40001` if the transaction is no longer open.
-    pub fn judge(&mut self, progress: TransactionProgress, judged: Judged) -> SqlResult<()> {
-        let open = self.open.get_mut(&progress.id).ok_or_else(lost)?;
-        open.judged.push((progress.done + 1, judged));
+    pub fn set_constraint_modes(
+        &mut self,
+        progress: TransactionProgress,
+        modes: ConstraintModes,
+    ) -> SqlResult<()> {
+        let open = self.open.get_mut(&progress.id).ok_or_else(transaction_lost)?;
+        open.constraint_modes.push((progress.completed_statements + 1, modes));
         Ok(())
     }
 
     /// Returns the transaction's deferred foreign key checks, each with its statement number.
-    pub fn orphans_of(&self, id: TransactionId) -> &[(u64, Orphan)] {
-        self.open.get(&id).map_or(&[], |open| &open.orphans)
+    pub fn deferred_checks(&self, id: TransactionId) -> &[(u64, DeferredFkCheck)] {
+        self.open.get(&id).map_or(&[], |open| &open.deferred_checks)
     }
 
     /// Returns whether any transaction has written to one of `tables`, ignoring transactions that
     /// are waiting for their own schema change.
-    pub fn are_writing_to(&self, tables: &BTreeSet<TableId>) -> bool {
-        let writes = |open: &Open| tables.iter().any(|table| open.writes.table(*table).is_some());
+    pub fn has_writers_in(&self, tables: &BTreeSet<TableId>) -> bool {
+        let writes =
+            |open: &OpenTransaction| tables.iter().any(|table| open.writes.table(*table).is_some());
         self.open.values().any(|open| !open.is_changing_tables && writes(open))
     }
 
@@ -871,13 +890,13 @@ impl Transactions {
     }
 
     /// Rolls back the statements that `progress` no longer includes and releases their locks.
-    pub fn go_back(&mut self, progress: TransactionProgress) {
+    pub fn rollback_to_savepoint(&mut self, progress: TransactionProgress) {
         let Some(open) = self.open.get_mut(&progress.id) else { return };
-        if progress.attempt >= open.attempt && open.is_whole(progress) {
-            open.goes_back(progress.last_here);
-            // Release by `done`, because a retained statement after `last_here` may have locked
+        if progress.attempt >= open.attempt && open.is_complete(progress) {
+            open.roll_back_to(progress.last_statement);
+            // Release by `done`, because a retained statement after `last_statement` may have locked
             // rows on this leader without writing any.
-            self.locks.release_above(progress.id, progress.done);
+            self.locks.release_above(progress.id, progress.completed_statements);
         }
     }
 
@@ -887,12 +906,12 @@ impl Transactions {
     /// # Errors
     /// SQLSTATE `40001` if the transaction was lost or a locked row has moved to another replica
     /// set.
-    pub fn check_whole(
+    pub fn check_intact(
         &mut self,
-        shard: &ShardMember,
+        shard: &ShardReplica,
         progress: TransactionProgress,
     ) -> SqlResult<()> {
-        let moves = self.whole(shard, progress)?.moves;
+        let moves = self.resume(shard, progress)?.bucket_changes;
         if moves != shard.ledger.changes()
             && shard.ledger.changed_since(moves, Some(&self.locks.buckets_of(progress.id)))
         {
@@ -903,18 +922,18 @@ impl Transactions {
 
     /// Returns the transaction's state after applying the rollbacks implied by `progress`. Fails
     /// with `40001` if the state is missing or incomplete, or the request is stale.
-    fn whole(
+    fn resume(
         &mut self,
-        shard: &ShardMember,
+        shard: &ShardReplica,
         progress: TransactionProgress,
-    ) -> SqlResult<&mut Open> {
-        let Some(open) = self.open.get_mut(&progress.id) else { return Err(lost()) };
+    ) -> SqlResult<&mut OpenTransaction> {
+        let Some(open) = self.open.get_mut(&progress.id) else { return Err(transaction_lost()) };
         let is_late = progress.attempt < open.attempt;
-        if shard.leading() != Some(open.term) || is_late || !open.is_whole(progress) {
-            return Err(lost());
+        if shard.leader_term() != Some(open.term) || is_late || !open.is_complete(progress) {
+            return Err(transaction_lost());
         }
-        open.goes_back(progress.last_here);
-        open.settle_reads(progress);
+        open.roll_back_to(progress.last_statement);
+        open.merge_latest_reads(progress);
         Ok(open)
     }
 
@@ -925,49 +944,52 @@ impl Transactions {
     /// conflicts with a committed or prepared write.
     pub fn validate(
         &mut self,
-        shard: &ShardMember,
+        shard: &ShardReplica,
         progress: TransactionProgress,
     ) -> SqlResult<&Store> {
-        let open = self.whole(shard, progress)?;
+        let open = self.resume(shard, progress)?;
         let changed = |(table, version): (&TableId, &Option<u64>)| {
             let is_written = open.writes.table(*table).is_some();
             shard.store.incompatible_since(*table) != *version
-                || is_written && shard.is_closed_to_writers(*table)
+                || is_written && shard.is_write_blocked(*table)
         };
         if open.table_versions.iter().any(changed) {
             return Err(conflict("a table that it used was changed"));
         }
         open.check_referenced(&shard.store)?;
-        let reads = [&open.reads, &open.latest.reads].into_iter().map(|reads| (reads, open.at));
-        if shard.prepared_over(Some(progress.id), reads).is_some() {
-            return Err(read_changed());
+        let reads =
+            [&open.reads, &open.latest.reads].into_iter().map(|reads| (reads, open.snapshot_ts));
+        if shard.conflicting_prepared(Some(progress.id), reads).is_some() {
+            return Err(read_conflict());
         }
-        if !basalt_runtime::canary!(CommitUnvalidated) && open.validity(shard) != Validity::Valid {
+        if !basalt_runtime::canary!(CommitUnvalidated)
+            && open.validity(shard) != ReadValidity::Valid
+        {
             basalt_runtime::sometimes!("transaction: commit validation fails");
-            return Err(read_changed());
+            return Err(read_conflict());
         }
         Ok(&open.writes)
     }
 }
 
-impl ShardMember {
+impl ShardReplica {
     /// Checks that this replica set owns the written buckets and that no other prepared transaction
     /// writes the same keys.
     ///
     /// # Errors
     /// SQLSTATE `40001` otherwise.
     pub fn check_writes(&self, writes: &[RowWrite], id: TransactionId) -> SqlResult<()> {
-        let is_here = writes.iter().all(|write| self.ledger.owns(write.bucket));
-        match self.ledger.in_the_way(writes, Some(id)) {
-            None if is_here => Ok(()),
-            _ => Err(read_changed()),
+        let is_owned = writes.iter().all(|write| self.ledger.owns(write.bucket));
+        match self.ledger.conflicting_writer(writes, Some(id)) {
+            None if is_owned => Ok(()),
+            _ => Err(read_conflict()),
         }
     }
 
     /// Returns whether a row was encoded with this replica's version of its table. The versions can
     /// differ, because statements are planned from the catalog, which is updated only after every
     /// replica set has applied a schema change.
-    pub fn has_definition_of(&self, write: &RowWrite) -> bool {
+    pub fn matches_table_version(&self, write: &RowWrite) -> bool {
         let Some(row) = &write.row else { return true };
         let written = row::schema_version(row);
         self.store.table(write.table).is_some_and(|table| written == Some(table.version.0 as u16))
@@ -975,19 +997,19 @@ impl ShardMember {
 
     /// Removes deletes of rows that do not exist in the store, which remain when a transaction
     /// inserts a row and deletes it again.
-    pub fn that_matter(&self, mut writes: Vec<RowWrite>) -> Vec<RowWrite> {
-        let there = |write: &RowWrite| {
+    pub fn without_noop_deletes(&self, mut writes: Vec<RowWrite>) -> Vec<RowWrite> {
+        let stored = |write: &RowWrite| {
             self.store.get(write.table, write.bucket, &write.key, Timestamp::MAX)
         };
         writes.retain(|write| {
-            write.row.is_some() || there(write).is_some_and(|seen| seen.row.is_some())
+            write.row.is_some() || stored(write).is_some_and(|seen| seen.row.is_some())
         });
         writes
     }
 }
 
 /// Returns the serialization failure (`40001`) for an invalidated read set.
-pub fn read_changed() -> SqlError {
+pub fn read_conflict() -> SqlError {
     conflict("data that it read was changed by another transaction")
 }
 
@@ -1005,18 +1027,18 @@ const LARGE_WRITER_PAUSE: Duration = Duration::from_secs(2);
 
 /// The maximum number of deferred foreign key checks per transaction, because all of them run in
 /// one turn at commit.
-const ORPHANS_MAX: usize = 20_000;
+const DEFERRED_CHECKS_MAX: usize = 20_000;
 
 /// Returns the error (`54000`) for exceeding [`DEFERRED_CHECKS_MAX`].
-fn too_many_orphans() -> SqlError {
-    let message = format!("more than {ORPHANS_MAX} rows violate deferred foreign keys");
+fn too_many_deferred_checks() -> SqlError {
+    let message = format!("more than {DEFERRED_CHECKS_MAX} rows violate deferred foreign keys");
     SqlError::new(SqlState::ProgramLimitExceeded, message)
         .with_hint("Write the referenced rows first, or use several transactions.")
 }
 
 /// Returns the serialization failure (`40001`) for a transaction whose state the leader no longer
 /// has.
-pub fn lost() -> SqlError {
+pub fn transaction_lost() -> SqlError {
     basalt_runtime::sometimes!("transaction: state lost on the leader");
     let message = "could not serialize access: the transaction was aborted";
     SqlError::new(SqlState::SerializationFailure, message)

@@ -20,50 +20,50 @@ use basalt_types::lock_tag::{AdvisoryKey, AdvisoryLock};
 
 use super::message::{AdvisoryRequest, LockCall, LockScope};
 use crate::rpc::client;
-use crate::rpc::message::{RequestKind, ResponseKind, Waiter};
-use crate::rpc::pending::Answer;
-use crate::state::Shared;
+use crate::rpc::message::{RequestKind, ResponseKind, WaitingSession};
+use crate::rpc::pending::RpcOutcome;
+use crate::state::InstanceHandle;
 use crate::wait::unless_interrupted;
 
 /// The cached results of a statement's advisory lock calls, across all of its attempts.
 #[derive(Debug, Default)]
-pub struct AdvisoryCalls(RefCell<BTreeMap<LockCall, Calls>>);
+pub struct AdvisoryCalls(RefCell<BTreeMap<LockCall, CallResults>>);
 
 /// The results of the calls of one function with the same arguments, in call order.
 #[derive(Debug, Default)]
-struct Calls {
-    answers: Vec<bool>,
+struct CallResults {
+    results: Vec<bool>,
     /// The number of results consumed by the current attempt.
-    made: usize,
+    consumed: usize,
 }
 
 impl AdvisoryCalls {
-    pub fn begin_run(&self) {
-        self.0.borrow_mut().values_mut().for_each(|calls| calls.made = 0);
+    pub fn begin_attempt(&self) {
+        self.0.borrow_mut().values_mut().for_each(|calls| calls.consumed = 0);
     }
 
     /// Returns the cached result for the next occurrence of `call` in this attempt, or `None` if it
     /// must be executed first.
-    pub fn answer(&self, call: LockCall) -> Option<bool> {
+    pub fn cached_result(&self, call: LockCall) -> Option<bool> {
         let calls = &mut *self.0.borrow_mut();
         let calls = calls.get_mut(&call)?;
-        let answer = calls.answers.get(calls.made).copied()?;
-        calls.made += 1;
-        Some(answer)
+        let result = calls.results.get(calls.consumed).copied()?;
+        calls.consumed += 1;
+        Some(result)
     }
 
     /// Returns whether an earlier attempt acquired a lock that the current attempt has not
     /// requested.
-    pub fn has_spare(&self) -> bool {
-        self.0.borrow().iter().any(|(call, calls)| calls.spare(call).is_some())
+    pub fn has_surplus(&self) -> bool {
+        self.0.borrow().iter().any(|(call, calls)| calls.surplus_lock(call).is_some())
     }
 
-    fn take_spare(&self) -> Option<(AdvisoryLock, LockScope)> {
+    fn pop_surplus(&self) -> Option<(AdvisoryLock, LockScope)> {
         let calls = &mut *self.0.borrow_mut();
-        let (spare, calls) =
-            calls.iter_mut().find_map(|(call, calls)| Some((calls.spare(call)?, calls)))?;
-        calls.answers.pop();
-        Some(spare)
+        let (surplus, calls) =
+            calls.iter_mut().find_map(|(call, calls)| Some((calls.surplus_lock(call)?, calls)))?;
+        calls.results.pop();
+        Some(surplus)
     }
 
     /// Executes `call` on the session's home instance and caches the result. Returns a warning for
@@ -71,26 +71,27 @@ impl AdvisoryCalls {
     ///
     /// # Errors
     /// `40P01`, `55P03`, `53200`, or the error of `interrupt`.
-    pub async fn ask(
+    pub async fn execute(
         &self,
-        me: &Shared,
+        instance: &InstanceHandle,
         call: LockCall,
-        waiter: Waiter,
+        waiter: WaitingSession,
         interrupt: &Interrupt,
     ) -> SqlResult<Option<SqlError>> {
-        let Waiter { pid, timeout_ms } = waiter;
-        let asked = ask_home(me, pid, AdvisoryRequest::Call { pid, call, timeout_ms });
-        let answer = unless_interrupted(interrupt, asked).await;
+        let WaitingSession { pid, timeout_ms } = waiter;
+        let pending =
+            call_home_instance(instance, pid, AdvisoryRequest::Call { pid, call, timeout_ms });
+        let result = unless_interrupted(interrupt, pending).await;
         interrupt.check()?;
-        let done = match answer {
-            Some(Answer::Response(ResponseKind::Locked(done))) => done,
-            Some(Answer::Response(ResponseKind::Failed(error))) => return Err(error),
+        let done = match result {
+            Some(RpcOutcome::Response(ResponseKind::Locked(done))) => done,
+            Some(RpcOutcome::Response(ResponseKind::Failed(error))) => return Err(error),
             _ => {
                 let message = "the session's instance is not responding";
                 return Err(SqlError::new(SqlState::ConnectionFailure, message));
             }
         };
-        self.0.borrow_mut().entry(call).or_default().answers.push(done);
+        self.0.borrow_mut().entry(call).or_default().results.push(done);
         let warning = match call {
             LockCall::Release(lock) if !done => {
                 let message = format!("you don't own a lock of type {}", lock.mode());
@@ -102,21 +103,22 @@ impl AdvisoryCalls {
     }
 
     /// Releases the locks that earlier attempts acquired but the final attempt did not request.
-    pub async fn give_back(&self, me: &Shared, pid: i32) {
-        while let Some((lock, scope)) = self.take_spare() {
+    pub async fn release_surplus(&self, instance: &InstanceHandle, pid: i32) {
+        while let Some((lock, scope)) = self.pop_surplus() {
             basalt_runtime::sometimes!("advisory locks: surplus lock released");
-            ask_home(me, pid, AdvisoryRequest::TakeBack { pid, lock, scope }).await;
+            call_home_instance(instance, pid, AdvisoryRequest::UndoAcquire { pid, lock, scope })
+                .await;
         }
     }
 }
 
-impl Calls {
+impl CallResults {
     /// Returns the lock of `call` if it was acquired more often than the current attempt has
     /// requested it.
-    fn spare(&self, call: &LockCall) -> Option<(AdvisoryLock, LockScope)> {
+    fn surplus_lock(&self, call: &LockCall) -> Option<(AdvisoryLock, LockScope)> {
         match call {
-            LockCall::Take { lock, scope, .. }
-                if self.answers.len() > self.made && self.answers.last() == Some(&true) =>
+            LockCall::Acquire { lock, scope, .. }
+                if self.results.len() > self.consumed && self.results.last() == Some(&true) =>
             {
                 Some((*lock, *scope))
             }
@@ -125,23 +127,29 @@ impl Calls {
     }
 }
 
-async fn ask_home(me: &Shared, pid: i32, what: AdvisoryRequest) -> Answer {
+async fn call_home_instance(
+    instance: &InstanceHandle,
+    pid: i32,
+    request: AdvisoryRequest,
+) -> RpcOutcome {
     let (home, own, handler, deadline) = {
-        let state = me.borrow();
-        let home = state.home_of(pid.cast_unsigned());
-        (home, state.me(), state.handler, state.patience_ends())
+        let state = instance.borrow();
+        let home = state.home_instance(pid.cast_unsigned());
+        (home, state.instance_id(), state.handler, state.leader_wait_deadline())
     };
-    let what = RequestKind::Advisory(what);
+    let request = RequestKind::Advisory(request);
     match home {
-        Some(home) if home == own => Answer::Response(handler(me, what).await),
-        Some(home) => client::ask(me, (home, GroupId::RING), what, deadline).await,
-        None => Answer::NotDone,
+        Some(home) if home == own => RpcOutcome::Response(handler(instance, request).await),
+        Some(home) => {
+            client::call_instance(instance, (home, GroupId::RING), request, deadline).await
+        }
+        None => RpcOutcome::NotExecuted,
     }
 }
 
 /// Parses a function name and arguments into an advisory lock call. Returns `None` for any other
 /// function.
-pub fn call_of(name: &str, args: &[Datum]) -> Option<LockCall> {
+pub fn parse_lock_call(name: &str, args: &[Datum]) -> Option<LockCall> {
     let name = name.strip_prefix("pg_")?;
     let (waits, name) = match name.strip_prefix("try_") {
         Some(name) => (false, name),
@@ -149,8 +157,8 @@ pub fn call_of(name: &str, args: &[Datum]) -> Option<LockCall> {
     };
     let name = name.strip_prefix("advisory_")?;
     let key = match args {
-        [Datum::Int8(number)] => AdvisoryKey::of_one(*number),
-        [Datum::Int4(first), Datum::Int4(second)] => AdvisoryKey::of_two(*first, *second),
+        [Datum::Int8(number)] => AdvisoryKey::from_bigint(*number),
+        [Datum::Int4(first), Datum::Int4(second)] => AdvisoryKey::from_pair(*first, *second),
         _ => return (name == "unlock_all").then_some(LockCall::ReleaseAll),
     };
     let (name, is_shared) = match name.strip_suffix("_shared") {
@@ -160,16 +168,16 @@ pub fn call_of(name: &str, args: &[Datum]) -> Option<LockCall> {
     let lock = AdvisoryLock { key, is_shared };
     match name {
         "unlock" => Some(LockCall::Release(lock)),
-        "lock" => Some(LockCall::Take { lock, scope: LockScope::Session, waits }),
-        "xact_lock" => Some(LockCall::Take { lock, scope: LockScope::Transaction, waits }),
+        "lock" => Some(LockCall::Acquire { lock, scope: LockScope::Session, waits }),
+        "xact_lock" => Some(LockCall::Acquire { lock, scope: LockScope::Transaction, waits }),
         _ => None,
     }
 }
 
 /// Converts the result of `call` to the SQL function's return value.
-pub fn value_of(call: LockCall, answer: bool) -> Datum {
+pub fn lock_call_result(call: LockCall, result: bool) -> Datum {
     match call {
-        LockCall::Take { waits: true, .. } | LockCall::ReleaseAll => Datum::text(""),
-        _ => Datum::Bool(answer),
+        LockCall::Acquire { waits: true, .. } | LockCall::ReleaseAll => Datum::text(""),
+        _ => Datum::Bool(result),
     }
 }

@@ -9,7 +9,7 @@ use basalt_base::{InstanceId, SqlError, SqlResult, SqlState};
 use basalt_runtime::Mono;
 use basalt_types::lock_tag::AdvisoryLock;
 
-use super::message::{Claim, Claims, Incarnation, LockScope, Registration};
+use super::message::{Claim, ClaimReport, Incarnation, LockScope, Registration};
 
 /// The maximum number of distinct locks per session. There is also a limit per instance, because
 /// one renewal message lists them all.
@@ -22,56 +22,56 @@ pub struct AdvisoryClaims {
     /// This process's [`Incarnation::number`], or 0 until it is first needed.
     pub incarnation: u64,
     /// The last sequence number assigned to a claim or report.
-    last: u64,
-    sessions: BTreeMap<i32, BTreeMap<AdvisoryLock, Held>>,
+    last_number: u64,
+    sessions: BTreeMap<i32, BTreeMap<AdvisoryLock, HeldLock>>,
     /// The sequence numbers of the claims that are awaiting the leader's decision.
-    wanted: BTreeSet<u64>,
+    pending: BTreeSet<u64>,
     /// The number of distinct locks held, summed over all sessions.
     count: usize,
     /// The latest known registration with the ring leader.
     pub registration: Registration,
     /// When the last request that a ring leader acknowledged was sent. The lease is measured from
     /// this time.
-    pub confirmed: Mono,
+    pub lease_start: Mono,
     /// Whether the renewal task is running.
-    pub are_renewed: bool,
+    pub is_renewing: bool,
 }
 
 #[derive(Debug)]
-struct Held {
+struct HeldLock {
     number: u64,
-    by_session: u64,
+    session_holds: u64,
     /// The sequence number of each acquisition by the current transaction, for comparison with a
     /// savepoint's [mark](AdvisoryClaims::mark).
-    by_transaction: Vec<u64>,
+    transaction_holds: Vec<u64>,
 }
 
-impl Held {
-    fn is_over(&self) -> bool {
-        self.by_session == 0 && self.by_transaction.is_empty()
+impl HeldLock {
+    fn is_released(&self) -> bool {
+        self.session_holds == 0 && self.transaction_holds.is_empty()
     }
 
     fn add(&mut self, scope: LockScope, at: u64) {
         match scope {
-            LockScope::Session => self.by_session += 1,
-            LockScope::Transaction => self.by_transaction.push(at),
+            LockScope::Session => self.session_holds += 1,
+            LockScope::Transaction => self.transaction_holds.push(at),
         }
     }
 }
 
 impl AdvisoryClaims {
-    pub fn are_none(&self) -> bool {
-        self.sessions.is_empty() && self.wanted.is_empty()
+    pub fn is_empty(&self) -> bool {
+        self.sessions.is_empty() && self.pending.is_empty()
     }
 
     pub fn next_number(&mut self) -> u64 {
-        self.last += 1;
-        self.last
+        self.last_number += 1;
+        self.last_number
     }
 
     /// Increments the hold count of a lock that the session already holds. Returns `false` if it
     /// does not hold the lock.
-    pub fn take_again(&mut self, pid: i32, lock: AdvisoryLock, scope: LockScope) -> bool {
+    pub fn reacquire(&mut self, pid: i32, lock: AdvisoryLock, scope: LockScope) -> bool {
         let at = self.next_number();
         let held = self.sessions.get_mut(&pid).and_then(|locks| locks.get_mut(&lock));
         held.map(|held| held.add(scope, at)).is_some()
@@ -81,7 +81,7 @@ impl AdvisoryClaims {
     ///
     /// # Errors
     /// `53200` if the session or the instance has reached its lock limit.
-    pub fn want(&mut self, pid: i32, lock: AdvisoryLock, now: Mono) -> SqlResult<Claim> {
+    pub fn request(&mut self, pid: i32, lock: AdvisoryLock, now: Mono) -> SqlResult<Claim> {
         let own = self.sessions.get(&pid).map_or(0, BTreeMap::len);
         if own >= LOCKS_MAX || self.count >= LOCKS_MAX_IN_ALL {
             return Err(SqlError::new(SqlState::OutOfMemory, "out of shared memory")
@@ -89,22 +89,23 @@ impl AdvisoryClaims {
                     "The limit is {LOCKS_MAX} advisory locks per session and {LOCKS_MAX_IN_ALL} per instance."
                 )));
         }
-        if self.are_none() {
+        if self.is_empty() {
             // Start a new lease, because no locks are held that an expired one could have
             // invalidated.
-            self.confirmed = now;
+            self.lease_start = now;
         }
         let number = self.next_number();
-        self.wanted.insert(number);
+        self.pending.insert(number);
         Ok(Claim { number, pid, lock })
     }
 
     /// Resolves a pending claim: records it as held with `scope`, or withdraws it if `scope` is
     /// `None`.
-    pub fn answered(&mut self, claim: Claim, scope: Option<LockScope>) {
-        self.wanted.remove(&claim.number);
+    pub fn resolve(&mut self, claim: Claim, scope: Option<LockScope>) {
+        self.pending.remove(&claim.number);
         let Some(scope) = scope else { return };
-        let mut held = Held { number: claim.number, by_session: 0, by_transaction: Vec::new() };
+        let mut held =
+            HeldLock { number: claim.number, session_holds: 0, transaction_holds: Vec::new() };
         held.add(scope, self.next_number());
         let before = self.sessions.entry(claim.pid).or_default().insert(claim.lock, held);
         self.count += usize::from(before.is_none());
@@ -112,32 +113,37 @@ impl AdvisoryClaims {
 
     /// Applies `decrement` to each of a session's locks, removes the locks that are no longer held,
     /// and returns their claim numbers.
-    fn give_up(&mut self, pid: i32, mut ends: impl FnMut(&AdvisoryLock, &mut Held)) -> Vec<u64> {
+    fn release_with(
+        &mut self,
+        pid: i32,
+        mut decrement: impl FnMut(&AdvisoryLock, &mut HeldLock),
+    ) -> Vec<u64> {
         let Some(locks) = self.sessions.get_mut(&pid) else { return Vec::new() };
-        locks.iter_mut().for_each(|(lock, held)| ends(lock, held));
-        let over = locks.values().filter(|held| held.is_over()).map(|held| held.number).collect();
+        locks.iter_mut().for_each(|(lock, held)| decrement(lock, held));
+        let released =
+            locks.values().filter(|held| held.is_released()).map(|held| held.number).collect();
         let before = locks.len();
-        locks.retain(|_, held| !held.is_over());
+        locks.retain(|_, held| !held.is_released());
         self.count -= before - locks.len();
         if locks.is_empty() {
             self.sessions.remove(&pid);
         }
-        over
+        released
     }
 
     /// Releases one session-level hold, for `pg_advisory_unlock`. Returns the claims that ended, or
     /// `None` if the session has no session-level hold on the lock.
     pub fn release(&mut self, pid: i32, lock: AdvisoryLock) -> Option<Vec<u64>> {
         let held =
-            self.sessions.get_mut(&pid)?.get_mut(&lock).filter(|held| held.by_session > 0)?;
-        held.by_session -= 1;
-        Some(self.give_up(pid, |_, _| ()))
+            self.sessions.get_mut(&pid)?.get_mut(&lock).filter(|held| held.session_holds > 0)?;
+        held.session_holds -= 1;
+        Some(self.release_with(pid, |_, _| ()))
     }
 
     /// Releases all session-level holds, for `pg_advisory_unlock_all`. Returns the claims that
     /// ended.
     pub fn release_all(&mut self, pid: i32) -> Vec<u64> {
-        self.give_up(pid, |_, held| held.by_session = 0)
+        self.release_with(pid, |_, held| held.session_holds = 0)
     }
 
     /// Returns a mark for a savepoint, to be passed to [`AdvisoryClaims::rollback_to_mark`].
@@ -147,17 +153,17 @@ impl AdvisoryClaims {
 
     /// Releases the transaction-level holds acquired after `mark`, or all of them if `mark` is 0.
     /// Returns the claims that ended.
-    pub fn go_back(&mut self, pid: i32, mark: u64) -> Vec<u64> {
-        self.give_up(pid, |_, held| held.by_transaction.retain(|at| *at <= mark))
+    pub fn rollback_to_mark(&mut self, pid: i32, mark: u64) -> Vec<u64> {
+        self.release_with(pid, |_, held| held.transaction_holds.retain(|at| *at <= mark))
     }
 
     /// Undoes one acquisition that a restarted statement did not need. Returns the claims that
     /// ended.
-    pub fn take_back(&mut self, pid: i32, lock: AdvisoryLock, scope: LockScope) -> Vec<u64> {
-        self.give_up(pid, |of, held| match scope {
+    pub fn undo_acquire(&mut self, pid: i32, lock: AdvisoryLock, scope: LockScope) -> Vec<u64> {
+        self.release_with(pid, |of, held| match scope {
             _ if *of != lock => {}
-            LockScope::Session => held.by_session = held.by_session.saturating_sub(1),
-            LockScope::Transaction => drop(held.by_transaction.pop()),
+            LockScope::Session => held.session_holds = held.session_holds.saturating_sub(1),
+            LockScope::Transaction => drop(held.transaction_holds.pop()),
         })
     }
 
@@ -171,14 +177,14 @@ impl AdvisoryClaims {
 
     /// Records that a ring leader acknowledged, under `registration`, a request sent at `sent`.
     /// Returns `false` if the acknowledgment is stale because a newer registration is known.
-    pub fn registered(&mut self, registration: Registration, sent: Mono) -> bool {
+    pub fn record_ack(&mut self, registration: Registration, sent: Mono) -> bool {
         if registration < self.registration {
             return false;
         }
         // Under a new registration the leader may not know the locks already held, so only a full
         // renewal extends their lease.
         if registration == self.registration || self.sessions.is_empty() {
-            self.confirmed = self.confirmed.max(sent);
+            self.lease_start = self.lease_start.max(sent);
         }
         self.registration = registration;
         true
@@ -190,16 +196,16 @@ impl AdvisoryClaims {
     }
 
     /// Returns a report of all held and pending claims, for the ring leader.
-    pub fn report(&mut self, instance: InstanceId) -> Claims {
+    pub fn report(&mut self, instance: InstanceId) -> ClaimReport {
         let number = self.next_number();
         let claims = self.sessions.iter().flat_map(|(pid, locks)| {
             locks.iter().map(|(lock, held)| Claim { number: held.number, pid: *pid, lock: *lock })
         });
-        Claims {
-            of: Incarnation { instance, number: self.incarnation },
+        ClaimReport {
+            incarnation: Incarnation { instance, number: self.incarnation },
             number,
             held: claims.collect(),
-            wanted: self.wanted.iter().copied().collect(),
+            pending: self.pending.iter().copied().collect(),
         }
     }
 }
@@ -209,26 +215,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_answer_counts_if_no_other_leader_has_taken_over_since() {
+    fn acknowledgment_extends_lease_only_under_current_registration() {
         let at = |seconds: u64| Mono(seconds * 1_000_000_000);
         let of = |term, number| Registration { term, number };
         let mut claims = AdvisoryClaims::default();
-        assert!(claims.registered(of(3, 1), at(1)));
-        assert_eq!(claims.confirmed, at(1));
+        assert!(claims.record_ack(of(3, 1), at(1)));
+        assert_eq!(claims.lease_start, at(1));
         // Once the next leader has collected claims, it may regrant whatever the old leader grants
         // afterward.
         claims.registration = claims.registration.max(of(4, 0));
-        assert!(!claims.registered(of(3, 1), at(2)));
-        assert_eq!(claims.confirmed, at(1));
-        assert!(claims.registered(of(4, 1), at(3)));
-        assert_eq!(claims.confirmed, at(3));
+        assert!(!claims.record_ack(of(3, 1), at(2)));
+        assert_eq!(claims.lease_start, at(1));
+        assert!(claims.record_ack(of(4, 1), at(3)));
+        assert_eq!(claims.lease_start, at(3));
         // A new registration does not extend the lease on locks that were already held.
-        let key = basalt_types::lock_tag::AdvisoryKey::of_one(1);
+        let key = basalt_types::lock_tag::AdvisoryKey::from_bigint(1);
         let lock = AdvisoryLock { key, is_shared: false };
-        let claim = claims.want(1, lock, at(3)).unwrap();
-        claims.answered(claim, Some(LockScope::Session));
-        assert!(claims.registered(of(4, 2), at(5)));
-        assert_eq!(claims.confirmed, at(3));
+        let claim = claims.request(1, lock, at(3)).unwrap();
+        claims.resolve(claim, Some(LockScope::Session));
+        assert!(claims.record_ack(of(4, 2), at(5)));
+        assert_eq!(claims.lease_start, at(3));
         assert_eq!((claims.end_session(1), claims.count), (vec![claim.number], 0));
     }
 }

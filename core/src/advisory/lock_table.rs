@@ -8,11 +8,11 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use basalt_base::{InstanceId, Term};
-use basalt_cluster::activity::AdvisoryClaim;
+use basalt_cluster::activity::AdvisoryLockStatus;
 use basalt_runtime::{Completion, Mono, Resolver, Spawner};
 use basalt_types::lock_tag::AdvisoryKey;
 
-use super::message::{Claim, Claims, Incarnation, Registration};
+use super::message::{Claim, ClaimReport, Incarnation, Registration};
 
 /// The cluster-wide advisory lock table, valid for one term of the ring leader.
 #[derive(Debug, Default)]
@@ -21,37 +21,37 @@ pub struct AdvisoryTable {
     term: Option<Term>,
     /// The number of registrations issued in this term.
     registrations: u64,
-    instances: BTreeMap<InstanceId, Known>,
+    instances: BTreeMap<InstanceId, InstanceLease>,
     /// Superseded incarnations, whose delayed messages must be ignored.
-    former: BTreeSet<u64>,
-    locks: BTreeMap<AdvisoryKey, Lock>,
+    old_incarnations: BTreeSet<u64>,
+    locks: BTreeMap<AdvisoryKey, LockEntry>,
     /// Whether a round of collecting the instances' claims is in progress.
-    pub is_recalling: bool,
+    pub is_collecting: bool,
 }
 
 /// The leader's record of one instance's claims and lease.
 #[derive(Debug)]
-struct Known {
+struct InstanceLease {
     incarnation: u64,
     registration: u64,
     /// The claims whose release arrived before their acquire request.
     released: BTreeSet<u64>,
     /// The highest sequence number of any report or release received.
     latest: u64,
-    heard: Mono,
+    last_heard: Mono,
     /// The lock key of each held or waiting claim, by sequence number.
     claims: BTreeMap<u64, AdvisoryKey>,
 }
 
 /// The holders and the wait queue of one lock key. The entry is removed when both are empty.
 #[derive(Debug, Default)]
-struct Lock {
+struct LockEntry {
     held: Vec<(InstanceId, Claim)>,
-    waiting: VecDeque<Waiting>,
+    waiting: VecDeque<QueuedClaim>,
 }
 
 #[derive(Debug)]
-struct Waiting {
+struct QueuedClaim {
     from: InstanceId,
     claim: Claim,
     /// When the wait began, in microseconds since 2000-01-01 UTC.
@@ -61,12 +61,12 @@ struct Waiting {
 
 /// The result of a request for an advisory lock.
 #[derive(Debug)]
-pub enum Taken {
+pub enum AcquireResult {
     Granted,
     Refused,
     /// The claim is queued. The completion resolves when the lock is granted, and ends without a
     /// value if the request must be retried.
-    Later(Completion<()>),
+    Queued(Completion<()>),
 }
 
 impl AdvisoryTable {
@@ -79,38 +79,43 @@ impl AdvisoryTable {
 
     /// Returns the registration of `instance`. Its number is 0 if the instance is not registered.
     pub fn registration(&self, instance: InstanceId) -> Registration {
-        let number = self.instances.get(&instance).map_or(0, |known| known.registration);
+        let number = self.instances.get(&instance).map_or(0, |entry| entry.registration);
         Registration { term: self.term.map_or(0, |term| term.0), number }
     }
 
-    pub fn knows(&self, instance: InstanceId) -> bool {
+    pub fn is_registered(&self, instance: InstanceId) -> bool {
         self.instances.contains_key(&instance)
     }
 
     /// Registers an incarnation with no locks, unless it is already registered.
-    pub fn meet(&mut self, of: Incarnation, now: Mono) {
-        if self.instances.get(&of.instance).is_none_or(|known| known.incarnation != of.number) {
-            let (held, wanted) = (Vec::new(), Vec::new());
-            self.renew(Claims { of, number: 0, held, wanted }, now);
+    pub fn register(&mut self, owner: Incarnation, now: Mono) {
+        if self.instances.get(&owner.instance).is_none_or(|entry| entry.incarnation != owner.number)
+        {
+            let (held, pending) = (Vec::new(), Vec::new());
+            self.renew(ClaimReport { incarnation: owner, number: 0, held, pending }, now);
         }
     }
 
     /// Reconciles the table with an instance's report and renews its lease. Returns the reported
     /// claims that now conflict with other sessions' locks, which the instance has therefore lost.
-    pub fn renew(&mut self, claims: Claims, now: Mono) -> Vec<Claim> {
-        let Claims { of: Incarnation { instance, number: incarnation }, number, held, wanted } =
-            claims;
-        if self.former.contains(&incarnation) {
+    pub fn renew(&mut self, claims: ClaimReport, now: Mono) -> Vec<Claim> {
+        let ClaimReport {
+            incarnation: Incarnation { instance, number: incarnation },
+            number,
+            held,
+            pending,
+        } = claims;
+        if self.old_incarnations.contains(&incarnation) {
             return Vec::new();
         }
-        if let Some(known) =
-            self.instances.get(&instance).filter(|known| known.incarnation != incarnation)
+        if let Some(entry) =
+            self.instances.get(&instance).filter(|entry| entry.incarnation != incarnation)
         {
-            self.former.insert(known.incarnation);
-            self.forget(instance);
+            self.old_incarnations.insert(entry.incarnation);
+            self.unregister(instance);
         }
         let registrations = &mut self.registrations;
-        let known = self.instances.entry(instance).or_insert_with(|| Known {
+        let entry = self.instances.entry(instance).or_insert_with(|| InstanceLease {
             incarnation,
             registration: {
                 *registrations += 1;
@@ -118,92 +123,94 @@ impl AdvisoryTable {
             },
             released: BTreeSet::new(),
             latest: 0,
-            heard: now,
+            last_heard: now,
             claims: BTreeMap::new(),
         });
-        known.heard = now;
-        if number < known.latest {
+        entry.last_heard = now;
+        if number < entry.latest {
             return Vec::new();
         }
-        known.latest = number;
-        known.released.retain(|claim| *claim > number);
-        let named = held.iter().map(|held| held.number).chain(wanted);
-        let named: BTreeSet<u64> = named.collect();
-        let goes_on = |claim: &u64| *claim > number || named.contains(claim);
-        let over: Vec<u64> = known.claims.keys().copied().filter(|claim| !goes_on(claim)).collect();
+        entry.latest = number;
+        entry.released.retain(|claim| *claim > number);
+        let reported = held.iter().map(|held| held.number).chain(pending);
+        let reported: BTreeSet<u64> = reported.collect();
+        let is_live = |claim: &u64| *claim > number || reported.contains(claim);
+        let released: Vec<u64> =
+            entry.claims.keys().copied().filter(|claim| !is_live(claim)).collect();
         let new: Vec<Claim> =
-            held.iter().copied().filter(|held| !known.claims.contains_key(&held.number)).collect();
-        self.give_up(instance, &over);
+            held.iter().copied().filter(|held| !entry.claims.contains_key(&held.number)).collect();
+        self.remove_claims(instance, &released);
         let mut lost = Vec::new();
         for claim in new {
             let lock = self.locks.entry(claim.lock.key).or_default();
-            if lock.is_excluded(claim, None) {
+            if lock.is_blocked(claim, None) {
                 lost.push(claim);
             } else {
                 lock.held.push((instance, claim));
-                self.note(instance, claim);
+                self.index_claim(instance, claim);
             }
         }
         lost
     }
 
-    fn note(&mut self, instance: InstanceId, claim: Claim) {
-        if let Some(known) = self.instances.get_mut(&instance) {
-            known.claims.insert(claim.number, claim.lock.key);
+    fn index_claim(&mut self, instance: InstanceId, claim: Claim) {
+        if let Some(entry) = self.instances.get_mut(&instance) {
+            entry.claims.insert(claim.number, claim.lock.key);
         }
     }
 
     /// Grants, refuses or queues a claim. Returns `None` if the request is stale: its incarnation
     /// is not registered or the claim has already been released.
-    pub fn take(
+    pub fn acquire(
         &mut self,
         spawner: &Spawner,
-        (of, claim): (Incarnation, Claim),
+        (owner, claim): (Incarnation, Claim),
         waits: bool,
         (now, since): (Mono, i64),
-    ) -> Option<Taken> {
-        let known = self.instances.get_mut(&of.instance)?;
-        if known.incarnation != of.number {
+    ) -> Option<AcquireResult> {
+        let entry = self.instances.get_mut(&owner.instance)?;
+        if entry.incarnation != owner.number {
             return None;
         }
-        known.heard = now;
-        if known.released.contains(&claim.number) {
+        entry.last_heard = now;
+        if entry.released.contains(&claim.number) {
             return None;
         }
         let lock = self.locks.entry(claim.lock.key).or_default();
-        if lock.held.contains(&(of.instance, claim)) {
-            return Some(Taken::Granted);
+        if lock.held.contains(&(owner.instance, claim)) {
+            return Some(AcquireResult::Granted);
         }
         // A retried request keeps its position in the queue.
-        let before = lock.waiting.iter().position(|w| (w.from, w.claim) == (of.instance, claim));
-        let at = before.unwrap_or_else(|| lock.place_of(claim));
-        if before.is_none() && !lock.is_excluded(claim, Some(at)) {
-            lock.held.push((of.instance, claim));
-            self.note(of.instance, claim);
-            return Some(Taken::Granted);
+        let before = lock.waiting.iter().position(|w| (w.from, w.claim) == (owner.instance, claim));
+        let at = before.unwrap_or_else(|| lock.queue_position(claim));
+        if before.is_none() && !lock.is_blocked(claim, Some(at)) {
+            lock.held.push((owner.instance, claim));
+            self.index_claim(owner.instance, claim);
+            return Some(AcquireResult::Granted);
         }
         if !waits {
-            return Some(Taken::Refused);
+            return Some(AcquireResult::Refused);
         }
         let (completion, resolver) = spawner.completion();
         match before.and_then(|before| lock.waiting.get_mut(before)) {
             Some(waiting) => waiting.resolver = resolver,
             None => {
-                lock.waiting.insert(at, Waiting { from: of.instance, claim, since, resolver });
-                self.note(of.instance, claim);
+                lock.waiting
+                    .insert(at, QueuedClaim { from: owner.instance, claim, since, resolver });
+                self.index_claim(owner.instance, claim);
             }
         }
-        Some(Taken::Later(completion))
+        Some(AcquireResult::Queued(completion))
     }
 
     /// Releases `claims` of an instance. Returns `false` if the instance is not registered yet.
-    pub fn release(&mut self, of: Incarnation, number: u64, claims: &[u64]) -> bool {
-        let Some(known) = self.instances.get_mut(&of.instance) else { return false };
-        if known.incarnation == of.number {
-            known.latest = known.latest.max(number);
-            let early = claims.iter().filter(|claim| !known.claims.contains_key(claim));
-            known.released.extend(early);
-            self.give_up(of.instance, claims);
+    pub fn release(&mut self, owner: Incarnation, number: u64, claims: &[u64]) -> bool {
+        let Some(entry) = self.instances.get_mut(&owner.instance) else { return false };
+        if entry.incarnation == owner.number {
+            entry.latest = entry.latest.max(number);
+            let early = claims.iter().filter(|claim| !entry.claims.contains_key(claim));
+            entry.released.extend(early);
+            self.remove_claims(owner.instance, claims);
         }
         true
     }
@@ -211,31 +218,31 @@ impl AdvisoryTable {
     /// Releases the locks of instances that have not been heard from for `lease`. Those instances
     /// have already terminated their lock-holding sessions.
     pub fn expire(&mut self, now: Mono, lease: Duration) {
-        let late = |(id, known): (&InstanceId, &Known)| {
-            (!known.claims.is_empty() && known.heard + lease <= now).then_some(*id)
+        let expired = |(id, entry): (&InstanceId, &InstanceLease)| {
+            (!entry.claims.is_empty() && entry.last_heard + lease <= now).then_some(*id)
         };
-        let late: Vec<InstanceId> = self.instances.iter().filter_map(late).collect();
-        for instance in late {
+        let expired: Vec<InstanceId> = self.instances.iter().filter_map(expired).collect();
+        for instance in expired {
             basalt_runtime::sometimes!("advisory locks: expired lease released");
-            self.forget(instance);
+            self.unregister(instance);
         }
     }
 
-    fn forget(&mut self, instance: InstanceId) {
-        let claims = self.instances.get(&instance).map(|known| known.claims.keys().copied());
+    fn unregister(&mut self, instance: InstanceId) {
+        let claims = self.instances.get(&instance).map(|entry| entry.claims.keys().copied());
         let claims: Vec<u64> = claims.into_iter().flatten().collect();
-        self.give_up(instance, &claims);
+        self.remove_claims(instance, &claims);
         self.instances.remove(&instance);
     }
 
-    fn give_up(&mut self, instance: InstanceId, claims: &[u64]) {
+    fn remove_claims(&mut self, instance: InstanceId, claims: &[u64]) {
         for number in claims {
-            let known = self.instances.get_mut(&instance);
-            let Some(key) = known.and_then(|known| known.claims.remove(number)) else { continue };
+            let entry = self.instances.get_mut(&instance);
+            let Some(key) = entry.and_then(|entry| entry.claims.remove(number)) else { continue };
             let Some(lock) = self.locks.get_mut(&key) else { continue };
-            lock.held.retain(|(of, claim)| (*of, claim.number) != (instance, *number));
+            lock.held.retain(|(owner, claim)| (*owner, claim.number) != (instance, *number));
             lock.waiting.retain(|w| (w.from, w.claim.number) != (instance, *number));
-            lock.hand_over();
+            lock.grant_waiters();
             if lock.is_free() {
                 self.locks.remove(&key);
             }
@@ -244,18 +251,18 @@ impl AdvisoryTable {
 
     /// Returns all held and waiting claims with their blockers, for `pg_locks` and deadlock
     /// detection.
-    pub fn shown(&self) -> Vec<AdvisoryClaim> {
+    pub fn list_claims(&self) -> Vec<AdvisoryLockStatus> {
         let mut shown = Vec::new();
         for lock in self.locks.values() {
             let held = lock.held.iter().map(|(_, claim)| (*claim, None));
             let waiting = lock.waiting.iter().map(|w| (w.claim, Some(w.since)));
             let all: Vec<(Claim, Option<i64>)> = held.chain(waiting).collect();
             for (at, (claim, waits_since)) in all.iter().enumerate() {
-                let excluded = |(other, _): &&(Claim, Option<i64>)| other.excludes(*claim);
+                let excluded = |(other, _): &&(Claim, Option<i64>)| other.conflicts_with(*claim);
                 let before = if waits_since.is_some() { at } else { 0 };
                 let blockers = all[..before].iter().filter(excluded).map(|(other, _)| other.pid);
                 let (Claim { pid, lock, .. }, blockers) = (*claim, blockers.collect());
-                shown.push(AdvisoryClaim { pid, lock, waits_since: *waits_since, blockers });
+                shown.push(AdvisoryLockStatus { pid, lock, waits_since: *waits_since, blockers });
             }
         }
         shown
@@ -264,42 +271,46 @@ impl AdvisoryTable {
 
 impl Claim {
     /// Returns whether this claim blocks `other`. Claims of the same session never conflict.
-    fn excludes(self, other: Claim) -> bool {
-        self.pid != other.pid && self.lock.excludes(other.lock)
+    fn conflicts_with(self, other: Claim) -> bool {
+        self.pid != other.pid && self.lock.conflicts_with(other.lock)
     }
 }
 
-impl Lock {
+impl LockEntry {
     fn is_free(&self) -> bool {
         self.held.is_empty() && self.waiting.is_empty()
     }
 
     /// Returns whether `claim` conflicts with a holder, or with a waiter ahead of the queue
     /// position `at`.
-    fn is_excluded(&self, claim: Claim, at: Option<usize>) -> bool {
+    fn is_blocked(&self, claim: Claim, at: Option<usize>) -> bool {
         let before = self.waiting.iter().take(at.unwrap_or(0)).map(|waiting| waiting.claim);
-        self.held.iter().map(|(_, held)| *held).chain(before).any(|other| other.excludes(claim))
+        self.held
+            .iter()
+            .map(|(_, held)| *held)
+            .chain(before)
+            .any(|other| other.conflicts_with(claim))
     }
 
     /// Returns the queue position for a new claim: the end, or ahead of the first waiter that the
     /// claim's own session blocks, which would otherwise deadlock.
-    fn place_of(&self, claim: Claim) -> usize {
+    fn queue_position(&self, claim: Claim) -> usize {
         let own = self.held.iter().map(|(_, held)| *held).filter(|held| held.pid == claim.pid);
         let own: Vec<Claim> = own.collect();
-        let waits_for_it = |w: &Waiting| own.iter().any(|own| own.excludes(w.claim));
-        self.waiting.iter().position(waits_for_it).unwrap_or(self.waiting.len())
+        let is_blocked_by_own = |w: &QueuedClaim| own.iter().any(|own| own.conflicts_with(w.claim));
+        self.waiting.iter().position(is_blocked_by_own).unwrap_or(self.waiting.len())
     }
 
     /// Grants the lock, in queue order, to every waiter that conflicts with no holder or earlier
     /// waiter.
-    fn hand_over(&mut self) {
+    fn grant_waiters(&mut self) {
         let mut at = 0;
         while let Some(next) = self.waiting.get(at) {
-            if self.is_excluded(next.claim, Some(at)) {
+            if self.is_blocked(next.claim, Some(at)) {
                 at += 1;
                 continue;
             }
-            if let Some(Waiting { from, claim, resolver, .. }) = self.waiting.remove(at) {
+            if let Some(QueuedClaim { from, claim, resolver, .. }) = self.waiting.remove(at) {
                 self.held.push((from, claim));
                 resolver.resolve(());
             }
@@ -315,7 +326,7 @@ mod tests {
     const LEASE: Duration = Duration::from_secs(3);
 
     fn claim(number: u64, pid: i32, object: i64, is_shared: bool) -> Claim {
-        let lock = AdvisoryLock { key: AdvisoryKey::of_one(object), is_shared };
+        let lock = AdvisoryLock { key: AdvisoryKey::from_bigint(object), is_shared };
         Claim { number, pid, lock }
     }
 
@@ -327,36 +338,38 @@ mod tests {
         waiting: Vec<Completion<()>>,
     }
 
-    const OF: Incarnation = Incarnation { instance: InstanceId(9), number: 1 };
+    const INCARNATION: Incarnation = Incarnation { instance: InstanceId(9), number: 1 };
 
     impl Table {
         fn new() -> Table {
             let (mut table, now) = (AdvisoryTable::default(), Mono(0));
-            table.meet(OF, now);
+            table.register(INCARNATION, now);
             Table { table, spawner: Spawner::default(), now, waiting: Vec::new() }
         }
 
         fn take(&mut self, claim: Claim) -> &'static str {
-            match self.table.take(&self.spawner, (OF, claim), true, (self.now, 0)) {
+            match self.table.acquire(&self.spawner, (INCARNATION, claim), true, (self.now, 0)) {
                 None => "unknown",
-                Some(Taken::Granted) => "granted",
-                Some(Taken::Refused) => "refused",
-                Some(Taken::Later(completion)) => {
+                Some(AcquireResult::Granted) => "granted",
+                Some(AcquireResult::Refused) => "refused",
+                Some(AcquireResult::Queued(completion)) => {
                     self.waiting.push(completion);
                     "later"
                 }
             }
         }
 
-        fn renew(&mut self, number: u64, held: &[Claim], wanted: &[u64]) {
-            let (held, wanted) = (held.to_vec(), wanted.to_vec());
-            let lost = self.table.renew(Claims { of: OF, number, held, wanted }, self.now);
+        fn renew(&mut self, number: u64, held: &[Claim], pending: &[u64]) {
+            let (held, pending) = (held.to_vec(), pending.to_vec());
+            let lost = self
+                .table
+                .renew(ClaimReport { incarnation: INCARNATION, number, held, pending }, self.now);
             assert_eq!(lost, []);
         }
 
         /// Formats the holders as `pid` and then the waiters as `<pid`.
         fn shown(&self) -> String {
-            let shown = self.table.shown().into_iter();
+            let shown = self.table.list_claims().into_iter();
             let shown = shown.map(|claim| match claim.waits_since {
                 None => claim.pid.to_string(),
                 Some(_) => format!("<{}", claim.pid),
@@ -366,7 +379,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lock_is_given_in_order_but_first_to_who_has_it_already() {
+    fn locks_are_granted_in_order_except_upgrades() {
         let mut table = Table::new();
         assert_eq!(table.take(claim(1, 10, 1, true)), "granted");
         assert_eq!(table.take(claim(2, 20, 1, true)), "granted");
@@ -374,16 +387,16 @@ mod tests {
         assert_eq!(table.take(claim(4, 40, 1, true)), "later", "queued after 30");
         assert_eq!(table.take(claim(5, 20, 1, false)), "later", "ahead of 30, which 20 blocks");
         assert_eq!(table.shown(), "10 20 <20 <30 <40");
-        table.table.release(OF, 6, &[1]);
+        table.table.release(INCARNATION, 6, &[1]);
         assert_eq!(table.shown(), "20 20 <30 <40");
-        table.table.release(OF, 7, &[2, 5]);
+        table.table.release(INCARNATION, 7, &[2, 5]);
         assert_eq!(table.shown(), "30 <40");
-        table.table.release(OF, 8, &[3]);
+        table.table.release(INCARNATION, 8, &[3]);
         assert_eq!(table.shown(), "40");
     }
 
     #[test]
-    fn messages_may_come_late_or_twice() {
+    fn delayed_and_duplicate_messages_are_harmless() {
         let mut table = Table::new();
         let (first, second) = (claim(1, 10, 1, false), claim(3, 20, 1, false));
         assert_eq!(table.take(first), "granted");
@@ -391,25 +404,25 @@ mod tests {
         assert_eq!(table.take(second), "later");
         assert_eq!(table.take(second), "later");
         assert_eq!(table.shown(), "10 <20");
-        table.table.release(OF, 5, &[1]);
+        table.table.release(INCARNATION, 5, &[1]);
         // A delayed renewal, sent before the release.
         table.renew(4, &[first], &[3]);
         assert_eq!(table.shown(), "20");
-        table.table.release(OF, 5, &[8]);
+        table.table.release(INCARNATION, 5, &[8]);
         assert_eq!(table.take(claim(8, 40, 1, false)), "unknown", "already released");
         // A report releases the earlier claims that it omits, but not later ones.
         assert_eq!(table.take(claim(7, 30, 1, false)), "later");
         table.renew(6, &[], &[]);
         assert_eq!(table.shown(), "30");
-        let next_incarnation = Incarnation { number: 2, ..OF };
-        table.table.meet(next_incarnation, table.now);
+        let next_incarnation = Incarnation { number: 2, ..INCARNATION };
+        table.table.register(next_incarnation, table.now);
         assert_eq!((table.shown().as_str(), table.take(first)), ("", "unknown"));
         table.renew(9, &[first], &[]);
         assert_eq!(table.shown(), "", "report of a superseded incarnation");
     }
 
     #[test]
-    fn the_locks_of_a_silent_instance_end_with_its_lease() {
+    fn locks_expire_with_the_lease() {
         let mut table = Table::new();
         table.take(claim(1, 10, 1, false));
         table.now = Mono(0) + Duration::from_secs(1);

@@ -32,19 +32,19 @@ pub struct Claim {
 
 /// A complete list of the advisory locks that an instance's sessions hold or are waiting for.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Claims {
-    pub of: Incarnation,
+pub struct ClaimReport {
+    pub incarnation: Incarnation,
     /// The report's sequence number. Claims with higher numbers are newer and are not covered.
     pub number: u64,
     pub held: Vec<Claim>,
     /// The sequence numbers of the claims that were requested but not yet granted or refused.
-    pub wanted: Vec<u64>,
+    pub pending: Vec<u64>,
 }
 
 wire_struct!(Incarnation { instance, number });
 wire_struct!(Registration { term, number });
 wire_struct!(Claim { number, pid, lock });
-wire_struct!(Claims { of, number, held, wanted });
+wire_struct!(ClaimReport { incarnation, number, held, pending });
 
 /// The lifetime of an advisory lock: until the end of the session or of the transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -56,7 +56,7 @@ pub enum LockScope {
 /// An advisory lock function call, to be executed on the session's home instance.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum LockCall {
-    Take {
+    Acquire {
         lock: AdvisoryLock,
         scope: LockScope,
         /// Whether to wait for the lock. `false` for the `pg_try_advisory_*` functions.
@@ -72,15 +72,15 @@ pub enum AdvisoryRequest {
     /// `timeout_ms`.
     Call { pid: i32, call: LockCall, timeout_ms: Option<u64> },
     /// To the home instance: undoes an acquisition that the statement's final attempt did not need.
-    TakeBack { pid: i32, lock: AdvisoryLock, scope: LockScope },
+    UndoAcquire { pid: i32, lock: AdvisoryLock, scope: LockScope },
     /// To the ring leader: requests a lock for a session.
-    Take { of: Incarnation, claim: Claim, waits: bool },
+    Acquire { of: Incarnation, claim: Claim, waits: bool },
     /// To the ring leader: releases the claims with these sequence numbers.
     Release { of: Incarnation, number: u64, claims: Vec<u64> },
     /// To the ring leader: renews the lease on the listed claims, and releases any earlier claims.
-    Renew(Claims),
+    Renew(ClaimReport),
     /// From the ring leader of `term` to every instance: requests a report of all its claims.
-    Recall { term: u64 },
+    CollectClaims { term: u64 },
 }
 
 wire_tags!(LockScope { Session = 1, Transaction = 2 });
@@ -88,7 +88,7 @@ wire_tags!(LockScope { Session = 1, Transaction = 2 });
 impl Wire for LockCall {
     fn write(&self, w: &mut Writer) {
         match self {
-            LockCall::Take { lock, scope, waits } => {
+            LockCall::Acquire { lock, scope, waits } => {
                 w.u8(1);
                 lock.write(w);
                 scope.write(w);
@@ -104,7 +104,9 @@ impl Wire for LockCall {
 
     fn read(r: &mut Reader) -> CodecResult<LockCall> {
         Ok(match r.u8()? {
-            1 => LockCall::Take { lock: Wire::read(r)?, scope: Wire::read(r)?, waits: r.bool()? },
+            1 => {
+                LockCall::Acquire { lock: Wire::read(r)?, scope: Wire::read(r)?, waits: r.bool()? }
+            }
             2 => LockCall::Release(Wire::read(r)?),
             3 => LockCall::ReleaseAll,
             tag => return r.unknown_tag(tag),
@@ -121,13 +123,13 @@ impl Wire for AdvisoryRequest {
                 call.write(w);
                 timeout_ms.write(w);
             }
-            AdvisoryRequest::TakeBack { pid, lock, scope } => {
+            AdvisoryRequest::UndoAcquire { pid, lock, scope } => {
                 w.u8(2);
                 pid.write(w);
                 lock.write(w);
                 scope.write(w);
             }
-            AdvisoryRequest::Take { of, claim, waits } => {
+            AdvisoryRequest::Acquire { of, claim, waits } => {
                 w.u8(3);
                 of.write(w);
                 claim.write(w);
@@ -143,7 +145,7 @@ impl Wire for AdvisoryRequest {
                 w.u8(5);
                 claims.write(w);
             }
-            AdvisoryRequest::Recall { term } => {
+            AdvisoryRequest::CollectClaims { term } => {
                 w.u8(6);
                 w.varint(*term);
             }
@@ -157,12 +159,12 @@ impl Wire for AdvisoryRequest {
                 call: Wire::read(r)?,
                 timeout_ms: Wire::read(r)?,
             },
-            2 => AdvisoryRequest::TakeBack {
+            2 => AdvisoryRequest::UndoAcquire {
                 pid: Wire::read(r)?,
                 lock: Wire::read(r)?,
                 scope: Wire::read(r)?,
             },
-            3 => AdvisoryRequest::Take {
+            3 => AdvisoryRequest::Acquire {
                 of: Wire::read(r)?,
                 claim: Wire::read(r)?,
                 waits: r.bool()?,
@@ -173,7 +175,7 @@ impl Wire for AdvisoryRequest {
                 claims: Wire::read(r)?,
             },
             5 => AdvisoryRequest::Renew(Wire::read(r)?),
-            6 => AdvisoryRequest::Recall { term: r.varint()? },
+            6 => AdvisoryRequest::CollectClaims { term: r.varint()? },
             tag => return r.unknown_tag(tag),
         })
     }
@@ -182,30 +184,35 @@ impl Wire for AdvisoryRequest {
 /// Returns an example of every request variant.
 #[cfg(test)]
 pub fn examples() -> Vec<AdvisoryRequest> {
-    let Claims { of, held, .. } = claims();
+    let ClaimReport { incarnation, held, .. } = claims();
     let (claim, lock) = (held[0], held[0].lock);
     let scope = LockScope::Transaction;
     let calls = [
-        LockCall::Take { lock, scope, waits: true },
-        LockCall::Take { lock, scope: LockScope::Session, waits: false },
+        LockCall::Acquire { lock, scope, waits: true },
+        LockCall::Acquire { lock, scope: LockScope::Session, waits: false },
         LockCall::Release(lock),
         LockCall::ReleaseAll,
     ];
     let calls = calls.map(|call| AdvisoryRequest::Call { pid: 5, call, timeout_ms: Some(9) });
     let others = [
-        AdvisoryRequest::TakeBack { pid: 5, lock, scope },
-        AdvisoryRequest::Take { of, claim, waits: true },
-        AdvisoryRequest::Release { of, number: 300, claims: vec![2, 1] },
+        AdvisoryRequest::UndoAcquire { pid: 5, lock, scope },
+        AdvisoryRequest::Acquire { of: incarnation, claim, waits: true },
+        AdvisoryRequest::Release { of: incarnation, number: 300, claims: vec![2, 1] },
         AdvisoryRequest::Renew(claims()),
-        AdvisoryRequest::Recall { term: 300 },
+        AdvisoryRequest::CollectClaims { term: 300 },
     ];
     calls.into_iter().chain(others).collect()
 }
 
 #[cfg(test)]
-pub fn claims() -> Claims {
-    let key = basalt_types::lock_tag::AdvisoryKey::of_two(-1, 2);
+pub fn claims() -> ClaimReport {
+    let key = basalt_types::lock_tag::AdvisoryKey::from_pair(-1, 2);
     let lock = AdvisoryLock { key, is_shared: true };
-    let of = Incarnation { instance: InstanceId(2), number: 1 << 60 };
-    Claims { of, number: 300, held: vec![Claim { number: 2, pid: 5, lock }], wanted: vec![7] }
+    let incarnation = Incarnation { instance: InstanceId(2), number: 1 << 60 };
+    ClaimReport {
+        incarnation,
+        number: 300,
+        held: vec![Claim { number: 2, pid: 5, lock }],
+        pending: vec![7],
+    }
 }

@@ -33,19 +33,19 @@ use std::time::Duration;
 use basalt_base::{GroupId, InstanceId, SqlError, SqlResult, SqlState};
 use basalt_cluster::activity::WaitEvent;
 use basalt_runtime::Mono;
-use basalt_session::{Interrupt, LockWait, LocksEnd};
+use basalt_session::{Interrupt, LockReleaseScope, LockWait};
 use basalt_types::lock_tag::AdvisoryLock;
 
-use super::lock_table::{AdvisoryTable, Taken};
+use super::lock_table::{AcquireResult, AdvisoryTable};
 use super::message::{AdvisoryRequest, Claim, Incarnation, LockCall, LockScope, Registration};
 use crate::errors::no_leader;
 use crate::monitor::activity;
-use crate::rpc::broadcast::ask_each;
+use crate::rpc::broadcast::broadcast;
 use crate::rpc::client;
 use crate::rpc::message::{RequestKind, ResponseKind};
-use crate::rpc::pending::Answer;
-use crate::state::{Shared, State};
-use crate::wait::{self, LOCK_LOOK};
+use crate::rpc::pending::RpcOutcome;
+use crate::state::{InstanceHandle, State};
+use crate::wait::{self, INTERRUPT_POLL_INTERVAL};
 
 /// How long the leader keeps an instance's locks after it last heard from that instance.
 const LEASE: Duration = Duration::from_secs(3);
@@ -54,69 +54,76 @@ const LEASE: Duration = Duration::from_secs(3);
 /// to stop.
 const HOLDER_LEASE: Duration = Duration::from_millis(2_400);
 /// The interval between lease renewals.
-const RENEWAL: Duration = Duration::from_millis(500);
-const _: () =
-    assert!(4 * RENEWAL.as_millis() < HOLDER_LEASE.as_millis(), "must survive a lost renewal");
+const RENEWAL_INTERVAL: Duration = Duration::from_millis(500);
+const _: () = assert!(
+    4 * RENEWAL_INTERVAL.as_millis() < HOLDER_LEASE.as_millis(),
+    "must survive a lost renewal"
+);
 const _: () =
     assert!(HOLDER_LEASE.as_millis() * 5 <= LEASE.as_millis() * 4, "needs a drift margin");
 
 /// The wait before the first deadlock check, like PostgreSQL's `deadlock_timeout`. Unlike in
 /// PostgreSQL, the check is repeated, with exponential backoff.
-const DEADLOCK_AFTER: Duration = Duration::from_secs(1);
-const SEARCH_PAUSE_MAX: Duration = Duration::from_secs(15);
+const DEADLOCK_TIMEOUT: Duration = Duration::from_secs(1);
+const DEADLOCK_CHECK_INTERVAL_MAX: Duration = Duration::from_secs(15);
 /// How long a new leader waits for an instance to report its locks before it retries.
-const RECALL_PATIENCE: Duration = Duration::from_millis(250);
+const COLLECT_TIMEOUT: Duration = Duration::from_millis(250);
 /// Time offline, in microseconds, after which an instance has certainly terminated its lock-holding
 /// sessions, allowing for clock skew.
 const LONG_OFFLINE_US: i64 = 60_000_000;
 
 /// Handles an advisory lock request from another instance or from this one.
-pub async fn answer(me: &Shared, what: AdvisoryRequest, interrupt: &Interrupt) -> ResponseKind {
-    match what {
+pub async fn handle_request(
+    shared: &InstanceHandle,
+    request: AdvisoryRequest,
+    interrupt: &Interrupt,
+) -> ResponseKind {
+    match request {
         AdvisoryRequest::Call { pid, call, timeout_ms } => {
             let timeout = timeout_ms.map(Duration::from_millis);
-            match carry_out(me, pid, call, timeout, interrupt).await {
+            match execute_call(shared, pid, call, timeout, interrupt).await {
                 Ok(done) => ResponseKind::Locked(done),
                 Err(error) => ResponseKind::Failed(error),
             }
         }
-        AdvisoryRequest::TakeBack { pid, lock, scope } => {
-            let over = me.borrow_mut().advisory.take_back(pid, lock, scope);
-            release(me, over).await;
+        AdvisoryRequest::UndoAcquire { pid, lock, scope } => {
+            let released = shared.borrow_mut().advisory.undo_acquire(pid, lock, scope);
+            release(shared, released).await;
             ResponseKind::Done
         }
-        AdvisoryRequest::Recall { term } => {
-            let state = &mut *me.borrow_mut();
+        AdvisoryRequest::CollectClaims { term } => {
+            let state = &mut *shared.borrow_mut();
             // Ignore grants from earlier leaders that are still in flight, because the new leader
             // does not know of them and may grant the same locks to other sessions.
             let known = &mut state.advisory.registration;
             *known = (*known).max(Registration { term, number: 0 });
             ResponseKind::Claims(state.own_claims())
         }
-        AdvisoryRequest::Take { of, claim, waits } => {
-            match give(me, (of, claim), waits, interrupt).await {
+        AdvisoryRequest::Acquire { of: incarnation, claim, waits } => {
+            match grant(shared, (incarnation, claim), waits, interrupt).await {
                 Ok(Some(registration)) => ResponseKind::Registered(registration),
                 Ok(None) => ResponseKind::Locked(false),
                 Err(declined) => declined.into(),
             }
         }
-        AdvisoryRequest::Release { of, number, claims } => {
-            let state = &mut *me.borrow_mut();
-            match state.leads_locks().map(|table| table.release(of, number, &claims)) {
+        AdvisoryRequest::Release { of: incarnation, number, claims } => {
+            let state = &mut *shared.borrow_mut();
+            match state.leader_lock_table().map(|table| table.release(incarnation, number, &claims))
+            {
                 Ok(true) => ResponseKind::Done,
                 // The sender retries until the new leader has collected its locks.
-                Ok(false) => ResponseKind::NotLeader(Some(state.me())),
+                Ok(false) => ResponseKind::NotLeader(Some(state.instance_id())),
                 Err(declined) => declined.into(),
             }
         }
         AdvisoryRequest::Renew(claims) => {
-            let state = &mut *me.borrow_mut();
+            let state = &mut *shared.borrow_mut();
             let now = state.now.mono;
-            let instance = claims.of.instance;
+            let instance = claims.incarnation.instance;
             let renew = |table: &mut AdvisoryTable| {
                 (table.renew(claims, now), table.registration(instance))
             };
-            match state.leads_locks().map(renew) {
+            match state.leader_lock_table().map(renew) {
                 Ok((lost, registration)) if lost.is_empty() => {
                     ResponseKind::Registered(registration)
                 }
@@ -129,29 +136,29 @@ pub async fn answer(me: &Shared, what: AdvisoryRequest, interrupt: &Interrupt) -
 
 // --- on the session's home instance --------------------------------------------------------------
 
-async fn carry_out(
-    me: &Shared,
+async fn execute_call(
+    instance: &InstanceHandle,
     pid: i32,
     call: LockCall,
     timeout: Option<Duration>,
     interrupt: &Interrupt,
 ) -> SqlResult<bool> {
-    let over = match call {
-        LockCall::Take { lock, scope, waits } => {
-            return take(me, (pid, lock, scope), waits, timeout, interrupt).await;
+    let released = match call {
+        LockCall::Acquire { lock, scope, waits } => {
+            return acquire(instance, (pid, lock, scope), waits, timeout, interrupt).await;
         }
-        LockCall::Release(lock) => me.borrow_mut().advisory.release(pid, lock),
-        LockCall::ReleaseAll => Some(me.borrow_mut().advisory.release_all(pid)),
+        LockCall::Release(lock) => instance.borrow_mut().advisory.release(pid, lock),
+        LockCall::ReleaseAll => Some(instance.borrow_mut().advisory.release_all(pid)),
     };
-    let had = over.is_some();
-    release(me, over.unwrap_or_default()).await;
-    Ok(had)
+    let was_held = released.is_some();
+    release(instance, released.unwrap_or_default()).await;
+    Ok(was_held)
 }
 
 /// Acquires a transaction-level lock for `LOCK TABLE`. Returns `false` if the lock is not available
 /// and `wait` is `NoWait`.
-pub async fn take_for_transaction(
-    me: &Shared,
+pub async fn acquire_for_transaction(
+    instance: &InstanceHandle,
     (pid, lock): (i32, AdvisoryLock),
     wait: LockWait,
     interrupt: &Interrupt,
@@ -160,60 +167,62 @@ pub async fn take_for_transaction(
         LockWait::NoWait => (false, None),
         LockWait::AtMost(timeout) => (true, timeout),
     };
-    take(me, (pid, lock, LockScope::Transaction), waits, timeout, interrupt).await
+    acquire(instance, (pid, lock, LockScope::Transaction), waits, timeout, interrupt).await
 }
 
 /// Releases the advisory locks of session `pid` whose scope ends with the event `end`: the end of a
 /// transaction or savepoint, `DISCARD`, or the end of the session.
-pub async fn end(me: &Shared, pid: i32, end: LocksEnd) {
-    let over = {
-        let advisory = &mut me.borrow_mut().advisory;
+pub async fn release_on_end(instance: &InstanceHandle, pid: i32, end: LockReleaseScope) {
+    let released = {
+        let advisory = &mut instance.borrow_mut().advisory;
         match end {
-            _ if advisory.are_none() => return,
-            LocksEnd::Transaction { behind } => advisory.go_back(pid, behind),
-            LocksEnd::Discarded => advisory.release_all(pid),
-            LocksEnd::Session => advisory.end_session(pid),
+            _ if advisory.is_empty() => return,
+            LockReleaseScope::Transaction { after_mark } => {
+                advisory.rollback_to_mark(pid, after_mark)
+            }
+            LockReleaseScope::Discarded => advisory.release_all(pid),
+            LockReleaseScope::Session => advisory.end_session(pid),
         }
     };
-    release(me, over).await;
+    release(instance, released).await;
 }
 
-async fn take(
-    me: &Shared,
+async fn acquire(
+    instance: &InstanceHandle,
     (pid, lock, scope): (i32, AdvisoryLock, LockScope),
     waits: bool,
     timeout: Option<Duration>,
     interrupt: &Interrupt,
 ) -> SqlResult<bool> {
-    let (claim, of, until) = {
-        let state = &mut *me.borrow_mut();
-        if state.advisory.take_again(pid, lock, scope) {
+    let (claim, incarnation, until) = {
+        let state = &mut *instance.borrow_mut();
+        if state.advisory.reacquire(pid, lock, scope) {
             return Ok(true);
         }
         let now = state.now.mono;
-        let claim = state.advisory.want(pid, lock, now)?;
+        let claim = state.advisory.request(pid, lock, now)?;
         let until = timeout.map_or(Mono::NEVER, |timeout| now + timeout);
         if waits {
             state.begin_wait(pid, WaitEvent::AdvisoryLock, None);
         }
         (claim, state.incarnation(), until)
     };
-    let wanted = Wanted { me, claim: Some(claim) };
-    renew_while_any(me);
-    let request = RequestKind::Advisory(AdvisoryRequest::Take { of, claim, waits });
-    let asked = pin!(ask_until_answered(me, &request));
-    let late = me.borrow_mut().deadline(until);
-    let asked = wait::in_time(async { Some(asked.await) }, late);
-    let answer = wait::unless_interrupted(interrupt, asked).await;
+    let pending = PendingClaim { me: instance, claim: Some(claim) };
+    ensure_renewal_task(instance);
+    let request = RequestKind::Advisory(AdvisoryRequest::Acquire { of: incarnation, claim, waits });
+    let response = pin!(request_until_decided(instance, &request));
+    let timer = instance.borrow_mut().deadline(until);
+    let response = wait::with_timeout(async { Some(response.await) }, timer);
+    let outcome = wait::unless_interrupted(interrupt, response).await;
     interrupt.check()?;
-    match answer.flatten() {
+    match outcome.flatten() {
         Some(Ok(true)) => {
             // The session may have ended while its statement was running on another instance.
-            let is_there = me.borrow().clients.session(pid.cast_unsigned()).is_some();
-            if is_there {
-                wanted.keep(scope);
+            let session_exists = instance.borrow().clients.session(pid.cast_unsigned()).is_some();
+            if session_exists {
+                pending.confirm(scope);
             }
-            Ok(is_there)
+            Ok(session_exists)
         }
         Some(refused) => refused,
         None => {
@@ -226,118 +235,125 @@ async fn take(
 /// Sends an acquire request to the ring leader, retrying across leader changes, until it is refused
 /// or granted with a lease that is still valid. A grant can arrive so late that another session
 /// holds the lock by then. Retries are idempotent because they carry the same claim number.
-async fn ask_until_answered(me: &Shared, request: &RequestKind) -> SqlResult<bool> {
+async fn request_until_decided(
+    instance: &InstanceHandle,
+    request: &RequestKind,
+) -> SqlResult<bool> {
     loop {
-        let (sent, deadline) = (me.borrow().now.mono, me.borrow().patience_ends());
-        match client::ask_leader(me, GroupId::RING, request.clone(), deadline).await {
-            Answer::Response(ResponseKind::Locked(given)) => return Ok(given),
-            Answer::Response(ResponseKind::Registered(registration)) => {
-                let state = &mut *me.borrow_mut();
-                let is_current = state.advisory.registered(registration, sent);
-                if is_current && state.now.mono < state.advisory.confirmed + HOLDER_LEASE {
+        let (sent, deadline) =
+            (instance.borrow().now.mono, instance.borrow().leader_wait_deadline());
+        match client::call_leader(instance, GroupId::RING, request.clone(), deadline).await {
+            RpcOutcome::Response(ResponseKind::Locked(granted)) => return Ok(granted),
+            RpcOutcome::Response(ResponseKind::Registered(registration)) => {
+                let state = &mut *instance.borrow_mut();
+                let is_current = state.advisory.record_ack(registration, sent);
+                if is_current && state.now.mono < state.advisory.lease_start + HOLDER_LEASE {
                     return Ok(true);
                 }
                 basalt_runtime::sometimes!("advisory locks: grant arrived after its lease expired");
             }
-            Answer::Response(ResponseKind::Failed(error)) => return Err(error),
-            Answer::NotDone if me.borrow().leader_of(GroupId::RING).is_none() => {
+            RpcOutcome::Response(ResponseKind::Failed(error)) => return Err(error),
+            RpcOutcome::NotExecuted if instance.borrow().leader_of(GroupId::RING).is_none() => {
                 return Err(no_leader(GroupId::RING));
             }
             _ => {}
         }
-        wait::pause(me).await;
+        wait::pause(instance).await;
     }
 }
 
 /// A guard for a claim that has been requested but not granted. Dropping it before
 /// [`PendingClaim::confirm`] withdraws the claim.
-struct Wanted<'a> {
-    me: &'a Shared,
+struct PendingClaim<'a> {
+    me: &'a InstanceHandle,
     claim: Option<Claim>,
 }
 
-impl Wanted<'_> {
-    fn keep(mut self, scope: LockScope) {
+impl PendingClaim<'_> {
+    fn confirm(mut self, scope: LockScope) {
         if let Some(claim) = self.claim.take() {
             let state = &mut *self.me.borrow_mut();
-            state.advisory.answered(claim, Some(scope));
-            state.waits.end(claim.pid);
+            state.advisory.resolve(claim, Some(scope));
+            state.wait_events.end(claim.pid);
         }
     }
 }
 
-impl Drop for Wanted<'_> {
+impl Drop for PendingClaim<'_> {
     fn drop(&mut self) {
         let Some(claim) = self.claim else { return };
         // The borrow fails only while the whole instance is being dropped, when there is nothing to
         // release.
         let Ok(mut state) = self.me.try_borrow_mut() else { return };
-        state.advisory.answered(claim, None);
-        state.waits.end(claim.pid);
-        let me = self.me.clone();
-        state.spawner.spawn(async move { release(&me, vec![claim.number]).await });
+        state.advisory.resolve(claim, None);
+        state.wait_events.end(claim.pid);
+        let instance = self.me.clone();
+        state.spawner.spawn(async move { release(&instance, vec![claim.number]).await });
     }
 }
 
 /// Notifies the ring leader that `claims` are released. This is best effort, because the next
 /// renewal also releases them.
-async fn release(me: &Shared, claims: Vec<u64>) {
+async fn release(instance: &InstanceHandle, claims: Vec<u64>) {
     if claims.is_empty() {
         return;
     }
     let (request, deadline) = {
-        let state = &mut *me.borrow_mut();
-        let (of, number) = (state.incarnation(), state.advisory.next_number());
-        (AdvisoryRequest::Release { of, number, claims }, state.now.mono + RENEWAL)
+        let state = &mut *instance.borrow_mut();
+        let (incarnation, number) = (state.incarnation(), state.advisory.next_number());
+        (
+            AdvisoryRequest::Release { of: incarnation, number, claims },
+            state.now.mono + RENEWAL_INTERVAL,
+        )
     };
-    client::ask_leader(me, GroupId::RING, RequestKind::Advisory(request), deadline).await;
+    client::call_leader(instance, GroupId::RING, RequestKind::Advisory(request), deadline).await;
 }
 
-fn renew_while_any(me: &Shared) {
-    let state = &mut *me.borrow_mut();
-    if !std::mem::replace(&mut state.advisory.are_renewed, true) {
-        state.spawner.spawn(renew(me.clone()));
+fn ensure_renewal_task(instance: &InstanceHandle) {
+    let state = &mut *instance.borrow_mut();
+    if !std::mem::replace(&mut state.advisory.is_renewing, true) {
+        state.spawner.spawn(renew(instance.clone()));
     }
 }
 
 /// Renews the lease on this instance's locks until none are held or requested.
-async fn renew(me: Shared) {
+async fn renew(instance: InstanceHandle) {
     loop {
         let pause = {
-            let state = &mut *me.borrow_mut();
-            let at = state.now.mono + RENEWAL;
-            state.sleep_until(at.min(state.advisory.confirmed + HOLDER_LEASE))
+            let state = &mut *instance.borrow_mut();
+            let at = state.now.mono + RENEWAL_INTERVAL;
+            state.sleep_until(at.min(state.advisory.lease_start + HOLDER_LEASE))
         };
         pause.await;
         let (claims, sent) = {
-            let state = &mut *me.borrow_mut();
-            if state.advisory.are_none() {
-                state.advisory.are_renewed = false;
+            let state = &mut *instance.borrow_mut();
+            if state.advisory.is_empty() {
+                state.advisory.is_renewing = false;
                 return;
             }
-            state.end_unconfirmed();
+            state.expire_advisory_lease();
             (state.own_claims(), state.now.mono)
         };
         let request = RequestKind::Advisory(AdvisoryRequest::Renew(claims));
         let deadline = {
-            let advisory = &me.borrow().advisory;
-            let has_time = advisory.confirmed + HOLDER_LEASE > sent;
-            let until = if has_time { advisory.confirmed + HOLDER_LEASE } else { Mono::NEVER };
-            until.min(sent + RENEWAL)
+            let advisory = &instance.borrow().advisory;
+            let has_time = advisory.lease_start + HOLDER_LEASE > sent;
+            let until = if has_time { advisory.lease_start + HOLDER_LEASE } else { Mono::NEVER };
+            until.min(sent + RENEWAL_INTERVAL)
         };
-        let answer = client::ask_leader(&me, GroupId::RING, request, deadline).await;
-        let state = &mut *me.borrow_mut();
-        match answer {
-            Answer::Response(ResponseKind::Registered(registration)) => {
+        let outcome = client::call_leader(&instance, GroupId::RING, request, deadline).await;
+        let state = &mut *instance.borrow_mut();
+        match outcome {
+            RpcOutcome::Response(ResponseKind::Registered(registration)) => {
                 // The renewal listed every held lock, so it extends the lease even under a new
                 // registration.
                 if registration >= state.advisory.registration {
                     state.advisory.registration = registration;
-                    state.advisory.confirmed = state.advisory.confirmed.max(sent);
+                    state.advisory.lease_start = state.advisory.lease_start.max(sent);
                 }
             }
-            Answer::Response(ResponseKind::Failed(_)) => state.lose_locks(),
-            _ => state.end_unconfirmed(),
+            RpcOutcome::Response(ResponseKind::Failed(_)) => state.lose_locks(),
+            _ => state.expire_advisory_lease(),
         }
     }
 }
@@ -347,16 +363,16 @@ impl State {
         while self.advisory.incarnation == 0 {
             self.advisory.incarnation = u64::from_le_bytes(self.random());
         }
-        Incarnation { instance: self.me(), number: self.advisory.incarnation }
+        Incarnation { instance: self.instance_id(), number: self.advisory.incarnation }
     }
 
-    fn own_claims(&mut self) -> super::message::Claims {
-        let of = self.incarnation();
-        self.advisory.report(of.instance)
+    fn own_claims(&mut self) -> super::message::ClaimReport {
+        let incarnation = self.incarnation();
+        self.advisory.report(incarnation.instance)
     }
 
-    fn end_unconfirmed(&mut self) {
-        if self.now.mono >= self.advisory.confirmed + HOLDER_LEASE {
+    fn expire_advisory_lease(&mut self) {
+        if self.now.mono >= self.advisory.lease_start + HOLDER_LEASE {
             self.lose_locks();
         }
     }
@@ -380,17 +396,17 @@ fn lost_locks() -> SqlError {
 // --- on the ring leader --------------------------------------------------------------------------
 
 /// The reason that a lock request was neither granted nor refused.
-enum Declined {
+enum GrantError {
     /// This instance cannot act as the ring leader. Carries the presumed leader, if one is known.
     NotLeader(Option<InstanceId>),
     Deadlock,
 }
 
-impl From<Declined> for ResponseKind {
-    fn from(declined: Declined) -> ResponseKind {
+impl From<GrantError> for ResponseKind {
+    fn from(declined: GrantError) -> ResponseKind {
         match declined {
-            Declined::NotLeader(leader) => ResponseKind::NotLeader(leader),
-            Declined::Deadlock => ResponseKind::Failed(deadlock()),
+            GrantError::NotLeader(leader) => ResponseKind::NotLeader(leader),
+            GrantError::Deadlock => ResponseKind::Failed(deadlock()),
         }
     }
 }
@@ -398,137 +414,139 @@ impl From<Declined> for ResponseKind {
 impl State {
     /// Returns the cluster-wide lock table, after expiring leases, if this instance holds the
     /// ring's leader lease.
-    fn leads_locks(&mut self) -> Result<&mut AdvisoryTable, Declined> {
-        let (now, own) = (self.now.mono, self.me());
+    fn leader_lock_table(&mut self) -> Result<&mut AdvisoryTable, GrantError> {
+        let (now, own) = (self.now.mono, self.instance_id());
         let leader = self.leader_of(GroupId::RING).filter(|id| *id != own);
         let ring = self.ring.as_ref().filter(|ring| ring.group.may_serve(now));
-        let Some(ring) = ring else { return Err(Declined::NotLeader(leader)) };
+        let Some(ring) = ring else { return Err(GrantError::NotLeader(leader)) };
         self.advisory_table.begin_term(ring.group.term());
         self.advisory_table.expire(now, LEASE);
         Ok(&mut self.advisory_table)
     }
 
     /// Returns the instances that may hold locks that are not yet in the lock table.
-    fn unheard(&mut self) -> Result<BTreeSet<InstanceId>, Declined> {
-        self.leads_locks()?;
+    fn unreported_instances(&mut self) -> Result<BTreeSet<InstanceId>, GrantError> {
+        self.leader_lock_table()?;
         let now = self.now;
         let claims = self.own_claims();
-        if !self.advisory_table.knows(claims.of.instance) {
+        if !self.advisory_table.is_registered(claims.incarnation.instance) {
             self.advisory_table.renew(claims, now.mono);
         }
         let Some(ring) = &self.ring else { return Ok(BTreeSet::new()) };
-        if now.mono >= ring.led_since + LEASE {
+        if now.mono >= ring.leader_since + LEASE {
             return Ok(BTreeSet::new());
         }
         let long_ago = now.wall.since_2000() - LONG_OFFLINE_US;
-        let may_have_some = ring.state.instances.values().filter(|instance| {
+        let possible_holders = ring.state.instances.values().filter(|instance| {
             instance.is_online() || instance.target_changed.since_2000() > long_ago
         });
-        let ids = may_have_some.map(|instance| instance.id);
-        Ok(ids.filter(|id| !self.advisory_table.knows(*id)).collect())
+        let ids = possible_holders.map(|instance| instance.id);
+        Ok(ids.filter(|id| !self.advisory_table.is_registered(*id)).collect())
     }
 }
 
 /// Waits until the lock table contains every lock held in the cluster. After a leader change, this
 /// collects the claims of the other instances.
-async fn learn(me: &Shared) -> Result<(), Declined> {
+async fn rebuild_lock_table(instance: &InstanceHandle) -> Result<(), GrantError> {
     loop {
-        let unheard = {
-            let state = &mut *me.borrow_mut();
-            let unheard = state.unheard()?;
-            if unheard.is_empty() {
+        let unreported = {
+            let state = &mut *instance.borrow_mut();
+            let unreported = state.unreported_instances()?;
+            if unreported.is_empty() {
                 return Ok(());
             }
-            let is_asked = std::mem::replace(&mut state.advisory_table.is_recalling, true);
-            (!is_asked).then_some(unheard)
+            let is_collecting = std::mem::replace(&mut state.advisory_table.is_collecting, true);
+            (!is_collecting).then_some(unreported)
         };
-        if let Some(unheard) = unheard {
+        if let Some(unreported) = unreported {
             let (term, deadline) = {
-                let state = me.borrow();
+                let state = instance.borrow();
                 let term = state.ring.as_ref().map_or(0, |ring| ring.group.term().0);
-                (term, state.now.mono + RECALL_PATIENCE)
+                (term, state.now.mono + COLLECT_TIMEOUT)
             };
-            let recall = RequestKind::Advisory(AdvisoryRequest::Recall { term });
-            let answers = ask_each(me, &unheard, &recall, deadline).await;
-            let state = &mut *me.borrow_mut();
+            let recall = RequestKind::Advisory(AdvisoryRequest::CollectClaims { term });
+            let outcomes = broadcast(instance, &unreported, &recall, deadline).await;
+            let state = &mut *instance.borrow_mut();
             // The responses are stale after a term change, because another leader may have granted
             // locks.
             if state.ring.as_ref().is_none_or(|ring| ring.group.term().0 != term) {
-                return Err(Declined::NotLeader(None));
+                return Err(GrantError::NotLeader(None));
             }
-            state.advisory_table.is_recalling = false;
+            state.advisory_table.is_collecting = false;
             let now = state.now.mono;
-            let table = state.leads_locks()?;
-            for answer in answers.into_values() {
-                if let Answer::Response(ResponseKind::Claims(claims)) = answer {
+            let table = state.leader_lock_table()?;
+            for outcome in outcomes.into_values() {
+                if let RpcOutcome::Response(ResponseKind::Claims(claims)) = outcome {
                     table.renew(claims, now);
                 }
             }
-            if state.unheard()?.is_empty() {
+            if state.unreported_instances()?.is_empty() {
                 return Ok(());
             }
         }
-        wait::pause(me).await;
+        wait::pause(instance).await;
     }
 }
 
 /// Grants a lock to a session, queueing behind conflicting claims if `waits` is set. Returns `None`
 /// if the lock is not available and `waits` is not set.
-async fn give(
-    me: &Shared,
+async fn grant(
+    instance: &InstanceHandle,
     claim: (Incarnation, Claim),
     waits: bool,
     interrupt: &Interrupt,
-) -> Result<Option<Registration>, Declined> {
-    learn(me).await?;
-    let (given, term) = {
-        let state = &mut *me.borrow_mut();
+) -> Result<Option<Registration>, GrantError> {
+    rebuild_lock_table(instance).await?;
+    let (granted, term) = {
+        let state = &mut *instance.borrow_mut();
         let (now, spawner) = (state.now, state.spawner.clone());
-        let table = state.leads_locks()?;
-        table.meet(claim.0, now.mono);
+        let table = state.leader_lock_table()?;
+        table.register(claim.0, now.mono);
         let times = (now.mono, now.wall.since_2000());
-        match table.take(&spawner, claim, waits, times) {
-            Some(Taken::Granted) => return Ok(Some(table.registration(claim.0.instance))),
-            Some(Taken::Refused) => return Ok(None),
-            Some(Taken::Later(given)) => (given, table.registration(claim.0.instance).term),
-            None => return Err(Declined::NotLeader(None)),
+        match table.acquire(&spawner, claim, waits, times) {
+            Some(AcquireResult::Granted) => return Ok(Some(table.registration(claim.0.instance))),
+            Some(AcquireResult::Refused) => return Ok(None),
+            Some(AcquireResult::Queued(granted)) => {
+                (granted, table.registration(claim.0.instance).term)
+            }
+            None => return Err(GrantError::NotLeader(None)),
         }
     };
     let pid = claim.1.pid;
-    let mut given = pin!(given);
-    let mut pause = DEADLOCK_AFTER;
-    let mut search_at = me.borrow().now.mono + pause;
+    let mut granted = pin!(granted);
+    let mut pause = DEADLOCK_TIMEOUT;
+    let mut search_at = instance.borrow().now.mono + pause;
     loop {
-        let look = {
-            let state = &mut *me.borrow_mut();
-            let at = state.now.mono + LOCK_LOOK;
+        let poll_timer = {
+            let state = &mut *instance.borrow_mut();
+            let at = state.now.mono + INTERRUPT_POLL_INTERVAL;
             state.deadline(at)
         };
-        let mut look = pin!(look);
-        let ended = poll_fn(|context| match given.as_mut().poll(context) {
-            Poll::Ready(given) => Poll::Ready(Some(given)),
+        let mut poll_timer = pin!(poll_timer);
+        let ended = poll_fn(|context| match granted.as_mut().poll(context) {
+            Poll::Ready(granted) => Poll::Ready(Some(granted)),
             Poll::Pending if interrupt.reason().is_some() => Poll::Ready(Some(None)),
-            Poll::Pending => look.as_mut().poll(context).map(|_| None),
+            Poll::Pending => poll_timer.as_mut().poll(context).map(|_| None),
         });
         match ended.await {
             Some(Some(())) => {
-                let state = &mut *me.borrow_mut();
-                let registration = state.leads_locks()?.registration(claim.0.instance);
+                let state = &mut *instance.borrow_mut();
+                let registration = state.leader_lock_table()?.registration(claim.0.instance);
                 // A grant from an earlier term is void, because an intervening leader did not know
                 // of it.
                 let is_valid = registration.term == term;
-                return is_valid.then_some(Some(registration)).ok_or(Declined::NotLeader(None));
+                return is_valid.then_some(Some(registration)).ok_or(GrantError::NotLeader(None));
             }
-            Some(None) => return Err(Declined::NotLeader(None)),
+            Some(None) => return Err(GrantError::NotLeader(None)),
             None => {}
         }
-        me.borrow_mut().leads_locks()?;
-        if me.borrow().now.mono >= search_at {
-            if is_deadlocked(me, pid).await {
-                return Err(Declined::Deadlock);
+        instance.borrow_mut().leader_lock_table()?;
+        if instance.borrow().now.mono >= search_at {
+            if is_deadlocked(instance, pid).await {
+                return Err(GrantError::Deadlock);
             }
-            pause = SEARCH_PAUSE_MAX.min(2 * pause);
-            search_at = me.borrow().now.mono + pause;
+            pause = DEADLOCK_CHECK_INTERVAL_MAX.min(2 * pause);
+            search_at = instance.borrow().now.mono + pause;
         }
     }
 }
@@ -540,18 +558,19 @@ type WaitsFor = BTreeMap<i32, Vec<i32>>;
 ///
 /// The instances do not report their waits atomically, so the graph is collected twice. Only the
 /// edges present in both rounds count, because those existed simultaneously between the rounds.
-async fn is_deadlocked(me: &Shared, pid: i32) -> bool {
+async fn is_deadlocked(instance: &InstanceHandle, pid: i32) -> bool {
     let mut seen: Option<WaitsFor> = None;
     for _ in 0..2 {
-        let (activity, _) = activity::ask_all(me).await;
+        let (activity, _) = activity::collect_from_all(instance).await;
         let mut waits = activity.blocking_pids();
         if let Some(before) = seen {
-            waits.retain(|who, blockers| before.get(who) == Some(blockers));
+            waits.retain(|waiter, blockers| before.get(waiter) == Some(blockers));
         }
         // The victim must be waiting for an advisory lock. Row lock waiters are aborted by the row
         // lock deadlock detector.
-        let gives_in = |who: &i32| activity.advisory.iter().any(|claim| claim.waits(*who));
-        if cycle(&waits, pid).into_iter().filter(gives_in).max() != Some(pid) {
+        let is_candidate =
+            |waiter: &i32| activity.advisory.iter().any(|claim| claim.is_awaited_by(*waiter));
+        if cycle(&waits, pid).into_iter().filter(is_candidate).max() != Some(pid) {
             return false;
         }
         seen = Some(waits);

@@ -7,99 +7,106 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use basalt_base::{ConnId, SqlError, SqlState};
-use basalt_pgwire::{Connection, Item, Severity, backend};
+use basalt_pgwire::{Connection, ConnectionEvent, Severity, backend};
 use basalt_runtime::{ConnKind, Effect};
 use basalt_session::{SessionLimits, Sessions};
 use bytes::Bytes;
 
-use super::state::{Shared, State};
+use super::state::{InstanceHandle, State};
 use crate::membership::phase::Phase;
 use crate::monitor::signals;
 use crate::query::engine::InstanceEngine;
-use state::TurnedAway;
+use state::RejectedClient;
 
 /// The maximum number of rejected connections that wait for a startup message. Further connections
 /// get their error immediately.
-const TURNED_AWAY_MAX: usize = 100;
-const LOGIN_PATIENCE: Duration = Duration::from_secs(5);
+const REJECTED_CLIENTS_MAX: usize = 100;
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Opens a session for a new connection, or rejects the connection if the instance is at its
 /// connection or memory limit, starting up or shutting down.
 ///
 /// The admin socket is accepted as soon as any catalog is available, even a stale one, so that an
 /// operator can diagnose an unhealthy cluster.
-pub fn accepted(shared: &Shared, state: &mut State, conn: ConnId, kind: ConnKind, remote: &str) {
+pub fn on_accept(
+    shared: &InstanceHandle,
+    state: &mut State,
+    conn: ConnId,
+    kind: ConnKind,
+    remote: &str,
+) {
     let full = state.clients.open.len() >= state.config.limits.connections;
     if full && kind == ConnKind::Postgres {
         tracing::warn!(remote, "too many clients");
-        state.counting.metrics.connections_refused += 1;
+        state.collector.metrics.connections_refused += 1;
         // PostgreSQL reports 53300, but multi-host clients fail over to the next host only on
         // 57P03.
         let error = SqlError::new(SqlState::CannotConnectNow, "sorry, too many clients already");
-        turn_away(shared, state, conn, error);
+        reject(shared, state, conn, error);
         return;
     }
     if kind == ConnKind::Postgres
         && let Err(error) = state.admit_session()
     {
         tracing::warn!(remote, "connection rejected: out of memory");
-        state.counting.metrics.connections_refused += 1;
-        turn_away(shared, state, conn, error);
+        state.collector.metrics.connections_refused += 1;
+        reject(shared, state, conn, error);
         return;
     }
-    if state.phase == Phase::Leaving {
+    if state.phase == Phase::ShuttingDown {
         let message = "the database system is shutting down";
-        turn_away(shared, state, conn, SqlError::new(SqlState::CannotConnectNow, message));
+        reject(shared, state, conn, SqlError::new(SqlState::CannotConnectNow, message));
         return;
     }
-    let is_let_in = state.caught_up || (kind == ConnKind::Admin && state.knows_cluster());
-    if !is_let_in {
+    let is_admitted = state.caught_up || (kind == ConnKind::Admin && state.knows_cluster());
+    if !is_admitted {
         let error = SqlError::new(SqlState::CannotConnectNow, "the database system is starting up");
-        turn_away(shared, state, conn, error);
+        reject(shared, state, conn, error);
         return;
     }
     if state.clients.sessions.is_none() {
         state.clients.sessions = Some(new_sessions(state));
     }
     let Some(sessions) = &state.clients.sessions else { return };
-    state.counting.metrics.connections_opened += 1;
+    state.collector.metrics.connections_opened += 1;
     let engine = Rc::new(InstanceEngine::new(shared.clone()));
     let handle = sessions.open(&engine, conn, kind, (remote, state.now.wall.since_2000()));
     state.clients.open.insert(conn, handle);
 }
 
 /// Rejects a connection with `error`, which is sent after the client's startup message.
-fn turn_away(shared: &Shared, state: &mut State, conn: ConnId, error: SqlError) {
+fn reject(shared: &InstanceHandle, state: &mut State, conn: ConnId, error: SqlError) {
     let clients = &mut state.clients;
-    if clients.turned_away.len() >= TURNED_AWAY_MAX {
-        refuse(state, conn, &error);
+    if clients.rejected.len() >= REJECTED_CLIENTS_MAX {
+        close_with_error(state, conn, &error);
         return;
     }
     let connection = Connection::new(state.config.limits.message);
-    let until = state.now.mono + LOGIN_PATIENCE;
-    clients.turned_away.insert(conn, TurnedAway { connection, error, until });
-    if !std::mem::replace(&mut clients.watches_turned_away, true) {
-        state.spawner.spawn(refuse_after_timeout(shared.clone()));
+    let deadline = state.now.mono + STARTUP_TIMEOUT;
+    clients.rejected.insert(conn, RejectedClient { connection, error, deadline });
+    if !std::mem::replace(&mut clients.is_expiring_rejected, true) {
+        state.spawner.spawn(expire_rejected_clients(shared.clone()));
     }
 }
 
 /// Closes rejected connections that send no startup message in time. Runs until no rejected
 /// connections remain.
-async fn refuse_after_timeout(me: Shared) {
+async fn expire_rejected_clients(instance: InstanceHandle) {
     loop {
         let next = {
-            let state = &mut *me.borrow_mut();
+            let state = &mut *instance.borrow_mut();
             let now = state.now.mono;
-            let late = state.clients.turned_away.iter().filter(|(_, client)| client.until <= now);
-            let late: Vec<ConnId> = late.map(|(conn, _)| *conn).collect();
-            for conn in late {
-                if let Some(client) = state.clients.turned_away.remove(&conn) {
-                    refuse(state, conn, &client.error);
+            let expired =
+                state.clients.rejected.iter().filter(|(_, client)| client.deadline <= now);
+            let expired: Vec<ConnId> = expired.map(|(conn, _)| *conn).collect();
+            for conn in expired {
+                if let Some(client) = state.clients.rejected.remove(&conn) {
+                    close_with_error(state, conn, &client.error);
                 }
             }
-            let Some(next) = state.clients.turned_away.values().map(|client| client.until).min()
+            let Some(next) = state.clients.rejected.values().map(|client| client.deadline).min()
             else {
-                state.clients.watches_turned_away = false;
+                state.clients.is_expiring_rejected = false;
                 return;
             };
             state.sleep_until(next)
@@ -110,32 +117,32 @@ async fn refuse_after_timeout(me: Shared) {
 
 /// Passes bytes received from a client to its session. A rejected client gets its error once its
 /// startup message is complete.
-pub fn received(shared: &Shared, state: &mut State, conn: ConnId, bytes: Bytes) {
+pub fn on_receive(shared: &InstanceHandle, state: &mut State, conn: ConnId, bytes: Bytes) {
     if let Some(handle) = state.clients.open.get(&conn) {
         handle.receive(bytes);
         return;
     }
-    let Some(client) = state.clients.turned_away.get_mut(&conn) else { return };
+    let Some(client) = state.clients.rejected.get_mut(&conn) else { return };
     client.connection.push(bytes);
     let mut out = Vec::new();
     let item = client.connection.next(&mut out);
     if !out.is_empty() {
         state.effects.push(Effect::Write { conn, bytes: out.into() });
     }
-    if item == Item::Wait {
+    if item == ConnectionEvent::Wait {
         return;
     }
     // Cancel requests for existing sessions are honored even while new sessions are rejected.
-    if let Item::Cancel(key) = item {
+    if let ConnectionEvent::Cancel(key) = item {
         state.clients.cancel(&key);
-        state.spawner.spawn(signals::cancel_elsewhere(shared.clone(), key));
+        state.spawner.spawn(signals::forward_cancel(shared.clone(), key));
     }
-    if let Some(client) = state.clients.turned_away.remove(&conn) {
-        refuse(state, conn, &client.error);
+    if let Some(client) = state.clients.rejected.remove(&conn) {
+        close_with_error(state, conn, &client.error);
     }
 }
 
-fn refuse(state: &mut State, conn: ConnId, error: &SqlError) {
+fn close_with_error(state: &mut State, conn: ConnId, error: &SqlError) {
     let mut out = Vec::new();
     backend::error_response(&mut out, Severity::Fatal, error);
     state.effects.push(Effect::Write { conn, bytes: out.into() });
@@ -148,8 +155,14 @@ fn new_sessions(state: &mut State) -> Rc<Sessions> {
         result_bytes: state.config.limits.statement_memory,
         ..SessionLimits::default()
     };
-    let results = state.workbench.results.clone();
-    Sessions::new(state.me(), state.spawner.clone(), state.rng.fork("sessions"), limits, results)
+    let results = state.resources.results.clone();
+    Sessions::new(
+        state.instance_id(),
+        state.spawner.clone(),
+        state.rng.fork("sessions"),
+        limits,
+        results,
+    )
 }
 
 impl State {

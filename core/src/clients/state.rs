@@ -7,16 +7,16 @@ use basalt_base::{ConnId, SqlError};
 use basalt_cluster::activity::Backend;
 use basalt_pgwire::{CancelKey, Connection};
 use basalt_runtime::Mono;
-use basalt_session::{Counters, Handle, Notification, Sessions};
+use basalt_session::{Notification, SessionCounters, SessionHandle, Sessions};
 
 /// The open and rejected client connections of an instance.
 #[derive(Debug, Default)]
 pub struct Clients {
     pub sessions: Option<Rc<Sessions>>,
-    pub open: BTreeMap<ConnId, Handle>,
-    pub turned_away: BTreeMap<ConnId, TurnedAway>,
+    pub open: BTreeMap<ConnId, SessionHandle>,
+    pub rejected: BTreeMap<ConnId, RejectedClient>,
     /// Whether the task that times out rejected connections is running.
-    pub watches_turned_away: bool,
+    pub is_expiring_rejected: bool,
     /// A scratch list of connections with pending output, reused across turns.
     pub to_flush: Vec<ConnId>,
 }
@@ -30,15 +30,15 @@ impl Clients {
 
     /// Handles a closed connection. Returns `false` if it had no session.
     pub fn closed(&mut self, conn: ConnId) -> bool {
-        self.turned_away.remove(&conn);
+        self.rejected.remove(&conn);
         let Some(handle) = self.open.remove(&conn) else { return false };
         handle.closed();
         true
     }
 
     /// Returns the cumulative counters of all sessions.
-    pub fn counters(&self) -> Counters {
-        self.sessions.as_ref().map_or_else(Counters::default, |sessions| sessions.counters())
+    pub fn counters(&self) -> SessionCounters {
+        self.sessions.as_ref().map_or_else(SessionCounters::default, |sessions| sessions.counters())
     }
 
     /// Returns the status of every session, for `pg_stat_activity`.
@@ -47,7 +47,7 @@ impl Clients {
     }
 
     /// Returns the session with the process ID `pid`, if it is on this instance.
-    pub fn session(&self, pid: u32) -> Option<Handle> {
+    pub fn session(&self, pid: u32) -> Option<SessionHandle> {
         self.sessions.as_ref()?.by_pid(pid)
     }
 
@@ -72,8 +72,8 @@ impl Clients {
     }
 
     /// Returns whether any session is waiting for the next turn or has unflushed output.
-    pub fn want_a_turn(&self) -> bool {
-        let wants = |s: &Rc<Sessions>| s.turns().are_wanted() || !s.flush_list().is_empty();
+    pub fn has_pending_work(&self) -> bool {
+        let wants = |s: &Rc<Sessions>| s.turns().has_waiters() || !s.flush_list().is_empty();
         self.sessions.as_ref().is_some_and(wants)
     }
 
@@ -100,9 +100,9 @@ impl Clients {
 /// A connection that will be rejected. The error is sent in response to the startup message,
 /// because many clients do not display an error that answers their TLS request.
 #[derive(Debug)]
-pub struct TurnedAway {
+pub struct RejectedClient {
     pub connection: Connection,
     pub error: SqlError,
     /// The deadline for the startup message.
-    pub until: Mono,
+    pub deadline: Mono,
 }

@@ -21,12 +21,12 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use basalt_base::{GroupId, SqlError, SqlResult, TableId, Timestamp};
-use basalt_catalog::ddl::{RowChange, SchemaChange};
-use basalt_exec::table_rewrite::{KeyCheck, Numbered, Rewrite};
+use basalt_catalog::ddl::{BackfillSpec, SchemaChange};
+use basalt_exec::table_rewrite::{FkValidator, SequenceColumn, TableRewrite};
 use basalt_exec::{KeyRange, ScanPosition, ScanSource};
 use basalt_expr::Expr;
 use basalt_session::{Interrupt, Transaction};
-use basalt_shard::reader::Coverage;
+use basalt_shard::reader::BucketCoverage;
 use basalt_shard::{TURN_ROWS, sequences};
 use basalt_storage::Store;
 use basalt_storage::key::KeyRef;
@@ -34,46 +34,46 @@ use basalt_types::RowWrite;
 use basalt_types::schema::ForeignKeyDef;
 
 use crate::rpc::client;
-use crate::rpc::message::{Found, Lookup, LookupKind, PartRequest, ResponseKind};
-use crate::rpc::pending::Answer;
-use crate::state::{Shared, State};
+use crate::rpc::message::{Lookup, LookupKind, LookupResult, ResponseKind, ShardRequest};
+use crate::rpc::pending::RpcOutcome;
+use crate::state::{InstanceHandle, State};
 use crate::txn::coordinator;
-use crate::txn::large_commit::{LargeCommit, LargeEnd};
+use crate::txn::large_commit::{LargeCommit, LargeCommitOutcome};
 use crate::wait;
 
 /// The interval for polling whether any distributed transaction is still prepared.
-const PREPARED_PAUSE: Duration = Duration::from_millis(1);
+const PREPARED_POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// How long a schema change keeps its table locked while waiting for prepared transactions to end.
-const PREPARED_PATIENCE: Duration = Duration::from_secs(1);
+const PREPARED_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Starts the backfill for `change` unless it is already running. The task appends the change to
 /// the log when it is done.
-pub fn begin(me: &Shared, state: &mut State, change: SchemaChange) {
-    if state.changing_rows == Some(change.version) {
+pub fn begin(instance: &InstanceHandle, state: &mut State, change: SchemaChange) {
+    if state.backfill_version == Some(change.version) {
         return;
     }
-    state.changing_rows = Some(change.version);
-    state.spawner.spawn(carry_out(me.clone(), change));
+    state.backfill_version = Some(change.version);
+    state.spawner.spawn(run_backfill(instance.clone(), change));
 }
 
-async fn carry_out(me: Shared, change: SchemaChange) {
+async fn run_backfill(instance: InstanceHandle, change: SchemaChange) {
     let interrupt = Interrupt::default();
-    let ended = try_carry_out(&me, &change, &interrupt).await;
-    let state = &mut *me.borrow_mut();
-    if let (Err(LargeEnd::Failed(error)), Some(shard)) = (ended, &mut state.shard) {
+    let result = try_backfill(&instance, &change, &interrupt).await;
+    let state = &mut *instance.borrow_mut();
+    if let (Err(LargeCommitOutcome::Failed(error)), Some(shard)) = (result, &mut state.shard) {
         basalt_runtime::sometimes!("schema: existing rows violate the change");
-        shard.refused = Some((change.version, error));
+        shard.rejected_schema = Some((change.version, error));
     }
-    state.changing_rows.take_if(|version| *version == change.version);
+    state.backfill_version.take_if(|version| *version == change.version);
 }
 
-async fn try_carry_out(
-    me: &Shared,
+async fn try_backfill(
+    instance: &InstanceHandle,
     change: &SchemaChange,
     interrupt: &Interrupt,
-) -> Result<(), LargeEnd> {
-    let Some(rows) = change.op.row_change() else { return Ok(()) };
-    if rows.gathers {
+) -> Result<(), LargeCommitOutcome> {
+    let Some(rows) = change.op.backfill() else { return Ok(()) };
+    if rows.redistributes {
         basalt_runtime::sometimes!("schema: rows are gathered from all replica sets");
     }
     // Lock the referenced tables too, so that a parent row cannot be deleted after it has been
@@ -81,84 +81,87 @@ async fn try_carry_out(
     let keys = rows.table.constraints.foreign_keys.iter();
     let parents = keys.filter(|key| rows.foreign_keys.contains(&key.id)).map(|key| key.references);
     let tables: BTreeSet<TableId> = parents.chain([rows.table.id]).collect();
-    wait_for_buckets(me).await?;
-    let lock = LargeCommit::begin(me, tables, interrupt).await?;
+    wait_for_buckets(instance).await?;
+    let lock = LargeCommit::begin(instance, tables, interrupt).await?;
     if let Some(copy) = rows.copy {
-        empty(me, copy, &lock).await?;
+        clear_copy(instance, copy, &lock).await?;
     }
-    let mut rewrite = me.borrow().rewrite(rows).map_err(LargeEnd::Failed)?;
+    let mut rewrite = instance.borrow().rewrite(rows).map_err(LargeCommitOutcome::Failed)?;
     // Include rows of incoming buckets, because they may be served here later. Redistribution skips
     // them, because it reads them from their current owner.
-    let coverage = if rows.gathers { Coverage::Owned } else { Coverage::Stored };
+    let coverage = if rows.redistributes { BucketCoverage::Owned } else { BucketCoverage::Stored };
     // Count before the scan, because the scan may already have passed a bucket that is acquired
     // later.
-    let (here, all) = me.borrow().buckets_served();
+    let (local_buckets, total_buckets) = instance.borrow().owned_bucket_count();
     let mut position = ScanPosition::default();
     while !position.done {
         lock.next_turn().await?;
-        let state = &mut *me.borrow_mut();
-        let belongs_here = |bucket| !rows.gathers || state.owns(bucket);
-        let writes = state.with_rows(None, coverage, |context| {
+        let state = &mut *instance.borrow_mut();
+        let belongs_here = |bucket| !rows.redistributes || state.owns(bucket);
+        let writes = state.with_latest_rows(None, coverage, |context| {
             rewrite.next(&mut position, TURN_ROWS, context, &belongs_here)
         });
-        let writes = writes.map_err(LargeEnd::Failed)?;
-        if !rows.gathers && rewrite.redistributes && !state.owns_all_buckets() {
+        let writes = writes.map_err(LargeCommitOutcome::Failed)?;
+        if !rows.redistributes && rewrite.redistributes && !state.owns_all_buckets() {
             // The change was planned for a single replica set, but buckets have moved away since.
-            return Err(LargeEnd::Failed(SqlError::rows_elsewhere()));
+            return Err(LargeCommitOutcome::Failed(SqlError::rows_elsewhere()));
         }
-        state.write_rows(&writes)?;
+        state.write_backfill_rows(&writes)?;
     }
-    if rows.gathers {
-        let elsewhere = gather(me, rows, &mut rewrite, &lock).await?;
+    if rows.redistributes {
+        let remote_buckets = pull_remote_rows(instance, rows, &mut rewrite, &lock).await?;
         // A migrating bucket is served by no replica set, so its rows were missed.
-        if here + elsewhere != all {
-            return Err(LargeEnd::Lost);
+        if local_buckets + remote_buckets != total_buckets {
+            return Err(LargeCommitOutcome::LeadershipLost);
         }
     }
-    let checks = me.borrow().key_checks(rows).map_err(LargeEnd::Failed)?;
+    let checks = instance.borrow().key_checks(rows).map_err(LargeCommitOutcome::Failed)?;
     for check in checks {
         let mut position = ScanPosition::default();
         while !position.done {
             lock.next_turn().await?;
-            let checked = me
-                .borrow()
-                .with_rows(None, coverage, |context| check.next(&mut position, TURN_ROWS, context));
-            checked.map_err(LargeEnd::Failed)?;
+            let checked = instance.borrow().with_latest_rows(None, coverage, |context| {
+                check.next(&mut position, TURN_ROWS, context)
+            });
+            checked.map_err(LargeCommitOutcome::Failed)?;
         }
     }
     lock.next_turn().await?;
     // Wait for prepared transactions, because giving up means redoing the backfill. The wait is
     // bounded, because they may depend on an unreachable replica set.
-    let late = me.borrow().now.mono + PREPARED_PATIENCE;
-    while me.borrow().shard.as_ref().is_some_and(|shard| shard.ledger.has_prepared()) {
-        if me.borrow().now.mono >= late {
-            return Err(LargeEnd::Lost);
+    let deadline = instance.borrow().now.mono + PREPARED_TIMEOUT;
+    while instance.borrow().shard.as_ref().is_some_and(|shard| shard.ledger.has_prepared()) {
+        if instance.borrow().now.mono >= deadline {
+            return Err(LargeCommitOutcome::LeadershipLost);
         }
-        me.borrow_mut().pause_preparing();
-        wait::pause_for(me, PREPARED_PAUSE).await;
+        instance.borrow_mut().pause_preparing();
+        wait::pause_for(instance, PREPARED_POLL_INTERVAL).await;
         lock.next_turn().await?;
     }
     let appended = {
-        let state = &mut *me.borrow_mut();
-        let counted = state.counted(&rewrite).map_err(LargeEnd::Failed)?;
-        if !state.owns_all_of(&counted) {
-            let what = "filling a column from a sequence across several replica sets";
-            return Err(LargeEnd::Failed(SqlError::unsupported(what)));
+        let state = &mut *instance.borrow_mut();
+        let sequence_writes =
+            state.sequence_writes(&rewrite).map_err(LargeCommitOutcome::Failed)?;
+        if !state.owns_all_of(&sequence_writes) {
+            let request = "filling a column from a sequence across several replica sets";
+            return Err(LargeCommitOutcome::Failed(SqlError::unsupported(request)));
         }
-        state.write_rows(&counted)?;
-        let Some(shard) = &mut state.shard else { return Err(LargeEnd::Lost) };
-        let index = shard.propose_schema(change.version, change).map_err(|_| LargeEnd::Lost)?;
+        state.write_backfill_rows(&sequence_writes)?;
+        let Some(shard) = &mut state.shard else { return Err(LargeCommitOutcome::LeadershipLost) };
+        let index = shard
+            .propose_schema(change.version, change)
+            .map_err(|_| LargeCommitOutcome::LeadershipLost)?;
         shard.wait_committed(&state.spawner, index)
     };
     appended.await;
     // Keep the tables locked until the new definition has been applied.
-    while me
+    while instance
         .borrow()
         .shard
         .as_ref()
-        .is_some_and(|s| s.schema < change.version && s.leading().is_some())
+        .is_some_and(|s| s.schema < change.version && s.leader_term().is_some())
     {
-        wait::pause(me).await;
+        wait::pause(instance).await;
     }
     Ok(())
 }
@@ -166,35 +169,35 @@ async fn try_carry_out(
 /// Scans the other replica sets and writes the rows that belong to this one under the new
 /// distribution. Returns the number of remote buckets that were scanned completely. The rows are
 /// not modified and no bucket moves away during the scan.
-async fn gather(
-    me: &Shared,
-    rows: &RowChange,
-    rewrite: &mut Rewrite,
+async fn pull_remote_rows(
+    shared: &InstanceHandle,
+    rows: &BackfillSpec,
+    rewrite: &mut TableRewrite,
     lock: &LargeCommit<'_>,
-) -> Result<usize, LargeEnd> {
+) -> Result<usize, LargeCommitOutcome> {
     let (others, transaction) = {
-        let state = &mut *me.borrow_mut();
+        let state = &mut *shared.borrow_mut();
         let own = state.shard.as_ref().map(|shard| shard.group.id());
-        let mut others = state.routes.groups().clone();
+        let mut others = state.bucket_map.groups().clone();
         others.retain(|group| Some(*group) != own);
-        let instance = state.me();
+        let instance = state.instance_id();
         let id = state.transactions.begin(instance);
         (others, Transaction::begin(id, state.now.wall.since_2000()))
     };
-    let gathered = gather_from(me, (&others, &transaction), rows, rewrite, lock).await;
-    coordinator::roll_back(me, &transaction);
-    me.borrow_mut().transactions.ended(transaction.id());
+    let gathered = pull_from_groups(shared, (&others, &transaction), rows, rewrite, lock).await;
+    coordinator::roll_back(shared, &transaction);
+    shared.borrow_mut().transactions.ended(transaction.id());
     gathered
 }
 
-async fn gather_from(
-    me: &Shared,
+async fn pull_from_groups(
+    instance: &InstanceHandle,
     (others, transaction): (&BTreeSet<GroupId>, &Transaction),
-    rows: &RowChange,
-    rewrite: &mut Rewrite,
+    rows: &BackfillSpec,
+    rewrite: &mut TableRewrite,
     lock: &LargeCommit<'_>,
-) -> Result<usize, LargeEnd> {
-    let version = rewrite.version_before();
+) -> Result<usize, LargeCommitOutcome> {
+    let version = rewrite.old_version();
     let mut buckets = 0;
     for group in others {
         let mut after = None;
@@ -206,16 +209,18 @@ async fn gather_from(
                 filter: None,
                 after,
             };
-            let lookups = vec![Lookup { table: rows.table.id, version, what: range }];
-            let found = read(me, *group, transaction, lookups).await.ok_or(LargeEnd::Lost)?;
+            let lookups = vec![Lookup { table: rows.table.id, version, kind: range }];
+            let found = remote_lookup(instance, *group, transaction, lookups)
+                .await
+                .ok_or(LargeCommitOutcome::LeadershipLost)?;
             lock.next_turn().await?;
-            let state = &mut *me.borrow_mut();
+            let state = &mut *instance.borrow_mut();
             let belongs_here = |bucket| state.owns(bucket);
-            let writes = state.with_rows(None, Coverage::Owned, |context| {
+            let writes = state.with_latest_rows(None, BucketCoverage::Owned, |context| {
                 rewrite.write(found.rows, context, &belongs_here)
             });
-            let writes = writes.map_err(LargeEnd::Failed)?;
-            state.write_rows(&writes)?;
+            let writes = writes.map_err(LargeCommitOutcome::Failed)?;
+            state.write_backfill_rows(&writes)?;
             // Count only the buckets owned at the first page, because the scan may already have
             // passed a bucket that arrived later.
             if is_first_page {
@@ -232,21 +237,21 @@ async fn gather_from(
 
 /// Sends one lookup to the leader of `group`. Returns `None` on any failure, after which the caller
 /// must restart the backfill.
-async fn read(
-    me: &Shared,
+async fn remote_lookup(
+    instance: &InstanceHandle,
     group: GroupId,
     transaction: &Transaction,
     lookups: Vec<Lookup>,
-) -> Option<Found> {
+) -> Option<LookupResult> {
     let deadline = {
-        let state = me.borrow();
+        let state = instance.borrow();
         state.now.mono + state.config.times.statement_patience
     };
-    transaction.ask(group);
-    let what = PartRequest::Read { transaction: transaction.progress(group), lookups };
-    match client::ask_part(me, group, what, deadline).await {
-        Answer::Response(ResponseKind::Found(mut found)) => {
-            transaction.look(group);
+    transaction.record_request(group);
+    let request = ShardRequest::Read { transaction: transaction.progress(group), lookups };
+    match client::call_shard(instance, group, request, deadline).await {
+        RpcOutcome::Response(ResponseKind::LookupResults(mut found)) => {
+            transaction.record_response(group);
             found.pop()
         }
         _ => None,
@@ -256,31 +261,39 @@ async fn read(
 /// Waits until no outbound bucket migration is in progress and all earlier log entries, including
 /// bucket arrivals, are applied. Migrations are then blocked until the schema change ends, because
 /// migrated rows would reach only the old table.
-async fn wait_for_buckets(me: &Shared) -> Result<(), LargeEnd> {
-    let begun = me.borrow().shard.as_ref().map(|shard| shard.group.last_index());
+async fn wait_for_buckets(instance: &InstanceHandle) -> Result<(), LargeCommitOutcome> {
+    let start_index = instance.borrow().shard.as_ref().map(|shard| shard.group.last_index());
     loop {
         {
-            let state = me.borrow();
+            let state = instance.borrow();
             // A replica set without buckets receives the change only after it has been committed.
-            let concerned = state.leads_rows() && state.has_buckets();
-            let shard = state.shard.as_ref().filter(|_| concerned).ok_or(LargeEnd::Lost)?;
-            if !state.moves_buckets() && Some(shard.applied) >= begun {
+            let participates = state.is_shard_leader() && state.has_buckets();
+            let shard = state
+                .shard
+                .as_ref()
+                .filter(|_| participates)
+                .ok_or(LargeCommitOutcome::LeadershipLost)?;
+            if !state.is_migrating_buckets() && Some(shard.applied) >= start_index {
                 return Ok(());
             }
         }
         basalt_runtime::sometimes!("schema: backfill waits for an outbound migration");
-        wait::pause(me).await;
+        wait::pause(instance).await;
     }
 }
 
 /// Deletes the rows that a previous leader's interrupted backfill left in the table `copy`.
-async fn empty(me: &Shared, copy: TableId, lock: &LargeCommit<'_>) -> Result<(), LargeEnd> {
+async fn clear_copy(
+    instance: &InstanceHandle,
+    copy: TableId,
+    lock: &LargeCommit<'_>,
+) -> Result<(), LargeCommitOutcome> {
     loop {
         lock.next_turn().await?;
-        let state = &mut *me.borrow_mut();
-        let Some(shard) = &state.shard else { return Err(LargeEnd::Lost) };
-        let there = shard.store.scan_buckets(copy, basalt_storage::ALL_KEYS, Timestamp::MAX);
-        let rows = there.filter(|(_, _, seen)| seen.row.is_some()).take(TURN_ROWS);
+        let state = &mut *instance.borrow_mut();
+        let Some(shard) = &state.shard else { return Err(LargeCommitOutcome::LeadershipLost) };
+        let existing = shard.store.scan_buckets(copy, basalt_storage::ALL_KEYS, Timestamp::MAX);
+        let rows = existing.filter(|(_, _, seen)| seen.row.is_some()).take(TURN_ROWS);
         let delete = |(bucket, key, _): (_, KeyRef<'_>, _)| RowWrite {
             table: copy,
             bucket,
@@ -292,12 +305,12 @@ async fn empty(me: &Shared, copy: TableId, lock: &LargeCommit<'_>) -> Result<(),
             return Ok(());
         }
         basalt_runtime::sometimes!("schema: partial copy from a previous leader discarded");
-        state.write_rows(&deletes)?;
+        state.write_backfill_rows(&deletes)?;
     }
 }
 
 impl State {
-    fn rewrite(&self, change: &RowChange) -> SqlResult<Rewrite> {
+    fn rewrite(&self, change: &BackfillSpec) -> SqlResult<TableRewrite> {
         let table = |id: TableId| {
             let known = self.shard.as_ref().and_then(|shard| shard.store.table(id)).cloned();
             known.ok_or_else(|| SqlError::internal(format!("table {id} to rewrite does not exist")))
@@ -309,19 +322,23 @@ impl State {
             Some(copy) => table(copy)?,
             None => change.table.clone(),
         };
-        let mut rewrite = Rewrite::new(table(change.table.id)?, into, columns)?;
+        let mut rewrite = TableRewrite::new(table(change.table.id)?, into, columns)?;
         for (column, sequence) in &change.sequences {
             let sequence = table(*sequence)?;
-            let begin = sequence.sequence().map(|def| def.begin());
-            let at =
+            let begin = sequence.sequence().map(|def| def.initial_value());
+            let state =
                 begin.ok_or_else(|| SqlError::internal("column is filled from a non-sequence"))?;
-            rewrite.numbered.push(Numbered { column: usize::from(*column), sequence, at });
+            rewrite.sequence_columns.push(SequenceColumn {
+                column: usize::from(*column),
+                sequence,
+                state,
+            });
         }
         Ok(rewrite)
     }
 
     /// Returns the checks for the foreign keys that `change` adds.
-    fn key_checks(&self, change: &RowChange) -> SqlResult<Vec<KeyCheck>> {
+    fn key_checks(&self, change: &BackfillSpec) -> SqlResult<Vec<FkValidator>> {
         let table = |id: TableId| {
             let id = change.copy.filter(|_| id == change.table.id).unwrap_or(id);
             let known = self.shard.as_ref().and_then(|shard| shard.store.table(id)).cloned();
@@ -333,31 +350,31 @@ impl State {
         let check = |key: &ForeignKeyDef| {
             let stored = table(change.table.id)?;
             let child = if change.copy.is_some() { stored.clone() } else { change.table.clone() };
-            Ok(KeyCheck::new((stored, child), table(key.references)?, key.clone()))
+            Ok(FkValidator::new((stored, child), table(key.references)?, key.clone()))
         };
         keys.map(check).collect()
     }
 
     /// Returns the writes that persist the sequences that the rewrite used to fill new columns.
-    fn counted(&self, rewrite: &Rewrite) -> SqlResult<Vec<RowWrite>> {
+    fn sequence_writes(&self, rewrite: &TableRewrite) -> SqlResult<Vec<RowWrite>> {
         let Some(ring) = &self.ring else { return Ok(Vec::new()) };
-        let called = rewrite.numbered.iter().filter(|numbered| numbered.at.is_called);
-        let write = |numbered: &Numbered| {
+        let called = rewrite.sequence_columns.iter().filter(|numbered| numbered.state.is_called);
+        let write = |numbered: &SequenceColumn| {
             let buckets = ring.state.bucket_count(&numbered.sequence);
-            sequences::write_of(&numbered.sequence, numbered.at, buckets)
+            sequences::write_of(&numbered.sequence, numbered.state, buckets)
         };
         called.map(write).collect()
     }
 
     /// Appends and applies backfill writes. They stay invisible until the schema change takes
     /// effect.
-    fn write_rows(&mut self, writes: &[RowWrite]) -> Result<(), LargeEnd> {
+    fn write_backfill_rows(&mut self, writes: &[RowWrite]) -> Result<(), LargeCommitOutcome> {
         if writes.is_empty() {
             return Ok(());
         }
-        self.admit(Store::memory_for(writes)).map_err(LargeEnd::Failed)?;
+        self.admit(Store::memory_for(writes)).map_err(LargeCommitOutcome::Failed)?;
         let now = self.now;
-        let Some(shard) = &mut self.shard else { return Err(LargeEnd::Lost) };
-        shard.write(now, writes).map(drop).map_err(|_| LargeEnd::Lost)
+        let Some(shard) = &mut self.shard else { return Err(LargeCommitOutcome::LeadershipLost) };
+        shard.write(now, writes).map(drop).map_err(|_| LargeCommitOutcome::LeadershipLost)
     }
 }

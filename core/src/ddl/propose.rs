@@ -12,15 +12,15 @@ use basalt_expr::context::NoRow;
 use basalt_parser::DdlOptions;
 use basalt_plan::{Ddl, Plan};
 use basalt_runtime::Mono;
-use basalt_session::{Call, Done, Interrupt, Notice, Outcome, Tag, writing};
+use basalt_session::{Call, CommandCompletion, Interrupt, Notice, Outcome, Tag, write_command};
 
 use super::ring_entries;
 use crate::errors::{failed, no_leader, outcome_unknown, starting};
-use crate::query::async_calls::{ClusterAccess, Statement};
+use crate::query::async_calls::{AsyncCallState, Statement};
 use crate::rpc::message::{RequestKind, ResponseKind};
-use crate::rpc::pending::Answer;
+use crate::rpc::pending::RpcOutcome;
 use crate::rpc::{broadcast, client};
-use crate::state::{Shared, State};
+use crate::state::{InstanceHandle, State};
 use crate::wait::{self, unless_interrupted};
 
 /// Proposes `entry` to the ring, waits until this instance has applied it, and returns its log
@@ -30,7 +30,7 @@ use crate::wait::{self, unless_interrupted};
 /// `08007` if the entry may have been committed, including when the statement is interrupted after
 /// the proposal was sent. After any other error the entry had no effect.
 async fn propose(
-    me: &Shared,
+    instance: &InstanceHandle,
     interrupt: &Interrupt,
     entry: &RingEntry,
     deadline: Mono,
@@ -39,25 +39,26 @@ async fn propose(
     let request = RequestKind::Ring { entry: entry.encode() };
     let sent = Cell::new(false);
     let proposed = async {
-        match client::ask_leader_telling(me, GroupId::RING, request, deadline, &sent).await {
-            Answer::Response(ResponseKind::Applied { index }) => {
+        match client::call_leader_tracking(instance, GroupId::RING, request, deadline, &sent).await
+        {
+            RpcOutcome::Response(ResponseKind::Applied { index }) => {
                 let reached = {
-                    let state = &mut *me.borrow_mut();
+                    let state = &mut *instance.borrow_mut();
                     let Some(ring) = &mut state.ring else { return Err(starting()) };
                     ring.wait_applied(&state.spawner, index)
                 };
                 reached.await.map(|()| index).ok_or_else(outcome_unknown)
             }
-            Answer::Response(ResponseKind::Failed(error)) => Err(error),
-            Answer::NotDone => Err(no_leader(GroupId::RING)),
+            RpcOutcome::Response(ResponseKind::Failed(error)) => Err(error),
+            RpcOutcome::NotExecuted => Err(no_leader(GroupId::RING)),
             _ => Err(outcome_unknown()),
         }
     };
     // Bound the wait, because a partitioned instance may never get the response or apply the entry.
-    let late = me.borrow_mut().deadline(deadline);
-    let proposed = wait::in_time(unless_interrupted(interrupt, proposed), late).await;
-    if let Some(ring) = &mut me.borrow_mut().ring {
-        ring.forget_abandoned();
+    let timer = instance.borrow_mut().deadline(deadline);
+    let proposed = wait::with_timeout(unless_interrupted(interrupt, proposed), timer).await;
+    if let Some(ring) = &mut instance.borrow_mut().ring {
+        ring.remove_abandoned_waiters();
     }
     match proposed {
         Some(result) => result,
@@ -67,19 +68,19 @@ async fn propose(
 }
 
 /// The number of catalog changes that a dry run applies per turn.
-const REHEARSED_AT_ONCE: usize = 50;
+const DRY_RUN_ENTRIES_PER_TURN: usize = 50;
 
 /// Adjusts the error of a multi-change statement that failed after `done` changes had been applied,
 /// so that it reports the partial execution.
-pub fn after_changes(error: SqlError, done: usize) -> SqlError {
+pub fn partial_execution_error(error: SqlError, done: usize) -> SqlError {
     if done == 0 {
         return error;
     }
-    let mut told = format!("Number of changes applied before the failure: {done}.");
+    let mut text = format!("Number of changes applied before the failure: {done}.");
     if let Some(detail) = &error.fields.detail {
-        told = format!("{detail}\n{told}");
+        text = format!("{detail}\n{text}");
     }
-    let mut error = error.with_detail(told);
+    let mut error = error.with_detail(text);
     // These SQLSTATEs would tell the client that the statement had no effect.
     if let SqlState::CannotConnectNow | SqlState::QueryCanceled | SqlState::AdminShutdown =
         error.state
@@ -92,17 +93,17 @@ pub fn after_changes(error: SqlError, done: usize) -> SqlError {
 
 /// Applies `entries` to a copy of the ring state, so that a statement that would fail partway fails
 /// before it changes anything. Concurrent catalog changes can still make it fail partway.
-async fn rehearse(me: &Shared, entries: &[RingEntry]) -> SqlResult<()> {
+async fn dry_run(instance: &InstanceHandle, entries: &[RingEntry]) -> SqlResult<()> {
     if entries.len() < 2 {
         return Ok(());
     }
-    let state = me.borrow().ring.as_ref().map(|ring| ring.state.clone());
+    let state = instance.borrow().ring.as_ref().map(|ring| ring.state.clone());
     let mut state = state.ok_or_else(starting)?;
-    for (k, part) in entries.chunks(REHEARSED_AT_ONCE).enumerate() {
+    for (k, chunk) in entries.chunks(DRY_RUN_ENTRIES_PER_TURN).enumerate() {
         if k > 0 {
-            wait::pause(me).await;
+            wait::pause(instance).await;
         }
-        for entry in part {
+        for entry in chunk {
             state.apply(LogIndex(state.applied.0 + 1), entry)?;
         }
     }
@@ -110,15 +111,17 @@ async fn rehearse(me: &Shared, entries: &[RingEntry]) -> SqlResult<()> {
 }
 
 /// Executes a statement that changes roles, privileges or the system configuration.
-pub async fn decision(me: &Shared, call: &Call<'_>) -> Outcome {
+pub async fn execute_catalog_change(instance: &InstanceHandle, call: &Call<'_>) -> Outcome {
     let (entries, deadline) = {
-        let state = &mut *me.borrow_mut();
+        let state = &mut *instance.borrow_mut();
         let deadline = state.now.mono + state.config.times.statement_patience;
         let entries = match (&call.prepared.plan, &state.ring) {
             (Plan::AlterSystem(stmt), Some(ring)) => {
-                ring_entries::of_alter_system(&ring.state, call.context.user, stmt)
+                ring_entries::alter_system_entries(&ring.state, call.context.user, stmt)
             }
-            (Plan::Access(stmt), Some(_)) => ring_entries::of_access(state, call.context, stmt),
+            (Plan::Access(stmt), Some(_)) => {
+                ring_entries::access_entries(state, call.context, stmt)
+            }
             _ => Err(starting()),
         };
         match entries {
@@ -126,37 +129,37 @@ pub async fn decision(me: &Shared, call: &Call<'_>) -> Outcome {
             Err(error) => return failed(error),
         }
     };
-    if let Err(error) = rehearse(me, &entries).await {
+    if let Err(error) = dry_run(instance, &entries).await {
         return failed(error);
     }
     for (done, entry) in entries.into_iter().enumerate() {
-        if let Err(error) = propose(me, call.interrupt, &entry, deadline).await {
-            return failed(after_changes(error, done));
+        if let Err(error) = propose(instance, call.interrupt, &entry, deadline).await {
+            return failed(partial_execution_error(error, done));
         }
     }
-    broadcast::everyone_reached(me, everyone_by(me)).await;
-    let tag = Tag { words: words_of(&call.prepared.plan), rows: None };
-    Outcome { result: Ok(Done { tag, notices: Vec::new() }), gate: None }
+    broadcast::wait_for_propagation(instance, propagation_deadline(instance)).await;
+    let tag = Tag { command: command_tag_of(&call.prepared.plan), rows: None };
+    Outcome { result: Ok(CommandCompletion { tag, notices: Vec::new() }), barrier: None }
 }
 
-fn words_of(plan: &Plan) -> &'static str {
+fn command_tag_of(plan: &Plan) -> &'static str {
     match plan {
         Plan::Ddl(ddl, _) => ddl.tag,
         Plan::AlterSystem(_) => "ALTER SYSTEM",
-        plan => writing(plan).unwrap_or(""),
+        plan => write_command(plan).unwrap_or(""),
     }
 }
 
 /// Executes a DDL statement: proposes it to the ring, then waits until the replica sets have
 /// applied it and the ring has recorded its outcome.
-pub async fn schema_change(
-    me: &Shared,
+pub async fn execute_schema_change(
+    instance: &InstanceHandle,
     call: &Call<'_>,
     ddl: &Ddl,
     options: &DdlOptions,
 ) -> Outcome {
     let deadline = {
-        let state = me.borrow();
+        let state = instance.borrow();
         state.now.mono + options.timeout.unwrap_or(state.config.times.statement_patience)
     };
     let skipped = ddl.notices.iter().cloned();
@@ -164,26 +167,32 @@ pub async fn schema_change(
     let mut notices: Vec<Notice> = skipped.map(notice).collect();
     if let Some(request) = &ddl.request {
         let mut request = request.clone();
-        me.borrow().evaluate_stable_defaults(call, &mut request);
-        match change(me, call, request, deadline).await {
+        instance.borrow().evaluate_stable_defaults(call, &mut request);
+        match propose_schema_change(instance, call, request, deadline).await {
             Ok(told) => notices.extend(told.into_iter().map(notice)),
             Err(error) => return failed(error),
         }
     }
     notices.extend(ddl.warnings().into_iter().map(warning));
     notices.extend(
-        broadcast::in_force(me, call.interrupt, options.wait, everyone_by(me), deadline)
-            .await
-            .map(warning),
+        broadcast::wait_applied_option(
+            instance,
+            call.interrupt,
+            options.wait,
+            propagation_deadline(instance),
+            deadline,
+        )
+        .await
+        .map(warning),
     );
-    let tag = Tag { words: words_of(&call.prepared.plan), rows: None };
-    Outcome { result: Ok(Done { tag, notices }), gate: None }
+    let tag = Tag { command: command_tag_of(&call.prepared.plan), rows: None };
+    Outcome { result: Ok(CommandCompletion { tag, notices }), barrier: None }
 }
 
 impl State {
     /// Resolves a DDL statement against the local catalog without executing it. Returns `None` if
     /// it would change nothing.
-    pub fn rehearse_change(&self, call: &Call<'_>) -> SqlResult<Option<SchemaOp>> {
+    pub fn dry_run_schema_change(&self, call: &Call<'_>) -> SqlResult<Option<SchemaOp>> {
         let Plan::Ddl(Ddl { request: Some(request), .. }, _) = &call.prepared.plan else {
             return Ok(None);
         };
@@ -199,8 +208,8 @@ impl State {
         let DdlRequest::AlterTable(request) = request else { return };
         let Some(ring) = &self.ring else { return };
         let Call { prepared, params, context, .. } = *call;
-        let access = &ClusterAccess::default();
-        let statement = Statement { prepared, params, context, access };
+        let async_calls = &AsyncCallState::default();
+        let statement = Statement { prepared, params, context, async_calls };
         for alteration in &mut request.alterations {
             let TableAlteration::AddColumn(added) = alteration else { continue };
             let value = added.value.clone().and_then(|value| Expr::from_bytes(value).ok());
@@ -209,8 +218,8 @@ impl State {
             };
             let slice = Slice::new(self.config.limits.slice_rows);
             let time = (self.now.wall.since_2000(), &slice);
-            let (found, _) =
-                self.evaluating(&ring.state, &statement, time, |eval| value.eval(&NoRow, &eval));
+            let (found, _) = self
+                .with_eval_context(&ring.state, &statement, time, |eval| value.eval(&NoRow, &eval));
             // Leave a failing default unevaluated. The table rewrite raises the error if the table
             // has rows.
             if let Ok(found) = found {
@@ -221,25 +230,25 @@ impl State {
 }
 
 /// Proposes a schema change to the ring and waits for its outcome. Returns its notices.
-async fn change(
-    me: &Shared,
+async fn propose_schema_change(
+    instance: &InstanceHandle,
     call: &Call<'_>,
     request: DdlRequest,
     deadline: Mono,
 ) -> SqlResult<Vec<SqlError>> {
-    let entry = RingEntry::DdlPrepare { by: call.context.user, request: Box::new(request) };
-    let ticket = propose(me, call.interrupt, &entry, deadline).await?;
-    match finished(me, call, ticket, deadline).await? {
+    let entry = RingEntry::DdlPrepare { requester: call.context.user, request: Box::new(request) };
+    let ticket = propose(instance, call.interrupt, &entry, deadline).await?;
+    match wait_for_outcome(instance, call, ticket, deadline).await? {
         DdlResult::Done(notices) => Ok(notices),
         DdlResult::Failed(error) => Err(error),
     }
 }
 
 /// How long a catalog change waits for the other instances to apply it.
-const EVERYONE_PATIENCE: Duration = Duration::from_secs(1);
+const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(1);
 
-fn everyone_by(me: &Shared) -> Mono {
-    me.borrow().now.mono + EVERYONE_PATIENCE
+fn propagation_deadline(instance: &InstanceHandle) -> Mono {
+    instance.borrow().now.mono + PROPAGATION_TIMEOUT
 }
 
 fn notice(message: SqlError) -> Notice {
@@ -252,25 +261,27 @@ fn warning(text: String) -> Notice {
 
 /// Waits for the outcome of the schema change proposed at log index `ticket`. The wait is unbounded
 /// while the ring has a leader, and otherwise ends at `deadline` with SQLSTATE `40003`.
-async fn finished(
-    me: &Shared,
+async fn wait_for_outcome(
+    instance: &InstanceHandle,
     call: &Call<'_>,
     ticket: LogIndex,
     mut deadline: Mono,
 ) -> SqlResult<DdlResult> {
-    let goes_on = |why: &str| {
-        let message = format!("schema change is still in progress, but {why}");
+    let still_running = |cause: &str| {
+        let message = format!("schema change is still in progress, but {cause}");
         SqlError::new(SqlState::StatementCompletionUnknown, message)
             .with_hint("Check _pico_table for the outcome.")
     };
     loop {
         {
-            let state = me.borrow();
-            let Some(ring) = &state.ring else { return Err(goes_on("the instance is restarting")) };
+            let state = instance.borrow();
+            let Some(ring) = &state.ring else {
+                return Err(still_running("the instance is restarting"));
+            };
             match ring.state.ddl.status(ticket) {
                 DdlStatus::Finished(result) => return Ok(result),
                 DdlStatus::Decided => return Ok(DdlResult::Done(Vec::new())),
-                DdlStatus::Forgotten => {
+                DdlStatus::Expired => {
                     let message = "schema change has finished, but its outcome is no longer known";
                     return Err(SqlError::new(SqlState::StatementCompletionUnknown, message)
                         .with_hint("Check _pico_table for the outcome."));
@@ -278,15 +289,18 @@ async fn finished(
                 DdlStatus::Waiting | DdlStatus::InProgress => {}
             }
             if ring.group.leader().is_some() {
-                deadline = state.patience_ends();
+                deadline = state.leader_wait_deadline();
             }
             if state.now.mono >= deadline {
-                return Err(goes_on("no leader is available to report its outcome"));
+                return Err(still_running("no leader is available to report its outcome"));
             }
         }
         if let Some(reason) = call.interrupt.reason() {
-            return Err(goes_on(&format!("the wait was interrupted: {}", reason.error().message)));
+            return Err(still_running(&format!(
+                "the wait was interrupted: {}",
+                reason.error().message
+            )));
         }
-        wait::pause(me).await;
+        wait::pause(instance).await;
     }
 }

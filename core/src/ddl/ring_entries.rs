@@ -13,13 +13,14 @@ use basalt_cluster::entry::CreateUser;
 use basalt_cluster::password::check_password;
 use basalt_cluster::{RingEntry, RingState};
 use basalt_parser::{
-    AccessStmt, AlterSystem, CommonObjects, DefaultPrivileges, Grant, Objects, Privilege as Word,
-    Rights, SetScope, SetValue, SystemScope, UserChange as Change, UserOptions, object_name,
+    AccessStmt, AlterSystem, DefaultPrivileges, Grant, GrantObjects, GrantSubject,
+    Privilege as Word, PublicObjects, SetScope, SetValue, SystemScope, UserChange as Change,
+    UserOptions, object_name,
 };
 use basalt_pgwire::scram;
 use basalt_runtime::Rng;
 use basalt_session::SessionContext;
-use basalt_session::settings::{Fixed, Settings};
+use basalt_session::settings::{LoginInfo, Settings};
 use basalt_types::object_kind::DefaultAclKind;
 use sqlparser::ast::ObjectName;
 
@@ -27,7 +28,7 @@ use crate::state::State;
 
 /// Returns the ring entries for a statement that manages roles or privileges. Fails if the
 /// session's user lacks the privileges to run it.
-pub fn of_access(
+pub fn access_entries(
     state: &mut State,
     context: &SessionContext,
     stmt: &AccessStmt,
@@ -51,7 +52,7 @@ pub fn of_access(
                 verifier,
                 owner: by,
             };
-            Ok(vec![created(ring, create, options)?])
+            Ok(vec![create_user_entry(ring, create, options)?])
         }
         AccessStmt::CreateRole { name, if_not_exists, options } => {
             ring.catalog.check(by, Access::CreateRole)?;
@@ -63,7 +64,7 @@ pub fn of_access(
                 verifier: None,
                 owner: by,
             };
-            Ok(vec![created(ring, create, options)?])
+            Ok(vec![create_user_entry(ring, create, options)?])
         }
         AccessStmt::AlterUser { name, change } => {
             let user = ring.catalog.users.require(name)?;
@@ -79,13 +80,13 @@ pub fn of_access(
                     user.settings.keys().map(reset).collect()
                 }
                 Change::Options(options) => {
-                    changes_of(ring, by, user, options, iterations, &mut rng)?
+                    user_changes(ring, by, user, options, iterations, &mut rng)?
                 }
             };
             let entry = |change| RingEntry::AlterUser { id: user.id, change };
             let mut entries: Vec<RingEntry> = changes.into_iter().map(entry).collect();
             if let Change::Options(UserOptions { creates_roles: Some(creates), .. }) = change {
-                entries.extend(role_rights(ring, by, user.id, *creates)?);
+                entries.extend(createrole_entries(ring, by, user.id, *creates)?);
             }
             Ok(entries)
         }
@@ -101,12 +102,12 @@ pub fn of_access(
             }
             let mut seen = BTreeSet::new();
             dropped.retain(|id| seen.insert(*id));
-            bounded(dropped.len())?;
+            check_change_count(dropped.len())?;
             Ok(dropped.into_iter().map(|id| RingEntry::DropUser { id }).collect())
         }
-        AccessStmt::Grant(grant) => rights(ring, context, grant, false),
-        AccessStmt::Revoke(grant) => rights(ring, context, grant, true),
-        AccessStmt::DefaultPrivileges(stmt) => default_rights(ring, context, stmt),
+        AccessStmt::Grant(grant) => privilege_entries(ring, context, grant, false),
+        AccessStmt::Revoke(grant) => privilege_entries(ring, context, grant, true),
+        AccessStmt::DefaultPrivileges(stmt) => default_privilege_entries(ring, context, stmt),
     }
 }
 
@@ -116,30 +117,34 @@ fn denied(message: impl Into<String>) -> SqlError {
 
 /// Returns the entry that creates a user or role, together with its initial attributes and role
 /// memberships.
-fn created(ring: &RingState, create: CreateUser, options: &UserOptions) -> SqlResult<RingEntry> {
+fn create_user_entry(
+    ring: &RingState,
+    create: CreateUser,
+    options: &UserOptions,
+) -> SqlResult<RingEntry> {
     let by = create.owner;
     let superuser = options.superuser == Some(true);
     if superuser && !ring.catalog.is_superuser(by) {
         return Err(denied("must be superuser to create superusers"));
     }
-    let mut rights = Vec::new();
+    let mut privileges = Vec::new();
     for name in &options.roles {
         let role = Object::Role(Some(ring.catalog.users.require(name)?.id));
-        may_grant_on(ring, by, role)?;
-        rights.push((role, Privilege::Execute));
+        check_may_grant_on(ring, by, role)?;
+        privileges.push((role, Privilege::Execute));
     }
     if options.creates_roles == Some(true) {
-        may_make_creator(ring, by)?;
-        rights.extend(CREATOR_RIGHTS);
+        check_may_grant_createrole(ring, by)?;
+        privileges.extend(CREATEROLE_PRIVILEGES);
     }
-    if !superuser && rights.is_empty() {
+    if !superuser && privileges.is_empty() {
         return Ok(RingEntry::CreateUser(create));
     }
-    Ok(RingEntry::CreateUserWith { create, superuser, rights })
+    Ok(RingEntry::CreateUserWithPrivileges { create, superuser, privileges })
 }
 
 /// The privileges that make up the `CREATEROLE` attribute.
-const CREATOR_RIGHTS: [(Object, Privilege); 6] = [
+const CREATEROLE_PRIVILEGES: [(Object, Privilege); 6] = [
     (Object::User(None), Privilege::Create),
     (Object::User(None), Privilege::Alter),
     (Object::User(None), Privilege::Drop),
@@ -149,31 +154,34 @@ const CREATOR_RIGHTS: [(Object, Privilege); 6] = [
 ];
 
 /// Checks that `by` may grant or revoke `CREATEROLE`, which requires holding it.
-fn may_make_creator(ring: &RingState, by: UserId) -> SqlResult<()> {
+fn check_may_grant_createrole(ring: &RingState, by: UserId) -> SqlResult<()> {
     let users = &ring.catalog.users;
-    let has_all = CREATOR_RIGHTS.iter().all(|(object, right)| users.holds(by, *right, *object));
+    let has_all = CREATEROLE_PRIVILEGES
+        .iter()
+        .all(|(object, privilege)| users.holds(by, *privilege, *object));
     if has_all { Ok(()) } else { Err(denied("permission denied")) }
 }
 
 /// Returns the entries for `ALTER ROLE … CREATEROLE` or `NOCREATEROLE`, omitting privileges that
 /// are already in the requested state.
-fn role_rights(
+fn createrole_entries(
     ring: &RingState,
     by: UserId,
     grantee: UserId,
     creates: bool,
 ) -> SqlResult<Vec<RingEntry>> {
     let grant = |(object, privilege)| roles::Grant { grantee, object, privilege };
-    let is_given = |grant: &roles::Grant| ring.catalog.users.grants().any(|(g, _)| g == grant);
-    let changed = CREATOR_RIGHTS.into_iter().map(grant).filter(|grant| is_given(grant) != creates);
+    let is_granted = |grant: &roles::Grant| ring.catalog.users.grants().any(|(g, _)| g == grant);
+    let changed =
+        CREATEROLE_PRIVILEGES.into_iter().map(grant).filter(|grant| is_granted(grant) != creates);
     let changed: Vec<roles::Grant> = changed.collect();
     if !changed.is_empty() {
-        may_make_creator(ring, by)?;
+        check_may_grant_createrole(ring, by)?;
     }
-    Ok(changed.into_iter().map(|grant| entry_of(grant, by, !creates)).collect())
+    Ok(changed.into_iter().map(|grant| grant_entry(grant, by, !creates)).collect())
 }
 
-fn entry_of(grant: roles::Grant, grantor: UserId, revoke: bool) -> RingEntry {
+fn grant_entry(grant: roles::Grant, grantor: UserId, revoke: bool) -> RingEntry {
     if revoke { RingEntry::Revoke { grant } } else { RingEntry::Grant { grantor, grant } }
 }
 
@@ -214,10 +222,10 @@ fn verifier(
         return Err(SqlError::unsupported("the MD5 hash of a password"));
     }
     check_password(ring, password)?;
-    Ok(Verifier(scram::Verifier::of_password(password, iterations, rng).stored_form()))
+    Ok(Verifier(scram::Verifier::from_password(password, iterations, rng).stored_form()))
 }
 
-fn changes_of(
+fn user_changes(
     ring: &RingState,
     by: UserId,
     user: &User,
@@ -238,7 +246,7 @@ fn changes_of(
     }
     let is_for_users = options.login == Some(true) || options.password.is_some();
     if user.kind == UserKind::Role && is_for_users {
-        changes.push(UserChange::IntoUser);
+        changes.push(UserChange::ConvertToUser);
     }
     if let Some(password) = &options.password {
         changes.push(UserChange::Password(Some(verifier(ring, password, iterations, rng)?)));
@@ -255,7 +263,7 @@ fn changes_of(
 /// Validates `ALTER ROLE … SET` by applying it to a scratch session of the role, and returns the
 /// change with the value normalized.
 fn setting(user: &User, name: &str, value: &SetValue) -> SqlResult<UserChange> {
-    let mut session = Settings::new(&Fixed { user: &user.name, superuser: user.superuser });
+    let mut session = Settings::new(&LoginInfo { user: &user.name, superuser: user.superuser });
     let name = name.to_owned();
     let SetValue::Values(values) = value else {
         session.reset(SetScope::Session, &name)?;
@@ -266,7 +274,7 @@ fn setting(user: &User, name: &str, value: &SetValue) -> SqlResult<UserChange> {
     Ok(UserChange::Setting { value: Some(value.into_owned()), name })
 }
 
-fn rights(
+fn privilege_entries(
     ring: &RingState,
     context: &SessionContext,
     grant: &Grant,
@@ -274,20 +282,20 @@ fn rights(
 ) -> SqlResult<Vec<RingEntry>> {
     let users = &ring.catalog.users;
     let mut pairs: BTreeSet<(Object, Privilege)> = BTreeSet::new();
-    match &grant.rights {
-        Rights::Roles(names) => {
+    match &grant.subject {
+        GrantSubject::Roles(names) => {
             for name in names {
                 pairs.insert((Object::Role(Some(users.require(name)?.id)), Privilege::Execute));
             }
         }
-        Rights::Privileges { privileges, on: Objects::Common(common) } => {
+        GrantSubject::Privileges { privileges, on: GrantObjects::Public(common) } => {
             check_common(ring, context, common, privileges)?;
             check_common_grant(users, context, grant, revoke)?;
         }
-        Rights::Privileges { privileges, on } => {
-            for object in objects(ring, on, &context.search_path)? {
+        GrantSubject::Privileges { privileges, on } => {
+            for object in resolve_objects(ring, on, &context.search_path)? {
                 for word in privileges {
-                    pairs.extend(words(*word, object)?.into_iter().map(|p| (object, p)));
+                    pairs.extend(expand_privilege(*word, object)?.into_iter().map(|p| (object, p)));
                     if *word == Word::All && is_sequence(ring, object) {
                         pairs.insert((object, Privilege::Usage));
                     }
@@ -296,13 +304,13 @@ fn rights(
         }
     }
     for (object, _) in &pairs {
-        may_grant_on(ring, context.user, *object)?;
+        check_may_grant_on(ring, context.user, *object)?;
     }
-    entries_of(ring, context, grant, &pairs, revoke)
+    grant_entries(ring, context, grant, &pairs, revoke)
 }
 
 /// Returns one grant or revoke entry for each combination of grantee and privilege.
-fn entries_of(
+fn grant_entries(
     ring: &RingState,
     context: &SessionContext,
     grant: &Grant,
@@ -310,21 +318,22 @@ fn entries_of(
     revoke: bool,
 ) -> SqlResult<Vec<RingEntry>> {
     let grantor = grantor(ring, context, grant)?;
-    let grantees = grant.grantees.iter().map(|name| named(&ring.catalog.users, context, name));
+    let grantees =
+        grant.grantees.iter().map(|name| resolve_role(&ring.catalog.users, context, name));
     let grantees = grantees.collect::<SqlResult<BTreeSet<UserId>>>()?;
-    bounded(pairs.len().saturating_mul(grantees.len()))?;
+    check_change_count(pairs.len().saturating_mul(grantees.len()))?;
     let mut entries = Vec::new();
     for grantee in grantees {
         for (object, privilege) in pairs {
             let grant = roles::Grant { grantee, object: *object, privilege: *privilege };
-            entries.push(entry_of(grant, grantor, revoke));
+            entries.push(grant_entry(grant, grantor, revoke));
         }
     }
     Ok(entries)
 }
 
 /// Resolves a role name. `current_user` and `current_role` resolve to the session's user.
-fn named(users: &Users, context: &SessionContext, name: &str) -> SqlResult<UserId> {
+fn resolve_role(users: &Users, context: &SessionContext, name: &str) -> SqlResult<UserId> {
     match name {
         "current_user" | "current_role" => Ok(context.user),
         _ => Ok(users.require(name)?.id),
@@ -333,12 +342,12 @@ fn named(users: &Users, context: &SessionContext, name: &str) -> SqlResult<UserI
 
 /// Returns the grantor: the role named in `GRANTED BY`, or else the session's user.
 fn grantor(ring: &RingState, context: &SessionContext, grant: &Grant) -> SqlResult<UserId> {
-    let Some(name) = &grant.by else { return Ok(context.user) };
-    let grantor = named(&ring.catalog.users, context, name)?;
+    let Some(name) = &grant.granted_by else { return Ok(context.user) };
+    let grantor = resolve_role(&ring.catalog.users, context, name)?;
     if grantor == context.user {
         return Ok(grantor);
     }
-    if !matches!(grant.rights, Rights::Roles(_)) {
+    if !matches!(grant.subject, GrantSubject::Roles(_)) {
         return Err(SqlError::new(SqlState::FeatureNotSupported, "grantor must be current user"));
     }
     if !ring.catalog.is_superuser(context.user) {
@@ -349,15 +358,15 @@ fn grantor(ring: &RingState, context: &SessionContext, grant: &Grant) -> SqlResu
 
 /// Checks that `by` may grant privileges on `object`, which requires owning it or being a
 /// superuser.
-fn may_grant_on(ring: &RingState, by: UserId, object: Object) -> SqlResult<()> {
-    let own = match object {
+fn check_may_grant_on(ring: &RingState, by: UserId, object: Object) -> SqlResult<()> {
+    let is_owner = match object {
         Object::Table(Some(id)) => ring.catalog.by_id(id).is_some_and(|t| t.owner == by),
         Object::Schema(Some(id)) => {
             ring.catalog.namespaces.by_id(id).is_some_and(|schema| schema.owner == by)
         }
         _ => false,
     };
-    if own { Ok(()) } else { ring.catalog.check(by, Access::Administer) }
+    if is_owner { Ok(()) } else { ring.catalog.check(by, Access::Administer) }
 }
 
 /// Checks that the functions or types named in a `GRANT` or `REVOKE` exist, and that the privileges
@@ -365,7 +374,7 @@ fn may_grant_on(ring: &RingState, by: UserId, object: Object) -> SqlResult<()> {
 fn check_common(
     ring: &RingState,
     context: &SessionContext,
-    common: &CommonObjects,
+    common: &PublicObjects,
     privileges: &[Word],
 ) -> SqlResult<()> {
     let catalog = &ring.catalog;
@@ -380,13 +389,13 @@ fn check_common(
         return Err(SqlError::new(SqlState::InvalidGrantOperation, message));
     }
     match common {
-        CommonObjects::DefaultAcl => {}
-        CommonObjects::FunctionsIn(names) => {
+        PublicObjects::DefaultAcl => {}
+        PublicObjects::FunctionsIn(names) => {
             for name in names {
                 catalog.namespaces.require(name)?;
             }
         }
-        CommonObjects::Functions(names) => {
+        PublicObjects::Functions(names) => {
             for name in names {
                 let mut schemas = schemas(&name.schema).into_iter();
                 let has = |schema: String| catalog.functions.named(&schema, &name.name).count() > 0;
@@ -396,7 +405,7 @@ fn check_common(
                 }
             }
         }
-        CommonObjects::Types(names) => {
+        PublicObjects::Types(names) => {
             for name in names {
                 let mut schemas = schemas(&name.schema).into_iter();
                 let has = |schema: String| catalog.types.get(&schema, &name.name).is_some();
@@ -419,7 +428,7 @@ fn check_common_grant(
     revoke: bool,
 ) -> SqlResult<()> {
     for name in &grant.grantees {
-        if named(users, context, name)? == PUBLIC && revoke {
+        if resolve_role(users, context, name)? == PUBLIC && revoke {
             return Err(SqlError::unsupported(
                 "revoking privileges on functions or types from PUBLIC",
             ));
@@ -430,21 +439,21 @@ fn check_common_grant(
 
 /// Returns the entries for `ALTER DEFAULT PRIVILEGES`, which sets the privileges on objects created
 /// in the future.
-fn default_rights(
+fn default_privilege_entries(
     ring: &RingState,
     context: &SessionContext,
     stmt: &DefaultPrivileges,
 ) -> SqlResult<Vec<RingEntry>> {
     let catalog = &ring.catalog;
-    let makers = stmt.makers.iter().map(|name| named(&catalog.users, context, name));
-    let mut makers = makers.collect::<SqlResult<BTreeSet<UserId>>>()?;
-    if makers.is_empty() {
-        makers.insert(context.user);
+    let creators = stmt.creators.iter().map(|name| resolve_role(&catalog.users, context, name));
+    let mut creators = creators.collect::<SqlResult<BTreeSet<UserId>>>()?;
+    if creators.is_empty() {
+        creators.insert(context.user);
     }
-    for maker in &makers {
-        let is_member = catalog.users.is_member(context.user, *maker);
+    for creator in &creators {
+        let is_member = catalog.users.is_member(context.user, *creator);
         if !is_member && !catalog.is_superuser(context.user) {
-            let name = catalog.users.get(*maker).map_or("?", |user| &user.name);
+            let name = catalog.users.get(*creator).map_or("?", |user| &user.name);
             return Err(denied(format!("must be member of role \"{name}\"")));
         }
     }
@@ -454,31 +463,33 @@ fn default_rights(
         schemas.push(None);
     }
     let mut pairs = BTreeSet::new();
-    match &stmt.grant.rights {
-        Rights::Privileges { on: Objects::DefaultAcl(DefaultAclKind::Schemas), .. }
-            if !stmt.schemas.is_empty() =>
-        {
+    match &stmt.grant.subject {
+        GrantSubject::Privileges {
+            on: GrantObjects::DefaultAcl(DefaultAclKind::Schemas), ..
+        } if !stmt.schemas.is_empty() => {
             let message = "cannot use IN SCHEMA clause when using GRANT/REVOKE ON SCHEMAS";
             return Err(SqlError::new(SqlState::InvalidGrantOperation, message));
         }
-        Rights::Privileges { privileges, on: Objects::DefaultAcl(kind) } => {
-            for maker in makers {
+        GrantSubject::Privileges { privileges, on: GrantObjects::DefaultAcl(kind) } => {
+            for creator in creators {
                 for schema in &schemas {
                     let object =
-                        Object::DefaultAcl(DefaultAcl { maker, schema: *schema, kind: *kind });
+                        Object::DefaultAcl(DefaultAcl { creator, schema: *schema, kind: *kind });
                     for word in privileges {
-                        pairs.extend(words(*word, object)?.into_iter().map(|p| (object, p)));
+                        pairs.extend(
+                            expand_privilege(*word, object)?.into_iter().map(|p| (object, p)),
+                        );
                     }
                 }
             }
         }
-        Rights::Privileges { privileges, on: Objects::Common(common) } => {
+        GrantSubject::Privileges { privileges, on: GrantObjects::Public(common) } => {
             check_common(ring, context, common, privileges)?;
             check_common_grant(&catalog.users, context, &stmt.grant, stmt.revoke)?;
         }
         _ => return Err(SqlError::internal("default privileges on an existing object")),
     }
-    entries_of(ring, context, &stmt.grant, &pairs, stmt.revoke)
+    grant_entries(ring, context, &stmt.grant, &pairs, stmt.revoke)
 }
 
 fn is_sequence(ring: &RingState, object: Object) -> bool {
@@ -488,7 +499,7 @@ fn is_sequence(ring: &RingState, object: Object) -> bool {
 
 /// Fails with SQLSTATE `54000` if `changes` exceeds the number of catalog changes allowed per
 /// statement.
-fn bounded(changes: usize) -> SqlResult<()> {
+fn check_change_count(changes: usize) -> SqlResult<()> {
     if changes <= CATALOG_CHANGES_MAX {
         return Ok(());
     }
@@ -499,28 +510,28 @@ fn bounded(changes: usize) -> SqlResult<()> {
         .with_hint("Split it into several statements."))
 }
 
-fn objects(ring: &RingState, on: &Objects, path: &[String]) -> SqlResult<Vec<Object>> {
+fn resolve_objects(ring: &RingState, on: &GrantObjects, path: &[String]) -> SqlResult<Vec<Object>> {
     let users = &ring.catalog.users;
     match on {
-        Objects::AllTables => Ok(vec![Object::Table(None)]),
-        Objects::AllUsers => Ok(vec![Object::User(None)]),
-        Objects::AllRoles => Ok(vec![Object::Role(None)]),
-        Objects::Tables(names) => names.iter().map(|name| table(ring, name, path)).collect(),
-        Objects::TablesIn(schemas) => relations_in(ring, schemas, false),
-        Objects::SequencesIn(schemas) => relations_in(ring, schemas, true),
-        Objects::Schemas(names) => {
+        GrantObjects::AllTables => Ok(vec![Object::Table(None)]),
+        GrantObjects::AllUsers => Ok(vec![Object::User(None)]),
+        GrantObjects::AllRoles => Ok(vec![Object::Role(None)]),
+        GrantObjects::Tables(names) => names.iter().map(|name| table(ring, name, path)).collect(),
+        GrantObjects::TablesIn(schemas) => relations_in(ring, schemas, false),
+        GrantObjects::SequencesIn(schemas) => relations_in(ring, schemas, true),
+        GrantObjects::Schemas(names) => {
             let schema = |name: &String| ring.catalog.namespaces.require(name);
             names.iter().map(|name| Ok(Object::Schema(Some(schema(name)?.id)))).collect()
         }
         // `CREATE` on a database is the privilege to create schemas.
-        Objects::Database => Ok(vec![Object::Schema(None)]),
-        Objects::Users(names) => {
+        GrantObjects::Database => Ok(vec![Object::Schema(None)]),
+        GrantObjects::Users(names) => {
             names.iter().map(|n| Ok(Object::User(Some(users.require(n)?.id)))).collect()
         }
-        Objects::Roles(names) => {
+        GrantObjects::Roles(names) => {
             names.iter().map(|n| Ok(Object::Role(Some(users.require(n)?.id)))).collect()
         }
-        Objects::Common(_) | Objects::DefaultAcl(_) => Ok(Vec::new()),
+        GrantObjects::Public(_) | GrantObjects::DefaultAcl(_) => Ok(Vec::new()),
     }
 }
 
@@ -551,7 +562,7 @@ fn table(ring: &RingState, name: &ObjectName, path: &[String]) -> SqlResult<Obje
 }
 
 /// Expands a privilege keyword, including `ALL`, into the privileges that it means for `object`.
-fn words(word: Word, object: Object) -> SqlResult<Vec<Privilege>> {
+fn expand_privilege(word: Word, object: Object) -> SqlResult<Vec<Privilege>> {
     use Privilege::{Alter, Create, Drop, Execute, Read, Usage, Write};
     Ok(match word {
         Word::Read => vec![Read],
@@ -581,7 +592,7 @@ fn words(word: Word, object: Object) -> SqlResult<Vec<Privilege>> {
 }
 
 /// Returns the ring entries for `ALTER SYSTEM`, after checking that `by` may run it.
-pub fn of_alter_system(
+pub fn alter_system_entries(
     ring: &RingState,
     by: UserId,
     stmt: &AlterSystem,

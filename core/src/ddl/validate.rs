@@ -1,4 +1,4 @@
-//! Cluster-wide validation of new constraints that no replica set can check alone. A [`RowCheck`]
+//! Cluster-wide validation of new constraints that no replica set can check alone. A [`GlobalValidation`]
 //! lists the constraints, and each is validated by a distributed query.
 //!
 //! Validation runs on the ring leader and keeps no durable state. After a failover, the new leader
@@ -7,37 +7,41 @@
 use std::time::Duration;
 
 use basalt_base::{CatalogVersion, SqlError, SqlResult, SqlState};
-use basalt_catalog::ddl::RowCheck;
+use basalt_catalog::ddl::GlobalValidation;
 use basalt_cluster::RingEntry;
 use basalt_exec::validation::{Constraint, ConstraintKind};
 use basalt_session::Interrupt;
 use basalt_types::Datum;
 
-use crate::query::async_calls::{ClusterAccess, Statement};
+use crate::query::async_calls::{AsyncCallState, Statement};
 use crate::query::distributed::coordinator;
-use crate::rpc::message::Forwarded;
-use crate::state::{Shared, State};
+use crate::rpc::message::ForwardedStatement;
+use crate::state::{InstanceHandle, State};
 use crate::wait;
 
 /// The delay before retrying a validation that failed with a transient error.
-const PAUSE: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Validates the constraints of the pending schema change `version`, and returns the ring entry
 /// that commits or aborts the change. Returns `None` if the change is no longer pending or this
 /// instance is no longer the ring leader.
-pub async fn decide(me: &Shared, version: CatalogVersion, check: &RowCheck) -> Option<RingEntry> {
+pub async fn validate_change(
+    instance: &InstanceHandle,
+    version: CatalogVersion,
+    check: &GlobalValidation,
+) -> Option<RingEntry> {
     loop {
-        let constraints = me.borrow().constraints_of(version, check)?;
+        let constraints = instance.borrow().constraints_to_validate(version, check)?;
         let mut checked = Ok(());
         for constraint in &constraints {
-            checked = check_rows(me, constraint).await;
+            checked = check_rows(instance, constraint).await;
             if checked.is_err() {
                 break;
             }
         }
         match checked {
             Ok(()) => return Some(RingEntry::DdlCommit { version }),
-            Err(error) if may_pass(&error) => wait::pause_for(me, PAUSE).await,
+            Err(error) if is_transient(&error) => wait::pause_for(instance, RETRY_DELAY).await,
             Err(error) => return Some(RingEntry::DdlAbort { version, error }),
         }
         basalt_runtime::sometimes!("schema: cluster-wide validation retried");
@@ -45,7 +49,7 @@ pub async fn decide(me: &Shared, version: CatalogVersion, check: &RowCheck) -> O
 }
 
 /// Returns whether `error` is transient, as opposed to being caused by the data.
-fn may_pass(error: &SqlError) -> bool {
+fn is_transient(error: &SqlError) -> bool {
     matches!(
         error.state,
         SqlState::SerializationFailure
@@ -60,14 +64,18 @@ fn may_pass(error: &SqlError) -> bool {
 impl State {
     /// Returns the constraints to validate, or `None` unless this instance is the ring leader and
     /// the change `version` is pending.
-    fn constraints_of(&self, version: CatalogVersion, check: &RowCheck) -> Option<Vec<Constraint>> {
+    fn constraints_to_validate(
+        &self,
+        version: CatalogVersion,
+        check: &GlobalValidation,
+    ) -> Option<Vec<Constraint>> {
         let ring = self.ring.as_ref().filter(|ring| ring.group.is_leader())?;
         ring.state.ddl.pending.as_ref().filter(|pending| pending.change.version == version)?;
         let catalog = &ring.state.catalog;
         let Some(table) = catalog.by_id(check.table) else { return Some(Vec::new()) };
         let indexes = table.indexes.iter().filter(|index| check.indexes.contains(&index.id));
         let indexes = indexes.map(|index| ConstraintKind::Unique(index.clone()));
-        let keys = table.constraints.foreign_keys.iter().filter(|key| check.is_about(key));
+        let keys = table.constraints.foreign_keys.iter().filter(|key| check.covers(key));
         let keys = keys.filter_map(|key| {
             let parent = catalog.by_id(key.references)?.clone();
             Some(ConstraintKind::ForeignKey { key: key.clone(), parent })
@@ -80,24 +88,26 @@ impl State {
 ///
 /// # Errors
 /// `23503` or `23505` for a violation, or any error of the validation query.
-async fn check_rows(me: &Shared, constraint: &Constraint) -> SqlResult<()> {
+async fn check_rows(instance: &InstanceHandle, constraint: &Constraint) -> SqlResult<()> {
     let (sql, columns) = constraint.query();
-    first_row(me, sql).await?.map_or(Ok(()), |values| Err(constraint.violation(&columns, values)))
+    first_row(instance, sql)
+        .await?
+        .map_or(Ok(()), |values| Err(constraint.violation(&columns, values)))
 }
 
 /// Runs an internal query across all replica sets as the superuser, and returns its first row.
-async fn first_row(me: &Shared, sql: String) -> SqlResult<Option<Vec<Datum>>> {
+async fn first_row(instance: &InstanceHandle, sql: String) -> SqlResult<Option<Vec<Datum>>> {
     let (context, prepared) = {
-        let state = &mut *me.borrow_mut();
-        let asked = Forwarded::of_admin(sql);
-        let context = state.forwarded_context(&asked)?;
-        let prepared = state.prepare(&context, &asked.sql, &[])?;
+        let state = &mut *instance.borrow_mut();
+        let forwarded = ForwardedStatement::as_superuser(sql);
+        let context = state.forwarded_context(&forwarded)?;
+        let prepared = state.prepare(&context, &forwarded.sql, &[])?;
         (context, prepared)
     };
-    let access = ClusterAccess::default();
+    let access = AsyncCallState::default();
     let statement =
-        Statement { prepared: &prepared, params: &[], context: &context, access: &access };
+        Statement { prepared: &prepared, params: &[], context: &context, async_calls: &access };
     let mut rows: Vec<Vec<Datum>> = Vec::new();
-    coordinator::run(me, statement, &Interrupt::default(), &mut rows).await?;
+    coordinator::run(instance, statement, &Interrupt::default(), &mut rows).await?;
     Ok(rows.into_iter().next())
 }

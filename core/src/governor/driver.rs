@@ -8,55 +8,56 @@
 use basalt_base::{BucketId, GroupId};
 use basalt_cluster::entry::RingEntry;
 use basalt_cluster::governor::{self, GovernorView, MembershipChange, Step};
-use basalt_cluster::topology::Presence::{Expelled, Offline};
+use basalt_cluster::topology::InstanceState::{Expelled, Offline};
 use basalt_cluster::topology::{Instance, ReplicasetState};
-use basalt_consensus::raft::Change;
+use basalt_consensus::raft::MemberChange;
 
 use crate::ddl::validate;
 use crate::membership::phase::Phase;
-use crate::membership::register::{STEP_PATIENCE, found_when_due, update_when_due};
+use crate::membership::register::{STEP_TIMEOUT, bootstrap_if_due, register_if_changed};
 use crate::rpc::client;
-use crate::rpc::message::{PartRequest, RequestKind, ResponseKind};
-use crate::rpc::pending::Answer;
-use crate::state::{Shared, State};
+use crate::rpc::message::{RequestKind, ResponseKind, ShardRequest};
+use crate::rpc::pending::RpcOutcome;
+use crate::state::{InstanceHandle, State};
 use crate::wait;
 
 /// The number of report intervals without a report after which an instance is considered
 /// unreachable.
-const SILENT_PERIODS: u32 = 4;
+const MISSED_REPORTS_MAX: u32 = 4;
 
 impl State {
     /// Resets the governor's state when this instance becomes the ring leader. Planning happens in
     /// [`advance`].
-    pub fn governing_advance(&mut self) {
+    pub fn update_governor_role(&mut self) {
         let leads = self.ring.as_ref().is_some_and(|r| r.group.is_leader());
-        if leads && !self.governing.leads_ring {
+        if leads && !self.governor.leads_ring {
             // An offline instance is not presumed reachable until it sends a report.
             let is_expected =
-                |i: &&Instance| i.current.presence != Expelled && i.target.presence != Offline;
+                |i: &&Instance| i.current.state != Expelled && i.target.state != Offline;
             let all = self.ring.iter().flat_map(|r| r.state.instances.values());
-            self.governing.begin(self.now.mono, all.filter(is_expected).map(|i| i.id));
+            self.governor
+                .reset_for_leadership(self.now.mono, all.filter(is_expected).map(|i| i.id));
         }
-        self.governing.leads_ring = leads;
+        self.governor.leads_ring = leads;
     }
 }
 
 /// Runs the governor's housekeeping: sends this instance's report if it is due and, on the ring
 /// leader, plans steps and starts them.
-pub fn advance(me: &Shared) {
+pub fn advance(instance: &InstanceHandle) {
     let steps = {
-        let state = &mut *me.borrow_mut();
-        if !matches!(state.phase, Phase::Running | Phase::Leaving) {
+        let state = &mut *instance.borrow_mut();
+        if !matches!(state.phase, Phase::Running | Phase::ShuttingDown) {
             return;
         }
-        state.report_when_due();
-        found_when_due(me, state);
-        update_when_due(me, state);
+        state.report_if_due();
+        bootstrap_if_due(instance, state);
+        register_if_changed(instance, state);
         plan(state)
     };
     for step in steps {
-        let task = carry_out(me.clone(), step);
-        me.borrow().spawner.spawn(task);
+        let task = execute_step(instance.clone(), step);
+        instance.borrow().spawner.spawn(task);
     }
 }
 
@@ -67,45 +68,47 @@ fn plan(state: &mut State) -> Vec<Step> {
     if !ring.group.may_serve(now.mono) {
         return Vec::new();
     }
-    let patience = state.config.times.report * SILENT_PERIODS;
-    state.governing.watch(now.mono, patience, || governor::silence_tolerated(&ring.state));
+    let timeout = state.config.times.report * MISSED_REPORTS_MAX;
+    state
+        .governor
+        .update_reachability(now.mono, timeout, || governor::auto_offline_timeout(&ring.state));
     let is_balancing_due = governor::balancing_period(&ring.state)
-        .is_some_and(|period| now.mono.since(state.governing.balanced_at) >= period);
-    let has_news =
-        state.governing.dirty || state.governing.planned_at != ring.applied || is_balancing_due;
+        .is_some_and(|period| now.mono.since(state.governor.balanced_at) >= period);
+    let has_changes =
+        state.governor.dirty || state.governor.planned_at != ring.applied || is_balancing_due;
     // A stalled leader plans nothing, but still tracks reachability above.
-    if !has_news || ring.group.is_stalled() {
+    if !has_changes || ring.group.is_stalled() {
         return Vec::new();
     }
     if basalt_runtime::buggify!("governor: planning delayed") {
         return Vec::new();
     }
-    state.governing.dirty = false;
-    state.governing.planned_at = ring.applied;
+    state.governor.dirty = false;
+    state.governor.planned_at = ring.applied;
     // An instance that was offline when this governor took over may be restarting while it is being
     // expelled.
-    let is_being_expelled = |i: &&Instance| !i.is_member() && i.current.presence != Expelled;
+    let is_being_expelled = |i: &&Instance| !i.is_member() && i.current.state != Expelled;
     for instance in ring.state.instances.values().filter(is_being_expelled) {
-        state.governing.presume_unreachable(now.mono, instance.id);
+        state.governor.presume_unreachable(now.mono, instance.id);
     }
     let view = GovernorView {
         now,
         ring: &ring.state,
-        instances: state.governing.instance_facts(now.mono),
-        groups: state.governing.group_facts(),
+        instances: state.governor.instance_facts(now.mono),
+        groups: state.governor.group_facts(),
     };
     let mut steps = governor::plan(&view);
     if is_balancing_due {
-        let transfer = governor::balance_leaders(&view, state.governing.last_transfer.as_ref());
+        let transfer = governor::balance_leaders(&view, state.governor.last_transfer.as_ref());
         if let Some(transfer) = &transfer {
             basalt_runtime::sometimes!("governor: leader rebalanced across failure domains");
             steps.push(transfer.clone());
         }
-        (state.governing.balanced_at, state.governing.last_transfer) = (now.mono, transfer);
+        (state.governor.balanced_at, state.governor.last_transfer) = (now.mono, transfer);
     }
-    steps.retain(|step| !state.governing.in_flight.iter().any(|other| same_step(step, other)));
+    steps.retain(|step| !state.governor.in_flight.iter().any(|other| same_step(step, other)));
     steps.iter().for_each(|step| warn_of_lost_decisions(&view, step));
-    state.governing.in_flight.extend(steps.iter().cloned());
+    state.governor.in_flight.extend(steps.iter().cloned());
     steps
 }
 
@@ -139,61 +142,70 @@ fn same_step(a: &Step, b: &Step) -> bool {
     }
 }
 
-async fn carry_out(me: Shared, step: Step) {
+async fn execute_step(instance: InstanceHandle, step: Step) {
     tracing::debug!(%step, "governor");
-    me.borrow_mut().counting.metrics.governor_steps += 1;
+    instance.borrow_mut().collector.metrics.governor_steps += 1;
     let next = match &step {
-        Step::CheckRows { version, check } => {
-            validate::decide(&me, *version, check).await.map(Step::ProposeRing)
+        Step::ValidateGlobally { version, check } => {
+            validate::validate_change(&instance, *version, check).await.map(Step::ProposeRing)
         }
         step => Some(step.clone()),
     };
     if let Some(next) = next {
-        ask(&me, next).await;
+        send_step(&instance, next).await;
     }
-    let state = &mut *me.borrow_mut();
-    state.governing.in_flight.retain(|other| !same_step(other, &step));
-    state.governing.dirty = true;
+    let state = &mut *instance.borrow_mut();
+    state.governor.in_flight.retain(|other| !same_step(other, &step));
+    state.governor.dirty = true;
 }
 
 /// Sends a governor step to the leader of the Raft group that must execute it.
-async fn ask(me: &Shared, step: Step) {
-    let (deadline, late) = {
-        let state = &mut *me.borrow_mut();
-        let deadline = state.now.mono + STEP_PATIENCE;
+async fn send_step(instance: &InstanceHandle, step: Step) {
+    let (deadline, timer) = {
+        let state = &mut *instance.borrow_mut();
+        let deadline = state.now.mono + STEP_TIMEOUT;
         (deadline, state.deadline(deadline))
     };
-    let shown = step.to_string();
+    let description = step.to_string();
     let request = match step {
         Step::ProposeRing(entry) => (GroupId::RING, RequestKind::Ring { entry: entry.encode() }),
         Step::ChangeMembership { group, change } => {
-            (group, RequestKind::Membership { group, changes: changes_of(&change) })
+            (group, RequestKind::Membership { group, changes: raft_changes(&change) })
         }
-        Step::TransferLeader { group, to } => (group, RequestKind::Transfer { group, to }),
+        Step::TransferLeader { group, to } => {
+            (group, RequestKind::TransferLeadership { group, to })
+        }
         Step::MoveBuckets { from, to, first, last } => {
             let buckets = (first..=last).map(BucketId).collect();
-            (from, RequestKind::Part { group: from, what: PartRequest::Move { buckets, to } })
+            (
+                from,
+                RequestKind::Shard {
+                    group: from,
+                    request: ShardRequest::MigrateBuckets { buckets, to },
+                },
+            )
         }
         Step::PushSchema { group, change } => {
             let (version, change) = (change.version, change.encode().into());
             (group, RequestKind::Schema { group, version, change })
         }
-        Step::CheckRows { .. } => return,
+        Step::ValidateGlobally { .. } => return,
     };
-    let answer = async { Some(client::ask_leader(me, request.0, request.1, deadline).await) };
+    let outcome =
+        async { Some(client::call_leader(instance, request.0, request.1, deadline).await) };
     // Time out even if the leader is still working on the step. Its reports show whether the step
     // must be retried.
-    let answer = wait::in_time(answer, late).await;
-    if let Some(Answer::Response(ResponseKind::Failed(error))) = answer {
-        tracing::warn!(step = %shown, %error, "governor step rejected");
+    let outcome = wait::with_timeout(outcome, timer).await;
+    if let Some(RpcOutcome::Response(ResponseKind::Failed(error))) = outcome {
+        tracing::warn!(step = %description, %error, "governor step rejected");
     }
 }
 
-fn changes_of(change: &MembershipChange) -> Vec<Change> {
-    let learners = change.add_learners.iter().map(|id| Change::AddLearner(*id));
-    let voters = change.promote.iter().map(|id| Change::AddVoter(*id));
+fn raft_changes(change: &MembershipChange) -> Vec<MemberChange> {
+    let learners = change.add_learners.iter().map(|id| MemberChange::AddLearner(*id));
+    let voters = change.promote.iter().map(|id| MemberChange::AddVoter(*id));
     // Adding a voter as a learner demotes it.
-    let demoted = change.demote.iter().map(|id| Change::AddLearner(*id));
-    let gone = change.remove.iter().map(|id| Change::Remove(*id));
-    learners.chain(voters).chain(demoted).chain(gone).collect()
+    let demoted = change.demote.iter().map(|id| MemberChange::AddLearner(*id));
+    let removed = change.remove.iter().map(|id| MemberChange::Remove(*id));
+    learners.chain(voters).chain(demoted).chain(removed).collect()
 }

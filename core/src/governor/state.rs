@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use basalt_base::{CatalogVersion, GroupId, InstanceId, LogIndex, SqlError, Term};
-use basalt_cluster::governor::{GroupFacts, InstanceFacts, RESTART_GRACE, Step};
+use basalt_cluster::governor::{ObservedGroup, ObservedInstance, RESTART_GRACE, Step};
 use basalt_runtime::Mono;
 use basalt_runtime::memory::MemoryUse;
 
@@ -13,12 +13,12 @@ use crate::rpc::message::{GroupReport, Report};
 /// The governor's view of the cluster on the ring leader, plus every instance's own reporting
 /// state.
 #[derive(Debug, Default)]
-pub struct Governing {
-    heard: BTreeMap<InstanceId, Heard>,
+pub struct GovernorState {
+    liveness: BTreeMap<InstanceId, InstanceLiveness>,
     /// The latest facts reported by each group's leader, with its term. After that leader has
     /// stepped down or stalled, `leader` is `None` and the schema version follows the reports of
     /// any member.
-    groups: BTreeMap<GroupId, (Term, GroupFacts)>,
+    groups: BTreeMap<GroupId, (Term, ObservedGroup)>,
     /// Recent samples of each group's commit index, for measuring lag.
     commit_samples: BTreeMap<GroupId, CommitSamples>,
     pub in_flight: Vec<Step>,
@@ -34,10 +34,10 @@ pub struct Governing {
     pub last_report: Vec<GroupReport>,
     /// The ring leader at the time of the last report.
     pub reported_to: Option<InstanceId>,
-    pub founding: bool,
-    pub updating: bool,
+    pub is_bootstrapping: bool,
+    pub is_registering: bool,
     /// The ring index at which this instance's registration was last found to be current.
-    pub known_at: LogIndex,
+    pub registered_at: LogIndex,
     pub leads_ring: bool,
 }
 
@@ -57,29 +57,29 @@ const LAG_GRACE: Duration = Duration::from_millis(250);
 const SAMPLE_GAP_MAX: u32 = 4;
 
 impl CommitSamples {
-    fn first(now: Mono, committed: LogIndex) -> CommitSamples {
+    fn starting_at(now: Mono, committed: LogIndex) -> CommitSamples {
         CommitSamples { old: committed, new: (now, committed) }
     }
 
     /// Records the commit index reported at `now`.
-    fn follow(&mut self, now: Mono, committed: LogIndex) {
+    fn record(&mut self, now: Mono, committed: LogIndex) {
         let (since, before) = self.new;
         if now.since(since) > LAG_GRACE * SAMPLE_GAP_MAX {
-            *self = CommitSamples::first(now, committed);
+            *self = CommitSamples::starting_at(now, committed);
         } else if now.since(since) >= LAG_GRACE {
             *self = CommitSamples { old: before, new: (now, committed) };
         }
     }
 }
 
-impl Governing {
+impl GovernorState {
     /// Resets the state when this instance becomes the ring leader. The `expected` instances are
     /// presumed reachable as of `now`.
-    pub fn begin(&mut self, now: Mono, expected: impl Iterator<Item = InstanceId>) {
+    pub fn reset_for_leadership(&mut self, now: Mono, expected: impl Iterator<Item = InstanceId>) {
         self.groups.clear();
         self.commit_samples.clear();
         self.balanced_at = now;
-        self.heard = expected.map(|id| (id, Heard::first(now, false, true))).collect();
+        self.liveness = expected.map(|id| (id, InstanceLiveness::new(now, false, true))).collect();
         self.dirty = true;
     }
 
@@ -87,35 +87,35 @@ impl Governing {
     pub fn presume_unreachable(&mut self, now: Mono, id: InstanceId) {
         // As after a graceful shutdown, only a report can make the instance reachable again.
         let (leaving, reachable) = (true, false);
-        self.heard.entry(id).or_insert_with(|| Heard::first(now, leaving, reachable));
+        self.liveness.entry(id).or_insert_with(|| InstanceLiveness::new(now, leaving, reachable));
     }
 
     /// Updates the facts from an instance's status report.
-    pub fn reported(&mut self, now: Mono, report: Report) {
-        let fresh = || Heard::first(now, report.leaving, false);
-        let heard = self.heard.entry(report.from).or_insert_with(fresh);
-        heard.last = now;
-        self.dirty |= heard.memory.is_nearly_full() != report.memory.is_nearly_full();
-        heard.memory = report.memory;
+    pub fn record_report(&mut self, now: Mono, report: Report) {
+        let fresh = || InstanceLiveness::new(now, report.leaving, false);
+        let liveness = self.liveness.entry(report.from).or_insert_with(fresh);
+        liveness.last_report = now;
+        self.dirty |= liveness.memory.is_nearly_full() != report.memory.is_nearly_full();
+        liveness.memory = report.memory;
         // Reachability is recomputed by `update_reachability`.
-        heard.leaving = report.leaving;
+        liveness.leaving = report.leaving;
         for group in report.groups {
             let known = self.groups.get_mut(&group.group);
-            let is_news = known.as_ref().is_none_or(|(term, _)| group.term >= *term);
-            if group.leads && is_news {
-                let first = CommitSamples::first(now, group.committed);
+            let is_current = known.as_ref().is_none_or(|(term, _)| group.term >= *term);
+            if group.is_leader && is_current {
+                let first = CommitSamples::starting_at(now, group.committed);
                 let samples = self.commit_samples.entry(group.group).or_insert(first);
-                samples.follow(now, group.committed);
+                samples.record(now, group.committed);
                 let facts = facts_of(report.from, &group, samples.old);
                 self.dirty |= known.is_none_or(|(_, known)| *known != facts);
                 self.groups.insert(group.group, (group.term, facts));
             } else if let Some((_, facts)) = known
-                && is_news
+                && is_current
             {
                 // A delayed report from before the sender's election wrongly clears the leader, but
                 // its next report corrects that.
                 self.dirty |= facts.leader.take_if(|leader| *leader == report.from).is_some();
-                self.dirty |= facts.leader.is_none() && follow_schema(facts, &group);
+                self.dirty |= facts.leader.is_none() && merge_schema_facts(facts, &group);
             }
         }
     }
@@ -125,70 +125,78 @@ impl Governing {
     }
 
     /// Returns whether this instance is the ring leader and planning is needed.
-    pub fn wants_to_plan(&self) -> bool {
+    pub fn needs_planning(&self) -> bool {
         self.leads_ring && self.dirty
     }
 
     /// Returns the number of steps in flight.
-    pub fn steps_under_way(&self) -> usize {
+    pub fn steps_in_flight(&self) -> usize {
         self.in_flight.len()
     }
 
     /// Updates each instance's reachability at `now`. An instance is silent after `timeout` without
     /// a report, and lost after being unreachable for `tolerated()`. Only transitions trigger
     /// planning.
-    pub fn watch(&mut self, now: Mono, patience: Duration, tolerated: impl Fn() -> Duration) {
+    pub fn update_reachability(
+        &mut self,
+        now: Mono,
+        timeout: Duration,
+        tolerated: impl Fn() -> Duration,
+    ) {
         let mut limit = None;
-        for heard in self.heard.values_mut() {
-            let silent = now.since(heard.last) > patience;
-            self.dirty |= silent != heard.silent;
-            heard.silent = silent;
-            let reachable = !heard.leaving && !silent;
-            if reachable != heard.reachable {
-                *heard = Heard { reachable, since: now, ..*heard };
+        for liveness in self.liveness.values_mut() {
+            let silent = now.since(liveness.last_report) > timeout;
+            self.dirty |= silent != liveness.silent;
+            liveness.silent = silent;
+            let reachable = !liveness.leaving && !silent;
+            if reachable != liveness.reachable {
+                *liveness = InstanceLiveness { reachable, since: now, ..*liveness };
                 self.dirty = true;
             }
             // Recompute every time, because the limit is configurable and may change during an
             // outage.
-            let lost = !reachable && now.since(heard.since) > *limit.get_or_insert_with(&tolerated);
-            if lost != heard.lost {
-                heard.lost = lost;
+            let lost =
+                !reachable && now.since(liveness.since) > *limit.get_or_insert_with(&tolerated);
+            if lost != liveness.lost {
+                liveness.lost = lost;
                 self.dirty = true;
             }
-            let is_past_grace = now.since(heard.since) >= RESTART_GRACE;
-            self.dirty |= is_past_grace && !heard.is_past_grace;
-            heard.is_past_grace = is_past_grace;
+            let is_past_grace = now.since(liveness.since) >= RESTART_GRACE;
+            self.dirty |= is_past_grace && !liveness.is_past_grace;
+            liveness.is_past_grace = is_past_grace;
         }
     }
 
     /// Returns whether the instance `id` has reported recently and is not shutting down.
-    pub fn hears(&self, id: InstanceId) -> bool {
-        self.heard.get(&id).is_some_and(|heard| heard.reachable)
+    pub fn is_reachable(&self, id: InstanceId) -> bool {
+        self.liveness.get(&id).is_some_and(|liveness| liveness.reachable)
     }
 
     /// Returns whether `group`, as last reported by its leader, has a quorum of reachable voters
     /// without the instance `id`. Returns `false` during a membership change.
     pub fn has_majority_without(&self, group: GroupId, id: InstanceId) -> bool {
         let Some((_, facts)) = self.groups.get(&group) else { return false };
-        let others = facts.voters.iter().filter(|voter| **voter != id && self.hears(**voter));
-        !facts.changing && 2 * others.count() > facts.voters.len()
+        let others =
+            facts.voters.iter().filter(|voter| **voter != id && self.is_reachable(**voter));
+        !facts.config_change_pending && 2 * others.count() > facts.voters.len()
     }
 
-    pub fn instance_facts(&self, now: Mono) -> BTreeMap<InstanceId, InstanceFacts> {
-        let facts = |h: &Heard| InstanceFacts {
+    pub fn instance_facts(&self, now: Mono) -> BTreeMap<InstanceId, ObservedInstance> {
+        let facts = |h: &InstanceLiveness| ObservedInstance {
             reachable: h.reachable,
-            for_time: now.since(h.since),
+            unchanged_for: now.since(h.since),
             memory: h.memory,
         };
-        self.heard.iter().map(|(id, heard)| (*id, facts(heard))).collect()
+        self.liveness.iter().map(|(id, liveness)| (*id, facts(liveness))).collect()
     }
 
     /// Returns the facts about each group. A silent leader is omitted, because it may have been
     /// deposed.
-    pub fn group_facts(&self) -> BTreeMap<GroupId, GroupFacts> {
-        let speaks = |id: &InstanceId| self.heard.get(id).is_some_and(|heard| !heard.silent);
-        let facts = |facts: &GroupFacts| GroupFacts {
-            leader: facts.leader.filter(speaks),
+    pub fn group_facts(&self) -> BTreeMap<GroupId, ObservedGroup> {
+        let is_reporting =
+            |id: &InstanceId| self.liveness.get(id).is_some_and(|liveness| !liveness.silent);
+        let facts = |facts: &ObservedGroup| ObservedGroup {
+            leader: facts.leader.filter(is_reporting),
             ..facts.clone()
         };
         self.groups.iter().map(|(id, (_, known))| (*id, facts(known))).collect()
@@ -196,8 +204,8 @@ impl Governing {
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Heard {
-    last: Mono,
+struct InstanceLiveness {
+    last_report: Mono,
     leaving: bool,
     /// Whether the instance has missed its recent reports.
     silent: bool,
@@ -213,12 +221,12 @@ struct Heard {
     memory: MemoryUse,
 }
 
-impl Heard {
+impl InstanceLiveness {
     /// Returns the state of an instance that is first tracked at `now`.
-    fn first(now: Mono, leaving: bool, reachable: bool) -> Heard {
+    fn new(now: Mono, leaving: bool, reachable: bool) -> InstanceLiveness {
         let memory = MemoryUse::default();
-        Heard {
-            last: now,
+        InstanceLiveness {
+            last_report: now,
             leaving,
             silent: false,
             reachable,
@@ -232,34 +240,35 @@ impl Heard {
 
 /// Updates the schema facts of a leaderless group from any member's report. Returns whether they
 /// changed.
-fn follow_schema(facts: &mut GroupFacts, report: &GroupReport) -> bool {
-    let is_further = report.schema > facts.schema;
-    facts.schema = facts.schema.max(report.schema);
+fn merge_schema_facts(facts: &mut ObservedGroup, report: &GroupReport) -> bool {
+    let is_newer = report.schema > facts.schema_version;
+    facts.schema_version = facts.schema_version.max(report.schema);
     let version = |refused: &Option<(CatalogVersion, SqlError)>| refused.as_ref().map(|r| r.0);
-    let is_refused = version(&report.refused) > version(&facts.refused).max(Some(facts.schema));
+    let is_refused = version(&report.refused)
+        > version(&facts.rejected_schema_change).max(Some(facts.schema_version));
     if is_refused {
-        facts.refused.clone_from(&report.refused);
+        facts.rejected_schema_change.clone_from(&report.refused);
     }
-    is_further || is_refused
+    is_newer || is_refused
 }
 
 /// Derives a group's facts from its leader's report. Lag is measured against `committed`.
-fn facts_of(leader: InstanceId, report: &GroupReport, committed: LogIndex) -> GroupFacts {
+fn facts_of(leader: InstanceId, report: &GroupReport, committed: LogIndex) -> ObservedGroup {
     let membership = report.membership.clone().unwrap_or_default();
     let lag = |matched: &LogIndex| committed.0.saturating_sub(matched.0);
-    GroupFacts {
+    ObservedGroup {
         leader: Some(leader),
         voters: membership.voters.iter().copied().collect(),
         learners: membership.learners.iter().copied().collect(),
-        changing: report.changing || membership.is_joint(),
+        config_change_pending: report.changing || membership.is_joint(),
         // A new leader does not know the progress of followers that have not responded yet.
         lag: (report.progress.iter())
             .filter(|(_, matched, _)| matched.0 > 0)
             .map(|(id, matched, _)| (*id, lag(matched)))
             .collect(),
-        schema: report.schema,
+        schema_version: report.schema,
         is_needed: report.is_needed,
-        refused: report.refused.clone(),
+        rejected_schema_change: report.refused.clone(),
     }
 }
 
@@ -269,31 +278,35 @@ mod tests {
     use basalt_base::SqlState;
 
     /// Runs one turn every 10 ms, and returns the turns after which planning is needed.
-    fn turns(governing: &mut Governing, turns: std::ops::Range<u64>) -> Vec<u64> {
+    fn turns(governor: &mut GovernorState, turns: std::ops::Range<u64>) -> Vec<u64> {
         let plans = |at: &u64| {
-            governing.dirty = false;
+            governor.dirty = false;
             let tolerated = || Duration::from_millis(300);
-            governing.watch(Mono(at * 10_000_000), Duration::from_millis(100), tolerated);
-            governing.dirty
+            governor.update_reachability(
+                Mono(at * 10_000_000),
+                Duration::from_millis(100),
+                tolerated,
+            );
+            governor.dirty
         };
         turns.filter(plans).collect()
     }
 
     #[test]
-    fn a_silent_instance_is_planned_for_when_it_falls_silent_and_when_it_is_lost() {
-        let mut governing = Governing::default();
+    fn plans_when_an_instance_goes_silent_and_when_it_is_lost() {
+        let mut governor = GovernorState::default();
         let report = |from| report_of(from, Vec::new());
-        governing.reported(Mono(0), report(1));
-        assert_eq!(turns(&mut governing, 0..1_000), [0, 11, 42]);
-        governing.reported(Mono(10_000_000_000), report(1));
-        assert_eq!(turns(&mut governing, 1_000..2_000), [1_000, 1_011, 1_042]);
+        governor.record_report(Mono(0), report(1));
+        assert_eq!(turns(&mut governor, 0..1_000), [0, 11, 42]);
+        governor.record_report(Mono(10_000_000_000), report(1));
+        assert_eq!(turns(&mut governor, 1_000..2_000), [1_000, 1_011, 1_042]);
     }
 
     #[test]
-    fn an_absent_instance_is_planned_for_when_its_grace_is_over() {
-        let mut governing = Governing::default();
-        governing.presume_unreachable(Mono(0), InstanceId(1));
-        assert_eq!(turns(&mut governing, 0..4_000).last(), Some(&3_000));
+    fn plans_when_the_restart_grace_period_ends() {
+        let mut governor = GovernorState::default();
+        governor.presume_unreachable(Mono(0), InstanceId(1));
+        assert_eq!(turns(&mut governor, 0..4_000).last(), Some(&3_000));
     }
 
     /// Returns a report from the instance `from`.
@@ -306,7 +319,7 @@ mod tests {
         GroupReport {
             group: GroupId(1),
             term: Term(term),
-            leads: true,
+            is_leader: true,
             committed: LogIndex(committed),
             applied: LogIndex(committed),
             schema: Default::default(),
@@ -319,73 +332,84 @@ mod tests {
     }
 
     /// Returns a report about group 1 from its leader or a follower.
-    fn word(from: u64, term: u64, leads: bool) -> Report {
-        let group = GroupReport { leads, ..group_report(term, 5) };
+    fn member_report(from: u64, term: u64, is_leader: bool) -> Report {
+        let group = GroupReport { is_leader, ..group_report(term, 5) };
         report_of(from, vec![group])
     }
 
     #[test]
-    fn one_that_leads_no_more_or_is_not_heard_is_taken_for_no_leader() {
-        let mut governing = Governing::default();
-        let leader = |governing: &mut Governing, at_ms: u64| {
-            let patience = Duration::from_millis(100);
-            governing.watch(Mono(at_ms * 1_000_000), patience, || Duration::MAX);
-            governing.group_facts()[&GroupId(1)].leader
+    fn deposed_or_silent_leader_is_not_reported() {
+        let mut governor = GovernorState::default();
+        let leader = |governor: &mut GovernorState, at_ms: u64| {
+            let timeout = Duration::from_millis(100);
+            governor.update_reachability(Mono(at_ms * 1_000_000), timeout, || Duration::MAX);
+            governor.group_facts()[&GroupId(1)].leader
         };
-        governing.reported(Mono(0), word(1, 2, true));
-        governing.reported(Mono(0), word(2, 3, false));
-        assert_eq!(leader(&mut governing, 0), Some(InstanceId(1)), "follower in a later term");
-        governing.reported(Mono(0), word(1, 1, false));
-        assert_eq!(leader(&mut governing, 0), Some(InstanceId(1)), "stale report");
-        governing.dirty = false;
-        governing.reported(Mono(0), word(1, 2, false));
-        assert_eq!((governing.dirty, leader(&mut governing, 0)), (true, None));
+        governor.record_report(Mono(0), member_report(1, 2, true));
+        governor.record_report(Mono(0), member_report(2, 3, false));
+        assert_eq!(leader(&mut governor, 0), Some(InstanceId(1)), "follower in a later term");
+        governor.record_report(Mono(0), member_report(1, 1, false));
+        assert_eq!(leader(&mut governor, 0), Some(InstanceId(1)), "stale report");
+        governor.dirty = false;
+        governor.record_report(Mono(0), member_report(1, 2, false));
+        assert_eq!((governor.dirty, leader(&mut governor, 0)), (true, None));
 
-        governing.reported(Mono(0), word(2, 3, true));
-        assert_eq!(leader(&mut governing, 100), Some(InstanceId(2)));
-        assert_eq!(leader(&mut governing, 110), None, "silent");
-        governing.reported(Mono(200_000_000), Report { leaving: true, ..word(2, 3, true) });
+        governor.record_report(Mono(0), member_report(2, 3, true));
+        assert_eq!(leader(&mut governor, 100), Some(InstanceId(2)));
+        assert_eq!(leader(&mut governor, 110), None, "silent");
+        governor.record_report(
+            Mono(200_000_000),
+            Report { leaving: true, ..member_report(2, 3, true) },
+        );
         assert_eq!(
-            leader(&mut governing, 200),
+            leader(&mut governor, 200),
             Some(InstanceId(2)),
             "a leader that is shutting down still counts"
         );
-        assert_eq!(leader(&mut governing, 310), None, "gone");
+        assert_eq!(leader(&mut governor, 310), None, "gone");
     }
 
     #[test]
-    fn without_a_leader_any_member_tells_how_far_the_schema_is() {
-        let mut governing = Governing::default();
+    fn followers_report_schema_progress_without_a_leader() {
+        let mut governor = GovernorState::default();
         let refused = |version| {
             let error = SqlError::new(SqlState::UniqueViolation, "duplicate key");
             Some((CatalogVersion(version), error))
         };
-        let mut told = |from, leads, schema, refused| {
-            let mut report = word(from, 2, leads);
+        let mut record = |from, leads, schema, refused| {
+            let mut report = member_report(from, 2, leads);
             report.groups[0].schema = CatalogVersion(schema);
             report.groups[0].refused = refused;
-            governing.dirty = false;
-            governing.reported(Mono(0), report);
-            let (_, facts) = &governing.groups[&GroupId(1)];
-            (facts.schema.0, facts.refused.as_ref().map(|r| r.0.0), governing.dirty)
+            governor.dirty = false;
+            governor.record_report(Mono(0), report);
+            let (_, facts) = &governor.groups[&GroupId(1)];
+            (
+                facts.schema_version.0,
+                facts.rejected_schema_change.as_ref().map(|r| r.0.0),
+                governor.dirty,
+            )
         };
-        assert_eq!(told(1, true, 4, None), (4, None, true));
-        assert_eq!(told(2, false, 5, None), (4, None, false), "only the leader's report counts");
-        assert_eq!(told(1, false, 4, None), (4, None, true));
-        assert_eq!(told(2, false, 5, refused(6)), (5, Some(6), true));
-        assert_eq!(told(3, false, 4, refused(3)), (5, Some(6), false), "lagging follower");
+        assert_eq!(record(1, true, 4, None), (4, None, true));
+        assert_eq!(record(2, false, 5, None), (4, None, false), "only the leader's report counts");
+        assert_eq!(record(1, false, 4, None), (4, None, true));
+        assert_eq!(record(2, false, 5, refused(6)), (5, Some(6), true));
+        assert_eq!(record(3, false, 4, refused(3)), (5, Some(6), false), "lagging follower");
     }
 
     #[test]
-    fn a_longer_silence_that_is_tolerated_later_counts() {
-        let mut governing = Governing::default();
+    fn raising_the_tolerance_applies_to_a_current_outage() {
+        let mut governor = GovernorState::default();
         let report = report_of(1, Vec::new());
-        governing.reported(Mono(0), report);
+        governor.record_report(Mono(0), report);
         let mut watch = |at_ms: u64, tolerated_ms: u64| {
-            governing.dirty = false;
+            governor.dirty = false;
             let tolerated = || Duration::from_millis(tolerated_ms);
-            governing.watch(Mono(at_ms * 1_000_000), Duration::from_millis(100), tolerated);
-            governing.dirty
+            governor.update_reachability(
+                Mono(at_ms * 1_000_000),
+                Duration::from_millis(100),
+                tolerated,
+            );
+            governor.dirty
         };
         assert!(watch(0, 300) && watch(110, 300), "heard, then silent");
         assert!(watch(420, 300), "lost");
@@ -394,13 +418,13 @@ mod tests {
     }
 
     #[test]
-    fn a_report_is_planned_for_where_a_fact_changed() {
-        let mut governing = Governing::default();
+    fn report_triggers_planning_only_if_facts_change() {
+        let mut governor = GovernorState::default();
         let mut plans = |at_ms: u64, from, term, committed| {
-            governing.dirty = false;
+            governor.dirty = false;
             let report = report_of(from, vec![group_report(term, committed)]);
-            governing.reported(Mono(at_ms * 1_000_000), report);
-            governing.dirty
+            governor.record_report(Mono(at_ms * 1_000_000), report);
+            governor.dirty
         };
         assert!(plans(0, 1, 2, 5), "first report of a group");
         assert!(!plans(250, 1, 2, 6), "no lag");
@@ -411,13 +435,13 @@ mod tests {
     }
 
     #[test]
-    fn a_member_far_away_is_not_behind_for_what_is_on_its_way() {
-        let mut governing = Governing::default();
+    fn in_flight_entries_do_not_count_as_lag() {
+        let mut governor = GovernorState::default();
         let mut lag = |at_ms: u64, committed: u64, matched: u64| {
             let progress = vec![(InstanceId(2), LogIndex(matched), true)];
             let report = GroupReport { progress, ..group_report(2, committed) };
-            governing.reported(Mono(at_ms * 1_000_000), report_of(1, vec![report]));
-            governing.group_facts()[&GroupId(1)].lag[&InstanceId(2)]
+            governor.record_report(Mono(at_ms * 1_000_000), report_of(1, vec![report]));
+            governor.group_facts()[&GroupId(1)].lag[&InstanceId(2)]
         };
         // Five commits per millisecond, 100 ms of replication delay, and a report every 50 ms.
         let committed = |at_ms: u64| 10_000 + 5 * at_ms;

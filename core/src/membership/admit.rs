@@ -6,34 +6,34 @@ use basalt_cluster::placement::{self, JoinPlan, JoinRequest};
 use basalt_cluster::topology::{Endpoints, FORMAT_VERSION, FailureDomain, Instance};
 use basalt_runtime::{Lane, PeerAddr};
 
-use crate::replication::ring_replica::Proposed;
+use crate::replication::ring_replica::ProposalOutcome;
 use crate::rpc::message::{Body, Join, JoinReply};
-use crate::state::{Shared, State};
+use crate::state::{InstanceHandle, State};
 
 /// Handles a join request and sends the reply, if there is one. The joining instance retries
 /// otherwise.
-pub async fn answer_join(me: Shared, from: PeerAddr, join: Join) {
-    if let Some(reply) = join_reply(&me, join).await {
-        me.borrow_mut().send(from, Lane::Fast, Body::JoinReply(reply));
+pub async fn handle_join(instance: InstanceHandle, from: PeerAddr, join: Join) {
+    if let Some(reply) = join_reply(&instance, join).await {
+        instance.borrow_mut().send(from, Lane::Fast, Body::JoinReply(reply));
     }
 }
 
 /// The number of times a join is planned, because it may lose races with concurrent joins.
-const JOIN_TRIES: usize = 8;
+const JOIN_ATTEMPTS_MAX: usize = 8;
 
-async fn join_reply(me: &Shared, join: Join) -> Option<JoinReply> {
+async fn join_reply(instance: &InstanceHandle, join: Join) -> Option<JoinReply> {
     let request = {
-        let state = &mut *me.borrow_mut();
+        let state = &mut *instance.borrow_mut();
         join_request(state.random_uuid(), join.clone())
     };
-    for _ in 0..JOIN_TRIES {
+    for _ in 0..JOIN_ATTEMPTS_MAX {
         let (entries, at) = {
-            let state = me.borrow();
+            let state = instance.borrow();
             let ring = state.ring.as_ref()?;
             if !ring.group.may_serve(state.now.mono) {
-                let leader = ring.group.leader().filter(|id| *id != state.me());
+                let leader = ring.group.leader().filter(|id| *id != state.instance_id());
                 let address = leader.and_then(|id| state.address_of(id)).map(|a| a.0.to_string());
-                return Some(JoinReply::Elsewhere(address));
+                return Some(JoinReply::Redirect(address));
             }
             let cluster = ring.state.cluster.as_ref()?;
             if join.cluster_name.as_ref().is_some_and(|name| *name != cluster.name) {
@@ -43,22 +43,22 @@ async fn join_reply(me: &Shared, join: Join) -> Option<JoinReply> {
                     join.cluster_name.unwrap_or_default()
                 )));
             }
-            if let Some(old) = placement::predecessor(&ring.state, &request)
-                && state.governing.hears(old.id)
+            if let Some(old) = placement::replaced_instance(&ring.state, &request)
+                && state.governor.is_reachable(old.id)
             {
-                return Some(JoinReply::Later(format!(
+                return Some(JoinReply::RetryLater(format!(
                     "instance {} with that address or data directory is still running",
                     old.name
                 )));
             }
             match placement::plan_join(&ring.state, &request, state.now.wall) {
-                Ok(JoinPlan::Member(id)) => return accepted(&ring.state, &state, id),
+                Ok(JoinPlan::Member(id)) => return accepted_reply(&ring.state, &state, id),
                 Ok(JoinPlan::Propose(entries)) => {
-                    let old = placement::predecessor(&ring.state, &request);
-                    if let Some(why) =
+                    let old = placement::replaced_instance(&ring.state, &request);
+                    if let Some(reason) =
                         old.and_then(|old| reason_not_to_replace(&state, &ring.state, old))
                     {
-                        return Some(JoinReply::Later(why));
+                        return Some(JoinReply::RetryLater(reason));
                     }
                     (entries, ring.applied)
                 }
@@ -68,13 +68,13 @@ async fn join_reply(me: &Shared, join: Join) -> Option<JoinReply> {
         tracing::info!(address = join.address, planned_at = %at, "admitting instance");
         for entry in entries {
             let proposed = {
-                let state = &mut *me.borrow_mut();
+                let state = &mut *instance.borrow_mut();
                 state.ring.as_mut().and_then(|r| r.propose(&state.spawner, &entry))
             };
             match proposed?.await? {
-                Proposed::Applied(_, Ok(_)) => {}
+                ProposalOutcome::Applied(_, Ok(_)) => {}
                 // A concurrent join or a leader change invalidated the plan, so plan again.
-                Proposed::Applied(_, Err(_)) | Proposed::Replaced => break,
+                ProposalOutcome::Applied(_, Err(_)) | ProposalOutcome::Replaced => break,
             }
         }
     }
@@ -86,7 +86,7 @@ async fn join_reply(me: &Shared, join: Join) -> Option<JoinReply> {
 /// instance can still be restarted with its data directory.
 fn reason_not_to_replace(state: &State, ring: &RingState, old: &Instance) -> Option<String> {
     let set = ring.replicasets.get(&old.replicaset)?;
-    if !ring.owns_buckets(set.id) || state.governing.has_majority_without(set.id, old.id) {
+    if !ring.owns_buckets(set.id) || state.governor.has_majority_without(set.id, old.id) {
         return None;
     }
     basalt_runtime::sometimes!("join: replacement would cost a replica set its quorum");
@@ -111,7 +111,7 @@ fn join_request(new_replicaset_uuid: uuid::Uuid, join: Join) -> JoinRequest {
     }
 }
 
-fn accepted(ring: &RingState, state: &State, id: InstanceId) -> Option<JoinReply> {
+fn accepted_reply(ring: &RingState, state: &State, id: InstanceId) -> Option<JoinReply> {
     let instance = ring.instances.get(&id)?;
     let set = ring.replicasets.get(&instance.replicaset)?;
     let known = ring.instances.values().filter(|i| i.is_member());

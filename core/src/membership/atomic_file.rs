@@ -16,14 +16,14 @@ use bytes::Bytes;
 use uuid::Uuid;
 
 /// The framing parameters of one kind of file.
-pub struct Frame {
+pub struct FileFraming {
     /// The name of the file kind, for error messages.
-    pub what: &'static str,
+    pub description: &'static str,
     pub magic: [u8; 8],
     pub version: u8,
 }
 
-impl Frame {
+impl FileFraming {
     pub fn encode(&self, write: impl FnOnce(&mut Writer)) -> Bytes {
         let mut w = Writer::new();
         w.raw(&self.magic);
@@ -43,7 +43,7 @@ impl Frame {
         bytes: Bytes,
         read: impl FnOnce(&mut Reader) -> CodecResult<T>,
     ) -> CodecResult<T> {
-        let what = self.what;
+        let what = self.description;
         let Some(body) = bytes.len().checked_sub(4) else {
             return Err(CodecError::Truncated { what, needed: 4, left: bytes.len() });
         };
@@ -103,8 +103,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_flipped_or_missing_byte_is_found() {
-        let frame = Frame { what: "a file", magic: *b"BSLTEST\0", version: 1 };
+    fn corruption_and_truncation_are_detected() {
+        let frame = FileFraming { description: "a file", magic: *b"BSLTEST\0", version: 1 };
         let bytes = frame.encode(|w| w.str("test payload"));
         let decode = |bytes: Bytes| frame.decode(bytes, Reader::string);
         assert_eq!(decode(bytes.clone()).unwrap(), "test payload");

@@ -34,85 +34,85 @@ use basalt_storage::spill;
 use basalt_storage::wal::WAL_DIR;
 use uuid::Uuid;
 
-use super::boot_error::{Failure, unusable};
+use super::boot_error::{BootError, unusable};
 use super::identity::{self, Identity};
 use super::join::join;
-use super::peer_file::{self, Members};
+use super::peer_file::{self, PeerList};
 use super::phase::Phase;
 use super::recovery::start_groups;
 use super::{atomic_file, readiness};
-use crate::state::Shared;
-use crate::wait::log_is_durable;
+use crate::state::InstanceHandle;
+use crate::wait::wait_wal_durable;
 
 /// The error for an instance that has lost its identity and must not bootstrap a new cluster.
-const NOBODY_TO_ASK: &str = "the identity file is missing, and the file `members` shows an existing cluster \
+const NO_PEERS_ERROR: &str = "the identity file is missing, and the file `members` shows an existing cluster \
      but lists no peers: pass --peer with another instance, or remove the data directory to bootstrap a \
      new cluster";
 /// The directory to which unusable data is moved.
-const ASIDE_DIR: &str = "damaged";
+const QUARANTINE_DIR: &str = "damaged";
 
 /// Starts the instance, or stops it if startup fails. This is the instance's first task.
-pub async fn boot(me: Shared) {
-    if let Err(failure) = start(&me).await {
+pub async fn boot(instance: InstanceHandle) {
+    if let Err(failure) = start(&instance).await {
         let reason = match failure {
-            Failure::Disk(error) => StopReason::DiskFailed(error),
-            Failure::Stop(reason) => reason,
-            Failure::Damaged(why) => StopReason::Unusable(why),
+            BootError::Disk(error) => StopReason::DiskFailed(error),
+            BootError::Stop(reason) => reason,
+            BootError::Corrupt(why) => StopReason::Unusable(why),
         };
-        me.borrow_mut().stop(reason);
+        instance.borrow_mut().stop(reason);
     }
 }
 
-async fn start(me: &Shared) -> Result<(), Failure> {
-    let disk = me.borrow().disk.clone();
-    recall_members(me, &disk).await;
-    if let Err(error) = spill::sweep(&disk).await {
+async fn start(instance: &InstanceHandle) -> Result<(), BootError> {
+    let disk = instance.borrow().disk.clone();
+    load_peer_file(instance, &disk).await;
+    if let Err(error) = spill::remove_leftovers(&disk).await {
         tracing::warn!(
             error = error.message,
             "could not remove temporary files from a previous run"
         );
     }
-    match resume(me, &disk).await {
+    match resume(instance, &disk).await {
         Ok(true) => {}
         Ok(false) => {
-            if me.borrow().is_told_of_others() {
-                me.borrow_mut().members.forget();
+            if instance.borrow().has_configured_peers() {
+                instance.borrow_mut().peer_file.clear_addresses();
             }
-            let identity = match founds_cluster(me) {
+            let identity = match should_bootstrap(instance) {
                 // The identity was lost, but the old cluster may still be running.
-                true if me.borrow().members.had_others() => {
-                    return Err(Failure::Stop(StopReason::NeedsPeer(NOBODY_TO_ASK.into())));
+                true if instance.borrow().peer_file.had_others() => {
+                    return Err(BootError::Stop(StopReason::NeedsPeer(NO_PEERS_ERROR.into())));
                 }
-                true => found_cluster(me),
-                false => join(me, joining_uuid(me, &disk).await?, None).await?,
+                true => bootstrap_identity(instance),
+                false => join(instance, joining_uuid(instance, &disk).await?, None).await?,
             };
-            begin(me, &disk, identity).await?;
+            initialize(instance, &disk, identity).await?;
         }
-        Err(Failure::Damaged(why)) if !founds_cluster(me) => {
+        Err(BootError::Corrupt(why)) if !should_bootstrap(instance) => {
             tracing::error!(%why, "local data is unusable: rejoining as a new instance");
             basalt_runtime::sometimes!("boot: corrupt data quarantined");
-            let old = me.borrow_mut().identity.take();
+            let old = instance.borrow_mut().identity.take();
             let identity = match old {
                 Some(old) if basalt_runtime::canary!(KeepIdentity) => old,
                 old => {
-                    let uuid = me.borrow_mut().random_uuid();
-                    join(me, uuid, old.map(|old| old.uuid)).await?
+                    let uuid = instance.borrow_mut().random_uuid();
+                    join(instance, uuid, old.map(|old| old.uuid)).await?
                 }
             };
-            begin(me, &disk, identity).await?;
+            initialize(instance, &disk, identity).await?;
         }
-        Err(Failure::Damaged(why)) => {
-            let hint = me.borrow().members.why_nobody_is_asked();
-            if me.borrow().members.needs_peer() {
-                return Err(Failure::Stop(StopReason::NeedsPeer(format!("{why}{hint}"))));
+        Err(BootError::Corrupt(why)) => {
+            let hint = instance.borrow().peer_file.rejoin_hint();
+            if instance.borrow().peer_file.needs_peer() {
+                return Err(BootError::Stop(StopReason::NeedsPeer(format!("{why}{hint}"))));
             }
-            return Err(Failure::Damaged(format!("{why}{hint}")));
+            return Err(BootError::Corrupt(format!("{why}{hint}")));
         }
         Err(failure) => return Err(failure),
     }
-    me.borrow_mut().caught_up = basalt_runtime::canary!(ServeOldCatalog);
-    me.borrow().spawner.spawn(readiness::catch_up(me.clone()));
-    let mut state = me.borrow_mut();
+    instance.borrow_mut().caught_up = basalt_runtime::canary!(ServeOldCatalog);
+    instance.borrow().spawner.spawn(readiness::catch_up(instance.clone()));
+    let mut state = instance.borrow_mut();
     if state.phase != Phase::Stopped {
         state.phase = Phase::Running;
         tracing::info!(address = state.config.address, "running");
@@ -122,34 +122,34 @@ async fn start(me: &Shared) -> Result<(), Failure> {
 
 /// Recovers the instance from an existing data directory. Returns `false` if there is no identity
 /// file.
-async fn resume(me: &Shared, disk: &DiskHandle) -> Result<bool, Failure> {
+async fn resume(instance: &InstanceHandle, disk: &DiskHandle) -> Result<bool, BootError> {
     let Some(identity) = read_identity(disk).await? else { return Ok(false) };
     tracing::info!(name = identity.name, id = %identity.id, "resuming");
-    me.borrow_mut().identity = Some(identity.clone());
-    me.borrow_mut().members.forget_others_than(identity.cluster);
+    instance.borrow_mut().identity = Some(identity.clone());
+    instance.borrow_mut().peer_file.ignore_if_foreign(identity.cluster);
     if let Some(why) = atomic_file::read(disk, identity::LOST_FILE, identity::MAX_BYTES).await? {
-        return Err(Failure::Damaged(String::from_utf8_lossy(&why).into_owned()));
+        return Err(BootError::Corrupt(String::from_utf8_lossy(&why).into_owned()));
     }
-    end_joining(disk).await?;
-    start_groups(me, disk, &identity, true).await?;
+    remove_joining_file(disk).await?;
+    start_groups(instance, disk, &identity, true).await?;
     Ok(true)
 }
 
 /// Returns the UUID with which to join: the one persisted by a join that a crash interrupted, or
 /// else a newly generated and persisted one.
-async fn joining_uuid(me: &Shared, disk: &DiskHandle) -> Result<Uuid, Failure> {
+async fn joining_uuid(instance: &InstanceHandle, disk: &DiskHandle) -> Result<Uuid, BootError> {
     let earlier = atomic_file::read(disk, identity::JOINING_FILE, identity::MAX_BYTES).await?;
     if let Some(uuid) = earlier.and_then(|bytes| Uuid::from_slice(&bytes).ok()) {
         basalt_runtime::sometimes!("boot: interrupted join resumed");
         return Ok(uuid);
     }
-    let uuid = me.borrow_mut().random_uuid();
+    let uuid = instance.borrow_mut().random_uuid();
     atomic_file::write(disk, identity::JOINING_FILE, uuid.as_bytes().to_vec().into()).await?;
     Ok(uuid)
 }
 
 /// Durably removes the `joining` file, once the identity file records the UUID.
-async fn end_joining(disk: &DiskHandle) -> Result<(), Failure> {
+async fn remove_joining_file(disk: &DiskHandle) -> Result<(), BootError> {
     match disk.run(DiskOp::Remove { path: identity::JOINING_FILE.into() }).await {
         Err(error) if error.kind != DiskErrorKind::NotFound => Err(error.into()),
         _ => Ok(disk.sync_dir(ROOT_DIR).await?),
@@ -158,27 +158,27 @@ async fn end_joining(disk: &DiskHandle) -> Result<(), Failure> {
 
 /// Loads the `members` file, which lists the peers to rejoin through if the data is unusable. The
 /// file is only a hint, so an unreadable one does not prevent startup and is rewritten later.
-async fn recall_members(me: &Shared, disk: &DiskHandle) {
+async fn load_peer_file(instance: &InstanceHandle, disk: &DiskHandle) {
     let found = match atomic_file::read(disk, peer_file::FILE, peer_file::MAX_BYTES).await {
-        Ok(Some(bytes)) => Members::decode(bytes).map_err(|error| error.to_string()),
+        Ok(Some(bytes)) => PeerList::decode(bytes).map_err(|error| error.to_string()),
         Ok(None) => return,
         Err(error) => Err(error.message),
     };
     match found {
-        Ok(members) => me.borrow_mut().members.recall(members),
+        Ok(members) => instance.borrow_mut().peer_file.set_contents(members),
         Err(error) => {
             tracing::warn!(%error, "could not read the members file");
-            me.borrow_mut().members.cannot_recall();
+            instance.borrow_mut().peer_file.mark_unreadable();
         }
     }
 }
 
 /// Stops the instance if a Raft group has found that it lost acknowledged entries. The instance
 /// stops participating in Raft immediately.
-pub fn end_if_lost(me: &Shared) {
+pub fn stop_if_entries_lost(instance: &InstanceHandle) {
     let why = {
-        let state = &mut *me.borrow_mut();
-        if !matches!(state.phase, Phase::Running | Phase::Leaving) {
+        let state = &mut *instance.borrow_mut();
+        if !matches!(state.phase, Phase::Running | Phase::ShuttingDown) {
             return;
         }
         let groups =
@@ -188,30 +188,34 @@ pub fn end_if_lost(me: &Shared) {
         state.phase = Phase::Damaged;
         why
     };
-    let task = end_as_lost(me.clone(), why);
-    me.borrow().spawner.spawn(task);
+    let task = record_loss_and_stop(instance.clone(), why);
+    instance.borrow().spawner.spawn(task);
 }
 
-async fn end_as_lost(me: Shared, why: String) {
+async fn record_loss_and_stop(instance: InstanceHandle, why: String) {
     tracing::error!(%why, "acknowledged log entries are missing: stopping, will rejoin as a new instance");
     basalt_runtime::sometimes!("boot: acknowledged entries found lost");
-    let disk = me.borrow().disk.clone();
-    let noted = atomic_file::write(&disk, identity::LOST_FILE, why.clone().into()).await;
-    let reason = match noted {
+    let disk = instance.borrow().disk.clone();
+    let written = atomic_file::write(&disk, identity::LOST_FILE, why.clone().into()).await;
+    let reason = match written {
         Ok(()) => StopReason::LostEntries(why),
         Err(error) => StopReason::DiskFailed(error),
     };
-    me.borrow_mut().stop(reason);
+    instance.borrow_mut().stop(reason);
 }
 
 /// Initializes the data directory for a new identity and starts its Raft groups.
-async fn begin(me: &Shared, disk: &DiskHandle, identity: Identity) -> Result<(), Failure> {
-    set_aside(disk, &identity.uuid.simple().to_string()).await?;
-    me.borrow_mut().identity = Some(identity.clone());
-    start_groups(me, disk, &identity, false).await?;
-    log_is_durable(me).await;
+async fn initialize(
+    instance: &InstanceHandle,
+    disk: &DiskHandle,
+    identity: Identity,
+) -> Result<(), BootError> {
+    quarantine_data(disk, &identity.uuid.simple().to_string()).await?;
+    instance.borrow_mut().identity = Some(identity.clone());
+    start_groups(instance, disk, &identity, false).await?;
+    wait_wal_durable(instance).await;
     atomic_file::write(disk, identity::FILE, identity.encode()).await?;
-    end_joining(disk).await?;
+    remove_joining_file(disk).await?;
     tracing::info!(name = identity.name, id = %identity.id, "new instance");
     Ok(())
 }
@@ -219,16 +223,16 @@ async fn begin(me: &Shared, disk: &DiskHandle, identity: Identity) -> Result<(),
 /// Moves all existing data to the quarantine directory, prefixing the file names with `mark`. The
 /// identity file moves first, so that a crash cannot leave a partial directory that looks
 /// recoverable.
-async fn set_aside(disk: &DiskHandle, mark: &str) -> Result<(), Failure> {
+async fn quarantine_data(disk: &DiskHandle, mark: &str) -> Result<(), BootError> {
     let names = disk.list(ROOT_DIR).await?;
     let own = [identity::FILE, identity::LOST_FILE].map(str::to_owned).into_iter();
     let mut files: Vec<String> = own.filter(|name| names.contains(name)).collect();
-    let mut dirs: Vec<String> = vec![ASIDE_DIR.into(), ROOT_DIR.into()];
-    let mut holders = vec![WAL_DIR.to_owned()];
+    let mut dirs: Vec<String> = vec![QUARANTINE_DIR.into(), ROOT_DIR.into()];
+    let mut data_dirs = vec![WAL_DIR.to_owned()];
     // Each group keeps its snapshots in its own subdirectory.
     let groups = disk.list(SNAPSHOT_DIR).await?;
-    holders.extend(groups.into_iter().map(|group| format!("{SNAPSHOT_DIR}/{group}")));
-    for dir in holders {
+    data_dirs.extend(groups.into_iter().map(|group| format!("{SNAPSHOT_DIR}/{group}")));
+    for dir in data_dirs {
         let names = disk.list(&dir).await?;
         files.extend(names.iter().map(|name| format!("{dir}/{name}")));
         dirs.extend((!names.is_empty()).then_some(dir));
@@ -236,9 +240,9 @@ async fn set_aside(disk: &DiskHandle, mark: &str) -> Result<(), Failure> {
     if files.is_empty() {
         return Ok(());
     }
-    disk.run(DiskOp::MakeDir { dir: ASIDE_DIR.into() }).await?;
+    disk.run(DiskOp::MakeDir { dir: QUARANTINE_DIR.into() }).await?;
     for file in &files {
-        let to = format!("{ASIDE_DIR}/{mark}-{}", file.replace('/', "-"));
+        let to = format!("{QUARANTINE_DIR}/{mark}-{}", file.replace('/', "-"));
         disk.run(DiskOp::Rename { from: file.as_str().into(), to: to.into() }).await?;
         if file == identity::FILE {
             disk.sync_dir(ROOT_DIR).await?;
@@ -249,14 +253,14 @@ async fn set_aside(disk: &DiskHandle, mark: &str) -> Result<(), Failure> {
     }
     tracing::warn!(
         files = files.len(),
-        "older data was moved to {ASIDE_DIR}/; remove it when it is not needed"
+        "older data was moved to {QUARANTINE_DIR}/; remove it when it is not needed"
     );
     Ok(())
 }
 
 /// Generates the identity of the first instance of a new cluster.
-fn found_cluster(me: &Shared) -> Identity {
-    let state = &mut *me.borrow_mut();
+fn bootstrap_identity(instance: &InstanceHandle) -> Identity {
+    let state = &mut *instance.borrow_mut();
     let first = InstanceId(1);
     Identity {
         cluster: state.random_uuid(),
@@ -272,7 +276,7 @@ fn found_cluster(me: &Shared) -> Identity {
     }
 }
 
-async fn read_identity(disk: &DiskHandle) -> Result<Option<Identity>, Failure> {
+async fn read_identity(disk: &DiskHandle) -> Result<Option<Identity>, BootError> {
     let Some(bytes) = atomic_file::read(disk, identity::FILE, identity::MAX_BYTES).await? else {
         return Ok(None);
     };
@@ -286,6 +290,6 @@ async fn read_identity(disk: &DiskHandle) -> Result<Option<Identity>, Failure> {
 
 /// Returns whether this instance should bootstrap a cluster, which is the case if neither its
 /// configuration nor the `members` file lists a peer.
-fn founds_cluster(me: &Shared) -> bool {
-    me.borrow().peers_to_ask().is_empty()
+fn should_bootstrap(instance: &InstanceHandle) -> bool {
+    instance.borrow().join_candidates().is_empty()
 }

@@ -11,5 +11,5 @@ pub enum CatalogLag {
     None,
     Since(Mono),
     /// A task is checking with the ring leader whether to transfer leadership.
-    Asking,
+    Checking,
 }

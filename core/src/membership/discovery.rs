@@ -23,28 +23,28 @@ use basalt_base::GroupId;
 use basalt_consensus::group::Group;
 use basalt_runtime::{Lane, PeerAddr};
 
-use super::discovery_state::Stranger;
+use super::discovery_state::UnknownPeer;
 use crate::rpc::message::Body;
 use crate::state::State;
 
 /// How long a group may be leaderless before a warning is logged. A normal election finishes
 /// sooner.
-const ELECTION_PATIENCE: Duration = Duration::from_secs(5);
+const LEADERLESS_WARNING_DELAY: Duration = Duration::from_secs(5);
 /// The minimum interval between repeated warnings.
 pub const WARNING_PERIOD: Duration = Duration::from_secs(10);
 /// The maximum number of foreign peer addresses to remember. It exceeds any realistic `--peer`
 /// list.
-const STRANGERS_MAX: usize = 64;
+const UNKNOWN_PEERS_MAX: usize = 64;
 
 /// A voter of a leaderless group, as shown in diagnostics.
 struct Voter {
     /// The voter's name and address, if known.
     name: String,
-    is_heard: bool,
+    is_reachable: bool,
 }
 
 /// A diagnosis of why a Raft group has no leader, from one member's point of view.
-pub struct Waiting {
+pub struct LeaderlessDiagnosis {
     /// The group's display name: `the ring` or `replica set N`.
     group: String,
     voters: Vec<Voter>,
@@ -52,23 +52,28 @@ pub struct Waiting {
     peers: Vec<(String, String)>,
 }
 
-impl std::fmt::Display for Waiting {
+impl std::fmt::Display for LeaderlessDiagnosis {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let (heard, all) = (self.voters.iter().filter(|v| v.is_heard).count(), self.voters.len());
+        let (reachable, all) =
+            (self.voters.iter().filter(|v| v.is_reachable).count(), self.voters.len());
         let needed = all / 2 + 1;
-        write!(f, "{} has no leader: this instance reaches {heard} of {all} voters", self.group)?;
-        if heard < needed {
+        write!(
+            f,
+            "{} has no leader: this instance reaches {reachable} of {all} voters",
+            self.group
+        )?;
+        if reachable < needed {
             write!(f, " and {needed} are needed")?;
         }
-        let missing = self.voters.iter().filter(|v| !v.is_heard).map(|v| v.name.as_str());
+        let missing = self.voters.iter().filter(|v| !v.is_reachable).map(|v| v.name.as_str());
         let missing: Vec<&str> = missing.collect();
         if !missing.is_empty() {
             write!(f, "; missing: {}", missing.join(", "))?;
         }
-        for (address, what) in &self.peers {
-            write!(f, "; --peer {address} {what}")?;
+        for (address, status) in &self.peers {
+            write!(f, "; --peer {address} {status}")?;
         }
-        f.write_str(if heard < needed {
+        f.write_str(if reachable < needed {
             "; start the missing instances, and if their addresses have changed, restart one side with --peer \
              HOST:PORT of the other"
         } else {
@@ -79,64 +84,64 @@ impl std::fmt::Display for Waiting {
 
 impl State {
     /// Logs a periodic warning while a local Raft group has been leaderless for too long.
-    pub fn warn_without_leader(&mut self) {
+    pub fn warn_if_leaderless(&mut self) {
         let now = self.now.mono;
-        let Some(waiting) = self.waits_for_leader() else {
+        let Some(diagnosis) = self.diagnose_leaderless() else {
             self.discovery.leaderless_since = None;
-            self.discovery.strangers.clear();
+            self.discovery.unknown_peers.clear();
             return;
         };
         let since = *self.discovery.leaderless_since.get_or_insert(now);
-        if now.since(since) >= ELECTION_PATIENCE && now >= self.discovery.next_warning {
+        if now.since(since) >= LEADERLESS_WARNING_DELAY && now >= self.discovery.next_warning {
             self.discovery.next_warning = now + WARNING_PERIOD;
             basalt_runtime::sometimes!("discovery: leaderless warning logged");
-            tracing::warn!("{waiting}");
+            tracing::warn!("{diagnosis}");
         }
     }
 
     /// Returns a diagnosis if this instance knows no leader of the ring or of its replica set.
-    pub fn waits_for_leader(&self) -> Option<Waiting> {
+    pub fn diagnose_leaderless(&self) -> Option<LeaderlessDiagnosis> {
         let groups = [self.ring.as_ref().map(|r| &r.group), self.shard.as_ref().map(|s| &s.group)];
         let group = groups.into_iter().flatten().find(|group| group.leader().is_none())?;
-        Some(self.waiting_of(group))
+        Some(self.diagnose_group(group))
     }
 
-    fn waiting_of(&self, group: &Group) -> Waiting {
+    fn diagnose_group(&self, group: &Group) -> LeaderlessDiagnosis {
         let instances = self.ring.as_ref().map(|ring| &ring.state.instances);
         let voters = group.membership().voters.iter().map(|id| {
             let known = instances.and_then(|instances| instances.get(id));
             let name = known.map_or_else(|| format!("instance {id}"), |i| i.name.clone());
             let at = self.address_of(*id).map_or_else(String::new, |at| format!(" at {}", at.0));
-            let is_heard = *id == self.me() || self.reach.hears(*id);
-            Voter { name: format!("{name}{at}"), is_heard }
+            let is_reachable = *id == self.instance_id() || self.reachability.hears(*id);
+            Voter { name: format!("{name}{at}"), is_reachable }
         });
         let others = self.config.peers.iter().filter(|peer| **peer != self.config.address);
-        Waiting {
+        LeaderlessDiagnosis {
             group: match group.id() {
                 GroupId::RING => "the ring".to_owned(),
                 id => format!("replica set {id}"),
             },
             voters: voters.collect(),
-            peers: others.map(|peer| (peer.clone(), self.what_is_at(peer))).collect(),
+            peers: others.map(|peer| (peer.clone(), self.describe_peer(peer))).collect(),
         }
     }
 
-    fn what_is_at(&self, peer: &str) -> String {
+    fn describe_peer(&self, peer: &str) -> String {
         let address = PeerAddr::new(peer);
-        let member = self.instance_at(&address).filter(|id| self.reach.hears(*id));
-        match (member, self.discovery.strangers.get(&address)) {
+        let member = self.instance_at(&address).filter(|id| self.reachability.hears(*id));
+        match (member, self.discovery.unknown_peers.get(&address)) {
             (Some(_), _) => "answers".to_owned(),
-            (None, Some(stranger)) => stranger.to_string(),
+            (None, Some(unknown_peer)) => unknown_peer.to_string(),
             (None, None) => "does not answer".to_owned(),
         }
     }
 
     /// Handles a message from a different cluster, or one that arrives before this instance has
     /// joined a cluster. The sender of a report is told that it has the wrong address.
-    pub fn answer_stranger(&mut self, from: PeerAddr, cluster: u64, body: &Body) {
+    pub fn handle_foreign_message(&mut self, from: PeerAddr, cluster: u64, body: &Body) {
         let is_member = self.identity.is_some();
-        if is_member && cluster != 0 && self.now.mono >= self.discovery.next_complaint {
-            self.discovery.next_complaint = self.now.mono + WARNING_PERIOD;
+        if is_member && cluster != 0 && self.now.mono >= self.discovery.next_foreign_warning {
+            self.discovery.next_foreign_warning = self.now.mono + WARNING_PERIOD;
             tracing::warn!(from = %from.0, "dropping messages from another cluster");
         }
         if cluster == 0 || !matches!(body, Body::Report(_)) {
@@ -145,17 +150,17 @@ impl State {
         let own = self.ring.as_ref().and_then(|ring| ring.state.cluster.as_ref());
         let own = own.map(|cluster| cluster.name.clone());
         if own.is_some() || !is_member {
-            self.send(from, Lane::Fast, Body::Stranger { cluster: own });
+            self.send(from, Lane::Fast, Body::UnknownPeer { cluster: own });
         }
     }
 
     /// Records that the peer at `from` belongs to another cluster, or to none if `cluster` is
     /// `None`.
-    pub fn met_stranger(&mut self, from: PeerAddr, cluster: Option<String>) {
-        let strangers = &mut self.discovery.strangers;
-        if strangers.len() < STRANGERS_MAX || strangers.contains_key(&from) {
-            let stranger = cluster.map_or(Stranger::WithoutCluster, Stranger::OfCluster);
-            strangers.insert(from, stranger);
+    pub fn record_unknown_peer(&mut self, from: PeerAddr, cluster: Option<String>) {
+        let unknown_peers = &mut self.discovery.unknown_peers;
+        if unknown_peers.len() < UNKNOWN_PEERS_MAX || unknown_peers.contains_key(&from) {
+            let unknown_peer = cluster.map_or(UnknownPeer::NotJoined, UnknownPeer::OtherCluster);
+            unknown_peers.insert(from, unknown_peer);
         }
     }
 }
@@ -164,30 +169,30 @@ impl State {
 mod tests {
     use super::*;
 
-    fn told(heard: &[bool], peers: &[(&str, &str)]) -> String {
-        let voter = |(k, heard): (usize, &bool)| Voter {
+    fn render_diagnosis(reachable: &[bool], peers: &[(&str, &str)]) -> String {
+        let voter = |(k, reachable): (usize, &bool)| Voter {
             name: format!("i{} at h{}:1", k + 1, k + 1),
-            is_heard: *heard,
+            is_reachable: *reachable,
         };
-        let owned = |(address, what): &(&str, &str)| (address.to_string(), what.to_string());
-        let waiting = Waiting {
+        let owned = |(address, status): &(&str, &str)| (address.to_string(), status.to_string());
+        let diagnosis = LeaderlessDiagnosis {
             group: "the ring".into(),
-            voters: heard.iter().enumerate().map(voter).collect(),
+            voters: reachable.iter().enumerate().map(voter).collect(),
             peers: peers.iter().map(owned).collect(),
         };
-        waiting.to_string()
+        diagnosis.to_string()
     }
 
     #[test]
-    fn an_operator_is_told_who_is_missing_what_was_tried_and_what_to_do() {
+    fn diagnosis_lists_missing_voters_peers_and_remedy() {
         assert_eq!(
-            told(&[true, false, false], &[("x:1", "does not answer")]),
+            render_diagnosis(&[true, false, false], &[("x:1", "does not answer")]),
             "the ring has no leader: this instance reaches 1 of 3 voters and 2 are needed; missing: i2 at h2:1, \
              i3 at h3:1; --peer x:1 does not answer; start the missing instances, and if their addresses have \
              changed, restart one side with --peer HOST:PORT of the other"
         );
         assert_eq!(
-            told(&[true, true, false], &[]),
+            render_diagnosis(&[true, true, false], &[]),
             "the ring has no leader: this instance reaches 2 of 3 voters; missing: i3 at h3:1; an election is \
              under way"
         );

@@ -11,25 +11,25 @@ pub struct Discovery {
     pub leaderless_since: Option<Mono>,
     pub next_warning: Mono,
     /// The addresses that replied but do not belong to this cluster.
-    pub strangers: BTreeMap<PeerAddr, Stranger>,
+    pub unknown_peers: BTreeMap<PeerAddr, UnknownPeer>,
     /// The earliest time at which another message from a foreign cluster is logged.
-    pub next_complaint: Mono,
+    pub next_foreign_warning: Mono,
 }
 
 /// A peer that is not a member of this cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Stranger {
+pub enum UnknownPeer {
     /// A member of the cluster with this name.
-    OfCluster(String),
+    OtherCluster(String),
     /// An instance that has not joined any cluster yet.
-    WithoutCluster,
+    NotJoined,
 }
 
-impl std::fmt::Display for Stranger {
+impl std::fmt::Display for UnknownPeer {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Stranger::OfCluster(name) => write!(f, "belongs to another cluster, \"{name}\""),
-            Stranger::WithoutCluster => f.write_str("has not joined any cluster yet"),
+            UnknownPeer::OtherCluster(name) => write!(f, "belongs to another cluster, \"{name}\""),
+            UnknownPeer::NotJoined => f.write_str("has not joined any cluster yet"),
         }
     }
 }

@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use basalt_base::{GroupId, InstanceId, LogIndex};
-use basalt_cluster::topology::Presence;
+use basalt_cluster::topology::InstanceState;
 use basalt_consensus::group::Group;
 use basalt_runtime::{Lane, PeerAddr};
-use basalt_shard::ShardMember;
+use basalt_shard::ShardReplica;
 
 use super::phase::Phase;
 use crate::rpc::message::{Body, GroupReport, Report};
@@ -15,32 +15,33 @@ use crate::state::State;
 
 /// The report interval of a leader whose learners are catching up. It is short because their
 /// promotion and online state depend on the reports.
-const LEARNER_REPORT: Duration = Duration::from_millis(50);
+const LEARNER_REPORT_INTERVAL: Duration = Duration::from_millis(50);
 
 impl State {
     /// Sends a status report to the ring leader if one is due or the reported state has changed.
-    pub fn report_when_due(&mut self) {
+    pub fn report_if_due(&mut self) {
         let now = self.now.mono;
         let leader = self.leader_of(GroupId::RING);
-        let changed = leader != self.governing.reported_to || self.differs_from_last_report();
-        if now < self.governing.next_report && !changed {
+        let changed = leader != self.governor.reported_to || self.differs_from_last_report();
+        if now < self.governor.next_report && !changed {
             return;
         }
         let report = self.report();
         let period = self.config.times.report;
-        let learns = report.groups.iter().any(|group| self.has_learner_on_its_way(group));
-        self.governing.next_report = now + if learns { period.min(LEARNER_REPORT) } else { period };
-        self.governing.last_report.clone_from(&report.groups);
-        self.governing.reported_to = leader;
+        let has_learner = report.groups.iter().any(|group| self.has_lagging_learner(group));
+        self.governor.next_report =
+            now + if has_learner { period.min(LEARNER_REPORT_INTERVAL) } else { period };
+        self.governor.last_report.clone_from(&report.groups);
+        self.governor.reported_to = leader;
         match leader {
-            Some(id) if id == self.me() => self.governing.reported(now, report),
+            Some(id) if id == self.instance_id() => self.governor.record_report(now, report),
             Some(id) => {
                 self.send_to(id, Lane::Fast, Body::Report(report));
             }
             // Broadcast, because a new instance learns the leader only after the governor has heard
             // from it.
             None => {
-                for to in self.everyone_known() {
+                for to in self.known_addresses() {
                     self.send(to, Lane::Fast, Body::Report(report.clone()));
                 }
             }
@@ -59,44 +60,44 @@ impl State {
     }
 
     fn report(&self) -> Report {
-        let groups = self.groups_here().map(|(group, applied)| self.group_report(group, applied));
+        let groups = self.local_groups().map(|(group, applied)| self.group_report(group, applied));
         let groups = groups.collect();
-        let leaving = self.phase == Phase::Leaving;
-        Report { from: self.me(), leaving, memory: self.memory_use(), groups }
+        let leaving = self.phase == Phase::ShuttingDown;
+        Report { from: self.instance_id(), leaving, memory: self.memory_use(), groups }
     }
 
     fn group_report(&self, group: &Group, applied: LogIndex) -> GroupReport {
-        let leads = brings_forward(group);
+        let is_leader = is_active_leader(group);
         let shard = self.shard.as_ref().filter(|s| s.group.id() == group.id());
         GroupReport {
             group: group.id(),
             term: group.term(),
-            leads,
+            is_leader,
             committed: group.committed(),
             applied,
             schema: shard.map_or_else(Default::default, |s| s.schema),
-            membership: leads.then(|| group.membership().clone()),
-            changing: leads && group.change_pending(applied),
+            membership: is_leader.then(|| group.membership().clone()),
+            changing: is_leader && group.change_pending(applied),
             is_needed: shard.is_some_and(|s| self.is_needed(s)),
             progress: group
                 .progress()
                 .into_iter()
                 .map(|p| (p.id, p.matched, p.recent_active))
                 .collect(),
-            refused: shard.and_then(|s| s.refused.clone()),
+            refused: shard.and_then(|s| s.rejected_schema.clone()),
         }
     }
 
     /// Returns whether this instance's replica set must not be removed, because it owns buckets or
     /// has two-phase commit records that others may query. A new leader assumes so until it has
     /// applied the entries of earlier terms.
-    fn is_needed(&self, shard: &ShardMember) -> bool {
-        let is_behind = shard.group.is_leader() && shard.applied_term != shard.group.term();
-        is_behind || self.has_buckets() || shard.ledger.has_transactions()
+    fn is_needed(&self, shard: &ShardReplica) -> bool {
+        let is_replaying = shard.group.is_leader() && shard.applied_term != shard.group.term();
+        is_replaying || self.has_buckets() || shard.ledger.has_transactions()
     }
 
     /// Returns the local Raft groups with their applied indexes.
-    fn groups_here(&self) -> impl Iterator<Item = (&Group, LogIndex)> {
+    fn local_groups(&self) -> impl Iterator<Item = (&Group, LogIndex)> {
         let ring = self.ring.as_ref().map(|ring| (&ring.group, ring.applied));
         let shard = self.shard.as_ref().map(|shard| (&shard.group, shard.applied));
         ring.into_iter().chain(shard)
@@ -105,46 +106,46 @@ impl State {
     /// Returns whether the state has changed since the last report, ignoring values that change
     /// constantly, such as log indexes.
     fn differs_from_last_report(&self) -> bool {
-        let last = &self.governing.last_report;
+        let last = &self.governor.last_report;
         let same = |((group, applied), last): ((&Group, LogIndex), &GroupReport)| {
-            let leads = brings_forward(group);
+            let leads = is_active_leader(group);
             let shard = self.shard.as_ref().filter(|s| s.group.id() == group.id());
             last.group == group.id()
                 && last.term == group.term()
-                && last.leads == leads
+                && last.is_leader == leads
                 && last.membership.as_ref() == leads.then(|| group.membership())
                 && last.changing == (leads && group.change_pending(applied))
                 && last.is_needed == shard.is_some_and(|s| self.is_needed(s))
                 && last.schema == shard.map_or_else(Default::default, |s| s.schema)
-                && last.refused.as_ref() == shard.and_then(|s| s.refused.as_ref())
+                && last.refused.as_ref() == shard.and_then(|s| s.rejected_schema.as_ref())
         };
-        self.groups_here().count() != last.len() || !self.groups_here().zip(last).all(same)
+        self.local_groups().count() != last.len() || !self.local_groups().zip(last).all(same)
     }
 
     /// Returns whether a group led by this instance has a joining or returning learner that is
     /// still catching up.
-    fn has_learner_on_its_way(&self, group: &GroupReport) -> bool {
+    fn has_lagging_learner(&self, group: &GroupReport) -> bool {
         let Some(membership) = &group.membership else { return false };
         let Some(ring) = &self.ring else { return false };
-        let is_away = |id: InstanceId| {
+        let is_offline = |id: InstanceId| {
             let target = ring.state.instances.get(&id).map(|i| i.target);
-            target.is_some_and(|t| t.presence != Presence::Online && t.incarnation > 0)
+            target.is_some_and(|t| t.state != InstanceState::Online && t.incarnation > 0)
         };
-        let behind = group.progress.iter().filter(|(_, matched, _)| *matched < group.committed);
-        let mut behind = behind.map(|(id, ..)| *id);
-        behind.any(|id| membership.learners.contains(&id) && !is_away(id))
+        let lagging = group.progress.iter().filter(|(_, matched, _)| *matched < group.committed);
+        let mut lagging = lagging.map(|(id, ..)| *id);
+        lagging.any(|id| membership.learners.contains(&id) && !is_offline(id))
     }
 
     /// Returns every known address that may belong to a cluster member, excluding this instance's
     /// own.
-    fn everyone_known(&self) -> BTreeSet<PeerAddr> {
+    fn known_addresses(&self) -> BTreeSet<PeerAddr> {
         let members = self.ring.iter().flat_map(|r| r.state.instances.values());
-        let told = members.filter(|i| i.is_member()).map(|i| i.endpoints.peer.as_str());
+        let registered = members.filter(|i| i.is_member()).map(|i| i.endpoints.peer.as_str());
         // An instance that rejoined and stopped before it received the ring state knows its peers
         // only from the `members` file.
-        let peers = self.peers_to_ask();
+        let peers = self.join_candidates();
         let peers = peers.iter().map(String::as_str);
-        let mut all: BTreeSet<PeerAddr> = told.chain(peers).map(PeerAddr::new).collect();
+        let mut all: BTreeSet<PeerAddr> = registered.chain(peers).map(PeerAddr::new).collect();
         all.extend(self.addresses.values().cloned());
         all.remove(&PeerAddr::new(self.config.address.as_str()));
         all
@@ -153,6 +154,6 @@ impl State {
 
 /// Returns whether this instance leads `group` and can make progress. A stalled leader does not
 /// report itself as the leader, because the governor would keep sending it requests.
-fn brings_forward(group: &Group) -> bool {
+fn is_active_leader(group: &Group) -> bool {
     group.is_leader() && !group.is_stalled()
 }

@@ -29,9 +29,10 @@ use basalt_base::{GroupId, InstanceId};
 use bytes::Bytes;
 use uuid::Uuid;
 
-use super::atomic_file::{Frame, read_uuid};
+use super::atomic_file::{FileFraming, read_uuid};
 
-const FRAME: Frame = Frame { what: "identity file", magic: *b"BSLTID\0\0", version: 1 };
+const FRAME: FileFraming =
+    FileFraming { description: "identity file", magic: *b"BSLTID\0\0", version: 1 };
 /// The name of the identity file.
 pub const FILE: &str = "identity";
 /// The name of the file that records the loss of acknowledged entries.

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 
 use basalt_runtime::{Lane, PeerAddr, StopReason};
 
-use super::boot_error::Failure;
+use super::boot_error::BootError;
 use super::discovery::WARNING_PERIOD;
 use super::identity::Identity;
 use super::phase::Phase;
 use crate::config::Config;
 use crate::rpc::message::{Body, Join, JoinReply};
-use crate::state::{Shared, State};
+use crate::state::{InstanceHandle, State};
 
 /// The maximum number of unprocessed join replies to buffer.
 const JOIN_REPLIES_MAX: usize = 16;
@@ -19,37 +19,37 @@ const JOIN_REPLIES_MAX: usize = 16;
 /// `uuid`, and returns the assigned identity. `replaces` is the instance's previous UUID, if it
 /// lost its data. Fails only if the cluster refuses permanently.
 pub async fn join(
-    me: &Shared,
+    instance: &InstanceHandle,
     uuid: uuid::Uuid,
     replaces: Option<uuid::Uuid>,
-) -> Result<Identity, Failure> {
+) -> Result<Identity, BootError> {
     let (request, peers) = {
-        let mut state = me.borrow_mut();
+        let mut state = instance.borrow_mut();
         state.phase = Phase::Joining;
-        if !state.is_told_of_others() {
+        if !state.has_configured_peers() {
             basalt_runtime::sometimes!("boot: peers known only from the members file");
         }
-        (join_request(&state.config, uuid, replaces), state.peers_to_ask())
+        (join_request(&state.config, uuid, replaces), state.join_candidates())
     };
     let mut next = 0;
-    let mut ask: Option<String> = None;
-    let mut answers = Answers::default();
-    let mut warned = me.borrow().now.mono;
+    let mut redirect: Option<String> = None;
+    let mut progress = JoinProgress::default();
+    let mut last_warning = instance.borrow().now.mono;
     loop {
-        let address = ask.take().unwrap_or_else(|| {
+        let address = redirect.take().unwrap_or_else(|| {
             next += 1;
             peers[(next - 1) % peers.len()].clone()
         });
-        let now = me.borrow().now.mono;
+        let now = instance.borrow().now.mono;
         if next <= peers.len() {
             tracing::info!(peer = address, "requesting to join");
-        } else if now.since(warned) >= WARNING_PERIOD {
-            warned = now;
-            tracing::warn!("{answers}");
+        } else if now.since(last_warning) >= WARNING_PERIOD {
+            last_warning = now;
+            tracing::warn!("{progress}");
         }
-        answers.0.entry(address.clone()).or_insert_with(|| "does not answer".to_owned());
+        progress.0.entry(address.clone()).or_insert_with(|| "does not answer".to_owned());
         let pause = {
-            let mut state = me.borrow_mut();
+            let mut state = instance.borrow_mut();
             state.join_replies.clear();
             let to = PeerAddr::new(address.as_str());
             state.send(to, Lane::Fast, Body::Join(Box::new(request.clone())));
@@ -57,7 +57,7 @@ pub async fn join(
             state.sleep_until(at)
         };
         pause.await;
-        let replies = std::mem::take(&mut me.borrow_mut().join_replies);
+        let replies = std::mem::take(&mut instance.borrow_mut().join_replies);
         for reply in replies {
             match reply {
                 JoinReply::Accepted { uuid, .. } if uuid != request.uuid => {
@@ -74,7 +74,7 @@ pub async fn join(
                     addresses,
                 } => {
                     for (id, address) in addresses {
-                        me.borrow_mut().learned(id, &PeerAddr::new(address));
+                        instance.borrow_mut().learn_address(id, &PeerAddr::new(address));
                     }
                     return Ok(Identity {
                         cluster,
@@ -86,18 +86,20 @@ pub async fn join(
                         name,
                     });
                 }
-                JoinReply::Elsewhere(leader) => {
-                    let why = match &leader {
+                JoinReply::Redirect(leader) => {
+                    let reason = match &leader {
                         Some(leader) => format!("redirects to {leader}"),
                         None => "belongs to a cluster without a majority".to_owned(),
                     };
-                    answers.0.insert(address.clone(), why);
-                    ask = leader;
+                    progress.0.insert(address.clone(), reason);
+                    redirect = leader;
                 }
-                JoinReply::Later(why) => {
-                    answers.0.insert(address.clone(), format!("says \"{why}\""));
+                JoinReply::RetryLater(reason) => {
+                    progress.0.insert(address.clone(), format!("says \"{reason}\""));
                 }
-                JoinReply::Refused(why) => return Err(Failure::Stop(StopReason::Refused(why))),
+                JoinReply::Refused(reason) => {
+                    return Err(BootError::Stop(StopReason::Rejected(reason)));
+                }
             }
         }
     }
@@ -105,13 +107,13 @@ pub async fn join(
 
 /// The latest result of a join request to each peer address, for the periodic warning.
 #[derive(Debug, Default)]
-struct Answers(BTreeMap<String, String>);
+struct JoinProgress(BTreeMap<String, String>);
 
-impl std::fmt::Display for Answers {
+impl std::fmt::Display for JoinProgress {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("no cluster has accepted this instance yet")?;
-        for (address, answer) in &self.0 {
-            write!(f, "; {address} {answer}")?;
+        for (address, status) in &self.0 {
+            write!(f, "; {address} {status}")?;
         }
         f.write_str(
             "; pass --peer HOST:PORT of a running member, or omit --peer to bootstrap a new cluster",
@@ -137,7 +139,7 @@ fn join_request(config: &Config, uuid: uuid::Uuid, replaces: Option<uuid::Uuid>)
 
 impl State {
     /// Returns the reason to give a joining instance while this instance has no identity itself.
-    pub fn why_nobody_joins_here(&self, join: &Join) -> &'static str {
+    pub fn join_deferral_reason(&self, join: &Join) -> &'static str {
         if join.address == self.config.address {
             "the peer address is the joining instance's own"
         } else if self.phase == Phase::Joining {
@@ -149,7 +151,7 @@ impl State {
 
     /// Buffers a reply to this instance's join request. Replies that arrive after joining are
     /// dropped.
-    pub fn join_replied(&mut self, reply: JoinReply) {
+    pub fn on_join_reply(&mut self, reply: JoinReply) {
         if self.phase == Phase::Joining && self.join_replies.len() < JOIN_REPLIES_MAX {
             self.join_replies.push(reply);
         }

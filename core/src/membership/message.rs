@@ -79,11 +79,11 @@ pub enum JoinReply {
     },
     /// A redirect to the address of the ring leader. `None` if no leader is known, so the sender
     /// should retry later.
-    Elsewhere(Option<String>),
+    Redirect(Option<String>),
     /// A permanent rejection, with the reason.
     Refused(String),
     /// A temporary rejection, with the reason. The sender should retry.
-    Later(String),
+    RetryLater(String),
 }
 
 impl JoinReply {
@@ -112,17 +112,17 @@ impl JoinReply {
                     w.str(address);
                 });
             }
-            JoinReply::Elsewhere(address) => {
+            JoinReply::Redirect(address) => {
                 w.u8(2);
                 w.option(address.as_deref(), Writer::str);
             }
-            JoinReply::Refused(why) => {
+            JoinReply::Refused(reason) => {
                 w.u8(3);
-                w.str(why);
+                w.str(reason);
             }
-            JoinReply::Later(why) => {
+            JoinReply::RetryLater(reason) => {
                 w.u8(4);
-                w.str(why);
+                w.str(reason);
             }
         }
     }
@@ -139,9 +139,9 @@ impl JoinReply {
                 group_founder: InstanceId(r.varint()?),
                 addresses: r.list(|r| Ok((InstanceId(r.varint()?), r.string()?)))?,
             },
-            2 => JoinReply::Elsewhere(r.option(Reader::string)?),
+            2 => JoinReply::Redirect(r.option(Reader::string)?),
             3 => JoinReply::Refused(r.string()?),
-            4 => JoinReply::Later(r.string()?),
+            4 => JoinReply::RetryLater(r.string()?),
             tag => return r.unknown_tag(tag),
         })
     }
@@ -165,7 +165,7 @@ impl Report {
         w.list(&self.groups, |w, g| {
             w.varint(g.group.0);
             w.varint(g.term.0);
-            w.bool(g.leads);
+            w.bool(g.is_leader);
             w.varint(g.committed.0);
             w.varint(g.applied.0);
             w.varint(g.schema.0);
@@ -193,7 +193,7 @@ impl Report {
                 Ok(GroupReport {
                     group: GroupId(r.varint()?),
                     term: Term(r.varint()?),
-                    leads: r.bool()?,
+                    is_leader: r.bool()?,
                     committed: LogIndex(r.varint()?),
                     applied: LogIndex(r.varint()?),
                     schema: CatalogVersion(r.varint()?),
@@ -216,7 +216,7 @@ pub struct GroupReport {
     pub group: GroupId,
     pub term: Term,
     /// Whether the sender is the group's leader and is not stalled.
-    pub leads: bool,
+    pub is_leader: bool,
     pub committed: LogIndex,
     pub applied: LogIndex,
     /// The schema version that the sender's replica has applied.
@@ -246,7 +246,7 @@ impl Hello {
     pub fn write(&self, w: &mut Writer) {
         w.varint(self.from.0);
         w.list(&self.rows, |w, row| {
-            w.varint(row.of.0);
+            w.varint(row.instance.0);
             w.varint(row.age_ns);
             w.str(&row.address);
             w.list(&row.hears, |w, id| w.varint(id.0));
@@ -258,7 +258,7 @@ impl Hello {
             from: InstanceId(r.varint()?),
             rows: r.list(|r| {
                 Ok(HelloRow {
-                    of: InstanceId(r.varint()?),
+                    instance: InstanceId(r.varint()?),
                     age_ns: r.varint()?,
                     address: r.string()?,
                     hears: r.list(|r| Ok(InstanceId(r.varint()?)))?,
@@ -271,7 +271,7 @@ impl Hello {
 /// One instance's address and the peers from which it receives messages directly.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HelloRow {
-    pub of: InstanceId,
+    pub instance: InstanceId,
     /// The time since that instance published this entry, in nanoseconds.
     pub age_ns: u64,
     /// The instance's peer address at that time.

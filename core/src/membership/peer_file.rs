@@ -36,106 +36,107 @@ use basalt_consensus::raft::Membership;
 use bytes::Bytes;
 use uuid::Uuid;
 
-use super::atomic_file::{Frame, read_uuid};
+use super::atomic_file::{FileFraming, read_uuid};
 
-const FRAME: Frame = Frame { what: "members file", magic: *b"BSLTMB\0\0", version: 1 };
+const FRAME: FileFraming =
+    FileFraming { description: "members file", magic: *b"BSLTMB\0\0", version: 1 };
 /// The name of the members file.
 pub const FILE: &str = "members";
 /// The maximum number of bytes read from the file. It fits the maximum number of addresses, given
 /// that a host name has at most 255 bytes.
 pub const MAX_BYTES: u64 = 32 << 10;
 /// The error suffix for an instance with corrupt data that must not rejoin as a new instance.
-const NOBODY_DECIDES: &str = "; the file `members` lists no peers, because the cluster cannot do without this \
+const NOT_EXPENDABLE_HINT: &str = "; the file `members` lists no peers, because the cluster cannot do without this \
      instance: its data was left in place, restore it from a backup";
-const NOBODY_IS_KNOWN: &str = "; the file `members` is unreadable or belongs to another cluster: pass --peer with \
+const UNREADABLE_HINT: &str = "; the file `members` is unreadable or belongs to another cluster: pass --peer with \
      another instance to rejoin as a new instance";
 
 /// The contents of the `members` file.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Members {
+pub struct PeerList {
     pub cluster: Uuid,
     pub addresses: Vec<String>,
 }
 
 /// The known state of the `members` file on disk.
 #[derive(Debug, Default, PartialEq, Eq)]
-enum Found {
+enum FileState {
     #[default]
-    Nothing,
+    Missing,
     /// The file is corrupt, belongs to another cluster, or could not be read.
     Unreadable,
-    Members(Members),
+    Loaded(PeerList),
 }
 
 /// The in-memory copy of the `members` file.
 #[derive(Debug, Default)]
-pub struct Remembered {
+pub struct PeerFile {
     /// The addresses from the file that may be contacted to rejoin.
     pub addresses: Vec<String>,
-    file: Found,
+    file: FileState,
     /// The inputs of the last comparison with the ring: its applied index, and whether the replica
     /// set has a quorum without this instance.
-    pub seen: Option<(LogIndex, bool)>,
+    pub last_checked: Option<(LogIndex, bool)>,
     pub writing: bool,
 }
 
-impl Remembered {
+impl PeerFile {
     /// Records `members` as the current contents of the file.
-    pub fn recall(&mut self, members: Members) {
+    pub fn set_contents(&mut self, members: PeerList) {
         self.addresses.clone_from(&members.addresses);
-        self.file = Found::Members(members);
+        self.file = FileState::Loaded(members);
     }
 
     /// Records that the file may exist but could not be read.
-    pub fn cannot_recall(&mut self) {
-        self.file = Found::Unreadable;
+    pub fn mark_unreadable(&mut self) {
+        self.file = FileState::Unreadable;
     }
 
     /// Returns whether the file exists, which means that this instance has belonged to a cluster
     /// with other members.
     pub fn had_others(&self) -> bool {
-        self.file != Found::Nothing
+        self.file != FileState::Missing
     }
 
     /// Treats the file as unreadable if it belongs to a cluster other than `cluster`.
-    pub fn forget_others_than(&mut self, cluster: Uuid) {
-        if let Found::Members(members) = &self.file
+    pub fn ignore_if_foreign(&mut self, cluster: Uuid) {
+        if let FileState::Loaded(members) = &self.file
             && members.cluster != cluster
         {
-            self.file = Found::Unreadable;
-            self.forget();
+            self.file = FileState::Unreadable;
+            self.clear_addresses();
         }
     }
 
     /// Returns a suffix for the corrupt-data error that explains why the instance cannot rejoin.
-    pub fn why_nobody_is_asked(&self) -> &'static str {
+    pub fn rejoin_hint(&self) -> &'static str {
         match &self.file {
-            Found::Nothing => "",
-            Found::Members(members) if members.addresses.is_empty() => NOBODY_DECIDES,
-            Found::Unreadable | Found::Members(_) => NOBODY_IS_KNOWN,
+            FileState::Missing => "",
+            FileState::Loaded(members) if members.addresses.is_empty() => NOT_EXPENDABLE_HINT,
+            FileState::Unreadable | FileState::Loaded(_) => UNREADABLE_HINT,
         }
     }
 
     /// Returns whether an instance with unusable data could rejoin if it were given a peer address.
     pub fn needs_peer(&self) -> bool {
         match &self.file {
-            Found::Nothing => false,
-            Found::Members(members) => !members.addresses.is_empty(),
-            Found::Unreadable => true,
+            FileState::Missing => false,
+            FileState::Loaded(members) => !members.addresses.is_empty(),
+            FileState::Unreadable => true,
         }
     }
 
     /// Clears the addresses, so that none of them is contacted.
-    pub fn forget(&mut self) {
+    pub fn clear_addresses(&mut self) {
         self.addresses.clear();
     }
 
-    pub fn is(&self, members: &Members) -> bool {
-        matches!(&self.file, Found::Members(found) if found == members)
+    pub fn contains_exactly(&self, members: &PeerList) -> bool {
+        matches!(&self.file, FileState::Loaded(found) if found == members)
     }
 }
 
-impl Members {
+impl PeerList {
     pub fn encode(&self) -> Bytes {
         FRAME.encode(|w| {
             w.raw(self.cluster.as_bytes());
@@ -147,22 +148,22 @@ impl Members {
     ///
     /// # Errors
     /// The file has the wrong magic number, is corrupt, or was written by a newer version.
-    pub fn decode(bytes: Bytes) -> CodecResult<Members> {
+    pub fn decode(bytes: Bytes) -> CodecResult<PeerList> {
         FRAME.decode(bytes, |r| {
-            Ok(Members { cluster: read_uuid(r)?, addresses: r.list(Reader::string)? })
+            Ok(PeerList { cluster: read_uuid(r)?, addresses: r.list(Reader::string)? })
         })
     }
 }
 
 /// Returns whether a group has a quorum without the given voter. In a joint configuration, both the
 /// old and the new voters must have one.
-pub fn decides_without(membership: &Membership, me: InstanceId) -> bool {
-    let decide = |voters: &[InstanceId]| {
-        let others = voters.iter().filter(|voter| **voter != me).count();
+pub fn has_quorum_without(membership: &Membership, voter_id: InstanceId) -> bool {
+    let is_quorum = |voters: &[InstanceId]| {
+        let others = voters.iter().filter(|voter| **voter != voter_id).count();
         2 * others > voters.len()
     };
     let Membership { voters, voters_outgoing, .. } = membership;
-    decide(voters) && (voters_outgoing.is_empty() || decide(voters_outgoing))
+    is_quorum(voters) && (voters_outgoing.is_empty() || is_quorum(voters_outgoing))
 }
 
 #[cfg(test)]
@@ -170,26 +171,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_others_decide_alone_if_they_are_a_majority_before_and_after_a_change() {
-        let decides = |voters: &[u64], outgoing: &[u64]| {
+    fn quorum_without_a_voter_needs_both_joint_configurations() {
+        let has_quorum = |voters: &[u64], outgoing: &[u64]| {
             let ids = |all: &[u64]| all.iter().copied().map(InstanceId).collect();
             let membership = Membership {
                 voters: ids(voters),
                 voters_outgoing: ids(outgoing),
                 ..Membership::default()
             };
-            decides_without(&membership, InstanceId(1))
+            has_quorum_without(&membership, InstanceId(1))
         };
-        assert!(decides(&[1, 2, 3], &[]) && decides(&[2], &[]) && !decides(&[1, 2], &[]));
-        assert!(!decides(&[1], &[]) && !decides(&[], &[]));
-        assert!(decides(&[2, 3, 4], &[1, 2, 3]));
-        assert!(!decides(&[1, 2, 3], &[1, 2]), "the outgoing voters need a quorum too");
-        assert!(!decides(&[1, 2], &[1, 2, 3]));
+        assert!(has_quorum(&[1, 2, 3], &[]) && has_quorum(&[2], &[]) && !has_quorum(&[1, 2], &[]));
+        assert!(!has_quorum(&[1], &[]) && !has_quorum(&[], &[]));
+        assert!(has_quorum(&[2, 3, 4], &[1, 2, 3]));
+        assert!(!has_quorum(&[1, 2, 3], &[1, 2]), "the outgoing voters need a quorum too");
+        assert!(!has_quorum(&[1, 2], &[1, 2, 3]));
     }
 
-    fn sample() -> Members {
+    fn sample() -> PeerList {
         let addresses = ["i2:3301", "i3:3301"].map(str::to_owned).to_vec();
-        Members { cluster: Uuid::from_u128(1), addresses }
+        PeerList { cluster: Uuid::from_u128(1), addresses }
     }
 
     #[test]
@@ -200,6 +201,6 @@ mod tests {
             "42534c544d4200000100000000000000000000000000000001020769323a333330310769333a3333\
              3031cbd6e2ad"
         );
-        assert_eq!(Members::decode(sample().encode()).unwrap(), sample());
+        assert_eq!(PeerList::decode(sample().encode()).unwrap(), sample());
     }
 }

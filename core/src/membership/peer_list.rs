@@ -4,93 +4,95 @@
 use std::time::Duration;
 
 use super::atomic_file;
-use super::peer_file::{FILE, Members, decides_without};
+use super::peer_file::{FILE, PeerList, has_quorum_without};
 use super::phase::Phase;
-use crate::state::{Shared, State};
+use crate::state::{InstanceHandle, State};
 
 /// Rewrites the `members` file, as part of housekeeping, if the cluster membership has changed.
-pub fn advance(me: &Shared) {
+pub fn advance(instance: &InstanceHandle) {
     let members = {
-        let state = &mut *me.borrow_mut();
-        if state.phase != Phase::Running || state.members.writing {
+        let state = &mut *instance.borrow_mut();
+        if state.phase != Phase::Running || state.peer_file.writing {
             return;
         }
         let Some((ring, shard)) = state.ring.as_ref().zip(state.shard.as_ref()) else { return };
-        let now = (ring.applied, decides_without(shard.group.membership(), state.me()));
-        if state.members.seen == Some(now) {
+        let now = (ring.applied, has_quorum_without(shard.group.membership(), state.instance_id()));
+        if state.peer_file.last_checked == Some(now) {
             return;
         }
-        state.members.seen = Some(now);
-        let Some(members) = state.members_to_remember() else { return };
-        if state.members.is(&members) {
+        state.peer_file.last_checked = Some(now);
+        let Some(members) = state.desired_peer_file() else { return };
+        if state.peer_file.contains_exactly(&members) {
             return;
         }
-        state.members.writing = true;
+        state.peer_file.writing = true;
         members
     };
-    let task = remember(me.clone(), members);
-    me.borrow().spawner.spawn(task);
+    let task = write_peer_file(instance.clone(), members);
+    instance.borrow().spawner.spawn(task);
 }
 
-async fn remember(me: Shared, members: Members) {
-    let disk = me.borrow().disk.clone();
+async fn write_peer_file(instance: InstanceHandle, members: PeerList) {
+    let disk = instance.borrow().disk.clone();
     match atomic_file::write(&disk, FILE, members.encode()).await {
-        Ok(()) => me.borrow_mut().members.recall(members),
+        Ok(()) => instance.borrow_mut().peer_file.set_contents(members),
         Err(error) => {
             tracing::warn!(error = error.message, "could not write the members file");
             let pause = {
-                let state = &mut *me.borrow_mut();
-                state.members.seen = None;
-                let at = state.now.mono + AFTER_FAILURE;
+                let state = &mut *instance.borrow_mut();
+                state.peer_file.last_checked = None;
+                let at = state.now.mono + RETRY_DELAY;
                 state.sleep_until(at)
             };
             pause.await;
         }
     }
-    me.borrow_mut().members.writing = false;
+    instance.borrow_mut().peer_file.writing = false;
 }
 
 impl State {
     /// Returns the desired contents of the `members` file, or `None` if no file is needed because
     /// this instance is not a cluster member yet or has always been the only one.
-    fn members_to_remember(&self) -> Option<Members> {
+    fn desired_peer_file(&self) -> Option<PeerList> {
         let cluster = self.identity.as_ref()?.cluster;
-        let ring = self.ring.as_ref().filter(|r| r.state.instances.contains_key(&self.me()))?;
-        let others = ring.state.instances.values().filter(|i| i.is_member() && i.id != self.me());
+        let ring =
+            self.ring.as_ref().filter(|r| r.state.instances.contains_key(&self.instance_id()))?;
+        let others =
+            ring.state.instances.values().filter(|i| i.is_member() && i.id != self.instance_id());
         let mut addresses: Vec<String> = others.map(|i| i.endpoints.peer.clone()).collect();
-        if addresses.is_empty() && !self.members.had_others() {
+        if addresses.is_empty() && !self.peer_file.had_others() {
             return None;
         }
-        if !self.can_be_given_up() {
+        if !self.is_expendable() {
             addresses.clear();
         }
         addresses.sort_unstable();
         addresses.truncate(ADDRESSES_MAX);
-        Some(Members { cluster, addresses })
+        Some(PeerList { cluster, addresses })
     }
 
     /// Returns whether the cluster can survive the loss of this instance and its data. Without it,
     /// the ring needs a quorum to readmit it and its replica set needs a quorum to elect a leader.
     /// A single-member replica set qualifies only if it owns no buckets.
-    fn can_be_given_up(&self) -> bool {
+    fn is_expendable(&self) -> bool {
         let Some((ring, shard)) = self.ring.as_ref().zip(self.shard.as_ref()) else { return false };
         let set = shard.group.id();
         let ends_empty = ring.state.members(set).count() == 1 && !ring.state.owns_buckets(set);
-        decides_without(ring.group.membership(), self.me())
-            && (ends_empty || decides_without(shard.group.membership(), self.me()))
+        has_quorum_without(ring.group.membership(), self.instance_id())
+            && (ends_empty || has_quorum_without(shard.group.membership(), self.instance_id()))
     }
 
     /// Returns whether a peer other than this instance is configured.
-    pub fn is_told_of_others(&self) -> bool {
+    pub fn has_configured_peers(&self) -> bool {
         self.config.peers.iter().any(|peer| *peer != self.config.address)
     }
 
     /// Returns the addresses to send join requests to: the configured peers, then those in the
     /// `members` file, without duplicates or this instance's own address.
-    pub fn peers_to_ask(&self) -> Vec<String> {
+    pub fn join_candidates(&self) -> Vec<String> {
         let own = &self.config.address;
         let mut all: Vec<String> = Vec::new();
-        for peer in self.config.peers.iter().chain(&self.members.addresses) {
+        for peer in self.config.peers.iter().chain(&self.peer_file.addresses) {
             if peer != own && !all.contains(peer) {
                 all.push(peer.clone());
             }
@@ -100,6 +102,6 @@ impl State {
 }
 
 /// The delay before retrying a failed write, for example on a full disk.
-const AFTER_FAILURE: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The maximum number of addresses in the file. Only one of them needs to respond.
 const ADDRESSES_MAX: usize = 64;

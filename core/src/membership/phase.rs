@@ -9,7 +9,7 @@ pub enum Phase {
     Joining,
     Running,
     /// The instance is shutting down: transferring leadership and finishing pending work.
-    Leaving,
+    ShuttingDown,
     /// The instance has lost acknowledged log entries. It only records the loss and stops.
     Damaged,
     Stopped,

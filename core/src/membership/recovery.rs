@@ -9,21 +9,21 @@ use basalt_consensus::group::Group;
 use basalt_consensus::raft::{HardState, Membership, RecoveredLog, SnapshotMeta};
 use basalt_runtime::{DiskErrorKind, StopReason};
 use basalt_shard::txn::Ledger;
-use basalt_shard::{ShardMember, ShardPosition};
+use basalt_shard::{ShardReplica, ShardSnapshotState};
 use basalt_storage::Store;
 use basalt_storage::disk::DiskHandle;
-use basalt_storage::snapshot::{self, SnapshotDamage};
+use basalt_storage::snapshot::{self, SnapshotError};
 use basalt_storage::wal::{
-    self, LogEntry, Recovered, RecoveredGroup, SnapshotMark, Wal, WalConfig, WalDamage, WalOwner,
+    self, LogEntry, RecoveredGroup, RecoveredWal, SnapshotMark, Wal, WalConfig, WalError, WalOwner,
 };
 
-use super::boot_error::{Failure, damaged_group, unusable};
+use super::boot_error::{BootError, corrupt_group, unusable};
 use super::identity::Identity;
 use crate::replication::persist::{from_log, meta_from_mark};
-use crate::replication::ring_replica::RingMember;
+use crate::replication::ring_replica::RingReplica;
 use crate::replication::snapshot::file;
-use crate::replication::snapshot::state::Loaded;
-use crate::state::Shared;
+use crate::replication::snapshot::state::LoadedSnapshot;
+use crate::state::InstanceHandle;
 
 /// The index and term of every group's implicit initial snapshot, which has one voter and an empty
 /// state.
@@ -33,21 +33,21 @@ const ENTRIES_PER_TURN: usize = 4_096;
 
 /// Recovers the WAL and starts the ring replica and the data replica.
 pub async fn start_groups(
-    me: &Shared,
+    instance: &InstanceHandle,
     disk: &DiskHandle,
     identity: &Identity,
     restarted: bool,
-) -> Result<(), Failure> {
-    let segment_bytes = me.borrow().config.limits.wal_segment;
+) -> Result<(), BootError> {
+    let segment_bytes = instance.borrow().config.limits.wal_segment;
     let mut config = WalConfig { segment_bytes, ..WalConfig::default() };
     if basalt_runtime::buggify!("wal: segments in four pieces") {
-        config.piece_bytes = segment_bytes / 4;
+        config.allocation_step_bytes = segment_bytes / 4;
     }
-    let salt = me.borrow().rng.fork("log").next_u64();
+    let salt = instance.borrow().rng.fork("log").next_u64();
     let recovering = wal::recover(disk.clone(), log_owner(identity), config, salt);
-    let (log, recovered) = recovering.await.map_err(bad_log)?;
+    let (log, recovered) = recovering.await.map_err(classify_wal_error)?;
     let log_file = log.file();
-    let started = start_recovered((me, disk), (identity, restarted), log, recovered).await;
+    let started = start_recovered((instance, disk), (identity, restarted), log, recovered).await;
     if let (Err(_), Some(file)) = (&started, log_file) {
         // Close the file, because this process may quarantine it and continue with a new WAL.
         disk.close(file).await?;
@@ -62,11 +62,11 @@ fn log_owner(identity: &Identity) -> WalOwner {
 /// Loads the snapshots of the ring and the replica set, and starts both groups from the recovered
 /// WAL.
 async fn start_recovered(
-    (me, disk): (&Shared, &DiskHandle),
+    (instance, disk): (&InstanceHandle, &DiskHandle),
     (identity, restarted): (&Identity, bool),
     log: Wal,
-    mut recovered: Recovered,
-) -> Result<(), Failure> {
+    mut recovered: RecoveredWal,
+) -> Result<(), BootError> {
     if restarted && recovered.fresh {
         return Err(unusable("the WAL is missing: its votes and entries cannot be recovered"));
     }
@@ -83,36 +83,39 @@ async fn start_recovered(
         index => file::load_ring(disk, index).await,
     };
     let (ring, ring_state) =
-        load(disk, GroupId::RING, &ring, identity.ring_founder, load_ring).await?;
-    let work = me.borrow().work.clone();
+        load_snapshot(disk, GroupId::RING, &ring, identity.ring_founder, load_ring).await?;
+    let work = instance.borrow().work.clone();
     let load_shard = async |index| match index {
         index if index == ORIGIN.0 => {
             let ledger = Ledger::new(identity.group);
-            Ok((Store::with_work(&work), ShardPosition { ledger, ..ShardPosition::default() }))
+            Ok((
+                Store::with_work(&work),
+                ShardSnapshotState { ledger, ..ShardSnapshotState::default() },
+            ))
         }
-        index => file::load_shard(me, identity.group, index).await,
+        index => file::load_shard(instance, identity.group, index).await,
     };
     let (data, (store, position)) =
-        load(disk, identity.group, &data, identity.group_founder, load_shard).await?;
-    let ring_log = fill_log(me, log_owner(identity), &ring, ring_log).await?;
-    let data_log = fill_log(me, log_owner(identity), &data, data_log).await?;
-    let state = &mut *me.borrow_mut();
+        load_snapshot(disk, identity.group, &data, identity.group_founder, load_shard).await?;
+    let ring_log = build_log(instance, log_owner(identity), &ring, ring_log).await?;
+    let data_log = build_log(instance, log_owner(identity), &data, data_log).await?;
+    let state = &mut *instance.borrow_mut();
     let hard: BTreeMap<GroupId, HardState> =
         [(ring.group, ring.hard_state), (data.group, data.hard_state)].into();
-    state.durability.start(log, &hard);
+    state.persistence.start(log, &hard);
     for start in [&ring, &data] {
         if start.fresh {
-            state.durability.mark_snapshot(start.group, &start.meta, start.meta.index);
+            state.persistence.mark_snapshot(start.group, &start.meta, start.meta.index);
         } else {
             // Release the WAL before the oldest snapshot that recovery could need. Those entries
             // were not loaded into memory, so they cannot serve followers either.
             let loaded = &start.loaded;
-            state.durability.release(start.group, loaded.older.unwrap_or(loaded.index));
-            state.snapshots.loaded(start.group, loaded);
+            state.persistence.release(start.group, loaded.fallback.unwrap_or(loaded.index));
+            state.snapshots.record_loaded(start.group, loaded);
             if !loaded.newest_is_damaged {
-                state.snapshots.unswept.insert(start.group);
+                state.snapshots.needs_cleanup.insert(start.group);
             }
-            state.counting.metrics.snapshots_unreadable += u64::from(loaded.newest_is_damaged);
+            state.collector.metrics.snapshots_unreadable += u64::from(loaded.newest_is_damaged);
         }
     }
     let seed = state.rng.fork("elections").next_u64();
@@ -124,41 +127,41 @@ async fn start_recovered(
         }
         group
     };
-    state.ring = Some(RingMember::new(begin(&ring, ring_log), ring_state, ring.meta.index));
+    state.ring = Some(RingReplica::new(begin(&ring, ring_log), ring_state, ring.meta.index));
     let (applied, term) = (data.meta.index, data.meta.term);
     let index_rows = state.config.limits.slice_rows;
     let group = begin(&data, data_log);
-    state.shard = Some(ShardMember::new(group, store, applied, term, position, index_rows));
+    state.shard = Some(ShardReplica::new(group, store, applied, term, position, index_rows));
     Ok(())
 }
 
 /// Builds a group's in-memory log from the entries after its loaded snapshot. `recovered` holds the
 /// entries after the newest snapshot, so falling back to an older snapshot rereads the WAL.
-async fn fill_log(
-    me: &Shared,
+async fn build_log(
+    instance: &InstanceHandle,
     owner: WalOwner,
     start: &GroupStart,
     recovered: Vec<LogEntry>,
-) -> Result<RecoveredLog, Failure> {
+) -> Result<RecoveredLog, BootError> {
     let mut log = RecoveredLog::new(start.meta.clone(), start.hard_state);
     let entries = if start.loaded.newest_is_damaged {
-        let disk = me.borrow().disk.clone();
-        let behind = wal::entries_behind(&disk, owner, start.group, start.meta.index);
-        behind.await.map_err(bad_log)?
+        let disk = instance.borrow().disk.clone();
+        let reread = wal::entries_after(&disk, owner, start.group, start.meta.index);
+        reread.await.map_err(classify_wal_error)?
     } else {
         recovered
     };
     let mut entries = entries.into_iter().skip_while(|entry| entry.index <= start.meta.index);
     loop {
         for entry in entries.by_ref().take(ENTRIES_PER_TURN) {
-            let entry = from_log(&entry).map_err(|why| damaged_group(start.group, &why))?;
+            let entry = from_log(&entry).map_err(|detail| corrupt_group(start.group, &detail))?;
             log.push(&entry);
         }
         if entries.size_hint().1 == Some(0) {
             return Ok(log);
         }
         let next_turn = {
-            let state = &mut *me.borrow_mut();
+            let state = &mut *instance.borrow_mut();
             let now = state.now.mono;
             state.sleep_until(now)
         };
@@ -167,23 +170,24 @@ async fn fill_log(
 }
 
 /// Loads the newest readable snapshot of a group, among those from which the WAL can be replayed.
-async fn load<T>(
+async fn load_snapshot<T>(
     disk: &DiskHandle,
     group: GroupId,
     recovered: &RecoveredGroup,
     founder: InstanceId,
-    read: impl AsyncFn(LogIndex) -> Result<T, SnapshotDamage>,
-) -> Result<(GroupStart, T), Failure> {
+    read: impl AsyncFn(LogIndex) -> Result<T, SnapshotError>,
+) -> Result<(GroupStart, T), BootError> {
     let mut newest = GroupStart::new(group, recovered, founder, None)?;
     let index = newest.meta.index;
     let failure = match read(index).await {
         Ok(state) => {
-            newest.loaded.older = backed_by(disk, group, &recovered.older_marks).await?;
+            newest.loaded.fallback =
+                oldest_fallback_snapshot(disk, group, &recovered.older_marks).await?;
             return Ok((newest, state));
         }
-        Err(damage) => bad_snapshot(damage),
+        Err(damage) => classify_snapshot_error(damage),
     };
-    if matches!(failure, Failure::Stop(_)) {
+    if matches!(failure, BootError::Stop(_)) {
         return Err(failure);
     }
     for mark in recovered.older_marks.iter().rev() {
@@ -211,17 +215,17 @@ async fn load<T>(
 /// that was superseded, possibly because it was corrupt. The WAL has marks for both, and only
 /// reading the later one would show whether it is usable. Choosing the oldest is safe, at the cost
 /// of retaining some WAL until the next snapshot.
-async fn backed_by(
+async fn oldest_fallback_snapshot(
     disk: &DiskHandle,
     group: GroupId,
     older: &[SnapshotMark],
-) -> Result<Option<LogIndex>, Failure> {
+) -> Result<Option<LogIndex>, BootError> {
     if older.is_empty() {
         return Ok(None);
     }
-    let there = snapshot::file::list(disk, group).await.map_err(bad_snapshot)?;
+    let existing = snapshot::file::list(disk, group).await.map_err(classify_snapshot_error)?;
     let mut oldest_first = older.iter().map(|mark| mark.index);
-    Ok(oldest_first.find(|index| *index == ORIGIN.0 || there.contains(index)))
+    Ok(oldest_first.find(|index| *index == ORIGIN.0 || existing.contains(index)))
 }
 
 /// The state from which a Raft group starts after recovery.
@@ -231,7 +235,7 @@ struct GroupStart {
     fresh: bool,
     meta: SnapshotMeta,
     hard_state: HardState,
-    loaded: Loaded,
+    loaded: LoadedSnapshot,
 }
 
 impl GroupStart {
@@ -242,9 +246,9 @@ impl GroupStart {
         recovered: &RecoveredGroup,
         founder: InstanceId,
         older: Option<&SnapshotMark>,
-    ) -> Result<GroupStart, Failure> {
+    ) -> Result<GroupStart, BootError> {
         let meta = match older.or(recovered.mark.as_ref()) {
-            Some(mark) => meta_from_mark(mark).map_err(|why| damaged_group(group, &why))?,
+            Some(mark) => meta_from_mark(mark).map_err(|detail| corrupt_group(group, &detail))?,
             None => {
                 let (index, term) = ORIGIN;
                 SnapshotMeta { index, term, membership: Membership::single(founder) }
@@ -257,9 +261,9 @@ impl GroupStart {
         let hard_state =
             HardState { term: hs.term.max(term), vote: hs.vote, commit: hs.commit.max(index) };
         let fresh = recovered.mark.is_none();
-        let loaded = Loaded {
+        let loaded = LoadedSnapshot {
             index: meta.index,
-            older: older.map(|mark| mark.index),
+            fallback: older.map(|mark| mark.index),
             newest_is_damaged: older.is_some(),
         };
         Ok(GroupStart { group, fresh, meta, hard_state, loaded })
@@ -269,23 +273,25 @@ impl GroupStart {
 /// Classifies a WAL recovery error. An I/O error may go away after a restart, but corruption is
 /// permanent. An intact WAL of a newer version or another instance is an operator error, so the
 /// instance stops without discarding any data.
-fn bad_log(damage: WalDamage) -> Failure {
+fn classify_wal_error(damage: WalError) -> BootError {
     match damage {
-        WalDamage::Disk(error) => Failure::Disk(error),
-        other @ (WalDamage::Newer { .. } | WalDamage::Foreign { .. }) => {
-            Failure::Stop(StopReason::Unusable(other.to_string()))
+        WalError::Disk(error) => BootError::Disk(error),
+        other @ (WalError::OtherVersion { .. } | WalError::Foreign { .. }) => {
+            BootError::Stop(StopReason::Unusable(other.to_string()))
         }
         other => unusable(&other.to_string()),
     }
 }
 
-fn bad_snapshot(damage: SnapshotDamage) -> Failure {
+fn classify_snapshot_error(damage: SnapshotError) -> BootError {
     match damage {
-        SnapshotDamage::Disk(error) if error.kind == DiskErrorKind::NotFound => {
+        SnapshotError::Disk(error) if error.kind == DiskErrorKind::NotFound => {
             unusable(&format!("the snapshot that the WAL depends on is missing: {}", error.message))
         }
-        SnapshotDamage::Disk(error) => Failure::Disk(error),
-        newer @ SnapshotDamage::Newer(_) => Failure::Stop(StopReason::Unusable(newer.to_string())),
+        SnapshotError::Disk(error) => BootError::Disk(error),
+        newer @ SnapshotError::NewerVersion(_) => {
+            BootError::Stop(StopReason::Unusable(newer.to_string()))
+        }
         other => unusable(&other.to_string()),
     }
 }

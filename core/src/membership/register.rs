@@ -15,27 +15,27 @@ use basalt_runtime::StopReason;
 
 use super::identity::Identity;
 use crate::config::Config;
-use crate::replication::ring_replica::Proposed;
+use crate::replication::ring_replica::ProposalOutcome;
 use crate::rpc::client;
 use crate::rpc::message::{RequestKind, ResponseKind};
-use crate::rpc::pending::Answer;
-use crate::state::{Shared, State};
+use crate::rpc::pending::RpcOutcome;
+use crate::state::{InstanceHandle, State};
 use crate::wait;
 
 /// The timeout of a governor step, after which it is planned again.
-pub const STEP_PATIENCE: Duration = Duration::from_secs(5);
+pub const STEP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The message logged when a new cluster has been bootstrapped.
-const FOUNDED: &str = "bootstrapped a new cluster; once it has other instances, pass one of them as --peer \
+const BOOTSTRAP_MESSAGE: &str = "bootstrapped a new cluster; once it has other instances, pass one of them as --peer \
      to this one, which would otherwise bootstrap again if its data directory were lost";
 
 /// Proposes the ring's bootstrap entry if this instance is the ring's first voter, is its leader,
 /// and the entry has not been applied yet.
-pub fn found_when_due(me: &Shared, state: &mut State) {
+pub fn bootstrap_if_due(instance: &InstanceHandle, state: &mut State) {
     let now = state.now;
     let Some(identity) = &state.identity else { return };
     let due = identity.ring_founder == identity.id
-        && !state.governing.founding
+        && !state.governor.is_bootstrapping
         && state.ring.as_ref().is_some_and(|r| {
             r.state.cluster.is_none()
                 && r.group.may_serve(now.mono)
@@ -45,25 +45,25 @@ pub fn found_when_due(me: &Shared, state: &mut State) {
         return;
     }
     let identity = identity.clone();
-    state.governing.founding = true;
+    state.governor.is_bootstrapping = true;
     let secret = Secret(state.random());
     let entry = RingEntry::Bootstrap(Box::new(bootstrap(state, &identity)), Some(secret));
-    let me = me.clone();
+    let instance = instance.clone();
     state.spawner.clone().spawn(async move {
         let proposed = {
-            let state = &mut *me.borrow_mut();
+            let state = &mut *instance.borrow_mut();
             state.ring.as_mut().and_then(|r| r.propose(&state.spawner, &entry))
         };
         if let Some(proposed) = proposed {
             match proposed.await {
-                Some(Proposed::Applied(_, Ok(_))) => tracing::info!("{FOUNDED}"),
-                Some(Proposed::Applied(_, Err(error))) => {
-                    return me.borrow_mut().stop(StopReason::Refused(error.message));
+                Some(ProposalOutcome::Applied(_, Ok(_))) => tracing::info!("{BOOTSTRAP_MESSAGE}"),
+                Some(ProposalOutcome::Applied(_, Err(error))) => {
+                    return instance.borrow_mut().stop(StopReason::Rejected(error.message));
                 }
                 _ => {}
             }
         }
-        me.borrow_mut().governing.founding = false;
+        instance.borrow_mut().governor.is_bootstrapping = false;
     });
 }
 
@@ -99,37 +99,37 @@ fn bootstrap(state: &mut State, identity: &Identity) -> Bootstrap {
 
 /// Updates this instance's record in the ring if it restarted with different addresses, failure
 /// domain or version. Stops the instance if the cluster's format version is too new for this build.
-pub fn update_when_due(me: &Shared, state: &mut State) {
+pub fn register_if_changed(instance: &InstanceHandle, state: &mut State) {
     let Some(ring) = &state.ring else { return };
-    if state.governing.known_at == ring.applied {
+    if state.governor.registered_at == ring.applied {
         return;
     }
-    let Some(own) = ring.state.instances.get(&state.me()) else { return };
+    let Some(own) = ring.state.instances.get(&state.instance_id()) else { return };
     let written = ring.state.cluster.as_ref().map_or(0, |cluster| cluster.version);
     if written > FORMAT_VERSION && own.is_member() {
-        let why = format!(
+        let reason = format!(
             "the cluster writes format {written} by now, and this build reads up to {FORMAT_VERSION}: start it with \
              a newer one"
         );
-        return state.stop(StopReason::Refused(why));
+        return state.stop(StopReason::Rejected(reason));
     }
     let version = env!("CARGO_PKG_VERSION");
     // Without a configured failure domain, keep the recorded one.
     let failure_domain = match &state.config.failure_domain {
-        told if told.is_empty() => own.failure_domain.clone(),
-        told => FailureDomain(told.clone()),
+        configured if configured.is_empty() => own.failure_domain.clone(),
+        configured => FailureDomain(configured.clone()),
     };
-    let known = is_reached_at(&own.endpoints, &state.config)
+    let is_current = endpoints_match(&own.endpoints, &state.config)
         && own.failure_domain == failure_domain
         && (own.version.as_str(), own.format_version) == (version, FORMAT_VERSION);
-    if known {
-        state.governing.known_at = ring.applied;
+    if is_current {
+        state.governor.registered_at = ring.applied;
     }
     // The ring rejects updates from an instance that is being expelled.
-    if state.governing.updating || known || !own.is_member() {
+    if state.governor.is_registering || is_current || !own.is_member() {
         return;
     }
-    state.governing.updating = true;
+    state.governor.is_registering = true;
     let entry = RingEntry::UpdateInstance {
         id: own.id,
         endpoints: endpoints(&state.config),
@@ -137,21 +137,21 @@ pub fn update_when_due(me: &Shared, state: &mut State) {
         version: version.into(),
         format_version: FORMAT_VERSION,
     };
-    let me = me.clone();
-    let deadline = state.now.mono + STEP_PATIENCE;
+    let instance = instance.clone();
+    let deadline = state.now.mono + STEP_TIMEOUT;
     state.spawner.spawn(async move {
         let request = RequestKind::Ring { entry: entry.encode() };
-        let answer = client::ask_leader(&me, GroupId::RING, request, deadline).await;
-        if let Answer::Response(ResponseKind::Failed(error)) = answer {
+        let outcome = client::call_leader(&instance, GroupId::RING, request, deadline).await;
+        if let RpcOutcome::Response(ResponseKind::Failed(error)) = outcome {
             // Back off, because every attempt appends an entry to the ring log.
             tracing::warn!(%error, "the ring rejected this instance's registration update");
-            wait::pause_for(&me, STEP_PATIENCE).await;
+            wait::pause_for(&instance, STEP_TIMEOUT).await;
         }
-        me.borrow_mut().governing.updating = false;
+        instance.borrow_mut().governor.is_registering = false;
     });
 }
 
-fn is_reached_at(endpoints: &Endpoints, config: &Config) -> bool {
+fn endpoints_match(endpoints: &Endpoints, config: &Config) -> bool {
     endpoints.peer == config.address
         && endpoints.pg == config.pg_address
         && endpoints.http == config.http_address

@@ -5,34 +5,38 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use basalt_base::{GroupId, InstanceId, SqlError, SqlResult, SqlState};
-use basalt_cluster::activity::{Activity, Counts, Wait};
+use basalt_cluster::activity::{Activity, ActivityCounters, StatementWait};
 use basalt_session::Interrupt;
 
-use super::wait_events::Waiting;
+use super::wait_events::SessionWait;
 use crate::rpc::broadcast;
 use crate::rpc::message::{RequestKind, ResponseKind};
-use crate::rpc::pending::Answer;
-use crate::state::{Shared, State};
+use crate::rpc::pending::RpcOutcome;
+use crate::state::{InstanceHandle, State};
 use crate::wait::unless_interrupted;
 
 /// The timeout for another instance to report its activity.
-const PATIENCE: Duration = Duration::from_millis(500);
+const ACTIVITY_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Returns the combined activity of all online instances, and a warning that names any that did not
 /// respond in time.
 ///
 /// # Errors
 /// The error of `interrupt`.
-pub async fn gather(me: &Shared, interrupt: &Interrupt) -> SqlResult<(Activity, Option<SqlError>)> {
-    let Some((all, silent)) = unless_interrupted(interrupt, ask_all(me)).await else {
+pub async fn collect_activity(
+    instance: &InstanceHandle,
+    interrupt: &Interrupt,
+) -> SqlResult<(Activity, Option<SqlError>)> {
+    let Some((all, unresponsive)) = unless_interrupted(interrupt, collect_from_all(instance)).await
+    else {
         interrupt.check()?;
         return Err(SqlError::internal("interrupted without a reason"));
     };
-    if silent.is_empty() {
+    if unresponsive.is_empty() {
         return Ok((all, None));
     }
     basalt_runtime::sometimes!("activity: an instance did not respond");
-    let names = broadcast::names(me, &silent).join(", ");
+    let names = broadcast::instance_names(instance, &unresponsive).join(", ");
     let message = format!("some instances did not answer in time: {names}");
     let warning = SqlError::new(SqlState::Warning, message)
         .with_detail("Their sessions and the row locks that they manage are not shown.");
@@ -41,51 +45,52 @@ pub async fn gather(me: &Shared, interrupt: &Interrupt) -> SqlResult<(Activity, 
 
 /// Returns the combined activity of the instances that respond in time, and the online instances
 /// that did not.
-pub async fn ask_all(me: &Shared) -> (Activity, BTreeSet<InstanceId>) {
-    let deadline = me.borrow().now.mono + PATIENCE;
-    let mut silent = broadcast::others_online(me);
-    let answers = broadcast::ask_each(me, &silent, &RequestKind::Activity, deadline).await;
-    let mut all = me.borrow().activity();
-    for (instance, answer) in answers {
-        if let Answer::Response(ResponseKind::Activity(activity)) = answer {
-            all.add(*activity);
-            silent.remove(&instance);
+pub async fn collect_from_all(shared: &InstanceHandle) -> (Activity, BTreeSet<InstanceId>) {
+    let deadline = shared.borrow().now.mono + ACTIVITY_TIMEOUT;
+    let mut unresponsive = broadcast::online_peers(shared);
+    let outcomes =
+        broadcast::broadcast(shared, &unresponsive, &RequestKind::Activity, deadline).await;
+    let mut all = shared.borrow().activity();
+    for (instance, outcome) in outcomes {
+        if let RpcOutcome::Response(ResponseKind::Activity(activity)) = outcome {
+            all.merge(*activity);
+            unresponsive.remove(&instance);
         }
     }
-    (all, silent)
+    (all, unresponsive)
 }
 
 impl State {
     /// Returns this instance's sessions, waits, locks and counters.
     pub fn activity(&self) -> Activity {
-        let mut wanted = self.transactions.locks.wanted();
-        let wait = |(pid, waiting): (&i32, &Waiting)| Wait {
+        let mut wanted = self.transactions.locks.wanted_locks();
+        let wait = |(pid, waiting): (&i32, &SessionWait)| StatementWait {
             pid: *pid,
             event: waiting.event,
             since: waiting.since,
             lock: waiting.transaction.and_then(|transaction| wanted.remove(&transaction)),
         };
         let sessions = self.clients.counters();
-        let counts = Counts {
+        let counts = ActivityCounters {
             commits: sessions.commits,
             rollbacks: sessions.rollbacks,
             deadlocks: sessions.errors.get(&SqlState::DeadlockDetected).copied().unwrap_or(0),
-            sessions: self.counting.metrics.connections_opened,
+            sessions: self.collector.metrics.connections_opened,
             sessions_terminated: sessions.terminated,
         };
         let leads_ring =
             self.group(GroupId::RING).is_some_and(|ring| ring.may_serve(self.now.mono));
-        let led = self.shard.as_ref().filter(|_| self.leads_rows());
+        let led = self.shard.as_ref().filter(|_| self.is_shard_leader());
         let tables =
             led.into_iter().flat_map(|shard| shard.store.tables().map(move |t| (shard, t)));
         Activity {
             rows: tables.map(|(shard, t)| (t.id, shard.store.table_keys(t.id))).collect(),
             counts,
-            loads: [(self.me(), self.counting.loads())].into(),
-            waits: self.waits.0.iter().map(wait).collect(),
+            loads: [(self.instance_id(), self.collector.loads())].into(),
+            waits: self.wait_events.0.iter().map(wait).collect(),
             backends: self.clients.backends(),
             holders: self.transactions.lock_holders(),
-            advisory: if leads_ring { self.advisory_table.shown() } else { Vec::new() },
+            advisory: if leads_ring { self.advisory_table.list_claims() } else { Vec::new() },
         }
     }
 }

@@ -8,33 +8,33 @@ use std::collections::{BTreeMap, VecDeque};
 
 use basalt_base::histogram::Histogram;
 use basalt_base::{GroupId, LogIndex, Term};
-use basalt_cluster::activity::{LOAD_PERIOD, LOADS_MAX, Load};
+use basalt_cluster::activity::{LOAD_PERIOD, LOAD_SAMPLES_MAX, LoadSample};
 use basalt_cluster::admin::metrics::Metrics;
 use basalt_consensus::group::Group;
 use basalt_runtime::{Mono, Now};
 
 /// The metrics collected since this process started.
 #[derive(Debug, Default)]
-pub struct Counting {
+pub struct MetricsCollector {
     /// The counters and histograms. Gauges are filled in when the metrics are requested.
     pub metrics: Metrics,
     booted: Mono,
     /// The startup time, in microseconds since 2000-01-01 UTC.
     pub started: i64,
     /// The statements whose responses wait for a commit, ordered by log index.
-    waiting: VecDeque<Waiting>,
+    waiting: VecDeque<PendingStatement>,
     /// For each group, the last term in which this instance was the leader and the number of terms
     /// that it has led.
-    led: BTreeMap<GroupId, (Term, u64)>,
+    terms_led: BTreeMap<GroupId, (Term, u64)>,
     /// The sequence number and start time of the WAL batch being written.
     batch: (u64, Mono),
-    recent: Recent,
+    recent: LoadHistory,
 }
 
 /// The statement load of recent sampling periods, for the cluster page's charts.
 #[derive(Debug, Default)]
-struct Recent {
-    loads: VecDeque<Load>,
+struct LoadHistory {
+    loads: VecDeque<LoadSample>,
     /// The end of the current period.
     pub until: Mono,
     /// The cumulative statement count at the start of the current period.
@@ -43,13 +43,13 @@ struct Recent {
 }
 
 #[derive(Debug)]
-struct Waiting {
+struct PendingStatement {
     position: LogIndex,
     began: Mono,
     writes: bool,
 }
 
-impl Counting {
+impl MetricsCollector {
     pub fn booted(&mut self, now: Now) {
         (self.booted, self.started) = (now.mono, now.wall.since_2000());
         self.recent.until = now.mono + LOAD_PERIOD;
@@ -60,41 +60,47 @@ impl Counting {
     }
 
     pub fn elections_won(&self, group: GroupId) -> u64 {
-        self.led.get(&group).map_or(0, |(_, times)| *times)
+        self.terms_led.get(&group).map_or(0, |(_, times)| *times)
     }
 
     /// Records the latency of a statement that started at `began`. If `position` is given, the
     /// measurement ends when that log index commits.
-    pub fn statement(&mut self, now: Mono, began: Mono, position: Option<LogIndex>, writes: bool) {
+    pub fn record_statement(
+        &mut self,
+        now: Mono,
+        began: Mono,
+        position: Option<LogIndex>,
+        writes: bool,
+    ) {
         let Some(position) = position else {
             self.metrics.statement_time.observe(now.since(began));
             return;
         };
         let later = self.waiting.iter().rev().take_while(|w| w.position > position).count();
         let at = self.waiting.len() - later;
-        self.waiting.insert(at, Waiting { position, began, writes });
+        self.waiting.insert(at, PendingStatement { position, began, writes });
     }
 
     /// Records the latencies of the statements that waited for indexes up to `committed`. `None`
     /// means that this instance is not the leader, so the waiting statements are dropped
     /// unmeasured.
-    pub fn committed(&mut self, now: Mono, committed: Option<LogIndex>) {
+    pub fn record_commit(&mut self, now: Mono, committed: Option<LogIndex>) {
         let Some(committed) = committed else {
             self.waiting.clear();
             return;
         };
         while self.waiting.front().is_some_and(|w| w.position <= committed) {
             let Some(done) = self.waiting.pop_front() else { break };
-            let took = now.since(done.began);
-            self.metrics.statement_time.observe(took);
+            let latency = now.since(done.began);
+            self.metrics.statement_time.observe(latency);
             if done.writes {
-                self.metrics.commit_time.observe(took);
+                self.metrics.commit_time.observe(latency);
             }
         }
     }
 
     /// Returns the load of the recent periods, oldest first.
-    pub fn loads(&self) -> Vec<Load> {
+    pub fn loads(&self) -> Vec<LoadSample> {
         self.recent.loads.iter().copied().collect()
     }
 
@@ -106,7 +112,7 @@ impl Counting {
     pub fn end_period(&mut self, now: Mono, statements: u64) {
         let recent = &mut self.recent;
         let times = self.metrics.statement_time.since(&recent.times);
-        let mut load = Load {
+        let mut load = LoadSample {
             statements: statements - recent.statements,
             mean_us: times.mean_us(),
             p99_us: times.percentile_us(99),
@@ -117,18 +123,18 @@ impl Counting {
         while recent.until <= now {
             recent.until = recent.until + LOAD_PERIOD;
             recent.loads.push_back(std::mem::take(&mut load));
-            if recent.loads.len() > LOADS_MAX {
+            if recent.loads.len() > LOAD_SAMPLES_MAX {
                 recent.loads.pop_front();
             }
         }
     }
 
     /// Counts a won election if this instance leads `group` in a term that it has not led before.
-    pub fn look_at(&mut self, group: &Group) {
+    pub fn record_leadership(&mut self, group: &Group) {
         if !group.is_leader() {
             return;
         }
-        let (term, times) = self.led.entry(group.id()).or_default();
+        let (term, times) = self.terms_led.entry(group.id()).or_default();
         if *term != group.term() {
             *term = group.term();
             *times += 1;
@@ -137,14 +143,14 @@ impl Counting {
 
     /// Notes the start time of a WAL batch if `batches`, the number of batches started, has
     /// changed.
-    pub fn log_written(&mut self, now: Mono, batches: u64) {
+    pub fn record_wal_batch(&mut self, now: Mono, batches: u64) {
         if self.batch.0 != batches {
             self.batch = (batches, now);
         }
     }
 
     /// Records the sync latency of the WAL batch that has just become durable.
-    pub fn log_durable(&mut self, now: Mono) {
+    pub fn record_wal_sync(&mut self, now: Mono) {
         self.metrics.wal_sync_time.observe(now.since(self.batch.1));
     }
 }
@@ -156,37 +162,45 @@ mod tests {
     const MS: u64 = 1_000_000;
 
     #[test]
-    fn each_period_has_its_own_figures_and_old_ones_go() {
-        let mut counting = Counting::default();
-        counting.booted(Now::default());
+    fn load_is_sampled_per_period_and_history_is_bounded() {
+        let mut collector = MetricsCollector::default();
+        collector.booted(Now::default());
         let at = |seconds: u64| Mono(seconds * 1_000 * MS);
-        counting.statement(Mono(9 * MS), Mono(0), None, false);
-        counting.end_period(at(5), 1);
-        counting.end_period(at(15), 4);
-        let statements: Vec<_> = counting.loads().iter().map(|load| load.statements).collect();
+        collector.record_statement(Mono(9 * MS), Mono(0), None, false);
+        collector.end_period(at(5), 1);
+        collector.end_period(at(15), 4);
+        let statements: Vec<_> = collector.loads().iter().map(|load| load.statements).collect();
         assert_eq!(statements, [1, 3, 0]);
-        assert_eq!(counting.loads()[0], Load { statements: 1, mean_us: 9_000, p99_us: 10_000 });
-        assert_eq!(counting.loads()[1].mean_us, 0);
-        counting.end_period(at(3_600), 9);
-        assert_eq!(counting.loads().len(), LOADS_MAX);
+        assert_eq!(
+            collector.loads()[0],
+            LoadSample { statements: 1, mean_us: 9_000, p99_us: 10_000 }
+        );
+        assert_eq!(collector.loads()[1].mean_us, 0);
+        collector.end_period(at(3_600), 9);
+        assert_eq!(collector.loads().len(), LOAD_SAMPLES_MAX);
     }
 
     #[test]
-    fn a_reply_is_timed_until_its_position_is_committed() {
-        let mut counting = Counting::default();
+    fn latency_includes_the_wait_for_commit() {
+        let mut collector = MetricsCollector::default();
         for (position, began, writes) in [(5, 0, true), (4, 1, false), (6, 2, true)] {
-            counting.statement(Mono(2 * MS), Mono(began * MS), Some(LogIndex(position)), writes);
+            collector.record_statement(
+                Mono(2 * MS),
+                Mono(began * MS),
+                Some(LogIndex(position)),
+                writes,
+            );
         }
-        counting.committed(Mono(3 * MS), Some(LogIndex(4)));
-        assert_eq!(counting.metrics.statement_time.sum_us, 2_000);
-        assert_eq!(counting.metrics.commit_time.count, 0);
-        counting.committed(Mono(4 * MS), Some(LogIndex(5)));
+        collector.record_commit(Mono(3 * MS), Some(LogIndex(4)));
+        assert_eq!(collector.metrics.statement_time.sum_us, 2_000);
+        assert_eq!(collector.metrics.commit_time.count, 0);
+        collector.record_commit(Mono(4 * MS), Some(LogIndex(5)));
         assert_eq!(
-            (counting.metrics.commit_time.count, counting.metrics.commit_time.sum_us),
+            (collector.metrics.commit_time.count, collector.metrics.commit_time.sum_us),
             (1, 4_000)
         );
-        counting.committed(Mono(9 * MS), None);
-        counting.committed(Mono(9 * MS), Some(LogIndex(9)));
-        assert_eq!(counting.metrics.statement_time.count, 2, "a lost response is not measured");
+        collector.record_commit(Mono(9 * MS), None);
+        collector.record_commit(Mono(9 * MS), Some(LogIndex(9)));
+        assert_eq!(collector.metrics.statement_time.count, 2, "a lost response is not measured");
     }
 }

@@ -8,14 +8,14 @@ use std::collections::BTreeSet;
 use basalt_base::{BucketId, GroupId, InstanceId, LogIndex, Term};
 use basalt_consensus::group::Group;
 use basalt_runtime::{Mono, Now};
-use basalt_shard::ShardMember;
+use basalt_shard::ShardReplica;
 use basalt_storage::Store;
 use basalt_storage::wal::Wal;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::Instance;
 use crate::membership::phase::Phase;
-use crate::replication::ring_replica::RingMember;
+use crate::replication::ring_replica::RingReplica;
 use crate::state::State;
 
 /// The Raft state of this instance's replica of one group.
@@ -46,7 +46,7 @@ pub struct MemberView {
 /// Counts of the resources that an instance holds. The simulator checks that they are released once
 /// the cluster is idle.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Kept {
+pub struct HeldResources {
     /// The number of client connections.
     pub sessions: u64,
     /// The number of tasks, excluding those that are only sleeping.
@@ -101,50 +101,50 @@ pub struct Kept {
 /// because it cannot apply one.
 fn schema_is_behind(state: &State) -> bool {
     let (Some(ring), Some(shard)) = (&state.ring, &state.shard) else { return false };
-    let is_settled =
+    let is_current =
         ring.state.ddl.pending.is_none() && shard.schema == ring.state.catalog.schema_version;
-    shard.group.leader().is_some() && !is_settled
+    shard.group.leader().is_some() && !is_current
 }
 
 impl Instance {
     /// Returns the counts of the resources that the instance currently holds.
-    pub fn kept(&self) -> Kept {
+    pub fn held_resources(&self) -> HeldResources {
         let state = self.state.borrow();
         let shard = state.shard.as_ref();
         let of_store = |count: fn(&Store) -> usize| shard.map_or(0, |s| count(&s.store) as u64);
-        Kept {
+        HeldResources {
             sessions: state.clients.count() as u64,
-            tasks: self.tasks_awake(state.timers.asleep()),
-            gates: shard.map_or(0, |s| s.gates() as u64),
-            ring_waiters: state.ring.as_ref().map_or(0, |r| r.waiting() as u64),
+            tasks: self.tasks_awake(state.timers.sleeping_tasks()),
+            gates: shard.map_or(0, |s| s.commit_waiters() as u64),
+            ring_waiters: state.ring.as_ref().map_or(0, |r| r.waiter_count() as u64),
             requests: state.requests.len() as u64,
-            serving: state.serving.len() as u64,
-            steps: state.governing.steps_under_way() as u64,
-            alone: state.slices.exclusive_locks() as u64,
+            serving: state.inflight.len() as u64,
+            steps: state.governor.steps_in_flight() as u64,
+            alone: state.scheduler.exclusive_locks() as u64,
             transactions: (state.transactions.count() + state.transactions.begun()) as u64,
             prepared: shard.map_or(0, |s| s.ledger.prepared().count() as u64),
             buckets_leaving: shard.map_or(0, |s| s.ledger.leaving().count() as u64),
             locked_rows: state.transactions.locks.count() as u64,
             statement_bytes: {
-                let workbench = &state.workbench;
+                let workbench = &state.resources;
                 (workbench.memory.used() + workbench.results.used()) as u64
             },
-            uncommitted_bytes: shard.map_or(0, ShardMember::uncommitted_bytes),
-            holds: of_store(Store::holds),
+            uncommitted_bytes: shard.map_or(0, ShardReplica::uncommitted_bytes),
+            holds: of_store(Store::pins),
             superseded: of_store(Store::superseded),
-            doomed: of_store(Store::doomed),
+            doomed: of_store(Store::pending_free),
             schema_behind: u64::from(schema_is_behind(&state)),
-            indexes_under_way: shard.map_or(0, |s| u64::from(s.building().is_some())),
-            snapshots_under_way: state.snapshots.under_way() as u64,
+            indexes_under_way: shard.map_or(0, |s| u64::from(s.index_build().is_some())),
+            snapshots_under_way: state.snapshots.in_progress() as u64,
             snapshots_staged: state.snapshots.staged() as u64,
             snapshot_readers: state.snapshots.readers() as u64,
-            log_bytes: state.durability.wal().map_or(0, Wal::bytes_retained),
+            log_bytes: state.persistence.wal().map_or(0, Wal::bytes_retained),
         }
     }
 
     /// Returns the boot ID that a request must carry for this process to execute it.
     pub fn boot_id(&self) -> crate::rpc::message::BootId {
-        self.state.borrow().arrived.boot
+        self.state.borrow().request_dedup.boot
     }
 
     /// Returns the bytes in the store beyond the latest row versions and their index entries. This
@@ -157,7 +157,7 @@ impl Instance {
 
     /// Describes the instance's surplus storage and live tasks, for diagnosing a leak found through
     /// [`Instance::held_resources`].
-    pub fn describe_business(&self) -> String {
+    pub fn describe_activity(&self) -> String {
         let state = self.state.borrow();
         let surplus = state.shard.as_ref().map(|shard| shard.store.describe_surplus());
         let tasks: BTreeSet<&str> = self.executor.names().collect();
@@ -181,7 +181,7 @@ impl Instance {
     /// started.
     pub fn is_caught_up(&self) -> bool {
         let state = self.state.borrow();
-        state.caught_up && state.has_rows
+        state.caught_up && state.replica_caught_up
     }
 
     /// Returns whether the health endpoint reports the instance as ready.
@@ -192,8 +192,8 @@ impl Instance {
     /// Returns whether all appended WAL records are durable. On a full disk, they can stay buffered
     /// in memory.
     pub fn is_log_durable(&self) -> bool {
-        let durability = &self.state.borrow().durability;
-        durability.wal().is_none_or(|wal| durability.durable() >= wal.last_lsn().0)
+        let durability = &self.state.borrow().persistence;
+        durability.wal().is_none_or(|wal| durability.durable_lsn() >= wal.last_lsn().0)
     }
 
     /// Returns the instance's UUID, or `None` before it has an identity.
@@ -207,35 +207,35 @@ impl Instance {
     }
 
     /// Calls `visit` with the Raft state of each local replica.
-    pub fn members(&self, now: Now, see: &mut dyn FnMut(MemberView)) {
+    pub fn members(&self, now: Now, visit: &mut dyn FnMut(MemberView)) {
         let state = self.state.borrow();
         let ring = state.ring.as_ref().map(|ring| (&ring.group, ring.applied));
         let shard = state.shard.as_ref().map(|shard| (&shard.group, shard.applied));
         for (group, applied) in [ring, shard].into_iter().flatten() {
-            see(view(group, applied, state.me(), now.mono));
+            visit(view(group, applied, state.instance_id(), now.mono));
         }
     }
 
     /// Calls `visit` with each local group and its voters. A group in a joint configuration is
     /// visited twice, once per voter set.
-    pub fn electorates(&self, see: &mut dyn FnMut(GroupId, &[InstanceId])) {
+    pub fn voter_sets(&self, visit: &mut dyn FnMut(GroupId, &[InstanceId])) {
         let state = self.state.borrow();
         let ring = state.ring.as_ref().map(|ring| &ring.group);
         let shard = state.shard.as_ref().map(|shard| &shard.group);
         for group in [ring, shard].into_iter().flatten() {
             let membership = group.membership();
-            see(group.id(), &membership.voters);
+            visit(group.id(), &membership.voters);
             if membership.is_joint() {
-                see(group.id(), &membership.voters_outgoing);
+                visit(group.id(), &membership.voters_outgoing);
             }
         }
     }
 
     /// Returns whether `group` may hold data, as far as this instance knows. Only a known replica
     /// set without buckets does not.
-    pub fn keeps_state(&self, group: GroupId) -> bool {
+    pub fn may_hold_data(&self, group: GroupId) -> bool {
         let state = self.state.borrow();
-        let known = |ring: &&RingMember| ring.state.replicasets.contains_key(&group);
+        let known = |ring: &&RingReplica| ring.state.replicasets.contains_key(&group);
         let ring = state.ring.as_ref().filter(known);
         ring.is_none_or(|ring| ring.state.owns_buckets(group))
     }
@@ -244,7 +244,7 @@ impl Instance {
     pub fn replicaset_name(&self) -> Option<String> {
         let state = self.state.borrow();
         let ring = &state.ring.as_ref()?.state;
-        let set = ring.instances.get(&state.me())?.replicaset;
+        let set = ring.instances.get(&state.instance_id())?.replicaset;
         Some(ring.replicasets.get(&set)?.name.clone())
     }
 
@@ -257,10 +257,10 @@ impl Instance {
 
     /// Calls `visit` with each member of `group` and its match index, if this instance is the
     /// leader.
-    pub fn acknowledged(&self, group: GroupId, see: &mut dyn FnMut(InstanceId, LogIndex)) {
+    pub fn acknowledged(&self, group: GroupId, visit: &mut dyn FnMut(InstanceId, LogIndex)) {
         let state = self.state.borrow();
         let members = state.group(group).map(Group::progress).unwrap_or_default();
-        members.iter().for_each(|member| see(member.id, member.matched));
+        members.iter().for_each(|member| visit(member.id, member.matched));
     }
 
     /// Calls `visit` with the ID, applied index and state hash of each local group for which
@@ -269,20 +269,20 @@ impl Instance {
     pub fn state_digests(
         &self,
         wanted: &dyn Fn(GroupId, LogIndex) -> bool,
-        see: &mut dyn FnMut(GroupId, LogIndex, u64),
+        visit: &mut dyn FnMut(GroupId, LogIndex, u64),
     ) {
         let state = self.state.borrow();
         if let Some(ring) = &state.ring
             && wanted(GroupId::RING, ring.applied)
         {
-            see(GroupId::RING, ring.applied, ring.state.hash());
+            visit(GroupId::RING, ring.applied, ring.state.hash());
         }
         if let Some(shard) = &state.shard
-            && !shard.is_ahead()
-            && shard.building().is_none()
+            && !shard.has_speculative_entries()
+            && shard.index_build().is_none()
             && wanted(shard.group.id(), shard.applied)
         {
-            see(shard.group.id(), shard.applied, shard.state_hash());
+            visit(shard.group.id(), shard.applied, shard.state_hash());
         }
     }
 

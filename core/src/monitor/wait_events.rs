@@ -8,16 +8,16 @@ use basalt_cluster::activity::WaitEvent;
 /// The current wait event of each statement that is blocked on this instance, by its session's
 /// process ID.
 #[derive(Debug, Default)]
-pub struct Waits(pub BTreeMap<i32, Waiting>);
+pub struct WaitEvents(pub BTreeMap<i32, SessionWait>);
 
-impl Waits {
+impl WaitEvents {
     pub fn end(&mut self, pid: i32) {
         self.0.remove(&pid);
     }
 }
 
 #[derive(Debug)]
-pub struct Waiting {
+pub struct SessionWait {
     pub event: WaitEvent,
     /// When the wait began, in microseconds since 2000-01-01 UTC.
     pub since: i64,

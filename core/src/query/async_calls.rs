@@ -29,13 +29,13 @@ use basalt_expr::function::Function;
 use basalt_plan::Prepared;
 use basalt_runtime::{Rng, Wall};
 use basalt_session::SessionContext;
-use basalt_sysviews::virtual_table::{PG_SETTINGS, SHOWS_ACTIVITY, SettingRow};
+use basalt_sysviews::virtual_table::{ACTIVITY_TABLE_OIDS, PG_SETTINGS, SettingRow};
 use basalt_types::Datum;
 use basalt_types::sequence::SequenceValue;
 
-use crate::advisory::functions::{AdvisoryCalls, call_of, value_of};
+use crate::advisory::functions::{AdvisoryCalls, lock_call_result, parse_lock_call};
 use crate::advisory::message::LockCall;
-use crate::rpc::message::{Signal, Waiter};
+use crate::rpc::message::{Signal, WaitingSession};
 
 /// A planned statement with its parameters, session context and async call state.
 #[derive(Clone, Copy)]
@@ -43,24 +43,24 @@ pub struct Statement<'a> {
     pub prepared: &'a Prepared,
     pub params: &'a [Datum],
     pub context: &'a SessionContext,
-    pub access: &'a ClusterAccess,
+    pub async_calls: &'a AsyncCallState,
 }
 
 /// The state of one statement's async calls, which persists across its attempts.
 #[derive(Debug, Default)]
-pub struct ClusterAccess {
-    pub seen: RefCell<Option<Seen>>,
+pub struct AsyncCallState {
+    pub activity_snapshot: RefCell<Option<ActivitySnapshot>>,
     /// The cached result of each signal sent, by target process ID and signal.
-    pub answers: RefCell<BTreeMap<(i32, Signal), bool>>,
+    pub signal_results: RefCell<BTreeMap<(i32, Signal), bool>>,
     /// The call that suspended the current attempt, if any.
-    question: RefCell<Option<Question>>,
+    pending_call: RefCell<Option<AsyncCall>>,
     pub warnings: RefCell<Vec<SqlError>>,
     /// The total duration of the `pg_sleep` calls in the current attempt.
     sleep: Cell<Duration>,
     /// The time already slept, over all attempts.
     pub slept: Cell<Duration>,
     /// The prefetched sequence values of a distributed statement. `None` for a local statement.
-    values: RefCell<Option<Values>>,
+    sequence_values: RefCell<Option<PrefetchedValues>>,
     /// The `setval` calls that a distributed statement has already executed.
     pub set_sequences: RefCell<Vec<(TableId, SequenceValue)>>,
     pub advisory: Rc<AdvisoryCalls>,
@@ -74,22 +74,22 @@ pub struct ClusterAccess {
 /// The prefetched `nextval` results for each sequence, which every attempt consumes in the same
 /// order.
 #[derive(Debug, Default)]
-struct Values {
-    known: BTreeMap<TableId, Vec<i64>>,
+struct PrefetchedValues {
+    fetched: BTreeMap<TableId, Vec<i64>>,
     /// The number of `nextval` calls per sequence in the current attempt.
-    taken: BTreeMap<TableId, usize>,
+    consumed: BTreeMap<TableId, usize>,
 }
 
 /// A snapshot of the cluster's session activity, shared by all attempts of a statement.
 #[derive(Debug)]
-pub struct Seen {
+pub struct ActivitySnapshot {
     pub activity: Rc<Activity>,
     pub blocking_pids: BTreeMap<i32, Vec<i32>>,
 }
 
 /// An operation that must complete before a suspended statement can be restarted.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Question {
+pub enum AsyncCall {
     Activity,
     Signal {
         pid: i32,
@@ -101,51 +101,52 @@ pub enum Question {
         at: SequenceValue,
     },
     /// A call of an advisory lock function.
-    Lock(LockCall, Waiter),
+    Lock(LockCall, WaitingSession),
 }
 
 /// A function resolver that handles the async functions and delegates all others.
-pub struct Functions<'a> {
-    pub access: &'a ClusterAccess,
+pub struct AsyncFunctions<'a> {
+    pub async_calls: &'a AsyncCallState,
     pub context: &'a SessionContext,
     pub now: Wall,
     pub rng: &'a RefCell<Rng>,
-    pub others: &'a dyn CatalogFunctions,
+    pub fallback: &'a dyn CatalogFunctions,
 }
 
-impl CatalogFunctions for Functions<'_> {
+impl CatalogFunctions for AsyncFunctions<'_> {
     fn call(&self, function: &'static Function, args: &[Datum]) -> SqlResult<Datum> {
-        match self.access.call(function.name, args, self) {
-            Some(answer) => answer,
-            None => self.others.call(function, args),
+        match self.async_calls.call(function.name, args, self) {
+            Some(result) => result,
+            None => self.fallback.call(function, args),
         }
     }
 }
 
-impl ClusterAccess {
+impl AsyncCallState {
     /// Resets the per-attempt state. Returns a call that must be resolved before the attempt can
     /// start, if there is one.
-    pub fn begin_run(&self, prepared: &Prepared) -> Option<Question> {
+    pub fn begin_attempt(&self, prepared: &Prepared) -> Option<AsyncCall> {
         self.sleep.set(Duration::ZERO);
-        self.advisory.begin_run();
-        if let Some(values) = self.values.borrow_mut().as_mut() {
-            values.taken.clear();
+        self.advisory.begin_attempt();
+        if let Some(values) = self.sequence_values.borrow_mut().as_mut() {
+            values.consumed.clear();
         }
         if let Some((first, rng)) = &self.rng {
             *rng.borrow_mut() = first.clone();
         }
-        let shows = |table: &basalt_base::TableId| SHOWS_ACTIVITY.contains(&table.0);
-        let needs = prepared.touches.reads.iter().any(shows) && self.seen.borrow().is_none();
-        needs.then_some(Question::Activity)
+        let shows_activity = |table: &basalt_base::TableId| ACTIVITY_TABLE_OIDS.contains(&table.0);
+        let needs = prepared.access.reads.iter().any(shows_activity)
+            && self.activity_snapshot.borrow().is_none();
+        needs.then_some(AsyncCall::Activity)
     }
 
     /// Returns the async call state for one execution of a distributed statement, in which sequence
     /// values are prefetched and random functions repeat their results after a restart.
-    pub fn spread(&self, rng: Rng) -> ClusterAccess {
-        let values = RefCell::new(Some(Values::default()));
+    pub fn for_distributed(&self, rng: Rng) -> AsyncCallState {
+        let sequence_values = RefCell::new(Some(PrefetchedValues::default()));
         let rng = Some((rng.clone(), RefCell::new(rng)));
         let advisory = self.advisory.clone();
-        ClusterAccess { values, rng, advisory, ..ClusterAccess::default() }
+        AsyncCallState { sequence_values, rng, advisory, ..AsyncCallState::default() }
     }
 
     /// Returns the statement's own random number generator, which only distributed statements have.
@@ -153,19 +154,25 @@ impl ClusterAccess {
         self.rng.as_ref().map(|(_, rng)| rng)
     }
 
-    pub fn is_spread(&self) -> bool {
-        self.values.borrow().is_some()
+    pub fn is_distributed(&self) -> bool {
+        self.sequence_values.borrow().is_some()
     }
 
     /// Returns the next prefetched value of `sequence`, or `None` if the statement is not
     /// distributed. If the value has not been fetched yet, returns a placeholder, and the statement
     /// must be restarted.
-    pub fn value_of(&self, sequence: TableId) -> Option<i64> {
-        let mut values = self.values.borrow_mut();
-        let Values { known, taken } = values.as_mut()?;
-        let taken = taken.entry(sequence).or_default();
-        *taken += 1;
-        Some(known.get(&sequence).and_then(|known| known.get(*taken - 1)).copied().unwrap_or(0))
+    pub fn next_sequence_value(&self, sequence: TableId) -> Option<i64> {
+        let mut values = self.sequence_values.borrow_mut();
+        let PrefetchedValues { fetched, consumed } = values.as_mut()?;
+        let consumed = consumed.entry(sequence).or_default();
+        *consumed += 1;
+        Some(
+            fetched
+                .get(&sequence)
+                .and_then(|fetched| fetched.get(*consumed - 1))
+                .copied()
+                .unwrap_or(0),
+        )
     }
 
     /// Executes `setval` for a distributed statement.
@@ -176,28 +183,30 @@ impl ClusterAccess {
         if self.set_sequences.borrow().contains(&(sequence, at)) {
             return Ok(());
         }
-        Err(self.ends_run(Question::SetSequence { sequence, at }))
+        Err(self.suspend(AsyncCall::SetSequence { sequence, at }))
     }
 
     /// Returns, for each sequence, how many values the current attempt used that have not been
     /// fetched yet.
-    pub fn missing_values(&self) -> Vec<(TableId, usize)> {
-        let values = self.values.borrow();
-        let Some(Values { known, taken }) = values.as_ref() else { return Vec::new() };
-        let has = |sequence| known.get(sequence).map_or(0, Vec::len);
-        let missing = taken.iter().map(|(id, taken)| (*id, taken.saturating_sub(has(id))));
+    pub fn missing_sequence_values(&self) -> Vec<(TableId, usize)> {
+        let values = self.sequence_values.borrow();
+        let Some(PrefetchedValues { fetched, consumed }) = values.as_ref() else {
+            return Vec::new();
+        };
+        let has = |sequence| fetched.get(sequence).map_or(0, Vec::len);
+        let missing = consumed.iter().map(|(id, consumed)| (*id, consumed.saturating_sub(has(id))));
         missing.filter(|(_, missing)| *missing > 0).collect()
     }
 
-    pub fn add_values(&self, sequence: TableId, more: Vec<i64>) {
-        if let Some(values) = self.values.borrow_mut().as_mut() {
-            values.known.entry(sequence).or_default().extend(more);
+    pub fn add_sequence_values(&self, sequence: TableId, more: Vec<i64>) {
+        if let Some(values) = self.sequence_values.borrow_mut().as_mut() {
+            values.fetched.entry(sequence).or_default().extend(more);
         }
     }
 
     /// Takes the call that suspended the current attempt, if any.
-    pub fn take_question(&self) -> Option<Question> {
-        self.question.take()
+    pub fn take_pending_call(&self) -> Option<AsyncCall> {
+        self.pending_call.take()
     }
 
     pub fn take_warnings(&self) -> Vec<SqlError> {
@@ -206,17 +215,25 @@ impl ClusterAccess {
 
     /// Returns the cluster's session activity, or `None` if the statement has not fetched it.
     pub fn activity(&self) -> Option<Rc<Activity>> {
-        self.seen.borrow().as_ref().map(|seen| seen.activity.clone())
+        self.activity_snapshot.borrow().as_ref().map(|snapshot| snapshot.activity.clone())
     }
 
     /// Evaluates the function `name` if it is an async or cluster-wide function, and returns `None`
     /// otherwise.
-    fn call(&self, name: &str, args: &[Datum], of: &Functions<'_>) -> Option<SqlResult<Datum>> {
-        let by = of.context.user;
-        if let Some(call) = call_of(name, args) {
-            return Some(match self.advisory.answer(call) {
-                Some(answer) => Ok(value_of(call, answer)),
-                None => Err(self.ends_run(Question::Lock(call, Waiter::of(of.context)))),
+    fn call(
+        &self,
+        name: &str,
+        args: &[Datum],
+        functions: &AsyncFunctions<'_>,
+    ) -> Option<SqlResult<Datum>> {
+        let by = functions.context.user;
+        if let Some(call) = parse_lock_call(name, args) {
+            return Some(match self.advisory.cached_result(call) {
+                Some(result) => Ok(lock_call_result(call, result)),
+                None => Err(self.suspend(AsyncCall::Lock(
+                    call,
+                    WaitingSession::from_context(functions.context),
+                ))),
             });
         }
         let (pid, signal) = match (name, args) {
@@ -225,11 +242,11 @@ impl ClusterAccess {
                 return Some(self.sleep_for(interval.span() as f64 / 1e6));
             }
             ("pg_sleep_until", [Datum::Timestamp(until)]) => {
-                let now = of.now.since_2000() as f64 + self.sleep.get().as_micros() as f64;
+                let now = functions.now.since_2000() as f64 + self.sleep.get().as_micros() as f64;
                 return Some(self.sleep_for((*until as f64 - now) / 1e6));
             }
             ("txid_current" | "pg_current_xact_id", []) => {
-                return Some(Ok(Datum::Int8(self.transaction(of))));
+                return Some(Ok(Datum::Int8(self.transaction(functions))));
             }
             ("pg_blocking_pids", [Datum::Int4(pid)]) => return Some(self.blocking_pids(*pid)),
             ("pg_cancel_backend", [Datum::Int4(pid)]) => (*pid, Signal::Cancel { by }),
@@ -244,33 +261,34 @@ impl ClusterAccess {
             }
             _ => return None,
         };
-        let answer = self.answers.borrow().get(&(pid, signal.clone())).copied();
-        Some(match answer {
-            Some(answer) => Ok(Datum::Bool(answer)),
-            None => Err(self.ends_run(Question::Signal { pid, signal })),
+        let result = self.signal_results.borrow().get(&(pid, signal.clone())).copied();
+        Some(match result {
+            Some(result) => Ok(Datum::Bool(result)),
+            None => Err(self.suspend(AsyncCall::Signal { pid, signal })),
         })
     }
 
     /// Returns the transaction ID for `txid_current()`. An autocommit statement gets a random one.
-    fn transaction(&self, of: &Functions<'_>) -> i64 {
-        if let Some(transaction) = &of.context.transaction {
+    fn transaction(&self, functions: &AsyncFunctions<'_>) -> i64 {
+        if let Some(transaction) = &functions.context.transaction {
             return transaction.id().number.cast_signed();
         }
         let number = self.transaction.get();
-        let number = number.unwrap_or_else(|| (of.rng.borrow_mut().next_u64() >> 1).cast_signed());
+        let number =
+            number.unwrap_or_else(|| (functions.rng.borrow_mut().next_u64() >> 1).cast_signed());
         self.transaction.set(Some(number));
         number
     }
 
-    fn ends_run(&self, question: Question) -> SqlError {
-        *self.question.borrow_mut() = Some(question);
+    fn suspend(&self, pending_call: AsyncCall) -> SqlError {
+        *self.pending_call.borrow_mut() = Some(pending_call);
         SqlError::internal("async function called in a context that cannot wait")
     }
 
     fn blocking_pids(&self, pid: i32) -> SqlResult<Datum> {
-        let seen = self.seen.borrow();
-        let Some(seen) = &*seen else { return Err(self.ends_run(Question::Activity)) };
-        let pids = seen.blocking_pids.get(&pid).into_iter().flatten();
+        let snapshot = self.activity_snapshot.borrow();
+        let Some(snapshot) = &*snapshot else { return Err(self.suspend(AsyncCall::Activity)) };
+        let pids = snapshot.blocking_pids.get(&pid).into_iter().flatten();
         Ok(Datum::Array(pids.map(|pid| Datum::Int4(*pid)).collect()))
     }
 
@@ -278,10 +296,10 @@ impl ClusterAccess {
     /// statement do not reflect it.
     fn sleep_for(&self, seconds: f64) -> SqlResult<Datum> {
         /// The longest sleep, in seconds (about 30 years).
-        const MOST: f64 = 1e9;
+        const MAX_SECONDS: f64 = 1e9;
         // The comparison also excludes NaN.
         if seconds > 0.0 {
-            let time = Duration::from_secs_f64(seconds.min(MOST));
+            let time = Duration::from_secs_f64(seconds.min(MAX_SECONDS));
             self.sleep.set(self.sleep.get().saturating_add(time));
         }
         Ok(Datum::text(""))
@@ -289,8 +307,8 @@ impl ClusterAccess {
 
     /// Returns whether the statement must sleep or release surplus advisory locks before it writes
     /// or responds.
-    pub fn must_settle(&self) -> bool {
-        self.sleep_due().is_some() || self.advisory.has_spare()
+    pub fn has_deferred_work(&self) -> bool {
+        self.sleep_due().is_some() || self.advisory.has_surplus()
     }
 
     /// Returns the part of the requested sleep that is still outstanding, if any.
@@ -307,7 +325,7 @@ fn negative_timeout() -> SqlError {
 
 /// Returns the rows of `pg_settings` if the statement reads that view, and no rows otherwise.
 pub fn settings_for(statement: &Statement<'_>) -> Vec<SettingRow> {
-    if statement.prepared.touches.reads.contains(&TableId(PG_SETTINGS)) {
+    if statement.prepared.access.reads.contains(&TableId(PG_SETTINGS)) {
         return statement.context.settings.borrow().rows();
     }
     Vec::new()

@@ -11,39 +11,44 @@ use basalt_shard::sequences;
 use basalt_types::sequence::SequenceValue;
 use basalt_types::{Datum, SqlType, quote_identifier};
 
-use super::async_calls::{ClusterAccess, Question, Seen};
+use super::async_calls::{ActivitySnapshot, AsyncCall, AsyncCallState};
 use crate::errors::{self, outcome_unknown, starting};
-use crate::monitor::activity::gather;
+use crate::monitor::activity::collect_activity;
 use crate::monitor::signals;
 use crate::rpc::client;
-use crate::rpc::message::{Forwarded, RequestKind, ResponseKind};
-use crate::rpc::pending::Answer;
-use crate::state::{Shared, State};
+use crate::rpc::message::{ForwardedStatement, RequestKind, ResponseKind};
+use crate::rpc::pending::RpcOutcome;
+use crate::state::{InstanceHandle, State};
 use crate::wait::{self, unless_interrupted};
 
-impl ClusterAccess {
+impl AsyncCallState {
     /// Performs the work deferred until just before the statement writes or responds: releases
     /// surplus advisory locks, and sleeps for [`AsyncCallState::sleep_due`] unless `interrupt` is
     /// raised.
-    pub async fn settle(&self, me: &Shared, context: &SessionContext, interrupt: &Interrupt) {
+    pub async fn run_deferred_work(
+        &self,
+        instance: &InstanceHandle,
+        context: &SessionContext,
+        interrupt: &Interrupt,
+    ) {
         let pid = context.values.backend_pid;
-        self.advisory.give_back(me, pid).await;
+        self.advisory.release_surplus(instance, pid).await;
         let Some(due) = self.sleep_due() else { return };
         let end = {
-            let state = &mut *me.borrow_mut();
+            let state = &mut *instance.borrow_mut();
             state.begin_wait(pid, WaitEvent::Sleep, None);
             state.now.mono + due
         };
         // Poll if the statement was forwarded, because an interrupt does not wake its task.
-        while interrupt.reason().is_none() && me.borrow().now.mono < end {
-            let look = {
-                let state = &mut *me.borrow_mut();
-                let next = state.now.mono + wait::LOCK_LOOK;
-                state.deadline(if context.is_elsewhere { next.min(end) } else { end })
+        while interrupt.reason().is_none() && instance.borrow().now.mono < end {
+            let poll_timer = {
+                let state = &mut *instance.borrow_mut();
+                let next = state.now.mono + wait::INTERRUPT_POLL_INTERVAL;
+                state.deadline(if context.is_remote { next.min(end) } else { end })
             };
-            unless_interrupted(interrupt, pin!(look)).await;
+            unless_interrupted(interrupt, pin!(poll_timer)).await;
         }
-        me.borrow_mut().waits.end(pid);
+        instance.borrow_mut().wait_events.end(pid);
         self.slept.set(self.slept.get() + due);
     }
 
@@ -53,38 +58,39 @@ impl ClusterAccess {
     /// # Errors
     /// `42501` if the user may not signal the target session, the error of a lock or sequence call,
     /// or the error of `interrupt`.
-    pub async fn ask(
+    pub async fn resolve(
         &self,
-        me: &Shared,
-        question: Question,
+        instance: &InstanceHandle,
+        pending_call: AsyncCall,
         interrupt: &Interrupt,
     ) -> SqlResult<()> {
-        match question {
-            Question::Activity => {
-                let (activity, warning) = gather(me, interrupt).await?;
+        match pending_call {
+            AsyncCall::Activity => {
+                let (activity, warning) = collect_activity(instance, interrupt).await?;
                 self.warnings.borrow_mut().extend(warning);
                 let blocking_pids = activity.blocking_pids();
                 let activity = Rc::new(activity);
-                *self.seen.borrow_mut() = Some(Seen { activity, blocking_pids });
+                *self.activity_snapshot.borrow_mut() =
+                    Some(ActivitySnapshot { activity, blocking_pids });
             }
-            Question::Signal { pid, signal } => {
-                let sent = signals::send(me, pid, signal.clone(), interrupt);
+            AsyncCall::Signal { pid, signal } => {
+                let sent = signals::send(instance, pid, signal.clone(), interrupt);
                 let (done, warning) = match unless_interrupted(interrupt, sent).await {
                     Some(sent) => sent?,
                     None => (false, None),
                 };
                 self.warnings.borrow_mut().extend(warning);
-                self.answers.borrow_mut().insert((pid, signal), done);
+                self.signal_results.borrow_mut().insert((pid, signal), done);
             }
-            Question::SetSequence { sequence, at } => {
+            AsyncCall::SetSequence { sequence, at } => {
                 let SequenceValue { last, is_called } = at;
                 let set = |name: &str| format!("SELECT setval({name}, {last}, {is_called})");
-                let deadline = me.borrow().patience_ends();
-                ask_sequence(me, (sequence, &set), deadline, interrupt).await?;
+                let deadline = instance.borrow().leader_wait_deadline();
+                query_sequence(instance, (sequence, &set), deadline, interrupt).await?;
                 self.set_sequences.borrow_mut().push((sequence, at));
             }
-            Question::Lock(call, waiter) => {
-                let warning = self.advisory.ask(me, call, waiter, interrupt).await?;
+            AsyncCall::Lock(call, waiter) => {
+                let warning = self.advisory.execute(instance, call, waiter, interrupt).await?;
                 self.warnings.borrow_mut().extend(warning);
             }
         }
@@ -98,21 +104,22 @@ impl ClusterAccess {
 ///
 /// # Errors
 /// `08007` if the outcome is unknown, or `57P03` if no leader executed the query by `deadline`.
-pub async fn ask_sequence(
-    me: &Shared,
+pub async fn query_sequence(
+    instance: &InstanceHandle,
     (sequence, query): (TableId, &dyn Fn(&str) -> String),
     deadline: Mono,
     interrupt: &Interrupt,
 ) -> SqlResult<Vec<i64>> {
-    let (group, statement) = me.borrow_mut().about_sequence(sequence, query)?;
+    let (group, statement) = instance.borrow_mut().build_sequence_query(sequence, query)?;
     let request = RequestKind::Statement { group, statement };
-    let answer =
-        unless_interrupted(interrupt, client::ask_leader(me, group, request, deadline)).await;
+    let outcome =
+        unless_interrupted(interrupt, client::call_leader(instance, group, request, deadline))
+            .await;
     interrupt.check()?;
-    match answer {
-        Some(Answer::Response(ResponseKind::Rows { rows, .. })) => {
+    match outcome {
+        Some(RpcOutcome::Response(ResponseKind::Rows { rows, .. })) => {
             let mut values = Vec::new();
-            rows.each(&[SqlType::Int8], |row| {
+            rows.for_each_row(&[SqlType::Int8], |row| {
                 values.extend(row.iter().filter_map(|value| match value {
                     Datum::Int8(value) => Some(*value),
                     _ => None,
@@ -121,8 +128,8 @@ pub async fn ask_sequence(
             })?;
             Ok(values)
         }
-        Some(Answer::Response(ResponseKind::Failed(error))) => Err(error),
-        Some(Answer::NotDone) => Err(errors::no_leader(group)),
+        Some(RpcOutcome::Response(ResponseKind::Failed(error))) => Err(error),
+        Some(RpcOutcome::NotExecuted) => Err(errors::no_leader(group)),
         _ => Err(outcome_unknown()),
     }
 }
@@ -130,20 +137,21 @@ pub async fn ask_sequence(
 impl State {
     /// Builds a query on the sequence `id`, and returns it with the replica set that must execute
     /// it.
-    fn about_sequence(
+    fn build_sequence_query(
         &mut self,
         id: TableId,
         query: &dyn Fn(&str) -> String,
-    ) -> SqlResult<(GroupId, Forwarded)> {
+    ) -> SqlResult<(GroupId, ForwardedStatement)> {
         let ring = &self.ring.as_ref().ok_or_else(starting)?.state;
         let table = ring.catalog.by_id(id).ok_or_else(SqlError::table_changed)?;
-        let (bucket, _) = sequences::place(table, ring.bucket_count(table))?;
-        let group = self.routes.owner(bucket);
+        let (bucket, _) = sequences::row_location(table, ring.bucket_count(table))?;
+        let group = self.bucket_map.owner(bucket);
         let name = format!("{}.{}", quote_identifier(&table.schema), quote_identifier(&table.name));
-        let mut asked = Forwarded::of_admin(query(&format!("'{}'", name.replace('\'', "''"))));
-        let context = self.forwarded_context(&asked)?;
-        let prepared = self.prepare(&context, &asked.sql, &[])?;
-        asked.definitions.clone_from(&prepared.touches.definitions);
-        Ok((group, asked))
+        let mut forwarded =
+            ForwardedStatement::as_superuser(query(&format!("'{}'", name.replace('\'', "''"))));
+        let context = self.forwarded_context(&forwarded)?;
+        let prepared = self.prepare(&context, &forwarded.sql, &[])?;
+        forwarded.definitions.clone_from(&prepared.access.definitions);
+        Ok((group, forwarded))
     }
 }

@@ -16,7 +16,7 @@ pub struct CatalogView<'a> {
     pub ring: &'a RingState,
     /// The local store, used for table size estimates.
     pub store: Option<&'a Store>,
-    pub is_spread: bool,
+    pub is_distributed: bool,
 }
 
 impl Catalog for CatalogView<'_> {
@@ -43,8 +43,8 @@ impl Catalog for CatalogView<'_> {
         self.ring.catalog.by_id(id).cloned()
     }
 
-    fn views_of(&self, relation: TableId) -> Vec<TableRef> {
-        self.ring.catalog.tables.views_of(relation).cloned().collect()
+    fn dependent_views(&self, relation: TableId) -> Vec<TableRef> {
+        self.ring.catalog.tables.dependent_views(relation).cloned().collect()
     }
 
     fn index(&self, schema: &str, name: &str) -> Option<(TableRef, IndexId)> {
@@ -68,7 +68,7 @@ impl Catalog for CatalogView<'_> {
         self.store.map(|store| store.table_bytes(id))
     }
 
-    fn is_spread(&self) -> bool {
-        self.is_spread
+    fn is_distributed(&self) -> bool {
+        self.is_distributed
     }
 }

@@ -15,18 +15,18 @@ use basalt_pgwire::{CancelKey, scram};
 use basalt_plan::{Plan, Prepared};
 use basalt_runtime::{Completion, Mono};
 use basalt_session::{
-    Attempt, Call, Credentials, Done, Engine, Interrupt, LockWait, LocksEnd, Notice, Notification,
-    Outcome, Role, RowWriter, SessionContext, Transaction,
+    Call, CommandCompletion, Credentials, Engine, FastPathResult, Interrupt, LockReleaseScope,
+    LockWait, Notice, Notification, Outcome, Role, RowWriter, SessionContext, Transaction,
 };
 use basalt_types::SqlType;
 use basalt_types::lock_tag::AdvisoryLock;
 use basalt_types::schema::TableRef;
 
-use super::async_calls::{ClusterAccess, Statement};
-use super::attempt::Ran;
+use super::async_calls::{AsyncCallState, Statement};
+use super::attempt::StatementResult;
 use super::distributed::coordinator;
-use super::planning::{catalog_may_be_old, reads_ring_only, renew_catalog};
-use super::resources::Behind;
+use super::planning::{reads_ring_only, refresh_catalog, stale_catalog_error};
+use super::resources::WaitReason;
 use super::route::Route;
 use super::{forward, local};
 use crate::advisory::service;
@@ -34,20 +34,20 @@ use crate::ddl::propose;
 use crate::errors::{failed, no_leader, outcome_unknown, starting};
 use crate::monitor::signals;
 use crate::rpc::message::ResponseKind;
-use crate::rpc::pending::Answer;
+use crate::rpc::pending::RpcOutcome;
 use crate::rpc::{broadcast, client};
-use crate::state::{Shared, State};
+use crate::state::{InstanceHandle, State};
 use crate::txn::{commit, own_ddl};
 use crate::wait::{self, unless_interrupted};
 
 /// The [`Engine`] through which this instance's sessions plan and execute statements.
 pub struct InstanceEngine {
-    me: Shared,
+    me: InstanceHandle,
 }
 
 impl InstanceEngine {
-    pub fn new(me: Shared) -> InstanceEngine {
-        InstanceEngine { me }
+    pub fn new(instance: InstanceHandle) -> InstanceEngine {
+        InstanceEngine { me: instance }
     }
 }
 
@@ -66,7 +66,7 @@ impl Engine for InstanceEngine {
     fn role(&self, member: UserId, name: &str) -> SqlResult<Role> {
         let state = self.me.borrow();
         let Some(ring) = &state.ring else { return Err(starting()) };
-        let role = ring.state.catalog.role_for(member, name)?;
+        let role = ring.state.catalog.assumable_role(member, name)?;
         Ok(Role { id: role.id, superuser: role.superuser })
     }
 
@@ -74,7 +74,7 @@ impl Engine for InstanceEngine {
         self.me.borrow().salt_secret()
     }
 
-    fn greeting(&self) -> Option<Notice> {
+    fn login_notice(&self) -> Option<Notice> {
         self.me.borrow().greeting()
     }
 
@@ -94,51 +94,51 @@ impl Engine for InstanceEngine {
         prepared.map_err(|error| match error.state {
             SqlState::SyntaxError => error,
             _ if state.caught_up => error,
-            _ => catalog_may_be_old(&error),
+            _ => stale_catalog_error(&error),
         })
     }
 
-    fn renew_catalog<'a>(
+    fn refresh_catalog<'a>(
         &'a self,
         doubt: &'a SqlError,
         interrupt: &'a Interrupt,
     ) -> impl Future<Output = SqlResult<()>> + 'a {
-        renew_catalog(&self.me, doubt, interrupt)
+        refresh_catalog(&self.me, doubt, interrupt)
     }
 
-    fn try_execute(&self, call: &Call<'_>, rows: &mut RowWriter<'_>) -> Attempt {
+    fn try_execute(&self, call: &Call<'_>, rows: &mut RowWriter<'_>) -> FastPathResult {
         let state = &mut *self.me.borrow_mut();
         if let Plan::Explain(plan) = &call.prepared.plan
-            && state.routes.only().is_none()
+            && state.bucket_map.sole_owner().is_none()
         {
-            return Attempt::Done(state.explain(call, plan, rows));
+            return FastPathResult::Done(state.explain(call, plan, rows));
         }
-        if !state.runs_here(call.prepared) || state.is_held_back(call.prepared).is_some() {
-            return Attempt::MustWait;
+        if !state.can_run_locally(call.prepared) || state.write_delay(call.prepared).is_some() {
+            return FastPathResult::MustWait;
         }
         let transaction = call.context.transaction.as_ref();
         if transaction.is_some_and(|own| own.needs_validation_after(state.own_group()))
             && !reads_ring_only(call.prepared)
         {
-            return Attempt::MustWait;
+            return FastPathResult::MustWait;
         }
-        let access = ClusterAccess::default();
+        let access = AsyncCallState::default();
         if state.route(&statement_of(&call, &access)) != Route::One(state.own_group()) {
-            return Attempt::MustWait;
+            return FastPathResult::MustWait;
         }
-        let ran = match state.try_point(call, rows) {
-            Some(ran) => ran,
+        let local_result = match state.try_point(call, rows) {
+            Some(local_result) => local_result,
             None => match local::try_run(state, statement_of(&call, &access), rows) {
-                Poll::Ready(ran) => ran,
-                Poll::Pending => return Attempt::MustWait,
+                Poll::Ready(local_result) => local_result,
+                Poll::Pending => return FastPathResult::MustWait,
             },
         };
-        if matches!(&ran.0, Err(error) if error.is_rows_elsewhere()) {
+        if matches!(&local_result.0, Err(error) if error.is_rows_elsewhere()) {
             rows.restart();
-            return Attempt::MustWait;
+            return FastPathResult::MustWait;
         }
         let began = state.now.mono;
-        Attempt::Done(state.outcome(ran, call, began))
+        FastPathResult::Done(state.outcome(local_result, call, began))
     }
 
     fn execute<'a>(
@@ -151,11 +151,11 @@ impl Engine for InstanceEngine {
 
     fn begin(&self) -> Transaction {
         let state = &mut *self.me.borrow_mut();
-        let me = state.me();
+        let me = state.instance_id();
         Transaction::begin(state.transactions.begin(me), state.now.wall.since_2000())
     }
 
-    fn try_commit(&self, transaction: &Transaction) -> Attempt {
+    fn try_commit(&self, transaction: &Transaction) -> FastPathResult {
         commit::try_commit(&self.me, transaction)
     }
 
@@ -171,8 +171,8 @@ impl Engine for InstanceEngine {
         commit::roll_back(&self.me, transaction);
     }
 
-    fn go_back(&self, transaction: &Transaction) {
-        commit::go_back(&self.me, transaction);
+    fn rollback_to_savepoint(&self, transaction: &Transaction) {
+        commit::rollback_to_savepoint(&self.me, transaction);
     }
 
     fn definition(&self, table: TableId) -> Option<TableRef> {
@@ -180,8 +180,8 @@ impl Engine for InstanceEngine {
         state.ring.as_ref()?.state.catalog.by_id(table).cloned()
     }
 
-    fn rehearse(&self, call: &Call<'_>) -> SqlResult<Option<SchemaOp>> {
-        self.me.borrow().rehearse_change(call)
+    fn dry_run(&self, call: &Call<'_>) -> SqlResult<Option<SchemaOp>> {
+        self.me.borrow().dry_run_schema_change(call)
     }
 
     async fn expect_change(
@@ -205,7 +205,7 @@ impl Engine for InstanceEngine {
     }
 
     fn turn_is_full(&self) -> bool {
-        self.me.borrow().slices.are_enough()
+        self.me.borrow().scheduler.is_turn_full()
     }
 
     fn timer(&self, at: Mono) -> Completion<()> {
@@ -235,19 +235,19 @@ impl Engine for InstanceEngine {
         wait: LockWait,
         interrupt: &Interrupt,
     ) -> impl Future<Output = SqlResult<bool>> {
-        service::take_for_transaction(&self.me, (pid, lock), wait, interrupt)
+        service::acquire_for_transaction(&self.me, (pid, lock), wait, interrupt)
     }
 
-    fn end_locks(&self, pid: i32, end: LocksEnd) -> impl Future<Output = ()> {
-        service::end(&self.me, pid, end)
+    fn release_locks(&self, pid: i32, end: LockReleaseScope) -> impl Future<Output = ()> {
+        service::release_on_end(&self.me, pid, end)
     }
 
     fn notify(&self, notifications: Vec<Notification>) -> impl Future<Output = ()> {
         broadcast::notify(&self.me, notifications)
     }
 
-    fn cancel_elsewhere(&self, key: CancelKey) -> impl Future<Output = ()> {
-        signals::cancel_elsewhere(self.me.clone(), key)
+    fn forward_cancel(&self, key: CancelKey) -> impl Future<Output = ()> {
+        signals::forward_cancel(self.me.clone(), key)
     }
 }
 
@@ -258,14 +258,14 @@ impl State {
     /// can enumerate the users.
     pub fn salt_secret(&self) -> [u8; 32] {
         let known = self.ring.as_ref().and_then(|ring| ring.state.secret.as_ref());
-        let of_uuid = || {
+        let from_uuid = || {
             let mut secret = [0; 32];
             if let Some(identity) = &self.identity {
                 secret[..16].copy_from_slice(identity.cluster.as_bytes());
             }
             secret
         };
-        known.map_or_else(of_uuid, |secret| secret.0)
+        known.map_or_else(from_uuid, |secret| secret.0)
     }
 
     /// Returns a login warning if this instance has not caught up with the ring. Only the admin
@@ -277,37 +277,49 @@ impl State {
         (!self.caught_up).then(|| Notice::warning(warning))
     }
 
-    fn outcome(&mut self, (result, wait): Ran, call: &Call<'_>, began: Mono) -> Outcome {
-        let writes = !call.prepared.touches.writes.is_empty();
+    fn outcome(
+        &mut self,
+        (result, wait): StatementResult,
+        call: &Call<'_>,
+        began: Mono,
+    ) -> Outcome {
+        let writes = !call.prepared.access.writes.is_empty();
         let commits = writes && result.is_ok() && call.context.transaction.is_none();
-        let behind = if commits { Behind::Commit } else { Behind::Sight };
-        self.counting.statement(self.now.mono, began, wait, writes);
-        let gate = wait.map(|index| self.gate_at(index, behind));
-        Outcome { result: result.map(|tag| Done { tag: tag.into(), notices: Vec::new() }), gate }
+        let wait_reason = if commits { WaitReason::Commit } else { WaitReason::Read };
+        self.collector.record_statement(self.now.mono, began, wait, writes);
+        let barrier = wait.map(|index| self.commit_barrier_at(index, wait_reason));
+        Outcome {
+            result: result.map(|tag| CommandCompletion { tag: tag.into(), notices: Vec::new() }),
+            barrier,
+        }
     }
 }
 
 /// Executes a statement on the asynchronous path, which may wait for locks, leaders or other
 /// instances.
-async fn execute(me: &Shared, call: &Call<'_>, rows: &mut RowWriter<'_>) -> Outcome {
-    let began = me.borrow().now.mono;
-    let access = ClusterAccess::default();
+async fn execute(instance: &InstanceHandle, call: &Call<'_>, rows: &mut RowWriter<'_>) -> Outcome {
+    let began = instance.borrow().now.mono;
+    let access = AsyncCallState::default();
     let outcome = match &call.prepared.plan {
-        Plan::Ddl(ddl, options) => propose::schema_change(me, call, ddl, options).await,
-        Plan::Access(_) | Plan::AlterSystem(_) => propose::decision(me, call).await,
-        _ => match run_and_finish(me, call, &access, rows).await {
-            Ended::Here(ran) => {
-                let mut outcome = me.borrow_mut().outcome(ran, call, began);
+        Plan::Ddl(ddl, options) => {
+            propose::execute_schema_change(instance, call, ddl, options).await
+        }
+        Plan::Access(_) | Plan::AlterSystem(_) => {
+            propose::execute_catalog_change(instance, call).await
+        }
+        _ => match run_and_finish(instance, call, &access, rows).await {
+            ExecutionResult::Local(local_result) => {
+                let mut outcome = instance.borrow_mut().outcome(local_result, call, began);
                 if let Ok(done) = &mut outcome.result {
                     done.notices = as_notices(access.take_warnings());
                 }
                 return outcome;
             }
-            Ended::Elsewhere(outcome) => outcome,
+            ExecutionResult::Remote(outcome) => outcome,
         },
     };
-    let state = &mut *me.borrow_mut();
-    state.counting.statement(state.now.mono, began, None, false);
+    let state = &mut *instance.borrow_mut();
+    state.collector.record_statement(state.now.mono, began, None, false);
     outcome
 }
 
@@ -316,19 +328,19 @@ fn as_notices(warnings: Vec<SqlError>) -> Vec<Notice> {
 }
 
 /// The result of a statement, by where it was executed.
-enum Ended {
-    Here(Ran),
-    Elsewhere(Outcome),
+enum ExecutionResult {
+    Local(StatementResult),
+    Remote(Outcome),
 }
 
-impl Ended {
+impl ExecutionResult {
     /// Returns whether the result may depend on stored rows, as a data error does.
     fn reveals_rows(&self) -> bool {
         let error = match self {
-            Ended::Here((result, _)) => result.as_ref().err(),
-            Ended::Elsewhere(outcome) => outcome.result.as_ref().err(),
+            ExecutionResult::Local((result, _)) => result.as_ref().err(),
+            ExecutionResult::Remote(outcome) => outcome.result.as_ref().err(),
         };
-        error.is_none_or(|error| error.state.is_about_data())
+        error.is_none_or(|error| error.state.is_data_error())
     }
 }
 
@@ -336,25 +348,26 @@ impl Ended {
 /// its transaction-level advisory locks, and a statement in a transaction [validates](coordinator::validate_reads)
 /// the transaction's reads.
 async fn run_and_finish(
-    me: &Shared,
+    instance: &InstanceHandle,
     call: &Call<'_>,
-    access: &ClusterAccess,
+    access: &AsyncCallState,
     rows: &mut RowWriter<'_>,
-) -> Ended {
-    let ended = on_leader(me, call, access, rows).await;
+) -> ExecutionResult {
+    let ended = execute_on_leader(instance, call, access, rows).await;
     let Some(transaction) = &call.context.transaction else {
         let pid = call.context.values.backend_pid;
-        service::end(me, pid, LocksEnd::Transaction { behind: 0 }).await;
+        service::release_on_end(instance, pid, LockReleaseScope::Transaction { after_mark: 0 })
+            .await;
         return ended;
     };
     if !ended.reveals_rows() || reads_ring_only(call.prepared) {
         return ended;
     }
-    match crate::txn::coordinator::validate_reads(me, transaction, call.interrupt).await {
+    match crate::txn::coordinator::validate_reads(instance, transaction, call.interrupt).await {
         Ok(()) => ended,
         Err(error) => {
             rows.restart();
-            Ended::Elsewhere(failed(error))
+            ExecutionResult::Remote(failed(error))
         }
     }
 }
@@ -365,19 +378,19 @@ const ATTEMPTS_MAX: u32 = 5;
 
 /// Routes a statement and executes it locally, on a remote leader, or as a distributed statement.
 /// Retries across leader changes and bucket migrations until the leader wait timeout expires.
-async fn on_leader(
-    me: &Shared,
+async fn execute_on_leader(
+    instance: &InstanceHandle,
     call: &Call<'_>,
-    access: &ClusterAccess,
+    access: &AsyncCallState,
     rows: &mut RowWriter<'_>,
-) -> Ended {
-    let failed = |error| Ended::Elsewhere(failed(error));
-    let patience = me.borrow().config.times.statement_patience;
-    let mut deadline = me.borrow().now.mono + patience;
+) -> ExecutionResult {
+    let failed = |error| ExecutionResult::Remote(failed(error));
+    let timeout = instance.borrow().config.times.statement_patience;
+    let mut deadline = instance.borrow().now.mono + timeout;
     let mut attempts = 0;
-    let writes = !call.prepared.touches.writes.is_empty();
+    let writes = !call.prepared.access.writes.is_empty();
     // Set once execution finds that the statement needs rows of several replica sets.
-    let mut is_spread = false;
+    let mut is_distributed = false;
     // Only an autocommit write is unsafe to retry. Writes inside a transaction are buffered until
     // it commits.
     let commits = writes && call.context.transaction.is_none();
@@ -385,28 +398,28 @@ async fn on_leader(
         if let Err(error) = call.interrupt.check() {
             return failed(error);
         }
-        let route = match is_spread {
+        let route = match is_distributed {
             true => Route::Several,
-            false => me.borrow().route(&statement_of(&call, access)),
+            false => instance.borrow().route(&statement_of(&call, access)),
         };
         let Route::One(group) = route else {
             let done =
-                coordinator::run(me, statement_of(&call, access), call.interrupt, rows).await;
+                coordinator::run(instance, statement_of(&call, access), call.interrupt, rows).await;
             if matches!(&done, Err(error) if error.is_rows_elsewhere())
-                && me.borrow().now.mono < deadline
+                && instance.borrow().now.mono < deadline
             {
                 // A bucket is migrating. Retry after a short delay.
                 rows.restart();
-                wait::pause(me).await;
+                wait::pause(instance).await;
                 continue;
             }
             let notices = as_notices(access.take_warnings());
-            let result = done.map(|tag| Done { tag: tag.into(), notices });
-            return Ended::Elsewhere(Outcome { result, gate: None });
+            let result = done.map(|tag| CommandCompletion { tag: tag.into(), notices });
+            return ExecutionResult::Remote(Outcome { result, barrier: None });
         };
         let runs_here = {
-            let state = me.borrow();
-            let runs_here = state.runs_here(call.prepared) && group == state.own_group();
+            let state = instance.borrow();
+            let runs_here = state.can_run_locally(call.prepared) && group == state.own_group();
             if !runs_here && state.now.mono >= deadline {
                 return failed(no_leader(group));
             }
@@ -415,67 +428,69 @@ async fn on_leader(
         // Use a new attempt number, because an earlier unanswered request may still be delivered.
         call.context.transaction.iter().for_each(|transaction| transaction.next_attempt());
         if runs_here {
-            match local::run(me, statement_of(&call, access), call.interrupt, rows).await {
+            match local::run(instance, statement_of(&call, access), call.interrupt, rows).await {
                 Some((Err(error), _)) if error.is_rows_elsewhere() => {
-                    is_spread = true;
+                    is_distributed = true;
                     rows.restart();
                     continue;
                 }
-                Some(ran) => return Ended::Here(ran),
+                Some(local_result) => return ExecutionResult::Local(local_result),
                 // Leadership was lost during execution. That time does not count toward the leader
                 // wait timeout.
                 None => {
                     rows.restart();
                     attempts += 1;
                     if attempts < ATTEMPTS_MAX {
-                        deadline = me.borrow().now.mono + patience;
+                        deadline = instance.borrow().now.mono + timeout;
                     }
                 }
             }
         }
-        let request = match forward::request_of(group, call) {
+        let request = match forward::build_request(group, call) {
             Ok(request) => request,
             Err(error) => return failed(error),
         };
-        let answer = if commits {
-            client::ask_once_unless(me, group, request, deadline, call.interrupt).await
+        let response = if commits {
+            client::call_leader_interruptible(instance, group, request, deadline, call.interrupt)
+                .await
         } else {
-            let asked = client::ask_once(me, group, request, deadline);
-            unless_interrupted(call.interrupt, asked).await
+            let pending = client::call_leader_once(instance, group, request, deadline);
+            unless_interrupted(call.interrupt, pending).await
         };
-        let Some(answer) = answer else {
+        let Some(response) = response else {
             // The request was already sent, so a write may have been executed despite the
             // interrupt.
             let error = if commits { Err(outcome_unknown()) } else { call.interrupt.check() };
             return failed(error.err().unwrap_or_else(outcome_unknown));
         };
-        match answer {
-            Answer::Response(answer @ ResponseKind::Rows { .. }) => {
-                let result = take_answer(call, group, answer, rows);
-                return Ended::Elsewhere(Outcome { result, gate: None });
+        match response {
+            RpcOutcome::Response(response @ ResponseKind::Rows { .. }) => {
+                let result = process_response(call, group, response, rows);
+                return ExecutionResult::Remote(Outcome { result, barrier: None });
             }
-            Answer::Response(ResponseKind::Failed(error)) if error.is_rows_elsewhere() => {
-                is_spread = true;
+            RpcOutcome::Response(ResponseKind::Failed(error)) if error.is_rows_elsewhere() => {
+                is_distributed = true;
             }
-            Answer::Response(ResponseKind::Failed(error)) => {
+            RpcOutcome::Response(ResponseKind::Failed(error)) => {
                 if error.state == SqlState::QueryCanceled
-                    && let Err(why) = call.interrupt.check()
+                    && let Err(cause) = call.interrupt.check()
                 {
-                    return failed(why);
+                    return failed(cause);
                 }
                 // The statement planned successfully here, so the error depends on rows and counts
                 // as a read.
                 if let Some(transaction) = call.context.transaction.as_ref()
-                    && error.state.is_about_data()
+                    && error.state.is_data_error()
                 {
-                    transaction.look(group);
+                    transaction.record_response(group);
                 }
                 return failed(error);
             }
-            Answer::Unknown if commits => return failed(outcome_unknown()),
+            RpcOutcome::Unknown if commits => return failed(outcome_unknown()),
             _ => {
-                let led = wait::pause_for_leader(me, group, wait::RETRY, deadline);
-                unless_interrupted(call.interrupt, led).await;
+                let leader_wait =
+                    wait::pause_for_leader(instance, group, wait::RETRY_DELAY, deadline);
+                unless_interrupted(call.interrupt, leader_wait).await;
             }
         }
     }
@@ -486,24 +501,24 @@ async fn on_leader(
 ///
 /// # Errors
 /// `08007` if an autocommit write was executed but its result rows cannot be delivered.
-fn take_answer(
+fn process_response(
     call: &Call<'_>,
     group: GroupId,
-    answer: ResponseKind,
+    response: ResponseKind,
     sink: &mut RowWriter<'_>,
-) -> SqlResult<Done> {
-    let ResponseKind::Rows { tag, count, types, rows, warnings, sequences } = answer else {
+) -> SqlResult<CommandCompletion> {
+    let ResponseKind::Rows { tag, count, types, rows, warnings, sequences } = response else {
         return Err(SqlError::internal("unexpected response type"));
     };
     if let Some(sequences) = sequences {
         *call.context.sequences.borrow_mut() = sequences;
     }
-    let taken = forward::take_rows(sink, &types, &rows);
-    let done = taken.and_then(|()| match CommandTag::from_wire(tag, count) {
-        Some(tag) => Ok(Done { tag: tag.into(), notices: as_notices(warnings) }),
+    let delivered = forward::write_rows_to_client(sink, &types, &rows);
+    let done = delivered.and_then(|()| match CommandTag::from_wire(tag, count) {
+        Some(tag) => Ok(CommandCompletion { tag: tag.into(), notices: as_notices(warnings) }),
         None => Err(SqlError::internal("unknown command tag in response")),
     });
-    let writes = !call.prepared.touches.writes.is_empty();
+    let writes = !call.prepared.access.writes.is_empty();
     let Some(transaction) = &call.context.transaction else {
         return if writes { done.map_err(|_| outcome_unknown()) } else { done };
     };
@@ -517,7 +532,7 @@ fn take_answer(
     done
 }
 
-/// Returns the statement that `call` runs, with `access` as its view of the cluster.
-fn statement_of<'a>(call: &Call<'a>, access: &'a ClusterAccess) -> Statement<'a> {
-    Statement { prepared: call.prepared, params: call.params, context: call.context, access }
+/// Returns the statement that `call` runs, with `async_calls` as its view of the cluster.
+fn statement_of<'a>(call: &Call<'a>, async_calls: &'a AsyncCallState) -> Statement<'a> {
+    Statement { prepared: call.prepared, params: call.params, context: call.context, async_calls }
 }

@@ -6,99 +6,120 @@ use basalt_exec::ExecOutcome;
 use basalt_parser::SessionStmt;
 use basalt_plan::Plan;
 use basalt_session::Interrupt;
-use basalt_shard::ShardMember;
-use basalt_shard::row_locks::{Locker, Row, rows_of};
-use basalt_shard::transactions::read_changed;
+use basalt_shard::ShardReplica;
+use basalt_shard::row_locks::{LockKey, Locker, lock_keys};
+use basalt_shard::transactions::read_conflict;
 use basalt_storage::Store;
 use basalt_types::RowWrite;
 
-use super::attempt::{End, Run};
-use crate::state::{Shared, State};
-use crate::txn::large_commit::{LargeCommit, LargeEnd, is_large};
-use crate::txn::write_admission::HeldBack;
+use super::attempt::{AttemptOutcome, StatementAttempt};
+use crate::state::{InstanceHandle, State};
+use crate::txn::large_commit::{LargeCommit, LargeCommitOutcome, is_large};
+use crate::txn::write_admission::WriteDelay;
 use crate::wait::next_turn;
 
 impl State {
     /// Returns the lock keys that `write` needs: its row and any unique index keys.
-    pub fn locked_by(&self, write: &RowWrite) -> impl Iterator<Item = Row> {
-        self.shard.as_ref().into_iter().flat_map(move |shard| rows_of(&shard.store, write))
+    pub fn lock_keys_of(&self, write: &RowWrite) -> impl Iterator<Item = LockKey> {
+        self.shard.as_ref().into_iter().flat_map(move |shard| lock_keys(&shard.store, write))
     }
 
     /// Returns a prepared transaction whose outcome could change the rows that the statement has
     /// read. If `has_more_slices` is set, also considers the rows that it may still read.
-    pub fn in_doubt(&self, run: &Run<'_>, goes_on: bool) -> Option<TransactionId> {
+    pub fn in_doubt_conflict(
+        &self,
+        attempt: &StatementAttempt<'_>,
+        has_more_slices: bool,
+    ) -> Option<TransactionId> {
         let shard = self.shard.as_ref().filter(|shard| shard.ledger.has_prepared())?;
-        let mut tables = run.statement.prepared.touches.tables();
-        if run.held.is_some() {
+        let mut tables = attempt.statement.prepared.access.tables();
+        if attempt.snapshot_pin.is_some() {
             // No transaction was prepared on these tables in the first slice. A reader's snapshot
             // is unaffected by later ones, but a writer must wait for them.
-            let writes = !run.statement.prepared.touches.writes.is_empty();
-            return tables.filter(|_| writes && !goes_on).find_map(|t| shard.ledger.writer_to(t));
+            let writes = !attempt.statement.prepared.access.writes.is_empty();
+            return tables
+                .filter(|_| writes && !has_more_slices)
+                .find_map(|t| shard.ledger.writer_to(t));
         }
-        if goes_on {
+        if has_more_slices {
             return tables.find_map(|table| shard.ledger.writer_to(table));
         }
-        let reads = run.reads.borrow();
-        let within = run.within.map(|progress| progress.id);
+        let reads = attempt.reads.borrow();
+        let within = attempt.transaction.map(|progress| progress.id);
         let earlier = within.into_iter().flat_map(|id| self.transactions.reads_of(id));
-        shard.prepared_over(within, earlier.chain([(&*reads, run.at)]))
+        shard.conflicting_prepared(within, earlier.chain([(&*reads, attempt.read_ts)]))
     }
 
     /// Locks the rows returned by a `SELECT … FOR UPDATE` or `FOR SHARE`. Returns `None` on
     /// success, and otherwise the outcome that ends the attempt.
-    pub fn lock_found(&mut self, run: &Run<'_>, wait: Option<LogIndex>) -> Option<End> {
-        let touches = &run.statement.prepared.touches;
-        let shares = touches.shares_rows();
-        if run.within.is_none() && touches.fails_if_locked {
+    pub fn lock_result_rows(
+        &mut self,
+        attempt: &StatementAttempt<'_>,
+        wait: Option<LogIndex>,
+    ) -> Option<AttemptOutcome> {
+        let touches = &attempt.statement.prepared.access;
+        let shares = touches.has_only_shared_locks();
+        if attempt.transaction.is_none() && touches.fails_if_locked {
             // An autocommit statement takes no locks, but `NOWAIT` must still fail on rows that
             // others have locked.
-            let (rows, locks) = (run.locked.take(), &self.transactions.locks);
-            return locks.in_the_way_of(rows.into_iter(), None, shares).map(End::Blocked);
+            let (rows, locks) = (attempt.rows_to_lock.take(), &self.transactions.locks);
+            return locks
+                .first_conflict_in_mode(rows.into_iter(), None, shares)
+                .map(AttemptOutcome::Blocked);
         }
-        let progress = run.within.filter(|_| !run.locked.borrow().is_empty())?;
+        let progress = attempt.transaction.filter(|_| !attempt.rows_to_lock.borrow().is_empty())?;
         if !self.may_write(progress.id) {
-            return Some(End::Ran((Err(read_changed()), wait)));
+            return Some(AttemptOutcome::Finished((Err(read_conflict()), wait)));
         }
-        let shard = self.shard.as_ref().filter(|_| run.held.is_some());
-        if shard.is_some_and(|shard| !run.reads.borrow().holds_since(&shard.store, run.at)) {
+        let shard = self.shard.as_ref().filter(|_| attempt.snapshot_pin.is_some());
+        if shard.is_some_and(|shard| {
+            !attempt.reads.borrow().is_valid_since(&shard.store, attempt.read_ts)
+        }) {
             basalt_runtime::sometimes!("transaction: rows changed before they could be locked");
-            return Some(match self.reads_fixed_snapshot(run) {
-                true => End::Ran((Err(read_changed()), wait)),
-                false => End::Outdated,
+            return Some(match self.reads_fixed_snapshot(attempt) {
+                true => AttemptOutcome::Finished((Err(read_conflict()), wait)),
+                false => AttemptOutcome::Outdated,
             });
         }
         let locks = &mut self.transactions.locks;
-        let in_the_way = locks.in_the_way_of(run.locked.borrow().iter().cloned(), run.who, shares);
-        if let Some(row) = in_the_way {
-            return Some(End::Blocked(row));
+        let conflict = locks.first_conflict_in_mode(
+            attempt.rows_to_lock.borrow().iter().cloned(),
+            attempt.lock_owner,
+            shares,
+        );
+        if let Some(row) = conflict {
+            return Some(AttemptOutcome::Blocked(row));
         }
-        locks.take(run.locked.take().into_iter(), Locker::of(progress).sharing(shares));
+        locks.acquire(
+            attempt.rows_to_lock.take().into_iter(),
+            Locker::for_statement(progress).with_shared(shares),
+        );
         None
     }
 
     /// Records the statement's reads and writes in its explicit transaction, if it has one, and
     /// passes `result` through.
-    pub fn end_within(
+    pub fn record_in_transaction(
         &mut self,
-        run: &mut Run<'_>,
+        attempt: &mut StatementAttempt<'_>,
         result: SqlResult<ExecOutcome>,
     ) -> SqlResult<ExecOutcome> {
-        let Some(progress) = run.within else { return result };
+        let Some(progress) = attempt.transaction else { return result };
         let writes = result.as_ref().ok().map(|outcome| &outcome.writes[..]);
-        let kept = self.kept_transactions().and_then(|(transactions, shard)| {
-            let orphans = run.execution.take_orphans();
-            transactions.record(shard, progress, run.reads.take(), writes, orphans)
+        let recorded = self.transactions_and_shard().and_then(|(transactions, shard)| {
+            let orphans = attempt.execution.take_deferred_checks();
+            transactions.record(shard, progress, attempt.reads.take(), writes, orphans)
         });
-        let transaction = run.statement.context.transaction.as_ref();
+        let transaction = attempt.statement.context.transaction.as_ref();
         let group = self.own_group();
         if result.is_err() {
             // A failed statement still counts as a read, because its error may depend on rows.
-            transaction.inspect(|transaction| transaction.look(group));
+            transaction.inspect(|transaction| transaction.record_response(group));
         }
         let outcome = result?;
-        kept?;
+        recorded?;
         if let Plan::Session(SessionStmt::SetConstraints { names, is_deferred }) =
-            &run.statement.prepared.plan
+            &attempt.statement.prepared.plan
         {
             self.set_constraints(progress, names, *is_deferred)?;
         }
@@ -108,60 +129,66 @@ impl State {
 
     /// Validates a statement's writes, and then commits them or buffers them in its transaction.
     /// Any other outcome tells the caller to wait, restart or take the large-write path.
-    pub fn end_with_writes(&mut self, run: &mut Run<'_>, outcome: ExecOutcome) -> End {
-        match self.is_held_back(run.statement.prepared) {
-            Some(HeldBack::UniqueIndex) => {
+    pub fn finish_writes(
+        &mut self,
+        attempt: &mut StatementAttempt<'_>,
+        outcome: ExecOutcome,
+    ) -> AttemptOutcome {
+        match self.write_delay(attempt.statement.prepared) {
+            Some(WriteDelay::UniqueIndex) => {
                 basalt_runtime::sometimes!("statement: restarted by a unique index build");
-                return End::Outdated;
+                return AttemptOutcome::Outdated;
             }
-            Some(HeldBack::LargeTransaction) => {
+            Some(WriteDelay::LargeTransaction) => {
                 basalt_runtime::sometimes!("statement: restarted by a large commit");
-                return End::Outdated;
+                return AttemptOutcome::Outdated;
             }
-            Some(HeldBack::Snapshot) => {
+            Some(WriteDelay::GlobalSnapshot) => {
                 basalt_runtime::sometimes!("statement: restarted by a global snapshot");
-                return End::Outdated;
+                return AttemptOutcome::Outdated;
             }
             _ => {}
         }
         if !self.shard.as_ref().is_some_and(|s| s.may_serve(self.now)) {
-            return End::Lost;
+            return AttemptOutcome::LeadershipLost;
         }
-        let wait = self.unsettled(run.observed);
-        if let Some(progress) = run.within
+        let wait = self.uncommitted_index(attempt.observed);
+        if let Some(progress) = attempt.transaction
             && !self.may_write(progress.id)
         {
-            return End::Ran((Err(read_changed()), wait));
+            return AttemptOutcome::Finished((Err(read_conflict()), wait));
         }
-        if run.held.is_some() && self.is_outdated(run) {
-            return End::Outdated;
+        if attempt.snapshot_pin.is_some() && self.is_outdated(attempt) {
+            return AttemptOutcome::Outdated;
         }
-        let prepared =
-            self.shard.as_ref().and_then(|s| s.ledger.in_the_way(&outcome.writes, run.who));
+        let prepared = self
+            .shard
+            .as_ref()
+            .and_then(|s| s.ledger.conflicting_writer(&outcome.writes, attempt.lock_owner));
         if let Some(transaction) = prepared {
-            return End::InDoubt(transaction);
+            return AttemptOutcome::InDoubt(transaction);
         }
-        let rows = outcome.writes.iter().flat_map(|write| self.locked_by(write));
-        if let Some(row) = self.transactions.locks.in_the_way(rows, run.who) {
-            return End::Blocked(row);
+        let rows = outcome.writes.iter().flat_map(|write| self.lock_keys_of(write));
+        if let Some(row) = self.transactions.locks.first_conflict(rows, attempt.lock_owner) {
+            return AttemptOutcome::Blocked(row);
         }
         if !self.owns_all_of(&outcome.writes) {
-            return End::Ran((Err(SqlError::rows_elsewhere()), wait));
+            return AttemptOutcome::Finished((Err(SqlError::rows_elsewhere()), wait));
         }
-        if let Some(end) = self.lock_found(run, wait) {
+        if let Some(end) = self.lock_result_rows(attempt, wait) {
             return end;
         }
         if is_large(&outcome.writes) {
-            return End::Large(outcome);
+            return AttemptOutcome::Large(outcome);
         }
-        if run.within.is_some() {
-            let tag = self.end_within(run, Ok(outcome)).map(|outcome| outcome.tag);
-            return End::Ran((tag, wait));
+        if attempt.transaction.is_some() {
+            let tag = self.record_in_transaction(attempt, Ok(outcome)).map(|outcome| outcome.tag);
+            return AttemptOutcome::Finished((tag, wait));
         }
-        End::Ran(match self.commit(&outcome.writes) {
+        AttemptOutcome::Finished(match self.commit(&outcome.writes) {
             Ok(index) => (Ok(outcome.tag), Some(index)),
-            Err(error) if error.state == SqlState::OutOfMemory && self.frees_memory() => {
-                return End::Full(Store::memory_for(&outcome.writes), error);
+            Err(error) if error.state == SqlState::OutOfMemory && self.is_reclaiming_memory() => {
+                return AttemptOutcome::OutOfMemory(Store::memory_for(&outcome.writes), error);
             }
             Err(error) => (Err(error), wait),
         })
@@ -169,84 +196,89 @@ impl State {
 }
 
 /// Buffers a large statement's writes in its transaction, one batch per turn.
-pub async fn keep_large(
-    me: &Shared,
-    mut run: Run<'_>,
+pub async fn buffer_large_writes(
+    instance: &InstanceHandle,
+    mut attempt: StatementAttempt<'_>,
     progress: TransactionProgress,
     outcome: ExecOutcome,
     interrupt: &Interrupt,
-) -> End {
+) -> AttemptOutcome {
     basalt_runtime::sometimes!("transaction: large write buffered over several turns");
     let ExecOutcome { tag, writes } = outcome;
     let mut writes = writes.into_iter();
-    let mut part = 0;
+    let mut batch_number = 0;
     while !writes.as_slice().is_empty() {
-        next_turn(me).await;
-        let state = &mut *me.borrow_mut();
-        if state.shard.as_ref().and_then(ShardMember::leading) != run.term
-            || !state.transactions.is_within(progress)
+        next_turn(instance).await;
+        let state = &mut *instance.borrow_mut();
+        if state.shard.as_ref().and_then(ShardReplica::leader_term) != attempt.term
+            || !state.transactions.is_latest_attempt(progress)
         {
-            return End::Lost;
+            return AttemptOutcome::LeadershipLost;
         }
-        let some: Vec<RowWrite> = writes.by_ref().take(basalt_shard::TURN_ROWS).collect();
-        let rows = some.iter().flat_map(|write| state.locked_by(write));
-        if let Some(row) = state.transactions.locks.in_the_way(rows, run.who) {
-            return End::Blocked(row);
+        let batch: Vec<RowWrite> = writes.by_ref().take(basalt_shard::TURN_ROWS).collect();
+        let rows = batch.iter().flat_map(|write| state.lock_keys_of(write));
+        if let Some(row) = state.transactions.locks.first_conflict(rows, attempt.lock_owner) {
+            return AttemptOutcome::Blocked(row);
         }
-        let kept = interrupt.check().and_then(|()| {
-            let (transactions, shard) = state.kept_transactions()?;
-            transactions.record_part(shard, progress, part, &some)
+        let recorded = interrupt.check().and_then(|()| {
+            let (transactions, shard) = state.transactions_and_shard()?;
+            transactions.record_batch(shard, progress, batch_number, &batch)
         });
-        if let Err(error) = kept {
-            return End::Ran((Err(error), state.unsettled(run.observed)));
+        if let Err(error) = recorded {
+            return AttemptOutcome::Finished((
+                Err(error),
+                state.uncommitted_index(attempt.observed),
+            ));
         }
-        part += 1;
+        batch_number += 1;
     }
-    let state = &mut *me.borrow_mut();
-    let wait = state.unsettled(run.observed);
-    let kept = state.kept_transactions().and_then(|(transactions, shard)| {
-        let orphans = run.execution.take_orphans();
-        transactions.record(shard, progress, run.reads.take(), Some(&[]), orphans)
+    let state = &mut *instance.borrow_mut();
+    let wait = state.uncommitted_index(attempt.observed);
+    let recorded = state.transactions_and_shard().and_then(|(transactions, shard)| {
+        let orphans = attempt.execution.take_deferred_checks();
+        transactions.record(shard, progress, attempt.reads.take(), Some(&[]), orphans)
     });
-    if let (Ok(()), Some(transaction)) = (&kept, &run.statement.context.transaction) {
+    if let (Ok(()), Some(transaction)) = (&recorded, &attempt.statement.context.transaction) {
         transaction.advance(state.own_group(), true);
     }
-    End::Ran((kept.map(|()| tag), wait))
+    AttemptOutcome::Finished((recorded.map(|()| tag), wait))
 }
 
 /// Commits the writes of a large autocommit statement in several log entries.
 pub async fn commit_large(
-    me: &Shared,
-    run: Run<'_>,
+    instance: &InstanceHandle,
+    attempt: StatementAttempt<'_>,
     outcome: ExecOutcome,
     interrupt: &Interrupt,
-) -> End {
-    let touches = &run.statement.prepared.touches;
+) -> AttemptOutcome {
+    let touches = &attempt.statement.prepared.access;
     let tables = touches.reads.iter().chain(&touches.writes).copied().collect();
-    let ended = match LargeCommit::begin(me, tables, interrupt).await {
-        Ok(_) if me.borrow().is_outdated(&run) => return End::Outdated,
+    let ended = match LargeCommit::begin(instance, tables, interrupt).await {
+        Ok(_) if instance.borrow().is_outdated(&attempt) => return AttemptOutcome::Outdated,
         // One check suffices, because no bucket migrates while the tables are locked.
-        Ok(_) if !me.borrow().owns_all_of(&outcome.writes) => {
-            return End::Ran((Err(SqlError::rows_elsewhere()), None));
+        Ok(_) if !instance.borrow().owns_all_of(&outcome.writes) => {
+            return AttemptOutcome::Finished((Err(SqlError::rows_elsewhere()), None));
         }
         Ok(commit) => {
-            let (who, observed) = (run.who, run.observed);
+            let (locker, observed) = (attempt.lock_owner, attempt.observed);
             // Release the statement's snapshot and memory, which are no longer needed.
-            drop(run);
-            let ended = match commit.check_locks(&outcome.writes, who).await {
+            drop(attempt);
+            let ended = match commit.check_locks(&outcome.writes, locker).await {
                 Ok(()) => commit.commit(outcome.writes).await,
                 Err(ended) => ended,
             };
             (ended, observed)
         }
-        Err(ended) => (ended, run.observed),
+        Err(ended) => (ended, attempt.observed),
     };
     match ended {
-        (LargeEnd::Committed(index), _) => End::Ran((Ok(outcome.tag), Some(index))),
-        (LargeEnd::Lost, _) => End::Lost,
-        (LargeEnd::Blocked(row), _) => End::Blocked(row),
-        (LargeEnd::Failed(error), observed) => {
-            End::Ran((Err(error), me.borrow().unsettled(observed)))
+        (LargeCommitOutcome::Committed(index), _) => {
+            AttemptOutcome::Finished((Ok(outcome.tag), Some(index)))
+        }
+        (LargeCommitOutcome::LeadershipLost, _) => AttemptOutcome::LeadershipLost,
+        (LargeCommitOutcome::Blocked(row), _) => AttemptOutcome::Blocked(row),
+        (LargeCommitOutcome::Failed(error), observed) => {
+            AttemptOutcome::Finished((Err(error), instance.borrow().uncommitted_index(observed)))
         }
     }
 }

@@ -4,34 +4,35 @@
 use std::sync::Arc;
 
 use basalt_base::{GroupId, LogIndex, SqlError, SqlResult, SqlState, limits};
-use basalt_consensus::group::commit_waiters::Release;
+use basalt_consensus::group::commit_waiters::EntryOutcome;
 use basalt_exec::{CommandTag, Memory, RowSink};
 use basalt_expr::SessionValues;
 use basalt_plan::Prepared;
 use basalt_session::{
     Call, Interrupt, RowWriter, SessionContext, SessionSequences, depends_on_schema,
 };
-use basalt_sysviews::virtual_table::SHOWS_SESSION;
+use basalt_sysviews::virtual_table::SESSION_TABLE_OIDS;
 use basalt_types::{Datum, SqlType, binary_format};
 use bytes::Bytes;
 
-use super::async_calls::{ClusterAccess, Statement};
+use super::async_calls::{AsyncCallState, Statement};
 use super::local;
-use super::planning::{SESSION_USER, renew_catalog};
+use super::planning::{SESSION_USER, refresh_catalog};
 use crate::errors::outcome_unknown;
-use crate::rpc::message::{Forwarded, RequestKind, ResponseKind};
+use crate::rpc::message::{ForwardedStatement, RequestKind, ResponseKind};
 use crate::rpc::row_codec::{ResultRows, ResultWriter};
-use crate::state::Shared;
+use crate::state::InstanceHandle;
 
 /// Builds the request that forwards a statement to the leader of `group`.
 ///
 /// # Errors
 /// `54000` if the statement is too large, or `0A000` if it reads a session-local system view.
-pub fn request_of(group: GroupId, call: &Call<'_>) -> SqlResult<RequestKind> {
-    if call.prepared.touches.reads.iter().any(|table| SHOWS_SESSION.contains(&table.0)) {
-        let what = "reading the session's prepared statements or cursors in a forwarded statement";
+pub fn build_request(group: GroupId, call: &Call<'_>) -> SqlResult<RequestKind> {
+    if call.prepared.access.reads.iter().any(|table| SESSION_TABLE_OIDS.contains(&table.0)) {
+        let feature =
+            "reading the session's prepared statements or cursors in a forwarded statement";
         return Err(
-            SqlError::unsupported(what).with_hint("Query the view in a separate statement.")
+            SqlError::unsupported(feature).with_hint("Query the view in a separate statement.")
         );
     }
     let mut parameters = Vec::with_capacity(call.params.len());
@@ -47,20 +48,20 @@ pub fn request_of(group: GroupId, call: &Call<'_>) -> SqlResult<RequestKind> {
         parameters.push((*ty, bytes));
     }
     let sizes = parameters.iter().map(|(_, value)| value.as_ref().map_or(0, Bytes::len));
-    check_length(call.prepared.text.len() + sizes.sum::<usize>())?;
+    check_forwarded_size(call.prepared.text.len() + sizes.sum::<usize>())?;
     let mut settings = call.context.settings.borrow().changed();
     let SessionValues { session_user, current_user, .. } = &call.context.values;
     if session_user != current_user {
         settings.push((SESSION_USER.to_owned(), session_user.to_string()));
     }
-    let statement = Forwarded {
+    let statement = ForwardedStatement {
         user: call.context.user,
         sql: call.prepared.text.to_string(),
         parameters,
         search_path: call.context.search_path.to_vec(),
         settings,
         backend_pid: call.context.values.backend_pid,
-        definitions: call.prepared.touches.definitions.clone(),
+        definitions: call.prepared.access.definitions.clone(),
         transaction: call
             .context
             .transaction
@@ -68,7 +69,7 @@ pub fn request_of(group: GroupId, call: &Call<'_>) -> SqlResult<RequestKind> {
             .map(|transaction| transaction.progress(group)),
         sequences: call
             .prepared
-            .touches
+            .access
             .uses_sequences
             .then(|| call.context.sequences.borrow().clone()),
     };
@@ -76,30 +77,38 @@ pub fn request_of(group: GroupId, call: &Call<'_>) -> SqlResult<RequestKind> {
 }
 
 /// Decodes the rows of a response and writes them to the client's output.
-pub fn take_rows(sink: &mut RowWriter<'_>, types: &[SqlType], rows: &ResultRows) -> SqlResult<()> {
-    rows.each(types, |row| sink.row(row))
+pub fn write_rows_to_client(
+    sink: &mut RowWriter<'_>,
+    types: &[SqlType],
+    rows: &ResultRows,
+) -> SqlResult<()> {
+    rows.for_each_row(types, |row| sink.row(row))
 }
 
 /// Executes a statement forwarded by another instance, and returns the response once everything
 /// that it reflects is committed.
-pub async fn run_forwarded(me: &Shared, asked: &Forwarded, interrupt: &Interrupt) -> ResponseKind {
-    let Answered { response, wait, commits, _kept } = match run_request(me, asked, interrupt).await
-    {
-        Ok(Some(answered)) => answered,
-        Ok(None) => return ResponseKind::NotLeader(None),
-        Err(error) => return ResponseKind::Failed(error),
-    };
+pub async fn run_forwarded(
+    instance: &InstanceHandle,
+    forwarded: &ForwardedStatement,
+    interrupt: &Interrupt,
+) -> ResponseKind {
+    let PendingResponse { response, wait, commits, _memory } =
+        match run_request(instance, forwarded, interrupt).await {
+            Ok(Some(pending)) => pending,
+            Ok(None) => return ResponseKind::NotLeader(None),
+            Err(error) => return ResponseKind::Failed(error),
+        };
     let wait = wait.and_then(|index| {
-        let state = &mut *me.borrow_mut();
+        let state = &mut *instance.borrow_mut();
         let spawner = state.spawner.clone();
         state.shard.as_mut().map(|shard| shard.wait_committed(&spawner, index))
     });
     match wait {
         Some(wait) => match wait.await {
-            Some(Release::Committed) => response,
+            Some(EntryOutcome::Committed) => response,
             // The entry was overwritten, so the statement had no effect and is retried on the next
             // leader.
-            Some(Release::Undone) => ResponseKind::NotLeader(None),
+            Some(EntryOutcome::Overwritten) => ResponseKind::NotLeader(None),
             _ if !commits => ResponseKind::NotLeader(None),
             _ => ResponseKind::Failed(outcome_unknown()),
         },
@@ -108,63 +117,73 @@ pub async fn run_forwarded(me: &Shared, asked: &Forwarded, interrupt: &Interrupt
 }
 
 /// A response that may have to wait for a log entry to commit.
-struct Answered {
+struct PendingResponse {
     response: ResponseKind,
     /// The log index that must commit before the response is sent.
     wait: Option<LogIndex>,
     /// Whether the statement's own writes commit at that index.
     commits: bool,
     /// The memory reservation for the rows, held while the response waits.
-    _kept: Option<Memory>,
+    _memory: Option<Memory>,
 }
 
-impl Answered {
+impl PendingResponse {
     fn with_rows(
         tag: CommandTag,
         rows: ResultWriter,
         warnings: Vec<SqlError>,
         (wait, commits): (Option<LogIndex>, bool),
         sequences: Option<SessionSequences>,
-    ) -> Answered {
+    ) -> PendingResponse {
         let (tag, count) = tag.to_wire();
         let types = rows.types().to_vec();
-        let (rows, kept) = rows.finish();
+        let (rows, memory) = rows.finish();
         let response = ResponseKind::Rows { tag, count, types, rows, warnings, sequences };
-        Answered { response, wait, commits, _kept: Some(kept) }
+        PendingResponse { response, wait, commits, _memory: Some(memory) }
     }
 }
 
 /// Plans and executes a forwarded statement. Returns `None`, without side effects, if this instance
 /// is not the leader.
 async fn run_request(
-    me: &Shared,
-    asked: &Forwarded,
+    instance: &InstanceHandle,
+    forwarded: &ForwardedStatement,
     interrupt: &Interrupt,
-) -> SqlResult<Option<Answered>> {
-    let (types, params) = decode_parameters(&asked.parameters)?;
-    let context = me.borrow().forwarded_context(asked)?;
-    let prepared = plan_as_asked(me, asked, (&context, &types), interrupt).await?;
-    if !me.borrow().runs_here(&prepared) {
+) -> SqlResult<Option<PendingResponse>> {
+    let (types, params) = decode_parameters(&forwarded.parameters)?;
+    let context = instance.borrow().forwarded_context(forwarded)?;
+    let prepared = plan_forwarded(instance, forwarded, (&context, &types), interrupt).await?;
+    if !instance.borrow().can_run_locally(&prepared) {
         return Ok(None);
     }
-    let access = ClusterAccess::default();
-    let statement =
-        Statement { prepared: &prepared, params: &params, context: &context, access: &access };
+    let async_calls = AsyncCallState::default();
+    let statement = Statement {
+        prepared: &prepared,
+        params: &params,
+        context: &context,
+        async_calls: &async_calls,
+    };
     let columns = prepared.columns.as_deref().unwrap_or(&[]);
     let types = columns.iter().map(|column| column.ty).collect();
-    let mut rows = ResultWriter::new(types, &me.borrow().workbench.results);
-    let ran = local::run(me, statement, interrupt, &mut rows).await;
-    let Some((result, wait)) = ran else { return Ok(None) };
+    let mut rows = ResultWriter::new(types, &instance.borrow().resources.results);
+    let executed = local::run(instance, statement, interrupt, &mut rows).await;
+    let Some((result, wait)) = executed else { return Ok(None) };
     Ok(Some(match result {
         Ok(tag) => {
-            let commits = asked.transaction.is_none() && !prepared.touches.writes.is_empty();
+            let commits = forwarded.transaction.is_none() && !prepared.access.writes.is_empty();
             let sequences =
-                prepared.touches.uses_sequences.then(|| context.sequences.borrow().clone());
-            Answered::with_rows(tag, rows, access.take_warnings(), (wait, commits), sequences)
+                prepared.access.uses_sequences.then(|| context.sequences.borrow().clone());
+            PendingResponse::with_rows(
+                tag,
+                rows,
+                async_calls.take_warnings(),
+                (wait, commits),
+                sequences,
+            )
         }
         Err(error) => {
             let response = ResponseKind::Failed(error);
-            Answered { response, wait, commits: false, _kept: None }
+            PendingResponse { response, wait, commits: false, _memory: None }
         }
     }))
 }
@@ -172,23 +191,23 @@ async fn run_request(
 /// Plans a forwarded statement, first catching up with the ring if the sender's catalog is newer.
 /// Fails with SQLSTATE `40001` if the plan uses other definitions than the sender's, because the
 /// client relies on the sender's column descriptions.
-async fn plan_as_asked(
-    me: &Shared,
-    asked: &Forwarded,
+async fn plan_forwarded(
+    instance: &InstanceHandle,
+    forwarded: &ForwardedStatement,
     (context, types): (&SessionContext, &[SqlType]),
     interrupt: &Interrupt,
 ) -> SqlResult<Arc<Prepared>> {
-    let newest = asked.definitions.iter().max();
-    if newest.is_some_and(|version| *version > me.borrow().catalog_version()) {
+    let newest = forwarded.definitions.iter().max();
+    if newest.is_some_and(|version| *version > instance.borrow().catalog_version()) {
         basalt_runtime::sometimes!("statement: sender has a newer catalog");
-        let renewed = renew_catalog(me, &SqlError::table_changed(), interrupt).await;
+        let renewed = refresh_catalog(instance, &SqlError::table_changed(), interrupt).await;
         interrupt.check()?;
         // Report a retryable error, because a leader with a stale catalog will soon transfer
         // leadership.
         renewed.map_err(|_| SqlError::table_changed())?;
     }
-    match me.borrow_mut().prepare(context, &asked.sql, types) {
-        Ok(prepared) if prepared.touches.definitions == asked.definitions => Ok(prepared),
+    match instance.borrow_mut().prepare(context, &forwarded.sql, types) {
+        Ok(prepared) if prepared.access.definitions == forwarded.definitions => Ok(prepared),
         Err(error) if !depends_on_schema(&error) => Err(error),
         _ => {
             basalt_runtime::sometimes!("statement: sender has a different catalog");
@@ -214,7 +233,7 @@ fn decode_parameters(parameters: &[(SqlType, Option<Bytes>)]) -> SqlResult<Param
 
 /// Fails with SQLSTATE `54000` if a statement of `bytes` bytes, including its parameters, is too
 /// large to forward.
-fn check_length(bytes: usize) -> SqlResult<()> {
+fn check_forwarded_size(bytes: usize) -> SqlResult<()> {
     if bytes <= limits::FORWARDED_BYTES_MAX {
         return Ok(());
     }

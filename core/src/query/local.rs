@@ -29,48 +29,52 @@ use basalt_exec::{ExecOutcome, RowSink};
 use basalt_plan::{Physical, Prepared};
 use basalt_session::{Interrupt, SessionContext};
 use basalt_shard::row_locks::Locker;
-use basalt_shard::sequences::LeadLost;
+use basalt_shard::sequences::LeadershipLost;
 use basalt_shard::transactions;
 
 use super::async_calls::Statement;
-use super::attempt::{End, Ran, Run};
-use super::finish::{commit_large, keep_large};
-use crate::rpc::message::Waiter;
-use crate::state::{Shared, State};
+use super::attempt::{AttemptOutcome, StatementAttempt, StatementResult};
+use super::finish::{buffer_large_writes, commit_large};
+use crate::rpc::message::WaitingSession;
+use crate::state::{InstanceHandle, State};
 use crate::txn::lock_wait::wait_for_row;
-use crate::txn::write_admission::{self, HeldBack};
+use crate::txn::write_admission::{self, WriteDelay};
 use crate::{memory, wait};
 
 /// The number of restarts after which a statement locks its tables against other writers.
-const ATTEMPTS: u32 = 2;
+const OPTIMISTIC_ATTEMPTS: u32 = 2;
 /// The number of an ended attempt's buffered rows that are freed per turn.
-const FREED_A_TURN: usize = 5_000;
+const ROWS_FREED_PER_TURN: usize = 5_000;
 /// The maximum number of times that an autocommit statement releases its locks and restarts after a
 /// deadlock.
 const DEADLOCKS_MAX: u32 = 20;
 
 /// Tries to execute a statement within the current turn. Returns `Pending` if it needs more than
 /// one time slice or must wait, in which case [`run`] must execute it from the start.
-pub fn try_run(state: &mut State, statement: Statement<'_>, sink: &mut dyn RowSink) -> Poll<Ran> {
-    if statement.access.begin_run(statement.prepared).is_some() {
+pub fn try_run(
+    state: &mut State,
+    statement: Statement<'_>,
+    sink: &mut dyn RowSink,
+) -> Poll<StatementResult> {
+    if statement.async_calls.begin_attempt(statement.prepared).is_some() {
         return Poll::Pending;
     }
     // Skip the attempt if it may be abandoned, because it would waste sequence values.
-    let is_long = |source| !is_of_literals(source);
-    if statement.prepared.touches.uses_sequences
+    let is_long = |source| !is_short_values_list(source);
+    if statement.prepared.access.uses_sequences
         && statement.prepared.plan.source().is_some_and(is_long)
     {
         return Poll::Pending;
     }
-    let mut run = match Run::begin(state, statement, None) {
-        Ok(run) => run,
+    let mut attempt = match StatementAttempt::begin(state, statement, None) {
+        Ok(attempt) => attempt,
         Err(error) => return Poll::Ready((Err(error), None)),
     };
-    match state.slice(&mut run, sink) {
-        Poll::Ready(End::Ran(ran)) => Poll::Ready(ran),
+    match state.run_slice(&mut attempt, sink) {
+        Poll::Ready(AttemptOutcome::Finished(result)) => Poll::Ready(result),
         _ => {
             if basalt_runtime::canary!(KeepMemory) {
-                std::mem::forget(run.execution);
+                std::mem::forget(attempt.execution);
             }
             Poll::Pending
         }
@@ -78,10 +82,10 @@ pub fn try_run(state: &mut State, statement: Statement<'_>, sink: &mut dyn RowSi
 }
 
 /// Returns whether `plan` produces only a literal `VALUES` list that fits in one time slice.
-fn is_of_literals(plan: &Physical) -> bool {
+fn is_short_values_list(plan: &Physical) -> bool {
     match plan {
         Physical::Values { rows } => rows.len() <= SLICE_ROWS,
-        Physical::Project { input, .. } => is_of_literals(input),
+        Physical::Project { input, .. } => is_short_values_list(input),
         _ => false,
     }
 }
@@ -89,101 +93,119 @@ fn is_of_literals(plan: &Physical) -> bool {
 /// Executes a statement locally to completion, waiting and restarting as necessary. Returns `None`,
 /// without side effects, if this instance is not the leader or loses leadership.
 pub async fn run(
-    me: &Shared,
+    instance: &InstanceHandle,
     statement: Statement<'_>,
     interrupt: &Interrupt,
     sink: &mut dyn RowSink,
-) -> Option<Ran> {
-    let patience = me.borrow().config.times.statement_patience;
-    let mut deadline = me.borrow().now.mono + patience;
+) -> Option<StatementResult> {
+    let timeout = instance.borrow().config.times.statement_patience;
+    let mut deadline = instance.borrow().now.mono + timeout;
     let mut exclusive = None;
-    let (mut outdated, mut full, mut doubts, mut deadlocks) = (0, 0, 0, 0);
+    let (mut outdated, mut memory_retries, mut in_doubt_waits, mut deadlocks) = (0, 0, 0, 0);
     let mut locks = None;
     loop {
-        if !me.borrow().runs_here(statement.prepared) {
+        if !instance.borrow().can_run_locally(statement.prepared) {
             return None;
         }
         // Wait for write admission.
         loop {
-            let why = me.borrow().is_held_back(statement.prepared);
+            let reason = instance.borrow().write_delay(statement.prepared);
             // A statement that holds table or row locks, or whose transaction does, bypasses other
             // statements' exclusive locks, because those statements may be waiting for it.
-            let goes_first = || {
-                exclusive.is_some() || locks.is_some() || me.borrow().has_locks(statement.context)
+            let bypasses_exclusive = || {
+                exclusive.is_some()
+                    || locks.is_some()
+                    || instance.borrow().has_locks(statement.context)
             };
-            let Some(why) = why.filter(|why| *why != HeldBack::Statement || !goes_first()) else {
+            let Some(reason) = reason.filter(|reason| {
+                *reason != WriteDelay::ExclusiveStatement || !bypasses_exclusive()
+            }) else {
                 break;
             };
             if let Err(error) = interrupt.check() {
                 return Some((Err(error), None));
             }
-            let is_late = me.borrow().now.mono >= deadline;
-            if is_late && (why != HeldBack::LargeTransaction || me.borrow().has_large_in_doubt()) {
-                return Some((Err(why.error()), None));
+            let is_late = instance.borrow().now.mono >= deadline;
+            if is_late
+                && (reason != WriteDelay::LargeTransaction
+                    || instance.borrow().has_large_in_doubt())
+            {
+                return Some((Err(reason.error()), None));
             }
-            write_admission::pause(me).await;
-            if !me.borrow().runs_here(statement.prepared) {
+            write_admission::pause(instance).await;
+            if !instance.borrow().can_run_locally(statement.prepared) {
                 return None;
             }
         }
-        let writes = !statement.prepared.touches.writes.is_empty();
-        if writes && outdated >= ATTEMPTS && exclusive.is_none() {
-            exclusive = Some(me.borrow_mut().lock_exclusively(statement.prepared));
+        let writes = !statement.prepared.access.writes.is_empty();
+        if writes && outdated >= OPTIMISTIC_ATTEMPTS && exclusive.is_none() {
+            exclusive = Some(instance.borrow_mut().lock_exclusively(statement.prepared));
         }
-        let who = locks.as_ref().map(|locks: &Locks<'_>| locks.who.id);
-        match run_once(me, statement, who, interrupt, sink).await {
-            End::Ran(ran) => return Some(ran),
-            End::Lost | End::Large(_) => return None,
-            End::Outdated => outdated += 1,
+        let locker = locks.as_ref().map(|locks: &StatementLocks<'_>| locks.locker.id);
+        match run_once(instance, statement, locker, interrupt, sink).await {
+            AttemptOutcome::Finished(result) => return Some(result),
+            AttemptOutcome::LeadershipLost | AttemptOutcome::Large(_) => return None,
+            AttemptOutcome::Outdated => outdated += 1,
             // Stop retrying, because the statement's own memory may be the reason that its writes
             // do not fit.
-            End::Full(_, error) if full >= ATTEMPTS => return Some((Err(error), None)),
-            End::Full(wanted, _) => {
-                full += 1;
-                wait::pause(me).await;
-                if let Err(error) = memory::wait_for_room(me, wanted, interrupt).await {
+            AttemptOutcome::OutOfMemory(_, error) if memory_retries >= OPTIMISTIC_ATTEMPTS => {
+                return Some((Err(error), None));
+            }
+            AttemptOutcome::OutOfMemory(wanted, _) => {
+                memory_retries += 1;
+                wait::pause(instance).await;
+                if let Err(error) = memory::wait_for_memory(instance, wanted, interrupt).await {
                     return Some((Err(error), None));
                 }
             }
-            End::InDoubt(transaction) => {
-                doubts += 1;
-                if doubts >= ATTEMPTS && exclusive.is_none() {
-                    exclusive = Some(me.borrow_mut().lock_exclusively(statement.prepared));
+            AttemptOutcome::InDoubt(transaction) => {
+                in_doubt_waits += 1;
+                if in_doubt_waits >= OPTIMISTIC_ATTEMPTS && exclusive.is_none() {
+                    exclusive = Some(instance.borrow_mut().lock_exclusively(statement.prepared));
                 }
-                let waited =
-                    write_admission::wait_for_end(me, transaction, deadline, interrupt).await;
+                let waited = write_admission::wait_for_resolution(
+                    instance,
+                    transaction,
+                    deadline,
+                    interrupt,
+                )
+                .await;
                 if let Err(error) = waited.and_then(|()| interrupt.check()) {
                     return Some((Err(error), None));
                 }
             }
-            End::Blocked(row) if statement.prepared.touches.fails_if_locked => {
-                return Some((Err(me.borrow().is_taken(row.0)), None));
+            AttemptOutcome::Blocked(row) if statement.prepared.access.fails_if_locked => {
+                return Some((Err(instance.borrow().row_locked_error(row.0)), None));
             }
             // The row was locked between two slices. Restart to skip it and find other rows.
-            End::Blocked(_) if statement.prepared.touches.skips_locked && !writes => {
-                wait::pause(me).await;
+            AttemptOutcome::Blocked(_) if statement.prepared.access.skips_locked && !writes => {
+                wait::pause(instance).await;
             }
-            End::Blocked(row) => {
-                let held = locks.get_or_insert_with(|| Locks::of(me, statement.context));
-                let waiter = Waiter::of(statement.context);
-                let who = held.who.sharing(statement.prepared.touches.shares_rows());
-                let waited = wait_for_row(me, row, who, waiter, interrupt).await;
+            AttemptOutcome::Blocked(row) => {
+                let held =
+                    locks.get_or_insert_with(|| StatementLocks::new(instance, statement.context));
+                let waiter = WaitingSession::from_context(statement.context);
+                let locker =
+                    held.locker.with_shared(statement.prepared.access.has_only_shared_locks());
+                let waited = wait_for_row(instance, row, locker, waiter, interrupt).await;
                 if let Err(error) = waited {
                     let is_deadlock = error.state == SqlState::DeadlockDetected;
-                    if !is_deadlock || !held.end_with_statement || deadlocks >= DEADLOCKS_MAX {
+                    if !is_deadlock || !held.release_on_drop || deadlocks >= DEADLOCKS_MAX {
                         return Some((Err(error), None));
                     }
                     basalt_runtime::sometimes!("statement: locks released after a deadlock");
                     deadlocks += 1;
                     locks = None;
                 }
-                deadline = me.borrow().now.mono + patience;
+                deadline = instance.borrow().now.mono + timeout;
             }
-            End::Asks(question) => {
-                if let Err(error) = statement.access.ask(me, question, interrupt).await {
+            AttemptOutcome::Suspended(pending_call) => {
+                if let Err(error) =
+                    statement.async_calls.resolve(instance, pending_call, interrupt).await
+                {
                     return Some((Err(error), None));
                 }
-                deadline = me.borrow().now.mono + patience;
+                deadline = instance.borrow().now.mono + timeout;
             }
         }
         sink.restart();
@@ -192,191 +214,218 @@ pub async fn run(
 
 /// The owner of the row locks granted to a statement. The locks belong to its transaction, or are
 /// released on drop for an autocommit statement.
-struct Locks<'a> {
-    me: &'a Shared,
-    who: Locker,
-    end_with_statement: bool,
+struct StatementLocks<'a> {
+    me: &'a InstanceHandle,
+    locker: Locker,
+    release_on_drop: bool,
 }
 
-impl<'a> Locks<'a> {
-    fn of(me: &'a Shared, context: &SessionContext) -> Locks<'a> {
-        let state = &mut *me.borrow_mut();
-        let instance = state.me();
+impl<'a> StatementLocks<'a> {
+    fn new(shared: &'a InstanceHandle, context: &SessionContext) -> StatementLocks<'a> {
+        let state = &mut *shared.borrow_mut();
+        let instance = state.instance_id();
         match &context.transaction {
             Some(transaction) => {
                 let progress = transaction.progress(state.own_group());
-                Locks { me, who: Locker::of(progress), end_with_statement: false }
+                StatementLocks {
+                    me: shared,
+                    locker: Locker::for_statement(progress),
+                    release_on_drop: false,
+                }
             }
             None => {
                 let id = state.transactions.next_id(instance);
-                let who = Locker { id, statement: 0, is_elsewhere: false, shares: false };
-                Locks { me, who, end_with_statement: true }
+                let locker = Locker { id, statement: 0, is_distributed: false, is_shared: false };
+                StatementLocks { me: shared, locker, release_on_drop: true }
             }
         }
     }
 }
 
-impl Drop for Locks<'_> {
+impl Drop for StatementLocks<'_> {
     fn drop(&mut self) {
         // The borrow fails only while the whole instance is being dropped, when there is nothing to
         // release.
-        if self.end_with_statement
+        if self.release_on_drop
             && let Ok(mut state) = self.me.try_borrow_mut()
         {
-            state.transactions.locks.release(self.who.id);
+            state.transactions.locks.release(self.locker.id);
         }
     }
 }
 
 /// The next action of an attempt after a time slice that did not finish it.
-enum Next {
+enum NextAction {
     Slice,
     /// Waits for spill I/O.
     Disk,
     /// Performs the deferred work of async functions.
-    Settle,
+    DeferredWork,
     /// Commits or buffers large writes in batches.
     Commit(ExecOutcome),
 }
 
 async fn run_once(
-    me: &Shared,
+    instance: &InstanceHandle,
     statement: Statement<'_>,
-    who: Option<TransactionId>,
+    locker: Option<TransactionId>,
     interrupt: &Interrupt,
     sink: &mut dyn RowSink,
-) -> End {
-    let failed = |error| End::Ran((Err(error), None));
-    if let Some(question) = statement.access.begin_run(statement.prepared) {
-        return End::Asks(question);
+) -> AttemptOutcome {
+    let failed = |error| AttemptOutcome::Finished((Err(error), None));
+    if let Some(pending_call) = statement.async_calls.begin_attempt(statement.prepared) {
+        return AttemptOutcome::Suspended(pending_call);
     }
-    let begun = Run::begin(&mut me.borrow_mut(), statement, who);
-    let mut run = match begun {
-        Ok(run) => run,
+    let begun = StatementAttempt::begin(&mut instance.borrow_mut(), statement, locker);
+    let mut attempt = match begun {
+        Ok(attempt) => attempt,
         Err(error) => return failed(error),
     };
     let end = loop {
         let next = {
-            let state = &mut *me.borrow_mut();
+            let state = &mut *instance.borrow_mut();
             if let Err(error) = interrupt.check() {
                 break failed(error);
             }
-            match state.slice(&mut run, sink) {
-                Poll::Ready(End::Large(outcome)) => Next::Commit(outcome),
+            match state.run_slice(&mut attempt, sink) {
+                Poll::Ready(AttemptOutcome::Large(outcome)) => NextAction::Commit(outcome),
                 Poll::Ready(end) => break end,
-                Poll::Pending if run.ended.is_some() => Next::Settle,
-                Poll::Pending if run.execution.waits_for_disk() => Next::Disk,
-                Poll::Pending => Next::Slice,
+                Poll::Pending if attempt.pending_result.is_some() => NextAction::DeferredWork,
+                Poll::Pending if attempt.execution.waits_for_disk() => NextAction::Disk,
+                Poll::Pending => NextAction::Slice,
             }
         };
         match next {
-            Next::Slice => {}
-            Next::Disk => {
+            NextAction::Slice => {}
+            NextAction::Disk => {
                 basalt_runtime::sometimes!("statement: waits for spill I/O");
-                wait::woken().await;
+                wait::suspend_once().await;
             }
-            Next::Settle => {
-                statement.access.settle(me, statement.context, interrupt).await;
+            NextAction::DeferredWork => {
+                statement
+                    .async_calls
+                    .run_deferred_work(instance, statement.context, interrupt)
+                    .await;
                 continue;
             }
-            Next::Commit(outcome) => {
-                return match run.within {
-                    Some(progress) => keep_large(me, run, progress, outcome, interrupt).await,
-                    None => commit_large(me, run, outcome, interrupt).await,
+            NextAction::Commit(outcome) => {
+                return match attempt.transaction {
+                    Some(progress) => {
+                        buffer_large_writes(instance, attempt, progress, outcome, interrupt).await
+                    }
+                    None => commit_large(instance, attempt, outcome, interrupt).await,
                 };
             }
         }
         let turn = {
-            let state = &mut *me.borrow_mut();
-            state.slices.next(&state.spawner)
+            let state = &mut *instance.borrow_mut();
+            state.scheduler.enqueue(&state.spawner)
         };
         if turn.await.is_none() {
-            break End::Lost;
+            break AttemptOutcome::LeadershipLost;
         }
         // With a reduced slice size, let time pass to simulate a full slice.
-        if run.slice_rows < SLICE_ROWS {
-            wait::pause(me).await;
+        if attempt.slice_rows < SLICE_ROWS {
+            wait::pause(instance).await;
         }
     };
-    while run.execution.free(FREED_A_TURN) {
-        wait::next_turn(me).await;
+    while attempt.execution.free(ROWS_FREED_PER_TURN) {
+        wait::next_turn(instance).await;
     }
     end
 }
 
 impl State {
     /// Runs one time slice of an attempt, and finishes the attempt if execution is complete.
-    fn slice(&mut self, run: &mut Run<'_>, sink: &mut dyn RowSink) -> Poll<End> {
-        if run.term.is_some() && self.shard.as_ref().and_then(|s| s.leading()) != run.term {
+    fn run_slice(
+        &mut self,
+        attempt: &mut StatementAttempt<'_>,
+        sink: &mut dyn RowSink,
+    ) -> Poll<AttemptOutcome> {
+        if attempt.term.is_some()
+            && self.shard.as_ref().and_then(|s| s.leader_term()) != attempt.term
+        {
             basalt_runtime::sometimes!("statement: leadership lost between two slices");
-            return Poll::Ready(End::Lost);
+            return Poll::Ready(AttemptOutcome::LeadershipLost);
         }
-        if let Some(progress) = run.within
-            && !self.transactions.is_within(progress)
+        if let Some(progress) = attempt.transaction
+            && !self.transactions.is_latest_attempt(progress)
         {
             // If the transaction was aborted, fail, because a retry could not succeed.
-            let is_given_up = !self.transactions.is_kept(progress.id);
-            let given_up = || End::Ran((Err(transactions::lost()), None));
-            return Poll::Ready(if is_given_up { given_up() } else { End::Lost });
+            let is_aborted = !self.transactions.contains(progress.id);
+            let aborted =
+                || AttemptOutcome::Finished((Err(transactions::transaction_lost()), None));
+            return Poll::Ready(if is_aborted {
+                aborted()
+            } else {
+                AttemptOutcome::LeadershipLost
+            });
         }
-        if run.held.as_ref().is_some_and(|held| held.table_versions != self.table_versions(run)) {
+        if attempt
+            .snapshot_pin
+            .as_ref()
+            .is_some_and(|held| held.table_versions != self.table_versions(attempt))
+        {
             basalt_runtime::sometimes!("statement: table redefined between two slices");
-            return Poll::Ready(End::Outdated);
+            return Poll::Ready(AttemptOutcome::Outdated);
         }
-        let access = run.statement.access;
-        let advanced = match run.ended.take() {
+        let async_calls = attempt.statement.async_calls;
+        let advanced = match attempt.pending_result.take() {
             Some(result) => Poll::Ready(result),
-            None => self.advance_run(run, sink),
+            None => self.advance_attempt(attempt, sink),
         };
-        if let Some(transaction) = self.in_doubt(run, advanced.is_pending()) {
+        if let Some(transaction) = self.in_doubt_conflict(attempt, advanced.is_pending()) {
             basalt_runtime::sometimes!("statement: read conflicts with a prepared transaction");
-            return Poll::Ready(End::InDoubt(transaction));
+            return Poll::Ready(AttemptOutcome::InDoubt(transaction));
         }
         match self.log_sequences() {
-            Ok(logged) => run.observed = run.observed.max(logged.unwrap_or_default()),
-            Err(LeadLost) => return Poll::Ready(End::Lost),
+            Ok(logged) => attempt.observed = attempt.observed.max(logged.unwrap_or_default()),
+            Err(LeadershipLost) => return Poll::Ready(AttemptOutcome::LeadershipLost),
         }
-        if let Some(question) = access.take_question() {
-            return Poll::Ready(End::Asks(question));
+        if let Some(pending_call) = async_calls.take_pending_call() {
+            return Poll::Ready(AttemptOutcome::Suspended(pending_call));
         }
         match advanced {
-            Poll::Ready(result) if access.must_settle() => {
-                run.ended = Some(result);
-                if run.held.is_none() {
-                    run.held = self.hold(run);
+            Poll::Ready(result) if async_calls.has_deferred_work() => {
+                attempt.pending_result = Some(result);
+                if attempt.snapshot_pin.is_none() {
+                    attempt.snapshot_pin = self.pin_snapshot(attempt);
                 }
                 Poll::Pending
             }
             Poll::Pending => {
                 basalt_runtime::sometimes!("statement: more than one slice");
-                if run.held.is_none() {
-                    run.held = self.hold(run);
+                if attempt.snapshot_pin.is_none() {
+                    attempt.snapshot_pin = self.pin_snapshot(attempt);
                 }
                 Poll::Pending
             }
             Poll::Ready(Ok(outcome)) if !outcome.writes.is_empty() => {
-                Poll::Ready(self.end_with_writes(run, outcome))
+                Poll::Ready(self.finish_writes(attempt, outcome))
             }
             Poll::Ready(result) => {
                 // The holder of the lock on the conflicting row may still delete it, so wait before
                 // reporting the error.
-                let in_conflict = run.in_conflict.take().filter(|_| result.is_err());
-                let locked = self.transactions.locks.in_the_way(in_conflict.into_iter(), run.who);
+                let conflicting_row = attempt.conflicting_row.take().filter(|_| result.is_err());
+                let locked = self
+                    .transactions
+                    .locks
+                    .first_conflict(conflicting_row.into_iter(), attempt.lock_owner);
                 if let Some(row) = locked {
-                    return Poll::Ready(End::Blocked(row));
+                    return Poll::Ready(AttemptOutcome::Blocked(row));
                 }
-                let wait = self.unsettled(run.observed);
-                if let Some(end) = self.lock_found(run, wait) {
+                let wait = self.uncommitted_index(attempt.observed);
+                if let Some(end) = self.lock_result_rows(attempt, wait) {
                     return Poll::Ready(end);
                 }
-                let result = self.end_within(run, result);
-                Poll::Ready(End::Ran((result.map(|outcome| outcome.tag), wait)))
+                let result = self.record_in_transaction(attempt, result);
+                Poll::Ready(AttemptOutcome::Finished((result.map(|outcome| outcome.tag), wait)))
             }
         }
     }
 
     /// Returns the `55P03` error for a `NOWAIT` statement that found a locked row in `table`.
-    pub fn is_taken(&self, table: TableId) -> SqlError {
+    pub fn row_locked_error(&self, table: TableId) -> SqlError {
         let table = self.ring.as_ref().and_then(|ring| ring.state.catalog.by_id(table));
         let name = table.map_or("", |table| &table.name);
         let message = format!("could not obtain lock on row in relation \"{name}\"");
@@ -388,7 +437,7 @@ impl State {
         context.transaction.as_ref().is_some_and(|transaction| {
             // It may hold locks on other replica sets, which the blocking statement could be
             // waiting for indirectly.
-            transaction.progress(self.own_group()).is_elsewhere
+            transaction.progress(self.own_group()).has_other_participants
                 || self.transactions.locks.held_by(transaction.id()) > 0
         })
     }
@@ -396,6 +445,6 @@ impl State {
     /// Locks the statement's tables against other writers until the returned guard is dropped.
     fn lock_exclusively(&mut self, prepared: &Prepared) -> Rc<BTreeSet<TableId>> {
         basalt_runtime::sometimes!("statement: takes an exclusive table lock");
-        self.slices.lock_tables(prepared.touches.tables().collect())
+        self.scheduler.lock_tables(prepared.access.tables().collect())
     }
 }

@@ -14,22 +14,22 @@ use basalt_plan::{Plan, Prepared};
 use basalt_planner::bind::BindContext;
 use basalt_planner::cache::CacheKey;
 use basalt_planner::prepare;
-use basalt_session::settings::{Fixed, Settings};
+use basalt_session::settings::{LoginInfo, Settings};
 use basalt_session::{Interrupt, SessionContext, Transaction, session_values};
 use basalt_types::SqlType;
 
 use super::catalog_view::CatalogView;
 use crate::errors::starting;
 use crate::membership::readiness;
-use crate::rpc::message::Forwarded;
-use crate::state::{Shared, State};
+use crate::rpc::message::ForwardedStatement;
+use crate::state::{InstanceHandle, State};
 use crate::wait::{self, unless_interrupted};
 
 /// The setting in a forwarded statement that carries the session user, if it differs from the
 /// current user.
 pub const SESSION_USER: &str = "session_authorization";
 /// A catalog refresh may take the leader wait timeout divided by this number.
-const RENEWAL_PART: u32 = 4;
+const REFRESH_TIMEOUT_DIVISOR: u32 = 4;
 
 impl State {
     /// Plans a statement, or fetches its cached plan, and checks the user's privileges. Privilege
@@ -42,8 +42,8 @@ impl State {
     ) -> SqlResult<Arc<Prepared>> {
         let Some(ring) = &self.ring else { return Err(starting()) };
         let store = self.shard.as_ref().map(|shard| &shard.store);
-        let is_spread = self.routes.groups().len() > 1;
-        let catalog = CatalogView { ring: &ring.state, store, is_spread };
+        let is_distributed = self.bucket_map.groups().len() > 1;
+        let catalog = CatalogView { ring: &ring.state, store, is_distributed };
         let key = CacheKey {
             text: sql.into(),
             params: types.to_vec(),
@@ -51,15 +51,15 @@ impl State {
             catalog_version: ring.state.catalog.version,
             style: context.values.style.clone(),
         };
-        let known = self.workbench.plans.get(&key);
-        let plan = match known.filter(|plan| !plan.is_outgrown(&catalog)) {
+        let known = self.resources.plans.get(&key);
+        let plan = match known.filter(|plan| !plan.needs_replan(&catalog)) {
             Some(plan) => {
-                self.counting.metrics.plan_cache_hits += 1;
+                self.collector.metrics.plan_cache_hits += 1;
                 plan
             }
             None => {
-                self.counting.metrics.plan_cache_misses += 1;
-                let Some(parsed) = basalt_parser::parse_once(sql)? else {
+                self.collector.metrics.plan_cache_misses += 1;
+                let Some(parsed) = basalt_parser::parse_cached(sql)? else {
                     return Err(SqlError::internal("cannot plan an empty statement"));
                 };
                 let bind = BindContext {
@@ -75,19 +75,19 @@ impl State {
                 // Do not cache DDL plans, because they embed the creating user as the owner and are
                 // rarely repeated.
                 if !matches!(plan.plan, Plan::Ddl(..)) {
-                    self.workbench.plans.insert(key, plan.clone());
+                    self.resources.plans.insert(key, plan.clone());
                 }
                 plan
             }
         };
-        self.check_rights(context, &plan)?;
+        self.check_privileges(context, &plan)?;
         Ok(plan)
     }
 
-    fn check_rights(&self, context: &SessionContext, plan: &Prepared) -> SqlResult<()> {
+    fn check_privileges(&self, context: &SessionContext, plan: &Prepared) -> SqlResult<()> {
         let Some(ring) = &self.ring else { return Err(starting()) };
         let catalog = &ring.state.catalog;
-        let touches = &plan.touches;
+        let touches = &plan.access;
         for (id, owner) in touches.view_reads.iter().filter(|(id, _)| !is_virtual(id)) {
             if let Some(table) = catalog.by_id(*id) {
                 catalog.check(*owner, Access::Read(table))?;
@@ -101,15 +101,15 @@ impl State {
         if context.superuser && catalog.is_superuser(context.user) {
             return Ok(());
         }
-        let reads = touches.own_reads.iter().map(|id| (id, Privilege::Read));
-        let writes = touches.own_writes.iter().map(|id| (id, Privilege::Write));
+        let reads = touches.direct_reads.iter().map(|id| (id, Privilege::Read));
+        let writes = touches.direct_writes.iter().map(|id| (id, Privilege::Write));
         let locks = touches.locks_any_rows();
-        let locked = touches.own_reads.iter().filter(|_| locks);
+        let locked = touches.direct_reads.iter().filter(|_| locks);
         let locked = locked.map(|id| (id, Privilege::Write));
         for (id, privilege) in reads.chain(writes).chain(locked).filter(|(id, _)| !is_virtual(id)) {
             if let Some(table) = catalog.by_id(*id) {
                 if let Some(schema) = catalog.namespaces.get(&table.schema) {
-                    catalog.check(context.user, Access::Use(schema))?;
+                    catalog.check(context.user, Access::UseSchema(schema))?;
                 }
                 let access = match privilege {
                     Privilege::Write => Access::Write(table),
@@ -123,12 +123,12 @@ impl State {
 
     /// Returns whether this instance can execute the statement against its local state: it reads
     /// only system tables, or this instance is its replica set's leader.
-    pub fn runs_here(&self, prepared: &Prepared) -> bool {
+    pub fn can_run_locally(&self, prepared: &Prepared) -> bool {
         match &prepared.plan {
             Plan::Ddl(..) | Plan::Access(_) | Plan::AlterSystem(_) => false,
             _ if self.ring.is_none() => false,
             _ if reads_ring_only(prepared) => true,
-            _ => self.leads_rows(),
+            _ => self.is_shard_leader(),
         }
     }
 }
@@ -136,16 +136,16 @@ impl State {
 /// Returns whether the statement accesses only system tables derived from the ring, so that any
 /// instance can execute it.
 pub fn reads_ring_only(prepared: &Prepared) -> bool {
-    let touches = &prepared.touches;
+    let touches = &prepared.access;
     // `SET CONSTRAINTS` must run where the transaction's deferred checks are stored.
-    !is_about_constraints(prepared)
+    !is_set_constraints(prepared)
         && touches.writes.is_empty()
         && !touches.uses_sequences
         && touches.reads.iter().all(is_virtual)
 }
 
 /// Returns whether the statement is `SET CONSTRAINTS`.
-pub fn is_about_constraints(prepared: &Prepared) -> bool {
+pub fn is_set_constraints(prepared: &Prepared) -> bool {
     matches!(prepared.plan, Plan::Session(SessionStmt::SetConstraints { .. }))
 }
 
@@ -161,24 +161,28 @@ fn is_virtual(table: &TableId) -> bool {
 /// # Errors
 /// `57P03`, with `cause` in its detail, if the ring leader is unreachable, or the error of
 /// `interrupt`.
-pub async fn renew_catalog(me: &Shared, doubt: &SqlError, interrupt: &Interrupt) -> SqlResult<()> {
+pub async fn refresh_catalog(
+    instance: &InstanceHandle,
+    cause: &SqlError,
+    interrupt: &Interrupt,
+) -> SqlResult<()> {
     let (version, deadline) = {
-        let state = me.borrow();
+        let state = instance.borrow();
         (
             state.catalog_version(),
-            state.now.mono + state.config.times.statement_patience / RENEWAL_PART,
+            state.now.mono + state.config.times.statement_patience / REFRESH_TIMEOUT_DIVISOR,
         )
     };
     let reached = async {
         basalt_runtime::canary!(ServeOldCatalog)
-            || readiness::reach_ring(me, deadline).await.is_some()
+            || readiness::sync_with_ring(instance, deadline).await.is_some()
     };
     match unless_interrupted(interrupt, reached).await {
-        Some(true) if me.borrow().catalog_version() == version => {
-            if doubt.is_table_changed() {
+        Some(true) if instance.borrow().catalog_version() == version => {
+            if cause.is_table_changed() {
                 // The local catalog is current, so the replica set has yet to apply the change.
                 // Wait briefly before the retry.
-                unless_interrupted(interrupt, wait::pause(me)).await;
+                unless_interrupted(interrupt, wait::pause(instance)).await;
             }
             interrupt.check()
         }
@@ -186,13 +190,13 @@ pub async fn renew_catalog(me: &Shared, doubt: &SqlError, interrupt: &Interrupt)
             basalt_runtime::sometimes!("statement: error from a stale catalog suppressed");
             Ok(())
         }
-        Some(false) => Err(catalog_may_be_old(doubt)),
+        Some(false) => Err(stale_catalog_error(cause)),
         None => interrupt.check(),
     }
 }
 
 /// Wraps a planning error that may be due to a stale catalog in a `57P03` error.
-pub fn catalog_may_be_old(error: &SqlError) -> SqlError {
+pub fn stale_catalog_error(error: &SqlError) -> SqlError {
     SqlError::new(SqlState::CannotConnectNow, "the instance's catalog is not up to date yet")
         .with_detail(format!("Error with the local catalog: {}.", error.message))
         .with_hint("Retry when a majority of the instances is up.")
@@ -200,15 +204,16 @@ pub fn catalog_may_be_old(error: &SqlError) -> SqlError {
 
 impl State {
     /// Reconstructs the session context of a forwarded statement.
-    pub fn forwarded_context(&self, asked: &Forwarded) -> SqlResult<SessionContext> {
+    pub fn forwarded_context(&self, forwarded: &ForwardedStatement) -> SqlResult<SessionContext> {
         let Some(ring) = &self.ring else { return Err(starting()) };
-        let Some(known) = ring.state.catalog.users.get(asked.user) else {
+        let Some(known) = ring.state.catalog.users.get(forwarded.user) else {
             return Err(SqlError::new(SqlState::UndefinedObject, "the user was dropped"));
         };
-        let mut settings = Settings::new(&Fixed { user: &known.name, superuser: known.superuser });
+        let mut settings =
+            Settings::new(&LoginInfo { user: &known.name, superuser: known.superuser });
         let name: Arc<str> = known.name.as_str().into();
         let mut session_user = name.clone();
-        for (name, value) in &asked.settings {
+        for (name, value) in &forwarded.settings {
             match name.as_str() {
                 SESSION_USER => session_user = value.as_str().into(),
                 name => {
@@ -221,20 +226,22 @@ impl State {
                 }
             }
         }
-        let values = session_values(&name, asked.backend_pid, settings.text_style());
+        let values = session_values(&name, forwarded.backend_pid, settings.text_style());
         Ok(SessionContext {
-            user: asked.user,
+            user: forwarded.user,
             superuser: known.superuser,
             values: SessionValues { session_user, ..values },
-            search_path: asked.search_path.as_slice().into(),
+            search_path: forwarded.search_path.as_slice().into(),
             settings: Rc::new(RefCell::new(settings)),
             objects: Rc::default(),
-            sequences: Rc::new(RefCell::new(asked.sequences.clone().unwrap_or_default())),
+            sequences: Rc::new(RefCell::new(forwarded.sequences.clone().unwrap_or_default())),
             channels: Rc::default(),
-            is_elsewhere: true,
+            is_remote: true,
             transaction: {
                 let group = self.own_group();
-                asked.transaction.map(|progress| Rc::new(Transaction::at(group, progress)))
+                forwarded
+                    .transaction
+                    .map(|progress| Rc::new(Transaction::from_progress(group, progress)))
             },
         })
     }

@@ -11,50 +11,59 @@ use basalt_base::{Timestamp, UserId};
 use basalt_exec::{CommandTag, RowSink};
 use basalt_plan::{Plan, PointPlan};
 use basalt_session::{Call, Transaction};
-use basalt_shard::reader::{Own, StoreReader};
+use basalt_shard::reader::{StoreReader, TxnOverlay};
 use basalt_types::Datum;
 
-use super::attempt::Ran;
+use super::attempt::StatementResult;
 use crate::errors::starting;
 use crate::state::State;
 
 impl State {
     /// Executes a statement on the fast path. [`State::can_run_locally`] must hold. Returns `None`,
     /// without side effects, if the statement needs the general path.
-    pub fn try_point(&mut self, call: &Call<'_>, sink: &mut dyn RowSink) -> Option<Ran> {
+    pub fn try_point(
+        &mut self,
+        call: &Call<'_>,
+        sink: &mut dyn RowSink,
+    ) -> Option<StatementResult> {
         let Plan::Point(plan) = &call.prepared.plan else { return None };
         if self.shard.as_ref().is_some_and(|shard| shard.ledger.has_prepared()) {
             return None;
         }
-        let touches = &call.prepared.touches;
+        let touches = &call.prepared.access;
         match &call.context.transaction {
             None => Some(self.point(plan, call.params, sink)),
             Some(_) if touches.locks_any_rows() || touches.reads_sequence => None,
-            Some(transaction) => Some(self.point_within(transaction, plan, call, sink)),
+            Some(transaction) => Some(self.point_in_transaction(transaction, plan, call, sink)),
         }
     }
 
-    fn point(&mut self, plan: &PointPlan, params: &[Datum], sink: &mut dyn RowSink) -> Ran {
+    fn point(
+        &mut self,
+        plan: &PointPlan,
+        params: &[Datum],
+        sink: &mut dyn RowSink,
+    ) -> StatementResult {
         let (Some(ring), Some(shard)) = (&self.ring, &self.shard) else {
             return (Err(starting()), None);
         };
         let reader = StoreReader::new(Some(shard), &ring.state, UserId(0), &[], Timestamp::MAX);
-        let sent = reader.point(plan, params, &mut self.workbench.key, sink);
+        let sent = reader.point(plan, params, &mut self.resources.key, sink);
         let observed = reader.observed();
-        (sent.map(CommandTag::Select), self.unsettled(observed))
+        (sent.map(CommandTag::Select), self.uncommitted_index(observed))
     }
 
     /// Executes a point lookup at the transaction's snapshot, overlaid with its own writes.
-    fn point_within(
+    fn point_in_transaction(
         &mut self,
         transaction: &Transaction,
         plan: &PointPlan,
         call: &Call<'_>,
         sink: &mut dyn RowSink,
-    ) -> Ran {
+    ) -> StatementResult {
         let group = self.own_group();
         let progress = transaction.progress(group);
-        let at = match self.begin_statement(progress, call.prepared.touches.tables()) {
+        let at = match self.begin_statement(progress, call.prepared.access.tables()) {
             Ok(at) => at,
             Err(error) => return (Err(error), None),
         };
@@ -63,19 +72,20 @@ impl State {
         };
         let reads = RefCell::new(self.transactions.take_reads(progress.id));
         let writes = self.transactions.writes_of(progress.id);
-        let own = writes.map(|writes| Own { writes, reads: &reads, locking: None });
-        let reader = StoreReader::new(Some(shard), &ring.state, UserId(0), &[], at).within(own);
-        let sent = reader.point(plan, call.params, &mut self.workbench.key, sink);
+        let own = writes.map(|writes| TxnOverlay { writes, reads: &reads, locking: None });
+        let reader =
+            StoreReader::new(Some(shard), &ring.state, UserId(0), &[], at).with_overlay(own);
+        let sent = reader.point(plan, call.params, &mut self.resources.key, sink);
         let observed = reader.observed();
         let written = sent.is_ok().then_some(&[][..]);
-        let kept = self.transactions.record(shard, progress, reads.take(), written, Vec::new());
-        match (&sent, &kept) {
+        let recorded = self.transactions.record(shard, progress, reads.take(), written, Vec::new());
+        match (&sent, &recorded) {
             (Ok(_), Ok(())) => transaction.advance(group, false),
             (Ok(_), Err(_)) => {}
             // A failed statement still counts as a read, because its error may depend on rows.
-            (Err(_), _) => transaction.look(group),
+            (Err(_), _) => transaction.record_response(group),
         }
-        let tag = sent.and_then(|rows| kept.map(|()| CommandTag::Select(rows)));
-        (tag, self.unsettled(observed))
+        let tag = sent.and_then(|rows| recorded.map(|()| CommandTag::Select(rows)));
+        (tag, self.uncommitted_index(observed))
     }
 }

@@ -7,12 +7,12 @@ use basalt_base::LogIndex;
 use basalt_exec::{Pool, point};
 use basalt_planner::cache::{CacheLimits, PlanCache};
 use basalt_runtime::{Mono, Rng};
-use basalt_session::Gate;
+use basalt_session::CommitBarrier;
 
 /// The resources shared by all statements: the plan cache, memory pools, a key buffer and the
 /// generator for `random()`.
 #[derive(Debug)]
-pub struct Workbench {
+pub struct StatementResources {
     pub plans: PlanCache,
     pub memory: Rc<Pool>,
     /// The memory pool for results that clients have not read yet.
@@ -21,20 +21,20 @@ pub struct Workbench {
     pub rng: Rc<RefCell<Rng>>,
     /// The most recently created commit barrier, with its log index and reason, cached so that
     /// responses that wait for the same index share it.
-    pub gate: Option<(LogIndex, Behind, Gate)>,
+    pub last_barrier: Option<(LogIndex, WaitReason, CommitBarrier)>,
 }
 
-impl Workbench {
+impl StatementResources {
     /// Creates the resources. `memory` is the limit, in bytes, of both the statement pool and the
     /// result pool.
-    pub fn new(rng: Rng, memory: usize) -> Workbench {
-        Workbench {
+    pub fn new(rng: Rng, memory: usize) -> StatementResources {
+        StatementResources {
             plans: PlanCache::new(CacheLimits::default()),
             memory: Pool::new(memory, "Running statements"),
             results: Pool::new(memory, "Results that clients have not read yet"),
             key: point::KeyBuffer::default(),
             rng: Rc::new(RefCell::new(rng)),
-            gate: None,
+            last_barrier: None,
         }
     }
 }
@@ -42,22 +42,22 @@ impl Workbench {
 /// The reason that a response waits for a log entry to commit. It determines the error if the
 /// entry's fate cannot be learned.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Behind {
+pub enum WaitReason {
     /// The response acknowledges the entry's transaction. If the entry's fate is unknown, so is the
     /// transaction's outcome.
     Commit,
     /// The response only reflects data written by the entry. If the entry's fate is unknown, the
     /// statement fails as having had no effect.
-    Sight,
+    Read,
 }
 
 /// The latest memory measurement from the host.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Measured {
+pub struct MemorySample {
     /// The bytes that were allocated but not accounted at the time of the measurement.
     pub uncounted: u64,
     /// The resident set size, in bytes.
     pub resident: u64,
     /// The end of the current period of memory pressure, which a refused allocation starts.
-    pub wanted_until: Mono,
+    pub pressure_until: Mono,
 }

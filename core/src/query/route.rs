@@ -13,15 +13,15 @@ use std::collections::BTreeSet;
 use basalt_base::{BucketId, GroupId, SqlResult};
 use basalt_cluster::RingState;
 use basalt_exec::{
-    Execution, Memory, Nowhere, Reader, ScanPosition, ScanRequest, ScanSource, Slice, StoredRows,
+    Execution, Memory, NullSink, Reader, ScanPosition, ScanRequest, ScanSink, ScanSource, Slice,
 };
 use basalt_plan::catalog::VirtualTable;
 use basalt_types::Datum;
 use basalt_types::schema::TableDef;
 use bytes::Bytes;
 
-use super::async_calls::{ClusterAccess, Statement};
-use super::planning::{is_about_constraints, reads_ring_only};
+use super::async_calls::{AsyncCallState, Statement};
+use super::planning::{is_set_constraints, reads_ring_only};
 use crate::errors::starting;
 use crate::state::State;
 
@@ -36,7 +36,7 @@ pub enum Route {
 impl State {
     /// Predicts whether a statement needs one replica set or several.
     pub fn route(&self, statement: &Statement<'_>) -> Route {
-        if let Some(only) = self.routes.only() {
+        if let Some(only) = self.bucket_map.sole_owner() {
             return Route::One(only);
         }
         let prepared = statement.prepared;
@@ -44,28 +44,28 @@ impl State {
             return Route::One(self.own_group());
         }
         if statement.context.settings.borrow().requires_snapshot()
-            && super::spread::may_take_snapshot(statement)
+            && super::distributed::coordinator::may_take_snapshot(statement)
         {
             // A later statement may read any replica set, and by then it would be too late to take
             // a snapshot that agrees with this statement's result.
             return Route::Several;
         }
         let in_transaction = statement.context.transaction.is_some();
-        if in_transaction && (prepared.may_defer_keys() || is_about_constraints(prepared)) {
+        if in_transaction && (prepared.may_defer_keys() || is_set_constraints(prepared)) {
             // A row's parent may be on any replica set, so the coordinator must collect the
             // deferred checks.
             return Route::Several;
         }
-        if prepared.touches.uses_sequences {
+        if prepared.access.uses_sequences {
             // A sequence value may determine a row's bucket.
             return Route::Several;
         }
-        let Ok((buckets, looks_everywhere)) = self.surveyed(statement) else {
+        let Ok((buckets, scans_all_buckets)) = self.predict_buckets(statement) else {
             // The statement would fail anywhere, so let it fail on the nearest replica set.
             return Route::One(self.own_group());
         };
-        let owners: BTreeSet<GroupId> = buckets.iter().map(|b| self.routes.owner(*b)).collect();
-        match (looks_everywhere, owners.len()) {
+        let owners: BTreeSet<GroupId> = buckets.iter().map(|b| self.bucket_map.owner(*b)).collect();
+        match (scans_all_buckets, owners.len()) {
             (false, 0) => Route::One(self.own_group()),
             (false, 1) => Route::One(*owners.first().expect("exactly one owner")),
             _ => Route::Several,
@@ -74,39 +74,45 @@ impl State {
 
     /// Returns the buckets that a dry run of the statement accesses, and whether it needs all
     /// buckets.
-    pub fn surveyed(&self, statement: &Statement<'_>) -> SqlResult<(BTreeSet<BucketId>, bool)> {
-        let survey = self.survey(statement)?;
+    pub fn predict_buckets(
+        &self,
+        statement: &Statement<'_>,
+    ) -> SqlResult<(BTreeSet<BucketId>, bool)> {
+        let recorder = self.dry_run_routing(statement)?;
         // A sequence value may determine a row's bucket.
-        let looks_everywhere =
-            survey.looks_everywhere.get() || statement.prepared.touches.uses_sequences;
-        Ok((survey.buckets.into_inner(), looks_everywhere))
+        let scans_all_buckets =
+            recorder.scans_all_buckets.get() || statement.prepared.access.uses_sequences;
+        Ok((recorder.buckets.into_inner(), scans_all_buckets))
     }
 
-    fn survey(&self, statement: &Statement<'_>) -> SqlResult<Survey<'_>> {
+    fn dry_run_routing(&self, statement: &Statement<'_>) -> SqlResult<BucketRecorder<'_>> {
         let ring = &self.ring.as_ref().ok_or_else(starting)?.state;
-        let survey =
-            Survey { ring, buckets: RefCell::default(), looks_everywhere: Cell::new(false) };
-        let memory = Memory::new(self.config.limits.statement_memory, &self.workbench.memory);
+        let recorder = BucketRecorder {
+            ring,
+            buckets: RefCell::default(),
+            scans_all_buckets: Cell::new(false),
+        };
+        let memory = Memory::new(self.config.limits.statement_memory, &self.resources.memory);
         let mut execution = Execution::new(statement.prepared, statement.params, memory)?;
         let slice = Slice::new(self.config.limits.slice_rows);
         // Use throwaway state, because async calls are resolved only during real execution.
-        let statement = Statement { access: &ClusterAccess::default(), ..*statement };
+        let statement = Statement { async_calls: &AsyncCallState::default(), ..*statement };
         let time = self.now.wall.since_2000();
-        self.evaluating(ring, &statement, (time, &slice), |eval| {
-            let _ = execution.advance(&survey, eval, &slice, &mut Nowhere);
+        self.with_eval_context(ring, &statement, (time, &slice), |eval| {
+            let _ = execution.advance(&recorder, eval, &slice, &mut NullSink);
         });
-        Ok(survey)
+        Ok(recorder)
     }
 }
 
 /// A [`Reader`] over an empty database that records which buckets are accessed.
-struct Survey<'a> {
+struct BucketRecorder<'a> {
     ring: &'a RingState,
     buckets: RefCell<BTreeSet<BucketId>>,
-    looks_everywhere: Cell<bool>,
+    scans_all_buckets: Cell<bool>,
 }
 
-impl Reader for Survey<'_> {
+impl Reader for BucketRecorder<'_> {
     fn bucket_count(&self, table: &TableDef) -> u16 {
         self.ring.bucket_count(table)
     }
@@ -121,7 +127,7 @@ impl Reader for Survey<'_> {
         request: &ScanRequest<'_>,
         position: &mut ScanPosition,
         _: usize,
-        _: &mut dyn StoredRows<'s>,
+        _: &mut dyn ScanSink<'s>,
     ) -> SqlResult<usize> {
         let is_global = request.table.distribution_columns().is_empty();
         let bucket = match request.source {
@@ -130,7 +136,7 @@ impl Reader for Survey<'_> {
             ScanSource::AllBuckets | ScanSource::Index(_) => None,
         };
         self.buckets.borrow_mut().extend(bucket);
-        self.looks_everywhere.set(self.looks_everywhere.get() || bucket.is_none());
+        self.scans_all_buckets.set(self.scans_all_buckets.get() || bucket.is_none());
         position.done = true;
         Ok(0)
     }

@@ -11,17 +11,17 @@ use basalt_runtime::{Completion, Resolver, Spawner};
 /// The round-robin queue of tasks waiting for a time slice, and the exclusive table locks of long
 /// statements.
 #[derive(Debug, Default)]
-pub struct Slices {
+pub struct SliceScheduler {
     queue: VecDeque<Resolver<()>>,
     /// The number of rows processed in the current turn.
-    pub looked_at: Cell<usize>,
+    pub rows_this_turn: Cell<usize>,
     /// The table sets that are locked against other writers. Each lock lasts as long as its guard.
     pub exclusive: Vec<Weak<BTreeSet<TableId>>>,
 }
 
-impl Slices {
+impl SliceScheduler {
     /// Queues the caller, and returns a completion that resolves when it gets its next time slice.
-    pub fn next(&mut self, spawner: &Spawner) -> Completion<()> {
+    pub fn enqueue(&mut self, spawner: &Spawner) -> Completion<()> {
         let (completion, resolver) = spawner.completion();
         self.queue.push_back(resolver);
         completion
@@ -29,8 +29,8 @@ impl Slices {
 
     /// Starts a turn: resets the row count and gives a time slice to the task that has waited
     /// longest.
-    pub fn give(&mut self) {
-        self.looked_at.set(0);
+    pub fn begin_turn(&mut self) {
+        self.rows_this_turn.set(0);
         if let Some(statement) = self.queue.pop_front() {
             statement.resolve(());
         }
@@ -45,13 +45,13 @@ impl Slices {
     }
 
     /// Returns whether a full time slice's worth of rows has been processed in this turn.
-    pub fn is_one_spent(&self) -> bool {
-        self.looked_at.get() >= SLICE_ROWS
+    pub fn is_slice_spent(&self) -> bool {
+        self.rows_this_turn.get() >= SLICE_ROWS
     }
 
     /// Returns whether the turn's total row budget is exhausted.
-    pub fn are_enough(&self) -> bool {
-        self.looked_at.get() >= TURN_ROWS
+    pub fn is_turn_full(&self) -> bool {
+        self.rows_this_turn.get() >= TURN_ROWS
     }
 
     /// Returns the number of exclusive table locks that are held.
@@ -60,7 +60,7 @@ impl Slices {
     }
 
     /// Returns whether any task is waiting for a time slice.
-    pub fn are_wanted(&self) -> bool {
+    pub fn has_waiters(&self) -> bool {
         !self.queue.is_empty()
     }
 }

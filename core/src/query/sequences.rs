@@ -9,23 +9,23 @@ use basalt_cluster::RingState;
 use basalt_expr::CatalogFunctions;
 use basalt_expr::function::{self, Function};
 use basalt_session::SessionContext;
-use basalt_shard::ShardMember;
-use basalt_shard::sequences::{Counted, Sequences, place};
+use basalt_shard::ShardReplica;
+use basalt_shard::sequences::{SequenceRef, Sequences, row_location};
 use basalt_types::Datum;
 use basalt_types::schema::TableDef;
 use basalt_types::sequence::SequenceValue;
 
-use super::async_calls::ClusterAccess;
+use super::async_calls::AsyncCallState;
 
 /// A function resolver that implements the sequence functions for one statement and delegates all
 /// others.
 pub struct SequenceFunctions<'a> {
     pub ring: &'a RingState,
-    pub shard: Option<&'a ShardMember>,
+    pub shard: Option<&'a ShardReplica>,
     pub sequences: &'a RefCell<Sequences>,
     pub context: &'a SessionContext,
-    pub access: &'a ClusterAccess,
-    pub others: &'a dyn CatalogFunctions,
+    pub async_calls: &'a AsyncCallState,
+    pub fallback: &'a dyn CatalogFunctions,
     /// The highest log index that must commit before the returned values are durable.
     pub observed: Cell<LogIndex>,
 }
@@ -37,15 +37,17 @@ impl CatalogFunctions for SequenceFunctions<'_> {
                 let oid = self.oid_of(name)?;
                 return self.call(function, &[&[oid], others].concat());
             }
-            ("nextval", [Datum::Oid(oid)]) => self.next(*oid, Use::Next),
-            ("nextval_internal", [Datum::Oid(oid)]) => self.next(*oid, Use::NextOfIdentity),
+            ("nextval", [Datum::Oid(oid)]) => self.next(*oid, SequenceOperation::Next),
+            ("nextval_internal", [Datum::Oid(oid)]) => {
+                self.next(*oid, SequenceOperation::NextOfIdentity)
+            }
             ("setval", [Datum::Oid(oid), Datum::Int8(value)]) => self.set(*oid, *value, true),
             ("setval", [Datum::Oid(oid), Datum::Int8(value), Datum::Bool(is_called)]) => {
                 self.set(*oid, *value, *is_called)
             }
             ("currval", [Datum::Oid(oid)]) => self.current(*oid),
             ("lastval", []) => self.context.sequences.borrow().last_value(),
-            _ => return self.others.call(function, args),
+            _ => return self.fallback.call(function, args),
         };
         number.map(Datum::Int8)
     }
@@ -57,14 +59,14 @@ impl SequenceFunctions<'_> {
         let Some(regclassin) = function::named("regclassin").next() else {
             return Err(SqlError::internal("there is no regclassin()"));
         };
-        match self.others.call(regclassin, std::slice::from_ref(name))? {
+        match self.fallback.call(regclassin, std::slice::from_ref(name))? {
             Datum::Object { oid, .. } => Ok(Datum::Oid(oid)),
             other => Ok(other),
         }
     }
 
     /// Returns the sequence `oid`, after checking that the user has the privileges for `operation`.
-    fn sequence(&self, oid: u32, wanted: Use) -> SqlResult<&TableDef> {
+    fn sequence(&self, oid: u32, operation: SequenceOperation) -> SqlResult<&TableDef> {
         let catalog = &self.ring.catalog;
         let Some(table) = catalog.by_id(TableId(oid)) else {
             let message = format!("could not open relation with OID {oid}");
@@ -74,12 +76,16 @@ impl SequenceFunctions<'_> {
             let message = format!("\"{}\" is not a sequence", table.name);
             return Err(SqlError::new(SqlState::WrongObjectType, message));
         }
-        let may = |access| catalog.check(self.context.user, access).is_ok();
-        let is_allowed = match wanted {
-            Use::NextOfIdentity => true,
-            Use::Next => may(Access::UseSequence(table)) || may(Access::Write(table)),
-            Use::Look => may(Access::UseSequence(table)) || may(Access::Read(table)),
-            Use::Set => may(Access::Write(table)),
+        let has_access = |access| catalog.check(self.context.user, access).is_ok();
+        let is_allowed = match operation {
+            SequenceOperation::NextOfIdentity => true,
+            SequenceOperation::Next => {
+                has_access(Access::UseSequence(table)) || has_access(Access::Write(table))
+            }
+            SequenceOperation::Read => {
+                has_access(Access::UseSequence(table)) || has_access(Access::Read(table))
+            }
+            SequenceOperation::Set => has_access(Access::Write(table)),
         };
         if is_allowed {
             return Ok(table);
@@ -90,11 +96,11 @@ impl SequenceFunctions<'_> {
 
     /// Returns the local shard's definition of a sequence. Fails with a retryable error if the
     /// shard does not own the sequence or has a different version of it.
-    fn counted(&self, table: &TableDef) -> SqlResult<Counted<'_>> {
+    fn local_sequence(&self, table: &TableDef) -> SqlResult<SequenceRef<'_>> {
         let shard = self
             .shard
             .ok_or_else(|| SqlError::internal("no local store is available to this statement"))?;
-        let (bucket, _) = place(table, self.ring.bucket_count(table))?;
+        let (bucket, _) = row_location(table, self.ring.bucket_count(table))?;
         if !shard.ledger.owns(bucket) {
             return Err(SqlError::rows_elsewhere());
         }
@@ -102,7 +108,7 @@ impl SequenceFunctions<'_> {
         let Some((known, def)) = known.and_then(|known| Some((known, known.sequence()?))) else {
             return Err(SqlError::table_changed().with_table(&table.schema, &table.name));
         };
-        Ok(Counted { shard, table: known, def, buckets: self.ring.bucket_count(known) })
+        Ok(SequenceRef { shard, table: known, def, buckets: self.ring.bucket_count(known) })
     }
 
     fn check_may_write(&self, function: &str) -> SqlResult<()> {
@@ -113,29 +119,29 @@ impl SequenceFunctions<'_> {
         Err(SqlError::new(SqlState::ReadOnlySqlTransaction, message))
     }
 
-    fn next(&self, oid: u32, wanted: Use) -> SqlResult<i64> {
+    fn next(&self, oid: u32, operation: SequenceOperation) -> SqlResult<i64> {
         self.check_may_write("nextval")?;
-        let table = self.sequence(oid, wanted)?;
-        if let Some(value) = self.access.value_of(table.id) {
-            self.context.sequences.borrow_mut().given(table.id, value);
+        let table = self.sequence(oid, operation)?;
+        if let Some(value) = self.async_calls.next_sequence_value(table.id) {
+            self.context.sequences.borrow_mut().record_nextval(table.id, value);
             return Ok(value);
         }
-        let (value, logged) = self.sequences.borrow_mut().next(self.counted(table)?)?;
+        let (value, logged) = self.sequences.borrow_mut().next(self.local_sequence(table)?)?;
         self.observed.set(self.observed.get().max(logged));
-        self.context.sequences.borrow_mut().given(table.id, value);
+        self.context.sequences.borrow_mut().record_nextval(table.id, value);
         Ok(value)
     }
 
     fn set(&self, oid: u32, value: i64, is_called: bool) -> SqlResult<i64> {
         self.check_may_write("setval")?;
-        let table = self.sequence(oid, Use::Set)?;
+        let table = self.sequence(oid, SequenceOperation::Set)?;
         let at = SequenceValue { last: value, is_called };
-        if self.access.is_spread() {
-            self.access.set_sequence(table.id, at)?;
+        if self.async_calls.is_distributed() {
+            self.async_calls.set_sequence(table.id, at)?;
         } else {
-            let counted = self.counted(table)?;
-            counted.def.check_value(&table.name, value)?;
-            self.sequences.borrow_mut().set(counted, at)?;
+            let local = self.local_sequence(table)?;
+            local.def.check_value(&table.name, value)?;
+            self.sequences.borrow_mut().set(local, at)?;
         }
         if is_called {
             self.context.sequences.borrow_mut().set(table.id, value);
@@ -144,7 +150,7 @@ impl SequenceFunctions<'_> {
     }
 
     fn current(&self, oid: u32) -> SqlResult<i64> {
-        let table = self.sequence(oid, Use::Look)?;
+        let table = self.sequence(oid, SequenceOperation::Read)?;
         self.context.sequences.borrow().current_value(table.id).ok_or_else(|| {
             let name = &table.name;
             let message =
@@ -156,11 +162,11 @@ impl SequenceFunctions<'_> {
 
 /// An operation on a sequence, which determines the required privileges.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Use {
+enum SequenceOperation {
     Next,
     /// `nextval` for an identity column, which requires no privilege beyond inserting into the
     /// table.
     NextOfIdentity,
     Set,
-    Look,
+    Read,
 }

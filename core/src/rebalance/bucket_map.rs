@@ -9,7 +9,7 @@ use basalt_cluster::RingState;
 /// The replica set that owns each bucket, according to the local ring replica. It may lag behind a
 /// migration.
 #[derive(Clone, Debug)]
-pub struct Routes {
+pub struct BucketMap {
     /// The owner of each bucket range, keyed by the range's last bucket. The ranges are contiguous
     /// from bucket 1.
     ranges: BTreeMap<u16, GroupId>,
@@ -17,32 +17,32 @@ pub struct Routes {
     global: GroupId,
     groups: BTreeSet<GroupId>,
     /// The ring index that the map reflects.
-    known: LogIndex,
+    ring_index: LogIndex,
 }
 
-impl Default for Routes {
-    fn default() -> Routes {
+impl Default for BucketMap {
+    fn default() -> BucketMap {
         let global = GroupId::FIRST;
         let groups = BTreeSet::from([global]);
-        Routes { ranges: BTreeMap::new(), global, groups, known: LogIndex(0) }
+        BucketMap { ranges: BTreeMap::new(), global, groups, ring_index: LogIndex(0) }
     }
 }
 
-impl Routes {
+impl BucketMap {
     /// Updates the map from the ring state, copying it first if it is shared.
-    pub fn follow(routes: &mut Rc<Routes>, ring: &RingState) {
-        if routes.known == ring.applied {
+    pub fn refresh(map: &mut Rc<BucketMap>, ring: &RingState) {
+        if map.ring_index == ring.applied {
             return;
         }
-        let routes = Rc::make_mut(routes);
-        routes.known = ring.applied;
+        let map = Rc::make_mut(map);
+        map.ring_index = ring.applied;
         let Some(tier) = ring.tiers.values().find(|tier| tier.is_default) else { return };
         let ranges = ring.buckets.iter().filter(|((name, _), _)| *name == tier.name);
         let ranges: BTreeMap<u16, GroupId> =
             ranges.map(|(_, range)| (range.last, range.owner)).collect();
         let global = ring.global_owner();
-        (routes.ranges, routes.global) = (ranges, global);
-        routes.groups = routes.ranges.values().copied().chain([routes.global]).collect();
+        (map.ranges, map.global) = (ranges, global);
+        map.groups = map.ranges.values().copied().chain([map.global]).collect();
     }
 
     pub fn owner(&self, bucket: BucketId) -> GroupId {
@@ -58,7 +58,7 @@ impl Routes {
     }
 
     /// Returns whether every bucket has the same owner in both maps.
-    pub fn have_owners_of(&self, other: &Routes) -> bool {
+    pub fn has_same_owners(&self, other: &BucketMap) -> bool {
         (&self.ranges, self.global) == (&other.ranges, other.global)
     }
 
@@ -74,7 +74,7 @@ impl Routes {
 
     /// Returns the replica set that owns all data, or `None` if the data is distributed over
     /// several.
-    pub fn only(&self) -> Option<GroupId> {
+    pub fn sole_owner(&self) -> Option<GroupId> {
         let mut groups = self.groups.iter();
         groups.next().copied().filter(|_| groups.next().is_none())
     }
@@ -85,20 +85,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ranges_tell_the_owner_of_each_bucket() {
-        let (second, known) = (GroupId(2), LogIndex(0));
+    fn ranges_map_buckets_to_owners() {
+        let (second, ring_index) = (GroupId(2), LogIndex(0));
         let first = GroupId::FIRST;
         let ranges = BTreeMap::from([(10, first), (20, second), (30, first)]);
-        let routes =
-            Routes { ranges, global: first, groups: BTreeSet::from([first, second]), known };
-        let owners = [0, 1, 10, 11, 20, 21, 30, 31].map(|bucket| routes.owner(BucketId(bucket)).0);
+        let map = BucketMap {
+            ranges,
+            global: first,
+            groups: BTreeSet::from([first, second]),
+            ring_index,
+        };
+        let owners = [0, 1, 10, 11, 20, 21, 30, 31].map(|bucket| map.owner(BucketId(bucket)).0);
         assert_eq!(owners, [1, 1, 1, 2, 2, 1, 1, 1]);
-        assert_eq!(routes.bucket_counts(), [(first, 20), (second, 10)].into());
-        assert_eq!((routes.only(), Routes::default().only()), (None, Some(first)));
-        let later = Routes { known: LogIndex(9), ..routes.clone() };
+        assert_eq!(map.bucket_counts(), [(first, 20), (second, 10)].into());
+        assert_eq!((map.sole_owner(), BucketMap::default().sole_owner()), (None, Some(first)));
+        let later = BucketMap { ring_index: LogIndex(9), ..map.clone() };
         let swapped = BTreeMap::from([(10, second), (20, first), (30, first)]);
-        let swapped = Routes { ranges: swapped, ..routes.clone() };
-        assert_eq!(swapped.bucket_counts(), routes.bucket_counts());
-        assert!(routes.have_owners_of(&later) && !routes.have_owners_of(&swapped));
+        let swapped = BucketMap { ranges: swapped, ..map.clone() };
+        assert_eq!(swapped.bucket_counts(), map.bucket_counts());
+        assert!(map.has_same_owners(&later) && !map.has_same_owners(&swapped));
     }
 }

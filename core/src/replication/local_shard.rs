@@ -5,22 +5,22 @@ use basalt_base::{
     BucketId, GroupId, LogIndex, SqlError, SqlResult, SqlState, TableId, Term, Timestamp,
     TransactionId, UserId,
 };
-use basalt_consensus::group::commit_waiters::{Gated, Release};
-use basalt_exec::{ExecContext, Memory, Reader, SharedRows, Slice, VirtualRows};
-use basalt_expr::regex::Patterns;
+use basalt_consensus::group::commit_waiters::{CommitWaiter, EntryOutcome};
+use basalt_exec::{CteRows, ExecContext, Memory, Reader, Slice, VirtualRows};
+use basalt_expr::regex::RegexCache;
 use basalt_expr::{EvalContext, SessionValues};
 use basalt_runtime::WorkKind;
-use basalt_session::Gate;
-use basalt_shard::ShardMember;
-use basalt_shard::reader::{Coverage, Own, StoreReader};
-use basalt_shard::sequences::LeadLost;
-use basalt_shard::transactions::lost;
-use basalt_shard::txn::ledger::Record;
+use basalt_session::CommitBarrier;
+use basalt_shard::ShardReplica;
+use basalt_shard::reader::{BucketCoverage, StoreReader, TxnOverlay};
+use basalt_shard::sequences::LeadershipLost;
+use basalt_shard::transactions::transaction_lost;
+use basalt_shard::txn::ledger::TwoPhaseRecord;
 use basalt_storage::Store;
-use basalt_types::{RowWrite, TextStyle};
+use basalt_types::{FormatSettings, RowWrite};
 
 use crate::errors::starting;
-use crate::query::resources::Behind;
+use crate::query::resources::WaitReason;
 use crate::state::State;
 
 impl State {
@@ -32,13 +32,13 @@ impl State {
     /// Returns the replica set that owns bucket 1, which in a cluster with one replica set has all
     /// the data.
     pub fn data_group(&self) -> GroupId {
-        self.routes.owner(BucketId(1))
+        self.bucket_map.owner(BucketId(1))
     }
 
     /// Returns whether this instance may serve reads and writes as the leader of its replica set,
     /// even if that owns no buckets.
-    pub fn leads_rows(&self) -> bool {
-        self.serves(self.own_group())
+    pub fn is_shard_leader(&self) -> bool {
+        self.serves_group(self.own_group())
     }
 
     /// Returns the term in which this instance leads its replica set. A task compares the term
@@ -47,12 +47,12 @@ impl State {
     /// # Errors
     /// `40001` if this instance is not the leader.
     pub fn leading_term(&self) -> SqlResult<Term> {
-        self.shard.as_ref().and_then(ShardMember::leading).ok_or_else(lost)
+        self.shard.as_ref().and_then(ShardReplica::leader_term).ok_or_else(transaction_lost)
     }
 
     /// Returns whether this instance may serve requests as the leader of the replica set `group`:
     /// it holds the lease, has applied the log, and has caught up with the ring.
-    pub fn serves(&self, group: GroupId) -> bool {
+    pub fn serves_group(&self, group: GroupId) -> bool {
         let serves = self.shard.as_ref().filter(|shard| shard.group.id() == group);
         // A stale catalog may have outdated table definitions.
         self.caught_up && serves.is_some_and(|shard| shard.may_serve(self.now))
@@ -61,8 +61,8 @@ impl State {
     /// Returns whether the replica set `group` has been removed from the cluster, either after it
     /// was drained and delivered its commit decisions, or because it stayed unreachable after being
     /// expelled.
-    pub fn has_ended(&self, group: GroupId) -> bool {
-        self.ring.as_ref().is_some_and(|ring| ring.state.has_ended(group))
+    pub fn is_group_removed(&self, group: GroupId) -> bool {
+        self.ring.as_ref().is_some_and(|ring| ring.state.is_replicaset_expelled(group))
     }
 
     /// Returns whether this replica set owns every bucket.
@@ -84,21 +84,21 @@ impl State {
     }
 
     /// Returns the number of buckets that this replica set owns, and the total number of buckets.
-    pub fn buckets_served(&self) -> (usize, usize) {
+    pub fn owned_bucket_count(&self) -> (usize, usize) {
         let (Some(shard), Some(ring)) = (&self.shard, &self.ring) else { return (0, 0) };
-        let all = ring.state.default_bucket_count();
-        (shard.ledger.owned(all), usize::from(all))
+        let total = ring.state.default_bucket_count();
+        (shard.ledger.owned_count(total), usize::from(total))
     }
 
     /// Returns whether this replica set owns any bucket, including the bucket of global tables.
     pub fn has_buckets(&self) -> bool {
-        self.buckets_served().0 > 0 || self.owns(BucketId::GLOBAL)
+        self.owned_bucket_count().0 > 0 || self.owns(BucketId::GLOBAL)
     }
 
     /// Returns whether an outbound bucket migration is starting or in progress.
-    pub fn moves_buckets(&self) -> bool {
-        let leaves = |shard: &ShardMember| shard.ledger.leaving().next().is_some();
-        self.moving.begins || self.shard.as_ref().is_some_and(leaves)
+    pub fn is_migrating_buckets(&self) -> bool {
+        let is_leaving = |shard: &ShardReplica| shard.ledger.leaving().next().is_some();
+        self.migration.is_starting || self.shard.as_ref().is_some_and(is_leaving)
     }
 
     /// Appends `writes` to the log as one entry, applies them, and returns the entry's index. The
@@ -112,7 +112,7 @@ impl State {
         let Some(shard) = &mut self.shard else { return Err(starting()) };
         let writes = match writes {
             [some @ .., _] if !some.is_empty() && basalt_runtime::canary!(LoseLastRow) => some,
-            all => all,
+            total => total,
         };
         shard.write(now, writes).map_err(|_| {
             SqlError::new(SqlState::SerializationFailure, "leadership changed during the statement")
@@ -122,7 +122,7 @@ impl State {
 
     /// Returns `observed` if that log index is not committed yet. A response that reflects the log
     /// up to `observed` must wait for it to commit.
-    pub fn unsettled(&self, observed: LogIndex) -> Option<LogIndex> {
+    pub fn uncommitted_index(&self, observed: LogIndex) -> Option<LogIndex> {
         let committed = self.shard.as_ref()?.group.committed();
         let waits = observed > committed && !basalt_runtime::canary!(ReadUncommitted);
         if waits {
@@ -133,21 +133,21 @@ impl State {
 
     /// Returns the log index that a response must wait for to cover all applied but uncommitted
     /// writes, or `None` if there are none.
-    pub fn newest_unsettled(&self) -> Option<LogIndex> {
-        self.shard.as_ref()?.unsettled()
+    pub fn last_uncommitted_index(&self) -> Option<LogIndex> {
+        self.shard.as_ref()?.uncommitted_index()
     }
 
     /// Returns whether transaction `id` is prepared on this replica set and still undecided here.
     pub fn has_prepared(&self, id: TransactionId) -> bool {
-        self.anchor_of(id).is_some()
+        self.primary_of(id).is_some()
     }
 
     /// Returns the primary participant of transaction `id`, if the transaction is prepared on this
     /// replica set.
-    pub fn anchor_of(&self, id: TransactionId) -> Option<GroupId> {
+    pub fn primary_of(&self, id: TransactionId) -> Option<GroupId> {
         match self.shard.as_ref()?.ledger.transaction(id)? {
-            Record::Prepared(prepared) => Some(prepared.anchor),
-            Record::Committed { .. } => None,
+            TwoPhaseRecord::Prepared(prepared) => Some(prepared.primary),
+            TwoPhaseRecord::Committed { .. } => None,
         }
     }
 
@@ -155,54 +155,54 @@ impl State {
     /// commit decision for it.
     pub fn has_committed(&self, id: TransactionId) -> bool {
         let record = self.shard.as_ref().and_then(|shard| shard.ledger.transaction(id));
-        matches!(record, Some(Record::Committed { .. }))
+        matches!(record, Some(TwoPhaseRecord::Committed { .. }))
     }
 
-    /// Returns a [`Gate`] that opens when the log is committed up to `index`. Consecutive calls
+    /// Returns a [`CommitBarrier`] that opens when the log is committed up to `index`. Consecutive calls
     /// with the same arguments share one.
-    pub fn gate_at(&mut self, index: LogIndex, behind: Behind) -> Gate {
-        if let Some((at, others, gate)) = &self.workbench.gate
-            && (*at, *others) == (index, behind)
-            && gate.state() == basalt_session::GateState::Pending
+    pub fn commit_barrier_at(&mut self, index: LogIndex, reason: WaitReason) -> CommitBarrier {
+        if let Some((at, cached_reason, gate)) = &self.resources.last_barrier
+            && (*at, *cached_reason) == (index, reason)
+            && gate.state() == basalt_session::BarrierState::Pending
         {
             return gate.clone();
         }
-        let gate = Gate::new();
+        let gate = CommitBarrier::new();
         if let Some(shard) = &mut self.shard {
-            shard.gate(index, Box::new(Opens(gate.clone(), behind)));
+            shard.add_commit_waiter(index, Box::new(BarrierWaiter(gate.clone(), reason)));
         }
-        self.workbench.gate = Some((index, behind, gate.clone()));
+        self.resources.last_barrier = Some((index, reason, gate.clone()));
         gate
     }
 
     /// Appends pending sequence advances to the log. See `Sequences::log`.
-    pub fn log_sequences(&mut self) -> Result<Option<LogIndex>, LeadLost> {
+    pub fn log_sequences(&mut self) -> Result<Option<LogIndex>, LeadershipLost> {
         let (Some(shard), Some(ring)) = (&mut self.shard, &self.ring) else { return Ok(None) };
         self.sequences.get_mut().log(shard, &ring.state, self.now)
     }
 
     /// Makes the current values of the sequences among `tables` visible to reads. See
-    /// `Sequences::show`.
+    /// `Sequences::log_exact_values`.
     pub fn show_sequences(&mut self, tables: &[TableId]) -> SqlResult<()> {
         let (Some(shard), Some(ring)) = (&mut self.shard, &self.ring) else { return Ok(()) };
-        self.sequences.get_mut().show(shard, &ring.state, self.now, tables)
+        self.sequences.get_mut().log_exact_values(shard, &ring.state, self.now, tables)
     }
 
     /// Runs `body` for an internal statement, with a reader over the latest row versions overlaid
     /// with a transaction's own writes, if given.
-    pub fn with_rows<T>(
+    pub fn with_latest_rows<T>(
         &self,
-        own: Option<Own<'_>>,
-        coverage: Coverage,
+        own: Option<TxnOverlay<'_>>,
+        coverage: BucketCoverage,
         body: impl FnOnce(&ExecContext<'_>) -> SqlResult<T>,
     ) -> SqlResult<T> {
         let (Some(shard), Some(ring)) = (&self.shard, &self.ring) else {
             return Err(SqlError::internal("no local store is available to this statement"));
         };
         let reader = StoreReader::new(Some(shard), &ring.state, UserId(0), &[], Timestamp::MAX);
-        let reader = reader.within(own).covering(coverage);
-        let memory = Memory::new(self.config.limits.statement_memory, &self.workbench.memory);
-        self.with_reader(&reader, &memory, &Slice::endless(), body)
+        let reader = reader.with_overlay(own).with_coverage(coverage);
+        let memory = Memory::new(self.config.limits.statement_memory, &self.resources.memory);
+        self.with_reader(&reader, &memory, &Slice::unlimited(), body)
     }
 
     /// Runs `body` for an internal statement, with an execution context that reads from `reader`
@@ -221,52 +221,60 @@ impl State {
             database: "".into(),
             version: "".into(),
             backend_pid: 0,
-            style: TextStyle::default(),
+            style: FormatSettings::default(),
         };
         let eval = EvalContext {
             params: &[],
-            failures: &[],
+            param_failures: &[],
             transaction_time: now,
             statement_time: now,
             session: &session,
-            rng: &self.workbench.rng,
+            rng: &self.resources.rng,
             catalog: None,
-            work: slice.work(),
-            patterns: &Patterns::default(),
+            budget: slice.work(),
+            regex_cache: &RegexCache::default(),
             case_operand: None,
         };
-        let shared = &SharedRows::new();
-        let virtuals = &VirtualRows::default();
-        body(&ExecContext { reader, eval, memory, slice, shared, virtuals, instrumentation: None })
+        let cte_rows = &CteRows::new();
+        let virtual_cache = &VirtualRows::default();
+        body(&ExecContext {
+            reader,
+            eval,
+            memory,
+            slice,
+            cte_rows,
+            virtual_cache,
+            instrumentation: None,
+        })
     }
 
     /// Charges the work done in `slice` to the current turn.
-    pub fn looked_at(&self, slice: &Slice) {
-        self.looked_at_rows(slice.looked_at());
+    pub fn charge_slice(&self, slice: &Slice) {
+        self.charge_rows(slice.rows_charged());
         self.work.add(WorkKind::Evaluate, slice.work().spent() as usize);
     }
 
     /// Charges `rows` scanned rows to the current turn.
-    pub fn looked_at_rows(&self, rows: usize) {
-        self.slices.looked_at.set(self.slices.looked_at.get() + rows);
+    pub fn charge_rows(&self, rows: usize) {
+        self.scheduler.rows_this_turn.set(self.scheduler.rows_this_turn.get() + rows);
         self.work.add(WorkKind::Scan, rows);
     }
 }
 
 /// A commit waiter that releases a session's held-back output.
-struct Opens(Gate, Behind);
+struct BarrierWaiter(CommitBarrier, WaitReason);
 
-impl Gated for Opens {
-    fn doubt(&self) {
-        self.0.doubt();
+impl CommitWaiter for BarrierWaiter {
+    fn mark_in_doubt(&self) {
+        self.0.mark_in_doubt();
     }
 
-    fn release(self: Box<Self>, release: Release) {
+    fn release(self: Box<Self>, release: EntryOutcome) {
         match release {
-            Release::Committed => self.0.open(),
-            Release::Undone => self.0.undo(),
-            Release::Lost if self.1 == Behind::Sight => self.0.undo(),
-            Release::Lost => self.0.lose(),
+            EntryOutcome::Committed => self.0.open(),
+            EntryOutcome::Overwritten => self.0.abort(),
+            EntryOutcome::Unknown if self.1 == WaitReason::Read => self.0.abort(),
+            EntryOutcome::Unknown => self.0.mark_unknown(),
         }
     }
 }

@@ -52,52 +52,52 @@ use basalt_base::{GroupId, LogIndex};
 use basalt_storage::wal::Wal;
 use bytes::Bytes;
 
-use super::snapshot::create::{sweep_alone, take};
-use super::snapshot::progress::PULL_PATIENCE;
+use super::snapshot::create::{create_snapshot, run_cleanup};
+use super::snapshot::progress::PULL_TIMEOUT;
 use super::snapshot::send::close;
-use super::snapshot::state::Snapshots;
+use super::snapshot::state::SnapshotState;
 use crate::membership::phase::Phase;
-use crate::state::{Shared, State};
+use crate::state::{InstanceHandle, State};
 
 /// Starts the snapshots and file cleanups that are due. Runs as part of housekeeping, at most once
 /// per Raft tick.
-pub fn advance(me: &Shared) {
-    let (due, unswept) = {
-        let state = &mut *me.borrow_mut();
+pub fn advance(instance: &InstanceHandle) {
+    let (due, cleanups) = {
+        let state = &mut *instance.borrow_mut();
         let now = state.now.mono;
-        if now < state.snapshots.next_look || state.phase != Phase::Running {
+        if now < state.snapshots.next_poll || state.phase != Phase::Running {
             return;
         }
-        state.snapshots.next_look = now + state.config.times.group.tick;
-        state.watch_receivers();
+        state.snapshots.next_poll = now + state.config.times.group.tick;
+        state.poll_snapshot_transfers();
         state.close_idle_readers();
-        let pinned = state.pinned();
-        state.release_covered(&pinned);
-        state.forget_applied();
-        state.keep_within_bounds(&pinned);
-        state.make_news(&pinned);
+        let pinned = state.groups_pinning_wal();
+        state.compact_covered_entries(&pinned);
+        state.evict_applied_entries();
+        state.enforce_wal_limit(&pinned);
+        state.bump_idle_groups(&pinned);
         let due = state.snapshots_due(&pinned);
         // Creating a snapshot includes a cleanup, so those groups need no separate one.
-        let unswept = state.sweeps_due(&due);
-        let begun = due.iter().chain(&unswept).map(|group| (*group, ()));
-        state.snapshots.taking.extend(begun);
-        (due, unswept)
+        let cleanups = state.cleanups_due(&due);
+        let begun = due.iter().chain(&cleanups).map(|group| (*group, ()));
+        state.snapshots.creating.extend(begun);
+        (due, cleanups)
     };
     for group in due {
-        let task = take(me.clone(), group);
-        me.borrow().spawner.spawn(task);
+        let task = create_snapshot(instance.clone(), group);
+        instance.borrow().spawner.spawn(task);
     }
-    for group in unswept {
-        let task = sweep_alone(me.clone(), group);
-        me.borrow().spawner.spawn(task);
+    for group in cleanups {
+        let task = run_cleanup(instance.clone(), group);
+        instance.borrow().spawner.spawn(task);
     }
 }
 
 impl State {
     /// Returns the groups whose oldest entries prevent truncating the WAL, if the WAL is too large.
-    fn pinned(&self) -> Vec<GroupId> {
+    fn groups_pinning_wal(&self) -> Vec<GroupId> {
         let limits = &self.config.limits;
-        let Some(wal) = self.durability.wal() else { return Vec::new() };
+        let Some(wal) = self.persistence.wal() else { return Vec::new() };
         // Allow one snapshot interval before the newest snapshot and one after it.
         let long = 2 * limits.log_before_snapshot + 2 * limits.wal_segment;
         let full = wal.retains_more_than(long);
@@ -106,11 +106,11 @@ impl State {
 
     /// Gives up the fallback snapshots of the `pinned` groups if the WAL exceeds its limit because
     /// new snapshots fail or lag. A fallback is kept if the newest snapshot is unreadable.
-    fn keep_within_bounds(&mut self, pinned: &[GroupId]) {
+    fn enforce_wal_limit(&mut self, pinned: &[GroupId]) {
         let limits = &self.config.limits;
         let bound = 3 * limits.log_before_snapshot + 3 * limits.wal_segment;
         let too_long = |wal: &Wal| wal.retains_more_than(bound);
-        if pinned.is_empty() || !self.durability.wal().is_some_and(too_long) {
+        if pinned.is_empty() || !self.persistence.wal().is_some_and(too_long) {
             return;
         }
         for group in pinned {
@@ -119,16 +119,16 @@ impl State {
             if self.snapshots.unreadable.get(group) == Some(&newest) {
                 continue;
             }
-            let Some(older) = self.snapshots.older.remove(group) else { continue };
+            let Some(older) = self.snapshots.fallback.remove(group) else { continue };
             basalt_runtime::sometimes!("snapshots: fallback dropped to bound the WAL");
             tracing::warn!(%group, %older, %newest, "WAL is too large: dropping the fallback snapshot");
-            self.durability.release(*group, newest);
+            self.persistence.release(*group, newest);
         }
     }
 
     /// Compacts in-memory entries that a snapshot covers and that were retained for followers that
     /// no longer need them. Without this, an idle group would keep them until its next write.
-    fn release_covered(&mut self, pinned: &[GroupId]) {
+    fn compact_covered_entries(&mut self, pinned: &[GroupId]) {
         let limit = self.log_limit();
         let groups: Vec<GroupId> = self.applied_positions().map(|(group, _)| group).collect();
         for group in groups {
@@ -137,20 +137,20 @@ impl State {
             if !long && !pinned.contains(&group) {
                 continue;
             }
-            let cut = self.may_cut(member, member.node().snapshot().index);
+            let compact_to = self.compaction_index(member, member.node().snapshot().index);
             let Some(member) = self.group_mut(group) else { continue };
-            if cut >= member.node().first_index() {
+            if compact_to >= member.node().first_index() {
                 basalt_runtime::sometimes!("snapshots: log retained for followers released");
-                member.truncate(cut);
+                member.compact(compact_to);
             }
         }
     }
 
     /// Evicts applied entries from memory if the replica set has no other members. Only recovery
     /// needs them, and it reads them from the WAL.
-    fn forget_applied(&mut self) {
+    fn evict_applied_entries(&mut self) {
         if let Some(shard) = &mut self.shard {
-            shard.group.forget_applied(shard.applied);
+            shard.group.discard_applied(shard.applied);
         }
     }
 
@@ -163,39 +163,40 @@ impl State {
         }
         for (group, applied) in self.applied_positions() {
             let Some(member) = self.group(group) else { continue };
-            let on_disk = member.node().log_bytes_behind_snapshot() as u64;
+            let on_disk = member.node().log_bytes_after_snapshot() as u64;
             let long = member.node().log_bytes_to_free() as u64 > limit
                 || on_disk > self.config.limits.log_before_snapshot;
-            let news = applied > member.node().snapshot().index;
+            let has_new_entries = applied > member.node().snapshot().index;
             let damaged =
                 self.snapshots.unreadable.get(&group) == Some(&member.node().snapshot().index);
             let needed =
                 long || damaged || pinned.contains(&group) || member.node().needs_newer_snapshot();
-            let may = !self.snapshots.taking.contains_key(&group)
+            let can_start = !self.snapshots.creating.contains_key(&group)
                 && !self.snapshots.fetching.contains_key(&group)
                 && self.snapshots.not_before.get(&group).is_none_or(|at| *at <= self.now.mono);
-            if needed && news && may {
+            if needed && has_new_entries && can_start {
                 due.push(group);
             }
         }
-        due.retain(|group| self.comes_to_rest(*group));
+        due.retain(|group| self.quiesce_for_snapshot(*group));
         due
     }
 
     /// Dequeues the groups whose obsolete snapshot files can be removed now, except those in `due`,
     /// which are about to create a snapshot.
-    fn sweeps_due(&mut self, due: &[GroupId]) -> Vec<GroupId> {
-        let Snapshots { unswept, taking, fetching, .. } = &mut self.snapshots;
-        unswept.retain(|group| !due.contains(group));
-        let may = |group: &GroupId| !taking.contains_key(group) && !fetching.contains_key(group);
-        let swept: Vec<GroupId> = unswept.iter().copied().filter(may).collect();
-        unswept.retain(|group| !swept.contains(group));
-        swept
+    fn cleanups_due(&mut self, due: &[GroupId]) -> Vec<GroupId> {
+        let SnapshotState { needs_cleanup: cleanups, creating, fetching, .. } = &mut self.snapshots;
+        cleanups.retain(|group| !due.contains(group));
+        let can_start =
+            |group: &GroupId| !creating.contains_key(group) && !fetching.contains_key(group);
+        let ready: Vec<GroupId> = cleanups.iter().copied().filter(can_start).collect();
+        cleanups.retain(|group| !ready.contains(group));
+        ready
     }
 
     /// Appends an empty entry to each idle group that must replace an unreadable snapshot or unpin
     /// the WAL, because a new snapshot needs a higher index than the last.
-    fn make_news(&mut self, pinned: &[GroupId]) {
+    fn bump_idle_groups(&mut self, pinned: &[GroupId]) {
         if pinned.is_empty() && self.snapshots.unreadable.is_empty() {
             return;
         }
@@ -203,8 +204,8 @@ impl State {
         unreadable.retain(|group, index| {
             self.group(*group).is_some_and(|member| member.node().snapshot().index == *index)
         });
-        let resting = pinned.iter().filter(|group| !self.snapshots.taking.contains_key(group));
-        let groups: BTreeSet<GroupId> = unreadable.keys().chain(resting).copied().collect();
+        let idle = pinned.iter().filter(|group| !self.snapshots.creating.contains_key(group));
+        let groups: BTreeSet<GroupId> = unreadable.keys().chain(idle).copied().collect();
         self.snapshots.unreadable = unreadable;
         for group in groups {
             let Some(member) = self.group_mut(group) else { continue };
@@ -219,11 +220,11 @@ impl State {
 
     /// Returns whether `group` is in a state that can be snapshotted. If not, flags the shard so
     /// that new large commits wait for the snapshot.
-    fn comes_to_rest(&mut self, group: GroupId) -> bool {
+    fn quiesce_for_snapshot(&mut self, group: GroupId) -> bool {
         let shard = self.shard.as_mut().filter(|shard| shard.group.id() == group);
         shard.is_none_or(|shard| {
-            shard.snapshot_is_due = shard.has_replayed() && !shard.is_at_rest();
-            shard.is_at_rest()
+            shard.snapshot_is_due = shard.has_replayed() && !shard.can_snapshot();
+            shard.can_snapshot()
         })
     }
 
@@ -234,19 +235,19 @@ impl State {
     }
 
     /// Reports completed and stalled snapshot transfers to Raft.
-    fn watch_receivers(&mut self) {
+    fn poll_snapshot_transfers(&mut self) {
         let now = self.now.mono;
         let groups: Vec<GroupId> = self.applied_positions().map(|(group, _)| group).collect();
         for group in groups {
-            let mut receivers = std::mem::take(&mut self.snapshots.receivers);
-            let seen = receivers.look(group, self.group(group), now);
-            self.snapshots.receivers = receivers;
-            if seen.somebody_left {
-                self.snapshots.unswept.insert(group);
+            let mut receivers = std::mem::take(&mut self.snapshots.transfers);
+            let polled = receivers.poll(group, self.group(group), now);
+            self.snapshots.transfers = receivers;
+            if polled.has_released_snapshot {
+                self.snapshots.needs_cleanup.insert(group);
             }
             let Some(member) = self.group_mut(group) else { continue };
-            for (id, has_it) in seen.reports {
-                member.report_snapshot(id, has_it);
+            for (id, is_installed) in polled.reports {
+                member.report_snapshot(id, is_installed);
             }
         }
     }
@@ -255,9 +256,9 @@ impl State {
     fn close_idle_readers(&mut self) {
         let now = self.now.mono;
         let open = self.snapshots.readers.iter();
-        let idle = open.filter(|(_, open)| now.since(open.used) > PULL_PATIENCE);
+        let idle = open.filter(|(_, open)| now.since(open.last_used) > PULL_TIMEOUT);
         for key in idle.map(|(key, _)| key.clone()).collect::<Vec<_>>() {
-            if let Some(reader) = self.snapshots.give_up_reader(&key) {
+            if let Some(reader) = self.snapshots.evict_reader(&key) {
                 self.spawner.spawn(close(reader));
             }
         }

@@ -18,15 +18,15 @@ use bytes::Bytes;
 
 /// The WAL, once recovery has opened it, and the persisted Raft hard states.
 #[derive(Debug, Default)]
-pub struct Durability {
+pub struct RaftPersistence {
     wal: Option<Wal>,
     /// The time since which WAL writes have been failing on a full disk.
-    pub no_room_since: Option<Mono>,
+    pub disk_full_since: Option<Mono>,
     /// For each group, the hard state last written to the WAL and the latest one from Raft.
     hard_states: BTreeMap<GroupId, (HardState, HardState)>,
 }
 
-impl Durability {
+impl RaftPersistence {
     /// Installs the recovered WAL and the hard states that it contains.
     pub fn start(&mut self, wal: Wal, recovered: &BTreeMap<GroupId, HardState>) {
         self.wal = Some(wal);
@@ -52,8 +52,10 @@ impl Durability {
         let only_commit = (written.term, written.vote) == (latest.term, latest.vote);
         let changes_members = !basalt_runtime::canary!(ForgetMembership)
             && ready.committed.iter().any(|e| e.kind == EntryKind::Config);
-        let has_news = ready.snapshot.is_some() || !ready.entries.is_empty() || changes_members;
-        if only_commit && !has_news && !basalt_runtime::buggify!("durability: a commit index alone")
+        let has_records = ready.snapshot.is_some() || !ready.entries.is_empty() || changes_members;
+        if only_commit
+            && !has_records
+            && !basalt_runtime::buggify!("durability: a commit index alone")
         {
             return wal.last_lsn().0;
         }
@@ -85,7 +87,7 @@ impl Durability {
     }
 
     /// Returns the LSN up to which the WAL is durable.
-    pub fn durable(&self) -> u64 {
+    pub fn durable_lsn(&self) -> u64 {
         self.wal.as_ref().map_or(0, |wal| wal.durable().0)
     }
 

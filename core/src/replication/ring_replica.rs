@@ -5,7 +5,7 @@
 //! rarely written, and every instance must agree on its state.
 //!
 //! A proposer learns the outcome of its entry even if leadership is lost, because the next leader's
-//! log shows whether the entry survived. Replica sets use the same mechanism ([`Gates`]).
+//! log shows whether the entry survived. Replica sets use the same mechanism ([`CommitWaiters`]).
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -14,13 +14,13 @@ use std::rc::Rc;
 use basalt_base::{LogIndex, Term};
 use basalt_cluster::{Applied, ApplyOutcome, RingEntry, RingState};
 use basalt_consensus::group::Group;
-use basalt_consensus::group::commit_waiters::{Gated, Gates, Release};
+use basalt_consensus::group::commit_waiters::{CommitWaiter, CommitWaiters, EntryOutcome};
 use basalt_consensus::raft::{Entry, EntryKind};
 use basalt_runtime::{Completion, Mono, Resolver, Spawner};
 
 /// The outcome of a ring proposal.
 #[derive(Debug)]
-pub enum Proposed {
+pub enum ProposalOutcome {
     /// The entry was applied at this index, with this result from the state machine.
     Applied(LogIndex, ApplyOutcome),
     /// The entry was overwritten by another leader and will never be applied.
@@ -28,59 +28,59 @@ pub enum Proposed {
 }
 
 /// A shared slot that passes the index and result of the entry being applied to its proposer.
-type Outcomes = Rc<RefCell<Option<(LogIndex, ApplyOutcome)>>>;
+type OutcomeSlot = Rc<RefCell<Option<(LogIndex, ApplyOutcome)>>>;
 
 /// A task waiting for the outcome of its proposal.
 struct Proposer {
-    resolver: Resolver<Proposed>,
-    outcomes: Outcomes,
+    resolver: Resolver<ProposalOutcome>,
+    outcomes: OutcomeSlot,
 }
 
-impl Gated for Proposer {
-    fn release(self: Box<Self>, release: Release) {
+impl CommitWaiter for Proposer {
+    fn release(self: Box<Self>, release: EntryOutcome) {
         match release {
-            Release::Committed => {
+            EntryOutcome::Committed => {
                 if let Some((index, outcome)) = self.outcomes.take() {
-                    self.resolver.resolve(Proposed::Applied(index, outcome));
+                    self.resolver.resolve(ProposalOutcome::Applied(index, outcome));
                 }
             }
-            Release::Undone => {
+            EntryOutcome::Overwritten => {
                 basalt_runtime::sometimes!("ring: proposal overwritten by the next leader");
-                self.resolver.resolve(Proposed::Replaced);
+                self.resolver.resolve(ProposalOutcome::Replaced);
             }
-            Release::Lost => {}
+            EntryOutcome::Unknown => {}
         }
     }
 }
 
 /// The local replica of the ring.
-pub struct RingMember {
+pub struct RingReplica {
     pub group: Group,
     pub state: RingState,
     /// The index of the last entry applied to `state`.
     pub applied: LogIndex,
     /// The tasks waiting for the outcomes of their proposals.
-    proposers: Gates,
-    outcomes: Outcomes,
+    proposers: CommitWaiters,
+    outcomes: OutcomeSlot,
     /// The term in which this replica is the leader, or `None` if it is not.
     leading: Option<Term>,
     /// When `leading` last changed, which for a leader is the start of its term.
-    pub led_since: Mono,
+    pub leader_since: Mono,
     /// The tasks waiting for `applied` to reach an index.
     readers: BTreeMap<(LogIndex, u64), Resolver<()>>,
     next_reader: u64,
 }
 
-impl RingMember {
-    pub fn new(group: Group, state: RingState, applied: LogIndex) -> RingMember {
-        RingMember {
+impl RingReplica {
+    pub fn new(group: Group, state: RingState, applied: LogIndex) -> RingReplica {
+        RingReplica {
             group,
             state,
             applied,
-            proposers: Gates::default(),
-            outcomes: Outcomes::default(),
+            proposers: CommitWaiters::default(),
+            outcomes: OutcomeSlot::default(),
             leading: None,
-            led_since: Mono::NEVER,
+            leader_since: Mono::NEVER,
             readers: BTreeMap::new(),
             next_reader: 0,
         }
@@ -93,7 +93,7 @@ impl RingMember {
         &mut self,
         spawner: &Spawner,
         entry: &RingEntry,
-    ) -> Option<Completion<Proposed>> {
+    ) -> Option<Completion<ProposalOutcome>> {
         let index = self.group.propose(entry.encode()).ok()?;
         let (completion, resolver) = spawner.completion();
         let proposer = Proposer { resolver, outcomes: self.outcomes.clone() };
@@ -114,12 +114,12 @@ impl RingMember {
     }
 
     /// Removes the index waiters whose tasks have stopped waiting.
-    pub fn forget_abandoned(&mut self) {
+    pub fn remove_abandoned_waiters(&mut self) {
         self.readers.retain(|_, resolver| !resolver.is_abandoned());
     }
 
     /// Returns the number of tasks waiting for a proposal or an index.
-    pub fn waiting(&self) -> usize {
+    pub fn waiter_count(&self) -> usize {
         self.proposers.count() + self.readers.len()
     }
 
@@ -147,7 +147,7 @@ impl RingMember {
                 }
             },
         };
-        self.moved_to(entry.index);
+        self.advance_applied(entry.index);
         self.outcomes.replace(Some((entry.index, outcome)));
         if self.leading == Some(entry.term) {
             self.proposers.committed(entry.index);
@@ -159,11 +159,11 @@ impl RingMember {
     /// Replaces the state with that of a snapshot taken at `index`.
     pub fn restore(&mut self, state: RingState, index: LogIndex) {
         self.state = state;
-        self.moved_to(index);
-        self.proposers.restored(index);
+        self.advance_applied(index);
+        self.proposers.snapshot_installed(index);
     }
 
-    fn moved_to(&mut self, index: LogIndex) {
+    fn advance_applied(&mut self, index: LogIndex) {
         self.applied = index;
         while let Some(entry) = self.readers.first_entry() {
             if entry.key().0 > index {
@@ -175,11 +175,11 @@ impl RingMember {
 
     /// Handles a change of this replica's Raft role, if there was one. Proposals from a lost term
     /// wait for their outcomes until `until`.
-    pub fn follow_role(&mut self, now: Mono, until: Mono) {
+    pub fn sync_role(&mut self, now: Mono, until: Mono) {
         let leads = self.group.is_leader().then(|| self.group.term());
         if self.leading != leads {
-            self.led_since = now;
-            self.proposers.lead_lost(self.applied, until);
+            self.leader_since = now;
+            self.proposers.leadership_lost(self.applied, until);
             self.leading = leads;
         }
     }

@@ -7,8 +7,8 @@ use basalt_base::codec::CodecError;
 use basalt_base::{CatalogVersion, GroupId, InstanceId, LogIndex, SqlError, SqlState};
 use basalt_catalog::ddl::SchemaChange;
 use basalt_cluster::RingEntry;
-use basalt_consensus::group::commit_waiters::Release;
-use basalt_consensus::raft::{Change, ProposeError};
+use basalt_consensus::group::commit_waiters::EntryOutcome;
+use basalt_consensus::raft::{MemberChange, ProposeError};
 use basalt_runtime::{Lane, PeerAddr};
 use basalt_session::Interrupt;
 use bytes::Bytes;
@@ -20,97 +20,118 @@ use crate::ddl::backfill;
 use crate::errors::outcome_unknown;
 use crate::monitor::signals;
 use crate::query::forward;
-use crate::replication::ring_replica::Proposed;
-use crate::state::{Shared, State};
-use crate::txn::write_admission::let_writers_end;
+use crate::replication::ring_replica::ProposalOutcome;
+use crate::state::{InstanceHandle, State};
+use crate::txn::write_admission::drain_writers;
 use crate::txn::{commit, participant};
-use crate::wait::in_time;
+use crate::wait::with_timeout;
 
 /// Executes a request from the peer `from` and sends the response.
-pub async fn answer(me: Shared, from: PeerAddr, id: u64, what: RequestKind) {
+pub async fn handle_request(instance: InstanceHandle, from: PeerAddr, id: u64, kind: RequestKind) {
     let interrupt = {
-        let state = &mut *me.borrow_mut();
-        state.serving.begin(&from, id, state.now.mono)
+        let state = &mut *instance.borrow_mut();
+        state.inflight.begin(&from, id, state.now.mono)
     };
-    let what = inflight::answer_of(serve(&me, what, &interrupt).await, &interrupt);
-    me.borrow_mut().serving.end(&from, id);
-    let body = Body::Response(Response { id, what });
-    me.borrow_mut().send(from, Lane::Fast, body);
+    let kind = inflight::retryable_if_disconnected(
+        dispatch(&instance, kind, &interrupt).await,
+        &interrupt,
+    );
+    instance.borrow_mut().inflight.end(&from, id);
+    let body = Body::Response(Response { id, kind });
+    instance.borrow_mut().send(from, Lane::Fast, body);
 }
 
 /// Executes a request and returns its response. A request for a group's leader returns `NotLeader`
 /// if this instance is not that leader.
-pub async fn serve(me: &Shared, what: RequestKind, interrupt: &Interrupt) -> ResponseKind {
-    match what {
+pub async fn dispatch(
+    instance: &InstanceHandle,
+    kind: RequestKind,
+    interrupt: &Interrupt,
+) -> ResponseKind {
+    match kind {
         RequestKind::Statement { group, statement } => {
-            if !leads(me, group)
-                || !me.borrow().caught_up
+            if !is_leader_of(instance, group)
+                || !instance.borrow().caught_up
                 || basalt_runtime::buggify!("serve: spurious NotLeader response")
             {
-                return not_leader(me, group);
+                return not_leader(instance, group);
             }
-            forward::run_forwarded(me, &statement, interrupt).await
+            forward::run_forwarded(instance, &statement, interrupt).await
         }
-        RequestKind::Ring { entry } => ring(me, entry).await,
-        RequestKind::Schema { group, version, change } => schema(me, group, version, change).await,
-        RequestKind::Membership { group, changes } => membership(me, group, &changes),
-        RequestKind::Transfer { group, to } => transfer(me, group, to),
-        RequestKind::RingIndex => ring_index(me).await,
-        RequestKind::Committed { group } => committed(me, group),
-        RequestKind::RingReached { index } => ring_reached(me, index).await,
-        RequestKind::Describe(_) if !leads(me, GroupId::RING) => not_leader(me, GroupId::RING),
-        RequestKind::Describe(page) => ResponseKind::Text(me.borrow().page(page)),
-        RequestKind::Finish { group, .. } if !leads(me, group) => not_leader(me, group),
-        RequestKind::Finish { group, transaction, commit } => {
-            commit::finish_for(me, group, transaction, commit, interrupt).await
+        RequestKind::Ring { entry } => propose_ring_entry(instance, entry).await,
+        RequestKind::Schema { group, version, change } => {
+            apply_schema_change(instance, group, version, change).await
         }
-        RequestKind::IsOpen { transaction } => commit::is_open(me, transaction),
-        RequestKind::Activity => ResponseKind::Activity(Box::new(me.borrow().activity())),
-        RequestKind::Part { group, .. } if !me.borrow().serves(group) => not_leader(me, group),
-        RequestKind::Part { what, .. } => participant::answer(me, what, interrupt).await,
-        RequestKind::Advisory(what) => service::answer(me, what, interrupt).await,
+        RequestKind::Membership { group, changes } => change_membership(instance, group, &changes),
+        RequestKind::TransferLeadership { group, to } => transfer_leadership(instance, group, to),
+        RequestKind::RingIndex => ring_index(instance).await,
+        RequestKind::CommitIndex { group } => commit_index(instance, group),
+        RequestKind::WaitRingApplied { index } => wait_ring_applied(instance, index).await,
+        RequestKind::Describe(_) if !is_leader_of(instance, GroupId::RING) => {
+            not_leader(instance, GroupId::RING)
+        }
+        RequestKind::Describe(page) => {
+            ResponseKind::Text(instance.borrow().render_description(page))
+        }
+        RequestKind::EndTransaction { group, .. } if !is_leader_of(instance, group) => {
+            not_leader(instance, group)
+        }
+        RequestKind::EndTransaction { group, transaction, commit } => {
+            commit::handle_end_transaction(instance, group, transaction, commit, interrupt).await
+        }
+        RequestKind::IsOpen { transaction } => commit::is_open(instance, transaction),
+        RequestKind::Activity => ResponseKind::Activity(Box::new(instance.borrow().activity())),
+        RequestKind::Shard { group, .. } if !instance.borrow().serves_group(group) => {
+            not_leader(instance, group)
+        }
+        RequestKind::Shard { request: kind, .. } => {
+            participant::handle_request(instance, kind, interrupt).await
+        }
+        RequestKind::Advisory(kind) => service::handle_request(instance, kind, interrupt).await,
         RequestKind::Notify(notifications) => {
-            me.borrow().clients.notify(&notifications);
+            instance.borrow().clients.notify(&notifications);
             ResponseKind::Done
         }
-        RequestKind::Signal { pid, signal } => signals::receive(me, pid, &signal, interrupt).await,
+        RequestKind::Signal { pid, signal } => {
+            signals::receive(instance, pid, &signal, interrupt).await
+        }
     }
 }
 
-fn leads(me: &Shared, group: GroupId) -> bool {
-    me.borrow().group(group).is_some_and(|g| g.is_leader())
+fn is_leader_of(instance: &InstanceHandle, group: GroupId) -> bool {
+    instance.borrow().group(group).is_some_and(|g| g.is_leader())
 }
 
-fn not_leader(me: &Shared, group: GroupId) -> ResponseKind {
-    let state = me.borrow();
-    ResponseKind::NotLeader(state.leader_of(group).filter(|id| *id != state.me()))
+fn not_leader(instance: &InstanceHandle, group: GroupId) -> ResponseKind {
+    let state = instance.borrow();
+    ResponseKind::NotLeader(state.leader_of(group).filter(|id| *id != state.instance_id()))
 }
 
 fn malformed(error: &CodecError) -> ResponseKind {
     ResponseKind::Failed(SqlError::new(SqlState::ProtocolViolation, error.to_string()))
 }
 
-async fn ring(me: &Shared, entry: Bytes) -> ResponseKind {
+async fn propose_ring_entry(instance: &InstanceHandle, entry: Bytes) -> ResponseKind {
     let entry = match RingEntry::decode(entry) {
         Ok(entry) => entry,
         Err(error) => return malformed(&error),
     };
     let proposed = {
-        let state = &mut *me.borrow_mut();
+        let state = &mut *instance.borrow_mut();
         let Some(ring) = &mut state.ring else { return ResponseKind::NotLeader(None) };
         ring.propose(&state.spawner, &entry)
     };
-    let Some(proposed) = proposed else { return not_leader(me, GroupId::RING) };
+    let Some(proposed) = proposed else { return not_leader(instance, GroupId::RING) };
     match proposed.await {
-        Some(Proposed::Applied(index, Ok(_))) => ResponseKind::Applied { index },
-        Some(Proposed::Applied(_, Err(error))) => ResponseKind::Failed(error),
-        Some(Proposed::Replaced) => not_leader(me, GroupId::RING),
+        Some(ProposalOutcome::Applied(index, Ok(_))) => ResponseKind::Applied { index },
+        Some(ProposalOutcome::Applied(_, Err(error))) => ResponseKind::Failed(error),
+        Some(ProposalOutcome::Replaced) => not_leader(instance, GroupId::RING),
         None => ResponseKind::Failed(outcome_unknown()),
     }
 }
 
-async fn schema(
-    me: &Shared,
+async fn apply_schema_change(
+    instance: &InstanceHandle,
     group: GroupId,
     version: CatalogVersion,
     change: Bytes,
@@ -120,9 +141,9 @@ async fn schema(
         Err(error) => return malformed(&error),
     };
     // The guard blocks new writers until the change is in the log.
-    let _held_back = let_writers_end(me, &change).await;
+    let _writer_lock = drain_writers(instance, &change).await;
     let waiting = {
-        let state = &mut *me.borrow_mut();
+        let state = &mut *instance.borrow_mut();
         let (now, memory) = (state.now, state.memory_use());
         let Some(shard) = state.shard.as_mut().filter(|s| s.group.id() == group) else {
             return ResponseKind::NotLeader(None);
@@ -130,7 +151,7 @@ async fn schema(
         if shard.schema >= version && shard.group.may_serve(now.mono) {
             return ResponseKind::Done;
         }
-        if let Some((refused, error)) = &shard.refused
+        if let Some((refused, error)) = &shard.rejected_schema
             && *refused == version
         {
             return ResponseKind::Failed(error.clone());
@@ -142,20 +163,20 @@ async fn schema(
         }
         // Do not append a change whose index build is in progress. The sender learns the outcome
         // from a status report or a retry.
-        if shard.building().is_some() {
+        if shard.index_build().is_some() {
             return ResponseKind::NotLeader(shard.group.leader());
         }
         if let Err(error) = shard.admit_schema(memory, &change) {
             return ResponseKind::Failed(error);
         }
-        if change.op.closes_table() && state.moves_buckets() {
+        if change.op.blocks_writes() && state.is_migrating_buckets() {
             // The sender retries after the migration.
             return ResponseKind::NotLeader(state.shard.as_ref().and_then(|s| s.group.leader()));
         }
         let Some(shard) = &mut state.shard else { return ResponseKind::NotLeader(None) };
-        if change.op.row_change().is_some() {
+        if change.op.backfill().is_some() {
             let leader = shard.group.leader();
-            backfill::begin(me, state, change);
+            backfill::begin(instance, state, change);
             return ResponseKind::NotLeader(leader);
         }
         match shard.propose_schema(version, &change) {
@@ -167,13 +188,17 @@ async fn schema(
         }
     };
     match waiting.await {
-        Some(Release::Committed) => ResponseKind::Done,
+        Some(EntryOutcome::Committed) => ResponseKind::Done,
         _ => ResponseKind::NotLeader(None),
     }
 }
 
-fn membership(me: &Shared, group: GroupId, changes: &[Change]) -> ResponseKind {
-    let state = &mut *me.borrow_mut();
+fn change_membership(
+    instance: &InstanceHandle,
+    group: GroupId,
+    changes: &[MemberChange],
+) -> ResponseKind {
+    let state = &mut *instance.borrow_mut();
     let now = state.now.mono;
     let Some(member) = state.group_mut(group) else { return ResponseKind::NotLeader(None) };
     if !member.may_serve(now) {
@@ -187,9 +212,9 @@ fn membership(me: &Shared, group: GroupId, changes: &[Change]) -> ResponseKind {
     }
 }
 
-fn transfer(me: &Shared, group: GroupId, to: InstanceId) -> ResponseKind {
-    let state = &mut *me.borrow_mut();
-    if group == state.own_group() && keeps_lead(state) {
+fn transfer_leadership(instance: &InstanceHandle, group: GroupId, to: InstanceId) -> ResponseKind {
+    let state = &mut *instance.borrow_mut();
+    if group == state.own_group() && must_keep_leadership(state) {
         // The governor sees from the next report that leadership has not changed, and retries.
         return ResponseKind::Done;
     }
@@ -203,19 +228,19 @@ fn transfer(me: &Shared, group: GroupId, to: InstanceId) -> ResponseKind {
 
 /// Returns whether to ignore a leadership transfer, because it would abort long-running work and
 /// this instance is not being expelled.
-fn keeps_lead(state: &State) -> bool {
-    let own = state.ring.as_ref().and_then(|ring| ring.state.instances.get(&state.me()));
+fn must_keep_leadership(state: &State) -> bool {
+    let own = state.ring.as_ref().and_then(|ring| ring.state.instances.get(&state.instance_id()));
     let has_long_work = state.transactions.has_large_writer(state.now.mono)
-        || state.slices.exclusive_locks() > 0
-        || !state.large.is_free()
-        || state.changing_rows.is_some();
+        || state.scheduler.exclusive_locks() > 0
+        || !state.large_commit_lock.is_free()
+        || state.backfill_version.is_some();
     has_long_work && own.is_some_and(|own| own.is_member())
 }
 
 /// Returns the ring's commit index once it is applied, if this instance holds the leader lease.
-async fn ring_index(me: &Shared) -> ResponseKind {
+async fn ring_index(instance: &InstanceHandle) -> ResponseKind {
     let (index, reached) = {
-        let state = &mut *me.borrow_mut();
+        let state = &mut *instance.borrow_mut();
         let now = state.now.mono;
         let Some(ring) = &mut state.ring else { return ResponseKind::NotLeader(None) };
         if !ring.group.may_serve(now) {
@@ -231,42 +256,42 @@ async fn ring_index(me: &Shared) -> ResponseKind {
 }
 
 /// Returns the commit index of `group`, if this instance holds the leader lease.
-fn committed(me: &Shared, group: GroupId) -> ResponseKind {
-    let state = me.borrow();
+fn commit_index(instance: &InstanceHandle, group: GroupId) -> ResponseKind {
+    let state = instance.borrow();
     match state.group(group).filter(|member| member.may_serve(state.now.mono)) {
         Some(member) => ResponseKind::Applied { index: member.committed() },
-        None => not_leader(me, group),
+        None => not_leader(instance, group),
     }
 }
 
 /// The longest that a `WaitRingApplied` request waits. The sender has given up by then, and a
 /// partitioned instance might never catch up.
-const REACHED_PATIENCE: Duration = Duration::from_secs(5);
+const RING_APPLIED_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Responds once this instance has applied the ring log up to `index`, or with `NotLeader` after a
 /// timeout.
-async fn ring_reached(me: &Shared, index: LogIndex) -> ResponseKind {
-    let (reached, late) = {
-        let state = &mut *me.borrow_mut();
+async fn wait_ring_applied(instance: &InstanceHandle, index: LogIndex) -> ResponseKind {
+    let (reached, timer) = {
+        let state = &mut *instance.borrow_mut();
         let Some(ring) = &mut state.ring else { return ResponseKind::NotLeader(None) };
         let reached = ring.wait_applied(&state.spawner, index);
-        let late = state.now.mono + REACHED_PATIENCE;
-        (reached, state.deadline(late))
+        let timer = state.now.mono + RING_APPLIED_TIMEOUT;
+        (reached, state.deadline(timer))
     };
-    if in_time(reached, late).await.is_some() {
+    if with_timeout(reached, timer).await.is_some() {
         return ResponseKind::Done;
     }
     basalt_runtime::sometimes!("serve: timed out waiting for the ring index");
-    if let Some(ring) = &mut me.borrow_mut().ring {
-        ring.forget_abandoned();
+    if let Some(ring) = &mut instance.borrow_mut().ring {
+        ring.remove_abandoned_waiters();
     }
     ResponseKind::NotLeader(None)
 }
 
 /// Executes a request that this instance addresses to itself. This is the instance's `Handler`.
-pub fn serve_own(
-    me: &Shared,
-    what: RequestKind,
+pub fn dispatch_local(
+    instance: &InstanceHandle,
+    kind: RequestKind,
 ) -> Pin<Box<dyn Future<Output = ResponseKind> + '_>> {
-    Box::pin(async move { serve(me, what, &Interrupt::default()).await })
+    Box::pin(async move { dispatch(instance, kind, &Interrupt::default()).await })
 }

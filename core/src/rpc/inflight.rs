@@ -12,34 +12,34 @@ use std::time::Duration;
 
 use basalt_base::SqlState;
 use basalt_runtime::{Mono, PeerAddr};
-use basalt_session::{Interrupt, Reason};
+use basalt_session::{Interrupt, InterruptReason};
 
 use super::message::ResponseKind;
 
 /// The interval between keepalives.
-pub const NOTICE_PERIOD: Duration = Duration::from_secs(1);
+pub const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
-struct Running {
+struct InflightRequest {
     since: Mono,
     interrupt: Rc<Interrupt>,
 }
 
 /// The incoming requests being executed, by caller address and request ID.
 #[derive(Debug, Default)]
-pub struct Serving {
-    running: BTreeMap<(PeerAddr, u64), Running>,
-    next_notice: Mono,
+pub struct InflightRequests {
+    running: BTreeMap<(PeerAddr, u64), InflightRequest>,
+    next_keepalive: Mono,
 }
 
-impl Serving {
+impl InflightRequests {
     /// Registers a request, and returns the interrupt that is raised to cancel it.
     pub fn begin(&mut self, from: &PeerAddr, id: u64, now: Mono) -> Rc<Interrupt> {
         let interrupt = Rc::new(Interrupt::default());
         if self.running.is_empty() {
-            self.next_notice = now + NOTICE_PERIOD;
+            self.next_keepalive = now + KEEPALIVE_INTERVAL;
         }
-        let running = Running { since: now, interrupt: interrupt.clone() };
+        let running = InflightRequest { since: now, interrupt: interrupt.clone() };
         self.running.insert((from.clone(), id), running);
         interrupt
     }
@@ -59,47 +59,47 @@ impl Serving {
     }
 
     /// Interrupts a request that its caller has canceled.
-    pub fn withdrawn(&mut self, from: &PeerAddr, id: u64) {
+    pub fn cancel(&mut self, from: &PeerAddr, id: u64) {
         if let Some(running) = self.running.get(&(from.clone(), id)) {
-            running.interrupt.raise(Reason::Cancelled);
+            running.interrupt.raise(InterruptReason::Cancelled);
         }
     }
 
     /// Interrupts all requests from `peer`, because the link to it has failed.
     pub fn link_down(&mut self, peer: &PeerAddr) {
         let of_peer = self.running.range((peer.clone(), 0)..=(peer.clone(), u64::MAX));
-        of_peer.for_each(|(_, running)| running.interrupt.raise(Reason::Disconnected));
+        of_peer.for_each(|(_, running)| running.interrupt.raise(InterruptReason::Disconnected));
     }
 
     /// Returns the long-running requests for which a keepalive is due at `now`.
-    pub fn notices(&mut self, now: Mono) -> Vec<(PeerAddr, u64)> {
+    pub fn due_keepalives(&mut self, now: Mono) -> Vec<(PeerAddr, u64)> {
         if now < self.next_wake() {
             return Vec::new();
         }
-        self.next_notice = now + NOTICE_PERIOD;
-        let old = self.running.iter().filter(|(_, r)| r.since + NOTICE_PERIOD <= now);
+        self.next_keepalive = now + KEEPALIVE_INTERVAL;
+        let old = self.running.iter().filter(|(_, r)| r.since + KEEPALIVE_INTERVAL <= now);
         old.map(|(key, _)| key.clone()).collect()
     }
 
     /// Returns the time at which [`InflightRequests::due_keepalives`] must be called next.
     pub fn next_wake(&self) -> Mono {
-        if self.running.is_empty() { Mono::NEVER } else { self.next_notice }
+        if self.running.is_empty() { Mono::NEVER } else { self.next_keepalive }
     }
 }
 
 /// Converts the error of a request that was interrupted by a link failure into `NotLeader`, so that
 /// the caller retries. This is safe because a statement can be interrupted only before it has
 /// changed anything.
-pub fn answer_of(what: ResponseKind, interrupt: &Interrupt) -> ResponseKind {
-    match what {
+pub fn retryable_if_disconnected(response: ResponseKind, interrupt: &Interrupt) -> ResponseKind {
+    match response {
         ResponseKind::Failed(error)
-            if interrupt.reason() == Some(Reason::Disconnected)
+            if interrupt.reason() == Some(InterruptReason::Disconnected)
                 && error.state == SqlState::ConnectionFailure =>
         {
             basalt_runtime::sometimes!("serving: interrupted by a link failure, caller retries");
             ResponseKind::NotLeader(None)
         }
-        what => what,
+        response => response,
     }
 }
 
@@ -108,24 +108,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_asked_is_told_of_long_statements_only() {
+    fn keepalives_are_sent_only_for_long_requests() {
         let at = |ms| Mono(0) + Duration::from_millis(ms);
         let (a, b) = (PeerAddr::new("a:1"), PeerAddr::new("b:1"));
-        let mut serving = Serving::default();
-        assert_eq!(serving.next_wake(), Mono::NEVER);
-        let long = serving.begin(&a, 1, at(0));
-        let short = serving.begin(&b, 7, at(900));
-        assert_eq!(serving.next_wake(), at(1000));
-        assert_eq!(serving.notices(at(999)), []);
-        assert_eq!(serving.notices(at(1000)), [(a.clone(), 1)]);
-        assert_eq!(serving.notices(at(1500)), []);
-        serving.link_down(&a);
+        let mut inflight = InflightRequests::default();
+        assert_eq!(inflight.next_wake(), Mono::NEVER);
+        let long = inflight.begin(&a, 1, at(0));
+        let short = inflight.begin(&b, 7, at(900));
+        assert_eq!(inflight.next_wake(), at(1000));
+        assert_eq!(inflight.due_keepalives(at(999)), []);
+        assert_eq!(inflight.due_keepalives(at(1000)), [(a.clone(), 1)]);
+        assert_eq!(inflight.due_keepalives(at(1500)), []);
+        inflight.link_down(&a);
         assert!(long.reason().is_some() && short.reason().is_none());
-        serving.withdrawn(&b, 7);
-        assert_eq!(short.reason(), Some(Reason::Cancelled));
-        serving.end(&a, 1);
-        assert_eq!(serving.notices(at(2100)), [(b.clone(), 7)]);
-        serving.end(&b, 7);
-        assert_eq!(serving.next_wake(), Mono::NEVER);
+        inflight.cancel(&b, 7);
+        assert_eq!(short.reason(), Some(InterruptReason::Cancelled));
+        inflight.end(&a, 1);
+        assert_eq!(inflight.due_keepalives(at(2100)), [(b.clone(), 7)]);
+        inflight.end(&b, 7);
+        assert_eq!(inflight.next_wake(), Mono::NEVER);
     }
 }

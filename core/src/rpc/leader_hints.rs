@@ -12,8 +12,8 @@ impl State {
     /// Returns the instance to send requests for `group`'s leader to: the hint if one applies, and
     /// otherwise the known leader.
     pub fn presumed_leader(&self, group: GroupId) -> Option<InstanceId> {
-        let instead = self.redirects.get(&group).filter(|_| self.may_be_redirected(group));
-        instead.copied().or_else(|| self.leader_of(group))
+        let hint = self.leader_hints.get(&group).filter(|_| self.uses_leader_hint(group));
+        hint.copied().or_else(|| self.leader_of(group))
     }
 
     /// Updates the hint for `group` after the instance `contacted` turned out to be unreachable or
@@ -21,23 +21,23 @@ impl State {
     pub fn note_not_leader(
         &mut self,
         group: GroupId,
-        asked: InstanceId,
+        contacted: InstanceId,
         leader: Option<InstanceId>,
     ) {
-        self.redirects.remove(&group);
-        let Some(ring) = self.ring.as_ref().filter(|_| self.may_be_redirected(group)) else {
+        self.leader_hints.remove(&group);
+        let Some(ring) = self.ring.as_ref().filter(|_| self.uses_leader_hint(group)) else {
             return;
         };
         let members = || ring.state.members(group).map(|member| member.id);
-        let mut in_turn = members().filter(|id| *id > asked).chain(members());
-        if let Some(instead) = leader.or_else(|| in_turn.find(|id| self.reach.hears(*id))) {
-            self.redirects.insert(group, instead);
+        let mut round_robin = members().filter(|id| *id > contacted).chain(members());
+        if let Some(hint) = leader.or_else(|| round_robin.find(|id| self.reachability.hears(*id))) {
+            self.leader_hints.insert(group, hint);
         }
     }
 
     /// Returns whether hints apply to `group`. They do not if there is a local replica of the group
     /// or the ring has a leader, because either is more reliable.
-    fn may_be_redirected(&self, group: GroupId) -> bool {
+    fn uses_leader_hint(&self, group: GroupId) -> bool {
         self.group(group).is_none() && self.leader_of(GroupId::RING).is_none()
     }
 }

@@ -8,12 +8,14 @@
 //! ```
 //! Tags are append-only. The receiver drops messages from other clusters.
 
-pub use super::request::{BootId, Forwarded, Page, Request, RequestKind, Response, ResponseKind};
-pub use super::signal::{Signal, Signalled};
+pub use super::request::{
+    BootId, DescribeFormat, ForwardedStatement, Request, RequestKind, Response, ResponseKind,
+};
+pub use super::signal::{Signal, SignalOutcome};
 pub use crate::membership::message::{
     Envelope, GroupReport, Hello, HelloRow, Join, JoinReply, Report,
 };
-pub use crate::txn::message::{Found, Lookup, LookupKind, PartRequest, Waiter};
+pub use crate::txn::message::{Lookup, LookupKind, LookupResult, ShardRequest, WaitingSession};
 
 use basalt_base::codec::{CodecError, CodecResult, Reader, Writer};
 use basalt_base::{GroupId, InstanceId, LogIndex, SqlError, Wire};
@@ -75,12 +77,12 @@ pub enum Body {
     /// ring, which no longer replicates to it.
     Expelled(InstanceId),
     /// Cancels an earlier request of the sender.
-    Withdraw {
+    CancelRequest {
         request: u64,
     },
     /// The reply to a report from a different cluster. `cluster` is the name of the sender's own
     /// cluster, or `None` if it has not joined one.
-    Stranger {
+    UnknownPeer {
         cluster: Option<String>,
     },
 }
@@ -149,12 +151,12 @@ impl Msg {
                 w.u8(4);
                 w.varint(request.id);
                 w.option(request.boot.map(|boot| boot.0), Writer::u64);
-                request.what.write(w);
+                request.kind.write(w);
             }
             Body::Response(response) => {
                 w.u8(5);
                 w.varint(response.id);
-                response.what.write(w);
+                response.kind.write(w);
             }
             Body::SnapshotPull(pull) => {
                 w.u8(6);
@@ -216,11 +218,11 @@ impl Msg {
                 w.u8(15);
                 w.varint(id.0);
             }
-            Body::Withdraw { request } => {
+            Body::CancelRequest { request } => {
                 w.u8(16);
                 w.varint(*request);
             }
-            Body::Stranger { cluster } => {
+            Body::UnknownPeer { cluster } => {
                 w.u8(17);
                 w.option(cluster.as_deref(), Writer::str);
             }
@@ -245,9 +247,9 @@ impl Msg {
             4 => Body::Request(Request {
                 id: r.varint()?,
                 boot: r.option(|r| Ok(BootId(r.u64()?)))?,
-                what: RequestKind::read(&mut r)?,
+                kind: RequestKind::read(&mut r)?,
             }),
-            5 => Body::Response(Response { id: r.varint()?, what: ResponseKind::read(&mut r)? }),
+            5 => Body::Response(Response { id: r.varint()?, kind: ResponseKind::read(&mut r)? }),
             6 => Body::SnapshotPull(SnapshotPull {
                 group: GroupId(r.varint()?),
                 index: LogIndex(r.varint()?),
@@ -274,8 +276,8 @@ impl Msg {
                 Body::ExpelReply { request, outcome }
             }
             15 => Body::Expelled(InstanceId(r.varint()?)),
-            16 => Body::Withdraw { request: r.varint()? },
-            17 => Body::Stranger { cluster: r.option(Reader::string)? },
+            16 => Body::CancelRequest { request: r.varint()? },
+            17 => Body::UnknownPeer { cluster: r.option(Reader::string)? },
             18 => Body::ExpelReplicaset { request: r.varint()?, name: r.string()? },
             tag => return r.unknown_tag(tag),
         };
@@ -285,10 +287,10 @@ impl Msg {
 }
 
 impl Traced for Msg {
-    fn with_wire(&self, see: &mut dyn FnMut(&[u8])) {
+    fn with_wire(&self, visit: &mut dyn FnMut(&[u8])) {
         let mut w = Writer::new();
         self.write(&mut w);
-        see(w.as_slice());
+        visit(w.as_slice());
     }
 }
 
@@ -312,7 +314,8 @@ mod tests {
     use basalt_base::{BucketId, CatalogVersion, SqlState, TableId, Term, TransactionId, UserId};
     use basalt_cluster::activity::Activity;
     use basalt_cluster::activity::{
-        AdvisoryClaim, Backend, BackendState, Counts, Load, LockHolder, Wait, WaitEvent, WantedLock,
+        ActivityCounters, AdvisoryLockStatus, Backend, BackendState, LoadSample, LockHolder,
+        RequestedRowLock, StatementWait, WaitEvent,
     };
     use basalt_exec::{Pool, RowSink};
     use basalt_runtime::Lane;
@@ -325,19 +328,20 @@ mod tests {
         TransactionProgress {
             id: TransactionId { instance: InstanceId(2), number: 1 << 60 },
             began: -5,
-            done: 300,
-            last_here: 299,
+            completed_statements: 300,
+            last_statement: 299,
             attempt: 2,
             first_answered: Some(1),
-            void: (1, 2),
+            void_attempts: (1, 2),
             has_written: false,
-            is_elsewhere: true,
+            has_other_participants: true,
         }
     }
 
     fn activity() -> ResponseKind {
         let transaction = progress().id;
-        let lock = WantedLock { transaction, table: TableId(16_384), blockers: vec![transaction] };
+        let lock =
+            RequestedRowLock { transaction, table: TableId(16_384), blockers: vec![transaction] };
         let event = WaitEvent::TransactionEnd;
         ResponseKind::Activity(Box::new(Activity {
             backends: vec![Backend {
@@ -348,15 +352,15 @@ mod tests {
                 started: -1,
                 state: BackendState::IdleInTransaction,
                 state_changed: 5,
-                waits_for: Some(WaitEvent::ClientRead),
+                wait_event: Some(WaitEvent::ClientRead),
                 query: "select 1".into(),
                 query_started: Some(4),
                 transaction: Some(transaction),
                 transaction_started: None,
                 copy: None,
             }],
-            waits: vec![Wait { pid: 7, event, since: 3, lock: Some(lock) }],
-            advisory: vec![AdvisoryClaim {
+            waits: vec![StatementWait { pid: 7, event, since: 3, lock: Some(lock) }],
+            advisory: vec![AdvisoryLockStatus {
                 pid: 5,
                 lock: crate::advisory::message::claims().held[0].lock,
                 waits_since: Some(-1),
@@ -364,14 +368,15 @@ mod tests {
             }],
             holders: vec![LockHolder { transaction, tables: vec![TableId(16_384)] }],
             rows: [(TableId(16_384), 3)].into(),
-            counts: Counts {
+            counts: ActivityCounters {
                 commits: 1,
                 rollbacks: 2,
                 deadlocks: 3,
                 sessions: 4,
                 sessions_terminated: 5,
             },
-            loads: [(InstanceId(2), vec![Load { statements: 9, mean_us: 80, p99_us: 500 }])].into(),
+            loads: [(InstanceId(2), vec![LoadSample { statements: 9, mean_us: 80, p99_us: 500 }])]
+                .into(),
         }))
     }
 
@@ -383,7 +388,7 @@ mod tests {
     }
 
     #[test]
-    fn each_body_is_read_as_written() {
+    fn every_body_round_trips() {
         round_trip(Body::Join(Box::new(Join {
             uuid: Uuid::from_u128(5),
             address: "a:1".into(),
@@ -410,9 +415,9 @@ mod tests {
         round_trip(Body::Request(Request {
             id: 4,
             boot: Some(BootId(u64::MAX)),
-            what: RequestKind::Statement {
+            kind: RequestKind::Statement {
                 group: GroupId(1),
-                statement: Forwarded {
+                statement: ForwardedStatement {
                     user: UserId(10),
                     sql: "select $1".into(),
                     parameters: vec![
@@ -431,9 +436,9 @@ mod tests {
         round_trip(Body::Request(Request {
             id: 5,
             boot: None,
-            what: RequestKind::Membership {
+            kind: RequestKind::Membership {
                 group: GroupId(0),
-                changes: vec![raft::Change::AddLearner(InstanceId(2))],
+                changes: vec![raft::MemberChange::AddLearner(InstanceId(2))],
             },
         }));
         let pool = Pool::new(usize::MAX, "All");
@@ -441,7 +446,7 @@ mod tests {
         rows.row(&[Datum::Null, Datum::text("x")]).unwrap();
         round_trip(Body::Response(Response {
             id: 4,
-            what: ResponseKind::Rows {
+            kind: ResponseKind::Rows {
                 tag: 1,
                 count: 1,
                 types: vec![SqlType::Int4],
@@ -452,7 +457,7 @@ mod tests {
         }));
         round_trip(Body::Response(Response {
             id: 4,
-            what: ResponseKind::Failed(
+            kind: ResponseKind::Failed(
                 SqlError::new(SqlState::UniqueViolation, "duplicate").with_table("public", "t"),
             ),
         }));
@@ -463,7 +468,7 @@ mod tests {
             groups: vec![GroupReport {
                 group: GroupId(1),
                 term: Term(4),
-                leads: true,
+                is_leader: true,
                 committed: LogIndex(9),
                 applied: LogIndex(9),
                 schema: CatalogVersion(2),
@@ -474,76 +479,82 @@ mod tests {
                 refused: Some((CatalogVersion(2), SqlError::internal("no"))),
             }],
         }));
-        let what = RequestKind::Finish { group: GroupId(1), transaction: progress(), commit: true };
-        round_trip(Body::Request(Request { id: 6, boot: None, what }));
-        let what = RequestKind::IsOpen { transaction: progress().id };
-        round_trip(Body::Request(Request { id: 6, boot: None, what }));
-        let what = RequestKind::Describe(Page::Cluster);
-        round_trip(Body::Request(Request { id: 6, boot: None, what }));
-        let what = ResponseKind::Text("two instances".into());
-        round_trip(Body::Response(Response { id: 6, what }));
+        let kind = RequestKind::EndTransaction {
+            group: GroupId(1),
+            transaction: progress(),
+            commit: true,
+        };
+        round_trip(Body::Request(Request { id: 6, boot: None, kind }));
+        let kind = RequestKind::IsOpen { transaction: progress().id };
+        round_trip(Body::Request(Request { id: 6, boot: None, kind }));
+        let kind = RequestKind::Describe(DescribeFormat::Cluster);
+        round_trip(Body::Request(Request { id: 6, boot: None, kind }));
+        let kind = ResponseKind::Text("two instances".into());
+        round_trip(Body::Response(Response { id: 6, kind }));
         let signal = Signal::Terminate { by: UserId(10), wait_ms: 300 };
-        let what = RequestKind::Signal { pid: 1 << 18 | 1, signal };
-        round_trip(Body::Request(Request { id: 6, boot: None, what }));
+        let kind = RequestKind::Signal { pid: 1 << 18 | 1, signal };
+        round_trip(Body::Request(Request { id: 6, boot: None, kind }));
         let signal = Signal::CancelByKey { secret: Bytes::from_static(b"1234") };
-        let what = RequestKind::Signal { pid: 1, signal };
-        round_trip(Body::Request(Request { id: 6, boot: None, what }));
-        let what = ResponseKind::Signalled(Signalled::NotEnded);
-        round_trip(Body::Response(Response { id: 6, what }));
-        round_trip(Body::Request(Request { id: 6, boot: None, what: RequestKind::Activity }));
-        crate::advisory::message::examples().into_iter().for_each(|what| {
-            let what = RequestKind::Advisory(what);
-            round_trip(Body::Request(Request { id: 6, boot: None, what }));
+        let kind = RequestKind::Signal { pid: 1, signal };
+        round_trip(Body::Request(Request { id: 6, boot: None, kind }));
+        let kind = ResponseKind::SignalOutcome(SignalOutcome::TimedOut);
+        round_trip(Body::Response(Response { id: 6, kind }));
+        round_trip(Body::Request(Request { id: 6, boot: None, kind: RequestKind::Activity }));
+        crate::advisory::message::examples().into_iter().for_each(|kind| {
+            let kind = RequestKind::Advisory(kind);
+            round_trip(Body::Request(Request { id: 6, boot: None, kind }));
         });
-        for what in crate::txn::message::examples(progress()) {
-            let what = RequestKind::Part { group: GroupId(2), what };
-            round_trip(Body::Request(Request { id: 6, boot: None, what }));
+        for kind in crate::txn::message::examples(progress()) {
+            let kind = RequestKind::Shard { group: GroupId(2), request: kind };
+            round_trip(Body::Request(Request { id: 6, boot: None, kind }));
         }
         let after = Some((BucketId(4), b"key".to_vec()));
         let rows = vec![Bytes::from_static(b"row")];
-        let found = Found { rows, after, done: false, buckets: 5, schema: CatalogVersion(3) };
-        let what = ResponseKind::Found(vec![found]);
-        round_trip(Body::Response(Response { id: 6, what }));
-        let what = ResponseKind::Prepared { has_read: true };
-        round_trip(Body::Response(Response { id: 6, what }));
+        let found =
+            LookupResult { rows, after, done: false, buckets: 5, schema: CatalogVersion(3) };
+        let kind = ResponseKind::LookupResults(vec![found]);
+        round_trip(Body::Response(Response { id: 6, kind }));
+        let kind = ResponseKind::Prepared { has_read: true };
+        round_trip(Body::Response(Response { id: 6, kind }));
         let rows = ResultRows::default();
-        let what = ResponseKind::Part { rows, buckets: 3, schema: CatalogVersion(4) };
-        round_trip(Body::Response(Response { id: 6, what }));
+        let kind = ResponseKind::FragmentRows { rows, buckets: 3, schema: CatalogVersion(4) };
+        round_trip(Body::Response(Response { id: 6, kind }));
         let id = progress().id;
-        let what = ResponseKind::Transactions(vec![id]);
-        round_trip(Body::Response(Response { id: 6, what }));
-        let what = ResponseKind::Waits(vec![RowWait { who: id, number: 4, blockers: vec![id] }]);
-        round_trip(Body::Response(Response { id: 6, what }));
-        round_trip(Body::Response(Response { id: 6, what: activity() }));
-        round_trip(Body::Response(Response { id: 6, what: ResponseKind::Locked(true) }));
-        let what = ResponseKind::Taken(vec![true, false]);
-        round_trip(Body::Response(Response { id: 6, what }));
+        let kind = ResponseKind::Transactions(vec![id]);
+        round_trip(Body::Response(Response { id: 6, kind }));
+        let kind =
+            ResponseKind::Waits(vec![RowWait { transaction: id, number: 4, blockers: vec![id] }]);
+        round_trip(Body::Response(Response { id: 6, kind }));
+        round_trip(Body::Response(Response { id: 6, kind: activity() }));
+        round_trip(Body::Response(Response { id: 6, kind: ResponseKind::Locked(true) }));
+        let kind = ResponseKind::RowsLocked(vec![true, false]);
+        round_trip(Body::Response(Response { id: 6, kind }));
         let registration = crate::advisory::message::Registration { term: 300, number: 1 };
-        let what = ResponseKind::Registered(registration);
-        round_trip(Body::Response(Response { id: 6, what }));
-        let what = ResponseKind::Claims(crate::advisory::message::claims());
-        round_trip(Body::Response(Response { id: 6, what }));
+        let kind = ResponseKind::Registered(registration);
+        round_trip(Body::Response(Response { id: 6, kind }));
+        let kind = ResponseKind::Claims(crate::advisory::message::claims());
+        round_trip(Body::Response(Response { id: 6, kind }));
         round_trip(Body::Status { request: 8 });
         round_trip(Body::Expel { request: 9, uuid: Uuid::from_u128(5), force: true });
         round_trip(Body::ExpelReply { request: 9, outcome: Ok("i2".into()) });
         round_trip(Body::ExpelReplicaset { request: 9, name: "default_2".into() });
         round_trip(Body::Expelled(InstanceId(4)));
-        round_trip(Body::Withdraw { request: 9 });
-        round_trip(Body::Response(Response { id: 9, what: ResponseKind::OtherBoot(BootId(3)) }));
-        round_trip(Body::Response(Response { id: 9, what: ResponseKind::StillRunning }));
+        round_trip(Body::CancelRequest { request: 9 });
+        round_trip(Body::Response(Response { id: 9, kind: ResponseKind::WrongBootId(BootId(3)) }));
+        round_trip(Body::Response(Response { id: 9, kind: ResponseKind::StillRunning }));
         let outcome = Err(SqlError::new(SqlState::UndefinedObject, "no such instance"));
         round_trip(Body::ExpelReply { request: 9, outcome });
         round_trip(Body::Hello(Hello {
             from: InstanceId(2),
             rows: vec![HelloRow {
-                of: InstanceId(3),
+                instance: InstanceId(3),
                 age_ns: 1 << 40,
                 address: "c:1".into(),
                 hears: vec![InstanceId(1)],
             }],
         }));
-        round_trip(Body::Stranger { cluster: Some("other".into()) });
-        round_trip(Body::Stranger { cluster: None });
+        round_trip(Body::UnknownPeer { cluster: Some("other".into()) });
+        round_trip(Body::UnknownPeer { cluster: None });
         round_trip(Body::Envelope(Envelope {
             from: "a:1".into(),
             to: "b:1".into(),
@@ -554,7 +565,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_bytes_make_the_decoder_panic(tag in 0u8..18, input in any::<Vec<u8>>()) {
+        fn decoder_does_not_panic_on_arbitrary_bytes(tag in 0u8..18, input in any::<Vec<u8>>()) {
             let mut bytes = vec![VERSION];
             bytes.extend([0; 8]);
             bytes.push(tag);

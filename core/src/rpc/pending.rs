@@ -25,39 +25,39 @@ use super::message::{BootId, Request, RequestKind, ResponseKind};
 
 /// The outcome of an RPC.
 #[derive(Debug)]
-pub enum Answer {
+pub enum RpcOutcome {
     Response(ResponseKind),
     /// The request was definitely not executed, for example because no leader was reachable before
     /// the deadline.
-    NotDone,
+    NotExecuted,
     /// The request was sent and may or may not have been executed.
     Unknown,
 }
 
 #[derive(Debug)]
-struct Waiting {
+struct PendingRequest {
     to: InstanceId,
     group: GroupId,
     /// Whether the request proposes a ring entry.
-    is_change: bool,
+    is_ring_proposal: bool,
     addressee: Addressee,
     deadline: Mono,
-    resolver: Resolver<Answer>,
+    resolver: Resolver<RpcOutcome>,
 }
 
 /// The process to which a pending request is addressed.
 #[derive(Debug)]
 enum Addressee {
-    Named(BootId),
+    Process(BootId),
     /// The request has no boot ID, so it cannot have been executed. It is kept for resending once
     /// the boot ID is known.
-    Unnamed(Box<RequestKind>),
+    Unaddressed(Box<RequestKind>),
 }
 
 /// The outgoing requests that are awaiting a response.
 #[derive(Debug)]
-pub struct Requests {
-    waiting: BTreeMap<u64, Waiting>,
+pub struct PendingRequests {
+    waiting: BTreeMap<u64, PendingRequest>,
     next: u64,
     /// The last boot ID that each peer reported.
     boots: BTreeMap<InstanceId, BootId>,
@@ -68,18 +68,18 @@ pub struct Requests {
 /// It holds the latest [`DEDUP_WINDOW`] request IDs of each sender. A sender starts its IDs at a
 /// random value after each restart.
 #[derive(Debug)]
-pub struct Arrived {
+pub struct RequestDedup {
     /// This process's boot ID. Only requests that carry it are executed.
     pub boot: BootId,
     seen: BTreeMap<PeerAddr, (BTreeSet<u64>, VecDeque<u64>)>,
 }
 
 /// The number of request IDs remembered per sender.
-const SEEN_MAX: usize = 16_384;
+const DEDUP_WINDOW: usize = 16_384;
 
-impl Arrived {
-    pub fn new(boot: BootId) -> Arrived {
-        Arrived { boot, seen: BTreeMap::new() }
+impl RequestDedup {
+    pub fn new(boot: BootId) -> RequestDedup {
+        RequestDedup { boot, seen: BTreeMap::new() }
     }
 
     /// Records the request `id` from `from`, and returns whether this is its first delivery.
@@ -93,7 +93,7 @@ impl Arrived {
             return basalt_runtime::canary!(ExecuteTwice);
         }
         order.push_back(id);
-        if order.len() > SEEN_MAX
+        if order.len() > DEDUP_WINDOW
             && let Some(oldest) = order.pop_front()
         {
             ids.remove(&oldest);
@@ -102,11 +102,11 @@ impl Arrived {
     }
 }
 
-impl Requests {
+impl PendingRequests {
     /// Creates an empty table. `first` must be random, so that a restarted sender does not reuse
     /// request IDs.
-    pub fn new(first: u64) -> Requests {
-        Requests { waiting: BTreeMap::new(), next: first >> 1, boots: BTreeMap::new() }
+    pub fn new(first: u64) -> PendingRequests {
+        PendingRequests { waiting: BTreeMap::new(), next: first >> 1, boots: BTreeMap::new() }
     }
 
     /// Registers a request to the instance `to` about `group`. Returns the message to send and the
@@ -115,34 +115,36 @@ impl Requests {
         &mut self,
         spawner: &Spawner,
         (to, group): (InstanceId, GroupId),
-        what: RequestKind,
+        kind: RequestKind,
         deadline: Mono,
-    ) -> (Request, Completion<Answer>) {
+    ) -> (Request, Completion<RpcOutcome>) {
         self.next += 1;
         let (completion, resolver) = spawner.completion();
-        let is_change = matches!(what, RequestKind::Ring { .. });
+        let is_ring_proposal = matches!(kind, RequestKind::Ring { .. });
         let boot = self.boots.get(&to).copied();
         let addressee =
-            boot.map_or_else(|| Addressee::Unnamed(Box::new(what.clone())), Addressee::Named);
-        let waiting = Waiting { to, group, is_change, addressee, deadline, resolver };
-        self.waiting.insert(self.next, waiting);
-        (Request { id: self.next, boot, what }, completion)
+            boot.map_or_else(|| Addressee::Unaddressed(Box::new(kind.clone())), Addressee::Process);
+        let pending = PendingRequest { to, group, is_ring_proposal, addressee, deadline, resolver };
+        self.waiting.insert(self.next, pending);
+        (Request { id: self.next, boot, kind }, completion)
     }
 
     /// Handles the rejection of the request `id` by `from`, whose boot ID is `boot`. If the request
     /// had no boot ID, returns it readdressed for resending. If it had a different one, it ends
     /// with an unknown outcome, because the earlier process may have executed it.
     pub fn readdress(&mut self, id: u64, from: InstanceId, boot: BootId) -> Option<Request> {
-        let waiting = self.waiting.get_mut(&id).filter(|waiting| waiting.to == from)?;
+        let pending = self.waiting.get_mut(&id).filter(|pending| pending.to == from)?;
         self.boots.insert(from, boot);
-        match std::mem::replace(&mut waiting.addressee, Addressee::Named(boot)) {
-            Addressee::Unnamed(what) => return Some(Request { id, boot: Some(boot), what: *what }),
-            Addressee::Named(named) if named != boot => {
+        match std::mem::replace(&mut pending.addressee, Addressee::Process(boot)) {
+            Addressee::Unaddressed(kind) => {
+                return Some(Request { id, boot: Some(boot), kind: *kind });
+            }
+            Addressee::Process(named) if named != boot => {
                 basalt_runtime::sometimes!("requests: recipient restarted");
-                self.end(id, Answer::Unknown);
+                self.end(id, RpcOutcome::Unknown);
             }
             // A duplicate of a rejection that has already been handled.
-            Addressee::Named(_) => {}
+            Addressee::Process(_) => {}
         }
         None
     }
@@ -154,24 +156,24 @@ impl Requests {
     }
 
     /// Stops waiting for the request `id`. Returns `false` if it has already ended.
-    pub fn withdraw(&mut self, id: u64) -> bool {
+    pub fn cancel(&mut self, id: u64) -> bool {
         self.waiting.remove(&id).is_some()
     }
 
     /// Extends the deadline of the request `id` after a keepalive from `from`.
-    pub fn goes_on(&mut self, id: u64, from: InstanceId, deadline: Mono) {
-        if let Some(waiting) = self.waiting.get_mut(&id)
-            && waiting.to == from
+    pub fn extend_deadline(&mut self, id: u64, from: InstanceId, deadline: Mono) {
+        if let Some(pending) = self.waiting.get_mut(&id)
+            && pending.to == from
         {
-            waiting.deadline = waiting.deadline.max(deadline);
+            pending.deadline = pending.deadline.max(deadline);
         }
     }
 
     /// Completes the request `id` with `response`. A late response, or one from the wrong instance,
     /// is dropped.
-    pub fn answered(&mut self, id: u64, from: InstanceId, response: ResponseKind) {
-        if self.waiting.get(&id).is_some_and(|waiting| waiting.to == from) {
-            self.end(id, Answer::Response(response));
+    pub fn complete(&mut self, id: u64, from: InstanceId, response: ResponseKind) {
+        if self.waiting.get(&id).is_some_and(|pending| pending.to == from) {
+            self.end(id, RpcOutcome::Response(response));
         }
     }
 
@@ -179,37 +181,38 @@ impl Requests {
     /// failed. They do not fail at once, because responses use a separate connection and may still
     /// arrive.
     pub fn link_down(&mut self, peer: InstanceId, deadline: Mono) {
-        for waiting in self.waiting.values_mut().filter(|w| w.to == peer) {
-            waiting.deadline = waiting.deadline.min(deadline);
+        for pending in self.waiting.values_mut().filter(|w| w.to == peer) {
+            pending.deadline = pending.deadline.min(deadline);
         }
     }
 
     /// Shortens the deadlines of the requests to former leaders of `group`: to `later` for ring
     /// proposals, and to `soon` for all others.
     pub fn leader_changed(&mut self, group: GroupId, leader: InstanceId, soon: Mono, later: Mono) {
-        for waiting in self.waiting.values_mut() {
-            if waiting.group == group && waiting.to != leader {
-                let deadline = if waiting.is_change { later } else { soon };
-                waiting.deadline = waiting.deadline.min(deadline);
+        for pending in self.waiting.values_mut() {
+            if pending.group == group && pending.to != leader {
+                let deadline = if pending.is_ring_proposal { later } else { soon };
+                pending.deadline = pending.deadline.min(deadline);
             }
         }
     }
 
     /// Ends the requests whose deadlines have passed.
     pub fn expire(&mut self, now: Mono) {
-        let late: Vec<u64> =
+        let expired: Vec<u64> =
             self.waiting.iter().filter(|(_, w)| w.deadline <= now).map(|(id, _)| *id).collect();
-        for id in late {
-            self.end_if_unnamed(id);
-            self.end(id, Answer::Unknown);
+        for id in expired {
+            self.end_if_unaddressed(id);
+            self.end(id, RpcOutcome::Unknown);
         }
     }
 
     /// Ends the request `id` as not executed if it has no boot ID yet, so that it is not resent.
-    pub fn end_if_unnamed(&mut self, id: u64) {
-        let is_unnamed = |waiting: &Waiting| matches!(waiting.addressee, Addressee::Unnamed(_));
+    pub fn end_if_unaddressed(&mut self, id: u64) {
+        let is_unnamed =
+            |pending: &PendingRequest| matches!(pending.addressee, Addressee::Unaddressed(_));
         if self.waiting.get(&id).is_some_and(is_unnamed) {
-            self.end(id, Answer::NotDone);
+            self.end(id, RpcOutcome::NotExecuted);
         }
     }
 
@@ -223,9 +226,9 @@ impl Requests {
         self.waiting.len()
     }
 
-    fn end(&mut self, id: u64, answer: Answer) {
-        if let Some(waiting) = self.waiting.remove(&id) {
-            waiting.resolver.resolve(answer);
+    fn end(&mut self, id: u64, outcome: RpcOutcome) {
+        if let Some(pending) = self.waiting.remove(&id) {
+            pending.resolver.resolve(outcome);
         }
     }
 }
@@ -235,15 +238,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_request_that_arrives_twice_is_new_once() {
-        let mut arrived = Arrived::new(BootId(1));
+    fn duplicate_requests_are_detected() {
+        let mut dedup = RequestDedup::new(BootId(1));
         let (a, b) = (PeerAddr::new("a:1"), PeerAddr::new("b:1"));
-        assert!(arrived.is_new(&a, 7));
-        assert!(arrived.is_new(&b, 7));
-        assert!(!arrived.is_new(&a, 7));
-        for id in 8..8 + SEEN_MAX as u64 {
-            assert!(arrived.is_new(&a, id));
+        assert!(dedup.is_new(&a, 7));
+        assert!(dedup.is_new(&b, 7));
+        assert!(!dedup.is_new(&a, 7));
+        for id in 8..8 + DEDUP_WINDOW as u64 {
+            assert!(dedup.is_new(&a, id));
         }
-        assert_eq!(arrived.seen[&a].0.len(), SEEN_MAX, "state per sender is bounded");
+        assert_eq!(dedup.seen[&a].0.len(), DEDUP_WINDOW, "state per sender is bounded");
     }
 }

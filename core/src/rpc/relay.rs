@@ -27,77 +27,78 @@ use std::time::Duration;
 use basalt_base::InstanceId;
 use basalt_runtime::{Effect, Lane, Mono, PeerAddr};
 
-use super::inflight::NOTICE_PERIOD;
+use super::inflight::KEEPALIVE_INTERVAL;
 use super::message::{Body, Envelope, Hello, Msg};
 use crate::state::State;
 
 /// The number of report intervals after which reachability gossip expires.
-const SILENT_PERIODS: u32 = 4;
+const GOSSIP_EXPIRY_PERIODS: u32 = 4;
 /// The timeout for a pending request to a relayed peer, because either side may have sent a message
 /// before it switched to the relay. A peer that is working on the request sends keepalives more
 /// often than this.
-const LOST_PATIENCE: Duration = NOTICE_PERIOD.saturating_mul(3);
+const RELAYED_REQUEST_TIMEOUT: Duration = KEEPALIVE_INTERVAL.saturating_mul(3);
 
 impl State {
     /// Broadcasts this instance's reachability gossip when it is due, and recomputes the relay
     /// routes.
-    pub fn reach_advance(&mut self) {
-        let (me, now) = (self.me(), self.now.mono);
-        if now < self.reach.next_hello || me == InstanceId(0) {
+    pub fn advance_reachability(&mut self) {
+        let (own_id, now) = (self.instance_id(), self.now.mono);
+        if now < self.reachability.next_hello || own_id == InstanceId(0) {
             return;
         }
         let period: Duration = self.config.times.report;
-        self.reach.next_hello = now + period;
-        let window = (period * SILENT_PERIODS).as_nanos() as u64;
-        self.reach.forget_before(Mono(now.0.saturating_sub(window)));
-        self.warn_without_leader();
+        self.reachability.next_hello = now + period;
+        let window = (period * GOSSIP_EXPIRY_PERIODS).as_nanos() as u64;
+        self.reachability.expire_before(Mono(now.0.saturating_sub(window)));
+        self.warn_if_leaderless();
         let others = self.other_members();
         if others.is_empty() {
             return;
         }
-        let hello = self.reach.hello(me, &self.config.address, now);
+        let hello = self.reachability.hello(own_id, &self.config.address, now);
         for (_, address) in &others {
             let msg = Msg { cluster: self.cluster_tag(), body: Body::Hello(hello.clone()) };
             self.effects.push(Effect::Send { to: address.clone(), lane: Lane::Fast, msg });
         }
-        let detour = |(id, address): &(InstanceId, PeerAddr)| {
-            let stop = self.reach.stop_on_the_way(me, *id)?;
-            let (_, via) = others.iter().find(|(other, _)| *other == stop)?;
+        let relay_route = |(id, address): &(InstanceId, PeerAddr)| {
+            let relay = self.reachability.find_relay(own_id, *id)?;
+            let (_, via) = others.iter().find(|(other, _)| *other == relay)?;
             Some((address.clone(), via.clone()))
         };
-        let detours: BTreeMap<_, _> = others.iter().filter_map(detour).collect();
+        let relays: BTreeMap<_, _> = others.iter().filter_map(relay_route).collect();
         for (id, address) in &others {
-            if detours.contains_key(address) || self.reach.detours.contains_key(address) {
-                self.requests.link_down(*id, now + LOST_PATIENCE);
+            if relays.contains_key(address) || self.reachability.relays.contains_key(address) {
+                self.requests.link_down(*id, now + RELAYED_REQUEST_TIMEOUT);
             }
         }
-        if detours != self.reach.detours {
-            if detours.is_empty() {
+        if relays != self.reachability.relays {
+            if relays.is_empty() {
                 tracing::info!("no instances need a relay anymore");
             } else {
-                tracing::info!(?detours, "relaying messages to instances without a direct link");
+                tracing::info!(?relays, "relaying messages to instances without a direct link");
             }
-            self.reach.detours = detours;
+            self.reachability.relays = relays;
         }
     }
 
     /// Returns the IDs and addresses of the other cluster members.
     fn other_members(&self) -> Vec<(InstanceId, PeerAddr)> {
         let Some(ring) = &self.ring else { return Vec::new() };
-        let members = ring.state.instances.values().filter(|i| i.is_member() && i.id != self.me());
+        let members =
+            ring.state.instances.values().filter(|i| i.is_member() && i.id != self.instance_id());
         members.filter_map(|i| Some((i.id, self.address_of(i.id)?))).collect()
     }
 
-    pub fn hello_arrived(&mut self, from: PeerAddr, hello: Hello) {
+    pub fn on_hello(&mut self, from: PeerAddr, hello: Hello) {
         if !self.is_member(hello.from, &from) {
             return;
         }
-        self.learned(hello.from, &from);
-        let (me, now) = (self.me(), self.now.mono);
-        for (id, address) in self.reach.told(me, now, hello) {
+        self.learn_address(hello.from, &from);
+        let (own_id, now) = (self.instance_id(), self.now.mono);
+        for (id, address) in self.reachability.merge_gossip(own_id, now, hello) {
             let known = self.ring.as_ref().and_then(|ring| ring.state.instances.get(&id));
             if known.is_some_and(|instance| instance.is_member()) {
-                self.learned(id, &address);
+                self.learn_address(id, &address);
             }
         }
     }
@@ -105,7 +106,7 @@ impl State {
     /// Unwraps an envelope that is addressed to this instance, and returns the original sender and
     /// message. Relays any other envelope to its destination, if that is a member, and returns
     /// `None`.
-    pub fn envelope_arrived(&mut self, envelope: Envelope) -> Option<(PeerAddr, Msg)> {
+    pub fn on_envelope(&mut self, envelope: Envelope) -> Option<(PeerAddr, Msg)> {
         if envelope.to != self.config.address {
             let to = PeerAddr::new(envelope.to.as_str());
             if self.instance_at(&to).is_some() {

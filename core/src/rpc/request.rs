@@ -14,10 +14,10 @@ use basalt_types::SqlType;
 use bytes::Bytes;
 
 use super::row_codec::ResultRows;
-use super::signal::{Signal, Signalled};
-use crate::advisory::message::{AdvisoryRequest, Claims, Registration};
+use super::signal::{Signal, SignalOutcome};
+use crate::advisory::message::{AdvisoryRequest, ClaimReport, Registration};
 use crate::membership::message::{read_pair, write_pair};
-use crate::txn::message::{Found, PartRequest};
+use crate::txn::message::{LookupResult, ShardRequest};
 
 /// An RPC request to another instance.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -27,7 +27,7 @@ pub struct Request {
     /// The only process that may execute the request. `None` if the sender does not know the
     /// recipient's boot ID yet.
     pub boot: Option<BootId>,
-    pub what: RequestKind,
+    pub kind: RequestKind,
 }
 
 /// A random ID that distinguishes an instance's current process from its earlier and later ones.
@@ -38,26 +38,26 @@ pub struct BootId(pub u64);
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RequestKind {
     /// Executes a forwarded statement on the leader of `group`.
-    Statement { group: GroupId, statement: Forwarded },
+    Statement { group: GroupId, statement: ForwardedStatement },
     /// Proposes an encoded ring entry, and responds once it is applied.
     Ring { entry: Bytes },
     /// Appends a schema change to the group's log, unless it is already there.
     Schema { group: GroupId, version: CatalogVersion, change: Bytes },
     /// Changes the Raft membership of the group. With no changes, leaves the joint configuration.
-    Membership { group: GroupId, changes: Vec<raft::Change> },
+    Membership { group: GroupId, changes: Vec<raft::MemberChange> },
     /// Transfers leadership of the group to instance `to`.
-    Transfer { group: GroupId, to: InstanceId },
+    TransferLeadership { group: GroupId, to: InstanceId },
     /// Returns the ring's commit index, from a leader that holds a valid lease and has applied it.
     RingIndex,
     /// Returns the commit index of `group`, from a leader that holds a valid lease.
-    Committed { group: GroupId },
+    CommitIndex { group: GroupId },
     /// Responds once the recipient, which need not be the leader, has applied the ring log up to
     /// `index`.
-    RingReached { index: LogIndex },
+    WaitRingApplied { index: LogIndex },
     /// Returns the ring leader's description of the cluster. Requires cluster format 2.
-    Describe(Page),
+    Describe(DescribeFormat),
     /// Commits or rolls back a transaction whose state is held by the leader of `group`.
-    Finish { group: GroupId, transaction: TransactionProgress, commit: bool },
+    EndTransaction { group: GroupId, transaction: TransactionProgress, commit: bool },
     /// Returns whether a transaction of one of the recipient's sessions is still open.
     IsOpen { transaction: TransactionId },
     /// Returns the sessions and locks of the recipient, which need not be a leader.
@@ -65,7 +65,7 @@ pub enum RequestKind {
     /// Cancels the statement of, or terminates, one of the recipient's sessions.
     Signal { pid: u32, signal: Signal },
     /// A distributed transaction or bucket migration request for the leader of `group`.
-    Part { group: GroupId, what: PartRequest },
+    Shard { group: GroupId, request: ShardRequest },
     /// An advisory lock request.
     Advisory(AdvisoryRequest),
     /// Delivers `NOTIFY` notifications to the recipient's listening sessions.
@@ -95,21 +95,21 @@ impl RequestKind {
                 w.varint(group.0);
                 w.list(changes, write_change);
             }
-            RequestKind::Transfer { group, to } => {
+            RequestKind::TransferLeadership { group, to } => {
                 w.u8(5);
                 w.varint(group.0);
                 w.varint(to.0);
             }
             RequestKind::RingIndex => w.u8(6),
-            RequestKind::RingReached { index } => {
+            RequestKind::WaitRingApplied { index } => {
                 w.u8(7);
                 w.varint(index.0);
             }
-            RequestKind::Describe(page) => {
+            RequestKind::Describe(format) => {
                 w.u8(8);
-                page.write(w);
+                format.write(w);
             }
-            RequestKind::Finish { group, transaction, commit } => {
+            RequestKind::EndTransaction { group, transaction, commit } => {
                 w.u8(9);
                 w.varint(group.0);
                 transaction.write(w);
@@ -125,20 +125,20 @@ impl RequestKind {
                 w.u32(*pid);
                 signal.write(w);
             }
-            RequestKind::Part { group, what } => {
+            RequestKind::Shard { group, request: inner } => {
                 w.u8(13);
                 group.write(w);
-                what.write(w);
+                inner.write(w);
             }
-            RequestKind::Advisory(what) => {
+            RequestKind::Advisory(inner) => {
                 w.u8(14);
-                what.write(w);
+                inner.write(w);
             }
             RequestKind::Notify(notifications) => {
                 w.u8(15);
                 notifications.write(w);
             }
-            RequestKind::Committed { group } => {
+            RequestKind::CommitIndex { group } => {
                 w.u8(16);
                 group.write(w);
             }
@@ -158,11 +158,14 @@ impl RequestKind {
                 group: GroupId(r.varint()?),
                 changes: r.list(read_change)?,
             },
-            5 => RequestKind::Transfer { group: GroupId(r.varint()?), to: InstanceId(r.varint()?) },
+            5 => RequestKind::TransferLeadership {
+                group: GroupId(r.varint()?),
+                to: InstanceId(r.varint()?),
+            },
             6 => RequestKind::RingIndex,
-            7 => RequestKind::RingReached { index: LogIndex(r.varint()?) },
+            7 => RequestKind::WaitRingApplied { index: LogIndex(r.varint()?) },
             8 => RequestKind::Describe(Wire::read(r)?),
-            9 => RequestKind::Finish {
+            9 => RequestKind::EndTransaction {
                 group: GroupId(r.varint()?),
                 transaction: Wire::read(r)?,
                 commit: r.bool()?,
@@ -170,10 +173,10 @@ impl RequestKind {
             10 => RequestKind::IsOpen { transaction: Wire::read(r)? },
             11 => RequestKind::Activity,
             12 => RequestKind::Signal { pid: r.u32()?, signal: Wire::read(r)? },
-            13 => RequestKind::Part { group: Wire::read(r)?, what: Wire::read(r)? },
+            13 => RequestKind::Shard { group: Wire::read(r)?, request: Wire::read(r)? },
             14 => RequestKind::Advisory(Wire::read(r)?),
             15 => RequestKind::Notify(Wire::read(r)?),
-            16 => RequestKind::Committed { group: Wire::read(r)? },
+            16 => RequestKind::CommitIndex { group: Wire::read(r)? },
             tag => return r.unknown_tag(tag),
         })
     }
@@ -181,7 +184,7 @@ impl RequestKind {
 
 /// A statement forwarded from another instance, with the session state needed to execute it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Forwarded {
+pub struct ForwardedStatement {
     pub user: UserId,
     pub sql: String,
     /// The type and binary value of each parameter. `None` is NULL.
@@ -200,14 +203,19 @@ pub struct Forwarded {
     pub sequences: Option<SessionSequences>,
 }
 
-impl Forwarded {
+impl ForwardedStatement {
     /// Returns an internal statement that runs as the superuser, outside any session.
-    pub fn of_admin(sql: String) -> Forwarded {
-        Forwarded { user: ADMIN, sql, search_path: vec!["public".into()], ..Forwarded::default() }
+    pub fn as_superuser(sql: String) -> ForwardedStatement {
+        ForwardedStatement {
+            user: ADMIN,
+            sql,
+            search_path: vec!["public".into()],
+            ..ForwardedStatement::default()
+        }
     }
 }
 
-impl Wire for Forwarded {
+impl Wire for ForwardedStatement {
     fn write(&self, w: &mut Writer) {
         w.u32(self.user.0);
         w.str(&self.sql);
@@ -220,8 +228,8 @@ impl Wire for Forwarded {
         self.sequences.write(w);
     }
 
-    fn read(r: &mut Reader) -> CodecResult<Forwarded> {
-        Ok(Forwarded {
+    fn read(r: &mut Reader) -> CodecResult<ForwardedStatement> {
+        Ok(ForwardedStatement {
             user: UserId(r.u32()?),
             sql: r.string()?,
             parameters: Wire::read(r)?,
@@ -237,20 +245,20 @@ impl Wire for Forwarded {
 
 /// The format of a cluster description.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Page {
+pub enum DescribeFormat {
     /// The text that `basalt status` prints.
     Status,
     /// JSON, for the cluster page.
     Cluster,
 }
 
-basalt_base::wire_tags!(Page { Status = 1, Cluster = 2 });
+basalt_base::wire_tags!(DescribeFormat { Status = 1, Cluster = 2 });
 
 /// The response to a [`Request`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Response {
     pub id: u64,
-    pub what: ResponseKind,
+    pub kind: ResponseKind,
 }
 
 /// The result carried by a [`Response`].
@@ -281,14 +289,14 @@ pub enum ResponseKind {
     StillRunning,
     /// The request was not executed because its boot ID is wrong or missing. Carries the
     /// recipient's boot ID.
-    OtherBoot(BootId),
+    WrongBootId(BootId),
     /// A cluster description. Requires cluster format 2.
     Text(String),
     Activity(Box<Activity>),
     /// The outcome of a [`RequestKind::Signal`].
-    Signalled(Signalled),
+    SignalOutcome(SignalOutcome),
     /// One result per lookup, in request order.
-    Found(Vec<Found>),
+    LookupResults(Vec<LookupResult>),
     /// The transaction is prepared. If `has_read`, it read rows that it did not write, so its read
     /// set must still be validated.
     Prepared {
@@ -299,7 +307,7 @@ pub enum ResponseKind {
     /// The row lock waits at a leader.
     Waits(Vec<RowWait>),
     /// The output of a plan fragment. `buckets` and `schema` are as in [`LookupResult`].
-    Part {
+    FragmentRows {
         rows: ResultRows,
         buckets: u16,
         schema: CatalogVersion,
@@ -307,11 +315,11 @@ pub enum ResponseKind {
     /// Whether an advisory lock was acquired or released.
     Locked(bool),
     /// An instance's advisory lock claims.
-    Claims(Claims),
+    Claims(ClaimReport),
     /// The ring leader has granted or renewed advisory locks under this registration.
     Registered(Registration),
     /// Whether each requested row could be locked without waiting.
-    Taken(Vec<bool>),
+    RowsLocked(Vec<bool>),
 }
 
 impl ResponseKind {
@@ -340,7 +348,7 @@ impl ResponseKind {
                 w.option(leader.map(|id| id.0), Writer::varint);
             }
             ResponseKind::StillRunning => w.u8(6),
-            ResponseKind::OtherBoot(boot) => {
+            ResponseKind::WrongBootId(boot) => {
                 w.u8(19);
                 w.u64(boot.0);
             }
@@ -352,11 +360,11 @@ impl ResponseKind {
                 w.u8(8);
                 activity.write(w);
             }
-            ResponseKind::Signalled(what) => {
+            ResponseKind::SignalOutcome(inner) => {
                 w.u8(9);
-                what.write(w);
+                inner.write(w);
             }
-            ResponseKind::Found(found) => {
+            ResponseKind::LookupResults(found) => {
                 w.u8(10);
                 found.write(w);
             }
@@ -368,7 +376,7 @@ impl ResponseKind {
                 w.u8(12);
                 transactions.write(w);
             }
-            ResponseKind::Part { rows, buckets, schema } => {
+            ResponseKind::FragmentRows { rows, buckets, schema } => {
                 w.u8(13);
                 rows.write(w);
                 buckets.write(w);
@@ -390,7 +398,7 @@ impl ResponseKind {
                 w.u8(17);
                 registration.write(w);
             }
-            ResponseKind::Taken(rows) => {
+            ResponseKind::RowsLocked(rows) => {
                 w.u8(18);
                 rows.write(w);
             }
@@ -414,11 +422,11 @@ impl ResponseKind {
             6 => ResponseKind::StillRunning,
             7 => ResponseKind::Text(r.string()?),
             8 => ResponseKind::Activity(Wire::read(r)?),
-            9 => ResponseKind::Signalled(Wire::read(r)?),
-            10 => ResponseKind::Found(Wire::read(r)?),
+            9 => ResponseKind::SignalOutcome(Wire::read(r)?),
+            10 => ResponseKind::LookupResults(Wire::read(r)?),
             11 => ResponseKind::Prepared { has_read: r.bool()? },
             12 => ResponseKind::Transactions(Wire::read(r)?),
-            13 => ResponseKind::Part {
+            13 => ResponseKind::FragmentRows {
                 rows: ResultRows::read(r)?,
                 buckets: Wire::read(r)?,
                 schema: Wire::read(r)?,
@@ -427,30 +435,30 @@ impl ResponseKind {
             15 => ResponseKind::Locked(r.bool()?),
             16 => ResponseKind::Claims(Wire::read(r)?),
             17 => ResponseKind::Registered(Wire::read(r)?),
-            18 => ResponseKind::Taken(Wire::read(r)?),
-            19 => ResponseKind::OtherBoot(BootId(r.u64()?)),
+            18 => ResponseKind::RowsLocked(Wire::read(r)?),
+            19 => ResponseKind::WrongBootId(BootId(r.u64()?)),
             tag => return r.unknown_tag(tag),
         })
     }
 }
 
-fn write_change(w: &mut Writer, change: &raft::Change) {
+fn write_change(w: &mut Writer, change: &raft::MemberChange) {
     let (tag, id) = match change {
-        raft::Change::AddVoter(id) => (1, id),
-        raft::Change::AddLearner(id) => (2, id),
-        raft::Change::Remove(id) => (3, id),
+        raft::MemberChange::AddVoter(id) => (1, id),
+        raft::MemberChange::AddLearner(id) => (2, id),
+        raft::MemberChange::Remove(id) => (3, id),
     };
     w.u8(tag);
     w.varint(id.0);
 }
 
-fn read_change(r: &mut Reader) -> CodecResult<raft::Change> {
+fn read_change(r: &mut Reader) -> CodecResult<raft::MemberChange> {
     let tag = r.u8()?;
     let id = InstanceId(r.varint()?);
     match tag {
-        1 => Ok(raft::Change::AddVoter(id)),
-        2 => Ok(raft::Change::AddLearner(id)),
-        3 => Ok(raft::Change::Remove(id)),
+        1 => Ok(raft::MemberChange::AddVoter(id)),
+        2 => Ok(raft::MemberChange::AddLearner(id)),
+        3 => Ok(raft::MemberChange::Remove(id)),
         tag => r.unknown_tag(tag),
     }
 }

@@ -46,7 +46,7 @@ impl ResultRows {
                 r.option(Reader::bytes)?;
             }
         }
-        let len = encoded.left() - r.left();
+        let len = encoded.remaining() - r.remaining();
         Ok(ResultRows { count, encoded: encoded.raw(len)? })
     }
 
@@ -54,16 +54,16 @@ impl ResultRows {
     ///
     /// # Errors
     /// Any error of `visit`, or `XX000` if the values do not match `types`.
-    pub fn each(
+    pub fn for_each_row(
         &self,
         types: &[SqlType],
-        mut see: impl FnMut(&[Datum]) -> SqlResult<()>,
+        mut visit: impl FnMut(&[Datum]) -> SqlResult<()>,
     ) -> SqlResult<()> {
         let mut reader = self.reader();
         let mut row = Vec::with_capacity(types.len());
         for _ in 0..self.count {
             read_row(&mut reader, types, &mut row)?;
-            see(&row)?;
+            visit(&row)?;
         }
         Ok(())
     }
@@ -113,7 +113,7 @@ pub struct ResultWriter {
     encoded: Writer,
     /// The memory reservation for `encoded`. It may lag behind the encoded size but never exceeds
     /// it.
-    kept: Memory,
+    memory: Memory,
     /// A scratch buffer for one value, reused to avoid allocations.
     value: Vec<u8>,
 }
@@ -121,8 +121,8 @@ pub struct ResultWriter {
 impl ResultWriter {
     /// Creates a writer for rows of `types`, whose memory is charged to the pool `results`.
     pub fn new(types: Vec<SqlType>, results: &Rc<Pool>) -> ResultWriter {
-        let kept = Memory::new(usize::MAX, results);
-        ResultWriter { types, count: 0, encoded: Writer::new(), kept, value: Vec::new() }
+        let memory = Memory::new(usize::MAX, results);
+        ResultWriter { types, count: 0, encoded: Writer::new(), memory, value: Vec::new() }
     }
 
     pub fn types(&self) -> &[SqlType] {
@@ -131,7 +131,7 @@ impl ResultWriter {
 
     /// Returns the encoded rows and their memory reservation.
     pub fn finish(self) -> (ResultRows, Memory) {
-        (ResultRows { count: self.count, encoded: self.encoded.into_bytes() }, self.kept)
+        (ResultRows { count: self.count, encoded: self.encoded.into_bytes() }, self.memory)
     }
 }
 
@@ -155,9 +155,9 @@ impl RowSink for ResultWriter {
             if self.encoded.len() > FORWARDED_BYTES_MAX {
                 return Err(too_large());
             }
-            let uncounted = self.encoded.len() - self.kept.used();
+            let uncounted = self.encoded.len() - self.memory.used();
             if uncounted > UNCOUNTED_BYTES {
-                self.kept.take(uncounted)?;
+                self.memory.reserve(uncounted)?;
             }
         }
         self.count += 1;
@@ -166,7 +166,7 @@ impl RowSink for ResultWriter {
 
     fn restart(&mut self) {
         (self.count, self.encoded) = (0, Writer::new());
-        self.kept.keep_at_most(0);
+        self.memory.shrink_to(0);
     }
 }
 
@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn rows_come_back_as_they_went() {
+    fn rows_round_trip() {
         let types = [SqlType::Int4, SqlType::Text];
         let rows = [
             vec![Datum::Int4(7), Datum::text("seven")],
@@ -206,46 +206,46 @@ mod tests {
         w.u8(99);
         let mut r = Reader::new(w.into_bytes(), "a test");
         let read = ResultRows::read(&mut r).unwrap();
-        assert_eq!((&read, r.left()), (&result, 1), "trailing bytes are not consumed");
+        assert_eq!((&read, r.remaining()), (&result, 1), "trailing bytes are not consumed");
         let mut seen = Vec::new();
-        read.each(&types, |row| seen.row(row)).unwrap();
+        read.for_each_row(&types, |row| seen.row(row)).unwrap();
         assert_eq!(seen, rows);
-        let error = read.each(&types[..1], |_| Ok(())).unwrap_err();
+        let error = read.for_each_row(&types[..1], |_| Ok(())).unwrap_err();
         assert_eq!(error.state, SqlState::InternalError, "column count mismatch");
     }
 
     #[test]
-    fn a_result_without_columns_has_a_number_of_rows() {
+    fn result_without_columns_keeps_its_row_count() {
         let result = written(&[vec![], vec![]], &[]);
         let mut count = 0;
-        let mut see = |_: &[Datum]| {
+        let mut visit = |_: &[Datum]| {
             count += 1;
             Ok(())
         };
-        result.each(&[], &mut see).unwrap();
+        result.for_each_row(&[], &mut visit).unwrap();
         assert_eq!(count, 2);
     }
 
     #[test]
-    fn a_run_that_starts_over_leaves_nothing() {
+    fn restart_discards_rows_and_memory() {
         let mut writer = writer(&[SqlType::Text]);
         writer.row(&[Datum::text("x".repeat(1 << 20))]).unwrap();
         writer.restart();
-        let (rows, kept) = writer.finish();
-        assert_eq!((rows, kept.used()), (ResultRows::default(), 0));
+        let (rows, memory) = writer.finish();
+        assert_eq!((rows, memory.used()), (ResultRows::default(), 0));
     }
 
     #[test]
-    fn it_grows_to_a_bound() {
+    fn result_size_is_limited() {
         let mut writer = writer(&[SqlType::Text]);
         let row = [Datum::text("x".repeat(1 << 20))];
-        let took = (0..100).take_while(|_| writer.row(&row).is_ok()).count();
-        assert_eq!(took, FORWARDED_BYTES_MAX / (1 << 20) - 1);
+        let accepted = (0..100).take_while(|_| writer.row(&row).is_ok()).count();
+        assert_eq!(accepted, FORWARDED_BYTES_MAX / (1 << 20) - 1);
         assert!(writer.encoded.len() < FORWARDED_BYTES_MAX + (2 << 20));
     }
 
     #[test]
-    fn all_results_together_have_a_bound() {
+    fn results_share_a_memory_limit() {
         let pool = Pool::new(3 << 20, "Results");
         let row = [Datum::text("x".repeat(1 << 20))];
         let mut first = ResultWriter::new(vec![SqlType::Text], &pool);
@@ -256,9 +256,9 @@ mod tests {
         second.restart();
         second.row(&[Datum::text("short")]).unwrap();
         first.row(&row).unwrap();
-        let (_, kept) = first.finish();
+        let (_, memory) = first.finish();
         assert!((2 << 20..3 << 20).contains(&pool.used()), "{}", pool.used());
-        drop((kept, second));
+        drop((memory, second));
         assert_eq!(pool.used(), 0);
     }
 }

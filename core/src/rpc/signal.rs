@@ -47,11 +47,11 @@ impl Wire for Signal {
 
 /// The outcome of a [`Signal`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Signalled {
+pub enum SignalOutcome {
     Sent,
     NoSuchSession,
     /// The signal was delivered, but the session did not end within the timeout.
-    NotEnded,
+    TimedOut,
 }
 
-basalt_base::wire_tags!(Signalled { Sent = 1, NoSuchSession = 2, NotEnded = 3 });
+basalt_base::wire_tags!(SignalOutcome { Sent = 1, NoSuchSession = 2, TimedOut = 3 });

@@ -4,12 +4,12 @@
 use basalt_pgwire::client::{self, Client, ClientEvent, Login};
 use bytes::BytesMut;
 
-use super::transactions::{clients, everywhere, play};
+use super::transactions::{run_local_and_forwarded, run_script, three_clients};
 use super::*;
 
 #[test]
-fn a_session_is_seen_from_everywhere() {
-    everywhere(
+fn session_is_visible_from_every_instance() {
+    run_local_and_forwarded(
         "a: set application_name = 'first' => SET
          a: begin => BEGIN
          a: update t set v = 11 where id = 1 => UPDATE 1
@@ -25,8 +25,8 @@ fn a_session_is_seen_from_everywhere() {
 }
 
 #[test]
-fn who_waits_for_whom_is_seen_and_ended() {
-    everywhere(
+fn blocked_and_blocking_sessions_can_be_found_and_signaled() {
+    run_local_and_forwarded(
         "a: set application_name = 'first' => SET
          a: begin => BEGIN
          a: update t set v = 11 where id = 1 => UPDATE 1
@@ -45,8 +45,8 @@ fn who_waits_for_whom_is_seen_and_ended() {
 }
 
 #[test]
-fn a_sleep_ends_early_when_it_is_told() {
-    everywhere(
+fn pg_sleep_is_interruptible() {
+    run_local_and_forwarded(
         "a: select pg_sleep(0.1), 'awake' => awake
          a: select pg_sleep_for('10 ms') is null => f
          a: select pg_sleep(1000) => ...
@@ -69,7 +69,7 @@ fn a_sleep_ends_early_when_it_is_told() {
 fn log_in(world: &mut World, at: usize, conn: ConnId, user: &str) -> Client {
     let accepted =
         Event::Accepted { conn, kind: ConnKind::Postgres, remote: "10.0.0.9:40000".into() };
-    world.push(at, 0, Happening::Event(Box::new(accepted)));
+    world.push(at, 0, NodeInput::Event(Box::new(accepted)));
     let login = Login { user, database: "x", password: Some("T0psecret"), nonce: "n" };
     let mut client = Client::new(login);
     let mut out = BytesMut::new();
@@ -77,17 +77,17 @@ fn log_in(world: &mut World, at: usize, conn: ConnId, user: &str) -> Client {
     while !out.is_empty() {
         world.send(at, conn, out.split().to_vec());
         world.run(Duration::from_millis(300));
-        let (said, _) = world.nodes[at].said.remove(&conn).unwrap();
-        client.receive(said.into(), &mut out).unwrap();
+        let (output, _) = world.nodes[at].output.remove(&conn).unwrap();
+        client.receive(output.into(), &mut out).unwrap();
     }
     assert_eq!(client.event(), Some(ClientEvent::Ready));
     client
 }
 
 #[test]
-fn others_are_hidden_and_safe_from_who_is_not_their_member() {
-    let (mut world, at) = clients(true);
-    play(
+fn non_members_cannot_inspect_or_signal_sessions_of_a_role() {
+    let (mut world, at) = three_clients(true);
+    run_script(
         &mut world,
         at,
         "c: create user bob with password 'T0psecret' => CREATE ROLE
@@ -123,45 +123,48 @@ fn others_are_hidden_and_safe_from_who_is_not_their_member() {
             ("select pg_terminate_backend(pg_backend_pid())", "57P01"),
         ],
     );
-    assert!(world.says(at[0], bob, "select 1", "SELECT 1"), "bob's session should be unaffected");
+    assert!(
+        world.returns(at[0], bob, "select 1", "SELECT 1"),
+        "bob's session should be unaffected"
+    );
 }
 
 #[test]
-fn a_cancel_request_may_come_to_any_instance() {
-    let (mut world, at) = clients(true);
-    play(&mut world, at, "c: create user bob with password 'T0psecret' => CREATE ROLE");
+fn cancel_request_is_accepted_by_any_instance() {
+    let (mut world, at) = three_clients(true);
+    run_script(&mut world, at, "c: create user bob with password 'T0psecret' => CREATE ROLE");
     let (bob, other) = (ConnId(11), ConnId(12));
     let client = log_in(&mut world, at[0], bob, "bob");
     let mut key = client.cancel_key().unwrap().clone();
     world.query(at[0], bob, "select pg_sleep(1000)");
-    let right = std::mem::replace(&mut key.secret, Bytes::from_static(b"none"));
-    for (secret, answer) in [(key.secret.clone(), None), (right, Some("57014"))] {
+    let correct_secret = std::mem::replace(&mut key.secret, Bytes::from_static(b"none"));
+    for (secret, answer) in [(key.secret.clone(), None), (correct_secret, Some("57014"))] {
         key.secret = secret;
         let mut out = BytesMut::new();
         client::cancel_request(&mut out, &key);
         let accepted =
             Event::Accepted { conn: other, kind: ConnKind::Postgres, remote: "x".into() };
-        world.push(at[1], 0, Happening::Event(Box::new(accepted)));
+        world.push(at[1], 0, NodeInput::Event(Box::new(accepted)));
         world.send(at[1], other, out.to_vec());
         world.run(Duration::from_secs(1));
         match answer {
-            None => assert!(world.answer(at[0], bob).is_none(), "a wrong secret must be ignored"),
-            Some(answer) => assert!(world.said(at[0], bob, answer)),
+            None => assert!(world.response(at[0], bob).is_none(), "a wrong secret must be ignored"),
+            Some(answer) => assert!(world.received(at[0], bob, answer)),
         }
     }
 }
 
 #[test]
-fn an_instance_that_does_not_answer_is_named() {
-    let (mut world, at) = clients(true);
+fn unresponsive_instance_is_named_in_the_response() {
+    let (mut world, at) = three_clients(true);
     let [first, silent, _] = at;
-    world.nodes[silent].deaf = vec![first];
+    world.nodes[silent].unreachable = vec![first];
     let name = world.state(silent, |state| state.identity.as_ref().unwrap().name.clone());
-    let asked = world.now;
-    assert!(world.says(first, ConnId(1), "select count(*) from pg_stat_activity", &name));
-    let (answer, when) = world.answer(first, ConnId(1)).unwrap();
+    let sent_at = world.now;
+    assert!(world.returns(first, ConnId(1), "select count(*) from pg_stat_activity", &name));
+    let (answer, received_at) = world.response(first, ConnId(1)).unwrap();
     assert!(
         answer.contains("some instances did not answer in time") && answer.contains("SELECT 1")
     );
-    assert!(Duration::from_nanos(when - asked) < Duration::from_millis(700), "{answer}");
+    assert!(Duration::from_nanos(received_at - sent_at) < Duration::from_millis(700), "{answer}");
 }

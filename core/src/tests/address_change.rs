@@ -3,11 +3,11 @@
 use super::*;
 
 /// A node index and the node's new address.
-type Moved = (usize, &'static str);
+type AddressChange = (usize, &'static str);
 
 /// Kills the given nodes and restarts them at their new addresses, with `peers` as their only
 /// configured peers.
-fn move_to(world: &mut World, moved: &[Moved], peers: &[&str]) {
+fn restart_at_new_addresses(world: &mut World, moved: &[AddressChange], peers: &[&str]) {
     for (at, _) in moved {
         world.kill(*at);
     }
@@ -33,21 +33,21 @@ fn all_instances_moved_at_once_find_each_other() {
     // Either all addresses are new or the old ones are rotated. The configured peers are all
     // instances or a single one.
     let new = [(0, "a:1"), (1, "b:1"), (2, "c:1")];
-    let turned = [(0, "i2:3301"), (1, "i3:3301"), (2, "i1:3301")];
-    let cases: [(&[Moved], &[&str]); 5] = [
+    let rotated = [(0, "i2:3301"), (1, "i3:3301"), (2, "i1:3301")];
+    let cases: [(&[AddressChange], &[&str]); 5] = [
         (&new, &["a:1", "b:1", "c:1"]),
         (&new, &["a:1"]),
         (&new, &["c:1"]),
-        (&turned, &["i1:3301", "i2:3301", "i3:3301"]),
-        (&turned, &["i2:3301"]),
+        (&rotated, &["i1:3301", "i2:3301", "i3:3301"]),
+        (&rotated, &["i2:3301"]),
     ];
     for (moved, peers) in cases {
-        let mut world = three();
-        move_to(&mut world, moved, peers);
+        let mut world = three_instances();
+        restart_at_new_addresses(&mut world, moved, peers);
         world.run(Duration::from_secs(5));
         let expected: Vec<&str> = moved.iter().map(|(_, address)| *address).collect();
         for at in 0..3 {
-            assert_eq!(world.online(at), 3, "{moved:?} through {peers:?}, as seen by {at}");
+            assert_eq!(world.online_count(at), 3, "{moved:?} through {peers:?}, as seen by {at}");
             assert_eq!(addresses_in_ring(&world, at), expected, "{moved:?} through {peers:?}");
         }
     }
@@ -56,11 +56,11 @@ fn all_instances_moved_at_once_find_each_other() {
 #[test]
 fn two_of_three_moved_at_once_find_each_other_and_the_third() {
     for peers in [&["b:1", "c:1"][..], &["i1:3301"]] {
-        let mut world = three();
-        move_to(&mut world, &[(1, "b:1"), (2, "c:1")], peers);
+        let mut world = three_instances();
+        restart_at_new_addresses(&mut world, &[(1, "b:1"), (2, "c:1")], peers);
         world.run(Duration::from_secs(5));
         for at in 0..3 {
-            assert_eq!(world.online(at), 3, "through {peers:?}, as seen by {at}");
+            assert_eq!(world.online_count(at), 3, "through {peers:?}, as seen by {at}");
             assert_eq!(addresses_in_ring(&world, at), ["i1:3301", "b:1", "c:1"]);
         }
     }
@@ -69,12 +69,13 @@ fn two_of_three_moved_at_once_find_each_other_and_the_third() {
 /// The instance with the newest log must reach a quorum, although the only configured peer of every
 /// instance is one that cannot become leader.
 #[test]
-fn an_address_that_one_instance_knows_reaches_all() {
+fn new_addresses_propagate_through_one_common_peer() {
     let mut world = one_replica_set_of(5);
     world.run(Duration::from_secs(3));
     let moved = [(0, "a:1"), (1, "b:1"), (2, "c:1"), (3, "d:1"), (4, "e:1")];
-    move_to(&mut world, &moved, &["a:1"]);
-    world.nodes[0].misses = |_, message| message.to() == InstanceId(1) && message.entry_bytes() > 0;
+    restart_at_new_addresses(&mut world, &moved, &["a:1"]);
+    world.nodes[0].drops_raft =
+        |_, message| message.to() == InstanceId(1) && message.entry_bytes() > 0;
     world.run(Duration::from_secs(5));
     for at in 0..5 {
         for (other, address) in moved {
@@ -86,8 +87,8 @@ fn an_address_that_one_instance_knows_reaches_all() {
 }
 
 #[test]
-fn a_peer_of_another_cluster_or_of_none_is_named_and_nothing_comes_of_it() {
-    let mut world = three();
+fn foreign_or_unjoined_peer_is_reported_and_ignored() {
+    let mut world = three_instances();
     // Add two outsiders: one bootstraps its own cluster, and the other waits for an unreachable
     // peer.
     for peers in [&["i4:3301"][..], &["nobody:1"]] {
@@ -107,8 +108,8 @@ fn a_peer_of_another_cluster_or_of_none_is_named_and_nothing_comes_of_it() {
     config.peers = vec!["i4:3301".into(), "i5:3301".into(), "away:1".into()];
     world.start(0);
     world.run(Duration::from_secs(8));
-    assert_eq!(world.online(3), 1, "the other cluster should gain no member");
-    let told = world.state(0, |state| state.why_not_ready()).unwrap();
+    assert_eq!(world.online_count(3), 1, "the other cluster should gain no member");
+    let reason = world.state(0, |state| state.not_ready_reason()).unwrap();
     for part in [
         "1 of 3 voters",
         "default_1_2 at i2:3301",
@@ -116,6 +117,6 @@ fn a_peer_of_another_cluster_or_of_none_is_named_and_nothing_comes_of_it() {
         "--peer i5:3301 has not joined any cluster yet",
         "--peer away:1 does not answer",
     ] {
-        assert!(told.contains(part), "{part}: {told}");
+        assert!(reason.contains(part), "{part}: {reason}");
     }
 }

@@ -1,11 +1,11 @@
 //! Tests of advisory locks and `LOCK TABLE`, with clients on three instances.
 
-use super::transactions::{clients, everywhere, play};
+use super::transactions::{run_local_and_forwarded, run_script, three_clients};
 use super::*;
 
 #[test]
-fn a_session_has_a_lock_until_it_has_given_it_up_as_often() {
-    everywhere(
+fn session_lock_is_held_until_released_as_often_as_acquired() {
+    run_local_and_forwarded(
         "a: select pg_advisory_lock(1), pg_advisory_lock(1) => SELECT 1
          b: select pg_try_advisory_lock(1) => f
          b: select pg_try_advisory_lock(1, 0), pg_try_advisory_lock(0, 1) => tt
@@ -29,7 +29,7 @@ fn a_session_has_a_lock_until_it_has_given_it_up_as_often() {
 
 #[test]
 fn shared_locks_exclude_exclusive_ones() {
-    everywhere(
+    run_local_and_forwarded(
         "a: select pg_advisory_lock_shared(-5) => SELECT 1
          b: select pg_try_advisory_lock_shared(-5), pg_try_advisory_lock(-5) => tf
          c: select pg_advisory_lock(-5) => ...
@@ -44,8 +44,8 @@ fn shared_locks_exclude_exclusive_ones() {
 }
 
 #[test]
-fn who_locks_a_table_second_sees_the_rows_of_the_first() {
-    everywhere(
+fn lock_table_waiter_sees_writes_of_previous_holder() {
+    run_local_and_forwarded(
         "a: lock table t in share mode => LOCK TABLE can only be used in transaction blocks
          a: begin; lock table t in access exclusive mode => LOCK TABLE
          b: begin => BEGIN
@@ -69,8 +69,8 @@ fn who_locks_a_table_second_sees_the_rows_of_the_first() {
 }
 
 #[test]
-fn a_transaction_gives_its_locks_up() {
-    everywhere(
+fn transaction_locks_are_released_at_transaction_end() {
+    run_local_and_forwarded(
         "a: select pg_advisory_xact_lock(1) => SELECT 1
          b: select pg_try_advisory_xact_lock(1) => t
          a: begin => BEGIN
@@ -111,8 +111,8 @@ fn a_transaction_gives_its_locks_up() {
 }
 
 #[test]
-fn jobs_are_taken_by_one_worker_each() {
-    everywhere(
+fn try_lock_assigns_each_job_to_one_worker() {
+    run_local_and_forwarded(
         "a: begin => BEGIN
          a: select id from t where pg_try_advisory_xact_lock(id) limit 1 => SELECT 1
          b: begin => BEGIN
@@ -129,9 +129,9 @@ fn jobs_are_taken_by_one_worker_each() {
 }
 
 #[test]
-fn a_deadlock_of_advisory_locks_and_rows_is_found() {
-    let (mut world, at) = clients(true);
-    play(
+fn deadlock_between_advisory_and_row_locks_is_detected() {
+    let (mut world, at) = three_clients(true);
+    run_script(
         &mut world,
         at,
         "a: select pg_advisory_lock(1) => SELECT 1
@@ -140,7 +140,7 @@ fn a_deadlock_of_advisory_locks_and_rows_is_found() {
          a: update t set v = 1 where id = 1 => ...",
     );
     world.run(Duration::from_secs(5));
-    play(
+    run_script(
         &mut world,
         at,
         "b => 40P01
@@ -153,19 +153,19 @@ fn a_deadlock_of_advisory_locks_and_rows_is_found() {
 /// The ring leader is killed while one session holds a lock and another waits for it. Both sessions
 /// are on surviving instances.
 #[test]
-fn a_lock_survives_the_leader_of_the_ring() {
-    let mut world = three();
+fn lock_survives_ring_leader_failure() {
+    let mut world = three_instances();
     let leader = world.leaders(GroupId::RING)[0];
     let at = [(leader + 1) % 3, (leader + 2) % 3, (leader + 2) % 3];
     for (client, at) in at.iter().enumerate() {
         world.connect(*at, ConnId(client as u64 + 1));
     }
-    play(&mut world, at, "a: select pg_advisory_lock(1) => SELECT 1");
-    play(&mut world, at, "b: select pg_advisory_lock(1) => ...");
+    run_script(&mut world, at, "a: select pg_advisory_lock(1) => SELECT 1");
+    run_script(&mut world, at, "b: select pg_advisory_lock(1) => ...");
     world.kill(leader);
     // Wait longer than any lock lease.
     world.run(Duration::from_secs(5));
-    play(
+    run_script(
         &mut world,
         at,
         "c: select pg_try_advisory_lock(1), pg_try_advisory_lock(2) => ft
@@ -178,24 +178,27 @@ fn a_lock_survives_the_leader_of_the_ring() {
 /// Mutual exclusion holds during a partition: the isolated instance terminates the session that
 /// holds the lock before the lock is granted to another session.
 #[test]
-fn who_cannot_keep_a_lock_is_told_before_others_have_it() {
-    let mut world = three();
+fn partitioned_holder_is_terminated_before_lock_is_regranted() {
+    let mut world = three_instances();
     let leader = world.leaders(GroupId::RING)[0];
     let at = [(leader + 1) % 3, leader, leader];
     for (client, at) in at.iter().enumerate() {
         world.connect(*at, ConnId(client as u64 + 1));
     }
-    play(&mut world, at, "a: select pg_advisory_lock(1) => SELECT 1");
+    run_script(&mut world, at, "a: select pg_advisory_lock(1) => SELECT 1");
     world.run(Duration::from_secs(5));
     for other in (0..3).filter(|other| *other != at[0]) {
-        world.nodes[at[0]].deaf.push(other);
-        world.nodes[other].deaf.push(at[0]);
+        world.nodes[at[0]].unreachable.push(other);
+        world.nodes[other].unreachable.push(at[0]);
     }
-    play(&mut world, at, "b: select pg_advisory_lock(1) => ...");
+    run_script(&mut world, at, "b: select pg_advisory_lock(1) => ...");
     world.run(Duration::from_secs(5));
-    let (told, when_told) = world.answer(at[0], ConnId(1)).unwrap();
-    assert!(told.contains("57P01") && told.contains("advisory locks could not be kept"), "{told}");
-    let (given, when_given) = world.answer(at[1], ConnId(2)).unwrap();
-    assert!(given.contains("SELECT 1"), "{given}");
-    assert!(when_told + 400 * MS < when_given, "{when_told} {when_given}");
+    let (terminated, terminated_at) = world.response(at[0], ConnId(1)).unwrap();
+    assert!(
+        terminated.contains("57P01") && terminated.contains("advisory locks could not be kept"),
+        "{terminated}"
+    );
+    let (granted, granted_at) = world.response(at[1], ConnId(2)).unwrap();
+    assert!(granted.contains("SELECT 1"), "{granted}");
+    assert!(terminated_at + 400 * MS < granted_at, "{terminated_at} {granted_at}");
 }

@@ -27,47 +27,50 @@ fn two_clients() -> World {
     world
 }
 
-fn kept(world: &World) -> usize {
-    world.state(0, |s| s.workbench.results.used())
+fn buffered_bytes(world: &World) -> usize {
+    world.state(0, |s| s.resources.results.used())
 }
 
 /// Asserts that the stalled client's result is still buffered, so that the other client's large
 /// query fails while a small one succeeds.
-fn finds_no_room(world: &mut World) {
-    assert!((28 << 20..31 << 20).contains(&kept(world)), "{}", kept(world));
-    assert!(world.says(0, OTHER, LONG, "C53200"), "{:?}", world.answer(0, OTHER));
-    assert!(world.says(0, OTHER, "select 1", "SELECT 1"));
-    assert!((28 << 20..31 << 20).contains(&kept(world)), "the failed query should hold no memory");
+fn assert_budget_exhausted(world: &mut World) {
+    assert!((28 << 20..31 << 20).contains(&buffered_bytes(world)), "{}", buffered_bytes(world));
+    assert!(world.returns(0, OTHER, LONG, "C53200"), "{:?}", world.response(0, OTHER));
+    assert!(world.returns(0, OTHER, "select 1", "SELECT 1"));
+    assert!(
+        (28 << 20..31 << 20).contains(&buffered_bytes(world)),
+        "the failed query should hold no memory"
+    );
 }
 
-fn finds_room(world: &mut World) {
+fn assert_budget_free(world: &mut World) {
     world.run(Duration::from_secs(1));
-    assert_eq!(kept(world), 0);
-    assert!(world.says(0, OTHER, LONG, "SELECT 30"));
+    assert_eq!(buffered_bytes(world), 0);
+    assert!(world.returns(0, OTHER, LONG, "SELECT 30"));
     world.run(Duration::from_secs(1));
-    assert_eq!(kept(world), 0);
+    assert_eq!(buffered_bytes(world), 0);
 }
 
 #[test]
-fn what_is_not_read_takes_the_room_of_others() {
+fn unread_results_count_against_the_shared_budget() {
     let mut world = two_clients();
-    assert!(world.says(0, STALLED, LONG, "SELECT 30"));
-    finds_no_room(&mut world);
-    world.reads(0, STALLED);
-    finds_room(&mut world);
+    assert!(world.returns(0, STALLED, LONG, "SELECT 30"));
+    assert_budget_exhausted(&mut world);
+    world.resume_reading(0, STALLED);
+    assert_budget_free(&mut world);
 }
 
 #[test]
-fn a_client_that_goes_makes_room() {
+fn disconnect_frees_unread_results() {
     let mut world = two_clients();
-    assert!(world.says(0, STALLED, LONG, "SELECT 30"));
-    finds_no_room(&mut world);
-    world.push(0, 0, Happening::Event(Box::new(Event::Closed { conn: STALLED })));
-    finds_room(&mut world);
+    assert!(world.returns(0, STALLED, LONG, "SELECT 30"));
+    assert_budget_exhausted(&mut world);
+    world.push(0, 0, NodeInput::Event(Box::new(Event::Closed { conn: STALLED })));
+    assert_budget_free(&mut world);
 }
 
 #[test]
-fn the_rows_of_a_portal_count_until_it_ends() {
+fn suspended_portal_rows_count_until_it_completes() {
     let mut world = two_clients();
     let mut message = BytesMut::new();
     client::parse(&mut message, "", LONG, &[]);
@@ -76,18 +79,18 @@ fn the_rows_of_a_portal_count_until_it_ends() {
     client::flush(&mut message);
     world.send(0, STALLED, message.to_vec());
     world.run(Duration::from_secs(1));
-    finds_no_room(&mut world);
-    let mut goes_on = |world: &mut World, max_rows| {
+    assert_budget_exhausted(&mut world);
+    let mut resume = |world: &mut World, max_rows| {
         message.clear();
         client::execute(&mut message, "p", max_rows);
         client::flush(&mut message);
         world.send(0, STALLED, message.to_vec());
         world.run(Duration::from_secs(1));
     };
-    goes_on(&mut world, 2);
-    finds_no_room(&mut world);
-    world.reads(0, STALLED);
-    goes_on(&mut world, 0);
-    assert!(world.said(0, STALLED, "SELECT 27"), "the rows should be accounted only once");
-    finds_room(&mut world);
+    resume(&mut world, 2);
+    assert_budget_exhausted(&mut world);
+    world.resume_reading(0, STALLED);
+    resume(&mut world, 0);
+    assert!(world.received(0, STALLED, "SELECT 27"), "the rows should be accounted only once");
+    assert_budget_free(&mut world);
 }

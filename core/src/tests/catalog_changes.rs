@@ -4,7 +4,7 @@
 use basalt_base::{SqlError, SqlState};
 
 use super::*;
-use crate::ddl::propose::after_changes;
+use crate::ddl::propose::partial_execution_error;
 
 const FIRST: ConnId = ConnId(1);
 const SECOND: ConnId = ConnId(2);
@@ -12,97 +12,105 @@ const SECOND: ConnId = ConnId(2);
 /// Returns three instances with table `t` and `users` users, and the index of the ring leader, to
 /// which [`FIRST`] and [`SECOND`] are connected.
 fn with_users(users: usize) -> (World, usize) {
-    let mut world = three();
+    let mut world = three_instances();
     let at = world.leaders(GroupId::RING)[0];
     world.connect(at, FIRST);
     world.connect(at, SECOND);
-    assert!(world.says(at, FIRST, "create table t (id int primary key)", "CREATE TABLE"));
+    assert!(world.returns(at, FIRST, "create table t (id int primary key)", "CREATE TABLE"));
     for user in 0..users {
         let create = format!("create user u{user} with password 'Xx123456'");
-        assert!(world.says(at, FIRST, &create, "CREATE ROLE"), "{:?}", world.answer(at, FIRST));
+        assert!(
+            world.returns(at, FIRST, &create, "CREATE ROLE"),
+            "{:?}",
+            world.response(at, FIRST)
+        );
     }
     (world, at)
 }
 
-fn names(users: usize) -> String {
+fn user_list(users: usize) -> String {
     (0..users).map(|user| format!("u{user}")).collect::<Vec<_>>().join(", ")
 }
 
-fn rights(world: &World, at: usize) -> usize {
+fn grant_count(world: &World, at: usize) -> usize {
     world.state(at, |s| s.ring.as_ref().unwrap().state.catalog.users.grants().count())
 }
 
 #[test]
-fn what_would_be_refused_half_way_does_nothing() {
+fn statement_that_would_fail_midway_changes_nothing() {
     let (mut world, at) = with_users(2);
     let users = |world: &World| {
         world.state(at, |s| s.ring.as_ref().unwrap().state.catalog.users.iter().count())
     };
     let before = users(&world);
-    assert!(world.says(at, FIRST, "drop user u0, admin, u1", "2BP01"));
-    assert!(!world.said(at, FIRST, "applied before"), "{:?}", world.answer(at, FIRST));
+    assert!(world.returns(at, FIRST, "drop user u0, admin, u1", "2BP01"));
+    assert!(!world.received(at, FIRST, "applied before"), "{:?}", world.response(at, FIRST));
     assert_eq!(users(&world), before);
-    assert!(world.says(at, FIRST, "drop user u0, u1", "DROP ROLE"));
+    assert!(world.returns(at, FIRST, "drop user u0, u1", "DROP ROLE"));
     assert_eq!(users(&world), before - 2);
 }
 
 #[test]
 fn repeated_names_are_one_change() {
     let (mut world, at) = with_users(2);
-    let before = rights(&world, at);
+    let before = grant_count(&world, at);
     let grant = "grant read, read on table t, t to u0, u1, u0";
-    assert!(world.says(at, FIRST, grant, "GRANT"));
-    assert_eq!(rights(&world, at), before + 2);
-    assert!(world.says(at, FIRST, "drop user u0, u1, u0", "DROP ROLE"));
-    assert!(world.says(at, FIRST, "truncate t, t", "TRUNCATE TABLE"));
+    assert!(world.returns(at, FIRST, grant, "GRANT"));
+    assert_eq!(grant_count(&world, at), before + 2);
+    assert!(world.returns(at, FIRST, "drop user u0, u1, u0", "DROP ROLE"));
+    assert!(world.returns(at, FIRST, "truncate t, t", "TRUNCATE TABLE"));
 }
 
 #[test]
 fn a_statement_makes_a_bounded_number_of_changes() {
     let (mut world, at) = with_users(101);
-    let repeated = names(100).repeat(3).replace("u99u0", "u99, u0");
+    let repeated = user_list(100).repeat(3).replace("u99u0", "u99, u0");
     // Two privileges on five tables for 100 users are 1,000 changes, because duplicates do not
     // count.
     let tables = "create table a (id int primary key); create table b (id int primary key); \
                   create table c (id int primary key); create table d (id int primary key)";
-    assert!(world.says(at, FIRST, tables, "CREATE TABLE"));
+    assert!(world.returns(at, FIRST, tables, "CREATE TABLE"));
     let grant = format!("grant read, write on table t, a, b, c, d, t to {repeated}");
     world.query(at, FIRST, &grant);
     world.run(Duration::from_secs(9));
-    assert!(world.said(at, FIRST, "GRANT"), "{:?}", world.answer(at, FIRST));
-    let before = rights(&world, at);
-    let grant = format!("grant read, alter on table t, a, b, c, d to {}", names(101));
-    assert!(world.says(at, FIRST, &grant, "54000"), "{:?}", world.answer(at, FIRST));
-    assert!(world.said(at, FIRST, "The statement would make 1010."));
-    assert_eq!(rights(&world, at), before);
+    assert!(world.received(at, FIRST, "GRANT"), "{:?}", world.response(at, FIRST));
+    let before = grant_count(&world, at);
+    let grant = format!("grant read, alter on table t, a, b, c, d to {}", user_list(101));
+    assert!(world.returns(at, FIRST, &grant, "54000"), "{:?}", world.response(at, FIRST));
+    assert!(world.received(at, FIRST, "The statement would make 1010."));
+    assert_eq!(grant_count(&world, at), before);
 }
 
 /// A grantee is dropped after the dry run but before the `GRANT` finishes. The error reports how
 /// many changes were already applied.
 #[test]
-fn what_others_change_meanwhile_is_told() {
+fn concurrent_change_reports_partial_application() {
     let (mut world, at) = with_users(60);
-    world.query(at, FIRST, &format!("grant read on table t to {}", names(60)));
+    world.query(at, FIRST, &format!("grant read on table t to {}", user_list(60)));
     world.run(Duration::from_millis(30));
-    assert!(world.says(at, SECOND, "drop user u59", "DROP ROLE"));
+    assert!(world.returns(at, SECOND, "drop user u59", "DROP ROLE"));
     world.run(Duration::from_secs(1));
-    assert!(world.said(at, FIRST, "42704"), "{:?}", world.answer(at, FIRST));
-    assert!(world.said(at, FIRST, "before the failure: 59."), "{:?}", world.answer(at, FIRST));
+    assert!(world.received(at, FIRST, "42704"), "{:?}", world.response(at, FIRST));
+    assert!(
+        world.received(at, FIRST, "before the failure: 59."),
+        "{:?}",
+        world.response(at, FIRST)
+    );
 }
 
 #[test]
-fn an_error_half_way_keeps_what_it_said() {
-    let refused = || {
+fn partial_application_error_keeps_original_fields() {
+    let error = || {
         SqlError::new(SqlState::DependentObjectsStillExist, "in use")
             .with_detail("owner of table t")
             .with_hint("Drop it.")
     };
-    assert_eq!(after_changes(refused(), 0), refused());
-    let told = "owner of table t\nNumber of changes applied before the failure: 1.";
-    assert_eq!(after_changes(refused(), 1), refused().with_detail(told));
-    let cut = after_changes(SqlError::new(SqlState::QueryCanceled, "canceled"), 2);
-    assert_eq!(cut.state, SqlState::StatementCompletionUnknown);
-    assert_eq!(cut.message, "statement was partially executed: canceled");
-    let told = "Number of changes applied before the failure: 2.";
-    assert_eq!(cut.fields.detail.as_deref(), Some(told));
+    assert_eq!(partial_execution_error(error(), 0), error());
+    let detail = "owner of table t\nNumber of changes applied before the failure: 1.";
+    assert_eq!(partial_execution_error(error(), 1), error().with_detail(detail));
+    let canceled = partial_execution_error(SqlError::new(SqlState::QueryCanceled, "canceled"), 2);
+    assert_eq!(canceled.state, SqlState::StatementCompletionUnknown);
+    assert_eq!(canceled.message, "statement was partially executed: canceled");
+    let detail = "Number of changes applied before the failure: 2.";
+    assert_eq!(canceled.fields.detail.as_deref(), Some(detail));
 }

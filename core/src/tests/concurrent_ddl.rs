@@ -8,41 +8,51 @@ const OTHER: ConnId = ConnId(8);
 /// Returns three instances with table `t`, and the indexes of the replica set leader and of a
 /// follower that leads no group.
 fn three_with_a_table() -> (World, usize, usize) {
-    let mut world = three();
+    let mut world = three_instances();
     let leader = world.leaders(GroupId(1))[0];
-    let away = (0..3).find(|at| *at != leader && world.leaders(GroupId::RING) != [*at]).unwrap();
+    let follower =
+        (0..3).find(|at| *at != leader && world.leaders(GroupId::RING) != [*at]).unwrap();
     world.connect(leader, CONN);
-    world.connect(away, OTHER);
-    assert!(world.says(leader, CONN, "create table t (k int primary key, s int)", "CREATE TABLE"));
-    (world, leader, away)
+    world.connect(follower, OTHER);
+    assert!(world.returns(
+        leader,
+        CONN,
+        "create table t (k int primary key, s int)",
+        "CREATE TABLE"
+    ));
+    (world, leader, follower)
 }
 
 /// A string literal takes its type from the table definition on the executing instance, not from
 /// the stale catalog of the instance that the client is connected to.
 #[test]
-fn a_string_gets_the_type_that_its_column_has_now() {
-    let (mut world, leader, away) = three_with_a_table();
-    world.nodes[away].misses = |group, m| group == GroupId::RING && m.entry_bytes() > 0;
+fn string_literal_gets_the_current_column_type() {
+    let (mut world, leader, follower) = three_with_a_table();
+    world.nodes[follower].drops_raft = |group, m| group == GroupId::RING && m.entry_bytes() > 0;
     world.query(leader, CONN, "drop table t; create table t (k int primary key, s text)");
     world.run(Duration::from_secs(4));
-    assert!(world.said(leader, CONN, "CREATE TABLE"), "{:?}", world.answer(leader, CONN));
-    world.query(away, OTHER, "insert into t values (1, '007'); select s from t where s = '007'");
+    assert!(world.received(leader, CONN, "CREATE TABLE"), "{:?}", world.response(leader, CONN));
+    world.query(
+        follower,
+        OTHER,
+        "insert into t values (1, '007'); select s from t where s = '007'",
+    );
     world.run(Duration::from_secs(1));
-    assert_eq!(world.answer(away, OTHER), None, "the follower's catalog is stale");
-    world.nodes[away].misses = |_, _| false;
+    assert_eq!(world.response(follower, OTHER), None, "the follower's catalog is stale");
+    world.nodes[follower].drops_raft = |_, _| false;
     world.run(Duration::from_secs(2));
-    let (answer, _) = world.answer(away, OTHER).unwrap();
+    let (answer, _) = world.response(follower, OTHER).unwrap();
     assert!(answer.contains("INSERT 0 1") && answer.contains("007CSELECT 1"), "{answer}");
 }
 
 /// DDL that takes effect between two transactions causes no error or extra message for the client.
 #[test]
-fn statements_go_on_while_their_table_is_redefined() {
-    let (mut world, leader, away) = three_with_a_table();
+fn statements_succeed_during_concurrent_add_column() {
+    let (mut world, leader, follower) = three_with_a_table();
     let mut columns = 0;
     world.query(leader, CONN, "alter table t add c0 int");
     for k in 0..400 {
-        let at = [leader, away][k % 2];
+        let at = [leader, follower][k % 2];
         let conn = if k % 2 == 0 { ConnId(9) } else { OTHER };
         if k == 0 {
             world.connect(leader, conn);
@@ -51,16 +61,16 @@ fn statements_go_on_while_their_table_is_redefined() {
         let select = format!("select s from t where k = {k}\0");
         let queries = [frame(b'Q', insert.as_bytes()), frame(b'Q', select.as_bytes())];
         world.send(at, conn, queries.concat());
-        while !world.said(at, conn, "SELECT 1") {
+        while !world.received(at, conn, "SELECT 1") {
             world.run(Duration::from_millis(1));
         }
         assert_eq!(
-            tags(&world.nodes[at].said[&conn].0),
+            tags(&world.nodes[at].output[&conn].0),
             "CZTDCZ",
             "{k}: {:?}",
-            world.answer(at, conn)
+            world.response(at, conn)
         );
-        if world.said(leader, CONN, "ALTER TABLE") {
+        if world.received(leader, CONN, "ALTER TABLE") {
             columns += 1;
             world.query(leader, CONN, &format!("alter table t add c{columns} int"));
         }
@@ -86,7 +96,7 @@ fn frame(tag: u8, body: &[u8]) -> Vec<u8> {
 
 /// In PostgreSQL the portal also stays valid, because its lock would make the DDL wait.
 #[test]
-fn a_portal_outlives_a_change_that_keeps_its_columns() {
+fn portal_survives_ddl_that_keeps_its_result_columns() {
     let (mut world, leader, _) = three_with_a_table();
     world.connect(leader, OTHER);
     let bind = [
@@ -106,14 +116,18 @@ fn a_portal_outlives_a_change_that_keeps_its_columns() {
         world.run(Duration::from_secs(3));
         world.send(leader, OTHER, execute.clone());
         world.run(Duration::from_secs(1));
-        assert!(world.said(leader, OTHER, answer), "{change}: {:?}", world.answer(leader, OTHER));
+        assert!(
+            world.received(leader, OTHER, answer),
+            "{change}: {:?}",
+            world.response(leader, OTHER)
+        );
     }
 }
 
 /// A prepared statement resolves its table names with the `search_path` in effect at execution.
 #[test]
 fn a_prepared_statement_follows_the_search_path() {
-    let (mut world, leader, away) = three_with_a_table();
+    let (mut world, leader, follower) = three_with_a_table();
     for sql in [
         "create schema a; create table a.o (k int primary key, who text)",
         "create schema b; create table b.o (k int primary key, who text)",
@@ -122,9 +136,9 @@ fn a_prepared_statement_follows_the_search_path() {
     ] {
         world.query(leader, CONN, sql);
         world.run(Duration::from_secs(2));
-        assert!(!world.said(leader, CONN, "ERROR"), "{:?}", world.answer(leader, CONN));
+        assert!(!world.received(leader, CONN, "ERROR"), "{:?}", world.response(leader, CONN));
     }
-    for (at, conn) in [(leader, CONN), (away, OTHER)] {
+    for (at, conn) in [(leader, CONN), (follower, OTHER)] {
         world.expect(
             at,
             conn,
@@ -143,5 +157,5 @@ fn a_prepared_statement_follows_the_search_path() {
             ],
         );
     }
-    assert!(world.says(leader, CONN, "select who from b.o", "tenant b++"));
+    assert!(world.returns(leader, CONN, "select who from b.o", "tenant b++"));
 }

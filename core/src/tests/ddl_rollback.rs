@@ -1,11 +1,11 @@
 //! Tests of rolling back DDL while other sessions change the same tables.
 
-use super::transactions::everywhere;
-use super::{ConnId, three};
+use super::transactions::run_local_and_forwarded;
+use super::{ConnId, three_instances};
 
 #[test]
-fn an_interrupted_drop_is_undone() {
-    everywhere(
+fn interrupted_drop_table_is_rolled_back() {
+    run_local_and_forwarded(
         "a: begin => BEGIN
          a: set statement_timeout = 1 => SET
          a: drop table t => ERROR
@@ -16,8 +16,8 @@ fn an_interrupted_drop_is_undone() {
 }
 
 #[test]
-fn an_interrupted_drop_of_a_column_is_undone() {
-    everywhere(
+fn interrupted_drop_column_is_rolled_back() {
+    run_local_and_forwarded(
         "a: begin => BEGIN
          a: set statement_timeout = 1 => SET
          a: alter table t drop column v => ERROR
@@ -28,8 +28,8 @@ fn an_interrupted_drop_of_a_column_is_undone() {
 }
 
 #[test]
-fn foreign_keys_come_back_unvalidated_where_rows_are_missing() {
-    everywhere(
+fn foreign_key_is_restored_as_not_valid_if_parents_are_missing() {
+    run_local_and_forwarded(
         "a: create table child (id int primary key, t int references t) => CREATE TABLE
          a: insert into child values (1, 2), (2, 3) => INSERT 0 2
          a: begin => BEGIN
@@ -46,8 +46,8 @@ fn foreign_keys_come_back_unvalidated_where_rows_are_missing() {
 }
 
 #[test]
-fn a_column_comes_back_beside_what_others_did() {
-    everywhere(
+fn restoring_a_column_preserves_concurrent_changes() {
+    run_local_and_forwarded(
         "a: begin => BEGIN
          a: alter table t drop column v => ALTER TABLE
          b: insert into t values (4) => INSERT 0 1
@@ -58,8 +58,8 @@ fn a_column_comes_back_beside_what_others_did() {
 }
 
 #[test]
-fn a_view_does_not_come_back_without_its_table() {
-    everywhere(
+fn view_is_not_restored_if_its_table_was_dropped() {
+    run_local_and_forwarded(
         "a: create view w as select v from t => CREATE VIEW
          a: begin => BEGIN
          a: drop view w => DROP VIEW
@@ -71,8 +71,8 @@ fn a_view_does_not_come_back_without_its_table() {
 }
 
 #[test]
-fn a_table_that_took_the_name_is_left_alone() {
-    everywhere(
+fn rollback_skips_a_different_table_with_the_same_name() {
+    run_local_and_forwarded(
         "a: begin => BEGIN
          a: alter table t add column more int => ALTER TABLE
          b: alter table t rename to renamed => ALTER TABLE
@@ -83,8 +83,8 @@ fn a_table_that_took_the_name_is_left_alone() {
 }
 
 #[test]
-fn a_new_primary_key_goes_again() {
-    everywhere(
+fn added_primary_key_is_rolled_back() {
+    run_local_and_forwarded(
         "a: create table keyless (id int) => CREATE TABLE
          a: begin => BEGIN
          a: alter table keyless add primary key (id) => ALTER TABLE
@@ -94,15 +94,15 @@ fn a_new_primary_key_goes_again() {
 }
 
 #[test]
-fn rolling_back_a_wider_column_cuts_no_text_that_another_session_has_committed() {
-    let mut world = three();
-    let (migrates, writes) = (ConnId(3), ConnId(4));
-    world.connect(0, migrates);
-    world.connect(0, writes);
-    assert!(world.says(0, migrates, "create table t (name varchar(3))", "CREATE TABLE"));
-    assert!(world.says(0, migrates, "begin", "BEGIN"));
-    assert!(world.says(0, migrates, "alter table t alter name type varchar(9)", "ALTER TABLE"));
-    assert!(world.says(0, writes, "insert into t values ('abcdef')", "INSERT 0 1"));
-    assert!(world.says(0, migrates, "rollback", "WARNING"));
-    assert!(world.says(0, writes, "select name from t", "abcdef"));
+fn rolling_back_a_widened_column_does_not_truncate_committed_values() {
+    let mut world = three_instances();
+    let (migrator, writer) = (ConnId(3), ConnId(4));
+    world.connect(0, migrator);
+    world.connect(0, writer);
+    assert!(world.returns(0, migrator, "create table t (name varchar(3))", "CREATE TABLE"));
+    assert!(world.returns(0, migrator, "begin", "BEGIN"));
+    assert!(world.returns(0, migrator, "alter table t alter name type varchar(9)", "ALTER TABLE"));
+    assert!(world.returns(0, writer, "insert into t values ('abcdef')", "INSERT 0 1"));
+    assert!(world.returns(0, migrator, "rollback", "WARNING"));
+    assert!(world.returns(0, writer, "select name from t", "abcdef"));
 }

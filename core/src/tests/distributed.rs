@@ -7,13 +7,13 @@ use basalt_base::{BucketId, SqlState};
 use basalt_cluster::RingEntry;
 use basalt_exec::{KeyRange, ScanSource};
 use basalt_session::Transaction;
-use basalt_shard::txn::ledger::Record;
+use basalt_shard::txn::ledger::TwoPhaseRecord;
 use basalt_types::{Datum, SqlType};
 
-use super::rebalance::give;
+use super::rebalance::start_migration;
 use super::*;
-use crate::rpc::message::{Lookup, LookupKind, PartRequest, ResponseKind};
-use crate::rpc::pending::Answer;
+use crate::rpc::message::{Lookup, LookupKind, ResponseKind, ShardRequest};
+use crate::rpc::pending::RpcOutcome;
 use crate::txn::leader_state::LockedTables;
 
 const A: ConnId = ConnId(1);
@@ -21,46 +21,46 @@ const B: ConnId = ConnId(2);
 
 /// Returns the number of buckets that node `at` owns as a replica set leader, or 0 if it is not a
 /// leader.
-pub fn served(world: &World, at: usize) -> usize {
+pub fn served_buckets(world: &World, at: usize) -> usize {
     world.state(at, |s| {
         let shard = s.shard.as_ref().unwrap();
-        let leads = shard.group.is_leader();
-        (1..=3000).filter(|b| leads && shard.ledger.owns(BucketId(*b))).count()
+        let is_leader = shard.group.is_leader();
+        (1..=3000).filter(|b| is_leader && shard.ledger.owns(BucketId(*b))).count()
     })
 }
 
 /// Returns `count` single-instance replica sets with 1,000 rows of `account` balanced over them.
 /// Client `A` is connected to every instance.
-pub fn sets(count: usize) -> World {
+pub fn replica_sets(count: usize) -> World {
     let mut world = World::new();
     world.add(1);
     world.run(Duration::from_millis(300));
     world.connect(0, A);
-    assert!(world.says(0, A, "alter system set governor_move_buckets = true", "ALTER SYSTEM"));
+    assert!(world.returns(0, A, "alter system set governor_move_buckets = true", "ALTER SYSTEM"));
     let create = "create table account (id int primary key, owner text, balance bigint); create index on account (owner)";
-    assert!(world.says(0, A, create, "CREATE INDEX"), "{:?}", world.answer(0, A));
+    assert!(world.returns(0, A, create, "CREATE INDEX"), "{:?}", world.response(0, A));
     let insert = "insert into account select g, 'o' || g % 10, 100 from generate_series(1, 1000) g";
-    assert!(world.says(0, A, insert, "INSERT 0 1000"));
+    assert!(world.returns(0, A, insert, "INSERT 0 1000"));
     for at in 1..count {
         world.add(1);
         world.run(Duration::from_millis(500));
         world.connect(at, A);
     }
     for _ in 0..200 {
-        let counts: Vec<usize> = (0..count).map(|at| served(&world, at)).collect();
+        let counts: Vec<usize> = (0..count).map(|at| served_buckets(&world, at)).collect();
         if counts.iter().all(|n| *n >= 3000 / count) {
             world.run(Duration::from_secs(1));
             return world;
         }
         world.run(Duration::from_millis(100));
     }
-    let counts: Vec<usize> = (0..count).map(|at| served(&world, at)).collect();
+    let counts: Vec<usize> = (0..count).map(|at| served_buckets(&world, at)).collect();
     panic!("buckets were not rebalanced: {counts:?}");
 }
 
 #[test]
-fn buckets_spread_and_every_instance_answers_for_all_rows() {
-    let mut world = sets(3);
+fn buckets_rebalance_and_every_instance_serves_all_rows() {
+    let mut world = replica_sets(3);
     for at in 0..3 {
         let before = format!("n1000{}", 100_000 + 1001 * at);
         let after = format!("n{}", 100_000 + 1001 * (at + 1));
@@ -83,7 +83,11 @@ fn buckets_spread_and_every_instance_answers_for_all_rows() {
             ("update account set id = id + 100 where id > 1000", "UPDATE 50"),
             ("delete from account where id > 1000", "DELETE 50"),
         ] {
-            assert!(world.says(at, A, sql, expected), "{at}: {sql}: {:?}", world.answer(at, A));
+            assert!(
+                world.returns(at, A, sql, expected),
+                "{at}: {sql}: {:?}",
+                world.response(at, A)
+            );
         }
     }
     world.check_stores();
@@ -96,55 +100,69 @@ pub fn bucket_of(id: u32) -> BucketId {
 }
 
 /// Returns ids of accounts stored in replica set `set`, each in a different bucket.
-pub fn accounts_of(world: &World, set: usize) -> impl Iterator<Item = u32> {
-    let is_there =
-        move |id: &u32| world.state(0, |s| s.routes.owner(bucket_of(*id)).0 as usize) == set;
+pub fn accounts_in(world: &World, set: usize) -> impl Iterator<Item = u32> {
+    let is_in_set =
+        move |id: &u32| world.state(0, |s| s.bucket_map.owner(bucket_of(*id)).0 as usize) == set;
     let mut buckets = BTreeSet::new();
-    (1..1000).filter(is_there).filter(move |id| buckets.insert(bucket_of(*id)))
+    (1..1000).filter(is_in_set).filter(move |id| buckets.insert(bucket_of(*id)))
 }
 
 /// Returns one account id from each of the first `count` replica sets.
-pub fn one_of_each(world: &World, count: usize) -> Vec<u32> {
-    (1..=count).map(|set| accounts_of(world, set).next().unwrap()).collect()
+pub fn one_account_per_set(world: &World, count: usize) -> Vec<u32> {
+    (1..=count).map(|set| accounts_in(world, set).next().unwrap()).collect()
 }
 
 #[test]
-fn a_transaction_over_replica_sets_is_whole_or_never_was() {
-    let mut world = sets(2);
+fn cross_shard_transaction_is_atomic() {
+    let mut world = replica_sets(2);
     (0..2).for_each(|at| world.connect(at, B));
-    let ids = one_of_each(&world, 2);
+    let ids = one_account_per_set(&world, 2);
     let [a, b] = ids[..] else { unreachable!() };
     let both =
         format!("select 'n', sum(balance), min(balance) from account where id in ({a}, {b})");
     for at in 0..2 {
-        assert!(world.says(at, A, "begin", "BEGIN"));
-        let take = format!("update account set balance = balance - 30 where id = {a}");
-        assert!(world.says(at, A, &take, "UPDATE 1"), "{:?}", world.answer(at, A));
-        let give = format!("update account set balance = balance + 30 where id = {b}");
-        assert!(world.says(at, A, &give, "UPDATE 1"), "{:?}", world.answer(at, A));
+        assert!(world.returns(at, A, "begin", "BEGIN"));
+        let debit = format!("update account set balance = balance - 30 where id = {a}");
+        assert!(world.returns(at, A, &debit, "UPDATE 1"), "{:?}", world.response(at, A));
+        let credit = format!("update account set balance = balance + 30 where id = {b}");
+        assert!(world.returns(at, A, &credit, "UPDATE 1"), "{:?}", world.response(at, A));
         let (before, after) = (100 - 30 * at, 70 - 30 * at);
-        assert!(world.says(at, A, &both, &format!("n200{after}")), "{:?}", world.answer(at, A));
-        assert!(world.says(at, B, &both, &format!("n200{before}")), "{:?}", world.answer(at, B));
-        assert!(world.says(at, A, "commit", "COMMIT"), "{:?}", world.answer(at, A));
+        assert!(
+            world.returns(at, A, &both, &format!("n200{after}")),
+            "{:?}",
+            world.response(at, A)
+        );
+        assert!(
+            world.returns(at, B, &both, &format!("n200{before}")),
+            "{:?}",
+            world.response(at, B)
+        );
+        assert!(world.returns(at, A, "commit", "COMMIT"), "{:?}", world.response(at, A));
         for reader in 0..2 {
             assert!(
-                world.says(reader, B, &both, &format!("n200{after}")),
+                world.returns(reader, B, &both, &format!("n200{after}")),
                 "{:?}",
-                world.answer(reader, B)
+                world.response(reader, B)
             );
         }
         // Run a transaction that rolls back, then one that loses a conflict with a concurrent
         // write.
-        assert!(world.says(at, A, "begin", "BEGIN"));
-        assert!(world.says(at, A, &take, "UPDATE 1") && world.says(at, A, &give, "UPDATE 1"));
-        assert!(world.says(at, A, "rollback", "ROLLBACK"));
-        assert!(world.says(at, A, "begin", "BEGIN"));
-        assert!(world.says(at, A, &both, &format!("n200{after}")));
+        assert!(world.returns(at, A, "begin", "BEGIN"));
+        assert!(
+            world.returns(at, A, &debit, "UPDATE 1") && world.returns(at, A, &credit, "UPDATE 1")
+        );
+        assert!(world.returns(at, A, "rollback", "ROLLBACK"));
+        assert!(world.returns(at, A, "begin", "BEGIN"));
+        assert!(world.returns(at, A, &both, &format!("n200{after}")));
         let touch = format!("update account set owner = 'x' where id = {b}");
-        assert!(world.says(1 - at, B, &touch, "UPDATE 1"), "{:?}", world.answer(1 - at, B));
-        assert!(world.says(at, A, &take, "40001"), "{:?}", world.answer(at, A));
-        assert!(world.says(at, A, "commit", "ROLLBACK"), "{:?}", world.answer(at, A));
-        assert!(world.says(at, B, &both, &format!("n200{after}")), "{:?}", world.answer(at, B));
+        assert!(world.returns(1 - at, B, &touch, "UPDATE 1"), "{:?}", world.response(1 - at, B));
+        assert!(world.returns(at, A, &debit, "40001"), "{:?}", world.response(at, A));
+        assert!(world.returns(at, A, "commit", "ROLLBACK"), "{:?}", world.response(at, A));
+        assert!(
+            world.returns(at, B, &both, &format!("n200{after}")),
+            "{:?}",
+            world.response(at, B)
+        );
     }
     world.run(Duration::from_secs(3));
     for at in 0..2 {
@@ -158,8 +176,8 @@ fn a_transaction_over_replica_sets_is_whole_or_never_was() {
 
 /// Covers sequences, tables without a primary key, global tables, catalog queries and DDL.
 #[test]
-fn every_kind_of_statement_finds_its_rows() {
-    let mut world = sets(2);
+fn all_statement_kinds_work_across_replica_sets() {
+    let mut world = replica_sets(2);
     for at in 0..2 {
         for (sql, expected) in [
             (format!("create table s{at} (id serial primary key, v text)"), "CREATE TABLE"),
@@ -178,7 +196,7 @@ fn every_kind_of_statement_finds_its_rows() {
             ("select 'n', (select count(*) from account) + (select count(*) from pg_class where relname = 'account')".to_owned(), "n1001"),
             (format!("drop table s{at}, h{at}, g{at}"), "DROP TABLE"),
         ] {
-            assert!(world.says(at, A, &sql, expected), "{at}: {sql}: {:?}", world.answer(at, A));
+            assert!(world.returns(at, A, &sql, expected), "{at}: {sql}: {:?}", world.response(at, A));
         }
     }
     world.check_stores();
@@ -187,7 +205,7 @@ fn every_kind_of_statement_finds_its_rows() {
 /// Unique and foreign key constraints need rows that no single replica set has.
 #[test]
 fn constraints_hold_over_all_replica_sets() {
-    let mut world = sets(2);
+    let mut world = replica_sets(2);
     (0..2).for_each(|at| world.connect(at, B));
     for at in 0..2 {
         for (sql, expected) in [
@@ -216,7 +234,11 @@ fn constraints_hold_over_all_replica_sets() {
             (format!("delete from p{at} where id = 3"), "DELETE 1"),
             (format!("select 'n', count(*) from c{at}"), "n5"),
         ] {
-            assert!(world.says(at, A, &sql, expected), "{at}: {sql}: {:?}", world.answer(at, A));
+            assert!(
+                world.returns(at, A, &sql, expected),
+                "{at}: {sql}: {:?}",
+                world.response(at, A)
+            );
         }
         // Two clients insert the same new unique value concurrently, in any pair of replica sets.
         // Exactly one succeeds.
@@ -225,13 +247,13 @@ fn constraints_hold_over_all_replica_sets() {
             world.query(0, A, &insert(1000 + round));
             world.query(1, B, &insert(2000 + round));
             world.run(Duration::from_secs(2));
-            let done = [(0, A), (1, B)].map(|(at, conn)| world.said(at, conn, "INSERT 0 1"));
+            let done = [(0, A), (1, B)].map(|(at, conn)| world.received(at, conn, "INSERT 0 1"));
             assert_eq!(
                 done.iter().filter(|done| **done).count(),
                 1,
                 "{:?} {:?}",
-                world.answer(0, A),
-                world.answer(1, B)
+                world.response(0, A),
+                world.response(1, B)
             );
         }
     }
@@ -240,8 +262,8 @@ fn constraints_hold_over_all_replica_sets() {
 
 /// Every child references a different parent, and many parents are in the other replica set.
 #[test]
-fn many_parents_are_looked_for_together() {
-    let mut world = sets(2);
+fn foreign_key_lookups_are_batched() {
+    let mut world = replica_sets(2);
     world.expect(
         0,
         A,
@@ -257,40 +279,41 @@ fn many_parents_are_looked_for_together() {
 }
 
 #[test]
-fn nobody_is_stopped_for_a_snapshot_while_another_replica_set_lets_writers_go_first() {
-    let mut world = sets(2);
-    let stopped = |world: &World| (0..2).any(|at| world.state(at, |s| !s.frozen.by.is_empty()));
-    assert!(world.says(0, A, "begin read only", "BEGIN"));
+fn no_replica_set_freezes_while_another_defers_the_global_snapshot() {
+    let mut world = replica_sets(2);
+    let is_frozen =
+        |world: &World| (0..2).any(|at| world.state(at, |s| !s.freezes.by_transaction.is_empty()));
+    assert!(world.returns(0, A, "begin read only", "BEGIN"));
     let other = world.nodes[1].instance.as_ref().unwrap().state.clone();
     let now = other.borrow().now.mono;
-    other.borrow_mut().frozen.not_before = now + Duration::from_millis(400);
+    other.borrow_mut().freezes.not_before = now + Duration::from_millis(400);
     world.query(0, A, "select 'n', count(*) from account");
     for _ in 0..30 {
         world.run(Duration::from_millis(10));
-        assert!(!stopped(&world));
+        assert!(!is_frozen(&world));
     }
     world.run(Duration::from_millis(200));
-    assert!(world.said(0, A, "n1000"), "{:?}", world.answer(0, A));
+    assert!(world.received(0, A, "n1000"), "{:?}", world.response(0, A));
 }
 
 /// The transaction reads one replica set at a later snapshot than the other, so its commit must
 /// validate the earlier reads even though it wrote nothing.
 #[test]
-fn who_only_reads_is_compared_again_after_one_more_row() {
-    let mut world = sets(2);
+fn read_only_transaction_is_revalidated_after_a_later_read() {
+    let mut world = replica_sets(2);
     world.connect(0, B);
-    let ids = one_of_each(&world, 2);
-    let [here, there] = ids[..] else { unreachable!() };
+    let ids = one_account_per_set(&world, 2);
+    let [local_id, remote_id] = ids[..] else { unreachable!() };
     for (conn, sql, expected) in [
         (A, "create table other (id int primary key, v int)", "CREATE TABLE"),
-        (A, &*format!("insert into other values ({here}, 0)"), "INSERT 0 1"),
+        (A, &*format!("insert into other values ({local_id}, 0)"), "INSERT 0 1"),
         (A, "begin", "BEGIN"),
         (A, "select 'n', sum(balance) from account", "n100000"),
-        (B, &*format!("update account set balance = 0 where id = {there}"), "UPDATE 1"),
-        (B, &*format!("update other set v = 7 where id = {here}"), "UPDATE 1"),
-        (A, &*format!("select 'v', v from other where id = {here}"), "40001"),
+        (B, &*format!("update account set balance = 0 where id = {remote_id}"), "UPDATE 1"),
+        (B, &*format!("update other set v = 7 where id = {local_id}"), "UPDATE 1"),
+        (A, &*format!("select 'v', v from other where id = {local_id}"), "40001"),
     ] {
-        assert!(world.says(0, conn, sql, expected), "{sql}: {:?}", world.answer(0, conn));
+        assert!(world.returns(0, conn, sql, expected), "{sql}: {:?}", world.response(0, conn));
     }
 }
 
@@ -305,9 +328,9 @@ fn transfer(from: u32, to: u32) -> String {
 /// The second statement would reveal half of the transfer through its rows, count or error.
 #[test]
 fn no_statement_sees_part_of_a_commit() {
-    let mut world = sets(2);
+    let mut world = replica_sets(2);
     world.connect(0, B);
-    let [a, b] = one_of_each(&world, 2)[..] else { unreachable!() };
+    let [a, b] = one_account_per_set(&world, 2)[..] else { unreachable!() };
     let statements = [
         format!("select balance from account where id = {b}"),
         format!("select 1 / (balance - 110) from account where id = {b}"),
@@ -329,9 +352,9 @@ fn no_statement_sees_part_of_a_commit() {
 
 #[test]
 fn a_read_only_transaction_reads_one_snapshot_and_commits() {
-    let mut world = sets(2);
+    let mut world = replica_sets(2);
     world.connect(0, B);
-    let [a, b] = one_of_each(&world, 2)[..] else { unreachable!() };
+    let [a, b] = one_account_per_set(&world, 2)[..] else { unreachable!() };
     let balance = |id| format!("select 'n', balance, 'n' from account where id = {id}");
     let total = ("select 'n', sum(balance) from account", "n100000");
     for at in 0..2 {
@@ -349,9 +372,9 @@ fn a_read_only_transaction_reads_one_snapshot_and_commits() {
 
 #[test]
 fn a_plain_read_only_transaction_takes_a_snapshot_only_for_a_distributed_statement() {
-    let mut world = sets(2);
+    let mut world = replica_sets(2);
     world.connect(0, B);
-    let [a, b] = one_of_each(&world, 2)[..] else { unreachable!() };
+    let [a, b] = one_account_per_set(&world, 2)[..] else { unreachable!() };
     let balance = |id| format!("select 'n', balance, 'n' from account where id = {id}");
     let total = ("select 'n', sum(balance) from account", "n100000");
     world.expect(0, A, &[("begin read only", "BEGIN"), (&balance(a), "n100n")]);
@@ -364,10 +387,10 @@ fn a_plain_read_only_transaction_takes_a_snapshot_only_for_a_distributed_stateme
 /// Each replica set is read at its own snapshot, so the combined rows may form a state that never
 /// existed. An error caused by such a state must not reach the client.
 #[test]
-fn no_statement_fails_for_what_never_was() {
-    let mut world = sets(2);
+fn inconsistent_reads_cause_no_spurious_error() {
+    let mut world = replica_sets(2);
     (0..2).for_each(|at| world.connect(at, B));
-    let ids = one_of_each(&world, 2);
+    let ids = one_account_per_set(&world, 2);
     let [a, b] = ids[..] else { unreachable!() };
     world.expect(
         0,
@@ -386,16 +409,20 @@ fn no_statement_fails_for_what_never_was() {
             world.query(at, A, sql);
             for step in 0.. {
                 world.run(Duration::from_micros(300));
-                if world.answer(1 - at, B).is_some() {
-                    assert!(world.said(1 - at, B, "UPDATE 2"), "{:?}", world.answer(1 - at, B));
+                if world.response(1 - at, B).is_some() {
+                    assert!(
+                        world.received(1 - at, B, "UPDATE 2"),
+                        "{:?}",
+                        world.response(1 - at, B)
+                    );
                     world.query(1 - at, B, toggle);
                 }
-                if world.answer(at, A).is_some() {
+                if world.response(at, A).is_some() {
                     break;
                 }
                 assert!(step < 10_000, "no response after three seconds");
             }
-            assert!(world.said(at, A, expected), "{sql}: {:?}", world.answer(at, A));
+            assert!(world.received(at, A, expected), "{sql}: {:?}", world.response(at, A));
         }
         world.run(Duration::from_secs(1));
     }
@@ -403,11 +430,11 @@ fn no_statement_fails_for_what_never_was() {
 
 /// Migrates one bucket as the governor would, and waits until node 0 sees the new owner.
 pub fn move_bucket(world: &mut World, bucket: BucketId, to: GroupId) {
-    let from = world.state(0, |s| s.routes.owner(bucket)).0 as usize - 1;
-    give(world, from, vec![bucket], to);
+    let from = world.state(0, |s| s.bucket_map.owner(bucket)).0 as usize - 1;
+    start_migration(world, from, vec![bucket], to);
     for _ in 0..50 {
         world.run(Duration::from_millis(100));
-        if world.state(0, |s| s.routes.owner(bucket)) == to {
+        if world.state(0, |s| s.bucket_map.owner(bucket)) == to {
             return;
         }
     }
@@ -417,9 +444,9 @@ pub fn move_bucket(world: &mut World, bucket: BucketId, to: GroupId) {
 /// The transaction's buffered writes stay on the old owner, so the new owner would return the row
 /// unchanged.
 #[test]
-fn a_transaction_does_not_read_past_its_writes_in_a_bucket_that_has_left() {
-    let mut world = sets(2);
-    let id = one_of_each(&world, 2)[0];
+fn read_fails_after_bucket_with_own_writes_migrates() {
+    let mut world = replica_sets(2);
+    let id = one_account_per_set(&world, 2)[0];
     let delete = format!("delete from account where id = {id}");
     world.expect(0, A, &[("begin", "BEGIN"), (&delete, "DELETE 1")]);
     move_bucket(&mut world, bucket_of(id), GroupId(2));
@@ -430,8 +457,8 @@ fn a_transaction_does_not_read_past_its_writes_in_a_bucket_that_has_left() {
 /// and the coordinator's map is unchanged, so only validation can reveal the move.
 #[test]
 fn a_deleted_row_is_not_found_after_a_bucket_move_that_the_coordinator_has_missed() {
-    let mut world = sets(3);
-    let [_, deleted, other] = one_of_each(&world, 3)[..] else { unreachable!() };
+    let mut world = replica_sets(3);
+    let [_, deleted, other] = one_account_per_set(&world, 3)[..] else { unreachable!() };
     world.expect(
         0,
         A,
@@ -443,50 +470,50 @@ fn a_deleted_row_is_not_found_after_a_bucket_move_that_the_coordinator_has_misse
         ],
     );
     for node in &mut world.nodes[1..] {
-        node.loses = |body| match body {
-            Body::Request(Request { what: RequestKind::Ring { entry }, .. }) => {
+        node.drops_outgoing = |body| match body {
+            Body::Request(Request { kind: RequestKind::Ring { entry }, .. }) => {
                 matches!(RingEntry::decode(entry.clone()), Ok(RingEntry::SetBucketOwner { .. }))
             }
             _ => false,
         };
     }
-    let routes = world.state(0, |s| s.routes.clone());
-    world.nodes[0].slow_to = Some(2);
+    let routes = world.state(0, |s| s.bucket_map.clone());
+    world.nodes[0].delay_requests_to = Some(2);
     world.query(0, A, "select id from account where owner = 'x'");
     world.run(Duration::from_millis(10));
-    give(&world, 1, vec![bucket_of(deleted)], GroupId(3));
-    give(&world, 2, vec![bucket_of(other)], GroupId(2));
+    start_migration(&world, 1, vec![bucket_of(deleted)], GroupId(3));
+    start_migration(&world, 2, vec![bucket_of(other)], GroupId(2));
     world.run(Duration::from_millis(800));
     for (at, id) in [(2, deleted), (1, other)] {
         assert!(world.state(at, |s| s.shard.as_ref().unwrap().ledger.owns(bucket_of(id))));
     }
-    world.nodes[0].slow_to = None;
-    world.deliver_late();
+    world.nodes[0].delay_requests_to = None;
+    world.deliver_delayed();
     world.run(Duration::from_secs(1));
-    assert!(world.state(0, |s| s.routes.have_owners_of(&routes)));
-    assert!(world.said(0, A, "40001"), "{:?}", world.answer(0, A));
+    assert!(world.state(0, |s| s.bucket_map.has_same_owners(&routes)));
+    assert!(world.received(0, A, "40001"), "{:?}", world.response(0, A));
 }
 
 /// The first replica set has already buffered its writes when the second rejects a row that was
 /// routed by a stale bucket map.
 #[test]
-fn a_statement_that_is_run_again_for_a_moved_bucket_writes_once() {
-    let mut world = sets(2);
-    let keep_moved = "alter system set governor_move_buckets = false";
-    world.expect(0, A, &[(keep_moved, "ALTER SYSTEM"), ("begin", "BEGIN")]);
-    world.nodes[1].loses = |body| match body {
-        Body::Request(Request { what: RequestKind::Ring { entry }, .. }) => {
+fn statement_retried_for_migrated_bucket_writes_once() {
+    let mut world = replica_sets(2);
+    let disable_rebalancing = "alter system set governor_move_buckets = false";
+    world.expect(0, A, &[(disable_rebalancing, "ALTER SYSTEM"), ("begin", "BEGIN")]);
+    world.nodes[1].drops_outgoing = |body| match body {
+        Body::Request(Request { kind: RequestKind::Ring { entry }, .. }) => {
             matches!(RingEntry::decode(entry.clone()), Ok(RingEntry::SetBucketOwner { .. }))
         }
         _ => false,
     };
-    give(&world, 1, vec![bucket_of(one_of_each(&world, 2)[1])], GroupId(1));
+    start_migration(&world, 1, vec![bucket_of(one_account_per_set(&world, 2)[1])], GroupId(1));
     world.run(Duration::from_millis(500));
     world.query(0, A, "update account set balance = balance + 1");
     world.run(Duration::from_millis(100));
-    world.nodes[1].loses = |_| false;
+    world.nodes[1].drops_outgoing = |_| false;
     world.run(Duration::from_secs(5));
-    assert!(world.said(0, A, "UPDATE 1000"), "{:?}", world.answer(0, A));
+    assert!(world.received(0, A, "UPDATE 1000"), "{:?}", world.response(0, A));
     world.expect(
         0,
         A,
@@ -496,21 +523,21 @@ fn a_statement_that_is_run_again_for_a_moved_bucket_writes_once() {
 
 /// Includes the case in which the bucket returns to a leader that served the sequence earlier.
 #[test]
-fn a_sequence_gives_no_value_twice_when_its_bucket_moves() {
-    let mut world = sets(2);
-    assert!(world.says(0, A, "alter system set governor_move_buckets = false", "ALTER SYSTEM"));
-    assert!(world.says(0, A, "create sequence s", "CREATE SEQUENCE"));
+fn sequence_values_stay_unique_when_its_bucket_migrates() {
+    let mut world = replica_sets(2);
+    assert!(world.returns(0, A, "alter system set governor_move_buckets = false", "ALTER SYSTEM"));
+    assert!(world.returns(0, A, "create sequence s", "CREATE SEQUENCE"));
     let bucket = world.state(0, |s| {
         let tables = &s.ring.as_ref().unwrap().state.catalog.tables;
         let sequence = tables.iter().find(|table| table.name == "s").unwrap();
-        basalt_shard::sequences::place(sequence, 3000).unwrap().0
+        basalt_shard::sequences::row_location(sequence, 3000).unwrap().0
     });
-    let first = world.state(0, |s| s.routes.owner(bucket));
+    let first = world.state(0, |s| s.bucket_map.owner(bucket));
     let mut last = 0;
     for to in [GroupId(3 - first.0), first, GroupId(3 - first.0), first] {
         for _ in 0..3 {
-            assert!(world.says(0, A, "select 'v' || nextval('s') || 'v'", "SELECT 1"));
-            let (said, _) = world.answer(0, A).unwrap();
+            assert!(world.returns(0, A, "select 'v' || nextval('s') || 'v'", "SELECT 1"));
+            let (said, _) = world.response(0, A).unwrap();
             let value: i64 = said.split('v').rev().nth(1).unwrap().parse().unwrap();
             assert!(value > last, "{value} after {last}");
             last = value;
@@ -521,10 +548,10 @@ fn a_sequence_gives_no_value_twice_when_its_bucket_moves() {
 
 /// The bucket migrates after the statement has read the row and while it sleeps before writing.
 #[test]
-fn a_long_change_begins_again_where_rows_that_it_has_read_move_away() {
-    let mut world = sets(2);
+fn long_update_restarts_when_rows_it_read_migrate() {
+    let mut world = replica_sets(2);
     world.connect(0, B);
-    let ids: Vec<u32> = accounts_of(&world, 1).take(2).collect();
+    let ids: Vec<u32> = accounts_in(&world, 1).take(2).collect();
     let [read, written] = ids[..] else { unreachable!() };
     world.expect(
         0,
@@ -541,17 +568,17 @@ fn a_long_change_begins_again_where_rows_that_it_has_read_move_away() {
     world.run(Duration::from_millis(100));
     move_bucket(&mut world, bucket_of(read), GroupId(2));
     let change = format!("update account set balance = 7 where id = {read}");
-    assert!(world.says(0, B, &change, "UPDATE 1"), "{:?}", world.answer(0, B));
-    assert_eq!(world.answer(0, A), None, "the statement finished too early for this test");
+    assert!(world.returns(0, B, &change, "UPDATE 1"), "{:?}", world.response(0, B));
+    assert_eq!(world.response(0, A), None, "the statement finished too early for this test");
     world.run(Duration::from_secs(15));
-    assert!(world.said(0, A, "UPDATE 1"), "{:?}", world.answer(0, A));
-    assert!(world.says(0, A, "select 'n', n from total", "n7"), "{:?}", world.answer(0, A));
+    assert!(world.received(0, A, "UPDATE 1"), "{:?}", world.response(0, A));
+    assert!(world.returns(0, A, "select 'n', n from total", "n7"), "{:?}", world.response(0, A));
 }
 
 /// Each replica set receives more rows than fit in one log entry.
 #[test]
 fn large_transactions_span_replica_sets() {
-    let mut world = sets(2);
+    let mut world = replica_sets(2);
     world.connect(1, B);
     for (at, sql, expected) in [
         (
@@ -572,21 +599,21 @@ fn large_transactions_span_replica_sets() {
         (0, "commit", "COMMIT"),
         (1, "select 'n', count(*), sum(balance) from account where owner = 'big'", "n10002000"),
     ] {
-        assert!(world.says(at, A, sql, expected), "{sql}: {:?}", world.answer(at, A));
+        assert!(world.returns(at, A, sql, expected), "{sql}: {:?}", world.response(at, A));
     }
     // One participant is delayed for longer than a prepared participant waits before it asks for
     // the outcome.
-    assert!(world.says(0, A, "begin", "BEGIN"));
+    assert!(world.returns(0, A, "begin", "BEGIN"));
     let update = "update account set balance = 7 where id > 1";
-    assert!(world.says(0, A, update, "UPDATE 1999"), "{:?}", world.answer(0, A));
+    assert!(world.returns(0, A, update, "UPDATE 1999"), "{:?}", world.response(0, A));
     let slow = world.nodes[1].instance.as_ref().unwrap().state.clone();
     let other = Rc::new(std::collections::BTreeSet::new());
-    slow.borrow_mut().large = LockedTables(Rc::downgrade(&other));
+    slow.borrow_mut().large_commit_lock = LockedTables(Rc::downgrade(&other));
     world.query(0, A, "commit");
     world.run(Duration::from_secs(4));
     drop(other);
     world.run(Duration::from_secs(2));
-    assert!(world.said(0, A, "COMMIT"), "{:?}", world.answer(0, A));
+    assert!(world.received(0, A, "COMMIT"), "{:?}", world.response(0, A));
     // Kill the coordinator at various points of the commit. The transaction must be atomic.
     for after in [1, 3, 6, 10, 15, 25, 60, 200] {
         world.query(
@@ -602,10 +629,14 @@ fn large_transactions_span_replica_sets() {
         world.connect(1, A);
         world.connect(1, B);
         let count = "select 'n', count(*) from account where owner = 'late'";
-        let said = |world: &mut World, n: u32| world.says(0, A, count, &format!("n{n}C"));
-        assert!(said(&mut world, 0) || said(&mut world, 3000), "{after}: {:?}", world.answer(0, A));
+        let said = |world: &mut World, n: u32| world.returns(0, A, count, &format!("n{n}C"));
+        assert!(
+            said(&mut world, 0) || said(&mut world, 3000),
+            "{after}: {:?}",
+            world.response(0, A)
+        );
         let delete = "delete from account where owner = 'late'";
-        assert!(world.says(1, A, delete, "DELETE"), "{after}: {:?}", world.answer(1, A));
+        assert!(world.returns(1, A, delete, "DELETE"), "{after}: {:?}", world.response(1, A));
     }
     world.run(Duration::from_secs(3));
     world.check_stores();
@@ -614,50 +645,50 @@ fn large_transactions_span_replica_sets() {
 /// A participant that is in doubt about a large prepared transaction can still snapshot and compact
 /// its log, however long the outcome takes to arrive.
 #[test]
-fn a_log_is_cut_behind_what_is_prepared() {
-    let mut world = sets(2);
+fn log_is_compacted_past_a_prepared_transaction() {
+    let mut world = replica_sets(2);
     let insert = "insert into account select g, 'late', 1 from generate_series(2001, 8000) g";
     world.query(0, A, insert);
     let has_decided = |s: &State| {
-        let mut known = s.shard.as_ref().unwrap().ledger.transactions_behind(None);
-        known.any(|(_, record)| matches!(record, Record::Committed { .. }))
+        let mut known = s.shard.as_ref().unwrap().ledger.transactions_after(None);
+        known.any(|(_, record)| matches!(record, TwoPhaseRecord::Committed { .. }))
     };
-    let anchor = loop {
+    let primary = loop {
         if let Some(at) = (0..2).find(|at| world.state(*at, has_decided)) {
             break at;
         }
         world.run(Duration::from_micros(50));
     };
-    let other = 1 - anchor;
-    world.nodes[anchor].deaf = vec![other];
+    let other = 1 - primary;
+    world.nodes[primary].unreachable = vec![other];
     world.run(Duration::from_secs(1));
-    let me = world.nodes[other].instance.as_ref().unwrap().state.clone();
-    let group = me.borrow().shard.as_ref().unwrap().group.id();
-    let spawner = me.borrow().spawner.clone();
-    spawner.spawn(create::take(me, group));
+    let instance = world.nodes[other].instance.as_ref().unwrap().state.clone();
+    let group = instance.borrow().shard.as_ref().unwrap().group.id();
+    let spawner = instance.borrow().spawner.clone();
+    spawner.spawn(create::create_snapshot(instance, group));
     world.run(Duration::from_secs(1));
-    let is_cut = |s: &State| {
+    let is_compacted = |s: &State| {
         let shard = s.shard.as_ref().unwrap();
         let covered = shard.group.node().snapshot().index;
-        shard.store.has_open_intents() && covered == shard.applied
+        shard.store.has_undecided_intents() && covered == shard.applied
     };
-    assert!(world.state(other, is_cut));
+    assert!(world.state(other, is_compacted));
     world.kill(other);
     world.start(other);
     world.run(Duration::from_secs(1));
-    assert!(world.state(other, |s| s.shard.as_ref().unwrap().store.has_open_intents()));
-    world.nodes[anchor].deaf.clear();
+    assert!(world.state(other, |s| s.shard.as_ref().unwrap().store.has_undecided_intents()));
+    world.nodes[primary].unreachable.clear();
     world.run(Duration::from_secs(5));
     world.connect(0, B);
     let count = "select 'n', count(*) from account where owner = 'late'";
-    assert!(world.says(0, B, count, "n6000C"), "{:?}", world.answer(0, B));
+    assert!(world.returns(0, B, count, "n6000C"), "{:?}", world.response(0, B));
     world.check_stores();
 }
 
 /// A full scan of a table under constant writes completes and sees a consistent snapshot.
 #[test]
-fn a_busy_table_is_read_as_of_one_moment() {
-    let mut world = sets(2);
+fn busy_table_is_read_at_a_consistent_snapshot() {
+    let mut world = replica_sets(2);
     (0..2).for_each(|at| world.connect(at, B));
     for at in 0..2 {
         for round in 0..5 {
@@ -665,11 +696,11 @@ fn a_busy_table_is_read_as_of_one_moment() {
             let mut transfers = 0;
             for step in 0.. {
                 world.run(Duration::from_millis(1));
-                if world.answer(at, A).is_some() {
+                if world.response(at, A).is_some() {
                     break;
                 }
                 assert!(step < 3_000, "no response after three seconds");
-                if step == 0 || world.answer(1 - at, B).is_some() {
+                if step == 0 || world.response(1 - at, B).is_some() {
                     transfers += 1;
                     let (from, to) = (1 + (step * 7 + round) % 1000, 1 + (step * 13 + 5) % 1000);
                     let transfer = format!(
@@ -679,7 +710,7 @@ fn a_busy_table_is_read_as_of_one_moment() {
                     world.query(1 - at, B, &transfer);
                 }
             }
-            assert!(world.said(at, A, "n1000100000"), "{:?}", world.answer(at, A));
+            assert!(world.received(at, A, "n1000100000"), "{:?}", world.response(at, A));
             assert!(transfers > 0);
             world.run(Duration::from_millis(100));
         }
@@ -688,17 +719,17 @@ fn a_busy_table_is_read_as_of_one_moment() {
 
 /// Begins a transaction on `A` and makes its first statement conflict with concurrent writes until
 /// it pins a global snapshot.
-fn begin_on_a_fixed_snapshot(world: &mut World) {
-    let there = one_of_each(world, 2)[1];
-    assert!(world.says(0, A, "begin", "BEGIN"));
+fn begin_on_pinned_snapshot(world: &mut World) {
+    let remote_id = one_account_per_set(world, 2)[1];
+    assert!(world.returns(0, A, "begin", "BEGIN"));
     world.query(0, A, "select sum(balance) from account");
-    let write = format!("update account set balance = balance + 1 where id = {there}");
+    let write = format!("update account set balance = balance + 1 where id = {remote_id}");
     world.query(1, B, &write);
-    let late = world.now + 3_000 * MS;
-    while world.answer(0, A).is_none() {
-        assert!(world.now < late, "no response after three seconds");
+    let deadline = world.now + 3_000 * MS;
+    while world.response(0, A).is_none() {
+        assert!(world.now < deadline, "no response after three seconds");
         world.run(Duration::from_micros(100));
-        if world.answer(1, B).is_some() {
+        if world.response(1, B).is_some() {
             world.query(1, B, &write);
         }
     }
@@ -709,33 +740,33 @@ fn begin_on_a_fixed_snapshot(world: &mut World) {
 /// A retry on a pinned snapshot would see the same stale rows forever, while blocking all other
 /// writers of the table.
 #[test]
-fn a_long_change_on_a_fixed_snapshot_comes_to_an_end() {
-    let mut world = sets(2);
+fn long_update_on_pinned_snapshot_terminates() {
+    let mut world = replica_sets(2);
     (0..2).for_each(|at| world.connect(at, B));
     let create = "create table g (k int, id int, v int, primary key (k, id)) distributed by (k)";
     let fill = "insert into g select 1, generate_series(1, 20000), 0";
     world.expect(0, A, &[(create, "CREATE TABLE"), (fill, "INSERT 0 20000")]);
-    let overtake = [("update g set v = v + 1 where k = 1 and id = 7", "UPDATE 1")];
-    begin_on_a_fixed_snapshot(&mut world);
-    world.expect(0, B, &overtake);
+    let concurrent_update = [("update g set v = v + 1 where k = 1 and id = 7", "UPDATE 1")];
+    begin_on_pinned_snapshot(&mut world);
+    world.expect(0, B, &concurrent_update);
     world.expect(
         0,
         A,
         &[("update g set v = 9 where k = 1 and id % 1000 = 7", "UPDATE 20"), ("commit", "40001")],
     );
-    begin_on_a_fixed_snapshot(&mut world);
-    world.expect(0, B, &overtake);
+    begin_on_pinned_snapshot(&mut world);
+    world.expect(0, B, &concurrent_update);
     world.expect(0, A, &[("select id from g where k = 1 and v = 1 for update", "40001")]);
 }
 
 /// Local rows are available without waiting, but the statement must still yield to other work.
 #[test]
 fn a_long_statement_over_replica_sets_takes_many_turns() {
-    let mut world = sets(2);
+    let mut world = replica_sets(2);
     let insert = "insert into account select g, 'long', 1 from generate_series(2001, 42000) g";
-    assert!(world.says(0, A, insert, "INSERT 0 40000"), "{:?}", world.answer(0, A));
+    assert!(world.returns(0, A, insert, "INSERT 0 40000"), "{:?}", world.response(0, A));
     world.turn_time = MS;
-    for (at, sql, expected, most_ms) in [
+    for (at, sql, expected, max_ms) in [
         (0, "select id from account", "SELECT 41000", 5),
         (1, "select id from account", "SELECT 41000", 5),
         (1, "update account set balance = 2", "UPDATE 41000", 10),
@@ -747,33 +778,33 @@ fn a_long_statement_over_replica_sets_takes_many_turns() {
         cost(&mut world);
         world.query(at, A, sql);
         let mut longest = Duration::ZERO;
-        while world.answer(at, A).is_none() {
+        while world.response(at, A).is_none() {
             world.run(Duration::from_micros(100));
             longest = longest.max(cost(&mut world));
         }
-        assert!(world.said(at, A, expected), "{:?}", world.answer(at, A));
-        assert!(longest < Duration::from_millis(most_ms), "{at}: {sql}: a turn of {longest:?}");
+        assert!(world.received(at, A, expected), "{:?}", world.response(at, A));
+        assert!(longest < Duration::from_millis(max_ms), "{at}: {sql}: a turn of {longest:?}");
     }
 }
 
 /// Each new key is looked up first, and a lookup result may restart the statement. The cost stays
 /// linear only if that does not happen once per time slice.
 #[test]
-fn rows_for_several_replica_sets_take_time_in_proportion() {
-    let mut world = sets(2);
+fn cross_shard_insert_takes_linear_time() {
+    let mut world = replica_sets(2);
     world.turn_time = MS;
     let mut steps = |from: u32, to: u32| {
         let insert =
             format!("insert into account select g, 'new', 1 from generate_series({from}, {to}) g");
         let before = world.now;
         world.query(0, A, &insert);
-        while world.answer(0, A).is_none() {
+        while world.response(0, A).is_none() {
             world.run(Duration::from_millis(1));
         }
         assert!(
-            world.said(0, A, &format!("INSERT 0 {}", to - from + 1)),
+            world.received(0, A, &format!("INSERT 0 {}", to - from + 1)),
             "{:?}",
-            world.answer(0, A)
+            world.response(0, A)
         );
         world.now - before
     };
@@ -784,16 +815,16 @@ fn rows_for_several_replica_sets_take_time_in_proportion() {
 /// A replica set may receive buckets just after a global snapshot was taken without it. Reading it
 /// under that snapshot would be inconsistent.
 #[test]
-fn a_snapshot_has_no_rows_of_a_replica_set_that_was_not_part_of_it() {
-    let mut world = sets(2);
-    let me = world.nodes[0].instance.as_ref().unwrap().state.clone();
+fn global_snapshot_cannot_read_an_excluded_replica_set() {
+    let mut world = replica_sets(2);
+    let shared = world.nodes[0].instance.as_ref().unwrap().state.clone();
     let answers = Rc::new(RefCell::new(Vec::new()));
     let reader = {
-        let (me, answers) = (me.clone(), answers.clone());
+        let (shared, answers) = (shared.clone(), answers.clone());
         async move {
             let (id, deadline) = {
-                let state = &mut *me.borrow_mut();
-                let instance = state.me();
+                let state = &mut *shared.borrow_mut();
+                let instance = state.instance_id();
                 (state.transactions.begin(instance), state.now.mono + Duration::from_secs(5))
             };
             let transaction = Transaction::begin(id, 0);
@@ -801,28 +832,29 @@ fn a_snapshot_has_no_rows_of_a_replica_set_that_was_not_part_of_it() {
             for known in [&groups[..1], &groups[..]] {
                 let known = known.iter().copied().collect();
                 let taken = (&known, Vec::new());
-                crate::txn::global_snapshot::take(&me, &transaction, taken, deadline)
+                crate::txn::global_snapshot::take(&shared, &transaction, taken, deadline)
                     .await
                     .unwrap();
                 for group in groups {
                     let progress = transaction.progress(group);
-                    let what = PartRequest::Read { transaction: progress, lookups: Vec::new() };
-                    let answer = crate::rpc::client::ask_part(&me, group, what, deadline).await;
+                    let what = ShardRequest::Read { transaction: progress, lookups: Vec::new() };
+                    let answer =
+                        crate::rpc::client::call_shard(&shared, group, what, deadline).await;
                     answers.borrow_mut().push(answer);
                 }
             }
         }
     };
-    me.borrow().spawner.spawn(reader);
+    shared.borrow().spawner.spawn(reader);
     world.run(Duration::from_secs(2));
     let answers = answers.take();
     assert!(
         matches!(&answers[..], [
-            Answer::Response(ResponseKind::Found(_)),
-            Answer::Response(ResponseKind::Failed(error)),
+            RpcOutcome::Response(ResponseKind::LookupResults(_)),
+            RpcOutcome::Response(ResponseKind::Failed(error)),
             // The second snapshot includes both replica sets.
-            Answer::Response(ResponseKind::Found(_)),
-            Answer::Response(ResponseKind::Found(_)),
+            RpcOutcome::Response(ResponseKind::LookupResults(_)),
+            RpcOutcome::Response(ResponseKind::LookupResults(_)),
         ] if error.state == SqlState::SerializationFailure),
         "{answers:?}"
     );
@@ -831,43 +863,43 @@ fn a_snapshot_has_no_rows_of_a_replica_set_that_was_not_part_of_it() {
 /// An abandoned attempt has read rows that were changed later. A global snapshot taken afterward
 /// must see the changes.
 #[test]
-fn a_snapshot_is_of_now_whatever_was_read_before() {
-    let mut world = sets(2);
-    let me = world.nodes[0].instance.as_ref().unwrap().state.clone();
+fn global_snapshot_is_current_despite_earlier_reads() {
+    let mut world = replica_sets(2);
+    let shared = world.nodes[0].instance.as_ref().unwrap().state.clone();
     let (transaction, lookup) = {
-        let state = &mut *me.borrow_mut();
-        let instance = state.me();
+        let state = &mut *shared.borrow_mut();
+        let instance = state.instance_id();
         let catalog = &state.ring.as_ref().unwrap().state.catalog;
         let table = catalog.tables.by_name("public", "account").unwrap();
         let range = KeyRange { start: Vec::new(), end: None };
         let source = ScanSource::AllBuckets;
-        let what = LookupKind::Range { source, range, filter: None, after: None };
-        let lookup = Lookup { table: table.id, version: table.version, what };
+        let kind = LookupKind::Range { source, range, filter: None, after: None };
+        let lookup = Lookup { table: table.id, version: table.version, kind };
         (Rc::new(Transaction::begin(state.transactions.begin(instance), 0)), lookup)
     };
     let answers = Rc::new(RefCell::new(Vec::new()));
     for takes_snapshot in [false, true] {
-        let (me, answers) = (me.clone(), answers.clone());
+        let (shared, answers) = (shared.clone(), answers.clone());
         let (transaction, lookup) = (transaction.clone(), lookup.clone());
-        let state = me.clone();
+        let state = shared.clone();
         state.borrow().spawner.spawn(async move {
             let groups = [GroupId(1), GroupId(2)];
-            let deadline = me.borrow().now.mono + Duration::from_secs(1);
+            let deadline = shared.borrow().now.mono + Duration::from_secs(1);
             if takes_snapshot {
                 let all = (&groups.into(), Vec::new());
-                let taken = crate::txn::global_snapshot::take(&me, &transaction, all, deadline);
+                let taken = crate::txn::global_snapshot::take(&shared, &transaction, all, deadline);
                 taken.await.unwrap();
             }
             for group in groups {
                 let (transaction, lookups) = (transaction.progress(group), vec![lookup.clone()]);
-                let what = PartRequest::Read { transaction, lookups };
-                let answer = crate::rpc::client::ask_part(&me, group, what, deadline).await;
+                let kind = ShardRequest::Read { transaction, lookups };
+                let answer = crate::rpc::client::call_shard(&shared, group, kind, deadline).await;
                 answers.borrow_mut().push(format!("{answer:?}"));
             }
         });
         world.run(Duration::from_millis(500));
         let update = "update account set balance = balance + 1";
-        assert!(world.says(0, A, update, "UPDATE 1000"), "{:?}", world.answer(0, A));
+        assert!(world.returns(0, A, update, "UPDATE 1000"), "{:?}", world.response(0, A));
     }
     let answers = answers.take();
     assert!(answers.iter().all(|answer| answer.contains("Found")), "{answers:?}");
@@ -880,8 +912,8 @@ fn a_snapshot_is_of_now_whatever_was_read_before() {
 /// Filters, aggregates and top-N sorts are pushed down to the replica sets. The results must equal
 /// those of a single node.
 #[test]
-fn parts_of_queries_are_done_beside_the_rows() {
-    let mut world = sets(3);
+fn pushed_down_fragments_give_correct_results() {
+    let mut world = replica_sets(3);
     for at in 0..3 {
         for (sql, expected) in [
             (
@@ -906,7 +938,11 @@ fn parts_of_queries_are_done_beside_the_rows() {
             ("rollback", "ROLLBACK"),
             ("select 'n', sum(balance) from account", "n100000C"),
         ] {
-            assert!(world.says(at, A, sql, expected), "{at}: {sql}: {:?}", world.answer(at, A));
+            assert!(
+                world.returns(at, A, sql, expected),
+                "{at}: {sql}: {:?}",
+                world.response(at, A)
+            );
         }
     }
 }
@@ -914,50 +950,60 @@ fn parts_of_queries_are_done_beside_the_rows() {
 /// All rows of the rewritten table are newer than the snapshot, so the read must fail instead of
 /// returning no rows.
 #[test]
-fn a_snapshot_does_not_show_a_table_that_was_written_anew_as_empty() {
-    let mut world = sets(2);
+fn old_snapshot_does_not_see_rewritten_table_as_empty() {
+    let mut world = replica_sets(2);
     world.connect(1, B);
-    let ask = |world: &mut World, at: usize, conn: ConnId, sql: &str, expected: &str| {
-        assert!(world.says(at, conn, sql, expected), "{sql}: {:?}", world.answer(at, conn));
+    let check = |world: &mut World, at: usize, conn: ConnId, sql: &str, expected: &str| {
+        assert!(world.returns(at, conn, sql, expected), "{sql}: {:?}", world.response(at, conn));
     };
-    ask(&mut world, 0, A, "create table loaded (id int, v text)", "CREATE TABLE");
+    check(&mut world, 0, A, "create table loaded (id int, v text)", "CREATE TABLE");
     let insert = "insert into loaded select g, 'v' from generate_series(1, 100) g";
-    ask(&mut world, 0, A, insert, "INSERT 0 100");
-    ask(&mut world, 0, A, "begin read only", "BEGIN");
-    ask(&mut world, 0, A, "select 'n', count(*) from account", "n1000");
-    ask(&mut world, 1, B, "alter table loaded add primary key (id)", "ALTER TABLE");
-    ask(&mut world, 0, A, "select 'n', count(*) from loaded", "40001");
-    ask(&mut world, 0, A, "rollback", "ROLLBACK");
-    ask(&mut world, 0, A, "select 'n', count(*) from loaded", "n100");
+    check(&mut world, 0, A, insert, "INSERT 0 100");
+    check(&mut world, 0, A, "begin read only", "BEGIN");
+    check(&mut world, 0, A, "select 'n', count(*) from account", "n1000");
+    check(&mut world, 1, B, "alter table loaded add primary key (id)", "ALTER TABLE");
+    check(&mut world, 0, A, "select 'n', count(*) from loaded", "40001");
+    check(&mut world, 0, A, "rollback", "ROLLBACK");
+    check(&mut world, 0, A, "select 'n', count(*) from loaded", "n100");
 }
 
 /// The last instance of a replica set migrates its buckets away before it stops. The first replica
 /// set also hands over its global tables.
 #[test]
-fn a_replica_set_is_emptied_before_it_ends() {
-    let mut world = sets(3);
+fn replica_set_is_drained_before_removal() {
+    let mut world = replica_sets(3);
     let create = "create table rate (code text primary key, rate int) distributed globally";
-    assert!(world.says(0, A, create, "CREATE TABLE"), "{:?}", world.answer(0, A));
-    assert!(world.says(0, A, "insert into rate values ('a', 7)", "INSERT 0 1"));
-    for (leaves, served_then) in [(2, [1500, 1500]), (0, [0, 3000])] {
-        let id = world.state(leaves, |s| s.identity.as_ref().unwrap().uuid);
+    assert!(world.returns(0, A, create, "CREATE TABLE"), "{:?}", world.response(0, A));
+    assert!(world.returns(0, A, "insert into rate values ('a', 7)", "INSERT 0 1"));
+    for (leaving, expected_buckets) in [(2, [1500, 1500]), (0, [0, 3000])] {
+        let id = world.state(leaving, |s| s.identity.as_ref().unwrap().uuid);
         let leader = world.leaders(GroupId::RING)[0];
-        let me = world.nodes[leader].instance.as_ref().unwrap().state.clone();
-        let expel =
-            crate::membership::shutdown::expel(me.clone(), PeerAddr::new("operator"), 1, id, false);
-        me.borrow().spawner.spawn(expel);
+        let instance = world.nodes[leader].instance.as_ref().unwrap().state.clone();
+        let expel = crate::membership::shutdown::expel(
+            instance.clone(),
+            PeerAddr::new("operator"),
+            1,
+            id,
+            false,
+        );
+        instance.borrow().spawner.spawn(expel);
         let all = "select 'n', count(*), sum(balance), max(rate) from account, rate";
         for _ in 0..200 {
-            assert!(world.says(1, A, all, "n10001000007"), "{:?}", world.answer(1, A));
-            if world.nodes[leaves].stopped.is_some() {
+            assert!(world.returns(1, A, all, "n10001000007"), "{:?}", world.response(1, A));
+            if world.nodes[leaving].stopped.is_some() {
                 break;
             }
         }
-        assert_eq!(world.nodes[leaves].stopped, Some(StopReason::Expelled));
-        let still =
-            |at: usize| if world.nodes[at].stopped.is_some() { 0 } else { served(&world, at) };
-        assert_eq!([still(0), still(1)], served_then);
+        assert_eq!(world.nodes[leaving].stopped, Some(StopReason::Expelled));
+        let serving = |at: usize| {
+            if world.nodes[at].stopped.is_some() { 0 } else { served_buckets(&world, at) }
+        };
+        assert_eq!([serving(0), serving(1)], expected_buckets);
     }
-    assert!(world.says(1, A, "update account set balance = 0", "UPDATE 1000"));
-    assert!(world.says(1, A, "update rate set rate = 8", "UPDATE 1"), "{:?}", world.answer(1, A));
+    assert!(world.returns(1, A, "update account set balance = 0", "UPDATE 1000"));
+    assert!(
+        world.returns(1, A, "update rate set rate = 8", "UPDATE 1"),
+        "{:?}",
+        world.response(1, A)
+    );
 }

@@ -1,6 +1,6 @@
 //! Tests of DDL on tables that are sharded across several replica sets.
 
-use super::distributed::{one_of_each, sets};
+use super::distributed::{one_account_per_set, replica_sets};
 use super::*;
 
 const A: ConnId = ConnId(1);
@@ -8,8 +8,8 @@ const B: ConnId = ConnId(2);
 
 /// Adds constraints to tables that already have rows in several replica sets.
 #[test]
-fn new_constraints_are_judged_over_all_replica_sets() {
-    let mut world = sets(2);
+fn new_constraints_are_validated_across_replica_sets() {
+    let mut world = replica_sets(2);
     for at in 0..2 {
         for (sql, expected) in [
             ("create table p (id int primary key, email text)", "CREATE TABLE"),
@@ -46,7 +46,11 @@ fn new_constraints_are_judged_over_all_replica_sets() {
             ("select 'n', (select count(*) from p) + (select count(*) from c)", "n0C"),
             ("drop table c, p", "DROP TABLE"),
         ] {
-            assert!(world.says(at, A, sql, expected), "{at}: {sql}: {:?}", world.answer(at, A));
+            assert!(
+                world.returns(at, A, sql, expected),
+                "{at}: {sql}: {:?}",
+                world.response(at, A)
+            );
         }
     }
     world.check_stores();
@@ -55,9 +59,9 @@ fn new_constraints_are_judged_over_all_replica_sets() {
 /// The instance that runs the DDL may crash before global validation finishes. A violated
 /// constraint must still be removed.
 #[test]
-fn a_constraint_that_lost_its_client_is_judged_all_the_same() {
-    let mut world = sets(2);
-    let ids = one_of_each(&world, 2);
+fn constraint_is_validated_after_its_coordinator_crashes() {
+    let mut world = replica_sets(2);
+    let ids = one_account_per_set(&world, 2);
     let insert = format!("insert into p values ({}, 'e'), ({}, 'e')", ids[0], ids[1]);
     world.expect(
         0,
@@ -69,7 +73,7 @@ fn a_constraint_that_lost_its_client_is_judged_all_the_same() {
             ("insert into c values (1, 1001)", "INSERT 0 1"),
         ],
     );
-    let left = "select 'n', (select count(*) from pg_class where relname = 'once') \
+    let remaining = "select 'n', (select count(*) from pg_class where relname = 'once') \
                 + (select count(*) from pg_constraint where conname = 'up')";
     for after in [3, 6, 10, 20, 40, 80] {
         for sql in [
@@ -83,112 +87,116 @@ fn a_constraint_that_lost_its_client_is_judged_all_the_same() {
             world.start(1);
             world.run(Duration::from_secs(6));
             world.connect(1, A);
-            assert!(world.says(0, A, left, "n0C"), "{after}: {sql}: {:?}", world.answer(0, A));
+            assert!(
+                world.returns(0, A, remaining, "n0C"),
+                "{after}: {sql}: {:?}",
+                world.response(0, A)
+            );
         }
     }
-    assert!(world.says(1, A, "insert into c values (2, 2002)", "INSERT 0 1"));
+    assert!(world.returns(1, A, "insert into c values (2, 2002)", "INSERT 0 1"));
     world.check_stores();
 }
 
 #[test]
-fn who_adds_an_index_is_not_told_of_one_that_another_session_adds() {
-    let mut world = sets(2);
+fn concurrent_index_builds_report_only_their_own_errors() {
+    let mut world = replica_sets(2);
     world.connect(1, B);
-    let ids = one_of_each(&world, 2);
+    let ids = one_account_per_set(&world, 2);
     // The duplicates are in different replica sets, so each local index build succeeds.
     let insert = format!("insert into p values ({}, 'e'), ({}, 'e')", ids[0], ids[1]);
-    assert!(world.says(0, A, "create table p (id int primary key, email text)", "CREATE TABLE"));
-    assert!(world.says(0, A, &insert, "INSERT 0 2"));
+    assert!(world.returns(0, A, "create table p (id int primary key, email text)", "CREATE TABLE"));
+    assert!(world.returns(0, A, &insert, "INSERT 0 2"));
     world.query(0, A, "create unique index once on p (email)");
     world.query(1, B, "create unique index both on p (email, id)");
-    let is_behind = |world: &mut World| {
+    let is_pending = |world: &mut World| {
         world.run(Duration::from_millis(2));
-        world.kept(0).schema_behind == 1
+        world.usage(0).schema_behind == 1
     };
-    assert!((0..1_000).filter(|_| is_behind(&mut world)).count() > 0);
-    assert!(!is_behind(&mut world), "all schema changes should be complete");
-    let told = [world.answer(0, A), world.answer(1, B)];
-    assert!(world.said(0, A, "could not create unique index \"once\""), "{told:?}");
-    assert!(world.said(1, B, "CREATE INDEX"), "{told:?}");
-    let left = "select 'n', relname from pg_class where relname in ('once', 'both')";
-    assert!(world.says(0, A, left, "nbothCSELECT 1"), "{:?}", world.answer(0, A));
+    assert!((0..1_000).filter(|_| is_pending(&mut world)).count() > 0);
+    assert!(!is_pending(&mut world), "all schema changes should be complete");
+    let responses = [world.response(0, A), world.response(1, B)];
+    assert!(world.received(0, A, "could not create unique index \"once\""), "{responses:?}");
+    assert!(world.received(1, B, "CREATE INDEX"), "{responses:?}");
+    let remaining = "select 'n', relname from pg_class where relname in ('once', 'both')";
+    assert!(world.returns(0, A, remaining, "nbothCSELECT 1"), "{:?}", world.response(0, A));
 }
 
 /// If a row in any one replica set cannot be converted, the table is left unchanged in all of them.
 #[test]
-fn a_change_that_one_replica_set_refuses_leaves_the_others_as_they_were() {
-    let mut world = sets(2);
-    for odd in one_of_each(&world, 2) {
+fn ddl_rejected_by_one_replica_set_changes_no_other() {
+    let mut world = replica_sets(2);
+    for odd in one_account_per_set(&world, 2) {
         let name = |owner: &str| format!("update account set owner = '{owner}' where id = {odd}");
-        assert!(world.says(0, A, &name("odd"), "UPDATE 1"));
+        assert!(world.returns(0, A, &name("odd"), "UPDATE 1"));
         let alter = "alter table account alter owner type int using substr(owner, 2)::int";
-        assert!(world.says(0, A, alter, "22P02"), "{:?}", world.answer(0, A));
+        assert!(world.returns(0, A, alter, "22P02"), "{:?}", world.response(0, A));
         let all = "select 'n', count(*), min(owner), max(owner), sum(balance) from account";
-        assert!(world.says(1, A, all, "n1000o0odd"), "{:?}", world.answer(1, A));
-        assert!(world.says(0, A, &name("o1"), "UPDATE 1"));
+        assert!(world.returns(1, A, all, "n1000o0odd"), "{:?}", world.response(1, A));
+        assert!(world.returns(0, A, &name("o1"), "UPDATE 1"));
     }
     let alter = "alter table account alter owner type int using substr(owner, 2)::int";
-    assert!(world.says(0, A, alter, "ALTER TABLE"), "{:?}", world.answer(0, A));
+    assert!(world.returns(0, A, alter, "ALTER TABLE"), "{:?}", world.response(0, A));
     let all = "select 'n', count(*), min(owner), max(owner) from account";
-    assert!(world.says(1, A, all, "n100009"), "{:?}", world.answer(1, A));
+    assert!(world.returns(1, A, all, "n100009"), "{:?}", world.response(1, A));
     world.check_stores();
 }
 
 /// Most rows move to a different replica set under the new key. Concurrent writers wait.
 #[test]
-fn a_table_gets_another_key_over_all_replica_sets() {
-    let mut world = sets(3);
-    let ask = |world: &mut World, at: usize, sql: &str, expected: &str| {
-        assert!(world.says(at, A, sql, expected), "{at}: {sql}: {:?}", world.answer(at, A));
+fn new_primary_key_redistributes_rows() {
+    let mut world = replica_sets(3);
+    let check = |world: &mut World, at: usize, sql: &str, expected: &str| {
+        assert!(world.returns(at, A, sql, expected), "{at}: {sql}: {:?}", world.response(at, A));
     };
     world.connect(1, B);
     for (at, table) in [(0, "loaded"), (1, "other"), (2, "third")] {
-        ask(&mut world, at, &format!("create table {table} (id int, v text)"), "CREATE TABLE");
+        check(&mut world, at, &format!("create table {table} (id int, v text)"), "CREATE TABLE");
         let insert =
             format!("insert into {table} select g, 'v' || g from generate_series(1, 3000) g");
-        ask(&mut world, at, &insert, "INSERT 0 3000");
+        check(&mut world, at, &insert, "INSERT 0 3000");
         world.query(at, A, &format!("alter table {table} add primary key (id)"));
         // Write to all replica sets, some of which have the new definition while the catalog still
         // has the old one.
-        let mut late = 0;
-        while !world.said(at, A, "ALTER TABLE") {
-            let (first, last) = (5000 + late, 5009 + late);
+        let mut concurrent_rows = 0;
+        while !world.received(at, A, "ALTER TABLE") {
+            let (first, last) = (5000 + concurrent_rows, 5009 + concurrent_rows);
             let insert = format!(
                 "insert into {table} select g, 'late' from generate_series({first}, {last}) g"
             );
             world.query(1, B, &insert);
-            while world.answer(1, B).is_none() {
+            while world.response(1, B).is_none() {
                 world.run(Duration::from_millis(1));
             }
-            assert!(world.said(1, B, "INSERT 0 10"), "{table}: {:?}", world.answer(1, B));
-            late += 10;
+            assert!(world.received(1, B, "INSERT 0 10"), "{table}: {:?}", world.response(1, B));
+            concurrent_rows += 10;
         }
-        for asked in 0..3 {
+        for reader in 0..3 {
             let sum = format!("select 'n', count(*), count(distinct v) from {table}");
-            ask(&mut world, asked, &sum, &format!("n{}3001", 3000 + late));
-            let one = format!("select v from {table} where id = {}", 17 + asked);
-            ask(&mut world, asked, &one, &format!("v{}", 17 + asked));
+            check(&mut world, reader, &sum, &format!("n{}3001", 3000 + concurrent_rows));
+            let one = format!("select v from {table} where id = {}", 17 + reader);
+            check(&mut world, reader, &one, &format!("v{}", 17 + reader));
         }
-        ask(&mut world, at, &format!("insert into {table} values (8, 'twice')"), "23505");
-        ask(
+        check(&mut world, at, &format!("insert into {table} values (8, 'twice')"), "23505");
+        check(
             &mut world,
             at,
             &format!("alter table {table} alter column id type bigint"),
             "ALTER TABLE",
         );
-        ask(&mut world, at, &format!("select v from {table} where id = 2999"), "v2999");
+        check(&mut world, at, &format!("select v from {table} where id = 2999"), "v2999");
     }
-    ask(&mut world, 0, "create table twice (id int)", "CREATE TABLE");
-    ask(
+    check(&mut world, 0, "create table twice (id int)", "CREATE TABLE");
+    check(
         &mut world,
         0,
         "insert into twice select g % 2999 from generate_series(1, 3000) g",
         "INSERT 0 3000",
     );
-    ask(&mut world, 1, "alter table twice add primary key (id)", "23505");
-    ask(&mut world, 2, "insert into twice values (1)", "INSERT 0 1");
-    ask(&mut world, 2, "select 'n', count(*) from twice", "n3001");
-    ask(&mut world, 2, "alter table third drop constraint third_pkey", "0A000");
+    check(&mut world, 1, "alter table twice add primary key (id)", "23505");
+    check(&mut world, 2, "insert into twice values (1)", "INSERT 0 1");
+    check(&mut world, 2, "select 'n', count(*) from twice", "n3001");
+    check(&mut world, 2, "alter table third drop constraint third_pkey", "0A000");
     world.run(Duration::from_secs(1));
     world.check_stores();
 }
@@ -196,9 +204,9 @@ fn a_table_gets_another_key_over_all_replica_sets() {
 /// Global validation runs after the change has taken effect, so a change that needs it must not
 /// also destroy data.
 #[test]
-fn a_change_that_fails_late_takes_nothing_with_it() {
-    let mut world = sets(2);
-    let ids = one_of_each(&world, 2);
+fn failed_global_validation_loses_no_data() {
+    let mut world = replica_sets(2);
+    let ids = one_account_per_set(&world, 2);
     let rows = format!("insert into t values ({}, 7, 'a'), ({}, 8, 'a')", ids[0], ids[1]);
     world.expect(
         0,

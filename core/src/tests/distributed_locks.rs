@@ -2,11 +2,11 @@
 
 use std::rc::Rc;
 
-use super::rebalance::part_of;
-use super::distributed::{accounts_of, bucket_of, move_bucket, one_of_each, sets};
-use super::transactions::play;
+use super::distributed::{accounts_in, bucket_of, move_bucket, one_account_per_set, replica_sets};
+use super::rebalance::shard_request;
+use super::transactions::run_script;
 use super::*;
-use crate::rpc::message::PartRequest;
+use crate::rpc::message::ShardRequest;
 
 const A: ConnId = ConnId(1);
 const B: ConnId = ConnId(2);
@@ -14,74 +14,78 @@ const B: ConnId = ConnId(2);
 /// An exclusive statement may itself be waiting for a row that a transaction has locked in another
 /// replica set, so blocking that transaction could deadlock.
 #[test]
-fn who_has_rows_elsewhere_does_not_wait_for_an_exclusive_statement() {
-    let mut world = sets(2);
+fn holder_of_remote_locks_does_not_wait_for_an_exclusive_statement() {
+    let mut world = replica_sets(2);
     world.connect(0, B);
-    let ids = one_of_each(&world, 2);
-    let [here, there] = ids[..] else { unreachable!() };
+    let ids = one_account_per_set(&world, 2);
+    let [local_id, remote_id] = ids[..] else { unreachable!() };
     let update = |id: u32| format!("update account set balance = 0 where id = {id}");
-    assert!(world.says(0, A, "begin", "BEGIN"));
-    assert!(world.says(0, A, &update(there), "UPDATE 1"), "{:?}", world.answer(0, A));
+    assert!(world.returns(0, A, "begin", "BEGIN"));
+    assert!(world.returns(0, A, &update(remote_id), "UPDATE 1"), "{:?}", world.response(0, A));
     let tables = Rc::new(
         world.state(0, |s| s.shard.as_ref().unwrap().store.tables().map(|t| t.id).collect()),
     );
-    let me = world.nodes[0].instance.as_ref().unwrap().state.clone();
-    me.borrow_mut().slices.exclusive.push(Rc::downgrade(&tables));
-    world.query(0, B, &update(here));
-    world.query(0, A, &update(here));
+    let instance = world.nodes[0].instance.as_ref().unwrap().state.clone();
+    instance.borrow_mut().scheduler.exclusive.push(Rc::downgrade(&tables));
+    world.query(0, B, &update(local_id));
+    world.query(0, A, &update(local_id));
     world.run(Duration::from_millis(300));
-    assert!(world.said(0, A, "UPDATE 1"), "{:?}", world.answer(0, A));
-    assert_eq!(world.answer(0, B), None, "a statement without locks should wait");
+    assert!(world.received(0, A, "UPDATE 1"), "{:?}", world.response(0, A));
+    assert_eq!(world.response(0, B), None, "a statement without locks should wait");
     drop(tables);
-    assert!(world.says(0, A, "commit", "COMMIT"), "{:?}", world.answer(0, A));
-    assert!(world.said(0, B, "UPDATE 1"), "{:?}", world.answer(0, B));
+    assert!(world.returns(0, A, "commit", "COMMIT"), "{:?}", world.response(0, A));
+    assert!(world.received(0, B, "UPDATE 1"), "{:?}", world.response(0, B));
 }
 
 /// A wait for locked rows in either replica set has no time limit. Only deadlock detection ends it
 /// early.
 #[test]
-fn who_wants_a_locked_row_waits_and_cycles_are_found() {
-    let mut world = sets(2);
+fn row_lock_waits_and_deadlock_detection_span_replica_sets() {
+    let mut world = replica_sets(2);
     (0..2).for_each(|at| world.connect(at, B));
-    let ids = one_of_each(&world, 2);
+    let ids = one_account_per_set(&world, 2);
     let [a, b] = ids[..] else { unreachable!() };
     let add = |id: u32| format!("update account set balance = balance + 1 where id = {id}");
     // The holder locks a row in each replica set. The autocommit waiter updates both rows, or one
     // of them.
     let both = format!("update account set balance = balance + 1 where id in ({a}, {b})");
     for (at, waiting) in [(0, &both), (1, &both), (0, &add(b)), (1, &add(a))] {
-        assert!(world.says(at, A, "begin", "BEGIN"));
-        assert!(world.says(at, A, &add(a), "UPDATE 1") && world.says(at, A, &add(b), "UPDATE 1"));
+        assert!(world.returns(at, A, "begin", "BEGIN"));
+        assert!(
+            world.returns(at, A, &add(a), "UPDATE 1") && world.returns(at, A, &add(b), "UPDATE 1")
+        );
         world.query(1 - at, B, waiting);
         world.run(Duration::from_secs(8));
-        assert_eq!(world.answer(1 - at, B), None, "the statement did not wait");
-        assert!(world.says(at, A, "commit", "COMMIT"), "{:?}", world.answer(at, A));
-        assert!(world.said(1 - at, B, "UPDATE"), "{:?}", world.answer(1 - at, B));
+        assert_eq!(world.response(1 - at, B), None, "the statement did not wait");
+        assert!(world.returns(at, A, "commit", "COMMIT"), "{:?}", world.response(at, A));
+        assert!(world.received(1 - at, B, "UPDATE"), "{:?}", world.response(1 - at, B));
         // Repeat with the waiter in a transaction block, which continues after the wait.
-        assert!(world.says(at, A, "begin", "BEGIN") && world.says(1 - at, B, "begin", "BEGIN"));
-        assert!(world.says(at, A, &both, "UPDATE 2"));
+        assert!(
+            world.returns(at, A, "begin", "BEGIN") && world.returns(1 - at, B, "begin", "BEGIN")
+        );
+        assert!(world.returns(at, A, &both, "UPDATE 2"));
         world.query(1 - at, B, waiting);
         world.run(Duration::from_secs(2));
-        assert!(world.says(at, A, "commit", "COMMIT"), "{:?}", world.answer(at, A));
-        assert!(world.said(1 - at, B, "UPDATE"), "{:?}", world.answer(1 - at, B));
-        assert!(world.says(1 - at, B, "commit", "COMMIT"), "{:?}", world.answer(1 - at, B));
+        assert!(world.returns(at, A, "commit", "COMMIT"), "{:?}", world.response(at, A));
+        assert!(world.received(1 - at, B, "UPDATE"), "{:?}", world.response(1 - at, B));
+        assert!(world.returns(1 - at, B, "commit", "COMMIT"), "{:?}", world.response(1 - at, B));
     }
     let sum = format!("select 'n', sum(balance) from account where id in ({a}, {b})");
-    assert!(world.says(0, A, &sum, "n228"), "{:?}", world.answer(0, A));
+    assert!(world.returns(0, A, &sum, "n228"), "{:?}", world.response(0, A));
     for (first, second) in [((0, A, a), (1, B, b)), ((0, A, b), (0, B, a))] {
         for (at, conn, id) in [first, second] {
-            assert!(world.says(at, conn, "begin", "BEGIN"));
-            assert!(world.says(at, conn, &add(id), "UPDATE 1"));
+            assert!(world.returns(at, conn, "begin", "BEGIN"));
+            assert!(world.returns(at, conn, &add(id), "UPDATE 1"));
         }
         world.query(first.0, first.1, &add(second.2));
         world.query(second.0, second.1, &add(first.2));
         world.run(Duration::from_secs(2));
-        let ends = [first, second].map(|(at, conn, _)| world.answer(at, conn).unwrap().0);
-        let refused = ends.iter().filter(|said| said.contains("40P01")).count();
-        let done = ends.iter().filter(|said| said.contains("UPDATE 1")).count();
-        assert_eq!((refused, done), (1, 1), "{ends:?}");
+        let responses = [first, second].map(|(at, conn, _)| world.response(at, conn).unwrap().0);
+        let refused = responses.iter().filter(|output| output.contains("40P01")).count();
+        let done = responses.iter().filter(|output| output.contains("UPDATE 1")).count();
+        assert_eq!((refused, done), (1, 1), "{responses:?}");
         for (at, conn, _) in [first, second] {
-            assert!(world.says(at, conn, "rollback", "ROLLBACK"));
+            assert!(world.returns(at, conn, "rollback", "ROLLBACK"));
         }
     }
 }
@@ -89,35 +93,35 @@ fn who_wants_a_locked_row_waits_and_cycles_are_found() {
 /// Each waiter must reread the row when it gets the lock, and no later waiter may overtake it in
 /// the meantime.
 #[test]
-fn a_row_goes_to_those_that_wait_in_their_order() {
-    let mut world = sets(2);
+fn row_lock_is_granted_in_fifo_order() {
+    let mut world = replica_sets(2);
     (0..2).for_each(|at| world.connect(at, B));
-    let ids = one_of_each(&world, 2);
+    let ids = one_account_per_set(&world, 2);
     let [a, b] = ids[..] else { unreachable!() };
-    assert!(world.says(0, A, "begin", "BEGIN"));
+    assert!(world.returns(0, A, "begin", "BEGIN"));
     let first = format!("update account set owner = '' where id = {b}");
-    assert!(world.says(0, A, &first, "UPDATE 1"), "{:?}", world.answer(0, A));
+    assert!(world.returns(0, A, &first, "UPDATE 1"), "{:?}", world.response(0, A));
     let waiting = [(1, A, 'x'), (0, B, 'y'), (1, B, 'z')];
     for (at, conn, letter) in waiting {
         let add = format!("update account set owner = owner || '{letter}' where id in ({a}, {b})");
         world.query(at, conn, &add);
         world.run(Duration::from_millis(20));
     }
-    assert!(world.says(0, A, "commit", "COMMIT"), "{:?}", world.answer(0, A));
+    assert!(world.returns(0, A, "commit", "COMMIT"), "{:?}", world.response(0, A));
     world.run(Duration::from_millis(300));
     for (at, conn, _) in waiting {
-        assert!(world.said(at, conn, "UPDATE 2"), "{:?}", world.answer(at, conn));
+        assert!(world.received(at, conn, "UPDATE 2"), "{:?}", world.response(at, conn));
     }
     let owner = format!("select owner from account where id = {b}");
-    assert!(world.says(0, A, &owner, "xyz"), "{:?}", world.answer(0, A));
+    assert!(world.returns(0, A, &owner, "xyz"), "{:?}", world.response(0, A));
 }
 
 #[test]
-fn rows_that_are_found_in_several_replica_sets_are_locked() {
-    let mut world = sets(2);
+fn for_update_locks_rows_in_all_replica_sets() {
+    let mut world = replica_sets(2);
     (0..2).for_each(|at| world.connect(at, B));
     for at in 0..2 {
-        assert!(world.says(at, A, "begin", "BEGIN"));
+        assert!(world.returns(at, A, "begin", "BEGIN"));
         world.expect(
             at,
             A,
@@ -139,22 +143,22 @@ fn rows_that_are_found_in_several_replica_sets_are_locked() {
         );
         world.query(1 - at, B, "update account set balance = 0 where owner = 'o3'");
         world.run(Duration::from_secs(2));
-        assert_eq!(world.answer(1 - at, B), None, "the statement did not wait");
+        assert_eq!(world.response(1 - at, B), None, "the statement did not wait");
         let update = "update account set balance = balance + 7 where owner = 'o3'";
-        assert!(world.says(at, A, update, "UPDATE 100"), "{:?}", world.answer(at, A));
-        assert!(world.says(at, A, "commit", "COMMIT"), "{:?}", world.answer(at, A));
+        assert!(world.returns(at, A, update, "UPDATE 100"), "{:?}", world.response(at, A));
+        assert!(world.returns(at, A, "commit", "COMMIT"), "{:?}", world.response(at, A));
         world.run(Duration::from_secs(1));
-        assert!(world.said(1 - at, B, "UPDATE 100"), "{:?}", world.answer(1 - at, B));
+        assert!(world.received(1 - at, B, "UPDATE 100"), "{:?}", world.response(1 - at, B));
         let left = "select 'n', sum(balance) from account where owner = 'o3'";
-        assert!(world.says(at, A, left, "n0"), "{:?}", world.answer(at, A));
+        assert!(world.returns(at, A, left, "n0"), "{:?}", world.response(at, A));
     }
 }
 
 /// As within one replica set, the outcome depends on whether the transaction that locked the
 /// conflicting row commits.
 #[test]
-fn a_new_row_waits_for_one_of_any_replica_set() {
-    let mut world = sets(2);
+fn insert_waits_for_conflicting_row_in_any_replica_set() {
+    let mut world = replica_sets(2);
     for (conn, at) in [(2, 0), (2, 1), (3, 0)] {
         world.connect(at, ConnId(conn));
     }
@@ -168,7 +172,7 @@ fn a_new_row_waits_for_one_of_any_replica_set() {
                 ("insert into t values (1, 10), (2, 20), (3, 30)", "INSERT 0 3"),
             ],
         );
-        play(
+        run_script(
             &mut world,
             at,
             "a: begin => BEGIN
@@ -190,70 +194,78 @@ fn a_new_row_waits_for_one_of_any_replica_set() {
              b: commit => COMMIT
              a: select id, v from t order by id => D111D230",
         );
-        assert!(world.says(0, A, "drop table t", "DROP TABLE"), "{:?}", world.answer(0, A));
+        assert!(world.returns(0, A, "drop table t", "DROP TABLE"), "{:?}", world.response(0, A));
     }
 }
 
 /// Only another replica set can resolve the in-doubt transaction, so the client could otherwise
 /// wait indefinitely.
 #[test]
-fn a_row_that_is_prepared_is_not_waited_for_for_ever() {
-    let mut world = sets(2);
+fn wait_for_in_doubt_row_times_out() {
+    let mut world = replica_sets(2);
     let more = "insert into account select g, 'big', 1 from generate_series(2001, 8000) g";
-    assert!(world.says(0, A, more, "INSERT 0 6000"), "{:?}", world.answer(0, A));
-    let ids = one_of_each(&world, 2);
-    let [here, there] = ids[..] else { unreachable!() };
+    assert!(world.returns(0, A, more, "INSERT 0 6000"), "{:?}", world.response(0, A));
+    let ids = one_account_per_set(&world, 2);
+    let [local_id, remote_id] = ids[..] else { unreachable!() };
     // A large prepared transaction locks every table that it has written to.
-    let (few, all) =
-        (format!("id in ({here}, {there})"), format!("id in ({here}, {there}) or id > 2000"));
+    let (few, all) = (
+        format!("id in ({local_id}, {remote_id})"),
+        format!("id in ({local_id}, {remote_id}) or id > 2000"),
+    );
     for (rows, count, locked) in [(few, 2, "57P03"), (all, 6002, "55P03")] {
-        world.nodes[1].loses = |body| matches!(part_of(body), Some(PartRequest::End { .. }));
-        world.nodes[0].loses = |body| matches!(part_of(body), Some(PartRequest::Outcome { .. }));
+        world.nodes[1].drops_outgoing =
+            |body| matches!(shard_request(body), Some(ShardRequest::End { .. }));
+        world.nodes[0].drops_outgoing =
+            |body| matches!(shard_request(body), Some(ShardRequest::ResolveOutcome { .. }));
         let update = format!("update account set balance = {count} where {rows}");
         for (sql, expected) in
             [("begin", "BEGIN"), (&*update, &*format!("UPDATE {count}")), ("commit", "COMMIT")]
         {
-            assert!(world.says(1, A, sql, expected), "{sql}: {:?}", world.answer(1, A));
+            assert!(world.returns(1, A, sql, expected), "{sql}: {:?}", world.response(1, A));
         }
         for (sql, error) in
             [("select balance from account", "57P03"), ("update account set balance = 8", locked)]
         {
-            world.query(0, A, &format!("{sql} where id = {here}"));
+            world.query(0, A, &format!("{sql} where id = {local_id}"));
             world.run(Duration::from_secs(9));
-            assert_eq!(world.answer(0, A), None, "{sql}");
+            assert_eq!(world.response(0, A), None, "{sql}");
             world.run(Duration::from_secs(3));
-            assert!(world.said(0, A, error), "{sql}: {:?}", world.answer(0, A));
+            assert!(world.received(0, A, error), "{sql}: {:?}", world.response(0, A));
         }
-        world.nodes.iter_mut().for_each(|node| node.loses = |_| false);
+        world.nodes.iter_mut().for_each(|node| node.drops_outgoing = |_| false);
         world.run(Duration::from_secs(3));
         let written = format!("select 'n', count(*) from account where balance = {count}");
-        assert!(world.says(0, A, &written, &format!("n{count}")), "{:?}", world.answer(0, A));
+        assert!(world.returns(0, A, &written, &format!("n{count}")), "{:?}", world.response(0, A));
     }
 }
 
 #[test]
-fn who_has_locked_rows_that_have_moved_since_is_told() {
-    let mut world = sets(2);
+fn commit_fails_if_locked_rows_have_migrated() {
+    let mut world = replica_sets(2);
     let off = "alter system set governor_move_buckets = false";
-    assert!(world.says(0, A, off, "ALTER SYSTEM"));
-    let ids: Vec<u32> = accounts_of(&world, 1).take(2).collect();
+    assert!(world.returns(0, A, off, "ALTER SYSTEM"));
+    let ids: Vec<u32> = accounts_in(&world, 1).take(2).collect();
     // Migrating a row that was only read is harmless. Migrating a locked row fails the commit.
-    for (moves, expected) in [(ids[1], "COMMIT"), (ids[0], "40001")] {
+    for (migrated_id, expected) in [(ids[1], "COMMIT"), (ids[0], "40001")] {
         let lock = format!("select 'n', balance from account where id = {} for update", ids[0]);
-        let look = format!("select 'n', balance from account where id = {}", ids[1]);
-        assert!(world.says(0, A, "begin", "BEGIN"));
-        assert!(world.says(0, A, &look, "n100"), "{:?}", world.answer(0, A));
-        assert!(world.says(0, A, &lock, "n100"), "{:?}", world.answer(0, A));
-        move_bucket(&mut world, bucket_of(moves), GroupId(2));
-        assert!(world.says(0, A, "commit", expected), "{moves}: {:?}", world.answer(0, A));
-        move_bucket(&mut world, bucket_of(moves), GroupId(1));
+        let read = format!("select 'n', balance from account where id = {}", ids[1]);
+        assert!(world.returns(0, A, "begin", "BEGIN"));
+        assert!(world.returns(0, A, &read, "n100"), "{:?}", world.response(0, A));
+        assert!(world.returns(0, A, &lock, "n100"), "{:?}", world.response(0, A));
+        move_bucket(&mut world, bucket_of(migrated_id), GroupId(2));
+        assert!(
+            world.returns(0, A, "commit", expected),
+            "{migrated_id}: {:?}",
+            world.response(0, A)
+        );
+        move_bucket(&mut world, bucket_of(migrated_id), GroupId(1));
     }
 }
 
 /// Workers take jobs from a sharded queue table. None of them waits or has to retry.
 #[test]
 fn locked_rows_are_skipped_in_all_replica_sets() {
-    let mut world = sets(2);
+    let mut world = replica_sets(2);
     (0..2).for_each(|at| world.connect(at, B));
     let next = "select id from job where state = 'new' order by id limit 1 for update skip locked";
     let take = format!("update job set state = 'done' where id = ({next}) returning 'n', id");
@@ -281,38 +293,46 @@ fn locked_rows_are_skipped_in_all_replica_sets() {
         (1, B, "commit", "COMMIT"),
         (1, A, "select 'n', sum(id) from job where state = 'done'", "n6C"),
     ] {
-        assert!(world.says(at, conn, sql, expected), "{at}: {sql}: {:?}", world.answer(at, conn));
+        assert!(
+            world.returns(at, conn, sql, expected),
+            "{at}: {sql}: {:?}",
+            world.response(at, conn)
+        );
     }
     let workers = [(0, A), (1, B), (0, B), (1, A)];
     for _ in 0..5 {
         workers.iter().for_each(|(at, conn)| world.query(*at, *conn, &take));
         world.run(Duration::from_secs(1));
         for (at, conn) in workers {
-            assert!(world.said(at, conn, "UPDATE 1"), "{:?}", world.answer(at, conn));
+            assert!(world.received(at, conn, "UPDATE 1"), "{:?}", world.response(at, conn));
         }
     }
     let done = "select 'n', count(*) from job where state = 'done'";
-    assert!(world.says(0, A, done, "n23C"), "each job was taken once: {:?}", world.answer(0, A));
+    assert!(
+        world.returns(0, A, done, "n23C"),
+        "each job was taken once: {:?}",
+        world.response(0, A)
+    );
     world.check_stores();
 }
 
 /// Several transactions can hold `FOR SHARE` locks on a row, and a writer waits for all of them.
 #[test]
-fn rows_are_shared_over_replica_sets() {
-    let mut world = sets(2);
+fn share_locks_span_replica_sets() {
+    let mut world = replica_sets(2);
     (0..2).for_each(|at| world.connect(at, B));
-    let ids = one_of_each(&world, 2);
+    let ids = one_account_per_set(&world, 2);
     let both = format!("in ({}, {})", ids[0], ids[1]);
     let share = format!("select 'n', id from account where id {both} for share");
     let update = format!("update account set balance = 0 where id {both}");
     for (at, conn) in [(0, A), (1, B)] {
-        assert!(world.says(at, conn, "begin", "BEGIN"));
-        assert!(world.says(at, conn, &share, "SELECT 2"), "{:?}", world.answer(at, conn));
+        assert!(world.returns(at, conn, "begin", "BEGIN"));
+        assert!(world.returns(at, conn, &share, "SELECT 2"), "{:?}", world.response(at, conn));
     }
     world.query(1, A, &update);
-    assert!(world.says(0, A, "commit", "COMMIT"), "{:?}", world.answer(0, A));
-    assert_eq!(world.answer(1, A), None, "the update should wait for both holders");
-    assert!(world.says(1, B, &update, "UPDATE 2"), "{:?}", world.answer(1, B));
-    assert!(world.says(1, B, "commit", "COMMIT"), "{:?}", world.answer(1, B));
-    assert!(world.said(1, A, "UPDATE 2"), "{:?}", world.answer(1, A));
+    assert!(world.returns(0, A, "commit", "COMMIT"), "{:?}", world.response(0, A));
+    assert_eq!(world.response(1, A), None, "the update should wait for both holders");
+    assert!(world.returns(1, B, &update, "UPDATE 2"), "{:?}", world.response(1, B));
+    assert!(world.returns(1, B, "commit", "COMMIT"), "{:?}", world.response(1, B));
+    assert!(world.received(1, A, "UPDATE 2"), "{:?}", world.response(1, A));
 }

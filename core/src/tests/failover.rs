@@ -12,25 +12,31 @@ const UPDATE: &str = "update t set v = 2 where id = 1";
 /// Returns three instances with one row in `t` and a client on each, and the index of the replica
 /// set leader.
 fn three_with_a_row() -> (World, usize) {
-    let mut world = three();
+    let mut world = three_instances();
     let leader = world.leaders(GroupId(1))[0];
     for at in 0..3 {
         world.connect(at, CONN);
     }
-    assert!(world.says(leader, CONN, "create table t (id int primary key, v int)", "CREATE TABLE"));
-    assert!(world.says(leader, CONN, "insert into t values (1, 1)", "INSERT 0 1"));
+    assert!(world.returns(
+        leader,
+        CONN,
+        "create table t (id int primary key, v int)",
+        "CREATE TABLE"
+    ));
+    assert!(world.returns(leader, CONN, "insert into t values (1, 1)", "INSERT 0 1"));
     (world, leader)
 }
 
 /// Partitions node `isolated` from the other two, in both directions.
-fn cut(world: &mut World, away: usize) {
+fn isolate(world: &mut World, isolated: usize) {
     for (at, node) in world.nodes.iter_mut().enumerate() {
-        node.deaf = (0..3).filter(|other| (*other == away) != (at == away)).collect();
+        node.unreachable =
+            (0..3).filter(|other| (*other == isolated) != (at == isolated)).collect();
     }
 }
 
 fn heal(world: &mut World) {
-    world.nodes.iter_mut().for_each(|node| node.deaf.clear());
+    world.nodes.iter_mut().for_each(|node| node.unreachable.clear());
 }
 
 /// Returns the replica set leader other than `old`, which may still consider itself leader.
@@ -40,40 +46,40 @@ fn next_leader(world: &World, old: usize) -> usize {
 }
 
 #[test]
-fn it_is_confirmed_if_the_next_leader_has_it() {
+fn write_succeeds_if_next_leader_has_its_entry() {
     let (mut world, old) = three_with_a_row();
     world.query(old, CONN, UPDATE);
     // The entry has been sent to the followers, but their acknowledgments will be lost.
     world.run(Duration::from_micros(500));
-    cut(&mut world, old);
+    isolate(&mut world, old);
     world.run(Duration::from_secs(1));
     let next = next_leader(&world, old);
-    assert_eq!(world.answer(old, CONN), None, "the outcome is not known yet");
+    assert_eq!(world.response(old, CONN), None, "the outcome is not known yet");
     heal(&mut world);
     world.run(Duration::from_secs(1));
-    assert!(world.said(old, CONN, "UPDATE 1"), "{:?}", world.answer(old, CONN));
-    assert!(world.says(next, CONN, "select v, 'v' from t", "D2v"));
+    assert!(world.received(old, CONN, "UPDATE 1"), "{:?}", world.response(old, CONN));
+    assert!(world.returns(next, CONN, "select v, 'v' from t", "D2v"));
     assert!(
-        world.says(old, CONN, "select v, 'v' from t", "D2v"),
+        world.returns(old, CONN, "select v, 'v' from t", "D2v"),
         "the connection should remain usable"
     );
 }
 
 #[test]
-fn it_is_refused_if_the_next_leader_has_another_entry_in_its_place() {
+fn write_fails_if_next_leader_overwrites_its_entry() {
     let (mut world, old) = three_with_a_row();
-    cut(&mut world, old);
+    isolate(&mut world, old);
     world.query(old, CONN, UPDATE);
     world.run(Duration::from_secs(1));
     let next = next_leader(&world, old);
-    assert!(world.says(next, CONN, "update t set v = v + 10", "UPDATE 1"));
-    assert_eq!(world.answer(old, CONN), None);
+    assert!(world.returns(next, CONN, "update t set v = v + 10", "UPDATE 1"));
+    assert_eq!(world.response(old, CONN), None);
     heal(&mut world);
     world.run(Duration::from_secs(1));
-    assert!(world.said(old, CONN, "40001"), "{:?}", world.answer(old, CONN));
-    assert!(world.says(next, CONN, "select v, 'v' from t", "D11v"));
+    assert!(world.received(old, CONN, "40001"), "{:?}", world.response(old, CONN));
+    assert!(world.returns(next, CONN, "select v, 'v' from t", "D11v"));
     assert!(
-        world.says(old, CONN, UPDATE, "UPDATE 1"),
+        world.returns(old, CONN, UPDATE, "UPDATE 1"),
         "a retry on the same connection should succeed"
     );
 }
@@ -81,7 +87,7 @@ fn it_is_refused_if_the_next_leader_has_another_entry_in_its_place() {
 /// Partitions the leader while it commits a transaction that added one column and dropped another.
 /// If `is_sent`, the commit entry has already been sent to the followers. Returns the cluster and
 /// the old leader's index.
-fn commits_a_migration(is_sent: bool) -> (World, usize) {
+fn isolate_during_ddl_commit(is_sent: bool) -> (World, usize) {
     let (mut world, old) = three_with_a_row();
     world.expect(
         old,
@@ -97,29 +103,29 @@ fn commits_a_migration(is_sent: bool) -> (World, usize) {
     if is_sent {
         world.run(Duration::from_micros(500));
     }
-    cut(&mut world, old);
+    isolate(&mut world, old);
     (world, old)
 }
 
 #[test]
-fn schema_changes_are_undone_with_the_commit() {
-    let (mut world, old) = commits_a_migration(false);
+fn schema_changes_roll_back_when_commit_fails() {
+    let (mut world, old) = isolate_during_ddl_commit(false);
     world.run(Duration::from_secs(1));
     heal(&mut world);
     world.run(Duration::from_secs(3));
-    assert!(world.said(old, CONN, "40001"), "{:?}", world.answer(old, CONN));
+    assert!(world.received(old, CONN, "40001"), "{:?}", world.response(old, CONN));
     world.expect(old, CONN, &[("select v, 'v' from t", "D1v"), ("select w from t", "42703")]);
 }
 
 #[test]
-fn schema_changes_stay_where_nobody_knows_the_outcome() {
-    let (mut world, old) = commits_a_migration(true);
+fn schema_changes_remain_when_commit_outcome_is_unknown() {
+    let (mut world, old) = isolate_during_ddl_commit(true);
     for _ in 0..600 {
-        if !world.said(old, CONN, "08007") {
+        if !world.received(old, CONN, "08007") {
             world.run(Duration::from_millis(100));
         }
     }
-    assert!(world.said(old, CONN, "08007"), "{:?}", world.answer(old, CONN));
+    assert!(world.received(old, CONN, "08007"), "{:?}", world.response(old, CONN));
     heal(&mut world);
     world.run(Duration::from_secs(3));
     world.expect(old, CONN, &[("select w, 'w' from t", "D2w")]);
@@ -130,11 +136,11 @@ const OTHER: ConnId = ConnId(8);
 
 /// Partitions the leader, then has a transaction on it read a row that [`OTHER`] has just updated
 /// but cannot commit. Returns the cluster and the old leader's index.
-fn in_a_transaction_that_reads_what_is_not_committed() -> (World, usize) {
+fn isolate_and_read_uncommitted_write() -> (World, usize) {
     let (mut world, old) = three_with_a_row();
     world.connect(old, OTHER);
-    assert!(world.says(old, CONN, "begin", "BEGIN"));
-    cut(&mut world, old);
+    assert!(world.returns(old, CONN, "begin", "BEGIN"));
+    isolate(&mut world, old);
     world.query(old, OTHER, UPDATE);
     world.run(Duration::from_millis(1));
     world.query(old, CONN, "select v from t");
@@ -144,43 +150,43 @@ fn in_a_transaction_that_reads_what_is_not_committed() -> (World, usize) {
 /// The transaction's own writes are lost with the leadership, so it has certainly failed, whatever
 /// the outcome of the write that it read.
 #[test]
-fn a_transaction_that_was_shown_what_nobody_can_tell_of_fails_and_is_not_unknown() {
-    let (mut world, old) = in_a_transaction_that_reads_what_is_not_committed();
+fn transaction_that_read_a_write_of_unknown_outcome_fails_definitely() {
+    let (mut world, old) = isolate_and_read_uncommitted_write();
     world.run(Duration::from_secs(12));
-    assert!(world.said(old, OTHER, "08007"), "{:?}", world.answer(old, OTHER));
-    assert!(world.said(old, CONN, "40001"), "{:?}", world.answer(old, CONN));
-    assert!(world.says(old, CONN, "select 1", "25P02"));
+    assert!(world.received(old, OTHER, "08007"), "{:?}", world.response(old, OTHER));
+    assert!(world.received(old, CONN, "40001"), "{:?}", world.response(old, CONN));
+    assert!(world.returns(old, CONN, "select 1", "25P02"));
 }
 
 /// Sends a query on [`CONN`] without discarding the output of earlier queries.
-fn send_more(world: &mut World, at: usize, sql: &str) {
-    let said = world.nodes[at].said.remove(&CONN);
+fn pipeline_query(world: &mut World, at: usize, sql: &str) {
+    let output = world.nodes[at].output.remove(&CONN);
     world.query(at, CONN, sql);
-    world.nodes[at].said.extend(said.map(|said| (CONN, said)));
+    world.nodes[at].output.extend(output.map(|output| (CONN, output)));
 }
 
 #[test]
-fn a_transaction_that_was_shown_what_never_happened_fails_and_the_block_with_it() {
-    let (mut world, old) = in_a_transaction_that_reads_what_is_not_committed();
+fn transaction_that_read_a_lost_write_aborts_its_block() {
+    let (mut world, old) = isolate_and_read_uncommitted_write();
     world.run(Duration::from_millis(1));
-    send_more(&mut world, old, "insert into t values (2, 2)");
-    send_more(&mut world, old, "commit");
+    pipeline_query(&mut world, old, "insert into t values (2, 2)");
+    pipeline_query(&mut world, old, "commit");
     world.run(Duration::from_secs(1));
-    assert_eq!(world.answer(old, CONN), None, "the row that was read is not committed yet");
+    assert_eq!(world.response(old, CONN), None, "the row that was read is not committed yet");
     let next = next_leader(&world, old);
-    assert!(world.says(next, CONN, "update t set v = v + 10", "UPDATE 1"));
+    assert!(world.returns(next, CONN, "update t set v = v + 10", "UPDATE 1"));
     heal(&mut world);
     world.run(Duration::from_secs(1));
-    let (answer, _) = world.answer(old, CONN).unwrap();
+    let (answer, _) = world.response(old, CONN).unwrap();
     let states = ["40001", "25P02", "ROLLBACK"].map(|state| answer.find(state));
     assert!(states.is_sorted() && states[0].is_some(), "{answer}");
-    assert!(world.says(old, CONN, "select id from t", "SELECT 1"));
+    assert!(world.returns(old, CONN, "select id from t", "SELECT 1"));
 }
 
 #[test]
-fn what_a_client_sends_behind_it_is_not_done_before() {
+fn pipelined_statements_do_not_overtake_an_unresolved_write() {
     let (mut world, old) = three_with_a_row();
-    cut(&mut world, old);
+    isolate(&mut world, old);
     world.query(old, CONN, UPDATE);
     world.run(Duration::from_millis(1));
     world.query(old, CONN, "insert into t values (2, 2)");
@@ -188,92 +194,92 @@ fn what_a_client_sends_behind_it_is_not_done_before() {
     world.query(old, CONN, "insert into t values (3, 3)");
     let next = next_leader(&world, old);
     assert!(
-        world.says(next, CONN, "select id from t", "SELECT 1"),
+        world.returns(next, CONN, "select id from t", "SELECT 1"),
         "the pipelined insert should wait"
     );
     heal(&mut world);
     world.run(Duration::from_secs(1));
-    let (answer, _) = world.answer(old, CONN).unwrap();
+    let (answer, _) = world.response(old, CONN).unwrap();
     assert_eq!(answer.matches("40001").count(), 2, "{answer}");
     assert!(
         answer.contains("INSERT 0 1"),
         "the last query should run, as after any error: {answer}"
     );
-    assert!(world.says(next, CONN, "select v, 'v' from t where id <> 2", "SELECT 2"));
-    assert!(world.says(next, CONN, "select v, 'v' from t where id = 2", "SELECT 0"));
+    assert!(world.returns(next, CONN, "select v, 'v' from t where id <> 2", "SELECT 2"));
+    assert!(world.returns(next, CONN, "select v, 'v' from t where id = 2", "SELECT 0"));
 }
 
 #[test]
-fn what_has_to_run_elsewhere_does_not_run_before_it() {
-    let mut undone = 0;
+fn pipelined_ddl_does_not_overtake_an_unresolved_write() {
+    let mut rolled_back = 0;
     for delay in 1..16 {
         let (mut world, old) = three_with_a_row();
         // Move the ring leadership to another instance, where the DDL could commit immediately.
         let ring = (old + 1) % 3;
-        world.transfer(GroupId::RING, ring);
+        world.transfer_leadership(GroupId::RING, ring);
         // The first append is lost, and the leader is partitioned again around the time it
         // retransmits.
-        cut(&mut world, old);
+        isolate(&mut world, old);
         world.query(old, CONN, UPDATE);
         world.run(Duration::from_micros(500));
         heal(&mut world);
         world.query(old, CONN, "create user joe with password 'Xx123456'");
         world.run(Duration::from_millis(delay));
-        cut(&mut world, old);
+        isolate(&mut world, old);
         world.run(Duration::from_secs(1));
         let next = next_leader(&world, old);
-        let is_there = !world.says(next, CONN, "drop user joe", "42704");
+        let user_exists = !world.returns(next, CONN, "drop user joe", "42704");
         heal(&mut world);
         world.run(Duration::from_secs(2));
-        if world.said(old, CONN, "40001") {
-            undone += 1;
-            assert!(!is_there && world.said(old, CONN, "CREATE"), "after {delay} ms");
+        if world.received(old, CONN, "40001") {
+            rolled_back += 1;
+            assert!(!user_exists && world.received(old, CONN, "CREATE"), "after {delay} ms");
         }
     }
-    assert!(undone > 0, "the update was always retransmitted in time");
+    assert!(rolled_back > 0, "the update was always retransmitted in time");
 }
 
 #[test]
-fn it_is_called_unknown_when_nobody_tells_for_long() {
+fn write_outcome_is_unknown_after_timeout() {
     let (mut world, old) = three_with_a_row();
-    cut(&mut world, old);
+    isolate(&mut world, old);
     world.query(old, CONN, UPDATE);
     world.run(Duration::from_secs(9));
-    assert_eq!(world.answer(old, CONN), None);
+    assert_eq!(world.response(old, CONN), None);
     world.run(Duration::from_secs(3));
-    assert!(world.said(old, CONN, "08007"), "{:?}", world.answer(old, CONN));
+    assert!(world.received(old, CONN, "08007"), "{:?}", world.response(old, CONN));
 }
 
 #[test]
-fn one_sent_by_way_of_another_instance_is_done_by_the_next_leader() {
+fn forwarded_write_is_retried_on_next_leader() {
     let (mut world, old) = three_with_a_row();
     let other = (old + 1) % 3;
     world.query(other, CONN, UPDATE);
     // The statement reaches the leader, which is partitioned before it can replicate the write.
     world.run(Duration::from_micros(500));
-    cut(&mut world, old);
+    isolate(&mut world, old);
     world.run(Duration::from_millis(250));
     heal(&mut world);
     world.run(Duration::from_secs(2));
-    assert!(world.said(other, CONN, "UPDATE 1"), "{:?}", world.answer(other, CONN));
+    assert!(world.received(other, CONN, "UPDATE 1"), "{:?}", world.response(other, CONN));
 }
 
 #[test]
-fn an_answer_that_is_on_its_way_when_a_link_breaks_is_still_read() {
+fn in_flight_response_is_accepted_after_link_failure() {
     let (mut world, leader) = three_with_a_row();
     let other = (leader + 1) % 3;
     world.query(other, CONN, UPDATE);
     world.run(Duration::from_millis(2));
     let peer = PeerAddr::new(world.nodes[leader].config.address.as_str());
-    world.push(other, 0, Happening::Event(Box::new(Event::LinkDown { peer })));
-    assert_eq!(world.answer(other, CONN), None);
+    world.push(other, 0, NodeInput::Event(Box::new(Event::LinkDown { peer })));
+    assert_eq!(world.response(other, CONN), None);
     world.run(Duration::from_secs(1));
-    assert!(world.said(other, CONN, "UPDATE 1"), "{:?}", world.answer(other, CONN));
+    assert!(world.received(other, CONN, "UPDATE 1"), "{:?}", world.response(other, CONN));
 }
 
 /// Returns three instances with a client on each, and the index of the ring leader.
 fn three_with_clients() -> (World, usize) {
-    let mut world = three();
+    let mut world = three_instances();
     (0..3).for_each(|at| world.connect(at, CONN));
     let leader = world.leaders(GroupId::RING)[0];
     (world, leader)
@@ -282,7 +288,7 @@ fn three_with_clients() -> (World, usize) {
 const CREATE: &str = "create table made (id int primary key)";
 
 /// Returns whether node `at` has the table in its catalog or has a pending DDL change.
-fn has_heard(world: &World, at: usize) -> bool {
+fn knows_of_table(world: &World, at: usize) -> bool {
     world.state(at, |s| {
         let ring = &s.ring.as_ref().unwrap().state;
         ring.catalog.table(None, "made").is_ok() || ring.ddl.pending.is_some()
@@ -290,84 +296,96 @@ fn has_heard(world: &World, at: usize) -> bool {
 }
 
 #[test]
-fn a_change_of_the_catalog_is_made_by_the_next_leader_of_the_ring() {
-    let ways = [
+fn ddl_is_completed_by_next_ring_leader() {
+    let cases = [
         // The entry was sent before the partition and is in the next leader's log.
         (0, Some(Duration::from_micros(500))),
         (1, Some(Duration::from_millis(1))),
         // The entry never leaves the old leader and is overwritten.
         (0, None),
     ];
-    for (other, cut_after) in ways {
+    for (other, isolate_after) in cases {
         let (mut world, old) = three_with_clients();
-        let asked = (old + other) % 3;
-        if cut_after.is_none() {
-            cut(&mut world, old);
+        let contacted = (old + other) % 3;
+        if isolate_after.is_none() {
+            isolate(&mut world, old);
         }
-        world.query(asked, CONN, CREATE);
-        world.run(cut_after.unwrap_or_default());
-        cut(&mut world, old);
+        world.query(contacted, CONN, CREATE);
+        world.run(isolate_after.unwrap_or_default());
+        isolate(&mut world, old);
         world.run(Duration::from_millis(900));
         let leaders = world.leaders(GroupId::RING);
         let next =
             *leaders.iter().find(|at| **at != old).expect("the majority should elect a leader");
-        assert_eq!(has_heard(&world, next), cut_after.is_some(), "{other} {cut_after:?}");
-        assert_eq!(world.answer(asked, CONN), None, "the outcome is not known yet");
+        assert_eq!(
+            knows_of_table(&world, next),
+            isolate_after.is_some(),
+            "{other} {isolate_after:?}"
+        );
+        assert_eq!(world.response(contacted, CONN), None, "the outcome is not known yet");
         heal(&mut world);
         world.run(Duration::from_secs(3));
-        assert!(world.said(asked, CONN, "CREATE TABLE"), "{:?}", world.answer(asked, CONN));
-        assert!(world.says(asked, CONN, CREATE, "42P07"));
+        assert!(
+            world.received(contacted, CONN, "CREATE TABLE"),
+            "{:?}",
+            world.response(contacted, CONN)
+        );
+        assert!(world.returns(contacted, CONN, CREATE, "42P07"));
     }
 }
 
 #[test]
-fn a_change_of_the_catalog_is_called_unknown_when_nobody_tells_for_long() {
-    let ways = [
+fn ddl_outcome_is_unknown_after_timeout() {
+    let cases = [
         ("create user joe with password 'Xx123456'", [9, 3]),
         ("create table made (id int primary key) option (timeout = 2)", [1, 2]),
     ];
-    for (change, seconds) in ways {
+    for (change, seconds) in cases {
         let (mut world, old) = three_with_clients();
-        cut(&mut world, old);
+        isolate(&mut world, old);
         world.query(old, CONN, change);
         world.run(Duration::from_secs(seconds[0]));
-        assert_eq!(world.answer(old, CONN), None);
-        assert_eq!(world.kept(old).ring_waiters, 1);
+        assert_eq!(world.response(old, CONN), None);
+        assert_eq!(world.usage(old).ring_waiters, 1);
         world.run(Duration::from_secs(seconds[1]));
-        assert!(world.said(old, CONN, "08007"), "{:?}", world.answer(old, CONN));
+        assert!(world.received(old, CONN, "08007"), "{:?}", world.response(old, CONN));
         world.run(Duration::from_secs(9));
-        assert_eq!(world.kept(old).ring_waiters, 0);
+        assert_eq!(world.usage(old).ring_waiters, 0);
     }
 }
 
 #[test]
-fn a_change_of_the_catalog_is_called_unknown_when_the_leader_that_was_asked_is_gone() {
+fn forwarded_ddl_outcome_is_unknown_when_ring_leader_dies() {
     let (mut world, old) = three_with_clients();
-    let asked = (old + 1) % 3;
-    world.query(asked, CONN, CREATE);
+    let contacted = (old + 1) % 3;
+    world.query(contacted, CONN, CREATE);
     world.run(Duration::from_millis(1));
     world.kill(old);
     world.run(Duration::from_secs(3));
-    assert!(world.said(asked, CONN, "08007"), "{:?}", world.answer(asked, CONN));
-    assert!(world.says(asked, CONN, CREATE, "42P07"), "the table should exist");
+    assert!(world.received(contacted, CONN, "08007"), "{:?}", world.response(contacted, CONN));
+    assert!(world.returns(contacted, CONN, CREATE, "42P07"), "the table should exist");
 }
 
 /// The interim leader did not freeze writes, so the global snapshot may be inconsistent.
 #[test]
-fn a_freeze_does_not_count_after_another_has_led() {
+fn write_freeze_is_invalidated_by_an_interim_leader() {
     for is_interrupted in [false, true] {
-        let mut world = three();
+        let mut world = three_instances();
         let first = world.leaders(GroupId(1))[0];
         let reader = TransactionId { instance: InstanceId(1), number: 1 };
-        let me = world.nodes[first].instance.as_ref().unwrap().state.clone();
-        let frozen = me.clone();
+        let instance = world.nodes[first].instance.as_ref().unwrap().state.clone();
+        let frozen = instance.clone();
         let freeze = async move { global_snapshot::freeze(&frozen, reader, Vec::new()).await };
-        me.borrow().spawner.spawn(freeze);
+        instance.borrow().spawner.spawn(freeze);
         world.run(Duration::from_millis(50));
         if is_interrupted {
-            world.transfer_within(GroupId(1), (first + 1) % 3, Duration::from_millis(100));
-            world.transfer_within(GroupId(1), first, Duration::from_millis(100));
+            world.transfer_leadership_within(
+                GroupId(1),
+                (first + 1) % 3,
+                Duration::from_millis(100),
+            );
+            world.transfer_leadership_within(GroupId(1), first, Duration::from_millis(100));
         }
-        assert_eq!(me.borrow_mut().thaw(reader).is_err(), is_interrupted);
+        assert_eq!(instance.borrow_mut().thaw(reader).is_err(), is_interrupted);
     }
 }

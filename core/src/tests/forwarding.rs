@@ -3,7 +3,7 @@
 use super::*;
 
 const CONN: ConnId = ConnId(7);
-const AWAY: usize = 2;
+const FORWARDER: usize = 2;
 
 /// Returns three single-instance replica sets with rebalancing disabled, so that the first owns
 /// every bucket.
@@ -12,14 +12,19 @@ fn three_of_factor_one() -> World {
     world.add(1);
     world.run(Duration::from_millis(100));
     world.connect(0, CONN);
-    assert!(world.says(0, CONN, "alter system set governor_move_buckets = false", "ALTER SYSTEM"));
+    assert!(world.returns(
+        0,
+        CONN,
+        "alter system set governor_move_buckets = false",
+        "ALTER SYSTEM"
+    ));
     world.add(1);
     world.add(1);
     world.run(Duration::from_secs(3));
     world
 }
 
-fn rows(world: &World, at: usize) -> u64 {
+fn row_count(world: &World, at: usize) -> u64 {
     world.state(at, |s| {
         let store = &s.shard.as_ref().unwrap().store;
         store.tables().map(|table| store.table_keys(table.id)).sum()
@@ -28,54 +33,72 @@ fn rows(world: &World, at: usize) -> u64 {
 
 /// Inserts and reads row `id` through the third instance, and asserts that only the first instance
 /// stores rows.
-fn serves(world: &mut World, id: u64) {
-    world.connect(AWAY, CONN);
+fn assert_forwards(world: &mut World, id: u64) {
+    world.connect(FORWARDER, CONN);
     let insert = format!("insert into t values ({id})");
-    assert!(world.says(AWAY, CONN, &insert, "INSERT 0 1"), "{:?}", world.answer(AWAY, CONN));
-    assert!(world.says(AWAY, CONN, &format!("select * from t where id = {id}"), "SELECT 1"));
-    assert_eq!([0, 1, AWAY].map(|at| rows(world, at)), [id, 0, 0]);
+    assert!(
+        world.returns(FORWARDER, CONN, &insert, "INSERT 0 1"),
+        "{:?}",
+        world.response(FORWARDER, CONN)
+    );
+    assert!(world.returns(
+        FORWARDER,
+        CONN,
+        &format!("select * from t where id = {id}"),
+        "SELECT 1"
+    ));
+    assert_eq!([0, 1, FORWARDER].map(|at| row_count(world, at)), [id, 0, 0]);
 }
 
 #[test]
-fn one_without_rows_serves_and_may_lose_its_disk() {
+fn instance_without_buckets_serves_clients_and_survives_disk_loss() {
     let mut world = three_of_factor_one();
     let set = |world: &World, at| world.state(at, |s| s.shard.as_ref().unwrap().group.id().0);
-    assert_eq!([0, 1, AWAY].map(|at| set(&world, at)), [1, 2, 3]);
-    world.connect(AWAY, CONN);
-    assert!(world.says(AWAY, CONN, "create table t (id int primary key)", "CREATE TABLE"));
-    serves(&mut world, 1);
-    world.kill(AWAY);
-    world.nodes[AWAY].disk = ModelDisk::default();
-    world.nodes[AWAY].config.peers.retain(|peer| peer != "i3:3301");
-    world.start(AWAY);
+    assert_eq!([0, 1, FORWARDER].map(|at| set(&world, at)), [1, 2, 3]);
+    world.connect(FORWARDER, CONN);
+    assert!(world.returns(FORWARDER, CONN, "create table t (id int primary key)", "CREATE TABLE"));
+    assert_forwards(&mut world, 1);
+    world.kill(FORWARDER);
+    world.nodes[FORWARDER].disk = ModelDisk::default();
+    world.nodes[FORWARDER].config.peers.retain(|peer| peer != "i3:3301");
+    world.start(FORWARDER);
     world.run(Duration::from_secs(10));
-    assert_eq!(world.nodes[AWAY].stopped, None);
-    assert_eq!((set(&world, AWAY), world.online(0)), (4, 3), "alone in a new replica set");
-    serves(&mut world, 2);
+    assert_eq!(world.nodes[FORWARDER].stopped, None);
+    assert_eq!(
+        (set(&world, FORWARDER), world.online_count(0)),
+        (4, 3),
+        "alone in a new replica set"
+    );
+    assert_forwards(&mut world, 2);
 }
 
 #[test]
-fn a_statement_that_arrives_again_after_a_restart_is_not_run_again() {
+fn duplicate_forwarded_statement_is_not_rerun_after_restart() {
     let mut world = three_of_factor_one();
-    world.connect(AWAY, CONN);
-    assert!(world.says(AWAY, CONN, "create table t (id int primary key, v int)", "CREATE TABLE"));
-    assert!(world.says(AWAY, CONN, "insert into t values (1, 0)", "INSERT 0 1"));
-    world.nodes[AWAY].slow_to = Some(0);
-    world.query(AWAY, CONN, "update t set v = v + 1");
+    world.connect(FORWARDER, CONN);
+    assert!(world.returns(
+        FORWARDER,
+        CONN,
+        "create table t (id int primary key, v int)",
+        "CREATE TABLE"
+    ));
+    assert!(world.returns(FORWARDER, CONN, "insert into t values (1, 0)", "INSERT 0 1"));
+    world.nodes[FORWARDER].delay_requests_to = Some(0);
+    world.query(FORWARDER, CONN, "update t set v = v + 1");
     world.run(Duration::from_millis(10));
     let copy = |(to, event): &(usize, Event<Msg>)| match event {
         Event::Peer { from, msg } => (*to, Event::Peer { from: from.clone(), msg: msg.clone() }),
         other => panic!("{other:?} is not a message"),
     };
-    let copies: Vec<_> = world.late.iter().map(copy).collect();
-    world.deliver_late();
+    let copies: Vec<_> = world.delayed.iter().map(copy).collect();
+    world.deliver_delayed();
     world.run(Duration::from_millis(50));
-    assert!(world.said(AWAY, CONN, "UPDATE 1"), "{:?}", world.answer(AWAY, CONN));
+    assert!(world.received(FORWARDER, CONN, "UPDATE 1"), "{:?}", world.response(FORWARDER, CONN));
     world.kill(0);
     world.start(0);
     world.run(Duration::from_secs(3));
-    world.late = copies;
-    world.deliver_late();
+    world.delayed = copies;
+    world.deliver_delayed();
     world.run(Duration::from_millis(50));
-    assert!(world.says(AWAY, CONN, "select 'v', v from t where v = 1", "SELECT 1"));
+    assert!(world.returns(FORWARDER, CONN, "select 'v', v from t where v = 1", "SELECT 1"));
 }

@@ -10,7 +10,7 @@ use super::*;
 const CONN: ConnId = ConnId(7);
 const STEP: Duration = Duration::from_millis(5);
 /// The maximum number of [`STEP`]s to wait for a response.
-const PATIENCE: u32 = 10_000;
+const TIMEOUT_STEPS: u32 = 10_000;
 
 struct Session {
     world: World,
@@ -29,21 +29,21 @@ impl Session {
         let login = Login { user: "admin", database: "basalt", password: None, nonce: "n" };
         let mut session = Session { world, client: Client::new(login) };
         let accepted = Event::Accepted { conn: CONN, kind: ConnKind::Admin, remote: "x".into() };
-        session.world.push(0, 0, Happening::Event(Box::new(accepted)));
+        session.world.push(0, 0, NodeInput::Event(Box::new(accepted)));
         let mut startup = BytesMut::new();
         session.client.startup(&mut startup);
-        assert_eq!(session.say(startup), ClientEvent::Ready);
+        assert_eq!(session.exchange(startup), ClientEvent::Ready);
         session
     }
 
     /// Sends protocol messages and runs the cluster until the client reports an event.
-    fn say(&mut self, bytes: BytesMut) -> ClientEvent {
+    fn exchange(&mut self, bytes: BytesMut) -> ClientEvent {
         self.world.send(0, CONN, bytes.to_vec());
-        for _ in 0..PATIENCE {
+        for _ in 0..TIMEOUT_STEPS {
             self.world.run(STEP);
-            if let Some((said, _)) = self.world.nodes[0].said.remove(&CONN) {
+            if let Some((output, _)) = self.world.nodes[0].output.remove(&CONN) {
                 let mut more = BytesMut::new();
-                self.client.receive(said.into(), &mut more).unwrap();
+                self.client.receive(output.into(), &mut more).unwrap();
                 assert!(more.is_empty(), "unexpected authentication request");
             }
             if let Some(event) = self.client.event() {
@@ -69,17 +69,17 @@ impl Session {
                 client::extended_query(&mut message, text, &params);
             }
         }
-        match self.say(message) {
-            ClientEvent::Reply(reply) => shown(&reply),
+        match self.exchange(message) {
+            ClientEvent::Reply(reply) => format_reply(&reply),
             other => panic!("{statement}: {other:?}"),
         }
     }
 }
 
 /// Formats a reply as the scripts show it.
-fn shown(reply: &Reply) -> String {
+fn format_reply(reply: &Reply) -> String {
     if let Some(error) = &reply.error {
-        return shown_error(error);
+        return format_error(error);
     }
     let mut lines: Vec<String> =
         reply.notices.iter().map(|notice| format!("NOTICE {}", notice.message())).collect();
@@ -102,7 +102,7 @@ fn shown(reply: &Reply) -> String {
     lines.join("\n")
 }
 
-fn shown_error(error: &ServerError) -> String {
+fn format_error(error: &ServerError) -> String {
     let mut text = format!("ERROR {} {}", error.code(), error.message());
     for (letter, prefix) in [(b'P', " @"), (b'D', "\n  DETAIL "), (b'H', "\n  HINT ")] {
         if let Some(field) = error.fields.get(&letter) {
@@ -130,14 +130,14 @@ fn check_in_slices(name: &str, script: &str) {
 /// that show sequence values are excluded, because a statement that restarts to fetch more values
 /// leaves gaps.
 #[test]
-fn short_slices_change_no_answer() {
+fn short_slices_do_not_change_constraint_results() {
     check_in_slices("foreign_keys.txt", include_str!("scripts/foreign_keys.txt"));
     check_in_slices("deferred_keys.txt", include_str!("scripts/deferred_keys.txt"));
     check_in_slices("constraints.txt", include_str!("scripts/constraints.txt"));
 }
 
 #[test]
-fn short_slices_change_no_answer_to_changes() {
+fn short_slices_do_not_change_dml_results() {
     check_in_slices("merge.txt", include_str!("scripts/merge.txt"));
     check_in_slices("change.txt", include_str!("../../testkit/golden/change.txt"));
     check_in_slices("with_change.txt", include_str!("../../testkit/golden/with_change.txt"));
@@ -146,7 +146,7 @@ fn short_slices_change_no_answer_to_changes() {
 /// The scripts give the same results when the rows are sharded over two replica sets.
 #[test]
 fn queries_over_replica_sets_script() {
-    let mut session = Session::in_world(distributed::sets(2));
+    let mut session = Session::in_world(distributed::replica_sets(2));
     for (name, script) in [
         ("grouping.txt", include_str!("../../testkit/golden/grouping.txt")),
         ("lateral.txt", include_str!("../../testkit/golden/lateral.txt")),
@@ -184,7 +184,7 @@ fn queries_over_replica_sets_script() {
 
 #[test]
 fn explain_over_replica_sets_script() {
-    let mut session = Session::in_world(distributed::sets(2));
+    let mut session = Session::in_world(distributed::replica_sets(2));
     let script = include_str!("scripts/explain_distributed.txt");
     golden::check_rows("explain_distributed.txt", script, |statement| session.run(statement));
 }
@@ -256,13 +256,13 @@ fn error_script() {
 
 /// Runs a statement or bare expression and returns its result on one line: the rows separated by
 /// ` / `, or `!` followed by the error.
-fn answer(session: &mut Session, line: &str) -> String {
+fn one_line_result(session: &mut Session, line: &str) -> String {
     let is_statement =
         ["set ", "show ", "select "].iter().any(|word| line.to_ascii_lowercase().starts_with(word));
     let statement = if is_statement { line.to_owned() } else { format!("select {line}") };
     let mut message = BytesMut::new();
     client::query(&mut message, &statement);
-    let reply = match session.say(message) {
+    let reply = match session.exchange(message) {
         ClientEvent::Reply(reply) => reply,
         other => panic!("{line}: {other:?}"),
     };
@@ -283,37 +283,37 @@ fn answer(session: &mut Session, line: &str) -> String {
 
 /// Checks a script of `expression => result` lines, which run in order in one session. The expected
 /// results are those of PostgreSQL 15.
-fn check_answers(script: &str) {
+fn check_one_line_results(script: &str) {
     let mut session = Session::new();
-    let mut wrong = Vec::new();
+    let mut mismatches = Vec::new();
     for line in script.lines().filter(|line| !line.starts_with('#')) {
-        let (asked, expected) = line.rsplit_once(" => ").unwrap_or((line, ""));
-        let got = answer(&mut session, asked);
+        let (input, expected) = line.rsplit_once(" => ").unwrap_or((line, ""));
+        let got = one_line_result(&mut session, input);
         if got != expected {
-            wrong.push(format!("{asked}\n  expected {expected}\n  got      {got}"));
+            mismatches.push(format!("{input}\n  expected {expected}\n  got      {got}"));
         }
     }
-    assert!(wrong.is_empty(), "{} lines differ:\n{}", wrong.len(), wrong.join("\n"));
+    assert!(mismatches.is_empty(), "{} lines differ:\n{}", mismatches.len(), mismatches.join("\n"));
 }
 
 #[test]
-fn times_are_as_in_postgresql() {
-    check_answers(include_str!("../../testkit/golden/times.txt"));
+fn datetime_matches_postgresql() {
+    check_one_line_results(include_str!("../../testkit/golden/times.txt"));
 }
 
 #[test]
-fn values_are_as_in_postgresql() {
-    check_answers(include_str!("../../testkit/golden/values.txt"));
+fn values_match_postgresql() {
+    check_one_line_results(include_str!("../../testkit/golden/values.txt"));
 }
 
 #[test]
-fn json_is_as_in_postgresql() {
-    check_answers(include_str!("../../testkit/golden/json.txt"));
+fn json_matches_postgresql() {
+    check_one_line_results(include_str!("../../testkit/golden/json.txt"));
 }
 
 #[test]
-fn recursive_queries_are_as_in_postgresql() {
-    check_answers(include_str!("../../testkit/golden/recursion.txt"));
+fn recursive_queries_match_postgresql() {
+    check_one_line_results(include_str!("../../testkit/golden/recursion.txt"));
 }
 
 /// The expected output of these scripts comes from PostgreSQL.
@@ -368,7 +368,7 @@ fn access_paths_script() {
 }
 
 #[test]
-fn first_rows_script() {
+fn limit_pushdown_script() {
     check("limit_pushdown.txt", include_str!("scripts/limit_pushdown.txt"));
 }
 
@@ -418,12 +418,12 @@ fn deferred_keys_script() {
 }
 
 #[test]
-fn undone_script() {
+fn ddl_rollback_script() {
     check("ddl_rollback.txt", include_str!("scripts/ddl_rollback.txt"));
 }
 
 #[test]
-fn undone_drops_script() {
+fn drop_rollback_script() {
     check("drop_rollback.txt", include_str!("scripts/drop_rollback.txt"));
 }
 
@@ -433,7 +433,7 @@ fn migrations_script() {
 }
 
 #[test]
-fn migrations_refused_script() {
+fn migrations_rejected_script() {
     check("migrations_rejected.txt", include_str!("scripts/migrations_rejected.txt"));
 }
 
@@ -498,7 +498,7 @@ fn inet_script() {
 }
 
 #[test]
-fn parts_script() {
+fn field_assignment_script() {
     check("field_assignment.txt", include_str!("scripts/field_assignment.txt"));
 }
 
@@ -513,7 +513,7 @@ fn ranges_script() {
 }
 
 #[test]
-fn listed_script() {
+fn catalog_stubs_script() {
     check("catalog_stubs.txt", include_str!("scripts/catalog_stubs.txt"));
 }
 
@@ -523,6 +523,6 @@ fn roles_script() {
 }
 
 #[test]
-fn view_changes_script() {
+fn view_dml_script() {
     check("view_dml.txt", include_str!("scripts/view_dml.txt"));
 }

@@ -13,17 +13,17 @@ const SUM: &str = "select 'sum', sum(v) from t";
 
 /// Returns three instances, each with two connections, and a table `t` in which every `v` is 1. A
 /// turn takes 1 ms.
-fn filled() -> World {
-    let mut world = three();
+fn three_with_rows() -> World {
+    let mut world = three_instances();
     for at in 0..3 {
         world.connect(at, LONG);
         world.connect(at, SHORT);
     }
     let create =
         "create table t (id int primary key, v bigint); create table u (id int primary key)";
-    assert!(world.says(0, LONG, create, "CREATE"));
+    assert!(world.returns(0, LONG, create, "CREATE"));
     let insert = format!("insert into t select g, 1 from generate_series(1, {ROWS}) g");
-    assert!(world.says(0, LONG, &insert, "INSERT 0 5000"), "{:?}", world.answer(0, LONG));
+    assert!(world.returns(0, LONG, &insert, "INSERT 0 5000"), "{:?}", world.response(0, LONG));
     world.turn_time = MS;
     world
 }
@@ -32,10 +32,10 @@ fn filled() -> World {
 /// Panics after half a second.
 fn run_to_intents(world: &mut World, at: usize, entries: u64) {
     let applied = |world: &World| world.state(at, |s| s.shard.as_ref().unwrap().store.applied().0);
-    let is_open = |s: &State| s.shard.as_ref().unwrap().store.has_open_intents();
-    let begun = applied(world);
+    let is_open = |s: &State| s.shard.as_ref().unwrap().store.has_undecided_intents();
+    let start_index = applied(world);
     for _ in 0..10_000 {
-        if world.state(at, is_open) && applied(world) >= begun + entries {
+        if world.state(at, is_open) && applied(world) >= start_index + entries {
             return;
         }
         world.run(Duration::from_micros(50));
@@ -48,19 +48,19 @@ fn has_intents(world: &World, at: usize) -> bool {
 }
 
 #[test]
-fn others_see_all_of_it_or_nothing_and_write_elsewhere() {
-    let mut world = filled();
+fn large_commit_is_atomic_and_does_not_block_other_tables() {
+    let mut world = three_with_rows();
     let leader = world.leaders(GroupId(1))[0];
     let more = "insert into t select g, 1 from generate_series(5001, 20000) g";
-    assert!(world.says(leader, LONG, more, "INSERT 0 15000"));
+    assert!(world.returns(leader, LONG, more, "INSERT 0 15000"));
     world.query(leader, LONG, "update t set v = 2");
     run_to_intents(&mut world, leader, 2);
     world.query(leader, SHORT, SUM);
     world.run(Duration::from_millis(2));
-    assert!(world.said(leader, SHORT, "sum20000"), "{:?}", world.answer(leader, SHORT));
+    assert!(world.received(leader, SHORT, "sum20000"), "{:?}", world.response(leader, SHORT));
     world.query(leader, SHORT, "insert into u values (1)");
     world.run(Duration::from_millis(5));
-    assert!(world.said(leader, SHORT, "INSERT 0 1"), "{:?}", world.answer(leader, SHORT));
+    assert!(world.received(leader, SHORT, "INSERT 0 1"), "{:?}", world.response(leader, SHORT));
     assert!(has_intents(&world, leader), "the large commit should still be running");
     // A write to the same table waits for the large transaction and then applies to its result.
     world.query(leader, SHORT, "update t set v = v + 1 where id = 7");
@@ -70,11 +70,11 @@ fn others_see_all_of_it_or_nothing_and_write_elsewhere() {
     for _ in 0..200 {
         world.query(leader, reader, SUM);
         world.run(Duration::from_millis(3));
-        sums.extend(world.answer(leader, reader).map(|(said, _)| said.contains("sum40001")));
+        sums.extend(world.response(leader, reader).map(|(output, _)| output.contains("sum40001")));
     }
-    assert!(world.said(leader, LONG, "UPDATE 20000"), "{:?}", world.answer(leader, LONG));
-    assert!(world.said(leader, SHORT, "UPDATE 1"), "{:?}", world.answer(leader, SHORT));
-    assert!(world.says(leader, SHORT, SUM, "sum40001"));
+    assert!(world.received(leader, LONG, "UPDATE 20000"), "{:?}", world.response(leader, LONG));
+    assert!(world.received(leader, SHORT, "UPDATE 1"), "{:?}", world.response(leader, SHORT));
+    assert!(world.returns(leader, SHORT, SUM, "sum40001"));
     assert!(!has_intents(&world, leader));
     world.run(Duration::from_secs(1));
     world.check_stores();
@@ -83,10 +83,10 @@ fn others_see_all_of_it_or_nothing_and_write_elsewhere() {
 /// Kills the leader at a range of points during the commit. The transaction must be atomic, and the
 /// table must be writable afterward.
 #[test]
-fn a_leader_that_dies_on_the_way_leaves_nothing_half_written() {
+fn leader_crash_during_large_commit_leaves_no_partial_writes() {
     let (mut written, mut lost) = (0, 0);
     for delay in 0..12 {
-        let mut world = filled();
+        let mut world = three_with_rows();
         let leader = world.leaders(GroupId(1))[0];
         let other = (leader + 1) % 3;
         world.query(leader, LONG, "update t set v = 2");
@@ -96,10 +96,10 @@ fn a_leader_that_dies_on_the_way_leaves_nothing_half_written() {
         world.run(Duration::from_secs(1));
         world.query(other, SHORT, SUM);
         world.run(Duration::from_secs(1));
-        let (sum, _) = world.answer(other, SHORT).unwrap();
+        let (sum, _) = world.response(other, SHORT).unwrap();
         written += usize::from(sum.contains("sum10000"));
         lost += usize::from(sum.contains("sum5000"));
-        assert!(world.says(other, SHORT, "update t set v = 5", "UPDATE 5000"), "after {delay}");
+        assert!(world.returns(other, SHORT, "update t set v = 5", "UPDATE 5000"), "after {delay}");
         world.start(leader);
         world.run(Duration::from_secs(2));
         assert!((0..3).all(|at| !has_intents(&world, at)));
@@ -109,52 +109,53 @@ fn a_leader_that_dies_on_the_way_leaves_nothing_half_written() {
 }
 
 #[test]
-fn a_leader_that_is_cut_off_takes_back_what_it_showed() {
-    let mut world = filled();
+fn partitioned_leader_rolls_back_its_intents() {
+    let mut world = three_with_rows();
     let leader = world.leaders(GroupId(1))[0];
     let other = (leader + 1) % 3;
     world.query(leader, LONG, "update t set v = 2");
     run_to_intents(&mut world, leader, 1);
     for at in 0..3 {
-        world.nodes[at].deaf = (0..3).filter(|to| (*to == leader) != (at == leader)).collect();
+        world.nodes[at].unreachable =
+            (0..3).filter(|to| (*to == leader) != (at == leader)).collect();
     }
     world.run(Duration::from_secs(2));
-    assert!(world.says(other, SHORT, SUM, "sum5000"), "{:?}", world.answer(other, SHORT));
-    assert!(world.says(other, SHORT, "update t set v = 3 where id = 1", "UPDATE 1"));
-    world.nodes.iter_mut().for_each(|node| node.deaf.clear());
+    assert!(world.returns(other, SHORT, SUM, "sum5000"), "{:?}", world.response(other, SHORT));
+    assert!(world.returns(other, SHORT, "update t set v = 3 where id = 1", "UPDATE 1"));
+    world.nodes.iter_mut().for_each(|node| node.unreachable.clear());
     world.run(Duration::from_secs(2));
     assert!((0..3).all(|at| !has_intents(&world, at)));
-    assert!(world.says(leader, SHORT, SUM, "sum5002"), "{:?}", world.answer(leader, SHORT));
+    assert!(world.returns(leader, SHORT, SUM, "sum5002"), "{:?}", world.response(leader, SHORT));
     world.check_stores();
 }
 
 #[test]
-fn one_that_is_given_up_by_its_client_was_never_there() {
-    let mut world = filled();
+fn large_commit_aborts_when_client_disconnects() {
+    let mut world = three_with_rows();
     let leader = world.leaders(GroupId(1))[0];
     world.query(leader, LONG, "update t set v = 2");
     run_to_intents(&mut world, leader, 2);
-    world.push(leader, 0, Happening::Event(Box::new(Event::Closed { conn: LONG })));
-    assert!(world.says(leader, SHORT, "update t set v = 3 where id = 1", "UPDATE 1"));
-    assert!(world.says(leader, SHORT, SUM, "sum5002"), "{:?}", world.answer(leader, SHORT));
+    world.push(leader, 0, NodeInput::Event(Box::new(Event::Closed { conn: LONG })));
+    assert!(world.returns(leader, SHORT, "update t set v = 3 where id = 1", "UPDATE 1"));
+    assert!(world.returns(leader, SHORT, SUM, "sum5002"), "{:?}", world.response(leader, SHORT));
     world.check_stores();
 }
 
 /// Each transaction logs more bytes than the snapshot threshold.
 #[test]
-fn a_snapshot_waits_for_its_end_and_a_restart_finds_all_of_it() {
-    let mut world = filled();
+fn snapshot_waits_for_large_commit_and_restart_recovers_it() {
+    let mut world = three_with_rows();
     for at in 0..3 {
-        let me = world.nodes[at].instance.as_ref().unwrap().state.clone();
-        me.borrow_mut().config.limits.log_before_snapshot = 50_000;
+        let instance = world.nodes[at].instance.as_ref().unwrap().state.clone();
+        instance.borrow_mut().config.limits.log_before_snapshot = 50_000;
     }
     let leader = world.leaders(GroupId(1))[0];
     for round in 2..6 {
         let update = format!("update t set v = {round}");
-        assert!(world.says(leader, LONG, &update, "UPDATE 5000"), "{round}");
+        assert!(world.returns(leader, LONG, &update, "UPDATE 5000"), "{round}");
     }
-    let taken = |s: &State| s.shard.as_ref().unwrap().group.node().snapshot().index.0 > 1;
-    assert!((0..3).all(|at| world.state(at, taken)), "snapshots were taken");
+    let has_snapshot = |s: &State| s.shard.as_ref().unwrap().group.node().snapshot().index.0 > 1;
+    assert!((0..3).all(|at| world.state(at, has_snapshot)), "snapshots were taken");
     world.check_stores();
     for at in 0..3 {
         world.kill(at);
@@ -162,7 +163,7 @@ fn a_snapshot_waits_for_its_end_and_a_restart_finds_all_of_it() {
     }
     world.run(Duration::from_secs(2));
     world.connect(0, SHORT);
-    assert!(world.says(0, SHORT, SUM, "sum25000"), "{:?}", world.answer(0, SHORT));
+    assert!(world.returns(0, SHORT, SUM, "sum25000"), "{:?}", world.response(0, SHORT));
     world.check_stores();
 }
 
@@ -170,11 +171,11 @@ fn a_snapshot_waits_for_its_end_and_a_restart_finds_all_of_it() {
 /// to finish, and the replay must not wait for the snapshot.
 #[test]
 fn a_restart_replays_large_transactions_before_it_takes_the_snapshot_that_is_due() {
-    let mut world = filled();
+    let mut world = three_with_rows();
     let leader = world.leaders(GroupId(1))[0];
     for round in 2..6 {
         let update = format!("update t set v = {round}");
-        assert!(world.says(leader, LONG, &update, "UPDATE 5000"), "{round}");
+        assert!(world.returns(leader, LONG, &update, "UPDATE 5000"), "{round}");
     }
     for at in 0..3 {
         world.kill(at);
@@ -183,9 +184,9 @@ fn a_restart_replays_large_transactions_before_it_takes_the_snapshot_that_is_due
     }
     world.run(Duration::from_secs(2));
     world.connect(0, SHORT);
-    assert!(world.says(0, SHORT, SUM, "sum25000"), "{:?}", world.answer(0, SHORT));
-    let taken = |s: &State| s.shard.as_ref().unwrap().group.node().snapshot().index.0 > 1;
-    assert!((0..3).all(|at| world.state(at, taken)), "snapshots were taken");
+    assert!(world.returns(0, SHORT, SUM, "sum25000"), "{:?}", world.response(0, SHORT));
+    let has_snapshot = |s: &State| s.shard.as_ref().unwrap().group.node().snapshot().index.0 > 1;
+    assert!((0..3).all(|at| world.state(at, has_snapshot)), "snapshots were taken");
     world.check_stores();
 }
 
@@ -193,27 +194,27 @@ fn a_restart_replays_large_transactions_before_it_takes_the_snapshot_that_is_due
 /// on the leader and once through a follower.
 #[test]
 fn a_transaction_of_several_statements_may_be_large() {
-    let mut world = filled();
+    let mut world = three_with_rows();
     let leader = world.leaders(GroupId(1))[0];
     for at in [leader, (leader + 1) % 3] {
-        assert!(world.says(at, LONG, "begin", "BEGIN"));
-        assert!(world.says(at, LONG, "update t set v = v + 1", "UPDATE 5000"));
-        assert!(world.says(at, LONG, "savepoint s", "SAVEPOINT"));
+        assert!(world.returns(at, LONG, "begin", "BEGIN"));
+        assert!(world.returns(at, LONG, "update t set v = v + 1", "UPDATE 5000"));
+        assert!(world.returns(at, LONG, "savepoint s", "SAVEPOINT"));
         let more = "insert into t select g, 7 from generate_series(5001, 12000) g";
-        assert!(world.says(at, LONG, more, "INSERT 0 7000"));
-        assert!(world.says(at, LONG, "select 'count', count(*) from t", "count12000"));
-        assert!(world.says(at, LONG, "rollback to s", "ROLLBACK"));
-        assert!(world.says(at, LONG, "delete from t where id <= 2000", "DELETE 2000"));
-        assert!(world.says(at, SHORT, "select 'count', count(*) from t", "count5000"));
-        assert!(world.says(
+        assert!(world.returns(at, LONG, more, "INSERT 0 7000"));
+        assert!(world.returns(at, LONG, "select 'count', count(*) from t", "count12000"));
+        assert!(world.returns(at, LONG, "rollback to s", "ROLLBACK"));
+        assert!(world.returns(at, LONG, "delete from t where id <= 2000", "DELETE 2000"));
+        assert!(world.returns(at, SHORT, "select 'count', count(*) from t", "count5000"));
+        assert!(world.returns(
             at,
             LONG,
             "insert into t select g, 0 from generate_series(1, 2000) g",
             "INSERT 0 2000"
         ));
-        assert!(world.says(at, LONG, "commit", "COMMIT"), "{:?}", world.answer(at, LONG));
+        assert!(world.returns(at, LONG, "commit", "COMMIT"), "{:?}", world.response(at, LONG));
         let expected = if at == leader { "sum6000" } else { "sum9000" };
-        assert!(world.says(at, SHORT, SUM, expected), "{:?}", world.answer(at, SHORT));
+        assert!(world.returns(at, SHORT, SUM, expected), "{:?}", world.response(at, SHORT));
         assert_eq!(world.state(leader, |s| s.transactions.count()), 0);
     }
     assert!((0..3).all(|at| !has_intents(&world, at)));
@@ -223,35 +224,35 @@ fn a_transaction_of_several_statements_may_be_large() {
 /// A large transaction's reads are validated at commit: it fails if another transaction has changed
 /// a row that it read.
 #[test]
-fn a_large_transaction_over_rows_that_changed_begins_again() {
-    let mut world = filled();
+fn large_transaction_fails_if_rows_it_read_have_changed() {
+    let mut world = three_with_rows();
     let leader = world.leaders(GroupId(1))[0];
-    assert!(world.says(leader, LONG, "begin", "BEGIN"));
-    assert!(world.says(
+    assert!(world.returns(leader, LONG, "begin", "BEGIN"));
+    assert!(world.returns(
         leader,
         LONG,
         "insert into u select id from t where v = 1",
         "INSERT 0 5000"
     ));
-    assert!(world.says(leader, SHORT, "update t set v = 3 where id = 1", "UPDATE 1"));
-    assert!(world.says(leader, LONG, "commit", "40001"), "{:?}", world.answer(leader, LONG));
-    assert!(world.says(leader, SHORT, "select 'count', count(*) from u", "count0"));
+    assert!(world.returns(leader, SHORT, "update t set v = 3 where id = 1", "UPDATE 1"));
+    assert!(world.returns(leader, LONG, "commit", "40001"), "{:?}", world.response(leader, LONG));
+    assert!(world.returns(leader, SHORT, "select 'count', count(*) from u", "count0"));
     world.check_stores();
 }
 
 /// Another session locks a row after the large update has started locking its rows. The update gets
 /// the row next, ahead of a later waiter.
 #[test]
-fn a_large_change_keeps_the_row_that_it_has_waited_for() {
-    let mut world = filled();
+fn large_update_keeps_the_row_lock_it_waited_for() {
+    let mut world = three_with_rows();
     let leader = world.leaders(GroupId(1))[0];
     let other = ConnId(3);
     world.connect(leader, other);
     for conn in [LONG, SHORT] {
-        assert!(world.says(leader, conn, "begin", "BEGIN"));
+        assert!(world.returns(leader, conn, "begin", "BEGIN"));
     }
     world.query(leader, LONG, "update t set v = v + 1");
-    while world.kept(leader).locked_rows == 0 {
+    while world.usage(leader).locked_rows == 0 {
         world.run(Duration::from_micros(50));
     }
     let free = world.state(leader, |s| {
@@ -263,28 +264,28 @@ fn a_large_change_keeps_the_row_that_it_has_waited_for() {
             (table.id, bucket, Key::new(&key::primary_key(table, &row).unwrap()))
         };
         let locks = &s.transactions.locks;
-        let is_free = |id: &i32| locks.in_the_way(std::iter::once(row(*id)), None).is_none();
+        let is_free = |id: &i32| locks.first_conflict(std::iter::once(row(*id)), None).is_none();
         (1..=ROWS as i32).filter(is_free).max_by_key(|id| row(*id).1).unwrap()
     });
     let update = |v: &str| format!("update t set v = {v} where id = {free}");
-    assert!(world.says(leader, SHORT, &update("10"), "UPDATE 1"));
-    assert_eq!(world.answer(leader, LONG), None, "the large update should wait");
+    assert!(world.returns(leader, SHORT, &update("10"), "UPDATE 1"));
+    assert_eq!(world.response(leader, LONG), None, "the large update should wait");
     world.query(leader, other, &update("v * 2"));
     world.run(Duration::from_millis(100));
-    assert!(world.says(leader, SHORT, "commit", "COMMIT"));
-    assert!(world.said(leader, LONG, "UPDATE 5000"), "{:?}", world.answer(leader, LONG));
-    assert_eq!(world.answer(leader, other), None, "the later update should still wait");
-    assert!(world.says(leader, LONG, "commit", "COMMIT"));
-    assert!(world.said(leader, other, "UPDATE 1"), "{:?}", world.answer(leader, other));
+    assert!(world.returns(leader, SHORT, "commit", "COMMIT"));
+    assert!(world.received(leader, LONG, "UPDATE 5000"), "{:?}", world.response(leader, LONG));
+    assert_eq!(world.response(leader, other), None, "the later update should still wait");
+    assert!(world.returns(leader, LONG, "commit", "COMMIT"));
+    assert!(world.received(leader, other, "UPDATE 1"), "{:?}", world.response(leader, other));
     let one = format!("select 'v', v from t where id = {free}");
-    assert!(world.says(leader, SHORT, &one, "v22"), "{:?}", world.answer(leader, SHORT));
+    assert!(world.returns(leader, SHORT, &one, "v22"), "{:?}", world.response(leader, SHORT));
 }
 
 /// The followers form the commit quorum, so the leader resolves the intents while its own WAL holds
 /// only some of the transaction's entries.
 #[test]
-fn a_leader_with_a_slow_disk_takes_no_snapshot_in_the_middle_of_it() {
-    let mut world = filled();
+fn leader_with_slow_disk_does_not_snapshot_in_the_middle_of_a_large_commit() {
+    let mut world = three_with_rows();
     let leader = world.leaders(GroupId(1))[0];
     let applied = |world: &World| world.state(leader, |s| s.shard.as_ref().unwrap().applied);
     let before = applied(&world);
@@ -293,13 +294,13 @@ fn a_leader_with_a_slow_disk_takes_no_snapshot_in_the_middle_of_it() {
     while applied(&world) == before {
         world.run(Duration::from_millis(1));
     }
-    assert!(world.said(leader, LONG, "UPDATE 5000"), "{:?}", world.answer(leader, LONG));
+    assert!(world.received(leader, LONG, "UPDATE 5000"), "{:?}", world.response(leader, LONG));
     assert!(!has_intents(&world, leader));
-    assert!(world.state(leader, |s| s.shard.as_ref().unwrap().is_ahead()));
-    let me = world.nodes[leader].instance.as_ref().unwrap().state.clone();
-    let spawner = me.borrow().spawner.clone();
-    spawner.spawn(create::take(me, GroupId(1)));
-    world.push(leader, 0, Happening::Event(Box::new(Event::Tick)));
+    assert!(world.state(leader, |s| s.shard.as_ref().unwrap().has_speculative_entries()));
+    let instance = world.nodes[leader].instance.as_ref().unwrap().state.clone();
+    let spawner = instance.borrow().spawner.clone();
+    spawner.spawn(create::create_snapshot(instance, GroupId(1)));
+    world.push(leader, 0, NodeInput::Event(Box::new(Event::Tick)));
     world.nodes[leader].write_time = MS / 5;
     world.run(Duration::from_secs(2));
     world.kill(leader);

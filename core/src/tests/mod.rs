@@ -8,10 +8,7 @@ mod activity;
 mod address_change;
 mod advisory_locks;
 mod backpressure;
-mod size_limits;
-mod rebalance;
 mod catalog_changes;
-mod stale_catalog;
 mod concurrent_ddl;
 mod constraints;
 mod ddl_rollback;
@@ -20,23 +17,23 @@ mod distributed_ddl;
 mod distributed_locks;
 mod failover;
 mod forwarding;
-mod memory_limit;
 mod golden;
 mod idle;
 mod large_commit;
-mod shutdown;
 mod membership;
+mod memory_limit;
 mod notifications;
 mod own_ddl;
 mod privileges;
-mod rejoin;
-mod quiet;
-mod redefined;
+mod rebalance;
 mod rejected_ddl;
-mod rights;
+mod rejoin;
 mod sequences;
+mod shutdown;
+mod size_limits;
 mod snapshot_files;
 mod spill;
+mod stale_catalog;
 mod statements;
 mod temporary_tables;
 mod transactions;
@@ -46,7 +43,7 @@ use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::time::Duration;
 
 use basalt_base::{ConnId, GroupId, InstanceId, LogIndex};
-use basalt_cluster::topology::Presence;
+use basalt_cluster::topology::InstanceState;
 use basalt_consensus::raft::Message;
 use basalt_runtime::{
     ConnKind, DiskError, DiskErrorKind, DiskOp, DiskResult, Effect, Event, Mono, Now, OpenMode,
@@ -66,7 +63,7 @@ use crate::{Config, Instance, Limits, Msg, Times};
 const MS: u64 = 1_000_000;
 
 /// An input that is scheduled for delivery to a node.
-enum Happening {
+enum NodeInput {
     Event(Box<Event<Msg>>),
     Wake,
 }
@@ -77,39 +74,39 @@ struct Node {
     disk: ModelDisk,
     config: Config,
     /// The id of the most recently requested wake-up. Earlier wake-ups are superseded and ignored.
-    wake: u64,
+    wake_id: u64,
     /// The number of times the instance has been started. Varies the random seed between runs.
-    lives: u64,
+    start_count: u64,
     stopped: Option<StopReason>,
     /// The nodes that this node cannot reach: messages from this node to them are dropped.
-    deaf: Vec<usize>,
+    unreachable: Vec<usize>,
     /// The node whose requests from this node are held until [`World::deliver_delayed`].
-    slow_to: Option<usize>,
+    delay_requests_to: Option<usize>,
     /// Selects the incoming Raft messages to drop.
-    misses: fn(GroupId, &Message) -> bool,
+    drops_raft: fn(GroupId, &Message) -> bool,
     /// Selects the outgoing messages to drop.
-    loses: fn(&Body) -> bool,
+    drops_outgoing: fn(&Body) -> bool,
     /// A counter that every start and kill increments. Inputs scheduled for an earlier value are
     /// dropped.
-    life: u64,
+    generation: u64,
     /// The bytes written to each client connection, and the time of the last write.
-    said: BTreeMap<ConnId, (Vec<u8>, u64)>,
+    output: BTreeMap<ConnId, (Vec<u8>, u64)>,
     /// Whether creating a snapshot file fails with "no space".
-    no_room: bool,
+    fail_snapshot_create: bool,
     /// Whether preallocating a WAL segment fails with "no space".
-    no_room_for_log: bool,
+    fail_wal_allocate: bool,
     /// The times at which creating a snapshot file failed.
-    refused: Vec<u64>,
+    snapshot_failures: Vec<u64>,
     /// The latency of a disk write or sync, in nanoseconds.
     write_time: u64,
     /// Whether opening a spill file fails with "no space".
-    no_room_for_statements: bool,
+    fail_spill_open: bool,
     /// Whether opening the peer file fails with an I/O error.
-    no_members: bool,
-    /// The number of `RingReached` requests that this node has sent to each other node.
-    asked: BTreeMap<usize, usize>,
+    fail_peer_file_open: bool,
+    /// The number of `WaitRingApplied` requests that this node has sent to each other node.
+    ring_reached_requests: BTreeMap<usize, usize>,
     /// The body of the most recent response to [`Event::Inspect`].
-    page: String,
+    inspect_response: String,
     /// The clients that have stopped reading, with the number of unread bytes of each.
     unread: BTreeMap<ConnId, usize>,
 }
@@ -119,21 +116,21 @@ impl Node {
     fn disk(&mut self, now: u64, what: DiskOp) -> DiskResult {
         match &what {
             DiskOp::Open { path, mode, .. }
-                if self.no_room && *mode != OpenMode::Existing && path.starts_with("snap/") =>
+                if self.fail_snapshot_create
+                    && *mode != OpenMode::Existing
+                    && path.starts_with("snap/") =>
             {
-                self.refused.push(now);
+                self.snapshot_failures.push(now);
+                Err(DiskError { kind: DiskErrorKind::NoSpace, message: "no space left".into() })
+            }
+            DiskOp::Open { path, .. } if self.fail_spill_open && path.starts_with("temporary/") => {
+                Err(DiskError { kind: DiskErrorKind::NoSpace, message: "no space left".into() })
+            }
+            DiskOp::Allocate { .. } if self.fail_wal_allocate => {
                 Err(DiskError { kind: DiskErrorKind::NoSpace, message: "no space left".into() })
             }
             DiskOp::Open { path, .. }
-                if self.no_room_for_statements && path.starts_with("temporary/") =>
-            {
-                Err(DiskError { kind: DiskErrorKind::NoSpace, message: "no space left".into() })
-            }
-            DiskOp::Allocate { .. } if self.no_room_for_log => {
-                Err(DiskError { kind: DiskErrorKind::NoSpace, message: "no space left".into() })
-            }
-            DiskOp::Open { path, .. }
-                if self.no_members && &**path == crate::membership::peer_file::FILE =>
+                if self.fail_peer_file_open && &**path == crate::membership::peer_file::FILE =>
             {
                 Err(DiskError { kind: DiskErrorKind::Io, message: "injected I/O error".into() })
             }
@@ -147,10 +144,10 @@ struct World {
     now: u64,
     nodes: Vec<Node>,
     queue: BinaryHeap<Reverse<(u64, u64)>>,
-    happenings: BTreeMap<u64, (usize, u64, Happening)>,
-    next: u64,
+    inputs: BTreeMap<u64, (usize, u64, NodeInput)>,
+    last_input_id: u64,
     /// The requests held back by [`Node::delay_requests_to`], each with its destination node.
-    late: Vec<(usize, Event<Msg>)>,
+    delayed: Vec<(usize, Event<Msg>)>,
     /// The minimum delay between a turn and the wake-up that it requests, in nanoseconds, even if
     /// work is pending. A nonzero value makes time-sliced work take simulated time.
     turn_time: u64,
@@ -162,9 +159,9 @@ impl World {
             now: 0,
             nodes: Vec::new(),
             queue: BinaryHeap::new(),
-            happenings: BTreeMap::new(),
-            next: 0,
-            late: Vec::new(),
+            inputs: BTreeMap::new(),
+            last_input_id: 0,
+            delayed: Vec::new(),
             turn_time: 0,
         }
     }
@@ -192,23 +189,23 @@ impl World {
             instance: None,
             disk: ModelDisk::default(),
             config,
-            wake: 0,
-            lives: 0,
+            wake_id: 0,
+            start_count: 0,
             stopped: None,
-            deaf: Vec::new(),
-            slow_to: None,
-            misses: |_, _| false,
-            loses: |_| false,
-            life: 0,
-            said: BTreeMap::new(),
-            no_room: false,
-            no_room_for_log: false,
-            refused: Vec::new(),
+            unreachable: Vec::new(),
+            delay_requests_to: None,
+            drops_raft: |_, _| false,
+            drops_outgoing: |_| false,
+            generation: 0,
+            output: BTreeMap::new(),
+            fail_snapshot_create: false,
+            fail_wal_allocate: false,
+            snapshot_failures: Vec::new(),
             write_time: MS / 5,
-            no_room_for_statements: false,
-            no_members: false,
-            asked: BTreeMap::new(),
-            page: String::new(),
+            fail_spill_open: false,
+            fail_peer_file_open: false,
+            ring_reached_requests: BTreeMap::new(),
+            inspect_response: String::new(),
             unread: BTreeMap::new(),
         });
         self.start(number - 1);
@@ -217,26 +214,26 @@ impl World {
 
     fn start(&mut self, at: usize) {
         let node = &mut self.nodes[at];
-        node.life += 1;
+        node.generation += 1;
         node.stopped = None;
-        node.lives += 1;
+        node.start_count += 1;
         let mut seed = [at as u8; 32];
-        seed[0] = node.lives as u8;
+        seed[0] = node.start_count as u8;
         node.instance = Some(Instance::new(node.config.clone(), seed));
-        self.push(at, 0, Happening::Event(Box::new(Event::Boot)));
+        self.push(at, 0, NodeInput::Event(Box::new(Event::Boot)));
     }
 
     fn kill(&mut self, at: usize) {
         let node = &mut self.nodes[at];
         node.instance = None;
-        node.life += 1;
+        node.generation += 1;
         node.disk.close_all();
     }
 
-    fn push(&mut self, to: usize, delay: u64, happening: Happening) {
-        self.next += 1;
-        self.queue.push(Reverse((self.now + delay, self.next)));
-        self.happenings.insert(self.next, (to, self.nodes[to].life, happening));
+    fn push(&mut self, to: usize, delay: u64, input: NodeInput) {
+        self.last_input_id += 1;
+        self.queue.push(Reverse((self.now + delay, self.last_input_id)));
+        self.inputs.insert(self.last_input_id, (to, self.nodes[to].generation, input));
     }
 
     /// Advances the clock by `time` and delivers every input that becomes due.
@@ -248,121 +245,123 @@ impl World {
             }
             self.queue.pop();
             self.now = at;
-            let (to, life, happening) = self.happenings.remove(&id).unwrap();
-            if self.nodes[to].life == life {
-                self.turn(to, id, happening);
+            let (to, generation, input) = self.inputs.remove(&id).unwrap();
+            if self.nodes[to].generation == generation {
+                self.turn(to, id, input);
             }
         }
         self.now = end;
     }
 
-    fn turn(&mut self, to: usize, id: u64, happening: Happening) {
+    fn turn(&mut self, to: usize, id: u64, input: NodeInput) {
         let now = Now { mono: Mono(self.now), wall: Wall(1_700_000_000_000_000 + self.now / 1000) };
         let node = &mut self.nodes[to];
         let Some(instance) = &mut node.instance else { return };
         let mut effects = Vec::new();
-        match happening {
-            Happening::Event(event) => instance.step(now, *event, &mut effects),
-            Happening::Wake if node.wake == id => {
+        match input {
+            NodeInput::Event(event) => instance.step(now, *event, &mut effects),
+            NodeInput::Wake if node.wake_id == id => {
                 instance.step(now, Event::Tick, &mut effects);
             }
-            Happening::Wake => return,
+            NodeInput::Wake => return,
         }
         instance.end_turn(now, &mut effects);
         for effect in effects {
-            self.effect(to, effect);
+            self.apply_effect(to, effect);
         }
     }
 
-    fn effect(&mut self, from: usize, effect: Effect<Msg>) {
+    fn apply_effect(&mut self, from: usize, effect: Effect<Msg>) {
         match effect {
             Effect::Send { to, msg, .. } => {
                 let Some(at) = self.nodes.iter().position(|n| *n.config.address == *to.0) else {
                     return;
                 };
-                if let Body::Request(Request { boot: Some(_), what, .. }) = &msg.body
-                    && matches!(what, RequestKind::RingReached { .. })
+                if let Body::Request(Request { boot: Some(_), kind, .. }) = &msg.body
+                    && matches!(kind, RequestKind::WaitRingApplied { .. })
                 {
-                    *self.nodes[from].asked.entry(at).or_default() += 1;
+                    *self.nodes[from].ring_reached_requests.entry(at).or_default() += 1;
                 }
-                if self.nodes[from].deaf.contains(&at) || (self.nodes[from].loses)(&msg.body) {
+                if self.nodes[from].unreachable.contains(&at)
+                    || (self.nodes[from].drops_outgoing)(&msg.body)
+                {
                     return;
                 }
                 let mut bytes = Vec::new();
                 msg.encode(&mut bytes);
                 let mut msg = Msg::decode(Bytes::from(bytes)).unwrap();
                 if let Body::Raft(messages) = &mut msg.body {
-                    messages.retain(|(group, m)| !(self.nodes[at].misses)(*group, m));
+                    messages.retain(|(group, m)| !(self.nodes[at].drops_raft)(*group, m));
                 }
                 let address = PeerAddr::new(self.nodes[from].config.address.as_str());
-                let is_late =
-                    self.nodes[from].slow_to == Some(at) && matches!(msg.body, Body::Request(_));
+                let is_delayed = self.nodes[from].delay_requests_to == Some(at)
+                    && matches!(msg.body, Body::Request(_));
                 let event = Event::Peer { from: address, msg };
-                if is_late {
-                    self.late.push((at, event));
+                if is_delayed {
+                    self.delayed.push((at, event));
                 } else {
-                    self.push(at, MS, Happening::Event(Box::new(event)));
+                    self.push(at, MS, NodeInput::Event(Box::new(event)));
                 }
             }
-            Effect::Disk { op, what } => {
-                let slow = matches!(what, DiskOp::WriteAt { .. } | DiskOp::Sync { .. });
-                let result = self.nodes[from].disk(self.now, what);
+            Effect::Disk { op, what: kind } => {
+                let slow = matches!(kind, DiskOp::WriteAt { .. } | DiskOp::Sync { .. });
+                let result = self.nodes[from].disk(self.now, kind);
                 let delay = if slow { self.nodes[from].write_time } else { MS / 50 };
-                self.push(from, delay, Happening::Event(Box::new(Event::DiskDone { op, result })));
+                self.push(from, delay, NodeInput::Event(Box::new(Event::DiskDone { op, result })));
             }
             Effect::Wake { at } => {
                 let delay = at.0.saturating_sub(self.now).max(self.turn_time);
-                self.push(from, delay, Happening::Wake);
-                self.nodes[from].wake = self.next;
+                self.push(from, delay, NodeInput::Wake);
+                self.nodes[from].wake_id = self.last_input_id;
             }
             Effect::Write { conn, bytes } => {
-                let said = self.nodes[from].said.entry(conn).or_default();
-                said.0.extend_from_slice(&bytes);
-                said.1 = self.now;
+                let output = self.nodes[from].output.entry(conn).or_default();
+                output.0.extend_from_slice(&bytes);
+                output.1 = self.now;
                 match self.nodes[from].unread.get_mut(&conn) {
                     Some(unread) => *unread += bytes.len(),
                     None => self.flushed(from, conn, bytes.len()),
                 }
             }
             Effect::Close { conn } => {
-                self.push(from, 0, Happening::Event(Box::new(Event::Closed { conn })));
+                self.push(from, 0, NodeInput::Event(Box::new(Event::Closed { conn })));
             }
             Effect::Stop(reason) => self.nodes[from].stopped = Some(reason),
-            Effect::Inspected { body, .. } => self.nodes[from].page = body,
+            Effect::Inspected { body, .. } => self.nodes[from].inspect_response = body,
             _ => {}
         }
     }
 
     /// Delivers all delayed requests and stops delaying new ones.
-    fn deliver_late(&mut self) {
-        self.nodes.iter_mut().for_each(|node| node.slow_to = None);
-        for (at, event) in std::mem::take(&mut self.late) {
-            self.push(at, 0, Happening::Event(Box::new(event)));
+    fn deliver_delayed(&mut self) {
+        self.nodes.iter_mut().for_each(|node| node.delay_requests_to = None);
+        for (at, event) in std::mem::take(&mut self.delayed) {
+            self.push(at, 0, NodeInput::Event(Box::new(event)));
         }
     }
 
     /// Transfers the leadership of `group` to node `to`, and asserts that it leads one second
     /// later.
-    fn transfer(&mut self, group: GroupId, to: usize) {
-        self.transfer_within(group, to, Duration::from_secs(1));
+    fn transfer_leadership(&mut self, group: GroupId, to: usize) {
+        self.transfer_leadership_within(group, to, Duration::from_secs(1));
     }
 
-    fn transfer_within(&mut self, group: GroupId, to: usize, time: Duration) {
-        let id = self.state(to, |s| s.me());
+    fn transfer_leadership_within(&mut self, group: GroupId, to: usize, time: Duration) {
+        let id = self.state(to, |s| s.instance_id());
         let leader = self.leaders(group)[0];
-        let me = self.nodes[leader].instance.as_ref().unwrap().state.clone();
-        me.borrow_mut().group_mut(group).unwrap().transfer_leader(id);
+        let instance = self.nodes[leader].instance.as_ref().unwrap().state.clone();
+        instance.borrow_mut().group_mut(group).unwrap().transfer_leader(id);
         self.run(time);
         assert_eq!(self.leaders(group), [to]);
     }
 
     fn flushed(&mut self, at: usize, conn: ConnId, bytes: usize) {
         let flushed = Event::Flushed { conn, bytes };
-        self.push(at, MS, Happening::Event(Box::new(flushed)));
+        self.push(at, MS, NodeInput::Event(Box::new(flushed)));
     }
 
     /// Makes a stalled client read its pending output and keep reading from now on.
-    fn reads(&mut self, at: usize, conn: ConnId) {
+    fn resume_reading(&mut self, at: usize, conn: ConnId) {
         let unread = self.nodes[at].unread.remove(&conn).unwrap_or_default();
         self.flushed(at, conn, unread);
     }
@@ -370,7 +369,7 @@ impl World {
     /// Opens an admin connection and logs in as the superuser.
     fn connect(&mut self, at: usize, conn: ConnId) {
         let accepted = Event::Accepted { conn, kind: ConnKind::Admin, remote: "x".into() };
-        self.push(at, 0, Happening::Event(Box::new(accepted)));
+        self.push(at, 0, NodeInput::Event(Box::new(accepted)));
         let startup = [&[0, 0, 0, 20, 0, 3, 0, 0][..], b"user\0admin\0\0"].concat();
         self.send(at, conn, startup);
         self.run(Duration::from_secs(1));
@@ -384,36 +383,36 @@ impl World {
     }
 
     fn send(&mut self, at: usize, conn: ConnId, bytes: Vec<u8>) {
-        self.nodes[at].said.remove(&conn);
+        self.nodes[at].output.remove(&conn);
         let event = Event::Bytes { conn, bytes: bytes.into() };
-        self.push(at, 0, Happening::Event(Box::new(event)));
+        self.push(at, 0, NodeInput::Event(Box::new(event)));
     }
 
     /// Returns the connection's output since the last request, reduced to printable ASCII, and the
     /// time of the last write. Returns `None` if there has been no output.
-    fn answer(&self, at: usize, conn: ConnId) -> Option<(String, u64)> {
-        let (bytes, when) = self.nodes[at].said.get(&conn)?;
+    fn response(&self, at: usize, conn: ConnId) -> Option<(String, u64)> {
+        let (bytes, when) = self.nodes[at].output.get(&conn)?;
         let printable = bytes.iter().filter(|byte| (32..127).contains(*byte));
         Some((printable.map(|byte| char::from(*byte)).collect(), *when))
     }
 
     /// Sends a query, runs the cluster for one second and returns whether the response contains
     /// `text`.
-    fn says(&mut self, at: usize, conn: ConnId, sql: &str, text: &str) -> bool {
+    fn returns(&mut self, at: usize, conn: ConnId, sql: &str, text: &str) -> bool {
         self.query(at, conn, sql);
         self.run(Duration::from_secs(1));
-        self.said(at, conn, text)
+        self.received(at, conn, text)
     }
 
     /// Returns whether the connection's output since the last request contains `text`.
-    fn said(&self, at: usize, conn: ConnId, text: &str) -> bool {
-        self.answer(at, conn).is_some_and(|(said, _)| said.contains(text))
+    fn received(&self, at: usize, conn: ConnId, text: &str) -> bool {
+        self.response(at, conn).is_some_and(|(output, _)| output.contains(text))
     }
 
     /// Runs the statements in order and asserts that each response contains the paired text.
     fn expect(&mut self, at: usize, conn: ConnId, statements: &[(&str, &str)]) {
         for (sql, text) in statements {
-            assert!(self.says(at, conn, sql, text), "{sql}: {:?}", self.answer(at, conn));
+            assert!(self.returns(at, conn, sql, text), "{sql}: {:?}", self.response(at, conn));
         }
     }
 
@@ -430,8 +429,8 @@ impl World {
         }
     }
 
-    fn kept(&self, at: usize) -> crate::monitor::sim_view::Kept {
-        self.nodes[at].instance.as_ref().unwrap().kept()
+    fn usage(&self, at: usize) -> crate::monitor::sim_view::HeldResources {
+        self.nodes[at].instance.as_ref().unwrap().held_resources()
     }
 
     fn state<T>(&self, at: usize, read: impl FnOnce(&State) -> T) -> T {
@@ -439,10 +438,10 @@ impl World {
     }
 
     /// Returns the number of instances that node `at` considers online.
-    fn online(&self, at: usize) -> usize {
+    fn online_count(&self, at: usize) -> usize {
         self.state(at, |s| {
             let ring = &s.ring.as_ref().unwrap().state;
-            ring.instances.values().filter(|i| i.current.presence == Presence::Online).count()
+            ring.instances.values().filter(|i| i.current.state == InstanceState::Online).count()
         })
     }
 
@@ -460,7 +459,7 @@ impl World {
     }
 }
 
-fn three() -> World {
+fn three_instances() -> World {
     one_replica_set_of(3)
 }
 
@@ -476,20 +475,20 @@ fn one_replica_set_of(count: u8) -> World {
 }
 
 #[test]
-fn the_first_instance_founds_a_cluster() {
+fn first_instance_bootstraps_a_cluster() {
     let mut world = World::new();
     world.add(1);
     world.run(Duration::from_millis(300));
     assert_eq!(world.state(0, |s| s.phase), Phase::Running);
-    assert_eq!(world.state(0, |s| s.me()), InstanceId(1));
-    assert_eq!(world.online(0), 1);
+    assert_eq!(world.state(0, |s| s.instance_id()), InstanceId(1));
+    assert_eq!(world.online_count(0), 1);
 }
 
 #[test]
 fn three_instances_form_one_replica_set() {
-    let world = three();
+    let world = three_instances();
     for at in 0..3 {
-        assert_eq!(world.online(at), 3, "as seen by instance {at}");
+        assert_eq!(world.online_count(at), 3, "as seen by instance {at}");
         assert_eq!(world.voters(at, GroupId::RING), [1, 2, 3]);
         assert_eq!(world.voters(at, GroupId(1)), [1, 2, 3]);
     }
@@ -497,23 +496,23 @@ fn three_instances_form_one_replica_set() {
 }
 
 #[test]
-fn a_killed_leader_is_replaced_and_comes_back() {
-    let mut world = three();
+fn killed_leader_is_replaced_and_rejoins() {
+    let mut world = three_instances();
     let leader = world.leaders(GroupId(1))[0];
     world.kill(leader);
     world.run(Duration::from_secs(1));
     assert_eq!(world.leaders(GroupId(1)).len(), 1, "no new leader was elected");
     world.run(Duration::from_secs(8));
     let other = world.leaders(GroupId::RING)[0];
-    assert_eq!(world.online(other), 2, "the killed instance is still marked online");
+    assert_eq!(world.online_count(other), 2, "the killed instance is still marked online");
     world.start(leader);
     world.run(Duration::from_secs(2));
-    assert_eq!(world.online(leader), 3);
+    assert_eq!(world.online_count(leader), 3);
 }
 
 #[test]
-fn all_three_killed_at_once_resume() {
-    let mut world = three();
+fn cluster_recovers_after_all_instances_are_killed() {
+    let mut world = three_instances();
     for at in 0..3 {
         world.kill(at);
     }
@@ -525,15 +524,15 @@ fn all_three_killed_at_once_resume() {
         assert_eq!(node.stopped, None);
     }
     assert_eq!(world.leaders(GroupId(1)).len(), 1);
-    assert_eq!(world.online(0), 3);
+    assert_eq!(world.online_count(0), 3);
     assert_eq!(world.voters(2, GroupId::RING), [1, 2, 3]);
 }
 
 #[test]
-fn a_clean_stop_hands_leadership_over_first() {
-    let mut world = three();
+fn clean_shutdown_transfers_leadership_first() {
+    let mut world = three_instances();
     let leader = world.leaders(GroupId(1))[0];
-    world.push(leader, 0, Happening::Event(Box::new(Event::Shutdown)));
+    world.push(leader, 0, NodeInput::Event(Box::new(Event::Shutdown)));
     world.run(Duration::from_millis(200));
     assert_eq!(world.nodes[leader].stopped, Some(StopReason::Shutdown));
     world.kill(leader);
@@ -541,8 +540,8 @@ fn a_clean_stop_hands_leadership_over_first() {
 }
 
 #[test]
-fn a_damaged_log_is_set_aside_and_the_instance_comes_back_as_a_new_one() {
-    let mut world = three();
+fn corrupt_wal_is_quarantined_and_instance_rejoins_with_new_id() {
+    let mut world = three_instances();
     world.kill(2);
     let disk = &mut world.nodes[2].disk;
     let log = disk.paths().into_iter().find(|path| path.starts_with("wal/")).unwrap();
@@ -552,16 +551,16 @@ fn a_damaged_log_is_set_aside_and_the_instance_comes_back_as_a_new_one() {
     world.start(2);
     world.run(Duration::from_secs(8));
     assert_eq!(world.nodes[2].stopped, None);
-    assert_eq!(world.state(2, |s| s.me()), InstanceId(4));
-    assert_eq!(world.online(0), 3);
+    assert_eq!(world.state(2, |s| s.instance_id()), InstanceId(4));
+    assert_eq!(world.online_count(0), 3);
     assert_eq!(world.voters(2, GroupId::RING), [1, 2, 4]);
     assert_eq!(world.voters(2, GroupId(1)), [1, 2, 4]);
-    let aside = world.nodes[2].disk.paths();
-    assert!(aside.iter().any(|path| path.starts_with("damaged/")), "{aside:?}");
+    let paths = world.nodes[2].disk.paths();
+    assert!(paths.iter().any(|path| path.starts_with("damaged/")), "{paths:?}");
 }
 
 #[test]
-fn the_only_instance_of_a_cluster_with_a_damaged_log_stops() {
+fn sole_instance_with_corrupt_wal_stops() {
     let mut world = World::new();
     world.add(1);
     world.run(Duration::from_secs(1));
@@ -580,16 +579,16 @@ fn the_only_instance_of_a_cluster_with_a_damaged_log_stops() {
 /// Two of three instances are restored from old copies of their disks and accept new writes. The
 /// third still holds the entries that they lost, so its log has diverged.
 #[test]
-fn an_instance_whose_entries_the_others_have_lost_comes_back_as_a_new_one() {
+fn instance_with_diverged_log_rejoins_with_new_id() {
     for written_since in [1, 40] {
-        let mut world = three();
+        let mut world = three_instances();
         let conn = ConnId(7);
         let leader = world.leaders(GroupId(1))[0];
         world.connect(leader, conn);
-        assert!(world.says(leader, conn, "create table t (id int primary key)", "CREATE TABLE"));
+        assert!(world.returns(leader, conn, "create table t (id int primary key)", "CREATE TABLE"));
         let old = [0, 1].map(|at| world.nodes[at].disk.clone());
         for id in 0..20 {
-            assert!(world.says(
+            assert!(world.returns(
                 leader,
                 conn,
                 &format!("insert into t values ({id})"),
@@ -606,7 +605,7 @@ fn an_instance_whose_entries_the_others_have_lost_comes_back_as_a_new_one() {
         let leader = world.leaders(GroupId(1))[0];
         world.connect(leader, conn);
         for id in 100..100 + written_since {
-            assert!(world.says(
+            assert!(world.returns(
                 leader,
                 conn,
                 &format!("insert into t values ({id})"),
@@ -624,50 +623,50 @@ fn an_instance_whose_entries_the_others_have_lost_comes_back_as_a_new_one() {
         world.connect(2, conn);
         let count = format!("{written_since}CSELECT 1");
         assert!(
-            world.says(2, conn, "select count(*) from t", &count),
+            world.returns(2, conn, "select count(*) from t", &count),
             "{:?}",
-            world.answer(2, conn)
+            world.response(2, conn)
         );
         world.check_stores();
     }
 }
 
 #[test]
-fn an_instance_with_an_old_copy_of_its_disk_comes_back_as_a_new_one() {
-    let mut world = three();
-    let away = (0..3).find(|at| world.leaders(GroupId(1)) != [*at]).unwrap();
-    let old = world.nodes[away].disk.clone();
+fn instance_restored_from_old_disk_rejoins_with_new_id() {
+    let mut world = three_instances();
+    let offline = (0..3).find(|at| world.leaders(GroupId(1)) != [*at]).unwrap();
+    let old = world.nodes[offline].disk.clone();
     let (leader, conn) = (world.leaders(GroupId(1))[0], ConnId(7));
     world.connect(leader, conn);
-    assert!(world.says(leader, conn, "create table t (id int primary key)", "CREATE TABLE"));
+    assert!(world.returns(leader, conn, "create table t (id int primary key)", "CREATE TABLE"));
     for id in 0..3 {
-        assert!(world.says(leader, conn, &format!("insert into t values ({id})"), "INSERT 0 1"));
+        assert!(world.returns(leader, conn, &format!("insert into t values ({id})"), "INSERT 0 1"));
     }
-    world.kill(away);
-    world.nodes[away].disk = old;
-    world.nodes[away].disk.close_all();
-    let own = world.nodes[away].config.address.clone();
-    world.nodes[away].config.peers = vec!["i1:3301".into(), "i2:3301".into(), "i3:3301".into()];
-    world.nodes[away].config.peers.retain(|peer| *peer != own);
-    world.start(away);
+    world.kill(offline);
+    world.nodes[offline].disk = old;
+    world.nodes[offline].disk.close_all();
+    let own = world.nodes[offline].config.address.clone();
+    world.nodes[offline].config.peers = vec!["i1:3301".into(), "i2:3301".into(), "i3:3301".into()];
+    world.nodes[offline].config.peers.retain(|peer| *peer != own);
+    world.start(offline);
     world.run(Duration::from_secs(1));
-    let stopped = world.nodes[away].stopped.clone();
+    let stopped = world.nodes[offline].stopped.clone();
     assert!(matches!(stopped, Some(StopReason::LostEntries(_))), "{stopped:?}");
     // A plain restart is enough: the operator does not have to know why the instance stopped.
-    world.kill(away);
-    world.start(away);
+    world.kill(offline);
+    world.start(offline);
     world.run(Duration::from_secs(8));
-    assert_eq!(world.nodes[away].stopped, None);
-    assert_eq!(world.state(away, |s| s.me()), InstanceId(4));
-    assert_eq!(world.online(leader), 3);
-    assert!(!world.nodes[away].disk.paths().contains(&identity::LOST_FILE.to_owned()));
-    world.kill(away);
-    world.start(away);
+    assert_eq!(world.nodes[offline].stopped, None);
+    assert_eq!(world.state(offline, |s| s.instance_id()), InstanceId(4));
+    assert_eq!(world.online_count(leader), 3);
+    assert!(!world.nodes[offline].disk.paths().contains(&identity::LOST_FILE.to_owned()));
+    world.kill(offline);
+    world.start(offline);
     world.run(Duration::from_secs(2));
-    assert_eq!(world.state(away, |s| (s.me(), s.caught_up)), (InstanceId(4), true));
+    assert_eq!(world.state(offline, |s| (s.instance_id(), s.caught_up)), (InstanceId(4), true));
 }
 
-fn four() -> World {
+fn four_instances() -> World {
     let mut world = World::new();
     world.add(4);
     world.run(Duration::from_millis(100));
@@ -679,134 +678,142 @@ fn four() -> World {
 }
 
 #[test]
-fn the_fourth_of_four_has_no_vote_in_the_ring_and_serves_as_the_others_do() {
-    let mut world = four();
+fn fourth_instance_is_a_ring_learner_and_serves_clients() {
+    let mut world = four_instances();
     for at in 0..4 {
-        assert_eq!(world.online(at), 4, "as seen by instance {at}");
+        assert_eq!(world.online_count(at), 4, "as seen by instance {at}");
         assert_eq!(world.voters(at, GroupId(1)), [1, 2, 3, 4]);
         assert_eq!(world.voters(at, GroupId::RING), [1, 2, 3]);
     }
     let leader = world.leaders(GroupId(1))[0];
-    let me = world.nodes[leader].instance.as_ref().unwrap().state.clone();
-    me.borrow_mut().shard.as_mut().unwrap().group.transfer_leader(InstanceId(4));
+    let instance = world.nodes[leader].instance.as_ref().unwrap().state.clone();
+    instance.borrow_mut().shard.as_mut().unwrap().group.transfer_leader(InstanceId(4));
     world.run(Duration::from_secs(1));
     assert_eq!(world.leaders(GroupId(1)), [3]);
     let conn = ConnId(7);
     world.connect(3, conn);
-    assert!(world.says(3, conn, "create table t (id int primary key)", "CREATE TABLE"));
-    assert!(world.says(3, conn, "insert into t values (1)", "INSERT 0 1"));
+    assert!(world.returns(3, conn, "create table t (id int primary key)", "CREATE TABLE"));
+    assert!(world.returns(3, conn, "insert into t values (1)", "INSERT 0 1"));
     world.connect(0, conn);
-    assert!(world.says(0, conn, "select * from t", "SELECT 1"));
+    assert!(world.returns(0, conn, "select * from t", "SELECT 1"));
 }
 
 #[test]
-fn the_ring_is_led_in_peace_while_it_has_learners_and_somebody_is_down() {
-    let mut world = four();
+fn ring_leader_keeps_idle_report_rate_with_learners_and_an_offline_instance() {
+    let mut world = four_instances();
     let leader = world.leaders(GroupId::RING)[0];
-    let away = (0..4).find(|at| *at != leader).unwrap();
-    world.kill(away);
+    let offline = (0..4).find(|at| *at != leader).unwrap();
+    world.kill(offline);
     world.run(Duration::from_secs(60));
-    assert_eq!(world.online(leader), 3);
+    assert_eq!(world.online_count(leader), 3);
     let mut reports = std::collections::BTreeSet::new();
     for _ in 0..500 {
         world.run(Duration::from_millis(10));
-        reports.insert(world.state(leader, |s| s.governing.next_wake()));
+        reports.insert(world.state(leader, |s| s.governor.next_wake()));
     }
     // The idle rate is four reports per second. It is twenty only while a learner is catching up.
     assert!(reports.len() <= 22, "{} reports in five seconds", reports.len());
 }
 
 #[test]
-fn answers_to_a_request_to_join_are_kept_while_somebody_waits_for_them() {
-    let mut world = three();
-    let reply = || message::JoinReply::Later("not now".into());
+fn join_replies_are_queued_only_while_joining_and_are_bounded() {
+    let mut world = three_instances();
+    let reply = || message::JoinReply::RetryLater("not now".into());
     for _ in 0..100 {
         let body = Body::JoinReply(reply());
         let from = PeerAddr::new("i2:3301");
         let event = Event::Peer { from, msg: Msg { cluster: 0, body } };
-        world.push(0, MS, Happening::Event(Box::new(event)));
+        world.push(0, MS, NodeInput::Event(Box::new(event)));
     }
     world.run(Duration::from_secs(1));
     assert_eq!(world.state(0, |s| s.join_replies.len()), 0);
-    let me = world.nodes[0].instance.as_ref().unwrap().state.clone();
-    let state = &mut *me.borrow_mut();
+    let instance = world.nodes[0].instance.as_ref().unwrap().state.clone();
+    let state = &mut *instance.borrow_mut();
     state.phase = Phase::Joining;
-    (0..100).for_each(|_| state.join_replied(reply()));
+    (0..100).for_each(|_| state.on_join_reply(reply()));
     assert_eq!(state.join_replies.len(), 16);
 }
 
 #[test]
-fn what_one_instance_does_not_hear_reaches_it_through_another() {
-    let mut world = three();
+fn messages_are_relayed_around_a_broken_link() {
+    let mut world = three_instances();
     let leader = world.leaders(GroupId::RING)[0];
-    let [deaf, other] = [(leader + 1) % 3, (leader + 2) % 3];
-    world.nodes[leader].deaf.push(deaf);
+    let [isolated, other] = [(leader + 1) % 3, (leader + 2) % 3];
+    world.nodes[leader].unreachable.push(isolated);
     world.run(Duration::from_secs(3));
     // The leader keeps the third instance up to date by relaying through the one that can reach
     // both.
-    let led = |world: &World, at: usize| world.state(at, |s| s.leader_of(GroupId::RING));
-    assert_eq!(led(&world, deaf), led(&world, other));
+    let known_leader = |world: &World, at: usize| world.state(at, |s| s.leader_of(GroupId::RING));
+    assert_eq!(known_leader(&world, isolated), known_leader(&world, other));
     let applied = |world: &World, at: usize| world.state(at, |s| s.ring.as_ref().unwrap().applied);
-    assert_eq!(applied(&world, deaf), applied(&world, other));
+    assert_eq!(applied(&world, isolated), applied(&world, other));
     let at = |k: usize| PeerAddr::new(format!("i{}:3301", k + 1));
-    assert!(world.state(leader, |s| s.reach.detour(&at(deaf)) == Some(&at(other))));
-    world.nodes[leader].deaf.clear();
+    assert!(world.state(leader, |s| s.reachability.relay_for(&at(isolated)) == Some(&at(other))));
+    world.nodes[leader].unreachable.clear();
     world.run(Duration::from_secs(2));
-    assert!(world.state(leader, |s| s.reach.detour(&at(deaf)).is_none()), "the link has healed");
+    assert!(
+        world.state(leader, |s| s.reachability.relay_for(&at(isolated)).is_none()),
+        "the link has healed"
+    );
 }
 
 #[test]
-fn an_expelled_instance_stops_also_one_that_was_away_meanwhile() {
-    for away in [false, true] {
-        let mut world = three();
-        let out = (0..3).find(|at| !world.leaders(GroupId::RING).contains(at)).unwrap();
-        let asked = (0..3).find(|at| *at != out).unwrap();
-        let uuid = world.state(out, |s| {
-            let id = s.me();
+fn expelled_instance_stops_even_if_it_was_offline() {
+    for offline in [false, true] {
+        let mut world = three_instances();
+        let expelled = (0..3).find(|at| !world.leaders(GroupId::RING).contains(at)).unwrap();
+        let contacted = (0..3).find(|at| *at != expelled).unwrap();
+        let uuid = world.state(expelled, |s| {
+            let id = s.instance_id();
             s.ring.as_ref().unwrap().state.instances[&id].uuid
         });
-        if away {
-            world.kill(out);
+        if offline {
+            world.kill(expelled);
             world.run(Duration::from_secs(3));
         }
         let body = Body::Expel { request: 1, uuid, force: true };
         let from = PeerAddr::new("operator:1");
         let event = Event::Peer { from, msg: Msg { cluster: 0, body } };
-        world.push(asked, MS, Happening::Event(Box::new(event)));
+        world.push(contacted, MS, NodeInput::Event(Box::new(event)));
         world.run(Duration::from_secs(3));
-        if away {
-            world.start(out);
+        if offline {
+            world.start(expelled);
             world.run(Duration::from_secs(3));
         }
-        let stopped = &world.nodes[out].stopped;
-        assert!(matches!(stopped, Some(StopReason::Expelled)), "away {away}: {stopped:?}");
-        assert!(world.nodes[asked].stopped.is_none());
-        assert_eq!(world.online(asked), 2);
+        let stopped = &world.nodes[expelled].stopped;
+        assert!(matches!(stopped, Some(StopReason::Expelled)), "away {offline}: {stopped:?}");
+        assert!(world.nodes[contacted].stopped.is_none());
+        assert_eq!(world.online_count(contacted), 2);
     }
 }
 
 #[test]
-fn who_asks_about_the_ring_is_not_kept_waiting_for_ever() {
-    let mut world = three();
-    let me = world.nodes[0].instance.as_ref().unwrap().state.clone();
-    let before = world.kept(0);
-    let what = message::RequestKind::RingReached { index: LogIndex(1_000_000) };
-    let spawner = me.borrow().spawner.clone();
-    spawner.spawn(crate::rpc::dispatch::answer(me.clone(), PeerAddr::new("i2:3301"), 7, what));
+fn ring_reached_request_times_out() {
+    let mut world = three_instances();
+    let instance = world.nodes[0].instance.as_ref().unwrap().state.clone();
+    let before = world.usage(0);
+    let what = message::RequestKind::WaitRingApplied { index: LogIndex(1_000_000) };
+    let spawner = instance.borrow().spawner.clone();
+    spawner.spawn(crate::rpc::dispatch::handle_request(
+        instance.clone(),
+        PeerAddr::new("i2:3301"),
+        7,
+        what,
+    ));
     world.run(Duration::from_secs(1));
-    assert_eq!(world.kept(0).ring_waiters, before.ring_waiters + 1);
+    assert_eq!(world.usage(0).ring_waiters, before.ring_waiters + 1);
     world.run(Duration::from_secs(6));
-    assert_eq!(world.kept(0).ring_waiters, before.ring_waiters);
-    assert_eq!(world.kept(0).tasks, before.tasks);
+    assert_eq!(world.usage(0).ring_waiters, before.ring_waiters);
+    assert_eq!(world.usage(0).tasks, before.tasks);
 }
 
 #[test]
-fn a_newcomer_that_the_newest_snapshot_does_not_know_gets_a_newer_one() {
-    let mut world = three();
+fn new_member_missing_from_latest_snapshot_gets_a_newer_snapshot() {
+    let mut world = three_instances();
     for at in 0..3 {
-        let me = world.nodes[at].instance.as_ref().unwrap().state.clone();
-        let spawner = me.borrow().spawner.clone();
-        spawner.spawn(create::take(me, GroupId::RING));
+        let instance = world.nodes[at].instance.as_ref().unwrap().state.clone();
+        let spawner = instance.borrow().spawner.clone();
+        spawner.spawn(create::create_snapshot(instance, GroupId::RING));
     }
     world.run(Duration::from_secs(1));
     let first = |s: &State| s.group(GroupId::RING).unwrap().node().first_index();
@@ -818,17 +825,17 @@ fn a_newcomer_that_the_newest_snapshot_does_not_know_gets_a_newer_one() {
     world.nodes[2].config.peers.retain(|peer| peer != "i3:3301");
     world.start(2);
     world.run(Duration::from_secs(8));
-    assert_eq!(world.state(2, |s| s.me()), InstanceId(4));
-    assert_eq!(world.online(2), 3);
+    assert_eq!(world.state(2, |s| s.instance_id()), InstanceId(4));
+    assert_eq!(world.online_count(2), 3);
 }
 
 #[test]
-fn who_does_not_log_in_is_not_waited_for() {
+fn unauthenticated_connection_times_out() {
     let mut world = World::new();
     world.add(1);
     world.run(Duration::from_secs(2));
     let event = Event::Accepted { conn: ConnId(1), kind: ConnKind::Postgres, remote: "x".into() };
-    world.push(0, 0, Happening::Event(Box::new(event)));
+    world.push(0, 0, NodeInput::Event(Box::new(event)));
     world.connect(0, ConnId(2));
     world.run(Duration::from_secs(58));
     assert_eq!(world.state(0, |s| s.clients.count()), 2);
@@ -837,8 +844,8 @@ fn who_does_not_log_in_is_not_waited_for() {
 }
 
 #[test]
-fn an_instance_that_came_back_under_a_new_id_is_heard_where_the_old_one_was() {
-    let mut world = three();
+fn address_maps_to_new_id_after_rejoin() {
+    let mut world = three_instances();
     world.kill(2);
     world.nodes[2].disk = ModelDisk::default();
     world.nodes[2].config.peers.retain(|peer| peer != "i3:3301");
@@ -848,15 +855,15 @@ fn an_instance_that_came_back_under_a_new_id_is_heard_where_the_old_one_was() {
     for other in 0..2 {
         assert_eq!(world.state(other, |s| s.instance_at(&at)), Some(InstanceId(4)));
         // Simulate a long-delayed message from the old id.
-        let me = world.nodes[other].instance.as_ref().unwrap().state.clone();
-        me.borrow_mut().learned(InstanceId(3), &at);
+        let instance = world.nodes[other].instance.as_ref().unwrap().state.clone();
+        instance.borrow_mut().learn_address(InstanceId(3), &at);
         assert_eq!(world.state(other, |s| s.instance_at(&at)), Some(InstanceId(4)));
     }
 }
 
 #[test]
-fn an_instance_whose_log_is_gone_comes_back_as_a_new_one() {
-    let mut world = three();
+fn instance_with_missing_wal_rejoins_with_new_id() {
+    let mut world = three_instances();
     world.kill(2);
     let disk = &mut world.nodes[2].disk;
     let log: Vec<_> = disk.paths().into_iter().filter(|path| path.starts_with("wal/")).collect();
@@ -872,15 +879,19 @@ fn an_instance_whose_log_is_gone_comes_back_as_a_new_one() {
     world.start(2);
     world.run(Duration::from_secs(8));
     assert_eq!(world.nodes[2].stopped, None);
-    assert_eq!(world.state(2, |s| s.me()), InstanceId(4));
+    assert_eq!(world.state(2, |s| s.instance_id()), InstanceId(4));
     assert_eq!(world.voters(0, GroupId(1)), [1, 2, 4]);
     let paths = world.nodes[2].disk.paths();
-    assert!(!paths.iter().any(|kept| kept == path), "{paths:?}");
-    assert!(paths.iter().any(|kept| kept.ends_with("-snap-0000000000000001-0000000000000009")));
+    assert!(!paths.iter().any(|remaining| remaining == path), "{paths:?}");
+    assert!(
+        paths
+            .iter()
+            .any(|remaining| remaining.ends_with("-snap-0000000000000001-0000000000000009"))
+    );
 }
 
 #[test]
-fn what_happens_is_counted() {
+fn metrics_count_activity() {
     let mut world = World::new();
     world.add(1);
     world.run(Duration::from_secs(2));
@@ -912,15 +923,15 @@ fn what_happens_is_counted() {
     assert_eq!(value("uptime_seconds "), "7");
     assert_eq!(value("raft_elections_won_total{group=\"1\"} "), "1");
     assert_eq!(value("table_rows{table=\"t\"} "), "1");
-    for moves in
+    for metric in
         ["turns_total ", "wal_batches_total ", "wal_bytes_total ", "wal_sync_duration_seconds_sum "]
     {
-        assert_ne!(value(moves), "0", "{moves}");
+        assert_ne!(value(metric), "0", "{metric}");
     }
 }
 
 #[test]
-fn tables_of_one_name_are_counted_apart() {
+fn table_metrics_distinguish_schemas() {
     let mut world = World::new();
     world.add(1);
     world.run(Duration::from_secs(2));
@@ -943,7 +954,7 @@ fn tables_of_one_name_are_counted_apart() {
 }
 
 #[test]
-fn when_there_are_too_many_clients_the_superuser_still_gets_in() {
+fn admin_connection_bypasses_connection_limit() {
     let mut world = World::new();
     world.add(1);
     world.run(Duration::from_secs(2));
@@ -953,20 +964,20 @@ fn when_there_are_too_many_clients_the_superuser_still_gets_in() {
     world.run(Duration::from_secs(2));
     let mut open_now = |conn: u64, kind: ConnKind| {
         let event = Event::Accepted { conn: ConnId(conn), kind, remote: "x".into() };
-        world.push(0, 0, Happening::Event(Box::new(event)));
+        world.push(0, 0, NodeInput::Event(Box::new(event)));
         world.run(Duration::from_millis(1));
         world.state(0, |s| s.clients.count())
     };
     assert_eq!(open_now(1, ConnKind::Postgres), 1);
     assert_eq!(open_now(2, ConnKind::Postgres), 1, "over the connection limit");
     assert_eq!(open_now(3, ConnKind::Admin), 2);
-    assert_eq!(world.state(0, |s| s.counting.metrics.connections_refused), 1);
+    assert_eq!(world.state(0, |s| s.collector.metrics.connections_refused), 1);
 }
 
 /// The instance waits for the startup message before it rejects a client, because many clients do
 /// not display an error that is sent in response to their initial `SSLRequest`.
 #[test]
-fn clients_that_come_again_and_again_are_told_why_they_may_not_come_in() {
+fn rejected_clients_get_an_error_after_their_startup_message() {
     let mut world = World::new();
     world.add(1);
     world.run(Duration::from_secs(2));
@@ -976,26 +987,18 @@ fn clients_that_come_again_and_again_are_told_why_they_may_not_come_in() {
     world.run(Duration::from_secs(2));
     for conn in (1..=250).map(ConnId) {
         let accepted = Event::Accepted { conn, kind: ConnKind::Postgres, remote: "x".into() };
-        world.push(0, 0, Happening::Event(Box::new(accepted)));
+        world.push(0, 0, NodeInput::Event(Box::new(accepted)));
         world.run(Duration::from_millis(1));
-        assert_eq!(
-            world.state(0, |s| s.clients.turned_away.len()),
-            1,
-            "{conn:?} should be pending"
-        );
+        assert_eq!(world.state(0, |s| s.clients.rejected.len()), 1, "{conn:?} should be pending");
         let startup = [&[0, 0, 0, 20, 0, 3, 0, 0][..], b"user\0admin\0\0"].concat();
         world.send(0, conn, startup);
         world.run(Duration::from_millis(1));
-        assert_eq!(
-            world.state(0, |s| s.clients.turned_away.len()),
-            0,
-            "{conn:?} should be rejected"
-        );
+        assert_eq!(world.state(0, |s| s.clients.rejected.len()), 0, "{conn:?} should be rejected");
     }
     // A client that never sends a startup message is disconnected after a timeout.
     let accepted =
         Event::Accepted { conn: ConnId(251), kind: ConnKind::Postgres, remote: "x".into() };
-    world.push(0, 0, Happening::Event(Box::new(accepted)));
+    world.push(0, 0, NodeInput::Event(Box::new(accepted)));
     world.run(Duration::from_secs(6));
-    assert_eq!(world.state(0, |s| s.clients.turned_away.len()), 0);
+    assert_eq!(world.state(0, |s| s.clients.rejected.len()), 0);
 }

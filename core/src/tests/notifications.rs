@@ -1,10 +1,10 @@
 //! Tests of `LISTEN` and `NOTIFY` between clients on the same and on different instances.
 
-use super::transactions::everywhere;
+use super::transactions::run_local_and_forwarded;
 
 #[test]
-fn clients_are_notified_of_what_was_committed() {
-    everywhere(
+fn notifications_are_delivered_on_commit() {
+    run_local_and_forwarded(
         "b: listen jobs => LISTEN
          b: listen other => LISTEN
          b: unlisten other => UNLISTEN

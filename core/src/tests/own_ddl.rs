@@ -1,12 +1,12 @@
 //! Tests of transactions that run DDL on tables they have written to, as seen by concurrent
 //! sessions.
 
-use super::transactions::{clients, everywhere, play};
+use super::transactions::{run_local_and_forwarded, run_script, three_clients};
 use super::*;
 
 #[test]
-fn others_see_none_of_its_rows_before_it_commits() {
-    everywhere(
+fn rows_of_a_ddl_transaction_are_invisible_until_commit() {
+    run_local_and_forwarded(
         "a: begin => BEGIN
          a: alter table t add column n int => ALTER TABLE
          a: update t set n = v + 1 => UPDATE 3
@@ -25,8 +25,8 @@ fn others_see_none_of_its_rows_before_it_commits() {
 }
 
 #[test]
-fn others_obey_a_constraint_before_it_is_validated() {
-    everywhere(
+fn new_constraint_is_enforced_on_other_sessions_before_validation() {
+    run_local_and_forwarded(
         "a: begin => BEGIN
          a: update t set v = 15 where id = 1 => UPDATE 1
          a: alter table t add check (v > 10) => ALTER TABLE
@@ -39,8 +39,8 @@ fn others_obey_a_constraint_before_it_is_validated() {
 /// The other session's write passes its own check, because it cannot see the uncommitted row that
 /// it duplicates, or the uncommitted deletion of the row that it references.
 #[test]
-fn it_fails_if_others_write_what_violates_a_constraint_together_with_its_rows() {
-    everywhere(
+fn ddl_transaction_fails_if_concurrent_writes_and_its_own_violate_a_constraint() {
+    run_local_and_forwarded(
         "a: begin => BEGIN
          a: insert into t values (4, 40) => INSERT 0 1
          a: alter table t add unique (v) => ALTER TABLE
@@ -57,8 +57,8 @@ fn it_fails_if_others_write_what_violates_a_constraint_together_with_its_rows() 
 }
 
 #[test]
-fn others_fail_if_it_commits_first() {
-    everywhere(
+fn conflicting_writer_fails_if_ddl_transaction_commits_first() {
+    run_local_and_forwarded(
         "a: begin => BEGIN
          a: insert into t values (4, 40) => INSERT 0 1
          a: alter table t add unique (v) => ALTER TABLE
@@ -70,8 +70,8 @@ fn others_fail_if_it_commits_first() {
 }
 
 #[test]
-fn it_does_not_adopt_what_others_have_changed() {
-    everywhere(
+fn own_ddl_fails_after_concurrent_ddl_on_the_same_table() {
+    run_local_and_forwarded(
         "a: create table w (id int primary key) => CREATE TABLE
          a: begin => BEGIN
          a: select count(*) from t => 3
@@ -83,8 +83,8 @@ fn it_does_not_adopt_what_others_have_changed() {
 }
 
 #[test]
-fn what_it_has_read_by_an_index_still_counts_when_it_drops_the_index() {
-    everywhere(
+fn index_reads_stay_in_the_read_set_after_drop_index() {
+    run_local_and_forwarded(
         "a: create table w (id int primary key, n int) => CREATE TABLE
          a: insert into w select g, g from generate_series(1, 200) g => INSERT 0 200
          a: create index w_n on w (n) => CREATE INDEX
@@ -98,9 +98,9 @@ fn what_it_has_read_by_an_index_still_counts_when_it_drops_the_index() {
 }
 
 #[test]
-fn an_index_is_built_over_more_rows_than_one_turn_takes() {
-    let (mut world, at) = clients(true);
-    play(
+fn index_build_over_uncommitted_rows_spans_several_turns() {
+    let (mut world, at) = three_clients(true);
+    run_script(
         &mut world,
         at,
         "a: begin => BEGIN
@@ -115,9 +115,9 @@ fn an_index_is_built_over_more_rows_than_one_turn_takes() {
 }
 
 #[test]
-fn schema_and_rows_come_back_when_the_leader_is_lost() {
-    let (mut world, at) = clients(true);
-    play(
+fn schema_and_rows_roll_back_on_leader_failure() {
+    let (mut world, at) = three_clients(true);
+    run_script(
         &mut world,
         at,
         "a: begin => BEGIN
@@ -129,7 +129,7 @@ fn schema_and_rows_come_back_when_the_leader_is_lost() {
     world.run(Duration::from_secs(5));
     world.query(at[0], ConnId(1), "commit");
     world.run(Duration::from_secs(10));
-    play(
+    run_script(
         &mut world,
         at,
         "a => 40001

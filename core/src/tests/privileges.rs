@@ -24,14 +24,14 @@ fn with_ann(statements: &[(&str, &str)]) -> World {
 
 fn log_in(world: &mut World, login: Login<'_>) {
     let accepted = Event::Accepted { conn: ANN, kind: ConnKind::Postgres, remote: "x".into() };
-    world.push(0, 0, Happening::Event(Box::new(accepted)));
+    world.push(0, 0, NodeInput::Event(Box::new(accepted)));
     let (mut client, mut out) = (Client::new(login), BytesMut::new());
     client.startup(&mut out);
     while !out.is_empty() {
         world.send(0, ANN, out.split().to_vec());
         world.run(Duration::from_secs(1));
-        let (said, _) = world.nodes[0].said.remove(&ANN).unwrap();
-        client.receive(said.into(), &mut out).unwrap();
+        let (output, _) = world.nodes[0].output.remove(&ANN).unwrap();
+        client.receive(output.into(), &mut out).unwrap();
     }
     assert_eq!(client.event(), Some(ClientEvent::Ready));
 }
@@ -39,7 +39,7 @@ fn log_in(world: &mut World, login: Login<'_>) {
 /// A user with only `INSERT` cannot read rows through `RETURNING`, and a user with only `SELECT`
 /// cannot block others by locking rows.
 #[test]
-fn rows_are_shown_and_locked_by_right_only() {
+fn returning_and_row_locks_require_privileges() {
     let mut world = with_ann(&[
         ("create table audit (id int primary key, what text)", "CREATE TABLE"),
         ("insert into audit values (7, 'x')", "INSERT 0 1"),
@@ -64,7 +64,7 @@ fn rows_are_shown_and_locked_by_right_only() {
 }
 
 #[test]
-fn a_view_reads_as_its_owner_and_a_function_in_it_as_who_asks() {
+fn view_runs_as_owner_and_its_functions_as_invoker() {
     let mut world = with_ann(&[
         ("create table secret (id int primary key)", "CREATE TABLE"),
         ("insert into secret values (7)", "INSERT 0 1"),
@@ -89,10 +89,10 @@ fn a_view_reads_as_its_owner_and_a_function_in_it_as_who_asks() {
 }
 
 #[test]
-fn what_is_made_belongs_to_who_makes_it_though_another_has_sent_the_same_text() {
+fn new_object_is_owned_by_its_creator_despite_cached_plan() {
     let mut world = with_ann(&[]);
     for conn in [ADMIN, ANN] {
-        assert!(world.says(0, conn, "set search_path = public", "SET"));
+        assert!(world.returns(0, conn, "set search_path = public", "SET"));
     }
     for (sql, tag) in [
         ("create table made (id int primary key, n serial)", "CREATE TABLE"),
@@ -109,18 +109,18 @@ fn what_is_made_belongs_to_who_makes_it_though_another_has_sent_the_same_text() 
         let parse = [b"P", &length[..], b"\0", sql.as_bytes(), b"\0\0\0", b"S\0\0\0\x04"];
         world.send(0, ANN, parse.concat());
         world.run(Duration::from_secs(1));
-        assert!(!world.said(0, ANN, "ERROR"), "{sql}: {:?}", world.answer(0, ANN));
-        assert!(world.says(0, ADMIN, sql, tag), "{sql}: {:?}", world.answer(0, ADMIN));
+        assert!(!world.received(0, ANN, "ERROR"), "{sql}: {:?}", world.response(0, ANN));
+        assert!(world.returns(0, ADMIN, sql, tag), "{sql}: {:?}", world.response(0, ADMIN));
     }
-    let of_ann = "select relname from pg_class where relowner = 'ann'::regrole \
+    let owned_by_ann = "select relname from pg_class where relowner = 'ann'::regrole \
                   union all select proname from pg_proc where proowner = 'ann'::regrole \
                   union all select typname from pg_type where typowner = 'ann'::regrole \
                   union all select nspname from pg_namespace where nspowner = 'ann'::regrole";
-    assert!(world.says(0, ADMIN, of_ann, "SELECT 0"), "{:?}", world.answer(0, ADMIN));
+    assert!(world.returns(0, ADMIN, owned_by_ann, "SELECT 0"), "{:?}", world.response(0, ADMIN));
 }
 
 #[test]
-fn a_right_to_alter_users_is_none_to_become_the_superuser() {
+fn alter_user_privilege_does_not_cover_superusers() {
     let mut world = with_ann(&[
         ("create user bob with password 'Secret-word1'", "CREATE"),
         ("create user dan with password 'Secret-word1'", "CREATE"),
@@ -145,7 +145,7 @@ fn a_right_to_alter_users_is_none_to_become_the_superuser() {
 }
 
 #[test]
-fn who_creates_a_user_may_alter_and_drop_it() {
+fn creator_of_a_user_may_alter_and_drop_it() {
     let mut world = with_ann(&[
         ("create user bob with password 'Secret-word1'", "CREATE"),
         ("grant create user to ann", "GRANT"),
@@ -170,7 +170,7 @@ fn who_creates_a_user_may_alter_and_drop_it() {
 /// Changing an owner could escalate privileges, because a view reads tables with its owner's
 /// privileges.
 #[test]
-fn nobody_gives_what_is_theirs_to_those_who_may_more_nor_takes_what_is_others() {
+fn changing_owner_requires_ownership_and_role_membership() {
     let mut world = with_ann(&[
         ("create table secret (id int primary key)", "CREATE TABLE"),
         ("create table shared (id int primary key)", "CREATE TABLE"),
@@ -181,31 +181,31 @@ fn nobody_gives_what_is_theirs_to_those_who_may_more_nor_takes_what_is_others() 
         ("create role staff", "CREATE ROLE"),
         ("grant staff to ann", "GRANT"),
     ]);
-    let no_member = "must be member of role \"admin\"";
+    let not_a_member = "must be member of role \"admin\"";
     world.expect(0, ANN, &[("create view peek as select id from secret", "CREATE VIEW")]);
-    assert!(world.says(0, ADMIN, "revoke select on secret from ann", "REVOKE"));
+    assert!(world.returns(0, ADMIN, "revoke select on secret from ann", "REVOKE"));
     world.expect(
         0,
         ANN,
         &[
-            ("alter view peek owner to admin", no_member),
+            ("alter view peek owner to admin", not_a_member),
             ("select id from peek", "42501"),
             ("alter view peek owner to staff", "ALTER VIEW"),
             ("alter table shared add v int", "ALTER TABLE"),
             ("alter table shared owner to ann", "must be owner of table shared"),
-            ("create schema theirs authorization admin", no_member),
+            ("create schema theirs authorization admin", not_a_member),
             ("create schema own", "CREATE SCHEMA"),
-            ("alter schema own owner to admin", no_member),
+            ("alter schema own owner to admin", not_a_member),
             ("create type mood as enum ('fine')", "CREATE TYPE"),
-            ("alter type mood owner to admin", no_member),
+            ("alter type mood owner to admin", not_a_member),
             ("create function one() returns int language sql as 'select 1'", "CREATE FUNCTION"),
-            ("alter function one owner to admin", no_member),
+            ("alter function one owner to admin", not_a_member),
         ],
     );
 }
 
 #[test]
-fn a_role_brings_its_rights_and_no_others() {
+fn set_role_grants_only_the_privileges_of_the_role() {
     let mut world = with_ann(&[
         ("create table shown (id int primary key)", "CREATE TABLE"),
         ("create table own (id int primary key)", "CREATE TABLE"),
@@ -258,28 +258,28 @@ fn a_role_brings_its_rights_and_no_others() {
 }
 
 #[test]
-fn a_session_may_begin_with_a_role() {
+fn role_can_be_set_in_startup_message() {
     let mut world = with_ann(&[("create table t (id int primary key)", "CREATE TABLE")]);
     for (conn, role, expected) in [(3, "ann", "is_superuseroff"), (4, "nobody", "FATAL")] {
         let conn = ConnId(conn);
         let accepted = Event::Accepted { conn, kind: ConnKind::Admin, remote: "x".into() };
-        world.push(0, 0, Happening::Event(Box::new(accepted)));
+        world.push(0, 0, NodeInput::Event(Box::new(accepted)));
         let mut out = BytesMut::new();
         client::startup_packet(&mut out, 0, &[("user", "admin"), ("role", role)]);
         world.send(0, conn, out.to_vec());
         world.run(Duration::from_secs(1));
-        assert!(world.said(0, conn, expected), "{role}: {:?}", world.answer(0, conn));
+        assert!(world.received(0, conn, expected), "{role}: {:?}", world.response(0, conn));
     }
     let conn = ConnId(3);
-    assert!(world.says(0, conn, "select * from t", "42501"), "{:?}", world.answer(0, conn));
-    assert!(world.says(0, conn, "reset role; select current_user", "ann"));
+    assert!(world.returns(0, conn, "select * from t", "42501"), "{:?}", world.response(0, conn));
+    assert!(world.returns(0, conn, "reset role; select current_user", "ann"));
 }
 
 /// The implicit statements of a session, such as `ON COMMIT DELETE ROWS`, are forwarded to the
 /// replica set leader like the client's own.
 #[test]
-fn a_session_with_a_role_ends_its_temporary_rows_on_a_follower() {
-    let mut world = three();
+fn on_commit_delete_rows_works_with_set_role_on_a_follower() {
+    let mut world = three_instances();
     let follower = (world.leaders(GroupId(1))[0] + 1) % 3;
     world.connect(follower, ADMIN);
     for (sql, expected) in [
@@ -290,7 +290,7 @@ fn a_session_with_a_role_ends_its_temporary_rows_on_a_follower() {
         ("begin; insert into s values (1); commit", "COMMIT"),
         ("select 'n', count(*) from s", "n0"),
     ] {
-        let said = world.says(follower, ADMIN, sql, expected);
-        assert!(said, "{sql}: {:?}", world.answer(follower, ADMIN));
+        let output = world.returns(follower, ADMIN, sql, expected);
+        assert!(output, "{sql}: {:?}", world.response(follower, ADMIN));
     }
 }

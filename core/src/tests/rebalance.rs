@@ -4,45 +4,45 @@ use std::collections::BTreeSet;
 
 use basalt_base::{BucketId, SqlState, TransactionId};
 use basalt_cluster::RingEntry;
-use basalt_shard::txn::ledger::{BucketChange, HoldingState, Prepared};
+use basalt_shard::txn::ledger::{BucketChange, OwnershipState, PreparedTransaction};
 use basalt_types::{Datum, RowWrite};
 
-use super::distributed::{bucket_of, one_of_each, served, sets};
+use super::distributed::{bucket_of, one_account_per_set, replica_sets, served_buckets};
 use super::*;
 use crate::rebalance::migration;
-use crate::rpc::message::PartRequest;
-use crate::txn::in_doubt::DECISIONS_A_TURN;
+use crate::rpc::message::ShardRequest;
+use crate::txn::in_doubt::DECISIONS_PER_TURN;
 use crate::wait;
 
 const A: ConnId = ConnId(1);
 const B: ConnId = ConnId(2);
 
 /// Returns the shard request that a message carries, if any.
-pub fn part_of(body: &Body) -> Option<&PartRequest> {
+pub fn shard_request(body: &Body) -> Option<&ShardRequest> {
     match body {
-        Body::Request(Request { what: RequestKind::Part { what, .. }, .. }) => Some(what),
+        Body::Request(Request { kind: RequestKind::Shard { request, .. }, .. }) => Some(request),
         _ => None,
     }
 }
 
 /// Starts migrating `buckets` from node `from` to replica set `to`, as the governor would.
-pub fn give(world: &World, from: usize, buckets: Vec<BucketId>, to: GroupId) {
-    let me = world.nodes[from].instance.as_ref().unwrap().state.clone();
-    let spawner = me.borrow().spawner.clone();
+pub fn start_migration(world: &World, from: usize, buckets: Vec<BucketId>, to: GroupId) {
+    let instance = world.nodes[from].instance.as_ref().unwrap().state.clone();
+    let spawner = instance.borrow().spawner.clone();
     spawner.spawn(async move {
-        migration::give(&me, buckets, to).await;
+        migration::migrate(&instance, buckets, to).await;
     });
 }
 
 fn owned_by(world: &World, at: usize, set: GroupId) -> Vec<BucketId> {
     let all = (1..=3000).map(BucketId);
-    world.state(at, |s| all.filter(|bucket| s.routes.owner(*bucket) == set).collect())
+    world.state(at, |s| all.filter(|bucket| s.bucket_map.owner(*bucket) == set).collect())
 }
 
 /// Returns a cluster of two balanced replica sets of three instances each, with client `A`
 /// connected to node 0.
 fn two_sets_of_three() -> World {
-    let mut world = three();
+    let mut world = three_instances();
     (0..3).for_each(|_| _ = world.add(3));
     world.run(Duration::from_secs(30));
     world.connect(0, A);
@@ -56,49 +56,60 @@ fn has_prepared(world: &World, at: usize) -> bool {
 /// A two-phase commit decision is recorded only in the primary participant's log, so that replica
 /// set must outlive every in-doubt participant.
 #[test]
-fn a_replica_set_does_not_end_before_others_know_what_it_has_decided() {
-    let mut world = sets(2);
-    let ids = one_of_each(&world, 2);
-    let [here, there] = ids[..] else { unreachable!() };
-    world.nodes[1].loses = |body| matches!(part_of(body), Some(PartRequest::End { .. }));
-    world.nodes[0].loses = |body| matches!(part_of(body), Some(PartRequest::Outcome { .. }));
+fn replica_set_is_not_removed_while_participants_are_in_doubt() {
+    let mut world = replica_sets(2);
+    let ids = one_account_per_set(&world, 2);
+    let [local_id, remote_id] = ids[..] else { unreachable!() };
+    world.nodes[1].drops_outgoing =
+        |body| matches!(shard_request(body), Some(ShardRequest::End { .. }));
+    world.nodes[0].drops_outgoing =
+        |body| matches!(shard_request(body), Some(ShardRequest::ResolveOutcome { .. }));
     world.expect(
         1,
         A,
         &[
             ("begin", "BEGIN"),
-            (&*format!("update account set balance = 7 where id in ({here}, {there})"), "UPDATE 2"),
+            (
+                &*format!("update account set balance = 7 where id in ({local_id}, {remote_id})"),
+                "UPDATE 2",
+            ),
             ("commit", "COMMIT"),
         ],
     );
     assert!(has_prepared(&world, 0));
     let id = world.state(1, |s| s.identity.as_ref().unwrap().uuid);
-    let me = world.nodes[world.leaders(GroupId::RING)[0]].instance.as_ref().unwrap().state.clone();
-    let expel =
-        crate::membership::shutdown::expel(me.clone(), PeerAddr::new("operator"), 1, id, false);
-    me.borrow().spawner.spawn(expel);
+    let instance =
+        world.nodes[world.leaders(GroupId::RING)[0]].instance.as_ref().unwrap().state.clone();
+    let expel = crate::membership::shutdown::expel(
+        instance.clone(),
+        PeerAddr::new("operator"),
+        1,
+        id,
+        false,
+    );
+    instance.borrow().spawner.spawn(expel);
     for _ in 0..100 {
         world.run(Duration::from_secs(1));
-        if served(&world, 1) == 0 {
+        if served_buckets(&world, 1) == 0 {
             break;
         }
     }
-    assert_eq!(served(&world, 1), 0);
+    assert_eq!(served_buckets(&world, 1), 0);
     world.run(Duration::from_secs(30));
     assert_eq!(world.nodes[1].stopped, None, "a participant is still in doubt");
     assert!(has_prepared(&world, 0));
-    world.nodes[1].loses = |_| false;
+    world.nodes[1].drops_outgoing = |_| false;
     world.run(Duration::from_secs(40));
     assert_eq!(world.nodes[1].stopped, Some(StopReason::Expelled));
     assert!(!has_prepared(&world, 0));
     let both = "select 'n', count(*) from account where balance = 7";
-    assert!(world.says(0, A, both, "n2"), "{:?}", world.answer(0, A));
+    assert!(world.returns(0, A, both, "n2"), "{:?}", world.response(0, A));
 
     // A prepared participant aborts if its primary participant no longer exists.
-    let me = world.nodes[0].instance.as_ref().unwrap().state.clone();
-    let spawner = me.borrow().spawner.clone();
+    let instance = world.nodes[0].instance.as_ref().unwrap().state.clone();
+    let spawner = instance.borrow().spawner.clone();
     spawner.spawn(async move {
-        let state = &mut *me.borrow_mut();
+        let state = &mut *instance.borrow_mut();
         let (now, shard) = (state.now, state.shard.as_mut().unwrap());
         let table = shard.store.tables().next().unwrap().id;
         let write = RowWrite { table, bucket: BucketId(1), key: Bytes::new(), row: None };
@@ -114,7 +125,7 @@ fn a_replica_set_does_not_end_before_others_know_what_it_has_decided() {
 /// A new replica set can hold the only copy of some rows before the ring's bucket map lists it as
 /// an owner. Expulsion and `TRUNCATE` must still take it into account.
 #[test]
-fn the_first_rows_of_a_replica_set_count_before_the_ring_has_heard_of_them() {
+fn migration_destination_counts_as_owner_before_bucket_map_is_updated() {
     let mut world = World::new();
     world.add(1);
     world.run(Duration::from_millis(300));
@@ -132,15 +143,16 @@ fn the_first_rows_of_a_replica_set_count_before_the_ring_has_heard_of_them() {
         world.add(1);
         world.run(Duration::from_secs(1));
     }
-    world.nodes[0].loses = |body| matches!(part_of(body), Some(PartRequest::Own { .. }));
-    give(&world, 0, (1..=100).map(BucketId).collect(), GroupId(3));
-    let is_given = |world: &World| {
+    world.nodes[0].drops_outgoing =
+        |body| matches!(shard_request(body), Some(ShardRequest::TakeOwnership { .. }));
+    start_migration(&world, 0, (1..=100).map(BucketId).collect(), GroupId(3));
+    let is_handed_off = |world: &World| {
         world.state(0, |s| {
-            let held = s.shard.as_ref().unwrap().ledger.holding(BucketId(1)).unwrap();
-            matches!(held.state, HoldingState::Given { .. })
+            let held = s.shard.as_ref().unwrap().ledger.ownership(BucketId(1)).unwrap();
+            matches!(held.state, OwnershipState::Given { .. })
         })
     };
-    while !is_given(&world) {
+    while !is_handed_off(&world) {
         world.run(Duration::from_millis(1));
         assert!(world.now < 60_000 * MS, "timed out");
     }
@@ -154,30 +166,33 @@ fn the_first_rows_of_a_replica_set_count_before_the_ring_has_heard_of_them() {
     assert_eq!(refused.unwrap_err().state, SqlState::DependentObjectsStillExist);
     world.query(0, A, "truncate t");
     world.run(Duration::from_secs(3));
-    assert_eq!(world.answer(0, A), None, "the offline replica set also has rows");
-    world.nodes[0].loses = |_| false;
+    assert_eq!(world.response(0, A), None, "the offline replica set also has rows");
+    world.nodes[0].drops_outgoing = |_| false;
     world.start(2);
     world.run(Duration::from_secs(10));
-    assert!(world.said(0, A, "TRUNCATE"), "{:?}", world.answer(0, A));
-    assert!(world.says(0, A, "select 'n', count(*) from t", "n0"), "{:?}", world.answer(0, A));
+    assert!(world.received(0, A, "TRUNCATE"), "{:?}", world.response(0, A));
+    assert!(world.returns(0, A, "select 'n', count(*) from t", "n0"), "{:?}", world.response(0, A));
     assert_eq!(owned_by(&world, 0, GroupId(3)).len(), 100);
-    assert!(world.state(0, |s| s.ring.as_ref().unwrap().state.takers_of(GroupId(1)).is_empty()));
+    assert!(world.state(0, |s| {
+        s.ring.as_ref().unwrap().state.migration_destinations_of(GroupId(1)).is_empty()
+    }));
 }
 
 /// The coordinator's bucket map is stale and still routes to the emptied replica set.
 #[test]
-fn a_replica_set_without_buckets_says_so_at_once() {
-    let mut world = sets(3);
+fn emptied_replica_set_rejects_stale_routes_immediately() {
+    let mut world = replica_sets(3);
     let off = "alter system set governor_move_buckets = false";
-    assert!(world.says(0, A, off, "ALTER SYSTEM"));
+    assert!(world.returns(0, A, off, "ALTER SYSTEM"));
     world.connect(1, B);
-    let ids = one_of_each(&world, 3);
+    let ids = one_account_per_set(&world, 3);
     let [_, other, moved] = ids[..] else { unreachable!() };
     let update = format!("update account set balance = 7 where id = {moved}");
-    assert!(world.says(1, B, "begin", "BEGIN"));
-    assert!(world.says(1, B, &update, "UPDATE 1"), "{:?}", world.answer(1, B));
-    world.nodes[1].misses = |group, message| group == GroupId::RING && message.entry_bytes() > 0;
-    give(&world, 2, owned_by(&world, 0, GroupId(3)), GroupId(1));
+    assert!(world.returns(1, B, "begin", "BEGIN"));
+    assert!(world.returns(1, B, &update, "UPDATE 1"), "{:?}", world.response(1, B));
+    world.nodes[1].drops_raft =
+        |group, message| group == GroupId::RING && message.entry_bytes() > 0;
+    start_migration(&world, 2, owned_by(&world, 0, GroupId(3)), GroupId(1));
     for _ in 0..100 {
         world.run(Duration::from_millis(100));
         if owned_by(&world, 0, GroupId(3)).is_empty() {
@@ -186,20 +201,20 @@ fn a_replica_set_without_buckets_says_so_at_once() {
     }
     assert_eq!(owned_by(&world, 0, GroupId(3)), []);
     assert!(!owned_by(&world, 1, GroupId(3)).is_empty());
-    assert!(world.says(1, B, "commit", "40001"), "{:?}", world.answer(1, B));
+    assert!(world.returns(1, B, "commit", "40001"), "{:?}", world.response(1, B));
     let both = format!("select 'n', count(*) from account where id in ({other}, {moved})");
     world.query(1, A, &both);
     world.run(Duration::from_millis(300));
-    world.nodes[1].misses = |_, _| false;
+    world.nodes[1].drops_raft = |_, _| false;
     world.run(Duration::from_millis(700));
-    assert!(world.said(1, A, "n2"), "{:?}", world.answer(1, A));
+    assert!(world.received(1, A, "n2"), "{:?}", world.response(1, A));
 }
 
 /// Rows that reached the destination of an aborted migration must be removed, or they would use
 /// memory and fail later schema changes.
 #[test]
-fn a_bucket_that_stays_after_all_leaves_nothing_where_it_was_sent() {
-    let mut world = sets(2);
+fn aborted_migration_leaves_no_rows_at_destination() {
+    let mut world = replica_sets(2);
     world.expect(
         0,
         A,
@@ -218,29 +233,29 @@ fn a_bucket_that_stays_after_all_leaves_nothing_where_it_was_sent() {
         let bucket = basalt_exec::key::bucket(table, || 3000, |_| &Datum::Int4(1)).unwrap();
         (table.id, bucket)
     });
-    let from = world.state(0, |s| s.routes.owner(bucket)).0 as usize - 1;
+    let from = world.state(0, |s| s.bucket_map.owner(bucket)).0 as usize - 1;
     let rows = |world: &World| {
         world.state(1 - from, |s| s.shard.as_ref().unwrap().store.table_keys(table))
     };
     // First drop one chunk of rows. Then let all rows arrive and drop the responses instead.
     for at in [from, 1 - from] {
-        world.nodes[at].loses = match at == from {
+        world.nodes[at].drops_outgoing = match at == from {
             true => {
-                |body| matches!(part_of(body), Some(PartRequest::Arrive { arrival, .. }) if arrival.part == 2)
+                |body| matches!(shard_request(body), Some(ShardRequest::IngestRows { arrival, .. }) if arrival.part == 2)
             }
             false => |body| matches!(body, Body::Response(_)),
         };
-        give(&world, from, vec![bucket], GroupId(2 - from as u64));
-        let mut most = 0;
+        start_migration(&world, from, vec![bucket], GroupId(2 - from as u64));
+        let mut peak = 0;
         for _ in 0..30 {
             world.run(Duration::from_millis(100));
-            most = most.max(rows(&world));
+            peak = peak.max(rows(&world));
         }
-        assert!(most > 1000, "{most} rows arrived");
+        assert!(peak > 1000, "{peak} rows arrived");
         world.run(Duration::from_secs(2));
-        world.nodes[at].loses = |_| false;
+        world.nodes[at].drops_outgoing = |_| false;
         world.run(Duration::from_secs(3));
-        assert_eq!(world.state(0, |s| s.routes.owner(bucket)).0 as usize - 1, from);
+        assert_eq!(world.state(0, |s| s.bucket_map.owner(bucket)).0 as usize - 1, from);
         assert_eq!(rows(&world), 0);
     }
     world.expect(
@@ -260,8 +275,8 @@ fn a_bucket_that_stays_after_all_leaves_nothing_where_it_was_sent() {
 /// The statement restarts whenever a bucket that it may have read migrates. After a few restarts it
 /// blocks migrations, so that it can finish.
 #[test]
-fn a_long_change_comes_to_its_end_while_buckets_leave() {
-    let mut world = sets(2);
+fn long_update_completes_during_migrations() {
+    let mut world = replica_sets(2);
     world.expect(
         0,
         A,
@@ -274,55 +289,59 @@ fn a_long_change_comes_to_its_end_while_buckets_leave() {
             ("insert into t select 1, g, 0 from generate_series(1, 2000) g", "INSERT 0 2000"),
         ],
     );
-    let set = world.state(0, |s| s.routes.owner(bucket_of(1)));
+    let set = world.state(0, |s| s.bucket_map.owner(bucket_of(1)));
     let at = set.0 as usize - 1;
     // Shrink the time slice so that a small update behaves like a long one.
-    let me = world.nodes[at].instance.as_ref().unwrap().state.clone();
-    me.borrow_mut().config.limits.slice_rows = 100;
+    let instance = world.nodes[at].instance.as_ref().unwrap().state.clone();
+    instance.borrow_mut().config.limits.slice_rows = 100;
     world.query(at, A, "update t set v = 1 where w = 1");
     let others: Vec<BucketId> = owned_by(&world, 0, set);
     for other in others.into_iter().filter(|bucket| *bucket != bucket_of(1)).take(100) {
-        give(&world, at, vec![other], GroupId(3 - set.0));
+        start_migration(&world, at, vec![other], GroupId(3 - set.0));
         world.run(Duration::from_millis(100));
-        if world.answer(at, A).is_some() {
+        if world.response(at, A).is_some() {
             break;
         }
     }
-    assert!(world.said(at, A, "UPDATE 2000"), "{:?}", world.answer(at, A));
+    assert!(world.received(at, A, "UPDATE 2000"), "{:?}", world.response(at, A));
 }
 
 /// A busy primary participant accumulates many commit decisions, because it retains each for as
 /// long as its coordinator may ask for it.
 #[test]
-fn many_decisions_are_looked_at_some_at_a_time() {
+fn commit_decisions_are_processed_in_bounded_batches() {
     let mut world = World::new();
     world.add(1);
     world.run(Duration::from_secs(1));
-    let me = world.nodes[0].instance.as_ref().unwrap().state.clone();
+    let instance = world.nodes[0].instance.as_ref().unwrap().state.clone();
     {
-        let shard = &mut *me.borrow_mut();
+        let shard = &mut *instance.borrow_mut();
         let shard = shard.shard.as_mut().unwrap();
         let index = shard.applied;
         for number in 0..100_000 {
             let id = TransactionId { instance: InstanceId(1), number };
-            let (anchor, intents) = (GroupId(1), BTreeSet::new());
-            shard.ledger.prepare(index, id, Prepared { anchor, writes: Vec::new(), intents });
+            let (primary, intents) = (GroupId(1), BTreeSet::new());
+            shard.ledger.prepare(
+                index,
+                id,
+                PreparedTransaction { primary, writes: Vec::new(), intents },
+            );
             shard.ledger.end(index, id, true, &[]);
         }
     }
     // Reset the in-memory state, so that the decisions are discovered as by a new leader.
-    me.borrow_mut().two_phase = Default::default();
+    instance.borrow_mut().two_phase = Default::default();
     let known = |world: &World| {
         world.state(0, |s| {
             let decisions = &s.two_phase.decisions;
-            (decisions.waiting.len() + decisions.carried_out.len(), s.two_phase.asking.len())
+            (decisions.undelivered.len() + decisions.delivered.len(), s.two_phase.resolving.len())
         })
     };
     let mut before = 0;
     while before < 100_000 {
         world.run(Duration::from_millis(500));
         let (now, asking) = known(&world);
-        assert!(now <= before + DECISIONS_A_TURN && asking <= 1_000, "{before}, then {now}");
+        assert!(now <= before + DECISIONS_PER_TURN && asking <= 1_000, "{before}, then {now}");
         assert!(now > before, "no progress");
         before = now;
     }
@@ -334,71 +353,72 @@ fn many_decisions_are_looked_at_some_at_a_time() {
 /// Retrying is safe, because the statement has written nothing yet and a lost sequence value only
 /// leaves a gap.
 #[test]
-fn values_of_a_sequence_are_asked_for_again() {
-    let mut world = sets(2);
-    assert!(world.says(0, A, "create table s (id serial primary key, v int)", "CREATE TABLE"));
+fn lost_sequence_request_is_retried() {
+    let mut world = replica_sets(2);
+    assert!(world.returns(0, A, "create table s (id serial primary key, v int)", "CREATE TABLE"));
     for at in 0..2 {
-        world.nodes[at].loses = |body| {
-            matches!(body, Body::Request(Request { what: RequestKind::Statement { .. }, .. }))
+        world.nodes[at].drops_outgoing = |body| {
+            matches!(body, Body::Request(Request { kind: RequestKind::Statement { .. }, .. }))
         };
         world.query(at, A, "insert into s (v) values (1), (2), (3)");
         world.run(Duration::from_millis(200));
-        world.nodes[at].loses = |_| false;
+        world.nodes[at].drops_outgoing = |_| false;
         let peer = PeerAddr::new(world.nodes[1 - at].config.address.as_str());
-        world.push(at, 0, Happening::Event(Box::new(Event::LinkDown { peer: peer.clone() })));
-        world.push(at, MS, Happening::Event(Box::new(Event::LinkUp { peer })));
+        world.push(at, 0, NodeInput::Event(Box::new(Event::LinkDown { peer: peer.clone() })));
+        world.push(at, MS, NodeInput::Event(Box::new(Event::LinkUp { peer })));
         world.run(Duration::from_secs(3));
-        assert!(world.said(at, A, "INSERT 0 3"), "{at}: {:?}", world.answer(at, A));
+        assert!(world.received(at, A, "INSERT 0 3"), "{at}: {:?}", world.response(at, A));
     }
 }
 
 /// Each transaction is large enough to lock the table in every replica set when it commits.
 #[test]
-fn two_loads_of_small_statements_commit_one_after_the_other() {
-    let mut world = sets(2);
+fn two_large_transactions_on_one_table_both_commit() {
+    let mut world = replica_sets(2);
     for at in 0..2 {
-        assert!(world.says(at, A, "begin", "BEGIN"));
+        assert!(world.returns(at, A, "begin", "BEGIN"));
         for part in 1..=4 {
             let first = 10_000 * (at + 1) + 1000 * part;
             let insert = format!(
                 "insert into account select g, 'load', 1 from generate_series({first}, {}) g",
                 first + 899
             );
-            assert!(world.says(at, A, &insert, "INSERT 0 900"), "{:?}", world.answer(at, A));
+            assert!(world.returns(at, A, &insert, "INSERT 0 900"), "{:?}", world.response(at, A));
         }
     }
     (0..2).for_each(|at| world.query(at, A, "commit"));
     world.run(Duration::from_millis(900));
     for at in 0..2 {
-        assert!(world.said(at, A, "COMMIT"), "{at}: {:?}", world.answer(at, A));
+        assert!(world.received(at, A, "COMMIT"), "{at}: {:?}", world.response(at, A));
     }
     let all = "select 'n', count(*) from account where owner = 'load'";
-    assert!(world.says(0, A, all, "n7200"), "{:?}", world.answer(0, A));
+    assert!(world.returns(0, A, all, "n7200"), "{:?}", world.response(0, A));
 }
 
 /// The future that drives a migration may be dropped at any await point.
 #[test]
-fn buckets_leave_again_after_nobody_waited_for_them() {
-    let mut world = sets(2);
-    assert!(world.says(0, A, "alter system set governor_move_buckets = false", "ALTER SYSTEM"));
+fn migration_works_after_earlier_ones_were_canceled() {
+    let mut world = replica_sets(2);
+    assert!(world.returns(0, A, "alter system set governor_move_buckets = false", "ALTER SYSTEM"));
     let buckets = owned_by(&world, 0, GroupId(1));
     for (n, bucket) in buckets[..20].iter().enumerate() {
-        let me = world.nodes[0].instance.as_ref().unwrap().state.clone();
-        let (spawner, bucket) = (me.borrow().spawner.clone(), *bucket);
+        let instance = world.nodes[0].instance.as_ref().unwrap().state.clone();
+        let (spawner, bucket) = (instance.borrow().spawner.clone(), *bucket);
         spawner.spawn(async move {
-            let late = {
-                let state = &mut *me.borrow_mut();
+            let deadline = {
+                let state = &mut *instance.borrow_mut();
                 let at = state.now.mono + Duration::from_millis(n as u64);
                 state.deadline(at)
             };
-            let given = async { Some(migration::give(&me, vec![bucket], GroupId(2)).await) };
-            wait::in_time(given, late).await;
+            let migration =
+                async { Some(migration::migrate(&instance, vec![bucket], GroupId(2)).await) };
+            wait::with_timeout(migration, deadline).await;
         });
         world.run(Duration::from_secs(1));
     }
     world.run(Duration::from_secs(5));
-    assert!(!world.state(0, |s| s.moves_buckets()));
-    give(&world, 0, vec![buckets[20]], GroupId(2));
+    assert!(!world.state(0, |s| s.is_migrating_buckets()));
+    start_migration(&world, 0, vec![buckets[20]], GroupId(2));
     world.run(Duration::from_secs(5));
     assert!(owned_by(&world, 0, GroupId(2)).contains(&buckets[20]));
 }
@@ -406,41 +426,43 @@ fn buckets_leave_again_after_nobody_waited_for_them() {
 /// The rows that the first leader sent arrive first, and are then replaced by the rows that the
 /// interim leader sent.
 #[test]
-fn buckets_get_an_owner_when_their_giver_loses_its_lead_and_gets_it_back() {
+fn buckets_keep_an_owner_when_source_loses_and_regains_leadership() {
     let mut world = two_sets_of_three();
-    assert!(world.says(0, A, "alter system set governor_move_buckets = false", "ALTER SYSTEM"));
-    let (first, taker) = (world.leaders(GroupId(1))[0], world.leaders(GroupId(2))[0]);
+    assert!(world.returns(0, A, "alter system set governor_move_buckets = false", "ALTER SYSTEM"));
+    let (first, destination) = (world.leaders(GroupId(1))[0], world.leaders(GroupId(2))[0]);
     let second = (first + 1) % 3;
-    (world.nodes[first].slow_to, world.nodes[second].slow_to) = (Some(taker), Some(taker));
+    (world.nodes[first].delay_requests_to, world.nodes[second].delay_requests_to) =
+        (Some(destination), Some(destination));
     let bucket = owned_by(&world, first, GroupId(1))[0];
-    give(&world, first, vec![bucket], GroupId(2));
+    start_migration(&world, first, vec![bucket], GroupId(2));
     world.run(Duration::from_millis(150));
-    let sent_first = world.late.len();
-    world.transfer_within(GroupId(1), second, Duration::from_millis(250));
-    let sent_second = world.late.split_off(sent_first);
+    let sent_first = world.delayed.len();
+    world.transfer_leadership_within(GroupId(1), second, Duration::from_millis(250));
+    let sent_second = world.delayed.split_off(sent_first);
     assert!(sent_first > 0 && !sent_second.is_empty());
-    world.transfer_within(GroupId(1), first, Duration::from_millis(250));
+    world.transfer_leadership_within(GroupId(1), first, Duration::from_millis(250));
 
-    world.nodes[first].loses = |body| matches!(part_of(body), Some(PartRequest::Own { .. }));
-    world.deliver_late();
+    world.nodes[first].drops_outgoing =
+        |body| matches!(shard_request(body), Some(ShardRequest::TakeOwnership { .. }));
+    world.deliver_delayed();
     world.run(Duration::from_millis(50));
-    world.late = sent_second;
-    world.deliver_late();
+    world.delayed = sent_second;
+    world.deliver_delayed();
     world.run(Duration::from_millis(50));
-    world.nodes[first].loses = |_| false;
+    world.nodes[first].drops_outgoing = |_| false;
     world.run(Duration::from_secs(8));
-    assert_eq!(served(&world, first) + served(&world, taker), 3000);
+    assert_eq!(served_buckets(&world, first) + served_buckets(&world, destination), 3000);
 }
 
 #[test]
-fn an_expelled_replica_set_keeps_all_its_copies_until_its_last_bucket_has_left() {
+fn expelled_replica_set_keeps_all_replicas_until_drained() {
     let mut world = two_sets_of_three();
-    assert!(world.says(0, A, "create table t (id int primary key)", "CREATE TABLE"));
-    assert!(world.says(0, A, "insert into t select generate_series(1, 500)", "INSERT 0 500"));
+    assert!(world.returns(0, A, "create table t (id int primary key)", "CREATE TABLE"));
+    assert!(world.returns(0, A, "insert into t select generate_series(1, 500)", "INSERT 0 500"));
     let expel = |world: &mut World, name: &str| {
         let body = Body::ExpelReplicaset { request: 1, name: name.into() };
         let event = Event::Peer { from: PeerAddr::new("operator"), msg: Msg { cluster: 0, body } };
-        world.push(0, 0, Happening::Event(Box::new(event)));
+        world.push(0, 0, NodeInput::Event(Box::new(event)));
     };
     let ring = |world: &World| world.state(0, |s| s.ring.as_ref().unwrap().state.clone());
     assert!(ring(&world).owns_buckets(GroupId(2)));
@@ -457,7 +479,11 @@ fn an_expelled_replica_set_keeps_all_its_copies_until_its_last_bucket_has_left()
     for at in 3..6 {
         assert_eq!(world.nodes[at].stopped, Some(StopReason::Expelled), "instance {at}");
     }
-    assert!(world.says(0, A, "select 'n', count(*) from t", "n500"), "{:?}", world.answer(0, A));
+    assert!(
+        world.returns(0, A, "select 'n', count(*) from t", "n500"),
+        "{:?}",
+        world.response(0, A)
+    );
 
     let mut ring = ring(&world);
     let last = RingEntry::ExpelReplicaset { id: GroupId(1) };
@@ -468,8 +494,8 @@ fn an_expelled_replica_set_keeps_all_its_copies_until_its_last_bucket_has_left()
 /// The departing bucket's rows must be checked for duplicates. Otherwise the result would depend on
 /// how far each replica's index build had progressed.
 #[test]
-fn a_bucket_that_leaves_while_a_unique_index_is_built_is_judged() {
-    let mut world = sets(2);
+fn bucket_migrating_during_unique_index_build_is_checked() {
+    let mut world = replica_sets(2);
     world.expect(
         0,
         A,
@@ -487,18 +513,18 @@ fn a_bucket_that_leaves_while_a_unique_index_is_built_is_judged() {
         let table = tables.iter().find(|table| table.name == "t").unwrap();
         basalt_exec::key::bucket(table, || 3000, |_| &Datum::Int4(1)).unwrap()
     });
-    let from = world.state(0, |s| s.routes.owner(bucket)).0 as usize - 1;
+    let from = world.state(0, |s| s.bucket_map.owner(bucket)).0 as usize - 1;
     world.turn_time = MS;
     world.query(0, A, "create unique index on t (w, v)");
-    while world.state(from, |s| s.shard.as_ref().unwrap().building().is_none()) {
+    while world.state(from, |s| s.shard.as_ref().unwrap().index_build().is_none()) {
         world.run(Duration::from_micros(100));
     }
-    let me = world.nodes[from].instance.as_ref().unwrap().state.clone();
+    let instance = world.nodes[from].instance.as_ref().unwrap().state.clone();
     let leave = BucketChange::Leave { buckets: vec![bucket], to: GroupId(2 - from as u64) };
     for change in [leave, BucketChange::Given { buckets: vec![bucket], attempt: 1 }] {
-        let state = &mut *me.borrow_mut();
+        let state = &mut *instance.borrow_mut();
         state.shard.as_mut().unwrap().change_buckets(state.now, change).unwrap();
     }
     world.run(Duration::from_secs(1));
-    assert!(world.said(0, A, "C23505"), "{:?}", world.answer(0, A));
+    assert!(world.received(0, A, "C23505"), "{:?}", world.response(0, A));
 }

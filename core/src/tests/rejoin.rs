@@ -3,14 +3,14 @@
 
 use super::*;
 use crate::membership::identity;
-use crate::membership::peer_file::{FILE, Members};
+use crate::membership::peer_file::{FILE, PeerList};
 
 /// Corrupts the WAL of the bootstrap instance, whose only configured peer is itself, and restarts
 /// it.
-fn founder_with_a_damaged_log(world: &mut World) {
+fn restart_first_with_corrupt_wal(world: &mut World) {
     assert_eq!(world.nodes[0].config.peers, ["i1:3301"]);
     world.kill(0);
-    damage_the_log(world, 0);
+    corrupt_wal(world, 0);
     world.start(0);
     world.run(Duration::from_secs(8));
 }
@@ -18,35 +18,41 @@ fn founder_with_a_damaged_log(world: &mut World) {
 /// The instance must keep its id, because no other instance can bootstrap the replica set that was
 /// assigned to it.
 #[test]
-fn an_instance_that_dies_while_it_joins_is_the_same_one_in_its_next_life() {
-    let mut world = three();
-    world.nodes.iter_mut().for_each(|node| node.loses = |body| matches!(body, Body::JoinReply(_)));
+fn instance_killed_while_joining_keeps_its_id() {
+    let mut world = three_instances();
+    world
+        .nodes
+        .iter_mut()
+        .for_each(|node| node.drops_outgoing = |body| matches!(body, Body::JoinReply(_)));
     let founder = world.add(3);
     world.run(Duration::from_secs(2));
     world.kill(founder);
-    world.nodes.iter_mut().for_each(|node| node.loses = |_| false);
+    world.nodes.iter_mut().for_each(|node| node.drops_outgoing = |_| false);
     world.add(3);
     world.run(Duration::from_secs(2));
     world.start(founder);
     world.run(Duration::from_secs(8));
-    assert_eq!((world.state(founder, State::me), world.online(0)), (InstanceId(4), 5));
+    assert_eq!(
+        (world.state(founder, State::instance_id), world.online_count(0)),
+        (InstanceId(4), 5)
+    );
     assert!(!world.nodes[founder].disk.paths().contains(&identity::JOINING_FILE.to_owned()));
 }
 
-fn damage_the_log(world: &mut World, at: usize) {
+fn corrupt_wal(world: &mut World, at: usize) {
     let disk = &mut world.nodes[at].disk;
     let log = disk.paths().into_iter().find(|path| path.starts_with("wal/")).unwrap();
     disk.file(&log)[3] ^= 1;
 }
 
 #[test]
-fn the_founder_comes_back_through_those_it_has_written_down() {
-    let mut world = three();
+fn bootstrap_instance_rejoins_through_peer_file() {
+    let mut world = three_instances();
     let cluster = world.state(1, State::cluster_tag);
-    founder_with_a_damaged_log(&mut world);
+    restart_first_with_corrupt_wal(&mut world);
     assert_eq!(world.nodes[0].stopped, None);
-    assert_eq!(world.state(0, |s| s.me()), InstanceId(4));
-    assert_eq!(world.online(1), 3);
+    assert_eq!(world.state(0, |s| s.instance_id()), InstanceId(4));
+    assert_eq!(world.online_count(1), 3);
     assert_eq!(world.voters(0, GroupId(1)), [2, 3, 4]);
     // A crash after discarding the old identity and before getting a new one must not bootstrap a
     // new cluster.
@@ -55,19 +61,19 @@ fn the_founder_comes_back_through_those_it_has_written_down() {
     world.start(0);
     world.run(Duration::from_secs(12));
     assert_eq!(world.state(0, State::cluster_tag), cluster);
-    assert_eq!(world.state(0, |s| s.me()), InstanceId(5));
-    assert_eq!(world.online(1), 3);
+    assert_eq!(world.state(0, |s| s.instance_id()), InstanceId(5));
+    assert_eq!(world.online_count(1), 3);
 }
 
 #[test]
-fn a_founder_that_the_others_cannot_take_back_without_its_vote_keeps_its_data() {
+fn bootstrap_instance_needed_for_ring_quorum_keeps_its_data() {
     let mut world = World::new();
     world.add(2);
     world.run(Duration::from_millis(100));
     world.add(2);
     world.run(Duration::from_secs(3));
     assert_eq!(world.voters(0, GroupId::RING), [1, 2]);
-    founder_with_a_damaged_log(&mut world);
+    restart_first_with_corrupt_wal(&mut world);
     let stopped = world.nodes[0].stopped.clone();
     assert!(matches!(stopped, Some(StopReason::Unusable(_))), "{stopped:?}");
     assert!(world.nodes[0].disk.paths().contains(&identity::FILE.to_owned()));
@@ -86,11 +92,11 @@ fn three_in_sets_of(replication_factor: u8) -> World {
 }
 
 #[test]
-fn a_founder_without_which_nobody_would_lead_its_rows_keeps_its_data() {
+fn bootstrap_instance_needed_for_replica_set_quorum_keeps_its_data() {
     for (replication_factor, voters) in [(2, vec![1, 2]), (1, vec![1])] {
         let mut world = three_in_sets_of(replication_factor);
         assert_eq!(world.voters(0, GroupId(1)), voters);
-        founder_with_a_damaged_log(&mut world);
+        restart_first_with_corrupt_wal(&mut world);
         let stopped = world.nodes[0].stopped.clone();
         assert!(
             matches!(&stopped, Some(StopReason::Unusable(why)) if why.contains("left in place")),
@@ -108,7 +114,7 @@ fn a_founder_without_which_nobody_would_lead_its_rows_keeps_its_data() {
 }
 
 #[test]
-fn one_without_which_nobody_would_lead_its_rows_is_not_replaced() {
+fn instance_needed_for_replica_set_quorum_is_not_replaced() {
     let mut world = three_in_sets_of(2);
     assert_eq!(world.voters(0, GroupId(1)), [1, 2]);
     let members = |world: &World| {
@@ -117,8 +123,8 @@ fn one_without_which_nobody_would_lead_its_rows_is_not_replaced() {
         all.filter(|i| i.is_member()).map(|i| i.id.0).collect::<Vec<_>>()
     };
     world.kill(1);
-    let sound = world.nodes[1].disk.clone();
-    damage_the_log(&mut world, 1);
+    let intact = world.nodes[1].disk.clone();
+    corrupt_wal(&mut world, 1);
     // Try a corrupt disk, then an empty one, as when the volume is not mounted.
     for disk in [world.nodes[1].disk.clone(), ModelDisk::default()] {
         world.kill(1);
@@ -134,29 +140,29 @@ fn one_without_which_nobody_would_lead_its_rows_is_not_replaced() {
         assert_eq!(members(&world), [1, 2, 3], "the instance should remain a member");
     }
     world.kill(1);
-    world.nodes[1].disk = sound;
+    world.nodes[1].disk = intact;
     world.start(1);
     world.run(Duration::from_secs(3));
-    assert_eq!(world.online(0), 3);
+    assert_eq!(world.online_count(0), 3);
     assert_eq!(world.leaders(GroupId(1)).len(), 1);
 }
 
 #[test]
-fn one_that_is_told_of_nobody_and_has_no_rows_comes_back_though_its_set_ends() {
+fn instance_without_configured_peers_or_rows_rejoins_in_a_new_replica_set() {
     let mut world = three_in_sets_of(2);
     assert_eq!(world.voters(2, GroupId(2)), [3]);
     world.nodes[2].config.peers = vec![world.nodes[2].config.address.clone()];
     world.kill(2);
-    damage_the_log(&mut world, 2);
+    corrupt_wal(&mut world, 2);
     world.start(2);
     world.run(Duration::from_secs(8));
     assert_eq!(world.nodes[2].stopped, None);
     assert_eq!(world.voters(2, GroupId(3)), [4]);
-    assert_eq!(world.online(0), 3);
+    assert_eq!(world.online_count(0), 3);
 }
 
 #[test]
-fn no_cluster_is_founded_where_there_was_one_with_others_that_decide_nothing_alone() {
+fn no_bootstrap_after_identity_loss_in_a_two_instance_cluster() {
     for replication_factor in 1..3 {
         let mut world = World::new();
         world.add(replication_factor);
@@ -164,38 +170,38 @@ fn no_cluster_is_founded_where_there_was_one_with_others_that_decide_nothing_alo
         assert!(!world.nodes[0].disk.paths().contains(&FILE.to_owned()), "there are no peers yet");
         world.add(replication_factor);
         world.run(Duration::from_secs(2));
-        assert_eq!(file_of_members(&mut world).addresses, [""; 0]);
+        assert_eq!(read_peer_file(&mut world).addresses, [""; 0]);
         world.kill(0);
         world.nodes[0].disk.remove(identity::FILE);
         world.start(0);
         world.run(Duration::from_secs(2));
-        asks_for_a_peer(&world);
+        assert_stopped_for_missing_peer(&world);
     }
 }
 
 #[test]
-fn a_list_of_members_that_cannot_be_read_tells_nothing() {
-    let mut world = three();
+fn corrupt_peer_file_provides_no_peers() {
+    let mut world = three_instances();
     let file = world.nodes[0].disk.file(FILE);
     let at = file.len() / 2;
     file[at] ^= 1;
     world.kill(0);
     world.start(0);
     world.run(Duration::from_secs(3));
-    assert_eq!(world.online(1), 3, "the peer file is only a hint");
-    founder_with_a_damaged_log(&mut world);
+    assert_eq!(world.online_count(1), 3, "the peer file is only a hint");
+    restart_first_with_corrupt_wal(&mut world);
     assert_eq!(world.nodes[0].stopped, None, "the peer file should be rewritten");
-    assert_eq!(world.online(1), 3);
+    assert_eq!(world.online_count(1), 3);
     // If the WAL is corrupt as well, the operator has to supply a peer.
     world.nodes[0].disk.file(FILE)[12] ^= 1;
-    founder_with_a_damaged_log(&mut world);
-    asks_for_a_peer(&world);
+    restart_first_with_corrupt_wal(&mut world);
+    assert_stopped_for_missing_peer(&world);
     world.kill(0);
     world.nodes[0].config.peers.push("i2:3301".into());
     world.start(0);
     world.run(Duration::from_secs(8));
     assert_eq!(world.nodes[0].stopped, None);
-    assert_eq!(world.online(1), 3);
+    assert_eq!(world.online_count(1), 3);
     world.nodes[0].config.peers.pop();
     // Without an identity file, even an unreadable peer file prevents bootstrapping a new cluster.
     world.kill(0);
@@ -208,19 +214,19 @@ fn a_list_of_members_that_cannot_be_read_tells_nothing() {
 }
 
 #[test]
-fn a_list_of_members_of_another_cluster_tells_nothing() {
-    let mut world = three();
+fn peer_file_of_another_cluster_provides_no_peers() {
+    let mut world = three_instances();
     let own = world.nodes[0].disk.file(FILE);
     let cluster_at = 9..25;
     own[cluster_at].fill(7);
     let body = own.len() - 4;
     let crc = crc32fast::hash(&own[..body]).to_le_bytes();
     own[body..].copy_from_slice(&crc);
-    founder_with_a_damaged_log(&mut world);
-    asks_for_a_peer(&world);
+    restart_first_with_corrupt_wal(&mut world);
+    assert_stopped_for_missing_peer(&world);
 }
 
-fn asks_for_a_peer(world: &World) {
+fn assert_stopped_for_missing_peer(world: &World) {
     let stopped = world.nodes[0].stopped.as_ref();
     assert!(
         matches!(stopped, Some(StopReason::NeedsPeer(why)) if why.contains("--peer")),
@@ -228,53 +234,53 @@ fn asks_for_a_peer(world: &World) {
     );
 }
 
-fn file_of_members(world: &mut World) -> Members {
-    Members::decode(Bytes::copy_from_slice(world.nodes[0].disk.file(FILE))).unwrap()
+fn read_peer_file(world: &mut World) -> PeerList {
+    PeerList::decode(Bytes::copy_from_slice(world.nodes[0].disk.file(FILE))).unwrap()
 }
 
 #[test]
-fn a_list_of_members_that_the_disk_does_not_give_keeps_no_instance_down() {
-    let mut world = three();
-    let before = file_of_members(&mut world);
+fn io_error_on_peer_file_does_not_prevent_startup() {
+    let mut world = three_instances();
+    let before = read_peer_file(&mut world);
     world.kill(0);
-    world.nodes[0].no_members = true;
+    world.nodes[0].fail_peer_file_open = true;
     world.nodes[0].disk.file(FILE).clear();
     world.start(0);
     world.run(Duration::from_secs(3));
     assert_eq!(world.nodes[0].stopped, None);
-    assert_eq!(world.online(1), 3);
-    assert_eq!(file_of_members(&mut world), before, "the peer file should be rewritten");
+    assert_eq!(world.online_count(1), 3);
+    assert_eq!(read_peer_file(&mut world), before, "the peer file should be rewritten");
 }
 
 /// Sends a forced expel request for `uuid` to node `contacted`, as an operator would, and runs the
 /// cluster for three seconds.
-pub(super) fn expel(world: &mut World, asked: usize, uuid: uuid::Uuid) {
+pub(super) fn expel(world: &mut World, contacted: usize, uuid: uuid::Uuid) {
     let body = Body::Expel { request: 1, uuid, force: true };
     let event = Event::Peer { from: PeerAddr::new("operator:1"), msg: Msg { cluster: 0, body } };
-    world.push(asked, MS, Happening::Event(Box::new(event)));
+    world.push(contacted, MS, NodeInput::Event(Box::new(event)));
     world.run(Duration::from_secs(3));
 }
 
 /// Returns a three-instance cluster from which one instance, other than node 0, has been expelled.
-fn two_of_three() -> World {
-    let mut world = three();
-    let out = (1..3).find(|at| !world.leaders(GroupId::RING).contains(at)).unwrap();
-    let uuid = world.state(out, |s| s.identity.as_ref().unwrap().uuid);
+fn three_with_one_expelled() -> World {
+    let mut world = three_instances();
+    let expelled = (1..3).find(|at| !world.leaders(GroupId::RING).contains(at)).unwrap();
+    let uuid = world.state(expelled, |s| s.identity.as_ref().unwrap().uuid);
     expel(&mut world, 0, uuid);
     assert_eq!(world.voters(0, GroupId::RING).len(), 2);
     world
 }
 
 #[test]
-fn one_that_was_expelled_before_it_heard_of_the_ring_again_is_told() {
-    let mut world = three();
+fn instance_expelled_before_it_receives_ring_state_stops() {
+    let mut world = three_instances();
     world.kill(0);
-    damage_the_log(&mut world, 0);
+    corrupt_wal(&mut world, 0);
     world.start(0);
-    let is_back = |world: &World| {
+    let has_rejoined = |world: &World| {
         world.state(0, |s| s.identity.as_ref().is_some_and(|own| own.id == InstanceId(4)))
     };
-    while !is_back(&world) {
+    while !has_rejoined(&world) {
         world.run(Duration::from_micros(100));
     }
     // The new identity is now durable, but no ring state is.
@@ -292,21 +298,21 @@ fn one_that_was_expelled_before_it_heard_of_the_ring_again_is_told() {
 }
 
 #[test]
-fn no_cluster_is_founded_where_another_member_may_live_on() {
-    let mut world = two_of_three();
-    assert_eq!(file_of_members(&mut world).addresses, [""; 0], "the peers have no quorum alone");
+fn no_bootstrap_while_another_member_may_exist() {
+    let mut world = three_with_one_expelled();
+    assert_eq!(read_peer_file(&mut world).addresses, [""; 0], "the peers have no quorum alone");
     world.kill(0);
     world.nodes[0].disk.remove(identity::FILE);
     let before = world.nodes[0].disk.paths();
     world.start(0);
     world.run(Duration::from_secs(2));
-    asks_for_a_peer(&world);
+    assert_stopped_for_missing_peer(&world);
     assert_eq!(world.nodes[0].disk.paths(), before, "no file should be moved");
 }
 
 #[test]
-fn without_an_identity_those_that_are_configured_are_asked_and_nobody_else() {
-    let mut world = three();
+fn instance_without_identity_contacts_only_configured_peers() {
+    let mut world = three_instances();
     // Add an instance that will later bootstrap a separate cluster.
     world.add(3);
     world.kill(3);

@@ -7,19 +7,24 @@ const CLIENT: ConnId = ConnId(3);
 /// Returns three instances with a filled table, and the indexes of the replica set leader and of a
 /// follower. [`CLIENT`] is connected to the follower.
 fn cluster() -> (World, usize, usize) {
-    let mut world = three();
+    let mut world = three_instances();
     let leader = world.leaders(GroupId(1))[0];
     let other = (leader + 1) % 3;
     world.connect(other, CLIENT);
-    assert!(world.says(other, CLIENT, "create table t (id int primary key, v bigint)", "CREATE"));
+    assert!(world.returns(
+        other,
+        CLIENT,
+        "create table t (id int primary key, v bigint)",
+        "CREATE"
+    ));
     let fill = "insert into t select g, 1 from generate_series(1, 5000) g";
-    assert!(world.says(other, CLIENT, fill, "INSERT 0 5000"));
+    assert!(world.returns(other, CLIENT, fill, "INSERT 0 5000"));
     world.turn_time = 20 * MS;
     (world, leader, other)
 }
 
 fn stop(world: &mut World, at: usize) {
-    world.push(at, 0, Happening::Event(Box::new(Event::Shutdown)));
+    world.push(at, 0, NodeInput::Event(Box::new(Event::Shutdown)));
 }
 
 /// Runs until node `at` has stopped, and returns the elapsed time.
@@ -33,23 +38,23 @@ fn until_stopped(world: &mut World, at: usize) -> Duration {
 }
 
 #[test]
-fn a_leader_that_stops_has_handed_over_whenever_it_was_told_to() {
+fn stopping_leader_transfers_leadership_regardless_of_timing() {
     for offset in 0..20 {
-        let mut world = three();
+        let mut world = three_instances();
         world.run(Duration::from_millis(10 * offset));
         let leader = world.leaders(GroupId(1))[0];
         stop(&mut world, leader);
-        let took = until_stopped(&mut world, leader);
-        assert!(took < Duration::from_secs(1), "after {took:?}");
+        let elapsed = until_stopped(&mut world, leader);
+        assert!(elapsed < Duration::from_secs(1), "after {elapsed:?}");
         for group in [GroupId::RING, GroupId(1)] {
-            let taken = world.leaders(group).iter().any(|at| *at != leader);
-            assert!(taken, "shutdown at offset {offset}: group {group} has no leader");
+            let has_new_leader = world.leaders(group).iter().any(|at| *at != leader);
+            assert!(has_new_leader, "shutdown at offset {offset}: group {group} has no leader");
         }
     }
 }
 
 #[test]
-fn a_statement_under_way_ends_before_its_instance_does() {
+fn shutdown_waits_for_running_statement() {
     let (mut world, _, other) = cluster();
     world.query(
         other,
@@ -59,79 +64,83 @@ fn a_statement_under_way_ends_before_its_instance_does() {
     world.run(Duration::from_millis(100));
     stop(&mut world, other);
     world.run(Duration::from_millis(100));
-    assert_eq!(world.answer(other, CLIENT), None, "the statement should still be running");
-    let took = until_stopped(&mut world, other);
+    assert_eq!(world.response(other, CLIENT), None, "the statement should still be running");
+    let elapsed = until_stopped(&mut world, other);
     assert!(
-        took < Duration::from_millis(2500),
-        "the statement should finish uninterrupted: {took:?}"
+        elapsed < Duration::from_millis(2500),
+        "the statement should finish uninterrupted: {elapsed:?}"
     );
-    let (said, _) = world.answer(other, CLIENT).unwrap();
-    assert!(said.starts_with("CINSERT 0 1Z"), "{said}");
-    assert!(said.contains("57P01"), "{said}");
+    let (output, _) = world.response(other, CLIENT).unwrap();
+    assert!(output.starts_with("CINSERT 0 1Z"), "{output}");
+    assert!(output.contains("57P01"), "{output}");
 }
 
 #[test]
-fn a_client_of_an_expelled_instance_is_told_that_it_stops() {
+fn client_of_expelled_instance_gets_shutdown_error() {
     let (mut world, leader, other) = cluster();
-    let uuid = world.state(other, |s| s.ring.as_ref().unwrap().state.instances[&s.me()].uuid);
-    assert!(world.says(other, CLIENT, "select 1", "SELECT 1"));
+    let uuid =
+        world.state(other, |s| s.ring.as_ref().unwrap().state.instances[&s.instance_id()].uuid);
+    assert!(world.returns(other, CLIENT, "select 1", "SELECT 1"));
     super::rejoin::expel(&mut world, leader, uuid);
     assert_eq!(world.nodes[other].stopped, Some(StopReason::Expelled));
-    let (said, _) = world.answer(other, CLIENT).unwrap();
-    assert!(said.contains("57P01"), "{said}");
+    let (output, _) = world.response(other, CLIENT).unwrap();
+    assert!(output.contains("57P01"), "{output}");
 }
 
 /// If the leader is reachable, it confirms that the statement had no effect (57P01). Otherwise the
 /// outcome is unknown (08007).
 #[test]
-fn an_interrupted_change_may_have_been_made_and_its_client_hears_so() {
-    for hears_leader in [true, false] {
+fn interrupted_write_reports_whether_its_outcome_is_known() {
+    for leader_reachable in [true, false] {
         let (mut world, leader, other) = cluster();
         world.query(other, CLIENT, "insert into t select 9000, count(*) from t a, t b");
         world.run(Duration::from_millis(100));
         stop(&mut world, other);
         world.run(Duration::from_millis(1_500));
-        if !hears_leader {
-            world.nodes[leader].deaf.push(other);
+        if !leader_reachable {
+            world.nodes[leader].unreachable.push(other);
         }
-        let took = until_stopped(&mut world, other);
-        assert!(took > Duration::from_millis(500), "the grace period was too short: {took:?}");
-        let (said, _) = world.answer(other, CLIENT).unwrap();
-        let code = if hears_leader { "57P01" } else { "08007" };
-        assert!(said.contains("FATAL") && said.contains(code), "{hears_leader}: {said}");
+        let elapsed = until_stopped(&mut world, other);
+        assert!(
+            elapsed > Duration::from_millis(500),
+            "the grace period was too short: {elapsed:?}"
+        );
+        let (output, _) = world.response(other, CLIENT).unwrap();
+        let code = if leader_reachable { "57P01" } else { "08007" };
+        assert!(output.contains("FATAL") && output.contains(code), "{leader_reachable}: {output}");
     }
 }
 
 #[test]
-fn open_transactions_are_undone_before_it_ends() {
+fn shutdown_rolls_back_open_transactions() {
     let (mut world, leader, other) = cluster();
-    assert!(world.says(other, CLIENT, "begin", "BEGIN"));
-    assert!(world.says(other, CLIENT, "drop table t", "DROP TABLE"));
+    assert!(world.returns(other, CLIENT, "begin", "BEGIN"));
+    assert!(world.returns(other, CLIENT, "drop table t", "DROP TABLE"));
     stop(&mut world, other);
     until_stopped(&mut world, other);
     world.connect(leader, CLIENT);
-    assert!(world.says(leader, CLIENT, "select count(*) from t", "5000"));
+    assert!(world.returns(leader, CLIENT, "select count(*) from t", "5000"));
 }
 
 #[test]
-fn who_comes_while_it_stops_is_sent_away() {
+fn new_connections_are_rejected_during_shutdown() {
     let (mut world, _, other) = cluster();
     world.query(other, CLIENT, "select count(*) from t a, t b");
     stop(&mut world, other);
     world.run(Duration::from_millis(100));
     let late = ConnId(4);
     world.connect(other, late);
-    assert!(world.said(other, late, "57P03"), "{:?}", world.answer(other, late));
+    assert!(world.received(other, late, "57P03"), "{:?}", world.response(other, late));
     // An `SSLRequest` is answered first, because clients do not display an error sent in place of
     // that answer.
-    let careful = ConnId(5);
-    let accepted = Event::Accepted { conn: careful, kind: ConnKind::Postgres, remote: "x".into() };
-    world.push(other, 0, Happening::Event(Box::new(accepted)));
-    world.send(other, careful, vec![0, 0, 0, 8, 4, 210, 22, 47]);
+    let tls_conn = ConnId(5);
+    let accepted = Event::Accepted { conn: tls_conn, kind: ConnKind::Postgres, remote: "x".into() };
+    world.push(other, 0, NodeInput::Event(Box::new(accepted)));
+    world.send(other, tls_conn, vec![0, 0, 0, 8, 4, 210, 22, 47]);
     world.run(Duration::from_millis(10));
-    assert_eq!(world.answer(other, careful).unwrap().0, "N");
-    world.connect(other, careful);
-    assert!(world.said(other, careful, "57P03"), "{:?}", world.answer(other, careful));
+    assert_eq!(world.response(other, tls_conn).unwrap().0, "N");
+    world.connect(other, tls_conn);
+    assert!(world.received(other, tls_conn, "57P03"), "{:?}", world.response(other, tls_conn));
 }
 
 /// Only the leader sees the link go down. The forwarding instance stays up and notices nothing.
@@ -145,41 +154,46 @@ fn a_forwarded_statement_survives_a_broken_link() {
     let leader = world.leaders(GroupId(1))[0];
     let other = 1 - leader;
     world.connect(other, CLIENT);
-    assert!(world.says(other, CLIENT, "create table t (id int primary key, v bigint)", "CREATE"));
+    assert!(world.returns(
+        other,
+        CLIENT,
+        "create table t (id int primary key, v bigint)",
+        "CREATE"
+    ));
     let fill = "insert into t select g, 1 from generate_series(1, 20000) g";
-    assert!(world.says(other, CLIENT, fill, "INSERT 0 20000"));
+    assert!(world.returns(other, CLIENT, fill, "INSERT 0 20000"));
     world.turn_time = 20 * MS;
     world.query(other, CLIENT, "update t set v = v * 2");
     world.run(Duration::from_millis(10));
-    assert!(world.state(leader, |s| !s.serving.is_idle()), "should be running on the leader");
+    assert!(world.state(leader, |s| !s.inflight.is_idle()), "should be running on the leader");
     let peer = PeerAddr::new(world.nodes[other].config.address.as_str());
     for event in [Event::LinkDown { peer: peer.clone() }, Event::LinkUp { peer }] {
-        world.push(leader, 0, Happening::Event(Box::new(event)));
+        world.push(leader, 0, NodeInput::Event(Box::new(event)));
     }
     world.run(Duration::from_secs(5));
-    let (said, _) = world.answer(other, CLIENT).unwrap();
-    assert!(said.contains("UPDATE 20000"), "{said}");
-    assert!(world.says(other, CLIENT, "select sum(v) from t", "40000"));
+    let (output, _) = world.response(other, CLIENT).unwrap();
+    assert!(output.contains("UPDATE 20000"), "{output}");
+    assert!(world.returns(other, CLIENT, "select sum(v) from t", "40000"));
 }
 
 #[test]
-fn every_instance_shows_what_the_rings_leader_knows() {
-    let mut world = three();
+fn every_instance_serves_the_ring_leaders_cluster_status() {
+    let mut world = three_instances();
     let leader = world.leaders(GroupId::RING)[0];
     let page = |world: &mut World, at: usize| {
         let what = basalt_runtime::Inspect::Cluster;
-        world.push(at, 0, Happening::Event(Box::new(Event::Inspect { request: 1, what })));
+        world.push(at, 0, NodeInput::Event(Box::new(Event::Inspect { request: 1, what })));
         world.run(Duration::from_secs(1));
-        std::mem::take(&mut world.nodes[at].page)
+        std::mem::take(&mut world.nodes[at].inspect_response)
     };
-    let of_leader = page(&mut world, leader);
-    assert!(of_leader.contains(r#""reachable":true"#), "{of_leader}");
+    let leader_page = page(&mut world, leader);
+    assert!(leader_page.contains(r#""reachable":true"#), "{leader_page}");
     let other = (leader + 1) % 3;
-    assert_eq!(page(&mut world, other), of_leader);
+    assert_eq!(page(&mut world, other), leader_page);
 
     // An isolated instance still knows the members of its own groups, but not their reachability.
-    for gone in (0..3).filter(|at| *at != other) {
-        world.kill(gone);
+    for killed in (0..3).filter(|at| *at != other) {
+        world.kill(killed);
     }
     world.run(Duration::from_millis(50));
     let alone = page(&mut world, other);
@@ -190,37 +204,38 @@ fn every_instance_shows_what_the_rings_leader_knows() {
 }
 
 #[test]
-fn the_superuser_comes_in_where_nobody_leads() {
-    let mut world = three();
+fn superuser_can_connect_without_a_quorum() {
+    let mut world = three_instances();
     for at in 0..3 {
         world.kill(at);
     }
     world.start(0);
     world.run(Duration::from_secs(2));
     world.connect(0, CLIENT);
-    assert!(world.said(0, CLIENT, "WARNING"), "{:?}", world.answer(0, CLIENT));
-    assert!(world.says(0, CLIENT, "select count(*) from _pico_instance", "SELECT 1"));
-    let stranger = ConnId(4);
-    let event = Event::Accepted { conn: stranger, kind: ConnKind::Postgres, remote: "x".into() };
-    world.push(0, 0, Happening::Event(Box::new(event)));
+    assert!(world.received(0, CLIENT, "WARNING"), "{:?}", world.response(0, CLIENT));
+    assert!(world.returns(0, CLIENT, "select count(*) from _pico_instance", "SELECT 1"));
+    let ordinary_conn = ConnId(4);
+    let event =
+        Event::Accepted { conn: ordinary_conn, kind: ConnKind::Postgres, remote: "x".into() };
+    world.push(0, 0, NodeInput::Event(Box::new(event)));
     world.run(Duration::from_secs(4));
-    assert_eq!(world.answer(0, stranger), None, "the error should wait for the login");
+    assert_eq!(world.response(0, ordinary_conn), None, "the error should wait for the login");
     world.run(Duration::from_secs(2));
     assert!(
-        world.said(0, stranger, "57P03"),
+        world.received(0, ordinary_conn, "57P03"),
         "the wait for the login should time out: {:?}",
-        world.answer(0, stranger)
+        world.response(0, ordinary_conn)
     );
     for at in 1..3 {
         world.start(at);
     }
     world.run(Duration::from_secs(2));
-    assert!(world.says(0, CLIENT, "create table t (id int primary key)", "CREATE TABLE"));
+    assert!(world.returns(0, CLIENT, "create table t (id int primary key)", "CREATE TABLE"));
 }
 
 #[test]
-fn the_salts_of_strangers_are_the_same_everywhere_and_not_of_the_uuid() {
-    let world = three();
+fn mock_salt_secret_is_cluster_wide_and_not_the_cluster_uuid() {
+    let world = three_instances();
     let secrets: Vec<_> = (0..3).map(|at| world.state(at, |s| s.salt_secret())).collect();
     assert!(secrets.iter().all(|secret| *secret == secrets[0]));
     let uuid = world.state(0, |s| s.identity.as_ref().unwrap().cluster);

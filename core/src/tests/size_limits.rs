@@ -5,22 +5,24 @@ use basalt_base::limits::{FORWARDED_BYTES_MAX, WRITE_BYTES_MAX};
 use super::*;
 
 const CONN: ConnId = ConnId(7);
-const ROW: usize = 15 << 20;
+const ROW_BYTES: usize = 15 << 20;
 
 /// Returns an `INSERT` of `rows` rows of [`ROW_BYTES`] each, with ids starting at `first`.
 fn insert(first: usize, rows: usize) -> String {
     let last = first + rows - 1;
-    format!("insert into t select g, repeat('x', {ROW}) from generate_series({first}, {last}) g")
+    format!(
+        "insert into t select g, repeat('x', {ROW_BYTES}) from generate_series({first}, {last}) g"
+    )
 }
 
 #[test]
-fn a_statement_may_write_more_than_travels_in_one_piece() {
-    const { assert!(3 * ROW > WRITE_BYTES_MAX) };
-    let mut world = three();
+fn statement_may_write_more_than_one_log_entry_holds() {
+    const { assert!(3 * ROW_BYTES > WRITE_BYTES_MAX) };
+    let mut world = three_instances();
     let leader = world.leaders(GroupId(1))[0];
     world.connect(leader, CONN);
-    assert!(world.says(leader, CONN, "create table t (id int primary key, v text)", "CREATE"));
-    assert!(world.says(leader, CONN, &insert(1, 3), "INSERT 0 3"));
+    assert!(world.returns(leader, CONN, "create table t (id int primary key, v text)", "CREATE"));
+    assert!(world.returns(leader, CONN, &insert(1, 3), "INSERT 0 3"));
     world.run(Duration::from_secs(1));
     let rows = |s: &State| s.shard.as_ref().unwrap().store.tables().map(|t| t.id).next().unwrap();
     for at in 0..3 {
@@ -29,47 +31,47 @@ fn a_statement_may_write_more_than_travels_in_one_piece() {
         assert_eq!(keys, 3, "instance {at} should have all rows");
     }
     assert!(
-        world.says(leader, CONN, "select count(*) from t", "SELECT 1"),
+        world.returns(leader, CONN, "select count(*) from t", "SELECT 1"),
         "the leader should keep serving"
     );
 }
 
 #[test]
-fn what_goes_through_another_instance_has_a_bound_either_way() {
-    const { assert!(3 * ROW < FORWARDED_BYTES_MAX && 4 * ROW > FORWARDED_BYTES_MAX) };
-    let mut world = three();
+fn forwarded_requests_and_results_have_a_size_limit() {
+    const { assert!(3 * ROW_BYTES < FORWARDED_BYTES_MAX && 4 * ROW_BYTES > FORWARDED_BYTES_MAX) };
+    let mut world = three_instances();
     let leader = world.leaders(GroupId(1))[0];
     let other = (leader + 1) % 3;
     for at in [leader, other] {
         world.connect(at, CONN);
     }
-    assert!(world.says(leader, CONN, "create table t (id int primary key, v text)", "CREATE"));
+    assert!(world.returns(leader, CONN, "create table t (id int primary key, v text)", "CREATE"));
     for first in [1, 3] {
-        assert!(world.says(other, CONN, &insert(first, 2), "INSERT 0 2"));
+        assert!(world.returns(other, CONN, &insert(first, 2), "INSERT 0 2"));
     }
-    assert!(world.says(leader, CONN, "select * from t", "SELECT 4"), "nothing is forwarded");
-    assert!(world.says(other, CONN, "select * from t", "C54000"));
-    assert!(world.says(other, CONN, "select * from t where id < 4", "SELECT 3"));
+    assert!(world.returns(leader, CONN, "select * from t", "SELECT 4"), "nothing is forwarded");
+    assert!(world.returns(other, CONN, "select * from t", "C54000"));
+    assert!(world.returns(other, CONN, "select * from t where id < 4", "SELECT 3"));
     let endless = "select repeat('x', 1000) from generate_series(1, 2000000000) where (select count(*) from t) > 0";
-    let ends = world.says(other, CONN, endless, "C54000");
-    assert!(ends, "the query should stop at the limit: {:?}", world.answer(other, CONN));
-    assert!(asks(&mut world, leader, 4), "nothing is forwarded");
-    assert!(!asks(&mut world, other, 4));
-    assert!(asks(&mut world, other, 3));
+    let hit_limit = world.returns(other, CONN, endless, "C54000");
+    assert!(hit_limit, "the query should stop at the limit: {:?}", world.response(other, CONN));
+    assert!(accepts_large_parameters(&mut world, leader, 4), "nothing is forwarded");
+    assert!(!accepts_large_parameters(&mut world, other, 4));
+    assert!(accepts_large_parameters(&mut world, other, 3));
 }
 
 /// Runs a statement with `parameters` parameters of [`ROW_BYTES`] each. Returns `true` if it
 /// succeeded and `false` if it was rejected as too large (SQLSTATE 54000).
-fn asks(world: &mut World, at: usize, parameters: usize) -> bool {
-    let marks: Vec<String> = (1..=parameters).map(|k| format!("${k}")).collect();
-    let sql = format!("select id from t where id = 1 and v not in ({})", marks.join(", "));
-    let large = "y".repeat(ROW);
+fn accepts_large_parameters(world: &mut World, at: usize, parameters: usize) -> bool {
+    let placeholders: Vec<String> = (1..=parameters).map(|k| format!("${k}")).collect();
+    let sql = format!("select id from t where id = 1 and v not in ({})", placeholders.join(", "));
+    let large = "y".repeat(ROW_BYTES);
     let mut message = bytes::BytesMut::new();
     let values = vec![Some(large.as_str()); parameters];
     basalt_pgwire::client::extended_query(&mut message, &sql, &values);
     world.send(at, CONN, message.to_vec());
     world.run(Duration::from_secs(1));
-    let refused = world.said(at, CONN, "C54000");
-    assert_ne!(refused, world.said(at, CONN, "SELECT 1"));
+    let refused = world.received(at, CONN, "C54000");
+    assert_ne!(refused, world.received(at, CONN, "SELECT 1"));
     !refused
 }

@@ -7,18 +7,18 @@ const LONG: ConnId = ConnId(1);
 const SHORT: ConnId = ConnId(2);
 
 /// Returns one instance with a filled table, whose statements spill once they use 100 kB.
-fn one() -> World {
+fn one_with_low_spill_threshold() -> World {
     let mut world = World::new();
     world.add(1);
     world.run(Duration::from_secs(2));
-    let me = world.nodes[0].instance.as_ref().unwrap().state.clone();
-    me.borrow_mut().config.limits.spill_from = 100_000;
+    let instance = world.nodes[0].instance.as_ref().unwrap().state.clone();
+    instance.borrow_mut().config.limits.spill_from = 100_000;
     for conn in [LONG, SHORT] {
         world.connect(0, conn);
     }
-    assert!(world.says(0, LONG, "create table t (id int primary key, v text)", "CREATE"));
+    assert!(world.returns(0, LONG, "create table t (id int primary key, v text)", "CREATE"));
     let insert = format!("insert into t select g, g % 7 from generate_series(1, {ROWS}) g");
-    assert!(world.says(0, LONG, &insert, "INSERT 0 8000"));
+    assert!(world.returns(0, LONG, &insert, "INSERT 0 8000"));
     world
 }
 
@@ -35,7 +35,7 @@ const SORT: &str = "select 'last ' || id from t order by v, id desc limit 1 offs
 
 #[test]
 fn sorts_groups_and_joins_use_temporary_files_and_leave_none() {
-    let mut world = one();
+    let mut world = one_with_low_spill_threshold();
     for (query, answer) in [
         (SORT, "last 6"),
         ("select 'groups ' || count(*) from (select id / 2 from t group by 1) g", "groups 4001"),
@@ -48,32 +48,36 @@ fn sorts_groups_and_joins_use_temporary_files_and_leave_none() {
         ("explain analyze select id from t order by v offset 20000", "external merge  Disk: "),
         ("explain analyze select distinct -id from t", "Disk Usage: "),
     ] {
-        assert!(world.says(0, LONG, query, answer), "{query}: {:?}", world.answer(0, LONG));
-        assert_eq!((temporary_files(&mut world), world.kept(0).statement_bytes), (0, 0), "{query}");
+        assert!(world.returns(0, LONG, query, answer), "{query}: {:?}", world.response(0, LONG));
+        assert_eq!(
+            (temporary_files(&mut world), world.usage(0).statement_bytes),
+            (0, 0),
+            "{query}"
+        );
     }
 }
 
 #[test]
-fn a_statement_that_is_given_up_leaves_no_file() {
-    let mut world = one();
+fn abandoned_statement_leaves_no_temporary_file() {
+    let mut world = one_with_low_spill_threshold();
     world.turn_time = MS;
     let sort = "select a.id from t a, generate_series(1, 100) g order by a.v offset 1000000";
     world.query(0, LONG, sort);
     world.run(Duration::from_millis(300));
-    assert!(temporary_files(&mut world) > 0, "{:?}", world.answer(0, LONG));
-    world.push(0, 0, Happening::Event(Box::new(Event::Closed { conn: LONG })));
+    assert!(temporary_files(&mut world) > 0, "{:?}", world.response(0, LONG));
+    world.push(0, 0, NodeInput::Event(Box::new(Event::Closed { conn: LONG })));
     world.run(Duration::from_millis(100));
-    assert_eq!((temporary_files(&mut world), world.kept(0).statement_bytes), (0, 0));
+    assert_eq!((temporary_files(&mut world), world.usage(0).statement_bytes), (0, 0));
 }
 
 #[test]
-fn a_full_disk_fails_the_statement_and_nothing_else() {
-    let mut world = one();
-    world.nodes[0].no_room_for_statements = true;
-    assert!(world.says(0, LONG, SORT, "C53100"), "{:?}", world.answer(0, LONG));
-    assert!(world.says(0, SHORT, "update t set v = '' where id = 1", "UPDATE 1"));
+fn full_disk_fails_only_the_spilling_statement() {
+    let mut world = one_with_low_spill_threshold();
+    world.nodes[0].fail_spill_open = true;
+    assert!(world.returns(0, LONG, SORT, "C53100"), "{:?}", world.response(0, LONG));
+    assert!(world.returns(0, SHORT, "update t set v = '' where id = 1", "UPDATE 1"));
     assert_eq!(world.nodes[0].stopped, None);
-    world.nodes[0].no_room_for_statements = false;
-    assert!(world.says(0, LONG, SORT, "last 6"), "{:?}", world.answer(0, LONG));
+    world.nodes[0].fail_spill_open = false;
+    assert!(world.returns(0, LONG, SORT, "last 6"), "{:?}", world.response(0, LONG));
     assert_eq!(temporary_files(&mut world), 0);
 }

@@ -10,19 +10,19 @@ use crate::txn::leader_state::LockedTables;
 ///
 /// The clients `a`, `b` and `c` are connected to the nodes in `at`. An expected `...` means that
 /// the statement blocks. A later line `client => expected` checks its response.
-pub(super) fn play(world: &mut World, at: [usize; 3], script: &str) {
-    let mut waits = [false; 3];
+pub(super) fn run_script(world: &mut World, at: [usize; 3], script: &str) {
+    let mut is_blocked = [false; 3];
     for line in script.lines().map(str::trim).filter(|line| !line.is_empty()) {
-        let (asked, expected) = line.rsplit_once(" => ").expect("the line should contain ` => `");
-        let client = usize::from(asked.as_bytes()[0] - b'a');
+        let (request, expected) = line.rsplit_once(" => ").expect("the line should contain ` => `");
+        let client = usize::from(request.as_bytes()[0] - b'a');
         let conn = ConnId(client as u64 + 1);
-        if let Some((_, sql)) = asked.split_once(": ") {
-            assert!(!waits[client], "{line}: the client is still blocked");
+        if let Some((_, sql)) = request.split_once(": ") {
+            assert!(!is_blocked[client], "{line}: the client is still blocked");
             world.query(at[client], conn, sql);
         }
         world.run(Duration::from_millis(300));
-        let answer = world.answer(at[client], conn).map(|(answer, _)| answer);
-        waits[client] = expected == "...";
+        let answer = world.response(at[client], conn).map(|(answer, _)| answer);
+        is_blocked[client] = expected == "...";
         match answer {
             None => assert_eq!(expected, "...", "{line}"),
             Some(answer) => assert!(answer.contains(expected), "{line}: {answer:?}"),
@@ -33,14 +33,14 @@ pub(super) fn play(world: &mut World, at: [usize; 3], script: &str) {
 /// Returns three instances with table `t`, and the nodes of clients `a`, `b` and `c`. Client `c` is
 /// on the leader. The other two are on the followers if `on_followers`, and otherwise on the
 /// leader.
-pub(super) fn clients(far: bool) -> (World, [usize; 3]) {
-    let mut world = three();
+pub(super) fn three_clients(on_followers: bool) -> (World, [usize; 3]) {
+    let mut world = three_instances();
     let leader = world.leaders(GroupId(1))[0];
-    let at = if far { [(leader + 1) % 3, (leader + 2) % 3, leader] } else { [leader; 3] };
+    let at = if on_followers { [(leader + 1) % 3, (leader + 2) % 3, leader] } else { [leader; 3] };
     for (client, at) in at.iter().enumerate() {
         world.connect(*at, ConnId(client as u64 + 1));
     }
-    play(
+    run_script(
         &mut world,
         at,
         "c: create table t (id int primary key, v int not null) => CREATE TABLE
@@ -52,23 +52,23 @@ pub(super) fn clients(far: bool) -> (World, [usize; 3]) {
 
 /// Runs a script twice: with all clients on the leader, and with two of them on followers. Asserts
 /// that no transaction, lock, GC pin or statement memory remains afterward.
-pub(super) fn everywhere(script: &str) {
-    for far in [false, true] {
-        let (mut world, at) = clients(far);
-        play(&mut world, at, script);
+pub(super) fn run_local_and_forwarded(script: &str) {
+    for on_followers in [false, true] {
+        let (mut world, at) = three_clients(on_followers);
+        run_script(&mut world, at, script);
         world.run(Duration::from_secs(1));
         for at in 0..3 {
-            let kept = world.kept(at);
-            assert_eq!((kept.transactions, kept.locked_rows, kept.holds), (0, 0, 0), "at {at}");
-            assert_eq!(kept.statement_bytes, 0, "at {at}");
-            assert!(world.state(at, |state| state.advisory.are_none()), "at {at}");
+            let usage = world.usage(at);
+            assert_eq!((usage.transactions, usage.locked_rows, usage.holds), (0, 0, 0), "at {at}");
+            assert_eq!(usage.statement_bytes, 0, "at {at}");
+            assert!(world.state(at, |state| state.advisory.is_empty()), "at {at}");
         }
     }
 }
 
 #[test]
-fn a_transaction_is_seen_whole_or_not_at_all() {
-    everywhere(
+fn transaction_is_atomic_and_isolated() {
+    run_local_and_forwarded(
         "a: begin => BEGIN
          a: update t set v = v + 1 where id = 1 => UPDATE 1
          a: insert into t values (4, 40) => INSERT 0 1
@@ -90,8 +90,8 @@ fn a_transaction_is_seen_whole_or_not_at_all() {
 }
 
 #[test]
-fn savepoints_take_back_a_part() {
-    everywhere(
+fn rollback_to_savepoint_undoes_later_writes() {
+    run_local_and_forwarded(
         "a: begin => BEGIN
          a: update t set v = 11 where id = 1 => UPDATE 1
          a: savepoint s => SAVEPOINT
@@ -114,8 +114,8 @@ fn savepoints_take_back_a_part() {
 
 /// Neither transaction sees the other's write, so one of them must fail with a serialization error.
 #[test]
-fn write_skew_is_refused() {
-    everywhere(
+fn write_skew_is_prevented() {
+    run_local_and_forwarded(
         "a: begin => BEGIN
          b: begin => BEGIN
          a: select sum(v) from t where id <= 2 => 30
@@ -131,7 +131,7 @@ fn write_skew_is_refused() {
 /// Primary key lookups use a separate fast path, which must follow the same isolation rules.
 #[test]
 fn point_reads_are_part_of_their_transaction() {
-    everywhere(
+    run_local_and_forwarded(
         "a: begin => BEGIN
          a: select v from t where id = 1 => 10
          b: update t set v = v + 5 where id <= 2 => UPDATE 2
@@ -150,13 +150,13 @@ fn point_reads_are_part_of_their_transaction() {
 /// A concurrent insert or delete in a primary key or index range that a transaction has read is a
 /// conflict.
 #[test]
-fn phantoms_are_noticed() {
+fn phantoms_are_detected() {
     for (query, row) in [
         ("select count(*) from t where id > 3", "4, 0"),
         ("select count(*) from t where id = 4", "4, 0"),
         ("select count(*) from t where v between 1 and 5", "4, 3"),
     ] {
-        everywhere(&format!(
+        run_local_and_forwarded(&format!(
             "a: begin => BEGIN
              a: {query} => 0
              b: insert into t values ({row}) => INSERT 0 1
@@ -169,7 +169,7 @@ fn phantoms_are_noticed() {
              a: commit => 40001"
         ));
     }
-    everywhere(
+    run_local_and_forwarded(
         "a: begin => BEGIN
          a: select count(*) from t where v between 1 and 5 => 0
          a: insert into t values (9, 90) => INSERT 0 1
@@ -180,8 +180,8 @@ fn phantoms_are_noticed() {
 
 /// A writer waits for an uncommitted write to the same row, and then updates the latest version.
 #[test]
-fn changed_rows_are_waited_for() {
-    everywhere(
+fn writers_wait_for_uncommitted_writes() {
+    run_local_and_forwarded(
         "a: begin => BEGIN
          a: update t set v = v + 1 where id = 1 => UPDATE 1
          b: begin => BEGIN
@@ -209,7 +209,7 @@ fn changed_rows_are_waited_for() {
 /// A waiter that is granted a row lock holds it until its transaction ends.
 #[test]
 fn several_transactions_wait_for_a_row() {
-    everywhere(
+    run_local_and_forwarded(
         "a: begin => BEGIN
          a: update t set v = 0 where id = 1 => UPDATE 1
          b: begin => BEGIN
@@ -227,8 +227,8 @@ fn several_transactions_wait_for_a_row() {
 
 /// Rolling back to a savepoint releases the row locks acquired after it.
 #[test]
-fn a_savepoint_gives_rows_up() {
-    everywhere(
+fn rollback_to_savepoint_unblocks_waiter_after_deadlock() {
+    run_local_and_forwarded(
         "a: begin => BEGIN
          a: savepoint s => SAVEPOINT
          a: update t set v = 0 where id = 1 => UPDATE 1
@@ -248,30 +248,30 @@ fn a_savepoint_gives_rows_up() {
 /// The transaction is aborted because the old versions that its snapshot retains would exhaust
 /// memory.
 #[test]
-fn one_that_is_left_far_behind_is_given_up() {
-    let (mut world, at) = clients(false);
-    play(
+fn old_transaction_is_aborted_under_memory_pressure() {
+    let (mut world, at) = three_clients(false);
+    run_script(
         &mut world,
         at,
         "a: begin => BEGIN
          a: select count(*) from t => 3
          b: insert into t select n, n from generate_series(10, 10100) as g (n) => INSERT",
     );
-    let me = world.nodes[at[0]].instance.as_ref().unwrap().state.clone();
-    let superseded = || me.borrow().shard.as_ref().unwrap().store.superseded();
-    play(&mut world, at, "a: select count(*) from t where id < 10 => 3");
+    let instance = world.nodes[at[0]].instance.as_ref().unwrap().state.clone();
+    let superseded = || instance.borrow().shard.as_ref().unwrap().store.superseded();
+    run_script(&mut world, at, "a: select count(*) from t where id < 10 => 3");
     assert!(superseded() > 10_000, "versions should be retained while memory suffices");
-    let bytes = me.borrow().shard.as_ref().unwrap().store.bytes();
-    me.borrow_mut().config.limits.memory = bytes * 10 / 8;
+    let bytes = instance.borrow().shard.as_ref().unwrap().store.bytes();
+    instance.borrow_mut().config.limits.memory = bytes * 10 / 8;
     world.run(Duration::from_secs(1));
     assert_eq!(superseded(), 0);
-    play(&mut world, at, "a: select 1 from t => 40001\n a: rollback => ROLLBACK");
+    run_script(&mut world, at, "a: select 1 from t => 40001\n a: rollback => ROLLBACK");
 }
 
 /// A transaction block can write as many rows as an autocommit statement.
 #[test]
 fn a_transaction_writes_many_rows() {
-    everywhere(
+    run_local_and_forwarded(
         "a: begin => BEGIN
          a: insert into t select n, n from generate_series(10, 100009) as g (n) => INSERT 0 100000
          a: select count(*) from t => 100003
@@ -281,8 +281,8 @@ fn a_transaction_writes_many_rows() {
 }
 
 #[test]
-fn a_circle_of_waits_is_broken() {
-    everywhere(
+fn deadlock_is_detected() {
+    run_local_and_forwarded(
         "a: begin => BEGIN
          b: begin => BEGIN
          a: update t set v = 1 where id = 1 => UPDATE 1
@@ -299,7 +299,7 @@ fn a_circle_of_waits_is_broken() {
 /// Transactions that lock rows with `FOR UPDATE` before writing them wait instead of failing.
 #[test]
 fn rows_are_locked_for_update() {
-    everywhere(
+    run_local_and_forwarded(
         "a: begin => BEGIN
          a: select v from t where id = 1 for update => 10
          b: begin => BEGIN
@@ -322,24 +322,28 @@ fn rows_are_locked_for_update() {
 /// Row locks are lost when the leadership changes. The commit must fail, because the transaction
 /// relied on exclusive access.
 #[test]
-fn who_has_lost_the_rows_it_has_locked_is_told() {
-    for far in [false, true] {
+fn commit_fails_after_row_locks_are_lost() {
+    for on_followers in [false, true] {
         for lock in ["where id = 1 for update", "where v < 15 for update skip locked"] {
-            let (mut world, at) = clients(far);
+            let (mut world, at) = three_clients(on_followers);
             let begin = format!("a: begin => BEGIN\n a: select v from t {lock} => 10");
-            play(&mut world, at, &format!("{begin}\n a: commit => COMMIT\n {begin}"));
-            world.transfer(GroupId(1), (at[2] + 1) % 3);
-            play(&mut world, at, "c: update t set v = 11 where id = 1 => UPDATE 1");
-            play(&mut world, at, "a: commit => 40001\n a: begin => BEGIN\n a: commit => COMMIT");
+            run_script(&mut world, at, &format!("{begin}\n a: commit => COMMIT\n {begin}"));
+            world.transfer_leadership(GroupId(1), (at[2] + 1) % 3);
+            run_script(&mut world, at, "c: update t set v = 11 where id = 1 => UPDATE 1");
+            run_script(
+                &mut world,
+                at,
+                "a: commit => 40001\n a: begin => BEGIN\n a: commit => COMMIT",
+            );
         }
     }
 }
 
 /// The commit is blocked on the leader before anything is logged, so it can be canceled safely.
 #[test]
-fn a_commit_that_waits_can_be_cancelled() {
-    let (mut world, at) = clients(true);
-    play(
+fn blocked_commit_can_be_canceled() {
+    let (mut world, at) = three_clients(true);
+    run_script(
         &mut world,
         at,
         "a: set statement_timeout = '400ms' => SET
@@ -351,23 +355,23 @@ fn a_commit_that_waits_can_be_cancelled() {
         let tables = s.shard.as_ref().unwrap().store.tables();
         Rc::new(tables.map(|table| table.id).collect::<BTreeSet<_>>())
     });
-    leader.borrow_mut().large = LockedTables(Rc::downgrade(&tables));
-    play(&mut world, at, "a: commit => ...\n a => statement timeout");
+    leader.borrow_mut().large_commit_lock = LockedTables(Rc::downgrade(&tables));
+    run_script(&mut world, at, "a: commit => ...\n a => statement timeout");
     drop(tables);
-    assert_eq!(world.kept(at[2]).locked_rows, 0);
-    play(&mut world, at, "b: select v from t where id = 1 => 10");
+    assert_eq!(world.usage(at[2]).locked_rows, 0);
+    run_script(&mut world, at, "b: select v from t where id = 1 => 10");
 }
 
 #[test]
-fn each_transaction_has_a_number_of_its_own() {
-    let (mut world, at) = clients(false);
+fn txid_is_stable_and_unique() {
+    let (mut world, at) = three_clients(false);
     let mut numbers = BTreeSet::new();
     for _ in 0..4 {
-        play(&mut world, at, "a: begin => BEGIN\n a: select 'x', txid_current() => SELECT 1");
-        let (first, _) = world.answer(at[0], ConnId(1)).unwrap();
-        play(&mut world, at, "a: select 'x', txid_current() => SELECT 1");
-        assert_eq!(world.answer(at[0], ConnId(1)).unwrap().0, first);
-        play(&mut world, at, "a: commit => COMMIT");
+        run_script(&mut world, at, "a: begin => BEGIN\n a: select 'x', txid_current() => SELECT 1");
+        let (first, _) = world.response(at[0], ConnId(1)).unwrap();
+        run_script(&mut world, at, "a: select 'x', txid_current() => SELECT 1");
+        assert_eq!(world.response(at[0], ConnId(1)).unwrap().0, first);
+        run_script(&mut world, at, "a: commit => COMMIT");
         assert!(numbers.insert(first), "{numbers:?}");
     }
 }
@@ -375,7 +379,7 @@ fn each_transaction_has_a_number_of_its_own() {
 /// Workers take jobs from a queue table. None of them waits or has to retry.
 #[test]
 fn locked_rows_are_skipped() {
-    everywhere(
+    run_local_and_forwarded(
         "a: insert into t values (4, 40), (5, 50) => INSERT 0 2
          a: begin => BEGIN
          a: select id from t where v < 60 order by v desc limit 1 for update skip locked => 5
@@ -405,8 +409,8 @@ fn locked_rows_are_skipped() {
 }
 
 #[test]
-fn locked_rows_are_shared() {
-    everywhere(
+fn share_locks_are_compatible_and_block_writers() {
+    run_local_and_forwarded(
         "a: begin => BEGIN
          a: select v from t where id = 1 for share => 10
          b: begin => BEGIN
@@ -437,7 +441,7 @@ fn locked_rows_are_shared() {
 /// its row and then failed.
 #[test]
 fn rolling_back_to_a_savepoint_releases_rows() {
-    everywhere(
+    run_local_and_forwarded(
         "a: begin => BEGIN
          a: select v from t where id = 3 => 30
          a: savepoint s => SAVEPOINT
@@ -463,8 +467,8 @@ fn rolling_back_to_a_savepoint_releases_rows() {
 
 /// The outcome depends on whether the transaction that locked the conflicting row commits.
 #[test]
-fn a_new_row_waits_for_the_end_of_the_one_in_its_way() {
-    everywhere(
+fn insert_waits_for_locked_conflicting_row() {
+    run_local_and_forwarded(
         "a: create unique index on t (v) => CREATE INDEX
          a: begin => BEGIN
          a: delete from t where id = 1 => DELETE 1
@@ -487,8 +491,8 @@ fn a_new_row_waits_for_the_end_of_the_one_in_its_way() {
 
 /// A write of a unique value waits for the transaction that wrote the same value first.
 #[test]
-fn unique_values_belong_to_who_takes_them_first() {
-    everywhere(
+fn first_writer_of_a_unique_value_wins() {
+    run_local_and_forwarded(
         "a: create unique index on t (v) => CREATE INDEX
          a: begin => BEGIN
          a: insert into t values (4, 40) => INSERT 0 1
@@ -520,8 +524,8 @@ fn unique_values_belong_to_who_takes_them_first() {
 /// Inserting a child conflicts with a concurrent deletion of its parent, but not with an update of
 /// the parent's other columns.
 #[test]
-fn children_do_not_mind_changes_of_their_parent() {
-    everywhere(
+fn child_insert_tolerates_non_key_parent_update() {
+    run_local_and_forwarded(
         "a: create table child (id int primary key, t int references t) => CREATE TABLE
          a: begin => BEGIN
          a: insert into child values (1, 1) => INSERT 0 1
@@ -545,8 +549,8 @@ fn children_do_not_mind_changes_of_their_parent() {
 /// A read-only transaction advances its snapshot while its earlier reads remain valid and keeps it
 /// otherwise, so it never fails.
 #[test]
-fn who_only_reads_never_fails() {
-    everywhere(
+fn read_only_transaction_never_fails() {
+    run_local_and_forwarded(
         "a: begin => BEGIN
          a: select v from t where id = 1 => 10
          b: update t set v = 21 where id = 2 => UPDATE 1
@@ -559,7 +563,7 @@ fn who_only_reads_never_fails() {
 
 #[test]
 fn the_statements_of_one_query_are_one_transaction() {
-    everywhere(
+    run_local_and_forwarded(
         "a: update t set v = 0; insert into t values (1, 1) => 23505
          a: select sum(v) from t => 60
          a: update t set v = 0 where id = 1; begin; update t set v = 0 where id = 2 => UPDATE 1
@@ -574,9 +578,9 @@ fn the_statements_of_one_query_are_one_transaction() {
 
 /// The transaction's buffered writes are lost with the leader.
 #[test]
-fn a_transaction_ends_with_its_leader() {
-    let (mut world, at) = clients(true);
-    play(
+fn transaction_aborts_on_leader_failure() {
+    let (mut world, at) = three_clients(true);
+    run_script(
         &mut world,
         at,
         "a: begin => BEGIN
@@ -584,7 +588,7 @@ fn a_transaction_ends_with_its_leader() {
     );
     world.kill(at[2]);
     world.run(Duration::from_secs(2));
-    play(
+    run_script(
         &mut world,
         at,
         "a: update t set v = 1 => 40001
@@ -598,33 +602,33 @@ fn a_transaction_ends_with_its_leader() {
 /// instance has regained the leadership. The leader then has only part of the transaction, and must
 /// not commit it.
 #[test]
-fn a_late_statement_does_not_begin_half_a_transaction() {
+fn delayed_statement_does_not_commit_a_partial_transaction() {
     for (more, answer) in [("update t set v = 2 where id = 2", "UPDATE 1"), ("select 1", "1")] {
-        let (mut world, at) = clients(true);
+        let (mut world, at) = three_clients(true);
         let [client, other, leader] = at;
-        world.nodes[client].slow_to = Some(leader);
-        play(
+        world.nodes[client].delay_requests_to = Some(leader);
+        run_script(
             &mut world,
             at,
             "a: begin => BEGIN
              a: update t set v = 1 where id = 1 => ...",
         );
-        world.transfer(GroupId(1), other);
+        world.transfer_leadership(GroupId(1), other);
         world.run(Duration::from_secs(1));
-        play(&mut world, at, &format!("a => UPDATE 1\n a: {more} => {answer}"));
-        world.transfer(GroupId(1), leader);
-        assert_eq!(world.late.len(), 1, "only the first statement should be delayed");
-        world.deliver_late();
-        play(&mut world, at, "a: commit => 40001\n b: select sum(v) from t => 60");
+        run_script(&mut world, at, &format!("a => UPDATE 1\n a: {more} => {answer}"));
+        world.transfer_leadership(GroupId(1), leader);
+        assert_eq!(world.delayed.len(), 1, "only the first statement should be delayed");
+        world.deliver_delayed();
+        run_script(&mut world, at, "a: commit => 40001\n b: select sum(v) from t => 60");
     }
 }
 
 /// The leader must abort the transactions of a failed instance, because their clients no longer
 /// can.
 #[test]
-fn a_transaction_ends_with_its_instance() {
-    let (mut world, at) = clients(true);
-    play(
+fn transaction_aborts_when_its_coordinator_fails() {
+    let (mut world, at) = three_clients(true);
+    run_script(
         &mut world,
         at,
         "a: begin => BEGIN
@@ -633,17 +637,17 @@ fn a_transaction_ends_with_its_instance() {
     );
     world.kill(at[0]);
     world.run(Duration::from_secs(10));
-    play(&mut world, at, "c => UPDATE 1");
+    run_script(&mut world, at, "c => UPDATE 1");
 }
 
 /// One transaction holds a row and another from the same instance waits for it. Both are aborted
 /// together, not after one timeout each.
 #[test]
-fn all_transactions_of_an_instance_end_with_it_at_once() {
-    let (mut world, mut at) = clients(true);
+fn all_transactions_of_a_failed_instance_abort_together() {
+    let (mut world, mut at) = three_clients(true);
     at[1] = at[0];
     world.connect(at[1], ConnId(2));
-    play(
+    run_script(
         &mut world,
         at,
         "a: begin => BEGIN
@@ -654,14 +658,14 @@ fn all_transactions_of_an_instance_end_with_it_at_once() {
     );
     world.kill(at[0]);
     world.run(Duration::from_secs(2));
-    play(&mut world, at, "c => UPDATE 1");
+    run_script(&mut world, at, "c => UPDATE 1");
 }
 
 /// The transaction's uncommitted rows appear in indexes created later and get the columns added
 /// later.
 #[test]
-fn a_transaction_goes_on_while_its_tables_get_indexes_and_columns() {
-    everywhere(
+fn transaction_survives_concurrent_create_index_and_add_column() {
+    run_local_and_forwarded(
         "a: create table w (id int primary key, n int, m int) => CREATE TABLE
          a: insert into w select g, g, g from generate_series(1, 50) g => INSERT 0 50
          a: begin => BEGIN
@@ -690,8 +694,8 @@ fn a_transaction_goes_on_while_its_tables_get_indexes_and_columns() {
 /// their transactions, and new writers queue after the DDL. After a timeout, the DDL proceeds and
 /// the open transaction fails.
 #[test]
-fn a_change_of_a_table_waits_for_its_writers() {
-    everywhere(
+fn alter_table_waits_for_open_writers() {
+    run_local_and_forwarded(
         "a: begin => BEGIN
          a: update t set v = 11 where id = 1 => UPDATE 1
          b: alter table t add check (v > 0) => ...
@@ -720,8 +724,8 @@ fn a_change_of_a_table_waits_for_its_writers() {
 /// A transaction may write to a table and then create a foreign key to it, as migrations do. A
 /// deletion fails if another session has concurrently referenced the row.
 #[test]
-fn who_adds_rows_goes_on_when_others_may_refer_to_them() {
-    everywhere(
+fn new_foreign_key_conflicts_only_with_pending_parent_deletes() {
+    run_local_and_forwarded(
         "a: begin => BEGIN
          a: insert into t values (4, 40) => INSERT 0 1
          a: update t set v = 12 where id = 1 => UPDATE 1
@@ -738,8 +742,8 @@ fn who_adds_rows_goes_on_when_others_may_refer_to_them() {
 }
 
 #[test]
-fn a_table_is_emptied_and_altered_as_part_of_a_transaction() {
-    everywhere(
+fn truncate_and_alter_table_are_transactional() {
+    run_local_and_forwarded(
         "a: begin => BEGIN
          a: truncate t => TRUNCATE
          a: select count(*) from t => 0

@@ -12,148 +12,156 @@ use std::time::Duration;
 use basalt_base::{
     GroupId, LogIndex, SqlError, SqlResult, SqlState, TransactionId, TransactionProgress,
 };
-use basalt_consensus::group::commit_waiters::Release;
-use basalt_session::{Attempt, Done, Interrupt, Outcome, Reason, Tag, Transaction};
-use basalt_shard::transactions::{SILENCE, lost};
+use basalt_consensus::group::commit_waiters::EntryOutcome;
+use basalt_session::{
+    CommandCompletion, FastPathResult, Interrupt, InterruptReason, Outcome, Tag, Transaction,
+};
+use basalt_shard::transactions::{IDLE_PROBE_INTERVAL, transaction_lost};
 
-use super::large_commit::{LargeEnd, commit_kept};
-use super::write_admission::{self, HeldBack};
+use super::large_commit::{LargeCommitOutcome, commit_large_transaction};
+use super::write_admission::{self, WriteDelay};
 use super::{coordinator, deferred_fk};
 use crate::errors::{failed, no_leader, outcome_unknown};
-use crate::query::resources::Behind;
+use crate::query::resources::WaitReason;
 use crate::rpc::client;
-use crate::rpc::message::{PartRequest, RequestKind, ResponseKind, Waiter};
-use crate::rpc::pending::Answer;
-use crate::state::{Shared, State};
+use crate::rpc::message::{RequestKind, ResponseKind, ShardRequest, WaitingSession};
+use crate::rpc::pending::RpcOutcome;
+use crate::state::{InstanceHandle, State};
 use crate::wait::{self, unless_interrupted};
 
 /// The timeout for a session's instance to confirm that a transaction is still open.
-const ANSWER_PATIENCE: Duration = Duration::from_secs(1);
+const LIVENESS_TIMEOUT: Duration = Duration::from_secs(1);
 
-fn committed() -> SqlResult<Done> {
-    Ok(Done { tag: Tag { words: "COMMIT", rows: None }, notices: Vec::new() })
+fn committed() -> SqlResult<CommandCompletion> {
+    Ok(CommandCompletion { tag: Tag { command: "COMMIT", rows: None }, notices: Vec::new() })
 }
 
 /// Returns the replica set that must confirm the commit of a transaction with a single participant,
 /// or `None` if the transaction neither wrote nor locked rows.
-fn judge_of(transaction: &Transaction) -> Option<GroupId> {
-    let (group, has_written) = transaction.parts().first().copied()?;
+fn committing_group(transaction: &Transaction) -> Option<GroupId> {
+    let (group, has_written) = transaction.participants().first().copied()?;
     (has_written || transaction.has_locked()).then_some(group)
 }
 
-/// Commits a transaction synchronously if possible, and otherwise returns `Attempt::MustWait`
+/// Commits a transaction synchronously if possible, and otherwise returns `FastPathResult::MustWait`
 /// without side effects.
-pub fn try_commit(me: &Shared, transaction: &Transaction) -> Attempt {
-    if transaction.parts().len() > 1 || transaction.has_orphans() {
-        return Attempt::MustWait;
+pub fn try_commit(instance: &InstanceHandle, transaction: &Transaction) -> FastPathResult {
+    if transaction.participants().len() > 1 || transaction.has_deferred_checks() {
+        return FastPathResult::MustWait;
     }
-    let Some(group) = judge_of(transaction) else {
-        roll_back(me, transaction);
-        return Attempt::Done(Outcome { result: committed(), gate: None });
+    let Some(group) = committing_group(transaction) else {
+        roll_back(instance, transaction);
+        return FastPathResult::Done(Outcome { result: committed(), barrier: None });
     };
-    let state = &mut *me.borrow_mut();
+    let state = &mut *instance.borrow_mut();
     if group != state.own_group() {
-        return Attempt::MustWait;
+        return FastPathResult::MustWait;
     }
     let progress = transaction.progress(group);
-    let may_go = state.leads_rows() && !state.is_log_full();
+    let may_commit = state.is_shard_leader() && !state.is_log_full();
     let is_large = state.transactions.is_large(progress.id);
-    if !may_go || is_large || state.is_commit_held_back(progress.id) {
-        return Attempt::MustWait;
+    if !may_commit || is_large || state.is_commit_delayed(progress.id) {
+        return FastPathResult::MustWait;
     }
     state.transactions.ended(progress.id);
-    Attempt::Done(state.finish(progress))
+    FastPathResult::Done(state.commit_locally(progress))
 }
 
 /// Commits a transaction: locally, on a remote leader, or with two-phase commit.
-pub async fn commit(me: &Shared, transaction: &Transaction, interrupt: &Interrupt) -> Outcome {
-    let outcome = commit_somewhere(me, transaction, interrupt).await;
-    forget(me, transaction);
+pub async fn commit(
+    instance: &InstanceHandle,
+    transaction: &Transaction,
+    interrupt: &Interrupt,
+) -> Outcome {
+    let outcome = route_commit(instance, transaction, interrupt).await;
+    forget(instance, transaction);
     outcome
 }
 
 /// Discards the local state of a transaction that began on this instance and has ended.
-pub fn forget(me: &Shared, transaction: &Transaction) {
-    let transactions = &mut me.borrow_mut().transactions;
+pub fn forget(instance: &InstanceHandle, transaction: &Transaction) {
+    let transactions = &mut instance.borrow_mut().transactions;
     transactions.ended(transaction.id());
     transactions.close(transaction.id());
 }
 
-async fn commit_somewhere(
-    me: &Shared,
+async fn route_commit(
+    instance: &InstanceHandle,
     transaction: &Transaction,
     interrupt: &Interrupt,
 ) -> Outcome {
-    if let Err(error) = deferred_fk::check(me, transaction, interrupt).await {
-        roll_back(me, transaction);
+    if let Err(error) = deferred_fk::check(instance, transaction, interrupt).await {
+        roll_back(instance, transaction);
         return failed(error);
     }
-    if transaction.parts().len() > 1 {
-        let done = coordinator::commit(me, transaction, interrupt).await;
-        return Outcome { result: done.and_then(|()| committed()), gate: None };
+    if transaction.participants().len() > 1 {
+        let done = coordinator::commit(instance, transaction, interrupt).await;
+        return Outcome { result: done.and_then(|()| committed()), barrier: None };
     }
-    let Some(group) = judge_of(transaction) else {
-        roll_back(me, transaction);
-        return Outcome { result: committed(), gate: None };
+    let Some(group) = committing_group(transaction) else {
+        roll_back(instance, transaction);
+        return Outcome { result: committed(), barrier: None };
     };
     let progress = transaction.progress(group);
     let deadline = {
-        let state = me.borrow();
+        let state = instance.borrow();
         state.now.mono + state.config.times.statement_patience
     };
-    let nothing_done = |error: SqlError| {
-        roll_back(me, transaction);
+    let abort = |error: SqlError| {
+        roll_back(instance, transaction);
         failed(error)
     };
     loop {
         if let Err(error) = interrupt.check() {
-            return nothing_done(error);
+            return abort(error);
         }
-        if me.borrow().is_commit_held_back(progress.id) {
-            let checked = me.borrow().check_large_in_doubt(deadline);
+        if instance.borrow().is_commit_delayed(progress.id) {
+            let checked = instance.borrow().check_large_in_doubt(deadline);
             if let Err(error) = checked {
-                return nothing_done(error);
+                return abort(error);
             }
-            write_admission::pause(me).await;
+            write_admission::pause(instance).await;
             continue;
         }
         let (leads, is_full, is_late) = {
-            let state = me.borrow();
-            let leads = state.leads_rows() && state.own_group() == group;
+            let state = instance.borrow();
+            let leads = state.is_shard_leader() && state.own_group() == group;
             (leads, state.is_log_full(), state.now.mono >= deadline)
         };
         match (leads, is_full) {
-            (true, false) if me.borrow().transactions.is_large(progress.id) => {
-                let (result, wait) = finish_large(me, progress, interrupt).await;
-                return me.borrow_mut().finished(result, wait);
+            (true, false) if instance.borrow().transactions.is_large(progress.id) => {
+                let (result, wait) = finish_large(instance, progress, interrupt).await;
+                return instance.borrow_mut().commit_outcome(result, wait);
             }
-            (true, false) => return me.borrow_mut().finish(progress),
-            (true, true) if is_late => return nothing_done(HeldBack::Log.error()),
-            (false, _) if is_late => return nothing_done(no_leader(group)),
+            (true, false) => return instance.borrow_mut().commit_locally(progress),
+            (true, true) if is_late => return abort(WriteDelay::Replication.error()),
+            (false, _) if is_late => return abort(no_leader(group)),
             (true, true) => {
-                wait::pause(me).await;
+                wait::pause(instance).await;
                 continue;
             }
             (false, _) => {}
         }
-        let request = RequestKind::Finish { group, transaction: progress, commit: true };
-        match client::ask_once_unless(me, group, request, deadline, interrupt).await {
-            Some(Answer::Response(ResponseKind::Done)) => {
-                return Outcome { result: committed(), gate: None };
+        let request = RequestKind::EndTransaction { group, transaction: progress, commit: true };
+        match client::call_leader_interruptible(instance, group, request, deadline, interrupt).await
+        {
+            Some(RpcOutcome::Response(ResponseKind::Done)) => {
+                return Outcome { result: committed(), barrier: None };
             }
-            Some(Answer::Response(ResponseKind::Failed(error))) => {
-                let why = interrupt.check().err();
-                let why = why.filter(|_| error.state == SqlState::QueryCanceled);
-                return failed(why.unwrap_or(error));
+            Some(RpcOutcome::Response(ResponseKind::Failed(error))) => {
+                let cause = interrupt.check().err();
+                let cause = cause.filter(|_| error.state == SqlState::QueryCanceled);
+                return failed(cause.unwrap_or(error));
             }
-            None | Some(Answer::Unknown) if !progress.has_written => {
-                return nothing_done(interrupt.check().err().unwrap_or_else(lost));
+            None | Some(RpcOutcome::Unknown) if !progress.has_written => {
+                return abort(interrupt.check().err().unwrap_or_else(transaction_lost));
             }
             // The commit request was sent, so it may have been executed.
-            None | Some(Answer::Unknown) => return failed(outcome_unknown()),
+            None | Some(RpcOutcome::Unknown) => return failed(outcome_unknown()),
             Some(_) => {
-                let led = wait::pause_for_leader(me, group, wait::RETRY, deadline);
-                unless_interrupted(interrupt, led).await;
+                let leader_wait =
+                    wait::pause_for_leader(instance, group, wait::RETRY_DELAY, deadline);
+                unless_interrupted(interrupt, leader_wait).await;
             }
         }
     }
@@ -162,101 +170,112 @@ async fn commit_somewhere(
 /// Commits a local transaction whose writes need several log entries. Returns the result and the
 /// index that must commit before it is acknowledged.
 async fn finish_large(
-    me: &Shared,
+    instance: &InstanceHandle,
     progress: TransactionProgress,
     interrupt: &Interrupt,
 ) -> (SqlResult<()>, Option<LogIndex>) {
-    let ended = commit_kept(me, progress, interrupt).await;
-    me.borrow_mut().transactions.close(progress.id);
+    let ended = commit_large_transaction(instance, progress, interrupt).await;
+    instance.borrow_mut().transactions.close(progress.id);
     match ended {
-        LargeEnd::Committed(index) => (Ok(()), Some(index)),
-        LargeEnd::Lost | LargeEnd::Blocked(_) => (Err(lost()), None),
-        LargeEnd::Failed(error) => (Err(error), None),
+        LargeCommitOutcome::Committed(index) => (Ok(()), Some(index)),
+        LargeCommitOutcome::LeadershipLost | LargeCommitOutcome::Blocked(_) => {
+            (Err(transaction_lost()), None)
+        }
+        LargeCommitOutcome::Failed(error) => (Err(error), None),
     }
 }
 
 /// Rolls back a transaction without waiting. A leader that misses the notification finds out
 /// through its idle transaction check ([`advance`]).
-pub fn roll_back(me: &Shared, transaction: &Transaction) {
+pub fn roll_back(instance: &InstanceHandle, transaction: &Transaction) {
     let (leads, spawner) = {
-        let state = &mut *me.borrow_mut();
+        let state = &mut *instance.borrow_mut();
         state.transactions.ended(transaction.id());
         // A failed statement may have created local state without making this replica set a
         // participant.
         state.transactions.close(transaction.id());
-        (state.leads_rows().then(|| state.own_group()), state.spawner.clone())
+        (state.is_shard_leader().then(|| state.own_group()), state.spawner.clone())
     };
-    let parts = transaction.parts();
+    let parts = transaction.participants();
     if parts.len() > 1 {
-        return coordinator::roll_back(me, transaction);
+        return coordinator::roll_back(instance, transaction);
     }
     let Some((group, _)) = parts.first().copied().filter(|(group, _)| leads != Some(*group)) else {
         return;
     };
-    let (me, transaction) = (me.clone(), transaction.progress(group));
+    let (instance, transaction) = (instance.clone(), transaction.progress(group));
     spawner.spawn(async move {
-        let deadline = me.borrow().now.mono + SILENCE;
-        let request = RequestKind::Finish { group, transaction, commit: false };
-        client::ask_once(&me, group, request, deadline).await;
+        let deadline = instance.borrow().now.mono + IDLE_PROBE_INTERVAL;
+        let request = RequestKind::EndTransaction { group, transaction, commit: false };
+        client::call_leader_once(&instance, group, request, deadline).await;
     });
 }
 
 /// Notifies a transaction's participants of a rollback to a savepoint, without waiting. A
 /// participant that misses the notification learns of it with the next statement.
-pub fn go_back(me: &Shared, transaction: &Transaction) {
+pub fn rollback_to_savepoint(instance: &InstanceHandle, transaction: &Transaction) {
     let (own, spawner) = {
-        let state = &mut *me.borrow_mut();
-        let own = state.leads_rows().then(|| state.own_group());
+        let state = &mut *instance.borrow_mut();
+        let own = state.is_shard_leader().then(|| state.own_group());
         if let Some(own) = own {
-            state.transactions.go_back(transaction.progress(own));
+            state.transactions.rollback_to_savepoint(transaction.progress(own));
         }
         (own, state.spawner.clone())
     };
-    for (group, _) in transaction.parts().into_iter().filter(|(group, _)| Some(*group) != own) {
-        let (me, transaction) = (me.clone(), transaction.progress(group));
+    for (group, _) in
+        transaction.participants().into_iter().filter(|(group, _)| Some(*group) != own)
+    {
+        let (instance, transaction) = (instance.clone(), transaction.progress(group));
         spawner.spawn(async move {
-            let deadline = me.borrow().now.mono + SILENCE;
-            let (waiter, rows) = (Waiter { pid: 0, timeout_ms: None }, Vec::new());
-            let what = PartRequest::Lock { transaction, waiter, shares: false, rows };
-            client::ask_once(&me, group, RequestKind::Part { group, what }, deadline).await;
+            let deadline = instance.borrow().now.mono + IDLE_PROBE_INTERVAL;
+            let (waiter, rows) = (WaitingSession { pid: 0, timeout_ms: None }, Vec::new());
+            let request = ShardRequest::Lock { transaction, waiter, shares: false, rows };
+            client::call_leader_once(
+                &instance,
+                group,
+                RequestKind::Shard { group, request },
+                deadline,
+            )
+            .await;
         });
     }
 }
 
 /// Checks, as part of housekeeping, whether idle transactions of other instances' sessions are
 /// still open.
-pub fn advance(me: &Shared) {
-    let (silent, spawner) = {
-        let state = &mut *me.borrow_mut();
-        let id = state.me();
-        (state.transactions.silent(id, state.now.mono), state.spawner.clone())
+pub fn advance(instance: &InstanceHandle) {
+    let (idle, spawner) = {
+        let state = &mut *instance.borrow_mut();
+        let id = state.instance_id();
+        (state.transactions.due_for_probe(id, state.now.mono), state.spawner.clone())
     };
-    for transaction in silent {
-        spawner.spawn(ask_after(me.clone(), transaction));
+    for transaction in idle {
+        spawner.spawn(check_liveness(instance.clone(), transaction));
     }
 }
 
-async fn ask_after(me: Shared, transaction: TransactionId) {
+async fn check_liveness(instance: InstanceHandle, transaction: TransactionId) {
     let (group, deadline) = {
-        let state = me.borrow();
-        (state.own_group(), state.now.mono + ANSWER_PATIENCE)
+        let state = instance.borrow();
+        (state.own_group(), state.now.mono + LIVENESS_TIMEOUT)
     };
-    let what = RequestKind::IsOpen { transaction };
-    let answer = client::ask(&me, (transaction.instance, group), what, deadline).await;
-    let transactions = &mut me.borrow_mut().transactions;
-    match answer {
-        Answer::Response(ResponseKind::Failed(_)) => {
+    let request = RequestKind::IsOpen { transaction };
+    let outcome =
+        client::call_instance(&instance, (transaction.instance, group), request, deadline).await;
+    let transactions = &mut instance.borrow_mut().transactions;
+    match outcome {
+        RpcOutcome::Response(ResponseKind::Failed(_)) => {
             basalt_runtime::sometimes!("transaction: end notification was lost");
             transactions.close(transaction);
         }
-        Answer::Response(_) => transactions.goes_on(transaction),
+        RpcOutcome::Response(_) => transactions.confirm_alive(transaction),
         _ if transactions.is_blocking(transaction) => {
             basalt_runtime::sometimes!(
                 "transaction: blocker aborted as its instance is unresponsive"
             );
             transactions.close(transaction);
         }
-        _ if transactions.is_abandoned(transaction) => {
+        _ if transactions.record_failed_probe(transaction) => {
             basalt_runtime::sometimes!("transaction: abandoned by its instance");
             transactions.close(transaction);
         }
@@ -266,8 +285,8 @@ async fn ask_after(me: Shared, transaction: TransactionId) {
 
 /// Responds with `Done` if a transaction of a local session is still open, and with an error
 /// otherwise.
-pub fn is_open(me: &Shared, transaction: TransactionId) -> ResponseKind {
-    if me.borrow().transactions.is_open(transaction) {
+pub fn is_open(instance: &InstanceHandle, transaction: TransactionId) -> ResponseKind {
+    if instance.borrow().transactions.is_open(transaction) {
         return ResponseKind::Done;
     }
     let message = "the transaction has ended";
@@ -276,67 +295,67 @@ pub fn is_open(me: &Shared, transaction: TransactionId) -> ResponseKind {
 
 /// Commits or rolls back a transaction held by this leader, on behalf of the instance that hosts
 /// its session.
-pub async fn finish_for(
-    me: &Shared,
+pub async fn handle_end_transaction(
+    instance: &InstanceHandle,
     group: GroupId,
     progress: TransactionProgress,
     commit: bool,
     interrupt: &Interrupt,
 ) -> ResponseKind {
     if !commit {
-        me.borrow_mut().transactions.close(progress.id);
+        instance.borrow_mut().transactions.close(progress.id);
         return ResponseKind::Done;
     }
-    let deadline = me.borrow().patience_ends();
-    while me.borrow().is_commit_held_back(progress.id) {
-        let checked = me.borrow().check_large_in_doubt(deadline);
+    let deadline = instance.borrow().leader_wait_deadline();
+    while instance.borrow().is_commit_delayed(progress.id) {
+        let checked = instance.borrow().check_large_in_doubt(deadline);
         if let Err(error) = interrupt.check().and(checked) {
             // Keep the transaction after a link failure, because the caller will retry the commit.
-            if interrupt.reason() != Some(Reason::Disconnected) {
-                me.borrow_mut().transactions.close(progress.id);
+            if interrupt.reason() != Some(InterruptReason::Disconnected) {
+                instance.borrow_mut().transactions.close(progress.id);
             }
             return ResponseKind::Failed(error);
         }
-        write_admission::pause(me).await;
+        write_admission::pause(instance).await;
     }
     let is_large = {
-        let state = me.borrow();
-        if !state.leads_rows() || state.own_group() != group || state.is_log_full() {
+        let state = instance.borrow();
+        if !state.is_shard_leader() || state.own_group() != group || state.is_log_full() {
             return ResponseKind::NotLeader(None);
         }
         state.transactions.is_large(progress.id)
     };
     let (result, index) = match is_large {
-        true => finish_large(me, progress, interrupt).await,
-        false => me.borrow_mut().commit_transaction(progress),
+        true => finish_large(instance, progress, interrupt).await,
+        false => instance.borrow_mut().commit_transaction(progress),
     };
     if let Err(error) = result {
         return ResponseKind::Failed(error);
     }
     let waiting = {
-        let state = &mut *me.borrow_mut();
+        let state = &mut *instance.borrow_mut();
         let spawner = state.spawner.clone();
         let shard = state.shard.as_mut();
         index.and_then(|index| shard.map(|shard| shard.wait_committed(&spawner, index)))
     };
     let Some(waiting) = waiting else { return ResponseKind::Done };
     match waiting.await {
-        Some(Release::Committed) => ResponseKind::Done,
-        Some(Release::Undone) => ResponseKind::Failed(lost()),
+        Some(EntryOutcome::Committed) => ResponseKind::Done,
+        Some(EntryOutcome::Overwritten) => ResponseKind::Failed(transaction_lost()),
         _ => ResponseKind::Failed(outcome_unknown()),
     }
 }
 
 impl State {
     /// Commits a transaction held by this leader in a single log entry.
-    fn finish(&mut self, progress: TransactionProgress) -> Outcome {
+    fn commit_locally(&mut self, progress: TransactionProgress) -> Outcome {
         let (result, wait) = self.commit_transaction(progress);
-        self.finished(result, wait)
+        self.commit_outcome(result, wait)
     }
 
-    fn finished(&mut self, result: SqlResult<()>, wait: Option<LogIndex>) -> Outcome {
-        self.counting.statement(self.now.mono, self.now.mono, wait, true);
-        let gate = wait.map(|index| self.gate_at(index, Behind::Commit));
-        Outcome { result: result.and_then(|()| committed()), gate }
+    fn commit_outcome(&mut self, result: SqlResult<()>, wait: Option<LogIndex>) -> Outcome {
+        self.collector.record_statement(self.now.mono, self.now.mono, wait, true);
+        let barrier = wait.map(|index| self.commit_barrier_at(index, WaitReason::Commit));
+        Outcome { result: result.and_then(|()| committed()), barrier }
     }
 }

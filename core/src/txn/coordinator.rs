@@ -38,19 +38,19 @@ use std::time::Duration;
 use basalt_base::{GroupId, SqlResult};
 use basalt_runtime::Mono;
 use basalt_session::{Interrupt, Transaction};
-use basalt_shard::transactions::read_changed;
+use basalt_shard::transactions::read_conflict;
 use basalt_shard::{TURN_BYTES, TURN_ROWS};
 
 use crate::errors::outcome_unknown;
-use crate::rpc::client::{ask_part, refused};
-use crate::rpc::message::{PartRequest, ResponseKind};
-use crate::rpc::pending::Answer;
-use crate::state::{Shared, State};
+use crate::rpc::client::{call_shard, outcome_to_error};
+use crate::rpc::message::{ResponseKind, ShardRequest};
+use crate::rpc::pending::RpcOutcome;
+use crate::state::{InstanceHandle, State};
 use crate::wait::{self, unless_interrupted};
 
 /// How long a prepared participant waits for the coordinator before it asks the primary for the
 /// outcome.
-pub const ORPHAN_AFTER: Duration = Duration::from_secs(1);
+pub const IN_DOUBT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Commits a transaction that has participants on several replica sets.
 ///
@@ -58,84 +58,92 @@ pub const ORPHAN_AFTER: Duration = Duration::from_secs(1);
 /// `08007` if the outcome is unknown. After any other error, typically `40001`, the transaction is
 /// aborted.
 pub async fn commit(
-    me: &Shared,
+    instance: &InstanceHandle,
     transaction: &Transaction,
     interrupt: &Interrupt,
 ) -> SqlResult<()> {
-    let deadline = me.borrow().patience_ends();
-    let is_large = me.borrow().may_be_large(transaction);
+    let deadline = instance.borrow().leader_wait_deadline();
+    let is_large = instance.borrow().may_be_large(transaction);
     // A large transaction gets the full timeout for each phase.
-    let step_ends = || if is_large { me.borrow().patience_ends() } else { deadline };
+    let phase_deadline =
+        || if is_large { instance.borrow().leader_wait_deadline() } else { deadline };
     let (writers, mut readers): (Vec<_>, Vec<_>) =
-        transaction.parts().into_iter().partition(|(_, has_written)| *has_written);
+        transaction.participants().into_iter().partition(|(_, has_written)| *has_written);
     let writers: Vec<GroupId> = writers.into_iter().map(|(group, _)| group).collect();
-    let is_consistent = transaction.is_of_one_moment() || basalt_runtime::canary!(TornSnapshot);
+    let is_consistent = transaction.has_consistent_reads() || basalt_runtime::canary!(TornSnapshot);
     if writers.is_empty() && is_consistent && !transaction.has_locked() {
-        end_everywhere(me, transaction, None);
+        broadcast_outcome(instance, transaction, None);
         return Ok(());
     }
-    let own = me.borrow().own_group();
-    let anchor = writers.iter().find(|group| **group == own).or(writers.first()).copied();
+    let own = instance.borrow().own_group();
+    let primary = writers.iter().find(|group| **group == own).or(writers.first()).copied();
     let ready = async {
-        if let Some(anchor) = anchor {
+        if let Some(primary) = primary {
             let prepare = |group: &GroupId| {
                 let transaction = transaction.progress(*group);
-                ask_part(me, *group, PartRequest::Prepare { transaction, anchor }, step_ends())
+                call_shard(
+                    instance,
+                    *group,
+                    ShardRequest::Prepare { transaction, primary },
+                    phase_deadline(),
+                )
             };
-            let answers = if is_large {
+            let outcomes = if is_large {
                 // Prepare sequentially in a fixed order, because large transactions lock tables and
                 // could otherwise deadlock.
-                let mut answers = Vec::new();
+                let mut outcomes = Vec::new();
                 for (at, group) in writers.iter().enumerate() {
-                    let go_on = say_that_it_goes_on(me, transaction, anchor, &writers[..at]);
-                    answers.push(wait::beside(prepare(group), go_on).await);
+                    let keepalives =
+                        send_keepalives(instance, transaction, primary, &writers[..at]);
+                    outcomes.push(wait::with_background(prepare(group), keepalives).await);
                 }
-                answers
+                outcomes
             } else {
                 wait::join(writers.iter().map(prepare)).await
             };
-            for (group, answer) in writers.iter().zip(answers) {
-                match answer {
-                    Answer::Response(ResponseKind::Prepared { has_read: true }) => {
+            for (group, outcome) in writers.iter().zip(outcomes) {
+                match outcome {
+                    RpcOutcome::Response(ResponseKind::Prepared { has_read: true }) => {
                         readers.push((*group, true));
                     }
-                    Answer::Response(ResponseKind::Prepared { has_read: false }) => {}
-                    other => return Err(refused(other)),
+                    RpcOutcome::Response(ResponseKind::Prepared { has_read: false }) => {}
+                    other => return Err(outcome_to_error(other)),
                 }
             }
         }
-        if anchor.is_some() && basalt_runtime::canary!(SkipReadValidation) {
+        if primary.is_some() && basalt_runtime::canary!(SkipReadValidation) {
             readers.clear();
         }
         // Validate only after all prepares, because the reads must still hold while all writes are
         // locked.
-        let valid = validate(me, transaction, &readers, step_ends()).await;
-        valid.map_err(|error| if error.is_statement_outdated() { read_changed() } else { error })
+        let valid = validate(instance, transaction, &readers, phase_deadline()).await;
+        valid.map_err(|error| if error.is_statement_outdated() { read_conflict() } else { error })
     };
     let ready = match unless_interrupted(interrupt, ready).await {
         Some(ready) => ready,
         None => interrupt.check(),
     };
-    let (Ok(()), Some(anchor)) = (&ready, anchor) else {
+    let (Ok(()), Some(primary)) = (&ready, primary) else {
         // Notify read-only participants too, so that they release the transaction's state.
-        end_everywhere(me, transaction, None);
+        broadcast_outcome(instance, transaction, None);
         return ready;
     };
-    let others: Vec<GroupId> = writers.into_iter().filter(|group| *group != anchor).collect();
-    let deadline = step_ends();
+    let others: Vec<GroupId> = writers.into_iter().filter(|group| *group != primary).collect();
+    let deadline = phase_deadline();
     loop {
-        let what = PartRequest::Decide { transaction: transaction.id(), others: others.clone() };
-        match ask_part(me, anchor, what, deadline).await {
-            Answer::Response(ResponseKind::Done) => {
-                end_everywhere(me, transaction, Some(anchor));
+        let request =
+            ShardRequest::Decide { transaction: transaction.id(), others: others.clone() };
+        match call_shard(instance, primary, request, deadline).await {
+            RpcOutcome::Response(ResponseKind::Done) => {
+                broadcast_outcome(instance, transaction, Some(primary));
                 return Ok(());
             }
-            Answer::Response(ResponseKind::Failed(error)) => {
-                end_everywhere(me, transaction, None);
+            RpcOutcome::Response(ResponseKind::Failed(error)) => {
+                broadcast_outcome(instance, transaction, None);
                 return Err(error);
             }
             // Retrying is safe, because the primary remembers its decision.
-            _ if me.borrow().now.mono < deadline => wait::pause(me).await,
+            _ if instance.borrow().now.mono < deadline => wait::pause(instance).await,
             _ => return Err(outcome_unknown()),
         }
     }
@@ -143,20 +151,20 @@ pub async fn commit(
 
 /// Sends keepalives to the `prepared` participants until it is dropped, so that they do not treat
 /// the transaction as in doubt.
-async fn say_that_it_goes_on(
-    me: &Shared,
+async fn send_keepalives(
+    instance: &InstanceHandle,
     transaction: &Transaction,
-    anchor: GroupId,
+    primary: GroupId,
     prepared: &[GroupId],
 ) -> Infallible {
     loop {
-        wait::pause_for(me, ORPHAN_AFTER / 4).await;
-        let deadline = me.borrow().now.mono + ORPHAN_AFTER / 2;
-        let say = |group: &GroupId| {
+        wait::pause_for(instance, IN_DOUBT_TIMEOUT / 4).await;
+        let deadline = instance.borrow().now.mono + IN_DOUBT_TIMEOUT / 2;
+        let keepalive = |group: &GroupId| {
             let transaction = transaction.progress(*group);
-            ask_part(me, *group, PartRequest::Prepare { transaction, anchor }, deadline)
+            call_shard(instance, *group, ShardRequest::Prepare { transaction, primary }, deadline)
         };
-        wait::join(prepared.iter().map(say)).await;
+        wait::join(prepared.iter().map(keepalive)).await;
     }
 }
 
@@ -174,17 +182,20 @@ async fn say_that_it_goes_on(
 /// # Errors
 /// As [`validate`], or the error of `interrupt`.
 pub async fn validate_reads(
-    me: &Shared,
+    instance: &InstanceHandle,
     transaction: &Transaction,
     interrupt: &Interrupt,
 ) -> SqlResult<()> {
-    let parts = transaction.parts();
-    if parts.len() < 2 || transaction.is_of_one_moment() || basalt_runtime::canary!(TornSnapshot) {
+    let parts = transaction.participants();
+    if parts.len() < 2
+        || transaction.has_consistent_reads()
+        || basalt_runtime::canary!(TornSnapshot)
+    {
         return Ok(());
     }
-    let deadline = me.borrow().patience_ends();
-    match unless_interrupted(interrupt, validate(me, transaction, &parts, deadline)).await {
-        Some(valid) => valid.map(|()| transaction.found_at_one_moment()),
+    let deadline = instance.borrow().leader_wait_deadline();
+    match unless_interrupted(interrupt, validate(instance, transaction, &parts, deadline)).await {
+        Some(valid) => valid.map(|()| transaction.mark_reads_consistent()),
         None => interrupt.check(),
     }
 }
@@ -195,49 +206,56 @@ pub async fn validate_reads(
 /// `SqlError::statement_outdated` if restarting the transaction's last statement is enough, and
 /// otherwise `40001`.
 pub async fn validate(
-    me: &Shared,
+    instance: &InstanceHandle,
     transaction: &Transaction,
     readers: &[(GroupId, bool)],
     deadline: Mono,
 ) -> SqlResult<()> {
     let validate = |(group, _): &(GroupId, bool)| {
         let transaction = transaction.progress(*group);
-        ask_part(me, *group, PartRequest::Validate { transaction }, deadline)
+        call_shard(instance, *group, ShardRequest::Validate { transaction }, deadline)
     };
-    let answers = wait::join(readers.iter().map(validate)).await;
-    let mut failed = answers
+    let outcomes = wait::join(readers.iter().map(validate)).await;
+    let mut failed = outcomes
         .into_iter()
-        .filter(|answer| !matches!(answer, Answer::Response(ResponseKind::Done)));
-    failed.next().map_or(Ok(()), |answer| Err(refused(answer)))
+        .filter(|outcome| !matches!(outcome, RpcOutcome::Response(ResponseKind::Done)));
+    failed.next().map_or(Ok(()), |outcome| Err(outcome_to_error(outcome)))
 }
 
 /// Sends the outcome to all participants in the background: a commit if `committed_by` names the
 /// primary, and otherwise an abort. The primary is notified last, once all others have
 /// acknowledged, so that it can forget the decision.
-fn end_everywhere(me: &Shared, transaction: &Transaction, committed_by: Option<GroupId>) {
+fn broadcast_outcome(
+    instance: &InstanceHandle,
+    transaction: &Transaction,
+    committed_by: Option<GroupId>,
+) {
     let (spawner, deadline) = {
-        let state = me.borrow();
-        (state.spawner.clone(), state.now.mono + ORPHAN_AFTER)
+        let state = instance.borrow();
+        (state.spawner.clone(), state.now.mono + IN_DOUBT_TIMEOUT)
     };
-    let (me, transaction, involved) = (me.clone(), transaction.id(), transaction.involved());
+    let (instance, transaction, involved) =
+        (instance.clone(), transaction.id(), transaction.involved());
     let commit = committed_by.is_some();
     spawner.spawn(async move {
-        let end = |group| ask_part(&me, group, PartRequest::End { transaction, commit }, deadline);
+        let end = |group| {
+            call_shard(&instance, group, ShardRequest::End { transaction, commit }, deadline)
+        };
         let others = involved.into_iter().filter(|group| Some(*group) != committed_by);
         let ended = wait::join(others.map(end)).await;
-        if let Some(anchor) = committed_by.filter(|_| ended.iter().all(is_done)) {
-            end(anchor).await;
+        if let Some(primary) = committed_by.filter(|_| ended.iter().all(is_done)) {
+            end(primary).await;
         }
     });
 }
 
 /// Aborts a transaction on all of its participants, without waiting.
-pub fn roll_back(me: &Shared, transaction: &Transaction) {
-    end_everywhere(me, transaction, None);
+pub fn roll_back(instance: &InstanceHandle, transaction: &Transaction) {
+    broadcast_outcome(instance, transaction, None);
 }
 
-pub fn is_done(answer: &Answer) -> bool {
-    matches!(answer, Answer::Response(ResponseKind::Done))
+pub fn is_done(outcome: &RpcOutcome) -> bool {
+    matches!(outcome, RpcOutcome::Response(ResponseKind::Done))
 }
 
 impl State {

@@ -18,115 +18,121 @@ use std::time::Duration;
 use basalt_base::{GroupId, TransactionId};
 use basalt_shard::row_locks::RowWait;
 
-use crate::rpc::client::ask_part;
-use crate::rpc::message::{PartRequest, ResponseKind};
-use crate::rpc::pending::Answer;
-use crate::state::Shared;
+use crate::rpc::client::call_shard;
+use crate::rpc::message::{ResponseKind, ShardRequest};
+use crate::rpc::pending::RpcOutcome;
+use crate::state::InstanceHandle;
 use crate::wait;
 
 /// The minimum wait before a deadlock search starts, and the minimum interval between searches.
-pub const GRACE: Duration = Duration::from_millis(5);
+pub const SEARCH_DELAY: Duration = Duration::from_millis(5);
 /// The interval at which the search is repeated while any transaction is waiting, in case a
 /// response was lost.
-const SEARCH_AGAIN: Duration = Duration::from_secs(1);
+const SEARCH_INTERVAL: Duration = Duration::from_secs(1);
 /// The timeout for a leader to report its lock waits.
-const PATIENCE: Duration = Duration::from_millis(250);
+const COLLECT_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// The lock wait of each blocked transaction, with the replica set on which it waits.
-type Waits = BTreeMap<TransactionId, (GroupId, RowWait)>;
+type ClusterWaits = BTreeMap<TransactionId, (GroupId, RowWait)>;
 
 /// The waits-for graph: the blockers of each waiting transaction.
 type WaitsFor = BTreeMap<TransactionId, Vec<TransactionId>>;
 
 /// Starts a periodic deadlock search, as part of housekeeping, while transactions are waiting on
 /// this leader.
-pub fn advance(me: &Shared) {
+pub fn advance(instance: &InstanceHandle) {
     let is_due = {
-        let state = &mut *me.borrow_mut();
+        let state = &mut *instance.borrow_mut();
         let now = state.now.mono;
-        if state.routes.only().is_some() || !state.transactions.locks.has_waiting() {
-            state.deadlocks.next_search = now + SEARCH_AGAIN;
+        if state.bucket_map.sole_owner().is_some() || !state.transactions.locks.has_waiters() {
+            state.deadlocks.next_search = now + SEARCH_INTERVAL;
         }
         now >= state.deadlocks.next_search
     };
     if is_due {
-        begin_search(me);
+        begin_search(instance);
     }
 }
 
 /// Starts a deadlock search if a transaction with locks on other replica sets has started to wait
 /// since the last search.
-pub fn search_if_new(me: &Shared) {
+pub fn search_if_new(instance: &InstanceHandle) {
     let is_new = {
-        let state = me.borrow();
-        let latest = state.transactions.locks.latest_spanning_wait();
-        state.routes.only().is_none() && latest > state.deadlocks.seen
+        let state = instance.borrow();
+        let latest = state.transactions.locks.latest_distributed_wait();
+        state.bucket_map.sole_owner().is_none() && latest > state.deadlocks.last_wait_seen
     };
     if is_new {
-        begin_search(me);
+        begin_search(instance);
     }
 }
 
-fn begin_search(me: &Shared) {
-    let state = &mut *me.borrow_mut();
+fn begin_search(instance: &InstanceHandle) {
+    let state = &mut *instance.borrow_mut();
     if !std::mem::replace(&mut state.deadlocks.is_searching, true) {
-        state.spawner.spawn(search(me.clone()));
+        state.spawner.spawn(search(instance.clone()));
     }
 }
 
 /// Searches for deadlocks repeatedly, until no new wait has started during a search.
-async fn search(me: Shared) {
+async fn search(instance: InstanceHandle) {
     loop {
         {
-            let state = &mut *me.borrow_mut();
-            state.deadlocks.seen = state.transactions.locks.latest_spanning_wait();
-            state.deadlocks.next_search = state.now.mono + SEARCH_AGAIN;
+            let state = &mut *instance.borrow_mut();
+            state.deadlocks.last_wait_seen = state.transactions.locks.latest_distributed_wait();
+            state.deadlocks.next_search = state.now.mono + SEARCH_INTERVAL;
         }
-        search_once(&me).await;
-        wait::pause_for(&me, GRACE).await;
-        let state = &mut *me.borrow_mut();
-        if state.transactions.locks.latest_spanning_wait() <= state.deadlocks.seen {
+        search_once(&instance).await;
+        wait::pause_for(&instance, SEARCH_DELAY).await;
+        let state = &mut *instance.borrow_mut();
+        if state.transactions.locks.latest_distributed_wait() <= state.deadlocks.last_wait_seen {
             state.deadlocks.is_searching = false;
             return;
         }
     }
 }
 
-async fn search_once(me: &Shared) {
-    let first = ask_all(me).await;
+async fn search_once(instance: &InstanceHandle) {
+    let first = collect_waits(instance).await;
     if victims(waits_for(&first)).is_empty() || basalt_runtime::canary!(IgnoreDistributedDeadlock) {
         return;
     }
-    let mut waits = ask_all(me).await;
-    waits.retain(|who, wait| first.get(who) == Some(wait));
-    let deadline = me.borrow().now.mono + PATIENCE;
-    let refuse = |victim: TransactionId| {
+    let mut waits = collect_waits(instance).await;
+    waits.retain(|waiter, wait| first.get(waiter) == Some(wait));
+    let deadline = instance.borrow().now.mono + COLLECT_TIMEOUT;
+    let abort = |victim: TransactionId| {
         basalt_runtime::sometimes!("transaction: distributed deadlock");
         let (group, wait) = &waits[&victim];
-        let refusal = PartRequest::Refuse { transaction: victim, wait: wait.number };
-        ask_part(me, *group, refusal, deadline)
+        let request = ShardRequest::AbortWaiter { transaction: victim, wait: wait.number };
+        call_shard(instance, *group, request, deadline)
     };
-    wait::join(victims(waits_for(&waits)).into_iter().map(refuse)).await;
+    wait::join(victims(waits_for(&waits)).into_iter().map(abort)).await;
 }
 
 /// Collects the lock waits of every leader that responds in time.
-async fn ask_all(me: &Shared) -> Waits {
+async fn collect_waits(instance: &InstanceHandle) -> ClusterWaits {
     let (routes, deadline) = {
-        let state = me.borrow();
-        (state.routes.clone(), state.now.mono + PATIENCE)
+        let state = instance.borrow();
+        (state.bucket_map.clone(), state.now.mono + COLLECT_TIMEOUT)
     };
-    let ask = async |group: &GroupId| match ask_part(me, *group, PartRequest::Waits, deadline).await
+    let collect = async |group: &GroupId| match call_shard(
+        instance,
+        *group,
+        ShardRequest::ListWaits,
+        deadline,
+    )
+    .await
     {
-        Answer::Response(ResponseKind::Waits(waits)) => {
-            waits.into_iter().map(|wait| (wait.who, (*group, wait))).collect()
+        RpcOutcome::Response(ResponseKind::Waits(waits)) => {
+            waits.into_iter().map(|wait| (wait.transaction, (*group, wait))).collect()
         }
         _ => Vec::new(),
     };
-    wait::join(routes.groups().iter().map(ask)).await.into_iter().flatten().collect()
+    wait::join(routes.groups().iter().map(collect)).await.into_iter().flatten().collect()
 }
 
-fn waits_for(waits: &Waits) -> WaitsFor {
-    waits.iter().map(|(who, (_, wait))| (*who, wait.blockers.clone())).collect()
+fn waits_for(waits: &ClusterWaits) -> WaitsFor {
+    waits.iter().map(|(waiter, (_, wait))| (*waiter, wait.blockers.clone())).collect()
 }
 
 /// Returns a transaction's victim rank. The highest rank in a cycle is aborted. It is a hash of the
@@ -139,12 +145,12 @@ fn rank(id: &TransactionId) -> u64 {
 /// queued for a row can be on a cycle through later waiters, but aborting it would unblock none of
 /// them.
 fn victims(mut waits: WaitsFor) -> BTreeSet<TransactionId> {
-    keep_cycles(&mut waits);
+    prune_acyclic(&mut waits);
     let mut victims = one_of_each_cycle(waits.clone());
     for candidate in victims.clone() {
         let mut survivors = waits.clone();
         survivors.retain(|id, _| *id == candidate || !victims.contains(id));
-        if !reaches(&survivors, candidate) {
+        if !is_on_cycle(&survivors, candidate) {
             victims.remove(&candidate);
         }
     }
@@ -154,9 +160,9 @@ fn victims(mut waits: WaitsFor) -> BTreeSet<TransactionId> {
 fn one_of_each_cycle(mut waits: WaitsFor) -> BTreeSet<TransactionId> {
     let mut victims = BTreeSet::new();
     loop {
-        keep_cycles(&mut waits);
-        let in_circles = waits.keys().filter(|id| reaches(&waits, **id));
-        let Some(victim) = in_circles.max_by_key(|id| rank(id)).copied() else { return victims };
+        prune_acyclic(&mut waits);
+        let on_cycles = waits.keys().filter(|id| is_on_cycle(&waits, **id));
+        let Some(victim) = on_cycles.max_by_key(|id| rank(id)).copied() else { return victims };
         victims.insert(victim);
         waits.remove(&victim);
     }
@@ -164,30 +170,30 @@ fn one_of_each_cycle(mut waits: WaitsFor) -> BTreeSet<TransactionId> {
 
 /// Repeatedly removes the transactions that wait for no other waiting transaction. Every remaining
 /// transaction is on a cycle or waits for one.
-fn keep_cycles(waits: &mut WaitsFor) {
+fn prune_acyclic(waits: &mut WaitsFor) {
     let mut waiting_for: BTreeMap<TransactionId, Vec<TransactionId>> = BTreeMap::new();
     let mut count: BTreeMap<TransactionId, usize> = BTreeMap::new();
-    for (who, blockers) in waits.iter() {
+    for (waiter, blockers) in waits.iter() {
         let blockers: BTreeSet<_> = blockers.iter().filter(|id| waits.contains_key(id)).collect();
-        count.insert(*who, blockers.len());
-        blockers.into_iter().for_each(|of| waiting_for.entry(*of).or_default().push(*who));
+        count.insert(*waiter, blockers.len());
+        blockers.into_iter().for_each(|other| waiting_for.entry(*other).or_default().push(*waiter));
     }
     let free = |(id, count): (&TransactionId, &usize)| (*count == 0).then_some(*id);
     let mut free: Vec<TransactionId> = count.iter().filter_map(free).collect();
     while let Some(id) = free.pop() {
         waits.remove(&id);
-        for who in waiting_for.remove(&id).unwrap_or_default() {
-            let Some(left) = count.get_mut(&who) else { continue };
+        for waiter in waiting_for.remove(&id).unwrap_or_default() {
+            let Some(left) = count.get_mut(&waiter) else { continue };
             *left -= 1;
             if *left == 0 {
-                free.push(who);
+                free.push(waiter);
             }
         }
     }
 }
 
 /// Returns whether the transaction `id` is on a cycle of the waits-for graph.
-fn reaches(waits: &WaitsFor, id: TransactionId) -> bool {
+fn is_on_cycle(waits: &WaitsFor, id: TransactionId) -> bool {
     let (mut next, mut seen) = (vec![id], BTreeSet::new());
     while let Some(at) = next.pop() {
         for blocker in waits.get(&at).into_iter().flatten() {
@@ -208,10 +214,11 @@ mod tests {
     use basalt_base::InstanceId;
 
     #[test]
-    fn one_of_each_circle_is_refused() {
+    fn one_victim_is_chosen_per_cycle() {
         let id = |number: &u64| TransactionId { instance: InstanceId(1), number: *number };
         let victims = |waits: &[(u64, &[u64])]| -> Vec<u64> {
-            let waits = waits.iter().map(|(who, of)| (id(who), of.iter().map(id).collect()));
+            let waits =
+                waits.iter().map(|(waiter, other)| (id(waiter), other.iter().map(id).collect()));
             super::victims(waits.collect()).into_iter().map(|id| id.number).collect()
         };
         assert!(victims(&[(1, &[2]), (2, &[3]), (4, &[3, 2])]).is_empty());
@@ -220,8 +227,8 @@ mod tests {
         assert!(matches!(cycle[..], [1..=3]), "{cycle:?}");
         let two = victims(&[(1, &[2]), (2, &[1]), (3, &[4]), (4, &[3, 1])]);
         assert!(matches!(two[..], [1 | 2, 3 | 4]), "{two:?}");
-        let with_a_common_one = victims(&[(1, &[2, 3]), (2, &[1]), (3, &[1])]);
-        assert!(matches!(with_a_common_one[..], [1] | [2, 3]), "{with_a_common_one:?}");
+        let overlapping = victims(&[(1, &[2, 3]), (2, &[1]), (3, &[1])]);
+        assert!(matches!(overlapping[..], [1] | [2, 3]), "{overlapping:?}");
         // A third transaction holds no locks and is queued for 1's row ahead of 2.
         for queued in 3..20 {
             let chosen = victims(&[(1, &[2]), (queued, &[1]), (2, &[1, queued])]);
@@ -230,9 +237,12 @@ mod tests {
     }
 
     #[test]
-    fn clients_of_every_instance_lose_now_and_then() {
+    fn victims_are_spread_over_instances() {
         let ids = |number| {
-            [1, 2].map(|of| TransactionId { instance: InstanceId(of), number: number + of * 1_000 })
+            [1, 2].map(|other| TransactionId {
+                instance: InstanceId(other),
+                number: number + other * 1_000,
+            })
         };
         let lost = (0..100).filter(|number| {
             let [a, b] = ids(*number);

@@ -6,20 +6,20 @@
 //! checks locally instead.
 
 use basalt_base::{SqlError, SqlResult, Timestamp, UserId};
-use basalt_exec::{ConstraintName, Memory, Orphan, Slice, When};
+use basalt_exec::{ConstraintMode, ConstraintName, DeferredFkCheck, Memory, Slice};
 use basalt_parser::names::QualifiedName;
 use basalt_session::{Interrupt, Transaction};
 use basalt_shard::reader::StoreReader;
 
 use crate::errors::starting;
-use crate::query::distributed::fetch::Asking;
-use crate::query::distributed::row_cache::{Gathered, SpreadReader};
-use crate::rpc::message::Waiter;
-use crate::state::{Shared, State};
+use crate::query::distributed::fetch::RemoteExecutor;
+use crate::query::distributed::row_cache::{DistributedReader, RemoteRowCache};
+use crate::rpc::message::WaitingSession;
+use crate::state::{InstanceHandle, State};
 use crate::wait::{self, next_turn};
 
 /// The number of rows that are checked per turn.
-const ROWS_A_TURN: usize = 1_000;
+const ROWS_PER_TURN: usize = 1_000;
 
 /// Executes `SET CONSTRAINTS` in a distributed transaction. An empty `names` means `ALL`.
 ///
@@ -27,17 +27,17 @@ const ROWS_A_TURN: usize = 1_000;
 /// `23503` if a constraint becomes immediate and is violated. `42704` or `42809` for a name that is
 /// not a deferrable constraint.
 pub async fn set_constraints(
-    me: &Shared,
+    instance: &InstanceHandle,
     transaction: &Transaction,
     (names, is_deferred): (&[QualifiedName], bool),
     interrupt: &Interrupt,
 ) -> SqlResult<()> {
-    let names = me.borrow().deferrable(names, is_deferred)?;
+    let names = instance.borrow().resolve_deferrable(names, is_deferred)?;
     if !is_deferred {
-        check_some(me, transaction, &names, interrupt).await?;
+        check_named(instance, transaction, &names, interrupt).await?;
     }
-    let when = if is_deferred { When::AtCommit } else { When::AtOnce };
-    transaction.set_judged(transaction.judged().set(names, when));
+    let when = if is_deferred { ConstraintMode::Deferred } else { ConstraintMode::Immediate };
+    transaction.set_constraint_modes(transaction.constraint_modes().set(names, when));
     transaction.next_statement();
     Ok(())
 }
@@ -47,60 +47,64 @@ pub async fn set_constraints(
 ///
 /// # Errors
 /// `23503`, or any error from reading the parent rows.
-pub async fn check(me: &Shared, transaction: &Transaction, interrupt: &Interrupt) -> SqlResult<()> {
-    check_some(me, transaction, &[], interrupt).await
+pub async fn check(
+    instance: &InstanceHandle,
+    transaction: &Transaction,
+    interrupt: &Interrupt,
+) -> SqlResult<()> {
+    check_named(instance, transaction, &[], interrupt).await
 }
 
 /// Like [`check`], but only for the foreign keys in `names`, or for all if it is empty.
-async fn check_some(
-    me: &Shared,
+async fn check_named(
+    instance: &InstanceHandle,
     transaction: &Transaction,
     names: &[ConstraintName],
     interrupt: &Interrupt,
 ) -> SqlResult<()> {
-    let mut orphans = transaction.orphans();
-    orphans.retain(|orphan| names.is_empty() || orphan.is_among(names));
-    if orphans.is_empty() {
+    let mut checks = transaction.deferred_checks();
+    checks.retain(|pending| names.is_empty() || pending.matches_any(names));
+    if checks.is_empty() {
         return Ok(());
     }
     basalt_runtime::sometimes!("transaction: distributed deferred foreign key check");
-    let deadline = me.borrow().patience_ends();
-    let waiter = Waiter { pid: 0, timeout_ms: None };
-    let asking = Asking { me, transaction, waiter, interrupt };
+    let deadline = instance.borrow().leader_wait_deadline();
+    let waiter = WaitingSession { pid: 0, timeout_ms: None };
+    let executor = RemoteExecutor { me: instance, transaction, waiter, interrupt };
     transaction.begin_statement();
     loop {
         transaction.next_attempt();
-        match asking.judge(&orphans).await {
+        match executor.check_deferred_keys(&checks).await {
             // A bucket is migrating, or a parent row was concurrently inserted or deleted.
             Err(error)
                 if (error.is_rows_elsewhere() || error.is_statement_outdated())
-                    && me.borrow().now.mono < deadline =>
+                    && instance.borrow().now.mono < deadline =>
             {
                 transaction.restart_statement();
-                wait::pause(me).await;
+                wait::pause(instance).await;
             }
-            judged => return judged,
+            result => return result,
         }
     }
 }
 
-impl Asking<'_> {
-    async fn judge(&self, orphans: &[Orphan]) -> SqlResult<()> {
-        let gathered = Gathered::new(&self.me.borrow());
-        for some in orphans.chunks(ROWS_A_TURN) {
+impl RemoteExecutor<'_> {
+    async fn check_deferred_keys(&self, checks: &[DeferredFkCheck]) -> SqlResult<()> {
+        let cache = RemoteRowCache::new(&self.me.borrow());
+        for chunk in checks.chunks(ROWS_PER_TURN) {
             loop {
                 self.interrupt.check()?;
-                let judged = self.me.borrow().judge(&gathered, some);
-                if gathered.is_missing_any() {
-                    self.fill(&gathered).await?;
+                let result = self.me.borrow().check_against_cache(&cache, chunk);
+                if cache.has_misses() {
+                    self.fetch_missing(&cache).await?;
                     continue;
                 }
-                if gathered.has_missed_some.get() {
+                if cache.is_incomplete.get() {
                     return Err(SqlError::rows_elsewhere());
                 }
-                match judged {
+                match result {
                     Ok(()) => break,
-                    Err(error) => return Err(self.confirm(&gathered, error).await),
+                    Err(error) => return Err(self.confirm_error(&cache, error).await),
                 }
             }
             next_turn(self.me).await;
@@ -111,15 +115,19 @@ impl Asking<'_> {
 
 impl State {
     /// Runs the given checks against the cached rows, and returns the first violation.
-    fn judge(&self, gathered: &Gathered, orphans: &[Orphan]) -> SqlResult<()> {
+    fn check_against_cache(
+        &self,
+        cache: &RemoteRowCache,
+        checks: &[DeferredFkCheck],
+    ) -> SqlResult<()> {
         let Some(ring) = &self.ring else { return Err(starting()) };
-        let around = StoreReader::new(None, &ring.state, UserId(0), &[], Timestamp::MAX);
-        let reader = SpreadReader { around, gathered };
-        let memory = Memory::new(self.config.limits.statement_memory, &self.workbench.memory);
-        self.with_reader(&reader, &memory, &Slice::endless(), |context| {
+        let local_reader = StoreReader::new(None, &ring.state, UserId(0), &[], Timestamp::MAX);
+        let reader = DistributedReader { local: local_reader, cache };
+        let memory = Memory::new(self.config.limits.statement_memory, &self.resources.memory);
+        self.with_reader(&reader, &memory, &Slice::unlimited(), |context| {
             // Run every check before failing, so that all cache misses are fetched in one round.
-            let judged: Vec<SqlResult<()>> = orphans.iter().map(|row| row.check(context)).collect();
-            judged.into_iter().collect()
+            let result: Vec<SqlResult<()>> = checks.iter().map(|row| row.check(context)).collect();
+            result.into_iter().collect()
         })
     }
 }

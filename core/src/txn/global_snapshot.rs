@@ -27,21 +27,21 @@ use std::time::Duration;
 use basalt_base::{GroupId, LogIndex, SqlResult, TableId, TransactionId, TransactionProgress};
 use basalt_runtime::Mono;
 use basalt_session::{Interrupt, Transaction};
-use basalt_shard::transactions::lost;
+use basalt_shard::transactions::transaction_lost;
 
 use super::leader_state::Freeze;
-use super::write_admission::wait_for_end;
-use crate::rpc::client::{ask_part, refused};
-use crate::rpc::message::{PartRequest, ResponseKind};
-use crate::rpc::pending::Answer;
-use crate::state::{Shared, State};
+use super::write_admission::wait_for_resolution;
+use crate::rpc::client::{call_shard, outcome_to_error};
+use crate::rpc::message::{ResponseKind, ShardRequest};
+use crate::rpc::pending::RpcOutcome;
+use crate::state::{InstanceHandle, State};
 use crate::wait;
 
 /// The maximum duration of a freeze.
-const FROZEN_MAX: Duration = Duration::from_millis(500);
+const FREEZE_MAX: Duration = Duration::from_millis(500);
 /// The longest that a freeze is delayed for the sake of this replica set's writers, because other
 /// replica sets may already be frozen.
-const WAIT_MAX: Duration = Duration::from_millis(20);
+const FREEZE_DELAY_MAX: Duration = Duration::from_millis(20);
 
 /// Takes a global snapshot of `groups` for a transaction that reads `tables`, or any table if that
 /// is empty.
@@ -49,7 +49,7 @@ const WAIT_MAX: Duration = Duration::from_millis(20);
 /// # Errors
 /// `40001`.
 pub async fn take(
-    me: &Shared,
+    instance: &InstanceHandle,
     transaction: &Transaction,
     (groups, tables): (&BTreeSet<GroupId>, Vec<TableId>),
     deadline: Mono,
@@ -58,27 +58,34 @@ pub async fn take(
     let id = transaction.id();
     transaction.drop_global_snapshot();
     transaction.next_attempt();
-    pin_buckets(me, id, groups, deadline).await?;
+    pin_buckets(instance, id, groups, deadline).await?;
     let freeze = |group: &GroupId| {
-        let what = PartRequest::Freeze { transaction: id, tables: tables.clone() };
-        done(me, *group, what, deadline)
+        let request = ShardRequest::Freeze { transaction: id, tables: tables.clone() };
+        call_expecting_done(instance, *group, request, deadline)
     };
     let frozen = wait::join(groups.iter().map(freeze)).await;
-    let fixed = async {
+    let pinned = async {
         // Wait for all freezes first, because a transaction decided before the last freeze must be
         // in every snapshot.
         frozen.into_iter().collect::<SqlResult<()>>()?;
-        let fix = |group: &GroupId| {
+        let pin_on = |group: &GroupId| {
             let transaction = transaction.progress(*group);
-            done(me, *group, PartRequest::Fix { transaction }, deadline)
+            call_expecting_done(
+                instance,
+                *group,
+                ShardRequest::PinSnapshot { transaction },
+                deadline,
+            )
         };
-        wait::join(groups.iter().map(fix)).await.into_iter().collect::<SqlResult<()>>()
+        wait::join(groups.iter().map(pin_on)).await.into_iter().collect::<SqlResult<()>>()
     };
-    let fixed = fixed.await;
-    groups.iter().for_each(|group| transaction.look(*group));
-    let thaw = |group: &GroupId| done(me, *group, PartRequest::Thaw { transaction: id }, deadline);
+    let pinned = pinned.await;
+    groups.iter().for_each(|group| transaction.record_response(*group));
+    let thaw = |group: &GroupId| {
+        call_expecting_done(instance, *group, ShardRequest::Thaw { transaction: id }, deadline)
+    };
     let thawed = wait::join(groups.iter().map(thaw)).await;
-    fixed?;
+    pinned?;
     thawed.into_iter().collect::<SqlResult<()>>()?;
     transaction.take_global_snapshot();
     Ok(())
@@ -89,96 +96,105 @@ pub async fn take(
 /// # Errors
 /// `40001`.
 pub async fn pin_buckets(
-    me: &Shared,
+    instance: &InstanceHandle,
     transaction: TransactionId,
     groups: &BTreeSet<GroupId>,
     deadline: Mono,
 ) -> SqlResult<()> {
-    let pin = |group: &GroupId| done(me, *group, PartRequest::PinBuckets { transaction }, deadline);
+    let pin = |group: &GroupId| {
+        call_expecting_done(instance, *group, ShardRequest::PinBuckets { transaction }, deadline)
+    };
     wait::join(groups.iter().map(pin)).await.into_iter().collect()
 }
 
-async fn done(me: &Shared, group: GroupId, what: PartRequest, deadline: Mono) -> SqlResult<()> {
-    match ask_part(me, group, what, deadline).await {
-        Answer::Response(ResponseKind::Done) => Ok(()),
-        other => Err(refused(other)),
+async fn call_expecting_done(
+    instance: &InstanceHandle,
+    group: GroupId,
+    request: ShardRequest,
+    deadline: Mono,
+) -> SqlResult<()> {
+    match call_shard(instance, group, request, deadline).await {
+        RpcOutcome::Response(ResponseKind::Done) => Ok(()),
+        other => Err(outcome_to_error(other)),
     }
 }
 
 /// Pins the transaction's snapshot on this replica set, after applying the prepared transactions
 /// that their primaries have committed. Returns the log index that must commit before the response
 /// is sent.
-pub async fn fix(
-    me: &Shared,
+pub async fn pin_snapshot(
+    instance: &InstanceHandle,
     progress: TransactionProgress,
     interrupt: &Interrupt,
 ) -> SqlResult<Option<LogIndex>> {
-    let (of_anchors, deadline) = {
-        let state = me.borrow();
-        (state.prepared_by_anchor(), state.now.mono + FROZEN_MAX)
+    let (by_primary, deadline) = {
+        let state = instance.borrow();
+        (state.prepared_by_primary(), state.now.mono + FREEZE_MAX)
     };
-    let decided = of_anchors.into_iter().map(async |(anchor, transactions)| {
-        match ask_part(me, anchor, PartRequest::Decided { transactions }, deadline).await {
-            Answer::Response(ResponseKind::Transactions(decided)) => Ok(decided),
-            other => Err(refused(other)),
+    let committed = by_primary.into_iter().map(async |(primary, transactions)| {
+        match call_shard(instance, primary, ShardRequest::ListCommitted { transactions }, deadline)
+            .await
+        {
+            RpcOutcome::Response(ResponseKind::Transactions(committed)) => Ok(committed),
+            other => Err(outcome_to_error(other)),
         }
     });
-    let decided = wait::join(decided).await.into_iter().collect::<SqlResult<Vec<_>>>()?;
-    let deadline = me.borrow().patience_ends();
-    for id in decided.into_iter().flatten() {
-        while me.borrow().has_prepared(id) && !basalt_runtime::canary!(SnapshotWithoutDrain) {
+    let committed = wait::join(committed).await.into_iter().collect::<SqlResult<Vec<_>>>()?;
+    let deadline = instance.borrow().leader_wait_deadline();
+    for id in committed.into_iter().flatten() {
+        while instance.borrow().has_prepared(id) && !basalt_runtime::canary!(SnapshotWithoutDrain) {
             interrupt.check()?;
-            wait_for_end(me, id, deadline, interrupt).await?;
+            wait_for_resolution(instance, id, deadline, interrupt).await?;
         }
     }
-    let state = &mut *me.borrow_mut();
-    state.fix_snapshot(progress)?;
-    Ok(state.shard.as_ref().and_then(|shard| shard.unsettled()))
+    let state = &mut *instance.borrow_mut();
+    state.pin_global_snapshot(progress)?;
+    Ok(state.shard.as_ref().and_then(|shard| shard.uncommitted_index()))
 }
 
 /// Waits until writers have had as much time as the last freeze cost them. This differs between
 /// replica sets, so a reader waits for all of them before it freezes any.
-pub async fn until_writers_had_their_time(me: &Shared) {
-    let not_before = me.borrow().frozen.not_before;
-    sleep_until(me, not_before).await;
+pub async fn wait_for_freeze_cooldown(instance: &InstanceHandle) {
+    let not_before = instance.borrow().freezes.not_before;
+    sleep_until(instance, not_before).await;
 }
 
-async fn sleep_until(me: &Shared, time: Mono) {
-    if me.borrow().now.mono < time {
-        let sleep = me.borrow_mut().sleep_until(time);
+async fn sleep_until(instance: &InstanceHandle, time: Mono) {
+    if instance.borrow().now.mono < time {
+        let sleep = instance.borrow_mut().sleep_until(time);
         sleep.await;
     }
 }
 
 /// Blocks commits to `tables`, or to all tables if that is empty, until the thaw or [`FREEZE_MAX`].
-pub async fn freeze(me: &Shared, transaction: TransactionId, tables: Vec<TableId>) {
+pub async fn freeze(instance: &InstanceHandle, transaction: TransactionId, tables: Vec<TableId>) {
     let until = {
-        let state = me.borrow();
-        state.frozen.not_before.min(state.now.mono + WAIT_MAX)
+        let state = instance.borrow();
+        state.freezes.not_before.min(state.now.mono + FREEZE_DELAY_MAX)
     };
-    sleep_until(me, until).await;
-    let state = &mut *me.borrow_mut();
+    sleep_until(instance, until).await;
+    let state = &mut *instance.borrow_mut();
     let since = state.now.mono;
     let tables = tables.into_iter().collect();
     let freeze =
-        Freeze { tables, term: state.leading_term().ok(), since, until: since + FROZEN_MAX };
-    state.frozen.by.insert(transaction, freeze);
+        Freeze { tables, term: state.leading_term().ok(), since, until: since + FREEZE_MAX };
+    state.freezes.by_transaction.insert(transaction, freeze);
 }
 
 impl State {
     /// Returns the transactions that are prepared on this replica set, grouped by their primary
     /// participant.
-    fn prepared_by_anchor(&self) -> BTreeMap<GroupId, Vec<TransactionId>> {
-        let mut of_anchors: BTreeMap<GroupId, Vec<TransactionId>> = BTreeMap::new();
+    fn prepared_by_primary(&self) -> BTreeMap<GroupId, Vec<TransactionId>> {
+        let mut by_primary: BTreeMap<GroupId, Vec<TransactionId>> = BTreeMap::new();
         for (id, prepared) in self.shard.iter().flat_map(|shard| shard.ledger.prepared()) {
-            of_anchors.entry(prepared.anchor).or_default().push(id);
+            by_primary.entry(prepared.primary).or_default().push(id);
         }
-        of_anchors
+        by_primary
     }
 
     /// Returns the subset of `transactions` that this replica set has committed as their primary
     /// participant.
-    pub fn decided(&self, transactions: Vec<TransactionId>) -> Vec<TransactionId> {
+    pub fn filter_committed(&self, transactions: Vec<TransactionId>) -> Vec<TransactionId> {
         transactions.into_iter().filter(|id| self.has_committed(*id)).collect()
     }
 
@@ -189,13 +205,14 @@ impl State {
     /// committed during it.
     pub fn thaw(&mut self, transaction: TransactionId) -> SqlResult<()> {
         let now = self.now.mono;
-        let freeze = self.frozen.by.remove(&transaction).ok_or_else(lost)?;
-        self.frozen.by.retain(|_, freeze| freeze.until > now);
-        self.frozen.not_before = now + freeze.until.min(now).since(freeze.since);
+        let freeze =
+            self.freezes.by_transaction.remove(&transaction).ok_or_else(transaction_lost)?;
+        self.freezes.by_transaction.retain(|_, freeze| freeze.until > now);
+        self.freezes.not_before = now + freeze.until.min(now).since(freeze.since);
         if freeze.until > now && freeze.term == Some(self.leading_term()?) {
             Ok(())
         } else {
-            Err(lost())
+            Err(transaction_lost())
         }
     }
 }

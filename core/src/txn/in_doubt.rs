@@ -6,123 +6,130 @@ use std::time::Duration;
 use basalt_base::{GroupId, TransactionId};
 use basalt_runtime::Mono;
 use basalt_shard::txn::Ledger;
-use basalt_shard::txn::ledger::Record;
+use basalt_shard::txn::ledger::TwoPhaseRecord;
 
-use super::coordinator::{ORPHAN_AFTER, is_done};
-use super::leader_state::{Decisions, TwoPhase};
-use crate::rpc::client::ask_part;
-use crate::rpc::message::{PartRequest, ResponseKind};
-use crate::rpc::pending::Answer;
-use crate::state::Shared;
+use super::coordinator::{IN_DOUBT_TIMEOUT, is_done};
+use super::leader_state::{CommitDecisions, TwoPhaseState};
+use crate::rpc::client::call_shard;
+use crate::rpc::message::{ResponseKind, ShardRequest};
+use crate::rpc::pending::RpcOutcome;
+use crate::state::InstanceHandle;
 use crate::wait;
 
 /// The interval between scans of the prepared transactions and commit decisions.
-const LOOK: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The number of decisions that each of the scanning, redelivery and cleanup steps processes per
 /// turn.
-pub const DECISIONS_A_TURN: usize = 5_000;
+pub const DECISIONS_PER_TURN: usize = 5_000;
 /// The maximum number of concurrent decision redeliveries.
-const REMINDERS_MAX: usize = 1_000;
+const REDELIVERIES_MAX: usize = 1_000;
 
 /// Runs two-phase commit recovery as part of housekeeping: queries the primaries of in-doubt
 /// transactions, redelivers unacknowledged commit decisions, and deletes the decisions that no
 /// longer need to be kept.
-pub fn advance(me: &Shared) {
-    let (spawner, asked, reminded) = {
-        let state = &mut *me.borrow_mut();
+pub fn advance(instance: &InstanceHandle) {
+    let (spawner, in_doubt, redeliveries) = {
+        let state = &mut *instance.borrow_mut();
         let now = state.now;
-        let Some(shard) = state.shard.as_mut().filter(|_| now.mono >= state.two_phase.next_look)
+        let Some(shard) = state.shard.as_mut().filter(|_| now.mono >= state.two_phase.next_poll)
         else {
             return;
         };
-        state.two_phase.next_look = now.mono + LOOK;
+        state.two_phase.next_poll = now.mono + POLL_INTERVAL;
         state.two_phase.waiting.retain(|(_, waiting)| !waiting.is_abandoned());
         if !shard.may_serve(now) {
-            state.two_phase.seen.clear();
+            state.two_phase.last_contact.clear();
             return;
         }
-        let TwoPhase { seen, decisions, asking, .. } = &mut state.two_phase;
-        seen.retain(|id, _| matches!(shard.ledger.transaction(*id), Some(Record::Prepared(_))));
-        let mut asked = Vec::new();
+        let TwoPhaseState { last_contact, decisions, resolving, .. } = &mut state.two_phase;
+        last_contact.retain(|id, _| {
+            matches!(shard.ledger.transaction(*id), Some(TwoPhaseRecord::Prepared(_)))
+        });
+        let mut in_doubt = Vec::new();
         for (id, prepared) in shard.ledger.prepared() {
-            let age = now.mono.since(*seen.entry(id).or_insert(now.mono));
-            if age >= ORPHAN_AFTER && !basalt_runtime::canary!(NeverAskAnchor) && asking.insert(id)
+            let age = now.mono.since(*last_contact.entry(id).or_insert(now.mono));
+            if age >= IN_DOUBT_TIMEOUT
+                && !basalt_runtime::canary!(NeverResolveInDoubt)
+                && resolving.insert(id)
             {
-                asked.push((id, prepared.anchor));
+                in_doubt.push((id, prepared.primary));
             }
         }
-        decisions.follow(shard.leading());
-        decisions.inherit(now.mono, &shard.ledger);
-        let most = REMINDERS_MAX.saturating_sub(asking.len());
-        let reminded = decisions.unknown_to_others(now.mono, &shard.ledger, most);
-        asking.extend(reminded.iter().map(|(id, _)| *id));
+        decisions.reset_for_term(shard.leader_term());
+        decisions.scan_ledger(now.mono, &shard.ledger);
+        let limit = REDELIVERIES_MAX.saturating_sub(resolving.len());
+        let redeliveries = decisions.take_undelivered(now.mono, &shard.ledger, limit);
+        resolving.extend(redeliveries.iter().map(|(id, _)| *id));
         // Retain delivered decisions for a while, because the coordinator may still retry its
         // request.
-        let mut forgotten = decisions.forget(now.mono, 2 * state.config.times.statement_patience);
+        let mut forgotten =
+            decisions.take_expired(now.mono, 2 * state.config.times.statement_patience);
         if basalt_runtime::canary!(ForgetDecisionEarly) {
-            forgotten.extend(decisions.waiting.drain(..).map(|(_, id)| id));
+            forgotten.extend(decisions.undelivered.drain(..).map(|(_, id)| id));
         }
         if !forgotten.is_empty() {
             basalt_runtime::sometimes!("transaction: a decision is forgotten");
-            let _ = shard.forget(now, forgotten);
+            let _ = shard.forget_decisions(now, forgotten);
         }
-        (state.spawner.clone(), asked, reminded)
+        (state.spawner.clone(), in_doubt, redeliveries)
     };
-    for (id, anchor) in asked {
-        spawner.spawn(ask_anchor(me.clone(), id, anchor));
+    for (id, primary) in in_doubt {
+        spawner.spawn(query_primary(instance.clone(), id, primary));
     }
-    for (id, others) in reminded {
-        spawner.spawn(remind(me.clone(), id, others));
+    for (id, others) in redeliveries {
+        spawner.spawn(redeliver_decision(instance.clone(), id, others));
     }
 }
 
-impl Decisions {
+impl CommitDecisions {
     /// Scans the next batch of the ledger for commit decisions made by earlier leaders, and queues
     /// them.
-    fn inherit(&mut self, now: Mono, ledger: &Ledger) {
-        let Some(last) = self.inherits_after else { return };
+    fn scan_ledger(&mut self, now: Mono, ledger: &Ledger) {
+        let Some(last) = self.scan_cursor else { return };
         let mut next = None;
-        for (id, record) in ledger.transactions_behind(last).take(DECISIONS_A_TURN) {
+        for (id, record) in ledger.transactions_after(last).take(DECISIONS_PER_TURN) {
             next = Some(Some(id));
-            if let Record::Committed { .. } = record {
-                self.decided(now, id);
+            if let TwoPhaseRecord::Committed { .. } = record {
+                self.enqueue(now, id);
             }
         }
-        self.inherits_after = next;
+        self.scan_cursor = next;
     }
 
     /// Dequeues up to `limit` overdue decisions that are not known to be delivered, each with its
     /// other participants.
-    fn unknown_to_others(
+    fn take_undelivered(
         &mut self,
         now: Mono,
         ledger: &Ledger,
-        most: usize,
+        limit: usize,
     ) -> Vec<(TransactionId, Vec<GroupId>)> {
-        let mut unknown = Vec::new();
-        for _ in 0..DECISIONS_A_TURN {
-            let is_due = |(since, _): &&(Mono, TransactionId)| now.since(*since) >= ORPHAN_AFTER;
-            let next = self.waiting.front().filter(is_due).filter(|_| unknown.len() < most);
+        let mut undelivered = Vec::new();
+        for _ in 0..DECISIONS_PER_TURN {
+            let is_due =
+                |(since, _): &&(Mono, TransactionId)| now.since(*since) >= IN_DOUBT_TIMEOUT;
+            let next =
+                self.undelivered.front().filter(is_due).filter(|_| undelivered.len() < limit);
             let Some((_, id)) = next.copied() else { break };
-            self.waiting.pop_front();
-            if let Some(Record::Committed { others }) = ledger.transaction(id)
-                && !self.carried_out.contains(&id)
+            self.undelivered.pop_front();
+            if let Some(TwoPhaseRecord::Committed { others }) = ledger.transaction(id)
+                && !self.delivered.contains(&id)
             {
-                unknown.push((id, others.clone()));
+                undelivered.push((id, others.clone()));
             }
         }
-        unknown
+        undelivered
     }
 
     /// Dequeues the decisions that were delivered to all participants at least `after` ago.
-    fn forget(&mut self, now: Mono, after: Duration) -> Vec<TransactionId> {
+    fn take_expired(&mut self, now: Mono, after: Duration) -> Vec<TransactionId> {
         let mut forgotten = Vec::new();
         let is_due = |(since, _): &&(Mono, TransactionId)| now.since(*since) >= after;
-        while forgotten.len() < DECISIONS_A_TURN
-            && let Some((_, id)) = self.kept.front().filter(is_due).copied()
+        while forgotten.len() < DECISIONS_PER_TURN
+            && let Some((_, id)) = self.retained.front().filter(is_due).copied()
         {
-            self.kept.pop_front();
-            self.carried_out.remove(&id);
+            self.retained.pop_front();
+            self.delivered.remove(&id);
             forgotten.push(id);
         }
         forgotten
@@ -130,53 +137,62 @@ impl Decisions {
 }
 
 /// Queries the primary participant for the outcome of an in-doubt transaction, and applies it.
-async fn ask_anchor(me: Shared, transaction: TransactionId, anchor: GroupId) {
+async fn query_primary(instance: InstanceHandle, transaction: TransactionId, primary: GroupId) {
     basalt_runtime::sometimes!("transaction: in-doubt outcome queried");
-    let (has_ended, deadline) = {
-        let state = me.borrow();
-        let patience =
-            if basalt_runtime::canary!(AbortWithoutAnchor) { LOOK / 10 } else { ORPHAN_AFTER };
-        (state.has_ended(anchor), state.now.mono + patience)
+    let (is_removed, deadline) = {
+        let state = instance.borrow();
+        let timeout = if basalt_runtime::canary!(AbortUnilaterally) {
+            POLL_INTERVAL / 10
+        } else {
+            IN_DOUBT_TIMEOUT
+        };
+        (state.is_group_removed(primary), state.now.mono + timeout)
     };
-    let answer = if has_ended {
+    let outcome = if is_removed {
         // A primary is removed only after it has delivered its commit decisions, unless it was
         // expelled while permanently down.
         basalt_runtime::sometimes!("transaction: primary removed without a decision");
         Some(false)
     } else {
-        match ask_part(&me, anchor, PartRequest::Outcome { transaction }, deadline).await {
-            Answer::Response(ResponseKind::Done) => Some(true),
-            Answer::Response(ResponseKind::Failed(_)) => Some(false),
+        match call_shard(&instance, primary, ShardRequest::ResolveOutcome { transaction }, deadline)
+            .await
+        {
+            RpcOutcome::Response(ResponseKind::Done) => Some(true),
+            RpcOutcome::Response(ResponseKind::Failed(_)) => Some(false),
             _ => basalt_runtime::canary!(AbortUnilaterally).then_some(false),
         }
     };
-    let state = &mut *me.borrow_mut();
-    state.two_phase.asking.remove(&transaction);
-    if let Some(commit) = answer.filter(|_| state.leads_rows()) {
+    let state = &mut *instance.borrow_mut();
+    state.two_phase.resolving.remove(&transaction);
+    if let Some(commit) = outcome.filter(|_| state.is_shard_leader()) {
         // If leadership is lost, the next leader queries the primary again.
-        let _ = state.carry_out(transaction, commit);
+        let _ = state.apply_outcome(transaction, commit);
     }
 }
 
 /// Redelivers a commit decision to the participants `others`, and requeues it unless all
 /// acknowledge it.
-async fn remind(me: Shared, transaction: TransactionId, others: Vec<GroupId>) {
+async fn redeliver_decision(
+    instance: InstanceHandle,
+    transaction: TransactionId,
+    others: Vec<GroupId>,
+) {
     let (others, deadline) = {
-        let state = me.borrow();
+        let state = instance.borrow();
         // Skip removed replica sets, because one with prepared transactions is not removed.
-        let others = others.into_iter().filter(|group| !state.has_ended(*group));
-        (others.collect::<Vec<_>>(), state.now.mono + ORPHAN_AFTER)
+        let others = others.into_iter().filter(|group| !state.is_group_removed(*group));
+        (others.collect::<Vec<_>>(), state.now.mono + IN_DOUBT_TIMEOUT)
     };
     let end = |group: &GroupId| {
-        ask_part(&me, *group, PartRequest::End { transaction, commit: true }, deadline)
+        call_shard(&instance, *group, ShardRequest::End { transaction, commit: true }, deadline)
     };
     let ended = wait::join(others.iter().map(end)).await;
-    let state = &mut *me.borrow_mut();
-    state.two_phase.asking.remove(&transaction);
+    let state = &mut *instance.borrow_mut();
+    state.two_phase.resolving.remove(&transaction);
     let now = state.now.mono;
     if ended.iter().all(is_done) {
-        state.two_phase.decisions.carried_out(now, transaction);
+        state.two_phase.decisions.delivered(now, transaction);
     } else {
-        state.two_phase.decisions.decided(now, transaction);
+        state.two_phase.decisions.enqueue(now, transaction);
     }
 }

@@ -21,45 +21,45 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use basalt_base::{GroupId, LogIndex, SqlError, TableId, Term, TransactionId, TransactionProgress};
-use basalt_consensus::group::commit_waiters::Release;
+use basalt_consensus::group::commit_waiters::EntryOutcome;
 use basalt_consensus::raft::ProposeError;
-use basalt_runtime::memory::{Demand, Wanted};
+use basalt_runtime::memory::{MemoryDemand, MemoryRequest};
 use basalt_runtime::{Completion, Now};
 use basalt_session::Interrupt;
-use basalt_shard::row_locks::Row;
-use basalt_shard::{ShardMember, TURN_BYTES, TURN_ROWS};
+use basalt_shard::row_locks::LockKey;
+use basalt_shard::{ShardReplica, TURN_BYTES, TURN_ROWS};
 use basalt_storage::Store;
 use basalt_types::RowWrite;
 
 use super::leader_state::LockedTables;
 use super::write_admission;
-use crate::memory::wait_for_room;
-use crate::state::{Shared, State};
+use crate::memory::wait_for_memory;
+use crate::state::{InstanceHandle, State};
 use crate::wait::{self, next_turn, unless_interrupted};
 
 /// The maximum number of uncommitted intent entries: enough to keep the disks busy, but few enough
 /// not to delay heartbeats.
-const ENTRIES_UNDER_WAY: usize = 8;
+const ENTRIES_IN_FLIGHT_MAX: usize = 8;
 /// How long the tables stay locked while waiting for a prepared transaction on them, which may
 /// depend on an unreachable replica set. The lock is then released for the same duration so that
 /// others can write.
-const LOCKED_IN_VAIN_MAX: Duration = Duration::from_secs(1);
+const LOCK_WAIT_MAX: Duration = Duration::from_secs(1);
 /// The number of rows that are checked or collected per turn.
-const LOOKED_AT_PER_TURN: usize = 8 * TURN_ROWS;
+const ROWS_CHECKED_PER_TURN: usize = 8 * TURN_ROWS;
 
 /// Returns whether `writes` exceed the row or byte limit of one log entry.
 pub fn is_large(writes: &[RowWrite]) -> bool {
-    rows_of_entry(writes) < writes.len()
+    entry_batch_len(writes) < writes.len()
 }
 
 /// Returns how many leading `writes` fit in one log entry, which is at least one.
-pub fn rows_of_entry(writes: &[RowWrite]) -> usize {
+pub fn entry_batch_len(writes: &[RowWrite]) -> usize {
     if basalt_runtime::canary!(CommitInOneTurn) {
         return writes.len();
     }
     let mut bytes = 0;
-    let in_parts = basalt_runtime::buggify!("transaction: writes split into four entries");
-    let rows = if in_parts { (writes.len() / 4).max(1) } else { TURN_ROWS };
+    let is_split = basalt_runtime::buggify!("transaction: writes split into four entries");
+    let rows = if is_split { (writes.len() / 4).max(1) } else { TURN_ROWS };
     let fit = writes.iter().take(rows).take_while(|write| {
         bytes += write.key.len() + write.row.as_ref().map_or(0, |row| row.len());
         bytes <= TURN_BYTES
@@ -68,20 +68,20 @@ pub fn rows_of_entry(writes: &[RowWrite]) -> usize {
 }
 
 /// The outcome of a large commit. Every variant except `Committed` means that nothing was written.
-pub enum LargeEnd {
+pub enum LargeCommitOutcome {
     /// The commit decision was appended at this log index.
     Committed(LogIndex),
     /// This instance lost leadership.
-    Lost,
+    LeadershipLost,
     /// Another transaction holds the lock on this row.
-    Blocked(Row),
+    Blocked(LockKey),
     /// The commit failed with this error.
     Failed(SqlError),
 }
 
 /// A large commit in progress, which holds exclusive write locks on its tables.
 pub struct LargeCommit<'a> {
-    me: &'a Shared,
+    me: &'a InstanceHandle,
     tables: Rc<BTreeSet<TableId>>,
     /// The leader term in which the tables were locked.
     term: Term,
@@ -95,29 +95,30 @@ impl<'a> LargeCommit<'a> {
     /// [`LargeCommitOutcome::LeadershipLost`], or [`LargeCommitOutcome::Failed`] with the error of
     /// `interrupt`.
     pub async fn begin(
-        me: &'a Shared,
+        instance: &'a InstanceHandle,
         tables: BTreeSet<TableId>,
         interrupt: &'a Interrupt,
-    ) -> Result<LargeCommit<'a>, LargeEnd> {
+    ) -> Result<LargeCommit<'a>, LargeCommitOutcome> {
         let tables = Rc::new(tables);
-        let began_in = me.borrow().leading_term().map_err(|_| LargeEnd::Lost)?;
-        let mut since = me.borrow().now.mono;
+        let start_term =
+            instance.borrow().leading_term().map_err(|_| LargeCommitOutcome::LeadershipLost)?;
+        let mut since = instance.borrow().now.mono;
         loop {
-            interrupt.check().map_err(LargeEnd::Failed)?;
+            interrupt.check().map_err(LargeCommitOutcome::Failed)?;
             // An intervening leader may have discarded uncommitted rows that the caller has read.
-            if me.borrow().leading_term() != Ok(began_in) {
-                return Err(LargeEnd::Lost);
+            if instance.borrow().leading_term() != Ok(start_term) {
+                return Err(LargeCommitOutcome::LeadershipLost);
             }
-            if let Some(term) = me.borrow_mut().lock_tables(&tables)? {
-                return Ok(LargeCommit { me, tables, term, interrupt });
+            if let Some(term) = instance.borrow_mut().try_lock_for_large_commit(&tables)? {
+                return Ok(LargeCommit { me: instance, tables, term, interrupt });
             }
-            wait::pause(me).await;
-            if me.borrow().now.mono >= since + LOCKED_IN_VAIN_MAX {
-                if me.borrow_mut().large.let_go(&tables) {
+            wait::pause(instance).await;
+            if instance.borrow().now.mono >= since + LOCK_WAIT_MAX {
+                if instance.borrow_mut().large_commit_lock.release(&tables) {
                     basalt_runtime::sometimes!("transaction: large commit yields its table locks");
-                    wait::pause_for(me, LOCKED_IN_VAIN_MAX).await;
+                    wait::pause_for(instance, LOCK_WAIT_MAX).await;
                 }
-                since = me.borrow().now.mono;
+                since = instance.borrow().now.mono;
             }
         }
     }
@@ -129,24 +130,24 @@ impl<'a> LargeCommit<'a> {
     pub async fn check_locks(
         &self,
         writes: &[RowWrite],
-        who: Option<TransactionId>,
-    ) -> Result<(), LargeEnd> {
-        for some in writes.chunks(LOOKED_AT_PER_TURN) {
+        lock_owner: Option<TransactionId>,
+    ) -> Result<(), LargeCommitOutcome> {
+        for batch in writes.chunks(ROWS_CHECKED_PER_TURN) {
             self.next_turn().await?;
             let state = self.me.borrow();
-            let rows = some.iter().flat_map(|write| state.locked_by(write));
-            if let Some(row) = state.transactions.locks.in_the_way(rows, who) {
-                return Err(LargeEnd::Blocked(row));
+            let rows = batch.iter().flat_map(|write| state.lock_keys_of(write));
+            if let Some(row) = state.transactions.locks.first_conflict(rows, lock_owner) {
+                return Err(LargeCommitOutcome::Blocked(row));
             }
         }
         Ok(())
     }
 
     /// Commits `writes`, which must contain at most one write per row.
-    pub async fn commit(self, writes: Vec<RowWrite>) -> LargeEnd {
-        let decide = |shard: &mut ShardMember, now| shard.decide_intents(now, true);
+    pub async fn commit(self, writes: Vec<RowWrite>) -> LargeCommitOutcome {
+        let decide = |shard: &mut ShardReplica, now| shard.decide_intents(now, true);
         match self.write(writes, decide).await {
-            Ok(index) => LargeEnd::Committed(index),
+            Ok(index) => LargeCommitOutcome::Committed(index),
             Err(end) => end,
         }
     }
@@ -158,10 +159,10 @@ impl<'a> LargeCommit<'a> {
         self,
         writes: Vec<RowWrite>,
         id: TransactionId,
-        anchor: GroupId,
-    ) -> Result<LogIndex, LargeEnd> {
+        primary: GroupId,
+    ) -> Result<LogIndex, LargeCommitOutcome> {
         basalt_runtime::sometimes!("transaction: large prepare");
-        self.write(writes, |shard, now| shard.prepare_intents(now, id, anchor)).await
+        self.write(writes, |shard, now| shard.prepare_intents(now, id, primary)).await
     }
 
     /// Appends `writes` as intents in batches, and then calls `end` to append the commit or prepare
@@ -169,29 +170,31 @@ impl<'a> LargeCommit<'a> {
     async fn write(
         &self,
         writes: Vec<RowWrite>,
-        end: impl FnOnce(&mut ShardMember, Now) -> Result<LogIndex, ProposeError>,
-    ) -> Result<LogIndex, LargeEnd> {
-        let mut wanted = Wanted { bytes: 0, demand: Demand::Delete };
-        for some in writes.chunks(LOOKED_AT_PER_TURN) {
+        end: impl FnOnce(&mut ShardReplica, Now) -> Result<LogIndex, ProposeError>,
+    ) -> Result<LogIndex, LargeCommitOutcome> {
+        let mut wanted = MemoryRequest { bytes: 0, demand: MemoryDemand::Delete };
+        for batch in writes.chunks(ROWS_CHECKED_PER_TURN) {
             self.next_turn().await?;
-            wanted = wanted.and(Store::memory_for(some));
+            wanted = wanted.plus(Store::memory_for(batch));
         }
-        wait_for_room(self.me, wanted, self.interrupt).await.map_err(LargeEnd::Failed)?;
+        wait_for_memory(self.me, wanted, self.interrupt)
+            .await
+            .map_err(LargeCommitOutcome::Failed)?;
         basalt_runtime::sometimes!("transaction: committed in several entries");
-        let mut under_way: VecDeque<Completion<Release>> = VecDeque::new();
+        let mut in_flight: VecDeque<Completion<EntryOutcome>> = VecDeque::new();
         let mut writes = writes.into_iter();
         while !writes.as_slice().is_empty() {
-            if under_way.len() >= ENTRIES_UNDER_WAY
-                && let Some(oldest) = under_way.pop_front()
+            if in_flight.len() >= ENTRIES_IN_FLIGHT_MAX
+                && let Some(oldest) = in_flight.pop_front()
             {
                 unless_interrupted(self.interrupt, oldest).await;
             }
             self.next_turn().await?;
             let entry: Vec<RowWrite> = {
-                let count = rows_of_entry(writes.as_slice());
+                let count = entry_batch_len(writes.as_slice());
                 writes.by_ref().take(count).collect()
             };
-            under_way.push_back(self.append(&entry)?);
+            in_flight.push_back(self.append(&entry)?);
             if basalt_runtime::buggify!("transaction: delay between intent entries") {
                 wait::pause(self.me).await;
             }
@@ -203,34 +206,35 @@ impl<'a> LargeCommit<'a> {
         }
         let state = &mut *self.me.borrow_mut();
         let now = state.now;
-        let shard = state.shard.as_mut().ok_or(LargeEnd::Lost)?;
-        end(shard, now).map_err(|_| LargeEnd::Lost)
+        let shard = state.shard.as_mut().ok_or(LargeCommitOutcome::LeadershipLost)?;
+        end(shard, now).map_err(|_| LargeCommitOutcome::LeadershipLost)
     }
 
-    fn append(&self, writes: &[RowWrite]) -> Result<Completion<Release>, LargeEnd> {
+    fn append(&self, writes: &[RowWrite]) -> Result<Completion<EntryOutcome>, LargeCommitOutcome> {
         let state = &mut *self.me.borrow_mut();
         let now = state.now;
-        let shard = state.shard.as_mut().ok_or(LargeEnd::Lost)?;
-        let index = shard.write_intents(now, writes).map_err(|_| LargeEnd::Lost)?;
+        let shard = state.shard.as_mut().ok_or(LargeCommitOutcome::LeadershipLost)?;
+        let index =
+            shard.write_intents(now, writes).map_err(|_| LargeCommitOutcome::LeadershipLost)?;
         Ok(shard.wait_committed(&state.spawner, index))
     }
 
     /// Yields until a later turn in which this leader may append to the log. Fails if it is
     /// interrupted or loses leadership.
-    pub async fn next_turn(&self) -> Result<(), LargeEnd> {
+    pub async fn next_turn(&self) -> Result<(), LargeCommitOutcome> {
         loop {
             next_turn(self.me).await;
-            self.interrupt.check().map_err(LargeEnd::Failed)?;
+            self.interrupt.check().map_err(LargeCommitOutcome::Failed)?;
             let (leads, may_write) = {
                 let state = self.me.borrow();
-                let leads = |shard: &ShardMember| shard.leading() == Some(self.term);
+                let leads = |shard: &ShardReplica| shard.leader_term() == Some(self.term);
                 (
                     state.shard.as_ref().is_some_and(leads),
-                    state.leads_rows() && !state.is_log_full(),
+                    state.is_shard_leader() && !state.is_log_full(),
                 )
             };
             match (leads, may_write) {
-                (false, _) => return Err(LargeEnd::Lost),
+                (false, _) => return Err(LargeCommitOutcome::LeadershipLost),
                 (true, true) => return Ok(()),
                 (true, false) => wait::pause(self.me).await,
             }
@@ -239,12 +243,12 @@ impl<'a> LargeCommit<'a> {
 }
 
 /// Commits an explicit transaction whose buffered writes need several log entries.
-pub async fn commit_kept(
-    me: &Shared,
+pub async fn commit_large_transaction(
+    instance: &InstanceHandle,
     progress: TransactionProgress,
     interrupt: &Interrupt,
-) -> LargeEnd {
-    match take_kept(me, progress, interrupt).await {
+) -> LargeCommitOutcome {
+    match lock_and_collect_writes(instance, progress, interrupt).await {
         Ok((commit, writes)) => {
             basalt_runtime::sometimes!("transaction: large multi-statement commit");
             commit.commit(writes).await
@@ -255,36 +259,38 @@ pub async fn commit_kept(
 
 /// Locks the tables of an open transaction, validates it, and returns the lock guard and the
 /// transaction's buffered writes.
-pub async fn take_kept<'a>(
-    me: &'a Shared,
+pub async fn lock_and_collect_writes<'a>(
+    instance: &'a InstanceHandle,
     progress: TransactionProgress,
     interrupt: &'a Interrupt,
-) -> Result<(LargeCommit<'a>, Vec<RowWrite>), LargeEnd> {
-    let tables = me.borrow().transactions.tables_of(progress.id);
-    let commit = LargeCommit::begin(me, tables, interrupt).await?;
+) -> Result<(LargeCommit<'a>, Vec<RowWrite>), LargeCommitOutcome> {
+    let tables = instance.borrow().transactions.tables_of(progress.id);
+    let commit = LargeCommit::begin(instance, tables, interrupt).await?;
     // Validating once is enough, because the table locks prevent later conflicts.
     let may_commit = {
-        let state = &mut *me.borrow_mut();
-        let (transactions, shard) = state.kept_transactions().map_err(LargeEnd::Failed)?;
+        let state = &mut *instance.borrow_mut();
+        let (transactions, shard) =
+            state.transactions_and_shard().map_err(LargeCommitOutcome::Failed)?;
         let validated = transactions.validate(shard, progress).map(drop);
-        validated.and_then(|()| state.check_orphans(progress.id, &[]))
+        validated.and_then(|()| state.check_deferred_fks(progress.id, &[]))
     };
-    may_commit.map_err(LargeEnd::Failed)?;
+    may_commit.map_err(LargeCommitOutcome::Failed)?;
     let mut writes = Vec::new();
     let mut last = None;
     loop {
         commit.next_turn().await?;
-        let state = me.borrow();
-        let kept = state.transactions.writes_of(progress.id).ok_or(LargeEnd::Lost)?;
-        let some = kept.writes_behind(last.as_ref(), LOOKED_AT_PER_TURN);
-        last = some.last().cloned();
+        let state = instance.borrow();
+        let buffered =
+            state.transactions.writes_of(progress.id).ok_or(LargeCommitOutcome::LeadershipLost)?;
+        let batch = buffered.next_writes(last.as_ref(), ROWS_CHECKED_PER_TURN);
+        last = batch.last().cloned();
         if last.is_none() {
             break;
         }
-        let shard = state.shard.as_ref().ok_or(LargeEnd::Lost)?;
-        let some = shard.that_matter(some);
-        shard.check_writes(&some, progress.id).map_err(LargeEnd::Failed)?;
-        writes.extend(some);
+        let shard = state.shard.as_ref().ok_or(LargeCommitOutcome::LeadershipLost)?;
+        let batch = shard.without_noop_deletes(batch);
+        shard.check_writes(&batch, progress.id).map_err(LargeCommitOutcome::Failed)?;
+        writes.extend(batch);
     }
     Ok((commit, writes))
 }
@@ -292,33 +298,39 @@ pub async fn take_kept<'a>(
 impl State {
     /// Tries to lock `tables` for a large commit. Returns the current leader term on success, or
     /// `None` if the caller must retry.
-    fn lock_tables(&mut self, tables: &Rc<BTreeSet<TableId>>) -> Result<Option<Term>, LargeEnd> {
-        let leads = self.leads_rows();
-        let Some(shard) = self.shard.as_ref().filter(|_| leads) else { return Err(LargeEnd::Lost) };
-        let is_free =
-            self.large.is_free_for(tables) && !shard.store.has_intents() && !shard.snapshot_is_due;
+    fn try_lock_for_large_commit(
+        &mut self,
+        tables: &Rc<BTreeSet<TableId>>,
+    ) -> Result<Option<Term>, LargeCommitOutcome> {
+        let leads = self.is_shard_leader();
+        let Some(shard) = self.shard.as_ref().filter(|_| leads) else {
+            return Err(LargeCommitOutcome::LeadershipLost);
+        };
+        let is_free = self.large_commit_lock.is_free_for(tables)
+            && !shard.store.has_intents()
+            && !shard.snapshot_is_due;
         if !is_free {
             basalt_runtime::sometimes!("transaction: large commit waits for another");
             return Ok(None);
         }
-        self.large = LockedTables(Rc::downgrade(tables));
+        self.large_commit_lock = LockedTables(Rc::downgrade(tables));
         if tables.iter().any(|table| shard.ledger.writer_to(*table).is_some()) {
             // Keep the lock so that no more transactions prepare, and wait for the prepared ones to
             // finish.
             return Ok(None);
         }
-        Ok(shard.leading())
+        Ok(shard.leader_term())
     }
 
     /// Aborts, as part of housekeeping, the write intents of a large commit that was abandoned
     /// before its decision.
-    pub fn end_orphaned_intents(&mut self) {
+    pub fn abort_orphaned_intents(&mut self) {
         let now = self.now;
-        let is_over = self.large.is_free();
-        let is_orphaned = |shard: &&mut ShardMember| {
+        let is_unlocked = self.large_commit_lock.is_free();
+        let is_orphaned = |shard: &&mut ShardReplica| {
             let is_undecided =
-                shard.store.has_open_intents() && !shard.ledger.has_prepared_intents();
-            is_over && is_undecided && shard.may_serve(now)
+                shard.store.has_undecided_intents() && !shard.ledger.has_prepared_intents();
+            is_unlocked && is_undecided && shard.may_serve(now)
         };
         if let Some(shard) = self.shard.as_mut().filter(is_orphaned) {
             basalt_runtime::sometimes!("transaction: large commit abandoned partway");

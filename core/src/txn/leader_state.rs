@@ -8,16 +8,16 @@ use basalt_runtime::{Mono, Resolver};
 
 /// The leader's volatile state for the two-phase commit records in its ledger.
 #[derive(Debug, Default)]
-pub struct TwoPhase {
+pub struct TwoPhaseState {
     /// For each prepared transaction, when this leader first saw it or last heard from its
     /// coordinator.
-    pub seen: BTreeMap<TransactionId, Mono>,
-    pub decisions: Decisions,
+    pub last_contact: BTreeMap<TransactionId, Mono>,
+    pub decisions: CommitDecisions,
     /// The transactions for which an outcome query or a decision redelivery is in flight.
-    pub asking: BTreeSet<TransactionId>,
+    pub resolving: BTreeSet<TransactionId>,
     /// The tasks waiting for a prepared transaction to be resolved.
     pub waiting: Vec<(TransactionId, Resolver<()>)>,
-    pub next_look: Mono,
+    pub next_poll: Mono,
     /// The time until which prepares are delayed, so that a schema change can find a moment with no
     /// prepared transactions.
     pub paused_until: Mono,
@@ -31,66 +31,66 @@ pub struct TwoPhase {
 ///   by earlier leaders ───┘
 /// ```
 #[derive(Debug, Default)]
-pub struct Decisions {
+pub struct CommitDecisions {
     /// The term for which this state is valid.
     pub term: Option<Term>,
     /// The cursor of the ledger scan for earlier leaders' decisions: `Some(None)` at the start,
     /// `Some(Some(id))` to continue after `id`, and `None` when the scan is done.
-    pub inherits_after: Option<Option<TransactionId>>,
+    pub scan_cursor: Option<Option<TransactionId>>,
     /// The decisions that some participant may not have received, with the time at which each was
     /// queued, oldest first.
-    pub waiting: VecDeque<(Mono, TransactionId)>,
+    pub undelivered: VecDeque<(Mono, TransactionId)>,
     /// The decisions that all participants have applied.
-    pub carried_out: BTreeSet<TransactionId>,
+    pub delivered: BTreeSet<TransactionId>,
     /// The decisions in `delivered`, with the time of delivery, oldest first. They are forgotten in
     /// this order.
-    pub kept: VecDeque<(Mono, TransactionId)>,
+    pub retained: VecDeque<(Mono, TransactionId)>,
 }
 
-impl Decisions {
+impl CommitDecisions {
     /// Resets the state if `term` differs from the term for which it was built.
-    pub fn follow(&mut self, term: Option<Term>) {
+    pub fn reset_for_term(&mut self, term: Option<Term>) {
         if self.term != term {
-            *self = Decisions { term, inherits_after: Some(None), ..Decisions::default() };
+            *self = CommitDecisions { term, scan_cursor: Some(None), ..CommitDecisions::default() };
         }
     }
 
-    pub fn decided(&mut self, now: Mono, id: TransactionId) {
-        self.waiting.push_back((now, id));
+    pub fn enqueue(&mut self, now: Mono, id: TransactionId) {
+        self.undelivered.push_back((now, id));
     }
 
-    pub fn carried_out(&mut self, now: Mono, id: TransactionId) {
-        if self.carried_out.insert(id) {
-            self.kept.push_back((now, id));
+    pub fn delivered(&mut self, now: Mono, id: TransactionId) {
+        if self.delivered.insert(id) {
+            self.retained.push_back((now, id));
         }
     }
 }
 
 /// The state of a leader's distributed deadlock detector between searches.
 #[derive(Debug, Default)]
-pub struct Deadlocks {
+pub struct DeadlockDetectorState {
     pub next_search: Mono,
     pub is_searching: bool,
     /// The sequence number of the latest lock wait that the last search covered.
-    pub seen: u64,
+    pub last_wait_seen: u64,
 }
 
 /// The commit freezes imposed on a leader by global snapshots.
 #[derive(Debug, Default)]
-pub struct Frozen {
+pub struct CommitFreezes {
     /// The freezes, by the transaction that is taking the snapshot.
-    pub by: BTreeMap<TransactionId, Freeze>,
+    pub by_transaction: BTreeMap<TransactionId, Freeze>,
     /// The earliest time for the next freeze. Writers get as much time as the last freeze cost
     /// them.
     pub not_before: Mono,
 }
 
-impl Frozen {
+impl CommitFreezes {
     pub fn tables(&self, now: Mono) -> impl Iterator<Item = &BTreeSet<TableId>> {
-        let holds = move |freeze: &&Freeze| {
+        let is_active = move |freeze: &&Freeze| {
             freeze.until > now && !basalt_runtime::canary!(SnapshotWithoutFreeze)
         };
-        self.by.values().filter(holds).map(|freeze| &freeze.tables)
+        self.by_transaction.values().filter(is_active).map(|freeze| &freeze.tables)
     }
 }
 
@@ -120,12 +120,12 @@ impl LockedTables {
     }
 
     /// Releases the lock if it is held by the owner of `tables`, and returns whether it was.
-    pub fn let_go(&mut self, tables: &Rc<BTreeSet<TableId>>) -> bool {
-        let is_it = self.0.upgrade().is_some_and(|locked| Rc::ptr_eq(&locked, tables));
-        if is_it {
+    pub fn release(&mut self, tables: &Rc<BTreeSet<TableId>>) -> bool {
+        let is_owner = self.0.upgrade().is_some_and(|locked| Rc::ptr_eq(&locked, tables));
+        if is_owner {
             self.0 = Weak::new();
         }
-        is_it
+        is_owner
     }
 
     pub fn is_free(&self) -> bool {
@@ -135,7 +135,7 @@ impl LockedTables {
 
 /// A leader's volatile state for bucket migrations.
 #[derive(Debug, Default)]
-pub struct Moving {
+pub struct MigrationState {
     pub is_busy: bool,
     /// The earliest time for a new migration after a destination has refused one.
     pub not_before: Mono,
@@ -143,13 +143,13 @@ pub struct Moving {
     /// statements.
     pub postponed_since: Option<Mono>,
     /// Whether a migration is starting, so that its `Leave` entry is or will soon be in the log.
-    pub begins: bool,
-    pub next_try: Mono,
+    pub is_starting: bool,
+    pub next_attempt_at: Mono,
     /// The term in which this leader registered destinations with the ring, and those destinations.
     pub announced: Option<(Term, BTreeSet<GroupId>)>,
     /// The destinations that may still hold rows of failed migrations, because they have not
     /// confirmed the cleanup.
-    pub uncleaned_takers: BTreeSet<GroupId>,
+    pub uncleaned_destinations: BTreeSet<GroupId>,
     pub is_cleaning_up: bool,
     /// The earliest time for the next cleanup. Migrations come in series, and one cleanup after the
     /// last is enough.
@@ -157,5 +157,5 @@ pub struct Moving {
     /// The number of migration attempts by this process.
     pub attempts: u64,
     /// For each source replica set, the attempt being ingested and the next expected batch number.
-    pub appended: BTreeMap<GroupId, (u64, u32)>,
+    pub ingest_progress: BTreeMap<GroupId, (u64, u32)>,
 }

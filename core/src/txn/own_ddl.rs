@@ -4,53 +4,56 @@
 use basalt_base::{CatalogVersion, SqlError, SqlResult, TableId, TransactionProgress};
 use basalt_session::Transaction;
 
-use crate::rpc::client::{ask_part, refused};
-use crate::rpc::message::{PartRequest, ResponseKind};
-use crate::rpc::pending::Answer;
-use crate::state::Shared;
+use crate::rpc::client::{call_shard, outcome_to_error};
+use crate::rpc::message::{ResponseKind, ShardRequest};
+use crate::rpc::pending::RpcOutcome;
+use crate::state::InstanceHandle;
 use crate::wait;
 
 /// Tells every participant that `transaction` is about to run DDL on `tables`. Implements
 /// `Engine::expect_change`.
 pub async fn expect_change(
-    me: &Shared,
+    instance: &InstanceHandle,
     transaction: &Transaction,
     tables: &[(TableId, CatalogVersion)],
 ) -> SqlResult<()> {
-    if transaction.has_orphans() {
+    if transaction.has_deferred_checks() {
         return Err(SqlError::change_with_deferred_checks());
     }
-    let request = |transaction| PartRequest::ExpectChange { transaction, tables: tables.to_vec() };
-    ask_all(me, transaction, request).await
+    let request = |transaction| ShardRequest::ExpectChange { transaction, tables: tables.to_vec() };
+    call_participants(instance, transaction, request).await
 }
 
 /// Switches `transaction` on every participant to the table versions that its own DDL created.
 /// Implements `Engine::adopt`.
 pub async fn adopt(
-    me: &Shared,
+    instance: &InstanceHandle,
     transaction: &Transaction,
     tables: &[(TableId, CatalogVersion)],
 ) -> SqlResult<()> {
-    let request = |transaction| PartRequest::Adopt { transaction, tables: tables.to_vec() };
-    ask_all(me, transaction, request).await
+    let request = |transaction| ShardRequest::Adopt { transaction, tables: tables.to_vec() };
+    call_participants(instance, transaction, request).await
 }
 
 /// Sends a request to each participant of `transaction` in turn, repeating it for as long as the
 /// participant reports partial progress.
-async fn ask_all(
-    me: &Shared,
+async fn call_participants(
+    instance: &InstanceHandle,
     transaction: &Transaction,
-    request: impl Fn(TransactionProgress) -> PartRequest,
+    request: impl Fn(TransactionProgress) -> ShardRequest,
 ) -> SqlResult<()> {
-    for (group, _) in transaction.parts() {
+    for (group, _) in transaction.participants() {
         loop {
-            let deadline = me.borrow().patience_ends();
-            match ask_part(me, group, request(transaction.progress(group)), deadline).await {
-                Answer::Response(ResponseKind::Done) => break,
-                Answer::Response(ResponseKind::Failed(error)) if error.is_statement_outdated() => {
-                    wait::next_turn(me).await;
+            let deadline = instance.borrow().leader_wait_deadline();
+            match call_shard(instance, group, request(transaction.progress(group)), deadline).await
+            {
+                RpcOutcome::Response(ResponseKind::Done) => break,
+                RpcOutcome::Response(ResponseKind::Failed(error))
+                    if error.is_statement_outdated() =>
+                {
+                    wait::next_turn(instance).await;
                 }
-                other => return Err(refused(other)),
+                other => return Err(outcome_to_error(other)),
             }
         }
     }

@@ -9,187 +9,208 @@ use basalt_base::{
     TransactionProgress, limits,
 };
 use basalt_session::Interrupt;
-use basalt_shard::row_locks::{Locker, Row, bucket_of};
-use basalt_shard::transactions::{Validity, lost, read_changed, size_of_write};
+use basalt_shard::row_locks::{LockKey, Locker, bucket_of};
+use basalt_shard::transactions::{ReadValidity, read_conflict, size_of_write, transaction_lost};
 use basalt_shard::txn::ReadSet;
-use basalt_shard::txn::ledger::Record;
+use basalt_shard::txn::ledger::TwoPhaseRecord;
 use basalt_storage::Store;
 use basalt_storage::key::Key;
 use basalt_types::RowWrite;
 use bytes::Bytes;
 
 use super::global_snapshot;
-use super::large_commit::{LargeEnd, take_kept};
+use super::large_commit::{LargeCommitOutcome, lock_and_collect_writes};
 use super::lock_wait::wait_for_row;
 use super::remote_read::{ReadMode, read};
-use super::write_admission::{self, HeldBack, wait_for_end};
-use crate::memory::wait_for_room;
+use super::write_admission::{self, WriteDelay, wait_for_resolution};
+use crate::memory::wait_for_memory;
 use crate::query::distributed::fragment;
 use crate::rebalance::migration;
-use crate::rpc::message::{PartRequest, ResponseKind, Waiter};
-use crate::state::{Shared, State};
-use crate::wait::{self, settled, share_turn};
+use crate::rpc::message::{ResponseKind, ShardRequest, WaitingSession};
+use crate::state::{InstanceHandle, State};
+use crate::wait::{self, respond_when_committed, yield_if_slice_spent};
 
 /// How long a prepare waits for write admission, such as a large transaction's table locks. The
 /// wait is bounded because the lock holder may be waiting for this transaction on another replica
 /// set.
-const LOCK_PATIENCE: Duration = Duration::from_secs(1);
+const PREPARE_WAIT_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long prepares are paused for a schema change, which needs a moment with no prepared
 /// transactions. It is also the minimum interval between pauses.
-const PAUSED: Duration = Duration::from_millis(100);
+const PREPARE_PAUSE: Duration = Duration::from_millis(100);
 /// The interval at which a blocked request checks whether its tables are writable.
-const LOCK_PAUSE: Duration = Duration::from_millis(2);
+const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// The cost of buffering one write, in units of scanned rows.
-const ROWS_A_WRITE: usize = 4;
+const WRITE_COST_ROWS: usize = 4;
 
 /// Executes a transaction or bucket migration request on a replica set's leader.
-pub async fn answer(me: &Shared, what: PartRequest, interrupt: &Interrupt) -> ResponseKind {
-    let done = match what {
-        PartRequest::Read { transaction, lookups } => {
-            return read(me, transaction, (lookups, ReadMode::Checked), interrupt).await;
+pub async fn handle_request(
+    instance: &InstanceHandle,
+    request: ShardRequest,
+    interrupt: &Interrupt,
+) -> ResponseKind {
+    let done = match request {
+        ShardRequest::Read { transaction, lookups } => {
+            return read(instance, transaction, (lookups, ReadMode::Checked), interrupt).await;
         }
-        PartRequest::ReadUnchecked { transaction, lookups } => {
-            return read(me, transaction, (lookups, ReadMode::Unchecked), interrupt).await;
+        ShardRequest::ReadUnchecked { transaction, lookups } => {
+            return read(instance, transaction, (lookups, ReadMode::Unchecked), interrupt).await;
         }
-        PartRequest::Run { transaction, part } => {
-            return fragment::run(me, transaction, &part, interrupt).await;
+        ShardRequest::RunFragment { transaction, part: batch_number } => {
+            return fragment::run(instance, transaction, &batch_number, interrupt).await;
         }
-        PartRequest::Keep { transaction, waiter, part, is_last, writes } => {
-            let waiting = Waiting { me, transaction, waiter, shares: false, interrupt };
-            let keep = |state: &mut State| state.try_keep(transaction, (part, is_last), &writes);
-            waiting.until_free(keep).await.map(|()| None)
+        ShardRequest::BufferWrites { transaction, waiter, part: batch_number, is_last, writes } => {
+            let pending =
+                LockRequest { me: instance, transaction, waiter, shares: false, interrupt };
+            let buffer = |state: &mut State| {
+                state.try_buffer_writes(transaction, (batch_number, is_last), &writes)
+            };
+            pending.acquire_waiting(buffer).await.map(|()| None)
         }
-        PartRequest::Lock { transaction, waiter, shares, rows } => {
-            let waiting = Waiting { me, transaction, waiter, shares, interrupt };
-            let rows = to_lock(&rows);
+        ShardRequest::Lock { transaction, waiter, shares, rows } => {
+            let pending = LockRequest { me: instance, transaction, waiter, shares, interrupt };
+            let rows = lock_keys(&rows);
             let lock = |state: &mut State| state.try_lock(transaction, &rows, shares);
-            waiting.until_free(lock).await.map(|()| None)
+            pending.acquire_waiting(lock).await.map(|()| None)
         }
-        PartRequest::TryLock { transaction, shares, rows } => {
-            let waiter = Waiter { pid: 0, timeout_ms: None };
-            let waiting = Waiting { me, transaction, waiter, shares, interrupt };
-            let (rows, mut taken) = (to_lock(&rows), Vec::new());
+        ShardRequest::TryLock { transaction, shares, rows } => {
+            let waiter = WaitingSession { pid: 0, timeout_ms: None };
+            let pending = LockRequest { me: instance, transaction, waiter, shares, interrupt };
+            let (rows, mut locked) = (lock_keys(&rows), Vec::new());
             let lock = |state: &mut State| {
-                state.lock_free(transaction, &rows, shares).map(|free| match free {
+                state.lock_available_rows(transaction, &rows, shares).map(|free| match free {
                     Ok(free) => {
-                        taken = free;
+                        locked = free;
                         None
                     }
-                    Err(in_the_way) => Some(in_the_way),
+                    Err(conflict) => Some(conflict),
                 })
             };
-            match waiting.until_free(lock).await {
-                Ok(()) => return ResponseKind::Taken(taken),
+            match pending.acquire_waiting(lock).await {
+                Ok(()) => return ResponseKind::RowsLocked(locked),
                 Err(error) => Err(error),
             }
         }
-        PartRequest::Waits => return ResponseKind::Waits(me.borrow().transactions.locks.waits()),
-        PartRequest::Refuse { transaction, wait } => {
-            me.borrow_mut().transactions.locks.refuse(transaction, wait);
+        ShardRequest::ListWaits => {
+            return ResponseKind::Waits(instance.borrow().transactions.locks.waits());
+        }
+        ShardRequest::AbortWaiter { transaction, wait } => {
+            instance.borrow_mut().transactions.locks.abort_waiter(transaction, wait);
             Ok(None)
         }
-        PartRequest::Prepare { transaction, anchor } => {
-            return prepare(me, transaction, anchor, interrupt).await;
+        ShardRequest::Prepare { transaction, primary } => {
+            return prepare(instance, transaction, primary, interrupt).await;
         }
-        PartRequest::Validate { transaction } => {
-            let state = &mut *me.borrow_mut();
+        ShardRequest::Validate { transaction } => {
+            let state = &mut *instance.borrow_mut();
             // The validation may depend on uncommitted entries, so respond only after they commit.
-            state.validate(transaction).map(|()| state.newest_unsettled())
+            state.validate(transaction).map(|()| state.last_uncommitted_index())
         }
-        PartRequest::ExpectChange { transaction, tables } => {
-            let state = &mut *me.borrow_mut();
-            let kept = state.kept_transactions();
-            kept.and_then(|(kept, shard)| kept.expect_change(shard, transaction, &tables))
+        ShardRequest::ExpectChange { transaction, tables } => {
+            let state = &mut *instance.borrow_mut();
+            let open = state.transactions_and_shard();
+            open.and_then(|(open, shard)| open.expect_change(shard, transaction, &tables))
                 .map(|()| None)
         }
-        PartRequest::Adopt { transaction, tables } => {
-            let state = &mut *me.borrow_mut();
-            let kept = state.kept_transactions();
-            kept.and_then(|(kept, shard)| kept.adopt(shard, transaction, &tables)).map(|()| None)
+        ShardRequest::Adopt { transaction, tables } => {
+            let state = &mut *instance.borrow_mut();
+            let open = state.transactions_and_shard();
+            open.and_then(|(open, shard)| open.adopt(shard, transaction, &tables)).map(|()| None)
         }
-        PartRequest::Decide { transaction, others } => {
-            write_admission::until_thawed(me).await;
-            if !me.borrow().leads_rows() {
+        ShardRequest::Decide { transaction, others } => {
+            write_admission::wait_until_thawed(instance).await;
+            if !instance.borrow().is_shard_leader() {
                 return ResponseKind::NotLeader(None);
             }
-            let decided = me.borrow_mut().decide_prepared(transaction, others);
-            let answer = match decided {
-                Ok(_) if me.borrow().has_committed(transaction) => ResponseKind::Done,
-                Ok(_) => ResponseKind::Failed(lost()),
+            let decided = instance.borrow_mut().decide_prepared(transaction, others);
+            let response = match decided {
+                Ok(_) if instance.borrow().has_committed(transaction) => ResponseKind::Done,
+                Ok(_) => ResponseKind::Failed(transaction_lost()),
                 Err(error) => return ResponseKind::Failed(error),
             };
             let index = decided.unwrap_or_default();
-            return settled(
-                me,
+            return respond_when_committed(
+                instance,
                 index.filter(|_| !basalt_runtime::canary!(DecideBeforeDurable)),
-                answer,
+                response,
             )
             .await;
         }
-        PartRequest::PinBuckets { transaction } => {
-            global_snapshot::until_writers_had_their_time(me).await;
-            migration::pin(me, transaction, interrupt).await.map(|()| None)
+        ShardRequest::PinBuckets { transaction } => {
+            global_snapshot::wait_for_freeze_cooldown(instance).await;
+            migration::pin(instance, transaction, interrupt).await.map(|()| None)
         }
-        PartRequest::Freeze { transaction, tables } => {
-            global_snapshot::freeze(me, transaction, tables).await;
+        ShardRequest::Freeze { transaction, tables } => {
+            global_snapshot::freeze(instance, transaction, tables).await;
             Ok(None)
         }
-        PartRequest::Decided { transactions } => {
-            return ResponseKind::Transactions(me.borrow().decided(transactions));
+        ShardRequest::ListCommitted { transactions } => {
+            return ResponseKind::Transactions(instance.borrow().filter_committed(transactions));
         }
-        PartRequest::Fix { transaction } => global_snapshot::fix(me, transaction, interrupt).await,
-        PartRequest::Thaw { transaction } => me.borrow_mut().thaw(transaction).map(|()| None),
-        PartRequest::End { transaction, commit } => me.borrow_mut().carry_out(transaction, commit),
-        PartRequest::Outcome { transaction } => return outcome(me, transaction).await,
-        PartRequest::Move { buckets, to } => return migration::give(me, buckets, to).await,
-        PartRequest::Arrive { schema, arrival } => migration::arrive(me, schema, arrival).await,
-        PartRequest::Own { buckets, from, attempt } => {
-            migration::own(me, buckets, from, attempt).await
+        ShardRequest::PinSnapshot { transaction } => {
+            global_snapshot::pin_snapshot(instance, transaction, interrupt).await
+        }
+        ShardRequest::Thaw { transaction } => {
+            instance.borrow_mut().thaw(transaction).map(|()| None)
+        }
+        ShardRequest::End { transaction, commit } => {
+            instance.borrow_mut().apply_outcome(transaction, commit)
+        }
+        ShardRequest::ResolveOutcome { transaction } => {
+            return resolve_outcome(instance, transaction).await;
+        }
+        ShardRequest::MigrateBuckets { buckets, to } => {
+            return migration::migrate(instance, buckets, to).await;
+        }
+        ShardRequest::IngestRows { schema, arrival } => {
+            migration::ingest(instance, schema, arrival).await
+        }
+        ShardRequest::TakeOwnership { buckets, from, attempt } => {
+            migration::take_ownership(instance, buckets, from, attempt).await
         }
     };
     match done {
-        Ok(index) => settled(me, index, ResponseKind::Done).await,
+        Ok(index) => respond_when_committed(instance, index, ResponseKind::Done).await,
         Err(error) => ResponseKind::Failed(error),
     }
 }
 
-fn to_lock(rows: &[(TableId, (BucketId, Bytes))]) -> Vec<Row> {
+fn lock_keys(rows: &[(TableId, (BucketId, Bytes))]) -> Vec<LockKey> {
     rows.iter().map(|(table, (bucket, key))| (*table, *bucket, Key::new(key))).collect()
 }
 
 /// A request that must lock rows on this replica set, and may wait for them.
-struct Waiting<'a> {
-    me: &'a Shared,
+struct LockRequest<'a> {
+    me: &'a InstanceHandle,
     transaction: TransactionProgress,
-    waiter: Waiter,
+    waiter: WaitingSession,
     shares: bool,
     interrupt: &'a Interrupt,
 }
 
-impl Waiting<'_> {
+impl LockRequest<'_> {
     /// Calls `acquire` until it reports no conflict, waiting for each conflict to clear in between.
-    async fn until_free(
+    async fn acquire_waiting(
         &self,
-        mut take: impl FnMut(&mut State) -> SqlResult<Option<InTheWay>>,
+        mut acquire: impl FnMut(&mut State) -> SqlResult<Option<LockConflict>>,
     ) -> SqlResult<()> {
-        let mut deadline = self.me.borrow().patience_ends();
+        let mut deadline = self.me.borrow().leader_wait_deadline();
         loop {
-            share_turn(self.me).await;
+            yield_if_slice_spent(self.me).await;
             self.interrupt.check()?;
-            let in_the_way = take(&mut self.me.borrow_mut())?;
-            match in_the_way {
+            let conflict = acquire(&mut self.me.borrow_mut())?;
+            match conflict {
                 None => return Ok(()),
-                Some(InTheWay::Row(row)) => {
-                    let who = Locker::of(self.transaction).sharing(self.shares);
-                    wait_for_row(self.me, row, who, self.waiter, self.interrupt).await?;
-                    deadline = self.me.borrow().patience_ends();
+                Some(LockConflict::Row(row)) => {
+                    let locker = Locker::for_statement(self.transaction).with_shared(self.shares);
+                    wait_for_row(self.me, row, locker, self.waiter, self.interrupt).await?;
+                    deadline = self.me.borrow().leader_wait_deadline();
                 }
-                Some(InTheWay::Prepared(id)) => {
-                    wait_for_end(self.me, id, deadline, self.interrupt).await?;
+                Some(LockConflict::Prepared(id)) => {
+                    wait_for_resolution(self.me, id, deadline, self.interrupt).await?;
                 }
-                Some(InTheWay::Table) => {
+                Some(LockConflict::Table) => {
                     self.me.borrow().check_large_in_doubt(deadline)?;
-                    wait::pause_for(self.me, LOCK_PAUSE).await;
+                    wait::pause_for(self.me, LOCK_POLL_INTERVAL).await;
                 }
             }
         }
@@ -197,9 +218,9 @@ impl Waiting<'_> {
 }
 
 /// The conflict that prevents a transaction from locking rows.
-enum InTheWay {
+enum LockConflict {
     /// Another transaction holds the lock on this row.
-    Row(Row),
+    Row(LockKey),
     /// This prepared transaction has written one of the rows.
     Prepared(TransactionId),
     /// Write admission currently blocks one of the tables.
@@ -208,44 +229,51 @@ enum InTheWay {
 
 /// Prepares a transaction, and responds with a yes vote only once the prepare entry is committed.
 async fn prepare(
-    me: &Shared,
+    instance: &InstanceHandle,
     progress: TransactionProgress,
-    anchor: GroupId,
+    primary: GroupId,
     interrupt: &Interrupt,
 ) -> ResponseKind {
-    if me.borrow_mut().goes_on_prepared(progress.id) {
-        let index = me.borrow().newest_unsettled();
-        return settled(me, index, ResponseKind::Prepared { has_read: true }).await;
+    if instance.borrow_mut().touch_prepared(progress.id) {
+        let index = instance.borrow().last_uncommitted_index();
+        return respond_when_committed(instance, index, ResponseKind::Prepared { has_read: true })
+            .await;
     }
-    if me.borrow().transactions.is_large(progress.id) {
-        return prepare_large(me, progress, anchor, interrupt).await;
+    if instance.borrow().transactions.is_large(progress.id) {
+        return prepare_large(instance, progress, primary, interrupt).await;
     }
     let mut waited = false;
     loop {
-        if let Err(error) = until_not_locked_out(me, progress.id, interrupt).await {
+        if let Err(error) = wait_until_may_prepare(instance, progress.id, interrupt).await {
             return ResponseKind::Failed(error);
         }
-        let prepared = me.borrow_mut().try_prepare(progress, anchor);
+        let prepared = instance.borrow_mut().try_prepare(progress, primary);
         let error = match prepared {
             Ok((index, has_read)) => {
                 let index = index.filter(|_| !basalt_runtime::canary!(VoteBeforeDurable));
-                return settled(me, index, ResponseKind::Prepared { has_read }).await;
+                return respond_when_committed(
+                    instance,
+                    index,
+                    ResponseKind::Prepared { has_read },
+                )
+                .await;
             }
             Err(error) => error,
         };
-        let is_freed = error.state == SqlState::OutOfMemory && me.borrow().frees_memory();
-        if waited || !is_freed {
+        let is_reclaiming =
+            error.state == SqlState::OutOfMemory && instance.borrow().is_reclaiming_memory();
+        if waited || !is_reclaiming {
             return ResponseKind::Failed(error);
         }
         waited = true;
         let wanted = {
-            let state = me.borrow();
+            let state = instance.borrow();
             let writes = state.transactions.writes_of(progress.id);
-            writes.map(|writes| Store::memory_for(&writes.writes_behind(None, usize::MAX)))
+            writes.map(|writes| Store::memory_for(&writes.next_writes(None, usize::MAX)))
         };
-        wait::pause(me).await;
+        wait::pause(instance).await;
         if let Some(wanted) = wanted
-            && let Err(error) = wait_for_room(me, wanted, interrupt).await
+            && let Err(error) = wait_for_memory(instance, wanted, interrupt).await
         {
             return ResponseKind::Failed(error);
         }
@@ -258,56 +286,59 @@ async fn prepare(
 /// # Errors
 /// `40P01` after a timeout, because the blocker may be waiting for this transaction on another
 /// replica set.
-async fn until_not_locked_out(
-    me: &Shared,
+async fn wait_until_may_prepare(
+    instance: &InstanceHandle,
     id: TransactionId,
     interrupt: &Interrupt,
 ) -> SqlResult<()> {
-    let deadline = me.borrow().now.mono + LOCK_PATIENCE;
+    let deadline = instance.borrow().now.mono + PREPARE_WAIT_TIMEOUT;
     let has_to_wait = |state: &State| {
         state.is_commit_locked_out(id)
             || state.is_log_full()
             || state.now.mono < state.two_phase.paused_until
     };
-    while has_to_wait(&me.borrow()) {
+    while has_to_wait(&instance.borrow()) {
         interrupt.check()?;
-        if me.borrow().now.mono >= deadline {
-            return Err(maybe_deadlock());
+        if instance.borrow().now.mono >= deadline {
+            return Err(suspected_deadlock());
         }
-        wait::pause_for(me, LOCK_PAUSE).await;
+        wait::pause_for(instance, LOCK_POLL_INTERVAL).await;
     }
     Ok(())
 }
 
 async fn prepare_large(
-    me: &Shared,
+    instance: &InstanceHandle,
     progress: TransactionProgress,
-    anchor: GroupId,
+    primary: GroupId,
     interrupt: &Interrupt,
 ) -> ResponseKind {
-    let prepared = match take_kept(me, progress, interrupt).await {
-        Ok((commit, writes)) => commit.prepare(writes, progress.id, anchor).await,
+    let prepared = match lock_and_collect_writes(instance, progress, interrupt).await {
+        Ok((commit, writes)) => commit.prepare(writes, progress.id, primary).await,
         Err(end) => Err(end),
     };
     match prepared {
-        Ok(index) => settled(me, Some(index), ResponseKind::Prepared { has_read: true }).await,
-        Err(LargeEnd::Failed(error)) => ResponseKind::Failed(error),
+        Ok(index) => {
+            respond_when_committed(instance, Some(index), ResponseKind::Prepared { has_read: true })
+                .await
+        }
+        Err(LargeCommitOutcome::Failed(error)) => ResponseKind::Failed(error),
         Err(_) => ResponseKind::NotLeader(None),
     }
 }
 
 /// Reports, as the primary participant, whether the transaction `id` committed: `Done` if it did,
 /// and an error otherwise. An undecided transaction is aborted first (presumed abort).
-async fn outcome(me: &Shared, id: TransactionId) -> ResponseKind {
-    let given_up = {
-        let state = &mut *me.borrow_mut();
+async fn resolve_outcome(instance: &InstanceHandle, id: TransactionId) -> ResponseKind {
+    let resolved = {
+        let state = &mut *instance.borrow_mut();
         let record = state.shard.as_ref().and_then(|shard| shard.ledger.transaction(id)).cloned();
         match record {
-            Some(Record::Committed { .. }) => Ok(state.newest_unsettled()),
-            Some(Record::Prepared(_)) if basalt_runtime::canary!(PresumeCommit) => {
+            Some(TwoPhaseRecord::Committed { .. }) => Ok(state.last_uncommitted_index()),
+            Some(TwoPhaseRecord::Prepared(_)) if basalt_runtime::canary!(PresumeCommit) => {
                 return ResponseKind::Done;
             }
-            Some(Record::Prepared(_)) => {
+            Some(TwoPhaseRecord::Prepared(_)) => {
                 basalt_runtime::sometimes!("transaction: presumed abort by the primary");
                 state.end_transaction(id, false, Vec::new())
             }
@@ -316,13 +347,17 @@ async fn outcome(me: &Shared, id: TransactionId) -> ResponseKind {
                 // log is committed, because an uncommitted abort could be overwritten and the next
                 // leader could still commit the transaction.
                 state.transactions.close(id);
-                Ok(state.newest_unsettled())
+                Ok(state.last_uncommitted_index())
             }
         }
     };
-    match given_up {
-        Ok(index) if me.borrow().has_committed(id) => settled(me, index, ResponseKind::Done).await,
-        Ok(index) => settled(me, index, ResponseKind::Failed(lost())).await,
+    match resolved {
+        Ok(index) if instance.borrow().has_committed(id) => {
+            respond_when_committed(instance, index, ResponseKind::Done).await
+        }
+        Ok(index) => {
+            respond_when_committed(instance, index, ResponseKind::Failed(transaction_lost())).await
+        }
         Err(_) => ResponseKind::NotLeader(None),
     }
 }
@@ -330,34 +365,34 @@ async fn outcome(me: &Shared, id: TransactionId) -> ResponseKind {
 impl State {
     /// Buffers one batch of a statement's writes in its transaction. Returns the conflict instead
     /// if the batch must wait.
-    fn try_keep(
+    fn try_buffer_writes(
         &mut self,
         progress: TransactionProgress,
-        (part, is_last): (u64, bool),
+        (batch_number, is_last): (u64, bool),
         writes: &[RowWrite],
-    ) -> SqlResult<Option<InTheWay>> {
+    ) -> SqlResult<Option<LockConflict>> {
         let tables: BTreeSet<TableId> = writes.iter().map(|write| write.table).collect();
-        let rows: Vec<Row> = writes.iter().flat_map(|write| self.locked_by(write)).collect();
-        if part == 0 {
+        let rows: Vec<LockKey> = writes.iter().flat_map(|write| self.lock_keys_of(write)).collect();
+        if batch_number == 0 {
             self.begin_statement(progress, tables.iter().copied())?;
-        } else if !self.transactions.is_within(progress) {
-            return Err(lost());
+        } else if !self.transactions.is_latest_attempt(progress) {
+            return Err(transaction_lost());
         }
-        if let Some(in_the_way) = self.in_the_way(progress, &tables, (&rows, false))? {
-            return Ok(Some(in_the_way));
+        if let Some(conflict) = self.find_conflict(progress, &tables, (&rows, false))? {
+            return Ok(Some(conflict));
         }
-        let shard = self.shard.as_ref().ok_or_else(lost)?;
-        if !writes.iter().all(|write| shard.has_definition_of(write)) {
+        let shard = self.shard.as_ref().ok_or_else(transaction_lost)?;
+        if !writes.iter().all(|write| shard.matches_table_version(write)) {
             basalt_runtime::sometimes!("transaction: write uses a stale table definition");
             return Err(SqlError::table_changed());
         }
-        if let Some(id) = shard.ledger.in_the_way(writes, Some(progress.id)) {
-            return Ok(Some(InTheWay::Prepared(id)));
+        if let Some(id) = shard.ledger.conflicting_writer(writes, Some(progress.id)) {
+            return Ok(Some(LockConflict::Prepared(id)));
         }
         self.check_valid(progress.id)?;
-        self.looked_at_rows(ROWS_A_WRITE * writes.len());
-        let (transactions, shard) = self.kept_transactions()?;
-        transactions.record_part(shard, progress, part, writes)?;
+        self.charge_rows(WRITE_COST_ROWS * writes.len());
+        let (transactions, shard) = self.transactions_and_shard()?;
+        transactions.record_batch(shard, progress, batch_number, writes)?;
         if is_last {
             transactions.end_statement(progress);
         }
@@ -369,97 +404,102 @@ impl State {
     fn try_lock(
         &mut self,
         progress: TransactionProgress,
-        rows: &[Row],
+        rows: &[LockKey],
         shares: bool,
-    ) -> SqlResult<Option<InTheWay>> {
+    ) -> SqlResult<Option<LockConflict>> {
         if rows.is_empty() {
-            self.transactions.go_back(progress);
+            self.transactions.rollback_to_savepoint(progress);
             return Ok(None);
         }
         let tables: BTreeSet<TableId> = rows.iter().map(|(table, ..)| *table).collect();
         self.begin_statement(progress, tables.iter().copied())?;
-        if let Some(in_the_way) = self.in_the_way(progress, &tables, (rows, shares))? {
-            return Ok(Some(in_the_way));
+        if let Some(conflict) = self.find_conflict(progress, &tables, (rows, shares))? {
+            return Ok(Some(conflict));
         }
         self.check_valid(progress.id)?;
-        self.looked_at_rows(rows.len());
-        let who = Locker::of(progress).sharing(shares);
-        self.transactions.locks.take(rows.iter().cloned(), who);
+        self.charge_rows(rows.len());
+        let locker = Locker::for_statement(progress).with_shared(shares);
+        self.transactions.locks.acquire(rows.iter().cloned(), locker);
         Ok(None)
     }
 
     /// Locks each of `rows` that is available, adds it to the read set, and returns which were
     /// locked. Returns a conflict instead if write admission blocks one of the tables.
-    fn lock_free(
+    fn lock_available_rows(
         &mut self,
         progress: TransactionProgress,
-        rows: &[Row],
+        rows: &[LockKey],
         shares: bool,
-    ) -> SqlResult<Result<Vec<bool>, InTheWay>> {
+    ) -> SqlResult<Result<Vec<bool>, LockConflict>> {
         let tables: BTreeSet<TableId> = rows.iter().map(|(table, ..)| *table).collect();
         self.begin_statement(progress, tables.iter().copied())?;
-        let shard = self.shard.as_ref().ok_or_else(lost)?;
+        let shard = self.shard.as_ref().ok_or_else(transaction_lost)?;
         if !rows.iter().all(|(_, bucket, _)| shard.ledger.owns(*bucket)) {
             return Err(SqlError::rows_elsewhere());
         }
-        if let Some(in_the_way) = self.in_the_way(progress, &tables, (&[], shares))? {
-            return Ok(Err(in_the_way));
+        if let Some(conflict) = self.find_conflict(progress, &tables, (&[], shares))? {
+            return Ok(Err(conflict));
         }
         self.check_valid(progress.id)?;
-        self.looked_at_rows(rows.len());
-        let who = Locker::of(progress).sharing(shares);
-        let (mut taken, mut reads) = (Vec::with_capacity(rows.len()), ReadSet::default());
+        self.charge_rows(rows.len());
+        let locker = Locker::for_statement(progress).with_shared(shares);
+        let (mut locked, mut reads) = (Vec::with_capacity(rows.len()), ReadSet::default());
         for row in rows {
-            let is_free = self.is_free(row, who);
+            let is_free = self.is_row_available(row, locker);
             if is_free {
                 reads.add_key(row.0, row.1, row.2.as_slice());
-                self.transactions.locks.take(std::iter::once(row.clone()), who);
+                self.transactions.locks.acquire(std::iter::once(row.clone()), locker);
             }
-            taken.push(is_free);
+            locked.push(is_free);
         }
-        let (transactions, shard) = self.kept_transactions()?;
-        transactions.note_reads(shard, progress, reads)?;
-        Ok(Ok(taken))
+        let (transactions, shard) = self.transactions_and_shard()?;
+        transactions.record_reads(shard, progress, reads)?;
+        Ok(Ok(locked))
     }
 
     /// Returns whether `locker` could lock `row` now: no other transaction holds a conflicting lock
     /// or has prepared a write to it.
-    pub fn is_free(&self, row: &Row, who: Locker) -> bool {
+    pub fn is_row_available(&self, row: &LockKey, locker: Locker) -> bool {
         let (table, bucket, key) = row;
         let is_prepared = self.shard.as_ref().is_some_and(|shard| {
             let key = Bytes::copy_from_slice(key.as_slice());
             let write = RowWrite { table: *table, bucket: *bucket, key, row: None };
-            shard.ledger.in_the_way(&[write], Some(who.id)).is_some()
+            shard.ledger.conflicting_writer(&[write], Some(locker.id)).is_some()
         });
         let locks = &self.transactions.locks;
-        let locked = locks.in_the_way_of(std::iter::once(row.clone()), Some(who.id), who.shares);
+        let locked = locks.first_conflict_in_mode(
+            std::iter::once(row.clone()),
+            Some(locker.id),
+            locker.is_shared,
+        );
         !is_prepared && locked.is_none()
     }
 
     /// Returns the conflict that prevents a transaction from locking `rows` in `tables`, if any.
     /// Fails if a row's bucket is not owned by this replica set.
-    fn in_the_way(
+    fn find_conflict(
         &self,
         progress: TransactionProgress,
         tables: &BTreeSet<TableId>,
-        (rows, shares): (&[Row], bool),
-    ) -> SqlResult<Option<InTheWay>> {
-        let shard = self.shard.as_ref().ok_or_else(lost)?;
+        (rows, shares): (&[LockKey], bool),
+    ) -> SqlResult<Option<LockConflict>> {
+        let shard = self.shard.as_ref().ok_or_else(transaction_lost)?;
         if !rows.iter().filter_map(bucket_of).all(|bucket| shard.ledger.owns(bucket)) {
             return Err(SqlError::rows_elsewhere());
         }
-        let (locks, who) = (&self.transactions.locks, Some(progress.id));
-        let row = locks.in_the_way_of(rows.iter().cloned(), who, shares);
+        let (locks, locker) = (&self.transactions.locks, Some(progress.id));
+        let row = locks.first_conflict_in_mode(rows.iter().cloned(), locker, shares);
         if let Some(row) = row {
-            return Ok(Some(InTheWay::Row(row)));
+            return Ok(Some(LockConflict::Row(row)));
         }
         let tables: Vec<TableId> = tables.iter().copied().collect();
-        let held_back = self.is_writing_held_back(&tables);
+        let delay = self.write_delay_for_tables(&tables);
         // A transaction that holds row locks bypasses exclusive statements, because they may be
         // waiting for it.
-        let has_rows = progress.is_elsewhere || self.transactions.locks.held_by(progress.id) > 0;
-        let held_back = held_back.filter(|why| *why != HeldBack::Statement || !has_rows);
-        Ok(held_back.map(|_| InTheWay::Table))
+        let holds_locks =
+            progress.has_other_participants || self.transactions.locks.held_by(progress.id) > 0;
+        let delay = delay.filter(|why| *why != WriteDelay::ExclusiveStatement || !holds_locks);
+        Ok(delay.map(|_| LockConflict::Table))
     }
 
     /// Validates a transaction's reads, and checks that its buffered writes are still in owned
@@ -468,23 +508,23 @@ impl State {
     /// # Errors
     /// The errors of [`State::check_valid`].
     fn validate(&mut self, progress: TransactionProgress) -> SqlResult<()> {
-        let (transactions, shard) = self.kept_transactions()?;
+        let (transactions, shard) = self.transactions_and_shard()?;
         // A prepared transaction needs no check, because its buckets cannot migrate until it is
         // resolved.
         let is_prepared = shard.ledger.transaction(progress.id).is_some();
-        if !is_prepared && !transactions.has_writes_in_place(shard, progress.id) {
-            return Err(read_changed());
+        if !is_prepared && !transactions.owns_written_buckets(shard, progress.id) {
+            return Err(read_conflict());
         }
         let validated = transactions.validate(shard, progress).map(drop);
         if validated.is_ok() {
             transactions.advance_snapshot(shard, progress.id);
         }
         validated.map_err(|error| match transactions.validity(shard, progress.id) {
-            Validity::StatementOutdated => SqlError::statement_outdated(),
-            Validity::Valid if transactions.is_only_statement_in_doubt(shard, progress.id) => {
+            ReadValidity::StatementOutdated => SqlError::statement_outdated(),
+            ReadValidity::Valid if transactions.is_only_statement_in_doubt(shard, progress.id) => {
                 SqlError::statement_outdated()
             }
-            Validity::Valid | Validity::Overtaken => error,
+            ReadValidity::Valid | ReadValidity::Invalidated => error,
         })
     }
 
@@ -494,21 +534,21 @@ impl State {
     /// [`SqlError::statement_outdated`] if restarting the current statement is enough, and
     /// otherwise `40001`.
     fn check_valid(&mut self, id: TransactionId) -> SqlResult<()> {
-        let (transactions, shard) = self.kept_transactions()?;
+        let (transactions, shard) = self.transactions_and_shard()?;
         match transactions.validity(shard, id) {
-            Validity::Valid => Ok(()),
-            Validity::StatementOutdated => Err(SqlError::statement_outdated()),
-            Validity::Overtaken => Err(read_changed()),
+            ReadValidity::Valid => Ok(()),
+            ReadValidity::StatementOutdated => Err(SqlError::statement_outdated()),
+            ReadValidity::Invalidated => Err(read_conflict()),
         }
     }
 
     /// Returns whether the transaction `id` is already in the ledger, and if so resets its in-doubt
     /// timer. A coordinator repeats a prepare after a lost response, or as a keepalive.
-    fn goes_on_prepared(&mut self, id: TransactionId) -> bool {
+    fn touch_prepared(&mut self, id: TransactionId) -> bool {
         let is_known =
             self.shard.as_ref().is_some_and(|shard| shard.ledger.transaction(id).is_some());
         if is_known {
-            self.two_phase.seen.insert(id, self.now.mono);
+            self.two_phase.last_contact.insert(id, self.now.mono);
         }
         is_known
     }
@@ -516,9 +556,9 @@ impl State {
     /// Delays new prepares for [`PREPARE_PAUSE`], unless a pause is active or has just ended.
     pub fn pause_preparing(&mut self) {
         let now = self.now.mono;
-        if now >= self.two_phase.paused_until + PAUSED {
+        if now >= self.two_phase.paused_until + PREPARE_PAUSE {
             basalt_runtime::sometimes!("transaction: prepares paused for a schema change");
-            self.two_phase.paused_until = now + PAUSED;
+            self.two_phase.paused_until = now + PREPARE_PAUSE;
         }
     }
 
@@ -527,22 +567,22 @@ impl State {
     fn try_prepare(
         &mut self,
         progress: TransactionProgress,
-        anchor: GroupId,
+        primary: GroupId,
     ) -> SqlResult<(Option<LogIndex>, bool)> {
         let id = progress.id;
         if self.shard.as_ref().is_some_and(|shard| shard.ledger.transaction(id).is_some()) {
             // This is a retry after a lost response.
-            return Ok((self.newest_unsettled(), true));
+            return Ok((self.last_uncommitted_index(), true));
         }
         if !self.has_buckets() {
             // A replica set without buckets may be about to be removed.
-            return Err(lost());
+            return Err(transaction_lost());
         }
         // Deferred checks may remain from when this replica set owned all data.
-        self.check_orphans(id, &[])?;
-        let (transactions, shard) = self.kept_transactions()?;
-        let writes = transactions.validate(shard, progress)?.writes_behind(None, usize::MAX);
-        let writes = shard.that_matter(writes);
+        self.check_deferred_fks(id, &[])?;
+        let (transactions, shard) = self.transactions_and_shard()?;
+        let writes = transactions.validate(shard, progress)?.next_writes(None, usize::MAX);
+        let writes = shard.without_noop_deletes(writes);
         shard.check_writes(&writes, id)?;
         let bytes: usize = writes.iter().map(size_of_write).sum();
         if bytes > limits::WRITE_BYTES_MAX {
@@ -556,12 +596,16 @@ impl State {
         self.admit(Store::memory_for(&writes))?;
         let written: BTreeSet<_> = writes.iter().map(|w| (w.table, &w.key[..])).collect();
         let mut reads = self.transactions.reads_of(id);
-        let has_read =
-            !reads.all(|(reads, _)| reads.is_within(|table, key| written.contains(&(table, key))));
+        let has_read = !reads
+            .all(|(reads, _)| reads.reads_only_keys(|table, key| written.contains(&(table, key))));
         let now = self.now;
-        let shard = self.shard.as_mut().filter(|shard| shard.may_serve(now)).ok_or_else(lost)?;
+        let shard = self
+            .shard
+            .as_mut()
+            .filter(|shard| shard.may_serve(now))
+            .ok_or_else(transaction_lost)?;
         basalt_runtime::sometimes!("transaction: prepared in one of several replica sets");
-        let index = shard.prepare(now, id, anchor, writes).map_err(|_| lost())?;
+        let index = shard.prepare(now, id, primary, writes).map_err(|_| transaction_lost())?;
         Ok((Some(index), has_read))
     }
 
@@ -574,14 +618,18 @@ impl State {
         others: Vec<GroupId>,
     ) -> SqlResult<Option<LogIndex>> {
         let now = self.now;
-        let shard = self.shard.as_mut().filter(|shard| shard.may_serve(now)).ok_or_else(lost)?;
-        let index = shard.end_prepared(now, id, commit, others).map_err(|_| lost())?;
+        let shard = self
+            .shard
+            .as_mut()
+            .filter(|shard| shard.may_serve(now))
+            .ok_or_else(transaction_lost)?;
+        let index = shard.end_prepared(now, id, commit, others).map_err(|_| transaction_lost())?;
         if self.has_committed(id) {
-            self.two_phase.decisions.decided(now.mono, id);
+            self.two_phase.decisions.enqueue(now.mono, id);
         }
         self.transactions.close(id);
-        for (_, waiting) in self.two_phase.waiting.extract_if(.., |(of, _)| *of == id) {
-            waiting.resolve(());
+        for (_, pending) in self.two_phase.waiting.extract_if(.., |(of, _)| *of == id) {
+            pending.resolve(());
         }
         Ok(Some(index))
     }
@@ -591,36 +639,40 @@ impl State {
         id: TransactionId,
         others: Vec<GroupId>,
     ) -> SqlResult<Option<LogIndex>> {
-        let shard = self.shard.as_ref().ok_or_else(lost)?;
+        let shard = self.shard.as_ref().ok_or_else(transaction_lost)?;
         match shard.ledger.transaction(id) {
-            Some(Record::Prepared(_)) => self.end_transaction(id, true, others),
+            Some(TwoPhaseRecord::Prepared(_)) => self.end_transaction(id, true, others),
             // The transaction was already committed or aborted, possibly by an entry that is not
             // committed yet.
-            Some(Record::Committed { .. }) | None => Ok(self.newest_unsettled()),
+            Some(TwoPhaseRecord::Committed { .. }) | None => Ok(self.last_uncommitted_index()),
         }
     }
 
     /// Applies the outcome of the transaction `id` (phase two), and returns the log index to wait
     /// for. On the primary, a commit instead records that all participants have applied the
     /// decision.
-    pub fn carry_out(&mut self, id: TransactionId, commit: bool) -> SqlResult<Option<LogIndex>> {
-        let shard = self.shard.as_ref().ok_or_else(lost)?;
+    pub fn apply_outcome(
+        &mut self,
+        id: TransactionId,
+        commit: bool,
+    ) -> SqlResult<Option<LogIndex>> {
+        let shard = self.shard.as_ref().ok_or_else(transaction_lost)?;
         match shard.ledger.transaction(id) {
-            Some(Record::Prepared(_)) => self.end_transaction(id, commit, Vec::new()),
-            Some(Record::Committed { .. }) if commit => {
-                self.two_phase.decisions.carried_out(self.now.mono, id);
+            Some(TwoPhaseRecord::Prepared(_)) => self.end_transaction(id, commit, Vec::new()),
+            Some(TwoPhaseRecord::Committed { .. }) if commit => {
+                self.two_phase.decisions.delivered(self.now.mono, id);
                 Ok(None)
             }
             _ => {
                 self.transactions.close(id);
-                Ok(self.newest_unsettled())
+                Ok(self.last_uncommitted_index())
             }
         }
     }
 }
 
 /// Returns the `40P01` error for a lock timeout that may be a distributed deadlock.
-fn maybe_deadlock() -> SqlError {
+fn suspected_deadlock() -> SqlError {
     SqlError::new(SqlState::DeadlockDetected, "deadlock detected")
         .with_detail("A distributed transaction waited too long for a table lock.")
         .with_hint("Retry the transaction.")

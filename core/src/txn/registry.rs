@@ -8,28 +8,28 @@ use std::cell::RefCell;
 use basalt_base::{
     LogIndex, SqlError, SqlResult, SqlState, TableId, Timestamp, TransactionId, TransactionProgress,
 };
-use basalt_exec::{ConstraintName, Memory, When};
+use basalt_exec::{ConstraintMode, ConstraintName, Memory};
 use basalt_parser::names::QualifiedName;
 use basalt_runtime::WorkKind;
-use basalt_shard::ShardMember;
-use basalt_shard::reader::{Coverage, Own};
-use basalt_shard::transactions::{Transactions, lost};
-use basalt_sysviews::pg_catalog::shown_indexes;
+use basalt_shard::ShardReplica;
+use basalt_shard::reader::{BucketCoverage, TxnOverlay};
+use basalt_shard::transactions::{Transactions, transaction_lost};
+use basalt_sysviews::pg_catalog::visible_indexes;
 use basalt_types::schema::{Deferral, TableRef};
 
 use crate::state::State;
 
 /// The memory use, as a percentage of the limit, above which transactions that pin old row versions
 /// are aborted sooner.
-const SHORT_PERCENT: u64 = 75;
+const MEMORY_PRESSURE_PERCENT: u64 = 75;
 
 impl State {
     /// Returns the open transactions together with the local shard.
     ///
     /// # Errors
     /// `40001` if there is no local shard.
-    pub fn kept_transactions(&mut self) -> SqlResult<(&mut Transactions, &mut ShardMember)> {
-        let shard = self.shard.as_mut().ok_or_else(lost)?;
+    pub fn transactions_and_shard(&mut self) -> SqlResult<(&mut Transactions, &mut ShardReplica)> {
+        let shard = self.shard.as_mut().ok_or_else(transaction_lost)?;
         Ok((&mut self.transactions, shard))
     }
 
@@ -42,8 +42,8 @@ impl State {
         progress: TransactionProgress,
         tables: impl Iterator<Item = TableId>,
     ) -> SqlResult<Timestamp> {
-        let shard = self.shard.as_mut().ok_or_else(lost)?;
-        let memory = || Memory::new(self.config.limits.statement_memory, &self.workbench.memory);
+        let shard = self.shard.as_mut().ok_or_else(transaction_lost)?;
+        let memory = || Memory::new(self.config.limits.statement_memory, &self.resources.memory);
         let before = shard.store.work().units(WorkKind::Validate);
         let at =
             self.transactions.begin_statement(shard, progress, tables, (self.now.mono, memory));
@@ -51,7 +51,7 @@ impl State {
         // snapshot. Transactions that waited for the same large commit then refresh in separate
         // turns.
         let compared = shard.store.work().units(WorkKind::Validate) - before;
-        self.slices.looked_at.update(|rows| rows.saturating_add(compared as usize));
+        self.scheduler.rows_this_turn.update(|rows| rows.saturating_add(compared as usize));
         at
     }
 
@@ -60,36 +60,37 @@ impl State {
     ///
     /// # Errors
     /// The errors of [`State::begin_statement`].
-    pub fn fix_snapshot(&mut self, progress: TransactionProgress) -> SqlResult<()> {
-        let shard = self.shard.as_mut().ok_or_else(lost)?;
-        let memory = || Memory::new(self.config.limits.statement_memory, &self.workbench.memory);
-        self.transactions.fix_snapshot(shard, progress, (self.now.mono, memory))
+    pub fn pin_global_snapshot(&mut self, progress: TransactionProgress) -> SqlResult<()> {
+        let shard = self.shard.as_mut().ok_or_else(transaction_lost)?;
+        let memory = || Memory::new(self.config.limits.statement_memory, &self.resources.memory);
+        self.transactions.pin_snapshot(shard, progress, (self.now.mono, memory))
     }
 
     /// Returns whether a transaction may still write, which requires that none of its reads has
     /// been overwritten.
     pub fn may_write(&mut self, id: TransactionId) -> bool {
-        let kept = self.kept_transactions();
-        kept.is_ok_and(|(transactions, shard)| transactions.may_write(shard, id))
+        let parts = self.transactions_and_shard();
+        parts.is_ok_and(|(transactions, shard)| transactions.may_write(shard, id))
     }
 
     /// Aborts the transactions that cannot finish, because they belong to an earlier term or an
     /// offline instance, and those whose snapshots retain too many old row versions.
-    pub fn forget_transactions(&mut self) {
+    pub fn expire_transactions(&mut self) {
         self.transactions.drop_old_pins(self.now.mono);
         if self.transactions.count() == 0 {
             return;
         }
-        self.transactions.keep_term(self.shard.as_ref().and_then(ShardMember::leading));
-        let is_short = self.memory_use().held > self.config.limits.memory / 100 * SHORT_PERCENT;
+        self.transactions.retain_term(self.shard.as_ref().and_then(ShardReplica::leader_term));
+        let is_under_pressure =
+            self.memory_use().held > self.config.limits.memory / 100 * MEMORY_PRESSURE_PERCENT;
         if let Some(shard) = &self.shard {
-            self.transactions.give_up_the_last(shard, is_short);
+            self.transactions.abort_oldest_if_lagging(shard, is_under_pressure);
         }
-        let me = self.me();
+        let own_id = self.instance_id();
         let Some(ring) = &self.ring else { return };
         let instances = &ring.state.instances;
         self.transactions.close_if(|id| {
-            id.instance != me && !instances.get(&id.instance).is_some_and(|i| i.is_online())
+            id.instance != own_id && !instances.get(&id.instance).is_some_and(|i| i.is_online())
         });
     }
 
@@ -99,8 +100,8 @@ impl State {
         &mut self,
         progress: TransactionProgress,
     ) -> (SqlResult<()>, Option<LogIndex>) {
-        self.transactions.go_back(progress);
-        let done = self.check_orphans(progress.id, &[]);
+        self.transactions.rollback_to_savepoint(progress);
+        let done = self.check_deferred_fks(progress.id, &[]);
         let done = done.and_then(|()| self.validate_and_commit(progress));
         self.transactions.close(progress.id);
         match done {
@@ -113,13 +114,13 @@ impl State {
         &mut self,
         progress: TransactionProgress,
     ) -> SqlResult<Option<LogIndex>> {
-        let (transactions, shard) = self.kept_transactions()?;
+        let (transactions, shard) = self.transactions_and_shard()?;
         if !transactions.has_written(progress.id) {
             // A read-only transaction needs no validation, because it read one consistent snapshot.
-            return transactions.check_whole(shard, progress).map(|()| None);
+            return transactions.check_intact(shard, progress).map(|()| None);
         }
-        let writes = transactions.validate(shard, progress)?.writes_behind(None, usize::MAX);
-        let writes = shard.that_matter(writes);
+        let writes = transactions.validate(shard, progress)?.next_writes(None, usize::MAX);
+        let writes = shard.without_noop_deletes(writes);
         if writes.is_empty() {
             return Ok(None);
         }
@@ -139,13 +140,13 @@ impl State {
         names: &[QualifiedName],
         is_deferred: bool,
     ) -> SqlResult<()> {
-        let names = self.deferrable(names, is_deferred)?;
+        let names = self.resolve_deferrable(names, is_deferred)?;
         if !is_deferred {
-            self.check_orphans(progress.id, &names)?;
+            self.check_deferred_fks(progress.id, &names)?;
         }
-        let when = if is_deferred { When::AtCommit } else { When::AtOnce };
-        let judged = self.transactions.judged(progress.id).set(names, when);
-        self.transactions.judge(progress, judged)
+        let when = if is_deferred { ConstraintMode::Deferred } else { ConstraintMode::Immediate };
+        let selected = self.transactions.constraint_modes(progress.id).set(names, when);
+        self.transactions.set_constraint_modes(progress, selected)
     }
 
     /// Resolves the constraint names of a `SET CONSTRAINTS` statement.
@@ -153,7 +154,7 @@ impl State {
     /// # Errors
     /// `42704` or `42809` for a name that is not a deferrable constraint, and `0A000` for an
     /// attempt to defer a unique or primary key constraint.
-    pub fn deferrable(
+    pub fn resolve_deferrable(
         &self,
         names: &[QualifiedName],
         is_deferred: bool,
@@ -166,18 +167,19 @@ impl State {
     }
 
     fn check_deferrable(&self, name: &QualifiedName, is_deferred: bool) -> SqlResult<()> {
-        let Some(ring) = &self.ring else { return Err(lost()) };
-        let of = ConstraintName { schema: name.schema.clone(), name: name.name.clone() };
+        let Some(ring) = &self.ring else { return Err(transaction_lost()) };
+        let constraint = ConstraintName { schema: name.schema.clone(), name: name.name.clone() };
         let tables = || ring.state.catalog.tables.iter();
-        let is_it =
-            |table: &&TableRef| table.constraint_names().any(|known| of.is_of(table, known));
-        if tables().find(is_it).is_none() {
+        let has_constraint = |table: &&TableRef| {
+            table.constraint_names().any(|known| constraint.matches(table, known))
+        };
+        if tables().find(has_constraint).is_none() {
             let message = format!("constraint \"{}\" does not exist", name.display());
             return Err(SqlError::new(SqlState::UndefinedObject, message));
         }
         let is_key = |table: &TableRef| {
-            let mut keys = shown_indexes(table).into_iter().filter(|index| index.is_deferrable);
-            keys.any(|index| of.is_of(table, index.name))
+            let mut keys = visible_indexes(table).into_iter().filter(|index| index.is_deferrable);
+            keys.any(|index| constraint.matches(table, index.name))
         };
         if tables().any(is_key) {
             return match is_deferred {
@@ -189,7 +191,7 @@ impl State {
             };
         }
         let keys = tables().flat_map(|t| t.constraints.foreign_keys.iter().map(move |k| (t, k)));
-        let mut keys = keys.filter(|(table, key)| of.is_of(table, &key.name));
+        let mut keys = keys.filter(|(table, key)| constraint.matches(table, &key.name));
         if keys.all(|(_, key)| key.deferral == Deferral::NotDeferrable) {
             let message = format!("constraint \"{}\" is not deferrable", name.name);
             return Err(SqlError::new(SqlState::WrongObjectType, message));
@@ -199,18 +201,18 @@ impl State {
 
     /// Runs a transaction's deferred checks for the foreign keys in `names`, or for all if it is
     /// empty. The checks remain pending, because the transaction may roll back to a savepoint.
-    pub fn check_orphans(&self, id: TransactionId, names: &[ConstraintName]) -> SqlResult<()> {
-        let orphans = self.transactions.orphans_of(id);
-        let Some(writes) = self.transactions.writes_of(id).filter(|_| !orphans.is_empty()) else {
+    pub fn check_deferred_fks(&self, id: TransactionId, names: &[ConstraintName]) -> SqlResult<()> {
+        let checks = self.transactions.deferred_checks(id);
+        let Some(writes) = self.transactions.writes_of(id).filter(|_| !checks.is_empty()) else {
             return Ok(());
         };
         basalt_runtime::sometimes!("transaction: deferred foreign key check");
         let reads = RefCell::default();
-        let own = Own { writes, reads: &reads, locking: None };
-        self.with_rows(Some(own), Coverage::Owned, |context| {
-            let orphans = orphans.iter().map(|(_, orphan)| orphan);
-            let mut judged = orphans.filter(|o| names.is_empty() || o.is_among(names));
-            judged.try_for_each(|orphan| orphan.check(context))
+        let overlay = TxnOverlay { writes, reads: &reads, locking: None };
+        self.with_latest_rows(Some(overlay), BucketCoverage::Owned, |context| {
+            let checks = checks.iter().map(|(_, pending)| pending);
+            let mut selected = checks.filter(|o| names.is_empty() || o.matches_any(names));
+            selected.try_for_each(|pending| pending.check(context))
         })
     }
 }

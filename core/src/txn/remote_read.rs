@@ -7,22 +7,22 @@ use basalt_base::{
 use basalt_exec::{Reader, ScanPosition, ScanRequest, key};
 use basalt_expr::Expr;
 use basalt_expr::budget::STEPS_MAX;
-use basalt_expr::context::detached;
+use basalt_expr::context::with_detached_context;
 use basalt_plan::layout_of;
 use basalt_session::Interrupt;
-use basalt_shard::reader::{Coverage, Own, StoreReader};
+use basalt_shard::reader::{BucketCoverage, StoreReader, TxnOverlay};
 use basalt_shard::row_locks::Locker;
-use basalt_shard::transactions::lost;
+use basalt_shard::transactions::transaction_lost;
 use basalt_shard::txn::ReadSet;
 use basalt_storage::key::Key;
 use basalt_types::schema::TableDef;
 use basalt_types::{RowLayout, RowRef};
 use bytes::Bytes;
 
-use super::write_admission::wait_for_end;
-use crate::rpc::message::{Found, Lookup, LookupKind, ResponseKind};
-use crate::state::{Shared, State};
-use crate::wait::{settled, share_turn};
+use super::write_admission::wait_for_resolution;
+use crate::rpc::message::{Lookup, LookupKind, LookupResult, ResponseKind};
+use crate::state::{InstanceHandle, State};
+use crate::wait::{respond_when_committed, yield_if_slice_spent};
 
 /// The approximate maximum number of rows examined for one response. [`PAGE_BYTES`] limits its
 /// size.
@@ -30,7 +30,7 @@ const PAGE_ROWS: usize = 1_024;
 const PAGE_BYTES: usize = 1 << 20;
 /// The number of consecutive fully filtered pages to skip before responding with an empty page and
 /// the scan position.
-const PAGES_WITHOUT_ROWS: usize = 100;
+const EMPTY_PAGES_MAX: usize = 100;
 /// The number of rows scanned between checks of the page size.
 const STEP_ROWS: usize = 16;
 
@@ -47,35 +47,36 @@ pub enum ReadMode {
 /// Executes `lookups` in a transaction, waiting for conflicting prepared transactions to be
 /// resolved.
 pub async fn read(
-    me: &Shared,
+    instance: &InstanceHandle,
     progress: TransactionProgress,
     (mut lookups, mode): (Vec<Lookup>, ReadMode),
     interrupt: &Interrupt,
 ) -> ResponseKind {
     let mut pages = 0;
-    let deadline = me.borrow().patience_ends();
+    let deadline = instance.borrow().leader_wait_deadline();
     loop {
-        share_turn(me).await;
+        yield_if_slice_spent(instance).await;
         if let Err(error) = interrupt.check() {
             return ResponseKind::Failed(error);
         }
-        if !me.borrow().leads_rows() {
+        if !instance.borrow().is_shard_leader() {
             return ResponseKind::NotLeader(None);
         }
-        let looked = me.borrow_mut().look_up(progress, &lookups, mode);
-        match looked {
-            Ok(Looked::Found(found, index)) => {
-                if let ([lookup], [nothing]) = (&mut lookups[..], &found[..])
-                    && pages < PAGES_WITHOUT_ROWS
-                    && lookup.goes_on(nothing)
+        let outcome = instance.borrow_mut().execute_lookups(progress, &lookups, mode);
+        match outcome {
+            Ok(LookupOutcome::Found(found, index)) => {
+                if let ([lookup], [page_result]) = (&mut lookups[..], &found[..])
+                    && pages < EMPTY_PAGES_MAX
+                    && lookup.skip_empty_page(page_result)
                 {
                     pages += 1;
                     continue;
                 }
-                return settled(me, index, ResponseKind::Found(found)).await;
+                return respond_when_committed(instance, index, ResponseKind::LookupResults(found))
+                    .await;
             }
-            Ok(Looked::InDoubt(id)) => {
-                if let Err(error) = wait_for_end(me, id, deadline, interrupt).await {
+            Ok(LookupOutcome::InDoubt(id)) => {
+                if let Err(error) = wait_for_resolution(instance, id, deadline, interrupt).await {
                     return ResponseKind::Failed(error);
                 }
             }
@@ -85,20 +86,20 @@ pub async fn read(
 }
 
 /// The outcome of one attempt to execute lookups.
-enum Looked {
-    Found(Vec<Found>, Option<LogIndex>),
+enum LookupOutcome {
+    Found(Vec<LookupResult>, Option<LogIndex>),
     /// The lookups read rows that this prepared transaction may change.
     InDoubt(TransactionId),
 }
 
 impl State {
-    fn look_up(
+    fn execute_lookups(
         &mut self,
         progress: TransactionProgress,
         lookups: &[Lookup],
         mode: ReadMode,
-    ) -> SqlResult<Looked> {
-        let is_unchecked = mode == ReadMode::Unchecked;
+    ) -> SqlResult<LookupOutcome> {
+        let skips_validation = mode == ReadMode::Unchecked;
         let store = self.shard.as_ref().map(|shard| &shard.store);
         let is_sequence = |table: &TableId| {
             store.and_then(|store| store.table(*table)).is_some_and(|t| t.sequence().is_some())
@@ -108,115 +109,126 @@ impl State {
             self.show_sequences(&sequences)?;
         }
         let at = self.begin_statement(progress, lookups.iter().map(|lookup| lookup.table))?;
-        let (Some(shard), Some(ring)) = (&self.shard, &self.ring) else { return Err(lost()) };
-        let writes = self.transactions.writes_of(progress.id).ok_or_else(lost)?;
+        let (Some(shard), Some(ring)) = (&self.shard, &self.ring) else {
+            return Err(transaction_lost());
+        };
+        let writes = self.transactions.writes_of(progress.id).ok_or_else(transaction_lost)?;
         let reads = std::cell::RefCell::default();
-        let own = Own { writes, reads: &reads, locking: None };
+        let overlay = TxnOverlay { writes, reads: &reads, locking: None };
         let reader = StoreReader::new(Some(shard), &ring.state, UserId(0), &[], at);
-        let reader = reader.within(Some(own)).covering(Coverage::Owned);
+        let reader = reader.with_overlay(Some(overlay)).with_coverage(BucketCoverage::Owned);
         let mut found = Vec::with_capacity(lookups.len());
-        let mut looked_at = 0;
+        let mut scanned = 0;
         for lookup in lookups {
             let table = shard.store.table(lookup.table).filter(|t| t.version == lookup.version);
             let table = table.ok_or_else(SqlError::table_changed)?;
-            found.push(match &lookup.what {
+            found.push(match &lookup.kind {
                 LookupKind::Key { bucket, key } => {
-                    looked_at += 1;
+                    scanned += 1;
                     let row = match mode {
                         ReadMode::Checked => reader.get(table, *bucket, key)?,
-                        ReadMode::Unchecked => reader.get_unchecked(table, *bucket, key)?,
+                        ReadMode::Unchecked => reader.get_unvalidated(table, *bucket, key)?,
                     };
                     let rows = row.into_iter().collect();
-                    Found { rows, done: true, ..Found::default() }
+                    LookupResult { rows, done: true, ..LookupResult::default() }
                 }
                 LookupKind::Range { source, range, filter, after } => {
                     let (source, range, filter) = (*source, range.clone(), filter.clone());
-                    let request = ScanRequest { table, source, range, is_unchecked, filter };
-                    let served = shard.ledger.owned(ring.state.default_bucket_count());
+                    let request = ScanRequest { table, source, range, skips_validation, filter };
+                    let served = shard.ledger.owned_count(ring.state.default_bucket_count());
                     let buckets = u16::try_from(served).unwrap_or(u16::MAX);
                     let schema = shard.schema;
-                    let (mut found, count) = page(&reader, &request, after.clone())?;
-                    looked_at += count;
-                    if is_unchecked && self.transactions.locks.count() > 0 {
-                        looked_at += found.rows.len();
-                        self.leave_out_locked(&mut found.rows, table, Locker::of(progress))?;
+                    let (mut found, count) = scan_page(&reader, &request, after.clone())?;
+                    scanned += count;
+                    if skips_validation && self.transactions.locks.count() > 0 {
+                        scanned += found.rows.len();
+                        self.remove_locked_rows(
+                            &mut found.rows,
+                            table,
+                            Locker::for_statement(progress),
+                        )?;
                     }
-                    Found { buckets, schema, ..found }
+                    LookupResult { buckets, schema, ..found }
                 }
             });
         }
-        self.looked_at_rows(looked_at);
+        self.charge_rows(scanned);
         let observed = reader.observed();
         let reads: ReadSet = reads.into_inner();
         // A global snapshot ignores prepared transactions, because they commit after it.
-        if !self.transactions.has_fixed_snapshot(progress.id) {
+        if !self.transactions.has_pinned_snapshot(progress.id) {
             let all = self.transactions.reads_of(progress.id).chain([(&reads, at)]);
-            if let Some(id) = shard.prepared_over(Some(progress.id), all) {
-                return Ok(Looked::InDoubt(id));
+            if let Some(id) = shard.conflicting_prepared(Some(progress.id), all) {
+                return Ok(LookupOutcome::InDoubt(id));
             }
         }
-        let (transactions, shard) = self.kept_transactions()?;
-        transactions.note_reads(shard, progress, reads)?;
-        Ok(Looked::Found(found, self.unsettled(observed)))
+        let (transactions, shard) = self.transactions_and_shard()?;
+        transactions.record_reads(shard, progress, reads)?;
+        Ok(LookupOutcome::Found(found, self.uncommitted_index(observed)))
     }
 }
 
 impl State {
     /// Removes the rows that `locker` could not lock, to spare the coordinator a failed lock
     /// request.
-    fn leave_out_locked(
+    fn remove_locked_rows(
         &self,
         rows: &mut Vec<Bytes>,
         table: &TableDef,
-        who: Locker,
+        locker: Locker,
     ) -> SqlResult<()> {
         let Some(ring) = &self.ring else { return Ok(()) };
         let layout = layout_of(table);
-        let mut left = Vec::with_capacity(rows.len());
+        let mut available = Vec::with_capacity(rows.len());
         for row in rows.drain(..) {
             let values = RowRef::new(&layout, &row)?.datums()?;
             let count = || ring.state.bucket_count(table);
             let bucket = key::bucket(table, count, |column| &values[usize::from(column)])?;
             let key = Key::new(&key::primary_key(table, &values)?);
-            if self.is_free(&(table.id, bucket, key), who) {
-                left.push(row);
+            if self.is_row_available(&(table.id, bucket, key), locker) {
+                available.push(row);
             }
         }
-        *rows = left;
+        *rows = available;
         Ok(())
     }
 }
 
 /// Scans one page of a range, applying its filter. Returns the page and the number of rows
 /// examined.
-fn page(
+fn scan_page(
     reader: &StoreReader<'_>,
     request: &ScanRequest<'_>,
     after: Option<(basalt_base::BucketId, Vec<u8>)>,
-) -> SqlResult<(Found, usize)> {
+) -> SqlResult<(LookupResult, usize)> {
     let mut position = ScanPosition { after, ..ScanPosition::default() };
-    let (mut rows, mut looked_at, mut bytes) = (Vec::new(), 0, 0);
+    let (mut rows, mut scanned, mut bytes) = (Vec::new(), 0, 0);
     let layout = layout_of(request.table);
     let filter = request.filter.clone().map(Expr::from_bytes).transpose();
     let filter =
         filter.map_err(|error| SqlError::new(SqlState::ProtocolViolation, error.to_string()))?;
-    while !position.done && looked_at < PAGE_ROWS && bytes < PAGE_BYTES {
+    while !position.done && scanned < PAGE_ROWS && bytes < PAGE_BYTES {
         let before = rows.len();
-        looked_at += reader.scan(request, &mut position, STEP_ROWS, &mut rows)?.max(1);
+        scanned += reader.scan(request, &mut position, STEP_ROWS, &mut rows)?.max(1);
         if let Some(filter) = &filter {
-            keep_wanted(&mut rows, before, &layout, filter);
+            apply_filter(&mut rows, before, &layout, filter);
         }
         bytes += rows[before..].iter().map(|row| row.len()).sum::<usize>();
     }
-    let found = Found { rows, after: position.after, done: position.done, ..Found::default() };
-    Ok((found, looked_at))
+    let found = LookupResult {
+        rows,
+        after: position.after,
+        done: position.done,
+        ..LookupResult::default()
+    };
+    Ok((found, scanned))
 }
 
 /// Removes the rows from index `from` on that do not satisfy `filter`. A row whose evaluation fails
 /// is kept, because the coordinator evaluates the filter again and reports the error.
-fn keep_wanted(rows: &mut Vec<Bytes>, from: usize, layout: &RowLayout, filter: &Expr) {
-    let is_wanted = |row: &Bytes| {
-        detached(STEPS_MAX, |context| {
+fn apply_filter(rows: &mut Vec<Bytes>, from: usize, layout: &RowLayout, filter: &Expr) {
+    let passes = |row: &Bytes| {
+        with_detached_context(STEPS_MAX, |context| {
             let row = RowRef::new(layout, row)?;
             filter.eval_condition(&row, context)
         })
@@ -224,6 +236,6 @@ fn keep_wanted(rows: &mut Vec<Bytes>, from: usize, layout: &RowLayout, filter: &
     let mut at = 0;
     rows.retain(|row| {
         at += 1;
-        at <= from || is_wanted(row).unwrap_or(true)
+        at <= from || passes(row).unwrap_or(true)
     });
 }

@@ -13,48 +13,50 @@ use basalt_session::Interrupt;
 use basalt_storage::Store;
 
 use crate::errors::no_leader;
-use crate::state::{Shared, State};
-use crate::wait::{self, LOCK_LOOK, unless_interrupted};
+use crate::state::{InstanceHandle, State};
+use crate::wait::{self, INTERRUPT_POLL_INTERVAL, unless_interrupted};
 
 /// The interval at which a delayed writer checks whether it may proceed.
-const PAUSE: Duration = Duration::from_millis(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// How long a schema change waits for open transactions that have written to its tables.
-const WRITERS_PATIENCE: Duration = Duration::from_secs(1);
+const WRITER_DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The reason that a write must wait.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum HeldBack {
+pub enum WriteDelay {
     /// A long-running statement has locked one of the tables.
-    Statement,
+    ExclusiveStatement,
     /// A unique index is being built on one of the tables and cannot enforce uniqueness yet.
     UniqueIndex,
     /// Too much of the log is waiting for replication.
-    Log,
+    Replication,
     /// A large transaction is committing and has locked one of the tables.
     LargeTransaction,
     /// A global snapshot has frozen one of the tables.
-    Snapshot,
+    GlobalSnapshot,
 }
 
-impl HeldBack {
+impl WriteDelay {
     /// Returns the error for a write that timed out for this reason: `53200` for replication
     /// backpressure, and `55P03` otherwise.
     pub fn error(self) -> SqlError {
         let (state, message) = match self {
-            HeldBack::Statement => (
+            WriteDelay::ExclusiveStatement => (
                 SqlState::LockNotAvailable,
                 "a long-running statement is modifying the same tables",
             ),
-            HeldBack::UniqueIndex => {
+            WriteDelay::UniqueIndex => {
                 (SqlState::LockNotAvailable, "a unique index of the same table is being built")
             }
-            HeldBack::LargeTransaction => {
+            WriteDelay::LargeTransaction => {
                 (SqlState::LockNotAvailable, "a large transaction is writing to the same tables")
             }
-            HeldBack::Snapshot => {
+            WriteDelay::GlobalSnapshot => {
                 (SqlState::LockNotAvailable, "a snapshot of the same tables is being taken")
             }
-            HeldBack::Log => (SqlState::OutOfMemory, "too many writes are waiting for replication"),
+            WriteDelay::Replication => {
+                (SqlState::OutOfMemory, "too many writes are waiting for replication")
+            }
         };
         SqlError::new(state, message)
             .with_detail("Nothing was done.")
@@ -64,32 +66,33 @@ impl HeldBack {
 
 impl State {
     /// Returns the reason that a statement's writes must wait, or `None` if they may proceed.
-    pub fn is_held_back(&self, prepared: &Prepared) -> Option<HeldBack> {
-        self.is_writing_held_back(&prepared.touches.writes)
+    pub fn write_delay(&self, prepared: &Prepared) -> Option<WriteDelay> {
+        self.write_delay_for_tables(&prepared.access.writes)
     }
 
     /// Returns the reason that writes to the tables `writes` must wait, or `None` if they may
     /// proceed.
-    pub fn is_writing_held_back(&self, writes: &[TableId]) -> Option<HeldBack> {
+    pub fn write_delay_for_tables(&self, writes: &[TableId]) -> Option<WriteDelay> {
         if writes.is_empty() {
             return None;
         }
         let shard = self.shard.as_ref()?;
-        if writes.iter().any(|table| shard.is_closed_to_writers(*table)) {
-            return Some(HeldBack::UniqueIndex);
+        if writes.iter().any(|table| shard.is_write_blocked(*table)) {
+            return Some(WriteDelay::UniqueIndex);
         }
-        if writes.iter().any(|table| self.is_locked(*table)) {
-            return Some(HeldBack::LargeTransaction);
+        if writes.iter().any(|table| self.is_table_locked(*table)) {
+            return Some(WriteDelay::LargeTransaction);
         }
         if writes.iter().any(|table| self.is_frozen(*table)) {
-            return Some(HeldBack::Snapshot);
+            return Some(WriteDelay::GlobalSnapshot);
         }
         if self.is_log_full() {
-            return Some(HeldBack::Log);
+            return Some(WriteDelay::Replication);
         }
-        let mut exclusive = self.slices.exclusive.iter().filter_map(Weak::upgrade);
-        let others = exclusive.any(|tables| writes.iter().any(|table| tables.contains(table)));
-        others.then_some(HeldBack::Statement)
+        let mut exclusive = self.scheduler.exclusive.iter().filter_map(Weak::upgrade);
+        let is_locked_by_other =
+            exclusive.any(|tables| writes.iter().any(|table| tables.contains(table)));
+        is_locked_by_other.then_some(WriteDelay::ExclusiveStatement)
     }
 
     /// Returns whether the uncommitted part of the log exceeds the backpressure limit.
@@ -104,14 +107,14 @@ impl State {
 
     /// Returns whether `table` is locked by a committing large transaction, or still has unresolved
     /// write intents of one.
-    pub fn is_locked(&self, table: TableId) -> bool {
-        self.large.contains(table)
+    pub fn is_table_locked(&self, table: TableId) -> bool {
+        self.large_commit_lock.contains(table)
             || self.shard.as_ref().is_some_and(|shard| shard.store.has_intents_in(table))
     }
 
     /// Returns whether a global snapshot currently blocks commits to `table`.
     pub fn is_frozen(&self, table: TableId) -> bool {
-        let mut frozen = self.frozen.tables(self.now.mono);
+        let mut frozen = self.freezes.tables(self.now.mono);
         frozen.any(|tables| tables.is_empty() || tables.contains(&table))
     }
 
@@ -120,14 +123,14 @@ impl State {
     pub fn has_large_in_doubt(&self) -> bool {
         let prepared = self.shard.iter().flat_map(|shard| shard.ledger.prepared());
         let mut large = prepared.filter(|(_, prepared)| !prepared.intents.is_empty());
-        large.any(|(id, _)| self.two_phase.asking.contains(&id))
+        large.any(|(id, _)| self.two_phase.resolving.contains(&id))
     }
 
     /// Fails with SQLSTATE `55P03` if `deadline` has passed and [a large transaction is in
     /// doubt](State::has_large_in_doubt).
     pub fn check_large_in_doubt(&self, deadline: Mono) -> SqlResult<()> {
         match self.now.mono >= deadline && self.has_large_in_doubt() {
-            true => Err(HeldBack::LargeTransaction.error()),
+            true => Err(WriteDelay::LargeTransaction.error()),
             false => Ok(()),
         }
     }
@@ -136,12 +139,12 @@ impl State {
     /// has locked.
     pub fn is_commit_locked_out(&self, id: TransactionId) -> bool {
         let writes = self.transactions.writes_of(id);
-        writes.is_some_and(|writes| writes.tables().any(|table| self.is_locked(table.id)))
+        writes.is_some_and(|writes| writes.tables().any(|table| self.is_table_locked(table.id)))
     }
 
     /// Returns whether a single-participant commit of the transaction `id` must wait for a table
     /// lock or a freeze.
-    pub fn is_commit_held_back(&self, id: TransactionId) -> bool {
+    pub fn is_commit_delayed(&self, id: TransactionId) -> bool {
         let writes = self.transactions.writes_of(id);
         let is_frozen = |writes: &Store| writes.tables().any(|table| self.is_frozen(table.id));
         self.is_commit_locked_out(id) || writes.is_some_and(is_frozen)
@@ -150,11 +153,11 @@ impl State {
 
 /// Sleeps briefly before a delayed writer checks again. The sleep is shorter during a freeze,
 /// because freezes are brief.
-pub async fn pause(me: &Shared) {
-    if me.borrow().frozen.by.is_empty() {
-        wait::pause(me).await;
+pub async fn pause(instance: &InstanceHandle) {
+    if instance.borrow().freezes.by_transaction.is_empty() {
+        wait::pause(instance).await;
     } else {
-        wait::pause_for(me, PAUSE).await;
+        wait::pause_for(instance, POLL_INTERVAL).await;
     }
 }
 
@@ -164,41 +167,44 @@ pub async fn pause(me: &Shared) {
 /// Until the returned guard is dropped, these tables are locked against new writers, but not
 /// against transactions that already hold row locks. Returns `None` if there is nothing to wait
 /// for.
-pub async fn let_writers_end(me: &Shared, change: &SchemaChange) -> Option<Rc<BTreeSet<TableId>>> {
+pub async fn drain_writers(
+    instance: &InstanceHandle,
+    change: &SchemaChange,
+) -> Option<Rc<BTreeSet<TableId>>> {
     let (tables, deadline) = {
-        let state = &mut *me.borrow_mut();
+        let state = &mut *instance.borrow_mut();
         let shard = state.shard.as_ref().filter(|shard| shard.schema == change.previous)?;
-        let is_under_way =
-            shard.building().is_some() || state.changing_rows == Some(change.version);
+        let is_in_progress =
+            shard.index_build().is_some() || state.backfill_version == Some(change.version);
         let tables = shard.tables_redefined_by(&change.op);
-        if is_under_way || !state.transactions.are_writing_to(&tables) {
+        if is_in_progress || !state.transactions.has_writers_in(&tables) {
             return None;
         }
         basalt_runtime::sometimes!("schema: a change waits for open transactions");
-        (state.slices.lock_tables(tables), state.now.mono + WRITERS_PATIENCE)
+        (state.scheduler.lock_tables(tables), state.now.mono + WRITER_DRAIN_TIMEOUT)
     };
     let is_waiting = |state: &State| {
         state.now.mono < deadline
-            && state.leads_rows()
-            && state.transactions.are_writing_to(&tables)
+            && state.is_shard_leader()
+            && state.transactions.has_writers_in(&tables)
     };
-    while is_waiting(&me.borrow()) {
-        wait::pause_for(me, PAUSE).await;
+    while is_waiting(&instance.borrow()) {
+        wait::pause_for(instance, POLL_INTERVAL).await;
     }
     Some(tables)
 }
 
 /// Waits until no freeze is active, so that this replica set may log commit decisions.
-pub async fn until_thawed(me: &Shared) {
+pub async fn wait_until_thawed(instance: &InstanceHandle) {
     loop {
         let is_frozen = {
-            let state = me.borrow();
-            state.frozen.tables(state.now.mono).next().is_some()
+            let state = instance.borrow();
+            state.freezes.tables(state.now.mono).next().is_some()
         };
         if !is_frozen {
             return;
         }
-        wait::pause_for(me, PAUSE).await;
+        wait::pause_for(instance, POLL_INTERVAL).await;
     }
 }
 
@@ -207,24 +213,24 @@ pub async fn until_thawed(me: &Shared) {
 ///
 /// # Errors
 /// `57P03` if `deadline` has passed and the transaction's primary is not responding.
-pub async fn wait_for_end(
-    me: &Shared,
+pub async fn wait_for_resolution(
+    instance: &InstanceHandle,
     id: TransactionId,
     deadline: Mono,
     interrupt: &Interrupt,
 ) -> SqlResult<()> {
     let ended = {
-        let state = &mut *me.borrow_mut();
-        let Some(anchor) = state.anchor_of(id) else { return Ok(()) };
-        if state.now.mono >= deadline && state.two_phase.asking.contains(&id) {
+        let state = &mut *instance.borrow_mut();
+        let Some(primary) = state.primary_of(id) else { return Ok(()) };
+        if state.now.mono >= deadline && state.two_phase.resolving.contains(&id) {
             basalt_runtime::sometimes!("transaction: timed out waiting for an in-doubt outcome");
-            return Err(no_leader(anchor));
+            return Err(no_leader(primary));
         }
         let (ended, resolver) = state.spawner.completion();
         state.two_phase.waiting.push((id, resolver));
-        let late = state.now.mono + LOCK_LOOK;
-        (ended, state.deadline(late))
+        let poll_at = state.now.mono + INTERRUPT_POLL_INTERVAL;
+        (ended, state.deadline(poll_at))
     };
-    unless_interrupted(interrupt, wait::in_time(ended.0, ended.1)).await;
+    unless_interrupted(interrupt, wait::with_timeout(ended.0, ended.1)).await;
     Ok(())
 }

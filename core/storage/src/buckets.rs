@@ -12,20 +12,20 @@
 use basalt_base::BucketId;
 
 /// The slot value of an unused bucket, which also limits the number of buckets in use.
-const NONE: u16 = u16::MAX;
+const NO_SLOT: u16 = u16::MAX;
 
 /// A sparse map from bucket id to `T`.
 #[derive(Debug, Default)]
-pub(super) struct Buckets<T> {
+pub(super) struct SparseBuckets<T> {
     slots: Vec<u16>,
     trees: Vec<(BucketId, Box<T>)>,
     in_use: Vec<u64>,
 }
 
-impl<T: Default> Buckets<T> {
+impl<T: Default> SparseBuckets<T> {
     fn slot(&self, bucket: BucketId) -> Option<usize> {
         let slot = *self.slots.get(usize::from(bucket.0))?;
-        (slot != NONE).then_some(usize::from(slot))
+        (slot != NO_SLOT).then_some(usize::from(slot))
     }
 
     pub fn get(&self, bucket: BucketId) -> Option<&T> {
@@ -45,9 +45,9 @@ impl<T: Default> Buckets<T> {
 
     fn insert(&mut self, bucket: BucketId) -> usize {
         let (at, slot) = (usize::from(bucket.0), self.trees.len());
-        assert!(slot < usize::from(NONE), "{slot} buckets are in use");
+        assert!(slot < usize::from(NO_SLOT), "{slot} buckets are in use");
         if at >= self.slots.len() {
-            self.slots.resize(at + 1, NONE);
+            self.slots.resize(at + 1, NO_SLOT);
             self.in_use.resize(at / 64 + 1, 0);
         }
         self.slots[at] = slot as u16;
@@ -60,10 +60,10 @@ impl<T: Default> Buckets<T> {
     pub fn take(&mut self, bucket: BucketId) -> Option<Box<T>> {
         let slot = self.slot(bucket)?;
         let at = usize::from(bucket.0);
-        self.slots[at] = NONE;
+        self.slots[at] = NO_SLOT;
         self.in_use[at / 64] &= !(1 << (at % 64));
-        let (of, tree) = self.trees.swap_remove(slot);
-        assert_eq!(of, bucket, "slot {slot} holds another bucket");
+        let (slot_bucket, tree) = self.trees.swap_remove(slot);
+        assert_eq!(slot_bucket, bucket, "slot {slot} holds another bucket");
         if let Some((moved, _)) = self.trees.get(slot) {
             self.slots[usize::from(moved.0)] = slot as u16;
         }
@@ -78,7 +78,7 @@ impl<T: Default> Buckets<T> {
     }
 
     /// Returns the buckets in use from `first` on, in ascending order.
-    pub fn from(&self, first: BucketId) -> impl Iterator<Item = (BucketId, &T)> {
+    pub fn iter_from(&self, first: BucketId) -> impl Iterator<Item = (BucketId, &T)> {
         let (start, skipped) = (usize::from(first.0) / 64, first.0 % 64);
         let words = self.in_use.iter().enumerate().skip(start);
         let buckets = words.flat_map(move |(at, word)| {
@@ -109,7 +109,7 @@ mod tests {
     #[test]
     fn behaves_as_a_map() {
         let mut rng = Rng::from_u64(3).fork("buckets");
-        let mut buckets: Buckets<u32> = Buckets::default();
+        let mut buckets: SparseBuckets<u32> = SparseBuckets::default();
         let mut model: BTreeMap<BucketId, u32> = BTreeMap::new();
         for round in 0..4_000 {
             let bucket = at(&mut rng);
@@ -122,7 +122,8 @@ mod tests {
                 _ => assert_eq!(buckets.get_mut(bucket), model.get_mut(&bucket)),
             }
             let first = at(&mut rng);
-            let found: Vec<_> = buckets.from(first).map(|(bucket, tree)| (bucket, *tree)).collect();
+            let found: Vec<_> =
+                buckets.iter_from(first).map(|(bucket, tree)| (bucket, *tree)).collect();
             let expected: Vec<_> = model.range(first..).map(|(b, tree)| (*b, *tree)).collect();
             assert_eq!(found, expected, "round {round} from {first:?}");
         }

@@ -79,13 +79,13 @@ impl<T> SegmentedQueue<T> {
     /// Returns the number of items that satisfy `precedes`. These items must form a prefix of the
     /// queue.
     pub fn partition_point(&self, precedes: impl Fn(&T) -> bool) -> usize {
-        let (segment, at) = self.place_of(precedes);
+        let (segment, at) = self.locate(precedes);
         self.segments.iter().take(segment).map(VecDeque::len).sum::<usize>() + at
     }
 
     /// Inserts an item at the [`SegmentedQueue::partition_point`] of `precedes`.
-    pub fn insert_behind(&mut self, item: T, precedes: impl Fn(&T) -> bool) {
-        let (segment, at) = self.place_of(precedes);
+    pub fn insert_sorted(&mut self, item: T, precedes: impl Fn(&T) -> bool) {
+        let (segment, at) = self.locate(precedes);
         let Some(items) = self.segments.get_mut(segment) else { return self.push_back(item) };
         items.insert(at, item);
         self.len += 1;
@@ -96,7 +96,7 @@ impl<T> SegmentedQueue<T> {
     }
 
     /// Returns the segment and offset of the first item that does not satisfy `precedes`.
-    fn place_of(&self, precedes: impl Fn(&T) -> bool) -> (usize, usize) {
+    fn locate(&self, precedes: impl Fn(&T) -> bool) -> (usize, usize) {
         let precedes = &precedes;
         let segment = self.segments.partition_point(|items| items.back().is_some_and(precedes));
         let at = self.segments.get(segment).map_or(0, |items| items.partition_point(precedes));
@@ -131,7 +131,7 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(64))]
 
         #[test]
-        fn it_is_a_deque_in_order(steps in prop::collection::vec(step(), 1..30)) {
+        fn matches_vec_deque_model(steps in prop::collection::vec(step(), 1..30)) {
             let (mut queue, mut model) = (SegmentedQueue::default(), VecDeque::new());
             let mut next = 0;
             for step in steps {
@@ -149,7 +149,7 @@ mod tests {
                     },
                     Step::Insert(item, times) => for _ in 0..times {
                         let item = item % (next + 1);
-                        queue.insert_behind(item, |other| *other < item);
+                        queue.insert_sorted(item, |other| *other < item);
                         model.insert(model.partition_point(|other| *other < item), item);
                     },
                 }

@@ -27,11 +27,11 @@ pub const ROOT_DIR: &str = "";
 /// A cheaply cloneable handle that queues disk operations for the host.
 #[derive(Clone, Debug)]
 pub struct DiskHandle {
-    shared: Rc<Shared>,
+    shared: Rc<DiskQueue>,
 }
 
 #[derive(Debug)]
-struct Shared {
+struct DiskQueue {
     spawner: Spawner,
     next_op: Cell<u64>,
     next_file: Cell<u32>,
@@ -42,7 +42,7 @@ struct Shared {
 impl DiskHandle {
     pub fn new(spawner: Spawner) -> DiskHandle {
         DiskHandle {
-            shared: Rc::new(Shared {
+            shared: Rc::new(DiskQueue {
                 spawner,
                 next_op: Cell::new(1),
                 next_file: Cell::new(1),
@@ -62,7 +62,7 @@ impl DiskHandle {
 
     /// Queues an operation and awaits its result.
     pub async fn run(&self, op: DiskOp) -> DiskResult {
-        ended(self.start(op).await)
+        result_or_canceled(self.start(op).await)
     }
 
     /// Queues an operation to be awaited later. Pass the completion's output to
@@ -144,7 +144,7 @@ impl DiskHandle {
 
 /// Unwraps the result of an awaited operation. `None` means that it was dropped during shutdown,
 /// which becomes an I/O error.
-pub(super) fn ended(result: Option<DiskResult>) -> DiskResult {
+pub(super) fn result_or_canceled(result: Option<DiskResult>) -> DiskResult {
     result.unwrap_or_else(|| {
         Err(DiskError { kind: DiskErrorKind::Io, message: "the instance is stopping".into() })
     })

@@ -13,22 +13,22 @@ use std::ops::Bound;
 use basalt_base::BucketId;
 
 use super::key::KeyRef;
-use crate::mvcc_tree::{BucketTree, Chain};
+use crate::mvcc_tree::{MvccTree, VersionChain};
 use crate::ordered_map::ALL_KEYS;
 
 /// The dropped buckets that one snapshot scan still needs, keyed by `Table::storage_id`.
 #[derive(Debug, Default)]
 pub struct DroppedBuckets {
     /// The copied buckets of each table that the scan has not finished.
-    of_tables: BTreeMap<u64, BTreeMap<BucketId, BucketTree>>,
+    for_tables: BTreeMap<u64, BTreeMap<BucketId, MvccTree>>,
     /// The memory used by all copies in bytes.
     bytes: u64,
 }
 
 impl DroppedBuckets {
-    pub fn of_tables(numbers: impl Iterator<Item = u64>) -> DroppedBuckets {
-        let of_tables = numbers.map(|number| (number, BTreeMap::new())).collect();
-        DroppedBuckets { of_tables, bytes: 0 }
+    pub fn for_tables(storage_ids: impl Iterator<Item = u64>) -> DroppedBuckets {
+        let for_tables = storage_ids.map(|storage_id| (storage_id, BTreeMap::new())).collect();
+        DroppedBuckets { for_tables, bytes: 0 }
     }
 
     /// Returns the memory used by the copies in bytes.
@@ -38,28 +38,28 @@ impl DroppedBuckets {
 
     /// Copies a bucket that is being dropped. If the bucket returns and is dropped again, the first
     /// copy is kept, because it has the rows as of the snapshot.
-    pub fn keep(&mut self, table: u64, bucket: BucketId, tree: &BucketTree) {
-        if let Some(buckets) = self.of_tables.get_mut(&table) {
+    pub fn copy_bucket(&mut self, table: u64, bucket: BucketId, tree: &MvccTree) {
+        if let Some(buckets) = self.for_tables.get_mut(&table) {
             basalt_runtime::sometimes!("snapshots: a bucket is dropped during the scan");
-            if let Entry::Vacant(place) = buckets.entry(bucket) {
-                self.bytes += place.insert(tree.clone()).bytes();
+            if let Entry::Vacant(vacant) = buckets.entry(bucket) {
+                self.bytes += vacant.insert(tree.clone()).bytes();
             }
         }
     }
 
     /// Frees the copies of a table's buckets below `bucket`, which the scan has passed.
     pub fn release_below(&mut self, table: u64, bucket: BucketId) {
-        if let Some(buckets) = self.of_tables.get_mut(&table) {
+        if let Some(buckets) = self.for_tables.get_mut(&table) {
             let needed = buckets.split_off(&bucket);
             let passed = std::mem::replace(buckets, needed);
-            self.bytes -= passed.values().map(BucketTree::bytes).sum::<u64>();
+            self.bytes -= passed.values().map(MvccTree::bytes).sum::<u64>();
         }
     }
 
     /// Frees the copies of a table that the scan has finished, and stops copying its buckets.
     pub fn release(&mut self, table: u64) {
-        let passed = self.of_tables.remove(&table).unwrap_or_default();
-        self.bytes -= passed.values().map(BucketTree::bytes).sum::<u64>();
+        let passed = self.for_tables.remove(&table).unwrap_or_default();
+        self.bytes -= passed.values().map(MvccTree::bytes).sum::<u64>();
     }
 
     /// Returns the keys of a table's copies after the position `from`, in bucket and key order.
@@ -67,18 +67,18 @@ impl DroppedBuckets {
         &self,
         table: u64,
         from: (BucketId, Option<&[u8]>),
-    ) -> impl Iterator<Item = (BucketId, KeyRef<'_>, Chain<'_>)> {
+    ) -> impl Iterator<Item = (BucketId, KeyRef<'_>, VersionChain<'_>)> {
         let buckets =
-            self.of_tables.get(&table).into_iter().flat_map(move |all| all.range(from.0..));
-        keys_behind(buckets.map(|(bucket, tree)| (*bucket, tree)), from)
+            self.for_tables.get(&table).into_iter().flat_map(move |all| all.range(from.0..));
+        keys_after(buckets.map(|(bucket, tree)| (*bucket, tree)), from)
     }
 }
 
 /// Returns the keys of `buckets` in order. In the bucket `first`, skips the keys up to `after`.
-pub fn keys_behind<'a>(
-    buckets: impl Iterator<Item = (BucketId, &'a BucketTree)>,
+pub fn keys_after<'a>(
+    buckets: impl Iterator<Item = (BucketId, &'a MvccTree)>,
     (first, after): (BucketId, Option<&[u8]>),
-) -> impl Iterator<Item = (BucketId, KeyRef<'a>, Chain<'a>)> {
+) -> impl Iterator<Item = (BucketId, KeyRef<'a>, VersionChain<'a>)> {
     let start = after.map_or(Bound::Unbounded, Bound::Excluded);
     buckets.flat_map(move |(bucket, tree)| {
         let range = if bucket == first { (start, Bound::Unbounded) } else { ALL_KEYS };

@@ -21,7 +21,7 @@ use basalt_runtime::WorkKind;
 use basalt_types::RowWrite;
 use bytes::Bytes;
 
-use super::store::{Store, Touched, pop_above};
+use super::store::{Store, WrittenKey, pop_above};
 use super::version::{AsOf, VersionRef};
 use crate::deque::SegmentedQueue;
 
@@ -39,10 +39,10 @@ pub(super) struct Intents {
     tables: BTreeSet<TableId>,
     decision: Option<Decision>,
     /// The keys with an unresolved intent, in log order.
-    pub keys: SegmentedQueue<Touched>,
+    pub keys: SegmentedQueue<WrittenKey>,
     /// The keys whose intent is resolved and that garbage collection or read validation still
     /// needs.
-    pub resolved: SegmentedQueue<Touched>,
+    pub resolved: SegmentedQueue<WrittenKey>,
 }
 
 impl Intents {
@@ -59,7 +59,7 @@ pub(super) struct LargeWrite {
     pub commit: AsOf,
     pub tables: BTreeSet<TableId>,
     /// The written keys that garbage collection has not processed yet.
-    pub keys: SegmentedQueue<Touched>,
+    pub keys: SegmentedQueue<WrittenKey>,
 }
 
 impl Store {
@@ -85,7 +85,7 @@ impl Store {
             let put = self.change(table, |rows| rows.put(bucket, &write.key, version));
             self.work().add(WorkKind::Apply, 1);
             if put.is_some() {
-                let touched = Touched::new(log_index, Timestamp::MAX, write);
+                let touched = WrittenKey::new(log_index, Timestamp::MAX, write);
                 self.queued_bytes += touched.bytes();
                 intents.keys.push_back(touched);
                 intents.tables.insert(table);
@@ -95,16 +95,16 @@ impl Store {
     }
 
     /// Returns the log index of the first intent, if there are undecided intents.
-    pub(super) fn open_intents_begin(&self) -> Option<LogIndex> {
+    pub(super) fn first_undecided_intent(&self) -> Option<LogIndex> {
         let intents = self.intents.as_ref().filter(|intents| intents.decision.is_none())?;
         intents.keys.front().map(|first| first.log_index)
     }
 
     /// Returns the intents in log order, skipping the first `done`.
-    pub(super) fn intents_behind(&self, done: usize) -> impl Iterator<Item = (LogIndex, RowWrite)> {
+    pub(super) fn intents_after(&self, done: usize) -> impl Iterator<Item = (LogIndex, RowWrite)> {
         let keys = self.intents.iter().flat_map(|intents| intents.keys.iter());
         keys.skip(done).filter_map(|touched| {
-            let Touched { log_index, table, bucket, ref key, .. } = *touched;
+            let WrittenKey { log_index, table, bucket, ref key, .. } = *touched;
             let newest = self.versions(table, bucket, key.as_slice()).next_back()?;
             let row = newest.row.map(Bytes::copy_from_slice);
             let key = Bytes::copy_from_slice(key.as_slice());
@@ -145,7 +145,7 @@ impl Store {
     }
 
     /// Returns whether the store has intents without a commit or abort decision.
-    pub fn has_open_intents(&self) -> bool {
+    pub fn has_undecided_intents(&self) -> bool {
         self.intents.as_ref().is_some_and(|intents| intents.decision.is_none())
     }
 
@@ -183,14 +183,14 @@ impl Store {
             resolved += 1;
             self.queued_bytes -= touched.bytes();
             let Some(commit) = commit else {
-                self.take_out(touched, |version| !version.is_intent());
+                self.remove_versions(touched, |version| !version.is_intent());
                 continue;
             };
-            let Touched { table, bucket, key, .. } = &touched;
+            let WrittenKey { table, bucket, key, .. } = &touched;
             let resolve =
                 self.change(*table, |rows| rows.resolve_intent(*bucket, key.as_slice(), commit));
             // As in `put`, remember the key only if garbage collection or read validation needs it.
-            if resolve.is_some_and(|collect| collect || self.may_be_asked()) {
+            if resolve.is_some_and(|collect| collect || self.tracks_write_history()) {
                 self.queued_bytes += touched.bytes();
                 intents.resolved.push_back(touched);
             }
@@ -221,7 +221,7 @@ impl Store {
             self.intents = None;
         }
         self.queued_bytes -= touched.bytes();
-        self.take_out(touched, |version| version.log_index <= index);
+        self.remove_versions(touched, |version| version.log_index <= index);
         true
     }
 }

@@ -143,7 +143,7 @@ impl<'a> KeyRef<'a> {
     }
 
     /// Returns the length of the common prefix of the two keys.
-    pub fn common_bytes(self, other: KeyRef<'_>) -> usize {
+    pub fn common_prefix_len(self, other: KeyRef<'_>) -> usize {
         self.bytes().zip(other.bytes()).take_while(|(a, b)| a == b).count()
     }
 

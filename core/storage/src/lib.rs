@@ -26,11 +26,11 @@ mod verify;
 pub mod version;
 pub mod wal;
 
-pub use btree::SettledRows;
+pub use btree::AllVisibleRows;
 pub use disk::DiskHandle;
 pub use ordered_map::{ALL_KEYS, KeyRange};
 pub use scan::BucketScan;
-pub use spill::{TemporaryFile, TemporarySpace};
-pub use store::{Hold, Store};
-pub use table::{IndexHit, Seen};
+pub use spill::{SpillFile, SpillSpace};
+pub use store::{GcPin, Store};
+pub use table::{IndexHit, VisibleVersion};
 pub use version::AsOf;

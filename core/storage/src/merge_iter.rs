@@ -6,10 +6,10 @@ use std::collections::BinaryHeap;
 use basalt_base::BucketId;
 
 use super::key::KeyRef;
-use crate::mvcc_tree::{Chain, Rows};
+use crate::mvcc_tree::{ChainIter, VersionChain};
 
 /// An iterator that merges the rows of several buckets in ascending key order.
-pub struct Merge<'a> {
+pub struct MergeIter<'a> {
     heads: BinaryHeap<Head<'a>>,
 }
 
@@ -17,18 +17,18 @@ pub struct Merge<'a> {
 struct Head<'a> {
     key: KeyRef<'a>,
     bucket: BucketId,
-    chain: Chain<'a>,
-    rest: Rows<'a>,
+    chain: VersionChain<'a>,
+    rest: ChainIter<'a>,
 }
 
-impl<'a> Merge<'a> {
-    pub fn new(buckets: impl Iterator<Item = (BucketId, Rows<'a>)>) -> Merge<'a> {
-        Merge { heads: buckets.filter_map(|(bucket, rows)| head(bucket, rows)).collect() }
+impl<'a> MergeIter<'a> {
+    pub fn new(buckets: impl Iterator<Item = (BucketId, ChainIter<'a>)>) -> MergeIter<'a> {
+        MergeIter { heads: buckets.filter_map(|(bucket, rows)| head(bucket, rows)).collect() }
     }
 }
 
-impl<'a> Iterator for Merge<'a> {
-    type Item = (BucketId, KeyRef<'a>, Chain<'a>);
+impl<'a> Iterator for MergeIter<'a> {
+    type Item = (BucketId, KeyRef<'a>, VersionChain<'a>);
 
     fn next(&mut self) -> Option<Self::Item> {
         let Head { key, bucket, chain, rest } = self.heads.pop()?;
@@ -37,7 +37,7 @@ impl<'a> Iterator for Merge<'a> {
     }
 }
 
-fn head<'a>(bucket: BucketId, mut rest: Rows<'a>) -> Option<Head<'a>> {
+fn head<'a>(bucket: BucketId, mut rest: ChainIter<'a>) -> Option<Head<'a>> {
     let (key, chain) = rest.next()?;
     Some(Head { key, bucket, chain, rest })
 }

@@ -21,7 +21,7 @@ struct Inode {
     content: Vec<u8>,
     durable: Vec<u8>,
     /// The start offsets of unreadable sectors.
-    spoilt: BTreeSet<usize>,
+    bad_sectors: BTreeSet<usize>,
 }
 
 #[derive(Clone, Debug)]
@@ -59,7 +59,7 @@ impl ModelDisk {
             }
             *left -= 1;
         }
-        Some(self.carry_out(op))
+        Some(self.execute(op))
     }
 
     /// Simulates a power loss, in which a random subset of the unsynced changes survives.
@@ -112,9 +112,9 @@ impl ModelDisk {
     }
 
     /// Makes the sector that contains offset `at` unreadable until it is written again.
-    pub fn spoil(&mut self, path: &str, at: usize) {
+    pub fn mark_bad_sector(&mut self, path: &str, at: usize) {
         let inode = self.names[path];
-        self.inodes[inode].spoilt.insert(at - at % SECTOR);
+        self.inodes[inode].bad_sectors.insert(at - at % SECTOR);
     }
 
     pub fn remove(&mut self, path: &str) {
@@ -154,7 +154,7 @@ impl ModelDisk {
         let (start, end) = (offset as usize, offset as usize + data.len());
         content.resize(content.len().max(end), 0);
         content[start..end].copy_from_slice(data);
-        self.inodes[self.open[&file]].spoilt.retain(|at| *at + SECTOR <= start || *at >= end);
+        self.inodes[self.open[&file]].bad_sectors.retain(|at| *at + SECTOR <= start || *at >= end);
     }
 
     fn sync(&mut self, file: FileId) {
@@ -187,20 +187,20 @@ impl ModelDisk {
         Ok(DiskOk::Opened { len: self.inodes[inode].content.len() as u64 })
     }
 
-    fn carry_out(&mut self, op: DiskOp) -> DiskResult {
+    fn execute(&mut self, op: DiskOp) -> DiskResult {
         match op {
             DiskOp::Open { file, path, mode } => return self.open(file, &path, mode),
             DiskOp::Close { file } => {
                 self.open.remove(&file).expect("an open file is closed");
             }
             DiskOp::ReadAt { file, offset, len } => {
-                let Inode { content, spoilt, .. } = &self.inodes[self.open[&file]];
+                let Inode { content, bad_sectors, .. } = &self.inodes[self.open[&file]];
                 let start = content.len().min(offset as usize);
                 let end = content.len().min(start + len as usize);
-                let last_spoilt = spoilt.range(..end).next_back();
+                let last_bad = bad_sectors.range(..end).next_back();
                 let fails = self.fail_read_after == Some(0);
                 self.fail_read_after = self.fail_read_after.and_then(|reads| reads.checked_sub(1));
-                if fails || start < end && last_spoilt.is_some_and(|at| at + SECTOR > start) {
+                if fails || start < end && last_bad.is_some_and(|at| at + SECTOR > start) {
                     return Err(DiskError {
                         kind: DiskErrorKind::Io,
                         message: "bad sector".into(),

@@ -17,18 +17,18 @@ use basalt_runtime::memory::allocation_bytes;
 
 use super::key::{Key, KeyRef};
 use super::version::{AsOf, Version, VersionRef};
-use crate::btree::{self, Merge, PackedTree, Record, SettledRows};
-use crate::ordered_map::{KeyRange, OrderedIndex};
+use crate::btree::{self, AllVisibleRows, PackedTree, PutAction, Record};
+use crate::ordered_map::{KeyRange, OrderedMap};
 
 /// The version chain of a key.
 #[derive(Clone, Copy, Debug)]
-pub struct Chain<'a> {
+pub struct VersionChain<'a> {
     pub newest: VersionRef<'a>,
     /// The superseded versions in ascending order of timestamp, then log index.
     older: &'a [Version],
 }
 
-impl<'a> Chain<'a> {
+impl<'a> VersionChain<'a> {
     /// Returns the versions, oldest first.
     pub fn versions(self) -> impl DoubleEndedIterator<Item = VersionRef<'a>> {
         self.older.iter().map(Version::get).chain([self.newest])
@@ -44,7 +44,7 @@ impl<'a> Chain<'a> {
     #[inline]
     pub fn as_of(self, at: AsOf, commit: Option<AsOf>) -> Option<(VersionRef<'a>, AsOf)> {
         let seen = |version: VersionRef<'a>| {
-            let written = version.written(commit)?;
+            let written = version.commit_position(commit)?;
             at.includes(written).then_some((version, written))
         };
         // The newest version is nearly always the visible one.
@@ -53,19 +53,19 @@ impl<'a> Chain<'a> {
 
     /// Returns whether the key will need garbage collection, because it has older versions or its
     /// newest version is a tombstone.
-    pub fn is_garbage_ahead(self) -> bool {
+    pub fn needs_gc(self) -> bool {
         !self.is_single() || self.newest.row.is_none()
     }
 }
 
 /// The row versions of one table in one bucket, ordered by primary key.
 #[derive(Clone, Debug, Default)]
-pub struct BucketTree {
+pub struct MvccTree {
     newest: PackedTree,
     older: OlderVersions,
 }
 
-impl BucketTree {
+impl MvccTree {
     /// Returns the number of keys, including deleted keys that are not yet collected.
     pub fn len(&self) -> usize {
         self.newest.len()
@@ -90,15 +90,15 @@ impl BucketTree {
         self.older.bytes
     }
 
-    pub fn get(&self, key: &[u8]) -> Option<Chain<'_>> {
+    pub fn get(&self, key: &[u8]) -> Option<VersionChain<'_>> {
         let record = self.newest.get(key)?;
         let older = if record.has_older { self.older.get(key) } else { &[] };
-        Some(Chain { newest: record.version, older })
+        Some(VersionChain { newest: record.version, older })
     }
 
     /// Returns the keys in `range` in order, with their versions. An inverted range is empty.
-    pub fn range(&self, range: KeyRange<'_>) -> Rows<'_> {
-        Rows { newest: self.newest.range(range), older: Some(&self.older) }
+    pub fn range(&self, range: KeyRange<'_>) -> ChainIter<'_> {
+        ChainIter { newest: self.newest.range(range), older: Some(&self.older) }
     }
 
     /// Inserts a version into the key's chain. Returns the replaced version if one had the same
@@ -108,14 +108,14 @@ impl BucketTree {
         self.newest.put(key, version, |Record { version: found, has_older }| {
             if version.rank() == found.rank() {
                 replaced = Some(found.into());
-                return Merge::Replace { has_older };
+                return PutAction::Replace { has_older };
             }
             if version.rank() > found.rank() {
                 self.older.add(key, found);
-                return Merge::Replace { has_older: true };
+                return PutAction::Replace { has_older: true };
             }
             replaced = self.older.add(key, version);
-            Merge::Keep { has_older: true }
+            PutAction::Keep { has_older: true }
         });
         replaced
     }
@@ -130,13 +130,13 @@ impl BucketTree {
 
     /// Commits the intent that is the key's newest version at `commit`, and returns the version
     /// chain.
-    pub fn resolve(&mut self, key: &[u8], commit: AsOf) -> Option<Chain<'_>> {
+    pub fn resolve(&mut self, key: &[u8], commit: AsOf) -> Option<VersionChain<'_>> {
         self.newest.resolve(key, commit);
         self.get(key)
     }
 
     /// Removes and returns the versions of `key` for which `keep` returns `false`.
-    pub fn take_unless(
+    pub fn remove_unless(
         &mut self,
         key: &[u8],
         keep: impl Fn(VersionRef<'_>) -> bool,
@@ -155,21 +155,21 @@ impl BucketTree {
     /// versions older than the one visible at `horizon`, and that one too if it is the newest and a
     /// tombstone.
     pub fn prune(&mut self, key: &[u8], horizon: AsOf) -> Vec<Version> {
-        let Some(Chain { newest, older }) = self.get(key) else { return Vec::new() };
-        let is_seen = |version: VersionRef<'_>| {
-            version.written(None).is_some_and(|written| horizon.includes(written))
+        let Some(VersionChain { newest, older }) = self.get(key) else { return Vec::new() };
+        let is_visible = |version: VersionRef<'_>| {
+            version.commit_position(None).is_some_and(|written| horizon.includes(written))
         };
-        let gone = is_seen(newest) && newest.row.is_none();
-        if gone && basalt_runtime::canary!(CollectDeleteAlone) {
+        let is_dead = is_visible(newest) && newest.row.is_none();
+        if is_dead && basalt_runtime::canary!(CollectDeleteAlone) {
             return self.take_newest(key).into_iter().collect();
         }
-        let unseen = match is_seen(newest) {
+        let obsolete = match is_visible(newest) {
             true => older.len(),
-            false => older.iter().rposition(|version| is_seen(version.get())).unwrap_or(0),
+            false => older.iter().rposition(|version| is_visible(version.get())).unwrap_or(0),
         };
-        let take = |older: &mut Vec<Version>| older.drain(..unseen).collect();
-        let mut taken = if unseen > 0 { self.take_older(key, take) } else { Vec::new() };
-        if gone {
+        let take = |older: &mut Vec<Version>| older.drain(..obsolete).collect();
+        let mut taken = if obsolete > 0 { self.take_older(key, take) } else { Vec::new() };
+        if is_dead {
             taken.extend(self.take_newest(key));
         }
         taken
@@ -177,14 +177,14 @@ impl BucketTree {
 
     /// Removes the last key and calls `visit` with each of its versions. Returns `None` if the tree
     /// is empty.
-    pub fn pop_last(&mut self, mut show: impl FnMut(KeyRef<'_>, VersionRef<'_>)) -> Option<()> {
-        let BucketTree { newest, older } = self;
+    pub fn pop_last(&mut self, mut visit: impl FnMut(KeyRef<'_>, VersionRef<'_>)) -> Option<()> {
+        let MvccTree { newest, older } = self;
         newest.pop_last(|key, record| {
             if record.has_older {
                 let older = older.take(key.to_key().as_slice(), std::mem::take);
-                older.iter().for_each(|version| show(key, version.get()));
+                older.iter().for_each(|version| visit(key, version.get()));
             }
-            show(key, record.version);
+            visit(key, record.version);
         })
     }
 
@@ -212,7 +212,7 @@ impl BucketTree {
         match next {
             Some(next) => {
                 let has_older = !self.older.get(key).is_empty();
-                self.newest.put(key, next.get(), |_| Merge::Replace { has_older });
+                self.newest.put(key, next.get(), |_| PutAction::Replace { has_older });
             }
             None => self.newest.remove(key),
         }
@@ -222,27 +222,30 @@ impl BucketTree {
 
 /// An iterator over keys and their version chains, in key order.
 #[derive(Clone, Debug, Default)]
-pub struct Rows<'a> {
+pub struct ChainIter<'a> {
     newest: btree::Range<'a>,
     older: Option<&'a OlderVersions>,
 }
 
-impl<'a> Rows<'a> {
+impl<'a> ChainIter<'a> {
     /// Returns the next run of all-visible rows. See [`packed::Range::next_all_visible`].
-    pub fn next_settled(&mut self, at: AsOf, most: usize) -> Option<SettledRows<'a>> {
-        self.newest.next_settled(at, most)
+    pub fn next_all_visible(&mut self, at: AsOf, max_rows: usize) -> Option<AllVisibleRows<'a>> {
+        self.newest.next_all_visible(at, max_rows)
     }
 
     #[inline]
-    fn with_older(&self, (key, record): (KeyRef<'a>, Record<'a>)) -> (KeyRef<'a>, Chain<'a>) {
+    fn with_older(
+        &self,
+        (key, record): (KeyRef<'a>, Record<'a>),
+    ) -> (KeyRef<'a>, VersionChain<'a>) {
         let older = self.older.filter(|_| record.has_older);
         let older = older.map_or(&[][..], |older| older.get(key.to_key().as_slice()));
-        (key, Chain { newest: record.version, older })
+        (key, VersionChain { newest: record.version, older })
     }
 }
 
-impl<'a> Iterator for Rows<'a> {
-    type Item = (KeyRef<'a>, Chain<'a>);
+impl<'a> Iterator for ChainIter<'a> {
+    type Item = (KeyRef<'a>, VersionChain<'a>);
 
     #[inline]
     fn next(&mut self) -> Option<Self::Item> {
@@ -251,7 +254,7 @@ impl<'a> Iterator for Rows<'a> {
     }
 }
 
-impl DoubleEndedIterator for Rows<'_> {
+impl DoubleEndedIterator for ChainIter<'_> {
     fn next_back(&mut self) -> Option<Self::Item> {
         let next = self.newest.next_back()?;
         Some(self.with_older(next))
@@ -334,7 +337,7 @@ impl OlderVersions {
 }
 
 fn entry_bytes(key: &Key) -> u64 {
-    OrderedIndex::<Vec<Version>>::ENTRY_BYTES + key.heap_bytes()
+    OrderedMap::<Vec<Version>>::ENTRY_BYTES + key.heap_bytes()
 }
 
 fn list_bytes(versions: &Vec<Version>) -> u64 {

@@ -16,17 +16,17 @@ pub const ALL_KEYS: KeyRange<'static> = (Bound::Unbounded, Bound::Unbounded);
 
 /// A map ordered bytewise by key.
 #[derive(Clone, Debug)]
-pub struct OrderedIndex<V> {
+pub struct OrderedMap<V> {
     tree: BTreeMap<Key, V>,
 }
 
-impl<V> Default for OrderedIndex<V> {
-    fn default() -> OrderedIndex<V> {
-        OrderedIndex { tree: BTreeMap::new() }
+impl<V> Default for OrderedMap<V> {
+    fn default() -> OrderedMap<V> {
+        OrderedMap { tree: BTreeMap::new() }
     }
 }
 
-impl<V> OrderedIndex<V> {
+impl<V> OrderedMap<V> {
     /// The estimated bytes per entry, including a share of unused node capacity. A `BTreeMap` node
     /// holds 11 entries, and ascending inserts leave 6 in each node and move one to its parent.
     pub const ENTRY_BYTES: u64 = {
@@ -65,12 +65,12 @@ impl<V> OrderedIndex<V> {
 
     /// Returns the entries in `range` in order. An inverted range is empty.
     pub fn range(&self, range: KeyRange<'_>) -> Range<'_, Key, V> {
-        if is_backwards(range) { Range::default() } else { self.tree.range::<[u8], _>(range) }
+        if is_inverted(range) { Range::default() } else { self.tree.range::<[u8], _>(range) }
     }
 }
 
 /// Returns whether the range is inverted, or empty because its equal bounds exclude the key.
-pub fn is_backwards((start, end): KeyRange<'_>) -> bool {
+pub fn is_inverted((start, end): KeyRange<'_>) -> bool {
     use Bound::{Excluded, Included, Unbounded};
     match (start, end) {
         (Unbounded, _) | (_, Unbounded) => false,

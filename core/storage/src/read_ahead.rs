@@ -12,7 +12,7 @@ use std::collections::VecDeque;
 use basalt_runtime::{Completion, DiskError, DiskOp, DiskResult, FileId};
 use bytes::Bytes;
 
-use super::disk::{DiskHandle, bytes_read, ended};
+use super::disk::{DiskHandle, bytes_read, result_or_canceled};
 
 /// A sequential reader that prefetches the next block. The caller opens and closes the file.
 #[derive(Debug)]
@@ -20,38 +20,38 @@ pub struct ReadAhead {
     disk: DiskHandle,
     file: FileId,
     /// The size of each read in bytes.
-    piece_bytes: usize,
+    block_bytes: usize,
     /// The buffered blocks in file order. None of them is empty.
-    pieces: VecDeque<Bytes>,
+    blocks: VecDeque<Bytes>,
     /// The file offset at which the buffered blocks end.
     read_to: u64,
     /// The pending read of the next block.
-    under_way: Option<Completion<DiskResult>>,
+    in_flight: Option<Completion<DiskResult>>,
     /// The file offset at which reading stops.
     end: u64,
 }
 
 impl ReadAhead {
     /// Creates a reader for the first `end` bytes of a file.
-    pub fn new(disk: &DiskHandle, file: FileId, end: u64, piece_bytes: usize) -> ReadAhead {
-        ReadAhead::of_part(disk, file, 0..end, piece_bytes)
+    pub fn new(disk: &DiskHandle, file: FileId, end: u64, block_bytes: usize) -> ReadAhead {
+        ReadAhead::for_range(disk, file, 0..end, block_bytes)
     }
 
     /// Creates a reader for a byte range of a file.
-    pub fn of_part(
+    pub fn for_range(
         disk: &DiskHandle,
         file: FileId,
         part: std::ops::Range<u64>,
-        piece_bytes: usize,
+        block_bytes: usize,
     ) -> ReadAhead {
-        let (pieces, disk) = (VecDeque::new(), disk.clone());
+        let (blocks, disk) = (VecDeque::new(), disk.clone());
         ReadAhead {
             disk,
             file,
-            piece_bytes,
-            pieces,
+            block_bytes,
+            blocks,
             read_to: part.start,
-            under_way: None,
+            in_flight: None,
             end: part.end,
         }
     }
@@ -62,20 +62,20 @@ impl ReadAhead {
     /// # Errors
     /// Fails if one of these `count` bytes is unreadable.
     pub async fn peek(&mut self, count: usize) -> Result<Bytes, DiskError> {
-        let mut held: usize = self.pieces.iter().map(Bytes::len).sum();
-        while held < count && self.read_to < self.end {
-            held += self.read_more(count - held).await?;
+        let mut buffered: usize = self.blocks.iter().map(Bytes::len).sum();
+        while buffered < count && self.read_to < self.end {
+            buffered += self.read_more(count - buffered).await?;
         }
-        match self.pieces.front() {
-            Some(first) if first.len() >= count || self.pieces.len() == 1 => Ok(first.clone()),
-            Some(_) => Ok(self.joined(count.min(held))),
+        match self.blocks.front() {
+            Some(first) if first.len() >= count || self.blocks.len() == 1 => Ok(first.clone()),
+            Some(_) => Ok(self.joined(count.min(buffered))),
             None => Ok(Bytes::new()),
         }
     }
 
     /// Consumes the next `count` bytes, whether or not they were read.
     pub fn skip(&mut self, mut count: usize) {
-        while let Some(first) = self.pieces.front_mut()
+        while let Some(first) = self.blocks.front_mut()
             && count > 0
         {
             let taken = count.min(first.len());
@@ -83,20 +83,20 @@ impl ReadAhead {
             if taken < first.len() {
                 drop(first.split_to(taken));
             } else {
-                self.pieces.pop_front();
+                self.blocks.pop_front();
             }
         }
         if count > 0 {
             // Discard the pending read, because it starts before the new position.
-            self.under_way = None;
+            self.in_flight = None;
             self.read_to = self.end.min(self.read_to + count as u64);
         }
     }
 
     fn joined(&self, count: usize) -> Bytes {
         let mut bytes = Vec::with_capacity(count);
-        for piece in &self.pieces {
-            bytes.extend_from_slice(&piece[..piece.len().min(count - bytes.len())]);
+        for block in &self.blocks {
+            bytes.extend_from_slice(&block[..block.len().min(count - bytes.len())]);
         }
         bytes.into()
     }
@@ -106,30 +106,30 @@ impl ReadAhead {
     /// be readable.
     async fn read_more(&mut self, needed: usize) -> Result<usize, DiskError> {
         loop {
-            let under_way = self.under_way.take().unwrap_or_else(|| self.ask());
-            let piece = match bytes_read(ended(under_way.await)) {
-                Ok(piece) => piece,
-                Err(error) if self.piece_bytes <= needed => return Err(error),
+            let in_flight = self.in_flight.take().unwrap_or_else(|| self.start_read());
+            let block = match bytes_read(result_or_canceled(in_flight.await)) {
+                Ok(block) => block,
+                Err(error) if self.block_bytes <= needed => return Err(error),
                 Err(_) => {
-                    self.piece_bytes = (self.piece_bytes / 2).max(needed);
+                    self.block_bytes = (self.block_bytes / 2).max(needed);
                     continue;
                 }
             };
-            if piece.is_empty() {
+            if block.is_empty() {
                 // The file was truncated after it was opened.
                 self.end = self.read_to;
                 return Ok(0);
             }
-            let len = piece.len();
+            let len = block.len();
             self.read_to += len as u64;
-            self.pieces.push_back(piece);
-            self.under_way = (self.read_to < self.end).then(|| self.ask());
+            self.blocks.push_back(block);
+            self.in_flight = (self.read_to < self.end).then(|| self.start_read());
             return Ok(len);
         }
     }
 
-    fn ask(&self) -> Completion<DiskResult> {
-        let len = (self.end - self.read_to).min(self.piece_bytes as u64);
+    fn start_read(&self) -> Completion<DiskResult> {
+        let len = (self.end - self.read_to).min(self.block_bytes as u64);
         let len = u32::try_from(len).unwrap_or(u32::MAX);
         self.disk.start(DiskOp::ReadAt { file: self.file, offset: self.read_to, len })
     }
@@ -149,11 +149,11 @@ mod tests {
         disk.close_all();
         let mut executor = Executor::new();
         let handle = DiskHandle::new(executor.spawner());
-        let asked = handle.clone();
+        let task_disk = handle.clone();
         let task = async move {
-            let (file, len) = asked.open("f", OpenMode::Existing).await.unwrap();
+            let (file, len) = task_disk.open("f", OpenMode::Existing).await.unwrap();
             let (mut rng, mut all) = (Rng::from_u64(seed), Vec::new());
-            let mut file = ReadAhead::new(&asked, file, len, 1 << rng.range(5, 13));
+            let mut file = ReadAhead::new(&task_disk, file, len, 1 << rng.range(5, 13));
             loop {
                 let count = rng.range(1, 3_000) as usize;
                 let bytes = match file.peek(count).await {
@@ -166,23 +166,23 @@ mod tests {
                 }
                 let taken = count.min(bytes.len());
                 all.extend_from_slice(&bytes[..taken]);
-                let left_out = if skips { rng.range(0, 1_000) as usize } else { 0 };
-                file.skip(taken + left_out);
-                all.resize(LEN.min(all.len() + left_out), 0);
+                let skipped = if skips { rng.range(0, 1_000) as usize } else { 0 };
+                file.skip(taken + skipped);
+                all.resize(LEN.min(all.len() + skipped), 0);
             }
         };
         disk.block_on(&mut executor, &handle, task).expect("no crash point is set")
     }
 
     #[test]
-    fn a_file_comes_whole_in_whatever_parts_and_up_to_what_cannot_be_read() {
+    fn reads_whole_file_or_stops_at_bad_sector() {
         let content: Vec<u8> = (0..LEN).map(|at| (at * 7 / 3) as u8).collect();
         let mut disk = ModelDisk::default();
         disk.put("f", content.clone());
         for seed in 0..50 {
             assert_eq!(read(&mut disk, seed, false), (content.clone(), None));
         }
-        disk.spoil("f", 10_300);
+        disk.mark_bad_sector("f", 10_300);
         for seed in 0..50 {
             let (found, error) = read(&mut disk, seed, false);
             assert_eq!(error.map(|error| error.kind), Some(DiskErrorKind::Io));
@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn what_follows_is_in_its_place_though_bytes_are_left_out_and_a_read_fails() {
+    fn offsets_stay_correct_after_skips_and_read_errors() {
         let content: Vec<u8> = (0..LEN).map(|at| (at * 7 / 3) as u8 | 1).collect();
         let mut disk = ModelDisk::default();
         disk.put("f", content.clone());

@@ -20,7 +20,7 @@ use basalt_types::{Datum, KeyOrder, RowLayout, RowRef, SqlType, memcomparable};
 use super::key::Key;
 use super::sorted_runs::SortedRuns;
 use super::version::VersionRef;
-use crate::ordered_map::OrderedIndex;
+use crate::ordered_map::OrderedMap;
 
 /// The value of an index entry: the location of its row and a reference count.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -54,7 +54,7 @@ struct IndexedColumn {
 pub struct SecondaryIndex {
     def: IndexDef,
     columns: Vec<IndexedColumn>,
-    entries: OrderedIndex<IndexEntry>,
+    entries: OrderedMap<IndexEntry>,
     bytes: u64,
     /// Entries from a snapshot that is being loaded. They are not yet inserted or counted in
     /// `bytes`.
@@ -72,7 +72,7 @@ impl SecondaryIndex {
         SecondaryIndex {
             columns: columns.collect(),
             def: def.clone(),
-            entries: OrderedIndex::default(),
+            entries: OrderedMap::default(),
             bytes: 0,
             loaded: SortedRuns::default(),
         }
@@ -83,7 +83,7 @@ impl SecondaryIndex {
     }
 
     /// Returns whether this index implements `def`, ignoring its name.
-    pub fn serves(&self, def: &IndexDef) -> bool {
+    pub fn implements(&self, def: &IndexDef) -> bool {
         let IndexDef { id, columns, unique, is_partial, .. } = &self.def;
         (id, columns, unique, is_partial) == (&def.id, &def.columns, &def.unique, &def.is_partial)
     }
@@ -94,7 +94,7 @@ impl SecondaryIndex {
         }
     }
 
-    pub fn entries(&self) -> &OrderedIndex<IndexEntry> {
+    pub fn entries(&self) -> &OrderedMap<IndexEntry> {
         &self.entries
     }
 
@@ -233,5 +233,5 @@ impl SecondaryIndex {
 }
 
 fn entry_bytes(key: &Key) -> u64 {
-    OrderedIndex::<IndexEntry>::ENTRY_BYTES + key.heap_bytes()
+    OrderedMap::<IndexEntry>::ENTRY_BYTES + key.heap_bytes()
 }

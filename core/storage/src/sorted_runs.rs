@@ -18,87 +18,87 @@ const RUN_ENTRIES: usize = if cfg!(test) { 16 } else { 1 << 14 };
 /// A sorter that accepts entries in any order and returns them in ascending key order.
 #[derive(Debug)]
 pub struct SortedRuns<V> {
-    newest: Vec<(Key, V)>,
+    current: Vec<(Key, V)>,
     /// The completed runs, each in descending key order.
     runs: Vec<Vec<(Key, V)>>,
     /// The merge heap, which holds the smallest remaining entry of each run. Filled by the first
     /// `pop`.
-    firsts: BinaryHeap<First<V>>,
+    heads: BinaryHeap<RunHead<V>>,
 }
 
 impl<V> Default for SortedRuns<V> {
     fn default() -> SortedRuns<V> {
-        SortedRuns { newest: Vec::new(), runs: Vec::new(), firsts: BinaryHeap::new() }
+        SortedRuns { current: Vec::new(), runs: Vec::new(), heads: BinaryHeap::new() }
     }
 }
 
 #[derive(Debug)]
-struct First<V> {
+struct RunHead<V> {
     key: Key,
     value: V,
     run: usize,
 }
 
-impl<V> Ord for First<V> {
+impl<V> Ord for RunHead<V> {
     /// Reverses the key order, because `BinaryHeap` is a max-heap.
-    fn cmp(&self, other: &First<V>) -> Ordering {
+    fn cmp(&self, other: &RunHead<V>) -> Ordering {
         other.key.cmp(&self.key)
     }
 }
 
-impl<V> PartialOrd for First<V> {
-    fn partial_cmp(&self, other: &First<V>) -> Option<Ordering> {
+impl<V> PartialOrd for RunHead<V> {
+    fn partial_cmp(&self, other: &RunHead<V>) -> Option<Ordering> {
         Some(self.cmp(other))
     }
 }
 
-impl<V> PartialEq for First<V> {
-    fn eq(&self, other: &First<V>) -> bool {
+impl<V> PartialEq for RunHead<V> {
+    fn eq(&self, other: &RunHead<V>) -> bool {
         self.cmp(other).is_eq()
     }
 }
 
-impl<V> Eq for First<V> {}
+impl<V> Eq for RunHead<V> {}
 
 impl<V> SortedRuns<V> {
     /// Adds an entry. Must not be called between the first [`SortedRuns::pop`] and the last.
     pub fn add(&mut self, key: Key, value: V) {
-        self.newest.push((key, value));
-        if self.newest.len() == RUN_ENTRIES {
+        self.current.push((key, value));
+        if self.current.len() == RUN_ENTRIES {
             self.end_run();
         }
     }
 
     fn end_run(&mut self) {
-        let mut run = std::mem::take(&mut self.newest);
+        let mut run = std::mem::take(&mut self.current);
         run.sort_unstable_by(|(a, _), (b, _)| b.cmp(a));
         self.runs.push(run);
     }
 
     /// Removes and returns the entry with the smallest key.
     pub fn pop(&mut self) -> Option<(Key, V)> {
-        if self.firsts.is_empty() {
-            self.begin();
+        if self.heads.is_empty() {
+            self.start_merge();
         }
-        let mut first = self.firsts.peek_mut()?;
+        let mut first = self.heads.peek_mut()?;
         let run = first.run;
         if let Some((key, value)) = self.runs[run].pop() {
-            let First { key, value, .. } =
-                std::mem::replace(&mut *first, First { key, value, run });
+            let RunHead { key, value, .. } =
+                std::mem::replace(&mut *first, RunHead { key, value, run });
             return Some((key, value));
         }
-        let First { key, value, .. } = PeekMut::pop(first);
+        let RunHead { key, value, .. } = PeekMut::pop(first);
         self.runs[run] = Vec::new();
         Some((key, value))
     }
 
-    fn begin(&mut self) {
-        if !self.newest.is_empty() {
+    fn start_merge(&mut self) {
+        if !self.current.is_empty() {
             self.end_run();
         }
         self.runs.retain(|run| !run.is_empty());
         for (run, entries) in self.runs.iter_mut().enumerate() {
-            self.firsts.extend(entries.pop().map(|(key, value)| First { key, value, run }));
+            self.heads.extend(entries.pop().map(|(key, value)| RunHead { key, value, run }));
         }
     }
 }
@@ -109,7 +109,7 @@ mod tests {
     use basalt_runtime::Rng;
 
     #[test]
-    fn what_came_in_any_order_leaves_in_order() {
+    fn pops_entries_in_key_order() {
         let mut rng = Rng::from_u64(5);
         let mut runs = SortedRuns::default();
         for count in [0, 1, RUN_ENTRIES - 1, RUN_ENTRIES, RUN_ENTRIES + 1, 10 * RUN_ENTRIES, 500] {

@@ -21,7 +21,7 @@ use basalt_runtime::{
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::disk::{DiskHandle, bytes_read, ended};
+use super::disk::{DiskHandle, bytes_read, result_or_canceled};
 
 /// The directory in which spill files exist until they are unlinked.
 pub const TEMPORARY_DIR: &str = "temporary";
@@ -30,12 +30,12 @@ const WRITES_MAX: usize = 2;
 
 /// A cheaply cloneable handle to an instance's spill files and their shared disk quota.
 #[derive(Clone, Debug)]
-pub struct TemporarySpace {
-    shared: Rc<Usage>,
+pub struct SpillSpace {
+    shared: Rc<SpillUsage>,
 }
 
 #[derive(Debug)]
-struct Usage {
+struct SpillUsage {
     disk: DiskHandle,
     bytes: Cell<u64>,
     bytes_max: u64,
@@ -44,21 +44,21 @@ struct Usage {
     has_dir: Cell<bool>,
 }
 
-impl TemporarySpace {
+impl SpillSpace {
     /// Creates a space whose files may use `bytes_max` bytes in total.
-    pub fn new(disk: &DiskHandle, bytes_max: u64) -> TemporarySpace {
+    pub fn new(disk: &DiskHandle, bytes_max: u64) -> SpillSpace {
         let (disk, bytes, has_dir) = (disk.clone(), Cell::new(0), Cell::new(false));
         let next_name = Cell::new(1);
-        TemporarySpace { shared: Rc::new(Usage { disk, bytes, bytes_max, next_name, has_dir }) }
+        SpillSpace { shared: Rc::new(SpillUsage { disk, bytes, bytes_max, next_name, has_dir }) }
     }
 
     /// Returns an empty spill file, which is created on disk before its first write.
-    pub fn file(&self) -> TemporaryFile {
-        TemporaryFile {
+    pub fn file(&self) -> SpillFile {
+        SpillFile {
             space: self.shared.clone(),
             file: FileId(0),
             path: "".into(),
-            stage: Stage::New,
+            stage: OpenStage::New,
             blocks: Vec::new(),
             bytes: 0,
             writes: VecDeque::new(),
@@ -69,7 +69,7 @@ impl TemporarySpace {
 }
 
 /// Removes the spill files left by a previous run that ended between opening and unlinking them.
-pub async fn sweep(disk: &DiskHandle) -> Result<(), DiskError> {
+pub async fn remove_leftovers(disk: &DiskHandle) -> Result<(), DiskError> {
     for name in disk.list(TEMPORARY_DIR).await? {
         let path = format!("{TEMPORARY_DIR}/{name}").into();
         disk.run(DiskOp::Remove { path }).await?;
@@ -80,11 +80,11 @@ pub async fn sweep(disk: &DiskHandle) -> Result<(), DiskError> {
 /// A spill file. A pending `poll_*` call wakes the polling task when it can make progress. Dropping
 /// the file frees its disk space.
 #[derive(Debug)]
-pub struct TemporaryFile {
-    space: Rc<Usage>,
+pub struct SpillFile {
+    space: Rc<SpillUsage>,
     file: FileId,
     path: Arc<str>,
-    stage: Stage,
+    stage: OpenStage,
     blocks: Vec<Block>,
     /// The total size of the blocks in bytes.
     bytes: u64,
@@ -98,11 +98,11 @@ pub struct TemporaryFile {
 
 /// The progress of opening a spill file.
 #[derive(Debug)]
-enum Stage {
+enum OpenStage {
     New,
     MakingDirectory(Completion<DiskResult>),
     Opening(Completion<DiskResult>),
-    LosingName(Completion<DiskResult>),
+    Unlinking(Completion<DiskResult>),
     Open,
 }
 
@@ -113,14 +113,14 @@ struct Block {
     hash: u64,
 }
 
-impl TemporaryFile {
+impl SpillFile {
     /// Returns the bytes written to the file.
     pub fn bytes(&self) -> u64 {
         self.bytes
     }
 
     /// Opens the file if necessary, and returns `Ready` once another block may be written.
-    pub fn poll_room(&mut self) -> Poll<Result<(), DiskError>> {
+    pub fn poll_writable(&mut self) -> Poll<Result<(), DiskError>> {
         ready!(self.poll_open())?;
         self.poll_writes(WRITES_MAX - 1)
     }
@@ -131,18 +131,18 @@ impl TemporaryFile {
     /// `NoSpace` if the total size of all spill files would exceed the quota.
     pub fn write(&mut self, block: Bytes) -> Result<(), DiskError> {
         assert!(
-            matches!(self.stage, Stage::Open),
+            matches!(self.stage, OpenStage::Open),
             "write to a spill file in stage {:?}",
             self.stage
         );
         let space = &self.space;
         let (Ok(len), all) = (u32::try_from(block.len()), space.bytes.get() + block.len() as u64)
         else {
-            return Err(failed(DiskErrorKind::Io, "block size exceeds 4 GiB".into()));
+            return Err(disk_error(DiskErrorKind::Io, "block size exceeds 4 GiB".into()));
         };
         if all > space.bytes_max {
             let message = format!("temporary files need more than {} bytes", space.bytes_max);
-            return Err(failed(DiskErrorKind::NoSpace, message));
+            return Err(disk_error(DiskErrorKind::NoSpace, message));
         }
         space.bytes.set(all);
         let (file, offset) = (self.file, self.bytes);
@@ -172,7 +172,7 @@ impl TemporaryFile {
         let bytes = bytes_read(ready!(poll_done(read)))?;
         if xxh3_64(&bytes) != block.hash {
             let message = "checksum mismatch in a temporary file".into();
-            return Poll::Ready(Err(failed(DiskErrorKind::Io, message)));
+            return Poll::Ready(Err(disk_error(DiskErrorKind::Io, message)));
         }
         self.next += 1;
         let ahead = self.blocks.get(self.next);
@@ -181,8 +181,8 @@ impl TemporaryFile {
     }
 
     /// Returns `Ready` once at most `max_in_flight` writes are in flight.
-    fn poll_writes(&mut self, most: usize) -> Poll<Result<(), DiskError>> {
-        while self.writes.len() > most {
+    fn poll_writes(&mut self, max_in_flight: usize) -> Poll<Result<(), DiskError>> {
+        while self.writes.len() > max_in_flight {
             ready!(poll_done(&mut self.writes[0]))?;
             self.writes.pop_front();
         }
@@ -193,55 +193,55 @@ impl TemporaryFile {
         let space = self.space.clone();
         loop {
             self.stage = match &mut self.stage {
-                Stage::New if !space.has_dir.get() => {
+                OpenStage::New if !space.has_dir.get() => {
                     let dir = TEMPORARY_DIR.into();
-                    Stage::MakingDirectory(space.disk.start(DiskOp::MakeDir { dir }))
+                    OpenStage::MakingDirectory(space.disk.start(DiskOp::MakeDir { dir }))
                 }
-                Stage::New => self.open(),
-                Stage::MakingDirectory(done) => {
+                OpenStage::New => self.open(),
+                OpenStage::MakingDirectory(done) => {
                     ready!(poll_done(done))?;
                     space.has_dir.set(true);
                     self.open()
                 }
-                Stage::Opening(done) => {
+                OpenStage::Opening(done) => {
                     if let Err(error) = ready!(poll_done(done)) {
-                        self.stage = Stage::New;
+                        self.stage = OpenStage::New;
                         // The directory may have been removed, so create it again next time.
                         space.has_dir.set(false);
                         return Poll::Ready(Err(error));
                     }
                     let path = self.path.clone();
-                    Stage::LosingName(space.disk.start(DiskOp::Remove { path }))
+                    OpenStage::Unlinking(space.disk.start(DiskOp::Remove { path }))
                 }
-                Stage::LosingName(done) => {
+                OpenStage::Unlinking(done) => {
                     ready!(poll_done(done))?;
-                    Stage::Open
+                    OpenStage::Open
                 }
-                Stage::Open => return Poll::Ready(Ok(())),
+                OpenStage::Open => return Poll::Ready(Ok(())),
             }
         }
     }
 
-    fn open(&mut self) -> Stage {
+    fn open(&mut self) -> OpenStage {
         let space = &self.space;
         let name = space.next_name.get();
         space.next_name.set(name + 1);
         self.path = format!("{TEMPORARY_DIR}/{name}").into();
         self.file = space.disk.new_file();
         let (file, path, mode) = (self.file, self.path.clone(), OpenMode::Truncate);
-        Stage::Opening(space.disk.start(DiskOp::Open { file, path, mode }))
+        OpenStage::Opening(space.disk.start(DiskOp::Open { file, path, mode }))
     }
 }
 
-impl Drop for TemporaryFile {
+impl Drop for SpillFile {
     fn drop(&mut self) {
-        let Usage { disk, bytes, .. } = &*self.space;
+        let SpillUsage { disk, bytes, .. } = &*self.space;
         bytes.set(bytes.get() - self.bytes);
         // The results of these operations are ignored.
-        if !matches!(self.stage, Stage::New | Stage::MakingDirectory(_)) {
+        if !matches!(self.stage, OpenStage::New | OpenStage::MakingDirectory(_)) {
             disk.submit(DiskOp::Close { file: self.file });
         }
-        if matches!(self.stage, Stage::Opening(_)) {
+        if matches!(self.stage, OpenStage::Opening(_)) {
             disk.submit(DiskOp::Remove { path: self.path.clone() });
         }
     }
@@ -254,10 +254,10 @@ fn read_of(file: FileId, block: &Block) -> DiskOp {
 /// Polls a disk operation. A completion tracks the polling task itself, so a no-op waker suffices.
 fn poll_done(operation: &mut Completion<DiskResult>) -> Poll<DiskResult> {
     let mut context = Context::from_waker(Waker::noop());
-    Pin::new(operation).poll(&mut context).map(ended)
+    Pin::new(operation).poll(&mut context).map(result_or_canceled)
 }
 
-fn failed(kind: DiskErrorKind, message: String) -> DiskError {
+fn disk_error(kind: DiskErrorKind, message: String) -> DiskError {
     DiskError { kind, message }
 }
 
@@ -272,32 +272,32 @@ mod tests {
     const SPACE: u64 = 10_000;
 
     /// Runs a task with a spill space on `disk`, then executes the operations it left queued.
-    fn on<F: Future<Output = ()> + 'static>(
+    fn run_on<F: Future<Output = ()> + 'static>(
         disk: &mut ModelDisk,
-        task: impl FnOnce(TemporarySpace) -> F,
+        task: impl FnOnce(SpillSpace) -> F,
     ) {
         let mut executor = Executor::new();
         let handle = DiskHandle::new(executor.spawner());
-        let task = task(TemporarySpace::new(&handle, SPACE));
+        let task = task(SpillSpace::new(&handle, SPACE));
         disk.block_on(&mut executor, &handle, task).expect("no crash point is set");
         for (_, op) in handle.take_ops() {
             disk.run(op).unwrap().unwrap();
         }
     }
 
-    async fn write(file: &mut TemporaryFile, block: Vec<u8>) -> Result<(), DiskError> {
-        poll_fn(|_| file.poll_room()).await?;
+    async fn write(file: &mut SpillFile, block: Vec<u8>) -> Result<(), DiskError> {
+        poll_fn(|_| file.poll_writable()).await?;
         file.write(block.into())
     }
 
-    async fn read(file: &mut TemporaryFile) -> Result<Option<Bytes>, DiskError> {
+    async fn read(file: &mut SpillFile) -> Result<Option<Bytes>, DiskError> {
         poll_fn(|_| file.poll_next()).await
     }
 
     #[test]
     fn blocks_come_back_in_order_and_leave_nothing() {
         let mut disk = ModelDisk::default();
-        on(&mut disk, |space| async move {
+        run_on(&mut disk, |space| async move {
             let mut files = [space.file(), space.file()];
             for at in 0..40_u8 {
                 write(&mut files[usize::from(at % 2)], vec![at; 1 + usize::from(at)])
@@ -318,8 +318,8 @@ mod tests {
     }
 
     #[test]
-    fn they_have_a_limit_together_and_give_back_what_they_took() {
-        on(&mut ModelDisk::default(), |space| async move {
+    fn quota_is_shared_and_released_on_drop() {
+        run_on(&mut ModelDisk::default(), |space| async move {
             let (mut one, mut other) = (space.file(), space.file());
             write(&mut one, vec![1; 9_000]).await.unwrap();
             let refused = write(&mut other, vec![2; 2_000]).await.unwrap_err();
@@ -330,15 +330,15 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_is_given_up_leaves_nothing_however_far_it_is() {
+    fn dropping_a_file_at_any_stage_leaves_nothing() {
         for polls in 0..8 {
             let mut disk = ModelDisk::default();
-            on(&mut disk, |space| async move {
+            run_on(&mut disk, |space| async move {
                 let mut file = space.file();
                 let mut left = polls;
                 poll_fn(|_| {
                     left -= 1;
-                    if left < 0 { Poll::Ready(()) } else { file.poll_room().map(drop) }
+                    if left < 0 { Poll::Ready(()) } else { file.poll_writable().map(drop) }
                 })
                 .await;
             });
@@ -347,9 +347,9 @@ mod tests {
     }
 
     #[test]
-    fn what_was_not_written_so_is_not_given() {
+    fn corrupt_block_is_detected() {
         let mut disk = ModelDisk::default();
-        on(&mut disk, |space| async move {
+        run_on(&mut disk, |space| async move {
             let mut file = space.file();
             write(&mut file, vec![1; 100]).await.unwrap();
             poll_fn(|_| file.poll_written()).await.unwrap();
@@ -361,11 +361,14 @@ mod tests {
     }
 
     #[test]
-    fn names_of_an_earlier_life_are_removed() {
+    fn files_from_a_previous_run_are_removed() {
         let mut disk = ModelDisk::default();
         disk.put("temporary/1", Vec::new());
         disk.put("identity", Vec::new());
-        on(&mut disk, |space| async move { sweep(&space.shared.disk).await.unwrap() });
+        run_on(
+            &mut disk,
+            |space| async move { remove_leftovers(&space.shared.disk).await.unwrap() },
+        );
         assert_eq!(disk.paths(), ["identity"]);
     }
 }

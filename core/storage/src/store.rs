@@ -27,24 +27,24 @@ use std::collections::{BTreeMap, VecDeque};
 use std::rc::{Rc, Weak};
 
 use basalt_base::{BucketId, IndexId, LogIndex, SqlError, SqlResult, SqlState, TableId, Timestamp};
-use basalt_runtime::memory::{Demand, Wanted, allocation_bytes};
+use basalt_runtime::memory::{MemoryDemand, MemoryRequest, allocation_bytes};
 use basalt_runtime::{WorkKind, WorkMeter};
 use basalt_types::RowWrite;
 use basalt_types::schema::TableRef;
 use bytes::Bytes;
 use xxhash_rust::xxh3::Xxh3;
 
-use super::dropped_buckets::{DroppedBuckets, keys_behind};
+use super::dropped_buckets::{DroppedBuckets, keys_after};
 use super::intents::{Intents, LargeWrite};
 use super::key::{Key, KeyRef};
 use super::scan::BucketScan;
 use super::secondary::{IndexEntry, SecondaryIndex};
-use super::table::{Building, IndexHit, Seen, Table, see};
+use super::table::{IndexBackfill, IndexHit, Table, VisibleVersion, visible_version};
 use super::version::{AsOf, VersionRef};
 use crate::deque::SegmentedQueue;
-use crate::merge_iter::Merge;
-use crate::mvcc_tree::{BucketTree, Chain};
-use crate::ordered_map::{KeyRange, OrderedIndex};
+use crate::merge_iter::MergeIter;
+use crate::mvcc_tree::{MvccTree, VersionChain};
+use crate::ordered_map::{KeyRange, OrderedMap};
 
 /// The assumed size of an index key in bytes, for memory estimates.
 const INDEX_KEY_BYTES: usize = 32;
@@ -54,7 +54,7 @@ const ENTRY_BYTES: usize = 32;
 
 /// A key written by a log entry, as queued for rollback, read validation and garbage collection.
 #[derive(Clone, Debug)]
-pub(super) struct Touched {
+pub(super) struct WrittenKey {
     pub log_index: LogIndex,
     ts: Timestamp,
     pub table: TableId,
@@ -62,26 +62,29 @@ pub(super) struct Touched {
     pub key: Key,
 }
 
-impl Touched {
-    pub fn new(log_index: LogIndex, ts: Timestamp, write: &RowWrite) -> Touched {
+impl WrittenKey {
+    pub fn new(log_index: LogIndex, ts: Timestamp, write: &RowWrite) -> WrittenKey {
         let &RowWrite { table, bucket, ref key, .. } = write;
-        Touched { log_index, ts, table, bucket, key: Key::new(key) }
+        WrittenKey { log_index, ts, table, bucket, key: Key::new(key) }
     }
 
     pub fn bytes(&self) -> u64 {
-        size_of::<Touched>() as u64 + self.key.heap_bytes()
+        size_of::<WrittenKey>() as u64 + self.key.heap_bytes()
     }
 }
 
 /// Pops the last key of a queue in log order if it was written by an entry after `index`.
-pub(super) fn pop_above(queue: &mut SegmentedQueue<Touched>, index: LogIndex) -> Option<Touched> {
-    let is_above = queue.back().is_some_and(|touched| touched.log_index > index);
+pub(super) fn pop_above(
+    queue: &mut SegmentedQueue<WrittenKey>,
+    index: LogIndex,
+) -> Option<WrittenKey> {
+    let is_above = queue.back().is_some_and(|written_key| written_key.log_index > index);
     is_above.then(|| queue.pop_back()).flatten()
 }
 
 /// A dropped object that is waiting to be freed incrementally.
 #[derive(Debug)]
-enum Doomed {
+enum PendingFree {
     Table(Box<DroppedTable>),
     /// A table of a store that this store has replaced.
     Replaced(Box<Table>),
@@ -89,10 +92,10 @@ enum Doomed {
     Bucket {
         table: TableId,
         bucket: BucketId,
-        tree: Box<BucketTree>,
+        tree: Box<MvccTree>,
     },
     /// A bucket whose table was dropped or belonged to a replaced store.
-    Rows(Box<BucketTree>),
+    Rows(Box<MvccTree>),
 }
 
 /// A dropped or truncated table, which stays intact until the snapshot scans that need it finish.
@@ -104,34 +107,34 @@ struct DroppedTable {
 
 impl DroppedTable {
     fn is_needed(&self) -> bool {
-        self.needed_by.iter().any(|hold| hold.strong_count() > 0)
+        self.needed_by.iter().any(|pin| pin.strong_count() > 0)
     }
 }
 
 /// A reference to the physical storage that a table has at one time. A truncation or rewrite gives
 /// the table different storage.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct TableRows {
+pub(super) struct TableStorage {
     pub table: TableId,
     /// The storage id, which is unique over the lifetime of the store.
-    pub number: u64,
+    pub storage_id: u64,
 }
 
 /// Returns a table's keys after the position `from`, in bucket and key order.
 fn rows_of<'a>(
     table: &'a Table,
     from: (BucketId, Option<&[u8]>),
-) -> impl Iterator<Item = (BucketId, KeyRef<'a>, Chain<'a>)> {
-    keys_behind(table.buckets_from(from.0), from)
+) -> impl Iterator<Item = (BucketId, KeyRef<'a>, VersionChain<'a>)> {
+    keys_after(table.buckets_from(from.0), from)
 }
 
 /// A guard that prevents garbage collection of the versions visible at an MVCC position until it is
 /// dropped.
 #[derive(Debug)]
 #[must_use = "the versions may be collected once the pin is dropped"]
-pub struct Hold(Rc<AsOf>);
+pub struct GcPin(Rc<AsOf>);
 
-impl Hold {
+impl GcPin {
     fn is(&self, known: &Weak<AsOf>) -> bool {
         std::ptr::eq(known.as_ptr(), Rc::as_ptr(&self.0))
     }
@@ -142,20 +145,20 @@ impl Hold {
 pub struct Store {
     tables: BTreeMap<TableId, Table>,
     /// The value of `table_changes` when each table was last created, truncated or altered.
-    shaped: BTreeMap<TableId, u64>,
+    definition_epochs: BTreeMap<TableId, u64>,
     table_changes: u64,
     /// Like `definition_epochs`, but not updated by compatible definition changes.
     incompatible_since: BTreeMap<TableId, u64>,
     /// The value of `table_changes` when each table was last created, truncated or rewritten.
-    born: BTreeMap<TableId, u64>,
+    generation: BTreeMap<TableId, u64>,
     /// The index of the last applied entry.
     applied: LogIndex,
     /// The commit index. Entries up to it are never rolled back.
     pub(super) committed: LogIndex,
     /// The keys written by entries after `committed`, in log order.
-    undo: SegmentedQueue<Touched>,
+    undo: SegmentedQueue<WrittenKey>,
     /// The written keys that garbage collection or read validation still needs, in log order.
-    superseded: SegmentedQueue<Touched>,
+    superseded: SegmentedQueue<WrittenKey>,
     /// Maps the id of a table whose rows were moved by a rewrite to the table that now has them,
     /// for as long as `superseded` may refer to the old id.
     replaced: BTreeMap<TableId, TableId>,
@@ -170,8 +173,8 @@ pub struct Store {
     pub(super) queued_bytes: u64,
     /// The bytes of `tables` and `pending_free`.
     held_bytes: u64,
-    doomed: VecDeque<Doomed>,
-    holds: Vec<Weak<AsOf>>,
+    pending_free: VecDeque<PendingFree>,
+    pins: Vec<Weak<AsOf>>,
     /// The pins that also protect dropped tables, each with the value of `table_changes` at its
     /// creation.
     scans: Vec<(u64, Weak<AsOf>)>,
@@ -205,7 +208,7 @@ impl Store {
             return self.alter_table(def);
         }
         self.redefine_incompatibly(def.id);
-        self.born.insert(def.id, self.table_changes);
+        self.generation.insert(def.id, self.table_changes);
         self.tables.insert(def.id, Table::new(def, self.table_changes));
     }
 
@@ -215,56 +218,58 @@ impl Store {
         let id = def.id;
         let Some(known) = self.table(id).filter(|known| **known != def) else { return };
         let is_compatible = def.is_compatible_with(known);
-        self.finish_buckets(id);
+        self.free_dropped_buckets(id);
         if is_compatible {
-            self.shape(id);
+            self.bump_definition_epoch(id);
         } else {
             self.redefine_incompatibly(id);
         }
-        let gone = self.change(id, |table| table.alter(def));
-        self.doom_indexes(gone.into_iter().flatten());
+        let removed = self.change(id, |table| table.alter(def));
+        self.queue_free_indexes(removed.into_iter().flatten());
     }
 
     pub fn drop_table(&mut self, table: TableId) {
-        self.shaped.remove(&table);
+        self.definition_epochs.remove(&table);
         self.incompatible_since.remove(&table);
-        self.born.remove(&table);
+        self.generation.remove(&table);
         let Some(table) = self.tables.remove(&table) else { return };
         // Detach its dropped buckets, so that they are not attributed to a later table with this
         // id.
-        for doomed in &mut self.doomed {
-            if let Doomed::Bucket { table: id, tree, .. } = doomed
+        for pending_object in &mut self.pending_free {
+            if let PendingFree::Bucket { table: id, tree, .. } = pending_object
                 && *id == table.def().id
             {
-                *doomed = Doomed::Rows(std::mem::take(tree));
+                *pending_object = PendingFree::Rows(std::mem::take(tree));
             }
         }
         self.scans.retain(|(_, scan)| scan.strong_count() > 0);
-        let older = self.scans.iter().filter(|(began, _)| table.number() <= *began);
+        let older = self.scans.iter().filter(|(began, _)| table.storage_id() <= *began);
         let needed_by = older.map(|(_, scan)| scan.clone()).collect();
         let dropped = DroppedTable { table, needed_by };
-        self.doomed.push_back(Doomed::Table(Box::new(dropped)));
+        self.pending_free.push_back(PendingFree::Table(Box::new(dropped)));
     }
 
     /// Takes ownership of a store that this one replaces, to free it incrementally.
-    pub fn free(&mut self, replaced: Store) {
-        let tables = replaced.tables.into_values().map(|table| Doomed::Replaced(Box::new(table)));
-        let dropped = replaced.doomed.into_iter().map(|doomed| match doomed {
-            // No scan continues on a replaced store, so its dropped tables need not be retained.
-            Doomed::Table(dropped) => Doomed::Replaced(Box::new(dropped.table)),
-            Doomed::Bucket { tree, .. } => Doomed::Rows(tree),
-            other => other,
-        });
-        for doomed in dropped.chain(tables) {
-            self.held_bytes += doomed.bytes();
-            self.doomed.push_back(doomed);
+    pub fn free_incrementally(&mut self, replaced: Store) {
+        let tables =
+            replaced.tables.into_values().map(|table| PendingFree::Replaced(Box::new(table)));
+        let dropped =
+            replaced.pending_free.into_iter().map(|pending_object| match pending_object {
+                // No scan continues on a replaced store, so its dropped tables need not be retained.
+                PendingFree::Table(dropped) => PendingFree::Replaced(Box::new(dropped.table)),
+                PendingFree::Bucket { tree, .. } => PendingFree::Rows(tree),
+                other => other,
+            });
+        for pending_object in dropped.chain(tables) {
+            self.held_bytes += pending_object.bytes();
+            self.pending_free.push_back(pending_object);
         }
     }
 
     /// Removes all rows of a table.
     pub fn truncate_table(&mut self, id: TableId) {
         let Some(def) = self.table(id).cloned() else { return };
-        self.finish_buckets(id);
+        self.free_dropped_buckets(id);
         self.drop_table(id);
         self.create_table(def);
     }
@@ -272,15 +277,15 @@ impl Store {
     /// Replaces a table's definition with `def` and its rows with those of the table `rows`, which
     /// is removed. Does nothing if `rows` does not exist.
     pub fn replace_table(&mut self, def: TableRef, rows: TableId) {
-        self.finish_buckets(rows);
-        self.finish_buckets(def.id);
+        self.free_dropped_buckets(rows);
+        self.free_dropped_buckets(def.id);
         let Some(mut table) = self.tables.remove(&rows) else { return };
-        self.shaped.remove(&rows);
+        self.definition_epochs.remove(&rows);
         self.incompatible_since.remove(&rows);
-        self.born.remove(&rows);
+        self.generation.remove(&rows);
         self.drop_table(def.id);
         self.redefine_incompatibly(def.id);
-        self.born.insert(def.id, self.table_changes);
+        self.generation.insert(def.id, self.table_changes);
         table.rename(def.clone());
         self.replaced.insert(rows, def.id);
         self.tables.insert(def.id, table);
@@ -294,23 +299,23 @@ impl Store {
                 && let Some(tree) = table.take_bucket(bucket)
             {
                 for copies in self.dropped_buckets.iter().filter_map(Weak::upgrade) {
-                    copies.borrow_mut().keep(table.number(), bucket, &tree);
+                    copies.borrow_mut().copy_bucket(table.storage_id(), bucket, &tree);
                     self.work.add(WorkKind::Snapshot, tree.len());
                 }
-                self.doomed.push_back(Doomed::Bucket { table: id, bucket, tree });
+                self.pending_free.push_back(PendingFree::Bucket { table: id, bucket, tree });
             }
             // Free the rows now, because an index backfill must not mix them with the rows of the
             // same bucket if it returns.
-            if self.building(id).is_some() {
-                self.finish_buckets(id);
+            if self.index_backfill(id).is_some() {
+                self.free_dropped_buckets(id);
             }
         }
     }
 
     /// Returns a value that changes whenever the table is truncated or altered, or `None` if the
     /// table does not exist.
-    pub fn shape_of(&self, table: TableId) -> Option<u64> {
-        self.shaped.get(&table).copied()
+    pub fn definition_epoch(&self, table: TableId) -> Option<u64> {
+        self.definition_epochs.get(&table).copied()
     }
 
     /// Like [`Store::definition_epoch`], but does not change for a definition that is compatible
@@ -321,8 +326,8 @@ impl Store {
 
     /// Returns a value that changes whenever the table is truncated or rewritten, or `None` if the
     /// table does not exist.
-    pub fn born(&self, table: TableId) -> Option<u64> {
-        self.born.get(&table).copied()
+    pub fn generation(&self, table: TableId) -> Option<u64> {
+        self.generation.get(&table).copied()
     }
 
     /// Returns the number of table changes so far. Tables that are created, truncated or rewritten
@@ -331,14 +336,14 @@ impl Store {
         self.table_changes
     }
 
-    fn shape(&mut self, table: TableId) {
+    fn bump_definition_epoch(&mut self, table: TableId) {
         self.table_changes += 1;
-        self.shaped.insert(table, self.table_changes);
+        self.definition_epochs.insert(table, self.table_changes);
     }
 
     /// Records a definition change that is incompatible with the previous definition.
     fn redefine_incompatibly(&mut self, table: TableId) {
-        self.shape(table);
+        self.bump_definition_epoch(table);
         self.incompatible_since.insert(table, self.table_changes);
     }
 
@@ -356,10 +361,10 @@ impl Store {
         Some(result)
     }
 
-    fn doom_indexes(&mut self, gone: impl Iterator<Item = SecondaryIndex>) {
-        for index in gone {
+    fn queue_free_indexes(&mut self, removed: impl Iterator<Item = SecondaryIndex>) {
+        for index in removed {
             self.held_bytes += index.bytes();
-            self.doomed.push_back(Doomed::Index(index));
+            self.pending_free.push_back(PendingFree::Index(index));
         }
     }
 
@@ -369,7 +374,7 @@ impl Store {
     /// [`Store::alter_table`] applies `def`. Returns `false` if the table or index does not exist.
     pub fn begin_index(&mut self, def: &TableRef, index: IndexId) -> bool {
         let Some(index) = def.indexes.iter().find(|i| i.id == index) else { return false };
-        self.finish_buckets(def.id);
+        self.free_dropped_buckets(def.id);
         self.change(def.id, |table| table.begin_index(def, index)).is_some()
     }
 
@@ -383,37 +388,37 @@ impl Store {
 
     /// Scans a completely backfilled index that is not yet in effect, like [`Store::index_scan`]
     /// but with the rows as of the log index `at`.
-    pub fn scan_building(
+    pub fn scan_backfilled_index(
         &self,
         table: TableId,
         range: KeyRange<'_>,
         at: LogIndex,
     ) -> impl Iterator<Item = IndexHit<'_>> {
         let at = (AsOf { ts: Timestamp::MAX, log_index: at }, None);
-        let found = self.tables.get(&table).and_then(|t| Some((t, t.building()?.index())));
-        let pending = self.has_doomed_buckets();
+        let found = self.tables.get(&table).and_then(|t| Some((t, t.backfill()?.index())));
+        let pending = self.has_dropped_buckets();
         let hits = found.map(|(table, index)| table.index_scan(index, range, at, pending));
         hits.into_iter().flatten()
     }
 
     /// Returns the id of the table's index that is being built, if any.
     pub fn index_being_built(&self, table: TableId) -> Option<IndexId> {
-        Some(self.tables.get(&table)?.building()?.index().def().id)
+        Some(self.tables.get(&table)?.backfill()?.index().def().id)
     }
 
     /// Abandons the index being built and frees it incrementally.
     pub fn abandon_index(&mut self, table: TableId) {
-        let gone = self.change(table, Table::abandon_index);
-        self.doom_indexes(gone.flatten().into_iter());
+        let removed = self.change(table, Table::abandon_index);
+        self.queue_free_indexes(removed.flatten().into_iter());
     }
 
-    fn building(&self, table: TableId) -> Option<&Building> {
-        self.tables.get(&table)?.building()
+    fn index_backfill(&self, table: TableId) -> Option<&IndexBackfill> {
+        self.tables.get(&table)?.backfill()
     }
 
     /// Estimates the bytes that an additional index on `table` would use, for admission control.
     pub fn index_bytes(&self, table: TableId) -> u64 {
-        let entry = OrderedIndex::<IndexEntry>::ENTRY_BYTES + allocation_bytes(INDEX_KEY_BYTES);
+        let entry = OrderedMap::<IndexEntry>::ENTRY_BYTES + allocation_bytes(INDEX_KEY_BYTES);
         self.table_keys(table) * entry
     }
 
@@ -434,8 +439,12 @@ impl Store {
         bucket: BucketId,
         key: &[u8],
         at: Timestamp,
-    ) -> Option<Seen<'_>> {
-        Some(see(self.chain(table, bucket, key)?, AsOf::ts(at), self.commit_of_intents()))
+    ) -> Option<VisibleVersion<'_>> {
+        Some(visible_version(
+            self.chain(table, bucket, key)?,
+            AsOf::ts(at),
+            self.commit_of_intents(),
+        ))
     }
 
     /// Returns all versions of a key, oldest first.
@@ -445,7 +454,7 @@ impl Store {
         bucket: BucketId,
         key: &[u8],
     ) -> impl DoubleEndedIterator<Item = VersionRef<'_>> {
-        self.chain(table, bucket, key).into_iter().flat_map(Chain::versions)
+        self.chain(table, bucket, key).into_iter().flat_map(VersionChain::versions)
     }
 
     /// Returns the keys written after `at`, once per write. Large transactions that wrote to no
@@ -456,19 +465,19 @@ impl Store {
         at: Timestamp,
         wanted: impl Fn(TableId) -> bool,
     ) -> impl Iterator<Item = (TableId, BucketId, &[u8])> {
-        let newer = self.superseded.iter().rev().take_while(move |touched| touched.ts > at);
+        let newer = self.superseded.iter().rev().take_while(move |written_key| written_key.ts > at);
         let committed = |intents: &&Intents| intents.commit().is_some_and(|commit| commit.ts > at);
         let intents = self.intents.iter().filter(committed);
         let intents =
             intents.flat_map(|intents| intents.keys.iter().chain(intents.resolved.iter()));
-        let concerns = |write: &&LargeWrite| {
+        let is_relevant = |write: &&LargeWrite| {
             write.commit.ts > at && write.tables.iter().any(|table| wanted(*table))
         };
-        let large: Vec<&LargeWrite> = self.large_writes.iter().filter(concerns).collect();
+        let large: Vec<&LargeWrite> = self.large_writes.iter().filter(is_relevant).collect();
         let large = large.into_iter().flat_map(|write| write.keys.iter());
         let all = newer.chain(intents.collect::<Vec<_>>()).chain(large);
         let all = all.inspect(|_| self.work.add(WorkKind::Validate, 1));
-        all.map(|touched| (touched.table, touched.bucket, touched.key.as_slice()))
+        all.map(|written_key| (written_key.table, written_key.bucket, written_key.key.as_slice()))
     }
 
     /// Returns a row's index keys for the version visible at `at` and for all later committed
@@ -485,7 +494,7 @@ impl Store {
         let commit = self.commit_of_intents();
         found.into_iter().flat_map(move |(table, index)| {
             let since = versions[seen.unwrap_or(0)..].iter();
-            let written = since.filter(|version| version.written(commit).is_some());
+            let written = since.filter(|version| version.commit_position(commit).is_some());
             let rows = written.filter_map(|version| version.row);
             let keys = rows.filter_map(|row| index.key_of(table.layout(), row, key));
             keys.collect::<Vec<Vec<u8>>>()
@@ -528,7 +537,8 @@ impl Store {
     pub fn writes_after(&self, at: Timestamp) -> usize {
         let large = self.large_writes.iter().filter(|write| write.commit.ts > at);
         let large: usize = large.map(|write| write.keys.len()).sum();
-        large + self.superseded.len() - self.superseded.partition_point(|touched| touched.ts <= at)
+        large + self.superseded.len()
+            - self.superseded.partition_point(|written_key| written_key.ts <= at)
     }
 
     /// Returns the newest version of every key as a write, including deletes.
@@ -538,7 +548,7 @@ impl Store {
 
     /// Returns the next `limit` of [`Store::writes`] after the write `after`, or the first ones if
     /// it is `None`.
-    pub fn writes_behind(&self, after: Option<&RowWrite>, limit: usize) -> Vec<RowWrite> {
+    pub fn next_writes(&self, after: Option<&RowWrite>, limit: usize) -> Vec<RowWrite> {
         let start = (TableId(0), BucketId(0), None);
         let from = after.map_or(start, |write| (write.table, write.bucket, Some(&write.key[..])));
         self.writes_from(from).take(limit).collect()
@@ -586,11 +596,12 @@ impl Store {
         table: TableId,
         range: KeyRange<'a>,
         at: Timestamp,
-    ) -> impl Iterator<Item = (BucketId, KeyRef<'a>, Seen<'a>)> + use<'a> {
+    ) -> impl Iterator<Item = (BucketId, KeyRef<'a>, VisibleVersion<'a>)> + use<'a> {
         let buckets = self.tables.get(&table).into_iter().flat_map(Table::buckets);
         let commit = self.commit_of_intents();
         buckets.flat_map(move |(bucket, tree)| {
-            let see = move |(key, chain)| (bucket, key, see(chain, AsOf::ts(at), commit));
+            let see =
+                move |(key, chain)| (bucket, key, visible_version(chain, AsOf::ts(at), commit));
             tree.range(range).map(see)
         })
     }
@@ -601,11 +612,11 @@ impl Store {
         table: TableId,
         range: KeyRange<'_>,
         at: Timestamp,
-    ) -> impl Iterator<Item = (BucketId, KeyRef<'a>, Seen<'a>)> + use<'a> {
+    ) -> impl Iterator<Item = (BucketId, KeyRef<'a>, VisibleVersion<'a>)> + use<'a> {
         let buckets = self.tables.get(&table).into_iter().flat_map(Table::buckets);
         let commit = self.commit_of_intents();
-        let see = move |chain| see(chain, AsOf::ts(at), commit);
-        Merge::new(buckets.map(|(bucket, tree)| (bucket, tree.range(range))))
+        let see = move |chain| visible_version(chain, AsOf::ts(at), commit);
+        MergeIter::new(buckets.map(|(bucket, tree)| (bucket, tree.range(range))))
             .map(move |(bucket, key, chain)| (bucket, key, see(chain)))
     }
 
@@ -619,7 +630,7 @@ impl Store {
         at: Timestamp,
     ) -> impl DoubleEndedIterator<Item = IndexHit<'a>> + use<'a> {
         let found = self.tables.get(&table).and_then(|table| Some((table, table.index(index)?)));
-        let pending = self.has_doomed_buckets();
+        let pending = self.has_dropped_buckets();
         let at = (AsOf::ts(at), self.commit_of_intents());
         let hits = found.map(|(table, index)| table.index_scan(index, range, at, pending));
         hits.into_iter().flatten()
@@ -637,7 +648,7 @@ impl Store {
             .with_hint("Retry the transaction."))
     }
 
-    fn chain(&self, table: TableId, bucket: BucketId, key: &[u8]) -> Option<Chain<'_>> {
+    fn chain(&self, table: TableId, bucket: BucketId, key: &[u8]) -> Option<VersionChain<'_>> {
         self.tables.get(&table)?.chain(bucket, key)
     }
 
@@ -684,21 +695,21 @@ impl Store {
         };
         let Some((collect, indexes)) = self.change(id, put) else { return };
         self.work.add(WorkKind::Apply, 1 + indexes);
-        let touched = Touched::new(log_index, ts, write);
+        let written_key = WrittenKey::new(log_index, ts, write);
         // An insert creates no garbage, but an open transaction may need it for read validation.
-        if collect || self.may_be_asked() {
-            self.queued_bytes += touched.bytes();
-            self.superseded.push_back(touched.clone());
+        if collect || self.tracks_write_history() {
+            self.queued_bytes += written_key.bytes();
+            self.superseded.push_back(written_key.clone());
         }
         if log_index > self.committed {
-            self.queued_bytes += touched.bytes();
-            self.undo.push_back(touched);
+            self.queued_bytes += written_key.bytes();
+            self.undo.push_back(written_key);
         }
     }
 
     /// Inserts the migrated rows of a committed entry. They get timestamp 0 and no history, because
     /// their bucket is not served yet and so has no readers.
-    pub fn put_arrived(&mut self, log_index: LogIndex, writes: &[RowWrite]) {
+    pub fn ingest_rows(&mut self, log_index: LogIndex, writes: &[RowWrite]) {
         for write in writes {
             let version = VersionRef { ts: Timestamp(0), log_index, row: write.row.as_deref() };
             self.change(write.table, |table| table.put(write.bucket, &write.key, version));
@@ -731,7 +742,7 @@ impl Store {
     }
 
     /// Completes a snapshot restore by marking everything up to `at` as applied and committed.
-    pub(super) fn loaded(&mut self, at: AsOf) {
+    pub(super) fn finish_load(&mut self, at: AsOf) {
         assert_eq!(self.applied, LogIndex(0), "a snapshot is loaded into an empty store");
         self.fill_loaded(usize::MAX);
         self.applied = at.log_index;
@@ -752,10 +763,10 @@ impl Store {
     /// Records that the entries up to `index` are committed, and drops their undo information.
     pub fn committed(&mut self, index: LogIndex) {
         self.committed = self.committed.max(index);
-        while let Some(touched) = self.undo.front()
-            && touched.log_index <= index
+        while let Some(written_key) = self.undo.front()
+            && written_key.log_index <= index
         {
-            self.queued_bytes -= touched.bytes();
+            self.queued_bytes -= written_key.bytes();
             self.undo.pop_front();
         }
     }
@@ -771,11 +782,11 @@ impl Store {
         );
         self.undo_decision_above(index);
         for _ in 0..budget {
-            if let Some(touched) = pop_above(&mut self.superseded, index) {
-                self.queued_bytes -= touched.bytes();
-            } else if let Some(touched) = pop_above(&mut self.undo, index) {
-                self.queued_bytes -= touched.bytes();
-                self.take_out(touched, |version| version.log_index <= index);
+            if let Some(written_key) = pop_above(&mut self.superseded, index) {
+                self.queued_bytes -= written_key.bytes();
+            } else if let Some(written_key) = pop_above(&mut self.undo, index) {
+                self.queued_bytes -= written_key.bytes();
+                self.remove_versions(written_key, |version| version.log_index <= index);
             } else if !self.undo_intent_above(index) {
                 self.applied = self.applied.min(index);
                 return true;
@@ -785,62 +796,66 @@ impl Store {
     }
 
     /// Removes the versions of a key for which `keep` returns `false`.
-    pub(super) fn take_out(&mut self, touched: Touched, keep: impl Fn(VersionRef<'_>) -> bool) {
-        let Touched { table: id, bucket, key, .. } = touched;
+    pub(super) fn remove_versions(
+        &mut self,
+        written_key: WrittenKey,
+        keep: impl Fn(VersionRef<'_>) -> bool,
+    ) {
+        let WrittenKey { table: id, bucket, key, .. } = written_key;
         self.work.add(WorkKind::Undo, 1);
         self.change(id, |table| {
-            table.take_versions(bucket, key.as_slice(), |tree, key| tree.take_unless(key, keep));
+            table.take_versions(bucket, key.as_slice(), |tree, key| tree.remove_unless(key, keep));
         });
         let newest = self.chain(id, bucket, key.as_slice()).map(|chain| chain.newest);
         if let Some(VersionRef { ts, log_index, row: None }) = newest {
             // Requeue the uncovered tombstone, because garbage collection may have passed it while
             // a newer version covered it.
-            let touched = Touched { ts, log_index, table: id, bucket, key };
-            self.queued_bytes += touched.bytes();
-            self.superseded.insert_behind(touched, |other| other.log_index < log_index);
+            let written_key = WrittenKey { ts, log_index, table: id, bucket, key };
+            self.queued_bytes += written_key.bytes();
+            self.superseded.insert_sorted(written_key, |other| other.log_index < log_index);
         }
     }
 
     // Garbage collection
 
     /// Protects the versions visible at `at` from garbage collection while the returned pin lives.
-    pub fn hold(&mut self, at: AsOf) -> Hold {
+    pub fn pin(&mut self, at: AsOf) -> GcPin {
         let at = Rc::new(at);
-        self.holds.push(Rc::downgrade(&at));
-        Hold(at)
+        self.pins.push(Rc::downgrade(&at));
+        GcPin(at)
     }
 
     /// Like [`Store::pin`], but also retains all current tables, even if they are dropped later.
-    pub fn hold_tables(&mut self, at: AsOf) -> Hold {
-        let hold = self.hold(at);
+    pub fn pin_tables(&mut self, at: AsOf) -> GcPin {
+        let pin = self.pin(at);
         self.scans.retain(|(_, scan)| scan.strong_count() > 0);
-        self.scans.push((self.table_changes, Rc::downgrade(&hold.0)));
-        hold
+        self.scans.push((self.table_changes, Rc::downgrade(&pin.0)));
+        pin
     }
 
     /// Returns a container into which dropped buckets are copied for as long as it lives.
-    pub(super) fn keep_dropped_buckets(&mut self) -> Rc<RefCell<DroppedBuckets>> {
-        let numbers = self.tables.values().map(Table::number);
-        let copies = Rc::new(RefCell::new(DroppedBuckets::of_tables(numbers)));
+    pub(super) fn copy_dropped_buckets(&mut self) -> Rc<RefCell<DroppedBuckets>> {
+        let numbers = self.tables.values().map(Table::storage_id);
+        let copies = Rc::new(RefCell::new(DroppedBuckets::for_tables(numbers)));
         self.dropped_buckets.retain(|copies| copies.strong_count() > 0);
         self.dropped_buckets.push(Rc::downgrade(&copies));
         copies
     }
 
     /// Returns whether `pin` was created by this store.
-    pub fn keeps(&self, hold: &Hold) -> bool {
-        self.holds.iter().any(|known| hold.is(known))
+    pub fn owns_pin(&self, pin: &GcPin) -> bool {
+        self.pins.iter().any(|known| pin.is(known))
     }
 
     /// Returns the number of live pins.
-    pub fn holds(&self) -> usize {
-        self.holds.iter().filter(|hold| hold.strong_count() > 0).count()
+    pub fn pins(&self) -> usize {
+        self.pins.iter().filter(|pin| pin.strong_count() > 0).count()
     }
 
     /// Returns whether a reader may call [`Store::written_after`], that is, whether any pin does
     /// not belong to a snapshot scan.
-    pub(super) fn may_be_asked(&self) -> bool {
-        self.holds.len() > self.scans.len()
+    pub(super) fn tracks_write_history(&self) -> bool {
+        self.pins.len() > self.scans.len()
     }
 
     /// Returns the number of keys queued for garbage collection.
@@ -854,14 +869,14 @@ impl Store {
     /// remain.
     pub fn gc(&mut self, watermark: Timestamp, budget: usize) -> bool {
         let is_clean = self.superseded.is_empty() && self.large_writes.is_empty();
-        if self.holds.is_empty() && is_clean && self.doomed.is_empty() {
+        if self.pins.is_empty() && is_clean && self.pending_free.is_empty() {
             return false;
         }
         let limit = AsOf { ts: watermark, log_index: self.committed };
-        self.holds.retain(|hold| hold.strong_count() > 0);
+        self.pins.retain(|pin| pin.strong_count() > 0);
         self.scans.retain(|(_, scan)| scan.strong_count() > 0);
-        let held = self.holds.iter().filter_map(Weak::upgrade);
-        let horizon = held.fold(limit, |at, hold| at.min(*hold));
+        let held = self.pins.iter().filter_map(Weak::upgrade);
+        let horizon = held.fold(limit, |at, pin| at.min(*pin));
         let mut left = budget;
         while left > 0 && self.collect_one(horizon) {
             left -= 1;
@@ -870,9 +885,10 @@ impl Store {
             self.replaced.clear();
         }
         while left > 0
-            && let Some(at) = self.doomed.iter().position(|doomed| !doomed.is_needed())
+            && let Some(at) =
+                self.pending_free.iter().position(|pending_object| !pending_object.is_needed())
         {
-            left -= self.sweep_doomed(at, left).max(1);
+            left -= self.sweep_pending(at, left).max(1);
         }
         self.work.add(WorkKind::Free, budget - left);
         left == 0
@@ -880,29 +896,30 @@ impl Store {
 
     /// Prunes the oldest queued key. Returns `false` if no queued write precedes `horizon`.
     fn collect_one(&mut self, horizon: AsOf) -> bool {
-        let is_ripe = |t: &Touched| t.ts <= horizon.ts && t.log_index <= horizon.log_index;
-        let touched = match self.superseded.front().is_some_and(is_ripe) {
+        let is_collectable =
+            |t: &WrittenKey| t.ts <= horizon.ts && t.log_index <= horizon.log_index;
+        let written_key = match self.superseded.front().is_some_and(is_collectable) {
             true => self.superseded.pop_front(),
             false => self.next_of_large_write(horizon),
         };
-        let Some(touched) = touched else { return false };
-        self.queued_bytes -= touched.bytes();
+        let Some(written_key) = written_key else { return false };
+        self.queued_bytes -= written_key.bytes();
         self.readable_from = self.readable_from.max(horizon.ts);
-        let table = self.replaced.get(&touched.table).copied().unwrap_or(touched.table);
+        let table = self.replaced.get(&written_key.table).copied().unwrap_or(written_key.table);
         self.change(table, |table| {
-            let prune = |tree: &mut BucketTree, key: &[u8]| tree.prune(key, horizon);
-            table.take_versions(touched.bucket, touched.key.as_slice(), prune);
+            let prune = |tree: &mut MvccTree, key: &[u8]| tree.prune(key, horizon);
+            table.take_versions(written_key.bucket, written_key.key.as_slice(), prune);
         });
         true
     }
 
     /// Pops the next key of the oldest large transaction, if it committed at or before `horizon`.
-    fn next_of_large_write(&mut self, horizon: AsOf) -> Option<Touched> {
+    fn next_of_large_write(&mut self, horizon: AsOf) -> Option<WrittenKey> {
         while let Some(oldest) = self.large_writes.front_mut()
             && horizon.includes(oldest.commit)
         {
-            if let Some(touched) = oldest.keys.pop_front() {
-                return Some(touched);
+            if let Some(written_key) = oldest.keys.pop_front() {
+                return Some(written_key);
             }
             self.large_writes.pop_front();
         }
@@ -911,52 +928,55 @@ impl Store {
 
     /// Frees up to `budget` rows of the dropped object at queue position `at`, and returns how
     /// many.
-    fn sweep_doomed(&mut self, at: usize, budget: usize) -> usize {
-        let Some(mut doomed) = self.doomed.remove(at) else { return 0 };
-        let before = doomed.bytes();
-        let swept = match &mut doomed {
-            Doomed::Table(dropped) => dropped.table.sweep(budget),
-            Doomed::Replaced(table) => table.sweep(budget),
-            Doomed::Index(index) => index.sweep(budget),
-            Doomed::Bucket { table, bucket, tree } => {
+    fn sweep_pending(&mut self, at: usize, budget: usize) -> usize {
+        let Some(mut pending_object) = self.pending_free.remove(at) else { return 0 };
+        let before = pending_object.bytes();
+        let swept = match &mut pending_object {
+            PendingFree::Table(dropped) => dropped.table.sweep(budget),
+            PendingFree::Replaced(table) => table.sweep(budget),
+            PendingFree::Index(index) => index.sweep(budget),
+            PendingFree::Bucket { table, bucket, tree } => {
                 let swept = self.change(*table, |table| table.sweep_rows(*bucket, tree, budget));
                 swept.unwrap_or_else(|| sweep_rows(tree, budget))
             }
-            Doomed::Rows(tree) => sweep_rows(tree, budget),
+            PendingFree::Rows(tree) => sweep_rows(tree, budget),
         };
         self.held_bytes -= before;
         if swept == budget {
-            self.held_bytes += doomed.bytes();
-            self.doomed.insert(at, doomed);
+            self.held_bytes += pending_object.bytes();
+            self.pending_free.insert(at, pending_object);
         }
         swept
     }
 
     /// Synchronously frees a table's dropped buckets. Must precede a change of its indexes, because
     /// these rows are referenced by the current indexes but would be missing from new ones.
-    fn finish_buckets(&mut self, id: TableId) {
-        let is_bucket = |d: &Doomed| matches!(d, Doomed::Bucket { table, .. } if *table == id);
-        if !self.doomed.iter().any(is_bucket) {
+    fn free_dropped_buckets(&mut self, id: TableId) {
+        let is_bucket =
+            |d: &PendingFree| matches!(d, PendingFree::Bucket { table, .. } if *table == id);
+        if !self.pending_free.iter().any(is_bucket) {
             return;
         }
         let (buckets, others): (VecDeque<_>, _) =
-            std::mem::take(&mut self.doomed).into_iter().partition(is_bucket);
-        self.doomed = others;
-        for doomed in buckets {
-            if let Doomed::Bucket { bucket, mut tree, .. } = doomed {
+            std::mem::take(&mut self.pending_free).into_iter().partition(is_bucket);
+        self.pending_free = others;
+        for pending_object in buckets {
+            if let PendingFree::Bucket { bucket, mut tree, .. } = pending_object {
                 self.change(id, |table| table.sweep_rows(bucket, &mut tree, usize::MAX));
             }
         }
     }
 
     /// Returns whether indexes may still have entries for dropped buckets.
-    fn has_doomed_buckets(&self) -> bool {
-        self.doomed.iter().any(|doomed| matches!(doomed, Doomed::Bucket { .. }))
+    fn has_dropped_buckets(&self) -> bool {
+        self.pending_free
+            .iter()
+            .any(|pending_object| matches!(pending_object, PendingFree::Bucket { .. }))
     }
 
     /// Returns the number of dropped objects that are not completely freed.
-    pub fn doomed(&self) -> usize {
-        self.doomed.len()
+    pub fn pending_free(&self) -> usize {
+        self.pending_free.len()
     }
 
     // Statistics
@@ -987,14 +1007,14 @@ impl Store {
     /// Estimates the bytes that applying `write` adds, for admission control.
     pub fn write_bytes(write: &RowWrite) -> u64 {
         let row = write.row.as_ref().map_or(0, |row| row.len());
-        allocation_bytes(write.key.len() + row + ENTRY_BYTES) + 2 * size_of::<Touched>() as u64
+        allocation_bytes(write.key.len() + row + ENTRY_BYTES) + 2 * size_of::<WrittenKey>() as u64
     }
 
     /// Returns the memory needed to apply `writes` together.
-    pub fn memory_for(writes: &[RowWrite]) -> Wanted {
+    pub fn memory_for(writes: &[RowWrite]) -> MemoryRequest {
         let grows = writes.iter().any(|write| write.row.is_some());
-        let demand = if grows { Demand::Growth } else { Demand::Delete };
-        Wanted { bytes: writes.iter().map(Self::write_bytes).sum(), demand }
+        let demand = if grows { MemoryDemand::Growth } else { MemoryDemand::Delete };
+        MemoryRequest { bytes: writes.iter().map(Self::write_bytes).sum(), demand }
     }
 
     /// Returns a hash of all table definitions and current rows, which is equal on replicas that
@@ -1013,7 +1033,7 @@ impl Store {
     fn rows_from(
         &self,
         (table, bucket, after): (TableId, BucketId, Option<&[u8]>),
-    ) -> impl Iterator<Item = (TableId, BucketId, KeyRef<'_>, Chain<'_>)> {
+    ) -> impl Iterator<Item = (TableId, BucketId, KeyRef<'_>, VersionChain<'_>)> {
         self.tables.range(table..).flat_map(move |(id, rows)| {
             let from = if *id == table { (bucket, after) } else { (BucketId(0), None) };
             let found = rows_of(rows, from);
@@ -1022,8 +1042,10 @@ impl Store {
     }
 
     /// Returns references to the current storage of all tables, ordered by table id.
-    pub(super) fn table_rows(&self) -> impl Iterator<Item = TableRows> {
-        self.tables.iter().map(|(id, table)| TableRows { table: *id, number: table.number() })
+    pub(super) fn table_storages(&self) -> impl Iterator<Item = TableStorage> {
+        self.tables
+            .iter()
+            .map(|(id, table)| TableStorage { table: *id, storage_id: table.storage_id() })
     }
 
     /// Returns the keys of the storage `rows` after a position, in bucket and key order, even if
@@ -1031,24 +1053,24 @@ impl Store {
     /// [`Store::pin_tables`].
     pub(super) fn keys_of(
         &self,
-        rows: TableRows,
+        rows: TableStorage,
         from: (BucketId, Option<&[u8]>),
-    ) -> impl Iterator<Item = (BucketId, KeyRef<'_>, Chain<'_>)> {
-        let has_them = |table: &&Table| table.number() == rows.number;
+    ) -> impl Iterator<Item = (BucketId, KeyRef<'_>, VersionChain<'_>)> {
+        let is_match = |table: &&Table| table.storage_id() == rows.storage_id;
         let elsewhere = || {
             basalt_runtime::sometimes!(
                 "snapshots: a table dropped or replaced while it was being scanned"
             );
             let dropped = self.dropped_tables().map(|dropped| &dropped.table);
-            self.tables.values().chain(dropped).find(has_them)
+            self.tables.values().chain(dropped).find(is_match)
         };
-        let table = self.tables.get(&rows.table).filter(has_them).or_else(elsewhere);
+        let table = self.tables.get(&rows.table).filter(is_match).or_else(elsewhere);
         table.into_iter().flat_map(move |table| rows_of(table, from))
     }
 
     fn dropped_tables(&self) -> impl Iterator<Item = &DroppedTable> {
-        self.doomed.iter().filter_map(|doomed| match doomed {
-            Doomed::Table(dropped) => Some(&**dropped),
+        self.pending_free.iter().filter_map(|pending_object| match pending_object {
+            PendingFree::Table(dropped) => Some(&**dropped),
             _ => None,
         })
     }
@@ -1059,9 +1081,12 @@ impl Store {
 
     /// Returns a table's dropped buckets that are not yet freed, and which its indexes still
     /// reference.
-    pub(super) fn doomed_rows(&self, id: TableId) -> impl Iterator<Item = (BucketId, &BucketTree)> {
-        self.doomed.iter().filter_map(move |doomed| match doomed {
-            Doomed::Bucket { table, bucket, tree } if *table == id => Some((*bucket, &**tree)),
+    pub(super) fn dropped_bucket_rows(
+        &self,
+        id: TableId,
+    ) -> impl Iterator<Item = (BucketId, &MvccTree)> {
+        self.pending_free.iter().filter_map(move |pending_object| match pending_object {
+            PendingFree::Bucket { table, bucket, tree } if *table == id => Some((*bucket, &**tree)),
             _ => None,
         })
     }
@@ -1071,32 +1096,37 @@ impl Store {
         let queues = [&self.undo, &self.superseded].into_iter();
         let intents = self.intents.iter().flat_map(|intents| [&intents.keys, &intents.resolved]);
         let large = self.large_writes.iter().map(|write| &write.keys);
-        queues.chain(intents).chain(large).flat_map(SegmentedQueue::iter).map(Touched::bytes).sum()
+        queues
+            .chain(intents)
+            .chain(large)
+            .flat_map(SegmentedQueue::iter)
+            .map(WrittenKey::bytes)
+            .sum()
     }
 
     /// Returns the bytes of the dropped objects that are not yet freed.
-    pub(super) fn doomed_bytes(&self) -> u64 {
-        self.doomed.iter().map(Doomed::bytes).sum()
+    pub(super) fn pending_free_bytes(&self) -> u64 {
+        self.pending_free.iter().map(PendingFree::bytes).sum()
     }
 }
 
 /// Frees up to `budget` rows that no index references, and returns how many.
-fn sweep_rows(tree: &mut BucketTree, budget: usize) -> usize {
+fn sweep_rows(tree: &mut MvccTree, budget: usize) -> usize {
     (0..budget).take_while(|_| tree.pop_last(|_, _| ()).is_some()).count()
 }
 
-impl Doomed {
+impl PendingFree {
     fn is_needed(&self) -> bool {
-        matches!(self, Doomed::Table(dropped) if dropped.is_needed())
+        matches!(self, PendingFree::Table(dropped) if dropped.is_needed())
     }
 
     fn bytes(&self) -> u64 {
         match self {
-            Doomed::Table(dropped) => dropped.table.bytes(),
-            Doomed::Replaced(table) => table.bytes(),
-            Doomed::Index(index) => index.bytes(),
+            PendingFree::Table(dropped) => dropped.table.bytes(),
+            PendingFree::Replaced(table) => table.bytes(),
+            PendingFree::Index(index) => index.bytes(),
             // These rows are still counted in their table's size.
-            Doomed::Bucket { .. } | Doomed::Rows(_) => 0,
+            PendingFree::Bucket { .. } | PendingFree::Rows(_) => 0,
         }
     }
 }

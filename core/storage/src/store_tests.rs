@@ -100,7 +100,7 @@ type ModelKey = (TableId, BucketId, Bytes);
 type ModelVersions = Vec<(Timestamp, LogIndex, Option<Bytes>)>;
 
 /// A store and its model, to which the same operations are applied.
-struct Pair {
+struct StoreAndModel {
     rng: Rng,
     store: Store,
     /// The versions of each key, newest first. The model is never garbage collected.
@@ -111,25 +111,25 @@ struct Pair {
     watermark: u64,
     indexed: bool,
     building: bool,
-    hold: Option<(super::Hold, AsOf)>,
-    large: Option<Large>,
+    pin: Option<(super::GcPin, AsOf)>,
+    large: Option<LargeTransaction>,
 }
 
 /// A large transaction, which is written as intents.
 #[derive(Default)]
-struct Large {
+struct LargeTransaction {
     /// The intents with their log indexes, kept after the decision too.
     writes: Vec<(u64, RowWrite)>,
     /// The log index of the decision and the commit timestamp, which is `None` for an abort.
     decision: Option<(u64, Option<Timestamp>)>,
 }
 
-impl Pair {
-    fn new(seed: u64) -> Pair {
+impl StoreAndModel {
+    fn new(seed: u64) -> StoreAndModel {
         let mut store = Store::new();
         store.create_table(table(1, true));
         store.create_table(table(2, false));
-        Pair {
+        StoreAndModel {
             rng: Rng::from_u64(seed),
             store,
             model: BTreeMap::new(),
@@ -139,7 +139,7 @@ impl Pair {
             watermark: 0,
             indexed: true,
             building: false,
-            hold: None,
+            pin: None,
             large: None,
         }
     }
@@ -154,7 +154,7 @@ impl Pair {
             4..=6 => self.collect(),
             7 => self.toggle_index(),
             8 => self.drop_bucket(),
-            9 => self.toggle_hold(),
+            9 => self.toggle_pin(),
             10..=12 => self.build_index(),
             _ => self.apply(),
         }
@@ -167,7 +167,7 @@ impl Pair {
         let back = if self.rng.chance(300_000) { self.rng.below(5) } else { 0 };
         let ts = Timestamp(self.clock.saturating_sub(back).max(self.watermark + 1));
         let index = LogIndex(self.applied);
-        let writes: Vec<RowWrite> = (0..self.rng.below(4)).map(|_| self.draw_write()).collect();
+        let writes: Vec<RowWrite> = (0..self.rng.below(4)).map(|_| self.random_write()).collect();
         let below = |write: &RowWrite| {
             let versions = self.model.get(&(write.table, write.bucket, write.key.clone()));
             versions.is_some_and(|v| v[0].0 >= ts)
@@ -191,7 +191,7 @@ impl Pair {
         }
         self.applied += 1;
         let mut large = self.large.take().unwrap_or_default();
-        let mut writes: Vec<RowWrite> = (0..3).map(|_| self.draw_write()).collect();
+        let mut writes: Vec<RowWrite> = (0..3).map(|_| self.random_write()).collect();
         writes.sort_by(|a, b| (a.table, &a.key).cmp(&(b.table, &b.key)));
         writes.dedup_by(|a, b| (a.table, &a.key) == (b.table, &b.key));
         let is_new = |w: &RowWrite| {
@@ -231,7 +231,7 @@ impl Pair {
         }
     }
 
-    fn draw_write(&mut self) -> RowWrite {
+    fn random_write(&mut self) -> RowWrite {
         // Each primary key always maps to the same bucket.
         let id = self.rng.below(12) as i64;
         let bucket = (id % 3) as u16;
@@ -311,15 +311,15 @@ impl Pair {
         self.model.retain(|(_, own, _), _| *own != bucket);
     }
 
-    fn toggle_hold(&mut self) {
-        match self.hold.take() {
+    fn toggle_pin(&mut self) {
+        match self.pin.take() {
             Some(_) => {}
             None => {
                 let at = AsOf {
                     ts: Timestamp(self.rng.range(self.watermark, self.clock)),
                     log_index: LogIndex(self.committed),
                 };
-                self.hold = Some((self.store.hold(at), at));
+                self.pin = Some((self.store.pin(at), at));
             }
         }
     }
@@ -335,12 +335,12 @@ impl Pair {
             self.check_table(id, at);
         }
         self.check_index(at);
-        if let Some((_, at)) = self.hold {
+        if let Some((_, at)) = self.pin {
             for ((table, bucket, key), versions) in &self.model {
                 let mut seen = self.store.versions(*table, *bucket, key);
                 let commit = self.store.commit_of_intents();
                 let is_seen = |written| at.includes(written);
-                let seen = seen.rfind(|v| v.written(commit).is_some_and(is_seen));
+                let seen = seen.rfind(|v| v.commit_position(commit).is_some_and(is_seen));
                 assert_eq!(
                     seen.and_then(|v| v.row),
                     Self::model_as_of(versions, at).map(|r| &r[..])
@@ -348,20 +348,20 @@ impl Pair {
             }
         }
         assert_eq!(self.store.check(), Ok(()));
-        assert_eq!(self.digest_afresh(), self.store.state_hash());
+        assert_eq!(self.uncached_digest(), self.store.state_hash());
     }
 
     /// Returns the state hash of a new store built from the model, which has no cached digests.
-    fn digest_afresh(&self) -> u64 {
-        let mut afresh = Store::new();
-        afresh.create_table(table(1, self.indexed));
-        afresh.create_table(table(2, false));
+    fn uncached_digest(&self) -> u64 {
+        let mut fresh = Store::new();
+        fresh.create_table(table(1, self.indexed));
+        fresh.create_table(table(2, false));
         for ((table, bucket, key), versions) in &self.model {
             let (ts, index, row) = &versions[0];
             let version = VersionRef { ts: *ts, log_index: *index, row: row.as_deref() };
-            afresh.load(*table, *bucket, &[(&key[..], version)]);
+            fresh.load(*table, *bucket, &[(&key[..], version)]);
         }
-        afresh.state_hash()
+        fresh.state_hash()
     }
 
     fn check_table(&self, id: TableId, at: Timestamp) {
@@ -407,10 +407,10 @@ impl Pair {
                 .map(|(_, k, _)| *k)
                 .collect();
             let scan = || self.store.scan(id, BucketId(1), range, at);
-            let rows_of = |(k, seen): (_, super::Seen<'_>)| seen.row.map(|_| k);
+            let rows_of = |(k, seen): (_, super::VisibleVersion<'_>)| seen.row.map(|_| k);
             assert_eq!(scan().filter_map(rows_of).collect::<Vec<KeyRef<'_>>>(), expected);
             let rows = scan().filter_map(|(_, seen)| seen.row);
-            assert_eq!(taken_together(scan()), rows.collect::<Vec<&[u8]>>(), "at {at}");
+            assert_eq!(collect_with_fast_path(scan()), rows.collect::<Vec<&[u8]>>(), "at {at}");
             expected.reverse();
             assert_eq!(scan().rev().filter_map(rows_of).collect::<Vec<KeyRef<'_>>>(), expected);
         }
@@ -442,7 +442,7 @@ impl Pair {
     /// Releases all readers, then checks that garbage collection leaves one version per row and
     /// that equal states have equal hashes.
     fn end(mut self) {
-        self.hold = None;
+        self.pin = None;
         self.decide_intents();
         self.store.committed(LogIndex(self.applied));
         self.store.resolve_intents(usize::MAX);
@@ -471,11 +471,11 @@ impl Pair {
 }
 
 /// Collects the rows of a scan, using the all-visible fast path where possible.
-fn taken_together(mut scan: BucketScan<'_>) -> Vec<&[u8]> {
+fn collect_with_fast_path(mut scan: BucketScan<'_>) -> Vec<&[u8]> {
     let mut rows = Vec::new();
     loop {
-        if let Some(settled) = scan.next_settled(2) {
-            settled.append_to(&mut rows);
+        if let Some(run) = scan.next_all_visible(2) {
+            run.append_to(&mut rows);
         } else if let Some((_, seen)) = scan.next() {
             rows.extend(seen.row);
         } else {
@@ -486,30 +486,30 @@ fn taken_together(mut scan: BucketScan<'_>) -> Vec<&[u8]> {
 
 /// Uncommitted rows must not use the fast path, because a reply that contains them has to wait.
 #[test]
-fn rows_are_taken_together_once_they_are_committed() {
+fn fast_path_requires_committed_rows() {
     let mut store = Store::new();
     store.create_table(table(1, false));
-    let together = |store: &Store| {
+    let fast_path_rows = |store: &Store| {
         let mut scan = store.scan(TableId(1), BucketId(1), ALL_KEYS, Timestamp(9));
-        scan.next_settled(usize::MAX).map_or(0, |rows| rows.count())
+        scan.next_all_visible(usize::MAX).map_or(0, |rows| rows.count())
     };
     assert!(store.apply(LogIndex(1), Timestamp(1), &[put(1, 1, 1, 1), put(1, 1, 2, 1)]));
-    assert_eq!(together(&store), 0);
+    assert_eq!(fast_path_rows(&store), 0);
     store.committed(LogIndex(1));
-    assert_eq!(together(&store), 2);
+    assert_eq!(fast_path_rows(&store), 2);
     assert!(store.apply(LogIndex(2), Timestamp(2), &[put(1, 1, 3, 1)]));
-    assert_eq!(together(&store), 0);
+    assert_eq!(fast_path_rows(&store), 0);
     // The rolled-back entry leaves its higher log index in the leaf header.
     assert!(store.undo_above(LogIndex(1), usize::MAX));
-    assert_eq!(together(&store), 2);
+    assert_eq!(fast_path_rows(&store), 2);
 }
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(300))]
 
     #[test]
-    fn the_store_is_its_model(seed in any::<u64>()) {
-        let mut pair = Pair::new(seed);
+    fn store_matches_model(seed in any::<u64>()) {
+        let mut pair = StoreAndModel::new(seed);
         for _ in 0..120 {
             pair.step();
             if pair.rng.chance(200_000) {
@@ -522,7 +522,7 @@ proptest! {
 }
 
 #[test]
-fn a_reader_below_what_was_collected_is_told() {
+fn read_below_gc_horizon_fails() {
     let mut store = Store::new();
     store.create_table(table(1, false));
     for (index, ts) in [(1, 10), (2, 20)] {
@@ -538,7 +538,7 @@ fn a_reader_below_what_was_collected_is_told() {
 }
 
 #[test]
-fn a_speculative_version_does_not_free_what_is_under_it() {
+fn gc_keeps_version_under_speculative_write() {
     let mut store = Store::new();
     store.create_table(table(1, false));
     store.apply(LogIndex(1), Timestamp(10), &[put(1, 1, 7, 1)]);
@@ -569,7 +569,7 @@ fn a_dropped_table_is_freed_in_slices() {
 }
 
 #[test]
-fn what_a_replaced_store_had_dropped_is_freed_in_slices_and_touches_no_table_of_its_successor() {
+fn replaced_store_is_freed_without_affecting_its_successor() {
     let writes = (0..300).map(|id| put(1 + id as u32 % 2, 1 + id as u16 % 3, id, id as i32));
     let writes: Vec<RowWrite> = writes.collect();
     let filled = || {
@@ -582,10 +582,10 @@ fn what_a_replaced_store_had_dropped_is_freed_in_slices_and_touches_no_table_of_
     };
     let (mut store, mut replaced) = (filled(), filled());
     let needed = store.bytes();
-    let _scan = replaced.hold_tables(AsOf::ts(Timestamp(1)));
+    let _scan = replaced.pin_tables(AsOf::ts(Timestamp(1)));
     replaced.drop_table(TableId(2));
     replaced.drop_bucket(BucketId(1));
-    store.free(replaced);
+    store.free_incrementally(replaced);
     assert!(store.bytes() >= 2 * needed, "{} {needed}", store.bytes());
     let mut slices = 0;
     while store.gc(Timestamp(0), 10) {
@@ -593,47 +593,47 @@ fn what_a_replaced_store_had_dropped_is_freed_in_slices_and_touches_no_table_of_
         assert_eq!(store.check(), Ok(()));
     }
     assert!(slices >= 300 / 10, "{slices}");
-    assert_eq!((store.doomed(), store.bytes(), store.check()), (0, needed, Ok(())));
+    assert_eq!((store.pending_free(), store.bytes(), store.check()), (0, needed, Ok(())));
 }
 
 #[test]
-fn a_renamed_index_is_not_built_anew() {
+fn renamed_index_is_not_rebuilt() {
     let mut store = Store::new();
     store.create_table(table(1, true));
     let writes: Vec<RowWrite> = (0..100).map(|id| put(1, 1, id, id as i32)).collect();
     store.apply(LogIndex(1), Timestamp(1), &writes);
-    let shape = store.shape_of(TableId(1));
+    let epoch = store.definition_epoch(TableId(1));
     let mut renamed = TableDef::clone(&table(1, true));
     renamed.indexes[0].name = "another".into();
     store.alter_table(Arc::new(renamed));
-    assert_ne!(store.shape_of(TableId(1)), shape);
-    assert_eq!(store.doomed(), 0, "the existing index is reused");
+    assert_ne!(store.definition_epoch(TableId(1)), epoch);
+    assert_eq!(store.pending_free(), 0, "the existing index is reused");
     assert_eq!(store.table(TableId(1)).unwrap().indexes[0].name, "another");
     assert_eq!(store.index_scan(TableId(1), INDEX, ALL_KEYS, Timestamp::MAX).count(), 100);
     assert_eq!(store.check(), Ok(()));
 }
 
 #[test]
-fn a_truncated_table_is_another_one() {
+fn truncation_changes_the_definition_epoch() {
     let mut store = Store::new();
     store.create_table(table(1, true));
     store.create_table(table(2, false));
     store.apply(LogIndex(1), Timestamp(1), &[put(1, 1, 7, 7), put(1, 2, 8, 8), put(2, 1, 7, 7)]);
-    let shapes = |store: &Store| [1, 2].map(|id| store.shape_of(TableId(id)));
-    let [first, second] = shapes(&store);
+    let epochs = |store: &Store| [1, 2].map(|id| store.definition_epoch(TableId(id)));
+    let [first, second] = epochs(&store);
     store.committed(LogIndex(1));
     store.drop_bucket(BucketId(2));
     store.truncate_table(TableId(1));
-    assert_ne!(shapes(&store)[0], first);
-    assert_eq!(shapes(&store)[1], second, "other tables are unaffected");
+    assert_ne!(epochs(&store)[0], first);
+    assert_eq!(epochs(&store)[1], second, "other tables are unaffected");
     store.apply(LogIndex(2), Timestamp(2), &[put(1, 2, 8, 8)]);
     while store.gc(Timestamp(2), 1) {}
     assert_eq!(store.scan_buckets(TableId(1), ALL_KEYS, Timestamp::MAX).count(), 1);
-    assert_eq!((store.doomed(), store.check()), (0, Ok(())));
+    assert_eq!((store.pending_free(), store.check()), (0, Ok(())));
 }
 
 #[test]
-fn a_table_has_no_part_in_the_dropped_buckets_of_an_earlier_one_with_its_id() {
+fn recreated_table_ignores_its_predecessors_dropped_buckets() {
     let mut store = Store::new();
     store.create_table(table(1, true));
     store.apply(LogIndex(1), Timestamp(1), &[put(1, 2, 8, 8)]);
@@ -644,11 +644,11 @@ fn a_table_has_no_part_in_the_dropped_buckets_of_an_earlier_one_with_its_id() {
     store.apply(LogIndex(2), Timestamp(2), &[put(1, 2, 8, 8)]);
     assert_eq!(store.check(), Ok(()));
     while store.gc(Timestamp(2), 1) {}
-    assert_eq!((store.doomed(), store.check()), (0, Ok(())));
+    assert_eq!((store.pending_free(), store.check()), (0, Ok(())));
 }
 
 #[test]
-fn old_versions_are_freed_in_the_table_that_took_their_rows_over() {
+fn gc_follows_rows_moved_by_a_rewrite() {
     let mut store = Store::new();
     store.create_table(table(1, false));
     store.create_table(table(2, false));

@@ -10,16 +10,16 @@ use basalt_types::RowLayout;
 use basalt_types::schema::{IndexDef, TableRef};
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
-use super::buckets::Buckets;
+use super::buckets::SparseBuckets;
 use super::key::{Key, KeyRef};
 use super::secondary::SecondaryIndex;
 use super::version::{AsOf, Version, VersionRef};
-use crate::mvcc_tree::{BucketTree, Chain};
+use crate::mvcc_tree::{MvccTree, VersionChain};
 use crate::ordered_map::{ALL_KEYS, KeyRange};
 
 /// The version of a key that is visible to a read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Seen<'a> {
+pub struct VisibleVersion<'a> {
     /// The row, or `None` if it was deleted or did not exist at the time of the read.
     pub row: Option<&'a [u8]>,
     /// The commit timestamp of the visible version, which may be a tombstone. Zero if no version is
@@ -35,36 +35,36 @@ pub struct IndexHit<'a> {
     pub bucket: BucketId,
     pub primary_key: &'a [u8],
     /// The visible version. Its `row` is also `None` if that version has different indexed values.
-    pub seen: Seen<'a>,
+    pub seen: VisibleVersion<'a>,
 }
 
 /// The progress of an index backfill, which proceeds in bucket and key order.
 #[derive(Debug)]
-enum Filled {
-    Nothing,
+enum BackfillProgress {
+    NotStarted,
     UpTo(BucketId, Key),
-    Everything,
+    Complete,
 }
 
 /// An index that is being backfilled. It is invisible to readers, and writes maintain it for the
 /// rows that the backfill has passed.
 #[derive(Debug)]
-pub struct Building {
+pub struct IndexBackfill {
     index: SecondaryIndex,
-    filled: Filled,
+    progress: BackfillProgress,
 }
 
-impl Building {
+impl IndexBackfill {
     pub fn index(&self) -> &SecondaryIndex {
         &self.index
     }
 
     /// Returns whether the backfill has passed this row, so that its versions are indexed.
     pub fn covers(&self, bucket: BucketId, key: &[u8]) -> bool {
-        match &self.filled {
-            Filled::Nothing => false,
-            Filled::UpTo(last, last_key) => (bucket, key) <= (*last, last_key.as_slice()),
-            Filled::Everything => true,
+        match &self.progress {
+            BackfillProgress::NotStarted => false,
+            BackfillProgress::UpTo(last, last_key) => (bucket, key) <= (*last, last_key.as_slice()),
+            BackfillProgress::Complete => true,
         }
     }
 }
@@ -78,42 +78,42 @@ pub struct Table {
     def_digest: OnceCell<u64>,
     layout: RowLayout,
     /// The primary tree of each bucket, created on its first write.
-    buckets: Buckets<BucketTree>,
+    buckets: SparseBuckets<MvccTree>,
     indexes: Vec<SecondaryIndex>,
-    building: Option<Building>,
+    backfill: Option<IndexBackfill>,
     /// The bytes of the primary trees, excluding indexes.
     row_bytes: u64,
     newest_write: Timestamp,
-    digests: RefCell<Digests>,
-    number: u64,
+    digests: RefCell<DigestCache>,
+    storage_id: u64,
 }
 
 /// The cached per-bucket digests of a table. It stays empty until a digest is first requested.
 #[derive(Debug, Default)]
-struct Digests {
+struct DigestCache {
     /// The buckets written since the last request, or `None` before the first request.
     changed: Option<BTreeSet<BucketId>>,
     /// The digest of each nonempty bucket.
-    of_bucket: BTreeMap<BucketId, u64>,
+    by_bucket: BTreeMap<BucketId, u64>,
     /// The wrapping sum of the bucket digests, which is independent of their order.
     sum: u64,
     /// A scratch buffer for the hash input.
     buffer: Vec<u8>,
 }
 
-impl Digests {
-    fn written(&mut self, bucket: BucketId) {
+impl DigestCache {
+    fn mark_changed(&mut self, bucket: BucketId) {
         if let Some(changed) = &mut self.changed {
             changed.insert(bucket);
         }
     }
 
-    fn set(&mut self, bucket: BucketId, tree: Option<&BucketTree>) {
+    fn set(&mut self, bucket: BucketId, tree: Option<&MvccTree>) {
         let digest =
             tree.map_or(NO_ROWS, |tree| digest_of_rows(bucket, tree, None, &mut self.buffer));
         let before = match digest {
-            NO_ROWS => self.of_bucket.remove(&bucket),
-            _ => self.of_bucket.insert(bucket, digest),
+            NO_ROWS => self.by_bucket.remove(&bucket),
+            _ => self.by_bucket.insert(bucket, digest),
         };
         self.sum = self.sum.wrapping_add(digest).wrapping_sub(before.unwrap_or(NO_ROWS));
     }
@@ -121,27 +121,27 @@ impl Digests {
 
 impl Table {
     /// Creates an empty table. `storage_id` must be unique within the store.
-    pub fn new(def: TableRef, number: u64) -> Table {
+    pub fn new(def: TableRef, storage_id: u64) -> Table {
         let layout = RowLayout::new(&def.columns, 0);
         let indexes = def.indexes.iter().map(|index| SecondaryIndex::new(&def, index)).collect();
         Table {
             layout,
             indexes,
-            building: None,
+            backfill: None,
             def_digest: OnceCell::new(),
             def,
-            buckets: Buckets::default(),
+            buckets: SparseBuckets::default(),
             row_bytes: 0,
             newest_write: Timestamp(0),
             digests: RefCell::default(),
-            number,
+            storage_id,
         }
     }
 
     /// Returns the id of the table's physical storage, like PostgreSQL's relfilenode. It stays with
     /// the rows when a rewrite moves them to another table.
-    pub fn number(&self) -> u64 {
-        self.number
+    pub fn storage_id(&self) -> u64 {
+        self.storage_id
     }
 
     pub fn def(&self) -> &TableRef {
@@ -160,34 +160,34 @@ impl Table {
 
     /// Returns all indexes, including one that is being backfilled.
     fn all_indexes(&self) -> impl Iterator<Item = &SecondaryIndex> {
-        self.indexes.iter().chain(self.building().map(Building::index))
+        self.indexes.iter().chain(self.backfill().map(IndexBackfill::index))
     }
 
     /// Applies a changed definition and returns the indexes that it removes. New indexes are built
     /// synchronously unless their backfill is already complete.
     pub fn alter(&mut self, def: TableRef) -> Vec<SecondaryIndex> {
         self.layout = RowLayout::new(&def.columns, 0);
-        let built = self.building.take_if(|b| matches!(b.filled, Filled::Everything));
-        self.indexes.extend(built.map(|building| building.index));
-        let is_kept = |index: &SecondaryIndex| def.indexes.iter().any(|d| index.serves(d));
-        let (kept, mut gone): (Vec<_>, Vec<_>) =
+        let built = self.backfill.take_if(|b| matches!(b.progress, BackfillProgress::Complete));
+        self.indexes.extend(built.map(|backfill| backfill.index));
+        let is_kept = |index: &SecondaryIndex| def.indexes.iter().any(|d| index.implements(d));
+        let (kept, mut removed): (Vec<_>, Vec<_>) =
             std::mem::take(&mut self.indexes).into_iter().partition(is_kept);
         self.indexes = kept;
-        gone.extend(self.abandon_index());
+        removed.extend(self.abandon_index());
         for wanted in &def.indexes {
             match self.indexes.iter_mut().find(|index| index.def().id == wanted.id) {
                 Some(index) => index.rename(&wanted.name),
                 None => {
                     self.begin_index(&def, wanted);
                     self.fill_index(usize::MAX);
-                    let filled = self.building.take();
-                    self.indexes.extend(filled.map(|building| building.index));
+                    let filled = self.backfill.take();
+                    self.indexes.extend(filled.map(|backfill| backfill.index));
                 }
             }
         }
         self.def_digest.take();
         self.def = def;
-        gone
+        removed
     }
 
     /// Applies a definition that differs only in names and ids.
@@ -205,31 +205,31 @@ impl Table {
     /// Starts backfilling an index of the future definition `def`, which [`Table::alter`] later
     /// applies.
     pub fn begin_index(&mut self, def: &TableRef, index: &IndexDef) {
-        assert!(self.building.is_none(), "an index backfill is already in progress");
+        assert!(self.backfill.is_none(), "an index backfill is already in progress");
         let index = SecondaryIndex::new(def, index);
-        self.building = Some(Building { index, filled: Filled::Nothing });
+        self.backfill = Some(IndexBackfill { index, progress: BackfillProgress::NotStarted });
     }
 
     /// Returns the index backfill in progress, if any.
-    pub fn building(&self) -> Option<&Building> {
-        self.building.as_ref()
+    pub fn backfill(&self) -> Option<&IndexBackfill> {
+        self.backfill.as_ref()
     }
 
     /// Abandons the backfill in progress and returns its index.
     pub fn abandon_index(&mut self) -> Option<SecondaryIndex> {
-        self.building.take().map(|building| building.index)
+        self.backfill.take().map(|backfill| backfill.index)
     }
 
     /// Backfills up to `budget` more rows and returns how many. A result below `budget` means that
     /// the backfill is complete.
     pub fn fill_index(&mut self, budget: usize) -> usize {
-        let Some(mut building) = self.building.take() else { return 0 };
-        let (first, after) = match &building.filled {
-            Filled::Nothing => (BucketId(0), None),
-            Filled::UpTo(bucket, key) => (*bucket, Some(key.clone())),
-            Filled::Everything => (BucketId(u16::MAX), None),
+        let Some(mut backfill) = self.backfill.take() else { return 0 };
+        let (first, after) = match &backfill.progress {
+            BackfillProgress::NotStarted => (BucketId(0), None),
+            BackfillProgress::UpTo(bucket, key) => (*bucket, Some(key.clone())),
+            BackfillProgress::Complete => (BucketId(u16::MAX), None),
         };
-        let done = matches!(building.filled, Filled::Everything);
+        let done = matches!(backfill.progress, BackfillProgress::Complete);
         let from = after.as_ref().map_or(Bound::Unbounded, |key| Bound::Excluded(key.as_slice()));
         let rows = self.buckets_from(first).filter(|_| !done);
         let rows = rows.flat_map(|(bucket, tree)| {
@@ -240,7 +240,7 @@ impl Table {
         for (bucket, key, chain) in rows.take(budget) {
             let key = key.to_key();
             for row in chain.versions().filter_map(|version| version.row) {
-                let index = &mut building.index;
+                let index = &mut backfill.index;
                 if let Some(index_key) = index.key_of(&self.layout, row, key.as_slice()) {
                     index.add(&index_key, bucket, key.as_slice());
                 }
@@ -248,29 +248,29 @@ impl Table {
             filled += 1;
             last = Some((bucket, key));
         }
-        building.filled = match last {
-            Some((bucket, key)) if filled == budget => Filled::UpTo(bucket, key),
-            _ => Filled::Everything,
+        backfill.progress = match last {
+            Some((bucket, key)) if filled == budget => BackfillProgress::UpTo(bucket, key),
+            _ => BackfillProgress::Complete,
         };
-        self.building = Some(building);
+        self.backfill = Some(backfill);
         filled
     }
 
     /// Returns the buckets that have been written to, in ascending order.
-    pub fn buckets(&self) -> impl Iterator<Item = (BucketId, &BucketTree)> {
+    pub fn buckets(&self) -> impl Iterator<Item = (BucketId, &MvccTree)> {
         self.buckets_from(BucketId(0))
     }
 
     /// Like [`Table::buckets`], starting at `first`.
-    pub fn buckets_from(&self, first: BucketId) -> impl Iterator<Item = (BucketId, &BucketTree)> {
-        self.buckets.from(first)
+    pub fn buckets_from(&self, first: BucketId) -> impl Iterator<Item = (BucketId, &MvccTree)> {
+        self.buckets.iter_from(first)
     }
 
-    pub fn bucket(&self, bucket: BucketId) -> Option<&BucketTree> {
+    pub fn bucket(&self, bucket: BucketId) -> Option<&MvccTree> {
         self.buckets.get(bucket)
     }
 
-    pub fn chain(&self, bucket: BucketId, key: &[u8]) -> Option<Chain<'_>> {
+    pub fn chain(&self, bucket: BucketId, key: &[u8]) -> Option<VersionChain<'_>> {
         self.bucket(bucket)?.get(key)
     }
 
@@ -301,7 +301,7 @@ impl Table {
             let primary_key = entry.primary_key(index_key);
             // The entry may belong to a dropped bucket that has not been swept yet.
             let chain = self.chain(entry.bucket, primary_key)?;
-            let mut seen = see(chain, at, commit);
+            let mut seen = visible_version(chain, at, commit);
             // A row with a single version has a single index entry, so the key needs no recheck.
             let only = chain.is_single() && !rows_pending_sweep;
             if let Some(row) = seen.row
@@ -320,7 +320,7 @@ impl Table {
         if !version.is_intent() {
             self.newest_write = self.newest_write.max(version.ts);
         }
-        self.digests.get_mut().written(bucket);
+        self.digests.get_mut().mark_changed(bucket);
         self.index_version(bucket, key, version);
         let tree = self.buckets.get_or_insert(bucket);
         let (keys, before) = (tree.len(), tree.bytes());
@@ -328,7 +328,7 @@ impl Table {
         let is_new = tree.len() > keys;
         self.row_bytes = self.row_bytes + tree.bytes() - before;
         if let Some(replaced) = &replaced {
-            self.forget(bucket, key.into(), replaced.get());
+            self.unindex_version(bucket, key.into(), replaced.get());
         }
         version.row.is_none() || !is_new && self.chain(bucket, key).is_some_and(|c| !c.is_single())
     }
@@ -338,7 +338,7 @@ impl Table {
     pub fn load(&mut self, bucket: BucketId, rows: &[(&[u8], VersionRef<'_>)]) {
         let newest = rows.iter().map(|(_, version)| version.ts).max();
         self.newest_write = self.newest_write.max(newest.unwrap_or(Timestamp(0)));
-        self.digests.get_mut().written(bucket);
+        self.digests.get_mut().mark_changed(bucket);
         self.indexes.iter_mut().for_each(|index| index.load(&self.layout, bucket, rows));
         let tree = self.buckets.get_or_insert(bucket);
         let before = tree.bytes();
@@ -360,10 +360,10 @@ impl Table {
     /// Converts the intent at `key` to a version committed at `commit`. Returns whether the key
     /// will need garbage collection.
     pub fn resolve_intent(&mut self, bucket: BucketId, key: &[u8], commit: AsOf) -> bool {
-        self.digests.get_mut().written(bucket);
+        self.digests.get_mut().mark_changed(bucket);
         let tree = self.buckets.get_mut(bucket).expect("a key with an intent has a version");
         let before = tree.bytes();
-        let collect = tree.resolve(key, commit).is_some_and(Chain::is_garbage_ahead);
+        let collect = tree.resolve(key, commit).is_some_and(VersionChain::needs_gc);
         self.row_bytes = self.row_bytes + tree.bytes() - before;
         collect
     }
@@ -373,29 +373,29 @@ impl Table {
         &mut self,
         bucket: BucketId,
         key: &[u8],
-        take: impl FnOnce(&mut BucketTree, &[u8]) -> Vec<Version>,
+        take: impl FnOnce(&mut MvccTree, &[u8]) -> Vec<Version>,
     ) {
-        self.digests.get_mut().written(bucket);
+        self.digests.get_mut().mark_changed(bucket);
         let Some(tree) = self.buckets.get_mut(bucket) else { return };
         let before = tree.bytes();
         let taken = take(tree, key);
         self.row_bytes = self.row_bytes + tree.bytes() - before;
-        taken.iter().for_each(|version| self.forget(bucket, key.into(), version.get()));
+        taken.iter().for_each(|version| self.unindex_version(bucket, key.into(), version.get()));
     }
 
     /// Detaches a bucket's tree in constant time. Its rows stay counted and indexed until
     /// [`Table::sweep_rows`] frees them.
-    pub fn take_bucket(&mut self, bucket: BucketId) -> Option<Box<BucketTree>> {
-        self.digests.get_mut().written(bucket);
+    pub fn take_bucket(&mut self, bucket: BucketId) -> Option<Box<MvccTree>> {
+        self.digests.get_mut().mark_changed(bucket);
         self.buckets.take(bucket)
     }
 
     /// Frees and unindexes up to `budget` rows of a detached bucket, and returns how many.
-    pub fn sweep_rows(&mut self, bucket: BucketId, tree: &mut BucketTree, budget: usize) -> usize {
+    pub fn sweep_rows(&mut self, bucket: BucketId, tree: &mut MvccTree, budget: usize) -> usize {
         let mut swept = 0;
         let before = tree.bytes();
         while swept < budget
-            && tree.pop_last(|key, version| self.forget(bucket, key, version)).is_some()
+            && tree.pop_last(|key, version| self.unindex_version(bucket, key, version)).is_some()
         {
             swept += 1;
         }
@@ -405,7 +405,7 @@ impl Table {
 
     /// Frees up to `budget` index entries or rows of a dropped table, and returns how many.
     pub fn sweep(&mut self, budget: usize) -> usize {
-        self.indexes.extend(self.building.take().map(|building| building.index));
+        self.indexes.extend(self.backfill.take().map(|backfill| backfill.index));
         let mut swept = 0;
         while swept < budget
             && let Some(index) = self.indexes.last_mut()
@@ -428,8 +428,8 @@ impl Table {
 
     fn index_version(&mut self, bucket: BucketId, key: &[u8], version: VersionRef<'_>) {
         let Some(row) = version.row else { return };
-        let building = self.building.as_mut().filter(|b| b.covers(bucket, key));
-        for index in self.indexes.iter_mut().chain(building.map(|b| &mut b.index)) {
+        let backfill = self.backfill.as_mut().filter(|b| b.covers(bucket, key));
+        for index in self.indexes.iter_mut().chain(backfill.map(|b| &mut b.index)) {
             if let Some(index_key) = index.key_of(&self.layout, row, key) {
                 index.add(&index_key, bucket, key);
             }
@@ -437,15 +437,15 @@ impl Table {
     }
 
     /// Removes the index references of a version that was removed from its tree.
-    fn forget(&mut self, bucket: BucketId, key: KeyRef<'_>, version: VersionRef<'_>) {
+    fn unindex_version(&mut self, bucket: BucketId, key: KeyRef<'_>, version: VersionRef<'_>) {
         let Some(row) = version.row else { return };
-        if self.indexes.is_empty() && self.building.is_none() {
+        if self.indexes.is_empty() && self.backfill.is_none() {
             return;
         }
         let key = key.to_key();
         let key = key.as_slice();
-        let building = self.building.as_mut().filter(|b| b.covers(bucket, key));
-        for index in self.indexes.iter_mut().chain(building.map(|b| &mut b.index)) {
+        let backfill = self.backfill.as_mut().filter(|b| b.covers(bucket, key));
+        for index in self.indexes.iter_mut().chain(backfill.map(|b| &mut b.index)) {
             if !basalt_runtime::canary!(KeepIndexEntry)
                 && let Some(index_key) = index.key_of(&self.layout, row, key)
             {
@@ -462,16 +462,16 @@ impl Table {
             let of_bucket = |(bucket, tree)| digest_of_rows(bucket, tree, commit, &mut buffer);
             return self.digest_with(self.buckets().map(of_bucket).fold(0, u64::wrapping_add));
         }
-        let known = &mut *self.digests.borrow_mut();
-        match known.changed.replace(BTreeSet::new()) {
+        let cache = &mut *self.digests.borrow_mut();
+        match cache.changed.replace(BTreeSet::new()) {
             Some(changed) => {
                 for bucket in changed {
-                    known.set(bucket, self.bucket(bucket));
+                    cache.set(bucket, self.bucket(bucket));
                 }
             }
-            None => self.buckets().for_each(|(bucket, tree)| known.set(bucket, Some(tree))),
+            None => self.buckets().for_each(|(bucket, tree)| cache.set(bucket, Some(tree))),
         }
-        self.digest_with(known.sum)
+        self.digest_with(cache.sum)
     }
 
     fn digest_with(&self, rows: u64) -> u64 {
@@ -496,7 +496,7 @@ const NO_ROWS: u64 = 0;
 /// unresolved intents, if any, and `buffer` is scratch space.
 fn digest_of_rows(
     bucket: BucketId,
-    tree: &BucketTree,
+    tree: &MvccTree,
     commit: Option<AsOf>,
     buffer: &mut Vec<u8>,
 ) -> u64 {
@@ -521,18 +521,22 @@ fn digest_of_rows(
 /// Returns the version in `chain` that is visible at `at`. `commit` is the commit position of
 /// unresolved intents, if any.
 #[inline]
-pub fn see(chain: Chain<'_>, at: AsOf, commit: Option<AsOf>) -> Seen<'_> {
+pub fn visible_version(
+    chain: VersionChain<'_>,
+    at: AsOf,
+    commit: Option<AsOf>,
+) -> VisibleVersion<'_> {
     match chain.as_of(at, commit) {
         Some((version, written)) => {
-            Seen { row: version.row, ts: written.ts, log_index: written.log_index }
+            VisibleVersion { row: version.row, ts: written.ts, log_index: written.log_index }
         }
-        None => Seen { row: None, ts: Timestamp(0), log_index: LogIndex(0) },
+        None => VisibleVersion { row: None, ts: Timestamp(0), log_index: LogIndex(0) },
     }
 }
 
-impl Seen<'_> {
+impl VisibleVersion<'_> {
     /// Returns the row as the transaction that wrote it sees it: without a log position yet.
-    pub fn own(self) -> Self {
-        Seen { log_index: LogIndex(0), ..self }
+    pub fn into_overlay(self) -> Self {
+        VisibleVersion { log_index: LogIndex(0), ..self }
     }
 }

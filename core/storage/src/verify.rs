@@ -9,11 +9,11 @@ use basalt_base::{BucketId, TableId, Timestamp};
 use super::secondary::SecondaryIndex;
 use super::store::Store;
 use super::table::Table;
-use crate::mvcc_tree::BucketTree;
+use crate::mvcc_tree::MvccTree;
 use crate::ordered_map::ALL_KEYS;
 
 /// A bucket and its rows.
-type Rows<'a> = (BucketId, &'a BucketTree);
+type BucketRows<'a> = (BucketId, &'a MvccTree);
 
 impl Store {
     /// Verifies that the index entries correspond exactly to the row versions and that the byte
@@ -22,11 +22,11 @@ impl Store {
         for table in self.each_table() {
             self.check_table(table).map_err(|why| format!("table {}: {why}", table.def().name))?;
         }
-        let (counted, there) = (self.bytes(), self.recount_bytes());
-        if counted == there {
+        let (counted, actual) = (self.bytes(), self.recount_bytes());
+        if counted == actual {
             return Ok(());
         }
-        Err(format!("{counted} bytes are accounted for, but {there} are in use"))
+        Err(format!("{counted} bytes are accounted for, but {actual} are in use"))
     }
 
     /// Recomputes the store's size in bytes from scratch.
@@ -36,13 +36,13 @@ impl Store {
         let indexes =
             |table: &Table| indexes(table).map(SecondaryIndex::recount_bytes).sum::<u64>();
         let tables = self.each_table().map(|table| rows(table) + indexes(table)).sum::<u64>();
-        tables + self.recount_queued() + self.doomed_bytes() + self.copied_bytes()
+        tables + self.recount_queued() + self.pending_free_bytes() + self.copied_bytes()
     }
 
     /// Returns the bytes needed for the newest version of each row and for the indexes. Anything
     /// beyond that is superseded, rolled back, deleted or dropped data awaiting garbage collection.
     pub fn needed_bytes(&self) -> u64 {
-        let rows = |(_, tree): Rows<'_>| {
+        let rows = |(_, tree): BucketRows<'_>| {
             let deletes = tree.range(ALL_KEYS).filter(|(_, chain)| chain.newest.row.is_none());
             tree.bytes() - tree.older_bytes() - deletes.count() as u64
         };
@@ -61,7 +61,7 @@ impl Store {
             deleted += usize::from(chain.newest.row.is_none());
             intents += usize::from(chain.newest.is_intent());
         }
-        let (queued, dropped) = (self.queued_bytes, self.doomed_bytes());
+        let (queued, dropped) = (self.queued_bytes, self.pending_free_bytes());
         format!(
             "{old} old versions, {deleted} deleted rows and {intents} intents, {queued} bytes in queues, {dropped} bytes of \
              dropped data"
@@ -69,9 +69,9 @@ impl Store {
     }
 
     /// Returns a table's buckets, including dropped buckets that its indexes still reference.
-    fn rows<'a>(&'a self, table: &'a Table) -> impl Iterator<Item = Rows<'a>> {
+    fn rows<'a>(&'a self, table: &'a Table) -> impl Iterator<Item = BucketRows<'a>> {
         let id: TableId = table.def().id;
-        table.buckets().chain(self.doomed_rows(id))
+        table.buckets().chain(self.dropped_bucket_rows(id))
     }
 
     fn check_table(&self, table: &Table) -> Result<(), String> {
@@ -89,7 +89,7 @@ impl Store {
     }
 
     fn check_index(&self, table: &Table, index: &SecondaryIndex) -> Result<(), String> {
-        let building = table.building().filter(|b| std::ptr::eq(b.index(), index));
+        let building = table.backfill().filter(|b| std::ptr::eq(b.index(), index));
         let mut expected: BTreeMap<Vec<u8>, (BucketId, u32)> = BTreeMap::new();
         for (bucket, tree) in self.rows(table) {
             for (key, chain) in tree.range(ALL_KEYS) {
@@ -120,5 +120,5 @@ impl Store {
 }
 
 fn indexes(table: &Table) -> impl Iterator<Item = &SecondaryIndex> {
-    table.indexes().iter().chain(table.building().map(|building| building.index()))
+    table.indexes().iter().chain(table.backfill().map(|building| building.index()))
 }

@@ -35,7 +35,7 @@ impl<'a> VersionRef<'a> {
     /// Returns the version's commit position. For an intent, this is `commit`, which is `None`
     /// unless its transaction has committed.
     #[inline]
-    pub fn written(self, commit: Option<AsOf>) -> Option<AsOf> {
+    pub fn commit_position(self, commit: Option<AsOf>) -> Option<AsOf> {
         if self.is_intent() {
             return commit;
         }

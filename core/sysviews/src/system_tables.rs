@@ -8,7 +8,7 @@ use basalt_catalog::ddl::namespaces::PG_CATALOG;
 use basalt_catalog::roles::{Object, User};
 use basalt_cluster::parameters::PARAMETERS;
 use basalt_cluster::ring::RingState;
-use basalt_cluster::topology::{FailureDomain, Instance, PresenceAt};
+use basalt_cluster::topology::{FailureDomain, IncarnationState, Instance};
 use basalt_runtime::Wall;
 use basalt_types::Datum;
 use basalt_types::SqlType::{Bool, Float8, Int8, Json, Text, TimestampTz};
@@ -16,7 +16,7 @@ use basalt_types::schema::{Distribution, Engine, IndexColumn, RelationKind, Tabl
 use serde_json::{Value, json};
 
 use super::virtual_table::{
-    View, VirtualColumn, VirtualTable, bigint, no_rows, text, text_or_null,
+    VirtualColumn, VirtualTable, VirtualTableContext, bigint, no_rows, text, text_or_null,
 };
 
 /// The number of seconds from the Unix epoch to PostgreSQL's epoch, 2000-01-01.
@@ -28,7 +28,7 @@ const fn table(
     offset: u32,
     name: &'static str,
     columns: &'static [VirtualColumn],
-    rows: fn(&View<'_>) -> Vec<Vec<Datum>>,
+    rows: fn(&VirtualTableContext<'_>) -> Vec<Vec<Datum>>,
 ) -> VirtualTable {
     VirtualTable { schema: PG_CATALOG, name, oid: FIRST_OID + offset, columns, rows }
 }
@@ -215,11 +215,11 @@ pub static TABLES: [VirtualTable; 16] = [
     ),
 ];
 
-fn instances(view: &View<'_>) -> Vec<Vec<Datum>> {
+fn instances(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     view.ring.instances.values().map(|i| instance(view, i)).collect()
 }
 
-fn instance(view: &View<'_>, i: &Instance) -> Vec<Datum> {
+fn instance(view: &VirtualTableContext<'_>, i: &Instance) -> Vec<Datum> {
     let set = view.ring.replicasets.get(&i.replicaset);
     vec![
         text(i.name.as_str()),
@@ -239,8 +239,8 @@ fn instance(view: &View<'_>, i: &Instance) -> Vec<Datum> {
 }
 
 /// Formats an instance state as JSON with its name and incarnation, such as `["Online", 1]`.
-fn state(state: &PresenceAt) -> Datum {
-    json_text(&json!([state.presence.name(), state.incarnation]))
+fn state(state: &IncarnationState) -> Datum {
+    json_text(&json!([state.state.name(), state.incarnation]))
 }
 
 fn failure_domain(domain: &FailureDomain) -> Datum {
@@ -256,7 +256,7 @@ fn timestamp(at: Wall) -> Datum {
     Datum::Timestamp(micros.saturating_sub(POSTGRES_EPOCH_SECONDS * 1_000_000))
 }
 
-fn replicasets(view: &View<'_>) -> Vec<Vec<Datum>> {
+fn replicasets(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     let name = |id: Option<InstanceId>| {
         text_or_null(id.and_then(|id| view.ring.instances.get(&id)).map(|i| i.name.as_str()))
     };
@@ -277,7 +277,7 @@ fn replicasets(view: &View<'_>) -> Vec<Vec<Datum>> {
     view.ring.replicasets.values().map(row).collect()
 }
 
-fn tiers(view: &View<'_>) -> Vec<Vec<Datum>> {
+fn tiers(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     let has_owner = |name: &str| view.ring.buckets.keys().any(|(tier, _)| tier == name);
     let row = |t: &basalt_catalog::tier::Tier| {
         vec![
@@ -312,7 +312,7 @@ pub fn bucket_ranges(ring: &RingState, tier: &str) -> Option<String> {
     Some(Value::Array(ranges.collect()).to_string())
 }
 
-fn buckets(view: &View<'_>) -> Vec<Vec<Datum>> {
+fn buckets(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     let name = |id: GroupId| text_or_null(view.ring.replicasets.get(&id).map(|s| s.name.as_str()));
     let rows = view.ring.sharded_buckets().map(|(tier, first, range)| {
         vec![
@@ -327,7 +327,7 @@ fn buckets(view: &View<'_>) -> Vec<Vec<Datum>> {
     rows.collect()
 }
 
-fn tables(view: &View<'_>) -> Vec<Vec<Datum>> {
+fn tables(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     let row = |t: &TableDef| {
         let opts = if t.unlogged { json!([{"unlogged": true}]) } else { json!([]) };
         vec![
@@ -368,7 +368,7 @@ fn format(table: &TableDef) -> Value {
     table.columns.iter().map(column).collect()
 }
 
-fn indexes(view: &View<'_>) -> Vec<Vec<Datum>> {
+fn indexes(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     let mut rows = Vec::new();
     let tables = view.ring.catalog.tables.iter();
     for table in tables.filter(|t| t.kind == RelationKind::Table) {
@@ -413,7 +413,7 @@ fn index(
     ]
 }
 
-fn peer_addresses(view: &View<'_>) -> Vec<Vec<Datum>> {
+fn peer_addresses(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     let mut rows = Vec::new();
     for i in view.ring.instances.values().filter(|i| i.is_member()) {
         let e = &i.endpoints;
@@ -426,7 +426,7 @@ fn peer_addresses(view: &View<'_>) -> Vec<Vec<Datum>> {
     rows
 }
 
-fn properties(view: &View<'_>) -> Vec<Vec<Datum>> {
+fn properties(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     let ring = view.ring;
     let mut rows = Vec::new();
     let mut add = |key: &str, value: String| rows.push(vec![text(key), text(value)]);
@@ -445,22 +445,22 @@ fn properties(view: &View<'_>) -> Vec<Vec<Datum>> {
     rows
 }
 
-fn db_config(view: &View<'_>) -> Vec<Vec<Datum>> {
+fn db_config(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     let mut rows = Vec::new();
     for parameter in &PARAMETERS {
         let own = view.ring.config.iter().filter(|((key, _), _)| key == parameter.name);
-        let of_tiers = own.filter(|((_, tier), _)| !tier.is_empty());
-        let everywhere = view.ring.config.get(&(parameter.name.to_owned(), String::new()));
-        let value = everywhere.map_or(parameter.default, String::as_str);
+        let tier_overrides = own.filter(|((_, tier), _)| !tier.is_empty());
+        let cluster_wide = view.ring.config.get(&(parameter.name.to_owned(), String::new()));
+        let value = cluster_wide.map_or(parameter.default, String::as_str);
         rows.push(vec![text(parameter.name), text(""), text(value)]);
-        for ((_, tier), value) in of_tiers {
+        for ((_, tier), value) in tier_overrides {
             rows.push(vec![text(parameter.name), text(tier.as_str()), text(value.as_str())]);
         }
     }
     rows
 }
 
-fn users(view: &View<'_>) -> Vec<Vec<Datum>> {
+fn users(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     let row = |u: &User| {
         vec![
             bigint(u.id.0),
@@ -474,7 +474,7 @@ fn users(view: &View<'_>) -> Vec<Vec<Datum>> {
     view.ring.catalog.users.iter().map(row).collect()
 }
 
-fn privileges(view: &View<'_>) -> Vec<Vec<Datum>> {
+fn privileges(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     let grants = view.ring.catalog.users.grants();
     let grants = grants.filter(|(grant, _)| !matches!(grant.object, Object::DefaultAcl(_)));
     let rows = grants.map(|(grant, by)| {

@@ -17,7 +17,9 @@ use basalt_types::schema::{ColumnDef, IndexMethod};
 use basalt_types::{Datum, SqlType};
 
 use crate::pg_catalog::deparse::{constraint_definition, index_definition};
-use crate::virtual_table::{SessionObjects, SettingRow, View, VirtualTable, all, by_oid, find};
+use crate::virtual_table::{
+    SessionObjects, SettingRow, VirtualTable, VirtualTableContext, all, by_oid, find,
+};
 
 /// Returns a cluster with two instances, a sharded table with a unique constraint and an index, a
 /// global table, a table with a hidden key, and a user.
@@ -66,7 +68,7 @@ fn sample() -> RingState {
             predicate: None,
             include: Vec::new(),
             method: IndexMethod::Tree,
-            planned_with: None,
+            expected_version: None,
         }),
     )
     .unwrap();
@@ -93,9 +95,16 @@ fn rows(state: &RingState, table: &VirtualTable) -> Vec<Vec<Datum>> {
         default: "ISO, MDY".into(),
         description: "How dates look.".into(),
     }];
-    let (activity, session) = (&activity::NONE, &SessionObjects::default());
+    let (activity, session) = (&activity::EMPTY, &SessionObjects::default());
     let settings = &settings;
-    (table.rows)(&View { ring: state, user: ADMIN, settings, session, activity, now: 0 })
+    (table.rows)(&VirtualTableContext {
+        ring: state,
+        user: ADMIN,
+        settings,
+        session,
+        activity,
+        now: 0,
+    })
 }
 
 fn show(datum: &Datum) -> String {
@@ -121,7 +130,7 @@ fn show(datum: &Datum) -> String {
 fn select(state: &RingState, name: &str, columns: &[&str], needle: &str) -> String {
     let (schema, name) = name.split_once('.').unwrap_or(("pg_catalog", name));
     let table = find(Some(schema), name).unwrap();
-    let places: Vec<usize> = match columns {
+    let positions: Vec<usize> = match columns {
         [] => (0..table.columns.len()).collect(),
         _ => columns
             .iter()
@@ -130,7 +139,7 @@ fn select(state: &RingState, name: &str, columns: &[&str], needle: &str) -> Stri
     };
     let mut out = String::new();
     for row in rows(state, table) {
-        let shown: Vec<String> = places.iter().map(|&k| show(&row[k])).collect();
+        let shown: Vec<String> = positions.iter().map(|&k| show(&row[k])).collect();
         if needle.is_empty() || shown.iter().any(|s| s == needle) {
             writeln!(out, "{}", shown.join(" | ")).unwrap();
         }
@@ -139,7 +148,7 @@ fn select(state: &RingState, name: &str, columns: &[&str], needle: &str) -> Stri
 }
 
 #[test]
-fn the_system_tables_show_the_cluster() {
+fn system_tables_match_golden_file() {
     let state = sample();
     let mut out = String::new();
     for table in all().filter(|t| t.name.starts_with("_pico_")) {
@@ -152,7 +161,7 @@ fn the_system_tables_show_the_cluster() {
 }
 
 #[test]
-fn the_catalog_shows_what_psql_asks_for() {
+fn pg_catalog_matches_golden_file() {
     let state = sample();
     let mut out = String::new();
     let mut add = |name: &str, columns: &[&str], needle: &str| {
@@ -213,7 +222,7 @@ fn fits(datum: &Datum, ty: SqlType) -> bool {
             Datum::Text(_),
             SqlType::Text | SqlType::Name | SqlType::Char | SqlType::Json | SqlType::Varchar,
         ) => true,
-        (Datum::Object { .. }, ty) => ty.is_object(),
+        (Datum::Object { .. }, ty) => ty.is_oid_alias(),
         (Datum::Array(items), ty) => {
             ty.element().is_some_and(|element| items.iter().all(|item| fits(item, element)))
         }
@@ -255,7 +264,7 @@ fn oids_and_names_are_unique_and_findable() {
 }
 
 #[test]
-fn oids_in_the_catalog_lead_somewhere() {
+fn catalog_has_no_dangling_oids() {
     let state = sample();
     let column = |table: &str, column: &str| -> Vec<String> {
         select(&state, table, &[column], "").lines().map(str::to_owned).collect()
@@ -281,7 +290,7 @@ fn oids_in_the_catalog_lead_somewhere() {
 }
 
 #[test]
-fn definitions_are_postgresqls() {
+fn definitions_match_postgresql() {
     let state = sample();
     let oid = |name: &str| {
         let row = select(&state, "pg_class", &["oid", "relname"], name);

@@ -40,7 +40,7 @@ pub fn extension_oid(name: &str) -> Option<u32> {
 /// The input from which virtual tables compute their rows: a snapshot of the cluster as seen by one
 /// session.
 #[derive(Clone, Copy)]
-pub struct View<'a> {
+pub struct VirtualTableContext<'a> {
     pub ring: &'a RingState,
     pub user: UserId,
     /// The session's settings, for `pg_settings`.
@@ -55,7 +55,7 @@ pub struct View<'a> {
 }
 
 /// The OIDs of the tables that need activity reports from all instances.
-pub const SHOWS_ACTIVITY: [u32; 8] = [
+pub const ACTIVITY_TABLE_OIDS: [u32; 8] = [
     PG_STAT_ACTIVITY,
     PG_STAT_PROGRESS_COPY,
     PG_STAT_SSL,
@@ -75,7 +75,7 @@ pub const PG_STAT_ALL_TABLES: u32 = 12_142;
 pub const PG_STAT_USER_TABLES: u32 = 12_161;
 
 /// The OIDs of the tables that list the current session's own objects.
-pub const SHOWS_SESSION: [u32; 2] = [PG_PREPARED_STATEMENTS, PG_CURSORS];
+pub const SESSION_TABLE_OIDS: [u32; 2] = [PG_PREPARED_STATEMENTS, PG_CURSORS];
 pub const PG_PREPARED_STATEMENTS: u32 = 12_095;
 pub const PG_CURSORS: u32 = 12_077;
 
@@ -130,7 +130,7 @@ pub struct VirtualTable {
     pub columns: &'static [VirtualColumn],
     /// Computes the rows, in no particular order. Each row has one datum of the declared type per
     /// column.
-    pub rows: fn(&View<'_>) -> Vec<Vec<Datum>>,
+    pub rows: fn(&VirtualTableContext<'_>) -> Vec<Vec<Datum>>,
 }
 
 /// Returns all virtual tables.
@@ -154,28 +154,34 @@ pub fn by_oid(oid: u32) -> Option<&'static VirtualTable> {
 }
 
 /// Returns no rows. Used for the system tables of features that Basalt lacks.
-pub(super) fn no_rows(_: &View<'_>) -> Vec<Vec<Datum>> {
+pub(super) fn no_rows(_: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     Vec::new()
 }
 
 /// Returns the operable user-defined relations: tables, sequences and views.
-pub(super) fn user_relations<'a>(view: &View<'a>) -> impl Iterator<Item = &'a TableDef> {
+pub(super) fn user_relations<'a>(
+    view: &VirtualTableContext<'a>,
+) -> impl Iterator<Item = &'a TableDef> {
     view.ring.catalog.tables.iter().map(|t| &**t).filter(|t| t.operable)
 }
 
 /// Returns the operable user-defined tables.
-pub(super) fn user_tables<'a>(view: &View<'a>) -> impl Iterator<Item = &'a TableDef> {
+pub(super) fn user_tables<'a>(
+    view: &VirtualTableContext<'a>,
+) -> impl Iterator<Item = &'a TableDef> {
     user_relations(view).filter(|t| t.kind == RelationKind::Table)
 }
 
 /// Returns the operable user-defined views, each with its query.
-pub(super) fn user_views<'a>(view: &View<'a>) -> impl Iterator<Item = (&'a TableDef, &'a ViewDef)> {
+pub(super) fn user_views<'a>(
+    view: &VirtualTableContext<'a>,
+) -> impl Iterator<Item = (&'a TableDef, &'a ViewDef)> {
     user_relations(view).filter_map(|t| Some((t, t.view()?)))
 }
 
 /// Returns the operable user-defined sequences, each with its parameters.
 pub(super) fn user_sequences<'a>(
-    view: &View<'a>,
+    view: &VirtualTableContext<'a>,
 ) -> impl Iterator<Item = (&'a TableDef, &'a SequenceDef)> {
     user_relations(view).filter_map(|t| Some((t, t.sequence()?)))
 }

@@ -15,12 +15,12 @@ use basalt_catalog::ddl::{
 };
 use basalt_exec::operator::open;
 use basalt_exec::{
-    CommandTag, ExecContext, ExecOutcome, Execution, Memory, Pool, Reader, ScanPosition,
-    ScanRequest, ScanSource, SharedRows, Slice, StoredRows, VirtualRows, point,
+    CommandTag, CteRows, ExecContext, ExecOutcome, Execution, Memory, Pool, Reader, ScanPosition,
+    ScanRequest, ScanSink, ScanSource, Slice, VirtualRows, point,
 };
-use basalt_expr::budget::Work;
+use basalt_expr::budget::StepBudget;
 use basalt_expr::function::Function;
-use basalt_expr::regex::Patterns;
+use basalt_expr::regex::RegexCache;
 use basalt_expr::{CatalogFunctions, EvalContext, SessionValues};
 use basalt_plan::catalog::{Catalog, Relation, VirtualColumn, VirtualTable};
 use basalt_plan::{Ddl, Physical, Plan, PointPlan, Prepared, layout_of};
@@ -28,7 +28,7 @@ use basalt_planner::bind::BindContext;
 use basalt_planner::prepare;
 use basalt_runtime::{Executor, Rng};
 use basalt_storage::model_disk::ModelDisk;
-use basalt_storage::{DiskHandle, TemporarySpace};
+use basalt_storage::{DiskHandle, SpillSpace};
 use basalt_types::object_kind::ObjectKind;
 use basalt_types::schema::{
     CheckDef, ColumnDef, Constraints, Distribution, IndexColumn, IndexDef, IndexMethod,
@@ -36,7 +36,7 @@ use basalt_types::schema::{
 };
 use basalt_types::user_type::TypeDef;
 use basalt_types::{
-    Datum, RowRef, RowWrite, SqlType, TextContext, TextStyle, memcomparable, text_format,
+    Datum, FormatSettings, RowRef, RowWrite, SqlType, TextContext, memcomparable, text_format,
 };
 use bytes::Bytes;
 
@@ -54,11 +54,11 @@ pub struct TestDb {
     pub scan_rows: usize,
     /// If set, each statement is repeated with this spill threshold in bytes and must give the same
     /// result.
-    pub spill_from: Option<usize>,
+    pub spill_threshold: Option<usize>,
 }
 
 /// The result rows and outcome of a statement.
-type Ran = SqlResult<(Vec<Vec<Datum>>, ExecOutcome)>;
+type TestResult = SqlResult<(Vec<Vec<Datum>>, ExecOutcome)>;
 
 const BUCKETS: u16 = 30;
 
@@ -79,7 +79,7 @@ impl TestDb {
             rng: RefCell::new(Rng::from_u64(1)),
             memory_limit: 16 << 20,
             scan_rows: 3,
-            spill_from: None,
+            spill_threshold: None,
         }
     }
 
@@ -88,7 +88,7 @@ impl TestDb {
     pub fn run(&mut self, text: &str) -> String {
         match self.try_run(text, &[]) {
             Ok(lines) => lines.join("\n"),
-            Err(e) => shown_error(&e),
+            Err(e) => format_error(&e),
         }
     }
 
@@ -97,9 +97,9 @@ impl TestDb {
         for parsed in basalt_parser::parse(text)? {
             let context = self.bind_context();
             let prepared = prepare(&parsed.stmt, &parsed.source(text), context, Vec::new());
-            self.compare_with_shape(&text[parsed.range.clone()], &prepared);
-            let prepared =
-                prepared.map_err(|e| basalt_parser::moved(e, text, parsed.range.start))?;
+            self.check_parameterized(&text[parsed.range.clone()], &prepared);
+            let prepared = prepared
+                .map_err(|e| basalt_parser::offset_error_position(e, text, parsed.range.start))?;
             self.run_prepared(&prepared, params, &mut lines)?;
         }
         Ok(lines)
@@ -110,7 +110,7 @@ impl TestDb {
             catalog: self,
             search_path: &self.search_path,
             user: UserId(1),
-            style: TextStyle::plain(),
+            style: FormatSettings::defaults(),
         }
     }
 
@@ -165,15 +165,15 @@ impl TestDb {
         Ok(())
     }
 
-    pub fn execute(&self, prepared: &Prepared, params: &[Datum]) -> Ran {
+    pub fn execute(&self, prepared: &Prepared, params: &[Datum]) -> TestResult {
         let rng = RefCell::new(self.rng.borrow().clone());
         let again = rng.clone();
-        let whole = self.run_in_slices(prepared, params, &self.rng, Slice::endless);
+        let whole = self.run_in_slices(prepared, params, &self.rng, Slice::unlimited);
         let rows = if self.rows.len() > 1000 { 100 } else { 1 };
-        let cut = self.run_in_slices(prepared, params, &rng, || Slice::new(rows));
-        assert_eq!(whole, cut, "{}: result differs when run in slices", prepared.text);
-        if let Some(from) = self.spill_from.filter(|_| prepared.analyzes.is_none()) {
-            let spilled = self.run_spilling(prepared, params, &again, from);
+        let sliced = self.run_in_slices(prepared, params, &rng, || Slice::new(rows));
+        assert_eq!(whole, sliced, "{}: result differs when run in slices", prepared.text);
+        if let Some(threshold) = self.spill_threshold.filter(|_| prepared.analyze.is_none()) {
+            let spilled = self.run_spilling(prepared, params, &again, threshold);
             assert_eq!(
                 comparable(prepared, &whole),
                 comparable(prepared, &spilled),
@@ -182,7 +182,7 @@ impl TestDb {
             );
         }
         if let Plan::Point(plan) = &prepared.plan
-            && prepared.analyzes.is_none()
+            && prepared.analyze.is_none()
             && params.len() == prepared.params.len()
         {
             let point = self.run_point(plan, params);
@@ -193,38 +193,39 @@ impl TestDb {
 
     /// Returns the auto-parameterized plan of a statement and its extracted constants, or `None` if
     /// a session would not parameterize it.
-    fn shape(&self, text: &str) -> Option<(Prepared, Vec<Datum>)> {
-        let lifted = basalt_parser::lift(text)?;
+    fn parameterize(&self, text: &str) -> Option<(Prepared, Vec<Datum>)> {
+        let lifted = basalt_parser::parameterize(text)?;
         let parsed = basalt_parser::parse(&lifted.text).unwrap().remove(0);
         let context = self.bind_context();
         let source = parsed.source(&lifted.text);
-        let shape = prepare(&parsed.stmt, &source, context, lifted.types.clone()).ok()?;
-        if shape.converts_params {
+        let parameterized = prepare(&parsed.stmt, &source, context, lifted.types.clone()).ok()?;
+        if parameterized.converts_params {
             return None;
         }
-        let constants =
-            lifted.constants(&shape.params, &TextContext::new(TextStyle::plain(), 0)).ok()?;
-        Some((shape, constants))
+        let constants = lifted
+            .constants(&parameterized.params, &TextContext::new(FormatSettings::defaults(), 0))
+            .ok()?;
+        Some((parameterized, constants))
     }
 
     /// Asserts that auto-parameterization changes neither the result of a statement nor whether it
     /// is rejected.
-    fn compare_with_shape(&self, text: &str, prepared: &SqlResult<Prepared>) {
-        let Some((shape, constants)) = self.shape(text) else { return };
+    fn check_parameterized(&self, text: &str, prepared: &SqlResult<Prepared>) {
+        let Some((parameterized, constants)) = self.parameterize(text) else { return };
         let Ok(prepared) = prepared else {
             panic!("{text} is accepted only with parameters: {prepared:?}")
         };
-        assert_eq!(shape.columns, prepared.columns, "{text}");
+        assert_eq!(parameterized.columns, prepared.columns, "{text}");
         assert_eq!(
-            matches!(shape.plan, Plan::Point(_)),
+            matches!(parameterized.plan, Plan::Point(_)),
             matches!(prepared.plan, Plan::Point(_)),
             "{text}: parameterization changed the use of the point path"
         );
         let run = |prepared: &Prepared, params: &[Datum]| {
             let rng = RefCell::new(self.rng.borrow().clone());
-            self.run_in_slices(prepared, params, &rng, Slice::endless)
+            self.run_in_slices(prepared, params, &rng, Slice::unlimited)
         };
-        assert_eq!(run(&shape, &constants), run(prepared, &[]), "{text}");
+        assert_eq!(run(&parameterized, &constants), run(prepared, &[]), "{text}");
     }
 
     /// Runs a point plan as an instance does, with only the statement's own parameters.
@@ -258,14 +259,14 @@ impl TestDb {
         // Allocate slots for the correlated parameters.
         let params = vec![Datum::Null; prepared.outer_params];
         self.with_eval(&params, &self.rng, |eval| {
-            let (memory, slice, shared) = (&memory, &Slice::endless(), &SharedRows::new());
+            let (memory, slice, cte_rows) = (&memory, &Slice::unlimited(), &CteRows::new());
             let context = ExecContext {
                 reader: self,
                 eval,
                 memory,
                 slice,
-                shared,
-                virtuals: &VirtualRows::default(),
+                cte_rows,
+                virtual_cache: &VirtualRows::default(),
                 instrumentation: None,
             };
             let mut operator = open(plan);
@@ -283,7 +284,7 @@ impl TestDb {
         params: &[Datum],
         rng: &RefCell<Rng>,
         slice: impl FnMut() -> Slice,
-    ) -> Ran {
+    ) -> TestResult {
         let memory = Memory::new(self.memory_limit, &Pool::new(usize::MAX, "All"));
         self.run_with(memory, (prepared, params), rng, slice, || {})
     }
@@ -295,12 +296,12 @@ impl TestDb {
         prepared: &Prepared,
         params: &[Datum],
         rng: &RefCell<Rng>,
-        from: usize,
-    ) -> Ran {
+        threshold: usize,
+    ) -> TestResult {
         let mut disk = ModelDisk::default();
         let handle = DiskHandle::new(Executor::new().spawner());
         let memory = Memory::new(self.memory_limit, &Pool::new(usize::MAX, "All"));
-        let memory = memory.spilling(&TemporarySpace::new(&handle, u64::MAX), from);
+        let memory = memory.with_spill(&SpillSpace::new(&handle, u64::MAX), threshold);
         let mut work = || {
             for (id, op) in handle.take_ops() {
                 let result = disk.run(op).expect("no crash point is set");
@@ -321,7 +322,7 @@ impl TestDb {
         rng: &RefCell<Rng>,
         mut slice: impl FnMut() -> Slice,
         mut pause: impl FnMut(),
-    ) -> Ran {
+    ) -> TestResult {
         let mut rows: Vec<Vec<Datum>> = Vec::new();
         self.with_eval(params, rng, |eval| {
             let mut execution = Execution::new(prepared, eval.params, memory)?;
@@ -338,7 +339,7 @@ impl TestDb {
         &self,
         params: &[Datum],
         rng: &RefCell<Rng>,
-        what: impl FnOnce(EvalContext<'_>) -> T,
+        body: impl FnOnce(EvalContext<'_>) -> T,
     ) -> T {
         let session = SessionValues {
             current_user: "admin".into(),
@@ -346,28 +347,28 @@ impl TestDb {
             database: "basalt".into(),
             version: "PostgreSQL 15.0 (Basalt)".into(),
             backend_pid: 1,
-            style: TextStyle::default(),
+            style: FormatSettings::default(),
         };
-        what(EvalContext {
+        body(EvalContext {
             params,
-            failures: &[],
+            param_failures: &[],
             transaction_time: 0,
             statement_time: 0,
             session: &session,
             rng,
             catalog: Some(self),
-            work: &Work::default(),
-            patterns: &Patterns::default(),
+            budget: &StepBudget::default(),
+            regex_cache: &RegexCache::default(),
             case_operand: None,
         })
     }
 
     pub fn apply(&mut self, writes: Vec<RowWrite>) {
         for write in writes {
-            let place = (write.table, write.bucket, write.key.to_vec());
+            let row_key = (write.table, write.bucket, write.key.to_vec());
             match write.row {
-                Some(row) => self.rows.insert(place, row),
-                None => self.rows.remove(&place),
+                Some(row) => self.rows.insert(row_key, row),
+                None => self.rows.remove(&row_key),
             };
         }
     }
@@ -542,7 +543,7 @@ impl Reader for TestDb {
         request: &ScanRequest<'_>,
         position: &mut ScanPosition,
         limit: usize,
-        rows: &mut dyn StoredRows<'s>,
+        rows: &mut dyn ScanSink<'s>,
     ) -> SqlResult<usize> {
         let all: Box<dyn Iterator<Item = (BucketId, Vec<u8>, Bytes)>> = match request.source {
             ScanSource::Index(id) => {
@@ -557,24 +558,24 @@ impl Reader for TestDb {
             }
         };
         let wanted = |bucket: BucketId, key: &[u8]| {
-            let here = match request.source {
+            let in_bucket = match request.source {
                 ScanSource::Bucket(one) => one == bucket,
                 _ => true,
             };
-            let behind = position.after.as_ref().is_none_or(|(b, k)| (bucket, key) > (*b, k));
-            here && behind && request.range.contains(key)
+            let is_after = position.after.as_ref().is_none_or(|(b, k)| (bucket, key) > (*b, k));
+            in_bucket && is_after && request.range.contains(key)
         };
         let limit = limit.min(self.scan_rows);
         let mut found: Vec<_> =
             all.filter(|(bucket, key, _)| wanted(*bucket, key)).take(limit + 1).collect();
         position.done = found.len() <= limit;
         found.truncate(limit);
-        let looked_at = found.len();
+        let examined = found.len();
         for (bucket, key, row) in found {
             rows.add_shared(&row);
             position.after = Some((bucket, key));
         }
-        Ok(looked_at)
+        Ok(examined)
     }
 
     fn virtual_rows(&self, table: &VirtualTable) -> SqlResult<Vec<Vec<Datum>>> {
@@ -652,15 +653,18 @@ impl Catalog for TestDb {
         Some(100 * rows.take_while(|((table, _, _), _)| *table == id).count() as u64)
     }
 
-    fn is_spread(&self) -> bool {
+    fn is_distributed(&self) -> bool {
         false
     }
 }
 
 /// Normalizes a result for comparing runs with and without spilling. An unspecified row order may
 /// differ, and so may the failing row, so errors are reduced to their SQLSTATE.
-fn comparable(prepared: &Prepared, ran: &Ran) -> Result<(Vec<String>, ExecOutcome), SqlState> {
-    let (rows, outcome) = ran.as_ref().map_err(|error| error.state)?;
+fn comparable(
+    prepared: &Prepared,
+    result: &TestResult,
+) -> Result<(Vec<String>, ExecOutcome), SqlState> {
+    let (rows, outcome) = result.as_ref().map_err(|error| error.state)?;
     let mut rows: Vec<String> = rows.iter().map(|row| format!("{row:?}")).collect();
     if matches!(&prepared.plan, Plan::Query(plan) if loses_order(plan)) {
         rows.sort_unstable();
@@ -679,7 +683,7 @@ fn loses_order(plan: &Physical) -> bool {
 }
 
 /// Formats an error with its SQLSTATE, position, detail and hint. Panics on an internal error.
-pub fn shown_error(e: &SqlError) -> String {
+pub fn format_error(e: &SqlError) -> String {
     let mut text = format!("ERROR {} {}", e.state.code(), e.message);
     if let Some(position) = e.fields.position {
         text.push_str(&format!(" @{position}"));

@@ -21,33 +21,33 @@ pub const DIMENSIONS_MAX: usize = 6;
 
 /// The length of each dimension of an array, outermost first. An empty array has no dimensions.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
-pub struct Lengths {
+pub struct ArrayDims {
     // The field order matters, because the derived `Ord` breaks ties between arrays with equal
     // elements.
     count: usize,
-    of: [usize; DIMENSIONS_MAX],
+    lengths: [usize; DIMENSIONS_MAX],
 }
 
-impl Lengths {
+impl ArrayDims {
     /// Creates dimensions from their lengths. If any length is zero, the result has no dimensions.
     ///
     /// Errors: 54000 if there are too many dimensions or elements.
-    pub fn new(lengths: &[usize]) -> SqlResult<Lengths> {
+    pub fn new(lengths: &[usize]) -> SqlResult<ArrayDims> {
         let mut of = [0; DIMENSIONS_MAX];
-        let Some(place) = of.get_mut(..lengths.len()) else {
+        let Some(offset) = of.get_mut(..lengths.len()) else {
             return Err(too_many_dimensions(lengths.len()));
         };
-        place.copy_from_slice(lengths);
+        offset.copy_from_slice(lengths);
         if lengths.contains(&0) {
-            return Ok(Lengths::default());
+            return Ok(ArrayDims::default());
         }
         let elements = lengths.iter().try_fold(1usize, |all, length| all.checked_mul(*length));
-        check_count(elements.unwrap_or(usize::MAX))?;
-        Ok(Lengths { count: lengths.len(), of })
+        check_element_count(elements.unwrap_or(usize::MAX))?;
+        Ok(ArrayDims { count: lengths.len(), lengths: of })
     }
 
     /// Returns the total number of elements.
-    pub fn elements(&self) -> usize {
+    pub fn element_count(&self) -> usize {
         if self.is_empty() { 0 } else { self.iter().product() }
     }
 
@@ -58,11 +58,11 @@ impl Lengths {
     }
 }
 
-impl Deref for Lengths {
+impl Deref for ArrayDims {
     type Target = [usize];
 
     fn deref(&self) -> &[usize] {
-        &self.of[..self.count]
+        &self.lengths[..self.count]
     }
 }
 
@@ -75,7 +75,7 @@ pub fn too_many_dimensions(dimensions: usize) -> SqlError {
 }
 
 /// Checks an element count against the array size limit. Errors: 54000.
-pub fn check_count(elements: usize) -> SqlResult<()> {
+pub fn check_element_count(elements: usize) -> SqlResult<()> {
     if elements <= limits::ARRAY_ELEMENTS_MAX { Ok(()) } else { Err(too_many_elements()) }
 }
 
@@ -89,18 +89,18 @@ pub fn too_many_elements() -> SqlError {
 /// An immutable array value that is cheap to clone. Dereferences to all of its elements in
 /// row-major order.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Array(Form);
+pub struct Array(ArrayRepr);
 
 #[derive(Clone, Debug, PartialEq)]
-enum Form {
+enum ArrayRepr {
     /// An empty or one-dimensional array.
     List(Arc<[Datum]>),
-    Nested(Arc<Nested>),
+    Nested(Arc<MultiDimArray>),
 }
 
 #[derive(Debug, PartialEq)]
-struct Nested {
-    lengths: Lengths,
+struct MultiDimArray {
+    lengths: ArrayDims,
     elements: Box<[Datum]>,
 }
 
@@ -109,67 +109,70 @@ impl Deref for Array {
 
     fn deref(&self) -> &[Datum] {
         match &self.0 {
-            Form::List(elements) => elements,
-            Form::Nested(nested) => &nested.elements,
+            ArrayRepr::List(elements) => elements,
+            ArrayRepr::Nested(nested) => &nested.elements,
         }
     }
 }
 
 impl From<Vec<Datum>> for Array {
     fn from(elements: Vec<Datum>) -> Array {
-        Array(Form::List(elements.into()))
+        Array(ArrayRepr::List(elements.into()))
     }
 }
 
 impl From<&[Datum]> for Array {
     fn from(elements: &[Datum]) -> Array {
-        Array(Form::List(elements.into()))
+        Array(ArrayRepr::List(elements.into()))
     }
 }
 
 impl<const N: usize> From<[Datum; N]> for Array {
     fn from(elements: [Datum; N]) -> Array {
-        Array(Form::List(elements.into()))
+        Array(ArrayRepr::List(elements.into()))
     }
 }
 
 impl FromIterator<Datum> for Array {
     fn from_iter<I: IntoIterator<Item = Datum>>(elements: I) -> Array {
-        Array(Form::List(elements.into_iter().collect()))
+        Array(ArrayRepr::List(elements.into_iter().collect()))
     }
 }
 
 impl Array {
     /// Creates an array from elements in row-major order. Panics if their number does not match
     /// `lengths`.
-    pub fn new(lengths: Lengths, elements: Vec<Datum>) -> Array {
-        assert_eq!(lengths.elements(), elements.len(), "elements of an array of {lengths:?}");
+    pub fn new(lengths: ArrayDims, elements: Vec<Datum>) -> Array {
+        assert_eq!(lengths.element_count(), elements.len(), "elements of an array of {lengths:?}");
         match lengths.len() {
-            0 | 1 => Array(Form::List(elements.into())),
-            _ => Array(Form::Nested(Arc::new(Nested { lengths, elements: elements.into() }))),
+            0 | 1 => Array(ArrayRepr::List(elements.into())),
+            _ => Array(ArrayRepr::Nested(Arc::new(MultiDimArray {
+                lengths,
+                elements: elements.into(),
+            }))),
         }
     }
 
-    pub fn lengths(&self) -> Lengths {
+    pub fn lengths(&self) -> ArrayDims {
         match &self.0 {
-            Form::List(elements) if elements.is_empty() => Lengths::default(),
-            Form::List(elements) => {
-                let mut of = [0; DIMENSIONS_MAX];
-                of[0] = elements.len();
-                Lengths { count: 1, of }
+            ArrayRepr::List(elements) if elements.is_empty() => ArrayDims::default(),
+            ArrayRepr::List(elements) => {
+                let mut lengths = [0; DIMENSIONS_MAX];
+                lengths[0] = elements.len();
+                ArrayDims { count: 1, lengths }
             }
-            Form::Nested(nested) => nested.lengths,
+            ArrayRepr::Nested(nested) => nested.lengths,
         }
     }
 
     /// Returns whether the array has more than one dimension.
-    pub fn is_nested(&self) -> bool {
-        matches!(self.0, Form::Nested(_))
+    pub fn is_multidimensional(&self) -> bool {
+        matches!(self.0, ArrayRepr::Nested(_))
     }
 
     /// Applies `transform` to each element and returns an array of the same shape.
-    pub fn map(&self, change: impl FnMut(&Datum) -> SqlResult<Datum>) -> SqlResult<Array> {
-        let elements = self.iter().map(change).collect::<SqlResult<Vec<Datum>>>()?;
+    pub fn map(&self, transform: impl FnMut(&Datum) -> SqlResult<Datum>) -> SqlResult<Array> {
+        let elements = self.iter().map(transform).collect::<SqlResult<Vec<Datum>>>()?;
         Ok(Array::new(self.lengths(), elements))
     }
 
@@ -199,18 +202,18 @@ impl Array {
         if bounds.len() > lengths.len() {
             return Array::from([]);
         }
-        let mut firsts = [0; DIMENSIONS_MAX];
+        let mut starts = [0; DIMENSIONS_MAX];
         for (dimension, (first, last)) in bounds.iter().enumerate() {
             let first = usize::try_from(i64::from(*first) - 1).unwrap_or(0);
             let last = usize::try_from(*last).unwrap_or(0).min(lengths[dimension]);
             if first >= last {
                 return Array::from([]);
             }
-            firsts[dimension] = first;
-            lengths.of[dimension] = last - first;
+            starts[dimension] = first;
+            lengths.lengths[dimension] = last - first;
         }
         let whole = self.lengths();
-        let elements = places(&whole, &firsts, &lengths).map(|place| self[place].clone());
+        let elements = slice_offsets(&whole, &starts, &lengths).map(|offset| self[offset].clone());
         Array::new(lengths, elements.collect())
     }
 
@@ -247,7 +250,7 @@ impl Array {
         if !whole.is_empty() && bounds.len() > whole.len() {
             return Err(subscript_error("wrong number of array subscripts"));
         }
-        let (mut grown, mut part, mut firsts) = (whole, whole, [0; DIMENSIONS_MAX]);
+        let (mut grown, mut part, mut starts) = (whole, whole, [0; DIMENSIONS_MAX]);
         if whole.is_empty() {
             if bounds.len() > DIMENSIONS_MAX {
                 return Err(too_many_dimensions(bounds.len()));
@@ -256,7 +259,7 @@ impl Array {
         }
         let grows = grown.len() == 1 || whole.is_empty();
         for (dimension, (first, last)) in bounds.iter().enumerate() {
-            let length = grown.of[dimension] as i64;
+            let length = grown.lengths[dimension] as i64;
             let first = first.map_or(1, i64::from);
             let last = last.map_or(length, i64::from);
             if first > last {
@@ -268,18 +271,18 @@ impl Array {
             if first < 1 || whole.is_empty() && first != 1 {
                 return Err(SqlError::unsupported("an array whose subscripts do not begin at 1"));
             }
-            firsts[dimension] = first as usize - 1;
-            part.of[dimension] = (last - first + 1) as usize;
-            grown.of[dimension] = length.max(last) as usize;
+            starts[dimension] = first as usize - 1;
+            part.lengths[dimension] = (last - first + 1) as usize;
+            grown.lengths[dimension] = length.max(last) as usize;
         }
-        let grown = Lengths::new(&grown)?;
-        let Some(values) = values.get(..part.elements()) else {
+        let grown = ArrayDims::new(&grown)?;
+        let Some(values) = values.get(..part.element_count()) else {
             return Err(subscript_error("source array too small"));
         };
         let mut elements = self.to_vec();
-        elements.resize(grown.elements(), Datum::Null);
-        for (place, value) in places(&grown, &firsts, &part).zip(values) {
-            elements[place] = value.clone();
+        elements.resize(grown.element_count(), Datum::Null);
+        for (offset, value) in slice_offsets(&grown, &starts, &part).zip(values) {
+            elements[offset] = value.clone();
         }
         Ok(Array::new(grown, elements))
     }
@@ -295,7 +298,7 @@ impl Array {
                 return Ok(None);
             }
             count += 1;
-            check_count(elements.len() + part.len())?;
+            check_element_count(elements.len() + part.len())?;
             elements.extend_from_slice(part);
         }
         let inner = inner.unwrap_or_default();
@@ -303,19 +306,19 @@ impl Array {
             return Ok(Some(Array::from([])));
         }
         let lengths: Vec<usize> = [count].into_iter().chain(inner.iter().copied()).collect();
-        Ok(Some(Array::new(Lengths::new(&lengths)?, elements)))
+        Ok(Some(Array::new(ArrayDims::new(&lengths)?, elements)))
     }
 
     /// Returns the subarrays along the outermost dimension. Yields nothing unless the array is
     /// multidimensional.
-    pub fn parts(&self) -> impl Iterator<Item = Array> {
+    pub fn subarrays(&self) -> impl Iterator<Item = Array> {
         let mut lengths = self.lengths();
-        lengths.of.rotate_left(1);
-        lengths.of[DIMENSIONS_MAX - 1] = 0;
+        lengths.lengths.rotate_left(1);
+        lengths.lengths[DIMENSIONS_MAX - 1] = 0;
         lengths.count = lengths.count.saturating_sub(1);
-        let elements = if self.is_nested() { &self[..] } else { &[] };
+        let elements = if self.is_multidimensional() { &self[..] } else { &[] };
         elements
-            .chunks(lengths.elements().max(1))
+            .chunks(lengths.element_count().max(1))
             .map(move |elements| Array::new(lengths, elements.to_vec()))
     }
 
@@ -350,7 +353,7 @@ impl Array {
         }
         let deeper = if a.len() >= b.len() { a } else { b };
         let lengths: Vec<usize> = [outer].into_iter().chain(deeper[1..].iter().copied()).collect();
-        let lengths = Lengths::new(&lengths)?;
+        let lengths = ArrayDims::new(&lengths)?;
         Ok(Array::new(lengths, left.iter().chain(right.iter()).cloned().collect()))
     }
 
@@ -370,20 +373,20 @@ impl Array {
 
 /// Returns the row-major offsets, in an array with dimensions `whole`, of the elements of a slice
 /// with dimensions `part` that starts at the zero-based subscripts `starts`.
-fn places(
-    whole: &Lengths,
-    firsts: &[usize; DIMENSIONS_MAX],
-    part: &Lengths,
+fn slice_offsets(
+    whole: &ArrayDims,
+    starts: &[usize; DIMENSIONS_MAX],
+    part: &ArrayDims,
 ) -> impl Iterator<Item = usize> {
-    let (whole, firsts, part) = (*whole, *firsts, *part);
-    let place = move |nth: usize| -> usize {
+    let (whole, starts, part) = (*whole, *starts, *part);
+    let offset = move |nth: usize| -> usize {
         let of = |dimension: usize| {
             let index = nth / part.stride(dimension) % part[dimension];
-            (firsts[dimension] + index) * whole.stride(dimension)
+            (starts[dimension] + index) * whole.stride(dimension)
         };
         (0..part.len()).map(of).sum()
     };
-    (0..part.elements()).map(place)
+    (0..part.element_count()).map(offset)
 }
 
 /// Returns an `array_subscript_error` (2202E).
@@ -404,8 +407,8 @@ mod tests {
 
     /// Returns an array with the given dimensions and the elements 1, 2, 3 and so on.
     fn numbered(lengths: &[usize]) -> Array {
-        let lengths = Lengths::new(lengths).unwrap();
-        Array::new(lengths, (1..=lengths.elements()).map(|n| Datum::Int4(n as i32)).collect())
+        let lengths = ArrayDims::new(lengths).unwrap();
+        Array::new(lengths, (1..=lengths.element_count()).map(|n| Datum::Int4(n as i32)).collect())
     }
 
     fn text(array: &Array) -> String {
@@ -418,7 +421,7 @@ mod tests {
     }
 
     #[test]
-    fn parts_of_arrays() {
+    fn subscripts_and_slices() {
         let cube = numbered(&[2, 2, 3]);
         assert_eq!(text(&cube), "{{{1,2,3},{4,5,6}},{{7,8,9},{10,11,12}}}");
         assert_eq!(text(&cube.slice(&[(2, 9), (0, 1)])), "{{{7,8,9}}}");
@@ -435,11 +438,11 @@ mod tests {
     proptest! {
         /// `subarrays`, `slice` and `concat` are consistent with `stack`.
         #[test]
-        fn stacked_arrays_come_apart(lengths in prop::collection::vec(1..4usize, 1..5), count in 1..4usize) {
+        fn stack_round_trips_through_subarrays(lengths in prop::collection::vec(1..4usize, 1..5), count in 1..4usize) {
             let part = numbered(&lengths);
             let whole = Array::stack((0..count).map(|_| &part)).unwrap().unwrap();
             prop_assert_eq!(whole.lengths().len(), lengths.len() + 1);
-            prop_assert!(whole.parts().count() == count && whole.parts().all(|one| one == part));
+            prop_assert!(whole.subarrays().count() == count && whole.subarrays().all(|one| one == part));
             let one = Array::stack([&part].into_iter()).unwrap().unwrap();
             let mut joined = Array::from([]);
             for nth in 1..=count as i32 {

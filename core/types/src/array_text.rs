@@ -8,22 +8,22 @@
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 
-use super::array::{DIMENSIONS_MAX, Lengths, check_count, too_many_dimensions};
+use super::array::{ArrayDims, DIMENSIONS_MAX, check_element_count, too_many_dimensions};
 
 /// Parses an array literal into its dimensions and its unquoted elements in row-major order. A
 /// `None` element is NULL.
 ///
 /// Errors: 22P02 for a malformed literal, 0A000 for a lower bound other than 1, 54000 for too many
 /// elements or dimensions.
-pub fn split(text: &str) -> SqlResult<(Lengths, Vec<Option<String>>)> {
+pub fn split(text: &str) -> SqlResult<(ArrayDims, Vec<Option<String>>)> {
     let mut body = text.trim_matches(is_blank);
-    let mut announced = None;
+    let mut declared = None;
     if body.starts_with('[') {
         let (lengths, rest) = bounds(text, body)?;
-        (announced, body) = (Some(lengths), rest);
+        (declared, body) = (Some(lengths), rest);
     }
     if !body.starts_with('{') {
-        let detail = match announced {
+        let detail = match declared {
             None => "Array value must start with \"{\" or dimension information.",
             Some(_) => "Array contents must start with \"{\".",
         };
@@ -31,8 +31,8 @@ pub fn split(text: &str) -> SqlResult<(Lengths, Vec<Option<String>>)> {
     }
     let mut parser = Parser { text, rest: body, elements: Vec::new(), lengths: Vec::new() };
     parser.array()?;
-    let lengths = Lengths::new(&parser.lengths)?;
-    if announced.is_some_and(|announced| announced != lengths) {
+    let lengths = ArrayDims::new(&parser.lengths)?;
+    if declared.is_some_and(|declared| declared != lengths) {
         let detail = "Specified array dimensions do not match array contents.";
         return Err(malformed(text, detail));
     }
@@ -40,14 +40,14 @@ pub fn split(text: &str) -> SqlResult<(Lengths, Vec<Option<String>>)> {
 }
 
 /// Parses the explicit bounds in `[1:2][3]=...`. Returns the dimensions and the text after the `=`.
-fn bounds<'t>(text: &str, body: &'t str) -> SqlResult<(Lengths, &'t str)> {
+fn bounds<'t>(text: &str, body: &'t str) -> SqlResult<(ArrayDims, &'t str)> {
     let detail = "\"[\" must introduce explicitly-specified array dimensions.";
-    let no_bounds = || malformed(text, detail);
+    let invalid_bounds = || malformed(text, detail);
     let (mut lengths, mut rest) = (Vec::new(), body);
-    while let Some(begun) = rest.strip_prefix('[') {
-        let (bounds, behind) = begun.split_once(']').ok_or_else(no_bounds)?;
+    while let Some(inner) = rest.strip_prefix('[') {
+        let (bounds, after) = inner.split_once(']').ok_or_else(invalid_bounds)?;
         let (first, last) = bounds.split_once(':').unwrap_or(("1", bounds));
-        let number = |text: &str| text.trim().parse::<i32>().map_err(|_| no_bounds());
+        let number = |text: &str| text.trim().parse::<i32>().map_err(|_| invalid_bounds());
         let (first, last) = (number(first)?, number(last)?);
         if last < first {
             let message = "upper bound cannot be less than lower bound";
@@ -57,12 +57,12 @@ fn bounds<'t>(text: &str, body: &'t str) -> SqlResult<(Lengths, &'t str)> {
             return Err(SqlError::unsupported("an array with subscripts that do not begin at 1"));
         }
         lengths.push(last as usize);
-        rest = behind.trim_start_matches(is_blank);
+        rest = after.trim_start_matches(is_blank);
     }
     let contents = rest
         .strip_prefix('=')
         .ok_or_else(|| malformed(text, "Missing \"=\" after array dimensions."))?;
-    Ok((Lengths::new(&lengths)?, contents.trim_start_matches(is_blank)))
+    Ok((ArrayDims::new(&lengths)?, contents.trim_start_matches(is_blank)))
 }
 
 /// Appends the text of one element, quoted if necessary. `None` is NULL.
@@ -146,7 +146,7 @@ impl Parser<'_> {
             } else {
                 let element = self.element()?;
                 self.elements.push(element);
-                check_count(self.elements.len())?;
+                check_element_count(self.elements.len())?;
             }
             count += 1;
             self.skip_blanks();
@@ -174,7 +174,7 @@ impl Parser<'_> {
         match self.rest.chars().next() {
             Some('"') => self.quoted().map(Some),
             Some('{' | ',' | '}') | None => Err(self.unexpected()),
-            Some(_) => self.plain(),
+            Some(_) => self.unquoted(),
         }
     }
 
@@ -197,17 +197,17 @@ impl Parser<'_> {
         Err(malformed(self.text, "Unexpected end of input."))
     }
 
-    fn plain(&mut self) -> SqlResult<Option<String>> {
+    fn unquoted(&mut self) -> SqlResult<Option<String>> {
         let mut value = String::new();
         // Trailing whitespace is dropped unless it is escaped.
-        let mut kept = 0;
+        let mut trimmed_len = 0;
         let mut escaped_any = false;
         let mut chars = self.rest.char_indices();
         while let Some((at, c)) = chars.next() {
             match c {
                 ',' | '}' => {
                     self.rest = &self.rest[at..];
-                    value.truncate(kept);
+                    value.truncate(trimmed_len);
                     let is_null = !escaped_any && value.eq_ignore_ascii_case("null");
                     return Ok((!is_null).then_some(value));
                 }
@@ -216,13 +216,13 @@ impl Parser<'_> {
                 '\\' => {
                     let Some((_, escaped)) = chars.next() else { break };
                     value.push(escaped);
-                    kept = value.len();
+                    trimmed_len = value.len();
                     escaped_any = true;
                 }
                 c => {
                     value.push(c);
                     if !is_blank(c) {
-                        kept = value.len();
+                        trimmed_len = value.len();
                     }
                 }
             }
@@ -244,8 +244,8 @@ impl Parser<'_> {
         self.rest = self.rest.trim_start_matches(is_blank);
     }
 
-    fn accept(&mut self, wanted: char) -> bool {
-        let found = self.rest.strip_prefix(wanted);
+    fn accept(&mut self, expected: char) -> bool {
+        let found = self.rest.strip_prefix(expected);
         self.rest = found.unwrap_or(self.rest);
         found.is_some()
     }
@@ -257,14 +257,14 @@ mod tests {
     use crate::{Array, Datum, SqlType, text_format};
     use proptest::prelude::*;
 
-    fn written(input: &str) -> String {
+    fn round_trip(input: &str) -> String {
         let array = text_format::parse(SqlType::TextArray, -1, input).unwrap();
         text_format::to_string(SqlType::TextArray, &array)
     }
 
     /// The expected values are PostgreSQL 15's results for `select 'input'::text[]`.
     #[test]
-    fn literals_in_and_out() {
+    fn literals_match_postgres() {
         for (input, expected) in [
             (
                 r#"{a, "b c" ,NULL,"NULL",null,"",a\"b, x y }"#,
@@ -275,7 +275,7 @@ mod tests {
             ("{ {1, 2},{ 3,NULL} }", "{{1,2},{3,NULL}}"),
             ("[1:1][2]={{1,2}}", "{{1,2}}"),
         ] {
-            assert_eq!(written(input), expected);
+            assert_eq!(round_trip(input), expected);
         }
     }
 
@@ -306,7 +306,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_written_is_read(elements in any::<Vec<Option<String>>>(), rows in 1..4usize) {
+        fn text_format_round_trips(elements in any::<Vec<Option<String>>>(), rows in 1..4usize) {
             let elements = elements.into_iter().map(|text| text.map_or(Datum::Null, Datum::text));
             let row: Array = elements.collect();
             let array = Datum::Array(Array::stack((0..rows).map(|_| &row)).unwrap().unwrap());
@@ -315,7 +315,7 @@ mod tests {
         }
 
         #[test]
-        fn no_text_panics(text in "[{},\\[\\]:=0-9a\" \\\\]{0,30}") {
+        fn arbitrary_text_does_not_panic(text in "[{},\\[\\]:=0-9a\" \\\\]{0,30}") {
             let _ = split(&text);
         }
     }

@@ -24,11 +24,11 @@ use bigdecimal::BigDecimal;
 use bigdecimal::num_bigint::BigInt;
 use bigdecimal::num_traits::Signed;
 
-use super::array::{DIMENSIONS_MAX, Lengths};
+use super::array::{ArrayDims, DIMENSIONS_MAX};
 use super::datetime::{self, Interval, TimeTz};
 use super::inet::Inet;
 use super::range::Range;
-use super::{Array, Datum, Numeric, SqlType, TextStyle, json};
+use super::{Array, Datum, FormatSettings, Numeric, SqlType, json};
 
 /// The version byte that starts a binary `jsonb` value. PostgreSQL defines no other version.
 pub const JSONB_VERSION: u8 = 1;
@@ -61,15 +61,15 @@ fn fixed<const N: usize>(bytes: &[u8]) -> SqlResult<[u8; N]> {
 ///
 /// Errors: as [`decode`], and 22P02 for invalid JSON or 42622 for a `name` that is too long.
 pub fn receive(ty: SqlType, bytes: &[u8]) -> SqlResult<Datum> {
-    if ty.is_object() {
+    if ty.is_oid_alias() {
         // For OID alias types, clients send only the OID and no name.
         return decode(ty, &fixed::<4>(bytes)?);
     }
     match ty {
         SqlType::Composite(_) => Err(SqlError::unsupported("a record in binary format")),
-        SqlType::Enum(ty) => ty.labelled(decode_text(bytes)?),
+        SqlType::Enum(ty) => ty.value_by_label(decode_text(bytes)?),
         SqlType::EnumArray(ty) => decode_array(SqlType::Enum(ty), receive, 1, bytes),
-        ty => checked(ty, decode(ty, bytes)?),
+        ty => validate(ty, decode(ty, bytes)?),
     }
 }
 
@@ -101,7 +101,7 @@ pub fn send(ty: SqlType, value: &Datum, out: &mut Vec<u8>) -> SqlResult<()> {
 }
 
 /// Applies the checks and canonicalization that [`decode`] skips because it trusts its input.
-fn checked(ty: SqlType, value: Datum) -> SqlResult<Datum> {
+fn validate(ty: SqlType, value: Datum) -> SqlResult<Datum> {
     match (ty, &value) {
         (SqlType::Json, Datum::Text(text)) => json::check(text)?,
         (SqlType::Jsonb, Datum::Text(text)) => return Ok(Datum::text(json::canonical(text)?)),
@@ -115,7 +115,7 @@ fn checked(ty: SqlType, value: Datum) -> SqlResult<Datum> {
         }
         (SqlType::NameArray | SqlType::JsonArray | SqlType::JsonbArray, Datum::Array(elements)) => {
             let element = ty.element().unwrap_or(ty);
-            return Ok(Datum::Array(elements.map(|value| checked(element, value.clone()))?));
+            return Ok(Datum::Array(elements.map(|value| validate(element, value.clone()))?));
         }
         _ => {}
     }
@@ -195,8 +195,8 @@ pub fn decode(ty: SqlType, bytes: &[u8]) -> SqlResult<Datum> {
         }
         SqlType::Uuid => Datum::Uuid(fixed(bytes)?),
         SqlType::Void => Datum::text(""),
-        SqlType::Enum(ty) => ty.at(u32::from_be_bytes(fixed(bytes)?))?,
-        ty if ty.is_object() => {
+        SqlType::Enum(ty) => ty.value_by_position(u32::from_be_bytes(fixed(bytes)?))?,
+        ty if ty.is_oid_alias() => {
             let (oid, name) = bytes.split_first_chunk().ok_or_else(too_short)?;
             let oid = u32::from_be_bytes(*oid);
             let name =
@@ -206,7 +206,7 @@ pub fn decode(ty: SqlType, bytes: &[u8]) -> SqlResult<Datum> {
         other => match other.subtype() {
             Some(subtype) => {
                 let range = Range::decode(subtype, bytes)?;
-                Datum::text(range.to_text(subtype, TextStyle::plain()))
+                Datum::text(range.to_text(subtype, FormatSettings::defaults()))
             }
             None => {
                 let first = i32::from(!other.is_vector());
@@ -229,7 +229,7 @@ pub fn encode(ty: SqlType, value: &Datum, out: &mut Vec<u8>) -> SqlResult<()> {
         (SqlType::Float8, Datum::Float8(v)) => out.extend_from_slice(&v.to_be_bytes()),
         (SqlType::Oid | SqlType::Xid, Datum::Oid(v)) => out.extend_from_slice(&v.to_be_bytes()),
         (SqlType::Enum(_), Datum::Object { oid, .. }) => out.extend_from_slice(&oid.to_be_bytes()),
-        (ty, Datum::Object { oid, name }) if ty.is_object() => {
+        (ty, Datum::Object { oid, name }) if ty.is_oid_alias() => {
             out.extend_from_slice(&oid.to_be_bytes());
             out.extend_from_slice(name.as_bytes());
         }
@@ -346,10 +346,10 @@ fn encode_numeric(value: &Numeric, out: &mut Vec<u8>) {
 
 /// A fast path of [`numeric_groups`] for an unscaled value that fits in 64 bits.
 fn small_groups(digits: u64, scale: u16) -> (Vec<u16>, i16) {
-    let behind_point = scale.div_ceil(4);
-    let mut rest = u128::from(digits) * 10u128.pow(u32::from(behind_point * 4 - scale));
+    let fraction_groups = scale.div_ceil(4);
+    let mut rest = u128::from(digits) * 10u128.pow(u32::from(fraction_groups * 4 - scale));
     let mut groups = Vec::with_capacity(6);
-    let mut weight = -1 - behind_point as i16;
+    let mut weight = -1 - fraction_groups as i16;
     while rest > 0 {
         groups.push((rest % 10_000) as u16);
         rest /= 10_000;
@@ -454,17 +454,17 @@ fn small_digits(groups: &[u8], weight: i16, negative: bool, scale: u16) -> Optio
         digits = digits * 10_000 + u128::from(group);
     }
     // The power of ten that converts from the last group's scale to `scale`.
-    let missing = i64::from(scale) - 4 * (count as i64 - 1 - i64::from(weight));
-    let digits = match (u64::try_from(digits), missing) {
+    let exponent = i64::from(scale) - 4 * (count as i64 - 1 - i64::from(weight));
+    let digits = match (u64::try_from(digits), exponent) {
         _ if digits == 0 => 0,
         // These arms cover almost all values, and division by a constant is fast.
-        (Ok(digits), 0..=4) => u128::from(digits) * u128::from(TENS[missing as usize]),
+        (Ok(digits), 0..=4) => u128::from(digits) * u128::from(TENS[exponent as usize]),
         (Ok(digits), -1) => (digits / 10).into(),
         (Ok(digits), -2) => (digits / 100).into(),
         (Ok(digits), -3) => (digits / 1_000).into(),
         _ => {
-            let factor = 10u128.checked_pow(u32::try_from(missing.unsigned_abs()).ok()?);
-            if missing > 0 { digits.checked_mul(factor?)? } else { digits / factor? }
+            let factor = 10u128.checked_pow(u32::try_from(exponent.unsigned_abs()).ok()?);
+            if exponent > 0 { digits.checked_mul(factor?)? } else { digits / factor? }
         }
     };
     let digits = i128::try_from(digits).ok()?;
@@ -475,7 +475,7 @@ fn small_digits(groups: &[u8], weight: i16, negative: bool, scale: u16) -> Optio
 /// of every dimension.
 fn encode_array(
     element: SqlType,
-    one: fn(SqlType, &Datum, &mut Vec<u8>) -> SqlResult<()>,
+    element_codec: fn(SqlType, &Datum, &mut Vec<u8>) -> SqlResult<()>,
     first: u32,
     array: &Array,
     out: &mut Vec<u8>,
@@ -494,7 +494,7 @@ fn encode_array(
         let at = out.len();
         out.extend_from_slice(&(-1i32).to_be_bytes());
         if !value.is_null() {
-            one(element, value, out)?;
+            element_codec(element, value, out)?;
             let len = u32::try_from(out.len() - at - 4).map_err(|_| too_long())?;
             out[at..at + 4].copy_from_slice(&len.to_be_bytes());
         }
@@ -510,9 +510,9 @@ fn too_long() -> SqlError {
 }
 
 /// A cursor that reads big-endian 32-bit integers and byte strings.
-struct Words<'a>(&'a [u8]);
+struct WordReader<'a>(&'a [u8]);
 
-impl<'a> Words<'a> {
+impl<'a> WordReader<'a> {
     fn bytes(&mut self, len: usize) -> SqlResult<&'a [u8]> {
         let (head, rest) = self.0.split_at_checked(len).ok_or_else(too_short)?;
         self.0 = rest;
@@ -528,11 +528,11 @@ impl<'a> Words<'a> {
 /// the lower bound `first`.
 fn decode_array(
     element: SqlType,
-    one: fn(SqlType, &[u8]) -> SqlResult<Datum>,
+    element_codec: fn(SqlType, &[u8]) -> SqlResult<Datum>,
     first: i32,
     bytes: &[u8],
 ) -> SqlResult<Datum> {
-    let mut words = Words(bytes);
+    let mut words = WordReader(bytes);
     let (dimensions, _has_nulls, oid) = (words.word()?, words.word()?, words.word()?);
     let is_same = oid as u32 == element.info().oid;
     let given = SqlType::from_oid(oid as u32).map(representation);
@@ -547,8 +547,8 @@ fn decode_array(
             return Err(SqlError::unsupported("an array with these bounds"));
         }
     }
-    let lengths = Lengths::new(&lengths)?;
-    let count = lengths.elements();
+    let lengths = ArrayDims::new(&lengths)?;
+    let count = lengths.element_count();
     // Each element occupies at least four bytes, which bounds the allocation below.
     if count > words.0.len() / 4 {
         return Err(too_short());
@@ -557,7 +557,7 @@ fn decode_array(
     for _ in 0..count {
         let len = words.word()?;
         values.push(match usize::try_from(len) {
-            Ok(len) => one(element, words.bytes(len)?)?,
+            Ok(len) => element_codec(element, words.bytes(len)?)?,
             Err(_) => Datum::Null,
         });
     }
@@ -588,7 +588,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_client_sends_is_checked_as_its_text_would_be() {
+    fn binary_input_is_validated_like_text_input() {
         let long = "n".repeat(64);
         assert_eq!(receive(SqlType::Json, b"[1]"), Ok(Datum::text("[1]")));
         let state = |ty, bytes: &[u8]| receive(ty, bytes).unwrap_err().state;
@@ -635,7 +635,7 @@ mod tests {
     }
 
     #[test]
-    fn bad_bytes_are_refused() {
+    fn malformed_input_is_rejected() {
         assert_eq!(decode(SqlType::Int4, &[1]).unwrap_err().state.code(), "08P01");
         assert_eq!(decode(SqlType::Int4, &[0; 5]).unwrap_err().state.code(), "22P03");
         let error = decode(SqlType::Text, &[b'a', 0xE4, b'b']).unwrap_err();
@@ -650,14 +650,14 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_bytes_panic(bytes in any::<Vec<u8>>()) {
+        fn arbitrary_bytes_do_not_panic(bytes in any::<Vec<u8>>()) {
             for ty in SqlType::ALL {
                 let _ = decode(ty, &bytes);
             }
         }
 
         #[test]
-        fn numerics_read_back(digits in any::<i64>(), scale in 0u16..30) {
+        fn numeric_round_trips(digits in any::<i64>(), scale in 0u16..30) {
             let value = Datum::Numeric(Numeric::from_parts(digits, scale));
             let mut out = Vec::new();
             encode(SqlType::Numeric, &value, &mut out).unwrap();

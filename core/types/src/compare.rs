@@ -23,7 +23,7 @@ pub fn compare(ty: SqlType, a: &Datum, b: &Datum) -> Ordering {
         (Datum::Int4(a), Datum::Int4(b)) => a.cmp(b),
         (Datum::Int8(a), Datum::Int8(b)) => a.cmp(b),
         (Datum::Text(a), Datum::Text(b)) if ty == SqlType::Bpchar => {
-            trimmed(a).as_bytes().cmp(trimmed(b).as_bytes())
+            trim_padding(a).as_bytes().cmp(trim_padding(b).as_bytes())
         }
         (Datum::Text(a), Datum::Text(b)) if ty == SqlType::Jsonb && a != b => compare_jsonb(a, b),
         (Datum::Text(a), Datum::Text(b)) if ty.subtype().is_some() => range::compare(ty, a, b),
@@ -43,7 +43,7 @@ pub fn compare(ty: SqlType, a: &Datum, b: &Datum) -> Ordering {
             compare_arrays(ty.element().unwrap_or(SqlType::Text), a, b)
         }
         (Datum::Null, Datum::Null) => Ordering::Equal,
-        _ => compare_across(a, b),
+        _ => compare_cross_type(a, b),
     }
 }
 
@@ -71,7 +71,7 @@ pub fn compare_ordered(ty: SqlType, a: &Datum, b: &Datum, order: KeyOrder) -> Or
 }
 
 /// Strips trailing spaces, which are insignificant in `char(n)` values.
-pub fn trimmed(text: &str) -> &str {
+pub fn trim_padding(text: &str) -> &str {
     text.trim_end_matches(' ')
 }
 
@@ -133,7 +133,7 @@ fn float(value: &Datum) -> Option<f64> {
     }
 }
 
-fn compare_across(a: &Datum, b: &Datum) -> Ordering {
+fn compare_cross_type(a: &Datum, b: &Datum) -> Ordering {
     if let (Some(a), Some(b)) = (integer(a), integer(b)) {
         return a.cmp(&b);
     }
@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn special_values_have_their_places() {
+    fn special_values_follow_postgres_order() {
         let f = |v: f64| Datum::Float8(v);
         assert!(order(SqlType::Float8, f(f64::NAN), f(f64::INFINITY)).is_gt());
         assert!(order(SqlType::Float8, f(f64::NAN), f(f64::NAN)).is_eq());
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn nulls_go_where_they_are_asked_to() {
+    fn null_placement_follows_key_order() {
         let (null, one) = (Datum::Null, Datum::Int4(1));
         let by = |descending, nulls_first| {
             compare_ordered(SqlType::Int4, &null, &one, KeyOrder { descending, nulls_first })

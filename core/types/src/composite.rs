@@ -18,7 +18,7 @@ use basalt_base::encode::Wire;
 use basalt_base::{SqlError, SqlResult, SqlState, wire_struct};
 
 use super::types::{SqlType, TypeInfo};
-use super::{Datum, TextContext, TextStyle, quote_identifier, text_format};
+use super::{Datum, FormatSettings, TextContext, quote_identifier, text_format};
 
 /// The catalog definition of a composite type.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -28,12 +28,12 @@ pub struct CompositeDef {
     /// The OID of the `pg_class` entry whose columns describe the type's fields.
     pub relation_oid: u32,
     pub name: String,
-    pub fields: Vec<Field>,
+    pub fields: Vec<CompositeField>,
 }
 
 /// An attribute of a composite type.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Field {
+pub struct CompositeField {
     pub name: String,
     /// The field's type, which must be a built-in type.
     pub ty: SqlType,
@@ -42,23 +42,23 @@ pub struct Field {
 
 /// A handle to an interned composite type. Equality, ordering and hashing use only the OID.
 #[derive(Clone, Copy)]
-pub struct CompositeType(&'static Known);
+pub struct CompositeType(&'static InternedComposite);
 
-struct Known {
+struct InternedComposite {
     def: CompositeDef,
     info: TypeInfo,
 }
 
 thread_local! {
-    static KNOWN: RefCell<BTreeMap<CompositeDef, CompositeType>> =
+    static INTERNED: RefCell<BTreeMap<CompositeDef, CompositeType>> =
         const { RefCell::new(BTreeMap::new()) };
 }
 
 impl CompositeType {
     /// Interns `def` for the current thread and returns its handle.
-    pub fn of(def: CompositeDef) -> CompositeType {
-        if let Some(known) = KNOWN.with_borrow(|all| all.get(&def).copied()) {
-            return known;
+    pub fn intern(def: CompositeDef) -> CompositeType {
+        if let Some(interned) = INTERNED.with_borrow(|all| all.get(&def).copied()) {
+            return interned;
         }
         let leak = |text: String| -> &'static str { Box::leak(text.into_boxed_str()) };
         let info = TypeInfo {
@@ -70,8 +70,8 @@ impl CompositeType {
             preferred: false,
             array_oid: def.array_oid,
         };
-        let ty = CompositeType(Box::leak(Box::new(Known { def: def.clone(), info })));
-        KNOWN.with_borrow_mut(|all| all.insert(def, ty));
+        let ty = CompositeType(Box::leak(Box::new(InternedComposite { def: def.clone(), info })));
+        INTERNED.with_borrow_mut(|all| all.insert(def, ty));
         ty
     }
 
@@ -103,23 +103,23 @@ impl CompositeType {
     }
 
     /// Formats a stored value using the session's format settings.
-    pub fn shown(self, value: &str, style: &TextStyle) -> String {
-        let is_plain = |field: &Field| !depends_on_style(field.ty);
+    pub fn format(self, value: &str, style: &FormatSettings) -> String {
+        let is_plain = |field: &CompositeField| !depends_on_style(field.ty);
         let fields = &self.def().fields;
-        if style == TextStyle::plain() || fields.iter().all(is_plain) {
+        if style == FormatSettings::defaults() || fields.iter().all(is_plain) {
             return value.to_owned();
         }
         let Ok(texts) = split(value, fields.len()) else { return value.to_owned() };
-        let mut shown = String::from("(");
+        let mut formatted = String::from("(");
         for (at, (field, text)) in fields.iter().zip(texts).enumerate() {
-            shown.push_str(if at > 0 { "," } else { "" });
+            formatted.push_str(if at > 0 { "," } else { "" });
             let Some(text) = text else { continue };
             let value = text_format::parse(field.ty, field.typmod, &text);
             let text = value.map(|value| text_format::to_string_in(field.ty, &value, style));
-            write_field(&text.unwrap_or_default(), &mut shown);
+            write_field(&text.unwrap_or_default(), &mut formatted);
         }
-        shown.push(')');
-        shown
+        formatted.push(')');
+        formatted
     }
 }
 
@@ -138,7 +138,7 @@ pub fn depends_on_style(ty: SqlType) -> bool {
 /// Returns the text of the zero-based field `at` of a record value, or `None` if the field is NULL
 /// or does not exist.
 pub fn field(value: &str, at: usize) -> Option<String> {
-    let mut parts = Parts(value.strip_prefix('(')?);
+    let mut parts = RecordParser(value.strip_prefix('(')?);
     for _ in 0..at {
         parts.next_field()?;
         parts.0 = parts.0.strip_prefix(',')?;
@@ -164,9 +164,9 @@ pub fn write_field(field: &str, out: &mut String) {
 }
 
 /// A cursor over the unparsed remainder of a record literal.
-struct Parts<'t>(&'t str);
+struct RecordParser<'t>(&'t str);
 
-impl Parts<'_> {
+impl RecordParser<'_> {
     /// Consumes one field, up to but excluding the next comma or closing parenthesis. Returns
     /// `Some(None)` for an empty field, which is NULL, and `None` if the input ends prematurely.
     fn next_field(&mut self) -> Option<Option<String>> {
@@ -201,7 +201,7 @@ fn split(text: &str, count: usize) -> SqlResult<Vec<Option<String>>> {
         SqlError::new(SqlState::InvalidTextRepresentation, message).with_detail(detail)
     };
     let rest = text.trim_start().strip_prefix('(');
-    let mut parts = Parts(rest.ok_or_else(|| malformed("Missing left parenthesis."))?);
+    let mut parts = RecordParser(rest.ok_or_else(|| malformed("Missing left parenthesis."))?);
     let mut fields = Vec::with_capacity(count);
     for at in 0..count {
         if at > 0 {
@@ -260,19 +260,19 @@ impl Wire for CompositeType {
         if def.fields.iter().any(|field| SqlType::from_oid(field.ty.info().oid).is_none()) {
             return r.invalid("composite field has a user-defined type");
         }
-        Ok(CompositeType::of(def))
+        Ok(CompositeType::intern(def))
     }
 }
 
 wire_struct!(CompositeDef { oid, array_oid, relation_oid, name, fields });
-wire_struct!(Field { name, ty, typmod });
+wire_struct!(CompositeField { name, ty, typmod });
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn fields_are_found_in_the_text_of_a_value() {
+    fn record_fields_are_split_and_quoted() {
         let text = |text: &str| Some(text.to_owned());
         let value = r#"(1,"a ""b"", \\c",,"")"#;
         let fields = [text("1"), text(r#"a "b", \c"#), None, text("")];

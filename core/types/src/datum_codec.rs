@@ -21,7 +21,7 @@ use std::sync::Arc;
 use basalt_base::codec::{CodecResult, Reader, Writer};
 use basalt_base::encode::Wire;
 
-use super::array::Lengths;
+use super::array::ArrayDims;
 use super::datetime::{Interval, TimeTz};
 use super::{Array, Datum, Numeric, SqlType, binary_format};
 
@@ -158,9 +158,9 @@ fn text(r: &mut Reader) -> CodecResult<Arc<str>> {
 
 fn array(r: &mut Reader) -> CodecResult<Array> {
     let lengths = r.list(|r| r.varint_as::<usize>())?;
-    let Ok(lengths) = Lengths::new(&lengths) else { return r.invalid("array is too large") };
-    let count = lengths.elements();
-    if count > r.left() {
+    let Ok(lengths) = ArrayDims::new(&lengths) else { return r.invalid("array is too large") };
+    let count = lengths.element_count();
+    if count > r.remaining() {
         return r.invalid("array elements are truncated");
     }
     let mut elements = Vec::with_capacity(count);
@@ -176,9 +176,9 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn every_value_comes_back() {
+    fn all_variants_round_trip() {
         let numeric = |text| crate::text_format::parse(SqlType::Numeric, -1, text).unwrap();
-        let nested = Lengths::new(&[2, 1]).unwrap();
+        let nested = ArrayDims::new(&[2, 1]).unwrap();
         let values = vec![
             Datum::Null,
             Datum::Bool(true),
@@ -218,7 +218,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_bytes_make_it_panic(input in any::<Vec<u8>>()) {
+        fn arbitrary_bytes_do_not_panic(input in any::<Vec<u8>>()) {
             let _ = Vec::<Datum>::read(&mut Reader::new(input.into(), "test"));
         }
     }

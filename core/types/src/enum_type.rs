@@ -45,56 +45,56 @@ pub struct EnumDef {
 pub struct EnumLabel {
     pub oid: u32,
     /// The label's sort key and stored representation. Never changes.
-    pub place: u32,
+    pub position: u32,
     pub name: Arc<str>,
 }
 
 impl EnumLabel {
     /// Returns `pg_enum.enumsortorder`, which is 1, 2, 3 and so on for the labels of a new type.
     pub fn sort_order(&self) -> f32 {
-        self.place as f32 / SPACING as f32
+        self.position as f32 / SPACING as f32
     }
 }
 
 impl EnumDef {
     /// Returns the position for a new label inserted at index `at`, or `None` if there is no free
     /// position between its neighbors.
-    pub fn place_at(&self, at: usize) -> Option<u32> {
-        let before = at.checked_sub(1).map_or(0, |at| self.labels[at].place);
-        let place = match self.labels.get(at) {
-            Some(next) => before + (next.place - before) / 2,
+    pub fn position_for_insert(&self, at: usize) -> Option<u32> {
+        let before = at.checked_sub(1).map_or(0, |at| self.labels[at].position);
+        let position = match self.labels.get(at) {
+            Some(next) => before + (next.position - before) / 2,
             None => before.checked_add(SPACING)?,
         };
-        (place > before).then_some(place)
+        (position > before).then_some(position)
     }
 }
 
 /// A handle to an interned enum type. Equality, ordering and hashing use only the OID.
 #[derive(Clone, Copy)]
-pub struct EnumType(&'static Known);
+pub struct EnumType(&'static InternedEnum);
 
-struct Known {
+struct InternedEnum {
     def: EnumDef,
     info: TypeInfo,
     array_info: TypeInfo,
 }
 
 thread_local! {
-    static KNOWN: RefCell<BTreeMap<EnumDef, EnumType>> = const { RefCell::new(BTreeMap::new()) };
+    static INTERNED: RefCell<BTreeMap<EnumDef, EnumType>> = const { RefCell::new(BTreeMap::new()) };
 }
 
 impl EnumType {
     /// Interns `def` for the current thread and returns its handle.
-    pub fn of(def: EnumDef) -> EnumType {
-        if let Some(known) = KNOWN.with_borrow(|all| all.get(&def).copied()) {
+    pub fn intern(def: EnumDef) -> EnumType {
+        if let Some(known) = INTERNED.with_borrow(|all| all.get(&def).copied()) {
             return known;
         }
         let leak = |text: String| -> &'static str { Box::leak(text.into_boxed_str()) };
-        let shown = quote_identifier(&def.name);
+        let quoted = quote_identifier(&def.name);
         let info = TypeInfo {
             oid: def.oid,
             name: leak(def.name.clone()),
-            sql_name: leak(shown.clone()),
+            sql_name: leak(quoted.clone()),
             len: 4,
             category: 'E',
             preferred: false,
@@ -103,14 +103,14 @@ impl EnumType {
         let array_info = TypeInfo {
             oid: def.array_oid,
             name: leak(format!("_{}", def.name)),
-            sql_name: leak(format!("{shown}[]")),
+            sql_name: leak(format!("{quoted}[]")),
             len: -1,
             category: 'A',
             preferred: false,
             array_oid: 0,
         };
-        let ty = EnumType(Box::leak(Box::new(Known { def: def.clone(), info, array_info })));
-        KNOWN.with_borrow_mut(|all| all.insert(def, ty));
+        let ty = EnumType(Box::leak(Box::new(InternedEnum { def: def.clone(), info, array_info })));
+        INTERNED.with_borrow_mut(|all| all.insert(def, ty));
         ty
     }
 
@@ -132,7 +132,7 @@ impl EnumType {
     }
 
     /// Returns the value with the given label. Errors: 22P02 if there is no such label.
-    pub fn labelled(self, label: &str) -> SqlResult<Datum> {
+    pub fn value_by_label(self, label: &str) -> SqlResult<Datum> {
         let found = self.def().labels.iter().find(|known| &*known.name == label);
         found.map(value).ok_or_else(|| {
             let name = self.info().sql_name;
@@ -142,12 +142,12 @@ impl EnumType {
     }
 
     /// Returns the value stored as `position`. Errors: XX001 if no label has that position.
-    pub fn at(self, place: u32) -> SqlResult<Datum> {
+    pub fn value_by_position(self, position: u32) -> SqlResult<Datum> {
         let labels = &self.def().labels;
-        match labels.binary_search_by_key(&place, |label| label.place) {
+        match labels.binary_search_by_key(&position, |label| label.position) {
             Ok(at) => Ok(value(&labels[at])),
             Err(_) => {
-                let message = format!("enum {} has no value at {place}", self.info().sql_name);
+                let message = format!("enum {} has no value at {position}", self.info().sql_name);
                 Err(SqlError::new(SqlState::DataCorrupted, message))
             }
         }
@@ -155,7 +155,7 @@ impl EnumType {
 }
 
 fn value(label: &EnumLabel) -> Datum {
-    Datum::Object { oid: label.place, name: label.name.clone() }
+    Datum::Object { oid: label.position, name: label.name.clone() }
 }
 
 impl PartialEq for EnumType {
@@ -196,15 +196,15 @@ impl Wire for EnumType {
     }
     fn read(r: &mut Reader) -> CodecResult<Self> {
         let def = EnumDef::read(r)?;
-        if !def.labels.is_sorted_by(|a, b| a.place < b.place) {
+        if !def.labels.is_sorted_by(|a, b| a.position < b.position) {
             return r.invalid("enum labels are out of order");
         }
-        Ok(EnumType::of(def))
+        Ok(EnumType::intern(def))
     }
 }
 
 wire_struct!(EnumDef { oid, array_oid, name, labels });
-wire_struct!(EnumLabel { oid, place, name });
+wire_struct!(EnumLabel { oid, position, name });
 
 #[cfg(test)]
 mod tests {
@@ -213,33 +213,33 @@ mod tests {
     fn mood(labels: &[&str]) -> EnumDef {
         let mut def = EnumDef { oid: 1, array_oid: 2, name: "mood".into(), labels: Vec::new() };
         for (at, name) in labels.iter().enumerate() {
-            let place = def.place_at(at).unwrap();
-            def.labels.push(EnumLabel { oid: 3, place, name: (*name).into() });
+            let position = def.position_for_insert(at).unwrap();
+            def.labels.push(EnumLabel { oid: 3, position, name: (*name).into() });
         }
         def
     }
 
     #[test]
-    fn others_fit_between_two_labels_until_there_is_no_room() {
+    fn labels_can_be_inserted_until_positions_run_out() {
         let mut def = mood(&["sad", "ok"]);
         let orders: Vec<f32> = def.labels.iter().map(EnumLabel::sort_order).collect();
         assert_eq!(orders, [1.0, 2.0]);
         let mut added = 0;
-        while let Some(place) = def.place_at(1) {
-            def.labels.insert(1, EnumLabel { oid: 4, place, name: added.to_string().into() });
-            assert!(def.labels.is_sorted_by(|a, b| a.place < b.place));
+        while let Some(position) = def.position_for_insert(1) {
+            def.labels.insert(1, EnumLabel { oid: 4, position, name: added.to_string().into() });
+            assert!(def.labels.is_sorted_by(|a, b| a.position < b.position));
             added += 1;
         }
         assert_eq!(added, 16);
-        assert!(def.place_at(def.labels.len()).is_some(), "appending is still possible");
+        assert!(def.position_for_insert(def.labels.len()).is_some(), "appending is still possible");
     }
 
     #[test]
-    fn equal_definitions_are_one() {
-        let (a, b) = (EnumType::of(mood(&["sad"])), EnumType::of(mood(&["sad"])));
+    fn equal_definitions_are_interned_once() {
+        let (a, b) = (EnumType::intern(mood(&["sad"])), EnumType::intern(mood(&["sad"])));
         assert!(std::ptr::eq(a.0, b.0));
-        let more = EnumType::of(mood(&["sad", "ok"]));
+        let more = EnumType::intern(mood(&["sad", "ok"]));
         assert!(a == more && !std::ptr::eq(a.0, more.0));
-        assert!(a.labelled("ok").is_err() && more.labelled("ok").is_ok());
+        assert!(a.value_by_label("ok").is_err() && more.value_by_label("ok").is_ok());
     }
 }

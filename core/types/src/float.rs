@@ -55,7 +55,7 @@ pub fn write_f32(value: f32, extra_digits: i8, out: &mut Vec<u8>) {
 }
 
 /// Formats `value` with `digits` significant digits and no trailing zeros, like C's `%g`.
-pub fn general(value: f64, digits: usize) -> String {
+pub fn format_general(value: f64, digits: usize) -> String {
     let mut out = Vec::new();
     match value.is_finite() {
         true => write_general(value, digits, &mut out),
@@ -68,13 +68,13 @@ fn write_general(value: f64, digits: usize, out: &mut Vec<u8>) {
     let digits = digits.max(1);
     let text = format!("{:.*e}", digits - 1, value.abs());
     let (mantissa, exponent) = text.split_once('e').expect("exponent form has an e");
-    let figures: String = mantissa.chars().filter(char::is_ascii_digit).collect();
-    let figures = figures.trim_end_matches('0');
+    let significant: String = mantissa.chars().filter(char::is_ascii_digit).collect();
+    let significant = significant.trim_end_matches('0');
     if value.is_sign_negative() {
         out.push(b'-');
     }
-    let figures = if figures.is_empty() { "0" } else { figures };
-    layout(figures, exponent.parse().expect("the exponent is a number"), digits as i32, out);
+    let significant = if significant.is_empty() { "0" } else { significant };
+    layout(significant, exponent.parse().expect("the exponent is a number"), digits as i32, out);
 }
 
 /// Parses a `double precision` value. Errors: 22P02 for invalid syntax, 22003 for overflow or
@@ -113,9 +113,9 @@ fn write<F: Float>(value: F, extra_digits: i8, out: &mut Vec<u8>) {
 /// digit.
 fn shortest_digits<F: Float>(value: F) -> (String, i32) {
     let mut text = format!("{value:e}");
-    if may_have_border(value) {
+    if may_be_midpoint(value) {
         let mut precision = 0;
-        while on_border(value, &text) {
+        while is_midpoint(value, &text) {
             // Add one digit at a time until the decimal is strictly inside the rounding interval.
             text = format!("{value:.precision$e}");
             if text.parse::<F>().ok() != Some(value) {
@@ -131,13 +131,13 @@ fn shortest_digits<F: Float>(value: F) -> (String, i32) {
     (digits.to_owned(), exponent.parse().expect("the exponent is a number"))
 }
 
-fn may_have_border<F: Float>(value: F) -> bool {
+fn may_be_midpoint<F: Float>(value: F) -> bool {
     let magnitude = value.to_f64().abs();
     magnitude >= f64::from(1u32 << 20) && magnitude < 2f64.powi(140)
 }
 
 /// Returns whether the decimal `text` is exactly halfway between `value` and an adjacent float.
-fn on_border<F: Float>(value: F, text: &str) -> bool {
+fn is_midpoint<F: Float>(value: F, text: &str) -> bool {
     let wide = value.to_f64().abs();
     let bits = wide.to_bits();
     let exponent = ((bits >> 52) as i32) - 1075;
@@ -150,7 +150,7 @@ fn on_border<F: Float>(value: F, text: &str) -> bool {
     let exact = scaled(mantissa, exponent);
     let half_unit = scaled(1, unit - 1);
     let quarter_unit = scaled(1, unit - 2);
-    let Some(decimal) = decimal_times(text, shift) else { return false };
+    let Some(decimal) = scaled_decimal(text, shift) else { return false };
     let distance = (&decimal - &exact).magnitude().clone();
     // Below a power of two, the adjacent float is only half an ulp away.
     let is_power = mantissa == 1 << 52;
@@ -160,7 +160,7 @@ fn on_border<F: Float>(value: F, text: &str) -> bool {
 
 /// Returns `|text| × 2^shift` for a decimal in scientific notation, or `None` if the result is not
 /// an integer.
-fn decimal_times(text: &str, shift: u32) -> Option<BigInt> {
+fn scaled_decimal(text: &str, shift: u32) -> Option<BigInt> {
     let (mantissa, exponent) = text.trim_start_matches('-').split_once('e')?;
     let fraction = mantissa.split_once('.').map_or(0, |(_, f)| f.len() as i32);
     let digits: BigInt = mantissa.replace('.', "").parse().ok()?;
@@ -242,7 +242,7 @@ mod tests {
 
     /// The expected strings are PostgreSQL 15's output.
     #[test]
-    fn doubles() {
+    fn float8_output_matches_postgres() {
         let cases = [
             (1e15, "1e+15"),
             (1e14, "100000000000000"),
@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn singles() {
+    fn float4_output_matches_postgres() {
         let cases = [
             (123_456.0, "123456"),
             (1_000_000.0, "1e+06"),
@@ -303,7 +303,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn output_reads_back(bits in any::<u64>(), narrow in any::<u32>()) {
+        fn output_round_trips(bits in any::<u64>(), narrow in any::<u32>()) {
             let value = f64::from_bits(bits);
             prop_assert!(value.is_nan() || parse_f64(&double(value)).unwrap() == value);
             let value = f32::from_bits(narrow);

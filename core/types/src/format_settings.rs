@@ -2,11 +2,11 @@
 //!
 //! | setting | field |
 //! |---|---|
-//! | `TimeZone` | [`TextStyle::zone`] |
-//! | `DateStyle` | [`TextStyle::date_style`], [`TextStyle::date_order`] |
-//! | `IntervalStyle` | [`TextStyle::interval_style`] |
-//! | `extra_float_digits` | [`TextStyle::float_digits`] |
-//! | `bytea_output` | [`TextStyle::bytea_escape`] |
+//! | `TimeZone` | [`FormatSettings::zone`] |
+//! | `DateStyle` | [`FormatSettings::date_style`], [`FormatSettings::date_order`] |
+//! | `IntervalStyle` | [`FormatSettings::interval_style`] |
+//! | `extra_float_digits` | [`FormatSettings::float_digits`] |
+//! | `bytea_output` | [`FormatSettings::bytea_escape`] |
 
 use std::cell::Cell;
 use std::sync::LazyLock;
@@ -52,7 +52,7 @@ pub enum IntervalStyle {
 
 /// A session's settings for parsing and formatting values as text.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct TextStyle {
+pub struct FormatSettings {
     pub zone: TimeZone,
     pub date_style: DateStyle,
     pub date_order: DateOrder,
@@ -66,9 +66,9 @@ pub struct TextStyle {
     pub bytea_escape: bool,
 }
 
-impl Default for TextStyle {
-    fn default() -> TextStyle {
-        TextStyle {
+impl Default for FormatSettings {
+    fn default() -> FormatSettings {
+        FormatSettings {
             zone: TimeZone::utc(),
             date_style: DateStyle::default(),
             date_order: DateOrder::default(),
@@ -79,10 +79,10 @@ impl Default for TextStyle {
     }
 }
 
-impl TextStyle {
+impl FormatSettings {
     /// Returns the default settings, which use ISO dates and UTC.
-    pub fn plain() -> &'static TextStyle {
-        static PLAIN: LazyLock<TextStyle> = LazyLock::new(TextStyle::default);
+    pub fn defaults() -> &'static FormatSettings {
+        static PLAIN: LazyLock<FormatSettings> = LazyLock::new(FormatSettings::default);
         &PLAIN
     }
 }
@@ -91,27 +91,27 @@ impl TextStyle {
 /// inputs such as `now` and `today`.
 #[derive(Debug)]
 pub struct TextContext<'a> {
-    pub style: &'a TextStyle,
+    pub style: &'a FormatSettings,
     now: i64,
-    was_asked: Cell<bool>,
+    now_was_read: Cell<bool>,
 }
 
 impl<'a> TextContext<'a> {
     /// Creates a context. `now` is the transaction start time, in microseconds since 2000-01-01
     /// UTC.
-    pub fn new(style: &'a TextStyle, now: i64) -> TextContext<'a> {
-        TextContext { style, now, was_asked: Cell::new(false) }
+    pub fn new(style: &'a FormatSettings, now: i64) -> TextContext<'a> {
+        TextContext { style, now, now_was_read: Cell::new(false) }
     }
 
     /// Returns the transaction start time, in microseconds since 2000-01-01 UTC, and records that
     /// it was used.
     pub fn now(&self) -> i64 {
-        self.was_asked.set(true);
+        self.now_was_read.set(true);
         self.now
     }
 
     /// Returns whether any input parsed with this context used the current time.
     pub fn depends_on_now(&self) -> bool {
-        self.was_asked.get()
+        self.now_was_read.get()
     }
 }

@@ -17,7 +17,7 @@ pub struct FunctionDef {
     /// The catalog version in which the function was last modified.
     pub version: CatalogVersion,
     pub parameters: Vec<Parameter>,
-    pub returns: Returns,
+    pub returns: FunctionReturn,
     pub volatility: FunctionVolatility,
     /// Whether the function is `STRICT`: a NULL argument yields NULL, or no rows, without running
     /// the body.
@@ -38,7 +38,7 @@ pub struct Parameter {
 
 /// The `RETURNS` clause of a function.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Returns {
+pub struct FunctionReturn {
     /// Whether the function returns a set (`SETOF` or `TABLE`).
     pub is_set: bool,
     /// The result type, or `None` if the function returns rows.
@@ -70,7 +70,7 @@ pub enum FunctionBody {
 
 impl FunctionDef {
     /// Returns the number of leading parameters without a default, which every call must supply.
-    pub fn required(&self) -> usize {
+    pub fn required_arguments(&self) -> usize {
         self.parameters.iter().take_while(|parameter| parameter.default.is_none()).count()
     }
 
@@ -101,7 +101,7 @@ impl FunctionDef {
 
     /// Formats the result type as it appears after `RETURNS`.
     pub fn result(&self) -> String {
-        let Returns { is_set, ty, columns, relation } = &self.returns;
+        let FunctionReturn { is_set, ty, columns, relation } = &self.returns;
         let set = if *is_set { "SETOF " } else { "" };
         match (ty, relation) {
             (Some(ty), _) => format!("{set}{}", format_type(*ty, -1)),
@@ -162,7 +162,7 @@ impl FunctionDef {
 wire_tags!(FunctionVolatility { Immutable = 0, Stable = 1, Volatile = 2 });
 wire_tags!(FunctionBody { Text = 0, Return = 1, Atomic = 2 });
 wire_struct!(Parameter { name, ty, default });
-wire_struct!(Returns { is_set, ty, columns, relation });
+wire_struct!(FunctionReturn { is_set, ty, columns, relation });
 
 wire_struct!(FunctionDef {
     oid,

@@ -46,7 +46,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_quoted_only_where_they_must_be() {
+    fn identifiers_are_quoted_only_when_necessary() {
         assert!(RESERVED.is_sorted());
         for (name, shown) in [
             ("a_1", "a_1"),

@@ -39,13 +39,13 @@ impl Inet {
 
     /// Returns the address with its host bits cleared.
     pub fn network(self) -> IpAddr {
-        let hidden = width(self.address) - u32::from(self.bits);
+        let host_bits = width(self.address) - u32::from(self.bits);
         match self.address {
             IpAddr::V4(v4) => IpAddr::from(
-                (v4.to_bits() & u32::MAX.checked_shl(hidden).unwrap_or(0)).to_be_bytes(),
+                (v4.to_bits() & u32::MAX.checked_shl(host_bits).unwrap_or(0)).to_be_bytes(),
             ),
             IpAddr::V6(v6) => IpAddr::from(
-                (v6.to_bits() & u128::MAX.checked_shl(hidden).unwrap_or(0)).to_be_bytes(),
+                (v6.to_bits() & u128::MAX.checked_shl(host_bits).unwrap_or(0)).to_be_bytes(),
             ),
         }
     }
@@ -64,7 +64,7 @@ impl Inet {
         let corrupt = || SqlError::internal("invalid stored network address".to_owned());
         let length = if bytes.first() == Some(&IPV4) { 4 } else { 16 };
         let bits = *bytes.get(1 + length).ok_or_else(corrupt)?;
-        let address = bytes.get(2 + length..).and_then(address_of).ok_or_else(corrupt)?;
+        let address = bytes.get(2 + length..).and_then(decode_address).ok_or_else(corrupt)?;
         Ok(Inet { address, bits })
     }
 
@@ -123,7 +123,7 @@ impl Inet {
             SqlError::new(SqlState::InvalidBinaryRepresentation, message)
         };
         let (header, address) = bytes.split_first_chunk::<4>().ok_or_else(invalid)?;
-        let address = address_of(address).ok_or_else(invalid)?;
+        let address = decode_address(address).ok_or_else(invalid)?;
         if u32::from(header[1]) > width(address) {
             return Err(invalid());
         }
@@ -148,7 +148,7 @@ fn push(address: IpAddr, out: &mut Vec<u8>) {
     }
 }
 
-fn address_of(bytes: &[u8]) -> Option<IpAddr> {
+fn decode_address(bytes: &[u8]) -> Option<IpAddr> {
     match bytes.len() {
         4 => <[u8; 4]>::try_from(bytes).ok().map(IpAddr::from),
         16 => <[u8; 16]>::try_from(bytes).ok().map(IpAddr::from),
@@ -161,7 +161,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn texts_and_bytes_are_postgresqls() {
+    fn text_and_binary_formats_match_postgres() {
         for (ty, text, shown) in [
             (SqlType::Inet, "10.1.2.3", "10.1.2.3"),
             (SqlType::Inet, "10.1.2.3/8", "10.1.2.3/8"),
@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn a_network_has_no_bits_behind_its_part_in_binary_either() {
+    fn binary_cidr_rejects_host_bits() {
         let mut sent = Vec::new();
         Inet::parse(SqlType::Inet, "10.0.0.1/8").unwrap().send(SqlType::Inet, &mut sent);
         assert!(Inet::receive(SqlType::Inet, &sent).is_ok());
@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_are_in_the_order_of_addresses() {
+    fn encoding_preserves_order() {
         let sorted = [
             "9.0.0.0/8",
             "10.0.0.0/8",

@@ -34,7 +34,7 @@ pub mod user_type;
 
 pub use array::Array;
 pub use datum::{Datum, Numeric};
-pub use format_settings::{TextContext, TextStyle};
+pub use format_settings::{FormatSettings, TextContext};
 pub use identifier::{quote_identifier, quote_literal};
 pub use memcomparable::KeyOrder;
 pub use row::{ColumnReader, RowLayout, RowRef};

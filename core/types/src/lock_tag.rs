@@ -12,7 +12,7 @@ pub struct AdvisoryKey {
     pub object: u32,
     /// The key space: 1 for a `bigint` key, 2 for a pair, [`AdvisoryKey::TABLE`] for a table. Keys
     /// in different key spaces never conflict.
-    pub parts: u8,
+    pub key_space: u8,
 }
 
 impl AdvisoryKey {
@@ -21,18 +21,18 @@ impl AdvisoryKey {
 
     /// Returns the key that `LOCK TABLE` locks. The advisory lock functions cannot produce this
     /// key.
-    pub fn of_table(table: TableId) -> AdvisoryKey {
-        AdvisoryKey { class: 0, object: table.0, parts: AdvisoryKey::TABLE }
+    pub fn for_table(table: TableId) -> AdvisoryKey {
+        AdvisoryKey { class: 0, object: table.0, key_space: AdvisoryKey::TABLE }
     }
 
-    pub fn of_one(number: i64) -> AdvisoryKey {
+    pub fn from_bigint(number: i64) -> AdvisoryKey {
         let [class, object] = [number >> 32, number].map(|half| half as u32);
-        AdvisoryKey { class, object, parts: 1 }
+        AdvisoryKey { class, object, key_space: 1 }
     }
 
-    pub fn of_two(first: i32, second: i32) -> AdvisoryKey {
+    pub fn from_pair(first: i32, second: i32) -> AdvisoryKey {
         let [class, object] = [first, second].map(i32::cast_unsigned);
-        AdvisoryKey { class, object, parts: 2 }
+        AdvisoryKey { class, object, key_space: 2 }
     }
 }
 
@@ -46,7 +46,7 @@ pub struct AdvisoryLock {
 
 impl AdvisoryLock {
     /// Returns whether the two locks conflict when they are held by different sessions.
-    pub fn excludes(self, other: AdvisoryLock) -> bool {
+    pub fn conflicts_with(self, other: AdvisoryLock) -> bool {
         self.key == other.key && !(self.is_shared && other.is_shared)
     }
 
@@ -56,7 +56,7 @@ impl AdvisoryLock {
     }
 }
 
-wire_struct!(AdvisoryKey { class, object, parts });
+wire_struct!(AdvisoryKey { class, object, key_space });
 wire_struct!(AdvisoryLock { key, is_shared });
 
 #[cfg(test)]
@@ -64,9 +64,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_number_is_shown_in_halves() {
-        let key = AdvisoryKey::of_one(-2);
+    fn bigint_key_is_split_into_class_and_object() {
+        let key = AdvisoryKey::from_bigint(-2);
         assert_eq!((key.class, key.object), (u32::MAX, u32::MAX - 1));
-        assert_ne!(AdvisoryKey::of_one(1 << 32 | 2), AdvisoryKey::of_two(1, 2));
+        assert_ne!(AdvisoryKey::from_bigint(1 << 32 | 2), AdvisoryKey::from_pair(1, 2));
     }
 }

@@ -33,10 +33,10 @@ use basalt_base::{SqlError, SqlResult, SqlState, limits};
 use bigdecimal::BigDecimal;
 use bigdecimal::num_bigint::{BigInt, Sign};
 
-use super::array::Lengths;
+use super::array::ArrayDims;
 use super::datetime::{Interval, SECOND_MICROS, TimeTz};
 use super::range::{Bound, Bounds, Range};
-use super::{Array, Datum, Numeric, SqlType, TextStyle, binary_format, compare};
+use super::{Array, Datum, FormatSettings, Numeric, SqlType, binary_format, compare};
 
 /// The sort direction and NULL placement of a key column.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Default)]
@@ -111,7 +111,7 @@ pub fn encode_key<'a>(
 /// encoding.
 pub fn decode(ty: SqlType, order: KeyOrder, input: &mut &[u8]) -> SqlResult<Datum> {
     match take::<1>(input)?[0] {
-        NOT_NULL => decode_body(ty, &mut Input { rest: input, inverted: order.descending }),
+        NOT_NULL => decode_body(ty, &mut KeyReader { rest: input, inverted: order.descending }),
         NULL_FIRST if order.nulls_first => Ok(Datum::Null),
         NULL_LAST if !order.nulls_first => Ok(Datum::Null),
         _ => Err(corrupt("invalid NULL marker in key")),
@@ -121,7 +121,7 @@ pub fn decode(ty: SqlType, order: KeyOrder, input: &mut &[u8]) -> SqlResult<Datu
 /// Appends the same bytes as [`encode`] does for an ascending text column, without requiring a
 /// `Datum`.
 pub fn encode_text(ty: SqlType, text: &str, out: &mut Vec<u8>) {
-    let text = if ty == SqlType::Bpchar { compare::trimmed(text) } else { text };
+    let text = if ty == SqlType::Bpchar { compare::trim_padding(text) } else { text };
     out.push(NOT_NULL);
     encode_bytes(text.as_bytes(), out);
 }
@@ -201,7 +201,7 @@ fn encode_body(ty: SqlType, value: &Datum, out: &mut Vec<u8>) -> SqlResult<()> {
         }
         (SqlType::Numeric, Datum::Numeric(v)) => encode_numeric(v, out),
         (SqlType::Char, Datum::Text(v)) => out.push(v.bytes().next().unwrap_or(0)),
-        (SqlType::Bpchar, Datum::Text(v)) => encode_bytes(compare::trimmed(v).as_bytes(), out),
+        (SqlType::Bpchar, Datum::Text(v)) => encode_bytes(compare::trim_padding(v).as_bytes(), out),
         (SqlType::Text | SqlType::Varchar | SqlType::Name | SqlType::Unknown, Datum::Text(v)) => {
             encode_bytes(v.as_bytes(), out)
         }
@@ -214,7 +214,7 @@ fn encode_body(ty: SqlType, value: &Datum, out: &mut Vec<u8>) -> SqlResult<()> {
                 encode(element, value, KeyOrder::ASCENDING, out)?;
             }
             out.push(ARRAY_END);
-            if array.is_nested() {
+            if array.is_multidimensional() {
                 let lengths = array.lengths();
                 out.extend([DIMENSIONS, lengths.len() as u8]);
                 lengths.iter().for_each(|length| out.extend((*length as u32).to_be_bytes()));
@@ -289,12 +289,12 @@ fn take<const N: usize>(input: &mut &[u8]) -> SqlResult<[u8; N]> {
 }
 
 /// A cursor over an encoded column body. Undoes the byte inversion of descending columns.
-struct Input<'a, 'b> {
+struct KeyReader<'a, 'b> {
     rest: &'a mut &'b [u8],
     inverted: bool,
 }
 
-impl Input<'_, '_> {
+impl KeyReader<'_, '_> {
     fn take<const N: usize>(&mut self) -> SqlResult<[u8; N]> {
         let mut bytes = take::<N>(self.rest)?;
         if self.inverted {
@@ -309,8 +309,8 @@ impl Input<'_, '_> {
 
     /// Consumes the next byte if it equals `byte`, and returns whether it did.
     fn accept(&mut self, byte: u8) -> bool {
-        let wanted = if self.inverted { !byte } else { byte };
-        let rest = self.rest.strip_prefix(&[wanted]);
+        let expected_byte = if self.inverted { !byte } else { byte };
+        let rest = self.rest.strip_prefix(&[expected_byte]);
         if let Some(rest) = rest {
             *self.rest = rest;
         }
@@ -332,7 +332,7 @@ impl Input<'_, '_> {
     }
 }
 
-fn decode_body(ty: SqlType, input: &mut Input) -> SqlResult<Datum> {
+fn decode_body(ty: SqlType, input: &mut KeyReader) -> SqlResult<Datum> {
     Ok(match ty {
         SqlType::Bool => Datum::Bool(input.byte()? != 0),
         SqlType::Int2 => Datum::Int2(i16::from_be_bytes(input.take()?) ^ i16::MIN),
@@ -377,8 +377,8 @@ fn decode_body(ty: SqlType, input: &mut Input) -> SqlResult<Datum> {
         | SqlType::Composite(_) => {
             return Err(not_orderable(ty));
         }
-        SqlType::Enum(ty) => ty.at(u32::from_be_bytes(input.take()?))?,
-        ty if ty.is_object() => {
+        SqlType::Enum(ty) => ty.value_by_position(u32::from_be_bytes(input.take()?))?,
+        ty if ty.is_oid_alias() => {
             let oid = u32::from_be_bytes(input.take()?);
             Datum::Object { oid, name: oid.to_string().into() }
         }
@@ -399,7 +399,7 @@ const BOUND: u8 = 1;
 const NO_UPPER: u8 = 2;
 const BEFORE: u8 = 0;
 const AT: u8 = 1;
-const BEHIND: u8 = 2;
+const AFTER: u8 = 2;
 
 fn encode_range(ty: SqlType, text: &str, out: &mut Vec<u8>) -> SqlResult<()> {
     let subtype = ty.subtype().unwrap_or(ty);
@@ -408,7 +408,7 @@ fn encode_range(ty: SqlType, text: &str, out: &mut Vec<u8>) -> SqlResult<()> {
         return Ok(());
     };
     out.push(RANGE);
-    let ends = [(bounds.lower, NO_LOWER, BEHIND), (bounds.upper, NO_UPPER, BEFORE)];
+    let ends = [(bounds.lower, NO_LOWER, AFTER), (bounds.upper, NO_UPPER, BEFORE)];
     for (bound, absent, exclusive) in ends {
         let Some(value) = &bound.value else {
             out.push(absent);
@@ -421,7 +421,7 @@ fn encode_range(ty: SqlType, text: &str, out: &mut Vec<u8>) -> SqlResult<()> {
     Ok(())
 }
 
-fn decode_range(subtype: SqlType, input: &mut Input) -> SqlResult<Datum> {
+fn decode_range(subtype: SqlType, input: &mut KeyReader) -> SqlResult<Datum> {
     if input.byte()? == EMPTY_RANGE {
         return Ok(Datum::text("empty"));
     }
@@ -434,26 +434,26 @@ fn decode_range(subtype: SqlType, input: &mut Input) -> SqlResult<Datum> {
     };
     let (lower, upper) = (bound()?, bound()?);
     let range = Range(Some(Bounds { lower, upper }));
-    Ok(Datum::text(range.to_text(subtype, TextStyle::plain())))
+    Ok(Datum::text(range.to_text(subtype, FormatSettings::defaults())))
 }
 
 /// Decodes the dimensions that follow the end marker of an array with `elements` elements.
-fn decode_lengths(elements: usize, input: &mut Input) -> SqlResult<Lengths> {
+fn decode_lengths(elements: usize, input: &mut KeyReader) -> SqlResult<ArrayDims> {
     if !input.accept(DIMENSIONS) {
-        return Lengths::new(&[elements]);
+        return ArrayDims::new(&[elements]);
     }
     let mut lengths = Vec::new();
     for _ in 0..input.byte()? {
         lengths.push(u32::from_be_bytes(input.take()?) as usize);
     }
-    let lengths = Lengths::new(&lengths)?;
-    if lengths.elements() != elements {
+    let lengths = ArrayDims::new(&lengths)?;
+    if lengths.element_count() != elements {
         return Err(corrupt("array dimensions in key do not match element count"));
     }
     Ok(lengths)
 }
 
-fn decode_array(element: SqlType, input: &mut Input) -> SqlResult<Datum> {
+fn decode_array(element: SqlType, input: &mut KeyReader) -> SqlResult<Datum> {
     let mut elements = Vec::new();
     loop {
         match input.byte()? {
@@ -468,7 +468,7 @@ fn decode_array(element: SqlType, input: &mut Input) -> SqlResult<Datum> {
     }
 }
 
-fn decode_numeric(input: &mut Input) -> SqlResult<Numeric> {
+fn decode_numeric(input: &mut KeyReader) -> SqlResult<Numeric> {
     let negative = match input.byte()? {
         0 => return Ok(Numeric::NegInfinity),
         1 => true,
@@ -588,7 +588,7 @@ mod tests {
                     .prop_map(|text| Datum::text(crate::json::canonical(&text).unwrap()))
                     .boxed()
             }
-            ty if ty.is_object() => {
+            ty if ty.is_oid_alias() => {
                 any::<u32>().prop_map(|oid| Datum::Object { oid, name: "x".into() }).boxed()
             }
             range if range.subtype().is_some() => {
@@ -603,7 +603,7 @@ mod tests {
                 (bound(), bound())
                     .prop_map(move |(lower, upper)| {
                         let range = Range::new(subtype, lower, upper).unwrap_or(Range(None));
-                        let text = range.to_text(subtype, TextStyle::plain());
+                        let text = range.to_text(subtype, FormatSettings::defaults());
                         // The generated dates and times may be out of range.
                         let is_valid = Range::from_canonical(subtype, &text).is_ok();
                         Datum::text(if is_valid { text } else { "empty".to_owned() })
@@ -633,7 +633,7 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(2000))]
 
         #[test]
-        fn bytes_are_ordered_as_values(
+        fn encoding_preserves_order(
             (ty, a, b) in typed_pairs(), descending in any::<bool>(), nulls_first in any::<bool>()
         ) {
             let order = KeyOrder { descending, nulls_first };
@@ -656,7 +656,7 @@ mod tests {
         }
 
         #[test]
-        fn no_bytes_panic(bytes in any::<Vec<u8>>()) {
+        fn arbitrary_bytes_do_not_panic(bytes in any::<Vec<u8>>()) {
             for ty in SqlType::ALL {
                 let _ = decode(ty, KeyOrder::ASCENDING, &mut bytes.as_slice());
                 let _ = decode(ty, KeyOrder::DESCENDING, &mut bytes.as_slice());
@@ -693,7 +693,7 @@ mod tests {
     }
 
     #[test]
-    fn prefixes_have_ends() {
+    fn prefix_end_is_the_exclusive_upper_bound() {
         assert_eq!(prefix_end(&[1, 2]), Some(vec![1, 3]));
         assert_eq!(prefix_end(&[1, 0xFF]), Some(vec![2]));
         assert_eq!(prefix_end(&[0xFF]), None);
@@ -701,7 +701,7 @@ mod tests {
     }
 
     #[test]
-    fn long_keys_and_unordered_types_are_refused() {
+    fn oversized_keys_and_unorderable_types_are_rejected() {
         let long = Datum::text("x".repeat(limits::KEY_BYTES_MAX));
         let error = encode_key([(SqlType::Text, &long, KeyOrder::ASCENDING)]).unwrap_err();
         assert_eq!(error.state, SqlState::ProgramLimitExceeded);

@@ -50,7 +50,7 @@ pub fn division_by_zero() -> SqlError {
     SqlError::new(SqlState::DivisionByZero, "division by zero")
 }
 
-fn ten_to(power: i64) -> BigInt {
+fn pow10(power: i64) -> BigInt {
     BigInt::from(10u8).pow(u32::try_from(power).expect("scales are bounded by SCALE_MAX"))
 }
 
@@ -68,8 +68,8 @@ fn digit_count(value: &BigInt) -> i64 {
     }
     // The bit length narrows the digit count to two candidates.
     let low = ((value.bits() - 1) as f64 * std::f64::consts::LOG10_2) as i64;
-    let reaches = value.magnitude() >= ten_to(low).magnitude();
-    let reaches_next = value.magnitude() >= ten_to(low + 1).magnitude();
+    let reaches = value.magnitude() >= pow10(low).magnitude();
+    let reaches_next = value.magnitude() >= pow10(low + 1).magnitude();
     low + i64::from(reaches) + i64::from(reaches_next)
 }
 
@@ -81,11 +81,11 @@ struct Decimal {
 }
 
 impl Decimal {
-    fn of(value: &BigDecimal) -> Decimal {
+    fn from_big_decimal(value: &BigDecimal) -> Decimal {
         let (digits, scale) = value.as_bigint_and_scale();
         let mut decimal = Decimal { digits: digits.into_owned(), scale };
         if decimal.scale < 0 {
-            decimal.digits *= ten_to(-decimal.scale);
+            decimal.digits *= pow10(-decimal.scale);
             decimal.scale = 0;
         }
         decimal
@@ -96,7 +96,7 @@ impl Decimal {
         if scale == self.scale {
             self.digits.clone()
         } else {
-            &self.digits * ten_to(scale - self.scale)
+            &self.digits * pow10(scale - self.scale)
         }
     }
 
@@ -105,31 +105,31 @@ impl Decimal {
         if scale >= self.scale {
             return Decimal { digits: self.digits_at(scale), scale };
         }
-        let lost = self.scale - scale;
+        let dropped_digits = self.scale - scale;
         // The value is less than a tenth of the rounding unit, so it rounds to zero.
-        if lost > digit_count(&self.digits) + 1 {
+        if dropped_digits > digit_count(&self.digits) + 1 {
             return Decimal { digits: BigInt::zero(), scale };
         }
-        Decimal { digits: divide_rounded(&self.digits, &ten_to(lost)), scale }
+        Decimal { digits: divide_rounded(&self.digits, &pow10(dropped_digits)), scale }
     }
 
     fn truncated(&self, scale: i64) -> Decimal {
         if scale >= self.scale {
             return Decimal { digits: self.digits_at(scale), scale };
         }
-        let lost = self.scale - scale;
-        if lost > digit_count(&self.digits) {
+        let dropped_digits = self.scale - scale;
+        if dropped_digits > digit_count(&self.digits) {
             return Decimal { digits: BigInt::zero(), scale };
         }
-        Decimal { digits: &self.digits / ten_to(lost), scale }
+        Decimal { digits: &self.digits / pow10(dropped_digits), scale }
     }
 
     /// Rescales a value with a negative scale to scale 0.
-    fn shown(self) -> Decimal {
+    fn normalize_scale(self) -> Decimal {
         if self.scale >= 0 {
             return self;
         }
-        Decimal { digits: self.digits * ten_to(-self.scale), scale: 0 }
+        Decimal { digits: self.digits * pow10(-self.scale), scale: 0 }
     }
 
     /// Returns the number of digits before the decimal point. Leading fractional zeros count
@@ -149,7 +149,7 @@ impl Decimal {
         let first = if unit.scale >= 0 {
             unit.truncated(0).digits
         } else {
-            unit.digits * ten_to(-unit.scale)
+            unit.digits * pow10(-unit.scale)
         };
         (weight, first.to_i64().expect("a group of four digits"))
     }
@@ -160,7 +160,7 @@ impl Decimal {
         }
         let value = Numeric::from(BigDecimal::new(self.digits, self.scale));
         if let Numeric::Large(large) = &value
-            && Decimal::of(large).integer_digits() > INTEGER_DIGITS_MAX
+            && Decimal::from_big_decimal(large).integer_digits() > INTEGER_DIGITS_MAX
         {
             return Err(overflow());
         }
@@ -260,7 +260,7 @@ impl Numeric {
             Numeric::Small { digits, scale } => {
                 Some(Decimal { digits: BigInt::from(*digits), scale: i64::from(*scale) })
             }
-            Numeric::Large(v) => Some(Decimal::of(v)),
+            Numeric::Large(v) => Some(Decimal::from_big_decimal(v)),
             _ => None,
         }
     }
@@ -383,24 +383,24 @@ impl Numeric {
     pub fn round(&self, scale: i32) -> SqlResult<Numeric> {
         let Some(value) = self.decimal() else { return Ok(self.clone()) };
         let scale = i64::from(scale).clamp(-INTEGER_DIGITS_MAX, SCALE_MAX);
-        value.rounded(scale).shown().finish()
+        value.rounded(scale).normalize_scale().finish()
     }
 
     /// Truncates toward zero to `scale` fractional digits.
     pub fn truncate(&self, scale: i32) -> SqlResult<Numeric> {
         let Some(value) = self.decimal() else { return Ok(self.clone()) };
         let scale = i64::from(scale).clamp(-INTEGER_DIGITS_MAX, SCALE_MAX);
-        value.truncated(scale).shown().finish()
+        value.truncated(scale).normalize_scale().finish()
     }
 
     /// Returns the largest integer less than or equal to the value.
     pub fn floor(&self) -> SqlResult<Numeric> {
         let Some(value) = self.decimal() else { return Ok(self.clone()) };
-        let mut cut = value.truncated(0);
-        if value.digits.is_negative() && cut.digits_at(value.scale) != value.digits {
-            cut.digits -= 1;
+        let mut truncated = value.truncated(0);
+        if value.digits.is_negative() && truncated.digits_at(value.scale) != value.digits {
+            truncated.digits -= 1;
         }
-        cut.finish()
+        truncated.finish()
     }
 
     /// Returns the smallest integer greater than or equal to the value.
@@ -426,7 +426,7 @@ impl Numeric {
 
     /// Returns the square root with the same scale as the input. Errors: 2201F for a negative
     /// input.
-    pub fn sqrt_at_own_scale(&self) -> SqlResult<Numeric> {
+    pub fn sqrt_preserving_scale(&self) -> SqlResult<Numeric> {
         match self.decimal() {
             Some(value) if !value.digits.is_negative() => root(&value, value.scale),
             _ => self.sqrt(),
@@ -472,7 +472,7 @@ impl Numeric {
         if matches!(self, Numeric::NaN) || matches!(exponent, Numeric::NaN) {
             return Numeric::NaN;
         }
-        let grows = match exponent.is_finite() {
+        let diverges = match exponent.is_finite() {
             true => exponent.signum() > 0,
             false => {
                 let order = self.abs().cmp(&one);
@@ -482,7 +482,7 @@ impl Numeric {
                 order.is_gt() == (exponent.signum() > 0)
             }
         };
-        if !grows {
+        if !diverges {
             return Numeric::from(0);
         }
         let odd = exponent.decimal().is_some_and(|e| e.truncated(0).digits.bit(0));
@@ -501,7 +501,7 @@ impl Numeric {
                 "A field with precision {precision}, scale {scale} cannot hold an infinite value."
             )));
         };
-        let rounded = value.rounded(i64::from(scale)).shown();
+        let rounded = value.rounded(i64::from(scale)).normalize_scale();
         let digits_max = i64::from(precision - scale);
         if !rounded.digits.is_zero() && rounded.integer_digits() > digits_max {
             let bound = if digits_max == 0 { "1".to_owned() } else { format!("10^{digits_max}") };
@@ -515,14 +515,14 @@ impl Numeric {
 
     /// Rounds half away from zero to an `i64`. `type_name` names the target type in error messages.
     pub fn to_i64(&self, type_name: &str) -> SqlResult<i64> {
-        let refused = |what| {
+        let unsupported = |what| {
             let message = format!("cannot convert {what} to {type_name}");
             Err(SqlError::new(SqlState::FeatureNotSupported, message))
         };
         let value = match self.decimal() {
             Some(value) => value.rounded(0),
-            None if matches!(self, Numeric::NaN) => return refused("NaN"),
-            None => return refused("infinity"),
+            None if matches!(self, Numeric::NaN) => return unsupported("NaN"),
+            None => return unsupported("infinity"),
         };
         value.digits.to_i64().ok_or_else(|| out_of_range(type_name))
     }
@@ -605,7 +605,7 @@ impl Numeric {
         if negative {
             digits = -digits;
         }
-        Decimal { digits, scale }.shown().finish()
+        Decimal { digits, scale }.normalize_scale().finish()
     }
 }
 
@@ -674,9 +674,9 @@ fn root(value: &Decimal, scale: i64) -> SqlResult<Numeric> {
 fn quotient(dividend: &Decimal, divisor: &Decimal, scale: i64) -> Decimal {
     let shift = scale + divisor.scale - dividend.scale;
     let digits = if shift >= 0 {
-        divide_rounded(&(&dividend.digits * ten_to(shift)), &divisor.digits)
+        divide_rounded(&(&dividend.digits * pow10(shift)), &divisor.digits)
     } else {
-        divide_rounded(&dividend.digits, &(&divisor.digits * ten_to(-shift)))
+        divide_rounded(&dividend.digits, &(&divisor.digits * pow10(-shift)))
     };
     Decimal { digits, scale }
 }
@@ -685,7 +685,7 @@ fn quotient(dividend: &Decimal, divisor: &Decimal, scale: i64) -> Decimal {
 /// does.
 fn integer_power(base: &Decimal, exponent: i32, scale: i64) -> SqlResult<Decimal> {
     match exponent {
-        0 => return Ok(Decimal { digits: ten_to(scale), scale }),
+        0 => return Ok(Decimal { digits: pow10(scale), scale }),
         1 => return Ok(base.rounded(scale)),
         -1 => return Ok(quotient(&Decimal { digits: BigInt::from(1), scale: 0 }, base, scale)),
         2 => {
@@ -695,7 +695,7 @@ fn integer_power(base: &Decimal, exponent: i32, scale: i64) -> SqlResult<Decimal
         _ if base.digits.is_zero() => return Ok(Decimal { digits: BigInt::zero(), scale }),
         _ => {}
     }
-    let magnitude = (base.integer_digits() - 1) as f64 + leading_fraction(base).log10();
+    let magnitude = (base.integer_digits() - 1) as f64 + significand(base).log10();
     let result_magnitude = f64::from(exponent) * magnitude;
     if result_magnitude > INTEGER_DIGITS_MAX as f64 + 1.0 {
         return Err(overflow());
@@ -710,14 +710,14 @@ fn integer_power(base: &Decimal, exponent: i32, scale: i64) -> SqlResult<Decimal
         let one = Decimal { digits: BigInt::from(1), scale: 0 };
         return Ok(quotient(&one, &power, scale));
     }
-    Ok(if power.scale >= 0 { power.rounded(scale) } else { power.shown().rounded(scale) })
+    Ok(if power.scale >= 0 { power.rounded(scale) } else { power.normalize_scale().rounded(scale) })
 }
 
 /// Returns the significand of `|value|`, in the range [1, 10).
-fn leading_fraction(value: &Decimal) -> f64 {
+fn significand(value: &Decimal) -> f64 {
     let count = digit_count(&value.digits);
-    let kept = value.digits.abs() / ten_to((count - 16).max(0));
-    kept.to_f64().expect("sixteen digits fit a double") / 10f64.powi(count.min(16) as i32 - 1)
+    let leading = value.digits.abs() / pow10((count - 16).max(0));
+    leading.to_f64().expect("sixteen digits fit a double") / 10f64.powi(count.min(16) as i32 - 1)
 }
 
 /// Computes `base ^ exponent`, truncating intermediate results to `significant` digits. The scale
@@ -728,7 +728,7 @@ fn power_by_squaring(base: &Decimal, exponent: u32, significant: i64) -> Decimal
         if excess <= 0 {
             return value;
         }
-        Decimal { digits: value.digits / ten_to(excess), scale: value.scale - excess }
+        Decimal { digits: value.digits / pow10(excess), scale: value.scale - excess }
     };
     let mut result = Decimal { digits: BigInt::from(1), scale: 0 };
     let mut square = base.clone();
@@ -794,7 +794,7 @@ impl std::fmt::Display for Numeric {
                 (*digits < 0, digits.unsigned_abs().to_string(), usize::from(*scale))
             }
             Numeric::Large(v) => {
-                let Decimal { digits, scale } = Decimal::of(v);
+                let Decimal { digits, scale } = Decimal::from_big_decimal(v);
                 let scale = usize::try_from(scale).expect("the scale is not negative");
                 (digits.is_negative(), digits.magnitude().to_string(), scale)
             }
@@ -904,7 +904,7 @@ mod tests {
     }
 
     #[test]
-    fn type_modifiers_round_and_refuse() {
+    fn typmod_rounds_and_rejects_overflow() {
         let typmod = |p: i32, s: i32| ((p << 16) | (s & 0x7ff)) + 4;
         assert_eq!(n("99.994").apply_typmod(typmod(4, 2)).unwrap().to_string(), "99.99");
         assert_eq!(n("12345").apply_typmod(typmod(3, -2)).unwrap().to_string(), "12300");
@@ -952,7 +952,7 @@ mod tests {
     }
 
     #[test]
-    fn floats_convert_at_their_decimal_digits() {
+    fn float_casts_use_the_type_precision() {
         assert_eq!(Numeric::from_f64(0.1 + 0.2).to_string(), "0.3");
         assert_eq!(Numeric::from_f64(1e20).to_string(), "100000000000000000000");
         assert_eq!(Numeric::from_f32(0.1).to_string(), "0.1");

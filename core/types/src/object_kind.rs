@@ -16,7 +16,7 @@ pub enum ObjectKind {
 
 impl ObjectKind {
     /// Returns the noun that error messages use for this kind of object.
-    pub fn word(self) -> &'static str {
+    pub fn noun(self) -> &'static str {
         match self {
             ObjectKind::Table => "table",
             ObjectKind::Index => "index",
@@ -29,7 +29,7 @@ impl ObjectKind {
     }
 
     /// Returns the SQLSTATE for an object of this kind that does not exist.
-    pub fn undefined(self) -> SqlState {
+    pub fn undefined_sqlstate(self) -> SqlState {
         match self {
             ObjectKind::Table
             | ObjectKind::Sequence

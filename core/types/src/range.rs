@@ -13,8 +13,8 @@ use std::cmp::Ordering;
 use basalt_base::{SqlError, SqlResult, SqlState};
 
 use super::{
-    Datum, SqlType, TextContext, TextStyle, binary_format, compare as order, composite, datetime,
-    text_format,
+    Datum, FormatSettings, SqlType, TextContext, binary_format, compare as order, composite,
+    datetime, text_format,
 };
 
 /// A parsed range value. `None` is the empty range.
@@ -39,14 +39,14 @@ pub struct Bound {
 
 /// A point in the subtype's order: just before, at or just after a value. Lets inclusive, exclusive
 /// and infinite bounds be compared uniformly.
-struct Place<'b> {
+struct BoundPoint<'b> {
     /// The value, or `Err(Less)` and `Err(Greater)` for negative and positive infinity.
     value: Result<&'b Datum, Ordering>,
     shift: Ordering,
 }
 
-impl Place<'_> {
-    fn compare(&self, other: &Place<'_>, subtype: SqlType) -> Ordering {
+impl BoundPoint<'_> {
+    fn compare(&self, other: &BoundPoint<'_>, subtype: SqlType) -> Ordering {
         match (&self.value, &other.value) {
             (Ok(a), Ok(b)) => order::compare(subtype, a, b).then(self.shift.cmp(&other.shift)),
             (Err(a), Err(b)) => a.cmp(b),
@@ -62,15 +62,15 @@ fn invalid_data(message: &str) -> SqlError {
 
 impl Bounds {
     /// Returns the lowest point in the range.
-    fn first(&self) -> Place<'_> {
+    fn first(&self) -> BoundPoint<'_> {
         let shift = if self.lower.is_inclusive { Ordering::Equal } else { Ordering::Greater };
-        Place { value: self.lower.value.as_ref().ok_or(Ordering::Less), shift }
+        BoundPoint { value: self.lower.value.as_ref().ok_or(Ordering::Less), shift }
     }
 
     /// Returns the highest point in the range.
-    fn last(&self) -> Place<'_> {
+    fn last(&self) -> BoundPoint<'_> {
         let shift = if self.upper.is_inclusive { Ordering::Equal } else { Ordering::Less };
-        Place { value: self.upper.value.as_ref().ok_or(Ordering::Greater), shift }
+        BoundPoint { value: self.upper.value.as_ref().ok_or(Ordering::Greater), shift }
     }
 
     /// Returns whether this range starts immediately after the bound `upper`, with no gap or
@@ -87,7 +87,7 @@ impl Bounds {
 
 /// Returns the successor of a value of a discrete subtype. Infinite dates and other types are
 /// unchanged.
-fn next(value: Datum) -> SqlResult<Datum> {
+fn successor(value: Datum) -> SqlResult<Datum> {
     match value {
         Datum::Int4(value) => value.checked_add(1).map(Datum::Int4),
         Datum::Int8(value) => value.checked_add(1).map(Datum::Int8),
@@ -124,12 +124,12 @@ impl Range {
             }
         }
         if matches!(subtype, SqlType::Int4 | SqlType::Int8 | SqlType::Date) {
-            for (bound, wants) in [(&mut lower, true), (&mut upper, false)] {
+            for (bound, canonical_inclusive) in [(&mut lower, true), (&mut upper, false)] {
                 let is_finite =
                     !matches!(bound.value, None | Some(Datum::Date(i32::MAX | i32::MIN)));
-                if is_finite && bound.is_inclusive != wants {
-                    bound.value = bound.value.take().map(next).transpose()?;
-                    bound.is_inclusive = wants;
+                if is_finite && bound.is_inclusive != canonical_inclusive {
+                    bound.value = bound.value.take().map(successor).transpose()?;
+                    bound.is_inclusive = canonical_inclusive;
                 }
             }
         }
@@ -160,10 +160,10 @@ impl Range {
             _ => return Err(malformed("Missing left parenthesis or bracket.")),
         };
         let too_short = || malformed("Unexpected end of input.");
-        let (lower, rest) = part(&body[1..]).ok_or_else(too_short)?;
+        let (lower, rest) = parse_bound(&body[1..]).ok_or_else(too_short)?;
         let rest =
             rest.strip_prefix(',').ok_or_else(|| malformed("Missing comma after lower bound."))?;
-        let (upper, rest) = part(rest).ok_or_else(too_short)?;
+        let (upper, rest) = parse_bound(rest).ok_or_else(too_short)?;
         let is_upper_inclusive = match rest.chars().next() {
             Some(']') => true,
             Some(')') => false,
@@ -182,12 +182,12 @@ impl Range {
 
     /// Parses the stored canonical text of a range.
     pub fn from_canonical(subtype: SqlType, text: &str) -> SqlResult<Range> {
-        Range::parse(subtype, text, &TextContext::new(TextStyle::plain(), 0))
+        Range::parse(subtype, text, &TextContext::new(FormatSettings::defaults(), 0))
     }
 
-    pub fn to_text(&self, subtype: SqlType, style: &TextStyle) -> String {
+    pub fn to_text(&self, subtype: SqlType, style: &FormatSettings) -> String {
         let Some(bounds) = &self.0 else { return "empty".to_owned() };
-        let shown = |bound: &Bound| {
+        let format_bound = |bound: &Bound| {
             let value = bound.value.as_ref();
             value.map_or_else(String::new, |value| {
                 quoted(&text_format::to_string_in(subtype, value, style))
@@ -195,7 +195,7 @@ impl Range {
         };
         let open = if bounds.lower.is_inclusive { '[' } else { '(' };
         let close = if bounds.upper.is_inclusive { ']' } else { ')' };
-        format!("{open}{},{}{close}", shown(&bounds.lower), shown(&bounds.upper))
+        format!("{open}{},{}{close}", format_bound(&bounds.lower), format_bound(&bounds.upper))
     }
 
     /// Compares two ranges. The empty range sorts first, and other ranges sort by lower bound and
@@ -211,10 +211,10 @@ impl Range {
     }
 
     pub fn contains_value(&self, value: &Datum, subtype: SqlType) -> bool {
-        let place = Place { value: Ok(value), shift: Ordering::Equal };
+        let point = BoundPoint { value: Ok(value), shift: Ordering::Equal };
         self.0.as_ref().is_some_and(|bounds| {
-            bounds.first().compare(&place, subtype).is_le()
-                && bounds.last().compare(&place, subtype).is_ge()
+            bounds.first().compare(&point, subtype).is_le()
+                && bounds.last().compare(&point, subtype).is_ge()
         })
     }
 
@@ -231,18 +231,18 @@ impl Range {
 
     /// Returns whether `relation` holds between this range and `other`. Returns false if either is
     /// empty.
-    pub fn relates(&self, other: &Range, relation: Relation, subtype: SqlType) -> bool {
+    pub fn has_relation(&self, other: &Range, relation: RangeRelation, subtype: SqlType) -> bool {
         let (Some(a), Some(b)) = (&self.0, &other.0) else { return false };
-        let order = |a: Place<'_>, b: Place<'_>| a.compare(&b, subtype);
+        let order = |a: BoundPoint<'_>, b: BoundPoint<'_>| a.compare(&b, subtype);
         match relation {
-            Relation::Overlaps => {
+            RangeRelation::Overlaps => {
                 order(a.first(), b.last()).is_le() && order(b.first(), a.last()).is_le()
             }
-            Relation::Before => order(a.last(), b.first()).is_lt(),
-            Relation::After => order(a.first(), b.last()).is_gt(),
-            Relation::EndsNoLater => order(a.last(), b.last()).is_le(),
-            Relation::BeginsNoEarlier => order(a.first(), b.first()).is_ge(),
-            Relation::Adjacent => b.follows(&a.upper, subtype) || a.follows(&b.upper, subtype),
+            RangeRelation::Before => order(a.last(), b.first()).is_lt(),
+            RangeRelation::After => order(a.first(), b.last()).is_gt(),
+            RangeRelation::EndsNoLater => order(a.last(), b.last()).is_le(),
+            RangeRelation::BeginsNoEarlier => order(a.first(), b.first()).is_ge(),
+            RangeRelation::Adjacent => b.follows(&a.upper, subtype) || a.follows(&b.upper, subtype),
         }
     }
 
@@ -258,11 +258,11 @@ impl Range {
 
     /// Returns the union. Errors: 22000 if the result would not be contiguous.
     pub fn union(&self, other: &Range, subtype: SqlType) -> SqlResult<Range> {
-        let is_one = self.0.is_none()
+        let is_contiguous = self.0.is_none()
             || other.0.is_none()
-            || self.relates(other, Relation::Overlaps, subtype)
-            || self.relates(other, Relation::Adjacent, subtype);
-        if is_one {
+            || self.has_relation(other, RangeRelation::Overlaps, subtype)
+            || self.has_relation(other, RangeRelation::Adjacent, subtype);
+        if is_contiguous {
             return Ok(self.span(other, subtype));
         }
         Err(invalid_data("result of range union would not be contiguous"))
@@ -270,7 +270,7 @@ impl Range {
 
     pub fn intersection(&self, other: &Range, subtype: SqlType) -> Range {
         let (Some(a), Some(b)) = (&self.0, &other.0) else { return Range(None) };
-        if !self.relates(other, Relation::Overlaps, subtype) {
+        if !self.has_relation(other, RangeRelation::Overlaps, subtype) {
             return Range(None);
         }
         let lower = if a.first().compare(&b.first(), subtype).is_ge() { a } else { b };
@@ -282,19 +282,19 @@ impl Range {
     /// be contiguous.
     pub fn difference(&self, other: &Range, subtype: SqlType) -> SqlResult<Range> {
         let (Some(a), Some(b)) = (&self.0, &other.0) else { return Ok(self.clone()) };
-        if !self.relates(other, Relation::Overlaps, subtype) {
+        if !self.has_relation(other, RangeRelation::Overlaps, subtype) {
             return Ok(self.clone());
         }
         let begins_before = a.first().compare(&b.first(), subtype).is_lt();
-        let ends_behind = a.last().compare(&b.last(), subtype).is_gt();
-        let beside = |bound: &Bound| Bound {
+        let ends_after = a.last().compare(&b.last(), subtype).is_gt();
+        let complement = |bound: &Bound| Bound {
             is_inclusive: !bound.is_inclusive && bound.value.is_some(),
             value: bound.value.clone(),
         };
-        match (begins_before, ends_behind) {
+        match (begins_before, ends_after) {
             (true, true) => Err(invalid_data("result of range difference would not be contiguous")),
-            (true, false) => Range::new(subtype, a.lower.clone(), beside(&b.lower)),
-            (false, true) => Range::new(subtype, beside(&b.upper), a.upper.clone()),
+            (true, false) => Range::new(subtype, a.lower.clone(), complement(&b.lower)),
+            (false, true) => Range::new(subtype, complement(&b.upper), a.upper.clone()),
             (false, false) => Ok(Range(None)),
         }
     }
@@ -338,10 +338,10 @@ impl Range {
             if flags & absent != 0 {
                 return Ok(Bound { value: None, is_inclusive: false });
             }
-            let (length, behind) = rest.split_first_chunk::<4>().ok_or_else(invalid)?;
+            let (length, after) = rest.split_first_chunk::<4>().ok_or_else(invalid)?;
             let length = u32::from_be_bytes(*length) as usize;
-            let (value, behind) = behind.split_at_checked(length).ok_or_else(invalid)?;
-            rest = behind;
+            let (value, after) = after.split_at_checked(length).ok_or_else(invalid)?;
+            rest = after;
             let value = Some(binary_format::decode(subtype, value)?);
             Ok(Bound { value, is_inclusive: flags & inclusive != 0 })
         };
@@ -359,7 +359,7 @@ const NO_UPPER: u8 = 16;
 
 /// A positional relationship between two ranges.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Relation {
+pub enum RangeRelation {
     Overlaps,
     Before,
     After,
@@ -371,9 +371,9 @@ pub enum Relation {
 }
 
 /// Formats a stored range value using the session's format settings.
-pub fn shown(ty: SqlType, value: &str, style: &TextStyle) -> String {
+pub fn format(ty: SqlType, value: &str, style: &FormatSettings) -> String {
     let subtype = ty.subtype().unwrap_or(ty);
-    if style == TextStyle::plain() || !composite::depends_on_style(subtype) {
+    if style == FormatSettings::defaults() || !composite::depends_on_style(subtype) {
         return value.to_owned();
     }
     Range::from_canonical(subtype, value)
@@ -392,7 +392,7 @@ pub fn compare(ty: SqlType, a: &str, b: &str) -> Ordering {
 
 /// Parses one bound and returns its unquoted text (`None` if unbounded) and the remaining input.
 /// Returns `None` if the input ends prematurely.
-fn part(text: &str) -> Option<(Option<String>, &str)> {
+fn parse_bound(text: &str) -> Option<(Option<String>, &str)> {
     if text.starts_with([',', ')', ']']) {
         return Some((None, text));
     }

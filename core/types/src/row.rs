@@ -40,13 +40,13 @@ const END_WIDTH: usize = 3;
 /// The log2 of the largest end offset size, 4 bytes.
 const END_WIDTH_MAX: usize = 2;
 /// The number of flag bits below the column count in the header.
-const FORM_BITS: u32 = 3;
+const FLAG_BITS: u32 = 3;
 
-const _: () = assert!(limits::TABLE_COLUMNS_MAX << FORM_BITS <= u16::MAX as usize);
+const _: () = assert!(limits::TABLE_COLUMNS_MAX << FLAG_BITS <= u16::MAX as usize);
 
 /// The location of a column within an encoded row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Place {
+enum ColumnSlot {
     /// A fixed-width column, at a byte offset from the start of the fixed-width section.
     Fixed { offset: usize, width: usize },
     /// A variable-width column, by its index among the variable-width columns.
@@ -58,7 +58,7 @@ enum Place {
 pub struct RowLayout {
     version: u16,
     types: Vec<SqlType>,
-    places: Vec<Place>,
+    slots: Vec<ColumnSlot>,
     /// For each n, the size in bytes of the fixed-width section and the number of variable-width
     /// columns in a row with n columns.
     sizes: Vec<(usize, usize)>,
@@ -70,7 +70,7 @@ pub struct RowLayout {
 impl RowLayout {
     /// Creates the layout for rows with the given columns and schema `version`.
     pub fn new(columns: &[ColumnDef], version: u16) -> RowLayout {
-        let mut layout = RowLayout::of_types(columns.iter().map(|c| c.ty), version);
+        let mut layout = RowLayout::from_types(columns.iter().map(|c| c.ty), version);
         if columns.iter().any(|column| column.missing.is_some()) {
             layout.missing = columns.iter().map(|column| column.missing.clone()).collect();
         }
@@ -78,11 +78,11 @@ impl RowLayout {
     }
 
     /// Creates a layout from column types alone. Absent columns read as NULL.
-    pub fn of_types(types: impl IntoIterator<Item = SqlType>, version: u16) -> RowLayout {
+    pub fn from_types(types: impl IntoIterator<Item = SqlType>, version: u16) -> RowLayout {
         let mut layout = RowLayout {
             version,
             types: types.into_iter().collect(),
-            places: Vec::new(),
+            slots: Vec::new(),
             sizes: vec![(0, 0)],
             missing: Vec::new(),
         };
@@ -91,14 +91,14 @@ impl RowLayout {
         let (mut offset, mut index) = (0, 0);
         for ty in &layout.types {
             match usize::try_from(ty.info().len) {
-                Ok(width) if !matches!(ty, SqlType::Name | SqlType::Void) && !ty.is_object() => {
-                    layout.places.push(Place::Fixed { offset, width });
+                Ok(width) if !matches!(ty, SqlType::Name | SqlType::Void) && !ty.is_oid_alias() => {
+                    layout.slots.push(ColumnSlot::Fixed { offset, width });
                     offset += width;
                 }
                 // A `name` is stored at its actual length instead of 64 bytes, and an OID alias
                 // type stores a name after the OID.
                 _ => {
-                    layout.places.push(Place::Variable { index });
+                    layout.slots.push(ColumnSlot::Variable { index });
                     index += 1;
                 }
             }
@@ -149,13 +149,13 @@ impl RowLayout {
             if value.is_null() {
                 out[bitmap + k / 8] |= 1 << (k % 8);
             }
-            match self.places[k] {
-                Place::Fixed { offset, width } => {
+            match self.slots[k] {
+                ColumnSlot::Fixed { offset, width } => {
                     if !value.is_null() {
                         self.encode_fixed(k, value, fixed + offset, width, out)?;
                     }
                 }
-                Place::Variable { index } => {
+                ColumnSlot::Variable { index } => {
                     if !value.is_null() {
                         binary_format::encode(self.types[k], value, out)?;
                     }
@@ -167,8 +167,8 @@ impl RowLayout {
         }
         row_end(out.len() - start)?;
         let width = narrow_ends(out, ends, variable);
-        let form = width | if has_nulls { HAS_NULLS } else { 0 };
-        let header = (count << FORM_BITS | form) as u16;
+        let flags = width | if has_nulls { HAS_NULLS } else { 0 };
+        let header = (count << FLAG_BITS | flags) as u16;
         out[start..start + 2].copy_from_slice(&self.version.to_le_bytes());
         out[start + 2..bitmap].copy_from_slice(&header.to_le_bytes());
         Ok(())
@@ -179,7 +179,7 @@ impl RowLayout {
         &self,
         column: usize,
         value: &Datum,
-        place: usize,
+        slot: usize,
         width: usize,
         out: &mut Vec<u8>,
     ) -> SqlResult<()> {
@@ -187,7 +187,7 @@ impl RowLayout {
         binary_format::encode(self.types[column], value, out)?;
         let written = out.len() - end;
         assert_eq!(written, width, "bytes of fixed-width column {column}");
-        out.copy_within(end.., place);
+        out.copy_within(end.., slot);
         out.truncate(end);
         Ok(())
     }
@@ -298,7 +298,7 @@ impl<'a> RowRef<'a> {
             )));
         };
         let header = usize::from(u16::from_le_bytes([*low, *high]));
-        let (present, has_nulls) = (header >> FORM_BITS, header & HAS_NULLS != 0);
+        let (present, has_nulls) = (header >> FLAG_BITS, header & HAS_NULLS != 0);
         if header & END_WIDTH == END_WIDTH {
             return Err(corrupt(format!("invalid row header {header:#06x}")));
         }
@@ -331,7 +331,7 @@ impl<'a> RowRef<'a> {
 
     /// Returns the column's bytes in PostgreSQL's binary format, or `None` for NULL.
     pub fn raw(&self, column: usize) -> SqlResult<Option<&'a [u8]>> {
-        let Some(place) = self.layout.places.get(column) else {
+        let Some(slot) = self.layout.slots.get(column) else {
             return Err(SqlError::internal(format!("column {column} of {}", self.len())));
         };
         if column >= self.present {
@@ -340,9 +340,9 @@ impl<'a> RowRef<'a> {
         if self.is_null_bit(column) {
             return Ok(None);
         }
-        let range = match *place {
-            Place::Fixed { offset, width } => self.fixed + offset..self.fixed + offset + width,
-            Place::Variable { index } => {
+        let range = match *slot {
+            ColumnSlot::Fixed { offset, width } => self.fixed + offset..self.fixed + offset + width,
+            ColumnSlot::Variable { index } => {
                 let start = if index == 0 { 0 } else { self.end(index - 1) };
                 self.variable + start..self.variable + self.end(index)
             }
@@ -391,13 +391,13 @@ pub struct ColumnReader<'a> {
     /// The header of the most recently read row.
     header: Option<[u8; HEADER_BYTES]>,
     /// The column's location in rows with `header`, or `None` if they do not store the column.
-    place: Option<PlaceInRow>,
+    location: Option<ColumnLocation>,
     has_nulls: bool,
 }
 
 /// The location of a column in rows with a particular header, as offsets from the start of the row.
 #[derive(Clone, Copy, Debug)]
-enum PlaceInRow {
+enum ColumnLocation {
     Fixed {
         start: usize,
         end: usize,
@@ -415,7 +415,7 @@ enum PlaceInRow {
 
 impl<'a> ColumnReader<'a> {
     pub fn new(layout: &'a RowLayout, column: usize) -> ColumnReader<'a> {
-        ColumnReader { layout, column, header: None, place: None, has_nulls: false }
+        ColumnReader { layout, column, header: None, location: None, has_nulls: false }
     }
 
     /// Returns the column's bytes in `row`, or `None` for NULL, like [`RowRef::raw`].
@@ -428,43 +428,44 @@ impl<'a> ColumnReader<'a> {
         if header.is_none() || self.header.as_ref() != header {
             self.locate(row)?;
         }
-        let Some(place) = self.place else { return Ok(self.layout.missing(self.column)) };
+        let Some(slot) = self.location else { return Ok(self.layout.missing(self.column)) };
         if self.has_nulls {
-            let nulls = row.get(HEADER_BYTES + self.column / 8).ok_or_else(|| self.outside())?;
+            let nulls =
+                row.get(HEADER_BYTES + self.column / 8).ok_or_else(|| self.out_of_bounds())?;
             if nulls & (1 << (self.column % 8)) != 0 {
                 return Ok(None);
             }
         }
-        let range = match place {
-            PlaceInRow::Fixed { start, end } => start..end,
-            PlaceInRow::Variable { start_at, end_at, end_width, variable } => {
+        let range = match slot {
+            ColumnLocation::Fixed { start, end } => start..end,
+            ColumnLocation::Variable { start_at, end_at, end_width, variable } => {
                 let end = |at: usize| row.get(at..).map(|bytes| read_end(bytes, end_width));
-                let start = start_at.map_or(Some(0), end).ok_or_else(|| self.outside())?;
+                let start = start_at.map_or(Some(0), end).ok_or_else(|| self.out_of_bounds())?;
                 let end = match end_at {
                     None => row.len(),
-                    Some(at) => variable + end(at).ok_or_else(|| self.outside())?,
+                    Some(at) => variable + end(at).ok_or_else(|| self.out_of_bounds())?,
                 };
                 variable + start..end
             }
         };
-        row.get(range).map(Some).ok_or_else(|| self.outside())
+        row.get(range).map(Some).ok_or_else(|| self.out_of_bounds())
     }
 
     #[cold]
     fn locate(&mut self, row: &[u8]) -> SqlResult<()> {
         let found = RowRef::new(self.layout, row)?;
         let RowRef { fixed, ends, variable, end_width, .. } = found;
-        let Some(place) = self.layout.places.get(self.column) else {
+        let Some(slot) = self.layout.slots.get(self.column) else {
             let (column, count) = (self.column, self.layout.len());
             return Err(SqlError::internal(format!("column {column} of {count}")));
         };
-        let place = match *place {
-            Place::Fixed { offset, width } => {
-                PlaceInRow::Fixed { start: fixed + offset, end: fixed + offset + width }
+        let slot = match *slot {
+            ColumnSlot::Fixed { offset, width } => {
+                ColumnLocation::Fixed { start: fixed + offset, end: fixed + offset + width }
             }
-            Place::Variable { index } => {
+            ColumnSlot::Variable { index } => {
                 let end_at = |index: usize| ends + (index << end_width);
-                PlaceInRow::Variable {
+                ColumnLocation::Variable {
                     start_at: index.checked_sub(1).map(end_at),
                     end_at: Some(end_at(index)).filter(|at| *at < variable),
                     end_width,
@@ -472,14 +473,14 @@ impl<'a> ColumnReader<'a> {
                 }
             }
         };
-        self.place = (self.column < found.present).then_some(place);
+        self.location = (self.column < found.present).then_some(slot);
         self.has_nulls = fixed > HEADER_BYTES;
         self.header = row.first_chunk::<HEADER_BYTES>().copied();
         Ok(())
     }
 
     #[cold]
-    fn outside(&self) -> SqlError {
+    fn out_of_bounds(&self) -> SqlError {
         corrupt(format!("column {} extends past the end of the row", self.column))
     }
 }
@@ -500,7 +501,7 @@ mod tests {
     #[test]
     fn golden_bytes() {
         let hex = |types: &[SqlType], values: &[Datum]| -> String {
-            let row = encoded(&RowLayout::of_types(types.iter().copied(), 0x0102), values);
+            let row = encoded(&RowLayout::from_types(types.iter().copied(), 0x0102), values);
             row.iter().map(|byte| format!("{byte:02x}")).collect()
         };
         let (text, long) = (Datum::text, "x".repeat(300));
@@ -543,9 +544,9 @@ mod tests {
     }
 
     #[test]
-    fn what_could_not_be_read_is_not_written() {
-        let refused = |ty: SqlType, value: Datum| {
-            RowLayout::of_types([ty], 1).encode(&[value], &mut Vec::new()).unwrap_err()
+    fn undecodable_values_are_rejected_on_write() {
+        let encode_error = |ty: SqlType, value: Datum| {
+            RowLayout::from_types([ty], 1).encode(&[value], &mut Vec::new()).unwrap_err()
         };
         let array = Datum::Array([Datum::Null, Datum::text("a\0b")].into());
         for (ty, value, state) in [
@@ -557,20 +558,20 @@ mod tests {
         ] {
             let mut bytes = Vec::new();
             binary_format::encode(ty, &value, &mut bytes).unwrap();
-            let unread = binary_format::decode(ty, &bytes).unwrap_err();
-            let error = refused(ty, value);
-            assert_eq!((error.state.code(), &error), (state, &unread));
+            let decode_error = binary_format::decode(ty, &bytes).unwrap_err();
+            let error = encode_error(ty, value);
+            assert_eq!((error.state.code(), &error), (state, &decode_error));
         }
-        let last = RowLayout::of_types([SqlType::Timestamp, SqlType::Date], 1);
+        let last = RowLayout::from_types([SqlType::Timestamp, SqlType::Date], 1);
         encoded(&last, &[Datum::Timestamp(i64::MAX), Datum::Date(i32::MIN)]);
     }
 
     #[test]
     fn rows_with_fewer_columns_read_as_null() {
-        let old = RowLayout::of_types([SqlType::Text, SqlType::Int4], 1);
+        let old = RowLayout::from_types([SqlType::Text, SqlType::Int4], 1);
         let row = encoded(&old, &[Datum::text("a"), Datum::Int4(1)]);
         let types = [SqlType::Text, SqlType::Int4, SqlType::Text, SqlType::Int8];
-        let new = RowLayout::of_types(types, 2);
+        let new = RowLayout::from_types(types, 2);
         assert_eq!(schema_version(&row), Some(1));
         let row = RowRef::new(&new, &row).unwrap();
         let expected = [Datum::text("a"), Datum::Int4(1), Datum::Null, Datum::Null];
@@ -585,8 +586,8 @@ mod tests {
     }
 
     #[test]
-    fn raw_bytes_are_the_wire_form() {
-        let layout = RowLayout::of_types([SqlType::Int8, SqlType::Text, SqlType::Text], 1);
+    fn raw_bytes_are_in_binary_format() {
+        let layout = RowLayout::from_types([SqlType::Int8, SqlType::Text, SqlType::Text], 1);
         let row = encoded(&layout, &[Datum::Int8(1), Datum::Null, Datum::text("xy")]);
         let row = RowRef::new(&layout, &row).unwrap();
         assert_eq!(row.raw(0).unwrap(), Some(&[0, 0, 0, 0, 0, 0, 0, 1][..]));
@@ -597,21 +598,21 @@ mod tests {
 
     #[test]
     fn values_must_match_the_layout() {
-        let layout = RowLayout::of_types([SqlType::Int4], 1);
+        let layout = RowLayout::from_types([SqlType::Int4], 1);
         assert!(layout.encode(&[Datum::text("x")], &mut Vec::new()).is_err());
         assert!(layout.encode(&[], &mut Vec::new()).is_err());
     }
 
     proptest! {
         #[test]
-        fn what_is_written_is_read(
+        fn rows_round_trip(
             a in any::<Option<i32>>(), b in any::<Option<String>>(), c in any::<Option<Vec<u8>>>(),
             d in any::<Option<bool>>(), e in any::<Option<i64>>(),
             long in prop_oneof![3 => 0..300_usize, 1 => 65_000..66_000_usize],
         ) {
             let types = [SqlType::Int4, SqlType::Text, SqlType::Bytea, SqlType::Bool, SqlType::Int8];
             let b = b.map(|text| text + &"b".repeat(long));
-            let layout = RowLayout::of_types(types, 1);
+            let layout = RowLayout::from_types(types, 1);
             let or_null = |v: Option<Datum>| v.unwrap_or(Datum::Null);
             let values = vec![
                 or_null(a.map(Datum::Int4)),
@@ -625,13 +626,13 @@ mod tests {
         }
 
         #[test]
-        fn no_bytes_panic(mut bytes in any::<Vec<u8>>(), header in 0u8..40) {
+        fn arbitrary_bytes_do_not_panic(mut bytes in any::<Vec<u8>>(), header in 0u8..40) {
             if bytes.len() > 3 {
                 bytes[2] = header;
                 bytes[3] = 0;
             }
             let types = [SqlType::Text, SqlType::Int4, SqlType::Numeric, SqlType::TextArray];
-            let layout = RowLayout::of_types(types, 1);
+            let layout = RowLayout::from_types(types, 1);
             for column in 0..4 {
                 let raw = ColumnReader::new(&layout, column).raw(&bytes);
                 if let Ok(row) = RowRef::new(&layout, &bytes) {

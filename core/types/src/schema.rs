@@ -123,8 +123,8 @@ pub struct ViewDef {
 impl ViewDef {
     /// Wraps `query`, whose output columns are named `current_names`, so that they are named
     /// `names`. Returns it unchanged if the names already match.
-    pub fn with_names(query: String, found: &[String], names: &[&str]) -> String {
-        if found.iter().map(String::as_str).eq(names.iter().copied()) {
+    pub fn rename_columns(query: String, current_names: &[String], names: &[&str]) -> String {
+        if current_names.iter().map(String::as_str).eq(names.iter().copied()) {
             return query;
         }
         let names: Vec<String> = names.iter().map(|name| quote_identifier(name)).collect();
@@ -283,7 +283,7 @@ pub enum ReferentialAction {
 
 impl ReferentialAction {
     /// Returns the SQL keywords for the action.
-    pub fn words(self) -> &'static str {
+    pub fn as_sql(self) -> &'static str {
         match self {
             ReferentialAction::NoAction => "NO ACTION",
             ReferentialAction::Restrict => "RESTRICT",
@@ -420,13 +420,13 @@ impl TableDef {
                 == (old.ty, old.typmod, &old.domain, &old.generated, &old.missing)
                 && (new.nullable || !old.nullable)
         };
-        let is_spared = |new: &ColumnDef| {
+        let needs_no_backfill = |new: &ColumnDef| {
             (new.nullable || new.missing.is_some())
                 && new.domain.is_none()
                 && new.generated.is_none()
         };
         let known = |index: &IndexDef| before.indexes.iter().any(|old| old.id == index.id);
-        let stays = |old: &IndexDef| self.indexes.iter().any(|index| index.id == old.id);
+        let still_exists = |old: &IndexDef| self.indexes.iter().any(|index| index.id == old.id);
         let (new, old) = (&self.constraints, &before.constraints);
         self.id == before.id
             && self.kind == before.kind
@@ -434,9 +434,9 @@ impl TableDef {
                 == (&before.primary_key, &before.distribution)
             && self.columns.len() >= before.columns.len()
             && self.columns.iter().zip(&before.columns).all(is_same)
-            && self.columns[before.columns.len()..].iter().all(is_spared)
+            && self.columns[before.columns.len()..].iter().all(needs_no_backfill)
             && self.indexes.iter().all(|index| !index.unique || known(index))
-            && before.indexes.iter().all(stays)
+            && before.indexes.iter().all(still_exists)
             && new.checks.iter().all(|check| old.checks.iter().any(|old| old.id == check.id))
             && new
                 .foreign_keys

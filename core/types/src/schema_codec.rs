@@ -20,9 +20,9 @@ wire_tags!(Identity { Always = 0, ByDefault = 1 });
 /// Column flag: the column is hidden.
 const HIDDEN: u8 = 1;
 /// Column flag: a domain follows.
-const OF_DOMAIN: u8 = 2;
+const HAS_DOMAIN: u8 = 2;
 /// Column flag: a comment follows.
-const COMMENTED: u8 = 4;
+const HAS_COMMENT: u8 = 4;
 /// Column flag: a generation expression follows.
 const GENERATED: u8 = 8;
 /// Column flag: the list of functions that the generation expression calls follows.
@@ -41,12 +41,12 @@ impl Wire for ColumnDef {
         self.default.write(w);
         self.identity.write(w);
         let flag = |is_set: bool, flag: u8| if is_set { flag } else { 0 };
-        let of_domain = flag(self.domain.is_some(), OF_DOMAIN);
-        let commented = flag(self.comment.is_some(), COMMENTED);
+        let has_domain = flag(self.domain.is_some(), HAS_DOMAIN);
+        let has_comment = flag(self.comment.is_some(), HAS_COMMENT);
         let generated = flag(self.generated.is_some(), GENERATED);
         let calls = flag(!self.calls.is_empty(), CALLS);
         let missing = flag(self.missing.is_some(), MISSING_VALUE);
-        w.u8(flag(self.hidden, HIDDEN) | of_domain | commented | generated | calls | missing);
+        w.u8(flag(self.hidden, HIDDEN) | has_domain | has_comment | generated | calls | missing);
         if let Some(domain) = &self.domain {
             domain.write(w);
         }
@@ -67,12 +67,12 @@ impl Wire for ColumnDef {
         let (name, ty, typmod) = (Wire::read(r)?, Wire::read(r)?, Wire::read(r)?);
         let (nullable, default, identity) = (Wire::read(r)?, Wire::read(r)?, Wire::read(r)?);
         let flags = r.u8()?;
-        if flags > HIDDEN | OF_DOMAIN | COMMENTED | GENERATED | CALLS | MISSING_VALUE {
+        if flags > HIDDEN | HAS_DOMAIN | HAS_COMMENT | GENERATED | CALLS | MISSING_VALUE {
             return r.unknown_tag(flags);
         }
         let hidden = flags & HIDDEN != 0;
-        let domain = if flags & OF_DOMAIN == 0 { None } else { Some(Wire::read(r)?) };
-        let comment = if flags & COMMENTED == 0 { None } else { Some(Wire::read(r)?) };
+        let domain = if flags & HAS_DOMAIN == 0 { None } else { Some(Wire::read(r)?) };
+        let comment = if flags & HAS_COMMENT == 0 { None } else { Some(Wire::read(r)?) };
         let generated = if flags & GENERATED == 0 { None } else { Some(Wire::read(r)?) };
         let calls = if flags & CALLS == 0 { Vec::new() } else { Wire::read(r)? };
         let missing = if flags & MISSING_VALUE == 0 { None } else { Some(Wire::read(r)?) };
@@ -195,7 +195,7 @@ mod tests {
     use basalt_base::{CatalogVersion, ConstraintId, IndexId, TableId, UserId};
 
     #[test]
-    fn a_table_survives_the_trip() {
+    fn table_def_round_trips() {
         let table = TableDef {
             id: TableId(16_384),
             schema: "public".into(),

@@ -65,7 +65,7 @@ pub struct SequenceOptions {
 
 impl SequenceDef {
     /// Returns the state of the sequence before its first `nextval`.
-    pub fn begin(&self) -> SequenceValue {
+    pub fn initial_value(&self) -> SequenceValue {
         SequenceValue { last: self.first, is_called: false }
     }
 
@@ -79,12 +79,12 @@ impl SequenceDef {
         if let Some(next) = next.filter(|next| (self.min..=self.max).contains(next)) {
             return Ok(next);
         }
-        let (end, bound, again) = match self.increment > 0 {
+        let (end, bound, wrap_to) = match self.increment > 0 {
             true => ("maximum", self.max, self.min),
             false => ("minimum", self.min, self.max),
         };
         if self.cycle {
-            return Ok(again);
+            return Ok(wrap_to);
         }
         let message = format!("nextval: reached {end} value of sequence \"{name}\" ({bound})");
         Err(SqlError::new(SqlState::SequenceGeneratorLimitExceeded, message))
@@ -92,10 +92,10 @@ impl SequenceDef {
 
     /// Advances from `from` by up to `requested` values without passing the sequence's bound or
     /// cycling. Returns the number of values and the last one.
-    pub fn ahead(&self, from: i64, wanted: u64) -> (u64, i64) {
+    pub fn advance_within_bounds(&self, from: i64, requested: u64) -> (u64, i64) {
         let (from, increment) = (i128::from(from), i128::from(self.increment));
         let bound = i128::from(if self.increment > 0 { self.max } else { self.min });
-        let left = ((bound - from) / increment).clamp(0, i128::from(wanted));
+        let left = ((bound - from) / increment).clamp(0, i128::from(requested));
         let last = from + left * increment;
         (left as u64, i64::try_from(last).expect("within the bounds of the sequence"))
     }
@@ -118,28 +118,31 @@ impl SequenceOptions {
     ///
     /// # Errors
     /// `22023` if the options are invalid or inconsistent.
-    pub fn apply(&self, known: Option<&SequenceDef>) -> SqlResult<SequenceDef> {
-        let ty = self.ty.or(known.map(|known| known.ty)).unwrap_or(SqlType::Int8);
+    pub fn apply(&self, existing: Option<&SequenceDef>) -> SqlResult<SequenceDef> {
+        let ty = self.ty.or(existing.map(|existing| existing.ty)).unwrap_or(SqlType::Int8);
         let Some((type_min, type_max)) = bounds(ty) else {
             return Err(invalid("sequence type must be smallint, integer, or bigint".into()));
         };
-        let increment = self.increment.or(known.map(|known| known.increment)).unwrap_or(1);
+        let increment = self.increment.or(existing.map(|existing| existing.increment)).unwrap_or(1);
         if increment == 0 {
             return Err(invalid("INCREMENT must not be zero".into()));
         }
         // When the type changes, bounds that were the old type's limits become the new type's
         // limits.
-        let known_bounds = known.and_then(|known| bounds(known.ty));
-        let retyped = self.ty.is_some() && known.is_some_and(|known| known.ty != ty);
-        let given =
-            |option: Option<Option<i64>>, kept: Option<i64>, of_type: Option<i64>| match option {
+        let old_type_bounds = existing.and_then(|existing| bounds(existing.ty));
+        let retyped = self.ty.is_some() && existing.is_some_and(|existing| existing.ty != ty);
+        let given = |option: Option<Option<i64>>, current: Option<i64>, type_bound: Option<i64>| {
+            match option {
                 Some(value) => value,
-                None => kept.filter(|kept| !retyped || Some(*kept) != of_type),
-            };
-        let max = given(self.max, known.map(|known| known.max), known_bounds.map(|b| b.1))
-            .unwrap_or(if increment > 0 { type_max } else { -1 });
-        let min = given(self.min, known.map(|known| known.min), known_bounds.map(|b| b.0))
-            .unwrap_or(if increment > 0 { 1 } else { type_min });
+                None => current.filter(|current| !retyped || Some(*current) != type_bound),
+            }
+        };
+        let max =
+            given(self.max, existing.map(|existing| existing.max), old_type_bounds.map(|b| b.1))
+                .unwrap_or(if increment > 0 { type_max } else { -1 });
+        let min =
+            given(self.min, existing.map(|existing| existing.min), old_type_bounds.map(|b| b.0))
+                .unwrap_or(if increment > 0 { 1 } else { type_min });
         for (word, value) in [("MAXVALUE", max), ("MINVALUE", min)] {
             if !(type_min..=type_max).contains(&value) {
                 let ty = ty.info().sql_name;
@@ -152,10 +155,10 @@ impl SequenceOptions {
             return Err(invalid(format!("MINVALUE ({min}) must be less than MAXVALUE ({max})")));
         }
         let default_start = if increment > 0 { min } else { max };
-        let start = self.start.or(known.map(|known| known.start)).unwrap_or(default_start);
+        let start = self.start.or(existing.map(|existing| existing.start)).unwrap_or(default_start);
         let first = match self.restart {
             Some(value) => value.unwrap_or(start),
-            None => known.map_or(start, |known| known.first),
+            None => existing.map_or(start, |existing| existing.first),
         };
         for (word, value) in [("START", start), ("RESTART", first)] {
             if value < min {
@@ -169,12 +172,12 @@ impl SequenceOptions {
                 return Err(invalid(message));
             }
         }
-        let cache = self.cache.or(known.map(|known| known.cache)).unwrap_or(1);
+        let cache = self.cache.or(existing.map(|existing| existing.cache)).unwrap_or(1);
         if cache <= 0 {
             return Err(invalid(format!("CACHE ({cache}) must be greater than zero")));
         }
-        let cycle = self.cycle.unwrap_or_else(|| known.is_some_and(|known| known.cycle));
-        let owner = known.and_then(|known| known.owner);
+        let cycle = self.cycle.unwrap_or_else(|| existing.is_some_and(|existing| existing.cycle));
+        let owner = existing.and_then(|existing| existing.owner);
         Ok(SequenceDef { ty, start, increment, min, max, cache, cycle, first, owner })
     }
 }
@@ -201,12 +204,12 @@ wire_struct!(SequenceOptions { ty, increment, min, max, start, restart, cache, c
 mod tests {
     use super::*;
 
-    fn made(options: SequenceOptions) -> SequenceDef {
+    fn create(options: SequenceOptions) -> SequenceDef {
         options.apply(None).unwrap()
     }
 
-    fn given(def: &SequenceDef, count: usize) -> Vec<i64> {
-        let mut at = def.begin();
+    fn next_values(def: &SequenceDef, count: usize) -> Vec<i64> {
+        let mut at = def.initial_value();
         let next = |_| {
             at = SequenceValue { last: def.next("s", at).unwrap(), is_called: true };
             at.last
@@ -215,50 +218,50 @@ mod tests {
     }
 
     #[test]
-    fn it_counts_in_both_directions_and_in_circles() {
-        assert_eq!(given(&made(SequenceOptions::default()), 3), [1, 2, 3]);
+    fn ascending_descending_and_cycling_sequences() {
+        assert_eq!(next_values(&create(SequenceOptions::default()), 3), [1, 2, 3]);
         let down = SequenceOptions { increment: Some(-2), ..Default::default() };
-        assert_eq!(given(&made(down), 3), [-1, -3, -5]);
-        let circle = SequenceOptions {
+        assert_eq!(next_values(&create(down), 3), [-1, -3, -5]);
+        let cycling = SequenceOptions {
             max: Some(Some(5)),
             start: Some(4),
             cycle: Some(true),
             ..Default::default()
         };
-        assert_eq!(given(&made(circle.clone()), 4), [4, 5, 1, 2]);
-        let line = made(SequenceOptions { cycle: None, ..circle });
+        assert_eq!(next_values(&create(cycling.clone()), 4), [4, 5, 1, 2]);
+        let line = create(SequenceOptions { cycle: None, ..cycling });
         let end = line.next("s", SequenceValue { last: 5, is_called: true }).unwrap_err();
         assert_eq!(end.message, "nextval: reached maximum value of sequence \"s\" (5)");
     }
 
     #[test]
-    fn what_lies_ahead_ends_at_the_bounds() {
-        let def = made(SequenceOptions {
+    fn block_allocation_stops_at_the_bound() {
+        let def = create(SequenceOptions {
             increment: Some(10),
             max: Some(Some(95)),
             ..Default::default()
         });
-        assert_eq!(def.ahead(1, 3), (3, 31));
-        assert_eq!(def.ahead(71, 32), (2, 91));
-        assert_eq!(def.ahead(91, 32), (0, 91));
-        let all = made(SequenceOptions { increment: Some(i64::MIN), ..Default::default() });
-        assert_eq!(all.ahead(-1, 32), (0, -1));
+        assert_eq!(def.advance_within_bounds(1, 3), (3, 31));
+        assert_eq!(def.advance_within_bounds(71, 32), (2, 91));
+        assert_eq!(def.advance_within_bounds(91, 32), (0, 91));
+        let all = create(SequenceOptions { increment: Some(i64::MIN), ..Default::default() });
+        assert_eq!(all.advance_within_bounds(-1, 32), (0, -1));
     }
 
     #[test]
-    fn options_that_do_not_fit_are_refused_as_postgresql_does() {
-        let refused = |options: SequenceOptions| options.apply(None).unwrap_err().message;
+    fn invalid_options_match_postgres_errors() {
+        let error_message = |options: SequenceOptions| options.apply(None).unwrap_err().message;
         let default = SequenceOptions::default;
         assert_eq!(
-            refused(SequenceOptions { start: Some(0), ..default() }),
+            error_message(SequenceOptions { start: Some(0), ..default() }),
             "START value (0) cannot be less than MINVALUE (1)"
         );
         assert_eq!(
-            refused(SequenceOptions { max: Some(Some(1)), ..default() }),
+            error_message(SequenceOptions { max: Some(Some(1)), ..default() }),
             "MINVALUE (1) must be less than MAXVALUE (1)"
         );
         assert_eq!(
-            refused(SequenceOptions {
+            error_message(SequenceOptions {
                 ty: Some(SqlType::Int2),
                 max: Some(Some(40_000)),
                 ..default()
@@ -268,13 +271,13 @@ mod tests {
     }
 
     #[test]
-    fn a_new_type_brings_its_bounds() {
-        let small = made(SequenceOptions { ty: Some(SqlType::Int2), ..Default::default() });
+    fn changing_the_type_updates_default_bounds() {
+        let small = create(SequenceOptions { ty: Some(SqlType::Int2), ..Default::default() });
         let wider = SequenceOptions { ty: Some(SqlType::Int4), ..Default::default() };
         assert_eq!(wider.apply(Some(&small)).unwrap().max, i64::from(i32::MAX));
         let own = SequenceDef { max: 100, ..small };
         assert_eq!(wider.apply(Some(&own)).unwrap().max, 100);
         let restart = SequenceOptions { restart: Some(Some(7)), ..Default::default() };
-        assert_eq!(restart.apply(Some(&own)).unwrap().begin().last, 7);
+        assert_eq!(restart.apply(Some(&own)).unwrap().initial_value().last, 7);
     }
 }

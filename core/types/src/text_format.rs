@@ -9,7 +9,7 @@ use basalt_base::{SqlError, SqlResult, SqlState, limits};
 use super::inet::Inet;
 use super::range::{self, Range};
 use super::{
-    Array, Datum, Numeric, SqlType, TextContext, TextStyle, array_text, datetime, float, json,
+    Array, Datum, FormatSettings, Numeric, SqlType, TextContext, array_text, datetime, float, json,
     typmod,
 };
 
@@ -19,7 +19,7 @@ use super::{
 /// Errors: 22P02 or 22007 for invalid syntax, 22003 or 22008 for a value out of range, 22001 for a
 /// string that is too long.
 pub fn parse(ty: SqlType, typmod: i32, text: &str) -> SqlResult<Datum> {
-    parse_in(ty, typmod, text, &TextContext::new(TextStyle::plain(), 0))
+    parse_in(ty, typmod, text, &TextContext::new(FormatSettings::defaults(), 0))
 }
 
 /// Like [`parse`], but uses the session's format settings and transaction time.
@@ -51,7 +51,7 @@ fn parse_plain(
         SqlType::Unknown | SqlType::Text | SqlType::Varchar | SqlType::Bpchar => {
             Datum::Text(checked_text(text)?)
         }
-        SqlType::Name => Datum::text(cut_name(&checked_text(text)?)),
+        SqlType::Name => Datum::text(truncate_name(&checked_text(text)?)),
         SqlType::Char => Datum::Text(parse_char(text)?),
         SqlType::Json => {
             json::check(text)?;
@@ -76,9 +76,9 @@ fn parse_plain(
             let message = "input of anonymous composite types is not implemented";
             return Err(SqlError::new(SqlState::FeatureNotSupported, message));
         }
-        SqlType::Enum(ty) => ty.labelled(text)?,
+        SqlType::Enum(ty) => ty.value_by_label(text)?,
         SqlType::Composite(ty) => ty.parse(text, context)?,
-        ty if ty.is_object() => {
+        ty if ty.is_oid_alias() => {
             let oid = parse_oid(text)?;
             Datum::Object { oid, name: oid.to_string().into() }
         }
@@ -91,7 +91,7 @@ fn parse_plain(
         other => match other.subtype() {
             Some(subtype) => {
                 let range = Range::parse(subtype, text, context)?;
-                Datum::text(range.to_text(subtype, TextStyle::plain()))
+                Datum::text(range.to_text(subtype, FormatSettings::defaults()))
             }
             None => parse_array(other.element().unwrap_or(SqlType::Text), text, context)?,
         },
@@ -100,11 +100,11 @@ fn parse_plain(
 
 /// Appends a value as text under default format settings. Appends nothing for NULL.
 pub fn write(ty: SqlType, value: &Datum, out: &mut Vec<u8>) {
-    write_in(ty, value, TextStyle::plain(), out);
+    write_in(ty, value, FormatSettings::defaults(), out);
 }
 
 /// Like [`write`], but uses the session's format settings.
-pub fn write_in(ty: SqlType, value: &Datum, style: &TextStyle, out: &mut Vec<u8>) {
+pub fn write_in(ty: SqlType, value: &Datum, style: &FormatSettings, out: &mut Vec<u8>) {
     match value {
         Datum::Null => {}
         Datum::Bool(v) => out.push(if *v { b't' } else { b'f' }),
@@ -117,10 +117,10 @@ pub fn write_in(ty: SqlType, value: &Datum, style: &TextStyle, out: &mut Vec<u8>
         Datum::Numeric(v) => out.extend_from_slice(v.to_string().as_bytes()),
         Datum::Text(v) if matches!(ty, SqlType::Composite(_)) => {
             let SqlType::Composite(ty) = ty else { return };
-            out.extend_from_slice(ty.shown(v, style).as_bytes());
+            out.extend_from_slice(ty.format(v, style).as_bytes());
         }
         Datum::Text(v) if ty.subtype().is_some() => {
-            out.extend_from_slice(range::shown(ty, v, style).as_bytes());
+            out.extend_from_slice(range::format(ty, v, style).as_bytes());
         }
         Datum::Text(v) | Datum::Object { name: v, .. } => out.extend_from_slice(v.as_bytes()),
         Datum::Bytea(v) if matches!(ty, SqlType::Inet | SqlType::Cidr) => {
@@ -147,11 +147,11 @@ pub fn write_in(ty: SqlType, value: &Datum, style: &TextStyle, out: &mut Vec<u8>
 
 /// Formats a value as a string under default format settings.
 pub fn to_string(ty: SqlType, value: &Datum) -> String {
-    to_string_in(ty, value, TextStyle::plain())
+    to_string_in(ty, value, FormatSettings::defaults())
 }
 
 /// Formats a value as a string using the session's format settings.
-pub fn to_string_in(ty: SqlType, value: &Datum, style: &TextStyle) -> String {
+pub fn to_string_in(ty: SqlType, value: &Datum, style: &FormatSettings) -> String {
     let mut out = Vec::new();
     write_in(ty, value, style, &mut out);
     String::from_utf8(out).expect("text output is valid UTF-8")
@@ -258,12 +258,12 @@ fn checked_text(text: &str) -> SqlResult<Arc<str>> {
 }
 
 /// Truncates an identifier to 63 bytes at a character boundary.
-pub fn cut_name(name: &str) -> &str {
-    cut(name, limits::NAME_BYTES_MAX)
+pub fn truncate_name(name: &str) -> &str {
+    truncate_utf8(name, limits::NAME_BYTES_MAX)
 }
 
 /// Truncates `text` to at most `bytes` bytes at a character boundary.
-pub fn cut(text: &str, bytes: usize) -> &str {
+pub fn truncate_utf8(text: &str, bytes: usize) -> &str {
     let mut end = text.len().min(bytes);
     while !text.is_char_boundary(end) {
         end -= 1;
@@ -408,7 +408,7 @@ fn parse_array(element: SqlType, text: &str, context: &TextContext<'_>) -> SqlRe
 }
 
 /// Appends an `int2vector` or `oidvector` as space-separated numbers.
-fn write_vector(ty: SqlType, elements: &[Datum], style: &TextStyle, out: &mut Vec<u8>) {
+fn write_vector(ty: SqlType, elements: &[Datum], style: &FormatSettings, out: &mut Vec<u8>) {
     for (at, value) in elements.iter().enumerate() {
         if at > 0 {
             out.push(b' ');
@@ -417,7 +417,7 @@ fn write_vector(ty: SqlType, elements: &[Datum], style: &TextStyle, out: &mut Ve
     }
 }
 
-fn write_array(ty: SqlType, array: &Array, style: &TextStyle, out: &mut Vec<u8>) {
+fn write_array(ty: SqlType, array: &Array, style: &FormatSettings, out: &mut Vec<u8>) {
     if array.is_empty() {
         return out.extend_from_slice(b"{}");
     }
@@ -438,7 +438,7 @@ mod tests {
     use super::*;
 
     /// Resolves a type name in the golden script to a type and modifier.
-    fn named(name: &str) -> (SqlType, i32) {
+    fn resolve_type(name: &str) -> (SqlType, i32) {
         let (base, argument) = match name.split_once('(') {
             Some((base, rest)) => (base, Some(rest.trim_end_matches(')'))),
             None => (name, None),
@@ -459,8 +459,8 @@ mod tests {
         (ty, typmod)
     }
 
-    fn answer(name: &str, input: &str) -> String {
-        let (ty, typmod) = named(name);
+    fn parse_outcome(name: &str, input: &str) -> String {
+        let (ty, typmod) = resolve_type(name);
         match parse(ty, typmod, input) {
             Ok(value) => {
                 let text = to_string(ty, &value);
@@ -492,7 +492,7 @@ mod tests {
             else {
                 panic!("not three parts: {line}")
             };
-            let got = answer(name, input);
+            let got = parse_outcome(name, input);
             if got != expected {
                 wrong.push(format!("{name} ~ {input}\n  expected {expected}\n  got      {got}"));
             }
@@ -501,15 +501,15 @@ mod tests {
     }
 
     #[test]
-    fn text_holds_no_zero_bytes() {
+    fn text_rejects_nul_bytes() {
         let error = parse(SqlType::Text, -1, "a\0b").unwrap_err();
         assert_eq!(error.message, "invalid byte sequence for encoding \"UTF8\": 0x00");
     }
 
     #[test]
-    fn names_are_cut_between_characters() {
+    fn names_are_truncated_at_character_boundaries() {
         let long = "ä".repeat(40);
-        assert_eq!(cut_name(&long).len(), 62);
-        assert_eq!(cut_name("short"), "short");
+        assert_eq!(truncate_name(&long).len(), 62);
+        assert_eq!(truncate_name("short"), "short");
     }
 }

@@ -259,7 +259,7 @@ impl SqlType {
     }
 
     /// Returns whether this is an OID alias type, such as `regclass`.
-    pub fn is_object(self) -> bool {
+    pub fn is_oid_alias(self) -> bool {
         use SqlType::{
             Regclass, Regnamespace, Regoperator, Regproc, Regprocedure, Regrole, Regtype,
         };
@@ -309,7 +309,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tags_count_the_rows() {
+    fn tags_match_table_positions() {
         for (k, t) in SqlType::ALL.into_iter().enumerate() {
             assert_eq!(usize::from(t.tag()), k);
             assert_eq!(SqlType::from_oid(t.info().oid), Some(t));

@@ -37,7 +37,7 @@ pub fn apply(ty: SqlType, typmod: i32, value: Datum, explicit: bool) -> SqlResul
             Ok(Datum::TimeTz(time))
         }
         Datum::Interval(interval) if typmod >= 0 => {
-            Ok(Datum::Interval(interval_fields::limit(interval, typmod)))
+            Ok(Datum::Interval(interval_fields::apply_typmod(interval, typmod)))
         }
         Datum::Array(elements) if typmod >= 0 => {
             let element = ty.element().unwrap_or(ty);
@@ -58,14 +58,14 @@ fn fit_text(ty: SqlType, typmod: i32, text: Arc<str>, explicit: bool) -> SqlResu
         }
         return Ok(format!("{text}{}", " ".repeat(missing)).into());
     };
-    let (kept, lost) = text.split_at(end);
-    if !explicit && lost.bytes().any(|b| b != b' ') {
+    let (prefix, excess) = text.split_at(end);
+    if !explicit && excess.bytes().any(|b| b != b' ') {
         return Err(SqlError::new(
             SqlState::StringDataRightTruncation,
             format!("value too long for type {}({length})", ty.info().sql_name),
         ));
     }
-    Ok(kept.into())
+    Ok(prefix.into())
 }
 
 /// Formats a type and its modifier like PostgreSQL's `format_type`, for example
@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn strings_are_cut_padded_or_refused() {
+    fn strings_are_truncated_padded_or_rejected() {
         assert_eq!(fitted(SqlType::Varchar, 3, "abc   ", false).unwrap(), "abc");
         assert_eq!(fitted(SqlType::Varchar, 3, "abcdef", true).unwrap(), "abc");
         assert_eq!(fitted(SqlType::Varchar, 3, "äöü", false).unwrap(), "äöü");

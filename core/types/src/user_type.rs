@@ -81,9 +81,9 @@ impl TypeDef {
     /// Returns the type that represents this type's values. For a domain, this is its base type.
     pub fn ty(&self) -> SqlType {
         match &self.kind {
-            TypeKind::Enum(def) => SqlType::Enum(EnumType::of(def.clone())),
+            TypeKind::Enum(def) => SqlType::Enum(EnumType::intern(def.clone())),
             TypeKind::Domain(def) => def.ty,
-            TypeKind::Composite(def) => SqlType::Composite(CompositeType::of(def.clone())),
+            TypeKind::Composite(def) => SqlType::Composite(CompositeType::intern(def.clone())),
         }
     }
 

@@ -11,12 +11,12 @@ use basalt_core::catalog::tier::Tier;
 use basalt_core::cluster::entry::{Bootstrap, CreateUser};
 use basalt_core::cluster::topology::{Endpoints, FailureDomain, InstanceSeed, ReplicasetSeed};
 use basalt_core::cluster::{RingEntry, RingState};
-use basalt_core::consensus::raft::{Change, Membership};
+use basalt_core::consensus::raft::{MemberChange, Membership};
 use basalt_core::exec::{Pool, RowSink};
 use basalt_core::expr::Expr;
 use basalt_core::rpc::message::{
-    Body, Envelope, Forwarded, GroupReport, Hello, HelloRow, Join, JoinReply, Msg, Report, Request,
-    RequestKind, Response, ResponseKind, SnapshotChunk, SnapshotPull,
+    Body, Envelope, ForwardedStatement, GroupReport, Hello, HelloRow, Join, JoinReply, Msg, Report,
+    Request, RequestKind, Response, ResponseKind, SnapshotChunk, SnapshotPull,
 };
 use basalt_core::rpc::row_codec::ResultWriter;
 use basalt_core::runtime::memory::MemoryUse;
@@ -41,7 +41,7 @@ pub fn seeds() -> Seeds {
     let mut add = |kind: u8, name: &str, bytes: &[u8]| {
         seeds.push((name.to_owned(), [&[kind], bytes].concat()));
     };
-    for (name, body) in bodies() {
+    for (name, body) in message_bodies() {
         let mut bytes = Vec::new();
         Msg { cluster: 3, body }.encode(&mut bytes);
         add(0, &format!("message-{name}"), &bytes);
@@ -71,7 +71,7 @@ pub fn seeds() -> Seeds {
     seeds
 }
 
-fn bodies() -> Vec<(&'static str, Body)> {
+fn message_bodies() -> Vec<(&'static str, Body)> {
     let pool = Pool::new(usize::MAX, "All");
     let mut rows = ResultWriter::new(vec![SqlType::Int4], &pool);
     for row in [Datum::Null, Datum::Int4(0)] {
@@ -79,21 +79,21 @@ fn bodies() -> Vec<(&'static str, Body)> {
     }
     let (group, id, index) = (GroupId(1), InstanceId(2), LogIndex(300));
     let error = SqlError::new(SqlState::UniqueViolation, "no").with_detail("because");
-    let refusal = error.clone();
-    let row = HelloRow { of: id, age_ns: 5, address: "h:1".into(), hears: vec![id] };
+    let expel_error = error.clone();
+    let row = HelloRow { instance: id, age_ns: 5, address: "h:1".into(), hears: vec![id] };
     let envelope = Envelope {
         from: "h:1".into(),
         to: "h:2".into(),
         lane: Lane::Fast,
         message: Bytes::from_static(b"a message"),
     };
-    let request = |what| Body::Request(Request { id: 7, boot: None, what });
-    let response = |what| Body::Response(Response { id: 7, what });
+    let request = |kind| Body::Request(Request { id: 7, boot: None, kind });
+    let response = |kind| Body::Response(Response { id: 7, kind });
     let transaction = TransactionId { instance: id, number: 1 << 60 };
-    let begun = Transaction::begin(transaction, -1);
-    begun.advance(GroupId(1), true);
-    let progress = begun.progress(GroupId(1));
-    let statement = Forwarded {
+    let open_transaction = Transaction::begin(transaction, -1);
+    open_transaction.advance(GroupId(1), true);
+    let progress = open_transaction.progress(GroupId(1));
+    let statement = ForwardedStatement {
         user: UserId(1),
         sql: "SELECT $1".into(),
         parameters: vec![(SqlType::Int4, Some(Bytes::from_static(&[0, 0, 0, 1])))],
@@ -124,17 +124,20 @@ fn bodies() -> Vec<(&'static str, Body)> {
     vec![
         ("join", Body::Join(Box::new(join()))),
         ("join-accepted", Body::JoinReply(accepted)),
-        ("join-elsewhere", Body::JoinReply(JoinReply::Elsewhere(Some("h:1".into())))),
+        ("join-elsewhere", Body::JoinReply(JoinReply::Redirect(Some("h:1".into())))),
         ("statement", request(statement)),
         ("ring", request(RequestKind::Ring { entry: ring_entries()[1].1.encode() })),
         ("schema", request(schema)),
         (
             "membership",
-            request(RequestKind::Membership { group, changes: vec![Change::AddVoter(id)] }),
+            request(RequestKind::Membership { group, changes: vec![MemberChange::AddVoter(id)] }),
         ),
-        ("transfer", request(RequestKind::Transfer { group, to: id })),
+        ("transfer", request(RequestKind::TransferLeadership { group, to: id })),
         ("ring-index", request(RequestKind::RingIndex)),
-        ("finish", request(RequestKind::Finish { group, transaction: progress, commit: true })),
+        (
+            "finish",
+            request(RequestKind::EndTransaction { group, transaction: progress, commit: true }),
+        ),
         ("activity", request(RequestKind::Activity)),
         ("is-open", request(RequestKind::IsOpen { transaction })),
         ("failed", response(ResponseKind::Failed(error.clone()))),
@@ -163,12 +166,12 @@ fn bodies() -> Vec<(&'static str, Body)> {
         ),
         ("status", Body::StatusReply { request: 1, text: "ok".into() }),
         ("hello", Body::Hello(Hello { from: id, rows: vec![row] })),
-        ("stranger", Body::Stranger { cluster: Some("other".into()) }),
+        ("stranger", Body::UnknownPeer { cluster: Some("other".into()) }),
         ("envelope", Body::Envelope(envelope)),
         ("expel", Body::Expel { request: 1, uuid: Default::default(), force: true }),
         ("expelled", Body::ExpelReply { request: 1, outcome: Ok("i2".into()) }),
-        ("not-expelled", Body::ExpelReply { request: 1, outcome: Err(refusal) }),
-        ("join-later", Body::JoinReply(JoinReply::Later("not yet".into()))),
+        ("not-expelled", Body::ExpelReply { request: 1, outcome: Err(expel_error) }),
+        ("join-later", Body::JoinReply(JoinReply::RetryLater("not yet".into()))),
     ]
 }
 
@@ -193,7 +196,7 @@ fn group_report(error: SqlError) -> GroupReport {
     GroupReport {
         group: GroupId(1),
         term: Term(2),
-        leads: true,
+        is_leader: true,
         committed: index,
         applied: index,
         schema: CatalogVersion(1),
@@ -283,7 +286,10 @@ fn ring_entries() -> Vec<(&'static str, RingEntry)> {
         ("bootstrap", RingEntry::Bootstrap(Box::new(bootstrap()), None)),
         (
             "ddl-prepare",
-            RingEntry::DdlPrepare { by: UserId(1), request: Box::new(DdlRequest::Drop(drop)) },
+            RingEntry::DdlPrepare {
+                requester: UserId(1),
+                request: Box::new(DdlRequest::Drop(drop)),
+            },
         ),
         ("ddl-commit", RingEntry::DdlCommit { version: CatalogVersion(129) }),
         ("ddl-abort", RingEntry::DdlAbort { version: CatalogVersion(129), error }),
@@ -345,7 +351,7 @@ fn schema_changes() -> Vec<(&'static str, SchemaChange)> {
     vec![
         ("create-index", change(SchemaOp::CreateIndex { table: table.clone(), index })),
         ("truncate", change(SchemaOp::Truncate(table.id))),
-        ("everything", change(SchemaOp::Everything(vec![table]))),
+        ("everything", change(SchemaOp::FullSchema(vec![table]))),
     ]
 }
 

@@ -7,10 +7,10 @@
 use std::collections::BTreeMap;
 
 use super::{Engine, PlannedAction, PlannedStep};
-use crate::rng::Dice;
+use crate::rng::SeededRng;
 
 /// A transaction in progress.
-pub(super) struct Running {
+pub(super) struct ActiveTransaction {
     steps: Vec<PlannedStep>,
     next_step: usize,
     /// The number of the last commit visible to this transaction.
@@ -27,21 +27,21 @@ struct Version {
 
 /// The read set, write set and conflict flags that serializable snapshot isolation (SSI) keeps for
 /// a committed transaction.
-struct Committed {
+struct CommittedTransaction {
     snapshot: u64,
     commit: u64,
     reads: Vec<u32>,
     writes: Vec<u32>,
     /// Whether a concurrent transaction read a version that this one overwrote (an incoming
     /// rw-conflict).
-    has_in: bool,
+    has_in_conflict: bool,
     /// Whether this transaction read a version that a concurrent one overwrote (an outgoing
     /// rw-conflict).
-    has_out: bool,
+    has_out_conflict: bool,
 }
 
 #[derive(Default)]
-struct Key {
+struct KeyState {
     versions: Vec<Version>,
     /// The values written in place under read uncommitted, including those of open transactions.
     dirty: Vec<i64>,
@@ -51,14 +51,14 @@ struct Key {
 pub(super) struct Database {
     engine: Engine,
     commits: u64,
-    keys: Vec<Key>,
-    recent: Vec<Committed>,
+    keys: Vec<KeyState>,
+    recent: Vec<CommittedTransaction>,
 }
 
 /// Upper bound on the lag of a stale replica, in commits.
 const LAG_MAX: usize = 40;
-const LOST_CHANCE: f64 = 0.02;
-const ABORT_DIRTY_CHANCE: f64 = 0.1;
+const LOST_WRITE_PROBABILITY: f64 = 0.02;
+const DIRTY_ABORT_PROBABILITY: f64 = 0.1;
 /// Minimum number of committed transactions retained for SSI conflict checks. It is assumed to
 /// exceed the number of commits during any one transaction.
 const RECENT_MAX: usize = 512;
@@ -68,9 +68,9 @@ impl Database {
         Database { engine, commits: 0, keys: Vec::new(), recent: Vec::new() }
     }
 
-    fn key(&mut self, key: u32) -> &mut Key {
+    fn key(&mut self, key: u32) -> &mut KeyState {
         if self.keys.len() <= key as usize {
-            self.keys.resize_with(key as usize + 1, Key::default);
+            self.keys.resize_with(key as usize + 1, KeyState::default);
         }
         &mut self.keys[key as usize]
     }
@@ -86,19 +86,19 @@ impl Database {
         versions[..seen].iter().map(|version| version.value).collect()
     }
 
-    pub fn begin(&mut self, steps: Vec<PlannedStep>, dice: &mut Dice) -> Running {
-        let only_reads = steps.iter().all(|step| matches!(step.action, PlannedAction::Read(_)));
+    pub fn begin(&mut self, steps: Vec<PlannedStep>, rng: &mut SeededRng) -> ActiveTransaction {
+        let is_read_only = steps.iter().all(|step| matches!(step.action, PlannedAction::Read(_)));
         let lag = match self.engine {
-            Engine::StaleReplica if only_reads => dice.roll(LAG_MAX) as u64,
+            Engine::StaleReplica if is_read_only => rng.below(LAG_MAX) as u64,
             _ => 0,
         };
         let snapshot = self.commits.saturating_sub(lag);
-        Running { steps, next_step: 0, snapshot, is_doomed: false }
+        ActiveTransaction { steps, next_step: 0, snapshot, is_doomed: false }
     }
 
     /// Executes the transaction's next step. Returns false if no step is left or the transaction is
     /// doomed.
-    pub fn step(&mut self, transaction: &mut Running) -> bool {
+    pub fn step(&mut self, transaction: &mut ActiveTransaction) -> bool {
         let at = transaction.next_step;
         if at == transaction.steps.len() || transaction.is_doomed {
             return false;
@@ -108,7 +108,7 @@ impl Database {
         let engine = self.engine;
         match engine {
             Engine::ReadUncommitted => self.step_in_place(transaction, at),
-            Engine::ReadCommitted if !self.takes_lock(transaction, at) => {}
+            Engine::ReadCommitted if !self.try_lock(transaction, at) => {}
             Engine::ReadCommitted | Engine::NonRepeatable => {
                 let commits = self.commits;
                 self.read_at(transaction, at, key, commits);
@@ -125,7 +125,7 @@ impl Database {
 
     /// Executes step `at` if it is a read. The result is the key's versions as of `commit`,
     /// followed by the transaction's own earlier writes.
-    fn read_at(&mut self, transaction: &mut Running, at: usize, key: u32, commit: u64) {
+    fn read_at(&mut self, transaction: &mut ActiveTransaction, at: usize, key: u32, commit: u64) {
         if !matches!(transaction.steps[at].action, PlannedAction::Read(_)) {
             return;
         }
@@ -137,38 +137,38 @@ impl Database {
         transaction.steps[at].action = PlannedAction::Read(Some(versions));
     }
 
-    fn step_in_place(&mut self, transaction: &mut Running, at: usize) {
-        if !self.takes_lock(transaction, at) {
+    fn step_in_place(&mut self, transaction: &mut ActiveTransaction, at: usize) {
+        if !self.try_lock(transaction, at) {
             return;
         }
-        let place = self.key(transaction.steps[at].key);
+        let state = self.key(transaction.steps[at].key);
         match &mut transaction.steps[at].action {
-            PlannedAction::Read(seen) => *seen = Some(place.dirty.clone()),
-            PlannedAction::Write(value) => place.dirty.push(*value),
+            PlannedAction::Read(seen) => *seen = Some(state.dirty.clone()),
+            PlannedAction::Write(value) => state.dirty.push(*value),
             PlannedAction::Swap { .. } => {}
         }
     }
 
     /// Locks the key until the end of the transaction if step `at` is a write. Returns false and
     /// dooms the transaction if another transaction holds the lock.
-    fn takes_lock(&mut self, transaction: &mut Running, at: usize) -> bool {
+    fn try_lock(&mut self, transaction: &mut ActiveTransaction, at: usize) -> bool {
         let is_write = |step: &PlannedStep| matches!(step.action, PlannedAction::Write(_));
         if !is_write(&transaction.steps[at]) {
             return true;
         }
         let key = transaction.steps[at].key;
         let is_own = transaction.steps[..at].iter().any(|step| step.key == key && is_write(step));
-        let place = self.key(key);
-        if place.locked && !is_own {
+        let state = self.key(key);
+        if state.locked && !is_own {
             transaction.is_doomed = true;
             transaction.next_step = at;
             return false;
         }
-        place.locked = true;
+        state.locked = true;
         true
     }
 
-    fn unlock(&mut self, transaction: &Running) {
+    fn unlock(&mut self, transaction: &ActiveTransaction) {
         for step in &transaction.steps[..transaction.next_step] {
             if let PlannedAction::Write(_) = step.action {
                 self.key(step.key).locked = false;
@@ -180,12 +180,12 @@ impl Database {
     /// and its steps with their read results.
     pub fn end(
         &mut self,
-        mut transaction: Running,
+        mut transaction: ActiveTransaction,
         aborts: bool,
-        dice: &mut Dice,
+        rng: &mut SeededRng,
     ) -> (bool, Vec<PlannedStep>) {
         let committed = match self.engine {
-            Engine::ReadUncommitted => self.end_in_place(&transaction, aborts, dice),
+            Engine::ReadUncommitted => self.end_in_place(&transaction, aborts, rng),
             Engine::ReadCommitted => {
                 self.unlock(&transaction);
                 !aborts && !transaction.is_doomed
@@ -196,17 +196,17 @@ impl Database {
                 self.is_first_committer(&transaction) && self.has_no_pivot(&transaction)
             }
             Engine::Serial | Engine::StaleReplica | Engine::LostWrite | Engine::Crashed => {
-                self.run_at_once(&mut transaction)
+                self.run_serially(&mut transaction)
             }
         };
-        let is_lost = self.engine == Engine::LostWrite && dice.chance(LOST_CHANCE);
+        let is_lost = self.engine == Engine::LostWrite && rng.chance(LOST_WRITE_PROBABILITY);
         if committed && !is_lost && self.engine != Engine::ReadUncommitted {
             self.apply(&transaction);
         }
         (committed, transaction.steps)
     }
 
-    fn apply(&mut self, transaction: &Running) {
+    fn apply(&mut self, transaction: &ActiveTransaction) {
         self.commits += 1;
         let commit = self.commits;
         for step in &transaction.steps {
@@ -221,11 +221,11 @@ impl Database {
 
     /// Executes all steps against the latest state, or against a lagging snapshot for a read-only
     /// transaction on a stale replica. Returns false if a compare-and-set fails.
-    fn run_at_once(&mut self, transaction: &mut Running) -> bool {
-        let only_reads =
+    fn run_serially(&mut self, transaction: &mut ActiveTransaction) -> bool {
+        let is_read_only =
             transaction.steps.iter().all(|step| matches!(step.action, PlannedAction::Read(_)));
         let commit = match self.engine {
-            Engine::StaleReplica if only_reads => transaction.snapshot,
+            Engine::StaleReplica if is_read_only => transaction.snapshot,
             _ => self.commits,
         };
         for at in 0..transaction.steps.len() {
@@ -240,7 +240,7 @@ impl Database {
         true
     }
 
-    fn is_first_committer(&mut self, transaction: &Running) -> bool {
+    fn is_first_committer(&mut self, transaction: &ActiveTransaction) -> bool {
         transaction.steps.iter().all(|step| match step.action {
             PlannedAction::Read(_) => true,
             _ => {
@@ -253,33 +253,42 @@ impl Database {
     /// Returns whether the transaction can commit under SSI and, if so, records it. No transaction
     /// may become a pivot, which has both an incoming and an outgoing rw-conflict with concurrent
     /// transactions (Cahill et al. 2008).
-    fn has_no_pivot(&mut self, transaction: &Running) -> bool {
+    fn has_no_pivot(&mut self, transaction: &ActiveTransaction) -> bool {
         let keys = |reads: bool| -> Vec<u32> {
-            let fits = |step: &&PlannedStep| matches!(step.action, PlannedAction::Read(_)) == reads;
-            transaction.steps.iter().filter(fits).map(|step| step.key).collect()
+            let is_selected =
+                |step: &&PlannedStep| matches!(step.action, PlannedAction::Read(_)) == reads;
+            transaction.steps.iter().filter(is_selected).map(|step| step.key).collect()
         };
         let (reads, writes) = (keys(true), keys(false));
-        let meets = |one: &[u32], other: &[u32]| one.iter().any(|key| other.contains(key));
-        let is_concurrent = |other: &Committed| other.commit > transaction.snapshot;
+        let intersects = |one: &[u32], other: &[u32]| one.iter().any(|key| other.contains(key));
+        let is_concurrent = |other: &CommittedTransaction| other.commit > transaction.snapshot;
         let concurrent = || self.recent.iter().filter(|other| is_concurrent(other));
         // `into`: the other transaction read a key that this one writes. `out_of`: the other
         // transaction wrote a key that this one read.
-        let into = |other: &Committed| meets(&other.reads, &writes);
-        let out_of = |other: &Committed| meets(&reads, &other.writes);
-        let has_in = concurrent().any(into);
-        let has_out = concurrent().any(out_of);
-        let makes_pivot =
-            concurrent().any(|other| into(other) && other.has_in || out_of(other) && other.has_out);
-        if has_in && has_out || makes_pivot {
+        let into = |other: &CommittedTransaction| intersects(&other.reads, &writes);
+        let out_of = |other: &CommittedTransaction| intersects(&reads, &other.writes);
+        let has_in_conflict = concurrent().any(into);
+        let has_out_conflict = concurrent().any(out_of);
+        let makes_pivot = concurrent().any(|other| {
+            into(other) && other.has_in_conflict || out_of(other) && other.has_out_conflict
+        });
+        if has_in_conflict && has_out_conflict || makes_pivot {
             return false;
         }
         let snapshot = transaction.snapshot;
         for other in self.recent.iter_mut().filter(|other| other.commit > snapshot) {
-            other.has_out |= meets(&other.reads, &writes);
-            other.has_in |= meets(&reads, &other.writes);
+            other.has_out_conflict |= intersects(&other.reads, &writes);
+            other.has_in_conflict |= intersects(&reads, &other.writes);
         }
         let commit = self.commits + 1;
-        self.recent.push(Committed { snapshot, commit, reads, writes, has_in, has_out });
+        self.recent.push(CommittedTransaction {
+            snapshot,
+            commit,
+            reads,
+            writes,
+            has_in_conflict,
+            has_out_conflict,
+        });
         if self.recent.len() > 2 * RECENT_MAX {
             self.recent.drain(..RECENT_MAX);
         }
@@ -287,7 +296,12 @@ impl Database {
         true
     }
 
-    fn end_in_place(&mut self, transaction: &Running, aborts: bool, dice: &mut Dice) -> bool {
+    fn end_in_place(
+        &mut self,
+        transaction: &ActiveTransaction,
+        aborts: bool,
+        rng: &mut SeededRng,
+    ) -> bool {
         let done = &transaction.steps[..transaction.next_step];
         let mut own: BTreeMap<u32, Vec<i64>> = BTreeMap::new();
         for step in done {
@@ -295,7 +309,7 @@ impl Database {
                 own.entry(step.key).or_default().push(value);
             }
         }
-        let fails = aborts || transaction.is_doomed || dice.chance(ABORT_DIRTY_CHANCE);
+        let fails = aborts || transaction.is_doomed || rng.chance(DIRTY_ABORT_PROBABILITY);
         self.unlock(transaction);
         for (key, values) in own.into_iter().filter(|_| fails) {
             self.key(key).dirty.retain(|value| !values.contains(value));

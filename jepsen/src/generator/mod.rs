@@ -7,8 +7,8 @@
 mod engine;
 
 use crate::history::{Atom, Function, History, OperationId, Outcome, Step};
-use crate::rng::Dice;
-use engine::{Database, Running};
+use crate::rng::SeededRng;
+use engine::{ActiveTransaction, Database};
 
 /// The concurrency control of the toy database.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,7 +62,7 @@ impl Engine {
         }
     }
 
-    pub fn named(name: &str) -> Option<Engine> {
+    pub fn from_name(name: &str) -> Option<Engine> {
         Engine::ALL.into_iter().find(|engine| engine.name() == name)
     }
 }
@@ -124,7 +124,7 @@ enum Phase {
     Idle,
     Running {
         id: OperationId,
-        transaction: Running,
+        transaction: ActiveTransaction,
     },
     /// The transaction has ended, but the client has not yet received the outcome.
     Decided {
@@ -156,7 +156,7 @@ pub(crate) enum PlannedAction {
 pub fn generate(options: &GeneratorOptions) -> History {
     let mut generator = Generator {
         options,
-        dice: Dice::new(options.seed),
+        rng: SeededRng::new(options.seed),
         database: Database::new(options.engine),
         history: History::new(),
         time_ns: 0,
@@ -170,7 +170,7 @@ pub fn generate(options: &GeneratorOptions) -> History {
 
 struct Generator<'a> {
     options: &'a GeneratorOptions,
-    dice: Dice,
+    rng: SeededRng,
     database: Database,
     history: History,
     time_ns: i64,
@@ -188,15 +188,15 @@ impl Generator<'_> {
         phases.resize_with(self.options.processes, || Phase::Idle);
         let mut open = 0;
         loop {
-            let begun_all = self.history.operation_count() >= self.options.operations;
-            if begun_all && open == 0 {
+            let all_started = self.history.operation_count() >= self.options.operations;
+            if all_started && open == 0 {
                 return;
             }
-            let process = self.dice.roll(self.options.processes);
-            self.time_ns += 1 + self.dice.roll(1000) as i64;
+            let process = self.rng.below(self.options.processes);
+            self.time_ns += 1 + self.rng.below(1000) as i64;
             let phase = std::mem::replace(&mut phases[process], Phase::Idle);
             phases[process] = match phase {
-                Phase::Idle if begun_all => Phase::Idle,
+                Phase::Idle if all_started => Phase::Idle,
                 Phase::Idle => {
                     open += 1;
                     self.begin(process)
@@ -221,34 +221,34 @@ impl Generator<'_> {
         };
         let name = Atom::from(self.process_names[process]);
         let mut lists = Vec::new();
-        let told = told(self.options.workload, &steps, &mut lists);
-        let id = self.history.invoke(name, self.time_ns, function, &told);
-        Phase::Running { id, transaction: self.database.begin(steps, &mut self.dice) }
+        let history_steps = to_history_steps(self.options.workload, &steps, &mut lists);
+        let id = self.history.invoke(name, self.time_ns, function, &history_steps);
+        Phase::Running { id, transaction: self.database.begin(steps, &mut self.rng) }
     }
 
     fn plan(&mut self) -> Vec<PlannedStep> {
-        let most = self.options.steps_max.max(1);
+        let steps_max = self.options.steps_max.max(1);
         let count = match self.options.workload {
             Workload::Register => 1,
-            _ if self.options.steps_fixed => most,
-            _ => 1 + self.dice.roll(most),
+            _ if self.options.steps_fixed => steps_max,
+            _ => 1 + self.rng.below(steps_max),
         };
         (0..count).map(|_| self.plan_step()).collect()
     }
 
     fn plan_step(&mut self) -> PlannedStep {
-        let place = self.dice.roll(self.keys.len());
-        let (key, written) = self.keys[place];
-        if self.dice.chance(self.options.reads) {
+        let slot = self.rng.below(self.keys.len());
+        let (key, written) = self.keys[slot];
+        if self.rng.chance(self.options.reads) {
             return PlannedStep { key, action: PlannedAction::Read(None) };
         }
         let value = written + 1;
-        self.keys[place].1 = value;
+        self.keys[slot].1 = value;
         if value as usize >= self.options.writes_per_key {
-            self.keys[place] = (self.next_key, 0);
+            self.keys[slot] = (self.next_key, 0);
             self.next_key += 1;
         }
-        let swaps = self.options.workload == Workload::Register && self.dice.chance(0.3);
+        let swaps = self.options.workload == Workload::Register && self.rng.chance(0.3);
         let action = match swaps {
             true => PlannedAction::Swap { old: self.database.current(key), new: value },
             false => PlannedAction::Write(value),
@@ -257,13 +257,13 @@ impl Generator<'_> {
     }
 
     /// Executes the transaction's next step, or ends the transaction if no step is left.
-    fn advance(&mut self, id: OperationId, mut transaction: Running) -> Phase {
+    fn advance(&mut self, id: OperationId, mut transaction: ActiveTransaction) -> Phase {
         if self.database.step(&mut transaction) {
             return Phase::Running { id, transaction };
         }
-        let aborts = self.dice.chance(self.options.abort);
-        let is_unknown = self.dice.chance(self.options.info);
-        let (committed, steps) = self.database.end(transaction, aborts, &mut self.dice);
+        let aborts = self.rng.chance(self.options.abort);
+        let is_unknown = self.rng.chance(self.options.info);
+        let (committed, steps) = self.database.end(transaction, aborts, &mut self.rng);
         let outcome = match (is_unknown, committed) {
             (true, _) => Outcome::Info,
             (false, true) => Outcome::Ok,
@@ -274,8 +274,8 @@ impl Generator<'_> {
 
     fn reply(&mut self, process: usize, id: OperationId, outcome: Outcome, steps: &[PlannedStep]) {
         let mut lists = Vec::new();
-        let told = told(self.options.workload, steps, &mut lists);
-        self.history.complete(id, self.time_ns, outcome, &told);
+        let history_steps = to_history_steps(self.options.workload, steps, &mut lists);
+        self.history.complete(id, self.time_ns, outcome, &history_steps);
         if outcome == Outcome::Info {
             self.process_names[process] += self.options.processes as i64;
         }
@@ -283,7 +283,7 @@ impl Generator<'_> {
 }
 
 /// Converts generated steps to history steps. `lists` provides the storage that list reads borrow.
-fn told<'a>(
+fn to_history_steps<'a>(
     workload: Workload,
     steps: &[PlannedStep],
     lists: &'a mut Vec<Vec<Atom>>,

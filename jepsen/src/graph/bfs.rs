@@ -1,24 +1,24 @@
 //! Finds a shortest cycle by breadth-first search from a start edge back to its source.
 
 use super::Graph;
-use super::search::Rule;
+use super::search::CycleRule;
 use crate::verdict::EdgeReason;
 
 /// An edge that can start a cycle, as `(from, to, reason)`.
-pub(super) type Start = (u32, u32, EdgeReason);
+pub(super) type StartEdge = (u32, u32, EdgeReason);
 
 /// Per-state buffers that are reused across breadth-first searches. A state is `2 * node`, plus 1
 /// if the node was entered through an anti-dependency and the rule forbids adjacent ones.
-pub(super) struct Scratch {
+pub(super) struct BfsScratch {
     /// For each state, the epoch of the last search that visited it.
     seen: Vec<u32>,
     parents: Vec<(u32, EdgeReason)>,
     epoch: u32,
 }
 
-impl Scratch {
-    pub fn new(states: usize) -> Scratch {
-        Scratch {
+impl BfsScratch {
+    pub fn new(states: usize) -> BfsScratch {
+        BfsScratch {
             seen: vec![0; states],
             parents: vec![(0, EdgeReason::WriteWrite); states],
             epoch: 0,
@@ -27,14 +27,14 @@ impl Scratch {
 }
 
 /// An iterative-deepening search for a shortest cycle within one subcomponent.
-pub(super) struct Walk<'a> {
+pub(super) struct CycleBfs<'a> {
     graph: &'a Graph,
-    rule: Rule,
+    rule: CycleRule,
     part_of: &'a [u32],
     part: u32,
-    scratch: &'a mut Scratch,
+    scratch: &'a mut BfsScratch,
     /// Node positions that increase along every edge of the cycle except the first, for pruning.
-    places: Option<&'a [u32]>,
+    positions: Option<&'a [u32]>,
     steps: u64,
 }
 
@@ -45,28 +45,28 @@ const STEPS_AFTER_FOUND: u64 = 20_000_000;
 /// accepts any cycle.
 const STEPS_BEFORE_FOUND: u64 = 200_000_000;
 
-impl<'a> Walk<'a> {
+impl<'a> CycleBfs<'a> {
     /// Creates a search for cycles that satisfy `rule`, limited to the states whose entry in
     /// `part_of` equals `part`.
     pub fn new(
         graph: &'a Graph,
-        rule: Rule,
+        rule: CycleRule,
         (part_of, part): (&'a [u32], u32),
-        scratch: &'a mut Scratch,
-    ) -> Walk<'a> {
-        Walk { graph, rule, part_of, part, scratch, places: None, steps: 0 }
+        scratch: &'a mut BfsScratch,
+    ) -> CycleBfs<'a> {
+        CycleBfs { graph, rule, part_of, part, scratch, positions: None, steps: 0 }
     }
 
     /// Makes the search skip nodes positioned after the cycle's first node. `positions` must
     /// increase along every edge of the cycle except the first.
-    pub fn follow(&mut self, places: &'a [u32]) {
-        self.places = Some(places);
+    pub fn prune_with(&mut self, positions: &'a [u32]) {
+        self.positions = Some(positions);
     }
 
     /// Returns the shortest cycle that begins with one of `starts`, as nodes with the type of their
     /// outgoing edge, or `None` if there is no cycle. The result may not be the shortest if a step
     /// limit is reached.
-    pub fn shortest(&mut self, starts: &[Start]) -> Option<Vec<(u32, EdgeReason)>> {
+    pub fn shortest(&mut self, starts: &[StartEdge]) -> Option<Vec<(u32, EdgeReason)>> {
         if starts.is_empty() {
             return None;
         }
@@ -76,14 +76,14 @@ impl<'a> Walk<'a> {
         loop {
             let mut best: Option<Vec<(u32, EdgeReason)>> = None;
             self.steps = 0;
-            let takes_any = steps_before > STEPS_BEFORE_FOUND;
+            let accepts_any = steps_before > STEPS_BEFORE_FOUND;
             for start in starts {
                 let limit = best.as_ref().map_or(depth, |best| best.len() - 2);
-                if let Some(cycle) = self.back(*start, limit) {
+                if let Some(cycle) = self.close_cycle(*start, limit) {
                     best = Some(cycle);
                 }
                 let is_shortest = best.as_ref().is_some_and(|best| best.len() == 2);
-                let is_enough = takes_any || self.steps > STEPS_AFTER_FOUND;
+                let is_enough = accepts_any || self.steps > STEPS_AFTER_FOUND;
                 if is_shortest || best.is_some() && is_enough {
                     break;
                 }
@@ -101,13 +101,13 @@ impl<'a> Walk<'a> {
     }
 
     /// Returns a cycle that consists of `start` and at most `depth` further edges, if there is one.
-    fn back(&mut self, start: Start, depth: usize) -> Option<Vec<(u32, EdgeReason)>> {
-        let (home, first, reason) = start;
+    fn close_cycle(&mut self, start: StartEdge, depth: usize) -> Option<Vec<(u32, EdgeReason)>> {
+        let (origin, first, reason) = start;
         self.scratch.epoch += 1;
         let epoch = self.scratch.epoch;
         let entered = self.state(first, reason);
         self.scratch.seen[entered as usize] = epoch;
-        let place_of_home = self.places.map(|places| places[home as usize]);
+        let origin_position = self.positions.map(|positions| positions[origin as usize]);
         let mut frontier = vec![entered];
         for _ in 0..depth {
             let mut next = Vec::new();
@@ -115,15 +115,15 @@ impl<'a> Walk<'a> {
                 let adjacent = self.rule.nonadjacent && state & 1 == 1;
                 for (target, reason) in self.graph.edges(state / 2) {
                     self.steps += 1;
-                    let is_anti = reason.is_anti();
-                    if !self.rule.mask.has(reason) || adjacent && is_anti {
+                    let is_anti = reason.is_anti_dependency();
+                    if !self.rule.mask.contains(reason) || adjacent && is_anti {
                         continue;
                     }
-                    if target == home && !(self.rule.nonadjacent && is_anti) {
+                    if target == origin && !(self.rule.nonadjacent && is_anti) {
                         return Some(self.cycle(start, state, reason));
                     }
-                    let place = self.places.map(|places| places[target as usize]);
-                    if place > place_of_home {
+                    let position = self.positions.map(|positions| positions[target as usize]);
+                    if position > origin_position {
                         continue;
                     }
                     let reached = self.state(target, reason);
@@ -144,11 +144,11 @@ impl<'a> Walk<'a> {
     }
 
     fn state(&self, node: u32, reason: EdgeReason) -> u32 {
-        node * 2 + u32::from(self.rule.nonadjacent && reason.is_anti())
+        node * 2 + u32::from(self.rule.nonadjacent && reason.is_anti_dependency())
     }
 
-    fn cycle(&self, start: Start, last: u32, closing: EdgeReason) -> Vec<(u32, EdgeReason)> {
-        let (home, first, reason) = start;
+    fn cycle(&self, start: StartEdge, last: u32, closing: EdgeReason) -> Vec<(u32, EdgeReason)> {
+        let (origin, first, reason) = start;
         let entered = self.state(first, reason);
         let mut edges = vec![(last / 2, closing)];
         let mut state = last;
@@ -157,7 +157,7 @@ impl<'a> Walk<'a> {
             edges.push((parent / 2, reason));
             state = parent;
         }
-        edges.push((home, reason));
+        edges.push((origin, reason));
         edges.reverse();
         edges
     }

@@ -1,6 +1,6 @@
 //! Strongly connected components, found with an iterative form of Tarjan's algorithm (1972).
 
-use super::{Graph, Mask, unpack};
+use super::{EdgeMask, Graph, unpack};
 
 /// The low-link value of a node that is already assigned to a component.
 const DONE: u32 = u32::MAX;
@@ -15,7 +15,7 @@ struct Frame {
 
 /// Returns the strongly connected components that have more than one node, using only the edges in
 /// `mask`. Each component is sorted by node, and the components are in reverse topological order.
-pub(crate) fn components(graph: &Graph, mask: Mask) -> Vec<Vec<u32>> {
+pub(crate) fn components(graph: &Graph, mask: EdgeMask) -> Vec<Vec<u32>> {
     // The low-link of each node on the stack: the lowest preorder index found to be reachable from
     // it.
     let mut low = vec![UNSEEN; graph.node_count()];
@@ -27,17 +27,17 @@ pub(crate) fn components(graph: &Graph, mask: Mask) -> Vec<Vec<u32>> {
         if low[root as usize] != UNSEEN {
             continue;
         }
-        enter(root, graph, &mut low, &mut stack, &mut frames, &mut seen);
+        visit(root, graph, &mut low, &mut stack, &mut frames, &mut seen);
         while let Some(frame) = frames.last_mut() {
             let node = frame.node;
             if frame.next_edge < graph.starts[node as usize + 1] {
                 let (target, reason) = unpack(graph.edges[frame.next_edge as usize]);
                 frame.next_edge += 1;
-                if !mask.has(reason) {
+                if !mask.contains(reason) {
                     continue;
                 }
                 match low[target as usize] {
-                    UNSEEN => enter(target, graph, &mut low, &mut stack, &mut frames, &mut seen),
+                    UNSEEN => visit(target, graph, &mut low, &mut stack, &mut frames, &mut seen),
                     DONE => {}
                     other => low[node as usize] = low[node as usize].min(other),
                 }
@@ -46,7 +46,7 @@ pub(crate) fn components(graph: &Graph, mask: Mask) -> Vec<Vec<u32>> {
             let index = frame.index;
             frames.pop();
             if low[node as usize] == index {
-                close(node, &mut low, &mut stack, &mut found);
+                pop_component(node, &mut low, &mut stack, &mut found);
             } else if let Some(parent) = frames.last() {
                 let parent = parent.node as usize;
                 low[parent] = low[parent].min(low[node as usize]);
@@ -56,7 +56,7 @@ pub(crate) fn components(graph: &Graph, mask: Mask) -> Vec<Vec<u32>> {
     found
 }
 
-fn enter(
+fn visit(
     node: u32,
     graph: &Graph,
     low: &mut [u32],
@@ -72,17 +72,17 @@ fn enter(
 
 /// Pops the component rooted at `root` off the stack, and adds it to `found` if it has more than
 /// one node.
-fn close(root: u32, low: &mut [u32], stack: &mut Vec<u32>, found: &mut Vec<Vec<u32>>) {
-    let place = stack.iter().rposition(|&node| node == root).expect("the root is on the stack");
-    for &node in &stack[place..] {
+fn pop_component(root: u32, low: &mut [u32], stack: &mut Vec<u32>, found: &mut Vec<Vec<u32>>) {
+    let position = stack.iter().rposition(|&node| node == root).expect("the root is on the stack");
+    for &node in &stack[position..] {
         low[node as usize] = DONE;
     }
-    if stack.len() - place >= 2 {
-        let mut component = stack[place..].to_vec();
+    if stack.len() - position >= 2 {
+        let mut component = stack[position..].to_vec();
         component.sort_unstable();
         found.push(component);
     }
-    stack.truncate(place);
+    stack.truncate(position);
 }
 
 #[cfg(test)]
@@ -92,16 +92,16 @@ mod tests {
     use crate::verdict::EdgeReason;
 
     #[test]
-    fn cycles_are_found_by_reason() {
+    fn components_use_only_masked_edges() {
         let mut list = EdgeList::default();
         for (from, to) in [(0, 1), (1, 2), (2, 0), (2, 3), (4, 3), (5, 5)] {
             list.push(from, to, EdgeReason::WriteWrite);
         }
         list.push(3, 4, EdgeReason::ReadWrite);
         let graph = Graph::new(6, &[list]);
-        let writes = Mask::of(&[EdgeReason::WriteWrite]);
+        let writes = EdgeMask::new(&[EdgeReason::WriteWrite]);
         assert_eq!(components(&graph, writes), [vec![0, 1, 2]]);
-        let all = writes.with(Mask::of(&[EdgeReason::ReadWrite]));
+        let all = writes.with(EdgeMask::new(&[EdgeReason::ReadWrite]));
         assert_eq!(components(&graph, all), [vec![3, 4], vec![0, 1, 2]]);
     }
 
@@ -113,7 +113,7 @@ mod tests {
         }
         list.push(1_000_000, 0, EdgeReason::WriteWrite);
         let graph = Graph::new(1_000_001, &[list]);
-        let found = components(&graph, Mask::of(&[EdgeReason::WriteWrite]));
+        let found = components(&graph, EdgeMask::new(&[EdgeReason::WriteWrite]));
         assert_eq!(found.len(), 1);
         assert_eq!(found[0].len(), 1_000_001);
     }

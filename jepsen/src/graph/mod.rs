@@ -4,11 +4,11 @@
 //! Parallel edges with different reasons are stored separately, so a projection of the graph is
 //! only a mask over reasons.
 
+mod bfs;
 mod components;
 mod order;
 mod search;
 mod shorten;
-mod bfs;
 
 pub(crate) use components::components;
 pub(crate) use search::{Component, FoundCycle, find_cycles};
@@ -21,28 +21,28 @@ const NODE_LIMIT: u32 = 1 << (32 - REASON_BITS);
 
 /// A set of [`EdgeReason`]s that selects a projection of a graph.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Mask(u8);
+pub(crate) struct EdgeMask(u8);
 
-impl Mask {
-    pub const fn of(reasons: &[EdgeReason]) -> Mask {
+impl EdgeMask {
+    pub const fn new(reasons: &[EdgeReason]) -> EdgeMask {
         let mut bits = 0;
         let mut index = 0;
         while index < reasons.len() {
             bits |= 1 << reasons[index] as u8;
             index += 1;
         }
-        Mask(bits)
+        EdgeMask(bits)
     }
 
-    pub const fn with(self, other: Mask) -> Mask {
-        Mask(self.0 | other.0)
+    pub const fn with(self, other: EdgeMask) -> EdgeMask {
+        EdgeMask(self.0 | other.0)
     }
 
-    pub const fn without(self, other: Mask) -> Mask {
-        Mask(self.0 & !other.0)
+    pub const fn without(self, other: EdgeMask) -> EdgeMask {
+        EdgeMask(self.0 & !other.0)
     }
 
-    pub const fn has(self, reason: EdgeReason) -> bool {
+    pub const fn contains(self, reason: EdgeReason) -> bool {
         self.0 >> reason as u8 & 1 == 1
     }
 }
@@ -84,9 +84,9 @@ impl Graph {
         let mut edges = vec![0u32; starts[node_count] as usize];
         let mut next = starts.clone();
         for (from, packed) in lists.iter().flat_map(|list| &list.0) {
-            let place = &mut next[*from as usize];
-            edges[*place as usize] = *packed;
-            *place += 1;
+            let offset = &mut next[*from as usize];
+            edges[*offset as usize] = *packed;
+            *offset += 1;
         }
         Graph { starts, edges }
     }

@@ -13,29 +13,29 @@
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
+use super::EdgeMask;
+use super::bfs::StartEdge;
 use super::search::Component;
-use super::Mask;
-use super::bfs::Start;
 
 /// A total order over the nodes of one subcomponent. The buffers are reused across the
 /// subcomponents of a component.
-pub(super) struct Order {
-    places: Vec<u32>,
+pub(super) struct NodeOrder {
+    positions: Vec<u32>,
     /// For each node, the number of incoming edges from nodes that are not yet ordered.
-    waiting: Vec<u32>,
+    in_degrees: Vec<u32>,
 }
 
-impl Order {
-    pub fn new(node_count: usize) -> Order {
-        Order { places: vec![0; node_count], waiting: vec![0; node_count] }
+impl NodeOrder {
+    pub fn new(node_count: usize) -> NodeOrder {
+        NodeOrder { positions: vec![0; node_count], in_degrees: vec![0; node_count] }
     }
 
     /// Orders `nodes` by start time.
-    pub fn by_time(&mut self, component: &Component, nodes: &[u32]) {
+    pub fn sort_by_time(&mut self, component: &Component, nodes: &[u32]) {
         let mut sorted = nodes.to_vec();
-        sorted.sort_unstable_by_key(|&node| (component.moments[node as usize], node));
-        for (place, node) in sorted.into_iter().enumerate() {
-            self.places[node as usize] = place as u32;
+        sorted.sort_unstable_by_key(|&node| (component.start_events[node as usize], node));
+        for (position, node) in sorted.into_iter().enumerate() {
+            self.positions[node as usize] = position as u32;
         }
     }
 
@@ -44,50 +44,50 @@ impl Order {
     ///
     /// # Panics
     /// Panics if those edges form a cycle.
-    pub fn by_edges(
+    pub fn sort_topologically(
         &mut self,
         component: &Component,
         nodes: &[u32],
-        mask: Mask,
+        mask: EdgeMask,
         inside: impl Fn(u32) -> bool,
     ) {
         let edges = |node: u32| {
             let edges = component.graph.edges(node);
-            edges.filter(|(to, reason)| mask.has(*reason) && inside(*to)).map(|(to, _)| to)
+            edges.filter(|(to, reason)| mask.contains(*reason) && inside(*to)).map(|(to, _)| to)
         };
         for &node in nodes {
-            self.waiting[node as usize] = 0;
+            self.in_degrees[node as usize] = 0;
         }
         for target in nodes.iter().flat_map(|&node| edges(node)) {
-            self.waiting[target as usize] += 1;
+            self.in_degrees[target as usize] += 1;
         }
-        let entry = |node: u32| Reverse((component.moments[node as usize], node));
-        let free = nodes.iter().filter(|&&node| self.waiting[node as usize] == 0);
-        let mut free: BinaryHeap<Reverse<(u32, u32)>> = free.map(|&node| entry(node)).collect();
-        let mut place = 0;
-        while let Some(Reverse((_, node))) = free.pop() {
-            self.places[node as usize] = place;
-            place += 1;
+        let entry = |node: u32| Reverse((component.start_events[node as usize], node));
+        let ready = nodes.iter().filter(|&&node| self.in_degrees[node as usize] == 0);
+        let mut ready: BinaryHeap<Reverse<(u32, u32)>> = ready.map(|&node| entry(node)).collect();
+        let mut position = 0;
+        while let Some(Reverse((_, node))) = ready.pop() {
+            self.positions[node as usize] = position;
+            position += 1;
             for target in edges(node) {
-                let waiting = &mut self.waiting[target as usize];
-                *waiting -= 1;
-                if *waiting == 0 {
-                    free.push(entry(target));
+                let in_degree = &mut self.in_degrees[target as usize];
+                *in_degree -= 1;
+                if *in_degree == 0 {
+                    ready.push(entry(target));
                 }
             }
         }
         assert!(
-            place as usize == nodes.len(),
-            "cycle found: sorted {place} of {} nodes",
+            position as usize == nodes.len(),
+            "cycle found: sorted {position} of {} nodes",
             nodes.len()
         );
     }
 
-    pub fn leads_back(&self, (from, to, _): &Start) -> bool {
-        self.places[*to as usize] < self.places[*from as usize]
+    pub fn is_back_edge(&self, (from, to, _): &StartEdge) -> bool {
+        self.positions[*to as usize] < self.positions[*from as usize]
     }
 
-    pub fn places(&self) -> &[u32] {
-        &self.places
+    pub fn positions(&self) -> &[u32] {
+        &self.positions
     }
 }

@@ -25,22 +25,22 @@
 //! A class is skipped if it, or a more severe class, was already found with fewer edge types. A
 //! cycle reported with process or real-time order therefore depends on that order.
 
-use super::order::Order;
-use super::shorten::shortened;
-use super::bfs::{Scratch, Start, Walk};
-use super::{EdgeList, Graph, Mask, components};
-use crate::verdict::{CycleClass, EdgeReason, Family};
+use super::bfs::{BfsScratch, CycleBfs, StartEdge};
+use super::order::NodeOrder;
+use super::shorten::shorten_cycle;
+use super::{EdgeList, EdgeMask, Graph, components};
+use crate::verdict::{CycleClass, CycleFamily, EdgeReason};
 
-const WRITES: Mask = Mask::of(&[EdgeReason::WriteWrite]);
-const READS: Mask = Mask::of(&[EdgeReason::WriteRead]);
-const ANTI: Mask = Mask::of(&[EdgeReason::ReadWrite]);
-const PREDICATES: Mask = Mask::of(&[EdgeReason::PredicateReadWrite]);
+const WRITES: EdgeMask = EdgeMask::new(&[EdgeReason::WriteWrite]);
+const READS: EdgeMask = EdgeMask::new(&[EdgeReason::WriteRead]);
+const ANTI_DEPENDENCIES: EdgeMask = EdgeMask::new(&[EdgeReason::ReadWrite]);
+const PREDICATES: EdgeMask = EdgeMask::new(&[EdgeReason::PredicateReadWrite]);
 
-fn order_of(family: Family) -> Mask {
+fn order_edges(family: CycleFamily) -> EdgeMask {
     match family {
-        Family::Plain => Mask::of(&[]),
-        Family::Process => Mask::of(&[EdgeReason::Process]),
-        Family::Realtime => Mask::of(&[EdgeReason::Process, EdgeReason::Realtime]),
+        CycleFamily::Plain => EdgeMask::new(&[]),
+        CycleFamily::Process => EdgeMask::new(&[EdgeReason::Process]),
+        CycleFamily::Realtime => EdgeMask::new(&[EdgeReason::Process, EdgeReason::Realtime]),
     }
 }
 
@@ -54,7 +54,7 @@ pub(crate) struct Component {
     /// For each operation, the index of its process.
     pub processes: Vec<u32>,
     /// For each node, the index of the event at which it starts.
-    pub moments: Vec<u32>,
+    pub start_events: Vec<u32>,
 }
 
 impl Component {
@@ -65,14 +65,14 @@ impl Component {
     fn has_predicates(&self) -> bool {
         let nodes = 0..self.graph.node_count() as u32;
         let mut edges = nodes.flat_map(|node| self.graph.edges(node));
-        edges.any(|(_, reason)| PREDICATES.has(reason))
+        edges.any(|(_, reason)| PREDICATES.contains(reason))
     }
 }
 
 /// A classified cycle, in the node numbers of its [`Component`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct FoundCycle {
-    pub family: Family,
+    pub family: CycleFamily,
     pub class: CycleClass,
     /// Each operation in the cycle and the type of its edge to the next. The last edge leads back
     /// to the first operation.
@@ -81,19 +81,23 @@ pub(crate) struct FoundCycle {
 
 /// The constraints that a cycle of one class and family must satisfy.
 #[derive(Clone, Copy)]
-pub(super) struct Rule {
-    family: Family,
+pub(super) struct CycleRule {
+    family: CycleFamily,
     class: CycleClass,
     /// The edge types allowed after the cycle's first edge.
-    pub mask: Mask,
+    pub mask: EdgeMask,
     /// Whether consecutive anti-dependencies are forbidden.
     pub nonadjacent: bool,
 }
 
-impl Rule {
-    pub fn new(family: Family, class: CycleClass) -> Rule {
+impl CycleRule {
+    pub fn new(family: CycleFamily, class: CycleClass) -> CycleRule {
         use CycleClass as Class;
-        let any = if class.has_predicate() { ANTI.with(PREDICATES) } else { ANTI };
+        let any = if class.has_predicate() {
+            ANTI_DEPENDENCIES.with(PREDICATES)
+        } else {
+            ANTI_DEPENDENCIES
+        };
         let edges = match class {
             Class::G0 => WRITES,
             Class::G1c | Class::GSingle | Class::GSinglePredicate => WRITES.with(READS),
@@ -102,7 +106,7 @@ impl Rule {
             }
         };
         let nonadjacent = matches!(class, Class::GNonadjacent | Class::GNonadjacentPredicate);
-        Rule { family, class, mask: edges.with(order_of(family)), nonadjacent }
+        CycleRule { family, class, mask: edges.with(order_edges(family)), nonadjacent }
     }
 
     /// Returns whether the cycle has exactly one anti-dependency, which is then its first edge.
@@ -119,9 +123,9 @@ impl Rule {
     /// Returns whether a cycle of this class can start with an edge of type `reason`.
     fn begins_with(&self, reason: EdgeReason) -> bool {
         match self.class {
-            CycleClass::G0 | CycleClass::G1c => self.mask.has(reason),
-            class if class.has_predicate() => PREDICATES.has(reason),
-            _ => ANTI.has(reason),
+            CycleClass::G0 | CycleClass::G1c => self.mask.contains(reason),
+            class if class.has_predicate() => PREDICATES.contains(reason),
+            _ => ANTI_DEPENDENCIES.contains(reason),
         }
     }
 }
@@ -130,10 +134,10 @@ impl Rule {
 pub(crate) fn find_cycles(component: &Component) -> Vec<FoundCycle> {
     let mut found: Vec<FoundCycle> = Vec::new();
     let has_predicates = component.has_predicates();
-    for family in [Family::Plain, Family::Process, Family::Realtime] {
-        find_of_items(component, family, &mut found);
+    for family in [CycleFamily::Plain, CycleFamily::Process, CycleFamily::Realtime] {
+        find_item_cycles(component, family, &mut found);
         if has_predicates {
-            find_of_predicates(component, family, &mut found);
+            find_predicate_cycles(component, family, &mut found);
         }
     }
     found
@@ -145,13 +149,13 @@ fn worst_rank(found: &[FoundCycle]) -> u32 {
 
 /// Adds to `found` the cycles without predicate anti-dependencies that are more severe than any
 /// found with fewer edge types.
-fn find_of_items(component: &Component, family: Family, found: &mut Vec<FoundCycle>) {
+fn find_item_cycles(component: &Component, family: CycleFamily, found: &mut Vec<FoundCycle>) {
     let worst = worst_rank(found);
     let wanted = |class: CycleClass| class.rank() < worst;
-    let mut search = Search::new(component);
+    let mut search = ComponentSearch::new(component);
     for class in [CycleClass::G0, CycleClass::G1c] {
         if wanted(class) {
-            search.find_in_projection(Rule::new(family, class), found);
+            search.find_in_projection(CycleRule::new(family, class), found);
         }
     }
     if wanted(CycleClass::GSingle) {
@@ -159,49 +163,49 @@ fn find_of_items(component: &Component, family: Family, found: &mut Vec<FoundCyc
         search.find_without_adjacent(family, CycleClass::GSingle, wants_fork, found);
     }
     if wanted(CycleClass::G2Item) {
-        search.find_in_projection(Rule::new(family, CycleClass::G2Item), found);
+        search.find_in_projection(CycleRule::new(family, CycleClass::G2Item), found);
     }
 }
 
-fn find_of_predicates(component: &Component, family: Family, found: &mut Vec<FoundCycle>) {
+fn find_predicate_cycles(component: &Component, family: CycleFamily, found: &mut Vec<FoundCycle>) {
     let is_wanted = |class: CycleClass, found: &[FoundCycle]| class.rank() < worst_rank(found);
-    let mut search = Search::new(component);
+    let mut search = ComponentSearch::new(component);
     let single = CycleClass::GSinglePredicate;
     if is_wanted(single, found) {
         let wants_fork = is_wanted(CycleClass::GNonadjacentPredicate, found);
         search.find_without_adjacent(family, single, wants_fork, found);
     }
     if is_wanted(CycleClass::G2, found) {
-        search.find_in_projection(Rule::new(family, CycleClass::G2), found);
+        search.find_in_projection(CycleRule::new(family, CycleClass::G2), found);
     }
 }
 
-struct Search<'a> {
+struct ComponentSearch<'a> {
     component: &'a Component,
     /// For each node, whether its subcomponent already has a reported cycle in this search.
     covered: Vec<bool>,
     /// For each state (two per node), the ID of the last subcomponent that contained it.
     part_of: Vec<u32>,
     part: u32,
-    order: Order,
-    scratch: Scratch,
+    order: NodeOrder,
+    scratch: BfsScratch,
 }
 
-impl<'a> Search<'a> {
-    fn new(component: &'a Component) -> Search<'a> {
+impl<'a> ComponentSearch<'a> {
+    fn new(component: &'a Component) -> ComponentSearch<'a> {
         let node_count = component.graph.node_count();
-        Search {
+        ComponentSearch {
             component,
             covered: vec![false; node_count],
             part_of: vec![0; node_count * 2],
             part: 0,
-            order: Order::new(node_count),
-            scratch: Scratch::new(node_count * 2),
+            order: NodeOrder::new(node_count),
+            scratch: BfsScratch::new(node_count * 2),
         }
     }
 
     /// Restricts subsequent searches to `states`.
-    fn enclose(&mut self, states: impl Iterator<Item = u32>) {
+    fn restrict_to(&mut self, states: impl Iterator<Item = u32>) {
         self.part += 1;
         assert!(self.part > 0, "subcomponent ID overflow");
         for state in states {
@@ -213,35 +217,35 @@ impl<'a> Search<'a> {
         self.part_of[state as usize] == self.part
     }
 
-    fn find_in_projection(&mut self, rule: Rule, found: &mut Vec<FoundCycle>) {
+    fn find_in_projection(&mut self, rule: CycleRule, found: &mut Vec<FoundCycle>) {
         for part in components(&self.component.graph, rule.mask) {
             if part.iter().any(|&node| self.covered[node as usize]) {
                 continue;
             }
-            self.enclose(part.iter().map(|node| node * 2));
-            let mut starts = starts(self.component, &part, &rule, |to| self.is_inside(to * 2));
+            self.restrict_to(part.iter().map(|node| node * 2));
+            let mut starts = start_edges(self.component, &part, &rule, |to| self.is_inside(to * 2));
             self.order(&part, &rule);
-            starts.retain(|start| rule.can_begin_forward() || self.order.leads_back(start));
+            starts.retain(|start| rule.can_begin_forward() || self.order.is_back_edge(start));
             if let Some(cycle) = self.shortest(&starts, &rule) {
                 found.push(cycle);
-                self.cover(&part);
+                self.mark_covered(&part);
             }
         }
     }
 
     /// Orders the nodes of the current subcomponent so that few edges are back edges.
-    fn order(&mut self, nodes: &[u32], rule: &Rule) {
+    fn order(&mut self, nodes: &[u32], rule: &CycleRule) {
         if matches!(rule.class, CycleClass::G0 | CycleClass::G1c) {
-            self.order.by_time(self.component, nodes);
+            self.order.sort_by_time(self.component, nodes);
             return;
         }
         let (part_of, part) = (&self.part_of, self.part);
         let inside = |node: u32| part_of[node as usize * 2] == part;
-        let mask = rule.mask.without(ANTI.with(PREDICATES));
-        self.order.by_edges(self.component, nodes, mask, inside);
+        let mask = rule.mask.without(ANTI_DEPENDENCIES.with(PREDICATES));
+        self.order.sort_topologically(self.component, nodes, mask, inside);
     }
 
-    fn cover(&mut self, part: &[u32]) {
+    fn mark_covered(&mut self, part: &[u32]) {
         for &node in part {
             self.covered[node as usize] = true;
         }
@@ -252,7 +256,7 @@ impl<'a> Search<'a> {
     /// nonadjacent anti-dependencies.
     fn find_without_adjacent(
         &mut self,
-        family: Family,
+        family: CycleFamily,
         single: CycleClass,
         wants_fork: bool,
         found: &mut Vec<FoundCycle>,
@@ -261,46 +265,46 @@ impl<'a> Search<'a> {
             true => CycleClass::GNonadjacentPredicate,
             false => CycleClass::GNonadjacent,
         };
-        let (single, fork) = (Rule::new(family, single), Rule::new(family, fork));
-        let any = Mask::of(&[EdgeReason::WriteWrite, EdgeReason::ReadWrite]);
+        let (single, fork) = (CycleRule::new(family, single), CycleRule::new(family, fork));
+        let any = EdgeMask::new(&[EdgeReason::WriteWrite, EdgeReason::ReadWrite]);
         for part in components(&self.product(&fork), any) {
             let mut nodes: Vec<u32> = part.iter().map(|state| state / 2).collect();
             nodes.dedup();
             if nodes.iter().any(|&node| self.covered[node as usize]) {
                 continue;
             }
-            self.enclose(part.iter().copied());
+            self.restrict_to(part.iter().copied());
             let inside = |target: u32| self.is_inside(target * 2 + 1);
-            let mut starts = starts(self.component, &nodes, &fork, inside);
+            let mut starts = start_edges(self.component, &nodes, &fork, inside);
             starts.retain(|(from, ..)| self.is_inside(*from * 2));
             if starts.is_empty() {
                 continue;
             }
-            self.enclose(nodes.iter().map(|node| node * 2));
+            self.restrict_to(nodes.iter().map(|node| node * 2));
             self.order(&nodes, &single);
-            let back: Vec<Start> =
-                starts.iter().copied().filter(|start| self.order.leads_back(start)).collect();
+            let back: Vec<StartEdge> =
+                starts.iter().copied().filter(|start| self.order.is_back_edge(start)).collect();
             let mut cycle = self.shortest(&back, &single);
             if cycle.is_none() && wants_fork {
-                self.enclose(part.iter().copied());
+                self.restrict_to(part.iter().copied());
                 let starts = if fork.can_begin_forward() { &starts } else { &back };
                 cycle = self.shortest(starts, &fork);
             }
             if let Some(cycle) = cycle {
                 found.push(cycle);
-                self.cover(&nodes);
+                self.mark_covered(&nodes);
             }
         }
     }
 
     /// Builds the product graph. Node `n` becomes state `2n + 1` when entered through an
     /// anti-dependency and state `2n` otherwise.
-    fn product(&self, rule: &Rule) -> Graph {
+    fn product(&self, rule: &CycleRule) -> Graph {
         let graph = &self.component.graph;
         let mut edges = EdgeList::default();
         for node in 0..graph.node_count() as u32 {
-            for (target, reason) in graph.edges(node).filter(|(_, r)| rule.mask.has(*r)) {
-                if reason.is_anti() {
+            for (target, reason) in graph.edges(node).filter(|(_, r)| rule.mask.contains(*r)) {
+                if reason.is_anti_dependency() {
                     edges.push(node * 2, target * 2 + 1, EdgeReason::ReadWrite);
                 } else {
                     edges.push(node * 2, target * 2, EdgeReason::WriteWrite);
@@ -313,28 +317,28 @@ impl<'a> Search<'a> {
 
     /// Returns a shortest cycle that satisfies `rule` and begins with one of `starts`, if there is
     /// one.
-    fn shortest(&mut self, starts: &[Start], rule: &Rule) -> Option<FoundCycle> {
+    fn shortest(&mut self, starts: &[StartEdge], rule: &CycleRule) -> Option<FoundCycle> {
         let inside = (self.part_of.as_slice(), self.part);
         let graph = &self.component.graph;
-        let mut walk = Walk::new(graph, *rule, inside, &mut self.scratch);
+        let mut walk = CycleBfs::new(graph, *rule, inside, &mut self.scratch);
         if rule.is_single() {
-            walk.follow(self.order.places());
+            walk.prune_with(self.order.positions());
         }
         let cycle = walk.shortest(starts)?;
-        let edges = shortened(self.component, &cycle, *rule);
-        assert!(fits(&edges, rule.class), "{edges:?} is not a {:?} cycle", rule.class);
+        let edges = shorten_cycle(self.component, &cycle, *rule);
+        assert!(matches_class(&edges, rule.class), "{edges:?} is not a {:?} cycle", rule.class);
         Some(FoundCycle { family: rule.family, class: rule.class, edges })
     }
 }
 
 /// Returns the edges that can start a cycle under `rule` and that lead from an operation in `nodes`
 /// to a node for which `inside` is true.
-pub(super) fn starts(
+pub(super) fn start_edges(
     component: &Component,
     nodes: &[u32],
-    rule: &Rule,
+    rule: &CycleRule,
     inside: impl Fn(u32) -> bool,
-) -> Vec<Start> {
+) -> Vec<StartEdge> {
     let mut starts = Vec::new();
     for &node in nodes.iter().filter(|&&node| component.is_operation(node)) {
         for (target, reason) in component.graph.edges(node) {
@@ -347,12 +351,12 @@ pub(super) fn starts(
 }
 
 /// Returns whether the number, type and adjacency of the cycle's anti-dependencies match `class`.
-fn fits(edges: &[(u32, EdgeReason)], class: CycleClass) -> bool {
-    let is_anti = |(_, reason): &(u32, EdgeReason)| reason.is_anti();
-    let has_predicate = edges.iter().any(|(_, reason)| PREDICATES.has(*reason));
+fn matches_class(edges: &[(u32, EdgeReason)], class: CycleClass) -> bool {
+    let is_anti = |(_, reason): &(u32, EdgeReason)| reason.is_anti_dependency();
+    let has_predicate = edges.iter().any(|(_, reason)| PREDICATES.contains(*reason));
     let count = edges.iter().filter(|edge| is_anti(edge)).count();
-    let followers = edges.iter().cycle().skip(1);
-    let has_adjacent = edges.iter().zip(followers).any(|(a, b)| is_anti(a) && is_anti(b));
+    let successors = edges.iter().cycle().skip(1);
+    let has_adjacent = edges.iter().zip(successors).any(|(a, b)| is_anti(a) && is_anti(b));
     has_predicate == class.has_predicate()
         && match class.rank() {
             0 | 1 => count == 0,
@@ -377,8 +381,8 @@ mod tests {
         let graph = Graph::new(nodes, &[list]);
         // All operations overlap, so only the explicit edges impose a real-time order.
         let (times, processes) = (vec![(0, u32::MAX); operations], vec![0; operations]);
-        let moments = vec![0; nodes];
-        let component = Component { graph, times, processes, moments };
+        let start_events = vec![0; nodes];
+        let component = Component { graph, times, processes, start_events };
         find_cycles(&component)
             .iter()
             .map(|cycle| format!("{:?} {:?} {}", cycle.family, cycle.class, cycle.edges.len()))
@@ -386,8 +390,8 @@ mod tests {
     }
 
     #[test]
-    fn each_class_is_told_from_its_neighbours() {
-        let cases: [(&[Start], &str); 14] = [
+    fn each_cycle_class_is_distinguished() {
+        let cases: [(&[StartEdge], &str); 14] = [
             (&[(0, 1, WriteWrite), (1, 0, WriteWrite)], "Plain G0 2"),
             (&[(0, 1, WriteWrite), (1, 0, WriteRead)], "Plain G1c 2"),
             (&[(0, 1, ReadWrite), (1, 2, WriteWrite), (2, 0, WriteRead)], "Plain GSingle 3"),
@@ -433,7 +437,7 @@ mod tests {
     }
 
     #[test]
-    fn the_worst_of_each_family_is_told_and_what_it_implies_is_not() {
+    fn only_most_severe_class_per_family_is_reported() {
         let edges = [
             (0, 1, ReadWrite),
             (1, 0, ReadWrite),

@@ -110,23 +110,23 @@ impl Hasher for AtomHasher {
 
 /// A hash map for point lookups. Do not iterate over it, because hash order must not affect a
 /// verdict.
-pub(crate) type Lookup<K, V> = HashMap<K, V, BuildHasherDefault<AtomHasher>>;
+pub(crate) type LookupMap<K, V> = HashMap<K, V, BuildHasherDefault<AtomHasher>>;
 
 /// The interned text of each symbol. The text keeps its EDN syntax: `:name`, `"string"`,
 /// `12345678901234567890N`.
 #[derive(Clone, Debug, Default)]
-pub struct Names {
+pub struct SymbolTable {
     texts: Vec<Arc<str>>,
-    by_text: Lookup<Arc<str>, u32>,
+    by_text: LookupMap<Arc<str>, u32>,
     /// A direct-mapped cache of recently interned short texts. It avoids a hash map lookup for the
     /// few keywords that every step repeats.
-    recent: [Recent; RECENT_SLOTS],
+    recent: [CacheEntry; RECENT_SLOTS],
 }
 
 /// A cache entry that maps a text of at most eight bytes, packed into `word`, to its symbol index.
 /// A `length` of 0 marks an empty entry.
 #[derive(Clone, Copy, Debug, Default)]
-struct Recent {
+struct CacheEntry {
     word: u64,
     length: u32,
     index: u32,
@@ -158,25 +158,25 @@ fn short_word(text: &[u8]) -> Option<(u64, usize)> {
     Some((word, slot % RECENT_SLOTS))
 }
 
-impl Names {
+impl SymbolTable {
     /// Returns the symbol for `text`, adding it to the table if it is new.
     pub fn intern(&mut self, text: &str) -> Atom {
-        if let Some(atom) = self.recall(text.as_bytes()) {
+        if let Some(atom) = self.cached(text.as_bytes()) {
             return atom;
         }
         let index = match self.by_text.get(text) {
             Some(&index) => index,
-            None => self.learn(&Arc::from(text)),
+            None => self.insert(&Arc::from(text)),
         };
         if let Some((word, slot)) = short_word(text.as_bytes()) {
-            self.recent[slot] = Recent { word, length: text.len() as u32, index };
+            self.recent[slot] = CacheEntry { word, length: text.len() as u32, index };
         }
         Atom::symbol(index)
     }
 
     /// Returns the symbol for `text` if it is in the cache of recent short texts.
     #[inline]
-    pub(crate) fn recall(&self, text: &[u8]) -> Option<Atom> {
+    pub(crate) fn cached(&self, text: &[u8]) -> Option<Atom> {
         let (word, slot) = short_word(text)?;
         let recent = self.recent[slot];
         let is_same = recent.word == word && recent.length as usize == text.len();
@@ -184,7 +184,7 @@ impl Names {
     }
 
     /// Adds `text`, which must not be in the table yet, and returns its symbol index.
-    pub(crate) fn learn(&mut self, text: &Arc<str>) -> u32 {
+    pub(crate) fn insert(&mut self, text: &Arc<str>) -> u32 {
         let index = u32::try_from(self.texts.len()).expect("fewer than 2^32 distinct names");
         self.texts.push(text.clone());
         let known = self.by_text.insert(text.clone(), index);
@@ -212,9 +212,9 @@ impl Names {
 /// Assigns consecutive indexes to atoms in order of first appearance, so that other tables can be
 /// vectors instead of hash maps.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Dense {
+pub(crate) struct DenseIndex {
     atoms: Vec<Atom>,
-    by_atom: Lookup<Atom, u32>,
+    by_atom: LookupMap<Atom, u32>,
     /// The indexes of small nonnegative integers, addressed by value. Most keys are small integers,
     /// and a vector lookup is faster than `by_atom`.
     small: Vec<u32>,
@@ -222,11 +222,11 @@ pub(crate) struct Dense {
 
 /// Limits the direct table to about this many slots per atom, so that a few large integers do not
 /// waste memory.
-const PLACES_AN_ATOM: usize = 8;
-const FEW_PLACES: usize = 256;
+const SLOTS_PER_ATOM: usize = 8;
+const SLOTS_MIN: usize = 256;
 const ABSENT: u32 = u32::MAX;
 
-impl Dense {
+impl DenseIndex {
     /// Returns the index of `atom`, assigning the next free one if the atom is new.
     pub fn index(&mut self, atom: Atom) -> u32 {
         if let Some(found) = self.find(atom) {
@@ -234,40 +234,40 @@ impl Dense {
         }
         let index = u32::try_from(self.atoms.len()).expect("fewer than 2^32 distinct atoms");
         self.atoms.push(atom);
-        let place = small_place(atom);
-        if let Some(place) = place
-            && (self.small.len()..self.places_max()).contains(&place)
+        let slot = small_slot(atom);
+        if let Some(slot) = slot
+            && (self.small.len()..self.slots_max()).contains(&slot)
         {
-            self.grow(place + 1);
+            self.grow(slot + 1);
         }
-        match place.and_then(|place| self.small.get_mut(place)) {
-            Some(place) => *place = index,
+        match slot.and_then(|slot| self.small.get_mut(slot)) {
+            Some(slot) => *slot = index,
             None => _ = self.by_atom.insert(atom, index),
         }
         index
     }
 
-    fn places_max(&self) -> usize {
-        FEW_PLACES + PLACES_AN_ATOM * self.atoms.len()
+    fn slots_max(&self) -> usize {
+        SLOTS_MIN + SLOTS_PER_ATOM * self.atoms.len()
     }
 
     /// Grows the direct table to at least `slots` entries and moves the atoms that now fit out of
     /// the hash map.
-    fn grow(&mut self, places: usize) {
+    fn grow(&mut self, slots: usize) {
         let before = self.small.len();
-        self.small.resize(places.next_power_of_two(), ABSENT);
+        self.small.resize(slots.next_power_of_two(), ABSENT);
         for (index, &atom) in self.atoms.iter().enumerate() {
-            if let Some(place) = small_place(atom).filter(|&place| place >= before)
-                && let Some(place) = self.small.get_mut(place)
+            if let Some(slot) = small_slot(atom).filter(|&slot| slot >= before)
+                && let Some(slot) = self.small.get_mut(slot)
             {
-                *place = index as u32;
+                *slot = index as u32;
                 self.by_atom.remove(&atom);
             }
         }
     }
 
     pub fn find(&self, atom: Atom) -> Option<u32> {
-        match small_place(atom).and_then(|place| self.small.get(place)) {
+        match small_slot(atom).and_then(|slot| self.small.get(slot)) {
             Some(&index) => (index != ABSENT).then_some(index),
             None => self.by_atom.get(&atom).copied(),
         }
@@ -284,7 +284,7 @@ impl Dense {
 
 /// Returns the atom's slot in an unbounded direct table, or `None` unless it is a nonnegative
 /// integer.
-fn small_place(atom: Atom) -> Option<usize> {
+fn small_slot(atom: Atom) -> Option<usize> {
     atom.as_integer().and_then(|n| usize::try_from(n).ok())
 }
 
@@ -293,8 +293,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn integers_symbols_and_nil_do_not_meet() {
-        let mut names = Names::default();
+    fn integers_symbols_and_nil_are_disjoint() {
+        let mut names = SymbolTable::default();
         let symbol = names.intern(":x");
         assert_eq!(names.intern(":x"), symbol);
         assert_eq!(names.text(symbol), ":x");
@@ -314,21 +314,21 @@ mod tests {
     }
 
     #[test]
-    fn short_texts_are_recalled_and_told_apart() {
+    fn short_texts_are_cached_without_collisions() {
         let texts = ["a", "aa", "aaa", "aba", ":r", ":append", "abcdefgh", "abcdefg", "abcdefghi"];
-        let mut names = Names::default();
+        let mut names = SymbolTable::default();
         let atoms = texts.map(|text| names.intern(text));
         for (index, text) in texts.iter().enumerate() {
             assert_eq!(names.intern(text), atoms[index]);
             assert_eq!(names.text(atoms[index]), *text);
-            let recalled = names.recall(text.as_bytes());
-            assert_eq!(recalled, (text.len() <= 8).then_some(atoms[index]), "{text}");
+            let cached = names.cached(text.as_bytes());
+            assert_eq!(cached, (text.len() <= 8).then_some(atoms[index]), "{text}");
         }
     }
 
     #[test]
-    fn dense_numbers_follow_first_sight() {
-        let mut dense = Dense::default();
+    fn dense_indexes_follow_first_appearance() {
+        let mut dense = DenseIndex::default();
         let atoms = [Atom::from(9), Atom::from(-1), Atom::from(1 << 40), Atom::from(0)];
         for (index, &atom) in atoms.iter().enumerate() {
             assert_eq!(dense.find(atom), None);
@@ -339,13 +339,13 @@ mod tests {
     }
 
     #[test]
-    fn a_table_is_as_large_as_there_are_atoms() {
-        let mut dense = Dense::default();
+    fn direct_table_size_is_proportional_to_atom_count() {
+        let mut dense = DenseIndex::default();
         // These integers are too large for the direct table at first, and move into it as it grows.
         let numbers: Vec<i64> = (0..2000).rev().chain(100_000..101_000).collect();
         for (index, &n) in numbers.iter().enumerate() {
             assert_eq!(dense.index(Atom::from(n)), index as u32);
-            assert!(dense.small.len() <= 2 * dense.places_max(), "{}", dense.small.len());
+            assert!(dense.small.len() <= 2 * dense.slots_max(), "{}", dense.small.len());
         }
         for (index, &n) in numbers.iter().enumerate() {
             assert_eq!(dense.find(Atom::from(n)), Some(index as u32), "{n}");

@@ -26,8 +26,8 @@ pub mod write;
 
 use std::ops::Range;
 
-pub use atom::{Atom, Names};
-pub(crate) use atom::{AtomHasher, Dense, Lookup};
+pub use atom::{Atom, SymbolTable};
+pub(crate) use atom::{AtomHasher, DenseIndex, LookupMap};
 pub use predicate::Predicate;
 
 /// The outcome of an operation as its client observed it.
@@ -106,7 +106,7 @@ pub enum Step<'a> {
 
 impl Step<'_> {
     /// Returns this step as it appears in an invocation, without its read result.
-    fn asked(self) -> Self {
+    fn without_result(self) -> Self {
         match self {
             Step::Read { key, .. } | Step::ReadList { key, .. } => Step::Read { key, value: None },
             Step::ReadWhere { predicate, .. } => Step::ReadWhere { predicate, rows: None },
@@ -148,7 +148,7 @@ pub(crate) enum StepKind {
 
 /// A predicate and the rows that a read with it returned (`None` if unknown).
 #[derive(Clone, Debug)]
-pub(crate) struct RowRead {
+pub(crate) struct PredicateRead {
     pub predicate: Predicate,
     pub rows: Option<Box<[[Atom; 2]]>>,
 }
@@ -201,15 +201,15 @@ impl Operation {
 /// [`History::invoke`] and [`History::complete`] in the order in which they occurred.
 #[derive(Clone, Debug, Default)]
 pub struct History {
-    pub(crate) names: Names,
-    processes: Dense,
-    keys: Dense,
+    pub(crate) names: SymbolTable,
+    processes: DenseIndex,
+    keys: DenseIndex,
     operations: Vec<Operation>,
     steps: Vec<PackedStep>,
     /// For each key, the longest list read. Every `ReadPrefix` step of the key is a prefix of it.
     longest: Vec<Vec<Atom>>,
     stray_lists: Vec<Box<[Atom]>>,
-    row_reads: Vec<RowRead>,
+    predicate_reads: Vec<PredicateRead>,
     event_count: u32,
 }
 
@@ -246,7 +246,7 @@ impl History {
         let invoked = self.next_event();
         let process = self.processes.index(process);
         let first_step = self.steps.len() as u32;
-        self.push_steps(steps.map(Step::asked));
+        self.push_steps(steps.map(Step::without_result));
         self.operations.push(Operation {
             process,
             invoked,
@@ -336,7 +336,7 @@ impl History {
                 Step::Credit { key, amount } => self.push(key, StepKind::Credit, amount),
                 Step::Generate { value } => self.push(Atom::NIL, StepKind::Generate, value),
                 Step::Delete { key } => self.push(key, StepKind::Delete, Atom::NIL),
-                Step::ReadWhere { predicate, rows } => self.push_row_read(predicate, rows),
+                Step::ReadWhere { predicate, rows } => self.push_predicate_read(predicate, rows),
             }
         }
         assert!(self.steps.len() < u32::MAX as usize, "a history holds fewer than 2^32 steps");
@@ -361,13 +361,13 @@ impl History {
         self.steps.push(PackedStep { value: value as i64, key, kind });
     }
 
-    fn push_row_read(&mut self, predicate: Predicate, rows: Option<&[[Atom; 2]]>) {
+    fn push_predicate_read(&mut self, predicate: Predicate, rows: Option<&[[Atom; 2]]>) {
         for [key, _] in rows.unwrap_or_default() {
             self.key_id(*key);
         }
-        self.row_reads.push(RowRead { predicate, rows: rows.map(Into::into) });
+        self.predicate_reads.push(PredicateRead { predicate, rows: rows.map(Into::into) });
         let key = self.key_id(Atom::NIL);
-        let value = (self.row_reads.len() - 1) as i64;
+        let value = (self.predicate_reads.len() - 1) as i64;
         self.steps.push(PackedStep { value, key, kind: StepKind::ReadWhere });
     }
 
@@ -426,11 +426,11 @@ impl History {
 
     /// Returns the operations with outcome `Ok`, each with its steps.
     pub(crate) fn committed(&self) -> impl Iterator<Item = (OperationId, &[PackedStep])> {
-        self.committed_of(0..self.operations.len() as u32)
+        self.committed_in(0..self.operations.len() as u32)
     }
 
     /// Returns the operations with outcome `Ok` whose IDs are in `range`, each with its steps.
-    pub(crate) fn committed_of(
+    pub(crate) fn committed_in(
         &self,
         range: Range<u32>,
     ) -> impl Iterator<Item = (OperationId, &[PackedStep])> {
@@ -457,8 +457,8 @@ impl History {
     }
 
     /// Returns the predicate and result of a predicate read, or `None` for any other step.
-    pub(crate) fn row_read(&self, step: &PackedStep) -> Option<&RowRead> {
-        (step.kind == StepKind::ReadWhere).then(|| &self.row_reads[step.value as usize])
+    pub(crate) fn predicate_read(&self, step: &PackedStep) -> Option<&PredicateRead> {
+        (step.kind == StepKind::ReadWhere).then(|| &self.predicate_reads[step.value as usize])
     }
 
     /// Returns the outcome of an operation, which is `Info` if it has not completed.
@@ -494,7 +494,8 @@ impl History {
                 StepKind::Generate => Step::Generate { value },
                 StepKind::Delete => Step::Delete { key },
                 StepKind::ReadWhere => {
-                    let RowRead { predicate, rows } = &self.row_reads[step.value as usize];
+                    let PredicateRead { predicate, rows } =
+                        &self.predicate_reads[step.value as usize];
                     Step::ReadWhere { predicate: *predicate, rows: rows.as_deref() }
                 }
             });
@@ -525,29 +526,30 @@ impl History {
 
     /// Formats up to 40 operations, one per line, followed by a count of any that were omitted.
     pub(crate) fn describe_all(&self, ids: &[OperationId]) -> Vec<String> {
-        const TOLD_MAX: usize = 40;
+        const DESCRIBED_MAX: usize = 40;
         let mut lines: Vec<String> =
-            ids.iter().take(TOLD_MAX).map(|&id| self.describe(id)).collect();
-        if ids.len() > TOLD_MAX {
-            lines.push(format!("… and {} more", ids.len() - TOLD_MAX));
+            ids.iter().take(DESCRIBED_MAX).map(|&id| self.describe(id)).collect();
+        if ids.len() > DESCRIBED_MAX {
+            lines.push(format!("… and {} more", ids.len() - DESCRIBED_MAX));
         }
         lines
     }
 
     /// Formats the steps of an operation: `append x 1, read y [2]`.
     pub fn describe_steps(&self, id: OperationId) -> String {
-        let words: Vec<String> = self.steps(id).iter().map(|s| self.step_words(s)).collect();
-        words.join(", ")
+        let descriptions: Vec<String> =
+            self.steps(id).iter().map(|s| self.format_step(s)).collect();
+        descriptions.join(", ")
     }
 
-    fn step_words(&self, step: &Step<'_>) -> String {
+    fn format_step(&self, step: &Step<'_>) -> String {
         let text = |atom: &Atom| self.names.text(*atom);
         let named = |key: &Atom| if key.is_nil() { String::new() } else { text(key) + " " };
         match step {
             Step::Read { key, value: None } => format!("read {}?", named(key)),
             Step::Read { key, value: Some(value) } => format!("read {}{}", named(key), text(value)),
             Step::ReadList { key, elements } => {
-                format!("read {}{}", named(key), self.list_words(elements))
+                format!("read {}{}", named(key), self.format_list(elements))
             }
             Step::Write { key, value } => format!("write {}{}", named(key), text(value)),
             Step::Append { key, value } => format!("append {}{}", named(key), text(value)),
@@ -559,17 +561,17 @@ impl History {
             Step::Generate { value } => format!("generate {}", text(value)),
             Step::Delete { key } => format!("delete {}", text(key)),
             Step::ReadWhere { predicate, rows } => {
-                let question = predicate.words(&self.names);
-                let Some(rows) = rows else { return format!("read {question}?") };
+                let condition = predicate.describe(&self.names);
+                let Some(rows) = rows else { return format!("read {condition}?") };
                 let rows: Vec<String> =
                     rows.iter().map(|[key, value]| text(key) + " " + &text(value)).collect();
-                format!("read {question} {{{}}}", rows.join(", "))
+                format!("read {condition} {{{}}}", rows.join(", "))
             }
         }
     }
 
     /// Formats a list in brackets, eliding the middle of a long list.
-    pub(crate) fn list_words(&self, elements: &[Atom]) -> String {
+    pub(crate) fn format_list(&self, elements: &[Atom]) -> String {
         const ENDS: usize = 6;
         let texts = |part: &[Atom]| {
             part.iter().map(|&atom| self.names.text(atom)).collect::<Vec<_>>().join(" ")
@@ -591,7 +593,7 @@ mod tests {
     }
 
     #[test]
-    fn lists_are_kept_once_and_given_back_as_they_were_read() {
+    fn list_prefixes_share_storage_and_round_trip() {
         let mut history = History::new();
         let key = history.name(":x");
         let lists = [vec![1, 2], vec![1], vec![1, 2, 3], vec![2], vec![]];
@@ -612,23 +614,23 @@ mod tests {
     }
 
     #[test]
-    fn what_an_invocation_claims_to_read_is_not_believed() {
+    fn read_results_in_invocations_are_ignored() {
         let mut history = History::new();
         let key = history.name(":x");
         let claim = atoms(&[1, 2]);
         for (outcome, seen) in [(Outcome::Fail, &[][..]), (Outcome::Ok, &[1, 3])] {
-            let asked = Step::ReadList { key, elements: &claim };
-            let id = history.invoke(Atom::from(0), 0, Function::Transaction, &[asked]);
+            let invoked_step = Step::ReadList { key, elements: &claim };
+            let id = history.invoke(Atom::from(0), 0, Function::Transaction, &[invoked_step]);
             assert_eq!(history.steps(id), [Step::Read { key, value: None }]);
-            let answer = atoms(seen);
-            history.complete(id, 1, outcome, &[Step::ReadList { key, elements: &answer }]);
+            let result = atoms(seen);
+            history.complete(id, 1, outcome, &[Step::ReadList { key, elements: &result }]);
         }
         assert!(!history.has_stray_lists());
         assert_eq!(history.longest(KeyId(0)), atoms(&[1, 3]));
     }
 
     #[test]
-    fn an_operation_that_never_ends_is_unknown() {
+    fn incomplete_operation_has_unknown_outcome() {
         let mut history = History::new();
         let step = Step::CompareAndSet { key: Atom::NIL, old: Atom::from(1), new: Atom::from(2) };
         let id = history.invoke(Atom::from(3), 0, Function::CompareAndSet, &[step]);

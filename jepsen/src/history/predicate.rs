@@ -1,6 +1,6 @@
 //! The conditions that predicate reads can use.
 
-use super::{Atom, Names};
+use super::{Atom, SymbolTable};
 
 /// A condition on the value of a key. An absent key matches no predicate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,7 +31,7 @@ impl Predicate {
         }
     }
 
-    pub(crate) fn words(self, names: &Names) -> String {
+    pub(crate) fn describe(self, names: &SymbolTable) -> String {
         match self {
             Predicate::All => "all".to_string(),
             Predicate::Equals(wanted) => format!("where = {}", names.text(wanted)),
@@ -47,7 +47,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_not_there_matches_nothing() {
+    fn absent_key_matches_no_predicate() {
         let odd = Predicate::Modulo { modulus: 2, remainder: 1 };
         let one = Predicate::Equals(Atom::from(1));
         let matches = |n: i64| [Predicate::All, one, odd].map(|p| p.matches(Atom::from(n)));
@@ -56,6 +56,6 @@ mod tests {
         assert_eq!(matches(-3), [true, false, true]);
         assert_eq!(matches(2), [true, false, false]);
         assert!([Predicate::All, one, odd].iter().all(|p| !p.matches(Atom::NIL)));
-        assert!(!odd.matches(Names::default().intern(":x")));
+        assert!(!odd.matches(SymbolTable::default().intern(":x")));
     }
 }

@@ -6,7 +6,7 @@ use std::io::{BufWriter, Result, Write};
 use std::path::Path;
 
 use super::read::Format;
-use super::{Atom, Function, History, NEVER, Names, OperationId, Outcome, Predicate, Step};
+use super::{Atom, Function, History, NEVER, OperationId, Outcome, Predicate, Step, SymbolTable};
 
 /// Writes all events of `history` to `sink` in order.
 ///
@@ -69,16 +69,16 @@ fn event_text(
     id: OperationId,
     is_invocation: bool,
 ) -> String {
-    let form = match format {
+    let dialect = match format {
         Format::Edn => &EDN,
         Format::JsonLines => &JSON,
     };
     let operation = history.operation(id);
     let time = if is_invocation { operation.invoked_ns } else { operation.completed_ns };
     let kind = type_text(operation.outcome, is_invocation);
-    let process = (form.atom)(&history.names, history.process_atom(operation.process));
+    let process = (dialect.atom)(&history.names, history.process_atom(operation.process));
     let function = function_text(operation.function);
-    let value = value_text(history, id, is_invocation, form);
+    let value = value_text(history, id, is_invocation, dialect);
     match format {
         Format::Edn => format!(
             "{{:index {index}, :time {time}, :type :{kind}, :process {process}, :f :{function}, \
@@ -97,18 +97,18 @@ struct Dialect {
     separator: &'static str,
     /// The separator between a map key and its value.
     colon: &'static str,
-    atom: fn(&Names, Atom) -> String,
+    atom: fn(&SymbolTable, Atom) -> String,
     word: fn(&str) -> String,
-    map_key: fn(&Names, Atom) -> String,
+    map_key: fn(&SymbolTable, Atom) -> String,
 }
 
 const EDN: Dialect = Dialect {
     nil: "nil",
     separator: " ",
     colon: " ",
-    atom: Names::text,
+    atom: SymbolTable::text,
     word: |word| format!(":{word}"),
-    map_key: Names::text,
+    map_key: SymbolTable::text,
 };
 
 const JSON: Dialect = Dialect {
@@ -123,7 +123,7 @@ const JSON: Dialect = Dialect {
     },
 };
 
-fn json_atom(names: &Names, atom: Atom) -> String {
+fn json_atom(names: &SymbolTable, atom: Atom) -> String {
     if atom.is_nil() {
         return "null".to_string();
     }
@@ -131,29 +131,34 @@ fn json_atom(names: &Names, atom: Atom) -> String {
     if text.starts_with(':') { format!("\"{text}\"") } else { text }
 }
 
-fn value_text(history: &History, id: OperationId, is_invocation: bool, form: &Dialect) -> String {
+fn value_text(
+    history: &History,
+    id: OperationId,
+    is_invocation: bool,
+    dialect: &Dialect,
+) -> String {
     let operation = history.operation(id);
-    let hide = is_invocation;
+    let hide_results = is_invocation;
     let steps = history.steps(id);
-    let atom = |atom: Atom| (form.atom)(&history.names, atom);
-    let join = |parts: Vec<String>| format!("[{}]", parts.join(form.separator));
+    let atom = |atom: Atom| (dialect.atom)(&history.names, atom);
+    let join = |parts: Vec<String>| format!("[{}]", parts.join(dialect.separator));
     match operation.function {
         Function::Transaction => {
-            join(steps.iter().map(|step| step_text(history, step, hide, form)).collect())
+            join(steps.iter().map(|step| step_text(history, step, hide_results, dialect)).collect())
         }
-        Function::Read if hide => match steps.as_slice() {
-            [Step::Read { key, .. }] if !key.is_nil() => join(vec![atom(*key), form.nil.into()]),
-            _ => form.nil.to_string(),
+        Function::Read if hide_results => match steps.as_slice() {
+            [Step::Read { key, .. }] if !key.is_nil() => join(vec![atom(*key), dialect.nil.into()]),
+            _ => dialect.nil.to_string(),
         },
-        Function::Read => read_text(history, &steps, form),
-        Function::Generate if hide => form.nil.to_string(),
-        Function::Transfer => transfer_text(history, &steps, form),
+        Function::Read => read_text(history, &steps, dialect),
+        Function::Generate if hide_results => dialect.nil.to_string(),
+        Function::Transfer => transfer_text(history, &steps, dialect),
         Function::Init => {
             let pairs = steps.iter().filter_map(|step| match step {
                 Step::Write { key, value } => Some([*key, *value]),
                 _ => None,
             });
-            map_text(history, pairs, form)
+            map_text(history, pairs, dialect)
         }
         _ => match steps.first() {
             Some(Step::CompareAndSet { key, old, new }) => {
@@ -165,89 +170,93 @@ fn value_text(history: &History, id: OperationId, is_invocation: bool, form: &Di
             }
             Some(Step::Write { value, .. } | Step::Append { value, .. }) => atom(*value),
             Some(Step::Generate { value }) => atom(*value),
-            _ => form.nil.to_string(),
+            _ => dialect.nil.to_string(),
         },
     }
 }
 
-fn read_text(history: &History, steps: &[Step<'_>], form: &Dialect) -> String {
-    let atom = |atom: Atom| (form.atom)(&history.names, atom);
+fn read_text(history: &History, steps: &[Step<'_>], dialect: &Dialect) -> String {
+    let atom = |atom: Atom| (dialect.atom)(&history.names, atom);
     let list = |elements: &[Atom]| {
         let parts: Vec<String> = elements.iter().map(|&element| atom(element)).collect();
-        format!("[{}]", parts.join(form.separator))
+        format!("[{}]", parts.join(dialect.separator))
     };
     match steps {
         [Step::ReadList { elements, .. }] => list(elements),
         [Step::Read { key, value: Some(value) }] if key.is_nil() => atom(*value),
         [Step::Read { key, value: Some(value) }] => list(&[*key, *value]),
-        [Step::Read { value: None, .. }] => form.nil.to_string(),
+        [Step::Read { value: None, .. }] => dialect.nil.to_string(),
         balances => {
             let pairs = balances.iter().filter_map(|step| match step {
                 Step::Read { key, value: Some(value) } => Some([*key, *value]),
                 _ => None,
             });
-            map_text(history, pairs, form)
+            map_text(history, pairs, dialect)
         }
     }
 }
 
-fn map_text(history: &History, pairs: impl Iterator<Item = [Atom; 2]>, form: &Dialect) -> String {
+fn map_text(
+    history: &History,
+    pairs: impl Iterator<Item = [Atom; 2]>,
+    dialect: &Dialect,
+) -> String {
     let pairs = pairs.map(|[key, value]| {
-        let key = (form.map_key)(&history.names, key);
-        format!("{key}{}{}", form.colon, (form.atom)(&history.names, value))
+        let key = (dialect.map_key)(&history.names, key);
+        format!("{key}{}{}", dialect.colon, (dialect.atom)(&history.names, value))
     });
     format!("{{{}}}", pairs.collect::<Vec<_>>().join(", "))
 }
 
-fn transfer_text(history: &History, steps: &[Step<'_>], form: &Dialect) -> String {
+fn transfer_text(history: &History, steps: &[Step<'_>], dialect: &Dialect) -> String {
     let [Step::Debit { key: from, amount }, Step::Credit { key: to, .. }] = steps else {
-        return form.nil.to_string();
+        return dialect.nil.to_string();
     };
     let field = |name: &str, atom: Atom| {
-        format!("{}{}{}", (form.word)(name), form.colon, (form.atom)(&history.names, atom))
+        format!("{}{}{}", (dialect.word)(name), dialect.colon, (dialect.atom)(&history.names, atom))
     };
     format!("{{{}, {}, {}}}", field("from", *from), field("to", *to), field("amount", *amount))
 }
 
-fn step_text(history: &History, step: &Step<'_>, hide: bool, form: &Dialect) -> String {
-    let atom = |atom: Atom| (form.atom)(&history.names, atom);
+fn step_text(history: &History, step: &Step<'_>, hide_results: bool, dialect: &Dialect) -> String {
+    let atom = |atom: Atom| (dialect.atom)(&history.names, atom);
     let (verb, key, value) = match step {
-        Step::Read { key, value: Some(value) } if !hide => ("r", key, atom(*value)),
-        Step::ReadList { key, elements } if !hide => {
+        Step::Read { key, value: Some(value) } if !hide_results => ("r", key, atom(*value)),
+        Step::ReadList { key, elements } if !hide_results => {
             let parts: Vec<String> = elements.iter().map(|&element| atom(element)).collect();
-            ("r", key, format!("[{}]", parts.join(form.separator)))
+            ("r", key, format!("[{}]", parts.join(dialect.separator)))
         }
-        Step::Read { key, .. } | Step::ReadList { key, .. } => ("r", key, form.nil.to_string()),
+        Step::Read { key, .. } | Step::ReadList { key, .. } => ("r", key, dialect.nil.to_string()),
         Step::Append { key, value } => ("append", key, atom(*value)),
         Step::Write { key, value } => ("w", key, atom(*value)),
         Step::Delete { key } => {
-            return format!("[{}{}{}]", (form.word)("delete"), form.separator, atom(*key));
+            return format!("[{}{}{}]", (dialect.word)("delete"), dialect.separator, atom(*key));
         }
         Step::ReadWhere { predicate, rows } => {
             let rows = match rows {
-                Some(rows) if !hide => map_text(history, rows.iter().copied(), form),
-                _ => form.nil.to_string(),
+                Some(rows) if !hide_results => map_text(history, rows.iter().copied(), dialect),
+                _ => dialect.nil.to_string(),
             };
-            let parts = [(form.word)("rp"), predicate_text(history, *predicate, form), rows];
-            return format!("[{}]", parts.join(form.separator));
+            let parts = [(dialect.word)("rp"), predicate_text(history, *predicate, dialect), rows];
+            return format!("[{}]", parts.join(dialect.separator));
         }
         other => unreachable!("{other:?} is not a transaction step"),
     };
-    let parts = [(form.word)(verb), atom(*key), value];
-    format!("[{}]", parts.join(form.separator))
+    let parts = [(dialect.word)(verb), atom(*key), value];
+    format!("[{}]", parts.join(dialect.separator))
 }
 
-fn predicate_text(history: &History, predicate: Predicate, form: &Dialect) -> String {
+fn predicate_text(history: &History, predicate: Predicate, dialect: &Dialect) -> String {
     let parts = match predicate {
-        Predicate::All => return (form.word)("true"),
+        Predicate::All => return (dialect.word)("true"),
         Predicate::Equals(value) => {
-            vec![(form.word)("="), (form.atom)(&history.names, value)]
+            vec![(dialect.word)("="), (dialect.atom)(&history.names, value)]
         }
         Predicate::Modulo { modulus, remainder } => {
-            vec![(form.word)("mod"), modulus.to_string(), remainder.to_string()]
+            vec![(dialect.word)("mod"), modulus.to_string(), remainder.to_string()]
         }
     };
-    format!("[{}]", parts.join(form.separator))
+    format!("[{}]", parts.join(dialect.separator))
 }
 
 #[cfg(test)]
@@ -256,7 +265,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_written_reads_the_same_in_both_formats() {
+    fn history_round_trips_in_both_formats() {
         let text = r#"
 {:process 0 :type :invoke :f :txn :value [[:append :k 1] [:r "s" nil]] :time 5}
 {:process 1 :type :invoke :f :cas :value [7 [1 2]] :time 6}
@@ -276,14 +285,19 @@ mod tests {
 {:process 3 :type :ok :f :txn :value [[:delete 2] [:rp :true {:x 1, 3 4}] [:rp [:= :v] {}] [:rp [:mod 2 1] {}]]}
 "#;
         let history = read_history(text.as_bytes(), Format::Edn).unwrap();
-        let story = |history: &History| {
+        let describe = |history: &History| {
             history.operations().map(|(id, _)| history.describe(id)).collect::<Vec<_>>()
         };
         for format in [Format::Edn, Format::JsonLines] {
             let mut bytes = Vec::new();
             write_history(&history, format, &mut bytes).unwrap();
-            let again = read_history(bytes.as_slice(), format).unwrap();
-            assert_eq!(story(&again), story(&history), "{}", String::from_utf8_lossy(&bytes));
+            let parsed = read_history(bytes.as_slice(), format).unwrap();
+            assert_eq!(
+                describe(&parsed),
+                describe(&history),
+                "{}",
+                String::from_utf8_lossy(&bytes)
+            );
         }
     }
 }

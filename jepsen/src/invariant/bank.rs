@@ -38,14 +38,14 @@ pub fn check_bank(
         let (wanted, source) =
             expected.get_or_insert_with(|| (total, format!("the first read, T{}, totals", id.0)));
         if total != *wanted {
-            let words = format!("the balances add up to {total}, but {source} {wanted}");
-            found.push(tell(history, AnomalyKind::WrongTotal, id, words));
+            let description = format!("the balances add up to {total}, but {source} {wanted}");
+            found.push(bank_anomaly(history, AnomalyKind::WrongTotal, id, description));
         }
         for (account, balance) in balances.iter().filter(|(_, balance)| *balance < 0) {
             if !bank.allow_negative {
                 let name = history.names.text(*account);
-                let words = format!("account {name} has balance {balance}");
-                found.push(tell(history, AnomalyKind::NegativeBalance, id, words));
+                let description = format!("account {name} has balance {balance}");
+                found.push(bank_anomaly(history, AnomalyKind::NegativeBalance, id, description));
             }
         }
     }
@@ -68,8 +68,8 @@ fn balances(history: &History, id: OperationId) -> Result<Option<Balances>, Chec
             return Ok(None);
         }
         let Some(balance) = step.atom().as_integer() else {
-            let words = history.describe(id);
-            return Err(CheckError(format!("balance is not an integer: {words}")));
+            let description = history.describe(id);
+            return Err(CheckError(format!("balance is not an integer: {description}")));
         };
         balances.push((history.key_atom(step.key), balance));
     }
@@ -78,7 +78,12 @@ fn balances(history: &History, id: OperationId) -> Result<Option<Balances>, Chec
     Ok(is_read.then_some(balances))
 }
 
-fn tell(history: &History, kind: AnomalyKind, id: OperationId, words: String) -> Anomaly {
-    let story = vec![history.describe(id), words];
-    Anomaly { kind, operations: vec![id], story, cycle: Vec::new() }
+fn bank_anomaly(
+    history: &History,
+    kind: AnomalyKind,
+    id: OperationId,
+    description: String,
+) -> Anomaly {
+    let explanation = vec![history.describe(id), description];
+    Anomaly { kind, operations: vec![id], explanation, cycle: Vec::new() }
 }

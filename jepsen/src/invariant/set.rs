@@ -1,7 +1,7 @@
 //! The grow-only set checker. Once an element has been added successfully or observed by a read,
 //! every later read must contain it.
 
-use crate::history::{Atom, History, KeyId, Lookup, OperationId, Outcome, StepKind};
+use crate::history::{Atom, History, KeyId, LookupMap, OperationId, Outcome, StepKind};
 use crate::verdict::{Anomaly, AnomalyKind, CheckError, CheckOptions, Statistics, Verdict};
 
 /// The earliest times at which an element may be, and must be, in its set.
@@ -12,19 +12,19 @@ struct Element {
     possible_from: Option<u32>,
     /// The earliest event after which the element must be present, and the add or read that proves
     /// it.
-    certain: Option<(u32, OperationId)>,
+    present_from: Option<(u32, OperationId)>,
 }
 
 /// The adds and successful reads of one set.
 #[derive(Default)]
 struct Set {
     elements: Vec<Element>,
-    index: Lookup<Atom, u32>,
+    index: LookupMap<Atom, u32>,
     reads: Vec<(OperationId, Vec<Atom>)>,
 }
 
 /// An element that must be present, as `(from event, proving operation, element)`.
-type Known = (u32, OperationId, Atom);
+type RequiredElement = (u32, OperationId, Atom);
 
 /// Checks every set in the history for lost, unexpected and duplicate elements.
 ///
@@ -44,8 +44,8 @@ pub fn check_set(history: &History, options: &CheckOptions) -> Result<Verdict, C
                 }
                 (_, Some(_)) => {}
                 (_, None) => {
-                    let words = history.describe(id);
-                    return Err(CheckError(format!("not a set operation: {words}")));
+                    let description = history.describe(id);
+                    return Err(CheckError(format!("not a set operation: {description}")));
                 }
             }
         }
@@ -67,7 +67,12 @@ impl Set {
         let operation = history.operation(id);
         let index = *self.index.entry(atom).or_insert(self.elements.len() as u32);
         if index as usize == self.elements.len() {
-            self.elements.push(Element { atom, added_by: id, possible_from: None, certain: None });
+            self.elements.push(Element {
+                atom,
+                added_by: id,
+                possible_from: None,
+                present_from: None,
+            });
         }
         let element = &mut self.elements[index as usize];
         if operation.outcome == Outcome::Fail {
@@ -77,7 +82,7 @@ impl Set {
             element.possible_from = Some(operation.invoked);
             element.added_by = id;
         }
-        element.learn(operation.deadline(), id);
+        element.mark_present(operation.deadline(), id);
     }
 
     fn check(&mut self, history: &History, key: KeyId, found: &mut Vec<Anomaly>) {
@@ -88,37 +93,37 @@ impl Set {
                 let known = self.index.get(atom).map(|&index| &mut self.elements[index as usize]);
                 match known {
                     Some(element) if element.possible_from.is_some_and(|at| at < completed) => {
-                        element.learn(completed, *id);
+                        element.mark_present(completed, *id);
                     }
                     unexpected => {
                         let element = unexpected.map(|element| &*element);
-                        found.push(tell_unexpected(history, *id, *atom, element));
+                        found.push(unexpected_anomaly(history, *id, *atom, element));
                     }
                 }
             }
         }
-        let mut certain: Vec<Known> = self
+        let mut certain: Vec<RequiredElement> = self
             .elements
             .iter()
-            .filter_map(|element| element.certain.map(|(at, by)| (at, by, element.atom)))
+            .filter_map(|element| element.present_from.map(|(at, by)| (at, by, element.atom)))
             .collect();
         certain.sort_unstable();
         for (id, elements) in &self.reads {
             let invoked = history.operation(*id).invoked;
             let known = certain.partition_point(|(at, ..)| *at < invoked);
-            let is_lost = |(.., atom): &Known| elements.binary_search(atom).is_err();
+            let is_lost = |(.., atom): &RequiredElement| elements.binary_search(atom).is_err();
             // Remove each lost element from the list so that it is reported only once.
-            for (_, shown_by, atom) in certain.extract_if(..known, |known| is_lost(known)) {
-                found.push(tell_lost(history, key, *id, shown_by, atom));
+            for (_, witness, atom) in certain.extract_if(..known, |known| is_lost(known)) {
+                found.push(lost_anomaly(history, key, *id, witness, atom));
             }
         }
     }
 }
 
 impl Element {
-    fn learn(&mut self, at: u32, by: OperationId) {
-        if self.certain.is_none_or(|(known, _)| at < known) {
-            self.certain = Some((at, by));
+    fn mark_present(&mut self, at: u32, by: OperationId) {
+        if self.present_from.is_none_or(|(known, _)| at < known) {
+            self.present_from = Some((at, by));
         }
     }
 }
@@ -133,13 +138,13 @@ fn find_duplicates(
     elements.sort_unstable();
     for pair in elements.windows(2).filter(|pair| pair[0] == pair[1]) {
         let name = history.names.text(pair[0]);
-        let story = vec![history.describe(id), format!("{name} appears more than once")];
+        let explanation = vec![history.describe(id), format!("{name} appears more than once")];
         let kind = AnomalyKind::DuplicateElements;
-        found.push(Anomaly { kind, operations: vec![id], story, cycle: Vec::new() });
+        found.push(Anomaly { kind, operations: vec![id], explanation, cycle: Vec::new() });
     }
 }
 
-fn tell_unexpected(
+fn unexpected_anomaly(
     history: &History,
     id: OperationId,
     atom: Atom,
@@ -147,38 +152,38 @@ fn tell_unexpected(
 ) -> Anomaly {
     let name = history.names.text(atom);
     let mut operations = vec![id];
-    let mut story = vec![history.describe(id)];
+    let mut explanation = vec![history.describe(id)];
     match element {
-        None => story.push(format!("{name} was never added")),
+        None => explanation.push(format!("{name} was never added")),
         Some(element) => {
             operations.push(element.added_by);
-            story.push(history.describe(element.added_by));
+            explanation.push(history.describe(element.added_by));
             let begun_later = element.possible_from.is_some();
-            story.push(match begun_later {
+            explanation.push(match begun_later {
                 true => format!("{name} was read before its add began"),
                 false => format!("the add of {name} failed"),
             });
         }
     }
-    Anomaly { kind: AnomalyKind::UnexpectedElement, operations, story, cycle: Vec::new() }
+    Anomaly { kind: AnomalyKind::UnexpectedElement, operations, explanation, cycle: Vec::new() }
 }
 
-fn tell_lost(
+fn lost_anomaly(
     history: &History,
     key: KeyId,
     id: OperationId,
-    shown_by: OperationId,
+    witness: OperationId,
     atom: Atom,
 ) -> Anomaly {
     let key = history.key_atom(key);
     let of_key =
         if key.is_nil() { String::new() } else { format!(" of {}", history.names.text(key)) };
     let name = history.names.text(atom);
-    let story = vec![
-        history.describe(shown_by),
+    let explanation = vec![
+        history.describe(witness),
         history.describe(id),
         format!("T{} missed element {name}{of_key}, which existed before it began", id.0),
     ];
-    let operations = vec![shown_by, id];
-    Anomaly { kind: AnomalyKind::LostElement, operations, story, cycle: Vec::new() }
+    let operations = vec![witness, id];
+    Anomaly { kind: AnomalyKind::LostElement, operations, explanation, cycle: Vec::new() }
 }

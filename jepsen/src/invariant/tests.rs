@@ -17,11 +17,14 @@ fn history(lines: &str) -> History {
 }
 
 fn set(lines: &str) -> Verdict {
-    counted(&history(lines), |history| check_set(history, &CheckOptions::default()))
+    check_with_statistics(&history(lines), |history| check_set(history, &CheckOptions::default()))
 }
 
 /// Runs `check`, asserts that the verdict's statistics match the history, and returns the verdict.
-fn counted(history: &History, check: impl Fn(&History) -> Result<Verdict, CheckError>) -> Verdict {
+fn check_with_statistics(
+    history: &History,
+    check: impl Fn(&History) -> Result<Verdict, CheckError>,
+) -> Verdict {
     let verdict = check(history).unwrap();
     assert_eq!(verdict.statistics.operations, history.operation_count());
     assert!(verdict.statistics.keys > 0);
@@ -29,7 +32,7 @@ fn counted(history: &History, check: impl Fn(&History) -> Result<Verdict, CheckE
 }
 
 #[test]
-fn a_set_keeps_what_was_added() {
+fn set_checker_finds_lost_unexpected_and_duplicate_elements() {
     let adds = "0 invoke add 1\n0 ok add 1\n1 invoke add 2\n1 info add 2\n2 invoke read nil\n";
     for read in ["2 ok read #{1}", "2 ok read [2 1]", "2 fail read nil"] {
         assert!(set(&format!("{adds}{read}")).is_clean(), "{read}");
@@ -54,12 +57,14 @@ fn a_set_keeps_what_was_added() {
 }
 
 fn bank(lines: &str, options: &BankOptions) -> Vec<&'static str> {
-    counted(&history(lines), |history| check_bank(history, options, &CheckOptions::default()))
-        .names()
+    check_with_statistics(&history(lines), |history| {
+        check_bank(history, options, &CheckOptions::default())
+    })
+    .names()
 }
 
 #[test]
-fn a_bank_has_one_total() {
+fn bank_checker_finds_wrong_totals_and_negative_balances() {
     let read = |balances: &str| format!("0 invoke read nil\n0 ok read {{{balances}}}\n");
     let transfer = "1 invoke transfer {:from 0 :to 1 :amount 5}\n1 info transfer nil\n";
     let good = read("0 10, 1 10") + transfer + &read("0 5, 1 15");
@@ -81,8 +86,10 @@ fn a_bank_has_one_total() {
 fn ids_are_unique() {
     let generate = |id: &str| format!("0 invoke generate nil\n0 ok generate {id}\n");
     let ids = |text: &str| {
-        counted(&history(text), |history| check_unique_ids(history, &CheckOptions::default()))
-            .names()
+        check_with_statistics(&history(text), |history| {
+            check_unique_ids(history, &CheckOptions::default())
+        })
+        .names()
     };
     let two = generate("1") + &generate("2") + "0 invoke generate nil\n0 info generate 1\n";
     assert!(ids(&two).is_empty());

@@ -8,27 +8,27 @@ use crate::verdict::{Anomaly, AnomalyKind, CheckError, CheckOptions, Statistics,
 /// # Errors
 /// Fails if the history contains any other kind of step.
 pub fn check_unique_ids(history: &History, options: &CheckOptions) -> Result<Verdict, CheckError> {
-    let mut given: Vec<(Atom, OperationId)> = Vec::new();
+    let mut generated: Vec<(Atom, OperationId)> = Vec::new();
     for (id, operation) in history.operations() {
         for step in history.steps_of(operation) {
             if step.kind != StepKind::Generate {
-                let words = history.describe(id);
-                return Err(CheckError(format!("not a generated value: {words}")));
+                let description = history.describe(id);
+                return Err(CheckError(format!("not a generated value: {description}")));
             }
             if operation.outcome == Outcome::Ok {
-                given.push((step.atom(), id));
+                generated.push((step.atom(), id));
             }
         }
     }
-    given.sort_unstable();
+    generated.sort_unstable();
     let mut found = Vec::new();
-    for pair in given.chunk_by(|a, b| a.0 == b.0).filter(|same| same.len() >= 2) {
-        let operations: Vec<OperationId> = pair.iter().map(|(_, id)| *id).collect();
-        let story = history.describe_all(&operations);
+    for duplicates in generated.chunk_by(|a, b| a.0 == b.0).filter(|same| same.len() >= 2) {
+        let operations: Vec<OperationId> = duplicates.iter().map(|(_, id)| *id).collect();
+        let explanation = history.describe_all(&operations);
         found.push(Anomaly {
             kind: AnomalyKind::DuplicateId,
             operations,
-            story,
+            explanation,
             cycle: Vec::new(),
         });
     }

@@ -13,7 +13,7 @@ mod zones;
 use std::ops::Range;
 
 use crate::history::{
-    Atom, Dense, History, KeyId, NEVER, OperationId, Outcome, PackedStep, StepKind,
+    Atom, DenseIndex, History, KeyId, NEVER, OperationId, Outcome, PackedStep, StepKind,
 };
 use crate::parallel::{map_parts, ranges};
 use crate::verdict::{Anomaly, AnomalyKind, CheckError, CheckOptions, Model, Statistics, Verdict};
@@ -21,7 +21,7 @@ use crate::verdict::{Anomaly, AnomalyKind, CheckError, CheckOptions, Model, Stat
 /// One operation on one register. Values are dense indexes in order of first appearance, with nil
 /// as 0.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Call {
+pub(crate) struct RegisterOp {
     pub id: OperationId,
     pub action: Action,
     pub invoked: u32,
@@ -41,16 +41,16 @@ const NIL_VALUE: u32 = 0;
 
 /// A counterexample to linearizability: the operations involved and an explanation.
 #[derive(Debug)]
-pub(crate) struct Refutation {
+pub(crate) struct Counterexample {
     pub operations: Vec<OperationId>,
-    pub words: String,
+    pub explanation: String,
 }
 
 /// The operations on one key in invocation order, and the dense indexes of its values.
 struct Register {
     key: KeyId,
-    calls: Vec<Call>,
-    values: Dense,
+    calls: Vec<RegisterOp>,
+    values: DenseIndex,
 }
 
 /// Checks that every register in the history is linearizable.
@@ -59,23 +59,23 @@ struct Register {
 /// Fails if an operation is not a read, write or compare-and-set of a single key, or if the search
 /// exceeds its limits.
 pub fn check_register(history: &History, options: &CheckOptions) -> Result<Verdict, CheckError> {
-    let registers = split(history)?;
+    let registers = split_by_key(history)?;
     let statistics = Statistics {
         operations: history.operation_count(),
         keys: registers.len(),
         ..Statistics::default()
     };
     let mut found = Vec::new();
-    for (register, result) in registers.iter().zip(decide_all(&registers, options.threads)?) {
-        if let Some(refutation) = result {
-            found.push(tell(history, register, refutation));
+    for (register, result) in registers.iter().zip(check_all(&registers, options.threads)?) {
+        if let Some(counterexample) = result {
+            found.push(nonlinearizable_anomaly(history, register, counterexample));
         }
     }
     Ok(Verdict::new(found, options, &[Model::Linearizable], statistics))
 }
 
 /// Groups the operations by key, dropping failed operations and reads without a result.
-fn split(history: &History) -> Result<Vec<Register>, CheckError> {
+fn split_by_key(history: &History) -> Result<Vec<Register>, CheckError> {
     let mut registers: Vec<Option<Register>> = Vec::new();
     registers.resize_with(history.key_count(), || None);
     for (id, operation) in history.operations() {
@@ -85,7 +85,7 @@ fn split(history: &History) -> Result<Vec<Register>, CheckError> {
         let steps = history.steps_of(operation);
         let Some(first) = steps.first() else { continue };
         let register = registers[first.key.0 as usize].get_or_insert_with(|| {
-            let mut values = Dense::default();
+            let mut values = DenseIndex::default();
             values.index(Atom::NIL);
             Register { key: first.key, calls: Vec::new(), values }
         });
@@ -102,14 +102,14 @@ fn split(history: &History) -> Result<Vec<Register>, CheckError> {
             continue;
         };
         let deadline = operation.deadline();
-        register.calls.push(Call { id, action, invoked: operation.invoked, deadline });
+        register.calls.push(RegisterOp { id, action, invoked: operation.invoked, deadline });
     }
     Ok(registers.into_iter().flatten().collect())
 }
 
 /// Converts an operation's steps to a register action. Returns `None` if they are not a register
 /// operation, and `Some(None)` for a read with an unknown result.
-fn action(steps: &[PackedStep], values: &mut Dense) -> Option<Option<Action>> {
+fn action(steps: &[PackedStep], values: &mut DenseIndex) -> Option<Option<Action>> {
     Some(match steps {
         [step] => match step.kind {
             StepKind::ReadUnknown => None,
@@ -125,40 +125,44 @@ fn action(steps: &[PackedStep], values: &mut Dense) -> Option<Option<Action>> {
     })
 }
 
-type Decision = Result<Option<Refutation>, CheckError>;
+type RegisterResult = Result<Option<Counterexample>, CheckError>;
 
 /// Checks each register on up to `threads` threads. Returns one result per register, in order,
 /// which is `None` if the register is linearizable.
-fn decide_all(
+fn check_all(
     registers: &[Register],
     threads: usize,
-) -> Result<Vec<Option<Refutation>>, CheckError> {
-    let decide_range = |range: Range<u32>| -> Vec<Decision> {
-        registers[range.start as usize..range.end as usize].iter().map(decide).collect()
+) -> Result<Vec<Option<Counterexample>>, CheckError> {
+    let decide_range = |range: Range<u32>| -> Vec<RegisterResult> {
+        registers[range.start as usize..range.end as usize].iter().map(check_one).collect()
     };
     let ranges = ranges(registers.len() as u32, threads);
     map_parts(ranges, decide_range).into_iter().flatten().collect()
 }
 
-fn decide(register: &Register) -> Decision {
-    match zones::decide(&register.calls, register.values.len()) {
-        Some(answer) => Ok(answer),
-        None => search::decide(&register.calls, register.values.len()),
+fn check_one(register: &Register) -> RegisterResult {
+    match zones::check(&register.calls, register.values.len()) {
+        Some(result) => Ok(result),
+        None => search::check(&register.calls, register.values.len()),
     }
 }
 
-fn tell(history: &History, register: &Register, refutation: Refutation) -> Anomaly {
+fn nonlinearizable_anomaly(
+    history: &History,
+    register: &Register,
+    counterexample: Counterexample,
+) -> Anomaly {
     let key = history.key_atom(register.key);
     let name = match key.is_nil() {
         true => "the register".to_string(),
         false => format!("register {}", history.names.text(key)),
     };
-    let mut story = history.describe_all(&refutation.operations);
-    story.push(format!("{name}: {}", refutation.words));
+    let mut explanation = history.describe_all(&counterexample.operations);
+    explanation.push(format!("{name}: {}", counterexample.explanation));
     Anomaly {
         kind: AnomalyKind::Nonlinearizable,
-        operations: refutation.operations,
-        story,
+        operations: counterexample.operations,
+        explanation,
         cycle: Vec::new(),
     }
 }

@@ -25,14 +25,14 @@ use std::hash::BuildHasherDefault;
 use crate::history::{AtomHasher, NEVER, OperationId};
 use crate::verdict::CheckError;
 
-use super::{Action, Call, Decision, NIL_VALUE, Refutation};
+use super::{Action, Counterexample, NIL_VALUE, RegisterOp, RegisterResult};
 
 /// A bit set of up to `64 * W` pending operations, indexed by slot.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
-struct Slots<const W: usize>([u64; W]);
+struct SlotSet<const W: usize>([u64; W]);
 
-impl<const W: usize> Slots<W> {
-    const NONE: Slots<W> = Slots([0; W]);
+impl<const W: usize> SlotSet<W> {
+    const NONE: SlotSet<W> = SlotSet([0; W]);
 
     fn has(&self, slot: usize) -> bool {
         self.0[slot / 64] >> (slot % 64) & 1 == 1
@@ -50,21 +50,21 @@ impl<const W: usize> Slots<W> {
         self.0.iter().all(|word| *word == 0)
     }
 
-    fn and_not(mut self, other: &Slots<W>) -> Slots<W> {
+    fn and_not(mut self, other: &SlotSet<W>) -> SlotSet<W> {
         for (word, other) in self.0.iter_mut().zip(other.0) {
             *word &= !other;
         }
         self
     }
 
-    fn or(mut self, other: &Slots<W>) -> Slots<W> {
+    fn or(mut self, other: &SlotSet<W>) -> SlotSet<W> {
         for (word, other) in self.0.iter_mut().zip(other.0) {
             *word |= other;
         }
         self
     }
 
-    fn each(self) -> impl Iterator<Item = usize> {
+    fn iter(self) -> impl Iterator<Item = usize> {
         self.0.into_iter().enumerate().flat_map(|(index, word)| {
             let mut word = word;
             std::iter::from_fn(move || {
@@ -79,13 +79,13 @@ impl<const W: usize> Slots<W> {
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 struct Configuration<const W: usize> {
     value: u32,
-    done: Slots<W>,
+    linearized: SlotSet<W>,
     /// Pending writes that can be linearized, unobserved, just before a write that took effect
     /// after their invocation.
-    covered: Slots<W>,
+    covered: SlotSet<W>,
 }
 
-type Seen<const W: usize> = HashSet<Configuration<W>, BuildHasherDefault<AtomHasher>>;
+type ConfigurationSet<const W: usize> = HashSet<Configuration<W>, BuildHasherDefault<AtomHasher>>;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum EventKind {
@@ -101,13 +101,13 @@ enum EventKind {
 /// # Errors
 /// Fails if more than 2,048 operations are pending at once, or if the search exceeds its step or
 /// memory limit.
-pub(super) fn decide(calls: &[Call], value_count: usize) -> Decision {
+pub(super) fn check(calls: &[RegisterOp], value_count: usize) -> RegisterResult {
     let events = events(calls, value_count);
     let open_max = open_max(&events);
     match open_max {
-        0..=64 => Search::<1>::new(calls).run(&events),
-        65..=256 => Search::<4>::new(calls).run(&events),
-        257..=2048 => Search::<32>::new(calls).run(&events),
+        0..=64 => LinearizationSearch::<1>::new(calls).run(&events),
+        65..=256 => LinearizationSearch::<4>::new(calls).run(&events),
+        257..=2048 => LinearizationSearch::<32>::new(calls).run(&events),
         _ => Err(CheckError(format!(
             "{open_max} operations on one register are pending at once; the limit is 2048"
         ))),
@@ -115,7 +115,7 @@ pub(super) fn decide(calls: &[Call], value_count: usize) -> Decision {
 }
 
 /// Returns the search events as `(event index, kind, index into calls)`, sorted by time.
-fn events(calls: &[Call], value_count: usize) -> Vec<(u32, EventKind, u32)> {
+fn events(calls: &[RegisterOp], value_count: usize) -> Vec<(u32, EventKind, u32)> {
     let needed_until = needed_until(calls, value_count);
     let mut events = Vec::with_capacity(calls.len() * 2);
     for (index, call) in calls.iter().enumerate() {
@@ -139,7 +139,7 @@ fn events(calls: &[Call], value_count: usize) -> Vec<(u32, EventKind, u32)> {
 
 /// Returns, for each value, the last completion event of an operation that requires the register to
 /// hold that value.
-fn needed_until(calls: &[Call], value_count: usize) -> Vec<u32> {
+fn needed_until(calls: &[RegisterOp], value_count: usize) -> Vec<u32> {
     let mut until = vec![0; value_count];
     for call in calls.iter().filter(|call| call.deadline != NEVER) {
         if let Action::Read(value) | Action::Swap { old: value, .. } = call.action {
@@ -181,53 +181,54 @@ const NO_SLOT: u32 = u32::MAX;
 /// Limit on the configurations explored per register, which takes tens of seconds to reach.
 const EXPLORED_MAX: u64 = 1 << 26;
 /// Limit on the memory for configurations visited while processing one completion.
-const TRIED_BYTES_MAX: usize = 1 << 28;
+const VISITED_BYTES_MAX: usize = 1 << 28;
 
-struct Search<'a, const W: usize> {
-    calls: &'a [Call],
+struct LinearizationSearch<'a, const W: usize> {
+    calls: &'a [RegisterOp],
     slot_of: Vec<u32>,
     /// For each occupied slot, the index of its operation in `calls`.
     open: Vec<u32>,
-    taken: Slots<W>,
-    reads: Slots<W>,
-    writes: Slots<W>,
+    occupied: SlotSet<W>,
+    reads: SlotSet<W>,
+    writes: SlotSet<W>,
     /// The pending writes that are known to succeed.
-    certain_writes: Slots<W>,
+    certain_writes: SlotSet<W>,
     /// For each pending operation with an unknown outcome, the identical such operations that were
     /// invoked earlier.
-    twins: Vec<Slots<W>>,
+    earlier_duplicates: Vec<SlotSet<W>>,
     explored: u64,
     explored_max: u64,
     configurations: Vec<Configuration<W>>,
     next: Vec<Configuration<W>>,
-    next_seen: Seen<W>,
-    tried: Seen<W>,
+    next_seen: ConfigurationSet<W>,
+    visited: ConfigurationSet<W>,
     stack: Vec<Configuration<W>>,
 }
 
-impl<'a, const W: usize> Search<'a, W> {
-    fn new(calls: &'a [Call]) -> Search<'a, W> {
-        let start = Configuration { value: NIL_VALUE, done: Slots::NONE, covered: Slots::NONE };
-        Search {
+impl<'a, const W: usize> LinearizationSearch<'a, W> {
+    fn new(calls: &'a [RegisterOp]) -> LinearizationSearch<'a, W> {
+        let start =
+            Configuration { value: NIL_VALUE, linearized: SlotSet::NONE, covered: SlotSet::NONE };
+        LinearizationSearch {
             calls,
             slot_of: vec![NO_SLOT; calls.len()],
             open: vec![0; W * 64],
-            taken: Slots::NONE,
-            reads: Slots::NONE,
-            writes: Slots::NONE,
-            certain_writes: Slots::NONE,
-            twins: vec![Slots::NONE; W * 64],
+            occupied: SlotSet::NONE,
+            reads: SlotSet::NONE,
+            writes: SlotSet::NONE,
+            certain_writes: SlotSet::NONE,
+            earlier_duplicates: vec![SlotSet::NONE; W * 64],
             explored: 0,
             explored_max: EXPLORED_MAX,
             configurations: vec![start],
             next: Vec::new(),
-            next_seen: Seen::default(),
-            tried: Seen::default(),
+            next_seen: ConfigurationSet::default(),
+            visited: ConfigurationSet::default(),
             stack: Vec::new(),
         }
     }
 
-    fn run(mut self, events: &[(u32, EventKind, u32)]) -> Decision {
+    fn run(mut self, events: &[(u32, EventKind, u32)]) -> RegisterResult {
         for &(_, kind, call) in events {
             match kind {
                 EventKind::Begin => self.begin(call),
@@ -245,7 +246,7 @@ impl<'a, const W: usize> Search<'a, W> {
                 EventKind::End => {
                     let slot = self.slot_of[call as usize] as usize;
                     if !self.end(slot)? {
-                        return Ok(Some(self.refute(call)));
+                        return Ok(Some(self.counterexample(call)));
                     }
                     self.release(slot);
                 }
@@ -255,16 +256,16 @@ impl<'a, const W: usize> Search<'a, W> {
     }
 
     fn begin(&mut self, call: u32) {
-        let slot = (0..W * 64).find(|&slot| !self.taken.has(slot)).expect("a slot is free");
+        let slot = (0..W * 64).find(|&slot| !self.occupied.has(slot)).expect("a slot is free");
         self.slot_of[call as usize] = slot as u32;
         self.open[slot] = call;
-        self.taken.add(slot);
+        self.occupied.add(slot);
         match self.calls[call as usize].action {
             Action::Read(value) => {
                 self.reads.add(slot);
                 for configuration in &mut self.configurations {
                     if configuration.value == value {
-                        configuration.done.add(slot);
+                        configuration.linearized.add(slot);
                     }
                 }
             }
@@ -276,13 +277,13 @@ impl<'a, const W: usize> Search<'a, W> {
             }
             Action::Swap { .. } => {}
         }
-        self.twins[slot] = Slots::NONE;
+        self.earlier_duplicates[slot] = SlotSet::NONE;
         if !self.is_certain(slot) {
-            let mut others = self.taken;
+            let mut others = self.occupied;
             others.remove(slot);
-            for other in others.each() {
+            for other in others.iter() {
                 if !self.is_certain(other) && self.action(other) == self.action(slot) {
-                    self.twins[slot].add(other);
+                    self.earlier_duplicates[slot].add(other);
                 }
             }
         }
@@ -293,13 +294,13 @@ impl<'a, const W: usize> Search<'a, W> {
     }
 
     fn release(&mut self, slot: usize) {
-        self.taken.remove(slot);
+        self.occupied.remove(slot);
         self.reads.remove(slot);
         self.writes.remove(slot);
         self.certain_writes.remove(slot);
         if !self.is_certain(slot) {
-            for twins in &mut self.twins {
-                twins.remove(slot);
+            for duplicates in &mut self.earlier_duplicates {
+                duplicates.remove(slot);
             }
         }
     }
@@ -313,10 +314,10 @@ impl<'a, const W: usize> Search<'a, W> {
     fn end(&mut self, slot: usize) -> Result<bool, CheckError> {
         self.next.clear();
         self.next_seen.clear();
-        self.tried.clear();
+        self.visited.clear();
         for index in 0..self.configurations.len() {
             let configuration = self.configurations[index];
-            if configuration.done.has(slot) {
+            if configuration.linearized.has(slot) {
                 self.keep(configuration, slot);
                 continue;
             }
@@ -327,9 +328,9 @@ impl<'a, const W: usize> Search<'a, W> {
         }
         while let Some(configuration) = self.stack.pop() {
             self.explored += 1;
-            let tried_bytes = self.tried.len() * size_of::<Configuration<W>>();
-            if self.explored > self.explored_max || tried_bytes > TRIED_BYTES_MAX {
-                return Err(self.give_up(slot));
+            let tried_bytes = self.visited.len() * size_of::<Configuration<W>>();
+            if self.explored > self.explored_max || tried_bytes > VISITED_BYTES_MAX {
+                return Err(self.limit_error(slot));
             }
             self.explore(configuration, slot);
         }
@@ -340,9 +341,9 @@ impl<'a, const W: usize> Search<'a, W> {
         Ok(true)
     }
 
-    fn give_up(&self, slot: usize) -> CheckError {
+    fn limit_error(&self, slot: usize) -> CheckError {
         let call = &self.calls[self.open[slot] as usize];
-        let unknown = self.taken.each().filter(|&slot| !self.is_certain(slot)).count();
+        let unknown = self.occupied.iter().filter(|&slot| !self.is_certain(slot)).count();
         CheckError(format!(
             "cannot decide linearizability of T{} (completed at event {}): its register has too \
              many possible orders; {unknown} operations have unknown outcomes",
@@ -354,15 +355,16 @@ impl<'a, const W: usize> Search<'a, W> {
         if let Some(reached) = self.apply(&from, target) {
             self.keep(reached, target);
         }
-        for slot in self.taken.and_not(&self.reads).and_not(&from.done).each() {
-            let has_twin_left = !self.twins[slot].and_not(&from.done).is_empty();
-            if slot == target || has_twin_left || self.is_silent(&from, slot) {
+        for slot in self.occupied.and_not(&self.reads).and_not(&from.linearized).iter() {
+            let has_earlier_duplicate =
+                !self.earlier_duplicates[slot].and_not(&from.linearized).is_empty();
+            if slot == target || has_earlier_duplicate || self.is_silent(&from, slot) {
                 continue;
             }
             let Some(reached) = self.apply(&from, slot) else { continue };
-            if reached.done.has(target) {
+            if reached.linearized.has(target) {
                 self.keep(reached, target);
-            } else if self.tried.insert(reached) {
+            } else if self.visited.insert(reached) {
                 self.stack.push(reached);
             }
         }
@@ -371,12 +373,12 @@ impl<'a, const W: usize> Search<'a, W> {
     /// Returns whether `slot` holds a write whose value no pending read or compare-and-set needs.
     fn is_silent(&self, from: &Configuration<W>, slot: usize) -> bool {
         let Action::Write(value) = self.action(slot) else { return false };
-        !self.taken.and_not(&self.writes).and_not(&from.done).each().any(|other| {
-            match self.action(other) {
+        !self.occupied.and_not(&self.writes).and_not(&from.linearized).iter().any(
+            |other| match self.action(other) {
                 Action::Read(wanted) | Action::Swap { old: wanted, .. } => wanted == value,
                 Action::Write(_) => false,
-            }
-        })
+            },
+        )
     }
 
     fn action(&self, slot: usize) -> Action {
@@ -392,24 +394,24 @@ impl<'a, const W: usize> Search<'a, W> {
             Action::Read(_) => {}
             Action::Write(value) => {
                 after.value = value;
-                after.covered = after.covered.or(&self.certain_writes.and_not(&from.done));
+                after.covered = after.covered.or(&self.certain_writes.and_not(&from.linearized));
             }
             Action::Swap { old, .. } if old != from.value => return None,
             Action::Swap { new, .. } => after.value = new,
         }
-        after.done.add(slot);
-        for read in self.reads.and_not(&after.done).each() {
+        after.linearized.add(slot);
+        for read in self.reads.and_not(&after.linearized).iter() {
             if self.action(read) == Action::Read(after.value) {
-                after.done.add(read);
+                after.linearized.add(read);
             }
         }
-        after.covered = after.covered.and_not(&after.done);
+        after.covered = after.covered.and_not(&after.linearized);
         Some(after)
     }
 
     /// Removes `slot` from `configuration` and adds the result to the next set of configurations.
     fn keep(&mut self, mut configuration: Configuration<W>, slot: usize) {
-        configuration.done.remove(slot);
+        configuration.linearized.remove(slot);
         configuration.covered.remove(slot);
         if self.next_seen.insert(configuration) {
             self.next.push(configuration);
@@ -418,7 +420,7 @@ impl<'a, const W: usize> Search<'a, W> {
 
     /// Builds a counterexample for an operation that cannot be linearized. It lists that operation
     /// first, then the writers of the possible current values and the other pending operations.
-    fn refute(&self, call: u32) -> Refutation {
+    fn counterexample(&self, call: u32) -> Counterexample {
         let culprit = &self.calls[call as usize];
         let mut values: Vec<u32> = self.configurations.iter().map(|c| c.value).collect();
         values.sort_unstable();
@@ -426,19 +428,19 @@ impl<'a, const W: usize> Search<'a, W> {
         let before = self.calls.iter().rev().filter(|other| other.invoked < culprit.deadline);
         let mut operations: Vec<OperationId> = Vec::new();
         for &value in &values {
-            let writes = |call: &&Call| match call.action {
+            let writes = |call: &&RegisterOp| match call.action {
                 Action::Write(new) | Action::Swap { new, .. } => new == value,
                 Action::Read(_) => false,
             };
             operations.extend(before.clone().find(|call| writes(call)).map(|call| call.id));
         }
-        let slots = self.taken.each().filter(|&slot| self.open[slot] != call);
+        let slots = self.occupied.iter().filter(|&slot| self.open[slot] != call);
         operations.extend(slots.map(|slot| self.calls[self.open[slot] as usize].id));
         operations.sort();
         operations.dedup();
         operations.retain(|&id| id != culprit.id);
         operations.insert(0, culprit.id);
-        let words = format!(
+        let explanation = format!(
             "the first operation cannot be linearized; {} possible before it, and the other \
              operations wrote a possible value or were concurrent with it",
             match values.len() {
@@ -446,7 +448,7 @@ impl<'a, const W: usize> Search<'a, W> {
                 count => format!("{count} values were"),
             }
         );
-        Refutation { operations, words }
+        Counterexample { operations, explanation }
     }
 }
 
@@ -454,27 +456,27 @@ impl<'a, const W: usize> Search<'a, W> {
 mod tests {
     use super::*;
 
-    fn swaps(pairs: impl Iterator<Item = (u32, u32)>) -> Vec<Call> {
+    fn swaps(pairs: impl Iterator<Item = (u32, u32)>) -> Vec<RegisterOp> {
         let calls = pairs.enumerate().map(|(index, (old, new))| {
             let (id, action) = (OperationId(index as u32), Action::Swap { old, new });
-            Call { id, action, invoked: index as u32, deadline: NEVER }
+            RegisterOp { id, action, invoked: index as u32, deadline: NEVER }
         });
         calls.collect()
     }
 
-    fn read(calls: &mut Vec<Call>, value: u32) {
+    fn read(calls: &mut Vec<RegisterOp>, value: u32) {
         let at = calls.len() as u32 + 1000;
         let (id, action) = (OperationId(calls.len() as u32), Action::Read(value));
-        calls.push(Call { id, action, invoked: 2 * at, deadline: 2 * at + 1 });
+        calls.push(RegisterOp { id, action, invoked: 2 * at, deadline: 2 * at + 1 });
     }
 
     #[test]
-    fn too_many_orders_are_an_error_and_no_verdict() {
+    fn exceeding_search_limit_is_an_error() {
         let mut calls = swaps((0..8).flat_map(|old| (1..8).map(move |new| (old, new))));
         for value in [1, 2, 3, 4, 5, 6, 7, 1, 2, 3] {
             read(&mut calls, value);
         }
-        let mut search = Search::<1>::new(&calls);
+        let mut search = LinearizationSearch::<1>::new(&calls);
         search.explored_max = 1000;
         let error = search.run(&events(&calls, 8)).unwrap_err();
         assert!(error.0.contains("too many possible orders"), "{error}");
@@ -482,12 +484,12 @@ mod tests {
     }
 
     #[test]
-    fn of_equal_operations_of_unknown_outcome_one_order_is_tried() {
+    fn identical_unknown_operations_are_tried_in_one_order() {
         let mut calls = swaps((0..30).flat_map(|_| [(0, 1), (1, 0)]));
         for index in 0..30 {
             read(&mut calls, 1 - index % 2);
         }
-        let mut search = Search::<1>::new(&calls);
+        let mut search = LinearizationSearch::<1>::new(&calls);
         search.explored_max = 10_000;
         assert!(search.run(&events(&calls, 2)).unwrap().is_none());
     }

@@ -4,18 +4,18 @@ use super::*;
 use crate::history::{Function, Step};
 
 /// A seeded linear congruential generator, so that a failure can be reproduced from its seed.
-pub(crate) struct Dice(pub u64);
+pub(crate) struct TestRng(pub u64);
 
-impl Dice {
-    fn roll(&mut self, sides: u64) -> u64 {
+impl TestRng {
+    fn below(&mut self, bound: u64) -> u64 {
         self.0 = self.0.wrapping_mul(6364136223846793005).wrapping_add(1442695040888963407);
-        (self.0 >> 33) % sides
+        (self.0 >> 33) % bound
     }
 }
 
 /// Returns whether the operations in the bit set `left` are linearizable from `value`, by trying
 /// every order.
-fn brute_force(calls: &[Call], value: u32, left: u32) -> bool {
+fn brute_force(calls: &[RegisterOp], value: u32, left: u32) -> bool {
     let certain = |index: usize| calls[index].deadline != NEVER;
     let remaining: Vec<usize> = (0..calls.len()).filter(|index| left >> index & 1 == 1).collect();
     if remaining.iter().all(|&index| !certain(index)) {
@@ -38,28 +38,28 @@ fn brute_force(calls: &[Call], value: u32, left: u32) -> bool {
 
 /// Returns random operations and the number of possible values. If `unique` is set, every write has
 /// a distinct value and there is no compare-and-set.
-fn random_calls(dice: &mut Dice, unique: bool) -> (Vec<Call>, usize) {
-    let count = 2 + dice.roll(7) as usize;
-    let mut moments: Vec<u32> = (0..2 * count as u32).collect();
-    for index in (1..moments.len()).rev() {
-        moments.swap(index, dice.roll(index as u64 + 1) as usize);
+fn random_calls(rng: &mut TestRng, unique: bool) -> (Vec<RegisterOp>, usize) {
+    let count = 2 + rng.below(7) as usize;
+    let mut times: Vec<u32> = (0..2 * count as u32).collect();
+    for index in (1..times.len()).rev() {
+        times.swap(index, rng.below(index as u64 + 1) as usize);
     }
     let value_count = if unique { count + 1 } else { 3 };
-    let mut calls: Vec<Call> = moments
+    let mut calls: Vec<RegisterOp> = times
         .chunks(2)
         .enumerate()
         .map(|(index, pair)| {
-            let any = dice.roll(value_count as u64) as u32;
+            let any = rng.below(value_count as u64) as u32;
             let written = if unique { index as u32 + 1 } else { any };
-            let action = match dice.roll(if unique { 4 } else { 6 }) {
+            let action = match rng.below(if unique { 4 } else { 6 }) {
                 0 | 1 => Action::Read(any),
                 2 | 3 => Action::Write(written),
-                _ => Action::Swap { old: any, new: dice.roll(3) as u32 },
+                _ => Action::Swap { old: any, new: rng.below(3) as u32 },
             };
-            let is_info = dice.roll(6) == 0 && !matches!(action, Action::Read(_));
+            let is_info = rng.below(6) == 0 && !matches!(action, Action::Read(_));
             let deadline = if is_info { NEVER } else { pair[0].max(pair[1]) };
             let id = OperationId(index as u32);
-            Call { id, action, invoked: pair[0].min(pair[1]), deadline }
+            RegisterOp { id, action, invoked: pair[0].min(pair[1]), deadline }
         })
         .collect();
     calls.sort_by_key(|call| call.invoked);
@@ -67,12 +67,12 @@ fn random_calls(dice: &mut Dice, unique: bool) -> (Vec<Call>, usize) {
 }
 
 #[test]
-fn the_search_agrees_with_trying_every_order() {
+fn search_agrees_with_brute_force() {
     let mut linearizable = 0;
     for seed in 0..60_000 {
-        let (calls, values) = random_calls(&mut Dice(seed), seed % 2 == 0);
+        let (calls, values) = random_calls(&mut TestRng(seed), seed % 2 == 0);
         let expected = brute_force(&calls, NIL_VALUE, (1 << calls.len()) - 1);
-        let found = search::decide(&calls, values).unwrap();
+        let found = search::check(&calls, values).unwrap();
         assert_eq!(found.is_none(), expected, "seed {seed}: {calls:#?}");
         linearizable += usize::from(expected);
     }
@@ -83,9 +83,9 @@ fn the_search_agrees_with_trying_every_order() {
 fn the_zones_agree_with_the_search() {
     let mut decided = 0;
     for seed in 0..40_000 {
-        let (calls, values) = random_calls(&mut Dice(seed), true);
-        let Some(found) = zones::decide(&calls, values) else { continue };
-        let expected = search::decide(&calls, values).unwrap();
+        let (calls, values) = random_calls(&mut TestRng(seed), true);
+        let Some(found) = zones::check(&calls, values) else { continue };
+        let expected = search::check(&calls, values).unwrap();
         assert_eq!(found.is_none(), expected.is_none(), "seed {seed}: {calls:#?}");
         decided += 1;
     }
@@ -94,35 +94,35 @@ fn the_zones_agree_with_the_search() {
 
 /// The operations need more than one word of slots, and have too many subsets to enumerate.
 #[test]
-fn a_hundred_writes_at_once_are_decided_soon() {
-    let call = |id: u32, action, invoked, deadline| Call {
+fn hundred_concurrent_writes_are_checked_quickly() {
+    let call = |id: u32, action, invoked, deadline| RegisterOp {
         id: OperationId(id),
         action,
         invoked,
         deadline,
     };
-    let mut calls: Vec<Call> =
+    let mut calls: Vec<RegisterOp> =
         (0..100).map(|n| call(n, Action::Write(1 + n % 50), n, 200 + n)).collect();
     calls.push(call(100, Action::Read(7), 400, 401));
-    assert!(zones::decide(&calls, 51).is_none(), "values are written twice");
-    assert!(search::decide(&calls, 51).unwrap().is_none());
+    assert!(zones::check(&calls, 51).is_none(), "values are written twice");
+    assert!(search::check(&calls, 51).unwrap().is_none());
     calls.push(call(101, Action::Read(8), 402, 403));
-    let refutation = search::decide(&calls, 51).unwrap().expect("only one value was last");
-    assert_eq!(refutation.operations[0], OperationId(101));
+    let counterexample = search::check(&calls, 51).unwrap().expect("only one value was last");
+    assert_eq!(counterexample.operations[0], OperationId(101));
 }
 
 /// Only pending operations occupy slots, so the length of a history is not limited.
 #[test]
-fn any_number_of_operations_one_after_another_is_decided() {
-    let calls: Vec<Call> = (0..5000)
+fn sequential_operations_reuse_slots() {
+    let calls: Vec<RegisterOp> = (0..5000)
         .map(|n| {
             let value = 1 + n / 2 % 2;
             let action = if n % 2 == 0 { Action::Write(value) } else { Action::Read(value) };
-            Call { id: OperationId(n), action, invoked: 2 * n, deadline: 2 * n + 1 }
+            RegisterOp { id: OperationId(n), action, invoked: 2 * n, deadline: 2 * n + 1 }
         })
         .collect();
-    assert!(zones::decide(&calls, 3).is_none(), "values are written twice");
-    assert!(search::decide(&calls, 3).unwrap().is_none());
+    assert!(zones::check(&calls, 3).is_none(), "values are written twice");
+    assert!(search::check(&calls, 3).unwrap().is_none());
 }
 
 fn write(history: &mut History, process: i64, value: i64) -> OperationId {
@@ -146,12 +146,12 @@ fn read(history: &mut History, process: i64, value: i64) {
     let key = Atom::from(7);
     let step = Step::Read { key, value: None };
     let id = history.invoke(Atom::from(process), 0, Function::Read, &[step]);
-    let answer = Step::Read { key, value: Some(Atom::from(value)) };
-    history.complete(id, 0, Outcome::Ok, &[answer]);
+    let result = Step::Read { key, value: Some(Atom::from(value)) };
+    history.complete(id, 0, Outcome::Ok, &[result]);
 }
 
 #[test]
-fn a_stale_read_is_told_with_the_operations_that_show_it() {
+fn stale_read_is_reported_with_its_operations() {
     let mut history = History::new();
     for value in [1, 2] {
         let id = write(&mut history, 0, value);

@@ -18,7 +18,7 @@
 
 use crate::history::{NEVER, OperationId};
 
-use super::{Action, Call, NIL_VALUE, Refutation};
+use super::{Action, Counterexample, NIL_VALUE, RegisterOp};
 
 /// The time bounds of the operations on one value. `first_end` and `last_start` are event indexes
 /// plus 1, so that 0 precedes all events.
@@ -44,7 +44,7 @@ impl Zone {
         is_certain: false,
     };
 
-    fn add(&mut self, call: &Call) {
+    fn add(&mut self, call: &RegisterOp) {
         let (start, end) = (call.invoked + 1, call.deadline.saturating_add(1));
         if end < self.first_end {
             self.first_end = end;
@@ -76,7 +76,7 @@ impl Zone {
 /// Checks one register. Returns `None` if the algorithm does not apply because of a compare-and-set
 /// or a repeated value, `Some(None)` if the register is linearizable, and a counterexample
 /// otherwise.
-pub(super) fn decide(calls: &[Call], value_count: usize) -> Option<Option<Refutation>> {
+pub(super) fn check(calls: &[RegisterOp], value_count: usize) -> Option<Option<Counterexample>> {
     let mut zones = vec![Zone::EMPTY; value_count];
     for call in calls {
         match call.action {
@@ -100,7 +100,7 @@ pub(super) fn decide(calls: &[Call], value_count: usize) -> Option<Option<Refuta
 
 /// Finds a read of a value that was never written, or whose write was invoked only after the read
 /// completed.
-fn find_early_read(calls: &[Call], zones: &[Zone]) -> Option<Refutation> {
+fn find_early_read(calls: &[RegisterOp], zones: &[Zone]) -> Option<Counterexample> {
     for call in calls {
         let Action::Read(value) = call.action else { continue };
         if value == NIL_VALUE {
@@ -108,12 +108,12 @@ fn find_early_read(calls: &[Call], zones: &[Zone]) -> Option<Refutation> {
         }
         match zones[value as usize].write {
             None => {
-                let words = "a read returned a value that was never written".to_string();
-                return Some(Refutation { operations: vec![call.id], words });
+                let explanation = "a read returned a value that was never written".to_string();
+                return Some(Counterexample { operations: vec![call.id], explanation });
             }
             Some((write, invoked)) if call.deadline < invoked => {
-                let words = "a read ended before the write of its value began".to_string();
-                return Some(Refutation { operations: vec![call.id, write], words });
+                let explanation = "a read ended before the write of its value began".to_string();
+                return Some(Counterexample { operations: vec![call.id, write], explanation });
             }
             Some(_) => {}
         }
@@ -121,7 +121,7 @@ fn find_early_read(calls: &[Call], zones: &[Zone]) -> Option<Refutation> {
     None
 }
 
-fn find_conflict(mut zones: Vec<Zone>) -> Option<Refutation> {
+fn find_conflict(mut zones: Vec<Zone>) -> Option<Counterexample> {
     // Nil is the initial value, so its zone starts before all events.
     let nil = &mut zones[NIL_VALUE as usize];
     if nil.has_reads {
@@ -157,8 +157,8 @@ fn find_conflict(mut zones: Vec<Zone>) -> Option<Refutation> {
     None
 }
 
-fn conflict(one: &Zone, other: &Zone, words: &str) -> Refutation {
+fn conflict(one: &Zone, other: &Zone, explanation: &str) -> Counterexample {
     let mut operations = one.operations();
     operations.extend(other.operations());
-    Refutation { operations, words: words.to_string() }
+    Counterexample { operations, explanation: explanation.to_string() }
 }

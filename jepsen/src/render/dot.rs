@@ -22,7 +22,7 @@ pub fn dot(history: &History, verdict: &Verdict) -> String {
                 edge.from.0,
                 edge.to.0,
                 edge.reason.name(),
-                quoted(&edge.words),
+                quoted(&edge.explanation),
                 color(edge.reason),
             );
         }

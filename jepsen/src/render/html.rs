@@ -5,15 +5,15 @@
 
 use std::collections::BTreeSet;
 
-use super::load_chart::{Shade, charts};
-use super::{escaped, svg};
+use super::load_chart::{FaultInterval, charts};
+use super::{escape_xml, svg};
 use crate::history::{History, NEVER, Operation, OperationId, Outcome};
 use crate::verdict::Verdict;
 
 const BARS_MAX: usize = 2000;
 /// Number of operations shown before and after each anomalous operation when the history is too
 /// long to show in full.
-const NEIGHBOURS: u32 = 20;
+const NEIGHBORS: u32 = 20;
 const ROW_HEIGHT: usize = 26;
 const EVENT_WIDTH: usize = 28;
 const LABEL_WIDTH: usize = 90;
@@ -25,21 +25,21 @@ pub fn html(history: &History, verdict: &Verdict, title: &str) -> String {
 
 /// Returns the HTML report of a cluster test that ran for `length_ns`. It starts with charts of
 /// throughput and latency over time, with the fault intervals shaded.
-pub fn html_of_run(
+pub fn run_html(
     history: &History,
     verdict: &Verdict,
     title: &str,
     length_ns: i64,
-    shades: &[Shade],
+    faults: &[FaultInterval],
 ) -> String {
-    page(history, verdict, title, &charts(history, length_ns, shades))
+    page(history, verdict, title, &charts(history, length_ns, faults))
 }
 
 fn page(history: &History, verdict: &Verdict, title: &str, charts: &str) -> String {
-    let guilty: BTreeSet<OperationId> =
+    let anomalous: BTreeSet<OperationId> =
         verdict.anomalies.iter().flat_map(|anomaly| anomaly.operations.iter().copied()).collect();
-    let shown = shown(history, &guilty);
-    let title = escaped(title);
+    let shown = select_operations(history, &anomalous);
+    let title = escape_xml(title);
     format!(
         "<!doctype html>\n<meta charset=\"utf-8\">\n<title>{title}</title>\n<style>\n\
          body {{ font-family: sans-serif; margin: 2em; color: #1b2631 }}\n\
@@ -57,22 +57,22 @@ fn page(history: &History, verdict: &Verdict, title: &str, charts: &str) -> Stri
             true => "no anomalies found".to_string(),
             false => format!("found {}", verdict.names().join(", ")),
         },
-        escaped(&verdict.to_string()),
+        escape_xml(&verdict.to_string()),
         svg(history, verdict),
-        timeline(history, &shown, &guilty),
+        timeline(history, &shown, &anomalous),
     )
 }
 
 /// Selects the operations for the timeline: all of them in a short history, otherwise those near
 /// anomalies, or the first `BARS_MAX` if there is no anomaly.
-fn shown(history: &History, guilty: &BTreeSet<OperationId>) -> Vec<OperationId> {
+fn select_operations(history: &History, anomalous: &BTreeSet<OperationId>) -> Vec<OperationId> {
     let count = history.operation_count() as u32;
     if count as usize <= BARS_MAX {
         return (0..count).map(OperationId).collect();
     }
     let mut shown = BTreeSet::new();
-    for id in guilty {
-        let range = id.0.saturating_sub(NEIGHBOURS)..(id.0 + NEIGHBOURS + 1).min(count);
+    for id in anomalous {
+        let range = id.0.saturating_sub(NEIGHBORS)..(id.0 + NEIGHBORS + 1).min(count);
         shown.extend(range.map(OperationId));
         if shown.len() > BARS_MAX {
             break;
@@ -84,7 +84,7 @@ fn shown(history: &History, guilty: &BTreeSet<OperationId>) -> Vec<OperationId> 
     shown.into_iter().collect()
 }
 
-fn timeline(history: &History, shown: &[OperationId], guilty: &BTreeSet<OperationId>) -> String {
+fn timeline(history: &History, shown: &[OperationId], anomalous: &BTreeSet<OperationId>) -> String {
     let mut events: Vec<u32> = Vec::new();
     let mut processes: Vec<u32> = Vec::new();
     for &id in shown {
@@ -103,16 +103,16 @@ fn timeline(history: &History, shown: &[OperationId], guilty: &BTreeSet<Operatio
     let mut body = String::new();
     for (row, &process) in processes.iter().enumerate() {
         let y = row * ROW_HEIGHT + ROW_HEIGHT / 2 + 4;
-        let name = escaped(&history.names.text(history.process_atom(process)));
+        let name = escape_xml(&history.names.text(history.process_atom(process)));
         body += &format!("<text x=\"4\" y=\"{y}\">process {name}</text>\n");
     }
     for &id in shown {
         let operation = history.operation(id);
         let row = processes.partition_point(|&process| process < operation.process);
-        body += &bar(history, id, operation, row, &events, guilty.contains(&id));
+        body += &bar(history, id, operation, row, &events, anomalous.contains(&id));
     }
     let count = shown.len();
-    let note = match (count < history.operation_count(), guilty.is_empty()) {
+    let note = match (count < history.operation_count(), anomalous.is_empty()) {
         (false, _) => String::new(),
         (true, true) => format!("<p>The first {count} operations</p>\n"),
         (true, false) => format!("<p>{count} operations near the anomalies</p>\n"),
@@ -129,26 +129,27 @@ fn bar(
     operation: &Operation,
     row: usize,
     events: &[u32],
-    is_guilty: bool,
+    is_anomalous: bool,
 ) -> String {
-    let place = |event: u32| LABEL_WIDTH + events.partition_point(|&e| e < event) * EVENT_WIDTH;
-    let (left, right) = (place(operation.invoked), place(operation.completed));
+    let x_position =
+        |event: u32| LABEL_WIDTH + events.partition_point(|&e| e < event) * EVENT_WIDTH;
+    let (left, right) = (x_position(operation.invoked), x_position(operation.completed));
     let class = match operation.outcome {
         Outcome::Ok => "ok",
         Outcome::Fail => "fail",
         Outcome::Info => "info",
     };
-    let guilty = if is_guilty { " anomalous" } else { "" };
+    let anomalous = if is_anomalous { " anomalous" } else { "" };
     let width = (right - left).max(EVENT_WIDTH / 2);
     let (y, text_y) = (row * ROW_HEIGHT + 2, row * ROW_HEIGHT + ROW_HEIGHT / 2 + 4);
     let height = ROW_HEIGHT - 4;
-    let title = escaped(&history.describe(id));
-    let letters = width / 7;
+    let title = escape_xml(&history.describe(id));
+    let max_chars = width / 7;
     let label: String =
-        format!("T{} {}", id.0, history.describe_steps(id)).chars().take(letters).collect();
-    let label = escaped(&label);
+        format!("T{} {}", id.0, history.describe_steps(id)).chars().take(max_chars).collect();
+    let label = escape_xml(&label);
     format!(
-        "<g><title>{title}</title><rect class=\"{class}{guilty}\" x=\"{left}\" y=\"{y}\" \
+        "<g><title>{title}</title><rect class=\"{class}{anomalous}\" x=\"{left}\" y=\"{y}\" \
          width=\"{width}\" height=\"{height}\" rx=\"3\"/><text x=\"{}\" y=\"{text_y}\">{label}\
          </text></g>\n",
         left + 3

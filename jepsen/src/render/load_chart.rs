@@ -1,15 +1,15 @@
 //! SVG charts of throughput and latency over the course of a test run, with its faults shaded.
 
-use super::escaped;
+use super::escape_xml;
 use crate::history::History;
-use crate::stats::{Figures, figures};
+use crate::stats::{WindowStats, window_stats};
 
 /// An interval during which a fault was active, in nanoseconds since the start of the run.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Shade {
-    pub begins_ns: i64,
-    pub ends_ns: i64,
-    pub words: String,
+pub struct FaultInterval {
+    pub start_ns: i64,
+    pub end_ns: i64,
+    pub description: String,
 }
 
 const WINDOWS: i64 = 240;
@@ -19,26 +19,26 @@ const LEFT: f64 = 70.0;
 const WIDTH: f64 = 960.0;
 const HEIGHT: f64 = 180.0;
 const TOP: f64 = 24.0;
-const BETWEEN: f64 = 48.0;
+const CHART_GAP: f64 = 48.0;
 /// The bottom of the logarithmic latency axis (0.1 ms).
 const LATENCY_MIN_NS: f64 = 1e5;
 const LATENCY_DECADES: usize = 5;
 
 /// Returns HTML with a throughput chart and a latency chart on a shared time axis. Fault intervals
 /// are shaded and numbered, and described in a list below the charts.
-pub(super) fn charts(history: &History, length_ns: i64, shades: &[Shade]) -> String {
+pub(super) fn charts(history: &History, length_ns: i64, faults: &[FaultInterval]) -> String {
     let width_ns = (length_ns / WINDOWS).max(WINDOW_MIN_NS);
-    let windows = figures(history, width_ns);
+    let windows = window_stats(history, width_ns);
     let length_ns = length_ns.max(windows.len() as i64 * width_ns) as f64;
     let x = |time_ns: f64| LEFT + WIDTH * time_ns / length_ns;
-    let second = TOP + HEIGHT + BETWEEN;
+    let second = TOP + HEIGHT + CHART_GAP;
     let bottom = second + HEIGHT;
     let mut body = String::new();
-    for (number, shade) in (1..).zip(shades) {
-        let (left, right) = (x(shade.begins_ns as f64), x(shade.ends_ns as f64));
-        let words = escaped(&shade.words);
+    for (number, fault) in (1..).zip(faults) {
+        let (left, right) = (x(fault.start_ns as f64), x(fault.end_ns as f64));
+        let caption = escape_xml(&fault.description);
         body += &format!(
-            "<g><title>{words}</title><rect class=\"fault\" x=\"{left:.1}\" y=\"{TOP}\" \
+            "<g><title>{caption}</title><rect class=\"fault\" x=\"{left:.1}\" y=\"{TOP}\" \
              width=\"{:.1}\" height=\"{:.1}\"/><text x=\"{:.1}\" y=\"{:.1}\" \
              text-anchor=\"middle\">{number}</text></g>\n",
             (right - left).max(1.0),
@@ -47,12 +47,12 @@ pub(super) fn charts(history: &History, length_ns: i64, shades: &[Shade]) -> Str
             TOP - 6.0,
         );
     }
-    body += &seconds(length_ns, bottom, &x);
+    body += &time_axis(length_ns, bottom, &x);
     let middle = |window: usize| x((window as f64 + 0.5) * width_ns as f64);
     body += &throughput(&windows, width_ns as f64 / SECOND_NS, &middle);
     body += &latency(&windows, second, &middle);
     let list: String =
-        shades.iter().map(|shade| format!("<li>{}</li>\n", shade_words(shade))).collect();
+        faults.iter().map(|fault| format!("<li>{}</li>\n", describe_fault(fault))).collect();
     format!(
         "<svg class=\"load\" xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {} {}\" \
          font-family=\"sans-serif\" font-size=\"12\">\n{body}</svg>\n<ol>\n{list}</ol>\n",
@@ -61,22 +61,22 @@ pub(super) fn charts(history: &History, length_ns: i64, shades: &[Shade]) -> Str
     )
 }
 
-fn shade_words(shade: &Shade) -> String {
-    let begins = shade.begins_ns as f64 / SECOND_NS;
-    let ends = shade.ends_ns as f64 / SECOND_NS;
-    format!("{begins:.1} s to {ends:.1} s: {}", escaped(&shade.words))
+fn describe_fault(fault: &FaultInterval) -> String {
+    let begins = fault.start_ns as f64 / SECOND_NS;
+    let ends = fault.end_ns as f64 / SECOND_NS;
+    format!("{begins:.1} s to {ends:.1} s: {}", escape_xml(&fault.description))
 }
 
 /// Returns the SVG labels of the time axis, in seconds.
-fn seconds(length_ns: f64, bottom: f64, x: &dyn Fn(f64) -> f64) -> String {
+fn time_axis(length_ns: f64, bottom: f64, x: &dyn Fn(f64) -> f64) -> String {
     let length_s = length_ns / SECOND_NS;
     let step = round_up(length_s / 12.0).max(1.0);
     let mut text = String::new();
     let mut at = 0.0;
     while at <= length_s {
-        let place = x(at * SECOND_NS);
+        let position = x(at * SECOND_NS);
         text += &format!(
-            "<text x=\"{place:.1}\" y=\"{:.1}\" text-anchor=\"middle\">{at} s</text>\n",
+            "<text x=\"{position:.1}\" y=\"{:.1}\" text-anchor=\"middle\">{at} s</text>\n",
             bottom + 16.0
         );
         at += step;
@@ -91,17 +91,17 @@ fn round_up(number: f64) -> f64 {
     steps.into_iter().find(|step| *step >= number).unwrap_or(10.0 * decade)
 }
 
-fn throughput(windows: &[Figures], window_s: f64, middle: &dyn Fn(usize) -> f64) -> String {
+fn throughput(windows: &[WindowStats], window_s: f64, middle: &dyn Fn(usize) -> f64) -> String {
     let rate = |count: usize| count as f64 / window_s;
     let counts = windows.iter().flat_map(|window| [window.ok, window.failed, window.unknown]);
     let top = round_up(rate(counts.max().unwrap_or(0)));
-    let place = |rate: f64| TOP + HEIGHT * (1.0 - rate / top);
+    let position = |rate: f64| TOP + HEIGHT * (1.0 - rate / top);
     let mut text = title("operations per second", TOP);
     for share in [0.0, 0.5, 1.0] {
-        text += &grid(&format!("{}", top * share), place(top * share));
+        text += &grid(&format!("{}", top * share), position(top * share));
     }
-    let mut draw = |class: &str, count: fn(&Figures) -> usize| {
-        text += &line(class, windows, middle, &|window| Some(place(rate(count(window)))));
+    let mut draw = |class: &str, count: fn(&WindowStats) -> usize| {
+        text += &line(class, windows, middle, &|window| Some(position(rate(count(window)))));
     };
     draw("ok", |window| window.ok);
     draw("fail", |window| window.failed);
@@ -109,18 +109,18 @@ fn throughput(windows: &[Figures], window_s: f64, middle: &dyn Fn(usize) -> f64)
     text
 }
 
-fn latency(windows: &[Figures], top: f64, middle: &dyn Fn(usize) -> f64) -> String {
-    let place = |ns: f64| {
+fn latency(windows: &[WindowStats], top: f64, middle: &dyn Fn(usize) -> f64) -> String {
+    let position = |ns: f64| {
         let decades = (ns / LATENCY_MIN_NS).log10().clamp(0.0, LATENCY_DECADES as f64);
         top + HEIGHT * (1.0 - decades / LATENCY_DECADES as f64)
     };
     let mut text = title("latency", top);
     for (decade, label) in ["0.1 ms", "1 ms", "10 ms", "0.1 s", "1 s", "10 s"].iter().enumerate() {
-        text += &grid(label, place(LATENCY_MIN_NS * 10f64.powi(decade as i32)));
+        text += &grid(label, position(LATENCY_MIN_NS * 10f64.powi(decade as i32)));
     }
-    let mut draw = |class: &str, ns: fn(&Figures) -> i64| {
+    let mut draw = |class: &str, ns: fn(&WindowStats) -> i64| {
         text += &line(class, windows, middle, &|window| {
-            (window.ok > 0).then(|| place(ns(window) as f64))
+            (window.ok > 0).then(|| position(ns(window) as f64))
         });
     };
     draw("p50", |window| window.latency.p50_ns);
@@ -129,8 +129,12 @@ fn latency(windows: &[Figures], top: f64, middle: &dyn Fn(usize) -> f64) -> Stri
     text
 }
 
-fn title(words: &str, top: f64) -> String {
-    format!("<text x=\"{}\" y=\"{}\" font-weight=\"bold\">{words}</text>\n", LEFT + 4.0, top + 14.0)
+fn title(caption: &str, top: f64) -> String {
+    format!(
+        "<text x=\"{}\" y=\"{}\" font-weight=\"bold\">{caption}</text>\n",
+        LEFT + 4.0,
+        top + 14.0
+    )
 }
 
 fn grid(label: &str, y: f64) -> String {
@@ -146,14 +150,14 @@ fn grid(label: &str, y: f64) -> String {
 /// `position` returns `None`.
 fn line(
     class: &str,
-    windows: &[Figures],
+    windows: &[WindowStats],
     middle: &dyn Fn(usize) -> f64,
-    place: &dyn Fn(&Figures) -> Option<f64>,
+    position: &dyn Fn(&WindowStats) -> Option<f64>,
 ) -> String {
     let mut path = String::new();
     let mut is_drawing = false;
     for (index, window) in windows.iter().enumerate() {
-        let y = place(window);
+        let y = position(window);
         if let Some(y) = y {
             // Each segment starts with a tiny horizontal stroke so that an isolated point is
             // visible.
@@ -171,15 +175,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_axis_ends_at_a_round_number() {
+    fn axis_limit_is_rounded_up() {
         let rounded = [0.0, 1.0, 1.5, 7.0, 23.0, 5_001.0].map(round_up);
         assert_eq!(rounded, [1.0, 1.0, 2.0, 10.0, 50.0, 10_000.0]);
     }
 
     #[test]
-    fn a_line_is_broken_where_nothing_succeeded() {
-        let full = Figures { ok: 1, ..Figures::default() };
-        let windows = [full, full, Figures::default(), full];
+    fn line_has_gap_for_window_without_successes() {
+        let full = WindowStats { ok: 1, ..WindowStats::default() };
+        let windows = [full, full, WindowStats::default(), full];
         let path = line("p50", &windows, &|at| at as f64, &|w| (w.ok > 0).then_some(2.0));
         assert!(path.contains("d=\"M0.0 2.0h.1L1.0 2.0M3.0 2.0h.1\""), "{path}");
     }

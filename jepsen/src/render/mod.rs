@@ -7,17 +7,17 @@ mod load_chart;
 mod svg;
 
 pub use dot::dot;
-pub use html::{html, html_of_run};
-pub use load_chart::Shade;
+pub use html::{html, run_html};
+pub use load_chart::FaultInterval;
 pub use svg::svg;
 
 use crate::verdict::EdgeReason;
 
 /// Escapes `text` for use in XML or HTML content and double-quoted attributes.
-fn escaped(text: &str) -> String {
+fn escape_xml(text: &str) -> String {
     let mut escaped = String::with_capacity(text.len());
-    for letter in text.chars() {
-        match letter {
+    for character in text.chars() {
+        match character {
             '&' => escaped += "&amp;",
             '<' => escaped += "&lt;",
             '>' => escaped += "&gt;",

@@ -3,7 +3,7 @@
 
 use std::f64::consts::TAU;
 
-use super::{color, escaped};
+use super::{color, escape_xml};
 use crate::history::History;
 use crate::verdict::{Anomaly, Verdict};
 
@@ -16,7 +16,7 @@ pub fn svg(history: &History, verdict: &Verdict) -> String {
     let mut body = String::new();
     let mut top = 10.0;
     for anomaly in verdict.anomalies.iter().filter(|anomaly| !anomaly.cycle.is_empty()) {
-        top += ring(history, anomaly, top, &mut body);
+        top += render_cycle(history, anomaly, top, &mut body);
     }
     format!(
         "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {WIDTH} {top}\" \
@@ -29,13 +29,13 @@ pub fn svg(history: &History, verdict: &Verdict) -> String {
 
 /// Appends the SVG elements of one cycle to `body`, starting at y coordinate `top`. Returns the
 /// height used.
-fn ring(history: &History, anomaly: &Anomaly, top: f64, body: &mut String) -> f64 {
+fn render_cycle(history: &History, anomaly: &Anomaly, top: f64, body: &mut String) -> f64 {
     let count = anomaly.cycle.len();
     let radius = 60.0 + 30.0 * count as f64;
     let (center_x, center_y) = (WIDTH / 2.0, top + 50.0 + radius);
-    let place = |index: usize| {
-        let turn = TAU * (index % count) as f64 / count as f64 - TAU / 4.0;
-        (center_x + 2.2 * radius.min(140.0) * turn.cos(), center_y + radius * turn.sin())
+    let position = |index: usize| {
+        let angle = TAU * (index % count) as f64 / count as f64 - TAU / 4.0;
+        (center_x + 2.2 * radius.min(140.0) * angle.cos(), center_y + radius * angle.sin())
     };
     *body += &format!(
         "<text x=\"10\" y=\"{}\" font-size=\"16\" font-weight=\"bold\">{}</text>\n",
@@ -43,7 +43,7 @@ fn ring(history: &History, anomaly: &Anomaly, top: f64, body: &mut String) -> f6
         anomaly.kind.name()
     );
     for (index, edge) in anomaly.cycle.iter().enumerate() {
-        let (from, to) = (place(index), place(index + 1));
+        let (from, to) = (position(index), position(index + 1));
         // Curve each arrow so that two arrows between the same pair of boxes do not overlap.
         let (middle_x, middle_y) = ((from.0 + to.0) / 2.0, (from.1 + to.1) / 2.0);
         let (across_x, across_y) = (from.1 - to.1, to.0 - from.0);
@@ -61,12 +61,12 @@ fn ring(history: &History, anomaly: &Anomaly, top: f64, body: &mut String) -> f6
             start.1,
             end.0,
             end.1,
-            escaped(&edge.words),
+            escape_xml(&edge.explanation),
             edge.reason.name(),
         );
     }
     for (index, edge) in anomaly.cycle.iter().enumerate() {
-        let (x, y) = place(index);
+        let (x, y) = position(index);
         *body += &format!(
             "<rect x=\"{:.1}\" y=\"{:.1}\" width=\"{BOX_WIDTH}\" height=\"{BOX_HEIGHT}\" rx=\"6\" \
              fill=\"#fdfefe\" stroke=\"#2c3e50\"/>\n<text x=\"{x:.1}\" y=\"{:.1}\" \
@@ -77,8 +77,8 @@ fn ring(history: &History, anomaly: &Anomaly, top: f64, body: &mut String) -> f6
             y - 6.0,
             edge.from.0,
             y + 12.0,
-            escaped(&shortened(&history.describe_steps(edge.from), 34)),
-            escaped(&history.describe(edge.from)),
+            escape_xml(&truncate_label(&history.describe_steps(edge.from), 34)),
+            escape_xml(&history.describe(edge.from)),
         );
     }
     2.0 * radius + 100.0
@@ -94,9 +94,9 @@ fn edge_of_box(middle: (f64, f64), towards: (f64, f64)) -> (f64, f64) {
     (middle.0 + x * share, middle.1 + y * share)
 }
 
-fn shortened(text: &str, letters: usize) -> String {
-    if text.chars().count() <= letters {
+fn truncate_label(text: &str, max_chars: usize) -> String {
+    if text.chars().count() <= max_chars {
         return text.to_string();
     }
-    text.chars().take(letters - 1).chain(['…']).collect()
+    text.chars().take(max_chars - 1).chain(['…']).collect()
 }

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use basalt_jepsen::nemesis::data_centre;
+use basalt_jepsen::nemesis::data_center;
 use tempfile::TempDir;
 
 use super::disks::{self, Disks};
@@ -14,16 +14,16 @@ use super::node::{Node, SECRET};
 use super::session::Session;
 
 /// Maximum time to wait for the nodes of a new cluster to come online.
-const READY_WITHIN: Duration = Duration::from_secs(60);
-const POLL: Duration = Duration::from_millis(100);
+const READY_TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The configuration of a test cluster.
-pub struct Plan {
+pub struct ClusterConfig {
     /// Path of the `basalt` executable.
     pub basalt: PathBuf,
     pub nodes: usize,
     /// Number of replicas of each row.
-    pub copies: u8,
+    pub replication_factor: u8,
     /// Whether each node gets its own small file system, which the disk fault can fill.
     pub has_disks: bool,
 }
@@ -34,7 +34,7 @@ pub struct Cluster {
     pub nodes: Vec<Node>,
     pub network: Network,
     /// A message for each process that exited unexpectedly.
-    ended: Vec<String>,
+    unexpected_exits: Vec<String>,
     basalt: PathBuf,
     disks: Disks,
     folder: TempDir,
@@ -42,8 +42,8 @@ pub struct Cluster {
 
 impl Cluster {
     /// Starts the nodes and waits until all are online. Bucket rebalancing is initially disabled.
-    pub async fn start(plan: Plan) -> Result<Cluster, String> {
-        let Plan { basalt, nodes: count, copies, has_disks } = plan;
+    pub async fn start(config: ClusterConfig) -> Result<Cluster, String> {
+        let ClusterConfig { basalt, nodes: count, replication_factor, has_disks } = config;
         let folder = tempfile::Builder::new().prefix("basalt-jepsen-").tempdir();
         let folder =
             folder.map_err(|error| format!("cannot create a temporary directory: {error}"))?;
@@ -53,14 +53,15 @@ impl Cluster {
         let nodes = nodes.map(|(number, (ports, advertised))| {
             let flags = vec![
                 format!("--advertise={advertised}"),
-                format!("--init-replication-factor={copies}"),
-                format!("--failure-domain=dc=dc{}", data_centre(number) + 1),
+                format!("--init-replication-factor={replication_factor}"),
+                format!("--failure-domain=dc=dc{}", data_center(number) + 1),
             ];
             Node::new(format!("n{}", number + 1), &basalt, folder.path(), *ports, flags)
         });
         let nodes = nodes.collect();
         let disks = Disks::default();
-        let mut cluster = Cluster { nodes, network, ended: Vec::new(), basalt, disks, folder };
+        let mut cluster =
+            Cluster { nodes, network, unexpected_exits: Vec::new(), basalt, disks, folder };
         if has_disks {
             cluster.disks = disks::mount(&cluster.nodes)?;
         }
@@ -68,7 +69,7 @@ impl Cluster {
         // bootstraps again.
         cluster.nodes[0].start()?;
         cluster.wait_online(1).await?;
-        move_buckets(&cluster.nodes[0].folder, false).await?;
+        set_rebalancing(&cluster.nodes[0].folder, false).await?;
         for (number, node) in cluster.nodes.iter_mut().enumerate() {
             node.peers = cluster.network.advertised.clone();
             node.peers.remove(number);
@@ -82,45 +83,45 @@ impl Cluster {
 
     async fn wait_online(&mut self, count: usize) -> Result<(), String> {
         const ONLINE: &str = "SELECT name FROM _pico_instance WHERE current_state->>0 = 'Online'";
-        let begun = Instant::now();
+        let start = Instant::now();
         let mut last = "no response".to_owned();
-        while begun.elapsed() < READY_WITHIN {
-            self.notice_ends();
-            if let Some(ended) = self.ended.first() {
-                return Err(format!("{ended}:\n{}", tail(&self.nodes)));
+        while start.elapsed() < READY_TIMEOUT {
+            self.record_exits();
+            if let Some(ended) = self.unexpected_exits.first() {
+                return Err(format!("{ended}:\n{}", log_tails(&self.nodes)));
             }
-            if let Ok(session) = Session::of_superuser(&self.nodes[0].folder).await {
-                match session.texts(ONLINE).await {
+            if let Ok(session) = Session::open_admin(&self.nodes[0].folder).await {
+                match session.query_texts(ONLINE).await {
                     Ok(online) if online.len() == count => return Ok(()),
                     Ok(online) => last = format!("{} are online", online.len()),
                     Err(error) => last = error,
                 }
             }
-            tokio::time::sleep(POLL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
-        Err(format!("{count} nodes were not ready within {} s: {last}", READY_WITHIN.as_secs()))
+        Err(format!("{count} nodes were not ready within {} s: {last}", READY_TIMEOUT.as_secs()))
     }
 
     /// Waits until all nodes report the same membership, with every node online and none joining or
     /// leaving. Has no timeout.
-    pub async fn wait_whole(&self) {
+    pub async fn wait_for_full_membership(&self) {
         const MEMBERS: &str = "SELECT uuid || ' ' || (current_state->>0) FROM _pico_instance \
              WHERE current_state->>0 <> 'Expelled' ORDER BY 1";
-        let mut same: Option<Vec<String>> = None;
+        let mut agreed: Option<Vec<String>> = None;
         let mut agreeing = 0;
         while agreeing < self.nodes.len() {
-            let members = match Session::of_superuser(&self.nodes[agreeing].folder).await {
-                Ok(session) => session.texts(MEMBERS).await.unwrap_or_default(),
+            let members = match Session::open_admin(&self.nodes[agreeing].folder).await {
+                Ok(session) => session.query_texts(MEMBERS).await.unwrap_or_default(),
                 Err(_) => Vec::new(),
             };
-            let is_whole = members.len() == self.nodes.len()
+            let all_online = members.len() == self.nodes.len()
                 && members.iter().all(|member| member.ends_with(" Online"));
-            if is_whole && same.as_ref().is_none_or(|same| *same == members) {
-                same = Some(members);
+            if all_online && agreed.as_ref().is_none_or(|agreed| *agreed == members) {
+                agreed = Some(members);
                 agreeing += 1;
             } else {
-                (same, agreeing) = (None, 0);
-                tokio::time::sleep(POLL).await;
+                (agreed, agreeing) = (None, 0);
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         }
     }
@@ -135,12 +136,13 @@ impl Cluster {
             "SELECT i.uuid FROM _pico_instance i JOIN _pico_peer_address a ON a.raft_id = i.raft_id \
              WHERE a.address = '{address}' AND i.current_state->>0 <> 'Expelled'"
         );
-        let session = Session::of_superuser(&self.nodes[other].folder).await?;
-        let uuid = session.texts(&uuid).await?.pop().ok_or("node not found in the cluster")?;
+        let session = Session::open_admin(&self.nodes[other].folder).await?;
+        let uuid =
+            session.query_texts(&uuid).await?.pop().ok_or("node not found in the cluster")?;
         let mut command = Command::new(&self.basalt);
         command.args(["expel", "--force", &uuid, "--peer", &advertised[other].to_string()]);
         command.arg("--cluster-secret-file").arg(self.folder.path().join(SECRET));
-        self.nodes[node].may_leave();
+        self.nodes[node].mark_expelled();
         let ended = tokio::task::spawn_blocking(move || command.output()).await;
         let output =
             ended.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
@@ -154,8 +156,8 @@ impl Cluster {
     pub async fn buckets(&self) -> Result<String, String> {
         const BUCKETS: &str = "SELECT current_replicaset_name || ' ' || sum(bucket_id_end - bucket_id_start + 1) \
              FROM _pico_bucket GROUP BY current_replicaset_name ORDER BY 1";
-        let session = Session::of_superuser(&self.nodes[0].folder).await?;
-        Ok(session.texts(BUCKETS).await?.join(", "))
+        let session = Session::open_admin(&self.nodes[0].folder).await?;
+        Ok(session.query_texts(BUCKETS).await?.join(", "))
     }
 
     pub fn folder(&self) -> &Path {
@@ -163,32 +165,32 @@ impl Cluster {
     }
 
     /// Records the processes that have exited unexpectedly.
-    fn notice_ends(&mut self) {
+    fn record_exits(&mut self) {
         let ended = self.nodes.iter_mut().filter_map(|node| {
-            let status = node.unexpected_end()?;
+            let status = node.unexpected_exit()?;
             Some(format!("{} exited unexpectedly: {status}", node.name))
         });
-        self.ended.extend(ended);
+        self.unexpected_exits.extend(ended);
     }
 
     /// Returns a message for each unexpected process exit and for each node that logged a panic.
-    pub fn surprises(&mut self) -> Vec<String> {
-        self.notice_ends();
+    pub fn crashes(&mut self) -> Vec<String> {
+        self.record_exits();
         let panic = |node: &Node| {
             let log = node.log();
             let line = log.lines().find(|line| line.contains("panicked at"))?;
             Some(format!("{} panicked: {line}", node.name))
         };
         let panics = self.nodes.iter().filter_map(panic);
-        self.ended.iter().cloned().chain(panics).collect()
+        self.unexpected_exits.iter().cloned().chain(panics).collect()
     }
 
     /// Heals all injected faults: restores the network, frees disk space, and resumes or restarts
     /// the nodes.
     pub fn heal(&mut self) -> Result<(), String> {
-        self.notice_ends();
+        self.record_exits();
         self.network.cut(&Default::default());
-        disks::empty(&self.nodes);
+        disks::remove_ballast(&self.nodes);
         self.nodes.iter_mut().try_for_each(Node::recover)
     }
 
@@ -200,13 +202,13 @@ impl Cluster {
 }
 
 /// Enables or disables bucket rebalancing through the admin socket in the node directory `folder`.
-pub async fn move_buckets(folder: &Path, moves: bool) -> Result<(), String> {
-    let statement = format!("ALTER SYSTEM SET governor_move_buckets = {moves}");
-    Session::of_superuser(folder).await?.execute(&statement).await
+pub async fn set_rebalancing(folder: &Path, enabled: bool) -> Result<(), String> {
+    let statement = format!("ALTER SYSTEM SET governor_move_buckets = {enabled}");
+    Session::open_admin(folder).await?.execute(&statement).await
 }
 
 /// Returns the last few lines of each node's log.
-fn tail(nodes: &[Node]) -> String {
+fn log_tails(nodes: &[Node]) -> String {
     const LINES: usize = 3;
     let of_node = |node: &Node| {
         let log = node.log();

@@ -12,13 +12,13 @@ use std::process::Command;
 use super::node::Node;
 
 /// The environment variable that marks the re-executed process as already in its mount namespace.
-const ENTERED: &str = "BASALT_JEPSEN_OWN_MOUNTS";
+const NAMESPACE_MARKER: &str = "BASALT_JEPSEN_OWN_MOUNTS";
 const DISK_MIB: usize = 512;
 
 /// Re-executes this program with the same arguments in a new mount namespace. Returns `Ok` only in
 /// the re-executed process, and an error if the namespace cannot be created.
-pub fn enter_own_mounts() -> Result<(), String> {
-    if std::env::var_os(ENTERED).is_some() {
+pub fn enter_mount_namespace() -> Result<(), String> {
+    if std::env::var_os(NAMESPACE_MARKER).is_some() {
         return Ok(());
     }
     let unshare = || {
@@ -29,19 +29,21 @@ pub fn enter_own_mounts() -> Result<(), String> {
         command.arg("--mount").arg("--");
         command
     };
-    let refused = |why: String| {
-        format!("cannot create the mount namespace that --nemesis disk requires: {why}")
+    let namespace_error = |reason: String| {
+        format!("cannot create the mount namespace that --nemesis disk requires: {reason}")
     };
-    let tried =
-        unshare().arg("true").output().map_err(|error| refused(format!("unshare: {error}")))?;
+    let tried = unshare()
+        .arg("true")
+        .output()
+        .map_err(|error| namespace_error(format!("unshare: {error}")))?;
     if !tried.status.success() {
-        return Err(refused(String::from_utf8_lossy(&tried.stderr).trim().to_owned()));
+        return Err(namespace_error(String::from_utf8_lossy(&tried.stderr).trim().to_owned()));
     }
-    let program = std::env::current_exe().map_err(|error| refused(error.to_string()))?;
+    let program = std::env::current_exe().map_err(|error| namespace_error(error.to_string()))?;
     let arguments = std::env::args_os().skip(1);
     // `exec` returns only on failure.
-    let error = unshare().arg(program).args(arguments).env(ENTERED, "1").exec();
-    Err(refused(error.to_string()))
+    let error = unshare().arg(program).args(arguments).env(NAMESPACE_MARKER, "1").exec();
+    Err(namespace_error(error.to_string()))
 }
 
 /// The mount points of a cluster. Dropping this unmounts them and discards their contents.
@@ -61,7 +63,7 @@ impl Drop for Disks {
 pub fn mount(nodes: &[Node]) -> Result<Disks, String> {
     let mut disks = Disks::default();
     for node in nodes {
-        let failed = |why: String| format!("cannot mount a disk for {}: {why}", node.name);
+        let failed = |reason: String| format!("cannot mount a disk for {}: {reason}", node.name);
         fs::create_dir_all(&node.folder).map_err(|error| failed(error.to_string()))?;
         let size = format!("size={DISK_MIB}m,mode=700");
         let mut command = Command::new("mount");
@@ -94,7 +96,7 @@ pub async fn fill(node: &Node) {
 }
 
 /// Frees the space on all nodes by deleting their ballast files.
-pub fn empty(nodes: &[Node]) {
+pub fn remove_ballast(nodes: &[Node]) {
     for node in nodes {
         // Most nodes have no ballast file.
         let _ = fs::remove_file(ballast(node));

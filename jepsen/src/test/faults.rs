@@ -8,31 +8,35 @@ use basalt_jepsen::nemesis::{Episode, Fault};
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use super::clients::Run;
-use super::cluster::{Cluster, move_buckets as set_moving};
+use super::cluster::{Cluster, set_rebalancing as set_moving};
 use super::disks;
 
 /// How long rebalancing stays enabled in each of the run's periods. The bursts are short so that
 /// buckets are still migrating during later faults.
-const MOVING: Duration = Duration::from_millis(150);
-const MOVING_PERIODS: u32 = 30;
+const REBALANCE_BURST: Duration = Duration::from_millis(150);
+const REBALANCE_PERIODS: u32 = 30;
 
 /// Injects and heals each fault at its scheduled time, and returns once `length` has elapsed. If a
 /// fault cannot be injected, the reason is appended to its episode's description.
-pub async fn carry_out(
+pub async fn run_schedule(
     episodes: &mut [Episode],
     cluster: &mut Cluster,
     run: &Run,
     length: Duration,
 ) {
-    let at = |moment: Duration| Instant::now() + moment.saturating_sub(run.now());
+    let at = |offset: Duration| Instant::now() + offset.saturating_sub(run.now());
     for episode in episodes {
         sleep_until(at(episode.begins)).await;
-        let lasts = (episode.ends - episode.begins).as_secs_f64();
-        eprintln!("{:7.1} s  {} for {lasts:.1} s", run.now().as_secs_f64(), episode.words);
+        let duration_s = (episode.ends - episode.begins).as_secs_f64();
+        eprintln!(
+            "{:7.1} s  {} for {duration_s:.1} s",
+            run.now().as_secs_f64(),
+            episode.description
+        );
         let ends = at(episode.ends);
-        if let Err(why) = begin(&episode.fault, cluster, ends).await {
-            eprintln!("           skipped: {why}");
-            episode.words += &format!(" (skipped: {why})");
+        if let Err(reason) = inject(&episode.fault, cluster, ends).await {
+            eprintln!("           skipped: {reason}");
+            episode.description += &format!(" (skipped: {reason})");
         }
         sleep_until(ends).await;
         if let Err(error) = cluster.heal() {
@@ -44,7 +48,7 @@ pub async fn carry_out(
 
 /// Injects a fault that is scheduled to be healed at `ends`. Waiting for its preconditions is
 /// limited to that deadline.
-async fn begin(fault: &Fault, cluster: &mut Cluster, ends: Instant) -> Result<(), String> {
+async fn inject(fault: &Fault, cluster: &mut Cluster, ends: Instant) -> Result<(), String> {
     match fault {
         Fault::Kill(nodes) => nodes.iter().for_each(|&node| cluster.nodes[node].kill()),
         Fault::Pause(nodes) => nodes.iter().for_each(|&node| cluster.nodes[node].pause()),
@@ -56,14 +60,14 @@ async fn begin(fault: &Fault, cluster: &mut Cluster, ends: Instant) -> Result<()
             node.kill();
             disks::fill(node).await;
             node.start()?;
-            node.may_end();
+            node.allow_exit();
         }
         Fault::Expel(node) => {
-            wait_whole(cluster, ends).await?;
+            wait_for_all_online(cluster, ends).await?;
             cluster.expel(*node).await?;
         }
         Fault::LoseData(node) => {
-            wait_whole(cluster, ends).await?;
+            wait_for_all_online(cluster, ends).await?;
             cluster.nodes[*node].lose_data();
         }
     }
@@ -72,21 +76,21 @@ async fn begin(fault: &Fault, cluster: &mut Cluster, ends: Instant) -> Result<()
 
 /// Waits until every node is online, because otherwise removing a node could destroy the last
 /// replica. Fails at `until`.
-async fn wait_whole(cluster: &Cluster, until: Instant) -> Result<(), String> {
-    let whole = timeout_at(until, cluster.wait_whole()).await;
-    whole.map_err(|_| "not all nodes are online".to_owned())
+async fn wait_for_all_online(cluster: &Cluster, until: Instant) -> Result<(), String> {
+    let result = timeout_at(until, cluster.wait_for_full_membership()).await;
+    result.map_err(|_| "not all nodes are online".to_owned())
 }
 
 /// Repeatedly enables rebalancing for a short burst, and never returns. `node_dirs` are the node
 /// directories, which contain the admin sockets.
-pub async fn move_buckets(superusers: Vec<PathBuf>, length: Duration) -> Infallible {
-    for folder in superusers.iter().cycle() {
-        for moves in [true, false] {
+pub async fn rebalance_in_bursts(node_dirs: Vec<PathBuf>, length: Duration) -> Infallible {
+    for folder in node_dirs.iter().cycle() {
+        for enabled in [true, false] {
             // Ignore errors from a node that is down, since the next period uses another node.
-            let _ = set_moving(folder, moves).await;
-            sleep(MOVING).await;
+            let _ = set_moving(folder, enabled).await;
+            sleep(REBALANCE_BURST).await;
         }
-        sleep(length / MOVING_PERIODS).await;
+        sleep(length / REBALANCE_PERIODS).await;
     }
     std::future::pending().await
 }

@@ -31,7 +31,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::task::LocalSet;
 
 use clients::Run;
-use cluster::{Cluster, Plan};
+use cluster::{Cluster, ClusterConfig};
 use report::Report;
 
 /// Command-line options of `basalt-jepsen test`.
@@ -103,25 +103,25 @@ fn fault(name: &str) -> Result<FaultKind, String> {
 /// Runs the test and prints a report for each run. Returns whether every history was valid and the
 /// cluster recovered each time.
 pub fn run(arguments: &Arguments) -> Result<bool, String> {
-    let basalt = basalt(arguments)?;
-    let copies = copies(arguments)?;
+    let basalt = find_basalt(arguments)?;
+    let replicas = replication_factor(arguments)?;
     if arguments.nemesis.contains(&FaultKind::Disk) {
-        disks::enter_own_mounts()?;
+        disks::enter_mount_namespace()?;
     }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|error| format!("cannot start the runtime: {error}"))?;
-    let first = arguments.seed.unwrap_or_else(any_seed);
+    let first = arguments.seed.unwrap_or_else(clock_seed);
     for seed in (0..arguments.runs).map(|run| first.wrapping_add(run.into())) {
-        let plan = Plan {
+        let plan = ClusterConfig {
             basalt: basalt.clone(),
             nodes: arguments.nodes.into(),
-            copies,
+            replication_factor: replicas,
             has_disks: arguments.nemesis.contains(&FaultKind::Disk),
         };
-        let report = LocalSet::new().block_on(&runtime, attempt(arguments, plan, seed))?;
+        let report = LocalSet::new().block_on(&runtime, run_once(arguments, plan, seed))?;
         let is_interrupted = report.is_interrupted;
         let (history, html) = (arguments.history.as_deref(), arguments.html.as_deref());
-        if !report.conclude(history, html, arguments.keep)? {
+        if !report.finish(history, html, arguments.keep)? {
             return Ok(false);
         }
         if is_interrupted {
@@ -133,31 +133,31 @@ pub fn run(arguments: &Arguments) -> Result<bool, String> {
 
 /// Returns the replication factor. Fails if there are too few nodes for it, or if it is too low for
 /// the `member` fault.
-fn copies(arguments: &Arguments) -> Result<u8, String> {
+fn replication_factor(arguments: &Arguments) -> Result<u8, String> {
     let nodes = arguments.nodes;
-    let copies = arguments.replication_factor.unwrap_or(nodes.min(3));
-    if copies > nodes {
+    let replicas = arguments.replication_factor.unwrap_or(nodes.min(3));
+    if replicas > nodes {
         return Err(format!(
-            "replication factor {copies} requires at least {copies} nodes, but --nodes is {nodes}"
+            "replication factor {replicas} requires at least {replicas} nodes, but --nodes is {nodes}"
         ));
     }
-    if arguments.nemesis.contains(&FaultKind::Member) && copies < 3 {
+    if arguments.nemesis.contains(&FaultKind::Member) && replicas < 3 {
         return Err(format!(
             "--nemesis member removes a replica and the rest must form a quorum, so it \
-             requires a --replication-factor of at least 3, not {copies}"
+             requires a --replication-factor of at least 3, not {replicas}"
         ));
     }
-    Ok(copies)
+    Ok(replicas)
 }
 
 /// Returns the path of the `basalt` executable, or an error if that file does not exist.
-fn basalt(arguments: &Arguments) -> Result<PathBuf, String> {
+fn find_basalt(arguments: &Arguments) -> Result<PathBuf, String> {
     const NAME: &str = "basalt";
-    let beside = || std::env::current_exe().map(|path| path.with_file_name(NAME));
+    let sibling = || std::env::current_exe().map(|path| path.with_file_name(NAME));
     let path = match &arguments.basalt {
         Some(path) => path.clone(),
         None => {
-            beside().map_err(|error| format!("cannot find {NAME}: {error}; use --basalt PATH"))?
+            sibling().map_err(|error| format!("cannot find {NAME}: {error}; use --basalt PATH"))?
         }
     };
     match path.is_file() {
@@ -172,7 +172,11 @@ fn basalt(arguments: &Arguments) -> Result<PathBuf, String> {
 
 /// Performs one run: starts a cluster, runs the workload and the faults, does the final reads and
 /// stops the cluster. The returned report has not been checked yet.
-async fn attempt(arguments: &Arguments, cluster: Plan, seed: u64) -> Result<Report, String> {
+async fn run_once(
+    arguments: &Arguments,
+    cluster: ClusterConfig,
+    seed: u64,
+) -> Result<Report, String> {
     let mut signals = Signals::listen()?;
     let length = Duration::from_secs(arguments.seconds);
     let (nodes, has_disks) = (cluster.nodes, cluster.has_disks);
@@ -193,56 +197,56 @@ async fn attempt(arguments: &Arguments, cluster: Plan, seed: u64) -> Result<Repo
     let run = Run::new(arguments.workload, seed);
     let clients = arguments.clients.map_or(2 * nodes, usize::from);
     run.start_clients(clients, &cluster);
-    let superusers = cluster.nodes.iter().map(|node| node.folder.clone()).collect();
+    let node_dirs = cluster.nodes.iter().map(|node| node.folder.clone()).collect();
     let is_interrupted = tokio::select! {
         biased;
         () = signals.next() => {
             eprintln!("interrupted; stopping early");
             true
         }
-        never = faults::move_buckets(superusers, length) => match never {},
-        () = faults::carry_out(&mut episodes, &mut cluster, &run, length) => false,
+        never = faults::rebalance_in_bursts(node_dirs, length) => match never {},
+        () = faults::run_schedule(&mut episodes, &mut cluster, &run, length) => false,
     };
     let length = run.now();
-    let silent = tokio::select! {
+    let unavailable = tokio::select! {
         biased;
         () = signals.next() => return Err("interrupted".into()),
-        silent = run.end(&mut cluster) => silent,
+        unavailable = run.end(&mut cluster) => unavailable,
     };
     let buckets = cluster.buckets().await.unwrap_or_else(|error| error);
-    let troubles = [cluster.surprises(), silent].concat();
+    let failures = [cluster.crashes(), unavailable].concat();
     let (history, errors) = run.take_history();
     episodes.retain(|episode| episode.begins < length);
     Ok(Report {
         workload: arguments.workload,
         seed,
-        again: again(arguments, seed),
+        repeat_command: repeat_command(arguments, seed),
         length,
         is_interrupted,
         episodes,
         history,
         errors,
         buckets,
-        troubles,
+        failures,
         has_disks,
         folder: cluster.stop(),
     })
 }
 
 /// Starts a cluster and creates the workload's tables.
-async fn prepare(plan: Plan, workload: Workload) -> Result<Cluster, String> {
+async fn prepare(plan: ClusterConfig, workload: Workload) -> Result<Cluster, String> {
     let cluster = Cluster::start(plan).await?;
-    session::make_tables(&cluster, workload).await?;
+    session::create_tables(&cluster, workload).await?;
     Ok(cluster)
 }
 
 /// Returns the command line that repeats this run's requests and faults.
-fn again(arguments: &Arguments, seed: u64) -> String {
+fn repeat_command(arguments: &Arguments, seed: u64) -> String {
     let Arguments { workload, nodes, replication_factor, nemesis, seconds, clients, .. } =
         arguments;
     let mut command = format!("basalt-jepsen test --workload {} --nodes {nodes}", workload.name());
-    if let Some(copies) = replication_factor {
-        command += &format!(" --replication-factor {copies}");
+    if let Some(replicas) = replication_factor {
+        command += &format!(" --replication-factor {replicas}");
     }
     if !nemesis.is_empty() {
         let kinds: Vec<&str> = nemesis.iter().map(|kind| kind.name()).collect();
@@ -255,7 +259,7 @@ fn again(arguments: &Arguments, seed: u64) -> String {
 }
 
 /// Returns a seed derived from the system clock.
-fn any_seed() -> u64 {
+fn clock_seed() -> u64 {
     let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
     now.map_or(0, |now| u64::from(now.subsec_micros()))
 }

@@ -97,7 +97,9 @@ async fn serve(listeners: Vec<StdListener>, routes: Rc<Routes>, mut cuts: Cuts) 
                         let (routes, cuts) = (routes.clone(), cuts.clone());
                         // Errors are expected, because either side may close the connection at any
                         // time.
-                        spawn_local(async move { pass_on(caller, node, &routes, cuts).await.ok() });
+                        spawn_local(async move {
+                            proxy_connection(caller, node, &routes, cuts).await.ok()
+                        });
                     }
                     // Retry after a delay, because errors such as running out of file descriptors
                     // are transient.
@@ -110,7 +112,7 @@ async fn serve(listeners: Vec<StdListener>, routes: Rc<Routes>, mut cuts: Cuts) 
 }
 
 /// Proxies a connection to node `callee` in both directions until either side closes it.
-async fn pass_on(
+async fn proxy_connection(
     mut caller: TcpStream,
     callee: usize,
     routes: &Routes,
@@ -120,12 +122,12 @@ async fn pass_on(
     let mut hello = vec![0; HELLO_BYTES_MAX];
     let count = caller.read(&mut hello).await?;
     let hello = &hello[..count];
-    let from = calling(hello, &routes.advertised);
-    let [there, back] = match from {
+    let from = identify_caller(hello, &routes.advertised);
+    let [forward, reverse] = match from {
         Some(from) => [(from, callee), (callee, from)].map(|(from, to)| Some(Link { from, to })),
         None => [None; 2],
     };
-    healed(&mut cuts, there).await;
+    wait_until_healed(&mut cuts, forward).await;
     let mut node = TcpStream::connect(routes.nodes[callee]).await?;
     caller.set_nodelay(true)?;
     node.set_nodelay(true)?;
@@ -133,14 +135,14 @@ async fn pass_on(
     let (from_caller, to_caller) = caller.into_split();
     let (from_node, to_node) = node.into_split();
     tokio::select! {
-        ended = pump(from_caller, to_node, there, cuts.clone()) => ended,
-        ended = pump(from_node, to_caller, back, cuts) => ended,
+        ended = pump(from_caller, to_node, forward, cuts.clone()) => ended,
+        ended = pump(from_node, to_caller, reverse, cuts) => ended,
     }
 }
 
 /// Returns the node that sent the first frame `hello`, or `None` for another client such as
 /// `basalt status`.
-fn calling(hello: &[u8], advertised: &[String]) -> Option<usize> {
+fn identify_caller(hello: &[u8], advertised: &[String]) -> Option<usize> {
     let is_from =
         |address: &String| hello.windows(address.len()).any(|part| part == address.as_bytes());
     advertised.iter().position(is_from)
@@ -155,7 +157,7 @@ async fn pump(
     let mut buffer = vec![0; BUFFER_BYTES];
     loop {
         let count = from.read(&mut buffer).await?;
-        healed(&mut cuts, link).await;
+        wait_until_healed(&mut cuts, link).await;
         if count == 0 {
             return Ok(());
         }
@@ -164,7 +166,7 @@ async fn pump(
 }
 
 /// Waits until `link` is not cut. Returns immediately for `None`.
-async fn healed(cuts: &mut Cuts, link: Option<Link>) {
+async fn wait_until_healed(cuts: &mut Cuts, link: Option<Link>) {
     if let Some(link) = link {
         // An error means that the proxy is shutting down, which also ends this task.
         let _ = cuts.wait_for(|cuts| !cuts.contains(&link)).await;

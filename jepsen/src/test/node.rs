@@ -31,11 +31,11 @@ pub struct Node {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
     /// The process is running or paused, so an exit is unexpected.
-    Runs,
-    MayEnd,
+    Running,
+    MayExit,
     Killed,
     /// Recovery deletes the data directory, so the next process joins as a replacement node.
-    LosesData,
+    Replacing,
 }
 
 /// The socket file name that PostgreSQL clients look for in a directory when connecting to port
@@ -78,7 +78,7 @@ impl Node {
             flags,
             peers: Vec::new(),
             process: None,
-            state: State::Runs,
+            state: State::Running,
         }
     }
 
@@ -104,7 +104,7 @@ impl Node {
             command.pre_exec(|| Ok(set_parent_process_death_signal(Some(Signal::KILL))?));
         }
         self.process = Some(command.spawn().map_err(failed)?);
-        self.state = State::Runs;
+        self.state = State::Running;
         Ok(())
     }
 
@@ -117,12 +117,12 @@ impl Node {
     /// Kills the process and arranges for recovery to delete its data.
     pub fn lose_data(&mut self) {
         self.kill();
-        self.state = State::LosesData;
+        self.state = State::Replacing;
     }
 
     /// Marks the node as expelled: the process is expected to exit, and recovery deletes its data.
-    pub fn may_leave(&mut self) {
-        self.state = State::LosesData;
+    pub fn mark_expelled(&mut self) {
+        self.state = State::Replacing;
     }
 
     /// Suspends the process with SIGSTOP until the node recovers.
@@ -131,22 +131,22 @@ impl Node {
     }
 
     /// Allows the process to exit before the next recovery without failing the test.
-    pub fn may_end(&mut self) {
-        self.state = State::MayEnd;
+    pub fn allow_exit(&mut self) {
+        self.state = State::MayExit;
     }
 
     /// Resumes the process if it is still alive and otherwise restarts it. Deletes the data first
     /// if the node is to be replaced.
     pub fn recover(&mut self) -> Result<(), String> {
         let end = self.process.as_mut().map(Child::try_wait);
-        let has_ended = end.is_none_or(|end| end.is_ok_and(|status| status.is_some()));
+        let has_exited = end.is_none_or(|end| end.is_ok_and(|status| status.is_some()));
         match self.state {
-            State::Runs | State::MayEnd if !has_ended => {
-                self.state = State::Runs;
+            State::Running | State::MayExit if !has_exited => {
+                self.state = State::Running;
                 self.signal(Signal::CONT);
                 return Ok(());
             }
-            State::LosesData => {
+            State::Replacing => {
                 self.reap();
                 std::fs::remove_dir_all(self.data())
                     .map_err(|error| format!("cannot remove the data of {}: {error}", self.name))?;
@@ -169,8 +169,8 @@ impl Node {
     }
 
     /// Returns the exit status if the process has exited although it should be running.
-    pub fn unexpected_end(&mut self) -> Option<ExitStatus> {
-        let process = self.process.as_mut().filter(|_| self.state == State::Runs)?;
+    pub fn unexpected_exit(&mut self) -> Option<ExitStatus> {
+        let process = self.process.as_mut().filter(|_| self.state == State::Running)?;
         process.try_wait().ok().flatten()
     }
 

@@ -6,16 +6,16 @@ use std::time::Duration;
 use basalt_jepsen::history::History;
 use basalt_jepsen::history::write::write_history_file;
 use basalt_jepsen::nemesis::Episode;
-use basalt_jepsen::render::{Shade, html_of_run};
-use basalt_jepsen::stats::{Figures, Successes, figures};
-use basalt_jepsen::workload::{ACCOUNT_START, ACCOUNTS, Workload};
+use basalt_jepsen::render::{FaultInterval, run_html};
+use basalt_jepsen::stats::{SuccessTimes, WindowStats, window_stats};
+use basalt_jepsen::workload::{ACCOUNTS, INITIAL_BALANCE, Workload};
 use basalt_jepsen::{
     BankOptions, CheckOptions, Model, Verdict, check_bank, check_list_append, check_register,
     check_set,
 };
 use tempfile::TempDir;
 
-use super::clients::Errors;
+use super::clients::ErrorCounts;
 use crate::check;
 
 /// A run fails if no operation succeeds for this long, not counting time during which a fault is
@@ -27,18 +27,18 @@ pub struct Report {
     pub workload: Workload,
     pub seed: u64,
     /// The command line that repeats the run.
-    pub again: String,
+    pub repeat_command: String,
     /// The duration of the workload.
     pub length: Duration,
     /// Whether a signal stopped the run early.
     pub is_interrupted: bool,
     pub episodes: Vec<Episode>,
     pub history: History,
-    pub errors: Errors,
+    pub errors: ErrorCounts,
     /// The final bucket count of each replica set, formatted for printing.
     pub buckets: String,
     /// Failures that are independent of the history, such as crashed or unresponsive nodes.
-    pub troubles: Vec<String>,
+    pub failures: Vec<String>,
     /// Whether the data is on tmpfs mounts, and so cannot be kept after the run.
     pub has_disks: bool,
     /// The directory that holds the logs and data.
@@ -48,40 +48,41 @@ pub struct Report {
 impl Report {
     /// Checks the history, writes the requested files and prints the report. Returns whether the
     /// run passed. The logs, data and history are kept if the run failed or `keep_files` is set.
-    pub fn conclude(
+    pub fn finish(
         self,
         history: Option<&Path>,
         html: Option<&Path>,
-        keeps: bool,
+        keep_files: bool,
     ) -> Result<bool, String> {
         if let Some(path) = history {
             write(path, write_history_file(&self.history, path))?;
         }
-        print!("{}", self.figures());
-        let (verdict, promise) = self.check()?;
-        let is_possible = promise.map_or(verdict.is_clean(), |model| verdict.satisfies(model));
+        print!("{}", self.format_stats());
+        let (verdict, expected_model) = self.check()?;
+        let is_valid = expected_model.map_or(verdict.is_clean(), |model| verdict.satisfies(model));
         if let Some(path) = html {
-            write(path, std::fs::write(path, self.page(&verdict)))?;
+            write(path, std::fs::write(path, self.html_report(&verdict)))?;
         }
         let stall = self.stall();
-        for trouble in self.troubles.iter().chain(&stall) {
-            println!("{trouble}");
+        for failure in self.failures.iter().chain(&stall) {
+            println!("{failure}");
         }
-        check::print(&verdict, promise, is_possible)?;
-        let is_good = is_possible && self.troubles.is_empty() && stall.is_none();
-        if !is_good || keeps {
+        check::print(&verdict, expected_model, is_valid)?;
+        let passed = is_valid && self.failures.is_empty() && stall.is_none();
+        if !passed || keep_files {
             self.keep(&verdict)?;
         }
-        Ok(is_good)
+        Ok(passed)
     }
 
     /// Returns a failure message if no operation succeeded for at least `STALL_MAX` of fault-free
     /// time.
     fn stall(&self) -> Option<String> {
-        let broken = self.episodes.iter().map(|e| (nanoseconds(e.begins), nanoseconds(e.ends)));
-        let broken: Vec<(i64, i64)> = broken.collect();
+        let faults = self.episodes.iter().map(|e| (nanoseconds(e.begins), nanoseconds(e.ends)));
+        let faults: Vec<(i64, i64)> = faults.collect();
         let until_ns = nanoseconds(self.length);
-        let stall_ns = Successes::of(&self.history).longest_stall_ns(&broken, until_ns);
+        let stall_ns =
+            SuccessTimes::from_history(&self.history).longest_stall_ns(&faults, until_ns);
         (stall_ns >= nanoseconds(STALL_MAX)).then(|| {
             let seconds = stall_ns as f64 / 1e9;
             format!("no operation succeeded for {seconds:.1} s while no fault was active")
@@ -90,8 +91,8 @@ impl Report {
 
     fn check(&self) -> Result<(Verdict, Option<Model>), String> {
         let options = CheckOptions { threads: check::cores(), ..CheckOptions::default() };
-        let bank = BankOptions { total: Some(ACCOUNTS * ACCOUNT_START), allow_negative: false };
-        let (verdict, promise) = match self.workload {
+        let bank = BankOptions { total: Some(ACCOUNTS * INITIAL_BALANCE), allow_negative: false };
+        let (verdict, expected_model) = match self.workload {
             Workload::Register => {
                 (check_register(&self.history, &options), Some(Model::Linearizable))
             }
@@ -101,18 +102,18 @@ impl Report {
             Workload::Bank => (check_bank(&self.history, &bank, &options), None),
             Workload::Set => (check_set(&self.history, &options), None),
         };
-        Ok((verdict.map_err(|error| error.to_string())?, promise))
+        Ok((verdict.map_err(|error| error.to_string())?, expected_model))
     }
 
     /// Formats the statistics that precede the verdict, including the longest outage after each
     /// fault.
-    fn figures(&self) -> String {
-        let whole = figures(&self.history, i64::MAX).pop().unwrap_or_default();
-        let Figures { ok, failed, unknown, latency } = whole;
+    fn format_stats(&self) -> String {
+        let totals = window_stats(&self.history, i64::MAX).pop().unwrap_or_default();
+        let WindowStats { ok, failed, unknown, latency } = totals;
         let seconds = self.length.as_secs_f64();
         let ms = |ns: i64| ns as f64 / 1e6;
         let errors: Vec<String> =
-            self.errors.iter().map(|(words, count)| format!("{words} × {count}")).collect();
+            self.errors.iter().map(|(label, count)| format!("{label} × {count}")).collect();
         let mut text = format!(
             "{}, seed {}, {seconds:.0} s\n\
              operations   {ok} ok, {failed} failed, {unknown} unknown; {:.0} ok per second\n\
@@ -128,9 +129,9 @@ impl Report {
             ms(latency.max_ns),
             if errors.is_empty() { "none".to_owned() } else { errors.join(", ") },
             self.buckets,
-            self.again,
+            self.repeat_command,
         );
-        let successes = Successes::of(&self.history);
+        let successes = SuccessTimes::from_history(&self.history);
         let ends = self.episodes.iter().skip(1).map(|next| next.begins).chain([self.length]);
         for (episode, end) in self.episodes.iter().zip(ends) {
             let gap_ns = successes.longest_gap_ns(nanoseconds(episode.begins), nanoseconds(end));
@@ -138,27 +139,27 @@ impl Report {
                 "  {:6.1} s     longest gap {:5.2} s: {}, for {:.1} s\n",
                 episode.begins.as_secs_f64(),
                 gap_ns as f64 / 1e9,
-                episode.words,
+                episode.description,
                 (episode.ends - episode.begins).as_secs_f64(),
             );
         }
         text
     }
 
-    fn page(&self, verdict: &Verdict) -> String {
-        let shades = self.episodes.iter().map(|episode| Shade {
-            begins_ns: nanoseconds(episode.begins),
-            ends_ns: nanoseconds(episode.ends),
-            words: episode.words.clone(),
+    fn html_report(&self, verdict: &Verdict) -> String {
+        let intervals = self.episodes.iter().map(|episode| FaultInterval {
+            start_ns: nanoseconds(episode.begins),
+            end_ns: nanoseconds(episode.ends),
+            description: episode.description.clone(),
         });
-        let shades: Vec<Shade> = shades.collect();
+        let intervals: Vec<FaultInterval> = intervals.collect();
         let title = format!("{}, seed {}", self.workload.name(), self.seed);
-        html_of_run(&self.history, verdict, &title, nanoseconds(self.length), &shades)
+        run_html(&self.history, verdict, &title, nanoseconds(self.length), &intervals)
     }
 
     /// Keeps the run's directory and writes the history and the HTML report into it.
     fn keep(self, verdict: &Verdict) -> Result<(), String> {
-        let page = self.page(verdict);
+        let page = self.html_report(verdict);
         let folder = self.folder.keep();
         let history = folder.join("history.edn");
         write(&history, write_history_file(&self.history, &history))?;

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
-use basalt_jepsen::workload::{ACCOUNT_START, ACCOUNTS, ListStep, Reply, Request, Workload};
+use basalt_jepsen::workload::{ACCOUNTS, INITIAL_BALANCE, ListStep, Reply, Request, Workload};
 use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::timeout;
 use tokio_postgres::types::ToSql;
@@ -17,19 +17,19 @@ use super::cluster::Cluster;
 const USER: &str = "jepsen";
 const PASSWORD: &str = "Jepsen-password1";
 /// Timeout for establishing a connection.
-const CONNECTED_WITHIN: Duration = Duration::from_secs(3);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Timeout for one operation, after which its response is ignored.
-pub const ANSWER_WITHIN: Duration = Duration::from_secs(5);
+pub const OPERATION_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The reason that an operation did not succeed.
 #[derive(Debug)]
 pub enum Failure {
     /// A precondition did not hold (a compare-and-set mismatch or insufficient funds), so nothing
     /// was changed.
-    Refused,
+    PreconditionFailed,
     Sql(tokio_postgres::Error),
     /// No response arrived within `OPERATION_TIMEOUT`.
-    Silence,
+    Timeout,
 }
 
 impl From<tokio_postgres::Error> for Failure {
@@ -44,7 +44,7 @@ pub struct Session {
     prepared: RefCell<BTreeMap<&'static str, Statement>>,
     /// Whether the current statement can commit a change. This holds for autocommit statements and
     /// COMMIT.
-    may_be_done: Cell<bool>,
+    may_have_committed: Cell<bool>,
     /// False if an earlier operation may still be in progress on this connection.
     is_usable: Cell<bool>,
 }
@@ -58,20 +58,20 @@ impl Session {
     }
 
     /// Connects as the superuser through the admin socket in the node directory `folder`.
-    pub async fn of_superuser(folder: &Path) -> Result<Session, String> {
+    pub async fn open_admin(folder: &Path) -> Result<Session, String> {
         Session::connect(Config::new().host_path(folder).user("admin").dbname("basalt")).await
     }
 
     async fn connect(config: &Config) -> Result<Session, String> {
-        let connected = timeout(CONNECTED_WITHIN, config.connect(NoTls)).await;
+        let connected = timeout(CONNECT_TIMEOUT, config.connect(NoTls)).await;
         let (client, connection) = connected
             .map_err(|_| "connection timed out".to_owned())?
-            .map_err(|error| words(&error))?;
+            .map_err(|error| format_error(&error))?;
         // Connection errors are ignored, because the pending statements also fail.
         let connection = spawn_local(async move { connection.await.unwrap_or_default() });
         let prepared = RefCell::default();
-        let (may_be_done, is_usable) = (Cell::new(false), Cell::new(true));
-        Ok(Session { client, connection, prepared, may_be_done, is_usable })
+        let (may_have_committed, is_usable) = (Cell::new(false), Cell::new(true));
+        Ok(Session { client, connection, prepared, may_have_committed, is_usable })
     }
 
     /// Returns whether the connection can run another operation.
@@ -80,34 +80,34 @@ impl Session {
     }
 
     /// Returns whether the last operation may have committed even though it reported an error.
-    pub fn may_be_done(&self) -> bool {
-        self.may_be_done.get()
+    pub fn may_have_committed(&self) -> bool {
+        self.may_have_committed.get()
     }
 
     pub async fn execute(&self, statements: &str) -> Result<(), String> {
-        let done = timeout(ANSWER_WITHIN, self.client.batch_execute(statements)).await;
-        done.map_err(|_| "request timed out".to_owned())?.map_err(|error| words(&error))
+        let done = timeout(OPERATION_TIMEOUT, self.client.batch_execute(statements)).await;
+        done.map_err(|_| "request timed out".to_owned())?.map_err(|error| format_error(&error))
     }
 
     /// Runs a query and returns its first column, which must be of type text.
-    pub async fn texts(&self, query: &str) -> Result<Vec<String>, String> {
-        let rows = timeout(ANSWER_WITHIN, self.client.query(query, &[])).await;
+    pub async fn query_texts(&self, query: &str) -> Result<Vec<String>, String> {
+        let rows = timeout(OPERATION_TIMEOUT, self.client.query(query, &[])).await;
         let rows = rows.map_err(|_| "request timed out".to_owned())?;
-        let rows = rows.map_err(|error| words(&error))?;
+        let rows = rows.map_err(|error| format_error(&error))?;
         Ok(rows.iter().map(|row| row.get(0)).collect())
     }
 
     /// Executes one request with a timeout. A timeout makes the session unusable.
-    pub async fn ask(&self, request: &Request) -> Result<Reply, Failure> {
-        let answered = timeout(ANSWER_WITHIN, self.answer(request)).await;
-        answered.unwrap_or_else(|_| {
+    pub async fn request(&self, request: &Request) -> Result<Reply, Failure> {
+        let response = timeout(OPERATION_TIMEOUT, self.run_request(request)).await;
+        response.unwrap_or_else(|_| {
             self.is_usable.set(false);
-            Err(Failure::Silence)
+            Err(Failure::Timeout)
         })
     }
 
-    async fn answer(&self, request: &Request) -> Result<Reply, Failure> {
-        self.may_be_done.set(true);
+    async fn run_request(&self, request: &Request) -> Result<Reply, Failure> {
+        self.may_have_committed.set(true);
         match request {
             Request::Read { key } => {
                 let rows = self.query("SELECT value FROM register WHERE id = $1", &[key]).await?;
@@ -123,7 +123,7 @@ impl Session {
                 const SWAP: &str =
                     "UPDATE register SET value = $3 WHERE id = $1 AND value = $2 RETURNING id";
                 let swapped = self.query(SWAP, &[key, old, new]).await?;
-                if swapped.is_empty() { Err(Failure::Refused) } else { Ok(Reply::Done) }
+                if swapped.is_empty() { Err(Failure::PreconditionFailed) } else { Ok(Reply::Done) }
             }
             // A single statement runs in autocommit mode.
             Request::Lists(steps) if steps.len() == 1 => self.lists(steps).await,
@@ -151,17 +151,17 @@ impl Session {
         &self,
         work: impl Future<Output = Result<Reply, Failure>>,
     ) -> Result<Reply, Failure> {
-        self.may_be_done.set(false);
+        self.may_have_committed.set(false);
         self.client.batch_execute("BEGIN").await?;
         let reply = match work.await {
             Ok(reply) => reply,
             Err(failure) => {
-                let is_over = self.client.batch_execute("ROLLBACK").await.is_ok();
-                self.is_usable.set(is_over);
+                let rolled_back = self.client.batch_execute("ROLLBACK").await.is_ok();
+                self.is_usable.set(rolled_back);
                 return Err(failure);
             }
         };
-        self.may_be_done.set(true);
+        self.may_have_committed.set(true);
         self.client.batch_execute("COMMIT").await?;
         Ok(reply)
     }
@@ -192,7 +192,7 @@ impl Session {
     async fn transfer(&self, from: &i64, to: &i64, amount: &i64) -> Result<Reply, Failure> {
         let rows = self.query("SELECT balance FROM account WHERE id = $1", &[from]).await?;
         if rows.first().is_none_or(|row| row.get::<_, i64>(0) < *amount) {
-            return Err(Failure::Refused);
+            return Err(Failure::PreconditionFailed);
         }
         const DEBIT: &str = "UPDATE account SET balance = balance - $2 WHERE id = $1";
         const CREDIT: &str = "UPDATE account SET balance = balance + $2 WHERE id = $1";
@@ -228,16 +228,16 @@ impl Drop for Session {
 }
 
 /// Formats an error on one line, with the SQLSTATE and message if it came from the server.
-fn words(error: &tokio_postgres::Error) -> String {
+fn format_error(error: &tokio_postgres::Error) -> String {
     match error.as_db_error() {
-        Some(said) => format!("{} {}", said.code().code(), said.message()),
+        Some(db_error) => format!("{} {}", db_error.code().code(), db_error.message()),
         None => error.to_string(),
     }
 }
 
 /// Creates the workload's user and tables.
-pub async fn make_tables(cluster: &Cluster, workload: Workload) -> Result<(), String> {
-    let superuser = Session::of_superuser(&cluster.nodes[0].folder).await?;
+pub async fn create_tables(cluster: &Cluster, workload: Workload) -> Result<(), String> {
+    let superuser = Session::open_admin(&cluster.nodes[0].folder).await?;
     superuser.execute(&format!("CREATE USER {USER} WITH PASSWORD '{PASSWORD}'")).await?;
     superuser.execute(&format!("GRANT CREATE TABLE TO {USER}")).await?;
     let tables = match workload {
@@ -249,7 +249,7 @@ pub async fn make_tables(cluster: &Cluster, workload: Workload) -> Result<(), St
         }
         Workload::Bank => format!(
             "CREATE TABLE account (id BIGINT PRIMARY KEY, balance BIGINT NOT NULL); \
-             INSERT INTO account SELECT n, {ACCOUNT_START} FROM generate_series(0, {}) n",
+             INSERT INTO account SELECT n, {INITIAL_BALANCE} FROM generate_series(0, {}) n",
             ACCOUNTS - 1
         ),
         Workload::Set => "CREATE TABLE element (value BIGINT PRIMARY KEY)".to_owned(),

@@ -10,22 +10,22 @@ const EDGES_MAX: usize = 1 << 16;
 
 /// Adds an rw edge from each reader of a version to each of the `writers` that overwrote it.
 /// Returns the number of edges omitted because of `EDGES_MAX`.
-pub(super) fn relate(
+pub(super) fn add_anti_dependencies(
     history: &History,
     readers: &[OperationId],
     mut writers: Vec<OperationId>,
     edges: &mut EdgeList,
 ) -> usize {
-    let most = (EDGES_MAX / readers.len().max(1)).max(1);
-    let left_out = writers.len().saturating_sub(most);
-    if left_out > 0 {
+    let writers_max = (EDGES_MAX / readers.len().max(1)).max(1);
+    let omitted = writers.len().saturating_sub(writers_max);
+    if omitted > 0 {
         writers.sort_by_key(|&id| history.operation(id).deadline());
-        writers.truncate(most);
+        writers.truncate(writers_max);
     }
     for reader in readers {
         for writer in &writers {
             edges.push(reader.0, writer.0, EdgeReason::ReadWrite);
         }
     }
-    left_out * readers.len()
+    omitted * readers.len()
 }

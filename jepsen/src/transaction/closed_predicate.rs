@@ -24,10 +24,11 @@
 use std::collections::BTreeMap;
 
 use super::cycles::cyclic_anomalies;
-use super::explain::{anomaly, tell};
+use super::explain::{anomaly, build_verdict};
 use crate::graph::EdgeList;
 use crate::history::{
-    Atom, Function, History, KeyId, OperationId, Outcome, PackedStep, Predicate, RowRead, StepKind,
+    Atom, Function, History, KeyId, OperationId, Outcome, PackedStep, Predicate, PredicateRead,
+    StepKind,
 };
 use crate::verdict::{Anomaly, AnomalyKind, CheckError, CheckOptions, EdgeReason, Verdict};
 
@@ -41,22 +42,22 @@ pub fn check_closed_predicate(
     history: &History,
     options: &CheckOptions,
 ) -> Result<Verdict, CheckError> {
-    let universe = Universe::new(history)?;
-    let mut checker = Checker { history, universe, edges: Vec::new(), found: Vec::new() };
-    checker.relate_writes();
+    let table = VersionTable::new(history)?;
+    let mut checker = Checker { history, table, edges: Vec::new(), anomalies: Vec::new() };
+    checker.add_write_edges();
     for (id, steps) in history.committed() {
-        checker.take_reads(id, steps);
+        checker.check_reads(id, steps);
     }
     let mut list = EdgeList::default();
     for edge in &checker.edges {
         list.push(edge.from.0, edge.to.0, edge.reason);
     }
     let (cyclic, mut statistics) = cyclic_anomalies(history, vec![list]);
-    statistics.keys = checker.universe.keys.iter().filter(|key| key.all.len() > 1).count();
-    let mut found = std::mem::take(&mut checker.found);
+    statistics.keys = checker.table.keys.iter().filter(|key| key.all.len() > 1).count();
+    let mut found = std::mem::take(&mut checker.anomalies);
     found.extend(cyclic);
     let explain = |from, to, reason| checker.explain(from, to, reason);
-    Ok(tell(history, found, statistics, options, &explain))
+    Ok(build_verdict(history, found, statistics, options, &explain))
 }
 
 /// One version of a key. The value is nil if the key is absent (unborn or deleted).
@@ -69,46 +70,47 @@ struct Version {
 
 /// The versions of one key in order: unborn, the initial value if any, and the result of the key's
 /// one change if any.
-struct Versions {
+struct KeyVersions {
     all: Vec<Version>,
     /// The index of the first version visible to reads: 1 if `:init` wrote the key, otherwise 0.
     first: usize,
 }
 
-impl Versions {
-    fn new() -> Versions {
-        Versions { all: vec![Version { value: Atom::NIL, writer: None }], first: 0 }
+impl KeyVersions {
+    fn new() -> KeyVersions {
+        KeyVersions { all: vec![Version { value: Atom::NIL, writer: None }], first: 0 }
     }
 
     /// Returns the index of the visible version that satisfies `accepts`, or `None` unless exactly
     /// one does.
-    fn only(&self, fits: impl Fn(Atom) -> bool) -> Option<usize> {
-        let mut places = (self.first..self.all.len()).filter(|&place| fits(self.all[place].value));
-        places.next().filter(|_| places.next().is_none())
+    fn unique_match(&self, accepts: impl Fn(Atom) -> bool) -> Option<usize> {
+        let mut positions =
+            (self.first..self.all.len()).filter(|&position| accepts(self.all[position].value));
+        positions.next().filter(|_| positions.next().is_none())
     }
 
     /// Returns whether the key was written twice with the same value, which makes reads ambiguous.
-    fn repeat(&self) -> bool {
+    fn has_repeated_value(&self) -> bool {
         self.all.len() > 2 && self.all[1].value == self.all[2].value
     }
 
-    fn place_of(&self, value: Atom) -> Option<usize> {
+    fn position_of(&self, value: Atom) -> Option<usize> {
         self.all.iter().position(|version| version.value == value)
     }
 }
 
 /// The versions of all keys in the history.
-struct Universe {
-    keys: Vec<Versions>,
+struct VersionTable {
+    keys: Vec<KeyVersions>,
     /// The failed operation that attempted each `(key, value)` write.
     aborted: BTreeMap<(KeyId, Atom), OperationId>,
 }
 
-impl Universe {
-    fn new(history: &History) -> Result<Universe, CheckError> {
-        let mut keys: Vec<Versions> = Vec::new();
-        keys.resize_with(history.key_count(), Versions::new);
-        let mut universe = Universe { keys, aborted: BTreeMap::new() };
+impl VersionTable {
+    fn new(history: &History) -> Result<VersionTable, CheckError> {
+        let mut keys: Vec<KeyVersions> = Vec::new();
+        keys.resize_with(history.key_count(), KeyVersions::new);
+        let mut table = VersionTable { keys, aborted: BTreeMap::new() };
         let mut init: Option<OperationId> = None;
         for (id, operation) in history.operations() {
             let is_init = operation.function == Function::Init;
@@ -116,21 +118,22 @@ impl Universe {
                 return Err(CheckError(format!("T{} and T{} are both :init", before.0, id.0)));
             }
             for step in history.steps_of(operation) {
-                universe.take_step(history, id, step)?;
+                table.add_step(history, id, step)?;
             }
         }
         if let Some(init) = init {
-            universe.put_first(history, init);
+            table.move_init_first(history, init);
         }
-        let is_refused =
-            |versions: &Versions| versions.all.len() > 2 + versions.first || versions.repeat();
-        match universe.keys.iter().position(is_refused) {
-            None => Ok(universe),
-            Some(key) => Err(universe.refuse(history, KeyId(key as u32))),
+        let is_invalid = |versions: &KeyVersions| {
+            versions.all.len() > 2 + versions.first || versions.has_repeated_value()
+        };
+        match table.keys.iter().position(is_invalid) {
+            None => Ok(table),
+            Some(key) => Err(table.invalid_change_error(history, KeyId(key as u32))),
         }
     }
 
-    fn take_step(
+    fn add_step(
         &mut self,
         history: &History,
         id: OperationId,
@@ -149,10 +152,10 @@ impl Universe {
             }
             StepKind::Read | StepKind::ReadUnknown | StepKind::ReadWhere => Ok(()),
             _ => {
-                let words = history.describe(id);
+                let description = history.describe(id);
                 Err(CheckError(format!(
                     "closed-predicate supports only writes, inserts, deletes and reads: \
-                     {words}"
+                     {description}"
                 )))
             }
         }
@@ -160,18 +163,18 @@ impl Universe {
 
     /// Moves each version written by `init` before the key's change, wherever `init` appears in the
     /// history.
-    fn put_first(&mut self, history: &History, init: OperationId) {
+    fn move_init_first(&mut self, history: &History, init: OperationId) {
         for step in history.steps_of(history.operation(init)) {
             let versions = &mut self.keys[step.key.0 as usize];
-            let is_inits = |version: &Version| version.writer == Some(init);
-            if let Some(place) = versions.all.iter().position(is_inits) {
-                versions.all[1..=place].rotate_right(1);
+            let is_initial = |version: &Version| version.writer == Some(init);
+            if let Some(position) = versions.all.iter().position(is_initial) {
+                versions.all[1..=position].rotate_right(1);
                 versions.first = 1;
             }
         }
     }
 
-    fn refuse(&self, history: &History, key: KeyId) -> CheckError {
+    fn invalid_change_error(&self, history: &History, key: KeyId) -> CheckError {
         let writers = self.versions(key).all.iter().filter_map(|version| version.writer);
         let writers: Vec<String> = writers.map(|id| format!("T{}", id.0)).collect();
         CheckError(format!(
@@ -181,23 +184,23 @@ impl Universe {
         ))
     }
 
-    fn versions(&self, key: KeyId) -> &Versions {
+    fn versions(&self, key: KeyId) -> &KeyVersions {
         &self.keys[key.0 as usize]
     }
 }
 
 /// A read step and the transaction that contains it.
 #[derive(Clone, Copy)]
-struct Reading<'a> {
+struct ReadContext<'a> {
     id: OperationId,
     steps: &'a [PackedStep],
     index: usize,
 }
 
-impl Reading<'_> {
+impl ReadContext<'_> {
     /// Returns the value that the transaction itself last wrote to `key` before this step (nil for
     /// a delete), or `None` if it has not changed the key.
-    fn own(&self, key: KeyId) -> Option<Atom> {
+    fn own_write(&self, key: KeyId) -> Option<Atom> {
         let change = |step: &&PackedStep| {
             step.key == key && matches!(step.kind, StepKind::Write | StepKind::Delete)
         };
@@ -212,45 +215,53 @@ struct Dependency {
     reason: EdgeReason,
     key: KeyId,
     /// The index of the version that was read or overwritten.
-    place: usize,
+    position: usize,
     /// The predicate, if the dependency comes from a predicate read.
     predicate: Option<Predicate>,
 }
 
 struct Checker<'a> {
     history: &'a History,
-    universe: Universe,
+    table: VersionTable,
     edges: Vec<Dependency>,
-    found: Vec<Anomaly>,
+    anomalies: Vec<Anomaly>,
 }
 
 impl Checker<'_> {
-    fn relate_writes(&mut self) {
-        for (key, versions) in self.universe.keys.iter().enumerate() {
-            for (place, pair) in versions.all.windows(2).enumerate() {
+    fn add_write_edges(&mut self) {
+        for (key, versions) in self.table.keys.iter().enumerate() {
+            for (position, pair) in versions.all.windows(2).enumerate() {
                 if let (Some(from), Some(to)) = (pair[0].writer, pair[1].writer) {
                     let (reason, key) = (EdgeReason::WriteWrite, KeyId(key as u32));
-                    self.edges.push(Dependency { from, to, reason, key, place, predicate: None });
+                    self.edges.push(Dependency {
+                        from,
+                        to,
+                        reason,
+                        key,
+                        position,
+                        predicate: None,
+                    });
                 }
             }
         }
     }
 
-    fn take_reads(&mut self, id: OperationId, steps: &[PackedStep]) {
+    fn check_reads(&mut self, id: OperationId, steps: &[PackedStep]) {
         for (index, step) in steps.iter().enumerate() {
-            let reading = Reading { id, steps, index };
+            let context = ReadContext { id, steps, index };
             match step.kind {
-                StepKind::Read => self.take_value(reading, step.key, step.atom(), None),
-                StepKind::ReadWhere => self.take_rows(reading),
+                StepKind::Read => self.check_value(context, step.key, step.atom(), None),
+                StepKind::ReadWhere => self.check_predicate_read(context),
                 _ => {}
             }
         }
     }
 
-    fn take_rows(&mut self, reading: Reading<'_>) {
-        let (id, step) = (reading.id, &reading.steps[reading.index]);
+    fn check_predicate_read(&mut self, context: ReadContext<'_>) {
+        let (id, step) = (context.id, &context.steps[context.index]);
         let history = self.history;
-        let Some(RowRead { predicate, rows: Some(rows) }) = history.row_read(step) else {
+        let Some(PredicateRead { predicate, rows: Some(rows) }) = history.predicate_read(step)
+        else {
             return;
         };
         let mut seen: BTreeMap<KeyId, Atom> = BTreeMap::new();
@@ -258,140 +269,149 @@ impl Checker<'_> {
             let key = history.find_key(*key).expect("the keys of returned rows are indexed");
             seen.insert(key, *value);
             if predicate.matches(*value) {
-                self.take_value(reading, key, *value, Some(*predicate));
+                self.check_value(context, key, *value, Some(*predicate));
             } else {
-                let words = format!(
+                let description = format!(
                     "value {} of {} does not match the predicate of T{}",
                     self.text(*value),
                     self.history.key_name(key),
                     id.0
                 );
-                self.add(AnomalyKind::GarbageRead, vec![id], words);
+                self.add(AnomalyKind::GarbageRead, vec![id], description);
             }
         }
-        for key in (0..self.universe.keys.len() as u32).map(KeyId) {
-            if !seen.contains_key(&key) && self.universe.versions(key).all.len() > 1 {
-                self.take_absence(reading, key, *predicate);
+        for key in (0..self.table.keys.len() as u32).map(KeyId) {
+            if !seen.contains_key(&key) && self.table.versions(key).all.len() > 1 {
+                self.check_absence(context, key, *predicate);
             }
         }
     }
 
     /// Records the dependencies or anomalies implied by reading `value` from `key`, either directly
     /// or as a row of a predicate read.
-    fn take_value(
+    fn check_value(
         &mut self,
-        reading: Reading<'_>,
+        context: ReadContext<'_>,
         key: KeyId,
         value: Atom,
         predicate: Option<Predicate>,
     ) {
-        let id = reading.id;
-        if let Some(own) = reading.own(key) {
+        let id = context.id;
+        if let Some(own) = context.own_write(key) {
             if own != value {
                 self.add_internal(id, key, own);
             }
             return;
         }
-        let versions = self.universe.versions(key);
-        let place = match value.is_nil() {
-            false => versions.place_of(value),
-            true => match versions.only(Atom::is_nil) {
-                Some(place) => Some(place),
+        let versions = self.table.versions(key);
+        let position = match value.is_nil() {
+            false => versions.position_of(value),
+            true => match versions.unique_match(Atom::is_nil) {
+                Some(position) => Some(position),
                 None if versions.all[versions.first..].iter().any(|v| v.value.is_nil()) => return,
                 // The read missed the initial value, so it saw the unborn version and precedes
                 // `:init`.
                 None => Some(0),
             },
         };
-        let Some(place) = place else {
+        let Some(position) = position else {
             self.add_unwritten(id, key, value);
             return;
         };
-        if versions.all[place].writer == Some(id) {
-            let words = format!(
+        if versions.all[position].writer == Some(id) {
+            let description = format!(
                 "T{} read {} from {} before writing it",
                 id.0,
                 self.text(value),
                 self.history.key_name(key)
             );
-            self.add(AnomalyKind::FutureRead, vec![id], words);
+            self.add(AnomalyKind::FutureRead, vec![id], description);
             return;
         }
-        self.depend(id, key, place, predicate);
-        if let Some(to) = self.universe.versions(key).all.get(place + 1).and_then(|v| v.writer) {
+        self.add_read_edge(id, key, position, predicate);
+        if let Some(to) = self.table.versions(key).all.get(position + 1).and_then(|v| v.writer) {
             let reason = EdgeReason::ReadWrite;
-            self.edges.push(Dependency { from: id, to, reason, key, place, predicate });
+            self.edges.push(Dependency { from: id, to, reason, key, position, predicate });
         }
     }
 
     /// Records the dependencies or anomalies implied by a predicate read that did not return `key`.
-    fn take_absence(&mut self, reading: Reading<'_>, key: KeyId, predicate: Predicate) {
-        let id = reading.id;
-        if let Some(own) = reading.own(key) {
+    fn check_absence(&mut self, context: ReadContext<'_>, key: KeyId, predicate: Predicate) {
+        let id = context.id;
+        if let Some(own) = context.own_write(key) {
             if predicate.matches(own) {
                 self.add_internal(id, key, own);
             }
             return;
         }
-        let versions = self.universe.versions(key);
+        let versions = self.table.versions(key);
         if versions.all[versions.first..].iter().all(|v| predicate.matches(v.value)) {
-            let words = format!(
+            let description = format!(
                 "{} was not returned, but all its versions match",
                 self.history.key_name(key)
             );
-            self.add(AnomalyKind::PredicateReadMiss, vec![id], words);
+            self.add(AnomalyKind::PredicateReadMiss, vec![id], description);
             return;
         }
-        let Some(place) = versions.only(|value| !predicate.matches(value)) else { return };
-        if versions.all[place].writer == Some(id) {
-            let words = format!(
+        let Some(position) = versions.unique_match(|value| !predicate.matches(value)) else {
+            return;
+        };
+        if versions.all[position].writer == Some(id) {
+            let description = format!(
                 "T{} saw its change to {} before making it",
                 id.0,
                 self.history.key_name(key)
             );
-            self.add(AnomalyKind::FutureRead, vec![id], words);
+            self.add(AnomalyKind::FutureRead, vec![id], description);
             return;
         }
-        let later: Vec<OperationId> = versions.all[place + 1..]
+        let later: Vec<OperationId> = versions.all[position + 1..]
             .iter()
             .filter(|version| predicate.matches(version.value))
             .filter_map(|version| version.writer)
             .collect();
-        self.depend(id, key, place, Some(predicate));
+        self.add_read_edge(id, key, position, Some(predicate));
         for to in later {
             let (reason, predicate) = (EdgeReason::PredicateReadWrite, Some(predicate));
-            self.edges.push(Dependency { from: id, to, reason, key, place, predicate });
+            self.edges.push(Dependency { from: id, to, reason, key, position, predicate });
         }
     }
 
     /// Adds a wr edge from the writer of version `position` of `key` to the reader `to`.
-    fn depend(&mut self, to: OperationId, key: KeyId, place: usize, predicate: Option<Predicate>) {
-        if let Some(from) = self.universe.versions(key).all[place].writer {
+    fn add_read_edge(
+        &mut self,
+        to: OperationId,
+        key: KeyId,
+        position: usize,
+        predicate: Option<Predicate>,
+    ) {
+        if let Some(from) = self.table.versions(key).all[position].writer {
             let reason = EdgeReason::WriteRead;
-            self.edges.push(Dependency { from, to, reason, key, place, predicate });
+            self.edges.push(Dependency { from, to, reason, key, position, predicate });
         }
     }
 
-    fn add(&mut self, kind: AnomalyKind, operations: Vec<OperationId>, words: String) {
-        self.found.push(anomaly(kind, operations, words));
+    fn add(&mut self, kind: AnomalyKind, operations: Vec<OperationId>, description: String) {
+        self.anomalies.push(anomaly(kind, operations, description));
     }
 
     fn add_internal(&mut self, id: OperationId, key: KeyId, own: Atom) {
         let (key, own) = (self.history.key_name(key), self.text(own));
-        let words = format!("T{} should have read {key} as {own}, given its earlier steps", id.0);
-        self.add(AnomalyKind::Internal, vec![id], words);
+        let description =
+            format!("T{} should have read {key} as {own}, given its earlier steps", id.0);
+        self.add(AnomalyKind::Internal, vec![id], description);
     }
 
     fn add_unwritten(&mut self, id: OperationId, key: KeyId, value: Atom) {
         let (name, text) = (self.history.key_name(key), self.text(value));
-        match self.universe.aborted.get(&(key, value)) {
+        match self.table.aborted.get(&(key, value)) {
             Some(&by) => {
-                let words = format!("{text} was written to {name} by a failed operation");
-                self.add(AnomalyKind::G1a, vec![by, id], words);
+                let description = format!("{text} was written to {name} by a failed operation");
+                self.add(AnomalyKind::G1a, vec![by, id], description);
             }
             None => {
-                let words = format!("{text} was never written to {name}");
-                self.add(AnomalyKind::GarbageRead, vec![id], words);
+                let description = format!("{text} was never written to {name}");
+                self.add(AnomalyKind::GarbageRead, vec![id], description);
             }
         }
     }
@@ -401,30 +421,35 @@ impl Checker<'_> {
     }
 
     fn explain(&self, from: OperationId, to: OperationId, reason: EdgeReason) -> String {
-        let is_it = |edge: &&Dependency| (edge.from, edge.to, edge.reason) == (from, to, reason);
-        let edge = self.edges.iter().find(is_it).expect("an edge has a reason");
+        let is_match = |edge: &&Dependency| (edge.from, edge.to, edge.reason) == (from, to, reason);
+        let edge = self.edges.iter().find(is_match).expect("an edge has a reason");
         let name = self.history.key_name(edge.key);
-        let versions = &self.universe.versions(edge.key).all;
-        let state = |place: usize| match versions[place] {
+        let versions = &self.table.versions(edge.key).all;
+        let state = |position: usize| match versions[position] {
             Version { value, .. } if !value.is_nil() => self.text(value),
             Version { writer: None, .. } => "absent".to_string(),
             Version { .. } => "deleted".to_string(),
         };
         let read = match edge.predicate {
-            None => format!("read {name} as {}", state(edge.place)),
+            None => format!("read {name} as {}", state(edge.position)),
             Some(predicate) => {
-                let question = predicate.words(&self.history.names);
-                format!("read {question}, observing {name} as {}", state(edge.place))
+                let condition = predicate.describe(&self.history.names);
+                format!("read {condition}, observing {name} as {}", state(edge.position))
             }
         };
         match reason {
             EdgeReason::WriteRead => format!("T{} {read}, as written by T{}", to.0, from.0),
             EdgeReason::WriteWrite => {
-                let (before, after) = (state(edge.place), state(edge.place + 1));
+                let (before, after) = (state(edge.position), state(edge.position + 1));
                 format!("T{} set {name} to {after} after T{} set it to {before}", to.0, from.0)
             }
             _ => {
-                format!("T{} {read}, which T{} changed to {}", from.0, to.0, state(edge.place + 1))
+                format!(
+                    "T{} {read}, which T{} changed to {}",
+                    from.0,
+                    to.0,
+                    state(edge.position + 1)
+                )
             }
         }
     }

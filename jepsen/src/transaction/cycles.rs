@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use super::realtime::instants;
-use crate::graph::{Component, EdgeList, FoundCycle, Graph, Mask, components, find_cycles};
+use super::realtime::realtime_edges;
+use crate::graph::{Component, EdgeList, EdgeMask, FoundCycle, Graph, components, find_cycles};
 use crate::history::{History, OperationId, Outcome};
 use crate::verdict::{Anomaly, AnomalyKind, CycleEdge, EdgeReason, Statistics};
 
-const ALL: Mask = Mask::of(&[
+const ALL: EdgeMask = EdgeMask::new(&[
     EdgeReason::WriteWrite,
     EdgeReason::WriteRead,
     EdgeReason::ReadWrite,
@@ -21,7 +21,7 @@ pub(super) fn cyclic_anomalies(
     history: &History,
     mut edges: Vec<EdgeList>,
 ) -> (Vec<Anomaly>, Statistics) {
-    let (realtime, instants) = instants(history);
+    let (realtime, instants) = realtime_edges(history);
     edges.push(realtime);
     let graph = Graph::new(history.operation_count() + instants.len(), &edges);
     drop(edges);
@@ -34,7 +34,7 @@ pub(super) fn cyclic_anomalies(
     };
     let mut found = Vec::new();
     for part in &parts {
-        let component = cut_out(history, &graph, &instants, part);
+        let component = extract_component(history, &graph, &instants, part);
         found.extend(find_cycles(&component).iter().map(|cycle| anomaly(cycle, part)));
     }
     (found, statistics)
@@ -42,7 +42,12 @@ pub(super) fn cyclic_anomalies(
 
 /// Extracts the strongly connected component `part` as a separate graph and adds process-order
 /// edges. The full graph omits them, because real-time order implies process order.
-fn cut_out(history: &History, graph: &Graph, instants: &[u32], part: &[u32]) -> Component {
+fn extract_component(
+    history: &History,
+    graph: &Graph,
+    instants: &[u32],
+    part: &[u32],
+) -> Component {
     let operation_count = part.partition_point(|&node| (node as usize) < history.operation_count());
     let mut edges = EdgeList::default();
     for (index, &node) in part.iter().enumerate() {
@@ -75,23 +80,23 @@ fn cut_out(history: &History, graph: &Graph, instants: &[u32], part: &[u32]) -> 
     let of_instants = part[operation_count..]
         .iter()
         .map(|&node| instants[node as usize - history.operation_count()]);
-    let moments = of_operations.chain(of_instants).collect();
-    Component { graph: Graph::new(part.len(), &[edges]), times, processes, moments }
+    let start_events = of_operations.chain(of_instants).collect();
+    Component { graph: Graph::new(part.len(), &[edges]), times, processes, start_events }
 }
 
 fn anomaly(cycle: &FoundCycle, part: &[u32]) -> Anomaly {
     let kind = AnomalyKind::Cycle(cycle.family, cycle.class);
     let operations: Vec<OperationId> =
         cycle.edges.iter().map(|(node, _)| OperationId(part[*node as usize])).collect();
-    let followers = operations.iter().cycle().skip(1);
+    let successors = operations.iter().cycle().skip(1);
     let cycle = cycle
         .edges
         .iter()
-        .zip(operations.iter().zip(followers))
+        .zip(operations.iter().zip(successors))
         .map(|((_, reason), (&from, &to))| {
-            let (reason, words) = (*reason, String::new());
-            CycleEdge { from, to, reason, words }
+            let (reason, explanation) = (*reason, String::new());
+            CycleEdge { from, to, reason, explanation }
         })
         .collect();
-    Anomaly { kind, operations, story: Vec::new(), cycle }
+    Anomaly { kind, operations, explanation: Vec::new(), cycle }
 }

@@ -16,12 +16,12 @@ const EDGES_MAX: usize = 40;
 
 /// Creates a noncyclic anomaly from the operations involved and a one-line reason.
 pub(super) fn anomaly(kind: AnomalyKind, operations: Vec<OperationId>, reason: String) -> Anomaly {
-    Anomaly { kind, operations, story: vec![reason], cycle: Vec::new() }
+    Anomaly { kind, operations, explanation: vec![reason], cycle: Vec::new() }
 }
 
 /// Builds the verdict for a transactional history and adds descriptions of the operations and cycle
 /// edges to each example anomaly.
-pub(super) fn tell(
+pub(super) fn build_verdict(
     history: &History,
     found: Vec<Anomaly>,
     statistics: Statistics,
@@ -30,19 +30,19 @@ pub(super) fn tell(
 ) -> Verdict {
     let mut verdict = Verdict::new(found, options, &Model::TRANSACTIONAL, statistics);
     for anomaly in &mut verdict.anomalies {
-        let mut story = history.describe_all(&anomaly.operations);
+        let mut lines = history.describe_all(&anomaly.operations);
         for edge in anomaly.cycle.iter_mut().take(EDGES_MAX) {
-            edge.words = words(history, edge, explain);
-            let CycleEdge { from, to, reason, words } = edge;
-            story.push(format!("T{} -{}-> T{}: {words}", from.0, reason.name(), to.0));
+            edge.explanation = explain_edge(history, edge, explain);
+            let CycleEdge { from, to, reason, explanation } = edge;
+            lines.push(format!("T{} -{}-> T{}: {explanation}", from.0, reason.name(), to.0));
         }
-        story.append(&mut anomaly.story);
-        anomaly.story = story;
+        lines.append(&mut anomaly.explanation);
+        anomaly.explanation = lines;
     }
     verdict
 }
 
-fn words(history: &History, edge: &CycleEdge, explain: Explain<'_>) -> String {
+fn explain_edge(history: &History, edge: &CycleEdge, explain: Explain<'_>) -> String {
     let CycleEdge { from, to, reason, .. } = *edge;
     match reason {
         EdgeReason::Process => format!(

@@ -16,11 +16,11 @@
 
 use std::ops::Range;
 
+use super::anti_dependencies::add_anti_dependencies;
 use super::cycles::cyclic_anomalies;
-use super::explain::{anomaly, tell};
+use super::explain::{anomaly, build_verdict};
 use super::is_repeated;
 use super::list_versions::ListVersions;
-use super::anti_dependencies::relate;
 use super::writers::Writer;
 use crate::graph::EdgeList;
 use crate::history::{Atom, History, KeyId, OperationId, Outcome, PackedStep, StepKind};
@@ -33,31 +33,31 @@ use crate::verdict::{Anomaly, AnomalyKind, CheckError, CheckOptions, EdgeReason,
 /// Fails if the history has any other step, or if two appends that did not fail add the same
 /// element to one key.
 pub fn check_list_append(history: &History, options: &CheckOptions) -> Result<Verdict, CheckError> {
-    refuse_others(history)?;
+    validate_steps(history)?;
     let versions = ListVersions::new(history)?;
     let checker = Checker { history, versions };
-    let (edges, edges_left_out) = checker.edges(options.threads);
+    let (edges, edges_omitted) = checker.edges(options.threads);
     let mut found = checker.direct_anomalies(options.threads);
     let (cyclic, statistics) = cyclic_anomalies(history, edges);
     found.extend(cyclic);
     let explain = |from, to, reason| checker.explain(from, to, reason);
-    let verdict = tell(history, found, statistics, options, &explain);
-    Ok(Verdict { edges_left_out, ..verdict })
+    let verdict = build_verdict(history, found, statistics, options, &explain);
+    Ok(Verdict { edges_omitted, ..verdict })
 }
 
-fn refuse_others(history: &History) -> Result<(), CheckError> {
+fn validate_steps(history: &History) -> Result<(), CheckError> {
     for (id, operation) in history.operations() {
         for step in history.steps_of(operation) {
-            let fits = match step.kind {
+            let is_match = match step.kind {
                 StepKind::Append | StepKind::ReadUnknown => true,
                 StepKind::ReadPrefix | StepKind::ReadStray => true,
                 StepKind::Read => step.atom().is_nil(),
                 _ => false,
             };
-            if !fits {
-                let words = history.describe(id);
+            if !is_match {
+                let description = history.describe(id);
                 return Err(CheckError(format!(
-                    "list-append supports only appends and list reads: {words}"
+                    "list-append supports only appends and list reads: {description}"
                 )));
             }
         }
@@ -112,9 +112,9 @@ impl Checker<'_> {
         let reads = ranges(self.history.operation_count() as u32, threads);
         let mut lists = map_parts(reads, |range| self.read_edges(range));
         lists.push(self.write_edges());
-        let (unread, left_out) = self.unread_edges();
+        let (unread, omitted) = self.unread_edges();
         lists.push(unread);
-        (lists, left_out)
+        (lists, omitted)
     }
 
     fn keys(&self) -> impl Iterator<Item = KeyId> {
@@ -142,7 +142,7 @@ impl Checker<'_> {
 
     fn read_edges(&self, range: Range<u32>) -> EdgeList {
         let mut edges = EdgeList::default();
-        for (id, steps) in self.history.committed_of(range) {
+        for (id, steps) in self.history.committed_in(range) {
             for (index, step) in steps.iter().enumerate() {
                 let Some(read) = self.external_read(steps, index) else { continue };
                 if let Some(writer) = self.writer_of_version(step.key, read) {
@@ -161,8 +161,8 @@ impl Checker<'_> {
     fn writer_of_version(&self, key: KeyId, read: ExternalRead) -> Option<OperationId> {
         match read {
             ExternalRead::Prefix(length) => {
-                let shown = &self.versions.writers(key)[..length];
-                shown.iter().rev().find_map(|writer| writer.operation())
+                let observed = &self.versions.writers(key)[..length];
+                observed.iter().rev().find_map(|writer| writer.operation())
             }
             ExternalRead::Stray(last) => self.versions.writer(key, last?).operation(),
         }
@@ -177,8 +177,8 @@ impl Checker<'_> {
         reader: OperationId,
     ) -> Option<OperationId> {
         let ExternalRead::Prefix(length) = read else { return None };
-        let (shown, later) = self.versions.agreed(key).split_at_checked(length)?;
-        let last = shown.last().and_then(|writer| writer.operation());
+        let (observed, later) = self.versions.agreed(key).split_at_checked(length)?;
+        let last = observed.last().and_then(|writer| writer.operation());
         let mut later = later.iter().filter_map(|writer| writer.operation());
         let next = later.find(|&id| Some(id) != last)?;
         (next != reader).then_some(next)
@@ -205,23 +205,24 @@ impl Checker<'_> {
                 }
             }
         }
-        let mut left_out = 0;
+        let mut omitted = 0;
         for key in self.keys() {
             let unread = self.versions.unread(key).to_vec();
-            left_out += relate(self.history, &readers[key.0 as usize], unread, &mut edges);
+            omitted +=
+                add_anti_dependencies(self.history, &readers[key.0 as usize], unread, &mut edges);
         }
-        (edges, left_out)
+        (edges, omitted)
     }
 
     fn direct_anomalies(&self, threads: usize) -> Vec<Anomaly> {
         let mut found = Vec::new();
         let mut updates = Vec::new();
         let parts = ranges(self.history.operation_count() as u32, threads);
-        for (found_there, updates_there) in map_parts(parts, |range| self.find_in_reads(range)) {
-            found.extend(found_there);
-            updates.extend(updates_there);
+        for (part_anomalies, part_updates) in map_parts(parts, |range| self.check_reads(range)) {
+            found.extend(part_anomalies);
+            updates.extend(part_updates);
         }
-        self.find_disordered(&mut found);
+        self.find_reordered_appends(&mut found);
         self.find_incompatible(&mut found);
         self.find_dirty_updates(&mut found);
         self.find_lost_updates(updates, &mut found);
@@ -230,15 +231,15 @@ impl Checker<'_> {
 
     /// Checks each read of the committed operations in `range`. Returns the anomalies and the
     /// read-modify-writes, which are needed to detect lost updates.
-    fn find_in_reads(&self, range: Range<u32>) -> (Vec<Anomaly>, Vec<Update>) {
+    fn check_reads(&self, range: Range<u32>) -> (Vec<Anomaly>, Vec<Update>) {
         let mut found = Vec::new();
         let mut updates: Vec<Update> = Vec::new();
-        for (id, steps) in self.history.committed_of(range) {
+        for (id, steps) in self.history.committed_in(range) {
             for (index, step) in steps.iter().enumerate() {
                 if self.history.elements(step).is_none() {
                     continue;
                 }
-                self.find_in_list(id, step, &mut found);
+                self.check_elements(id, step, &mut found);
                 self.find_internal(id, steps, index, &mut found);
                 let Some(read) = self.external_read(steps, index) else { continue };
                 self.find_intermediate(id, step.key, read, &mut found);
@@ -256,52 +257,53 @@ impl Checker<'_> {
 
     /// Reports duplicate elements, elements that were never appended, and elements of failed
     /// operations (G1a) in one list read.
-    fn find_in_list(&self, id: OperationId, step: &PackedStep, found: &mut Vec<Anomaly>) {
+    fn check_elements(&self, id: OperationId, step: &PackedStep, found: &mut Vec<Anomaly>) {
         let key = step.key;
         let elements = self.history.elements(step).unwrap_or_default();
-        let odd = match step.kind {
-            StepKind::ReadStray => self.oddities_of(key, elements),
+        let invalid = match step.kind {
+            StepKind::ReadStray => self.invalid_elements(key, elements),
             _ => {
-                let oddities = &self.versions.oddities[key.0 as usize];
-                let within = |place: u32| elements.get(place as usize).copied();
+                let invalid_positions = &self.versions.invalid_positions[key.0 as usize];
+                let within = |position: u32| elements.get(position as usize).copied();
                 [
-                    within(oddities.first_duplicate),
-                    within(oddities.first_garbage),
-                    within(oddities.first_aborted),
+                    within(invalid_positions.first_duplicate),
+                    within(invalid_positions.first_garbage),
+                    within(invalid_positions.first_aborted),
                 ]
             }
         };
-        if odd == [None; 3] {
+        if invalid == [None; 3] {
             return;
         }
         let name = self.history.key_name(key);
         let text = |atom: Atom| self.history.names.text(atom);
-        if let Some(element) = odd[0] {
-            let words = format!("{} appears more than once in {name}", text(element));
-            found.push(anomaly(AnomalyKind::DuplicateElements, vec![id], words));
+        if let Some(element) = invalid[0] {
+            let description = format!("{} appears more than once in {name}", text(element));
+            found.push(anomaly(AnomalyKind::DuplicateElements, vec![id], description));
         }
-        if let Some(element) = odd[1] {
-            let words = format!("{} was never appended to {name}", text(element));
-            found.push(anomaly(AnomalyKind::GarbageRead, vec![id], words));
+        if let Some(element) = invalid[1] {
+            let description = format!("{} was never appended to {name}", text(element));
+            found.push(anomaly(AnomalyKind::GarbageRead, vec![id], description));
         }
-        if let Some(element) = odd[2] {
+        if let Some(element) = invalid[2] {
             let writer = self.versions.aborted_by(key, element);
-            let words = format!("{} was appended to {name} by a failed operation", text(element));
+            let description =
+                format!("{} was appended to {name} by a failed operation", text(element));
             let operations = writer.into_iter().chain([id]).collect();
-            found.push(anomaly(AnomalyKind::G1a, operations, words));
+            found.push(anomaly(AnomalyKind::G1a, operations, description));
         }
     }
 
     /// Returns one duplicate, one unwritten and one aborted element of a list, in that order, where
     /// they exist.
-    fn oddities_of(&self, key: KeyId, elements: &[Atom]) -> [Option<Atom>; 3] {
+    fn invalid_elements(&self, key: KeyId, elements: &[Atom]) -> [Option<Atom>; 3] {
         let mut sorted = elements.to_vec();
         sorted.sort_unstable();
         let duplicate = sorted.windows(2).find(|pair| pair[0] == pair[1]).map(|pair| pair[0]);
         let by = |wanted: Writer| {
             elements.iter().copied().find(|&value| self.versions.writer(key, value) == wanted)
         };
-        [duplicate, by(Writer::NOBODY), by(Writer::ABORTED)]
+        [duplicate, by(Writer::UNWRITTEN), by(Writer::ABORTED)]
     }
 
     /// Reports a read that observes its transaction's later append, or that contradicts the
@@ -323,12 +325,12 @@ impl Checker<'_> {
         });
         if let Some(later) = future {
             let element = self.history.names.text(later.atom());
-            let words = format!(
+            let description = format!(
                 "T{} read {element} from {} before appending it",
                 id.0,
                 self.history.key_name(step.key)
             );
-            found.push(anomaly(AnomalyKind::FutureRead, vec![id], words));
+            found.push(anomaly(AnomalyKind::FutureRead, vec![id], description));
             return;
         }
         if !is_repeated(steps, index) {
@@ -344,20 +346,20 @@ impl Checker<'_> {
                 own.clear();
             }
         }
-        let fits = elements.strip_suffix(own.as_slice()).is_some_and(|base| match known {
+        let is_match = elements.strip_suffix(own.as_slice()).is_some_and(|base| match known {
             Some(known) => base == known,
             None => true,
         });
-        if !fits {
+        if !is_match {
             let expected = [known.unwrap_or_default(), &own].concat();
-            let words = format!(
+            let description = format!(
                 "T{} should have read {} {}{}, given its earlier steps",
                 id.0,
                 self.history.key_name(step.key),
                 if known.is_some() { "as " } else { "ending in " },
-                self.history.list_words(&expected)
+                self.history.format_list(&expected)
             );
-            found.push(anomaly(AnomalyKind::Internal, vec![id], words));
+            found.push(anomaly(AnomalyKind::Internal, vec![id], description));
         }
     }
 
@@ -378,47 +380,48 @@ impl Checker<'_> {
             ExternalRead::Stray(Some(last)) => (last, self.versions.writer(key, last)),
         };
         if let Some(by) = writer.operation().filter(|&by| by != id && writer.is_intermediate()) {
-            let words = format!(
+            let description = format!(
                 "T{} read {} up to {}, after which T{} appended more to it",
                 id.0,
                 self.history.key_name(key),
                 self.history.names.text(last),
                 by.0
             );
-            found.push(anomaly(AnomalyKind::G1b, vec![by, id], words));
+            found.push(anomaly(AnomalyKind::G1b, vec![by, id], description));
         }
     }
 
     /// Reports an element that appears without the element that its transaction appended to the key
     /// just before it.
-    fn find_disordered(&self, found: &mut Vec<Anomaly>) {
+    fn find_reordered_appends(&self, found: &mut Vec<Anomaly>) {
         for key in self.keys() {
             let longest = self.history.longest(key);
-            for (place, writer) in self.versions.agreed(key).iter().enumerate() {
+            for (position, writer) in self.versions.agreed(key).iter().enumerate() {
                 let Some(id) = writer.operation().filter(|_| writer.is_repeat()) else { continue };
-                let element = longest[place];
+                let element = longest[position];
                 let steps = self.history.steps_of(self.history.operation(id));
                 let own = || {
-                    let fits = |s: &&PackedStep| s.kind == StepKind::Append && s.key == key;
-                    steps.iter().filter(fits).map(PackedStep::atom)
+                    let is_match = |s: &&PackedStep| s.kind == StepKind::Append && s.key == key;
+                    steps.iter().filter(is_match).map(PackedStep::atom)
                 };
                 let before = own().take_while(|&other| other != element).last();
-                let Some(before) = before.filter(|before| !longest[..place].ends_with(&[*before]))
+                let Some(before) =
+                    before.filter(|before| !longest[..position].ends_with(&[*before]))
                 else {
                     continue;
                 };
                 // Appends of other transactions between the two elements are reported as a cycle
                 // instead.
-                if !longest[..place].contains(&before) {
+                if !longest[..position].contains(&before) {
                     let text = |atom| self.history.names.text(atom);
-                    let words = format!(
+                    let description = format!(
                         "{} is in {} without {} before it, which T{} appended first",
                         text(element),
                         self.history.key_name(key),
                         text(before),
                         id.0
                     );
-                    found.push(anomaly(AnomalyKind::Internal, vec![id], words));
+                    found.push(anomaly(AnomalyKind::Internal, vec![id], description));
                 }
             }
         }
@@ -443,15 +446,15 @@ impl Checker<'_> {
         }
         for (key, id) in strays {
             let operations = longest[key.0 as usize].into_iter().chain([id]).collect();
-            let words =
+            let description =
                 format!("neither read of {} is a prefix of the other", self.history.key_name(key));
-            found.push(anomaly(AnomalyKind::IncompatibleOrder, operations, words));
+            found.push(anomaly(AnomalyKind::IncompatibleOrder, operations, description));
         }
     }
 
     fn find_dirty_updates(&self, found: &mut Vec<Anomaly>) {
         for key in self.keys() {
-            let first = self.versions.oddities[key.0 as usize].first_aborted as usize;
+            let first = self.versions.invalid_positions[key.0 as usize].first_aborted as usize;
             let writers = self.versions.writers(key);
             let Some(later) = writers.get(first..) else { continue };
             let Some(committed) = later.iter().find_map(|writer| writer.operation()) else {
@@ -462,14 +465,14 @@ impl Checker<'_> {
             }
             let element = self.history.longest(key)[first];
             let aborted = self.versions.aborted_by(key, element);
-            let words = format!(
+            let description = format!(
                 "T{} appended to {} after {}, whose append failed",
                 committed.0,
                 self.history.key_name(key),
                 self.history.names.text(element)
             );
             let operations = aborted.into_iter().chain([committed]).collect();
-            found.push(anomaly(AnomalyKind::DirtyUpdate, operations, words));
+            found.push(anomaly(AnomalyKind::DirtyUpdate, operations, description));
         }
     }
 
@@ -479,12 +482,12 @@ impl Checker<'_> {
         for same in updates.chunk_by(|a, b| (a.0, a.1) == (b.0, b.1)).filter(|s| s.len() >= 2) {
             let operations: Vec<OperationId> = same.iter().map(|update| update.2).collect();
             let list = &self.history.longest(same[0].0)[..same[0].1 as usize];
-            let words = format!(
+            let description = format!(
                 "these transactions all read {} as {} and appended to it",
                 self.history.key_name(same[0].0),
-                self.history.list_words(list)
+                self.history.format_list(list)
             );
-            found.push(anomaly(AnomalyKind::LostUpdate, operations, words));
+            found.push(anomaly(AnomalyKind::LostUpdate, operations, description));
         }
     }
 
@@ -522,7 +525,7 @@ impl Checker<'_> {
                     if (next.is_none() || next == Some(to))
                         && let Some(missed) = appended.iter().find(|value| !list.contains(value))
                     {
-                        let list = self.history.list_words(list);
+                        let list = self.history.format_list(list);
                         return format!(
                             "T{} read {name} as {list}, without {}, which T{} appended",
                             from.0,
@@ -539,10 +542,13 @@ impl Checker<'_> {
             if self.writer_of_version(step.key, read) == Some(from) {
                 let list = self.history.elements(step).unwrap_or_default();
                 let appended = appends(before, step.key);
-                let shown = appended.iter().rev().find(|value| list.contains(value));
-                let shown = shown.copied().map_or_else(String::new, text);
+                let observed = appended.iter().rev().find(|value| list.contains(value));
+                let observed = observed.copied().map_or_else(String::new, text);
                 let name = self.history.key_name(step.key);
-                return format!("T{} read {shown} from {name}, which T{} appended", to.0, from.0);
+                return format!(
+                    "T{} read {observed} from {name}, which T{} appended",
+                    to.0, from.0
+                );
             }
         }
         format!("T{} precedes T{}", from.0, to.0)
@@ -552,11 +558,13 @@ impl Checker<'_> {
     /// version order, ignoring failed operations.
     fn follows(&self, key: KeyId, element: Atom, next: Atom) -> bool {
         let longest = self.history.longest(key);
-        let Some(place) = longest.iter().position(|&other| other == element) else { return false };
+        let Some(position) = longest.iter().position(|&other| other == element) else {
+            return false;
+        };
         let by = self.versions.writer(key, element);
         let wanted = self.versions.writer(key, next).operation();
         let mut later =
-            self.versions.writers(key)[place + 1..].iter().filter_map(|w| w.operation());
+            self.versions.writers(key)[position + 1..].iter().filter_map(|w| w.operation());
         match later.find(|id| Some(*id) != by.operation()) {
             Some(id) => Some(id) == wanted,
             None => !longest.contains(&next),

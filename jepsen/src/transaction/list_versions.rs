@@ -16,13 +16,13 @@ use crate::verdict::CheckError;
 /// The positions of the first aborted, unwritten and duplicate element in a key's longest list, or
 /// `NO_POSITION` where there is none.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Oddities {
+pub(super) struct InvalidPositions {
     pub first_aborted: u32,
     pub first_garbage: u32,
     pub first_duplicate: u32,
 }
 
-const NOWHERE: u32 = u32::MAX;
+const NO_POSITION: u32 = u32::MAX;
 
 /// The inferred version order of every key in a list-append history.
 pub(super) struct ListVersions {
@@ -30,7 +30,7 @@ pub(super) struct ListVersions {
     writer_starts: Vec<u32>,
     /// The writer of each element of each key's longest list, concatenated in key order.
     writers: Vec<Writer>,
-    pub oddities: Vec<Oddities>,
+    pub invalid_positions: Vec<InvalidPositions>,
     /// For each key, the length of the prefix of its longest list that no read contradicts. No
     /// version order is inferred beyond this prefix.
     agreed: Vec<u32>,
@@ -48,21 +48,37 @@ impl ListVersions {
         let keys = history.key_count();
         let mut writer_starts = Vec::with_capacity(keys + 1);
         let mut writers: Vec<Writer> = Vec::new();
-        let mut oddities = Vec::with_capacity(keys);
+        let mut invalid_positions = Vec::with_capacity(keys);
         let mut unread_of = Vec::with_capacity(keys);
         let mut is_read: Vec<bool> = Vec::new();
         let agreed = agreed(history);
         for key in (0..keys as u32).map(KeyId) {
-            let of_key = appends.of(key);
+            let key_entries = appends.for_key(key);
             writer_starts.push(writers.len() as u32);
             is_read.clear();
-            is_read.resize(of_key.len(), false);
-            oddities.push(follow(history.longest(key), of_key, &mut is_read, &mut writers));
+            is_read.resize(key_entries.len(), false);
+            invalid_positions.push(resolve_writers(
+                history.longest(key),
+                key_entries,
+                &mut is_read,
+                &mut writers,
+            ));
             let is_total = agreed[key.0 as usize] as usize == history.longest(key).len();
-            unread_of.push(if is_total { unread(history, of_key, &is_read) } else { Vec::new() });
+            unread_of.push(if is_total {
+                unread(history, key_entries, &is_read)
+            } else {
+                Vec::new()
+            });
         }
         writer_starts.push(writers.len() as u32);
-        Ok(ListVersions { appends, writer_starts, writers, oddities, agreed, unread: unread_of })
+        Ok(ListVersions {
+            appends,
+            writer_starts,
+            writers,
+            invalid_positions,
+            agreed,
+            unread: unread_of,
+        })
     }
 
     /// Returns the writer of each element of the key's longest list.
@@ -103,8 +119,8 @@ fn agreed(history: &History) -> Vec<u32> {
             let elements = history.elements(step).unwrap_or_default();
             let pairs = elements.iter().zip(history.longest(step.key));
             let shared = pairs.take_while(|(one, other)| one == other).count() as u32;
-            let of_key = &mut agreed[step.key.0 as usize];
-            *of_key = (*of_key).min(shared);
+            let key_entries = &mut agreed[step.key.0 as usize];
+            *key_entries = (*key_entries).min(shared);
         }
     }
     agreed
@@ -112,46 +128,49 @@ fn agreed(history: &History) -> Vec<u32> {
 
 /// Pushes the writer of each element of `longest` onto `writers`, marks the observed appends in
 /// `is_read`, and returns the positions of the first invalid elements.
-fn follow(
+fn resolve_writers(
     longest: &[Atom],
-    of_key: &[Write],
+    key_entries: &[Write],
     is_read: &mut [bool],
     writers: &mut Vec<Writer>,
-) -> Oddities {
-    let mut oddities =
-        Oddities { first_aborted: NOWHERE, first_garbage: NOWHERE, first_duplicate: NOWHERE };
+) -> InvalidPositions {
+    let mut invalid_positions = InvalidPositions {
+        first_aborted: NO_POSITION,
+        first_garbage: NO_POSITION,
+        first_duplicate: NO_POSITION,
+    };
     let mut garbage: BTreeSet<Atom> = BTreeSet::new();
-    for (place, value) in longest.iter().enumerate() {
-        let place = place as u32;
-        let found = of_key.partition_point(|append| append.value < *value);
-        let Some(append) = of_key.get(found).filter(|append| append.value == *value) else {
-            oddities.first_garbage = oddities.first_garbage.min(place);
+    for (position, value) in longest.iter().enumerate() {
+        let position = position as u32;
+        let found = key_entries.partition_point(|append| append.value < *value);
+        let Some(append) = key_entries.get(found).filter(|append| append.value == *value) else {
+            invalid_positions.first_garbage = invalid_positions.first_garbage.min(position);
             if !garbage.insert(*value) {
-                oddities.first_duplicate = oddities.first_duplicate.min(place);
+                invalid_positions.first_duplicate = invalid_positions.first_duplicate.min(position);
             }
-            writers.push(Writer::NOBODY);
+            writers.push(Writer::UNWRITTEN);
             continue;
         };
         if append.writer == Writer::ABORTED {
-            oddities.first_aborted = oddities.first_aborted.min(place);
+            invalid_positions.first_aborted = invalid_positions.first_aborted.min(position);
         }
         if is_read[found] {
-            oddities.first_duplicate = oddities.first_duplicate.min(place);
+            invalid_positions.first_duplicate = invalid_positions.first_duplicate.min(position);
         }
         is_read[found] = true;
         writers.push(append.writer);
     }
-    oddities
+    invalid_positions
 }
 
 /// Returns the committed operations whose last append to the key was never read, sorted and without
 /// duplicates.
-fn unread(history: &History, of_key: &[Write], is_read: &[bool]) -> Vec<OperationId> {
+fn unread(history: &History, key_entries: &[Write], is_read: &[bool]) -> Vec<OperationId> {
     let mut unread: Vec<OperationId> = Vec::new();
-    for (index, append) in of_key.iter().enumerate() {
+    for (index, append) in key_entries.iter().enumerate() {
         // An element appears several times if it was retried after a failure. The first entry
         // represents all of them.
-        let is_same = index > 0 && of_key[index - 1].value == append.value;
+        let is_same = index > 0 && key_entries[index - 1].value == append.value;
         if is_read[index] || is_same {
             continue;
         }

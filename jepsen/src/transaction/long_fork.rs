@@ -11,7 +11,7 @@
 
 use std::collections::BTreeMap;
 
-use super::explain::{anomaly, tell};
+use super::explain::{anomaly, build_verdict};
 use crate::history::{Atom, History, KeyId, OperationId, Outcome, PackedStep, StepKind};
 use crate::verdict::{Anomaly, AnomalyKind, CheckError, CheckOptions, Statistics, Verdict};
 
@@ -22,44 +22,46 @@ use crate::verdict::{Anomaly, AnomalyKind, CheckError, CheckOptions, Statistics,
 /// Fails if a key has two writes that did not fail, or if a step is neither a write nor a read.
 pub fn check_long_fork(history: &History, options: &CheckOptions) -> Result<Verdict, CheckError> {
     let written = writes(history)?;
-    let found = find(history, &written);
+    let found = find_forks(history, &written);
     let statistics = Statistics {
         operations: history.operation_count(),
         keys: history.key_count(),
         ..Statistics::default()
     };
-    Ok(tell(history, found, statistics, options, &|_, _, _| String::new()))
+    Ok(build_verdict(history, found, statistics, options, &|_, _, _| String::new()))
 }
 
 /// The single write to a key.
 #[derive(Clone, Copy)]
-struct Written {
-    by: OperationId,
+struct KeyWrite {
+    writer: OperationId,
     value: Atom,
 }
 
 /// Returns the write to each key, if there is one. A failed write is returned only if the key has
 /// no other kind.
-fn writes(history: &History) -> Result<Vec<Option<Written>>, CheckError> {
-    let mut written: Vec<Option<Written>> = vec![None; history.key_count()];
+fn writes(history: &History) -> Result<Vec<Option<KeyWrite>>, CheckError> {
+    let mut written: Vec<Option<KeyWrite>> = vec![None; history.key_count()];
     let has_failed = |id: OperationId| history.operation(id).outcome == Outcome::Fail;
     for (id, operation) in history.operations() {
         for step in history.steps_of(operation) {
             let place = &mut written[step.key.0 as usize];
             match (step.kind, *place) {
                 (StepKind::Read | StepKind::ReadUnknown, _) => {}
-                (StepKind::Write, Some(before)) if !has_failed(before.by) && !has_failed(id) => {
+                (StepKind::Write, Some(before))
+                    if !has_failed(before.writer) && !has_failed(id) =>
+                {
                     let key = history.key_name(step.key);
                     return Err(CheckError(format!(
                         "T{} and T{} both write {key}; a long-fork history must write each key once",
-                        before.by.0, id.0
+                        before.writer.0, id.0
                     )));
                 }
                 (StepKind::Write, Some(_)) if has_failed(id) => {}
-                (StepKind::Write, _) => *place = Some(Written { by: id, value: step.atom() }),
+                (StepKind::Write, _) => *place = Some(KeyWrite { writer: id, value: step.atom() }),
                 _ => {
-                    let words = history.describe(id);
-                    return Err(CheckError(format!("neither a read nor a write: {words}")));
+                    let description = history.describe(id);
+                    return Err(CheckError(format!("neither a read nor a write: {description}")));
                 }
             }
         }
@@ -69,25 +71,25 @@ fn writes(history: &History) -> Result<Vec<Option<Written>>, CheckError> {
 
 /// A pair of keys for which one operation observed the write to the first but not the write to the
 /// second.
-type Pair = (KeyId, KeyId);
+type KeyPair = (KeyId, KeyId);
 
-fn find(history: &History, written: &[Option<Written>]) -> Vec<Anomaly> {
+fn find_forks(history: &History, written: &[Option<KeyWrite>]) -> Vec<Anomaly> {
     let mut found = Vec::new();
     // The first operation that observed each pair, or `None` once a fork on the pair has been
     // reported.
-    let mut seen: BTreeMap<Pair, Option<OperationId>> = BTreeMap::new();
+    let mut seen: BTreeMap<KeyPair, Option<OperationId>> = BTreeMap::new();
     for (id, steps) in history.committed() {
         let reads = steps.iter().filter(|step| step.kind == StepKind::Read);
         let (with, without): (Vec<&PackedStep>, Vec<&PackedStep>) =
             reads.partition(|step| !step.atom().is_nil());
-        found.extend(with.iter().filter_map(|step| unwritten(history, id, step, written)));
+        found.extend(with.iter().filter_map(|step| check_read_value(history, id, step, written)));
         for pair in with.iter().flat_map(|a| without.iter().map(move |b| (a.key, b.key))) {
             seen.entry(pair).or_insert(Some(id));
             let Some(opposite) = seen.get_mut(&(pair.1, pair.0)).and_then(Option::take) else {
                 continue;
             };
             seen.insert(pair, None);
-            found.push(fork(history, pair, [opposite, id], written));
+            found.push(fork_anomaly(history, pair, [opposite, id], written));
         }
     }
     found
@@ -95,20 +97,20 @@ fn find(history: &History, written: &[Option<Written>]) -> Vec<Anomaly> {
 
 /// Returns a garbage-read or G1a anomaly if `step` read a value that was never written or whose
 /// write failed.
-fn unwritten(
+fn check_read_value(
     history: &History,
     id: OperationId,
     step: &PackedStep,
-    written: &[Option<Written>],
+    written: &[Option<KeyWrite>],
 ) -> Option<Anomaly> {
     let text = history.names.text(step.atom());
     match written[step.key.0 as usize].filter(|written| written.value == step.atom()) {
         None => {
             Some(anomaly(AnomalyKind::GarbageRead, vec![id], format!("{text} was never written")))
         }
-        Some(Written { by, .. }) if history.operation(by).outcome == Outcome::Fail => {
-            let words = format!("{text} was written by a failed operation");
-            Some(anomaly(AnomalyKind::G1a, vec![by, id], words))
+        Some(KeyWrite { writer, .. }) if history.operation(writer).outcome == Outcome::Fail => {
+            let description = format!("{text} was written by a failed operation");
+            Some(anomaly(AnomalyKind::G1a, vec![writer, id], description))
         }
         Some(_) => None,
     }
@@ -116,14 +118,14 @@ fn unwritten(
 
 /// Builds the long-fork anomaly in which `second` observed `one` without `other`, and `first`
 /// observed the opposite.
-fn fork(
+fn fork_anomaly(
     history: &History,
-    (one, other): Pair,
+    (one, other): KeyPair,
     [first, second]: [OperationId; 2],
-    written: &[Option<Written>],
+    written: &[Option<KeyWrite>],
 ) -> Anomaly {
     let name = |key: KeyId| history.key_name(key);
-    let words = format!(
+    let description = format!(
         "T{} saw {} without {}, and T{} saw {} without {}",
         first.0,
         name(other),
@@ -132,7 +134,7 @@ fn fork(
         name(one),
         name(other)
     );
-    let writers = [one, other].map(|key| written[key.0 as usize].map(|written| written.by));
+    let writers = [one, other].map(|key| written[key.0 as usize].map(|written| written.writer));
     let operations = writers.into_iter().flatten().chain([first, second]).collect();
-    anomaly(AnomalyKind::LongFork, operations, words)
+    anomaly(AnomalyKind::LongFork, operations, description)
 }

@@ -13,13 +13,13 @@
 //! The approach follows Kingsbury and Alvaro, *Elle: Inferring Isolation Anomalies from
 //! Experimental Observations* (2020), and Adya, *Weak Consistency* (1999).
 
+mod anti_dependencies;
 mod closed_predicate;
 mod cycles;
 mod explain;
 mod list_append;
 mod list_versions;
 mod long_fork;
-mod anti_dependencies;
 mod realtime;
 mod rw_register;
 mod writers;

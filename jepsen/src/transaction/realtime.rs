@@ -16,9 +16,9 @@ use crate::verdict::EdgeReason;
 
 /// Returns the real-time edges and, for each instant, the index of the event just before it.
 /// Instants are numbered after the operation nodes.
-pub(super) fn instants(history: &History) -> (EdgeList, Vec<u32>) {
+pub(super) fn realtime_edges(history: &History) -> (EdgeList, Vec<u32>) {
     let mut edges = EdgeList::default();
-    let mut moments: Vec<u32> = Vec::new();
+    let mut instant_events: Vec<u32> = Vec::new();
     let operation_count = history.operation_count() as u32;
     let mut ended: Vec<u32> = Vec::new();
     let mut current: Option<u32> = None;
@@ -29,9 +29,9 @@ pub(super) fn instants(history: &History) -> (EdgeList, Vec<u32>) {
             continue;
         }
         if !ended.is_empty() {
-            let instant = operation_count + moments.len() as u32;
+            let instant = operation_count + instant_events.len() as u32;
             // A completion precedes this event, so `at` is at least 1.
-            moments.push(at as u32 - 1);
+            instant_events.push(at as u32 - 1);
             for before in ended.drain(..).chain(current) {
                 edges.push(before, instant, EdgeReason::Realtime);
             }
@@ -41,7 +41,7 @@ pub(super) fn instants(history: &History) -> (EdgeList, Vec<u32>) {
             edges.push(instant, node, EdgeReason::Realtime);
         }
     }
-    (edges, moments)
+    (edges, instant_events)
 }
 
 /// An invocation or successful completion, packed as `operation << 1 | is_completion`. `OTHER`

@@ -11,10 +11,10 @@
 
 use std::collections::BTreeSet;
 
+use super::anti_dependencies::add_anti_dependencies;
 use super::cycles::cyclic_anomalies;
-use super::explain::{anomaly, tell};
+use super::explain::{anomaly, build_verdict};
 use super::is_repeated;
-use super::anti_dependencies::relate;
 use super::writers::{Writer, Writers};
 use crate::graph::EdgeList;
 use crate::history::{Atom, History, KeyId, OperationId, Outcome, PackedStep, StepKind};
@@ -29,21 +29,21 @@ pub fn check_rw_register(history: &History, options: &CheckOptions) -> Result<Ve
     for (id, operation) in history.operations() {
         for step in history.steps_of(operation) {
             if !matches!(step.kind, StepKind::Write | StepKind::Read | StepKind::ReadUnknown) {
-                let words = history.describe(id);
+                let description = history.describe(id);
                 return Err(CheckError(format!(
-                    "rw-register supports only register writes and reads: {words}"
+                    "rw-register supports only register writes and reads: {description}"
                 )));
             }
         }
     }
     let checker = Checker::new(history)?;
     let mut found = checker.direct_anomalies();
-    let (edges, edges_left_out) = checker.edges();
+    let (edges, edges_omitted) = checker.edges();
     let (cyclic, statistics) = cyclic_anomalies(history, vec![edges]);
     found.extend(cyclic);
     let explain = |from, to, reason| checker.explain(from, to, reason);
-    let verdict = tell(history, found, statistics, options, &explain);
-    Ok(Verdict { edges_left_out, ..verdict })
+    let verdict = build_verdict(history, found, statistics, options, &explain);
+    Ok(Verdict { edges_omitted, ..verdict })
 }
 
 /// A read that is a committed transaction's first access to the key.
@@ -85,7 +85,7 @@ impl<'a> Checker<'a> {
             successors: Vec::new(),
             cyclic: Vec::new(),
         };
-        checker.gather();
+        checker.collect_reads();
         checker.cyclic = checker.find_cycles();
         let cyclic: BTreeSet<KeyId> = checker.cyclic.iter().map(|(key, _)| *key).collect();
         checker.successors.retain(|successor| !cyclic.contains(&successor.key));
@@ -93,7 +93,7 @@ impl<'a> Checker<'a> {
         Ok(checker)
     }
 
-    fn gather(&mut self) {
+    fn collect_reads(&mut self) {
         let mut reads = Vec::new();
         let mut successors = Vec::new();
         for (reader, steps) in self.history.committed() {
@@ -143,17 +143,18 @@ impl<'a> Checker<'a> {
             let walk = start as u32 + 1;
             let mut path = Vec::new();
             let mut at = Some(start);
-            while let Some(place) = at.filter(|&place| visited[place] == 0) {
-                visited[place] = walk;
-                path.push(place);
-                at = find(before[place].0, before[place].2);
+            while let Some(position) = at.filter(|&position| visited[position] == 0) {
+                visited[position] = walk;
+                path.push(position);
+                at = find(before[position].0, before[position].2);
             }
-            let Some(end) = at.filter(|&place| visited[place] == walk) else { continue };
+            let Some(end) = at.filter(|&position| visited[position] == walk) else { continue };
             let from = path
                 .iter()
-                .position(|&place| place == end)
+                .position(|&position| position == end)
                 .expect("the node was visited on this path");
-            let operations = path[from..].iter().rev().map(|&place| before[place].3).collect();
+            let operations =
+                path[from..].iter().rev().map(|&position| before[position].3).collect();
             cycles.push((before[end].0, operations));
         }
         cycles
@@ -168,7 +169,7 @@ impl<'a> Checker<'a> {
             if self.readers(key, Atom::NIL).is_empty() || cyclic.contains(&key) {
                 continue;
             }
-            let first = self.writers.of(key).iter().filter_map(|write| {
+            let first = self.writers.for_key(key).iter().filter_map(|write| {
                 let next = write.writer.operation()?;
                 let is_known = self.history.operation(next).outcome == Outcome::Ok
                     || !self.readers(key, write.value).is_empty();
@@ -197,7 +198,7 @@ impl<'a> Checker<'a> {
                 edges.push(writer.0, read.reader.0, EdgeReason::WriteRead);
             }
         }
-        let mut left_out = 0;
+        let mut omitted = 0;
         for same in self.successors.chunk_by(|a, b| (a.key, a.value) == (b.key, b.value)) {
             let Successor { key, value, .. } = same[0];
             if let Some(writer) = self.writers.writer(key, value).operation() {
@@ -208,24 +209,24 @@ impl<'a> Checker<'a> {
             let readers: Vec<OperationId> =
                 self.readers(key, value).iter().map(|read| read.reader).collect();
             let next = same.iter().map(|successor| successor.next).collect();
-            left_out += relate(self.history, &readers, next, &mut edges);
+            omitted += add_anti_dependencies(self.history, &readers, next, &mut edges);
         }
-        (edges, left_out)
+        (edges, omitted)
     }
 
     fn direct_anomalies(&self) -> Vec<Anomaly> {
         let mut found = Vec::new();
         for (key, operations) in &self.cyclic {
-            let words = format!(
+            let description = format!(
                 "these transactions overwrote each other's versions of {}",
                 self.history.key_name(*key)
             );
-            found.push(anomaly(AnomalyKind::CyclicVersions, operations.clone(), words));
+            found.push(anomaly(AnomalyKind::CyclicVersions, operations.clone(), description));
         }
         for (id, steps) in self.history.committed() {
             for index in 0..steps.len() {
                 if steps[index].kind == StepKind::Read {
-                    self.find_in_read(id, steps, index, &mut found);
+                    self.check_read(id, steps, index, &mut found);
                 }
             }
         }
@@ -233,7 +234,7 @@ impl<'a> Checker<'a> {
         found
     }
 
-    fn find_in_read(
+    fn check_read(
         &self,
         id: OperationId,
         steps: &[PackedStep],
@@ -244,14 +245,14 @@ impl<'a> Checker<'a> {
         let (key, value) = (step.key, step.atom());
         let name = self.history.key_name(key);
         let text = self.history.names.text(value);
-        let mut push = |kind, operations, words| {
-            found.push(anomaly(kind, operations, words));
+        let mut push = |kind, operations, description| {
+            found.push(anomaly(kind, operations, description));
         };
         let is_write = |other: &&PackedStep| other.key == key && other.kind == StepKind::Write;
         let mut later = steps[index..].iter().filter(is_write);
         if !value.is_nil() && later.any(|later| later.atom() == value) {
-            let words = format!("T{} read {text} from {name} before writing it", id.0);
-            push(AnomalyKind::FutureRead, vec![id], words);
+            let description = format!("T{} read {text} from {name} before writing it", id.0);
+            push(AnomalyKind::FutureRead, vec![id], description);
             return;
         }
         let earlier = steps[..index].iter().rev().find(|earlier| {
@@ -262,31 +263,31 @@ impl<'a> Checker<'a> {
                 return;
             }
             let expected = self.history.names.text(earlier.atom());
-            let words =
+            let description =
                 format!("T{} should have read {name} as {expected}, given its earlier steps", id.0);
-            push(AnomalyKind::Internal, vec![id], words);
+            push(AnomalyKind::Internal, vec![id], description);
         }
         if value.is_nil() {
             return;
         }
         let writer = self.writers.writer(key, value);
-        if writer == Writer::NOBODY {
+        if writer == Writer::UNWRITTEN {
             push(AnomalyKind::GarbageRead, vec![id], format!("{text} was never written to {name}"));
         } else if writer == Writer::ABORTED {
             let by: Vec<OperationId> = self.writers.aborted_by(key, value).into_iter().collect();
             let operations: Vec<OperationId> = by.into_iter().chain([id]).collect();
-            let words = format!("{text} was written to {name} by a failed operation");
-            push(AnomalyKind::G1a, operations.clone(), words);
+            let description = format!("{text} was written to {name} by a failed operation");
+            push(AnomalyKind::G1a, operations.clone(), description);
             if steps[index..].iter().any(|later| is_write(&later)) {
-                let words = format!("T{} overwrote aborted value {text} of {name}", id.0);
-                push(AnomalyKind::DirtyUpdate, operations, words);
+                let description = format!("T{} overwrote aborted value {text} of {name}", id.0);
+                push(AnomalyKind::DirtyUpdate, operations, description);
             }
         } else if let Some(by) =
             writer.operation().filter(|&by| by != id && writer.is_intermediate())
         {
-            let words =
+            let description =
                 format!("T{} read {text} from {name}, an intermediate write of T{}", id.0, by.0);
-            push(AnomalyKind::G1b, vec![by, id], words);
+            push(AnomalyKind::G1b, vec![by, id], description);
         }
     }
 
@@ -304,12 +305,12 @@ impl<'a> Checker<'a> {
         updates.dedup();
         for same in updates.chunk_by(|a, b| (a.0, a.1) == (b.0, b.1)).filter(|s| s.len() >= 2) {
             let operations = same.iter().map(|update| update.2).collect();
-            let words = format!(
+            let description = format!(
                 "these transactions all read {} as {} and overwrote it",
                 self.history.key_name(same[0].0),
                 self.history.names.text(same[0].1)
             );
-            found.push(anomaly(AnomalyKind::LostUpdate, operations, words));
+            found.push(anomaly(AnomalyKind::LostUpdate, operations, description));
         }
     }
 

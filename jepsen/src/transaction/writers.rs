@@ -10,7 +10,7 @@ pub(super) struct Writer(u32);
 
 impl Writer {
     /// No operation wrote the value. Both flag bits are clear, as they are in `ABORTED`.
-    pub const NOBODY: Writer = Writer(u32::MAX << 2);
+    pub const UNWRITTEN: Writer = Writer(u32::MAX << 2);
     /// Only failed operations wrote the value.
     pub const ABORTED: Writer = Writer((u32::MAX - 1) << 2);
 
@@ -58,26 +58,26 @@ impl Writers {
     pub fn new(history: &History, kind: StepKind) -> Result<Writers, CheckError> {
         let (starts, mut writes) = writes_by_key(history, kind);
         for key in 0..history.key_count() {
-            let of_key = &mut writes[starts[key] as usize..starts[key + 1] as usize];
-            of_key.sort_unstable_by_key(|write| (write.value, write.writer.0));
-            settle_repeats(history, KeyId(key as u32), of_key)?;
+            let key_writes = &mut writes[starts[key] as usize..starts[key + 1] as usize];
+            key_writes.sort_unstable_by_key(|write| (write.value, write.writer.0));
+            resolve_duplicates(history, KeyId(key as u32), key_writes)?;
         }
         Ok(Writers { starts, writes })
     }
 
     /// Returns the writes to `key`, sorted by value.
-    pub fn of(&self, key: KeyId) -> &[Write] {
+    pub fn for_key(&self, key: KeyId) -> &[Write] {
         let key = key.0 as usize;
         &self.writes[self.starts[key] as usize..self.starts[key + 1] as usize]
     }
 
     fn find(&self, key: KeyId, value: Atom) -> Option<&Write> {
-        let of_key = self.of(key);
-        of_key.binary_search_by_key(&value, |write| write.value).ok().map(|at| &of_key[at])
+        let key_writes = self.for_key(key);
+        key_writes.binary_search_by_key(&value, |write| write.value).ok().map(|at| &key_writes[at])
     }
 
     pub fn writer(&self, key: KeyId, value: Atom) -> Writer {
-        self.find(key, value).map_or(Writer::NOBODY, |write| write.writer)
+        self.find(key, value).map_or(Writer::UNWRITTEN, |write| write.writer)
     }
 
     /// Returns the operation that wrote `value` to `key` if that operation failed.
@@ -97,8 +97,8 @@ fn writes_by_key(history: &History, kind: StepKind) -> (Vec<u32>, Vec<Write>) {
     for key in 0..history.key_count() {
         starts[key + 1] += starts[key];
     }
-    let nothing = Write { value: Atom::NIL, writer: Writer::NOBODY, failed_by: None };
-    let mut writes = vec![nothing; starts[history.key_count()] as usize];
+    let placeholder = Write { value: Atom::NIL, writer: Writer::UNWRITTEN, failed_by: None };
+    let mut writes = vec![placeholder; starts[history.key_count()] as usize];
     let mut next = starts.clone();
     for (id, operation) in history.operations() {
         let steps = history.steps_of(operation);
@@ -106,12 +106,12 @@ fn writes_by_key(history: &History, kind: StepKind) -> (Vec<u32>, Vec<Write>) {
             if step.kind != kind {
                 continue;
             }
-            let is_again = |other: &PackedStep| other.kind == kind && other.key == step.key;
-            let is_repeat = steps[..index].iter().any(is_again);
-            let is_intermediate = steps[index + 1..].iter().any(is_again);
+            let writes_same_key = |other: &PackedStep| other.kind == kind && other.key == step.key;
+            let is_repeat = steps[..index].iter().any(writes_same_key);
+            let is_intermediate = steps[index + 1..].iter().any(writes_same_key);
             let failed = operation.outcome == Outcome::Fail;
-            let place = &mut next[step.key.0 as usize];
-            writes[*place as usize] = Write {
+            let offset = &mut next[step.key.0 as usize];
+            writes[*offset as usize] = Write {
                 value: step.atom(),
                 writer: if failed {
                     Writer::ABORTED
@@ -120,7 +120,7 @@ fn writes_by_key(history: &History, kind: StepKind) -> (Vec<u32>, Vec<Write>) {
                 },
                 failed_by: failed.then_some(id),
             };
-            *place += 1;
+            *offset += 1;
         }
     }
     (starts, writes)
@@ -128,22 +128,27 @@ fn writes_by_key(history: &History, kind: StepKind) -> (Vec<u32>, Vec<Write>) {
 
 /// Resolves values that were retried after a failure by replacing all of their entries with the
 /// write that did not fail. Returns an error if more than one did not fail.
-fn settle_repeats(history: &History, key: KeyId, of_key: &mut [Write]) -> Result<(), CheckError> {
-    for same in of_key.chunk_by_mut(|a, b| a.value == b.value).filter(|same| same.len() >= 2) {
-        let done: Vec<OperationId> = same.iter().filter_map(|a| a.writer.operation()).collect();
-        if let [first, second, ..] = done[..] {
-            let who = match first == second {
+fn resolve_duplicates(
+    history: &History,
+    key: KeyId,
+    key_writes: &mut [Write],
+) -> Result<(), CheckError> {
+    for same in key_writes.chunk_by_mut(|a, b| a.value == b.value).filter(|same| same.len() >= 2) {
+        let not_failed: Vec<OperationId> =
+            same.iter().filter_map(|a| a.writer.operation()).collect();
+        if let [first, second, ..] = not_failed[..] {
+            let subject = match first == second {
                 true => format!("T{} repeatedly writes", first.0),
                 false => format!("T{} and T{} both write", first.0, second.0),
             };
             return Err(CheckError(format!(
-                "{who} {} to {}; the values of a key must be unique",
+                "{subject} {} to {}; the values of a key must be unique",
                 history.names.text(same[0].value),
                 history.key_name(key),
             )));
         }
-        let settled = same[0];
-        same.fill(settled);
+        let resolved = same[0];
+        same.fill(resolved);
     }
     Ok(())
 }

@@ -47,7 +47,7 @@ impl CycleClass {
 
 /// The ordering edges that a cycle needs in addition to data dependencies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Family {
+pub enum CycleFamily {
     /// Data dependencies only.
     Plain,
     /// The order of operations within each process (session order).
@@ -83,7 +83,7 @@ pub enum AnomalyKind {
     LongFork,
     /// A predicate read omitted a key although all of the key's versions match.
     PredicateReadMiss,
-    Cycle(Family, CycleClass),
+    Cycle(CycleFamily, CycleClass),
     /// The operations on a register have no linearization.
     Nonlinearizable,
     /// A read of a set omitted an element that had been added or observed earlier.
@@ -102,7 +102,7 @@ impl AnomalyKind {
     pub fn name(self) -> &'static str {
         use AnomalyKind as Kind;
         use CycleClass as Class;
-        use Family::{Plain, Process, Realtime};
+        use CycleFamily::{Plain, Process, Realtime};
         match self {
             Kind::DuplicateElements => "duplicate-elements",
             Kind::CyclicVersions => "cyclic-versions",
@@ -152,7 +152,7 @@ impl AnomalyKind {
     }
 
     /// Returns a one-line description of this kind of anomaly.
-    pub fn meaning(self) -> &'static str {
+    pub fn description(self) -> &'static str {
         use AnomalyKind as Kind;
         use CycleClass as Class;
         match self {
@@ -211,7 +211,7 @@ pub enum EdgeReason {
 
 impl EdgeReason {
     /// Returns whether this is an item or predicate anti-dependency.
-    pub fn is_anti(self) -> bool {
+    pub fn is_anti_dependency(self) -> bool {
         matches!(self, EdgeReason::ReadWrite | EdgeReason::PredicateReadWrite)
     }
 
@@ -234,7 +234,7 @@ pub struct CycleEdge {
     pub to: OperationId,
     pub reason: EdgeReason,
     /// A human-readable explanation of the edge, with the key and values involved.
-    pub words: String,
+    pub explanation: String,
 }
 
 /// One anomaly found in a history.
@@ -244,7 +244,7 @@ pub struct Anomaly {
     /// The operations involved, in the order in which the explanation lists them.
     pub operations: Vec<OperationId>,
     /// The lines of the explanation: first the operations, then the reason that they are anomalous.
-    pub story: Vec<String>,
+    pub explanation: Vec<String>,
     /// The edges of the cycle, or an empty list for a noncyclic anomaly. The last edge leads back
     /// to the first operation.
     pub cycle: Vec<CycleEdge>,
@@ -252,7 +252,7 @@ pub struct Anomaly {
 
 impl fmt::Display for Anomaly {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (index, line) in self.story.iter().enumerate() {
+        for (index, line) in self.explanation.iter().enumerate() {
             writeln!(f, "  {} {line}", if index == 0 { "-" } else { " " })?;
         }
         Ok(())

@@ -5,7 +5,7 @@ mod model;
 
 use std::fmt;
 
-pub use anomaly::{Anomaly, AnomalyKind, CycleClass, CycleEdge, EdgeReason, Family};
+pub use anomaly::{Anomaly, AnomalyKind, CycleClass, CycleEdge, CycleFamily, EdgeReason};
 pub use model::Model;
 
 /// Options common to all checkers.
@@ -54,7 +54,7 @@ pub struct Verdict {
     pub statistics: Statistics,
     /// Number of anti-dependencies omitted from the graph because a version had too many readers
     /// and writers. If it is nonzero, anomalies may have been missed.
-    pub edges_left_out: usize,
+    pub edges_omitted: usize,
 }
 
 impl Verdict {
@@ -103,16 +103,16 @@ impl Verdict {
 impl fmt::Display for Verdict {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (kind, count) in &self.counts {
-            writeln!(f, "{} ({count}): {}", kind.name(), kind.meaning())?;
+            writeln!(f, "{} ({count}): {}", kind.name(), kind.description())?;
             for anomaly in self.anomalies.iter().filter(|anomaly| anomaly.kind == *kind) {
                 write!(f, "{anomaly}")?;
             }
         }
-        if self.edges_left_out > 0 {
+        if self.edges_omitted > 0 {
             writeln!(
                 f,
                 "omitted: {} dependencies on versions with too many readers and writers",
-                self.edges_left_out
+                self.edges_omitted
             )?;
         }
         let names = |models: &[Model]| {

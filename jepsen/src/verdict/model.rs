@@ -22,7 +22,7 @@
 //! *Analysing Snapshot Isolation* (2016), for the cycles without adjacent anti-dependencies;
 //! Kingsbury and Alvaro, *Elle* (2020), for the strong and strong-session forms.
 
-use super::anomaly::{AnomalyKind, CycleClass, Family};
+use super::anomaly::{AnomalyKind, CycleClass, CycleFamily};
 
 /// A consistency model. The module documentation shows which models imply which.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -93,7 +93,7 @@ impl Model {
     }
 
     /// Parses a model name as Elle spells it. Returns `None` if the name is unknown.
-    pub fn named(name: &str) -> Option<Model> {
+    pub fn from_name(name: &str) -> Option<Model> {
         let all = M::TRANSACTIONAL.into_iter().chain([M::Linearizable]);
         all.into_iter().find(|model| model.name() == name).or(match name {
             "strong-serializable" => Some(M::StrictSerializable),
@@ -133,12 +133,12 @@ impl Model {
 
     /// Returns whether this model prohibits anomalies of type `kind`.
     pub fn forbids(self, kind: AnomalyKind) -> bool {
-        first_forbidding(kind).iter().any(|model| self.implies(*model))
+        weakest_forbidding(kind).iter().any(|model| self.implies(*model))
     }
 }
 
 /// Returns the weakest models that prohibit anomalies of type `kind`.
-fn first_forbidding(kind: AnomalyKind) -> &'static [Model] {
+fn weakest_forbidding(kind: AnomalyKind) -> &'static [Model] {
     use AnomalyKind as Kind;
     match kind {
         Kind::DuplicateElements | Kind::CyclicVersions => &[M::ReadUncommitted],
@@ -152,7 +152,7 @@ fn first_forbidding(kind: AnomalyKind) -> &'static [Model] {
         Kind::LostUpdate => &[M::CursorStability],
         Kind::LongFork => &[M::SnapshotIsolation, M::RepeatableRead],
         Kind::PredicateReadMiss => &[M::Serializable],
-        Kind::Cycle(family, class) => first_forbidding_cycle(family, class),
+        Kind::Cycle(family, class) => weakest_forbidding_cycle(family, class),
         Kind::Nonlinearizable => &[M::Linearizable],
         Kind::LostElement
         | Kind::UnexpectedElement
@@ -162,25 +162,25 @@ fn first_forbidding(kind: AnomalyKind) -> &'static [Model] {
     }
 }
 
-fn first_forbidding_cycle(family: Family, class: CycleClass) -> &'static [Model] {
+fn weakest_forbidding_cycle(family: CycleFamily, class: CycleClass) -> &'static [Model] {
     use CycleClass as Class;
     match (family, class) {
-        (Family::Plain, Class::G0) => &[M::ReadUncommitted],
-        (Family::Plain, Class::G1c) => &[M::ReadCommitted],
-        (Family::Plain, Class::GSingle) => &[M::ConsistentView, M::RepeatableRead],
-        (Family::Plain, Class::GSinglePredicate) => &[M::ConsistentView],
-        (Family::Plain, Class::GNonadjacentPredicate) => &[M::SnapshotIsolation],
-        (Family::Plain, Class::GNonadjacent) => &[M::SnapshotIsolation, M::RepeatableRead],
-        (Family::Plain, Class::G2Item) => &[M::RepeatableRead],
-        (Family::Plain, Class::G2) => &[M::Serializable],
-        (Family::Process, Class::G0) => &[M::StrongSessionReadUncommitted],
-        (Family::Process, Class::G1c) => &[M::StrongSessionReadCommitted],
-        (Family::Process, Class::G2Item | Class::G2) => &[M::StrongSessionSerializable],
-        (Family::Realtime, Class::G0) => &[M::StrongReadUncommitted],
-        (Family::Realtime, Class::G1c) => &[M::StrongReadCommitted],
-        (Family::Realtime, Class::G2Item | Class::G2) => &[M::StrictSerializable],
-        (Family::Process, _) => &[M::StrongSessionSnapshotIsolation],
-        (Family::Realtime, _) => &[M::StrongSnapshotIsolation],
+        (CycleFamily::Plain, Class::G0) => &[M::ReadUncommitted],
+        (CycleFamily::Plain, Class::G1c) => &[M::ReadCommitted],
+        (CycleFamily::Plain, Class::GSingle) => &[M::ConsistentView, M::RepeatableRead],
+        (CycleFamily::Plain, Class::GSinglePredicate) => &[M::ConsistentView],
+        (CycleFamily::Plain, Class::GNonadjacentPredicate) => &[M::SnapshotIsolation],
+        (CycleFamily::Plain, Class::GNonadjacent) => &[M::SnapshotIsolation, M::RepeatableRead],
+        (CycleFamily::Plain, Class::G2Item) => &[M::RepeatableRead],
+        (CycleFamily::Plain, Class::G2) => &[M::Serializable],
+        (CycleFamily::Process, Class::G0) => &[M::StrongSessionReadUncommitted],
+        (CycleFamily::Process, Class::G1c) => &[M::StrongSessionReadCommitted],
+        (CycleFamily::Process, Class::G2Item | Class::G2) => &[M::StrongSessionSerializable],
+        (CycleFamily::Realtime, Class::G0) => &[M::StrongReadUncommitted],
+        (CycleFamily::Realtime, Class::G1c) => &[M::StrongReadCommitted],
+        (CycleFamily::Realtime, Class::G2Item | Class::G2) => &[M::StrictSerializable],
+        (CycleFamily::Process, _) => &[M::StrongSessionSnapshotIsolation],
+        (CycleFamily::Realtime, _) => &[M::StrongSnapshotIsolation],
     }
 }
 
@@ -202,32 +202,32 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_write_skew_leaves_snapshot_isolation_and_no_more() {
-        let skew = AnomalyKind::Cycle(Family::Plain, CycleClass::G2Item);
+    fn write_skew_permits_at_most_snapshot_isolation() {
+        let skew = AnomalyKind::Cycle(CycleFamily::Plain, CycleClass::G2Item);
         let (strongest, ruled_out) = boundary(&[skew], &Model::TRANSACTIONAL);
         assert_eq!(strongest, [M::StrongSnapshotIsolation]);
         assert_eq!(ruled_out, [M::RepeatableRead]);
     }
 
     #[test]
-    fn a_stale_read_leaves_serializable() {
-        let stale = AnomalyKind::Cycle(Family::Realtime, CycleClass::GSingle);
+    fn stale_read_permits_serializable() {
+        let stale = AnomalyKind::Cycle(CycleFamily::Realtime, CycleClass::GSingle);
         let (strongest, ruled_out) = boundary(&[stale], &Model::TRANSACTIONAL);
         assert_eq!(strongest, [M::StrongSessionSerializable, M::StrongReadCommitted]);
         assert_eq!(ruled_out, [M::StrongSnapshotIsolation]);
     }
 
     #[test]
-    fn strict_serializable_is_above_all_and_forbids_all_that_is_about_transactions() {
-        assert_eq!(Model::named("strong-serializable"), Some(M::StrictSerializable));
-        assert_eq!(Model::named("linearizable"), Some(M::Linearizable));
-        assert_eq!(Model::named("perfect"), None);
+    fn strict_serializable_implies_all_transactional_models() {
+        assert_eq!(Model::from_name("strong-serializable"), Some(M::StrictSerializable));
+        assert_eq!(Model::from_name("linearizable"), Some(M::Linearizable));
+        assert_eq!(Model::from_name("perfect"), None);
         for model in Model::TRANSACTIONAL {
             assert!(M::StrictSerializable.implies(model), "{}", model.name());
             assert!(model.implies(M::ReadUncommitted), "{}", model.name());
-            assert_eq!(Model::named(model.name()), Some(model));
+            assert_eq!(Model::from_name(model.name()), Some(model));
         }
-        for family in [Family::Plain, Family::Process, Family::Realtime] {
+        for family in [CycleFamily::Plain, CycleFamily::Process, CycleFamily::Realtime] {
             for class in [CycleClass::G0, CycleClass::G2] {
                 assert!(M::StrictSerializable.forbids(AnomalyKind::Cycle(family, class)));
             }

@@ -14,7 +14,7 @@ mod record;
 mod requests;
 
 pub use record::outcome_of_error;
-pub use requests::{ACCOUNT_START, ACCOUNTS, ListStep, Reply, Request, Requests};
+pub use requests::{ACCOUNTS, INITIAL_BALANCE, ListStep, Reply, Request, RequestGenerator};
 
 /// A client workload, which also determines the checker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -117,13 +117,15 @@ fn atoms(numbers: &[i64]) -> Vec<Atom> {
 ///
 /// `state` is the SQLSTATE, or `None` after a lost connection or a timeout. `may_have_committed` is
 /// whether the statement could commit a change, as COMMIT and autocommit statements can.
-pub fn outcome_of_error(state: Option<&str>, may_be_done: bool) -> Outcome {
+pub fn outcome_of_error(state: Option<&str>, may_have_committed: bool) -> Outcome {
     /// The SQLSTATE classes and codes which guarantee that the statement had no effect.
-    const REFUSALS: [&str; 9] = ["21", "22", "23", "25", "40", "42", "53", "55", "57P03"];
-    const UNKNOWN: &str = "40003";
-    let is_refusal =
-        |state: &str| state != UNKNOWN && REFUSALS.iter().any(|known| state.starts_with(known));
-    match !may_be_done || state.is_some_and(is_refusal) {
+    const DEFINITE_FAILURES: [&str; 9] = ["21", "22", "23", "25", "40", "42", "53", "55", "57P03"];
+    const COMPLETION_UNKNOWN: &str = "40003";
+    let is_definite = |state: &str| {
+        state != COMPLETION_UNKNOWN
+            && DEFINITE_FAILURES.iter().any(|known| state.starts_with(known))
+    };
+    match !may_have_committed || state.is_some_and(is_definite) {
         true => Outcome::Fail,
         false => Outcome::Info,
     }
@@ -182,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_promise_that_nothing_was_done_makes_a_failure() {
+    fn only_definite_errors_are_recorded_as_failures() {
         for state in ["40001", "40P01", "53200", "57P03", "55P03"] {
             assert_eq!(outcome_of_error(Some(state), true), Outcome::Fail, "{state}");
         }

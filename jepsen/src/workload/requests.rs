@@ -1,12 +1,12 @@
 //! Generates workload requests from a seed.
 
 use super::Workload;
-use crate::rng::Dice;
+use crate::rng::SeededRng;
 
 /// Number of bank accounts. Their IDs start at 0.
 pub const ACCOUNTS: i64 = 24;
 /// The initial balance of each account.
-pub const ACCOUNT_START: i64 = 100;
+pub const INITIAL_BALANCE: i64 = 100;
 const TRANSFER_MAX: usize = 5;
 /// Number of registers or lists in use at any time.
 const KEYS: usize = 8;
@@ -70,32 +70,32 @@ pub enum Reply {
 }
 
 /// An infinite, deterministic sequence of requests, shared by all clients.
-pub struct Requests {
+pub struct RequestGenerator {
     workload: Workload,
-    dice: Dice,
+    rng: SeededRng,
     /// The keys in use, each with the last value generated for it (0 if none).
     keys: Vec<(i64, i64)>,
     next_key: i64,
     next_element: i64,
 }
 
-impl Requests {
-    pub fn new(workload: Workload, seed: u64) -> Requests {
+impl RequestGenerator {
+    pub fn new(workload: Workload, seed: u64) -> RequestGenerator {
         let keys = (0..KEYS as i64).map(|key| (key, 0)).collect();
-        let dice = Dice::new(seed);
-        Requests { workload, dice, keys, next_key: KEYS as i64, next_element: 0 }
+        let rng = SeededRng::new(seed);
+        RequestGenerator { workload, rng, keys, next_key: KEYS as i64, next_element: 0 }
     }
 
-    pub fn draw(&mut self) -> Request {
+    pub fn next_request(&mut self) -> Request {
         match self.workload {
             Workload::Register => self.register(),
             Workload::ListAppend => {
-                let count = 1 + self.dice.roll(STEPS_MAX);
+                let count = 1 + self.rng.below(STEPS_MAX);
                 Request::Lists((0..count).map(|_| self.list_step()).collect())
             }
-            Workload::Bank if self.dice.chance(0.3) => Request::ReadBalances,
+            Workload::Bank if self.rng.chance(0.3) => Request::ReadBalances,
             Workload::Bank => self.transfer(),
-            Workload::Set if self.dice.roll(OPERATIONS_PER_SET_READ) == 0 => Request::ReadSet,
+            Workload::Set if self.rng.below(OPERATIONS_PER_SET_READ) == 0 => Request::ReadSet,
             Workload::Set => {
                 self.next_element += 1;
                 Request::Add { value: self.next_element }
@@ -104,7 +104,7 @@ impl Requests {
     }
 
     /// Returns requests that read all keys in use, to be run after the last fault is healed.
-    pub fn last_reads(&self) -> Vec<Request> {
+    pub fn final_reads(&self) -> Vec<Request> {
         let keys = self.keys.iter().map(|&(key, _)| key);
         match self.workload {
             Workload::Register => keys.map(|key| Request::Read { key }).collect(),
@@ -117,15 +117,15 @@ impl Requests {
     }
 
     fn register(&mut self) -> Request {
-        let place = self.dice.roll(KEYS);
-        if self.dice.chance(0.4) {
-            return Request::Read { key: self.keys[place].0 };
+        let slot = self.rng.below(KEYS);
+        if self.rng.chance(0.4) {
+            return Request::Read { key: self.keys[slot].0 };
         }
         // Expect the last generated value. The guess may be wrong, because other clients run
         // concurrently.
-        let old = self.keys[place].1;
-        let swaps = old > 0 && self.dice.chance(0.4);
-        let (key, new) = self.write(place, WRITES_PER_REGISTER);
+        let old = self.keys[slot].1;
+        let swaps = old > 0 && self.rng.chance(0.4);
+        let (key, new) = self.write(slot, WRITES_PER_REGISTER);
         match swaps {
             true => Request::CompareAndSet { key, old, new },
             false => Request::Write { key, value: new },
@@ -133,32 +133,32 @@ impl Requests {
     }
 
     fn list_step(&mut self) -> ListStep {
-        let place = self.dice.roll(KEYS);
-        if self.dice.chance(0.5) {
-            return ListStep::Read { key: self.keys[place].0 };
+        let slot = self.rng.below(KEYS);
+        if self.rng.chance(0.5) {
+            return ListStep::Read { key: self.keys[slot].0 };
         }
-        let (key, value) = self.write(place, WRITES_PER_LIST);
+        let (key, value) = self.write(slot, WRITES_PER_LIST);
         ListStep::Append { key, value }
     }
 
     /// Returns the key in `slot` and a value never written to it. Replaces the key after
     /// `writes_max` writes.
-    fn write(&mut self, place: usize, writes_max: i64) -> (i64, i64) {
-        let (key, last) = self.keys[place];
+    fn write(&mut self, slot: usize, writes_max: i64) -> (i64, i64) {
+        let (key, last) = self.keys[slot];
         let value = last + 1;
-        self.keys[place].1 = value;
+        self.keys[slot].1 = value;
         if value >= writes_max {
-            self.keys[place] = (self.next_key, 0);
+            self.keys[slot] = (self.next_key, 0);
             self.next_key += 1;
         }
         (key, value)
     }
 
     fn transfer(&mut self) -> Request {
-        let from = self.dice.roll(ACCOUNTS as usize) as i64;
-        let further = 1 + self.dice.roll(ACCOUNTS as usize - 1) as i64;
-        let amount = 1 + self.dice.roll(TRANSFER_MAX) as i64;
-        Request::Transfer { from, to: (from + further) % ACCOUNTS, amount }
+        let from = self.rng.below(ACCOUNTS as usize) as i64;
+        let offset = 1 + self.rng.below(ACCOUNTS as usize - 1) as i64;
+        let amount = 1 + self.rng.below(TRANSFER_MAX) as i64;
+        Request::Transfer { from, to: (from + offset) % ACCOUNTS, amount }
     }
 }
 
@@ -168,12 +168,12 @@ mod tests {
     use std::collections::BTreeSet;
 
     fn draw(workload: Workload, seed: u64) -> Vec<Request> {
-        let mut requests = Requests::new(workload, seed);
-        (0..5_000).map(|_| requests.draw()).collect()
+        let mut requests = RequestGenerator::new(workload, seed);
+        (0..5_000).map(|_| requests.next_request()).collect()
     }
 
     #[test]
-    fn a_seed_has_its_requests() {
+    fn requests_are_determined_by_seed() {
         for workload in Workload::ALL {
             assert_eq!(draw(workload, 7), draw(workload, 7));
             assert_ne!(draw(workload, 7), draw(workload, 8));

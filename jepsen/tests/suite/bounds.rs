@@ -3,73 +3,76 @@
 use basalt_jepsen::history::{Atom, Outcome};
 use basalt_jepsen::{AnomalyKind, CheckOptions, Verdict, check_list_append, check_rw_register};
 
-use crate::handwritten::{OwnedStep, Told, record};
+use crate::handwritten::{OperationSpec, OwnedStep, record};
 
 /// Returns 1,000 writes to one key and 1,000 copies of `read`, all concurrent.
-fn crowd(read: &OwnedStep, write: fn(Atom, Atom) -> OwnedStep) -> Vec<Told> {
-    let told = |process, step| Told {
+fn concurrent_operations(
+    read: &OwnedStep,
+    write: fn(Atom, Atom) -> OwnedStep,
+) -> Vec<OperationSpec> {
+    let spec = |process, step| OperationSpec {
         process,
         begin: 0,
         end: Some(1),
         outcome: Outcome::Ok,
         steps: vec![step],
     };
-    let writes = (0..1000).map(|n| told(n, write(Atom::from(7), Atom::from(n))));
-    writes.chain((1000..2000).map(|n| told(n, read.clone()))).collect()
+    let writes = (0..1000).map(|n| spec(n, write(Atom::from(7), Atom::from(n))));
+    writes.chain((1000..2000).map(|n| spec(n, read.clone()))).collect()
 }
 
 const EDGES_MAX: usize = 100_000;
 
 #[test]
-fn unread_appends_and_readers_of_nothing_are_not_all_related() {
+fn anti_dependencies_per_version_are_bounded() {
     let key = Atom::from(7);
     let options = CheckOptions::default();
-    let lists = crowd(&OwnedStep::ReadList(key, Vec::new()), OwnedStep::Append);
+    let lists = concurrent_operations(&OwnedStep::ReadList(key, Vec::new()), OwnedStep::Append);
     let verdict = check_list_append(&record(&lists), &options).unwrap();
     assert!(verdict.is_clean());
-    is_bounded(&verdict);
-    let registers = crowd(&OwnedStep::Read(key, Some(Atom::NIL)), OwnedStep::Write);
+    assert_bounded(&verdict);
+    let registers = concurrent_operations(&OwnedStep::Read(key, Some(Atom::NIL)), OwnedStep::Write);
     let verdict = check_rw_register(&record(&registers), &options).unwrap();
     assert!(verdict.is_clean());
-    is_bounded(&verdict);
+    assert_bounded(&verdict);
 }
 
 /// Asserts that the graph stayed small and that the verdict reports the omitted edges.
-fn is_bounded(verdict: &Verdict) {
+fn assert_bounded(verdict: &Verdict) {
     assert!((1000..EDGES_MAX).contains(&verdict.statistics.edges), "{:?}", verdict.statistics);
-    assert!(verdict.edges_left_out > 900_000, "{}", verdict.edges_left_out);
+    assert!(verdict.edges_omitted > 900_000, "{}", verdict.edges_omitted);
     assert!(verdict.to_string().contains("omitted: "), "{verdict}");
 }
 
 /// Every transaction reads the first version and overwrites it.
 #[test]
-fn a_version_that_all_read_and_write_over_is_told_in_short() {
+fn large_lost_update_report_is_truncated() {
     let key = Atom::from(7);
-    let told = |process: i64, begin, steps| Told {
+    let spec = |process: i64, begin, steps| OperationSpec {
         process,
         begin,
         end: Some(begin + 1),
         outcome: Outcome::Ok,
         steps,
     };
-    let first = told(0, 0, vec![OwnedStep::Write(key, Atom::from(0))]);
+    let first = spec(0, 0, vec![OwnedStep::Write(key, Atom::from(0))]);
     let others = (1..2000).map(|n| {
         let read = OwnedStep::Read(key, Some(Atom::from(0)));
-        told(n, 2, vec![read, OwnedStep::Write(key, Atom::from(n))])
+        spec(n, 2, vec![read, OwnedStep::Write(key, Atom::from(n))])
     });
-    let all: Vec<Told> = [first].into_iter().chain(others).collect();
+    let all: Vec<OperationSpec> = [first].into_iter().chain(others).collect();
     let verdict = check_rw_register(&record(&all), &CheckOptions::default()).unwrap();
-    is_bounded(&verdict);
+    assert_bounded(&verdict);
     let lost = &verdict.anomalies[0];
     assert_eq!((lost.kind, lost.operations.len()), (AnomalyKind::LostUpdate, 1999));
-    assert!(lost.story.len() < 50, "{}", lost.story.len());
-    assert!(lost.story.iter().any(|line| line == "… and 1959 more"), "{verdict}");
+    assert!(lost.explanation.len() < 50, "{}", lost.explanation.len());
+    assert!(lost.explanation.iter().any(|line| line == "… and 1959 more"), "{verdict}");
 }
 
 /// A process's last operation misses its first write, with thousands of operations in between.
 #[test]
-fn a_cycle_around_a_long_history_is_told_in_short() {
-    let mut told = Vec::new();
+fn long_cycle_is_shortened() {
+    let mut spec = Vec::new();
     for n in 0..5000 {
         let key = Atom::from(1 + n / 10);
         let seen = ((n / 10 * 10).max(1)..n).map(Atom::from).collect();
@@ -78,12 +81,12 @@ fn a_cycle_around_a_long_history_is_told_in_short() {
             _ => vec![OwnedStep::ReadList(key, seen), OwnedStep::Append(key, Atom::from(n))],
         };
         let (begin, end) = (2 * n, Some(2 * n + 1));
-        told.push(Told { process: n % 7, begin, end, outcome: Outcome::Ok, steps });
+        spec.push(OperationSpec { process: n % 7, begin, end, outcome: Outcome::Ok, steps });
     }
-    told[4999].steps = vec![OwnedStep::ReadList(Atom::from(0), Vec::new())];
-    told[4999].process = 0;
-    told[1].steps.remove(0);
-    let verdict = check_list_append(&record(&told), &CheckOptions::default()).unwrap();
+    spec[4999].steps = vec![OwnedStep::ReadList(Atom::from(0), Vec::new())];
+    spec[4999].process = 0;
+    spec[1].steps.remove(0);
+    let verdict = check_list_append(&record(&spec), &CheckOptions::default()).unwrap();
     assert_eq!(verdict.names(), ["G-single-process"], "{verdict}");
     assert_eq!(verdict.anomalies[0].cycle.len(), 2, "{verdict}");
 }
@@ -91,25 +94,25 @@ fn a_cycle_around_a_long_history_is_told_in_short() {
 /// The last read misses the very first append. This makes the whole history one strongly connected
 /// component, in which almost every read has an anti-dependency.
 #[test]
-fn a_read_that_is_stale_by_a_whole_history_is_found_soon() {
-    let told = |process, begin, step| Told {
+fn very_stale_read_is_found_quickly() {
+    let spec = |process, begin, step| OperationSpec {
         process,
         begin,
         end: Some(begin + 5),
         outcome: Outcome::Ok,
         steps: vec![step],
     };
-    let first = told(-1, -10, OwnedStep::Append(Atom::from(-1), Atom::from(1)));
+    let first = spec(-1, -10, OwnedStep::Append(Atom::from(-1), Atom::from(1)));
     let between = (0..40_000).map(|n| {
         let key = Atom::from(n / 20);
         let step = match n % 2 {
             0 => OwnedStep::Append(key, Atom::from(n)),
             _ => OwnedStep::ReadList(key, (n / 20 * 20..n).step_by(2).map(Atom::from).collect()),
         };
-        told(n % 9, 2 * n, step)
+        spec(n % 9, 2 * n, step)
     });
-    let last = told(-2, 100_000, OwnedStep::ReadList(Atom::from(-1), Vec::new()));
-    let all: Vec<Told> = [first].into_iter().chain(between).chain([last]).collect();
+    let last = spec(-2, 100_000, OwnedStep::ReadList(Atom::from(-1), Vec::new()));
+    let all: Vec<OperationSpec> = [first].into_iter().chain(between).chain([last]).collect();
     let verdict = check_list_append(&record(&all), &CheckOptions::default()).unwrap();
     assert_eq!(verdict.names(), ["G-single-realtime"], "{verdict}");
     assert_eq!(verdict.anomalies[0].cycle.len(), 2, "{verdict}");

@@ -11,16 +11,16 @@ use basalt_jepsen::{
     check_rw_register,
 };
 
-use crate::handwritten::{OwnedStep, Told, record};
+use crate::handwritten::{OperationSpec, OwnedStep, record};
 
-pub struct Dice(pub u64);
+pub struct TestRng(pub u64);
 
-impl Dice {
-    pub fn roll(&mut self, sides: u64) -> u64 {
+impl TestRng {
+    pub fn below(&mut self, bound: u64) -> u64 {
         self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15);
         let mixed = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
         let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
-        (mixed ^ (mixed >> 31)) % sides
+        (mixed ^ (mixed >> 31)) % bound
     }
 }
 
@@ -28,108 +28,111 @@ const KEYS: i64 = 2;
 
 /// Returns random list-append transactions over a few keys. Every read is a prefix of its key's
 /// version order, and a final transaction reads every key in full.
-fn random_lists(dice: &mut Dice) -> Vec<Told> {
-    let told = random_shape(dice);
-    let (mut told, orders) = with_lists(told, dice);
+fn random_lists(rng: &mut TestRng) -> Vec<OperationSpec> {
+    let specs = random_shape(rng);
+    let (mut specs, orders) = with_lists(specs, rng);
     let all =
         (0..KEYS).map(|key| OwnedStep::ReadList(Atom::from(key), orders[key as usize].clone()));
-    told.push(Told {
+    specs.push(OperationSpec {
         process: 99,
         begin: 1000,
         end: Some(1001),
         outcome: Outcome::Ok,
         steps: all.collect(),
     });
-    told
+    specs
 }
 
 /// Like [`random_lists`], but usually with failed and unknown outcomes and without the final read.
-fn random_unknown_lists(dice: &mut Dice) -> Vec<Told> {
-    if dice.roll(4) == 0 {
-        return random_lists(dice);
+fn random_unknown_lists(rng: &mut TestRng) -> Vec<OperationSpec> {
+    if rng.below(4) == 0 {
+        return random_lists(rng);
     }
-    let mut told = random_shape(dice);
-    for operation in &mut told {
-        operation.outcome = match dice.roll(6) {
+    let mut specs = random_shape(rng);
+    for operation in &mut specs {
+        operation.outcome = match rng.below(6) {
             0 => Outcome::Fail,
             1 => Outcome::Info,
             _ => Outcome::Ok,
         };
     }
-    let (mut told, _) = with_lists(told, dice);
-    for operation in told.iter_mut().filter(|operation| operation.outcome == Outcome::Info) {
-        operation.end = operation.end.filter(|_| dice.roll(2) == 0);
+    let (mut specs, _) = with_lists(specs, rng);
+    for operation in specs.iter_mut().filter(|operation| operation.outcome == Outcome::Info) {
+        operation.end = operation.end.filter(|_| rng.below(2) == 0);
     }
-    told
+    specs
 }
 
 /// Assigns elements to the appends and results to the reads. Also returns each key's version order.
-fn with_lists(mut told: Vec<Told>, dice: &mut Dice) -> (Vec<Told>, Vec<Vec<Atom>>) {
+fn with_lists(
+    mut specs: Vec<OperationSpec>,
+    rng: &mut TestRng,
+) -> (Vec<OperationSpec>, Vec<Vec<Atom>>) {
     let mut orders: Vec<Vec<Atom>> = vec![Vec::new(); KEYS as usize];
     let mut next = 1;
-    for operation in &mut told {
+    for operation in &mut specs {
         for step in &mut operation.steps {
             if let OwnedStep::Append(key, value) = step {
                 *value = Atom::from(next);
                 next += 1;
-                let is_there = match operation.outcome {
+                let is_present = match operation.outcome {
                     Outcome::Ok => true,
-                    Outcome::Info => dice.roll(2) == 0,
-                    Outcome::Fail => dice.roll(8) == 0,
+                    Outcome::Info => rng.below(2) == 0,
+                    Outcome::Fail => rng.below(8) == 0,
                 };
-                if !is_there {
+                if !is_present {
                     continue;
                 }
                 let order = &mut orders[key.as_integer().unwrap() as usize];
                 // Usually append at the end, so that both valid and invalid histories are common.
-                let place = if dice.roll(4) == 0 {
-                    dice.roll(order.len() as u64 + 1)
+                let position = if rng.below(4) == 0 {
+                    rng.below(order.len() as u64 + 1)
                 } else {
                     order.len() as u64
                 };
-                order.insert(place as usize, *value);
+                order.insert(position as usize, *value);
             }
         }
     }
-    for operation in &mut told {
+    for operation in &mut specs {
         for at in 0..operation.steps.len() {
             let OwnedStep::ReadList(key, _) = operation.steps[at] else { continue };
             let order = &orders[key.as_integer().unwrap() as usize];
             let own = operation.steps[..at].iter().rev().find_map(|step| match step {
                 OwnedStep::Append(other, value) if *other == key => {
-                    order.iter().position(|element| element == value).map(|place| place + 1)
+                    order.iter().position(|element| element == value).map(|position| position + 1)
                 }
                 OwnedStep::ReadList(other, list) if *other == key => Some(list.len()),
                 _ => None,
             });
             let length = match own {
-                Some(own) if dice.roll(8) > 0 => own,
-                _ => dice.roll(order.len() as u64 + 1) as usize,
+                Some(own) if rng.below(8) > 0 => own,
+                _ => rng.below(order.len() as u64 + 1) as usize,
             };
             operation.steps[at] = OwnedStep::ReadList(key, order[..length].to_vec());
         }
     }
-    (told, orders)
+    (specs, orders)
 }
 
 /// Returns two to six transactions of up to three steps, some concurrent and some sequential,
 /// without values.
-fn random_shape(dice: &mut Dice) -> Vec<Told> {
-    let count = 2 + dice.roll(5);
+fn random_shape(rng: &mut TestRng) -> Vec<OperationSpec> {
+    let count = 2 + rng.below(5);
     (0..count)
         .map(|index| {
-            let begin = dice.roll(12) as i64;
-            let steps = (0..1 + dice.roll(3))
+            let begin = rng.below(12) as i64;
+            let steps = (0..1 + rng.below(3))
                 .map(|_| {
-                    let key = Atom::from(dice.roll(KEYS as u64) as i64);
-                    match dice.roll(2) {
+                    let key = Atom::from(rng.below(KEYS as u64) as i64);
+                    match rng.below(2) {
                         0 => OwnedStep::Append(key, Atom::NIL),
                         _ => OwnedStep::ReadList(key, Vec::new()),
                     }
                 })
                 .collect();
-            let end = Some(begin + dice.roll(8) as i64);
-            Told { process: index as i64, begin, end, outcome: Outcome::Ok, steps }
+            let end = Some(begin + rng.below(8) as i64);
+            OperationSpec { process: index as i64, begin, end, outcome: Outcome::Ok, steps }
         })
         .collect()
 }
@@ -137,23 +140,28 @@ fn random_shape(dice: &mut Dice) -> Vec<Told> {
 /// Returns whether some serial order of the operations in the bit set `left` explains every read,
 /// respecting real time if `realtime` is set. Failed operations are excluded, and those with
 /// unknown outcomes are optional.
-fn has_serial_order(told: &[Told], state: &mut [Vec<Atom>], left: u32, realtime: bool) -> bool {
-    let is_certain = |index: usize| told[index].outcome == Outcome::Ok;
-    let may_be = |index: usize| told[index].outcome != Outcome::Fail;
-    let remaining = || (0..told.len()).filter(|index| left >> index & 1 == 1);
+fn has_serial_order(
+    specs: &[OperationSpec],
+    state: &mut [Vec<Atom>],
+    left: u32,
+    realtime: bool,
+) -> bool {
+    let is_certain = |index: usize| specs[index].outcome == Outcome::Ok;
+    let may_have_committed = |index: usize| specs[index].outcome != Outcome::Fail;
+    let remaining = || (0..specs.len()).filter(|index| left >> index & 1 == 1);
     if !remaining().any(is_certain) {
         return true;
     }
-    for index in remaining().filter(|&index| may_be(index)) {
+    for index in remaining().filter(|&index| may_have_committed(index)) {
         let is_late = |other: usize| {
-            is_certain(other) && told[other].end.is_some_and(|end| end < told[index].begin)
+            is_certain(other) && specs[other].end.is_some_and(|end| end < specs[index].begin)
         };
         if realtime && remaining().any(is_late) {
             continue;
         }
         let lengths: Vec<usize> = state.iter().map(Vec::len).collect();
-        let fits = apply(&told[index], state);
-        if fits && has_serial_order(told, state, left & !(1 << index), realtime) {
+        let is_match = apply(&specs[index], state);
+        if is_match && has_serial_order(specs, state, left & !(1 << index), realtime) {
             return true;
         }
         for (list, length) in state.iter_mut().zip(lengths) {
@@ -163,31 +171,31 @@ fn has_serial_order(told: &[Told], state: &mut [Vec<Atom>], left: u32, realtime:
     false
 }
 
-fn apply(told: &Told, state: &mut [Vec<Atom>]) -> bool {
-    let place = |key: &Atom| key.as_integer().unwrap() as usize;
-    told.steps.iter().all(|step| match step {
+fn apply(specs: &OperationSpec, state: &mut [Vec<Atom>]) -> bool {
+    let position = |key: &Atom| key.as_integer().unwrap() as usize;
+    specs.steps.iter().all(|step| match step {
         OwnedStep::Append(key, value) | OwnedStep::Write(key, value) => {
-            state[place(key)].push(*value);
+            state[position(key)].push(*value);
             true
         }
         // The reads of an operation that did not succeed have no results to check.
-        _ if told.outcome != Outcome::Ok => true,
-        OwnedStep::ReadList(key, list) => state[place(key)] == *list,
+        _ if specs.outcome != Outcome::Ok => true,
+        OwnedStep::ReadList(key, list) => state[position(key)] == *list,
         OwnedStep::Read(key, Some(value)) => {
-            state[place(key)].last().copied().unwrap_or(Atom::NIL) == *value
+            state[position(key)].last().copied().unwrap_or(Atom::NIL) == *value
         }
         _ => true,
     })
 }
 
-fn shown(told: &[Told]) -> String {
-    let history = record(told);
-    (0..told.len() as u32).map(|id| history.describe(OperationId(id)) + "\n").collect()
+fn describe(specs: &[OperationSpec]) -> String {
+    let history = record(specs);
+    (0..specs.len() as u32).map(|id| history.describe(OperationId(id)) + "\n").collect()
 }
 
-fn histories() -> u64 {
-    let asked = std::env::var("JEPSEN_HISTORIES").ok().and_then(|text| text.parse().ok());
-    asked.unwrap_or(100_000)
+fn history_count() -> u64 {
+    let requested = std::env::var("JEPSEN_HISTORIES").ok().and_then(|text| text.parse().ok());
+    requested.unwrap_or(100_000)
 }
 
 /// The final read reveals the full version order, so the checker must be both sound and complete.
@@ -195,24 +203,30 @@ fn histories() -> u64 {
 fn list_append_agrees_with_every_serial_order() {
     let mut serializable = [0u64; 2];
     let mut strict = [0u64; 2];
-    for seed in 0..histories() {
-        let told = random_lists(&mut Dice(seed));
-        let verdict = check_list_append(&record(&told), &CheckOptions::default()).unwrap();
-        let all = (1 << told.len()) - 1;
-        let order =
-            |realtime| has_serial_order(&told, &mut vec![Vec::new(); KEYS as usize], all, realtime);
-        let (any, timely) = (order(false), order(true));
+    for seed in 0..history_count() {
+        let specs = random_lists(&mut TestRng(seed));
+        let verdict = check_list_append(&record(&specs), &CheckOptions::default()).unwrap();
+        let all = (1 << specs.len()) - 1;
+        let order = |realtime| {
+            has_serial_order(&specs, &mut vec![Vec::new(); KEYS as usize], all, realtime)
+        };
+        let (any, has_strict_order) = (order(false), order(true));
         assert_eq!(
             verdict.satisfies(Model::Serializable),
             any,
             "seed {seed}\n{}\n{verdict}",
-            shown(&told)
+            describe(&specs)
         );
-        assert_eq!(verdict.is_clean(), timely, "seed {seed}\n{}\n{verdict}", shown(&told));
+        assert_eq!(
+            verdict.is_clean(),
+            has_strict_order,
+            "seed {seed}\n{}\n{verdict}",
+            describe(&specs)
+        );
         serializable[usize::from(any)] += 1;
-        strict[usize::from(timely)] += 1;
+        strict[usize::from(has_strict_order)] += 1;
     }
-    let enough = histories() / 20;
+    let enough = history_count() / 20;
     assert!(serializable.iter().chain(&strict).all(|&n| n > enough), "{serializable:?} {strict:?}");
 }
 
@@ -220,19 +234,20 @@ type Check = fn(&History, &CheckOptions) -> Result<Verdict, CheckError>;
 
 /// Asserts that `check` finds no anomaly in a strictly serializable history, and no serializability
 /// violation in a serializable one.
-fn holds_no_false_alarm(check: Check, histories: impl Iterator<Item = Vec<Told>>) {
+fn assert_no_false_positives(check: Check, histories: impl Iterator<Item = Vec<OperationSpec>>) {
     let (mut clean, mut found, mut count) = (0u64, 0u64, 0);
-    for (number, told) in histories.enumerate() {
-        let verdict = check(&record(&told), &CheckOptions::default()).unwrap();
-        let all = (1 << told.len()) - 1;
-        let order =
-            |realtime| has_serial_order(&told, &mut vec![Vec::new(); KEYS as usize], all, realtime);
+    for (number, specs) in histories.enumerate() {
+        let verdict = check(&record(&specs), &CheckOptions::default()).unwrap();
+        let all = (1 << specs.len()) - 1;
+        let order = |realtime| {
+            has_serial_order(&specs, &mut vec![Vec::new(); KEYS as usize], all, realtime)
+        };
         if order(true) {
-            assert!(verdict.is_clean(), "seed {number}\n{}\n{verdict}", shown(&told));
+            assert!(verdict.is_clean(), "seed {number}\n{}\n{verdict}", describe(&specs));
             clean += 1;
         } else if order(false) {
             let serializable = verdict.satisfies(Model::Serializable);
-            assert!(serializable, "seed {number}\n{}\n{verdict}", shown(&told));
+            assert!(serializable, "seed {number}\n{}\n{verdict}", describe(&specs));
         }
         found += u64::from(!verdict.is_clean());
         count += 1;
@@ -242,23 +257,23 @@ fn holds_no_false_alarm(check: Check, histories: impl Iterator<Item = Vec<Told>>
 
 /// Unread appends hide part of the version order, so this tests only for false positives.
 #[test]
-fn unknown_outcomes_and_unread_appends_raise_no_false_alarm() {
-    let count = histories() / 2;
-    let all = (0..count).map(|seed| random_unknown_lists(&mut Dice(seed)));
-    holds_no_false_alarm(check_list_append, all);
+fn unknown_outcomes_and_unread_appends_cause_no_false_positives() {
+    let count = history_count() / 2;
+    let all = (0..count).map(|seed| random_unknown_lists(&mut TestRng(seed)));
+    assert_no_false_positives(check_list_append, all);
 }
 
 /// Registers reveal only part of the version order, so this tests only for false positives.
 #[test]
-fn rw_register_never_raises_a_false_alarm() {
-    let count = histories() / 4;
+fn rw_register_has_no_false_positives() {
+    let count = history_count() / 4;
     let all = (0..count).map(|seed| {
-        let dice = &mut Dice(seed);
-        let mut told = match seed % 2 {
-            0 => random_lists(dice),
-            _ => random_unknown_lists(dice),
+        let rng = &mut TestRng(seed);
+        let mut specs = match seed % 2 {
+            0 => random_lists(rng),
+            _ => random_unknown_lists(rng),
         };
-        for step in told.iter_mut().flat_map(|operation| &mut operation.steps) {
+        for step in specs.iter_mut().flat_map(|operation| &mut operation.steps) {
             let changed = match &*step {
                 OwnedStep::Append(key, value) => OwnedStep::Write(*key, *value),
                 OwnedStep::ReadList(key, list) => {
@@ -268,38 +283,38 @@ fn rw_register_never_raises_a_false_alarm() {
             };
             *step = changed;
         }
-        told
+        specs
     });
-    holds_no_false_alarm(check_rw_register, all);
+    assert_no_false_positives(check_rw_register, all);
 }
 
 /// Returns whether some commit order explains every read under snapshot isolation: each transaction
 /// reads from a snapshot, and transactions that write the same key do not overlap.
-fn has_snapshot_order(told: &[Told], log: &mut Vec<usize>) -> bool {
-    let place = |key: &Atom| key.as_integer().unwrap() as usize;
+fn has_snapshot_order(specs: &[OperationSpec], log: &mut Vec<usize>) -> bool {
+    let position = |key: &Atom| key.as_integer().unwrap() as usize;
     let writes = |index: usize| -> Vec<usize> {
-        told[index]
+        specs[index]
             .steps
             .iter()
             .filter_map(|step| match step {
-                OwnedStep::Append(key, _) => Some(place(key)),
+                OwnedStep::Append(key, _) => Some(position(key)),
                 _ => None,
             })
             .collect()
     };
-    if log.len() == told.len() {
+    if log.len() == specs.len() {
         return true;
     }
-    for index in 0..told.len() {
+    for index in 0..specs.len() {
         if log.contains(&index) {
             continue;
         }
         for snapshot in 0..=log.len() {
             let mut state: Vec<Vec<Atom>> = vec![Vec::new(); KEYS as usize];
             for &earlier in &log[..snapshot] {
-                for step in &told[earlier].steps {
+                for step in &specs[earlier].steps {
                     if let OwnedStep::Append(key, value) = step {
-                        state[place(key)].push(*value);
+                        state[position(key)].push(*value);
                     }
                 }
             }
@@ -307,11 +322,11 @@ fn has_snapshot_order(told: &[Told], log: &mut Vec<usize>) -> bool {
             let conflicts = log[snapshot..]
                 .iter()
                 .any(|&other| writes(other).iter().any(|key| own.contains(key)));
-            if conflicts || !apply(&told[index], &mut state) {
+            if conflicts || !apply(&specs[index], &mut state) {
                 continue;
             }
             log.push(index);
-            if has_snapshot_order(told, log) {
+            if has_snapshot_order(specs, log) {
                 return true;
             }
             log.pop();
@@ -325,17 +340,17 @@ fn has_snapshot_order(told: &[Told], log: &mut Vec<usize>) -> bool {
 #[test]
 fn list_append_agrees_with_every_order_of_snapshots() {
     let mut agreed = [0u64; 2];
-    let count = histories() / 10;
+    let count = history_count() / 10;
     for seed in 0..count {
-        let mut told = random_lists(&mut Dice(seed));
-        if told.len() > 6 {
+        let mut specs = random_lists(&mut TestRng(seed));
+        if specs.len() > 6 {
             continue;
         }
-        told.last_mut().unwrap().begin = 0;
-        let verdict = check_list_append(&record(&told), &CheckOptions::default()).unwrap();
-        let exists = has_snapshot_order(&told, &mut Vec::new());
+        specs.last_mut().unwrap().begin = 0;
+        let verdict = check_list_append(&record(&specs), &CheckOptions::default()).unwrap();
+        let exists = has_snapshot_order(&specs, &mut Vec::new());
         let survives = verdict.satisfies(Model::SnapshotIsolation);
-        assert_eq!(survives, exists, "seed {seed}\n{}\n{verdict}", shown(&told));
+        assert_eq!(survives, exists, "seed {seed}\n{}\n{verdict}", describe(&specs));
         agreed[usize::from(exists)] += 1;
     }
     assert!(agreed.iter().all(|&n| n > count / 20), "{agreed:?}");
@@ -345,67 +360,67 @@ type Rows = BTreeMap<Atom, Atom>;
 
 /// Returns an initial state and random transactions that read keys and change each at most once.
 /// Each transaction reads from one of the three most recent states.
-fn random_predicates(dice: &mut Dice) -> Vec<Told> {
+fn random_predicates(rng: &mut TestRng) -> Vec<OperationSpec> {
     let keys: Vec<Atom> = (0..3).map(Atom::from).collect();
-    let is_there: Vec<bool> = keys.iter().map(|_| dice.roll(2) == 0).collect();
+    let is_present: Vec<bool> = keys.iter().map(|_| rng.below(2) == 0).collect();
     let init: Vec<OwnedStep> = keys
         .iter()
-        .zip(&is_there)
-        .filter(|(_, is_there)| **is_there)
-        .map(|(key, _)| OwnedStep::Init(*key, Atom::from(dice.roll(2) as i64)))
+        .zip(&is_present)
+        .filter(|(_, is_present)| **is_present)
+        .map(|(key, _)| OwnedStep::Init(*key, Atom::from(rng.below(2) as i64)))
         .collect();
     let mut state = Rows::new();
-    let mut told = Vec::new();
+    let mut specs = Vec::new();
     let operation = |process, begin, end, steps| {
         let outcome = Outcome::Ok;
-        Told { process, begin, end: Some(end), outcome, steps }
+        OperationSpec { process, begin, end: Some(end), outcome, steps }
     };
     if !init.is_empty() {
-        change(&init, &mut state);
-        told.push(operation(99, -2, -1, init));
+        apply_changes(&init, &mut state);
+        specs.push(operation(99, -2, -1, init));
     }
     let mut unchanged = keys.clone();
     let mut states = vec![state.clone()];
-    for process in 0..2 + dice.roll(3) {
+    for process in 0..2 + rng.below(3) {
         let snapshot =
-            states[states.len() - 1 - dice.roll(states.len().min(3) as u64) as usize].clone();
+            states[states.len() - 1 - rng.below(states.len().min(3) as u64) as usize].clone();
         let mut seen = snapshot;
         let mut steps = Vec::new();
-        for _ in 0..1 + dice.roll(3) {
-            let step = match dice.roll(3) {
+        for _ in 0..1 + rng.below(3) {
+            let step = match rng.below(3) {
                 0 if !unchanged.is_empty() => {
-                    let key = unchanged.remove(dice.roll(unchanged.len() as u64) as usize);
-                    match state.contains_key(&key) && dice.roll(2) == 0 {
+                    let key = unchanged.remove(rng.below(unchanged.len() as u64) as usize);
+                    match state.contains_key(&key) && rng.below(2) == 0 {
                         true => OwnedStep::Delete(key),
-                        false => OwnedStep::Write(key, Atom::from(2 + dice.roll(2) as i64)),
+                        false => OwnedStep::Write(key, Atom::from(2 + rng.below(2) as i64)),
                     }
                 }
                 1 => {
-                    let key = keys[dice.roll(3) as usize];
+                    let key = keys[rng.below(3) as usize];
                     OwnedStep::Read(key, Some(seen.get(&key).copied().unwrap_or(Atom::NIL)))
                 }
                 _ => {
-                    let remainder = dice.roll(2) as i64;
-                    let predicate = match dice.roll(3) {
+                    let remainder = rng.below(2) as i64;
+                    let predicate = match rng.below(3) {
                         0 => Predicate::All,
-                        1 => Predicate::Equals(Atom::from(dice.roll(4) as i64)),
+                        1 => Predicate::Equals(Atom::from(rng.below(4) as i64)),
                         _ => Predicate::Modulo { modulus: 2, remainder },
                     };
                     OwnedStep::ReadWhere(predicate, matching(predicate, &seen))
                 }
             };
-            change(std::slice::from_ref(&step), &mut seen);
-            change(std::slice::from_ref(&step), &mut state);
+            apply_changes(std::slice::from_ref(&step), &mut seen);
+            apply_changes(std::slice::from_ref(&step), &mut state);
             steps.push(step);
         }
         states.push(state.clone());
-        let begin = dice.roll(6) as i64;
-        told.push(operation(process as i64, begin, begin + dice.roll(6) as i64, steps));
+        let begin = rng.below(6) as i64;
+        specs.push(operation(process as i64, begin, begin + rng.below(6) as i64, steps));
     }
-    told
+    specs
 }
 
-fn change(steps: &[OwnedStep], state: &mut Rows) {
+fn apply_changes(steps: &[OwnedStep], state: &mut Rows) {
     for step in steps {
         match step {
             OwnedStep::Write(key, value) | OwnedStep::Init(key, value) => {
@@ -420,23 +435,24 @@ fn change(steps: &[OwnedStep], state: &mut Rows) {
 }
 
 fn matching(predicate: Predicate, state: &Rows) -> Vec<[Atom; 2]> {
-    let fits = |(_, value): &(&Atom, &Atom)| predicate.matches(**value);
-    state.iter().filter(fits).map(|(key, value)| [*key, *value]).collect()
+    let is_match = |(_, value): &(&Atom, &Atom)| predicate.matches(**value);
+    state.iter().filter(is_match).map(|(key, value)| [*key, *value]).collect()
 }
 
 /// Returns whether some serial order of the operations in the bit set `left`, starting from
 /// `state`, explains every read.
-fn has_predicate_order(told: &[Told], state: &Rows, left: u32, realtime: bool) -> bool {
-    let remaining = || (0..told.len()).filter(|index| left >> index & 1 == 1);
+fn has_predicate_order(specs: &[OperationSpec], state: &Rows, left: u32, realtime: bool) -> bool {
+    let remaining = || (0..specs.len()).filter(|index| left >> index & 1 == 1);
     left == 0
         || remaining().any(|index| {
-            let is_late = |other: usize| told[other].end.is_some_and(|end| end < told[index].begin);
+            let is_late =
+                |other: usize| specs[other].end.is_some_and(|end| end < specs[index].begin);
             if realtime && remaining().any(is_late) {
                 return false;
             }
             let mut state = state.clone();
-            let explains = told[index].steps.iter().all(|step| {
-                change(std::slice::from_ref(step), &mut state);
+            let explains = specs[index].steps.iter().all(|step| {
+                apply_changes(std::slice::from_ref(step), &mut state);
                 match step {
                     OwnedStep::Read(key, Some(value)) => {
                         state.get(key).copied().unwrap_or(Atom::NIL) == *value
@@ -445,35 +461,35 @@ fn has_predicate_order(told: &[Told], state: &Rows, left: u32, realtime: bool) -
                     _ => true,
                 }
             });
-            explains && has_predicate_order(told, &state, left & !(1 << index), realtime)
+            explains && has_predicate_order(specs, &state, left & !(1 << index), realtime)
         })
 }
 
 /// The versions that a predicate read did not return are only partly known, so the checker may miss
 /// anomalies but must report no false positives.
 #[test]
-fn closed_predicate_never_raises_a_false_alarm() {
+fn closed_predicate_has_no_false_positives() {
     let (mut clean, mut found, mut missed) = (0u64, 0u64, 0u64);
-    let count = histories() / 4;
+    let count = history_count() / 4;
     for seed in 0..count {
-        let told = random_predicates(&mut Dice(seed));
-        let verdict = check_closed_predicate(&record(&told), &CheckOptions::default()).unwrap();
-        let (first, state) = match told[0].steps[0] {
+        let specs = random_predicates(&mut TestRng(seed));
+        let verdict = check_closed_predicate(&record(&specs), &CheckOptions::default()).unwrap();
+        let (first, state) = match specs[0].steps[0] {
             OwnedStep::Init(..) => {
                 let mut state = Rows::new();
-                change(&told[0].steps, &mut state);
+                apply_changes(&specs[0].steps, &mut state);
                 (1, state)
             }
             _ => (0, Rows::new()),
         };
-        let rest = &told[first..];
+        let rest = &specs[first..];
         let order = |realtime| has_predicate_order(rest, &state, (1 << rest.len()) - 1, realtime);
         if order(true) {
-            assert!(verdict.is_clean(), "seed {seed}\n{}\n{verdict}", shown(&told));
+            assert!(verdict.is_clean(), "seed {seed}\n{}\n{verdict}", describe(&specs));
             clean += 1;
         } else if order(false) {
             let serializable = verdict.satisfies(Model::Serializable);
-            assert!(serializable, "seed {seed}\n{}\n{verdict}", shown(&told));
+            assert!(serializable, "seed {seed}\n{}\n{verdict}", describe(&specs));
         } else if verdict.satisfies(Model::Serializable) {
             missed += 1;
         } else {

@@ -34,7 +34,7 @@ const SKEW: &str = r#"
 "#;
 
 #[test]
-fn a_write_skew_is_told_with_its_cycle() {
+fn write_skew_is_reported_with_its_cycle() {
     let (status, output, _) = check(&LISTS, SKEW.as_bytes());
     assert_eq!(status, 1);
     let expected = "\
@@ -51,15 +51,15 @@ invalid under strict-serializable: G2-item
 }
 
 #[test]
-fn what_the_promised_model_allows_is_valid() {
-    let promise = [&LISTS[..], &["--consistency", "snapshot-isolation"]].concat();
-    let (status, output, _) = check(&promise, SKEW.as_bytes());
+fn anomaly_permitted_by_model_is_valid() {
+    let arguments = [&LISTS[..], &["--consistency", "snapshot-isolation"]].concat();
+    let (status, output, _) = check(&arguments, SKEW.as_bytes());
     assert_eq!(status, 0);
     assert!(output.ends_with("valid under snapshot-isolation\n"), "{output}");
 }
 
 #[test]
-fn what_is_no_history_exits_64_with_one_line() {
+fn malformed_history_exits_64_with_one_line() {
     let binary: Vec<u8> = (0..=255).cycle().take(5000).collect();
     let truncated = &SKEW.as_bytes()[..SKEW.len() - 20];
     let twice = SKEW.replace(":x 1", ":y 1").replace(":y []] [:append", ":x []] [:append");
@@ -112,7 +112,7 @@ fn bad_usage_exits_64() {
 }
 
 #[test]
-fn who_reads_no_further_is_no_error() {
+fn closed_stdout_is_not_an_error() {
     for arguments in [&["generate", "-"][..], &["check", "--model", "list-append", "-"]] {
         let mut child = spawn(arguments);
         drop(child.stdout.take());

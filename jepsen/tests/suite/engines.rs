@@ -46,15 +46,15 @@ fn each_engine_gets_its_verdict() {
         (Engine::StaleReplica, M::Serializable, Some(M::StrongSnapshotIsolation)),
         (Engine::LostWrite, M::ReadUncommitted, Some(M::StrictSerializable)),
     ];
-    for (engine, kept, broken) in cases {
+    for (engine, satisfied, violated) in cases {
         for seed in 0..SEEDS {
             let lists = verdict(engine, Workload::ListAppend, seed, |_| {});
-            assert!(lists.satisfies(kept), "{} {seed}\n{lists}", engine.name());
-            if let Some(broken) = broken {
-                assert!(!lists.satisfies(broken), "{} {seed}\n{lists}", engine.name());
+            assert!(lists.satisfies(satisfied), "{} {seed}\n{lists}", engine.name());
+            if let Some(violated) = violated {
+                assert!(!lists.satisfies(violated), "{} {seed}\n{lists}", engine.name());
             }
             let registers = verdict(engine, Workload::RwRegister, seed, |_| {});
-            assert!(registers.satisfies(kept), "{} {seed}\n{registers}", engine.name());
+            assert!(registers.satisfies(satisfied), "{} {seed}\n{registers}", engine.name());
         }
     }
 }
@@ -62,7 +62,7 @@ fn each_engine_gets_its_verdict() {
 /// Most kinds occur more often than the example limit, and every example that is kept has a full
 /// explanation.
 #[test]
-fn every_example_is_told() {
+fn every_example_is_explained() {
     for engine in Engine::ALL {
         for workload in [Workload::ListAppend, Workload::RwRegister] {
             let verdict = verdict(engine, workload, 1, |options| options.operations = 4000);
@@ -71,10 +71,11 @@ fn every_example_is_told() {
                 assert_eq!(of_kind().count(), (*count).min(4), "{}", kind.name());
                 for anomaly in of_kind() {
                     let lines = anomaly.operations.len() + anomaly.cycle.len().max(1);
-                    assert_eq!(anomaly.story.len(), lines, "{}: {anomaly}", engine.name());
-                    let words = anomaly.cycle.iter().map(|edge| &edge.words);
-                    let are_said = words.clone().all(|w| !w.is_empty() && !w.contains("precedes"));
-                    assert!(are_said, "{}: {anomaly}", engine.name());
+                    assert_eq!(anomaly.explanation.len(), lines, "{}: {anomaly}", engine.name());
+                    let explanations = anomaly.cycle.iter().map(|edge| &edge.explanation);
+                    let are_explained =
+                        explanations.clone().all(|w| !w.is_empty() && !w.contains("precedes"));
+                    assert!(are_explained, "{}: {anomaly}", engine.name());
                 }
             }
         }
@@ -82,8 +83,8 @@ fn every_example_is_told() {
 }
 
 #[test]
-fn unknown_outcomes_raise_no_alarm() {
-    for (engine, kept) in
+fn unknown_outcomes_cause_no_false_positives() {
+    for (engine, satisfied) in
         [(Engine::Serial, Model::StrictSerializable), (Engine::Snapshot, Model::SnapshotIsolation)]
     {
         for seed in 0..SEEDS {
@@ -92,7 +93,7 @@ fn unknown_outcomes_raise_no_alarm() {
                 options.abort = 0.2;
                 options.processes = 20;
             });
-            assert!(verdict.satisfies(kept), "{} {seed}\n{verdict}", engine.name());
+            assert!(verdict.satisfies(satisfied), "{} {seed}\n{verdict}", engine.name());
         }
     }
 }
@@ -110,7 +111,7 @@ fn registers_are_linearizable_unless_reads_are_stale() {
 }
 
 #[test]
-fn the_same_seed_gives_the_same_bytes_and_they_read_the_same() {
+fn generated_history_is_deterministic_and_round_trips() {
     for engine in Engine::ALL {
         let options = GeneratorOptions { operations: 300, ..GeneratorOptions::new(engine) };
         for format in [Format::Edn, Format::JsonLines] {
@@ -121,8 +122,8 @@ fn the_same_seed_gives_the_same_bytes_and_they_read_the_same() {
             };
             let bytes = text(&generate(&options));
             assert_eq!(bytes, text(&generate(&options)), "{}", engine.name());
-            let again = read_history(bytes.as_slice(), format).unwrap();
-            assert_eq!(bytes, text(&again), "{}", engine.name());
+            let parsed = read_history(bytes.as_slice(), format).unwrap();
+            assert_eq!(bytes, text(&parsed), "{}", engine.name());
         }
     }
 }

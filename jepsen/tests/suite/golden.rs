@@ -47,15 +47,15 @@ fn cases(text: &str) -> Vec<Case> {
 fn run(name: &str, check: Check) -> (usize, BTreeSet<String>) {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("golden");
     let cases = cases(&read_to_string(folder.join(format!("{name}.txt"))).unwrap());
-    let mut told_all = String::new();
+    let mut reports = String::new();
     let mut expected = BTreeSet::new();
     for case in &cases {
         let verdict = run_case(case, check);
-        told_all += &format!("case {}\n", case.name);
-        told_all += &with_letters(&format!("{verdict}{:?}\n\n", verdict.statistics));
+        reports += &format!("case {}\n", case.name);
+        reports += &with_letters(&format!("{verdict}{:?}\n\n", verdict.statistics));
         expected.extend(case.expected.iter().cloned());
     }
-    compare(&folder.join(format!("{name}.verdicts")), &told_all);
+    compare(&folder.join(format!("{name}.verdicts")), &reports);
     (cases.len(), expected)
 }
 
@@ -68,8 +68,8 @@ fn with_letters(text: &str) -> String {
 }
 
 fn run_case(case: &Case, check: Check) -> Verdict {
-    let told: Vec<_> = case.lines.iter().map(|line| parse(line)).collect();
-    let history = record(&told);
+    let actual: Vec<_> = case.lines.iter().map(|line| parse(line)).collect();
+    let history = record(&actual);
     let verdict =
         check(&history, &CheckOptions::default()).expect("the history is valid for the workload");
     assert_eq!(verdict.names(), case.expected, "{}\n{verdict}", case.name);
@@ -81,10 +81,10 @@ fn run_case(case: &Case, check: Check) -> Verdict {
         assert_eq!(names, wanted, "{}\n{verdict}", case.name);
     }
     for anomaly in &verdict.anomalies {
-        assert!(!anomaly.story.is_empty(), "{} has no explanation", case.name);
+        assert!(!anomaly.explanation.is_empty(), "{} has no explanation", case.name);
         for (edge, next) in anomaly.cycle.iter().zip(anomaly.cycle.iter().cycle().skip(1)) {
             assert_eq!(edge.to, next.from, "{}: the cycle is closed", case.name);
-            assert!(!edge.words.contains("precedes"), "{}: {}", case.name, edge.words);
+            assert!(!edge.explanation.contains("precedes"), "{}: {}", case.name, edge.explanation);
         }
     }
     assert!(render::dot(&history, &verdict).starts_with("digraph"));
@@ -94,19 +94,19 @@ fn run_case(case: &Case, check: Check) -> Verdict {
 
 /// Compares the reports of all cases with the golden file. With `GOLDEN_UPDATE=1`, rewrites the
 /// file first.
-fn compare(path: &Path, told: &str) {
+fn compare(path: &Path, actual: &str) {
     if std::env::var_os("GOLDEN_UPDATE").is_some() {
-        std::fs::write(path, told).unwrap();
+        std::fs::write(path, actual).unwrap();
     }
-    let known = read_to_string(path).unwrap_or_default();
-    for (now, before) in told.split("\n\n").zip(known.split("\n\n")) {
+    let golden = read_to_string(path).unwrap_or_default();
+    for (now, before) in actual.split("\n\n").zip(golden.split("\n\n")) {
         assert_eq!(now, before, "{} differs", path.display());
     }
-    assert_eq!(told.len(), known.len(), "{} differs in length", path.display());
+    assert_eq!(actual.len(), golden.len(), "{} differs in length", path.display());
 }
 
 #[test]
-fn every_case_shows_exactly_what_it_says() {
+fn golden_cases_produce_expected_anomalies() {
     let files: [(&str, Check); 5] = [
         ("list-append", check_list_append),
         ("rw-register", check_rw_register),

@@ -51,7 +51,7 @@ impl OwnedStep {
 
 /// One operation of a test history, with its logical start and end times.
 #[derive(Clone, Debug)]
-pub struct Told {
+pub struct OperationSpec {
     pub process: i64,
     pub begin: i64,
     /// The completion time, or `None` if the operation never completed.
@@ -62,17 +62,17 @@ pub struct Told {
 
 /// Builds a history by sorting the operations' events by time. At equal times, invocations come
 /// first.
-pub fn record(told: &[Told]) -> History {
+pub fn record(specs: &[OperationSpec]) -> History {
     let mut history = History::new();
     let mut events: Vec<(i64, bool, usize)> = Vec::new();
-    for (index, operation) in told.iter().enumerate() {
+    for (index, operation) in specs.iter().enumerate() {
         events.push((operation.begin, false, index));
         events.extend(operation.end.map(|end| (end, true, index)));
     }
     events.sort();
-    let mut ids: Vec<Option<OperationId>> = vec![None; told.len()];
+    let mut ids: Vec<Option<OperationId>> = vec![None; specs.len()];
     for (time, is_end, index) in events {
-        let operation = &told[index];
+        let operation = &specs[index];
         if is_end {
             let steps: Vec<Step<'_>> = operation.steps.iter().map(OwnedStep::borrowed).collect();
             let id = ids[index].expect("the operation was invoked");
@@ -91,7 +91,7 @@ pub fn record(told: &[Told]) -> History {
 }
 
 /// Parses one operation. Keys are single letters.
-pub fn parse(line: &str) -> Told {
+pub fn parse(line: &str) -> OperationSpec {
     let mut words = line.trim().splitn(4, ' ');
     let mut next = || words.next().unwrap_or_else(|| panic!("a word is missing: {line}"));
     let process = next().parse().expect("a process is a number");
@@ -103,7 +103,13 @@ pub fn parse(line: &str) -> Told {
         other => panic!("invalid outcome {other}: {line}"),
     };
     let steps = next().split(", ").map(|step| parse_step(step.trim())).collect();
-    Told { process, begin: begin.parse().expect("a time"), end: end.parse().ok(), outcome, steps }
+    OperationSpec {
+        process,
+        begin: begin.parse().expect("a time"),
+        end: end.parse().ok(),
+        outcome,
+        steps,
+    }
 }
 
 fn parse_step(text: &str) -> OwnedStep {

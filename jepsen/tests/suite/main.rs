@@ -8,5 +8,5 @@ mod brute_force;
 mod command_line;
 mod engines;
 mod golden;
-mod metamorphic;
 mod handwritten;
+mod metamorphic;

@@ -87,7 +87,7 @@ fn joining_two_histories_adds_up() {
                 GeneratorOptions { seed, operations: 300, ..GeneratorOptions::new(engine) };
             (generate(&options), keys_from)
         };
-        let parts = [part(1, 0), part(2, FAR)];
+        let parts = [part(1, 0), part(2, ID_OFFSET)];
         let mut joined = History::new();
         for (history, keys_from) in &parts {
             copy(history, *keys_from, &mut joined);
@@ -115,7 +115,7 @@ fn splitting_by_keys_adds_up() {
                 generate(&GeneratorOptions { seed, operations, ..GeneratorOptions::new(engine) })
             };
             let whole = interleaved([&part(seed), &part(seed + 100)]);
-            let parts = [false, true].map(|moved| part_of(&whole, moved));
+            let parts = [false, true].map(|moved| extract_part(&whole, moved));
             let mut sum = BTreeMap::new();
             for part in &parts {
                 for (name, count) in counts(part, Workload::ListAppend, 1) {
@@ -135,7 +135,7 @@ fn splitting_by_keys_adds_up() {
     }
 }
 
-const FAR: i64 = 100_000;
+const ID_OFFSET: i64 = 100_000;
 
 /// Interleaves the events of two histories, offsetting the keys and processes of the second by
 /// `ID_OFFSET`.
@@ -150,10 +150,10 @@ fn interleaved(parts: [&History; 2]) -> History {
     for at in 0..events[0].len().max(events[1].len()) {
         for (part, history) in parts.iter().enumerate() {
             let Some(&(id, process, begins)) = events[part].get(at) else { continue };
-            let steps = moved(history, id, FAR * part as i64);
+            let steps = offset_steps(history, id, ID_OFFSET * part as i64);
             if begins {
-                let name = Atom::from(process.as_integer().unwrap() + FAR * part as i64);
-                let steps: Vec<Step<'_>> = steps.iter().map(hidden).collect();
+                let name = Atom::from(process.as_integer().unwrap() + ID_OFFSET * part as i64);
+                let steps: Vec<Step<'_>> = steps.iter().map(without_result).collect();
                 let copy = whole.invoke(name, 0, Function::Transaction, &steps);
                 copied.insert((part, id), copy);
             } else {
@@ -165,16 +165,16 @@ fn interleaved(parts: [&History; 2]) -> History {
 }
 
 /// Extracts the second history from an interleaving if `is_moved` is set, and otherwise the first.
-fn part_of(whole: &History, is_moved: bool) -> History {
+fn extract_part(whole: &History, is_moved: bool) -> History {
     let mut part = History::new();
     let mut copied = BTreeMap::new();
     for_each_event(whole, |id, process, begins| {
-        if (process.as_integer().unwrap() >= FAR) != is_moved {
+        if (process.as_integer().unwrap() >= ID_OFFSET) != is_moved {
             return;
         }
-        let steps = moved(whole, id, 0);
+        let steps = offset_steps(whole, id, 0);
         if begins {
-            let steps: Vec<Step<'_>> = steps.iter().map(hidden).collect();
+            let steps: Vec<Step<'_>> = steps.iter().map(without_result).collect();
             copied.insert(id, part.invoke(process, 0, Function::Transaction, &steps));
         } else {
             part.complete(copied[&id], 0, whole.outcome(id), &steps);
@@ -205,7 +205,7 @@ fn for_each_event(history: &History, mut call: impl FnMut(OperationId, Atom, boo
 }
 
 /// Returns the step as it appears in an invocation, without its read result.
-fn hidden<'a>(step: &Step<'a>) -> Step<'a> {
+fn without_result<'a>(step: &Step<'a>) -> Step<'a> {
     match *step {
         Step::ReadList { key, .. } => Step::Read { key, value: None },
         other => other,
@@ -216,9 +216,9 @@ fn hidden<'a>(step: &Step<'a>) -> Step<'a> {
 fn copy(history: &History, keys_from: i64, to: &mut History) {
     let mut copied = BTreeMap::new();
     for_each_event(history, |id, process, is_invocation| {
-        let steps = moved(history, id, keys_from);
+        let steps = offset_steps(history, id, keys_from);
         if is_invocation {
-            let steps: Vec<Step<'_>> = steps.iter().map(hidden).collect();
+            let steps: Vec<Step<'_>> = steps.iter().map(without_result).collect();
             copied.insert(id, to.invoke(process, 0, Function::Transaction, &steps));
         } else {
             to.complete(copied[&id], 0, history.outcome(id), &steps);
@@ -226,7 +226,7 @@ fn copy(history: &History, keys_from: i64, to: &mut History) {
     });
 }
 
-fn moved(history: &History, id: OperationId, keys_from: i64) -> Vec<Step<'_>> {
+fn offset_steps(history: &History, id: OperationId, keys_from: i64) -> Vec<Step<'_>> {
     let shift = |key: Atom| Atom::from(key.as_integer().unwrap() + keys_from);
     history
         .steps(id)

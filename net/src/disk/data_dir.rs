@@ -15,8 +15,8 @@ use std::time::{Duration, Instant};
 const LOCK: &str = ".lock";
 /// How long to wait for the lock. A process that was just killed holds it until its memory has been
 /// released.
-const LOCK_PATIENCE: Duration = Duration::from_secs(5);
-const LOCK_PAUSE: Duration = Duration::from_millis(50);
+const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
+const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// The permissions of new directories and files, which allow access by the owner only.
 pub(super) const DIRECTORY_MODE: u32 = 0o700;
 pub(super) const FILE_MODE: u32 = 0o600;
@@ -41,12 +41,12 @@ impl DataDir {
     /// Creates the directory if it is missing and locks it. If another process holds the lock,
     /// waits up to `LOCK_TIMEOUT` and then fails with `InUse`.
     pub fn lock(path: &Path) -> Result<DataDir, DataDirError> {
-        DataDir::lock_within(path, LOCK_PATIENCE)
+        DataDir::lock_within(path, LOCK_TIMEOUT)
     }
 
-    fn lock_within(path: &Path, patience: Duration) -> Result<DataDir, DataDirError> {
+    fn lock_within(path: &Path, timeout: Duration) -> Result<DataDir, DataDirError> {
         let failed = |source| DataDirError::Io { path: path.to_owned(), source };
-        DataDir::make(path).map_err(failed)?;
+        DataDir::create(path).map_err(failed)?;
         let path = path.canonicalize().map_err(failed)?;
         warn_if_open_to_others(&path);
         let lock = OpenOptions::new()
@@ -56,12 +56,12 @@ impl DataDir {
             .mode(FILE_MODE)
             .open(path.join(LOCK))
             .map_err(failed)?;
-        let late = Instant::now() + patience;
+        let deadline = Instant::now() + timeout;
         loop {
             match lock.try_lock() {
                 Ok(()) => return Ok(DataDir { path, _lock: lock }),
-                Err(TryLockError::WouldBlock) if Instant::now() < late => {
-                    std::thread::sleep(LOCK_PAUSE);
+                Err(TryLockError::WouldBlock) if Instant::now() < deadline => {
+                    std::thread::sleep(LOCK_RETRY_INTERVAL);
                 }
                 Err(TryLockError::WouldBlock) => return Err(DataDirError::InUse(path)),
                 Err(TryLockError::Error(source)) => return Err(failed(source)),
@@ -71,9 +71,9 @@ impl DataDir {
 
     /// Creates the directory with owner-only permissions if it is missing. Parent directories get
     /// default permissions.
-    pub fn make(path: &Path) -> io::Result<()> {
-        if let Some(above) = path.parent() {
-            fs::create_dir_all(above)?;
+    pub fn create(path: &Path) -> io::Result<()> {
+        if let Some(parent) = path.parent() {
+            fs::create_dir_all(parent)?;
         }
         match DirBuilder::new().mode(DIRECTORY_MODE).create(path) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists && path.is_dir() => Ok(()),
@@ -101,7 +101,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_directory_and_its_lock_are_its_owners_alone() {
+    fn directory_and_lock_file_are_owner_only() {
         let temporary = tempfile::tempdir().unwrap();
         let path = temporary.path().join("deep/data");
         let _held = DataDir::lock(&path).unwrap();

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use rustix::fs::FallocateFlags;
 
 use super::data_dir::{DIRECTORY_MODE, FILE_MODE};
-use crate::fd_limit::patiently;
+use crate::fd_limit::retry_on_fd_exhaustion;
 
 /// The block of zeros that one write appends when a file is preallocated.
 static ZEROS: [u8; 64 << 10] = [0; 64 << 10];
@@ -33,8 +33,8 @@ struct OpenFile {
 }
 
 impl OpenFile {
-    fn failed(&self, what: &str, error: &io::Error) -> DiskError {
-        failed(what, self.path.display(), error)
+    fn failed(&self, action: &str, error: &io::Error) -> DiskError {
+        failed(action, self.path.display(), error)
     }
 }
 
@@ -78,7 +78,8 @@ impl Files {
             }
             DiskOp::SyncDir { dir } => {
                 let path = self.path(dir)?;
-                let outcome = patiently(|| File::open(&path)).and_then(|dir| dir.sync_all());
+                let outcome =
+                    retry_on_fd_exhaustion(|| File::open(&path)).and_then(|dir| dir.sync_all());
                 outcome.map_err(|error| failed("sync directory", dir, &error))?;
                 Ok(DiskOk::Done)
             }
@@ -101,7 +102,7 @@ impl Files {
 
     fn open(&mut self, id: FileId, path: &str, mode: OpenMode) -> DiskResult {
         if self.open.contains_key(&id) {
-            return Err(refused(format!("{id:?} is already open")));
+            return Err(invalid_request(format!("{id:?} is already open")));
         }
         let mut options = OpenOptions::new();
         options.read(true).write(true).mode(FILE_MODE);
@@ -114,11 +115,11 @@ impl Files {
                 options.create(true).truncate(true);
             }
         }
-        let whole = self.path(path)?;
-        let opened = patiently(|| options.open(&whole));
+        let full_path = self.path(path)?;
+        let opened = retry_on_fd_exhaustion(|| options.open(&full_path));
         let file = opened.map_err(|error| failed("open", path, &error))?;
         let len = file.metadata().map_err(|error| failed("open", path, &error))?.len();
-        self.open.insert(id, OpenFile { file, path: whole });
+        self.open.insert(id, OpenFile { file, path: full_path });
         Ok(DiskOk::Opened { len })
     }
 
@@ -171,7 +172,7 @@ impl Files {
     fn list(&self, dir: &str) -> DiskResult {
         let failed = |error: io::Error| failed("list", dir, &error);
         let path = self.path(dir)?;
-        let entries = match patiently(|| fs::read_dir(&path)) {
+        let entries = match retry_on_fd_exhaustion(|| fs::read_dir(&path)) {
             Ok(entries) => entries,
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 return Ok(DiskOk::Names(Vec::new()));
@@ -203,27 +204,27 @@ impl Files {
         if inside {
             Ok(self.root.join(path))
         } else {
-            Err(refused(format!("path {path:?} is outside the data directory")))
+            Err(invalid_request(format!("path {path:?} is outside the data directory")))
         }
     }
 }
 
 fn not_open(file: FileId) -> DiskError {
-    refused(format!("{file:?} is not open"))
+    invalid_request(format!("{file:?} is not open"))
 }
 
-fn refused(message: String) -> DiskError {
+fn invalid_request(message: String) -> DiskError {
     DiskError { kind: DiskErrorKind::Io, message }
 }
 
-fn failed(what: &str, name: impl std::fmt::Display, error: &io::Error) -> DiskError {
+fn failed(action: &str, name: impl std::fmt::Display, error: &io::Error) -> DiskError {
     let kind = match error.kind() {
         io::ErrorKind::NotFound => DiskErrorKind::NotFound,
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => DiskErrorKind::NoSpace,
         io::ErrorKind::PermissionDenied => DiskErrorKind::PermissionDenied,
         _ => DiskErrorKind::Io,
     };
-    DiskError { kind, message: format!("cannot {what} {name}: {error}") }
+    DiskError { kind, message: format!("cannot {action} {name}: {error}") }
 }
 
 #[cfg(test)]
@@ -268,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn what_it_makes_is_its_owners_alone() {
+    fn new_files_and_directories_are_owner_only() {
         use std::os::unix::fs::PermissionsExt;
         let root = tempfile::tempdir().unwrap();
         let mut files = Files::new(root.path());
@@ -279,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn an_allocated_file_holds_zeros_behind_what_it_held() {
+    fn allocate_appends_zeros_after_existing_data() {
         let root = tempfile::tempdir().unwrap();
         let mut files = Files::new(root.path());
         open(&mut files, "log", OpenMode::Create).unwrap();
@@ -293,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn room_for_all_pieces_is_taken_with_the_first() {
+    fn allocate_reserves_the_full_size_up_front() {
         use std::os::unix::fs::MetadataExt;
         let root = tempfile::tempdir().unwrap();
         let mut files = Files::new(root.path());
@@ -319,7 +320,7 @@ mod tests {
     }
 
     #[test]
-    fn the_shells_own_files_are_not_listed() {
+    fn host_files_are_not_listed() {
         let root = tempfile::tempdir().unwrap();
         fs::write(root.path().join(".lock"), "").unwrap();
         fs::write(root.path().join("identity"), "").unwrap();
@@ -330,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn a_missing_file_is_told_apart() {
+    fn a_missing_file_reports_not_found() {
         let root = tempfile::tempdir().unwrap();
         let mut files = Files::new(root.path());
         let error = open(&mut files, "none", OpenMode::Existing).unwrap_err();

@@ -14,7 +14,7 @@ use basalt_core::runtime::{DiskOp, DiskResult, FileId};
 use basalt_core::storage::spill::TEMPORARY_DIR;
 
 use super::thread::DiskThread;
-use crate::affinity::Cores;
+use crate::affinity::CpuAffinity;
 use crate::doorbell::Doorbell;
 use crate::platform::Disk;
 
@@ -23,11 +23,11 @@ use crate::platform::Disk;
 pub struct DiskThreads {
     root: PathBuf,
     doorbell: Arc<Doorbell>,
-    cores: Option<Cores>,
+    cores: Option<CpuAffinity>,
     main: DiskThread,
     temporary: Option<DiskThread>,
     /// The open temporary files, whose operations go to the `temporary` thread.
-    files: BTreeSet<FileId>,
+    temporary_files: BTreeSet<FileId>,
 }
 
 impl DiskThreads {
@@ -35,34 +35,34 @@ impl DiskThreads {
     pub fn start(
         root: &Path,
         doorbell: Arc<Doorbell>,
-        cores: Option<Cores>,
+        cores: Option<CpuAffinity>,
     ) -> io::Result<DiskThreads> {
         let main = DiskThread::start(root, doorbell.clone(), cores)?;
-        let (temporary, files) = (None, BTreeSet::new());
-        Ok(DiskThreads { root: root.to_owned(), doorbell, cores, main, temporary, files })
+        let (temporary, temporary_files) = (None, BTreeSet::new());
+        Ok(DiskThreads { root: root.to_owned(), doorbell, cores, main, temporary, temporary_files })
     }
 
     /// Returns the thread that executes `operation`. All operations on one open file use the same
     /// thread.
-    fn thread_for(&mut self, what: &DiskOp) -> &mut DiskThread {
+    fn thread_for(&mut self, operation: &DiskOp) -> &mut DiskThread {
         let is_temporary = |path: &str| path.split('/').next() == Some(TEMPORARY_DIR);
-        let is_there = match what {
+        let uses_temporary_thread = match operation {
             DiskOp::Open { file, path, .. } if is_temporary(path) => {
                 if self.temporary.is_none() {
                     self.start_temporary();
                 }
-                self.temporary.is_some() && self.files.insert(*file)
+                self.temporary.is_some() && self.temporary_files.insert(*file)
             }
             DiskOp::Remove { path } => is_temporary(path),
-            DiskOp::Close { file } => self.files.remove(file),
+            DiskOp::Close { file } => self.temporary_files.remove(file),
             DiskOp::ReadAt { file, .. }
             | DiskOp::WriteAt { file, .. }
             | DiskOp::Sync { file }
-            | DiskOp::Allocate { file, .. } => self.files.contains(file),
+            | DiskOp::Allocate { file, .. } => self.temporary_files.contains(file),
             _ => false,
         };
         match &mut self.temporary {
-            Some(temporary) if is_there => temporary,
+            Some(temporary) if uses_temporary_thread => temporary,
             _ => &mut self.main,
         }
     }
@@ -79,17 +79,17 @@ impl DiskThreads {
 }
 
 impl Disk for DiskThreads {
-    fn submit(&mut self, op: OpId, what: DiskOp) {
-        self.thread_for(&what).submit(op, what);
+    fn submit(&mut self, op: OpId, operation: DiskOp) {
+        self.thread_for(&operation).submit(op, operation);
     }
 
-    fn has_done(&self) -> bool {
-        self.main.has_done() || self.temporary.as_ref().is_some_and(Disk::has_done)
+    fn has_completions(&self) -> bool {
+        self.main.has_completions() || self.temporary.as_ref().is_some_and(Disk::has_completions)
     }
 
-    fn take_done(&mut self, done: &mut Vec<(OpId, DiskResult)>) {
-        self.main.take_done(done);
-        self.temporary.iter_mut().for_each(|thread| thread.take_done(done));
+    fn take_completions(&mut self, done: &mut Vec<(OpId, DiskResult)>) {
+        self.main.take_completions(done);
+        self.temporary.iter_mut().for_each(|thread| thread.take_completions(done));
     }
 }
 
@@ -100,16 +100,16 @@ mod tests {
     use bytes::Bytes;
 
     #[test]
-    fn temporary_files_have_a_thread_of_their_own_once_there_are_any() {
+    fn temporary_file_thread_starts_on_first_use() {
         let root = tempfile::tempdir().unwrap();
         let mut disk = DiskThreads::start(root.path(), Arc::default(), None).unwrap();
         let mut ops = 0;
-        let mut run = |disk: &mut DiskThreads, what| {
+        let mut run = |disk: &mut DiskThreads, operation| {
             ops += 1;
-            disk.submit(OpId(ops), what);
+            disk.submit(OpId(ops), operation);
             let mut done = Vec::new();
             while done.is_empty() {
-                disk.take_done(&mut done);
+                disk.take_completions(&mut done);
                 std::thread::yield_now();
             }
             assert_eq!((done.len(), done[0].0), (1, OpId(ops)));
@@ -131,6 +131,6 @@ mod tests {
             assert_eq!(read, Ok(DiskOk::Read(data)), "an unlinked file must stay readable");
             assert_eq!(run(&mut disk, DiskOp::Close { file }), Ok(DiskOk::Done));
         }
-        assert!(disk.files.is_empty());
+        assert!(disk.temporary_files.is_empty());
     }
 }

@@ -16,20 +16,20 @@ use basalt_core::base::OpId;
 use basalt_core::runtime::{DiskOp, DiskResult, Sync};
 
 use super::files::Files;
-use crate::affinity::Cores;
+use crate::affinity::CpuAffinity;
 use crate::doorbell::Doorbell;
 use crate::platform::Disk;
 
 type Request = (OpId, DiskOp);
 
 #[derive(Debug)]
-struct Done {
+struct Completions {
     results: Mutex<Vec<(OpId, DiskResult)>>,
     any: AtomicBool,
     doorbell: Arc<Doorbell>,
 }
 
-impl Done {
+impl Completions {
     fn report(&self, results: impl IntoIterator<Item = (OpId, DiskResult)>) {
         self.results.lock().unwrap_or_else(PoisonError::into_inner).extend(results);
         self.any.store(true, Ordering::Release);
@@ -42,7 +42,7 @@ impl Done {
 #[derive(Debug)]
 pub struct DiskThread {
     requests: Option<Sender<Request>>,
-    done: Arc<Done>,
+    done: Arc<Completions>,
     thread: Option<JoinHandle<()>>,
 }
 
@@ -52,16 +52,19 @@ impl DiskThread {
     pub fn start(
         root: &Path,
         doorbell: Arc<Doorbell>,
-        cores: Option<Cores>,
+        cores: Option<CpuAffinity>,
     ) -> io::Result<DiskThread> {
         let (requests, receiver) = channel();
-        let done =
-            Arc::new(Done { results: Mutex::default(), any: AtomicBool::new(false), doorbell });
+        let done = Arc::new(Completions {
+            results: Mutex::default(),
+            any: AtomicBool::new(false),
+            doorbell,
+        });
         let files = Files::new(root);
         let reports = done.clone();
         let thread =
             std::thread::Builder::new().name("basalt-disk".to_owned()).spawn(move || {
-                if let Some(error) = cores.and_then(|cores| cores.take().err()) {
+                if let Some(error) = cores.and_then(|cores| cores.apply().err()) {
                     tracing::warn!(%error, "could not set disk thread affinity; sharing the instance's core");
                 }
                 serve(files, &receiver, &reports);
@@ -71,16 +74,16 @@ impl DiskThread {
 }
 
 impl Disk for DiskThread {
-    fn submit(&mut self, op: OpId, what: DiskOp) {
+    fn submit(&mut self, op: OpId, operation: DiskOp) {
         let sender = self.requests.as_ref().expect("the sender exists until drop");
-        sender.send((op, what)).expect("the disk thread outlives its sender");
+        sender.send((op, operation)).expect("the disk thread outlives its sender");
     }
 
-    fn has_done(&self) -> bool {
+    fn has_completions(&self) -> bool {
         self.done.any.load(Ordering::Acquire)
     }
 
-    fn take_done(&mut self, done: &mut Vec<(OpId, DiskResult)>) {
+    fn take_completions(&mut self, done: &mut Vec<(OpId, DiskResult)>) {
         if self.done.any.swap(false, Ordering::Acquire) {
             let mut results = self.done.results.lock().unwrap_or_else(PoisonError::into_inner);
             done.append(&mut results);
@@ -97,7 +100,7 @@ impl Drop for DiskThread {
     }
 }
 
-fn serve(mut files: Files, requests: &Receiver<Request>, done: &Done) {
+fn serve(mut files: Files, requests: &Receiver<Request>, done: &Completions) {
     while let Ok(first) = requests.recv() {
         let mut writes = Vec::new();
         for request in std::iter::once(first).chain(requests.try_iter()) {
@@ -106,8 +109,8 @@ fn serve(mut files: Files, requests: &Receiver<Request>, done: &Done) {
                 continue;
             }
             done.report(write_all(&files, std::mem::take(&mut writes)));
-            let (op, what) = request;
-            done.report([(op, files.run(&what))]);
+            let (op, operation) = request;
+            done.report([(op, files.run(&operation))]);
         }
         done.report(write_all(&files, writes));
     }
@@ -118,8 +121,8 @@ fn serve(mut files: Files, requests: &Receiver<Request>, done: &Done) {
 fn write_all(files: &Files, writes: Vec<Request>) -> Vec<(OpId, DiskResult)> {
     let mut results = Vec::with_capacity(writes.len());
     let mut unsynced = BTreeSet::new();
-    for (op, what) in &writes {
-        let DiskOp::WriteAt { file, offset, data, then } = what else { continue };
+    for (op, operation) in &writes {
+        let DiskOp::WriteAt { file, offset, data, then } = operation else { continue };
         if *then == Sync::Data {
             unsynced.insert(*file);
         }
@@ -127,8 +130,9 @@ fn write_all(files: &Files, writes: Vec<Request>) -> Vec<(OpId, DiskResult)> {
     }
     for file in unsynced {
         let Err(error) = files.sync(file) else { continue };
-        for ((_, what), (_, result)) in writes.iter().zip(&mut results) {
-            if matches!(what, DiskOp::WriteAt { file: of, then: Sync::Data, .. } if *of == file) {
+        for ((_, operation), (_, result)) in writes.iter().zip(&mut results) {
+            if matches!(operation, DiskOp::WriteAt { file: written_file, then: Sync::Data, .. } if *written_file == file)
+            {
                 *result = Err(error.clone());
             }
         }
@@ -145,7 +149,7 @@ mod tests {
     fn wait_for(disk: &mut DiskThread, count: usize) -> Vec<(OpId, DiskResult)> {
         let mut done = Vec::new();
         while done.len() < count {
-            disk.take_done(&mut done);
+            disk.take_completions(&mut done);
             std::thread::yield_now();
         }
         done
@@ -174,17 +178,17 @@ mod tests {
     }
 
     #[test]
-    fn the_disk_is_not_bound_to_the_core_of_who_starts_it() {
+    fn disk_thread_does_not_inherit_pinning() {
         let allowed = |status: &str| {
             let line = status.lines().find(|line| line.starts_with("Cpus_allowed:"));
             line.map(str::to_owned)
         };
         let before = allowed(&std::fs::read_to_string("/proc/thread-self/status").unwrap());
         let pinned = std::thread::spawn(move || {
-            let cores = Cores::of_this_thread().unwrap();
+            let cores = CpuAffinity::current().unwrap();
             let mut numbers = 0..1024;
             assert!(
-                numbers.any(|core| Cores::only(core).unwrap().take().is_ok()),
+                numbers.any(|core| CpuAffinity::single(core).unwrap().apply().is_ok()),
                 "no core is available"
             );
             let root = tempfile::tempdir().unwrap();
@@ -209,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn dropping_the_disk_finishes_what_was_submitted() {
+    fn drop_completes_submitted_operations() {
         let root = tempfile::tempdir().unwrap();
         let mut disk = DiskThread::start(root.path(), Arc::default(), None).unwrap();
         let file = FileId(7);

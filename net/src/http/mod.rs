@@ -10,15 +10,15 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 
 use crate::clients::accept_each;
-use crate::inbox::{Inbox, Input};
-use crate::platform::{Encryption, Platform, Writer, within, write_all};
+use crate::inbox::{Inbox, ReactorInput};
+use crate::platform::{Platform, TlsNegotiation, Writer, with_timeout, write_all};
 
 /// The maximum number of concurrent connections. Further ones are closed.
 const CONNECTIONS_MAX: usize = 64;
 /// The maximum size of a request line and its headers, in bytes.
 const HEAD_BYTES_MAX: usize = 8 << 10;
 /// The timeout for a whole connection, from accept to close.
-const EXCHANGE_WITHIN: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 const PAGE: &str = include_str!("page.html");
 
@@ -35,7 +35,7 @@ pub async fn accept<P: Platform, M: 'static>(
             let (platform, open) = (platform.clone(), open.clone());
             platform.clone().spawn(async move {
                 let _open = open;
-                within(&platform, EXCHANGE_WITHIN, exchange).await;
+                with_timeout(&platform, REQUEST_TIMEOUT, exchange).await;
             });
         }
     })
@@ -48,22 +48,24 @@ async fn exchange<P: Platform, M>(
     reader: P::Reader,
     writer: P::Writer,
 ) {
-    let admitted = platform.admit(Encryption::AtOnce, reader, writer).await;
+    let admitted = platform.negotiate_tls(TlsNegotiation::Direct, reader, writer).await;
     let Ok((mut reader, mut writer)) = admitted else { return };
     let mut head = Vec::new();
-    let answer = loop {
+    let response = loop {
         match parse(&head) {
             Request::Partial if head.len() < HEAD_BYTES_MAX => {}
             Request::Get(path) => break route(&inbox, &path).await,
-            Request::OtherMethod => break Answer::text(405, "only GET is supported\n"),
-            Request::Partial | Request::Bad => break Answer::text(400, "malformed HTTP request\n"),
+            Request::OtherMethod => break HttpResponse::text(405, "only GET is supported\n"),
+            Request::Partial | Request::Bad => {
+                break HttpResponse::text(400, "malformed HTTP request\n");
+            }
         }
         let read = poll_fn(|context| {
             inbox.poll_read(&mut reader, context, |bytes| head.extend_from_slice(bytes))
         });
         let Ok(Some(())) = read.await else { return };
     };
-    if write_all(&mut writer, answer.encode()).await.is_ok() {
+    if write_all(&mut writer, response.encode()).await.is_ok() {
         let _ = poll_fn(|context| writer.poll_shutdown(context)).await;
     }
     // Wait for the client to close, because a reset could discard part of the response.
@@ -94,52 +96,56 @@ fn parse(head: &[u8]) -> Request {
     }
 }
 
-async fn route<P: Platform, M>(inbox: &Inbox<P, M>, path: &str) -> Answer {
+async fn route<P: Platform, M>(inbox: &Inbox<P, M>, path: &str) -> HttpResponse {
     match path {
-        "/" => Answer { status: 200, kind: "text/html; charset=utf-8", body: PAGE.to_owned() },
-        "/metrics" => match ask(inbox, Inspect::Metrics).await {
+        "/" => HttpResponse {
+            status: 200,
+            content_type: "text/html; charset=utf-8",
+            body: PAGE.to_owned(),
+        },
+        "/metrics" => match inspect(inbox, Inspect::Metrics).await {
             Some(mut body) => {
                 inbox.counters.render(&mut body);
-                Answer { status: 200, kind: "text/plain; version=0.0.4", body }
+                HttpResponse { status: 200, content_type: "text/plain; version=0.0.4", body }
             }
-            None => Answer::stopping(),
+            None => HttpResponse::stopping(),
         },
-        "/health/live" => health(ask(inbox, Inspect::Health).await, "live"),
-        "/health/ready" => health(ask(inbox, Inspect::Health).await, "ready"),
-        "/api/v1/cluster" => match ask(inbox, Inspect::Cluster).await {
-            Some(body) => Answer { status: 200, kind: "application/json", body },
-            None => Answer::stopping(),
+        "/health/live" => health(inspect(inbox, Inspect::Health).await, "live"),
+        "/health/ready" => health(inspect(inbox, Inspect::Health).await, "ready"),
+        "/api/v1/cluster" => match inspect(inbox, Inspect::Cluster).await {
+            Some(body) => HttpResponse { status: 200, content_type: "application/json", body },
+            None => HttpResponse::stopping(),
         },
-        _ => Answer::text(404, "not found\n"),
+        _ => HttpResponse::text(404, "not found\n"),
     }
 }
 
-async fn ask<P: Platform, M>(inbox: &Inbox<P, M>, what: Inspect) -> Option<String> {
-    let (reply, answer) = oneshot::channel();
-    inbox.push(Input::Inspect { what, reply });
-    answer.await.ok()
+async fn inspect<P: Platform, M>(inbox: &Inbox<P, M>, what: Inspect) -> Option<String> {
+    let (reply, response) = oneshot::channel();
+    inbox.push(ReactorInput::Inspect { what, reply });
+    response.await.ok()
 }
 
-fn health(body: Option<String>, field: &str) -> Answer {
-    let Some(body) = body else { return Answer::stopping() };
+fn health(body: Option<String>, field: &str) -> HttpResponse {
+    let Some(body) = body else { return HttpResponse::stopping() };
     let report: serde_json::Value = serde_json::from_str(&body).unwrap_or_default();
     let status = if report[field] == true { 200 } else { 503 };
-    Answer { status, kind: "application/json", body }
+    HttpResponse { status, content_type: "application/json", body }
 }
 
-struct Answer {
+struct HttpResponse {
     status: u16,
-    kind: &'static str,
+    content_type: &'static str,
     body: String,
 }
 
-impl Answer {
-    fn text(status: u16, body: &str) -> Answer {
-        Answer { status, kind: "text/plain; charset=utf-8", body: body.to_owned() }
+impl HttpResponse {
+    fn text(status: u16, body: &str) -> HttpResponse {
+        HttpResponse { status, content_type: "text/plain; charset=utf-8", body: body.to_owned() }
     }
 
-    fn stopping() -> Answer {
-        Answer::text(503, "the instance is shutting down\n")
+    fn stopping() -> HttpResponse {
+        HttpResponse::text(503, "the instance is shutting down\n")
     }
 
     fn encode(&self) -> Bytes {
@@ -154,7 +160,7 @@ impl Answer {
             "HTTP/1.1 {} {reason}\r\nContent-Type: {}\r\nContent-Length: {}\r\n\
              Cache-Control: no-store\r\nConnection: close\r\n\r\n{}",
             self.status,
-            self.kind,
+            self.content_type,
             self.body.len(),
             self.body
         ))
@@ -166,7 +172,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn requests_are_told_apart() {
+    fn requests_are_classified() {
         let cases = [
             ("GET /metrics?x=1 HTTP/1.1\r\nHost: a\r\n\r\n", Request::Get("/metrics".to_owned())),
             ("GET / HTTP/1.0\r\n\r\n", Request::Get("/".to_owned())),

@@ -12,26 +12,26 @@ use std::time::{Duration, Instant, SystemTime};
 
 use basalt_core::runtime::{Mono, Now, Wall};
 
-use crate::affinity::Cores;
+use crate::affinity::CpuAffinity;
 use crate::disk::DiskThreads;
 use crate::doorbell::Doorbell;
-use crate::platform::{Encryption, Endpoint, Platform};
+use crate::platform::{Endpoint, Platform, TlsNegotiation};
 pub use socket::{ReadHalf, SocketListener, WriteHalf};
 pub use tls::{Tls, TlsError};
 use tokio::sync::watch;
 
 /// The timeout for connecting to a peer, including TLS.
-const CONNECT_WITHIN: Duration = Duration::from_secs(2);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The number of tasks that run between polls of the sockets. It is large so that one turn sees a
 /// whole burst.
-const TASKS_A_POLL: u32 = 512;
+const TASKS_PER_POLL: u32 = 512;
 
 /// The [`Platform`] that uses the real clocks, network and disk.
 #[derive(Clone, Debug)]
 pub struct TokioPlatform {
     data_dir: Arc<PathBuf>,
     /// The CPU affinity of the disk threads. With `None`, they inherit that of the starting thread.
-    disk_cores: Option<Cores>,
+    disk_cores: Option<CpuAffinity>,
     /// The current TLS configuration, or `None` if TLS is disabled.
     tls: Option<watch::Receiver<Tls>>,
 }
@@ -40,7 +40,7 @@ impl TokioPlatform {
     /// Creates a platform. The caller must hold the lock on `data_dir` for as long as it is used.
     pub(crate) fn new(
         data_dir: PathBuf,
-        disk_cores: Option<Cores>,
+        disk_cores: Option<CpuAffinity>,
         tls: Option<watch::Receiver<Tls>>,
     ) -> TokioPlatform {
         TokioPlatform { data_dir: Arc::new(data_dir), disk_cores, tls }
@@ -56,7 +56,7 @@ impl TokioPlatform {
 pub fn block_on<T: 'static>(future: impl Future<Output = T> + 'static) -> io::Result<T> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
-        .event_interval(TASKS_A_POLL)
+        .event_interval(TASKS_PER_POLL)
         .build_local(tokio::runtime::LocalOptions::default())?;
     // The reactor yields explicitly, and tokio's cooperative budget would make writable sockets
     // appear full.
@@ -98,26 +98,26 @@ impl Platform for TokioPlatform {
     }
 
     async fn connect(&self, address: &str) -> io::Result<(ReadHalf, WriteHalf)> {
-        match tokio::time::timeout(CONNECT_WITHIN, socket::connect(address, self.tls())).await {
+        match tokio::time::timeout(CONNECT_TIMEOUT, socket::connect(address, self.tls())).await {
             Ok(outcome) => outcome,
             Err(_) => Err(io::ErrorKind::TimedOut.into()),
         }
     }
 
-    fn encrypts(&self) -> bool {
+    fn has_tls(&self) -> bool {
         self.tls.is_some()
     }
 
-    async fn admit(
+    async fn negotiate_tls(
         &self,
-        how: Encryption,
+        negotiation: TlsNegotiation,
         reader: ReadHalf,
         writer: WriteHalf,
     ) -> io::Result<(ReadHalf, WriteHalf)> {
         match (self.tls(), reader, writer) {
             (Some(tls), ReadHalf::Tcp(reader), WriteHalf::Tcp(writer)) => {
                 let stream = reader.reunite(writer).map_err(io::Error::other)?;
-                Ok(socket::halves(tls.admit(stream, how).await?))
+                Ok(socket::halves(tls.negotiate(stream, negotiation).await?))
             }
             (_, reader, writer) => Ok((reader, writer)),
         }

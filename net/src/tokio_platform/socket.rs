@@ -11,21 +11,21 @@ use socket2::{Domain, SockAddr, SockRef, Socket, Type};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpSocket, TcpStream, UnixListener, UnixStream, lookup_host};
 
-use super::tls::{Admitted, EncryptedWriter, Shared, Tls};
+use super::tls::{EncryptedWriter, MaybeTlsStream, SharedTlsStream, Tls};
 use crate::platform::{Listener, Reader, Writer};
 
 /// The length of the kernel's queue of pending TCP connections.
 const BACKLOG: u32 = 4096;
 /// The `TCP_USER_TIMEOUT` of outbound peer connections: how long sent data may stay unacknowledged
 /// before the connection fails.
-const PEER_SILENCE_MAX: Duration = Duration::from_secs(5);
+const PEER_ACK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The receiving half of a socket.
 #[derive(Debug)]
 pub enum ReadHalf {
     Tcp(tokio::net::tcp::OwnedReadHalf),
     Unix(tokio::net::unix::OwnedReadHalf),
-    Encrypted(Shared),
+    Encrypted(SharedTlsStream),
 }
 
 /// The sending half of a socket.
@@ -37,13 +37,13 @@ pub enum WriteHalf {
 }
 
 /// Splits a plain or encrypted connection into its read and write halves.
-pub fn halves(admitted: Admitted) -> (ReadHalf, WriteHalf) {
-    match admitted {
-        Admitted::Plain(stream) => {
+pub fn halves(connection: MaybeTlsStream) -> (ReadHalf, WriteHalf) {
+    match connection {
+        MaybeTlsStream::Plain(stream) => {
             let (reader, writer) = stream.into_split();
             (ReadHalf::Tcp(reader), WriteHalf::Tcp(writer))
         }
-        Admitted::Encrypted(stream) => {
+        MaybeTlsStream::Encrypted(stream) => {
             let writer = EncryptedWriter::new(stream.clone());
             (ReadHalf::Encrypted(stream), WriteHalf::Encrypted(writer))
         }
@@ -139,7 +139,7 @@ impl Listener for SocketListener {
                 // reports.
                 let _ = stream.set_nodelay(true);
                 let _ = SockRef::from(&stream).set_keepalive(true);
-                let (reader, writer) = halves(Admitted::Plain(stream));
+                let (reader, writer) = halves(MaybeTlsStream::Plain(stream));
                 Ok((reader, writer, remote.to_string()))
             }
             SocketListener::Unix(listener, path) => {
@@ -179,10 +179,10 @@ pub async fn connect(address: &str, tls: Option<Tls>) -> io::Result<(ReadHalf, W
                 stream.set_nodelay(true)?;
                 let socket = SockRef::from(&stream);
                 socket.set_keepalive(true)?;
-                socket.set_tcp_user_timeout(Some(PEER_SILENCE_MAX))?;
+                socket.set_tcp_user_timeout(Some(PEER_ACK_TIMEOUT))?;
                 return Ok(halves(match &tls {
-                    Some(tls) => tls.dialled(stream, address).await?,
-                    None => Admitted::Plain(stream),
+                    Some(tls) => tls.connect(stream, address).await?,
+                    None => MaybeTlsStream::Plain(stream),
                 }));
             }
             Err(error) => failure = error,

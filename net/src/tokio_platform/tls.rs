@@ -26,15 +26,15 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 
-use crate::platform::Encryption;
+use crate::platform::TlsNegotiation;
 
 /// PostgreSQL's SSLRequest and GSSENCRequest messages.
 const SSL_REQUEST: [u8; 8] = [0, 0, 0, 8, 4, 210, 22, 47];
 const GSS_REQUEST: [u8; 8] = [0, 0, 0, 8, 4, 210, 22, 48];
 /// The initial delay between peeks at a partially received request. It doubles on each retry.
-const PEEK_PAUSE: Duration = Duration::from_millis(2);
+const PEEK_DELAY: Duration = Duration::from_millis(2);
 /// The longest such delay, after which the connection is treated as plaintext.
-const PEEK_PAUSE_MAX: Duration = Duration::from_secs(1);
+const PEEK_DELAY_MAX: Duration = Duration::from_secs(1);
 
 /// A TLS configuration: the certificate chain, private key and trusted CAs. It is cheap to clone.
 #[derive(Clone)]
@@ -99,31 +99,35 @@ impl Tls {
 
     /// Performs the server side of a TLS handshake if the client requests one, and otherwise
     /// returns the plain stream.
-    pub async fn admit(&self, mut stream: TcpStream, how: Encryption) -> io::Result<Admitted> {
-        let asks = match how {
-            Encryption::AtOnce => {
+    pub async fn negotiate(
+        &self,
+        mut stream: TcpStream,
+        negotiation: TlsNegotiation,
+    ) -> io::Result<MaybeTlsStream> {
+        let wants_tls = match negotiation {
+            TlsNegotiation::Direct => {
                 // These bytes start a TLS handshake record of any version, and never a peer hello
                 // or an HTTP request.
                 begins_with(&stream, &[&[0x16, 0x03]]).await?
             }
-            Encryption::OnRequest => is_requested(&mut stream).await?,
+            TlsNegotiation::SslRequest => negotiate_ssl_request(&mut stream).await?,
         };
-        if !asks {
-            return Ok(Admitted::Plain(stream));
+        if !wants_tls {
+            return Ok(MaybeTlsStream::Plain(stream));
         }
         let encrypted = self.acceptor.accept(stream).await?;
-        Ok(Admitted::Encrypted(Shared::new(encrypted.into())))
+        Ok(MaybeTlsStream::Encrypted(SharedTlsStream::new(encrypted.into())))
     }
 
     /// Performs the client side of a TLS handshake with the peer at `host:port`. Returns the plain
     /// stream if no CAs are configured.
-    pub async fn dialled(&self, stream: TcpStream, address: &str) -> io::Result<Admitted> {
-        let Some(connector) = &self.connector else { return Ok(Admitted::Plain(stream)) };
+    pub async fn connect(&self, stream: TcpStream, address: &str) -> io::Result<MaybeTlsStream> {
+        let Some(connector) = &self.connector else { return Ok(MaybeTlsStream::Plain(stream)) };
         let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
         let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();
         let name = ServerName::try_from(host).map_err(io::Error::other)?;
         let encrypted = connector.connect(name, stream).await?;
-        Ok(Admitted::Encrypted(Shared::new(encrypted.into())))
+        Ok(MaybeTlsStream::Encrypted(SharedTlsStream::new(encrypted.into())))
     }
 }
 
@@ -141,12 +145,12 @@ fn roots(authorities: &[u8]) -> Result<RootCertStore, TlsError> {
 
 /// Returns whether the stream starts with one of `prefixes`, which must have equal lengths.
 /// Consumes nothing.
-async fn begins_with(stream: &TcpStream, texts: &[&[u8]]) -> io::Result<bool> {
-    let mut head = vec![0; texts.first().map_or(0, |text| text.len())];
-    let (mut before, mut pause) = (0, PEEK_PAUSE);
+async fn begins_with(stream: &TcpStream, prefixes: &[&[u8]]) -> io::Result<bool> {
+    let mut head = vec![0; prefixes.first().map_or(0, |prefix| prefix.len())];
+    let (mut before, mut delay) = (0, PEEK_DELAY);
     loop {
         let len = stream.peek(&mut head).await?;
-        if len == 0 || !texts.iter().any(|text| text.starts_with(&head[..len])) {
+        if len == 0 || !prefixes.iter().any(|prefix| prefix.starts_with(&head[..len])) {
             return Ok(false);
         }
         if len == head.len() {
@@ -154,11 +158,11 @@ async fn begins_with(stream: &TcpStream, texts: &[&[u8]]) -> io::Result<bool> {
         }
         // A peek returns immediately while any data is buffered, so sleep to avoid spinning.
         if len == before {
-            if pause > PEEK_PAUSE_MAX {
+            if delay > PEEK_DELAY_MAX {
                 return Ok(false);
             }
-            tokio::time::sleep(pause).await;
-            pause *= 2;
+            tokio::time::sleep(delay).await;
+            delay *= 2;
         }
         before = len;
     }
@@ -166,7 +170,7 @@ async fn begins_with(stream: &TcpStream, texts: &[&[u8]]) -> io::Result<bool> {
 
 /// Answers a PostgreSQL client's encryption requests, accepting TLS and declining GSSAPI. Returns
 /// whether a TLS handshake follows.
-async fn is_requested(stream: &mut TcpStream) -> io::Result<bool> {
+async fn negotiate_ssl_request(stream: &mut TcpStream) -> io::Result<bool> {
     while begins_with(stream, &[&SSL_REQUEST, &GSS_REQUEST]).await? {
         let mut head = [0; 8];
         stream.read_exact(&mut head).await?;
@@ -180,18 +184,18 @@ async fn is_requested(stream: &mut TcpStream) -> io::Result<bool> {
 }
 
 /// A TCP connection after TLS negotiation.
-pub enum Admitted {
+pub enum MaybeTlsStream {
     Plain(TcpStream),
-    Encrypted(Shared),
+    Encrypted(SharedTlsStream),
 }
 
 /// A TLS stream that is shared by a connection's read and write halves.
 #[derive(Clone, Debug)]
-pub struct Shared(Rc<RefCell<TlsStream<TcpStream>>>);
+pub struct SharedTlsStream(Rc<RefCell<TlsStream<TcpStream>>>);
 
-impl Shared {
-    fn new(stream: TlsStream<TcpStream>) -> Shared {
-        Shared(Rc::new(RefCell::new(stream)))
+impl SharedTlsStream {
+    fn new(stream: TlsStream<TcpStream>) -> SharedTlsStream {
+        SharedTlsStream(Rc::new(RefCell::new(stream)))
     }
 
     pub fn poll_read(
@@ -207,14 +211,14 @@ impl Shared {
 /// and passed to the socket, so callers never need to flush.
 #[derive(Debug)]
 pub struct EncryptedWriter {
-    stream: Shared,
+    stream: SharedTlsStream,
     /// The plaintext bytes that rustls has accepted but not yet flushed.
-    taken: usize,
+    unflushed_bytes: usize,
 }
 
 impl EncryptedWriter {
-    pub fn new(stream: Shared) -> EncryptedWriter {
-        EncryptedWriter { stream, taken: 0 }
+    pub fn new(stream: SharedTlsStream) -> EncryptedWriter {
+        EncryptedWriter { stream, unflushed_bytes: 0 }
     }
 
     /// Writes and flushes a prefix of `chunks`. After [`Poll::Pending`], the next call must start
@@ -225,11 +229,12 @@ impl EncryptedWriter {
         chunks: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let stream = &mut *self.stream.0.borrow_mut();
-        if self.taken == 0 {
-            self.taken = ready!(Pin::new(&mut *stream).poll_write_vectored(context, chunks))?;
+        if self.unflushed_bytes == 0 {
+            self.unflushed_bytes =
+                ready!(Pin::new(&mut *stream).poll_write_vectored(context, chunks))?;
         }
         ready!(Pin::new(stream).poll_flush(context))?;
-        Poll::Ready(Ok(std::mem::take(&mut self.taken)))
+        Poll::Ready(Ok(std::mem::take(&mut self.unflushed_bytes)))
     }
 
     pub fn poll_shutdown(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {

@@ -2,7 +2,7 @@
 
 use std::thread;
 
-use basalt_core::runtime::conformance::{Examiner, Next, Puppet};
+use basalt_core::runtime::conformance::{ClientAction, ConformanceClient, ConformanceTest};
 
 use super::*;
 
@@ -18,9 +18,9 @@ impl AsRef<[u8]> for Text {
     }
 }
 
-struct Exam(Examiner<Text>);
+struct ConformanceHarness(ConformanceTest<Text>);
 
-impl Machine for Exam {
+impl Machine for ConformanceHarness {
     type Msg = Text;
 
     fn step(&mut self, now: Now, event: Event<Text>, effects: &mut Effects<Text>) {
@@ -32,49 +32,51 @@ impl Machine for Exam {
     }
 }
 
-fn start_examiner(data_dir: &Path, listen: &str, other: &str) -> Running {
+fn start_conformance_instance(data_dir: &Path, listen: &str, other: &str) -> RunningToy {
     let (other, listen) = (PeerAddr::new(other), listen.to_owned());
     let config = Config { listen, ..config(data_dir) };
-    let make = move |bound: &Bound| Exam(Examiner::new(bound.advertise.clone(), other));
-    start_machine(data_dir, config, None, Neighbours::none(), make).unwrap()
+    let make = move |bound: &BoundAddresses| {
+        ConformanceHarness(ConformanceTest::new(bound.advertise.clone(), other))
+    };
+    start_machine(data_dir, config, None, Neighbors::none(), make).unwrap()
 }
 
 /// Acts as the scripted client of the conformance machine until the suite reports its result.
-fn play(address: &str) -> Result<(), String> {
-    let mut puppet = Puppet::default();
+fn run_scripted_client(address: &str) -> Result<(), String> {
+    let mut puppet = ConformanceClient::default();
     let mut buffer = vec![0; 64 << 10];
     loop {
         let mut stream = TcpStream::connect(address).unwrap();
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
         stream.write_all(&puppet.greeting()).unwrap();
         loop {
             let read = stream.read(&mut buffer).unwrap();
-            let mut answer = Vec::new();
-            let next = puppet.hear(&buffer[..read], &mut answer);
-            stream.write_all(&answer).unwrap();
+            let mut response = Vec::new();
+            let next = puppet.receive(&buffer[..read], &mut response);
+            stream.write_all(&response).unwrap();
             match next {
-                Next::Over(verdict) => return verdict,
-                Next::Read if read > 0 => {}
-                Next::Read | Next::Leave => break,
+                ClientAction::Finished(verdict) => return verdict,
+                ClientAction::Read if read > 0 => {}
+                ClientAction::Read | ClientAction::Reconnect => break,
             }
         }
     }
 }
 
 #[test]
-fn the_shell_passes_the_examination() {
+fn tokio_host_passes_the_conformance_suite() {
     let dirs = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
     let address = free_port();
-    let other = start_examiner(dirs[1].path(), &address, "");
-    let examiner = start_examiner(dirs[0].path(), "127.0.0.1:0", &address);
-    let back = dirs[1].path().to_owned();
-    let back = thread::spawn(move || {
+    let other = start_conformance_instance(dirs[1].path(), &address, "");
+    let examiner = start_conformance_instance(dirs[0].path(), "127.0.0.1:0", &address);
+    let restarted = dirs[1].path().to_owned();
+    let restarted = thread::spawn(move || {
         // The suite tells this instance to stop, and this thread restarts it.
-        other.ended.recv_timeout(2 * PATIENCE).unwrap().unwrap();
+        other.ended.recv_timeout(2 * TIMEOUT).unwrap().unwrap();
         other.thread.join();
-        start_examiner(&back, &address, "")
+        start_conformance_instance(&restarted, &address, "")
     });
-    assert_eq!(play(examiner.bound.pg.as_ref().unwrap()), Ok(()));
-    back.join().unwrap().stop();
+    assert_eq!(run_scripted_client(examiner.bound.pg.as_ref().unwrap()), Ok(()));
+    restarted.join().unwrap().stop();
     examiner.stop();
 }

@@ -14,7 +14,7 @@ use anyhow::{Context, Result};
 use rustyline::error::ReadlineError;
 
 use crate::arguments::AdminArguments;
-use crate::{complain, put, say};
+use crate::{print_stderr, print_stdout, write_stdout};
 pub use client::Client;
 use client::Results;
 use format::Format;
@@ -33,7 +33,7 @@ pub fn run(arguments: &AdminArguments) -> Result<ExitCode> {
     };
     let client = Client::connect(&arguments.socket)?;
     for notice in &client.greeting {
-        complain(&format!("{notice}\n"));
+        print_stderr(&format!("{notice}\n"));
     }
     let mut console = Console { client, format, failed: false };
     if std::io::stdin().is_terminal() {
@@ -74,7 +74,7 @@ impl Console {
 
     fn interactive(&mut self) -> Result<()> {
         let version = env!("CARGO_PKG_VERSION");
-        say(&format!("basalt {version}. End statements with ; and leave with \\q.\n"));
+        print_stdout(&format!("basalt {version}. End statements with ; and leave with \\q.\n"));
         let mut editor = rustyline::DefaultEditor::new().context("cannot use the terminal")?;
         let mut statements = Statements::default();
         loop {
@@ -106,17 +106,17 @@ impl Console {
     fn run(&mut self, statement: &str, data: &mut dyn Iterator<Item = String>) -> Result<Results> {
         let results = self.client.query(statement.trim(), data)?;
         for notice in &results.notices {
-            complain(&format!("{notice}\n"));
+            print_stderr(&format!("{notice}\n"));
         }
         for result in &results.complete {
             match &result.copied {
-                Some(copied) => put(copied),
-                None => say(&format::render(result, self.format)),
+                Some(copied) => write_stdout(copied),
+                None => print_stdout(&format::render(result, self.format)),
             }
         }
         if let Some(error) = &results.error {
             self.failed = true;
-            complain(&format!("{error}\n"));
+            print_stderr(&format!("{error}\n"));
         }
         Ok(results)
     }

@@ -36,11 +36,11 @@ pub fn override_values(text: &str) -> Result<Values> {
 fn flatten(
     path: &str,
     value: &Value,
-    take: &mut impl FnMut(&str, &'static Setting, String),
+    visit: &mut impl FnMut(&str, &'static Setting, String),
 ) -> Result<()> {
-    if let Some(setting) = Setting::of_file_path(path) {
+    if let Some(setting) = Setting::from_file_path(path) {
         if let Some(text) = flat_text(path, value)? {
-            take(path, setting, text);
+            visit(path, setting, text);
         }
         return Ok(());
     }
@@ -57,7 +57,7 @@ fn flatten(
     for (key, value) in mapping {
         let key = scalar(path, key)?.unwrap_or_default();
         let path = if path.is_empty() { key } else { format!("{path}.{key}") };
-        flatten(&path, value, take)?;
+        flatten(&path, value, visit)?;
     }
     Ok(())
 }
@@ -99,7 +99,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lists_maps_and_other_spellings_are_understood() {
+    fn lists_maps_and_aliases_are_accepted() {
         let text = "
 cluster:
   tier: {default: {replication_factor: 3}}

@@ -80,9 +80,9 @@ impl Setting {
     }
 
     /// Returns the setting whose configuration file key or alias is `path`.
-    fn of_file_path(path: &str) -> Option<&'static Setting> {
+    fn from_file_path(path: &str) -> Option<&'static Setting> {
         if path == "cluster.tier.default.replication_factor" {
-            return Setting::of_file_path("cluster.init_replication_factor");
+            return Setting::from_file_path("cluster.init_replication_factor");
         }
         SETTINGS.iter().find(|setting| {
             let alias = setting.alias.map(|alias| format!("instance.{}", alias.replace('-', "_")));
@@ -93,28 +93,28 @@ impl Setting {
 
 /// The unparsed value of a setting, and its source as shown in error messages (such as `--listen`).
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Given {
+pub struct RawValue {
     pub text: String,
-    pub place: String,
+    pub source: String,
 }
 
 /// Unparsed values by setting name, from one source or merged from several.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Values(BTreeMap<&'static str, Given>);
+pub struct Values(BTreeMap<&'static str, RawValue>);
 
 impl Values {
-    pub fn set(&mut self, name: &'static str, text: impl Into<String>, place: impl Into<String>) {
-        self.0.insert(name, Given { text: text.into(), place: place.into() });
+    pub fn set(&mut self, name: &'static str, text: impl Into<String>, source: impl Into<String>) {
+        self.0.insert(name, RawValue { text: text.into(), source: source.into() });
     }
 
-    fn get(&self, name: &str) -> Option<&Given> {
+    fn get(&self, name: &str) -> Option<&RawValue> {
         self.0.get(name)
     }
 
     /// Merges two sources, using `weaker` only for settings that `self` does not set.
     fn or(mut self, weaker: Values) -> Values {
-        for (name, given) in weaker.0 {
-            self.0.entry(name).or_insert(given);
+        for (name, raw) in weaker.0 {
+            self.0.entry(name).or_insert(raw);
         }
         self
     }
@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn a_flag_beats_an_override_beats_the_environment_beats_the_file_beats_the_default() {
+    fn sources_are_merged_in_precedence_order() {
         let options = sources().resolve().unwrap();
         assert_eq!(options.listen.to_string(), "127.0.0.1:4");
         assert_eq!(options.memory_bytes, 400 << 20);
@@ -228,8 +228,8 @@ mod tests {
     }
 
     #[test]
-    fn a_mistake_is_reported_with_its_place() {
-        let mistake = |change: fn(&mut Sources)| {
+    fn error_names_the_source_of_the_value() {
+        let error_for = |change: fn(&mut Sources)| {
             let mut sources = sources();
             change(&mut sources);
             format!("{:#}", sources.resolve().unwrap_err())
@@ -250,14 +250,14 @@ mod tests {
             ),
         ];
         for (change, expected) in cases {
-            let message = mistake(change);
+            let message = error_for(change);
             assert!(message.starts_with(expected), "{message}");
             assert_eq!(message.lines().count(), 1, "{message}");
         }
     }
 
     #[test]
-    fn the_default_file_says_what_the_defaults_say() {
+    fn default_file_resolves_to_default_options() {
         let file = Some(("default".to_owned(), default_file()));
         let from_file = Sources { file, ..Sources::default() }.resolve().unwrap();
         assert_eq!(from_file, Sources::default().resolve().unwrap());

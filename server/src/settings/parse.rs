@@ -56,7 +56,7 @@ impl HostPort {
 
     /// Returns this address with `step` added to the port, or unchanged if the port is 0. Fails if
     /// the result exceeds 65535.
-    pub fn shifted(&self, step: usize) -> Result<HostPort> {
+    pub fn with_port_offset(&self, step: usize) -> Result<HostPort> {
         if self.port == 0 {
             return Ok(self.clone());
         }
@@ -149,15 +149,15 @@ mod tests {
         assert_eq!(parse(":3301").as_deref(), Some("127.0.0.1:3301"));
         assert_eq!(parse("db1:1").as_deref(), Some("db1:1"));
         assert_eq!(parse("[::1]:1").as_deref(), Some("[::1]:1"));
-        for wrong in ["", "db1", "db1:", "db1:x", "db1:65536", "::1:1", "a b:1", "http://a:1"] {
-            assert_eq!(parse(wrong), None, "{wrong}");
+        for invalid in ["", "db1", "db1:", "db1:x", "db1:65536", "::1:1", "a b:1", "http://a:1"] {
+            assert_eq!(parse(invalid), None, "{invalid}");
         }
-        assert!(HostPort::parse("a:65535").unwrap().shifted(1).is_err());
-        assert_eq!(HostPort::parse("a:7").unwrap().shifted(2).unwrap().port, 9);
+        assert!(HostPort::parse("a:65535").unwrap().with_port_offset(1).is_err());
+        assert_eq!(HostPort::parse("a:7").unwrap().with_port_offset(2).unwrap().port, 9);
     }
 
     #[test]
-    fn one_address_has_several_names() {
+    fn loopback_and_wildcard_aliases_match() {
         let same = |listen: &str, peer: &str| {
             HostPort::parse(listen).unwrap().is_reached_at(&HostPort::parse(peer).unwrap())
         };
@@ -177,16 +177,16 @@ mod tests {
         for (text, bytes) in cases {
             assert_eq!(size(text).unwrap(), bytes);
         }
-        for wrong in ["", "G", "1X", "-1", "1.5G", "99999999999T"] {
-            assert!(size(wrong).is_err(), "{wrong}");
+        for invalid in ["", "G", "1X", "-1", "1.5G", "99999999999T"] {
+            assert!(size(invalid).is_err(), "{invalid}");
         }
     }
 
     #[test]
     fn core_lists() {
         assert_eq!(cores("2,0-1,1").unwrap(), [0, 1, 2]);
-        for wrong in ["", "a", "3-1", "1-", "0-99999"] {
-            assert!(cores(wrong).is_err(), "{wrong}");
+        for invalid in ["", "a", "3-1", "1-", "0-99999"] {
+            assert!(cores(invalid).is_err(), "{invalid}");
         }
     }
 
@@ -198,8 +198,8 @@ mod tests {
         assert_eq!(failure_domain("dc=east, rack=r1").unwrap(), expected);
         assert_eq!(failure_domain(r#"{"dc": "east", "Rack": "r1"}"#).unwrap(), expected);
         assert_eq!(failure_domain("").unwrap(), BTreeMap::new());
-        for wrong in ["dc", "dc=a,DC=b", "=x", "{dc: 1}", r#"{"dc": 1}"#] {
-            assert!(failure_domain(wrong).is_err(), "{wrong}");
+        for invalid in ["dc", "dc=a,DC=b", "=x", "{dc: 1}", r#"{"dc": 1}"#] {
+            assert!(failure_domain(invalid).is_err(), "{invalid}");
         }
     }
 }

@@ -108,13 +108,13 @@ fn read<T>(
     name: &str,
     parse: impl FnOnce(&str) -> Result<T>,
 ) -> Result<Option<T>> {
-    let Some(given) = values.get(name) else { return Ok(None) };
-    if given.text.is_empty() && name != "failure-domain" && name != "peer" {
-        return Err(anyhow!("{}: value must not be empty", given.place));
+    let Some(raw) = values.get(name) else { return Ok(None) };
+    if raw.text.is_empty() && name != "failure-domain" && name != "peer" {
+        return Err(anyhow!("{}: value must not be empty", raw.source));
     }
-    match parse(&given.text) {
+    match parse(&raw.text) {
         Ok(value) => Ok(Some(value)),
-        Err(error) => Err(anyhow!("{}: {error}", given.place)),
+        Err(error) => Err(anyhow!("{}: {error}", raw.source)),
     }
 }
 
@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wildcard_address_must_be_advertised_as_another() {
+    fn wildcard_listen_address_requires_advertise() {
         let error = resolve("listen", "0.0.0.0:3301").unwrap_err().to_string();
         assert!(error.contains("--advertise"), "{error}");
         assert!(resolve("advertise", "[::]:1").is_err());
@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn values_out_of_range_are_refused() {
+    fn invalid_values_are_rejected() {
         for (name, text) in [
             ("init-replication-factor", "0"),
             ("init-replication-factor", "10"),

@@ -3,7 +3,7 @@
 use crate::demo::Demo;
 
 #[test]
-fn a_demo_serves_statements_and_resumes_where_it_stopped() {
+fn demo_serves_statements_and_keeps_data_across_restart() {
     let directory = tempfile::tempdir().unwrap();
     let demo = Demo::start(directory.path());
     assert_eq!(demo.greeting.matches("psql \"postgres://admin:").count(), 3);
@@ -27,9 +27,9 @@ fn a_demo_serves_statements_and_resumes_where_it_stopped() {
     let demo = Demo::start(directory.path());
     let online = "select count(*) from _pico_instance where current_state->>0 = 'Online';";
     // The other instances are marked online shortly after the restart.
-    let begun = std::time::Instant::now();
+    let start = std::time::Instant::now();
     while demo.admin(online) != (true, "count\n3\n".to_owned()) {
-        assert!(begun.elapsed() < std::time::Duration::from_secs(20), "{:?}", demo.admin(online));
+        assert!(start.elapsed() < std::time::Duration::from_secs(20), "{:?}", demo.admin(online));
     }
     assert_eq!(demo.admin("select id from t;"), (true, "id\n1\n2\n".to_owned()));
     assert!(demo.interrupt());

@@ -11,17 +11,17 @@ use crate::process::{Process, admin, basalt, on_free_ports};
 
 /// Runs `basalt`, asserts that it fails with a single error line, and returns that line without its
 /// prefix.
-fn refused<S: AsRef<OsStr> + Debug>(words: &[S]) -> String {
-    let output = basalt(words).output().unwrap();
-    refusal(&words, output)
+fn run_expecting_error<S: AsRef<OsStr> + Debug>(args: &[S]) -> String {
+    let output = basalt(args).output().unwrap();
+    error_line(&args, output)
 }
 
-fn refusal(words: &impl Debug, output: Output) -> String {
-    let said = String::from_utf8(output.stderr).unwrap();
-    assert!(!output.status.success(), "{words:?} succeeded: {said}");
-    let lines: Vec<_> = said.lines().filter(|line| line.starts_with("basalt: ")).collect();
-    assert_eq!(lines.len(), 1, "{words:?}: {said}");
-    assert_eq!(said.lines().last(), Some(lines[0]), "{words:?}: {said}");
+fn error_line(args: &impl Debug, output: Output) -> String {
+    let message = String::from_utf8(output.stderr).unwrap();
+    assert!(!output.status.success(), "{args:?} succeeded: {message}");
+    let lines: Vec<_> = message.lines().filter(|line| line.starts_with("basalt: ")).collect();
+    assert_eq!(lines.len(), 1, "{args:?}: {message}");
+    assert_eq!(message.lines().last(), Some(lines[0]), "{args:?}: {message}");
     lines[0].trim_start_matches("basalt: ").to_owned()
 }
 
@@ -30,7 +30,7 @@ fn start(directory: &Path) -> (Process, String) {
 }
 
 #[test]
-fn mistakes_on_the_command_line_are_named() {
+fn command_line_errors_name_their_cause() {
     let cases = [
         (&["run", "--nonsense"][..], "unexpected argument '--nonsense' found"),
         (&["run", "--listen", "nowhere"], "--listen: \"nowhere\" has no port"),
@@ -46,14 +46,14 @@ fn mistakes_on_the_command_line_are_named() {
         (&["demo", "--nodes", "1", "--replication-factor", "3"], "1 nodes cannot hold 3 copies"),
         (&["fly"], "unrecognized subcommand 'fly'"),
     ];
-    for (words, expected) in cases {
-        let said = refused(words);
-        assert!(said.starts_with(expected), "{words:?}: {said}");
+    for (args, expected) in cases {
+        let message = run_expecting_error(args);
+        assert!(message.starts_with(expected), "{args:?}: {message}");
     }
 }
 
 #[test]
-fn only_who_has_the_secret_is_told_the_status_and_can_join() {
+fn status_and_join_require_the_cluster_secret() {
     let directory = tempfile::tempdir().unwrap();
     let (server, log) = start(directory.path());
     let peer = log.split("peers=\"").nth(1).unwrap().split('"').next().unwrap().to_owned();
@@ -64,109 +64,115 @@ fn only_who_has_the_secret_is_told_the_status_and_can_join() {
         ["status", "--peer", peer, "--cluster-secret-file", secret].map(str::to_owned)
     };
     assert!(basalt(&status(&peer, &own)).output().unwrap().status.success());
-    let said = refused(&status(&peer, &foreign));
-    assert!(said.starts_with(&format!("{peer}: refused: the cluster secrets differ")), "{said}");
-    let said = refused(&status("127.0.0.1:1,127.0.0.1:2", &own));
-    assert!(said.starts_with("cannot connect to 127.0.0.1:2"), "{said}");
+    let message = run_expecting_error(&status(&peer, &foreign));
+    assert!(
+        message.starts_with(&format!("{peer}: refused: the cluster secrets differ")),
+        "{message}"
+    );
+    let message = run_expecting_error(&status("127.0.0.1:1,127.0.0.1:2", &own));
+    assert!(message.starts_with("cannot connect to 127.0.0.1:2"), "{message}");
 
     let mut flags = on_free_ports(&directory.path().join("second"));
     flags.extend(["--peer", &peer, "--cluster-secret-file", &foreign].map(str::to_owned));
-    let (stranger, _) = Process::listening(&flags);
+    let (outsider, _) = Process::listening(&flags);
     let socket = directory.path().join("data/admin.sock");
-    assert!(until_ready(&socket).0);
+    assert!(wait_until_ready(&socket).0);
     let (_, printed, _) = admin(&socket, "SELECT count(*) FROM _pico_instance;");
     assert_eq!(printed, "count\n1\n");
-    assert!(stranger.end("-TERM") && server.end("-TERM"));
+    assert!(outsider.stop("-TERM") && server.stop("-TERM"));
 }
 
 #[test]
-fn a_port_in_use_is_named_and_the_data_directory_stays_usable() {
+fn port_conflict_is_reported_and_data_directory_stays_usable() {
     let directory = tempfile::tempdir().unwrap();
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = taken.local_addr().unwrap().to_string();
     let mut flags = on_free_ports(directory.path());
     let position = flags.iter().position(|flag| flag == "--pg-listen").unwrap();
     flags[position + 1] = address.clone();
-    let said = refused(&flags);
+    let message = run_expecting_error(&flags);
     let expected = format!("cannot listen on {address} for PostgreSQL clients: ");
-    assert!(said.starts_with(&expected), "{said}");
-    assert!(start(directory.path()).0.end("-TERM"));
+    assert!(message.starts_with(&expected), "{message}");
+    assert!(start(directory.path()).0.stop("-TERM"));
 }
 
 #[test]
-fn a_data_directory_in_use_is_refused_and_its_owner_is_not_disturbed() {
+fn locked_data_directory_is_rejected() {
     let directory = tempfile::tempdir().unwrap();
     let (server, _) = start(directory.path());
     let flags = on_free_ports(directory.path());
-    let said = refused(&flags);
-    assert!(said.starts_with("data directory ") && said.contains("in use"), "{said}");
-    assert!(server.end("-TERM"));
+    let message = run_expecting_error(&flags);
+    assert!(message.starts_with("data directory ") && message.contains("in use"), "{message}");
+    assert!(server.stop("-TERM"));
 }
 
 /// A workspace build includes the simulator's planted bugs and must warn. A server-only build must
 /// not.
 #[test]
-fn a_server_that_bugs_can_be_planted_in_says_so() {
+fn build_with_planted_bugs_logs_warning() {
     let directory = tempfile::tempdir().unwrap();
-    let (server, log) = Process::listening_told(&on_free_ports(directory.path()));
-    let said = log.contains("contains the simulator's planted bugs");
-    assert_eq!(said, basalt_core::runtime::probe::PRESENT, "{log}");
-    assert!(server.end("-TERM"));
+    let (server, log) = Process::listening_with_log(&on_free_ports(directory.path()));
+    let message = log.contains("contains the simulator's planted bugs");
+    assert_eq!(message, basalt_core::runtime::probe::PRESENT, "{log}");
+    assert!(server.stop("-TERM"));
 }
 
 #[test]
-fn several_instances_do_not_start_where_one_has_its_data() {
+fn multiple_cores_reject_single_instance_directory() {
     let directory = tempfile::tempdir().unwrap();
     let (server, _) = start(directory.path());
-    let (ok, _, said) = until_ready(&directory.path().join("data/admin.sock"));
-    assert!(ok && server.end("-TERM"), "{said}");
+    let (ok, _, message) = wait_until_ready(&directory.path().join("data/admin.sock"));
+    assert!(ok && server.stop("-TERM"), "{message}");
     let flags =
         on_free_ports(directory.path()).into_iter().chain(["--cores", "0,1"].map(str::to_owned));
-    let said = refused(&flags.collect::<Vec<_>>());
-    assert!(said.starts_with("data directory ") && said.contains("holds one instance"), "{said}");
-    assert!(start(directory.path()).0.end("-TERM"), "the data directory is still usable");
+    let message = run_expecting_error(&flags.collect::<Vec<_>>());
+    assert!(
+        message.starts_with("data directory ") && message.contains("holds one instance"),
+        "{message}"
+    );
+    assert!(start(directory.path()).0.stop("-TERM"), "the data directory is still usable");
 }
 
 #[test]
-fn a_setting_from_the_environment_is_named_by_its_variable() {
-    let words = ["run"];
-    let output = basalt(&words).env("BASALT_PG_LISTEN", "x").output().unwrap();
-    let said = refusal(&words, output);
-    assert!(said.starts_with("BASALT_PG_LISTEN: "), "{said}");
+fn error_names_environment_variable() {
+    let args = ["run"];
+    let output = basalt(&args).env("BASALT_PG_LISTEN", "x").output().unwrap();
+    let message = error_line(&args, output);
+    assert!(message.starts_with("BASALT_PG_LISTEN: "), "{message}");
 }
 
 #[test]
-fn a_terminated_server_ends_cleanly_and_starts_again() {
+fn server_exits_cleanly_on_sigterm_and_restarts() {
     let directory = tempfile::tempdir().unwrap();
     for _ in 0..2 {
         let (server, listening) = start(directory.path());
         assert!(listening.contains("127.0.0.1:"), "{listening}");
         assert!(directory.path().join("data/admin.sock").exists());
-        assert!(server.end("-TERM"));
+        assert!(server.stop("-TERM"));
         assert!(!directory.path().join("data/admin.sock").exists());
     }
 }
 
 #[test]
-fn a_server_whose_log_nobody_reads_any_more_goes_on() {
+fn server_survives_closed_log_pipe() {
     let directory = tempfile::tempdir().unwrap();
     let mut flags = on_free_ports(directory.path());
     flags.extend(["--log-level", "trace"].map(str::to_owned));
-    let server = Process::listening_unread(&flags);
+    let server = Process::listening_with_closed_log(&flags);
     let socket = directory.path().join("data/admin.sock");
-    let (ok, out, said) = until_ready(&socket);
-    assert!(ok && out.contains('1'), "{out}{said}");
-    assert!(server.end("-TERM"), "the server exits cleanly");
+    let (ok, out, message) = wait_until_ready(&socket);
+    assert!(ok && out.contains('1'), "{out}{message}");
+    assert!(server.stop("-TERM"), "the server exits cleanly");
 }
 
 /// Retries a script until it succeeds or 30 seconds pass, because a new cluster starts listening
 /// shortly before it is ready. Returns the last result.
-pub fn until_ready(socket: &Path) -> (bool, String, String) {
+pub fn wait_until_ready(socket: &Path) -> (bool, String, String) {
     let end = Instant::now() + Duration::from_secs(30);
     loop {
-        let answer = admin(socket, "CREATE TABLE told (id int PRIMARY KEY); SELECT 1;");
-        if answer.0 || Instant::now() > end {
-            return answer;
+        let result = admin(socket, "CREATE TABLE told (id int PRIMARY KEY); SELECT 1;");
+        if result.0 || Instant::now() > end {
+            return result;
         }
     }
 }
@@ -181,6 +187,6 @@ fn version_and_default_configuration_are_printed() {
     std::fs::write(&file, printed).unwrap();
     // An error about `--memory` shows that the file itself was accepted.
     let file = file.display().to_string();
-    let said = refused(&["run", "--config", &file, "--memory", "lots"]);
-    assert!(said.starts_with("--memory: "), "{said}");
+    let message = run_expecting_error(&["run", "--config", &file, "--memory", "lots"]);
+    assert!(message.starts_with("--memory: "), "{message}");
 }

@@ -16,9 +16,9 @@ impl Demo {
     /// Starts a demo cluster, or restarts the one in `directory`, and waits until it is ready.
     pub fn start(directory: &Path) -> Demo {
         let directory = directory.display().to_string();
-        let words = ["demo", "--nodes", "3", "--data-dir", &directory];
-        let mut process = Process::start(basalt(&words).stdout(Stdio::piped()));
-        let greeting = process.printed("Ctrl-C stops");
+        let args = ["demo", "--nodes", "3", "--data-dir", &directory];
+        let mut process = Process::start(basalt(&args).stdout(Stdio::piped()));
+        let greeting = process.wait_for_stdout("Ctrl-C stops");
         Demo { process, greeting }
     }
 
@@ -35,12 +35,12 @@ impl Demo {
     /// Runs a script with `basalt admin`. Returns whether it succeeded, and its stdout followed by
     /// its stderr.
     pub fn admin(&self, script: &str) -> (bool, String) {
-        let (succeeded, printed, complaints) = process::admin(&self.admin_socket(), script);
-        (succeeded, printed + &complaints)
+        let (succeeded, printed, errors) = process::admin(&self.admin_socket(), script);
+        (succeeded, printed + &errors)
     }
 
     /// Sends SIGINT and returns whether the process exited successfully.
     pub fn interrupt(self) -> bool {
-        self.process.end("-INT")
+        self.process.stop("-INT")
     }
 }

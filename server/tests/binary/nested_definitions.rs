@@ -4,7 +4,7 @@
 
 use std::fmt::Write;
 
-use crate::command_line::until_ready;
+use crate::command_line::wait_until_ready;
 use crate::process::{self, Process, on_free_ports};
 
 /// Runs `setup`, then `link(level)` for each level from 1 to `levels`, then `queries`. Asserts that
@@ -13,7 +13,7 @@ fn run_chain(setup: &str, levels: usize, link: impl Fn(usize) -> String, queries
     let directory = tempfile::tempdir().unwrap();
     let (server, _) = Process::listening(&on_free_ports(directory.path()));
     let socket = directory.path().join("data/admin.sock");
-    assert!(until_ready(&socket).0);
+    assert!(wait_until_ready(&socket).0);
     let run = |script: &str| process::admin(&socket, script);
     let (succeeded, _, errors) = run(setup);
     assert!(succeeded, "{errors}");
@@ -23,7 +23,7 @@ fn run_chain(setup: &str, levels: usize, link: impl Fn(usize) -> String, queries
     assert!(errors.contains("stack depth limit exceeded"), "{errors}");
     let (succeeded, output, errors) = run(queries);
     assert!(succeeded, "{errors}");
-    assert!(server.end("TERM"));
+    assert!(server.stop("TERM"));
     output
 }
 

@@ -6,9 +6,9 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
 /// Returns a command that runs `basalt` with `args` and an empty stdin.
-pub fn basalt<S: AsRef<OsStr>>(words: &[S]) -> Command {
+pub fn basalt<S: AsRef<OsStr>>(args: &[S]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_basalt"));
-    command.args(words).stdin(Stdio::null());
+    command.args(args).stdin(Stdio::null());
     command
 }
 
@@ -30,21 +30,21 @@ impl Process {
 
     /// Starts a server and waits until it is listening. Also returns the "listening" log line.
     pub fn listening(flags: &[String]) -> (Process, String) {
-        let (process, log) = Process::listening_told(flags);
+        let (process, log) = Process::listening_with_log(flags);
         (process, log.lines().last().unwrap().to_owned())
     }
 
     /// Like [`Process::listening`], but returns the whole log up to that line.
-    pub fn listening_told(flags: &[String]) -> (Process, String) {
+    pub fn listening_with_log(flags: &[String]) -> (Process, String) {
         let mut process = Process::start(basalt(flags).stderr(Stdio::piped()));
         let log = process.0.stderr.take().unwrap();
-        let said = process.wait_for(log, "listening");
-        (process, said)
+        let output = process.wait_for(log, "listening");
+        (process, output)
     }
 
     /// Like [`Process::listening`], but then closes the log pipe so that the server's log writes
     /// fail.
-    pub fn listening_unread(flags: &[String]) -> Process {
+    pub fn listening_with_closed_log(flags: &[String]) -> Process {
         let mut process = Process::start(basalt(flags).stderr(Stdio::piped()));
         let mut log = BufReader::new(process.0.stderr.take().unwrap());
         let mut line = String::new();
@@ -57,20 +57,20 @@ impl Process {
 
     /// Waits until a line on stdout contains `text`, and returns the output up to and including
     /// that line.
-    pub fn printed(&mut self, text: &str) -> String {
+    pub fn wait_for_stdout(&mut self, text: &str) -> String {
         let out = self.0.stdout.take().unwrap();
         self.wait_for(out, text)
     }
 
     fn wait_for(&self, from: impl Read + Send + 'static, text: &str) -> String {
         let mut from = BufReader::new(from);
-        let mut said = String::new();
-        while !said.contains(text) {
-            assert!(from.read_line(&mut said).unwrap() > 0, "{:?} ended: {said}", self.0.id());
+        let mut output = String::new();
+        while !output.contains(text) {
+            assert!(from.read_line(&mut output).unwrap() > 0, "{:?} ended: {output}", self.0.id());
         }
         // Keep draining the pipe so that the process does not block on it.
         std::thread::spawn(move || from.lines().count());
-        said
+        output
     }
 
     /// Sends a signal, given as an option of `kill` such as `-TERM`.
@@ -80,7 +80,7 @@ impl Process {
     }
 
     /// Sends a signal, waits for the process to exit, and returns whether it exited successfully.
-    pub fn end(mut self, signal: &str) -> bool {
+    pub fn stop(mut self, signal: &str) -> bool {
         self.signal(signal);
         self.0.wait().unwrap().success()
     }

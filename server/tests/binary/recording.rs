@@ -8,7 +8,7 @@ use basalt_core::runtime::Effect;
 
 use crate::process::{self, Process, basalt, on_free_ports};
 
-const READY_WITHIN: Duration = Duration::from_secs(30);
+const READY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A server that runs with `--record` and is killed when dropped.
 struct Server {
@@ -25,9 +25,9 @@ impl Server {
         let (process, _) = Process::listening(&flags);
         let server = Server { process, directory: directory.to_owned() };
         let online = "SELECT count(*) FROM _pico_instance WHERE current_state->>0 = 'Online';";
-        let begun = Instant::now();
+        let start = Instant::now();
         while server.try_admin(online) != (true, "count\n1\n".to_owned()) {
-            assert!(begun.elapsed() < READY_WITHIN, "the server is not ready");
+            assert!(start.elapsed() < READY_TIMEOUT, "the server is not ready");
         }
         server
     }
@@ -46,8 +46,8 @@ impl Server {
     }
 
     /// Sends `signal` and returns whether the server exited successfully.
-    fn end(self, signal: &str) -> bool {
-        self.process.end(signal)
+    fn stop(self, signal: &str) -> bool {
+        self.process.stop(signal)
     }
 }
 
@@ -58,7 +58,7 @@ fn replay(directory: &Path, name: &str) -> (u64, bool) {
     replay.feed(&std::fs::read(directory.join("recordings").join(name)).unwrap());
     let (mut turns, mut stopped) = (0, false);
     while let Some(turn) = replay.next_turn().unwrap() {
-        assert!(turn.is_same(), "{name}: {turn:?}");
+        assert!(turn.matches_recording(), "{name}: {turn:?}");
         turns = turn.number;
         stopped |= turn.effects.iter().any(|effect| matches!(effect, Effect::Stop(_)));
     }
@@ -75,33 +75,33 @@ const SCRIPT: &str = "CREATE TABLE t (id INT PRIMARY KEY, v TEXT);\n\
                       SELECT id, v FROM t ORDER BY id;\n";
 
 #[test]
-fn each_life_of_a_server_is_repeated() {
+fn each_server_run_replays_identically() {
     let directory = tempfile::tempdir().unwrap();
     let server = Server::start(directory.path());
     assert_eq!(server.admin(SCRIPT), "id,v\n1,one\n2,three\n");
     server.admin("CREATE USER ann WITH PASSWORD 'Secret-word1';");
-    assert!(server.end("-TERM"));
+    assert!(server.stop("-TERM"));
     let (turns, stopped) = replay(directory.path(), "basalt-0-001.flight");
     assert!(turns > 20 && stopped, "{turns} turns, stopped: {stopped}");
 
     // The second run recovers from disk and is killed, so its recording has no stop effect.
     let server = Server::start(directory.path());
     assert_eq!(server.admin("SELECT count(*) FROM t;"), "count\n2\n");
-    assert!(!server.end("-KILL"));
+    assert!(!server.stop("-KILL"));
     let (turns, stopped) = replay(directory.path(), "basalt-0-002.flight");
     assert!(turns > 10 && !stopped, "{turns} turns, stopped: {stopped}");
 }
 
 #[test]
-fn recordings_that_cannot_be_made_are_named_and_nothing_starts() {
+fn unusable_recording_directory_prevents_startup() {
     let directory = tempfile::tempdir().unwrap();
     std::fs::write(directory.path().join("recordings"), "a file").unwrap();
     let data = directory.path().join("data").display().to_string();
     let recordings = directory.path().join("recordings").display().to_string();
-    let words = ["run", "--listen", ":0", "--data-dir", &data, "--record", &recordings];
-    let output = basalt(&words).output().unwrap();
-    let said = String::from_utf8(output.stderr).unwrap();
+    let args = ["run", "--listen", ":0", "--data-dir", &data, "--record", &recordings];
+    let output = basalt(&args).output().unwrap();
+    let stderr = String::from_utf8(output.stderr).unwrap();
     let expected = format!("basalt: cannot record in directory {recordings}: ");
-    assert!(!output.status.success() && said.contains(&expected), "{said}");
+    assert!(!output.status.success() && stderr.contains(&expected), "{stderr}");
     assert!(!directory.path().join("data/admin.sock").exists());
 }

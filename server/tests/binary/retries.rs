@@ -11,7 +11,7 @@ use tokio_postgres::{Client, Config, NoTls};
 
 use crate::process::{self, Process, on_free_ports};
 
-const READY_WITHIN: Duration = Duration::from_secs(60);
+const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Longer than any lease, so that another instance has become leader by the time a paused process
 /// resumes.
 const PAUSE: Duration = Duration::from_millis(1_500);
@@ -24,23 +24,25 @@ struct Instance {
 /// Starts a cluster of three instances. The first one bootstraps it.
 fn cluster(directory: &Path) -> Vec<Instance> {
     let mut instances: Vec<Instance> = Vec::new();
-    let mut founder = None;
+    let mut first_address = None;
     let secret = directory.join("cluster.secret").display().to_string();
     for number in 1..=3 {
         let directory = directory.join(number.to_string());
         let mut flags = on_free_ports(&directory);
-        flags.extend(founder.iter().flat_map(|at: &String| ["--peer".to_owned(), at.clone()]));
+        flags
+            .extend(first_address.iter().flat_map(|at: &String| ["--peer".to_owned(), at.clone()]));
         flags.extend(["--init-replication-factor", "3"].map(str::to_owned));
         flags.extend(["--cluster-secret-file".to_owned(), secret.clone()]);
-        let (process, said) = Process::listening(&flags);
-        let (_, at) = said.split_once("advertised=").expect("the log has the advertised address");
+        let (process, log_line) = Process::listening(&flags);
+        let (_, at) =
+            log_line.split_once("advertised=").expect("the log has the advertised address");
         let at = at.split(' ').next().unwrap().to_owned();
-        founder.get_or_insert(at);
+        first_address.get_or_insert(at);
         instances.push(Instance { process, directory });
         let online = "SELECT count(*) FROM _pico_instance WHERE current_state->>0 = 'Online';";
-        let begun = Instant::now();
+        let start = Instant::now();
         while admin(&instances[0], online) != format!("count\n{number}\n") {
-            assert!(begun.elapsed() < READY_WITHIN, "instance {number} has not joined");
+            assert!(start.elapsed() < READY_TIMEOUT, "instance {number} has not joined");
         }
     }
     instances
@@ -64,16 +66,16 @@ async fn connect(instance: &Instance) -> Client {
 
 /// Outcome counts for one client's transfers.
 #[derive(Default)]
-struct Transfers {
-    done: Cell<i64>,
-    refused: Cell<i64>,
+struct TransferCounts {
+    committed: Cell<i64>,
+    aborted: Cell<i64>,
     unknown: Cell<i64>,
 }
 
 /// Repeatedly transfers 1 between two accounts on the same connection until `stop_flag` is set.
-async fn transfer(client: &Client, stops: &Cell<bool>, count: &Transfers) {
+async fn transfer(client: &Client, stop_flag: &Cell<bool>, count: &TransferCounts) {
     let add = |to: &Cell<i64>| to.set(to.get() + 1);
-    while !stops.get() {
+    while !stop_flag.get() {
         let transaction = async {
             client.batch_execute("BEGIN").await?;
             client.execute("UPDATE account SET v = v - 1 WHERE id = 1", &[]).await?;
@@ -81,12 +83,12 @@ async fn transfer(client: &Client, stops: &Cell<bool>, count: &Transfers) {
             client.batch_execute("COMMIT").await
         };
         let Err(error) = transaction.await else {
-            add(&count.done);
+            add(&count.committed);
             continue;
         };
         let code = error.code().unwrap_or_else(|| panic!("connection lost: {error:?}"));
         match code.code() {
-            "40001" | "40P01" | "55P03" | "57P03" => add(&count.refused),
+            "40001" | "40P01" | "55P03" | "57P03" => add(&count.aborted),
             "08007" => add(&count.unknown),
             other => panic!("{other}: {error:?}"),
         }
@@ -104,7 +106,7 @@ fn leader(instances: &[Instance]) -> usize {
 }
 
 #[test]
-fn what_is_refused_is_begun_again_on_the_same_connection() {
+fn aborted_transactions_are_retried_on_the_same_connection() {
     let directory = tempfile::tempdir().unwrap();
     let mut instances = cluster(directory.path());
     admin(
@@ -118,9 +120,9 @@ fn what_is_refused_is_begun_again_on_the_same_connection() {
         for instance in &instances {
             clients.push(connect(instance).await);
         }
-        let counts: [Transfers; 3] = Default::default();
-        let stops: [Cell<bool>; 3] = Default::default();
-        let disturb = async {
+        let counts: [TransferCounts; 3] = Default::default();
+        let stop_flag: [Cell<bool>; 3] = Default::default();
+        let inject_faults = async {
             for _ in 0..3 {
                 sleep(PAUSE).await;
                 let paused = leader(&instances);
@@ -130,28 +132,29 @@ fn what_is_refused_is_begun_again_on_the_same_connection() {
             }
             sleep(PAUSE).await;
             let killed = leader(&instances);
-            stops[killed].set(true);
+            stop_flag[killed].set(true);
             sleep(PAUSE).await;
             instances[killed].process.signal("-KILL");
             sleep(2 * PAUSE).await;
-            stops.iter().for_each(|stop| stop.set(true));
+            stop_flag.iter().for_each(|stop| stop.set(true));
             killed
         };
         let work = async {
             tokio::join!(
-                disturb,
-                transfer(&clients[0], &stops[0], &counts[0]),
-                transfer(&clients[1], &stops[1], &counts[1]),
-                transfer(&clients[2], &stops[2], &counts[2]),
+                inject_faults,
+                transfer(&clients[0], &stop_flag[0], &counts[0]),
+                transfer(&clients[1], &stop_flag[1], &counts[1]),
+                transfer(&clients[2], &stop_flag[2], &counts[2]),
             )
         };
-        let (killed, ..) = timeout(READY_WITHIN, work).await.expect("the clients timed out");
+        let (killed, ..) = timeout(READY_TIMEOUT, work).await.expect("the clients timed out");
         let rest = &clients[(killed + 1) % 3];
         let row = rest.query_one("SELECT min(v), max(v) FROM account", &[]).await.unwrap();
         let (least, most): (i32, i32) = (row.get(0), row.get(1));
         let sum =
-            |of: fn(&Transfers) -> &Cell<i64>| counts.iter().map(|c| of(c).get()).sum::<i64>();
-        let (done, refused, unknown) = (sum(|c| &c.done), sum(|c| &c.refused), sum(|c| &c.unknown));
+            |of: fn(&TransferCounts) -> &Cell<i64>| counts.iter().map(|c| of(c).get()).sum::<i64>();
+        let (done, refused, unknown) =
+            (sum(|c| &c.committed), sum(|c| &c.aborted), sum(|c| &c.unknown));
         println!("{done} done, {refused} refused, {unknown} unknown");
         assert_eq!(least, -most, "transfers are atomic");
         assert!(

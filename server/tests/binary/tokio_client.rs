@@ -16,13 +16,13 @@ use crate::demo::Demo;
 use crate::wire_values::{self, WireType};
 
 /// A timeout far longer than any of these tests should take.
-const PATIENCE: Duration = Duration::from_secs(100);
+const TEST_TIMEOUT: Duration = Duration::from_secs(100);
 
 /// The binary wire representation of a value of any type.
 #[derive(Clone, PartialEq, Debug)]
-struct Raw(Vec<u8>);
+struct RawValue(Vec<u8>);
 
-impl ToSql for Raw {
+impl ToSql for RawValue {
     fn to_sql(&self, _: &Type, out: &mut BytesMut) -> Result<IsNull, Box<dyn Error + Sync + Send>> {
         out.extend_from_slice(&self.0);
         Ok(IsNull::No)
@@ -33,9 +33,9 @@ impl ToSql for Raw {
     to_sql_checked!();
 }
 
-impl FromSql<'_> for Raw {
-    fn from_sql(_: &Type, bytes: &[u8]) -> Result<Raw, Box<dyn Error + Sync + Send>> {
-        Ok(Raw(bytes.to_vec()))
+impl FromSql<'_> for RawValue {
+    fn from_sql(_: &Type, bytes: &[u8]) -> Result<RawValue, Box<dyn Error + Sync + Send>> {
+        Ok(RawValue(bytes.to_vec()))
     }
     fn accepts(_: &Type) -> bool {
         true
@@ -48,7 +48,7 @@ fn with_each_node(test: impl AsyncFn(&mut Client)) {
     let demo = Demo::start(directory.path());
     assert_eq!(demo.urls().len(), 3);
     for url in demo.urls() {
-        bounded(async {
+        run_with_timeout(async {
             let mut client = connect(&url.parse().unwrap()).await.unwrap();
             test(&mut client).await;
         });
@@ -56,10 +56,10 @@ fn with_each_node(test: impl AsyncFn(&mut Client)) {
     assert!(demo.interrupt());
 }
 
-fn bounded(test: impl Future<Output = ()>) {
+fn run_with_timeout(test: impl Future<Output = ()>) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
-        tokio::time::timeout(PATIENCE, test).await.expect("the test hangs");
+        tokio::time::timeout(TEST_TIMEOUT, test).await.expect("the test hangs");
     });
 }
 
@@ -70,15 +70,15 @@ async fn connect(config: &Config) -> Result<Client, tokio_postgres::Error> {
 }
 
 /// Returns the server error in `result`. Panics on success or on any other error.
-fn refusal<T>(result: Result<T, tokio_postgres::Error>) -> DbError {
+fn db_error<T>(result: Result<T, tokio_postgres::Error>) -> DbError {
     match result {
         Ok(_) => panic!("no error"),
         Err(error) => error.as_db_error().unwrap_or_else(|| panic!("{error:?}")).clone(),
     }
 }
 
-fn state<T>(result: Result<T, tokio_postgres::Error>) -> String {
-    refusal(result).code().code().to_owned()
+fn sqlstate<T>(result: Result<T, tokio_postgres::Error>) -> String {
+    db_error(result).code().code().to_owned()
 }
 
 async fn run(client: &Client, sql: &str) {
@@ -86,12 +86,12 @@ async fn run(client: &Client, sql: &str) {
 }
 
 #[test]
-fn every_type_goes_both_ways() {
+fn every_type_round_trips() {
     with_each_node(async |client| {
         for ty in wire_values::all() {
             round_trips(client, &ty).await;
         }
-        own_types(client).await;
+        native_types(client).await;
     });
 }
 
@@ -107,24 +107,24 @@ async fn round_trips(client: &Client, WireType { sql, ty, values }: &WireType) {
     let insert = client.prepare("INSERT INTO kept (v, id) VALUES ($1, $2)").await.unwrap();
     let select = client.prepare("SELECT v FROM kept WHERE id = $1").await.unwrap();
     assert_eq!(*select.columns()[0].type_(), *ty);
-    let values = values.iter().map(|v| (Some(v.text.clone()), Some(Raw(v.bytes.clone()))));
+    let values = values.iter().map(|v| (Some(v.text.clone()), Some(RawValue(v.bytes.clone()))));
     for (id, (text, bytes)) in (0_i32..).zip(values.chain([(None, None)])) {
-        let what = || format!("{sql} {:.60}", text.as_deref().unwrap_or("NULL"));
-        let got: Option<Raw> = client.query_one(&constant, &[&bytes]).await.unwrap().get(0);
-        assert_eq!(got, bytes, "{}", what());
+        let label = || format!("{sql} {:.60}", text.as_deref().unwrap_or("NULL"));
+        let got: Option<RawValue> = client.query_one(&constant, &[&bytes]).await.unwrap().get(0);
+        assert_eq!(got, bytes, "{}", label());
         let got: Option<String> = client.query_one(&as_text, &[&bytes]).await.unwrap().get(0);
-        assert_eq!(got, text, "{}", what());
-        let got: Option<Raw> = client.query_one(&from_text, &[&text]).await.unwrap().get(0);
-        assert_eq!(got, bytes, "{}", what());
+        assert_eq!(got, text, "{}", label());
+        let got: Option<RawValue> = client.query_one(&from_text, &[&text]).await.unwrap().get(0);
+        assert_eq!(got, bytes, "{}", label());
         assert_eq!(client.execute(&insert, &[&bytes, &id]).await.unwrap(), 1);
-        let got: Option<Raw> = client.query_one(&select, &[&id]).await.unwrap().get(0);
-        assert_eq!(got, bytes, "stored {}", what());
+        let got: Option<RawValue> = client.query_one(&select, &[&id]).await.unwrap().get(0);
+        assert_eq!(got, bytes, "stored {}", label());
     }
     run(client, "DROP TABLE kept").await;
 }
 
 /// Checks round trips through the driver's built-in conversions for Rust types.
-async fn own_types(client: &Client) {
+async fn native_types(client: &Client) {
     let at = SystemTime::UNIX_EPOCH + Duration::from_micros(1_709_210_096_789_001);
     let row = client
         .query_one(
@@ -155,7 +155,7 @@ async fn own_types(client: &Client) {
 }
 
 #[test]
-fn statements_are_prepared_pipelined_and_refused() {
+fn prepared_statements_pipelining_and_errors() {
     with_each_node(async |client| {
         run(
             client,
@@ -163,14 +163,14 @@ fn statements_are_prepared_pipelined_and_refused() {
              (id bigint PRIMARY KEY, name text NOT NULL, v float8, short varchar(3))",
         )
         .await;
-        described(client).await;
-        changes(client).await;
+        statement_descriptions(client).await;
+        modifications(client).await;
         pipelined(client).await;
         errors(client).await;
-        wrong_parameters(client).await;
+        invalid_parameters(client).await;
         transactions(client).await;
         copies(client).await;
-        not_yet(client).await;
+        unsupported_types(client).await;
         simple_protocol(client).await;
         changed_table(client).await;
         large_results(client).await;
@@ -179,7 +179,7 @@ fn statements_are_prepared_pipelined_and_refused() {
     });
 }
 
-async fn described(client: &Client) {
+async fn statement_descriptions(client: &Client) {
     let statement =
         client.prepare("SELECT id, name AS label, 1 FROM reading WHERE v > $1 AND id = $2").await;
     let statement = statement.unwrap();
@@ -198,7 +198,7 @@ async fn described(client: &Client) {
     }
 }
 
-async fn changes(client: &Client) {
+async fn modifications(client: &Client) {
     let insert = client.prepare("INSERT INTO reading (id, name, v) VALUES ($1, $2, $3)");
     let insert = insert.await.unwrap();
     for id in 0..20_i64 {
@@ -231,8 +231,8 @@ async fn pipelined(client: &Client) {
         twice(3),
     );
     assert_eq!([first, second, third], [2, 4, 6]);
-    assert_eq!(state(failed), "22012");
-    assert_eq!(state(again), "23505");
+    assert_eq!(sqlstate(failed), "22012");
+    assert_eq!(sqlstate(again), "23505");
 }
 
 async fn errors(client: &Client) {
@@ -252,18 +252,18 @@ async fn errors(client: &Client) {
         ("INSERT INTO reading (id) VALUES (100)", "23502"),
         ("INSERT INTO reading (id, name, short) VALUES (100, 'x', 'long')", "22001"),
     ] {
-        assert_eq!(state(client.execute(sql, &[]).await), expected, "{sql}");
+        assert_eq!(sqlstate(client.execute(sql, &[]).await), expected, "{sql}");
         let row = client.query_one("SELECT count(*) FROM reading", &[]).await.unwrap();
         assert_eq!(row.get::<_, i64>(0), 18, "after {sql}");
     }
     let sql = "INSERT INTO reading (id, name) VALUES ($1, 'x')";
-    let error = refusal(client.execute(sql, &[&3_i64]).await);
+    let error = db_error(client.execute(sql, &[&3_i64]).await);
     assert_eq!(error.detail(), Some("Key (id)=(3) already exists."));
     assert_eq!((error.table(), error.constraint()), (Some("reading"), Some("reading_pkey")));
 }
 
 /// Checks that malformed binary parameters are rejected and the connection stays usable.
-async fn wrong_parameters(client: &Client) {
+async fn invalid_parameters(client: &Client) {
     for (sql, bytes, expected) in [
         ("SELECT $1::int4", &[0, 0, 1][..], "08P01"),
         ("SELECT $1::int4", &[0; 5], "22P03"),
@@ -273,8 +273,8 @@ async fn wrong_parameters(client: &Client) {
         ("SELECT $1::timestamp", &[0x7f, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0], "22008"),
         ("SELECT $1::int4[]", &[0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 25], "42804"),
     ] {
-        let value = Raw(bytes.to_vec());
-        assert_eq!(state(client.query(sql, &[&value]).await), expected, "{sql} of {bytes:?}");
+        let value = RawValue(bytes.to_vec());
+        assert_eq!(sqlstate(client.query(sql, &[&value]).await), expected, "{sql} of {bytes:?}");
     }
     assert_eq!(client.query_one("SELECT 1", &[]).await.unwrap().get::<_, i32>(0), 1);
 }
@@ -327,9 +327,9 @@ async fn copies(client: &Client) {
 }
 
 /// Checks that the error for an unsupported type names the type and the connection stays usable.
-async fn not_yet(client: &Client) {
+async fn unsupported_types(client: &Client) {
     for ty in ["money", "xml"] {
-        let error = refusal(client.query(&format!("SELECT '1'::{ty}"), &[]).await);
+        let error = db_error(client.query(&format!("SELECT '1'::{ty}"), &[]).await);
         assert_eq!(
             (error.code().code(), error.message()),
             ("0A000", &*format!("type {ty} is not supported"))
@@ -341,9 +341,9 @@ async fn not_yet(client: &Client) {
 /// Checks multi-statement simple queries, which return text and are rolled back as a whole on
 /// error.
 async fn simple_protocol(client: &Client) {
-    let answers =
+    let responses =
         client.simple_query("SELECT id, v FROM reading WHERE id < 2 ORDER BY id; SELECT 'x;y'");
-    let rows: Vec<Vec<_>> = answers
+    let rows: Vec<Vec<_>> = responses
         .await
         .unwrap()
         .iter()
@@ -357,7 +357,7 @@ async fn simple_protocol(client: &Client) {
     let text = |text: &str| Some(text.to_owned());
     assert_eq!(rows, [vec![text("0"), text("2")], vec![text("1"), None], vec![text("x;y")]]);
     let sql = "UPDATE reading SET short = 'a'; SELECT 1/0; UPDATE reading SET short = 'b'";
-    assert_eq!(state(client.simple_query(sql).await), "22012");
+    assert_eq!(sqlstate(client.simple_query(sql).await), "22012");
     let row = client.query_one("SELECT max(short) FROM reading", &[]).await.unwrap();
     assert_eq!(row.get::<_, Option<&str>>(0), None, "the whole query is rolled back");
 }
@@ -372,9 +372,9 @@ async fn changed_table(client: &Client) {
     let row = client.query_one(&statement, &[]).await.unwrap();
     assert_eq!((row.get(0), row.get(1)), (1, "new"));
     run(client, "DROP TABLE changing").await;
-    assert_eq!(state(client.query(&statement, &[]).await), "42P01");
+    assert_eq!(sqlstate(client.query(&statement, &[]).await), "42P01");
     run(client, "CREATE TABLE changing (id int PRIMARY KEY, w int, v text)").await;
-    let error = refusal(client.query(&statement, &[]).await);
+    let error = db_error(client.query(&statement, &[]).await);
     assert_eq!((error.code().code(), error.routine()), ("0A000", Some("RevalidateCachedQuery")));
     run(client, "DROP TABLE changing").await;
 }
@@ -399,14 +399,14 @@ fn logins() {
     let directory = tempfile::tempdir().unwrap();
     let demo = Demo::start(directory.path());
     let config: Config = demo.urls()[0].parse().unwrap();
-    bounded(async {
+    run_with_timeout(async {
         let wrong_password = connect(config.clone().password("wrong")).await;
-        let said = refusal(wrong_password);
-        assert_eq!(said.code().code(), "28P01");
-        assert_eq!(said.message(), "password authentication failed for user \"admin\"");
-        assert_eq!(said.severity(), "FATAL");
-        assert_eq!(state(connect(config.clone().user("nobody")).await), "28P01");
-        assert_eq!(state(connect(config.clone().options("-c nothing=1")).await), "42704");
+        let error = db_error(wrong_password);
+        assert_eq!(error.code().code(), "28P01");
+        assert_eq!(error.message(), "password authentication failed for user \"admin\"");
+        assert_eq!(error.severity(), "FATAL");
+        assert_eq!(sqlstate(connect(config.clone().user("nobody")).await), "28P01");
+        assert_eq!(sqlstate(connect(config.clone().options("-c nothing=1")).await), "42704");
         // There is a single database, and a connection to any name reaches it.
         let client = connect(config.clone().dbname("any").application_name("test")).await.unwrap();
         let row = client.query_one("SELECT current_database(), current_user::text", &[]).await;

@@ -206,7 +206,7 @@ fn times() -> Vec<WireType> {
     fn micros(text: String, micros: i64) -> WireValue {
         value(text, micros.to_be_bytes())
     }
-    let moments = [
+    let timestamps = [
         ("4714-11-24 00:00:00", " BC", -211_813_488_000_000_000),
         ("0001-01-01 00:00:00", "", -63_082_281_600_000_000),
         ("1999-12-31 23:59:59.999999", "", -1),
@@ -216,7 +216,7 @@ fn times() -> Vec<WireType> {
         ("294276-12-31 23:59:59.999999", "", 9_223_371_331_199_999_999),
     ];
     let with_infinities = |zone: &str| {
-        let mut values: Vec<_> = moments
+        let mut values: Vec<_> = timestamps
             .iter()
             .map(|(text, era, at)| micros(format!("{text}{zone}{era}"), *at))
             .collect();

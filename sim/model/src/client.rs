@@ -11,9 +11,9 @@ use crate::{Key, SetId, TxnId};
 #[derive(Clone, Debug)]
 pub enum Request {
     Read { range: BTreeSet<Key> },
-    Keep { key: Key },
-    Compare,
-    CommitAlone,
+    BufferWrite { key: Key },
+    Validate,
+    CommitOnePhase,
     Prepare { anchor: SetId },
     Decide,
     End { commit: bool },
@@ -21,31 +21,31 @@ pub enum Request {
 
 /// A replica set's response to a [`Request`].
 #[derive(Clone, Debug)]
-pub enum Answer {
+pub enum Response {
     Rows { rows: BTreeMap<Key, Vec<TxnId>>, is_doubtful: bool },
     Done,
-    Refused,
+    Rejected,
 }
 
 /// The phase of a transaction. `Reading` and `Writing` hold the number of requests issued so far.
 #[derive(Clone, Copy, PartialEq, Debug)]
-pub enum Stage {
+pub enum TxnPhase {
     Reading(usize),
     Writing(usize),
-    CommittingAlone,
+    CommittingOnePhase,
     Preparing,
-    Comparing,
+    Validating,
     Deciding,
     Ended,
 }
 
 /// A transaction's state on one participant, valid only within the leader term `term`.
 #[derive(Clone, Copy, Debug)]
-pub struct Part {
+pub struct Participant {
     pub term: u32,
     pub has_read: bool,
     pub has_written: bool,
-    pub is_doubtful: bool,
+    pub needs_validation: bool,
 }
 
 /// A client together with the coordinator of its single transaction.
@@ -54,24 +54,32 @@ pub struct Client {
     pub operation: OperationId,
     pub reads: Vec<BTreeSet<Key>>,
     pub writes: Vec<Key>,
-    pub stage: Stage,
+    pub phase: TxnPhase,
     /// The number of the current round of requests. Responses from earlier rounds are ignored.
     pub round: u32,
     /// The participants that have not yet responded in the current round.
     pub awaited: BTreeSet<SetId>,
-    pub parts: BTreeMap<SetId, Part>,
-    pub found: BTreeMap<Key, Vec<TxnId>>,
+    pub participants: BTreeMap<SetId, Participant>,
+    pub rows_read: BTreeMap<Key, Vec<TxnId>>,
     /// The round in which the coordinator crashes, or `None` if it does not.
-    pub dies_in: Option<u32>,
+    pub crash_round: Option<u32>,
 }
 
 impl Client {
     /// Returns the participants that hold writes. The first one is the primary participant.
     pub fn writers(&self) -> Vec<SetId> {
-        self.parts.iter().filter(|(_, part)| part.has_written).map(|(set, _)| *set).collect()
+        self.participants
+            .iter()
+            .filter(|(_, participant)| participant.has_written)
+            .map(|(set, _)| *set)
+            .collect()
     }
 
     pub fn readers(&self) -> Vec<SetId> {
-        self.parts.iter().filter(|(_, part)| part.has_read).map(|(set, _)| *set).collect()
+        self.participants
+            .iter()
+            .filter(|(_, participant)| participant.has_read)
+            .map(|(set, _)| *set)
+            .collect()
     }
 }

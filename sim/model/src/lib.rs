@@ -22,7 +22,7 @@ mod client;
 mod replica_set;
 mod world;
 
-pub use world::{Figures, run};
+pub use world::{RunStats, run};
 
 /// A key. Each key is a separate bucket.
 pub type Key = u8;
@@ -49,19 +49,19 @@ macro_rules! rules {
 }
 
 rules! {
-    CompareReads "reads from several replica sets are validated at commit";
-    CompareBehindPrepare "reads are validated only after all writes are prepared";
-    CompareRanges "whole ranges are validated, not only the rows found";
-    DoubtSnapshots "a snapshot taken during a prepare is always validated";
-    AnswerCommitted "a response waits until the entries it reflects are committed";
-    NameTerm "a transaction aborts if a participant's leader term has changed";
-    AskAnchor "an in-doubt participant asks the primary and never decides alone";
+    ValidateReads "reads from several replica sets are validated at commit";
+    ValidateAfterPrepare "reads are validated only after all writes are prepared";
+    ValidateRanges "whole ranges are validated, not only the rows found";
+    ValidateInDoubtSnapshots "a snapshot taken during a prepare is always validated";
+    RespondAfterCommit "a response waits until the entries it reflects are committed";
+    CheckTerm "a transaction aborts if a participant's leader term has changed";
+    AskPrimary "an in-doubt participant asks the primary and never decides alone";
     KeepDecisions "the primary keeps a commit decision until all have applied it";
-    DenyForGood "the primary never prepares a transaction it reported as aborted";
-    EndPrepared "a bucket is sent only when no prepared transaction writes to it";
-    OwnWhenGiven "the destination serves a bucket only after the source released it";
-    FollowAttempt "rows from a superseded migration attempt are ignored";
-    RefuseOlder "a migrated bucket rejects snapshots older than its arrival";
+    AbortIsFinal "the primary never prepares a transaction it reported as aborted";
+    DrainPrepared "a bucket is sent only when no prepared transaction writes to it";
+    OwnAfterRelease "the destination serves a bucket only after the source released it";
+    IgnoreStaleAttempts "rows from a superseded migration attempt are ignored";
+    RejectOlderSnapshots "a migrated bucket rejects snapshots older than its arrival";
     CoverRange "a range read that misses a bucket is retried";
 }
 
@@ -73,7 +73,7 @@ pub struct Rules {
 
 impl Rules {
     /// Returns whether `rule` is enabled.
-    pub fn keep(self, rule: Rule) -> bool {
+    pub fn is_enabled(self, rule: Rule) -> bool {
         self.without != Some(rule)
     }
 }
@@ -86,15 +86,15 @@ mod tests {
     fn with_all_rules_every_history_is_strictly_serializable() {
         let mut moves = 0;
         for seed in 0..300 {
-            let figures =
-                run(seed, Rules::default()).unwrap_or_else(|why| panic!("seed {seed}: {why}"));
-            moves += figures.moves;
+            let stats =
+                run(seed, Rules::default()).unwrap_or_else(|error| panic!("seed {seed}: {error}"));
+            moves += stats.moves;
         }
         assert!(moves > 1_000, "{moves} buckets moved");
     }
 
     #[test]
-    fn no_rule_can_be_left_out() {
+    fn every_rule_is_necessary() {
         for rule in Rule::ALL {
             let rules = Rules { without: Some(rule) };
             assert!(

@@ -6,7 +6,7 @@
 
 use std::process::ExitCode;
 
-use basalt_model::{Figures, Rule, Rules, run};
+use basalt_model::{Rule, Rules, RunStats, run};
 use clap::Parser;
 
 /// Runs the commit protocol model with all rules enabled, then with each rule disabled in turn.
@@ -22,38 +22,38 @@ struct Arguments {
 
 fn main() -> ExitCode {
     let Arguments { seeds, stories } = Arguments::parse();
-    let mut figures = Figures::default();
-    let mut is_sound = true;
+    let mut total = RunStats::default();
+    let mut passed = true;
     for seed in 0..seeds {
         match run(seed, Rules::default()) {
-            Ok(of) => {
-                figures.committed += of.committed;
-                figures.over_several_sets += of.over_several_sets;
-                figures.moves += of.moves;
-                figures.elections += of.elections;
+            Ok(stats) => {
+                total.committed += stats.committed;
+                total.distributed += stats.distributed;
+                total.moves += stats.moves;
+                total.elections += stats.elections;
             }
-            Err(why) => {
-                is_sound = false;
-                println!("seed {seed}, all rules: {why}");
+            Err(error) => {
+                passed = false;
+                println!("seed {seed}, all rules: {error}");
             }
         }
     }
-    let Figures { committed, over_several_sets, moves, elections } = figures;
+    let RunStats { committed, distributed, moves, elections } = total;
     println!(
-        "{committed} transactions committed, {over_several_sets} of them distributed; \
+        "{committed} transactions committed, {distributed} of them distributed; \
          {moves} buckets moved, {elections} leaders elected"
     );
     println!("\nfailed of {seeds}  without the rule that");
     for rule in Rule::ALL {
         let rules = Rules { without: Some(rule) };
-        let mut broken =
-            (0..seeds).filter_map(|seed| run(seed, rules).err().map(|why| (seed, why)));
-        let first = broken.next();
-        let count = broken.count() + usize::from(first.is_some());
+        let mut failures =
+            (0..seeds).filter_map(|seed| run(seed, rules).err().map(|error| (seed, error)));
+        let first = failures.next();
+        let count = failures.count() + usize::from(first.is_some());
         println!("{count:>15}  {}", rule.text());
-        if let Some((seed, why)) = first.filter(|_| stories) {
-            println!("                 seed {seed}: {why}\n");
+        if let Some((seed, error)) = first.filter(|_| stories) {
+            println!("                 seed {seed}: {error}\n");
         }
     }
-    if is_sound { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    if passed { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }

@@ -23,7 +23,7 @@ pub enum Entry {
     },
     Prepare {
         txn: TxnId,
-        prepared: Prepared,
+        prepared: PreparedTxn,
     },
     End {
         txn: TxnId,
@@ -34,7 +34,7 @@ pub enum Entry {
         to: SetId,
     },
     /// Cancels the migration of a bucket, because the destination did not acknowledge it.
-    Stay {
+    CancelMigration {
         key: Key,
     },
     Arrive {
@@ -43,7 +43,7 @@ pub enum Entry {
         attempt: Attempt,
         row: Vec<TxnId>,
     },
-    Given {
+    Released {
         key: Key,
         attempt: Attempt,
     },
@@ -55,39 +55,39 @@ pub enum Entry {
 
 /// A prepared transaction: its primary participant and the keys that it writes on this replica set.
 #[derive(Clone, Debug)]
-pub struct Prepared {
-    pub anchor: SetId,
+pub struct PreparedTxn {
+    pub primary: SetId,
     pub keys: BTreeSet<Key>,
 }
 
 /// A replica set's ownership state for one bucket.
 #[derive(Clone, Copy, PartialEq, Debug)]
-pub enum Holding {
+pub enum BucketState {
     Owned { epoch: u32, since: usize },
     Leaving { epoch: u32, to: SetId },
-    Given { epoch: u32, to: SetId, attempt: Attempt },
+    Released { epoch: u32, to: SetId, attempt: Attempt },
     Arriving { epoch: u32, attempt: Attempt },
 }
 
-impl Holding {
+impl BucketState {
     fn epoch(self) -> u32 {
         match self {
-            Holding::Owned { epoch, .. }
-            | Holding::Leaving { epoch, .. }
-            | Holding::Given { epoch, .. }
-            | Holding::Arriving { epoch, .. } => epoch,
+            BucketState::Owned { epoch, .. }
+            | BucketState::Leaving { epoch, .. }
+            | BucketState::Released { epoch, .. }
+            | BucketState::Arriving { epoch, .. } => epoch,
         }
     }
 }
 
 /// The leader's volatile state for an open transaction.
 #[derive(Clone, Debug)]
-pub struct Open {
+pub struct OpenTxn {
     /// The transaction's snapshot, which includes the log entries before this index.
-    at: usize,
+    snapshot: usize,
     /// Whether any transaction was prepared when the snapshot was taken. Such a transaction may
     /// already have committed on another participant, so the reads must be validated.
-    pub is_doubtful: bool,
+    pub needs_validation: bool,
     reads: BTreeSet<Key>,
     writes: BTreeSet<Key>,
 }
@@ -100,29 +100,29 @@ pub struct ReplicaSet {
     pub committed: usize,
     pub term: u32,
     /// The index of this term's first entry. The leader serves no requests until it is committed.
-    begins: usize,
+    term_start: usize,
     /// For each key, the transactions that wrote to it, each with the log index of its write.
     rows: BTreeMap<Key, Vec<(usize, TxnId)>>,
-    pub prepared: BTreeMap<TxnId, Prepared>,
+    pub prepared: BTreeMap<TxnId, PreparedTxn>,
     pub decided: BTreeSet<TxnId>,
-    pub holdings: BTreeMap<Key, Holding>,
-    open: BTreeMap<TxnId, Open>,
+    pub buckets: BTreeMap<Key, BucketState>,
+    open: BTreeMap<TxnId, OpenTxn>,
     /// The log indexes of `Arrive` entries that were ignored because their attempt was superseded.
-    late: BTreeSet<usize>,
+    stale_arrivals: BTreeSet<usize>,
     pub attempts: u32,
     rules: Rules,
 }
 
 /// The reason why a replica set rejected a request.
 #[derive(Clone, Copy, PartialEq, Debug)]
-pub enum Refusal {
+pub enum Rejection {
     /// The request may succeed if it is retried shortly.
     Wait,
     /// The transaction must abort.
-    Never,
+    Abort,
 }
 
-type Answered<T> = Result<T, Refusal>;
+type RequestResult<T> = Result<T, Rejection>;
 
 impl ReplicaSet {
     pub fn new(id: SetId, keys: impl Iterator<Item = Key>, rules: Rules) -> ReplicaSet {
@@ -131,13 +131,13 @@ impl ReplicaSet {
             log: vec![Entry::Elected],
             committed: 1,
             term: 1,
-            begins: 0,
+            term_start: 0,
             rows: BTreeMap::new(),
             prepared: BTreeMap::new(),
             decided: BTreeSet::new(),
-            holdings: keys.map(|key| (key, Holding::Owned { epoch: 1, since: 0 })).collect(),
+            buckets: keys.map(|key| (key, BucketState::Owned { epoch: 1, since: 0 })).collect(),
             open: BTreeMap::new(),
-            late: BTreeSet::new(),
+            stale_arrivals: BTreeSet::new(),
             attempts: 0,
             rules,
         }
@@ -147,13 +147,13 @@ impl ReplicaSet {
 
     /// Appends an entry and returns the log length that must be committed for it to be durable.
     pub fn append(&mut self, entry: Entry) -> usize {
-        self.show(self.log.len(), &entry);
+        self.apply_appended(self.log.len(), &entry);
         self.log.push(entry);
         self.log.len()
     }
 
     /// Applies the effects that an entry has as soon as it is appended, before it commits.
-    fn show(&mut self, index: usize, entry: &Entry) {
+    fn apply_appended(&mut self, index: usize, entry: &Entry) {
         match entry {
             Entry::Write { txn, keys } => self.write(index, *txn, keys),
             Entry::Prepare { txn, prepared } => {
@@ -163,14 +163,14 @@ impl ReplicaSet {
                 let Some(prepared) = self.prepared.remove(txn) else { return };
                 if *commit {
                     self.write(index, *txn, &prepared.keys);
-                    if self.rules.keep(Rule::KeepDecisions) {
+                    if self.rules.is_enabled(Rule::KeepDecisions) {
                         self.decided.insert(*txn);
                     }
                 }
             }
             // Migrated rows become visible only once their entry is committed.
             Entry::Arrive { key, row, .. }
-                if index < self.committed && !self.late.contains(&index) =>
+                if index < self.committed && !self.stale_arrivals.contains(&index) =>
             {
                 self.rows.insert(*key, row.iter().map(|txn| (index, *txn)).collect());
             }
@@ -187,51 +187,57 @@ impl ReplicaSet {
     /// Commits the first `length` entries and applies their changes to bucket ownership.
     pub fn commit(&mut self, length: usize) {
         for index in self.committed..length {
-            self.settle(index);
+            self.apply_committed(index);
         }
         self.committed = self.committed.max(length);
     }
 
     /// Applies the bucket ownership change of the committed entry at `index`, if it has one.
-    fn settle(&mut self, index: usize) {
-        let held = |set: &ReplicaSet, key: &Key| set.holdings.get(key).copied();
-        let (key, holding) = match &self.log[index] {
+    fn apply_committed(&mut self, index: usize) {
+        let held = |set: &ReplicaSet, key: &Key| set.buckets.get(key).copied();
+        let (key, state) = match &self.log[index] {
             Entry::Leave { key, to } => match held(self, key) {
-                Some(Holding::Owned { epoch, .. }) => (*key, Holding::Leaving { epoch, to: *to }),
+                Some(BucketState::Owned { epoch, .. }) => {
+                    (*key, BucketState::Leaving { epoch, to: *to })
+                }
                 _ => return,
             },
-            Entry::Stay { key } => match held(self, key) {
-                Some(Holding::Leaving { epoch, .. }) => {
-                    (*key, Holding::Owned { epoch, since: index })
+            Entry::CancelMigration { key } => match held(self, key) {
+                Some(BucketState::Leaving { epoch, .. }) => {
+                    (*key, BucketState::Owned { epoch, since: index })
                 }
                 _ => return,
             },
             Entry::Arrive { key, epoch, attempt, row } => {
                 let (key, epoch, attempt) = (*key, *epoch, *attempt);
-                if self.is_late(key, epoch, attempt) && self.rules.keep(Rule::FollowAttempt) {
-                    self.late.insert(index);
+                if self.is_superseded(key, epoch, attempt)
+                    && self.rules.is_enabled(Rule::IgnoreStaleAttempts)
+                {
+                    self.stale_arrivals.insert(index);
                     return;
                 }
                 self.rows.insert(key, row.iter().map(|txn| (index, *txn)).collect());
-                let is_served = !self.rules.keep(Rule::OwnWhenGiven);
-                let served = Holding::Owned { epoch, since: index };
-                (key, if is_served { served } else { Holding::Arriving { epoch, attempt } })
+                let is_served = !self.rules.is_enabled(Rule::OwnAfterRelease);
+                let served = BucketState::Owned { epoch, since: index };
+                (key, if is_served { served } else { BucketState::Arriving { epoch, attempt } })
             }
-            Entry::Given { key, attempt } => match held(self, key) {
-                Some(Holding::Leaving { epoch, to, .. }) => {
-                    (*key, Holding::Given { epoch, to, attempt: *attempt })
+            Entry::Released { key, attempt } => match held(self, key) {
+                Some(BucketState::Leaving { epoch, to, .. }) => {
+                    (*key, BucketState::Released { epoch, to, attempt: *attempt })
                 }
                 _ => return,
             },
             Entry::Own { key, attempt } => match held(self, key) {
-                Some(Holding::Arriving { epoch, attempt: came }) if came == *attempt => {
-                    (*key, Holding::Owned { epoch, since: index })
+                Some(BucketState::Arriving { epoch, attempt: received })
+                    if received == *attempt =>
+                {
+                    (*key, BucketState::Owned { epoch, since: index })
                 }
                 _ => return,
             },
             _ => return,
         };
-        self.holdings.insert(key, holding);
+        self.buckets.insert(key, state);
     }
 
     /// Starts a new leader term. The log keeps its committed entries and the next `kept` entries.
@@ -245,38 +251,38 @@ impl ReplicaSet {
             self.append(entry);
         }
         self.term += 1;
-        self.begins = self.log.len();
+        self.term_start = self.log.len();
         self.append(Entry::Elected);
     }
 
     /// Returns whether the leader may serve requests, which requires a committed entry from its own
     /// term.
-    pub fn serves(&self) -> bool {
-        self.committed > self.begins
+    pub fn is_serving(&self) -> bool {
+        self.committed > self.term_start
     }
 
     // Transactions
 
     pub fn owns(&self, key: Key) -> bool {
-        matches!(self.holdings.get(&key), Some(Holding::Owned { .. }))
+        matches!(self.buckets.get(&key), Some(BucketState::Owned { .. }))
     }
 
     /// Returns whether a prepared transaction other than `txn` writes to any of `keys`.
-    fn others_write(&self, txn: TxnId, keys: &BTreeSet<Key>) -> bool {
+    fn has_prepared_conflict(&self, txn: TxnId, keys: &BTreeSet<Key>) -> bool {
         let mut others = self.prepared.iter().filter(|(id, _)| **id != txn);
         others.any(|(_, prepared)| !prepared.keys.is_disjoint(keys))
     }
 
     /// Returns the state of transaction `txn`, opening it if necessary. `term` is the term in which
     /// the transaction first contacted this replica set. Fails if the state has been lost since.
-    fn open(&mut self, txn: TxnId, term: Option<u32>) -> Answered<&mut Open> {
+    fn open(&mut self, txn: TxnId, term: Option<u32>) -> RequestResult<&mut OpenTxn> {
         let is_lost = term.is_some_and(|term| term != self.term || !self.open.contains_key(&txn));
-        if is_lost && self.rules.keep(Rule::NameTerm) {
-            return Err(Refusal::Never);
+        if is_lost && self.rules.is_enabled(Rule::CheckTerm) {
+            return Err(Rejection::Abort);
         }
-        let (at, is_doubtful) = (self.log.len(), !self.prepared.is_empty());
+        let (snapshot, needs_validation) = (self.log.len(), !self.prepared.is_empty());
         let (reads, writes) = (BTreeSet::new(), BTreeSet::new());
-        Ok(self.open.entry(txn).or_insert(Open { at, is_doubtful, reads, writes }))
+        Ok(self.open.entry(txn).or_insert(OpenTxn { snapshot, needs_validation, reads, writes }))
     }
 
     /// Reads the locally owned keys of `range` at the transaction's snapshot.
@@ -288,38 +294,40 @@ impl ReplicaSet {
         txn: TxnId,
         term: Option<u32>,
         range: &BTreeSet<Key>,
-    ) -> Answered<(BTreeMap<Key, Vec<TxnId>>, usize, bool)> {
-        let Open { at, is_doubtful, .. } = *self.open(txn, term)?;
-        let here: BTreeSet<Key> = range.iter().copied().filter(|key| self.owns(*key)).collect();
-        if self.rules.keep(Rule::RefuseOlder) && here.iter().any(|key| !self.was_here(*key, at)) {
-            return Err(Refusal::Never);
+    ) -> RequestResult<(BTreeMap<Key, Vec<TxnId>>, usize, bool)> {
+        let OpenTxn { snapshot, needs_validation, .. } = *self.open(txn, term)?;
+        let owned: BTreeSet<Key> = range.iter().copied().filter(|key| self.owns(*key)).collect();
+        if self.rules.is_enabled(Rule::RejectOlderSnapshots)
+            && owned.iter().any(|key| !self.owned_since(*key, snapshot))
+        {
+            return Err(Rejection::Abort);
         }
         // Waiting is an optimization, not a rule: validation would reject this read anyway.
-        if self.others_write(txn, &here) {
-            return Err(Refusal::Wait);
+        if self.has_prepared_conflict(txn, &owned) {
+            return Err(Rejection::Wait);
         }
         let row = |key: &Key| {
             let written = self.rows.get(key).into_iter().flatten();
-            written.filter(|(index, _)| *index < at).map(|(_, txn)| *txn).collect::<Vec<_>>()
+            written.filter(|(index, _)| *index < snapshot).map(|(_, txn)| *txn).collect::<Vec<_>>()
         };
-        let rows: BTreeMap<Key, Vec<TxnId>> = here.iter().map(|key| (*key, row(key))).collect();
-        let compared = |(key, row): (&Key, &Vec<TxnId>)| {
-            (!row.is_empty() || self.rules.keep(Rule::CompareRanges)).then_some(*key)
+        let rows: BTreeMap<Key, Vec<TxnId>> = owned.iter().map(|key| (*key, row(key))).collect();
+        let validated = |(key, row): (&Key, &Vec<TxnId>)| {
+            (!row.is_empty() || self.rules.is_enabled(Rule::ValidateRanges)).then_some(*key)
         };
-        let reads: Vec<Key> = rows.iter().filter_map(compared).collect();
+        let reads: Vec<Key> = rows.iter().filter_map(validated).collect();
         self.open(txn, term)?.reads.extend(reads);
-        Ok((rows, at, is_doubtful))
+        Ok((rows, snapshot, needs_validation))
     }
 
     /// Returns whether this replica set has owned bucket `key` since before the snapshot `at`.
-    fn was_here(&self, key: Key, at: usize) -> bool {
-        matches!(self.holdings.get(&key), Some(Holding::Owned { since, .. }) if *since < at)
+    fn owned_since(&self, key: Key, at: usize) -> bool {
+        matches!(self.buckets.get(&key), Some(BucketState::Owned { since, .. }) if *since < at)
     }
 
     /// Buffers a write until its transaction commits.
-    pub fn keep(&mut self, txn: TxnId, term: Option<u32>, key: Key) -> Answered<()> {
+    pub fn buffer_write(&mut self, txn: TxnId, term: Option<u32>, key: Key) -> RequestResult<()> {
         if !self.owns(key) {
-            return Err(Refusal::Never);
+            return Err(Rejection::Abort);
         }
         self.open(txn, term)?.writes.insert(key);
         Ok(())
@@ -327,56 +335,63 @@ impl ReplicaSet {
 
     /// Validates the transaction's reads. Fails if a key that it read has since been written or
     /// migrated, or is written by another prepared transaction.
-    pub fn compare(&self, txn: TxnId, term: u32) -> Answered<()> {
-        let open =
-            self.open.get(&txn).filter(|_| term == self.term || !self.rules.keep(Rule::NameTerm));
+    pub fn validate(&self, txn: TxnId, term: u32) -> RequestResult<()> {
+        let open = self
+            .open
+            .get(&txn)
+            .filter(|_| term == self.term || !self.rules.is_enabled(Rule::CheckTerm));
         let Some(open) = open else {
-            return if self.rules.keep(Rule::NameTerm) { Err(Refusal::Never) } else { Ok(()) };
+            return if self.rules.is_enabled(Rule::CheckTerm) {
+                Err(Rejection::Abort)
+            } else {
+                Ok(())
+            };
         };
         let is_newer = |key: &Key| {
             self.rows
                 .get(key)
                 .into_iter()
                 .flatten()
-                .any(|(index, by)| *index >= open.at && *by != txn)
+                .any(|(index, by)| *index >= open.snapshot && *by != txn)
         };
-        let is_same = |key: &Key| self.was_here(*key, open.at) && !is_newer(key);
-        let is_valid = open.reads.iter().all(is_same) && !self.others_write(txn, &open.reads);
-        if is_valid { Ok(()) } else { Err(Refusal::Never) }
+        let is_same = |key: &Key| self.owned_since(*key, open.snapshot) && !is_newer(key);
+        let is_valid =
+            open.reads.iter().all(is_same) && !self.has_prepared_conflict(txn, &open.reads);
+        if is_valid { Ok(()) } else { Err(Rejection::Abort) }
     }
 
     /// Commits a transaction whose only participant is this replica set. Returns the log length
     /// that must be committed before responding.
-    pub fn commit_alone(&mut self, txn: TxnId, term: u32) -> Answered<usize> {
+    pub fn commit_one_phase(&mut self, txn: TxnId, term: u32) -> RequestResult<usize> {
         let writes = self.open(txn, Some(term))?.writes.clone();
-        self.compare(txn, term)?;
+        self.validate(txn, term)?;
         self.may_write(txn, &writes)?;
         self.open.remove(&txn);
         Ok(self.append(Entry::Write { txn, keys: writes }))
     }
 
-    fn may_write(&self, txn: TxnId, keys: &BTreeSet<Key>) -> Answered<()> {
+    fn may_write(&self, txn: TxnId, keys: &BTreeSet<Key>) -> RequestResult<()> {
         if !keys.iter().all(|key| self.owns(*key)) {
-            return Err(Refusal::Never);
+            return Err(Rejection::Abort);
         }
-        if self.others_write(txn, keys) { Err(Refusal::Wait) } else { Ok(()) }
+        if self.has_prepared_conflict(txn, keys) { Err(Rejection::Wait) } else { Ok(()) }
     }
 
     /// Logs the transaction's buffered writes as prepared. Returns the log length that must be
     /// committed before responding.
-    pub fn prepare(&mut self, txn: TxnId, term: u32, anchor: SetId) -> Answered<usize> {
+    pub fn prepare(&mut self, txn: TxnId, term: u32, primary: SetId) -> RequestResult<usize> {
         let keys = self.open(txn, Some(term))?.writes.clone();
         self.may_write(txn, &keys)?;
-        Ok(self.append(Entry::Prepare { txn, prepared: Prepared { anchor, keys } }))
+        Ok(self.append(Entry::Prepare { txn, prepared: PreparedTxn { primary, keys } }))
     }
 
     /// Logs the commit decision on the primary participant. Returns the log length that must be
     /// committed before responding, and fails if the transaction has already been aborted.
-    pub fn decide(&mut self, txn: TxnId) -> Answered<usize> {
+    pub fn decide(&mut self, txn: TxnId) -> RequestResult<usize> {
         if self.prepared.contains_key(&txn) {
             return Ok(self.append(Entry::End { txn, commit: true }));
         }
-        if self.decided.contains(&txn) { Ok(self.log.len()) } else { Err(Refusal::Never) }
+        if self.decided.contains(&txn) { Ok(self.log.len()) } else { Err(Rejection::Abort) }
     }
 
     /// Discards the transaction's volatile state and, if it is prepared, logs its outcome.
@@ -394,7 +409,7 @@ impl ReplicaSet {
         if self.decided.contains(&txn) {
             return (true, self.log.len());
         }
-        if self.prepared.contains_key(&txn) || self.rules.keep(Rule::DenyForGood) {
+        if self.prepared.contains_key(&txn) || self.rules.is_enabled(Rule::AbortIsFinal) {
             self.end(txn, false);
         }
         (false, self.log.len())
@@ -405,12 +420,12 @@ impl ReplicaSet {
     /// Returns the destination, new epoch and row of a bucket that is ready to migrate, or `None`
     /// if it is not ready. The row may include uncommitted writes, which is safe because they
     /// precede the entry that releases the bucket.
-    pub fn departure(&self, key: Key) -> Option<(SetId, u32, Vec<TxnId>)> {
-        let Some(Holding::Leaving { epoch, to }) = self.holdings.get(&key).copied() else {
+    pub fn outgoing_bucket(&self, key: Key) -> Option<(SetId, u32, Vec<TxnId>)> {
+        let Some(BucketState::Leaving { epoch, to }) = self.buckets.get(&key).copied() else {
             return None;
         };
         let is_written = self.prepared.values().any(|prepared| prepared.keys.contains(&key));
-        if is_written && self.rules.keep(Rule::EndPrepared) {
+        if is_written && self.rules.is_enabled(Rule::DrainPrepared) {
             return None;
         }
         let row = self.rows.get(&key).into_iter().flatten().map(|(_, txn)| *txn).collect();
@@ -418,9 +433,9 @@ impl ReplicaSet {
     }
 
     /// Returns whether a migration attempt has been superseded by a later attempt or epoch.
-    fn is_late(&self, key: Key, epoch: u32, attempt: Attempt) -> bool {
-        self.holdings.get(&key).is_some_and(|held| match held {
-            Holding::Arriving { epoch: known, attempt: newest } => {
+    fn is_superseded(&self, key: Key, epoch: u32, attempt: Attempt) -> bool {
+        self.buckets.get(&key).is_some_and(|held| match held {
+            BucketState::Arriving { epoch: known, attempt: newest } => {
                 (epoch, attempt) < (*known, *newest)
             }
             held => epoch <= held.epoch(),

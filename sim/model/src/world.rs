@@ -9,39 +9,39 @@ use basalt_jepsen::{CheckOptions, Model, check_list_append};
 use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::{RngCore, SeedableRng};
 
-use crate::client::{Answer, Client, Part, Request, Stage};
-use crate::replica_set::{Attempt, Entry, Holding, Refusal, ReplicaSet};
+use crate::client::{Client, Participant, Request, Response, TxnPhase};
+use crate::replica_set::{Attempt, BucketState, Entry, Rejection, ReplicaSet};
 use crate::{Key, Rule, Rules, SetId, TxnId};
 
 const SETS: usize = 3;
 const KEYS: Key = 6;
 /// The number of transactions per run. At most `CONCURRENCY` of them are active at a time.
 const TRANSACTIONS: TxnId = 60;
-const AT_ONCE: TxnId = 5;
+const CONCURRENCY: TxnId = 5;
 /// How long a coordinator waits for a round of responses.
-const PATIENCE: u64 = 400;
+const REQUEST_TIMEOUT: u64 = 400;
 /// How long a transaction stays prepared before the participant asks the primary for its outcome.
-const ORPHAN_AFTER: u64 = 250;
-const LOOK: u64 = 20;
+const IN_DOUBT_TIMEOUT: u64 = 250;
+const POLL_INTERVAL: u64 = 20;
 /// How long the source of a migration waits for an acknowledgment before it resends the bucket or
 /// cancels the migration.
-const SEND_PATIENCE: u64 = 150;
+const MIGRATION_TIMEOUT: u64 = 150;
 /// The time at which faults stop. All transactions and migrations must then finish before `END`.
 const HEALED_AT: u64 = 6_000;
 const END: u64 = 12_000;
 /// The maximum number of retries for a request that has to wait.
-const TRIES: u32 = 30;
+const RETRIES_MAX: u32 = 30;
 
 #[derive(Clone, Debug)]
 enum Event {
-    GoOn(TxnId),
-    Ask { set: SetId, txn: TxnId, round: u32, term: Option<u32>, request: Request, tries: u32 },
-    Answer { set: SetId, txn: TxnId, round: u32, term: u32, answer: Answer },
-    GiveUp { txn: TxnId, round: u32 },
+    Advance(TxnId),
+    Request { set: SetId, txn: TxnId, round: u32, term: Option<u32>, request: Request, tries: u32 },
+    Response { set: SetId, txn: TxnId, round: u32, term: u32, answer: Response },
+    Timeout { txn: TxnId, round: u32 },
     Committed { set: SetId, term: u32, length: usize },
     Elect(SetId),
     Move { key: Key, to: SetId },
-    Look(SetId),
+    Poll(SetId),
     AskOutcome { anchor: SetId, txn: TxnId, from: SetId },
     Outcome { set: SetId, txn: TxnId, commit: bool },
     Arrive { from: SetId, to: SetId, key: Key, epoch: u32, attempt: Attempt, row: Vec<TxnId> },
@@ -51,9 +51,9 @@ enum Event {
 
 /// Counters for one run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Figures {
+pub struct RunStats {
     pub committed: usize,
-    pub over_several_sets: usize,
+    pub distributed: usize,
     pub moves: usize,
     pub elections: usize,
 }
@@ -67,17 +67,17 @@ struct World {
     sets: Vec<ReplicaSet>,
     /// Responses held back until the log is committed, as (replica set, term, log length,
     /// response).
-    gated: Vec<(SetId, u32, usize, Event)>,
+    held_responses: Vec<(SetId, u32, usize, Event)>,
     clients: BTreeMap<TxnId, Client>,
-    begun: TxnId,
+    started: TxnId,
     /// The owner of each key according to the ring.
-    map: BTreeMap<Key, SetId>,
+    owners: BTreeMap<Key, SetId>,
     /// The time at which each replica set's leader first saw each prepared transaction.
     prepared_since: BTreeMap<(SetId, TxnId), u64>,
     /// The latest attempt to send each bucket, and the time of that attempt.
     sent: BTreeMap<(SetId, Key), (Attempt, u64)>,
     history: History,
-    figures: Figures,
+    stats: RunStats,
     rules: Rules,
 }
 
@@ -87,7 +87,7 @@ struct World {
 ///
 /// Returns an explanation if the history is not strictly serializable, or if a transaction is still
 /// in doubt or a bucket has no owner at the end.
-pub fn run(seed: u64, rules: Rules) -> Result<Figures, String> {
+pub fn run(seed: u64, rules: Rules) -> Result<RunStats, String> {
     let keys = |set: usize| (0..KEYS).filter(move |key| usize::from(*key) % SETS == set);
     let mut world = World {
         rng: ChaCha8Rng::seed_from_u64(seed),
@@ -96,19 +96,19 @@ pub fn run(seed: u64, rules: Rules) -> Result<Figures, String> {
         events: BTreeMap::new(),
         count: 0,
         sets: (0..SETS).map(|id| ReplicaSet::new(id, keys(id), rules)).collect(),
-        gated: Vec::new(),
+        held_responses: Vec::new(),
         clients: BTreeMap::new(),
-        begun: 0,
-        map: (0..KEYS).map(|key| (key, usize::from(key) % SETS)).collect(),
+        started: 0,
+        owners: (0..KEYS).map(|key| (key, usize::from(key) % SETS)).collect(),
         prepared_since: BTreeMap::new(),
         sent: BTreeMap::new(),
         history: History::new(),
-        figures: Figures::default(),
+        stats: RunStats::default(),
         rules,
     };
     world.plan_faults();
-    (0..AT_ONCE).for_each(|_| world.begin_next());
-    (0..SETS).for_each(|set| world.after(LOOK, Event::Look(set)));
+    (0..CONCURRENCY).for_each(|_| world.begin_next());
+    (0..SETS).for_each(|set| world.schedule(POLL_INTERVAL, Event::Poll(set)));
     while let Some(Reverse((now, number))) = world.queue.pop()
         && now < END
     {
@@ -117,7 +117,7 @@ pub fn run(seed: u64, rules: Rules) -> Result<Figures, String> {
             world.step(event);
         }
     }
-    world.judge()
+    world.check()
 }
 
 impl World {
@@ -125,7 +125,7 @@ impl World {
         self.rng.next_u64() % bound
     }
 
-    fn after(&mut self, delay: u64, event: Event) {
+    fn schedule(&mut self, delay: u64, event: Event) {
         self.count += 1;
         self.queue.push(Reverse((self.now + delay, self.count)));
         self.events.insert(self.count, event);
@@ -137,29 +137,29 @@ impl World {
         if self.now < HEALED_AT && self.below(100) == 0 {
             return;
         }
-        let late = if self.below(12) == 0 { self.below(PATIENCE * 2) } else { 0 };
+        let late = if self.below(12) == 0 { self.below(REQUEST_TIMEOUT * 2) } else { 0 };
         let delay = 1 + self.below(10) + late;
-        self.after(delay, event);
+        self.schedule(delay, event);
     }
 
     fn plan_faults(&mut self) {
         for _ in 0..self.below(12) {
             let (at, set) = (self.below(HEALED_AT), self.below(SETS as u64) as usize);
-            self.after(at, Event::Elect(set));
+            self.schedule(at, Event::Elect(set));
         }
         for _ in 0..self.below(60) {
             let (at, to) = (self.below(HEALED_AT), self.below(SETS as u64) as usize);
             let key = self.below(u64::from(KEYS)) as Key;
-            self.after(at, Event::Move { key, to });
+            self.schedule(at, Event::Move { key, to });
         }
     }
 
     /// Sends a leader's response once its log is committed up to `length`.
-    fn tell(&mut self, set: SetId, length: usize, event: Event) {
-        if self.sets[set].committed >= length || !self.rules.keep(Rule::AnswerCommitted) {
+    fn respond(&mut self, set: SetId, length: usize, event: Event) {
+        if self.sets[set].committed >= length || !self.rules.is_enabled(Rule::RespondAfterCommit) {
             return self.send(event);
         }
-        self.gated.push((set, self.sets[set].term, length, event));
+        self.held_responses.push((set, self.sets[set].term, length, event));
     }
 
     fn append(&mut self, set: SetId, entry: Entry) -> usize {
@@ -172,86 +172,86 @@ impl World {
     fn replicate(&mut self, set: SetId) {
         let (term, length) = (self.sets[set].term, self.sets[set].log.len());
         let delay = 3 + self.below(40);
-        self.after(delay, Event::Committed { set, term, length });
+        self.schedule(delay, Event::Committed { set, term, length });
     }
 
     fn step(&mut self, event: Event) {
         match event {
-            Event::GoOn(txn) => self.go_on(txn),
-            Event::Ask { set, txn, round, term, request, tries } => {
+            Event::Advance(txn) => self.advance(txn),
+            Event::Request { set, txn, round, term, request, tries } => {
                 self.serve(set, (txn, round, term), request, tries);
             }
-            Event::Answer { set, txn, round, term, answer } => {
-                self.answered(set, (txn, round, term), answer);
+            Event::Response { set, txn, round, term, answer: response } => {
+                self.on_response(set, (txn, round, term), response);
             }
-            Event::GiveUp { txn, round } => {
+            Event::Timeout { txn, round } => {
                 let client = &self.clients[&txn];
                 let waits = client.round == round && !client.awaited.is_empty();
-                if waits && client.stage != Stage::Ended {
-                    self.give_up(txn);
+                if waits && client.phase != TxnPhase::Ended {
+                    self.on_timeout(txn);
                 }
             }
             Event::Committed { set, term, length } => self.committed(set, term, length),
             Event::Elect(set) => {
-                self.figures.elections += 1;
+                self.stats.elections += 1;
                 let tail = self.sets[set].log.len() - self.sets[set].committed;
                 let kept = self.below(tail as u64 + 1) as usize;
                 self.sets[set].elect(kept);
-                self.gated.retain(|(of, ..)| *of != set);
+                self.held_responses.retain(|(of, ..)| *of != set);
                 self.prepared_since.retain(|(of, _), _| *of != set);
                 self.sent.retain(|(of, _), _| *of != set);
                 self.replicate(set);
             }
             Event::Move { key, to } => {
-                let from = self.map[&key];
-                if from != to && self.sets[from].serves() && self.sets[from].owns(key) {
+                let from = self.owners[&key];
+                if from != to && self.sets[from].is_serving() && self.sets[from].owns(key) {
                     self.append(from, Entry::Leave { key, to });
                     if self.below(4) == 0 {
                         let soon = self.below(100);
-                        self.after(soon, Event::Elect(from));
+                        self.schedule(soon, Event::Elect(from));
                     }
                 }
             }
-            Event::Look(set) => {
-                if self.sets[set].serves() {
-                    self.look_at_transactions(set);
-                    self.look_at_buckets(set);
+            Event::Poll(set) => {
+                if self.sets[set].is_serving() {
+                    self.resolve_in_doubt(set);
+                    self.advance_migrations(set);
                 }
-                self.after(LOOK, Event::Look(set));
+                self.schedule(POLL_INTERVAL, Event::Poll(set));
             }
-            Event::AskOutcome { anchor, txn, from } => {
-                if self.sets[anchor].serves() {
-                    let (commit, length) = self.sets[anchor].outcome(txn);
-                    self.replicate(anchor);
-                    self.tell(anchor, length, Event::Outcome { set: from, txn, commit });
+            Event::AskOutcome { anchor: primary, txn, from } => {
+                if self.sets[primary].is_serving() {
+                    let (commit, length) = self.sets[primary].outcome(txn);
+                    self.replicate(primary);
+                    self.respond(primary, length, Event::Outcome { set: from, txn, commit });
                 }
             }
             Event::Outcome { set, txn, commit } => {
-                if self.sets[set].serves() {
+                if self.sets[set].is_serving() {
                     self.sets[set].end(txn, commit);
                     self.replicate(set);
                 }
             }
             Event::Arrive { from, to, key, epoch, attempt, row } => {
-                if self.sets[to].serves() {
+                if self.sets[to].is_serving() {
                     let length = self.append(to, Entry::Arrive { key, epoch, attempt, row });
-                    self.tell(to, length, Event::Arrived { from, key, attempt });
+                    self.respond(to, length, Event::Arrived { from, key, attempt });
                 }
             }
             Event::Arrived { from, key, attempt } => {
                 let set = &self.sets[from];
                 let is_newest =
                     self.sent.get(&(from, key)).is_some_and(|(sent, _)| *sent == attempt);
-                let leaves = matches!(set.holdings.get(&key), Some(Holding::Leaving { .. }));
-                if set.serves() && is_newest && leaves {
+                let leaves = matches!(set.buckets.get(&key), Some(BucketState::Leaving { .. }));
+                if set.is_serving() && is_newest && leaves {
                     // Stop resending while the release is uncommitted, because a new attempt would
                     // make the destination ignore the one being released.
                     self.sent.insert((from, key), (attempt, END));
-                    self.append(from, Entry::Given { key, attempt });
+                    self.append(from, Entry::Released { key, attempt });
                 }
             }
             Event::Own { set, key, attempt } => {
-                if self.sets[set].serves() {
+                if self.sets[set].is_serving() {
                     self.append(set, Entry::Own { key, attempt });
                 }
             }
@@ -264,16 +264,16 @@ impl World {
         }
         self.sets[set].commit(length);
         let committed = self.sets[set].committed;
-        let (free, rest) = std::mem::take(&mut self.gated)
+        let (free, rest) = std::mem::take(&mut self.held_responses)
             .into_iter()
             .partition(|(of, _, length, _)| *of == set && *length <= committed);
-        self.gated = rest;
+        self.held_responses = rest;
         let free: Vec<(SetId, u32, usize, Event)> = free;
         free.into_iter().for_each(|(.., event)| self.send(event));
         for key in 0..KEYS {
-            if self.sets[set].owns(key) && self.map[&key] != set {
-                self.figures.moves += 1;
-                self.map.insert(key, set);
+            if self.sets[set].owns(key) && self.owners[&key] != set {
+                self.stats.moves += 1;
+                self.owners.insert(key, set);
             }
         }
     }
@@ -289,16 +289,18 @@ impl World {
     ) {
         let set = &mut self.sets[at];
         let of = term.unwrap_or(set.term);
-        let done = |length: usize| (length, Answer::Done);
+        let done = |length: usize| (length, Response::Done);
         let served = match &request {
-            _ if !set.serves() => Err(Refusal::Wait),
-            Request::Read { range } => set
-                .read(txn, term, range)
-                .map(|(rows, length, is_doubtful)| (length, Answer::Rows { rows, is_doubtful })),
-            Request::Keep { key } => set.keep(txn, term, *key).map(|()| done(0)),
-            Request::Compare => set.compare(txn, of).map(|()| done(0)),
-            Request::CommitAlone => set.commit_alone(txn, of).map(done),
-            Request::Prepare { anchor } => set.prepare(txn, of, *anchor).map(done),
+            _ if !set.is_serving() => Err(Rejection::Wait),
+            Request::Read { range } => {
+                set.read(txn, term, range).map(|(rows, length, needs_validation)| {
+                    (length, Response::Rows { rows, is_doubtful: needs_validation })
+                })
+            }
+            Request::BufferWrite { key } => set.buffer_write(txn, term, *key).map(|()| done(0)),
+            Request::Validate => set.validate(txn, of).map(|()| done(0)),
+            Request::CommitOnePhase => set.commit_one_phase(txn, of).map(done),
+            Request::Prepare { anchor: primary } => set.prepare(txn, of, *primary).map(done),
             Request::Decide => set.decide(txn).map(done),
             Request::End { commit } => {
                 set.end(txn, *commit);
@@ -307,29 +309,33 @@ impl World {
         };
         let term_now = set.term;
         self.replicate(at);
-        let (length, answer) = match served {
+        let (length, response) = match served {
             Ok(served) => served,
-            Err(Refusal::Wait) if tries < TRIES => {
-                let again = Event::Ask { set: at, txn, round, term, request, tries: tries + 1 };
-                return self.after(8, again);
+            Err(Rejection::Wait) if tries < RETRIES_MAX => {
+                let again = Event::Request { set: at, txn, round, term, request, tries: tries + 1 };
+                return self.schedule(8, again);
             }
-            Err(_) => (0, Answer::Refused),
+            Err(_) => (0, Response::Rejected),
         };
-        self.tell(at, length, Event::Answer { set: at, txn, round, term: term_now, answer });
+        self.respond(
+            at,
+            length,
+            Event::Response { set: at, txn, round, term: term_now, answer: response },
+        );
     }
 
     /// Asks the primary participant for the outcome of each transaction that has been in doubt for
     /// too long.
-    fn look_at_transactions(&mut self, set: SetId) {
+    fn resolve_in_doubt(&mut self, set: SetId) {
         let prepared: Vec<(TxnId, SetId)> =
-            self.sets[set].prepared.iter().map(|(txn, of)| (*txn, of.anchor)).collect();
-        for (txn, anchor) in prepared {
+            self.sets[set].prepared.iter().map(|(txn, of)| (*txn, of.primary)).collect();
+        for (txn, primary) in prepared {
             let since = *self.prepared_since.entry((set, txn)).or_insert(self.now);
-            if self.now < since + ORPHAN_AFTER {
+            if self.now < since + IN_DOUBT_TIMEOUT {
                 continue;
             }
-            if self.rules.keep(Rule::AskAnchor) {
-                self.send(Event::AskOutcome { anchor, txn, from: set });
+            if self.rules.is_enabled(Rule::AskPrimary) {
+                self.send(Event::AskOutcome { anchor: primary, txn, from: set });
             } else {
                 self.append(set, Entry::End { txn, commit: false });
             }
@@ -338,30 +344,32 @@ impl World {
 
     /// Advances the outgoing migrations of replica set `from`: sends or resends buckets, cancels
     /// migrations, and notifies the destinations of released buckets.
-    fn look_at_buckets(&mut self, from: SetId) {
+    fn advance_migrations(&mut self, from: SetId) {
         for key in 0..KEYS {
-            let holding = self.sets[from].holdings.get(&key).copied();
-            if !matches!(holding, Some(Holding::Leaving { .. })) {
+            let holding = self.sets[from].buckets.get(&key).copied();
+            if !matches!(holding, Some(BucketState::Leaving { .. })) {
                 self.sent.remove(&(from, key));
             }
             match holding {
-                Some(Holding::Leaving { .. }) => {
+                Some(BucketState::Leaving { .. }) => {
                     let sent = self.sent.get(&(from, key)).map(|(_, at)| *at);
-                    if sent.is_some_and(|at| self.now < at + SEND_PATIENCE) {
+                    if sent.is_some_and(|at| self.now < at + MIGRATION_TIMEOUT) {
                         continue;
                     }
                     if sent.is_some() && self.below(2) == 0 {
                         self.sent.remove(&(from, key));
-                        self.append(from, Entry::Stay { key });
+                        self.append(from, Entry::CancelMigration { key });
                         continue;
                     }
-                    let Some((to, epoch, row)) = self.sets[from].departure(key) else { continue };
+                    let Some((to, epoch, row)) = self.sets[from].outgoing_bucket(key) else {
+                        continue;
+                    };
                     self.sets[from].attempts += 1;
                     let attempt = (self.sets[from].term, self.sets[from].attempts);
                     self.sent.insert((from, key), (attempt, self.now));
                     self.send(Event::Arrive { from, to, key, epoch, attempt, row });
                 }
-                Some(Holding::Given { to, attempt, .. }) if self.map[&key] == from => {
+                Some(BucketState::Released { to, attempt, .. }) if self.owners[&key] == from => {
                     self.send(Event::Own { set: to, key, attempt });
                 }
                 _ => {}
@@ -372,11 +380,11 @@ impl World {
     // Coordinators
 
     fn begin_next(&mut self) {
-        if self.begun == TRANSACTIONS {
+        if self.started == TRANSACTIONS {
             return;
         }
-        self.begun += 1;
-        let txn = self.begun;
+        self.started += 1;
+        let txn = self.started;
         let range = |world: &mut World| {
             let first = world.below(u64::from(KEYS)) as Key;
             let last = (first + world.below(3) as Key).min(KEYS - 1);
@@ -390,7 +398,7 @@ impl World {
         let delay = self.below(60);
         let dies_in = (self.below(8) == 0).then(|| 1 + self.below(6) as u32);
         self.add_client(txn, reads, writes.into_iter().collect(), dies_in);
-        self.after(delay, Event::GoOn(txn));
+        self.schedule(delay, Event::Advance(txn));
     }
 
     fn add_client(
@@ -398,7 +406,7 @@ impl World {
         txn: TxnId,
         reads: Vec<BTreeSet<Key>>,
         writes: Vec<Key>,
-        dies_in: Option<u32>,
+        crash_round: Option<u32>,
     ) {
         let atom = |number: i64| Atom::from(number);
         let read =
@@ -413,31 +421,31 @@ impl World {
             operation,
             reads,
             writes,
-            stage: Stage::Reading(0),
+            phase: TxnPhase::Reading(0),
             round: 0,
             awaited: BTreeSet::new(),
-            parts: BTreeMap::new(),
-            found: BTreeMap::new(),
-            dies_in,
+            participants: BTreeMap::new(),
+            rows_read: BTreeMap::new(),
+            crash_round,
         };
         self.clients.insert(txn, client);
     }
 
     /// Sends a round of requests and starts its timeout, unless the coordinator crashes in this
     /// round.
-    fn ask(&mut self, txn: TxnId, asked: Vec<(SetId, Request)>) {
+    fn send_round(&mut self, txn: TxnId, requests: Vec<(SetId, Request)>) {
         let Some(client) = self.clients.get_mut(&txn) else { return };
         client.round += 1;
-        client.awaited = asked.iter().map(|(set, _)| *set).collect();
+        client.awaited = requests.iter().map(|(set, _)| *set).collect();
         let round = client.round;
-        if client.dies_in == Some(round) {
-            client.stage = Stage::Ended;
+        if client.crash_round == Some(round) {
+            client.phase = TxnPhase::Ended;
             return self.begin_next();
         }
-        let term = |set: &SetId| client.parts.get(set).map(|part| part.term);
-        let asked: Vec<Event> = asked
+        let term = |set: &SetId| client.participants.get(set).map(|part| part.term);
+        let requests: Vec<Event> = requests
             .into_iter()
-            .map(|(set, request)| Event::Ask {
+            .map(|(set, request)| Event::Request {
                 set,
                 txn,
                 round,
@@ -446,106 +454,132 @@ impl World {
                 tries: 0,
             })
             .collect();
-        asked.into_iter().for_each(|event| self.send(event));
-        self.after(PATIENCE, Event::GiveUp { txn, round });
+        requests.into_iter().for_each(|event| self.send(event));
+        self.schedule(REQUEST_TIMEOUT, Event::Timeout { txn, round });
     }
 
     /// Advances a transaction to its next step, once all responses of the current round have
     /// arrived.
-    fn go_on(&mut self, txn: TxnId) {
+    fn advance(&mut self, txn: TxnId) {
         let client = &self.clients[&txn];
         let (writers, readers) = (client.writers(), client.readers());
-        let is_alone = client.parts.len() == 1;
-        let (stage, asked) = match client.stage {
-            Stage::Reading(done) if done < client.reads.len() => {
+        let is_single_set = client.participants.len() == 1;
+        let (stage, requests) = match client.phase {
+            TxnPhase::Reading(done) if done < client.reads.len() => {
                 let range = &client.reads[done];
-                let owners: BTreeSet<SetId> = range.iter().map(|key| self.map[key]).collect();
+                let owners: BTreeSet<SetId> = range.iter().map(|key| self.owners[key]).collect();
                 let read = |set| (set, Request::Read { range: range.clone() });
-                (Stage::Reading(done + 1), owners.into_iter().map(read).collect())
+                (TxnPhase::Reading(done + 1), owners.into_iter().map(read).collect())
             }
-            Stage::Reading(_) => return self.next_stage(txn, Stage::Writing(0)),
-            Stage::Writing(done) if done < client.writes.len() => {
+            TxnPhase::Reading(_) => return self.enter_phase(txn, TxnPhase::Writing(0)),
+            TxnPhase::Writing(done) if done < client.writes.len() => {
                 let key = client.writes[done];
-                (Stage::Writing(done + 1), vec![(self.map[&key], Request::Keep { key })])
+                (
+                    TxnPhase::Writing(done + 1),
+                    vec![(self.owners[&key], Request::BufferWrite { key })],
+                )
             }
-            Stage::Writing(_) if is_alone && !writers.is_empty() => {
-                (Stage::CommittingAlone, vec![(writers[0], Request::CommitAlone)])
+            TxnPhase::Writing(_) if is_single_set && !writers.is_empty() => {
+                (TxnPhase::CommittingOnePhase, vec![(writers[0], Request::CommitOnePhase)])
             }
-            Stage::Writing(_) if !writers.is_empty() => {
-                let anchor = writers[0];
-                let prepare =
-                    writers.iter().map(|set| (*set, Request::Prepare { anchor })).collect();
-                if self.rules.keep(Rule::CompareBehindPrepare) {
-                    (Stage::Preparing, prepare)
+            TxnPhase::Writing(_) if !writers.is_empty() => {
+                let primary = writers[0];
+                let prepare = writers
+                    .iter()
+                    .map(|set| (*set, Request::Prepare { anchor: primary }))
+                    .collect();
+                if self.rules.is_enabled(Rule::ValidateAfterPrepare) {
+                    (TxnPhase::Preparing, prepare)
                 } else {
                     // With the rule disabled, validate before preparing.
-                    (Stage::Comparing, readers.iter().map(|set| (*set, Request::Compare)).collect())
+                    (
+                        TxnPhase::Validating,
+                        readers.iter().map(|set| (*set, Request::Validate)).collect(),
+                    )
                 }
             }
-            Stage::Writing(_) => {
-                let part = client.parts.values().next();
-                let is_doubtful = part.is_some_and(|part| part.is_doubtful);
-                let doubts = is_doubtful && self.rules.keep(Rule::DoubtSnapshots);
-                if is_alone && !doubts || !self.rules.keep(Rule::CompareReads) {
+            TxnPhase::Writing(_) => {
+                let part = client.participants.values().next();
+                let needs_validation = part.is_some_and(|part| part.needs_validation);
+                let must_validate =
+                    needs_validation && self.rules.is_enabled(Rule::ValidateInDoubtSnapshots);
+                if is_single_set && !must_validate || !self.rules.is_enabled(Rule::ValidateReads) {
                     return self.finish(txn, Outcome::Ok);
                 }
-                (Stage::Comparing, readers.iter().map(|set| (*set, Request::Compare)).collect())
+                (
+                    TxnPhase::Validating,
+                    readers.iter().map(|set| (*set, Request::Validate)).collect(),
+                )
             }
-            Stage::Preparing if self.rules.keep(Rule::CompareBehindPrepare) => {
-                let compared =
-                    if self.rules.keep(Rule::CompareReads) { readers } else { Vec::new() };
-                (Stage::Comparing, compared.iter().map(|set| (*set, Request::Compare)).collect())
+            TxnPhase::Preparing if self.rules.is_enabled(Rule::ValidateAfterPrepare) => {
+                let validated =
+                    if self.rules.is_enabled(Rule::ValidateReads) { readers } else { Vec::new() };
+                (
+                    TxnPhase::Validating,
+                    validated.iter().map(|set| (*set, Request::Validate)).collect(),
+                )
             }
-            Stage::Comparing if writers.is_empty() => return self.finish(txn, Outcome::Ok),
-            Stage::Comparing if !self.rules.keep(Rule::CompareBehindPrepare) => {
-                let anchor = writers[0];
-                let prepare =
-                    writers.iter().map(|set| (*set, Request::Prepare { anchor })).collect();
-                (Stage::Preparing, prepare)
+            TxnPhase::Validating if writers.is_empty() => return self.finish(txn, Outcome::Ok),
+            TxnPhase::Validating if !self.rules.is_enabled(Rule::ValidateAfterPrepare) => {
+                let primary = writers[0];
+                let prepare = writers
+                    .iter()
+                    .map(|set| (*set, Request::Prepare { anchor: primary }))
+                    .collect();
+                (TxnPhase::Preparing, prepare)
             }
-            Stage::Preparing | Stage::Comparing => {
-                (Stage::Deciding, vec![(writers[0], Request::Decide)])
+            TxnPhase::Preparing | TxnPhase::Validating => {
+                (TxnPhase::Deciding, vec![(writers[0], Request::Decide)])
             }
-            Stage::CommittingAlone | Stage::Deciding => return self.finish(txn, Outcome::Ok),
-            Stage::Ended => return,
+            TxnPhase::CommittingOnePhase | TxnPhase::Deciding => {
+                return self.finish(txn, Outcome::Ok);
+            }
+            TxnPhase::Ended => return,
         };
         if let Some(client) = self.clients.get_mut(&txn) {
-            client.stage = stage;
+            client.phase = stage;
         }
-        if asked.is_empty() { self.go_on(txn) } else { self.ask(txn, asked) }
+        if requests.is_empty() { self.advance(txn) } else { self.send_round(txn, requests) }
     }
 
-    fn next_stage(&mut self, txn: TxnId, stage: Stage) {
+    fn enter_phase(&mut self, txn: TxnId, stage: TxnPhase) {
         if let Some(client) = self.clients.get_mut(&txn) {
-            client.stage = stage;
+            client.phase = stage;
         }
-        self.go_on(txn);
+        self.advance(txn);
     }
 
-    fn answered(&mut self, set: SetId, (txn, round, term): (TxnId, u32, u32), answer: Answer) {
+    fn on_response(
+        &mut self,
+        set: SetId,
+        (txn, round, term): (TxnId, u32, u32),
+        response: Response,
+    ) {
         let rules = self.rules;
         let Some(client) = self.clients.get_mut(&txn) else { return };
-        if client.round != round || client.stage == Stage::Ended || !client.awaited.remove(&set) {
+        if client.round != round || client.phase == TxnPhase::Ended || !client.awaited.remove(&set)
+        {
             return;
         }
-        let unused = Part { term, has_read: false, has_written: false, is_doubtful: false };
-        let part = client.parts.entry(set).or_insert(unused);
-        match answer {
-            Answer::Refused => return self.finish(txn, Outcome::Fail),
-            Answer::Rows { rows, is_doubtful } => {
+        let unused =
+            Participant { term, has_read: false, has_written: false, needs_validation: false };
+        let part = client.participants.entry(set).or_insert(unused);
+        match response {
+            Response::Rejected => return self.finish(txn, Outcome::Fail),
+            Response::Rows { rows, is_doubtful: needs_validation } => {
                 part.has_read = true;
-                part.is_doubtful = is_doubtful;
-                client.found.extend(rows);
+                part.needs_validation = needs_validation;
+                client.rows_read.extend(rows);
             }
-            Answer::Done => part.has_written |= matches!(client.stage, Stage::Writing(_)),
+            Response::Done => part.has_written |= matches!(client.phase, TxnPhase::Writing(_)),
         }
         if !client.awaited.is_empty() {
             return;
         }
-        if let Stage::Reading(done) = client.stage {
+        if let TxnPhase::Reading(done) = client.phase {
             let range = &client.reads[done - 1];
-            if !range.iter().all(|key| client.found.contains_key(key))
-                && rules.keep(Rule::CoverRange)
+            if !range.iter().all(|key| client.rows_read.contains_key(key))
+                && rules.is_enabled(Rule::CoverRange)
             {
                 return self.finish(txn, Outcome::Fail);
             }
@@ -553,36 +587,36 @@ impl World {
         // Sometimes add client think time.
         match self.below(4) {
             0 => {
-                let pause = self.below(PATIENCE);
-                self.after(pause, Event::GoOn(txn));
+                let pause = self.below(REQUEST_TIMEOUT);
+                self.schedule(pause, Event::Advance(txn));
             }
-            _ => self.go_on(txn),
+            _ => self.advance(txn),
         }
     }
 
     /// Handles a request timeout. A commit decision is retried. Otherwise the transaction ends,
     /// with an unknown outcome if it may have committed.
-    fn give_up(&mut self, txn: TxnId) {
-        match self.clients[&txn].stage {
-            Stage::Deciding if self.now < END - 2 * PATIENCE => {
-                let anchor = self.clients[&txn].writers()[0];
-                self.ask(txn, vec![(anchor, Request::Decide)]);
+    fn on_timeout(&mut self, txn: TxnId) {
+        match self.clients[&txn].phase {
+            TxnPhase::Deciding if self.now < END - 2 * REQUEST_TIMEOUT => {
+                let primary = self.clients[&txn].writers()[0];
+                self.send_round(txn, vec![(primary, Request::Decide)]);
             }
-            Stage::Deciding | Stage::CommittingAlone => self.finish(txn, Outcome::Info),
+            TxnPhase::Deciding | TxnPhase::CommittingOnePhase => self.finish(txn, Outcome::Info),
             _ => self.finish(txn, Outcome::Fail),
         }
     }
 
     fn finish(&mut self, txn: TxnId, outcome: Outcome) {
         let Some(client) = self.clients.get_mut(&txn) else { return };
-        let is_decided = client.stage == Stage::Deciding && outcome == Outcome::Ok;
-        client.stage = Stage::Ended;
+        let is_decided = client.phase == TxnPhase::Deciding && outcome == Outcome::Ok;
+        client.phase = TxnPhase::Ended;
         let none = Vec::new();
         let lists: Vec<(Key, Vec<Atom>)> = client
             .reads
             .iter()
             .flatten()
-            .map(|key| (*key, client.found.get(key).unwrap_or(&none)))
+            .map(|key| (*key, client.rows_read.get(key).unwrap_or(&none)))
             .map(|(key, row)| (key, row.iter().map(|txn| Atom::from(i64::from(*txn))).collect()))
             .collect();
         let atom = |key: Key| Atom::from(i64::from(key));
@@ -592,22 +626,22 @@ impl World {
         let steps: Vec<Step<'_>> = read.chain(append).collect();
         self.history.complete(client.operation, self.now as i64, outcome, &steps);
         if outcome == Outcome::Ok {
-            self.figures.committed += 1;
-            self.figures.over_several_sets += usize::from(client.parts.len() > 1);
+            self.stats.committed += 1;
+            self.stats.distributed += usize::from(client.participants.len() > 1);
         }
-        let parts: Vec<SetId> = client.parts.keys().copied().collect();
+        let parts: Vec<SetId> = client.participants.keys().copied().collect();
         let round = client.round + 1;
         client.round = round;
         for set in parts {
             let request = Request::End { commit: is_decided };
-            self.send(Event::Ask { set, txn, round, term: None, request, tries: 0 });
+            self.send(Event::Request { set, txn, round, term: None, request, tries: 0 });
         }
         self.begin_next();
     }
 
     // Final checks
 
-    fn judge(mut self) -> Result<Figures, String> {
+    fn check(mut self) -> Result<RunStats, String> {
         for set in &self.sets {
             if let Some(txn) = set.prepared.keys().next() {
                 return Err(format!(
@@ -623,22 +657,24 @@ impl World {
         for key in all {
             let owner = self.sets.iter_mut().find(|set| set.owns(key));
             let Some(owner) = owner else {
-                let held: Vec<_> = self.sets.iter().map(|set| set.holdings.get(&key)).collect();
+                let held: Vec<_> = self.sets.iter().map(|set| set.buckets.get(&key)).collect();
                 return Err(format!("bucket {key} has no owner: {held:?}"));
             };
             let row = owner.read(txn, None, &BTreeSet::from([key])).map(|(rows, ..)| rows);
             let rows = row.map_err(|why| format!("bucket {key} cannot be read: {why:?}"))?;
-            self.clients.entry(txn).and_modify(|client| client.found.extend(rows));
+            self.clients.entry(txn).and_modify(|client| client.rows_read.extend(rows));
         }
         self.finish(txn, Outcome::Ok);
         let options = CheckOptions { examples_max: 1, ..CheckOptions::default() };
         let verdict =
             check_list_append(&self.history, &options).map_err(|error| error.to_string())?;
         if verdict.satisfies(Model::StrictSerializable) {
-            return Ok(self.figures);
+            return Ok(self.stats);
         }
-        let worst =
-            verdict.anomalies.first().map(|worst| (worst.kind.meaning(), worst.story.join("\n  ")));
+        let worst = verdict
+            .anomalies
+            .first()
+            .map(|worst| (worst.kind.description(), worst.explanation.join("\n  ")));
         let (meaning, story) = worst.unwrap_or_default();
         Err(format!("{meaning}:\n  {story}"))
     }

@@ -12,25 +12,25 @@ use crate::workload::{ACCOUNT_START, ACCOUNTS, History, Op, Operation, Outcome, 
 
 /// The maximum number of indeterminate transfers for which all accounts are checked together. Above
 /// it, each account is checked separately, because the number of subsets is exponential.
-const OPEN_TOGETHER_MAX: usize = 10;
+const JOINT_CHECK_MAX: usize = 10;
 
 type Balances = [i64; ACCOUNTS as usize];
 
 /// Checks every successful read of the accounts or of a pair, and returns the first violation.
-pub fn judge(history: &History) -> Result<(), String> {
+pub fn check(history: &History) -> Result<(), String> {
     let operations = history.operations();
-    let is_transfer = |o: &&Operation<'_>| matches!(o.begun.op, Op::Transfer { .. });
-    let made: Vec<&Operation<'_>> = operations.iter().filter(is_transfer).collect();
+    let is_transfer = |o: &&Operation<'_>| matches!(o.invocation.op, Op::Transfer { .. });
+    let all_transfers: Vec<&Operation<'_>> = operations.iter().filter(is_transfer).collect();
     for operation in &operations {
         let Some(Outcome::Ok(rows)) = operation.outcome() else { continue };
-        match operation.begun.op {
+        match operation.invocation.op {
             Op::BankRead | Op::Snapshot => {
-                let balances = bank(rows)?;
-                let (base, open) = transfers(&made, operation);
-                explain(&balances, base, &open)
+                let balances = parse_balances(rows)?;
+                let (base, pending) = expected_balances(&all_transfers, operation);
+                check_reachable(&balances, base, &pending)
                     .map_err(|why| format!("the balances are {balances:?}, but {why}"))?;
             }
-            Op::PairRead { pair } => pair_is_whole(pair, rows)?,
+            Op::PairRead { pair } => check_pair(pair, rows)?,
             _ => {}
         }
     }
@@ -38,7 +38,7 @@ pub fn judge(history: &History) -> Result<(), String> {
 }
 
 /// Extracts the balances from a read. Fails if an account is missing or the total has changed.
-fn bank(rows: &Rows) -> Result<Balances, String> {
+fn parse_balances(rows: &Rows) -> Result<Balances, String> {
     let balances: Vec<i64> = rows.iter().filter_map(|(_, balance)| *balance).collect();
     let total: i64 = balances.iter().sum();
     let expected = ACCOUNTS as i64 * ACCOUNT_START;
@@ -53,22 +53,26 @@ fn bank(rows: &Rows) -> Result<Balances, String> {
 
 /// Returns the balances after all transfers acknowledged before `read` began, and the balance
 /// changes of the indeterminate transfers that `read` may also reflect.
-fn transfers(made: &[&Operation<'_>], read: &Operation<'_>) -> (Balances, Vec<Balances>) {
+fn expected_balances(
+    all_transfers: &[&Operation<'_>],
+    read: &Operation<'_>,
+) -> (Balances, Vec<Balances>) {
     let mut base = [ACCOUNT_START; ACCOUNTS as usize];
-    let mut open = Vec::new();
-    let read_ended_at = read.ended.map_or(u64::MAX, |(_, at)| at);
-    for transfer in made.iter().take_while(|transfer| transfer.begun_at < read_ended_at) {
-        let Op::Transfer { from, to, amount } = transfer.begun.op else { continue };
-        let mut moved = [0; ACCOUNTS as usize];
-        moved[from as usize] -= amount;
-        moved[to as usize] += amount;
-        match transfer.ended.map(|(entry, at)| (&entry.outcome, at)) {
+    let mut pending = Vec::new();
+    let read_ended_at = read.completion.map_or(u64::MAX, |(_, at)| at);
+    for transfer in all_transfers.iter().take_while(|transfer| transfer.invoked_at < read_ended_at)
+    {
+        let Op::Transfer { from, to, amount } = transfer.invocation.op else { continue };
+        let mut delta = [0; ACCOUNTS as usize];
+        delta[from as usize] -= amount;
+        delta[to as usize] += amount;
+        match transfer.completion.map(|(entry, at)| (&entry.outcome, at)) {
             Some((Outcome::Fail(_), _)) => {}
-            Some((Outcome::Ok(_), at)) if at < read.begun_at => base = sum(base, moved),
-            _ => open.push(moved),
+            Some((Outcome::Ok(_), at)) if at < read.invoked_at => base = sum(base, delta),
+            _ => pending.push(delta),
         }
     }
-    (base, open)
+    (base, pending)
 }
 
 fn sum(a: Balances, b: Balances) -> Balances {
@@ -76,35 +80,35 @@ fn sum(a: Balances, b: Balances) -> Balances {
 }
 
 /// Checks that applying some subset of the indeterminate transfers to `base` yields `seen`.
-fn explain(seen: &Balances, base: Balances, open: &[Balances]) -> Result<(), String> {
-    if open.len() <= OPEN_TOGETHER_MAX {
-        return match reach(base, open, sum).contains(seen) {
+fn check_reachable(seen: &Balances, base: Balances, pending: &[Balances]) -> Result<(), String> {
+    if pending.len() <= JOINT_CHECK_MAX {
+        return match subset_sums(base, pending, sum).contains(seen) {
             true => Ok(()),
             false => {
-                Err(format!("expected {base:?} plus some of {} pending transfers", open.len()))
+                Err(format!("expected {base:?} plus some of {} pending transfers", pending.len()))
             }
         };
     }
     for (k, balance) in seen.iter().enumerate() {
-        let moved: Vec<i64> = open.iter().map(|moved| moved[k]).filter(|m| *m != 0).collect();
-        if !reach(base[k], &moved, |a, b| a + b).contains(balance) {
-            return Err(format!("account {k} should be {} plus a subset of {moved:?}", base[k]));
+        let delta: Vec<i64> = pending.iter().map(|delta| delta[k]).filter(|m| *m != 0).collect();
+        if !subset_sums(base[k], &delta, |a, b| a + b).contains(balance) {
+            return Err(format!("account {k} should be {} plus a subset of {delta:?}", base[k]));
         }
     }
     Ok(())
 }
 
 /// Returns every value that results from adding a subset of the indeterminate changes to `base`.
-fn reach<T: Copy + Ord>(base: T, open: &[T], sum: impl Fn(T, T) -> T) -> BTreeSet<T> {
+fn subset_sums<T: Copy + Ord>(base: T, pending: &[T], sum: impl Fn(T, T) -> T) -> BTreeSet<T> {
     let mut reached = BTreeSet::from([base]);
-    for change in open {
+    for change in pending {
         let more: Vec<T> = reached.iter().map(|from| sum(*from, *change)).collect();
         reached.extend(more);
     }
     reached
 }
 
-fn pair_is_whole(pair: u64, rows: &[(i64, Option<i64>)]) -> Result<(), String> {
+fn check_pair(pair: u64, rows: &[(i64, Option<i64>)]) -> Result<(), String> {
     match rows {
         [(_, Some(a)), (_, Some(b))] if a == b => Ok(()),
         _ => Err(format!("pair {pair} was seen as {rows:?}")),
@@ -116,7 +120,7 @@ mod tests {
     use super::*;
     use crate::workload::Entry;
 
-    fn run(transfer: Outcome, moved: i64) -> Result<(), String> {
+    fn run(transfer: Outcome, delta: i64) -> Result<(), String> {
         let mut history = History::default();
         let mut push = |process, op, outcome| {
             history.push(Entry { time_ns: 0, process, client: 0, op, outcome });
@@ -125,15 +129,15 @@ mod tests {
         push(0, op, Outcome::Invoked);
         push(0, op, transfer);
         let mut rows: Rows = (0..ACCOUNTS as i64).map(|k| (k, Some(ACCOUNT_START))).collect();
-        rows[0].1 = Some(ACCOUNT_START - moved);
-        rows[1].1 = Some(ACCOUNT_START + moved);
+        rows[0].1 = Some(ACCOUNT_START - delta);
+        rows[1].1 = Some(ACCOUNT_START + delta);
         push(1, Op::BankRead, Outcome::Invoked);
         push(1, Op::BankRead, Outcome::Ok(rows));
-        judge(&history)
+        check(&history)
     }
 
     #[test]
-    fn a_transfer_is_there_once_if_confirmed_never_if_refused() {
+    fn acknowledged_transfer_applies_once_and_failed_transfer_never() {
         let (ok, fail, info) = (
             || Outcome::Ok(Vec::new()),
             || Outcome::Fail(String::new()),
@@ -149,17 +153,17 @@ mod tests {
     }
 
     #[test]
-    fn open_transfers_explain_all_accounts_at_once_or_many_each_alone() {
-        let moved = |from: usize, to: usize| {
-            let mut moved = [0; ACCOUNTS as usize];
-            (moved[from], moved[to]) = (-1, 1);
-            moved
+    fn few_pending_transfers_are_checked_jointly_and_many_per_account() {
+        let delta = |from: usize, to: usize| {
+            let mut delta = [0; ACCOUNTS as usize];
+            (delta[from], delta[to]) = (-1, 1);
+            delta
         };
         let base = [0; ACCOUNTS as usize];
         let half = [-1, 0, 1, 0, 0, 0];
-        assert!(explain(&half, base, &[moved(0, 1), moved(1, 2)]).is_ok());
-        assert!(explain(&half, base, &[moved(0, 1), moved(3, 2)]).is_err());
-        assert!(explain(&half, base, &[moved(0, 2); 20]).is_ok());
-        assert!(explain(&[-1, 0, 0, 1, 0, 0], base, &[moved(0, 2); 20]).is_err());
+        assert!(check_reachable(&half, base, &[delta(0, 1), delta(1, 2)]).is_ok());
+        assert!(check_reachable(&half, base, &[delta(0, 1), delta(3, 2)]).is_err());
+        assert!(check_reachable(&half, base, &[delta(0, 2); 20]).is_ok());
+        assert!(check_reachable(&[-1, 0, 0, 1, 0, 0], base, &[delta(0, 2); 20]).is_err());
     }
 }

@@ -10,46 +10,46 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::workload::{History, MESSAGE_IDS, Op, Operation, Outcome, Rows};
 
 /// Checks all reads of insert-only rows and batches, and returns the first violation.
-pub fn judge(history: &History) -> Result<(), String> {
+pub fn check(history: &History) -> Result<(), String> {
     let operations = history.operations();
-    batches(&operations)?;
+    check_batches(&operations)?;
     let mut invoked = BTreeSet::new();
-    let mut refused = BTreeSet::new();
+    let mut failed = BTreeSet::new();
     // For each ID, the earliest time at which its insert was acknowledged or observed.
-    let mut certain: BTreeMap<i64, u64> = BTreeMap::new();
+    let mut committed_at: BTreeMap<i64, u64> = BTreeMap::new();
     let mut reads: Vec<Read<'_>> = Vec::new();
     // Groups of IDs that were inserted atomically.
-    let mut together: Vec<Vec<i64>> = Vec::new();
+    let mut atomic_groups: Vec<Vec<i64>> = Vec::new();
     for operation in &operations {
-        let begun = operation.begun;
-        let ended = operation.ended.map(|(entry, _)| (&entry.outcome, entry.time_ns));
+        let begun = operation.invocation;
+        let ended = operation.completion.map(|(entry, _)| (&entry.outcome, entry.time_ns));
         match (begun.op, ended) {
             (Op::Insert { id }, outcome) => {
                 invoked.insert(id);
                 match outcome {
                     Some((Outcome::Ok(_), at_ns)) => {
-                        certain.insert(id, at_ns);
+                        committed_at.insert(id, at_ns);
                     }
                     Some((Outcome::Fail(_), _)) => {
-                        refused.insert(id);
+                        failed.insert(id);
                     }
                     _ => {}
                 }
             }
             (Op::Message { first, message }, outcome) => {
-                let added = message.added(first);
+                let added = message.committed_ids(first);
                 for id in first..first + MESSAGE_IDS {
                     invoked.insert(id);
                     match outcome {
                         Some((Outcome::Ok(_), at_ns)) if added.contains(&id) => {
-                            certain.insert(id, at_ns);
+                            committed_at.insert(id, at_ns);
                         }
-                        Some((Outcome::Fail(_), _)) => drop(refused.insert(id)),
-                        _ if !added.contains(&id) => drop(refused.insert(id)),
+                        Some((Outcome::Fail(_), _)) => drop(failed.insert(id)),
+                        _ if !added.contains(&id) => drop(failed.insert(id)),
                         _ => {}
                     }
                 }
-                together.push(added);
+                atomic_groups.push(added);
             }
             (Op::ReadInserted, Some((Outcome::Ok(rows), ended_ns))) => {
                 reads.push(Read { began_ns: begun.time_ns, ended_ns, only: None, rows });
@@ -66,14 +66,14 @@ pub fn judge(history: &History) -> Result<(), String> {
         if seen.len() != rows.len() {
             return Err("a row inserted once was read twice".to_owned());
         }
-        if let Some(id) = seen.intersection(&refused).next() {
+        if let Some(id) = seen.intersection(&failed).next() {
             return Err(format!("the insert of {id} failed, but the row is visible"));
         }
-        let is_half = |rows: &&Vec<i64>| {
+        let is_partial = |rows: &&Vec<i64>| {
             let count = rows.iter().filter(|id| seen.contains(id)).count();
             count > 0 && count < rows.len()
         };
-        if let Some(rows) = together.iter().find(is_half).filter(|_| only.is_none()) {
+        if let Some(rows) = atomic_groups.iter().find(is_partial).filter(|_| only.is_none()) {
             return Err(format!("the atomic insert of {rows:?} is partly visible"));
         }
         if let Some(id) = seen.difference(&invoked).next() {
@@ -83,14 +83,14 @@ pub fn judge(history: &History) -> Result<(), String> {
             return Err(format!("row {id} was returned instead of {only:?}"));
         }
         let (low, high) = only.map_or((i64::MIN, i64::MAX), |id| (id, id));
-        let mut expected = certain.range(low..=high);
+        let mut expected = committed_at.range(low..=high);
         let lost = expected.find(|(id, at_ns)| **at_ns < began_ns && !seen.contains(id));
         if let Some((id, at_ns)) = lost {
             let at_s = at_ns / 1_000_000_000;
             return Err(format!("row {id} was committed by second {at_s} but is lost"));
         }
         for id in seen {
-            let since_ns = certain.entry(id).or_insert(ended_ns);
+            let since_ns = committed_at.entry(id).or_insert(ended_ns);
             *since_ns = ended_ns.min(*since_ns);
         }
     }
@@ -98,19 +98,22 @@ pub fn judge(history: &History) -> Result<(), String> {
 }
 
 /// Checks that each batch insert is atomic, and durable once it is acknowledged or observed.
-fn batches(operations: &[Operation<'_>]) -> Result<(), String> {
+fn check_batches(operations: &[Operation<'_>]) -> Result<(), String> {
     let mut batches = BTreeMap::new();
     for operation in operations {
-        match (operation.begun.op, operation.ended.map(|(entry, at)| (&entry.outcome, at))) {
+        match (
+            operation.invocation.op,
+            operation.completion.map(|(entry, at)| (&entry.outcome, at)),
+        ) {
             (Op::BatchInsert { batch, .. }, Some((Outcome::Fail(_), _))) => {
                 batches.remove(&batch);
             }
             (Op::BatchInsert { batch, rows }, ended) => {
-                let certain_at = match ended {
+                let known_at = match ended {
                     Some((Outcome::Ok(_), at)) => at,
                     _ => u64::MAX,
                 };
-                batches.insert(batch, (rows as i64, certain_at));
+                batches.insert(batch, (rows as i64, known_at));
             }
             _ => {}
         }
@@ -118,7 +121,7 @@ fn batches(operations: &[Operation<'_>]) -> Result<(), String> {
     // Operations are in invocation order, so a read that ended before another began is processed
     // first.
     for read in operations {
-        let (Op::BatchRead, Some((ended, ended_at))) = (read.begun.op, read.ended) else {
+        let (Op::BatchRead, Some((ended, ended_at))) = (read.invocation.op, read.completion) else {
             continue;
         };
         let Outcome::Ok(rows) = &ended.outcome else { continue };
@@ -130,14 +133,14 @@ fn batches(operations: &[Operation<'_>]) -> Result<(), String> {
             }
         }
         let lost = |(batch, (_, at)): &(&i64, &(i64, u64))| {
-            *at < read.begun_at && !seen.contains_key(*batch)
+            *at < read.invoked_at && !seen.contains_key(*batch)
         };
         if let Some((batch, _)) = batches.iter().find(lost) {
             return Err(format!("batch {batch} was acknowledged or observed but is lost"));
         }
-        for (batch, (_, certain_at)) in &mut batches {
+        for (batch, (_, known_at)) in &mut batches {
             if seen.contains_key(batch) {
-                *certain_at = ended_at.min(*certain_at);
+                *known_at = ended_at.min(*known_at);
             }
         }
     }
@@ -169,11 +172,11 @@ mod tests {
             push(10 + u64::from(k) * 2, k + 1, Op::ReadInserted, Outcome::Invoked);
             push(11 + u64::from(k) * 2, k + 1, Op::ReadInserted, Outcome::Ok(rows));
         }
-        judge(&history)
+        check(&history)
     }
 
     #[test]
-    fn confirmed_stays_refused_never_shows_unknown_resolves_once() {
+    fn acknowledged_insert_persists_failed_is_invisible_unknown_resolves_once() {
         assert!(run(Outcome::Ok(vec![]), &[&[7]]).is_ok());
         assert!(run(Outcome::Ok(vec![]), &[&[]]).is_err());
         assert!(run(Outcome::Fail(String::new()), &[&[]]).is_ok());
@@ -185,50 +188,53 @@ mod tests {
     }
 
     #[test]
-    fn of_a_message_that_fails_only_what_it_committed_stands() {
+    fn failed_message_keeps_only_its_committed_rows() {
         use crate::workload::Message::{self, *};
-        let judge = |message: Message, outcome: Outcome, seen: &[i64]| {
+        let verify = |message: Message, outcome: Outcome, seen: &[i64]| {
             let message = (0, Op::Message { first: 7, message }, outcome);
             let rows = seen.iter().map(|id| (*id, None)).collect();
-            super::judge(&History::one_by_one([message, (1, Op::ReadInserted, Outcome::Ok(rows))]))
+            super::check(&History::sequential([message, (1, Op::ReadInserted, Outcome::Ok(rows))]))
         };
         let ok = || Outcome::Ok(Vec::new());
-        assert_eq!(judge(Whole, ok(), &[7, 8, 9]), Ok(()));
-        assert!(judge(Whole, ok(), &[7, 8]).is_err(), "partly applied");
-        assert!(judge(Whole, Outcome::Info(String::new()), &[7, 8]).is_err(), "partly applied");
-        assert_eq!(judge(Whole, Outcome::Info(String::new()), &[]), Ok(()));
-        assert_eq!(judge(FailsLast, ok(), &[]), Ok(()));
-        assert!(judge(FailsLast, ok(), &[7]).is_err(), "insert before the error");
-        assert!(judge(FailsBetween, Outcome::Info(String::new()), &[7, 8]).is_err());
-        assert_eq!(judge(FailsBehindCommit, ok(), &[7]), Ok(()));
-        assert!(judge(FailsBehindCommit, ok(), &[]).is_err(), "committed insert lost");
-        assert!(judge(FailsBehindCommit, ok(), &[7, 8]).is_err(), "uncommitted insert");
+        assert_eq!(verify(Whole, ok(), &[7, 8, 9]), Ok(()));
+        assert!(verify(Whole, ok(), &[7, 8]).is_err(), "partly applied");
+        assert!(verify(Whole, Outcome::Info(String::new()), &[7, 8]).is_err(), "partly applied");
+        assert_eq!(verify(Whole, Outcome::Info(String::new()), &[]), Ok(()));
+        assert_eq!(verify(FailsLast, ok(), &[]), Ok(()));
+        assert!(verify(FailsLast, ok(), &[7]).is_err(), "insert before the error");
+        assert!(verify(FailsBetween, Outcome::Info(String::new()), &[7, 8]).is_err());
+        assert_eq!(verify(FailsBehindCommit, ok(), &[7]), Ok(()));
+        assert!(verify(FailsBehindCommit, ok(), &[]).is_err(), "committed insert lost");
+        assert!(verify(FailsBehindCommit, ok(), &[7, 8]).is_err(), "uncommitted insert");
     }
 
     #[test]
-    fn a_batch_is_there_whole_or_not_at_all() {
-        let judge = |insert: Outcome, reads: &[&[(i64, i64)]]| {
+    fn batch_insert_is_atomic() {
+        let verify = |insert: Outcome, reads: &[&[(i64, i64)]]| {
             let ok = |seen: &[(i64, i64)]| {
                 Outcome::Ok(seen.iter().map(|(batch, rows)| (*batch, Some(*rows))).collect())
             };
             let insert = (0, Op::BatchInsert { batch: 5, rows: 100 }, insert);
             let reads = reads.iter().map(|seen| (1, Op::BatchRead, ok(seen)));
-            super::judge(&History::one_by_one([insert].into_iter().chain(reads)))
+            super::check(&History::sequential([insert].into_iter().chain(reads)))
         };
         let unknown = Outcome::Info(String::new());
-        assert!(judge(Outcome::Ok(vec![]), &[&[(5, 100)]]).is_ok());
-        assert!(judge(Outcome::Ok(vec![]), &[&[]]).is_err(), "lost");
-        assert!(judge(Outcome::Ok(vec![]), &[&[(5, 99)]]).is_err(), "one row is missing");
-        assert!(judge(Outcome::Fail(String::new()), &[&[(5, 100)]]).is_err(), "failed but visible");
-        assert!(judge(unknown.clone(), &[&[]]).is_ok());
-        assert!(judge(unknown.clone(), &[&[], &[(5, 100)], &[(5, 100)]]).is_ok());
-        assert!(judge(unknown.clone(), &[&[(5, 50)]]).is_err(), "partly applied");
-        assert!(judge(unknown, &[&[(5, 100)], &[]]).is_err(), "seen, then gone");
+        assert!(verify(Outcome::Ok(vec![]), &[&[(5, 100)]]).is_ok());
+        assert!(verify(Outcome::Ok(vec![]), &[&[]]).is_err(), "lost");
+        assert!(verify(Outcome::Ok(vec![]), &[&[(5, 99)]]).is_err(), "one row is missing");
+        assert!(
+            verify(Outcome::Fail(String::new()), &[&[(5, 100)]]).is_err(),
+            "failed but visible"
+        );
+        assert!(verify(unknown.clone(), &[&[]]).is_ok());
+        assert!(verify(unknown.clone(), &[&[], &[(5, 100)], &[(5, 100)]]).is_ok());
+        assert!(verify(unknown.clone(), &[&[(5, 50)]]).is_err(), "partly applied");
+        assert!(verify(unknown, &[&[(5, 100)], &[]]).is_err(), "seen, then gone");
     }
 
     #[test]
-    fn a_read_of_one_row_makes_it_certain_and_misses_no_other() {
-        let judge = |one: &[i64], all: &[i64]| {
+    fn point_reads_and_scans_must_agree() {
+        let verify = |one: &[i64], all: &[i64]| {
             let mut history = History::default();
             let mut push = |time_ns, process, op, outcome| {
                 history.push(Entry { time_ns, process, client: 0, op, outcome });
@@ -244,13 +250,13 @@ mod tests {
             push(6, 3, Op::ReadInserted, rows(all));
             push(7, 4, Op::ReadOneInserted { id: 7 }, Outcome::Invoked);
             push(8, 4, Op::ReadOneInserted { id: 7 }, rows(one));
-            judge(&history)
+            check(&history)
         };
-        assert!(judge(&[7], &[7]).is_ok());
-        assert!(judge(&[7], &[7, 8]).is_ok());
-        assert!(judge(&[], &[8]).is_ok());
-        assert!(judge(&[7], &[8]).is_err(), "seen, then lost");
-        assert!(judge(&[], &[7, 8]).is_err(), "seen by a scan, missed by a lookup");
-        assert!(judge(&[8], &[8]).is_err(), "wrong row returned");
+        assert!(verify(&[7], &[7]).is_ok());
+        assert!(verify(&[7], &[7, 8]).is_ok());
+        assert!(verify(&[], &[8]).is_ok());
+        assert!(verify(&[7], &[8]).is_err(), "seen, then lost");
+        assert!(verify(&[], &[7, 8]).is_err(), "seen by a scan, missed by a lookup");
+        assert!(verify(&[8], &[8]).is_err(), "wrong row returned");
     }
 }

@@ -3,27 +3,27 @@
 
 use std::collections::BTreeMap;
 
-use super::possible_states::Possible;
+use super::possible_states::PossibleStates;
 use crate::workload::{History, Op, Outcome, Rows};
 
 /// A client's row count and the sum of its rows' update counters.
 type State = (i64, i64);
-type Model = Possible<State, Op>;
+type Model = PossibleStates<State, Op>;
 
 /// Replays each client's bulk operations against its model, and returns the first mismatch.
-pub fn judge(history: &History) -> Result<(), String> {
+pub fn check(history: &History) -> Result<(), String> {
     let mut clients: BTreeMap<u16, Model> = BTreeMap::new();
     for operation in history.operations() {
-        let (op, client) = (operation.begun.op, operation.begun.client);
-        let told = |why| format!("c{client} {op:?}: {why}");
+        let (op, client) = (operation.invocation.op, operation.invocation.client);
+        let with_context = |why| format!("c{client} {op:?}: {why}");
         match (op, operation.outcome()) {
             (Op::BulkReadAll, Some(Outcome::Ok(rows))) => {
-                read_all(&mut clients, rows).map_err(told)?;
+                check_final_read(&mut clients, rows).map_err(with_context)?;
             }
             (Op::BulkReadAll, _) => {}
             (op, outcome) if op.is_bulk() => {
                 let model = clients.entry(client).or_insert_with(model);
-                learn(model, client, op, outcome).map_err(told)?;
+                observe(model, client, op, outcome).map_err(with_context)?;
             }
             _ => {}
         }
@@ -32,11 +32,11 @@ pub fn judge(history: &History) -> Result<(), String> {
 }
 
 fn model() -> Model {
-    Possible::new((0, 0), |state, op| Some(next(*state, *op).0))
+    PossibleStates::new((0, 0), |state, op| Some(next_state(*state, *op).0))
 }
 
 /// Returns the state after `op` and the number of rows that `op` writes.
-fn next((count, sum): State, op: Op) -> (State, i64) {
+fn next_state((count, sum): State, op: Op) -> (State, i64) {
     match op {
         Op::BulkInsert { rows, .. } => ((count + rows as i64, sum), rows as i64),
         Op::BulkUpdate => ((count, sum + count), count),
@@ -47,60 +47,68 @@ fn next((count, sum): State, op: Op) -> (State, i64) {
 }
 
 /// Updates the model with an operation's outcome. Fails if no possible state explains it.
-fn learn(model: &mut Model, client: u16, op: Op, outcome: Option<&Outcome>) -> Result<(), String> {
+fn observe(
+    model: &mut Model,
+    client: u16,
+    op: Op,
+    outcome: Option<&Outcome>,
+) -> Result<(), String> {
     match (op, outcome) {
         (Op::BulkRead, Some(Outcome::Ok(rows))) => {
-            let seen = of_client(client, rows);
-            is(model, seen)
+            let seen = client_state(client, rows);
+            expect_state(model, seen)
         }
         (Op::BulkBlock, Some(Outcome::Ok(rows))) => {
-            let seen = of_client(client, rows);
-            let sees = |state: &State| Some(next(*state, op).0).filter(|after| *after == seen);
+            let seen = client_state(client, rows);
+            let sees =
+                |state: &State| Some(next_state(*state, op).0).filter(|after| *after == seen);
             model
-                .go(sees)
+                .apply(sees)
                 .map_err(|before| format!("read {seen:?}, possible prior states: {before:?}"))
         }
         (Op::BulkRead, _) | (_, Some(Outcome::Fail(_))) => Ok(()),
         (_, Some(Outcome::Ok(rows))) => {
             let written = rows.first().map(|(count, _)| *count);
             let fits = |state: &State| {
-                let (after, count) = next(*state, op);
+                let (after, count) = next_state(*state, op);
                 written.is_none_or(|written| written == count).then_some(after)
             };
             model
-                .go(fits)
+                .apply(fits)
                 .map_err(|before| format!("wrote {written:?} rows, expected one of {before:?}"))
         }
         _ => {
-            model.may(op);
+            model.add_pending(op);
             Ok(())
         }
     }
 }
 
-fn is(model: &mut Model, seen: State) -> Result<(), String> {
+fn expect_state(model: &mut Model, seen: State) -> Result<(), String> {
     model
-        .go(|state| (*state == seen).then_some(seen))
+        .apply(|state| (*state == seen).then_some(seen))
         .map_err(|before| format!("{seen:?} rows and updates, the model allows {before:?}"))
 }
 
 /// Extracts a client's state from a read, which has two entries per client: the row count, then the
 /// sum.
-fn of_client(client: u16, rows: &Rows) -> State {
+fn client_state(client: u16, rows: &Rows) -> State {
     let mut values =
-        rows.iter().filter(|(of, _)| *of == i64::from(client)).map(|(_, value)| *value);
+        rows.iter().filter(|(owner, _)| *owner == i64::from(client)).map(|(_, value)| *value);
     let mut value = || values.next().flatten().unwrap_or(0);
     (value(), value())
 }
 
 /// Checks the final read of all clients' rows against their models.
-fn read_all(clients: &mut BTreeMap<u16, Model>, rows: &Rows) -> Result<(), String> {
-    let is_known = |of: i64| u16::try_from(of).is_ok_and(|client| clients.contains_key(&client));
-    if let Some((of, _)) = rows.iter().find(|(of, _)| !is_known(*of)) {
-        return Err(format!("found rows of c{of}, which wrote none"));
+fn check_final_read(clients: &mut BTreeMap<u16, Model>, rows: &Rows) -> Result<(), String> {
+    let is_known =
+        |owner: i64| u16::try_from(owner).is_ok_and(|client| clients.contains_key(&client));
+    if let Some((owner, _)) = rows.iter().find(|(owner, _)| !is_known(*owner)) {
+        return Err(format!("found rows of c{owner}, which wrote none"));
     }
     for (client, model) in clients {
-        is(model, of_client(*client, rows)).map_err(|why| format!("c{client}: {why}"))?;
+        expect_state(model, client_state(*client, rows))
+            .map_err(|why| format!("c{client}: {why}"))?;
     }
     Ok(())
 }
@@ -112,8 +120,8 @@ mod tests {
     const INSERT: Op = Op::BulkInsert { first: 1, rows: 50 };
 
     fn run(operations: &[(Op, Outcome)]) -> Result<(), String> {
-        let of_one = operations.iter().cloned().map(|(op, outcome)| (1, op, outcome));
-        judge(&History::one_by_one(of_one))
+        let entries = operations.iter().cloned().map(|(op, outcome)| (1, op, outcome));
+        check(&History::sequential(entries))
     }
 
     fn wrote(op: Op, rows: i64) -> (Op, Outcome) {
@@ -138,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn a_block_changes_every_row_twice_and_sees_it() {
+    fn transaction_updates_every_row_twice_and_reads_its_writes() {
         let insert = (INSERT, Outcome::Ok(vec![]));
         let then = |sum, left| {
             run(&[insert.clone(), read(Op::BulkBlock, 50, sum), read(Op::BulkRead, 50, left)])
@@ -152,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_statement_is_done_whole_or_not_at_all() {
+    fn statement_with_unknown_outcome_is_atomic() {
         let insert = (INSERT, Outcome::Ok(vec![]));
         let unknown = (Op::BulkUpdate, Outcome::Info(String::new()));
         let then = |sum| run(&[insert.clone(), unknown.clone(), read(Op::BulkReadAll, 50, sum)]);

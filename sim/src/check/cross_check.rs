@@ -7,8 +7,8 @@ use basalt_jepsen::{CheckOptions, check_register};
 use crate::workload::{History, Op, Outcome};
 
 /// Runs the `basalt-jepsen` register checker, and fails if its result differs from `verdict`.
-pub fn agrees(ours: &History, verdict: &Result<(), String>) -> Result<(), String> {
-    let theirs = check_register(&registers(ours), &CheckOptions::default())
+pub fn cross_check(ours: &History, verdict: &Result<(), String>) -> Result<(), String> {
+    let theirs = check_register(&to_jepsen_history(ours), &CheckOptions::default())
         .map_err(|error| format!("the second checker cannot read the history: {error}"))?;
     if theirs.is_clean() == verdict.is_ok() {
         return Ok(());
@@ -18,7 +18,7 @@ pub fn agrees(ours: &History, verdict: &Result<(), String>) -> Result<(), String
 
 /// Converts the register and pair operations to a `basalt-jepsen` history, in which the initial
 /// value of a register is nil instead of 0.
-fn registers(ours: &History) -> history::History {
+fn to_jepsen_history(ours: &History) -> history::History {
     let mut theirs = history::History::new();
     let mut open = std::collections::BTreeMap::new();
     for entry in &ours.entries {

@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::possible_states::{Possible, Timeline};
+use super::possible_states::{PossibleStates, Timeline};
 use crate::workload::{History, Op, Operation, Outcome, Rows, SchemaChange};
 
 /// The schema objects that exist: the `scratch` table and three indexes on `items`.
@@ -17,45 +17,45 @@ pub struct Schema {
     index: bool,
     unique: bool,
     /// Whether the unique index on `items (g)` exists.
-    pub once: bool,
+    pub unique_g: bool,
 }
 
-const START: Schema = Schema { table: false, index: true, unique: false, once: false };
+const INITIAL_SCHEMA: Schema = Schema { table: false, index: true, unique: false, unique_g: false };
 
 /// Checks the DDL outcomes, the statements on `scratch` and the final catalog reads, and returns
 /// the first violation.
-pub fn judge(history: &History) -> Result<(), String> {
+pub fn check(history: &History) -> Result<(), String> {
     let operations = history.operations();
     let timeline = timeline(&operations)?;
     let is_statement =
         |op| matches!(op, Op::ScratchInsert { .. } | Op::ScratchRead | Op::ScratchBlock { .. });
-    statements_fit(&operations, &timeline, is_statement)?;
-    Contents::gather(&operations).judge(&operations)?;
-    catalogs_agree(&operations)
+    check_statements(&operations, &timeline, is_statement)?;
+    Contents::gather(&operations).check(&operations)?;
+    check_catalogs_agree(&operations)
 }
 
 /// Checks that `pg_class` lists the `scratch` table exactly while it exists. This holds only in
 /// fault-free runs, because a partitioned instance may serve a stale catalog.
-pub fn judge_catalog(history: &History) -> Result<(), String> {
+pub fn check_catalog(history: &History) -> Result<(), String> {
     let operations = history.operations();
-    statements_fit(&operations, &timeline(&operations)?, |op| op == Op::ScratchListed)
+    check_statements(&operations, &timeline(&operations)?, |op| op == Op::ScratchListed)
 }
 
 /// Builds the timeline of possible schemas. Fails if a DDL statement had an outcome that no
 /// possible schema explains.
 pub fn timeline(operations: &[Operation<'_>]) -> Result<Timeline<Schema>, String> {
-    let mut possible = Possible::new(START, |schema, change| next(schema, *change));
-    let mut timeline = Timeline::new(START);
+    let mut possible = PossibleStates::new(INITIAL_SCHEMA, |schema, change| next(schema, *change));
+    let mut timeline = Timeline::new(INITIAL_SCHEMA);
     for operation in operations {
-        let Op::Schema { change } = operation.begun.op else { continue };
+        let Op::Schema { change } = operation.invocation.op else { continue };
         let fits = match operation.outcome() {
-            Some(Outcome::Ok(_)) => possible.go(|schema| next(schema, change)),
-            Some(Outcome::Fail(why)) if why.starts_with(change.refusal()) => {
-                possible.go(|schema| next(schema, change).is_none().then_some(*schema))
+            Some(Outcome::Ok(_)) => possible.apply(|schema| next(schema, change)),
+            Some(Outcome::Fail(why)) if why.starts_with(change.expected_sqlstate()) => {
+                possible.apply(|schema| next(schema, change).is_none().then_some(*schema))
             }
             Some(Outcome::Fail(_)) => Ok(()),
             _ => {
-                possible.may(change);
+                possible.add_pending(change);
                 Ok(())
             }
         };
@@ -63,7 +63,7 @@ pub fn timeline(operations: &[Operation<'_>]) -> Result<Timeline<Schema>, String
         fits.map_err(|before| {
             format!("{change:?} ended as {outcome:?}, the model allows {before:?} before")
         })?;
-        timeline.then(operation.begun_at, ended_at(operation), possible.states());
+        timeline.push(operation.invoked_at, ended_at(operation), possible.states());
     }
     Ok(timeline)
 }
@@ -79,8 +79,8 @@ fn next(schema: &Schema, change: SchemaChange) -> Option<Schema> {
         SchemaChange::DropIndex if now.index => Some(Schema { index: false, ..now }),
         SchemaChange::CreateUnique if !now.unique => Some(Schema { unique: true, ..now }),
         SchemaChange::DropUnique if now.unique => Some(Schema { unique: false, ..now }),
-        SchemaChange::CreateOnce if !now.once => Some(Schema { once: true, ..now }),
-        SchemaChange::DropOnce if now.once => Some(Schema { once: false, ..now }),
+        SchemaChange::CreateOnce if !now.unique_g => Some(Schema { unique_g: true, ..now }),
+        SchemaChange::DropOnce if now.unique_g => Some(Schema { unique_g: false, ..now }),
         SchemaChange::AlterLists | SchemaChange::AlterListsBack | SchemaChange::KeyInserted => {
             Some(now)
         }
@@ -89,28 +89,28 @@ fn next(schema: &Schema, change: SchemaChange) -> Option<Schema> {
 }
 
 fn ended_at(operation: &Operation<'_>) -> u64 {
-    operation.ended.map_or(u64::MAX, |(_, at)| at)
+    operation.completion.map_or(u64::MAX, |(_, at)| at)
 }
 
 /// Checks that each selected statement found the table present or absent in agreement with
 /// `timeline`.
-fn statements_fit(
+fn check_statements(
     operations: &[Operation<'_>],
     timeline: &Timeline<Schema>,
-    is_judged: impl Fn(Op) -> bool,
+    is_selected: impl Fn(Op) -> bool,
 ) -> Result<(), String> {
-    for operation in operations.iter().filter(|operation| is_judged(operation.begun.op)) {
-        let op = operation.begun.op;
-        let was_there = match operation.outcome() {
+    for operation in operations.iter().filter(|operation| is_selected(operation.invocation.op)) {
+        let op = operation.invocation.op;
+        let existed = match operation.outcome() {
             Some(Outcome::Ok(rows)) if op == Op::ScratchListed => *rows == [(1, None)],
             Some(Outcome::Ok(_)) => true,
             Some(Outcome::Fail(why)) if why.starts_with("42P01") => false,
             _ => continue,
         };
-        let (from, until) = (operation.begun_at, ended_at(operation));
-        if !timeline.had(from, until, |schema| schema.table == was_there) {
-            let client = operation.begun.client;
-            let found = if was_there { "succeeded" } else { "found no table" };
+        let (from, until) = (operation.invoked_at, ended_at(operation));
+        if !timeline.any_during(from, until, |schema| schema.table == existed) {
+            let client = operation.invocation.client;
+            let found = if existed { "succeeded" } else { "found no table" };
             return Err(format!("c{client} {op:?} {found}, which contradicts the schema"));
         }
     }
@@ -122,12 +122,12 @@ fn statements_fit(
 struct Contents {
     /// The start and end positions of each insert that did not fail, by row ID. The end is
     /// `u64::MAX` if the insert was not acknowledged.
-    added: BTreeMap<i64, (u64, u64)>,
+    inserts: BTreeMap<i64, (u64, u64)>,
     /// The `DROP TABLE` and `TRUNCATE` statements that did not fail.
-    emptied: Vec<Emptied>,
+    truncations: Vec<Truncation>,
 }
 
-struct Emptied {
+struct Truncation {
     from: u64,
     /// The history position at which the statement ended, or `u64::MAX` if it was not acknowledged.
     until: u64,
@@ -142,15 +142,15 @@ impl Contents {
                 Some(Outcome::Ok(_)) => ended_at(operation),
                 _ => u64::MAX,
             };
-            let from = operation.begun_at;
-            match operation.begun.op {
+            let from = operation.invoked_at;
+            match operation.invocation.op {
                 Op::ScratchInsert { id } | Op::ScratchBlock { id, .. } => {
-                    contents.added.insert(id, (from, until));
+                    contents.inserts.insert(id, (from, until));
                 }
                 Op::Schema {
                     change: SchemaChange::DropScratch | SchemaChange::TruncateScratch,
                 } => {
-                    contents.emptied.push(Emptied { from, until });
+                    contents.truncations.push(Truncation { from, until });
                 }
                 _ => {}
             }
@@ -158,35 +158,36 @@ impl Contents {
         contents
     }
 
-    fn judge(&self, operations: &[Operation<'_>]) -> Result<(), String> {
+    fn check(&self, operations: &[Operation<'_>]) -> Result<(), String> {
         let mut gone: BTreeMap<i64, u64> = BTreeMap::new();
         // For each row inserted by a transaction, the rows that this transaction saw in the table.
-        let mut beside: BTreeMap<i64, BTreeSet<i64>> = BTreeMap::new();
+        let mut seen_with: BTreeMap<i64, BTreeSet<i64>> = BTreeMap::new();
         for read in operations {
             let (Op::ScratchRead | Op::ScratchBlock { .. }, Some(Outcome::Ok(rows))) =
-                (read.begun.op, read.outcome())
+                (read.invocation.op, read.outcome())
             else {
                 continue;
             };
             let ids: BTreeSet<i64> = rows.iter().map(|(id, _)| *id).collect();
             for id in &ids {
-                let lost = beside.get(id).and_then(|others| others.difference(&ids).next());
+                let lost = seen_with.get(id).and_then(|others| others.difference(&ids).next());
                 if let Some(lost) = lost {
                     return Err(format!("row {lost} is lost, but the later row {id} is not"));
                 }
             }
-            if let Op::ScratchBlock { id, .. } = read.begun.op {
-                beside.insert(id, ids.clone());
+            if let Op::ScratchBlock { id, .. } = read.invocation.op {
+                seen_with.insert(id, ids.clone());
             }
-            self.seen_fit(read, rows, &gone)?;
+            self.check_visible_rows(read, rows, &gone)?;
             // The last truncation must have begun before any visible row was acknowledged.
-            let confirmed = |id| self.added.get(id).map_or(u64::MAX, |(_, until)| *until);
+            let confirmed = |id| self.inserts.get(id).map_or(u64::MAX, |(_, until)| *until);
             let earliest = ids.iter().map(confirmed).min().unwrap_or(u64::MAX).min(ended_at(read));
-            let may_be: Vec<&Emptied> = self.emptied.iter().filter(|e| e.from < earliest).collect();
-            let missing = self.added.iter().filter(|(id, _)| !ids.contains(id));
-            for (id, (from, until)) in missing.filter(|(_, (_, until))| *until < read.begun_at) {
-                let after = |emptied: &&Emptied| *from < emptied.until.min(earliest);
-                if !may_be.iter().any(after) {
+            let candidates: Vec<&Truncation> =
+                self.truncations.iter().filter(|e| e.from < earliest).collect();
+            let missing = self.inserts.iter().filter(|(id, _)| !ids.contains(id));
+            for (id, (from, until)) in missing.filter(|(_, (_, until))| *until < read.invoked_at) {
+                let after = |emptied: &&Truncation| *from < emptied.until.min(earliest);
+                if !candidates.iter().any(after) {
                     return Err(format!("row {id} was acknowledged at {until} but is lost"));
                 }
                 let since = gone.entry(*id).or_insert(u64::MAX);
@@ -198,23 +199,23 @@ impl Contents {
 
     /// Checks that every row returned by `read` could exist at that time. `gone` holds the position
     /// from which each row was known to be removed.
-    fn seen_fit(
+    fn check_visible_rows(
         &self,
         read: &Operation<'_>,
         rows: &Rows,
         gone: &BTreeMap<i64, u64>,
     ) -> Result<(), String> {
         for (id, _) in rows {
-            let Some((from, until)) = self.added.get(id).filter(|a| a.0 < ended_at(read)) else {
+            let Some((from, until)) = self.inserts.get(id).filter(|a| a.0 < ended_at(read)) else {
                 return Err(format!("row {id} is visible but was never inserted"));
             };
-            let emptied = |e: &Emptied| *until < e.from && e.until < read.begun_at;
-            if self.emptied.iter().any(emptied) {
+            let emptied = |e: &Truncation| *until < e.from && e.until < read.invoked_at;
+            if self.truncations.iter().any(emptied) {
                 return Err(format!(
                     "row {id}, inserted at {from}, is visible after the table was emptied"
                 ));
             }
-            if gone.get(id).is_some_and(|since| *since < read.begun_at) {
+            if gone.get(id).is_some_and(|since| *since < read.invoked_at) {
                 return Err(format!("row {id} reappeared after it was removed"));
             }
         }
@@ -224,14 +225,14 @@ impl Contents {
 
 /// Checks that all instances list the same tables in the final reads. The check is skipped if a
 /// schema change has an unknown outcome, because it may still be in progress.
-fn catalogs_agree(operations: &[Operation<'_>]) -> Result<(), String> {
-    let is_change = |o: &&Operation<'_>| matches!(o.begun.op, Op::Schema { .. });
+fn check_catalogs_agree(operations: &[Operation<'_>]) -> Result<(), String> {
+    let is_change = |o: &&Operation<'_>| matches!(o.invocation.op, Op::Schema { .. });
     let is_known =
         |o: Operation<'_>| matches!(o.outcome(), Some(Outcome::Ok(_) | Outcome::Fail(_)));
     if !operations.iter().filter(is_change).copied().all(is_known) {
         return Ok(());
     }
-    let reads = operations.iter().filter(|o| o.begun.op == Op::CatalogRead);
+    let reads = operations.iter().filter(|o| o.invocation.op == Op::CatalogRead);
     let mut seen = reads.filter_map(|o| match o.outcome() {
         Some(Outcome::Ok(rows)) => Some(rows),
         _ => None,
@@ -248,8 +249,8 @@ mod tests {
     use super::*;
 
     fn run(operations: &[(Op, Outcome)]) -> Result<(), String> {
-        let of_one = operations.iter().cloned().map(|(op, outcome)| (0, op, outcome));
-        judge(&History::one_by_one(of_one))
+        let entries = operations.iter().cloned().map(|(op, outcome)| (0, op, outcome));
+        check(&History::sequential(entries))
     }
 
     fn schema(change: SchemaChange) -> (Op, Outcome) {
@@ -275,47 +276,47 @@ mod tests {
     use SchemaChange::{CreateIndex, CreateScratch, DropIndex, DropScratch, TruncateScratch};
 
     #[test]
-    fn the_table_is_missing_only_when_it_can_be() {
-        let made = schema(CreateScratch);
-        assert!(run(&[failed(add(1), "42P01"), made.clone(), add(1)]).is_ok());
-        assert!(run(&[made.clone(), failed(add(1), "42P01")]).is_err());
+    fn table_is_undefined_only_when_possibly_dropped() {
+        let create = schema(CreateScratch);
+        assert!(run(&[failed(add(1), "42P01"), create.clone(), add(1)]).is_ok());
+        assert!(run(&[create.clone(), failed(add(1), "42P01")]).is_err());
         assert!(run(&[add(1)]).is_err(), "not created yet");
-        assert!(run(&[made.clone(), schema(DropScratch), read(&[])]).is_err());
-        assert!(run(&[unknown(made.clone()), failed(add(1), "42P01"), add(1)]).is_ok());
-        assert!(run(&[made.clone(), failed(made, "42P07")]).is_ok());
+        assert!(run(&[create.clone(), schema(DropScratch), read(&[])]).is_err());
+        assert!(run(&[unknown(create.clone()), failed(add(1), "42P01"), add(1)]).is_ok());
+        assert!(run(&[create.clone(), failed(create, "42P07")]).is_ok());
         assert!(run(&[schema(DropIndex), schema(CreateIndex)]).is_ok());
         assert!(run(&[schema(CreateIndex)]).is_err(), "already exists");
     }
 
     #[test]
-    fn rows_stay_until_the_table_is_emptied_and_then_never_come_back() {
-        let (made, emptied) = (schema(CreateScratch), schema(TruncateScratch));
-        assert!(run(&[made.clone(), add(1), read(&[1])]).is_ok());
-        assert!(run(&[made.clone(), add(1), read(&[])]).is_err(), "lost");
-        assert!(run(&[made.clone(), add(1), emptied.clone(), read(&[])]).is_ok());
-        assert!(run(&[made.clone(), add(1), emptied.clone(), read(&[1])]).is_err(), "kept");
+    fn rows_persist_until_truncation_and_never_reappear() {
+        let (create, emptied) = (schema(CreateScratch), schema(TruncateScratch));
+        assert!(run(&[create.clone(), add(1), read(&[1])]).is_ok());
+        assert!(run(&[create.clone(), add(1), read(&[])]).is_err(), "lost");
+        assert!(run(&[create.clone(), add(1), emptied.clone(), read(&[])]).is_ok());
+        assert!(run(&[create.clone(), add(1), emptied.clone(), read(&[1])]).is_err(), "kept");
         let maybe = unknown(emptied);
-        assert!(run(&[made.clone(), add(1), maybe.clone(), read(&[1]), read(&[])]).is_ok());
+        assert!(run(&[create.clone(), add(1), maybe.clone(), read(&[1]), read(&[])]).is_ok());
         assert!(
-            run(&[made.clone(), add(1), maybe.clone(), read(&[]), read(&[1])]).is_err(),
+            run(&[create.clone(), add(1), maybe.clone(), read(&[]), read(&[1])]).is_err(),
             "resurrected"
         );
-        let both = [made.clone(), add(1), add(2), maybe.clone()];
+        let both = [create.clone(), add(1), add(2), maybe.clone()];
         assert!(run(&[&both[..], &[read(&[1])]].concat()).is_err(), "partly truncated");
-        let later = [made.clone(), maybe, add(1), add(2)];
+        let later = [create.clone(), maybe, add(1), add(2)];
         assert!(run(&[&later[..], &[read(&[1])]].concat()).is_err(), "emptied before either");
         assert!(run(&[&later[..], &[read(&[2])]].concat()).is_ok(), "emptied between them");
-        assert!(run(&[made, read(&[3])]).is_err(), "never inserted");
+        assert!(run(&[create, read(&[3])]).is_err(), "never inserted");
     }
 
     #[test]
-    fn rows_that_were_there_together_go_together() {
-        let (made, emptied) = (schema(CreateScratch), schema(TruncateScratch));
+    fn rows_seen_together_are_truncated_together() {
+        let (create, emptied) = (schema(CreateScratch), schema(TruncateScratch));
         let block = |id, seen: &[i64]| {
             let rows = seen.iter().map(|id| (*id, None)).collect();
             (Op::ScratchBlock { id, pause_us: 0 }, Outcome::Ok(rows))
         };
-        let begun = [made, add(1), block(2, &[1])];
+        let begun = [create, add(1), block(2, &[1])];
         let then = |more: &[(Op, Outcome)]| run(&[&begun, more].concat());
         assert_eq!(then(&[read(&[1, 2])]), Ok(()));
         assert_eq!(then(&[emptied.clone(), read(&[])]), Ok(()));
@@ -323,11 +324,11 @@ mod tests {
     }
 
     #[test]
-    fn the_catalog_lists_the_table_while_it_is_there() {
+    fn catalog_lists_the_table_while_it_exists() {
         let listed = |count| (Op::ScratchListed, Outcome::Ok(vec![(count, None)]));
         let run = |operations: &[(Op, Outcome)]| {
-            let of_one = operations.iter().cloned().map(|(op, outcome)| (0, op, outcome));
-            judge_catalog(&History::one_by_one(of_one))
+            let entries = operations.iter().cloned().map(|(op, outcome)| (0, op, outcome));
+            check_catalog(&History::sequential(entries))
         };
         assert_eq!(run(&[listed(0), schema(CreateScratch), listed(1)]), Ok(()));
         assert!(run(&[schema(CreateScratch), listed(0)]).is_err());

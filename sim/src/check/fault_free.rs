@@ -3,55 +3,55 @@
 use std::collections::BTreeMap;
 
 use crate::plan::Plan;
-use crate::workload::{History, Op, Outcome, Tight};
+use crate::workload::{History, Op, Outcome, TightLimit};
 
 /// The properties of a fault-free run that determine which errors are legitimate.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Calm {
+pub struct FaultFreeCheck {
     /// The resource limit that the plan sets low on purpose, if any.
-    tight: Option<Tight>,
+    tight_limit: Option<TightLimit>,
     /// Whether statements can be canceled or time out, and sessions can be terminated.
     is_interrupted: bool,
     /// Whether `buggify!` is enabled, which can abort transactions early, among other things.
-    has_rare_ways: bool,
+    buggify: bool,
     /// Whether data spans several replica sets, in which case read validation can fail.
     has_several_sets: bool,
     /// The time of the last bucket migration. A transaction that began earlier may be aborted by a
     /// migration regardless of its locks.
-    buckets_at_rest_ns: u64,
+    last_migration_ns: u64,
 }
 
-impl Calm {
-    pub fn of(plan: &Plan, buckets_at_rest_ns: u64) -> Calm {
-        let manner = plan.manner();
-        Calm {
-            tight: manner.tight,
-            is_interrupted: manner.is_interrupted || manner.timeout_ms.is_some(),
-            has_rare_ways: plan.buggify,
+impl FaultFreeCheck {
+    pub fn new(plan: &Plan, last_migration_ns: u64) -> FaultFreeCheck {
+        let options = plan.session_options();
+        FaultFreeCheck {
+            tight_limit: options.tight_limit,
+            is_interrupted: options.may_be_canceled || options.timeout_ms.is_some(),
+            buggify: plan.buggify,
             has_several_sets: plan.topology.has_several_sets(),
-            buckets_at_rest_ns,
+            last_migration_ns,
         }
     }
 
     /// Returns whether `code` reports a conflict that `op` cannot have had, because it locked its
     /// only row, is read-only, or changes only its own client's rows.
     fn cannot_conflict(self, op: Op, began_ns: u64, code: &str) -> bool {
-        let is_free = match op {
+        let is_conflict_free = match op {
             Op::Transaction(transaction) => {
-                transaction.is_guarded() && began_ns >= self.buckets_at_rest_ns
+                transaction.locks_its_only_row() && began_ns >= self.last_migration_ns
             }
             Op::BulkBlock | Op::Snapshot => !self.has_several_sets,
             _ => false,
         };
-        is_free && !self.has_rare_ways && ["40001", "40P01"].contains(&code)
+        is_conflict_free && !self.buggify && ["40001", "40P01"].contains(&code)
     }
 
     /// Checks that every error and unknown outcome in `history` has a legitimate cause.
     ///
     /// Errors that depend on the data or the schema are accepted, because other checks verify them.
     /// After the first schema change, any statement may fail with SQLSTATE 40001.
-    pub fn judge(self, history: &History) -> Result<(), String> {
-        let mut has_changes = false;
+    pub fn check(self, history: &History) -> Result<(), String> {
+        let mut has_ddl = false;
         let mut began_ns = BTreeMap::new();
         for entry in &history.entries {
             let op = entry.op;
@@ -59,22 +59,23 @@ impl Calm {
                 began_ns.insert(entry.process, entry.time_ns);
             }
             let began_ns = began_ns.get(&entry.process).copied().unwrap_or(entry.time_ns);
-            has_changes |= matches!(op, Op::Schema { .. });
+            has_ddl |= matches!(op, Op::Schema { .. });
             let is_explained = |why: &str| {
                 let code = why.split(' ').next().unwrap_or_default();
-                let has_no_room = self.tight.is_some_and(|tight| tight.refuses(op, code));
+                let hit_limit = self.tight_limit.is_some_and(|tight| tight.explains(op, code));
                 let is_interrupted = self.is_interrupted && INTERRUPTIONS.contains(&code);
-                let may_be = op.may_be_refused(code) && !self.cannot_conflict(op, began_ns, code);
-                has_no_room || is_interrupted || may_be || (has_changes && code == "40001")
+                let is_expected =
+                    op.may_fail_with(code) && !self.cannot_conflict(op, began_ns, code);
+                hit_limit || is_interrupted || is_expected || (has_ddl && code == "40001")
             };
-            let what = match &entry.outcome {
+            let problem = match &entry.outcome {
                 Outcome::Fail(why) if !is_explained(why) => format!("failed: {why}"),
                 Outcome::Info(why) if !is_explained(why) => {
                     format!("had an unknown outcome: {why}")
                 }
                 _ => continue,
             };
-            return Err(format!("c{} {op:?} {what}, in a run without faults", entry.client));
+            return Err(format!("c{} {op:?} {problem}, in a run without faults", entry.client));
         }
         Ok(())
     }
@@ -93,30 +94,30 @@ mod tests {
         run_in(None, ends)
     }
 
-    fn run_in(tight: Option<Tight>, ends: &[(Op, Outcome)]) -> Result<(), String> {
+    fn run_in(tight_limit: Option<TightLimit>, ends: &[(Op, Outcome)]) -> Result<(), String> {
         let mut history = History::default();
         for (op, outcome) in ends {
             let outcome = outcome.clone();
             history.push(Entry { time_ns: 0, process: 0, client: 0, op: *op, outcome });
         }
-        Calm { tight, ..Calm::default() }.judge(&history)
+        FaultFreeCheck { tight_limit, ..FaultFreeCheck::default() }.check(&history)
     }
 
     #[test]
-    fn too_little_room_explains_its_own_refusals_only() {
+    fn tight_limit_explains_only_its_own_errors() {
         let fail = |op, code: &str| [(op, Outcome::Fail(format!("{code} because")))];
         let write = Op::Write { key: 1, value: 2 };
         assert!(run(&fail(write, "53200")).is_err());
-        assert!(run_in(Some(Tight::Rows), &fail(write, "53200")).is_ok());
-        assert!(run_in(Some(Tight::Rows), &fail(Op::BankRead, "53200")).is_err());
-        assert!(run_in(Some(Tight::Rows), &fail(write, "40001")).is_err());
-        assert!(run_in(Some(Tight::Statement), &fail(write, "57P03")).is_err());
+        assert!(run_in(Some(TightLimit::Rows), &fail(write, "53200")).is_ok());
+        assert!(run_in(Some(TightLimit::Rows), &fail(Op::BankRead, "53200")).is_err());
+        assert!(run_in(Some(TightLimit::Rows), &fail(write, "40001")).is_err());
+        assert!(run_in(Some(TightLimit::Statement), &fail(write, "57P03")).is_err());
         let unknown = [(write, Outcome::Info("timed out".to_owned()))];
-        assert!(run_in(Some(Tight::Statement), &unknown).is_err());
+        assert!(run_in(Some(TightLimit::Statement), &unknown).is_err());
     }
 
     #[test]
-    fn only_the_data_and_a_changing_schema_refuse() {
+    fn only_data_and_schema_changes_explain_errors() {
         let fail = |op, code: &str| (op, Outcome::Fail(format!("{code} because")));
         let schema = (Op::Schema { change: SchemaChange::DropIndex }, Outcome::Ok(vec![]));
         assert!(run(&[fail(Op::BankRead, "40001")]).is_err());

@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::ddl::{self, Schema};
-use super::possible_states::{Possible, Timeline};
+use super::possible_states::{PossibleStates, Timeline};
 use crate::workload::{
     History, ITEM_ROWS, Item, ItemChange, ItemKey, KEYS_PER_CLIENT, Op, Operation, Outcome, Rows,
     SchemaChange,
@@ -19,24 +19,29 @@ use crate::workload::{
 type State = [Option<Item>; ITEM_ROWS];
 
 /// Checks all reads of `items` and all its unique violations, and returns the first mismatch.
-pub fn judge(history: &History) -> Result<(), String> {
+pub fn check(history: &History) -> Result<(), String> {
     let operations = history.operations();
     let timelines = timelines(&operations)?;
     let schema = ddl::timeline(&operations)?;
     for operation in &operations {
-        let told = |why| format!("c{} {:?}: {why}", operation.begun.client, operation.begun.op);
-        match (operation.begun.op, operation.outcome()) {
+        let with_context =
+            |why| format!("c{} {:?}: {why}", operation.invocation.client, operation.invocation.op);
+        match (operation.invocation.op, operation.outcome()) {
             (Op::ItemRead { by }, Some(Outcome::Ok(rows))) => {
-                read_fits(operation, by, rows, &timelines).map_err(told)?;
-                groups_fit(operation, rows, &schema).map_err(told)?;
+                check_read(operation, by, rows, &timelines).map_err(with_context)?;
+                check_groups_unique(operation, rows, &schema).map_err(with_context)?;
             }
             (op, Some(Outcome::Fail(why))) => match conflict(op, why) {
-                Some(Conflict::Unique) => was_taken(operation, &timelines).map_err(told)?,
+                Some(Conflict::Unique) => {
+                    check_unique_violation(operation, &timelines).map_err(with_context)?
+                }
                 Some(Conflict::Group) => {
                     // With several replica sets, the index is enforced briefly even if its creation
                     // then fails on duplicate rows.
-                    let is_tried = operations.iter().any(|other| tries_index(other, operation));
-                    was_in_group(operation, &timelines, (&schema, is_tried)).map_err(told)?;
+                    let is_building =
+                        operations.iter().any(|other| creates_index_during(other, operation));
+                    check_group_violation(operation, &timelines, (&schema, is_building))
+                        .map_err(with_context)?;
                 }
                 Some(Conflict::PrimaryKey) | None => {}
             },
@@ -51,19 +56,19 @@ pub fn judge(history: &History) -> Result<(), String> {
 fn timelines(operations: &[Operation<'_>]) -> Result<BTreeMap<u16, Timeline<State>>, String> {
     let mut clients = BTreeMap::new();
     for operation in operations {
-        let (op, client) = (operation.begun.op, operation.begun.client);
+        let (op, client) = (operation.invocation.op, operation.invocation.client);
         if !touches_items(op) {
             continue;
         }
         let (possible, timeline) = clients.entry(client).or_insert_with(|| {
-            (Possible::new(State::default(), next), Timeline::new(State::default()))
+            (PossibleStates::new(State::default(), next_state), Timeline::new(State::default()))
         });
-        learn(possible, client, op, operation.outcome()).map_err(|before| {
+        observe(possible, client, op, operation.outcome()).map_err(|before| {
             let outcome = operation.outcome();
             format!("c{client} {op:?} ended as {outcome:?}, the model allows {before:?} before")
         })?;
-        let until = operation.ended.map_or(u64::MAX, |(_, at)| at);
-        timeline.then(operation.begun_at, until, possible.states());
+        let until = operation.completion.map_or(u64::MAX, |(_, at)| at);
+        timeline.push(operation.invoked_at, until, possible.states());
     }
     Ok(clients.into_iter().map(|(client, (_, timeline))| (client, timeline)).collect())
 }
@@ -81,41 +86,42 @@ fn touches_items(op: Op) -> bool {
 
 /// Updates a client's possible states with the outcome of one of its operations. If no state is
 /// consistent with the outcome, returns the prior states as the error.
-fn learn(
-    possible: &mut Possible<State, Op>,
+fn observe(
+    possible: &mut PossibleStates<State, Op>,
     client: u16,
     op: Op,
     outcome: Option<&Outcome>,
 ) -> Result<(), BTreeSet<State>> {
     match (op, outcome) {
         (Op::ItemRead { by }, Some(Outcome::Ok(rows))) => {
-            let seen = of_client(client, rows);
-            possible.go(|state| (shown(state, by) == seen).then_some(*state))
+            let seen = client_rows(client, rows);
+            possible.apply(|state| (expected_rows(state, by) == seen).then_some(*state))
         }
         (Op::ItemRead { .. }, _) => Ok(()),
         (_, Some(Outcome::Ok(rows))) => {
             let count = rows.first().map_or(1, |(count, _)| *count);
-            possible.go(|state| apply(state, op).filter(|(_, c)| *c == count).map(|(s, _)| s))
+            possible.apply(|state| apply(state, op).filter(|(_, c)| *c == count).map(|(s, _)| s))
         }
         (_, Some(Outcome::Fail(why))) => match conflict(op, why) {
             Some(Conflict::PrimaryKey) => {
-                possible.go(|state| own_row(state, op).is_some().then_some(*state))
+                possible.apply(|state| own_row(state, op).is_some().then_some(*state))
             }
             // The primary key is checked first, so it had no conflict.
             Some(Conflict::Unique | Conflict::Group) => {
-                let is_there = matches!(op, Op::ItemUpdate { .. });
-                possible.go(|state| (own_row(state, op).is_some() == is_there).then_some(*state))
+                let must_exist = matches!(op, Op::ItemUpdate { .. });
+                possible
+                    .apply(|state| (own_row(state, op).is_some() == must_exist).then_some(*state))
             }
             None => Ok(()),
         },
         _ => {
-            possible.may(op);
+            possible.add_pending(op);
             Ok(())
         }
     }
 }
 
-fn next(state: &State, op: &Op) -> Option<State> {
+fn next_state(state: &State, op: &Op) -> Option<State> {
     apply(state, *op).map(|(state, _)| state)
 }
 
@@ -125,7 +131,7 @@ fn apply(state: &State, op: Op) -> Option<(State, i64)> {
     let mut after = *state;
     let count = match op {
         Op::ItemInsert { row, item } => {
-            if state[row].is_some() || has_elsewhere(state, row, item.u) {
+            if state[row].is_some() || is_duplicate(state, row, item.u) {
                 return None;
             }
             after[row] = Some(item);
@@ -134,7 +140,7 @@ fn apply(state: &State, op: Op) -> Option<(State, i64)> {
         Op::ItemUpdate { row, to } => {
             let Some(item) = &mut after[row] else { return Some((after, 0)) };
             match to {
-                ItemChange::U(u) if has_elsewhere(state, row, u) => return None,
+                ItemChange::U(u) if is_duplicate(state, row, u) => return None,
                 ItemChange::U(u) => item.u = u,
                 ItemChange::G(g) => item.g = g,
                 ItemChange::T(t) => item.t = t,
@@ -151,7 +157,7 @@ fn apply(state: &State, op: Op) -> Option<(State, i64)> {
     Some((after, count))
 }
 
-fn has_elsewhere(state: &State, row: usize, u: Option<i64>) -> bool {
+fn is_duplicate(state: &State, row: usize, u: Option<i64>) -> bool {
     let others = (0..ITEM_ROWS).filter(|other| *other != row).filter_map(|other| state[other]);
     u.is_some() && others.into_iter().any(|item| item.u == u)
 }
@@ -183,17 +189,17 @@ fn conflict(op: Op, why: &str) -> Option<Conflict> {
 
 /// Checks that a unique violation on `u` is justified, that is, that another row may have held the
 /// value.
-fn was_taken(
+fn check_unique_violation(
     operation: &Operation<'_>,
     timelines: &BTreeMap<u16, Timeline<State>>,
 ) -> Result<(), String> {
-    let (row, u) = match operation.begun.op {
+    let (row, u) = match operation.invocation.op {
         Op::ItemInsert { row, item } => (row, item.u),
         Op::ItemUpdate { row, to: ItemChange::U(u) } => (row, u),
         other => return Err(format!("{other:?} conflicted on u, which it does not set")),
     };
     let Some(u) = u else { return Err("unique violation on NULL".to_owned()) };
-    if another_had(operation, row, timelines, |item| item.u == Some(u)) {
+    if other_row_matched(operation, row, timelines, |item| item.u == Some(u)) {
         return Ok(());
     }
     Err(format!("unique violation on u = {u}, which no other row can have held"))
@@ -201,21 +207,21 @@ fn was_taken(
 
 /// Checks that a unique violation on `g` is justified: the index may have existed or was being
 /// created, and another row may have held the value.
-fn was_in_group(
+fn check_group_violation(
     operation: &Operation<'_>,
     timelines: &BTreeMap<u16, Timeline<State>>,
-    (schema, is_tried): (&Timeline<Schema>, bool),
+    (schema, is_building): (&Timeline<Schema>, bool),
 ) -> Result<(), String> {
-    let (row, g) = match operation.begun.op {
+    let (row, g) = match operation.invocation.op {
         Op::ItemInsert { row, item } => (row, item.g),
         Op::ItemUpdate { row, to: ItemChange::G(g) } => (row, g),
         other => return Err(format!("{other:?} conflicted on g, which it does not set")),
     };
-    let (from, until) = place(operation);
-    if !is_tried && !schema.had(from, until, |schema| schema.once) {
+    let (from, until) = interval(operation);
+    if !is_building && !schema.any_during(from, until, |schema| schema.unique_g) {
         return Err("unique violation on an index that did not exist".to_owned());
     }
-    if g.is_some() && another_had(operation, row, timelines, |item| item.g == g) {
+    if g.is_some() && other_row_matched(operation, row, timelines, |item| item.g == g) {
         return Ok(());
     }
     Err(format!("unique violation on g = {g:?}, which no other row can have held"))
@@ -223,36 +229,36 @@ fn was_in_group(
 
 /// Returns whether any row other than the one being written may have satisfied the predicate while
 /// `operation` ran.
-fn another_had(
+fn other_row_matched(
     operation: &Operation<'_>,
     row: usize,
     timelines: &BTreeMap<u16, Timeline<State>>,
-    is_such: impl Fn(Item) -> bool,
+    predicate: impl Fn(Item) -> bool,
 ) -> bool {
-    let (from, until) = place(operation);
+    let (from, until) = interval(operation);
     timelines.iter().any(|(client, timeline)| {
-        timeline.had(from, until, |state| {
-            let is_own = |at: usize| *client == operation.begun.client && at == row;
-            (0..ITEM_ROWS).any(|at| !is_own(at) && state[at].is_some_and(&is_such))
+        timeline.any_during(from, until, |state| {
+            let is_own = |at: usize| *client == operation.invocation.client && at == row;
+            (0..ITEM_ROWS).any(|at| !is_own(at) && state[at].is_some_and(&predicate))
         })
     })
 }
 
 /// Returns whether `operation` creates the unique index on `g` concurrently with `other`.
-fn tries_index(operation: &Operation<'_>, other: &Operation<'_>) -> bool {
-    let ((from, until), (begun_at, ended_at)) = (place(operation), place(other));
-    let makes_it = operation.begun.op == Op::Schema { change: SchemaChange::CreateOnce };
-    makes_it && from <= ended_at && begun_at <= until
+fn creates_index_during(operation: &Operation<'_>, other: &Operation<'_>) -> bool {
+    let ((from, until), (begun_at, ended_at)) = (interval(operation), interval(other));
+    let creates_index = operation.invocation.op == Op::Schema { change: SchemaChange::CreateOnce };
+    creates_index && from <= ended_at && begun_at <= until
 }
 
 /// Checks that a read has no duplicate `g` if the unique index on `g` existed throughout the read.
-fn groups_fit(
+fn check_groups_unique(
     operation: &Operation<'_>,
     rows: &Rows,
     schema: &Timeline<Schema>,
 ) -> Result<(), String> {
-    let (from, until) = place(operation);
-    if schema.had(from, until, |schema| !schema.once) {
+    let (from, until) = interval(operation);
+    if schema.any_during(from, until, |schema| !schema.unique_g) {
         return Ok(());
     }
     let groups: Vec<i64> = items(rows).filter_map(|(_, item)| item.g).collect();
@@ -264,23 +270,23 @@ fn groups_fit(
 }
 
 /// Checks that each client's rows in a read match a state that was possible during the read.
-fn read_fits(
+fn check_read(
     operation: &Operation<'_>,
     by: ItemKey,
     rows: &Rows,
     timelines: &BTreeMap<u16, Timeline<State>>,
 ) -> Result<(), String> {
-    let clients = whole(rows)?;
-    let (from, until) = place(operation);
+    let clients = check_no_duplicates(rows)?;
+    let (from, until) = interval(operation);
     if let Some(unknown) = clients.iter().find(|client| !timelines.contains_key(*client)) {
         return Err(format!("found a row of c{unknown}, which wrote none: {rows:?}"));
     }
     for (client, timeline) in timelines {
-        if matches!(by, ItemKey::Row(_)) && *client != operation.begun.client {
+        if matches!(by, ItemKey::Row(_)) && *client != operation.invocation.client {
             continue;
         }
-        let seen = of_client(*client, rows);
-        if !timeline.had(from, until, |state| shown(state, by) == seen) {
+        let seen = client_rows(*client, rows);
+        if !timeline.any_during(from, until, |state| expected_rows(state, by) == seen) {
             return Err(format!("c{client} cannot have had the rows {seen:?}"));
         }
     }
@@ -289,7 +295,7 @@ fn read_fits(
 
 /// Checks that a read has no duplicate primary key or `u`, and returns the clients whose rows it
 /// contains.
-fn whole(rows: &Rows) -> Result<BTreeSet<u16>, String> {
+fn check_no_duplicates(rows: &Rows) -> Result<BTreeSet<u16>, String> {
     let items: Vec<(i64, Item)> = items(rows).collect();
     let keys: BTreeSet<i64> = items.iter().map(|(key, _)| *key).collect();
     let uniques: Vec<i64> = items.iter().filter_map(|(_, item)| item.u).collect();
@@ -309,7 +315,7 @@ fn items(rows: &Rows) -> impl Iterator<Item = (i64, Item)> {
 }
 
 /// Extracts one client's rows from the result of a read.
-fn of_client(client: u16, rows: &Rows) -> State {
+fn client_rows(client: u16, rows: &Rows) -> State {
     let mut seen = State::default();
     for (key, item) in items(rows) {
         let row = (key % KEYS_PER_CLIENT) as usize;
@@ -321,14 +327,14 @@ fn of_client(client: u16, rows: &Rows) -> State {
 }
 
 /// Returns the rows of `state` that a read with the predicate `by` must return.
-fn shown(state: &State, by: ItemKey) -> State {
-    std::array::from_fn(|row| state[row].filter(|item| by.takes(row, *item)))
+fn expected_rows(state: &State, by: ItemKey) -> State {
+    std::array::from_fn(|row| state[row].filter(|item| by.matches(row, *item)))
 }
 
 /// Returns the history positions at which an operation began and ended. The end is `u64::MAX` if it
 /// never completed.
-fn place(operation: &Operation<'_>) -> (u64, u64) {
-    (operation.begun_at, operation.ended.map_or(u64::MAX, |(_, at)| at))
+fn interval(operation: &Operation<'_>) -> (u64, u64) {
+    (operation.invoked_at, operation.completion.map_or(u64::MAX, |(_, at)| at))
 }
 
 #[cfg(test)]
@@ -337,7 +343,7 @@ mod tests {
 
     /// Checks a history in which the given operations run sequentially.
     fn run(operations: &[(u16, Op, Outcome)]) -> Result<(), String> {
-        judge(&History::one_by_one(operations.iter().cloned()))
+        check(&History::sequential(operations.iter().cloned()))
     }
 
     fn insert(client: u16, u: i64) -> (u16, Op, Outcome) {
@@ -358,7 +364,7 @@ mod tests {
     const ALL: ItemKey = ItemKey::All;
 
     #[test]
-    fn rows_are_what_their_owner_made_them_whoever_reads_them() {
+    fn every_reader_sees_the_owners_writes() {
         let first = insert(1, 7);
         assert!(run(&[first.clone(), read(2, ALL, &[(1_000, 7)])]).is_ok());
         assert!(run(&[first.clone(), read(1, ItemKey::Row(0), &[(1_000, 8)])]).is_err(), "other");
@@ -380,7 +386,7 @@ mod tests {
     }
 
     #[test]
-    fn a_unique_value_is_there_once_and_refused_only_where_it_can_be_there() {
+    fn unique_violation_requires_a_possible_duplicate() {
         let both = [insert(1, 7), insert(2, 7)];
         let all = read(3, ALL, &[(1_000, 7), (2_000, 7)]);
         assert!(run(&[both[0].clone(), both[1].clone(), all]).is_err(), "duplicate");
@@ -397,7 +403,7 @@ mod tests {
     }
 
     #[test]
-    fn a_unique_index_forbids_what_it_was_built_over() {
+    fn unique_index_cannot_be_built_over_duplicates() {
         use crate::workload::SchemaChange::CreateOnce;
         let made = |outcome| (9, Op::Schema { change: CreateOnce }, outcome);
         let done = || made(Outcome::Ok(Vec::new()));
@@ -413,7 +419,7 @@ mod tests {
     }
 
     #[test]
-    fn an_index_that_is_refused_in_the_end_refuses_meanwhile() {
+    fn index_is_enforced_while_its_failing_build_runs() {
         let create = Op::Schema { change: SchemaChange::CreateOnce };
         let (client, op, refused) = refused(2, 9, "items_g_once");
         let entry = |process, op, outcome| crate::workload::Entry {
@@ -423,27 +429,27 @@ mod tests {
             op,
             outcome,
         };
-        let in_the_way = entry(1, insert(1, 7).1, Outcome::Invoked);
-        let in_the_way = crate::workload::Entry { client: 1, ..in_the_way };
-        let done = crate::workload::Entry { outcome: Outcome::Ok(vec![]), ..in_the_way.clone() };
+        let conflicting = entry(1, insert(1, 7).1, Outcome::Invoked);
+        let conflicting = crate::workload::Entry { client: 1, ..conflicting };
+        let done = crate::workload::Entry { outcome: Outcome::Ok(vec![]), ..conflicting.clone() };
         let failed = Outcome::Fail("23505 they have the same g".to_owned());
         let mut entries = vec![
-            in_the_way,
+            conflicting,
             done,
             entry(2, create, Outcome::Invoked),
             entry(3, op, Outcome::Invoked),
             entry(3, op, refused),
             entry(2, create, failed),
         ];
-        assert_eq!(judge(&History { entries: entries.clone(), ..History::default() }), Ok(()));
+        assert_eq!(check(&History { entries: entries.clone(), ..History::default() }), Ok(()));
         // Reorder the entries so that the two operations no longer overlap.
         entries[2..].rotate_right(1);
         entries[2..4].swap(0, 1);
-        assert!(judge(&History { entries, ..History::default() }).is_err());
+        assert!(check(&History { entries, ..History::default() }).is_err());
     }
 
     #[test]
-    fn an_unknown_change_may_show_and_then_stays() {
+    fn write_with_unknown_outcome_persists_once_seen() {
         let (client, op, _) = insert(1, 7);
         let unknown = (client, op, Outcome::Info(String::new()));
         let (none, one) = (read(1, ALL, &[]), read(1, ALL, &[(1_000, 7)]));

@@ -22,7 +22,7 @@ pub struct LeaseCheck {
 }
 
 impl Lease {
-    fn runs_at(&self, now_ns: u64) -> bool {
+    fn is_valid_at(&self, now_ns: u64) -> bool {
         self.until == Mono::NEVER || self.until_true_ns.is_some_and(|until_ns| until_ns > now_ns)
     }
 }
@@ -36,7 +36,7 @@ impl LeaseCheck {
 
     /// Records the leases that `host` reports. Fails if one has expired or overlaps a lease on
     /// another host.
-    pub fn look(
+    pub fn observe(
         &mut self,
         now_ns: u64,
         host: u16,
@@ -44,13 +44,13 @@ impl LeaseCheck {
         clock: &Clock,
     ) -> Result<(), String> {
         for view in views {
-            self.look_at_one(now_ns, host, view, clock)
-                .map_err(|what| format!("{:?} at n{}: {what}", view.group, host + 1))?;
+            self.observe_group(now_ns, host, view, clock)
+                .map_err(|error| format!("{:?} at n{}: {error}", view.group, host + 1))?;
         }
         Ok(())
     }
 
-    fn look_at_one(
+    fn observe_group(
         &mut self,
         now_ns: u64,
         host: u16,
@@ -69,20 +69,20 @@ impl LeaseCheck {
             return Err(format!("serves at {now_ns} ns although its lease has expired"));
         }
         let at = known.unwrap_or_else(|| {
-            self.held.push(Lease { group, host, until, until_true_ns: clock.when(until) });
+            self.held.push(Lease { group, host, until, until_true_ns: clock.true_time_of(until) });
             self.held.len() - 1
         });
         let lease = &mut self.held[at];
         if lease.until != until {
-            (lease.until, lease.until_true_ns) = (until, clock.when(until));
+            (lease.until, lease.until_true_ns) = (until, clock.true_time_of(until));
         }
-        if lease.runs_at(now_ns) { self.is_alone(now_ns, group, host) } else { Ok(()) }
+        if lease.is_valid_at(now_ns) { self.check_exclusive(now_ns, group, host) } else { Ok(()) }
     }
 
-    fn is_alone(&self, now_ns: u64, group: GroupId, host: u16) -> Result<(), String> {
+    fn check_exclusive(&self, now_ns: u64, group: GroupId, host: u16) -> Result<(), String> {
         let mut others =
             self.held.iter().filter(|lease| lease.group == group && lease.host != host);
-        match others.find(|lease| lease.runs_at(now_ns)) {
+        match others.find(|lease| lease.is_valid_at(now_ns)) {
             Some(lease) => Err(format!(
                 "holds a lease at {now_ns} ns while n{} holds one until {:?} ns",
                 lease.host + 1,
@@ -110,25 +110,25 @@ mod tests {
             applied: LogIndex(1),
             lease_until: lease.map(Mono),
             vote: None,
-            votes: crate::node::Votes::default(),
+            voter_config: crate::node::VoterConfig::default(),
         }
     }
 
     #[test]
-    fn two_leases_at_one_moment_and_one_that_has_ended_are_found() {
+    fn detects_overlapping_and_expired_leases() {
         let clock = Clock::new(0, 0);
-        let look = |check: &mut LeaseCheck, now_ns, host, lease| {
-            check.look(now_ns, host, &[view(lease)], &clock)
+        let observe = |check: &mut LeaseCheck, now_ns, host, lease| {
+            check.observe(now_ns, host, &[view(lease)], &clock)
         };
         let mut check = LeaseCheck::default();
-        look(&mut check, 100, 0, Some(500)).unwrap();
-        assert!(look(&mut check, 100, 0, Some(50)).unwrap_err().contains("has expired"));
-        look(&mut check, 100, 1, None).unwrap();
-        assert!(look(&mut check, 499, 1, Some(900)).unwrap_err().contains("n1 holds one"));
-        look(&mut check, 500, 1, Some(900)).unwrap();
+        observe(&mut check, 100, 0, Some(500)).unwrap();
+        assert!(observe(&mut check, 100, 0, Some(50)).unwrap_err().contains("has expired"));
+        observe(&mut check, 100, 1, None).unwrap();
+        assert!(observe(&mut check, 499, 1, Some(900)).unwrap_err().contains("n1 holds one"));
+        observe(&mut check, 500, 1, Some(900)).unwrap();
         check.process_changed(1);
-        look(&mut check, 600, 0, Some(900)).unwrap();
-        look(&mut check, 700, 0, None).unwrap();
-        look(&mut check, 700, 1, Some(900)).unwrap();
+        observe(&mut check, 600, 0, Some(900)).unwrap();
+        observe(&mut check, 700, 0, None).unwrap();
+        observe(&mut check, 700, 1, Some(900)).unwrap();
     }
 }

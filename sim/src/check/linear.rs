@@ -20,7 +20,7 @@ use super::cross_check;
 use crate::workload::{History, Op, Operation, Outcome, Rows};
 
 /// The initial value of every register, modeled as a write that ended before the history began.
-const START: i64 = 0;
+const INITIAL_VALUE: i64 = 0;
 
 /// A write and the reads that returned its value. All times are history positions.
 #[derive(Clone, Copy, Debug)]
@@ -59,30 +59,30 @@ impl Cluster {
 }
 
 /// Checks every register and pair, and cross-checks the verdict with an independent checker.
-pub fn judge(history: &History) -> Result<(), String> {
-    let mut registers: BTreeMap<Name, Register> = BTreeMap::new();
+pub fn check(history: &History) -> Result<(), String> {
+    let mut registers: BTreeMap<RegisterId, Register> = BTreeMap::new();
     for operation in history.operations() {
-        if let Some((name, call)) = call(&operation)? {
+        if let Some((name, call)) = register_op(&operation)? {
             registers.entry(name).or_default().add(call, operation);
         }
     }
-    let time = |place: u64| {
-        let entry = place.checked_sub(1).and_then(|k| history.entries.get(k as usize));
+    let time = |position: u64| {
+        let entry = position.checked_sub(1).and_then(|k| history.entries.get(k as usize));
         entry.map_or(0, |entry| entry.time_ns)
     };
     let verdict = registers.iter().try_for_each(|((table, key), register)| {
-        register.judge(&time).map_err(|why| format!("{table} {key}: {why}"))
+        register.check(&time).map_err(|why| format!("{table} {key}: {why}"))
     });
-    cross_check::agrees(history, &verdict)?;
+    cross_check::cross_check(history, &verdict)?;
     verdict
 }
 
 /// The table and key that identify a register.
-type Name = (&'static str, u64);
+type RegisterId = (&'static str, u64);
 
 /// One operation on one register.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Call {
+enum RegisterOp {
     Write(i64),
     /// A read and the value that it returned, or `None` if it did not succeed.
     Read(Option<i64>),
@@ -90,20 +90,24 @@ enum Call {
 
 /// Returns the register that `operation` accesses and the access itself, or `None` for an operation
 /// on another table. Fails if a successful read returned no value.
-fn call(operation: &Operation<'_>) -> Result<Option<(Name, Call)>, String> {
+fn register_op(operation: &Operation<'_>) -> Result<Option<(RegisterId, RegisterOp)>, String> {
     let seen = match operation.outcome() {
         Some(Outcome::Ok(rows)) => Some(rows),
         _ => None,
     };
     let first = |rows: &Rows| match rows.first() {
         Some((_, Some(value))) => Ok(*value),
-        _ => Err(format!("{:?} returned {rows:?}", operation.begun.op)),
+        _ => Err(format!("{:?} returned {rows:?}", operation.invocation.op)),
     };
-    Ok(match operation.begun.op {
-        Op::Write { key, value } => Some((("register", key), Call::Write(value))),
-        Op::PairWrite { pair, value } => Some((("pair", pair), Call::Write(value))),
-        Op::Read { key } => Some((("register", key), Call::Read(seen.map(first).transpose()?))),
-        Op::PairRead { pair } => Some((("pair", pair), Call::Read(seen.map(first).transpose()?))),
+    Ok(match operation.invocation.op {
+        Op::Write { key, value } => Some((("register", key), RegisterOp::Write(value))),
+        Op::PairWrite { pair, value } => Some((("pair", pair), RegisterOp::Write(value))),
+        Op::Read { key } => {
+            Some((("register", key), RegisterOp::Read(seen.map(first).transpose()?)))
+        }
+        Op::PairRead { pair } => {
+            Some((("pair", pair), RegisterOp::Read(seen.map(first).transpose()?)))
+        }
         _ => None,
     })
 }
@@ -113,38 +117,38 @@ fn call(operation: &Operation<'_>) -> Result<Option<(Name, Call)>, String> {
 struct Register {
     writes: BTreeMap<i64, Cluster>,
     /// The values of writes that definitely failed.
-    refused: BTreeSet<i64>,
+    failed: BTreeSet<i64>,
     /// The successful reads, as (value, start position, end position).
     reads: Vec<(i64, u64, u64)>,
 }
 
 impl Register {
-    fn add(&mut self, call: Call, operation: Operation<'_>) {
-        let began = operation.begun_at;
-        let ended = operation.ended.map(|(entry, at)| (&entry.outcome, at));
+    fn add(&mut self, call: RegisterOp, operation: Operation<'_>) {
+        let began = operation.invoked_at;
+        let ended = operation.completion.map(|(entry, at)| (&entry.outcome, at));
         match (call, ended) {
-            (Call::Write(value), Some((Outcome::Ok(_), end))) => {
+            (RegisterOp::Write(value), Some((Outcome::Ok(_), end))) => {
                 self.writes.insert(value, Cluster::new(value, began, end));
             }
-            (Call::Write(value), Some((Outcome::Fail(_), _))) => {
-                self.refused.insert(value);
+            (RegisterOp::Write(value), Some((Outcome::Fail(_), _))) => {
+                self.failed.insert(value);
             }
-            (Call::Write(value), _) => {
+            (RegisterOp::Write(value), _) => {
                 self.writes.insert(value, Cluster::new(value, began, u64::MAX));
             }
-            (Call::Read(Some(value)), Some((_, end))) => self.reads.push((value, began, end)),
-            (Call::Read(_), _) => {}
+            (RegisterOp::Read(Some(value)), Some((_, end))) => self.reads.push((value, began, end)),
+            (RegisterOp::Read(_), _) => {}
         }
     }
 
     /// Checks this register's history. `time` converts a history position to nanoseconds for error
     /// messages.
-    fn judge(&self, time: &dyn Fn(u64) -> u64) -> Result<(), String> {
+    fn check(&self, time: &dyn Fn(u64) -> u64) -> Result<(), String> {
         let mut clusters = self.writes.clone();
-        clusters.insert(START, Cluster::new(START, 0, 0));
+        clusters.insert(INITIAL_VALUE, Cluster::new(INITIAL_VALUE, 0, 0));
         for (value, start, end) in &self.reads {
             let Some(cluster) = clusters.get_mut(value) else {
-                let what = if self.refused.contains(value) { "failed" } else { "never ran" };
+                let what = if self.failed.contains(value) { "failed" } else { "never ran" };
                 let when = seconds(time(*end));
                 return Err(format!("{value} was read at {when}, but its write {what}"));
             };
@@ -157,12 +161,15 @@ impl Register {
             .into_values()
             .filter(|cluster| cluster.was_read || cluster.write_end != u64::MAX)
             .collect();
-        reads_follow_writes(&seen, time)?;
-        zones_fit(seen).map_err(|(a, b)| conflict(&a, &b, time))
+        check_reads_follow_writes(&seen, time)?;
+        check_zones(seen).map_err(|(a, b)| describe_conflict(&a, &b, time))
     }
 }
 
-fn reads_follow_writes(clusters: &[Cluster], time: &dyn Fn(u64) -> u64) -> Result<(), String> {
+fn check_reads_follow_writes(
+    clusters: &[Cluster],
+    time: &dyn Fn(u64) -> u64,
+) -> Result<(), String> {
     for cluster in clusters {
         if cluster.earliest_read_end < cluster.write_start {
             return Err(format!(
@@ -177,7 +184,7 @@ fn reads_follow_writes(clusters: &[Cluster], time: &dyn Fn(u64) -> u64) -> Resul
 }
 
 /// Checks the zone conditions, and returns two conflicting clusters if they are violated.
-fn zones_fit(mut clusters: Vec<Cluster>) -> Result<(), (Cluster, Cluster)> {
+fn check_zones(mut clusters: Vec<Cluster>) -> Result<(), (Cluster, Cluster)> {
     clusters.sort_by_key(|cluster| (cluster.zone(), cluster.value));
     let forward: Vec<&Cluster> = clusters.iter().filter(|c| c.is_forward()).collect();
     for pair in forward.windows(2) {
@@ -199,7 +206,7 @@ fn zones_fit(mut clusters: Vec<Cluster>) -> Result<(), (Cluster, Cluster)> {
     Ok(())
 }
 
-fn conflict(a: &Cluster, b: &Cluster, time: &dyn Fn(u64) -> u64) -> String {
+fn describe_conflict(a: &Cluster, b: &Cluster, time: &dyn Fn(u64) -> u64) -> String {
     let describe = |c: &Cluster| {
         let (low, high) = c.zone();
         let kind = if c.is_forward() { "must hold from" } else { "must be set between" };
@@ -237,32 +244,32 @@ mod tests {
         History { entries, ..History::default() }
     }
 
-    fn is_linear(operations: &[(&str, u64, u64)]) -> bool {
-        judge(&history(operations)).is_ok()
+    fn is_linearizable(operations: &[(&str, u64, u64)]) -> bool {
+        check(&history(operations)).is_ok()
     }
 
     #[test]
     fn known_histories() {
-        assert!(is_linear(&[("w1", 1, 2), ("r1", 3, 4)]));
-        assert!(!is_linear(&[("w1", 1, 2), ("r0", 3, 4)]), "stale read");
-        assert!(is_linear(&[("w1", 1, 4), ("r0", 2, 3)]), "concurrent: may be before");
-        assert!(!is_linear(&[("w1", 1, 9), ("r1", 2, 3), ("r0", 4, 5)]), "seen, then unseen");
+        assert!(is_linearizable(&[("w1", 1, 2), ("r1", 3, 4)]));
+        assert!(!is_linearizable(&[("w1", 1, 2), ("r0", 3, 4)]), "stale read");
+        assert!(is_linearizable(&[("w1", 1, 4), ("r0", 2, 3)]), "concurrent: may be before");
+        assert!(!is_linearizable(&[("w1", 1, 9), ("r1", 2, 3), ("r0", 4, 5)]), "seen, then unseen");
         assert!(
-            is_linear(&[("w1", 1, 0), ("r0", 5, 6), ("r1", 7, 8)]),
+            is_linearizable(&[("w1", 1, 0), ("r0", 5, 6), ("r1", 7, 8)]),
             "unknown, took effect late"
         );
         assert!(
-            !is_linear(&[("w1", 1, 0), ("r1", 5, 6), ("r0", 7, 8)]),
+            !is_linearizable(&[("w1", 1, 0), ("r1", 5, 6), ("r0", 7, 8)]),
             "unknown, seen, then lost"
         );
-        assert!(!is_linear(&[("w1", 1, 2), ("w2", 3, 4), ("r1", 5, 6)]), "lost write");
-        assert!(!is_linear(&[("r1", 1, 2), ("w1", 3, 4)]), "read before the write began");
-        assert!(!is_linear(&[("r7", 1, 2)]), "value never written");
+        assert!(!is_linearizable(&[("w1", 1, 2), ("w2", 3, 4), ("r1", 5, 6)]), "lost write");
+        assert!(!is_linearizable(&[("r1", 1, 2), ("w1", 3, 4)]), "read before the write began");
+        assert!(!is_linearizable(&[("r7", 1, 2)]), "value never written");
     }
 
     /// Decides linearizability by searching for an order of the operations that respects real time
     /// and in which every read returns the latest write.
-    fn brute(operations: &[(&str, u64, u64)]) -> bool {
+    fn brute_force(operations: &[(&str, u64, u64)]) -> bool {
         fn go(left: &[(&str, u64, u64)], value: &str) -> bool {
             if left.iter().all(|o| o.0.starts_with('w') && o.2 == 0) {
                 return true;
@@ -299,8 +306,8 @@ mod tests {
                     operations.push((name, start, if unknown { 0 } else { end }));
                 }
             }
-            let expected = brute(&operations);
-            assert_eq!(is_linear(&operations), expected, "seed {seed}: {operations:?}");
+            let expected = brute_force(&operations);
+            assert_eq!(is_linearizable(&operations), expected, "seed {seed}: {operations:?}");
             if expected { good += 1 } else { bad += 1 }
         }
         assert!(good > 300 && bad > 300, "{good} good, {bad} bad");

@@ -28,8 +28,8 @@ use basalt_core::runtime::TurnWork;
 use crate::clock::Clock;
 use crate::node::{GroupView, Inspectable};
 use crate::workload::History;
-pub use fault_free::Calm;
-pub use waivers::Excuses;
+pub use fault_free::FaultFreeCheck;
+pub use waivers::Waivers;
 
 /// The identity of a check. [`Check::ALL`] describes each one.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -44,7 +44,7 @@ pub enum Check {
     Sql,
     Acks,
     Liveness,
-    Answers,
+    ResponseTime,
     Resources,
     Turns,
     Crash,
@@ -66,7 +66,7 @@ impl Check {
         (Check::Sql, "every result is well formed and matches a simple model"),
         (Check::Acks, "acknowledged writes persist and failed writes are never visible"),
         (Check::Liveness, "all clients finish once the cluster or a quorum has healed"),
-        (Check::Answers, "after healing, every response arrives within ten seconds"),
+        (Check::ResponseTime, "after healing, every response arrives within ten seconds"),
         (Check::Resources, "queues and memory return to their bounds when idle"),
         (Check::Turns, "turns are short; leaders do not change without faults"),
         (Check::Crash, "no assertion fails"),
@@ -85,7 +85,7 @@ impl Check {
             Check::Sql => "sql",
             Check::Acks => "acks",
             Check::Liveness => "liveness",
-            Check::Answers => "answers",
+            Check::ResponseTime => "answers",
             Check::Resources => "resources",
             Check::Turns => "turns",
             Check::Crash => "crash",
@@ -97,7 +97,7 @@ impl Check {
     /// time, 3 for a crash, and 1 otherwise.
     pub fn exit_status(self) -> u8 {
         match self {
-            Check::Liveness | Check::Answers => 2,
+            Check::Liveness | Check::ResponseTime => 2,
             Check::Crash => 3,
             _ => 1,
         }
@@ -124,35 +124,35 @@ pub struct Monitor {
     ownership: ownership::OwnershipCheck,
     replicas: replicas::ReplicaCheck,
     turns: turns::TurnCheck,
-    excuses: Excuses,
+    waivers: Waivers,
     failure: Option<Failure>,
 }
 
 impl Monitor {
-    pub fn new(hosts: usize, excuses: Excuses) -> Monitor {
+    pub fn new(hosts: usize, waivers: Waivers) -> Monitor {
         Monitor {
             raft: raft::RaftCheck::new(hosts),
             leases: leases::LeaseCheck::default(),
             ownership: ownership::OwnershipCheck::new(hosts),
             replicas: replicas::ReplicaCheck::default(),
             turns: turns::TurnCheck::default(),
-            excuses,
+            waivers,
             failure: None,
         }
     }
 
     /// Declares that no fault is active or scheduled, so that any later leader change is a failure.
-    pub fn nothing_will_fail(&mut self) {
-        self.turns.nothing_will_fail();
+    pub fn expect_no_faults(&mut self) {
+        self.turns.expect_no_faults();
     }
 
     /// Checks that the work done by `host` in one turn is within the time limit.
-    pub fn turn(&mut self, host: u16, work: &TurnWork) {
-        self.note(Check::Turns, turns::TurnCheck::is_short(host, work));
+    pub fn check_turn(&mut self, host: u16, work: &TurnWork) {
+        self.record(Check::Turns, turns::TurnCheck::check_cost(host, work));
     }
 
     /// Runs the Raft, leadership, lease and bucket ownership checks after a turn of `host`.
-    pub fn look(
+    pub fn observe(
         &mut self,
         now_ns: u64,
         host: u16,
@@ -160,43 +160,43 @@ impl Monitor {
         clock: &Clock,
         node: &impl Inspectable,
     ) {
-        if !self.excuses.cover(Check::Raft) {
-            let result = self.raft.look(host, views, node);
-            self.note(Check::Raft, result);
+        if !self.waivers.covers(Check::Raft) {
+            let result = self.raft.observe(host, views, node);
+            self.record(Check::Raft, result);
         }
-        let result = self.turns.look(host, views);
-        self.note(Check::Turns, result);
-        if !self.excuses.cover(Check::Leases) {
-            let result = self.leases.look(now_ns, host, views, clock);
-            self.note(Check::Leases, result);
+        let result = self.turns.observe(host, views);
+        self.record(Check::Turns, result);
+        if !self.waivers.covers(Check::Leases) {
+            let result = self.leases.observe(now_ns, host, views, clock);
+            self.record(Check::Leases, result);
         }
-        if !self.excuses.cover(Check::Ownership) {
-            let result = self.ownership.look(now_ns, host, node);
-            self.note(Check::Ownership, result);
+        if !self.waivers.covers(Check::Ownership) {
+            let result = self.ownership.observe(now_ns, host, node);
+            self.record(Check::Ownership, result);
         }
     }
 
     /// Returns the simulated time of the last change of bucket ownership, in nanoseconds.
-    pub fn buckets_at_rest_ns(&self) -> u64 {
+    pub fn last_migration_ns(&self) -> u64 {
         self.ownership.changed_ns
     }
 
     /// Compares the state digests of `host` with those of other replicas. This runs periodically,
     /// because it is too expensive for every turn.
     pub fn sample(&mut self, host: u16, node: &impl Inspectable) {
-        if self.excuses.cover(Check::Replicas) {
+        if self.waivers.covers(Check::Replicas) {
             return;
         }
         let result = self.replicas.sample(host, node);
-        self.note(Check::Replicas, result);
+        self.record(Check::Replicas, result);
     }
 
     /// Checks that the rows, indexes and memory accounting of an instance are consistent. This
     /// scans every row, so the store should be small or idle.
     pub fn check_stores(&mut self, host: u16, node: &impl Inspectable) {
         let result =
-            node.check_stores().map_err(|what| format!("the store of n{}: {what}", host + 1));
-        self.note(Check::Invariants, result);
+            node.check_stores().map_err(|error| format!("the store of n{}: {error}", host + 1));
+        self.record(Check::Invariants, result);
     }
 
     /// Checks the result of a shadow recovery: `node` and `views` are the state that `host` would
@@ -204,30 +204,30 @@ impl Monitor {
     ///
     /// `durable` holds the live host's views if all of its state is on disk, and is empty
     /// otherwise.
-    pub fn shadow(
+    pub fn check_shadow(
         &mut self,
         host: u16,
         durable: &[GroupView],
         views: &[GroupView],
         node: &impl Inspectable,
     ) {
-        let kept = self.raft.keeps_acknowledged(views, node);
-        let kept = kept.and_then(|()| replicas::keeps_vote(durable, views));
-        let kept = kept.and_then(|()| replicas::keeps_votes(durable, views));
-        let stores = kept.and_then(|()| node.check_stores());
+        let preserved = self.raft.check_acknowledged(views, node);
+        let preserved = preserved.and_then(|()| replicas::check_vote(durable, views));
+        let preserved = preserved.and_then(|()| replicas::check_voter_config(durable, views));
+        let stores = preserved.and_then(|()| node.check_stores());
         let committed = |group| self.raft.last_committed(group);
-        let result = stores.and_then(|()| self.replicas.shadow(host, node, &committed));
-        let shadow = |what: String| {
-            format!("n{} would recover incorrectly from a power failure: {what}", host + 1)
+        let result = stores.and_then(|()| self.replicas.check_shadow(host, node, &committed));
+        let shadow = |error: String| {
+            format!("n{} would recover incorrectly from a power failure: {error}", host + 1)
         };
-        self.note(Check::Replicas, result.map_err(shadow));
+        self.record(Check::Replicas, result.map_err(shadow));
     }
 
-    pub fn process_began(&mut self, host: u16) {
-        self.raft.process_began(host);
+    pub fn process_started(&mut self, host: u16) {
+        self.raft.process_started(host);
         self.leases.process_changed(host);
-        self.ownership.process_began(host);
-        self.replicas.process_began(host);
+        self.ownership.process_started(host);
+        self.replicas.process_started(host);
     }
 
     pub fn process_ended(&mut self, host: u16) {
@@ -239,7 +239,7 @@ impl Monitor {
         self.failure.take()
     }
 
-    fn note(&mut self, check: Check, result: Result<(), String>) {
+    fn record(&mut self, check: Check, result: Result<(), String>) {
         if let (None, Err(message)) = (&self.failure, result) {
             self.failure = Some(Failure { check, message });
         }
@@ -247,27 +247,33 @@ impl Monitor {
 }
 
 /// An offline check of a history.
-type Judge = fn(&History) -> Result<(), String>;
+type HistoryChecker = fn(&History) -> Result<(), String>;
 
 /// Runs all offline checks that are not waived, and returns the first failure. `fault_free` enables
 /// the additional checks for a run without faults.
-pub fn judge_history(history: &History, excuses: &Excuses, calm: Option<Calm>) -> Option<Failure> {
-    let judges: [(Check, Judge); 9] = [
-        (Check::Acks, acks::judge),
-        (Check::Linearizability, linear::judge),
-        (Check::Invariants, accounts::judge),
-        (Check::Invariants, sequences_fk::judge),
-        (Check::Sql, rows::judge),
-        (Check::Sql, bulk::judge),
-        (Check::Sql, indexes::judge),
-        (Check::Sql, ddl::judge),
-        (Check::Serializability, transactions::judge),
+pub fn check_history(
+    history: &History,
+    waivers: &Waivers,
+    fault_free: Option<FaultFreeCheck>,
+) -> Option<Failure> {
+    let checkers: [(Check, HistoryChecker); 9] = [
+        (Check::Acks, acks::check),
+        (Check::Linearizability, linear::check),
+        (Check::Invariants, accounts::check),
+        (Check::Invariants, sequences_fk::check),
+        (Check::Sql, rows::check),
+        (Check::Sql, bulk::check),
+        (Check::Sql, indexes::check),
+        (Check::Sql, ddl::check),
+        (Check::Serializability, transactions::check),
     ];
-    let found = judges
-        .into_iter()
-        .filter(|(check, _)| !excuses.cover(*check))
-        .find_map(|(check, judge)| judge(history).err().map(|what| Failure::new(check, what)));
-    let calm = found.is_none().then_some(calm).flatten();
-    let found = found.or_else(|| Some(Failure::new(Check::Acks, calm?.judge(history).err()?)));
-    found.or_else(|| Some(Failure::new(Check::Sql, calm.and(ddl::judge_catalog(history).err())?)))
+    let failure = checkers.into_iter().filter(|(check, _)| !waivers.covers(*check)).find_map(
+        |(check, checker)| checker(history).err().map(|error| Failure::new(check, error)),
+    );
+    let fault_free = failure.is_none().then_some(fault_free).flatten();
+    let failure =
+        failure.or_else(|| Some(Failure::new(Check::Acks, fault_free?.check(history).err()?)));
+    failure.or_else(|| {
+        Some(Failure::new(Check::Sql, fault_free.and(ddl::check_catalog(history).err())?))
+    })
 }

@@ -28,7 +28,12 @@ impl OwnershipCheck {
 
     /// Checks the buckets of `host` against those of all other replica sets, if they changed in its
     /// last turn.
-    pub fn look(&mut self, now_ns: u64, host: u16, node: &impl Inspectable) -> Result<(), String> {
+    pub fn observe(
+        &mut self,
+        now_ns: u64,
+        host: u16,
+        node: &impl Inspectable,
+    ) -> Result<(), String> {
         let version = node.ownership_version();
         if std::mem::replace(&mut self.versions[usize::from(host)], version) == version {
             return Ok(());
@@ -37,14 +42,14 @@ impl OwnershipCheck {
         if self.newest.get(&seen.group).is_none_or(|known| known.buckets != seen.buckets) {
             self.changed_ns = now_ns;
         }
-        self.note(seen)
+        self.record(seen)
     }
 
-    pub fn process_began(&mut self, host: u16) {
+    pub fn process_started(&mut self, host: u16) {
         self.versions[usize::from(host)] = None;
     }
 
-    fn note(&mut self, seen: Ownership) -> Result<(), String> {
+    fn record(&mut self, seen: Ownership) -> Result<(), String> {
         if self.newest.get(&seen.group).is_some_and(|known| known.applied >= seen.applied) {
             return Ok(());
         }
@@ -74,13 +79,13 @@ mod tests {
     }
 
     #[test]
-    fn a_bucket_is_taken_only_after_it_has_left_and_a_lagging_replica_does_not_count() {
+    fn detects_double_ownership_and_ignores_lagging_replicas() {
         let mut check = OwnershipCheck::new(0);
-        check.note(owns(1, 5, &[1, 2])).unwrap();
-        assert!(check.note(owns(2, 3, &[2])).unwrap_err().starts_with("bucket 2 is owned"));
-        check.note(owns(1, 6, &[1])).unwrap();
-        check.note(owns(2, 3, &[2])).unwrap();
-        check.note(owns(1, 5, &[1, 2])).unwrap();
-        assert!(check.note(owns(1, 7, &[1, 2])).is_err());
+        check.record(owns(1, 5, &[1, 2])).unwrap();
+        assert!(check.record(owns(2, 3, &[2])).unwrap_err().starts_with("bucket 2 is owned"));
+        check.record(owns(1, 6, &[1])).unwrap();
+        check.record(owns(2, 3, &[2])).unwrap();
+        check.record(owns(1, 5, &[1, 2])).unwrap();
+        assert!(check.record(owns(1, 7, &[1, 2])).is_err());
     }
 }

@@ -15,24 +15,24 @@ use std::collections::BTreeSet;
 
 /// The maximum number of indeterminate writes. Beyond this, or beyond `STATES_MAX` states, the
 /// model stops checking and accepts any result.
-const OPEN_MAX: usize = 6;
+const PENDING_MAX: usize = 6;
 const STATES_MAX: usize = 5_000;
 
 /// The set of states `S` that are possible, given some changes `C` with an unknown outcome.
-pub struct Possible<S, C> {
+pub struct PossibleStates<S, C> {
     /// The possible states, each with a bitmask of the `pending` changes that it includes. `None`
     /// if there were too many to track.
     states: Option<BTreeSet<(S, u32)>>,
     /// The changes whose outcome is unknown.
-    open: Vec<C>,
+    pending: Vec<C>,
     next: fn(&S, &C) -> Option<S>,
 }
 
-impl<S: Ord + Clone, C> Possible<S, C> {
+impl<S: Ord + Clone, C> PossibleStates<S, C> {
     /// Creates a model whose only state is `start`. `next` returns the state after a change, or
     /// `None` if the change cannot be applied.
-    pub fn new(start: S, next: fn(&S, &C) -> Option<S>) -> Possible<S, C> {
-        Possible { states: Some(BTreeSet::from([(start, 0)])), open: Vec::new(), next }
+    pub fn new(start: S, next: fn(&S, &C) -> Option<S>) -> PossibleStates<S, C> {
+        PossibleStates { states: Some(BTreeSet::from([(start, 0)])), pending: Vec::new(), next }
     }
 
     /// Returns the possible states, or `None` if the model has stopped tracking them.
@@ -47,7 +47,7 @@ impl<S: Ord + Clone, C> Possible<S, C> {
     /// # Errors
     ///
     /// Returns the prior states if `step` eliminates all of them.
-    pub fn go(&mut self, step: impl Fn(&S) -> Option<S>) -> Result<(), BTreeSet<S>> {
+    pub fn apply(&mut self, step: impl Fn(&S) -> Option<S>) -> Result<(), BTreeSet<S>> {
         let Some(states) = &self.states else { return Ok(()) };
         let after: BTreeSet<(S, u32)> =
             states.iter().filter_map(|(state, open)| Some((step(state)?, *open))).collect();
@@ -55,33 +55,33 @@ impl<S: Ord + Clone, C> Possible<S, C> {
             return Err(self.states().unwrap_or_default());
         }
         self.states = Some(after);
-        self.settle();
+        self.expand();
         Ok(())
     }
 
     /// Adds a change with an unknown outcome, which may take effect at any time from now on.
-    pub fn may(&mut self, change: C) {
-        if self.open.len() == OPEN_MAX {
-            self.forget_certain();
+    pub fn add_pending(&mut self, change: C) {
+        if self.pending.len() == PENDING_MAX {
+            self.prune_applied();
         }
-        if self.open.len() == OPEN_MAX {
+        if self.pending.len() == PENDING_MAX {
             self.states = None;
             return;
         }
-        self.open.push(change);
-        self.settle();
+        self.pending.push(change);
+        self.expand();
     }
 
     /// Adds every state that is reachable by applying pending changes in any order.
-    fn settle(&mut self) {
+    fn expand(&mut self) {
         let Some(states) = &mut self.states else { return };
         let mut todo: Vec<(S, u32)> = states.iter().cloned().collect();
-        while let Some((state, made)) = todo.pop() {
-            for (k, change) in self.open.iter().enumerate() {
-                if made & (1 << k) == 0
+        while let Some((state, applied)) = todo.pop() {
+            for (k, change) in self.pending.iter().enumerate() {
+                if applied & (1 << k) == 0
                     && let Some(after) = (self.next)(&state, change)
                 {
-                    let next = (after, made | 1 << k);
+                    let next = (after, applied | 1 << k);
                     if states.insert(next.clone()) {
                         todo.push(next);
                     }
@@ -95,15 +95,17 @@ impl<S: Ord + Clone, C> Possible<S, C> {
 
     /// Removes the pending changes that every state includes, because they are known to have
     /// applied.
-    fn forget_certain(&mut self) {
+    fn prune_applied(&mut self) {
         let Some(states) = &mut self.states else { return };
-        let certain = states.iter().fold(u32::MAX, |all, (_, made)| all & made);
-        for k in (0..self.open.len()).rev().filter(|k| certain & (1 << k) != 0) {
-            self.open.remove(k);
+        let certain = states.iter().fold(u32::MAX, |all, (_, applied)| all & applied);
+        for k in (0..self.pending.len()).rev().filter(|k| certain & (1 << k) != 0) {
+            self.pending.remove(k);
             let low = (1u32 << k) - 1;
-            let without = |made: u32| (made & low) | ((made >> 1) & !low);
-            *states =
-                std::mem::take(states).into_iter().map(|(s, made)| (s, without(made))).collect();
+            let without = |applied: u32| (applied & low) | ((applied >> 1) & !low);
+            *states = std::mem::take(states)
+                .into_iter()
+                .map(|(s, applied)| (s, without(applied)))
+                .collect();
         }
     }
 }
@@ -130,7 +132,7 @@ impl<S: Ord + Clone> Timeline<S> {
 
     /// Appends the states that are possible after an operation that ran between the history
     /// positions `from` and `until`.
-    pub fn then(&mut self, from: u64, until: u64, states: Option<BTreeSet<S>>) {
+    pub fn push(&mut self, from: u64, until: u64, states: Option<BTreeSet<S>>) {
         let last = self.windows.last_mut().expect("a timeline is never empty");
         last.until = until;
         self.windows.push(Window { from, until: u64::MAX, states });
@@ -138,13 +140,14 @@ impl<S: Ord + Clone> Timeline<S> {
 
     /// Returns whether any state that was possible between the history positions `from` and `until`
     /// satisfies the predicate.
-    pub fn had(&self, from: u64, until: u64, is_such: impl Fn(&S) -> bool) -> bool {
+    pub fn any_during(&self, from: u64, until: u64, predicate: impl Fn(&S) -> bool) -> bool {
         // Binary search works because both bounds increase from one window to the next.
         let first = self.windows.partition_point(|window| window.until < from);
-        let mut meeting = self.windows[first..].iter().take_while(|window| window.from <= until);
-        meeting.any(|window| match &window.states {
+        let mut overlapping =
+            self.windows[first..].iter().take_while(|window| window.from <= until);
+        overlapping.any(|window| match &window.states {
             None => true,
-            Some(states) => states.iter().any(&is_such),
+            Some(states) => states.iter().any(&predicate),
         })
     }
 }
@@ -159,36 +162,37 @@ mod tests {
     }
 
     #[test]
-    fn an_open_change_happens_once_at_any_time_or_never() {
-        let confirm = |possible: &mut Possible<i64, (i64, i64)>| {
-            possible.go(|x| next(x, &(3, 1))).unwrap();
+    fn pending_change_applies_once_at_any_time_or_never() {
+        let confirm = |possible: &mut PossibleStates<i64, (i64, i64)>| {
+            possible.apply(|x| next(x, &(3, 1))).unwrap();
         };
-        let mut possible = Possible::new(0, next);
-        possible.may((2, 5));
+        let mut possible = PossibleStates::new(0, next);
+        possible.add_pending((2, 5));
         confirm(&mut possible);
         assert_eq!(possible.states(), Some(BTreeSet::from([1, 7, 16])));
-        possible.go(|x| (*x == 7).then_some(7)).unwrap();
-        assert_eq!(possible.go(|x| (*x == 1).then_some(1)), Err(BTreeSet::from([7])), "undone");
+        possible.apply(|x| (*x == 7).then_some(7)).unwrap();
+        assert_eq!(possible.apply(|x| (*x == 1).then_some(1)), Err(BTreeSet::from([7])), "undone");
     }
 
     #[test]
-    fn what_is_certain_makes_place_for_more_and_too_much_is_not_judged() {
-        let mut possible = Possible::new(0, next);
+    fn applied_changes_are_pruned_and_overflow_disables_checking() {
+        let mut possible = PossibleStates::new(0, next);
         for k in 0..20 {
-            possible.may((1, 1));
-            possible.go(|x| (*x == k + 1).then_some(k + 1)).unwrap();
+            possible.add_pending((1, 1));
+            possible.apply(|x| (*x == k + 1).then_some(k + 1)).unwrap();
         }
         assert_eq!(possible.states(), Some(BTreeSet::from([20])));
-        (0..=OPEN_MAX).for_each(|_| possible.may((1, 1)));
+        (0..=PENDING_MAX).for_each(|_| possible.add_pending((1, 1)));
         assert_eq!(possible.states(), None);
-        assert_eq!(possible.go(|_| None), Ok(()));
+        assert_eq!(possible.apply(|_| None), Ok(()));
     }
 
     #[test]
-    fn windows_overlap_while_an_operation_is_under_way() {
+    fn windows_overlap_during_an_operation() {
         let mut timeline = Timeline::new('a');
-        timeline.then(10, 20, Some(BTreeSet::from(['b'])));
-        let had = |from, until, what: char| timeline.had(from, until, |state| *state == what);
+        timeline.push(10, 20, Some(BTreeSet::from(['b'])));
+        let had =
+            |from, until, what: char| timeline.any_during(from, until, |state| *state == what);
         assert!(had(1, 5, 'a') && !had(1, 5, 'b'));
         assert!(had(12, 14, 'a') && had(12, 14, 'b'));
         assert!(!had(21, 30, 'a') && had(21, 30, 'b'));

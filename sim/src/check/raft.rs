@@ -15,9 +15,9 @@ use crate::node::{GroupView, Inspectable};
 
 /// The observed history of one Raft group.
 #[derive(Default)]
-struct Group {
+struct GroupHistory {
     leader_of: BTreeMap<Term, u16>,
-    committed: BTreeMap<LogIndex, Committed>,
+    committed: BTreeMap<LogIndex, CommittedEntry>,
     members: BTreeMap<u16, Member>,
     /// For each member, the highest committed index that a leader has seen it acknowledge.
     acknowledged: BTreeMap<InstanceId, LogIndex>,
@@ -25,12 +25,12 @@ struct Group {
 
 /// A log entry that some member has reported as committed.
 #[derive(Clone, Copy)]
-struct Committed {
+struct CommittedEntry {
     /// The entry's term and digest.
     entry: (Term, u64),
     /// The earliest term in which the entry was seen to be committed. The leader of an earlier
     /// term, elected by delayed votes, need not have the entry.
-    by: Term,
+    commit_term: Term,
 }
 
 /// The last observed state of a member's current process.
@@ -49,7 +49,7 @@ const COMPLETENESS_DEPTH: usize = 64;
 
 /// The state of the Raft safety check for all groups.
 pub struct RaftCheck {
-    groups: BTreeMap<GroupId, Group>,
+    groups: BTreeMap<GroupId, GroupHistory>,
     hosts: usize,
 }
 
@@ -58,7 +58,7 @@ impl RaftCheck {
         RaftCheck { groups: BTreeMap::new(), hosts }
     }
 
-    pub fn process_began(&mut self, host: u16) {
+    pub fn process_started(&mut self, host: u16) {
         assert!(usize::from(host) < self.hosts, "host {host} of {}", self.hosts);
         for group in self.groups.values_mut() {
             group.members.remove(&host);
@@ -71,7 +71,7 @@ impl RaftCheck {
         }
     }
 
-    pub fn look(
+    pub fn observe(
         &mut self,
         host: u16,
         views: &[GroupView],
@@ -79,8 +79,8 @@ impl RaftCheck {
     ) -> Result<(), String> {
         for view in views {
             let group = self.groups.entry(view.group).or_default();
-            let name = |what: String| format!("{:?} at n{}: {what}", view.group, host + 1);
-            group.look(host, view, node).map_err(name)?;
+            let name = |error: String| format!("{:?} at n{}: {error}", view.group, host + 1);
+            group.observe(host, view, node).map_err(name)?;
         }
         Ok(())
     }
@@ -95,23 +95,28 @@ impl RaftCheck {
 
     /// Checks that a member that has just recovered still has the committed entries that it
     /// acknowledged.
-    pub fn keeps_acknowledged(
+    pub fn check_acknowledged(
         &self,
         views: &[GroupView],
         node: &impl Inspectable,
     ) -> Result<(), String> {
         for view in views {
             let Some(group) = self.groups.get(&view.group) else { continue };
-            let name = |what: String| format!("{:?}: {what}", view.group);
-            group.acknowledged_is_there(view).map_err(name)?;
-            group.acknowledged_agrees(view, node).map_err(name)?;
+            let name = |error: String| format!("{:?}: {error}", view.group);
+            group.check_log_length(view).map_err(name)?;
+            group.check_acknowledged_entries(view, node).map_err(name)?;
         }
         Ok(())
     }
 }
 
-impl Group {
-    fn look(&mut self, host: u16, view: &GroupView, node: &impl Inspectable) -> Result<(), String> {
+impl GroupHistory {
+    fn observe(
+        &mut self,
+        host: u16,
+        view: &GroupView,
+        node: &impl Inspectable,
+    ) -> Result<(), String> {
         let before = self.members.get(&host).copied();
         let mut member = before.unwrap_or_default();
         if view.term < member.term {
@@ -123,28 +128,28 @@ impl Group {
         if view.commit > view.last {
             return Err(format!("commit {} past the last entry {}", view.commit, view.last));
         }
-        self.acknowledged_is_there(view)?;
+        self.check_log_length(view)?;
         // The remaining checks are needed only if the term, commit index or role has changed.
         let seen = (member.term, member.commit, member.was_leader);
         if before.is_some() && seen == (view.term, view.commit, view.is_leader) {
             return Ok(());
         }
         if view.is_leader && view.commit > member.commit {
-            self.note_acknowledged(view, node);
+            self.record_acknowledged(view, node);
         }
         let new_leader = view.is_leader && (!member.was_leader || view.term > member.term);
         member.term = view.term;
         member.commit = view.commit;
         member.was_leader = view.is_leader;
-        self.entries_agree(&mut member, view, node)?;
+        self.check_committed_entries(&mut member, view, node)?;
         if new_leader {
-            self.leader_came_up(host, view, node)?;
+            self.check_new_leader(host, view, node)?;
         }
         self.members.insert(host, member);
         Ok(())
     }
 
-    fn entries_agree(
+    fn check_committed_entries(
         &mut self,
         member: &mut Member,
         view: &GroupView,
@@ -152,20 +157,20 @@ impl Group {
     ) -> Result<(), String> {
         for index in member.compared.0 + 1..=view.commit.0 {
             let index = LogIndex(index);
-            let Some(here) = node.entry(view.group, index) else { continue };
-            let first = Committed { entry: here, by: view.term };
+            let Some(local) = node.entry(view.group, index) else { continue };
+            let first = CommittedEntry { entry: local, commit_term: view.term };
             let known = self.committed.entry(index).or_insert(first);
-            known.by = known.by.min(view.term);
-            if known.entry != here {
+            known.commit_term = known.commit_term.min(view.term);
+            if known.entry != local {
                 let known = known.entry;
-                return Err(format!("entry {index} is {here:?} here and was {known:?} elsewhere"));
+                return Err(format!("entry {index} is {local:?} here and was {known:?} elsewhere"));
             }
         }
         member.compared = view.commit;
         Ok(())
     }
 
-    fn acknowledged_is_there(&self, view: &GroupView) -> Result<(), String> {
+    fn check_log_length(&self, view: &GroupView) -> Result<(), String> {
         match self.acknowledged.get(&view.member) {
             Some(acknowledged) if view.last < *acknowledged => Err(format!(
                 "the log ends at {}, the member acknowledged {acknowledged}",
@@ -175,29 +180,33 @@ impl Group {
         }
     }
 
-    fn acknowledged_agrees(&self, view: &GroupView, node: &impl Inspectable) -> Result<(), String> {
+    fn check_acknowledged_entries(
+        &self,
+        view: &GroupView,
+        node: &impl Inspectable,
+    ) -> Result<(), String> {
         let Some(acknowledged) = self.acknowledged.get(&view.member) else { return Ok(()) };
         let newest_first = self.committed.range(..=*acknowledged).rev();
         for (index, known) in newest_first.take(COMPLETENESS_DEPTH) {
-            let here = node.entry(view.group, *index);
-            if here.is_some_and(|here| here != known.entry) {
+            let local = node.entry(view.group, *index);
+            if local.is_some_and(|local| local != known.entry) {
                 let known = known.entry;
                 return Err(format!(
-                    "entry {index} is {here:?}, committed and acknowledged {known:?}"
+                    "entry {index} is {local:?}, committed and acknowledged {known:?}"
                 ));
             }
         }
         Ok(())
     }
 
-    fn note_acknowledged(&mut self, view: &GroupView, node: &impl Inspectable) {
+    fn record_acknowledged(&mut self, view: &GroupView, node: &impl Inspectable) {
         node.acknowledged(view.group, &mut |member, index| {
             let known = self.acknowledged.entry(member).or_default();
             *known = index.min(view.commit).max(*known);
         });
     }
 
-    fn leader_came_up(
+    fn check_new_leader(
         &mut self,
         host: u16,
         view: &GroupView,
@@ -207,14 +216,17 @@ impl Group {
         if first != host {
             return Err(format!("leader of {:?}, which n{} leads", view.term, first + 1));
         }
-        let before = self.committed.iter().rev().filter(|(_, known)| known.by <= view.term);
+        let before =
+            self.committed.iter().rev().filter(|(_, known)| known.commit_term <= view.term);
         for (index, known) in before.take(COMPLETENESS_DEPTH) {
             if view.last < *index {
                 return Err(format!("leader with a log up to {}, {index} is committed", view.last));
             }
-            let (here, known) = (node.entry(view.group, *index), known.entry);
-            if here.is_some_and(|here| here != known) {
-                return Err(format!("leader whose entry {index} is {here:?}, committed {known:?}"));
+            let (local, known) = (node.entry(view.group, *index), known.entry);
+            if local.is_some_and(|local| local != known) {
+                return Err(format!(
+                    "leader whose entry {index} is {local:?}, committed {known:?}"
+                ));
             }
         }
         Ok(())
@@ -234,8 +246,8 @@ mod tests {
             Some((Term(term), digest))
         }
 
-        fn acknowledged(&self, _: GroupId, see: &mut dyn FnMut(InstanceId, LogIndex)) {
-            see(InstanceId(8), LogIndex(9));
+        fn acknowledged(&self, _: GroupId, visit: &mut dyn FnMut(InstanceId, LogIndex)) {
+            visit(InstanceId(8), LogIndex(9));
         }
     }
 
@@ -250,29 +262,30 @@ mod tests {
             applied: LogIndex(commit),
             lease_until: None,
             vote: None,
-            votes: crate::node::Votes::default(),
+            voter_config: crate::node::VoterConfig::default(),
         }
     }
 
-    fn look(
+    fn observe(
         check: &mut RaftCheck,
         host: u16,
         v: GroupView,
         log: &[(u64, u64)],
     ) -> Result<(), String> {
-        check.look(host, &[v], &Log(log.to_vec()))
+        check.observe(host, &[v], &Log(log.to_vec()))
     }
 
     #[test]
-    fn a_sound_group_passes_and_each_broken_promise_is_named() {
+    fn correct_group_passes_and_each_violation_is_reported() {
         let log = [(1, 10), (1, 11)];
         let healthy = || {
             let mut check = RaftCheck::new(3);
-            look(&mut check, 0, view(1, true, 2, 2), &log).unwrap();
-            look(&mut check, 1, view(1, false, 2, 1), &log).unwrap();
+            observe(&mut check, 0, view(1, true, 2, 2), &log).unwrap();
+            observe(&mut check, 1, view(1, false, 2, 1), &log).unwrap();
             check
         };
-        let broken = |host, v, log: &[(u64, u64)]| look(&mut healthy(), host, v, log).unwrap_err();
+        let broken =
+            |host, v, log: &[(u64, u64)]| observe(&mut healthy(), host, v, log).unwrap_err();
         assert!(broken(1, view(1, true, 2, 2), &log).contains("leads"));
         assert!(broken(1, view(1, false, 2, 2), &[(1, 10), (1, 99)]).contains("elsewhere"));
         assert!(broken(2, view(2, true, 1, 1), &log[..1]).contains("committed"));
@@ -281,21 +294,21 @@ mod tests {
     }
 
     #[test]
-    fn a_member_keeps_what_it_acknowledged_of_what_was_committed() {
+    fn member_must_keep_acknowledged_committed_entries() {
         let log = [(1, 10), (1, 11)];
         let of = |member, view| GroupView { member: InstanceId(member), ..view };
         let mut check = RaftCheck::new(3);
-        look(&mut check, 0, view(1, true, 2, 1), &log).unwrap();
-        look(&mut check, 1, of(8, view(1, false, 1, 1)), &log).unwrap();
-        look(&mut check, 0, view(1, true, 2, 2), &log).unwrap();
+        observe(&mut check, 0, view(1, true, 2, 1), &log).unwrap();
+        observe(&mut check, 1, of(8, view(1, false, 1, 1)), &log).unwrap();
+        observe(&mut check, 0, view(1, true, 2, 2), &log).unwrap();
         check.process_ended(1);
         let back = view(1, false, 1, 1);
-        look(&mut check, 1, of(9, back), &log).unwrap();
-        let lost = look(&mut check, 1, of(8, back), &log).unwrap_err();
+        observe(&mut check, 1, of(9, back), &log).unwrap();
+        let lost = observe(&mut check, 1, of(8, back), &log).unwrap_err();
         assert!(lost.contains("acknowledged"), "{lost}");
         let recovered = |last, log: &[(u64, u64)]| {
             let views = [of(8, view(1, false, last, 1))];
-            check.keeps_acknowledged(&views, &Log(log.to_vec()))
+            check.check_acknowledged(&views, &Log(log.to_vec()))
         };
         recovered(2, &log).unwrap();
         assert!(recovered(1, &log[..1]).unwrap_err().contains("acknowledged"));
@@ -303,11 +316,11 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_of_an_earlier_term_that_comes_up_late_need_not_have_what_was_committed_since() {
+    fn late_leader_of_an_earlier_term_may_lack_later_commits() {
         let mut check = RaftCheck::new(3);
-        look(&mut check, 0, view(4, true, 2, 2), &[(1, 10), (4, 11)]).unwrap();
-        look(&mut check, 1, view(3, true, 2, 1), &[(1, 10), (3, 12)]).unwrap();
-        let late = look(&mut check, 2, view(5, true, 2, 1), &[(1, 10), (3, 12)]);
+        observe(&mut check, 0, view(4, true, 2, 2), &[(1, 10), (4, 11)]).unwrap();
+        observe(&mut check, 1, view(3, true, 2, 1), &[(1, 10), (3, 12)]).unwrap();
+        let late = observe(&mut check, 2, view(5, true, 2, 1), &[(1, 10), (3, 12)]);
         assert!(late.unwrap_err().contains("leader whose"));
     }
 }

@@ -16,7 +16,7 @@ pub struct ReplicaCheck {
     scratch: Vec<(GroupId, LogIndex, u64)>,
 }
 
-const KEPT: usize = 4_096;
+const DIGESTS_MAX: usize = 4_096;
 
 impl ReplicaCheck {
     /// Digests the groups of `host` whose applied index has changed, and compares the digests with
@@ -24,28 +24,28 @@ impl ReplicaCheck {
     pub fn sample(&mut self, host: u16, node: &impl Inspectable) -> Result<(), String> {
         self.scratch.clear();
         let moved = |group, applied| self.digested.get(&(host, group)) != Some(&applied);
-        node.states(&moved, &mut self.scratch);
+        node.state_digests(&moved, &mut self.scratch);
         for (group, applied, _) in &self.scratch {
             self.digested.insert((host, *group), *applied);
         }
-        self.agree(host)
+        self.compare_digests(host)
     }
 
     /// Checks the state that `host` recovered in a shadow recovery. Groups that have applied past
     /// `committed` are skipped, because a sole voter commits new entries by itself.
-    pub fn shadow(
+    pub fn check_shadow(
         &mut self,
         host: u16,
         node: &impl Inspectable,
         committed: &dyn Fn(GroupId) -> LogIndex,
     ) -> Result<(), String> {
         self.scratch.clear();
-        node.states(&|group, applied| applied <= committed(group), &mut self.scratch);
-        self.agree(host)
+        node.state_digests(&|group, applied| applied <= committed(group), &mut self.scratch);
+        self.compare_digests(host)
     }
 
     /// Checks each digest in `scratch` against the first digest observed at the same applied index.
-    fn agree(&mut self, host: u16) -> Result<(), String> {
+    fn compare_digests(&mut self, host: u16) -> Result<(), String> {
         for (group, applied, digest) in &self.scratch {
             let digests = self.seen.entry(*group).or_default();
             let (first, known) = *digests.entry(*applied).or_insert((host, *digest));
@@ -56,7 +56,7 @@ impl ReplicaCheck {
                     host + 1
                 ));
             }
-            while digests.len() > KEPT {
+            while digests.len() > DIGESTS_MAX {
                 digests.pop_first();
             }
         }
@@ -65,21 +65,24 @@ impl ReplicaCheck {
 
     /// Makes the next sample digest the recovered state of `host`, even at an index that its
     /// previous process already reported.
-    pub fn process_began(&mut self, host: u16) {
+    pub fn process_started(&mut self, host: u16) {
         self.digested.retain(|(of, _), _| *of != host);
     }
 }
 
 /// Checks that each recovered member remembers its term and vote. A member that forgot its vote
 /// could vote twice in one term.
-pub fn keeps_vote(durable: &[GroupView], back: &[GroupView]) -> Result<(), String> {
-    for (was, is) in durable.iter().flat_map(|was| back.iter().map(move |is| (was, is))) {
-        let same_member = (was.group, was.member) == (is.group, is.member);
-        let has_forgotten = is.term < was.term || is.term == was.term && is.vote != was.vote;
+pub fn check_vote(durable: &[GroupView], recovered: &[GroupView]) -> Result<(), String> {
+    for (before, after) in
+        durable.iter().flat_map(|before| recovered.iter().map(move |after| (before, after)))
+    {
+        let same_member = (before.group, before.member) == (after.group, after.member);
+        let has_forgotten =
+            after.term < before.term || after.term == before.term && after.vote != before.vote;
         if same_member && has_forgotten {
             return Err(format!(
                 "{:?}: recovered term {} and vote {:?}, but had term {} and vote {:?}",
-                was.group, is.term, is.vote, was.term, was.vote
+                before.group, after.term, after.vote, before.term, before.vote
             ));
         }
     }
@@ -91,15 +94,17 @@ pub fn keeps_vote(durable: &[GroupView], back: &[GroupView]) -> Result<(), Strin
 /// A member is compared only once it has applied all committed entries, because a membership change
 /// takes effect when it is applied. A member that has applied more than before is skipped, because
 /// it may have seen a later change.
-pub fn keeps_votes(durable: &[GroupView], back: &[GroupView]) -> Result<(), String> {
-    for (was, is) in durable.iter().flat_map(|was| back.iter().map(move |is| (was, is))) {
-        let same_member = (was.group, was.member) == (is.group, is.member);
-        let is_current = is.applied == is.commit && is.applied <= was.applied;
-        if same_member && is_current && is.votes != was.votes {
-            let (group, applied) = (was.group, is.applied);
+pub fn check_voter_config(durable: &[GroupView], recovered: &[GroupView]) -> Result<(), String> {
+    for (before, after) in
+        durable.iter().flat_map(|before| recovered.iter().map(move |after| (before, after)))
+    {
+        let same_member = (before.group, before.member) == (after.group, after.member);
+        let is_current = after.applied == after.commit && after.applied <= before.applied;
+        if same_member && is_current && after.voter_config != before.voter_config {
+            let (group, applied) = (before.group, after.applied);
             return Err(format!(
                 "{group:?} at applied index {applied}: {:?} instead of {:?}",
-                is.votes, was.votes
+                after.voter_config, before.voter_config
             ));
         }
     }
@@ -111,12 +116,12 @@ mod tests {
     use basalt_core::base::{InstanceId, Term};
 
     use super::*;
-    use crate::node::Votes;
+    use crate::node::VoterConfig;
 
-    struct At(u64, u64);
+    struct FakeReplica(u64, u64);
 
-    impl Inspectable for At {
-        fn states(
+    impl Inspectable for FakeReplica {
+        fn state_digests(
             &self,
             wanted: &dyn Fn(GroupId, LogIndex) -> bool,
             out: &mut Vec<(GroupId, LogIndex, u64)>,
@@ -130,32 +135,32 @@ mod tests {
     #[test]
     fn equal_index_means_equal_state() {
         let mut check = ReplicaCheck::default();
-        check.sample(0, &At(5, 50)).unwrap();
-        check.sample(1, &At(6, 60)).unwrap();
-        check.sample(2, &At(5, 50)).unwrap();
-        check.sample(2, &At(5, 51)).unwrap();
-        check.process_began(2);
-        assert!(check.sample(2, &At(5, 51)).is_err());
-        assert!(check.sample(1, &At(5, 51)).is_err());
-        let mut shadow = |at: At| check.shadow(0, &at, &|_| LogIndex(6));
-        shadow(At(6, 60)).unwrap();
-        assert!(shadow(At(6, 61)).is_err(), "every shadow recovery is checked");
-        shadow(At(7, 70)).unwrap();
-        check.sample(1, &At(7, 71)).unwrap();
+        check.sample(0, &FakeReplica(5, 50)).unwrap();
+        check.sample(1, &FakeReplica(6, 60)).unwrap();
+        check.sample(2, &FakeReplica(5, 50)).unwrap();
+        check.sample(2, &FakeReplica(5, 51)).unwrap();
+        check.process_started(2);
+        assert!(check.sample(2, &FakeReplica(5, 51)).is_err());
+        assert!(check.sample(1, &FakeReplica(5, 51)).is_err());
+        let mut shadow = |at: FakeReplica| check.check_shadow(0, &at, &|_| LogIndex(6));
+        shadow(FakeReplica(6, 60)).unwrap();
+        assert!(shadow(FakeReplica(6, 61)).is_err(), "every shadow recovery is checked");
+        shadow(FakeReplica(7, 70)).unwrap();
+        check.sample(1, &FakeReplica(7, 71)).unwrap();
     }
 
     #[test]
-    fn a_member_that_comes_back_knows_its_term_and_its_vote() {
+    fn recovered_member_keeps_its_term_and_vote() {
         let view = |term, vote| GroupView {
             term: Term(term),
             vote: Some(InstanceId(vote)),
             ..view(7, 5, 3)
         };
-        let was = [view(4, 1)];
-        assert_eq!(keeps_vote(&was, &was), Ok(()));
-        assert_eq!(keeps_vote(&was, &[view(5, 2)]), Ok(()));
-        assert!(keeps_vote(&was, &[view(4, 2)]).is_err());
-        assert!(keeps_vote(&was, &[view(3, 1)]).is_err());
+        let before = [view(4, 1)];
+        assert_eq!(check_vote(&before, &before), Ok(()));
+        assert_eq!(check_vote(&before, &[view(5, 2)]), Ok(()));
+        assert!(check_vote(&before, &[view(4, 2)]).is_err());
+        assert!(check_vote(&before, &[view(3, 1)]).is_err());
     }
 
     fn view(member: u64, applied: u64, voters: usize) -> GroupView {
@@ -169,19 +174,19 @@ mod tests {
             applied: LogIndex(applied),
             lease_until: None,
             vote: None,
-            votes: Votes { voters, ..Votes::default() },
+            voter_config: VoterConfig { voters, ..VoterConfig::default() },
         }
     }
 
     #[test]
-    fn a_member_that_comes_back_knows_who_votes() {
-        let was = [view(7, 5, 3)];
-        keeps_votes(&was, &[view(7, 4, 3)]).unwrap();
-        let forgot = keeps_votes(&was, &[view(7, 4, 2)]).unwrap_err();
+    fn recovered_member_keeps_its_voter_config() {
+        let before = [view(7, 5, 3)];
+        check_voter_config(&before, &[view(7, 4, 3)]).unwrap();
+        let forgot = check_voter_config(&before, &[view(7, 4, 2)]).unwrap_err();
         assert!(forgot.contains("voters: 2"), "{forgot}");
-        keeps_votes(&was, &[view(7, 6, 4)]).unwrap();
-        keeps_votes(&was, &[GroupView { commit: LogIndex(5), ..view(7, 4, 2) }]).unwrap();
-        keeps_votes(&was, &[view(8, 4, 2)]).unwrap();
-        keeps_votes(&[], &[view(7, 4, 2)]).unwrap();
+        check_voter_config(&before, &[view(7, 6, 4)]).unwrap();
+        check_voter_config(&before, &[GroupView { commit: LogIndex(5), ..view(7, 4, 2) }]).unwrap();
+        check_voter_config(&before, &[view(8, 4, 2)]).unwrap();
+        check_voter_config(&[], &[view(7, 4, 2)]).unwrap();
     }
 }

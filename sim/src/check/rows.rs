@@ -2,28 +2,28 @@
 
 use std::collections::BTreeMap;
 
-use super::possible_states::Possible;
+use super::possible_states::PossibleStates;
 use crate::workload::{History, KEYS_PER_CLIENT, Op, Outcome, Rows, own_keys, own_row_next};
 
 /// The factor and the addend of an update.
 type Update = (i64, i64);
-type Row = Possible<i64, Update>;
+type Row = PossibleStates<i64, Update>;
 
 fn next(value: &i64, (factor, add): &Update) -> Option<i64> {
     Some(own_row_next(*value, *factor, *add))
 }
 
 /// Replays each row's updates and reads against its model, and returns the first mismatch.
-pub fn judge(history: &History) -> Result<(), String> {
+pub fn check(history: &History) -> Result<(), String> {
     let mut rows: BTreeMap<(u16, u64), Row> = BTreeMap::new();
     for operation in history.operations() {
-        let (op, client) = (operation.begun.op, operation.begun.client);
+        let (op, client) = (operation.invocation.op, operation.invocation.client);
         if let (Op::OwnReadAll, Some(Outcome::Ok(seen))) = (op, operation.outcome()) {
-            read_all(&mut rows, seen)?;
+            check_final_read(&mut rows, seen)?;
         }
         let (Op::OwnUpdate { row, .. } | Op::OwnRead { row }) = op else { continue };
         let model = rows.entry((client, row)).or_insert_with(|| Row::new(0, next));
-        apply(model, op, operation.outcome()).map_err(|why| told(client, row, &why))?;
+        apply(model, op, operation.outcome()).map_err(|why| with_context(client, row, &why))?;
     }
     Ok(())
 }
@@ -31,11 +31,11 @@ pub fn judge(history: &History) -> Result<(), String> {
 fn apply(row: &mut Row, op: Op, outcome: Option<&Outcome>) -> Result<(), String> {
     match (op, outcome) {
         (Op::OwnUpdate { factor, add, .. }, Some(Outcome::Ok(_))) => row
-            .go(|value| next(value, &(factor, add)))
+            .apply(|value| next(value, &(factor, add)))
             .map_err(|before| format!("updated where the model allows {before:?}")),
         (Op::OwnUpdate { .. }, Some(Outcome::Fail(_))) => Ok(()),
         (Op::OwnUpdate { factor, add, .. }, _) => {
-            row.may((factor, add));
+            row.add_pending((factor, add));
             Ok(())
         }
         (Op::OwnRead { .. }, Some(Outcome::Ok(rows))) => match rows.as_slice() {
@@ -47,27 +47,27 @@ fn apply(row: &mut Row, op: Op, outcome: Option<&Outcome>) -> Result<(), String>
 }
 
 fn read(row: &mut Row, seen: i64) -> Result<(), String> {
-    row.go(|value| (*value == seen).then_some(seen))
+    row.apply(|value| (*value == seen).then_some(seen))
         .map_err(|before| format!("read {seen}, the model allows {before:?}"))
 }
 
 /// Checks the final read of the table: it must have exactly its initial keys, and each value must
 /// match the model. A row that was never updated must be 0.
-fn read_all(rows: &mut BTreeMap<(u16, u64), Row>, seen: &Rows) -> Result<(), String> {
+fn check_final_read(rows: &mut BTreeMap<(u16, u64), Row>, seen: &Rows) -> Result<(), String> {
     let keys: Vec<i64> = seen.iter().map(|(key, _)| *key).collect();
     if !keys.iter().copied().eq(own_keys()) {
         return Err(format!("the set of keys changed to {keys:?}"));
     }
     for (key, value) in seen {
         let (client, row) = ((key / KEYS_PER_CLIENT) as u16, (key % KEYS_PER_CLIENT) as u64);
-        let value = value.ok_or_else(|| told(client, row, "NULL"))?;
+        let value = value.ok_or_else(|| with_context(client, row, "NULL"))?;
         let model = rows.entry((client, row)).or_insert_with(|| Row::new(0, next));
-        read(model, value).map_err(|why| told(client, row, &why))?;
+        read(model, value).map_err(|why| with_context(client, row, &why))?;
     }
     Ok(())
 }
 
-fn told(client: u16, row: u64, why: &str) -> String {
+fn with_context(client: u16, row: u64, why: &str) -> String {
     format!("row {row} of client c{client}: {why}")
 }
 
@@ -76,8 +76,8 @@ mod tests {
     use super::*;
 
     fn run(operations: &[(Op, Outcome)]) -> Result<(), String> {
-        let of_one = operations.iter().cloned().map(|(op, outcome)| (1, op, outcome));
-        judge(&History::one_by_one(of_one))
+        let entries = operations.iter().cloned().map(|(op, outcome)| (1, op, outcome));
+        check(&History::sequential(entries))
     }
 
     fn update(factor: i64, add: i64) -> Op {
@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn confirmed_updates_apply_in_order() {
+    fn acknowledged_updates_apply_in_order() {
         let ok = Outcome::Ok(vec![]);
         let updates = [(update(2, 5), ok.clone()), (update(3, 1), ok.clone())];
         assert!(run(&[updates[0].clone(), updates[1].clone(), read(16)]).is_ok());
@@ -98,19 +98,19 @@ mod tests {
     }
 
     #[test]
-    fn the_last_look_finds_every_row_as_it_was_left() {
-        let look = |change: &dyn Fn(&mut Rows)| {
+    fn final_read_must_match_every_row() {
+        let final_read = |change: &dyn Fn(&mut Rows)| {
             let mut rows: Rows = own_keys().map(|key| (key, Some(0))).collect();
             rows[0].1 = Some(5);
             change(&mut rows);
             run(&[(update(2, 5), Outcome::Ok(vec![])), (Op::OwnReadAll, Outcome::Ok(rows))])
         };
-        assert!(look(&|_| ()).is_ok());
-        assert!(look(&|rows| rows[0].1 = Some(15)).is_err(), "updated twice");
-        assert!(look(&|rows| rows[1].1 = Some(5)).is_err(), "row never updated");
-        assert!(look(&|rows| rows[1].1 = None).is_err(), "NULL");
-        assert!(look(&|rows| rows.truncate(9)).is_err(), "the last one is gone");
-        assert!(look(&|rows| rows.push((99_000, Some(0)))).is_err(), "one too many");
+        assert!(final_read(&|_| ()).is_ok());
+        assert!(final_read(&|rows| rows[0].1 = Some(15)).is_err(), "updated twice");
+        assert!(final_read(&|rows| rows[1].1 = Some(5)).is_err(), "row never updated");
+        assert!(final_read(&|rows| rows[1].1 = None).is_err(), "NULL");
+        assert!(final_read(&|rows| rows.truncate(9)).is_err(), "the last one is gone");
+        assert!(final_read(&|rows| rows.push((99_000, Some(0)))).is_err(), "one too many");
     }
 
     #[test]

@@ -13,28 +13,32 @@ use std::collections::BTreeMap;
 use basalt_jepsen::history::{self, Atom, Function, OperationId, Step};
 use basalt_jepsen::{CheckOptions, Model, Verdict, check_list_append};
 
-use crate::workload::{Entry, Fact, History, Op, Outcome, Transaction};
+use crate::workload::{Entry, History, MicroOp, Op, Outcome, Transaction};
 
 /// Checks the history's transactions, and describes the most severe anomaly if there is one.
-pub fn judge(history: &History) -> Result<(), String> {
-    let theirs = lists(history)?;
+pub fn check(history: &History) -> Result<(), String> {
+    let theirs = to_jepsen_history(history)?;
     let options = CheckOptions { examples_max: 1, ..CheckOptions::default() };
     let verdict = check_list_append(&theirs, &options)
         .map_err(|error| format!("the checker cannot read the history: {error}"))?;
-    if verdict.satisfies(Model::StrictSerializable) { Ok(()) } else { Err(story(&verdict)) }
+    if verdict.satisfies(Model::StrictSerializable) {
+        Ok(())
+    } else {
+        Err(describe_anomaly(&verdict))
+    }
 }
 
 /// Describes the most severe anomaly: the transactions involved and why no serial order exists.
-fn story(verdict: &Verdict) -> String {
+fn describe_anomaly(verdict: &Verdict) -> String {
     let Some(worst) = verdict.anomalies.first() else { return "no anomaly details".to_owned() };
-    let title = format!("{}: {}", worst.kind.name(), worst.kind.meaning());
-    let lines = [&[title], worst.story.as_slice()].concat();
+    let title = format!("{}: {}", worst.kind.name(), worst.kind.description());
+    let lines = [&[title], worst.explanation.as_slice()].concat();
     lines.join("\n  ")
 }
 
 /// Converts the transactions to a `basalt-jepsen` history. Fails if a transaction did not read its
 /// own writes.
-fn lists(ours: &History) -> Result<history::History, String> {
+fn to_jepsen_history(ours: &History) -> Result<history::History, String> {
     let mut theirs = history::History::new();
     let mut open = BTreeMap::new();
     let uncommitted = uncommitted_reads(ours)?;
@@ -61,17 +65,17 @@ fn lists(ours: &History) -> Result<history::History, String> {
 
 /// Returns the reads of each transaction that is not known to have committed, by the index of its
 /// invocation. Fails if a transaction did not see its own writes.
-fn uncommitted_reads(history: &History) -> Result<BTreeMap<usize, Vec<Fact>>, String> {
+fn uncommitted_reads(history: &History) -> Result<BTreeMap<usize, Vec<MicroOp>>, String> {
     let mut uncommitted = BTreeMap::new();
     for operation in history.operations() {
-        let index = operation.begun_at as usize - 1;
-        if let Op::Transaction(transaction) = operation.begun.op
+        let index = operation.invoked_at as usize - 1;
+        if let Op::Transaction(transaction) = operation.invocation.op
             && let Some(reads) = history.block_reads.get(&index)
             && !matches!(operation.outcome(), Some(Outcome::Ok(_)))
         {
-            let facts = transaction
-                .external_reads(reads.steps, &reads.rows)
-                .map_err(|why| format!("c{} {transaction:?}: {why}", operation.begun.client))?;
+            let facts = transaction.external_reads(reads.steps, &reads.rows).map_err(|why| {
+                format!("c{} {transaction:?}: {why}", operation.invocation.client)
+            })?;
             uncommitted.insert(index, facts);
         }
     }
@@ -89,7 +93,7 @@ fn add(
         Outcome::Ok(rows) => Some(rows.as_slice()),
         _ => None,
     };
-    let facts = transaction.facts(rows);
+    let facts = transaction.micro_ops(rows);
     let lists: Vec<Vec<Atom>> = facts.iter().map(elements).collect();
     let steps: Vec<Step<'_>> =
         facts.iter().zip(&lists).map(|(fact, list)| step(fact, list)).collect();
@@ -101,8 +105,8 @@ fn add(
             return Ok(());
         }
         Outcome::Ok(rows) => {
-            let told = |why| format!("c{} {transaction:?}: {why}", entry.client);
-            transaction.sees_itself(rows).map_err(told)?;
+            let with_context = |why| format!("c{} {transaction:?}: {why}", entry.client);
+            transaction.check_own_writes(rows).map_err(with_context)?;
             history::Outcome::Ok
         }
         Outcome::Fail(_) => history::Outcome::Fail,
@@ -114,40 +118,40 @@ fn add(
     Ok(())
 }
 
-fn elements(fact: &Fact) -> Vec<Atom> {
+fn elements(fact: &MicroOp) -> Vec<Atom> {
     match fact {
-        Fact::Read { list: Some(list), .. } => list.iter().copied().map(Atom::from).collect(),
+        MicroOp::Read { list: Some(list), .. } => list.iter().copied().map(Atom::from).collect(),
         _ => Vec::new(),
     }
 }
 
-fn step<'a>(fact: &Fact, list: &'a [Atom]) -> Step<'a> {
+fn step<'a>(fact: &MicroOp, list: &'a [Atom]) -> Step<'a> {
     let atom = |key: u8| Atom::from(i64::from(key));
     match fact {
-        Fact::Append { key, element } => {
+        MicroOp::Append { key, element } => {
             Step::Append { key: atom(*key), value: Atom::from(*element) }
         }
-        Fact::Read { key, list: None } => Step::Read { key: atom(*key), value: None },
-        Fact::Read { key, list: Some(_) } => Step::ReadList { key: atom(*key), elements: list },
+        MicroOp::Read { key, list: None } => Step::Read { key: atom(*key), value: None },
+        MicroOp::Read { key, list: Some(_) } => Step::ReadList { key: atom(*key), elements: list },
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::workload::{BlockReads, Ending, Flaw, Rows, run_in_memory};
+    use crate::workload::{BlockReads, Ending, EngineBug, Rows, run_in_memory};
 
     /// Returns a transaction that reads the list `reads` and appends to the list `appends`.
     fn skewed(first: u32, reads: u8, appends: u8) -> Transaction {
         use crate::workload::Step::{Append, Read};
-        let mut transaction = Transaction::alone(first, Read(reads));
+        let mut transaction = Transaction::autocommit(first, Read(reads));
         transaction.steps[1] = Some(Append(appends));
         transaction.ending = Ending::Commit;
         transaction
     }
 
     /// Checks a history built from (transaction, start time, end time, outcome) tuples.
-    fn judge_all(transactions: &[(Transaction, u64, u64, Outcome)]) -> Result<(), String> {
+    fn check_all(transactions: &[(Transaction, u64, u64, Outcome)]) -> Result<(), String> {
         let mut entries = Vec::new();
         for (process, (transaction, began, ended, outcome)) in (0..).zip(transactions) {
             let op = Op::Transaction(*transaction);
@@ -156,7 +160,7 @@ mod tests {
             entries.push(entry(*ended, outcome.clone()));
         }
         entries.sort_by_key(|entry| entry.time_ns);
-        judge(&History { entries, ..History::default() })
+        check(&History { entries, ..History::default() })
     }
 
     /// Returns a successful outcome in which step 0 read `list` at `key`.
@@ -165,44 +169,44 @@ mod tests {
     }
 
     #[test]
-    fn write_skew_is_found_and_told() {
+    fn write_skew_is_detected_and_explained() {
         let (a, b) = (skewed(8, 0, 1), skewed(16, 1, 0));
-        let why = judge_all(&[(a, 1, 9, saw(0, &[])), (b, 2, 8, saw(1, &[]))]).unwrap_err();
+        let why = check_all(&[(a, 1, 9, saw(0, &[])), (b, 2, 8, saw(1, &[]))]).unwrap_err();
         assert!(why.starts_with("G2-item: ") && why.contains("-rw->"), "{why}");
-        assert_eq!(judge_all(&[(a, 1, 9, saw(0, &[])), (b, 2, 8, saw(1, &[9]))]), Ok(()));
+        assert_eq!(check_all(&[(a, 1, 9, saw(0, &[])), (b, 2, 8, saw(1, &[9]))]), Ok(()));
     }
 
     #[test]
-    fn a_stale_read_is_found_by_true_time_alone() {
-        let append = Transaction::alone(8, crate::workload::Step::Append(0));
-        let read = Transaction::alone(16, crate::workload::Step::Read(0));
+    fn stale_read_is_detected_by_real_time_order() {
+        let append = Transaction::autocommit(8, crate::workload::Step::Append(0));
+        let read = Transaction::autocommit(16, crate::workload::Step::Read(0));
         let done = Outcome::Ok(Vec::new());
-        let stale = |from| judge_all(&[(append, 1, 3, done.clone()), (read, from, 9, saw(0, &[]))]);
+        let stale = |from| check_all(&[(append, 1, 3, done.clone()), (read, from, 9, saw(0, &[]))]);
         assert_eq!(stale(2), Ok(()), "at the same time");
         assert!(stale(4).unwrap_err().contains("realtime"));
     }
 
     #[test]
-    fn an_unknown_outcome_may_be_seen_and_a_refused_one_not() {
-        let append = Transaction::alone(8, crate::workload::Step::Append(0));
-        let read = Transaction::alone(16, crate::workload::Step::Read(0));
-        let judge = |outcome: Outcome, list: &[i64]| {
-            judge_all(&[(append, 1, 2, outcome), (read, 3, 4, saw(0, list))])
+    fn unknown_outcome_may_be_visible_but_failed_one_may_not() {
+        let append = Transaction::autocommit(8, crate::workload::Step::Append(0));
+        let read = Transaction::autocommit(16, crate::workload::Step::Read(0));
+        let verify = |outcome: Outcome, list: &[i64]| {
+            check_all(&[(append, 1, 2, outcome), (read, 3, 4, saw(0, list))])
         };
         let why = || "because".to_owned();
-        assert_eq!(judge(Outcome::Info(why()), &[8]), Ok(()));
-        assert_eq!(judge(Outcome::Info(why()), &[]), Ok(()));
-        assert_eq!(judge(Outcome::Fail(why()), &[]), Ok(()));
-        assert!(judge(Outcome::Fail(why()), &[8]).unwrap_err().starts_with("G1a: "));
-        assert!(judge(Outcome::Ok(Vec::new()), &[]).is_err(), "lost");
-        assert!(judge(Outcome::Ok(Vec::new()), &[8, 9]).is_err(), "never appended");
+        assert_eq!(verify(Outcome::Info(why()), &[8]), Ok(()));
+        assert_eq!(verify(Outcome::Info(why()), &[]), Ok(()));
+        assert_eq!(verify(Outcome::Fail(why()), &[]), Ok(()));
+        assert!(verify(Outcome::Fail(why()), &[8]).unwrap_err().starts_with("G1a: "));
+        assert!(verify(Outcome::Ok(Vec::new()), &[]).is_err(), "lost");
+        assert!(verify(Outcome::Ok(Vec::new()), &[8, 9]).is_err(), "never appended");
     }
 
     #[test]
     fn a_torn_read_is_found_in_a_transaction_that_does_not_commit() {
         use crate::workload::Step::{Append, Read};
         let block = |first, steps: [crate::workload::Step; 2]| {
-            let mut transaction = Transaction::alone(first, steps[0]);
+            let mut transaction = Transaction::autocommit(first, steps[0]);
             transaction.steps[1] = Some(steps[1]);
             Op::Transaction(Transaction { ending: Ending::Commit, ..transaction })
         };
@@ -223,7 +227,7 @@ mod tests {
                 history.push(entry(2, 1, writer, Outcome::Invoked));
                 history.push(entry(3, 1, writer, Outcome::Ok(Vec::new())));
                 history.push(entry(4, 0, reader, outcome.clone()));
-                judge(&history)
+                check(&history)
             };
             assert_eq!(judge_after(1), Ok(()), "the second read returned no result");
             assert!(judge_after(2).unwrap_err().starts_with("G-single"));
@@ -233,33 +237,33 @@ mod tests {
     const SEEDS: u64 = 100;
 
     #[test]
-    fn a_sound_engine_passes() {
-        let (mut done, mut refused) = (0, 0);
+    fn correct_engine_passes() {
+        let (mut done, mut aborted) = (0, 0);
         for seed in 0..SEEDS {
-            let history = run_in_memory(seed, Flaw::None).unwrap();
-            assert_eq!(judge(&history), Ok(()), "seed {seed}");
+            let history = run_in_memory(seed, EngineBug::None).unwrap();
+            assert_eq!(check(&history), Ok(()), "seed {seed}");
             done += history.ok_count();
             let is_conflict = |entry: &&Entry| entry.outcome == Outcome::Fail("40001".to_owned());
-            refused += history.entries.iter().filter(is_conflict).count() as u64;
+            aborted += history.entries.iter().filter(is_conflict).count() as u64;
         }
-        assert!(done > 30 * SEEDS && refused > SEEDS, "{done} committed, {refused} aborted");
+        assert!(done > 30 * SEEDS && aborted > SEEDS, "{done} committed, {aborted} aborted");
     }
 
     #[test]
-    fn each_flaw_is_found_in_few_seeds() {
+    fn each_planted_bug_is_detected_in_few_seeds() {
         let flaws = [
-            (Flaw::CommitUnvalidated, 5),
-            (Flaw::ForgetReadRanges, 2),
-            (Flaw::RefreshBlindly, 5),
-            (Flaw::KeepRolledBack, 10),
+            (EngineBug::CommitUnvalidated, 5),
+            (EngineBug::ForgetReadRanges, 2),
+            (EngineBug::RefreshBlindly, 5),
+            (EngineBug::KeepRolledBack, 10),
         ];
-        for (flaw, least) in flaws {
+        for (flaw, min_found) in flaws {
             let is_found = |seed: &u64| {
-                run_in_memory(*seed, flaw).and_then(|history| judge(&history)).is_err()
+                run_in_memory(*seed, flaw).and_then(|history| check(&history)).is_err()
             };
             let found = (0..SEEDS).filter(is_found).count();
             println!("{flaw:?}: found in {found} of {SEEDS}");
-            assert!(found >= least, "{flaw:?}: found in {found} of {SEEDS}");
+            assert!(found >= min_found, "{flaw:?}: found in {found} of {SEEDS}");
         }
     }
 }

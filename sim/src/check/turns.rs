@@ -16,17 +16,17 @@ const TURN_NS_MAX: u64 = 10_000_000;
 #[derive(Default)]
 pub struct TurnCheck {
     /// The first leader term observed for each group, or `None` while leader changes are allowed.
-    led: Option<BTreeMap<GroupId, Term>>,
+    leader_terms: Option<BTreeMap<GroupId, Term>>,
 }
 
 impl TurnCheck {
     /// Treats every later leader change as a failure.
-    pub fn nothing_will_fail(&mut self) {
-        self.led = Some(BTreeMap::new());
+    pub fn expect_no_faults(&mut self) {
+        self.leader_terms = Some(BTreeMap::new());
     }
 
     /// Checks that a turn cost at most `TURN_NS_MAX`. The error names the dominant kind of work.
-    pub fn is_short(host: u16, work: &TurnWork) -> Result<(), String> {
+    pub fn check_cost(host: u16, work: &TurnWork) -> Result<(), String> {
         if work.cost_ns() <= TURN_NS_MAX {
             return Ok(());
         }
@@ -37,10 +37,10 @@ impl TurnCheck {
     }
 
     /// Checks that `host` does not lead any group in a new term, if leader changes are forbidden.
-    pub fn look(&mut self, host: u16, views: &[GroupView]) -> Result<(), String> {
-        let Some(led) = &mut self.led else { return Ok(()) };
+    pub fn observe(&mut self, host: u16, views: &[GroupView]) -> Result<(), String> {
+        let Some(leader_terms) = &mut self.leader_terms else { return Ok(()) };
         for GroupView { group, term, .. } in views.iter().filter(|view| view.is_leader) {
-            let first = *led.entry(*group).or_insert(*term);
+            let first = *leader_terms.entry(*group).or_insert(*term);
             if *term != first {
                 return Err(format!(
                     "n{} leads group {group} in term {term} after term {first}, without any fault",
@@ -58,21 +58,21 @@ mod tests {
     use basalt_core::runtime::{WorkKind, WorkMeter};
 
     use super::*;
-    use crate::node::Votes;
+    use crate::node::VoterConfig;
 
     #[test]
-    fn a_long_turn_is_told_by_what_took_longest() {
+    fn long_turn_reports_its_dominant_work() {
         let meter = WorkMeter::default();
         meter.add(WorkKind::Scan, 10);
-        assert_eq!(TurnCheck::is_short(0, &meter.take()), Ok(()));
+        assert_eq!(TurnCheck::check_cost(0, &meter.take()), Ok(()));
         meter.add(WorkKind::Scan, 10);
         meter.add(WorkKind::Apply, 100_000);
-        let told = TurnCheck::is_short(0, &meter.take()).unwrap_err();
-        assert!(told.ends_with("60 ms, mostly for 100000 units of apply"), "{told}");
+        let error = TurnCheck::check_cost(0, &meter.take()).unwrap_err();
+        assert!(error.ends_with("60 ms, mostly for 100000 units of apply"), "{error}");
     }
 
     #[test]
-    fn a_leader_may_be_lost_only_where_something_fails() {
+    fn leader_may_change_only_under_faults() {
         let leads = |term| GroupView {
             group: GroupId(1),
             member: InstanceId(1),
@@ -83,12 +83,12 @@ mod tests {
             applied: LogIndex(1),
             lease_until: None,
             vote: None,
-            votes: Votes::default(),
+            voter_config: VoterConfig::default(),
         };
         let mut check = TurnCheck::default();
-        assert_eq!([1, 2].map(|term| check.look(0, &[leads(term)])), [Ok(()), Ok(())]);
-        check.nothing_will_fail();
-        assert_eq!([2, 2].map(|term| check.look(0, &[leads(term)])), [Ok(()), Ok(())]);
-        assert!(check.look(1, &[leads(3)]).is_err());
+        assert_eq!([1, 2].map(|term| check.observe(0, &[leads(term)])), [Ok(()), Ok(())]);
+        check.expect_no_faults();
+        assert_eq!([2, 2].map(|term| check.observe(0, &[leads(term)])), [Ok(()), Ok(())]);
+        assert!(check.observe(1, &[leads(3)]).is_err());
     }
 }

@@ -13,12 +13,12 @@
 use std::collections::BTreeSet;
 
 use super::Check;
-use crate::faults::Kind;
+use crate::faults::FaultKind;
 use crate::plan::Plan;
 
 /// The set of checks that are waived for a plan.
 #[derive(Clone, Debug, Default)]
-pub struct Excuses {
+pub struct Waivers {
     checks: BTreeSet<Check>,
 }
 
@@ -39,24 +39,24 @@ const AMNESIA: &[Check] = &[
 const STALE_READS: &[Check] =
     &[Check::Leases, Check::Linearizability, Check::Serializability, Check::Sql, Check::Acks];
 
-impl Excuses {
+impl Waivers {
     /// Returns the waivers implied by the faults in `plan`.
-    pub fn of(plan: &Plan) -> Excuses {
-        let kinds: BTreeSet<Kind> = plan.faults.iter().map(|fault| fault.kind).collect();
+    pub fn for_plan(plan: &Plan) -> Waivers {
+        let kinds: BTreeSet<FaultKind> = plan.faults.iter().map(|fault| fault.kind).collect();
         let checks = kinds.iter().flat_map(|kind| may_break(*kind)).copied().collect();
-        Excuses { checks }
+        Waivers { checks }
     }
 
     /// Returns whether `check` is waived.
-    pub fn cover(&self, check: Check) -> bool {
+    pub fn covers(&self, check: Check) -> bool {
         self.checks.contains(&check)
     }
 }
 
-fn may_break(kind: Kind) -> &'static [Check] {
+fn may_break(kind: FaultKind) -> &'static [Check] {
     match kind {
-        Kind::DiskLyingSync | Kind::DiskStaleRead | Kind::ProcessOldImage => AMNESIA,
-        Kind::MonoJump => STALE_READS,
+        FaultKind::DiskLyingSync | FaultKind::DiskStaleRead | FaultKind::ProcessOldImage => AMNESIA,
+        FaultKind::MonoJump => STALE_READS,
         _ => &[],
     }
 }
@@ -69,8 +69,8 @@ mod tests {
     use crate::scenario::{Scenario, plan};
 
     #[test]
-    fn only_lies_excuse_and_never_a_crash() {
-        for kind in Kind::ALL {
+    fn only_undetectable_faults_waive_checks_and_never_crashes() {
+        for kind in FaultKind::ALL {
             let broken = may_break(*kind);
             assert!(broken.is_empty() || kind.damage() == Damage::BeyondBudget, "{kind:?}");
             assert!(!broken.contains(&Check::Crash), "{kind:?}");
@@ -79,20 +79,20 @@ mod tests {
     }
 
     #[test]
-    fn a_plan_is_excused_by_what_is_in_it() {
+    fn waivers_follow_the_faults_in_the_plan() {
         let scenario = Scenario::by_name("beyond-budget").expect("a scenario");
         let mut plan = plan(scenario, 1, subject("basalt").expect("the database"));
         for (kind, checks) in [
-            (Kind::MonoJump, STALE_READS),
-            (Kind::ProcessOldImage, AMNESIA),
-            (Kind::DiskMisdirected, &[]),
-            (Kind::ProcessWiped, &[]),
+            (FaultKind::MonoJump, STALE_READS),
+            (FaultKind::ProcessOldImage, AMNESIA),
+            (FaultKind::DiskMisdirected, &[]),
+            (FaultKind::ProcessWiped, &[]),
         ] {
             plan.faults.truncate(1);
             plan.faults[0].kind = kind;
-            let excuses = Excuses::of(&plan);
+            let waivers = Waivers::for_plan(&plan);
             for (check, _) in Check::ALL {
-                assert_eq!(excuses.cover(*check), checks.contains(check), "{kind:?} {check:?}");
+                assert_eq!(waivers.covers(*check), checks.contains(check), "{kind:?} {check:?}");
             }
         }
     }

@@ -16,12 +16,12 @@ type Block = [u8; BLOCK_BYTES as usize];
 ///
 /// Invariant: in every allocated block, the bytes at or after `len` are zero.
 #[derive(Clone, Debug, Default)]
-pub struct Content {
+pub struct FileContent {
     len: u64,
     blocks: BTreeMap<u64, Arc<Block>>,
 }
 
-impl Content {
+impl FileContent {
     pub fn len(&self) -> u64 {
         self.len
     }
@@ -33,7 +33,7 @@ impl Content {
     pub fn write(&mut self, offset: u64, data: &[u8]) {
         let mut done = 0;
         while done < data.len() {
-            let (block, start, count) = piece(offset + done as u64, data.len() - done);
+            let (block, start, count) = first_piece(offset + done as u64, data.len() - done);
             let part = &data[done..done + count];
             done += count;
             // Skip zeros written to an unallocated block, so that zero-filling a file uses no
@@ -56,7 +56,7 @@ impl Content {
         let mut out = vec![0; len.min(left)];
         let mut done = 0;
         while done < out.len() {
-            let (block, start, count) = piece(offset + done as u64, out.len() - done);
+            let (block, start, count) = first_piece(offset + done as u64, out.len() - done);
             if let Some(held) = self.blocks.get(&block) {
                 out[done..done + count].copy_from_slice(&held[start..start + count]);
             }
@@ -82,7 +82,8 @@ impl Content {
         let to = to.min(self.len);
         let mut at = from;
         while at < to {
-            let (block, start, count) = piece(at, usize::try_from(to - at).unwrap_or(usize::MAX));
+            let (block, start, count) =
+                first_piece(at, usize::try_from(to - at).unwrap_or(usize::MAX));
             if let Some(held) = self.blocks.get_mut(&block) {
                 Arc::make_mut(held)[start..start + count].fill(0);
             }
@@ -107,7 +108,7 @@ impl Content {
 
 /// Returns the block number, the offset within the block and the length of the first block-sized
 /// piece of a byte range.
-fn piece(offset: u64, len: usize) -> (u64, usize, usize) {
+fn first_piece(offset: u64, len: usize) -> (u64, usize, usize) {
     let start = (offset % BLOCK_BYTES) as usize;
     (offset / BLOCK_BYTES, start, len.min(BLOCK_BYTES as usize - start))
 }
@@ -120,7 +121,7 @@ mod tests {
     #[test]
     fn behaves_as_a_plain_vector() {
         let mut rng = Rng::from_u64(1).fork("content");
-        let (mut content, mut model) = (Content::default(), Vec::<u8>::new());
+        let (mut content, mut model) = (FileContent::default(), Vec::<u8>::new());
         for round in 0..2_000u32 {
             let offset = rng.below(20_000) as usize;
             let len = rng.below(9_000) as usize;

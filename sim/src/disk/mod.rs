@@ -27,9 +27,9 @@ use basalt_core::runtime::{
 };
 use bytes::Bytes;
 
-use crate::faults::{Kind, Struck};
-pub use content::{Content, PAGE_BYTES, SECTOR_BYTES};
-pub use power::{Loss, Names, Order, Tail, Tear};
+use crate::faults::{FaultCounts, FaultKind};
+pub use content::{FileContent, PAGE_BYTES, SECTOR_BYTES};
+pub use power::{NameSurvival, PowerLoss, TailLoss, TornWrite, WriteSurvival};
 
 /// The disk's current failure modes, derived from the active faults. Fields ending in `_ppm` are
 /// probabilities per operation, in parts per million.
@@ -78,7 +78,7 @@ enum Change {
 }
 
 impl Change {
-    fn apply(&self, content: &mut Content) {
+    fn apply(&self, content: &mut FileContent) {
         match self {
             Change::Write { offset, data } => content.write(*offset, data),
             Change::Extend { len } => content.extend(*len),
@@ -88,7 +88,7 @@ impl Change {
 
     /// Returns the number of aligned units of `unit` bytes that a write spans, or 0 for other
     /// changes.
-    fn touches(&self, unit: u64) -> u64 {
+    fn units_spanned(&self, unit: u64) -> u64 {
         let Change::Write { offset, data } = self else { return 0 };
         (offset + data.len() as u64).div_ceil(unit) - offset / unit
     }
@@ -110,22 +110,22 @@ pub struct Unsynced {
 }
 
 impl Unsynced {
-    pub fn is_something(&self) -> bool {
+    pub fn is_nonempty(&self) -> bool {
         self.changes > 0 || self.names > 0
     }
 }
 
 #[derive(Clone, Debug, Default)]
 struct Inode {
-    cached: Content,
-    durable: Content,
+    cached: FileContent,
+    durable: FileContent,
     /// The changes that are not yet durable, with their sequence numbers, oldest first.
     pending: Vec<(u64, Change)>,
     /// The completion time of the last operation on this file. Operations on one file complete in
     /// order.
     busy_until_ns: u64,
     /// The bytes that the latest writes overwrote, kept only if the plan has stale reads.
-    previous: Content,
+    previous: FileContent,
 }
 
 #[derive(Clone, Debug)]
@@ -150,12 +150,12 @@ impl NameChange {
 
 /// A set of file names and directories, either cached or durable.
 #[derive(Clone, Debug, Default)]
-struct Tree {
+struct Namespace {
     files: BTreeMap<Arc<str>, InodeId>,
     dirs: BTreeSet<Arc<str>>,
 }
 
-impl Tree {
+impl Namespace {
     fn apply(&mut self, change: &NameChange) {
         match change {
             NameChange::Link { path, inode } => {
@@ -182,7 +182,7 @@ impl Tree {
 /// The changes that become durable when an operation completes: those of a file or directory with a
 /// sequence number below `up_to`.
 #[derive(Clone, Debug)]
-enum Then {
+enum SyncTarget {
     Nothing,
     File { inode: InodeId, up_to: u64 },
     Directory { dir: Arc<str>, up_to: u64 },
@@ -191,13 +191,13 @@ enum Then {
 #[derive(Debug)]
 struct InFlight {
     result: DiskResult,
-    then: Then,
+    sync_target: SyncTarget,
 }
 
 /// An issued operation: its completion time, unless the disk stalls, and the token to pass to
 /// [`Disk::complete`].
 #[derive(Clone, Copy, Debug)]
-pub struct Issued {
+pub struct IssuedOp {
     pub done_ns: u64,
     pub token: u64,
 }
@@ -205,9 +205,9 @@ pub struct Issued {
 /// A copy of a disk's durable contents, which can be restored later or on another machine. It is
 /// cheap to create, because it shares blocks with the disk.
 #[derive(Clone, Debug)]
-pub struct Image {
-    inodes: BTreeMap<InodeId, Content>,
-    tree: Tree,
+pub struct DiskImage {
+    inodes: BTreeMap<InodeId, FileContent>,
+    tree: Namespace,
     next_inode: u64,
 }
 
@@ -222,8 +222,8 @@ pub struct DiskStats {
 /// The simulated disk of one machine.
 pub struct Disk {
     inodes: BTreeMap<InodeId, Inode>,
-    cached: Tree,
-    durable: Tree,
+    cached: Namespace,
+    durable: Namespace,
     pending_names: Vec<(u64, NameChange)>,
     open: BTreeMap<FileId, InodeId>,
     in_flight: BTreeMap<u64, InFlight>,
@@ -232,7 +232,7 @@ pub struct Disk {
     next_token: u64,
     /// The file and byte range of the most recent durable write in each directory. Bit rot avoids
     /// the end of the WAL, where it would be indistinguishable from a torn write.
-    newest: BTreeMap<Arc<str>, (InodeId, Range<u64>)>,
+    last_durable_write: BTreeMap<Arc<str>, (InodeId, Range<u64>)>,
     rng: Rng,
     latency: Latency,
     /// Whether to keep overwritten bytes for stale reads, which costs a copy per write.
@@ -240,38 +240,38 @@ pub struct Disk {
     pub faults: DiskFaults,
     pub stats: DiskStats,
     /// The number of times that each kind of disk fault took effect.
-    pub struck: Struck,
+    pub coverage: FaultCounts,
 }
 
 impl Disk {
     pub fn new(rng: Rng, latency: Latency) -> Disk {
         Disk {
             inodes: BTreeMap::new(),
-            cached: Tree::default(),
-            durable: Tree::default(),
+            cached: Namespace::default(),
+            durable: Namespace::default(),
             pending_names: Vec::new(),
             open: BTreeMap::new(),
             in_flight: BTreeMap::new(),
             next_inode: 0,
             next_sequence: 0,
             next_token: 0,
-            newest: BTreeMap::new(),
+            last_durable_write: BTreeMap::new(),
             rng,
             latency,
             keep_previous: false,
             faults: DiskFaults::default(),
             stats: DiskStats::default(),
-            struck: Struck::default(),
+            coverage: FaultCounts::default(),
         }
     }
 
     /// Issues `op` at `at_ns` and applies it to the cached state. The caller obtains the result
     /// from [`Disk::complete`] at the returned completion time.
-    pub fn issue(&mut self, at_ns: u64, op: DiskOp) -> Issued {
+    pub fn issue(&mut self, at_ns: u64, op: DiskOp) -> IssuedOp {
         self.stats.operations += 1;
         let file = file_of(&op).and_then(|file| self.open.get(&file).copied());
-        let cost = self.cost(&op);
-        let (result, then) = self.carry_out(op);
+        let cost = self.latency_of(&op);
+        let (result, sync_target) = self.execute(op);
         let start = file
             .and_then(|inode| self.inodes.get(&inode))
             .map_or(at_ns, |inode| at_ns.max(inode.busy_until_ns));
@@ -281,8 +281,8 @@ impl Disk {
         }
         let token = self.next_token;
         self.next_token += 1;
-        self.in_flight.insert(token, InFlight { result, then });
-        Issued { done_ns, token }
+        self.in_flight.insert(token, InFlight { result, sync_target });
+        IssuedOp { done_ns, token }
     }
 
     /// Completes the operation `token` and returns its result, or `Ok(None)` if it was abandoned
@@ -293,14 +293,14 @@ impl Disk {
     /// If the disk is stalled, returns the time at which to call again.
     pub fn complete(&mut self, now_ns: u64, token: u64) -> Result<Option<DiskResult>, u64> {
         if now_ns < self.faults.stalled_until_ns {
-            self.struck.note(Kind::DiskStall);
+            self.coverage.record(FaultKind::DiskStall);
             return Err(self.faults.stalled_until_ns);
         }
         let Some(done) = self.in_flight.remove(&token) else { return Ok(None) };
-        match done.then {
-            Then::Nothing => {}
-            Then::File { inode, up_to } => self.make_file_durable(inode, up_to),
-            Then::Directory { dir, up_to } => self.make_names_durable(&dir, up_to),
+        match done.sync_target {
+            SyncTarget::Nothing => {}
+            SyncTarget::File { inode, up_to } => self.make_file_durable(inode, up_to),
+            SyncTarget::Directory { dir, up_to } => self.make_names_durable(&dir, up_to),
         }
         Ok(Some(done.result))
     }
@@ -329,13 +329,13 @@ impl Disk {
     }
 
     /// Returns an image of the durable contents.
-    pub fn image(&self) -> Image {
+    pub fn image(&self) -> DiskImage {
         let inodes = self.inodes.iter().map(|(id, inode)| (*id, inode.durable.clone())).collect();
-        Image { inodes, tree: self.durable.clone(), next_inode: self.next_inode }
+        DiskImage { inodes, tree: self.durable.clone(), next_inode: self.next_inode }
     }
 
     /// Replaces the disk's contents with `image`. The machine must be off.
-    pub fn restore(&mut self, image: Image) {
+    pub fn restore(&mut self, image: DiskImage) {
         self.process_died();
         self.pending_names.clear();
         self.next_inode = self.next_inode.max(image.next_inode);
@@ -353,14 +353,18 @@ impl Disk {
 
     /// Replaces the disk's contents with an empty file system.
     pub fn wipe(&mut self) {
-        self.restore(Image { inodes: BTreeMap::new(), tree: Tree::default(), next_inode: 0 });
+        self.restore(DiskImage {
+            inodes: BTreeMap::new(),
+            tree: Namespace::default(),
+            next_inode: 0,
+        });
     }
 
     /// Flips a random bit of durable data and describes its location. Returns `None` without
     /// changing anything if the disk is empty or the bit is in the most recent write to the
     /// directory `log`.
-    pub fn rot_a_bit(&mut self, log: &str) -> Option<String> {
-        let places: Vec<(Arc<str>, InodeId, u64)> = self
+    pub fn flip_random_bit(&mut self, log: &str) -> Option<String> {
+        let candidates: Vec<(Arc<str>, InodeId, u64)> = self
             .durable
             .files
             .iter()
@@ -369,14 +373,18 @@ impl Disk {
                 pages.map(|page| (path.clone(), *id, page))
             })
             .collect();
-        let (path, id, page) = self.rng.choose(&places)?.clone();
+        let (path, id, page) = self.rng.choose(&candidates)?.clone();
         let inode = self.inodes.get_mut(&id)?;
         let in_page = PAGE_BYTES.min(inode.durable.len().checked_sub(page * PAGE_BYTES)?);
         if in_page == 0 {
             return None;
         }
         let offset = page * PAGE_BYTES + self.rng.below(in_page);
-        if self.newest.get(log).is_some_and(|(of, range)| *of == id && range.contains(&offset)) {
+        if self
+            .last_durable_write
+            .get(log)
+            .is_some_and(|(of, range)| *of == id && range.contains(&offset))
+        {
             return None;
         }
         let bit = self.rng.below(8) as u8;
@@ -397,8 +405,8 @@ impl Disk {
         for inode in self.inodes.values() {
             for (_, change) in &inode.pending {
                 unsynced.changes += 1;
-                unsynced.sectors = unsynced.sectors.max(change.touches(SECTOR_BYTES));
-                unsynced.pages = unsynced.pages.max(change.touches(PAGE_BYTES));
+                unsynced.sectors = unsynced.sectors.max(change.units_spanned(SECTOR_BYTES));
+                unsynced.pages = unsynced.pages.max(change.units_spanned(PAGE_BYTES));
             }
             unsynced.has_grown |= inode.cached.len() > inode.durable.len();
         }
@@ -407,26 +415,28 @@ impl Disk {
 
     /// Returns whether the operation `token` is a sync that takes effect when it completes.
     pub fn makes_durable(&self, token: u64) -> bool {
-        self.in_flight.get(&token).is_some_and(|op| !matches!(op.then, Then::Nothing))
+        self.in_flight.get(&token).is_some_and(|op| !matches!(op.sync_target, SyncTarget::Nothing))
     }
 
-    fn carry_out(&mut self, op: DiskOp) -> (DiskResult, Then) {
+    fn execute(&mut self, op: DiskOp) -> (DiskResult, SyncTarget) {
         match op {
-            DiskOp::Open { file, path, mode } => (self.open(file, path, mode), Then::Nothing),
+            DiskOp::Open { file, path, mode } => (self.open(file, path, mode), SyncTarget::Nothing),
             DiskOp::Close { file } => {
                 if let Some(inode) = self.open.remove(&file) {
                     self.forget_temporary(inode);
                 }
-                (Ok(DiskOk::Done), Then::Nothing)
+                (Ok(DiskOk::Done), SyncTarget::Nothing)
             }
-            DiskOp::ReadAt { file, offset, len } => (self.read(file, offset, len), Then::Nothing),
+            DiskOp::ReadAt { file, offset, len } => {
+                (self.read(file, offset, len), SyncTarget::Nothing)
+            }
             DiskOp::WriteAt { file, offset, data, then } => self.write(file, offset, data, then),
             DiskOp::Sync { file } => self.sync(file),
             DiskOp::Allocate { file, len, .. } => self.allocate(file, len),
-            DiskOp::Rename { from, to } => (self.rename(from, to), Then::Nothing),
-            DiskOp::Remove { path } => (self.remove(path), Then::Nothing),
-            DiskOp::List { dir } => (self.list(&dir), Then::Nothing),
-            DiskOp::MakeDir { dir } => (self.make_dir(dir), Then::Nothing),
+            DiskOp::Rename { from, to } => (self.rename(from, to), SyncTarget::Nothing),
+            DiskOp::Remove { path } => (self.remove(path), SyncTarget::Nothing),
+            DiskOp::List { dir } => (self.list(&dir), SyncTarget::Nothing),
+            DiskOp::MakeDir { dir } => (self.make_dir(dir), SyncTarget::Nothing),
             DiskOp::SyncDir { dir } => self.sync_dir(dir),
         }
     }
@@ -471,7 +481,7 @@ impl Disk {
             (None, OpenMode::Existing) => return Err(not_found(&path)),
             (None, _) if !self.cached.has_dir(parent(&path)) => return Err(not_found(&path)),
             (None, _) if self.faults.full => {
-                self.struck.note(Kind::DiskFull);
+                self.coverage.record(FaultKind::DiskFull);
                 return Err(no_space());
             }
             (None, _) => self.make_file(path),
@@ -491,7 +501,7 @@ impl Disk {
     fn read(&mut self, file: FileId, offset: u64, len: u32) -> DiskResult {
         let inode = self.inode(file)?;
         if self.rng.chance(self.faults.read_error_ppm) {
-            self.struck.note(Kind::DiskReadError);
+            self.coverage.record(FaultKind::DiskReadError);
             return Err(io_error("read failed"));
         }
         let stale = self.rng.chance(self.faults.stale_read_ppm);
@@ -499,46 +509,52 @@ impl Disk {
         let mut bytes = inode.cached.read(offset, len as usize);
         if stale {
             let old = inode.previous.read(offset, bytes.len());
-            self.struck.note_if(bytes[..old.len()] != old, Kind::DiskStaleRead);
+            self.coverage.record_if(bytes[..old.len()] != old, FaultKind::DiskStaleRead);
             bytes[..old.len()].copy_from_slice(&old);
         }
         Ok(DiskOk::Read(Bytes::from(bytes)))
     }
 
-    fn write(&mut self, file: FileId, offset: u64, data: Bytes, then: Sync) -> (DiskResult, Then) {
+    fn write(
+        &mut self,
+        file: FileId,
+        offset: u64,
+        data: Bytes,
+        then: Sync,
+    ) -> (DiskResult, SyncTarget) {
         let inode = match self.inode(file) {
             Ok(inode) => inode,
-            Err(error) => return (Err(error), Then::Nothing),
+            Err(error) => return (Err(error), SyncTarget::Nothing),
         };
         let end = offset + data.len() as u64;
         if self.faults.full && end > self.inodes[&inode].cached.len() {
-            self.struck.note(Kind::DiskFull);
-            return (Err(no_space()), Then::Nothing);
+            self.coverage.record(FaultKind::DiskFull);
+            return (Err(no_space()), SyncTarget::Nothing);
         }
         if self.rng.chance(self.faults.write_error_ppm) {
-            self.struck.note(Kind::DiskWriteError);
+            self.coverage.record(FaultKind::DiskWriteError);
             let reached = self.rng.below(data.len() as u64 + 1) as usize;
             self.change(inode, Change::Write { offset, data: data.slice(..reached) });
-            return (Err(io_error("write failed")), Then::Nothing);
+            return (Err(io_error("write failed")), SyncTarget::Nothing);
         }
         self.stats.bytes_written += data.len() as u64;
-        let asked = offset;
+        let requested = offset;
         let offset = if self.rng.chance(self.faults.misdirected_write_ppm) {
-            self.elsewhere(inode, offset)
+            self.misdirected_offset(inode, offset)
         } else {
             offset
         };
-        self.struck.note_if(offset != asked, Kind::DiskMisdirected);
+        self.coverage.record_if(offset != requested, FaultKind::DiskMisdirected);
         self.write_pieces(inode, offset, data);
         match then {
-            Sync::No => (Ok(DiskOk::Done), Then::Nothing),
+            Sync::No => (Ok(DiskOk::Done), SyncTarget::Nothing),
             Sync::Data => self.sync_inode(inode),
         }
     }
 
     fn write_pieces(&mut self, inode: InodeId, mut offset: u64, mut data: Bytes) {
         while self.faults.short_io && data.len() > 1 {
-            self.struck.note(Kind::DiskShortIo);
+            self.coverage.record(FaultKind::DiskShortIo);
             let piece = data.split_to(1 + self.rng.below(data.len() as u64 - 1) as usize);
             let len = piece.len() as u64;
             self.change(inode, Change::Write { offset, data: piece });
@@ -549,30 +565,30 @@ impl Disk {
 
     /// Picks the offset for a misdirected write: a random sector of the same file, at the same
     /// offset within the sector.
-    fn elsewhere(&mut self, inode: InodeId, offset: u64) -> u64 {
+    fn misdirected_offset(&mut self, inode: InodeId, offset: u64) -> u64 {
         let sectors = (self.inodes[&inode].cached.len() / SECTOR_BYTES).max(1);
         self.rng.below(sectors) * SECTOR_BYTES + offset % SECTOR_BYTES
     }
 
-    fn sync(&mut self, file: FileId) -> (DiskResult, Then) {
+    fn sync(&mut self, file: FileId) -> (DiskResult, SyncTarget) {
         match self.inode(file) {
             Ok(inode) => self.sync_inode(inode),
-            Err(error) => (Err(error), Then::Nothing),
+            Err(error) => (Err(error), SyncTarget::Nothing),
         }
     }
 
-    fn sync_inode(&mut self, inode: InodeId) -> (DiskResult, Then) {
+    fn sync_inode(&mut self, inode: InodeId) -> (DiskResult, SyncTarget) {
         self.stats.syncs += 1;
         if self.faults.fsync_lies {
-            self.struck.note(Kind::DiskLyingSync);
-            return (Ok(DiskOk::Done), Then::Nothing);
+            self.coverage.record(FaultKind::DiskLyingSync);
+            return (Ok(DiskOk::Done), SyncTarget::Nothing);
         }
         if self.rng.chance(self.faults.fsync_error_ppm) {
-            self.struck.note(Kind::DiskSyncError);
+            self.coverage.record(FaultKind::DiskSyncError);
             self.drop_some_pending(inode);
-            return (Err(io_error("fsync failed")), Then::Nothing);
+            return (Err(io_error("fsync failed")), SyncTarget::Nothing);
         }
-        (Ok(DiskOk::Done), Then::File { inode, up_to: self.next_sequence })
+        (Ok(DiskOk::Done), SyncTarget::File { inode, up_to: self.next_sequence })
     }
 
     /// Drops a random subset of a file's pending changes, because after a failed fsync the kernel
@@ -583,14 +599,14 @@ impl Disk {
         inode.pending.retain(|_| rng.below(2) == 0);
     }
 
-    fn allocate(&mut self, file: FileId, len: u64) -> (DiskResult, Then) {
+    fn allocate(&mut self, file: FileId, len: u64) -> (DiskResult, SyncTarget) {
         let inode = match self.inode(file) {
             Ok(inode) => inode,
-            Err(error) => return (Err(error), Then::Nothing),
+            Err(error) => return (Err(error), SyncTarget::Nothing),
         };
         if self.faults.full && len > self.inodes[&inode].cached.len() {
-            self.struck.note(Kind::DiskFull);
-            return (Err(no_space()), Then::Nothing);
+            self.coverage.record(FaultKind::DiskFull);
+            return (Err(no_space()), SyncTarget::Nothing);
         }
         self.change(inode, Change::Extend { len });
         self.sync_inode(inode)
@@ -634,17 +650,17 @@ impl Disk {
         Ok(DiskOk::Done)
     }
 
-    fn sync_dir(&mut self, dir: Arc<str>) -> (DiskResult, Then) {
+    fn sync_dir(&mut self, dir: Arc<str>) -> (DiskResult, SyncTarget) {
         if !self.cached.has_dir(&dir) {
-            return (Err(not_found(&dir)), Then::Nothing);
+            return (Err(not_found(&dir)), SyncTarget::Nothing);
         }
         if self.faults.fsync_lies {
-            return (Ok(DiskOk::Done), Then::Nothing);
+            return (Ok(DiskOk::Done), SyncTarget::Nothing);
         }
         if self.rng.chance(self.faults.fsync_error_ppm) {
-            return (Err(io_error("fsync of a directory failed")), Then::Nothing);
+            return (Err(io_error("fsync of a directory failed")), SyncTarget::Nothing);
         }
-        (Ok(DiskOk::Done), Then::Directory { dir, up_to: self.next_sequence })
+        (Ok(DiskOk::Done), SyncTarget::Directory { dir, up_to: self.next_sequence })
     }
 
     fn inode(&self, file: FileId) -> Result<InodeId, DiskError> {
@@ -687,9 +703,9 @@ impl Disk {
         let Some(range) = newest else { return };
         let name = self.cached.files.iter().find(|(_, named)| **named == id);
         let dir = name.and_then(|(path, _)| path.rsplit_once('/')).map_or("", |(dir, _)| dir);
-        match self.newest.get_mut(dir) {
+        match self.last_durable_write.get_mut(dir) {
             Some(known) => *known = (id, range),
-            None => drop(self.newest.insert(dir.into(), (id, range))),
+            None => drop(self.last_durable_write.insert(dir.into(), (id, range))),
         }
     }
 
@@ -718,7 +734,7 @@ impl Disk {
     }
 
     /// Returns a random latency for `op`, in nanoseconds.
-    fn cost(&mut self, op: &DiskOp) -> u64 {
+    fn latency_of(&mut self, op: &DiskOp) -> u64 {
         let latency = self.latency;
         let moved = |bytes: u64| bytes / 1_024 * latency.kib_ns;
         let base = match op {
@@ -742,13 +758,13 @@ impl Disk {
         };
         // Nine in ten operations are near the median, and the tail reaches ten times that, as
         // measured on SSDs.
-        let spread = match self.rng.below(100) {
+        let jittered = match self.rng.below(100) {
             0..90 => base + self.rng.below(base / 3 + 1),
             90..99 => base * 2,
             _ => base * 10,
         };
-        self.struck.note_if(self.faults.slow_factor > 1, Kind::DiskSlow);
-        spread * u64::from(self.faults.slow_factor.max(1))
+        self.coverage.record_if(self.faults.slow_factor > 1, FaultKind::DiskSlow);
+        jittered * u64::from(self.faults.slow_factor.max(1))
     }
 }
 

@@ -2,12 +2,12 @@
 
 use basalt_core::runtime::Rng;
 
-use super::content::{Content, PAGE_BYTES, SECTOR_BYTES};
+use super::content::{FileContent, PAGE_BYTES, SECTOR_BYTES};
 use super::{Change, Disk, Inode, NameChange};
 
 /// The rule that selects which unsynced writes to a file survive a power failure.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Order {
+pub enum WriteSurvival {
     /// All writes survive.
     KeepAll,
     /// The writes survive in order, up to a random point.
@@ -18,7 +18,7 @@ pub enum Order {
 
 /// The part of an interrupted write that survives a power failure.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Tear {
+pub enum TornWrite {
     Whole,
     /// A prefix of the write's sectors survives.
     Sectors,
@@ -28,7 +28,7 @@ pub enum Tear {
 
 /// The effect of a power failure on the end of a file that grew since its last sync.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Tail {
+pub enum TailLoss {
     AsWritten,
     /// The new length did not reach the medium, so the file is shorter.
     Truncated,
@@ -38,7 +38,7 @@ pub enum Tail {
 
 /// The rule that selects which unsynced directory changes survive a power failure.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Names {
+pub enum NameSurvival {
     KeepAll,
     /// A prefix of the changes survives, as on a journaling file system.
     Prefix,
@@ -50,21 +50,26 @@ pub enum Names {
 
 /// The effects of a power failure on a disk's unsynced changes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Loss {
-    pub order: Order,
-    pub tear: Tear,
-    pub tail: Tail,
-    pub names: Names,
+pub struct PowerLoss {
+    pub order: WriteSurvival,
+    pub tear: TornWrite,
+    pub tail: TailLoss,
+    pub names: NameSurvival,
 }
 
-impl Loss {
+impl PowerLoss {
     /// Picks a random combination of the effects that a correct disk may exhibit.
-    pub fn draw(rng: &mut Rng) -> Loss {
-        let orders = [Order::KeepAll, Order::Prefix, Order::Any];
-        let tears = [Tear::Whole, Tear::Sectors, Tear::Pages];
-        let tails = [Tail::AsWritten, Tail::Truncated, Tail::Zeroed];
-        let names = [Names::KeepAll, Names::Prefix, Names::LoseRenames, Names::LoseEntries];
-        Loss {
+    pub fn generate(rng: &mut Rng) -> PowerLoss {
+        let orders = [WriteSurvival::KeepAll, WriteSurvival::Prefix, WriteSurvival::Any];
+        let tears = [TornWrite::Whole, TornWrite::Sectors, TornWrite::Pages];
+        let tails = [TailLoss::AsWritten, TailLoss::Truncated, TailLoss::Zeroed];
+        let names = [
+            NameSurvival::KeepAll,
+            NameSurvival::Prefix,
+            NameSurvival::LoseRenames,
+            NameSurvival::LoseEntries,
+        ];
+        PowerLoss {
             order: orders[rng.below(3) as usize],
             tear: tears[rng.below(3) as usize],
             tail: tails[rng.below(3) as usize],
@@ -76,7 +81,7 @@ impl Loss {
 impl Disk {
     /// Simulates a power failure: closes all files, and keeps only the unsynced changes that
     /// survive according to `loss`.
-    pub fn power_failed(&mut self, loss: Loss) {
+    pub fn power_failed(&mut self, loss: PowerLoss) {
         self.process_died();
         let changes = std::mem::take(&mut self.pending_names);
         for change in surviving_names(changes, loss.names, &mut self.rng) {
@@ -94,13 +99,17 @@ impl Disk {
     }
 }
 
-fn surviving_names(changes: Vec<(u64, NameChange)>, fate: Names, rng: &mut Rng) -> Vec<NameChange> {
+fn surviving_names(
+    changes: Vec<(u64, NameChange)>,
+    fate: NameSurvival,
+    rng: &mut Rng,
+) -> Vec<NameChange> {
     let cut = rng.below(changes.len() as u64 + 1) as usize;
     let survives = |k: usize, change: &NameChange, rng: &mut Rng| match fate {
-        Names::KeepAll => true,
-        Names::Prefix => k < cut,
-        Names::LoseRenames => !matches!(change, NameChange::Rename { .. }),
-        Names::LoseEntries => rng.below(2) == 0,
+        NameSurvival::KeepAll => true,
+        NameSurvival::Prefix => k < cut,
+        NameSurvival::LoseRenames => !matches!(change, NameChange::Rename { .. }),
+        NameSurvival::LoseEntries => rng.below(2) == 0,
     };
     let mut kept = Vec::new();
     for (k, (_, change)) in changes.into_iter().enumerate() {
@@ -111,50 +120,52 @@ fn surviving_names(changes: Vec<(u64, NameChange)>, fate: Names, rng: &mut Rng) 
     kept
 }
 
-fn lose_unsynced(inode: &mut Inode, loss: Loss, rng: &mut Rng) {
+fn lose_unsynced(inode: &mut Inode, loss: PowerLoss, rng: &mut Rng) {
     let synced_len = inode.durable.len();
     let pending = std::mem::take(&mut inode.pending);
     let cut = rng.below(pending.len() as u64 + 1) as usize;
     for (k, (_, change)) in pending.iter().enumerate() {
         let fate = match loss.order {
-            Order::KeepAll => Fate::Kept,
-            Order::Prefix if k < cut => Fate::Kept,
-            Order::Prefix if k == cut => Fate::Torn,
-            Order::Prefix => Fate::Lost,
-            Order::Any => [Fate::Kept, Fate::Torn, Fate::Lost][rng.below(3) as usize],
+            WriteSurvival::KeepAll => WriteFate::Kept,
+            WriteSurvival::Prefix if k < cut => WriteFate::Kept,
+            WriteSurvival::Prefix if k == cut => WriteFate::Torn,
+            WriteSurvival::Prefix => WriteFate::Lost,
+            WriteSurvival::Any => {
+                [WriteFate::Kept, WriteFate::Torn, WriteFate::Lost][rng.below(3) as usize]
+            }
         };
         match fate {
-            Fate::Kept => change.apply(&mut inode.durable),
-            Fate::Torn => tear(change, loss.tear, &mut inode.durable, rng),
-            Fate::Lost => {}
+            WriteFate::Kept => change.apply(&mut inode.durable),
+            WriteFate::Torn => tear(change, loss.tear, &mut inode.durable, rng),
+            WriteFate::Lost => {}
         }
     }
     let grown_len = inode.durable.len();
     if grown_len > synced_len && !pending.is_empty() {
         let from = rng.range(synced_len, grown_len);
         match loss.tail {
-            Tail::AsWritten => {}
-            Tail::Truncated => inode.durable.truncate(from),
-            Tail::Zeroed => inode.durable.zero(from, grown_len),
+            TailLoss::AsWritten => {}
+            TailLoss::Truncated => inode.durable.truncate(from),
+            TailLoss::Zeroed => inode.durable.zero(from, grown_len),
         }
     }
     inode.cached = inode.durable.clone();
-    inode.previous = Content::default();
+    inode.previous = FileContent::default();
 }
 
 #[derive(Clone, Copy)]
-enum Fate {
+enum WriteFate {
     Kept,
     Torn,
     Lost,
 }
 
-fn tear(change: &Change, how: Tear, durable: &mut Content, rng: &mut Rng) {
+fn tear(change: &Change, how: TornWrite, durable: &mut FileContent, rng: &mut Rng) {
     let Change::Write { offset, data } = change else { return };
     let unit = match how {
-        Tear::Whole => return,
-        Tear::Sectors => SECTOR_BYTES,
-        Tear::Pages => PAGE_BYTES,
+        TornWrite::Whole => return,
+        TornWrite::Sectors => SECTOR_BYTES,
+        TornWrite::Pages => PAGE_BYTES,
     };
     // Sectors and pages are aligned to file offsets, not to the start of the write.
     let mut pieces = Vec::new();
@@ -168,9 +179,9 @@ fn tear(change: &Change, how: Tear, durable: &mut Content, rng: &mut Rng) {
     let reached = rng.below(pieces.len() as u64 + 1) as usize;
     for (k, (from, to)) in pieces.into_iter().enumerate() {
         let written = match how {
-            Tear::Sectors => k < reached,
-            Tear::Pages => rng.below(2) == 0,
-            Tear::Whole => false,
+            TornWrite::Sectors => k < reached,
+            TornWrite::Pages => rng.below(2) == 0,
+            TornWrite::Whole => false,
         };
         if written {
             durable.write(offset + from as u64, &data[from..to]);

@@ -1,7 +1,7 @@
 use super::*;
 
 const F: FileId = FileId(1);
-const LOSE_ALL_ORDERS: [Order; 2] = [Order::Prefix, Order::Any];
+const LOSE_ALL_ORDERS: [WriteSurvival; 2] = [WriteSurvival::Prefix, WriteSurvival::Any];
 
 fn disk(seed: u64) -> Disk {
     Disk::new(Rng::from_u64(seed).fork("disk"), Latency::default())
@@ -27,12 +27,17 @@ fn read(disk: &mut Disk, len: u32) -> Vec<u8> {
     }
 }
 
-fn loss(order: Order) -> Loss {
-    Loss { order, tear: Tear::Sectors, tail: Tail::AsWritten, names: Names::LoseEntries }
+fn loss(order: WriteSurvival) -> PowerLoss {
+    PowerLoss {
+        order,
+        tear: TornWrite::Sectors,
+        tail: TailLoss::AsWritten,
+        names: NameSurvival::LoseEntries,
+    }
 }
 
 #[test]
-fn what_was_synced_survives_every_power_failure() {
+fn synced_data_survives_every_power_failure() {
     for seed in 0..200 {
         let mut disk = disk(seed);
         open(&mut disk, "a", OpenMode::Create).unwrap();
@@ -55,7 +60,7 @@ fn unsynced_writes_are_sometimes_lost_and_sometimes_reordered() {
         run(&mut disk, DiskOp::SyncDir { dir: "".into() }).unwrap();
         write(&mut disk, 0, b"1", Sync::No).unwrap();
         write(&mut disk, 1, b"2", Sync::No).unwrap();
-        disk.power_failed(loss(Order::Any));
+        disk.power_failed(loss(WriteSurvival::Any));
         open(&mut disk, "a", OpenMode::Existing).unwrap();
         seen.insert(read(&mut disk, 2));
     }
@@ -70,21 +75,21 @@ fn a_name_is_durable_only_after_its_directory_was_synced() {
         let mut disk = disk(seed);
         open(&mut disk, "a", OpenMode::Create).unwrap();
         write(&mut disk, 0, b"x", Sync::Data).unwrap();
-        disk.power_failed(loss(Order::Prefix));
+        disk.power_failed(loss(WriteSurvival::Prefix));
         outcomes.insert(open(&mut disk, "a", OpenMode::Existing).is_ok());
     }
     assert_eq!(outcomes.len(), 2, "sometimes kept, sometimes lost");
 }
 
 #[test]
-fn a_rename_is_old_or_new_and_never_neither() {
+fn rename_is_atomic_across_power_failures() {
     for seed in 0..100 {
         let mut disk = disk(seed);
         open(&mut disk, "new", OpenMode::Create).unwrap();
         write(&mut disk, 0, b"x", Sync::Data).unwrap();
         run(&mut disk, DiskOp::SyncDir { dir: "".into() }).unwrap();
         run(&mut disk, DiskOp::Rename { from: "new".into(), to: "current".into() }).unwrap();
-        disk.power_failed(loss(Order::Prefix));
+        disk.power_failed(loss(WriteSurvival::Prefix));
         let Ok(DiskOk::Names(names)) = run(&mut disk, DiskOp::List { dir: "".into() }) else {
             panic!("no list")
         };
@@ -102,7 +107,7 @@ fn torn_writes_keep_sector_bounds() {
         run(&mut disk, DiskOp::SyncDir { dir: "".into() }).unwrap();
         run(&mut disk, DiskOp::WriteAt { file: F, offset: 100, data: big.clone(), then: Sync::No })
             .unwrap();
-        disk.power_failed(loss(Order::Prefix));
+        disk.power_failed(loss(WriteSurvival::Prefix));
         open(&mut disk, "a", OpenMode::Existing).unwrap();
         let bytes = read(&mut disk, 10_000);
         assert!(bytes.is_empty() || bytes.len() == 3_100 || bytes.len().is_multiple_of(512));
@@ -112,7 +117,7 @@ fn torn_writes_keep_sector_bounds() {
 }
 
 #[test]
-fn a_failed_fsync_may_lose_what_a_second_fsync_confirms() {
+fn failed_fsync_may_lose_data_despite_a_successful_retry() {
     let mut lost = 0;
     for seed in 0..50 {
         let mut disk = disk(seed);
@@ -124,7 +129,7 @@ fn a_failed_fsync_may_lose_what_a_second_fsync_confirms() {
         disk.faults.fsync_error_ppm = 0;
         assert!(run(&mut disk, DiskOp::Sync { file: F }).is_ok());
         assert_eq!(read(&mut disk, 1), b"x", "the process still sees it");
-        disk.power_failed(loss(Order::Prefix));
+        disk.power_failed(loss(WriteSurvival::Prefix));
         open(&mut disk, "a", OpenMode::Existing).unwrap();
         lost += usize::from(read(&mut disk, 1).is_empty());
     }
@@ -132,7 +137,7 @@ fn a_failed_fsync_may_lose_what_a_second_fsync_confirms() {
 }
 
 #[test]
-fn a_full_disk_refuses_growth_and_allows_overwriting() {
+fn full_disk_rejects_growth_but_allows_overwrites() {
     let mut disk = disk(1);
     open(&mut disk, "a", OpenMode::Create).unwrap();
     write(&mut disk, 0, b"abc", Sync::Data).unwrap();
@@ -143,7 +148,7 @@ fn a_full_disk_refuses_growth_and_allows_overwriting() {
 }
 
 #[test]
-fn an_old_image_brings_back_old_bytes() {
+fn restoring_an_image_restores_old_contents() {
     let mut disk = disk(1);
     open(&mut disk, "a", OpenMode::Create).unwrap();
     run(&mut disk, DiskOp::SyncDir { dir: "".into() }).unwrap();
@@ -167,34 +172,34 @@ fn a_stalled_disk_completes_after_the_stall() {
 }
 
 #[test]
-fn what_befalls_a_copy_leaves_the_disk_as_it_is() {
+fn changes_to_a_copy_do_not_affect_the_original() {
     let mut disk = disk(3);
     open(&mut disk, "a", OpenMode::Create).unwrap();
     write(&mut disk, 0, b"hello", Sync::No).unwrap();
     disk.faults.full = true;
     let mut copy = disk.copy(Rng::from_u64(4));
-    copy.power_failed(loss(Order::Prefix));
+    copy.power_failed(loss(WriteSurvival::Prefix));
     open(&mut copy, "b", OpenMode::Create).unwrap();
     write(&mut copy, 0, b"other", Sync::Data).unwrap();
     assert_eq!(read(&mut disk, 5), b"hello");
-    assert!(disk.unsynced().is_something());
+    assert!(disk.unsynced().is_nonempty());
 }
 
 #[test]
-fn a_loss_may_be_anything_legal() {
+fn every_kind_of_power_loss_is_generated() {
     let mut rng = Rng::from_u64(1);
     let drawn: std::collections::BTreeSet<String> =
-        (0..4_000).map(|_| format!("{:?}", Loss::draw(&mut rng))).collect();
+        (0..4_000).map(|_| format!("{:?}", PowerLoss::generate(&mut rng))).collect();
     assert_eq!(drawn.len(), 3 * 3 * 3 * 4);
 }
 
 #[test]
-fn what_is_unsynced_is_known_until_it_is_durable() {
+fn unsynced_changes_are_reported_until_durable() {
     let mut disk = disk(5);
     open(&mut disk, "a", OpenMode::Create).unwrap();
     assert_eq!(disk.unsynced(), Unsynced { names: 1, ..Unsynced::default() });
     run(&mut disk, DiskOp::SyncDir { dir: "".into() }).unwrap();
-    assert!(!disk.unsynced().is_something());
+    assert!(!disk.unsynced().is_nonempty());
     let data = Bytes::from_static(&[1; 600]);
     let offset = PAGE_BYTES - 500;
     let write = disk.issue(0, DiskOp::WriteAt { file: F, offset, data, then: Sync::Data });

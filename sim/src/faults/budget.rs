@@ -7,43 +7,45 @@
 
 use basalt_core::runtime::Rng;
 
-use super::kind::{Damage, Kind};
+use super::kind::{Damage, FaultKind};
 use crate::plan::{Fault, Topology};
 
 /// The instances that may lose data or fail permanently in one run.
 #[derive(Clone, Debug)]
-pub struct Budget {
+pub struct FaultBudget {
     /// The instances that may lose their durable data.
     victims: Vec<u16>,
-    beyond: bool,
+    is_beyond_budget: bool,
 }
 
-impl Budget {
+impl FaultBudget {
     /// Picks the victims of a run. In a beyond-budget run, every instance is a victim.
-    pub fn draw(topology: &Topology, beyond: bool, rng: &mut Rng) -> Budget {
+    pub fn generate(topology: &Topology, is_beyond_budget: bool, rng: &mut Rng) -> FaultBudget {
         let count = topology.nodes.len();
-        let allowed = if beyond { count } else { topology.survives() };
+        let allowed = if is_beyond_budget { count } else { topology.tolerated_failures() };
         let mut nodes: Vec<u16> = (0..count as u16).collect();
         shuffle(&mut nodes, rng);
         nodes.truncate(allowed);
         nodes.sort_unstable();
-        Budget { victims: nodes, beyond }
+        FaultBudget { victims: nodes, is_beyond_budget }
     }
 
     /// Returns the instances that a fault of this kind may target.
-    pub fn candidates(&self, kind: Kind, topology: &Topology) -> Vec<u16> {
+    pub fn candidates(&self, kind: FaultKind, topology: &Topology) -> Vec<u16> {
         match kind.damage() {
-            Damage::None if matches!(kind, Kind::PermanentLoss | Kind::Expel) => {
+            Damage::None if matches!(kind, FaultKind::PermanentLoss | FaultKind::Expel) => {
                 self.victims.clone()
             }
             // A late joiner counts as a lost copy, because the cluster starts without it. The
             // bootstrap instance cannot join late.
-            Damage::None if kind == Kind::LateJoin => {
+            Damage::None if kind == FaultKind::LateJoin => {
                 self.victims.iter().copied().filter(|node| *node != 0).collect()
             }
             Damage::None => (0..topology.nodes.len() as u16).collect(),
             Damage::OneCopy => self.victims.clone(),
-            Damage::BeyondBudget if self.beyond => (0..topology.nodes.len() as u16).collect(),
+            Damage::BeyondBudget if self.is_beyond_budget => {
+                (0..topology.nodes.len() as u16).collect()
+            }
             Damage::BeyondBudget => Vec::new(),
         }
     }
@@ -51,30 +53,32 @@ impl Budget {
     /// Returns whether `faults` stay within the budget. This also applies to edited or shrunk
     /// plans.
     pub fn is_survivable(topology: &Topology, faults: &[Fault]) -> bool {
-        let mut harmed: Vec<u16> = Vec::new();
-        let is_of_whole_set = |kind: Kind| {
+        let mut affected: Vec<u16> = Vec::new();
+        let covers_whole_set = |kind: FaultKind| {
             let nodes = faults.iter().filter(|f| f.kind == kind).map(|f| f.nodes.len());
-            topology.has_several_sets() && nodes.sum::<usize>() == topology.copies()
+            topology.has_several_sets() && nodes.sum::<usize>() == topology.replica_set_size()
         };
         for fault in faults {
             // Adding or expelling a whole replica set loses no data, because it owns no buckets
             // until it is full, and is drained before its last instance leaves.
-            if matches!(fault.kind, Kind::Expel | Kind::LateJoin) && is_of_whole_set(fault.kind) {
+            if matches!(fault.kind, FaultKind::Expel | FaultKind::LateJoin)
+                && covers_whole_set(fault.kind)
+            {
                 continue;
             }
             match fault.kind.damage() {
                 Damage::BeyondBudget => return false,
-                Damage::None if fault.kind == Kind::LateJoin => harmed.extend(&fault.nodes),
+                Damage::None if fault.kind == FaultKind::LateJoin => affected.extend(&fault.nodes),
                 Damage::None if fault.for_ms.is_some() => {}
                 Damage::None | Damage::OneCopy if fault.for_ms.is_none() => {
-                    harmed.extend(fault.outcasts());
+                    affected.extend(fault.unavailable_nodes());
                 }
-                Damage::None | Damage::OneCopy => harmed.extend(&fault.nodes),
+                Damage::None | Damage::OneCopy => affected.extend(&fault.nodes),
             }
         }
-        harmed.sort_unstable();
-        harmed.dedup();
-        harmed.len() <= topology.survives()
+        affected.sort_unstable();
+        affected.dedup();
+        affected.len() <= topology.tolerated_failures()
     }
 }
 

@@ -3,32 +3,32 @@
 
 use std::collections::BTreeMap;
 
-use super::Kind;
+use super::FaultKind;
 
 /// A counter for each kind of fault.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Struck {
-    counts: BTreeMap<Kind, u64>,
+pub struct FaultCounts {
+    counts: BTreeMap<FaultKind, u64>,
 }
 
-impl Struck {
-    pub fn note(&mut self, kind: Kind) {
+impl FaultCounts {
+    pub fn record(&mut self, kind: FaultKind) {
         *self.counts.entry(kind).or_default() += 1;
     }
 
-    pub fn note_if(&mut self, did: bool, kind: Kind) {
-        if did {
-            self.note(kind);
+    pub fn record_if(&mut self, took_effect: bool, kind: FaultKind) {
+        if took_effect {
+            self.record(kind);
         }
     }
 
-    pub fn add(&mut self, other: &Struck) {
+    pub fn add(&mut self, other: &FaultCounts) {
         for (kind, count) in &other.counts {
             *self.counts.entry(*kind).or_default() += count;
         }
     }
 
-    pub fn of(&self, kind: Kind) -> u64 {
+    pub fn count(&self, kind: FaultKind) -> u64 {
         self.counts.get(&kind).copied().unwrap_or(0)
     }
 }

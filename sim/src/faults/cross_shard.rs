@@ -11,16 +11,16 @@
 
 use basalt_core::runtime::Rng;
 
-use super::Kind;
+use super::FaultKind;
 use crate::plan::{Fault, Topology};
 
 /// The exclusive upper bound on the number of protocol steps that a crash point skips before it
 /// triggers. The fault's `amount` encodes `skipped + SKIPPED_STEPS_BOUND * delay_ms`, where
 /// `delay_ms` is how long the instance keeps running after the triggering step.
-pub const STEPS_PASSED: u64 = 4;
+pub const SKIPPED_STEPS_BOUND: u64 = 4;
 /// The maximum delay between the triggering step and the crash. It exceeds the network latency, so
 /// that peers can receive the step.
-const LIVES_ON_MS: u64 = 50;
+const CRASH_DELAY_MS: u64 = 50;
 /// The duration of the disk stall that accompanies a delayed crash, long enough for a busy instance
 /// to reach its crash point.
 const STALL_MS: u64 = 400;
@@ -28,12 +28,12 @@ const STALL_MS: u64 = 400;
 pub const WHOLE_SET: u64 = 2;
 
 /// Generates bucket migrations between random replica sets, at most `gap_ms` apart.
-pub fn moves(gap_ms: u64, chaos_ms: u64, rng: &mut Rng) -> Vec<Fault> {
+pub fn migrations(gap_ms: u64, chaos_ms: u64, rng: &mut Rng) -> Vec<Fault> {
     let mut faults = Vec::new();
     let mut at_ms = rng.below(1_000);
     while at_ms < chaos_ms {
         let amount = rng.below(1_000);
-        let (kind, for_ms) = (Kind::MoveBuckets, Some(1));
+        let (kind, for_ms) = (FaultKind::MoveBuckets, Some(1));
         faults.push(Fault { kind, at_ms, for_ms, nodes: vec![0], peers: Vec::new(), amount });
         at_ms += rng.range(gap_ms / 4, gap_ms);
     }
@@ -56,7 +56,7 @@ pub fn joins_or_leaves(
     };
     let (all, half_ms) = (topology.nodes.len(), chaos_ms / 2);
     let mut faults = Vec::new();
-    for node in all - topology.copies()..all {
+    for node in all - topology.replica_set_size()..all {
         let fault = |kind, at_ms, for_ms| Fault {
             kind,
             at_ms,
@@ -65,12 +65,14 @@ pub fn joins_or_leaves(
             peers: Vec::new(),
             amount: 1,
         };
-        faults.extend(joins.then(|| fault(Kind::LateJoin, rng.below(half_ms), Some(1))));
+        faults.extend(joins.then(|| fault(FaultKind::LateJoin, rng.below(half_ms), Some(1))));
         let earliest_ms = if joins { half_ms } else { 0 };
-        faults.extend(leaves.then(|| fault(Kind::Expel, earliest_ms + rng.below(half_ms), None)));
+        faults.extend(
+            leaves.then(|| fault(FaultKind::Expel, earliest_ms + rng.below(half_ms), None)),
+        );
     }
     // In half of the plans, expel the replica set by name instead of one instance at a time.
-    let is_expulsion = |fault: &&mut Fault| fault.kind == Kind::Expel;
+    let is_expulsion = |fault: &&mut Fault| fault.kind == FaultKind::Expel;
     let first_ms = faults.iter_mut().find(is_expulsion).map(|fault| fault.at_ms);
     if let Some(at_ms) = first_ms.filter(|at_ms| at_ms % 2 == 0) {
         for fault in faults.iter_mut().filter(is_expulsion) {
@@ -82,30 +84,30 @@ pub fn joins_or_leaves(
 
 /// Generates pauses and crashes at steps of distributed commits and bucket migrations, at most
 /// `gap_ms` apart.
-pub fn steps(topology: &Topology, gap_ms: u64, chaos_ms: u64, rng: &mut Rng) -> Vec<Fault> {
+pub fn crash_points(topology: &Topology, gap_ms: u64, chaos_ms: u64, rng: &mut Rng) -> Vec<Fault> {
     let mut faults = Vec::new();
     let mut at_ms = rng.below(1_000);
     while at_ms < chaos_ms {
-        let kind = if rng.below(2) == 0 { Kind::KillAtStep } else { Kind::PauseAtStep };
-        let lives_on_ms = if rng.below(3) == 0 { 0 } else { rng.below(LIVES_ON_MS) };
-        let trap = Fault {
+        let kind = if rng.below(2) == 0 { FaultKind::KillAtStep } else { FaultKind::PauseAtStep };
+        let delay_ms = if rng.below(3) == 0 { 0 } else { rng.below(CRASH_DELAY_MS) };
+        let crash_point = Fault {
             kind,
             at_ms,
             for_ms: Some(rng.range(200, 2_500)),
             nodes: vec![rng.below(topology.nodes.len() as u64) as u16],
             peers: Vec::new(),
-            amount: rng.below(STEPS_PASSED) + STEPS_PASSED * lives_on_ms,
+            amount: rng.below(SKIPPED_STEPS_BOUND) + SKIPPED_STEPS_BOUND * delay_ms,
         };
-        if kind == Kind::KillAtStep && lives_on_ms > 0 {
+        if kind == FaultKind::KillAtStep && delay_ms > 0 {
             // Stall the disk, so that peers receive the step while its writes are not yet durable.
             faults.push(Fault {
-                kind: Kind::DiskStall,
+                kind: FaultKind::DiskStall,
                 for_ms: Some(STALL_MS),
                 amount: 1,
-                ..trap.clone()
+                ..crash_point.clone()
             });
         }
-        faults.push(trap);
+        faults.push(crash_point);
         at_ms += rng.range(gap_ms / 8, gap_ms);
     }
     faults
@@ -113,19 +115,19 @@ pub fn steps(topology: &Topology, gap_ms: u64, chaos_ms: u64, rng: &mut Rng) -> 
 
 /// Generates consecutive partitions that isolate a replica set at a protocol step, each for longer
 /// than a participant waits for the primary participant.
-pub fn cuts(topology: &Topology, chaos_ms: u64, rng: &mut Rng) -> Vec<Fault> {
+pub fn partitions(topology: &Topology, chaos_ms: u64, rng: &mut Rng) -> Vec<Fault> {
     let mut faults = Vec::new();
     let mut at_ms = rng.below(1_000);
     while at_ms < chaos_ms {
         let for_ms = rng.range(2_500, 4_000);
-        let lives_on_ms = if rng.below(2) == 0 { 0 } else { rng.below(LIVES_ON_MS) };
+        let delay_ms = if rng.below(2) == 0 { 0 } else { rng.below(CRASH_DELAY_MS) };
         faults.push(Fault {
-            kind: Kind::CutAtStep,
+            kind: FaultKind::CutAtStep,
             at_ms,
             for_ms: Some(for_ms),
             nodes: vec![rng.below(topology.nodes.len() as u64) as u16],
             peers: Vec::new(),
-            amount: rng.below(STEPS_PASSED) + STEPS_PASSED * lives_on_ms,
+            amount: rng.below(SKIPPED_STEPS_BOUND) + SKIPPED_STEPS_BOUND * delay_ms,
         });
         at_ms += for_ms + rng.below(1_000);
     }

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 /// The component that a fault affects.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Area {
+pub enum FaultArea {
     Network,
     Client,
     Disk,
@@ -31,30 +31,30 @@ macro_rules! kinds {
     ($($id:literal $variant:ident $name:literal $area:ident $damage:ident $what:literal;)*) => {
         /// A kind of fault. IDs and names are stable, because saved plans refer to them.
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
-        pub enum Kind { $(#[serde(rename = $name)] $variant,)* }
+        pub enum FaultKind { $(#[serde(rename = $name)] $variant,)* }
 
-        impl Kind {
-            pub const ALL: &'static [Kind] = &[$(Kind::$variant,)*];
+        impl FaultKind {
+            pub const ALL: &'static [FaultKind] = &[$(FaultKind::$variant,)*];
 
             pub fn id(self) -> u16 {
-                match self { $(Kind::$variant => $id,)* }
+                match self { $(FaultKind::$variant => $id,)* }
             }
 
             pub fn name(self) -> &'static str {
-                match self { $(Kind::$variant => $name,)* }
+                match self { $(FaultKind::$variant => $name,)* }
             }
 
-            pub fn area(self) -> Area {
-                match self { $(Kind::$variant => Area::$area,)* }
+            pub fn area(self) -> FaultArea {
+                match self { $(FaultKind::$variant => FaultArea::$area,)* }
             }
 
             pub fn damage(self) -> Damage {
-                match self { $(Kind::$variant => Damage::$damage,)* }
+                match self { $(FaultKind::$variant => Damage::$damage,)* }
             }
 
             /// Returns a one-line description of the fault.
-            pub fn what(self) -> &'static str {
-                match self { $(Kind::$variant => $what,)* }
+            pub fn description(self) -> &'static str {
+                match self { $(FaultKind::$variant => $what,)* }
             }
         }
     };
@@ -131,16 +131,16 @@ kinds! {
     74 CutAtStep "set.cut-at-step" Process None "a replica set is partitioned soon after a step of a distributed commit or a bucket move";
 }
 
-impl Kind {
-    pub fn by_name(name: &str) -> Option<Kind> {
-        Kind::ALL.iter().copied().find(|kind| kind.name() == name)
+impl FaultKind {
+    pub fn by_name(name: &str) -> Option<FaultKind> {
+        FaultKind::ALL.iter().copied().find(|kind| kind.name() == name)
     }
 
     /// Returns whether the fault takes effect as soon as it starts, provided that the process is
     /// running.
-    pub fn acts_at_once(self) -> bool {
-        use Kind::*;
-        self.area() == Area::Clock
+    pub fn is_immediate(self) -> bool {
+        use FaultKind::*;
+        self.area() == FaultArea::Clock
             || matches!(
                 self,
                 ProcessKill
@@ -154,7 +154,7 @@ impl Kind {
 
     /// Returns whether the fault includes a power failure, which can lose unsynced writes.
     pub fn is_power_failure(self) -> bool {
-        use Kind::*;
+        use FaultKind::*;
         matches!(
             self,
             DiskLoseUnsynced
@@ -180,19 +180,19 @@ mod tests {
     use std::collections::BTreeSet;
 
     #[test]
-    fn ids_and_names_are_unique_and_there_are_enough() {
-        let ids: BTreeSet<_> = Kind::ALL.iter().map(|kind| kind.id()).collect();
-        let names: BTreeSet<_> = Kind::ALL.iter().map(|kind| kind.name()).collect();
-        assert_eq!((ids.len(), names.len()), (Kind::ALL.len(), Kind::ALL.len()));
-        assert!(Kind::ALL.len() >= 40, "{}", Kind::ALL.len());
+    fn at_least_forty_kinds_have_unique_ids_and_names() {
+        let ids: BTreeSet<_> = FaultKind::ALL.iter().map(|kind| kind.id()).collect();
+        let names: BTreeSet<_> = FaultKind::ALL.iter().map(|kind| kind.name()).collect();
+        assert_eq!((ids.len(), names.len()), (FaultKind::ALL.len(), FaultKind::ALL.len()));
+        assert!(FaultKind::ALL.len() >= 40, "{}", FaultKind::ALL.len());
     }
 
     #[test]
-    fn a_kind_is_written_by_its_name() {
-        for kind in Kind::ALL {
+    fn kind_serializes_as_its_name() {
+        for kind in FaultKind::ALL {
             let text = serde_json::to_string(kind).unwrap();
             assert_eq!(text, format!("\"{}\"", kind.name()));
-            assert_eq!(Kind::by_name(kind.name()), Some(*kind));
+            assert_eq!(FaultKind::by_name(kind.name()), Some(*kind));
         }
     }
 }

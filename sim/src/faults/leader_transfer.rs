@@ -14,39 +14,39 @@
 
 use basalt_core::runtime::Rng;
 
-use super::Kind;
+use super::FaultKind;
 use super::budget::shuffle;
 use crate::plan::{Fault, Topology};
 
 /// The minimum time that transactions get to make progress after a request is resent to the new
 /// leader. The maximum is twice this.
-const FURTHER_MS: u64 = 120;
+const PROGRESS_MS: u64 = 120;
 
 /// Generates the sequence, which lasts until the end of the fault phase. Returns the instance
 /// behind the slow link and the faults, or `None` if a replica set has fewer than three members.
-pub fn draw(
+pub fn generate(
     topology: &Topology,
     election_ms: u64,
     chaos_ms: u64,
     rng: &mut Rng,
 ) -> Option<(u16, Vec<Fault>)> {
-    let mut nodes: Vec<u16> = (0..topology.copies() as u16).collect();
+    let mut nodes: Vec<u16> = (0..topology.replica_set_size() as u16).collect();
     shuffle(&mut nodes, rng);
     let [a, b, c, ..] = nodes[..] else { return None };
     let fault = |kind, at_ms, for_ms, nodes, peers, amount| {
         let for_ms = Some(for_ms);
         Fault { kind, at_ms, for_ms, nodes, peers, amount }
     };
-    let begins_ms = rng.below(chaos_ms / 4 + 1);
-    let short_ms = election_ms + FURTHER_MS;
+    let start_ms = rng.below(chaos_ms / 4 + 1);
+    let short_ms = election_ms + PROGRESS_MS;
     let slow_us = short_ms * 1_000 * 2;
-    let slow = fault(Kind::NetDelay, begins_ms, chaos_ms - begins_ms, vec![c], vec![a], slow_us);
+    let slow = fault(FaultKind::NetDelay, start_ms, chaos_ms - start_ms, vec![c], vec![a], slow_us);
     let mut faults = vec![slow];
-    let (mut at_ms, mut to) = (begins_ms, a);
+    let (mut at_ms, mut to) = (start_ms, a);
     while at_ms < chaos_ms {
         // An odd amount targets the leader of a replica set instead of the ring's.
-        faults.push(fault(Kind::HandOver, at_ms, 1, vec![to], Vec::new(), 1));
-        at_ms += if to == a { short_ms * 5 / 2 } else { short_ms + rng.below(FURTHER_MS) };
+        faults.push(fault(FaultKind::HandOver, at_ms, 1, vec![to], Vec::new(), 1));
+        at_ms += if to == a { short_ms * 5 / 2 } else { short_ms + rng.below(PROGRESS_MS) };
         to = if to == a { b } else { a };
     }
     Some((c, faults))

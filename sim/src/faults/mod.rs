@@ -22,6 +22,6 @@ pub mod leader_transfer;
 pub mod sequences;
 pub mod swarm;
 
-pub use budget::Budget;
-pub use coverage::Struck;
-pub use kind::{Area, Damage, Kind};
+pub use budget::FaultBudget;
+pub use coverage::FaultCounts;
+pub use kind::{Damage, FaultArea, FaultKind};

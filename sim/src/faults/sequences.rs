@@ -8,11 +8,11 @@
 
 use basalt_core::runtime::Rng;
 
-use super::Kind;
+use super::FaultKind;
 use super::budget::shuffle;
 use crate::plan::{Fault, Topology};
 
-fn fault(kind: Kind, at_ms: u64, for_ms: u64, (nodes, peers): (&[u16], &[u16])) -> Fault {
+fn fault(kind: FaultKind, at_ms: u64, for_ms: u64, (nodes, peers): (&[u16], &[u16])) -> Fault {
     let (nodes, peers) = (nodes.to_vec(), peers.to_vec());
     // An odd amount targets the leader of a replica set instead of the ring's.
     Fault { kind, at_ms, for_ms: Some(for_ms), nodes, peers, amount: 1 }
@@ -21,7 +21,7 @@ fn fault(kind: Kind, at_ms: u64, for_ms: u64, (nodes, peers): (&[u16], &[u16])) 
 /// Picks an instance to become the leader of a replica set, and returns it with all other
 /// instances.
 fn leader_and_others(topology: &Topology, rng: &mut Rng) -> (u16, Vec<u16>) {
-    let mut nodes: Vec<u16> = (0..topology.copies() as u16).collect();
+    let mut nodes: Vec<u16> = (0..topology.replica_set_size() as u16).collect();
     shuffle(&mut nodes, rng);
     let leader = nodes[0];
     (leader, (0..topology.nodes.len() as u16).filter(|node| *node != leader).collect())
@@ -41,13 +41,13 @@ pub fn stale_lease(
     while at_ms < chaos_ms {
         let (leader, others) = leader_and_others(topology, rng);
         let slow_ms = election_ms * 3;
-        let late_us = rng.range(election_ms * 300, election_ms * 900);
-        let delay = fault(Kind::NetDelay, at_ms + election_ms, slow_ms, (&others, &[leader]));
-        let deaf_at_ms = at_ms + election_ms * 2 + rng.below(election_ms + 1);
+        let delay_us = rng.range(election_ms * 300, election_ms * 900);
+        let delay = fault(FaultKind::NetDelay, at_ms + election_ms, slow_ms, (&others, &[leader]));
+        let cut_at_ms = at_ms + election_ms * 2 + rng.below(election_ms + 1);
         faults.extend([
-            fault(Kind::HandOver, at_ms, 1, (&[leader], &[])),
-            Fault { amount: late_us, ..delay },
-            fault(Kind::NetOneWay, deaf_at_ms, election_ms * 3, (&[leader], &others)),
+            fault(FaultKind::HandOver, at_ms, 1, (&[leader], &[])),
+            Fault { amount: delay_us, ..delay },
+            fault(FaultKind::NetOneWay, cut_at_ms, election_ms * 3, (&[leader], &others)),
         ]);
         at_ms += election_ms * 8 + rng.below(500);
     }
@@ -56,13 +56,13 @@ pub fn stale_lease(
 
 /// Generates a partition that isolates a leader for most of the run, so that it needs a snapshot to
 /// catch up.
-pub fn cut_off(topology: &Topology, chaos_ms: u64, rng: &mut Rng) -> Vec<Fault> {
+pub fn long_outage(topology: &Topology, chaos_ms: u64, rng: &mut Rng) -> Vec<Fault> {
     let (leader, others) = leader_and_others(topology, rng);
     let at_ms = rng.below(chaos_ms / 4 + 1);
     let for_ms = (chaos_ms - at_ms) * rng.range(5, 9) / 10;
     vec![
-        fault(Kind::HandOver, at_ms, 1, (&[leader], &[])),
-        fault(Kind::NetHalves, at_ms + 200, for_ms, (&[leader], &others)),
+        fault(FaultKind::HandOver, at_ms, 1, (&[leader], &[])),
+        fault(FaultKind::NetHalves, at_ms + 200, for_ms, (&[leader], &others)),
     ]
 }
 
@@ -71,10 +71,10 @@ const STORM_EVERY_MS: u64 = 500;
 
 /// Generates a brief isolation of the current replica set leader every `STORM_EVERY_MS`.
 pub fn storm(chaos_ms: u64, rng: &mut Rng) -> Vec<Fault> {
-    let gusts = (1..).map(|k| k * STORM_EVERY_MS).take_while(|at_ms| *at_ms < chaos_ms);
-    let gust = |at_ms| {
+    let start_times = (1..).map(|k| k * STORM_EVERY_MS).take_while(|at_ms| *at_ms < chaos_ms);
+    let isolation = |at_ms| {
         let for_ms = rng.range(50, 400);
-        fault(Kind::NetIsolateLeader, at_ms + rng.below(100), for_ms, (&[0], &[]))
+        fault(FaultKind::NetIsolateLeader, at_ms + rng.below(100), for_ms, (&[0], &[]))
     };
-    gusts.map(gust).collect()
+    start_times.map(isolation).collect()
 }

@@ -8,41 +8,46 @@
 
 use basalt_core::runtime::Rng;
 
-use super::budget::{Budget, shuffle};
-use super::kind::{Area, Damage, Kind};
+use super::budget::{FaultBudget, shuffle};
+use super::kind::{Damage, FaultArea, FaultKind};
 use crate::plan::{Fault, Topology};
 
 /// A scenario's parameters for fault generation.
 #[derive(Clone, Copy, Debug)]
-pub struct Swarm<'a> {
-    pub allowed: &'a [Kind],
+pub struct SwarmConfig<'a> {
+    pub allowed: &'a [FaultKind],
     pub chaos_ms: u64,
     /// The average number of faults per simulated second.
     pub rate_per_second: u64,
 }
 
-const PLANNED_ELSEWHERE: &[Kind] = &[
-    Kind::PermanentLoss,
-    Kind::ProcessMoved,
-    Kind::HandOver,
-    Kind::MoveBuckets,
-    Kind::PauseAtStep,
-    Kind::KillAtStep,
-    Kind::CutAtStep,
+const PLANNED_ELSEWHERE: &[FaultKind] = &[
+    FaultKind::PermanentLoss,
+    FaultKind::ProcessMoved,
+    FaultKind::HandOver,
+    FaultKind::MoveBuckets,
+    FaultKind::PauseAtStep,
+    FaultKind::KillAtStep,
+    FaultKind::CutAtStep,
 ];
 
 /// Returns the survivable fault kinds in `areas`, except those that scenarios schedule separately.
-pub fn survivable(areas: &[Area]) -> Vec<Kind> {
-    let fits = |kind: &Kind| {
+pub fn survivable(areas: &[FaultArea]) -> Vec<FaultKind> {
+    let fits = |kind: &FaultKind| {
         areas.contains(&kind.area())
             && kind.damage() != Damage::BeyondBudget
             && !PLANNED_ELSEWHERE.contains(kind)
     };
-    Kind::ALL.iter().copied().filter(fits).collect()
+    FaultKind::ALL.iter().copied().filter(fits).collect()
 }
 
 /// Generates the faults of a run, ordered by start time.
-pub fn draw(swarm: Swarm<'_>, topology: &Topology, budget: &Budget, rng: &mut Rng) -> Vec<Fault> {
+pub fn generate(
+    swarm: SwarmConfig<'_>,
+    topology: &Topology,
+    budget: &FaultBudget,
+    rng: &mut Rng,
+) -> Vec<Fault> {
     let kinds = choose_kinds(swarm.allowed, topology, budget, rng);
     let mut faults = Vec::new();
     if kinds.is_empty() || swarm.chaos_ms == 0 {
@@ -54,23 +59,28 @@ pub fn draw(swarm: Swarm<'_>, topology: &Topology, budget: &Budget, rng: &mut Rn
         let kind = *rng.choose(&kinds).expect("kinds were chosen");
         let at_ms = rng.below(swarm.chaos_ms);
         let first = faults.len();
-        occurrences(kind, at_ms, topology, budget, rng, &mut faults);
-        if kind == Kind::ProcessStop {
-            roll(&mut faults, first, topology, rng);
+        add_occurrence(kind, at_ms, topology, budget, rng, &mut faults);
+        if kind == FaultKind::ProcessStop {
+            maybe_rolling_restart(&mut faults, first, topology, rng);
         }
-        if kind == Kind::ProcessStop && swarm.allowed.contains(&Kind::NetDelay) {
-            let late = late_to_hear(&faults[first..], topology, rng);
+        if kind == FaultKind::ProcessStop && swarm.allowed.contains(&FaultKind::NetDelay) {
+            let late = delay_incoming(&faults[first..], topology, rng);
             faults.extend(late);
         }
     }
     faults.sort_by_key(|fault| fault.at_ms);
-    once_each(&mut faults);
+    remove_repeats(&mut faults);
     faults
 }
 
 /// With probability 1/2, replaces the shutdown at `faults[first]` with a rolling restart of all
 /// instances in random order.
-fn roll(faults: &mut Vec<Fault>, first: usize, topology: &Topology, rng: &mut Rng) {
+fn maybe_rolling_restart(
+    faults: &mut Vec<Fault>,
+    first: usize,
+    topology: &Topology,
+    rng: &mut Rng,
+) {
     if rng.below(2) != 0 {
         return;
     }
@@ -89,16 +99,16 @@ fn roll(faults: &mut Vec<Fault>, first: usize, topology: &Topology, rng: &mut Rn
 
 /// Generates delays on the incoming links of about half of the stopping instances. The new leader
 /// may then serve requests before the old one learns that it has been replaced.
-fn late_to_hear(stops: &[Fault], topology: &Topology, rng: &mut Rng) -> Vec<Fault> {
+fn delay_incoming(stops: &[Fault], topology: &Topology, rng: &mut Rng) -> Vec<Fault> {
     let mut late = Vec::new();
     for stop in stops {
         for node in stop.nodes.iter().copied() {
             let nodes: Vec<u16> =
                 (0..topology.nodes.len() as u16).filter(|other| *other != node).collect();
             if rng.below(2) == 0 && !nodes.is_empty() {
-                let (kind, peers) = (Kind::NetDelay, vec![node]);
-                let most_us = 60_000 << rng.below(4);
-                let amount = rng.range(20_000, most_us);
+                let (kind, peers) = (FaultKind::NetDelay, vec![node]);
+                let max_us = 60_000 << rng.below(4);
+                let amount = rng.range(20_000, max_us);
                 let for_ms = Some(rng.range(200, 2_000));
                 late.push(Fault { kind, at_ms: stop.at_ms, for_ms, nodes, peers, amount });
             }
@@ -110,9 +120,9 @@ fn late_to_hear(stops: &[Fault], topology: &Topology, rng: &mut Rng) -> Vec<Faul
 /// Ensures that no instance is wiped, expelled or joined late more than once. A wiped instance
 /// rejoins under a new identity and leaves a permanently dead voter behind, so a second wipe would
 /// exceed the fault budget.
-fn once_each(faults: &mut Vec<Fault>) {
+fn remove_repeats(faults: &mut Vec<Fault>) {
     let mut done = Vec::new();
-    let once = [Kind::ProcessWiped, Kind::Expel, Kind::LateJoin];
+    let once = [FaultKind::ProcessWiped, FaultKind::Expel, FaultKind::LateJoin];
     for fault in faults.iter_mut().filter(|fault| once.contains(&fault.kind)) {
         fault.nodes.retain(|node| !done.contains(&(fault.kind, *node)));
         done.extend(fault.nodes.iter().map(|node| (fault.kind, *node)));
@@ -121,37 +131,42 @@ fn once_each(faults: &mut Vec<Fault>) {
 }
 
 fn choose_kinds(
-    allowed: &[Kind],
+    allowed: &[FaultKind],
     topology: &Topology,
-    budget: &Budget,
+    budget: &FaultBudget,
     rng: &mut Rng,
-) -> Vec<Kind> {
-    let possible: Vec<Kind> = allowed
+) -> Vec<FaultKind> {
+    let possible: Vec<FaultKind> = allowed
         .iter()
         .copied()
-        .filter(|kind| !budget.candidates(*kind, topology).is_empty() && fits(*kind, topology))
+        .filter(|kind| {
+            !budget.candidates(*kind, topology).is_empty() && is_applicable(*kind, topology)
+        })
         .collect();
     let share_ppm = [80_000, 200_000, 500_000, 900_000][rng.below(4) as usize];
-    let chosen: Vec<Kind> = possible.iter().copied().filter(|_| rng.chance(share_ppm)).collect();
+    let chosen: Vec<FaultKind> =
+        possible.iter().copied().filter(|_| rng.chance(share_ppm)).collect();
     if chosen.is_empty() { rng.choose(&possible).copied().into_iter().collect() } else { chosen }
 }
 
 /// Returns whether a fault of this kind can have any effect on `topology`.
-fn fits(kind: Kind, topology: &Topology) -> bool {
+fn is_applicable(kind: FaultKind, topology: &Topology) -> bool {
     let nodes = topology.nodes.len();
     match kind {
-        Kind::NetBridge | Kind::NetRing => nodes >= 3,
-        _ if kind.area() == Area::Topology && kind != Kind::PermanentLoss => topology.dcs() > 1,
-        _ if kind.area() == Area::Network => nodes > 1,
+        FaultKind::NetBridge | FaultKind::NetRing => nodes >= 3,
+        _ if kind.area() == FaultArea::Topology && kind != FaultKind::PermanentLoss => {
+            topology.dcs() > 1
+        }
+        _ if kind.area() == FaultArea::Network => nodes > 1,
         _ => true,
     }
 }
 
-fn occurrences(
-    kind: Kind,
+fn add_occurrence(
+    kind: FaultKind,
     at_ms: u64,
     topology: &Topology,
-    budget: &Budget,
+    budget: &FaultBudget,
     rng: &mut Rng,
     out: &mut Vec<Fault>,
 ) {
@@ -161,29 +176,29 @@ fn occurrences(
     let mut fault = Fault {
         kind,
         at_ms,
-        for_ms: (kind != Kind::Expel).then_some(for_ms),
+        for_ms: (kind != FaultKind::Expel).then_some(for_ms),
         nodes: Vec::new(),
         peers: Vec::new(),
         amount: amount(kind, rng),
     };
     match kind.area() {
-        Area::Topology if kind != Kind::PermanentLoss => {
+        FaultArea::Topology if kind != FaultKind::PermanentLoss => {
             let dc = rng.below(u64::from(topology.dcs())) as u8;
             fault.nodes = topology.in_dc(dc).collect();
             if fault.nodes.is_empty() {
                 return;
             }
-            spread_over_dc(fault, rng, out);
+            expand_dc_fault(fault, rng, out);
             return;
         }
-        Area::Network => aim_at_links(&mut fault, nodes, rng),
+        FaultArea::Network => choose_links(&mut fault, nodes, rng),
         _ => {
             let most = if rng.below(4) == 0 { nodes.len() as u64 } else { 1 };
             nodes.truncate(rng.range(1, most) as usize);
             fault.nodes = nodes;
         }
     }
-    if kind == Kind::NetSwizzle {
+    if kind == FaultKind::NetSwizzle {
         swizzle(fault, rng, out);
     } else {
         out.push(fault);
@@ -191,18 +206,18 @@ fn occurrences(
 }
 
 /// Chooses the links that a network fault affects, which lead from `fault.nodes` to `fault.peers`.
-fn aim_at_links(fault: &mut Fault, mut nodes: Vec<u16>, rng: &mut Rng) {
+fn choose_links(fault: &mut Fault, mut nodes: Vec<u16>, rng: &mut Rng) {
     let count = nodes.len() as u64;
     match fault.kind {
         // These kinds use the order of all nodes: the bridge comes first and is followed by the two
         // sides, or the nodes form a circle.
-        Kind::NetBridge | Kind::NetRing | Kind::NetSwizzle => fault.nodes = nodes,
-        Kind::NetHalves => {
+        FaultKind::NetBridge | FaultKind::NetRing | FaultKind::NetSwizzle => fault.nodes = nodes,
+        FaultKind::NetHalves => {
             let cut = rng.range(1, count - 1) as usize;
             fault.peers = nodes.split_off(cut);
             fault.nodes = nodes;
         }
-        Kind::NetIsolateLeader => fault.nodes = nodes[..1].to_vec(),
+        FaultKind::NetIsolateLeader => fault.nodes = nodes[..1].to_vec(),
         _ if rng.below(3) == 0 => {
             fault.peers = nodes.clone();
             fault.nodes = nodes;
@@ -236,10 +251,10 @@ fn swizzle(fault: Fault, rng: &mut Rng, out: &mut Vec<Fault>) {
 
 /// Emits a data center fault, either as is or, for staggered outages and restarts, as one fault per
 /// instance.
-fn spread_over_dc(fault: Fault, rng: &mut Rng, out: &mut Vec<Fault>) {
+fn expand_dc_fault(fault: Fault, rng: &mut Rng, out: &mut Vec<Fault>) {
     let length = fault.for_ms.unwrap_or(1_000);
-    let staggered = fault.kind == Kind::DcStaggered;
-    if !staggered && fault.kind != Kind::DcRandomReturn {
+    let staggered = fault.kind == FaultKind::DcStaggered;
+    if !staggered && fault.kind != FaultKind::DcRandomReturn {
         out.push(fault);
         return;
     }
@@ -257,13 +272,15 @@ fn spread_over_dc(fault: Fault, rng: &mut Rng, out: &mut Vec<Fault>) {
 }
 
 /// Picks a fault duration. Most are short, but some exceed every timeout.
-fn duration_ms(kind: Kind, rng: &mut Rng) -> u64 {
+fn duration_ms(kind: FaultKind, rng: &mut Rng) -> u64 {
     let (low, high) = match kind {
-        Kind::ProcessPause => (20, 2_500),
-        Kind::DiskStall => (10, 1_500),
-        Kind::DiskReadError | Kind::DiskWriteError | Kind::DiskSyncError => (10, 800),
-        Kind::NetClog | Kind::NetSwizzle => (50, 2_000),
-        Kind::NetDuplicate | Kind::NetLateReplay => (500, 8_000),
+        FaultKind::ProcessPause => (20, 2_500),
+        FaultKind::DiskStall => (10, 1_500),
+        FaultKind::DiskReadError | FaultKind::DiskWriteError | FaultKind::DiskSyncError => {
+            (10, 800)
+        }
+        FaultKind::NetClog | FaultKind::NetSwizzle => (50, 2_000),
+        FaultKind::NetDuplicate | FaultKind::NetLateReplay => (500, 8_000),
         _ => (50, 4_000),
     };
     if rng.below(3) == 0 { rng.range(low, high) } else { rng.range(low, low + (high - low) / 4) }
@@ -271,8 +288,8 @@ fn duration_ms(kind: Kind, rng: &mut Rng) -> u64 {
 
 /// Picks a fault intensity. The unit depends on the kind: parts per million for probabilities,
 /// microseconds for times, a factor for slowdowns, and otherwise a count.
-fn amount(kind: Kind, rng: &mut Rng) -> u64 {
-    use Kind::*;
+fn amount(kind: FaultKind, rng: &mut Rng) -> u64 {
+    use FaultKind::*;
     let (low, high) = match kind {
         NetDelay | NetJitter | ClientDelay => (1_000, 400_000),
         DcLatency => (5_000, 150_000),
@@ -319,16 +336,16 @@ mod tests {
     }
 
     #[test]
-    fn survivable_draws_stay_survivable_and_every_kind_comes_up() {
+    fn generated_faults_are_survivable_and_cover_every_kind() {
         let areas = [
-            Area::Network,
-            Area::Client,
-            Area::Disk,
-            Area::Files,
-            Area::Clock,
-            Area::Process,
-            Area::Topology,
-            Area::Members,
+            FaultArea::Network,
+            FaultArea::Client,
+            FaultArea::Disk,
+            FaultArea::Files,
+            FaultArea::Clock,
+            FaultArea::Process,
+            FaultArea::Topology,
+            FaultArea::Members,
         ];
         let allowed = survivable(&areas);
         let mut seen = std::collections::BTreeSet::new();
@@ -336,10 +353,10 @@ mod tests {
             let mut rng = Rng::from_u64(seed).fork("faults");
             let topology = topology([1, 2, 3, 4, 5][seed as usize % 5], 1 + (seed % 2) as u8 * 2);
             let topology = if topology.nodes.len() == 1 { self::topology(1, 1) } else { topology };
-            let budget = Budget::draw(&topology, false, &mut rng);
-            let swarm = Swarm { allowed: &allowed, chaos_ms: 10_000, rate_per_second: 2 };
-            let faults = draw(swarm, &topology, &budget, &mut rng);
-            assert!(Budget::is_survivable(&topology, &faults), "seed {seed}");
+            let budget = FaultBudget::generate(&topology, false, &mut rng);
+            let swarm = SwarmConfig { allowed: &allowed, chaos_ms: 10_000, rate_per_second: 2 };
+            let faults = generate(swarm, &topology, &budget, &mut rng);
+            assert!(FaultBudget::is_survivable(&topology, &faults), "seed {seed}");
             seen.extend(faults.iter().map(|fault| fault.kind));
         }
         let missing: Vec<_> = allowed.iter().filter(|kind| !seen.contains(kind)).collect();
@@ -347,9 +364,9 @@ mod tests {
     }
 
     #[test]
-    fn the_atlas_knows_a_lost_majority() {
+    fn budget_rejects_the_loss_of_a_majority() {
         let wipe = |nodes: Vec<u16>| Fault {
-            kind: Kind::ProcessWiped,
+            kind: FaultKind::ProcessWiped,
             at_ms: 0,
             for_ms: Some(1),
             nodes,
@@ -358,7 +375,8 @@ mod tests {
         };
         for (copies, lost) in [(1, 0), (2, 0), (3, 1), (4, 1), (5, 2)] {
             let topology = topology(copies, 1);
-            let survives = |lost| Budget::is_survivable(&topology, &[wipe((0..lost).collect())]);
+            let survives =
+                |lost| FaultBudget::is_survivable(&topology, &[wipe((0..lost).collect())]);
             assert!(survives(lost) && !survives(lost + 1), "{copies} copies");
         }
     }
@@ -366,39 +384,39 @@ mod tests {
     #[test]
     fn one_instance_may_leave_where_each_is_a_replica_set_of_its_own() {
         let leaves = |nodes: Vec<u16>| {
-            let (kind, peers) = (Kind::Expel, Vec::new());
+            let (kind, peers) = (FaultKind::Expel, Vec::new());
             Fault { kind, at_ms: 0, for_ms: None, nodes, peers, amount: 1 }
         };
         let alone = |nodes| Topology { replication_factor: 1, ..topology(nodes, 1) };
         let survives =
-            |topology: &Topology, nodes| Budget::is_survivable(topology, &[leaves(nodes)]);
+            |topology: &Topology, nodes| FaultBudget::is_survivable(topology, &[leaves(nodes)]);
         assert!(survives(&alone(2), vec![1]) && !survives(&alone(3), vec![1, 2]));
         assert!(!survives(&alone(1), vec![0]) && !survives(&topology(2, 1), vec![1]));
     }
 
     #[test]
-    fn stops_are_rolling_restarts_and_some_hear_the_rest_late() {
-        let allowed = [Kind::ProcessStop, Kind::NetDelay];
+    fn shutdowns_become_rolling_restarts_and_some_get_delays() {
+        let allowed = [FaultKind::ProcessStop, FaultKind::NetDelay];
         let (mut stops, mut late, mut rolling) = (0, 0, 0);
         for seed in 0..50 {
             let mut rng = Rng::from_u64(seed).fork("faults");
             let topology = topology(3, 1);
-            let budget = Budget::draw(&topology, false, &mut rng);
-            let swarm = Swarm { allowed: &allowed, chaos_ms: 10_000, rate_per_second: 2 };
-            let faults = draw(swarm, &topology, &budget, &mut rng);
+            let budget = FaultBudget::generate(&topology, false, &mut rng);
+            let swarm = SwarmConfig { allowed: &allowed, chaos_ms: 10_000, rate_per_second: 2 };
+            let faults = generate(swarm, &topology, &budget, &mut rng);
             let alone = |node| {
-                let stops = |fault: &&Fault| fault.kind == Kind::ProcessStop;
+                let stops = |fault: &&Fault| fault.kind == FaultKind::ProcessStop;
                 faults.iter().filter(stops).any(|fault| fault.nodes == [node])
             };
             rolling += usize::from((0..3).all(alone));
-            for stop in faults.iter().filter(|fault| fault.kind == Kind::ProcessStop) {
-                let hears_late = |fault: &&Fault| {
-                    fault.kind == Kind::NetDelay
+            for stop in faults.iter().filter(|fault| fault.kind == FaultKind::ProcessStop) {
+                let is_delayed = |fault: &&Fault| {
+                    fault.kind == FaultKind::NetDelay
                         && fault.at_ms == stop.at_ms
                         && stop.nodes.contains(&fault.peers[0])
                 };
                 stops += 1;
-                late += usize::from(faults.iter().any(|fault| hears_late(&fault)));
+                late += usize::from(faults.iter().any(|fault| is_delayed(&fault)));
             }
         }
         assert!(stops > 100 && late * 3 > stops && late * 4 < stops * 3, "{late} of {stops}");

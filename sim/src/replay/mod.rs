@@ -9,33 +9,33 @@ use std::path::{Path, PathBuf};
 
 use basalt_core::replay::{Replay, ReplayError, Turn};
 
-use crate::run::guarded;
+use crate::run::catch_panic;
 
 #[cfg(test)]
 mod tests;
 
 /// The file name extension of recordings.
 const EXTENSION: &str = "flight";
-const PIECE_BYTES: usize = 1 << 20;
+const CHUNK_BYTES: usize = 1 << 20;
 /// The maximum number of lines printed for a divergent turn.
 const LINES_MAX: usize = 40;
 const LINE_CHARS_MAX: usize = 300;
 
 /// The result of a replay.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Outcome {
+pub enum ReplayOutcome {
     /// Every turn matched the recording.
     Same,
     /// `turn` is the first turn that diverged. `lines` lists its events and its replayed effects.
-    Differs { turn: u64, lines: Vec<String> },
+    Diverged { turn: u64, lines: Vec<String> },
     /// The instance panicked during `turn`.
     Crashed { turn: u64, message: String },
 }
 
 /// The outcome and statistics of a replay.
 #[derive(Debug)]
-pub struct Replayed {
-    pub outcome: Outcome,
+pub struct ReplayReport {
+    pub outcome: ReplayOutcome,
     pub turns: u64,
     pub events: u64,
     /// The time between the first and the last replayed turn.
@@ -44,24 +44,24 @@ pub struct Replayed {
     pub hash: u64,
     /// Whether the last turn is incomplete, because the process died or the recording was
     /// truncated.
-    pub ends_in_a_turn: bool,
+    pub ends_mid_turn: bool,
     /// The number of trailing bytes that do not form a complete record. Nonzero if the recording
     /// was truncated.
     pub bytes_left: usize,
     /// The program version that made the recording, if it differs from this one.
-    pub other_program: Option<String>,
+    pub other_version: Option<String>,
 }
 
 /// Returns the recordings in the directory `path`, sorted by name, or `path` itself if it is a
 /// file.
 pub fn recordings(path: &Path) -> Result<Vec<PathBuf>, String> {
-    let told = |error| format!("{}: {error}", path.display());
+    let with_path = |error| format!("{}: {error}", path.display());
     if path.is_file() {
         return Ok(vec![path.to_owned()]);
     }
     let mut found = Vec::new();
-    for entry in std::fs::read_dir(path).map_err(told)? {
-        let file = entry.map_err(told)?.path();
+    for entry in std::fs::read_dir(path).map_err(with_path)? {
+        let file = entry.map_err(with_path)?.path();
         if file.extension().is_some_and(|extension| extension == EXTENSION) {
             found.push(file);
         }
@@ -75,51 +75,52 @@ pub fn recordings(path: &Path) -> Result<Vec<PathBuf>, String> {
 /// # Errors
 ///
 /// Fails if the input cannot be read, is corrupt or is not a recording.
-pub fn replay(name: &str, recording: impl Read) -> Result<Replayed, String> {
+pub fn replay(name: &str, recording: impl Read) -> Result<ReplayReport, String> {
     let mut player = Player::new();
     let repeat = format!("basalt-sim replay {name}");
-    match guarded(repeat, || player.play(recording)) {
+    match catch_panic(repeat, || player.play(recording)) {
         Ok(played) => played?,
         Err(message) => {
-            player.so_far.outcome = Outcome::Crashed { turn: player.so_far.turns + 1, message };
+            player.report.outcome =
+                ReplayOutcome::Crashed { turn: player.report.turns + 1, message };
         }
     }
-    Ok(player.so_far)
+    Ok(player.report)
 }
 
 struct Player {
     replay: Replay,
-    so_far: Replayed,
-    began_ns: Option<u64>,
+    report: ReplayReport,
+    start_ns: Option<u64>,
 }
 
 impl Player {
     fn new() -> Player {
-        let so_far = Replayed {
-            outcome: Outcome::Same,
+        let report = ReplayReport {
+            outcome: ReplayOutcome::Same,
             turns: 0,
             events: 0,
             nanoseconds: 0,
             hash: 0,
-            ends_in_a_turn: false,
+            ends_mid_turn: false,
             bytes_left: 0,
-            other_program: None,
+            other_version: None,
         };
-        Player { replay: Replay::new(), so_far, began_ns: None }
+        Player { replay: Replay::new(), report, start_ns: None }
     }
 
     fn play(&mut self, mut recording: impl Read) -> Result<(), String> {
-        let mut piece = vec![0; PIECE_BYTES];
+        let mut chunk = vec![0; CHUNK_BYTES];
         loop {
-            let read = match recording.read(&mut piece) {
+            let read = match recording.read(&mut chunk) {
                 Ok(read) => read,
                 Err(error) if error.kind() == ErrorKind::Interrupted => continue,
                 Err(error) => return Err(error.to_string()),
             };
-            self.replay.feed(&piece[..read]);
-            while let Some(turn) = self.replay.next_turn().map_err(said)? {
-                self.note(turn);
-                if self.so_far.outcome != Outcome::Same {
+            self.replay.feed(&chunk[..read]);
+            while let Some(turn) = self.replay.next_turn().map_err(error_text)? {
+                self.record_turn(turn);
+                if self.report.outcome != ReplayOutcome::Same {
                     return Ok(());
                 }
             }
@@ -134,34 +135,35 @@ impl Player {
             return Err("not a recording: the header is incomplete".to_owned());
         };
         let program = program.to_owned();
-        self.so_far.other_program = Some(program).filter(|p| p != env!("CARGO_PKG_VERSION"));
-        self.so_far.bytes_left = self.replay.bytes_left();
+        self.report.other_version = Some(program).filter(|p| p != env!("CARGO_PKG_VERSION"));
+        self.report.bytes_left = self.replay.bytes_left();
         if let Some(turn) = self.replay.unfinished_turn() {
-            self.so_far.ends_in_a_turn = true;
-            self.note(turn);
+            self.report.ends_mid_turn = true;
+            self.record_turn(turn);
         }
         Ok(())
     }
 
-    fn note(&mut self, turn: Turn) {
-        let began_ns = *self.began_ns.get_or_insert(turn.now.mono.0);
-        let so_far = &mut self.so_far;
-        so_far.turns = turn.number;
-        so_far.events += turn.events.len() as u64;
-        so_far.nanoseconds = turn.now.mono.0.saturating_sub(began_ns);
-        so_far.hash = turn.replayed;
-        if !turn.is_same() {
-            so_far.outcome = Outcome::Differs { turn: turn.number, lines: lines(&turn) };
+    fn record_turn(&mut self, turn: Turn) {
+        let start_ns = *self.start_ns.get_or_insert(turn.now.mono.0);
+        let report = &mut self.report;
+        report.turns = turn.number;
+        report.events += turn.events.len() as u64;
+        report.nanoseconds = turn.now.mono.0.saturating_sub(start_ns);
+        report.hash = turn.replayed;
+        if !turn.matches_recording() {
+            report.outcome =
+                ReplayOutcome::Diverged { turn: turn.number, lines: format_turn(&turn) };
         }
     }
 }
 
-fn said(error: ReplayError) -> String {
+fn error_text(error: ReplayError) -> String {
     error.to_string()
 }
 
 /// Formats a turn's events and effects for display, truncating long output.
-fn lines(turn: &Turn) -> Vec<String> {
+fn format_turn(turn: &Turn) -> Vec<String> {
     let events = turn.events.iter().map(|(_, event)| format!("{event:?}"));
     let effects = turn.effects.iter().map(|effect| format!("=> {effect:?}"));
     let all = turn.events.len() + turn.effects.len();
@@ -176,25 +178,25 @@ fn lines(turn: &Turn) -> Vec<String> {
     lines
 }
 
-impl Replayed {
+impl ReplayReport {
     /// Returns the process exit status, as for `basalt-sim run`: 0 for a match, 1 for a divergence
     /// and 3 for a panic.
     pub fn exit_status(&self) -> u8 {
         match self.outcome {
-            Outcome::Same => 0,
-            Outcome::Differs { .. } => 1,
-            Outcome::Crashed { .. } => 3,
+            ReplayOutcome::Same => 0,
+            ReplayOutcome::Diverged { .. } => 1,
+            ReplayOutcome::Crashed { .. } => 3,
         }
     }
 
     /// Returns a multi-line report of the replay.
     pub fn describe(&self) -> String {
         let mut text = match &self.outcome {
-            Outcome::Same => "same".to_owned(),
-            Outcome::Differs { turn, lines } => {
+            ReplayOutcome::Same => "same".to_owned(),
+            ReplayOutcome::Diverged { turn, lines } => {
                 format!("turn {turn} diverged:\n  {}", lines.join("\n  "))
             }
-            Outcome::Crashed { turn, message } => format!("turn {turn} crashed: {message}"),
+            ReplayOutcome::Crashed { turn, message } => format!("turn {turn} crashed: {message}"),
         };
         text.push_str(&format!(
             "\nturns {}, events {}, {:.1} s, trace hash {:016x}",
@@ -203,10 +205,10 @@ impl Replayed {
             self.nanoseconds as f64 / 1e9,
             self.hash
         ));
-        if self.ends_in_a_turn || self.bytes_left > 0 {
+        if self.ends_mid_turn || self.bytes_left > 0 {
             text.push_str("\nthe recording has no end: the process died or the file was truncated");
         }
-        if let Some(program) = &self.other_program {
+        if let Some(program) = &self.other_version {
             text.push_str(&format!(
                 "\nrecorded by version {program}; this is {}, whose behavior may differ",
                 env!("CARGO_PKG_VERSION")

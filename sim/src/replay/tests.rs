@@ -16,44 +16,45 @@ use bytes::Bytes;
 
 use super::*;
 use crate::basalt::{Basalt, config};
-use crate::node::{GroupView, Identity, Inspectable, Node};
+use crate::node::{GroupView, Inspectable, Node, NodeConfig};
 use crate::scenario::{Scenario, plan};
 use crate::workload::PgWire;
 use crate::world::World;
 
 thread_local! {
     /// The machine name and recording of every process in this thread's simulation.
-    static TAPES: RefCell<Vec<(String, Vec<u8>)>> = RefCell::default();
+    static RECORDINGS: RefCell<Vec<(String, Vec<u8>)>> = RefCell::default();
 }
 
 /// A Basalt instance that records its inputs.
-struct Taped {
+struct RecordingNode {
     inner: Basalt<PgWire>,
     writer: RecordingWriter,
     /// The index of this process's recording in `RECORDINGS`.
-    tape: usize,
+    index: usize,
 }
 
-impl Taped {
+impl RecordingNode {
     fn save(&mut self) {
-        TAPES.with_borrow_mut(|tapes| tapes[self.tape].1.extend_from_slice(self.writer.bytes()));
+        RECORDINGS
+            .with_borrow_mut(|tapes| tapes[self.index].1.extend_from_slice(self.writer.bytes()));
         self.writer.clear();
     }
 }
 
-impl Node for Taped {
+impl Node for RecordingNode {
     type Msg = Msg;
-    type Wire = PgWire;
+    type Protocol = PgWire;
     const SUBJECT: &'static str = "basalt-taped";
     const OPEN_FILES: u64 = 2;
 
-    fn boot(identity: &Identity, seed: [u8; 32]) -> Taped {
-        let tape = TAPES.with_borrow_mut(|tapes| {
+    fn boot(identity: &NodeConfig, seed: [u8; 32]) -> RecordingNode {
+        let index = RECORDINGS.with_borrow_mut(|tapes| {
             tapes.push((identity.name.clone(), Vec::new()));
             tapes.len() - 1
         });
         let writer = config(identity).begin_recording(seed).unwrap();
-        Taped { inner: Basalt::boot(identity, seed), writer, tape }
+        RecordingNode { inner: Basalt::boot(identity, seed), writer, index }
     }
 
     fn step(&mut self, now: Now, event: Event<Msg>, effects: &mut Effects<Msg>) {
@@ -77,29 +78,29 @@ impl Node for Taped {
     }
 }
 
-impl Inspectable for Taped {
+impl Inspectable for RecordingNode {
     fn groups(&self, now: Now, out: &mut Vec<GroupView>) {
         self.inner.groups(now, out);
     }
 
-    fn electorates(&self, out: &mut Vec<(GroupId, Vec<InstanceId>)>) {
-        self.inner.electorates(out);
+    fn voter_sets(&self, out: &mut Vec<(GroupId, Vec<InstanceId>)>) {
+        self.inner.voter_sets(out);
     }
 
-    fn keeps_state(&self, group: GroupId) -> bool {
-        self.inner.keeps_state(group)
+    fn is_required(&self, group: GroupId) -> bool {
+        self.inner.is_required(group)
     }
 
     fn entry(&self, group: GroupId, index: LogIndex) -> Option<(Term, u64)> {
         self.inner.entry(group, index)
     }
 
-    fn states(
+    fn state_digests(
         &self,
         wanted: &dyn Fn(GroupId, LogIndex) -> bool,
         out: &mut Vec<(GroupId, LogIndex, u64)>,
     ) {
-        self.inner.states(wanted, out);
+        self.inner.state_digests(wanted, out);
     }
 
     fn is_formed(&self, instances: usize) -> bool {
@@ -113,25 +114,25 @@ impl Inspectable for Taped {
 
 /// Runs a seed and returns the recording of every process, including those ended by kills and power
 /// failures.
-fn lives(scenario: &str, seed: u64) -> Vec<(String, Vec<u8>)> {
+fn record_processes(scenario: &str, seed: u64) -> Vec<(String, Vec<u8>)> {
     let scenario = Scenario::by_name(scenario).unwrap();
     let mut plan = plan(scenario, seed, crate::run::subject("basalt").unwrap());
     // Disable `buggify!`, because its random choices come from the simulator and are not recorded.
     plan.buggify = false;
-    TAPES.take();
-    let finished = World::<Taped>::new(&plan, None).run(&|| "a panic".to_owned());
+    RECORDINGS.take();
+    let finished = World::<RecordingNode>::new(&plan, None).run(&|| "a panic".to_owned());
     assert_eq!(finished.failure, None);
-    TAPES.take()
+    RECORDINGS.take()
 }
 
-fn play(bytes: &[u8]) -> Result<Replayed, String> {
+fn play(bytes: &[u8]) -> Result<ReplayReport, String> {
     replay("test", Cursor::new(bytes))
 }
 
 /// Returns the recording with the most client input from a fixed seed.
-fn eventful() -> Vec<u8> {
-    let lives = lives("net", 1).into_iter().map(|(_, bytes)| bytes);
-    lives.max_by_key(|bytes| statements(bytes)).unwrap()
+fn busiest_recording() -> Vec<u8> {
+    let recorded = record_processes("net", 1).into_iter().map(|(_, bytes)| bytes);
+    recorded.max_by_key(|bytes| statements(bytes)).unwrap()
 }
 
 fn statements(bytes: &[u8]) -> usize {
@@ -172,30 +173,30 @@ fn rewritten(bytes: &[u8], target: u64, change: Change<'_>) -> Vec<u8> {
 }
 
 /// Returns the number of the first turn after `after` that has an event matching the predicate.
-fn turn_with(bytes: &[u8], after: u64, is_it: &dyn Fn(&Event<Msg>) -> bool) -> u64 {
+fn turn_with(bytes: &[u8], after: u64, predicate: &dyn Fn(&Event<Msg>) -> bool) -> u64 {
     let mut replay = Replay::new();
     replay.feed(bytes);
     loop {
         let turn = replay.next_turn().unwrap().expect("the recording has such a turn");
-        if turn.number > after && turn.events.iter().any(|(_, event)| is_it(event)) {
+        if turn.number > after && turn.events.iter().any(|(_, event)| predicate(event)) {
             return turn.number;
         }
     }
 }
 
 #[test]
-fn every_life_of_a_simulated_instance_is_repeated() {
+fn every_simulated_process_replays_exactly() {
     let (mut processes, mut restarts, mut turns) = (0, 0, 0);
     for scenario in ["everything", "disk"] {
         for seed in 0..4 {
-            let lives = lives(scenario, seed);
-            for (k, (name, bytes)) in lives.iter().enumerate() {
+            let recorded = record_processes(scenario, seed);
+            for (k, (name, bytes)) in recorded.iter().enumerate() {
                 let replayed = play(bytes).unwrap();
                 let place = format!("{scenario} seed {seed} {name}");
-                assert_eq!(replayed.outcome, Outcome::Same, "{place}");
-                assert!(!replayed.ends_in_a_turn && replayed.bytes_left == 0, "{place}");
+                assert_eq!(replayed.outcome, ReplayOutcome::Same, "{place}");
+                assert!(!replayed.ends_mid_turn && replayed.bytes_left == 0, "{place}");
                 processes += 1;
-                restarts += usize::from(lives[..k].iter().any(|(earlier, _)| earlier == name));
+                restarts += usize::from(recorded[..k].iter().any(|(earlier, _)| earlier == name));
                 turns += replayed.turns;
             }
         }
@@ -205,25 +206,25 @@ fn every_life_of_a_simulated_instance_is_repeated() {
 }
 
 #[test]
-fn a_program_that_does_something_else_is_found_at_the_first_turn_that_shows_it() {
-    let bytes = eventful();
+fn changed_program_diverges_at_the_first_affected_turn() {
+    let bytes = busiest_recording();
     probe::begin_run(vec![Canary::SkipSyncDir], None);
     let replayed = play(&bytes);
     probe::begin_run(Vec::new(), None);
     let replayed = replayed.unwrap();
-    let Outcome::Differs { turn, lines } = &replayed.outcome else { panic!("{replayed:?}") };
+    let ReplayOutcome::Diverged { turn, lines } = &replayed.outcome else { panic!("{replayed:?}") };
     assert_eq!((replayed.turns, replayed.exit_status()), (*turn, 1));
     assert!(lines.iter().any(|line| line.starts_with("=> ")), "{lines:?}");
-    assert_eq!(play(&bytes).unwrap().outcome, Outcome::Same);
+    assert_eq!(play(&bytes).unwrap().outcome, ReplayOutcome::Same);
 }
 
 #[test]
-fn other_events_with_the_same_effects_are_found() {
-    let bytes = eventful();
+fn modified_events_are_detected() {
+    let bytes = busiest_recording();
     let half = play(&bytes).unwrap().turns / 2;
     let differs_at = |target: u64, change: Change<'_>| {
         let replayed = play(&rewritten(&bytes, target, change)).unwrap();
-        let Outcome::Differs { turn, .. } = replayed.outcome else { panic!("{replayed:?}") };
+        let ReplayOutcome::Diverged { turn, .. } = replayed.outcome else { panic!("{replayed:?}") };
         turn
     };
     let is_disk = |event: &Event<Msg>| matches!(event, Event::DiskDone { .. });
@@ -249,32 +250,32 @@ fn other_events_with_the_same_effects_are_found() {
     assert_eq!(failed, written);
 
     let unchanged = play(&rewritten(&bytes, half, &|_, _| {})).unwrap();
-    assert_eq!(unchanged.outcome, Outcome::Same);
+    assert_eq!(unchanged.outcome, ReplayOutcome::Same);
 }
 
 #[test]
-fn a_recording_cut_short_is_replayed_as_far_as_it_goes() {
-    let bytes = eventful();
+fn truncated_recording_replays_up_to_the_cut() {
+    let bytes = busiest_recording();
     let whole = play(&bytes).unwrap();
     let mut turns = Vec::new();
     for part in 1..20 {
         let cut = bytes.len() * part / 20 + part;
         let replayed = play(&bytes[..cut]).unwrap();
-        assert_eq!(replayed.outcome, Outcome::Same, "cut at {cut}");
+        assert_eq!(replayed.outcome, ReplayOutcome::Same, "cut at {cut}");
         turns.push(replayed.turns);
     }
     assert!(turns.is_sorted() && turns[18] < whole.turns && turns[0] > 0, "{turns:?}");
 }
 
 #[test]
-fn a_damaged_or_foreign_file_is_refused_with_the_place() {
-    let mut bytes = eventful();
+fn corrupt_or_foreign_file_is_rejected_with_an_offset() {
+    let mut bytes = busiest_recording();
     let place = bytes.len() / 2;
     bytes[place] ^= 4;
-    let said = play(&bytes).unwrap_err();
-    let offset = said.strip_prefix("at byte ").and_then(|rest| rest.split(':').next());
+    let error = play(&bytes).unwrap_err();
+    let offset = error.strip_prefix("at byte ").and_then(|rest| rest.split(':').next());
     let offset: usize = offset.and_then(|text| text.parse().ok()).unwrap();
-    assert!(offset <= place && place - offset < 1 << 20, "{said} for byte {place}");
+    assert!(offset <= place && place - offset < 1 << 20, "{error} for byte {place}");
 
     assert!(play(b"").unwrap_err().contains("not a recording"));
     assert!(play(b"BSLT").unwrap_err().contains("not a recording"));
@@ -282,14 +283,14 @@ fn a_damaged_or_foreign_file_is_refused_with_the_place() {
     let header =
         RecordingHeader { seed: [0; 32], program: "0".to_owned(), config: "{}".to_owned() };
     let other = RecordingWriter::new(&header).unwrap();
-    let said = play(other.bytes()).unwrap_err();
-    assert!(said.contains("missing field"), "{said}");
+    let error = play(other.bytes()).unwrap_err();
+    assert!(error.contains("missing field"), "{error}");
 }
 
 /// A reader that returns the given bytes and then panics.
-struct Trap<'a>(&'a [u8]);
+struct PanickingReader<'a>(&'a [u8]);
 
-impl Read for Trap<'_> {
+impl Read for PanickingReader<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> std::io::Result<usize> {
         assert!(!self.0.is_empty(), "caught");
         self.0.read(buffer)
@@ -297,11 +298,13 @@ impl Read for Trap<'_> {
 }
 
 #[test]
-fn a_panic_is_the_next_turns() {
-    let bytes = eventful();
+fn panic_is_attributed_to_the_next_turn() {
+    let bytes = busiest_recording();
     let whole = play(&bytes).unwrap();
-    let replayed = replay("test", Trap(&bytes)).unwrap();
-    let Outcome::Crashed { turn, message } = &replayed.outcome else { panic!("{replayed:?}") };
+    let replayed = replay("test", PanickingReader(&bytes)).unwrap();
+    let ReplayOutcome::Crashed { turn, message } = &replayed.outcome else {
+        panic!("{replayed:?}")
+    };
     assert_eq!((*turn, replayed.exit_status()), (whole.turns + 1, 3));
     assert!(message.contains("caught"), "{message}");
 }

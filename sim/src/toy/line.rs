@@ -4,7 +4,9 @@
 //!   hello → ready        w KEY VALUE → ok | refused        r KEY → value KEY VALUE | refused
 //! ```
 
-use crate::workload::{Answer, Extra, Manner, Op, REGISTERS, Request, Said, Wire};
+use crate::workload::{
+    ClientProtocol, Op, REGISTERS, Request, Response, ServerEvent, SessionOptions, SetupOption,
+};
 
 /// The client side of the line protocol.
 #[derive(Default)]
@@ -12,24 +14,24 @@ pub struct LineWire {
     buffer: Vec<u8>,
 }
 
-impl Wire for LineWire {
-    fn new(_: &str, _: Manner) -> LineWire {
+impl ClientProtocol for LineWire {
+    fn new(_: &str, _: SessionOptions) -> LineWire {
         LineWire::default()
     }
 
-    fn setup_steps(_: &[Extra]) -> Vec<usize> {
+    fn setup_steps(_: &[SetupOption]) -> Vec<usize> {
         Vec::new()
     }
 
-    fn audit(_: &[Extra]) -> Vec<Op> {
+    fn final_reads(_: &[SetupOption]) -> Vec<Op> {
         (0..REGISTERS).map(|key| Op::Read { key }).collect()
     }
 
-    fn greet(&mut self, out: &mut Vec<u8>) {
+    fn start_handshake(&mut self, out: &mut Vec<u8>) {
         out.extend_from_slice(b"hello\n");
     }
 
-    fn ask(&mut self, _: u16, request: Request, out: &mut Vec<u8>) {
+    fn send_request(&mut self, _: u16, request: Request, out: &mut Vec<u8>) {
         let line = match request {
             Request::Op(Op::Write { key, value }) => format!("w {key} {value}\n"),
             Request::Op(Op::Read { key }) => format!("r {key}\n"),
@@ -38,13 +40,13 @@ impl Wire for LineWire {
         out.extend_from_slice(line.as_bytes());
     }
 
-    fn feed(&mut self, bytes: &[u8], _: &mut Vec<u8>) -> Result<Vec<Said>, String> {
+    fn feed(&mut self, bytes: &[u8], _: &mut Vec<u8>) -> Result<Vec<ServerEvent>, String> {
         self.buffer.extend_from_slice(bytes);
-        let mut said = Vec::new();
+        let mut events = Vec::new();
         while let Some(line) = take_line(&mut self.buffer) {
-            said.push(understand(&line)?);
+            events.push(parse_response(&line)?);
         }
-        Ok(said)
+        Ok(events)
     }
 }
 
@@ -55,21 +57,24 @@ pub fn take_line(buffer: &mut Vec<u8>) -> Option<String> {
     Some(String::from_utf8_lossy(&line[..end]).into_owned())
 }
 
-fn understand(line: &str) -> Result<Said, String> {
+fn parse_response(line: &str) -> Result<ServerEvent, String> {
     let words: Vec<&str> = line.split(' ').collect();
     match words.as_slice() {
-        ["ready"] => Ok(Said::Ready { warned: false }),
-        ["ok"] => Ok(Said::Answer(Answer::Done { rows: 1 })),
-        ["refused"] => Ok(Said::Answer(Answer::Refused {
+        ["ready"] => Ok(ServerEvent::Ready { warned: false }),
+        ["ok"] => Ok(ServerEvent::Response(Response::Done { rows: 1 })),
+        ["refused"] => Ok(ServerEvent::Response(Response::Failed {
             code: "busy".to_owned(),
             message: String::new(),
             retry: true,
         })),
-        ["unknown"] => {
-            Ok(Said::Answer(Answer::Unknown { code: "late".to_owned(), message: String::new() }))
-        }
+        ["unknown"] => Ok(ServerEvent::Response(Response::Unknown {
+            code: "late".to_owned(),
+            message: String::new(),
+        })),
         ["value", key, value] => match (key.parse(), value.parse()) {
-            (Ok(key), Ok(value)) => Ok(Said::Answer(Answer::Rows(vec![(key, Some(value))]))),
+            (Ok(key), Ok(value)) => {
+                Ok(ServerEvent::Response(Response::Rows(vec![(key, Some(value))])))
+            }
             _ => Err(format!("invalid value: {line}")),
         },
         _ => Err(format!("invalid response: {line}")),

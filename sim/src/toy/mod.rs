@@ -10,5 +10,5 @@ mod noop;
 mod quorum;
 
 pub use line::LineWire;
-pub use noop::Clockwork;
+pub use noop::NoopNode;
 pub use quorum::{BUGS, Quorum};

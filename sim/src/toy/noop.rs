@@ -8,34 +8,34 @@ use basalt_core::runtime::{Effect, Effects, Event, Now, Traced};
 use bytes::Bytes;
 
 use super::line::LineWire;
-use crate::node::{Identity, Inspectable, Node};
+use crate::node::{Inspectable, Node, NodeConfig};
 
 /// The empty message type of [`NoopNode`].
 #[derive(Debug)]
-pub struct Nothing;
+pub struct NoopMessage;
 
-impl Traced for Nothing {
-    fn with_wire(&self, see: &mut dyn FnMut(&[u8])) {
-        see(&[]);
+impl Traced for NoopMessage {
+    fn with_wire(&self, visit: &mut dyn FnMut(&[u8])) {
+        visit(&[]);
     }
 }
 
 /// A node that only sets timers and replies `ready` to any client input.
-pub struct Clockwork;
+pub struct NoopNode;
 
-impl Inspectable for Clockwork {}
+impl Inspectable for NoopNode {}
 
-impl Node for Clockwork {
-    type Msg = Nothing;
-    type Wire = LineWire;
+impl Node for NoopNode {
+    type Msg = NoopMessage;
+    type Protocol = LineWire;
     const SUBJECT: &'static str = "toy-clockwork";
     const OPEN_FILES: u64 = 0;
 
-    fn boot(_: &Identity, _: [u8; 32]) -> Clockwork {
-        Clockwork
+    fn boot(_: &NodeConfig, _: [u8; 32]) -> NoopNode {
+        NoopNode
     }
 
-    fn step(&mut self, now: Now, event: Event<Nothing>, effects: &mut Effects<Nothing>) {
+    fn step(&mut self, now: Now, event: Event<NoopMessage>, effects: &mut Effects<NoopMessage>) {
         match event {
             Event::Boot | Event::Tick => {
                 effects.push(Effect::Wake { at: now.mono + Duration::from_micros(1) });
@@ -47,11 +47,11 @@ impl Node for Clockwork {
         }
     }
 
-    fn end_turn(&mut self, _: Now, _: &mut Effects<Nothing>) {}
+    fn end_turn(&mut self, _: Now, _: &mut Effects<NoopMessage>) {}
 
-    fn encode(_: &Nothing, _: &mut Vec<u8>) {}
+    fn encode(_: &NoopMessage, _: &mut Vec<u8>) {}
 
-    fn decode(_: Bytes) -> CodecResult<Nothing> {
-        Ok(Nothing)
+    fn decode(_: Bytes) -> CodecResult<NoopMessage> {
+        Ok(NoopMessage)
     }
 }

@@ -25,7 +25,7 @@ use basalt_core::runtime::{
 use bytes::Bytes;
 
 use super::line::{LineWire, take_line};
-use crate::node::{Identity, Inspectable, Node};
+use crate::node::{Inspectable, Node, NodeConfig};
 
 /// The bugs that can be planted, each with the checks that are expected to detect it.
 pub const BUGS: &[(&str, &str)] = &[
@@ -40,14 +40,14 @@ pub const BUGS: &[(&str, &str)] = &[
 ];
 
 /// A logical timestamp that orders writes: a counter, with a unique process tag as the tiebreaker.
-type Stamp = (u64, u64);
+type Timestamp = (u64, u64);
 
 /// A message between instances.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Message {
     Query { request: u64, key: u64 },
-    Found { request: u64, stamp: Stamp, value: i64 },
-    Store { request: u64, key: u64, stamp: Stamp, value: i64 },
+    Found { request: u64, stamp: Timestamp, value: i64 },
+    Store { request: u64, key: u64, stamp: Timestamp, value: i64 },
     Stored { request: u64 },
 }
 
@@ -92,8 +92,8 @@ impl Traced for Message {
 
 const LOG: FileId = FileId(1);
 const RECORD_BYTES: usize = 36;
-const RESEND: Duration = Duration::from_millis(250);
-const GIVE_UP: Duration = Duration::from_secs(3);
+const RESEND_INTERVAL: Duration = Duration::from_millis(250);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum State {
@@ -105,34 +105,34 @@ enum State {
 
 /// A client request in progress.
 #[derive(Debug)]
-struct Pending {
+struct PendingRequest {
     conn: ConnId,
     key: u64,
     /// The value to write, or `None` for a read.
     write: Option<i64>,
     phase: Phase,
     /// A bitmask of the instances that have responded in the current phase.
-    answered: u64,
+    responded: u64,
     resend_at: Mono,
-    give_up_at: Mono,
+    deadline: Mono,
 }
 
 #[derive(Clone, Copy, Debug)]
 enum Phase {
-    Ask { newest: (Stamp, i64) },
-    Store { stamp: Stamp, value: i64 },
+    Query { newest: (Timestamp, i64) },
+    Store { stamp: Timestamp, value: i64 },
 }
 
 /// The requester to notify once a log record is durable.
 #[derive(Debug)]
-enum Waiting {
-    Own { request: u64 },
+enum AppendWaiter {
+    Local { request: u64 },
     Peer { to: PeerAddr, request: u64 },
 }
 
 /// One instance of the replicated register store.
 pub struct Quorum {
-    identity: Identity,
+    identity: NodeConfig,
     /// A value unique to this process, used as the tiebreaker in its timestamps and as the high
     /// bits of its request IDs.
     tag: u64,
@@ -140,10 +140,10 @@ pub struct Quorum {
     log_len: u64,
     /// Whether the log held records from an earlier process at startup.
     is_restarted: bool,
-    store: BTreeMap<u64, (Stamp, i64)>,
+    store: BTreeMap<u64, (Timestamp, i64)>,
     next_id: u64,
-    appending: BTreeMap<OpId, Waiting>,
-    pending: BTreeMap<u64, Pending>,
+    appending: BTreeMap<OpId, AppendWaiter>,
+    pending: BTreeMap<u64, PendingRequest>,
     lines: BTreeMap<ConnId, Vec<u8>>,
 }
 
@@ -159,11 +159,11 @@ impl Inspectable for Quorum {
 
 impl Node for Quorum {
     type Msg = Message;
-    type Wire = LineWire;
+    type Protocol = LineWire;
     const SUBJECT: &'static str = "toy-quorum";
     const OPEN_FILES: u64 = 1;
 
-    fn boot(identity: &Identity, seed: [u8; 32]) -> Quorum {
+    fn boot(identity: &NodeConfig, seed: [u8; 32]) -> Quorum {
         let mut tag = [0; 8];
         tag.copy_from_slice(&seed[..8]);
         Quorum {
@@ -188,9 +188,9 @@ impl Node for Quorum {
             }
             Event::DiskDone { op, result } => self.disk_done(now, op, result, effects),
             Event::Peer { from, msg } if self.state == State::Serving => {
-                self.message(now, from, msg, effects);
+                self.on_message(now, from, msg, effects);
             }
-            Event::Bytes { conn, bytes } => self.bytes(now, conn, &bytes, effects),
+            Event::Bytes { conn, bytes } => self.on_client_bytes(now, conn, &bytes, effects),
             Event::Closed { conn } => {
                 self.lines.remove(&conn);
             }
@@ -203,7 +203,7 @@ impl Node for Quorum {
     }
 
     fn end_turn(&mut self, _: Now, effects: &mut Effects<Message>) {
-        let resend = self.pending.values().map(|p| p.resend_at.min(p.give_up_at)).min();
+        let resend = self.pending.values().map(|p| p.resend_at.min(p.deadline)).min();
         if let Some(at) = resend {
             effects.push(Effect::Wake { at });
         }
@@ -243,10 +243,10 @@ impl Quorum {
         self.identity.peers.len() as u32 / 2 + 1
     }
 
-    fn disk(&mut self, what: DiskOp, effects: &mut Effects<Message>) -> OpId {
+    fn disk(&mut self, disk_op: DiskOp, effects: &mut Effects<Message>) -> OpId {
         let op = OpId(self.next_id);
         self.next_id += 1;
-        effects.push(Effect::Disk { op, what });
+        effects.push(Effect::Disk { op, what: disk_op });
         op
     }
 
@@ -298,7 +298,7 @@ impl Quorum {
         let mut len = 0;
         for record in bytes.chunks_exact(RECORD_BYTES) {
             let Some((key, stamp, value)) = read_record(record) else { break };
-            self.keep(key, stamp, value);
+            self.store_if_newer(key, stamp, value);
             len += RECORD_BYTES as u64;
         }
         self.log_len = len;
@@ -308,7 +308,7 @@ impl Quorum {
         }
     }
 
-    fn keep(&mut self, key: u64, stamp: Stamp, value: i64) {
+    fn store_if_newer(&mut self, key: u64, stamp: Timestamp, value: i64) {
         let held = self.store.entry(key).or_default();
         if stamp > held.0 {
             *held = (stamp, value);
@@ -319,18 +319,18 @@ impl Quorum {
     fn append(
         &mut self,
         now: Now,
-        (key, stamp, value): (u64, Stamp, i64),
-        waiting: Waiting,
+        (key, stamp, value): (u64, Timestamp, i64),
+        waiter: AppendWaiter,
         effects: &mut Effects<Message>,
     ) {
-        self.keep(key, stamp, value);
+        self.store_if_newer(key, stamp, value);
         let offset = self.log_len;
         self.log_len += RECORD_BYTES as u64;
         let data = record(key, stamp, value);
         let early = self.has_bug("toy-ack-before-sync");
         let then = if early { Sync::No } else { Sync::Data };
         let op = self.disk(DiskOp::WriteAt { file: LOG, offset, data, then }, effects);
-        self.appending.insert(op, waiting);
+        self.appending.insert(op, waiter);
         if early {
             self.appended(now, op, effects);
         }
@@ -338,10 +338,10 @@ impl Quorum {
 
     fn appended(&mut self, now: Now, op: OpId, effects: &mut Effects<Message>) {
         match self.appending.remove(&op) {
-            Some(Waiting::Own { request }) => {
-                self.stored_by(now, usize::from(self.identity.node), request, effects);
+            Some(AppendWaiter::Local { request }) => {
+                self.on_stored(now, usize::from(self.identity.node), request, effects);
             }
-            Some(Waiting::Peer { to, request }) => {
+            Some(AppendWaiter::Peer { to, request }) => {
                 effects.push(Effect::Send {
                     to,
                     lane: Lane::Fast,
@@ -352,7 +352,13 @@ impl Quorum {
         }
     }
 
-    fn message(&mut self, now: Now, from: PeerAddr, msg: Message, effects: &mut Effects<Message>) {
+    fn on_message(
+        &mut self,
+        now: Now,
+        from: PeerAddr,
+        msg: Message,
+        effects: &mut Effects<Message>,
+    ) {
         let Some(sender) = self.identity.peers.iter().position(|peer| *peer == from) else {
             return;
         };
@@ -363,17 +369,23 @@ impl Quorum {
                 effects.push(Effect::Send { to: from, lane: Lane::Fast, msg });
             }
             Message::Store { request, key, stamp, value } => {
-                let waiting = Waiting::Peer { to: from, request };
-                self.append(now, (key, stamp, value), waiting, effects);
+                let waiter = AppendWaiter::Peer { to: from, request };
+                self.append(now, (key, stamp, value), waiter, effects);
             }
             Message::Found { request, stamp, value } => {
-                self.found_by(now, sender, request, (stamp, value), effects);
+                self.on_found(now, sender, request, (stamp, value), effects);
             }
-            Message::Stored { request } => self.stored_by(now, sender, request, effects),
+            Message::Stored { request } => self.on_stored(now, sender, request, effects),
         }
     }
 
-    fn bytes(&mut self, now: Now, conn: ConnId, bytes: &[u8], effects: &mut Effects<Message>) {
+    fn on_client_bytes(
+        &mut self,
+        now: Now,
+        conn: ConnId,
+        bytes: &[u8],
+        effects: &mut Effects<Message>,
+    ) {
         let buffer = self.lines.entry(conn).or_default();
         buffer.extend_from_slice(bytes);
         let mut lines = Vec::new();
@@ -383,11 +395,11 @@ impl Quorum {
         for line in lines {
             let words: Vec<&str> = line.split(' ').collect();
             match words.as_slice() {
-                ["hello"] => say(conn, "ready\n", effects),
-                _ if self.state != State::Serving => say(conn, "refused\n", effects),
+                ["hello"] => write_line(conn, "ready\n", effects),
+                _ if self.state != State::Serving => write_line(conn, "refused\n", effects),
                 ["r", key] => self.begin(now, conn, number(key) as u64, None, effects),
                 ["w", ..] if self.is_restarted && self.has_bug("toy-read-only-after-restart") => {
-                    say(conn, "refused\n", effects);
+                    write_line(conn, "refused\n", effects);
                 }
                 ["w", key, value] => {
                     self.begin(now, conn, number(key) as u64, Some(number(value)), effects);
@@ -409,18 +421,18 @@ impl Quorum {
         let request = (self.tag << 20) | self.next_id;
         self.next_id += 1;
         let newest = self.store.get(&key).copied().unwrap_or_default();
-        let pending = Pending {
+        let pending = PendingRequest {
             conn,
             key,
             write,
-            phase: Phase::Ask { newest },
-            answered: 0,
-            resend_at: now.mono + RESEND,
-            give_up_at: now.mono + GIVE_UP,
+            phase: Phase::Query { newest },
+            responded: 0,
+            resend_at: now.mono + RESEND_INTERVAL,
+            deadline: now.mono + REQUEST_TIMEOUT,
         };
         self.pending.insert(request, pending);
         self.broadcast(request, effects);
-        self.found_by(now, usize::from(self.identity.node), request, newest, effects);
+        self.on_found(now, usize::from(self.identity.node), request, newest, effects);
     }
 
     /// Sends the current phase's request to every peer that has not yet responded.
@@ -428,33 +440,33 @@ impl Quorum {
         let Some(pending) = self.pending.get(&request) else { return };
         let key = pending.key;
         let msg = match pending.phase {
-            Phase::Ask { .. } => Message::Query { request, key },
+            Phase::Query { .. } => Message::Query { request, key },
             Phase::Store { stamp, value } => Message::Store { request, key, stamp, value },
         };
         for (k, peer) in self.identity.peers.iter().enumerate() {
-            if k != usize::from(self.identity.node) && pending.answered & (1 << k) == 0 {
+            if k != usize::from(self.identity.node) && pending.responded & (1 << k) == 0 {
                 let (to, msg) = (peer.clone(), msg.clone());
                 effects.push(Effect::Send { to, lane: Lane::Fast, msg });
             }
         }
     }
 
-    fn found_by(
+    fn on_found(
         &mut self,
         now: Now,
-        who: usize,
+        responder: usize,
         request: u64,
-        found: (Stamp, i64),
+        found: (Timestamp, i64),
         effects: &mut Effects<Message>,
     ) {
         let majority = self.majority();
         let tag = self.tag;
         let no_write_back = self.has_bug("toy-no-write-back");
         let Some(pending) = self.pending.get_mut(&request) else { return };
-        let Phase::Ask { newest } = &mut pending.phase else { return };
+        let Phase::Query { newest } = &mut pending.phase else { return };
         *newest = (*newest).max(found);
-        pending.answered |= 1 << who;
-        if pending.answered.count_ones() < majority {
+        pending.responded |= 1 << responder;
+        if pending.responded.count_ones() < majority {
             return;
         }
         let (stamp, value) = match pending.write {
@@ -462,22 +474,28 @@ impl Quorum {
             None => *newest,
         };
         pending.phase = Phase::Store { stamp, value };
-        pending.answered = 0;
-        pending.resend_at = now.mono + RESEND;
+        pending.responded = 0;
+        pending.resend_at = now.mono + RESEND_INTERVAL;
         let key = pending.key;
         if no_write_back && pending.write.is_none() {
-            pending.answered = u64::MAX;
+            pending.responded = u64::MAX;
             self.finish_if_stored(request, effects);
             return;
         }
         self.broadcast(request, effects);
-        self.append(now, (key, stamp, value), Waiting::Own { request }, effects);
+        self.append(now, (key, stamp, value), AppendWaiter::Local { request }, effects);
     }
 
-    fn stored_by(&mut self, _: Now, who: usize, request: u64, effects: &mut Effects<Message>) {
+    fn on_stored(
+        &mut self,
+        _: Now,
+        responder: usize,
+        request: u64,
+        effects: &mut Effects<Message>,
+    ) {
         let Some(pending) = self.pending.get_mut(&request) else { return };
         if matches!(pending.phase, Phase::Store { .. }) {
-            pending.answered |= 1 << who;
+            pending.responded |= 1 << responder;
             self.finish_if_stored(request, effects);
         }
     }
@@ -487,12 +505,12 @@ impl Quorum {
         let needed = if minority { 1 } else { self.majority() };
         let Some(pending) = self.pending.get(&request) else { return };
         let Phase::Store { value, .. } = pending.phase else { return };
-        if pending.answered.count_ones() < needed {
+        if pending.responded.count_ones() < needed {
             return;
         }
         match pending.write {
-            Some(_) => say(pending.conn, "ok\n", effects),
-            None => say(pending.conn, &format!("value {} {value}\n", pending.key), effects),
+            Some(_) => write_line(pending.conn, "ok\n", effects),
+            None => write_line(pending.conn, &format!("value {} {value}\n", pending.key), effects),
         }
         self.pending.remove(&request);
     }
@@ -501,19 +519,19 @@ impl Quorum {
         let late: Vec<u64> = self.pending.keys().copied().collect();
         for request in late {
             let Some(pending) = self.pending.get_mut(&request) else { continue };
-            if now.mono >= pending.give_up_at {
+            if now.mono >= pending.deadline {
                 let conn = pending.conn;
                 self.pending.remove(&request);
-                say(conn, "unknown\n", effects);
+                write_line(conn, "unknown\n", effects);
             } else if now.mono >= pending.resend_at {
-                pending.resend_at = now.mono + RESEND;
+                pending.resend_at = now.mono + RESEND_INTERVAL;
                 self.broadcast(request, effects);
             }
         }
     }
 }
 
-fn say(conn: ConnId, line: &str, effects: &mut Effects<Message>) {
+fn write_line(conn: ConnId, line: &str, effects: &mut Effects<Message>) {
     effects.push(Effect::Write { conn, bytes: Bytes::copy_from_slice(line.as_bytes()) });
 }
 
@@ -523,7 +541,7 @@ fn number(word: &str) -> i64 {
 
 /// Encodes a log record: the key, counter, tag and value as eight bytes each, followed by their
 /// CRC-32.
-fn record(key: u64, stamp: Stamp, value: i64) -> Bytes {
+fn record(key: u64, stamp: Timestamp, value: i64) -> Bytes {
     let mut w = Writer::new();
     w.u64(key);
     w.u64(stamp.0);
@@ -534,7 +552,7 @@ fn record(key: u64, stamp: Stamp, value: i64) -> Bytes {
     w.into_bytes()
 }
 
-fn read_record(bytes: &[u8]) -> Option<(u64, Stamp, i64)> {
+fn read_record(bytes: &[u8]) -> Option<(u64, Timestamp, i64)> {
     let mut r = Reader::new(Bytes::copy_from_slice(bytes), "a toy's record");
     let fields = (r.u64().ok()?, (r.u64().ok()?, r.u64().ok()?), r.i64().ok()?);
     let crc = crc32fast::hash(&bytes[..RECORD_BYTES - 4]);

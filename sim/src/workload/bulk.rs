@@ -12,21 +12,21 @@ pub const READ: &str = "SELECT c, count(*), sum(n) FROM bulk WHERE c = $1 GROUP 
 
 /// The script of a bulk transaction on the rows that belong to `client`.
 #[derive(Debug)]
-pub struct BulkBlock {
+pub struct BulkScript {
     client: u16,
     /// The command tag of the first `UPDATE`, which the second must match.
-    updated: Option<String>,
+    first_tag: Option<String>,
     /// The result of the final `SELECT`.
     seen: Rows,
 }
 
-impl BulkBlock {
-    pub fn new(client: u16) -> BulkBlock {
-        BulkBlock { client, updated: None, seen: Rows::new() }
+impl BulkScript {
+    pub fn new(client: u16) -> BulkScript {
+        BulkScript { client, first_tag: None, seen: Rows::new() }
     }
 }
 
-impl Script for BulkBlock {
+impl Script for BulkScript {
     fn statement(&self, at: usize) -> Option<Statement> {
         let of_client = |sql, is_read| {
             let parameters = vec![Value::Number(self.client.into())];
@@ -41,14 +41,14 @@ impl Script for BulkBlock {
         }
     }
 
-    fn done(&mut self, at: usize, reply: &Reply) -> Result<(), String> {
+    fn on_result(&mut self, at: usize, reply: &Reply) -> Result<(), String> {
         let tag = reply.tag().map(str::to_owned);
         match at {
-            1 => self.updated = tag,
-            2 if tag != self.updated => {
+            1 => self.first_tag = tag,
+            2 if tag != self.first_tag => {
                 return Err(format!(
                     "two updates of the same rows returned {:?} and {tag:?}",
-                    self.updated
+                    self.first_tag
                 ));
             }
             3 => self.seen = rows(reply)?,
@@ -57,7 +57,7 @@ impl Script for BulkBlock {
         Ok(())
     }
 
-    fn seen(&mut self) -> Rows {
+    fn take_rows(&mut self) -> Rows {
         std::mem::take(&mut self.seen)
     }
 }

@@ -19,7 +19,7 @@ use super::history::{Entry, History, Outcome};
 use super::message::Message;
 use super::op::Op;
 use super::transaction::ATTEMPTS_MAX;
-use super::wire::{Answer, Manner, Request, Said, Wire};
+use super::wire::{ClientProtocol, Request, Response, ServerEvent, SessionOptions};
 
 /// A request that is awaiting its response.
 #[derive(Clone, Copy, Debug)]
@@ -44,7 +44,7 @@ pub enum Role {
 
 /// An action that a client asks its driver to perform.
 #[derive(Debug)]
-pub enum Move {
+pub enum ClientAction {
     /// Connect to `node`: over TCP if `has_password` is set, and otherwise over the admin socket.
     Connect {
         node: u16,
@@ -58,42 +58,42 @@ pub enum Move {
 
 /// The simulator state that is visible to a client.
 #[derive(Clone, Copy, Debug)]
-pub struct Situation<'a> {
+pub struct ClientContext<'a> {
     pub now_ns: u64,
     /// The instances that the client may connect to.
     pub reachable: &'a [u16],
     /// Whether the fault phase is over, so that the client skips its think time.
-    pub hurry: bool,
+    pub skip_think_time: bool,
     /// Whether the cluster is fully healthy. The client then waits long enough for a slow response
     /// to fail the response time check.
-    pub is_whole: bool,
+    pub is_healthy: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum State {
-    Away,
+enum ClientState {
+    Disconnected,
     Connecting,
-    Greeting,
+    Handshake,
     Idle,
     Waiting,
     Done,
 }
 
 const CONNECT_TIMEOUT_NS: u64 = 2_000_000_000;
-const ANSWER_TIMEOUT_NS: u64 = 5_000_000_000;
+const RESPONSE_TIMEOUT_NS: u64 = 5_000_000_000;
 /// The maximum response time in a fully healed cluster, in nanoseconds.
-pub const ANSWER_NS_MAX: u64 = 10_000_000_000;
+pub const RESPONSE_NS_MAX: u64 = 10_000_000_000;
 const RETRIES: u32 = 6;
 const _: () = assert!(RETRIES < ATTEMPTS_MAX, "each attempt needs its own list elements");
 /// The number of retries after a resource limit error, before the client moves on.
-const ROOM_RETRIES: u32 = 1;
+const LIMIT_RETRIES: u32 = 1;
 /// The maximum pipeline depth. A pipelining client starts a pipeline for one in `PIPELINES_EVERY`
 /// requests, and sends the additional requests either at once or at most `PIPELINE_PAUSE_NS` apart.
 const PIPELINE_MAX: u64 = 4;
 const PIPELINES_EVERY: u64 = 4;
 const PIPELINE_PAUSE_NS: u64 = 250_000_000;
 /// The maximum delay between a write and a follower client's read, in nanoseconds.
-const FOLLOWS_WITHIN_NS: u64 = 16 << 20;
+const FOLLOW_DELAY_NS_MAX: u64 = 16 << 20;
 
 /// A simulated client that uses the protocol `W`.
 pub struct Client<W> {
@@ -102,24 +102,24 @@ pub struct Client<W> {
     pub role: Role,
     requests: Vec<Request>,
     /// The index of the oldest request in flight, or of the next request to send if none is.
-    at: usize,
+    position: usize,
     /// The requests that are awaiting a response, oldest first.
     in_flight: VecDeque<InFlight>,
     /// Whether the latest request was part of a pipeline.
     pipelined: bool,
     /// The number of additional requests to pipeline. The next one is due at `next_send_ns`.
-    more: u64,
-    more_at_ns: u64,
+    pipeline_left: u64,
+    next_send_ns: u64,
     /// The time at which the transaction's next statement is due, or `u64::MAX` if none is.
-    goes_on_ns: u64,
+    resume_ns: u64,
     /// The time at which the wait for a response times out.
-    give_up_ns: u64,
+    timeout_ns: u64,
     /// The time at which the current wait for a response began.
-    asked_ns: u64,
+    wait_start_ns: u64,
     attempt: u32,
     process: u32,
     think_ns: u64,
-    state: State,
+    state: ClientState,
     /// The time at which the current state times out or the next step is due.
     deadline_ns: u64,
     wire: Option<W>,
@@ -127,15 +127,15 @@ pub struct Client<W> {
     /// The number of connection attempts, which makes each connection's authentication nonce
     /// unique.
     connections: u32,
-    manner: Manner,
+    options: SessionOptions,
     /// The write that was most recently started, until [`Client::take_started_write`] takes it.
-    begun: Option<Op>,
+    started_write: Option<Op>,
     /// Whether this follower client should disconnect once its pending response arrives.
-    leaves: bool,
+    is_leaving: bool,
     rng: Rng,
 }
 
-impl<W: Wire> Client<W> {
+impl<W: ClientProtocol> Client<W> {
     /// Creates a disconnected client. The setup client always uses the admin socket, and only
     /// workers use the timeouts in the session options.
     pub fn new(
@@ -143,26 +143,30 @@ impl<W: Wire> Client<W> {
         dc: u8,
         role: Role,
         requests: Vec<Request>,
-        (think_us, manner): (u64, Manner),
+        (think_us, options): (u64, SessionOptions),
         rng: Rng,
     ) -> Self {
-        let has_password = manner.has_password && role != Role::Setup;
-        let timeout_ms = manner.timeout_ms.filter(|_| role == Role::Worker);
+        let has_password = options.has_password && role != Role::Setup;
+        let timeout_ms = options.timeout_ms.filter(|_| role == Role::Worker);
         let follows = matches!(role, Role::Follower { .. });
-        let state = if requests.is_empty() && !follows { State::Done } else { State::Away };
+        let state = if requests.is_empty() && !follows {
+            ClientState::Done
+        } else {
+            ClientState::Disconnected
+        };
         Client {
             id,
             dc,
             role,
             requests,
-            at: 0,
+            position: 0,
             in_flight: VecDeque::new(),
             pipelined: false,
-            more: 0,
-            more_at_ns: u64::MAX,
-            goes_on_ns: u64::MAX,
-            give_up_ns: 0,
-            asked_ns: 0,
+            pipeline_left: 0,
+            next_send_ns: u64::MAX,
+            resume_ns: u64::MAX,
+            timeout_ns: 0,
+            wait_start_ns: 0,
             attempt: 0,
             process: u32::from(id),
             think_ns: think_us * 1_000,
@@ -171,133 +175,151 @@ impl<W: Wire> Client<W> {
             wire: None,
             connection_failures: 0,
             connections: 0,
-            manner: Manner { has_password, timeout_ms, ..manner },
-            begun: None,
-            leaves: false,
+            options: SessionOptions { has_password, timeout_ms, ..options },
+            started_write: None,
+            is_leaving: false,
             rng,
         }
     }
 
     /// Returns the time at which the client began waiting for a response, or `None` if it is not
     /// waiting.
-    pub fn waits_since(&self) -> Option<u64> {
-        (self.state == State::Waiting && self.goes_on_ns == u64::MAX).then_some(self.asked_ns)
+    pub fn waiting_since(&self) -> Option<u64> {
+        (self.state == ClientState::Waiting && self.resume_ns == u64::MAX)
+            .then_some(self.wait_start_ns)
     }
 
     /// Returns whether the client has no work left. A follower client also counts as done between
     /// reads.
     pub fn is_done(&self) -> bool {
-        self.state == State::Done || (self.follows() && self.at == self.requests.len())
+        self.state == ClientState::Done
+            || (self.is_follower() && self.position == self.requests.len())
     }
 
     pub fn has_left(&self) -> bool {
-        self.state == State::Done
+        self.state == ClientState::Done
     }
 
-    fn follows(&self) -> bool {
+    fn is_follower(&self) -> bool {
         matches!(self.role, Role::Follower { .. })
     }
 
     /// Takes the write that the client has started since the last call, if any.
-    pub fn take_begun(&mut self) -> Option<Op> {
-        self.begun.take()
+    pub fn take_started_write(&mut self) -> Option<Op> {
+        self.started_write.take()
     }
 
     /// Notifies a follower client that the client it follows has started `write`. If both are on
     /// the same instance, this schedules a read of the written row. Otherwise the follower
     /// reconnects.
-    pub fn cue(&mut self, now_ns: u64, write: Op, beside: bool, moves: &mut Vec<Move>) {
-        if self.state != State::Idle || self.at < self.requests.len() {
+    pub fn on_followed_write(
+        &mut self,
+        now_ns: u64,
+        write: Op,
+        same_instance: bool,
+        actions: &mut Vec<ClientAction>,
+    ) {
+        if self.state != ClientState::Idle || self.position < self.requests.len() {
             return;
         }
-        if !beside {
-            moves.push(Move::Close);
-            self.away();
-            self.due_in(now_ns, 0, moves);
-        } else if let Some(read) = write.shown_by() {
+        if !same_instance {
+            actions.push(ClientAction::Close);
+            self.disconnect();
+            self.set_timer(now_ns, 0, actions);
+        } else if let Some(read) = write.observing_read() {
             self.requests = vec![Request::Op(read)];
-            self.at = 0;
+            self.position = 0;
             self.attempt = 0;
             // Choose the delay on a logarithmic scale, so that very short delays are as likely as
             // long ones.
-            let doublings = self.rng.below(u64::from(FOLLOWS_WITHIN_NS.ilog2()));
+            let doublings = self.rng.below(u64::from(FOLLOW_DELAY_NS_MAX.ilog2()));
             let pause_ns = self.rng.below(2 << doublings);
-            self.due_in(now_ns, pause_ns, moves);
+            self.set_timer(now_ns, pause_ns, actions);
         }
     }
 
     /// Limits a worker to `more` requests beyond those in flight.
-    pub fn shorten(&mut self, more: usize) {
+    pub fn limit_remaining(&mut self, more: usize) {
         if self.role == Role::Worker {
-            self.requests.truncate(self.at + self.in_flight.len() + more);
+            self.requests.truncate(self.position + self.in_flight.len() + more);
         }
     }
 
     /// Tells a follower client to disconnect, because the client that it follows has finished.
-    pub fn leave(&mut self, moves: &mut Vec<Move>) {
-        self.leaves = true;
-        if self.state != State::Waiting {
-            self.finish(moves);
+    pub fn leave(&mut self, actions: &mut Vec<ClientAction>) {
+        self.is_leaving = true;
+        if self.state != ClientState::Waiting {
+            self.finish(actions);
         }
     }
 
-    fn finish(&mut self, moves: &mut Vec<Move>) {
-        moves.push(Move::Close);
+    fn finish(&mut self, actions: &mut Vec<ClientAction>) {
+        actions.push(ClientAction::Close);
         self.wire = None;
-        self.state = State::Done;
+        self.state = ClientState::Done;
     }
 
     /// Describes the client's state and current request, for liveness failure messages.
     pub fn describe(&self) -> String {
-        let request = self.requests.get(self.at);
+        let request = self.requests.get(self.position);
         format!("client c{} ({:?}) is {:?} at {request:?}", self.id, self.role, self.state)
     }
 
     /// Schedules a wakeup in 1 ms if the client is disconnected or idle. Called at startup and when
     /// the fault phase ends.
-    pub fn start(&mut self, now_ns: u64, moves: &mut Vec<Move>) {
-        if matches!(self.state, State::Away | State::Idle) {
-            self.due_in(now_ns, 1_000_000, moves);
+    pub fn start(&mut self, now_ns: u64, actions: &mut Vec<ClientAction>) {
+        if matches!(self.state, ClientState::Disconnected | ClientState::Idle) {
+            self.set_timer(now_ns, 1_000_000, actions);
         }
     }
 
     /// Handles the timer: connects, sends the next request or times out, depending on the state.
-    pub fn on_timer(&mut self, s: Situation<'_>, history: &mut History, moves: &mut Vec<Move>) {
-        if s.now_ns < self.deadline_ns {
+    pub fn on_timer(
+        &mut self,
+        context: ClientContext<'_>,
+        history: &mut History,
+        actions: &mut Vec<ClientAction>,
+    ) {
+        if context.now_ns < self.deadline_ns {
             return;
         }
         match self.state {
-            State::Away => self.connect(s, moves),
-            State::Idle => self.ask(s, history, moves),
-            State::Waiting if s.now_ns < self.give_up_ns => {
+            ClientState::Disconnected => self.connect(context, actions),
+            ClientState::Idle => self.send_next(context, history, actions),
+            ClientState::Waiting if context.now_ns < self.timeout_ns => {
                 let mut bytes = Vec::new();
-                self.go_on_within(s.now_ns, &mut bytes);
-                self.send_more(s.now_ns, history, &mut bytes);
+                self.resume_transaction(context.now_ns, &mut bytes);
+                self.send_pipelined(context.now_ns, history, &mut bytes);
                 if !bytes.is_empty() {
-                    moves.push(Move::Send(bytes));
+                    actions.push(ClientAction::Send(bytes));
                 }
-                self.wait(s.now_ns, moves);
+                self.wait(context.now_ns, actions);
             }
-            State::Connecting | State::Greeting | State::Waiting => {
-                moves.push(Move::Close);
-                self.lost(s.now_ns, "timed out", history, moves);
+            ClientState::Connecting | ClientState::Handshake | ClientState::Waiting => {
+                actions.push(ClientAction::Close);
+                self.on_disconnect(context.now_ns, "timed out", history, actions);
             }
-            State::Done => {}
+            ClientState::Done => {}
         }
     }
 
-    pub fn on_open(&mut self, now_ns: u64, moves: &mut Vec<Move>) {
-        let mut wire = W::new(&format!("c{}x{}", self.id, self.connections), self.manner);
+    pub fn on_open(&mut self, now_ns: u64, actions: &mut Vec<ClientAction>) {
+        let mut wire = W::new(&format!("c{}x{}", self.id, self.connections), self.options);
         let mut bytes = Vec::new();
-        wire.greet(&mut bytes);
+        wire.start_handshake(&mut bytes);
         self.wire = Some(wire);
-        self.state = State::Greeting;
-        moves.push(Move::Send(bytes));
-        self.due_in(now_ns, CONNECT_TIMEOUT_NS, moves);
+        self.state = ClientState::Handshake;
+        actions.push(ClientAction::Send(bytes));
+        self.set_timer(now_ns, CONNECT_TIMEOUT_NS, actions);
     }
 
-    pub fn on_closed(&mut self, now_ns: u64, history: &mut History, moves: &mut Vec<Move>) {
-        self.lost(now_ns, "connection closed", history, moves);
+    pub fn on_closed(
+        &mut self,
+        now_ns: u64,
+        history: &mut History,
+        actions: &mut Vec<ClientAction>,
+    ) {
+        self.on_disconnect(now_ns, "connection closed", history, actions);
     }
 
     /// Handles bytes received from the server.
@@ -307,10 +329,10 @@ impl<W: Wire> Client<W> {
     /// Fails if the server violated the protocol or sent a response that the request cannot have.
     pub fn on_bytes(
         &mut self,
-        s: Situation<'_>,
+        context: ClientContext<'_>,
         bytes: &[u8],
         history: &mut History,
-        moves: &mut Vec<Move>,
+        actions: &mut Vec<ClientAction>,
     ) -> Result<(), String> {
         let Some(wire) = &mut self.wire else { return Ok(()) };
         let mut out = Vec::new();
@@ -319,36 +341,48 @@ impl<W: Wire> Client<W> {
             history.record_block_reads(request.process, reads);
         }
         if !out.is_empty() {
-            moves.push(Move::Send(out));
+            actions.push(ClientAction::Send(out));
         }
         for said in said {
             match said {
-                Said::Ready { warned: true } if self.role == Role::Auditor => {
-                    moves.push(Move::Close);
-                    self.lost(s.now_ns, "the instance may be stale", history, moves);
+                ServerEvent::Ready { warned: true } if self.role == Role::Auditor => {
+                    actions.push(ClientAction::Close);
+                    self.on_disconnect(
+                        context.now_ns,
+                        "the instance may be stale",
+                        history,
+                        actions,
+                    );
                     return Ok(());
                 }
-                Said::Ready { .. } if self.state == State::Greeting => {
-                    self.state = State::Idle;
+                ServerEvent::Ready { .. } if self.state == ClientState::Handshake => {
+                    self.state = ClientState::Idle;
                     self.connection_failures = 0;
-                    self.pause(s, moves);
+                    self.pause(context, actions);
                 }
-                Said::Ready { .. } => {}
-                Said::Answer(answer) if self.state == State::Waiting => {
-                    self.answered(s, answer, history, moves)?;
+                ServerEvent::Ready { .. } => {}
+                ServerEvent::Response(response) if self.state == ClientState::Waiting => {
+                    self.on_response(context, response, history, actions)?;
                 }
-                Said::Answer(answer) => {
-                    return Err(format!("unsolicited response: {answer:?}"));
+                ServerEvent::Response(response) => {
+                    return Err(format!("unsolicited response: {response:?}"));
                 }
-                Said::Pausing { us } => self.pause_within(s, u64::from(us) * 1_000, moves),
-                Said::Goodbye { why, undone } => {
-                    moves.push(Move::Close);
+                ServerEvent::StatementDone { us } => {
+                    self.pause_in_transaction(context, u64::from(us) * 1_000, actions)
+                }
+                ServerEvent::Closed { why, undone } => {
+                    actions.push(ClientAction::Close);
                     // None of the pipelined requests was executed either.
-                    while undone && let Some(of) = self.in_flight.pop_front() {
-                        self.ended(s.now_ns, of, Outcome::Fail(why.clone()), history);
-                        self.go_on();
+                    while undone && let Some(in_flight) = self.in_flight.pop_front() {
+                        self.record_outcome(
+                            context.now_ns,
+                            in_flight,
+                            Outcome::Fail(why.clone()),
+                            history,
+                        );
+                        self.retry_or_skip();
                     }
-                    self.lost(s.now_ns, &why, history, moves);
+                    self.on_disconnect(context.now_ns, &why, history, actions);
                     return Ok(());
                 }
             }
@@ -356,74 +390,84 @@ impl<W: Wire> Client<W> {
         Ok(())
     }
 
-    fn connect(&mut self, s: Situation<'_>, moves: &mut Vec<Move>) {
-        let Some(node) = self.rng.choose(s.reachable).copied() else {
-            self.due_in(s.now_ns, 500_000_000, moves);
+    fn connect(&mut self, context: ClientContext<'_>, actions: &mut Vec<ClientAction>) {
+        let Some(node) = self.rng.choose(context.reachable).copied() else {
+            self.set_timer(context.now_ns, 500_000_000, actions);
             return;
         };
-        self.state = State::Connecting;
+        self.state = ClientState::Connecting;
         self.connections += 1;
-        moves.push(Move::Connect { node, has_password: self.manner.has_password });
-        self.due_in(s.now_ns, CONNECT_TIMEOUT_NS, moves);
+        actions.push(ClientAction::Connect { node, has_password: self.options.has_password });
+        self.set_timer(context.now_ns, CONNECT_TIMEOUT_NS, actions);
     }
 
-    fn ask(&mut self, s: Situation<'_>, history: &mut History, moves: &mut Vec<Move>) {
-        let Some(request) = self.requests.get(self.at).copied() else {
-            if self.follows() {
+    fn send_next(
+        &mut self,
+        context: ClientContext<'_>,
+        history: &mut History,
+        actions: &mut Vec<ClientAction>,
+    ) {
+        let Some(request) = self.requests.get(self.position).copied() else {
+            if self.is_follower() {
                 return;
             }
-            self.finish(moves);
+            self.finish(actions);
             return;
         };
         let mut bytes = Vec::new();
-        self.send(s.now_ns, request, history, &mut bytes);
+        self.send(context.now_ns, request, history, &mut bytes);
         self.pipelined = false;
-        self.more = 0;
-        let is_talk = matches!(request, Request::Op(op) if op.is_talk());
-        let pipelines = W::pipelines(self.id) && !is_talk;
+        self.pipeline_left = 0;
+        let is_multi_statement = matches!(request, Request::Op(op) if op.is_multi_statement());
+        let pipelines = W::pipelines(self.id) && !is_multi_statement;
         if pipelines && self.role == Role::Worker && self.attempt == 0 {
-            self.draw_pipeline(s.now_ns, history, &mut bytes);
+            self.maybe_pipeline(context.now_ns, history, &mut bytes);
         }
-        moves.push(Move::Send(bytes));
-        self.state = State::Waiting;
-        self.waits_from(s.now_ns, s);
-        self.wait(s.now_ns, moves);
+        actions.push(ClientAction::Send(bytes));
+        self.state = ClientState::Waiting;
+        self.start_timeout(context.now_ns, context);
+        self.wait(context.now_ns, actions);
     }
 
     /// Starts the response timeout at `at_ns`.
-    fn waits_from(&mut self, at_ns: u64, s: Situation<'_>) {
+    fn start_timeout(&mut self, at_ns: u64, context: ClientContext<'_>) {
         // Follower clients keep the short timeout, because their connection may have died unnoticed
         // while it was idle.
-        let is_answered = s.is_whole && !self.follows();
-        let patience_ns = if is_answered { 2 * ANSWER_NS_MAX } else { ANSWER_TIMEOUT_NS };
-        self.asked_ns = at_ns;
-        self.give_up_ns = at_ns + patience_ns;
+        let expects_response = context.is_healthy && !self.is_follower();
+        let timeout_ns = if expects_response { 2 * RESPONSE_NS_MAX } else { RESPONSE_TIMEOUT_NS };
+        self.wait_start_ns = at_ns;
+        self.timeout_ns = at_ns + timeout_ns;
     }
 
     /// Starts a random think time between two statements of a transaction.
-    fn pause_within(&mut self, s: Situation<'_>, average_ns: u64, moves: &mut Vec<Move>) {
-        let pause_ns = if s.hurry { 0 } else { self.rng.below(average_ns * 2 + 1) };
-        self.goes_on_ns = s.now_ns + pause_ns;
-        self.waits_from(self.goes_on_ns, s);
-        self.wait(s.now_ns, moves);
+    fn pause_in_transaction(
+        &mut self,
+        context: ClientContext<'_>,
+        average_ns: u64,
+        actions: &mut Vec<ClientAction>,
+    ) {
+        let pause_ns = if context.skip_think_time { 0 } else { self.rng.below(average_ns * 2 + 1) };
+        self.resume_ns = context.now_ns + pause_ns;
+        self.start_timeout(self.resume_ns, context);
+        self.wait(context.now_ns, actions);
     }
 
-    fn go_on_within(&mut self, now_ns: u64, bytes: &mut Vec<u8>) {
-        if now_ns >= self.goes_on_ns
+    fn resume_transaction(&mut self, now_ns: u64, bytes: &mut Vec<u8>) {
+        if now_ns >= self.resume_ns
             && let Some(wire) = &mut self.wire
         {
-            self.goes_on_ns = u64::MAX;
-            wire.go_on(bytes);
+            self.resume_ns = u64::MAX;
+            wire.send_next_statement(bytes);
         }
     }
 
     /// Sets the timer for the next pipelined request, the next statement or the response timeout,
     /// whichever is first.
-    fn wait(&mut self, now_ns: u64, moves: &mut Vec<Move>) {
-        let more_at_ns = if self.more > 0 { self.more_at_ns } else { u64::MAX };
-        let until_ns = more_at_ns.min(self.goes_on_ns).min(self.give_up_ns);
+    fn wait(&mut self, now_ns: u64, actions: &mut Vec<ClientAction>) {
+        let more_at_ns = if self.pipeline_left > 0 { self.next_send_ns } else { u64::MAX };
+        let until_ns = more_at_ns.min(self.resume_ns).min(self.timeout_ns);
         // The deadline may have passed already, because slow turns delay responses.
-        self.due_in(now_ns, until_ns.saturating_sub(now_ns), moves);
+        self.set_timer(now_ns, until_ns.saturating_sub(now_ns), actions);
     }
 
     fn send(&mut self, now_ns: u64, request: Request, history: &mut History, bytes: &mut Vec<u8>) {
@@ -432,45 +476,48 @@ impl<W: Wire> Client<W> {
                 let op = op.attempt(self.attempt);
                 self.record(now_ns, (self.process, op), Outcome::Invoked, history);
                 if !op.is_read() {
-                    self.begun = Some(op);
+                    self.started_write = Some(op);
                 }
                 Request::Op(op)
             }
             setup @ Request::Setup(_) => setup,
         };
         let wire = self.wire.as_mut().expect("an idle client is connected");
-        wire.ask(self.id, request, bytes);
+        wire.send_request(self.id, request, bytes);
         self.in_flight.push_back(InFlight { request, process: self.process });
     }
 
     /// Randomly decides whether to pipeline further requests after the current one, how many, and
     /// when.
-    fn draw_pipeline(&mut self, now_ns: u64, history: &mut History, bytes: &mut Vec<u8>) {
+    fn maybe_pipeline(&mut self, now_ns: u64, history: &mut History, bytes: &mut Vec<u8>) {
         if self.rng.below(PIPELINES_EVERY) != 0 {
             return;
         }
-        self.more = self.rng.range(1, PIPELINE_MAX - 1);
+        self.pipeline_left = self.rng.range(1, PIPELINE_MAX - 1);
         if self.rng.below(2) == 0 {
-            self.more_at_ns = now_ns + 1 + self.rng.below(PIPELINE_PAUSE_NS);
+            self.next_send_ns = now_ns + 1 + self.rng.below(PIPELINE_PAUSE_NS);
             return;
         }
-        while self.more > 0 {
-            self.send_more(now_ns, history, bytes);
+        while self.pipeline_left > 0 {
+            self.send_pipelined(now_ns, history, bytes);
         }
     }
 
     /// Sends the next pipelined request, or ends the pipeline if that request cannot be pipelined.
-    fn send_more(&mut self, now_ns: u64, history: &mut History, bytes: &mut Vec<u8>) {
-        let next = self.requests.get(self.at + self.in_flight.len()).copied();
-        let is_one_request = |next: &Request| matches!(next, Request::Op(op) if !op.is_talk());
-        let is_free = self.in_flight.back().is_none_or(|last| !leaves_block(last.request));
-        let Some(next) = next.filter(|next| self.more > 0 && is_free && is_one_request(next))
+    fn send_pipelined(&mut self, now_ns: u64, history: &mut History, bytes: &mut Vec<u8>) {
+        let next = self.requests.get(self.position + self.in_flight.len()).copied();
+        let is_one_request =
+            |next: &Request| matches!(next, Request::Op(op) if !op.is_multi_statement());
+        let is_free =
+            self.in_flight.back().is_none_or(|last| !may_leave_aborted_block(last.request));
+        let Some(next) =
+            next.filter(|next| self.pipeline_left > 0 && is_free && is_one_request(next))
         else {
-            self.more = 0;
+            self.pipeline_left = 0;
             return;
         };
-        self.more -= 1;
-        self.more_at_ns = now_ns + 1 + self.rng.below(PIPELINE_PAUSE_NS);
+        self.pipeline_left -= 1;
+        self.next_send_ns = now_ns + 1 + self.rng.below(PIPELINE_PAUSE_NS);
         self.pipelined = true;
         self.process += 1_000;
         self.send(now_ns, next, history, bytes);
@@ -478,84 +525,91 @@ impl<W: Wire> Client<W> {
 
     /// Records the outcome of a request. After an unknown outcome, the client switches to a new
     /// process ID.
-    fn ended(&mut self, now_ns: u64, of: InFlight, outcome: Outcome, history: &mut History) {
+    fn record_outcome(
+        &mut self,
+        now_ns: u64,
+        in_flight: InFlight,
+        outcome: Outcome,
+        history: &mut History,
+    ) {
         if matches!(outcome, Outcome::Info(_)) {
             self.process += 1_000;
         }
-        if let Request::Op(op) = of.request {
-            self.record(now_ns, (of.process, op), outcome, history);
+        if let Request::Op(op) = in_flight.request {
+            self.record(now_ns, (in_flight.process, op), outcome, history);
         }
     }
 
-    fn answered(
+    fn on_response(
         &mut self,
-        s: Situation<'_>,
-        answer: Answer,
+        context: ClientContext<'_>,
+        response: Response,
         history: &mut History,
-        moves: &mut Vec<Move>,
+        actions: &mut Vec<ClientAction>,
     ) -> Result<(), String> {
-        let of = self.in_flight.pop_front().ok_or("response without a request")?;
-        let request = of.request;
-        let refused = match &answer {
-            Answer::Refused { retry, .. } => Some(*retry),
+        let in_flight = self.in_flight.pop_front().ok_or("response without a request")?;
+        let request = in_flight.request;
+        let refused = match &response {
+            Response::Failed { retry, .. } => Some(*retry),
             _ => None,
         };
-        let unknown = matches!(answer, Answer::Unknown { .. });
-        let no_room = answer.has_no_room();
+        let unknown = matches!(response, Response::Unknown { .. });
+        let hit_limit = response.is_limit_error();
         if let Request::Op(op) = request {
-            let outcome = outcome(op, answer)?;
-            self.ended(s.now_ns, of, outcome, history);
+            let outcome = outcome(op, response)?;
+            self.record_outcome(context.now_ns, in_flight, outcome, history);
         } else if refused == Some(false) {
-            return Err(format!("setup failed: {answer:?}"));
+            return Err(format!("setup failed: {response:?}"));
         }
-        let gives_up = no_room && self.may_lack_room(request);
+        let gives_up = hit_limit && self.may_hit_limit(request);
         let must_succeed = self.must_succeed() && !gives_up;
         let retry = match refused {
             // A follower's read would come too late, and pipelined requests are never retried.
-            Some(_) if self.follows() || self.pipelined => false,
-            Some(_) if no_room && self.role == Role::Worker => self.attempt < ROOM_RETRIES,
+            Some(_) if self.is_follower() || self.pipelined => false,
+            Some(_) if hit_limit && self.role == Role::Worker => self.attempt < LIMIT_RETRIES,
             // Do not retry permanent errors, which an earlier attempt with an unknown outcome can
             // cause.
             Some(retry) => retry && (must_succeed || self.attempt < RETRIES),
             None => unknown && must_succeed,
         };
-        if self.leaves {
-            self.finish(moves);
+        if self.is_leaving {
+            self.finish(actions);
             return Ok(());
         }
         if !self.in_flight.is_empty() {
             self.next_request();
-            self.waits_from(s.now_ns, s);
-            self.wait(s.now_ns, moves);
+            self.start_timeout(context.now_ns, context);
+            self.wait(context.now_ns, actions);
             return Ok(());
         }
-        self.state = State::Idle;
+        self.state = ClientState::Idle;
         // Reconnect after some schema operations, to check that other instances have the same
         // catalog.
-        let elsewhere = match request {
+        let switch_instance = match request {
             Request::Op(Op::CatalogRead) => true,
-            Request::Op(Op::Schema { .. }) => self.at.is_multiple_of(2),
+            Request::Op(Op::Schema { .. }) => self.position.is_multiple_of(2),
             _ => false,
         };
         // Often keep the connection, to test that it remains usable after an error.
-        let leaves =
-            if unknown { self.at.is_multiple_of(2) } else { retry && self.attempt % 3 == 2 };
-        let is_in_block = (unknown || refused.is_some()) && !retry && leaves_block(request);
-        if leaves || elsewhere || is_in_block {
-            moves.push(Move::Close);
-            self.away();
+        let reconnects =
+            if unknown { self.position.is_multiple_of(2) } else { retry && self.attempt % 3 == 2 };
+        let is_in_block =
+            (unknown || refused.is_some()) && !retry && may_leave_aborted_block(request);
+        if reconnects || switch_instance || is_in_block {
+            actions.push(ClientAction::Close);
+            self.disconnect();
         }
         if retry {
             self.attempt += 1;
             let pause_ns = 20_000_000 << self.attempt.min(5);
             let jitter = self.rng.below(pause_ns);
-            self.due_in(s.now_ns, pause_ns / 2 + jitter, moves);
+            self.set_timer(context.now_ns, pause_ns / 2 + jitter, actions);
         } else {
             self.next_request();
-            if elsewhere {
-                self.due_in(s.now_ns, 0, moves);
+            if switch_instance {
+                self.set_timer(context.now_ns, 0, actions);
             } else {
-                self.pause(s, moves);
+                self.pause(context, actions);
             }
         }
         Ok(())
@@ -563,35 +617,41 @@ impl<W: Wire> Client<W> {
 
     /// Handles a lost connection: records the outcome of the requests in flight, which is usually
     /// unknown, and reconnects with exponential backoff.
-    fn lost(&mut self, now_ns: u64, why: &str, history: &mut History, moves: &mut Vec<Move>) {
-        if self.state == State::Done {
+    fn on_disconnect(
+        &mut self,
+        now_ns: u64,
+        why: &str,
+        history: &mut History,
+        actions: &mut Vec<ClientAction>,
+    ) {
+        if self.state == ClientState::Done {
             return;
         }
-        let leaves_nothing = self.wire.as_ref().is_some_and(W::leaves_nothing);
+        let leaves_nothing = self.wire.as_ref().is_some_and(W::aborts_on_disconnect);
         let outcome = if leaves_nothing { Outcome::Fail } else { Outcome::Info };
-        self.goes_on_ns = u64::MAX;
-        while let Some(of) = self.in_flight.pop_front() {
-            self.ended(now_ns, of, outcome(why.to_owned()), history);
-            self.go_on();
+        self.resume_ns = u64::MAX;
+        while let Some(in_flight) = self.in_flight.pop_front() {
+            self.record_outcome(now_ns, in_flight, outcome(why.to_owned()), history);
+            self.retry_or_skip();
         }
-        if self.leaves {
-            self.finish(moves);
+        if self.is_leaving {
+            self.finish(actions);
             return;
         }
-        if self.follows() {
+        if self.is_follower() {
             self.requests.clear();
-            self.at = 0;
+            self.position = 0;
         }
         self.connection_failures += 1;
-        self.away();
+        self.disconnect();
         let pause_ns = 10_000_000 << self.connection_failures.min(6);
         let jitter = self.rng.below(pause_ns);
-        self.due_in(now_ns, pause_ns / 2 + jitter, moves);
+        self.set_timer(now_ns, pause_ns / 2 + jitter, actions);
     }
 
     /// Handles a failed or indeterminate request, by retrying it if it must succeed and skipping it
     /// otherwise.
-    fn go_on(&mut self) {
+    fn retry_or_skip(&mut self) {
         if self.must_succeed() {
             self.attempt += 1;
         } else {
@@ -605,30 +665,30 @@ impl<W: Wire> Client<W> {
 
     /// Returns whether the plan's resource limit may reject `request` even in an idle cluster, so
     /// that retrying is futile.
-    fn may_lack_room(&self, request: Request) -> bool {
+    fn may_hit_limit(&self, request: Request) -> bool {
         let Request::Op(op) = request else { return false };
-        self.manner.tight.is_some_and(|tight| tight.lasts(op))
+        self.options.tight_limit.is_some_and(|tight| tight.persists_when_idle(op))
     }
 
-    fn away(&mut self) {
-        self.state = State::Away;
+    fn disconnect(&mut self) {
+        self.state = ClientState::Disconnected;
         self.wire = None;
     }
 
     fn next_request(&mut self) {
-        self.at += 1;
+        self.position += 1;
         self.attempt = 0;
     }
 
-    fn pause(&mut self, s: Situation<'_>, moves: &mut Vec<Move>) {
-        let think_ns = if s.hurry { 0 } else { self.think_ns };
+    fn pause(&mut self, context: ClientContext<'_>, actions: &mut Vec<ClientAction>) {
+        let think_ns = if context.skip_think_time { 0 } else { self.think_ns };
         let pause_ns = if think_ns == 0 { 0 } else { self.rng.below(think_ns * 2) };
-        self.due_in(s.now_ns, pause_ns, moves);
+        self.set_timer(context.now_ns, pause_ns, actions);
     }
 
-    fn due_in(&mut self, now_ns: u64, in_ns: u64, moves: &mut Vec<Move>) {
+    fn set_timer(&mut self, now_ns: u64, in_ns: u64, actions: &mut Vec<ClientAction>) {
         self.deadline_ns = now_ns + in_ns;
-        moves.push(Move::WakeAt(self.deadline_ns));
+        actions.push(ClientAction::WakeAt(self.deadline_ns));
     }
 
     fn record(
@@ -643,21 +703,21 @@ impl<W: Wire> Client<W> {
 }
 
 /// Converts the response to `op` into a history outcome. Fails if `op` cannot have such a response.
-fn outcome(op: Op, answer: Answer) -> Result<Outcome, String> {
-    match answer {
-        Answer::Rows(rows) if op.gives_rows() => Ok(Outcome::Ok(rows)),
-        Answer::Done { rows } if !op.is_read() && op.rows_written().contains(&rows) => {
+fn outcome(op: Op, response: Response) -> Result<Outcome, String> {
+    match response {
+        Response::Rows(rows) if op.returns_rows() => Ok(Outcome::Ok(rows)),
+        Response::Done { rows } if !op.is_read() && op.rows_written().contains(&rows) => {
             let varies = op.rows_written().start() < op.rows_written().end();
             Ok(Outcome::Ok(if varies { vec![(rows as i64, None)] } else { Vec::new() }))
         }
-        Answer::Refused { code, message, .. } => Ok(Outcome::Fail(format!("{code} {message}"))),
-        Answer::Unknown { code, message } => Ok(Outcome::Info(format!("{code} {message}"))),
+        Response::Failed { code, message, .. } => Ok(Outcome::Fail(format!("{code} {message}"))),
+        Response::Unknown { code, message } => Ok(Outcome::Info(format!("{code} {message}"))),
         other => Err(format!("unexpected response to {op:?}: {other:?}")),
     }
 }
 /// Returns whether `request` can leave the session in an aborted transaction block, in which later
 /// statements fail.
-fn leaves_block(request: Request) -> bool {
+fn may_leave_aborted_block(request: Request) -> bool {
     let message = Message::FailsBehindCommit;
     matches!(request, Request::Op(Op::Message { message: said, .. }) if said == message)
 }

@@ -8,7 +8,7 @@ use super::multi_statement::{Script, Statement};
 
 /// The script of a transaction that inserts the row `id` into `scratch`.
 #[derive(Debug)]
-pub struct ScratchBlock {
+pub struct ScratchScript {
     id: i64,
     pause_us: u32,
     /// The row IDs returned by the first read.
@@ -17,13 +17,13 @@ pub struct ScratchBlock {
 
 const READ: &str = "SELECT id FROM scratch ORDER BY id";
 
-impl ScratchBlock {
-    pub fn new(id: i64, pause_us: u32) -> ScratchBlock {
-        ScratchBlock { id, pause_us, seen: Vec::new() }
+impl ScratchScript {
+    pub fn new(id: i64, pause_us: u32) -> ScratchScript {
+        ScratchScript { id, pause_us, seen: Vec::new() }
     }
 }
 
-impl Script for ScratchBlock {
+impl Script for ScratchScript {
     fn statement(&self, at: usize) -> Option<Statement> {
         let read = Statement { is_read: true, ..Statement::plain(READ) };
         let insert = Statement {
@@ -35,7 +35,7 @@ impl Script for ScratchBlock {
         all.into_iter().chain([again, Statement::plain("COMMIT")]).nth(at)
     }
 
-    fn done(&mut self, at: usize, reply: &Reply) -> Result<(), String> {
+    fn on_result(&mut self, at: usize, reply: &Reply) -> Result<(), String> {
         match at {
             1 => self.seen = ids(reply)?,
             3 => {
@@ -51,11 +51,11 @@ impl Script for ScratchBlock {
         Ok(())
     }
 
-    fn may_be_refused(&self, code: &str) -> bool {
+    fn may_fail_with(&self, code: &str) -> bool {
         code == "42P01"
     }
 
-    fn seen(&mut self) -> Rows {
+    fn take_rows(&mut self) -> Rows {
         std::mem::take(&mut self.seen).into_iter().map(|id| (id, None)).collect()
     }
 

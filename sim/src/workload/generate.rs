@@ -6,16 +6,16 @@ use basalt_core::runtime::Rng;
 
 use super::message::{MESSAGE_IDS, Message};
 use super::op::{
-    ACCOUNTS, BATCH_ROWS_MAX, FamilyChange, GROUPS, ITEM_ROWS, Item, ItemChange, ItemKey, Op,
+    ACCOUNTS, BATCH_ROWS_MAX, ForeignKeyChange, GROUPS, ITEM_ROWS, Item, ItemChange, ItemKey, Op,
     PAIRS, REGISTERS, SchemaChange, TEXT_BYTES_MAX, UNIQUES, text_number,
 };
 use super::pg::OWN_ROWS;
-use super::settings::draw_settings;
+use super::settings::generate_settings;
 use crate::plan::{ClientPlan, Topology};
 
 /// The operations that a system under test supports.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Mix {
+pub enum WorkloadMix {
     Nothing,
     /// Register reads and writes only.
     Registers,
@@ -25,19 +25,19 @@ pub enum Mix {
 
 /// Generates `count` clients with about `ops` operations each. Some seeds add a DDL client or a
 /// client that cancels statements.
-pub fn draw_clients(
-    mix: Mix,
+pub fn generate_clients(
+    mix: WorkloadMix,
     count: u16,
     ops: u64,
     chaos_ms: u64,
     topology: &Topology,
     rng: &mut Rng,
 ) -> Vec<ClientPlan> {
-    if mix == Mix::Nothing {
+    if mix == WorkloadMix::Nothing {
         return Vec::new();
     }
-    let has = Features::draw(mix, rng);
-    let weights = Weights::draw(mix, has, rng);
+    let features = Features::generate(mix, rng);
+    let weights = Weights::generate(mix, features, rng);
     let draw = |weights: &Weights, client: u16, ops: u64, rng: &mut Rng| {
         let ops_here = rng.range(ops / 2 + 1, ops + ops / 2 + 1);
         ClientPlan {
@@ -50,45 +50,50 @@ pub fn draw_clients(
     };
     let mut clients: Vec<ClientPlan> =
         (0..count).map(|client| draw(&weights, client, ops, rng)).collect();
-    for (times, make) in has.large(mix) {
+    for (times, make) in features.expensive_ops(mix) {
         replace(&mut clients, rng.range(1, times), make, rng);
     }
-    clients.iter_mut().for_each(|client| look_last(&mut client.ops));
-    if has.changes {
-        clients.push(draw(&Weights::changes(), count, CHANGES, rng));
+    clients.iter_mut().for_each(|client| append_final_reads(&mut client.ops));
+    if features.ddl {
+        clients.push(draw(&Weights::ddl(), count, DDL_OPS, rng));
     }
-    if has.cancels {
-        let cancels = Weights { of: vec![(1, cancel)], keys: 1 };
-        clients.push(draw(&cancels, count + 1, CANCELS, rng));
+    if features.cancels {
+        let cancels = Weights { generators: vec![(1, cancel)], keys: 1 };
+        clients.push(draw(&cancels, count + 1, CANCEL_OPS, rng));
     }
     clients
 }
 
 /// Generates clients that contend on a few rows without think time.
-pub fn draw_hot(mix: Mix, count: u16, ops: u64, rng: &mut Rng) -> Vec<ClientPlan> {
-    let registers: [(u64, Make); 2] = [(3, write), (3, read)];
-    let others: [(u64, Make); 6] =
+pub fn generate_hot(mix: WorkloadMix, count: u16, ops: u64, rng: &mut Rng) -> Vec<ClientPlan> {
+    let registers: [(u64, OpGenerator); 2] = [(3, write), (3, read)];
+    let others: [(u64, OpGenerator); 6] =
         [(2, pair_write), (2, pair_read), (1, transfer), (1, bank_read), (1, insert), (1, message)];
-    let mut of = registers.to_vec();
-    if mix == Mix::Sql {
-        of.extend(others);
+    let mut generators = registers.to_vec();
+    if mix == WorkloadMix::Sql {
+        generators.extend(others);
     }
-    let weights = Weights { of, keys: rng.range(1, 3) };
-    let ops = if mix == Mix::Nothing { 0 } else { ops };
+    let weights = Weights { generators, keys: rng.range(1, 3) };
+    let ops = if mix == WorkloadMix::Nothing { 0 } else { ops };
     let mut ops_of = |client| (0..ops).map(|k| weights.op(client, k, rng)).collect();
     let plan = |ops| ClientPlan { dc: 0, think_us: 0, ops, followers: 0, stays_on: None };
     (0..count).map(|client| plan(ops_of(client))).collect()
 }
 
 /// Generates clients that transfer money, write pairs of rows, and read both to test atomicity.
-pub fn draw_bank(mix: Mix, chaos_ms: u64, topology: &Topology, rng: &mut Rng) -> Vec<ClientPlan> {
+pub fn generate_bank(
+    mix: WorkloadMix,
+    chaos_ms: u64,
+    topology: &Topology,
+    rng: &mut Rng,
+) -> Vec<ClientPlan> {
     let (count, ops) = (rng.range(3, 6) as u16, rng.range(40, 120));
-    if mix != Mix::Sql {
-        return draw_clients(mix, count, ops, chaos_ms, topology, rng);
+    if mix != WorkloadMix::Sql {
+        return generate_clients(mix, count, ops, chaos_ms, topology, rng);
     }
-    let of: Vec<(u64, Make)> =
+    let generators: Vec<(u64, OpGenerator)> =
         vec![(6, transfer), (3, bank_read), (2, snapshot), (3, pair_write), (3, pair_read)];
-    let weights = Weights { of, keys: PAIRS };
+    let weights = Weights { generators, keys: PAIRS };
     // Vary the think time, so that some seeds have few conflicts and others many.
     let think_us = (chaos_ms * 1_000 / ops) >> rng.below(3);
     let mut draw = |client| ClientPlan {
@@ -102,16 +107,16 @@ pub fn draw_bank(mix: Mix, chaos_ms: u64, topology: &Topology, rng: &mut Rng) ->
 }
 
 /// Appends a final read of each private row that `ops` updates.
-fn look_last(ops: &mut Vec<Op>) {
+fn append_final_reads(ops: &mut Vec<Op>) {
     let own: BTreeSet<u64> = ops.iter().filter_map(own_row_written).collect();
     ops.extend(own.into_iter().map(|row| Op::OwnRead { row }));
 }
 
 /// The approximate number of operations of the DDL client.
-const CHANGES: u64 = 60;
+const DDL_OPS: u64 = 60;
 
 /// The approximate number of operations of the client that cancels other sessions' statements.
-const CANCELS: u64 = 12;
+const CANCEL_OPS: u64 = 12;
 
 /// The optional workload features of a seed. Each is enabled in only some seeds, so that those
 /// seeds exercise it heavily.
@@ -121,31 +126,31 @@ struct Features {
     long_texts: bool,
     batches: bool,
     /// Whether one client changes the schema.
-    changes: bool,
+    ddl: bool,
     /// Whether one client cancels statements and terminates sessions.
     cancels: bool,
 }
 
 impl Features {
-    fn draw(mix: Mix, rng: &mut Rng) -> Features {
-        let mut one_in = |n: u64| mix == Mix::Sql && rng.below(n) == 0;
+    fn generate(mix: WorkloadMix, rng: &mut Rng) -> Features {
+        let mut one_in = |n: u64| mix == WorkloadMix::Sql && rng.below(n) == 0;
         let (items, long_texts) = (one_in(2), one_in(4));
-        let (batches, changes) = (one_in(4), one_in(4));
+        let (batches, ddl) = (one_in(4), one_in(4));
         let cancels = one_in(8);
-        Features { items: items || changes, long_texts, batches, changes, cancels }
+        Features { items: items || ddl, long_texts, batches, ddl, cancels }
     }
 
     /// Returns the generators of the enabled expensive operations, each with its maximum count per
     /// run, regardless of the number of clients.
-    fn large(self, mix: Mix) -> Vec<(u64, Make)> {
-        let sql = mix == Mix::Sql;
-        let all: [(bool, u64, Make); 6] = [
+    fn expensive_ops(self, mix: WorkloadMix) -> Vec<(u64, OpGenerator)> {
+        let sql = mix == WorkloadMix::Sql;
+        let all: [(bool, u64, OpGenerator); 6] = [
             (sql, 12, read_inserted),
             (self.items, 24, item_read_all),
             (self.long_texts, 4, item_long_text),
             (self.batches, 6, batch_insert),
             (self.batches, 12, batch_read),
-            (self.changes, 24, scratch_read),
+            (self.ddl, 24, scratch_read),
         ];
         let wanted = all.into_iter().filter(|(wanted, ..)| *wanted);
         wanted.map(|(_, times, make)| (times, make)).collect()
@@ -153,7 +158,7 @@ impl Features {
 }
 
 /// Replaces `times` randomly chosen operations with ones generated by `make`.
-fn replace(clients: &mut [ClientPlan], times: u64, make: Make, rng: &mut Rng) {
+fn replace(clients: &mut [ClientPlan], times: u64, make: OpGenerator, rng: &mut Rng) {
     for _ in 0..times {
         let client = rng.below(clients.len() as u64) as usize;
         let ops = &mut clients[client].ops;
@@ -164,7 +169,7 @@ fn replace(clients: &mut [ClientPlan], times: u64, make: Make, rng: &mut Rng) {
 
 /// Generates clients that load about a million rows into a table, in statements of up to
 /// [`BATCH_ROWS_MAX`] rows.
-pub fn draw_fill(
+pub fn generate_fill(
     clients: u16,
     chaos_ms: u64,
     topology: &Topology,
@@ -174,8 +179,8 @@ pub fn draw_fill(
     let mut left = FILL_ROWS;
     while left > 0 {
         let client = rng.below(u64::from(clients)) as u16;
-        let most = *rng.choose(&[3_000, 30_000, BATCH_ROWS_MAX]).expect("not empty");
-        let rows = rng.range(1, most).min(left);
+        let max = *rng.choose(&[3_000, 30_000, BATCH_ROWS_MAX]).expect("not empty");
+        let rows = rng.range(1, max).min(left);
         left -= rows;
         let list = &mut ops[usize::from(client)];
         list.push(Op::BatchInsert { batch: unique(client, list.len() as u64), rows });
@@ -201,7 +206,7 @@ const FILL_READ_EVERY: u64 = 12;
 
 /// Generates one or two clients that run bulk statements on their own rows, inserting at most
 /// `rows_max` rows at a time.
-pub fn draw_bulk(
+pub fn generate_bulk(
     rows_max: u64,
     chaos_ms: u64,
     topology: &Topology,
@@ -210,8 +215,8 @@ pub fn draw_bulk(
     let draw = |client: u64, rng: &mut Rng| {
         let first = |k: u64| unique(client as u16, k) * (rows_max as i64 + 1);
         let insert = |k, rng: &mut Rng| {
-            let most = *rng.choose(&[rows_max / 16, rows_max / 2, rows_max]).expect("not empty");
-            Op::BulkInsert { first: first(k), rows: rng.range(most / 2, most) }
+            let max = *rng.choose(&[rows_max / 16, rows_max / 2, rows_max]).expect("not empty");
+            Op::BulkInsert { first: first(k), rows: rng.range(max / 2, max) }
         };
         let mut ops = vec![insert(0, rng)];
         ops.extend((1..rng.range(4, 9)).map(|k| match rng.below(8) {
@@ -234,7 +239,7 @@ pub fn draw_bulk(
 }
 
 /// Turns about a third of the bulk updates into multi-statement transactions.
-pub fn draw_bulk_blocks(clients: &mut [ClientPlan], rng: &mut Rng) {
+pub fn add_bulk_transactions(clients: &mut [ClientPlan], rng: &mut Rng) {
     for op in clients.iter_mut().flat_map(|client| &mut client.ops) {
         if *op == Op::BulkUpdate && rng.below(3) == 0 {
             *op = Op::BulkBlock;
@@ -244,7 +249,7 @@ pub fn draw_bulk_blocks(clients: &mut [ClientPlan], rng: &mut Rng) {
 
 /// In half of the seeds with schema changes, adds frequent truncations and reads of the `scratch`
 /// table. This tests that `TRUNCATE` is atomic across replica sets.
-pub fn draw_truncations(clients: &mut [ClientPlan], rng: &mut Rng) {
+pub fn add_truncations(clients: &mut [ClientPlan], rng: &mut Rng) {
     let mut ops = clients.iter().flat_map(|client| &client.ops);
     if !ops.any(|op| matches!(op, Op::Schema { .. })) || rng.below(2) != 0 {
         return;
@@ -265,19 +270,21 @@ const PARENTS: u64 = 3;
 
 /// Generates two clients that use a sequence, modify tables linked by a foreign key, and read the
 /// bank in read-only transactions. `first` is the ID of the first client.
-pub fn draw_visitors(
+pub fn generate_sequence_fk_clients(
     first: u16,
     chaos_ms: u64,
     topology: &Topology,
     rng: &mut Rng,
 ) -> Vec<ClientPlan> {
-    let visits = rng.range(6, 24);
-    let weights =
-        Weights { of: vec![(3, take_number), (6, family), (1, orphans), (2, snapshot)], keys: 1 };
+    let op_count = rng.range(6, 24);
+    let weights = Weights {
+        generators: vec![(3, next_value), (6, foreign_key_change), (1, orphans), (2, snapshot)],
+        keys: 1,
+    };
     let mut draw = |client| ClientPlan {
         dc: rng.below(u64::from(topology.dcs())) as u8,
-        think_us: chaos_ms * 1_000 / visits,
-        ops: (0..visits).map(|k| weights.op(client, k, rng)).collect(),
+        think_us: chaos_ms * 1_000 / op_count,
+        ops: (0..op_count).map(|k| weights.op(client, k, rng)).collect(),
         followers: 0,
         stays_on: None,
     };
@@ -285,7 +292,7 @@ pub fn draw_visitors(
 }
 
 /// In half of the seeds, gives each client one or two follower clients.
-pub fn draw_followers(clients: &mut [ClientPlan], rng: &mut Rng) {
+pub fn add_followers(clients: &mut [ClientPlan], rng: &mut Rng) {
     if rng.below(2) == 0 {
         for client in clients {
             client.followers = *rng.choose(&[1, 1, 1, 2]).expect("not empty");
@@ -295,44 +302,44 @@ pub fn draw_followers(clients: &mut [ClientPlan], rng: &mut Rng) {
 
 /// A function that generates an operation from the client ID, the position in that client's list
 /// and the number of keys.
-type Make = fn(u16, u64, u64, &mut Rng) -> Op;
+type OpGenerator = fn(u16, u64, u64, &mut Rng) -> Op;
 
 /// A seed's operation mix: the weighted operation generators and the number of keys that they use.
 struct Weights {
-    of: Vec<(u64, Make)>,
+    generators: Vec<(u64, OpGenerator)>,
     keys: u64,
 }
 
 impl Weights {
-    fn draw(mix: Mix, has: Features, rng: &mut Rng) -> Weights {
-        let registers: [Make; 2] = [write, read];
-        let sql: [Make; 7] =
+    fn generate(mix: WorkloadMix, features: Features, rng: &mut Rng) -> Weights {
+        let registers: [OpGenerator; 2] = [write, read];
+        let sql: [OpGenerator; 7] =
             [insert, pair_write, pair_read, transfer, bank_read, own_update, own_read];
-        let items: [Make; 2] = [item_write, item_read];
-        let mut of: Vec<_> = registers.iter().map(|op| (rng.range(1, 8), *op)).collect();
-        if mix == Mix::Sql {
-            of.extend(sql.iter().map(|op| (rng.below(6), *op)));
-            of.extend([message, settings].map(|op: Make| (rng.below(3), op)));
+        let items: [OpGenerator; 2] = [item_write, item_read];
+        let mut generators: Vec<_> = registers.iter().map(|op| (rng.range(1, 8), *op)).collect();
+        if mix == WorkloadMix::Sql {
+            generators.extend(sql.iter().map(|op| (rng.below(6), *op)));
+            generators.extend([message, settings].map(|op: OpGenerator| (rng.below(3), op)));
         }
-        if has.items {
-            of.extend(items.iter().map(|op| (rng.range(2, 8), *op)));
+        if features.items {
+            generators.extend(items.iter().map(|op| (rng.range(2, 8), *op)));
         }
-        if has.changes {
-            of.push((rng.range(1, 5), scratch_insert));
-            of.push((rng.range(1, 3), scratch_block));
+        if features.ddl {
+            generators.push((rng.range(1, 5), scratch_insert));
+            generators.push((rng.range(1, 3), scratch_block));
         }
-        Weights { of, keys: rng.range(1, REGISTERS) }
+        Weights { generators, keys: rng.range(1, REGISTERS) }
     }
 
     /// Returns the operation mix of the DDL client.
-    fn changes() -> Weights {
-        Weights { of: vec![(3, schema), (1, scratch_read), (1, scratch_listed)], keys: 1 }
+    fn ddl() -> Weights {
+        Weights { generators: vec![(3, schema), (1, scratch_read), (1, scratch_listed)], keys: 1 }
     }
 
     fn op(&self, client: u16, k: u64, rng: &mut Rng) -> Op {
-        let total: u64 = self.of.iter().map(|(weight, _)| weight).sum();
+        let total: u64 = self.generators.iter().map(|(weight, _)| weight).sum();
         let mut draw = rng.below(total);
-        for (weight, make) in &self.of {
+        for (weight, make) in &self.generators {
             if draw < *weight {
                 return make(client, k, self.keys, rng);
             }
@@ -400,12 +407,15 @@ fn item_write(client: u16, k: u64, keys: u64, rng: &mut Rng) -> Op {
     let uniques = UNIQUES.min(keys as i64 + 2);
     match rng.below(8) {
         0..3 => {
-            let item =
-                Item { u: one_of(uniques, rng), g: one_of(GROUPS, rng), t: text(client, k, rng) };
+            let item = Item {
+                u: value_or_null(uniques, rng),
+                g: value_or_null(GROUPS, rng),
+                t: text(client, k, rng),
+            };
             Op::ItemInsert { row, item }
         }
-        3 => Op::ItemUpdate { row, to: ItemChange::U(one_of(uniques, rng)) },
-        4 => Op::ItemUpdate { row, to: ItemChange::G(one_of(GROUPS, rng)) },
+        3 => Op::ItemUpdate { row, to: ItemChange::U(value_or_null(uniques, rng)) },
+        4 => Op::ItemUpdate { row, to: ItemChange::G(value_or_null(GROUPS, rng)) },
         5 => Op::ItemUpdate { row, to: ItemChange::T(text(client, k, rng)) },
         6 => Op::ItemDelete { row },
         _ => Op::ItemDeleteGroup { g: rng.below(GROUPS as u64) as i64 },
@@ -413,7 +423,7 @@ fn item_write(client: u16, k: u64, keys: u64, rng: &mut Rng) -> Op {
 }
 
 /// Returns a random value below `count`, or occasionally NULL.
-fn one_of(count: i64, rng: &mut Rng) -> Option<i64> {
+fn value_or_null(count: i64, rng: &mut Rng) -> Option<i64> {
     (rng.below(6) != 0).then(|| rng.below(count as u64) as i64)
 }
 
@@ -428,10 +438,10 @@ fn text_mark(client: u16, k: u64) -> u64 {
 }
 
 fn item_long_text(client: u16, k: u64, _: u64, rng: &mut Rng) -> Op {
-    let most = *rng.choose(&[10_000, 10_000, TEXT_BYTES_MAX]).expect("not empty");
-    let text = text_number(rng.range(1_000, most), text_mark(client, k));
+    let max = *rng.choose(&[10_000, 10_000, TEXT_BYTES_MAX]).expect("not empty");
+    let text = text_number(rng.range(1_000, max), text_mark(client, k));
     let row = rng.below(ITEM_ROWS as u64) as usize;
-    let item = Item { u: None, g: one_of(GROUPS, rng), t: Some(text) };
+    let item = Item { u: None, g: value_or_null(GROUPS, rng), t: Some(text) };
     match rng.below(2) {
         0 => Op::ItemInsert { row, item },
         _ => Op::ItemUpdate { row, to: ItemChange::T(item.t) },
@@ -460,8 +470,8 @@ fn read_inserted(_: u16, _: u64, _: u64, _: &mut Rng) -> Op {
 }
 
 fn batch_insert(client: u16, k: u64, _: u64, rng: &mut Rng) -> Op {
-    let most = *rng.choose(&[10, 100, 3_000]).expect("not empty");
-    Op::BatchInsert { batch: unique(client, k), rows: rng.range(1, most) }
+    let max = *rng.choose(&[10, 100, 3_000]).expect("not empty");
+    Op::BatchInsert { batch: unique(client, k), rows: rng.range(1, max) }
 }
 
 fn batch_read(_: u16, _: u64, _: u64, _: &mut Rng) -> Op {
@@ -492,20 +502,20 @@ fn message(client: u16, k: u64, _: u64, rng: &mut Rng) -> Op {
 }
 
 fn settings(_: u16, _: u64, _: u64, rng: &mut Rng) -> Op {
-    Op::Settings { steps: draw_settings(rng) }
+    Op::Settings { steps: generate_settings(rng) }
 }
 
-fn take_number(_: u16, _: u64, _: u64, _: &mut Rng) -> Op {
+fn next_value(_: u16, _: u64, _: u64, _: &mut Rng) -> Op {
     Op::TakeNumber
 }
 
-fn family(client: u16, k: u64, _: u64, rng: &mut Rng) -> Op {
+fn foreign_key_change(client: u16, k: u64, _: u64, rng: &mut Rng) -> Op {
     let p = rng.below(PARENTS) as i64;
     let change = match rng.below(8) {
-        0 | 1 => FamilyChange::AddParent(p),
-        2 | 3 => FamilyChange::RemoveParent(p),
-        4 => FamilyChange::RemoveChildren(p),
-        _ => FamilyChange::AddChild { id: unique(client, k), p },
+        0 | 1 => ForeignKeyChange::AddParent(p),
+        2 | 3 => ForeignKeyChange::RemoveParent(p),
+        4 => ForeignKeyChange::RemoveChildren(p),
+        _ => ForeignKeyChange::AddChild { id: unique(client, k), p },
     };
     Op::Family { change }
 }
@@ -546,11 +556,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_client_looks_at_the_rows_it_changed_last() {
-        let weights = Weights { of: vec![(1, own_update), (3, read)], keys: 2 };
+    fn client_finally_reads_the_rows_it_updated() {
+        let weights = Weights { generators: vec![(1, own_update), (3, read)], keys: 2 };
         let mut rng = Rng::from_u64(1);
         let mut ops: Vec<Op> = (0..40).map(|k| weights.op(1, k, &mut rng)).collect();
-        look_last(&mut ops);
+        append_final_reads(&mut ops);
         let changed: BTreeSet<u64> = ops.iter().filter_map(own_row_written).collect();
         let last: Vec<Op> = changed.iter().map(|row| Op::OwnRead { row: *row }).collect();
         assert!(!last.is_empty() && ops.ends_with(&last), "{ops:?}");

@@ -6,7 +6,7 @@ use std::fmt::Write;
 use basalt_core::runtime::Trace;
 
 use super::op::{Item, ItemChange, Op};
-use super::transaction::{Fact, Transaction};
+use super::transaction::{MicroOp, Transaction};
 
 /// The result of a read as (key, value) pairs in key order. A row with several values has one pair
 /// per value. For a write with a variable row count, the only key is that count.
@@ -66,15 +66,15 @@ pub struct Entry {
 /// order without ties.
 #[derive(Clone, Copy, Debug)]
 pub struct Operation<'a> {
-    pub begun: &'a Entry,
-    pub begun_at: u64,
+    pub invocation: &'a Entry,
+    pub invoked_at: u64,
     /// The completion and its position, or `None` if the operation never completed.
-    pub ended: Option<(&'a Entry, u64)>,
+    pub completion: Option<(&'a Entry, u64)>,
 }
 
 impl<'a> Operation<'a> {
     pub fn outcome(&self) -> Option<&'a Outcome> {
-        self.ended.map(|(entry, _)| &entry.outcome)
+        self.completion.map(|(entry, _)| &entry.outcome)
     }
 }
 
@@ -109,7 +109,7 @@ impl History {
 
     /// Builds a history of non-overlapping operations from (client, operation, outcome) tuples.
     #[cfg(test)]
-    pub fn one_by_one(operations: impl IntoIterator<Item = (u16, Op, Outcome)>) -> History {
+    pub fn sequential(operations: impl IntoIterator<Item = (u16, Op, Outcome)>) -> History {
         let mut history = History::default();
         for (time_ns, (client, op, outcome)) in (0u64..).zip(operations) {
             let process = time_ns as u32;
@@ -127,9 +127,9 @@ impl History {
         for (at, entry) in (1u64..).zip(&self.entries) {
             if entry.outcome == Outcome::Invoked {
                 open.insert(entry.process, operations.len());
-                operations.push(Operation { begun: entry, begun_at: at, ended: None });
+                operations.push(Operation { invocation: entry, invoked_at: at, completion: None });
             } else if let Some(k) = open.remove(&entry.process) {
-                operations[k].ended = Some((entry, at));
+                operations[k].completion = Some((entry, at));
             }
         }
         operations
@@ -167,15 +167,15 @@ impl History {
 }
 
 fn edn_facts(transaction: Transaction, rows: Option<&[(i64, Option<i64>)]>) -> String {
-    let fact = |fact: &Fact| match fact {
-        Fact::Append { key, element } => format!("[:append {key} {element}]"),
-        Fact::Read { key, list: None } => format!("[:r {key} nil]"),
-        Fact::Read { key, list: Some(list) } => {
+    let fact = |fact: &MicroOp| match fact {
+        MicroOp::Append { key, element } => format!("[:append {key} {element}]"),
+        MicroOp::Read { key, list: None } => format!("[:r {key} nil]"),
+        MicroOp::Read { key, list: Some(list) } => {
             let list: Vec<String> = list.iter().map(i64::to_string).collect();
             format!("[:r {key} [{}]]", list.join(" "))
         }
     };
-    let facts: Vec<String> = transaction.facts(rows).iter().map(fact).collect();
+    let facts: Vec<String> = transaction.micro_ops(rows).iter().map(fact).collect();
     format!("[{}]", facts.join(" "))
 }
 

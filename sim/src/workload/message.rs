@@ -7,8 +7,8 @@ use basalt_core::pgwire::client::{self, BindRequest, Reply, ResultEnd};
 use bytes::BytesMut;
 use serde::{Deserialize, Serialize};
 
-use super::multi_statement::{PASSING, UNKNOWN};
-use super::wire::{Answer, Tight};
+use super::multi_statement::{AMBIGUOUS_SQLSTATES, TRANSIENT_SQLSTATES};
+use super::wire::{Response, TightLimit};
 
 /// A pattern of statements that are sent together.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -28,7 +28,7 @@ pub enum Message {
 /// The number of consecutive row IDs reserved for one message.
 pub const MESSAGE_IDS: i64 = 3;
 
-const FAILS: &str = "SELECT 1 / 0";
+const FAILING_STATEMENT: &str = "SELECT 1 / 0";
 
 impl Message {
     pub const ALL: [Message; 4] =
@@ -36,7 +36,7 @@ impl Message {
 
     /// Returns the row IDs that the message commits atomically if it is executed, given its first
     /// ID.
-    pub fn added(self, first: i64) -> Vec<i64> {
+    pub fn committed_ids(self, first: i64) -> Vec<i64> {
         match self {
             Message::Whole => (first..first + MESSAGE_IDS).collect(),
             Message::FailsLast | Message::FailsBetween => Vec::new(),
@@ -44,27 +44,27 @@ impl Message {
         }
     }
 
-    fn texts(self, first: i64) -> Vec<String> {
+    fn statements(self, first: i64) -> Vec<String> {
         let insert = |k: i64| format!("INSERT INTO inserted (id) VALUES ({})", first + k);
-        let fails = || FAILS.to_owned();
+        let fails = || FAILING_STATEMENT.to_owned();
         match self {
             Message::Whole => vec![insert(0), insert(1), insert(2)],
             Message::FailsLast => vec![insert(0), insert(1), fails()],
             Message::FailsBetween => vec![insert(0), fails(), insert(1)],
             Message::FailsBehindCommit => {
-                let [leave, begin, commit] = ["ROLLBACK", "BEGIN", "COMMIT"].map(str::to_owned);
+                let [rollback, begin, commit] = ["ROLLBACK", "BEGIN", "COMMIT"].map(str::to_owned);
                 // Roll back first, because an earlier attempt may have left its transaction block
                 // open.
-                vec![leave, begin, insert(0), commit, insert(1), fails()]
+                vec![rollback, begin, insert(0), commit, insert(1), fails()]
             }
         }
     }
 
     /// Encodes the statements, either as one simple query or as extended protocol messages followed
     /// by a single `Sync`.
-    pub fn say(self, first: i64, is_one_text: bool, out: &mut BytesMut) {
-        let texts = self.texts(first);
-        if is_one_text {
+    pub fn encode(self, first: i64, is_simple_query: bool, out: &mut BytesMut) {
+        let texts = self.statements(first);
+        if is_simple_query {
             return client::query(out, &texts.join("; "));
         }
         for text in &texts {
@@ -80,10 +80,14 @@ impl Message {
     /// # Errors
     ///
     /// Fails if a correct server cannot send this reply.
-    pub fn answer(self, reply: &Reply, tight: Option<Tight>) -> Result<Answer, String> {
+    pub fn interpret_reply(
+        self,
+        reply: &Reply,
+        tight_limit: Option<TightLimit>,
+    ) -> Result<Response, String> {
         let Some(error) = &reply.error else {
             return match self {
-                Message::Whole => Ok(Answer::Rows(Vec::new())),
+                Message::Whole => Ok(Response::Rows(Vec::new())),
                 _ => Err("a statement that must fail succeeded".to_owned()),
             };
         };
@@ -93,15 +97,17 @@ impl Message {
             .iter()
             .any(|result| matches!(&result.end, ResultEnd::Complete(tag) if tag == "COMMIT"));
         match code.as_str() {
-            "22012" if self != Message::Whole => Ok(Answer::Rows(Vec::new())),
+            "22012" if self != Message::Whole => Ok(Response::Rows(Vec::new())),
             // The explicit transaction committed, and the rest was meant to fail anyway.
-            _ if has_committed => Ok(Answer::Rows(Vec::new())),
-            _ if UNKNOWN.contains(&code.as_str()) => Ok(Answer::Unknown { code, message }),
-            "53200" | "54000" if tight.is_some() => {
-                Ok(Answer::Refused { code, message, retry: true })
+            _ if has_committed => Ok(Response::Rows(Vec::new())),
+            _ if AMBIGUOUS_SQLSTATES.contains(&code.as_str()) => {
+                Ok(Response::Unknown { code, message })
             }
-            _ if PASSING.contains(&code.as_str()) => {
-                Ok(Answer::Refused { code, message, retry: true })
+            "53200" | "54000" if tight_limit.is_some() => {
+                Ok(Response::Failed { code, message, retry: true })
+            }
+            _ if TRANSIENT_SQLSTATES.contains(&code.as_str()) => {
+                Ok(Response::Failed { code, message, retry: true })
             }
             _ => Err(format!("{self:?} failed: {error}")),
         }

@@ -21,19 +21,23 @@ mod snapshot;
 mod transaction;
 mod wire;
 
-pub use client::{ANSWER_NS_MAX, Client, Move, Role, Situation};
+pub use client::{Client, ClientAction, ClientContext, RESPONSE_NS_MAX, Role};
 pub use generate::{
-    Mix, draw_bank, draw_bulk, draw_bulk_blocks, draw_clients, draw_fill, draw_followers, draw_hot,
-    draw_truncations, draw_visitors,
+    WorkloadMix, add_bulk_transactions, add_followers, add_truncations, generate_bank,
+    generate_bulk, generate_clients, generate_fill, generate_hot, generate_sequence_fk_clients,
 };
 pub use history::{BlockReads, Entry, History, Operation, Outcome, Rows};
 pub use message::{MESSAGE_IDS, Message};
 pub use op::{
-    ACCOUNT_START, ACCOUNTS, ATTEMPT_SHIFT, FamilyChange, ITEM_ROWS, Item, ItemChange, ItemKey,
+    ACCOUNT_START, ACCOUNTS, ATTEMPT_SHIFT, ForeignKeyChange, ITEM_ROWS, Item, ItemChange, ItemKey,
     OWN_MODULUS, Op, PAIRS, REGISTERS, SchemaChange, own_row_next,
 };
-pub use pg::{KEYS_PER_CLIENT, PASSWORD, PgWire, ROWS_OF_SETUP, own_keys};
-pub use transaction::{Ending, Fact, Step, Transaction, draw_slow_transactions, draw_transactions};
+pub use pg::{KEYS_PER_CLIENT, PASSWORD, PgWire, SETUP_ROWS, own_keys};
+pub use transaction::{
+    Ending, MicroOp, Step, Transaction, add_slow_transactions, generate_transactions,
+};
 #[cfg(test)]
-pub use transaction::{Flaw, run_in_memory};
-pub use wire::{Answer, Extra, Manner, NoWire, Request, Said, Tight, Wire};
+pub use transaction::{EngineBug, run_in_memory};
+pub use wire::{
+    ClientProtocol, NoWire, Request, Response, ServerEvent, SessionOptions, SetupOption, TightLimit,
+};

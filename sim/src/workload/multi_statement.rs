@@ -6,7 +6,7 @@ use basalt_core::pgwire::client::{Reply, ServerError};
 
 use super::history::{BlockReads, Rows};
 use super::pg::Value;
-use super::wire::{Answer, Tight};
+use super::wire::{Response, TightLimit};
 
 /// A SQL statement with `$n` placeholders, and its parameters.
 #[derive(Debug)]
@@ -24,7 +24,7 @@ impl Statement {
 }
 
 /// The state machine of a multi-statement operation.
-pub trait Talk: Debug {
+pub trait MultiStatementOp: Debug {
     /// Returns the next statement to send. Must be called once per reply.
     fn statement(&mut self) -> Statement;
 
@@ -34,10 +34,14 @@ pub trait Talk: Debug {
     /// # Errors
     ///
     /// Fails if a correct server cannot send this reply.
-    fn hear(&mut self, reply: &Reply, tight: Option<Tight>) -> Result<Option<Answer>, String>;
+    fn on_reply(
+        &mut self,
+        reply: &Reply,
+        tight_limit: Option<TightLimit>,
+    ) -> Result<Option<Response>, String>;
 
     /// Returns whether the operation is certain to have no effect if the connection is lost now.
-    fn leaves_nothing(&self) -> bool;
+    fn aborts_on_disconnect(&self) -> bool;
 
     /// Returns the reads so far, if this is a list-append transaction block.
     fn block_reads(&self) -> Option<BlockReads> {
@@ -54,20 +58,21 @@ const COMMIT: &str = "COMMIT";
 
 /// The SQLSTATEs of transient errors, after which a retry in a new transaction may succeed. The
 /// last two report disk errors on temporary files.
-pub const PASSING: &[&str] = &["40001", "40P01", "55P03", "57014", "57P03", "53100", "58030"];
+pub const TRANSIENT_SQLSTATES: &[&str] =
+    &["40001", "40P01", "55P03", "57014", "57P03", "53100", "58030"];
 /// The SQLSTATEs after which it is unknown whether the statement committed.
-pub const UNKNOWN: &[&str] = &["08006", "08007", "40003", "57P01"];
+pub const AMBIGUOUS_SQLSTATES: &[&str] = &["08006", "08007", "40003", "57P01"];
 
 /// A transaction block that runs a fixed [`Script`].
 ///
 /// On any error, the block is rolled back and the error becomes the operation's result. The script
 /// stores the rows that it reads.
 #[derive(Debug)]
-pub struct Block<S> {
+pub struct ScriptedTransaction<S> {
     script: S,
     /// The index of the statement that is in flight or will be sent next.
     at: usize,
-    refusal: Option<Answer>,
+    failure: Option<Response>,
 }
 
 /// The statements of a [`ScriptedTransaction`], from `BEGIN` to `COMMIT`, and the checks on their
@@ -81,11 +86,11 @@ pub trait Script: Debug {
     /// # Errors
     ///
     /// Fails if the reply is inconsistent with the earlier ones.
-    fn done(&mut self, at: usize, reply: &Reply) -> Result<(), String>;
+    fn on_result(&mut self, at: usize, reply: &Reply) -> Result<(), String>;
 
     /// Returns whether some state of the data or the schema makes the script fail with this
     /// SQLSTATE.
-    fn may_be_refused(&self, _code: &str) -> bool {
+    fn may_fail_with(&self, _code: &str) -> bool {
         false
     }
 
@@ -95,7 +100,7 @@ pub trait Script: Debug {
     }
 
     /// Takes the rows that the script has read.
-    fn seen(&mut self) -> Rows;
+    fn take_rows(&mut self) -> Rows;
 
     /// Returns the average pause between statements, in microseconds.
     fn pause_us(&self) -> u32 {
@@ -103,66 +108,71 @@ pub trait Script: Debug {
     }
 }
 
-impl<S: Script> Block<S> {
-    pub fn new(script: S) -> Block<S> {
-        Block { script, at: 0, refusal: None }
+impl<S: Script> ScriptedTransaction<S> {
+    pub fn new(script: S) -> ScriptedTransaction<S> {
+        ScriptedTransaction { script, at: 0, failure: None }
     }
 
-    fn fails(
+    fn on_error(
         &mut self,
         error: &ServerError,
         is_in_block: bool,
-        tight: Option<Tight>,
-    ) -> Result<Option<Answer>, String> {
+        tight_limit: Option<TightLimit>,
+    ) -> Result<Option<Response>, String> {
         let (code, message) = (error.code().to_owned(), error.message().to_owned());
-        let has_no_room = tight.is_some() && ["53200", "54000"].contains(&code.as_str());
-        let answer = if self.script.commits(self.at) && UNKNOWN.contains(&code.as_str()) {
-            Answer::Unknown { code, message }
-        } else if self.script.may_be_refused(&code) {
-            Answer::Refused { code, message, retry: false }
-        } else if has_no_room || PASSING.contains(&code.as_str()) {
-            Answer::Refused { code, message, retry: true }
-        } else {
-            return Err(format!("statement {} of {:?} failed: {error}", self.at, self.script));
-        };
+        let hit_limit = tight_limit.is_some() && ["53200", "54000"].contains(&code.as_str());
+        let response =
+            if self.script.commits(self.at) && AMBIGUOUS_SQLSTATES.contains(&code.as_str()) {
+                Response::Unknown { code, message }
+            } else if self.script.may_fail_with(&code) {
+                Response::Failed { code, message, retry: false }
+            } else if hit_limit || TRANSIENT_SQLSTATES.contains(&code.as_str()) {
+                Response::Failed { code, message, retry: true }
+            } else {
+                return Err(format!("statement {} of {:?} failed: {error}", self.at, self.script));
+            };
         if !is_in_block {
-            return Ok(Some(answer));
+            return Ok(Some(response));
         }
-        self.refusal = Some(answer);
+        self.failure = Some(response);
         Ok(None)
     }
 }
 
-impl<S: Script> Talk for Block<S> {
+impl<S: Script> MultiStatementOp for ScriptedTransaction<S> {
     fn statement(&mut self) -> Statement {
-        match &self.refusal {
+        match &self.failure {
             Some(_) => Statement::plain("ROLLBACK"),
             None => self.script.statement(self.at).expect("the script has not finished"),
         }
     }
 
-    fn hear(&mut self, reply: &Reply, tight: Option<Tight>) -> Result<Option<Answer>, String> {
-        if let Some(refusal) = self.refusal.take() {
+    fn on_reply(
+        &mut self,
+        reply: &Reply,
+        tight_limit: Option<TightLimit>,
+    ) -> Result<Option<Response>, String> {
+        if let Some(failure) = self.failure.take() {
             return match &reply.error {
-                None => Ok(Some(refusal)),
+                None => Ok(Some(failure)),
                 Some(error) => Err(format!("ROLLBACK failed: {error}")),
             };
         }
         if let Some(error) = &reply.error {
-            return self.fails(error, reply.status != b'I', tight);
+            return self.on_error(error, reply.status != b'I', tight_limit);
         }
-        self.script.done(self.at, reply)?;
+        self.script.on_result(self.at, reply)?;
         // `COMMIT` returns the tag `ROLLBACK` if the transaction was aborted.
         if self.script.commits(self.at) && reply.tag() != Some(COMMIT) {
             return Err(format!("COMMIT returned {:?}", reply.tag()));
         }
         self.at += 1;
         let is_over = self.script.statement(self.at).is_none();
-        Ok(is_over.then(|| Answer::Rows(self.script.seen())))
+        Ok(is_over.then(|| Response::Rows(self.script.take_rows())))
     }
 
-    fn leaves_nothing(&self) -> bool {
-        self.refusal.is_some() || !self.script.commits(self.at)
+    fn aborts_on_disconnect(&self) -> bool {
+        self.failure.is_some() || !self.script.commits(self.at)
     }
 
     fn pause_us(&self) -> u32 {

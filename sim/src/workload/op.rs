@@ -128,7 +128,7 @@ pub enum Op {
     TakeNumber,
     /// Modifies one of two tables that are linked by a foreign key.
     Family {
-        change: FamilyChange,
+        change: ForeignKeyChange,
     },
     /// Counts the child rows that have no parent row.
     Orphans,
@@ -210,7 +210,7 @@ pub enum ItemKey {
 
 impl ItemKey {
     /// Returns whether a row matches the predicate, regardless of which client owns it.
-    pub fn takes(self, row: usize, item: Item) -> bool {
+    pub fn matches(self, row: usize, item: Item) -> bool {
         match self {
             ItemKey::Row(wanted) => row == wanted,
             ItemKey::U(u) => item.u == Some(u),
@@ -248,7 +248,7 @@ pub enum SchemaChange {
 /// A write to `parents` or to `children`, whose rows each reference a parent.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum FamilyChange {
+pub enum ForeignKeyChange {
     AddParent(i64),
     RemoveParent(i64),
     /// Inserts a child row with a new ID that references the parent `p`.
@@ -328,7 +328,7 @@ impl Op {
     }
 
     /// Returns whether the operation takes several round trips.
-    pub fn is_talk(self) -> bool {
+    pub fn is_multi_statement(self) -> bool {
         matches!(
             self,
             Op::Transaction(_)
@@ -340,13 +340,15 @@ impl Op {
     }
 
     /// Returns whether the operation's result is reported as rows rather than as a row count.
-    pub fn gives_rows(self) -> bool {
-        self.is_read() || self.is_talk() || matches!(self, Op::Message { .. } | Op::TakeNumber)
+    pub fn returns_rows(self) -> bool {
+        self.is_read()
+            || self.is_multi_statement()
+            || matches!(self, Op::Message { .. } | Op::TakeNumber)
     }
 
     /// Returns whether the operation only deletes rows.
     pub fn deletes(self) -> bool {
-        use FamilyChange::{RemoveChildren, RemoveParent};
+        use ForeignKeyChange::{RemoveChildren, RemoveParent};
         matches!(
             self,
             Op::ItemDelete { .. }
@@ -358,7 +360,7 @@ impl Op {
 
     /// Returns whether the operation needs additional row memory. Updates do, for the new row
     /// version.
-    pub fn adds(self) -> bool {
+    pub fn needs_memory(self) -> bool {
         match self {
             Op::Schema { change } => {
                 matches!(
@@ -378,7 +380,7 @@ impl Op {
 
     /// Returns the read with which any client can observe this write, or `None` if the checks could
     /// not verify such a read.
-    pub fn shown_by(self) -> Option<Op> {
+    pub fn observing_read(self) -> Option<Op> {
         match self {
             Op::Write { key, .. } => Some(Op::Read { key }),
             Op::PairWrite { pair, .. } => Some(Op::PairRead { pair }),
@@ -396,17 +398,17 @@ impl Op {
             | Op::OwnUpdate { .. }
             | Op::ItemInsert { .. }
             | Op::ScratchInsert { .. }
-            | Op::Family { change: FamilyChange::AddParent(_) | FamilyChange::AddChild { .. } } => {
-                1..=1
-            }
+            | Op::Family {
+                change: ForeignKeyChange::AddParent(_) | ForeignKeyChange::AddChild { .. },
+            } => 1..=1,
             Op::PairWrite { .. } | Op::Transfer { .. } => 2..=2,
             Op::BatchInsert { rows, .. } | Op::BulkInsert { rows, .. } => rows..=rows,
             Op::BulkUpdate
             | Op::BulkDelete
-            | Op::Family { change: FamilyChange::RemoveChildren(_) } => 0..=u64::MAX,
+            | Op::Family { change: ForeignKeyChange::RemoveChildren(_) } => 0..=u64::MAX,
             Op::ItemUpdate { .. }
             | Op::ItemDelete { .. }
-            | Op::Family { change: FamilyChange::RemoveParent(_) } => 0..=1,
+            | Op::Family { change: ForeignKeyChange::RemoveParent(_) } => 0..=1,
             Op::ItemDeleteGroup { .. } => 0..=ITEM_ROWS as u64,
             _ => 0..=0,
         }
@@ -420,7 +422,7 @@ impl Op {
             | Op::ScratchInsert { .. }
             | Op::ScratchBlock { .. }
             | Op::Family { .. } => 1,
-            Op::Message { message, .. } => message.added(0).len() as u64,
+            Op::Message { message, .. } => message.committed_ids(0).len() as u64,
             Op::BatchInsert { rows, .. } | Op::BulkInsert { rows, .. } => rows,
             _ => 0,
         }
@@ -451,24 +453,24 @@ impl Op {
     }
 
     /// Returns whether the operation needs the sequence or the foreign key tables.
-    pub fn is_of_visitor(self) -> bool {
+    pub fn uses_sequence_or_fk(self) -> bool {
         matches!(self, Op::TakeNumber | Op::Family { .. } | Op::Orphans)
     }
 
     /// Returns whether some state of the data or the schema makes this operation fail with SQLSTATE
     /// `code`. The checks verify whether that state was possible.
-    pub fn may_be_refused(self, code: &str) -> bool {
+    pub fn may_fail_with(self, code: &str) -> bool {
         match self {
             Op::ItemInsert { .. }
             | Op::ItemUpdate { to: ItemChange::U(_) | ItemChange::G(_), .. } => code == "23505",
             Op::ScratchInsert { .. } | Op::ScratchRead | Op::ScratchBlock { .. } => code == "42P01",
-            Op::Family { change: FamilyChange::AddParent(_) } => code == "23505",
-            Op::Family { change: FamilyChange::RemoveChildren(_) } => false,
+            Op::Family { change: ForeignKeyChange::AddParent(_) } => code == "23505",
+            Op::Family { change: ForeignKeyChange::RemoveChildren(_) } => false,
             Op::Family { .. } => code == "23503",
             Op::BulkBlock | Op::Snapshot => matches!(code, "40001" | "40P01"),
             Op::Schema { change: SchemaChange::CreateOnce } if code == "23505" => true,
-            Op::Schema { change } => code == change.refusal(),
-            Op::Transaction(transaction) => transaction.may_be_refused(code),
+            Op::Schema { change } => code == change.expected_sqlstate(),
+            Op::Transaction(transaction) => transaction.may_fail_with(code),
             // The statements run as one transaction, which can conflict.
             Op::Message { .. } => matches!(code, "40001" | "40P01"),
             _ => false,
@@ -477,18 +479,18 @@ impl Op {
 }
 
 /// The SQLSTATE for adding a primary key to a table that already has one.
-pub const HAS_KEY: &str = "42P16";
+pub const DUPLICATE_PRIMARY_KEY: &str = "42P16";
 
 impl SchemaChange {
     /// Returns the SQLSTATE that this statement fails with if the object to create already exists
     /// or the object to change does not.
-    pub fn refusal(self) -> &'static str {
+    pub fn expected_sqlstate(self) -> &'static str {
         match self {
             SchemaChange::CreateScratch
             | SchemaChange::CreateIndex
             | SchemaChange::CreateUnique
             | SchemaChange::CreateOnce => "42P07",
-            SchemaChange::KeyInserted => HAS_KEY,
+            SchemaChange::KeyInserted => DUPLICATE_PRIMARY_KEY,
             SchemaChange::DropIndex | SchemaChange::DropUnique | SchemaChange::DropOnce => "42704",
             _ => "42P01",
         }
@@ -505,7 +507,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_text_is_as_long_as_its_number_says_and_starts_with_it() {
+    fn text_starts_with_its_id_and_has_the_encoded_length() {
         for bytes in [0, 30, 1_000, TEXT_BYTES_MAX] {
             let number = text_number(bytes, 12_345);
             let text = text(number);

@@ -24,28 +24,32 @@ use std::sync::LazyLock;
 use basalt_core::pgwire::client::{
     self, BindRequest, Client as PgClient, ClientEvent, Login, Reply, ServerError,
 };
-use basalt_core::storage::Demand;
+use basalt_core::runtime::memory::MemoryDemand;
 use bytes::{Bytes, BytesMut};
 
-use super::bulk::{self, BulkBlock};
-use super::ddl::ScratchBlock;
-use super::multi_statement::{Block, PASSING, Statement, Talk, UNKNOWN};
+use super::bulk::{self, BulkScript};
+use super::ddl::ScratchScript;
 use super::history::BlockReads;
-use super::op::{
-    ACCOUNT_START, ACCOUNTS, BATCH_ROWS_MAX, FamilyChange, GROUPS, HAS_KEY, Item, ItemChange,
-    ItemKey, OWN_MODULUS, Op, PAIRS, REGISTERS, SchemaChange, UNIQUES, text,
+use super::multi_statement::{
+    AMBIGUOUS_SQLSTATES, MultiStatementOp, ScriptedTransaction, Statement, TRANSIENT_SQLSTATES,
 };
-use super::settings::SettingsTalk;
-use super::snapshot::Snapshot;
-use super::transaction::{Conversation, LISTS_OF_SETUP, Step, Transaction, group_of};
-use super::wire::{Answer, Extra, Manner, Request, Said, Tight, Wire};
+use super::op::{
+    ACCOUNT_START, ACCOUNTS, BATCH_ROWS_MAX, DUPLICATE_PRIMARY_KEY, ForeignKeyChange, GROUPS, Item,
+    ItemChange, ItemKey, OWN_MODULUS, Op, PAIRS, REGISTERS, SchemaChange, UNIQUES, text,
+};
+use super::settings::SettingsOp;
+use super::snapshot::SnapshotScript;
+use super::transaction::{SETUP_LISTS, Step, Transaction, TransactionDriver, group_of};
+use super::wire::{
+    ClientProtocol, Request, Response, ServerEvent, SessionOptions, SetupOption, TightLimit,
+};
 
 /// The maximum number of clients that have private rows.
 const CLIENTS_MAX: u64 = 40;
 pub const OWN_ROWS: u64 = 3;
 
 /// The number of rows in the largest table after setup.
-pub const ROWS_OF_SETUP: u64 = CLIENTS_MAX * OWN_ROWS;
+pub const SETUP_ROWS: u64 = CLIENTS_MAX * OWN_ROWS;
 /// The size of each client's key range. A client's keys start at its ID times this value.
 pub const KEYS_PER_CLIENT: i64 = 1_000;
 /// The number of final catalog reads. Each uses a new connection, so together they are likely to
@@ -55,7 +59,7 @@ const CATALOG_READS: usize = 4;
 /// The first list element of the final writes, which is above all elements in any plan. Each client
 /// reserves `ELEMENTS_PER_CLIENT` elements for its retries.
 const FIRST_FINAL_ELEMENT: u32 = 1_000_000;
-const ELEMENTS_A_CLIENT: u32 = 40_000;
+const ELEMENTS_PER_CLIENT: u32 = 40_000;
 
 /// The client side of one PostgreSQL protocol connection.
 #[derive(Debug)]
@@ -63,39 +67,39 @@ pub struct PgWire {
     client: PgClient,
     /// The requests that are awaiting a reply, each with its encoded size in bytes.
     in_flight: VecDeque<(Request, u64)>,
-    prepared: Prepared,
+    prepared: StatementCache,
     /// The client ID and the multi-statement operation in progress, which is never pipelined.
-    talk: Option<(u16, Box<dyn Talk>)>,
-    manner: Manner,
+    multi_statement: Option<(u16, Box<dyn MultiStatementOp>)>,
+    options: SessionOptions,
     /// `Some` while the session's timeouts are being set after the handshake. Holds whether the
     /// handshake included a warning.
-    greeted: Option<bool>,
+    handshake_warned: Option<bool>,
 }
 
 /// The named prepared statements of one connection, keyed by SQL text.
 #[derive(Debug, Default)]
-struct Prepared {
+struct StatementCache {
     names: BTreeMap<&'static str, String>,
     /// The statement that the latest request prepared, if it prepared one.
-    fresh: Option<&'static str>,
+    just_prepared: Option<&'static str>,
     /// The number of statements prepared so far, used to generate unique names.
-    made: u32,
+    count: u32,
 }
 
-impl Prepared {
+impl StatementCache {
     /// Encodes the execution of a statement, preparing it first if necessary. A read fetches its
     /// result in two parts, to exercise suspended portals.
-    fn ask(
+    fn execute(
         &mut self,
         (sql, parameters): (&'static str, Vec<Value>),
         is_read: bool,
         out: &mut BytesMut,
     ) {
-        self.fresh = None;
+        self.just_prepared = None;
         let name = self.names.entry(sql).or_insert_with(|| {
-            self.made += 1;
-            self.fresh = Some(sql);
-            let name = format!("s{}", self.made);
+            self.count += 1;
+            self.just_prepared = Some(sql);
+            let name = format!("s{}", self.count);
             client::parse(out, &name, sql, &[]);
             name
         });
@@ -111,8 +115,8 @@ impl Prepared {
 
     /// Forgets the most recently prepared statement after an error, because its `Parse` may have
     /// failed.
-    fn failed(&mut self) {
-        if let Some(sql) = self.fresh.take() {
+    fn on_error(&mut self) {
+        if let Some(sql) = self.just_prepared.take() {
             self.names.remove(sql);
         }
     }
@@ -159,26 +163,26 @@ impl From<Option<i64>> for Value {
     }
 }
 
-impl Wire for PgWire {
-    fn new(name: &str, manner: Manner) -> PgWire {
-        let password = manner.has_password.then_some(PASSWORD);
+impl ClientProtocol for PgWire {
+    fn new(name: &str, options: SessionOptions) -> PgWire {
+        let password = options.has_password.then_some(PASSWORD);
         let login = Login { user: "admin", database: "basalt", password, nonce: name };
         PgWire {
             client: PgClient::new(login),
             in_flight: VecDeque::new(),
-            prepared: Prepared::default(),
-            talk: None,
-            manner,
-            greeted: None,
+            prepared: StatementCache::default(),
+            multi_statement: None,
+            options,
+            handshake_warned: None,
         }
     }
 
-    fn setup_steps(extras: &[Extra]) -> Vec<usize> {
+    fn setup_steps(extras: &[SetupOption]) -> Vec<usize> {
         let is_needed = |step: &usize| SETUP[*step].0.is_none_or(|extra| extras.contains(&extra));
         (0..SETUP.len()).filter(is_needed).collect()
     }
 
-    fn audit(extras: &[Extra]) -> Vec<Op> {
+    fn final_reads(extras: &[SetupOption]) -> Vec<Op> {
         let pairs = (0..PAIRS).map(|pair| Op::PairRead { pair });
         let registers = (0..REGISTERS).map(|key| Op::Read { key });
         let groups = (0..GROUPS).flat_map(|g| [ItemKey::Group(g), ItemKey::GroupByScan(g)]);
@@ -186,8 +190,11 @@ impl Wire for PgWire {
         let items = groups.chain(uniques).chain([ItemKey::All]).map(|by| Op::ItemRead { by });
         let all = [Op::ReadInserted, Op::BankRead, Op::OwnReadAll, Op::BatchRead];
         let catalog = std::iter::repeat_n(Op::CatalogRead, CATALOG_READS);
-        let lists = [Op::Transaction(Transaction::alone(0, Step::ReadAll))];
-        let some = [(Extra::Bulk, Op::BulkReadAll), (Extra::Visitors, Op::Orphans)];
+        let lists = [Op::Transaction(Transaction::autocommit(0, Step::ReadAll))];
+        let some = [
+            (SetupOption::Bulk, Op::BulkReadAll),
+            (SetupOption::SequenceAndForeignKey, Op::Orphans),
+        ];
         let some = some.into_iter().filter(|(extra, _)| extras.contains(extra));
         let lists = lists.into_iter().chain(some.map(|(_, op)| op));
         registers.chain(pairs).chain(all).chain(items).chain(lists).chain(catalog).collect()
@@ -197,8 +204,9 @@ impl Wire for PgWire {
         let (from, to) = (key % ACCOUNTS, (key + 1) % ACCOUNTS);
         // NULL values cannot violate a unique constraint.
         let item = Item { u: None, g: None, t: None };
-        let append = Step::Append((key % u64::from(LISTS_OF_SETUP)) as u8);
-        let append = Transaction::alone(FIRST_FINAL_ELEMENT + client * ELEMENTS_A_CLIENT, append);
+        let append = Step::Append((key % u64::from(SETUP_LISTS)) as u8);
+        let append =
+            Transaction::autocommit(FIRST_FINAL_ELEMENT + client * ELEMENTS_PER_CLIENT, append);
         let change = changes_schema.then_some(Op::Schema { change: SchemaChange::AlterLists });
         let writes = [
             Op::Write { key, value },
@@ -211,28 +219,28 @@ impl Wire for PgWire {
         change.into_iter().chain(writes).collect()
     }
 
-    fn greet(&mut self, out: &mut Vec<u8>) {
+    fn start_handshake(&mut self, out: &mut Vec<u8>) {
         let mut buffer = BytesMut::new();
         self.client.startup(&mut buffer);
         out.extend_from_slice(&buffer);
     }
 
-    fn ask(&mut self, client: u16, request: Request, out: &mut Vec<u8>) {
+    fn send_request(&mut self, client: u16, request: Request, out: &mut Vec<u8>) {
         let mut buffer = BytesMut::new();
         match request {
             Request::Setup(step) => client::query(&mut buffer, &SETUP[step].1),
             Request::Op(Op::Message { first, message }) => {
-                message.say(first, client.is_multiple_of(4), &mut buffer);
+                message.encode(first, client.is_multiple_of(4), &mut buffer);
             }
-            Request::Op(op) if op.is_talk() => {
-                let mut talk = talk_of(client, op);
-                self.say(client, talk.statement(), &mut buffer);
-                self.talk = Some((client, talk));
+            Request::Op(op) if op.is_multi_statement() => {
+                let mut operation = start_multi_statement(client, op);
+                self.encode_statement(client, operation.statement(), &mut buffer);
+                self.multi_statement = Some((client, operation));
             }
             Request::Op(op) => {
                 let (sql, parameters) = statement(client, op);
                 let statement = Statement { sql, parameters, is_read: op.is_read() };
-                self.say(client, statement, &mut buffer);
+                self.encode_statement(client, statement, &mut buffer);
             }
         }
         self.in_flight.push_back((request, buffer.len() as u64));
@@ -243,59 +251,59 @@ impl Wire for PgWire {
         client % 4 == 1
     }
 
-    fn go_on(&mut self, out: &mut Vec<u8>) {
-        let Some((client, talk)) = &mut self.talk else { return };
-        let (client, statement) = (*client, talk.statement());
+    fn send_next_statement(&mut self, out: &mut Vec<u8>) {
+        let Some((client, operation)) = &mut self.multi_statement else { return };
+        let (client, statement) = (*client, operation.statement());
         let mut buffer = BytesMut::new();
-        self.say(client, statement, &mut buffer);
+        self.encode_statement(client, statement, &mut buffer);
         out.extend_from_slice(&buffer);
     }
 
     fn block_reads(&self) -> Option<BlockReads> {
-        self.talk.as_ref().and_then(|(_, talk)| talk.block_reads())
+        self.multi_statement.as_ref().and_then(|(_, operation)| operation.block_reads())
     }
 
-    fn leaves_nothing(&self) -> bool {
-        self.talk.as_ref().is_some_and(|(_, talk)| talk.leaves_nothing())
+    fn aborts_on_disconnect(&self) -> bool {
+        self.multi_statement.as_ref().is_some_and(|(_, operation)| operation.aborts_on_disconnect())
     }
 
-    fn feed(&mut self, bytes: &[u8], out: &mut Vec<u8>) -> Result<Vec<Said>, String> {
+    fn feed(&mut self, bytes: &[u8], out: &mut Vec<u8>) -> Result<Vec<ServerEvent>, String> {
         let mut buffer = BytesMut::new();
         self.client
             .receive(Bytes::copy_from_slice(bytes), &mut buffer)
             .map_err(|error| format!("protocol violation by the server: {error}"))?;
         out.extend_from_slice(&buffer);
-        let mut said = Vec::new();
+        let mut events = Vec::new();
         while let Some(event) = self.client.event() {
-            said.push(match event {
+            events.push(match event {
                 ClientEvent::Ready => {
-                    let warned = !self.client.greeting().is_empty();
-                    let Some(ms) = self.manner.timeout_ms else {
-                        said.push(Said::Ready { warned });
+                    let warned = !self.client.startup_notices().is_empty();
+                    let Some(ms) = self.options.timeout_ms else {
+                        events.push(ServerEvent::Ready { warned });
                         continue;
                     };
                     let mut buffer = BytesMut::new();
                     client::query(&mut buffer, &set_timeouts(ms));
                     out.extend_from_slice(&buffer);
-                    self.greeted = Some(warned);
+                    self.handshake_warned = Some(warned);
                     continue;
                 }
                 ClientEvent::Closed(error) => {
-                    let too_long = error.code() == "08P01" && self.asked_too_long();
-                    let undone = error.code() == "40001" || too_long || self.leaves_nothing();
+                    let too_long = error.code() == "08P01" && self.has_oversized_request();
+                    let undone = error.code() == "40001" || too_long || self.aborts_on_disconnect();
                     let why = format!("{} {}", error.code(), error.message());
-                    Said::Goodbye { why, undone }
+                    ServerEvent::Closed { why, undone }
                 }
-                ClientEvent::Reply(reply) => self.replied(&reply)?,
+                ClientEvent::Reply(reply) => self.on_reply(&reply)?,
             });
         }
-        Ok(said)
+        Ok(events)
     }
 }
 
 impl PgWire {
     /// Encodes a statement in the protocol variant that belongs to this client ID.
-    fn say(&mut self, client: u16, statement: Statement, out: &mut BytesMut) {
+    fn encode_statement(&mut self, client: u16, statement: Statement, out: &mut BytesMut) {
         let Statement { sql, parameters, is_read } = statement;
         match client % 4 {
             0 => client::query(out, &inline(sql, &parameters)),
@@ -304,54 +312,54 @@ impl PgWire {
                 let texts: Vec<_> = texts.iter().map(Option::as_deref).collect();
                 client::extended_query(out, sql, &texts);
             }
-            _ => self.prepared.ask((sql, parameters), is_read, out),
+            _ => self.prepared.execute((sql, parameters), is_read, out),
         }
     }
 
-    fn replied(&mut self, reply: &Reply) -> Result<Said, String> {
-        if let Some(warned) = self.greeted.take() {
+    fn on_reply(&mut self, reply: &Reply) -> Result<ServerEvent, String> {
+        if let Some(warned) = self.handshake_warned.take() {
             return match &reply.error {
-                None => Ok(Said::Ready { warned }),
-                Some(error) if error.code() == CANCELLED && self.manner.is_interrupted => {
-                    Ok(Said::Goodbye { why: error.to_string(), undone: true })
+                None => Ok(ServerEvent::Ready { warned }),
+                Some(error) if error.code() == QUERY_CANCELED && self.options.may_be_canceled => {
+                    Ok(ServerEvent::Closed { why: error.to_string(), undone: true })
                 }
                 Some(error) => Err(format!("could not set the timeouts: {error}")),
             };
         }
         if let Some(error) = &reply.error {
-            self.prepared.failed();
-            if error.code() == CANCELLED && !self.may_be_cancelled() {
+            self.prepared.on_error();
+            if error.code() == QUERY_CANCELED && !self.may_be_canceled() {
                 return Err(format!("unexpected cancellation: {error}"));
             }
         }
-        if let Some((_, talk)) = &mut self.talk {
-            let Some(answer) = talk.hear(reply, self.manner.tight)? else {
-                return Ok(Said::Pausing { us: talk.pause_us() });
+        if let Some((_, operation)) = &mut self.multi_statement {
+            let Some(answer) = operation.on_reply(reply, self.options.tight_limit)? else {
+                return Ok(ServerEvent::StatementDone { us: operation.pause_us() });
             };
-            self.talk = None;
+            self.multi_statement = None;
             self.in_flight.clear();
-            return Ok(Said::Answer(answer));
+            return Ok(ServerEvent::Response(answer));
         }
         let Some((request, _)) = self.in_flight.pop_front() else {
             return Err(format!("reply without a request: {reply:?}"));
         };
-        Ok(Said::Answer(answer(request, reply, self.manner.tight)?))
+        Ok(ServerEvent::Response(interpret_reply(request, reply, self.options.tight_limit)?))
     }
 
-    fn may_be_cancelled(&self) -> bool {
-        self.manner.is_interrupted || self.manner.timeout_ms.is_some()
+    fn may_be_canceled(&self) -> bool {
+        self.options.may_be_canceled || self.options.timeout_ms.is_some()
     }
 
     /// Returns whether a request in flight exceeds the message size limit. The server executes
     /// neither that request nor any later one.
-    fn asked_too_long(&self) -> bool {
-        let Some(Tight::Message { bytes }) = self.manner.tight else { return false };
+    fn has_oversized_request(&self) -> bool {
+        let Some(TightLimit::Message { bytes }) = self.options.tight_limit else { return false };
         self.in_flight.iter().any(|(_, asked)| *asked > bytes)
     }
 }
 
 /// The SQLSTATE of a statement that was canceled or timed out.
-const CANCELLED: &str = "57014";
+const QUERY_CANCELED: &str = "57014";
 
 fn set_timeouts(ms: u64) -> String {
     format!(
@@ -361,13 +369,15 @@ fn set_timeouts(ms: u64) -> String {
 }
 
 /// Creates the state machine for a multi-statement operation.
-fn talk_of(client: u16, op: Op) -> Box<dyn Talk> {
+fn start_multi_statement(client: u16, op: Op) -> Box<dyn MultiStatementOp> {
     match op {
-        Op::Transaction(transaction) => Box::new(Conversation::new(transaction)),
-        Op::ScratchBlock { id, pause_us } => Box::new(Block::new(ScratchBlock::new(id, pause_us))),
-        Op::BulkBlock => Box::new(Block::new(BulkBlock::new(client))),
-        Op::Snapshot => Box::new(Block::new(Snapshot::default())),
-        Op::Settings { steps } => Box::new(SettingsTalk::new(steps)),
+        Op::Transaction(transaction) => Box::new(TransactionDriver::new(transaction)),
+        Op::ScratchBlock { id, pause_us } => {
+            Box::new(ScriptedTransaction::new(ScratchScript::new(id, pause_us)))
+        }
+        Op::BulkBlock => Box::new(ScriptedTransaction::new(BulkScript::new(client))),
+        Op::Snapshot => Box::new(ScriptedTransaction::new(SnapshotScript::default())),
+        Op::Settings { steps } => Box::new(SettingsOp::new(steps)),
         other => unreachable!("{other:?} is a single request"),
     }
 }
@@ -384,9 +394,9 @@ pub fn own_keys() -> impl Iterator<Item = i64> {
 
 /// The setup statements, each with the option that enables it, or `None` if it always runs. Every
 /// statement is safe to retry.
-static SETUP: LazyLock<Vec<(Option<Extra>, String)>> = LazyLock::new(setup);
+static SETUP: LazyLock<Vec<(Option<SetupOption>, String)>> = LazyLock::new(setup);
 
-fn setup() -> Vec<(Option<Extra>, String)> {
+fn setup() -> Vec<(Option<SetupOption>, String)> {
     let table = |name: &str| {
         format!("CREATE TABLE IF NOT EXISTS {name} (k BIGINT PRIMARY KEY, v BIGINT NOT NULL)")
     };
@@ -395,7 +405,7 @@ fn setup() -> Vec<(Option<Extra>, String)> {
         format!("INSERT INTO {name} (k, v) VALUES {}", rows.join(", "))
     };
     let lists: Vec<String> =
-        (0..LISTS_OF_SETUP).map(|key| format!("({key}, {}, '')", group_of(key))).collect();
+        (0..SETUP_LISTS).map(|key| format!("({key}, {}, '')", group_of(key))).collect();
     let items = "CREATE TABLE IF NOT EXISTS items (k BIGINT PRIMARY KEY, u BIGINT UNIQUE, g BIGINT, t TEXT)";
     let always = vec![
         format!("ALTER USER admin WITH PASSWORD '{PASSWORD}'"),
@@ -418,28 +428,31 @@ fn setup() -> Vec<(Option<Extra>, String)> {
     ];
     let bulk = "CREATE TABLE IF NOT EXISTS bulk (id BIGINT PRIMARY KEY, c BIGINT NOT NULL, n BIGINT NOT NULL)";
     let some = [
-        (Extra::Bulk, bulk),
-        (Extra::Bulk, "CREATE INDEX IF NOT EXISTS bulk_c ON bulk (c)"),
-        (Extra::Visitors, "CREATE SEQUENCE IF NOT EXISTS numbers"),
-        (Extra::Visitors, "CREATE TABLE IF NOT EXISTS parents (p BIGINT PRIMARY KEY)"),
+        (SetupOption::Bulk, bulk),
+        (SetupOption::Bulk, "CREATE INDEX IF NOT EXISTS bulk_c ON bulk (c)"),
+        (SetupOption::SequenceAndForeignKey, "CREATE SEQUENCE IF NOT EXISTS numbers"),
         (
-            Extra::Visitors,
+            SetupOption::SequenceAndForeignKey,
+            "CREATE TABLE IF NOT EXISTS parents (p BIGINT PRIMARY KEY)",
+        ),
+        (
+            SetupOption::SequenceAndForeignKey,
             "CREATE TABLE IF NOT EXISTS children (id BIGINT PRIMARY KEY, p BIGINT NOT NULL REFERENCES parents)",
         ),
         // Smaller batches mean more migrations, with more client activity between them.
-        (Extra::MovingBuckets, "ALTER SYSTEM SET governor_buckets_at_once = 100"),
-        (Extra::MovingBuckets, "ALTER SYSTEM SET governor_balance_leaders_period = 1"),
-        (Extra::FixedLeaders, "ALTER SYSTEM SET governor_balance_leaders_period = 0"),
+        (SetupOption::MovingBuckets, "ALTER SYSTEM SET governor_buckets_at_once = 100"),
+        (SetupOption::MovingBuckets, "ALTER SYSTEM SET governor_balance_leaders_period = 1"),
+        (SetupOption::FixedLeaders, "ALTER SYSTEM SET governor_balance_leaders_period = 0"),
     ];
     let always = always.into_iter().map(|step| (None, step));
     // These run first, so that `IF NOT EXISTS` skips the default definitions.
-    let instead = [
-        (Extra::Keyless, "CREATE TABLE IF NOT EXISTS inserted (id BIGINT NOT NULL)"),
-        (Extra::SpreadItems, items),
+    let overrides = [
+        (SetupOption::Keyless, "CREATE TABLE IF NOT EXISTS inserted (id BIGINT NOT NULL)"),
+        (SetupOption::ShardedItems, items),
     ];
-    let [instead, some] = [&instead[..], &some]
+    let [overrides, some] = [&overrides[..], &some]
         .map(|steps| steps.iter().map(|(extra, step)| (Some(*extra), (*step).to_owned())));
-    instead.chain(always).chain(some).collect()
+    overrides.chain(always).chain(some).collect()
 }
 
 /// Returns the SQL text of a single-statement operation, with `$n` placeholders, and its
@@ -515,7 +528,7 @@ fn statement(client: u16, op: Op) -> (&'static str, Vec<Value>) {
             vec![part.into()],
         ),
         Op::TakeNumber => ("SELECT nextval('numbers')", vec![]),
-        Op::Family { change } => family(change),
+        Op::Family { change } => foreign_key_statement(change),
         Op::Orphans => (
             "SELECT count(*) FROM children c LEFT JOIN parents p ON p.p = c.p WHERE p.p IS NULL",
             vec![],
@@ -565,14 +578,14 @@ fn read_items(first_key: i64, by: ItemKey) -> (&'static str, Vec<i64>) {
     }
 }
 
-fn family(change: FamilyChange) -> (&'static str, Vec<i64>) {
+fn foreign_key_statement(change: ForeignKeyChange) -> (&'static str, Vec<i64>) {
     match change {
-        FamilyChange::AddParent(p) => ("INSERT INTO parents (p) VALUES ($1)", vec![p]),
-        FamilyChange::RemoveParent(p) => ("DELETE FROM parents WHERE p = $1", vec![p]),
-        FamilyChange::AddChild { id, p } => {
+        ForeignKeyChange::AddParent(p) => ("INSERT INTO parents (p) VALUES ($1)", vec![p]),
+        ForeignKeyChange::RemoveParent(p) => ("DELETE FROM parents WHERE p = $1", vec![p]),
+        ForeignKeyChange::AddChild { id, p } => {
             ("INSERT INTO children (id, p) VALUES ($1, $2)", vec![id, p])
         }
-        FamilyChange::RemoveChildren(p) => ("DELETE FROM children WHERE p = $1", vec![p]),
+        ForeignKeyChange::RemoveChildren(p) => ("DELETE FROM children WHERE p = $1", vec![p]),
     }
 }
 
@@ -604,21 +617,25 @@ fn inline(sql: &str, parameters: &[Value]) -> String {
     text
 }
 
-fn answer(request: Request, reply: &Reply, tight: Option<Tight>) -> Result<Answer, String> {
+fn interpret_reply(
+    request: Request,
+    reply: &Reply,
+    tight: Option<TightLimit>,
+) -> Result<Response, String> {
     if let Request::Op(Op::Message { message, .. }) = request {
-        return message.answer(reply, tight);
+        return message.interpret_reply(reply, tight);
     }
     if let Some(error) = &reply.error {
-        return refusal(request, error, tight);
+        return classify_error(request, error, tight);
     }
     match request {
-        Request::Setup(_) => Ok(Answer::Done { rows: 0 }),
-        Request::Op(op) if op.is_read() || op == Op::TakeNumber => rows(reply).map(Answer::Rows),
-        Request::Op(Op::Schema { .. }) => Ok(Answer::Done { rows: 0 }),
+        Request::Setup(_) => Ok(Response::Done { rows: 0 }),
+        Request::Op(op) if op.is_read() || op == Op::TakeNumber => rows(reply).map(Response::Rows),
+        Request::Op(Op::Schema { .. }) => Ok(Response::Done { rows: 0 }),
         Request::Op(_) => {
             let tag = reply.tag().unwrap_or_default();
             let count = tag.rsplit(' ').next().and_then(|word| word.parse().ok());
-            count.map(|rows| Answer::Done { rows }).ok_or(format!("a write ended with {tag:?}"))
+            count.map(|rows| Response::Done { rows }).ok_or(format!("a write ended with {tag:?}"))
         }
     }
 }
@@ -658,37 +675,43 @@ fn number(value: &Option<Bytes>) -> Result<Option<i64>, String> {
 }
 
 /// Returns whether the plan's low resource limit explains `error`.
-fn has_no_room(request: Request, error: &ServerError, tight: Tight) -> bool {
+fn is_limit_error(request: Request, error: &ServerError, tight: TightLimit) -> bool {
     match request {
         // Every setup statement fits within the limits, but it may arrive while an earlier one is
         // still replicating.
-        Request::Setup(_) => tight == Tight::Unconfirmed && error.code() == "53200",
-        Request::Op(op) if tight == Tight::Rows && op.deletes() => {
+        Request::Setup(_) => tight == TightLimit::Unreplicated && error.code() == "53200",
+        Request::Op(op) if tight == TightLimit::Rows && op.deletes() => {
             let detail = error.fields.get(&b'D').map_or("", String::as_str);
-            error.code() == "53200" && detail.ends_with(&Demand::Delete.detail_suffix())
+            error.code() == "53200" && detail.ends_with(&MemoryDemand::Delete.detail_suffix())
         }
-        Request::Op(op) => tight.refuses(op, error.code()),
+        Request::Op(op) => tight.explains(op, error.code()),
     }
 }
 
 /// Classifies an error as a definite failure or an unknown outcome. Returns `Err` if the request
 /// cannot legitimately cause this error.
-fn refusal(request: Request, error: &ServerError, tight: Option<Tight>) -> Result<Answer, String> {
+fn classify_error(
+    request: Request,
+    error: &ServerError,
+    tight: Option<TightLimit>,
+) -> Result<Response, String> {
     let (code, message) = (error.code().to_owned(), error.message().to_owned());
-    let has_no_room = tight.is_some_and(|tight| has_no_room(request, error, tight));
-    let passes = has_no_room || PASSING.contains(&code.as_str());
-    let unknown = UNKNOWN.contains(&code.as_str());
+    let hit_limit = tight.is_some_and(|tight| is_limit_error(request, error, tight));
+    let is_transient = hit_limit || TRANSIENT_SQLSTATES.contains(&code.as_str());
+    let unknown = AMBIGUOUS_SQLSTATES.contains(&code.as_str());
     match request {
         // An earlier attempt at this setup step already inserted the rows.
-        Request::Setup(_) if code == "23505" => Ok(Answer::Done { rows: 0 }),
-        Request::Op(Op::Schema { change: SchemaChange::KeyInserted }) if code == HAS_KEY => {
-            Ok(Answer::Done { rows: 0 })
+        Request::Setup(_) if code == "23505" => Ok(Response::Done { rows: 0 }),
+        Request::Op(Op::Schema { change: SchemaChange::KeyInserted })
+            if code == DUPLICATE_PRIMARY_KEY =>
+        {
+            Ok(Response::Done { rows: 0 })
         }
-        Request::Op(op) if op.may_be_refused(&code) => {
-            Ok(Answer::Refused { code, message, retry: false })
+        Request::Op(op) if op.may_fail_with(&code) => {
+            Ok(Response::Failed { code, message, retry: false })
         }
-        _ if unknown => Ok(Answer::Unknown { code, message }),
-        _ if passes => Ok(Answer::Refused { code, message, retry: true }),
+        _ if unknown => Ok(Response::Unknown { code, message }),
+        _ if is_transient => Ok(Response::Failed { code, message, retry: true }),
         _ => Err(format!("{request:?} failed: {error}")),
     }
 }
@@ -698,7 +721,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn parameters_go_into_the_text() {
+    fn parameters_are_inlined() {
         let (sql, parameters) = statement(3, Op::Transfer { from: 1, to: 4, amount: 7 });
         assert_eq!(
             inline(sql, &parameters),
@@ -707,14 +730,14 @@ mod tests {
     }
 
     #[test]
-    fn errors_say_what_became_of_the_statement() {
+    fn errors_are_classified_by_sqlstate() {
         let error = |code: &str| {
             let mut error = ServerError::default();
             error.fields.insert(b'C', code.to_owned());
-            refusal(Request::Op(Op::BankRead), &error, None)
+            classify_error(Request::Op(Op::BankRead), &error, None)
         };
-        assert!(matches!(error("40001"), Ok(Answer::Refused { retry: true, .. })));
-        assert!(matches!(error("08007"), Ok(Answer::Unknown { .. })));
+        assert!(matches!(error("40001"), Ok(Response::Failed { retry: true, .. })));
+        assert!(matches!(error("08007"), Ok(Response::Unknown { .. })));
         assert!(error("XX000").is_err(), "an internal error is a failure");
         assert!(error("42601").is_err(), "and so is a syntax error");
         assert!(error("23505").is_err(), "and a unique violation in a read");
@@ -722,41 +745,42 @@ mod tests {
     }
 
     #[test]
-    fn too_little_room_explains_only_what_it_can_lead_to() {
+    fn tight_limit_explains_only_matching_errors() {
         let add = Op::Write { key: 1, value: 2 };
         let delete = Op::ItemDelete { row: 1 };
         let drop = Op::Schema { change: SchemaChange::DropIndex };
         let read = Op::BankRead;
-        let is_explained = |tight: Tight, code: &str, op: Op, detail: &str| {
+        let is_explained = |tight: TightLimit, code: &str, op: Op, detail: &str| {
             let fields = [(b'C', code.to_owned()), (b'D', detail.to_owned())].into();
-            let told = refusal(Request::Op(op), &ServerError { fields }, Some(tight));
-            matches!(told, Ok(Answer::Refused { retry: true, .. }))
+            let response = classify_error(Request::Op(op), &ServerError { fields }, Some(tight));
+            matches!(response, Ok(Response::Failed { retry: true, .. }))
         };
         let all = |tight, code| {
             [add, delete, drop, read].map(|op| is_explained(tight, code, op, "exceed 85 %"))
         };
-        assert_eq!(all(Tight::Rows, "53200"), [true, false, false, false]);
-        assert!(is_explained(Tight::Rows, "53200", delete, "9 more exceed 95 %"));
-        assert_eq!(all(Tight::Rows, "54000"), [false; 4]);
-        assert_eq!(all(Tight::Unconfirmed, "53200"), [true, true, true, false]);
-        assert_eq!(all(Tight::Unconfirmed, "54000"), [false; 4]);
-        assert_eq!(all(Tight::Message { bytes: 9 }, "53200"), [false; 4]);
-        assert_eq!(all(Tight::Statement, "53200"), [true; 4]);
-        assert_eq!(all(Tight::Statement, "54000"), [true; 4]);
-        assert_eq!(all(Tight::Statement, "XX000"), [false; 4]);
+        assert_eq!(all(TightLimit::Rows, "53200"), [true, false, false, false]);
+        assert!(is_explained(TightLimit::Rows, "53200", delete, "9 more exceed 95 %"));
+        assert_eq!(all(TightLimit::Rows, "54000"), [false; 4]);
+        assert_eq!(all(TightLimit::Unreplicated, "53200"), [true, true, true, false]);
+        assert_eq!(all(TightLimit::Unreplicated, "54000"), [false; 4]);
+        assert_eq!(all(TightLimit::Message { bytes: 9 }, "53200"), [false; 4]);
+        assert_eq!(all(TightLimit::Statement, "53200"), [true; 4]);
+        assert_eq!(all(TightLimit::Statement, "54000"), [true; 4]);
+        assert_eq!(all(TightLimit::Statement, "XX000"), [false; 4]);
     }
 
     #[test]
-    fn only_a_long_message_is_undone_where_the_connection_ends() {
-        let undone = |tight: Option<Tight>| {
-            let mut wire = PgWire::new("c1", Manner { tight, ..Manner::default() });
+    fn only_oversized_requests_fail_definitely_on_disconnect() {
+        let undone = |tight_limit: Option<TightLimit>| {
+            let mut wire =
+                PgWire::new("c1", SessionOptions { tight_limit, ..SessionOptions::default() });
             let mut hello = Vec::new();
-            wire.greet(&mut hello);
-            wire.ask(4, Request::Op(Op::BankRead), &mut hello);
-            wire.asked_too_long()
+            wire.start_handshake(&mut hello);
+            wire.send_request(4, Request::Op(Op::BankRead), &mut hello);
+            wire.has_oversized_request()
         };
-        assert!(undone(Some(Tight::Message { bytes: 40 })));
-        assert!(!undone(Some(Tight::Message { bytes: 400 })));
-        assert!(!undone(Some(Tight::Rows)) && !undone(None));
+        assert!(undone(Some(TightLimit::Message { bytes: 40 })));
+        assert!(!undone(Some(TightLimit::Message { bytes: 400 })));
+        assert!(!undone(Some(TightLimit::Rows)) && !undone(None));
     }
 }

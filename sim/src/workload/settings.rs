@@ -8,8 +8,10 @@ use basalt_core::pgwire::client::Reply;
 use basalt_core::runtime::Rng;
 use serde::{Deserialize, Serialize};
 
-use super::multi_statement::{PASSING, Statement, Talk, UNKNOWN};
-use super::wire::{Answer, Tight};
+use super::multi_statement::{
+    AMBIGUOUS_SQLSTATES, MultiStatementOp, Statement, TRANSIENT_SQLSTATES,
+};
+use super::wire::{Response, TightLimit};
 
 /// The maximum number of steps in one operation, not counting its initial `RESET` and final
 /// `ROLLBACK`.
@@ -41,11 +43,11 @@ const VALUES: [(&str, &str, &str); 3] = [
 pub type SettingSteps = [Option<SettingStep>; SETTING_STEPS_MAX];
 
 /// Generates a valid sequence of steps, with frequent `SHOW` steps to observe the value.
-pub fn draw_settings(rng: &mut Rng) -> SettingSteps {
+pub fn generate_settings(rng: &mut Rng) -> SettingSteps {
     let mut steps = [None; SETTING_STEPS_MAX];
     let mut model = Model::default();
     for step in &mut steps {
-        let drawn = match rng.below(12) {
+        let generated = match rng.below(12) {
             0 | 1 if model.block.is_none() => SettingStep::Begin,
             0 => SettingStep::Commit,
             1 => SettingStep::RollBack,
@@ -58,20 +60,20 @@ pub fn draw_settings(rng: &mut Rng) -> SettingSteps {
             }
             _ => SettingStep::Show,
         };
-        model.take(drawn);
-        *step = Some(drawn);
+        model.apply(generated);
+        *step = Some(generated);
     }
     steps
 }
 
 /// The session value and the `SET LOCAL` override, as indexes into `VALUES`.
-type Given = (Option<u8>, Option<u8>);
+type SettingValues = (Option<u8>, Option<u8>);
 
 #[derive(Clone, Debug, Default)]
 struct Model {
-    given: Given,
+    values: SettingValues,
     /// The values saved at `BEGIN` and at each savepoint, or `None` outside a transaction block.
-    block: Option<(Given, Vec<Given>)>,
+    block: Option<(SettingValues, Vec<SettingValues>)>,
 }
 
 impl Model {
@@ -79,49 +81,49 @@ impl Model {
         self.block.as_ref().is_some_and(|(_, savepoints)| !savepoints.is_empty())
     }
 
-    fn take(&mut self, step: SettingStep) {
+    fn apply(&mut self, step: SettingStep) {
         let savepoints = self.block.as_mut().map(|(_, savepoints)| savepoints);
         match (step, savepoints) {
-            (SettingStep::Begin, _) => self.block = Some((self.given, Vec::new())),
+            (SettingStep::Begin, _) => self.block = Some((self.values, Vec::new())),
             (SettingStep::Commit, _) => {
                 self.block = None;
-                self.given.1 = None;
+                self.values.1 = None;
             }
             (SettingStep::RollBack, _) => {
                 if let Some((before, _)) = self.block.take() {
-                    self.given = before;
+                    self.values = before;
                 }
             }
-            (SettingStep::Savepoint, Some(savepoints)) => savepoints.push(self.given),
+            (SettingStep::Savepoint, Some(savepoints)) => savepoints.push(self.values),
             (SettingStep::RollBackTo, Some(savepoints)) => {
-                self.given = savepoints.last().copied().unwrap_or(self.given);
+                self.values = savepoints.last().copied().unwrap_or(self.values);
             }
             (SettingStep::Release, Some(savepoints)) => drop(savepoints.pop()),
-            (SettingStep::Set(value), _) => self.given = (Some(value), None),
-            (SettingStep::SetLocal(value), _) => self.given.1 = Some(value),
+            (SettingStep::Set(value), _) => self.values = (Some(value), None),
+            (SettingStep::SetLocal(value), _) => self.values.1 = Some(value),
             _ => {}
         }
     }
 
-    fn shown(&self) -> &'static str {
-        let value = self.given.1.or(self.given.0);
+    fn effective_value(&self) -> &'static str {
+        let value = self.values.1.or(self.values.0);
         value.map_or("", |value| VALUES[usize::from(value)].0)
     }
 }
 
 /// The state of a settings operation in progress on a connection.
 #[derive(Debug)]
-pub struct SettingsTalk {
+pub struct SettingsOp {
     steps: SettingSteps,
     /// The index of the current step, or `None` for the initial `RESET`.
     at: Option<usize>,
     model: Model,
-    refusal: Option<Answer>,
+    failure: Option<Response>,
 }
 
-impl SettingsTalk {
-    pub fn new(steps: SettingSteps) -> SettingsTalk {
-        SettingsTalk { steps, at: None, model: Model::default(), refusal: None }
+impl SettingsOp {
+    pub fn new(steps: SettingSteps) -> SettingsOp {
+        SettingsOp { steps, at: None, model: Model::default(), failure: None }
     }
 
     fn step(&self) -> Option<SettingStep> {
@@ -129,7 +131,7 @@ impl SettingsTalk {
     }
 }
 
-impl Talk for SettingsTalk {
+impl MultiStatementOp for SettingsOp {
     fn statement(&mut self) -> Statement {
         let sql = match (self.at, self.step()) {
             (None, _) => "RESET application_name",
@@ -146,29 +148,35 @@ impl Talk for SettingsTalk {
         Statement::plain(sql)
     }
 
-    fn hear(&mut self, reply: &Reply, _: Option<Tight>) -> Result<Option<Answer>, String> {
+    fn on_reply(
+        &mut self,
+        reply: &Reply,
+        _: Option<TightLimit>,
+    ) -> Result<Option<Response>, String> {
         let is_last = self.at.is_some() && self.step().is_none();
         if let Some(error) = &reply.error {
             let (code, message) = (error.code().to_owned(), error.message().to_owned());
-            if !PASSING.contains(&code.as_str()) && !UNKNOWN.contains(&code.as_str()) {
+            if !TRANSIENT_SQLSTATES.contains(&code.as_str())
+                && !AMBIGUOUS_SQLSTATES.contains(&code.as_str())
+            {
                 return Err(format!("{:?} of {:?} failed: {error}", self.at, self.steps));
             }
-            self.refusal = Some(Answer::Refused { code, message, retry: false });
+            self.failure = Some(Response::Failed { code, message, retry: false });
             // Skip to the final `ROLLBACK`.
             self.at = Some(SETTING_STEPS_MAX);
-            return Ok(if is_last { self.refusal.take() } else { None });
+            return Ok(if is_last { self.failure.take() } else { None });
         }
         if is_last {
-            return Ok(Some(self.refusal.take().unwrap_or(Answer::Rows(Vec::new()))));
+            return Ok(Some(self.failure.take().unwrap_or(Response::Rows(Vec::new()))));
         }
         if let Some(step) = self.step() {
-            self.model.take(step);
-            let expected = self.model.shown();
+            self.model.apply(step);
+            let expected = self.model.effective_value();
             if step == SettingStep::Show && reply.single_value() != Some(expected) {
                 let shown = reply.single_value();
-                let place = self.at;
+                let position = self.at;
                 return Err(format!(
-                    "step {place:?} of {:?} shows {shown:?}, not {expected:?}",
+                    "step {position:?} of {:?} shows {shown:?}, not {expected:?}",
                     self.steps
                 ));
             }
@@ -178,7 +186,7 @@ impl Talk for SettingsTalk {
     }
 
     /// Returns `true`, because this operation writes no rows.
-    fn leaves_nothing(&self) -> bool {
+    fn aborts_on_disconnect(&self) -> bool {
         true
     }
 }
@@ -192,8 +200,8 @@ mod tests {
         use SettingStep::*;
         let shown = |steps: &[SettingStep]| {
             let mut model = Model::default();
-            steps.iter().for_each(|step| model.take(*step));
-            model.shown()
+            steps.iter().for_each(|step| model.apply(*step));
+            model.effective_value()
         };
         assert_eq!(shown(&[Set(0), Begin, SetLocal(1)]), "b");
         assert_eq!(shown(&[Set(0), Begin, SetLocal(1), Commit]), "a");
@@ -204,12 +212,12 @@ mod tests {
     }
 
     #[test]
-    fn what_is_drawn_has_blocks_and_savepoints() {
+    fn generated_steps_include_blocks_and_savepoints() {
         let mut rng = Rng::from_u64(1);
-        let drawn: Vec<SettingStep> =
-            (0..200).flat_map(|_| draw_settings(&mut rng)).flatten().collect();
+        let generated: Vec<SettingStep> =
+            (0..200).flat_map(|_| generate_settings(&mut rng)).flatten().collect();
         for step in [SettingStep::RollBackTo, SettingStep::Release, SettingStep::SetLocal(1)] {
-            assert!(drawn.contains(&step), "{step:?}");
+            assert!(generated.contains(&step), "{step:?}");
         }
     }
 }

@@ -10,19 +10,19 @@ const READ: &str = "SELECT k, v FROM accounts ORDER BY k";
 
 /// The script of the read-only transaction.
 #[derive(Debug, Default)]
-pub struct Snapshot {
+pub struct SnapshotScript {
     /// The result of the first read.
     seen: Rows,
 }
 
-impl Script for Snapshot {
+impl Script for SnapshotScript {
     fn statement(&self, at: usize) -> Option<Statement> {
         let read = || Statement { is_read: true, ..Statement::plain(READ) };
         let begin = Statement::plain("BEGIN READ ONLY");
         [begin, read(), read(), Statement::plain("COMMIT")].into_iter().nth(at)
     }
 
-    fn done(&mut self, at: usize, reply: &Reply) -> Result<(), String> {
+    fn on_result(&mut self, at: usize, reply: &Reply) -> Result<(), String> {
         match at {
             1 => self.seen = rows(reply)?,
             2 => {
@@ -36,7 +36,7 @@ impl Script for Snapshot {
         Ok(())
     }
 
-    fn seen(&mut self) -> Rows {
+    fn take_rows(&mut self) -> Rows {
         std::mem::take(&mut self.seen)
     }
 

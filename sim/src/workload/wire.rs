@@ -5,15 +5,15 @@ use super::op::Op;
 
 /// An optional table or setting that only some plans need during setup.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Extra {
+pub enum SetupOption {
     /// Creates the table for bulk statements.
     Bulk,
     /// Creates a sequence and two tables linked by a foreign key.
-    Visitors,
+    SequenceAndForeignKey,
     /// Creates the insert-only table without a primary key.
     Keyless,
     /// Shards the `items` table across all replica sets.
-    SpreadItems,
+    ShardedItems,
     /// Makes the governor migrate buckets in small batches and balance leaders often.
     MovingBuckets,
     /// Disables leader balancing, so that leaders change only because of faults.
@@ -31,77 +31,77 @@ pub enum Request {
 
 /// The server's response to a request.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Answer {
+pub enum Response {
     /// A write succeeded and affected `rows` rows.
     Done { rows: u64 },
     /// A read succeeded. Holds (key, value) pairs in key order, with `None` for NULL.
     Rows(Rows),
     /// The request failed and had no effect. `retry` is whether the error is transient.
-    Refused { code: String, message: String, retry: bool },
+    Failed { code: String, message: String, retry: bool },
     /// The server reported that the outcome is unknown.
     Unknown { code: String, message: String },
 }
 
-impl Answer {
+impl Response {
     /// Returns whether the request failed because of a resource limit.
-    pub fn has_no_room(&self) -> bool {
-        matches!(self, Answer::Refused { code, .. } if NO_ROOM.contains(&code.as_str()))
+    pub fn is_limit_error(&self) -> bool {
+        matches!(self, Response::Failed { code, .. } if LIMIT_SQLSTATES.contains(&code.as_str()))
     }
 }
 
 /// A resource limit that a plan sets low on purpose. A statement that it rejects has no effect.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Tight {
+pub enum TightLimit {
     /// Row memory. Writes that add data are rejected, and deletes only when memory is nearly
     /// exhausted.
     Rows,
     /// The volume of unreplicated writes. Further writes wait, and are rejected after a timeout.
-    Unconfirmed,
+    Unreplicated,
     /// The message size. A message longer than `bytes` closes its connection.
     Message { bytes: u64 },
     /// The memory for a statement's execution and its result.
     Statement,
 }
 
-impl Tight {
+impl TightLimit {
     /// Returns whether this limit can make `op` fail with SQLSTATE `code`.
-    pub fn refuses(self, op: Op, code: &str) -> bool {
+    pub fn explains(self, op: Op, code: &str) -> bool {
         match self {
-            Tight::Rows => code == "53200" && (op.adds() || op.deletes()),
-            Tight::Unconfirmed => code == "53200" && !op.is_read(),
+            TightLimit::Rows => code == "53200" && (op.needs_memory() || op.deletes()),
+            TightLimit::Unreplicated => code == "53200" && !op.is_read(),
             // Requests pipelined after the oversized message fail with it.
-            Tight::Message { .. } => code == "08P01",
-            Tight::Statement => NO_ROOM.contains(&code),
+            TightLimit::Message { .. } => code == "08P01",
+            TightLimit::Statement => LIMIT_SQLSTATES.contains(&code),
         }
     }
 
     /// Returns whether this limit can still reject `op` when the cluster is otherwise idle.
-    pub fn lasts(self, op: Op) -> bool {
+    pub fn persists_when_idle(self, op: Op) -> bool {
         match self {
-            Tight::Rows => op.adds(),
-            Tight::Statement => op.is_read(),
-            Tight::Unconfirmed | Tight::Message { .. } => false,
+            TightLimit::Rows => op.needs_memory(),
+            TightLimit::Statement => op.is_read(),
+            TightLimit::Unreplicated | TightLimit::Message { .. } => false,
         }
     }
 }
 
 /// An event decoded from the server's bytes.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Said {
+pub enum ServerEvent {
     /// The handshake is complete and requests may be sent. `warned` is whether the server warned
     /// that its view of the cluster may be stale.
     Ready {
         warned: bool,
     },
-    Answer(Answer),
+    Response(Response),
     /// A statement of a transaction has completed. The next one is due after a pause that averages
     /// `us` microseconds.
-    Pausing {
+    StatementDone {
         us: u32,
     },
     /// The server is closing the connection. `undone` is whether the requests in flight are known
     /// to have had no effect.
-    Goodbye {
+    Closed {
         why: String,
         undone: bool,
     },
@@ -109,78 +109,78 @@ pub enum Said {
 
 /// A client's connection options, and the conditions that determine which errors it must expect.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Manner {
+pub struct SessionOptions {
     /// Whether the client connects over TCP with a password, instead of over the admin socket as
     /// the superuser.
     pub has_password: bool,
     /// The resource limit that the plan sets low, if any.
-    pub tight: Option<Tight>,
+    pub tight_limit: Option<TightLimit>,
     /// The statement, lock and idle-in-transaction timeout, or `None` for no timeout.
     pub timeout_ms: Option<u64>,
     /// Whether another client may cancel this client's statements.
-    pub is_interrupted: bool,
+    pub may_be_canceled: bool,
 }
 
 /// The SQLSTATEs for a statement that exceeds a resource limit.
-const NO_ROOM: &[&str] = &["53200", "54000"];
+const LIMIT_SQLSTATES: &[&str] = &["53200", "54000"];
 
 /// A protocol that sends nothing, for runs without client traffic.
 #[derive(Debug)]
 pub struct NoWire;
 
-impl Wire for NoWire {
-    fn new(_: &str, _: Manner) -> NoWire {
+impl ClientProtocol for NoWire {
+    fn new(_: &str, _: SessionOptions) -> NoWire {
         NoWire
     }
 
-    fn setup_steps(_: &[Extra]) -> Vec<usize> {
+    fn setup_steps(_: &[SetupOption]) -> Vec<usize> {
         Vec::new()
     }
 
-    fn audit(_: &[Extra]) -> Vec<Op> {
+    fn final_reads(_: &[SetupOption]) -> Vec<Op> {
         Vec::new()
     }
 
-    fn greet(&mut self, _: &mut Vec<u8>) {}
+    fn start_handshake(&mut self, _: &mut Vec<u8>) {}
 
-    fn ask(&mut self, _: u16, _: Request, _: &mut Vec<u8>) {}
+    fn send_request(&mut self, _: u16, _: Request, _: &mut Vec<u8>) {}
 
-    fn feed(&mut self, _: &[u8], _: &mut Vec<u8>) -> Result<Vec<Said>, String> {
+    fn feed(&mut self, _: &[u8], _: &mut Vec<u8>) -> Result<Vec<ServerEvent>, String> {
         Ok(Vec::new())
     }
 }
 
 /// The client side of one connection's protocol. It encodes and decodes bytes but performs no I/O.
-pub trait Wire {
-    fn new(client: &str, manner: Manner) -> Self;
+pub trait ClientProtocol {
+    fn new(client: &str, options: SessionOptions) -> Self;
     /// Returns the indexes of the setup steps to run for the given options.
-    fn setup_steps(extras: &[Extra]) -> Vec<usize>;
+    fn setup_steps(extras: &[SetupOption]) -> Vec<usize>;
     /// Returns the final reads, which cover all data that clients may have written.
-    fn audit(extras: &[Extra]) -> Vec<Op>;
+    fn final_reads(extras: &[SetupOption]) -> Vec<Op>;
     /// Returns the operations that must succeed through each instance after healing. `value` must
     /// be unique in the run, and exactly one of the clients sets `changes_schema`.
     fn final_writes(_client: u32, key: u64, value: i64, _changes_schema: bool) -> Vec<Op> {
         vec![Op::Write { key, value }, Op::Read { key }]
     }
     /// Appends the first bytes of the handshake to `out`.
-    fn greet(&mut self, out: &mut Vec<u8>);
+    fn start_handshake(&mut self, out: &mut Vec<u8>);
     /// Appends the encoding of `request` to `out`. `client` is the client ID, which selects its
     /// private rows.
-    fn ask(&mut self, client: u16, request: Request, out: &mut Vec<u8>);
+    fn send_request(&mut self, client: u16, request: Request, out: &mut Vec<u8>);
     /// Returns whether `client` may pipeline requests. Responses arrive in request order.
     fn pipelines(_client: u16) -> bool {
         false
     }
     /// Appends the next statement of a transaction to `out`, after a
     /// [`ServerEvent::StatementDone`].
-    fn go_on(&mut self, _out: &mut Vec<u8>) {}
+    fn send_next_statement(&mut self, _out: &mut Vec<u8>) {}
     /// Returns the reads of the open transaction block, if it is a list-append transaction.
     fn block_reads(&self) -> Option<BlockReads> {
         None
     }
     /// Returns whether the request in flight is certain to have no effect if the connection is lost
     /// now.
-    fn leaves_nothing(&self) -> bool {
+    fn aborts_on_disconnect(&self) -> bool {
         false
     }
     /// Decodes bytes from the server, which may be split anywhere, and appends any protocol replies
@@ -189,5 +189,5 @@ pub trait Wire {
     /// # Errors
     ///
     /// Fails if the server violated the protocol or sent an invalid response.
-    fn feed(&mut self, bytes: &[u8], out: &mut Vec<u8>) -> Result<Vec<Said>, String>;
+    fn feed(&mut self, bytes: &[u8], out: &mut Vec<u8>) -> Result<Vec<ServerEvent>, String>;
 }

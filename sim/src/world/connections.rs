@@ -6,12 +6,12 @@ use basalt_core::base::ConnId;
 use basalt_core::runtime::{ConnKind, Event, Rng};
 use bytes::Bytes;
 
-use super::host::{Arrival, Process};
-use super::{Happening, World};
+use super::host::{InboxItem, Process};
+use super::{SimEvent, World};
 use crate::check::Check;
-use crate::faults::Kind;
+use crate::faults::FaultKind;
 use crate::node::Node;
-use crate::workload::{Move, Op, Role, Situation};
+use crate::workload::{ClientAction, ClientContext, Op, Role};
 
 /// One direction of a connection: the chunks in transit with their arrival times, in order.
 #[derive(Default)]
@@ -46,12 +46,12 @@ const FLUSHED_BYTES_MIN: usize = 16 << 10;
 
 /// Queues an `Event::Flushed` for each of the process's connections that has unreported bytes.
 pub(super) fn report_flushed<N: Node>(connections: &mut [Connection], process: &mut Process<N>) {
-    for connection in process.owed.drain(..) {
-        let held = &mut connections[connection as usize];
-        let bytes = std::mem::take(&mut held.unreported_bytes);
-        if held.node_open && bytes > 0 {
+    for connection in process.unreported_connections.drain(..) {
+        let state = &mut connections[connection as usize];
+        let bytes = std::mem::take(&mut state.unreported_bytes);
+        if state.node_open && bytes > 0 {
             let conn = conn_id(connection);
-            process.inbox.push(Arrival::Event(Event::Flushed { conn, bytes }));
+            process.inbox.push(InboxItem::Event(Event::Flushed { conn, bytes }));
         }
     }
 }
@@ -71,8 +71,8 @@ impl<N: Node> World<'_, N> {
             return;
         }
         self.client_wake_ns[c] = u64::MAX;
-        self.with_client(client, |client, situation, history, moves| {
-            client.on_timer(situation, history, moves);
+        self.with_client(client, |client, context, history, actions| {
+            client.on_timer(context, history, actions);
             Ok(())
         });
     }
@@ -82,35 +82,41 @@ impl<N: Node> World<'_, N> {
         &mut self,
         client: u16,
         act: impl FnOnce(
-            &mut crate::workload::Client<N::Wire>,
-            Situation<'_>,
+            &mut crate::workload::Client<N::Protocol>,
+            ClientContext<'_>,
             &mut crate::workload::History,
-            &mut Vec<Move>,
+            &mut Vec<ClientAction>,
         ) -> Result<(), String>,
     ) {
         let mut reachable = self.reachable();
         if let Role::Follower { of } = self.clients[usize::from(client)].role {
-            let there = self.connected_to(of);
-            reachable.retain(|node| Some(*node) == there);
+            let followed_node = self.connected_to(of);
+            reachable.retain(|node| Some(*node) == followed_node);
         }
-        if let Some(only) = self.stays_with.get(&client) {
+        if let Some(only) = self.pinned_clients.get(&client) {
             reachable.retain(|node| node == only);
         }
-        let hurry = self.phase.is_over_with_faults();
-        let is_whole = self.whole_since().is_some() || self.plan.faults.is_empty();
-        let situation = Situation { now_ns: self.now_ns, reachable: &reachable, hurry, is_whole };
-        let mut moves = Vec::new();
+        let skip_think_time = self.phase.is_after_chaos();
+        let is_healthy = self.healthy_since().is_some() || self.plan.faults.is_empty();
+        let context = ClientContext {
+            now_ns: self.now_ns,
+            reachable: &reachable,
+            skip_think_time,
+            is_healthy,
+        };
+        let mut actions = Vec::new();
         let target = &mut self.clients[usize::from(client)];
-        let result = act(target, situation, &mut self.history, &mut moves);
-        let (is_done, has_left, begun) = (target.is_done(), target.has_left(), target.take_begun());
+        let result = act(target, context, &mut self.history, &mut actions);
+        let (is_done, has_left, started_write) =
+            (target.is_done(), target.has_left(), target.take_started_write());
         if let Err(message) = result {
             self.fail(Check::Sql, format!("client c{client}: {message}"));
         }
-        for what in moves {
-            self.do_move(client, what);
+        for action in actions {
+            self.perform_action(client, action);
         }
-        if begun.is_some() || has_left {
-            self.tell_followers(client, begun);
+        if started_write.is_some() || has_left {
+            self.notify_followers(client, started_write);
         }
         if is_done {
             self.check_phase();
@@ -119,21 +125,23 @@ impl<N: Node> World<'_, N> {
 
     /// Notifies the follower clients of client `of` that it has started a write or, given `None`,
     /// that it has finished.
-    fn tell_followers(&mut self, of: u16, begun: Option<Op>) {
-        let there = self.connected_to(of);
+    fn notify_followers(&mut self, of: u16, started_write: Option<Op>) {
+        let followed_node = self.connected_to(of);
         for follower in 0..self.clients.len() as u16 {
             if self.clients[usize::from(follower)].role != (Role::Follower { of }) {
                 continue;
             }
-            let beside = self.connected_to(follower) == there;
+            let same_instance = self.connected_to(follower) == followed_node;
             let client = &mut self.clients[usize::from(follower)];
-            let mut moves = Vec::new();
-            match begun {
-                Some(write) => client.cue(self.now_ns, write, beside, &mut moves),
-                None => client.leave(&mut moves),
+            let mut actions = Vec::new();
+            match started_write {
+                Some(write) => {
+                    client.on_followed_write(self.now_ns, write, same_instance, &mut actions)
+                }
+                None => client.leave(&mut actions),
             }
-            for what in moves {
-                self.do_move(follower, what);
+            for action in actions {
+                self.perform_action(follower, action);
             }
         }
     }
@@ -144,29 +152,29 @@ impl<N: Node> World<'_, N> {
         Some(self.connections[connection as usize].node)
     }
 
-    pub(super) fn do_move(&mut self, client: u16, what: Move) {
+    pub(super) fn perform_action(&mut self, client: u16, action: ClientAction) {
         let c = usize::from(client);
-        match what {
-            Move::Connect { node, has_password } => {
+        match action {
+            ClientAction::Connect { node, has_password } => {
                 self.client_connects(client, node, has_password)
             }
-            Move::Send(bytes) => {
+            ClientAction::Send(bytes) => {
                 if let Some(connection) = self.client_connection[c] {
                     self.client_sends(connection, Bytes::from(bytes));
                 }
             }
-            Move::Close => {
+            ClientAction::Close => {
                 if let Some(connection) = self.client_connection[c].take() {
-                    let latency_ns = self.path_ns(connection);
-                    let held = &mut self.connections[connection as usize];
-                    held.client_open = false;
-                    let at_ns = held.to_node.last_ns.max(self.now_ns + latency_ns);
-                    self.queue.push(at_ns, Happening::NodeClosed { connection });
+                    let latency_ns = self.connection_latency_ns(connection);
+                    let state = &mut self.connections[connection as usize];
+                    state.client_open = false;
+                    let at_ns = state.to_node.last_ns.max(self.now_ns + latency_ns);
+                    self.queue.push(at_ns, SimEvent::NodeClosed { connection });
                 }
             }
-            Move::WakeAt(at_ns) => {
+            ClientAction::WakeAt(at_ns) => {
                 self.client_wake_ns[c] = at_ns;
-                self.queue.push(at_ns, Happening::ClientTimer { client, at_ns });
+                self.queue.push(at_ns, SimEvent::ClientTimer { client, at_ns });
             }
         }
     }
@@ -190,39 +198,39 @@ impl<N: Node> World<'_, N> {
         });
         self.client_connection[usize::from(client)] = Some(connection);
         if !self.path_is_cut(connection) {
-            let at_ns = self.now_ns + self.path_ns(connection);
-            self.queue.push(at_ns, Happening::Dial { connection });
+            let at_ns = self.now_ns + self.connection_latency_ns(connection);
+            self.queue.push(at_ns, SimEvent::Dial { connection });
         }
     }
 
     pub(super) fn dial_arrives(&mut self, connection: u32) {
-        let latency_ns = self.path_ns(connection);
-        let held = &mut self.connections[connection as usize];
-        let host = &self.hosts[usize::from(held.node)];
-        if !held.client_open {
+        let latency_ns = self.connection_latency_ns(connection);
+        let state = &mut self.connections[connection as usize];
+        let host = &self.hosts[usize::from(state.node)];
+        if !state.client_open {
             return;
         }
         if host.is_running() {
-            held.node_open = true;
-            held.incarnation = host.incarnation;
-            let remote = format!("10.0.0.{}:40000", held.client).into_boxed_str();
-            let (node, kind) = (held.node, held.kind);
+            state.node_open = true;
+            state.incarnation = host.incarnation;
+            let remote = format!("10.0.0.{}:40000", state.client).into_boxed_str();
+            let (node, kind) = (state.node, state.kind);
             let conn = conn_id(connection);
-            self.give(node, Event::Accepted { conn, kind, remote });
-            self.queue.push(self.now_ns + latency_ns, Happening::Dialled { connection });
+            self.deliver(node, Event::Accepted { conn, kind, remote });
+            self.queue.push(self.now_ns + latency_ns, SimEvent::Dialed { connection });
         } else if host.held_down == 0 {
             // The operating system refuses the connection. A machine that is powered off does not
             // respond at all.
-            self.queue.push(self.now_ns + latency_ns, Happening::ClientClosed { connection });
+            self.queue.push(self.now_ns + latency_ns, SimEvent::ClientClosed { connection });
         }
     }
 
-    pub(super) fn dialled(&mut self, connection: u32) {
-        let held = &self.connections[connection as usize];
-        if held.client_open {
-            let client = held.client;
-            self.with_client(client, |client, situation, _, moves| {
-                client.on_open(situation.now_ns, moves);
+    pub(super) fn dialed(&mut self, connection: u32) {
+        let state = &self.connections[connection as usize];
+        if state.client_open {
+            let client = state.client;
+            self.with_client(client, |client, context, _, actions| {
+                client.on_open(context.now_ns, actions);
                 Ok(())
             });
         }
@@ -233,37 +241,37 @@ impl<N: Node> World<'_, N> {
             self.connections[connection as usize].is_broken = true;
             return;
         }
-        let latency_ns = self.path_ns(connection);
-        let split_ppm = self.client_fault(connection, Kind::ClientSplit);
-        let held = &mut self.connections[connection as usize];
+        let latency_ns = self.connection_latency_ns(connection);
+        let split_ppm = self.client_fault(connection, FaultKind::ClientSplit);
+        let state = &mut self.connections[connection as usize];
         let at_ns = self.now_ns + latency_ns;
-        let happening = || Happening::ToNode { connection };
-        let times = push_pieces(&mut held.to_node, at_ns, bytes, split_ppm, &mut held.rng);
-        self.struck.note_if(times.len() > 1, Kind::ClientSplit);
+        let happening = || SimEvent::ToNode { connection };
+        let times = push_pieces(&mut state.to_node, at_ns, bytes, split_ppm, &mut state.rng);
+        self.coverage.record_if(times.len() > 1, FaultKind::ClientSplit);
         for at_ns in times {
             self.queue.push(at_ns, happening());
         }
-        self.note_delay(connection);
+        self.record_delay(connection);
     }
 
     pub(super) fn bytes_to_node(&mut self, connection: u32) {
         let now_ns = self.now_ns;
-        let held = &self.connections[connection as usize];
-        let host = &self.hosts[usize::from(held.node)];
-        let lives = host.incarnation == held.incarnation;
-        if !lives && !held.is_broken && host.is_running() {
+        let state = &self.connections[connection as usize];
+        let host = &self.hosts[usize::from(state.node)];
+        let is_same_process = host.incarnation == state.incarnation;
+        if !is_same_process && !state.is_broken && host.is_running() {
             // The operating system resets a connection that belonged to an earlier process.
-            let at_ns = now_ns + self.path_ns(connection);
-            self.queue.push(at_ns, Happening::ClientClosed { connection });
+            let at_ns = now_ns + self.connection_latency_ns(connection);
+            self.queue.push(at_ns, SimEvent::ClientClosed { connection });
         }
-        if held.throttled || held.is_broken || !held.node_open || !lives {
+        if state.throttled || state.is_broken || !state.node_open || !is_same_process {
             return;
         }
-        let node = held.node;
+        let node = state.node;
         while let Some(bytes) =
             pop_piece(&mut self.connections[connection as usize].to_node, now_ns)
         {
-            self.give(node, Event::Bytes { conn: conn_id(connection), bytes });
+            self.deliver(node, Event::Bytes { conn: conn_id(connection), bytes });
         }
     }
 
@@ -273,14 +281,14 @@ impl<N: Node> World<'_, N> {
             self.connections[connection as usize].is_broken = true;
             return;
         }
-        let latency_ns = self.path_ns(connection);
-        let split_ppm = self.client_fault(connection, Kind::ClientSplit);
-        let held = &mut self.connections[connection as usize];
+        let latency_ns = self.connection_latency_ns(connection);
+        let split_ppm = self.client_fault(connection, FaultKind::ClientSplit);
+        let state = &mut self.connections[connection as usize];
         let at_ns = at_ns + latency_ns;
-        let times = push_pieces(&mut held.to_client, at_ns, bytes, split_ppm, &mut held.rng);
-        self.struck.note_if(times.len() > 1, Kind::ClientSplit);
+        let times = push_pieces(&mut state.to_client, at_ns, bytes, split_ppm, &mut state.rng);
+        self.coverage.record_if(times.len() > 1, FaultKind::ClientSplit);
         for at_ns in times {
-            self.queue.push(at_ns, Happening::ToClient { connection });
+            self.queue.push(at_ns, SimEvent::ToClient { connection });
         }
     }
 
@@ -289,18 +297,18 @@ impl<N: Node> World<'_, N> {
         while let Some(bytes) =
             pop_piece(&mut self.connections[connection as usize].to_client, now_ns)
         {
-            let held = &self.connections[connection as usize];
-            if held.is_broken {
+            let state = &self.connections[connection as usize];
+            if state.is_broken {
                 return;
             }
-            let (client, node, node_open) = (held.client, held.node, held.node_open);
-            let client_open = held.client_open;
-            if node_open && self.hosts[usize::from(node)].incarnation == held.incarnation {
-                self.bytes_left(connection, bytes.len());
+            let (client, node, node_open) = (state.client, state.node, state.node_open);
+            let client_open = state.client_open;
+            if node_open && self.hosts[usize::from(node)].incarnation == state.incarnation {
+                self.record_flushed(connection, bytes.len());
             }
             if client_open {
-                self.with_client(client, |client, situation, history, moves| {
-                    client.on_bytes(situation, &bytes, history, moves)
+                self.with_client(client, |client, context, history, actions| {
+                    client.on_bytes(context, &bytes, history, actions)
                 });
             }
         }
@@ -308,70 +316,71 @@ impl<N: Node> World<'_, N> {
 
     /// Records that `bytes` bytes were flushed. The instance is notified immediately above a
     /// threshold, and otherwise at its next tick.
-    fn bytes_left(&mut self, connection: u32, bytes: usize) {
-        let held = &mut self.connections[connection as usize];
-        let is_owed = held.unreported_bytes > 0;
-        held.unreported_bytes += bytes;
-        if held.unreported_bytes >= FLUSHED_BYTES_MIN {
-            let bytes = std::mem::take(&mut held.unreported_bytes);
-            let node = held.node;
-            self.give(node, Event::Flushed { conn: conn_id(connection), bytes });
-        } else if !is_owed && let Some(process) = &mut self.hosts[usize::from(held.node)].process {
-            process.owed.push(connection);
+    fn record_flushed(&mut self, connection: u32, bytes: usize) {
+        let state = &mut self.connections[connection as usize];
+        let is_queued = state.unreported_bytes > 0;
+        state.unreported_bytes += bytes;
+        if state.unreported_bytes >= FLUSHED_BYTES_MIN {
+            let bytes = std::mem::take(&mut state.unreported_bytes);
+            let node = state.node;
+            self.deliver(node, Event::Flushed { conn: conn_id(connection), bytes });
+        } else if !is_queued && let Some(process) = &mut self.hosts[usize::from(state.node)].process
+        {
+            process.unreported_connections.push(connection);
         }
     }
 
     /// Closes a connection from the instance's side, after all written bytes have been delivered.
     pub(super) fn node_closes(&mut self, host: u16, at_ns: u64, conn: ConnId) {
         let Some(connection) = self.own_connection(host, conn) else { return };
-        let latency_ns = self.path_ns(connection);
-        let held = &self.connections[connection as usize];
-        let at_ns = held.to_client.last_ns.max(at_ns + latency_ns);
-        self.queue.push(at_ns, Happening::ClientClosed { connection });
-        self.queue.push(at_ns, Happening::NodeClosed { connection });
+        let latency_ns = self.connection_latency_ns(connection);
+        let state = &self.connections[connection as usize];
+        let at_ns = state.to_client.last_ns.max(at_ns + latency_ns);
+        self.queue.push(at_ns, SimEvent::ClientClosed { connection });
+        self.queue.push(at_ns, SimEvent::NodeClosed { connection });
     }
 
     pub(super) fn throttle(&mut self, host: u16, conn: ConnId, paused: bool) {
         let Some(connection) = self.own_connection(host, conn) else { return };
         self.connections[connection as usize].throttled = paused;
         if !paused {
-            self.queue.push(self.now_ns, Happening::ToNode { connection });
+            self.queue.push(self.now_ns, SimEvent::ToNode { connection });
         }
     }
 
     pub(super) fn client_sees_close(&mut self, connection: u32) {
-        let held = &mut self.connections[connection as usize];
-        if !std::mem::take(&mut held.client_open) {
+        let state = &mut self.connections[connection as usize];
+        if !std::mem::take(&mut state.client_open) {
             return;
         }
-        let client = held.client;
+        let client = state.client;
         self.client_connection[usize::from(client)] = None;
-        self.with_client(client, |client, situation, history, moves| {
-            client.on_closed(situation.now_ns, history, moves);
+        self.with_client(client, |client, context, history, actions| {
+            client.on_closed(context.now_ns, history, actions);
             Ok(())
         });
     }
 
     pub(super) fn node_sees_close(&mut self, connection: u32) {
-        let held = &mut self.connections[connection as usize];
-        if std::mem::take(&mut held.node_open)
-            && self.hosts[usize::from(held.node)].incarnation == held.incarnation
+        let state = &mut self.connections[connection as usize];
+        if std::mem::take(&mut state.node_open)
+            && self.hosts[usize::from(state.node)].incarnation == state.incarnation
         {
-            let node = held.node;
-            self.give(node, Event::Closed { conn: conn_id(connection) });
+            let node = state.node;
+            self.deliver(node, Event::Closed { conn: conn_id(connection) });
         }
     }
 
     /// Closes the connections of the process that exited on `host`. Clients are not notified if the
     /// machine lost `power`.
-    pub(super) fn connections_of_ended(&mut self, host: u16, power: bool) {
+    pub(super) fn close_connections_of(&mut self, host: u16, power: bool) {
         for connection in 0..self.connections.len() as u32 {
-            let held = &mut self.connections[connection as usize];
-            if held.node == host && held.node_open {
-                held.node_open = false;
+            let state = &mut self.connections[connection as usize];
+            if state.node == host && state.node_open {
+                state.node_open = false;
                 if !power {
-                    let at_ns = self.now_ns + self.path_ns(connection);
-                    self.queue.push(at_ns, Happening::ClientClosed { connection });
+                    let at_ns = self.now_ns + self.connection_latency_ns(connection);
+                    self.queue.push(at_ns, SimEvent::ClientClosed { connection });
                 }
             }
         }
@@ -380,57 +389,57 @@ impl<N: Node> World<'_, N> {
     /// Resets each client connection to `host` with probability `ppm`, in parts per million.
     pub(super) fn reset_connections(&mut self, host: u16, ppm: u32) {
         for connection in 0..self.connections.len() as u32 {
-            let held = &mut self.connections[connection as usize];
-            if held.node == host && held.node_open && held.rng.chance(ppm) {
-                self.struck.note(Kind::ClientReset);
-                self.queue.push(self.now_ns, Happening::ClientClosed { connection });
-                self.queue.push(self.now_ns, Happening::NodeClosed { connection });
+            let state = &mut self.connections[connection as usize];
+            if state.node == host && state.node_open && state.rng.chance(ppm) {
+                self.coverage.record(FaultKind::ClientReset);
+                self.queue.push(self.now_ns, SimEvent::ClientClosed { connection });
+                self.queue.push(self.now_ns, SimEvent::NodeClosed { connection });
             }
         }
     }
 
     /// Closes all client connections to `host`, so that the clients reconnect elsewhere.
     pub(super) fn break_connections(&mut self, host: u16) {
-        for (held, connection) in self.connections.iter().zip(0..) {
-            if held.node == host && held.client_open {
-                self.queue.push(self.now_ns, Happening::ClientClosed { connection });
-                self.queue.push(self.now_ns, Happening::NodeClosed { connection });
+        for (state, connection) in self.connections.iter().zip(0..) {
+            if state.node == host && state.client_open {
+                self.queue.push(self.now_ns, SimEvent::ClientClosed { connection });
+                self.queue.push(self.now_ns, SimEvent::NodeClosed { connection });
             }
         }
     }
 
-    fn note_delay(&mut self, connection: u32) {
-        let delayed = self.client_fault(connection, Kind::ClientDelay) > 0;
-        self.struck.note_if(delayed, Kind::ClientDelay);
+    fn record_delay(&mut self, connection: u32) {
+        let delayed = self.client_fault(connection, FaultKind::ClientDelay) > 0;
+        self.coverage.record_if(delayed, FaultKind::ClientDelay);
     }
 
     fn own_connection(&self, host: u16, conn: ConnId) -> Option<u32> {
         let k = connection_of(conn)?;
-        let held = self.connections.get(k)?;
-        let mine = held.node == host
-            && held.node_open
-            && held.incarnation == self.hosts[usize::from(host)].incarnation;
+        let state = self.connections.get(k)?;
+        let mine = state.node == host
+            && state.node_open
+            && state.incarnation == self.hosts[usize::from(host)].incarnation;
         mine.then_some(k as u32)
     }
 
-    fn path_ns(&self, connection: u32) -> u64 {
-        let held = &self.connections[connection as usize];
-        let from = self.clients[usize::from(held.client)].dc;
-        let to = self.hosts[usize::from(held.node)].identity.dc;
-        let extra_us = self.client_fault(connection, Kind::ClientDelay);
+    fn connection_latency_ns(&self, connection: u32) -> u64 {
+        let state = &self.connections[connection as usize];
+        let from = self.clients[usize::from(state.client)].dc;
+        let to = self.hosts[usize::from(state.node)].config.dc;
+        let extra_us = self.client_fault(connection, FaultKind::ClientDelay);
         self.network.latency_ns(from, to) + u64::from(extra_us) * 1_000
     }
 
     /// Returns whether a data center partition separates the connection's client from its instance.
     fn path_is_cut(&self, connection: u32) -> bool {
-        let held = &self.connections[connection as usize];
-        let from = self.clients[usize::from(held.client)].dc;
-        let to = self.hosts[usize::from(held.node)].identity.dc;
-        let is_healed = self.chosen_core.is_some() && self.heals(held.node);
+        let state = &self.connections[connection as usize];
+        let from = self.clients[usize::from(state.client)].dc;
+        let to = self.hosts[usize::from(state.node)].config.dc;
+        let is_healed = self.chosen_core.is_some() && self.heals(state.node);
         from != to
             && !is_healed
-            && self.active.iter().any(|(_, fault, _)| {
-                fault.kind == Kind::DcCut
+            && self.active_faults.iter().any(|(_, fault, _)| {
+                fault.kind == FaultKind::DcCut
                     && fault.nodes.iter().any(|node| {
                         let dc = self.plan.topology.nodes[usize::from(*node)];
                         dc == from || dc == to
@@ -439,10 +448,10 @@ impl<N: Node> World<'_, N> {
     }
 
     /// Returns the total amount of the active faults of `kind` on the connection's instance.
-    fn client_fault(&self, connection: u32, kind: Kind) -> u32 {
+    fn client_fault(&self, connection: u32, kind: FaultKind) -> u32 {
         let node = self.connections[connection as usize].node;
         let amounts = self
-            .active
+            .active_faults
             .iter()
             .filter(|(_, fault, _)| fault.kind == kind && fault.nodes.contains(&node))
             .map(|(_, fault, _)| fault.amount);

@@ -22,14 +22,14 @@
 use basalt_core::base::{GroupId, InstanceId};
 
 use super::World;
-use super::host::{Electorate, Host};
-use crate::faults::{Area, Kind};
+use super::host::{Host, VoterSet};
+use crate::faults::{FaultArea, FaultKind};
 use crate::node::Node;
 use crate::plan::Fault;
 
 /// Returns whether a fault affects links, and therefore heals per link rather than per instance.
-pub(super) fn breaks_links(kind: Kind) -> bool {
-    kind.area() == Area::Network || kind == Kind::DcCut
+pub(super) fn affects_links(kind: FaultKind) -> bool {
+    kind.area() == FaultArea::Network || kind == FaultKind::DcCut
 }
 
 impl<N: Node> World<'_, N> {
@@ -37,55 +37,58 @@ impl<N: Node> World<'_, N> {
     /// everything.
     pub(super) fn choose_core(&self) -> Option<Vec<u16>> {
         let order = &self.plan.core;
-        let count = (1..order.len()).find(|count| self.suffices(&order[..*count]))?;
+        let count = (1..order.len()).find(|count| self.is_sufficient_core(&order[..*count]))?;
         let (core, outsiders) = order.split_at(count);
-        self.stays_broken(outsiders).then(|| core.to_vec())
+        self.has_remaining_fault(outsiders).then(|| core.to_vec())
     }
 
     /// Returns whether any of `nodes` is down or paused, or is affected by an active fault on
     /// itself or its links.
-    fn stays_broken(&self, nodes: &[u16]) -> bool {
-        let stands_still = |node: &u16| {
+    fn has_remaining_fault(&self, nodes: &[u16]) -> bool {
+        let is_down = |node: &u16| {
             let host = &self.hosts[usize::from(*node)];
             !host.is_running() || host.paused > 0
         };
-        let is_struck = |(_, fault, leader): &(u32, Fault, Option<u16>)| match fault.kind {
+        let is_affected = |(_, fault, leader): &(u32, Fault, Option<u16>)| match fault.kind {
             // A triggered crash point is already covered by the down or paused test.
-            Kind::DcLatency | Kind::PauseAtStep | Kind::KillAtStep | Kind::CutAtStep => false,
-            kind if breaks_links(kind) => self.network.touches(fault, *leader, nodes),
+            FaultKind::DcLatency
+            | FaultKind::PauseAtStep
+            | FaultKind::KillAtStep
+            | FaultKind::CutAtStep => false,
+            kind if affects_links(kind) => self.network.affects(fault, *leader, nodes),
             _ => fault.nodes.iter().any(|node| nodes.contains(node)),
         };
-        nodes.iter().any(stands_still) || self.active.iter().any(is_struck)
+        nodes.iter().any(is_down) || self.active_faults.iter().any(is_affected)
     }
 
     /// Returns whether the instances in `core` can make progress without any of the others.
-    fn suffices(&self, core: &[u16]) -> bool {
-        let sound = |node: &&u16| !self.hosts[usize::from(**node)].is_damaged;
-        let names = |node: &u16| self.members_on(*node);
+    fn is_sufficient_core(&self, core: &[u16]) -> bool {
+        let is_undamaged = |node: &&u16| !self.hosts[usize::from(**node)].is_damaged;
+        let names = |node: &u16| self.member_ids(*node);
         let members: Vec<InstanceId> = core.iter().flat_map(names).collect();
-        let voting: Vec<InstanceId> = core.iter().filter(sound).flat_map(names).collect();
-        let can_do = |(group, voters): (GroupId, Vec<InstanceId>)| {
+        let voting: Vec<InstanceId> = core.iter().filter(is_undamaged).flat_map(names).collect();
+        let has_quorum = |(group, voters): (GroupId, Vec<InstanceId>)| {
             let is_outside =
-                !self.keeps_state(group) && voters.iter().all(|id| !members.contains(id));
+                !self.may_own_buckets(group) && voters.iter().all(|id| !members.contains(id));
             is_outside || is_majority(&voters, |id| voting.contains(id))
         };
         // An instance that has not joined could be assigned to a replica set that never heals.
-        core.iter().all(|node| !self.members_on(*node).is_empty())
+        core.iter().all(|node| !self.member_ids(*node).is_empty())
             && core.len() * 2 > self.hosts.len()
-            && self.hosts.iter().flat_map(Host::electorates).all(can_do)
+            && self.hosts.iter().flat_map(Host::voter_sets).all(has_quorum)
     }
 
     /// Returns whether `group` may own buckets. This is true unless an instance knows that it has
     /// none, and always if a fault has sent it buckets, which the catalog may not reflect yet.
-    fn keeps_state(&self, group: GroupId) -> bool {
+    fn may_own_buckets(&self, group: GroupId) -> bool {
         let mut processes = self.hosts.iter().filter_map(|host| host.process.as_ref());
-        self.bucket_takers.contains(&group)
-            || processes.all(|process| process.node.keeps_state(group))
+        self.migration_destinations.contains(&group)
+            || processes.all(|process| process.node.is_required(group))
     }
 
     /// Returns the member IDs of `node` in its groups, or those of its last process if it has none
     /// now.
-    fn members_on(&self, node: u16) -> Vec<InstanceId> {
+    fn member_ids(&self, node: u16) -> Vec<InstanceId> {
         let host = &self.hosts[usize::from(node)];
         let now: Vec<InstanceId> = host.views.iter().map(|view| view.member).collect();
         if now.is_empty() { host.last_members.clone() } else { now }
@@ -98,26 +101,26 @@ impl<N: Node> World<'_, N> {
     }
 
     /// Returns the instances that are not required to be live after the fault phase.
-    pub(super) fn lost(&self) -> Vec<u16> {
+    pub(super) fn lost_nodes(&self) -> Vec<u16> {
         match &self.chosen_core {
             Some(core) => {
                 (0..self.hosts.len() as u16).filter(|node| !core.contains(node)).collect()
             }
-            None => self.plan.lost_for_good(),
+            None => self.plan.permanently_lost(),
         }
     }
 
     /// Returns the part of `fault` that remains after partial healing, if any. Link faults remain
     /// unchanged, because the network exempts the core's links. Latency jumps always end, because
     /// they affect all data centers.
-    pub(super) fn what_stays(&self, fault: &Fault) -> Option<Fault> {
-        if breaks_links(fault.kind) {
+    pub(super) fn remaining_fault(&self, fault: &Fault) -> Option<Fault> {
+        if affects_links(fault.kind) {
             return Some(fault.clone());
         }
-        let mut stays = fault.clone();
-        stays.nodes.retain(|node| !self.heals(*node));
-        let is_something = !stays.nodes.is_empty() && fault.kind != Kind::DcLatency;
-        is_something.then_some(stays)
+        let mut remaining = fault.clone();
+        remaining.nodes.retain(|node| !self.heals(*node));
+        let is_nonempty = !remaining.nodes.is_empty() && fault.kind != FaultKind::DcLatency;
+        is_nonempty.then_some(remaining)
     }
 
     /// Diagnoses a liveness failure by returning the first unmet precondition: a connected quorum,
@@ -127,18 +130,18 @@ impl<N: Node> World<'_, N> {
         let mut groups: Vec<GroupId> = groups.collect();
         groups.sort_unstable();
         groups.dedup();
-        let of_groups = groups.into_iter().find_map(|group| self.missing_in(group));
+        let of_groups = groups.into_iter().find_map(|group| self.missing_group_precondition(group));
         let of_clients = || {
-            let deaf = self.core().find(|host| {
+            let unhealthy = self.core().find(|host| {
                 !host.process.as_ref().is_some_and(|process| process.node.is_healthy())
             })?;
-            Some(format!("{} does not accept clients", deaf.identity.name))
+            Some(format!("{} does not accept clients", unhealthy.config.name))
         };
         of_groups.or_else(of_clients)
     }
 
-    fn missing_in(&self, group: GroupId) -> Option<String> {
-        if !self.hosts.iter().any(|host| self.hears_a_quorum(host, group)) {
+    fn missing_group_precondition(&self, group: GroupId) -> Option<String> {
+        if !self.hosts.iter().any(|host| self.reaches_quorum(host, group)) {
             return Some(format!("no quorum of group {group} is connected"));
         }
         let all = self.hosts.iter().flat_map(|host| host.views.iter().map(move |v| (host, v)));
@@ -146,8 +149,8 @@ impl<N: Node> World<'_, N> {
         let Some((host, view)) = leaders.max_by_key(|(_, view)| view.term) else {
             return Some(format!("group {group} has no leader"));
         };
-        let name = &host.identity.name;
-        if self.lost().contains(&host.identity.node) {
+        let name = &host.config.name;
+        if self.lost_nodes().contains(&host.config.node) {
             return Some(format!("{name}, which did not heal, leads group {group}"));
         }
         view.lease_until.is_none().then(|| format!("{name} leads group {group} without a lease"))
@@ -155,44 +158,44 @@ impl<N: Node> World<'_, N> {
 
     /// Returns whether `host` is running and has two-way connectivity to a majority of each voter
     /// set that it knows for `group`.
-    fn hears_a_quorum(&self, host: &Host<N>, group: GroupId) -> bool {
-        let here = host.identity.node;
-        let hears = |other: &Host<N>| {
-            let there = other.identity.node;
+    fn reaches_quorum(&self, host: &Host<N>, group: GroupId) -> bool {
+        let here = host.config.node;
+        let is_connected = |other: &Host<N>| {
+            let there = other.config.node;
             let cut = self.network.is_cut(here, there) || self.network.is_cut(there, here);
             other.is_running() && other.paused == 0 && (there == here || !cut)
         };
-        let heard: Vec<InstanceId> = self
+        let connected: Vec<InstanceId> = self
             .hosts
             .iter()
-            .filter(|other| hears(other))
+            .filter(|other| is_connected(other))
             .flat_map(|other| &other.views)
             .filter(|view| view.group == group)
             .map(|view| view.member)
             .collect();
-        let mut known = host.electorates();
+        let mut known = host.voter_sets();
         known.retain(|(of, _)| *of == group);
         host.is_running()
             && !known.is_empty()
-            && known.iter().all(|(_, voters)| is_majority(voters, |id| heard.contains(id)))
+            && known.iter().all(|(_, voters)| is_majority(voters, |id| connected.contains(id)))
     }
 }
 
 impl<N: Node> Host<N> {
     /// Returns every voter set in which one of the instance's groups needs a majority, falling back
     /// to those known by its last process.
-    pub(super) fn electorates(&self) -> Vec<Electorate> {
+    pub(super) fn voter_sets(&self) -> Vec<VoterSet> {
         let mut known = Vec::new();
         if let Some(process) = &self.process {
-            process.node.electorates(&mut known);
+            process.node.voter_sets(&mut known);
         }
-        if known.is_empty() { self.last_electorates.clone() } else { known }
+        if known.is_empty() { self.last_voter_sets.clone() } else { known }
     }
 
     /// Saves the voter sets and member IDs of the current process before it exits.
     pub(super) fn remember_groups(&mut self) {
-        let known = self.electorates();
-        self.last_electorates = known;
+        let known = self.voter_sets();
+        self.last_voter_sets = known;
         if !self.views.is_empty() {
             self.last_members = self.views.iter().map(|view| view.member).collect();
         }
@@ -201,7 +204,7 @@ impl<N: Node> Host<N> {
     /// Forgets the saved voter sets and member IDs, because a wiped disk erases the instance's
     /// identity.
     pub(super) fn forget_groups(&mut self) {
-        self.last_electorates.clear();
+        self.last_voter_sets.clear();
         self.last_members.clear();
     }
 }
@@ -219,7 +222,7 @@ mod tests {
     use crate::scenario::{Scenario, plan};
 
     /// Runs five Basalt instances in one data center with the given faults and healing order.
-    fn five(faults: Vec<Fault>, core: &[u16]) -> Verdict {
+    fn run_five_instances(faults: Vec<Fault>, core: &[u16]) -> Verdict {
         let net = Scenario::by_name("net").expect("a scenario");
         let mut plan = plan(net, 2, subject("basalt").expect("the database"));
         plan.topology.nodes = vec![0; 5];
@@ -231,68 +234,73 @@ mod tests {
         run(&Plan { faults, core: core.to_vec(), buggify: false, ..plan })
     }
 
-    fn fault(kind: Kind, nodes: &[u16], peers: &[u16]) -> Fault {
+    fn fault(kind: FaultKind, nodes: &[u16], peers: &[u16]) -> Fault {
         let (nodes, peers) = (nodes.to_vec(), peers.to_vec());
         Fault { kind, at_ms: 1_000, for_ms: Some(60_000), nodes, peers, amount: 1 }
     }
 
-    fn told(verdict: &Verdict, what: &str) -> bool {
-        verdict.story.iter().any(|line| line.contains(what))
+    fn logged(verdict: &Verdict, text: &str) -> bool {
+        verdict.event_log.iter().any(|line| line.contains(text))
     }
 
     #[test]
-    fn the_first_instances_that_are_a_quorum_heal_and_the_rest_stays_broken() {
+    fn shortest_quorum_prefix_heals_and_other_faults_remain() {
         let faults = vec![
-            fault(Kind::ProcessPause, &[4, 1], &[]),
-            fault(Kind::NetHalves, &[0, 3], &[1, 2, 4]),
+            fault(FaultKind::ProcessPause, &[4, 1], &[]),
+            fault(FaultKind::NetHalves, &[0, 3], &[1, 2, 4]),
         ];
-        let verdict = five(faults, &[2, 0, 1, 4, 3]);
-        assert_eq!(verdict.failure, None, "{:#?}", verdict.story);
-        assert!(told(&verdict, "only a core heals: n3,n1,n2"), "{:#?}", verdict.story);
-        assert!(told(&verdict, "fault 0 is now permanent: process.pause on n5,"));
-        assert!(told(&verdict, "fault 1 is now permanent: net.halves on n1,n4 against n2,n3,n5"));
+        let verdict = run_five_instances(faults, &[2, 0, 1, 4, 3]);
+        assert_eq!(verdict.failure, None, "{:#?}", verdict.event_log);
+        assert!(logged(&verdict, "only a core heals: n3,n1,n2"), "{:#?}", verdict.event_log);
+        assert!(logged(&verdict, "fault 0 is now permanent: process.pause on n5,"));
+        assert!(logged(&verdict, "fault 1 is now permanent: net.halves on n1,n4 against n2,n3,n5"));
     }
 
     #[test]
-    fn a_damaged_copy_is_no_part_of_a_quorum() {
-        let faults = vec![fault(Kind::DiskBitRot, &[0], &[]), fault(Kind::ProcessPause, &[4], &[])];
-        let verdict = five(faults, &[0, 1, 2, 3, 4]);
-        assert_eq!(verdict.failure, None, "{:#?}", verdict.story);
-        assert!(told(&verdict, "only a core heals: n1,n2,n3,n4"), "{:#?}", verdict.story);
+    fn damaged_replica_does_not_count_toward_the_core() {
+        let faults = vec![
+            fault(FaultKind::DiskBitRot, &[0], &[]),
+            fault(FaultKind::ProcessPause, &[4], &[]),
+        ];
+        let verdict = run_five_instances(faults, &[0, 1, 2, 3, 4]);
+        assert_eq!(verdict.failure, None, "{:#?}", verdict.event_log);
+        assert!(logged(&verdict, "only a core heals: n1,n2,n3,n4"), "{:#?}", verdict.event_log);
     }
 
     #[test]
-    fn where_nothing_would_stay_broken_everything_heals() {
+    fn everything_heals_if_no_fault_would_remain() {
         let core = [0, 1, 2, 3, 4];
         let lasting = |kind, nodes: &[u16], peers: &[u16]| fault(kind, nodes, peers);
         let over = |fault: Fault| Fault { for_ms: Some(500), ..fault };
         for faults in [
-            vec![over(fault(Kind::ProcessPause, &[4], &[]))],
-            vec![lasting(Kind::NetOneWay, &[0], &[1])],
-            vec![lasting(Kind::ProcessPause, &[0], &[])],
+            vec![over(fault(FaultKind::ProcessPause, &[4], &[]))],
+            vec![lasting(FaultKind::NetOneWay, &[0], &[1])],
+            vec![lasting(FaultKind::ProcessPause, &[0], &[])],
         ] {
-            let verdict = five(faults, &core);
-            assert_eq!(verdict.failure, None, "{:#?}", verdict.story);
-            assert!(told(&verdict, "everything heals"), "{:#?}", verdict.story);
+            let verdict = run_five_instances(faults, &core);
+            assert_eq!(verdict.failure, None, "{:#?}", verdict.event_log);
+            assert!(logged(&verdict, "everything heals"), "{:#?}", verdict.event_log);
         }
         for faults in [
-            vec![lasting(Kind::NetOneWay, &[0], &[3])],
-            vec![lasting(Kind::ProcessPause, &[4], &[])],
+            vec![lasting(FaultKind::NetOneWay, &[0], &[3])],
+            vec![lasting(FaultKind::ProcessPause, &[4], &[])],
         ] {
-            let verdict = five(faults, &core);
-            assert_eq!(verdict.failure, None, "{:#?}", verdict.story);
-            assert!(told(&verdict, "only a core heals: n1,n2,n3"), "{:#?}", verdict.story);
+            let verdict = run_five_instances(faults, &core);
+            assert_eq!(verdict.failure, None, "{:#?}", verdict.event_log);
+            assert!(logged(&verdict, "only a core heals: n1,n2,n3"), "{:#?}", verdict.event_log);
         }
     }
 
     #[test]
-    fn a_cluster_that_does_not_come_back_says_what_is_missing() {
-        let for_good = |nodes: &[u16], peers: &[u16]| Fault {
+    fn liveness_failure_names_the_missing_precondition() {
+        let permanent = |nodes: &[u16], peers: &[u16]| Fault {
             for_ms: None,
-            ..fault(Kind::NetHalves, nodes, peers)
+            ..fault(FaultKind::NetHalves, nodes, peers)
         };
-        let apart = vec![for_good(&[0, 1], &[2, 3, 4]), for_good(&[2, 3], &[0, 1, 4])];
-        let failure = five(apart, &[]).failure.expect("none of the three partitions has a quorum");
+        let apart = vec![permanent(&[0, 1], &[2, 3, 4]), permanent(&[2, 3], &[0, 1, 4])];
+        let failure = run_five_instances(apart, &[])
+            .failure
+            .expect("none of the three partitions has a quorum");
         assert_eq!(failure.check, Check::Liveness);
         let missing = "missing: no quorum of group 0 is connected";
         assert!(failure.message.contains(missing), "{}", failure.message);

@@ -4,18 +4,18 @@ use basalt_core::base::{GroupId, InstanceId};
 use basalt_core::runtime::{Event, Mono, PeerAddr, StopReason};
 use bytes::Bytes;
 
-use super::crash_points::StepTrap;
-use super::power_loss::KillSwitch;
+use super::crash_points::CrashPoint;
+use super::power_loss::PowerTrigger;
 use crate::clock::Clock;
-use crate::disk::{Disk, Image};
-use crate::node::{GroupView, Identity, Node};
+use crate::disk::{Disk, DiskImage};
+use crate::node::{GroupView, Node, NodeConfig};
 
 /// A Raft group and one set of voters in which it needs a majority.
-pub type Electorate = (GroupId, Vec<InstanceId>);
+pub type VoterSet = (GroupId, Vec<InstanceId>);
 
 /// A simulated machine, whose state outlives the processes that run on it.
 pub struct Host<N: Node> {
-    pub identity: Identity,
+    pub config: NodeConfig,
     pub clock: Clock,
     pub disk: Disk,
     pub process: Option<Process<N>>,
@@ -29,30 +29,30 @@ pub struct Host<N: Node> {
     /// The CPU slowdown factor from an active fault, or 1.
     pub cpu_factor: u64,
     /// The CPU slowdown factor for the whole run, or 1.
-    pub times_slower: u64,
-    pub kill_switch: Option<KillSwitch>,
+    pub base_cpu_factor: u64,
+    pub power_trigger: Option<PowerTrigger>,
     /// The plan indexes of the deferred power failures that have not yet happened.
-    pub doomed: Vec<u32>,
+    pub pending_power_failures: Vec<u32>,
     /// The armed crash points that have not yet stopped the instance.
-    pub step_traps: Vec<StepTrap>,
+    pub crash_points: Vec<CrashPoint>,
     /// The reason why the last process stopped itself, if it did.
     pub stopped: Option<StopReason>,
     /// The encoded operator message that expels this instance, saved for use while it is down.
     pub expulsion: Option<Bytes>,
     /// The disk image saved at the start of a `process.old-image` fault.
-    pub saved_image: Option<Image>,
+    pub saved_image: Option<DiskImage>,
     /// Whether a fault has damaged the durable data, in which case the instance may refuse to
     /// start.
     pub is_damaged: bool,
     /// The instance's Raft group views as of its last turn.
     pub views: Vec<GroupView>,
     /// The voter sets known to the last process. `last_members` holds its member IDs.
-    pub last_electorates: Vec<Electorate>,
+    pub last_voter_sets: Vec<VoterSet>,
     pub last_members: Vec<InstanceId>,
 }
 
 /// An input that is waiting for a process's next turn.
-pub enum Arrival<M> {
+pub enum InboxItem<M> {
     Event(Event<M>),
     /// A peer message that has not been decoded yet.
     Message {
@@ -64,7 +64,7 @@ pub enum Arrival<M> {
 /// A running process.
 pub struct Process<N: Node> {
     pub node: N,
-    pub inbox: Vec<Arrival<N::Msg>>,
+    pub inbox: Vec<InboxItem<N::Msg>>,
     pub turn_scheduled: bool,
     pub busy_until_ns: u64,
     /// The wakeup time that the process requested, on its monotonic clock.
@@ -74,7 +74,7 @@ pub struct Process<N: Node> {
     /// Whether the wakeup time has passed, so that a turn runs even if the inbox is empty.
     pub is_woken: bool,
     /// The connections that may have flushed bytes not yet reported to the process.
-    pub owed: Vec<u32>,
+    pub unreported_connections: Vec<u32>,
     /// The checker that verifies that the simulator obeys the runtime interface's contract.
     #[cfg(test)]
     pub contract: basalt_core::runtime::contract::Contract,
@@ -90,22 +90,22 @@ impl<N: Node> Process<N> {
             wake: None,
             wake_check_ns: u64::MAX,
             is_woken: false,
-            owed: Vec::new(),
+            unreported_connections: Vec::new(),
             #[cfg(test)]
             contract: Default::default(),
         }
     }
 
     /// Returns whether the process has no pending input and no scheduled turn.
-    pub fn rests(&self) -> bool {
+    pub fn is_idle(&self) -> bool {
         self.inbox.is_empty() && !self.turn_scheduled
     }
 }
 
 impl<N: Node> Host<N> {
-    pub fn new(identity: Identity, clock: Clock, disk: Disk) -> Host<N> {
+    pub fn new(config: NodeConfig, clock: Clock, disk: Disk) -> Host<N> {
         Host {
-            identity,
+            config,
             clock,
             disk,
             process: None,
@@ -113,16 +113,16 @@ impl<N: Node> Host<N> {
             held_down: 0,
             paused: 0,
             cpu_factor: 1,
-            times_slower: 1,
-            kill_switch: None,
-            doomed: Vec::new(),
-            step_traps: Vec::new(),
+            base_cpu_factor: 1,
+            power_trigger: None,
+            pending_power_failures: Vec::new(),
+            crash_points: Vec::new(),
             stopped: None,
             expulsion: None,
             saved_image: None,
             is_damaged: false,
             views: Vec::new(),
-            last_electorates: Vec::new(),
+            last_voter_sets: Vec::new(),
             last_members: Vec::new(),
         }
     }

@@ -7,17 +7,17 @@ use basalt_core::base::{BucketId, GroupId, Term};
 use basalt_core::runtime::{Event, PeerAddr, StopReason};
 use bytes::Bytes;
 
-use super::power_loss::{lies_in_wait, loss_of};
-use super::{Happening, World};
+use super::power_loss::{is_deferred_power_failure, loss_of};
+use super::{SimEvent, World};
 use crate::disk::DiskFaults;
 use crate::faults::cross_shard::WHOLE_SET;
-use crate::faults::{Area, Damage, Kind};
+use crate::faults::{Damage, FaultArea, FaultKind};
 use crate::node::{GroupView, Node};
 use crate::plan::Fault;
 
 /// Returns whether the fault triggers at a step of a distributed commit or a bucket migration.
-pub(super) fn is_step_fault(kind: Kind) -> bool {
-    matches!(kind, Kind::PauseAtStep | Kind::KillAtStep | Kind::CutAtStep)
+pub(super) fn is_crash_point_fault(kind: FaultKind) -> bool {
+    matches!(kind, FaultKind::PauseAtStep | FaultKind::KillAtStep | FaultKind::CutAtStep)
 }
 
 /// The source address of operator commands.
@@ -26,37 +26,37 @@ const OPERATOR: &str = "operator:3301";
 const BUCKET_PARTS: usize = 3;
 
 impl<N: Node> World<'_, N> {
-    pub(super) fn fault_begins(&mut self, index: u32) {
-        if self.phase.is_over_with_faults() {
+    pub(super) fn start_fault(&mut self, index: u32) {
+        if self.phase.is_after_chaos() {
             return;
         }
         let fault = self.plan.faults[index as usize].clone();
-        self.tell(format!("fault {index} begins: {}", fault.describe()));
-        let leader = self.leader_meant(&fault);
-        self.active.push((index, fault.clone(), leader));
+        self.log(format!("fault {index} begins: {}", fault.describe()));
+        let leader = self.target_leader(&fault);
+        self.active_faults.push((index, fault.clone(), leader));
         match fault.kind.area() {
-            Area::Network | Area::Topology | Area::Client => {}
-            _ => self.active_changed(),
+            FaultArea::Network | FaultArea::Topology | FaultArea::Client => {}
+            _ => self.apply_active_faults(),
         }
         for node in fault.nodes.clone() {
-            self.begin_on(node, index, &fault);
+            self.start_fault_on(node, index, &fault);
         }
-        self.active_changed();
+        self.apply_active_faults();
         // The duration of a deferred fault starts only when it triggers.
-        if !lies_in_wait(fault.kind) && !is_step_fault(fault.kind) {
-            self.fault_lasts(index, &fault);
+        if !is_deferred_power_failure(fault.kind) && !is_crash_point_fault(fault.kind) {
+            self.schedule_fault_end(index, &fault);
         }
     }
 
     /// Schedules the end of fault `index` after its planned duration, unless it is permanent.
-    pub(super) fn fault_lasts(&mut self, index: u32, fault: &Fault) {
+    pub(super) fn schedule_fault_end(&mut self, index: u32, fault: &Fault) {
         if let Some(for_ms) = fault.for_ms {
             let at_ns = self.now_ns + for_ms * 1_000_000;
-            self.queue.push(at_ns, Happening::FaultEnds { fault: index });
+            self.queue.push(at_ns, SimEvent::FaultEnd { fault: index });
         }
     }
 
-    pub(super) fn fault_ends(&mut self, index: u32) {
+    pub(super) fn end_fault(&mut self, index: u32) {
         // After partial healing, the remaining faults are permanent.
         if self.chosen_core.is_none() {
             self.heal(index);
@@ -65,25 +65,26 @@ impl<N: Node> World<'_, N> {
 
     /// Ends fault `index` on the instances that heal, and leaves it active on any others.
     fn heal(&mut self, index: u32) {
-        let Some(at) = self.active.iter().position(|(active, _, _)| *active == index) else {
+        let Some(at) = self.active_faults.iter().position(|(active, _, _)| *active == index) else {
             return;
         };
-        let fault = self.active[at].1.clone();
-        let stays = if self.chosen_core.is_some() { self.what_stays(&fault) } else { None };
-        match &stays {
-            Some(stays) => {
-                self.tell(format!("fault {index} is now permanent: {}", stays.describe()));
-                self.active[at].1 = stays.clone();
+        let fault = self.active_faults[at].1.clone();
+        let remaining =
+            if self.chosen_core.is_some() { self.remaining_fault(&fault) } else { None };
+        match &remaining {
+            Some(remaining) => {
+                self.log(format!("fault {index} is now permanent: {}", remaining.describe()));
+                self.active_faults[at].1 = remaining.clone();
             }
             None => {
-                self.tell(format!("fault {index} ends: {}", fault.kind.name()));
-                self.active.remove(at);
+                self.log(format!("fault {index} ends: {}", fault.kind.name()));
+                self.active_faults.remove(at);
             }
         }
-        self.active_changed();
-        let stay = stays.map_or(Vec::new(), |stays| stays.nodes);
-        for node in fault.nodes.iter().copied().filter(|node| !stay.contains(node)) {
-            self.end_on(node, index, &fault);
+        self.apply_active_faults();
+        let still_faulty = remaining.map_or(Vec::new(), |remaining| remaining.nodes);
+        for node in fault.nodes.iter().copied().filter(|node| !still_faulty.contains(node)) {
+            self.end_fault_on(node, index, &fault);
         }
     }
 
@@ -94,7 +95,7 @@ impl<N: Node> World<'_, N> {
             self.network.heal_between(core);
         }
         let healing: Vec<u32> = self
-            .active
+            .active_faults
             .iter()
             .filter(|(_, fault, _)| fault.for_ms.is_some())
             .map(|(index, _, _)| *index)
@@ -102,12 +103,12 @@ impl<N: Node> World<'_, N> {
         for index in healing {
             self.heal(index);
         }
-        self.fail_power_overdue();
+        self.force_pending_power_failures();
         for host in
             (0..self.hosts.len() as u16).filter(|host| self.heals(*host)).collect::<Vec<_>>()
         {
             let machine = &mut self.hosts[usize::from(host)];
-            machine.kill_switch = None;
+            machine.power_trigger = None;
             machine.clock.heal(self.now_ns);
             self.schedule_wake(host, self.now_ns);
             self.boot(host);
@@ -116,22 +117,22 @@ impl<N: Node> World<'_, N> {
 
     /// Returns the leader that `fault` targets: the ring's if its amount is even, and otherwise a
     /// replica set's. If several instances claim leadership, the highest term wins.
-    fn leader_meant(&self, fault: &Fault) -> Option<u16> {
+    fn target_leader(&self, fault: &Fault) -> Option<u16> {
         let leaders = self.hosts.iter().flat_map(|host| {
-            let node = host.identity.node;
+            let node = host.config.node;
             host.views.iter().filter(|view| view.is_leader).map(move |view| (view, node))
         });
-        let of_ring = fault.amount.is_multiple_of(2);
-        let wanted = leaders.filter(|(view, _)| (view.group == GroupId::RING) == of_ring);
+        let targets_ring = fault.amount.is_multiple_of(2);
+        let wanted = leaders.filter(|(view, _)| (view.group == GroupId::RING) == targets_ring);
         // Prefer the replica set with the lowest ID, which is the first to own buckets.
         let chosen = wanted.max_by_key(|(view, node)| (Reverse(view.group), view.term, *node));
         chosen.map(|(_, node)| node)
     }
 
     /// Recomputes the network and disk conditions from the list of active faults.
-    pub(super) fn active_changed(&mut self) {
+    pub(super) fn apply_active_faults(&mut self) {
         let active: Vec<(Fault, Option<u16>)> =
-            self.active.iter().map(|(_, fault, leader)| (fault.clone(), *leader)).collect();
+            self.active_faults.iter().map(|(_, fault, leader)| (fault.clone(), *leader)).collect();
         self.network.apply(self.now_ns, &active, &mut self.queue);
         for host in 0..self.hosts.len() as u16 {
             let faults = self.disk_faults(host);
@@ -141,28 +142,28 @@ impl<N: Node> World<'_, N> {
 
     fn disk_faults(&self, host: u16) -> DiskFaults {
         let mut faults = DiskFaults::default();
-        for (index, fault, _) in &self.active {
+        for (index, fault, _) in &self.active_faults {
             if !fault.nodes.contains(&host) {
                 continue;
             }
             let ppm = u32::try_from(fault.amount).unwrap_or(u32::MAX);
             match fault.kind {
-                Kind::DiskSyncError => faults.fsync_error_ppm = ppm,
-                Kind::DiskLyingSync => faults.fsync_lies = true,
-                Kind::DiskReadError => faults.read_error_ppm = ppm,
-                Kind::DiskWriteError => faults.write_error_ppm = ppm,
-                Kind::DiskMisdirected => faults.misdirected_write_ppm = ppm,
-                Kind::DiskStaleRead => faults.stale_read_ppm = ppm,
-                Kind::DiskShortIo => faults.short_io = true,
-                Kind::DiskSlow => faults.slow_factor = ppm,
-                Kind::DiskStall => {
+                FaultKind::DiskSyncError => faults.fsync_error_ppm = ppm,
+                FaultKind::DiskLyingSync => faults.fsync_lies = true,
+                FaultKind::DiskReadError => faults.read_error_ppm = ppm,
+                FaultKind::DiskWriteError => faults.write_error_ppm = ppm,
+                FaultKind::DiskMisdirected => faults.misdirected_write_ppm = ppm,
+                FaultKind::DiskStaleRead => faults.stale_read_ppm = ppm,
+                FaultKind::DiskShortIo => faults.short_io = true,
+                FaultKind::DiskSlow => faults.slow_factor = ppm,
+                FaultKind::DiskStall => {
                     faults.stalled_until_ns = faults.stalled_until_ns.max(self.ends_at_ns(*index));
                 }
-                Kind::DiskFull => faults.full = true,
+                FaultKind::DiskFull => faults.full = true,
                 // Stall the disk, so that pending writes are batched into one write that can be
                 // torn.
-                Kind::DiskTornSector | Kind::DiskTornPages => {
-                    let until_ns = self.gathers_until_ns(host, *index);
+                FaultKind::DiskTornSector | FaultKind::DiskTornPages => {
+                    let until_ns = self.batching_stall_end_ns(host, *index);
                     faults.stalled_until_ns = faults.stalled_until_ns.max(until_ns);
                 }
                 _ => {}
@@ -177,117 +178,128 @@ impl<N: Node> World<'_, N> {
         }
         let fault = &self.plan.faults[index as usize];
         let length_ms = fault.for_ms.unwrap_or(0);
-        self.chaos_begins_ns + (fault.at_ms + length_ms) * 1_000_000
+        self.chaos_start_ns + (fault.at_ms + length_ms) * 1_000_000
     }
 
-    fn begin_on(&mut self, node: u16, index: u32, fault: &Fault) {
+    fn start_fault_on(&mut self, node: u16, index: u32, fault: &Fault) {
         let now_ns = self.now_ns;
         let machine = &mut self.hosts[usize::from(node)];
         if fault.kind.damage() != Damage::None {
             machine.is_damaged = true;
         }
-        let ran = machine.is_running();
-        if fault.kind.acts_at_once() {
-            self.struck.note_if(ran, fault.kind);
+        let was_running = machine.is_running();
+        if fault.kind.is_immediate() {
+            self.coverage.record_if(was_running, fault.kind);
         }
         let signed =
             |amount: u64| if amount.is_multiple_of(2) { amount as i64 } else { -(amount as i64) };
         match fault.kind {
-            Kind::ClientReset => {
+            FaultKind::ClientReset => {
                 self.reset_connections(node, u32::try_from(fault.amount).unwrap_or(u32::MAX));
             }
-            Kind::DiskBitRot => self.rot(node, fault.amount),
-            Kind::ClockDrift => machine.clock.set_rate(now_ns, fault.amount as i64 % 1_001 - 500),
-            Kind::ClockStepForward => machine.clock.step_wall(now_ns, fault.amount as i64),
-            Kind::ClockStepBack => machine.clock.step_wall(now_ns, -(fault.amount as i64)),
-            Kind::ClockFreeze => machine.clock.freeze_wall(now_ns),
-            Kind::ClockStrobe => machine.clock.set_strobe(fault.amount, 3_000_000),
-            Kind::ClockSkew => machine.clock.step_wall(now_ns, signed(fault.amount)),
-            Kind::ClockSmear => machine.clock.set_wall_rate(now_ns, signed(fault.amount) % 500),
-            Kind::MonoJump => machine.clock.step_mono(now_ns, fault.amount),
-            Kind::ProcessPause => machine.paused += 1,
-            Kind::ProcessSlow => machine.cpu_factor = fault.amount,
-            Kind::ProcessKillIo => self.set_kill_switch(node, index, fault),
-            // Restart the instance, because it reads its disk mainly during recovery.
-            Kind::DiskStaleRead => self.start_again(node),
-            Kind::DiskReadError if fault.amount.is_multiple_of(2) => self.start_again(node),
-            Kind::ProcessStop => {
-                machine.held_down += 1;
-                self.give(node, Event::Shutdown);
+            FaultKind::DiskBitRot => self.inject_bit_rot(node, fault.amount),
+            FaultKind::ClockDrift => {
+                machine.clock.set_rate(now_ns, fault.amount as i64 % 1_001 - 500)
             }
-            Kind::Expel => self.expel(node),
-            Kind::HandOver => self.hand_over(fault, node),
-            Kind::MoveBuckets => self.move_buckets(fault),
-            kind if is_step_fault(kind) => self.lay_step_trap(node, index, fault),
-            Kind::LateJoin => {
-                self.struck.note(fault.kind);
+            FaultKind::ClockStepForward => machine.clock.step_wall(now_ns, fault.amount as i64),
+            FaultKind::ClockStepBack => machine.clock.step_wall(now_ns, -(fault.amount as i64)),
+            FaultKind::ClockFreeze => machine.clock.freeze_wall(now_ns),
+            FaultKind::ClockStrobe => machine.clock.set_strobe(fault.amount, 3_000_000),
+            FaultKind::ClockSkew => machine.clock.step_wall(now_ns, signed(fault.amount)),
+            FaultKind::ClockSmear => {
+                machine.clock.set_wall_rate(now_ns, signed(fault.amount) % 500)
+            }
+            FaultKind::MonoJump => machine.clock.step_mono(now_ns, fault.amount),
+            FaultKind::ProcessPause => machine.paused += 1,
+            FaultKind::ProcessSlow => machine.cpu_factor = fault.amount,
+            FaultKind::ProcessKillIo => self.arm_power_trigger(node, index, fault),
+            // Restart the instance, because it reads its disk mainly during recovery.
+            FaultKind::DiskStaleRead => self.kill_and_restart(node),
+            FaultKind::DiskReadError if fault.amount.is_multiple_of(2) => {
+                self.kill_and_restart(node)
+            }
+            FaultKind::ProcessStop => {
+                machine.held_down += 1;
+                self.deliver(node, Event::Shutdown);
+            }
+            FaultKind::Expel => self.expel(node),
+            FaultKind::HandOver => self.transfer_leadership(fault, node),
+            FaultKind::MoveBuckets => self.move_buckets(fault),
+            kind if is_crash_point_fault(kind) => self.arm_crash_point(node, index, fault),
+            FaultKind::LateJoin => {
+                self.coverage.record(fault.kind);
                 self.power_on(node);
             }
-            Kind::ProcessKillRecovery => {
+            FaultKind::ProcessKillRecovery => {
                 self.kill(node, Some(loss_of(fault)));
                 self.boot(node);
-                self.set_kill_switch(node, index, fault);
+                self.arm_power_trigger(node, index, fault);
             }
-            Kind::ProcessOldImage => machine.saved_image = Some(machine.disk.image()),
-            Kind::ProcessWiped => {
+            FaultKind::ProcessOldImage => machine.saved_image = Some(machine.disk.image()),
+            FaultKind::ProcessWiped => {
                 machine.held_down += 1;
                 self.kill(node, None);
                 let machine = &mut self.hosts[usize::from(node)];
                 machine.disk.wipe();
                 machine.forget_groups();
-                machine.identity.may_bootstrap = false;
+                machine.config.may_bootstrap = false;
                 // Keep a single instance off, because it would have no cluster to rejoin.
-                machine.held_down += u32::from(machine.identity.peers.len() == 1);
+                machine.held_down += u32::from(machine.config.peers.len() == 1);
             }
-            Kind::ProcessKill | Kind::PermanentLoss => {
+            FaultKind::ProcessKill | FaultKind::PermanentLoss => {
                 machine.held_down += 1;
                 self.kill(node, None);
             }
-            Kind::ProcessMoved => {
+            FaultKind::ProcessMoved => {
                 machine.held_down += 1;
                 self.kill(node, None);
                 self.change_address(node);
             }
-            kind if lies_in_wait(kind) => self.power_will_fail(node, index, fault),
+            kind if is_deferred_power_failure(kind) => self.start_power_failure(node, index, fault),
             _ => {}
         }
         self.schedule_wake(node, now_ns);
     }
 
-    fn end_on(&mut self, node: u16, index: u32, fault: &Fault) {
+    fn end_fault_on(&mut self, node: u16, index: u32, fault: &Fault) {
         let now_ns = self.now_ns;
         let machine = &mut self.hosts[usize::from(node)];
         match fault.kind {
-            Kind::ClockDrift => machine.clock.set_rate(now_ns, 0),
-            Kind::ClockFreeze | Kind::ClockSmear => machine.clock.set_wall_rate(now_ns, 0),
-            Kind::ClockStrobe => machine.clock.set_strobe(0, 1),
-            Kind::ProcessPause => self.goes_on(node),
-            Kind::ProcessSlow => machine.cpu_factor = 1,
-            Kind::ProcessKillIo | Kind::ProcessKillRecovery => {
-                machine.kill_switch = None;
+            FaultKind::ClockDrift => machine.clock.set_rate(now_ns, 0),
+            FaultKind::ClockFreeze | FaultKind::ClockSmear => {
+                machine.clock.set_wall_rate(now_ns, 0)
+            }
+            FaultKind::ClockStrobe => machine.clock.set_strobe(0, 1),
+            FaultKind::ProcessPause => self.resume(node),
+            FaultKind::ProcessSlow => machine.cpu_factor = 1,
+            FaultKind::ProcessKillIo | FaultKind::ProcessKillRecovery => {
+                machine.power_trigger = None;
                 self.boot(node);
             }
-            Kind::DiskLyingSync => {
+            FaultKind::DiskLyingSync => {
                 self.kill(node, Some(loss_of(fault)));
                 self.boot(node);
             }
-            Kind::ProcessOldImage => {
+            FaultKind::ProcessOldImage => {
                 self.kill(node, None);
                 let machine = &mut self.hosts[usize::from(node)];
                 if let Some(image) = machine.saved_image.take() {
-                    self.struck.note(fault.kind);
+                    self.coverage.record(fault.kind);
                     machine.disk.restore(image);
                 }
                 self.boot(node);
             }
-            Kind::ProcessWiped | Kind::ProcessKill | Kind::ProcessMoved | Kind::ProcessStop => {
+            FaultKind::ProcessWiped
+            | FaultKind::ProcessKill
+            | FaultKind::ProcessMoved
+            | FaultKind::ProcessStop => {
                 self.power_on(node);
             }
-            kind if is_step_fault(kind) && self.take_step_trap(node, index) => {}
-            Kind::PauseAtStep => self.goes_on(node),
-            Kind::KillAtStep => self.power_on(node),
-            kind if lies_in_wait(kind) => {
-                let never_failed = self.take_doom(node, index);
+            kind if is_crash_point_fault(kind) && self.disarm_crash_point(node, index) => {}
+            FaultKind::PauseAtStep => self.resume(node),
+            FaultKind::KillAtStep => self.power_on(node),
+            kind if is_deferred_power_failure(kind) => {
+                let never_failed = self.disarm_power_failure(node, index);
                 if !never_failed {
                     self.power_on(node);
                 }
@@ -297,12 +309,12 @@ impl<N: Node> World<'_, N> {
         self.schedule_wake(node, now_ns);
     }
 
-    fn start_again(&mut self, node: u16) {
+    fn kill_and_restart(&mut self, node: u16) {
         self.kill(node, None);
         self.boot(node);
     }
 
-    fn goes_on(&mut self, node: u16) {
+    fn resume(&mut self, node: u16) {
         self.hosts[usize::from(node)].paused -= 1;
         self.schedule_turn(node);
     }
@@ -312,11 +324,11 @@ impl<N: Node> World<'_, N> {
         self.boot(node);
     }
 
-    fn rot(&mut self, node: u16, bits: u64) {
+    fn inject_bit_rot(&mut self, node: u16, bits: u64) {
         for _ in 0..bits {
-            if let Some(place) = self.hosts[usize::from(node)].disk.rot_a_bit(N::LOG_DIR) {
-                self.struck.note(Kind::DiskBitRot);
-                self.tell(format!("bit rot on n{}: {place}", node + 1));
+            if let Some(location) = self.hosts[usize::from(node)].disk.flip_random_bit(N::LOG_DIR) {
+                self.coverage.record(FaultKind::DiskBitRot);
+                self.log(format!("bit rot on n{}: {location}", node + 1));
             }
         }
     }
@@ -329,7 +341,7 @@ impl<N: Node> World<'_, N> {
         }
         // Give the victim a peer list, because the cluster will stop contacting it and it must ask
         // its peers to learn that it was expelled.
-        machine.identity.may_bootstrap = false;
+        machine.config.may_bootstrap = false;
         let of_instance = machine.expulsion.clone();
         let Some(bytes) = self.replicaset_expulsion(victim).or(of_instance) else { return };
         let others = (0..self.hosts.len() as u16)
@@ -337,7 +349,7 @@ impl<N: Node> World<'_, N> {
         let others: Vec<u16> = others.collect();
         let Some(through) = others.get(self.samples as usize % others.len().max(1)) else { return };
         let msg = N::decode(bytes).expect("a freshly encoded message decodes");
-        self.give(*through, Event::Peer { from: PeerAddr::new(OPERATOR), msg });
+        self.deliver(*through, Event::Peer { from: PeerAddr::new(OPERATOR), msg });
     }
 
     /// Returns the message that expels the whole replica set of `victim`, if the plan asks for that
@@ -347,29 +359,31 @@ impl<N: Node> World<'_, N> {
             let mut groups = self.hosts[usize::from(host)].views.iter().map(|view| view.group);
             groups.find(|group| *group != GroupId::RING)
         };
-        let is_of_set = |fault: &&Fault| (fault.kind, fault.amount) == (Kind::Expel, WHOLE_SET);
+        let is_of_set =
+            |fault: &&Fault| (fault.kind, fault.amount) == (FaultKind::Expel, WHOLE_SET);
         let faults = self.plan.faults.iter().filter(is_of_set);
         let victims: Vec<u16> = faults.flat_map(|fault| fault.nodes.clone()).collect();
         let set = set_of(victim)?;
-        let is_whole = victims.len() == self.plan.topology.copies()
+        let is_whole = victims.len() == self.plan.topology.replica_set_size()
             && victims.iter().all(|host| set_of(*host) == Some(set));
         let process = self.hosts[usize::from(victim)].process.as_ref()?;
         process.node.replicaset_expulsion().filter(|_| is_whole)
     }
 
     /// Asks the leader that `fault` targets to transfer leadership to `to`, as the governor would.
-    fn hand_over(&mut self, fault: &Fault, to: u16) {
-        let Some(leader) = self.leader_meant(fault).filter(|leader| *leader != to) else { return };
+    fn transfer_leadership(&mut self, fault: &Fault, to: u16) {
+        let Some(leader) = self.target_leader(fault).filter(|leader| *leader != to) else { return };
         let views = |host: u16| self.hosts[usize::from(host)].views.iter();
         let led = views(leader).find(|view| view.is_leader && view.group != GroupId::RING);
         let of_group = |view: &&GroupView| led.is_some_and(|led| led.group == view.group);
-        let Some(heir) = views(to).find(of_group) else { return };
+        let Some(successor) = views(to).find(of_group) else { return };
         let Some(process) = &self.hosts[usize::from(leader)].process else { return };
-        let request = process.node.hand_over(self.now_ns, heir.group, heir.member);
+        let request =
+            process.node.leadership_transfer(self.now_ns, successor.group, successor.member);
         let Some(bytes) = request else { return };
-        self.struck.note(fault.kind);
+        self.coverage.record(fault.kind);
         let msg = N::decode(bytes).expect("a freshly encoded message decodes");
-        self.give(leader, Event::Peer { from: PeerAddr::new(OPERATOR), msg });
+        self.deliver(leader, Event::Peer { from: PeerAddr::new(OPERATOR), msg });
     }
 
     /// Asks the leader of a replica set to migrate a third of its buckets to another replica set,
@@ -379,7 +393,7 @@ impl<N: Node> World<'_, N> {
         for host in &self.hosts {
             for view in host.views.iter().filter(|v| v.is_leader && v.group != GroupId::RING) {
                 let leader = leaders.entry(view.group).or_default();
-                *leader = (*leader).max((view.term, host.identity.node));
+                *leader = (*leader).max((view.term, host.config.node));
             }
         }
         let sets: Vec<(GroupId, u16)> =
@@ -399,18 +413,19 @@ impl<N: Node> World<'_, N> {
         else {
             return;
         };
-        let Some(bytes) = process.node.give_buckets(self.now_ns, group, *to, buckets) else {
+        let Some(bytes) = process.node.bucket_migration(self.now_ns, group, *to, buckets) else {
             return;
         };
-        self.bucket_takers.insert(*to);
-        self.struck.note(fault.kind);
+        self.migration_destinations.insert(*to);
+        self.coverage.record(fault.kind);
         let msg = N::decode(bytes).expect("a freshly encoded message decodes");
-        self.give(leader, Event::Peer { from: PeerAddr::new(OPERATOR), msg });
+        self.deliver(leader, Event::Peer { from: PeerAddr::new(OPERATOR), msg });
     }
 
     /// Repeats the expel command for every victim that has not yet stopped, as an operator would.
-    pub(super) fn expel_on(&mut self) {
-        let expelling = self.active.iter().filter(|(_, fault, _)| fault.kind == Kind::Expel);
+    pub(super) fn retry_expulsions(&mut self) {
+        let expelling =
+            self.active_faults.iter().filter(|(_, fault, _)| fault.kind == FaultKind::Expel);
         let victims: Vec<u16> = expelling.flat_map(|(_, fault, _)| fault.nodes.clone()).collect();
         for victim in victims {
             if !self.is_expelled(victim) {

@@ -31,12 +31,12 @@ use std::sync::Arc;
 use basalt_core::base::{GroupId, OpId};
 use basalt_core::runtime::{Effects, PeerAddr, Rng, Trace};
 
-use crate::check::{Check, Excuses, Failure, Monitor};
+use crate::check::{Check, Failure, Monitor, Waivers};
 use crate::clock::Clock;
 use crate::disk::{Disk, Latency};
-use crate::faults::{Kind, Struck};
+use crate::faults::{FaultCounts, FaultKind};
 use crate::network::{LinkEvent, Network};
-use crate::node::{Identity, Node};
+use crate::node::{Node, NodeConfig};
 use crate::plan::{Fault, Plan, TIMES_SLOWER};
 use crate::queue::Queue;
 use crate::workload::{Client, History};
@@ -46,7 +46,7 @@ use phases::{Phase, Recovery};
 
 /// An event in the simulator's queue.
 #[derive(Debug)]
-pub enum Happening {
+pub enum SimEvent {
     Turn {
         host: u16,
         incarnation: u32,
@@ -70,7 +70,7 @@ pub enum Happening {
     Dial {
         connection: u32,
     },
-    Dialled {
+    Dialed {
         connection: u32,
     },
     ToNode {
@@ -89,19 +89,19 @@ pub enum Happening {
         client: u16,
         at_ns: u64,
     },
-    FaultBegins {
+    FaultStart {
         fault: u32,
     },
-    FaultEnds {
+    FaultEnd {
         fault: u32,
     },
     /// A deferred power failure times out without having found unsynced changes.
-    PowerFails {
+    PowerFailureTimeout {
         host: u16,
         fault: u32,
     },
     /// A triggered crash point takes effect.
-    StopsAtStep {
+    CrashPoint {
         host: u16,
         fault: u32,
     },
@@ -142,7 +142,7 @@ impl Addresses {
 pub struct World<'a, N: Node> {
     plan: &'a Plan,
     now_ns: u64,
-    queue: Queue<Happening>,
+    queue: Queue<SimEvent>,
     /// The host and incarnation whose turn runs immediately. This bypasses the queue, because most
     /// inputs arrive at an idle process.
     turn_now: Option<(u16, u32)>,
@@ -155,72 +155,72 @@ pub struct World<'a, N: Node> {
     network: Network,
     effects: Effects<N::Msg>,
     encoded: Vec<u8>,
-    clients: Vec<Client<N::Wire>>,
+    clients: Vec<Client<N::Protocol>>,
     /// The wakeup time that each client requested, or `u64::MAX` if none.
     client_wake_ns: Vec<u64>,
     client_connection: Vec<Option<u32>>,
     /// The clients that may connect to only one instance, mapped to that instance.
-    stays_with: BTreeMap<u16, u16>,
+    pinned_clients: BTreeMap<u16, u16>,
     connections: Vec<Connection>,
     history: History,
     /// The instances chosen for partial healing, or `None` if everything heals or the fault phase
     /// is not over.
     chosen_core: Option<Vec<u16>>,
     /// The replica sets that a fault has migrated buckets to.
-    bucket_takers: BTreeSet<GroupId>,
+    migration_destinations: BTreeSet<GroupId>,
     /// The active faults, each with its plan index and the leader that it targeted when it started.
-    active: Vec<(u32, Fault, Option<u16>)>,
+    active_faults: Vec<(u32, Fault, Option<u16>)>,
     phase: Phase,
     recovery: Recovery,
     /// The simulated time at which the fault phase started.
-    chaos_begins_ns: u64,
+    chaos_start_ns: u64,
     monitor: Monitor,
-    excuses: Excuses,
+    waivers: Waivers,
     failure: Option<Failure>,
-    story: Vec<String>,
-    happenings: u64,
+    event_log: Vec<String>,
+    sim_events: u64,
     samples: u64,
-    struck: Struck,
+    coverage: FaultCounts,
 }
 
 /// The raw results of a simulation, before the history is checked.
 #[derive(Debug)]
-pub struct Finished {
+pub struct SimOutput {
     pub failure: Option<Failure>,
     pub trace_hash: u64,
     pub checkpoints: Vec<u64>,
     /// The number of simulator events processed. `events` counts the events and effects that
     /// crossed the runtime interface.
-    pub happenings: u64,
+    pub sim_events: u64,
     pub events: u64,
     pub simulated_ns: u64,
     /// The simulated time of the last change of bucket ownership.
-    pub buckets_at_rest_ns: u64,
+    pub last_migration_ns: u64,
     /// The number of times that each kind of fault took effect.
-    pub struck: Struck,
+    pub coverage: FaultCounts,
     pub history: History,
-    pub story: Vec<String>,
+    pub event_log: Vec<String>,
 }
 
 impl<'a, N: Node> World<'a, N> {
     pub fn new(plan: &'a Plan, recorder: Option<Recorder<'a>>) -> World<'a, N> {
         let root = Rng::from_u64(plan.seed);
-        let hosts: Vec<Host<N>> = identities(plan)
+        let hosts: Vec<Host<N>> = node_configs(plan)
             .into_iter()
-            .map(|identity| {
-                let mut rng = root.fork(&format!("clock/{}", identity.name));
+            .map(|config| {
+                let mut rng = root.fork(&format!("clock/{}", config.name));
                 let offset_us = rng.below(200_001) as i64 - 100_000;
                 let clock = Clock::new(rng.below(1_000_000_000_000), offset_us);
-                let disk_rng = root.fork(&format!("disk/{}", identity.name));
+                let disk_rng = root.fork(&format!("disk/{}", config.name));
                 let mut disk = Disk::new(disk_rng, Latency::default());
-                disk.keep_previous = plan.faults.iter().any(|f| f.kind == Kind::DiskStaleRead);
-                let late = u32::from(plan.joins_late(identity.node));
-                let times_slower = plan.limits.get(TIMES_SLOWER).copied().unwrap_or(1);
-                Host { held_down: late, times_slower, ..Host::new(identity, clock, disk) }
+                disk.keep_previous = plan.faults.iter().any(|f| f.kind == FaultKind::DiskStaleRead);
+                let late = u32::from(plan.joins_late(config.node));
+                let base_cpu_factor = plan.limits.get(TIMES_SLOWER).copied().unwrap_or(1);
+                Host { held_down: late, base_cpu_factor, ..Host::new(config, clock, disk) }
             })
             .collect();
         let by_address = Addresses(
-            hosts.iter().map(|host| (host.identity.address.clone(), host.identity.node)).collect(),
+            hosts.iter().map(|host| (host.config.address.clone(), host.config.node)).collect(),
         );
         World {
             plan,
@@ -237,22 +237,22 @@ impl<'a, N: Node> World<'a, N> {
             clients: Vec::new(),
             client_wake_ns: Vec::new(),
             client_connection: Vec::new(),
-            stays_with: BTreeMap::new(),
+            pinned_clients: BTreeMap::new(),
             connections: Vec::new(),
             history: History::default(),
             chosen_core: None,
-            bucket_takers: BTreeSet::new(),
-            active: Vec::new(),
+            migration_destinations: BTreeSet::new(),
+            active_faults: Vec::new(),
             phase: Phase::Setup,
             recovery: Recovery::default(),
-            chaos_begins_ns: 0,
-            monitor: Monitor::new(hosts.len(), Excuses::of(plan)),
-            excuses: Excuses::of(plan),
+            chaos_start_ns: 0,
+            monitor: Monitor::new(hosts.len(), Waivers::for_plan(plan)),
+            waivers: Waivers::for_plan(plan),
             failure: None,
-            story: Vec::new(),
-            happenings: 0,
+            event_log: Vec::new(),
+            sim_events: 0,
             samples: 0,
-            struck: Struck::default(),
+            coverage: FaultCounts::default(),
             hosts,
             root,
         }
@@ -260,7 +260,7 @@ impl<'a, N: Node> World<'a, N> {
 
     /// Executes the plan until it ends or a check fails. `last_panic` returns the message of a
     /// panic that was just caught.
-    pub fn run(mut self, last_panic: &dyn Fn() -> String) -> Finished {
+    pub fn run(mut self, last_panic: &dyn Fn() -> String) -> SimOutput {
         // After a panic, only the simulator's own records are used, because node state may be
         // inconsistent.
         if catch_unwind(AssertUnwindSafe(|| self.run_to_end())).is_err() {
@@ -272,56 +272,58 @@ impl<'a, N: Node> World<'a, N> {
     fn run_to_end(&mut self) {
         self.begin();
         while self.failure.is_none() && self.phase != Phase::Over {
-            let Some((at_ns, happening)) = self.queue.pop() else {
+            let Some((at_ns, event)) = self.queue.pop() else {
                 self.fail(Check::Liveness, "the event queue is empty".to_owned());
                 return;
             };
             self.now_ns = at_ns;
-            self.happenings += 1;
-            self.happen(happening);
+            self.sim_events += 1;
+            self.dispatch(event);
             while let Some((host, incarnation)) = self.turn_now.take() {
-                self.happenings += 1;
+                self.sim_events += 1;
                 self.turn(host, incarnation);
             }
         }
     }
 
-    fn happen(&mut self, happening: Happening) {
+    fn dispatch(&mut self, happening: SimEvent) {
         match happening {
-            Happening::Turn { host, incarnation } => self.turn(host, incarnation),
-            Happening::Wake { host, incarnation } => self.check_wake(host, incarnation),
-            Happening::Link { link, epoch, event } => self.link_event(link, epoch, event),
-            Happening::Disk { host, incarnation, op, token } => {
+            SimEvent::Turn { host, incarnation } => self.turn(host, incarnation),
+            SimEvent::Wake { host, incarnation } => self.check_wake(host, incarnation),
+            SimEvent::Link { link, epoch, event } => self.link_event(link, epoch, event),
+            SimEvent::Disk { host, incarnation, op, token } => {
                 self.disk_done(host, incarnation, op, token);
             }
-            Happening::Dial { connection } => self.dial_arrives(connection),
-            Happening::Dialled { connection } => self.dialled(connection),
-            Happening::ToNode { connection } => self.bytes_to_node(connection),
-            Happening::ToClient { connection } => self.bytes_to_client(connection),
-            Happening::ClientClosed { connection } => self.client_sees_close(connection),
-            Happening::NodeClosed { connection } => self.node_sees_close(connection),
-            Happening::ClientTimer { client, at_ns } => self.client_timer(client, at_ns),
-            Happening::FaultBegins { fault } => self.fault_begins(fault),
-            Happening::FaultEnds { fault } => self.fault_ends(fault),
-            Happening::PowerFails { host, fault } => self.power_fails_at_last(host, fault),
-            Happening::StopsAtStep { host, fault } => self.stops_at_step(host, fault),
-            Happening::Restart { host, incarnation } => self.restart(host, incarnation),
-            Happening::Sample => self.sample(),
-            Happening::PhaseCheck => self.check_phase(),
+            SimEvent::Dial { connection } => self.dial_arrives(connection),
+            SimEvent::Dialed { connection } => self.dialed(connection),
+            SimEvent::ToNode { connection } => self.bytes_to_node(connection),
+            SimEvent::ToClient { connection } => self.bytes_to_client(connection),
+            SimEvent::ClientClosed { connection } => self.client_sees_close(connection),
+            SimEvent::NodeClosed { connection } => self.node_sees_close(connection),
+            SimEvent::ClientTimer { client, at_ns } => self.client_timer(client, at_ns),
+            SimEvent::FaultStart { fault } => self.start_fault(fault),
+            SimEvent::FaultEnd { fault } => self.end_fault(fault),
+            SimEvent::PowerFailureTimeout { host, fault } => {
+                self.on_power_failure_timeout(host, fault)
+            }
+            SimEvent::CrashPoint { host, fault } => self.fire_crash_point(host, fault),
+            SimEvent::Restart { host, incarnation } => self.restart(host, incarnation),
+            SimEvent::Sample => self.sample(),
+            SimEvent::PhaseCheck => self.check_phase(),
         }
     }
 
     fn sample(&mut self) {
-        self.queue.push(self.now_ns + SAMPLE_NS, Happening::Sample);
+        self.queue.push(self.now_ns + SAMPLE_NS, SimEvent::Sample);
         for host in &self.hosts {
             if let Some(process) = &host.process {
-                self.monitor.sample(host.identity.node, &process.node);
+                self.monitor.sample(host.config.node, &process.node);
             }
         }
         self.take_failure();
         self.shadow_when_due();
-        self.expel_on();
-        self.watch_answers();
+        self.retry_expulsions();
+        self.check_response_times();
         if matches!(self.phase, Phase::Setup | Phase::Heal) {
             self.check_phase();
         }
@@ -330,8 +332,8 @@ impl<'a, N: Node> World<'a, N> {
     /// Records a check failure, which ends the run. Only the first failure is kept, because later
     /// ones may be its consequences. A waived failure is ignored.
     fn fail(&mut self, check: Check, message: String) {
-        if self.failure.is_none() && !self.excuses.cover(check) {
-            self.tell(format!("FAILED {}: {message}", check.name()));
+        if self.failure.is_none() && !self.waivers.covers(check) {
+            self.log(format!("FAILED {}: {message}", check.name()));
             self.failure = Some(Failure { check, message });
         }
     }
@@ -343,41 +345,41 @@ impl<'a, N: Node> World<'a, N> {
     }
 
     /// Appends a timestamped line to the event log.
-    fn tell(&mut self, what: String) {
+    fn log(&mut self, line: String) {
         let (s, us) = (self.now_ns / 1_000_000_000, self.now_ns / 1_000 % 1_000_000);
-        self.story.push(format!("{s:>4}.{us:06} {what}"));
+        self.event_log.push(format!("{s:>4}.{us:06} {line}"));
     }
 
-    fn finish(self) -> Finished {
-        let mut struck = self.struck;
-        struck.add(&self.network.struck);
-        self.hosts.iter().for_each(|host| struck.add(&host.disk.struck));
+    fn finish(self) -> SimOutput {
+        let mut coverage = self.coverage;
+        coverage.add(&self.network.coverage);
+        self.hosts.iter().for_each(|host| coverage.add(&host.disk.coverage));
         let mut trace = self.trace;
         for entry in &self.history.entries {
             trace.number(entry.time_ns);
             entry.outcome.add_to(&mut trace);
         }
-        Finished {
+        SimOutput {
             failure: self.failure,
             trace_hash: trace.digest(),
             checkpoints: self.checkpoints,
-            happenings: self.happenings,
+            sim_events: self.sim_events,
             events: trace.count(),
             simulated_ns: self.now_ns,
-            buckets_at_rest_ns: self.monitor.buckets_at_rest_ns(),
-            struck,
+            last_migration_ns: self.monitor.last_migration_ns(),
+            coverage,
             history: self.history,
-            story: self.story,
+            event_log: self.event_log,
         }
     }
 }
 
-fn identities(plan: &Plan) -> Vec<Identity> {
+fn node_configs(plan: &Plan) -> Vec<NodeConfig> {
     let count = plan.topology.nodes.len() as u16;
     let peers: Vec<PeerAddr> = (1..=count).map(|k| PeerAddr::new(format!("n{k}:3301"))).collect();
     (0..count)
         .zip(&plan.topology.nodes)
-        .map(|(node, dc)| Identity {
+        .map(|(node, dc)| NodeConfig {
             node,
             name: format!("n{}", node + 1),
             address: peers[usize::from(node)].clone(),

@@ -3,14 +3,14 @@
 use basalt_core::runtime::{DiskErrorKind, Event, PeerAddr, StopReason};
 
 use super::host::Process;
-use super::{Happening, World};
+use super::{SimEvent, World};
 use crate::check::Check;
-use crate::disk::Loss;
-use crate::faults::{Area, Damage, Kind};
+use crate::disk::PowerLoss;
+use crate::faults::{Damage, FaultArea, FaultKind};
 use crate::node::Node;
 
 /// The delay before the simulated supervisor restarts a stopped instance, in nanoseconds.
-const SUPERVISOR_NS: u64 = 400_000_000;
+const RESTART_DELAY_NS: u64 = 400_000_000;
 /// How long a disk must be full before a running instance may stop because of it.
 const LONG_FULL_MS: u64 = 2_500;
 
@@ -23,52 +23,52 @@ impl<N: Node> World<'_, N> {
         }
         machine.incarnation += 1;
         machine.stopped = None;
-        let name = format!("node/{}/{}", machine.identity.name, machine.incarnation);
+        let name = format!("node/{}/{}", machine.config.name, machine.incarnation);
         let mut seed = [0; 32];
         self.root.fork(&name).fill(&mut seed);
-        machine.process = Some(Process::new(N::boot(&machine.identity, seed)));
-        self.monitor.process_began(host);
-        self.network.process_began(self.now_ns, host, &mut self.queue);
-        self.give(host, Event::Boot);
+        machine.process = Some(Process::new(N::boot(&machine.config, seed)));
+        self.monitor.process_started(host);
+        self.network.process_started(self.now_ns, host, &mut self.queue);
+        self.deliver(host, Event::Boot);
     }
 
     /// Gives a stopped machine a new address. Processes that start later are configured with it,
     /// and running ones must discover it.
     pub(super) fn change_address(&mut self, host: u16) {
         let machine = &mut self.hosts[usize::from(host)];
-        let identity = &mut machine.identity;
+        let identity = &mut machine.config;
         let address = PeerAddr::new(format!("{}-{}:3301", identity.name, machine.incarnation));
         let old = std::mem::replace(&mut identity.address, address.clone());
         // An instance that changes its address restarts with the peer list, unless it is the only
         // one.
         identity.may_bootstrap &= identity.peers.len() == 1;
         for other in &mut self.hosts {
-            other.identity.peers[usize::from(host)] = address.clone();
+            other.config.peers[usize::from(host)] = address.clone();
         }
         self.by_address.set(host, address);
         for linked in self.network.forget_links_to(host) {
-            self.give(linked, Event::LinkDown { peer: old.clone() });
+            self.deliver(linked, Event::LinkDown { peer: old.clone() });
         }
     }
 
     /// Kills the process on `host`. If `power` is set, the machine also loses power with that
     /// effect on its disk.
-    pub(super) fn kill(&mut self, host: u16, power: Option<Loss>) {
+    pub(super) fn kill(&mut self, host: u16, power: Option<PowerLoss>) {
         let machine = &mut self.hosts[usize::from(host)];
         // Increment even if no process is running, to invalidate events scheduled for the last one.
         machine.incarnation += 1;
         machine.remember_groups();
-        let ran = machine.process.take().is_some();
+        let was_running = machine.process.take().is_some();
         machine.views.clear();
-        machine.kill_switch = None;
+        machine.power_trigger = None;
         match power {
             Some(loss) => machine.disk.power_failed(loss),
             None => machine.disk.process_died(),
         }
-        if ran {
+        if was_running {
             self.monitor.process_ended(host);
             self.network.process_ended(self.now_ns, host, power.is_some(), &mut self.queue);
-            self.connections_of_ended(host, power.is_some());
+            self.close_connections_of(host, power.is_some());
         }
     }
 
@@ -80,40 +80,44 @@ impl<N: Node> World<'_, N> {
         let machine = &mut self.hosts[usize::from(host)];
         let incarnation = machine.incarnation;
         machine.stopped = Some(reason.clone());
-        let asked =
-            [(StopReason::Shutdown, Kind::ProcessStop), (StopReason::Expelled, Kind::Expel)];
-        asked.iter().for_each(|(why, kind)| self.struck.note_if(reason == *why, *kind));
+        let requested_stops = [
+            (StopReason::Shutdown, FaultKind::ProcessStop),
+            (StopReason::Expelled, FaultKind::Expel),
+        ];
+        requested_stops
+            .iter()
+            .for_each(|(why, kind)| self.coverage.record_if(reason == *why, *kind));
         let machine = &mut self.hosts[usize::from(host)];
         match &reason {
             _ if !is_explained => {
-                let name = machine.identity.name.clone();
+                let name = machine.config.name.clone();
                 self.fail(Check::Acks, format!("{name} stopped without a fault: {reason:?}"));
             }
             StopReason::Unusable(text) | StopReason::NeedsPeer(text) if !machine.is_damaged => {
-                let name = machine.identity.name.clone();
+                let name = machine.config.name.clone();
                 self.fail(Check::Acks, format!("{name} rejected an undamaged disk: {text}"));
             }
             StopReason::LostEntries(text) if !machine.is_damaged => {
-                let name = machine.identity.name.clone();
+                let name = machine.config.name.clone();
                 self.fail(Check::Acks, format!("{name} lost entries on an undamaged disk: {text}"));
             }
             // Follow the error's advice, as an operator would, and restart with a peer list.
             StopReason::NeedsPeer(_) => {
-                machine.identity.may_bootstrap = false;
-                let at_ns = self.now_ns + SUPERVISOR_NS;
-                self.queue.push(at_ns, Happening::Restart { host, incarnation });
+                machine.config.may_bootstrap = false;
+                let at_ns = self.now_ns + RESTART_DELAY_NS;
+                self.queue.push(at_ns, SimEvent::Restart { host, incarnation });
             }
             // These need manual intervention, so the instance stays down.
             StopReason::Unusable(_) | StopReason::Expelled => {}
             StopReason::DiskFailed(_)
             | StopReason::LostEntries(_)
-            | StopReason::Refused(_)
+            | StopReason::Rejected(_)
             | StopReason::Shutdown => {
                 if reason != StopReason::Shutdown {
                     self.stopped_after_healing(host, &format!("{reason:?}"));
                 }
-                let at_ns = self.now_ns + SUPERVISOR_NS;
-                self.queue.push(at_ns, Happening::Restart { host, incarnation });
+                let at_ns = self.now_ns + RESTART_DELAY_NS;
+                self.queue.push(at_ns, SimEvent::Restart { host, incarnation });
             }
         }
     }
@@ -129,18 +133,20 @@ impl<N: Node> World<'_, N> {
                 faults.any(|fault| {
                     let is_long = fault.for_ms.is_none_or(|length| length > LONG_FULL_MS)
                         || !self.heals(host);
-                    let lasts = fault.kind == Kind::DiskFull && is_long;
-                    (lasts || fault.kind == Kind::MonoJump) && fault.nodes.contains(&host)
+                    let lasts = fault.kind == FaultKind::DiskFull && is_long;
+                    (lasts || fault.kind == FaultKind::MonoJump) && fault.nodes.contains(&host)
                 })
             }
             StopReason::DiskFailed(_) => faults.any(|fault| {
-                matches!(fault.kind.area(), Area::Disk | Area::Files) && fault.nodes.contains(&host)
+                matches!(fault.kind.area(), FaultArea::Disk | FaultArea::Files)
+                    && fault.nodes.contains(&host)
             }),
             // An instance that rejoins with a new identity or at an already known address may be
             // rejected and have to retry.
-            StopReason::Refused(_) => faults.any(|fault| {
-                let comes_and_goes = [Kind::Expel, Kind::LateJoin, Kind::ProcessMoved];
-                fault.kind.damage() != Damage::None || comes_and_goes.contains(&fault.kind)
+            StopReason::Rejected(_) => faults.any(|fault| {
+                let membership_faults =
+                    [FaultKind::Expel, FaultKind::LateJoin, FaultKind::ProcessMoved];
+                fault.kind.damage() != Damage::None || membership_faults.contains(&fault.kind)
             }),
             _ => true,
         }
@@ -155,7 +161,7 @@ impl<N: Node> World<'_, N> {
 
 #[cfg(test)]
 mod tests {
-    use basalt_core::seam::DiskError;
+    use basalt_core::runtime::DiskError;
 
     use super::*;
     use crate::plan::Fault;
@@ -164,7 +170,7 @@ mod tests {
     use crate::toy::Quorum;
 
     #[test]
-    fn an_instance_ends_itself_only_for_a_fault_of_the_plan() {
+    fn instance_may_stop_only_for_a_planned_fault() {
         let net = Scenario::by_name("net").expect("a scenario");
         let plan = plan(net, 2, subject("toy-quorum").expect("the toy"));
         let explains = |kind, nodes: &[u16], reason: &StopReason| {
@@ -175,14 +181,15 @@ mod tests {
         };
         let error = DiskError { kind: DiskErrorKind::Io, message: "I/O error".to_owned() };
         let failed = StopReason::DiskFailed(error);
-        assert!(explains(Kind::DiskFull, &[1, 0], &failed));
-        assert!(!explains(Kind::DiskFull, &[1], &failed), "another instance's disk");
-        assert!(!explains(Kind::ProcessKill, &[0], &failed));
-        let refused = StopReason::Refused("another cluster".to_owned());
+        assert!(explains(FaultKind::DiskFull, &[1, 0], &failed));
+        assert!(!explains(FaultKind::DiskFull, &[1], &failed), "another instance's disk");
+        assert!(!explains(FaultKind::ProcessKill, &[0], &failed));
+        let refused = StopReason::Rejected("another cluster".to_owned());
         assert!(
-            explains(Kind::Expel, &[1], &refused) && explains(Kind::ProcessWiped, &[1], &refused)
+            explains(FaultKind::Expel, &[1], &refused)
+                && explains(FaultKind::ProcessWiped, &[1], &refused)
         );
-        assert!(!explains(Kind::DiskFull, &[0], &refused));
-        assert!(explains(Kind::NetDelay, &[0], &StopReason::Shutdown));
+        assert!(!explains(FaultKind::DiskFull, &[0], &refused));
+        assert!(explains(FaultKind::NetDelay, &[0], &StopReason::Shutdown));
     }
 }

@@ -11,19 +11,19 @@ use basalt_core::runtime::{Effect, Event, Mono};
 use super::World;
 use super::host::Process;
 use crate::check::Check;
-use crate::disk::{Disk, Loss};
+use crate::disk::{Disk, PowerLoss};
 use crate::node::Node;
 
 /// The number of samples between shadow recoveries, which rotate through the machines.
-const EVERY: u64 = 24;
+const SAMPLES_PER_SHADOW: u64 = 24;
 /// The maximum number of turns for a recovery, enough for a million rows in small slices.
 const TURNS_MAX: u32 = 200_000;
 /// The number of turns that a recovered process gets to apply the entries that it knows are
 /// committed.
-const SETTLING_TURNS: u32 = 8;
+const CATCH_UP_TURNS: u32 = 8;
 
 /// The result of a shadow recovery.
-enum Back<N> {
+enum ShadowOutcome<N> {
     Running(N),
     /// The process is still recovering, or is waiting for peers to admit it.
     Waiting,
@@ -35,105 +35,106 @@ impl<N: Node> World<'_, N> {
     /// are due.
     pub(super) fn shadow_when_due(&mut self) {
         self.samples += 1;
-        if self.samples.is_multiple_of(EVERY) {
-            let host = (self.samples / EVERY) % self.hosts.len() as u64;
-            self.look_inside(host as u16);
+        if self.samples.is_multiple_of(SAMPLES_PER_SHADOW) {
+            let host = (self.samples / SAMPLES_PER_SHADOW) % self.hosts.len() as u64;
+            self.check_store_and_recovery(host as u16);
         }
     }
 
     /// Checks the consistency of the store on `host`, and then runs a shadow recovery.
-    pub(super) fn look_inside(&mut self, host: u16) {
+    pub(super) fn check_store_and_recovery(&mut self, host: u16) {
         if let Some(process) = &self.hosts[usize::from(host)].process {
             self.monitor.check_stores(host, &process.node);
             self.take_failure();
         }
-        self.shadow(host);
+        self.check_shadow_recovery(host);
     }
 
-    fn shadow(&mut self, host: u16) {
+    fn check_shadow_recovery(&mut self, host: u16) {
         let machine = &self.hosts[usize::from(host)];
         let was_ready = machine.process.as_ref().is_some_and(|process| process.node.is_ready());
-        if self.excuses.cover(Check::Replicas) || (machine.is_damaged && !was_ready) {
+        if self.waivers.covers(Check::Replicas) || (machine.is_damaged && !was_ready) {
             return;
         }
-        let must_be_back = was_ready && !machine.is_damaged;
-        let name = machine.identity.name.clone();
+        let must_recover = was_ready && !machine.is_damaged;
+        let name = machine.config.name.clone();
         match self.recover(host) {
-            Back::Running(node) => {
+            ShadowOutcome::Running(node) => {
                 let mut views = Vec::new();
                 node.groups(self.hosts[usize::from(host)].clock.read(self.now_ns), &mut views);
                 let machine = &self.hosts[usize::from(host)];
                 // Require an idle process, because pending input may lead to writes that are not
                 // yet issued.
-                let rests = |process: &Process<N>| process.rests() && process.node.is_log_durable();
-                let rests = machine.process.as_ref().is_some_and(rests);
-                let is_durable = must_be_back && rests && !machine.disk.unsynced().is_something();
+                let is_idle =
+                    |process: &Process<N>| process.is_idle() && process.node.is_log_durable();
+                let is_idle = machine.process.as_ref().is_some_and(is_idle);
+                let is_durable = must_recover && is_idle && !machine.disk.unsynced().is_nonempty();
                 let durable = if is_durable { machine.views.as_slice() } else { &[] };
-                self.monitor.shadow(host, durable, &views, &node);
+                self.monitor.check_shadow(host, durable, &views, &node);
                 self.take_failure();
             }
-            Back::Stopped(why) if must_be_back => {
+            ShadowOutcome::Stopped(why) if must_recover => {
                 self.fail(
                     Check::Replicas,
                     format!("{name} would not survive a power failure: {why}"),
                 );
             }
-            Back::Waiting if must_be_back => {
+            ShadowOutcome::Waiting if must_recover => {
                 let message = format!("{name} would not recover from a power failure unaided");
                 self.fail(Check::Replicas, message);
             }
-            Back::Stopped(_) | Back::Waiting => {}
+            ShadowOutcome::Stopped(_) | ShadowOutcome::Waiting => {}
         }
     }
 
     /// Boots a process from a copy of the disk of `host` after a simulated power failure, and runs
     /// it until it has recovered, has stopped, or can only wait for peers.
-    fn recover(&self, host: u16) -> Back<N> {
+    fn recover(&self, host: u16) -> ShadowOutcome<N> {
         let machine = &self.hosts[usize::from(host)];
-        let mut rng = self.root.fork(&format!("shadow/{}/{}", machine.identity.name, self.samples));
+        let mut rng = self.root.fork(&format!("shadow/{}/{}", machine.config.name, self.samples));
         let mut disk = machine.disk.copy(rng.fork("disk"));
-        disk.power_failed(Loss::draw(&mut rng));
+        disk.power_failed(PowerLoss::generate(&mut rng));
         let mut seed = [0; 32];
         rng.fill(&mut seed);
-        let mut node = N::boot(&machine.identity, seed);
+        let mut node = N::boot(&machine.config, seed);
         let mut now = machine.clock.read(self.now_ns);
         let mut inbox = vec![Event::Boot];
         let mut effects = Vec::new();
         // A wakeup request stays pending until it is delivered.
         let mut wake = None;
-        let mut settling = 0;
+        let mut turns_since_ready = 0;
         for _ in 0..TURNS_MAX {
             inbox.drain(..).for_each(|event| node.step(now, event, &mut effects));
             node.end_turn(now, &mut effects);
             for effect in effects.drain(..) {
                 match effect {
                     Effect::Disk { op, what } => {
-                        let result = at_once(&mut disk, what);
+                        let result = execute_now(&mut disk, what);
                         inbox.push(Event::DiskDone { op, result });
                     }
                     Effect::Wake { at } => wake = Some(at),
-                    Effect::Stop(reason) => return Back::Stopped(format!("{reason:?}")),
+                    Effect::Stop(reason) => return ShadowOutcome::Stopped(format!("{reason:?}")),
                     _ => {}
                 }
             }
-            settling += u32::from(node.is_ready());
-            if settling > SETTLING_TURNS {
-                return Back::Running(node);
+            turns_since_ready += u32::from(node.is_ready());
+            if turns_since_ready > CATCH_UP_TURNS {
+                return ShadowOutcome::Running(node);
             }
             if inbox.is_empty() {
                 let Some(at) = wake.take().filter(|at| *at < Mono::NEVER) else { break };
                 // Freeze the clock once the process has recovered, because it would otherwise start
                 // an election.
-                now.mono = if settling > 0 { now.mono } else { now.mono.max(at) };
+                now.mono = if turns_since_ready > 0 { now.mono } else { now.mono.max(at) };
                 inbox.push(Event::Tick);
             }
         }
-        if settling > 0 { Back::Running(node) } else { Back::Waiting }
+        if turns_since_ready > 0 { ShadowOutcome::Running(node) } else { ShadowOutcome::Waiting }
     }
 }
 
 /// Executes an operation on a fault-free disk and returns its result immediately.
-fn at_once(
+fn execute_now(
     disk: &mut Disk,
     what: basalt_core::runtime::DiskOp,
 ) -> basalt_core::runtime::DiskResult {

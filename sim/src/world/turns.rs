@@ -5,9 +5,9 @@ use basalt_core::runtime::{Effect, Event, Lane, PeerAddr, StopReason};
 use bytes::Bytes;
 
 use super::connections::report_flushed;
-use super::host::Arrival;
-use super::power_loss::Moment;
-use super::{CHECKPOINT_EVERY, Happening, World};
+use super::host::InboxItem;
+use super::power_loss::IoPoint;
+use super::{CHECKPOINT_EVERY, SimEvent, World};
 use crate::network::{LinkEvent, LinkOutcome};
 use crate::node::Node;
 
@@ -19,11 +19,11 @@ const EVENT_NS: u64 = 1_500;
 impl<N: Node> World<'_, N> {
     /// Adds an event to the inbox of the process on `host`. The event is dropped if no process is
     /// running.
-    pub(super) fn give(&mut self, host: u16, event: Event<N::Msg>) {
-        self.arrive(host, Arrival::Event(event));
+    pub(super) fn deliver(&mut self, host: u16, event: Event<N::Msg>) {
+        self.enqueue(host, InboxItem::Event(event));
     }
 
-    fn arrive(&mut self, host: u16, arrival: Arrival<N::Msg>) {
+    fn enqueue(&mut self, host: u16, arrival: InboxItem<N::Msg>) {
         let Some(process) = &mut self.hosts[usize::from(host)].process else { return };
         process.inbox.push(arrival);
         self.schedule_turn(host);
@@ -42,7 +42,7 @@ impl<N: Node> World<'_, N> {
             if at_ns == self.now_ns && self.turn_now.is_none() {
                 self.turn_now = Some((host, incarnation));
             } else {
-                self.queue.push(at_ns, Happening::Turn { host, incarnation });
+                self.queue.push(at_ns, SimEvent::Turn { host, incarnation });
             }
         }
     }
@@ -62,7 +62,7 @@ impl<N: Node> World<'_, N> {
         if process.wake.is_some_and(|wake| now.mono >= wake) {
             process.wake = None;
             report_flushed(&mut self.connections, process);
-            process.inbox.push(Arrival::Event(Event::Tick));
+            process.inbox.push(InboxItem::Event(Event::Tick));
         }
         let mut events = std::mem::take(&mut process.inbox);
         let mut effects = std::mem::take(&mut self.effects);
@@ -70,11 +70,11 @@ impl<N: Node> World<'_, N> {
         self.trace.number(u64::from(host));
         for arrival in events.drain(..) {
             let event = match arrival {
-                Arrival::Event(event) => {
+                InboxItem::Event(event) => {
                     self.trace.event(now, &event);
                     event
                 }
-                Arrival::Message { from, wire } => {
+                InboxItem::Message { from, wire } => {
                     self.trace.peer_event(now, &from, &wire);
                     let msg = N::decode(wire).expect("an undamaged message decodes");
                     Event::Peer { from, msg }
@@ -90,7 +90,7 @@ impl<N: Node> World<'_, N> {
         process.node.end_turn(now, &mut effects);
         let work = process.node.take_work();
         let healthy_ns = TURN_NS + events_ns + work.cost_ns();
-        let cost_ns = healthy_ns * machine.cpu_factor * machine.times_slower;
+        let cost_ns = healthy_ns * machine.cpu_factor * machine.base_cpu_factor;
         process.busy_until_ns = self.now_ns + cost_ns;
         #[cfg(test)]
         {
@@ -98,22 +98,22 @@ impl<N: Node> World<'_, N> {
             process.contract.end_turn();
         }
         process.inbox = events;
-        self.monitor.turn(host, &work);
-        self.look_at_groups(host);
-        self.carry_out_all(host, incarnation, cost_ns, &mut effects);
+        self.monitor.check_turn(host, &work);
+        self.check_groups(host);
+        self.execute_effects(host, incarnation, cost_ns, &mut effects);
         effects.clear();
         self.effects = effects;
         self.checkpoint();
     }
 
-    fn look_at_groups(&mut self, host: u16) {
+    fn check_groups(&mut self, host: u16) {
         let machine = &mut self.hosts[usize::from(host)];
         let Some(process) = &machine.process else { return };
         let now = machine.clock.read(self.now_ns);
         machine.views.clear();
         process.node.groups(now, &mut machine.views);
         if !machine.views.is_empty() {
-            self.monitor.look(self.now_ns, host, &machine.views, &machine.clock, &process.node);
+            self.monitor.observe(self.now_ns, host, &machine.views, &machine.clock, &process.node);
             self.take_failure();
         }
     }
@@ -125,7 +125,7 @@ impl<N: Node> World<'_, N> {
         }
     }
 
-    fn carry_out_all(
+    fn execute_effects(
         &mut self,
         host: u16,
         incarnation: u32,
@@ -134,7 +134,7 @@ impl<N: Node> World<'_, N> {
     ) {
         let at_ns = self.now_ns + cost_ns;
         for effect in effects.drain(..) {
-            if self.kill_switch_strikes(host, &effect) {
+            if self.power_fails_before(host, &effect) {
                 return;
             }
             let uses_disk = matches!(effect, Effect::Disk { .. });
@@ -143,14 +143,16 @@ impl<N: Node> World<'_, N> {
             }
             if let Effect::Send { to, lane, msg } = &effect {
                 self.send(host, at_ns, to, *lane, msg);
-                if !self.hosts[usize::from(host)].step_traps.is_empty() && N::is_step(msg) {
-                    self.step_said(host, at_ns);
+                if !self.hosts[usize::from(host)].crash_points.is_empty()
+                    && N::is_protocol_step(msg)
+                {
+                    self.on_protocol_step(host, at_ns);
                 }
             } else {
                 self.trace.effect(&effect);
-                self.carry_out(host, at_ns, effect);
+                self.execute_effect(host, at_ns, effect);
             }
-            if uses_disk && self.power_fails(host, Moment::Asked) {
+            if uses_disk && self.power_fails_at(host, IoPoint::Issued) {
                 return;
             }
             if self.hosts[usize::from(host)].incarnation != incarnation {
@@ -169,7 +171,7 @@ impl<N: Node> World<'_, N> {
         self.network.send(at_ns, host, to, lane, bytes, &mut self.queue);
     }
 
-    fn carry_out(&mut self, host: u16, at_ns: u64, effect: Effect<N::Msg>) {
+    fn execute_effect(&mut self, host: u16, at_ns: u64, effect: Effect<N::Msg>) {
         match effect {
             Effect::Send { .. } => unreachable!("sent by `send`"),
             Effect::Write { conn, bytes } => self.node_writes(host, at_ns, conn, bytes),
@@ -179,7 +181,7 @@ impl<N: Node> World<'_, N> {
                 let machine = &mut self.hosts[usize::from(host)];
                 let issued = machine.disk.issue(at_ns, what);
                 let incarnation = machine.incarnation;
-                let done = Happening::Disk { host, incarnation, op, token: issued.token };
+                let done = SimEvent::Disk { host, incarnation, op, token: issued.token };
                 self.queue.push(issued.done_ns, done);
             }
             Effect::Wake { at } => {
@@ -197,12 +199,14 @@ impl<N: Node> World<'_, N> {
     pub(super) fn schedule_wake(&mut self, host: u16, not_before_ns: u64) {
         let machine = &mut self.hosts[usize::from(host)];
         let Some(process) = &mut machine.process else { return };
-        let Some(when_ns) = process.wake.and_then(|wake| machine.clock.when(wake)) else { return };
+        let Some(when_ns) = process.wake.and_then(|wake| machine.clock.true_time_of(wake)) else {
+            return;
+        };
         let when_ns = when_ns.max(not_before_ns);
         if when_ns < process.wake_check_ns {
             process.wake_check_ns = when_ns;
             let incarnation = machine.incarnation;
-            self.queue.push(when_ns, Happening::Wake { host, incarnation });
+            self.queue.push(when_ns, SimEvent::Wake { host, incarnation });
         }
     }
 
@@ -230,39 +234,40 @@ impl<N: Node> World<'_, N> {
         if machine.incarnation != incarnation {
             return;
         }
-        if machine.disk.makes_durable(token) && self.power_fails(host, Moment::Durable) {
+        if machine.disk.makes_durable(token) && self.power_fails_at(host, IoPoint::BeforeSync) {
             return;
         }
         let machine = &mut self.hosts[usize::from(host)];
         match machine.disk.complete(self.now_ns, token) {
-            Ok(Some(result)) => self.give(host, Event::DiskDone { op, result }),
+            Ok(Some(result)) => self.deliver(host, Event::DiskDone { op, result }),
             Ok(None) => {}
             Err(when_ns) => {
-                self.queue.push(when_ns, Happening::Disk { host, incarnation, op, token });
+                self.queue.push(when_ns, SimEvent::Disk { host, incarnation, op, token });
             }
         }
     }
 
     pub(super) fn link_event(&mut self, link: u32, epoch: u32, event: LinkEvent) {
-        let (from, to) = self.network.ends(link);
+        let (from, to) = self.network.endpoints(link);
         let alive = self.hosts[usize::from(to)].is_running();
-        let outcome = self.network.happen(self.now_ns, link, epoch, event, alive, &mut self.queue);
-        let peer = |of: u16| self.hosts[usize::from(of)].identity.address.clone();
+        let outcome =
+            self.network.handle_event(self.now_ns, link, epoch, event, alive, &mut self.queue);
+        let peer = |of: u16| self.hosts[usize::from(of)].config.address.clone();
         match outcome {
             LinkOutcome::Nothing => {}
             LinkOutcome::Deliver { bytes, .. } => {
                 let from = peer(from);
-                self.arrive(to, Arrival::Message { from, wire: bytes });
+                self.enqueue(to, InboxItem::Message { from, wire: bytes });
             }
             // Link state changes are not reported for an instance's link to itself.
             LinkOutcome::Up | LinkOutcome::Down if from == to => {}
             LinkOutcome::Up => {
                 let peer = peer(to);
-                self.give(from, Event::LinkUp { peer });
+                self.deliver(from, Event::LinkUp { peer });
             }
             LinkOutcome::Down => {
                 let peer = peer(to);
-                self.give(from, Event::LinkDown { peer });
+                self.deliver(from, Event::LinkDown { peer });
             }
             LinkOutcome::Damaged { bytes } => {
                 // The frame checksum would reject these bytes. Decode them anyway, to check that
@@ -273,8 +278,8 @@ impl<N: Node> World<'_, N> {
     }
 
     fn stopped(&mut self, host: u16, reason: StopReason) {
-        let name = self.hosts[usize::from(host)].identity.name.clone();
-        self.tell(format!("{name} stops: {reason:?}"));
+        let name = self.hosts[usize::from(host)].config.name.clone();
+        self.log(format!("{name} stops: {reason:?}"));
         self.instance_stopped(host, reason);
     }
 }

@@ -13,7 +13,8 @@ use std::time::Duration;
 use basalt_core::runtime::Rng;
 use basalt_net::platform::{Reader, Writer};
 use basalt_sim::workload::{
-    Client, History, Manner, Move, Op, PAIRS, PgWire, REGISTERS, Request, Role, Situation, Wire,
+    Client, ClientAction, ClientContext, ClientProtocol, History, Op, PAIRS, PgWire, REGISTERS,
+    Request, Role, SessionOptions,
 };
 use madsim::time::timeout;
 
@@ -24,42 +25,48 @@ use crate::socket::{self, SimReader, SimWriter};
 const ALL: [u16; NODES] = [0, 1, 2];
 
 /// The state shared by all clients of a run.
-pub struct Scene {
+pub struct ClientPool {
     machines: Vec<Arc<Machine>>,
     pub history: RefCell<History>,
     /// Whether the fault phase is over, so that clients skip their think time.
-    pub hurry: Cell<bool>,
+    pub skip_think_time: Cell<bool>,
     /// The first protocol violation by a server, if any.
-    pub breach: RefCell<Option<String>>,
+    pub protocol_error: RefCell<Option<String>>,
     running: Cell<usize>,
     /// A description of each client's state, which is empty once the client has finished.
     states: RefCell<Vec<String>>,
 }
 
-impl Scene {
-    pub fn new(machines: &[Arc<Machine>]) -> Rc<Scene> {
-        Rc::new(Scene {
+impl ClientPool {
+    pub fn new(machines: &[Arc<Machine>]) -> Rc<ClientPool> {
+        Rc::new(ClientPool {
             machines: machines.to_vec(),
             history: RefCell::default(),
-            hurry: Cell::new(false),
-            breach: RefCell::default(),
+            skip_think_time: Cell::new(false),
+            protocol_error: RefCell::default(),
             running: Cell::new(0),
             states: RefCell::default(),
         })
     }
 
     /// Spawns a task for a new client.
-    pub fn spawn(self: &Rc<Scene>, role: Role, requests: Vec<Request>, think_us: u64, rng: &Rng) {
+    pub fn spawn(
+        self: &Rc<ClientPool>,
+        role: Role,
+        requests: Vec<Request>,
+        think_us: u64,
+        rng: &Rng,
+    ) {
         let id = self.states.borrow().len() as u16;
         self.states.borrow_mut().push(String::new());
         self.running.set(self.running.get() + 1);
         let rng = rng.fork(&format!("client/c{id}"));
-        let manner = Manner { has_password: true, ..Manner::default() };
-        let client = Client::new(id, 0, role, requests, (think_us, manner), rng);
-        let (scene, driven) = (self.clone(), Driver::new(client, self.clone()));
+        let options = SessionOptions { has_password: true, ..SessionOptions::default() };
+        let client = Client::new(id, 0, role, requests, (think_us, options), rng);
+        let (pool, driven) = (self.clone(), Driver::new(client, self.clone()));
         madsim::task::spawn_local(async move {
             driven.run().await;
-            scene.running.set(scene.running.get() - 1);
+            pool.running.set(pool.running.get() - 1);
         });
     }
 
@@ -81,12 +88,12 @@ pub fn setup() -> Vec<Request> {
 
 /// Returns the final reads, which cover all data.
 pub fn audit() -> Vec<Request> {
-    PgWire::audit(&[]).into_iter().map(Request::Op).collect()
+    PgWire::final_reads(&[]).into_iter().map(Request::Op).collect()
 }
 
 /// Generates `count` operations for one worker: inserts, and reads and writes of registers and
 /// pairs.
-pub fn draw_work(client: u64, count: u64, rng: &mut Rng) -> Vec<Request> {
+pub fn generate_work(client: u64, count: u64, rng: &mut Rng) -> Vec<Request> {
     let draw = |k: u64| {
         let unique = (client as i64 + 1) * 1_000_000 + k as i64;
         match rng.below(10) {
@@ -105,11 +112,11 @@ type Dial = Pin<Box<dyn Future<Output = io::Result<(SimReader, SimWriter)>>>>;
 
 enum Connection {
     None,
-    Dialling(Dial),
+    Dialing(Dial),
     Open(SimReader, SimWriter),
 }
 
-enum Heard {
+enum ConnectionEvent {
     Opened(SimReader, SimWriter),
     Bytes(Vec<u8>),
     Closed,
@@ -118,95 +125,101 @@ enum Heard {
 /// Performs one client's actions on madsim sockets and timers.
 struct Driver {
     client: Client<PgWire>,
-    scene: Rc<Scene>,
+    pool: Rc<ClientPool>,
     connection: Connection,
     wake_at_ns: u64,
 }
 
 impl Driver {
-    fn new(client: Client<PgWire>, scene: Rc<Scene>) -> Driver {
-        Driver { client, scene, connection: Connection::None, wake_at_ns: 0 }
+    fn new(client: Client<PgWire>, pool: Rc<ClientPool>) -> Driver {
+        Driver { client, pool, connection: Connection::None, wake_at_ns: 0 }
     }
 
     async fn run(mut self) {
-        let mut moves = Vec::new();
-        self.client.start(elapsed_ns(), &mut moves);
+        let mut actions = Vec::new();
+        self.client.start(elapsed_ns(), &mut actions);
         loop {
-            for what in std::mem::take(&mut moves) {
-                self.carry_out(what).await;
+            for action in std::mem::take(&mut actions) {
+                self.perform(action).await;
             }
             let id = usize::from(self.client.id);
             let done = self.client.is_done();
             let state = if done { String::new() } else { self.client.describe() };
-            self.scene.states.borrow_mut()[id] = state;
+            self.pool.states.borrow_mut()[id] = state;
             if done {
                 return;
             }
             let left = Duration::from_nanos(self.wake_at_ns.saturating_sub(elapsed_ns()));
-            let heard = timeout(left, self.connection.hear()).await.ok();
-            if let Err(breach) = self.tell(heard, &mut moves) {
-                let told = format!("client c{id}: {breach}");
-                self.scene.breach.borrow_mut().get_or_insert(told);
+            let event = timeout(left, self.connection.next_event()).await.ok();
+            if let Err(error) = self.dispatch(event, &mut actions) {
+                let message = format!("client c{id}: {error}");
+                self.pool.protocol_error.borrow_mut().get_or_insert(message);
                 return;
             }
         }
     }
 
-    fn tell(&mut self, heard: Option<Heard>, moves: &mut Vec<Move>) -> Result<(), String> {
+    fn dispatch(
+        &mut self,
+        event: Option<ConnectionEvent>,
+        actions: &mut Vec<ClientAction>,
+    ) -> Result<(), String> {
         let now_ns = elapsed_ns();
-        let hurry = self.scene.hurry.get();
-        let situation = Situation { now_ns, reachable: &ALL, hurry, is_whole: false };
-        let history = &mut *self.scene.history.borrow_mut();
-        match heard {
-            None => self.client.on_timer(situation, history, moves),
-            Some(Heard::Opened(reader, writer)) => {
+        let skip_think_time = self.pool.skip_think_time.get();
+        let context = ClientContext { now_ns, reachable: &ALL, skip_think_time, is_healthy: false };
+        let history = &mut *self.pool.history.borrow_mut();
+        match event {
+            None => self.client.on_timer(context, history, actions),
+            Some(ConnectionEvent::Opened(reader, writer)) => {
                 self.connection = Connection::Open(reader, writer);
-                self.client.on_open(now_ns, moves);
+                self.client.on_open(now_ns, actions);
             }
-            Some(Heard::Bytes(bytes)) => {
-                return self.client.on_bytes(situation, &bytes, history, moves);
+            Some(ConnectionEvent::Bytes(bytes)) => {
+                return self.client.on_bytes(context, &bytes, history, actions);
             }
-            Some(Heard::Closed) => {
+            Some(ConnectionEvent::Closed) => {
                 self.connection = Connection::None;
-                self.client.on_closed(now_ns, history, moves);
+                self.client.on_closed(now_ns, history, actions);
             }
         }
         Ok(())
     }
 
-    async fn carry_out(&mut self, what: Move) {
-        match what {
-            Move::Connect { node, has_password } => {
-                let machine = &self.scene.machines[usize::from(node)];
+    async fn perform(&mut self, action: ClientAction) {
+        match action {
+            ClientAction::Connect { node, has_password } => {
+                let machine = &self.pool.machines[usize::from(node)];
                 let address = match has_password {
                     true => machine.pg_address(),
                     false => machine.admin_address(),
                 };
                 let dial = async move { socket::connect(&address).await };
-                self.connection = Connection::Dialling(Box::pin(dial));
+                self.connection = Connection::Dialing(Box::pin(dial));
             }
-            Move::Send(bytes) => {
+            ClientAction::Send(bytes) => {
                 if let Connection::Open(_, writer) = &mut self.connection {
                     // Ignore the error, because the next read detects the closed connection.
                     let _ = write_all(writer, &bytes).await;
                 }
             }
-            Move::Close => self.connection = Connection::None,
-            Move::WakeAt(at_ns) => self.wake_at_ns = at_ns,
+            ClientAction::Close => self.connection = Connection::None,
+            ClientAction::WakeAt(at_ns) => self.wake_at_ns = at_ns,
         }
     }
 }
 
 impl Connection {
     /// Waits for the next event on the connection. This is cancellation safe.
-    async fn hear(&mut self) -> Heard {
+    async fn next_event(&mut self) -> ConnectionEvent {
         match self {
             Connection::None => pending().await,
-            Connection::Dialling(dial) => match dial.as_mut().await {
-                Ok((reader, writer)) => Heard::Opened(reader, writer),
-                Err(_) => Heard::Closed,
+            Connection::Dialing(dial) => match dial.as_mut().await {
+                Ok((reader, writer)) => ConnectionEvent::Opened(reader, writer),
+                Err(_) => ConnectionEvent::Closed,
             },
-            Connection::Open(reader, _) => read(reader).await.map_or(Heard::Closed, Heard::Bytes),
+            Connection::Open(reader, _) => {
+                read(reader).await.map_or(ConnectionEvent::Closed, ConnectionEvent::Bytes)
+            }
         }
     }
 }

@@ -7,9 +7,11 @@ use std::time::Duration;
 
 use basalt_core::runtime::Rng;
 use basalt_core::{Instance, Limits, Times};
-use basalt_net::Neighbours;
+use basalt_net::Neighbors;
 use basalt_net::reactor::{self, Config};
-use basalt_sim::disk::{Disk, Latency, Loss, Names, Order, Tail, Tear};
+use basalt_sim::disk::{
+    Disk, Latency, NameSurvival, PowerLoss, TailLoss, TornWrite, WriteSurvival,
+};
 use madsim::net::NetSim;
 use madsim::runtime::Handle;
 use madsim::task::NodeId;
@@ -53,7 +55,7 @@ impl Cluster {
     }
 
     /// Kills the process on `node`. If `power_loss` is set, the disk also loses unsynced changes.
-    pub fn kill(&self, node: usize, power_loss: Option<Loss>) {
+    pub fn kill(&self, node: usize, power_loss: Option<PowerLoss>) {
         Handle::current().kill(self.nodes[node]);
         let mut disk = self.machines[node].disk();
         match power_loss {
@@ -77,16 +79,16 @@ impl Cluster {
         }
     }
 
-    pub fn rejoin(&self, node: usize) {
+    pub fn unisolate(&self, node: usize) {
         NetSim::current().unclog_node(self.nodes[node]);
     }
 
     /// Blocks the traffic from one machine to another.
-    pub fn cut(&self, from: usize, to: usize) {
+    pub fn cut_link(&self, from: usize, to: usize) {
         NetSim::current().clog_link(self.nodes[from], self.nodes[to]);
     }
 
-    pub fn join(&self, from: usize, to: usize) {
+    pub fn restore_link(&self, from: usize, to: usize) {
         NetSim::current().unclog_link(self.nodes[from], self.nodes[to]);
     }
 
@@ -97,13 +99,15 @@ impl Cluster {
 }
 
 /// Picks random effects for a power failure.
-pub fn draw_loss(rng: &mut Rng) -> Loss {
+pub fn generate_power_loss(rng: &mut Rng) -> PowerLoss {
     let one = |rng: &mut Rng| rng.below(3);
-    Loss {
-        order: [Order::KeepAll, Order::Prefix, Order::Any][one(rng) as usize],
-        tear: [Tear::Whole, Tear::Sectors, Tear::Pages][one(rng) as usize],
-        tail: [Tail::AsWritten, Tail::Truncated, Tail::Zeroed][one(rng) as usize],
-        names: [Names::KeepAll, Names::Prefix, Names::LoseEntries][one(rng) as usize],
+    PowerLoss {
+        order: [WriteSurvival::KeepAll, WriteSurvival::Prefix, WriteSurvival::Any]
+            [one(rng) as usize],
+        tear: [TornWrite::Whole, TornWrite::Sectors, TornWrite::Pages][one(rng) as usize],
+        tail: [TailLoss::AsWritten, TailLoss::Truncated, TailLoss::Zeroed][one(rng) as usize],
+        names: [NameSurvival::KeepAll, NameSurvival::Prefix, NameSurvival::LoseEntries]
+            [one(rng) as usize],
     }
 }
 
@@ -122,8 +126,8 @@ async fn run(machine: Arc<Machine>) {
         secrets: cluster_secrets(),
     };
     let instance = instance_config(&machine);
-    let platform = SimPlatform::begin(machine.clone());
-    let outcome = reactor::run(platform, config, Neighbours::none(), |bound, seed| {
+    let platform = SimPlatform::new(machine.clone());
+    let outcome = reactor::run(platform, config, Neighbors::none(), |bound, seed| {
         assert_eq!(bound.advertise.0.as_ref(), instance.address, "the address bound");
         Instance::new(instance, seed)
     });

@@ -18,22 +18,27 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use crate::platform::{Machine, elapsed_ns};
 
 /// An operation in flight: its ID, its token, and its completion time unless the disk stalls.
-type UnderWay = (OpId, u64, u64);
-type Done = Rc<RefCell<Vec<(OpId, DiskResult)>>>;
+type InFlightOp = (OpId, u64, u64);
+type Completions = Rc<RefCell<Vec<(OpId, DiskResult)>>>;
 
 /// One process's handle to its machine's disk.
 pub struct SimDisk {
     machine: Arc<Machine>,
-    under_way: UnboundedSender<UnderWay>,
-    done: Done,
+    in_flight: UnboundedSender<InFlightOp>,
+    done: Completions,
 }
 
 impl SimDisk {
     pub fn start(machine: Arc<Machine>, doorbell: Arc<Doorbell>) -> SimDisk {
-        let (under_way, submitted) = unbounded_channel();
-        let done = Done::default();
-        madsim::task::spawn_local(work(machine.clone(), submitted, done.clone(), doorbell));
-        SimDisk { machine, under_way, done }
+        let (in_flight, submitted) = unbounded_channel();
+        let done = Completions::default();
+        madsim::task::spawn_local(complete_operations(
+            machine.clone(),
+            submitted,
+            done.clone(),
+            doorbell,
+        ));
+        SimDisk { machine, in_flight, done }
     }
 }
 
@@ -41,22 +46,22 @@ impl Disk for SimDisk {
     fn submit(&mut self, op: OpId, what: DiskOp) {
         let issued = self.machine.disk().issue(elapsed_ns(), what);
         // The send fails only while the process is being killed.
-        let _ = self.under_way.send((op, issued.token, issued.done_ns));
+        let _ = self.in_flight.send((op, issued.token, issued.done_ns));
     }
 
-    fn has_done(&self) -> bool {
+    fn has_completions(&self) -> bool {
         !self.done.borrow().is_empty()
     }
 
-    fn take_done(&mut self, done: &mut Vec<(OpId, DiskResult)>) {
+    fn take_completions(&mut self, done: &mut Vec<(OpId, DiskResult)>) {
         done.append(&mut self.done.borrow_mut());
     }
 }
 
-async fn work(
+async fn complete_operations(
     machine: Arc<Machine>,
-    mut submitted: UnboundedReceiver<UnderWay>,
-    done: Done,
+    mut submitted: UnboundedReceiver<InFlightOp>,
+    done: Completions,
     doorbell: Arc<Doorbell>,
 ) {
     while let Some((op, token, mut done_ns)) = submitted.recv().await {

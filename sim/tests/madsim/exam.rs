@@ -6,10 +6,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use basalt_core::base::codec::CodecResult;
-use basalt_core::runtime::conformance::{Examiner, Next, Puppet};
+use basalt_core::runtime::conformance::{ClientAction, ConformanceClient, ConformanceTest};
 use basalt_core::runtime::{Effects, Event, Now, PeerAddr, Rng};
 use basalt_net::reactor::{self, Config};
-use basalt_net::{Neighbours, Wire};
+use basalt_net::{Neighbors, Wire};
 use basalt_sim::disk::{Disk, Latency};
 use bytes::Bytes;
 use madsim::net::NetSim;
@@ -21,40 +21,40 @@ use crate::clients::{read, write_all};
 use crate::platform::{Machine, SimPlatform, cluster_secrets};
 use crate::{faults, socket};
 
-struct Note(Bytes);
+struct RawMessage(Bytes);
 
-impl From<Bytes> for Note {
-    fn from(bytes: Bytes) -> Note {
-        Note(bytes)
+impl From<Bytes> for RawMessage {
+    fn from(bytes: Bytes) -> RawMessage {
+        RawMessage(bytes)
     }
 }
 
-impl AsRef<[u8]> for Note {
+impl AsRef<[u8]> for RawMessage {
     fn as_ref(&self) -> &[u8] {
         &self.0
     }
 }
 
-impl Wire for Note {
+impl Wire for RawMessage {
     fn encode(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&self.0);
     }
 
-    fn decode(bytes: Bytes) -> CodecResult<Note> {
-        Ok(Note(bytes))
+    fn decode(bytes: Bytes) -> CodecResult<RawMessage> {
+        Ok(RawMessage(bytes))
     }
 }
 
-struct Exam(Examiner<Note>);
+struct ConformanceMachine(ConformanceTest<RawMessage>);
 
-impl basalt_net::Machine for Exam {
-    type Msg = Note;
+impl basalt_net::Machine for ConformanceMachine {
+    type Msg = RawMessage;
 
-    fn step(&mut self, now: Now, event: Event<Note>, effects: &mut Effects<Note>) {
+    fn step(&mut self, now: Now, event: Event<RawMessage>, effects: &mut Effects<RawMessage>) {
         self.0.step(now, event, effects);
     }
 
-    fn end_turn(&mut self, now: Now, effects: &mut Effects<Note>) {
+    fn end_turn(&mut self, now: Now, effects: &mut Effects<RawMessage>) {
         self.0.end_turn(now, effects);
     }
 }
@@ -72,9 +72,11 @@ async fn run(machine: Arc<Machine>, other: PeerAddr) {
         memory: None,
         secrets: cluster_secrets(),
     };
-    let platform = SimPlatform::begin(machine.clone());
-    let make = |bound: &reactor::Bound, _| Exam(Examiner::new(bound.advertise.clone(), other));
-    machine.set_ended(reactor::run(platform, config, Neighbours::none(), make).await);
+    let platform = SimPlatform::new(machine.clone());
+    let make = |bound: &reactor::BoundAddresses, _| {
+        ConformanceMachine(ConformanceTest::new(bound.advertise.clone(), other))
+    };
+    machine.set_ended(reactor::run(platform, config, Neighbors::none(), make).await);
 }
 
 fn start(number: usize, rng: &Rng) -> (Arc<Machine>, NodeId) {
@@ -92,28 +94,28 @@ fn start(number: usize, rng: &Rng) -> (Arc<Machine>, NodeId) {
 }
 
 /// Acts as the conformance suite's client, following its instructions until it reports a verdict.
-async fn play(address: &str) -> Result<(), String> {
-    let mut puppet = Puppet::default();
+async fn run_client(address: &str) -> Result<(), String> {
+    let mut puppet = ConformanceClient::default();
     loop {
         let (mut reader, mut writer) = socket::connect(address).await.unwrap();
         write_all(&mut writer, &puppet.greeting()).await.unwrap();
         while let Some(bytes) = read(&mut reader).await {
             let mut answer = Vec::new();
-            let next = puppet.hear(&bytes, &mut answer);
+            let next = puppet.receive(&bytes, &mut answer);
             write_all(&mut writer, &answer).await.unwrap();
             match next {
-                Next::Over(verdict) => return verdict,
-                Next::Read => {}
-                Next::Leave => break,
+                ClientAction::Finished(verdict) => return verdict,
+                ClientAction::Read => {}
+                ClientAction::Reconnect => break,
             }
         }
     }
 }
 
-async fn examine(seed: u64) -> Result<(), String> {
+async fn run_suite(seed: u64) -> Result<(), String> {
     let network = NetSim::current();
     network.set_ip(madsim::plugin::node(), "10.0.0.100".parse().unwrap());
-    faults::calm_network();
+    faults::reset_network();
     let rng = Rng::from_u64(seed);
     let ((examiner, first), (other, second)) = (start(1, &rng), start(2, &rng));
     sleep(Duration::from_millis(50)).await;
@@ -125,20 +127,20 @@ async fn examine(seed: u64) -> Result<(), String> {
         Handle::current().kill(second);
         Handle::current().restart(second);
     });
-    let verdict = play(&examiner.pg_address()).await;
+    let verdict = run_client(&examiner.pg_address()).await;
     [first, second].into_iter().for_each(|node| Handle::current().kill(node));
     sleep(Duration::from_millis(1)).await;
     verdict
 }
 
 #[test]
-fn the_shell_passes_the_examination_under_madsim() {
+fn net_passes_the_conformance_suite_under_madsim() {
     for seed in 0..10 {
-        let judged = std::thread::spawn(move || {
+        let handle = std::thread::spawn(move || {
             let mut runtime = Runtime::with_seed_and_config(seed, madsim::Config::default());
             runtime.set_allow_system_thread(true);
-            runtime.block_on(examine(seed))
+            runtime.block_on(run_suite(seed))
         });
-        assert_eq!(judged.join().unwrap(), Ok(()), "seed {seed}");
+        assert_eq!(handle.join().unwrap(), Ok(()), "seed {seed}");
     }
 }

@@ -5,27 +5,27 @@ use std::fmt;
 use std::time::Duration;
 
 use basalt_core::runtime::Rng;
-use basalt_sim::disk::Loss;
+use basalt_sim::disk::PowerLoss;
 use madsim::net::NetSim;
 use madsim::time::sleep;
 
-use crate::cluster::{Cluster, NODES, draw_loss};
+use crate::cluster::{Cluster, NODES, generate_power_loss};
 
 /// The duration of the fault phase.
 pub const CHAOS: Duration = Duration::from_secs(12);
 const FAULTS_MIN: u64 = 6;
 const FAULTS_MAX: u64 = 14;
-const LATENCY_USUAL: (u64, u64) = (100, 1_000);
+const DEFAULT_LATENCY_US: (u64, u64) = (100, 1_000);
 
 #[derive(Clone, Copy, Debug)]
-pub enum Kind {
+pub enum MadsimFaultKind {
     /// Kills the process, as `kill -9` does. The operating system keeps unsynced writes.
     Kill {
         node: usize,
     },
     PowerLoss {
         node: usize,
-        loss: Loss,
+        loss: PowerLoss,
     },
     /// Blocks a machine's outgoing traffic, incoming traffic, or both, including client traffic.
     Isolate {
@@ -43,7 +43,7 @@ pub enum Kind {
         ms: u64,
     },
     /// Drops this percentage of packets, which are then retransmitted.
-    Loss {
+    PacketLoss {
         percent: u64,
     },
     SlowDisk {
@@ -57,7 +57,7 @@ pub enum Kind {
 pub struct Fault {
     pub at: Duration,
     pub lasts: Duration,
-    pub kind: Kind,
+    pub kind: MadsimFaultKind,
 }
 
 impl fmt::Display for Fault {
@@ -67,11 +67,11 @@ impl fmt::Display for Fault {
 }
 
 /// Generates the faults of a seed, ordered by start time. At least one of them kills a process.
-pub fn draw(rng: &mut Rng) -> Vec<Fault> {
+pub fn generate(rng: &mut Rng) -> Vec<Fault> {
     let chaos_ms = CHAOS.as_millis() as u64;
     let mut faults: Vec<Fault> = (0..rng.range(FAULTS_MIN, FAULTS_MAX))
         .map(|k| {
-            let kind = if k == 0 { draw_end(rng) } else { draw_kind(rng) };
+            let kind = if k == 0 { random_crash(rng) } else { random_kind(rng) };
             let at = Duration::from_millis(rng.below(chaos_ms * 3 / 4));
             let lasts = Duration::from_millis(rng.range(200, chaos_ms / 4));
             Fault { at, lasts, kind }
@@ -81,39 +81,39 @@ pub fn draw(rng: &mut Rng) -> Vec<Fault> {
     faults
 }
 
-fn draw_node(rng: &mut Rng) -> usize {
+fn random_node(rng: &mut Rng) -> usize {
     rng.below(NODES as u64) as usize
 }
 
-fn draw_end(rng: &mut Rng) -> Kind {
-    let node = draw_node(rng);
+fn random_crash(rng: &mut Rng) -> MadsimFaultKind {
+    let node = random_node(rng);
     match rng.below(2) {
-        0 => Kind::Kill { node },
-        _ => Kind::PowerLoss { node, loss: draw_loss(rng) },
+        0 => MadsimFaultKind::Kill { node },
+        _ => MadsimFaultKind::PowerLoss { node, loss: generate_power_loss(rng) },
     }
 }
 
-fn draw_kind(rng: &mut Rng) -> Kind {
-    let node = draw_node(rng);
+fn random_kind(rng: &mut Rng) -> MadsimFaultKind {
+    let node = random_node(rng);
     match rng.below(10) {
-        0..=2 => draw_end(rng),
+        0..=2 => random_crash(rng),
         3..=4 => {
-            let way = rng.below(3);
-            Kind::Isolate { node, outgoing: way != 1, incoming: way != 2 }
+            let direction = rng.below(3);
+            MadsimFaultKind::Isolate { node, outgoing: direction != 1, incoming: direction != 2 }
         }
         5..=6 => {
             let other = (node + rng.range(1, NODES as u64 - 1) as usize) % NODES;
-            Kind::Cut { between: (node, other), one_way: rng.below(2) == 0 }
+            MadsimFaultKind::Cut { between: (node, other), one_way: rng.below(2) == 0 }
         }
-        7 => Kind::SlowLinks { ms: rng.range(5, 80) },
-        8 => Kind::Loss { percent: rng.range(1, 15) },
-        _ => Kind::SlowDisk { node, factor: rng.range(5, 200) as u32 },
+        7 => MadsimFaultKind::SlowLinks { ms: rng.range(5, 80) },
+        8 => MadsimFaultKind::PacketLoss { percent: rng.range(1, 15) },
+        _ => MadsimFaultKind::SlowDisk { node, factor: rng.range(5, 200) as u32 },
     }
 }
 
 /// Injects the faults on schedule and then heals everything. Returns the number of processes
 /// killed.
-pub async fn rage(cluster: &Cluster, faults: &[Fault]) -> usize {
+pub async fn inject(cluster: &Cluster, faults: &[Fault]) -> usize {
     // Order the starts and ends by time, with ends first on a tie.
     let begins = faults.iter().map(|fault| (fault.at, true, fault));
     let ends = faults.iter().map(|fault| (fault.at + fault.lasts, false, fault));
@@ -140,73 +140,77 @@ pub async fn rage(cluster: &Cluster, faults: &[Fault]) -> usize {
 }
 
 /// Starts a fault, and returns whether it killed a process.
-fn begin(cluster: &Cluster, kind: Kind, down: &mut [bool; NODES]) -> bool {
+fn begin(cluster: &Cluster, kind: MadsimFaultKind, down: &mut [bool; NODES]) -> bool {
     match kind {
-        Kind::Kill { node } | Kind::PowerLoss { node, .. } if down[node] => {}
-        Kind::Kill { node } => {
+        MadsimFaultKind::Kill { node } | MadsimFaultKind::PowerLoss { node, .. } if down[node] => {}
+        MadsimFaultKind::Kill { node } => {
             cluster.kill(node, None);
             down[node] = true;
             return true;
         }
-        Kind::PowerLoss { node, loss } => {
+        MadsimFaultKind::PowerLoss { node, loss } => {
             cluster.kill(node, Some(loss));
             down[node] = true;
             return true;
         }
-        Kind::Isolate { node, outgoing, incoming } => cluster.isolate(node, outgoing, incoming),
-        Kind::Cut { between: (one, other), one_way } => {
-            cluster.cut(one, other);
+        MadsimFaultKind::Isolate { node, outgoing, incoming } => {
+            cluster.isolate(node, outgoing, incoming)
+        }
+        MadsimFaultKind::Cut { between: (one, other), one_way } => {
+            cluster.cut_link(one, other);
             if !one_way {
-                cluster.cut(other, one);
+                cluster.cut_link(other, one);
             }
         }
-        Kind::SlowLinks { ms } => set_latency_us((ms * 500, ms * 1_000)),
-        Kind::Loss { percent } => set_loss(percent as f64 / 100.0),
-        Kind::SlowDisk { node, factor } => {
+        MadsimFaultKind::SlowLinks { ms } => set_latency_us((ms * 500, ms * 1_000)),
+        MadsimFaultKind::PacketLoss { percent } => set_loss(percent as f64 / 100.0),
+        MadsimFaultKind::SlowDisk { node, factor } => {
             cluster.machines[node].disk().faults.slow_factor = factor;
         }
     }
     false
 }
 
-fn end(cluster: &Cluster, kind: Kind, down: &mut [bool; NODES]) {
+fn end(cluster: &Cluster, kind: MadsimFaultKind, down: &mut [bool; NODES]) {
     match kind {
-        Kind::Kill { node } | Kind::PowerLoss { node, .. } => {
+        MadsimFaultKind::Kill { node } | MadsimFaultKind::PowerLoss { node, .. } => {
             if std::mem::take(&mut down[node]) {
                 cluster.restart(node);
             }
         }
-        Kind::Isolate { node, .. } => cluster.rejoin(node),
-        Kind::Cut { between: (one, other), .. } => {
-            cluster.join(one, other);
-            cluster.join(other, one);
+        MadsimFaultKind::Isolate { node, .. } => cluster.unisolate(node),
+        MadsimFaultKind::Cut { between: (one, other), .. } => {
+            cluster.restore_link(one, other);
+            cluster.restore_link(other, one);
         }
-        Kind::SlowLinks { .. } => set_latency_us(LATENCY_USUAL),
-        Kind::Loss { .. } => set_loss(0.0),
-        Kind::SlowDisk { node, .. } => cluster.machines[node].disk().faults.slow_factor = 0,
+        MadsimFaultKind::SlowLinks { .. } => set_latency_us(DEFAULT_LATENCY_US),
+        MadsimFaultKind::PacketLoss { .. } => set_loss(0.0),
+        MadsimFaultKind::SlowDisk { node, .. } => {
+            cluster.machines[node].disk().faults.slow_factor = 0
+        }
     }
 }
 
 fn heal(cluster: &Cluster, down: &mut [bool; NODES]) {
     for node in 0..NODES {
-        end(cluster, Kind::Kill { node }, down);
-        end(cluster, Kind::SlowDisk { node, factor: 0 }, down);
-        cluster.rejoin(node);
+        end(cluster, MadsimFaultKind::Kill { node }, down);
+        end(cluster, MadsimFaultKind::SlowDisk { node, factor: 0 }, down);
+        cluster.unisolate(node);
         for other in 0..NODES {
-            cluster.join(node, other);
+            cluster.restore_link(node, other);
         }
     }
-    calm_network();
+    reset_network();
 }
 
 /// Restores the default network latency and disables packet loss.
-pub fn calm_network() {
-    set_latency_us(LATENCY_USUAL);
+pub fn reset_network() {
+    set_latency_us(DEFAULT_LATENCY_US);
     set_loss(0.0);
 }
 
-fn set_latency_us((least, most): (u64, u64)) {
-    let range = Duration::from_micros(least)..Duration::from_micros(most);
+fn set_latency_us((min, max): (u64, u64)) {
+    let range = Duration::from_micros(min)..Duration::from_micros(max);
     NetSim::current().update_config(|config| config.send_latency = range);
 }
 

@@ -57,11 +57,11 @@ impl Machine {
     }
 
     pub fn set_ended(&self, outcome: Result<impl std::fmt::Debug, StartError>) {
-        let told = match outcome {
+        let message = match outcome {
             Ok(reason) => format!("{} stopped: {reason:?}", self.name),
             Err(error) => format!("{} did not start: {error}", self.name),
         };
-        *self.ended.lock().unwrap_or_else(PoisonError::into_inner) = Some(told);
+        *self.ended.lock().unwrap_or_else(PoisonError::into_inner) = Some(message);
     }
 
     pub fn ended(&self) -> Option<String> {
@@ -85,13 +85,13 @@ pub fn elapsed_ns() -> u64 {
 pub struct SimPlatform {
     machine: Arc<Machine>,
     /// The simulated time at which the process started, which is 0 on its monotonic clock.
-    began_ns: u64,
+    start_ns: u64,
 }
 
 impl SimPlatform {
     /// Creates the platform for a process that starts now.
-    pub fn begin(machine: Arc<Machine>) -> SimPlatform {
-        SimPlatform { machine, began_ns: elapsed_ns() }
+    pub fn new(machine: Arc<Machine>) -> SimPlatform {
+        SimPlatform { machine, start_ns: elapsed_ns() }
     }
 }
 
@@ -104,7 +104,7 @@ impl Platform for SimPlatform {
     fn now(&self) -> Now {
         let wall = SystemTime::now() + self.machine.clock_ahead;
         let wall = wall.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-        Now { mono: Mono(elapsed_ns() - self.began_ns), wall: Wall(wall.as_micros() as u64) }
+        Now { mono: Mono(elapsed_ns() - self.start_ns), wall: Wall(wall.as_micros() as u64) }
     }
 
     fn seed(&self) -> [u8; 32] {

@@ -24,18 +24,18 @@ use madsim::rand::{Rng, thread_rng};
 use madsim::time::{Sleep, sleep, timeout};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-const CONNECT_WITHIN: Duration = Duration::from_secs(2);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const HEADER_BYTES: usize = 4;
 /// The probability that a write stalls. `PARTIAL_WRITE_PROBABILITY` is the probability that it is
 /// only partly accepted.
-const STALLS: f64 = 0.02;
-const PARTS: f64 = 0.05;
+const STALL_PROBABILITY: f64 = 0.02;
+const PARTIAL_WRITE_PROBABILITY: f64 = 0.05;
 
-type Shared = Rc<RefCell<TcpStream>>;
+type SharedStream = Rc<RefCell<TcpStream>>;
 
 /// The receiving half.
 pub struct SimReader {
-    stream: Shared,
+    stream: SharedStream,
     header: Vec<u8>,
     /// The number of unread bytes in the current segment.
     left: usize,
@@ -44,13 +44,13 @@ pub struct SimReader {
 
 /// The sending half.
 pub struct SimWriter {
-    stream: Shared,
+    stream: SharedStream,
     stalled: Option<Pin<Box<Sleep>>>,
     ended: bool,
 }
 
 pub async fn connect(address: &str) -> io::Result<(SimReader, SimWriter)> {
-    match timeout(CONNECT_WITHIN, TcpStream::connect(address)).await {
+    match timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await {
         Ok(stream) => Ok(split(stream?)),
         Err(_) => Err(io::ErrorKind::TimedOut.into()),
     }
@@ -125,7 +125,7 @@ impl Writer for SimWriter {
         if self.ended {
             return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into()));
         }
-        if self.stalled.is_none() && thread_rng().gen_bool(STALLS) {
+        if self.stalled.is_none() && thread_rng().gen_bool(STALL_PROBABILITY) {
             let pause = Duration::from_millis(thread_rng().gen_range(1..30));
             self.stalled = Some(Box::pin(sleep(pause)));
         }
@@ -134,7 +134,7 @@ impl Writer for SimWriter {
             self.stalled = None;
         }
         let mut taken: usize = chunks.iter().map(|chunk| chunk.len()).sum();
-        if taken > 1 && thread_rng().gen_bool(PARTS) {
+        if taken > 1 && thread_rng().gen_bool(PARTIAL_WRITE_PROBABILITY) {
             taken = thread_rng().gen_range(1..taken);
         }
         let length = u32::try_from(taken).map_err(io::Error::other)?;

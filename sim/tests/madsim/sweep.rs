@@ -7,30 +7,30 @@ use std::thread;
 use std::time::Duration;
 
 use basalt_core::runtime::Rng;
-use basalt_sim::check::{Excuses, judge_history};
+use basalt_sim::check::{Waivers, check_history};
 use basalt_sim::workload::{History, Outcome, Role};
 use madsim::net::NetSim;
 use madsim::runtime::Runtime;
 use madsim::time::sleep;
 
-use crate::clients::{self, Scene};
+use crate::clients::{self, ClientPool};
 use crate::cluster::{self, Cluster};
 use crate::{faults, platform, socket};
 
 const SEEDS: Range<u64> = 0..20;
-const CALM_SEEDS: Range<u64> = 0..4;
-const SETUP_WITHIN: Duration = Duration::from_secs(30);
-const HEAL_WITHIN: Duration = Duration::from_secs(60);
-const AUDIT_WITHIN: Duration = Duration::from_secs(30);
+const FAULT_FREE_SEEDS: Range<u64> = 0..4;
+const SETUP_TIMEOUT: Duration = Duration::from_secs(30);
+const HEAL_TIMEOUT: Duration = Duration::from_secs(60);
+const AUDIT_TIMEOUT: Duration = Duration::from_secs(30);
 const WORKERS: u64 = 6;
-const OPS_EACH: u64 = 150;
+const OPS_PER_WORKER: u64 = 150;
 
 /// The result of a run, or the totals of a sweep.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 struct Verdict {
     digest: u64,
     failure: Option<String>,
-    confirmed: u64,
+    acknowledged: u64,
     unknown: usize,
     killed: usize,
     messages: u64,
@@ -39,33 +39,33 @@ struct Verdict {
 }
 
 #[test]
-fn a_cluster_keeps_its_word_under_partitions_and_restarts() {
+fn cluster_stays_consistent_under_partitions_and_restarts() {
     let seeds = seeds();
     let count = seeds.end - seeds.start;
     let sum = sweep(seeds, true);
-    assert!(sum.confirmed >= count * 100, "only {} operations succeeded", sum.confirmed);
+    assert!(sum.acknowledged >= count * 100, "only {} operations succeeded", sum.acknowledged);
     assert!(sum.killed as u64 >= count, "only {} processes died", sum.killed);
     assert!(count < SEEDS.end || sum.unknown > 0, "no operation had an unknown outcome");
 }
 
 /// Socket stalls and partial writes still occur in this test, and must not make any request fail.
 #[test]
-fn a_cluster_that_nothing_disturbs_answers_every_request() {
-    let sum = sweep(CALM_SEEDS, false);
+fn fault_free_cluster_answers_every_request() {
+    let sum = sweep(FAULT_FREE_SEEDS, false);
     assert_eq!(sum.unknown, 0, "operations had unknown outcomes");
     assert_eq!(sum.killed, 0, "processes died");
 }
 
 /// Runs the seeds on up to four threads and returns the totals. Panics if any seed fails.
-fn sweep(seeds: Range<u64>, disturbed: bool) -> Verdict {
+fn sweep(seeds: Range<u64>, with_faults: bool) -> Verdict {
     let queue = Mutex::new(seeds);
     let total = Mutex::new((Verdict::default(), Vec::new()));
     let work = || {
         loop {
             let Some(seed) = queue.lock().unwrap().next() else { return };
-            let verdict = judge_seed(seed, disturbed);
+            let verdict = check_seed(seed, with_faults);
             let (sum, failed) = &mut *total.lock().unwrap();
-            sum.confirmed += verdict.confirmed;
+            sum.acknowledged += verdict.acknowledged;
             sum.unknown += verdict.unknown;
             sum.killed += verdict.killed;
             failed.extend(verdict.failure.map(|failure| format!("seed {seed}: {failure}")));
@@ -94,43 +94,44 @@ fn seeds() -> Range<u64> {
 }
 
 /// Runs a seed twice to check determinism, and prints the result.
-fn judge_seed(seed: u64, disturbed: bool) -> Verdict {
-    let mut verdict = run_apart(seed, disturbed);
-    let again = run_apart(seed, disturbed);
+fn check_seed(seed: u64, with_faults: bool) -> Verdict {
+    let mut verdict = run_isolated(seed, with_faults);
+    let again = run_isolated(seed, with_faults);
     if verdict.failure.is_none() && again != verdict {
         let failure = format!("nondeterministic: {verdict:?}, then {again:?}");
         verdict.failure = Some(failure);
     }
-    let mut told = format!(
+    let mut message = format!(
         "seed {seed:3}: {:016x}, {} acknowledged, {} unknown, {} processes killed, {} messages, {:.1} s",
         verdict.digest,
-        verdict.confirmed,
+        verdict.acknowledged,
         verdict.unknown,
         verdict.killed,
         verdict.messages,
         verdict.simulated.as_secs_f64(),
     );
     if let Some(failure) = &verdict.failure {
-        let _ = write!(told, "\n  FAILED: {failure}\n  {}", verdict.faults.join("\n  "));
-        let _ = write!(told, "\n  repeat: BASALT_MADSIM_SEED={seed} cargo madsim -- --nocapture");
+        let _ = write!(message, "\n  FAILED: {failure}\n  {}", verdict.faults.join("\n  "));
+        let _ =
+            write!(message, "\n  repeat: BASALT_MADSIM_SEED={seed} cargo madsim -- --nocapture");
     }
-    println!("{told}");
+    println!("{message}");
     verdict
 }
 
 /// Runs a seed on a new thread, because thread-local state, especially hash keys, would otherwise
 /// leak from one run into the next.
-fn run_apart(seed: u64, disturbed: bool) -> Verdict {
+fn run_isolated(seed: u64, with_faults: bool) -> Verdict {
     let run = move || {
         let mut runtime = Runtime::with_seed_and_config(seed, madsim::Config::default());
         // sqlparser queries the stack bounds, which madsim mistakes for spawning a thread.
         runtime.set_allow_system_thread(true);
-        let (mut verdict, history) = runtime.block_on(run(seed, disturbed));
+        let (mut verdict, history) = runtime.block_on(run(seed, with_faults));
         // Check the history outside the runtime, because the checks spawn threads.
-        let judged = || {
-            judge_history(&history, &Excuses::default(), None).map(|failed| format!("{failed:?}"))
+        let check = || {
+            check_history(&history, &Waivers::default(), None).map(|failed| format!("{failed:?}"))
         };
-        verdict.failure = verdict.failure.or_else(judged);
+        verdict.failure = verdict.failure.or_else(check);
         verdict
     };
     thread::spawn(run).join().unwrap_or_else(|panic| {
@@ -141,28 +142,28 @@ fn run_apart(seed: u64, disturbed: bool) -> Verdict {
     })
 }
 
-async fn run(seed: u64, disturbed: bool) -> (Verdict, History) {
+async fn run(seed: u64, with_faults: bool) -> (Verdict, History) {
     let root = Rng::from_u64(seed);
     let network = NetSim::current();
     network.set_ip(madsim::plugin::node(), "10.0.0.100".parse().unwrap());
-    faults::calm_network();
+    faults::reset_network();
     let cluster = Cluster::start(&mut root.fork("cluster")).await;
-    let scene = Scene::new(&cluster.machines);
-    let drawn = || faults::draw(&mut root.fork("faults"));
-    let faults = if disturbed { drawn() } else { Vec::new() };
+    let pool = ClientPool::new(&cluster.machines);
+    let generated = || faults::generate(&mut root.fork("faults"));
+    let faults = if with_faults { generated() } else { Vec::new() };
     let mut verdict =
         Verdict { faults: faults.iter().map(ToString::to_string).collect(), ..Verdict::default() };
 
-    let outcome = carry_out(&cluster, &scene, &faults, &root, &mut verdict.killed).await;
+    let outcome = run_phases(&cluster, &pool, &faults, &root, &mut verdict.killed).await;
 
     // Kill the nodes, because their tasks would otherwise keep each other alive forever.
     for node in 0..cluster::NODES {
         cluster.kill(node, None);
     }
     sleep(Duration::from_millis(1)).await;
-    let history = scene.history.take();
+    let history = pool.history.take();
     verdict.failure = outcome.err();
-    verdict.confirmed = history.ok_count();
+    verdict.acknowledged = history.ok_count();
     let is_unknown = |outcome: &Outcome| matches!(outcome, Outcome::Info(_));
     verdict.unknown = history.entries.iter().filter(|entry| is_unknown(&entry.outcome)).count();
     verdict.messages = network.stat().msg_count;
@@ -172,30 +173,34 @@ async fn run(seed: u64, disturbed: bool) -> (Verdict, History) {
 }
 
 /// Runs the phases of a seed: setup, workload with faults, healing and final reads.
-async fn carry_out(
+async fn run_phases(
     cluster: &Cluster,
-    scene: &std::rc::Rc<Scene>,
+    pool: &std::rc::Rc<ClientPool>,
     faults: &[faults::Fault],
     root: &Rng,
     killed: &mut usize,
 ) -> Result<(), String> {
-    scene.spawn(Role::Setup, clients::setup(), 0, root);
-    wait(cluster, scene, SETUP_WITHIN, "the tables were not created").await?;
+    pool.spawn(Role::Setup, clients::setup(), 0, root);
+    wait(cluster, pool, SETUP_TIMEOUT, "the tables were not created").await?;
     wait_until_ready(cluster).await?;
 
-    let think_us = faults::CHAOS.as_micros() as u64 / OPS_EACH;
+    let think_us = faults::CHAOS.as_micros() as u64 / OPS_PER_WORKER;
     for client in 0..WORKERS {
-        let work = clients::draw_work(client, OPS_EACH, &mut root.fork(&format!("work/{client}")));
-        scene.spawn(Role::Worker, work, think_us, root);
+        let work = clients::generate_work(
+            client,
+            OPS_PER_WORKER,
+            &mut root.fork(&format!("work/{client}")),
+        );
+        pool.spawn(Role::Worker, work, think_us, root);
     }
-    *killed = faults::rage(cluster, faults).await;
-    scene.hurry.set(true);
-    wait(cluster, scene, HEAL_WITHIN, "clients did not finish after healing").await?;
+    *killed = faults::inject(cluster, faults).await;
+    pool.skip_think_time.set(true);
+    wait(cluster, pool, HEAL_TIMEOUT, "clients did not finish after healing").await?;
 
     for _ in 0..2 {
-        scene.spawn(Role::Auditor, clients::audit(), 0, root);
+        pool.spawn(Role::Auditor, clients::audit(), 0, root);
     }
-    wait(cluster, scene, AUDIT_WITHIN, "the final reads did not finish").await?;
+    wait(cluster, pool, AUDIT_TIMEOUT, "the final reads did not finish").await?;
     wait_until_ready(cluster).await
 }
 
@@ -203,26 +208,26 @@ async fn carry_out(
 /// exit.
 async fn wait(
     cluster: &Cluster,
-    scene: &Scene,
-    within: Duration,
-    what: &str,
+    pool: &ClientPool,
+    timeout: Duration,
+    context: &str,
 ) -> Result<(), String> {
-    let end_ns = platform::elapsed_ns() + within.as_nanos() as u64;
-    while !scene.all_done() {
-        if let Some(told) = scene.breach.borrow().clone().or_else(|| cluster.ended()) {
-            return Err(told);
+    let end_ns = platform::elapsed_ns() + timeout.as_nanos() as u64;
+    while !pool.all_done() {
+        if let Some(message) = pool.protocol_error.borrow().clone().or_else(|| cluster.ended()) {
+            return Err(message);
         }
         if platform::elapsed_ns() > end_ns {
-            return Err(format!("{what}: {}", scene.describe()));
+            return Err(format!("{context}: {}", pool.describe()));
         }
         sleep(Duration::from_millis(50)).await;
     }
-    scene.breach.borrow().clone().or_else(|| cluster.ended()).map_or(Ok(()), Err)
+    pool.protocol_error.borrow().clone().or_else(|| cluster.ended()).map_or(Ok(()), Err)
 }
 
 /// Waits until every instance's HTTP readiness endpoint reports success.
 async fn wait_until_ready(cluster: &Cluster) -> Result<(), String> {
-    let end_ns = platform::elapsed_ns() + SETUP_WITHIN.as_nanos() as u64;
+    let end_ns = platform::elapsed_ns() + SETUP_TIMEOUT.as_nanos() as u64;
     for machine in &cluster.machines {
         loop {
             let answer = get(&machine.http_address(), "/health/ready").await;

@@ -6,7 +6,7 @@
 
 use criterion::{BatchSize, BenchmarkId, Criterion, Throughput};
 
-use crate::statements::{Exchange, Kind, PIPELINE, filled, founded};
+use crate::statements::{BenchStatement, Exchange, PIPELINE, empty_world, populated_world};
 
 const ROWS: i64 = 100_000;
 /// Coprime with [`ROWS`], so that stepping by it visits every row without locality.
@@ -14,14 +14,14 @@ const STRIDE: i64 = 61_803;
 
 /// Benchmarks primary key lookups in a table with [`ROWS`] rows.
 pub fn get(criterion: &mut Criterion) {
-    let mut world = filled(ROWS);
+    let mut world = populated_world(ROWS);
     let mut ids = (0..).map(|k: i64| k * STRIDE % ROWS);
     let mut group = criterion.benchmark_group("instance/get");
     for depth in [1, PIPELINE] {
         group.throughput(Throughput::Elements(depth.unsigned_abs()));
         group.bench_function(BenchmarkId::from_parameter(depth), |bencher| {
             bencher.iter_batched_ref(
-                || Exchange::new(Kind::Get, ids.by_ref().take(depth as usize)),
+                || Exchange::new(BenchStatement::Get, ids.by_ref().take(depth as usize)),
                 |exchange| world.exchange(exchange),
                 BatchSize::LargeInput,
             );
@@ -33,14 +33,14 @@ pub fn get(criterion: &mut Criterion) {
 /// Benchmarks single-row inserts into a table that grows from empty to several hundred thousand
 /// rows.
 pub fn insert(criterion: &mut Criterion) {
-    let mut world = founded();
+    let mut world = empty_world();
     let mut ids = 0..;
     let mut group = criterion.benchmark_group("instance/insert");
     for depth in [1, PIPELINE] {
         group.throughput(Throughput::Elements(depth.unsigned_abs()));
         group.bench_function(BenchmarkId::from_parameter(depth), |bencher| {
             bencher.iter_batched_ref(
-                || Exchange::new(Kind::Insert, ids.by_ref().take(depth as usize)),
+                || Exchange::new(BenchStatement::Insert, ids.by_ref().take(depth as usize)),
                 |exchange| world.exchange(exchange),
                 BatchSize::LargeInput,
             );

@@ -9,15 +9,15 @@ use std::time::{Duration, Instant};
 use basalt_core::runtime::Inspect;
 use criterion::{Criterion, SamplingMode, Throughput};
 
-use crate::statements::{Exchange, Kind, filled, reconnected};
+use crate::statements::{BenchStatement, Exchange, populated_world, reconnect};
 use crate::world::World;
 
 const ROWS: i64 = 100_000;
 
 pub fn recovery(criterion: &mut Criterion) {
-    let mut before = filled(ROWS);
+    let mut before = populated_world(ROWS);
     let (elements, bytes) = (ROWS.unsigned_abs(), log_bytes(&mut before));
-    let last = Exchange::new(Kind::Get, [ROWS - 1]);
+    let last = Exchange::new(BenchStatement::Get, [ROWS - 1]);
     let mut group = criterion.benchmark_group("recovery");
     group.sample_size(10).sampling_mode(SamplingMode::Flat);
     group.measurement_time(Duration::from_secs(5));
@@ -32,12 +32,12 @@ fn recover(before: &World, last: &Exchange) -> Duration {
     let disk = before.copy_disk();
     let start = Instant::now();
     let mut world = World::start(disk, before.now_ns());
-    let mut client = reconnected(&mut world);
+    let mut client = reconnect(&mut world);
     world.exchange(last);
-    let took = start.elapsed();
+    let elapsed = start.elapsed();
     let reply = world.query(&mut client, "SELECT count(*) FROM item");
     assert_eq!(reply.single_value(), Some(ROWS.to_string().as_str()), "row count after recovery");
-    took
+    elapsed
 }
 
 /// Returns the number of bytes written to the WAL, from the instance's metrics.

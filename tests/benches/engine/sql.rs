@@ -3,7 +3,7 @@
 use std::hint::black_box;
 
 use basalt_core::base::SqlResult;
-use basalt_core::parser::{Parsed, Source, parse};
+use basalt_core::parser::{ParsedStatement, Source, parse};
 use basalt_core::plan::{Plan, Prepared};
 use basalt_core::planner::prepare;
 use basalt_fuzz::schema::Schema;
@@ -44,6 +44,6 @@ pub fn sql(criterion: &mut Criterion) {
     group.finish();
 }
 
-fn plan(source: &Source<'_>, statement: &Parsed) -> SqlResult<Prepared> {
+fn plan(source: &Source<'_>, statement: &ParsedStatement) -> SqlResult<Prepared> {
     prepare(&statement.stmt, source, Schema::get().context(), Vec::new())
 }

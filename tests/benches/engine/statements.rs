@@ -26,19 +26,19 @@ pub struct Exchange {
 
 /// The single-row statement to execute.
 #[derive(Clone, Copy, Debug)]
-pub enum Kind {
+pub enum BenchStatement {
     Get,
     Insert,
 }
 
 impl Exchange {
     /// Builds a pipeline that executes the statement once per id, each followed by `Sync`.
-    pub fn new(kind: Kind, ids: impl IntoIterator<Item = i64>) -> Exchange {
+    pub fn new(kind: BenchStatement, ids: impl IntoIterator<Item = i64>) -> Exchange {
         let (mut request, mut reply) = (BytesMut::new(), Vec::new());
         for id in ids {
-            ask(&mut request, kind, id);
+            write_request(&mut request, kind, id);
             message(&mut reply, b'2', &[]);
-            if let Kind::Get = kind {
+            if let BenchStatement::Get = kind {
                 message(&mut reply, b'D', &data_row(id));
             }
             message(&mut reply, b'C', kind.tag());
@@ -48,25 +48,25 @@ impl Exchange {
     }
 }
 
-impl Kind {
+impl BenchStatement {
     fn name(self) -> &'static str {
         match self {
-            Kind::Get => "get",
-            Kind::Insert => "insert",
+            BenchStatement::Get => "get",
+            BenchStatement::Insert => "insert",
         }
     }
 
     fn tag(self) -> &'static [u8] {
         match self {
-            Kind::Get => b"SELECT 1\0",
-            Kind::Insert => b"INSERT 0 1\0",
+            BenchStatement::Get => b"SELECT 1\0",
+            BenchStatement::Insert => b"INSERT 0 1\0",
         }
     }
 }
 
 /// Starts an instance with an empty `item` table and a connected client that has prepared its
 /// statements.
-pub fn founded() -> World {
+pub fn empty_world() -> World {
     let mut world = World::start(MemoryDisk::default(), 0);
     let mut client = world.connect();
     world.query(&mut client, "CREATE TABLE item (id BIGINT PRIMARY KEY, content TEXT NOT NULL)");
@@ -75,18 +75,18 @@ pub fn founded() -> World {
 }
 
 /// Like [`empty_world`], then inserts the rows with ids `0..rows`, one per statement.
-pub fn filled(rows: i64) -> World {
-    let mut world = founded();
+pub fn populated_world(rows: i64) -> World {
+    let mut world = empty_world();
     for first in (0..rows).step_by(PIPELINE as usize) {
         let ids = first..rows.min(first + PIPELINE);
-        world.exchange(&Exchange::new(Kind::Insert, ids));
+        world.exchange(&Exchange::new(BenchStatement::Insert, ids));
     }
     world
 }
 
 /// Connects to an instance that already has the table, and prepares the statements that an
 /// [`Exchange`] uses.
-pub fn reconnected(world: &mut World) -> Client {
+pub fn reconnect(world: &mut World) -> Client {
     let client = world.connect();
     prepare(world);
     client
@@ -104,9 +104,9 @@ fn prepare(world: &mut World) {
     world.exchange(&Exchange { request: request.freeze(), reply });
 }
 
-fn ask(request: &mut BytesMut, kind: Kind, id: i64) {
+fn write_request(request: &mut BytesMut, kind: BenchStatement, id: i64) {
     let mut parameters = vec![Some(Bytes::copy_from_slice(&id.to_be_bytes()))];
-    if let Kind::Insert = kind {
+    if let BenchStatement::Insert = kind {
         parameters.push(Some(content(id).into()));
     }
     let bind = BindRequest {

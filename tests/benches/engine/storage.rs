@@ -20,7 +20,7 @@ pub fn storage(criterion: &mut Criterion) {
     let table = TableDef { indexes: Vec::new(), ..TableDef::clone(&indexed.table) };
     let plain = Accounts { table: Arc::new(table), layout: indexed.layout.clone() };
     let mut group = criterion.benchmark_group("storage");
-    let mut store = filled(&plain);
+    let mut store = populated_store(&plain);
     let mut ids = (0..).map(|k: i64| k * STRIDE % ROWS);
     group.bench_function("get", |bencher| {
         bencher.iter_batched_ref(
@@ -31,7 +31,7 @@ pub fn storage(criterion: &mut Criterion) {
     });
     apply_each(&mut group, "apply", &mut store, &plain);
     drop(store);
-    apply_each(&mut group, "apply with two indexes", &mut filled(&indexed), &indexed);
+    apply_each(&mut group, "apply with two indexes", &mut populated_store(&indexed), &indexed);
     group.finish();
 }
 
@@ -52,7 +52,7 @@ fn apply_each(
     });
 }
 
-fn filled(accounts: &Accounts) -> Store {
+fn populated_store(accounts: &Accounts) -> Store {
     let mut store = Store::new();
     store.create_table(accounts.table.clone());
     (0..ROWS).for_each(|id| apply(&mut store, &accounts.write(id)));

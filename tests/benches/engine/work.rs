@@ -17,17 +17,17 @@ use criterion::measurement::WallTime;
 use criterion::{BenchmarkGroup, Criterion, SamplingMode, Throughput};
 
 use crate::accounts::Accounts;
-use crate::statements::filled;
+use crate::statements::populated_world;
 
 const ROWS: i64 = 50_000;
 
 /// An operation on a store with [`ROWS`] rows and two indexes.
-type OnStore = fn(&mut Store, &[RowWrite]);
+type StoreOperation = fn(&mut Store, &[RowWrite]);
 
 pub fn work(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("work");
     group.sample_size(10).sampling_mode(SamplingMode::Flat);
-    let cases: [(WorkKind, OnStore, OnStore); 5] = [
+    let cases: [(WorkKind, StoreOperation, StoreOperation); 5] = [
         (WorkKind::Apply, |_, _| (), apply),
         (WorkKind::Undo, apply, |store, _| assert!(store.undo_above(LogIndex(0), usize::MAX))),
         (WorkKind::Free, apply_twice, |store, _| while store.gc(Timestamp(9), 1_000) {}),
@@ -35,7 +35,7 @@ pub fn work(criterion: &mut Criterion) {
         (WorkKind::Code, |_, _| (), encode_and_decode),
     ];
     for (kind, prepare, run) in cases {
-        on_store(&mut group, kind, prepare, run);
+        bench_store_operation(&mut group, kind, prepare, run);
     }
     for (name, sql) in [
         ("select", "SELECT count(*) FROM item WHERE content > 'the content of row 1'"),
@@ -47,11 +47,11 @@ pub fn work(criterion: &mut Criterion) {
     group.finish();
 }
 
-fn on_store(
+fn bench_store_operation(
     group: &mut BenchmarkGroup<'_, WallTime>,
     kind: WorkKind,
-    prepare: OnStore,
-    run: OnStore,
+    prepare: StoreOperation,
+    run: StoreOperation,
 ) {
     let accounts = Accounts::new();
     let writes: Vec<RowWrite> = (0..ROWS).map(|id| accounts.write(id)).collect();
@@ -76,7 +76,7 @@ fn on_store(
 /// Benchmarks a statement over all rows, from request bytes to response bytes.
 fn statement(group: &mut BenchmarkGroup<'_, WallTime>, name: &str, sql: &str) {
     let once = || {
-        let mut world = filled(ROWS);
+        let mut world = populated_world(ROWS);
         let mut client = world.connect();
         world.take_work();
         let start = Instant::now();

@@ -65,7 +65,7 @@ impl World {
         let mut client = Client::new(login);
         let mut startup = BytesMut::new();
         client.startup(&mut startup);
-        let event = self.converse(&mut client, startup);
+        let event = self.round_trip(&mut client, startup);
         assert_eq!(event, ClientEvent::Ready);
         client
     }
@@ -74,13 +74,13 @@ impl World {
     pub fn query(&mut self, client: &mut Client, sql: &str) -> Reply {
         let mut request = BytesMut::new();
         client::query(&mut request, sql);
-        match self.converse(client, request) {
+        match self.round_trip(client, request) {
             ClientEvent::Reply(reply) if reply.error.is_none() => reply,
             other => panic!("{sql}: {other:?}"),
         }
     }
 
-    fn converse(&mut self, client: &mut Client, request: BytesMut) -> ClientEvent {
+    fn round_trip(&mut self, client: &mut Client, request: BytesMut) -> ClientEvent {
         self.send(request.freeze());
         for _ in 0..TURNS_MAX {
             self.turn();
@@ -159,18 +159,18 @@ impl World {
             self.instance.step(now, Event::Tick, &mut effects);
         }
         self.instance.end_turn(now, &mut effects);
-        effects.drain(..).for_each(|effect| self.carry_out(effect));
+        effects.drain(..).for_each(|effect| self.execute_effect(effect));
         self.effects = effects;
     }
 
-    fn carry_out(&mut self, effect: Effect<Msg>) {
+    fn execute_effect(&mut self, effect: Effect<Msg>) {
         match effect {
             Effect::Write { conn, bytes } => {
                 self.output.extend_from_slice(&bytes);
                 self.events.push(Event::Flushed { conn, bytes: bytes.len() });
             }
             Effect::Disk { op, what } => {
-                let result = self.disk.carry_out(what);
+                let result = self.disk.execute(what);
                 self.events.push(Event::DiskDone { op, result });
             }
             Effect::Wake { at } => self.wake = at,

@@ -3,7 +3,7 @@
 
 use std::fmt::{self, Display, Formatter};
 
-use crate::connection::{Answer, Column, Failure};
+use crate::connection::{Column, Failure, QueryResponse};
 
 /// The first OID for user-defined objects. OIDs from this value upward differ between servers.
 const FIRST_USER_OID: u32 = 16384;
@@ -14,7 +14,7 @@ const UNTYPED_INPUT: &str = "could not determine polymorphic type because input 
 const FLOATS: [u32; 2] = [700, 701];
 const BPCHAR: u32 = 1042;
 const INT4_ARRAY: u32 = 1007;
-const ENDS: [&str; 3] =
+const RANGE_ERRORS: [&str; 3] =
     ["interval out of range", "timestamp out of range", "date out of range for timestamp"];
 
 /// The aspect in which two responses differ.
@@ -38,9 +38,9 @@ impl Display for Difference {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         match self {
             Difference::Failure { postgres, basalt } => {
-                let shown =
+                let describe =
                     |state: &Option<String>| state.clone().unwrap_or_else(|| "no error".into());
-                write!(f, "PostgreSQL: {}, Basalt: {}", shown(postgres), shown(basalt))
+                write!(f, "PostgreSQL: {}, Basalt: {}", describe(postgres), describe(basalt))
             }
             Difference::Names => f.write_str("column names"),
             Difference::Types => f.write_str("column types"),
@@ -54,19 +54,27 @@ impl Display for Difference {
 
 /// Returns the first difference between two responses, if any. Row order matters only if
 /// `is_ordered` is set.
-pub fn difference(postgres: &Answer, basalt: &Answer, is_ordered: bool) -> Option<Difference> {
+pub fn difference(
+    postgres: &QueryResponse,
+    basalt: &QueryResponse,
+    is_ordered: bool,
+) -> Option<Difference> {
     if postgres.sqlstate() != basalt.sqlstate() {
-        let state = |answer: &Answer| answer.sqlstate().map(String::from);
+        let state = |response: &QueryResponse| response.sqlstate().map(String::from);
         return Some(Difference::Failure { postgres: state(postgres), basalt: state(basalt) });
     }
     if postgres.failure.is_some() {
         return None;
     }
-    let names = |answer: &Answer| {
-        answer.columns.iter().map(|column| column.name.clone()).collect::<Vec<_>>()
+    let names = |response: &QueryResponse| {
+        response.columns.iter().map(|column| column.name.clone()).collect::<Vec<_>>()
     };
-    let types = |answer: &Answer| {
-        answer.columns.iter().map(|column| column.type_oid.min(FIRST_USER_OID)).collect::<Vec<_>>()
+    let types = |response: &QueryResponse| {
+        response
+            .columns
+            .iter()
+            .map(|column| column.type_oid.min(FIRST_USER_OID))
+            .collect::<Vec<_>>()
     };
     if names(postgres) != names(basalt) {
         return Some(Difference::Names);
@@ -83,8 +91,8 @@ pub fn difference(postgres: &Answer, basalt: &Answer, is_ordered: bool) -> Optio
     if postgres.rows == basalt.rows {
         return None;
     }
-    let sorted = |answer: &Answer| {
-        let mut rows = answer.rows.clone();
+    let sorted = |response: &QueryResponse| {
+        let mut rows = response.rows.clone();
         rows.sort_unstable();
         rows
     };
@@ -94,56 +102,56 @@ pub fn difference(postgres: &Answer, basalt: &Answer, is_ordered: bool) -> Optio
     is_ordered.then_some(Difference::Order)
 }
 
-fn modifiers(answer: &Answer) -> Vec<i32> {
-    answer.columns.iter().map(|column| column.type_modifier).collect()
+fn modifiers(response: &QueryResponse) -> Vec<i32> {
+    response.columns.iter().map(|column| column.type_modifier).collect()
 }
 
 /// A rule that recognizes an acceptable difference from the two responses.
-struct Explained {
+struct KnownDifference {
     reason: &'static str,
-    applies: fn(&Answer, &Answer, &Difference) -> bool,
+    applies: fn(&QueryResponse, &QueryResponse, &Difference) -> bool,
 }
 
 /// A rule that recognizes an acceptable difference from the lowercase statement text and the two
 /// SQLSTATEs.
-struct ExplainedByText {
+struct KnownStatementDifference {
     reason: &'static str,
-    is_such: fn(&str) -> bool,
+    matches: fn(&str) -> bool,
     postgres: Option<&'static str>,
     basalt: Option<&'static str>,
 }
 
-static EXPLAINED_BY_TEXT: &[ExplainedByText] = &[
-    ExplainedByText {
+static KNOWN_STATEMENT_DIFFERENCES: &[KnownStatementDifference] = &[
+    KnownStatementDifference {
         reason: "PostgreSQL rewrites min(), max() and boolean aggregates into a subquery that inherits WITH TIES and returns several rows",
-        is_such: |text| {
+        matches: |text| {
             let extremes = ["min(", "max(", "bool_and(", "bool_or(", "every("];
             text.contains("with ties") && extremes.iter().any(|call| text.contains(call))
         },
         postgres: Some("21000"),
         basalt: None,
     },
-    ExplainedByText {
+    KnownStatementDifference {
         reason: "PostgreSQL checks uniqueness after each row, Basalt at the end of the statement",
-        is_such: |text| text.contains("update ") && !text.contains("insert into "),
+        matches: |text| text.contains("update ") && !text.contains("insert into "),
         postgres: Some("23505"),
         basalt: None,
     },
-    ExplainedByText {
+    KnownStatementDifference {
         reason: MERGE_ORDER,
-        is_such: frees_and_inserts,
+        matches: frees_and_inserts,
         postgres: Some("23505"),
         basalt: None,
     },
-    ExplainedByText {
+    KnownStatementDifference {
         reason: MERGE_ORDER,
-        is_such: frees_and_inserts,
+        matches: frees_and_inserts,
         postgres: None,
         basalt: Some("23505"),
     },
-    ExplainedByText {
+    KnownStatementDifference {
         reason: "PostgreSQL's avg() of floats also sums squares, which can overflow even if the average does not",
-        is_such: |text| text.contains("avg(") && text.contains("'1e308'::float8"),
+        matches: |text| text.contains("avg(") && text.contains("'1e308'::float8"),
         postgres: Some("22003"),
         basalt: None,
     },
@@ -156,23 +164,23 @@ fn frees_and_inserts(text: &str) -> bool {
     text.contains("then insert") && (text.contains("then delete") || text.contains("then update"))
 }
 
-static EXPLAINED: &[Explained] = &[
-    Explained {
+static KNOWN_DIFFERENCES: &[KnownDifference] = &[
+    KnownDifference {
         reason: "Basalt reports an unsupported feature (0A000)",
-        applies: |_, basalt, _| refuses_feature(basalt),
+        applies: |_, basalt, _| is_unsupported_feature(basalt),
     },
-    Explained {
+    KnownDifference {
         reason: "PostgreSQL exceeds the statement timeout",
         applies: |postgres, _, _| postgres.sqlstate() == Some(CANCELED),
     },
-    Explained {
+    KnownDifference {
         reason: "PostgreSQL reports the type modifier after constant folding: CASE WHEN true THEN c ELSE d END becomes c",
         applies: |postgres, basalt, difference| {
             let pairs = modifiers(postgres).into_iter().zip(modifiers(basalt));
             *difference == Difference::Modifiers && pairs.clone().all(|(a, b)| a == b || b == -1)
         },
     },
-    Explained {
+    KnownDifference {
         reason: "Basalt treats an array of a domain as an array of its base type, so the two are comparable",
         applies: |postgres, basalt, difference| match difference {
             Difference::Types => postgres.columns.iter().zip(&basalt.columns).all(|(a, b)| {
@@ -186,20 +194,21 @@ static EXPLAINED: &[Explained] = &[
             _ => false,
         },
     },
-    Explained {
+    KnownDifference {
         reason: "the statement has a misplaced aggregate and another error, and either may be reported",
         applies: |postgres, basalt, _| {
-            let is_misplaced = |answer: &Answer| answer.sqlstate() == Some("42803");
-            let is_untyped = |answer: &Answer| says(answer, |message| message == UNTYPED_INPUT);
+            let is_misplaced = |answer: &QueryResponse| answer.sqlstate() == Some("42803");
+            let is_untyped =
+                |answer: &QueryResponse| error_matches(answer, |message| message == UNTYPED_INPUT);
             is_misplaced(postgres)
                 && (matches!(basalt.sqlstate(), Some("42P20" | "42725")) || is_untyped(basalt))
                 || is_misplaced(basalt) && is_untyped(postgres)
         },
     },
-    Explained {
+    KnownDifference {
         reason: "several rows violate constraints, and any of them may be reported",
         applies: |postgres, basalt, _| {
-            let is_refusal = |answer: &Answer| {
+            let is_refusal = |answer: &QueryResponse| {
                 answer
                     .sqlstate()
                     .is_some_and(|state| ["23502", "23503", "23505", "23514"].contains(&state))
@@ -207,54 +216,54 @@ static EXPLAINED: &[Explained] = &[
             is_refusal(postgres) && is_refusal(basalt)
         },
     },
-    Explained {
+    KnownDifference {
         reason: "PostgreSQL allows values past the maximum timestamp in subtraction, rounding and comparison with dates",
         applies: |postgres, basalt, _| {
             let is_end = |failure: &Failure| {
-                failure.sqlstate == "22008" && ENDS.contains(&&*failure.message)
+                failure.sqlstate == "22008" && RANGE_ERRORS.contains(&&*failure.message)
             };
             // PostgreSQL may still fail later for another reason.
             !postgres.failure.as_ref().is_some_and(is_end)
                 && basalt.failure.as_ref().is_some_and(is_end)
         },
     },
-    Explained {
+    KnownDifference {
         reason: "PostgreSQL accepts almost any string as a POSIX time zone",
         applies: |postgres, basalt, _| {
-            postgres.sqlstate() != basalt.sqlstate() && refuses_time_zone(basalt)
+            postgres.sqlstate() != basalt.sqlstate() && is_unknown_time_zone(basalt)
         },
     },
-    Explained {
+    KnownDifference {
         reason: "the values are equal (1.5 and 1.50, 0 and -0, 'a' and 'a ') or are floats that differ only in their last digits",
         applies: |postgres, basalt, difference| {
             matches!(difference, Difference::Rows | Difference::Order)
-                && normal_rows(postgres) == normal_rows(basalt)
+                && normalized_rows(postgres) == normalized_rows(basalt)
         },
     },
 ];
 
-fn says(answer: &Answer, is_such: impl Fn(&str) -> bool) -> bool {
-    answer.failure.as_ref().is_some_and(|failure| is_such(&failure.message))
+fn error_matches(response: &QueryResponse, predicate: impl Fn(&str) -> bool) -> bool {
+    response.failure.as_ref().is_some_and(|failure| predicate(&failure.message))
 }
 
 /// Returns whether Basalt reported a missing feature. Other 0A000 errors, such as
 /// `cannot convert NaN to bigint`, concern values and also occur in PostgreSQL.
-fn refuses_feature(basalt: &Answer) -> bool {
+fn is_unsupported_feature(basalt: &QueryResponse) -> bool {
     basalt.sqlstate() == Some(UNSUPPORTED)
-        && says(basalt, |message| message.ends_with(" is not supported"))
+        && error_matches(basalt, |message| message.ends_with(" is not supported"))
 }
 
-fn refuses_time_zone(basalt: &Answer) -> bool {
-    says(basalt, |message| message.starts_with("time zone \""))
+fn is_unknown_time_zone(basalt: &QueryResponse) -> bool {
+    error_matches(basalt, |message| message.starts_with("time zone \""))
 }
 
 /// Returns whether PostgreSQL failed with `state`, and Basalt either failed with the same state or
 /// rejected a feature or time zone.
-pub fn both_refuse([postgres, basalt]: &[Answer; 2], state: &str) -> bool {
+pub fn both_fail_with([postgres, basalt]: &[QueryResponse; 2], state: &str) -> bool {
     postgres.sqlstate() == Some(state)
         && (basalt.sqlstate() == Some(state)
-            || refuses_feature(basalt)
-            || refuses_time_zone(basalt))
+            || is_unsupported_feature(basalt)
+            || is_unknown_time_zone(basalt))
 }
 
 /// Returns the SQLSTATEs of a difference that evaluation order could explain, or an empty list.
@@ -262,16 +271,16 @@ pub fn both_refuse([postgres, basalt]: &[Answer; 2], state: &str) -> bool {
 /// format templates, domain violations or unsupported argument values. PostgreSQL folds constants
 /// during planning, even in unreachable branches, and skips subexpressions that a NULL makes
 /// irrelevant.
-pub fn may_be_order_of_errors(difference: &Difference) -> Vec<&str> {
+pub fn order_dependent_errors(difference: &Difference) -> Vec<&str> {
     let Difference::Failure { postgres, basalt } = difference else { return Vec::new() };
     let states: Vec<&str> = postgres.iter().chain(basalt).map(String::as_str).collect();
     let both_fail = states.len() == 2;
-    let is_about_value = |state: &&str| {
+    let is_value_error = |state: &&str| {
         state.starts_with("22")
             || ["54000", UNSUPPORTED].contains(state)
             || both_fail && ["42601", "23514"].contains(state)
     };
-    if states.iter().all(is_about_value) { states } else { Vec::new() }
+    if states.iter().all(is_value_error) { states } else { Vec::new() }
 }
 
 /// Returns whether a statement calls math library functions, whose last digits differ between
@@ -284,13 +293,14 @@ pub fn calls_math_library(statement: &str) -> bool {
 
 /// Returns PostgreSQL's result as an SQL literal if both servers returned a single float and the
 /// two differ only in their last digits.
-pub fn nearby_float([postgres, basalt]: &[Answer; 2]) -> Option<String> {
+pub fn nearby_float([postgres, basalt]: &[QueryResponse; 2]) -> Option<String> {
     let ([column], [row]) = (postgres.columns.as_slice(), postgres.rows.as_slice()) else {
         return None;
     };
     let ty = ["float4", "float8"][FLOATS.iter().position(|oid| *oid == column.type_oid)?];
-    let is_near = postgres.rows != basalt.rows && normal_rows(postgres) == normal_rows(basalt);
-    let value = Answer::values(row).pop().flatten().filter(|_| is_near)?;
+    let is_near =
+        postgres.rows != basalt.rows && normalized_rows(postgres) == normalized_rows(basalt);
+    let value = QueryResponse::values(row).pop().flatten().filter(|_| is_near)?;
     // A difference in the sign of zero is not a rounding difference.
     (value.trim_start_matches('-') != "0").then(|| format!("'{value}'::{ty}"))
 }
@@ -298,13 +308,13 @@ pub fn nearby_float([postgres, basalt]: &[Answer; 2]) -> Option<String> {
 /// Returns the reason why `difference` is acceptable, or `None` if it is unexplained.
 pub fn explanation(
     statement: &str,
-    [postgres, basalt]: [&Answer; 2],
+    [postgres, basalt]: [&QueryResponse; 2],
     difference: &Difference,
 ) -> Option<&'static str> {
     let states = (postgres.sqlstate(), basalt.sqlstate());
-    let by_text = EXPLAINED_BY_TEXT
+    let by_text = KNOWN_STATEMENT_DIFFERENCES
         .iter()
-        .find(|row| (row.postgres, row.basalt) == states && (row.is_such)(statement));
+        .find(|row| (row.postgres, row.basalt) == states && (row.matches)(statement));
     let in_last_digits = *difference == Difference::Rows
         && (statement.contains("cbrt") || statement.contains("||/"))
         && without_last_digits(postgres) == without_last_digits(basalt);
@@ -321,23 +331,23 @@ pub fn explanation(
         );
     }
     by_text.map(|row| row.reason).or_else(|| {
-        let mut rows = EXPLAINED.iter();
+        let mut rows = KNOWN_DIFFERENCES.iter();
         rows.find(|row| (row.applies)(postgres, basalt, difference)).map(|row| row.reason)
     })
 }
 
 /// Returns whether PostgreSQL's `width_bucket` overflowed because the bucket count is the maximum
 /// integer and a bound has more digits than its division preserves.
-fn overflows_last_bucket(statement: &str, postgres: &Answer) -> bool {
+fn overflows_last_bucket(statement: &str, postgres: &QueryResponse) -> bool {
     let parts = ["width_bucket(", "'99999999999999999999999999'::numeric", "2147483647"];
-    says(postgres, |message| message == "integer out of range")
+    error_matches(postgres, |message| message == "integer out of range")
         && parts.iter().all(|part| statement.contains(part))
 }
 
 /// Formats all values as one string, truncating each run of digits to twelve.
-fn without_last_digits(answer: &Answer) -> String {
+fn without_last_digits(response: &QueryResponse) -> String {
     let rows: Vec<Vec<Option<String>>> =
-        answer.rows.iter().map(|row| Answer::values(row)).collect();
+        response.rows.iter().map(|row| QueryResponse::values(row)).collect();
     let text = format!("{rows:?}");
     let mut digits = 0;
     let is_kept = |c: &char| {
@@ -348,8 +358,8 @@ fn without_last_digits(answer: &Answer) -> String {
 }
 
 /// Returns the rows sorted, with equal numbers normalized to the same text.
-fn normal_rows(answer: &Answer) -> Vec<Vec<Option<String>>> {
-    let normal = |(value, column): (Option<String>, &Column)| {
+fn normalized_rows(response: &QueryResponse) -> Vec<Vec<Option<String>>> {
+    let normalize = |(value, column): (Option<String>, &Column)| {
         let value = value?;
         // Values can differ in padding only if the `char` column has no declared length.
         if (column.type_oid, column.type_modifier) == (BPCHAR, -1) {
@@ -368,9 +378,13 @@ fn normal_rows(answer: &Answer) -> Vec<Vec<Option<String>>> {
         })
     };
     let row = |row: &bytes::Bytes| {
-        Answer::values(row).into_iter().zip(&answer.columns).map(normal).collect::<Vec<_>>()
+        QueryResponse::values(row)
+            .into_iter()
+            .zip(&response.columns)
+            .map(normalize)
+            .collect::<Vec<_>>()
     };
-    let mut rows: Vec<Vec<Option<String>>> = answer.rows.iter().map(row).collect();
+    let mut rows: Vec<Vec<Option<String>>> = response.rows.iter().map(row).collect();
     rows.sort_unstable();
     rows
 }

@@ -15,7 +15,7 @@ use tokio_postgres::config::Host;
 use tokio_postgres::fallible_iterator::FallibleIterator;
 
 /// The socket read timeout, which is longer than any statement timeout.
-const SILENCE_MAX: Duration = Duration::from_secs(60);
+const READ_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Clone, PartialEq, Debug)]
 pub struct Column {
@@ -33,7 +33,7 @@ pub struct Failure {
 
 /// A server's response to one statement.
 #[derive(Clone, Debug, Default)]
-pub struct Answer {
+pub struct QueryResponse {
     pub columns: Vec<Column>,
     /// The raw `DataRow` contents: the length and text of each column value.
     pub rows: Vec<Bytes>,
@@ -41,7 +41,7 @@ pub struct Answer {
     pub failure: Option<Failure>,
 }
 
-impl Answer {
+impl QueryResponse {
     pub fn sqlstate(&self) -> Option<&str> {
         self.failure.as_ref().map(|failure| failure.sqlstate.as_str())
     }
@@ -77,7 +77,7 @@ impl Connection {
         let socket = TcpStream::connect((host.as_str(), port))
             .with_context(|| format!("could not connect to {url}"))?;
         socket.set_nodelay(true)?;
-        socket.set_read_timeout(Some(SILENCE_MAX))?;
+        socket.set_read_timeout(Some(READ_TIMEOUT))?;
         let mut connection = Connection { socket, received: BytesMut::new() };
         connection.log_in(&config).with_context(|| format!("could not log in to {url}"))?;
         Ok(connection)
@@ -129,40 +129,41 @@ impl Connection {
     }
 
     /// Sends each statement as a separate simple query, without waiting for responses.
-    pub fn ask(&mut self, statements: &[String]) -> Result<()> {
+    pub fn send_queries(&mut self, statements: &[String]) -> Result<()> {
         self.send(|buffer| statements.iter().try_for_each(|text| frontend::query(text, buffer)))
     }
 
     /// Reads the response to the oldest outstanding query.
-    pub fn answer(&mut self) -> Result<Answer> {
-        let mut answer = Answer::default();
+    pub fn read_response(&mut self) -> Result<QueryResponse> {
+        let mut response = QueryResponse::default();
         loop {
             match self.receive()? {
-                Message::RowDescription(body) => answer.columns = columns(&body)?,
-                Message::DataRow(body) => answer.rows.push(body.buffer_bytes().clone()),
-                Message::CommandComplete(body) => answer.tag = body.tag()?.into(),
-                Message::ErrorResponse(body) => answer.failure = Some(failure(&body)?),
-                Message::ReadyForQuery(_) => return Ok(answer),
+                Message::RowDescription(body) => response.columns = columns(&body)?,
+                Message::DataRow(body) => response.rows.push(body.buffer_bytes().clone()),
+                Message::CommandComplete(body) => response.tag = body.tag()?.into(),
+                Message::ErrorResponse(body) => response.failure = Some(failure(&body)?),
+                Message::ReadyForQuery(_) => return Ok(response),
                 _ => {}
             }
         }
     }
 
     /// Runs one statement and returns its response.
-    pub fn run(&mut self, statement: &str) -> Result<Answer> {
-        self.ask(&[statement.to_string()])?;
-        self.answer()
+    pub fn run(&mut self, statement: &str) -> Result<QueryResponse> {
+        self.send_queries(&[statement.to_string()])?;
+        self.read_response()
     }
 
     /// Runs a statement that must succeed and returns its rows. NULL becomes an empty string.
     pub fn rows(&mut self, statement: &str) -> Result<Vec<Vec<String>>> {
-        let answer = self.run(statement)?;
-        if let Some(failure) = answer.failure {
+        let response = self.run(statement)?;
+        if let Some(failure) = response.failure {
             bail!("{}: {statement}", failure.message);
         }
-        let texts =
-            |row: &Bytes| Answer::values(row).into_iter().map(Option::unwrap_or_default).collect();
-        Ok(answer.rows.iter().map(texts).collect())
+        let texts = |row: &Bytes| {
+            QueryResponse::values(row).into_iter().map(Option::unwrap_or_default).collect()
+        };
+        Ok(response.rows.iter().map(texts).collect())
     }
 }
 

@@ -1,41 +1,41 @@
 //! Generation of DML transactions: `INSERT`, `UPDATE`, `DELETE` and `MERGE` with savepoints,
 //! followed by queries that read back all tables.
 
-use crate::expression::{Level, Source, Writer};
+use crate::expression::{Generator, Scope, Source};
 use crate::schema::{Table, TableColumn};
 use crate::tree;
 use crate::tree::{Role, Tree};
 use crate::types;
 
-impl Writer<'_> {
+impl Generator<'_> {
     /// Generates the statements of a transaction, without `BEGIN` and `ROLLBACK`.
     pub fn transaction(&mut self) -> Tree {
         let mut statements = Vec::new();
-        let has_savepoint = self.dice.percent(40);
-        statements.push(self.change());
+        let has_savepoint = self.rng.percent(40);
+        statements.push(self.dml_statement());
         if has_savepoint {
             statements.push("savepoint one".into());
-            statements.push(self.change());
+            statements.push(self.dml_statement());
             statements.push("rollback to one".into());
         }
-        if self.dice.percent(50) {
-            statements.push(self.change());
+        if self.rng.percent(50) {
+            statements.push(self.dml_statement());
         }
         statements.extend(self.tables.iter().map(|table| format!("table {}", table.name).into()));
         statements.push("set constraints all immediate".into());
         Tree::list(";\n", statements)
     }
 
-    fn change(&mut self) -> Tree {
+    fn dml_statement(&mut self) -> Tree {
         let tables = self.tables;
-        let table = self.dice.pick(tables);
-        match self.dice.below(12) {
+        let table = self.rng.pick(tables);
+        match self.rng.below(12) {
             0..4 => self.insert(table),
             4..7 => self.update(table),
             7 | 8 => self.delete(table),
             9 | 10 => self.merge(table),
             _ => {
-                let change = match self.dice.below(3) {
+                let change = match self.rng.below(3) {
                     0 => self.insert(table),
                     1 => self.update(table),
                     _ => self.delete(table),
@@ -49,31 +49,31 @@ impl Writer<'_> {
         }
     }
 
-    fn in_sight<T>(&mut self, sources: Vec<Source>, write: impl FnOnce(&mut Self) -> T) -> T {
-        self.levels.push(Level { sources, ..Level::default() });
+    fn with_scope<T>(&mut self, sources: Vec<Source>, write: impl FnOnce(&mut Self) -> T) -> T {
+        self.scopes.push(Scope { sources, ..Scope::default() });
         let written = write(self);
-        self.levels.pop();
+        self.scopes.pop();
         written
     }
 
     fn returning(&mut self, table: &Table, alias: &str) -> Tree {
-        if !self.dice.percent(40) {
+        if !self.rng.percent(40) {
             return Tree::empty();
         }
-        let ty = types::any_ordered(&mut self.dice);
-        let value = self.in_sight(vec![table.source(alias)], |writer| writer.value(ty, 1));
+        let ty = types::any_ordered(&mut self.rng);
+        let value = self.with_scope(vec![table.source(alias)], |generator| generator.value(ty, 1));
         tree![format!(" returning {alias}.id, "), value].optional()
     }
 
     fn insert(&mut self, table: &Table) -> Tree {
         let mut columns: Vec<TableColumn> = vec![table.columns[0].clone()];
-        columns.extend(table.columns[1..].iter().filter(|_| self.dice.percent(80)).cloned());
+        columns.extend(table.columns[1..].iter().filter(|_| self.rng.percent(80)).cloned());
         let names: Vec<&str> = columns.iter().map(|column| column.name.as_str()).collect();
         let names = names.join(", ");
-        let rows = if self.dice.percent(25) {
+        let rows = if self.rng.percent(25) {
             let values =
                 columns[1..].iter().map(|column| tree![", ", self.value(column.ty, 1)]).collect();
-            let start = self.dice.between(1, 30);
+            let start = self.rng.between(1, 30);
             tree![
                 format!("select g + {start}"),
                 Tree::Node(Role::Plain, values),
@@ -81,16 +81,17 @@ impl Writer<'_> {
             ]
         } else {
             let rows =
-                (0..self.dice.between(1, 3)).map(|_| table.row(&columns, self).into()).collect();
+                (0..self.rng.between(1, 3)).map(|_| table.row(&columns, self).into()).collect();
             tree!["values ", Tree::list(", ", rows)]
         };
-        let conflict = match self.dice.below(6) {
+        let conflict = match self.rng.below(6) {
             0 => " on conflict do nothing".into(),
             1 => " on conflict (id) do nothing".into(),
             2 | 3 => {
                 let sources = vec![table.source("x"), table.source("excluded")];
-                let (set, condition) = self
-                    .in_sight(sources, |writer| (writer.assignments(table), writer.condition()));
+                let (set, condition) = self.with_scope(sources, |generator| {
+                    (generator.assignments(table), generator.condition())
+                });
                 tree![" on conflict (id) do update set ", set, condition]
             }
             _ => Tree::empty(),
@@ -105,7 +106,7 @@ impl Writer<'_> {
     }
 
     fn condition(&mut self) -> Tree {
-        if self.dice.percent(60) {
+        if self.rng.percent(60) {
             tree![" where ", self.value("bool", 2)].optional()
         } else {
             Tree::empty()
@@ -113,15 +114,15 @@ impl Writer<'_> {
     }
 
     fn assignments(&mut self, table: &Table) -> Tree {
-        let count = self.dice.between(1, 2);
-        let first = self.dice.below(table.columns.len());
+        let count = self.rng.between(1, 2);
+        let first = self.rng.below(table.columns.len());
         let chosen = (0..count.min(table.columns.len()))
             .map(|at| &table.columns[(first + at) % table.columns.len()]);
         let chosen: Vec<TableColumn> = chosen.cloned().collect();
         let assignment = |column: &TableColumn| {
             let value = match column.name.as_str() {
                 "id" => "x.id + 100".into(),
-                _ if self.dice.percent(5) => "default".into(),
+                _ if self.rng.percent(5) => "default".into(),
                 _ => self.value(column.ty, 2),
             };
             tree![format!("{} = ", column.name), value]
@@ -131,11 +132,12 @@ impl Writer<'_> {
 
     fn update(&mut self, table: &Table) -> Tree {
         let tables = self.tables;
-        let other = self.dice.percent(40).then(|| self.dice.pick(tables));
+        let other = self.rng.percent(40).then(|| self.rng.pick(tables));
         let mut sources = vec![table.source("x")];
         sources.extend(other.map(|other| other.source("y")));
-        let (set, condition) =
-            self.in_sight(sources, |writer| (writer.assignments(table), writer.value("bool", 2)));
+        let (set, condition) = self.with_scope(sources, |generator| {
+            (generator.assignments(table), generator.value("bool", 2))
+        });
         let from = other.map_or(Tree::empty(), |other| format!(" from {} as y", other.name).into());
         // Join on the primary key, so that each target row matches at most one source row.
         let join = if other.is_some() { "x.id = y.id and " } else { "" };
@@ -153,10 +155,10 @@ impl Writer<'_> {
 
     fn delete(&mut self, table: &Table) -> Tree {
         let tables = self.tables;
-        let other = self.dice.percent(40).then(|| self.dice.pick(tables));
+        let other = self.rng.percent(40).then(|| self.rng.pick(tables));
         let mut sources = vec![table.source("x")];
         sources.extend(other.map(|other| other.source("y")));
-        let condition = self.in_sight(sources, |writer| writer.value("bool", 2));
+        let condition = self.with_scope(sources, |generator| generator.value("bool", 2));
         let using =
             other.map_or(Tree::empty(), |other| format!(" using {} as y", other.name).into());
         let returning = self.returning(table, "x");
@@ -165,19 +167,20 @@ impl Writer<'_> {
 
     fn merge(&mut self, table: &Table) -> Tree {
         let tables = self.tables;
-        let other = self.dice.pick(tables);
+        let other = self.rng.pick(tables);
         let both = vec![table.source("x"), other.source("y")];
-        let (set, matched) =
-            self.in_sight(both, |writer| (writer.assignments(table), writer.value("bool", 1)));
-        let (missing, values) = self.in_sight(vec![other.source("y")], |writer| {
+        let (set, matched) = self.with_scope(both, |generator| {
+            (generator.assignments(table), generator.value("bool", 1))
+        });
+        let (missing, values) = self.with_scope(vec![other.source("y")], |generator| {
             let values = table.columns[1..]
                 .iter()
-                .map(|column| tree![", ", writer.value(column.ty, 1)])
+                .map(|column| tree![", ", generator.value(column.ty, 1)])
                 .collect();
-            (writer.value("bool", 1), Tree::Node(Role::Plain, values))
+            (generator.value("bool", 1), Tree::Node(Role::Plain, values))
         });
         let matched = tree![" when matched and ", matched, " then update set ", set].optional();
-        let deleted = if self.dice.percent(30) { " when matched then delete" } else { "" };
+        let deleted = if self.rng.percent(30) { " when matched then delete" } else { "" };
         let missing =
             tree![" when not matched and ", missing, " then insert values (y.id", values, ")"]
                 .optional();

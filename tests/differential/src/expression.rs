@@ -1,7 +1,7 @@
 //! Generation of typed expressions from [`Grammar`] rules, the columns in scope and constants.
 
 use crate::grammar::{Grammar, Piece, Rule};
-use crate::rng::Dice;
+use crate::rng::SeededRng;
 use crate::schema::Table;
 use crate::tree;
 use crate::tree::{Role, Tree};
@@ -37,18 +37,18 @@ pub struct Source {
 
 /// The scope of one `SELECT` that encloses the expression being generated.
 #[derive(Default)]
-pub struct Level {
+pub struct Scope {
     pub sources: Vec<Source>,
     /// The grouping columns, or `None` if the query is not grouped.
     pub grouped: Option<Vec<Column>>,
     /// Whether there are multiple grouping sets, in which case two groups can have the same keys.
-    pub has_sets: bool,
+    pub has_grouping_sets: bool,
     /// Whether an aggregate's arguments are being generated, where ungrouped columns are in scope
     /// too.
     pub is_aggregating: bool,
 }
 
-impl Level {
+impl Scope {
     fn is_grouped(&self) -> bool {
         self.grouped.is_some() && !self.is_aggregating
     }
@@ -74,7 +74,7 @@ impl Level {
             Some(grouped) if !self.is_aggregating => {
                 let mut keys: Vec<String> =
                     grouped.iter().map(|column| column.text.clone()).collect();
-                let set = self.has_sets.then(|| format!("grouping({})", keys.join(", ")));
+                let set = self.has_grouping_sets.then(|| format!("grouping({})", keys.join(", ")));
                 keys.extend(set);
                 keys
             }
@@ -85,14 +85,14 @@ impl Level {
 }
 
 /// The generator for one test case, which is a statement or a transaction.
-pub struct Writer<'a> {
-    pub dice: Dice,
+pub struct Generator<'a> {
+    pub rng: SeededRng,
     pub grammars: &'a Grammars,
     pub tables: &'a [Table],
     /// The scopes of the enclosing `SELECT`s, innermost last.
-    pub levels: Vec<Level>,
+    pub scopes: Vec<Scope>,
     /// The common table expressions in scope.
-    pub named: Vec<Source>,
+    pub ctes: Vec<Source>,
     /// Whether a window function is allowed at the current position.
     pub allows_window: bool,
     /// Whether to use boundary values and functions from the full catalog grammar.
@@ -102,15 +102,15 @@ pub struct Writer<'a> {
     aliases: usize,
 }
 
-impl<'a> Writer<'a> {
-    pub fn new(dice: Dice, grammars: &'a Grammars, tables: &'a [Table]) -> Writer<'a> {
-        let (levels, named) = (Vec::new(), Vec::new());
-        Writer {
-            dice,
+impl<'a> Generator<'a> {
+    pub fn new(rng: SeededRng, grammars: &'a Grammars, tables: &'a [Table]) -> Generator<'a> {
+        let (scopes, ctes) = (Vec::new(), Vec::new());
+        Generator {
+            rng,
             grammars,
             tables,
-            levels,
-            named,
+            scopes,
+            ctes,
             allows_window: false,
             is_edge: false,
             is_outermost: false,
@@ -126,7 +126,7 @@ impl<'a> Writer<'a> {
 
     /// Generates an expression of type `ty`, nested at most `depth` rules deep.
     pub fn value(&mut self, ty: Type, depth: usize) -> Tree {
-        let inner = match self.dice.below(100) {
+        let inner = match self.rng.below(100) {
             _ if depth == 0 => self.leaf(ty),
             0..25 => self.leaf(ty),
             25..33 if !self.is_edge => self.subquery_value(ty, depth - 1),
@@ -138,7 +138,7 @@ impl<'a> Writer<'a> {
 
     fn rule_value(&mut self, ty: Type, depth: usize) -> Tree {
         let grammars = self.grammars;
-        let of_catalog = self.is_edge && self.dice.percent(80);
+        let of_catalog = self.is_edge && self.rng.percent(80);
         let mut rules = if of_catalog { &grammars.catalog } else { &grammars.total }.rules(ty);
         if rules.is_empty() {
             rules = grammars.total.rules(ty);
@@ -146,10 +146,10 @@ impl<'a> Writer<'a> {
         if rules.is_empty() {
             return self.leaf(ty);
         }
-        let rule = self.dice.pick(rules);
+        let rule = self.rng.pick(rules);
         let parts = self.fill(rule, depth);
         // Occasionally omit the parentheses, to test that the servers agree on operator precedence.
-        if self.is_edge && self.dice.percent(10) { parts } else { tree!["(", parts, ")"] }
+        if self.is_edge && self.rng.percent(10) { parts } else { tree!["(", parts, ")"] }
     }
 
     /// Expands `rule` by generating an expression for each placeholder.
@@ -157,7 +157,7 @@ impl<'a> Writer<'a> {
         let part = |piece: &Piece| match piece {
             Piece::Text(text) => text.clone().into(),
             Piece::Value(ty) => self.value(ty, depth),
-            Piece::Order => self.levels.last().map_or("1".into(), Level::total_order).into(),
+            Piece::Order => self.scopes.last().map_or("1".into(), Scope::total_order).into(),
         };
         Tree::Node(Role::Plain, rule.iter().map(part).collect())
     }
@@ -165,25 +165,25 @@ impl<'a> Writer<'a> {
     /// Generates a column reference or constant. In a grouped query, it may generate an aggregate
     /// instead.
     fn leaf(&mut self, ty: Type) -> Tree {
-        let is_grouped = self.levels.last().is_some_and(Level::is_grouped);
+        let is_grouped = self.scopes.last().is_some_and(Scope::is_grouped);
         if is_grouped
-            && self.dice.percent(60)
+            && self.rng.percent(60)
             && let Some(call) = self.aggregate_call(ty, 1)
         {
             return call;
         }
         // Prefer columns of the innermost query, but sometimes generate a correlated reference.
-        let nearest = self.levels.len().saturating_sub(1);
+        let nearest = self.scopes.len().saturating_sub(1);
         // An aggregate over only outer columns would belong to the outer query.
-        let is_aggregating = self.levels.last().is_some_and(|level| level.is_aggregating);
-        let from = if is_aggregating || self.dice.percent(75) { nearest } else { 0 };
+        let is_aggregating = self.scopes.last().is_some_and(|scope| scope.is_aggregating);
+        let from = if is_aggregating || self.rng.percent(75) { nearest } else { 0 };
         let fits =
-            self.levels[from..].iter().flat_map(Level::columns).filter(|column| column.ty == ty);
+            self.scopes[from..].iter().flat_map(Scope::columns).filter(|column| column.ty == ty);
         let fitting: Vec<String> = fits.map(|column| column.text.clone()).collect();
-        if !fitting.is_empty() && self.dice.percent(80) {
-            return self.dice.pick(&fitting).clone().into();
+        if !fitting.is_empty() && self.rng.percent(80) {
+            return self.rng.pick(&fitting).clone().into();
         }
-        types::constant(ty, self.is_edge, &mut self.dice).into()
+        types::constant(ty, self.is_edge, &mut self.rng).into()
     }
 
     /// Generates an aggregate call of type `ty`, or returns `None` if no aggregate has that type.
@@ -193,14 +193,14 @@ impl<'a> Writer<'a> {
         if rules.is_empty() {
             return None;
         }
-        let rule = self.dice.pick(rules);
-        let call = self.within_aggregate(|writer| writer.fill(rule, depth));
+        let rule = self.rng.pick(rules);
+        let call = self.within_aggregate(|generator| generator.fill(rule, depth));
         let takes_filter = !call.to_string().ends_with(")[1]")
             && !call.to_string().contains("::int4")
             && !call.to_string().starts_with("round(")
-            && self.dice.percent(15);
+            && self.rng.percent(15);
         let filter = if takes_filter {
-            let condition = self.within_aggregate(|writer| writer.value("bool", 1));
+            let condition = self.within_aggregate(|generator| generator.value("bool", 1));
             tree![" filter (where ", condition, ")"].optional()
         } else {
             Tree::empty()
@@ -211,10 +211,10 @@ impl<'a> Writer<'a> {
     fn within_aggregate<T>(&mut self, write: impl FnOnce(&mut Self) -> T) -> T {
         let allows_window = std::mem::replace(&mut self.allows_window, false);
         let before =
-            self.levels.last_mut().map(|level| std::mem::replace(&mut level.is_aggregating, true));
+            self.scopes.last_mut().map(|scope| std::mem::replace(&mut scope.is_aggregating, true));
         let written = write(self);
-        if let Some(level) = self.levels.last_mut() {
-            level.is_aggregating = before.unwrap_or_default();
+        if let Some(scope) = self.scopes.last_mut() {
+            scope.is_aggregating = before.unwrap_or_default();
         }
         self.allows_window = allows_window;
         written
@@ -223,7 +223,7 @@ impl<'a> Writer<'a> {
     /// Generates a window function or aggregate call with an `OVER` clause.
     fn window_call(&mut self, ty: Type, depth: usize) -> Tree {
         let grammars = self.grammars;
-        let is_aggregate = self.dice.percent(50);
+        let is_aggregate = self.rng.percent(50);
         let rules = if is_aggregate { &grammars.aggregates } else { &grammars.window }.rules(ty);
         // Aggregates with `ORDER BY` or `DISTINCT`, and wrapped calls, cannot take `OVER`.
         let fits = |rule: &&Rule| {
@@ -237,27 +237,27 @@ impl<'a> Writer<'a> {
             return self.leaf(ty);
         }
         self.allows_window = false;
-        let rule = *self.dice.pick(&rules);
+        let rule = *self.rng.pick(&rules);
         let (call, window) = (self.fill(rule, depth), self.window());
         self.allows_window = true;
         tree![call, " over (", window, ")"]
     }
 
     fn window(&mut self) -> Tree {
-        let partition = if self.dice.percent(50) {
-            let ty = types::any_ordered(&mut self.dice);
+        let partition = if self.rng.percent(50) {
+            let ty = types::any_ordered(&mut self.rng);
             tree!["partition by ", self.value(ty, 0), " "].optional()
         } else {
             Tree::empty()
         };
-        let total = self.levels.last().map_or("1".into(), Level::total_order);
-        let first = if self.dice.percent(50) {
-            let ty = types::any_ordered(&mut self.dice);
+        let total = self.scopes.last().map_or("1".into(), Scope::total_order);
+        let first = if self.rng.percent(50) {
+            let ty = types::any_ordered(&mut self.rng);
             tree![self.value(ty, 1), self.direction(), ", "].optional()
         } else {
             Tree::empty()
         };
-        let frame = if self.dice.percent(40) { self.frame().optional() } else { Tree::empty() };
+        let frame = if self.rng.percent(40) { self.frame().optional() } else { Tree::empty() };
         tree![partition, "order by ", first, total, frame]
     }
 
@@ -268,9 +268,9 @@ impl<'a> Writer<'a> {
             ["unbounded following", "2 following", "1 following", "current row"];
         const EXCLUDED: [&str; 4] =
             [" exclude current row", " exclude group", " exclude ties", " exclude no others"];
-        let mode = *self.dice.pick(&["rows", "groups"]);
-        let (start, end) = (*self.dice.pick(&STARTS), *self.dice.pick(&ENDS));
-        let excluded = if self.dice.percent(30) { *self.dice.pick(&EXCLUDED) } else { "" };
+        let mode = *self.rng.pick(&["rows", "groups"]);
+        let (start, end) = (*self.rng.pick(&STARTS), *self.rng.pick(&ENDS));
+        let excluded = if self.rng.percent(30) { *self.rng.pick(&EXCLUDED) } else { "" };
         tree![format!(" {mode} between {start} and {end}"), tree![excluded].optional()]
     }
 
@@ -278,6 +278,6 @@ impl<'a> Writer<'a> {
     pub fn direction(&mut self) -> &'static str {
         const DIRECTIONS: [&str; 7] =
             ["", "", " desc", " asc", " nulls first", " desc nulls last", " desc nulls first"];
-        DIRECTIONS[self.dice.below(DIRECTIONS.len())]
+        DIRECTIONS[self.rng.below(DIRECTIONS.len())]
     }
 }

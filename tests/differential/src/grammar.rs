@@ -110,18 +110,18 @@ const NOT_COMPARED: &[&str] = &[
 
 impl Grammar {
     pub fn total() -> Grammar {
-        Grammar::of_table(TOTAL)
+        Grammar::from_table(TOTAL)
     }
 
     pub fn aggregates() -> Grammar {
-        Grammar::of_table(AGGREGATES)
+        Grammar::from_table(AGGREGATES)
     }
 
     pub fn window() -> Grammar {
-        Grammar::of_table(WINDOW)
+        Grammar::from_table(WINDOW)
     }
 
-    fn of_table(table: &[(&str, &[&str])]) -> Grammar {
+    fn from_table(table: &[(&str, &[&str])]) -> Grammar {
         let mut grammar = Grammar::default();
         for (result, texts) in table {
             for text in *texts {
@@ -162,7 +162,7 @@ impl Grammar {
 
     /// Builds rules from PostgreSQL's functions, aggregates, operators and casts over the supported
     /// types. Functions are included only if Basalt's `pg_proc` also lists them.
-    pub fn of_catalog(postgres: &mut Connection, basalt: &mut Connection) -> Result<Grammar> {
+    pub fn from_catalog(postgres: &mut Connection, basalt: &mut Connection) -> Result<Grammar> {
         let known: Vec<String> =
             basalt.rows("select oid from pg_proc")?.into_iter().flatten().collect();
         let mut grammar = Grammar::default();
@@ -183,7 +183,7 @@ impl Grammar {
     }
 
     /// Adds a rule if the generator supports all of its types.
-    fn add_known(&mut self, result: &str, text: &str) {
+    fn add_if_supported(&mut self, result: &str, text: &str) {
         let is_unknown = |piece: &Piece| matches!(piece, Piece::Text(text) if text.contains('{'));
         if !parse(text).iter().any(is_unknown) {
             self.add(result, text);
@@ -196,10 +196,10 @@ impl Grammar {
         const ELEMENTS: [&str; 4] = ["int4", "text", "numeric", "timestamp"];
         const NAMES: [&str; 4] = ["anycompatible", "anyelement", "anynonarray", "any"];
         if !result.starts_with("any") && !text.contains("{any") {
-            return self.add_known(result, text);
+            return self.add_if_supported(result, text);
         }
         for element in ELEMENTS {
-            let settle = |text: &str| {
+            let instantiate = |text: &str| {
                 let arrays = ["anycompatiblearray", "anyarray"]
                     .iter()
                     .fold(text.to_string(), |text, name| {
@@ -207,7 +207,7 @@ impl Grammar {
                     });
                 NAMES.iter().fold(arrays, |text, name| text.replace(name, element))
             };
-            self.add_known(&settle(result), &settle(text));
+            self.add_if_supported(&instantiate(result), &instantiate(text));
         }
     }
 }

@@ -11,9 +11,9 @@
 //! difference, and cases that shrink to the same shape are grouped. All cases are determined by the
 //! seed.
 
-mod dml;
 mod compare;
 mod connection;
+mod dml;
 mod expression;
 mod grammar;
 mod query;
@@ -32,7 +32,7 @@ use clap::Parser;
 use expression::Grammars;
 use grammar::Grammar;
 use report::Report;
-use round::{Kind, Servers};
+use round::{CaseKind, Servers};
 
 #[derive(Parser)]
 struct Options {
@@ -52,7 +52,7 @@ struct Options {
     seconds: u64,
     /// Generate only this kind of test case
     #[arg(long)]
-    only: Option<Kind>,
+    only: Option<CaseKind>,
     /// Number of test cases per round, which share one set of tables
     #[arg(long, default_value_t = 2000)]
     round: u64,
@@ -65,13 +65,13 @@ fn main() -> Result<ExitCode> {
         total: Grammar::total(),
         aggregates: Grammar::aggregates(),
         window: Grammar::window(),
-        catalog: Grammar::of_catalog(&mut servers.postgres, &mut servers.basalt)?,
+        catalog: Grammar::from_catalog(&mut servers.postgres, &mut servers.basalt)?,
     };
     let mut report = Report::new(options.queries, options.seconds);
     let mut seed = options.seed;
     let mut outcome = Ok(());
-    while outcome.is_ok() && !report.is_over() {
-        let kinds = options.only.map_or(Kind::MIX.to_vec(), |kind| vec![kind]);
+    while outcome.is_ok() && !report.is_finished() {
+        let kinds = options.only.map_or(CaseKind::MIX.to_vec(), |kind| vec![kind]);
         outcome = round::run(&mut servers, &grammars, seed, &kinds, options.round, &mut report);
         report.progress(seed);
         seed += 1;

@@ -4,7 +4,7 @@
 //! subqueries return at most one row, and window functions and order-sensitive aggregates use a
 //! total order.
 
-use crate::expression::{Column, Level, Source, Writer};
+use crate::expression::{Column, Generator, Scope, Source};
 use crate::tree;
 use crate::tree::{Role, Tree};
 use crate::types::{self, Type};
@@ -12,15 +12,16 @@ use crate::types::{self, Type};
 /// The distribution of the subquery nesting depth in `FROM`.
 const DEPTHS: [usize; 8] = [0, 0, 1, 1, 1, 1, 2, 2];
 
-impl Writer<'_> {
+impl Generator<'_> {
     /// Generates a top-level query.
     pub fn statement(&mut self) -> Tree {
-        let count = self.dice.between(1, 4);
-        let wanted: Vec<Type> = (0..count).map(|_| types::any_ordered(&mut self.dice)).collect();
-        let depth = DEPTHS[self.dice.below(DEPTHS.len())];
+        let count = self.rng.between(1, 4);
+        let column_types: Vec<Type> =
+            (0..count).map(|_| types::any_ordered(&mut self.rng)).collect();
+        let depth = DEPTHS[self.rng.below(DEPTHS.len())];
         self.is_outermost = true;
-        let query = self.query(&wanted, depth);
-        let order = if self.dice.percent(50) {
+        let query = self.query(&column_types, depth);
+        let order = if self.rng.percent(50) {
             self.order(count).with_role(Role::Order)
         } else {
             Tree::empty()
@@ -31,14 +32,14 @@ impl Writer<'_> {
     /// Generates an `ORDER BY` on all columns, starting at a random one, with an optional `LIMIT`
     /// or `OFFSET`.
     fn order(&mut self, columns: usize) -> Tree {
-        let first = self.dice.below(columns);
-        let places = (first..columns).chain(0..first);
+        let first = self.rng.below(columns);
+        let positions = (first..columns).chain(0..first);
         let keys: Vec<String> =
-            places.map(|place| format!("{}{}", place + 1, self.direction())).collect();
-        let limit = match self.dice.below(6) {
-            0 => format!(" limit {}", self.dice.below(6)),
-            1 => format!(" limit {} offset {}", self.dice.below(6), self.dice.below(4)),
-            2 => format!(" offset {}", self.dice.below(4)),
+            positions.map(|position| format!("{}{}", position + 1, self.direction())).collect();
+        let limit = match self.rng.below(6) {
+            0 => format!(" limit {}", self.rng.below(6)),
+            1 => format!(" limit {} offset {}", self.rng.below(6), self.rng.below(4)),
+            2 => format!(" offset {}", self.rng.below(4)),
             3 => " fetch first 2 rows with ties".into(),
             _ => String::new(),
         };
@@ -46,62 +47,63 @@ impl Writer<'_> {
     }
 
     /// Generates a query whose columns `c1`, `c2` and so on have the types in `column_types`.
-    fn query(&mut self, wanted: &[Type], depth: usize) -> Tree {
-        let visible = self.named.len();
+    fn query(&mut self, column_types: &[Type], depth: usize) -> Tree {
+        let visible = self.ctes.len();
         let with =
-            if depth > 0 && self.dice.percent(12) { self.with(depth - 1) } else { Tree::empty() };
-        let body = if depth > 0 && self.dice.percent(15) {
+            if depth > 0 && self.rng.percent(12) { self.with(depth - 1) } else { Tree::empty() };
+        let body = if depth > 0 && self.rng.percent(15) {
             let operators =
                 ["union", "union all", "intersect", "except", "intersect all", "except all"];
-            let operator = *self.dice.pick(&operators);
-            let (left, right) = (self.select(wanted, depth - 1), self.select(wanted, depth - 1));
+            let operator = *self.rng.pick(&operators);
+            let (left, right) =
+                (self.select(column_types, depth - 1), self.select(column_types, depth - 1));
             tree!["(", left, ") ", operator, " (", right, ")"]
         } else {
-            self.select(wanted, depth)
+            self.select(column_types, depth)
         };
-        self.named.truncate(visible);
+        self.ctes.truncate(visible);
         tree![with, body].with_role(Role::Query)
     }
 
     fn with(&mut self, depth: usize) -> Tree {
         let alias = self.alias("w");
-        if self.dice.percent(25) {
-            let step = self.dice.between(1, 3);
-            self.named.push(source(&alias, &["int4", "text"], false));
+        if self.rng.percent(25) {
+            let step = self.rng.between(1, 3);
+            self.ctes.push(source(&alias, &["int4", "text"], false));
             return format!(
                 "with recursive {alias}(c1, c2) as (select 1, 'a'::text union all select c1 + {step}, c2 || 'b' from {alias} where c1 < 7) "
             )
             .into();
         }
-        let wanted = self.types(3);
-        let query = self.query(&wanted, depth);
-        let kept = *self.dice.pick(&["", "", "materialized ", "not materialized "]);
-        self.named.push(source(&alias, &wanted, false));
-        tree![format!("with {alias} as {kept}("), query, ") "]
+        let column_types = self.types(3);
+        let query = self.query(&column_types, depth);
+        let materialization = *self.rng.pick(&["", "", "materialized ", "not materialized "]);
+        self.ctes.push(source(&alias, &column_types, false));
+        tree![format!("with {alias} as {materialization}("), query, ") "]
     }
 
     fn types(&mut self, count_max: usize) -> Vec<Type> {
-        let count = self.dice.between(1, count_max);
-        (0..count).map(|_| types::any_ordered(&mut self.dice)).collect()
+        let count = self.rng.between(1, count_max);
+        (0..count).map(|_| types::any_ordered(&mut self.rng)).collect()
     }
 
-    fn select(&mut self, wanted: &[Type], depth: usize) -> Tree {
+    fn select(&mut self, column_types: &[Type], depth: usize) -> Tree {
         let is_outermost = std::mem::take(&mut self.is_outermost);
-        self.levels.push(Level::default());
+        self.scopes.push(Scope::default());
         let allows_window = std::mem::replace(&mut self.allows_window, false);
         let from = self.from(depth);
         let condition = self.clause(" where ", 60);
         let (group, having) =
-            if self.dice.percent(30) { self.group() } else { (Tree::empty(), Tree::empty()) };
-        self.allows_window = self.dice.percent(25);
-        let items = wanted
+            if self.rng.percent(30) { self.group() } else { (Tree::empty(), Tree::empty()) };
+        self.allows_window = self.rng.percent(25);
+        let items = column_types
             .iter()
             .enumerate()
             .map(|(at, ty)| tree![self.value(ty, 2), format!(" as c{}", at + 1)]);
         let items = Tree::list(", ", items.collect());
         self.allows_window = allows_window;
-        self.levels.pop();
-        let (distinct, order) = self.distinct(wanted.len(), is_outermost);
+        self.scopes.pop();
+        let (distinct, order) = self.distinct(column_types.len(), is_outermost);
         tree!["select ", distinct, items, from, condition, group, having, order]
             .with_role(Role::Query)
     }
@@ -109,12 +111,13 @@ impl Writer<'_> {
     /// Generates an optional `DISTINCT` or `DISTINCT ON` clause and an `ORDER BY` to go with it.
     /// The outermost `SELECT` gets its `ORDER BY` from the caller.
     fn distinct(&mut self, columns: usize, is_outermost: bool) -> (Tree, Tree) {
-        match self.dice.below(20) {
+        match self.rng.below(20) {
             0 | 1 => (tree!["distinct "].optional(), Tree::empty()),
             _ if is_outermost => (Tree::empty(), Tree::empty()),
             2 => {
-                let keys: Vec<String> =
-                    (1..=columns).map(|place| format!("{place}{}", self.direction())).collect();
+                let keys: Vec<String> = (1..=columns)
+                    .map(|position| format!("{position}{}", self.direction()))
+                    .collect();
                 ("distinct on (1) ".into(), format!(" order by {}", keys.join(", ")).into())
             }
             3 => (Tree::empty(), self.order(columns).optional()),
@@ -124,7 +127,7 @@ impl Writer<'_> {
 
     /// Generates `keyword condition` with a probability of `chance` percent.
     fn clause(&mut self, keyword: &'static str, chance: usize) -> Tree {
-        if !self.dice.percent(chance) {
+        if !self.rng.percent(chance) {
             return Tree::empty();
         }
         tree![keyword, self.value("bool", 2)].optional()
@@ -134,40 +137,40 @@ impl Writer<'_> {
     /// scope.
     fn group(&mut self) -> (Tree, Tree) {
         let mut columns: Vec<Column> = Vec::new();
-        for _ in 0..self.dice.below(4) {
-            let ty = types::any_ordered(&mut self.dice);
-            let depth = usize::from(self.dice.percent(20));
+        for _ in 0..self.rng.below(4) {
+            let ty = types::any_ordered(&mut self.rng);
+            let depth = usize::from(self.rng.percent(20));
             let text = self.value(ty, depth).to_string();
-            let in_sight = self.levels.last().map_or(Vec::new(), Level::columns);
+            let in_scope = self.scopes.last().map_or(Vec::new(), Scope::columns);
             // Skip constants, which would be read as column positions, and subqueries, which do not
             // match when repeated.
-            if in_sight.iter().any(|column| text.contains(&column.text)) && !text.contains("select")
+            if in_scope.iter().any(|column| text.contains(&column.text)) && !text.contains("select")
             {
                 columns.push(Column { text, ty });
             }
         }
         let keys: Vec<&str> = columns.iter().map(|column| column.text.as_str()).collect();
         let keys = keys.join(", ");
-        let group = match self.dice.below(10) {
+        let group = match self.rng.below(10) {
             _ if columns.is_empty() => String::new(),
             0 => format!(" group by rollup ({keys})"),
             1 => format!(" group by cube ({keys})"),
             2 => format!(" group by grouping sets (({keys}), ({}), ())", columns[0].text),
             _ => format!(" group by {keys}"),
         };
-        if let Some(level) = self.levels.last_mut() {
-            level.has_sets = !columns.is_empty() && group != format!(" group by {keys}");
-            level.grouped = Some(columns);
+        if let Some(scope) = self.scopes.last_mut() {
+            scope.has_grouping_sets = !columns.is_empty() && group != format!(" group by {keys}");
+            scope.grouped = Some(columns);
         }
         (group.into(), self.clause(" having ", 25))
     }
 
     fn from(&mut self, depth: usize) -> Tree {
-        if self.dice.percent(5) {
+        if self.rng.percent(5) {
             return Tree::empty();
         }
         let mut parts = vec![" from ".into(), self.add_source(depth, false)];
-        let joins = *self.dice.pick(&[0, 0, 0, 1, 1, 1, 2]);
+        let joins = *self.rng.pick(&[0, 0, 0, 1, 1, 1, 2]);
         for at in 1..=joins {
             parts.push(self.join(depth, at == joins).optional());
         }
@@ -185,12 +188,12 @@ impl Writer<'_> {
             "cross join",
             ",",
         ];
-        let kind = match *self.dice.pick(&KINDS) {
+        let kind = match *self.rng.pick(&KINDS) {
             // The `ON` clause of a later join could not reference tables before the comma.
             "," if !is_last => "cross join",
             kind => kind,
         };
-        let before = self.levels.last().map_or(0, |level| level.sources.len());
+        let before = self.scopes.last().map_or(0, |scope| scope.sources.len());
         let source =
             self.add_source(depth, matches!(kind, "join" | "left join" | "cross join" | ","));
         let condition = match kind {
@@ -203,8 +206,8 @@ impl Writer<'_> {
     /// Generates a join condition, usually an equality between a column of the last `FROM` item and
     /// a column of an earlier one.
     fn join_condition(&mut self, before: usize, only_equality: bool) -> Tree {
-        let Some(level) = self.levels.last() else { return "true".into() };
-        let (earlier, last) = level.sources.split_at(before);
+        let Some(scope) = self.scopes.last() else { return "true".into() };
+        let (earlier, last) = scope.sources.split_at(before);
         let mut pairs = Vec::new();
         for right in last.iter().flat_map(|source| &source.columns) {
             for left in earlier.iter().flat_map(|source| &source.columns) {
@@ -213,9 +216,8 @@ impl Writer<'_> {
                 }
             }
         }
-        let equality =
-            if pairs.is_empty() { "true".into() } else { self.dice.pick(&pairs).clone() };
-        match self.dice.below(10) {
+        let equality = if pairs.is_empty() { "true".into() } else { self.rng.pick(&pairs).clone() };
+        match self.rng.below(10) {
             _ if only_equality => equality.into(),
             0 | 1 => self.value("bool", 2),
             2 | 3 => tree![equality, tree![" and ", self.value("bool", 1)].optional()],
@@ -226,60 +228,61 @@ impl Writer<'_> {
     /// Generates a `FROM` item and adds its columns to the scope. A lateral item can reference the
     /// preceding items.
     fn add_source(&mut self, depth: usize, may_be_lateral: bool) -> Tree {
-        let is_lateral = may_be_lateral && self.dice.percent(30);
-        let siblings = match self.levels.last_mut() {
-            Some(level) if !is_lateral => std::mem::take(&mut level.sources),
+        let is_lateral = may_be_lateral && self.rng.percent(30);
+        let siblings = match self.scopes.last_mut() {
+            Some(scope) if !is_lateral => std::mem::take(&mut scope.sources),
             _ => Vec::new(),
         };
         let (text, source) = self.source(depth, is_lateral);
-        if let Some(level) = self.levels.last_mut() {
+        if let Some(scope) = self.scopes.last_mut() {
             if !is_lateral {
-                level.sources = siblings;
+                scope.sources = siblings;
             }
-            level.sources.push(source);
+            scope.sources.push(source);
         }
         text
     }
 
     fn source(&mut self, depth: usize, is_lateral: bool) -> (Tree, Source) {
-        match self.dice.below(100) {
+        match self.rng.below(100) {
             0..22 if depth > 0 => {
                 let alias = self.alias("q");
-                let wanted = self.types(3);
-                let query = self.query(&wanted, depth - 1);
+                let column_types = self.types(3);
+                let query = self.query(&column_types, depth - 1);
                 let lateral = if is_lateral { "lateral " } else { "" };
                 (
                     tree![lateral, "(", query, format!(") as {alias}")],
-                    source(&alias, &wanted, false),
+                    source(&alias, &column_types, false),
                 )
             }
             22..26 => {
                 let alias = self.alias("v");
-                let wanted = self.types(3);
-                let row = |writer: &mut Self| {
-                    let values = wanted.iter().map(|ty| {
-                        format!("{}::{ty}", types::constant(ty, false, &mut writer.dice))
+                let column_types = self.types(3);
+                let row = |generator: &mut Self| {
+                    let values = column_types.iter().map(|ty| {
+                        format!("{}::{ty}", types::constant(ty, false, &mut generator.rng))
                     });
                     format!("({})", values.collect::<Vec<_>>().join(", ")).into()
                 };
                 let rows = (0..3).map(|_| row(self)).collect();
-                let names: Vec<String> = (1..=wanted.len()).map(|at| format!("c{at}")).collect();
+                let names: Vec<String> =
+                    (1..=column_types.len()).map(|at| format!("c{at}")).collect();
                 let text = tree![
                     "(values ",
                     Tree::list(", ", rows),
                     format!(") as {alias}({})", names.join(", "))
                 ];
-                (text, source(&alias, &wanted, false))
+                (text, source(&alias, &column_types, false))
             }
             26..34 => self.set_function(),
-            34..50 if !self.named.is_empty() => {
-                let named = self.dice.pick(&self.named).clone();
+            34..50 if !self.ctes.is_empty() => {
+                let named = self.rng.pick(&self.ctes).clone();
                 let alias = self.alias("n");
                 let types: Vec<Type> = named.columns.iter().map(|column| column.ty).collect();
                 (format!("{} as {alias}", named.alias).into(), source(&alias, &types, false))
             }
             _ => {
-                let table = self.dice.pick(self.tables);
+                let table = self.rng.pick(self.tables);
                 let alias = self.alias("t");
                 (format!("{} as {alias}", table.name).into(), table.source(&alias))
             }
@@ -288,7 +291,7 @@ impl Writer<'_> {
 
     fn set_function(&mut self) -> (Tree, Source) {
         let alias = self.alias("f");
-        match self.dice.below(4) {
+        match self.rng.below(4) {
             0 => {
                 let end = self.value("int4", 0);
                 (
@@ -335,16 +338,16 @@ impl Writer<'_> {
     }
 
     fn subquery_condition(&mut self, depth: usize) -> Tree {
-        let ty = types::any_ordered(&mut self.dice);
+        let ty = types::any_ordered(&mut self.rng);
         let depth = depth.min(1);
-        match self.dice.below(6) {
+        match self.rng.below(6) {
             0 | 1 => tree!["exists (", self.select(&[ty], depth), ")"],
             2 => tree!["(not exists (", self.select(&[ty], depth), "))"],
             3 => tree!["(", self.value(ty, 0), " in (", self.select(&[ty], depth), "))"],
             4 => tree!["(", self.value(ty, 0), " not in (", self.select(&[ty], depth), "))"],
             _ => {
                 let comparison =
-                    *self.dice.pick(&[" = any (", " < any (", " >= all (", " <> all ("]);
+                    *self.rng.pick(&[" = any (", " < any (", " >= all (", " <> all ("]);
                 tree!["(", self.value(ty, 0), comparison, self.select(&[ty], depth), "))"]
             }
         }
@@ -353,24 +356,24 @@ impl Writer<'_> {
     /// Generates a scalar subquery: either an ungrouped aggregate or the first row of an ordered
     /// query.
     fn subquery_scalar(&mut self, ty: Type, depth: usize) -> Tree {
-        if self.dice.percent(30) && types::is_ordered(ty) {
+        if self.rng.percent(30) && types::is_ordered(ty) {
             return tree![
                 "(select c1 from (",
                 self.select(&[ty], depth.min(1)),
                 ") as one order by 1 limit 1)"
             ];
         }
-        self.levels.push(Level::default());
+        self.scopes.push(Scope::default());
         let from = self.from(0);
         let condition = self.clause(" where ", 80);
-        if let Some(level) = self.levels.last_mut() {
-            level.grouped = Some(Vec::new());
+        if let Some(scope) = self.scopes.last_mut() {
+            scope.grouped = Some(Vec::new());
         }
         let call = self.aggregate_call(ty, 1);
-        self.levels.pop();
+        self.scopes.pop();
         match call {
             Some(call) => tree!["(select ", call, from, condition, ")"],
-            None => types::constant(ty, false, &mut self.dice).into(),
+            None => types::constant(ty, false, &mut self.rng).into(),
         }
     }
 }

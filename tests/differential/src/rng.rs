@@ -4,13 +4,13 @@ use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::{RngCore, SeedableRng};
 
 /// A deterministic random number generator, defined by a seed and a stream number.
-pub struct Dice(ChaCha8Rng);
+pub struct SeededRng(ChaCha8Rng);
 
-impl Dice {
-    pub fn new(seed: u64, stream: u64) -> Dice {
+impl SeededRng {
+    pub fn new(seed: u64, stream: u64) -> SeededRng {
         let mut random = ChaCha8Rng::seed_from_u64(seed);
         random.set_stream(stream);
-        Dice(random)
+        SeededRng(random)
     }
 
     /// Returns a number in `0..end`. Panics if `end` is 0.

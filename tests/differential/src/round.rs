@@ -7,10 +7,10 @@ use anyhow::{Context, Result};
 use clap::ValueEnum;
 
 use crate::compare::{self, Difference};
-use crate::connection::{Answer, Connection};
-use crate::expression::{Grammars, Level, Writer};
-use crate::report::{Found, Report};
-use crate::rng::Dice;
+use crate::connection::{Connection, QueryResponse};
+use crate::expression::{Generator, Grammars, Scope};
+use crate::report::{Finding, Report};
+use crate::rng::SeededRng;
 use crate::schema::{self, EDGE_ROWS, PRELUDE, Table};
 use crate::tree;
 use crate::tree::Tree;
@@ -20,23 +20,29 @@ use crate::types::TYPES;
 const BATCH: u64 = 32;
 /// The maximum number of shrink candidates to try per difference.
 const ATTEMPTS_MAX: usize = 160;
-const SMALLER_BATCH: usize = 16;
+const SHRINK_BATCH: usize = 16;
 /// Disables JIT, because PostgreSQL would spend longer compiling these queries than running them.
 const SETTINGS: [&str; 1] = ["set jit = off"];
 /// The statement timeouts for PostgreSQL and Basalt, in that order.
 const TIMEOUTS: [&str; 2] = ["set statement_timeout = '1s'", "set statement_timeout = '10s'"];
 
 #[derive(Clone, Copy, PartialEq, Debug, ValueEnum)]
-pub enum Kind {
+pub enum CaseKind {
     Query,
     Expression,
     Change,
 }
 
-impl Kind {
+impl CaseKind {
     /// The kinds of test case, repeated according to their relative frequency.
-    pub const MIX: [Kind; 6] =
-        [Kind::Query, Kind::Query, Kind::Query, Kind::Expression, Kind::Expression, Kind::Change];
+    pub const MIX: [CaseKind; 6] = [
+        CaseKind::Query,
+        CaseKind::Query,
+        CaseKind::Query,
+        CaseKind::Expression,
+        CaseKind::Expression,
+        CaseKind::Change,
+    ];
 }
 
 pub struct Servers {
@@ -49,36 +55,36 @@ impl Servers {
         let mut servers =
             Servers { postgres: Connection::open(postgres)?, basalt: Connection::open(basalt)? };
         let edge = schema::edge();
-        let made = [
+        let setup = [
             "drop table if exists a, b, c, edge",
             "drop domain if exists small_number",
             "drop type if exists mood",
         ];
-        let texts = made.iter().chain(&SETTINGS).chain(&PRELUDE).map(|text| text.to_string());
+        let texts = setup.iter().chain(&SETTINGS).chain(&PRELUDE).map(|text| text.to_string());
         for text in texts.chain(edge.definition).chain(edge.rows) {
-            for answer in servers.run(std::slice::from_ref(&text))?.remove(0) {
+            for response in servers.run(std::slice::from_ref(&text))?.remove(0) {
                 anyhow::ensure!(
-                    answer.failure.is_none(),
+                    response.failure.is_none(),
                     "{}: {text}",
-                    answer.failure.map_or(String::new(), |f| f.message)
+                    response.failure.map_or(String::new(), |f| f.message)
                 );
             }
         }
-        servers.postgres.ask(&[TIMEOUTS[0].into()])?;
-        servers.basalt.ask(&[TIMEOUTS[1].into()])?;
-        servers.postgres.answer()?;
-        servers.basalt.answer()?;
+        servers.postgres.send_queries(&[TIMEOUTS[0].into()])?;
+        servers.basalt.send_queries(&[TIMEOUTS[1].into()])?;
+        servers.postgres.read_response()?;
+        servers.basalt.read_response()?;
         Ok(servers)
     }
 
     /// Runs the statements on both servers and returns `[PostgreSQL, Basalt]` responses for each.
-    fn run(&mut self, statements: &[String]) -> Result<Vec<[Answer; 2]>> {
-        self.postgres.ask(statements)?;
-        self.basalt.ask(statements).context("Basalt")?;
+    fn run(&mut self, statements: &[String]) -> Result<Vec<[QueryResponse; 2]>> {
+        self.postgres.send_queries(statements)?;
+        self.basalt.send_queries(statements).context("Basalt")?;
         let both = |_: &String| {
             Ok([
-                self.postgres.answer().context("PostgreSQL")?,
-                self.basalt.answer().context("Basalt")?,
+                self.postgres.read_response().context("PostgreSQL")?,
+                self.basalt.read_response().context("Basalt")?,
             ])
         };
         statements.iter().map(both).collect()
@@ -105,29 +111,29 @@ impl Case {
     }
 
     /// Compares the responses statement by statement and classifies the first difference.
-    fn judge(&self, answers: &[[Answer; 2]], is_transaction: bool) -> Judgement {
-        let answers = if is_transaction { &answers[1..] } else { answers };
-        for (statement, [postgres, basalt]) in self.statements().iter().zip(answers) {
+    fn compare(&self, responses: &[[QueryResponse; 2]], is_transaction: bool) -> Verdict {
+        let responses = if is_transaction { &responses[1..] } else { responses };
+        for (statement, [postgres, basalt]) in self.statements().iter().zip(responses) {
             let Some(difference) = compare::difference(postgres, basalt, statement.is_ordered())
             else {
                 continue;
             };
             let text = statement.to_string();
             return match compare::explanation(&text, [postgres, basalt], &difference) {
-                Some(reason) => Judgement::Explained(reason, basalt.clone()),
+                Some(reason) => Verdict::Explained(reason, basalt.clone()),
                 None => {
-                    Judgement::Different(difference, Box::new([postgres.clone(), basalt.clone()]))
+                    Verdict::Different(difference, Box::new([postgres.clone(), basalt.clone()]))
                 }
             };
         }
-        Judgement::Same
+        Verdict::Same
     }
 }
 
-enum Judgement {
+enum Verdict {
     Same,
-    Explained(&'static str, Answer),
-    Different(Difference, Box<[Answer; 2]>),
+    Explained(&'static str, QueryResponse),
+    Different(Difference, Box<[QueryResponse; 2]>),
 }
 
 /// Creates the tables for `seed`, then runs and compares `cases` test cases.
@@ -135,69 +141,73 @@ pub fn run(
     servers: &mut Servers,
     grammars: &Grammars,
     seed: u64,
-    kinds: &[Kind],
+    kinds: &[CaseKind],
     cases: u64,
     report: &mut Report,
 ) -> Result<()> {
     let tables = schema::tables(grammars, seed);
     let edge = [schema::edge()];
-    let mut made = vec!["drop table if exists a, b, c".to_string()];
-    made.extend(
+    let mut setup = vec!["drop table if exists a, b, c".to_string()];
+    setup.extend(
         tables.iter().flat_map(|table| table.definition.iter().chain(&table.rows).cloned()),
     );
-    let made = Case(Tree::list(";\n", made.into_iter().map(Tree::from).collect()));
-    check(servers, &made, false, &[], report)?;
+    let setup = Case(Tree::list(";\n", setup.into_iter().map(Tree::from).collect()));
+    check(servers, &setup, false, &[], report)?;
     let known: Vec<&Table> = tables.iter().chain(&edge).collect();
     for first in (0..cases).step_by(BATCH as usize) {
-        if report.is_over() {
+        if report.is_finished() {
             break;
         }
         let write = |number: u64| {
-            let mut dice = Dice::new(seed, 1000 + number);
-            let kind = *dice.pick(kinds);
-            let tables = if kind == Kind::Expression { &edge[..] } else { &tables };
-            (write(kind, Writer::new(dice, grammars, tables)), kind == Kind::Change)
+            let mut rng = SeededRng::new(seed, 1000 + number);
+            let kind = *rng.pick(kinds);
+            let tables = if kind == CaseKind::Expression { &edge[..] } else { &tables };
+            (generate_case(kind, Generator::new(rng, grammars, tables)), kind == CaseKind::Change)
         };
         let batch: Vec<(Case, bool)> = (first..first + BATCH).map(write).collect();
         let texts: Vec<String> =
             batch.iter().flat_map(|(case, is_transaction)| case.texts(*is_transaction)).collect();
-        let answers = servers
+        let responses = servers
             .run(&texts)
             .with_context(|| format!("seed {seed}, one of these:\n{}", texts.join(";\n")))?;
         report.statements += texts.len() as u64;
-        let mut rest = answers.as_slice();
+        let mut rest = responses.as_slice();
         for (case, is_transaction) in &batch {
-            let (own, after) = rest.split_at(case.texts(*is_transaction).len());
+            let (case_responses, after) = rest.split_at(case.texts(*is_transaction).len());
             rest = after;
-            if let Some(failure) = own.iter().find_map(|[postgres, _]| postgres.failure.as_ref()) {
-                report.refuse(failure);
+            if let Some(failure) =
+                case_responses.iter().find_map(|[postgres, _]| postgres.failure.as_ref())
+            {
+                report.record_postgres_error(failure);
             }
-            let judgement = case.judge(own, *is_transaction);
-            note(servers, case, *is_transaction, judgement, &known, report)?;
+            let verdict = case.compare(case_responses, *is_transaction);
+            record_verdict(servers, case, *is_transaction, verdict, &known, report)?;
         }
     }
     Ok(())
 }
 
-fn write(kind: Kind, mut writer: Writer<'_>) -> Case {
+fn generate_case(kind: CaseKind, mut generator: Generator<'_>) -> Case {
     let statement = match kind {
-        Kind::Query => writer.statement(),
-        Kind::Expression => expression(&mut writer),
-        Kind::Change => return Case(writer.transaction()),
+        CaseKind::Query => generator.statement(),
+        CaseKind::Expression => expression(&mut generator),
+        CaseKind::Change => return Case(generator.transaction()),
     };
     Case(Tree::list(";\n", vec![statement]))
 }
 
 /// Generates a `SELECT` of one expression, over constants or over one row of the `edge` table.
-fn expression(writer: &mut Writer<'_>) -> Tree {
-    writer.is_edge = true;
-    let (ty, depth) = (writer.dice.pick(TYPES).name, writer.dice.between(1, 3));
-    if writer.dice.percent(50) {
-        return tree!["select ", writer.value(ty, depth)];
+fn expression(generator: &mut Generator<'_>) -> Tree {
+    generator.is_edge = true;
+    let (ty, depth) = (generator.rng.pick(TYPES).name, generator.rng.between(1, 3));
+    if generator.rng.percent(50) {
+        return tree!["select ", generator.value(ty, depth)];
     }
-    let row = writer.dice.below(EDGE_ROWS);
-    writer.levels.push(Level { sources: vec![writer.tables[0].source("e")], ..Level::default() });
-    tree!["select ", writer.value(ty, depth), format!(" from edge as e where e.id = {row}")]
+    let row = generator.rng.below(EDGE_ROWS);
+    generator
+        .scopes
+        .push(Scope { sources: vec![generator.tables[0].source("e")], ..Scope::default() });
+    tree!["select ", generator.value(ty, depth), format!(" from edge as e where e.id = {row}")]
 }
 
 fn check(
@@ -207,81 +217,88 @@ fn check(
     tables: &[&Table],
     report: &mut Report,
 ) -> Result<()> {
-    let answers = servers.run(&case.texts(is_transaction))?;
-    let judgement = case.judge(&answers, is_transaction);
-    note(servers, case, is_transaction, judgement, tables, report)
+    let responses = servers.run(&case.texts(is_transaction))?;
+    let verdict = case.compare(&responses, is_transaction);
+    record_verdict(servers, case, is_transaction, verdict, tables, report)
 }
 
 /// Records the verdict for a case. An unexplained difference is shrunk first, unless it duplicates
 /// a known one.
-fn note(
+fn record_verdict(
     servers: &mut Servers,
     case: &Case,
     is_transaction: bool,
-    judgement: Judgement,
+    verdict: Verdict,
     tables: &[&Table],
     report: &mut Report,
 ) -> Result<()> {
-    let (difference, answers) = match judgement {
-        Judgement::Same => return Ok(()),
-        Judgement::Explained(reason, basalt) => {
-            report.explain(reason, &basalt);
+    let (difference, responses) = match verdict {
+        Verdict::Same => return Ok(()),
+        Verdict::Explained(reason, basalt) => {
+            report.record_explained(reason, &basalt);
             return Ok(());
         }
-        Judgement::Different(difference, answers) => (difference, answers),
+        Verdict::Different(difference, responses) => (difference, responses),
     };
-    if report.is_known(&difference, &answers) {
+    if report.count_if_duplicate(&difference, &responses) {
         return Ok(());
     }
-    let (case, answers) = if tables.is_empty() {
-        (Case(case.0.clone()), answers)
+    let (case, responses) = if tables.is_empty() {
+        (Case(case.0.clone()), responses)
     } else {
-        smallest(servers, case, is_transaction, &difference, answers)?
+        shrink(servers, case, is_transaction, &difference, responses)?
     };
-    if is_order_of_errors(servers, &case, &difference)? {
-        report.explain(
+    if is_error_order_difference(servers, &case, &difference)? {
+        report.record_explained(
             "the statement has several errors, and evaluation order is unspecified",
-            &answers[1],
+            &responses[1],
         );
         return Ok(());
     }
-    if is_by_last_digit(servers, &case, &difference)? {
-        report.explain("the last digit of a float depends on the math library, and the results match given PostgreSQL's value", &answers[1]);
+    if is_rounding_difference(servers, &case, &difference)? {
+        report.record_explained("the last digit of a float depends on the math library, and the results match given PostgreSQL's value", &responses[1]);
         return Ok(());
     }
     let text = case.texts(is_transaction).join(";\n");
     let mut script = String::new();
-    for table in tables.iter().filter(|table| names(&text, table.name)) {
+    for table in tables.iter().filter(|table| mentions(&text, table.name)) {
         for line in table.definition.iter().chain(&table.rows) {
             writeln!(script, "{line};")?;
         }
     }
     writeln!(script, "{text};")?;
-    report.add(Found { difference, answers: *answers, statement: text, script });
+    report.add(Finding { difference, responses: *responses, statement: text, script });
     Ok(())
 }
 
 /// A `SELECT` of a single expression, split into the expression and the text around it.
-struct Selection<'a> {
+struct SingleExpressionQuery<'a> {
     select: &'a str,
     value: &'a Tree,
-    behind: String,
+    suffix: String,
 }
 
-impl<'a> Selection<'a> {
-    fn of(case: &'a Case) -> Option<Selection<'a>> {
+impl<'a> SingleExpressionQuery<'a> {
+    fn from_case(case: &'a Case) -> Option<SingleExpressionQuery<'a>> {
         let Tree::Node(_, parts) = case.statements().last()? else { return None };
-        let [Tree::Text(select), value, behind @ ..] = parts.as_slice() else { return None };
-        Some(Selection { select, value, behind: behind.iter().map(Tree::to_string).collect() })
+        let [Tree::Text(select), value, suffix @ ..] = parts.as_slice() else { return None };
+        Some(SingleExpressionQuery {
+            select,
+            value,
+            suffix: suffix.iter().map(Tree::to_string).collect(),
+        })
     }
 
     /// Returns the statement text with `value` as the selected expression.
     fn with(&self, value: &Tree) -> String {
-        format!("{}{value}{}", self.select, self.behind)
+        format!("{}{value}{}", self.select, self.suffix)
     }
 
     /// Evaluates each subexpression on both servers and returns it with the responses.
-    fn ask_parts(&self, servers: &mut Servers) -> Result<Vec<(&'a Tree, [Answer; 2])>> {
+    fn evaluate_subexpressions(
+        &self,
+        servers: &mut Servers,
+    ) -> Result<Vec<(&'a Tree, [QueryResponse; 2])>> {
         let parts: Vec<&Tree> = self.value.values().into_iter().skip(1).collect();
         let texts: Vec<String> = parts.iter().map(|part| self.with(part)).collect();
         Ok(parts.into_iter().zip(servers.run(&texts)?).collect())
@@ -291,25 +308,33 @@ impl<'a> Selection<'a> {
 /// Returns whether a difference in errors is explained by evaluation order, because each error is
 /// raised by a subexpression on which the servers agree. If both servers fail, one error may
 /// instead come from the whole expression once the other failing subexpressions are removed.
-fn is_order_of_errors(servers: &mut Servers, case: &Case, difference: &Difference) -> Result<bool> {
-    let states = compare::may_be_order_of_errors(difference);
-    let Some(selection) = Selection::of(case).filter(|_| !states.is_empty()) else {
+fn is_error_order_difference(
+    servers: &mut Servers,
+    case: &Case,
+    difference: &Difference,
+) -> Result<bool> {
+    let states = compare::order_dependent_errors(difference);
+    let Some(selection) = SingleExpressionQuery::from_case(case).filter(|_| !states.is_empty())
+    else {
         return Ok(false);
     };
-    let parts = selection.ask_parts(servers)?;
-    let is_of_part = |state: &str| parts.iter().any(|(_, both)| compare::both_refuse(both, state));
+    let parts = selection.evaluate_subexpressions(servers)?;
+    let is_of_part =
+        |state: &str| parts.iter().any(|(_, both)| compare::both_fail_with(both, state));
     let mut missing: Vec<&str> =
         states.iter().copied().filter(|state| !is_of_part(state)).collect();
     if states.len() == 2 && missing.len() == 1 {
         let failing = parts.iter().filter(|(_, [postgres, _])| postgres.failure.is_some());
         let nulls: Vec<(&Tree, String)> =
             failing.filter_map(|(part, _)| Some((*part, part.null()?))).collect();
-        let smaller = (0..ATTEMPTS_MAX).map_while(|at| selection.value.smaller(&mut at.clone()));
+        let smaller =
+            (0..ATTEMPTS_MAX).map_while(|at| selection.value.shrink_candidate(&mut at.clone()));
         let smaller = smaller.chain([selection.value.replaced(&nulls)]);
         let smaller: Vec<String> = smaller.map(|value| selection.with(&value)).collect();
-        for batch in smaller.chunks(SMALLER_BATCH) {
-            let answers = servers.run(batch)?;
-            missing.retain(|state| !answers.iter().any(|both| compare::both_refuse(both, state)));
+        for batch in smaller.chunks(SHRINK_BATCH) {
+            let responses = servers.run(batch)?;
+            missing
+                .retain(|state| !responses.iter().any(|both| compare::both_fail_with(both, state)));
         }
     }
     Ok(missing.is_empty())
@@ -317,11 +342,17 @@ fn is_order_of_errors(servers: &mut Servers, case: &Case, difference: &Differenc
 
 /// Returns whether the servers agree after each float subexpression that differs only in its last
 /// digits is replaced by PostgreSQL's value.
-fn is_by_last_digit(servers: &mut Servers, case: &Case, difference: &Difference) -> Result<bool> {
-    let Some(selection) = Selection::of(case).filter(|_| *difference == Difference::Rows) else {
+fn is_rounding_difference(
+    servers: &mut Servers,
+    case: &Case,
+    difference: &Difference,
+) -> Result<bool> {
+    let Some(selection) =
+        SingleExpressionQuery::from_case(case).filter(|_| *difference == Difference::Rows)
+    else {
         return Ok(false);
     };
-    let parts = selection.ask_parts(servers)?;
+    let parts = selection.evaluate_subexpressions(servers)?;
     let floats: Vec<(&Tree, String)> = parts
         .iter()
         .filter(|(part, _)| compare::calls_math_library(&selection.with(part)))
@@ -330,34 +361,35 @@ fn is_by_last_digit(servers: &mut Servers, case: &Case, difference: &Difference)
     if floats.is_empty() {
         return Ok(false);
     }
-    let answers = servers.run(&[selection.with(&selection.value.replaced(&floats))])?;
-    Ok(answers.iter().all(|[postgres, basalt]| {
+    let responses = servers.run(&[selection.with(&selection.value.replaced(&floats))])?;
+    Ok(responses.iter().all(|[postgres, basalt]| {
         postgres.failure.is_none() && compare::difference(postgres, basalt, true).is_none()
     }))
 }
 
 /// Returns whether `text` contains `word` as a whole identifier.
-fn names(text: &str, word: &str) -> bool {
+fn mentions(text: &str, word: &str) -> bool {
     text.split(|c: char| !c.is_alphanumeric() && c != '_').any(|part| part == word)
 }
 
 /// Greedily shrinks `case` while it shows the same difference, and returns the result with its
 /// responses.
-fn smallest(
+fn shrink(
     servers: &mut Servers,
     case: &Case,
     is_transaction: bool,
     difference: &Difference,
-    answers: Box<[Answer; 2]>,
-) -> Result<(Case, Box<[Answer; 2]>)> {
-    let (mut best, mut best_answers) = (Case(case.0.clone()), answers);
+    responses: Box<[QueryResponse; 2]>,
+) -> Result<(Case, Box<[QueryResponse; 2]>)> {
+    let (mut best, mut best_answers) = (Case(case.0.clone()), responses);
     let (mut attempts, mut found) = (0, true);
     while found && attempts < ATTEMPTS_MAX {
         found = false;
         let mut at = 0;
         while attempts < ATTEMPTS_MAX {
             // Try candidates in batches, because round trips dominate the cost.
-            let smaller = (at..at + SMALLER_BATCH).map_while(|at| best.0.smaller(&mut at.clone()));
+            let smaller =
+                (at..at + SHRINK_BATCH).map_while(|at| best.0.shrink_candidate(&mut at.clone()));
             let smaller: Vec<Case> = smaller.map(Case).collect();
             if smaller.is_empty() {
                 break;
@@ -365,24 +397,24 @@ fn smallest(
             attempts += smaller.len();
             let texts: Vec<String> =
                 smaller.iter().flat_map(|case| case.texts(is_transaction)).collect();
-            let answers = servers.run(&texts)?;
-            let mut rest = answers.as_slice();
-            let same = smaller.into_iter().enumerate().find_map(|(place, case)| {
-                let (own, after) = rest.split_at(case.texts(is_transaction).len());
+            let responses = servers.run(&texts)?;
+            let mut rest = responses.as_slice();
+            let same = smaller.into_iter().enumerate().find_map(|(position, case)| {
+                let (case_responses, after) = rest.split_at(case.texts(is_transaction).len());
                 rest = after;
-                match case.judge(own, is_transaction) {
-                    Judgement::Different(other, answers) if other == *difference => {
-                        Some((place, case, answers))
+                match case.compare(case_responses, is_transaction) {
+                    Verdict::Different(other, responses) if other == *difference => {
+                        Some((position, case, responses))
                     }
                     _ => None,
                 }
             });
             match same {
-                Some((place, case, answers)) => {
-                    (best, best_answers, found) = (case, answers, true);
-                    at += place;
+                Some((position, case, responses)) => {
+                    (best, best_answers, found) = (case, responses, true);
+                    at += position;
                 }
-                None => at += SMALLER_BATCH,
+                None => at += SHRINK_BATCH,
             }
         }
     }

@@ -1,7 +1,7 @@
 //! Generation of random tables with keys, constraints, indexes and rows.
 
-use crate::expression::{Column, Grammars, Level, Source, Writer};
-use crate::rng::Dice;
+use crate::expression::{Column, Generator, Grammars, Scope, Source};
+use crate::rng::SeededRng;
 use crate::types::{self, TYPES, Type, TypeInfo};
 
 #[derive(Clone, Debug)]
@@ -48,12 +48,12 @@ impl Table {
     }
 
     /// Generates a `VALUES` row for `columns`.
-    pub fn row(&self, columns: &[TableColumn], writer: &mut Writer<'_>) -> String {
-        let value = |column: &TableColumn| match writer.dice.below(20) {
+    pub fn row(&self, columns: &[TableColumn], generator: &mut Generator<'_>) -> String {
+        let value = |column: &TableColumn| match generator.rng.below(20) {
             0 if column.name != "id" => "default".into(),
             1 | 2 if column.name != "id" => "null".into(),
-            _ if column.name == "id" => (writer.dice.below(20) + 1).to_string(),
-            _ => types::constant(column.ty, false, &mut writer.dice),
+            _ if column.name == "id" => (generator.rng.below(20) + 1).to_string(),
+            _ => types::constant(column.ty, false, &mut generator.rng),
         };
         format!("({})", columns.iter().map(value).collect::<Vec<_>>().join(", "))
     }
@@ -61,8 +61,12 @@ impl Table {
 
 /// Generates the tables for the round with this `seed`.
 pub fn tables(grammars: &Grammars, seed: u64) -> Vec<Table> {
-    let writer = |at: usize| Writer::new(Dice::new(seed, at as u64), grammars, &[]);
-    NAMES.iter().enumerate().map(|(at, name)| table(name, &NAMES[..at], &mut writer(at))).collect()
+    let generator = |at: usize| Generator::new(SeededRng::new(seed, at as u64), grammars, &[]);
+    NAMES
+        .iter()
+        .enumerate()
+        .map(|(at, name)| table(name, &NAMES[..at], &mut generator(at)))
+        .collect()
 }
 
 /// Returns the `edge` table, which has a column of each type and is filled with boundary values.
@@ -86,33 +90,34 @@ pub fn edge() -> Table {
     Table { name: "edge", columns, definition, rows: (0..EDGE_ROWS).map(row).collect() }
 }
 
-fn table(name: &'static str, earlier: &[&str], writer: &mut Writer<'_>) -> Table {
+fn table(name: &'static str, earlier: &[&str], generator: &mut Generator<'_>) -> Table {
     let mut columns = vec![TableColumn { name: "id".into(), ty: "int4", declared: "int4" }];
-    for at in 2..=writer.dice.between(3, 8) {
+    for at in 2..=generator.rng.between(3, 8) {
         // Make about a third of the columns `int4` or `text`, so that tables have columns to join
         // on.
-        let row = if writer.dice.percent(35) {
+        let row = if generator.rng.percent(35) {
             let common = ["int4", "text"];
-            types::find(common[writer.dice.below(common.len())]).unwrap_or(&TYPES[0])
+            types::find(common[generator.rng.below(common.len())]).unwrap_or(&TYPES[0])
         } else {
-            writer.dice.pick(TYPES)
+            generator.rng.pick(TYPES)
         };
-        let declared = row.columns[writer.dice.below(row.columns.len())];
+        let declared = row.columns[generator.rng.below(row.columns.len())];
         columns.push(TableColumn { name: format!("c{at}"), ty: row.name, declared });
     }
     let mut table = Table { name, columns, definition: Vec::new(), rows: Vec::new() };
     let mut parts = vec!["id int4 primary key".to_string()];
-    parts
-        .extend(table.columns[1..].iter().map(|column| column_definition(column, earlier, writer)));
-    if writer.dice.percent(25) {
-        parts.push(check(&table, writer));
+    parts.extend(
+        table.columns[1..].iter().map(|column| column_definition(column, earlier, generator)),
+    );
+    if generator.rng.percent(25) {
+        parts.push(check(&table, generator));
     }
     table.definition.push(format!("create table {name} ({})", parts.join(", ")));
-    for _ in 0..writer.dice.below(3) {
-        table.definition.push(index(&table, writer));
+    for _ in 0..generator.rng.below(3) {
+        table.definition.push(index(&table, generator));
     }
-    for at in 0..writer.dice.below(ROWS_MAX) {
-        let row = table.row(&table.columns, writer);
+    for at in 0..generator.rng.below(ROWS_MAX) {
+        let row = table.row(&table.columns, generator);
         let row =
             row.split_once(',').map_or(row.clone(), |(_, rest)| format!("({},{rest}", at + 1));
         table.rows.push(format!("insert into {name} values {row}"));
@@ -120,22 +125,28 @@ fn table(name: &'static str, earlier: &[&str], writer: &mut Writer<'_>) -> Table
     table
 }
 
-fn column_definition(column: &TableColumn, earlier: &[&str], writer: &mut Writer<'_>) -> String {
+fn column_definition(
+    column: &TableColumn,
+    earlier: &[&str],
+    generator: &mut Generator<'_>,
+) -> String {
     let mut text = format!("{} {}", column.name, column.declared);
-    match writer.dice.below(20) {
+    match generator.rng.below(20) {
         0 | 1 => text.push_str(" not null"),
         2 if types::is_ordered(column.ty) => text.push_str(" unique"),
-        3 | 4 => text
-            .push_str(&format!(" default {}", types::constant(column.ty, false, &mut writer.dice))),
+        3 | 4 => text.push_str(&format!(
+            " default {}",
+            types::constant(column.ty, false, &mut generator.rng)
+        )),
         5..9 if column.ty == "int4" && !earlier.is_empty() => {
-            let action = writer.dice.pick(&[
+            let action = generator.rng.pick(&[
                 "",
                 " on delete cascade",
                 " on delete set null",
                 " on update cascade",
                 " deferrable initially deferred",
             ]);
-            text.push_str(&format!(" references {}{action}", writer.dice.pick(earlier)));
+            text.push_str(&format!(" references {}{action}", generator.rng.pick(earlier)));
         }
         _ => {}
     }
@@ -143,26 +154,26 @@ fn column_definition(column: &TableColumn, earlier: &[&str], writer: &mut Writer
 }
 
 /// Generates a `CHECK` constraint over the table's columns.
-fn check(table: &Table, writer: &mut Writer<'_>) -> String {
+fn check(table: &Table, generator: &mut Generator<'_>) -> String {
     let columns = table
         .columns
         .iter()
         .map(|column| Column { text: column.name.clone(), ty: column.ty })
         .collect();
     let source = Source { alias: table.name.into(), columns, has_key: true };
-    writer.levels.push(Level { sources: vec![source], ..Level::default() });
-    let rule = writer.dice.pick(writer.grammars.total.rules("bool"));
-    let condition = writer.fill(rule, 0);
-    writer.levels.pop();
+    generator.scopes.push(Scope { sources: vec![source], ..Scope::default() });
+    let rule = generator.rng.pick(generator.grammars.total.rules("bool"));
+    let condition = generator.fill(rule, 0);
+    generator.scopes.pop();
     format!("check ({condition})")
 }
 
-fn index(table: &Table, writer: &mut Writer<'_>) -> String {
+fn index(table: &Table, generator: &mut Generator<'_>) -> String {
     let ordered: Vec<&TableColumn> =
         table.columns.iter().filter(|column| types::is_ordered(column.ty)).collect();
-    let count = writer.dice.between(1, 2);
-    let keys =
-        (0..count).map(|_| format!("{}{}", writer.dice.pick(&ordered).name, writer.direction()));
+    let count = generator.rng.between(1, 2);
+    let keys = (0..count)
+        .map(|_| format!("{}{}", generator.rng.pick(&ordered).name, generator.direction()));
     let keys = keys.collect::<Vec<_>>().join(", ");
     format!("create index on {} ({keys})", table.name)
 }

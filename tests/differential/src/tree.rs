@@ -123,15 +123,17 @@ impl Tree {
     /// Returns the shrink candidate with index `number`. Each candidate changes one node, and outer
     /// nodes come first. If there are too few candidates, subtracts their count from `number` and
     /// returns `None`.
-    pub fn smaller(&self, number: &mut usize) -> Option<Tree> {
+    pub fn shrink_candidate(&self, number: &mut usize) -> Option<Tree> {
         let Tree::Node(role, parts) = self else { return None };
         let count = self.replacement_count();
         if *number < count {
             return Some(self.replacement(*number));
         }
         *number -= count;
-        let (at, smaller) =
-            parts.iter().enumerate().find_map(|(at, part)| Some((at, part.smaller(number)?)))?;
+        let (at, smaller) = parts
+            .iter()
+            .enumerate()
+            .find_map(|(at, part)| Some((at, part.shrink_candidate(number)?)))?;
         let mut parts = parts.clone();
         parts[at] = smaller;
         Some(Tree::Node(*role, parts))
@@ -145,8 +147,8 @@ impl Tree {
             Role::Optional | Role::Order => usize::from(!parts.is_empty()),
             Role::List(_) if parts.len() < 2 => 0,
             Role::List(_) => parts.len(),
-            Role::Value(_) => self.within(*role).len() + 1,
-            Role::Query => self.within(*role).len(),
+            Role::Value(_) => self.nearest_descendants(*role).len() + 1,
+            Role::Query => self.nearest_descendants(*role).len(),
         }
     }
 
@@ -158,8 +160,8 @@ impl Tree {
                 parts.remove(parts.len() - 1 - number);
                 Tree::Node(*role, parts)
             }
-            Role::Value(_) | Role::Query if number < self.within(*role).len() => {
-                self.within(*role)[number].clone()
+            Role::Value(_) | Role::Query if number < self.nearest_descendants(*role).len() => {
+                self.nearest_descendants(*role)[number].clone()
             }
             Role::Value(ty) => tree![format!("null::{ty}")],
             _ => Tree::Node(*role, Vec::new()),
@@ -167,13 +169,13 @@ impl Tree {
     }
 
     /// Returns the nearest descendants that have the given role.
-    fn within(&self, role: Role) -> Vec<&Tree> {
+    fn nearest_descendants(&self, role: Role) -> Vec<&Tree> {
         let Tree::Node(_, parts) = self else { return Vec::new() };
         let mut found = Vec::new();
         for part in parts {
             match part {
                 Tree::Node(inner, _) if *inner == role => found.push(part),
-                _ => found.extend(part.within(role)),
+                _ => found.extend(part.nearest_descendants(role)),
             }
         }
         found

@@ -1,6 +1,6 @@
 //! The SQL types that the generator supports, with sample values for each.
 
-use crate::rng::Dice;
+use crate::rng::SeededRng;
 
 /// The name of a type in [`TYPES`].
 pub type Type = &'static str;
@@ -89,9 +89,9 @@ pub fn is_ordered(ty: Type) -> bool {
 }
 
 /// Returns a random sortable type.
-pub fn any_ordered(dice: &mut Dice) -> Type {
+pub fn any_ordered(rng: &mut SeededRng) -> Type {
     loop {
-        let row = dice.pick(TYPES);
+        let row = rng.pick(TYPES);
         if row.is_ordered {
             return row.name;
         }
@@ -99,12 +99,12 @@ pub fn any_ordered(dice: &mut Dice) -> Type {
 }
 
 /// Generates an SQL constant of type `ty`, from the boundary values if `edge` is set.
-pub fn constant(ty: Type, edge: bool, dice: &mut Dice) -> String {
+pub fn constant(ty: Type, edge: bool, rng: &mut SeededRng) -> String {
     let Some(row) = find(ty) else { return format!("null::{ty}") };
-    if dice.percent(5) {
+    if rng.percent(5) {
         return format!("null::{ty}");
     }
-    let value = *dice.pick(if edge { row.edge } else { row.plain });
+    let value = *rng.pick(if edge { row.edge } else { row.plain });
     let is_bare = match ty {
         "int4" => !value.starts_with('-') && value != "2147483648",
         "numeric" => value.contains('.') && value.starts_with(|c: char| c.is_ascii_digit()),
@@ -114,7 +114,7 @@ pub fn constant(ty: Type, edge: bool, dice: &mut Dice) -> String {
     let quoted = value.replace('\'', "''");
     if is_bare {
         value.into()
-    } else if ty == "text" && dice.percent(40) {
+    } else if ty == "text" && rng.percent(40) {
         format!("'{quoted}'")
     } else {
         format!("'{quoted}'::{ty}")

@@ -10,19 +10,21 @@ use basalt_types::schema::{
 use basalt_types::sequence::SequenceOptions;
 use bytes::Bytes;
 
-use super::constraints::{condition_of, generated_from, indexes_of_column, reads_column};
-use super::drop::shown;
-use super::foreign_keys::key_class;
-use super::names::Names;
-use super::resolve::{
-    add_hidden_key, check_column, check_key, check_relation_name, hidden_key_value, no_column,
-    no_column_of,
+use super::constraints::{
+    check_condition, dependent_generated_columns, indexes_of_column, reads_column,
 };
-use super::sequences::named_in;
-use super::table_builder::{Draft, Values, is_unique_over_sets};
+use super::drop::describe_relation;
+use super::foreign_keys::key_class;
+use super::names::NameAllocator;
+use super::resolve::{
+    add_hidden_key, check_column, check_key, check_relation_name, hidden_key_value,
+    undefined_column, undefined_table_column,
+};
+use super::sequences::referenced_sequences;
+use super::table_builder::{ColumnValueSource, TableBuilder, is_cross_shard_unique};
 use super::{
-    AddedColumn, AlterSequenceRequest, AlterTableRequest, ColumnSequence, NewType, Resolver,
-    SchemaOp, TableAlteration, check_name,
+    AddedColumn, AlterSequenceRequest, AlterTableRequest, ColumnSequence, ColumnTypeChange,
+    Resolver, SchemaOp, TableAlteration, check_name,
 };
 use crate::catalog::Access;
 
@@ -31,104 +33,110 @@ impl Resolver<'_> {
         &mut self,
         request: &AlterTableRequest,
     ) -> SqlResult<Option<SchemaOp>> {
-        let AlterTableRequest { schema, name, if_exists, planned_with, alterations, views } =
+        let AlterTableRequest { schema, name, if_exists, expected_version, alterations, views } =
             request;
         if *if_exists && self.catalog.tables.by_name(schema, name).is_none() {
-            let why = format!("relation \"{name}\" does not exist");
-            self.skip(SqlState::SuccessfulCompletion, why);
+            let reason = format!("relation \"{name}\" does not exist");
+            self.skip(SqlState::SuccessfulCompletion, reason);
             return Ok(None);
         }
-        let known = self.table(schema, name)?.version;
+        let existing = self.table(schema, name)?.version;
         let table = self.table_to_alter(schema, name)?;
-        if planned_with.is_some_and(|version| version != known) {
+        if expected_version.is_some_and(|version| version != existing) {
             return Err(SqlError::table_changed().with_table(schema, name));
         }
-        if alterations.iter().any(may_concern_views) {
+        if alterations.iter().any(may_affect_views) {
             self.check_views(&table, views)?;
         }
-        let mut draft = Draft::new(table);
-        draft.views.clone_from(views);
+        let mut builder = TableBuilder::new(table);
+        builder.views.clone_from(views);
         let mut changed = false;
         for alteration in alterations {
-            check_fits(&draft.table, alteration)?;
-            changed |= self.apply(&mut draft, alteration)?;
+            check_relation_kind(&builder.table, alteration)?;
+            changed |= self.apply(&mut builder, alteration)?;
         }
         if !changed {
             return Ok(None);
         }
-        draft.finish(self).map(Some)
+        builder.finish(self).map(Some)
     }
 
     /// Applies one `ALTER TABLE` action to the builder. Returns `false` if the action was a no-op.
-    fn apply(&mut self, draft: &mut Draft, alteration: &TableAlteration) -> SqlResult<bool> {
-        let table = &mut draft.table;
+    fn apply(
+        &mut self,
+        builder: &mut TableBuilder,
+        alteration: &TableAlteration,
+    ) -> SqlResult<bool> {
+        let table = &mut builder.table;
         match alteration {
             TableAlteration::RenameTo(to) => {
                 check_relation_name(to)?;
-                table.name = Names::new(&self.catalog.tables, &table.schema).take(to)?;
-                self.rename_in_views(draft)?;
+                table.name = NameAllocator::new(&self.catalog.tables, &table.schema).claim(to)?;
+                self.rename_in_views(builder)?;
             }
             TableAlteration::RenameColumn { from, to } => {
                 rename_column(table, from, to)?;
-                self.rename_in_views(draft)?;
+                self.rename_in_views(builder)?;
             }
             TableAlteration::RenameConstraint { from, to } => {
                 self.rename_constraint(table, from, to)?;
             }
-            TableAlteration::AddColumn(added) => return self.add_column(draft, added),
+            TableAlteration::AddColumn(added) => return self.add_column(builder, added),
             TableAlteration::DropColumn { column, if_exists, cascade } => {
-                return self.drop_column(draft, column, *if_exists, *cascade);
+                return self.drop_column(builder, column, *if_exists, *cascade);
             }
-            TableAlteration::SetColumnAside { column, aside } => {
-                self.set_column_aside(draft, column, aside)?;
+            TableAlteration::DeferDropColumn { column, aside: hidden_name } => {
+                self.defer_drop_column(builder, column, hidden_name)?;
             }
-            TableAlteration::BringColumnBack { aside, column } => {
-                self.bring_column_back(table, aside, column)?;
+            TableAlteration::UndoDropColumn { aside: hidden_name, column } => {
+                self.undo_drop_column(table, hidden_name, column)?;
             }
-            TableAlteration::DropColumnSetAside { aside } => {
-                let Some(at) = table.column(aside) else { return Ok(false) };
-                self.drop_values(draft, at);
+            TableAlteration::FinishDropColumn { aside: hidden_name } => {
+                let Some(position) = table.column(hidden_name) else { return Ok(false) };
+                self.drop_column_and_sequences(builder, position);
             }
             TableAlteration::SetDefault { column, default } => {
-                let at = table.column(column).ok_or_else(|| no_column_of(column, table))?;
-                table.columns[usize::from(at)].default.clone_from(default);
+                let position =
+                    table.column(column).ok_or_else(|| undefined_table_column(column, table))?;
+                table.columns[usize::from(position)].default.clone_from(default);
             }
             TableAlteration::SetNotNull { column } => {
-                let at = table.column(column).ok_or_else(|| no_column_of(column, table))?;
-                let column = &mut table.columns[usize::from(at)];
-                draft.checks_rows |= column.nullable;
+                let position =
+                    table.column(column).ok_or_else(|| undefined_table_column(column, table))?;
+                let column = &mut table.columns[usize::from(position)];
+                builder.needs_validation |= column.nullable;
                 column.nullable = false;
             }
             TableAlteration::DropNotNull { column } => drop_not_null(table, column)?,
-            TableAlteration::SetType(new) => self.set_type(draft, new)?,
+            TableAlteration::SetType(new) => self.set_type(builder, new)?,
             TableAlteration::AddIdentity { column, identity, sequence, options } => {
-                self.add_identity(draft, column, *identity, sequence.clone(), options)?;
+                self.add_identity(builder, column, *identity, sequence.clone(), options)?;
             }
             TableAlteration::AlterIdentity { column, identity, options } => {
-                self.alter_identity(draft, column, *identity, options)?;
+                self.alter_identity(builder, column, *identity, options)?;
             }
             TableAlteration::DropIdentity { column, if_exists } => {
-                return self.drop_identity(draft, column, *if_exists);
+                return self.drop_identity(builder, column, *if_exists);
             }
-            TableAlteration::AddConstraint(request) => self.add_constraint(draft, request)?,
+            TableAlteration::AddConstraint(request) => self.add_constraint(builder, request)?,
             TableAlteration::DropConstraint { name, if_exists, cascade } => {
-                return self.drop_constraint(draft, name, *if_exists, *cascade);
+                return self.drop_constraint(builder, name, *if_exists, *cascade);
             }
             TableAlteration::ValidateConstraint(name) => {
-                return validate(draft, name, self.has_several_sets);
+                return validate(builder, name, self.has_multiple_replicasets);
             }
             TableAlteration::SetPopulated(to) => return set_populated(table, *to),
             TableAlteration::OwnerTo(owner) => {
                 // The privilege to alter a table is not enough to change its owner.
-                self.catalog.check(self.by, Access::GrantOn(table))?;
-                self.check_may_give_to(*owner)?;
+                self.catalog.check(self.requester, Access::GrantOn(table))?;
+                self.check_can_assign_owner(*owner)?;
                 table.owner = *owner;
-                self.take_sequences_along(draft);
+                self.update_owned_sequences(builder);
             }
             TableAlteration::SetSchema(to) => {
-                self.move_to(table, to)?;
-                self.rename_in_views(draft)?;
-                self.take_sequences_along(draft);
+                self.move_to_schema(table, to)?;
+                self.rename_in_views(builder)?;
+                self.update_owned_sequences(builder);
             }
         }
         Ok(true)
@@ -136,22 +144,22 @@ impl Resolver<'_> {
 
     /// Updates the sequences owned by the table's columns to match the table's new schema and
     /// owner.
-    fn take_sequences_along(&self, draft: &mut Draft) {
-        let table = &draft.table;
-        let follows = |sequence: &TableRef| {
+    fn update_owned_sequences(&self, builder: &mut TableBuilder) {
+        let table = &builder.table;
+        let updated = |sequence: &TableRef| {
             let (schema, owner) = (table.schema.clone(), table.owner);
             let sequence = TableDef::clone(sequence);
-            let follows = TableDef { schema, owner, version: self.version, ..sequence };
-            SchemaOp::AlterTable(follows.into())
+            let updated = TableDef { schema, owner, version: self.version, ..sequence };
+            SchemaOp::AlterTable(updated.into())
         };
-        draft.others.extend(self.sequences_of(table.id).map(follows));
+        builder.related_ops.extend(self.owned_sequences(table.id).map(updated));
     }
 
-    fn add_column(&mut self, draft: &mut Draft, added: &AddedColumn) -> SqlResult<bool> {
+    fn add_column(&mut self, builder: &mut TableBuilder, added: &AddedColumn) -> SqlResult<bool> {
         let AddedColumn { column, value, sequence, if_not_exists } = added;
         check_column(column)?;
-        if draft.table.column(&column.name).is_some() {
-            let error = duplicate_column(&column.name, &draft.table);
+        if builder.table.column(&column.name).is_some() {
+            let error = duplicate_column(&column.name, &builder.table);
             if !if_not_exists {
                 return Err(error);
             }
@@ -159,66 +167,66 @@ impl Resolver<'_> {
             return Ok(false);
         }
         let mut column = column.clone();
-        self.renew_type(&mut column)?;
+        self.refresh_column_type(&mut column)?;
         let values = match value {
-            Some(value) => Values::of(value.clone(), &column)?,
-            None => Values::Null,
+            Some(value) => ColumnValueSource::from_expr(value.clone(), &column)?,
+            None => ColumnValueSource::Null,
         };
-        draft.checks_rows |= column.domain.is_some();
-        let at = draft.add_column(column, values)?;
+        builder.needs_validation |= column.domain.is_some();
+        let position = builder.add_column(column, values)?;
         if let Some(sequence) = sequence {
-            let sequence = ColumnSequence { column: at, ..sequence.clone() };
-            let sequence = self.sequence_of_column(&mut draft.table, &sequence)?;
-            draft.set_values(at, Values::Numbered(sequence.id));
-            draft.new_sequences.push(sequence);
+            let sequence = ColumnSequence { column: position, ..sequence.clone() };
+            let sequence = self.create_column_sequence(&mut builder.table, &sequence)?;
+            builder.set_values(position, ColumnValueSource::Sequence(sequence.id));
+            builder.new_sequences.push(sequence);
         }
         Ok(true)
     }
 
     /// Creates the sequence for a column of an existing table and sets the column's default to use
     /// it.
-    fn sequence_of_column(
+    fn create_column_sequence(
         &mut self,
         table: &mut TableDef,
-        wanted: &ColumnSequence,
+        request: &ColumnSequence,
     ) -> SqlResult<TableDef> {
         let tables = &self.catalog.tables;
         let schema = table.schema.clone();
-        let mut names = Names::new(tables, &schema);
-        self.column_sequence(table, wanted, &mut names)
+        let mut names = NameAllocator::new(tables, &schema);
+        self.column_sequence(table, request, &mut names)
     }
 
     /// Drops a column together with the constraints, indexes and sequences that depend on it.
     /// Returns `false` if the column does not exist and `if_exists` is set.
     fn drop_column(
         &mut self,
-        draft: &mut Draft,
+        builder: &mut TableBuilder,
         name: &str,
         if_exists: bool,
         cascade: bool,
     ) -> SqlResult<bool> {
-        let Some(at) = draft.table.column(name).filter(|_| !name.is_empty()) else {
-            let error = no_column_of(name, &draft.table);
+        let Some(position) = builder.table.column(name).filter(|_| !name.is_empty()) else {
+            let error = undefined_table_column(name, &builder.table);
             if !if_exists {
                 return Err(error);
             }
             self.skip(SqlState::SuccessfulCompletion, error.message);
             return Ok(false);
         };
-        self.drop_dependents(draft, at, cascade)?;
-        if draft.table.primary_key.contains(&at) {
-            self.drop_primary_key(draft)?;
+        self.drop_dependents(builder, position, cascade)?;
+        if builder.table.primary_key.contains(&position) {
+            self.drop_primary_key(builder)?;
         }
-        self.drop_values(draft, at);
+        self.drop_column_and_sequences(builder, position);
         Ok(true)
     }
 
     /// Drops a column and its owned sequences. All other dependent objects must already have been
     /// dropped.
-    fn drop_values(&self, draft: &mut Draft, at: ColumnIndex) {
-        self.drop_sequence_of(draft, at);
-        draft.loses_values = true;
-        draft.drop_column(at);
+    fn drop_column_and_sequences(&self, builder: &mut TableBuilder, position: ColumnIndex) {
+        self.drop_owned_sequences(builder, position);
+        builder.discards_values = true;
+        builder.drop_column(position);
     }
 
     /// Drops the views, generated columns, constraints and indexes that depend on a column. Without
@@ -226,32 +234,38 @@ impl Resolver<'_> {
     /// depends on it.
     pub(super) fn drop_dependents(
         &mut self,
-        draft: &mut Draft,
-        at: ColumnIndex,
+        builder: &mut TableBuilder,
+        position: ColumnIndex,
         cascade: bool,
     ) -> SqlResult<()> {
-        let name = &draft.table.columns[usize::from(at)].name.clone();
-        let gone = self.drop_readers(draft, name, cascade)?;
-        draft.last.extend(gone);
-        let generated = generated_from(&draft.table, at);
-        self.drop_generated(draft, name, &generated, cascade)?;
-        let table = &mut draft.table;
+        let name = &builder.table.columns[usize::from(position)].name.clone();
+        let dropped = self.drop_dependent_views(builder, name, cascade)?;
+        builder.final_ops.extend(dropped);
+        let generated = dependent_generated_columns(&builder.table, position);
+        self.drop_generated(builder, name, &generated, cascade)?;
+        let table = &mut builder.table;
         let before = table.constraints.foreign_keys.clone();
-        table.constraints.foreign_keys.retain(|key| !key.columns.contains(&at));
-        let what = format!("column {name} of table {}", table.name);
-        let mut gone: Vec<IndexId> = indexes_of_column(table, at).iter().map(|i| i.id).collect();
-        gone.extend(table.primary_key.contains(&at).then_some(table.primary_key_id));
-        self.forget_references(draft, &before);
-        for index in &gone {
-            self.free_index(draft, *index, (&what, &what), cascade)?;
+        table.constraints.foreign_keys.retain(|key| !key.columns.contains(&position));
+        let description = format!("column {name} of table {}", table.name);
+        let mut dropped: Vec<IndexId> =
+            indexes_of_column(table, position).iter().map(|i| i.id).collect();
+        dropped.extend(table.primary_key.contains(&position).then_some(table.primary_key_id));
+        self.remove_back_references(builder, &before);
+        for index in &dropped {
+            self.drop_dependent_foreign_keys(
+                builder,
+                *index,
+                (&description, &description),
+                cascade,
+            )?;
         }
-        let table = &mut draft.table;
-        table.indexes.retain(|index| !gone.contains(&index.id));
+        let table = &mut builder.table;
+        table.indexes.retain(|index| !dropped.contains(&index.id));
         let mut checks = std::mem::take(&mut table.constraints.checks);
         for check in &checks {
-            condition_of(check)?;
+            check_condition(check)?;
         }
-        checks.retain(|check| !reads_column(check, at));
+        checks.retain(|check| !reads_column(check, position));
         table.constraints.checks = checks;
         Ok(())
     }
@@ -260,13 +274,14 @@ impl Resolver<'_> {
     /// fails with 2BP01 if there are any.
     fn drop_generated(
         &mut self,
-        draft: &mut Draft,
+        builder: &mut TableBuilder,
         column: &str,
         generated: &[ColumnIndex],
         cascade: bool,
     ) -> SqlResult<()> {
-        let table = draft.table.name.clone();
-        let columns = generated.iter().map(|at| &draft.table.columns[usize::from(*at)]);
+        let table = builder.table.name.clone();
+        let columns =
+            generated.iter().map(|position| &builder.table.columns[usize::from(*position)]);
         let names = columns.filter(|column| !column.hidden).map(|column| column.name.clone());
         let names: Vec<String> = names.collect();
         if !cascade && !names.is_empty() {
@@ -290,28 +305,29 @@ impl Resolver<'_> {
         };
         let notice = cascades.map(|message| SqlError::new(SqlState::SuccessfulCompletion, message));
         self.notices.extend(notice);
-        names.iter().try_for_each(|name| self.drop_column(draft, name, false, true).map(drop))
+        names.iter().try_for_each(|name| self.drop_column(builder, name, false, true).map(drop))
     }
 
     /// Drops the sequences owned by a column. The drop runs in the final stage, because a
     /// sequence's state cannot be restored if an earlier stage fails.
-    fn drop_sequence_of(&self, draft: &mut Draft, column: ColumnIndex) {
-        let owned = self.sequences_of(draft.table.id).filter(|relation| {
+    fn drop_owned_sequences(&self, builder: &mut TableBuilder, column: ColumnIndex) {
+        let owned = self.owned_sequences(builder.table.id).filter(|relation| {
             let owner = relation.sequence().and_then(|sequence| sequence.owner);
             owner.is_some_and(|owner| owner.column == column)
         });
-        draft.last.extend(owned.map(|relation| SchemaOp::DropTable(relation.id)));
+        builder.final_ops.extend(owned.map(|relation| SchemaOp::DropTable(relation.id)));
     }
 
     /// Drops the primary key and replaces it with a hidden key column.
-    pub(super) fn drop_primary_key(&self, draft: &mut Draft) -> SqlResult<()> {
-        let mut with_key = draft.table.columns.clone();
+    pub(super) fn drop_primary_key(&self, builder: &mut TableBuilder) -> SqlResult<()> {
+        let mut with_key = builder.table.columns.clone();
         add_hidden_key(&mut with_key)?;
         let Some(column) = with_key.pop() else { return Ok(()) };
-        let key = draft.add_column(column, Values::Computed(hidden_key_value()?.to_bytes()))?;
-        let table = &mut draft.table;
+        let key = builder
+            .add_column(column, ColumnValueSource::Computed(hidden_key_value()?.to_bytes()))?;
+        let table = &mut builder.table;
         if table.primary_key_name != format!("{}_pkey", table.name) {
-            let mut names = Names::new(&self.catalog.tables, &table.schema);
+            let mut names = NameAllocator::new(&self.catalog.tables, &table.schema);
             table.primary_key_name = names.choose(&table.name, "", "pkey");
         }
         table.primary_key = vec![key];
@@ -320,7 +336,7 @@ impl Resolver<'_> {
         if let Distribution::Sharded { columns, .. } = &mut table.distribution {
             *columns = vec![key];
         }
-        draft.has_new_key = true;
+        builder.has_new_key = true;
         Ok(())
     }
 
@@ -328,29 +344,29 @@ impl Resolver<'_> {
     /// already has a declared primary key.
     pub(super) fn set_primary_key(
         &self,
-        draft: &mut Draft,
+        builder: &mut TableBuilder,
         columns: &[ColumnIndex],
         name: Option<&str>,
     ) -> SqlResult<()> {
-        check_key(columns, &draft.table.columns)?;
+        check_key(columns, &builder.table.columns)?;
         let hidden: Vec<ColumnIndex> = {
-            let table = &draft.table;
-            let is_hidden = |at: &&ColumnIndex| table.columns[usize::from(**at)].hidden;
+            let table = &builder.table;
+            let is_hidden = |position: &&ColumnIndex| table.columns[usize::from(**position)].hidden;
             table.primary_key.iter().filter(is_hidden).copied().collect()
         };
         if hidden.is_empty() {
-            let table = &draft.table.name;
+            let table = &builder.table.name;
             let message = format!("multiple primary keys for table \"{table}\" are not allowed");
             return Err(SqlError::new(SqlState::InvalidTableDefinition, message));
         }
-        let table = &mut draft.table;
+        let table = &mut builder.table;
         for column in columns {
             table.columns[usize::from(*column)].nullable = false;
         }
-        let mut names = Names::new(&self.catalog.tables, &table.schema);
+        let mut names = NameAllocator::new(&self.catalog.tables, &table.schema);
         table.primary_key_name = match name {
             Some(name) if name == table.primary_key_name => name.to_owned(),
-            Some(name) => names.take(name)?,
+            Some(name) => names.claim(name)?,
             None => table.primary_key_name.clone(),
         };
         if let Distribution::Sharded { columns: by, .. } = &mut table.distribution
@@ -359,26 +375,31 @@ impl Resolver<'_> {
             *by = columns.to_vec();
         }
         table.primary_key = columns.to_vec();
-        hidden.into_iter().for_each(|column| draft.drop_column(column));
-        draft.has_new_key = true;
+        hidden.into_iter().for_each(|column| builder.drop_column(column));
+        builder.has_new_key = true;
         Ok(())
     }
 
-    fn set_type(&mut self, draft: &mut Draft, new: &NewType) -> SqlResult<()> {
-        let NewType { column, ty, typmod, default, value, conditions } = new;
-        if let Some(view) = draft.views.iter().find(|view| view.reads.contains(column)) {
+    fn set_type(&mut self, builder: &mut TableBuilder, new: &ColumnTypeChange) -> SqlResult<()> {
+        let ColumnTypeChange { column, ty, typmod, default, value, conditions } = new;
+        if let Some(view) = builder.views.iter().find(|view| view.required_columns.contains(column))
+        {
             let message = "cannot alter type of a column used by a view or rule";
-            let view = self.catalog.tables.get(view.id).map_or(String::new(), |view| shown(view));
+            let view = self
+                .catalog
+                .tables
+                .get(view.id)
+                .map_or(String::new(), |view| describe_relation(view));
             let detail = format!("rule _RETURN on {view} depends on column \"{column}\"");
             return Err(SqlError::new(SqlState::FeatureNotSupported, message).with_detail(detail));
         }
-        let table = &mut draft.table;
-        let at = table.column(column).ok_or_else(|| no_column_of(column, table))?;
-        let def = &mut table.columns[usize::from(at)];
+        let table = &mut builder.table;
+        let position = table.column(column).ok_or_else(|| undefined_table_column(column, table))?;
+        let def = &mut table.columns[usize::from(position)];
         let is_wider = *typmod == -1 || (0..=*typmod).contains(&def.typmod);
-        let is_of_class = key_class(def.ty) == key_class(*ty) && is_wider;
+        let same_key_class = key_class(def.ty) == key_class(*ty) && is_wider;
         (def.ty, def.typmod, def.domain) = (*ty, *typmod, None);
-        self.renew_type(def)?;
+        self.refresh_column_type(def)?;
         def.default.clone_from(default);
         for (id, condition) in conditions {
             let checks = &mut table.constraints.checks;
@@ -387,18 +408,18 @@ impl Resolver<'_> {
             }
         }
         let keys = table.indexes.iter().flat_map(|index| &index.columns).map(|c| c.column);
-        let is_key = table.primary_key.iter().copied().chain(keys).any(|key| key == at);
+        let is_key = table.primary_key.iter().copied().chain(keys).any(|key| key == position);
         if is_key {
-            check_key(&[at], &table.columns)?;
+            check_key(&[position], &table.columns)?;
         }
         if let Some(value) = value {
-            if !is_of_class || !is_conversion_of(value, at)? {
-                self.check_new_values(&draft.table, at)?;
-                draft.judge_keys_of(at);
+            if !same_key_class || !is_conversion_of(value, position)? {
+                self.check_conversion_supported(&builder.table, position)?;
+                builder.revalidate_foreign_keys(position);
             }
-            draft.has_new_key |= is_key;
-            draft.loses_values = true;
-            draft.set_values(at, Values::Computed(value.clone()));
+            builder.has_new_key |= is_key;
+            builder.discards_values = true;
+            builder.set_values(position, ColumnValueSource::Computed(value.clone()));
         }
         Ok(())
     }
@@ -406,7 +427,7 @@ impl Resolver<'_> {
     /// Rejects converting a column's values if its constraints could be validated only after the
     /// old values are discarded. This applies to a column referenced by a foreign key and, with
     /// multiple replica sets, to a column in a foreign key or a cross-shard unique index.
-    fn check_new_values(&self, table: &TableDef, at: ColumnIndex) -> SqlResult<()> {
+    fn check_conversion_supported(&self, table: &TableDef, position: ColumnIndex) -> SqlResult<()> {
         let mut children = table.constraints.referenced_by.iter();
         let is_referenced = children.any(|child| {
             let child = match *child == table.id {
@@ -414,15 +435,17 @@ impl Resolver<'_> {
                 false => self.catalog.tables.get(*child).map(|child| &**child),
             };
             let keys = child.into_iter().flat_map(|child| &child.constraints.foreign_keys);
-            keys.into_iter().any(|key| key.references == table.id && key.referenced.contains(&at))
+            keys.into_iter()
+                .any(|key| key.references == table.id && key.referenced.contains(&position))
         });
-        let is_judged_late = self.has_several_sets && {
-            let has_column = |index: &&IndexDef| index.columns.iter().any(|key| key.column == at);
+        let needs_global_validation = self.has_multiple_replicasets && {
+            let has_column =
+                |index: &&IndexDef| index.columns.iter().any(|key| key.column == position);
             let mut unique = table.indexes.iter().filter(has_column);
-            unique.any(|index| is_unique_over_sets(table, index))
-                || table.constraints.foreign_keys.iter().any(|key| key.columns.contains(&at))
+            unique.any(|index| is_cross_shard_unique(table, index))
+                || table.constraints.foreign_keys.iter().any(|key| key.columns.contains(&position))
         };
-        let what = match (is_referenced, is_judged_late) {
+        let description = match (is_referenced, needs_global_validation) {
             (true, _) => "converting the values of a column referenced by a foreign key",
             (_, true) => {
                 "converting the values of a unique or foreign key column across multiple replica sets"
@@ -430,35 +453,35 @@ impl Resolver<'_> {
             _ => return Ok(()),
         };
         let hint = "Drop the constraint, change the column, and add the constraint again.";
-        Err(SqlError::unsupported(what).with_hint(hint))
+        Err(SqlError::unsupported(description).with_hint(hint))
     }
 
     fn add_identity(
         &mut self,
-        draft: &mut Draft,
+        builder: &mut TableBuilder,
         column: &str,
         identity: Identity,
         sequence: Option<String>,
         options: &SequenceOptions,
     ) -> SqlResult<()> {
-        let table = &mut draft.table;
-        let at = table.column(column).ok_or_else(|| no_column_of(column, table))?;
+        let table = &mut builder.table;
+        let position = table.column(column).ok_or_else(|| undefined_table_column(column, table))?;
         let name = table.name.clone();
-        let def = &mut table.columns[usize::from(at)];
-        let refuse = |state, what: &str| {
-            let message = format!("column \"{column}\" of relation \"{name}\" {what}");
+        let def = &mut table.columns[usize::from(position)];
+        let refuse = |state, description: &str| {
+            let message = format!("column \"{column}\" of relation \"{name}\" {description}");
             Err(SqlError::new(state, message))
         };
         if def.nullable {
-            let what = "must be declared NOT NULL before identity can be added";
-            return refuse(SqlState::ObjectNotInPrerequisiteState, what);
+            let description = "must be declared NOT NULL before identity can be added";
+            return refuse(SqlState::ObjectNotInPrerequisiteState, description);
         }
         if def.identity.is_some() {
             return refuse(SqlState::ObjectNotInPrerequisiteState, "is already an identity column");
         }
         if def.default.is_some() {
-            let what = "already has a default value";
-            return refuse(SqlState::ObjectNotInPrerequisiteState, what);
+            let description = "already has a default value";
+            return refuse(SqlState::ObjectNotInPrerequisiteState, description);
         }
         if !matches!(def.ty, SqlType::Int2 | SqlType::Int4 | SqlType::Int8) {
             let message = "identity column type must be smallint, integer, or bigint";
@@ -466,47 +489,47 @@ impl Resolver<'_> {
         }
         def.identity = Some(identity);
         let options = SequenceOptions { ty: Some(def.ty), ..options.clone() };
-        let wanted = ColumnSequence { column: at, name: sequence, options };
-        let sequence = self.sequence_of_column(table, &wanted)?;
-        draft.others.push(SchemaOp::CreateTable(sequence.into()));
+        let request = ColumnSequence { column: position, name: sequence, options };
+        let sequence = self.create_column_sequence(table, &request)?;
+        builder.related_ops.push(SchemaOp::CreateTable(sequence.into()));
         Ok(())
     }
 
     fn alter_identity(
         &mut self,
-        draft: &mut Draft,
+        builder: &mut TableBuilder,
         column: &str,
         identity: Option<Identity>,
         options: &SequenceOptions,
     ) -> SqlResult<()> {
-        let table = &mut draft.table;
-        let at = table.column(column).ok_or_else(|| no_column_of(column, table))?;
-        let def = &mut table.columns[usize::from(at)];
-        let sequence = def.default.iter().flat_map(|default| named_in(default)).next();
+        let table = &mut builder.table;
+        let position = table.column(column).ok_or_else(|| undefined_table_column(column, table))?;
+        let def = &mut table.columns[usize::from(position)];
+        let sequence = def.default.iter().flat_map(|default| referenced_sequences(default)).next();
         let sequence = sequence.and_then(|id| self.catalog.tables.get(id));
         let Some(sequence) = sequence.filter(|_| def.identity.is_some()) else {
-            return Err(no_identity(column, table));
+            return Err(not_identity_column_error(column, table));
         };
         def.identity = identity.or(def.identity);
         let (schema, name) = (sequence.schema.clone(), sequence.name.clone());
         let request =
             AlterSequenceRequest { schema, name, options: options.clone(), owned_by: None };
         let altered = self.alter_sequence(&request)?;
-        draft.others.extend(altered.iter().flat_map(SchemaOp::each).cloned());
+        builder.related_ops.extend(altered.iter().flat_map(SchemaOp::ops).cloned());
         Ok(())
     }
 
     fn drop_identity(
         &mut self,
-        draft: &mut Draft,
+        builder: &mut TableBuilder,
         column: &str,
         if_exists: bool,
     ) -> SqlResult<bool> {
-        let table = &mut draft.table;
-        let at = table.column(column).ok_or_else(|| no_column_of(column, table))?;
-        let def = &mut table.columns[usize::from(at)];
+        let table = &mut builder.table;
+        let position = table.column(column).ok_or_else(|| undefined_table_column(column, table))?;
+        let def = &mut table.columns[usize::from(position)];
         if def.identity.is_none() {
-            let error = no_identity(column, table);
+            let error = not_identity_column_error(column, table);
             if !if_exists {
                 return Err(error);
             }
@@ -514,19 +537,19 @@ impl Resolver<'_> {
             return Ok(false);
         }
         (def.identity, def.default) = (None, None);
-        self.drop_sequence_of(draft, at);
+        self.drop_owned_sequences(builder, position);
         Ok(true)
     }
 
     /// Moves a table and its indexes to another schema. Fails with 42P07 if the name of the table,
     /// an index or an owned sequence is already taken in that schema.
-    fn move_to(&self, table: &mut TableDef, schema: &str) -> SqlResult<()> {
+    fn move_to_schema(&self, table: &mut TableDef, schema: &str) -> SqlResult<()> {
         let namespace = self.catalog.namespaces.require(schema)?;
-        self.catalog.check(self.by, Access::CreateIn(namespace))?;
+        self.catalog.check(self.requester, Access::CreateIn(namespace))?;
         if table.schema == schema {
             return Ok(());
         }
-        if let Some(name) = self.taken_in(schema, table) {
+        if let Some(name) = self.conflicting_name(schema, table) {
             let message = format!("relation \"{name}\" already exists in schema \"{schema}\"");
             return Err(SqlError::new(SqlState::DuplicateTable, message));
         }
@@ -536,17 +559,17 @@ impl Resolver<'_> {
 
     /// Returns the first name of the table, its indexes or its owned sequences that already exists
     /// in `schema`.
-    fn taken_in<'t>(&'t self, schema: &str, table: &'t TableDef) -> Option<&'t str> {
+    fn conflicting_name<'t>(&'t self, schema: &str, table: &'t TableDef) -> Option<&'t str> {
         let indexes = table.indexes.iter().map(|index| &*index.name);
-        let sequences = self.sequences_of(table.id).map(|sequence| &*sequence.name);
+        let sequences = self.owned_sequences(table.id).map(|sequence| &*sequence.name);
         let names = [&*table.name, &*table.primary_key_name].into_iter().chain(indexes);
         names.chain(sequences).find(|name| self.catalog.tables.relation(schema, name).is_some())
     }
 }
 
 /// Fails with 42809 if the action does not apply to this kind of relation.
-fn check_fits(table: &TableDef, alteration: &TableAlteration) -> SqlResult<()> {
-    let fits_all = matches!(
+fn check_relation_kind(table: &TableDef, alteration: &TableAlteration) -> SqlResult<()> {
+    let applies_to_kind = matches!(
         alteration,
         TableAlteration::RenameTo(_) | TableAlteration::OwnerTo(_) | TableAlteration::SetSchema(_)
     ) || (table.query().is_some()
@@ -554,7 +577,7 @@ fn check_fits(table: &TableDef, alteration: &TableAlteration) -> SqlResult<()> {
             alteration,
             TableAlteration::RenameColumn { .. } | TableAlteration::SetPopulated(_)
         ));
-    if fits_all || table.kind == RelationKind::Table {
+    if applies_to_kind || table.kind == RelationKind::Table {
         return Ok(());
     }
     let message = format!("\"{}\" is not a table", table.name);
@@ -572,14 +595,15 @@ fn set_populated(table: &mut TableDef, to: bool) -> SqlResult<bool> {
 
 fn rename_column(table: &mut TableDef, from: &str, to: &str) -> SqlResult<()> {
     check_name(to)?;
-    let at = table.column(from).ok_or_else(|| no_column(from))?;
+    let position = table.column(from).ok_or_else(|| undefined_column(from))?;
     if table.column(to).is_some() {
         return Err(duplicate_column(to, table));
     }
-    let before: Vec<String> = names_of(table).map(str::to_owned).collect();
-    table.columns[usize::from(at)].name = to.to_owned();
-    let names: Vec<&str> = names_of(table).collect();
-    let query = table.query().map(|view| ViewDef::with_names(view.query.clone(), &before, &names));
+    let before: Vec<String> = visible_column_names(table).map(str::to_owned).collect();
+    table.columns[usize::from(position)].name = to.to_owned();
+    let names: Vec<&str> = visible_column_names(table).collect();
+    let query =
+        table.query().map(|view| ViewDef::rename_columns(view.query.clone(), &before, &names));
     if let (Some(query), Some(view)) = (query, table.kind.query_mut()) {
         view.query = query;
     }
@@ -587,72 +611,75 @@ fn rename_column(table: &mut TableDef, from: &str, to: &str) -> SqlResult<()> {
 }
 
 /// Returns the names of a relation's columns, excluding hidden ones.
-fn names_of(table: &TableDef) -> impl Iterator<Item = &str> {
+fn visible_column_names(table: &TableDef) -> impl Iterator<Item = &str> {
     table.columns.iter().filter(|column| !column.hidden).map(|column| column.name.as_str())
 }
 
 /// Returns whether an action renames, drops or retypes an object that a view's query may reference.
-fn may_concern_views(alteration: &TableAlteration) -> bool {
+fn may_affect_views(alteration: &TableAlteration) -> bool {
     matches!(
         alteration,
         TableAlteration::RenameTo(_)
             | TableAlteration::RenameColumn { .. }
             | TableAlteration::SetSchema(_)
             | TableAlteration::DropColumn { .. }
-            | TableAlteration::SetColumnAside { .. }
+            | TableAlteration::DeferDropColumn { .. }
             | TableAlteration::SetType(_)
     )
 }
 
-fn no_identity(column: &str, table: &TableDef) -> SqlError {
+fn not_identity_column_error(column: &str, table: &TableDef) -> SqlError {
     let message =
         format!("column \"{column}\" of relation \"{}\" is not an identity column", table.name);
     SqlError::new(SqlState::ObjectNotInPrerequisiteState, message)
 }
 
 fn drop_not_null(table: &mut TableDef, column: &str) -> SqlResult<()> {
-    let at = table.column(column).ok_or_else(|| no_column_of(column, table))?;
-    if table.primary_key.contains(&at) {
+    let position = table.column(column).ok_or_else(|| undefined_table_column(column, table))?;
+    if table.primary_key.contains(&position) {
         let message = format!("column \"{column}\" is in a primary key");
         return Err(SqlError::new(SqlState::InvalidTableDefinition, message));
     }
-    if table.columns[usize::from(at)].identity.is_some() {
+    if table.columns[usize::from(position)].identity.is_some() {
         let message =
             format!("column \"{column}\" of relation \"{}\" is an identity column", table.name);
         return Err(SqlError::new(SqlState::SyntaxError, message));
     }
-    table.columns[usize::from(at)].nullable = true;
+    table.columns[usize::from(position)].nullable = true;
     Ok(())
 }
 
 /// Schedules the validation of existing rows against a `NOT VALID` constraint. Returns `false` if
 /// the constraint is already valid.
-fn validate(draft: &mut Draft, name: &str, has_several_sets: bool) -> SqlResult<bool> {
-    let table = &mut draft.table;
+fn validate(builder: &mut TableBuilder, name: &str, has_several_sets: bool) -> SqlResult<bool> {
+    let table = &mut builder.table;
     let checks = &mut table.constraints.checks;
     if let Some(check) = checks.iter_mut().find(|check| check.name == name) {
-        draft.checks_rows |= !check.is_validated;
+        builder.needs_validation |= !check.is_validated;
         return Ok(!std::mem::replace(&mut check.is_validated, true));
     }
     let keys = &mut table.constraints.foreign_keys;
     if let Some(key) = keys.iter_mut().find(|key| key.name == name) {
         if key.is_validated || has_several_sets {
-            draft.late_check.old_keys.extend((!key.is_validated).then_some(key.id));
+            builder
+                .global_validation
+                .existing_foreign_keys
+                .extend((!key.is_validated).then_some(key.id));
             return Ok(!key.is_validated);
         }
-        draft.new_foreign_keys.push(key.id);
-        draft.checks_rows = true;
+        builder.new_foreign_keys.push(key.id);
+        builder.needs_validation = true;
         key.is_validated = true;
         return Ok(true);
     }
-    if table.constraint_names().any(|known| known == name) {
+    if table.constraint_names().any(|existing| existing == name) {
         let message = format!(
             "constraint \"{name}\" of relation \"{}\" is not a foreign key or check constraint",
             table.name
         );
         return Err(SqlError::new(SqlState::WrongObjectType, message));
     }
-    Err(super::constraints::no_constraint(name, table))
+    Err(super::constraints::undefined_constraint(name, table))
 }
 
 pub(super) fn duplicate_column(name: &str, table: &TableDef) -> SqlError {

@@ -13,9 +13,9 @@ use basalt_base::{SqlError, SqlResult, SqlState, UserId, Wire, wire_struct};
 use basalt_types::object_kind::ObjectKind;
 use basalt_types::schema::TableDef;
 
-use super::resolve::no_column_of;
+use super::resolve::undefined_table_column;
 use super::{ObjectName, Relation, Resolver, SchemaOp};
-use crate::catalog::{Access, kind_word};
+use crate::catalog::{Access, relation_kind_name};
 
 /// The OID of `pg_class`. This and the following constants identify PostgreSQL's system catalogs.
 pub const PG_CLASS: u32 = 1_259;
@@ -32,14 +32,14 @@ pub const PG_DATABASE: u32 = 1_262;
 /// A `COMMENT ON` statement.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CommentRequest {
-    pub on: Commented,
+    pub on: CommentTarget,
     /// The new comment, or `None` to remove the comment.
     pub text: Option<String>,
 }
 
 /// The object that a `COMMENT ON` statement refers to.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Commented {
+pub enum CommentTarget {
     Object {
         kind: ObjectKind,
         name: ObjectName,
@@ -88,33 +88,33 @@ impl Comments {
     }
 
     pub(crate) fn put(&mut self, comment: &Comment) {
-        let place = (comment.class, comment.oid);
+        let key = (comment.class, comment.oid);
         match &comment.text {
-            Some(text) => self.0.insert(place, text.clone()),
-            None => self.0.remove(&place),
+            Some(text) => self.0.insert(key, text.clone()),
+            None => self.0.remove(&key),
         };
     }
 
     /// Removes the comment on a dropped object.
-    pub(crate) fn forget(&mut self, class: u32, oid: u32) {
+    pub(crate) fn remove(&mut self, class: u32, oid: u32) {
         self.0.remove(&(class, oid));
     }
 
     /// Removes the comments on a table, its indexes and its constraints that exist in the `old`
     /// definition but not in `new`. `new` is `None` if the table was dropped.
-    pub(crate) fn forget_parts(&mut self, old: &TableDef, new: Option<&TableDef>) {
+    pub(crate) fn remove_obsolete(&mut self, old: &TableDef, new: Option<&TableDef>) {
         if self.0.is_empty() {
             return;
         }
-        let kept: BTreeSet<(u32, u32)> = new.into_iter().flat_map(parts).collect();
-        for gone in parts(old).filter(|part| !kept.contains(part)) {
-            self.0.remove(&gone);
+        let retained: BTreeSet<(u32, u32)> = new.into_iter().flat_map(comment_keys).collect();
+        for obsolete in comment_keys(old).filter(|part| !retained.contains(part)) {
+            self.0.remove(&obsolete);
         }
     }
 }
 
 /// Returns the comment keys of a table, its indexes and its constraints.
-fn parts(table: &TableDef) -> impl Iterator<Item = (u32, u32)> {
+fn comment_keys(table: &TableDef) -> impl Iterator<Item = (u32, u32)> {
     let keys = std::iter::once(table.primary_key_id).chain(table.indexes.iter().map(|i| i.id));
     let keys = keys.flat_map(|index| [(PG_CLASS, index.0), (PG_CONSTRAINT, index.0)]);
     let checks = table.constraints.checks.iter().map(|check| check.id);
@@ -129,25 +129,26 @@ impl Resolver<'_> {
         // An empty comment removes the comment, as in PostgreSQL.
         let text = request.text.clone().filter(|text| !text.is_empty());
         let (class, oid) = match &request.on {
-            Commented::Object { kind, name } => self.object_place(*kind, name)?,
-            Commented::Column { table, column } => {
+            CommentTarget::Object { kind, name } => self.resolve_object_address(*kind, name)?,
+            CommentTarget::Column { table, column } => {
                 let mut table = self.table_to_alter(&table.schema, &table.name)?;
-                let at = table.column(column).ok_or_else(|| no_column_of(column, &table))?;
-                table.columns[usize::from(at)].comment = text;
+                let position =
+                    table.column(column).ok_or_else(|| undefined_table_column(column, &table))?;
+                table.columns[usize::from(position)].comment = text;
                 return Ok(Some(SchemaOp::AlterTable(Arc::new(table))));
             }
-            Commented::Constraint { table, constraint } => {
+            CommentTarget::Constraint { table, constraint } => {
                 let table = self.table_to_alter(&table.schema, &table.name)?;
                 (PG_CONSTRAINT, constraint_oid(&table, constraint)?)
             }
-            Commented::Oid { class, oid } => {
+            CommentTarget::Oid { class, oid } => {
                 let access = match *class {
                     PG_PROC => self.catalog.functions.by_oid(*oid).map(|f| Access::OwnFunction(f)),
                     PG_EXTENSION => Some(Access::CreateNamespace),
                     PG_AUTHID => self.catalog.users.get(UserId(*oid)).map(Access::AlterUser),
                     _ => None,
                 };
-                self.catalog.check(self.by, access.unwrap_or(Access::Administer))?;
+                self.catalog.check(self.requester, access.unwrap_or(Access::Administer))?;
                 (*class, *oid)
             }
         };
@@ -156,32 +157,32 @@ impl Resolver<'_> {
 
     /// Resolves an object name to its system catalog OID and object OID, and checks that the user
     /// may alter the object.
-    fn object_place(&self, kind: ObjectKind, name: &ObjectName) -> SqlResult<(u32, u32)> {
+    fn resolve_object_address(&self, kind: ObjectKind, name: &ObjectName) -> SqlResult<(u32, u32)> {
         let catalog = self.catalog;
         let undefined = || {
-            let message = format!("{} \"{}\" does not exist", kind.word(), name.name);
-            SqlError::new(kind.undefined(), message)
+            let message = format!("{} \"{}\" does not exist", kind.noun(), name.name);
+            SqlError::new(kind.undefined_sqlstate(), message)
         };
         match kind {
             ObjectKind::Schema => {
                 let namespace = catalog.namespaces.require(&name.name)?;
-                catalog.check(self.by, Access::Own(namespace))?;
+                catalog.check(self.requester, Access::OwnSchema(namespace))?;
                 Ok((PG_NAMESPACE, namespace.id.0))
             }
             ObjectKind::Type => {
                 let def = catalog.types.get(&name.schema, &name.name).ok_or_else(undefined)?;
-                catalog.check(self.by, Access::OwnType(def))?;
+                catalog.check(self.requester, Access::OwnType(def))?;
                 Ok((PG_TYPE, def.oid()))
             }
             _ => match catalog.tables.relation(&name.schema, &name.name) {
                 Some(Relation::Index(table, index)) if kind == ObjectKind::Index => {
                     let table = catalog.by_id(table).ok_or_else(undefined)?;
-                    catalog.check(self.by, Access::AlterTable(table))?;
+                    catalog.check(self.requester, Access::AlterTable(table))?;
                     Ok((PG_CLASS, index.0))
                 }
                 Some(Relation::Table(_)) if kind != ObjectKind::Index => {
                     let table = self.table_to_alter(&name.schema, &name.name)?;
-                    if kind_word(&table) != kind.word() {
+                    if relation_kind_name(&table) != kind.noun() {
                         return Err(wrong_kind(kind, &name.name));
                     }
                     Ok((PG_CLASS, table.id.0))
@@ -210,7 +211,7 @@ fn constraint_oid(table: &TableDef, name: &str) -> SqlResult<u32> {
 
 fn wrong_kind(kind: ObjectKind, name: &str) -> SqlError {
     let article = if kind == ObjectKind::Index { "an" } else { "a" };
-    let message = format!("\"{name}\" is not {article} {}", kind.word());
+    let message = format!("\"{name}\" is not {article} {}", kind.noun());
     SqlError::new(SqlState::WrongObjectType, message)
 }
 
@@ -229,25 +230,25 @@ impl Wire for Comments {
     }
 }
 
-impl Wire for Commented {
+impl Wire for CommentTarget {
     fn write(&self, w: &mut Writer) {
         match self {
-            Commented::Object { kind, name } => {
+            CommentTarget::Object { kind, name } => {
                 w.u8(0);
                 kind.write(w);
                 name.write(w);
             }
-            Commented::Column { table, column } => {
+            CommentTarget::Column { table, column } => {
                 w.u8(1);
                 table.write(w);
                 column.write(w);
             }
-            Commented::Constraint { table, constraint } => {
+            CommentTarget::Constraint { table, constraint } => {
                 w.u8(2);
                 table.write(w);
                 constraint.write(w);
             }
-            Commented::Oid { class, oid } => {
+            CommentTarget::Oid { class, oid } => {
                 w.u8(3);
                 class.write(w);
                 oid.write(w);
@@ -256,10 +257,10 @@ impl Wire for Commented {
     }
     fn read(r: &mut Reader) -> CodecResult<Self> {
         Ok(match r.u8()? {
-            0 => Commented::Object { kind: Wire::read(r)?, name: Wire::read(r)? },
-            1 => Commented::Column { table: Wire::read(r)?, column: Wire::read(r)? },
-            2 => Commented::Constraint { table: Wire::read(r)?, constraint: Wire::read(r)? },
-            3 => Commented::Oid { class: Wire::read(r)?, oid: Wire::read(r)? },
+            0 => CommentTarget::Object { kind: Wire::read(r)?, name: Wire::read(r)? },
+            1 => CommentTarget::Column { table: Wire::read(r)?, column: Wire::read(r)? },
+            2 => CommentTarget::Constraint { table: Wire::read(r)?, constraint: Wire::read(r)? },
+            3 => CommentTarget::Oid { class: Wire::read(r)?, oid: Wire::read(r)? },
             tag => return r.unknown_tag(tag),
         })
     }

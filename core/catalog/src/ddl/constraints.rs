@@ -12,9 +12,9 @@ use basalt_expr::Expr;
 use basalt_types::SqlType;
 use basalt_types::schema::{CheckDef, ColumnDef, ColumnIndex, IndexDef, TableDef};
 
-use super::names::{Names, choose_name};
+use super::names::{NameAllocator, choose_name};
 use super::resolve::check_index_count;
-use super::table_builder::Draft;
+use super::table_builder::TableBuilder;
 use super::{CheckRequest, ConstraintRequest, Resolver, check_name};
 
 /// The name prefix of `CHECK` constraints that substitute for `NOT NULL`.
@@ -29,15 +29,15 @@ impl Resolver<'_> {
     ) -> SqlResult<()> {
         for CheckRequest { name, condition, calls } in requests {
             let mut check = CheckDef {
-                id: ConstraintId(self.draw_oid()),
+                id: ConstraintId(self.allocate_oid()),
                 name: name.clone().unwrap_or_default(),
                 condition: condition.clone(),
                 calls: calls.clone(),
                 is_validated: true,
             };
-            let columns = column_of(table, &condition_of(&check)?)?;
+            let columns = sole_column_name(table, &check_condition(&check)?)?;
             check.name = match name {
-                Some(name) => free_name(table, name)?,
+                Some(name) => check_constraint_name(table, name)?,
                 None => self.choose_constraint_name(table, &columns, "check"),
             };
             table.constraints.checks.push(check);
@@ -48,74 +48,77 @@ impl Resolver<'_> {
 
     pub(super) fn add_constraint(
         &mut self,
-        draft: &mut Draft,
+        builder: &mut TableBuilder,
         request: &ConstraintRequest,
     ) -> SqlResult<()> {
         match request {
             ConstraintRequest::PrimaryKey { name, columns, is_deferrable } => {
-                self.set_primary_key(draft, columns, name.as_deref())?;
-                let key = is_deferrable.then_some(draft.table.primary_key_id);
-                draft.table.constraints.deferrable.extend(key);
+                self.set_primary_key(builder, columns, name.as_deref())?;
+                let key = is_deferrable.then_some(builder.table.primary_key_id);
+                builder.table.constraints.deferrable.extend(key);
                 Ok(())
             }
             ConstraintRequest::Unique(unique) => {
-                let schema = draft.table.schema.clone();
-                let mut names = Names::new(&self.catalog.tables, &schema);
-                draft.table.indexes.iter().for_each(|index| names.reserve(&index.name));
-                let index = self.unique_constraint(&draft.table, unique, &mut names)?;
+                let schema = builder.table.schema.clone();
+                let mut names = NameAllocator::new(&self.catalog.tables, &schema);
+                builder.table.indexes.iter().for_each(|index| names.reserve(&index.name));
+                let index = self.unique_constraint(&builder.table, unique, &mut names)?;
                 if let Some(name) = &unique.name {
-                    free_name(&draft.table, name)?;
+                    check_constraint_name(&builder.table, name)?;
                 }
                 let deferrable = unique.is_deferrable.then_some(index.id);
-                draft.table.constraints.deferrable.extend(deferrable);
-                draft.new_indexes.push(index.id);
-                draft.table.indexes.push(index);
-                check_index_count(&draft.table)
+                builder.table.constraints.deferrable.extend(deferrable);
+                builder.new_indexes.push(index.id);
+                builder.table.indexes.push(index);
+                check_index_count(&builder.table)
             }
             ConstraintRequest::Check { check, is_validated } => {
-                let known: BTreeSet<ConstraintId> = ids_of_checks(&draft.table).collect();
-                self.add_checks(&mut draft.table, std::slice::from_ref(check))?;
-                let checks = &mut draft.table.constraints.checks;
-                for new in checks.iter_mut().filter(|check| !known.contains(&check.id)) {
+                let existing: BTreeSet<ConstraintId> = check_ids(&builder.table).collect();
+                self.add_checks(&mut builder.table, std::slice::from_ref(check))?;
+                let checks = &mut builder.table.constraints.checks;
+                for new in checks.iter_mut().filter(|check| !existing.contains(&check.id)) {
                     new.is_validated = *is_validated;
                 }
-                draft.checks_rows |= is_validated;
+                builder.needs_validation |= is_validated;
                 Ok(())
             }
             ConstraintRequest::ForeignKey { key, is_validated } => {
-                let parent = self.add_foreign_key(&mut draft.table, key)?;
+                let parent = self.add_foreign_key(&mut builder.table, key)?;
                 // With multiple replica sets, the referenced row may be in another one, so the key
                 // needs global validation.
-                let is_judged = *is_validated && !self.has_several_sets;
-                if let Some(new) = draft.table.constraints.foreign_keys.last_mut() {
-                    new.is_validated = is_judged;
-                    draft.new_foreign_keys.extend(is_judged.then_some(new.id));
-                    let is_late = *is_validated && !is_judged;
-                    draft.late_check.new_keys.extend(is_late.then_some(new.id));
+                let validates_locally = *is_validated && !self.has_multiple_replicasets;
+                if let Some(new) = builder.table.constraints.foreign_keys.last_mut() {
+                    new.is_validated = validates_locally;
+                    builder.new_foreign_keys.extend(validates_locally.then_some(new.id));
+                    let validates_globally = *is_validated && !validates_locally;
+                    builder
+                        .global_validation
+                        .new_foreign_keys
+                        .extend(validates_globally.then_some(new.id));
                 }
-                draft.checks_rows |= is_judged;
-                draft.change_other(parent);
+                builder.needs_validation |= validates_locally;
+                builder.alter_related_table(parent);
                 Ok(())
             }
             ConstraintRequest::UsingIndex { name, index, is_primary, is_deferrable } => {
-                let at = index_for_key(&draft.table, index)?;
+                let position = index_for_key(&builder.table, index)?;
                 if name != index {
-                    Names::new(&self.catalog.tables, &draft.table.schema).take(name)?;
+                    NameAllocator::new(&self.catalog.tables, &builder.table.schema).claim(name)?;
                     let message = format!(
                         "ALTER TABLE / ADD CONSTRAINT USING INDEX will rename index \"{index}\" to \"{name}\""
                     );
                     self.notices.push(SqlError::new(SqlState::SuccessfulCompletion, message));
                 }
-                let name = free_name(&draft.table, name)?;
+                let name = check_constraint_name(&builder.table, name)?;
                 let key = match is_primary {
-                    true => self.make_primary(draft, at, name)?,
+                    true => self.make_primary(builder, position, name)?,
                     false => {
-                        let index = &mut draft.table.indexes[at];
+                        let index = &mut builder.table.indexes[position];
                         (index.name, index.is_constraint) = (name, true);
                         index.id
                     }
                 };
-                draft.table.constraints.deferrable.extend(is_deferrable.then_some(key));
+                builder.table.constraints.deferrable.extend(is_deferrable.then_some(key));
                 Ok(())
             }
         }
@@ -123,39 +126,44 @@ impl Resolver<'_> {
 
     /// Replaces the index at `position` with a primary key on the same columns, and returns the
     /// primary key's index ID.
-    fn make_primary(&mut self, draft: &mut Draft, at: usize, name: String) -> SqlResult<IndexId> {
-        let index = draft.table.indexes[at].clone();
-        let what = format!("index {}", index.name);
-        self.free_index(draft, index.id, (&what, &what), false)?;
-        draft.table.indexes.remove(at);
+    fn make_primary(
+        &mut self,
+        builder: &mut TableBuilder,
+        position: usize,
+        name: String,
+    ) -> SqlResult<IndexId> {
+        let index = builder.table.indexes[position].clone();
+        let description = format!("index {}", index.name);
+        self.drop_dependent_foreign_keys(builder, index.id, (&description, &description), false)?;
+        builder.table.indexes.remove(position);
         let columns: Vec<ColumnIndex> = index.columns.iter().map(|key| key.column).collect();
-        self.set_primary_key(draft, &columns, None)?;
-        draft.table.primary_key_name = name;
-        Ok(draft.table.primary_key_id)
+        self.set_primary_key(builder, &columns, None)?;
+        builder.table.primary_key_name = name;
+        Ok(builder.table.primary_key_id)
     }
 
     /// Drops the constraint `name`. Returns `false` if it does not exist and `if_exists` is set.
     pub(super) fn drop_constraint(
         &mut self,
-        draft: &mut Draft,
+        builder: &mut TableBuilder,
         name: &str,
         if_exists: bool,
         cascade: bool,
     ) -> SqlResult<bool> {
-        let table = &mut draft.table;
-        let (what, on) =
+        let table = &mut builder.table;
+        let (description, on) =
             (format!("constraint {name} on table {}", table.name), format!("index {name}"));
         if table.has_primary_key() && table.primary_key_name == name {
             let index = table.primary_key_id;
-            self.free_index(draft, index, (&what, &on), cascade)?;
-            self.drop_primary_key(draft)?;
+            self.drop_dependent_foreign_keys(builder, index, (&description, &on), cascade)?;
+            self.drop_primary_key(builder)?;
             return Ok(true);
         }
         let mut indexes = table.indexes.iter().filter(|index| index.is_constraint);
         if let Some(index) = indexes.find(|index| index.name == name).map(|index| index.id) {
-            self.free_index(draft, index, (&what, &on), cascade)?;
-            draft.table.indexes.retain(|known| known.id != index);
-            draft.table.constraints.deferrable.retain(|deferrable| *deferrable != index);
+            self.drop_dependent_foreign_keys(builder, index, (&description, &on), cascade)?;
+            builder.table.indexes.retain(|existing| existing.id != index);
+            builder.table.constraints.deferrable.retain(|deferrable| *deferrable != index);
             return Ok(true);
         }
         let before = table.constraints.foreign_keys.clone();
@@ -163,10 +171,10 @@ impl Resolver<'_> {
         table.constraints.foreign_keys.retain(|key| key.name != name);
         table.constraints.checks.retain(|check| check.name != name);
         if table.constraints.foreign_keys.len() + table.constraints.checks.len() < count {
-            self.forget_references(draft, &before);
+            self.remove_back_references(builder, &before);
             return Ok(true);
         }
-        let error = no_constraint(name, table);
+        let error = undefined_constraint(name, table);
         if !if_exists {
             return Err(error);
         }
@@ -181,26 +189,29 @@ impl Resolver<'_> {
         from: &str,
         to: &str,
     ) -> SqlResult<()> {
-        let mut names = Names::new(&self.catalog.tables, &table.schema);
+        let mut names = NameAllocator::new(&self.catalog.tables, &table.schema);
         if table.has_primary_key() && table.primary_key_name == from {
-            table.primary_key_name = names.take(to)?;
+            table.primary_key_name = names.claim(to)?;
             return Ok(());
         }
         let mut indexes = table.indexes.iter_mut().filter(|index| index.is_constraint);
         if let Some(index) = indexes.find(|index| index.name == from) {
-            index.name = names.take(to)?;
+            index.name = names.claim(to)?;
             return Ok(());
         }
-        if let Some(at) = table.constraints.foreign_keys.iter().position(|key| key.name == from) {
-            table.constraints.foreign_keys[at].name = free_name(table, to)?;
+        if let Some(position) =
+            table.constraints.foreign_keys.iter().position(|key| key.name == from)
+        {
+            table.constraints.foreign_keys[position].name = check_constraint_name(table, to)?;
             return Ok(());
         }
-        let Some(at) = table.constraints.checks.iter().position(|check| check.name == from) else {
-            return Err(no_constraint(from, table));
+        let Some(position) = table.constraints.checks.iter().position(|check| check.name == from)
+        else {
+            return Err(undefined_constraint(from, table));
         };
-        let name = free_name(table, to)?;
+        let name = check_constraint_name(table, to)?;
         let checks = &mut table.constraints.checks;
-        checks[at].name = name;
+        checks[position].name = name;
         checks.sort_by(|a, b| a.name.cmp(&b.name));
         Ok(())
     }
@@ -220,11 +231,11 @@ impl Resolver<'_> {
 
 /// Stops computing the hidden expression columns that no index uses any longer. New rows have no
 /// value in these columns, and the next table rewrite removes them.
-pub(super) fn forget_expressions(table: &mut TableDef) {
+pub(super) fn disable_unused_expression_columns(table: &mut TableDef) {
     let used: BTreeSet<ColumnIndex> =
         table.indexes.iter().flat_map(|index| &index.columns).map(|c| c.column).collect();
-    for (at, column) in table.columns.iter_mut().enumerate() {
-        if column.hidden && !used.contains(&(at as ColumnIndex)) {
+    for (position, column) in table.columns.iter_mut().enumerate() {
+        if column.hidden && !used.contains(&(position as ColumnIndex)) {
             column.generated = None;
             column.calls.clear();
         }
@@ -233,9 +244,9 @@ pub(super) fn forget_expressions(table: &mut TableDef) {
 
 /// Returns a `CHECK` constraint equivalent to `NOT NULL` on the column at `position`. Unlike
 /// `NOT NULL`, a `CHECK` can be added as `NOT VALID`.
-pub fn not_null_check(at: usize, ty: SqlType) -> CheckRequest {
-    let condition = Expr::IsNull { input: Box::new(Expr::column(at, ty)), negated: true };
-    let name = Some(format!("{NOT_NULL_PREFIX}{}", at + 1));
+pub fn not_null_check(position: usize, ty: SqlType) -> CheckRequest {
+    let condition = Expr::IsNull { input: Box::new(Expr::column(position, ty)), negated: true };
+    let name = Some(format!("{NOT_NULL_PREFIX}{}", position + 1));
     CheckRequest { name, condition: condition.to_bytes(), calls: Vec::new() }
 }
 
@@ -244,7 +255,7 @@ pub fn not_null_check(at: usize, ty: SqlType) -> CheckRequest {
 pub fn not_null_column(table: &TableDef, name: &str) -> Option<ColumnIndex> {
     name.strip_prefix(NOT_NULL_PREFIX)?;
     let check = table.constraints.checks.iter().find(|check| check.name == name)?;
-    let Expr::IsNull { input, negated: true } = condition_of(check).ok()? else { return None };
+    let Expr::IsNull { input, negated: true } = check_condition(check).ok()? else { return None };
     match *input {
         Expr::Column { index, .. } if index < table.columns.len() => Some(index as ColumnIndex),
         _ => None,
@@ -254,11 +265,11 @@ pub fn not_null_column(table: &TableDef, name: &str) -> Option<ColumnIndex> {
 /// Returns the position of the index `name` for `ADD CONSTRAINT … USING INDEX`. Fails if the index
 /// cannot back a primary key or unique constraint.
 fn index_for_key(table: &TableDef, name: &str) -> SqlResult<usize> {
-    let Some(at) = table.indexes.iter().position(|index| index.name == name) else {
+    let Some(position) = table.indexes.iter().position(|index| index.name == name) else {
         let message = format!("index \"{name}\" does not exist");
         return Err(SqlError::new(SqlState::UndefinedObject, message));
     };
-    let index = &table.indexes[at];
+    let index = &table.indexes[position];
     let mut columns = index.columns.iter();
     let message = if index.is_constraint {
         let message = format!("index \"{name}\" is already associated with a constraint");
@@ -274,7 +285,7 @@ fn index_for_key(table: &TableDef, name: &str) -> SqlResult<usize> {
     } else if !index.include.is_empty() {
         return Err(SqlError::unsupported("INCLUDE in a key"));
     } else {
-        return Ok(at);
+        return Ok(position);
     };
     Err(SqlError::new(SqlState::WrongObjectType, message)
         .with_detail("Cannot create a primary key or unique constraint using such an index."))
@@ -282,32 +293,32 @@ fn index_for_key(table: &TableDef, name: &str) -> SqlResult<usize> {
 
 /// Returns the names of the objects that are dropped with a column: first its constraints, then its
 /// indexes that do not back a constraint.
-pub fn parts_of_column(table: &TableDef, at: ColumnIndex) -> (Vec<&str>, Vec<&str>) {
+pub fn column_dependents(table: &TableDef, position: ColumnIndex) -> (Vec<&str>, Vec<&str>) {
     let (mut constraints, mut indexes) = (Vec::new(), Vec::new());
-    for index in indexes_of_column(table, at) {
+    for index in indexes_of_column(table, position) {
         let names = if index.is_constraint { &mut constraints } else { &mut indexes };
         names.push(index.name.as_str());
     }
-    let checks = table.constraints.checks.iter().filter(|check| reads_column(check, at));
+    let checks = table.constraints.checks.iter().filter(|check| reads_column(check, position));
     constraints.extend(checks.map(|check| check.name.as_str()));
-    let keys = table.constraints.foreign_keys.iter().filter(|key| key.columns.contains(&at));
+    let keys = table.constraints.foreign_keys.iter().filter(|key| key.columns.contains(&position));
     constraints.extend(keys.map(|key| key.name.as_str()));
     (constraints, indexes)
 }
 
 /// Returns the indexes that contain a column or an expression computed from it.
-pub(super) fn indexes_of_column(table: &TableDef, at: ColumnIndex) -> Vec<&IndexDef> {
-    let generated = generated_from(table, at);
-    let is_about = |index: &&IndexDef| {
+pub(super) fn indexes_of_column(table: &TableDef, position: ColumnIndex) -> Vec<&IndexDef> {
+    let generated = dependent_generated_columns(table, position);
+    let uses_column = |index: &&IndexDef| {
         let mut columns = index.columns.iter().map(|c| &c.column).chain(&index.include);
-        columns.any(|column| *column == at || generated.contains(column))
+        columns.any(|column| *column == position || generated.contains(column))
     };
-    table.indexes.iter().filter(is_about).collect()
+    table.indexes.iter().filter(uses_column).collect()
 }
 
 /// Validates an explicit constraint name and returns it. Fails with 42710 if the table already has
 /// a constraint with that name.
-pub(super) fn free_name(table: &TableDef, name: &str) -> SqlResult<String> {
+pub(super) fn check_constraint_name(table: &TableDef, name: &str) -> SqlResult<String> {
     check_name(name)?;
     if table.constraint_names().any(|taken| taken == name) {
         let message =
@@ -318,23 +329,23 @@ pub(super) fn free_name(table: &TableDef, name: &str) -> SqlResult<String> {
 }
 
 /// Returns the 42704 error for a constraint that does not exist.
-pub(super) fn no_constraint(name: &str, table: &TableDef) -> SqlError {
+pub(super) fn undefined_constraint(name: &str, table: &TableDef) -> SqlError {
     let message = format!("constraint \"{name}\" of relation \"{}\" does not exist", table.name);
     SqlError::new(SqlState::UndefinedObject, message)
 }
 
-fn ids_of_checks(table: &TableDef) -> impl Iterator<Item = ConstraintId> {
+fn check_ids(table: &TableDef) -> impl Iterator<Item = ConstraintId> {
     table.constraints.checks.iter().map(|check| check.id)
 }
 
 /// Decodes the condition of a `CHECK` constraint into an expression over the table's columns.
-pub fn condition_of(check: &CheckDef) -> SqlResult<Expr> {
+pub fn check_condition(check: &CheckDef) -> SqlResult<Expr> {
     let condition = Expr::from_bytes(check.condition.clone());
     condition.map_err(|error| SqlError::internal(format!("constraint \"{}\": {error}", check.name)))
 }
 
 /// Decodes a column's generation expression. Returns `None` if the column is not generated.
-pub fn generation_of(column: &ColumnDef) -> SqlResult<Option<Expr>> {
+pub fn generation_expr(column: &ColumnDef) -> SqlResult<Option<Expr>> {
     let value = column.generated.clone().map(Expr::from_bytes).transpose();
     value.map_err(|error| {
         SqlError::internal(format!("generated column \"{}\": {error}", column.name))
@@ -342,19 +353,19 @@ pub fn generation_of(column: &ColumnDef) -> SqlResult<Option<Expr>> {
 }
 
 /// Returns the generated columns whose expressions reference `column`.
-pub fn generated_from(table: &TableDef, column: ColumnIndex) -> Vec<ColumnIndex> {
-    let reads = |of: &ColumnDef| {
-        let value = generation_of(of).ok().flatten();
-        value.is_some_and(|value| columns_of(&value).contains(&usize::from(column)))
+pub fn dependent_generated_columns(table: &TableDef, column: ColumnIndex) -> Vec<ColumnIndex> {
+    let reads = |candidate: &ColumnDef| {
+        let value = generation_expr(candidate).ok().flatten();
+        value.is_some_and(|value| referenced_columns(&value).contains(&usize::from(column)))
     };
-    let columns = table.columns.iter().enumerate().filter(|(_, of)| reads(of));
-    columns.map(|(at, _)| at as ColumnIndex).collect()
+    let columns = table.columns.iter().enumerate().filter(|(_, candidate)| reads(candidate));
+    columns.map(|(position, _)| position as ColumnIndex).collect()
 }
 
 /// Rewrites every column reference in an expression by mapping its index through `position`.
-pub fn with_columns(mut expr: Expr, position: impl Fn(usize) -> usize) -> Expr {
-    expr.rewrite(&mut |part| {
-        if let Expr::Column { index, .. } = part {
+pub fn remap_columns(mut expr: Expr, position: impl Fn(usize) -> usize) -> Expr {
+    expr.rewrite(&mut |node| {
+        if let Expr::Column { index, .. } = node {
             *index = position(*index);
         }
     });
@@ -364,13 +375,14 @@ pub fn with_columns(mut expr: Expr, position: impl Fn(usize) -> usize) -> Expr {
 /// Returns whether a `CHECK` condition references `column`. Returns `false` if the condition cannot
 /// be decoded.
 pub(super) fn reads_column(check: &CheckDef, column: ColumnIndex) -> bool {
-    condition_of(check).is_ok_and(|condition| columns_of(&condition).contains(&usize::from(column)))
+    check_condition(check)
+        .is_ok_and(|condition| referenced_columns(&condition).contains(&usize::from(column)))
 }
 
-fn columns_of(condition: &Expr) -> BTreeSet<usize> {
+fn referenced_columns(condition: &Expr) -> BTreeSet<usize> {
     let mut columns = BTreeSet::new();
-    condition.walk(&mut |part| {
-        if let Expr::Column { index, .. } = part {
+    condition.walk(&mut |node| {
+        if let Expr::Column { index, .. } = node {
             columns.insert(*index);
         }
     });
@@ -379,9 +391,9 @@ fn columns_of(condition: &Expr) -> BTreeSet<usize> {
 
 /// Returns the name of the only column that a condition references, or an empty string if it
 /// references none or several.
-fn column_of(table: &TableDef, condition: &Expr) -> SqlResult<String> {
-    let columns = columns_of(condition);
-    let mut columns = columns.into_iter().map(|at| table.columns.get(at));
+fn sole_column_name(table: &TableDef, condition: &Expr) -> SqlResult<String> {
+    let columns = referenced_columns(condition);
+    let mut columns = columns.into_iter().map(|position| table.columns.get(position));
     match (columns.next(), columns.next()) {
         (Some(Some(column)), None) => Ok(column.name.clone()),
         (Some(None), _) | (_, Some(None)) => {

@@ -11,8 +11,8 @@ use basalt_types::schema::{CheckDef, TableDef};
 use basalt_types::user_type::{DomainDef, TypeDef, TypeKind};
 
 use super::names::choose_name;
-use super::table_builder::Draft;
-use super::types::with_type;
+use super::table_builder::TableBuilder;
+use super::types::with_altered_type;
 use super::{CheckRequest, DomainAlteration, Resolver, SchemaOp, check_name};
 
 impl Resolver<'_> {
@@ -26,12 +26,12 @@ impl Resolver<'_> {
             return Err(SqlError::new(SqlState::WrongObjectType, message));
         };
         let is_stricter = self.change_domain(Arc::make_mut(domain), alteration)?;
-        let tables = self.catalog.tables.iter().filter_map(|table| with_type(table, &def));
+        let tables = self.catalog.tables.iter().filter_map(|table| with_altered_type(table, &def));
         let mut tables: Vec<TableDef> = tables.collect();
         let put = SchemaOp::PutType(def.into());
         let Some(checked) = tables.pop_if(|_| is_stricter) else {
             let altered = tables.into_iter().map(|table| SchemaOp::AlterTable(table.into()));
-            return Ok(SchemaOp::of([put].into_iter().chain(altered).collect()));
+            return Ok(SchemaOp::batch([put].into_iter().chain(altered).collect()));
         };
         if !tables.is_empty() {
             return Err(SqlError::unsupported(
@@ -39,10 +39,10 @@ impl Resolver<'_> {
             )
             .with_hint("Add a CHECK constraint to each table."));
         }
-        let mut draft = Draft::new(checked);
-        draft.checks_rows = true;
-        draft.others.push(put);
-        draft.finish(self).map(Some)
+        let mut builder = TableBuilder::new(checked);
+        builder.needs_validation = true;
+        builder.related_ops.push(put);
+        builder.finish(self).map(Some)
     }
 
     /// Applies an `ALTER DOMAIN` action. Returns whether the domain became stricter, so that
@@ -65,7 +65,7 @@ impl Resolver<'_> {
                 let message =
                     format!("constraint \"{name}\" of domain \"{}\" does not exist", domain.name);
                 match domain.checks.iter().position(|check| check.name == *name) {
-                    Some(at) => drop(domain.checks.remove(at)),
+                    Some(index) => drop(domain.checks.remove(index)),
                     None if *if_exists => self.skip(SqlState::SuccessfulCompletion, message),
                     None => return Err(SqlError::new(SqlState::UndefinedObject, message)),
                 }
@@ -93,7 +93,7 @@ impl Resolver<'_> {
             None => choose_name(domain, "", "check", is_free),
         };
         let (id, condition, calls) =
-            (ConstraintId(self.draw_oid()), condition.clone(), calls.clone());
+            (ConstraintId(self.allocate_oid()), condition.clone(), calls.clone());
         checks.push(CheckDef { id, name, condition, calls, is_validated: true });
         checks.sort_by(|a, b| a.name.cmp(&b.name));
         Ok(())
@@ -103,7 +103,7 @@ impl Resolver<'_> {
 fn rename_check(domain: &mut DomainDef, from: &str, to: &str) -> SqlResult<()> {
     check_name(to)?;
     let position = |name: &str| domain.checks.iter().position(|check| check.name == name);
-    let Some(at) = position(from) else {
+    let Some(index) = position(from) else {
         let message = format!("constraint \"{from}\" for domain {} does not exist", domain.name);
         return Err(SqlError::new(SqlState::UndefinedObject, message));
     };
@@ -111,7 +111,7 @@ fn rename_check(domain: &mut DomainDef, from: &str, to: &str) -> SqlResult<()> {
         let message = format!("constraint \"{to}\" for domain {} already exists", domain.name);
         return Err(SqlError::new(SqlState::DuplicateObject, message));
     }
-    to.clone_into(&mut domain.checks[at].name);
+    to.clone_into(&mut domain.checks[index].name);
     domain.checks.sort_by(|a, b| a.name.cmp(&b.name));
     Ok(())
 }

@@ -12,9 +12,9 @@ use basalt_types::schema::{
     ColumnDef, ColumnIndex, ForeignKeyDef, RelationKind, TableDef, TableRef,
 };
 
-use super::constraints::free_name;
-use super::drop::shown;
-use super::table_builder::Draft;
+use super::constraints::check_constraint_name;
+use super::drop::describe_relation;
+use super::table_builder::TableBuilder;
 use super::{ForeignKeyRequest, ObjectName, Resolver};
 use crate::catalog::Access;
 
@@ -27,7 +27,7 @@ impl Resolver<'_> {
         request: &ForeignKeyRequest,
     ) -> SqlResult<Option<TableDef>> {
         let name = match &request.name {
-            Some(name) => free_name(table, name)?,
+            Some(name) => check_constraint_name(table, name)?,
             None => {
                 let columns: Vec<&str> =
                     request.columns.iter().map(|c| &*table.columns[usize::from(*c)].name).collect();
@@ -44,18 +44,22 @@ impl Resolver<'_> {
         let (referenced, index) = referenced_key(parent, request)?;
         if parent.constraints.deferrable.contains(&index) {
             let is_primary = index == parent.primary_key_id;
-            let what = if is_primary { "primary key" } else { "unique constraint" };
-            let message =
-                format!("cannot use a deferrable {what} for referenced table \"{}\"", parent.name);
+            let description = if is_primary { "primary key" } else { "unique constraint" };
+            let message = format!(
+                "cannot use a deferrable {description} for referenced table \"{}\"",
+                parent.name
+            );
             return Err(SqlError::new(SqlState::ObjectNotInPrerequisiteState, message));
         }
         let columns = request.columns.iter().zip(&referenced);
-        for (own, theirs) in columns {
-            let column = |table: &TableDef, at: ColumnIndex| table.columns[usize::from(at)].clone();
-            check_types(&name, &column(table, *own), &column(parent, *theirs))?;
+        for (own, parent_column) in columns {
+            let column = |table: &TableDef, position: ColumnIndex| {
+                table.columns[usize::from(position)].clone()
+            };
+            check_types(&name, &column(table, *own), &column(parent, *parent_column))?;
         }
         let key = ForeignKeyDef {
-            id: ConstraintId(self.draw_oid()),
+            id: ConstraintId(self.allocate_oid()),
             name,
             columns: request.columns.clone(),
             references: parent.id,
@@ -83,13 +87,13 @@ impl Resolver<'_> {
             let message = format!("referenced relation \"{}\" is not a table", table.name);
             return Err(SqlError::new(SqlState::WrongObjectType, message));
         }
-        self.catalog.check(self.by, Access::Read(table))?;
+        self.catalog.check(self.requester, Access::Read(table))?;
         Ok(TableDef { version: self.version, ..TableDef::clone(table) })
     }
 
     /// Returns the foreign keys of other tables that reference the unique `index` of `table`, each
     /// with its own table.
-    pub(super) fn keys_that_need<'t>(
+    pub(super) fn dependent_foreign_keys<'t>(
         &'t self,
         table: &'t TableDef,
         index: IndexId,
@@ -108,72 +112,83 @@ impl Resolver<'_> {
     /// Drops the foreign keys that depend on a unique index that is being dropped. Without
     /// `cascade`, fails with 2BP01 if another table has such a key. The two strings describe the
     /// dropped object and its index in that error.
-    pub(super) fn free_index(
+    pub(super) fn drop_dependent_foreign_keys(
         &mut self,
-        draft: &mut Draft,
+        builder: &mut TableBuilder,
         index: IndexId,
-        (what, on): (&str, &str),
+        (description, on): (&str, &str),
         cascade: bool,
     ) -> SqlResult<()> {
-        let table = &draft.table;
+        let table = &builder.table;
         let needed: Vec<(TableId, ConstraintId, String)> = self
-            .keys_that_need(table, index)
+            .dependent_foreign_keys(table, index)
             .map(|(child, key)| {
-                (child.id, key.id, format!("constraint {} on {}", key.name, shown(child)))
+                (
+                    child.id,
+                    key.id,
+                    format!("constraint {} on {}", key.name, describe_relation(child)),
+                )
             })
             .collect();
         if !cascade && let Some((_, _, key)) = needed.first() {
-            let message = format!("cannot drop {what} because other objects depend on it");
+            let message = format!("cannot drop {description} because other objects depend on it");
             return Err(SqlError::new(SqlState::DependentObjectsStillExist, message)
                 .with_detail(format!("{key} depends on {on}"))
                 .with_hint("Use DROP ... CASCADE to drop the dependent objects too."));
         }
-        for (child, key, shown) in needed {
-            let message = format!("drop cascades to {shown}");
+        for (child, key, key_description) in needed {
+            let message = format!("drop cascades to {key_description}");
             self.notices.push(SqlError::new(SqlState::SuccessfulCompletion, message));
-            let Some(known) = self.catalog.tables.get(child) else { continue };
-            let known = draft.other(child).cloned().unwrap_or_else(|| TableDef::clone(known));
-            let mut without = TableDef { version: self.version, ..known };
+            let Some(existing) = self.catalog.tables.get(child) else { continue };
+            let existing =
+                builder.related_table(child).cloned().unwrap_or_else(|| TableDef::clone(existing));
+            let mut without = TableDef { version: self.version, ..existing };
             without.constraints.foreign_keys.retain(|other| other.id != key);
-            let refers = |key: &ForeignKeyDef| key.references == draft.table.id;
+            let refers = |key: &ForeignKeyDef| key.references == builder.table.id;
             if !without.constraints.foreign_keys.iter().any(refers) {
-                draft.table.constraints.referenced_by.retain(|other| *other != child);
+                builder.table.constraints.referenced_by.retain(|other| *other != child);
             }
-            draft.change_other(Some(without));
+            builder.alter_related_table(Some(without));
         }
-        let before = draft.table.constraints.foreign_keys.clone();
-        let id = draft.table.id;
-        let own = &mut draft.table.constraints.foreign_keys;
+        let before = builder.table.constraints.foreign_keys.clone();
+        let id = builder.table.id;
+        let own = &mut builder.table.constraints.foreign_keys;
         own.retain(|key| (key.references, key.index) != (id, index));
-        self.forget_references(draft, &before);
+        self.remove_back_references(builder, &before);
         Ok(())
     }
 
     /// Removes the table from the `referenced_by` list of every table that it no longer references.
     /// `before` holds its previous foreign keys.
-    pub(super) fn forget_references(&self, draft: &mut Draft, before: &[ForeignKeyDef]) {
-        let id = draft.table.id;
-        let now = draft.table.constraints.foreign_keys.clone();
+    pub(super) fn remove_back_references(
+        &self,
+        builder: &mut TableBuilder,
+        before: &[ForeignKeyDef],
+    ) {
+        let id = builder.table.id;
+        let now = builder.table.constraints.foreign_keys.clone();
         if now.iter().all(|key| key.references != id) {
-            draft.table.constraints.referenced_by.retain(|other| *other != id);
+            builder.table.constraints.referenced_by.retain(|other| *other != id);
         }
-        self.without_reference(id, before, &now).into_iter().for_each(|parent| {
-            draft.change_other(Some(parent));
+        self.parents_without_back_reference(id, before, &now).into_iter().for_each(|parent| {
+            builder.alter_related_table(Some(parent));
         });
     }
 
     /// Returns new definitions, without the back-reference to `child`, for the tables that the keys
     /// in `before` reference but the keys in `now` do not.
-    pub(super) fn without_reference(
+    pub(super) fn parents_without_back_reference(
         &self,
         child: TableId,
         before: &[ForeignKeyDef],
         now: &[ForeignKeyDef],
     ) -> Vec<TableDef> {
-        let left: BTreeSet<TableId> = now.iter().map(|key| key.references).collect();
-        let gone: BTreeSet<TableId> = before.iter().map(|key| key.references).collect();
-        let gone = gone.into_iter().filter(|parent| !left.contains(parent) && *parent != child);
-        let parents = gone.filter_map(|parent| self.catalog.tables.get(parent));
+        let remaining: BTreeSet<TableId> = now.iter().map(|key| key.references).collect();
+        let unreferenced: BTreeSet<TableId> = before.iter().map(|key| key.references).collect();
+        let unreferenced = unreferenced
+            .into_iter()
+            .filter(|parent| !remaining.contains(parent) && *parent != child);
+        let parents = unreferenced.filter_map(|parent| self.catalog.tables.get(parent));
         let without = parents.map(|parent| {
             let mut parent = TableDef { version: self.version, ..TableDef::clone(parent) };
             parent.constraints.referenced_by.retain(|other| *other != child);
@@ -240,17 +255,17 @@ pub(super) fn key_class(ty: SqlType) -> SqlType {
 }
 
 /// Fails with 42804 unless the referencing and referenced columns have the same key encoding.
-fn check_types(key: &str, own: &ColumnDef, theirs: &ColumnDef) -> SqlResult<()> {
-    if key_class(own.ty) == key_class(theirs.ty) {
+fn check_types(key: &str, own: &ColumnDef, parent_column: &ColumnDef) -> SqlResult<()> {
+    if key_class(own.ty) == key_class(parent_column.ty) {
         return Ok(());
     }
     let message = format!("foreign key constraint \"{key}\" cannot be implemented");
     Err(SqlError::new(SqlState::DatatypeMismatch, message).with_detail(format!(
         "Key columns \"{}\" and \"{}\" are of incompatible types: {} and {}.",
         own.name,
-        theirs.name,
+        parent_column.name,
         own.ty.info().sql_name,
-        theirs.ty.info().sql_name
+        parent_column.ty.info().sql_name
     )))
 }
 
@@ -260,12 +275,12 @@ pub fn check_truncated(
     tables: &[ObjectName],
     find: impl Fn(TableId) -> Option<TableRef>,
 ) -> SqlResult<()> {
-    let is_left = |child: &TableRef| {
+    let is_not_truncated = |child: &TableRef| {
         !tables.iter().any(|t| (&t.schema, &t.name) == (&child.schema, &child.name))
     };
     let mut children = table.constraints.referenced_by.iter().filter_map(|child| find(*child));
-    let Some(left) = children.find(is_left) else { return Ok(()) };
-    let (child, parent) = (&left.name, &table.name);
+    let Some(remaining) = children.find(is_not_truncated) else { return Ok(()) };
+    let (child, parent) = (&remaining.name, &table.name);
     let message = "cannot truncate a table referenced in a foreign key constraint";
     Err(SqlError::new(SqlState::FeatureNotSupported, message)
         .with_detail(format!("Table \"{child}\" references \"{parent}\"."))

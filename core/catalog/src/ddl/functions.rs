@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use basalt_base::codec::{CodecResult, Reader, Writer};
 use basalt_base::{SqlError, SqlResult, SqlState, UserId, Wire};
-use basalt_types::function_def::{FunctionDef, Returns};
+use basalt_types::function_def::{FunctionDef, FunctionReturn};
 
 use super::{Resolver, SchemaOp, check_name};
 use crate::catalog::Access;
@@ -66,15 +66,15 @@ impl Resolver<'_> {
     ) -> SqlResult<Option<SchemaOp>> {
         let catalog = self.catalog;
         let namespace = catalog.namespaces.require(&def.schema)?;
-        catalog.check(self.by, Access::CreateIn(namespace))?;
+        catalog.check(self.requester, Access::CreateIn(namespace))?;
         check_name(&def.name)?;
-        let mut known = catalog.functions.named(&def.schema, &def.name);
-        let known = known.find(|known| known.types() == def.types());
-        let (oid, owner) = match known {
-            Some(known) if or_replace => {
-                catalog.check(self.by, Access::OwnFunction(known))?;
-                check_replaceable(known, def)?;
-                (known.oid, known.owner)
+        let mut existing = catalog.functions.named(&def.schema, &def.name);
+        let existing = existing.find(|existing| existing.types() == def.types());
+        let (oid, owner) = match existing {
+            Some(existing) if or_replace => {
+                catalog.check(self.requester, Access::OwnFunction(existing))?;
+                check_replaceable(existing, def)?;
+                (existing.oid, existing.owner)
             }
             Some(_) => {
                 let message =
@@ -83,36 +83,40 @@ impl Resolver<'_> {
             }
             // The owner is the requesting user, because `def.owner` may come from a plan that was
             // cached for another user.
-            None => (self.draw_oid(), self.by),
+            None => (self.allocate_oid(), self.requester),
         };
         let def = FunctionDef { oid, owner, version: self.version, ..def.clone() };
         Ok(Some(SchemaOp::PutFunction(def.into())))
     }
 
-    pub(super) fn own_functions(&self, oids: &[u32], owner: UserId) -> SqlResult<Option<SchemaOp>> {
-        self.check_may_give_to(owner)?;
+    pub(super) fn alter_functions_owner(
+        &self,
+        oids: &[u32],
+        owner: UserId,
+    ) -> SqlResult<Option<SchemaOp>> {
+        self.check_can_assign_owner(owner)?;
         let mut ops = Vec::with_capacity(oids.len());
         for def in oids.iter().filter_map(|oid| self.catalog.functions.by_oid(*oid)) {
-            self.catalog.check(self.by, Access::OwnFunction(def))?;
+            self.catalog.check(self.requester, Access::OwnFunction(def))?;
             let def = FunctionDef { owner, version: self.version, ..FunctionDef::clone(def) };
             ops.push(SchemaOp::PutFunction(def.into()));
         }
-        Ok(SchemaOp::of(ops))
+        Ok(SchemaOp::batch(ops))
     }
 }
 
 /// Checks that `CREATE OR REPLACE` keeps the function's return type and parameter names and removes
 /// no parameter defaults. Fails with 42P13 otherwise.
-fn check_replaceable(known: &FunctionDef, new: &FunctionDef) -> SqlResult<()> {
+fn check_replaceable(existing: &FunctionDef, new: &FunctionDef) -> SqlResult<()> {
     let invalid = |message: String| {
         Err(SqlError::new(SqlState::InvalidFunctionDefinition, message)
-            .with_hint(format!("Use DROP FUNCTION {} first.", known.signature())))
+            .with_hint(format!("Use DROP FUNCTION {} first.", existing.signature())))
     };
-    let shape = |returns: &Returns| (returns.is_set, returns.ty, returns.columns.clone());
-    if shape(&known.returns) != shape(&new.returns) {
+    let shape = |returns: &FunctionReturn| (returns.is_set, returns.ty, returns.columns.clone());
+    if shape(&existing.returns) != shape(&new.returns) {
         return invalid("cannot change return type of existing function".into());
     }
-    for (old, new) in known.parameters.iter().zip(&new.parameters) {
+    for (old, new) in existing.parameters.iter().zip(&new.parameters) {
         if !old.name.is_empty() && old.name != new.name {
             return invalid(format!("cannot change name of input parameter \"{}\"", old.name));
         }

@@ -73,25 +73,26 @@ use basalt_types::user_type::TypeDef;
 use bytes::Bytes;
 
 pub use comments::{
-    Comment, CommentRequest, Commented, Comments, PG_AUTHID, PG_CLASS, PG_CONSTRAINT, PG_DATABASE,
-    PG_EXTENSION, PG_NAMESPACE, PG_PROC, PG_TYPE,
+    Comment, CommentRequest, CommentTarget, Comments, PG_AUTHID, PG_CLASS, PG_CONSTRAINT,
+    PG_DATABASE, PG_EXTENSION, PG_NAMESPACE, PG_PROC, PG_TYPE,
 };
 pub use constraints::{
-    condition_of, generated_from, generation_of, not_null_check, not_null_column, parts_of_column,
-    with_columns,
+    check_condition, column_dependents, dependent_generated_columns, generation_expr,
+    not_null_check, not_null_column, remap_columns,
 };
 pub use drop::needed_by_constraint;
 pub use foreign_keys::check_truncated;
 pub use functions::Functions;
-pub use global_validation::RowCheck;
+pub use global_validation::GlobalValidation;
 pub use namespaces::{Namespace, Namespaces};
-pub use pending_drop::{DROPPED_PREFIX, can_set_aside};
+pub use pending_drop::{DROPPED_PREFIX, can_defer_drop_column};
 pub use request::{
     AddedColumn, AlterSequenceRequest, AlterTableRequest, CheckRequest, ColumnSequence,
-    ConstraintRequest, CreateDomainRequest, CreateIndexRequest, CreateSequenceRequest,
-    CreateTableRequest, CreateViewRequest, DdlRequest, DistributionRequest, DomainAlteration,
-    DropRequest, ForeignKeyRequest, IndexExpression, IndexKeyRequest, NamespaceAlteration, NewType,
-    ObjectName, OwnedBy, TableAlteration, TypeAlteration, UniqueRequest, ViewAfter,
+    ColumnTypeChange, ConstraintRequest, CreateDomainRequest, CreateIndexRequest,
+    CreateSequenceRequest, CreateTableRequest, CreateViewRequest, DdlRequest, DependentView,
+    DistributionRequest, DomainAlteration, DropRequest, ForeignKeyRequest, IndexExpression,
+    IndexKeyRequest, NamespaceAlteration, ObjectName, OwnedBy, TableAlteration, TypeAlteration,
+    UniqueRequest,
 };
 pub use resolve::Resolver;
 pub use tables::{Relation, Tables};
@@ -125,9 +126,9 @@ pub enum SchemaOp {
     Truncate(TableId),
     /// Synchronizes a shard to exactly these tables: drops all others, creates missing ones and
     /// updates changed definitions.
-    Everything(Vec<TableRef>),
+    FullSchema(Vec<TableRef>),
     /// Applies several changes atomically and in order. Batches are never nested.
-    Several(Vec<SchemaOp>),
+    Batch(Vec<SchemaOp>),
     /// Creates or updates a schema. Affects only the catalog.
     PutNamespace(Namespace),
     /// Drops an empty schema. Affects only the catalog.
@@ -144,23 +145,23 @@ pub enum SchemaOp {
     PutComment(Comment),
     /// Creates the shadow copy and the sequences that a following backfill uses. They exist only on
     /// the shards and not yet in the catalog.
-    Prepare(Vec<TableRef>),
+    PrepareCopy(Vec<TableRef>),
     /// Blocks writes to the table until [`SchemaOp::SwapInCopy`] is applied or the schema change is
     /// aborted.
-    Close(TableId),
+    BlockWrites(TableId),
     /// Gives the table this definition and replaces its rows with those of the shadow copy.
-    TakeCopy {
+    SwapInCopy {
         table: TableRef,
         copy: TableId,
     },
     /// Installs a new definition that requires validating or rewriting existing rows. The shard's
     /// leader does that work before it appends the change, and may reject the change.
-    ChangeRows(Box<RowChange>),
+    Backfill(Box<BackfillSpec>),
     /// Validates constraints across replica sets, and is a no-op on a shard. Once every shard has
     /// applied it, the ring leader scans the rows of all replica sets. The constraints are already
     /// enforced for new writes. If an existing row violates one, the change is aborted and the new
     /// constraints are dropped.
-    CheckRows(Box<RowCheck>),
+    ValidateGlobally(Box<GlobalValidation>),
     /// Runs changes sequentially, committing each before the next begins. If one is rejected, the
     /// earlier ones remain in effect. This variant is never nested and never appears in a shard's
     /// log.
@@ -169,7 +170,7 @@ pub enum SchemaOp {
 
 /// Describes how a table's existing rows are validated or rewritten for a new definition.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct RowChange {
+pub struct BackfillSpec {
     /// The new definition, whose constraints the rows must satisfy.
     pub table: TableRef,
     /// The shadow copy that receives the rewritten rows and then replaces the table, or `None` if
@@ -188,20 +189,20 @@ pub struct RowChange {
     pub is_staged: bool,
     /// Whether rows may move to other replica sets. If so, each replica set fills its copy from all
     /// of them.
-    pub gathers: bool,
+    pub redistributes: bool,
 }
 
 impl SchemaOp {
     /// Combines changes into one atomic change. Returns `None` if `ops` is empty.
-    pub fn of(mut ops: Vec<SchemaOp>) -> Option<SchemaOp> {
-        if ops.len() > 1 { Some(SchemaOp::Several(ops)) } else { ops.pop() }
+    pub fn batch(mut ops: Vec<SchemaOp>) -> Option<SchemaOp> {
+        if ops.len() > 1 { Some(SchemaOp::Batch(ops)) } else { ops.pop() }
     }
 
     /// Returns the table definition that this change installs in the catalog, if any.
-    pub fn puts_table(&self) -> Option<&TableRef> {
+    pub fn new_definition(&self) -> Option<&TableRef> {
         match self {
-            SchemaOp::ChangeRows(change) if !change.is_staged => Some(&change.table),
-            SchemaOp::TakeCopy { table, .. }
+            SchemaOp::Backfill(change) if !change.is_staged => Some(&change.table),
+            SchemaOp::SwapInCopy { table, .. }
             | SchemaOp::CreateTable(table)
             | SchemaOp::AlterTable(table)
             | SchemaOp::CreateIndex { table, .. } => Some(table),
@@ -213,35 +214,35 @@ impl SchemaOp {
     pub fn replaces_rows(&self) -> Option<TableId> {
         match self {
             SchemaOp::DropTable(table) | SchemaOp::Truncate(table) => Some(*table),
-            SchemaOp::ChangeRows(change) => change.copy.map(|_| change.table.id),
+            SchemaOp::Backfill(change) => change.copy.map(|_| change.table.id),
             _ => None,
         }
     }
 
     /// Returns the members of a batch, or this change alone if it is not a batch.
-    pub fn each(&self) -> &[SchemaOp] {
+    pub fn ops(&self) -> &[SchemaOp] {
         match self {
-            SchemaOp::Several(ops) => ops,
+            SchemaOp::Batch(ops) => ops,
             one => std::slice::from_ref(one),
         }
     }
 
     /// Returns the backfill that must complete before this change can be appended to a shard's log,
     /// if any.
-    pub fn row_change(&self) -> Option<&RowChange> {
-        self.each().iter().find_map(|op| match op {
-            SchemaOp::ChangeRows(change) => Some(&**change),
+    pub fn backfill(&self) -> Option<&BackfillSpec> {
+        self.ops().iter().find_map(|op| match op {
+            SchemaOp::Backfill(change) => Some(&**change),
             _ => None,
         })
     }
 
     /// Returns whether this change contains a [`SchemaOp::BlockWrites`].
-    pub fn closes_table(&self) -> bool {
-        self.each().iter().any(|op| matches!(op, SchemaOp::Close(_)))
+    pub fn blocks_writes(&self) -> bool {
+        self.ops().iter().any(|op| matches!(op, SchemaOp::BlockWrites(_)))
     }
 
     /// Returns whether shards have any work to do for this change, as opposed to only the catalog.
-    pub fn concerns_shards(&self) -> bool {
+    pub fn affects_shards(&self) -> bool {
         let is_for_catalog = |op: &SchemaOp| {
             matches!(
                 op,
@@ -254,13 +255,13 @@ impl SchemaOp {
                     | SchemaOp::PutComment(_)
             )
         };
-        !self.each().iter().all(is_for_catalog)
+        !self.ops().iter().all(is_for_catalog)
     }
 
     /// Returns whether this change drops or truncates a table.
-    fn loses_rows(&self) -> bool {
+    fn is_destructive(&self) -> bool {
         let loses = |op: &SchemaOp| matches!(op, SchemaOp::DropTable(_) | SchemaOp::Truncate(_));
-        self.each().iter().any(loses)
+        self.ops().iter().any(loses)
     }
 }
 
@@ -310,10 +311,10 @@ impl SchemaChange {
 pub struct PendingDdl {
     /// The log index of the request's ring entry, which the session uses to wait for the result.
     pub ticket: LogIndex,
-    pub by: UserId,
+    pub requester: UserId,
     pub change: SchemaChange,
     /// The remaining stages, in order. The first one starts when this change commits.
-    pub next: Vec<SchemaOp>,
+    pub next_stages: Vec<SchemaOp>,
     /// The notices to send to the client when the change completes.
     pub notices: Vec<SqlError>,
 }
@@ -322,7 +323,7 @@ impl PendingDdl {
     /// Returns whether the change can still be aborted on every shard, which is the case unless it
     /// drops or truncates a table.
     pub fn can_abort(&self) -> bool {
-        !self.change.op.loses_rows()
+        !self.change.op.is_destructive()
     }
 }
 
@@ -330,7 +331,7 @@ impl PendingDdl {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct QueuedDdl {
     pub ticket: LogIndex,
-    pub by: UserId,
+    pub requester: UserId,
     pub request: DdlRequest,
 }
 
@@ -354,7 +355,7 @@ pub enum DdlStatus {
     Decided,
     /// The result is unknown because it may have been evicted from the bounded list of finished
     /// changes.
-    Forgotten,
+    Expired,
 }
 
 /// The ring's schema change state: the change in progress, the queue and recent results.
@@ -368,7 +369,7 @@ pub struct DdlState {
 }
 
 impl DdlState {
-    fn may_have_forgotten(&self, ticket: LogIndex) -> bool {
+    fn may_have_expired(&self, ticket: LogIndex) -> bool {
         let is_full = self.finished.len() >= FINISHED_MAX;
         is_full && self.finished.front().is_some_and(|(oldest, _)| ticket < *oldest)
     }
@@ -383,7 +384,7 @@ impl DdlState {
         }
         match self.finished.iter().find(|(t, _)| *t == ticket) {
             Some((_, result)) => DdlStatus::Finished(result.clone()),
-            None if self.may_have_forgotten(ticket) => DdlStatus::Forgotten,
+            None if self.may_have_expired(ticket) => DdlStatus::Expired,
             None => DdlStatus::Decided,
         }
     }
@@ -434,11 +435,11 @@ impl fmt::Display for SchemaOp {
                 write!(f, "create index {index} of {}", table.name)
             }
             SchemaOp::Truncate(id) => write!(f, "truncate {id}"),
-            SchemaOp::Everything(tables) => {
+            SchemaOp::FullSchema(tables) => {
                 let names: Vec<&str> = tables.iter().map(|t| t.name.as_str()).collect();
                 write!(f, "full schema: {}", names.join(" "))
             }
-            SchemaOp::Several(ops) => {
+            SchemaOp::Batch(ops) => {
                 let ops: Vec<String> = ops.iter().map(SchemaOp::to_string).collect();
                 f.write_str(&ops.join(", "))
             }
@@ -449,11 +450,13 @@ impl fmt::Display for SchemaOp {
             SchemaOp::PutFunction(def) => write!(f, "function {}", def.name),
             SchemaOp::DropFunction(oid) => write!(f, "drop function {oid}"),
             SchemaOp::PutComment(comment) => write!(f, "comment on {}", comment.oid),
-            SchemaOp::Prepare(tables) => write!(f, "prepare {} tables", tables.len()),
-            SchemaOp::ChangeRows(change) => write!(f, "backfill {}", change.table.name),
-            SchemaOp::Close(id) => write!(f, "block writes to table {id}"),
-            SchemaOp::TakeCopy { table, .. } => write!(f, "swap in rewritten table {}", table.name),
-            SchemaOp::CheckRows(check) => {
+            SchemaOp::PrepareCopy(tables) => write!(f, "prepare {} tables", tables.len()),
+            SchemaOp::Backfill(change) => write!(f, "backfill {}", change.table.name),
+            SchemaOp::BlockWrites(id) => write!(f, "block writes to table {id}"),
+            SchemaOp::SwapInCopy { table, .. } => {
+                write!(f, "swap in rewritten table {}", table.name)
+            }
+            SchemaOp::ValidateGlobally(check) => {
                 write!(f, "validate constraints of table {}", check.table)
             }
             SchemaOp::Stages(stages) => write!(f, "{} changes", stages.len()),
@@ -486,12 +489,12 @@ impl Wire for SchemaOp {
                 tag(4);
                 id.write(w);
             }
-            SchemaOp::Everything(tables) => {
+            SchemaOp::FullSchema(tables) => {
                 tag(5);
                 tables.write(w);
             }
-            SchemaOp::Several(ops) => {
-                tag(SEVERAL);
+            SchemaOp::Batch(ops) => {
+                tag(BATCH_TAG);
                 ops.write(w);
             }
             SchemaOp::PutNamespace(namespace) => {
@@ -502,11 +505,11 @@ impl Wire for SchemaOp {
                 tag(8);
                 id.write(w);
             }
-            SchemaOp::Prepare(tables) => {
+            SchemaOp::PrepareCopy(tables) => {
                 tag(9);
                 tables.write(w);
             }
-            SchemaOp::ChangeRows(change) => {
+            SchemaOp::Backfill(change) => {
                 tag(10);
                 change.write(w);
             }
@@ -518,11 +521,11 @@ impl Wire for SchemaOp {
                 tag(13);
                 oid.write(w);
             }
-            SchemaOp::Close(id) => {
+            SchemaOp::BlockWrites(id) => {
                 tag(14);
                 id.write(w);
             }
-            SchemaOp::TakeCopy { table, copy } => {
+            SchemaOp::SwapInCopy { table, copy } => {
                 tag(15);
                 table.write(w);
                 copy.write(w);
@@ -539,19 +542,19 @@ impl Wire for SchemaOp {
                 tag(18);
                 oid.write(w);
             }
-            SchemaOp::CheckRows(check) => {
+            SchemaOp::ValidateGlobally(check) => {
                 tag(19);
                 check.write(w);
             }
             SchemaOp::Stages(stages) => {
-                tag(STAGES);
+                tag(STAGES_TAG);
                 stages.write(w);
             }
         }
     }
     fn read(r: &mut Reader) -> CodecResult<Self> {
         match r.u8()? {
-            SEVERAL => Ok(SchemaOp::Several(r.list(|r| {
+            BATCH_TAG => Ok(SchemaOp::Batch(r.list(|r| {
                 let tag = r.u8()?;
                 SchemaOp::read_one(tag, r)
             })?)),
@@ -561,9 +564,9 @@ impl Wire for SchemaOp {
 }
 
 /// The encoding tag of [`SchemaOp::Batch`].
-const SEVERAL: u8 = 6;
+const BATCH_TAG: u8 = 6;
 /// The encoding tag of [`SchemaOp::Stages`]. The decoder does not accept it.
-const STAGES: u8 = 11;
+const STAGES_TAG: u8 = 11;
 
 impl SchemaOp {
     /// Decodes a single change with the given tag. Rejects a batch, because batches are never
@@ -575,19 +578,19 @@ impl SchemaOp {
             2 => SchemaOp::AlterTable(Wire::read(r)?),
             3 => SchemaOp::CreateIndex { table: Wire::read(r)?, index: Wire::read(r)? },
             4 => SchemaOp::Truncate(Wire::read(r)?),
-            5 => SchemaOp::Everything(Wire::read(r)?),
+            5 => SchemaOp::FullSchema(Wire::read(r)?),
             7 => SchemaOp::PutNamespace(Wire::read(r)?),
             8 => SchemaOp::DropNamespace(Wire::read(r)?),
-            9 => SchemaOp::Prepare(Wire::read(r)?),
-            10 => SchemaOp::ChangeRows(Wire::read(r)?),
+            9 => SchemaOp::PrepareCopy(Wire::read(r)?),
+            10 => SchemaOp::Backfill(Wire::read(r)?),
             12 => SchemaOp::PutType(Wire::read(r)?),
             13 => SchemaOp::DropType(Wire::read(r)?),
-            14 => SchemaOp::Close(Wire::read(r)?),
-            15 => SchemaOp::TakeCopy { table: Wire::read(r)?, copy: Wire::read(r)? },
+            14 => SchemaOp::BlockWrites(Wire::read(r)?),
+            15 => SchemaOp::SwapInCopy { table: Wire::read(r)?, copy: Wire::read(r)? },
             16 => SchemaOp::PutComment(Wire::read(r)?),
             17 => SchemaOp::PutFunction(Wire::read(r)?),
             18 => SchemaOp::DropFunction(Wire::read(r)?),
-            19 => SchemaOp::CheckRows(Wire::read(r)?),
+            19 => SchemaOp::ValidateGlobally(Wire::read(r)?),
             tag => return r.unknown_tag(tag),
         })
     }
@@ -616,7 +619,15 @@ impl Wire for DdlResult {
 }
 
 wire_struct!(SchemaChange { previous, version, op });
-wire_struct!(PendingDdl { ticket, by, change, next, notices });
-wire_struct!(RowChange { table, copy, columns, sequences, foreign_keys, is_staged, gathers });
-wire_struct!(QueuedDdl { ticket, by, request });
+wire_struct!(PendingDdl { ticket, requester, change, next_stages, notices });
+wire_struct!(BackfillSpec {
+    table,
+    copy,
+    columns,
+    sequences,
+    foreign_keys,
+    is_staged,
+    redistributes
+});
+wire_struct!(QueuedDdl { ticket, requester, request });
 wire_struct!(DdlState { pending, queue, finished });

@@ -14,41 +14,41 @@ use crate::catalog::Catalog;
 
 /// Allocates relation names in one schema, avoiding both existing relations and the names that the
 /// current statement has already used.
-pub(super) struct Names<'a> {
+pub(super) struct NameAllocator<'a> {
     tables: &'a Tables,
     schema: &'a str,
-    own: BTreeSet<String>,
+    reserved: BTreeSet<String>,
 }
 
-impl<'a> Names<'a> {
-    pub fn new(tables: &'a Tables, schema: &'a str) -> Names<'a> {
-        Names { tables, schema, own: BTreeSet::new() }
+impl<'a> NameAllocator<'a> {
+    pub fn new(tables: &'a Tables, schema: &'a str) -> NameAllocator<'a> {
+        NameAllocator { tables, schema, reserved: BTreeSet::new() }
     }
 
     fn is_free(&self, name: &str) -> bool {
-        self.tables.relation(self.schema, name).is_none() && !self.own.contains(name)
+        self.tables.relation(self.schema, name).is_none() && !self.reserved.contains(name)
     }
 
     /// Validates and reserves an explicit name. Fails with 42P07 if it is taken.
-    pub fn take(&mut self, name: &str) -> SqlResult<String> {
+    pub fn claim(&mut self, name: &str) -> SqlResult<String> {
         check_name(name)?;
         if !self.is_free(name) {
             return Err(duplicate_relation(name));
         }
-        self.own.insert(name.to_owned());
+        self.reserved.insert(name.to_owned());
         Ok(name.to_owned())
     }
 
     /// Marks a name as taken without checking it.
     pub fn reserve(&mut self, name: &str) {
-        self.own.insert(name.to_owned());
+        self.reserved.insert(name.to_owned());
     }
 
     /// Reserves and returns the first unused name among `table_columns_label`, `…_label1`,
     /// `…_label2`, …
     pub fn choose(&mut self, table: &str, columns: &str, label: &str) -> String {
         let name = choose_name(table, columns, label, |name| self.is_free(name));
-        self.own.insert(name.clone());
+        self.reserved.insert(name.clone());
         name
     }
 }
@@ -72,16 +72,16 @@ pub(super) fn choose_name(
 /// like PostgreSQL's `makeObjectName`.
 fn object_name(table: &str, columns: &str, label: &str) -> String {
     let separators = if columns.is_empty() { 1 } else { 2 };
-    let room = NAME_BYTES_MAX - label.len() - separators;
+    let available = NAME_BYTES_MAX - label.len() - separators;
     let (mut first, mut second) = (table.len(), columns.len());
-    while first + second > room {
+    while first + second > available {
         if first > second {
             first -= 1;
         } else {
             second -= 1;
         }
     }
-    let (table, columns) = (cut(table, first), cut(columns, second));
+    let (table, columns) = (truncate(table, first), truncate(columns, second));
     if columns.is_empty() {
         format!("{table}_{label}")
     } else {
@@ -90,7 +90,7 @@ fn object_name(table: &str, columns: &str, label: &str) -> String {
 }
 
 /// Truncates `text` to at most `len` bytes at a character boundary.
-fn cut(text: &str, mut len: usize) -> &str {
+fn truncate(text: &str, mut len: usize) -> &str {
     while !text.is_char_boundary(len) {
         len -= 1;
     }
@@ -104,12 +104,12 @@ impl Catalog {
     /// `42P07` for the first duplicate.
     pub fn check_names<'o>(&self, ops: impl Iterator<Item = &'o SchemaOp>) -> SqlResult<()> {
         let mut tables = self.tables.clone();
-        for op in ops.flat_map(SchemaOp::each) {
+        for op in ops.flat_map(SchemaOp::ops) {
             if let SchemaOp::DropTable(id) = op {
                 tables.remove(*id);
             }
-            let Some(table) = op.puts_table() else { continue };
-            if let Some(name) = tables.taken_name(table) {
+            let Some(table) = op.new_definition() else { continue };
+            if let Some(name) = tables.conflicting_name(table) {
                 return Err(duplicate_relation(name));
             }
             tables.put(table.clone());

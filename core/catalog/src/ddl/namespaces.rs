@@ -97,7 +97,7 @@ impl Namespaces {
     }
 
     pub(crate) fn remove(&mut self, id: NamespaceId) {
-        self.0.retain(|_, known| known.id != id);
+        self.0.retain(|_, existing| existing.id != id);
     }
 }
 
@@ -107,7 +107,7 @@ impl Resolver<'_> {
     pub(super) fn new_temporary_schema(&mut self, name: &str, owner: UserId) -> Option<Namespace> {
         let is_missing = self.catalog.namespaces.get(name).is_none();
         (is_missing && name.starts_with(TEMPORARY_PREFIX)).then(|| {
-            let id = NamespaceId(self.draw_oid());
+            let id = NamespaceId(self.allocate_oid());
             Namespace { id, name: name.to_owned(), owner }
         })
     }
@@ -118,8 +118,8 @@ impl Resolver<'_> {
         owner: UserId,
         if_not_exists: bool,
     ) -> SqlResult<Option<SchemaOp>> {
-        self.catalog.check(self.by, Access::CreateNamespace)?;
-        self.check_may_give_to(owner)?;
+        self.catalog.check(self.requester, Access::CreateNamespace)?;
+        self.check_can_assign_owner(owner)?;
         match self.catalog.namespaces.check_new_name(name) {
             Err(error) if if_not_exists && error.state == SqlState::DuplicateSchema => {
                 self.skip(error.state, error.message);
@@ -127,7 +127,7 @@ impl Resolver<'_> {
             }
             checked => checked?,
         }
-        let id = NamespaceId(self.draw_oid());
+        let id = NamespaceId(self.allocate_oid());
         Ok(Some(SchemaOp::PutNamespace(Namespace { id, name: name.into(), owner })))
     }
 
@@ -139,20 +139,20 @@ impl Resolver<'_> {
         alteration: &NamespaceAlteration,
     ) -> SqlResult<Option<SchemaOp>> {
         let catalog = self.catalog;
-        let known = catalog.namespaces.require(name)?;
-        if matches!(alteration, NamespaceAlteration::OwnerTo(owner) if *owner == known.owner) {
+        let existing = catalog.namespaces.require(name)?;
+        if matches!(alteration, NamespaceAlteration::OwnerTo(owner) if *owner == existing.owner) {
             // As in PostgreSQL, setting the current owner needs no privilege. Restoring a dump
             // relies on this.
             return Ok(None);
         }
-        catalog.check(self.by, Access::Own(known))?;
-        let mut changed = known.clone();
+        catalog.check(self.requester, Access::OwnSchema(existing))?;
+        let mut changed = existing.clone();
         let (mut tables, mut types) = (Vec::new(), Vec::new());
         match alteration {
             NamespaceAlteration::RenameTo(to) => {
                 catalog.namespaces.check_new_name(to)?;
                 for table in catalog.tables.in_schema(name) {
-                    self.check_no_view(table.id, "renaming the schema of a relation")?;
+                    self.check_no_dependent_view(table.id, "renaming the schema of a relation")?;
                 }
                 changed.name.clone_from(to);
                 tables.extend(catalog.tables.in_schema(name).map(|table| {
@@ -166,12 +166,12 @@ impl Resolver<'_> {
                 }));
             }
             NamespaceAlteration::OwnerTo(owner) => {
-                self.check_may_give_to(*owner)?;
+                self.check_can_assign_owner(*owner)?;
                 changed.owner = *owner;
             }
         }
         let ops = [vec![SchemaOp::PutNamespace(changed)], types, tables].concat();
-        Ok(SchemaOp::of(ops))
+        Ok(SchemaOp::batch(ops))
     }
 }
 

@@ -20,10 +20,10 @@ use basalt_base::{IndexId, NamespaceId, SqlError, SqlResult, SqlState, TableId};
 use basalt_types::schema::{ColumnDef, ColumnIndex, TableDef, TableRef};
 use basalt_types::user_type::TypeDef;
 
-use super::constraints::{forget_expressions, generated_from};
+use super::constraints::{dependent_generated_columns, disable_unused_expression_columns};
 use super::namespaces::Namespace;
-use super::resolve::no_column_of;
-use super::table_builder::Draft;
+use super::resolve::undefined_table_column;
+use super::table_builder::TableBuilder;
 use super::tables::names;
 use super::{DropRequest, Resolver, SchemaOp, sequences};
 use crate::roles::ADMIN;
@@ -35,14 +35,14 @@ impl Resolver<'_> {
     /// Resolves a `DROP` by moving the objects to the pending-drop schema `schema`, from which
     /// [`Resolver::undo_drop`] can restore them. Falls back to a permanent drop if they could not
     /// be restored.
-    pub(super) fn set_aside(
+    pub(super) fn defer_drop(
         &mut self,
         request: &DropRequest,
         schema: &str,
     ) -> SqlResult<Option<SchemaOp>> {
         let Some(drop) = self.drop(request)? else { return Ok(None) };
         let (mut tables, mut types, mut changes) = (Vec::new(), Vec::new(), Vec::new());
-        for op in drop.each() {
+        for op in drop.ops() {
             match op {
                 SchemaOp::DropTable(id) => tables.extend(self.catalog.tables.get(*id)),
                 SchemaOp::DropType(oid) => types.extend(self.catalog.types.by_oid(*oid)),
@@ -51,11 +51,11 @@ impl Resolver<'_> {
         }
         // Tables that are already pending drop are listed only because they use a dropped type.
         // They stay in place, because a rollback restores the type before them.
-        tables.retain(|table| !is_set_aside(table));
-        let can_come_back = changes.iter().all(|op| self.only_forgets_children(op))
-            && have_own_names(&tables, &types)
-            && tables.iter().all(|table| goes_with_owner(table, &tables));
-        if !can_come_back {
+        tables.retain(|table| !is_pending_drop(table));
+        let is_restorable = changes.iter().all(|op| self.only_removes_back_references(op))
+            && have_distinct_names(&tables, &types)
+            && tables.iter().all(|table| is_dropped_with_owner(table, &tables));
+        if !is_restorable {
             return Ok(Some(drop));
         }
         let moved = |table: &&TableRef| {
@@ -65,9 +65,9 @@ impl Resolver<'_> {
         };
         let types = types.iter().map(|def| self.moved_type(def, schema));
         let moved: Vec<SchemaOp> = tables.iter().map(moved).chain(types).collect();
-        let id = NamespaceId(self.draw_oid());
+        let id = NamespaceId(self.allocate_oid());
         let namespace = Namespace { id, name: schema.into(), owner: ADMIN };
-        Ok(SchemaOp::of([vec![SchemaOp::PutNamespace(namespace)], changes, moved].concat()))
+        Ok(SchemaOp::batch([vec![SchemaOp::PutNamespace(namespace)], changes, moved].concat()))
     }
 
     fn moved_type(&self, def: &TypeDef, schema: &str) -> SchemaOp {
@@ -77,11 +77,11 @@ impl Resolver<'_> {
 
     /// Returns whether `op` alters a table without changing its columns or foreign keys, that is,
     /// only removes back-references to dropped tables.
-    fn only_forgets_children(&self, op: &SchemaOp) -> bool {
+    fn only_removes_back_references(&self, op: &SchemaOp) -> bool {
         let SchemaOp::AlterTable(changed) = op else { return false };
-        self.catalog.tables.get(changed.id).is_some_and(|known| {
-            changed.columns == known.columns
-                && changed.constraints.foreign_keys == known.constraints.foreign_keys
+        self.catalog.tables.get(changed.id).is_some_and(|existing| {
+            changed.columns == existing.columns
+                && changed.constraints.foreign_keys == existing.constraints.foreign_keys
         })
     }
 
@@ -89,16 +89,16 @@ impl Resolver<'_> {
     /// not exist, this is a no-op when all objects exist and fails when one was dropped
     /// permanently. Foreign keys that reference tables outside `schema` become `NOT VALID`, because
     /// those tables may have changed in the meantime.
-    pub(super) fn bring_back(
+    pub(super) fn undo_drop(
         &self,
         schema: &str,
         origins: &[(TableId, String)],
     ) -> SqlResult<Option<SchemaOp>> {
         let tables = &self.catalog.tables;
         let Some(namespace) = self.catalog.namespaces.get(schema) else {
-            let is_there =
+            let exists =
                 |id: TableId| tables.get(id).is_some() || self.catalog.types.by_oid(id.0).is_some();
-            return match origins.iter().all(|(id, _)| is_there(*id)) {
+            return match origins.iter().all(|(id, _)| exists(*id)) {
                 true => Ok(None),
                 false => {
                     let message = "a table was dropped permanently and cannot be restored";
@@ -108,151 +108,161 @@ impl Resolver<'_> {
         };
         let mut changed: BTreeMap<TableId, TableDef> = BTreeMap::new();
         let origin_of = |object: TableId| origins.iter().find(|(id, _)| *id == object);
-        let lost = self.lost_views(schema, |view| origin_of(view).is_some());
-        let mut others: Vec<SchemaOp> = lost.iter().copied().map(SchemaOp::DropTable).collect();
+        let unrestorable = self.unrestorable_views(schema, |view| origin_of(view).is_some());
+        let mut others: Vec<SchemaOp> =
+            unrestorable.iter().copied().map(SchemaOp::DropTable).collect();
         for def in self.catalog.types.in_schema(schema) {
             let Some((_, origin)) = origin_of(TableId(def.oid())) else { continue };
             self.catalog.namespaces.require(origin)?;
             self.check_new_type(origin, def.name())?;
             others.push(self.moved_type(def, origin));
         }
-        for table in tables.in_schema(schema).filter(|table| !lost.contains(&table.id)) {
+        for table in tables.in_schema(schema).filter(|table| !unrestorable.contains(&table.id)) {
             let owner = table.sequence().and_then(|sequence| sequence.owner);
-            let of = owner.map_or(table.id, |owner| owner.table);
-            let Some((_, origin)) = origin_of(of) else { continue };
+            let owner_table = owner.map_or(table.id, |owner| owner.table);
+            let Some((_, origin)) = origin_of(owner_table) else { continue };
             self.catalog.namespaces.require(origin)?;
             if tables.relation(origin, &table.name).is_some() {
                 let message = format!("relation \"{}\" already exists", table.name);
                 return Err(SqlError::new(SqlState::DuplicateTable, message));
             }
-            let mut back = TableDef { schema: origin.clone(), ..TableDef::clone(table) };
-            back.constraints.foreign_keys.retain_mut(|key| {
+            let mut restored = TableDef { schema: origin.clone(), ..TableDef::clone(table) };
+            restored.constraints.foreign_keys.retain_mut(|key| {
                 let parent = tables.get(key.references);
                 key.is_validated &= parent.is_some_and(|parent| parent.schema == schema);
                 parent.is_some_and(|parent| has_index(parent, key.index))
             });
-            changed.insert(table.id, back);
+            changed.insert(table.id, restored);
         }
         let keys = changed.values().flat_map(|table| {
             table.constraints.foreign_keys.iter().map(|key| (key.references, table.id))
         });
         for (parent, child) in keys.collect::<BTreeSet<(TableId, TableId)>>() {
-            let Some(known) = tables.get(parent) else { continue };
-            let parent = changed.entry(parent).or_insert_with(|| TableDef::clone(known));
+            let Some(existing) = tables.get(parent) else { continue };
+            let parent = changed.entry(parent).or_insert_with(|| TableDef::clone(existing));
             if !parent.constraints.referenced_by.contains(&child) {
                 parent.constraints.referenced_by.push(child);
             }
         }
-        let back = changed.into_values().map(|table| {
+        let restored = changed.into_values().map(|table| {
             SchemaOp::AlterTable(Arc::new(TableDef { version: self.version, ..table }))
         });
         others.push(SchemaOp::DropNamespace(namespace.id));
-        Ok(SchemaOp::of(back.chain(others).collect()))
+        Ok(SchemaOp::batch(restored.chain(others).collect()))
     }
 
     /// Returns the views in a pending-drop schema that cannot be restored, because they have no
     /// original schema or a dependency no longer exists.
-    fn lost_views(&self, schema: &str, has_origin: impl Fn(TableId) -> bool) -> BTreeSet<TableId> {
+    fn unrestorable_views(
+        &self,
+        schema: &str,
+        has_origin: impl Fn(TableId) -> bool,
+    ) -> BTreeSet<TableId> {
         let catalog = self.catalog;
-        let mut lost = BTreeSet::new();
+        let mut unrestorable = BTreeSet::new();
         loop {
-            let is_there = |id: &TableId| {
-                catalog.tables.get(*id).is_some() && !lost.contains(id)
+            let exists = |id: &TableId| {
+                catalog.tables.get(*id).is_some() && !unrestorable.contains(id)
                     || catalog.functions.by_oid(id.0).is_some()
             };
-            let is_lost = |view: &&TableRef| {
+            let is_unrestorable = |view: &&TableRef| {
                 view.query()
-                    .is_some_and(|def| !has_origin(view.id) || !def.sources.iter().all(is_there))
+                    .is_some_and(|def| !has_origin(view.id) || !def.sources.iter().all(exists))
             };
-            let found = catalog.tables.in_schema(schema).filter(is_lost);
+            let found = catalog.tables.in_schema(schema).filter(is_unrestorable);
             let found: BTreeSet<TableId> = found.map(|view| view.id).collect();
-            if found.len() == lost.len() {
-                return lost;
+            if found.len() == unrestorable.len() {
+                return unrestorable;
             }
-            lost = found;
+            unrestorable = found;
         }
     }
 
     /// Defers a column drop: drops the column's dependents and hides it under `hidden_name`. New
     /// rows have NULL in the column.
-    pub(super) fn set_column_aside(
+    pub(super) fn defer_drop_column(
         &mut self,
-        draft: &mut Draft,
+        builder: &mut TableBuilder,
         column: &str,
-        aside: &str,
+        hidden_name: &str,
     ) -> SqlResult<()> {
-        let at = draft.table.column(column).ok_or_else(|| no_column_of(column, &draft.table))?;
-        if !can_set_aside(&draft.table, at) {
+        let position = builder
+            .table
+            .column(column)
+            .ok_or_else(|| undefined_table_column(column, &builder.table))?;
+        if !can_defer_drop_column(&builder.table, position) {
             return Err(
-                SqlError::table_changed().with_table(&draft.table.schema, &draft.table.name)
+                SqlError::table_changed().with_table(&builder.table.schema, &builder.table.name)
             );
         }
-        self.drop_dependents(draft, at, false)?;
-        forget_expressions(&mut draft.table);
-        let def = &mut draft.table.columns[usize::from(at)];
-        (def.name, def.hidden, def.nullable, def.default) = (aside.into(), true, true, None);
+        self.drop_dependents(builder, position, false)?;
+        disable_unused_expression_columns(&mut builder.table);
+        let def = &mut builder.table.columns[usize::from(position)];
+        (def.name, def.hidden, def.nullable, def.default) = (hidden_name.into(), true, true, None);
         Ok(())
     }
 
     /// Restores the name and visibility of a pending-drop column.
-    pub(super) fn bring_column_back(
+    pub(super) fn undo_drop_column(
         &self,
         table: &mut TableDef,
-        aside: &str,
+        hidden_name: &str,
         column: &str,
     ) -> SqlResult<()> {
-        let at = table.column(aside).ok_or_else(|| no_column_of(column, table))?;
+        let position =
+            table.column(hidden_name).ok_or_else(|| undefined_table_column(column, table))?;
         if table.column(column).is_some() {
             return Err(super::alter::duplicate_column(column, table));
         }
-        let def = &mut table.columns[usize::from(at)];
+        let def = &mut table.columns[usize::from(position)];
         (def.name, def.hidden) = (column.into(), false);
-        self.renew_type(def)
+        self.refresh_column_type(def)
     }
 }
 
 /// Returns whether dropping a column can be deferred, which requires that the drop removes nothing
 /// that the table's definition alone could not restore.
-pub fn can_set_aside(table: &TableDef, at: ColumnIndex) -> bool {
-    let column = &table.columns[usize::from(at)];
-    let has_sequence = column.default.iter().flat_map(|text| sequences::named_in(text)).count() > 0;
+pub fn can_defer_drop_column(table: &TableDef, position: ColumnIndex) -> bool {
+    let column = &table.columns[usize::from(position)];
+    let has_sequence =
+        column.default.iter().flat_map(|text| sequences::referenced_sequences(text)).count() > 0;
     let is_declared = |other: &ColumnIndex| !table.columns[usize::from(*other)].hidden;
     let mut unique = table.indexes.iter().filter(|index| index.unique);
     let may_be_referenced = !table.constraints.referenced_by.is_empty()
-        && unique.any(|index| index.columns.iter().any(|key| key.column == at));
+        && unique.any(|index| index.columns.iter().any(|key| key.column == position));
     !(column.hidden
         || column.generated.is_some()
         || column.domain.is_some()
         || has_sequence
         || may_be_referenced
-        || table.primary_key.contains(&at)
-        || generated_from(table, at).iter().any(is_declared))
+        || table.primary_key.contains(&position)
+        || dependent_generated_columns(table, position).iter().any(is_declared))
 }
 
 /// Returns whether an open transaction has dropped this column.
-pub(super) fn is_column_set_aside(column: &ColumnDef) -> bool {
+pub(super) fn is_column_pending_drop(column: &ColumnDef) -> bool {
     column.hidden && column.name.starts_with(DROPPED_PREFIX)
 }
 
 /// Returns `false` if `relation` is a sequence whose owning table is not among `dropped`, and
 /// `true` otherwise.
-fn goes_with_owner(relation: &TableDef, gone: &[&TableRef]) -> bool {
+fn is_dropped_with_owner(relation: &TableDef, dropped: &[&TableRef]) -> bool {
     let owner = relation.sequence().and_then(|sequence| sequence.owner);
-    owner.is_none_or(|owner| gone.iter().any(|table| table.id == owner.table))
+    owner.is_none_or(|owner| dropped.iter().any(|table| table.id == owner.table))
 }
 
 /// Returns whether an open transaction has dropped this relation.
-pub(super) fn is_set_aside(table: &TableDef) -> bool {
+pub(super) fn is_pending_drop(table: &TableDef) -> bool {
     table.schema.starts_with(DROPPED_PREFIX)
 }
 
 fn has_index(table: &TableDef, index: IndexId) -> bool {
-    table.primary_key_id == index || table.indexes.iter().any(|known| known.id == index)
+    table.primary_key_id == index || table.indexes.iter().any(|existing| existing.id == index)
 }
 
 /// Returns whether the tables, their indexes and the types have distinct names, so that they can
 /// share one schema.
-fn have_own_names(tables: &[&TableRef], types: &[&Arc<TypeDef>]) -> bool {
+fn have_distinct_names(tables: &[&TableRef], types: &[&Arc<TypeDef>]) -> bool {
     let (mut relations, mut type_names) = (BTreeSet::new(), BTreeSet::new());
     tables.iter().flat_map(|table| names(table)).all(|(name, _)| relations.insert(name))
         && types.iter().all(|def| type_names.insert(def.name()))

@@ -4,7 +4,7 @@
 use basalt_base::codec::{CodecResult, Reader, Writer};
 use basalt_base::{CatalogVersion, ConstraintId, TableId, UserId, Wire, wire_struct};
 use basalt_types::SqlType;
-use basalt_types::composite::Field;
+use basalt_types::composite::CompositeField;
 use basalt_types::function_def::FunctionDef;
 use basalt_types::object_kind::ObjectKind;
 use basalt_types::schema::{
@@ -33,13 +33,13 @@ pub enum DdlRequest {
     Drop(DropRequest),
     /// A `DROP` of relations or types inside a transaction block. The objects move to the
     /// pending-drop schema `schema` until the transaction ends.
-    SetAside {
+    DeferDrop {
         drop: DropRequest,
         schema: String,
     },
     /// Undoes a deferred drop on rollback by moving each object from `schema` back to its original
     /// schema in `origins`.
-    BringBack {
+    UndoDrop {
         schema: String,
         origins: Vec<(TableId, String)>,
     },
@@ -75,7 +75,7 @@ pub enum DdlRequest {
     /// `CREATE TYPE … AS (…)`.
     CreateComposite {
         name: ObjectName,
-        fields: Vec<Field>,
+        fields: Vec<CompositeField>,
     },
     /// `CREATE FUNCTION`. The definition has no OID yet.
     CreateFunction {
@@ -88,7 +88,7 @@ pub enum DdlRequest {
         cascade: bool,
     },
     /// `ALTER FUNCTION … OWNER TO`.
-    OwnFunctions {
+    AlterFunctionsOwner {
         oids: Vec<u32>,
         owner: UserId,
     },
@@ -260,7 +260,7 @@ pub struct CreateViewRequest {
 /// The `OWNED BY` clause of a sequence.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum OwnedBy {
-    Nobody,
+    None,
     Column { table: ObjectName, column: String },
 }
 
@@ -328,18 +328,18 @@ pub struct AlterTableRequest {
     pub if_exists: bool,
     /// The table version that the actions' column positions refer to. The request fails if the
     /// table has changed since. `None` if the actions use no positions.
-    pub planned_with: Option<CatalogVersion>,
+    pub expected_version: Option<CatalogVersion>,
     /// The actions, in execution order. Column positions refer to the columns before the statement,
     /// followed by the columns that it adds.
     pub alterations: Vec<TableAlteration>,
     /// All views that read the table, if the statement renames, drops or retypes an object that
     /// they may reference.
-    pub views: Vec<ViewAfter>,
+    pub views: Vec<DependentView>,
 }
 
 /// The effect of an `ALTER TABLE` on one view that reads the table.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ViewAfter {
+pub struct DependentView {
     pub id: TableId,
     /// The view version that was analyzed. The request fails if the view has changed since.
     pub version: CatalogVersion,
@@ -347,7 +347,7 @@ pub struct ViewAfter {
     /// meaning.
     pub query: Option<String>,
     /// The dropped or retyped columns that the view depends on.
-    pub reads: Vec<String>,
+    pub required_columns: Vec<String>,
 }
 
 /// An action of an `ALTER TABLE`.
@@ -370,18 +370,18 @@ pub enum TableAlteration {
     },
     /// `DROP COLUMN` inside a transaction block. The column is hidden under the name `aside` until
     /// the transaction ends.
-    SetColumnAside {
+    DeferDropColumn {
         column: String,
         aside: String,
     },
     /// Undoes a deferred `DROP COLUMN` on rollback by renaming the hidden column `aside` back to
     /// `column`.
-    BringColumnBack {
+    UndoDropColumn {
         aside: String,
         column: String,
     },
     /// Completes a deferred `DROP COLUMN` after commit by removing the hidden column `aside`.
-    DropColumnSetAside {
+    FinishDropColumn {
         aside: String,
     },
     /// Sets the default for future inserts, or drops it if `default` is `None`.
@@ -395,7 +395,7 @@ pub enum TableAlteration {
     DropNotNull {
         column: String,
     },
-    SetType(NewType),
+    SetType(ColumnTypeChange),
     AddIdentity {
         column: String,
         identity: Identity,
@@ -428,12 +428,12 @@ pub enum TableAlteration {
 
 impl AlterTableRequest {
     /// Returns a request with a single action, which must not use column positions.
-    pub fn one(schema: &str, name: &str, if_exists: bool, alteration: TableAlteration) -> Self {
+    pub fn single(schema: &str, name: &str, if_exists: bool, alteration: TableAlteration) -> Self {
         AlterTableRequest {
             schema: schema.to_owned(),
             name: name.to_owned(),
             if_exists,
-            planned_with: None,
+            expected_version: None,
             alterations: vec![alteration],
             views: Vec::new(),
         }
@@ -454,7 +454,7 @@ pub struct AddedColumn {
 
 /// `ALTER COLUMN … TYPE`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct NewType {
+pub struct ColumnTypeChange {
     pub column: String,
     pub ty: SqlType,
     pub typmod: i32,
@@ -514,7 +514,7 @@ pub struct CreateIndexRequest {
     pub method: IndexMethod,
     /// The table version that the expressions' column positions refer to. The request fails if the
     /// table has changed since. `None` if they use no positions.
-    pub planned_with: Option<CatalogVersion>,
+    pub expected_version: Option<CatalogVersion>,
 }
 
 /// One key column or expression of a new index.
@@ -611,12 +611,12 @@ impl Wire for DdlRequest {
                 table.write(w);
                 view.write(w);
             }
-            DdlRequest::SetAside { drop, schema } => {
+            DdlRequest::DeferDrop { drop, schema } => {
                 w.u8(16);
                 drop.write(w);
                 schema.write(w);
             }
-            DdlRequest::BringBack { schema, origins } => {
+            DdlRequest::UndoDrop { schema, origins } => {
                 w.u8(17);
                 schema.write(w);
                 origins.write(w);
@@ -631,7 +631,7 @@ impl Wire for DdlRequest {
                 oids.write(w);
                 cascade.write(w);
             }
-            DdlRequest::OwnFunctions { oids, owner } => {
+            DdlRequest::AlterFunctionsOwner { oids, owner } => {
                 w.u8(21);
                 oids.write(w);
                 owner.write(w);
@@ -681,12 +681,12 @@ impl Wire for DdlRequest {
                 is_populated: tag == 14,
             },
             15 => DdlRequest::Comment(Wire::read(r)?),
-            16 => DdlRequest::SetAside { drop: Wire::read(r)?, schema: Wire::read(r)? },
-            17 => DdlRequest::BringBack { schema: Wire::read(r)?, origins: Wire::read(r)? },
+            16 => DdlRequest::DeferDrop { drop: Wire::read(r)?, schema: Wire::read(r)? },
+            17 => DdlRequest::UndoDrop { schema: Wire::read(r)?, origins: Wire::read(r)? },
             18 => DdlRequest::CreateFunction { def: Wire::read(r)?, or_replace: Wire::read(r)? },
             19 => DdlRequest::DropFunctions { oids: Wire::read(r)?, cascade: Wire::read(r)? },
             20 => DdlRequest::CreateComposite { name: Wire::read(r)?, fields: Wire::read(r)? },
-            21 => DdlRequest::OwnFunctions { oids: Wire::read(r)?, owner: Wire::read(r)? },
+            21 => DdlRequest::AlterFunctionsOwner { oids: Wire::read(r)?, owner: Wire::read(r)? },
             tag => return r.unknown_tag(tag),
         })
     }
@@ -695,7 +695,7 @@ impl Wire for DdlRequest {
 impl Wire for OwnedBy {
     fn write(&self, w: &mut Writer) {
         match self {
-            OwnedBy::Nobody => w.u8(0),
+            OwnedBy::None => w.u8(0),
             OwnedBy::Column { table, column } => {
                 w.u8(1);
                 table.write(w);
@@ -705,7 +705,7 @@ impl Wire for OwnedBy {
     }
     fn read(r: &mut Reader) -> CodecResult<Self> {
         Ok(match r.u8()? {
-            0 => OwnedBy::Nobody,
+            0 => OwnedBy::None,
             1 => OwnedBy::Column { table: Wire::read(r)?, column: Wire::read(r)? },
             tag => return r.unknown_tag(tag),
         })
@@ -800,9 +800,9 @@ wire_enum!(TableAlteration {
     14 = DropConstraint { name, if_exists, cascade },
     15 = ValidateConstraint(name),
     30 = SetPopulated(is_populated),
-    16 = SetColumnAside { column, aside },
-    17 = BringColumnBack { aside, column },
-    18 = DropColumnSetAside { aside },
+    16 = DeferDropColumn { column, aside },
+    17 = UndoDropColumn { aside, column },
+    18 = FinishDropColumn { aside },
     19 = AlterIdentity { column, identity, options },
 });
 wire_enum!(TypeAlteration {
@@ -838,7 +838,7 @@ wire_struct!(ForeignKeyRequest {
     deferral,
 });
 wire_struct!(AddedColumn { column, value, sequence, if_not_exists });
-wire_struct!(NewType { column, ty, typmod, default, value, conditions });
+wire_struct!(ColumnTypeChange { column, ty, typmod, default, value, conditions });
 wire_struct!(CreateTableRequest {
     schema,
     name,
@@ -866,8 +866,8 @@ wire_struct!(CreateViewRequest { schema, name, or_replace, owner, columns, view 
 wire_struct!(AlterSequenceRequest { schema, name, options, owned_by });
 wire_struct!(ObjectName { schema, name });
 wire_struct!(DropRequest { kind, names, if_exists, cascade });
-wire_struct!(AlterTableRequest { schema, name, if_exists, planned_with, alterations, views });
-wire_struct!(ViewAfter { id, version, query, reads });
+wire_struct!(AlterTableRequest { schema, name, if_exists, expected_version, alterations, views });
+wire_struct!(DependentView { id, version, query, required_columns });
 wire_struct!(CreateIndexRequest {
     schema,
     table,
@@ -878,7 +878,7 @@ wire_struct!(CreateIndexRequest {
     predicate,
     include,
     method,
-    planned_with,
+    expected_version,
 });
 wire_struct!(IndexKeyRequest { column, expression, descending, nulls_first });
 wire_struct!(IndexExpression { value, ty, typmod, calls });

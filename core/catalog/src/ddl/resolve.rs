@@ -19,22 +19,22 @@ use basalt_types::schema::{
 use basalt_types::{SqlType, memcomparable};
 
 use super::foreign_keys::check_truncated;
-use super::names::{Names, duplicate_relation};
-use super::table_builder::{Draft, Values};
+use super::names::{NameAllocator, duplicate_relation};
+use super::table_builder::{ColumnValueSource, TableBuilder};
 use super::{
     CreateIndexRequest, CreateTableRequest, DdlRequest, DistributionRequest, INDEX_COLUMNS_MAX,
     INDEXES_MAX, IndexExpression, ObjectName, PUBLIC_SCHEMA, Relation, SchemaOp, TABLES_MAX,
     UniqueRequest, check_name,
 };
 use crate::catalog::{Access, Catalog};
-use crate::index_deparse::numbered;
+use crate::index_deparse::deduplicate_names;
 use crate::tier::Tier;
 
 /// The name of the hidden key column of a table without a primary key. It holds a random UUID per
 /// row.
 pub const HIDDEN_KEY_COLUMN: &str = "_rowid";
 /// The name prefix of the hidden columns that store index expressions.
-const EXPRESSION_COLUMN: &str = "_expression_";
+const EXPRESSION_COLUMN_PREFIX: &str = "_expression_";
 /// The relation name prefix reserved for system tables.
 const RESERVED_PREFIX: &str = "_pico_";
 
@@ -44,12 +44,12 @@ pub struct Resolver<'a> {
     pub catalog: &'a Catalog,
     pub tiers: &'a BTreeMap<String, Tier>,
     /// Whether rows are currently stored in more than one replica set.
-    pub is_spread: bool,
+    pub is_distributed: bool,
     /// Whether the cluster has more than one replica set, so that rows can become distributed at
     /// any time.
-    pub has_several_sets: bool,
+    pub has_multiple_replicasets: bool,
     /// The user that issued the request, whose privileges are checked.
-    pub by: UserId,
+    pub requester: UserId,
     /// The catalog version assigned to the changed definitions.
     pub version: CatalogVersion,
     /// The next unused OID, advanced by each allocation. An allocated but unused OID leaves a
@@ -66,8 +66,8 @@ impl Resolver<'_> {
         match request {
             DdlRequest::CreateTable(request) => self.create_table(request),
             DdlRequest::Drop(request) => self.drop(request),
-            DdlRequest::SetAside { drop, schema } => self.set_aside(drop, schema),
-            DdlRequest::BringBack { schema, origins } => self.bring_back(schema, origins),
+            DdlRequest::DeferDrop { drop, schema } => self.defer_drop(drop, schema),
+            DdlRequest::UndoDrop { schema, origins } => self.undo_drop(schema, origins),
             DdlRequest::AlterTable(request) => self.alter_table(request),
             DdlRequest::CreateIndex(request) => self.create_index(request),
             DdlRequest::RenameIndex { schema, name, to } => self.rename_index(schema, name, to),
@@ -96,7 +96,9 @@ impl Resolver<'_> {
                 self.create_function(def, *or_replace)
             }
             DdlRequest::DropFunctions { oids, cascade } => self.drop_functions(oids, *cascade),
-            DdlRequest::OwnFunctions { oids, owner } => self.own_functions(oids, *owner),
+            DdlRequest::AlterFunctionsOwner { oids, owner } => {
+                self.alter_functions_owner(oids, *owner)
+            }
             DdlRequest::AlterType { name, alteration } => self.alter_type(name, alteration),
         }
     }
@@ -106,14 +108,14 @@ impl Resolver<'_> {
         request: &CreateTableRequest,
     ) -> SqlResult<Option<SchemaOp>> {
         let catalog = self.catalog;
-        let own_schema = self.new_temporary_schema(&request.schema, request.owner);
-        if own_schema.is_none() {
+        let temp_schema = self.new_temporary_schema(&request.schema, request.owner);
+        if temp_schema.is_none() {
             let namespace = catalog.namespaces.require(&request.schema)?;
-            catalog.check(self.by, Access::CreateIn(namespace))?;
+            catalog.check(self.requester, Access::CreateIn(namespace))?;
         }
         check_relation_name(&request.name)?;
         if catalog.tables.relation(&request.schema, &request.name).is_some() {
-            return self.exists_already(&request.name, request.if_not_exists);
+            return self.handle_duplicate_relation(&request.name, request.if_not_exists);
         }
         if catalog.tables.len() >= TABLES_MAX {
             return Err(SqlError::new(
@@ -123,12 +125,12 @@ impl Resolver<'_> {
         }
         self.check_owner(request.owner)?;
         check_columns(&request.columns)?;
-        let mut names = Names::new(&catalog.tables, &request.schema);
-        names.take(&request.name)?;
-        let id = TableId(self.draw_oid());
-        let primary_key_id = IndexId(self.draw_oid());
+        let mut names = NameAllocator::new(&catalog.tables, &request.schema);
+        names.claim(&request.name)?;
+        let id = TableId(self.allocate_oid());
+        let primary_key_id = IndexId(self.allocate_oid());
         let primary_key_name = match &request.primary_key_name {
-            Some(name) => names.take(name)?,
+            Some(name) => names.claim(name)?,
             None => names.choose(&request.name, "", "pkey"),
         };
         if catalog.types.get(&request.schema, &request.name).is_some() {
@@ -139,9 +141,9 @@ impl Resolver<'_> {
         }
         let mut columns = request.columns.clone();
         for column in &mut columns {
-            self.renew_type(column)?;
+            self.refresh_column_type(column)?;
         }
-        let (primary_key, distribution) = self.keys(request, &mut columns)?;
+        let (primary_key, distribution) = self.resolve_keys(request, &mut columns)?;
         // The hidden key counts toward the column limit.
         check_column_count(columns.len())?;
         let mut table = TableDef {
@@ -169,7 +171,7 @@ impl Resolver<'_> {
         }
         table.constraints.deferrable.extend(request.has_deferrable_key.then_some(primary_key_id));
         for index in &request.indexes {
-            let (index, expressions) = self.index_of(&table, index, &mut names)?;
+            let (index, expressions) = self.build_index_def(&table, index, &mut names)?;
             table.columns.extend(expressions);
             table.indexes.push(index);
         }
@@ -179,18 +181,18 @@ impl Resolver<'_> {
         for key in &request.foreign_keys {
             // Several foreign keys may reference the same table.
             let parent = self.add_foreign_key(&mut table, key)?;
-            parents.extend(parent.filter(|p| parents.iter().all(|known| known.id != p.id)));
+            parents.extend(parent.filter(|p| parents.iter().all(|existing| existing.id != p.id)));
         }
         let mut ops = self.column_sequences(&mut table, &request.sequences, &mut names)?;
         ops.extend(parents.into_iter().map(|parent| SchemaOp::AlterTable(Arc::new(parent))));
         ops.push(SchemaOp::CreateTable(Arc::new(table)));
-        ops.splice(0..0, own_schema.map(SchemaOp::PutNamespace));
-        Ok(SchemaOp::of(ops))
+        ops.splice(0..0, temp_schema.map(SchemaOp::PutNamespace));
+        Ok(SchemaOp::batch(ops))
     }
 
     /// Returns a new table's primary key and distribution. Appends the hidden key column to
     /// `columns` if no primary key was declared.
-    fn keys(
+    fn resolve_keys(
         &self,
         request: &CreateTableRequest,
         columns: &mut Vec<ColumnDef>,
@@ -201,14 +203,16 @@ impl Resolver<'_> {
                 check_global(request)?;
                 None
             }
-            DistributionRequest::Sharded { columns: by, tier } => {
-                check_positions(by, columns)?;
-                Some((by, self.tier(tier.as_deref())?))
+            DistributionRequest::Sharded { columns: distribution_key, tier } => {
+                check_positions(distribution_key, columns)?;
+                Some((distribution_key, self.tier(tier.as_deref())?))
             }
         };
         let mut primary_key = request.primary_key.clone();
         if primary_key.is_empty() {
-            primary_key = wanted.as_ref().map_or(Vec::new(), |(by, _)| (*by).clone());
+            primary_key = wanted
+                .as_ref()
+                .map_or(Vec::new(), |(distribution_key, _)| (*distribution_key).clone());
             primary_key.push(add_hidden_key(columns)?);
         } else {
             for &k in &primary_key {
@@ -216,14 +220,16 @@ impl Resolver<'_> {
             }
         }
         check_key(&primary_key, columns)?;
-        let Some((by, tier)) = wanted else { return Ok((primary_key, Distribution::Global)) };
-        let by = match by.is_empty() {
+        let Some((distribution_key, tier)) = wanted else {
+            return Ok((primary_key, Distribution::Global));
+        };
+        let distribution_key = match distribution_key.is_empty() {
             true if request.primary_key.is_empty() => vec![primary_key[primary_key.len() - 1]],
             true => primary_key.clone(),
-            false => by.clone(),
+            false => distribution_key.clone(),
         };
-        check_contains(&primary_key, &by, columns, "primary key")?;
-        Ok((primary_key, Distribution::Sharded { columns: by, tier }))
+        check_contains(&primary_key, &distribution_key, columns, "primary key")?;
+        Ok((primary_key, Distribution::Sharded { columns: distribution_key, tier }))
     }
 
     /// Resolves the tier of a sharded table, using the default tier if `name` is `None`. Fails if
@@ -254,12 +260,12 @@ impl Resolver<'_> {
         &mut self,
         table: &TableDef,
         request: &UniqueRequest,
-        names: &mut Names,
+        names: &mut NameAllocator,
     ) -> SqlResult<IndexDef> {
         check_positions(&request.columns, &table.columns)?;
         check_key(&request.columns, &table.columns)?;
         let name = match &request.name {
-            Some(name) => names.take(name)?,
+            Some(name) => names.claim(name)?,
             None => {
                 names.choose(&table.name, &joined_names(&request.columns, &table.columns), "key")
             }
@@ -269,7 +275,7 @@ impl Resolver<'_> {
             .iter()
             .map(|&column| IndexColumn { column, descending: false, nulls_first: false })
             .collect();
-        let id = IndexId(self.draw_oid());
+        let id = IndexId(self.allocate_oid());
         Ok(IndexDef {
             id,
             name,
@@ -292,31 +298,31 @@ impl Resolver<'_> {
         if let Some(name) = &request.name
             && catalog.tables.relation(&request.schema, name).is_some()
         {
-            return self.exists_already(name, request.if_not_exists);
+            return self.handle_duplicate_relation(name, request.if_not_exists);
         }
-        let known = self.table(&request.schema, &request.table)?.version;
-        if request.planned_with.is_some_and(|version| version != known) {
+        let existing = self.table(&request.schema, &request.table)?.version;
+        if request.expected_version.is_some_and(|version| version != existing) {
             return Err(SqlError::table_changed().with_table(&request.schema, &request.table));
         }
-        let mut names = Names::new(&catalog.tables, &request.schema);
-        let (index, expressions) = self.index_of(&table, request, &mut names)?;
-        let mut draft = Draft::new(table);
+        let mut names = NameAllocator::new(&catalog.tables, &request.schema);
+        let (index, expressions) = self.build_index_def(&table, request, &mut names)?;
+        let mut builder = TableBuilder::new(table);
         for expression in expressions {
-            draft.add_column(expression, Values::Null)?;
+            builder.add_column(expression, ColumnValueSource::Null)?;
         }
-        draft.new_indexes.push(index.id);
-        draft.table.indexes.push(index);
-        check_index_count(&draft.table)?;
-        draft.finish(self).map(Some)
+        builder.new_indexes.push(index.id);
+        builder.table.indexes.push(index);
+        check_index_count(&builder.table)?;
+        builder.finish(self).map(Some)
     }
 
     /// Builds the definition of an index that does not back a constraint. Also returns the hidden
     /// expression columns that must be added to its table.
-    fn index_of(
+    fn build_index_def(
         &mut self,
         table: &TableDef,
         request: &CreateIndexRequest,
-        names: &mut Names,
+        names: &mut NameAllocator,
     ) -> SqlResult<(IndexDef, Vec<ColumnDef>)> {
         let mut columns = Vec::with_capacity(request.columns.len() + 1);
         let mut new = Vec::new();
@@ -327,22 +333,24 @@ impl Resolver<'_> {
         for key in &request.columns {
             let column = match &key.expression {
                 Some(expression) => expression_column(table, &mut new, expression),
-                None => table.column(&key.column).ok_or_else(|| no_column(&key.column))?,
+                None => table.column(&key.column).ok_or_else(|| undefined_column(&key.column))?,
             };
             let (descending, nulls_first) = (key.descending, key.nulls_first);
             columns.push(IndexColumn { column, descending, nulls_first });
         }
-        let include =
-            request.include.iter().map(|name| table.column(name).ok_or_else(|| no_column(name)));
+        let include = request
+            .include
+            .iter()
+            .map(|name| table.column(name).ok_or_else(|| undefined_column(name)));
         let include = include.collect::<SqlResult<Vec<ColumnIndex>>>()?;
         let positions: Vec<ColumnIndex> = columns.iter().map(|c| c.column).collect();
         let all: Vec<ColumnDef> = table.columns.iter().chain(&new).cloned().collect();
         check_key(&positions, &all)?;
         let name = match &request.name {
-            Some(name) => names.take(name)?,
+            Some(name) => names.claim(name)?,
             None => names.choose(&table.name, &index_columns_name(request), "idx"),
         };
-        let id = IndexId(self.draw_oid());
+        let id = IndexId(self.allocate_oid());
         let is_partial = request.predicate.is_some();
         let index = IndexDef {
             id,
@@ -359,8 +367,9 @@ impl Resolver<'_> {
 
     fn rename_index(&self, schema: &str, name: &str, to: &str) -> SqlResult<Option<SchemaOp>> {
         let relation = self.catalog.tables.relation(schema, name);
-        let (mut table, index) = self.index(name, relation.ok_or_else(|| no_relation(name))?)?;
-        let to = Names::new(&self.catalog.tables, schema).take(to)?;
+        let (mut table, index) =
+            self.index(name, relation.ok_or_else(|| undefined_relation(name))?)?;
+        let to = NameAllocator::new(&self.catalog.tables, schema).claim(to)?;
         if index == table.primary_key_id {
             table.primary_key_name = to;
         } else if let Some(found) = table.indexes.iter_mut().find(|i| i.id == index) {
@@ -374,8 +383,8 @@ impl Resolver<'_> {
         for ObjectName { schema, name } in tables {
             let table = self.table(schema, name)?;
             check_truncated(table, tables, |id| self.catalog.tables.get(id).cloned())?;
-            self.catalog.check(self.by, Access::Write(table))?;
-            if self.is_spread {
+            self.catalog.check(self.requester, Access::Write(table))?;
+            if self.is_distributed {
                 // The new table version keeps statements from seeing the table truncated in one
                 // replica set before it is truncated in all of them.
                 let emptied = TableDef { version: self.version, ..TableDef::clone(table) };
@@ -386,15 +395,15 @@ impl Resolver<'_> {
                 ops.extend(self.restart_sequences(table.id));
             }
         }
-        Ok(SchemaOp::of(ops))
+        Ok(SchemaOp::batch(ops))
     }
 
     /// Adds a "…, skipping" notice for a statement that `IF [NOT] EXISTS` made a no-op.
-    pub(super) fn skip(&mut self, state: SqlState, why: impl std::fmt::Display) {
-        self.notices.push(SqlError::new(state, format!("{why}, skipping")));
+    pub(super) fn skip(&mut self, state: SqlState, reason: impl std::fmt::Display) {
+        self.notices.push(SqlError::new(state, format!("{reason}, skipping")));
     }
 
-    pub(super) fn exists_already(
+    pub(super) fn handle_duplicate_relation(
         &mut self,
         name: &str,
         if_not_exists: bool,
@@ -413,8 +422,8 @@ impl Resolver<'_> {
                 Err(SqlError::new(SqlState::WrongObjectType, format!("\"{name}\" is not a table")))
             }
             _ => self.catalog.tables.by_name(schema, name).ok_or_else(|| match schema {
-                PUBLIC_SCHEMA => no_relation(name),
-                schema => no_relation(&format!("{schema}.{name}")),
+                PUBLIC_SCHEMA => undefined_relation(name),
+                schema => undefined_relation(&format!("{schema}.{name}")),
             }),
         }
     }
@@ -423,7 +432,7 @@ impl Resolver<'_> {
     /// version.
     pub(super) fn table_to_alter(&self, schema: &str, name: &str) -> SqlResult<TableDef> {
         let table = self.table(schema, name)?;
-        self.catalog.check(self.by, Access::AlterTable(table))?;
+        self.catalog.check(self.requester, Access::AlterTable(table))?;
         Ok(TableDef { version: self.version, ..TableDef::clone(table) })
     }
 
@@ -434,7 +443,9 @@ impl Resolver<'_> {
             let message = format!("\"{name}\" is not an index");
             return Err(SqlError::new(SqlState::WrongObjectType, message));
         };
-        let Some(table) = self.catalog.tables.get(table) else { return Err(no_relation(name)) };
+        let Some(table) = self.catalog.tables.get(table) else {
+            return Err(undefined_relation(name));
+        };
         Ok((self.table_to_alter(&table.schema, &table.name)?, index))
     }
 
@@ -451,10 +462,10 @@ impl Resolver<'_> {
     /// Checks that the user may assign ownership to `owner`, which requires membership in that role
     /// or superuser status. The check prevents privilege escalation: a view, for example, reads
     /// with its owner's privileges.
-    pub(super) fn check_may_give_to(&self, owner: UserId) -> SqlResult<()> {
+    pub(super) fn check_can_assign_owner(&self, owner: UserId) -> SqlResult<()> {
         self.check_owner(owner)?;
         let users = &self.catalog.users;
-        if self.catalog.is_superuser(self.by) || users.is_member(self.by, owner) {
+        if self.catalog.is_superuser(self.requester) || users.is_member(self.requester, owner) {
             return Ok(());
         }
         let name = users.get(owner).map_or("?", |user| user.name.as_str());
@@ -462,7 +473,7 @@ impl Resolver<'_> {
         Err(SqlError::new(SqlState::InsufficientPrivilege, message))
     }
 
-    pub(super) fn draw_oid(&mut self) -> u32 {
+    pub(super) fn allocate_oid(&mut self) -> u32 {
         let oid = self.next_oid;
         self.next_oid = oid.checked_add(1).expect("fewer than 2^32 objects were ever created");
         oid
@@ -478,24 +489,24 @@ fn expression_column(
 ) -> ColumnIndex {
     let IndexExpression { value, ty, typmod, calls } = expression;
     let is_same = |c: &ColumnDef| c.hidden && c.generated.as_ref() == Some(value) && c.ty == *ty;
-    let mut known = table.columns.iter().chain(&*new);
-    let at = known.position(is_same).unwrap_or_else(|| {
+    let mut existing = table.columns.iter().chain(&*new);
+    let position = existing.position(is_same).unwrap_or_else(|| {
         let taken = |name: &String| table.columns.iter().chain(&*new).any(|c| c.name == *name);
-        let mut names = (1..).map(|number| format!("{EXPRESSION_COLUMN}{number}"));
+        let mut names = (1..).map(|number| format!("{EXPRESSION_COLUMN_PREFIX}{number}"));
         let name = names.find(|name| !taken(name)).unwrap_or_default();
         let column = ColumnDef::plain(name, *ty, *typmod);
         let (generated, calls) = (Some(value.clone()), calls.clone());
         new.push(ColumnDef { hidden: true, generated, calls, ..column });
         table.columns.len() + new.len() - 1
     });
-    at as ColumnIndex
+    position as ColumnIndex
 }
 
 /// Joins an index's column names for its generated name. As in PostgreSQL, repeated names get a
 /// numeric suffix.
 fn index_columns_name(request: &CreateIndexRequest) -> String {
     let keys = request.columns.iter().map(|key| &key.column);
-    numbered(keys.chain(&request.include).cloned()).join("_")
+    deduplicate_names(keys.chain(&request.include).cloned()).join("_")
 }
 
 fn joined_names(positions: &[ColumnIndex], columns: &[ColumnDef]) -> String {
@@ -551,7 +562,7 @@ pub(super) fn check_column(column: &ColumnDef) -> SqlResult<()> {
             format!("column \"{}\" has pseudo-type {}", column.name, column.ty.info().name),
         ));
     }
-    if column.ty.is_object() {
+    if column.ty.is_oid_alias() {
         return Err(SqlError::unsupported(format_args!(
             "a column of type {}",
             column.ty.info().sql_name
@@ -617,16 +628,16 @@ fn check_contains(
     key: &[ColumnIndex],
     wanted: &[ColumnIndex],
     columns: &[ColumnDef],
-    what: &str,
+    description: &str,
 ) -> SqlResult<()> {
-    let Some(&absent) = wanted.iter().find(|k| !key.contains(k)) else { return Ok(()) };
+    let Some(&missing) = wanted.iter().find(|k| !key.contains(k)) else { return Ok(()) };
     Err(SqlError::new(
         SqlState::InvalidTableDefinition,
-        format!("{what} must contain every column of the distribution key"),
+        format!("{description} must contain every column of the distribution key"),
     )
     .with_detail(format!(
         "The key does not contain distribution column \"{}\".",
-        columns[usize::from(absent)].name
+        columns[usize::from(missing)].name
     ))
     .with_hint("Add the column to the key, or choose another DISTRIBUTED BY."))
 }
@@ -664,15 +675,15 @@ pub(super) fn add_hidden_key(columns: &mut Vec<ColumnDef>) -> SqlResult<ColumnIn
     Ok(ColumnIndex::try_from(columns.len() - 1).expect("at most 1,601 columns"))
 }
 
-pub(super) fn no_relation(name: &str) -> SqlError {
+pub(super) fn undefined_relation(name: &str) -> SqlError {
     SqlError::new(SqlState::UndefinedTable, format!("relation \"{name}\" does not exist"))
 }
 
-pub(super) fn no_column(name: &str) -> SqlError {
+pub(super) fn undefined_column(name: &str) -> SqlError {
     SqlError::new(SqlState::UndefinedColumn, format!("column \"{name}\" does not exist"))
 }
 
-pub(super) fn no_column_of(name: &str, table: &TableDef) -> SqlError {
+pub(super) fn undefined_table_column(name: &str, table: &TableDef) -> SqlError {
     SqlError::new(
         SqlState::UndefinedColumn,
         format!("column \"{name}\" of relation \"{}\" does not exist", table.name),

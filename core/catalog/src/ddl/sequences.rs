@@ -13,7 +13,7 @@ use basalt_types::schema::{
 };
 use basalt_types::sequence::{SequenceDef, SequenceOwner};
 
-use super::names::Names;
+use super::names::NameAllocator;
 use super::{
     AlterSequenceRequest, ColumnSequence, CreateSequenceRequest, ObjectName, OwnedBy, Resolver,
     SchemaOp,
@@ -31,7 +31,7 @@ const COLUMNS: [(&str, SqlType); 4] = [
 
 /// Returns the default expression of a column that takes its values from a sequence. The expression
 /// refers to the sequence by OID.
-pub fn default_from(sequence: TableId, identity: bool) -> String {
+pub fn nextval_default(sequence: TableId, identity: bool) -> String {
     // An identity column needs only the privilege to insert into its table, and none on the
     // sequence.
     let function = if identity { "nextval_internal" } else { "nextval" };
@@ -39,7 +39,7 @@ pub fn default_from(sequence: TableId, identity: bool) -> String {
 }
 
 /// Returns the sequences that a default expression references as `'oid'::regclass`.
-pub fn named_in(default: &str) -> impl Iterator<Item = TableId> {
+pub fn referenced_sequences(default: &str) -> impl Iterator<Item = TableId> {
     default.split("'::regclass").filter_map(|before| {
         let (_, oid) = before.rsplit_once('\'')?;
         oid.parse().ok().map(TableId)
@@ -52,11 +52,11 @@ impl Resolver<'_> {
     pub(super) fn column_sequences(
         &mut self,
         table: &mut TableDef,
-        wanted: &[ColumnSequence],
-        names: &mut Names<'_>,
+        requests: &[ColumnSequence],
+        names: &mut NameAllocator<'_>,
     ) -> SqlResult<Vec<SchemaOp>> {
-        let mut ops = Vec::with_capacity(wanted.len());
-        for sequence in wanted {
+        let mut ops = Vec::with_capacity(requests.len());
+        for sequence in requests {
             let relation = self.column_sequence(table, sequence, names)?;
             ops.push(SchemaOp::CreateTable(Arc::new(relation)));
         }
@@ -69,7 +69,7 @@ impl Resolver<'_> {
         &mut self,
         table: &mut TableDef,
         ColumnSequence { column, name, options }: &ColumnSequence,
-        names: &mut Names<'_>,
+        names: &mut NameAllocator<'_>,
     ) -> SqlResult<TableDef> {
         let Some(def) = table.columns.get_mut(usize::from(*column)) else {
             return Err(SqlError::internal(format!(
@@ -77,18 +77,18 @@ impl Resolver<'_> {
             )));
         };
         let name = match name {
-            Some(name) => names.take(name)?,
+            Some(name) => names.claim(name)?,
             None => names.choose(&table.name, &def.name, "seq"),
         };
         let identity = def.identity.is_some();
         let owner = SequenceOwner { table: table.id, column: *column, identity };
         let sequence = SequenceDef { owner: Some(owner), ..options.apply(None)? };
-        let relation = self.relation_of(&table.schema, name, table.owner, sequence)?;
-        def.default = Some(default_from(relation.id, identity));
+        let relation = self.sequence_relation(&table.schema, name, table.owner, sequence)?;
+        def.default = Some(nextval_default(relation.id, identity));
         Ok(relation)
     }
 
-    fn relation_of(
+    fn sequence_relation(
         &mut self,
         schema: &str,
         name: String,
@@ -102,7 +102,7 @@ impl Resolver<'_> {
         };
         let key = vec![3];
         Ok(TableDef {
-            id: TableId(self.draw_oid()),
+            id: TableId(self.allocate_oid()),
             schema: schema.into(),
             primary_key_name: format!("{name}_pkey"),
             name,
@@ -110,7 +110,7 @@ impl Resolver<'_> {
             kind: RelationKind::Sequence(sequence),
             columns: COLUMNS.into_iter().map(column).collect(),
             primary_key: key.clone(),
-            primary_key_id: IndexId(self.draw_oid()),
+            primary_key_id: IndexId(self.allocate_oid()),
             distribution: Distribution::Sharded { columns: key, tier: self.tier(None)? },
             engine: Engine::Memtx,
             unlogged: false,
@@ -128,14 +128,14 @@ impl Resolver<'_> {
         let CreateSequenceRequest { schema, name, if_not_exists, owner, options, owned_by } =
             request;
         let catalog = self.catalog;
-        catalog.check(self.by, Access::CreateIn(catalog.namespaces.require(schema)?))?;
+        catalog.check(self.requester, Access::CreateIn(catalog.namespaces.require(schema)?))?;
         if catalog.tables.relation(schema, name).is_some() {
-            return self.exists_already(name, *if_not_exists);
+            return self.handle_duplicate_relation(name, *if_not_exists);
         }
         self.check_owner(*owner)?;
-        let name = Names::new(&catalog.tables, schema).take(name)?;
+        let name = NameAllocator::new(&catalog.tables, schema).claim(name)?;
         let sequence = options.apply(None)?;
-        let mut relation = self.relation_of(schema, name, *owner, sequence)?;
+        let mut relation = self.sequence_relation(schema, name, *owner, sequence)?;
         if let Some(owned_by) = owned_by {
             self.set_owned_by(&mut relation, owned_by)?;
         }
@@ -147,27 +147,27 @@ impl Resolver<'_> {
         request: &AlterSequenceRequest,
     ) -> SqlResult<Option<SchemaOp>> {
         let mut relation = self.table_to_alter(&request.schema, &request.name)?;
-        let Some(known) = relation.sequence() else {
+        let Some(existing) = relation.sequence() else {
             let message = format!("\"{}\" is not a sequence", request.name);
             return Err(SqlError::new(SqlState::WrongObjectType, message));
         };
-        relation.kind = RelationKind::Sequence(request.options.apply(Some(known))?);
+        relation.kind = RelationKind::Sequence(request.options.apply(Some(existing))?);
         if let Some(owned_by) = &request.owned_by {
             self.set_owned_by(&mut relation, owned_by)?;
         }
         let id = relation.id;
         let restart = request.options.restart.map(|_| SchemaOp::Truncate(id));
         let alter = SchemaOp::AlterTable(Arc::new(relation));
-        Ok(SchemaOp::of([alter].into_iter().chain(restart).collect()))
+        Ok(SchemaOp::batch([alter].into_iter().chain(restart).collect()))
     }
 
     fn set_owned_by(&self, relation: &mut TableDef, owned_by: &OwnedBy) -> SqlResult<()> {
         let owner = match owned_by {
-            OwnedBy::Nobody => None,
+            OwnedBy::None => None,
             OwnedBy::Column { table: ObjectName { schema, name }, column } => {
                 let table = self.table(schema, name)?;
-                let wrong = |what: &str| {
-                    let message = format!("sequence must {what} as table it is linked to");
+                let wrong = |requirement: &str| {
+                    let message = format!("sequence must {requirement} as table it is linked to");
                     Err(SqlError::new(SqlState::ObjectNotInPrerequisiteState, message))
                 };
                 if table.owner != relation.owner {
@@ -194,7 +194,7 @@ impl Resolver<'_> {
     }
 
     /// Returns the sequences owned by a table's columns.
-    pub(super) fn sequences_of(&self, table: TableId) -> impl Iterator<Item = &TableRef> {
+    pub(super) fn owned_sequences(&self, table: TableId) -> impl Iterator<Item = &TableRef> {
         let is_owned = move |relation: &&TableRef| {
             let owner = relation.sequence().and_then(|sequence| sequence.owner);
             owner.is_some_and(|owner| owner.table == table)
@@ -211,6 +211,6 @@ impl Resolver<'_> {
             let changed = TableDef { kind, version: self.version, ..TableDef::clone(relation) };
             [SchemaOp::AlterTable(Arc::new(changed)), SchemaOp::Truncate(relation.id)]
         };
-        self.sequences_of(table).flat_map(restarted).collect()
+        self.owned_sequences(table).flat_map(restarted).collect()
     }
 }

@@ -31,16 +31,16 @@ use basalt_types::schema::{ColumnDef, ColumnIndex, Distribution, IndexDef, Table
 use basalt_types::{Datum, binary_format};
 use bytes::Bytes;
 
-use super::constraints::{condition_of, generation_of, with_columns};
-use super::pending_drop::is_column_set_aside;
+use super::constraints::{check_condition, generation_expr, remap_columns};
+use super::pending_drop::is_column_pending_drop;
 use super::resolve::check_column_count;
-use super::{Resolver, RowChange, RowCheck, SchemaOp, ViewAfter};
+use super::{BackfillSpec, DependentView, GlobalValidation, Resolver, SchemaOp};
 
 /// The source of a column's values in existing rows.
 #[derive(Clone, Debug)]
-pub(super) enum Values {
+pub(super) enum ColumnValueSource {
     /// The column keeps its current values.
-    Kept,
+    Unchanged,
     /// The column is new and is NULL in every existing row.
     Null,
     /// The column is computed by an encoded expression over the old row.
@@ -49,88 +49,92 @@ pub(super) enum Values {
     /// the format of [`ColumnDef::missing`].
     Constant(Bytes, Bytes),
     /// Each row takes the next value of a new sequence.
-    Numbered(TableId),
+    Sequence(TableId),
 }
 
-impl Values {
+impl ColumnValueSource {
     /// Classifies an encoded expression as NULL, constant or computed per row, after constant
     /// folding.
     ///
     /// # Errors
     /// Fails if the expression cannot be decoded or its constant value cannot be stored in the
     /// column.
-    pub fn of(expression: Bytes, column: &ColumnDef) -> SqlResult<Values> {
+    pub fn from_expr(expression: Bytes, column: &ColumnDef) -> SqlResult<ColumnValueSource> {
         let value = Expr::from_bytes(expression.clone());
         let value = value.map_err(|error| SqlError::internal(error.to_string()))?.fold();
         Ok(match value.as_constant() {
-            Some(Datum::Null) => Values::Null,
+            Some(Datum::Null) => ColumnValueSource::Null,
             Some(constant) => {
                 let mut bytes = Vec::new();
                 binary_format::encode(column.ty, constant, &mut bytes)?;
-                Values::Constant(expression, bytes.into())
+                ColumnValueSource::Constant(expression, bytes.into())
             }
-            None => Values::Computed(expression),
+            None => ColumnValueSource::Computed(expression),
         })
     }
 }
 
 /// A table definition being modified by one statement, together with the work that the
 /// modifications require on existing rows.
-pub(super) struct Draft {
+pub(super) struct TableBuilder {
     pub table: TableDef,
     /// The source of each column's values, in the order of `table.columns`.
-    values: Vec<Values>,
+    values: Vec<ColumnValueSource>,
     dropped: BTreeSet<ColumnIndex>,
     pub new_indexes: Vec<IndexId>,
     /// Whether existing rows must be scanned because they may violate a new constraint.
-    pub checks_rows: bool,
+    pub needs_validation: bool,
     /// The foreign keys that each replica set must validate locally against its existing rows.
     pub new_foreign_keys: Vec<ConstraintId>,
     /// The constraints that can be validated only across all replica sets. They are validated last.
-    pub late_check: RowCheck,
+    pub global_validation: GlobalValidation,
     /// Whether the primary key or its values change.
     pub has_new_key: bool,
     /// Whether a generated column was added, whose values must be computed for existing rows.
-    pub has_new_values: bool,
+    pub has_new_generated_columns: bool,
     /// Whether the rewrite discards existing values. If so, no later stage may fail, because the
     /// values cannot be restored.
-    pub loses_values: bool,
+    pub discards_values: bool,
     /// The sequences that must exist before the new columns can be backfilled.
     pub new_sequences: Vec<TableDef>,
     /// Changes to other relations that commit atomically with this table's change.
-    pub others: Vec<SchemaOp>,
+    pub related_ops: Vec<SchemaOp>,
     /// Changes that destroy data and therefore run only after the table's change can no longer
     /// fail.
-    pub last: Vec<SchemaOp>,
+    pub final_ops: Vec<SchemaOp>,
     /// The views that read the table, if the statement can affect them.
-    pub views: Vec<ViewAfter>,
+    pub views: Vec<DependentView>,
 }
 
-impl Draft {
-    pub fn new(table: TableDef) -> Draft {
-        Draft {
-            values: vec![Values::Kept; table.columns.len()],
-            late_check: RowCheck { table: table.id, ..RowCheck::default() },
+impl TableBuilder {
+    pub fn new(table: TableDef) -> TableBuilder {
+        TableBuilder {
+            values: vec![ColumnValueSource::Unchanged; table.columns.len()],
+            global_validation: GlobalValidation { table: table.id, ..GlobalValidation::default() },
             table,
             dropped: BTreeSet::new(),
             new_indexes: Vec::new(),
-            checks_rows: false,
+            needs_validation: false,
             new_foreign_keys: Vec::new(),
             has_new_key: false,
-            has_new_values: false,
-            loses_values: false,
+            has_new_generated_columns: false,
+            discards_values: false,
             new_sequences: Vec::new(),
-            others: Vec::new(),
-            last: Vec::new(),
+            related_ops: Vec::new(),
+            final_ops: Vec::new(),
             views: Vec::new(),
         }
     }
 
-    pub fn add_column(&mut self, column: ColumnDef, values: Values) -> SqlResult<ColumnIndex> {
-        self.has_new_values |= column.generated.is_some();
+    pub fn add_column(
+        &mut self,
+        column: ColumnDef,
+        values: ColumnValueSource,
+    ) -> SqlResult<ColumnIndex> {
+        self.has_new_generated_columns |= column.generated.is_some();
         // The existing `CHECK` constraints do not reference the new column, so only `NOT NULL` can
         // be violated.
-        self.checks_rows |= !column.nullable && matches!(values, Values::Null);
+        self.needs_validation |= !column.nullable && matches!(values, ColumnValueSource::Null);
         self.table.columns.push(column);
         self.values.push(values);
         check_column_count(self.table.columns.len())?;
@@ -138,21 +142,21 @@ impl Draft {
     }
 
     /// Sets the source of a column's values in existing rows.
-    pub fn set_values(&mut self, column: ColumnIndex, values: Values) {
+    pub fn set_values(&mut self, column: ColumnIndex, values: ColumnValueSource) {
         self.values[usize::from(column)] = values;
     }
 
     /// Schedules the valid foreign keys that contain `column` for validation against its new
     /// values.
-    pub fn judge_keys_of(&mut self, column: ColumnIndex) {
+    pub fn revalidate_foreign_keys(&mut self, column: ColumnIndex) {
         let keys = self.table.constraints.foreign_keys.iter();
-        let judged = keys.filter(|key| key.is_validated && key.columns.contains(&column));
-        self.new_foreign_keys.extend(judged.map(|key| key.id));
+        let affected = keys.filter(|key| key.is_validated && key.columns.contains(&column));
+        self.new_foreign_keys.extend(affected.map(|key| key.id));
     }
 
     /// Returns the new definition that this statement gives another table, if any.
-    pub fn other(&self, id: TableId) -> Option<&TableDef> {
-        self.others.iter().find_map(|op| match op {
+    pub fn related_table(&self, id: TableId) -> Option<&TableDef> {
+        self.related_ops.iter().find_map(|op| match op {
             SchemaOp::AlterTable(table) if table.id == id => Some(&**table),
             _ => None,
         })
@@ -160,11 +164,11 @@ impl Draft {
 
     /// Records a new definition of another table, replacing any earlier one from this statement.
     /// Does nothing for `None`.
-    pub fn change_other(&mut self, table: Option<TableDef>) {
+    pub fn alter_related_table(&mut self, table: Option<TableDef>) {
         let Some(table) = table else { return };
         let is_older = |op: &SchemaOp| matches!(op, SchemaOp::AlterTable(t) if t.id == table.id);
-        self.others.retain(|op| !is_older(op));
-        self.others.push(SchemaOp::AlterTable(table.into()));
+        self.related_ops.retain(|op| !is_older(op));
+        self.related_ops.push(SchemaOp::AlterTable(table.into()));
     }
 
     /// Marks a column as dropped. It keeps its position until [`TableBuilder::finish`] but can no
@@ -176,12 +180,15 @@ impl Draft {
         self.dropped.insert(column);
     }
 
-    fn is_rewritten(&self) -> bool {
-        let is_new = |values: &Values| matches!(values, Values::Computed(_) | Values::Numbered(_));
-        let is_constant = |values: &Values| matches!(values, Values::Constant(..));
-        let indexes = self.new_indexes.len() + usize::from(self.checks_rows);
+    fn needs_rewrite(&self) -> bool {
+        let is_new = |values: &ColumnValueSource| {
+            matches!(values, ColumnValueSource::Computed(_) | ColumnValueSource::Sequence(_))
+        };
+        let is_constant =
+            |values: &ColumnValueSource| matches!(values, ColumnValueSource::Constant(..));
+        let indexes = self.new_indexes.len() + usize::from(self.needs_validation);
         self.has_new_key
-            || self.has_new_values
+            || self.has_new_generated_columns
             || !self.dropped.is_empty()
             || self.values.iter().any(is_new)
             || (!self.new_indexes.is_empty() && indexes > 1)
@@ -191,97 +198,96 @@ impl Draft {
     }
 
     /// Returns the new unique indexes whose duplicates could be in different replica sets.
-    fn late_indexes(&self) -> Vec<IndexId> {
-        let is_late = |index: &&IndexDef| {
-            self.new_indexes.contains(&index.id) && is_unique_over_sets(&self.table, index)
+    fn cross_shard_unique_indexes(&self) -> Vec<IndexId> {
+        let is_cross_shard = |index: &&IndexDef| {
+            self.new_indexes.contains(&index.id) && is_cross_shard_unique(&self.table, index)
         };
-        self.table.indexes.iter().filter(is_late).map(|index| index.id).collect()
+        self.table.indexes.iter().filter(is_cross_shard).map(|index| index.id).collect()
     }
 
     /// Returns the schema change, possibly with several stages, that implements the accumulated
     /// actions.
     pub fn finish(mut self, resolver: &mut Resolver<'_>) -> SqlResult<SchemaOp> {
-        if resolver.has_several_sets {
-            self.late_check.indexes = self.late_indexes();
+        if resolver.has_multiple_replicasets {
+            self.global_validation.indexes = self.cross_shard_unique_indexes();
         }
-        if self.loses_values && self.late_check.judges_new() {
-            let what = "adding a unique or foreign key while dropping or converting a column \
+        if self.discards_values && self.global_validation.has_new_constraints() {
+            let description = "adding a unique or foreign key while dropping or converting a column \
                         across multiple replica sets";
-            return Err(
-                SqlError::unsupported(what).with_hint("Use a separate statement for each action.")
-            );
+            return Err(SqlError::unsupported(description)
+                .with_hint("Use a separate statement for each action."));
         }
-        let is_rewritten = self.is_rewritten();
-        if is_rewritten || self.checks_rows {
+        let needs_rewrite = self.needs_rewrite();
+        if needs_rewrite || self.needs_validation {
             self.defer_sequence_restarts();
         }
         for (column, values) in self.table.columns.iter_mut().zip(&self.values) {
             match values {
-                _ if is_rewritten => column.missing = None,
-                Values::Constant(_, value) => column.missing = Some(value.clone()),
+                _ if needs_rewrite => column.missing = None,
+                ColumnValueSource::Constant(_, value) => column.missing = Some(value.clone()),
                 _ => {}
             }
         }
-        if !is_rewritten {
+        if !needs_rewrite {
             let table = Arc::new(self.table);
-            let check = self.late_check.stages(&table);
+            let check = self.global_validation.stages(&table);
             let op = match self.new_indexes.first() {
                 Some(index) => SchemaOp::CreateIndex { table, index: *index },
-                None if self.checks_rows => SchemaOp::ChangeRows(Box::new(RowChange {
+                None if self.needs_validation => SchemaOp::Backfill(Box::new(BackfillSpec {
                     table,
                     copy: None,
                     columns: Vec::new(),
                     sequences: Vec::new(),
                     foreign_keys: self.new_foreign_keys,
                     is_staged: false,
-                    gathers: false,
+                    redistributes: false,
                 })),
                 None => SchemaOp::AlterTable(table),
             };
             // An index build cannot be batched with other changes, so they run in a later stage.
             let is_index = matches!(op, SchemaOp::CreateIndex { .. });
-            if is_index && !self.others.is_empty() {
-                self.last.splice(0..0, self.others.drain(..));
+            if is_index && !self.related_ops.is_empty() {
+                self.final_ops.splice(0..0, self.related_ops.drain(..));
             }
-            let first = SchemaOp::of([op].into_iter().chain(self.others).collect());
-            return Ok(stages(first.into_iter().collect(), self.last, check));
+            let first = SchemaOp::batch([op].into_iter().chain(self.related_ops).collect());
+            return Ok(stages(first.into_iter().collect(), self.final_ops, check));
         }
         let is_sharded = matches!(self.table.distribution, Distribution::Sharded { .. });
         // Any replica set can reject the rewrite, so none may swap in its copy until all have one.
-        let is_staged = is_sharded && resolver.has_several_sets;
-        let gathers = self.has_new_key && is_staged;
-        if gathers {
-            self.check_gathered()?;
+        let is_staged = is_sharded && resolver.has_multiple_replicasets;
+        let redistributes = self.has_new_key && is_staged;
+        if redistributes {
+            self.check_redistribution()?;
         }
-        self.drop_unused();
-        let copy = TableId(resolver.draw_oid());
-        let (columns, sequences) = self.new_row();
-        self.close_up(resolver)?;
+        self.drop_unused_hidden_columns();
+        let copy = TableId(resolver.allocate_oid());
+        let (columns, sequences) = self.rewrite_projection();
+        self.renumber_columns(resolver)?;
         let table = Arc::new(self.table);
-        let check = self.late_check.stages(&table);
+        let check = self.global_validation.stages(&table);
         let mut prepared = vec![Arc::new(TableDef { id: copy, ..TableDef::clone(&table) })];
         let new_sequences: Vec<_> = self.new_sequences.into_iter().map(Arc::new).collect();
         prepared.extend(new_sequences.iter().cloned());
-        let change = SchemaOp::ChangeRows(Box::new(RowChange {
+        let change = SchemaOp::Backfill(Box::new(BackfillSpec {
             table: table.clone(),
             copy: Some(copy),
             columns,
             sequences,
             foreign_keys: self.new_foreign_keys,
             is_staged,
-            gathers,
+            redistributes,
         }));
-        let mut steps = vec![SchemaOp::Prepare(prepared)];
+        let mut steps = vec![SchemaOp::PrepareCopy(prepared)];
         let mut last_step = if is_staged {
-            steps.extend([SchemaOp::Close(table.id), change]);
-            vec![SchemaOp::TakeCopy { table, copy }]
+            steps.extend([SchemaOp::BlockWrites(table.id), change]);
+            vec![SchemaOp::SwapInCopy { table, copy }]
         } else {
             vec![change]
         };
         last_step.extend(new_sequences.into_iter().map(SchemaOp::CreateTable));
-        last_step.extend(self.others);
-        steps.extend(SchemaOp::of(last_step));
-        Ok(stages(steps, self.last, check))
+        last_step.extend(self.related_ops);
+        steps.extend(SchemaOp::batch(last_step));
+        Ok(stages(steps, self.final_ops, check))
     }
 
     /// Moves sequence restarts to the stage after the rows have been validated.
@@ -290,36 +296,39 @@ impl Draft {
     /// a replica set rejected that stage, it would stay pending and block all later schema changes.
     fn defer_sequence_restarts(&mut self) {
         let restarted: Vec<TableId> =
-            self.others.iter().filter_map(SchemaOp::replaces_rows).collect();
+            self.related_ops.iter().filter_map(SchemaOp::replaces_rows).collect();
         // The new definition holds the restart value, so it must take effect with the truncation.
         let is_restart = |op: &mut SchemaOp| {
-            let id = op.replaces_rows().or_else(|| op.puts_table().map(|table| table.id));
+            let id = op.replaces_rows().or_else(|| op.new_definition().map(|table| table.id));
             id.is_some_and(|id| restarted.contains(&id))
         };
-        self.last.splice(0..0, self.others.extract_if(.., is_restart));
+        self.final_ops.splice(0..0, self.related_ops.extract_if(.., is_restart));
     }
 
     /// Rejects a redistributing rewrite whose result is not deterministic. Each replica set
     /// computes the new distribution keys independently to select its rows, so all of them must get
     /// the same values.
-    fn check_gathered(&self) -> SqlResult<()> {
-        let in_several = "a table that spans multiple replica sets";
-        if self.values.iter().any(|values| matches!(values, Values::Numbered(_))) {
-            let what = format!(
-                "changing the primary key while adding a sequence-backed column to {in_several}"
+    fn check_redistribution(&self) -> SqlResult<()> {
+        let multi_shard_table = "a table that spans multiple replica sets";
+        if self.values.iter().any(|values| matches!(values, ColumnValueSource::Sequence(_))) {
+            let description = format!(
+                "changing the primary key while adding a sequence-backed column to {multi_shard_table}"
             );
-            return Err(SqlError::unsupported(what));
+            return Err(SqlError::unsupported(description));
         }
         let Distribution::Sharded { columns, .. } = &self.table.distribution else { return Ok(()) };
         for column in columns {
-            let Values::Computed(value) = &self.values[usize::from(*column)] else { continue };
+            let ColumnValueSource::Computed(value) = &self.values[usize::from(*column)] else {
+                continue;
+            };
             let value = Expr::from_bytes(value.clone());
             let value = value.map_err(|error| SqlError::internal(error.to_string()))?;
             let mut is_volatile = false;
-            value.walk(&mut |part| is_volatile |= part.is_volatile_call());
+            value.walk(&mut |node| is_volatile |= node.is_volatile_call());
             if is_volatile {
-                let what = format!("a volatile or hidden new primary key on {in_several}");
-                return Err(SqlError::unsupported(what));
+                let description =
+                    format!("a volatile or hidden new primary key on {multi_shard_table}");
+                return Err(SqlError::unsupported(description));
             }
         }
         Ok(())
@@ -327,18 +336,21 @@ impl Draft {
 
     /// Returns the encoded expressions that compute a new row from an old one, and the columns of
     /// the new row that are filled from sequences.
-    fn new_row(&self) -> (Vec<Bytes>, Vec<(ColumnIndex, TableId)>) {
+    fn rewrite_projection(&self) -> (Vec<Bytes>, Vec<(ColumnIndex, TableId)>) {
         let (mut row, mut sequences) = (Vec::new(), Vec::new());
-        for (at, (column, values)) in self.table.columns.iter().zip(&self.values).enumerate() {
-            if self.dropped.contains(&(at as ColumnIndex)) {
+        for (position, (column, values)) in self.table.columns.iter().zip(&self.values).enumerate()
+        {
+            if self.dropped.contains(&(position as ColumnIndex)) {
                 continue;
             }
             let null = || Expr::null(column.ty).to_bytes();
             let value = match values {
-                Values::Kept => Expr::column(at, column.ty).to_bytes(),
-                Values::Null => null(),
-                Values::Computed(value) | Values::Constant(value, _) => value.clone(),
-                Values::Numbered(sequence) => {
+                ColumnValueSource::Unchanged => Expr::column(position, column.ty).to_bytes(),
+                ColumnValueSource::Null => null(),
+                ColumnValueSource::Computed(value) | ColumnValueSource::Constant(value, _) => {
+                    value.clone()
+                }
+                ColumnValueSource::Sequence(sequence) => {
                     sequences.push((row.len() as ColumnIndex, *sequence));
                     null()
                 }
@@ -349,71 +361,80 @@ impl Draft {
     }
 
     /// Drops the hidden columns that no key or index uses, except columns that are pending drop.
-    fn drop_unused(&mut self) {
+    fn drop_unused_hidden_columns(&mut self) {
         let table = &self.table;
-        let is_used = |at: ColumnIndex| {
-            table.primary_key.contains(&at)
-                || is_column_set_aside(&table.columns[usize::from(at)])
-                || table.distribution_columns().contains(&at)
-                || table.indexes.iter().any(|index| index.columns.iter().any(|c| c.column == at))
+        let is_used = |position: ColumnIndex| {
+            table.primary_key.contains(&position)
+                || is_column_pending_drop(&table.columns[usize::from(position)])
+                || table.distribution_columns().contains(&position)
+                || table
+                    .indexes
+                    .iter()
+                    .any(|index| index.columns.iter().any(|c| c.column == position))
         };
         let hidden = table.columns.iter().enumerate().filter(|(_, column)| column.hidden);
-        let hidden = hidden.map(|(at, _)| at as ColumnIndex);
-        let unused: Vec<ColumnIndex> = hidden.filter(|at| !is_used(*at)).collect();
-        unused.into_iter().for_each(|at| self.drop_column(at));
+        let hidden = hidden.map(|(position, _)| position as ColumnIndex);
+        let unused: Vec<ColumnIndex> = hidden.filter(|position| !is_used(*position)).collect();
+        unused.into_iter().for_each(|position| self.drop_column(position));
     }
 
     /// Removes the dropped columns from the definition and renumbers all column references,
     /// including those in other tables' foreign keys.
-    fn close_up(&mut self, resolver: &Resolver<'_>) -> SqlResult<()> {
+    fn renumber_columns(&mut self, resolver: &Resolver<'_>) -> SqlResult<()> {
         let dropped = std::mem::take(&mut self.dropped);
         if dropped.is_empty() {
             return Ok(());
         }
-        let now = |at: ColumnIndex| at - dropped.range(..at).count() as ColumnIndex;
+        let new_position =
+            |position: ColumnIndex| position - dropped.range(..position).count() as ColumnIndex;
         let table = &mut self.table;
-        let mut at = 0;
+        let mut position = 0;
         table.columns.retain(|_| {
-            at += 1;
-            !dropped.contains(&(at - 1))
+            position += 1;
+            !dropped.contains(&(position - 1))
         });
-        let move_all =
-            |columns: &mut Vec<ColumnIndex>| columns.iter_mut().for_each(|c| *c = now(*c));
-        move_all(&mut table.primary_key);
+        let renumber_all =
+            |columns: &mut Vec<ColumnIndex>| columns.iter_mut().for_each(|c| *c = new_position(*c));
+        renumber_all(&mut table.primary_key);
         if let Distribution::Sharded { columns, .. } = &mut table.distribution {
-            move_all(columns);
+            renumber_all(columns);
         }
         for index in &mut table.indexes {
-            index.columns.iter_mut().for_each(|column| column.column = now(column.column));
-            move_all(&mut index.include);
+            index.columns.iter_mut().for_each(|column| column.column = new_position(column.column));
+            renumber_all(&mut index.include);
         }
         for column in &mut table.columns {
-            if let Some(value) = generation_of(column)? {
-                let moved = with_columns(value, |at| usize::from(now(at as ColumnIndex)));
+            if let Some(value) = generation_expr(column)? {
+                let moved = remap_columns(value, |position| {
+                    usize::from(new_position(position as ColumnIndex))
+                });
                 column.generated = Some(moved.to_bytes());
             }
         }
         for check in &mut table.constraints.checks {
-            let moved =
-                with_columns(condition_of(check)?, |at| usize::from(now(at as ColumnIndex)));
+            let moved = remap_columns(check_condition(check)?, |position| {
+                usize::from(new_position(position as ColumnIndex))
+            });
             check.condition = moved.to_bytes();
         }
         let id = table.id;
         for key in &mut table.constraints.foreign_keys {
-            move_all(&mut key.columns);
+            renumber_all(&mut key.columns);
             if key.references == id {
-                move_all(&mut key.referenced);
+                renumber_all(&mut key.referenced);
             }
         }
         let children = table.constraints.referenced_by.clone();
         for child in children.into_iter().filter(|child| *child != id) {
-            let known =
-                self.other(child).or_else(|| resolver.catalog.tables.get(child).map(|t| &**t));
-            let Some(mut child) = known.cloned() else { continue };
+            let existing = self
+                .related_table(child)
+                .or_else(|| resolver.catalog.tables.get(child).map(|t| &**t));
+            let Some(mut child) = existing.cloned() else { continue };
             child.version = resolver.version;
             let keys = child.constraints.foreign_keys.iter_mut();
-            keys.filter(|key| key.references == id).for_each(|key| move_all(&mut key.referenced));
-            self.change_other(Some(child));
+            keys.filter(|key| key.references == id)
+                .for_each(|key| renumber_all(&mut key.referenced));
+            self.alter_related_table(Some(child));
         }
         Ok(())
     }
@@ -421,7 +442,7 @@ impl Draft {
 
 /// Returns whether an index is unique but lacks part of the distribution key, so that duplicates
 /// can be in different replica sets.
-pub(super) fn is_unique_over_sets(table: &TableDef, index: &IndexDef) -> bool {
+pub(super) fn is_cross_shard_unique(table: &TableDef, index: &IndexDef) -> bool {
     let has = |column: &ColumnIndex| index.columns.iter().any(|key| key.column == *column);
     index.unique && !table.distribution_columns().iter().all(has)
 }
@@ -429,7 +450,7 @@ pub(super) fn is_unique_over_sets(table: &TableDef, index: &IndexDef) -> bool {
 /// Combines `stages`, then the `last` changes, then the validation stages in `check` into one
 /// sequential schema change.
 fn stages(mut stages: Vec<SchemaOp>, last: Vec<SchemaOp>, check: Vec<SchemaOp>) -> SchemaOp {
-    stages.extend(SchemaOp::of(last));
+    stages.extend(SchemaOp::batch(last));
     stages.extend(check);
     match stages.len() {
         1 => stages.remove(0),

@@ -7,7 +7,7 @@ use basalt_base::codec::{CodecResult, Reader, Writer};
 use basalt_base::{IndexId, TableId, Wire};
 use basalt_types::schema::{RelationKind, TableDef, TableRef};
 
-use super::pending_drop::is_set_aside;
+use super::pending_drop::is_pending_drop;
 
 /// The object that a relation name refers to. Tables and indexes share one namespace per schema.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -68,7 +68,7 @@ impl Tables {
 
     /// Returns the first name of the table or its indexes that is already used by another relation
     /// or occurs twice in the table.
-    pub(crate) fn taken_name<'t>(&self, table: &'t TableDef) -> Option<&'t str> {
+    pub(crate) fn conflicting_name<'t>(&self, table: &'t TableDef) -> Option<&'t str> {
         let mut own = BTreeSet::new();
         let mut names = names(table);
         let is_taken = |name: &str| {
@@ -79,11 +79,12 @@ impl Tables {
     }
 
     /// Returns the views whose queries reference `relation`, excluding views that are pending drop.
-    pub fn views_of(&self, relation: TableId) -> impl Iterator<Item = &TableRef> {
-        let names_it = move |view: &&TableRef| {
-            view.query().is_some_and(|view| view.sources.contains(&relation)) && !is_set_aside(view)
+    pub fn dependent_views(&self, relation: TableId) -> impl Iterator<Item = &TableRef> {
+        let references_relation = move |view: &&TableRef| {
+            view.query().is_some_and(|view| view.sources.contains(&relation))
+                && !is_pending_drop(view)
         };
-        self.iter().filter(names_it)
+        self.iter().filter(references_relation)
     }
 
     /// Returns whether DML can modify a relation: it is a table, or a chain of updatable views that

@@ -9,14 +9,14 @@ use std::sync::Arc;
 use basalt_base::codec::{CodecResult, Reader, Writer};
 use basalt_base::{SqlError, SqlResult, SqlState, TableId, UserId, Wire};
 use basalt_expr::Expr;
-use basalt_types::composite::{CompositeDef, Field};
+use basalt_types::composite::{CompositeDef, CompositeField};
 use basalt_types::enum_type::{EnumDef, EnumLabel, EnumType, LABELS_MAX};
 use basalt_types::schema::{CheckDef, ColumnDef, TableDef};
 use basalt_types::user_type::{DomainDef, TypeDef, TypeKind};
 use basalt_types::{Datum, SqlType};
 
-use super::constraints::generation_of;
-use super::pending_drop::is_column_set_aside;
+use super::constraints::generation_expr;
+use super::pending_drop::is_column_pending_drop;
 use super::resolve::{check_column, check_column_count};
 use super::{CreateDomainRequest, ObjectName, Resolver, SchemaOp, TypeAlteration, check_name};
 use crate::catalog::Access;
@@ -36,8 +36,8 @@ impl Types {
 
     /// Returns the type with this OID, or the element type if the OID is that of its array type.
     pub fn by_oid(&self, oid: u32) -> Option<&Arc<TypeDef>> {
-        let is_it = |def: &&Arc<TypeDef>| def.oid() == oid || def.array_oid() == oid;
-        self.0.values().find(is_it)
+        let has_oid = |def: &&Arc<TypeDef>| def.oid() == oid || def.array_oid() == oid;
+        self.0.values().find(has_oid)
     }
 
     /// Iterates over all types, ordered by schema and name.
@@ -56,7 +56,7 @@ impl Types {
     }
 
     pub(crate) fn remove(&mut self, oid: u32) {
-        self.0.retain(|_, known| known.oid() != oid);
+        self.0.retain(|_, existing| existing.oid() != oid);
     }
 }
 
@@ -81,14 +81,14 @@ impl Resolver<'_> {
         labels: &[String],
     ) -> SqlResult<Option<SchemaOp>> {
         let namespace = self.catalog.namespaces.require(&name.schema)?;
-        self.catalog.check(self.by, Access::CreateIn(namespace))?;
+        self.catalog.check(self.requester, Access::CreateIn(namespace))?;
         self.check_owner(owner)?;
         self.check_new_type(&name.schema, &name.name)?;
         if labels.len() > LABELS_MAX {
             let message = format!("an enum can have at most {LABELS_MAX} labels");
             return Err(SqlError::new(SqlState::ProgramLimitExceeded, message));
         }
-        let (oid, array_oid) = (self.draw_oid(), self.draw_oid());
+        let (oid, array_oid) = (self.allocate_oid(), self.allocate_oid());
         let mut def = EnumDef { oid, array_oid, name: name.name.clone(), labels: Vec::new() };
         let mut seen = BTreeSet::new();
         for label in labels {
@@ -113,13 +113,13 @@ impl Resolver<'_> {
     ) -> SqlResult<Option<SchemaOp>> {
         let CreateDomainRequest { name, owner, ty, typmod, nullable, default, checks } = request;
         let namespace = self.catalog.namespaces.require(&name.schema)?;
-        self.catalog.check(self.by, Access::CreateIn(namespace))?;
+        self.catalog.check(self.requester, Access::CreateIn(namespace))?;
         self.check_owner(*owner)?;
         self.check_new_type(&name.schema, &name.name)?;
-        let (oid, array_oid) = (self.draw_oid(), self.draw_oid());
-        let mut known: Vec<CheckDef> = Vec::with_capacity(checks.len());
+        let (oid, array_oid) = (self.allocate_oid(), self.allocate_oid());
+        let mut existing: Vec<CheckDef> = Vec::with_capacity(checks.len());
         for check in checks {
-            self.add_domain_check(&name.name, &mut known, check)?;
+            self.add_domain_check(&name.name, &mut existing, check)?;
         }
         let def = DomainDef {
             oid,
@@ -129,7 +129,7 @@ impl Resolver<'_> {
             typmod: *typmod,
             nullable: *nullable,
             default: default.clone(),
-            checks: known,
+            checks: existing,
         };
         let (schema, owner, version) = (name.schema.clone(), *owner, self.version);
         let def = TypeDef { schema, owner, version, kind: TypeKind::Domain(def.into()) };
@@ -139,34 +139,35 @@ impl Resolver<'_> {
     pub(super) fn create_composite(
         &mut self,
         name: &ObjectName,
-        fields: &[Field],
+        fields: &[CompositeField],
     ) -> SqlResult<Option<SchemaOp>> {
         let namespace = self.catalog.namespaces.require(&name.schema)?;
-        self.catalog.check(self.by, Access::CreateIn(namespace))?;
+        self.catalog.check(self.requester, Access::CreateIn(namespace))?;
         self.check_new_type(&name.schema, &name.name)?;
         check_column_count(fields.len())?;
         for field in fields {
             check_column(&ColumnDef::plain(&field.name, field.ty, field.typmod))?;
         }
-        let (oid, array_oid, relation_oid) = (self.draw_oid(), self.draw_oid(), self.draw_oid());
+        let (oid, array_oid, relation_oid) =
+            (self.allocate_oid(), self.allocate_oid(), self.allocate_oid());
         let (name, fields) = (name.clone(), fields.to_vec());
         let def = CompositeDef { oid, array_oid, relation_oid, name: name.name, fields };
-        let (schema, owner, version) = (name.schema, self.by, self.version);
+        let (schema, owner, version) = (name.schema, self.requester, self.version);
         let def = TypeDef { schema, owner, version, kind: TypeKind::Composite(def) };
         Ok(Some(SchemaOp::PutType(def.into())))
     }
 
     /// Inserts an enum label at the given position, or at the end for `None`. Fails with 0A000 if
     /// no sort key is left between its neighbors.
-    fn add_label(&mut self, def: &mut EnumDef, name: &str, at: Option<usize>) -> SqlResult<()> {
-        let at = at.unwrap_or(def.labels.len());
-        let Some(place) = def.place_at(at) else {
+    fn add_label(&mut self, def: &mut EnumDef, name: &str, index: Option<usize>) -> SqlResult<()> {
+        let index = index.unwrap_or(def.labels.len());
+        let Some(sort_key) = def.position_for_insert(index) else {
             return Err(SqlError::unsupported(
                 "adding another enum value between these two values",
             ));
         };
-        let oid = self.draw_oid();
-        def.labels.insert(at, EnumLabel { oid, place, name: name.into() });
+        let oid = self.allocate_oid();
+        def.labels.insert(index, EnumLabel { oid, position: sort_key, name: name.into() });
         Ok(())
     }
 
@@ -185,10 +186,10 @@ impl Resolver<'_> {
 
     /// Updates a column to the current definition of its type and domain, because the request may
     /// carry an older one. Fails with 42704 if the type has been dropped.
-    pub(super) fn renew_type(&self, column: &mut ColumnDef) -> SqlResult<()> {
+    pub(super) fn refresh_column_type(&self, column: &mut ColumnDef) -> SqlResult<()> {
         column.ty = self.current_type(column.ty)?;
-        if let Some(asked) = &column.domain {
-            let def = self.current_def(asked.oid, &asked.name)?;
+        if let Some(requested) = &column.domain {
+            let def = self.current_def(requested.oid, &requested.name)?;
             column.domain = def.domain().cloned();
         }
         Ok(())
@@ -202,11 +203,11 @@ impl Resolver<'_> {
     }
 
     fn current_type(&self, ty: SqlType) -> SqlResult<SqlType> {
-        if let SqlType::Composite(asked) = ty {
-            return Ok(self.current_def(asked.def().oid, &asked.def().name)?.ty());
+        if let SqlType::Composite(requested) = ty {
+            return Ok(self.current_def(requested.def().oid, &requested.def().name)?.ty());
         }
-        let (SqlType::Enum(asked) | SqlType::EnumArray(asked)) = ty else { return Ok(ty) };
-        let def = self.current_def(asked.def().oid, &asked.def().name)?;
+        let (SqlType::Enum(requested) | SqlType::EnumArray(requested)) = ty else { return Ok(ty) };
+        let def = self.current_def(requested.def().oid, &requested.def().name)?;
         Ok(match ty {
             SqlType::Enum(_) => def.ty(),
             _ => def.ty().array().unwrap_or(ty),
@@ -214,12 +215,12 @@ impl Resolver<'_> {
     }
 
     /// Looks up a type and checks that the user owns it.
-    fn own_type(&self, name: &ObjectName) -> SqlResult<&Arc<TypeDef>> {
+    fn owned_type(&self, name: &ObjectName) -> SqlResult<&Arc<TypeDef>> {
         let Some(def) = self.catalog.types.get(&name.schema, &name.name) else {
             let message = format!("type \"{}\" does not exist", name.name);
             return Err(SqlError::new(SqlState::UndefinedObject, message));
         };
-        self.catalog.check(self.by, Access::OwnType(def))?;
+        self.catalog.check(self.requester, Access::OwnType(def))?;
         Ok(def)
     }
 
@@ -228,7 +229,7 @@ impl Resolver<'_> {
         name: &ObjectName,
         alteration: &TypeAlteration,
     ) -> SqlResult<Option<SchemaOp>> {
-        let mut def = TypeDef { version: self.version, ..TypeDef::clone(self.own_type(name)?) };
+        let mut def = TypeDef { version: self.version, ..TypeDef::clone(self.owned_type(name)?) };
         match alteration {
             TypeAlteration::AddValue { label, if_not_exists, next_to } => {
                 if !self.add_value(&mut def, label, *if_not_exists, next_to.as_ref())? {
@@ -242,12 +243,12 @@ impl Resolver<'_> {
                 def.rename(to);
             }
             TypeAlteration::OwnerTo(owner) => {
-                self.check_may_give_to(*owner)?;
+                self.check_can_assign_owner(*owner)?;
                 def.owner = *owner;
             }
             TypeAlteration::SetSchema(to) => {
                 let namespace = self.catalog.namespaces.require(to)?;
-                self.catalog.check(self.by, Access::CreateIn(namespace))?;
+                self.catalog.check(self.requester, Access::CreateIn(namespace))?;
                 if def.schema != *to {
                     self.check_new_type(to, def.name())?;
                 }
@@ -256,7 +257,9 @@ impl Resolver<'_> {
         }
         let mut ops: Vec<SchemaOp> = Vec::new();
         for table in self.catalog.tables.iter() {
-            ops.extend(with_type(table, &def).map(|table| SchemaOp::AlterTable(table.into())));
+            ops.extend(
+                with_altered_type(table, &def).map(|table| SchemaOp::AlterTable(table.into())),
+            );
         }
         if let SqlType::Enum(ty) = def.ty()
             && let Some(domain) = self.domain_over(ty)
@@ -266,7 +269,7 @@ impl Resolver<'_> {
             return Err(SqlError::unsupported(what));
         }
         ops.insert(0, SchemaOp::PutType(def.into()));
-        Ok(SchemaOp::of(ops))
+        Ok(SchemaOp::batch(ops))
     }
 
     fn domain_over(&self, ty: EnumType) -> Option<&Arc<TypeDef>> {
@@ -284,8 +287,8 @@ impl Resolver<'_> {
         next_to: Option<&(bool, String)>,
     ) -> SqlResult<bool> {
         check_label(label)?;
-        let TypeKind::Enum(def) = &mut def.kind else { return Err(no_enum(def)) };
-        let position = |name: &str| def.labels.iter().position(|known| &*known.name == name);
+        let TypeKind::Enum(def) = &mut def.kind else { return Err(not_an_enum(def)) };
+        let position = |name: &str| def.labels.iter().position(|existing| &*existing.name == name);
         if position(label).is_some() {
             let message = format!("enum label \"{label}\" already exists");
             if !if_not_exists {
@@ -294,14 +297,14 @@ impl Resolver<'_> {
             self.skip(SqlState::DuplicateObject, message);
             return Ok(false);
         }
-        let at = match next_to {
+        let index = match next_to {
             None => None,
-            Some((is_before, neighbour)) => {
-                let at = position(neighbour).ok_or_else(|| no_label(neighbour))?;
-                Some(if *is_before { at } else { at + 1 })
+            Some((is_before, neighbor)) => {
+                let index = position(neighbor).ok_or_else(|| undefined_label(neighbor))?;
+                Some(if *is_before { index } else { index + 1 })
             }
         };
-        self.add_label(def, label, at)?;
+        self.add_label(def, label, index)?;
         Ok(true)
     }
 
@@ -310,14 +313,14 @@ impl Resolver<'_> {
     pub(super) fn columns_of_type<'t>(
         &'t self,
         def: &'t TypeDef,
-        gone: &'t BTreeSet<TableId>,
+        dropped: &'t BTreeSet<TableId>,
     ) -> impl Iterator<Item = (&'t ColumnDef, &'t TableDef)> {
-        let tables = self.catalog.tables.iter().filter(|table| !gone.contains(&table.id));
+        let tables = self.catalog.tables.iter().filter(|table| !dropped.contains(&table.id));
         tables.flat_map(move |table| {
             let of_type = table
                 .columns
                 .iter()
-                .filter(move |column| is_over(column, def) && !is_column_set_aside(column));
+                .filter(move |column| uses_type(column, def) && !is_column_pending_drop(column));
             of_type.map(move |column| (column, &**table))
         })
     }
@@ -325,22 +328,22 @@ impl Resolver<'_> {
 
 fn rename_value(def: &mut TypeDef, from: &str, to: &str) -> SqlResult<()> {
     check_label(to)?;
-    let TypeKind::Enum(def) = &mut def.kind else { return Err(no_enum(def)) };
+    let TypeKind::Enum(def) = &mut def.kind else { return Err(not_an_enum(def)) };
     let position = |name: &str| def.labels.iter().position(|label| &*label.name == name);
-    let at = position(from).ok_or_else(|| no_label(from))?;
+    let index = position(from).ok_or_else(|| undefined_label(from))?;
     if position(to).is_some() {
         let message = format!("enum label \"{to}\" already exists");
         return Err(SqlError::new(SqlState::DuplicateObject, message));
     }
-    def.labels[at].name = to.into();
+    def.labels[index].name = to.into();
     Ok(())
 }
 
-fn no_enum(def: &TypeDef) -> SqlError {
+fn not_an_enum(def: &TypeDef) -> SqlError {
     SqlError::new(SqlState::WrongObjectType, format!("{} is not an enum", def.name()))
 }
 
-fn no_label(label: &str) -> SqlError {
+fn undefined_label(label: &str) -> SqlError {
     let message = format!("\"{label}\" is not an existing enum label");
     SqlError::new(SqlState::InvalidParameterValue, message)
 }
@@ -357,21 +360,21 @@ fn check_label(label: &str) -> SqlResult<()> {
 }
 
 /// Returns whether a column's type is `def` or an array of it.
-pub(super) fn is_over(column: &ColumnDef, def: &TypeDef) -> bool {
+pub(super) fn uses_type(column: &ColumnDef, def: &TypeDef) -> bool {
     match def.domain() {
-        Some(domain) => column.domain.as_ref().is_some_and(|known| known.oid == domain.oid),
+        Some(domain) => column.domain.as_ref().is_some_and(|existing| existing.oid == domain.oid),
         None => column.ty == def.ty() || column.ty.element() == Some(def.ty()),
     }
 }
 
 /// Returns a table's definition updated for the altered type `def`, or `None` if no column uses the
 /// type.
-pub(super) fn with_type(table: &TableDef, def: &TypeDef) -> Option<TableDef> {
-    if !table.columns.iter().any(|column| is_over(column, def)) {
+pub(super) fn with_altered_type(table: &TableDef, def: &TypeDef) -> Option<TableDef> {
+    if !table.columns.iter().any(|column| uses_type(column, def)) {
         return None;
     }
     let mut table = TableDef { version: def.version, ..table.clone() };
-    for column in table.columns.iter_mut().filter(|column| is_over(column, def)) {
+    for column in table.columns.iter_mut().filter(|column| uses_type(column, def)) {
         if let Some(domain) = def.domain() {
             column.domain = Some(domain.clone());
             continue;
@@ -383,8 +386,8 @@ pub(super) fn with_type(table: &TableDef, def: &TypeDef) -> Option<TableDef> {
     }
     if let SqlType::Enum(ty) = def.ty() {
         for column in &mut table.columns {
-            if let Ok(Some(value)) = generation_of(column) {
-                column.generated = Some(with_enum(value, ty).to_bytes());
+            if let Ok(Some(value)) = generation_expr(column) {
+                column.generated = Some(with_altered_enum(value, ty).to_bytes());
             }
         }
     }
@@ -392,23 +395,25 @@ pub(super) fn with_type(table: &TableDef, def: &TypeDef) -> Option<TableDef> {
 }
 
 /// Rewrites an expression to use the current definition of an enum type.
-fn with_enum(mut expr: Expr, now: EnumType) -> Expr {
-    let renew = |ty: &mut SqlType| match ty {
-        SqlType::Enum(known) | SqlType::EnumArray(known) if known.def().oid == now.def().oid => {
-            *known = now;
+fn with_altered_enum(mut expr: Expr, now: EnumType) -> Expr {
+    let refresh = |ty: &mut SqlType| match ty {
+        SqlType::Enum(existing) | SqlType::EnumArray(existing)
+            if existing.def().oid == now.def().oid =>
+        {
+            *existing = now;
         }
         _ => {}
     };
-    expr.rewrite(&mut |part| match part {
+    expr.rewrite(&mut |node| match node {
         Expr::Constant { value, ty } => {
-            renew(ty);
+            refresh(ty);
             if let (Datum::Object { oid, .. }, SqlType::Enum(ty)) = (&*value, &*ty)
-                && let Ok(renewed) = ty.at(*oid)
+                && let Ok(refreshed) = ty.value_by_position(*oid)
             {
-                *value = renewed;
+                *value = refreshed;
             }
         }
-        Expr::Column { ty, .. } | Expr::Cast { ty, .. } | Expr::Array { ty, .. } => renew(ty),
+        Expr::Column { ty, .. } | Expr::Cast { ty, .. } | Expr::Array { ty, .. } => refresh(ty),
         _ => {}
     });
     expr
@@ -425,7 +430,7 @@ fn renamed_default(text: String, before: SqlType, now: SqlType) -> String {
     let literal = |label: &str, name: &str| format!("'{}'::{name}", label.replace('\'', "''"));
     for label in &before.def().labels {
         if text == literal(&label.name, before.info().sql_name) {
-            let renamed = now.def().labels.iter().find(|new| new.place == label.place);
+            let renamed = now.def().labels.iter().find(|new| new.position == label.position);
             let name = renamed.map_or(&label.name, |renamed| &renamed.name);
             return literal(name, now.info().sql_name);
         }

@@ -7,10 +7,10 @@ use basalt_types::schema::{
     ColumnDef, Constraints, Distribution, Engine, RelationKind, TableDef, TableRef, ViewDef,
 };
 
-use super::names::Names;
+use super::names::NameAllocator;
 use super::resolve::{add_hidden_key, check_columns, check_relation_name};
-use super::table_builder::Draft;
-use super::{CreateTableRequest, CreateViewRequest, Resolver, SchemaOp, ViewAfter};
+use super::table_builder::TableBuilder;
+use super::{CreateTableRequest, CreateViewRequest, DependentView, Resolver, SchemaOp};
 use crate::catalog::Access;
 
 impl Resolver<'_> {
@@ -21,35 +21,35 @@ impl Resolver<'_> {
         let CreateViewRequest { schema, name, or_replace, columns, view, .. } = request;
         // The owner is the requesting user, because the request's owner may come from a plan that
         // was cached for another user.
-        let owner = self.by;
+        let owner = self.requester;
         let catalog = self.catalog;
-        let own_schema = self.new_temporary_schema(schema, owner);
-        if own_schema.is_none() {
-            catalog.check(self.by, Access::CreateIn(catalog.namespaces.require(schema)?))?;
+        let temp_schema = self.new_temporary_schema(schema, owner);
+        if temp_schema.is_none() {
+            catalog.check(self.requester, Access::CreateIn(catalog.namespaces.require(schema)?))?;
         }
         check_relation_name(name)?;
         check_columns(columns)?;
         let kind = RelationKind::View(view.clone());
         if *or_replace && catalog.tables.relation(schema, name).is_some() {
-            let known = self.table_to_alter(schema, name)?;
-            check_replaceable(&known, columns)?;
+            let planned = self.table_to_alter(schema, name)?;
+            check_replaceable(&planned, columns)?;
             let mut columns = columns.clone();
             let key = add_hidden_key(&mut columns)?;
             let primary_key = vec![key];
             let distribution =
                 Distribution::Sharded { columns: primary_key.clone(), tier: self.tier(None)? };
-            let view = TableDef { kind, columns, primary_key, distribution, ..known };
+            let view = TableDef { kind, columns, primary_key, distribution, ..planned };
             return Ok(Some(SchemaOp::AlterTable(Arc::new(view))));
         }
         self.check_owner(owner)?;
-        let name = Names::new(&catalog.tables, schema).take(name)?;
+        let name = NameAllocator::new(&catalog.tables, schema).claim(name)?;
         let mut columns = columns.clone();
         for column in &mut columns {
-            self.renew_type(column)?;
+            self.refresh_column_type(column)?;
         }
         let primary_key = vec![add_hidden_key(&mut columns)?];
         let view = TableDef {
-            id: TableId(self.draw_oid()),
+            id: TableId(self.allocate_oid()),
             schema: schema.clone(),
             primary_key_name: format!("{name}_pkey"),
             name,
@@ -57,7 +57,7 @@ impl Resolver<'_> {
             kind,
             columns,
             primary_key: primary_key.clone(),
-            primary_key_id: IndexId(self.draw_oid()),
+            primary_key_id: IndexId(self.allocate_oid()),
             distribution: Distribution::Sharded { columns: primary_key, tier: self.tier(None)? },
             engine: Engine::Memtx,
             unlogged: false,
@@ -66,8 +66,8 @@ impl Resolver<'_> {
             version: self.version,
             operable: true,
         };
-        let own_schema = own_schema.map(SchemaOp::PutNamespace).into_iter();
-        Ok(SchemaOp::of(own_schema.chain([SchemaOp::CreateTable(Arc::new(view))]).collect()))
+        let temp_schema = temp_schema.map(SchemaOp::PutNamespace).into_iter();
+        Ok(SchemaOp::batch(temp_schema.chain([SchemaOp::CreateTable(Arc::new(view))]).collect()))
     }
 
     /// Resolves `CREATE MATERIALIZED VIEW`. The view is an ordinary table whose `kind` holds the
@@ -78,7 +78,7 @@ impl Resolver<'_> {
         view: &ViewDef,
         is_populated: bool,
     ) -> SqlResult<Option<SchemaOp>> {
-        let ops = self.create_table(table)?.into_iter().flat_map(|op| op.each().to_vec());
+        let ops = self.create_table(table)?.into_iter().flat_map(|op| op.ops().to_vec());
         let with_query = |op: SchemaOp| match op {
             SchemaOp::CreateTable(created) => {
                 let kind = RelationKind::MaterializedView { view: view.clone(), is_populated };
@@ -86,21 +86,21 @@ impl Resolver<'_> {
             }
             other => other,
         };
-        Ok(SchemaOp::of(ops.map(with_query).collect()))
+        Ok(SchemaOp::batch(ops.map(with_query).collect()))
     }
 
     /// Returns the views whose queries reference a relation.
-    pub(super) fn views_of(&self, table: TableId) -> impl Iterator<Item = &TableRef> {
-        self.catalog.tables.views_of(table)
+    pub(super) fn dependent_views(&self, table: TableId) -> impl Iterator<Item = &TableRef> {
+        self.catalog.tables.dependent_views(table)
     }
 
     /// Fails if the table has a dependent view that was created or changed after the statement was
     /// planned. `planned` lists the views that the planner saw.
-    pub(super) fn check_views(&self, table: &TableDef, known: &[ViewAfter]) -> SqlResult<()> {
+    pub(super) fn check_views(&self, table: &TableDef, planned: &[DependentView]) -> SqlResult<()> {
         let is_known = |view: &TableRef| {
-            known.iter().any(|known| known.id == view.id && known.version == view.version)
+            planned.iter().any(|planned| planned.id == view.id && planned.version == view.version)
         };
-        if self.views_of(table.id).all(is_known) {
+        if self.dependent_views(table.id).all(is_known) {
             return Ok(());
         }
         Err(SqlError::table_changed().with_table(&table.schema, &table.name))
@@ -108,46 +108,46 @@ impl Resolver<'_> {
 
     /// Updates the queries of dependent views after a table or column is renamed. Fails with 0A000
     /// if a query cannot be rewritten for the new name.
-    pub(super) fn rename_in_views(&self, draft: &mut Draft) -> SqlResult<()> {
-        for ViewAfter { id, query, .. } in draft.views.clone() {
+    pub(super) fn rename_in_views(&self, builder: &mut TableBuilder) -> SqlResult<()> {
+        for DependentView { id, query, .. } in builder.views.clone() {
             let Some(view) = self.catalog.tables.get(id) else { continue };
             let Some(query) = query else {
-                let what =
+                let operation =
                     format_args!("this rename of an object that view \"{}\" references", view.name);
-                return Err(SqlError::unsupported(what)
+                return Err(SqlError::unsupported(operation)
                     .with_hint("Drop the view and recreate it afterward."));
             };
             let mut view = TableDef { version: self.version, ..TableDef::clone(view) };
             if let Some(def) = view.kind.query_mut() {
                 def.query = query;
             }
-            draft.change_other(Some(view));
+            builder.alter_related_table(Some(view));
         }
         Ok(())
     }
 
     /// Fails with 0A000 if a view references `table`. `operation` describes the attempted rename
     /// for the error message.
-    pub(super) fn check_no_view(&self, table: TableId, what: &str) -> SqlResult<()> {
-        let Some(view) = self.views_of(table).next() else { return Ok(()) };
-        Err(SqlError::unsupported(format_args!("{what} that view \"{}\" reads", view.name))
+    pub(super) fn check_no_dependent_view(&self, table: TableId, operation: &str) -> SqlResult<()> {
+        let Some(view) = self.dependent_views(table).next() else { return Ok(()) };
+        Err(SqlError::unsupported(format_args!("{operation} that view \"{}\" reads", view.name))
             .with_hint("Drop the view and recreate it afterward."))
     }
 }
 
 /// Checks that `CREATE OR REPLACE VIEW` targets a view and keeps its existing columns. New columns
 /// may only be appended.
-fn check_replaceable(known: &TableDef, columns: &[ColumnDef]) -> SqlResult<()> {
-    if known.view().is_none() {
-        let message = format!("\"{}\" is not a view", known.name);
+fn check_replaceable(planned: &TableDef, columns: &[ColumnDef]) -> SqlResult<()> {
+    if planned.view().is_none() {
+        let message = format!("\"{}\" is not a view", planned.name);
         return Err(SqlError::new(SqlState::WrongObjectType, message));
     }
     let invalid = |message: String| Err(SqlError::new(SqlState::InvalidTableDefinition, message));
-    let shown: Vec<&ColumnDef> = known.columns.iter().filter(|c| !c.hidden).collect();
-    if columns.len() < shown.len() {
+    let visible: Vec<&ColumnDef> = planned.columns.iter().filter(|c| !c.hidden).collect();
+    if columns.len() < visible.len() {
         return invalid("cannot drop columns from view".into());
     }
-    for (old, new) in shown.into_iter().zip(columns) {
+    for (old, new) in visible.into_iter().zip(columns) {
         let (name, to) = (&old.name, &new.name);
         if name != to {
             return invalid(format!("cannot change name of view column \"{name}\" to \"{to}\""));

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use basalt_base::GroupId;
 use serde_json::{Value, json};
 
-use super::{ClusterView, Part};
+use super::{ClusterView, GroupRole};
 use crate::activity::{Activity, BackendState};
 use crate::parameters;
 use crate::topology::{Instance, Replicaset, ReplicasetState};
@@ -20,7 +20,7 @@ const IDLE_SECONDS_MAX: u64 = 600;
 
 /// The severity of an alert. The most severe variant sorts first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Urgency {
+pub enum AlertSeverity {
     /// Part of the cluster is unavailable now.
     Outage,
     /// The condition can become an outage after one more failure, or if it persists.
@@ -29,68 +29,69 @@ pub enum Urgency {
     Notice,
 }
 
-impl Urgency {
+impl AlertSeverity {
     pub fn name(self) -> &'static str {
         match self {
-            Urgency::Outage => "outage",
-            Urgency::Risk => "risk",
-            Urgency::Notice => "notice",
+            AlertSeverity::Outage => "outage",
+            AlertSeverity::Risk => "risk",
+            AlertSeverity::Notice => "notice",
         }
     }
 }
 
 /// A condition that needs an operator's attention. The text is one sentence with no final period.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Concern {
-    pub urgency: Urgency,
+pub struct Alert {
+    pub severity: AlertSeverity,
     pub text: String,
 }
 
-impl Concern {
-    fn new(urgency: Urgency, text: String) -> Concern {
-        Concern { urgency, text }
+impl Alert {
+    fn new(severity: AlertSeverity, text: String) -> Alert {
+        Alert { severity, text }
     }
 
     pub fn json(&self) -> Value {
-        json!({ "urgency": self.urgency.name(), "text": self.text })
+        json!({ "urgency": self.severity.name(), "text": self.text })
     }
 }
 
 /// Returns the alerts for the ring, the replica sets and the instances, most severe first.
-pub fn of_cluster(view: &ClusterView<'_>) -> Vec<Concern> {
-    let mut concerns = Vec::new();
+pub fn cluster_alerts(view: &ClusterView<'_>) -> Vec<Alert> {
+    let mut alerts = Vec::new();
     let ring = view.ring;
     if view.groups.get(&GroupId::RING).is_some_and(|facts| facts.leader.is_none()) {
         let text = "the ring has no leader: schema, role and topology changes are unavailable";
-        concerns.push(Concern::new(Urgency::Outage, text.to_owned()));
+        alerts.push(Alert::new(AlertSeverity::Outage, text.to_owned()));
     }
-    ring.replicasets.values().for_each(|set| of_replicaset(view, set, &mut concerns));
+    ring.replicasets.values().for_each(|set| add_replicaset_alerts(view, set, &mut alerts));
     let members = ring.instances.values().filter(|instance| instance.is_member());
-    members.for_each(|instance| of_instance(view, instance, &mut concerns));
-    concerns.sort();
-    concerns
+    members.for_each(|instance| add_instance_alerts(view, instance, &mut alerts));
+    alerts.sort();
+    alerts
 }
 
-fn of_replicaset(view: &ClusterView<'_>, set: &Replicaset, concerns: &mut Vec<Concern>) {
+fn add_replicaset_alerts(view: &ClusterView<'_>, set: &Replicaset, alerts: &mut Vec<Alert>) {
     let (name, buckets) = (&set.name, view.bucket_count(set.id));
     let facts = view.groups.get(&set.id);
     if buckets > 0 && facts.is_some_and(|facts| facts.leader.is_none()) {
         let text =
             format!("replica set {name} has no leader: its {buckets} buckets are unavailable");
-        concerns.push(Concern::new(Urgency::Outage, text));
+        alerts.push(Alert::new(AlertSeverity::Outage, text));
     }
     let factor = view.ring.tiers.get(&set.tier).map_or(0, |tier| tier.replication_factor);
     let members = || view.ring.members(set.id);
     let online = members().filter(|instance| instance.is_online()).count();
     if buckets > 0 && online < usize::from(factor) {
         let voters = facts.map_or(members().count(), |facts| facts.voters.len());
-        let stops = if online == voters / 2 + 1 && factor > 1 {
+        let quorum_warning = if online == voters / 2 + 1 && factor > 1 {
             "; one more failure loses quorum"
         } else {
             ""
         };
-        let text = format!("replica set {name} has {online} of {factor} replicas online{stops}");
-        concerns.push(Concern::new(Urgency::Risk, text));
+        let text =
+            format!("replica set {name} has {online} of {factor} replicas online{quorum_warning}");
+        alerts.push(Alert::new(AlertSeverity::Risk, text));
     }
     let could_have_buckets = set.state == ReplicasetState::Ready && set.weight > 0;
     if buckets == 0 && could_have_buckets && !view.ring.config_bool(parameters::MOVE_BUCKETS) {
@@ -98,32 +99,35 @@ fn of_replicaset(view: &ClusterView<'_>, set: &Replicaset, concerns: &mut Vec<Co
             "replica set {name} has no buckets; ALTER SYSTEM SET {} = true enables rebalancing",
             parameters::MOVE_BUCKETS
         );
-        concerns.push(Concern::new(Urgency::Notice, text));
+        alerts.push(Alert::new(AlertSeverity::Notice, text));
     }
     if buckets == 0 && set.state == ReplicasetState::NotReady {
-        let there: Vec<&Instance> = members().collect();
-        let missing = usize::from(factor).saturating_sub(there.len());
-        if missing > 0 && !there.is_empty() {
-            concerns.push(Concern::new(Urgency::Notice, waits_for(name, missing, &there)));
+        let present: Vec<&Instance> = members().collect();
+        let missing = usize::from(factor).saturating_sub(present.len());
+        if missing > 0 && !present.is_empty() {
+            alerts.push(Alert::new(
+                AlertSeverity::Notice,
+                incomplete_replicaset_text(name, missing, &present),
+            ));
         }
     }
-    if view.ring.is_ending(set.id) || buckets == 0 && set.is_leaving() {
+    if view.ring.is_retiring(set.id) || buckets == 0 && set.is_leaving() {
         let text = format!(
             "replica set {name} may hold commit decisions that other replica sets need: keep its instances running until they exit on their own"
         );
-        concerns.push(Concern::new(Urgency::Notice, text));
+        alerts.push(Alert::new(AlertSeverity::Notice, text));
     }
-    if let Some((_, refused)) = facts.and_then(|facts| facts.refused.as_ref()) {
+    if let Some((_, refused)) = facts.and_then(|facts| facts.rejected_schema_change.as_ref()) {
         let text = format!("replica set {name} rejected a schema change: {}", refused.message);
-        concerns.push(Concern::new(Urgency::Notice, text));
+        alerts.push(Alert::new(AlertSeverity::Notice, text));
     }
 }
 
 /// Returns the alert text for an incomplete replica set: how many more instances must join before
 /// it receives buckets, and which failure domains its members already occupy.
-fn waits_for(name: &str, missing: usize, there: &[&Instance]) -> String {
+fn incomplete_replicaset_text(name: &str, missing: usize, present: &[&Instance]) -> String {
     let instances = if missing == 1 { "instance" } else { "instances" };
-    let domains = there.iter().flat_map(|instance| &instance.failure_domain.0);
+    let domains = present.iter().flat_map(|instance| &instance.failure_domain.0);
     let domains: BTreeSet<String> = domains.map(|(key, value)| format!("{key}={value}")).collect();
     let mut text =
         format!("replica set {name} needs {missing} more {instances} before it receives buckets");
@@ -137,16 +141,18 @@ fn waits_for(name: &str, missing: usize, there: &[&Instance]) -> String {
     text
 }
 
-fn of_instance(view: &ClusterView<'_>, instance: &Instance, concerns: &mut Vec<Concern>) {
+fn add_instance_alerts(view: &ClusterView<'_>, instance: &Instance, alerts: &mut Vec<Alert>) {
     let name = &instance.name;
     let facts = view.instances.get(&instance.id);
     if !instance.is_online() {
-        let text = format!("instance {name} is {}", instance.current.presence.name());
-        concerns.push(Concern::new(Urgency::Risk, text));
-    } else if let Some(silent) = facts.filter(|facts| !facts.reachable) {
-        let text =
-            format!("instance {name} has been unreachable for {} s", silent.for_time.as_secs());
-        concerns.push(Concern::new(Urgency::Risk, text));
+        let text = format!("instance {name} is {}", instance.current.state.name());
+        alerts.push(Alert::new(AlertSeverity::Risk, text));
+    } else if let Some(unreachable) = facts.filter(|facts| !facts.reachable) {
+        let text = format!(
+            "instance {name} has been unreachable for {} s",
+            unreachable.unchanged_for.as_secs()
+        );
+        alerts.push(Alert::new(AlertSeverity::Risk, text));
     }
     if let Some(memory) = facts.map(|facts| facts.memory).filter(|memory| memory.limit > 0) {
         let percent = memory.held.saturating_mul(100) / memory.limit;
@@ -154,38 +160,38 @@ fn of_instance(view: &ClusterView<'_>, instance: &Instance, concerns: &mut Vec<C
             let text = format!(
                 "instance {name} uses {percent} % of its memory limit and rejects new rows"
             );
-            concerns.push(Concern::new(Urgency::Outage, text));
+            alerts.push(Alert::new(AlertSeverity::Outage, text));
         }
     }
-    let is_voter = view.part(instance.replicaset, instance.id) == Some(Part::Voter);
+    let is_voter = view.role(instance.replicaset, instance.id) == Some(GroupRole::Voter);
     let lag = view.lag(instance.replicaset, instance.id).unwrap_or(0);
     if instance.is_online()
         && is_voter
         && lag > view.ring.config_number(parameters::CATCH_UP_LAG_MAX)
     {
         let text = format!("instance {name} lags its leader by {lag} log entries");
-        concerns.push(Concern::new(Urgency::Notice, text));
+        alerts.push(Alert::new(AlertSeverity::Notice, text));
     }
 }
 
 /// Returns the alerts for sessions that block others or are idle in a transaction, most severe
 /// first. `now` is in microseconds since 2000-01-01 UTC.
-pub fn of_sessions(activity: &Activity, now: i64) -> Vec<Concern> {
-    let mut concerns = Vec::new();
+pub fn session_alerts(activity: &Activity, now: i64) -> Vec<Alert> {
+    let mut alerts = Vec::new();
     for session in super::sessions::long_running(activity, now) {
-        let (pid, seconds, blocks) = (session.pid, session.seconds, session.blocks);
+        let (pid, seconds, blocks) = (session.pid, session.seconds, session.blocked_sessions);
         let is_idle = session.state != BackendState::Active;
         if blocks > 0 && seconds >= BLOCKING_SECONDS_MAX {
             let text = format!(
                 "session {pid} has run for {seconds} s and blocks {blocks} other session(s); SELECT \
                  pg_terminate_backend({pid}) terminates it"
             );
-            concerns.push(Concern::new(Urgency::Risk, text));
+            alerts.push(Alert::new(AlertSeverity::Risk, text));
         } else if is_idle && seconds >= IDLE_SECONDS_MAX {
             let text = format!("session {pid} has had a transaction open for {seconds} s");
-            concerns.push(Concern::new(Urgency::Notice, text));
+            alerts.push(Alert::new(AlertSeverity::Notice, text));
         }
     }
-    concerns.sort();
-    concerns
+    alerts.sort();
+    alerts
 }

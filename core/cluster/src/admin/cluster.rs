@@ -6,7 +6,7 @@ use basalt_runtime::memory::MemoryUse;
 use serde_json::{Value, json};
 
 use super::ClusterView;
-use super::alerts::{self, Concern};
+use super::alerts::{self, Alert};
 use crate::topology::{Instance, Replicaset};
 
 /// Renders the cluster as one JSON object. Values that this instance does not know are `null`.
@@ -34,7 +34,7 @@ pub fn cluster_json(view: &ClusterView<'_>) -> String {
             "pending": ring.ddl.pending.as_ref().map(|p| p.change.op.to_string()),
             "waiting": ring.ddl.queue.len(),
         },
-        "attention": alerts::of_cluster(view).iter().map(Concern::json).collect::<Vec<_>>(),
+        "attention": alerts::cluster_alerts(view).iter().map(Alert::json).collect::<Vec<_>>(),
         "tiers": ring.tiers.values().map(|t| tier(view, t)).collect::<Vec<_>>(),
     })
     .to_string()
@@ -58,12 +58,12 @@ fn replicaset(view: &ClusterView<'_>, set: &Replicaset) -> Value {
         "id": set.id.0,
         "name": set.name,
         "uuid": set.uuid.to_string(),
-        "state": set.shown_state(),
+        "state": set.display_state(),
         "weight": set.weight,
         "leader": view.leader(set.id).map(|id| id.0),
         "buckets": view.bucket_count(set.id),
-        "buckets_wanted": view.bucket_share(set),
-        "schema_version": view.groups.get(&set.id).map(|f| f.schema.0),
+        "buckets_wanted": view.target_bucket_count(set),
+        "schema_version": view.groups.get(&set.id).map(|f| f.schema_version.0),
         "instances": instances.map(|i| instance(view, i)).collect::<Vec<_>>(),
     })
 }
@@ -73,12 +73,12 @@ fn instance(view: &ClusterView<'_>, i: &Instance) -> Value {
         "id": i.id.0,
         "name": i.name,
         "uuid": i.uuid.to_string(),
-        "current_state": i.current.presence.name(),
-        "target_state": i.target.presence.name(),
+        "current_state": i.current.state.name(),
+        "target_state": i.target.state.name(),
         "target_state_reason": i.target_reason,
         "reachable": view.instances.get(&i.id).map(|f| f.reachable),
-        "role": view.part(i.replicaset, i.id).map(super::Part::name),
-        "ring_role": view.part(GroupId::RING, i.id).map(super::Part::name),
+        "role": view.role(i.replicaset, i.id).map(super::GroupRole::name),
+        "ring_role": view.role(GroupId::RING, i.id).map(super::GroupRole::name),
         "lag": view.lag(i.replicaset, i.id),
         "memory": view.instances.get(&i.id).map(|f| memory(f.memory)),
         "failure_domain": i.failure_domain.0,

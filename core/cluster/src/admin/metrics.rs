@@ -76,22 +76,30 @@ pub struct TableMetrics {
 
 /// The definition of a counter or gauge without labels: its type, name, help text and value
 /// accessor.
-struct Plain {
+struct UnlabeledMetric {
     kind: &'static str,
     name: &'static str,
     help: &'static str,
     value: fn(&Metrics) -> u64,
 }
 
-const fn counter(name: &'static str, help: &'static str, value: fn(&Metrics) -> u64) -> Plain {
-    Plain { kind: "counter", name, help, value }
+const fn counter(
+    name: &'static str,
+    help: &'static str,
+    value: fn(&Metrics) -> u64,
+) -> UnlabeledMetric {
+    UnlabeledMetric { kind: "counter", name, help, value }
 }
 
-const fn gauge(name: &'static str, help: &'static str, value: fn(&Metrics) -> u64) -> Plain {
-    Plain { kind: "gauge", name, help, value }
+const fn gauge(
+    name: &'static str,
+    help: &'static str,
+    value: fn(&Metrics) -> u64,
+) -> UnlabeledMetric {
+    UnlabeledMetric { kind: "gauge", name, help, value }
 }
 
-static PLAIN: [Plain; 23] = [
+static UNLABELED_METRICS: [UnlabeledMetric; 23] = [
     gauge("uptime_seconds", "Time since the process started.", |m| m.uptime_seconds),
     counter("turns_total", "Event loop iterations.", |m| m.turns),
     gauge("memory_limit_bytes", "Memory limit of this instance.", |m| m.memory.limit),
@@ -132,9 +140,9 @@ static PLAIN: [Plain; 23] = [
 /// Renders the metrics page. The output is deterministic.
 pub fn render(metrics: &Metrics) -> String {
     let mut out = String::with_capacity(8 << 10);
-    for plain in &PLAIN {
-        header(&mut out, plain.name, plain.help, plain.kind);
-        sample(&mut out, plain.name, "", (plain.value)(metrics));
+    for metric in &UNLABELED_METRICS {
+        header(&mut out, metric.name, metric.help, metric.kind);
+        sample(&mut out, metric.name, "", (metric.value)(metrics));
     }
     header(&mut out, "errors_total", "Errors sent to clients, by SQLSTATE.", "counter");
     for (state, count) in &metrics.errors {
@@ -159,14 +167,14 @@ pub fn render(metrics: &Metrics) -> String {
 }
 
 fn header(out: &mut String, name: &str, help: &str, kind: &str) {
-    put(out, format_args!("# HELP basalt_{name} {help}\n# TYPE basalt_{name} {kind}\n"));
+    append(out, format_args!("# HELP basalt_{name} {help}\n# TYPE basalt_{name} {kind}\n"));
 }
 
 fn sample(out: &mut String, name: &str, labels: &str, value: u64) {
-    put(out, format_args!("basalt_{name}{labels} {value}\n"));
+    append(out, format_args!("basalt_{name}{labels} {value}\n"));
 }
 
-fn put(out: &mut String, text: std::fmt::Arguments<'_>) {
+fn append(out: &mut String, text: std::fmt::Arguments<'_>) {
     out.write_fmt(text).expect("writing to a string cannot fail");
 }
 
@@ -188,13 +196,13 @@ pub fn seconds_by_label<'a>(
     out: &mut String,
     name: &str,
     help: &str,
-    by: &str,
+    label_name: &str,
     times: impl Iterator<Item = (&'a str, Duration)>,
 ) {
     header(out, name, help, "gauge");
     for (value, time) in times {
         let us = u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
-        put(out, format_args!("basalt_{name}{} {}\n", label(by, value), seconds(us)));
+        append(out, format_args!("basalt_{name}{} {}\n", label(label_name, value), seconds(us)));
     }
 }
 
@@ -202,22 +210,22 @@ pub fn seconds_by_label<'a>(
 pub fn histogram(out: &mut String, name: &str, help: &str, histogram: &Histogram) {
     header(out, name, help, "histogram");
     let bucket = format!("{name}_bucket");
-    let mut below = 0;
+    let mut cumulative = 0;
     for (bound, count) in BOUNDS_US.iter().zip(&histogram.buckets) {
-        below += count;
-        sample(out, &bucket, &label("le", &seconds(*bound)), below);
+        cumulative += count;
+        sample(out, &bucket, &label("le", &seconds(*bound)), cumulative);
     }
     sample(out, &bucket, &label("le", "+Inf"), histogram.count);
-    put(out, format_args!("basalt_{name}_sum {}\n", seconds(histogram.sum_us)));
+    append(out, format_args!("basalt_{name}_sum {}\n", seconds(histogram.sum_us)));
     sample(out, &format!("{name}_count"), "", histogram.count);
 }
 
 /// The definition of a labeled metric: its type, name, help text and an accessor for its value in a
 /// `T`.
-type Column<T> = (&'static str, &'static str, &'static str, fn(&T) -> u64);
+type LabeledMetric<T> = (&'static str, &'static str, &'static str, fn(&T) -> u64);
 
 fn groups(out: &mut String, groups: &BTreeMap<GroupId, GroupMetrics>) {
-    let columns: [Column<GroupMetrics>; 5] = [
+    let columns: [LabeledMetric<GroupMetrics>; 5] = [
         ("gauge", "raft_term", "Current Raft term.", |g| g.term),
         ("gauge", "raft_committed_index", "Highest log index known to be committed.", |g| {
             g.committed_index
@@ -239,7 +247,7 @@ fn groups(out: &mut String, groups: &BTreeMap<GroupId, GroupMetrics>) {
 }
 
 fn tables(out: &mut String, tables: &BTreeMap<String, TableMetrics>) {
-    let columns: [Column<TableMetrics>; 2] = [
+    let columns: [LabeledMetric<TableMetrics>; 2] = [
         ("gauge", "table_rows", "Rows of the table on this instance.", |t| t.rows),
         ("gauge", "table_bytes", "Memory used by the table on this instance.", |t| t.bytes),
     ];

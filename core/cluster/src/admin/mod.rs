@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 
 use basalt_base::{GroupId, InstanceId};
 
-use crate::governor::{GroupFacts, InstanceFacts};
+use crate::governor::{ObservedGroup, ObservedInstance};
 use crate::topology::{Replicaset, ReplicasetState};
 use crate::{RingState, parameters};
 
@@ -29,49 +29,49 @@ pub use status::status_text;
 #[derive(Clone, Copy)]
 pub struct ClusterView<'a> {
     pub ring: &'a RingState,
-    pub instances: &'a BTreeMap<InstanceId, InstanceFacts>,
-    pub groups: &'a BTreeMap<GroupId, GroupFacts>,
+    pub instances: &'a BTreeMap<InstanceId, ObservedInstance>,
+    pub groups: &'a BTreeMap<GroupId, ObservedGroup>,
 }
 
 /// The role of an instance in a Raft group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Part {
+enum GroupRole {
     Leader,
     Voter,
     Learner,
     /// The instance is known not to be a member of the group.
-    None,
+    NonMember,
 }
 
-impl Part {
+impl GroupRole {
     fn name(self) -> &'static str {
         match self {
-            Part::Leader => "leader",
-            Part::Voter => "voter",
-            Part::Learner => "learner",
-            Part::None => "-",
+            GroupRole::Leader => "leader",
+            GroupRole::Voter => "voter",
+            GroupRole::Learner => "learner",
+            GroupRole::NonMember => "-",
         }
     }
 }
 
 impl ClusterView<'_> {
-    /// Returns the instance's role in a Raft group, or `None` if the group's membership is not
+    /// Returns the instance's role in a Raft group, or `NonMember` if the group's membership is not
     /// known locally.
-    fn part(&self, group: GroupId, id: InstanceId) -> Option<Part> {
+    fn role(&self, group: GroupId, id: InstanceId) -> Option<GroupRole> {
         let facts = self.groups.get(&group)?;
         Some(if facts.leader == Some(id) {
-            Part::Leader
+            GroupRole::Leader
         } else if facts.voters.contains(&id) {
-            Part::Voter
+            GroupRole::Voter
         } else if facts.learners.contains(&id) {
-            Part::Learner
+            GroupRole::Learner
         } else {
-            Part::None
+            GroupRole::NonMember
         })
     }
 
     /// Returns the number of log entries by which the instance lags the group's leader: 0 for the
-    /// leader itself, and `None` if the lag is unknown.
+    /// leader itself, and `NonMember` if the lag is unknown.
     fn lag(&self, group: GroupId, id: InstanceId) -> Option<u64> {
         let facts = self.groups.get(&group)?;
         if facts.leader == Some(id) { Some(0) } else { facts.lag.get(&id).copied() }
@@ -94,7 +94,7 @@ impl ClusterView<'_> {
 impl ClusterView<'_> {
     /// Returns the number of buckets that a replica set will own when rebalancing completes.
     /// Returns its current count if it does not take part in rebalancing.
-    fn bucket_share(&self, set: &Replicaset) -> u64 {
+    fn target_bucket_count(&self, set: &Replicaset) -> u64 {
         let is_ready = |set: &&Replicaset| set.state == ReplicasetState::Ready;
         let sets = self.ring.replicasets.values().filter(|other| other.tier == set.tier);
         let weights: u64 = sets.filter(is_ready).map(|set| u64::from(set.weight)).sum();

@@ -5,29 +5,29 @@
 
 use serde_json::{Value, json};
 
-use super::alerts::{Concern, of_sessions};
-use crate::activity::{Activity, Backend, BackendState, LOAD_PERIOD, Load};
+use super::alerts::{Alert, session_alerts};
+use crate::activity::{Activity, Backend, BackendState, LOAD_PERIOD, LoadSample};
 
 /// Age in seconds at which a session's transaction or statement counts as long-running.
-const LONG_SECONDS: u64 = 5;
+const LONG_RUNNING_SECONDS: u64 = 5;
 /// The maximum number of long-running sessions reported. The oldest are kept.
-const SHOWN_MAX: usize = 20;
+const LONG_RUNNING_MAX: usize = 20;
 
 /// A session whose current transaction or statement has run for at least [`LONG_RUNNING_SECONDS`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct LongRunning {
+pub struct LongRunningSession {
     pub pid: i32,
     pub state: BackendState,
     pub seconds: u64,
     /// The number of sessions that wait for a lock held by this session.
-    pub blocks: usize,
+    pub blocked_sessions: usize,
 }
 
 /// Returns up to [`LONG_RUNNING_MAX`] long-running sessions, oldest first. `now` is in microseconds
 /// since 2000-01-01 UTC.
-pub fn long_running(activity: &Activity, now: i64) -> Vec<LongRunning> {
+pub fn long_running(activity: &Activity, now: i64) -> Vec<LongRunningSession> {
     let blocking = activity.blocking_pids();
-    let began = |backend: &Backend| match backend.state {
+    let started_at = |backend: &Backend| match backend.state {
         BackendState::Active => backend.transaction_started.or(backend.query_started),
         _ => backend.transaction_started,
     };
@@ -35,14 +35,21 @@ pub fn long_running(activity: &Activity, now: i64) -> Vec<LongRunning> {
         .backends
         .iter()
         .filter_map(|backend| {
-            let seconds = now.saturating_sub(began(backend)?).max(0).unsigned_abs() / 1_000_000;
-            let blocks = blocking.values().filter(|pids| pids.contains(&backend.pid)).count();
+            let seconds =
+                now.saturating_sub(started_at(backend)?).max(0).unsigned_abs() / 1_000_000;
+            let blocked_sessions =
+                blocking.values().filter(|pids| pids.contains(&backend.pid)).count();
             let (pid, state) = (backend.pid, backend.state);
-            (seconds >= LONG_SECONDS).then_some(LongRunning { pid, state, seconds, blocks })
+            (seconds >= LONG_RUNNING_SECONDS).then_some(LongRunningSession {
+                pid,
+                state,
+                seconds,
+                blocked_sessions,
+            })
         })
         .collect();
     sessions.sort_by_key(|session| (std::cmp::Reverse(session.seconds), session.pid));
-    sessions.truncate(SHOWN_MAX);
+    sessions.truncate(LONG_RUNNING_MAX);
     sessions
 }
 
@@ -54,7 +61,7 @@ pub fn activity_json(activity: &Activity, now: i64) -> String {
     json!({
         "sessions": activity.backends.len(),
         "active": active,
-        "attention": of_sessions(activity, now).iter().map(Concern::json).collect::<Vec<_>>(),
+        "attention": session_alerts(activity, now).iter().map(Alert::json).collect::<Vec<_>>(),
         "long_running": long_running(activity, now).iter().map(session).collect::<Vec<_>>(),
         "load_seconds": LOAD_PERIOD.as_secs(),
         "load": loads.collect::<serde_json::Map<_, _>>(),
@@ -62,18 +69,18 @@ pub fn activity_json(activity: &Activity, now: i64) -> String {
     .to_string()
 }
 
-fn session(session: &LongRunning) -> Value {
+fn session(session: &LongRunningSession) -> Value {
     json!({
         "pid": session.pid,
         "state": session.state.name(),
         "seconds": session.seconds,
-        "blocks": session.blocks,
+        "blocks": session.blocked_sessions,
     })
 }
 
 /// Renders load samples as one array per statistic, oldest sample first.
-fn load(loads: &[Load]) -> Value {
-    let list = |figure: fn(&Load) -> u64| loads.iter().map(figure).collect::<Vec<_>>();
+fn load(loads: &[LoadSample]) -> Value {
+    let list = |statistic: fn(&LoadSample) -> u64| loads.iter().map(statistic).collect::<Vec<_>>();
     json!({
         "statements": list(|load| load.statements),
         "mean_us": list(|load| load.mean_us),

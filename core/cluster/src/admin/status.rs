@@ -4,7 +4,7 @@ use basalt_base::{GroupId, InstanceId};
 use basalt_runtime::memory::MemoryUse;
 
 use super::ClusterView;
-use super::alerts::{self, Concern};
+use super::alerts::{self, Alert};
 use super::table::Table;
 use crate::topology::{Instance, Replicaset, ReplicasetState};
 
@@ -20,28 +20,28 @@ pub fn status_text(view: &ClusterView<'_>) -> String {
     let mut out = format!("cluster      {} ({})\n", cluster.name, cluster.uuid);
     let mut line = |label: &str, text: String| out.push_str(&format!("{label:<12} {text}\n"));
     line("version", cluster.version.to_string());
-    let is_led = view.groups.get(&GroupId::RING).is_none_or(|facts| facts.leader.is_some());
-    let when = if is_led { "" } else { " as of the last ring leader" };
+    let has_leader = view.groups.get(&GroupId::RING).is_none_or(|facts| facts.leader.is_some());
+    let when = if has_leader { "" } else { " as of the last ring leader" };
     line("instances", format!("{online} of {total} online{when}"));
     line("ring", ring(view));
     line("schema", schema(view));
-    let concerns = alerts::of_cluster(view);
-    format!("{out}\n{}\n{}\n{}", needs(&concerns), replicasets(view), instance_table(view))
+    let alerts = alerts::cluster_alerts(view);
+    format!("{out}\n{}\n{}\n{}", alerts_section(&alerts), replicasets(view), instance_table(view))
 }
 
-fn needs(concerns: &[Concern]) -> String {
-    if concerns.is_empty() {
+fn alerts_section(alerts: &[Alert]) -> String {
+    if alerts.is_empty() {
         return "Nothing needs attention.\n".to_owned();
     }
-    let line = |concern: &Concern| format!("  {:<7} {}\n", concern.urgency.name(), concern.text);
-    let lines: String = concerns.iter().map(line).collect();
+    let line = |alert: &Alert| format!("  {:<7} {}\n", alert.severity.name(), alert.text);
+    let lines: String = alerts.iter().map(line).collect();
     format!("Needs attention:\n{lines}")
 }
 
 /// Formats a replica set's bucket count, such as `1500`, or `900 → 1000` during rebalancing.
 fn buckets(view: &ClusterView<'_>, set: &Replicaset) -> String {
-    let (has, wanted) = (view.bucket_count(set.id), view.bucket_share(set));
-    if has == wanted { has.to_string() } else { format!("{has} → {wanted}") }
+    let (current, target) = (view.bucket_count(set.id), view.target_bucket_count(set));
+    if current == target { current.to_string() } else { format!("{current} → {target}") }
 }
 
 fn ring(view: &ClusterView<'_>) -> String {
@@ -78,7 +78,7 @@ fn replicasets(view: &ClusterView<'_>) -> String {
         table.row(vec![
             set.name.clone(),
             set.tier.clone(),
-            set.shown_state().to_owned(),
+            set.display_state().to_owned(),
             view.leader(set.id).map_or(String::new(), |id| name(view, id)),
             format!("{online}/{factor}"),
             buckets(view, set),
@@ -114,18 +114,18 @@ fn memory(used: MemoryUse) -> String {
 }
 
 fn instance_row(view: &ClusterView<'_>, i: &Instance) -> Vec<String> {
-    let (current, target) = (i.current.presence.name(), i.target.presence.name());
+    let (current, target) = (i.current.state.name(), i.target.state.name());
     let state =
         if current == target { current.to_owned() } else { format!("{current}→{target}") };
-    let part = |group| view.part(group, i.id).map_or(String::new(), |p| p.name().to_owned());
+    let role = |group| view.role(group, i.id).map_or(String::new(), |p| p.name().to_owned());
     let domain: Vec<String> = i.failure_domain.0.iter().map(|(k, v)| format!("{k}={v}")).collect();
     let set = view.ring.replicasets.get(&i.replicaset);
     vec![
         i.name.clone(),
         state,
         set.map_or(String::new(), |s| s.name.clone()),
-        part(i.replicaset),
-        part(GroupId::RING),
+        role(i.replicaset),
+        role(GroupId::RING),
         view.lag(i.replicaset, i.id).map_or(String::new(), |lag| lag.to_string()),
         view.instances.get(&i.id).map_or(String::new(), |facts| memory(facts.memory)),
         domain.join(","),

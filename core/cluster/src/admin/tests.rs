@@ -8,15 +8,17 @@ use basalt_runtime::memory::MemoryUse;
 use super::metrics::{GroupMetrics, TableMetrics, render};
 use super::*;
 use crate::RingEntry;
-use crate::activity::{Activity, Backend, BackendState, Load, Wait, WaitEvent, WantedLock};
-use crate::governor::GroupFacts;
+use crate::activity::{
+    Activity, Backend, BackendState, LoadSample, RequestedRowLock, StatementWait, WaitEvent,
+};
+use crate::governor::ObservedGroup;
 use crate::placement::parse_failure_domain;
 use crate::testing::{apply, cluster, join, join_request, set_online};
 
 struct Sample {
     ring: RingState,
-    instances: BTreeMap<InstanceId, InstanceFacts>,
-    groups: BTreeMap<GroupId, GroupFacts>,
+    instances: BTreeMap<InstanceId, ObservedInstance>,
+    groups: BTreeMap<GroupId, ObservedGroup>,
 }
 
 fn sample() -> Sample {
@@ -27,15 +29,16 @@ fn sample() -> Sample {
     }
     set_online(&mut ring, InstanceId(1));
     set_online(&mut ring, InstanceId(2));
-    let facts = |learners: &[u64]| GroupFacts {
+    let facts = |learners: &[u64]| ObservedGroup {
         leader: Some(InstanceId(2)),
         voters: [InstanceId(1), InstanceId(2)].into(),
         learners: learners.iter().map(|id| InstanceId(*id)).collect(),
         lag: [(InstanceId(1), 4), (InstanceId(3), 1_200)].into(),
-        ..GroupFacts::default()
+        ..ObservedGroup::default()
     };
     let memory = MemoryUse { limit: 1 << 30, counted: 700, held: 800, resident: 900 };
-    let reachable = InstanceFacts { reachable: true, for_time: Duration::from_secs(1), memory };
+    let reachable =
+        ObservedInstance { reachable: true, unchanged_for: Duration::from_secs(1), memory };
     Sample {
         ring,
         instances: [(InstanceId(1), reachable)].into(),
@@ -56,7 +59,7 @@ fn status_fits_on_a_screen() {
 }
 
 #[test]
-fn status_says_what_it_does_not_know() {
+fn status_shows_unknown_values_as_dashes() {
     let sample = sample();
     let (instances, groups) = (BTreeMap::new(), BTreeMap::new());
     let view = ClusterView { ring: &sample.ring, instances: &instances, groups: &groups };
@@ -69,14 +72,14 @@ fn status_says_what_it_does_not_know() {
 }
 
 #[test]
-fn the_cluster_is_json() {
+fn cluster_json_matches_golden_file() {
     let value: serde_json::Value = serde_json::from_str(&cluster_json(&sample().view())).unwrap();
     let text = serde_json::to_string_pretty(&value).unwrap() + "\n";
     assert_eq!(text, include_str!("golden/cluster.json"), "\n--- got ---\n{text}");
 }
 
 #[test]
-fn a_set_whose_leader_is_gone_has_none_whoever_the_ring_recorded() {
+fn live_leader_status_overrides_recorded_leader() {
     let mut sample = sample();
     let leader = |sample: &Sample| {
         let value: serde_json::Value = serde_json::from_str(&cluster_json(&sample.view())).unwrap();
@@ -94,18 +97,18 @@ fn a_set_whose_leader_is_gone_has_none_whoever_the_ring_recorded() {
 }
 
 #[test]
-fn the_worst_is_told_first_and_a_healthy_cluster_needs_nothing() {
+fn alerts_are_sorted_by_severity_and_empty_when_healthy() {
     let mut sample = sample();
     set_online(&mut sample.ring, InstanceId(3));
-    assert_eq!(alerts::of_cluster(&sample.view()), []);
+    assert_eq!(alerts::cluster_alerts(&sample.view()), []);
     sample.groups.get_mut(&GroupId(1)).unwrap().leader = None;
-    let silent = sample.instances.get_mut(&InstanceId(1)).unwrap();
-    silent.reachable = false;
-    silent.memory.held = silent.memory.limit / 10 * 9;
-    let concerns = alerts::of_cluster(&sample.view());
-    let told: Vec<_> = concerns.iter().map(|c| (c.urgency.name(), c.text.as_str())).collect();
+    let unreachable = sample.instances.get_mut(&InstanceId(1)).unwrap();
+    unreachable.reachable = false;
+    unreachable.memory.held = unreachable.memory.limit / 10 * 9;
+    let alerts = alerts::cluster_alerts(&sample.view());
+    let reported: Vec<_> = alerts.iter().map(|c| (c.severity.name(), c.text.as_str())).collect();
     assert_eq!(
-        told,
+        reported,
         [
             ("outage", "instance default_1_1 uses 89 % of its memory limit and rejects new rows"),
             ("outage", "replica set default_1 has no leader: its 3000 buckets are unavailable"),
@@ -115,7 +118,7 @@ fn the_worst_is_told_first_and_a_healthy_cluster_needs_nothing() {
 }
 
 #[test]
-fn a_replica_set_that_waits_for_instances_elsewhere_says_so() {
+fn incomplete_replica_set_alert_lists_used_failure_domains() {
     let mut ring = cluster(3, "dc=a");
     let domain = parse_failure_domain("dc=a").unwrap();
     join(&mut ring, &join_request(2, "default", domain)).unwrap();
@@ -123,8 +126,8 @@ fn a_replica_set_that_waits_for_instances_elsewhere_says_so() {
     ids.iter().for_each(|id| set_online(&mut ring, *id));
     let notices = |ring: &RingState| {
         let view = ClusterView { ring, instances: &BTreeMap::new(), groups: &BTreeMap::new() };
-        let all = alerts::of_cluster(&view).into_iter();
-        all.filter(|c| c.urgency.name() == "notice").map(|c| c.text).collect::<Vec<_>>()
+        let all = alerts::cluster_alerts(&view).into_iter();
+        all.filter(|c| c.severity.name() == "notice").map(|c| c.text).collect::<Vec<_>>()
     };
     assert_eq!(
         notices(&ring),
@@ -135,7 +138,7 @@ fn a_replica_set_that_waits_for_instances_elsewhere_says_so() {
 }
 
 #[test]
-fn a_session_that_keeps_others_waiting_is_shown_without_what_it_says() {
+fn blocking_session_is_reported_without_query_text() {
     let transaction = |number| TransactionId { instance: InstanceId(1), number };
     let backend = Backend {
         pid: 10,
@@ -145,7 +148,7 @@ fn a_session_that_keeps_others_waiting_is_shown_without_what_it_says() {
         started: 0,
         state: BackendState::IdleInTransaction,
         state_changed: 0,
-        waits_for: None,
+        wait_event: None,
         query: "secret".into(),
         query_started: Some(0),
         transaction: Some(transaction(1)),
@@ -153,9 +156,9 @@ fn a_session_that_keeps_others_waiting_is_shown_without_what_it_says() {
         copy: None,
     };
     let (own, table, blockers) = (transaction(2), TableId(16_384), vec![transaction(1)]);
-    let lock = Some(WantedLock { transaction: own, table, blockers });
-    let wait = Wait { pid: 20, event: WaitEvent::TransactionEnd, since: 0, lock };
-    let load = Load { statements: 50, mean_us: 80, p99_us: 200 };
+    let lock = Some(RequestedRowLock { transaction: own, table, blockers });
+    let wait = StatementWait { pid: 20, event: WaitEvent::TransactionEnd, since: 0, lock };
+    let load = LoadSample { statements: 50, mean_us: 80, p99_us: 200 };
     let activity = Activity {
         backends: vec![backend],
         waits: vec![wait],
@@ -192,18 +195,18 @@ fn metrics_are_prometheus_text() {
 /// Checks that every line is a comment or `name{labels} number`, and that each metric has exactly
 /// one `# TYPE` line, before its samples.
 #[test]
-fn every_metric_is_announced_before_it_is_used() {
+fn every_metric_is_declared_before_its_samples() {
     let text = render(&Metrics::default());
-    let mut announced = std::collections::BTreeSet::new();
+    let mut declared = std::collections::BTreeSet::new();
     for line in text.lines() {
         if let Some(rest) = line.strip_prefix("# TYPE ") {
             let name = rest.split(' ').next().unwrap();
-            assert!(announced.insert(name.to_owned()), "{name} declared twice");
+            assert!(declared.insert(name.to_owned()), "{name} declared twice");
         } else if !line.starts_with('#') {
             let name = line.split(['{', ' ']).next().unwrap();
             let base = ["_bucket", "_sum", "_count"].iter().find_map(|s| name.strip_suffix(s));
             assert!(
-                announced.contains(name) || base.is_some_and(|b| announced.contains(b)),
+                declared.contains(name) || base.is_some_and(|b| declared.contains(b)),
                 "{line}"
             );
             assert!(line.rsplit(' ').next().unwrap().parse::<f64>().is_ok(), "{line}");

@@ -33,11 +33,11 @@ pub(super) fn plan(view: &GovernorView<'_>, steps: &mut Vec<Step>) {
     }
     // The rows of all tiers are placed according to the default tier's bucket map.
     let Some(tier) = ring.tiers.values().find(|tier| tier.is_default) else { return };
-    let mut counts = Counts::new();
+    let mut counts = BucketCounts::new();
     for set in ring.replicasets.values().filter(|set| set.tier == tier.name) {
         let is_ready = set.state == ReplicasetState::Ready
-            && view.groups.get(&set.id).is_some_and(|facts| {
-                facts.leader.is_some() && facts.schema == ring.catalog.schema_version
+            && view.groups.get(&set.id).is_some_and(|status| {
+                status.leader.is_some() && status.schema_version == ring.catalog.schema_version
             });
         counts.insert(set.id, (is_ready.then_some(set.weight), 0));
     }
@@ -54,42 +54,44 @@ pub(super) fn plan(view: &GovernorView<'_>, steps: &mut Vec<Step>) {
         let weights = total_weight(&counts);
         // A replica set with weight 0 is never excluded, because it must be drained even if it is
         // full.
-        let is_out = |(set, (weight, count)): &(&GroupId, &(Option<u32>, u32))| {
-            let is_to_take = weight.is_some_and(|w| w > 0 && *count < share(all, w, weights));
-            is_to_take && has_no_room(view, **set)
+        let must_exclude = |(set, (weight, count)): &(&GroupId, &(Option<u32>, u32))| {
+            let is_destination = weight.is_some_and(|w| w > 0 && *count < share(all, w, weights));
+            is_destination && is_nearly_full(view, **set)
         };
-        let Some(out) = counts.iter().find(is_out).map(|(set, _)| *set) else { break weights };
-        counts.entry(out).and_modify(|(weight, _)| *weight = None);
+        let Some(excluded) = counts.iter().find(must_exclude).map(|(set, _)| *set) else {
+            break weights;
+        };
+        counts.entry(excluded).and_modify(|(weight, _)| *weight = None);
     };
     if weights == 0 {
         return;
     }
-    let wanted = |weight: u32| share(all, weight, weights);
+    let target = |weight: u32| share(all, weight, weights);
     // A replica set that is unavailable or excluded keeps its buckets.
-    let has_too_many = |(set, (weight, count)): (&GroupId, &(Option<u32>, u32))| {
-        weight.map(|weight| (count.saturating_sub(wanted(weight)), *set))
+    let surplus_of = |(set, (weight, count)): (&GroupId, &(Option<u32>, u32))| {
+        weight.map(|weight| (count.saturating_sub(target(weight)), *set))
     };
-    let has_too_few = |(set, (weight, count)): (&GroupId, &(Option<u32>, u32))| {
-        (wanted(weight.unwrap_or(0)).saturating_sub(*count), *set)
+    let deficit_of = |(set, (weight, count)): (&GroupId, &(Option<u32>, u32))| {
+        (target(weight.unwrap_or(0)).saturating_sub(*count), *set)
     };
     if let Some((Some(0), 0)) = counts.get(&ring.global_owner()) {
         let candidates = counts.iter().filter(|(set, (weight, _))| {
-            weight.is_some_and(|w| w > 0) && !has_no_room(view, **set)
+            weight.is_some_and(|w| w > 0) && !is_nearly_full(view, **set)
         });
-        let taker = candidates.max_by_key(|(set, (_, count))| (*count, Reverse(**set)));
+        let destination = candidates.max_by_key(|(set, (_, count))| (*count, Reverse(**set)));
         let (from, global) = (ring.global_owner(), BucketId::GLOBAL.0);
-        let give = |(to, _): (&GroupId, _)| Step::MoveBuckets {
+        let move_step = |(to, _): (&GroupId, _)| Step::MoveBuckets {
             from,
             to: *to,
             first: global,
             last: global,
         };
-        return steps.extend(taker.map(give));
+        return steps.extend(destination.map(move_step));
     }
-    let Some((surplus, from)) = counts.iter().filter_map(has_too_many).max() else { return };
-    let Some((lack, to)) = counts.iter().map(has_too_few).max() else { return };
+    let Some((surplus, from)) = counts.iter().filter_map(surplus_of).max() else { return };
+    let Some((deficit, to)) = counts.iter().map(deficit_of).max() else { return };
     let owned = counts.get(&from).map_or(0, |(_, count)| *count);
-    let count = surplus.min(lack).min(step_buckets(view, from, owned)) as u16;
+    let count = surplus.min(deficit).min(step_buckets(view, from, owned)) as u16;
     let Some(((_, first), range)) = ranges.rev().find(|(_, range)| range.owner == from) else {
         return;
     };
@@ -101,9 +103,9 @@ pub(super) fn plan(view: &GovernorView<'_>, steps: &mut Vec<Step>) {
 
 /// The weight and bucket count of each replica set. The weight is `None` if the replica set cannot
 /// take part in rebalancing.
-type Counts = BTreeMap<GroupId, (Option<u32>, u32)>;
+type BucketCounts = BTreeMap<GroupId, (Option<u32>, u32)>;
 
-fn total_weight(counts: &Counts) -> u32 {
+fn total_weight(counts: &BucketCounts) -> u32 {
     counts.values().filter_map(|(weight, _)| *weight).sum()
 }
 
@@ -114,17 +116,19 @@ fn share(all: u32, weight: u32, weights: u32) -> u32 {
 }
 
 /// Returns whether a replica set's leader is too low on memory to accept more rows.
-fn has_no_room(view: &GovernorView<'_>, set: GroupId) -> bool {
-    let leader = view.groups.get(&set).and_then(|facts| facts.leader);
-    leader.and_then(|id| view.instances.get(&id)).is_some_and(|facts| facts.memory.is_nearly_full())
+fn is_nearly_full(view: &GovernorView<'_>, set: GroupId) -> bool {
+    let leader = view.groups.get(&set).and_then(|status| status.leader);
+    leader
+        .and_then(|id| view.instances.get(&id))
+        .is_some_and(|status| status.memory.is_nearly_full())
 }
 
 /// Returns how many buckets to move out of `from` in one step, based on their average size and
 /// capped by `governor_buckets_at_once`.
 fn step_buckets(view: &GovernorView<'_>, from: GroupId, owned: u32) -> u32 {
-    let leader = view.groups.get(&from).and_then(|facts| facts.leader);
+    let leader = view.groups.get(&from).and_then(|status| status.leader);
     let bytes =
-        leader.and_then(|id| view.instances.get(&id)).map_or(0, |facts| facts.memory.counted);
+        leader.and_then(|id| view.instances.get(&id)).map_or(0, |status| status.memory.counted);
     let per_bucket = (bytes / u64::from(owned.max(1))).max(1);
     (STEP_BYTES / per_bucket).clamp(1, view.ring.config_number(parameters::BUCKETS_AT_ONCE)) as u32
 }

@@ -17,7 +17,7 @@ use std::time::Duration;
 use basalt_base::InstanceId;
 
 use super::Step;
-use super::view::{GovernorView, GroupFacts};
+use super::view::{GovernorView, ObservedGroup};
 use crate::parameters;
 use crate::ring::RingState;
 use crate::topology::{FailureDomain, ReplicasetState};
@@ -36,14 +36,15 @@ pub fn balance_leaders(view: &GovernorView<'_>, last: Option<&Step>) -> Option<S
     let domain_of = |id: InstanceId| view.ring.instances.get(&id).map(|i| &i.failure_domain);
     let ready = view.ring.replicasets.values().filter(|set| set.state == ReplicasetState::Ready);
     let led = ready.filter_map(|set| {
-        let facts = view.groups.get(&set.id)?;
-        Some((set.id, facts, domain_of(facts.leader?)?))
+        let status = view.groups.get(&set.id)?;
+        Some((set.id, status, domain_of(status.leader?)?))
     });
     let leaders: Vec<&FailureDomain> = led.clone().map(|(.., domain)| domain).collect();
     let count =
-        |domain: &FailureDomain| leaders.iter().filter(|its| its.shares_with(domain)).count();
-    let transfers = led.flat_map(|(group, facts, from)| {
-        let candidates = facts.voters.iter().filter(move |id| may_lead(view, facts, **id, period));
+        |domain: &FailureDomain| leaders.iter().filter(|other| other.overlaps(domain)).count();
+    let transfers = led.flat_map(|(group, status, from)| {
+        let candidates =
+            status.voters.iter().filter(move |id| is_leader_candidate(view, status, **id, period));
         candidates.filter_map(move |to| {
             // Skip instances without a failure domain, because their correlated failures are
             // unknown.
@@ -60,8 +61,14 @@ pub fn balance_leaders(view: &GovernorView<'_>, last: Option<&Step>) -> Option<S
 /// Returns whether a voter can become leader: it is Online, is not being expelled, has been
 /// reachable for a full `period` and has caught up, and its group has no membership change in
 /// progress.
-fn may_lead(view: &GovernorView<'_>, group: &GroupFacts, id: InstanceId, period: Duration) -> bool {
-    let stays = view.ring.instances.get(&id).is_some_and(|i| i.is_member() && i.is_online());
-    let is_steady = view.instances.get(&id).is_some_and(|i| i.reachable && i.for_time >= period);
-    stays && is_steady && !group.changing && view.has_caught_up(group, id)
+fn is_leader_candidate(
+    view: &GovernorView<'_>,
+    group: &ObservedGroup,
+    id: InstanceId,
+    period: Duration,
+) -> bool {
+    let is_active = view.ring.instances.get(&id).is_some_and(|i| i.is_member() && i.is_online());
+    let is_stable =
+        view.instances.get(&id).is_some_and(|i| i.reachable && i.unchanged_for >= period);
+    is_active && is_stable && !group.config_change_pending && view.has_caught_up(group, id)
 }

@@ -20,136 +20,142 @@ use std::collections::BTreeSet;
 
 use basalt_base::{GroupId, InstanceId};
 
-use super::view::{GovernorView, GroupFacts};
+use super::view::{GovernorView, ObservedGroup};
 use super::{MembershipChange, Step};
 use crate::placement::{VoterCandidate, choose_ring_voters};
-use crate::topology::{Instance, Presence, ReplicasetState};
+use crate::topology::{Instance, InstanceState, ReplicasetState};
 
 /// The desired membership of a Raft group.
-struct Wanted {
+struct TargetMembership {
     voters: BTreeSet<InstanceId>,
     /// The members that replicate the log but do not vote.
     learners: BTreeSet<InstanceId>,
 }
 
-impl Wanted {
+impl TargetMembership {
     fn contains(&self, id: InstanceId) -> bool {
         self.voters.contains(&id) || self.learners.contains(&id)
     }
 }
 
 pub(super) fn plan(view: &GovernorView<'_>, steps: &mut Vec<Step>) {
-    if let Some(facts) = view.groups.get(&GroupId::RING) {
-        let wanted = ring_members(view, facts);
-        plan_group(view, GroupId::RING, facts, &wanted, steps);
+    if let Some(status) = view.groups.get(&GroupId::RING) {
+        let target = ring_members(view, status);
+        plan_group(view, GroupId::RING, status, &target, steps);
     }
     for set in view.ring.replicasets.values() {
         if set.state == ReplicasetState::Expelled {
             continue;
         }
-        let Some(facts) = view.groups.get(&set.id) else { continue };
+        let Some(status) = view.groups.get(&set.id) else { continue };
         let voters: BTreeSet<InstanceId> = view.ring.members(set.id).map(|i| i.id).collect();
         // The last instance of a replica set is never removed from its group, which ceases to exist
         // along with it.
         if !voters.is_empty() {
-            let wanted = Wanted { voters, learners: BTreeSet::new() };
-            plan_group(view, set.id, facts, &wanted, steps);
+            let target = TargetMembership { voters, learners: BTreeSet::new() };
+            plan_group(view, set.id, status, &target, steps);
         }
     }
 }
 
-fn ring_members(view: &GovernorView<'_>, facts: &GroupFacts) -> Wanted {
+fn ring_members(view: &GovernorView<'_>, status: &ObservedGroup) -> TargetMembership {
     let may_vote = |tier: &str| view.ring.tiers.get(tier).is_some_and(|t| t.can_vote);
     let candidates: Vec<VoterCandidate> = view
         .ring
         .instances
         .values()
         .filter(|i| i.is_member() && may_vote(&i.tier))
-        .filter(|i| i.is_online() || facts.voters.contains(&i.id))
+        .filter(|i| i.is_online() || status.voters.contains(&i.id))
         .map(|i| VoterCandidate {
             id: i.id,
             failure_domain: i.failure_domain.clone(),
-            online: i.current.presence == Presence::Online,
-            votes_now: facts.voters.contains(&i.id),
+            online: i.current.state == InstanceState::Online,
+            is_voter: status.voters.contains(&i.id),
         })
         .collect();
     let voters = choose_ring_voters(&candidates);
-    let stays = |i: &&Instance| {
-        i.is_member() || has_lead_to_hand_over(view, i) || is_of_ending_set(view, i)
+    let stays_in_ring = |i: &&Instance| {
+        i.is_member() || must_transfer_leadership(view, i) || is_in_retiring_replicaset(view, i)
     };
-    let members = view.ring.instances.values().filter(stays).map(|i| i.id);
+    let members = view.ring.instances.values().filter(stays_in_ring).map(|i| i.id);
     let learners = members.filter(|id| !voters.contains(id)).collect();
-    Wanted { voters, learners }
+    TargetMembership { voters, learners }
 }
 
 /// Returns whether an instance that is being expelled still leads a replica set that has other
 /// members. It must stay in the ring to learn the addresses of its successors.
-fn has_lead_to_hand_over(view: &GovernorView<'_>, instance: &Instance) -> bool {
+fn must_transfer_leadership(view: &GovernorView<'_>, instance: &Instance) -> bool {
     let set = instance.replicaset;
     view.is_reachable(instance.id)
-        && view.groups.get(&set).is_some_and(|facts| facts.leader == Some(instance.id))
+        && view.groups.get(&set).is_some_and(|status| status.leader == Some(instance.id))
         && view.ring.members(set).next().is_some()
 }
 
 /// Returns whether an instance that is being expelled is among the last members of a replica set
 /// that is still retiring. It must stay in the ring, because after a restart it serves its commit
 /// decisions only once it has caught up with the ring.
-fn is_of_ending_set(view: &GovernorView<'_>, instance: &Instance) -> bool {
-    instance.current.presence != Presence::Expelled && view.ring.is_ending(instance.replicaset)
+fn is_in_retiring_replicaset(view: &GovernorView<'_>, instance: &Instance) -> bool {
+    instance.current.state != InstanceState::Expelled && view.ring.is_retiring(instance.replicaset)
 }
 
 fn plan_group(
     view: &GovernorView<'_>,
     group: GroupId,
-    facts: &GroupFacts,
-    wanted: &Wanted,
+    status: &ObservedGroup,
+    target: &TargetMembership,
     steps: &mut Vec<Step>,
 ) {
-    let Some(leader) = facts.leader else { return };
-    if facts.changing {
+    let Some(leader) = status.leader else { return };
+    if status.config_change_pending {
         return;
     }
-    let mut change = choose_change(view, facts, wanted);
+    let mut change = choose_change(view, status, target);
     // The leader is removed or demoted last, after it has transferred leadership to a remaining
     // voter.
     let leader_leaves = change.remove.remove(&leader) || change.demote.remove(&leader);
     if change.is_empty() && leader_leaves {
-        steps.extend(hand_over(view, facts, wanted).map(|to| Step::TransferLeader { group, to }));
-    } else if !change.is_empty() && can_commit(view, facts, &change) {
+        steps.extend(
+            choose_successor(view, status, target).map(|to| Step::TransferLeader { group, to }),
+        );
+    } else if !change.is_empty() && can_commit(view, status, &change) {
         steps.push(Step::ChangeMembership { group, change });
     }
 }
 
 /// Returns the next membership change toward `target`. The change is empty if none is needed or
 /// possible now.
-fn choose_change(view: &GovernorView<'_>, facts: &GroupFacts, wanted: &Wanted) -> MembershipChange {
+fn choose_change(
+    view: &GovernorView<'_>,
+    status: &ObservedGroup,
+    target: &TargetMembership,
+) -> MembershipChange {
     let mut change = MembershipChange::default();
-    let is_new = |id: &InstanceId| !facts.voters.contains(id) && !facts.learners.contains(id);
-    let newcomers = wanted.voters.union(&wanted.learners).filter(|id| is_new(id));
-    change.add_learners.extend(newcomers.filter(|id| view.is_reachable(**id)));
+    let is_new = |id: &InstanceId| !status.voters.contains(id) && !status.learners.contains(id);
+    let new_members = target.voters.union(&target.learners).filter(|id| is_new(id));
+    change.add_learners.extend(new_members.filter(|id| view.is_reachable(**id)));
     // If no instance is eligible to vote yet, the current voters keep their votes.
-    if !change.is_empty() || wanted.voters.is_empty() {
+    if !change.is_empty() || target.voters.is_empty() {
         return change;
     }
-    let ready = wanted.voters.iter().filter(|id| {
-        facts.learners.contains(id) && view.is_reachable(**id) && view.has_caught_up(facts, **id)
+    let ready = target.voters.iter().filter(|id| {
+        status.learners.contains(id) && view.is_reachable(**id) && view.has_caught_up(status, **id)
     });
     change.promote.extend(ready);
     let complete =
-        wanted.voters.iter().all(|id| facts.voters.contains(id) || change.promote.contains(id));
+        target.voters.iter().all(|id| status.voters.contains(id) || change.promote.contains(id));
     // A voter that is replaced rather than expelled keeps its vote until its replacement is
     // promoted.
     let expelled = |id: &InstanceId| view.ring.instances.get(id).is_none_or(|i| !i.is_member());
-    let strangers = facts.voters.union(&facts.learners).filter(|id| !wanted.contains(**id));
-    let is_due = |id: &&InstanceId| complete || expelled(id);
-    change.remove.extend(strangers.filter(is_due));
-    change.demote.extend(facts.voters.intersection(&wanted.learners).filter(is_due));
+    let outgoing = status.voters.union(&status.learners).filter(|id| !target.contains(**id));
+    let can_leave_now = |id: &&InstanceId| complete || expelled(id);
+    change.remove.extend(outgoing.filter(can_leave_now));
+    change.demote.extend(status.voters.intersection(&target.learners).filter(can_leave_now));
     change
 }
 
 /// Returns whether the voter sets before and after the change both have a reachable quorum.
-fn can_commit(view: &GovernorView<'_>, facts: &GroupFacts, change: &MembershipChange) -> bool {
-    let after: BTreeSet<InstanceId> = facts
+fn can_commit(view: &GovernorView<'_>, status: &ObservedGroup, change: &MembershipChange) -> bool {
+    let after: BTreeSet<InstanceId> = status
         .voters
         .union(&change.promote)
         .filter(|id| !change.remove.contains(id) && !change.demote.contains(id))
@@ -158,18 +164,22 @@ fn can_commit(view: &GovernorView<'_>, facts: &GroupFacts, change: &MembershipCh
     let majority = |voters: &BTreeSet<InstanceId>| {
         voters.iter().filter(|id| view.is_reachable(**id)).count() > voters.len() / 2
     };
-    majority(&facts.voters) && majority(&after)
+    majority(&status.voters) && majority(&after)
 }
 
 /// Chooses a successor for a leader that is about to lose its vote: the reachable, caught-up voter
 /// with the least lag among the voters that remain. Returns `None` if there is none.
-fn hand_over(view: &GovernorView<'_>, facts: &GroupFacts, wanted: &Wanted) -> Option<InstanceId> {
-    let lag = |id: &InstanceId| facts.lag.get(id).copied().unwrap_or(u64::MAX);
-    facts
+fn choose_successor(
+    view: &GovernorView<'_>,
+    status: &ObservedGroup,
+    target: &TargetMembership,
+) -> Option<InstanceId> {
+    let lag = |id: &InstanceId| status.lag.get(id).copied().unwrap_or(u64::MAX);
+    status
         .voters
         .iter()
-        .filter(|id| Some(**id) != facts.leader && wanted.voters.contains(id))
-        .filter(|id| view.is_reachable(**id) && view.has_caught_up(facts, **id))
+        .filter(|id| Some(**id) != status.leader && target.voters.contains(id))
+        .filter(|id| view.is_reachable(**id) && view.has_caught_up(status, **id))
         .min_by_key(|id| (lag(id), **id))
         .copied()
 }

@@ -33,11 +33,13 @@ mod states;
 pub mod view;
 
 use basalt_base::{CatalogVersion, GroupId, InstanceId};
-use basalt_catalog::ddl::{RowCheck, SchemaChange};
+use basalt_catalog::ddl::{GlobalValidation, SchemaChange};
 
 use super::entry::RingEntry;
 pub use leaders::{balance_leaders, balancing_period};
-pub use view::{GovernorView, GroupFacts, InstanceFacts, RESTART_GRACE, silence_tolerated};
+pub use view::{
+    GovernorView, ObservedGroup, ObservedInstance, RESTART_GRACE, auto_offline_timeout,
+};
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -86,9 +88,9 @@ pub enum Step {
     },
     /// Runs on the ring leader: validates the rows of all replica sets against the pending schema
     /// change with this version, then proposes to commit or abort it.
-    CheckRows {
+    ValidateGlobally {
         version: CatalogVersion,
-        check: RowCheck,
+        check: GlobalValidation,
     },
     /// Asks the leader of `from` to move the buckets `first..=last` to `to`.
     MoveBuckets {
@@ -140,7 +142,7 @@ impl fmt::Display for Step {
             Step::TransferLeader { group, to } => {
                 write!(f, "group {group} transfer leadership to {to}")
             }
-            Step::CheckRows { version, check } => {
+            Step::ValidateGlobally { version, check } => {
                 write!(f, "validate constraints of table {} for schema {version}", check.table)
             }
             Step::MoveBuckets { from, to, first, last } => {

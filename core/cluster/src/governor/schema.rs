@@ -7,10 +7,10 @@
 //! can receive buckets.
 
 use basalt_base::{CatalogVersion, GroupId};
-use basalt_catalog::ddl::{PendingDdl, RowCheck, SchemaChange, SchemaOp};
+use basalt_catalog::ddl::{GlobalValidation, PendingDdl, SchemaChange, SchemaOp};
 
 use super::Step;
-use super::view::{GovernorView, GroupFacts};
+use super::view::{GovernorView, ObservedGroup};
 use crate::entry::RingEntry;
 use crate::topology::ReplicasetState;
 
@@ -23,9 +23,9 @@ pub(super) fn plan(view: &GovernorView<'_>, steps: &mut Vec<Step>) {
         decision => steps.extend(decision),
     }
     for group in shards(view) {
-        let Some(facts) = view.groups.get(&group) else { continue };
-        if facts.leader.is_some() {
-            steps.extend(next_change(view, facts).map(|c| Step::PushSchema { group, change: c }));
+        let Some(status) = view.groups.get(&group) else { continue };
+        if status.leader.is_some() {
+            steps.extend(next_change(view, status).map(|c| Step::PushSchema { group, change: c }));
         }
     }
 }
@@ -38,7 +38,7 @@ fn shards<'a>(view: &'a GovernorView<'a>) -> impl Iterator<Item = GroupId> + 'a 
 }
 
 /// Returns the groups that may store rows and therefore must accept a schema change.
-fn deciders<'a>(view: &'a GovernorView<'a>) -> impl Iterator<Item = GroupId> + 'a {
+fn participants<'a>(view: &'a GovernorView<'a>) -> impl Iterator<Item = GroupId> + 'a {
     shards(view).filter(|set| view.ring.owns_buckets(*set))
 }
 
@@ -48,38 +48,43 @@ fn deciders<'a>(view: &'a GovernorView<'a>) -> impl Iterator<Item = GroupId> + '
 fn decision(view: &GovernorView<'_>, pending: &PendingDdl) -> Option<Step> {
     let version = pending.change.version;
     if pending.can_abort()
-        && let Some(error) = deciders(view).find_map(|g| refusal(view, g, version))
+        && let Some(error) = participants(view).find_map(|g| rejection(view, g, version))
     {
         return Some(Step::ProposeRing(RingEntry::DdlAbort { version, error }));
     }
-    let has_it = |group| view.groups.get(&group).is_some_and(|facts| facts.schema == version);
-    deciders(view).all(has_it).then(|| match &pending.change.op {
-        SchemaOp::CheckRows(check) => Step::CheckRows { version, check: RowCheck::clone(check) },
+    let has_applied =
+        |group| view.groups.get(&group).is_some_and(|status| status.schema_version == version);
+    participants(view).all(has_applied).then(|| match &pending.change.op {
+        SchemaOp::ValidateGlobally(check) => {
+            Step::ValidateGlobally { version, check: GlobalValidation::clone(check) }
+        }
         _ => Step::ProposeRing(RingEntry::DdlCommit { version }),
     })
 }
 
-fn refusal(
+fn rejection(
     view: &GovernorView<'_>,
     group: GroupId,
     version: CatalogVersion,
 ) -> Option<basalt_base::SqlError> {
-    let (refused, error) = view.groups.get(&group)?.refused.as_ref()?;
-    (*refused == version).then(|| error.clone())
+    let (rejected, error) = view.groups.get(&group)?.rejected_schema_change.as_ref()?;
+    (*rejected == version).then(|| error.clone())
 }
 
 /// Returns the change to push to a shard: the pending change if the shard is at its base version,
 /// and otherwise the full schema. Returns `None` if the shard is up to date.
-fn next_change(view: &GovernorView<'_>, facts: &GroupFacts) -> Option<SchemaChange> {
+fn next_change(view: &GovernorView<'_>, status: &ObservedGroup) -> Option<SchemaChange> {
     let version = view.ring.catalog.schema_version;
     match &view.ring.ddl.pending {
-        Some(pending) if facts.schema == pending.change.version => None,
-        Some(pending) if facts.schema == pending.change.previous => Some(pending.change.clone()),
-        _ if facts.schema == version => None,
+        Some(pending) if status.schema_version == pending.change.version => None,
+        Some(pending) if status.schema_version == pending.change.previous => {
+            Some(pending.change.clone())
+        }
+        _ if status.schema_version == version => None,
         _ => Some(SchemaChange {
-            previous: facts.schema,
+            previous: status.schema_version,
             version,
-            op: SchemaOp::Everything(view.ring.committed_tables()),
+            op: SchemaOp::FullSchema(view.ring.committed_tables()),
         }),
     }
 }

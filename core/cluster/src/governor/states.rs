@@ -7,14 +7,14 @@ use basalt_base::{GroupId, InstanceId};
 use super::Step;
 use super::view::{GovernorView, RESTART_GRACE};
 use crate::entry::RingEntry;
-use crate::topology::{Instance, Presence, Replicaset, ReplicasetState};
+use crate::topology::{Instance, InstanceState, Replicaset, ReplicasetState};
 
 pub(super) fn plan(view: &GovernorView<'_>, steps: &mut Vec<Step>) {
     for instance in view.ring.instances.values() {
         steps.extend(instance_state(view, instance).map(Step::ProposeRing));
     }
     for set in view.ring.replicasets.values() {
-        steps.extend(member_of_drained(view, set).map(Step::ProposeRing));
+        steps.extend(expel_drained_member(view, set).map(Step::ProposeRing));
         steps.extend(replicaset_state(view, set).map(Step::ProposeRing));
         steps.extend(replicaset_master(view, set).map(Step::ProposeRing));
     }
@@ -23,7 +23,7 @@ pub(super) fn plan(view: &GovernorView<'_>, steps: &mut Vec<Step>) {
 
 /// Returns the entry for an instance's next state transition, or `None` if none is due.
 fn instance_state(view: &GovernorView<'_>, instance: &Instance) -> Option<RingEntry> {
-    use Presence::{Expelled, Offline, Online};
+    use InstanceState::{Expelled, Offline, Online};
     let propose = |current, target, reason: &str| RingEntry::SetInstanceState {
         id: instance.id,
         current,
@@ -32,25 +32,25 @@ fn instance_state(view: &GovernorView<'_>, instance: &Instance) -> Option<RingEn
         at: view.now.wall,
     };
     let (current, target) = (instance.current, instance.target);
-    if current.presence == Expelled {
+    if current.state == Expelled {
         return None;
     }
-    if target.presence == Expelled {
+    if target.state == Expelled {
         return has_left(view, instance).then(|| propose(Some(Expelled), None, "expel"));
     }
-    if view.is_lost(instance.id) {
-        let online = current.presence == Online || target.presence == Online;
+    if view.has_timed_out(instance.id) {
+        let online = current.state == Online || target.state == Online;
         return online.then(|| propose(Some(Offline), Some(Offline), "unreachable"));
     }
-    if target.presence == Offline && view.is_reachable(instance.id) {
+    if target.state == Offline && view.is_reachable(instance.id) {
         let reason = if target.incarnation == 0 { "join" } else { "wakeup" };
         return Some(propose(None, Some(Online), reason));
     }
-    if target.presence == Offline && current.presence == Online {
+    if target.state == Offline && current.state == Online {
         return Some(propose(Some(Offline), None, &instance.target_reason));
     }
-    let arrived = target.presence == Online && current != target;
-    (arrived && is_serving(view, instance))
+    let is_coming_online = target.state == Online && current != target;
+    (is_coming_online && is_serving(view, instance))
         .then(|| propose(Some(Online), None, &instance.target_reason))
 }
 
@@ -71,14 +71,14 @@ fn is_serving(view: &GovernorView<'_>, instance: &Instance) -> bool {
 /// instances.
 fn has_left(view: &GovernorView<'_>, instance: &Instance) -> bool {
     let absent = |group: GroupId| {
-        view.groups.get(&group).is_some_and(|facts| {
-            !facts.changing
-                && !facts.voters.contains(&instance.id)
-                && !facts.learners.contains(&instance.id)
+        view.groups.get(&group).is_some_and(|status| {
+            !status.config_change_pending
+                && !status.voters.contains(&instance.id)
+                && !status.learners.contains(&instance.id)
         })
     };
     absent(GroupId::RING)
-        && (view.ring.has_ended(instance.replicaset) || absent(instance.replicaset))
+        && (view.ring.is_replicaset_expelled(instance.replicaset) || absent(instance.replicaset))
 }
 
 /// Returns the entry for a replica set's next state, if any. A replica set becomes Ready when its
@@ -88,25 +88,25 @@ fn replicaset_state(view: &GovernorView<'_>, set: &Replicaset) -> Option<RingEnt
     let propose = |state, weight| Some(RingEntry::SetReplicasetState { id: set.id, state, weight });
     match set.state {
         ReplicasetState::Expelled => None,
-        _ if view.ring.is_ending(set.id) && !may_be_needed(view, set) => {
+        _ if view.ring.is_retiring(set.id) && !may_hold_needed_decisions(view, set) => {
             propose(ReplicasetState::Expelled, 0)
         }
         ReplicasetState::Ready => None,
         ReplicasetState::NotReady => {
             let online = view.ring.members(set.id).filter(|i| i.is_online()).count();
-            let wanted = view.ring.tiers.get(&set.tier)?.replication_factor;
-            if online >= usize::from(wanted) { propose(ReplicasetState::Ready, 1) } else { None }
+            let factor = view.ring.tiers.get(&set.tier)?.replication_factor;
+            if online >= usize::from(factor) { propose(ReplicasetState::Ready, 1) } else { None }
         }
     }
 }
 
 /// Returns the entry that expels the next instance of a drained replica set: one that is leaving,
 /// owns no buckets and is no longer needed by other replica sets.
-fn member_of_drained(view: &GovernorView<'_>, set: &Replicaset) -> Option<RingEntry> {
+fn expel_drained_member(view: &GovernorView<'_>, set: &Replicaset) -> Option<RingEntry> {
     let is_done = |set: &Replicaset| {
         !view.ring.owns_buckets(set.id)
-            && view.ring.takers_of(set.id).is_empty()
-            && view.groups.get(&set.id).is_some_and(|facts| !facts.is_needed)
+            && view.ring.migration_destinations_of(set.id).is_empty()
+            && view.groups.get(&set.id).is_some_and(|status| !status.is_needed)
     };
     if !set.is_leaving() || !is_done(set) {
         return None;
@@ -119,17 +119,17 @@ fn member_of_drained(view: &GovernorView<'_>, set: &Replicaset) -> Option<RingEn
 /// needs. Participants abort their prepared transactions once the replica set is expelled, so a
 /// replica set that has no leader or has not reported to this governor gets [`RESTART_GRACE`] to
 /// recover.
-fn may_be_needed(view: &GovernorView<'_>, set: &Replicaset) -> bool {
+fn may_hold_needed_decisions(view: &GovernorView<'_>, set: &Replicaset) -> bool {
     let may_vote = |id: &&InstanceId| {
-        view.instances.get(id).is_some_and(|f| f.reachable || f.for_time < RESTART_GRACE)
+        view.instances.get(id).is_some_and(|f| f.reachable || f.unchanged_for < RESTART_GRACE)
     };
     let may_elect =
         |voters: &BTreeSet<InstanceId>| voters.iter().filter(may_vote).count() > voters.len() / 2;
     match view.groups.get(&set.id) {
-        Some(facts) => facts.is_needed && (facts.leader.is_some() || may_elect(&facts.voters)),
+        Some(status) => status.is_needed && (status.leader.is_some() || may_elect(&status.voters)),
         None => {
             let instances = view.ring.instances.values().filter(|i| i.replicaset == set.id);
-            let remaining = instances.filter(|i| i.current.presence != Presence::Expelled);
+            let remaining = instances.filter(|i| i.current.state != InstanceState::Expelled);
             set.state == ReplicasetState::Ready && may_elect(&remaining.map(|i| i.id).collect())
         }
     }
@@ -140,8 +140,8 @@ fn may_be_needed(view: &GovernorView<'_>, set: &Replicaset) -> bool {
 fn replicaset_master(view: &GovernorView<'_>, set: &Replicaset) -> Option<RingEntry> {
     let leader: InstanceId = view.groups.get(&set.id)?.leader?;
     let known = view.ring.instances.get(&leader).is_some_and(|i| i.replicaset == set.id);
-    let news = set.current_master != Some(leader) || set.target_master != Some(leader);
-    (known && news && set.state != ReplicasetState::Expelled).then_some(
+    let is_outdated = set.current_master != Some(leader) || set.target_master != Some(leader);
+    (known && is_outdated && set.state != ReplicasetState::Expelled).then_some(
         RingEntry::SetReplicasetMaster { id: set.id, current: Some(leader), target: Some(leader) },
     )
 }

@@ -18,10 +18,10 @@ pub struct GovernorView<'a> {
     pub ring: &'a RingState,
     /// The status of every instance, including the local one. An instance without an entry counts
     /// as unreachable but not as timed out.
-    pub instances: BTreeMap<InstanceId, InstanceFacts>,
+    pub instances: BTreeMap<InstanceId, ObservedInstance>,
     /// The status of every Raft group, including [`GroupId::RING`]. No steps are planned for a
     /// group without an entry.
-    pub groups: BTreeMap<GroupId, GroupFacts>,
+    pub groups: BTreeMap<GroupId, ObservedGroup>,
 }
 
 /// How long the last instances of a retiring replica set may be unreachable before it is expelled
@@ -31,11 +31,11 @@ pub const RESTART_GRACE: Duration = Duration::from_secs(30);
 
 /// The status of an instance, as observed by the ring leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct InstanceFacts {
+pub struct ObservedInstance {
     /// Whether the instance has responded recently and is not shutting down.
     pub reachable: bool,
     /// How long `reachable` has had its current value.
-    pub for_time: Duration,
+    pub unchanged_for: Duration,
     /// The most recently reported memory usage. A change in this value does not trigger replanning.
     pub memory: MemoryUse,
 }
@@ -43,7 +43,7 @@ pub struct InstanceFacts {
 /// The status of a Raft group, as last reported by its leader. If the group has no leader, the
 /// schema version may come from any member.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct GroupFacts {
+pub struct ObservedGroup {
     /// The leader that sent the report, or `None` if it has since stepped down, stalled or become
     /// unreachable.
     pub leader: Option<InstanceId>,
@@ -52,41 +52,43 @@ pub struct GroupFacts {
     pub voters: BTreeSet<InstanceId>,
     pub learners: BTreeSet<InstanceId>,
     /// Whether a configuration change is in progress, in which case no other may start.
-    pub changing: bool,
+    pub config_change_pending: bool,
     /// The number of log entries by which each follower lags. It is measured against a slightly
     /// older commit index, because under load the newest entries are always still in flight to a
     /// distant follower. Followers with unknown lag have no entry.
     pub lag: BTreeMap<InstanceId, u64>,
     /// The schema version in the group's log. Unused for the ring.
-    pub schema: CatalogVersion,
+    pub schema_version: CatalogVersion,
     /// Whether the replica set owns buckets or holds transaction state that other replica sets may
     /// ask for.
     pub is_needed: bool,
     /// The version of the schema change that the group rejected, and the error.
-    pub refused: Option<(CatalogVersion, SqlError)>,
+    pub rejected_schema_change: Option<(CatalogVersion, SqlError)>,
 }
 
 impl GovernorView<'_> {
     pub(super) fn is_reachable(&self, id: InstanceId) -> bool {
-        self.instances.get(&id).is_some_and(|facts| facts.reachable)
+        self.instances.get(&id).is_some_and(|status| status.reachable)
     }
 
     /// Returns whether the instance has been unreachable for longer than the auto-offline timeout.
-    pub(super) fn is_lost(&self, id: InstanceId) -> bool {
-        let tolerated = silence_tolerated(self.ring);
-        self.instances.get(&id).is_some_and(|facts| !facts.reachable && facts.for_time > tolerated)
+    pub(super) fn has_timed_out(&self, id: InstanceId) -> bool {
+        let limit = auto_offline_timeout(self.ring);
+        self.instances
+            .get(&id)
+            .is_some_and(|status| !status.reachable && status.unchanged_for > limit)
     }
 
     /// Returns whether a group member is the leader or lags it by at most
     /// `governor_catch_up_lag_max` entries.
-    pub(super) fn has_caught_up(&self, group: &GroupFacts, id: InstanceId) -> bool {
-        let tolerated = self.ring.config_number(parameters::CATCH_UP_LAG_MAX);
-        group.leader == Some(id) || group.lag.get(&id).is_some_and(|lag| *lag <= tolerated)
+    pub(super) fn has_caught_up(&self, group: &ObservedGroup, id: InstanceId) -> bool {
+        let limit = self.ring.config_number(parameters::CATCH_UP_LAG_MAX);
+        group.leader == Some(id) || group.lag.get(&id).is_some_and(|lag| *lag <= limit)
     }
 }
 
 /// Returns how long an instance may be unreachable before the governor marks it Offline.
-pub fn silence_tolerated(ring: &RingState) -> Duration {
+pub fn auto_offline_timeout(ring: &RingState) -> Duration {
     Duration::from_secs(ring.config_number(parameters::AUTO_OFFLINE_TIMEOUT))
 }
 

@@ -17,7 +17,7 @@ fn hex(bytes: &[u8]) -> String {
 
 /// Checks entries against their released encodings. Cases may be added but must never change.
 #[test]
-fn entries_have_these_bytes_for_ever() {
+fn entry_encodings_match_golden_bytes() {
     let golden: Vec<(RingEntry, &str)> = vec![
         (
             RingEntry::AddReplicaset(ReplicasetSeed {
@@ -31,7 +31,7 @@ fn entries_have_these_bytes_for_ever() {
         (
             RingEntry::SetInstanceState {
                 id: InstanceId(3),
-                current: Some(Presence::Online),
+                current: Some(InstanceState::Online),
                 target: None,
                 reason: "join".into(),
                 at: Wall(300),
@@ -50,7 +50,7 @@ fn entries_have_these_bytes_for_ever() {
         ),
         (
             RingEntry::DdlPrepare {
-                by: ADMIN,
+                requester: ADMIN,
                 request: Box::new(super::ddl::drop(ObjectKind::Table, &["t"], true)),
             },
             "01090a050001067075626c696301740100",
@@ -81,7 +81,11 @@ fn entries_have_these_bytes_for_ever() {
         ),
         (RingEntry::SetClusterVersion { version: 2 }, "011202"),
         (
-            RingEntry::SetTakers { giver: GroupId(1), order: 9, takers: vec![GroupId(2)] },
+            RingEntry::SetMigrationDestinations {
+                source: GroupId(1),
+                order: 9,
+                destinations: vec![GroupId(2)],
+            },
             "011501090102",
         ),
     ];
@@ -92,14 +96,14 @@ fn entries_have_these_bytes_for_ever() {
 }
 
 #[test]
-fn the_longest_entry_keeps_its_bytes() {
+fn bootstrap_entry_encoding_is_stable() {
     let entry = bootstrap(3, "dc=a");
     assert_eq!(xxhash_rust::xxh3::xxh3_64(&entry.encode()), 8_761_358_975_395_101_396);
     assert_eq!(RingEntry::decode(entry.encode()), Ok(entry));
 }
 
 #[test]
-fn a_secret_is_behind_what_was_there_before_it() {
+fn secret_is_appended_to_older_encodings() {
     let RingEntry::Bootstrap(bootstrap, None) = bootstrap(3, "dc=a") else { panic!("no secret") };
     let old = RingEntry::Bootstrap(bootstrap.clone(), None).encode();
     let entry = RingEntry::Bootstrap(bootstrap, Some(Secret([7; 32])));
@@ -120,7 +124,7 @@ fn a_secret_is_behind_what_was_there_before_it() {
 }
 
 #[test]
-fn what_a_later_release_wrote_is_refused_by_name() {
+fn unknown_version_and_tag_are_rejected() {
     let newer = RingEntry::decode(Bytes::from_static(&[2, 1]));
     assert_eq!(newer, Err(CodecError::NewerVersion { what: "ring entry", version: 2 }));
     let tag = RingEntry::decode(Bytes::from_static(&[1, 200]));
@@ -129,12 +133,12 @@ fn what_a_later_release_wrote_is_refused_by_name() {
 
 proptest! {
     #[test]
-    fn entries_survive_the_trip(entry in entries()) {
+    fn entries_round_trip(entry in entries()) {
         prop_assert_eq!(RingEntry::decode(entry.encode()), Ok(entry));
     }
 
     #[test]
-    fn no_bytes_break_the_readers(mut bytes in any::<Vec<u8>>(), tag in 0..20u8) {
+    fn decoders_do_not_panic_on_arbitrary_bytes(mut bytes in any::<Vec<u8>>(), tag in 0..20u8) {
         let _ = RingEntry::decode(Bytes::from(bytes.clone()));
         bytes.insert(0, tag);
         bytes.insert(0, 1);
@@ -145,7 +149,7 @@ proptest! {
     }
 
     #[test]
-    fn a_broken_snapshot_is_refused_without_a_panic(at in any::<proptest::sample::Index>(), byte: u8) {
+    fn corrupt_snapshot_does_not_panic(at in any::<proptest::sample::Index>(), byte: u8) {
         let mut state = cluster(1, "dc=a");
         run(&mut state, DdlRequest::CreateTable(table("t"))).unwrap();
         let mut bytes = state.encode_snapshot().to_vec();

@@ -61,12 +61,12 @@ fn index(table: &str, columns: &[&str], unique: bool) -> DdlRequest {
         predicate: None,
         include: Vec::new(),
         method: IndexMethod::Tree,
-        planned_with: None,
+        expected_version: None,
     })
 }
 
 fn alter(table: &str, alteration: TableAlteration) -> DdlRequest {
-    DdlRequest::AlterTable(AlterTableRequest::one("public", table, false, alteration))
+    DdlRequest::AlterTable(AlterTableRequest::single("public", table, false, alteration))
 }
 
 /// Returns an `ADD COLUMN` action without a default.
@@ -108,7 +108,7 @@ fn show_table(table: &TableDef) -> String {
 }
 
 #[test]
-fn a_table_becomes_usable_when_every_shard_has_it() {
+fn table_becomes_operable_on_commit() {
     let mut state = cluster(1, "");
     let ticket = LogIndex(state.applied.0 + 1);
     assert_eq!(prepare(&mut state, DdlRequest::CreateTable(table("t"))), Ok(Applied::Ddl(ticket)));
@@ -129,7 +129,7 @@ fn a_table_becomes_usable_when_every_shard_has_it() {
 /// Adding a column with a constant default stores the value in the definition and does not rewrite
 /// rows.
 #[test]
-fn constant_defaults_rewrite_nothing() {
+fn constant_default_does_not_rewrite_rows() {
     let mut state = cluster(1, "");
     run(&mut state, DdlRequest::CreateTable(table("t"))).unwrap();
     let value = Expr::constant(Datum::Int4(7), SqlType::Int4).to_bytes();
@@ -141,7 +141,7 @@ fn constant_defaults_rewrite_nothing() {
 }
 
 #[test]
-fn how_a_change_ended_is_forgotten_after_many_others() {
+fn old_results_expire() {
     let mut state = cluster(1, "");
     let Ok(Applied::Ddl(first)) = prepare(&mut state, DdlRequest::CreateTable(table("t0"))) else {
         panic!("expected a pending schema change");
@@ -151,14 +151,14 @@ fn how_a_change_ended_is_forgotten_after_many_others() {
         run(&mut state, DdlRequest::CreateTable(table(&format!("t{n}")))).unwrap();
     }
     assert_eq!(state.ddl.status(first), DdlStatus::Finished(DdlResult::Done(Vec::new())));
-    assert_eq!(state.ddl.status(LogIndex(first.0 - 1)), DdlStatus::Forgotten);
+    assert_eq!(state.ddl.status(LogIndex(first.0 - 1)), DdlStatus::Expired);
     run(&mut state, DdlRequest::CreateTable(table("t128"))).unwrap();
-    assert_eq!(state.ddl.status(first), DdlStatus::Forgotten);
+    assert_eq!(state.ddl.status(first), DdlStatus::Expired);
     assert_eq!(state.ddl.status(LogIndex(1_000_000)), DdlStatus::Decided);
 }
 
 #[test]
-fn a_refused_index_leaves_the_table_and_resets_shards() {
+fn aborted_index_leaves_table_unchanged_and_resyncs_shards() {
     let mut state = cluster(1, "");
     run(&mut state, DdlRequest::CreateTable(table("t"))).unwrap();
     prepare(&mut state, index("t", &["a", "b"], true)).unwrap();
@@ -175,7 +175,7 @@ fn commit_again(state: &mut RingState, version: u64) -> ApplyOutcome {
 }
 
 #[test]
-fn a_drop_cannot_be_aborted_and_hides_the_table_at_once() {
+fn drop_cannot_be_aborted_and_hides_table_immediately() {
     let mut state = cluster(1, "");
     run(&mut state, DdlRequest::CreateTable(table("t"))).unwrap();
     prepare(&mut state, drop_table("t")).unwrap();
@@ -189,7 +189,7 @@ fn a_drop_cannot_be_aborted_and_hides_the_table_at_once() {
 }
 
 #[test]
-fn changes_wait_in_line_and_are_decided_in_their_turn() {
+fn queued_changes_are_resolved_in_order() {
     let mut state = cluster(1, "");
     prepare(&mut state, DdlRequest::CreateTable(table("t"))).unwrap();
     let second = LogIndex(state.applied.0 + 1);
@@ -238,7 +238,7 @@ fn a_table_without_a_key_gets_a_hidden_one() {
 }
 
 #[test]
-fn names_are_chosen_as_postgresql_does() {
+fn generated_names_match_postgresql() {
     let mut state = cluster(1, "");
     let unique = |name: Option<&str>| UniqueRequest {
         name: name.map(str::to_owned),
@@ -279,7 +279,7 @@ fn renames_and_new_columns_make_a_new_definition() {
 }
 
 #[test]
-fn what_cannot_be_is_refused_with_its_state() {
+fn invalid_requests_fail_with_expected_sqlstate() {
     let mut state = cluster(1, "");
     run(&mut state, DdlRequest::CreateTable(table("t"))).unwrap();
     run(&mut state, index("t", &["b"], false)).unwrap();
@@ -336,16 +336,16 @@ fn what_cannot_be_is_refused_with_its_state() {
         ("42P07", alter("t", TableAlteration::RenameTo("t_b_idx".into()))),
         ("42701", alter("t", TableAlteration::RenameColumn { from: "a".into(), to: "b".into() })),
     ];
-    for (wanted, request) in cases {
+    for (expected, request) in cases {
         let before = show(&state);
         let error = prepare(&mut state, request.clone()).unwrap_err();
-        assert_eq!(error.state.code(), wanted, "{request:?}: {error}");
+        assert_eq!(error.state.code(), expected, "{request:?}: {error}");
         assert_eq!(show(&state), before, "a rejection changes nothing");
     }
 }
 
 #[test]
-fn if_exists_makes_a_notice_of_it() {
+fn if_exists_turns_error_into_notice() {
     let mut state = cluster(1, "");
     run(&mut state, DdlRequest::CreateTable(table("t"))).unwrap();
     let again = CreateTableRequest { if_not_exists: true, ..table("t") };
@@ -361,7 +361,7 @@ fn if_exists_makes_a_notice_of_it() {
 }
 
 #[test]
-fn dropping_and_creating_an_index_tells_shards_the_whole_definition() {
+fn index_changes_send_full_table_definition() {
     let mut state = cluster(1, "");
     run(&mut state, DdlRequest::CreateTable(table("t"))).unwrap();
     prepare(&mut state, index("t", &["b"], false)).unwrap();
@@ -383,7 +383,7 @@ fn dropping_and_creating_an_index_tells_shards_the_whole_definition() {
 /// must finish or roll back the change on its own, because the requesting session may be gone by
 /// then.
 #[test]
-fn what_only_all_rows_can_tell_is_valid_or_gone() {
+fn cross_shard_constraint_is_validated_or_rolled_back() {
     let mut state = cluster(1, "");
     join(&mut state, &join_request(2, "default", FailureDomain::default())).unwrap();
     run(&mut state, DdlRequest::CreateTable(table("p"))).unwrap();
@@ -400,33 +400,33 @@ fn what_only_all_rows_can_tell_is_valid_or_gone() {
     };
     let key = ConstraintRequest::ForeignKey { key, is_validated: true };
     for request in [index("c", &["b"], true), alter("c", TableAlteration::AddConstraint(key))] {
-        let there = |state: &RingState| {
+        let constraints_of = |state: &RingState| {
             let known = |name| state.catalog.table(None, name).unwrap().clone();
             let (c, p) = (known("c"), known("p"));
             let keys = c.constraints.foreign_keys.iter().map(|key| key.is_validated);
             (c.indexes.len(), keys.collect::<Vec<bool>>(), p.constraints.referenced_by.len())
         };
-        let before = there(&state);
+        let before = constraints_of(&state);
         for holds in [false, true] {
             let Ok(Applied::Ddl(ticket)) = prepare(&mut state, request.clone()) else { panic!() };
             commit(&mut state).unwrap();
-            assert_ne!(there(&state), before, "the constraint is enforced for new rows");
-            assert!(there(&state).1.iter().all(|is_validated| !is_validated));
+            assert_ne!(constraints_of(&state), before, "the constraint is enforced for new rows");
+            assert!(constraints_of(&state).1.iter().all(|is_validated| !is_validated));
             let pending = state.ddl.pending.clone().unwrap();
             let version = pending.change.version;
-            assert!(matches!(pending.change.op, SchemaOp::CheckRows(_)), "{pending:?}");
+            assert!(matches!(pending.change.op, SchemaOp::ValidateGlobally(_)), "{pending:?}");
             assert_eq!(SchemaChange::decode(pending.change.encode().into()), Ok(pending.change));
             if holds {
                 while state.ddl.pending.is_some() {
                     commit(&mut state).unwrap();
                 }
-                assert!(there(&state).1.iter().all(|is_validated| *is_validated));
+                assert!(constraints_of(&state).1.iter().all(|is_validated| *is_validated));
                 assert_eq!(notices(&state, ticket), [""; 0]);
             } else {
                 let error = SqlError::new(SqlState::UniqueViolation, "duplicate key");
                 let abort = RingEntry::DdlAbort { version, error: error.clone() };
                 apply(&mut state, abort).unwrap();
-                assert_eq!(there(&state), before);
+                assert_eq!(constraints_of(&state), before);
                 assert!(state.catalog.table(None, "c").unwrap().version > version);
                 let failed = DdlStatus::Finished(DdlResult::Failed(error));
                 assert_eq!(state.ddl.status(ticket), failed);
@@ -438,7 +438,7 @@ fn what_only_all_rows_can_tell_is_valid_or_gone() {
 /// A table with a primary key may declare 1,600 columns. Without one, the hidden key counts toward
 /// the limit. Every accepted table must have a valid row layout.
 #[test]
-fn a_table_has_at_most_as_many_columns_as_a_row() {
+fn column_limit_includes_hidden_key() {
     for (declared, has_key, accepted) in [
         (1_599, true, true),
         (1_600, true, true),
@@ -476,7 +476,7 @@ fn table_in(schema: &str, name: &str) -> DdlRequest {
 }
 
 #[test]
-fn schemas_are_spaces_of_names() {
+fn schemas_are_separate_namespaces() {
     let mut state = cluster(1, "");
     run(&mut state, create_schema("app")).unwrap();
     assert_eq!(state.ddl.pending, None, "the change affects only the catalog");
@@ -500,7 +500,7 @@ fn schemas_are_spaces_of_names() {
 }
 
 #[test]
-fn a_schema_goes_with_what_is_in_it_only_if_told_so() {
+fn dropping_nonempty_schema_requires_cascade() {
     let mut state = cluster(1, "");
     run(&mut state, create_schema("app")).unwrap();
     run(&mut state, table_in("app", "a")).unwrap();
@@ -521,6 +521,6 @@ fn a_schema_goes_with_what_is_in_it_only_if_told_so() {
     commit(&mut state).unwrap();
     assert!(state.catalog.namespaces.get("app").is_none());
     assert_eq!(state.catalog.tables.len(), 0);
-    let told = "drop cascades to 2 other objects\ndrop cascades to table app.a\ndrop cascades to table app.b";
-    assert_eq!(notices(&state, ticket), [told]);
+    let expected_notice = "drop cascades to 2 other objects\ndrop cascades to table app.a\ndrop cascades to table app.b";
+    assert_eq!(notices(&state, ticket), [expected_notice]);
 }

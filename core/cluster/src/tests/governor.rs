@@ -17,44 +17,44 @@ use basalt_types::object_kind::ObjectKind;
 use proptest::prelude::*;
 
 use super::*;
-use crate::governor::{GovernorView, GroupFacts, InstanceFacts, Step, balance_leaders, plan};
+use crate::governor::{GovernorView, ObservedGroup, ObservedInstance, Step, balance_leaders, plan};
 use crate::parameters;
 use crate::topology::BucketRange;
 
-struct World {
+struct ModelCluster {
     ring: RingState,
     up: BTreeMap<InstanceId, bool>,
-    groups: BTreeMap<GroupId, GroupFacts>,
+    groups: BTreeMap<GroupId, ObservedGroup>,
     /// The name of a table whose creation every shard rejects.
-    refuses: Option<String>,
+    rejected_table: Option<String>,
     joined: u64,
     /// The number of bytes that each instance stores.
     stored: u64,
     /// The instances whose memory is nearly full.
     full: BTreeSet<InstanceId>,
     /// How long every instance has been in its current up or down state.
-    for_time: Duration,
+    unchanged_for: Duration,
 }
 
-impl World {
-    fn new(factor: u8) -> World {
-        let mut world = World {
+impl ModelCluster {
+    fn new(factor: u8) -> ModelCluster {
+        let mut world = ModelCluster {
             ring: cluster(factor, ""),
             up: BTreeMap::from([(InstanceId(1), true)]),
             groups: BTreeMap::new(),
-            refuses: None,
+            rejected_table: None,
             joined: 1,
             stored: 0,
             full: BTreeSet::new(),
-            for_time: Duration::from_secs(60),
+            unchanged_for: Duration::from_secs(60),
         };
-        let ring = GroupFacts {
+        let ring = ObservedGroup {
             leader: Some(InstanceId(1)),
             voters: [InstanceId(1)].into(),
-            ..GroupFacts::default()
+            ..ObservedGroup::default()
         };
         world.groups.insert(GroupId::RING, ring);
-        world.found_groups();
+        world.bootstrap_groups();
         world.move_buckets(false);
         world
     }
@@ -65,13 +65,13 @@ impl World {
     }
 
     /// Bootstraps the Raft group of each new replica set, with its founder as the only voter.
-    fn found_groups(&mut self) {
+    fn bootstrap_groups(&mut self) {
         for set in self.ring.replicasets.values() {
             let Some(founder) = set.founder else { continue };
-            self.groups.entry(set.id).or_insert_with(|| GroupFacts {
+            self.groups.entry(set.id).or_insert_with(|| ObservedGroup {
                 leader: Some(founder),
                 voters: [founder].into(),
-                ..GroupFacts::default()
+                ..ObservedGroup::default()
             });
         }
     }
@@ -81,9 +81,9 @@ impl World {
     }
 
     fn view(&self) -> GovernorView<'_> {
-        let facts = |id: &InstanceId, up: bool| InstanceFacts {
+        let status = |id: &InstanceId, up: bool| ObservedInstance {
             reachable: up,
-            for_time: self.for_time,
+            unchanged_for: self.unchanged_for,
             memory: MemoryUse {
                 counted: self.stored,
                 limit: 1_000,
@@ -94,71 +94,74 @@ impl World {
         GovernorView {
             now: Now::default(),
             ring: &self.ring,
-            instances: self.up.iter().map(|(id, up)| (*id, facts(id, *up))).collect(),
+            instances: self.up.iter().map(|(id, up)| (*id, status(id, *up))).collect(),
             groups: self.groups.clone(),
         }
     }
 
-    fn carry_out(&mut self, step: Step) {
+    fn execute(&mut self, step: Step) {
         match step {
             Step::ProposeRing(entry) => {
                 apply(&mut self.ring, entry).unwrap_or_else(|e| panic!("rejected: {e}"));
-                self.found_groups();
+                self.bootstrap_groups();
             }
             Step::ChangeMembership { group, change } => {
                 let up = |id: &InstanceId| self.up[id];
-                let facts = self.groups.get_mut(&group).unwrap();
-                let alive = |facts: &GroupFacts| {
-                    facts.voters.iter().filter(|id| up(id)).count() * 2 > facts.voters.len()
+                let status = self.groups.get_mut(&group).unwrap();
+                let alive = |status: &ObservedGroup| {
+                    status.voters.iter().filter(|id| up(id)).count() * 2 > status.voters.len()
                 };
-                assert!(alive(facts), "group {group} cannot commit{change}");
-                facts.learners.extend(&change.add_learners);
+                assert!(alive(status), "group {group} cannot commit{change}");
+                status.learners.extend(&change.add_learners);
                 for id in &change.promote {
-                    assert!(facts.learners.remove(id), "{id} was not a learner");
-                    facts.voters.insert(*id);
+                    assert!(status.learners.remove(id), "{id} was not a learner");
+                    status.voters.insert(*id);
                 }
                 for id in &change.demote {
-                    assert!(facts.voters.remove(id), "{id} was not a voter");
-                    facts.learners.insert(*id);
+                    assert!(status.voters.remove(id), "{id} was not a voter");
+                    status.learners.insert(*id);
                 }
                 for id in &change.remove {
-                    facts.voters.remove(id);
-                    facts.learners.remove(id);
+                    status.voters.remove(id);
+                    status.learners.remove(id);
                 }
-                assert!(alive(facts), "group {group} has no quorum after{change}");
+                assert!(alive(status), "group {group} has no quorum after{change}");
                 assert!(
-                    facts.voters.contains(&facts.leader.unwrap()),
+                    status.voters.contains(&status.leader.unwrap()),
                     "the leader is no longer a voter"
                 );
-                let members = facts.voters.union(&facts.learners);
-                facts.lag = members.map(|id| (*id, 0)).collect();
+                let members = status.voters.union(&status.learners);
+                status.lag = members.map(|id| (*id, 0)).collect();
             }
             Step::MoveBuckets { from, to, first, last } => {
                 assert_eq!(self.ring.bucket_owner("default", first), Some(from));
                 let entry = RingEntry::SetBucketOwner { first, last, owner: to };
                 apply(&mut self.ring, entry).unwrap_or_else(|e| panic!("rejected: {e}"));
             }
-            Step::CheckRows { version, .. } => {
+            Step::ValidateGlobally { version, .. } => {
                 apply(&mut self.ring, RingEntry::DdlCommit { version }).unwrap();
             }
             Step::TransferLeader { group, to } => {
-                let facts = self.groups.get_mut(&group).unwrap();
-                assert!(facts.voters.contains(&to) && self.up[&to]);
-                facts.leader = Some(to);
+                let status = self.groups.get_mut(&group).unwrap();
+                assert!(status.voters.contains(&to) && self.up[&to]);
+                status.leader = Some(to);
             }
             Step::PushSchema { group, change } => {
-                let facts = self.groups.get_mut(&group).unwrap();
+                let status = self.groups.get_mut(&group).unwrap();
                 let refused = match &change.op {
-                    SchemaOp::CreateTable(table) => Some(&table.name) == self.refuses.as_ref(),
+                    SchemaOp::CreateTable(table) => {
+                        Some(&table.name) == self.rejected_table.as_ref()
+                    }
                     _ => false,
                 };
                 if refused {
                     let error = SqlError::new(SqlState::OutOfMemory, "out of memory");
-                    facts.refused = Some((change.version, error));
-                } else if change.previous == facts.schema
-                    || matches!(change.op, SchemaOp::Everything(_)) && change.version > facts.schema
+                    status.rejected_schema_change = Some((change.version, error));
+                } else if change.previous == status.schema_version
+                    || matches!(change.op, SchemaOp::FullSchema(_))
+                        && change.version > status.schema_version
                 {
-                    facts.schema = change.version;
+                    status.schema_version = change.version;
                 }
             }
         }
@@ -167,12 +170,12 @@ impl World {
     /// Models Raft elections: a group with a live quorum and no live leader elects its first live
     /// voter.
     fn elect(&mut self) {
-        for facts in self.groups.values_mut() {
-            let live = facts.voters.iter().filter(|id| self.up[id]);
-            if live.clone().count() * 2 <= facts.voters.len() {
-                facts.leader = None;
-            } else if facts.leader.is_none_or(|id| !self.up[&id]) {
-                facts.leader = live.clone().next().copied();
+        for status in self.groups.values_mut() {
+            let live = status.voters.iter().filter(|id| self.up[id]);
+            if live.clone().count() * 2 <= status.voters.len() {
+                status.leader = None;
+            } else if status.leader.is_none_or(|id| !self.up[&id]) {
+                status.leader = live.clone().next().copied();
             }
         }
     }
@@ -186,7 +189,7 @@ impl World {
                 return;
             }
             for step in steps {
-                self.carry_out(step);
+                self.execute(step);
             }
         }
         panic!("the governor did not converge: {:?}", self.plan());
@@ -195,19 +198,19 @@ impl World {
     fn show(&self) -> String {
         let mut out = String::new();
         for i in self.ring.instances.values() {
-            writeln!(out, "  {} {} {}", i.id, i.name, i.current.presence.name()).unwrap();
+            writeln!(out, "  {} {} {}", i.id, i.name, i.current.state.name()).unwrap();
         }
-        for (id, facts) in &self.groups {
+        for (id, status) in &self.groups {
             let ids = |set: &std::collections::BTreeSet<InstanceId>| {
                 set.iter().map(InstanceId::to_string).collect::<Vec<_>>().join(",")
             };
-            let leader = facts.leader.map_or("none".into(), |id| id.to_string());
-            write!(out, "  group {id} leader {leader} voters {}", ids(&facts.voters)).unwrap();
-            if !facts.learners.is_empty() {
-                write!(out, " learners {}", ids(&facts.learners)).unwrap();
+            let leader = status.leader.map_or("none".into(), |id| id.to_string());
+            write!(out, "  group {id} leader {leader} voters {}", ids(&status.voters)).unwrap();
+            if !status.learners.is_empty() {
+                write!(out, " learners {}", ids(&status.learners)).unwrap();
             }
             if let Some(set) = self.ring.replicasets.get(id) {
-                write!(out, " {} schema {}", set.state.name(), facts.schema).unwrap();
+                write!(out, " {} schema {}", set.state.name(), status.schema_version).unwrap();
             }
             out.push('\n');
         }
@@ -219,7 +222,7 @@ impl World {
         let request = join_request(self.joined, "default", domain);
         let id = join(&mut self.ring, &request).unwrap();
         self.up.insert(id, true);
-        self.found_groups();
+        self.bootstrap_groups();
     }
 
     fn line(&mut self, line: &str, out: &mut String) {
@@ -242,8 +245,8 @@ impl World {
             }
             "lag" => {
                 let lag = words[2].parse().unwrap();
-                for facts in self.groups.values_mut() {
-                    facts.lag.insert(id(), lag);
+                for status in self.groups.values_mut() {
+                    status.lag.insert(id(), lag);
                 }
             }
             // Assigns the upper half of the first bucket range to a replica set, as if it had been
@@ -258,22 +261,22 @@ impl World {
                 self.ring.buckets.insert((tier.clone(), first), lower);
                 self.ring.buckets.insert((tier, middle + 1), upper);
             }
-            "refuse" => self.refuses = Some(words[1].into()),
+            "refuse" => self.rejected_table = Some(words[1].into()),
             "create" => {
                 let request = DdlRequest::CreateTable(CreateTableRequest { ..table(words[1]) });
-                let entry = RingEntry::DdlPrepare { by: ADMIN, request: Box::new(request) };
+                let entry = RingEntry::DdlPrepare { requester: ADMIN, request: Box::new(request) };
                 apply(&mut self.ring, entry).unwrap();
             }
             "drop" => {
                 let request = super::ddl::drop(ObjectKind::Table, &[words[1]], false);
-                let entry = RingEntry::DdlPrepare { by: ADMIN, request: Box::new(request) };
+                let entry = RingEntry::DdlPrepare { requester: ADMIN, request: Box::new(request) };
                 apply(&mut self.ring, entry).unwrap();
             }
             "plan" => {
                 self.elect();
                 for step in self.plan() {
                     writeln!(out, "  {step}").unwrap();
-                    self.carry_out(step);
+                    self.execute(step);
                 }
             }
             "rest" => self.settle(),
@@ -281,7 +284,7 @@ impl World {
                 self.settle();
                 if let Some(step) = balance_leaders(&self.view(), None) {
                     writeln!(out, "  {step}").unwrap();
-                    self.carry_out(step);
+                    self.execute(step);
                 }
             }
             "settle" => {
@@ -295,7 +298,7 @@ impl World {
 
 /// Runs a script and returns each command followed by its indented output.
 fn run(factor: u8, script: &str) -> String {
-    let mut world = World::new(factor);
+    let mut world = ModelCluster::new(factor);
     let mut out = String::new();
     for line in script.lines().map(str::trim).filter(|l| !l.is_empty()) {
         writeln!(out, "{line}").unwrap();
@@ -343,7 +346,7 @@ scripts! {
 
 /// A randomly generated cluster event.
 #[derive(Clone, Debug)]
-enum Happening {
+enum ClusterEvent {
     Join(&'static str),
     Flip(u64),
     Expel(u64),
@@ -353,50 +356,50 @@ enum Happening {
     Plan(usize),
 }
 
-fn happenings() -> impl Strategy<Value = Vec<Happening>> {
+fn events() -> impl Strategy<Value = Vec<ClusterEvent>> {
     let domain = prop_oneof![Just("dc=a"), Just("dc=b"), Just("dc=c"), Just("")];
     let one = prop_oneof![
-        3 => domain.prop_map(Happening::Join),
-        3 => (1..8u64).prop_map(Happening::Flip),
-        1 => (1..8u64).prop_map(Happening::Expel),
-        1 => (0..3u8).prop_map(Happening::Create),
-        1 => (0..3u8).prop_map(Happening::Drop),
-        6 => (0..6usize).prop_map(Happening::Plan),
+        3 => domain.prop_map(ClusterEvent::Join),
+        3 => (1..8u64).prop_map(ClusterEvent::Flip),
+        1 => (1..8u64).prop_map(ClusterEvent::Expel),
+        1 => (0..3u8).prop_map(ClusterEvent::Create),
+        1 => (0..3u8).prop_map(ClusterEvent::Drop),
+        6 => (0..6usize).prop_map(ClusterEvent::Plan),
     ];
     proptest::collection::vec(one, 0..40)
 }
 
-fn happen(world: &mut World, happening: &Happening) {
-    let prepare = |world: &mut World, request| {
-        let entry = RingEntry::DdlPrepare { by: ADMIN, request: Box::new(request) };
+fn apply_event(world: &mut ModelCluster, event: &ClusterEvent) {
+    let prepare = |world: &mut ModelCluster, request| {
+        let entry = RingEntry::DdlPrepare { requester: ADMIN, request: Box::new(request) };
         let _ = apply(&mut world.ring, entry);
     };
-    match happening {
-        Happening::Join(domain) if world.ring.instances.len() < 8 => {
+    match event {
+        ClusterEvent::Join(domain) if world.ring.instances.len() < 8 => {
             world.join(parse_failure_domain(domain).unwrap());
         }
-        Happening::Join(_) => {}
-        Happening::Flip(id) => {
+        ClusterEvent::Join(_) => {}
+        ClusterEvent::Flip(id) => {
             if let Some(up) = world.up.get_mut(&InstanceId(*id)) {
                 *up = !*up;
             }
         }
-        Happening::Expel(id) => {
+        ClusterEvent::Expel(id) => {
             let entry = RingEntry::Expel { id: InstanceId(*id), force: true, at: Wall(5) };
             let _ = apply(&mut world.ring, entry);
         }
-        Happening::Create(k) => {
+        ClusterEvent::Create(k) => {
             prepare(world, DdlRequest::CreateTable(table(&format!("t{k}"))));
         }
-        Happening::Drop(k) => {
+        ClusterEvent::Drop(k) => {
             prepare(world, super::ddl::drop(ObjectKind::Table, &[&format!("t{k}")], true));
         }
-        Happening::Plan(count) => {
+        ClusterEvent::Plan(count) => {
             world.elect();
             // The governor runs only on a leader, and its proposals commit only with a live quorum.
             if world.groups[&GroupId::RING].leader.is_some() {
                 for step in world.plan().into_iter().take(*count) {
-                    world.carry_out(step);
+                    world.execute(step);
                 }
             }
         }
@@ -407,10 +410,10 @@ proptest! {
     /// After any sequence of events, the cluster converges to the expected state once all instances
     /// are up.
     #[test]
-    fn a_healed_cluster_comes_to_rest(all in happenings()) {
-        let mut world = World::new(3);
-        for happening in &all {
-            happen(&mut world, happening);
+    fn healed_cluster_converges(all in events()) {
+        let mut world = ModelCluster::new(3);
+        for event in &all {
+            apply_event(&mut world, event);
         }
         for up in world.up.values_mut() {
             *up = true;
@@ -418,8 +421,8 @@ proptest! {
         world.settle();
         let ring = &world.ring;
         for instance in ring.instances.values() {
-            let wanted = if instance.is_member() { Presence::Online } else { Presence::Expelled };
-            prop_assert_eq!(instance.current.presence, wanted);
+            let expected = if instance.is_member() { InstanceState::Online } else { InstanceState::Expelled };
+            prop_assert_eq!(instance.current.state, expected);
         }
         prop_assert!(ring.ddl.pending.is_none() && ring.ddl.queue.is_empty());
         for set in ring.replicasets.values() {
@@ -427,10 +430,10 @@ proptest! {
             if !members.is_empty() {
                 prop_assert_eq!(&world.groups[&set.id].voters, &members);
                 prop_assert!(world.groups[&set.id].learners.is_empty());
-                prop_assert_eq!(world.groups[&set.id].schema, ring.catalog.schema_version);
+                prop_assert_eq!(world.groups[&set.id].schema_version, ring.catalog.schema_version);
             }
         }
-        let GroupFacts { voters, learners, .. } = &world.groups[&GroupId::RING];
+        let ObservedGroup { voters, learners, .. } = &world.groups[&GroupId::RING];
         let members: std::collections::BTreeSet<_> =
             ring.instances.values().filter(|i| i.is_member()).map(|i| i.id).collect();
         prop_assert_eq!(voters.len(), crate::placement::voter_count(members.len()));
@@ -439,22 +442,22 @@ proptest! {
 }
 
 #[test]
-fn the_more_a_bucket_holds_the_fewer_move_at_once() {
-    let mut world = World::new(1);
+fn larger_buckets_move_in_smaller_batches() {
+    let mut world = ModelCluster::new(1);
     world.settle();
     world.join(parse_failure_domain("DC=b").unwrap());
     world.settle();
     world.move_buckets(true);
-    for (stored, wanted) in [(0, 250), (3000 << 18, 4), (3000 << 30, 1)] {
+    for (stored, expected) in [(0, 250), (3000 << 18, 4), (3000 << 30, 1)] {
         world.stored = stored;
         let [Step::MoveBuckets { first, last, .. }] = world.plan()[..] else { panic!("one step") };
-        assert_eq!(last - first + 1, wanted, "{stored} bytes");
+        assert_eq!(last - first + 1, expected, "{stored} bytes");
     }
 }
 
 /// Returns a cluster of three replica sets in which the first owns all buckets.
-fn three_sets() -> World {
-    let mut world = World::new(1);
+fn three_sets() -> ModelCluster {
+    let mut world = ModelCluster::new(1);
     world.settle();
     for dc in ["b", "c"] {
         world.join(parse_failure_domain(&format!("DC={dc}")).unwrap());
@@ -464,7 +467,7 @@ fn three_sets() -> World {
     world
 }
 
-fn bucket_counts(world: &World) -> Vec<(u64, usize)> {
+fn bucket_counts(world: &ModelCluster) -> Vec<(u64, usize)> {
     let mut counts: BTreeMap<u64, usize> = BTreeMap::new();
     for bucket in 1..=3000 {
         *counts.entry(world.ring.bucket_owner("default", bucket).unwrap().0).or_default() += 1;
@@ -473,52 +476,52 @@ fn bucket_counts(world: &World) -> Vec<(u64, usize)> {
 }
 
 /// Rebalances until no steps remain, and returns the bucket count of each replica set.
-fn spread(world: &mut World) -> Vec<(u64, usize)> {
+fn rebalance(world: &mut ModelCluster) -> Vec<(u64, usize)> {
     world.move_buckets(true);
     for _ in 0..100 {
-        world.plan().into_iter().for_each(|step| world.carry_out(step));
+        world.plan().into_iter().for_each(|step| world.execute(step));
     }
     assert_eq!(world.plan(), []);
     bucket_counts(world)
 }
 
 #[test]
-fn buckets_spread_by_weight_and_come_to_rest() {
-    assert_eq!(spread(&mut three_sets()), [(1, 1000), (2, 1000), (3, 1000)]);
+fn rebalancing_converges_to_weights() {
+    assert_eq!(rebalance(&mut three_sets()), [(1, 1000), (2, 1000), (3, 1000)]);
 }
 
 #[test]
-fn a_replica_set_without_room_holds_up_no_other() {
+fn full_replica_set_does_not_block_rebalancing() {
     let mut world = three_sets();
     world.full.insert(InstanceId(3));
-    assert_eq!(spread(&mut world), [(1, 1500), (2, 1500)]);
+    assert_eq!(rebalance(&mut world), [(1, 1500), (2, 1500)]);
     let entry = RingEntry::Expel { id: InstanceId(2), force: true, at: Wall(5) };
     apply(&mut world.ring, entry).unwrap();
-    assert_eq!(spread(&mut world), [(1, 3000)], "a leaving replica set is still drained");
+    assert_eq!(rebalance(&mut world), [(1, 3000)], "a leaving replica set is still drained");
     world.full.clear();
-    assert_eq!(spread(&mut world), [(1, 1500), (3, 1500)]);
+    assert_eq!(rebalance(&mut world), [(1, 1500), (3, 1500)]);
 }
 
 /// Excluding a full replica set raises the share of another, which may be full too.
 #[test]
-fn nobody_is_sent_buckets_who_lacks_some_only_because_others_are_full() {
+fn full_replica_set_receives_no_buckets_when_its_share_grows() {
     let mut world = three_sets();
     for (first, last, owner) in [(1, 1000, GroupId(2)), (1001, 1300, GroupId(3))] {
         apply(&mut world.ring, RingEntry::SetBucketOwner { first, last, owner }).unwrap();
     }
     world.full.extend([InstanceId(2), InstanceId(3)]);
-    assert_eq!(spread(&mut world), [(1, 1700), (2, 1000), (3, 300)]);
+    assert_eq!(rebalance(&mut world), [(1, 1700), (2, 1000), (3, 300)]);
 }
 
 /// The expelled founder can learn its successor's address only from the ring.
 #[test]
 fn an_expelled_founder_follows_the_ring_until_its_successor_leads() {
-    let mut world = World::new(2);
+    let mut world = ModelCluster::new(2);
     for line in ["join", "join", "rest", "join", "down 4", "down 3", "expel 3", "rest"] {
         world.line(line, &mut String::new());
     }
     let founder = InstanceId(3);
-    let is_in_ring = |world: &World| {
+    let is_in_ring = |world: &ModelCluster| {
         let ring = &world.groups[&GroupId::RING];
         ring.voters.contains(&founder) || ring.learners.contains(&founder)
     };
@@ -529,26 +532,26 @@ fn an_expelled_founder_follows_the_ring_until_its_successor_leads() {
     world.up.insert(InstanceId(4), true);
     world.settle();
     assert_eq!(world.groups[&GroupId(2)].leader, Some(InstanceId(4)));
-    assert_eq!(world.ring.instances[&founder].current.presence, Presence::Expelled);
+    assert_eq!(world.ring.instances[&founder].current.state, InstanceState::Expelled);
 }
 
 /// Otherwise, in-doubt participants would abort a transaction that this replica set has committed.
 #[test]
-fn a_replica_set_with_decisions_does_not_end_while_its_last_instance_restarts() {
+fn replica_set_with_commit_decisions_survives_restart_of_last_instance() {
     let (last, set) = (InstanceId(2), GroupId(2));
     for has_reported in [true, false] {
-        let mut world = World::new(1);
+        let mut world = ModelCluster::new(1);
         ["join", "rest"].iter().for_each(|line| world.line(line, &mut String::new()));
         world.groups.get_mut(&set).unwrap().is_needed = true;
         ["expel 2", "rest"].iter().for_each(|line| world.line(line, &mut String::new()));
         world.up.insert(last, false);
         world.elect();
         world.groups.retain(|group, _| has_reported || *group != set);
-        let state_after = |world: &mut World, seconds| {
-            world.for_time = Duration::from_secs(seconds);
+        let state_after = |world: &mut ModelCluster, seconds| {
+            world.unchanged_for = Duration::from_secs(seconds);
             world.line("rest", &mut String::new());
             let follows_ring = world.groups[&GroupId::RING].learners.contains(&last);
-            (follows_ring, world.ring.instances[&last].current.presence == Presence::Expelled)
+            (follows_ring, world.ring.instances[&last].current.state == InstanceState::Expelled)
         };
         assert_eq!(state_after(&mut world, 10), (true, false));
         assert_eq!(state_after(&mut world, 60), (false, true));

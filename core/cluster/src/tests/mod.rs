@@ -11,7 +11,7 @@ use basalt_catalog::tier::Tier;
 use basalt_runtime::Wall;
 
 use super::RingEntry;
-use super::placement::{JoinPlan, JoinRequest, parse_failure_domain, plan_join, predecessor};
+use super::placement::{JoinPlan, JoinRequest, parse_failure_domain, plan_join, replaced_instance};
 use super::ring::{ApplyOutcome, RingState};
 use crate::testing::*;
-use crate::topology::{FailureDomain, InstanceSeed, Presence, ReplicasetSeed};
+use crate::topology::{FailureDomain, InstanceSeed, InstanceState, ReplicasetSeed};

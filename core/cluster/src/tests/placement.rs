@@ -16,7 +16,7 @@ fn run(factor: u8, first_domain: &str, script: &str) -> String {
     let mut out = String::new();
     for (k, line) in script.lines().map(str::trim).filter(|l| !l.is_empty()).enumerate() {
         let mut words = line.split_whitespace();
-        let answer = match words.next().unwrap() {
+        let result = match words.next().unwrap() {
             "join" => join_line(&mut state, k as u64 + 2, words),
             "expel" => {
                 let name = words.next().unwrap();
@@ -26,7 +26,7 @@ fn run(factor: u8, first_domain: &str, script: &str) -> String {
             }
             other => panic!("{other}"),
         };
-        match answer {
+        match result {
             Ok(text) => writeln!(out, "{text}").unwrap(),
             Err(error) => writeln!(out, "{error}").unwrap(),
         }
@@ -66,7 +66,7 @@ fn three_instances_of_factor_three_fill_one_replica_set() {
 }
 
 #[test]
-fn nobody_is_sent_where_no_one_is_left_to_take_them_in() {
+fn abandoned_replica_set_receives_no_instances() {
     let mut state = cluster(3, "");
     let joined = |state: &mut RingState, k| {
         let id = join(state, &join_request(k, "default", FailureDomain::default())).unwrap();
@@ -80,27 +80,27 @@ fn nobody_is_sent_where_no_one_is_left_to_take_them_in() {
     for (id, _) in &ids {
         set_online(&mut state, *id);
     }
-    let goes = |state: &mut RingState, id: InstanceId| {
-        let offline = Some(Presence::Offline);
+    let set_offline = |state: &mut RingState, id: InstanceId| {
+        let offline = Some(InstanceState::Offline);
         let (reason, at) = ("unreachable".into(), Wall(4_000_000));
         let entry =
             RingEntry::SetInstanceState { id, current: offline, target: offline, reason, at };
         apply(state, entry).unwrap();
     };
-    goes(&mut state, ids[2].0);
+    set_offline(&mut state, ids[2].0);
     assert_eq!(joined(&mut state, 6).1, "default_2_3");
     for (id, _) in &ids {
-        goes(&mut state, *id);
+        set_offline(&mut state, *id);
     }
     let sixth = state.instance_by_name("default_2_3").unwrap().id;
     apply(&mut state, RingEntry::Expel { id: sixth, force: true, at: Wall(5) }).unwrap();
     assert_eq!(joined(&mut state, 7).1, "default_3_1");
     // The founder of the new replica set also goes offline, before it has ever been Online.
     let seventh = state.instance_by_name("default_3_1").unwrap().id;
-    let (target, reason, at) = (Some(Presence::Online), "join".into(), Wall(6_000_000));
+    let (target, reason, at) = (Some(InstanceState::Online), "join".into(), Wall(6_000_000));
     let entry = RingEntry::SetInstanceState { id: seventh, current: None, target, reason, at };
     apply(&mut state, entry).unwrap();
-    goes(&mut state, seventh);
+    set_offline(&mut state, seventh);
     assert_eq!(joined(&mut state, 8).1, "default_4_1");
 }
 
@@ -130,7 +130,7 @@ fn an_instance_without_a_domain_fits_anywhere() {
 }
 
 #[test]
-fn names_asked_for_are_given_or_refused() {
+fn requested_names_are_granted_or_rejected() {
     let out = run(
         2,
         "",
@@ -156,13 +156,13 @@ default_2_2 in default_2
 }
 
 #[test]
-fn a_place_left_by_an_expelled_instance_is_filled_under_a_new_name() {
+fn slot_of_expelled_instance_is_refilled_under_new_name() {
     let out = run(2, "", "join\nexpel default_1_2\njoin");
     assert_eq!(out, "default_1_2 in default_1\nexpelled default_1_2\ndefault_1_3 in default_1\n");
 }
 
 #[test]
-fn a_replica_set_ends_with_its_last_instance_and_takes_nobody_in() {
+fn replica_set_without_members_accepts_no_joins() {
     let out = run(1, "", "join\nexpel default_2_1\njoin\njoin set=default_2");
     assert_eq!(
         out,
@@ -175,7 +175,7 @@ replica set \"default_2\" was expelled (SQLSTATE 55000)
 }
 
 #[test]
-fn a_newcomer_whose_only_companion_was_expelled_meanwhile_is_sent_elsewhere() {
+fn join_is_replanned_if_only_peer_was_expelled() {
     let mut state = cluster(2, "");
     for k in 2..4 {
         join(&mut state, &join_request(k, "default", FailureDomain::default())).unwrap();
@@ -193,7 +193,7 @@ fn a_newcomer_whose_only_companion_was_expelled_meanwhile_is_sent_elsewhere() {
 }
 
 #[test]
-fn one_that_holds_no_rows_is_replaced_though_it_is_alone() {
+fn sole_instance_without_buckets_can_be_replaced() {
     let set_of =
         |state: &RingState, id| state.replicasets[&state.instances[&id].replicaset].name.clone();
     // On every start, the instance either names no replica set or names the one that it founded.
@@ -222,12 +222,12 @@ fn one_that_holds_no_rows_is_replaced_though_it_is_alone() {
 
 /// A join scenario, in which the joining instance is either the replacement of instance 2 or an
 /// unrelated instance.
-struct Comeback {
+struct RejoinScenario {
     factor: u8,
     /// The replica set that instance 2 founded or joined.
     first: &'static str,
     /// The number of other instances in that replica set.
-    companions: u64,
+    peers: u64,
     /// The replica set that the joining instance requests.
     set: Option<&'static str>,
     /// Whether the joining instance has the address of instance 2. `replaces` says whether it names
@@ -235,14 +235,14 @@ struct Comeback {
     has_address: bool,
     replaces: bool,
     /// The expected replica set if the join is not interrupted.
-    goes_to: &'static str,
+    expected_set: &'static str,
 }
 
-impl Comeback {
-    fn new(factor: u8, first: &'static str, goes_to: &'static str) -> Comeback {
+impl RejoinScenario {
+    fn new(factor: u8, first: &'static str, expected_set: &'static str) -> RejoinScenario {
         let set = Some(first);
         let (has_address, replaces) = (true, false);
-        Comeback { factor, first, companions: 0, set, has_address, replaces, goes_to }
+        RejoinScenario { factor, first, peers: 0, set, has_address, replaces, expected_set }
     }
 
     /// Builds a cluster in which the first replica set is full and the second holds instance 2 and
@@ -253,7 +253,7 @@ impl Comeback {
             let other = join_request(30 + k, "default", FailureDomain::default());
             join(&mut state, &other).unwrap();
         }
-        for k in (2..3).chain((0..self.companions).map(|k| 20 + k)) {
+        for k in (2..3).chain((0..self.peers).map(|k| 20 + k)) {
             let request = JoinRequest {
                 replicaset_name: Some(self.first.to_owned()),
                 ..join_request(k, "default", FailureDomain::default())
@@ -276,39 +276,44 @@ impl Comeback {
 }
 
 #[test]
-fn whatever_part_of_a_join_is_applied_when_it_is_planned_anew_it_ends_in_its_place() {
-    let alone = |factor| Comeback::new(factor, "rows", "default_2");
-    let with = |companions| Comeback { companions, ..Comeback::new(3, "rows", "rows") };
+fn join_can_be_replanned_after_any_applied_prefix() {
+    let alone = |factor| RejoinScenario::new(factor, "rows", "default_2");
+    let with = |peers| RejoinScenario { peers, ..RejoinScenario::new(3, "rows", "rows") };
     let all = [
         alone(1),
         alone(3),
-        Comeback { replaces: true, has_address: false, ..alone(3) },
-        Comeback { set: None, ..alone(1) },
-        Comeback { set: None, ..alone(3) },
-        Comeback { set: Some("storage"), goes_to: "storage", ..alone(1) },
+        RejoinScenario { replaces: true, has_address: false, ..alone(3) },
+        RejoinScenario { set: None, ..alone(1) },
+        RejoinScenario { set: None, ..alone(3) },
+        RejoinScenario { set: Some("storage"), expected_set: "storage", ..alone(1) },
         with(1),
-        Comeback { set: None, ..with(1) },
-        Comeback { replaces: true, has_address: false, set: None, ..with(2) },
+        RejoinScenario { set: None, ..with(1) },
+        RejoinScenario { replaces: true, has_address: false, set: None, ..with(2) },
         // The joining instance is unrelated to instance 2.
-        Comeback { has_address: false, set: Some("storage"), goes_to: "storage", ..alone(1) },
-        Comeback { has_address: false, set: None, goes_to: "rows", ..alone(3) },
+        RejoinScenario {
+            has_address: false,
+            set: Some("storage"),
+            expected_set: "storage",
+            ..alone(1)
+        },
+        RejoinScenario { has_address: false, set: None, expected_set: "rows", ..alone(3) },
     ];
-    for (case, comeback) in all.iter().enumerate() {
+    for (case, scenario) in all.iter().enumerate() {
         let JoinPlan::Propose(entries) =
-            plan_join(&comeback.state(), &comeback.request(3), Wall(5)).unwrap()
+            plan_join(&scenario.state(), &scenario.request(3), Wall(5)).unwrap()
         else {
             panic!("not a member yet");
         };
         for applied in 0..=entries.len() {
-            for (another_joins, starts_again) in
+            for (another_joins, restarts) in
                 [(false, false), (true, false), (false, true), (true, true)]
             {
                 let context = format!(
                     "case {case}, {applied} of {} entries, another joins: {another_joins}, starts again: \
-                     {starts_again}",
+                     {restarts}",
                     entries.len()
                 );
-                let mut state = comeback.state();
+                let mut state = scenario.state();
                 for entry in &entries[..applied] {
                     apply(&mut state, entry.clone()).unwrap();
                 }
@@ -316,18 +321,20 @@ fn whatever_part_of_a_join_is_applied_when_it_is_planned_anew_it_ends_in_its_pla
                     let another = join_request(40, "default", FailureDomain::default());
                     join(&mut state, &another).unwrap();
                 }
-                let request = comeback.request(if starts_again { 4 } else { 3 });
+                let request = scenario.request(if restarts { 4 } else { 3 });
                 join(&mut state, &request).unwrap_or_else(|error| panic!("{context}: {error}"));
-                let newcomer = state.instances.values().find(|i| i.uuid == request.uuid).unwrap();
-                assert!(newcomer.is_member(), "{context}");
-                let there = |i: &&Instance| i.is_member() && i.endpoints == request.endpoints;
-                assert_eq!(state.instances.values().filter(there).count(), 1, "{context}");
+                let joined_instance =
+                    state.instances.values().find(|i| i.uuid == request.uuid).unwrap();
+                assert!(joined_instance.is_member(), "{context}");
+                let is_at_address =
+                    |i: &&Instance| i.is_member() && i.endpoints == request.endpoints;
+                assert_eq!(state.instances.values().filter(is_at_address).count(), 1, "{context}");
                 let old = state.instances.values().find(|i| i.uuid == uuid(102)).unwrap();
-                let stays = !comeback.has_address && !comeback.replaces;
+                let stays = !scenario.has_address && !scenario.replaces;
                 assert_eq!(old.is_member(), stays, "{context}");
-                if !another_joins && !starts_again {
-                    let set = &state.replicasets[&newcomer.replicaset];
-                    assert_eq!(set.name, comeback.goes_to, "{context}");
+                if !another_joins && !restarts {
+                    let set = &state.replicasets[&joined_instance.replicaset];
+                    assert_eq!(set.name, scenario.expected_set, "{context}");
                     let unused = state.replicasets.values().find(|set| set.founder.is_none());
                     assert_eq!(unused, None, "{context}");
                 }
@@ -337,28 +344,28 @@ fn whatever_part_of_a_join_is_applied_when_it_is_planned_anew_it_ends_in_its_pla
 }
 
 #[test]
-fn one_that_is_expelled_already_goes_where_it_was_though_an_earlier_set_has_room() {
-    let back = Comeback { companions: 1, set: None, ..Comeback::new(3, "rows", "rows") };
-    let stranger = Comeback {
-        companions: 1,
+fn replacement_of_expelled_instance_prefers_previous_replica_set() {
+    let back = RejoinScenario { peers: 1, set: None, ..RejoinScenario::new(3, "rows", "rows") };
+    let unrelated = RejoinScenario {
+        peers: 1,
         set: None,
         has_address: false,
-        ..Comeback::new(3, "rows", "default_1")
+        ..RejoinScenario::new(3, "rows", "default_1")
     };
-    for comeback in [back, stranger] {
-        let mut state = comeback.state();
+    for scenario in [back, unrelated] {
+        let mut state = scenario.state();
         for name in ["default_1_3", "rows_1"] {
             let id = state.instance_by_name(name).unwrap().id;
             apply(&mut state, RingEntry::Expel { id, force: true, at: Wall(5) }).unwrap();
         }
-        let id = join(&mut state, &comeback.request(3)).unwrap();
+        let id = join(&mut state, &scenario.request(3)).unwrap();
         let set = &state.replicasets[&state.instances[&id].replicaset];
-        assert_eq!(set.name, comeback.goes_to);
+        assert_eq!(set.name, scenario.expected_set);
     }
 }
 
 #[test]
-fn one_that_was_the_last_of_a_set_stays_with_those_it_was_with_since() {
+fn instance_of_retired_replica_set_rejoins_its_later_replica_set() {
     let mut state = cluster(2, "");
     join(&mut state, &join_request(30, "default", FailureDomain::default())).unwrap();
     let again = |k: u64| JoinRequest {
@@ -380,16 +387,16 @@ fn one_that_was_the_last_of_a_set_stays_with_those_it_was_with_since() {
     }
     assert_eq!(sets, ["rows", "default_2", "default_2"]);
     // An instance that was never in the replica set is rejected.
-    let stranger = JoinRequest {
+    let unrelated = JoinRequest {
         endpoints: join_request(9, "default", FailureDomain::default()).endpoints,
         ..again(9)
     };
-    let error = join(&mut state, &stranger).unwrap_err();
+    let error = join(&mut state, &unrelated).unwrap_err();
     assert_eq!(error.message, "replica set \"rows\" was expelled");
 }
 
 #[test]
-fn asking_twice_gives_the_same_instance_and_an_expelled_one_stays_out() {
+fn join_is_idempotent_and_expelled_instance_is_rejected() {
     let mut state = cluster(2, "");
     let request = join_request(2, "default", FailureDomain::default());
     let id = join(&mut state, &request).unwrap();
@@ -400,7 +407,7 @@ fn asking_twice_gives_the_same_instance_and_an_expelled_one_stays_out() {
 }
 
 #[test]
-fn a_build_that_cannot_read_what_the_cluster_writes_is_refused() {
+fn instance_with_older_format_version_is_rejected() {
     let mut state = cluster(2, "");
     state.cluster.as_mut().unwrap().version = 2;
     let request = join_request(2, "default", FailureDomain::default());
@@ -408,7 +415,7 @@ fn a_build_that_cannot_read_what_the_cluster_writes_is_refused() {
 }
 
 #[test]
-fn failure_domains_are_read_in_both_spellings() {
+fn failure_domains_parse_from_json_and_key_value_lists() {
     let show = |text: &str| match parse_failure_domain(text) {
         Ok(domain) => format!("{:?}", domain.0),
         Err(error) => error.message,
@@ -437,9 +444,9 @@ fn tiers_are_checked_before_the_cluster_starts() {
     assert!(check_tiers(&mut [Tier { replication_factor: 0, ..tier("a") }]).is_err());
 }
 
-fn candidate(id: u64, dc: &str, online: bool, votes_now: bool) -> VoterCandidate {
+fn candidate(id: u64, dc: &str, online: bool, is_voter: bool) -> VoterCandidate {
     let failure_domain = parse_failure_domain(&format!("dc={dc}")).unwrap();
-    VoterCandidate { id: InstanceId(id), failure_domain, online, votes_now }
+    VoterCandidate { id: InstanceId(id), failure_domain, online, is_voter }
 }
 
 fn ids(candidates: &[VoterCandidate]) -> Vec<u64> {
@@ -447,7 +454,7 @@ fn ids(candidates: &[VoterCandidate]) -> Vec<u64> {
 }
 
 #[test]
-fn voters_spread_over_data_centres() {
+fn voters_are_spread_across_data_centers() {
     let on = |id, dc| candidate(id, dc, true, false);
     assert_eq!(ids(&[on(1, "a")]), [1]);
     assert_eq!(ids(&[on(1, "a"), on(2, "a")]), [1, 2]);
@@ -459,7 +466,7 @@ fn voters_spread_over_data_centres() {
 }
 
 #[test]
-fn an_offline_voter_is_replaced_only_if_somebody_can_take_over() {
+fn offline_voter_is_replaced_only_if_candidate_exists() {
     let three = [
         candidate(1, "a", true, true),
         candidate(2, "b", false, true),
@@ -485,13 +492,13 @@ fn candidates() -> impl Strategy<Value = Vec<VoterCandidate>> {
 fn crossed_candidates() -> impl Strategy<Value = Vec<VoterCandidate>> {
     let one = (0..3u8, 0..3u8, any::<bool>(), any::<bool>());
     proptest::collection::vec(one, 1..9).prop_map(|all| {
-        let place = |(k, (dc, rack, online, votes_now)): (usize, (u8, u8, bool, bool))| {
+        let place = |(k, (dc, rack, online, is_voter)): (usize, (u8, u8, bool, bool))| {
             let domain = format!("dc={dc},rack={rack}");
             VoterCandidate {
                 id: InstanceId(k as u64 + 1),
                 failure_domain: parse_failure_domain(&domain).unwrap(),
                 online,
-                votes_now,
+                is_voter,
             }
         };
         all.into_iter().enumerate().map(place).collect()
@@ -500,15 +507,14 @@ fn crossed_candidates() -> impl Strategy<Value = Vec<VoterCandidate>> {
 
 /// Returns the number of offline voters and of voter pairs that share a failure domain. Lower is
 /// better, compared in that order.
-fn harm(
+fn cost(
     candidates: &[VoterCandidate],
     set: &std::collections::BTreeSet<InstanceId>,
 ) -> (usize, usize) {
     let members: Vec<_> = candidates.iter().filter(|c| set.contains(&c.id)).collect();
     let mut pairs = 0;
     for (k, one) in members.iter().enumerate() {
-        let shares =
-            |other: &&&VoterCandidate| other.failure_domain.shares_with(&one.failure_domain);
+        let shares = |other: &&&VoterCandidate| other.failure_domain.overlaps(&one.failure_domain);
         pairs += members[k + 1..].iter().filter(shares).count();
     }
     (members.iter().filter(|c| !c.online).count(), pairs)
@@ -521,10 +527,10 @@ proptest! {
     #[test]
     fn voters_are_only_changed_for_better_ones(all in crossed_candidates()) {
         let now: std::collections::BTreeSet<_> =
-            all.iter().filter(|c| c.votes_now).map(|c| c.id).collect();
+            all.iter().filter(|c| c.is_voter).map(|c| c.id).collect();
         let chosen = choose_ring_voters(&all);
         if now.len() == voter_count(all.len()) && chosen != now {
-            prop_assert!(harm(&all, &chosen) < harm(&all, &now), "{now:?} to {chosen:?}");
+            prop_assert!(cost(&all, &chosen) < cost(&all, &now), "{now:?} to {chosen:?}");
         }
     }
 }
@@ -535,13 +541,13 @@ proptest! {
         let chosen = choose_ring_voters(&all);
         prop_assert_eq!(chosen.len(), voter_count(all.len()));
         for candidate in &mut all {
-            candidate.votes_now = chosen.contains(&candidate.id);
+            candidate.is_voter = chosen.contains(&candidate.id);
         }
         prop_assert_eq!(choose_ring_voters(&all), chosen);
     }
 
     #[test]
-    fn no_failure_domain_breaks_the_parser(text in "\\PC{0,40}") {
+    fn failure_domain_parser_does_not_panic(text in "\\PC{0,40}") {
         let _ = parse_failure_domain(&text);
     }
 }

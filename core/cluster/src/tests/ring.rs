@@ -12,7 +12,7 @@ use super::*;
 use crate::entry::CreateUser;
 use crate::ring::Applied;
 use crate::testing::run as run_ddl;
-use crate::topology::PresenceAt;
+use crate::topology::IncarnationState;
 
 fn user(name: &str) -> RingEntry {
     RingEntry::CreateUser(CreateUser {
@@ -37,7 +37,7 @@ fn state_of(state: &RingState, id: u64) -> String {
     format!("{} → {} {}", instance.current, instance.target, instance.target_reason)
 }
 
-fn set_target(state: &mut RingState, id: u64, target: Presence, reason: &str) -> ApplyOutcome {
+fn set_target(state: &mut RingState, id: u64, target: InstanceState, reason: &str) -> ApplyOutcome {
     let entry = RingEntry::SetInstanceState {
         id: InstanceId(id),
         current: None,
@@ -49,7 +49,7 @@ fn set_target(state: &mut RingState, id: u64, target: Presence, reason: &str) ->
 }
 
 #[test]
-fn nothing_but_bootstrap_starts_a_cluster_and_only_once() {
+fn bootstrap_must_come_first_and_only_once() {
     let mut state = RingState::new();
     assert!(apply(&mut state, user("ann")).is_err());
     apply(&mut state, bootstrap(3, "")).unwrap();
@@ -64,32 +64,32 @@ fn nothing_but_bootstrap_starts_a_cluster_and_only_once() {
 }
 
 #[test]
-fn an_incarnation_counts_the_times_an_instance_came_up() {
+fn incarnation_counts_transitions_to_online() {
     let mut state = cluster(1, "");
     assert_eq!(state_of(&state, 1), "Offline(0) → Offline(0) join");
-    set_target(&mut state, 1, Presence::Online, "join").unwrap();
+    set_target(&mut state, 1, InstanceState::Online, "join").unwrap();
     assert_eq!(state_of(&state, 1), "Offline(0) → Online(1) join");
     set_online(&mut state, InstanceId(1));
     assert_eq!(state_of(&state, 1), "Online(1) → Online(1) join");
-    let again = set_target(&mut state, 1, Presence::Online, "wakeup");
-    assert_eq!(again, Ok(Applied::Nothing(String::new())));
-    set_target(&mut state, 1, Presence::Offline, "shutdown").unwrap();
-    set_target(&mut state, 1, Presence::Online, "wakeup").unwrap();
+    let again = set_target(&mut state, 1, InstanceState::Online, "wakeup");
+    assert_eq!(again, Ok(Applied::NoChange(String::new())));
+    set_target(&mut state, 1, InstanceState::Offline, "shutdown").unwrap();
+    set_target(&mut state, 1, InstanceState::Online, "wakeup").unwrap();
     assert_eq!(state_of(&state, 1), "Online(1) → Online(2) wakeup");
     assert_eq!(
         state.instances[&InstanceId(1)].current,
-        PresenceAt { presence: Presence::Online, incarnation: 1 },
+        IncarnationState { state: InstanceState::Online, incarnation: 1 },
         "the governor has not confirmed the second incarnation yet"
     );
 }
 
 #[test]
-fn expel_spares_the_online_and_the_last_owner_of_buckets() {
+fn expel_rejects_online_instance_and_last_bucket_owner() {
     let mut state = cluster(2, "");
     let expel = |id, force| RingEntry::Expel { id: InstanceId(id), force, at: Wall(9) };
     let error = apply(&mut state, expel(1, true)).unwrap_err();
     assert_eq!(error.state, SqlState::DependentObjectsStillExist);
-    set_target(&mut state, 1, Presence::Online, "join").unwrap();
+    set_target(&mut state, 1, InstanceState::Online, "join").unwrap();
     set_online(&mut state, InstanceId(1));
     join(&mut state, &join_request(2, "default", FailureDomain::default())).unwrap();
     let error = apply(&mut state, expel(1, true)).unwrap_err();
@@ -98,31 +98,31 @@ fn expel_spares_the_online_and_the_last_owner_of_buckets() {
     assert_eq!(apply(&mut state, expel(2, false)).unwrap_err().state, SqlState::ObjectInUse);
     apply(&mut state, expel(2, true)).unwrap();
     assert_eq!(state_of(&state, 2), "Online(1) → Expelled(1) expel");
-    assert!(matches!(apply(&mut state, expel(2, true)), Ok(Applied::Nothing(_))));
-    assert!(set_target(&mut state, 2, Presence::Online, "wakeup").is_err());
+    assert!(matches!(apply(&mut state, expel(2, true)), Ok(Applied::NoChange(_))));
+    assert!(set_target(&mut state, 2, InstanceState::Online, "wakeup").is_err());
 }
 
 #[test]
-fn expel_spares_the_instances_that_a_replica_set_needs_for_a_majority() {
+fn expel_is_rejected_without_quorum() {
     let mut state = cluster(3, "");
     for k in [2, 3] {
         join(&mut state, &join_request(k, "default", FailureDomain::default())).unwrap();
     }
-    let report = |state: &mut RingState, id, presence| {
-        let (id, current) = (InstanceId(id), Some(presence));
+    let report = |state: &mut RingState, id, instance_state| {
+        let (id, current) = (InstanceId(id), Some(instance_state));
         state.set_instance_state(id, current, current, "test", Wall(8)).unwrap();
     };
-    (1..=3).for_each(|id| report(&mut state, id, Presence::Online));
-    (2..=3).for_each(|id| report(&mut state, id, Presence::Offline));
+    (1..=3).for_each(|id| report(&mut state, id, InstanceState::Online));
+    (2..=3).for_each(|id| report(&mut state, id, InstanceState::Offline));
     let expel = RingEntry::Expel { id: InstanceId(3), force: false, at: Wall(9) };
     let error = apply(&mut state, expel.clone()).unwrap_err();
     assert_eq!(error.state, SqlState::ObjectNotInPrerequisiteState);
-    report(&mut state, 2, Presence::Online);
+    report(&mut state, 2, InstanceState::Online);
     apply(&mut state, expel).unwrap();
 }
 
 #[test]
-fn of_two_joins_planned_at_once_the_second_is_rejected() {
+fn second_of_two_concurrent_joins_is_rejected() {
     let mut state = cluster(2, "");
     let plan = |state: &RingState, k| {
         let request = join_request(k, "default", FailureDomain::default());
@@ -144,23 +144,27 @@ fn of_two_joins_planned_at_once_the_second_is_rejected() {
 }
 
 #[test]
-fn an_instance_with_an_empty_disk_takes_its_own_place() {
+fn wiped_instance_replaces_its_previous_identity() {
     let mut state = cluster(2, "");
     join(&mut state, &join_request(2, "default", FailureDomain::default())).unwrap();
     let again = JoinRequest {
         endpoints: join_request(2, "default", FailureDomain::default()).endpoints,
         ..join_request(7, "default", FailureDomain::default())
     };
-    assert_eq!(predecessor(&state, &again).map(|i| i.id), Some(InstanceId(2)));
+    assert_eq!(replaced_instance(&state, &again).map(|i| i.id), Some(InstanceId(2)));
     let id = join(&mut state, &again).unwrap();
     assert_eq!(id, InstanceId(3));
     assert_eq!(state.instances[&id].replicaset, GroupId(1));
     assert!(!state.instances[&InstanceId(2)].is_member());
-    assert_eq!(predecessor(&state, &again), None, "on a retry, the instance is already a member");
+    assert_eq!(
+        replaced_instance(&state, &again),
+        None,
+        "on a retry, the instance is already a member"
+    );
 }
 
 #[test]
-fn one_that_moved_says_whom_it_replaces_and_may_keep_the_name() {
+fn explicit_replacement_may_reuse_instance_name() {
     let mut state = cluster(2, "");
     let named = |k, replaces| JoinRequest {
         instance_name: Some("left".into()),
@@ -189,13 +193,13 @@ fn the_only_copy_is_not_replaced_by_an_empty_disk() {
 }
 
 #[test]
-fn one_that_went_before_it_had_the_rows_is_no_copy_of_them() {
+fn instance_that_was_never_online_is_not_a_copy() {
     let mut state = cluster(2, "");
     let first = state.instances.values().next().unwrap().clone();
     set_online(&mut state, first.id);
     join(&mut state, &join_request(2, "default", FailureDomain::default())).unwrap();
-    set_target(&mut state, 2, Presence::Online, "join").unwrap();
-    let offline = Some(Presence::Offline);
+    set_target(&mut state, 2, InstanceState::Online, "join").unwrap();
+    let offline = Some(InstanceState::Offline);
     let (id, reason) = (InstanceId(2), "unreachable".into());
     let gone =
         RingEntry::SetInstanceState { id, current: offline, target: offline, reason, at: Wall(9) };
@@ -210,27 +214,27 @@ fn one_that_went_before_it_had_the_rows_is_no_copy_of_them() {
 }
 
 #[test]
-fn users_may_do_what_they_were_granted() {
+fn access_checks_follow_grants_and_ownership() {
     let mut state = cluster(1, "");
     let ann = create_user(&mut state, "ann");
     assert_eq!(apply(&mut state, user("ann")).unwrap_err().state, SqlState::DuplicateObject);
     run_ddl(&mut state, DdlRequest::CreateTable(table("t"))).unwrap();
     let t = state.catalog.table(None, "t").unwrap().clone();
-    let refusal = |state: &RingState, access| {
+    let denial = |state: &RingState, access| {
         state.catalog.check(ann, access).err().map(|e| format!("{} {}", e.state.code(), e.message))
     };
     assert_eq!(
-        refusal(&state, Access::Read(&t)).as_deref(),
+        denial(&state, Access::Read(&t)).as_deref(),
         Some("42501 permission denied for table t")
     );
     let public = state.catalog.namespaces.get("public").unwrap().clone();
-    assert_eq!(refusal(&state, Access::Use(&public)), None);
+    assert_eq!(denial(&state, Access::UseSchema(&public)), None);
     assert_eq!(
-        refusal(&state, Access::CreateIn(&public)).as_deref(),
+        denial(&state, Access::CreateIn(&public)).as_deref(),
         Some("42501 permission denied for schema public")
     );
     assert_eq!(
-        refusal(&state, Access::DropTable(&t)).as_deref(),
+        denial(&state, Access::DropTable(&t)).as_deref(),
         Some("42501 must be owner of table t")
     );
     let grant = |privilege, object| RingEntry::Grant {
@@ -239,9 +243,9 @@ fn users_may_do_what_they_were_granted() {
     };
     apply(&mut state, grant(Privilege::Create, Object::Table(None))).unwrap();
     apply(&mut state, grant(Privilege::Read, Object::Table(Some(t.id)))).unwrap();
-    assert_eq!(refusal(&state, Access::CreateIn(&public)), None);
-    assert_eq!(refusal(&state, Access::Read(&t)), None);
-    assert!(refusal(&state, Access::Write(&t)).is_some());
+    assert_eq!(denial(&state, Access::CreateIn(&public)), None);
+    assert_eq!(denial(&state, Access::Read(&t)), None);
+    assert!(denial(&state, Access::Write(&t)).is_some());
     assert!(apply(&mut state, grant(Privilege::Execute, Object::Table(Some(t.id)))).is_err());
     let nowhere = Object::Table(Some(TableId(1)));
     assert!(apply(&mut state, grant(Privilege::Read, nowhere)).is_err());
@@ -249,13 +253,13 @@ fn users_may_do_what_they_were_granted() {
     let own = basalt_catalog::ddl::CreateTableRequest { owner: ann, ..table("own") };
     run_ddl(&mut state, DdlRequest::CreateTable(own)).unwrap();
     let own = state.catalog.table(None, "own").unwrap().clone();
-    assert_eq!(refusal(&state, Access::DropTable(&own)), None);
+    assert_eq!(denial(&state, Access::DropTable(&own)), None);
     let error = apply(&mut state, RingEntry::DropUser { id: ann }).unwrap_err();
     assert_eq!(error.state, SqlState::DependentObjectsStillExist);
 }
 
 #[test]
-fn a_login_needs_a_user_that_may_log_in() {
+fn login_requires_login_attribute() {
     let mut state = cluster(1, "");
     let ann = create_user(&mut state, "ann");
     assert_eq!(state.catalog.login("ann").unwrap().id, ann);
@@ -271,7 +275,7 @@ fn a_login_needs_a_user_that_may_log_in() {
 }
 
 #[test]
-fn a_right_to_alter_users_does_not_reach_the_superuser() {
+fn alter_user_privilege_does_not_cover_superuser() {
     let mut state = cluster(1, "");
     let ann = create_user(&mut state, "ann");
     let all = Grant { grantee: ann, object: Object::User(None), privilege: Privilege::Alter };
@@ -305,7 +309,7 @@ fn parameters_are_checked_and_fall_back() {
 }
 
 #[test]
-fn the_cluster_version_waits_for_the_slowest_and_never_falls() {
+fn cluster_version_requires_all_members_and_never_decreases() {
     let mut state = cluster(1, "");
     set_online(&mut state, InstanceId(1));
     let to = |version| RingEntry::SetClusterVersion { version };
@@ -320,27 +324,30 @@ fn the_cluster_version_waits_for_the_slowest_and_never_falls() {
     apply(&mut state, update).unwrap();
     apply(&mut state, to(2)).unwrap();
     assert!(apply(&mut state, to(1)).is_err());
-    assert!(matches!(apply(&mut state, to(2)), Ok(Applied::Nothing(_))));
+    assert!(matches!(apply(&mut state, to(2)), Ok(Applied::NoChange(_))));
 }
 
 /// Generates entries from a small set of names and IDs, so that they often conflict.
 pub(super) fn entries() -> impl Strategy<Value = RingEntry> {
     let name = prop_oneof![Just("t"), Just("u"), Just("ann"), Just("bob")];
     let id = (1..5u64).prop_map(InstanceId);
-    let presence =
-        prop_oneof![Just(Presence::Offline), Just(Presence::Online), Just(Presence::Expelled)];
+    let instance_state = prop_oneof![
+        Just(InstanceState::Offline),
+        Just(InstanceState::Online),
+        Just(InstanceState::Expelled)
+    ];
     let privilege = prop_oneof![Just(Privilege::Read), Just(Privilege::Execute)];
     prop_oneof![
         name.clone().prop_map(|n| RingEntry::DdlPrepare {
-            by: ADMIN,
+            requester: ADMIN,
             request: Box::new(DdlRequest::CreateTable(table(n)))
         }),
         name.clone().prop_map(|name| RingEntry::DdlPrepare {
-            by: ADMIN,
+            requester: ADMIN,
             request: Box::new(super::ddl::drop(ObjectKind::Table, &[name], true)),
         }),
         (name.clone(), any::<bool>()).prop_map(|(name, create)| RingEntry::DdlPrepare {
-            by: ADMIN,
+            requester: ADMIN,
             request: Box::new(match create {
                 true => super::ddl::create_schema(name),
                 false => super::ddl::drop(ObjectKind::Schema, &[name], false),
@@ -361,7 +368,11 @@ pub(super) fn entries() -> impl Strategy<Value = RingEntry> {
             let grant = Grant { grantee: UserId(grantee), object, privilege };
             RingEntry::Grant { grantor: ADMIN, grant }
         }),
-        (id.clone(), proptest::option::of(presence.clone()), proptest::option::of(presence))
+        (
+            id.clone(),
+            proptest::option::of(instance_state.clone()),
+            proptest::option::of(instance_state)
+        )
             .prop_map(|(id, current, target)| RingEntry::SetInstanceState {
                 id,
                 current,
@@ -394,7 +405,7 @@ pub(super) fn entries() -> impl Strategy<Value = RingEntry> {
 
 proptest! {
     #[test]
-    fn every_replica_comes_to_the_same_state(log in proptest::collection::vec(entries(), 0..60), cut in 0..60usize) {
+    fn replicas_converge_to_same_state(log in proptest::collection::vec(entries(), 0..60), cut in 0..60usize) {
         let mut one = cluster(2, "");
         let mut two = cluster(2, "");
         for (k, entry) in log.iter().enumerate() {
@@ -416,28 +427,38 @@ proptest! {
 }
 
 #[test]
-fn who_may_have_rows_that_nobody_else_has_is_not_expelled() {
+fn migration_destination_cannot_be_expelled() {
     let mut state = cluster(1, "");
     let newcomer = join(&mut state, &join_request(2, "default", Default::default())).unwrap();
-    let (giver, taker) = (GroupId(1), GroupId(2));
-    let tell = |state: &mut RingState, order, takers: &[GroupId]| {
-        apply(state, RingEntry::SetTakers { giver, order, takers: takers.to_vec() })
+    let (source, destination) = (GroupId(1), GroupId(2));
+    let set_destinations = |state: &mut RingState, order, destinations: &[GroupId]| {
+        apply(
+            state,
+            RingEntry::SetMigrationDestinations {
+                source,
+                order,
+                destinations: destinations.to_vec(),
+            },
+        )
     };
     let expel = RingEntry::Expel { id: newcomer, force: true, at: Wall(9) };
-    assert_eq!(tell(&mut state, 7, &[taker]), Ok(Applied::Done));
+    assert_eq!(set_destinations(&mut state, 7, &[destination]), Ok(Applied::Done));
     assert_eq!(RingState::decode_snapshot(state.encode_snapshot()), Ok(state.clone()));
-    assert!(state.owns_buckets(taker));
+    assert!(state.owns_buckets(destination));
     assert_eq!(
         apply(&mut state, expel.clone()).unwrap_err().state,
         SqlState::DependentObjectsStillExist
     );
     assert_eq!(
-        tell(&mut state, 6, &[]),
-        Ok(Applied::Nothing(String::new())),
+        set_destinations(&mut state, 6, &[]),
+        Ok(Applied::NoChange(String::new())),
         "a stale entry is ignored"
     );
-    assert!(state.owns_buckets(taker));
-    assert_eq!(tell(&mut state, 8, &[]), Ok(Applied::Done));
+    assert!(state.owns_buckets(destination));
+    assert_eq!(set_destinations(&mut state, 8, &[]), Ok(Applied::Done));
     apply(&mut state, expel).unwrap();
-    assert!(tell(&mut state, 9, &[taker]).is_err(), "the destination has no instances");
+    assert!(
+        set_destinations(&mut state, 9, &[destination]).is_err(),
+        "the destination has no instances"
+    );
 }

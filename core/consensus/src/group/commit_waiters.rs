@@ -19,67 +19,67 @@ use basalt_runtime::{Mono, Resolver};
 
 /// The outcome of waiting for a log entry to commit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Release {
+pub enum EntryOutcome {
     Committed,
     /// A different entry was committed at this index, so the awaited entry has no effect.
-    Undone,
+    Overwritten,
     /// The entry may or may not have been committed, and this member cannot find out.
-    Lost,
+    Unknown,
 }
 
 /// A callback that receives the outcome of a log entry.
-pub trait Gated {
+pub trait CommitWaiter {
     /// Reports that leadership was lost, so the entry is in doubt. The wait continues.
-    fn doubt(&self) {}
+    fn mark_in_doubt(&self) {}
 
     /// Ends the wait with the entry's outcome.
-    fn release(self: Box<Self>, release: Release);
+    fn release(self: Box<Self>, release: EntryOutcome);
 }
 
-impl Gated for Resolver<Release> {
-    fn release(self: Box<Self>, release: Release) {
+impl CommitWaiter for Resolver<EntryOutcome> {
+    fn release(self: Box<Self>, release: EntryOutcome) {
         self.resolve(release);
     }
 }
 
-struct Waiting {
+struct PendingWaiter {
     index: LogIndex,
     /// The term of the entry at `index`.
     term: Term,
-    waiter: Box<dyn Gated>,
+    waiter: Box<dyn CommitWaiter>,
     /// The deadline of the wait. `Mono::NEVER` until the proposing leader steps down.
-    until: Mono,
+    deadline: Mono,
 }
 
 /// The waiters for uncommitted entries of one Raft log.
 #[derive(Default)]
-pub struct Gates {
+pub struct CommitWaiters {
     /// Waiters for entries of the current leadership term, ordered by log index.
-    waiting: VecDeque<Waiting>,
+    waiting: VecDeque<PendingWaiter>,
     /// In-doubt waiters, whose entries were still uncommitted when this member lost leadership.
-    orphaned: Vec<Waiting>,
+    in_doubt: Vec<PendingWaiter>,
 }
 
-impl Gates {
+impl CommitWaiters {
     /// Registers `waiter` for the outcome of the entry at `index` and `term`. This member must be
     /// the leader.
-    pub fn add(&mut self, index: LogIndex, term: Term, waiter: Box<dyn Gated>) {
+    pub fn add(&mut self, index: LogIndex, term: Term, waiter: Box<dyn CommitWaiter>) {
         // Indexes mostly arrive in ascending order, but a read may wait for an earlier write.
         let at = self.waiting.partition_point(|other| other.index <= index);
-        self.waiting.insert(at, Waiting { index, term, waiter, until: Mono::NEVER });
+        self.waiting.insert(at, PendingWaiter { index, term, waiter, deadline: Mono::NEVER });
     }
 
     /// Releases the waiters up to `index` as committed. Only valid while this member is the leader.
     pub fn committed(&mut self, index: LogIndex) {
         while self.waiting.front().is_some_and(|first| first.index <= index) {
             let Some(first) = self.waiting.pop_front() else { break };
-            first.waiter.release(Release::Committed);
+            first.waiter.release(EntryOutcome::Committed);
         }
     }
 
     /// Handles the loss of leadership. Waiters up to `kept` are released as committed, and the rest
-    /// become in-doubt with the deadline `until`.
-    pub fn lead_lost(&mut self, kept: LogIndex, until: Mono) {
+    /// become in-doubt with the deadline `deadline`.
+    pub fn leadership_lost(&mut self, kept: LogIndex, deadline: Mono) {
         self.committed(kept);
         if self.waiting.is_empty() {
             return;
@@ -88,25 +88,27 @@ impl Gates {
         if basalt_runtime::canary!(AckAfterStepDown) {
             return self.committed(LogIndex(u64::MAX));
         }
-        self.waiting.iter().for_each(|waiting| waiting.waiter.doubt());
-        self.orphaned.extend(self.waiting.drain(..).map(|waiting| Waiting { until, ..waiting }));
+        self.waiting.iter().for_each(|waiting| waiting.waiter.mark_in_doubt());
+        self.in_doubt
+            .extend(self.waiting.drain(..).map(|waiting| PendingWaiter { deadline, ..waiting }));
     }
 
     /// Resolves the in-doubt waiters whose outcome follows from applying the entry at `index` and
     /// `term`. Must be called for every entry, in log order.
     pub fn applied(&mut self, index: LogIndex, term: Term) {
-        if self.orphaned.is_empty() {
+        if self.in_doubt.is_empty() {
             return;
         }
-        let is_decided = |waiting: &mut Waiting| waiting.index <= index || waiting.term < term;
-        for waiting in self.orphaned.extract_if(.., is_decided) {
+        let is_decided =
+            |waiting: &mut PendingWaiter| waiting.index <= index || waiting.term < term;
+        for waiting in self.in_doubt.extract_if(.., is_decided) {
             let same = (waiting.index, waiting.term) == (index, term);
             let release = if same || basalt_runtime::canary!(AckReplaced) {
                 basalt_runtime::sometimes!("commit waiters: entry committed by the next leader");
-                Release::Committed
+                EntryOutcome::Committed
             } else {
                 basalt_runtime::sometimes!("commit waiters: entry overwritten by the next leader");
-                Release::Undone
+                EntryOutcome::Overwritten
             };
             waiting.waiter.release(release);
         }
@@ -114,30 +116,30 @@ impl Gates {
 
     /// Releases the in-doubt waiters up to `index` with an unknown outcome after a snapshot was
     /// installed, because a snapshot does not record which entries it covers.
-    pub fn restored(&mut self, index: LogIndex) {
-        self.give_up(|waiting| waiting.index <= index);
+    pub fn snapshot_installed(&mut self, index: LogIndex) {
+        self.release_unknown(|waiting| waiting.index <= index);
     }
 
     /// Releases the in-doubt waiters whose deadline has passed, with an unknown outcome.
     pub fn expire(&mut self, now: Mono) {
-        self.give_up(|waiting| waiting.until <= now);
+        self.release_unknown(|waiting| waiting.deadline <= now);
     }
 
     /// Returns the earliest deadline, at which [`CommitWaiters::expire`] should be called.
     pub fn next_wake(&self) -> Mono {
-        self.orphaned.iter().map(|waiting| waiting.until).min().unwrap_or(Mono::NEVER)
+        self.in_doubt.iter().map(|waiting| waiting.deadline).min().unwrap_or(Mono::NEVER)
     }
 
-    fn give_up(&mut self, which: impl Fn(&Waiting) -> bool) {
-        for waiting in self.orphaned.extract_if(.., |waiting| which(waiting)) {
+    fn release_unknown(&mut self, predicate: impl Fn(&PendingWaiter) -> bool) {
+        for waiting in self.in_doubt.extract_if(.., |waiting| predicate(waiting)) {
             basalt_runtime::sometimes!("commit waiters: outcome unknown");
-            waiting.waiter.release(Release::Lost);
+            waiting.waiter.release(EntryOutcome::Unknown);
         }
     }
 
     /// Returns the number of waiters, including in-doubt ones.
     pub fn count(&self) -> usize {
-        self.waiting.len() + self.orphaned.len()
+        self.waiting.len() + self.in_doubt.len()
     }
 }
 
@@ -149,68 +151,76 @@ mod tests {
     use super::*;
 
     #[derive(Clone, Default)]
-    struct Heard(Rc<RefCell<Vec<(u64, Release)>>>);
+    struct Outcomes(Rc<RefCell<Vec<(u64, EntryOutcome)>>>);
 
-    struct Waiter(u64, Heard);
+    struct Waiter(u64, Outcomes);
 
-    impl Gated for Waiter {
-        fn release(self: Box<Self>, release: Release) {
+    impl CommitWaiter for Waiter {
+        fn release(self: Box<Self>, release: EntryOutcome) {
             self.1.0.borrow_mut().push((self.0, release));
         }
     }
 
     /// Returns waiters for entries of term 2 at the given indexes, and a record of their outcomes.
-    fn gates(positions: &[u64]) -> (Gates, Heard) {
-        let (mut gates, heard) = (Gates::default(), Heard::default());
+    fn gates(positions: &[u64]) -> (CommitWaiters, Outcomes) {
+        let (mut gates, outcomes) = (CommitWaiters::default(), Outcomes::default());
         for index in positions {
-            let waiter = Box::new(Waiter(*index, heard.clone()));
+            let waiter = Box::new(Waiter(*index, outcomes.clone()));
             gates.add(LogIndex(*index), Term(2), waiter);
         }
-        (gates, heard)
+        (gates, outcomes)
     }
 
     #[test]
-    fn what_was_committed_before_the_lead_was_lost_is_told_at_once() {
-        let (mut gates, heard) = gates(&[7, 5, 6]);
+    fn committed_entries_are_released_on_step_down() {
+        let (mut gates, outcomes) = gates(&[7, 5, 6]);
         gates.committed(LogIndex(5));
-        assert_eq!(heard.0.take(), [(5, Release::Committed)]);
-        gates.lead_lost(LogIndex(6), Mono(90));
-        assert_eq!(heard.0.take(), [(6, Release::Committed)]);
+        assert_eq!(outcomes.0.take(), [(5, EntryOutcome::Committed)]);
+        gates.leadership_lost(LogIndex(6), Mono(90));
+        assert_eq!(outcomes.0.take(), [(6, EntryOutcome::Committed)]);
         assert_eq!((gates.count(), gates.next_wake()), (1, Mono(90)));
     }
 
     #[test]
-    fn the_next_leaders_log_tells_what_became_of_the_rest() {
-        let (mut gates, heard) = gates(&[5, 6, 7]);
-        gates.lead_lost(LogIndex(4), Mono(90));
+    fn next_leaders_log_resolves_in_doubt_waiters() {
+        let (mut gates, outcomes) = gates(&[5, 6, 7]);
+        gates.leadership_lost(LogIndex(4), Mono(90));
         gates.applied(LogIndex(5), Term(2));
         gates.applied(LogIndex(6), Term(3));
-        let expected = [(5, Release::Committed), (6, Release::Undone), (7, Release::Undone)];
-        assert_eq!(heard.0.take(), expected, "no entry of an older term can follow 6");
+        let expected = [
+            (5, EntryOutcome::Committed),
+            (6, EntryOutcome::Overwritten),
+            (7, EntryOutcome::Overwritten),
+        ];
+        assert_eq!(outcomes.0.take(), expected, "no entry of an older term can follow 6");
         assert_eq!((gates.count(), gates.next_wake()), (0, Mono::NEVER));
     }
 
     #[test]
-    fn a_member_that_leads_again_tells_those_of_both_leads() {
-        let (mut gates, heard) = gates(&[5, 6]);
-        gates.lead_lost(LogIndex(4), Mono(90));
-        gates.add(LogIndex(6), Term(4), Box::new(Waiter(60, heard.clone())));
-        gates.lead_lost(LogIndex(4), Mono(95));
+    fn reelected_leader_resolves_waiters_of_both_terms() {
+        let (mut gates, outcomes) = gates(&[5, 6]);
+        gates.leadership_lost(LogIndex(4), Mono(90));
+        gates.add(LogIndex(6), Term(4), Box::new(Waiter(60, outcomes.clone())));
+        gates.leadership_lost(LogIndex(4), Mono(95));
         assert_eq!(gates.next_wake(), Mono(90), "the first term's deadline is not extended");
         gates.expire(Mono(89));
         gates.applied(LogIndex(5), Term(2));
         gates.applied(LogIndex(6), Term(4));
-        let expected = [(5, Release::Committed), (6, Release::Undone), (60, Release::Committed)];
-        assert_eq!(heard.0.take(), expected);
+        let expected = [
+            (5, EntryOutcome::Committed),
+            (6, EntryOutcome::Overwritten),
+            (60, EntryOutcome::Committed),
+        ];
+        assert_eq!(outcomes.0.take(), expected);
     }
 
     #[test]
-    fn behind_a_snapshot_or_after_a_while_nobody_can_tell() {
-        let (mut gates, heard) = gates(&[5, 6, 7]);
-        gates.lead_lost(LogIndex(4), Mono(90));
-        gates.restored(LogIndex(6));
-        assert_eq!(heard.0.take(), [(5, Release::Lost), (6, Release::Lost)]);
+    fn outcome_is_unknown_after_snapshot_or_timeout() {
+        let (mut gates, outcomes) = gates(&[5, 6, 7]);
+        gates.leadership_lost(LogIndex(4), Mono(90));
+        gates.snapshot_installed(LogIndex(6));
+        assert_eq!(outcomes.0.take(), [(5, EntryOutcome::Unknown), (6, EntryOutcome::Unknown)]);
         gates.expire(Mono(90));
-        assert_eq!(heard.0.take(), [(7, Release::Lost)]);
+        assert_eq!(outcomes.0.take(), [(7, EntryOutcome::Unknown)]);
     }
 }

@@ -41,23 +41,23 @@ pub struct Lease {
     /// The term in which the lease was acquired.
     term: Term,
     /// The latest term in which the lease was revoked for a leadership transfer.
-    given_up: Option<Term>,
+    revoked_term: Option<Term>,
 }
 
 /// The lease duration as a fraction (numerator, denominator) of the election timeout.
-const SAFE_PART: (u32, u32) = (8, 10);
+const LEASE_FRACTION: (u32, u32) = (8, 10);
 
 impl Lease {
     /// Extends the lease after a quorum acknowledged the read-index round sent at `sent_at` in
     /// `term`. Does nothing if the lease was revoked in that term.
-    pub fn renew(&mut self, term: Term, asked: Mono, election_timeout: Duration) {
-        if self.given_up == Some(term) || basalt_runtime::buggify!("lease: skip a renewal") {
+    pub fn renew(&mut self, term: Term, sent_at: Mono, election_timeout: Duration) {
+        if self.revoked_term == Some(term) || basalt_runtime::buggify!("lease: skip a renewal") {
             return;
         }
         let until = if basalt_runtime::canary!(LeaseTooLong) {
-            asked + election_timeout * 2
+            sent_at + election_timeout * 2
         } else {
-            asked + election_timeout * SAFE_PART.0 / SAFE_PART.1
+            sent_at + election_timeout * LEASE_FRACTION.0 / LEASE_FRACTION.1
         };
         if self.term != term {
             self.term = term;
@@ -73,14 +73,14 @@ impl Lease {
     }
 
     /// Revokes the lease for the rest of `term`. Must precede a leadership transfer.
-    pub fn give_up(&mut self, term: Term) {
-        self.given_up = Some(term);
+    pub fn revoke(&mut self, term: Term) {
+        self.revoked_term = Some(term);
         self.until = Mono::default();
     }
 
     /// Returns whether the lease was revoked in `term` for a leadership transfer.
-    pub fn is_given_up(&self, term: Term) -> bool {
-        self.given_up == Some(term)
+    pub fn is_revoked(&self, term: Term) -> bool {
+        self.revoked_term == Some(term)
     }
 
     /// Returns the expiration time of the lease.
@@ -96,18 +96,18 @@ impl Lease {
 pub struct LeaseGaps {
     thirds_of_ticks: u64,
     /// Elapsed ticks that are not yet reflected in the level.
-    unsettled: u64,
+    pending_ticks: u64,
 }
 
 impl LeaseGaps {
-    pub fn count(&mut self, ticks: u64) {
-        self.unsettled += ticks;
+    pub fn add_ticks(&mut self, ticks: u64) {
+        self.pending_ticks += ticks;
     }
 
     /// Accounts for the ticks counted since the last call, given that the lease expired
     /// `lapsed_ticks` ago (0 if it is valid). Returns the level of the bucket in ticks.
-    pub fn settle(&mut self, lapsed_ticks: u64) -> u64 {
-        let ticks = std::mem::take(&mut self.unsettled);
+    pub fn update(&mut self, lapsed_ticks: u64) -> u64 {
+        let ticks = std::mem::take(&mut self.pending_ticks);
         let without = ticks.min(lapsed_ticks);
         self.thirds_of_ticks = self.thirds_of_ticks.saturating_sub(ticks - without) + 3 * without;
         self.thirds_of_ticks / 3
@@ -121,7 +121,7 @@ mod tests {
     const TIMEOUT: Duration = Duration::from_millis(100);
 
     #[test]
-    fn it_ends_before_the_election_timeout_after_the_round_began() {
+    fn lease_expires_before_the_election_timeout() {
         let mut lease = Lease::default();
         lease.renew(Term(3), Mono(1_000_000_000), TIMEOUT);
         assert!(lease.is_valid(Term(3), Mono(1_079_999_999)));
@@ -130,14 +130,14 @@ mod tests {
     }
 
     #[test]
-    fn gaps_add_up_where_the_lease_is_missing_for_more_than_a_quarter_of_the_time() {
+    fn gaps_accumulate_above_a_quarter_of_the_time() {
         let level_after = |ticks_without: u64, ticks_with: u64| {
             let mut gaps = LeaseGaps::default();
             for _ in 0..100 {
-                gaps.count(ticks_with + ticks_without);
-                gaps.settle(ticks_without);
+                gaps.add_ticks(ticks_with + ticks_without);
+                gaps.update(ticks_without);
             }
-            gaps.settle(0)
+            gaps.update(0)
         };
         assert_eq!(level_after(1, 0), 100);
         assert_eq!(level_after(3, 6), 102);
@@ -145,12 +145,12 @@ mod tests {
     }
 
     #[test]
-    fn an_old_answer_does_not_shorten_it_and_a_transfer_ends_it_for_the_term() {
+    fn stale_response_keeps_lease_and_transfer_revokes_it() {
         let mut lease = Lease::default();
         lease.renew(Term(3), Mono(1_000_000_000), TIMEOUT);
         lease.renew(Term(3), Mono(900_000_000), TIMEOUT);
         assert!(lease.is_valid(Term(3), Mono(1_079_999_999)));
-        lease.give_up(Term(3));
+        lease.revoke(Term(3));
         lease.renew(Term(3), Mono(1_010_000_000), TIMEOUT);
         assert!(!lease.is_valid(Term(3), Mono(1_010_000_001)));
         lease.renew(Term(4), Mono(1_020_000_000), TIMEOUT);

@@ -28,7 +28,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::raft::{
-    Change, Entry, Membership, Message, Node, NodeConfig, Progress, ProposeError, Ready,
+    Entry, MemberChange, Membership, Message, Node, NodeConfig, Progress, ProposeError, Ready,
     RecoveredLog, Role, SnapshotMeta,
 };
 use lease::{Lease, LeaseGaps};
@@ -36,7 +36,7 @@ use lease::{Lease, LeaseGaps};
 /// The timing parameters of a Raft group. Timeouts are multiples of `tick`.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct GroupTimes {
+pub struct GroupTiming {
     pub tick: Duration,
     /// The minimum election timeout in ticks. The randomized timeout is less than twice this value.
     pub election_ticks: usize,
@@ -44,13 +44,13 @@ pub struct GroupTimes {
     pub heartbeat_ticks: usize,
 }
 
-impl Default for GroupTimes {
-    fn default() -> GroupTimes {
-        GroupTimes { tick: Duration::from_millis(10), election_ticks: 15, heartbeat_ticks: 3 }
+impl Default for GroupTiming {
+    fn default() -> GroupTiming {
+        GroupTiming { tick: Duration::from_millis(10), election_ticks: 15, heartbeat_ticks: 3 }
     }
 }
 
-impl GroupTimes {
+impl GroupTiming {
     pub fn election_timeout(&self) -> Duration {
         self.tick * u32::try_from(self.election_ticks).unwrap_or(u32::MAX)
     }
@@ -62,7 +62,7 @@ impl GroupTimes {
 
 /// The responses of one `Ready`, which must not be sent until that `Ready` is durable.
 #[derive(Debug)]
-struct Held {
+struct HeldMessages {
     /// The sequence number of the `Ready`.
     number: u64,
     /// The WAL position that must be synced for the `Ready` to be durable.
@@ -74,36 +74,36 @@ struct Held {
 #[derive(Debug)]
 pub struct Group {
     node: Node,
-    times: GroupTimes,
+    times: GroupTiming,
     lease: Lease,
     /// The time up to which ticks have been delivered to the Raft node.
-    ticked: Mono,
+    ticked_until: Mono,
     /// The time at which the leader starts its next read-index round.
     next_read_index: Mono,
     /// Vote requests are ignored before this time, because a lease granted before the restart may
     /// still be valid.
     no_votes_before: Mono,
     /// Responses waiting for durability, ordered by `Ready` number and by WAL ticket.
-    held: VecDeque<Held>,
+    held: VecDeque<HeldMessages>,
     /// The latest event time passed to this group.
     now: Mono,
     /// Whether an immediate campaign is deferred until log replay has nearly finished. Applies to
     /// the sole voter of a restarted group.
-    campaigns_when_replayed: bool,
+    campaign_after_replay: bool,
     /// The time at which the leader last received a message from each other member.
-    heard: BTreeMap<InstanceId, Mono>,
+    last_contact: BTreeMap<InstanceId, Mono>,
     /// The term in which this member is the leader, and the time it became the leader.
-    led_since: Option<(Term, Mono)>,
+    leader_since: Option<(Term, Mono)>,
     /// The target and deadline of a leadership transfer that is waiting for the log to commit.
     lead_transferee: Option<(InstanceId, Mono)>,
     lease_gaps: LeaseGaps,
     /// The leader's last observed appliable index, and the ticks for which that index has not
     /// advanced although later entries exist.
-    waits_behind: (LogIndex, u64),
+    apply_stall: (LogIndex, u64),
 }
 
 /// The maximum size of an append message in bytes. A single entry may exceed it.
-const APPEND_BYTES: u64 = 64 << 10;
+const APPEND_BYTES_MAX: u64 = 64 << 10;
 /// The maximum number of unacknowledged append messages per follower. A lagging follower is sent
 /// all of them in one turn, so their total size must stay well below a link's send queue limit.
 const INFLIGHT_APPENDS_MAX: usize = 256;
@@ -126,7 +126,7 @@ impl Group {
     pub fn new(
         group: GroupId,
         id: InstanceId,
-        times: GroupTimes,
+        times: GroupTiming,
         seed: u64,
         now: Mono,
         restarted: bool,
@@ -143,28 +143,28 @@ impl Group {
             // while no such round can run.
             heartbeat_ticks: times.election_ticks - 1,
             seed,
-            max_append_bytes: if tiny { 1 } else { APPEND_BYTES },
+            max_append_bytes: if tiny { 1 } else { APPEND_BYTES_MAX },
             max_inflight: if one { 1 } else { INFLIGHT_APPENDS_MAX },
             // Followers in the ring need catalog changes promptly. In a replica set, reads go to
             // the leader, so the commit index can piggyback on the next message.
-            tells_commits: group == GroupId::RING,
+            broadcast_commits: group == GroupId::RING,
         };
         let no_votes_before = if restarted { now + times.election_timeout() } else { now };
         Group {
             node: Node::new(config, log),
-            campaigns_when_replayed: false,
+            campaign_after_replay: false,
             times,
             lease: Lease::default(),
-            ticked: now,
+            ticked_until: now,
             next_read_index: now,
             no_votes_before,
             held: VecDeque::new(),
             now,
-            heard: BTreeMap::new(),
-            led_since: None,
+            last_contact: BTreeMap::new(),
+            leader_since: None,
             lead_transferee: None,
             lease_gaps: LeaseGaps::default(),
-            waits_behind: (LogIndex(0), 0),
+            apply_stall: (LogIndex(0), 0),
         }
     }
 
@@ -191,9 +191,9 @@ impl Group {
     /// Returns the current leader, if known. A leader is forgotten after a long silence, because a
     /// learner is not notified of elections and would otherwise report a stale leader forever.
     pub fn leader(&self) -> Option<InstanceId> {
-        let long = SILENT_TIMEOUTS * self.times.election_ticks;
-        let hears = self.is_leader() || self.node.silent_ticks() < long;
-        self.node.leader().filter(|_| hears)
+        let silence_ticks = SILENT_TIMEOUTS * self.times.election_ticks;
+        let is_active = self.is_leader() || self.node.silent_ticks() < silence_ticks;
+        self.node.leader().filter(|_| is_active)
     }
 
     pub fn committed(&self) -> LogIndex {
@@ -212,13 +212,14 @@ impl Group {
     /// new leader considers all members active during its first election timeout.
     pub fn progress(&self) -> Vec<Progress> {
         let timeout = self.times.election_timeout();
-        let leads_newly = self
-            .led_since
+        let is_new_leader = self
+            .leader_since
             .is_none_or(|(term, since)| term != self.term() || self.now.since(since) <= timeout);
-        let hears = |id| self.heard.get(&id).is_some_and(|at| self.now.since(*at) <= timeout);
+        let is_active =
+            |id| self.last_contact.get(&id).is_some_and(|at| self.now.since(*at) <= timeout);
         let mut all = self.node.progress();
         for member in &mut all {
-            member.recent_active = leads_newly || hears(member.id);
+            member.recent_active = is_new_leader || is_active(member.id);
         }
         all
     }
@@ -226,11 +227,11 @@ impl Group {
     /// Returns the best target for a leadership transfer: the active voter with the longest
     /// matching log.
     pub fn successor(&self) -> Option<InstanceId> {
-        self.successor_of(|_| true)
+        self.successor_among(|_| true)
     }
 
     /// Returns the best target for a leadership transfer among the members that satisfy `wanted`.
-    pub fn successor_of(&self, wanted: impl Fn(InstanceId) -> bool) -> Option<InstanceId> {
+    pub fn successor_among(&self, wanted: impl Fn(InstanceId) -> bool) -> Option<InstanceId> {
         self.transfer_candidates()
             .filter(|p| wanted(p.id))
             .max_by_key(|p| (p.matched, std::cmp::Reverse(p.id)))
@@ -285,27 +286,26 @@ impl Group {
     /// entries, because its disk is stalled or the quorum needs a lagging member. A new proposal
     /// would be blocked too.
     pub fn is_stalled(&self) -> bool {
-        self.is_leader()
-            && self.waits_behind.1 > STALLED_TIMEOUTS * self.times.election_ticks as u64
+        self.is_leader() && self.apply_stall.1 > STALLED_TIMEOUTS * self.times.election_ticks as u64
     }
 
     /// Processes a Raft message from another member.
-    pub fn message(&mut self, now: Mono, message: Message) {
-        if message.asks_for_vote() && now < self.no_votes_before {
+    pub fn step(&mut self, now: Mono, message: Message) {
+        if message.is_vote_request() && now < self.no_votes_before {
             tracing::debug!(group = %self.id(), "ignoring vote request: restarted less than an election timeout ago");
             return;
         }
         self.now = self.now.max(now);
         if self.is_leader() && self.membership().contains(message.from()) {
-            self.heard.insert(message.from(), now);
+            self.last_contact.insert(message.from(), now);
         }
-        self.count_before_message(now);
+        self.tick_before_message(now);
         let silent = self.node.silent_ticks();
         self.node.step(message);
         if self.node.silent_ticks() < silent {
             // Restart the tick phase, because responding to the leader promises not to vote for a
             // full election timeout from now.
-            self.ticked = now;
+            self.ticked_until = now;
         }
     }
 
@@ -313,31 +313,31 @@ impl Group {
     ///
     /// If these ticks were delivered after the message, they would count against the election timer
     /// that the message resets, and break the promise on which the leader lease depends.
-    fn count_before_message(&mut self, now: Mono) {
+    fn tick_before_message(&mut self, now: Mono) {
         let due = self.ticks_due(now);
-        let (count, passed) = match self.ticks_awaited() {
-            Some(awaited) if due > awaited + LATE_TICKS => (1.min(awaited - 1), due),
-            Some(awaited) => (due.min(awaited - 1), due.min(awaited - 1)),
+        let (count, passed) = match self.ticks_until_timer() {
+            Some(until_timer) if due > until_timer + LATE_TICKS => (1.min(until_timer - 1), due),
+            Some(until_timer) => (due.min(until_timer - 1), due.min(until_timer - 1)),
             None => (due.min(self.times.election_ticks as u64), due),
         };
-        self.count(count, passed);
+        self.deliver_ticks(count, passed);
     }
 
     fn ticks_due(&self, now: Mono) -> u64 {
-        now.since(self.ticked).as_nanos() as u64 / self.times.tick.as_nanos() as u64
+        now.since(self.ticked_until).as_nanos() as u64 / self.times.tick.as_nanos() as u64
     }
 
     /// Returns the ticks until the next Raft timer fires (at least 1), or `None` if none is
     /// running.
-    fn ticks_awaited(&self) -> Option<u64> {
+    fn ticks_until_timer(&self) -> Option<u64> {
         self.node.ticks_to_event().map(|ticks| ticks as u64)
     }
 
     /// Delivers `count` ticks to the Raft node and advances the tick clock by `passed` ticks.
-    fn count(&mut self, count: u64, passed: u64) {
-        self.ticked = Mono(self.ticked.0 + passed * self.times.tick.as_nanos() as u64);
-        self.lease_gaps.count(count);
-        self.waits_behind.1 += count;
+    fn deliver_ticks(&mut self, count: u64, passed: u64) {
+        self.ticked_until = Mono(self.ticked_until.0 + passed * self.times.tick.as_nanos() as u64);
+        self.lease_gaps.add_ticks(count);
+        self.apply_stall.1 += count;
         for _ in 0..count {
             self.node.tick();
         }
@@ -350,18 +350,18 @@ impl Group {
     /// presumed dead. Delivering too few ticks is always safe.
     pub fn advance(&mut self, now: Mono) {
         let due = self.ticks_due(now);
-        let count = match self.ticks_awaited() {
-            Some(awaited) if due > awaited + LATE_TICKS => 1,
-            Some(awaited) => due.min(awaited),
+        let count = match self.ticks_until_timer() {
+            Some(until_timer) if due > until_timer + LATE_TICKS => 1,
+            Some(until_timer) => due.min(until_timer),
             // A learner never campaigns, but it may receive a vote request before it learns of its
             // promotion, so it must track how long the leader has been silent.
             None => due.min(self.times.election_ticks as u64),
         };
-        self.count(count, due);
+        self.deliver_ticks(count, due);
         self.now = self.now.max(now);
-        self.follow_leadership();
+        self.track_leadership();
         if self.is_leader()
-            && self.lease.is_given_up(self.node.term())
+            && self.lease.is_revoked(self.node.term())
             && !self.node.is_transferring()
         {
             // The transfer failed and the lease stays revoked for this term. Step down, because
@@ -369,29 +369,29 @@ impl Group {
             tracing::info!(group = %self.id(), "leadership transfer failed, stepping down");
             self.node.step_down();
         }
-        self.give_up_without_lease(now);
-        self.make_way_with_a_hung_disk();
+        self.step_down_without_lease(now);
+        self.transfer_if_disk_stalled();
         self.lead_transferee = self.lead_transferee.filter(|(_, until)| now < *until);
         if self.is_leader() && now >= self.next_read_index {
             // Align to multiples of the period, so that all groups on an instance send their rounds
             // together.
             let period = self.times.heartbeat().as_nanos() as u64;
             self.next_read_index = Mono((now.0 / period + 1) * period);
-            self.node.confirm(now.0.to_le_bytes().to_vec());
+            self.node.read_index(now.0.to_le_bytes().to_vec());
         }
     }
 
     /// Steps down if responses are persistently too slow or too rare to maintain a lease. Followers
     /// still receive heartbeats from such a leader, so the group would otherwise stay unavailable.
     /// A member with faster links may win the next election.
-    fn give_up_without_lease(&mut self, now: Mono) {
+    fn step_down_without_lease(&mut self, now: Mono) {
         // No read-index round can run until the first entry of the term commits, which may take as
         // long as a snapshot transfer.
-        let can_ask = self.is_leader() && self.node.committed_in_term();
-        if !can_ask {
+        let can_renew = self.is_leader() && self.node.committed_in_term();
+        if !can_renew {
             self.lease_gaps = LeaseGaps::default();
         }
-        if self.settle_lease_gaps(now) > LEASELESS_TIMEOUTS * self.times.election_ticks as u64 {
+        if self.update_lease_gaps(now) > LEASELESS_TIMEOUTS * self.times.election_ticks as u64 {
             basalt_runtime::sometimes!("group: leader without a lease steps down");
             tracing::warn!(group = %self.id(), "responses are too slow or too rare to maintain the lease, stepping down");
             self.lease_gaps = LeaseGaps::default();
@@ -401,27 +401,27 @@ impl Group {
 
     /// Updates the [`LeaseGaps`] and returns their level in ticks. Must run before each renewal,
     /// because the lease may have lapsed between two wake-ups.
-    fn settle_lease_gaps(&mut self, now: Mono) -> u64 {
+    fn update_lease_gaps(&mut self, now: Mono) -> u64 {
         let lapsed =
             if self.has_lease(now) { Duration::ZERO } else { now.since(self.lease.until()) };
-        self.lease_gaps.settle((lapsed.as_nanos() / self.times.tick.as_nanos()) as u64)
+        self.lease_gaps.update((lapsed.as_nanos() / self.times.tick.as_nanos()) as u64)
     }
 
     /// Transfers leadership if the followers commit entries that the leader's own disk fails to
     /// persist. Such a leader cannot apply them, so no schema or membership change would ever
     /// finish. Callers that wait for an entry to be applied on this member still have to wait for
     /// its disk.
-    fn make_way_with_a_hung_disk(&mut self) {
+    fn transfer_if_disk_stalled(&mut self) {
         let appliable = self.node.appliable();
         let waits = self.is_leader() && appliable < self.last_index();
-        if !waits || appliable != self.waits_behind.0 {
-            self.waits_behind = (appliable, 0);
+        if !waits || appliable != self.apply_stall.0 {
+            self.apply_stall = (appliable, 0);
         }
         let may_try = self.lead_transferee.is_none() && !self.node.is_transferring();
         if may_try
             && self.is_stalled()
             && appliable < self.committed()
-            && self.others_decide()
+            && self.has_quorum_without_self()
             && let Some(successor) = self.successor()
         {
             basalt_runtime::sometimes!("group: leader with a stalled disk transfers leadership");
@@ -432,7 +432,7 @@ impl Group {
 
     /// Returns whether the active voters form a quorum without this member. In a joint
     /// configuration, they must be a majority of both the old and the new voters.
-    fn others_decide(&self) -> bool {
+    fn has_quorum_without_self(&self) -> bool {
         let Membership { voters, voters_outgoing, .. } = self.membership();
         let heard: Vec<InstanceId> = self
             .progress()
@@ -440,30 +440,30 @@ impl Group {
             .filter(|p| p.recent_active && p.id != self.node.id())
             .map(|p| p.id)
             .collect();
-        let decide = |voters: &[InstanceId]| {
+        let is_majority = |voters: &[InstanceId]| {
             2 * voters.iter().filter(|voter| heard.contains(voter)).count() > voters.len()
         };
-        decide(voters) && (voters_outgoing.is_empty() || decide(voters_outgoing))
+        is_majority(voters) && (voters_outgoing.is_empty() || is_majority(voters_outgoing))
     }
 
     /// Returns whether this member gained or lost leadership, or became the leader of a different
     /// term, since the last [`Group::advance`].
     pub fn has_new_role(&self) -> bool {
-        self.led_since.map(|(term, _)| term) != self.is_leader().then(|| self.term())
+        self.leader_since.map(|(term, _)| term) != self.is_leader().then(|| self.term())
     }
 
-    fn follow_leadership(&mut self) {
+    fn track_leadership(&mut self) {
         let term = self.term();
         if !self.is_leader() {
-            if let Some((led, _)) = self.led_since.take() {
-                tracing::info!(group = %self.id(), %led, %term, "stepped down");
+            if let Some((previous_term, _)) = self.leader_since.take() {
+                tracing::info!(group = %self.id(), %previous_term, %term, "stepped down");
             }
             self.lead_transferee = None;
-        } else if self.led_since.is_none_or(|(led, _)| led != term) {
+        } else if self.leader_since.is_none_or(|(previous_term, _)| previous_term != term) {
             tracing::info!(group = %self.id(), %term, "became leader");
-            self.led_since = Some((term, self.now));
+            self.leader_since = Some((term, self.now));
             let membership = self.node.membership();
-            self.heard.retain(|id, _| membership.contains(*id));
+            self.last_contact.retain(|id, _| membership.contains(*id));
         }
     }
 
@@ -472,12 +472,16 @@ impl Group {
         let ticks = match self.node.ticks_to_event() {
             Some(ticks) => {
                 let ticks = u32::try_from(ticks).unwrap_or(u32::MAX);
-                self.ticked + self.times.tick * ticks
+                self.ticked_until + self.times.tick * ticks
             }
             None => Mono::NEVER,
         };
-        let tries = self.lead_transferee.map_or(Mono::NEVER, |(_, until)| until);
-        if self.is_leader() { ticks.min(self.next_read_index).min(tries) } else { ticks }
+        let transfer_deadline = self.lead_transferee.map_or(Mono::NEVER, |(_, until)| until);
+        if self.is_leader() {
+            ticks.min(self.next_read_index).min(transfer_deadline)
+        } else {
+            ticks
+        }
     }
 
     /// Appends an entry and returns its index. Fails unless this member is the leader and is not
@@ -487,7 +491,7 @@ impl Group {
         self.node.propose(data)
     }
 
-    pub fn propose_change(&mut self, changes: &[Change]) -> Result<LogIndex, ProposeError> {
+    pub fn propose_change(&mut self, changes: &[MemberChange]) -> Result<LogIndex, ProposeError> {
         self.check_not_transferring()?;
         self.node.propose_change(changes)
     }
@@ -512,8 +516,8 @@ impl Group {
 
     /// Starts an election as soon as log replay has nearly finished. Intended for a sole voter.
     pub fn campaign(&mut self) {
-        self.campaigns_when_replayed = self.node.is_replaying();
-        if !self.campaigns_when_replayed {
+        self.campaign_after_replay = self.node.is_replaying();
+        if !self.campaign_after_replay {
             self.node.campaign();
         }
     }
@@ -527,12 +531,12 @@ impl Group {
     pub fn transfer_leader(&mut self, to: InstanceId) {
         if self.is_leader() && !self.node.is_transferring() {
             self.lead_transferee = Some((to, self.now + self.times.election_timeout()));
-            self.make_way();
+            self.complete_transfer();
         }
     }
 
     /// Hands leadership to the pending transfer target once the whole log is committed.
-    fn make_way(&mut self) {
+    fn complete_transfer(&mut self) {
         let Some((to, _)) = self.lead_transferee else { return };
         if self.committed() < self.last_index() {
             basalt_runtime::sometimes!("group: leadership transfer waits for the log to commit");
@@ -542,7 +546,7 @@ impl Group {
         if self.is_leader() {
             tracing::info!(group = %self.id(), %to, "transferring leadership");
             if !basalt_runtime::canary!(KeepLeaseOnTransfer) {
-                self.lease.give_up(self.node.term());
+                self.lease.revoke(self.node.term());
             }
             self.node.transfer_leader(to);
         }
@@ -560,14 +564,14 @@ impl Group {
         self.node.set_snapshot(meta);
     }
 
-    pub fn truncate(&mut self, index: LogIndex) {
-        self.node.truncate(index);
+    pub fn compact(&mut self, index: LogIndex) {
+        self.node.compact(index);
     }
 
     /// Discards applied entries from memory if the group has no other members. See
     /// [`Node::discard_applied`].
-    pub fn forget_applied(&mut self, applied: LogIndex) {
-        self.node.forget_applied(applied);
+    pub fn discard_applied(&mut self, applied: LogIndex) {
+        self.node.discard_applied(applied);
     }
 
     /// Returns the Raft output of this turn, if any, after renewing the lease from the completed
@@ -575,30 +579,30 @@ impl Group {
     ///
     /// The caller must persist the snapshot, entries and hard state, then call [`Group::hold`].
     pub fn take_ready(&mut self) -> Option<Ready> {
-        self.make_way();
-        if self.campaigns_when_replayed {
+        self.complete_transfer();
+        if self.campaign_after_replay {
             self.campaign();
         }
         if !self.node.has_ready() {
             return None;
         }
         let mut ready = self.node.ready();
-        if self.asks_followers() {
+        if self.read_index_reaches_followers() {
             ready.messages.retain(|message| !message.is_bare_heartbeat());
         }
-        for context in &ready.confirmed {
-            let Ok(asked) = <[u8; 8]>::try_from(context.as_ref()) else { continue };
+        for context in &ready.read_contexts {
+            let Ok(sent_at) = <[u8; 8]>::try_from(context.as_ref()) else { continue };
             let timeout = self.times.election_timeout();
-            let asked = Mono(u64::from_le_bytes(asked));
-            self.settle_lease_gaps(self.now);
-            self.lease.renew(self.node.term(), asked, timeout);
+            let sent_at = Mono(u64::from_le_bytes(sent_at));
+            self.update_lease_gaps(self.now);
+            self.lease.renew(self.node.term(), sent_at, timeout);
         }
         Some(ready)
     }
 
     /// Returns whether read-index rounds reach all followers in every period, which makes Raft's
     /// own heartbeats redundant.
-    fn asks_followers(&self) -> bool {
+    fn read_index_reaches_followers(&self) -> bool {
         // With a sole voter, raft-rs completes a read-index round locally and contacts no learner.
         self.is_leader() && self.node.committed_in_term() && self.membership().voters.len() > 1
     }
@@ -613,7 +617,7 @@ impl Group {
                 last.ticket
             );
         }
-        self.held.push_back(Held { number, ticket, messages });
+        self.held.push_back(HeldMessages { number, ticket, messages });
     }
 
     /// Records that the WAL is durable up to `ticket`, and returns the responses that may now be
@@ -647,64 +651,64 @@ mod tests {
     const TICK_NS: u64 = 10_000_000;
 
     /// A test cluster, by default of three members with instant networks and disks.
-    struct Trio {
+    struct TestCluster {
         members: BTreeMap<InstanceId, Group>,
         /// A member that is partitioned from the others.
-        cut: Option<InstanceId>,
+        partitioned: Option<InstanceId>,
         /// A member whose outgoing messages are delayed, and the delay.
         slow: Option<(InstanceId, Duration)>,
-        underway: Vec<(Mono, Message)>,
+        in_flight: Vec<(Mono, Message)>,
         /// Whether the disks of all members are stalled.
-        stuck: bool,
+        all_disks_stalled: bool,
         /// A single member whose disk is stalled.
-        hung: Option<InstanceId>,
+        stalled_disk: Option<InstanceId>,
         now: Mono,
         /// The number of messages delivered.
-        arrived: usize,
+        delivered: usize,
         /// The largest number of entry bytes that a member has sent in one `Ready`.
-        sent_at_once: usize,
+        max_burst_bytes: usize,
         committed: BTreeMap<InstanceId, Vec<Bytes>>,
     }
 
-    impl Trio {
-        fn new(seed: u64) -> Trio {
-            Trio::of(&[InstanceId(1), InstanceId(2), InstanceId(3)], seed)
+    impl TestCluster {
+        fn new(seed: u64) -> TestCluster {
+            TestCluster::with_voters(&[InstanceId(1), InstanceId(2), InstanceId(3)], seed)
         }
 
         /// Creates a cluster with the given voters.
-        fn of(ids: &[InstanceId], seed: u64) -> Trio {
-            Trio::in_group(GroupId(1), ids, seed)
+        fn with_voters(ids: &[InstanceId], seed: u64) -> TestCluster {
+            TestCluster::in_group(GroupId(1), ids, seed)
         }
 
-        fn in_group(group: GroupId, ids: &[InstanceId], seed: u64) -> Trio {
+        fn in_group(group: GroupId, ids: &[InstanceId], seed: u64) -> TestCluster {
             let membership = Membership { voters: ids.to_vec(), ..Membership::default() };
             let start = SnapshotMeta { index: LogIndex(1), term: Term(1), membership };
             let hard = HardState { term: Term(1), commit: LogIndex(1), ..HardState::default() };
             let member = |id| {
                 let recovered = RecoveredLog::new(start.clone(), hard);
-                let times = GroupTimes::default();
+                let times = GroupTiming::default();
                 (id, Group::new(group, id, times, seed, Mono(0), false, recovered))
             };
-            Trio {
+            TestCluster {
                 members: ids.iter().copied().map(member).collect(),
-                cut: None,
+                partitioned: None,
                 slow: None,
-                underway: Vec::new(),
-                stuck: false,
-                hung: None,
+                in_flight: Vec::new(),
+                all_disks_stalled: false,
+                stalled_disk: None,
                 now: Mono(0),
-                arrived: 0,
-                sent_at_once: 0,
+                delivered: 0,
+                max_burst_bytes: 0,
                 committed: BTreeMap::new(),
             }
         }
 
         /// Returns a three-member cluster and its elected leader.
-        fn led(seed: u64) -> (Trio, InstanceId) {
-            let mut trio = Trio::new(seed);
-            trio.run(60);
-            let leader = trio.leaders()[0];
-            (trio, leader)
+        fn with_leader(seed: u64) -> (TestCluster, InstanceId) {
+            let mut cluster = TestCluster::new(seed);
+            cluster.run(60);
+            let leader = cluster.leaders()[0];
+            (cluster, leader)
         }
 
         /// Runs for `ticks` ticks, delivering all messages that are due. As in an instance, a
@@ -722,17 +726,17 @@ mod tests {
         }
 
         fn deliver(&mut self) -> bool {
-            let mut mail = Vec::new();
+            let mut messages = Vec::new();
             for (id, group) in &mut self.members {
                 let ready = group.take_ready();
                 if let Some(ready) = &ready {
                     let sent = ready.messages.iter().map(Message::entry_bytes).sum();
-                    self.sent_at_once = self.sent_at_once.max(sent);
-                    mail.extend(ready.messages.iter().cloned());
+                    self.max_burst_bytes = self.max_burst_bytes.max(sent);
+                    messages.extend(ready.messages.iter().cloned());
                     group.hold(ready.number, 0, ready.persisted_messages.clone());
                 }
-                if !self.stuck && self.hung != Some(*id) {
-                    mail.extend(group.durable(0));
+                if !self.all_disks_stalled && self.stalled_disk != Some(*id) {
+                    messages.extend(group.durable(0));
                 }
                 let Some(ready) = ready else { continue };
                 let normal = ready.committed.iter().filter(|e| e.kind == EntryKind::Normal);
@@ -750,17 +754,17 @@ mod tests {
                 Some((_, delay)) => self.now + delay,
                 None => self.now,
             };
-            self.underway.extend(mail.into_iter().map(|message| (arrival(&message), message)));
+            self.in_flight.extend(messages.into_iter().map(|message| (arrival(&message), message)));
             let now = self.now;
-            let mail: Vec<_> = self.underway.extract_if(.., |(at, _)| *at <= now).collect();
-            let any = !mail.is_empty();
-            for (_, message) in mail {
-                if self.cut.is_some_and(|id| id == message.to() || id == message.from()) {
+            let messages: Vec<_> = self.in_flight.extract_if(.., |(at, _)| *at <= now).collect();
+            let any = !messages.is_empty();
+            for (_, message) in messages {
+                if self.partitioned.is_some_and(|id| id == message.to() || id == message.from()) {
                     continue;
                 }
                 if let Some(group) = self.members.get_mut(&message.to()) {
-                    self.arrived += 1;
-                    group.message(self.now, message);
+                    self.delivered += 1;
+                    group.step(self.now, message);
                     group.advance(self.now);
                 }
             }
@@ -773,11 +777,11 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_whose_log_waits_for_its_disk_is_stalled_until_it_goes_on() {
+    fn leader_is_stalled_until_its_disk_recovers() {
         let leader = InstanceId(1);
-        let mut lone = Trio::of(&[leader], 7);
+        let mut lone = TestCluster::with_voters(&[leader], 7);
         lone.run(60);
-        lone.stuck = true;
+        lone.all_disks_stalled = true;
         lone.run(500);
         assert!(!lone.members[&leader].is_stalled(), "there is nothing to commit");
         lone.members.get_mut(&leader).unwrap().propose(Bytes::from_static(b"x")).unwrap();
@@ -785,82 +789,84 @@ mod tests {
         assert!(!lone.members[&leader].is_stalled(), "the stall timeout has not elapsed");
         lone.run(20);
         assert!(lone.leaders() == [leader] && lone.members[&leader].is_stalled());
-        lone.stuck = false;
+        lone.all_disks_stalled = false;
         lone.run(5);
         assert!(lone.leaders() == [leader] && !lone.members[&leader].is_stalled());
     }
 
     #[test]
-    fn a_leader_whose_disk_hangs_makes_room_for_one_that_applies_what_is_committed() {
-        let (mut trio, old) = Trio::led(7);
-        trio.hung = Some(old);
-        trio.run(500);
-        assert_eq!(trio.leaders(), [old], "there is nothing to write");
-        trio.members.get_mut(&old).unwrap().propose(Bytes::from_static(b"x")).unwrap();
-        trio.run(230);
-        assert_eq!(trio.leaders(), [old], "the stall timeout has not elapsed");
-        assert!(trio.members[&old].committed() > trio.members[&old].node.appliable());
-        trio.run(100);
-        let leaders = trio.leaders();
+    fn leader_with_stalled_disk_transfers_leadership() {
+        let (mut cluster, old) = TestCluster::with_leader(7);
+        cluster.stalled_disk = Some(old);
+        cluster.run(500);
+        assert_eq!(cluster.leaders(), [old], "there is nothing to write");
+        cluster.members.get_mut(&old).unwrap().propose(Bytes::from_static(b"x")).unwrap();
+        cluster.run(230);
+        assert_eq!(cluster.leaders(), [old], "the stall timeout has not elapsed");
+        assert!(cluster.members[&old].committed() > cluster.members[&old].node.appliable());
+        cluster.run(100);
+        let leaders = cluster.leaders();
         assert!(leaders.len() == 1 && leaders[0] != old, "{leaders:?}");
-        let now = trio.now;
-        let leader = trio.members.get_mut(&leaders[0]).unwrap();
+        let now = cluster.now;
+        let leader = cluster.members.get_mut(&leaders[0]).unwrap();
         assert!(leader.may_serve(now));
         leader.propose(Bytes::from_static(b"y")).unwrap();
-        trio.hung = None;
-        trio.run(20);
-        assert_eq!(trio.committed[&old], [&b"x"[..], b"y"]);
+        cluster.stalled_disk = None;
+        cluster.run(20);
+        assert_eq!(cluster.committed[&old], [&b"x"[..], b"y"]);
     }
 
     #[test]
-    fn a_leader_whose_disk_hangs_goes_on_serving_where_the_others_are_no_majority() {
-        let (mut trio, old) = Trio::led(7);
-        trio.hung = Some(old);
-        trio.members.get_mut(&old).unwrap().propose(Bytes::from_static(b"x")).unwrap();
-        trio.run(5);
-        let other = trio.members.keys().copied().find(|id| *id != old).unwrap();
-        trio.cut = Some(other);
-        trio.members.get_mut(&old).unwrap().propose(Bytes::from_static(b"y")).unwrap();
+    fn leader_with_stalled_disk_stays_if_others_lack_quorum() {
+        let (mut cluster, old) = TestCluster::with_leader(7);
+        cluster.stalled_disk = Some(old);
+        cluster.members.get_mut(&old).unwrap().propose(Bytes::from_static(b"x")).unwrap();
+        cluster.run(5);
+        let other = cluster.members.keys().copied().find(|id| *id != old).unwrap();
+        cluster.partitioned = Some(other);
+        cluster.members.get_mut(&old).unwrap().propose(Bytes::from_static(b"y")).unwrap();
         for _ in 0..400 {
-            trio.run(1);
-            assert!(trio.leaders().contains(&old) && trio.members[&old].may_serve(trio.now));
+            cluster.run(1);
+            assert!(
+                cluster.leaders().contains(&old) && cluster.members[&old].may_serve(cluster.now)
+            );
         }
-        assert!(trio.members[&old].is_stalled());
+        assert!(cluster.members[&old].is_stalled());
     }
 
     #[test]
-    fn a_follower_that_is_far_behind_gets_its_log_little_by_little() {
-        let (mut trio, old) = Trio::led(7);
-        let away = InstanceId(old.0 % 3 + 1);
-        trio.cut = Some(away);
+    fn lagging_follower_catches_up_in_bounded_bursts() {
+        let (mut cluster, old) = TestCluster::with_leader(7);
+        let isolated = InstanceId(old.0 % 3 + 1);
+        cluster.partitioned = Some(isolated);
         for _ in 0..64 {
-            let leader = trio.members.get_mut(&old).unwrap();
+            let leader = cluster.members.get_mut(&old).unwrap();
             for _ in 0..100 {
                 leader.propose(Bytes::from_static(&[7; 16_384])).unwrap();
             }
-            trio.run(1);
+            cluster.run(1);
         }
-        trio.cut = None;
-        trio.sent_at_once = 0;
-        let last = trio.members[&old].last_index();
-        trio.run(100);
-        assert_eq!(trio.members[&away].last_index(), last);
-        assert!(trio.sent_at_once <= 16 << 20, "{} bytes at once", trio.sent_at_once);
+        cluster.partitioned = None;
+        cluster.max_burst_bytes = 0;
+        let last = cluster.members[&old].last_index();
+        cluster.run(100);
+        assert_eq!(cluster.members[&isolated].last_index(), last);
+        assert!(cluster.max_burst_bytes <= 16 << 20, "{} bytes at once", cluster.max_burst_bytes);
     }
 
     #[test]
-    fn a_member_that_is_still_to_apply_much_gives_others_its_vote() {
-        let (mut trio, old) = Trio::led(7);
+    fn replaying_member_grants_votes() {
+        let (mut cluster, old) = TestCluster::with_leader(7);
         for _ in 0..100 {
-            let leader = trio.members.get_mut(&old).unwrap();
+            let leader = cluster.members.get_mut(&old).unwrap();
             for _ in 0..100 {
                 leader.propose(Bytes::from_static(&[7; 16_384])).unwrap();
             }
-            trio.run(1);
+            cluster.run(1);
         }
-        trio.run(10);
-        let again = InstanceId(old.0 % 3 + 1);
-        let known = &trio.members[&again];
+        cluster.run(10);
+        let restarted_id = InstanceId(old.0 % 3 + 1);
+        let known = &cluster.members[&restarted_id];
         let hard =
             HardState { term: known.term(), commit: known.committed(), ..Default::default() };
         let start = known.node.snapshot().clone();
@@ -868,126 +874,139 @@ mod tests {
         for index in start.index.0 + 1..=known.last_index().0 {
             log.push(&known.node.entry(LogIndex(index)).unwrap());
         }
-        let (times, now) = (GroupTimes::default(), trio.now);
-        let member = Group::new(GroupId(1), again, times, 7, now, true, log);
-        trio.members.insert(again, member);
-        trio.run(20);
-        assert_eq!(trio.members[&again].leader(), Some(old));
-        trio.cut = Some(old);
-        trio.run(60);
-        assert!(trio.members[&again].node.is_replaying(), "replay outlasts the election");
-        let leaders = trio.leaders();
-        assert!(leaders.iter().any(|id| *id != old && *id != again), "{leaders:?}");
+        let (times, now) = (GroupTiming::default(), cluster.now);
+        let member = Group::new(GroupId(1), restarted_id, times, 7, now, true, log);
+        cluster.members.insert(restarted_id, member);
+        cluster.run(20);
+        assert_eq!(cluster.members[&restarted_id].leader(), Some(old));
+        cluster.partitioned = Some(old);
+        cluster.run(60);
+        assert!(cluster.members[&restarted_id].node.is_replaying(), "replay outlasts the election");
+        let leaders = cluster.leaders();
+        assert!(leaders.iter().any(|id| *id != old && *id != restarted_id), "{leaders:?}");
     }
 
     #[test]
     fn one_leader_commits_and_serves() {
-        let mut trio = Trio::new(7);
-        trio.run(60);
-        let leaders = trio.leaders();
+        let mut cluster = TestCluster::new(7);
+        cluster.run(60);
+        let leaders = cluster.leaders();
         assert_eq!(leaders.len(), 1);
-        let now = trio.now;
-        let leader = trio.members.get_mut(&leaders[0]).unwrap();
+        let now = cluster.now;
+        let leader = cluster.members.get_mut(&leaders[0]).unwrap();
         assert!(leader.may_serve(now));
         leader.propose(Bytes::from_static(b"x")).unwrap();
-        trio.run(5);
+        cluster.run(5);
         for id in [1, 2, 3] {
-            assert_eq!(trio.committed[&InstanceId(id)], [Bytes::from_static(b"x")]);
+            assert_eq!(cluster.committed[&InstanceId(id)], [Bytes::from_static(b"x")]);
         }
     }
 
     #[test]
-    fn followers_hear_of_a_commit_with_the_next_read_index_and_in_the_ring_at_once() {
+    fn commit_index_is_piggybacked_except_in_the_ring() {
         let ids = [1, 2, 3].map(InstanceId);
         for (group, messages, at_once) in [(GroupId(1), 4, 1), (GroupId::RING, 8, 3)] {
-            let mut trio = Trio::in_group(group, &ids, 7);
-            trio.run(60);
-            let leader = trio.leaders()[0];
-            let before = trio.arrived;
-            trio.members.get_mut(&leader).unwrap().propose(Bytes::from_static(b"x")).unwrap();
-            while trio.deliver() {}
-            let knows = |trio: &Trio| trio.committed.values().filter(|all| all.len() == 1).count();
-            assert_eq!((trio.arrived - before, knows(&trio)), (messages, at_once), "{group}");
-            trio.run(3);
-            assert_eq!(knows(&trio), 3);
+            let mut cluster = TestCluster::in_group(group, &ids, 7);
+            cluster.run(60);
+            let leader = cluster.leaders()[0];
+            let before = cluster.delivered;
+            cluster.members.get_mut(&leader).unwrap().propose(Bytes::from_static(b"x")).unwrap();
+            while cluster.deliver() {}
+            let knows = |cluster: &TestCluster| {
+                cluster.committed.values().filter(|all| all.len() == 1).count()
+            };
+            assert_eq!(
+                (cluster.delivered - before, knows(&cluster)),
+                (messages, at_once),
+                "{group}"
+            );
+            cluster.run(3);
+            assert_eq!(knows(&cluster), 3);
         }
     }
 
     #[test]
-    fn an_idle_leader_sends_its_read_index_rounds_and_no_heartbeat_besides() {
-        let (mut trio, leader) = Trio::led(7);
-        let before = trio.arrived;
-        trio.run(300);
-        let (rounds, followers, with_its_answer) = (100, 2, 2);
-        assert_eq!(trio.arrived - before, rounds * followers * with_its_answer);
-        assert!(trio.members[&leader].may_serve(trio.now));
+    fn idle_leader_sends_only_read_index_rounds() {
+        let (mut cluster, leader) = TestCluster::with_leader(7);
+        let before = cluster.delivered;
+        cluster.run(300);
+        let (rounds, followers, messages_per_round_trip) = (100, 2, 2);
+        assert_eq!(cluster.delivered - before, rounds * followers * messages_per_round_trip);
+        assert!(cluster.members[&leader].may_serve(cluster.now));
     }
 
     #[test]
     fn leases_of_an_old_and_a_new_leader_never_overlap() {
         for seed in 0..50 {
-            let (mut trio, old) = Trio::led(seed);
-            trio.cut = Some(old);
+            let (mut cluster, old) = TestCluster::with_leader(seed);
+            cluster.partitioned = Some(old);
             for _ in 0..100 {
-                trio.run(1);
+                cluster.run(1);
                 let serving: Vec<_> =
-                    trio.members.values().filter(|g| g.may_serve(trio.now)).collect();
+                    cluster.members.values().filter(|g| g.may_serve(cluster.now)).collect();
                 assert!(serving.len() <= 1, "seed {seed}: {serving:?}");
             }
-            let serving = trio.members.values().filter(|g| g.may_serve(trio.now)).count();
+            let serving = cluster.members.values().filter(|g| g.may_serve(cluster.now)).count();
             assert_eq!(serving, 1, "seed {seed}: the majority elected no leader within a second");
-            assert!(!trio.members[&old].may_serve(trio.now));
+            assert!(!cluster.members[&old].may_serve(cluster.now));
         }
     }
 
     #[test]
-    fn the_silence_before_a_word_of_the_leader_does_not_count_after_it() {
+    fn leader_message_restarts_the_full_election_timeout() {
         for seed in 0..20 {
-            let (mut trio, leader) = Trio::led(seed);
-            let heard = trio.now + Duration::from_millis(70);
-            let leader = trio.members.get_mut(&leader).unwrap();
+            let (mut cluster, leader) = TestCluster::with_leader(seed);
+            let heard = cluster.now + Duration::from_millis(70);
+            let leader = cluster.members.get_mut(&leader).unwrap();
             leader.advance(heard);
-            let word = leader.take_ready().unwrap().messages.remove(0);
-            let follower = trio.members.get_mut(&word.to()).unwrap();
-            follower.message(heard, word);
+            let heartbeat = leader.take_ready().unwrap().messages.remove(0);
+            let follower = cluster.members.get_mut(&heartbeat.to()).unwrap();
+            follower.step(heard, heartbeat);
             follower.advance(heard);
-            let promised = heard + GroupTimes::default().election_timeout();
+            let promised = heard + GroupTiming::default().election_timeout();
             assert!(follower.next_wake() >= promised, "seed {seed}: campaigns too early");
         }
     }
 
     #[test]
     fn elections_are_a_function_of_the_seed() {
-        let story = |seed| {
-            let mut trio = Trio::new(seed);
+        let leader_history = |seed| {
+            let mut cluster = TestCluster::new(seed);
             let mut leaders = Vec::new();
             for _ in 0..80 {
-                trio.run(1);
-                leaders.push(trio.leaders());
+                cluster.run(1);
+                leaders.push(cluster.leaders());
             }
             leaders
         };
-        assert_eq!(story(3), story(3));
-        assert!((4..40).any(|seed| story(seed) != story(3)), "the seed has no effect");
+        assert_eq!(leader_history(3), leader_history(3));
+        assert!(
+            (4..40).any(|seed| leader_history(seed) != leader_history(3)),
+            "the seed has no effect"
+        );
     }
 
     #[test]
-    fn a_leader_hears_its_live_followers_at_every_moment_and_a_silent_one_at_none() {
-        let (mut trio, leader) = Trio::led(7);
-        let away = *trio.members.keys().find(|id| **id != leader).unwrap();
-        trio.cut = Some(away);
-        let heard = |trio: &Trio| -> Vec<InstanceId> {
-            let all = trio.members[&leader].progress().into_iter();
+    fn only_live_followers_are_reported_active() {
+        let (mut cluster, leader) = TestCluster::with_leader(7);
+        let isolated = *cluster.members.keys().find(|id| **id != leader).unwrap();
+        cluster.partitioned = Some(isolated);
+        let heard = |cluster: &TestCluster| -> Vec<InstanceId> {
+            let all = cluster.members[&leader].progress().into_iter();
             all.filter(|p| p.id != leader && p.recent_active).map(|p| p.id).collect()
         };
-        assert_eq!(heard(&trio).len(), 2, "not yet silent for an election timeout");
-        trio.run(30);
+        assert_eq!(heard(&cluster).len(), 2, "not yet silent for an election timeout");
+        cluster.run(30);
         // Run for several periods of Raft's own quorum check.
         for _ in 0..100 {
-            trio.run(1);
-            let live: Vec<_> =
-                trio.members.keys().filter(|id| **id != leader && **id != away).copied().collect();
-            assert_eq!(heard(&trio), live);
+            cluster.run(1);
+            let live: Vec<_> = cluster
+                .members
+                .keys()
+                .filter(|id| **id != leader && **id != isolated)
+                .copied()
+                .collect();
+            assert_eq!(heard(&cluster), live);
         }
     }
 
@@ -996,36 +1015,36 @@ mod tests {
     const THIRD: InstanceId = InstanceId(3);
 
     /// Returns a three-member cluster and its leader. The third member believes it is a learner.
-    fn with_a_learner() -> (Trio, InstanceId) {
-        let mut trio = Trio::new(7);
+    fn with_a_learner() -> (TestCluster, InstanceId) {
+        let mut cluster = TestCluster::new(7);
         let voters = vec![FIRST, SECOND];
         let membership = Membership { voters, learners: vec![THIRD], ..Membership::default() };
         let start = SnapshotMeta { index: LogIndex(1), term: Term(1), membership };
         let hard = HardState { term: Term(1), commit: LogIndex(1), ..HardState::default() };
         let recovered = RecoveredLog::new(start, hard);
-        let times = GroupTimes::default();
+        let times = GroupTiming::default();
         let learner = Group::new(GroupId(1), THIRD, times, 7, Mono(0), false, recovered);
-        trio.members.insert(THIRD, learner);
-        trio.run(60);
-        let leader = trio.leaders()[0];
-        (trio, leader)
+        cluster.members.insert(THIRD, learner);
+        cluster.run(60);
+        let leader = cluster.leaders()[0];
+        (cluster, leader)
     }
 
     #[test]
-    fn a_learner_forgets_a_leader_that_is_long_silent_and_no_sooner() {
-        let (mut trio, leader) = with_a_learner();
-        let known = |trio: &Trio| trio.members[&THIRD].leader();
-        assert_eq!(known(&trio), Some(leader));
+    fn learner_forgets_leader_after_silence_timeout() {
+        let (mut cluster, leader) = with_a_learner();
+        let known = |cluster: &TestCluster| cluster.members[&THIRD].leader();
+        assert_eq!(known(&cluster), Some(leader));
         // Partition the learner, so that it does not even observe elections.
-        trio.cut = Some(THIRD);
+        cluster.partitioned = Some(THIRD);
         let mut silent = |ticks| {
             for _ in 0..ticks {
-                trio.now = Mono(trio.now.0 + TICK_NS);
-                trio.members.get_mut(&THIRD).unwrap().advance(trio.now);
+                cluster.now = Mono(cluster.now.0 + TICK_NS);
+                cluster.members.get_mut(&THIRD).unwrap().advance(cluster.now);
             }
-            known(&trio)
+            known(&cluster)
         };
-        let almost = SILENT_TIMEOUTS * GroupTimes::default().election_ticks - 4;
+        let almost = SILENT_TIMEOUTS * GroupTiming::default().election_ticks - 4;
         assert_eq!(silent(almost), Some(leader));
         assert_eq!(silent(4), None);
     }
@@ -1033,140 +1052,140 @@ mod tests {
     #[test]
     fn a_learner_votes_once_the_leader_was_silent_for_an_election_timeout() {
         // The third member does not know that it is a voter.
-        let (mut trio, leader) = with_a_learner();
+        let (mut cluster, leader) = with_a_learner();
         let other = if leader == FIRST { SECOND } else { FIRST };
-        trio.cut = Some(leader);
-        trio.run(100);
-        assert!(trio.leaders().contains(&other), "the learner's vote was needed");
+        cluster.partitioned = Some(leader);
+        cluster.run(100);
+        assert!(cluster.leaders().contains(&other), "the learner's vote was needed");
     }
 
     #[test]
-    fn a_transfer_that_nobody_takes_leaves_a_leader_that_serves() {
-        let (mut trio, old) = Trio::led(7);
-        let away = *trio.members.keys().find(|id| **id != old).unwrap();
-        trio.cut = Some(away);
-        trio.members.get_mut(&old).unwrap().transfer_leader(away);
-        trio.run(100);
-        let serving = trio.members.values().filter(|group| group.may_serve(trio.now)).count();
+    fn group_recovers_from_failed_transfer() {
+        let (mut cluster, old) = TestCluster::with_leader(7);
+        let isolated = *cluster.members.keys().find(|id| **id != old).unwrap();
+        cluster.partitioned = Some(isolated);
+        cluster.members.get_mut(&old).unwrap().transfer_leader(isolated);
+        cluster.run(100);
+        let serving = cluster.members.values().filter(|group| group.may_serve(cluster.now)).count();
         assert_eq!(serving, 1);
     }
 
     #[test]
-    fn a_leader_whose_answers_come_too_late_for_a_lease_makes_room_for_one_that_serves() {
+    fn leader_too_slow_for_a_lease_steps_down() {
         for seed in 0..10 {
-            let (mut trio, old) = Trio::led(seed);
+            let (mut cluster, old) = TestCluster::with_leader(seed);
             // Raise the delay gradually, so that no election timer fires, until a round trip takes
             // longer than the lease duration.
             for tenths in [6, 9] {
-                trio.slow = Some((old, GroupTimes::default().election_timeout() * tenths / 10));
-                trio.run(20);
+                cluster.slow = Some((old, GroupTiming::default().election_timeout() * tenths / 10));
+                cluster.run(20);
             }
-            assert_eq!(trio.leaders(), [old], "seed {seed}: followers still receive heartbeats");
-            assert!(!trio.members[&old].may_serve(trio.now), "seed {seed}");
+            assert_eq!(cluster.leaders(), [old], "seed {seed}: followers still receive heartbeats");
+            assert!(!cluster.members[&old].may_serve(cluster.now), "seed {seed}");
             let mut ticks = 0;
-            while !trio.members.values().any(|group| group.may_serve(trio.now)) {
-                trio.run(10);
+            while !cluster.members.values().any(|group| group.may_serve(cluster.now)) {
+                cluster.run(10);
                 ticks += 10;
                 assert!(ticks < 2_000, "seed {seed}: no leader is serving after 20 s");
             }
-            assert!(!trio.members[&old].may_serve(trio.now), "seed {seed}");
+            assert!(!cluster.members[&old].may_serve(cluster.now), "seed {seed}");
         }
     }
 
     #[test]
-    fn a_leader_that_has_committed_nothing_yet_is_given_its_time() {
-        let mut alone = Trio::of(&[FIRST], 7);
-        alone.stuck = true;
+    fn leader_does_not_step_down_before_first_commit() {
+        let mut alone = TestCluster::with_voters(&[FIRST], 7);
+        alone.all_disks_stalled = true;
         alone.run(60);
         assert_eq!(alone.leaders(), [FIRST]);
         let term = alone.members[&FIRST].term();
         alone.run(500);
         assert_eq!((alone.leaders(), alone.members[&FIRST].term()), (vec![FIRST], term));
         assert!(!alone.members[&FIRST].may_serve(alone.now));
-        alone.stuck = false;
+        alone.all_disks_stalled = false;
         alone.run(60);
         assert!(alone.members[&FIRST].may_serve(alone.now));
     }
 
     /// Simulates an overloaded machine.
     #[test]
-    fn an_only_voter_serves_however_late_its_turns_are() {
-        let mut alone = Trio::of(&[FIRST], 7);
+    fn sole_voter_lease_never_expires() {
+        let mut alone = TestCluster::with_voters(&[FIRST], 7);
         alone.run(60);
         assert!(alone.members[&FIRST].may_serve(alone.now + Duration::from_secs(9)));
     }
 
     #[test]
-    fn one_that_elects_itself_waits_for_its_disk() {
-        let mut alone = Trio::of(&[FIRST], 7);
-        alone.stuck = true;
+    fn sole_voter_campaigns_only_with_durable_log() {
+        let mut alone = TestCluster::with_voters(&[FIRST], 7);
+        alone.all_disks_stalled = true;
         alone.run(60);
         alone.members.get_mut(&FIRST).unwrap().node.step_down();
         alone.run(200);
         assert_eq!(alone.leaders(), []);
-        alone.stuck = false;
+        alone.all_disks_stalled = false;
         alone.run(60);
         assert!(alone.members[&FIRST].may_serve(alone.now));
     }
 
     #[test]
-    fn a_leader_that_was_removed_gives_way() {
-        let (mut trio, old) = Trio::led(7);
-        let leader = trio.members.get_mut(&old).unwrap();
-        leader.propose_change(&[Change::Remove(old)]).unwrap();
+    fn removed_leader_steps_down() {
+        let (mut cluster, old) = TestCluster::with_leader(7);
+        let leader = cluster.members.get_mut(&old).unwrap();
+        leader.propose_change(&[MemberChange::Remove(old)]).unwrap();
         leader.propose(Bytes::from_static(b"after")).unwrap();
-        trio.run(100);
-        let leaders = trio.leaders();
+        cluster.run(100);
+        let leaders = cluster.leaders();
         assert!(leaders.len() == 1 && leaders[0] != old, "{leaders:?}");
-        assert_eq!(trio.members[&leaders[0]].membership().voters.len(), 2);
-        let leader = trio.members.get_mut(&leaders[0]).unwrap();
+        assert_eq!(cluster.members[&leaders[0]].membership().voters.len(), 2);
+        let leader = cluster.members.get_mut(&leaders[0]).unwrap();
         leader.propose(Bytes::from_static(b"on")).unwrap();
-        trio.run(5);
-        assert_eq!(trio.committed[&leaders[0]].last().unwrap().as_ref(), b"on");
+        cluster.run(5);
+        assert_eq!(cluster.committed[&leaders[0]].last().unwrap().as_ref(), b"on");
     }
 
     #[test]
-    fn a_leader_commits_what_it_took_before_it_makes_way() {
-        let (mut trio, old) = Trio::led(7);
+    fn leader_commits_its_log_before_transfer() {
+        let (mut cluster, old) = TestCluster::with_leader(7);
         let to = InstanceId(old.0 % 3 + 1);
-        let now = trio.now;
-        let group = trio.members.get_mut(&old).unwrap();
+        let now = cluster.now;
+        let group = cluster.members.get_mut(&old).unwrap();
         let index = group.propose(Bytes::from_static(b"last")).unwrap();
         group.transfer_leader(to);
         assert!(!group.node().is_transferring());
         assert!(!group.may_serve(now), "new requests are rejected");
         assert_eq!(group.propose(Bytes::from_static(b"late")), Err(ProposeError::NotLeader));
-        trio.run(10);
-        assert_eq!(trio.leaders(), [to]);
-        assert_eq!(trio.committed[&old].last().unwrap().as_ref(), b"last");
-        assert!(trio.members[&old].committed() >= index);
+        cluster.run(10);
+        assert_eq!(cluster.leaders(), [to]);
+        assert_eq!(cluster.committed[&old].last().unwrap().as_ref(), b"last");
+        assert!(cluster.members[&old].committed() >= index);
     }
 
     #[test]
-    fn a_leader_that_cannot_commit_does_not_make_way() {
-        let (mut trio, old) = Trio::led(7);
-        trio.cut = Some(old);
-        let group = trio.members.get_mut(&old).unwrap();
+    fn transfer_is_abandoned_if_log_cannot_commit() {
+        let (mut cluster, old) = TestCluster::with_leader(7);
+        cluster.partitioned = Some(old);
+        let group = cluster.members.get_mut(&old).unwrap();
         group.propose(Bytes::from_static(b"last")).unwrap();
         group.transfer_leader(InstanceId(old.0 % 3 + 1));
-        let timeout = GroupTimes::default().election_timeout();
-        group.advance(trio.now + timeout / 2);
+        let timeout = GroupTiming::default().election_timeout();
+        group.advance(cluster.now + timeout / 2);
         group.transfer_leader(InstanceId(old.0 % 3 + 1));
-        group.advance(trio.now + timeout);
+        group.advance(cluster.now + timeout);
         assert!(group.lead_transferee.is_some(), "the second request extends the deadline");
-        group.advance(trio.now + timeout * 3 / 2);
+        group.advance(cluster.now + timeout * 3 / 2);
         assert!(group.is_leader() && group.lead_transferee.is_none());
     }
 
     #[test]
-    fn a_transfer_ends_the_lease_at_once() {
-        let (mut trio, leader) = Trio::led(7);
+    fn transfer_stops_serving_immediately() {
+        let (mut cluster, leader) = TestCluster::with_leader(7);
         let other = InstanceId(leader.0 % 3 + 1);
-        let now = trio.now;
-        let group = trio.members.get_mut(&leader).unwrap();
+        let now = cluster.now;
+        let group = cluster.members.get_mut(&leader).unwrap();
         group.transfer_leader(other);
         assert!(!group.may_serve(now));
-        trio.run(10);
-        assert_eq!(trio.leaders(), [other]);
+        cluster.run(10);
+        assert_eq!(cluster.leaders(), [other]);
     }
 }

@@ -22,15 +22,15 @@ use raft::{GetEntriesContext, RaftState, Storage, StorageError, eraftpb};
 use super::types::{Entry, HardState, SnapshotMeta};
 
 /// The size in bytes of the reference count block that `bytes` allocates for shared entry data.
-const SHARED_BYTES: usize = 24;
+const REFCOUNT_BYTES: usize = 24;
 
 /// The granularity in bytes at which discarded entries are accounted for. The last entry of a chunk
 /// may exceed it.
-const PORTION_BYTES: usize = 1 << 20;
+const CHUNK_BYTES: usize = 1 << 20;
 
 /// Returns the memory footprint of an entry in bytes.
 fn memory_bytes(entry: &Entry) -> usize {
-    let data = allocation_bytes(entry.data.len()) + allocation_bytes(SHARED_BYTES);
+    let data = allocation_bytes(entry.data.len()) + allocation_bytes(REFCOUNT_BYTES);
     size_of::<Entry>() + if entry.data.is_empty() { 0 } else { data as usize }
 }
 
@@ -86,7 +86,7 @@ impl Log {
     }
 
     /// Returns the bytes of all entries after the newest snapshot, including discarded ones.
-    pub fn bytes_behind_snapshot(&self) -> usize {
+    pub fn bytes_after_snapshot(&self) -> usize {
         let on_disk: usize = self.on_disk.iter().map(|(_, bytes)| bytes).sum();
         self.uncovered_bytes() + on_disk
     }
@@ -143,12 +143,14 @@ impl Log {
             snapshot.index,
             self.snapshot.index
         );
-        let held_to = |index: LogIndex| {
+        let entries_through = |index: LogIndex| {
             let entries = index.0.saturating_sub(self.truncated.0);
             self.entries.len().min(usize::try_from(entries).unwrap_or(usize::MAX))
         };
-        let newly = self.entries.range(held_to(self.snapshot.index)..held_to(snapshot.index));
-        self.covered_bytes += newly.map(memory_bytes).sum::<usize>();
+        let newly_covered = self
+            .entries
+            .range(entries_through(self.snapshot.index)..entries_through(snapshot.index));
+        self.covered_bytes += newly_covered.map(memory_bytes).sum::<usize>();
         self.on_disk.retain(|(last, _)| *last > snapshot.index.0);
         self.snapshot = snapshot;
     }
@@ -158,17 +160,17 @@ impl Log {
     }
 
     /// Discards the entries up to `index`. The snapshot must cover any that are still in memory.
-    pub fn truncate(&mut self, index: LogIndex) {
+    pub fn compact(&mut self, index: LogIndex) {
         assert!(
             index.0 <= self.snapshot.index.0.max(self.truncated.0),
             "entries up to {index} are needed: the snapshot is at {}",
             self.snapshot.index
         );
-        self.forget(index);
+        self.discard(index);
     }
 
     /// Discards the entries up to `index`, whether or not a snapshot covers them.
-    pub fn forget(&mut self, index: LogIndex) {
+    pub fn discard(&mut self, index: LogIndex) {
         while self.truncated.0 < index.0 {
             let Some(entry) = self.entries.pop_front() else { break };
             let bytes = memory_bytes(&entry);
@@ -179,9 +181,9 @@ impl Log {
                 continue;
             }
             match self.on_disk.back_mut() {
-                Some((last, portion)) if *portion < PORTION_BYTES => {
+                Some((last, chunk)) if *chunk < CHUNK_BYTES => {
                     *last = entry.index.0;
-                    *portion += bytes;
+                    *chunk += bytes;
                 }
                 _ => self.on_disk.push_back((entry.index.0, bytes)),
             }
@@ -275,9 +277,9 @@ impl Storage for Log {
     /// taken first. A member rejects a snapshot whose membership does not include it, and cannot
     /// catch up from a snapshot that ends before the log begins.
     fn snapshot(&self, request_index: u64, to: u64) -> raft::Result<eraftpb::Snapshot> {
-        let knows = self.snapshot.membership.contains(InstanceId(to));
+        let is_member = self.snapshot.membership.contains(InstanceId(to));
         let index = self.snapshot.index.0;
-        if index == 0 || index < request_index.max(self.truncated.0) || !knows {
+        if index == 0 || index < request_index.max(self.truncated.0) || !is_member {
             return Err(raft::Error::Store(StorageError::SnapshotTemporarilyUnavailable));
         }
         Ok(self.snapshot.to_raft())
@@ -292,7 +294,7 @@ mod tests {
 
     /// The log keeps advancing while a snapshot is being written.
     #[test]
-    fn entries_may_be_forgotten_before_a_snapshot_of_them_is_there() {
+    fn entries_can_be_discarded_before_a_snapshot_covers_them() {
         let membership = Membership::single(InstanceId(1));
         let at = |index| SnapshotMeta {
             index: LogIndex(index),
@@ -308,17 +310,17 @@ mod tests {
         };
         log.append(&(1..=10).map(entry).collect::<Vec<_>>());
         let bytes = log.bytes();
-        log.forget(LogIndex(8));
-        assert_eq!((log.first(), log.bytes(), log.bytes_behind_snapshot()), (9, bytes / 5, bytes));
+        log.discard(LogIndex(8));
+        assert_eq!((log.first(), log.bytes(), log.bytes_after_snapshot()), (9, bytes / 5, bytes));
 
         log.set_snapshot(at(5));
-        log.truncate(LogIndex(8));
+        log.compact(LogIndex(8));
         assert_eq!((log.first(), log.bytes()), (9, bytes / 5));
         assert!(Storage::snapshot(&log, 0, 1).is_err(), "the snapshot ends before the log begins");
 
         log.set_snapshot(at(9));
-        log.truncate(LogIndex(9));
-        assert_eq!((log.first(), log.bytes_behind_snapshot()), (10, bytes / 10));
+        log.compact(LogIndex(9));
+        assert_eq!((log.first(), log.bytes_after_snapshot()), (10, bytes / 10));
         assert!(Storage::snapshot(&log, 0, 1).is_ok());
     }
 }

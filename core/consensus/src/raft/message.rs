@@ -30,7 +30,7 @@ pub struct Message(pub(super) eraftpb::Message);
 
 /// Returns whether a message of this type may arrive from a peer. The other types are local to a
 /// member or are not sent through Raft.
-fn may_travel(kind: MessageType) -> bool {
+fn is_network_message(kind: MessageType) -> bool {
     !matches!(
         kind,
         MessageType::MsgHup
@@ -62,7 +62,7 @@ impl Message {
     }
 
     /// Returns whether this is a vote or pre-vote request.
-    pub fn asks_for_vote(&self) -> bool {
+    pub fn is_vote_request(&self) -> bool {
         matches!(
             self.0.get_msg_type(),
             MessageType::MsgRequestVote | MessageType::MsgRequestPreVote
@@ -133,7 +133,7 @@ impl Message {
         let mut m = eraftpb::Message::default();
         let tag = r.u8()?;
         match MessageType::from_i32(tag.into()) {
-            Some(kind) if may_travel(kind) => m.set_msg_type(kind),
+            Some(kind) if is_network_message(kind) => m.set_msg_type(kind),
             _ => return r.unknown_tag(tag),
         }
         let flags = r.u8()?;
@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn members_in_any_order_mean_the_same_snapshot() {
+    fn snapshot_membership_order_is_normalized() {
         let decode = |voters: [u64; 2]| {
             let mut w = Writer::new();
             w.raw(&[VERSION, MessageType::MsgSnapshot.value() as u8, SNAPSHOT]);
@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_is_in_the_messages_that_offer_one_and_in_no_other() {
+    fn snapshot_flag_must_match_message_type() {
         let decode = |kind: MessageType, flags: u8| {
             let mut w = Writer::new();
             let kind = kind.value() as u8;
@@ -268,7 +268,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_bytes_make_the_decoder_panic(input in any::<Vec<u8>>()) {
+        fn decoder_never_panics(input in any::<Vec<u8>>()) {
             let mut bytes = vec![VERSION, 3];
             bytes.extend(input);
             let _ = Message::decode(&mut Reader::new(Bytes::from(bytes), "raft message"));

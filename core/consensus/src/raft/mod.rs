@@ -28,4 +28,4 @@ mod types;
 pub use log::RecoveredLog;
 pub use message::Message;
 pub use node::{Node, NodeConfig, Progress, ProposeError, Ready, Role};
-pub use types::{Change, Entry, EntryKind, HardState, Membership, SnapshotMeta};
+pub use types::{Entry, EntryKind, HardState, MemberChange, Membership, SnapshotMeta};

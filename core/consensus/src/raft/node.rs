@@ -9,14 +9,14 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::log::{Log, RecoveredLog};
 use super::message::Message;
-use super::types::{Change, Entry, EntryKind, HardState, Membership, SnapshotMeta};
+use super::types::{Entry, EntryKind, HardState, MemberChange, Membership, SnapshotMeta};
 
 /// The maximum bytes of committed entries per [`Ready`], as measured by raft-rs, so that a long log
 /// is applied in batches.
-const COMMITTED_BYTES: u64 = 256 << 10;
+const APPLY_BATCH_BYTES: u64 = 256 << 10;
 
 /// A member does not campaign while it has more than this many committed entries left to apply.
-const CAMPAIGN_BACKLOG: u64 = 4_096;
+const CAMPAIGN_BACKLOG_MAX: u64 = 4_096;
 
 /// The Raft role of a member in its current term. A pre-candidate counts as a candidate.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -43,7 +43,7 @@ pub struct NodeConfig {
     pub max_inflight: usize,
     /// Whether a new commit index is broadcast immediately, rather than piggybacked on the next
     /// append or heartbeat.
-    pub tells_commits: bool,
+    pub broadcast_commits: bool,
 }
 
 /// The reason that a proposal was rejected.
@@ -87,12 +87,12 @@ pub struct Ready {
     /// order.
     pub committed: Vec<Entry>,
     /// The contexts of the [`Node::read_index`] rounds that a quorum has acknowledged.
-    pub confirmed: Vec<Bytes>,
+    pub read_contexts: Vec<Bytes>,
 }
 
 /// A cached election timeout, with the term and attempt from which it was derived.
 #[derive(Clone, Copy)]
-struct Timeout {
+struct ElectionTimeout {
     term: u64,
     attempt: u64,
     ticks: usize,
@@ -105,13 +105,13 @@ pub struct Node {
     /// The number of elections this member has called since startup. An input to the timeout hash.
     attempt: u64,
     /// The most recently computed election timeout.
-    timeout: Option<Timeout>,
+    timeout: Option<ElectionTimeout>,
     /// The membership configuration currently in effect on this member.
     membership: Membership,
     /// The index of the last committed entry returned to the caller for applying.
-    given: u64,
+    emitted: u64,
     /// A description of the data loss, once acknowledged or committed entries were found missing.
-    lost: Option<String>,
+    data_loss: Option<String>,
 }
 
 impl std::fmt::Debug for Node {
@@ -139,11 +139,11 @@ impl Node {
             applied,
             max_size_per_msg: config.max_append_bytes,
             max_inflight_msgs: config.max_inflight,
-            skip_bcast_commit: !config.tells_commits,
+            skip_bcast_commit: !config.broadcast_commits,
             check_quorum: true,
             pre_vote: true,
             max_uncommitted_size: raft::NO_LIMIT,
-            max_committed_size_per_ready: COMMITTED_BYTES,
+            max_committed_size_per_ready: APPLY_BATCH_BYTES,
             ..Config::default()
         };
         let logger = slog::Logger::root(slog::Discard, slog::o!());
@@ -155,28 +155,28 @@ impl Node {
             attempt: 0,
             timeout: None,
             membership: Membership::default(),
-            given: applied,
-            lost: None,
+            emitted: applied,
+            data_loss: None,
         };
-        node.membership_moved();
-        node.fix_timeout();
+        node.reload_membership();
+        node.set_seeded_timeout();
         node
     }
 
     /// Overrides the random election timeout of raft-rs with one derived from the seed.
-    fn fix_timeout(&mut self) {
+    fn set_seeded_timeout(&mut self) {
         let (term, attempt) = (self.raw.raft.term, self.attempt);
         let known = self.timeout.filter(|known| (known.term, known.attempt) == (term, attempt));
-        let timeout = known.unwrap_or_else(|| Timeout {
+        let timeout = known.unwrap_or_else(|| ElectionTimeout {
             term,
             attempt,
-            ticks: self.timeout_of(term, attempt),
+            ticks: self.seeded_timeout(term, attempt),
         });
         self.timeout = Some(timeout);
         self.raw.raft.set_randomized_election_timeout(timeout.ticks);
     }
 
-    fn timeout_of(&self, term: u64, attempt: u64) -> usize {
+    fn seeded_timeout(&self, term: u64, attempt: u64) -> usize {
         let mut input = [0u8; 32];
         let parts = [self.config.group.0, self.config.id.0, term, attempt];
         for (chunk, part) in input.chunks_exact_mut(8).zip(parts) {
@@ -263,7 +263,7 @@ impl Node {
     pub fn step_down(&mut self) {
         let term = self.raw.raft.term;
         self.raw.raft.become_follower(term, raft::INVALID_ID);
-        self.fix_timeout();
+        self.set_seeded_timeout();
     }
 
     /// Returns whether a leadership transfer is in progress.
@@ -282,8 +282,8 @@ impl Node {
     }
 
     /// Returns the bytes of all entries after the newest snapshot, in memory or only on disk.
-    pub fn log_bytes_behind_snapshot(&self) -> usize {
-        self.raw.store().bytes_behind_snapshot()
+    pub fn log_bytes_after_snapshot(&self) -> usize {
+        self.raw.store().bytes_after_snapshot()
     }
 
     /// Returns the entry at `index`, durable or not, or `None` if it is not in memory.
@@ -304,7 +304,7 @@ impl Node {
         &self.membership
     }
 
-    fn membership_moved(&mut self) {
+    fn reload_membership(&mut self) {
         self.membership = Membership::from_raft(&self.raw.raft.prs().conf().to_conf_state());
     }
 
@@ -335,8 +335,8 @@ impl Node {
         let members = self.raw.raft.prs().iter().filter(|_| self.is_leader());
         let receiving = members.filter(|(_, p)| p.state == raft::ProgressState::Snapshot);
         receiving.map(|(id, p)| {
-            let has_it = p.committed_index >= p.pending_snapshot;
-            (InstanceId(*id), LogIndex(p.pending_snapshot), has_it)
+            let is_installed = p.committed_index >= p.pending_snapshot;
+            (InstanceId(*id), LogIndex(p.pending_snapshot), is_installed)
         })
     }
 
@@ -348,23 +348,23 @@ impl Node {
     /// the last leader contact still advances in both cases, because raft-rs grants no vote until
     /// an election timeout has elapsed.
     pub fn tick(&mut self) {
-        let was = self.raw.raft.state;
+        let previous_role = self.raw.raft.state;
         let waits = self.is_only_voter() && !self.log_is_durable() || self.is_replaying();
-        if was != StateRole::Leader && waits {
+        if previous_role != StateRole::Leader && waits {
             let raft = &mut self.raw.raft;
             raft.election_elapsed = (raft.election_elapsed + 1).min(raft.election_timeout());
             return;
         }
         let fired = self.raw.tick();
-        if fired && was != StateRole::Leader {
+        if fired && previous_role != StateRole::Leader {
             self.attempt += 1;
         }
-        self.fix_timeout();
+        self.set_seeded_timeout();
     }
 
     /// Returns whether the backlog of committed entries to apply is too large to campaign.
     pub fn is_replaying(&self) -> bool {
-        self.appliable().0 > self.given + CAMPAIGN_BACKLOG
+        self.appliable().0 > self.emitted + CAMPAIGN_BACKLOG_MAX
     }
 
     fn is_only_voter(&self) -> bool {
@@ -403,9 +403,9 @@ impl Node {
     /// example) and messages that reveal lost entries, on which raft-rs would panic or wrongly
     /// assume that the logs match.
     pub fn step(&mut self, message: Message) {
-        if self.shows_loss(&message.0)
-            || self.contradicts(&message.0)
-            || self.has_more_than_leader(&message.0)
+        if self.reveals_lost_entries(&message.0)
+            || self.conflicts_with_committed(&message.0)
+            || self.acks_past_end_of_log(&message.0)
         {
             return;
         }
@@ -414,15 +414,15 @@ impl Node {
             tracing::debug!(group = %self.config.group, %error, "rejected Raft message");
         }
         if may_restore {
-            self.membership_moved();
+            self.reload_membership();
         }
-        self.fix_timeout();
+        self.set_seeded_timeout();
     }
 
     /// Returns a description of the data loss if acknowledged or committed entries were found to be
     /// missing. The member must then not continue under its current id.
     pub fn lost_entries(&self) -> Option<&str> {
-        self.lost.as_deref()
+        self.data_loss.as_deref()
     }
 
     /// Returns whether a heartbeat proves that this member lost acknowledged entries, and records
@@ -433,7 +433,7 @@ impl Node {
     /// later term. A heartbeat of the current term, even if delayed or duplicated, therefore never
     /// refers to an entry past the end of an intact log. This does not hold for appends, whose
     /// commit index may exceed their last entry; raft-rs uses the smaller of the two.
-    fn shows_loss(&mut self, message: &eraftpb::Message) -> bool {
+    fn reveals_lost_entries(&mut self, message: &eraftpb::Message) -> bool {
         let last = self.last_index();
         let lost = message.get_msg_type() == eraftpb::MessageType::MsgHeartbeat
             && message.term >= self.raw.raft.term
@@ -441,7 +441,7 @@ impl Node {
             && !self.is_leader();
         if lost {
             let group = self.config.group;
-            self.lost.get_or_insert_with(|| {
+            self.data_loss.get_or_insert_with(|| {
                 format!(
                     "the log of group {group} ends at {last}, but entries up to {} were acknowledged",
                     message.commit
@@ -457,24 +457,24 @@ impl Node {
     /// This can happen if members restart from older copies of their disks. raft-rs does not
     /// compare committed entries, so the replicas would silently diverge. A compacted entry can
     /// only be checked against an upper bound, the term of the last compacted entry.
-    fn contradicts(&mut self, message: &eraftpb::Message) -> bool {
+    fn conflicts_with_committed(&mut self, message: &eraftpb::Message) -> bool {
         let log = &self.raw.raft.raft_log;
         let is_append = message.get_msg_type() == eraftpb::MessageType::MsgAppend;
         if !is_append || message.term < self.raw.raft.term || message.index > log.committed {
             return false;
         }
-        let brought = message.entries.iter().map(|entry| (entry.index, entry.term));
-        let of_leader = std::iter::once((message.index, message.log_term)).chain(brought);
-        let mut committed = of_leader.take_while(|(index, _)| *index <= log.committed);
-        let cut = log.first_index() - 1;
-        let other = committed.find(|(index, term)| match log.term((*index).max(cut)) {
-            Ok(own) if *index < cut => *term > own,
+        let appended = message.entries.iter().map(|entry| (entry.index, entry.term));
+        let leader_entries = std::iter::once((message.index, message.log_term)).chain(appended);
+        let mut committed = leader_entries.take_while(|(index, _)| *index <= log.committed);
+        let compacted = log.first_index() - 1;
+        let other = committed.find(|(index, term)| match log.term((*index).max(compacted)) {
+            Ok(own) if *index < compacted => *term > own,
             Ok(own) => *term != own,
             Err(_) => false,
         });
         let Some((index, term)) = other else { return false };
         let group = self.config.group;
-        self.lost.get_or_insert_with(|| {
+        self.data_loss.get_or_insert_with(|| {
             format!(
                 "entry {index} of group {group} is committed, but the leader has a conflicting entry of term {term}; \
                  members may have been restored from older copies of their data"
@@ -486,7 +486,7 @@ impl Node {
     /// Returns whether a follower acknowledges entries past the end of this leader's log. Such a
     /// response must not count toward a quorum. The follower detects the divergence itself
     /// ([`Node::conflicts_with_committed`]).
-    fn has_more_than_leader(&self, message: &eraftpb::Message) -> bool {
+    fn acks_past_end_of_log(&self, message: &eraftpb::Message) -> bool {
         message.get_msg_type() == eraftpb::MessageType::MsgAppendResponse
             && !message.reject
             && message.index > self.last_index().0
@@ -509,11 +509,11 @@ impl Node {
     }
 
     /// Proposes a membership change. It always uses joint consensus with an automatic transition.
-    pub fn propose_change(&mut self, changes: &[Change]) -> Result<LogIndex, ProposeError> {
+    pub fn propose_change(&mut self, changes: &[MemberChange]) -> Result<LogIndex, ProposeError> {
         assert!(!changes.is_empty(), "an empty change means leaving a joint configuration");
         let mut change = ConfChangeV2::default();
         change.set_transition(ConfChangeTransition::Implicit);
-        let singles: Vec<ConfChangeSingle> = changes.iter().map(single).collect();
+        let singles: Vec<ConfChangeSingle> = changes.iter().map(to_conf_change).collect();
         change.set_changes(singles.into());
         self.propose_conf(&change)
     }
@@ -554,18 +554,18 @@ impl Node {
         change.merge_from_bytes(&entry.data).map_err(|e| e.to_string())?;
         let state = self.raw.apply_conf_change(&change).map_err(|e| e.to_string())?;
         self.membership = Membership::from_raft(&state);
-        if self.is_leader() && !self.membership.votes(self.config.id) {
+        if self.is_leader() && !self.membership.is_voter(self.config.id) {
             // raft-rs would remain the leader and then panic on the next response, when it looks up
             // the leader's own progress.
             self.step_down();
         }
-        self.fix_timeout();
+        self.set_seeded_timeout();
         Ok(self.membership.clone())
     }
 
     /// Starts a read-index round to confirm leadership. Once a quorum responds, `context` is
     /// returned in `Ready::read_contexts`. Does nothing on a follower.
-    pub fn confirm(&mut self, context: Vec<u8>) {
+    pub fn read_index(&mut self, context: Vec<u8>) {
         if self.is_leader() {
             self.raw.read_index(context);
         }
@@ -579,7 +579,7 @@ impl Node {
     /// Starts an election immediately. Intended for the sole voter of a new group.
     pub fn campaign(&mut self) {
         let _ = self.raw.campaign();
-        self.fix_timeout();
+        self.set_seeded_timeout();
     }
 
     /// Reports to the leader that messages to `id` were lost.
@@ -605,7 +605,7 @@ impl Node {
         if raw.snapshot().get_metadata().index != 0 {
             let meta = SnapshotMeta::from_raft(raw.snapshot());
             self.raw.mut_store().restore(meta.clone());
-            self.given = meta.index.0;
+            self.emitted = meta.index.0;
             out.snapshot = Some(meta);
         }
         let entries = raw.take_entries();
@@ -619,8 +619,9 @@ impl Node {
         out.messages = raw.take_messages().into_iter().map(Message).collect();
         out.persisted_messages = raw.take_persisted_messages().into_iter().map(Message).collect();
         out.committed = raw.take_committed_entries().iter().map(Entry::from_raft).collect();
-        self.given = out.committed.last().map_or(self.given, |entry| entry.index.0);
-        out.confirmed = raw.take_read_states().into_iter().map(|s| s.request_ctx.into()).collect();
+        self.emitted = out.committed.last().map_or(self.emitted, |entry| entry.index.0);
+        out.read_contexts =
+            raw.take_read_states().into_iter().map(|s| s.request_ctx.into()).collect();
         self.raw.advance_append_async(raw);
         out
     }
@@ -664,25 +665,25 @@ impl Node {
     }
 
     /// Discards the entries up to `index`, which the newest snapshot must cover.
-    pub fn truncate(&mut self, index: LogIndex) {
-        self.raw.mut_store().truncate(index);
+    pub fn compact(&mut self, index: LogIndex) {
+        self.raw.mut_store().compact(index);
     }
 
     /// Discards the entries up to `applied` from memory if the group has no other member that could
     /// need them. They remain in the WAL.
-    pub fn forget_applied(&mut self, applied: LogIndex) {
+    pub fn discard_applied(&mut self, applied: LogIndex) {
         if self.membership == Membership::single(self.config.id) {
             let handed_out = LogIndex(self.raw.raft.raft_log.applied);
-            self.raw.mut_store().forget(applied.min(handed_out));
+            self.raw.mut_store().discard(applied.min(handed_out));
         }
     }
 }
 
-fn single(change: &Change) -> ConfChangeSingle {
+fn to_conf_change(change: &MemberChange) -> ConfChangeSingle {
     let (kind, id) = match change {
-        Change::AddVoter(id) => (ConfChangeType::AddNode, id),
-        Change::AddLearner(id) => (ConfChangeType::AddLearnerNode, id),
-        Change::Remove(id) => (ConfChangeType::RemoveNode, id),
+        MemberChange::AddVoter(id) => (ConfChangeType::AddNode, id),
+        MemberChange::AddLearner(id) => (ConfChangeType::AddLearnerNode, id),
+        MemberChange::Remove(id) => (ConfChangeType::RemoveNode, id),
     };
     let mut out = ConfChangeSingle::default();
     out.set_change_type(kind);
@@ -697,7 +698,7 @@ mod tests {
     /// Test cases for a follower that has entries 2, 3 and 4 of term 2 and has committed entry 2.
     /// Each line is one leader message: term, type, index/log term, commit index. After `->` come
     /// the follower's last index, its commit index, and whether it detected data loss.
-    const WHAT_A_LEADER_SAYS: &str = "
+    const LEADER_MESSAGE_CASES: &str = "
         2 heartbeat 0/0 commit 2 -> last 4 committed 2
         2 heartbeat 0/0 commit 4 -> last 4 committed 4
         2 heartbeat 0/0 commit 5 -> last 4 committed 2 lost
@@ -715,17 +716,18 @@ mod tests {
     ";
 
     /// Returns a follower whose log is compacted up to the given (index, term).
-    fn follower(cut: (u64, u64)) -> Node {
+    fn follower(compacted: (u64, u64)) -> Node {
         let membership =
             Membership { voters: [1, 2, 3].map(InstanceId).to_vec(), ..Membership::default() };
-        let meta = SnapshotMeta { index: LogIndex(cut.0), term: Term(cut.1), membership };
+        let meta =
+            SnapshotMeta { index: LogIndex(compacted.0), term: Term(compacted.1), membership };
         let entries = [1, 2, 3].map(|at| Entry {
-            index: LogIndex(cut.0 + at),
+            index: LogIndex(compacted.0 + at),
             term: Term(2),
             kind: EntryKind::Normal,
             data: Bytes::new(),
         });
-        let commit = LogIndex(cut.0 + 1);
+        let commit = LogIndex(compacted.0 + 1);
         let hard_state = HardState { term: Term(2), commit, ..HardState::default() };
         let config = NodeConfig {
             group: GroupId(1),
@@ -735,7 +737,7 @@ mod tests {
             seed: 7,
             max_append_bytes: 1 << 20,
             max_inflight: 256,
-            tells_commits: true,
+            broadcast_commits: true,
         };
         let mut log = RecoveredLog::new(meta, hard_state);
         entries.iter().for_each(|entry| log.push(entry));
@@ -761,24 +763,24 @@ mod tests {
     }
 
     #[test]
-    fn only_the_present_leader_proves_that_acknowledged_entries_are_gone() {
-        for line in WHAT_A_LEADER_SAYS.lines().map(str::trim).filter(|line| !line.is_empty()) {
-            let (said, expected) = line.split_once(" -> ").unwrap();
+    fn only_the_current_leader_can_reveal_lost_entries() {
+        for line in LEADER_MESSAGE_CASES.lines().map(str::trim).filter(|line| !line.is_empty()) {
+            let (input, expected) = line.split_once(" -> ").unwrap();
             let mut node = follower((1, 1));
-            node.step(message(said));
+            node.step(message(input));
             let lost = if node.lost_entries().is_some() { " lost" } else { "" };
-            let shown = format!("last {} committed {}{lost}", node.last_index(), node.committed());
-            assert_eq!(shown, expected, "{said}");
+            let actual = format!("last {} committed {}{lost}", node.last_index(), node.committed());
+            assert_eq!(actual, expected, "{input}");
         }
     }
 
     /// A compacted entry is checked against the term of the last compacted entry.
     #[test]
-    fn an_entry_that_is_cut_off_is_of_no_later_term_than_the_cut() {
-        for (said, lost) in [("2 append 5/2 commit 9", false), ("3 append 5/2 commit 9", true)] {
+    fn compacted_entries_are_checked_against_the_compaction_term() {
+        for (input, lost) in [("2 append 5/2 commit 9", false), ("3 append 5/2 commit 9", true)] {
             let mut node = follower((10, 2));
-            node.step(message(said));
-            assert_eq!(node.lost_entries().is_some(), lost, "{said}");
+            node.step(message(input));
+            assert_eq!(node.lost_entries().is_some(), lost, "{input}");
         }
     }
 }

@@ -55,7 +55,7 @@ pub struct SnapshotMeta {
 
 /// A change to one member. Several of them form one joint membership change.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-pub enum Change {
+pub enum MemberChange {
     AddVoter(InstanceId),
     AddLearner(InstanceId),
     Remove(InstanceId),
@@ -73,7 +73,7 @@ impl Membership {
     }
 
     /// Returns whether `id` is a voter in the incoming or the outgoing configuration.
-    pub fn votes(&self, id: InstanceId) -> bool {
+    pub fn is_voter(&self, id: InstanceId) -> bool {
         self.voters.contains(&id) || self.voters_outgoing.contains(&id)
     }
 

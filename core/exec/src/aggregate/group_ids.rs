@@ -27,18 +27,18 @@ const UNKNOWN: u32 = u32::MAX;
 
 /// A cache from group key values to group ids, built from one dictionary per key column.
 #[derive(Default)]
-pub struct GroupNumbers {
-    keys: Vec<ValueNumbers>,
+pub struct GroupIdCache {
+    keys: Vec<ValueDictionary>,
     /// One dictionary per key column after the first. It encodes the pair of the preceding columns'
     /// combined id and this column's value id.
     pairs: Vec<CodeTable>,
     /// The group id for each combined id of all key columns.
     groups: Vec<u32>,
     /// The bytes reserved for the dictionaries.
-    counted: usize,
+    reserved_bytes: usize,
 }
 
-impl GroupNumbers {
+impl GroupIdCache {
     /// Returns the group id of each row. `find` is called with the row index to resolve a key that
     /// is not cached. `keys` must not be empty.
     ///
@@ -51,17 +51,17 @@ impl GroupNumbers {
         context: &ExecContext<'_>,
         mut find: impl FnMut(usize) -> SqlResult<usize>,
     ) -> SqlResult<Vec<u32>> {
-        self.keys.resize_with(keys.len(), ValueNumbers::default);
+        self.keys.resize_with(keys.len(), ValueDictionary::default);
         self.pairs.resize_with(keys.len() - 1, CodeTable::default);
-        let mut numbers = self.keys[0].of(&keys[0])?;
+        let mut ids = self.keys[0].encode(&keys[0])?;
         for (at, pairs) in self.pairs.iter_mut().enumerate() {
-            let next = self.keys[at + 1].of(&keys[at + 1])?;
-            for (number, next) in numbers.iter_mut().zip(next) {
+            let next = self.keys[at + 1].encode(&keys[at + 1])?;
+            for (number, next) in ids.iter_mut().zip(next) {
                 *number = pairs.insert(u64::from(*number) << 32 | u64::from(next)) as u32;
             }
         }
-        self.count_memory(context)?;
-        for (row, number) in numbers.iter_mut().enumerate() {
+        self.reserve_memory(context)?;
+        for (row, number) in ids.iter_mut().enumerate() {
             let at = *number as usize;
             if at >= self.groups.len() {
                 self.groups.resize(at + 1, UNKNOWN);
@@ -71,36 +71,36 @@ impl GroupNumbers {
             }
             *number = self.groups[at];
         }
-        Ok(numbers)
+        Ok(ids)
     }
 
     /// Returns the bytes reserved for the cache.
     pub fn memory_bytes(&self) -> usize {
-        self.counted
+        self.reserved_bytes
     }
 
-    fn count_memory(&mut self, context: &ExecContext<'_>) -> SqlResult<()> {
-        let keys: usize = self.keys.iter().map(ValueNumbers::memory_bytes).sum();
+    fn reserve_memory(&mut self, context: &ExecContext<'_>) -> SqlResult<()> {
+        let keys: usize = self.keys.iter().map(ValueDictionary::memory_bytes).sum();
         let pairs: usize = self.pairs.iter().map(CodeTable::memory_bytes).sum();
         let bytes = keys + pairs + self.groups.len() * size_of::<u32>();
-        context.memory.take(bytes - self.counted)?;
-        self.counted = bytes;
+        context.memory.reserve(bytes - self.reserved_bytes)?;
+        self.reserved_bytes = bytes;
         Ok(())
     }
 }
 
 /// A dictionary for one key column. NULL has id 0, and other values are numbered from 1.
 #[derive(Default)]
-struct ValueNumbers {
+struct ValueDictionary {
     codes: CodeTable,
     /// The values that cannot be packed into a 64-bit code.
     long: KeyTable,
 }
 
-impl ValueNumbers {
-    fn of(&mut self, values: &Vector) -> SqlResult<Vec<u32>> {
+impl ValueDictionary {
+    fn encode(&mut self, values: &Vector) -> SqlResult<Vec<u32>> {
         let codes = &mut self.codes;
-        let mut numbers: Vec<u32> = match values.values() {
+        let mut ids: Vec<u32> = match values.values() {
             Values::Integers(integers) => {
                 integers.iter().map(|value| codes.insert(*value as u64) as u32 + 1).collect()
             }
@@ -109,18 +109,18 @@ impl ValueNumbers {
             }
             Values::Texts { text, ends } => {
                 let is_padded = values.ty() == SqlType::Bpchar;
-                let (mut start, mut numbers) = (0, Vec::with_capacity(ends.len()));
+                let (mut start, mut ids) = (0, Vec::with_capacity(ends.len()));
                 for (row, end) in ends.iter().enumerate() {
                     let text = &text[start..*end];
                     start = *end;
-                    let text = if is_padded { compare::trimmed(text) } else { text };
-                    let code = match short_text(text.as_bytes()) {
+                    let text = if is_padded { compare::trim_padding(text) } else { text };
+                    let code = match pack_short_text(text.as_bytes()) {
                         Some(code) => code,
                         None => long_code(&mut self.long, values, row)?,
                     };
-                    numbers.push(codes.insert(code) as u32 + 1);
+                    ids.push(codes.insert(code) as u32 + 1);
                 }
-                numbers
+                ids
             }
             _ => {
                 let number = |row| {
@@ -130,9 +130,9 @@ impl ValueNumbers {
                 (0..values.len()).map(number).collect::<SqlResult<_>>()?
             }
         };
-        let nulls = numbers.iter_mut().zip(values.nulls()).filter(|(_, null)| **null);
+        let nulls = ids.iter_mut().zip(values.nulls()).filter(|(_, null)| **null);
         nulls.for_each(|(number, _)| *number = 0);
-        Ok(numbers)
+        Ok(ids)
     }
 
     fn memory_bytes(&self) -> usize {
@@ -151,7 +151,7 @@ fn long_code(table: &mut KeyTable, values: &Vector, row: usize) -> SqlResult<u64
 }
 
 /// Packs a string of up to seven bytes and its length into a code. Returns `None` for a longer one.
-fn short_text(text: &[u8]) -> Option<u64> {
+fn pack_short_text(text: &[u8]) -> Option<u64> {
     if text.len() > 7 {
         return None;
     }

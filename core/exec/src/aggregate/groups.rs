@@ -7,45 +7,45 @@ use basalt_base::{SqlError, SqlResult};
 use basalt_expr::Expr;
 use basalt_expr::aggregate::Accumulator;
 use basalt_plan::logical::AggregateCall;
-use basalt_plan::physical::{HashAggregate, Phase};
+use basalt_plan::physical::{AggregatePhase, HashAggregate};
 use basalt_types::Datum;
 
-use super::group_ids::GroupNumbers;
+use super::group_ids::GroupIdCache;
 use crate::ExecContext;
-use crate::distinct::Firsts;
-use crate::external_sort::{Keyed, Order};
+use crate::distinct::SpillingDistinct;
+use crate::external_sort::{KeyComparator, KeyedRow};
 use crate::hash_table::KeyTable;
 use crate::key::group_key;
-use crate::operator::{Row, evaluated};
+use crate::operator::{Row, eval_exprs};
 
 /// The groups in memory, indexed by encoded group key. Group ids are dense and start at 0.
 #[derive(Default)]
-pub struct Groups {
-    numbers: KeyTable,
+pub struct GroupTable {
+    ids: KeyTable,
     /// A cache from key values to group ids, used for vectorized input.
-    pub of_batches: GroupNumbers,
+    pub batch_ids: GroupIdCache,
     /// The group ids in key order, which is the output order.
     pub order: BTreeMap<Vec<u8>, usize>,
     /// The groups by id. An entry is `None` once its group has been emitted or spilled.
-    pub all: Vec<Option<Group>>,
+    pub by_id: Vec<Option<Group>>,
 }
 
-impl Groups {
+impl GroupTable {
     /// Returns the id of the group with this encoded key.
     pub fn find(&self, key: &[u8]) -> Option<usize> {
-        self.numbers.find(key)
+        self.ids.find(key)
     }
 
     /// Drops the group id cache when the aggregation stops using vectorized input. Returns the
     /// number of bytes that were reserved for the cache.
-    pub fn forget_batches(&mut self) -> usize {
-        std::mem::take(&mut self.of_batches).memory_bytes()
+    pub fn drop_batch_ids(&mut self) -> usize {
+        std::mem::take(&mut self.batch_ids).memory_bytes()
     }
 
     /// Removes and returns the group with the smallest key. The key remains mapped to its id.
     pub fn pop_first(&mut self) -> Option<(Vec<u8>, Group)> {
         let (key, number) = self.order.pop_first()?;
-        self.all[number].take().map(|group| (key, group))
+        self.by_id[number].take().map(|group| (key, group))
     }
 
     /// Returns the id of the group with this encoded key, calling `new` to create a missing group.
@@ -54,18 +54,18 @@ impl Groups {
         key: &[u8],
         new: impl FnOnce() -> SqlResult<Group>,
     ) -> SqlResult<usize> {
-        if let Some(known) = self.numbers.find(key) {
+        if let Some(known) = self.ids.find(key) {
             return Ok(known);
         }
         let group = new()?;
-        let number = self.numbers.insert(key);
+        let number = self.ids.insert(key);
         self.order.insert(key.to_vec(), number);
-        self.all.push(Some(group));
+        self.by_id.push(Some(group));
         Ok(number)
     }
 
     pub fn group(&mut self, number: usize) -> SqlResult<&mut Group> {
-        let group = self.all.get_mut(number).and_then(Option::as_mut);
+        let group = self.by_id.get_mut(number).and_then(Option::as_mut);
         group.ok_or_else(|| SqlError::internal("aggregate group not found"))
     }
 }
@@ -73,25 +73,25 @@ impl Groups {
 /// One group: its key values and the state of each aggregate call.
 pub struct Group {
     keys: Row,
-    pub states: Vec<State>,
+    pub states: Vec<AggregateState>,
     /// The 1-based number of the group's grouping set, or `None` without GROUPING SETS.
     set: Option<i32>,
 }
 
 /// The state of one aggregate call for one group.
-pub struct State {
+pub struct AggregateState {
     pub accumulator: Accumulator,
     /// The arguments seen so far, for a DISTINCT aggregate.
-    seen: Option<Firsts>,
+    seen: Option<SpillingDistinct>,
     /// The buffered (sort keys, arguments) pairs of an ordered aggregate. The sort keys are the
     /// ORDER BY expressions, followed by the arguments if the call is DISTINCT.
-    ordered: Option<Vec<Keyed>>,
+    ordered: Option<Vec<KeyedRow>>,
     /// The bytes reserved for the accumulator.
-    counted: usize,
+    reserved_bytes: usize,
 }
 
 /// Creates a group and reserves memory for it. Fails with 53200 if the limit is exceeded.
-pub fn counted_group(
+pub fn allocate_group(
     plan: &HashAggregate,
     set: usize,
     key: &[u8],
@@ -101,14 +101,14 @@ pub fn counted_group(
     // Leave capacity for the aggregate results, which are appended to the keys.
     let mut keys = Vec::with_capacity(plan.keys.len() + plan.calls.len() + 1);
     keys.extend(values);
-    context.memory.take_row(&keys)?;
-    context.memory.take(2 * key.len() + plan.calls.len() * size_of::<State>())?;
+    context.memory.reserve_row(&keys)?;
+    context.memory.reserve(2 * key.len() + plan.calls.len() * size_of::<AggregateState>())?;
     Ok(new_group(plan, set, keys))
 }
 
 pub fn new_group(plan: &HashAggregate, set: usize, keys: Row) -> Group {
     let set = plan.sets.as_ref().map(|_| set as i32 + 1);
-    Group { keys, states: plan.calls.iter().map(State::new).collect(), set }
+    Group { keys, states: plan.calls.iter().map(AggregateState::new).collect(), set }
 }
 
 /// Returns whether the call must buffer its input and sort it once the group is complete.
@@ -116,27 +116,27 @@ pub fn is_ordered(call: &AggregateCall) -> bool {
     !call.order.is_empty() || (call.distinct && call.aggregate.depends_on_order())
 }
 
-impl State {
-    fn new(call: &AggregateCall) -> State {
-        State {
+impl AggregateState {
+    fn new(call: &AggregateCall) -> AggregateState {
+        AggregateState {
             accumulator: Accumulator::new(call.aggregate),
-            seen: call.distinct.then(Firsts::default),
+            seen: call.distinct.then(SpillingDistinct::default),
             ordered: is_ordered(call).then(Vec::new),
-            counted: 0,
+            reserved_bytes: 0,
         }
     }
 
     /// Merges a partial state of the same aggregate into this one.
     fn merge(&mut self, state: &[Datum], context: &ExecContext<'_>) -> SqlResult<()> {
         self.accumulator.merge(state)?;
-        self.count_memory(context)
+        self.reserve_memory(context)
     }
 
-    pub fn count_memory(&mut self, context: &ExecContext<'_>) -> SqlResult<()> {
+    pub fn reserve_memory(&mut self, context: &ExecContext<'_>) -> SqlResult<()> {
         let bytes = self.accumulator.memory_bytes();
-        if bytes > self.counted {
-            context.memory.take(bytes - self.counted)?;
-            self.counted = bytes;
+        if bytes > self.reserved_bytes {
+            context.memory.reserve(bytes - self.reserved_bytes)?;
+            self.reserved_bytes = bytes;
         }
         Ok(())
     }
@@ -160,7 +160,7 @@ impl State {
             args.push(arg.eval(row, &context.eval)?);
         }
         let keys = match self.ordered {
-            Some(_) => evaluated(call.order.iter().map(|key| &key.expr), row, context)?,
+            Some(_) => eval_exprs(call.order.iter().map(|key| &key.expr), row, context)?,
             None => Row::new(),
         };
         if let Some(seen) = &mut self.seen {
@@ -168,16 +168,16 @@ impl State {
             for (arg, expr) in args.iter().zip(&call.args) {
                 group_key(expr.ty(), arg, &mut key)?;
             }
-            if !seen.take(key, || [args.as_slice(), &keys].concat(), context)? {
+            if !seen.insert(key, || [args.as_slice(), &keys].concat(), context)? {
                 return Ok(());
             }
         }
-        self.keep(call, args, keys, context)
+        self.accumulate(call, args, keys, context)
     }
 
     /// Accumulates arguments that passed FILTER and DISTINCT. An ordered aggregate buffers them
     /// with their sort `keys` instead.
-    fn keep(
+    fn accumulate(
         &mut self,
         call: &AggregateCall,
         args: &mut Row,
@@ -186,31 +186,31 @@ impl State {
     ) -> SqlResult<()> {
         let Some(ordered) = &mut self.ordered else {
             self.accumulator.add(args)?;
-            return self.count_memory(context);
+            return self.reserve_memory(context);
         };
         if call.distinct {
             keys.extend_from_slice(args);
         }
-        context.memory.take_row(args)?;
-        context.memory.take_row(&keys)?;
+        context.memory.reserve_row(args)?;
+        context.memory.reserve_row(&keys)?;
         ordered.push((keys, std::mem::take(args)));
         Ok(())
     }
 
     /// Accumulates the distinct arguments that were spilled and deduplicated on disk.
-    fn poll_rest(
+    fn poll_spilled(
         &mut self,
         call: &AggregateCall,
         context: &ExecContext<'_>,
     ) -> Poll<SqlResult<()>> {
         while let Some(seen) = &mut self.seen {
-            let rest = ready!(seen.poll_rest(context))?;
+            let rest = ready!(seen.poll_spilled(context))?;
             if rest.is_empty() {
                 break;
             }
             for mut args in rest {
                 let keys = args.split_off(call.args.len());
-                self.keep(call, &mut args, keys, context)?;
+                self.accumulate(call, &mut args, keys, context)?;
             }
         }
         Poll::Ready(Ok(()))
@@ -219,7 +219,7 @@ impl State {
     fn finish(mut self, call: &AggregateCall) -> SqlResult<Datum> {
         if let Some(mut ordered) = self.ordered {
             let distinct = call.args.iter().filter(|_| call.distinct);
-            let order = Order::new(&call.order).then(distinct.map(Expr::ty));
+            let order = KeyComparator::new(&call.order).then(distinct.map(Expr::ty));
             ordered.sort_by(|a, b| order.compare(&a.0, &b.0));
             for (_, args) in ordered {
                 self.accumulator.add(&args)?;
@@ -233,24 +233,24 @@ impl State {
 ///
 /// Each chunk is a row whose last value is its tag. For aggregate call `i`, tag `2 * i` marks
 /// DISTINCT keys already seen, and tag `2 * i + 1` marks buffered input of an ordered aggregate.
-pub const HEAD: i32 = -1;
+pub const HEAD_TAG: i32 = -1;
 /// The maximum number of DISTINCT keys or buffered rows per chunk.
-const PIECE: usize = 256;
+const CHUNK_LEN: usize = 256;
 
 /// A group serialized as a sequence of tagged rows. [`Group::from_head`] and [`Group::add_chunk`]
 /// restore it.
-pub type Pieces = Box<dyn Iterator<Item = Row>>;
+pub type GroupChunks = Box<dyn Iterator<Item = Row>>;
 
-fn pieces(
+fn chunks(
     mut values: impl Iterator<Item = Datum>,
     count: usize,
-    last: usize,
+    tag: usize,
 ) -> impl Iterator<Item = Row> {
     std::iter::from_fn(move || {
-        let mut piece: Row = values.by_ref().take(count).collect();
-        let is_over = piece.is_empty();
-        piece.push(Datum::Int4(last as i32));
-        (!is_over).then_some(piece)
+        let mut chunk: Row = values.by_ref().take(count).collect();
+        let is_empty = chunk.is_empty();
+        chunk.push(Datum::Int4(tag as i32));
+        (!is_empty).then_some(chunk)
     })
 }
 
@@ -262,27 +262,31 @@ fn ordered_widths(call: &AggregateCall) -> (usize, usize) {
 
 impl Group {
     /// Serializes the group into chunks so that it can be spilled.
-    pub fn into_pieces(self, plan: &HashAggregate) -> SqlResult<Pieces> {
-        let (mut head, mut rest) = (self.keys, Vec::<Pieces>::new());
+    pub fn into_chunks(self, plan: &HashAggregate) -> SqlResult<GroupChunks> {
+        let (mut head, mut rest) = (self.keys, Vec::<GroupChunks>::new());
         for (at, (call, state)) in plan.calls.iter().zip(self.states).enumerate() {
-            let State { accumulator, seen, ordered, .. } = state;
+            let AggregateState { accumulator, seen, ordered, .. } = state;
             let state = accumulator.state()?;
             head.push(Datum::Int8(state.len() as i64));
             head.extend(state);
-            let seen = seen.into_iter().flat_map(Firsts::into_keys);
-            rest.push(Box::new(pieces(seen.map(|key| Datum::Bytea(key.into())), PIECE, 2 * at)));
+            let seen = seen.into_iter().flat_map(SpillingDistinct::into_keys);
+            rest.push(Box::new(chunks(
+                seen.map(|key| Datum::Bytea(key.into())),
+                CHUNK_LEN,
+                2 * at,
+            )));
             let ordered = ordered.into_iter().flatten();
             let ordered = ordered.flat_map(|(keys, args)| keys.into_iter().chain(args));
             let (keys, args) = ordered_widths(call);
-            rest.push(Box::new(pieces(ordered, PIECE * (keys + args), 2 * at + 1)));
+            rest.push(Box::new(chunks(ordered, CHUNK_LEN * (keys + args), 2 * at + 1)));
         }
-        head.push(Datum::Int4(HEAD));
+        head.push(Datum::Int4(HEAD_TAG));
         Ok(Box::new(std::iter::once(head).chain(rest.into_iter().flatten())))
     }
 
     /// Restores a spilled group from its first chunk, `head`, whose tag has been removed, and
     /// reserves memory for it.
-    pub fn begin(
+    pub fn from_head(
         plan: &HashAggregate,
         set: usize,
         key: &[u8],
@@ -291,9 +295,9 @@ impl Group {
     ) -> SqlResult<Group> {
         let mut values = head.into_iter();
         let keys = values.by_ref().take(plan.keys.len());
-        let mut group = counted_group(plan, set, key, keys, context)?;
+        let mut group = allocate_group(plan, set, key, keys, context)?;
         for state in &mut group.states {
-            let Some(Datum::Int8(count)) = values.next() else { return Err(no_piece()) };
+            let Some(Datum::Int8(count)) = values.next() else { return Err(invalid_chunk()) };
             let values: Row = values.by_ref().take(count as usize).collect();
             state.merge(&values, context)?;
         }
@@ -302,21 +306,21 @@ impl Group {
 
     /// Restores one more chunk of a spilled group. `tag` is the value that was removed from the end
     /// of `values`.
-    pub fn add_piece(
+    pub fn add_chunk(
         &mut self,
         plan: &HashAggregate,
-        last: i32,
+        tag: i32,
         values: Row,
         context: &ExecContext<'_>,
     ) -> SqlResult<()> {
-        let at = usize::try_from(last / 2).map_err(|_| no_piece())?;
+        let at = usize::try_from(tag / 2).map_err(|_| invalid_chunk())?;
         let (Some(call), Some(state)) = (plan.calls.get(at), self.states.get_mut(at)) else {
-            return Err(no_piece());
+            return Err(invalid_chunk());
         };
-        if let (0, Some(seen)) = (last % 2, &mut state.seen) {
+        if let (0, Some(seen)) = (tag % 2, &mut state.seen) {
             for value in values {
-                let Datum::Bytea(key) = value else { return Err(no_piece()) };
-                seen.add_gone(key.to_vec(), context)?;
+                let Datum::Bytea(key) = value else { return Err(invalid_chunk()) };
+                seen.mark_emitted(key.to_vec(), context)?;
             }
             return Ok(());
         }
@@ -324,37 +328,37 @@ impl Group {
         while values.len() > 0 {
             let keys: Row = values.by_ref().take(keys).collect();
             let args: Row = values.by_ref().take(args).collect();
-            context.memory.take_row(&args)?;
-            context.memory.take_row(&keys)?;
+            context.memory.reserve_row(&args)?;
+            context.memory.reserve_row(&keys)?;
             state.ordered.get_or_insert_default().push((keys, args));
         }
         Ok(())
     }
 
     /// Spills the DISTINCT sets under memory pressure. Ready when the group can accept more rows.
-    pub fn poll_room(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<()>> {
+    pub fn poll_ready(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<()>> {
         for seen in self.states.iter_mut().filter_map(|state| state.seen.as_mut()) {
-            ready!(seen.poll_room(context))?;
+            ready!(seen.poll_ready(context))?;
         }
         Poll::Ready(Ok(()))
     }
 
     /// Accumulates the DISTINCT arguments that were spilled. Must be called after the last input
     /// row.
-    pub fn poll_rest(
+    pub fn poll_spilled(
         &mut self,
         plan: &HashAggregate,
         context: &ExecContext<'_>,
     ) -> Poll<SqlResult<()>> {
         for (call, state) in plan.calls.iter().zip(&mut self.states) {
-            ready!(state.poll_rest(call, context))?;
+            ready!(state.poll_spilled(call, context))?;
         }
         Poll::Ready(Ok(()))
     }
 
     /// Returns the number of bytes spilled for DISTINCT aggregates.
     pub fn disk_bytes(&self) -> u64 {
-        self.states.iter().flat_map(|state| &state.seen).map(Firsts::disk_bytes).sum()
+        self.states.iter().flat_map(|state| &state.seen).map(SpillingDistinct::disk_bytes).sum()
     }
 
     /// Adds an input row to every aggregate, or merges its partial states in the final phase.
@@ -368,7 +372,7 @@ impl Group {
     ) -> SqlResult<()> {
         let mut at = plan.keys.len();
         for (call, state) in plan.calls.iter().zip(&mut self.states) {
-            if plan.phase == Phase::Final {
+            if plan.phase == AggregatePhase::Final {
                 let values = call.aggregate.state_types().len();
                 state.merge(&row[at..at + values], context)?;
                 at += values;
@@ -385,8 +389,8 @@ impl Group {
         let mut row = self.keys;
         for (state, call) in self.states.into_iter().zip(&plan.calls) {
             match plan.phase {
-                Phase::Partial => row.extend(state.accumulator.state()?),
-                Phase::Whole | Phase::Final => row.push(state.finish(call)?),
+                AggregatePhase::Partial => row.extend(state.accumulator.state()?),
+                AggregatePhase::Single | AggregatePhase::Final => row.push(state.finish(call)?),
             }
         }
         row.extend(self.set.map(Datum::Int4));
@@ -394,6 +398,6 @@ impl Group {
     }
 }
 
-fn no_piece() -> SqlError {
+fn invalid_chunk() -> SqlError {
     SqlError::internal("invalid chunk of a spilled aggregate group")
 }

@@ -8,10 +8,10 @@
 //! Input from table scans and hash joins is aggregated in vectorized batches where possible. Groups
 //! that do not fit in memory are spilled to disk.
 
-mod vectorized;
 mod group_ids;
 mod groups;
 mod spill;
+mod vectorized;
 
 use std::collections::btree_map;
 use std::task::{Poll, ready};
@@ -21,46 +21,46 @@ use basalt_plan::physical::HashAggregate;
 use basalt_types::Datum;
 
 use super::ExecContext;
-use super::batches::{BatchInput, Found};
+use super::batches::{BatchInput, BatchOutput};
 use super::key::group_key;
-use super::memory::HeldBytes;
-use super::operator::{BATCH_ROWS, Input, Operator, Row, open};
+use super::memory::OutputReservation;
+use super::operator::{BATCH_ROWS, Operator, Row, RowInput, open};
+use groups::{Group, GroupTable, allocate_group, new_group};
+use spill::{AggregateSpill, GroupMerger};
 use vectorized::BatchValues;
-use groups::{Group, Groups, counted_group, new_group};
-use spill::{Later, Merging};
 
 /// The operator for GROUP BY and aggregate functions.
-pub struct Aggregation<'p> {
+pub struct HashAggregateExec<'p> {
     plan: &'p HashAggregate,
-    source: Source<'p>,
+    source: AggregateInput<'p>,
     /// Whether the input is exhausted.
-    is_over: bool,
+    input_done: bool,
     stage: Stage,
     /// The bytes spilled by the single group of an aggregation without keys.
     disk_bytes: u64,
 }
 
 /// The input of an aggregation, either row-at-a-time or vectorized.
-enum Source<'p> {
-    Rows(Input<'p>),
+enum AggregateInput<'p> {
+    Rows(RowInput<'p>),
     /// Vectorized input, with any pending rows that must be added one at a time.
     Batches(Box<BatchInput<'p>>, std::vec::IntoIter<Row>),
 }
 
 enum Stage {
-    Grouping(Box<Grouping>),
-    Giving(btree_map::IntoValues<Vec<u8>, usize>, Vec<Option<Group>>, HeldBytes),
-    Merging(Box<Merging>),
+    Build(Box<GroupBuilder>),
+    Emit(btree_map::IntoValues<Vec<u8>, usize>, Vec<Option<Group>>, OutputReservation),
+    Merge(Box<GroupMerger>),
 }
 
 /// The state of an aggregation while it consumes its input.
 #[derive(Default)]
-struct Grouping {
-    groups: Groups,
+struct GroupBuilder {
+    groups: GroupTable,
     /// The bytes reserved for `groups`.
     bytes: usize,
     /// The spill state, or `None` while all groups fit in memory.
-    later: Option<Later>,
+    spill: Option<AggregateSpill>,
     scratch: Scratch,
 }
 
@@ -72,9 +72,9 @@ struct Scratch {
     args: Row,
 }
 
-impl<'p> Aggregation<'p> {
-    pub fn new(plan: &'p HashAggregate) -> Aggregation<'p> {
-        let mut groups = Groups::default();
+impl<'p> HashAggregateExec<'p> {
+    pub fn new(plan: &'p HashAggregate) -> HashAggregateExec<'p> {
+        let mut groups = GroupTable::default();
         // An empty grouping set has one group even if there are no input rows.
         for set in 0..set_count(plan) {
             if !(0..plan.keys.len()).any(|key| has_key(plan, set, key)) {
@@ -84,13 +84,14 @@ impl<'p> Aggregation<'p> {
                 assert!(added.is_ok(), "adding a preallocated group cannot fail");
             }
         }
-        let batches = vectorized::takes(plan).then(|| BatchInput::open(&plan.input)).flatten();
+        let batches =
+            vectorized::is_vectorizable(plan).then(|| BatchInput::open(&plan.input)).flatten();
         let source = match batches {
-            Some(input) => Source::Batches(Box::new(input), Vec::new().into_iter()),
-            None => Source::Rows(Input::new(open(&plan.input))),
+            Some(input) => AggregateInput::Batches(Box::new(input), Vec::new().into_iter()),
+            None => AggregateInput::Rows(RowInput::new(open(&plan.input))),
         };
-        let stage = Stage::Grouping(Box::new(Grouping { groups, ..Grouping::default() }));
-        Aggregation { plan, source, is_over: false, stage, disk_bytes: 0 }
+        let stage = Stage::Build(Box::new(GroupBuilder { groups, ..GroupBuilder::default() }));
+        HashAggregateExec { plan, source, input_done: false, stage, disk_bytes: 0 }
     }
 }
 
@@ -117,10 +118,10 @@ fn set_prefix(plan: &HashAggregate, set: usize) -> Vec<u8> {
     }
 }
 
-impl Grouping {
+impl GroupBuilder {
     /// Adds a row to its group in each grouping set.
     fn add(&mut self, plan: &HashAggregate, row: &Row, context: &ExecContext<'_>) -> SqlResult<()> {
-        let Grouping { groups, bytes, later, scratch } = self;
+        let GroupBuilder { groups, bytes, spill, scratch } = self;
         let Scratch { key, values, args } = scratch;
         values.clear();
         for expr in &plan.keys {
@@ -143,39 +144,39 @@ impl Grouping {
                 },
             );
             let memory = context.memory;
-            let number = match (groups.find(key), &mut *later) {
+            let number = match (groups.find(key), &mut *spill) {
                 (Some(number), _) => number,
-                (None, Some(later)) => {
-                    later.add_row(key, keys, row, context)?;
+                (None, Some(spill)) => {
+                    spill.add_row(key, keys, row, context)?;
                     continue;
                 }
-                (None, None) => memory.measured(bytes, || {
-                    groups.find_or_add(key, || counted_group(plan, set, key, keys, context))
+                (None, None) => memory.track(bytes, || {
+                    groups.find_or_add(key, || allocate_group(plan, set, key, keys, context))
                 })?,
             };
             let group = groups.group(number)?;
-            memory.measured(bytes, || group.add(plan, args, row, context))?;
+            memory.track(bytes, || group.add(plan, args, row, context))?;
         }
         Ok(())
     }
 
     /// Starts or continues spilling under memory pressure. Ready when more rows can be added.
-    fn poll_room(
+    fn poll_ready(
         &mut self,
         plan: &HashAggregate,
         context: &ExecContext<'_>,
     ) -> Poll<SqlResult<()>> {
         if is_one_group(plan) {
-            return self.poll_group(context, |group| group.poll_room(context));
+            return self.poll_group(context, |group| group.poll_ready(context));
         }
-        if let Some(later) = &mut self.later {
-            return later.poll_room(plan, &mut self.groups, &mut self.bytes, context);
+        if let Some(spill) = &mut self.spill {
+            return spill.poll_ready(plan, &mut self.groups, &mut self.bytes, context);
         }
-        if context.memory.is_short(self.bytes) {
-            let spared = self.groups.forget_batches();
-            context.memory.give(spared);
-            self.bytes = self.bytes.saturating_sub(spared);
-            self.later = Some(Later::new(self.bytes));
+        if context.memory.should_spill(self.bytes) {
+            let freed = self.groups.drop_batch_ids();
+            context.memory.release(freed);
+            self.bytes = self.bytes.saturating_sub(freed);
+            self.spill = Some(AggregateSpill::new(self.bytes));
         }
         Poll::Ready(Ok(()))
     }
@@ -188,114 +189,115 @@ impl Grouping {
         poll: impl FnOnce(&mut Group) -> Poll<SqlResult<()>>,
     ) -> Poll<SqlResult<()>> {
         let group = self.groups.group(0)?;
-        context.memory.measured(&mut self.bytes, || poll(group))
+        context.memory.track(&mut self.bytes, || poll(group))
     }
 }
 
-impl Source<'_> {
+impl AggregateInput<'_> {
     /// Adds up to one batch of input rows to their groups. Returns false at the end of the input.
     fn poll_add(
         &mut self,
         plan: &HashAggregate,
-        grouping: &mut Grouping,
+        builder: &mut GroupBuilder,
         context: &ExecContext<'_>,
     ) -> Poll<SqlResult<bool>> {
         // A single group cannot be spilled, so it must stay within the memory limit.
-        let is_alone = is_one_group(plan);
-        let mut add_row = |row: &Row| match is_alone {
-            true => grouping.add(plan, row, context),
-            false => context.memory.overcommit(|| grouping.add(plan, row, context)),
+        let is_single_group = is_one_group(plan);
+        let mut add_row = |row: &Row| match is_single_group {
+            true => builder.add(plan, row, context),
+            false => context.memory.overcommit(|| builder.add(plan, row, context)),
         };
         let (input, rows) = match self {
-            Source::Rows(input) => {
-                return input.take_some(context, |row| add_row(&row));
+            AggregateInput::Rows(input) => {
+                return input.consume_batch(context, |row| add_row(&row));
             }
-            Source::Batches(input, rows) => (input, rows),
+            AggregateInput::Batches(input, rows) => (input, rows),
         };
         for row in rows.by_ref() {
             add_row(&row)?;
-            if context.slice.charge() {
+            if context.slice.check_steps() {
                 break;
             }
         }
         if rows.len() > 0 {
             return Poll::Pending;
         }
-        if grouping.later.is_some() {
+        if builder.spill.is_some() {
             let width = input.types().len();
             let found = input.next_with(context, |batch, _| batch.to_rows(width));
-            let Some(Found::Batch(found) | Found::Rows(found)) = ready!(found)? else {
+            let Some(BatchOutput::Batch(found) | BatchOutput::Rows(found)) = ready!(found)? else {
                 return Poll::Ready(Ok(false));
             };
             *rows = found.into_iter();
             return Poll::Ready(Ok(true));
         }
-        let found = input.next_with(context, |batch, eval| BatchValues::of(plan, batch, eval));
+        let found =
+            input.next_with(context, |batch, eval| BatchValues::evaluate(plan, batch, eval));
         match ready!(found)? {
             None => return Poll::Ready(Ok(false)),
-            Some(Found::Batch(values)) => {
-                let Grouping { groups, bytes, .. } = grouping;
+            Some(BatchOutput::Batch(values)) => {
+                let GroupBuilder { groups, bytes, .. } = builder;
                 let add = || values.add_to(plan, groups, context);
-                context.memory.measured(bytes, || match is_alone {
+                context.memory.track(bytes, || match is_single_group {
                     true => add(),
                     false => context.memory.overcommit(add),
                 })?;
             }
-            Some(Found::Rows(found)) => *rows = found.into_iter(),
+            Some(BatchOutput::Rows(found)) => *rows = found.into_iter(),
         }
         Poll::Ready(Ok(true))
     }
 }
 
-impl Operator for Aggregation<'_> {
+impl Operator for HashAggregateExec<'_> {
     fn next(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<Vec<Row>>>> {
         let plan = self.plan;
-        if let Stage::Grouping(grouping) = &mut self.stage {
-            while !self.is_over {
-                ready!(grouping.poll_room(plan, context))?;
-                self.is_over = !ready!(self.source.poll_add(plan, grouping, context))?;
+        if let Stage::Build(builder) = &mut self.stage {
+            while !self.input_done {
+                ready!(builder.poll_ready(plan, context))?;
+                self.input_done = !ready!(self.source.poll_add(plan, builder, context))?;
             }
             if is_one_group(plan) {
-                ready!(grouping.poll_group(context, |group| group.poll_rest(plan, context)))?;
-                self.disk_bytes = grouping.groups.group(0)?.disk_bytes();
+                ready!(builder.poll_group(context, |group| group.poll_spilled(plan, context)))?;
+                self.disk_bytes = builder.groups.group(0)?.disk_bytes();
             }
-            self.stage = match &mut grouping.later {
-                Some(later) => {
-                    let merging =
-                        ready!(later.poll_end(&mut grouping.groups, grouping.bytes, context))?;
-                    Stage::Merging(Box::new(merging))
+            self.stage = match &mut builder.spill {
+                Some(spill) => {
+                    let merger =
+                        ready!(spill.poll_finish(&mut builder.groups, builder.bytes, context))?;
+                    Stage::Merge(Box::new(merger))
                 }
                 None => {
-                    let Groups { order, all, .. } = std::mem::take(&mut grouping.groups);
-                    let mut held = HeldBytes::default();
-                    held.add(grouping.bytes, all.len());
-                    Stage::Giving(order.into_values(), all, held)
+                    let GroupTable { order, by_id, .. } = std::mem::take(&mut builder.groups);
+                    let mut reserved = OutputReservation::default();
+                    reserved.add(builder.bytes, by_id.len());
+                    Stage::Emit(order.into_values(), by_id, reserved)
                 }
             };
         }
-        if context.slice.is_spent() {
+        if context.slice.is_exhausted() {
             return Poll::Pending;
         }
         let batch = match &mut self.stage {
-            Stage::Grouping(_) => Vec::new(),
-            Stage::Giving(order, groups, held) => {
+            Stage::Build(_) => Vec::new(),
+            Stage::Emit(order, groups, reserved) => {
                 let next = order.take(BATCH_ROWS).filter_map(|number| groups[number].take());
                 let batch =
                     next.map(|group| group.finish(plan)).collect::<SqlResult<Vec<Row>>>()?;
-                held.release(batch.len(), context.memory);
-                context.slice.look_at(batch.len());
+                reserved.release(batch.len(), context.memory);
+                context.slice.charge_rows(batch.len());
                 batch
             }
-            Stage::Merging(groups) => ready!(groups.poll_batch(plan, context))?,
+            Stage::Merge(groups) => ready!(groups.poll_batch(plan, context))?,
         };
         Poll::Ready(Ok((!batch.is_empty()).then_some(batch)))
     }
 
     fn disk_bytes(&self) -> u64 {
         match &self.stage {
-            Stage::Grouping(grouping) => grouping.later.as_ref().map_or(0, Later::disk_bytes),
-            Stage::Giving(..) => self.disk_bytes,
-            Stage::Merging(groups) => groups.disk_bytes(),
+            Stage::Build(builder) => builder.spill.as_ref().map_or(0, AggregateSpill::disk_bytes),
+            Stage::Emit(..) => self.disk_bytes,
+            Stage::Merge(groups) => groups.disk_bytes(),
         }
     }
 }

@@ -22,32 +22,37 @@ use basalt_base::{SqlError, SqlResult};
 use basalt_plan::physical::HashAggregate;
 use basalt_types::{Datum, SqlType};
 
-use super::groups::{Group, Groups, HEAD, Pieces, counted_group};
+use super::groups::{Group, GroupChunks, GroupTable, HEAD_TAG, allocate_group};
 use crate::ExecContext;
-use crate::external_sort::{Keyed, Sorted, Sorter};
-use crate::memory::{HeldBytes, row_bytes};
+use crate::external_sort::{KeyedRow, SortedRows, Sorter};
+use crate::memory::{OutputReservation, row_bytes};
 use crate::operator::{BATCH_BYTES, BATCH_ROWS, Row};
 
 /// The in-memory groups may grow by one part in this many before they are spilled too.
-const GROWTH: usize = 8;
+const GROWTH_DIVISOR: usize = 8;
 
 /// The spilled state of a hash aggregation: rows whose group is not in memory, and evicted groups.
-pub struct Later {
-    by_key: Sorter,
+pub struct AggregateSpill {
+    sorter: Sorter,
     /// The size in bytes above which the in-memory groups are evicted.
     bytes_max: usize,
     /// Whether the in-memory groups are being evicted into the sorter.
-    takes_all: bool,
+    is_evicting: bool,
     /// The key and remaining chunks of the group being evicted.
-    moving: Option<(Datum, Pieces)>,
+    evicting: Option<(Datum, GroupChunks)>,
 }
 
-impl Later {
+impl AggregateSpill {
     /// Starts spilling. `bytes` is the current size of the in-memory groups.
-    pub fn new(bytes: usize) -> Later {
+    pub fn new(bytes: usize) -> AggregateSpill {
         basalt_runtime::sometimes!("exec: hash aggregation spills rows");
-        let by_key = Sorter::by_keys([SqlType::Bytea]);
-        Later { by_key, bytes_max: bytes + bytes / GROWTH, takes_all: false, moving: None }
+        let sorter = Sorter::by_keys([SqlType::Bytea]);
+        AggregateSpill {
+            sorter,
+            bytes_max: bytes + bytes / GROWTH_DIVISOR,
+            is_evicting: false,
+            evicting: None,
+        }
     }
 
     /// Spills a row whose group is not in memory. `key` is the encoded group key and `values` are
@@ -59,71 +64,71 @@ impl Later {
         row: &Row,
         context: &ExecContext<'_>,
     ) -> SqlResult<()> {
-        let mut kept: Row = values.collect();
-        kept.reserve_exact(row.len() + 1);
-        kept.extend_from_slice(row);
+        let mut spilled: Row = values.collect();
+        spilled.reserve_exact(row.len() + 1);
+        spilled.extend_from_slice(row);
         // A NULL tag distinguishes an input row from a chunk of an evicted group.
-        kept.push(Datum::Null);
-        self.by_key.add(vec![Datum::Bytea(key.into())], kept, context.memory)
+        spilled.push(Datum::Null);
+        self.sorter.add(vec![Datum::Bytea(key.into())], spilled, context.memory)
     }
 
     /// Evicts the in-memory groups if they have grown too large, and lets the sorter write to disk.
     /// Ready when more rows can be added. `bytes` is the memory reserved for `groups`, and is reset
     /// on eviction.
-    pub fn poll_room(
+    pub fn poll_ready(
         &mut self,
         plan: &HashAggregate,
-        groups: &mut Groups,
+        groups: &mut GroupTable,
         bytes: &mut usize,
         context: &ExecContext<'_>,
     ) -> Poll<SqlResult<()>> {
         if *bytes > self.bytes_max {
             basalt_runtime::sometimes!("exec: hash aggregation evicts growing groups");
-            self.takes_all = true;
+            self.is_evicting = true;
         }
         loop {
-            ready!(self.by_key.poll_room(context))?;
-            if !self.takes_all {
+            ready!(self.sorter.poll_ready(context))?;
+            if !self.is_evicting {
                 return Poll::Ready(Ok(()));
             }
-            if context.slice.is_spent() {
+            if context.slice.is_exhausted() {
                 return Poll::Pending;
             }
-            context.slice.look_at(1);
-            if let Some((key, pieces)) = &mut self.moving {
-                match pieces.next() {
-                    Some(piece) => self.by_key.add(vec![key.clone()], piece, context.memory)?,
-                    None => self.moving = None,
+            context.slice.charge_rows(1);
+            if let Some((key, chunks)) = &mut self.evicting {
+                match chunks.next() {
+                    Some(chunk) => self.sorter.add(vec![key.clone()], chunk, context.memory)?,
+                    None => self.evicting = None,
                 }
             } else if let Some((key, group)) = groups.pop_first() {
-                self.moving = Some((Datum::Bytea(key.into()), group.into_pieces(plan)?));
+                self.evicting = Some((Datum::Bytea(key.into()), group.into_chunks(plan)?));
             } else {
-                self.takes_all = false;
-                *groups = Groups::default();
-                context.memory.give(std::mem::take(bytes));
+                self.is_evicting = false;
+                *groups = GroupTable::default();
+                context.memory.release(std::mem::take(bytes));
             }
         }
     }
 
     /// Finishes the sort after the last input row, and returns a merger over the in-memory and
     /// spilled groups. `bytes` is the memory reserved for `groups`.
-    pub fn poll_end(
+    pub fn poll_finish(
         &mut self,
-        groups: &mut Groups,
+        groups: &mut GroupTable,
         bytes: usize,
         context: &ExecContext<'_>,
-    ) -> Poll<SqlResult<Merging>> {
-        let sorted = ready!(self.by_key.poll_end(context))?;
-        let Groups { order, all, .. } = std::mem::take(groups);
-        let mut held = HeldBytes::default();
-        held.add(bytes, order.len());
-        Poll::Ready(Ok(Merging {
+    ) -> Poll<SqlResult<GroupMerger>> {
+        let sorted = ready!(self.sorter.poll_finish(context))?;
+        let GroupTable { order, by_id, .. } = std::mem::take(groups);
+        let mut reserved = OutputReservation::default();
+        reserved.add(bytes, order.len());
+        Poll::Ready(Ok(GroupMerger {
             order: order.into_iter().peekable(),
-            all,
-            held,
+            groups: by_id,
+            reserved,
             sorted,
             next: None,
-            is_over: false,
+            input_done: false,
             current: None,
             ready: Vec::new(),
             ready_bytes: 0,
@@ -132,22 +137,22 @@ impl Later {
     }
 
     pub fn disk_bytes(&self) -> u64 {
-        self.by_key.disk_bytes()
+        self.sorter.disk_bytes()
     }
 }
 
 /// A merge of the in-memory groups with the groups aggregated from spilled rows, in key order. No
 /// key occurs in both.
-pub struct Merging {
+pub struct GroupMerger {
     order: Peekable<btree_map::IntoIter<Vec<u8>, usize>>,
-    all: Vec<Option<Group>>,
+    groups: Vec<Option<Group>>,
     /// The memory reserved for the in-memory groups.
-    held: HeldBytes,
-    sorted: Sorted,
+    reserved: OutputReservation,
+    sorted: SortedRows,
     /// The lookahead row from the sorter.
-    next: Option<Keyed>,
-    is_over: bool,
-    current: Option<Current>,
+    next: Option<KeyedRow>,
+    input_done: bool,
+    current: Option<CurrentGroup>,
     ready: Vec<Row>,
     ready_bytes: usize,
     /// A scratch buffer for aggregate arguments.
@@ -155,7 +160,7 @@ pub struct Merging {
 }
 
 /// The spilled group that is being aggregated.
-struct Current {
+struct CurrentGroup {
     key: Datum,
     group: Group,
     /// The bytes reserved for the group.
@@ -164,7 +169,7 @@ struct Current {
     rows: usize,
 }
 
-impl Merging {
+impl GroupMerger {
     pub fn disk_bytes(&self) -> u64 {
         self.sorted.disk_bytes()
     }
@@ -191,20 +196,20 @@ impl Merging {
         context: &ExecContext<'_>,
     ) -> Poll<SqlResult<Option<Group>>> {
         loop {
-            if context.slice.is_spent() {
+            if context.slice.is_exhausted() {
                 return Poll::Pending;
             }
-            if self.next.is_none() && !self.is_over {
+            if self.next.is_none() && !self.input_done {
                 self.next = ready!(self.sorted.poll_next(context))?;
-                self.is_over = self.next.is_none();
+                self.input_done = self.next.is_none();
             }
-            context.slice.look_at(1);
+            context.slice.charge_rows(1);
             let key = self.next.as_ref().and_then(|(keys, _)| keys.first());
             if let Some(current) = &mut self.current
                 && Some(&current.key) != key
             {
-                ready!(current.poll(context, |group| group.poll_rest(plan, context)))?;
-                context.memory.give(current.bytes);
+                ready!(current.poll(context, |group| group.poll_spilled(plan, context)))?;
+                context.memory.release(current.bytes);
                 return Poll::Ready(Ok(self.current.take().map(|current| current.group)));
             }
             let is_before = |(other, _): &(Vec<u8>, usize)| match key {
@@ -213,18 +218,18 @@ impl Merging {
             };
             if self.current.is_none() && self.order.peek().is_some_and(is_before) {
                 let number = self.order.next().map_or(0, |(_, number)| number);
-                self.held.release(1, context.memory);
-                return Poll::Ready(Ok(self.all[number].take()));
+                self.reserved.release(1, context.memory);
+                return Poll::Ready(Ok(self.groups[number].take()));
             }
             if let Some(current) = &mut self.current
                 && current.rows >= BATCH_ROWS
             {
-                ready!(current.poll(context, |group| group.poll_room(context)))?;
+                ready!(current.poll(context, |group| group.poll_ready(context)))?;
                 current.rows = 0;
             }
             let Some((keys, row)) = self.next.take() else { return Poll::Ready(Ok(None)) };
             self.add(plan, keys, row, context)?;
-            context.slice.charge();
+            context.slice.check_steps();
         }
     }
 
@@ -237,32 +242,32 @@ impl Merging {
         mut values: Row,
         context: &ExecContext<'_>,
     ) -> SqlResult<()> {
-        let (mut bytes, last) = (0, values.pop());
+        let (mut bytes, tag) = (0, values.pop());
         let current = match &mut self.current {
             Some(current) => current,
             None => {
                 let Some(Datum::Bytea(key)) = keys.pop() else {
                     return Err(SqlError::internal("spilled aggregate row has no group key"));
                 };
-                let set = set_of(plan, &key);
-                let begin = || match last {
-                    Some(Datum::Int4(HEAD)) => {
-                        Group::begin(plan, set, &key, std::mem::take(&mut values), context)
+                let set = grouping_set_index(plan, &key);
+                let begin = || match tag {
+                    Some(Datum::Int4(HEAD_TAG)) => {
+                        Group::from_head(plan, set, &key, std::mem::take(&mut values), context)
                     }
                     _ => {
                         let keys = values[..plan.keys.len()].iter().cloned();
-                        counted_group(plan, set, &key, keys, context)
+                        allocate_group(plan, set, &key, keys, context)
                     }
                 };
-                let group = context.memory.measured(&mut bytes, begin)?;
-                self.current.insert(Current { key: Datum::Bytea(key), group, bytes, rows: 0 })
+                let group = context.memory.track(&mut bytes, begin)?;
+                self.current.insert(CurrentGroup { key: Datum::Bytea(key), group, bytes, rows: 0 })
             }
         };
-        let Current { group, bytes, rows, .. } = current;
+        let CurrentGroup { group, bytes, rows, .. } = current;
         *rows += 1;
-        context.memory.measured(bytes, || match last {
-            Some(Datum::Int4(HEAD)) => Ok(()),
-            Some(Datum::Int4(last)) => group.add_piece(plan, last, values, context),
+        context.memory.track(bytes, || match tag {
+            Some(Datum::Int4(HEAD_TAG)) => Ok(()),
+            Some(Datum::Int4(tag)) => group.add_chunk(plan, tag, values, context),
             _ => {
                 let row = values.split_off(plan.keys.len());
                 group.add(plan, &mut self.args, &row, context)
@@ -271,15 +276,15 @@ impl Merging {
     }
 }
 
-impl Current {
+impl CurrentGroup {
     /// Runs `poll` on the group and records the change in its reserved memory.
     fn poll<T>(&mut self, context: &ExecContext<'_>, poll: impl FnOnce(&mut Group) -> T) -> T {
-        context.memory.measured(&mut self.bytes, || poll(&mut self.group))
+        context.memory.track(&mut self.bytes, || poll(&mut self.group))
     }
 }
 
 /// Returns the 0-based grouping set index stored in the prefix of an encoded group key.
-fn set_of(plan: &HashAggregate, key: &[u8]) -> usize {
+fn grouping_set_index(plan: &HashAggregate, key: &[u8]) -> usize {
     let set = plan.sets.as_ref().and_then(|_| key.first_chunk::<4>());
     set.map_or(0, |set| u32::from_be_bytes(*set) as usize)
 }

@@ -12,10 +12,10 @@ use basalt_base::SqlResult;
 use basalt_expr::aggregate::Aggregate;
 use basalt_expr::{EvalContext, Expr};
 use basalt_plan::logical::AggregateCall;
-use basalt_plan::physical::{HashAggregate, Phase};
+use basalt_plan::physical::{AggregatePhase, HashAggregate};
 use basalt_types::{SqlType, compare};
 
-use super::groups::{Groups, counted_group, is_ordered};
+use super::groups::{GroupTable, allocate_group, is_ordered};
 use crate::ExecContext;
 use crate::vectorized::{self, Batch, NO_ROW, Values, Vector};
 
@@ -24,19 +24,19 @@ pub struct BatchValues {
     rows: usize,
     keys: Vec<Rc<Vector>>,
     /// The arguments of each aggregate call, in plan order.
-    calls: Vec<Arguments>,
+    calls: Vec<CallArguments>,
 }
 
-struct Arguments {
+struct CallArguments {
     /// Whether each row passes the call's FILTER clause, or `None` if there is no such clause.
-    taken: Option<Vec<bool>>,
+    filter_mask: Option<Vec<bool>>,
     values: Vec<Rc<Vector>>,
 }
 
 /// Returns whether an aggregation can consume its input in vectorized batches.
-pub fn takes(plan: &HashAggregate) -> bool {
+pub fn is_vectorizable(plan: &HashAggregate) -> bool {
     let exprs = plan.calls.iter().flat_map(|call| call.args.iter().chain(&call.filter));
-    plan.phase != Phase::Final
+    plan.phase != AggregatePhase::Final
         && plan.sets.is_none()
         && !plan.calls.iter().any(|call| call.distinct || is_ordered(call))
         && !plan.keys.iter().chain(exprs).any(Expr::is_volatile)
@@ -47,7 +47,7 @@ impl BatchValues {
     ///
     /// # Errors
     /// Fails if an expression fails for any row.
-    pub fn of(
+    pub fn evaluate(
         plan: &HashAggregate,
         batch: &Batch<'_>,
         context: &EvalContext<'_>,
@@ -57,8 +57,8 @@ impl BatchValues {
         };
         let arguments = |call: &AggregateCall| {
             let filter = call.filter.as_ref();
-            let taken = filter.map(|filter| vectorized::condition_holds(filter, batch, context));
-            Ok(Arguments { taken: taken.transpose()?, values: all(&call.args)? })
+            let selected = filter.map(|filter| vectorized::condition_holds(filter, batch, context));
+            Ok(CallArguments { filter_mask: selected.transpose()?, values: all(&call.args)? })
         };
         Ok(BatchValues {
             rows: batch.len(),
@@ -74,22 +74,22 @@ impl BatchValues {
     pub fn add_to(
         self,
         plan: &HashAggregate,
-        groups: &mut Groups,
+        groups: &mut GroupTable,
         context: &ExecContext<'_>,
     ) -> SqlResult<()> {
         let numbers = self.find_groups(plan, groups, context)?;
         // Per-group partial results only pay off if there are no more groups than rows.
-        let are_few = groups.all.len() <= self.rows.max(1);
+        let has_few_groups = groups.by_id.len() <= self.rows.max(1);
         for (at, (call, arguments)) in plan.calls.iter().zip(&self.calls).enumerate() {
-            let rows = GroupedRows::new(&numbers, groups.all.len(), arguments);
-            let is_done = match are_few {
-                true => add_together(call.aggregate, at, &rows, groups, context)?,
+            let rows = GroupedRows::new(&numbers, groups.by_id.len(), arguments);
+            let is_done = match has_few_groups {
+                true => add_per_group(call.aggregate, at, &rows, groups, context)?,
                 false => {
-                    call.aggregate.takes_sums() && add_to_sums(call.aggregate, at, &rows, groups)?
+                    call.aggregate.accepts_sums() && add_to_sums(call.aggregate, at, &rows, groups)?
                 }
             };
             if !is_done {
-                add_each(at, &rows, groups, context)?;
+                add_per_row(at, &rows, groups, context)?;
             }
         }
         Ok(())
@@ -99,13 +99,13 @@ impl BatchValues {
     fn find_groups(
         &self,
         plan: &HashAggregate,
-        groups: &mut Groups,
+        groups: &mut GroupTable,
         context: &ExecContext<'_>,
     ) -> SqlResult<Vec<u32>> {
         if self.keys.is_empty() {
             return Ok(vec![0; self.rows]);
         }
-        let mut numbers = std::mem::take(&mut groups.of_batches);
+        let mut numbers = std::mem::take(&mut groups.batch_ids);
         let mut key = Vec::new();
         let found = numbers.find(&self.keys, context, |row| {
             key.clear();
@@ -113,9 +113,9 @@ impl BatchValues {
                 values.group_key(row, &mut key)?;
             }
             let values = self.keys.iter().map(|values| values.datum(row));
-            groups.find_or_add(&key, || counted_group(plan, 0, &key, values, context))
+            groups.find_or_add(&key, || allocate_group(plan, 0, &key, values, context))
         });
-        groups.of_batches = numbers;
+        groups.batch_ids = numbers;
         found
     }
 }
@@ -127,24 +127,25 @@ struct GroupedRows<'a> {
     group_count: usize,
     arguments: &'a [Rc<Vector>],
     /// Whether each row passes the FILTER clause. `None` means that all rows do.
-    filtered: Option<&'a [bool]>,
+    filter_mask: Option<&'a [bool]>,
     /// Whether each row passes the FILTER clause and has a non-NULL first argument. `None` means
     /// that all rows do.
-    taken: Option<Cow<'a, [bool]>>,
+    selected: Option<Cow<'a, [bool]>>,
 }
 
 impl<'a> GroupedRows<'a> {
-    fn new(groups: &'a [u32], group_count: usize, arguments: &'a Arguments) -> GroupedRows<'a> {
-        let filtered = arguments.taken.as_deref();
+    fn new(groups: &'a [u32], group_count: usize, arguments: &'a CallArguments) -> GroupedRows<'a> {
+        let filter_mask = arguments.filter_mask.as_deref();
         let arguments = &arguments.values;
-        let taken = match (filtered, arguments.first().map_or(&[][..], |first| first.nulls())) {
-            (filtered, []) => filtered.map(Cow::Borrowed),
+        let selected = match (filter_mask, arguments.first().map_or(&[][..], |first| first.nulls()))
+        {
+            (filter_mask, []) => filter_mask.map(Cow::Borrowed),
             (None, nulls) => Some(nulls.iter().map(|null| !null).collect()),
-            (Some(filtered), nulls) => {
-                Some(filtered.iter().zip(nulls).map(|(taken, null)| taken & !null).collect())
-            }
+            (Some(filter_mask), nulls) => Some(
+                filter_mask.iter().zip(nulls).map(|(selected, null)| selected & !null).collect(),
+            ),
         };
-        GroupedRows { groups, group_count, arguments, filtered, taken }
+        GroupedRows { groups, group_count, arguments, filter_mask, selected }
     }
 
     /// Folds the value of each selected row into the state of its group, and returns the states by
@@ -167,7 +168,7 @@ impl<'a> GroupedRows<'a> {
         change: impl Fn(S, T) -> S,
     ) {
         // Fast path for a single group, whose state can stay in a register.
-        if let ([state], None) = (&mut *states, &self.taken) {
+        if let ([state], None) = (&mut *states, &self.selected) {
             *state = values.fold(*state, change);
             return;
         }
@@ -176,10 +177,10 @@ impl<'a> GroupedRows<'a> {
             let state = &mut states[group as usize];
             *state = change(*state, value);
         };
-        match &self.taken {
+        match &self.selected {
             None => rows.for_each(|(group, value)| change(*group, value)),
-            Some(taken) => {
-                let rows = rows.zip(&**taken).filter(|(_, taken)| **taken);
+            Some(selected) => {
+                let rows = rows.zip(&**selected).filter(|(_, selected)| **selected);
                 rows.for_each(|((group, value), _)| change(*group, value));
             }
         }
@@ -193,14 +194,14 @@ impl<'a> GroupedRows<'a> {
 
 /// Reduces the batch to one partial result per group and adds it to the group's accumulator for
 /// call `at`. Returns false, having changed nothing, if the aggregate must see each value.
-fn add_together(
+fn add_per_group(
     aggregate: &Aggregate,
     at: usize,
     rows: &GroupedRows<'_>,
-    groups: &mut Groups,
+    groups: &mut GroupTable,
     context: &ExecContext<'_>,
 ) -> SqlResult<bool> {
-    if aggregate.takes_sums() {
+    if aggregate.accepts_sums() {
         let Some((sums, scale)) = sums(aggregate, rows) else { return Ok(false) };
         for (group, (sum, count)) in sums.into_iter().zip(rows.counts()).enumerate() {
             if count > 0 {
@@ -210,17 +211,17 @@ fn add_together(
         return Ok(true);
     }
     let Some(values) = rows.arguments.first() else { return Ok(false) };
-    if let Some(extreme) = aggregate.extreme() {
+    if let Some(extreme) = aggregate.min_max_ordering() {
         let Some(found) = extremes(extreme, values, rows) else { return Ok(false) };
         for (group, row) in found.into_iter().enumerate().filter(|(_, row)| *row != NO_ROW) {
             let state = &mut groups.group(group)?.states[at];
             state.accumulator.add(&[values.datum(row as usize)])?;
-            state.count_memory(context)?;
+            state.reserve_memory(context)?;
         }
         return Ok(true);
     }
     match values.values() {
-        Values::Floats(floats) if aggregate.adds_floats() => add_floats(at, floats, rows, groups),
+        Values::Floats(floats) if aggregate.has_float_sum() => add_floats(at, floats, rows, groups),
         _ => Ok(false),
     }
 }
@@ -277,7 +278,7 @@ fn add_floats(
     at: usize,
     floats: &[f64],
     rows: &GroupedRows<'_>,
-    groups: &mut Groups,
+    groups: &mut GroupTable,
 ) -> SqlResult<bool> {
     let mut sums = Vec::with_capacity(rows.group_count);
     for group in 0..rows.group_count {
@@ -301,7 +302,7 @@ fn add_to_sums(
     aggregate: &Aggregate,
     at: usize,
     rows: &GroupedRows<'_>,
-    groups: &mut Groups,
+    groups: &mut GroupTable,
 ) -> SqlResult<bool> {
     let values = rows.arguments.first().filter(|_| !aggregate.only_counts());
     let values = values.map(|values| values.values());
@@ -312,7 +313,7 @@ fn add_to_sums(
             Some(Values::Decimals { digits, scale }) => (digits[row], *scale),
             Some(_) => return Ok(false),
         };
-        if rows.taken.as_ref().is_none_or(|taken| taken[row]) {
+        if rows.selected.as_ref().is_none_or(|selected| selected[row]) {
             let state = &mut groups.group(*group as usize)?.states[at];
             state.accumulator.add_sum(digits, scale, 1)?;
         }
@@ -321,20 +322,20 @@ fn add_to_sums(
 }
 
 /// Feeds the rows to their accumulators one at a time. This works for every aggregate.
-fn add_each(
+fn add_per_row(
     at: usize,
     rows: &GroupedRows<'_>,
-    groups: &mut Groups,
+    groups: &mut GroupTable,
     context: &ExecContext<'_>,
 ) -> SqlResult<()> {
     let mut values = Vec::with_capacity(rows.arguments.len());
     for (row, group) in rows.groups.iter().enumerate() {
-        if rows.filtered.is_none_or(|taken| taken[row]) {
+        if rows.filter_mask.is_none_or(|selected| selected[row]) {
             values.clear();
             values.extend(rows.arguments.iter().map(|v| v.datum(row)));
             let state = &mut groups.group(*group as usize)?.states[at];
             state.accumulator.add(&values)?;
-            state.count_memory(context)?;
+            state.reserve_memory(context)?;
         }
     }
     Ok(())

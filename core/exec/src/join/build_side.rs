@@ -11,16 +11,16 @@ use basalt_expr::Expr;
 use basalt_types::SqlType;
 
 use crate::Memory;
-use crate::hash_table::{KeyTable, Keys};
+use crate::hash_table::{KeyBatch, KeyTable};
 use crate::vectorized::{NO_ROW, Values, Vector, is_integral};
 
 /// One batch of a join input: its columns and its evaluated join keys.
-pub struct Side {
+pub struct KeyedBatch {
     pub columns: Vec<Rc<Vector>>,
     pub keys: Vec<Rc<Vector>>,
 }
 
-impl Side {
+impl KeyedBatch {
     /// Returns an upper bound on the bytes of variable-length data in any one row.
     pub fn longest_bytes(&self) -> usize {
         self.columns.iter().map(|column| column.longest_bytes()).sum()
@@ -28,10 +28,10 @@ impl Side {
 }
 
 /// The left and right row indexes of joined pairs. A right index may be [`NO_ROW`].
-pub type Places = (Vec<u32>, Vec<u32>);
+pub type RowPairs = (Vec<u32>, Vec<u32>);
 
 /// The columnar hash table that holds the build (right) side of a join.
-pub struct JoinTable {
+pub struct BuildTable {
     columns: Vec<Vector>,
     longest_bytes: usize,
     /// The integer key of each row.
@@ -39,7 +39,7 @@ pub struct JoinTable {
     /// Whether each row's key is non-NULL. Rows with a NULL key match nothing.
     has_key: Vec<bool>,
     /// The ids of the encoded keys, or `None` if the key is a single integer column.
-    numbers: Option<KeyTable>,
+    key_ids: Option<KeyTable>,
     /// The minimum and maximum key, or `None` if there is no non-NULL key.
     range: Option<(i64, i64)>,
     slots: Slots,
@@ -58,9 +58,9 @@ const NO_LINK: u32 = 0;
 /// The slot array, which holds the link to the first row of each chain.
 enum Slots {
     /// Direct addressing: the slot is `key - min`.
-    OfKeys { least: i64, links: Vec<u32> },
+    Direct { min: i64, links: Vec<u32> },
     /// Hashing: the slot is the key's hash shifted right by `shift` bits.
-    OfHashes { shift: u32, links: Vec<u32> },
+    Hashed { shift: u32, links: Vec<u32> },
 }
 
 /// The progress of probing the table with one batch of left rows.
@@ -72,21 +72,21 @@ pub struct Probe {
     /// The index of the current left row. Earlier rows are finished.
     row: usize,
     /// Whether the current left row has found a match.
-    has_found: bool,
+    has_match: bool,
 }
 
-impl JoinTable {
+impl BuildTable {
     /// Creates an empty table for rows with the given column types and key expressions.
-    pub fn new(types: &[SqlType], keys: &[Expr]) -> JoinTable {
+    pub fn new(types: &[SqlType], keys: &[Expr]) -> BuildTable {
         let is_integer = matches!(keys, [key] if is_integral(key.ty()));
-        JoinTable {
-            columns: types.iter().map(|ty| Vector::of(*ty, Vec::new())).collect(),
+        BuildTable {
+            columns: types.iter().map(|ty| Vector::from_datums(*ty, Vec::new())).collect(),
             longest_bytes: 0,
             keys: Vec::new(),
             has_key: Vec::new(),
-            numbers: (!is_integer).then(KeyTable::default),
+            key_ids: (!is_integer).then(KeyTable::default),
             range: None,
-            slots: Slots::OfKeys { least: 0, links: Vec::new() },
+            slots: Slots::Direct { min: 0, links: Vec::new() },
             next: Vec::new(),
             linked: 0,
             has_chains: false,
@@ -111,33 +111,33 @@ impl JoinTable {
     ///
     /// # Errors
     /// 53200 if the memory limit is exceeded.
-    pub fn add(&mut self, side: &Side, memory: &Memory) -> SqlResult<()> {
+    pub fn add(&mut self, side: &KeyedBatch, memory: &Memory) -> SqlResult<()> {
         let columns: usize = side.columns.iter().map(|column| column.memory_bytes()).sum();
-        let before = self.numbers.as_ref().map_or(0, KeyTable::memory_bytes);
-        let (keys, has_key) = match &mut self.numbers {
-            None => integers(&side.keys)?,
-            Some(numbers) => {
+        let before = self.key_ids.as_ref().map_or(0, KeyTable::memory_bytes);
+        let (keys, has_key) = match &mut self.key_ids {
+            None => integer_keys(&side.keys)?,
+            Some(key_ids) => {
                 let keys = key_bytes(&side.keys)?;
                 let number =
-                    |key: &[u8]| if key.is_empty() { 0 } else { numbers.insert(key) as i64 };
+                    |key: &[u8]| if key.is_empty() { 0 } else { key_ids.insert(key) as i64 };
                 (
                     keys.iter().map(number).collect(),
                     keys.iter().map(|key| !key.is_empty()).collect(),
                 )
             }
         };
-        let numbers = self.numbers.as_ref().map_or(0, KeyTable::memory_bytes) - before;
-        memory.take(columns + keys.len() * ROW_BYTES + numbers)?;
+        let key_ids = self.key_ids.as_ref().map_or(0, KeyTable::memory_bytes) - before;
+        memory.reserve(columns + keys.len() * ROW_BYTES + key_ids)?;
         for (key, _) in keys.iter().zip(&has_key).filter(|(_, has)| **has) {
-            let (least, greatest) = self.range.unwrap_or((*key, *key));
-            self.range = Some((least.min(*key), greatest.max(*key)));
+            let (min, max) = self.range.unwrap_or((*key, *key));
+            self.range = Some((min.min(*key), max.max(*key)));
         }
         self.longest_bytes = self.longest_bytes.max(side.longest_bytes());
         self.keys.extend(keys);
         self.has_key.extend(has_key);
         for (all, next) in self.columns.iter_mut().zip(&side.columns) {
             if all.append(next) {
-                memory.take(all.memory_bytes())?;
+                memory.reserve(all.memory_bytes())?;
             }
         }
         Ok(())
@@ -148,22 +148,22 @@ impl JoinTable {
     /// # Errors
     /// 53200 if the memory limit is exceeded, or an internal error if the row indexes do not fit in
     /// 32 bits.
-    pub fn begin_links(&mut self, memory: &Memory) -> SqlResult<()> {
+    pub fn allocate_links(&mut self, memory: &Memory) -> SqlResult<()> {
         let count = self.keys.len();
         if u32::try_from(count + 1).is_err() {
             return Err(SqlError::internal("hash join build side exceeds 2^32 rows"));
         }
-        let (least, greatest) = self.range.unwrap_or_default();
-        let range = usize::try_from(i128::from(greatest) - i128::from(least) + 1);
+        let (min, max) = self.range.unwrap_or_default();
+        let range = usize::try_from(i128::from(max) - i128::from(min) + 1);
         let size = match range {
-            Ok(range) if range <= SLOTS_A_ROW_MAX * count.max(1) => range,
+            Ok(range) if range <= SLOTS_PER_ROW_MAX * count.max(1) => range,
             _ => count.next_power_of_two().max(2),
         };
-        memory.take(size * size_of::<u32>())?;
+        memory.reserve(size * size_of::<u32>())?;
         let links = vec![NO_LINK; size];
         self.slots = match range {
-            Ok(range) if range == size => Slots::OfKeys { least, links },
-            _ => Slots::OfHashes { shift: 64 - size.ilog2(), links },
+            Ok(range) if range == size => Slots::Direct { min, links },
+            _ => Slots::Hashed { shift: 64 - size.ilog2(), links },
         };
         self.next = vec![NO_LINK; count];
         self.linked = count;
@@ -177,10 +177,10 @@ impl JoinTable {
         self.linked = end.saturating_sub(count);
         for row in (self.linked..end).rev().filter(|row| self.has_key[*row]) {
             let first = match &mut self.slots {
-                Slots::OfKeys { least, links } => {
-                    &mut links[self.keys[row].wrapping_sub(*least) as usize]
+                Slots::Direct { min, links } => {
+                    &mut links[self.keys[row].wrapping_sub(*min) as usize]
                 }
-                Slots::OfHashes { shift, links } => &mut links[slot(self.keys[row], *shift)],
+                Slots::Hashed { shift, links } => &mut links[slot(self.keys[row], *shift)],
             };
             self.next[row] = std::mem::replace(first, row as u32 + 1);
             self.has_chains |= self.next[row] != NO_LINK;
@@ -190,52 +190,52 @@ impl JoinTable {
 
     /// Starts probing the table with the join keys of a left batch.
     pub fn probe(&self, keys: &[Rc<Vector>]) -> SqlResult<Probe> {
-        let (keys, has_key) = match &self.numbers {
-            None => integers(keys)?,
-            Some(numbers) => {
-                let found: Vec<Option<usize>> = numbers.find_all(&key_bytes(keys)?).collect();
+        let (keys, has_key) = match &self.key_ids {
+            None => integer_keys(keys)?,
+            Some(key_ids) => {
+                let found: Vec<Option<usize>> = key_ids.find_all(&key_bytes(keys)?).collect();
                 let keys = found.iter().map(|found| found.unwrap_or(0) as i64).collect();
                 (keys, found.iter().map(Option::is_some).collect())
             }
         };
         // Load all chain heads in one tight loop, so that their cache misses overlap.
         let mut next: Vec<u32> = match &self.slots {
-            Slots::OfKeys { least, links } => {
-                let link = |key: &i64| links.get(key.wrapping_sub(*least) as usize).copied();
+            Slots::Direct { min, links } => {
+                let link = |key: &i64| links.get(key.wrapping_sub(*min) as usize).copied();
                 keys.iter().map(|key| link(key).unwrap_or(NO_LINK)).collect()
             }
-            Slots::OfHashes { shift, links } => {
+            Slots::Hashed { shift, links } => {
                 keys.iter().map(|key| links[slot(*key, *shift)]).collect()
             }
         };
         next.iter_mut().zip(has_key).filter(|(_, has)| !has).for_each(|(next, _)| *next = NO_LINK);
-        Ok(Probe { keys, next, row: 0, has_found: false })
+        Ok(Probe { keys, next, row: 0, has_match: false })
     }
 
     /// Tests up to `limit` candidates and returns the pairs with equal keys. With `keeps_left`, an
     /// unmatched left row is paired with [`NO_ROW`].
-    pub fn next_pairs(&self, probe: &mut Probe, keeps_left: bool, limit: usize) -> Places {
+    pub fn next_pairs(&self, probe: &mut Probe, keeps_left: bool, limit: usize) -> RowPairs {
         let (mut left, mut right) = (Vec::with_capacity(limit), Vec::with_capacity(limit));
-        let is_exact = matches!(self.slots, Slots::OfKeys { .. });
+        let is_exact = matches!(self.slots, Slots::Direct { .. });
         for _ in 0..limit {
             let Some(link) = probe.next.get_mut(probe.row) else { break };
             let row = link.wrapping_sub(1);
             if *link != NO_LINK && (is_exact || self.keys[row as usize] == probe.keys[probe.row]) {
                 left.push(probe.row as u32);
                 right.push(row);
-                probe.has_found = true;
+                probe.has_match = true;
             }
             *link = match self.has_chains && *link != NO_LINK {
                 true => self.next[row as usize],
                 false => NO_LINK,
             };
             if *link == NO_LINK {
-                if keeps_left && !probe.has_found {
+                if keeps_left && !probe.has_match {
                     left.push(probe.row as u32);
                     right.push(NO_ROW);
                 }
                 probe.row += 1;
-                probe.has_found = false;
+                probe.has_match = false;
             }
         }
         (left, right)
@@ -253,7 +253,7 @@ impl Probe {
 const ROW_BYTES: usize = size_of::<i64>() + size_of::<bool>() + size_of::<u32>();
 
 /// Direct addressing is used if the key range needs at most this many slots per row.
-const SLOTS_A_ROW_MAX: usize = 4;
+const SLOTS_PER_ROW_MAX: usize = 4;
 
 /// Hashes a key to one of 2^(64 - `shift`) slots (Fibonacci hashing).
 fn slot(key: i64, shift: u32) -> usize {
@@ -261,7 +261,7 @@ fn slot(key: i64, shift: u32) -> usize {
 }
 
 /// Returns the values of a single integer key column, and whether each is non-NULL.
-fn integers(keys: &[Rc<Vector>]) -> SqlResult<(Vec<i64>, Vec<bool>)> {
+fn integer_keys(keys: &[Rc<Vector>]) -> SqlResult<(Vec<i64>, Vec<bool>)> {
     let [key] = keys else { return Err(SqlError::internal("expected a single integer join key")) };
     let Values::Integers(values) = key.values() else {
         return Err(SqlError::internal("join key is not an integer"));
@@ -270,9 +270,9 @@ fn integers(keys: &[Rc<Vector>]) -> SqlResult<(Vec<i64>, Vec<bool>)> {
 }
 
 /// Encodes each row's key. A key that contains a NULL is left empty.
-fn key_bytes(keys: &[Rc<Vector>]) -> SqlResult<Keys> {
+fn key_bytes(keys: &[Rc<Vector>]) -> SqlResult<KeyBatch> {
     let count = keys.first().map_or(0, |key| key.len());
-    let (mut all, mut bytes) = (Keys::default(), Vec::new());
+    let (mut all, mut bytes) = (KeyBatch::default(), Vec::new());
     for row in 0..count {
         bytes.clear();
         if !keys.iter().any(|key| key.is_null(row)) {

@@ -11,16 +11,16 @@ use basalt_types::Datum;
 use crate::ExecContext;
 use crate::key::hash_key;
 use crate::memory::row_bytes;
-use crate::operator::{BATCH_BYTES, BATCH_ROWS, HeldError, Row};
+use crate::operator::{BATCH_BYTES, BATCH_ROWS, DeferredError, Row};
 
 /// The state for joining each left row with its candidate right rows and buffering the output.
-pub struct Matcher<'p> {
+pub struct JoinMatcher<'p> {
     pub kind: JoinKind,
     condition: Option<&'p Expr>,
     pub left_width: usize,
     right_width: usize,
     pub right: Vec<Row>,
-    pub joining: Option<Joining>,
+    pub current: Option<ProbeRow>,
     /// Whether each right row has found a match, for a full join.
     matched: Vec<bool>,
     /// The joined rows that have not been returned yet.
@@ -28,45 +28,45 @@ pub struct Matcher<'p> {
     /// The size in bytes of the left rows in `ready`. Right rows are not counted, because they stay
     /// in memory anyway.
     ready_bytes: usize,
-    failed: HeldError,
+    deferred_error: DeferredError,
     /// Whether the unmatched right rows have been emitted.
     finished: bool,
 }
 
 /// The left row being matched against its candidates.
-pub struct Joining {
+pub struct ProbeRow {
     pub row: Row,
     /// The index of the next candidate to test.
     pub next: usize,
-    found: bool,
+    has_match: bool,
 }
 
-impl<'p> Matcher<'p> {
+impl<'p> JoinMatcher<'p> {
     pub fn new(
         kind: JoinKind,
         condition: Option<&'p Expr>,
         left_width: usize,
         right_width: usize,
-    ) -> Matcher<'p> {
+    ) -> JoinMatcher<'p> {
         let (right, matched, ready) = (Vec::new(), Vec::new(), VecDeque::new());
-        let (joining, finished) = (None, false);
-        Matcher {
+        let (current, finished) = (None, false);
+        JoinMatcher {
             kind,
             condition,
             left_width,
             right_width,
             right,
-            joining,
+            current,
             matched,
             ready,
             ready_bytes: 0,
-            failed: HeldError::default(),
+            deferred_error: DeferredError::default(),
             finished,
         }
     }
 
     pub fn add_right(&mut self, row: Row, context: &ExecContext<'_>) -> SqlResult<()> {
-        context.memory.take_row(&row)?;
+        context.memory.reserve_row(&row)?;
         self.right.push(row);
         self.matched.push(false);
         Ok(())
@@ -75,7 +75,7 @@ impl<'p> Matcher<'p> {
     /// Makes `row` the current left row.
     pub fn begin(&mut self, row: Row) {
         self.ready_bytes += row_bytes(&row);
-        self.joining = Some(Joining { row, next: 0, found: false });
+        self.current = Some(ProbeRow { row, next: 0, has_match: false });
     }
 
     /// Joins the current left row with up to one batch of its `count` candidates. `candidate` maps
@@ -86,55 +86,55 @@ impl<'p> Matcher<'p> {
         candidate: impl Fn(usize) -> usize,
         context: &ExecContext<'_>,
     ) -> SqlResult<()> {
-        let Some(joining) = &mut self.joining else { return Ok(()) };
-        let end = count.min(joining.next + context.slice.batch_rows());
+        let Some(current) = &mut self.current else { return Ok(()) };
+        let end = count.min(current.next + context.slice.batch_rows());
         // A left row without candidates still counts against the slice.
-        context.slice.look_at((end - joining.next).max(1));
-        while joining.next < end {
+        context.slice.charge_rows((end - current.next).max(1));
+        while current.next < end {
             if self.kind.is_left_only() && self.condition.is_none() {
-                joining.found = true;
-                joining.next = count;
+                current.has_match = true;
+                current.next = count;
                 break;
             }
-            let at = candidate(joining.next);
-            joining.next += 1;
+            let at = candidate(current.next);
+            current.next += 1;
             // The last candidate can reuse the left row instead of copying it.
-            let is_last = joining.next == count;
-            let mut row = if is_last { std::mem::take(&mut joining.row) } else { Vec::new() };
+            let is_last = current.next == count;
+            let mut row = if is_last { std::mem::take(&mut current.row) } else { Vec::new() };
             row.reserve_exact(self.left_width + self.right_width - row.len());
             if !is_last {
-                row.extend_from_slice(&joining.row);
+                row.extend_from_slice(&current.row);
             }
             row.extend_from_slice(&self.right[at]);
             let holds = match self.condition {
                 Some(condition) => match condition.eval_condition(&row, &context.eval) {
                     Ok(holds) => holds,
-                    Err(error) => return self.failed.hold(error, self.ready.len()),
+                    Err(error) => return self.deferred_error.defer(error, self.ready.len()),
                 },
                 None => true,
             };
             if holds {
-                joining.found = true;
+                current.has_match = true;
                 self.matched[at] = true;
             }
             if holds && !self.kind.is_left_only() {
                 self.ready.push_back(row);
             } else if is_last {
                 row.truncate(self.left_width);
-                joining.row = row;
+                current.row = row;
             }
             if holds && self.kind.is_left_only() {
-                joining.next = count;
+                current.next = count;
                 break;
             }
-            if context.slice.charge() {
+            if context.slice.check_steps() {
                 break;
             }
         }
-        if joining.next == count
-            && let Some(Joining { mut row, found, .. }) = self.joining.take()
+        if current.next == count
+            && let Some(ProbeRow { mut row, has_match, .. }) = self.current.take()
         {
-            match (self.kind, found) {
+            match (self.kind, has_match) {
                 (JoinKind::Semi, true) | (JoinKind::Anti, false) => self.ready.push_back(row),
                 (JoinKind::Left | JoinKind::Full, false) => {
                     row.resize(self.left_width + self.right_width, Datum::Null);
@@ -164,7 +164,7 @@ impl<'p> Matcher<'p> {
 
     /// Discards the right rows once no more left rows can match them. A full join first emits the
     /// unmatched ones.
-    pub fn forget_right(&mut self) {
+    pub fn clear_right(&mut self) {
         if self.kind == JoinKind::Full {
             self.add_all_unmatched();
         }
@@ -173,21 +173,23 @@ impl<'p> Matcher<'p> {
     }
 
     /// Returns whether the output batch has capacity for another left row and no error is pending.
-    pub fn wants_more(&mut self) -> bool {
+    pub fn has_capacity(&mut self) -> bool {
         if self.ready.is_empty() {
             self.ready_bytes = 0;
         }
-        !self.failed.is_held() && self.ready.len() < BATCH_ROWS && self.ready_bytes < BATCH_BYTES
+        !self.deferred_error.is_pending()
+            && self.ready.len() < BATCH_ROWS
+            && self.ready_bytes < BATCH_BYTES
     }
 
     /// Returns the next batch of joined rows, or `None` at the end. An error in `joined` is
     /// deferred until the preceding rows have been returned.
-    pub fn batch(&mut self, joined: SqlResult<()>) -> SqlResult<Option<Vec<Row>>> {
+    pub fn take_batch(&mut self, joined: SqlResult<()>) -> SqlResult<Option<Vec<Row>>> {
         if let Err(error) = joined {
-            self.failed.hold(error, self.ready.len())?;
+            self.deferred_error.defer(error, self.ready.len())?;
         }
         if self.ready.is_empty() {
-            self.failed.raise()?;
+            self.deferred_error.raise()?;
         }
         let count = self.ready.len().min(BATCH_ROWS);
         Ok((count > 0).then(|| self.ready.drain(..count).collect()))

@@ -20,9 +20,9 @@ use basalt_plan::logical::JoinKind;
 use basalt_plan::physical::HashJoin;
 use basalt_types::{Datum, SqlType};
 
-use super::matcher::{Matcher, add_unmatched, join_key};
+use super::matcher::{JoinMatcher, add_unmatched, join_key};
 use crate::ExecContext;
-use crate::external_sort::{Sorted, Sorter};
+use crate::external_sort::{SortedRows, Sorter};
 use crate::memory::row_bytes;
 use crate::operator::{BATCH_ROWS, Row};
 
@@ -32,42 +32,42 @@ const NULL: u8 = 0;
 const NOT_NULL: u8 = 1;
 
 /// A join that sorts both inputs by key, spilling to disk, and merges them.
-pub struct SortedJoining<'p> {
+pub struct SortMergeJoin<'p> {
     plan: &'p HashJoin,
     sorter: Sorter,
     /// The sorted rows, once both inputs have been added.
-    sorted: Option<Sorted>,
+    sorted: Option<SortedRows>,
     /// The matcher, which holds the right rows of the current key.
-    matcher: Matcher<'p>,
+    matcher: JoinMatcher<'p>,
     /// The bytes reserved for the right rows in `matcher`.
     bytes: usize,
     /// The current key.
     key: Datum,
     /// A scratch buffer for encoding keys.
-    room: Vec<u8>,
+    key_buffer: Vec<u8>,
 }
 
-impl<'p> SortedJoining<'p> {
-    pub fn new(plan: &'p HashJoin) -> SortedJoining<'p> {
+impl<'p> SortMergeJoin<'p> {
+    pub fn new(plan: &'p HashJoin) -> SortMergeJoin<'p> {
         basalt_runtime::sometimes!("exec: hash join falls back to sort-merge");
         let condition = plan.condition.as_ref();
-        SortedJoining {
+        SortMergeJoin {
             plan,
             sorter: Sorter::by_keys([SqlType::Bytea, SqlType::Bool]),
             sorted: None,
-            matcher: Matcher::new(plan.kind, condition, plan.left_width, plan.right_width),
+            matcher: JoinMatcher::new(plan.kind, condition, plan.left_width, plan.right_width),
             bytes: 0,
             key: Datum::Null,
-            room: Vec::new(),
+            key_buffer: Vec::new(),
         }
     }
 
     /// Adds a left or right row to the sort.
     pub fn add(&mut self, is_left: bool, row: Row, context: &ExecContext<'_>) -> SqlResult<()> {
         let exprs = if is_left { &self.plan.left_keys } else { &self.plan.right_keys };
-        let has_key = join_key(exprs, &row, &mut self.room, context)?;
+        let has_key = join_key(exprs, &row, &mut self.key_buffer, context)?;
         let key = match has_key {
-            true => [&[NOT_NULL], self.room.as_slice()].concat(),
+            true => [&[NOT_NULL], self.key_buffer.as_slice()].concat(),
             false => vec![NULL],
         };
         let keys = vec![Datum::Bytea(key.into()), Datum::Bool(is_left)];
@@ -82,12 +82,12 @@ impl<'p> SortedJoining<'p> {
         context: &ExecContext<'_>,
     ) -> Poll<SqlResult<()>> {
         loop {
-            ready!(self.sorter.poll_room(context))?;
+            ready!(self.sorter.poll_ready(context))?;
             for _ in 0..BATCH_ROWS {
                 let Some(row) = rows.pop_front() else { return Poll::Ready(Ok(())) };
                 self.add(is_left, row, context)?;
-                context.slice.look_at(1);
-                if context.slice.charge() || context.slice.is_spent() {
+                context.slice.charge_rows(1);
+                if context.slice.check_steps() || context.slice.is_exhausted() {
                     return Poll::Pending;
                 }
             }
@@ -98,7 +98,7 @@ impl<'p> SortedJoining<'p> {
     /// added.
     pub fn poll_next(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<Vec<Row>>>> {
         let joined = ready!(self.fill(context));
-        Poll::Ready(self.matcher.batch(joined))
+        Poll::Ready(self.matcher.take_batch(joined))
     }
 
     pub fn disk_bytes(&self) -> u64 {
@@ -107,15 +107,15 @@ impl<'p> SortedJoining<'p> {
 
     /// Joins rows until an output batch is ready or the sorted rows are exhausted.
     fn fill(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<()>> {
-        while self.matcher.wants_more() {
-            if context.slice.is_spent() {
+        while self.matcher.has_capacity() {
+            if context.slice.is_exhausted() {
                 return Poll::Pending;
             }
-            if self.matcher.joining.is_none() && !ready!(self.next_left(context))? {
+            if self.matcher.current.is_none() && !ready!(self.next_left(context))? {
                 break;
             }
             self.matcher.join(self.matcher.right.len(), |n| n, context)?;
-            context.slice.charge();
+            context.slice.check_steps();
         }
         Poll::Ready(Ok(()))
     }
@@ -125,22 +125,22 @@ impl<'p> SortedJoining<'p> {
     /// batch.
     fn next_left(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<bool>> {
         if self.sorted.is_none() {
-            self.sorted = Some(ready!(self.sorter.poll_end(context))?);
+            self.sorted = Some(ready!(self.sorter.poll_finish(context))?);
         }
         let Some(sorted) = &mut self.sorted else { return Poll::Ready(Ok(false)) };
         loop {
-            if context.slice.is_spent() {
+            if context.slice.is_exhausted() {
                 return Poll::Pending;
             }
             let Some((mut keys, row)) = ready!(sorted.poll_next(context))? else {
-                self.matcher.forget_right();
+                self.matcher.clear_right();
                 return Poll::Ready(Ok(false));
             };
             let is_left = keys.pop() == Some(Datum::Bool(true));
             let key = keys.pop().unwrap_or(Datum::Null);
             if key != self.key {
-                self.matcher.forget_right();
-                context.memory.give(std::mem::take(&mut self.bytes));
+                self.matcher.clear_right();
+                context.memory.release(std::mem::take(&mut self.bytes));
                 self.key = key;
             }
             let has_key = !matches!(&self.key, Datum::Bytea(key) if key.first() == Some(&NULL));
@@ -148,7 +148,7 @@ impl<'p> SortedJoining<'p> {
                 self.matcher.begin(row);
                 return Poll::Ready(Ok(true));
             }
-            context.slice.look_at(1);
+            context.slice.charge_rows(1);
             if self.plan.needs_one_match() && (!has_key || !self.matcher.right.is_empty()) {
                 continue;
             }
@@ -157,7 +157,7 @@ impl<'p> SortedJoining<'p> {
                 self.matcher.add_right(row, context)?;
             } else if self.plan.kind == JoinKind::Full {
                 add_unmatched(self.plan.left_width, &row, &mut self.matcher.ready);
-                if !self.matcher.wants_more() {
+                if !self.matcher.has_capacity() {
                     return Poll::Ready(Ok(true));
                 }
             }

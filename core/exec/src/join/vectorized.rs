@@ -22,20 +22,20 @@ use basalt_plan::physical::HashJoin;
 use basalt_types::SqlType;
 use basalt_types::schema::ColumnIndex;
 
-use super::build_side::{JoinTable, Places, Probe, Side};
-use super::sort_merge::SortedJoining;
+use super::build_side::{BuildTable, KeyedBatch, Probe, RowPairs};
+use super::sort_merge::SortMergeJoin;
 use crate::ExecContext;
-use crate::batches::{BatchInput, Found};
+use crate::batches::{BatchInput, BatchOutput};
 use crate::operator::{BATCH_BYTES, BATCH_ROWS, Row};
 use crate::vectorized::{self, Batch, JoinedRows, Vector};
 
 /// A hash join that consumes and produces column batches.
-pub struct ColumnJoining<'p> {
+pub struct VectorizedHashJoin<'p> {
     plan: &'p HashJoin,
     left: BatchInput<'p>,
     right: BatchInput<'p>,
     stage: Stage,
-    table: JoinTable,
+    table: BuildTable,
     /// The columns of the current left batch.
     batch: Vec<Rc<Vector>>,
     /// The maximum number of pairs per output batch. It is lower for wide rows, because their
@@ -43,75 +43,75 @@ pub struct ColumnJoining<'p> {
     pairs_max: usize,
     probe: Probe,
     /// The pairs that must be processed one at a time, and the number processed so far.
-    rest: Option<(Places, usize)>,
+    pending_pairs: Option<(RowPairs, usize)>,
     /// The bytes reserved for the build table.
     bytes: usize,
-    sorted: Option<Box<Sides<'p>>>,
+    fallback: Option<Box<SortMergeFallback<'p>>>,
 }
 
 /// The sort-merge fallback, with the progress of feeding it both inputs.
-struct Sides<'p> {
-    joining: SortedJoining<'p>,
+struct SortMergeFallback<'p> {
+    join: SortMergeJoin<'p>,
     /// The source of the next rows to sort.
-    from: Origin,
+    from: FallbackSource,
     rows: VecDeque<Row>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Origin {
+enum FallbackSource {
     /// The rows already in the build table, starting at this index.
     Table(usize),
     Right,
     Left,
-    Nowhere,
+    Done,
 }
 
 /// The number of rows that are linked into hash chains per row of the slice's budget, because
 /// linking is cheaper than reading.
-const LINKS_A_BATCH: usize = 8;
+const LINKS_PER_ROW: usize = 8;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Stage {
     /// The right rows are being added to the build table.
-    Collecting,
+    Collect,
     /// The hash chains are being built.
-    Linking,
-    Joining,
+    Link,
+    Probe,
 }
 
-impl Side {
+impl KeyedBatch {
     /// Decodes all columns of a batch and evaluates its join keys.
-    fn of(
+    fn from_batch(
         batch: &Batch<'_>,
         types: &[SqlType],
         keys: &[Expr],
         context: &EvalContext<'_>,
-    ) -> SqlResult<Side> {
+    ) -> SqlResult<KeyedBatch> {
         let columns = types.iter().enumerate().map(|(at, ty)| batch.column(at, *ty));
         let keys = keys.iter().map(|key| vectorized::eval(key, batch, context));
-        Ok(Side {
+        Ok(KeyedBatch {
             columns: columns.collect::<SqlResult<_>>()?,
             keys: keys.collect::<SqlResult<_>>()?,
         })
     }
 
-    fn of_rows(
+    fn from_rows(
         rows: Vec<Row>,
         types: &[SqlType],
         keys: &[Expr],
         context: &EvalContext<'_>,
-    ) -> SqlResult<Side> {
+    ) -> SqlResult<KeyedBatch> {
         let count = rows.len();
         let mut columns = vec![Vec::with_capacity(count); types.len()];
         for row in rows {
             columns.iter_mut().zip(row).for_each(|(column, value)| column.push(value));
         }
         let columns =
-            types.iter().zip(columns).map(|(ty, values)| Rc::new(Vector::of(*ty, values)));
+            types.iter().zip(columns).map(|(ty, values)| Rc::new(Vector::from_datums(*ty, values)));
         let columns: Vec<Rc<Vector>> = columns.collect();
-        let places: Vec<u32> = (0..count as u32).collect();
-        let rows = JoinedRows { left: &columns, right: &[], places: (places.clone(), places) };
-        Side::of(&Batch::joined(rows), types, keys, context)
+        let pairs: Vec<u32> = (0..count as u32).collect();
+        let rows = JoinedRows { left: &columns, right: &[], pairs: (pairs.clone(), pairs) };
+        KeyedBatch::from_batch(&Batch::joined(rows), types, keys, context)
     }
 
     /// Reads the next batch of an input and evaluates its join keys. Returns `None` at the end.
@@ -119,44 +119,47 @@ impl Side {
         input: &mut BatchInput<'_>,
         keys: &[Expr],
         context: &ExecContext<'_>,
-    ) -> Poll<SqlResult<Option<Side>>> {
+    ) -> Poll<SqlResult<Option<KeyedBatch>>> {
         let types = input.types().to_vec();
-        let found = input.next_with(context, |batch, eval| Side::of(batch, &types, keys, eval));
+        let found = input
+            .next_with(context, |batch, eval| KeyedBatch::from_batch(batch, &types, keys, eval));
         Poll::Ready(match ready!(found)? {
             None => Ok(None),
-            Some(Found::Batch(side)) => Ok(Some(side)),
-            Some(Found::Rows(rows)) => Side::of_rows(rows, &types, keys, &context.eval).map(Some),
+            Some(BatchOutput::Batch(side)) => Ok(Some(side)),
+            Some(BatchOutput::Rows(rows)) => {
+                KeyedBatch::from_rows(rows, &types, keys, &context.eval).map(Some)
+            }
         })
     }
 }
 
-impl<'p> ColumnJoining<'p> {
+impl<'p> VectorizedHashJoin<'p> {
     /// Opens a vectorized join. Returns `None` if the join or an input requires row-at-a-time
     /// execution.
-    pub fn open(plan: &'p HashJoin) -> Option<ColumnJoining<'p>> {
+    pub fn open(plan: &'p HashJoin) -> Option<VectorizedHashJoin<'p>> {
         let condition = plan.condition.as_ref();
-        let is_known = match plan.kind {
+        let is_supported = match plan.kind {
             JoinKind::Inner => !condition.is_some_and(Expr::is_volatile),
             JoinKind::Left => condition.is_none(),
             _ => false,
         };
         let mut keys = plan.left_keys.iter().chain(&plan.right_keys);
-        if !is_known || !keys.all(vectorized::cannot_fail) {
+        if !is_supported || !keys.all(vectorized::cannot_fail) {
             return None;
         }
         let (left, right) = (BatchInput::open(&plan.left)?, BatchInput::open(&plan.right)?);
-        Some(ColumnJoining {
+        Some(VectorizedHashJoin {
             plan,
-            stage: Stage::Collecting,
-            table: JoinTable::new(right.types(), &plan.right_keys),
+            stage: Stage::Collect,
+            table: BuildTable::new(right.types(), &plan.right_keys),
             left,
             right,
             batch: Vec::new(),
             pairs_max: 0,
             probe: Probe::default(),
-            rest: None,
+            pending_pairs: None,
             bytes: 0,
-            sorted: None,
+            fallback: None,
         })
     }
 
@@ -170,62 +173,62 @@ impl<'p> ColumnJoining<'p> {
         &mut self,
         columns: &[ColumnIndex],
         context: &ExecContext<'_>,
-        make: impl FnOnce(&Batch<'_>, &EvalContext<'_>) -> SqlResult<T>,
-    ) -> Poll<SqlResult<Option<Found<T>>>> {
-        if context.slice.is_spent() {
+        consume: impl FnOnce(&Batch<'_>, &EvalContext<'_>) -> SqlResult<T>,
+    ) -> Poll<SqlResult<Option<BatchOutput<T>>>> {
+        if context.slice.is_exhausted() {
             return Poll::Pending;
         }
         ready!(self.build(context))?;
-        if self.sorted.is_some() {
-            let rows = ready!(self.next_sorted(columns, context))?;
-            return Poll::Ready(Ok(rows.map(Found::Rows)));
+        if self.fallback.is_some() {
+            let rows = ready!(self.next_sort_merge(columns, context))?;
+            return Poll::Ready(Ok(rows.map(BatchOutput::Rows)));
         }
-        if self.rest.is_none() {
-            let Some(places) = ready!(self.next_pairs(context))? else {
+        if self.pending_pairs.is_none() {
+            let Some(pairs) = ready!(self.next_pairs(context))? else {
                 return Poll::Ready(Ok(None));
             };
-            let made = vectorized::try_vectorized(context, |eval| {
-                let batch = self.joined(places.clone());
+            let output = vectorized::try_vectorized(context, |eval| {
+                let batch = self.joined(pairs.clone());
                 let batch = match &self.plan.condition {
                     Some(condition) => vectorized::select(condition, batch, eval)?,
                     None => batch,
                 };
-                make(&batch.with_columns(columns), eval)
+                consume(&batch.with_columns(columns), eval)
             });
-            if let Some(made) = made {
-                return Poll::Ready(Ok(Some(Found::Batch(made))));
+            if let Some(output) = output {
+                return Poll::Ready(Ok(Some(BatchOutput::Batch(output))));
             }
-            self.rest = Some((places, 0));
+            self.pending_pairs = Some((pairs, 0));
         }
-        Poll::Ready(self.look_at_pairs(columns, context).map(|rows| Some(Found::Rows(rows))))
+        Poll::Ready(self.process_pairs(columns, context).map(|rows| Some(BatchOutput::Rows(rows))))
     }
 
     /// Builds the hash table from the right input, or switches to sort-merge under memory pressure.
     fn build(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<()>> {
-        while self.stage == Stage::Collecting && self.sorted.is_none() {
-            let side = ready!(Side::next(&mut self.right, &self.plan.right_keys, context))?;
+        while self.stage == Stage::Collect && self.fallback.is_none() {
+            let side = ready!(KeyedBatch::next(&mut self.right, &self.plan.right_keys, context))?;
             let (memory, table) = (context.memory, &mut self.table);
             let add = || match &side {
                 Some(side) => table.add(side, memory),
-                None => table.begin_links(memory),
+                None => table.allocate_links(memory),
             };
-            memory.measured(&mut self.bytes, || memory.overcommit(add))?;
+            memory.track(&mut self.bytes, || memory.overcommit(add))?;
             if side.is_none() {
-                self.stage = Stage::Linking;
+                self.stage = Stage::Link;
             }
-            if self.stage == Stage::Collecting && memory.is_short(self.bytes) {
-                let joining = SortedJoining::new(self.plan);
-                let (from, rows) = (Origin::Table(0), VecDeque::new());
-                self.sorted = Some(Box::new(Sides { joining, from, rows }));
+            if self.stage == Stage::Collect && memory.should_spill(self.bytes) {
+                let join = SortMergeJoin::new(self.plan);
+                let (from, rows) = (FallbackSource::Table(0), VecDeque::new());
+                self.fallback = Some(Box::new(SortMergeFallback { join, from, rows }));
             }
         }
-        while self.stage == Stage::Linking {
-            if context.slice.is_spent() {
+        while self.stage == Stage::Link {
+            if context.slice.is_exhausted() {
                 return Poll::Pending;
             }
-            context.slice.look_at(BATCH_ROWS);
-            if !self.table.link(LINKS_A_BATCH * BATCH_ROWS) {
-                self.stage = Stage::Joining;
+            context.slice.charge_rows(BATCH_ROWS);
+            if !self.table.link(LINKS_PER_ROW * BATCH_ROWS) {
+                self.stage = Stage::Probe;
             }
         }
         Poll::Ready(Ok(()))
@@ -233,41 +236,43 @@ impl<'p> ColumnJoining<'p> {
 
     /// Feeds both inputs to the sort-merge fallback and returns its next batch, projected to
     /// `columns`.
-    fn next_sorted(
+    fn next_sort_merge(
         &mut self,
         columns: &[ColumnIndex],
         context: &ExecContext<'_>,
     ) -> Poll<SqlResult<Option<Vec<Row>>>> {
-        let Some(sides) = &mut self.sorted else { return Poll::Ready(Ok(None)) };
+        let Some(fallback) = &mut self.fallback else { return Poll::Ready(Ok(None)) };
         loop {
-            let is_left = sides.from == Origin::Left;
-            ready!(sides.joining.poll_add(is_left, &mut sides.rows, context))?;
-            let input = match sides.from {
-                Origin::Table(at) if at < self.table.len() => {
+            let is_left = fallback.from == FallbackSource::Left;
+            ready!(fallback.join.poll_add(is_left, &mut fallback.rows, context))?;
+            let input = match fallback.from {
+                FallbackSource::Table(at) if at < self.table.len() => {
                     let end = self.table.len().min(at + BATCH_ROWS);
                     let values = |row| self.table.columns().iter().map(move |c| c.datum(row));
-                    sides.rows.extend((at..end).map(|row| values(row).collect::<Row>()));
-                    sides.from = Origin::Table(end);
+                    fallback.rows.extend((at..end).map(|row| values(row).collect::<Row>()));
+                    fallback.from = FallbackSource::Table(end);
                     continue;
                 }
-                Origin::Table(_) => {
-                    self.table = JoinTable::new(&[], &[]);
-                    context.memory.give(std::mem::take(&mut self.bytes));
-                    sides.from = Origin::Right;
+                FallbackSource::Table(_) => {
+                    self.table = BuildTable::new(&[], &[]);
+                    context.memory.release(std::mem::take(&mut self.bytes));
+                    fallback.from = FallbackSource::Right;
                     continue;
                 }
-                Origin::Right => &mut self.right,
-                Origin::Left => &mut self.left,
-                Origin::Nowhere => break,
+                FallbackSource::Right => &mut self.right,
+                FallbackSource::Left => &mut self.left,
+                FallbackSource::Done => break,
             };
             let width = input.types().len();
             match ready!(input.next_with(context, |batch, _| batch.to_rows(width)))? {
-                Some(Found::Batch(rows) | Found::Rows(rows)) => sides.rows.extend(rows),
-                None if is_left => sides.from = Origin::Nowhere,
-                None => sides.from = Origin::Left,
+                Some(BatchOutput::Batch(rows) | BatchOutput::Rows(rows)) => {
+                    fallback.rows.extend(rows)
+                }
+                None if is_left => fallback.from = FallbackSource::Done,
+                None => fallback.from = FallbackSource::Left,
             }
         }
-        let joined = ready!(sides.joining.poll_next(context))?;
+        let joined = ready!(fallback.join.poll_next(context))?;
         let wanted =
             |row: Row| columns.iter().map(|at| row[usize::from(*at)].clone()).collect::<Row>();
         Poll::Ready(Ok(joined.map(|rows| rows.into_iter().map(wanted).collect())))
@@ -275,27 +280,27 @@ impl<'p> ColumnJoining<'p> {
 
     /// Returns the number of bytes written to temporary files.
     pub fn disk_bytes(&self) -> u64 {
-        self.sorted.as_ref().map_or(0, |sides| sides.joining.disk_bytes())
+        self.fallback.as_ref().map_or(0, |fallback| fallback.join.disk_bytes())
     }
 
     /// Returns the next pairs of rows with equal keys, or `None` at the end.
-    fn next_pairs(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<Places>>> {
+    fn next_pairs(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<RowPairs>>> {
         let keeps_left = self.plan.kind == JoinKind::Left;
         loop {
             while !self.probe.is_done() {
-                if context.slice.is_spent() {
+                if context.slice.is_exhausted() {
                     return Poll::Pending;
                 }
                 let limit = self.pairs_max.min(context.slice.batch_rows());
-                let places = self.table.next_pairs(&mut self.probe, keeps_left, limit);
+                let pairs = self.table.next_pairs(&mut self.probe, keeps_left, limit);
                 // Hash collisions cost time without producing pairs, so charge the whole limit.
-                let looked_at = if self.probe.is_done() { places.0.len() } else { limit };
-                context.slice.look_at(looked_at);
-                if !places.0.is_empty() {
-                    return Poll::Ready(Ok(Some(places)));
+                let examined = if self.probe.is_done() { pairs.0.len() } else { limit };
+                context.slice.charge_rows(examined);
+                if !pairs.0.is_empty() {
+                    return Poll::Ready(Ok(Some(pairs)));
                 }
             }
-            match ready!(Side::next(&mut self.left, &self.plan.left_keys, context))? {
+            match ready!(KeyedBatch::next(&mut self.left, &self.plan.left_keys, context))? {
                 Some(side) => {
                     let longest = side.longest_bytes() + self.table.longest_bytes();
                     self.pairs_max = (BATCH_BYTES / longest.max(1)).max(1);
@@ -307,20 +312,20 @@ impl<'p> ColumnJoining<'p> {
         }
     }
 
-    fn joined(&self, places: Places) -> Batch<'_> {
+    fn joined(&self, pairs: RowPairs) -> Batch<'_> {
         let (left, right) = (&self.batch, self.table.columns());
-        Batch::joined(JoinedRows { left, right, places })
+        Batch::joined(JoinedRows { left, right, pairs })
     }
 
     /// Filters and materializes the pending pairs one at a time, until the slice runs out.
-    fn look_at_pairs(
+    fn process_pairs(
         &mut self,
         columns: &[ColumnIndex],
         context: &ExecContext<'_>,
     ) -> SqlResult<Vec<Row>> {
-        let Some((places, mut at)) = self.rest.take() else { return Ok(Vec::new()) };
-        let count = places.0.len();
-        let batch = self.joined(places.clone());
+        let Some((pairs, mut at)) = self.pending_pairs.take() else { return Ok(Vec::new()) };
+        let count = pairs.0.len();
+        let batch = self.joined(pairs.clone());
         let mut rows = Vec::new();
         for pair in batch.rows().skip(at) {
             let wanted = match &self.plan.condition {
@@ -339,11 +344,11 @@ impl<'p> ColumnJoining<'p> {
                 let values = columns.iter().map(|column| pair.datum((*column).into()));
                 rows.push(values.collect::<SqlResult<_>>()?);
             }
-            if context.slice.charge() {
+            if context.slice.check_steps() {
                 break;
             }
         }
-        self.rest = (at < count).then_some((places, at));
+        self.pending_pairs = (at < count).then_some((pairs, at));
         Ok(rows)
     }
 }

@@ -6,16 +6,16 @@ use std::rc::Rc;
 
 use basalt_base::{SqlError, SqlResult};
 use basalt_expr::EvalContext;
-use basalt_expr::budget::Work;
+use basalt_expr::budget::StepBudget;
 use basalt_expr::context::ColumnSource;
 use basalt_types::schema::ColumnIndex;
 use basalt_types::{Datum, RowLayout, RowRef, SqlType};
 use bytes::Bytes;
 
-use super::vector::{NO_ROW, Vector, kept};
+use super::vector::{NO_ROW, Vector, filter_values};
 use crate::ExecContext;
 use crate::operator::Row;
-use crate::reader::StoredRows;
+use crate::reader::ScanSink;
 use crate::slice::SLICE_STEPS;
 
 /// Owned copies of encoded rows, stored contiguously.
@@ -51,17 +51,17 @@ impl RowCopies {
 /// The rows returned by one scan step. Either all of them are borrowed from storage, or all are
 /// copied.
 #[derive(Default)]
-pub struct FoundRows<'s> {
+pub struct ScannedRows<'s> {
     stored: Vec<&'s [u8]>,
     copies: RowCopies,
 }
 
-impl<'s> FoundRows<'s> {
+impl<'s> ScannedRows<'s> {
     /// Creates an empty collection with capacity for `expected` rows. `buffer` is cleared and
     /// reused for copies.
-    pub fn new(mut room: RowCopies, expected: usize) -> FoundRows<'s> {
-        room.clear();
-        FoundRows { stored: Vec::with_capacity(expected), copies: room }
+    pub fn new(mut buffer: RowCopies, expected: usize) -> ScannedRows<'s> {
+        buffer.clear();
+        ScannedRows { stored: Vec::with_capacity(expected), copies: buffer }
     }
 
     pub fn rows(&self) -> Vec<&[u8]> {
@@ -81,7 +81,7 @@ impl<'s> FoundRows<'s> {
     }
 }
 
-impl<'s> StoredRows<'s> for FoundRows<'s> {
+impl<'s> ScanSink<'s> for ScannedRows<'s> {
     fn add(&mut self, row: &'s [u8]) {
         match self.copies.len() {
             0 => self.stored.push(row),
@@ -101,15 +101,15 @@ impl<'s> StoredRows<'s> for FoundRows<'s> {
 
 /// A batch of rows, possibly filtered. Each column is decoded on first use and then cached.
 pub struct Batch<'a> {
-    rows: Rows<'a>,
+    rows: BatchRows<'a>,
     /// The mapping from column numbers in expressions to columns of the rows. `None` is the
     /// identity.
     columns: Option<&'a [ColumnIndex]>,
     /// The columns decoded so far, by position in the underlying rows.
-    known: RefCell<BTreeMap<usize, Rc<Vector>>>,
+    decoded: RefCell<BTreeMap<usize, Rc<Vector>>>,
 }
 
-enum Rows<'a> {
+enum BatchRows<'a> {
     /// Encoded rows of a table.
     Stored(&'a RowLayout, Vec<&'a [u8]>),
     Joined(JoinedRows<'a>),
@@ -121,17 +121,17 @@ pub struct JoinedRows<'a> {
     pub right: &'a [Vector],
     /// The left and right row index of each pair. The right index is [`NO_ROW`] for an unmatched
     /// left row.
-    pub places: (Vec<u32>, Vec<u32>),
+    pub pairs: (Vec<u32>, Vec<u32>),
 }
 
 impl<'a> Batch<'a> {
     /// Creates a batch of encoded table rows.
     pub fn stored(layout: &'a RowLayout, rows: Vec<&'a [u8]>) -> Batch<'a> {
-        Batch { rows: Rows::Stored(layout, rows), columns: None, known: RefCell::default() }
+        Batch { rows: BatchRows::Stored(layout, rows), columns: None, decoded: RefCell::default() }
     }
 
     pub fn joined(rows: JoinedRows<'a>) -> Batch<'a> {
-        Batch { rows: Rows::Joined(rows), columns: None, known: RefCell::default() }
+        Batch { rows: BatchRows::Joined(rows), columns: None, decoded: RefCell::default() }
     }
 
     /// Projects the batch, so that column `i` in an expression refers to `columns[i]`.
@@ -141,8 +141,8 @@ impl<'a> Batch<'a> {
 
     pub fn len(&self) -> usize {
         match &self.rows {
-            Rows::Stored(_, rows) => rows.len(),
-            Rows::Joined(rows) => rows.places.0.len(),
+            BatchRows::Stored(_, rows) => rows.len(),
+            BatchRows::Joined(rows) => rows.pairs.0.len(),
         }
     }
 
@@ -172,15 +172,15 @@ impl<'a> Batch<'a> {
 
     /// Returns the values of column `number`, decoding them on first use.
     pub fn column(&self, number: usize, ty: SqlType) -> SqlResult<Rc<Vector>> {
-        let column = self.place(number);
-        if let Some(known) = self.known.borrow().get(&column) {
-            return Ok(known.clone());
+        let column = self.column_position(number);
+        if let Some(decoded) = self.decoded.borrow().get(&column) {
+            return Ok(decoded.clone());
         }
         let values = match &self.rows {
-            Rows::Stored(layout, rows) => Rc::new(Vector::decode(ty, layout, column, rows)?),
-            Rows::Joined(rows) => rows.column(column)?,
+            BatchRows::Stored(layout, rows) => Rc::new(Vector::decode(ty, layout, column, rows)?),
+            BatchRows::Joined(rows) => rows.column(column)?,
         };
-        self.known.borrow_mut().insert(column, values.clone());
+        self.decoded.borrow_mut().insert(column, values.clone());
         Ok(values)
     }
 
@@ -190,19 +190,21 @@ impl<'a> Batch<'a> {
             return self;
         }
         let rows = match self.rows {
-            Rows::Stored(layout, rows) => Rows::Stored(layout, kept(&rows, keep)),
-            Rows::Joined(JoinedRows { left, right, places }) => {
-                let places = (kept(&places.0, keep), kept(&places.1, keep));
-                Rows::Joined(JoinedRows { left, right, places })
+            BatchRows::Stored(layout, rows) => {
+                BatchRows::Stored(layout, filter_values(&rows, keep))
+            }
+            BatchRows::Joined(JoinedRows { left, right, pairs }) => {
+                let pairs = (filter_values(&pairs.0, keep), filter_values(&pairs.1, keep));
+                BatchRows::Joined(JoinedRows { left, right, pairs })
             }
         };
-        let known = self.known.into_inner().into_iter();
-        let known = known.map(|(column, values)| (column, Rc::new(values.filter(keep))));
-        Batch { rows, columns: self.columns, known: RefCell::new(known.collect()) }
+        let decoded = self.decoded.into_inner().into_iter();
+        let decoded = decoded.map(|(column, values)| (column, Rc::new(values.filter(keep))));
+        Batch { rows, columns: self.columns, decoded: RefCell::new(decoded.collect()) }
     }
 
     /// Maps a column number in an expression to its position in the underlying rows.
-    fn place(&self, number: usize) -> usize {
+    fn column_position(&self, number: usize) -> usize {
         // An out-of-range number maps to a position that is also out of range.
         let at = |columns: &[ColumnIndex]| columns.get(number).map(|at| usize::from(*at));
         self.columns.map_or(number, |columns| at(columns).unwrap_or(usize::MAX))
@@ -213,17 +215,17 @@ impl JoinedRows<'_> {
     /// Returns the source vector of a joined column and each pair's row index into it.
     fn side(&self, column: usize) -> SqlResult<(&Vector, &[u32])> {
         if let Some(values) = self.left.get(column) {
-            return Ok((values, &self.places.0));
+            return Ok((values, &self.pairs.0));
         }
         let values = self.right.get(column - self.left.len());
         let values =
             values.ok_or_else(|| SqlError::internal("join column index is out of range"))?;
-        Ok((values, &self.places.1))
+        Ok((values, &self.pairs.1))
     }
 
     fn column(&self, column: usize) -> SqlResult<Rc<Vector>> {
         let is_whole = |values: &Vector| {
-            values.len() == self.places.0.len() && (0..).zip(&self.places.0).all(|(a, b)| a == *b)
+            values.len() == self.pairs.0.len() && (0..).zip(&self.pairs.0).all(|(a, b)| a == *b)
         };
         if let Some(values) = self.left.get(column).filter(|values| is_whole(values)) {
             return Ok(values.clone());
@@ -248,10 +250,10 @@ pub fn try_vectorized<T>(
     context: &ExecContext<'_>,
     work: impl FnOnce(&EvalContext<'_>) -> SqlResult<T>,
 ) -> Option<T> {
-    let steps = Work::new(SLICE_STEPS);
-    let found = work(&EvalContext { work: &steps, ..context.eval }).ok()?;
-    context.eval.work.spend(steps.spent()).ok()?;
-    context.slice.charge();
+    let steps = StepBudget::new(SLICE_STEPS);
+    let found = work(&EvalContext { budget: &steps, ..context.eval }).ok()?;
+    context.eval.budget.charge(steps.spent()).ok()?;
+    context.slice.check_steps();
     Some(found)
 }
 
@@ -263,10 +265,10 @@ pub struct BatchRow<'a> {
 
 impl ColumnSource for BatchRow<'_> {
     fn datum(&self, index: usize) -> SqlResult<Datum> {
-        let column = self.batch.place(index);
+        let column = self.batch.column_position(index);
         match &self.batch.rows {
-            Rows::Stored(layout, rows) => RowRef::new(layout, rows[self.row])?.datum(column),
-            Rows::Joined(rows) => rows.datum(column, self.row),
+            BatchRows::Stored(layout, rows) => RowRef::new(layout, rows[self.row])?.datum(column),
+            BatchRows::Joined(rows) => rows.datum(column, self.row),
         }
     }
 }

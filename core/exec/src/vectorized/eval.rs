@@ -14,7 +14,7 @@ use basalt_expr::{CompareOp, EvalContext, Expr};
 use basalt_types::{Datum, SqlType, compare};
 
 use super::batch::Batch;
-use super::vector::{DIGITS_END, Values, Vector, is_integer, is_text, text_at};
+use super::vector::{DIGITS_LIMIT, Values, Vector, is_integer, is_text, text_at};
 
 /// Returns the rows of a batch that satisfy `condition`. Each operand of an AND is evaluated only
 /// on the rows that passed the preceding ones.
@@ -59,22 +59,22 @@ pub fn condition_holds(
 /// # Errors
 /// Fails if the expression fails for any row.
 pub fn eval(expr: &Expr, batch: &Batch<'_>, context: &EvalContext<'_>) -> SqlResult<Rc<Vector>> {
-    if let Some(values) = eval_whole(expr, batch, context)? {
+    if let Some(values) = eval_vectorized(expr, batch, context)? {
         return Ok(values);
     }
     let values = batch.rows().map(|row| expr.eval(&row, context));
-    Ok(Rc::new(Vector::of(expr.ty(), values.collect::<SqlResult<_>>()?)))
+    Ok(Rc::new(Vector::from_datums(expr.ty(), values.collect::<SqlResult<_>>()?)))
 }
 
 /// Evaluates an expression with a vectorized kernel. Returns `None` if it must be evaluated row by
 /// row.
-fn eval_whole(
+fn eval_vectorized(
     expr: &Expr,
     batch: &Batch<'_>,
     context: &EvalContext<'_>,
 ) -> SqlResult<Option<Rc<Vector>>> {
     if batch.is_empty() {
-        return Ok(Some(Rc::new(Vector::of(expr.ty(), Vec::new()))));
+        return Ok(Some(Rc::new(Vector::from_datums(expr.ty(), Vec::new()))));
     }
     let whole = match expr {
         Expr::Column { index, ty, .. } => return batch.column(*index, *ty).map(Some),
@@ -82,18 +82,18 @@ fn eval_whole(
             Some(Vector::repeated(expr.ty(), &expr.eval(&NoRow, context)?, batch.len()))
         }
         Expr::Cast { input, ty, typmod: -1, .. } if is_widening(input.ty(), *ty) => {
-            widened(&*eval(input, batch, context)?, *ty)
+            widen(&*eval(input, batch, context)?, *ty)
         }
         Expr::Call { function, args } => match (arithmetic(function), args.as_slice()) {
             (Some(operation), [left, right]) => {
                 let (left, right) = (eval(left, batch, context)?, eval(right, batch, context)?);
-                calculated(operation, function.result, &left, &right)
+                eval_arithmetic(operation, function.result, &left, &right)
             }
             _ => None,
         },
         Expr::Compare { op, left, right } => {
             let (left, right) = (eval(left, batch, context)?, eval(right, batch, context)?);
-            compared(*op, &left, &right)
+            eval_comparison(*op, &left, &right)
         }
         Expr::IsNull { input, negated } => {
             let input = eval(input, batch, context)?;
@@ -108,7 +108,7 @@ fn eval_whole(
         }
         // AND and OR must short-circuit, so evaluate all operands only if none can fail.
         Expr::And(operands) | Expr::Or(operands) if operands.iter().all(cannot_fail) => {
-            junction(operands, matches!(expr, Expr::Or(_)), batch, context)?
+            eval_and_or(operands, matches!(expr, Expr::Or(_)), batch, context)?
         }
         _ => None,
     };
@@ -116,7 +116,7 @@ fn eval_whole(
 }
 
 /// Evaluates AND (`decisive` is false) or OR (`decisive` is true) with three-valued logic.
-fn junction(
+fn eval_and_or(
     operands: &[Expr],
     decisive: bool,
     batch: &Batch<'_>,
@@ -163,7 +163,7 @@ fn is_widening(from: SqlType, to: SqlType) -> bool {
     }
 }
 
-fn widened(input: &Vector, ty: SqlType) -> Option<Vector> {
+fn widen(input: &Vector, ty: SqlType) -> Option<Vector> {
     let values = match (input.values(), ty) {
         (Values::Integers(values), SqlType::Float8) => {
             Values::Floats(values.iter().map(|v| *v as f64).collect())
@@ -187,10 +187,10 @@ enum Arithmetic {
 /// kernel.
 fn arithmetic(function: &Function) -> Option<Arithmetic> {
     let [left, right] = function.args else { return None };
-    let is_known = is_integer(*left) && is_integer(*right)
+    let is_supported = is_integer(*left) && is_integer(*right)
         || left == right && matches!(left, SqlType::Float8 | SqlType::Numeric);
     match function.name {
-        _ if !is_known => None,
+        _ if !is_supported => None,
         "float8pl" | "numeric_add" => Some(Arithmetic::Add),
         "float8mi" | "numeric_sub" => Some(Arithmetic::Subtract),
         "float8mul" | "numeric_mul" => Some(Arithmetic::Multiply),
@@ -203,7 +203,12 @@ fn arithmetic(function: &Function) -> Option<Arithmetic> {
 
 /// Applies an arithmetic operation to two vectors. Returns `None` if a result may be out of range
 /// or the representations are unsupported.
-fn calculated(operation: Arithmetic, ty: SqlType, left: &Vector, right: &Vector) -> Option<Vector> {
+fn eval_arithmetic(
+    operation: Arithmetic,
+    ty: SqlType,
+    left: &Vector,
+    right: &Vector,
+) -> Option<Vector> {
     let values = match (left.values(), right.values()) {
         (Values::Integers(a), Values::Integers(b)) => {
             let values = match operation {
@@ -274,7 +279,7 @@ fn decimal(
     const SCALE_MAX: u16 = 1_000;
     if operation == Arithmetic::Multiply {
         let scale = scale.checked_add(other).filter(|scale| *scale <= SCALE_MAX)?;
-        let digits = match are_short(a) && are_short(b) {
+        let digits = match all_fit_i64(a) && all_fit_i64(b) {
             // 64-bit operands need only one machine multiplication per row.
             true => {
                 let product =
@@ -283,29 +288,29 @@ fn decimal(
             }
             false => checked(a, b, i128::overflowing_mul)?,
         };
-        return all(&digits, fits).then_some(Values::Decimals { digits, scale });
+        return all(&digits, fits_decimal).then_some(Values::Decimals { digits, scale });
     }
-    let (left, right, scale) = factors(scale, other)?;
-    let (a, b) = (scaled(a, left)?, scaled(b, right)?);
+    let (left, right, scale) = scale_factors(scale, other)?;
+    let (a, b) = (rescale(a, left)?, rescale(b, right)?);
     let digits = match operation {
         Arithmetic::Add => checked(&a, &b, i128::overflowing_add),
         _ => checked(&a, &b, i128::overflowing_sub),
     }?;
-    all(&digits, fits).then_some(Values::Decimals { digits, scale })
+    all(&digits, fits_decimal).then_some(Values::Decimals { digits, scale })
 }
 
 /// Returns whether all values fit in 64 bits.
-fn are_short(digits: &[i128]) -> bool {
+fn all_fit_i64(digits: &[i128]) -> bool {
     all(digits, |digits| *digits == i128::from(*digits as i64))
 }
 
 /// Multiplies unscaled decimal values by `factor`. Returns `None` on overflow.
-fn scaled(digits: &[i128], factor: i128) -> Option<Cow<'_, [i128]>> {
+fn rescale(digits: &[i128], factor: i128) -> Option<Cow<'_, [i128]>> {
     if factor == 1 {
         return Some(Cow::Borrowed(digits));
     }
     let scaled = match i64::try_from(factor) {
-        Ok(factor) if are_short(digits) => {
+        Ok(factor) if all_fit_i64(digits) => {
             digits.iter().map(|digits| i128::from(*digits as i64) * i128::from(factor)).collect()
         }
         _ => digits.iter().map(|digits| digits.checked_mul(factor)).collect::<Option<_>>()?,
@@ -314,13 +319,13 @@ fn scaled(digits: &[i128], factor: i128) -> Option<Cow<'_, [i128]>> {
 }
 
 /// Returns whether an unscaled value is small enough for [`Values::Decimals`].
-fn fits(digits: &i128) -> bool {
-    digits.unsigned_abs() < DIGITS_END
+fn fits_decimal(digits: &i128) -> bool {
+    digits.unsigned_abs() < DIGITS_LIMIT
 }
 
 /// Returns the factors that convert values of scales `a` and `b` to the larger scale, and that
 /// scale.
-fn factors(a: u16, b: u16) -> Option<(i128, i128, u16)> {
+fn scale_factors(a: u16, b: u16) -> Option<(i128, i128, u16)> {
     let scale = a.max(b);
     let factor = |own: u16| 10i128.checked_pow(u32::from(scale - own));
     Some((factor(a)?, factor(b)?, scale))
@@ -334,7 +339,7 @@ fn either_null(left: &Vector, right: &Vector) -> Vec<bool> {
 }
 
 /// Compares two vectors elementwise. Returns `None` if their types have no vectorized comparison.
-fn compared(op: CompareOp, left: &Vector, right: &Vector) -> Option<Vector> {
+fn eval_comparison(op: CompareOp, left: &Vector, right: &Vector) -> Option<Vector> {
     let is_comparable = left.ty() == right.ty()
         || is_integer(left.ty()) && is_integer(right.ty())
         || is_text(left.ty()) && is_text(right.ty());
@@ -342,15 +347,15 @@ fn compared(op: CompareOp, left: &Vector, right: &Vector) -> Option<Vector> {
         return None;
     }
     let values = match (left.values(), right.values()) {
-        (Values::Integers(a), Values::Integers(b)) => ordered(op, a, b),
-        (Values::Bools(a), Values::Bools(b)) => ordered(op, a, b),
+        (Values::Integers(a), Values::Integers(b)) => compare_slices(op, a, b),
+        (Values::Bools(a), Values::Bools(b)) => compare_slices(op, a, b),
         (Values::Floats(a), Values::Floats(b)) => {
             let pairs = a.iter().zip(b);
             pairs.map(|(a, b)| op.holds(compare::compare_f64(*a, *b))).collect()
         }
         (Values::Decimals { digits: a, scale }, Values::Decimals { digits: b, scale: other }) => {
-            let (left, right, _) = factors(*scale, *other)?;
-            ordered(op, &scaled(a, left)?, &scaled(b, right)?)
+            let (left, right, _) = scale_factors(*scale, *other)?;
+            compare_slices(op, &rescale(a, left)?, &rescale(b, right)?)
         }
         (left_values, right_values) if is_text(left.ty()) && is_text(right.ty()) => {
             let ty = compare::common_type(left.ty(), right.ty());
@@ -363,7 +368,7 @@ fn compared(op: CompareOp, left: &Vector, right: &Vector) -> Option<Vector> {
 }
 
 /// Compares two slices elementwise, with one loop per operator to avoid dispatching per row.
-fn ordered<T: Ord>(op: CompareOp, a: &[T], b: &[T]) -> Vec<bool> {
+fn compare_slices<T: Ord>(op: CompareOp, a: &[T], b: &[T]) -> Vec<bool> {
     let pairs = a.iter().zip(b);
     match op {
         CompareOp::Eq => pairs.map(|(a, b)| a == b).collect(),
@@ -379,7 +384,7 @@ fn ordered<T: Ord>(op: CompareOp, a: &[T], b: &[T]) -> Vec<bool> {
 /// all strings.
 fn texts(values: &Values, ty: SqlType) -> Option<Box<dyn Iterator<Item = &[u8]> + '_>> {
     let bytes = move |text| match ty {
-        SqlType::Bpchar => compare::trimmed(text).as_bytes(),
+        SqlType::Bpchar => compare::trim_padding(text).as_bytes(),
         _ => str::as_bytes(text),
     };
     match values {

@@ -16,6 +16,6 @@ mod eval;
 mod tests;
 mod vector;
 
-pub use batch::{Batch, FoundRows, JoinedRows, RowCopies, try_vectorized};
+pub use batch::{Batch, JoinedRows, RowCopies, ScannedRows, try_vectorized};
 pub use eval::{cannot_fail, condition_holds, eval, select};
 pub use vector::{NO_ROW, Values, Vector, is_integral};

@@ -2,7 +2,7 @@
 
 use basalt_base::SqlResult;
 use basalt_expr::budget::STEPS_MAX;
-use basalt_expr::context::detached;
+use basalt_expr::context::with_detached_context;
 use basalt_expr::{CompareOp, Expr, function};
 use basalt_types::{Datum, Numeric, RowLayout, SqlType};
 use proptest::prelude::*;
@@ -99,14 +99,14 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(2_000))]
 
     #[test]
-    fn a_batch_has_the_values_of_its_rows(rows in rows(), expr in expr()) {
-        let layout = RowLayout::of_types(TYPES, 1);
+    fn vectorized_eval_matches_row_eval(rows in rows(), expr in expr()) {
+        let layout = RowLayout::from_types(TYPES, 1);
         let stored: Vec<Vec<u8>> = rows.iter().map(|row| {
             let mut bytes = Vec::new();
             layout.encode(row, &mut bytes).unwrap();
             bytes
         }).collect();
-        detached(STEPS_MAX, |context| {
+        with_detached_context(STEPS_MAX, |context| {
             let one_by_one: SqlResult<Vec<Datum>> = rows.iter().map(|row| expr.eval(row, context)).collect();
             let batch = Batch::stored(&layout, stored.iter().map(Vec::as_slice).collect());
             let whole = eval(&expr, &batch, context);

@@ -9,7 +9,7 @@ use crate::key::group_key;
 
 /// The exclusive bound on the magnitude of unscaled values in [`Values::Decimals`]. It ensures that
 /// the sum of a batch cannot overflow.
-pub const DIGITS_END: u128 = 1 << 100;
+pub const DIGITS_LIMIT: u128 = 1 << 100;
 
 /// A row index that refers to no row. All its values are NULL.
 pub const NO_ROW: u32 = u32::MAX;
@@ -132,13 +132,13 @@ impl Vector {
         Ok(Vector::new(ty, values, nulls))
     }
 
-    fn decode_each(ty: SqlType, (layout, column, rows): Source<'_>) -> SqlResult<Vector> {
+    fn decode_each(ty: SqlType, (layout, column, rows): EncodedColumn<'_>) -> SqlResult<Vector> {
         let value = |row: &&[u8]| RowRef::new(layout, row)?.datum(column);
-        Ok(Vector::of(ty, rows.iter().map(value).collect::<SqlResult<_>>()?))
+        Ok(Vector::from_datums(ty, rows.iter().map(value).collect::<SqlResult<_>>()?))
     }
 
     /// Creates a vector from datums of type `ty`, using a specialized representation if possible.
-    pub fn of(ty: SqlType, values: Vec<Datum>) -> Vector {
+    pub fn from_datums(ty: SqlType, values: Vec<Datum>) -> Vector {
         let nulls = values.iter().map(Datum::is_null).collect();
         let packed = match ty {
             ty if is_integral(ty) => {
@@ -250,18 +250,18 @@ impl Vector {
     /// Returns the values for which `keep` is true.
     pub fn filter(&self, keep: &[bool]) -> Vector {
         let values = match &self.values {
-            Values::Integers(values) => Values::Integers(kept(values, keep)),
-            Values::Floats(values) => Values::Floats(kept(values, keep)),
+            Values::Integers(values) => Values::Integers(filter_values(values, keep)),
+            Values::Floats(values) => Values::Floats(filter_values(values, keep)),
             Values::Decimals { digits, scale } => {
-                Values::Decimals { digits: kept(digits, keep), scale: *scale }
+                Values::Decimals { digits: filter_values(digits, keep), scale: *scale }
             }
-            Values::Bools(values) => Values::Bools(kept(values, keep)),
+            Values::Bools(values) => Values::Bools(filter_values(values, keep)),
             Values::Texts { .. } | Values::Others(_) | Values::Repeated(_) => {
                 let rows = (0..).zip(keep).filter(|(_, keep)| **keep).map(|(row, _)| row);
                 return self.take(&rows.collect::<Vec<u32>>());
             }
         };
-        Vector::new(self.ty, values, kept(&self.nulls, &keep[..self.nulls.len()]))
+        Vector::new(self.ty, values, filter_values(&self.nulls, &keep[..self.nulls.len()]))
     }
 
     /// Returns the values at the given row indexes, with NULL for [`NO_ROW`].
@@ -358,7 +358,7 @@ impl Vector {
 }
 
 /// Returns the elements of `values` for which `keep` is true.
-pub fn kept<T: Copy>(values: &[T], keep: &[bool]) -> Vec<T> {
+pub fn filter_values<T: Copy>(values: &[T], keep: &[bool]) -> Vec<T> {
     // Avoid an unpredictable branch: write every value, and advance only past the kept ones.
     let mut kept = Vec::with_capacity(values.len());
     let Some(first) = values.first() else { return kept };
@@ -384,12 +384,12 @@ fn fixed<const N: usize>(bytes: &[u8]) -> [u8; N] {
 }
 
 /// A column to decode: the row layout, the column position and the encoded rows.
-type Source<'a> = (&'a RowLayout, usize, &'a [&'a [u8]]);
+type EncodedColumn<'a> = (&'a RowLayout, usize, &'a [&'a [u8]]);
 
 /// Decodes a column by calling `read` on each value's bytes, or on `None` for NULL. Returns the
 /// values and the null mask, which is empty if there are no NULLs.
 fn read<T>(
-    (layout, column, rows): Source<'_>,
+    (layout, column, rows): EncodedColumn<'_>,
     mut read: impl FnMut(Option<&[u8]>) -> T,
 ) -> SqlResult<(Vec<T>, Vec<bool>)> {
     let mut reader = ColumnReader::new(layout, column);
@@ -406,14 +406,14 @@ fn read<T>(
 }
 
 fn integers<const N: usize>(
-    source: Source<'_>,
+    source: EncodedColumn<'_>,
     integer: impl Fn([u8; N]) -> i64,
 ) -> SqlResult<(Values, Vec<bool>)> {
     let (values, nulls) = read(source, |bytes| integer(fixed(bytes.unwrap_or_default())))?;
     Ok((Values::Integers(values), nulls))
 }
 
-fn texts(source: Source<'_>) -> SqlResult<(Values, Vec<bool>)> {
+fn texts(source: EncodedColumn<'_>) -> SqlResult<(Values, Vec<bool>)> {
     let mut bytes = Vec::new();
     let (ends, nulls) = read(source, |text| {
         bytes.extend_from_slice(text.unwrap_or_default());
@@ -439,20 +439,20 @@ fn texts(source: Source<'_>) -> SqlResult<(Values, Vec<bool>)> {
 
 /// Decodes a numeric column as [`Values::Decimals`]. Returns `None` unless all values have the same
 /// scale and their digits fit in 64 bits.
-fn numerics(source: Source<'_>) -> SqlResult<Option<(Values, Vec<bool>)>> {
-    let (mut common, mut are_alike) = (None, true);
+fn numerics(source: EncodedColumn<'_>) -> SqlResult<Option<(Values, Vec<bool>)>> {
+    let (mut common, mut is_uniform) = (None, true);
     let (digits, nulls) = read(source, |bytes| {
         let Some(bytes) = bytes else { return 0 };
         match binary_format::decode_small_numeric(bytes) {
             Some((digits, scale)) if *common.get_or_insert(scale) == scale => i128::from(digits),
             _ => {
-                are_alike = false;
+                is_uniform = false;
                 0
             }
         }
     })?;
     let values = Values::Decimals { digits, scale: common.unwrap_or(0) };
-    Ok(are_alike.then_some((values, nulls)))
+    Ok(is_uniform.then_some((values, nulls)))
 }
 
 fn integer(value: &Datum) -> Option<i64> {

@@ -23,22 +23,22 @@ pub struct Partition {
 
 /// The indexes of a row and of its peer group within a partition.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Place {
+pub struct WindowPosition {
     pub row: usize,
     pub group: usize,
 }
 
 /// The evaluated start and end offsets of a frame, in rows or peer groups. An offset is 0 for RANGE
 /// frames and for bounds without one.
-pub struct Distances {
+pub struct FrameOffsets {
     start: usize,
     end: usize,
 }
 
-impl Distances {
+impl FrameOffsets {
     /// Evaluates the offsets of a frame. Fails with 22004 for a NULL offset and 22013 for a
     /// negative one.
-    pub fn of(frame: &Frame, context: &ExecContext<'_>) -> SqlResult<Distances> {
+    pub fn evaluate(frame: &Frame, context: &ExecContext<'_>) -> SqlResult<FrameOffsets> {
         let distance = |bound: &FrameBound, which: &str| match bound {
             FrameBound::Unbounded | FrameBound::Current => Ok(0),
             FrameBound::Offset(offset) => {
@@ -47,7 +47,7 @@ impl Distances {
             }
         };
         let start = distance(&frame.start, "starting")?;
-        Ok(Distances { start, end: distance(&frame.end, "ending")? })
+        Ok(FrameOffsets { start, end: distance(&frame.end, "ending")? })
     }
 }
 
@@ -100,12 +100,12 @@ impl FrameRows {
     }
 
     /// Returns the frame as one contiguous range, or `None` if an exclusion has split it.
-    pub fn whole(&self) -> Option<Range<usize>> {
+    pub fn contiguous(&self) -> Option<Range<usize>> {
         let [whole, rest @ ..] = &self.0;
         rest.iter().all(Range::is_empty).then(|| whole.clone())
     }
 
-    pub fn of(range: Range<usize>) -> FrameRows {
+    pub fn from_range(range: Range<usize>) -> FrameRows {
         FrameRows([range, 0..0, 0..0])
     }
 }
@@ -118,48 +118,54 @@ impl Partition {
     }
 
     /// Returns the position of the row after `position`.
-    pub fn behind(&self, place: Place) -> Place {
-        let row = place.row + 1;
-        let is_peer = self.group(place.group).contains(&row);
-        Place { row, group: place.group + usize::from(!is_peer) }
+    pub fn next_position(&self, position: WindowPosition) -> WindowPosition {
+        let row = position.row + 1;
+        let is_peer = self.group(position.group).contains(&row);
+        WindowPosition { row, group: position.group + usize::from(!is_peer) }
     }
 
     pub fn frame(
         &self,
         frame: &Frame,
-        distances: &Distances,
+        offsets: &FrameOffsets,
         order: &[SortKey],
-        place: Place,
+        position: WindowPosition,
         context: &ExecContext<'_>,
     ) -> SqlResult<FrameRows> {
-        let search = Search { partition: self, order, place, context };
+        let search = RangeSearch { partition: self, order, position, context };
         let start = match (&frame.start, frame.unit) {
             (FrameBound::Unbounded, _) => 0,
-            (FrameBound::Current, FrameUnit::Rows) => place.row,
-            (FrameBound::Current, _) => self.group(place.group).start,
-            (FrameBound::Offset(offset), FrameUnit::Range) => search.limit(offset, false)?,
+            (FrameBound::Current, FrameUnit::Rows) => position.row,
+            (FrameBound::Current, _) => self.group(position.group).start,
+            (FrameBound::Offset(offset), FrameUnit::Range) => search.find_bound(offset, false)?,
             (FrameBound::Offset(offset), unit) => {
-                self.moved(place, distances.start, offset.follows, unit).start
+                self.at_offset(position, offsets.start, offset.follows, unit).start
             }
         };
         let end = match (&frame.end, frame.unit) {
             (FrameBound::Unbounded, _) => self.rows.len(),
-            (FrameBound::Current, FrameUnit::Rows) => place.row + 1,
-            (FrameBound::Current, _) => self.group(place.group).end,
-            (FrameBound::Offset(offset), FrameUnit::Range) => search.limit(offset, true)?,
+            (FrameBound::Current, FrameUnit::Rows) => position.row + 1,
+            (FrameBound::Current, _) => self.group(position.group).end,
+            (FrameBound::Offset(offset), FrameUnit::Range) => search.find_bound(offset, true)?,
             (FrameBound::Offset(offset), unit) => {
-                self.moved(place, distances.end, offset.follows, unit).end
+                self.at_offset(position, offsets.end, offset.follows, unit).end
             }
         };
         let start = start.min(end);
-        Ok(self.without(start..end, frame.exclusion, place))
+        Ok(self.apply_exclusion(start..end, frame.exclusion, position))
     }
 
     /// Returns the row or peer group that is `distance` before or after `position`. If that is
     /// outside the partition, returns an empty range at the corresponding end.
-    fn moved(&self, place: Place, distance: usize, follows: bool, unit: FrameUnit) -> Range<usize> {
+    fn at_offset(
+        &self,
+        position: WindowPosition,
+        distance: usize,
+        follows: bool,
+        unit: FrameUnit,
+    ) -> Range<usize> {
         let is_rows = unit == FrameUnit::Rows;
-        let from = if is_rows { place.row } else { place.group };
+        let from = if is_rows { position.row } else { position.group };
         let to =
             if follows { Some(from.saturating_add(distance)) } else { from.checked_sub(distance) };
         match to {
@@ -171,41 +177,46 @@ impl Partition {
         }
     }
 
-    fn without(&self, frame: Range<usize>, exclusion: Exclusion, place: Place) -> FrameRows {
-        let row = place.row..place.row + 1;
-        let (cut, kept) = match exclusion {
-            Exclusion::Nothing => return FrameRows::of(frame),
+    fn apply_exclusion(
+        &self,
+        frame: Range<usize>,
+        exclusion: Exclusion,
+        position: WindowPosition,
+    ) -> FrameRows {
+        let row = position.row..position.row + 1;
+        let (excluded, kept) = match exclusion {
+            Exclusion::Nothing => return FrameRows::from_range(frame),
             Exclusion::CurrentRow => (row, 0..0),
-            Exclusion::Group => (self.group(place.group), 0..0),
-            Exclusion::Ties => (self.group(place.group), row),
+            Exclusion::Group => (self.group(position.group), 0..0),
+            Exclusion::Ties => (self.group(position.group), row),
         };
         let within = |range: Range<usize>| {
             let start = range.start.max(frame.start);
             start..range.end.min(frame.end).max(start)
         };
-        FrameRows([within(0..cut.start), within(kept), within(cut.end..usize::MAX)])
+        FrameRows([within(0..excluded.start), within(kept), within(excluded.end..usize::MAX)])
     }
 }
 
 /// A binary search for the bounds of a RANGE frame.
-struct Search<'a> {
+struct RangeSearch<'a> {
     partition: &'a Partition,
     order: &'a [SortKey],
-    place: Place,
+    position: WindowPosition,
     context: &'a ExecContext<'a>,
 }
 
-impl Search<'_> {
+impl RangeSearch<'_> {
     /// Returns the index at which the frame starts, or the exclusive end if `is_end`. If the
     /// current row's sort key is NULL, the bound is that of its peer group.
-    fn limit(&self, offset: &FrameOffset, is_end: bool) -> SqlResult<usize> {
+    fn find_bound(&self, offset: &FrameOffset, is_end: bool) -> SqlResult<usize> {
         let ([key], Some(limit)) = (self.order, &offset.limit) else {
             return Err(SqlError::internal("RANGE frame offset requires one sort key"));
         };
         let eval = &self.context.eval;
-        let row = &self.partition.rows[self.place.row];
+        let row = &self.partition.rows[self.position.row];
         if key.expr.eval(row, eval)?.is_null() {
-            let peers = self.partition.group(self.place.group);
+            let peers = self.partition.group(self.position.group);
             return Ok(if is_end { peers.end } else { peers.start });
         }
         let order = key.order();
@@ -214,13 +225,13 @@ impl Search<'_> {
             Ok(limit) => limit,
             // The bound overflowed, so it is beyond all values of the type.
             Err(error) if error.state == SqlState::NumericValueOutOfRange => {
-                return self.first_behind(|value| {
+                return self.partition_point(|value| {
                     Ok(if value.is_null() { key.nulls_first } else { offset.follows })
                 });
             }
             Err(error) => return Err(error),
         };
-        self.first_behind(|value| {
+        self.partition_point(|value| {
             Ok(match compare::compare_ordered(ty, value, &limit, order) {
                 Ordering::Less => true,
                 Ordering::Equal => is_end,
@@ -230,7 +241,7 @@ impl Search<'_> {
     }
 
     /// Returns the index of the first row whose sort key does not satisfy `is_before`.
-    fn first_behind(&self, is_before: impl Fn(&Datum) -> SqlResult<bool>) -> SqlResult<usize> {
+    fn partition_point(&self, is_before: impl Fn(&Datum) -> SqlResult<bool>) -> SqlResult<usize> {
         let (mut low, mut high) = (0, self.partition.rows.len());
         while low < high {
             let middle = low + (high - low) / 2;

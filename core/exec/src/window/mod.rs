@@ -24,99 +24,99 @@ use basalt_plan::window::{WindowCall, WindowKind, Windows};
 use basalt_types::Datum;
 
 use super::ExecContext;
-use super::memory::{HeldBytes, row_bytes};
-use super::operator::{BATCH_ROWS, Opened, Operator, Row, evaluated, open};
-use crate::external_sort::Order;
-use frame::{Distances, FrameRows, Partition, Place};
-use moving_aggregate::Running;
+use super::memory::{OutputReservation, row_bytes};
+use super::operator::{BATCH_ROWS, ExecNode, Operator, Row, eval_exprs, open};
+use crate::external_sort::KeyComparator;
+use frame::{FrameOffsets, FrameRows, Partition, WindowPosition};
+use moving_aggregate::MovingAggregate;
 
 /// The operator that appends one column per window function call.
-pub struct Windowing<'p> {
+pub struct WindowExec<'p> {
     windows: &'p Windows,
-    input: Opened<'p>,
+    input: ExecNode<'p>,
     /// The input rows of the current batch that have not been buffered yet.
-    rest: std::vec::IntoIter<Row>,
-    input_is_over: bool,
-    partition_keys: Keys,
-    order_keys: Keys,
+    pending: std::vec::IntoIter<Row>,
+    input_done: bool,
+    partition_keys: PreviousKeys,
+    order_keys: PreviousKeys,
     partition: Partition,
     /// The bytes reserved for `partition`.
     bytes: usize,
     /// The progress of computing the partition, or `None` while it is being buffered.
-    computing: Option<Computing>,
+    progress: Option<PartitionProgress>,
     /// The frame offsets of each call, evaluated when the call sees its first row.
-    distances: Vec<Distances>,
+    offsets: Vec<FrameOffsets>,
     /// The finished rows that have not been returned yet.
     ready: VecDeque<Row>,
-    ready_held: HeldBytes,
+    ready_reserved: OutputReservation,
 }
 
 /// The key values of the previous row, for detecting partition and peer group boundaries.
-struct Keys {
-    order: Order,
+struct PreviousKeys {
+    order: KeyComparator,
     values: Row,
 }
 
-impl Keys {
-    fn are(&self, values: &Row) -> bool {
+impl PreviousKeys {
+    fn equals(&self, values: &Row) -> bool {
         self.order.compare(&self.values, values).is_eq()
     }
 }
 
 /// The call and row at which the computation of a partition resumes.
 #[derive(Default)]
-struct Computing {
+struct PartitionProgress {
     call: usize,
-    place: Place,
-    running: Option<Running>,
+    position: WindowPosition,
+    aggregate: Option<MovingAggregate>,
 }
 
-impl<'p> Windowing<'p> {
-    pub fn new(input: &'p Physical, windows: &'p Windows) -> Windowing<'p> {
-        let keys = |order| Keys { order, values: Row::new() };
-        let partition = Order::default().then(windows.partition.iter().map(Expr::ty));
-        Windowing {
+impl<'p> WindowExec<'p> {
+    pub fn new(input: &'p Physical, windows: &'p Windows) -> WindowExec<'p> {
+        let keys = |order| PreviousKeys { order, values: Row::new() };
+        let partition = KeyComparator::default().then(windows.partition.iter().map(Expr::ty));
+        WindowExec {
             windows,
             input: open(input),
-            rest: Vec::new().into_iter(),
-            input_is_over: false,
+            pending: Vec::new().into_iter(),
+            input_done: false,
             partition_keys: keys(partition),
-            order_keys: keys(Order::new(&windows.order)),
+            order_keys: keys(KeyComparator::new(&windows.order)),
             partition: Partition::default(),
             bytes: 0,
-            computing: None,
-            distances: Vec::new(),
+            progress: None,
+            offsets: Vec::new(),
             ready: VecDeque::new(),
-            ready_held: HeldBytes::default(),
+            ready_reserved: OutputReservation::default(),
         }
     }
 
     /// Buffers the next partition, stopping before the first row of the following one.
-    fn take_partition(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<()>> {
+    fn buffer_partition(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<()>> {
         let windows = self.windows;
         loop {
-            while let Some(row) = self.rest.as_slice().first() {
-                let partition = evaluated(windows.partition.iter(), row, context)?;
-                let order = evaluated(windows.order.iter().map(|key| &key.expr), row, context)?;
+            while let Some(row) = self.pending.as_slice().first() {
+                let partition = eval_exprs(windows.partition.iter(), row, context)?;
+                let order = eval_exprs(windows.order.iter().map(|key| &key.expr), row, context)?;
                 let is_first = self.partition.rows.is_empty();
-                if !is_first && !self.partition_keys.are(&partition) {
+                if !is_first && !self.partition_keys.equals(&partition) {
                     return Poll::Ready(Ok(()));
                 }
-                if is_first || !self.order_keys.are(&order) {
+                if is_first || !self.order_keys.equals(&order) {
                     self.partition.groups.push(self.partition.rows.len());
                 }
                 (self.partition_keys.values, self.order_keys.values) = (partition, order);
-                let Some(mut row) = self.rest.next() else { break };
+                let Some(mut row) = self.pending.next() else { break };
                 let bytes = row_bytes(&row);
-                context.memory.take(bytes)?;
+                context.memory.reserve(bytes)?;
                 self.bytes += bytes;
                 row.reserve_exact(windows.calls.len());
                 self.partition.rows.push(row);
             }
             match ready!(self.input.next(context))? {
-                Some(batch) => self.rest = batch.into_iter(),
+                Some(batch) => self.pending = batch.into_iter(),
                 None => {
-                    self.input_is_over = true;
+                    self.input_done = true;
                     return Poll::Ready(Ok(()));
                 }
             }
@@ -126,97 +126,98 @@ impl<'p> Windowing<'p> {
     /// Computes every call for all rows of the partition.
     fn compute(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<()>> {
         let windows = self.windows;
-        let computing = self.computing.get_or_insert_default();
-        while let Some(call) = windows.calls.get(computing.call) {
-            if self.distances.len() == computing.call {
-                self.distances.push(Distances::of(&call.frame, context)?);
+        let progress = self.progress.get_or_insert_default();
+        while let Some(call) = windows.calls.get(progress.call) {
+            if self.offsets.len() == progress.call {
+                self.offsets.push(FrameOffsets::evaluate(&call.frame, context)?);
             }
-            let distances = &self.distances[computing.call];
-            while computing.place.row < self.partition.rows.len() {
-                if context.slice.is_spent() {
+            let offsets = &self.offsets[progress.call];
+            while progress.position.row < self.partition.rows.len() {
+                if context.slice.is_exhausted() {
                     return Poll::Pending;
                 }
-                let view = View {
+                let view = CallContext {
                     call,
                     order: &windows.order,
-                    distances,
+                    offsets,
                     partition: &self.partition,
-                    place: computing.place,
+                    position: progress.position,
                 };
-                let value = ready!(view.value(&mut computing.running, context))?;
+                let value = ready!(view.value(&mut progress.aggregate, context))?;
                 let bytes = value.memory_bytes();
-                context.memory.take(bytes)?;
+                context.memory.reserve(bytes)?;
                 self.bytes += bytes;
-                self.partition.rows[computing.place.row].push(value);
-                computing.place = self.partition.behind(computing.place);
-                context.slice.look_at(1);
-                context.slice.charge();
+                self.partition.rows[progress.position.row].push(value);
+                progress.position = self.partition.next_position(progress.position);
+                context.slice.charge_rows(1);
+                context.slice.check_steps();
             }
-            *computing = Computing { call: computing.call + 1, ..Computing::default() };
+            *progress =
+                PartitionProgress { call: progress.call + 1, ..PartitionProgress::default() };
         }
         Poll::Ready(Ok(()))
     }
 }
 
-impl Operator for Windowing<'_> {
+impl Operator for WindowExec<'_> {
     fn next(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<Vec<Row>>>> {
         while self.ready.len() < BATCH_ROWS {
-            if self.computing.is_none() {
-                if !self.input_is_over {
-                    ready!(self.take_partition(context))?;
+            if self.progress.is_none() {
+                if !self.input_done {
+                    ready!(self.buffer_partition(context))?;
                 }
                 if self.partition.rows.is_empty() {
                     break;
                 }
             }
             ready!(self.compute(context))?;
-            self.computing = None;
+            self.progress = None;
             let rows = std::mem::take(&mut self.partition).rows;
-            self.ready_held.add(std::mem::take(&mut self.bytes), rows.len());
+            self.ready_reserved.add(std::mem::take(&mut self.bytes), rows.len());
             self.ready.extend(rows);
         }
-        if context.slice.is_spent() {
+        if context.slice.is_exhausted() {
             return Poll::Pending;
         }
         let batch: Vec<Row> = self.ready.drain(..self.ready.len().min(BATCH_ROWS)).collect();
-        context.slice.look_at(batch.len());
-        self.ready_held.release(batch.len(), context.memory);
+        context.slice.charge_rows(batch.len());
+        self.ready_reserved.release(batch.len(), context.memory);
         Poll::Ready(Ok((!batch.is_empty()).then_some(batch)))
     }
 }
 
 /// The context for evaluating one window function call at one row.
-struct View<'a> {
+struct CallContext<'a> {
     call: &'a WindowCall,
     order: &'a [SortKey],
-    distances: &'a Distances,
+    offsets: &'a FrameOffsets,
     partition: &'a Partition,
-    place: Place,
+    position: WindowPosition,
 }
 
-impl View<'_> {
+impl CallContext<'_> {
     fn value(
         &self,
-        running: &mut Option<Running>,
+        moving: &mut Option<MovingAggregate>,
         context: &ExecContext<'_>,
     ) -> Poll<SqlResult<Datum>> {
         match self.call.kind {
             WindowKind::Function(function) => Poll::Ready(self.function(function, context)),
             WindowKind::Aggregate(aggregate) => {
                 let frame = self.frame(context)?;
-                let running = running.get_or_insert_with(|| Running::new(aggregate, &frame));
-                running.value(self.call, frame, &self.partition.rows, context)
+                let moving = moving.get_or_insert_with(|| MovingAggregate::new(aggregate, &frame));
+                moving.value(self.call, frame, &self.partition.rows, context)
             }
         }
     }
 
     fn frame(&self, context: &ExecContext<'_>) -> SqlResult<FrameRows> {
         let frame = &self.call.frame;
-        self.partition.frame(frame, self.distances, self.order, self.place, context)
+        self.partition.frame(frame, self.offsets, self.order, self.position, context)
     }
 
     fn function(&self, function: WindowFunction, context: &ExecContext<'_>) -> SqlResult<Datum> {
-        let (Place { row, group }, count) = (self.place, self.partition.rows.len());
+        let (WindowPosition { row, group }, count) = (self.position, self.partition.rows.len());
         let peers = self.partition.group(group);
         let share = |part: usize, whole: usize| Datum::Float8(part as f64 / whole as f64);
         Ok(match function {
@@ -233,8 +234,8 @@ impl View<'_> {
                 }
                 Some(tiles) => Datum::Int4(tile(row, count, tiles as usize) as i32),
             },
-            WindowFunction::Lag => self.at_distance(-1, context)?,
-            WindowFunction::Lead => self.at_distance(1, context)?,
+            WindowFunction::Lag => self.lag_or_lead(-1, context)?,
+            WindowFunction::Lead => self.lag_or_lead(1, context)?,
             WindowFunction::FirstValue => self.value_at(self.frame(context)?.nth(0), context)?,
             WindowFunction::LastValue => {
                 let frame = self.frame(context)?;
@@ -278,8 +279,8 @@ impl View<'_> {
 
     /// Evaluates `lag` (`direction` is -1) or `lead` (1). Returns the default argument, or NULL, if
     /// the target row is outside the partition.
-    fn at_distance(&self, direction: i64, context: &ExecContext<'_>) -> SqlResult<Datum> {
-        let (args, row) = (&self.call.args, self.place.row);
+    fn lag_or_lead(&self, direction: i64, context: &ExecContext<'_>) -> SqlResult<Datum> {
+        let (args, row) = (&self.call.args, self.position.row);
         let distance = if args.len() > 1 { self.integer(2, row, context)? } else { Some(1) };
         let Some(distance) = distance else { return Ok(Datum::Null) };
         let target = usize::try_from(row as i64 + direction * distance);

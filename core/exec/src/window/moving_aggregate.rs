@@ -14,29 +14,29 @@ use basalt_types::{Datum, SqlType};
 
 use super::frame::FrameRows;
 use crate::ExecContext;
-use crate::operator::{Row, evaluated};
+use crate::operator::{Row, eval_exprs};
 
 /// The accumulator of a window aggregate, with the frame that it currently covers.
-pub struct Running {
+pub struct MovingAggregate {
     aggregate: &'static Aggregate,
     accumulator: Accumulator,
     /// The bytes reserved for the accumulator.
     bytes: usize,
     frame: FrameRows,
     /// The number of leading rows of the frame that have been processed.
-    taken: usize,
+    processed: usize,
     /// The cached result for the current frame.
     value: Option<Datum>,
 }
 
-impl Running {
-    pub fn new(aggregate: &'static Aggregate, frame: &FrameRows) -> Running {
-        Running {
+impl MovingAggregate {
+    pub fn new(aggregate: &'static Aggregate, frame: &FrameRows) -> MovingAggregate {
+        MovingAggregate {
             aggregate,
             accumulator: Accumulator::new(aggregate),
             bytes: 0,
             frame: frame.clone(),
-            taken: 0,
+            processed: 0,
             value: None,
         }
     }
@@ -52,25 +52,25 @@ impl Running {
     ) -> Poll<SqlResult<Datum>> {
         if frame != self.frame {
             self.value = None;
-            if !ready!(self.follow(call, &frame, rows, context))? {
-                context.memory.give(self.bytes);
-                *self = Running::new(self.aggregate, &frame);
+            if !ready!(self.slide_to(call, &frame, rows, context))? {
+                context.memory.release(self.bytes);
+                *self = MovingAggregate::new(self.aggregate, &frame);
             }
         }
-        while let Some(row) = self.frame.nth(self.taken) {
-            if context.slice.is_spent() {
+        while let Some(row) = self.frame.nth(self.processed) {
+            if context.slice.is_exhausted() {
                 return Poll::Pending;
             }
             if let Some(args) = arguments(call, &rows[row], context)? {
                 self.accumulator.add(&args)?;
                 let bytes = self.accumulator.memory_bytes();
                 if bytes > self.bytes {
-                    context.memory.take(bytes - self.bytes)?;
+                    context.memory.reserve(bytes - self.bytes)?;
                     self.bytes = bytes;
                 }
             }
-            self.taken += 1;
-            context.slice.look_at(1);
+            self.processed += 1;
+            context.slice.charge_rows(1);
         }
         let value = match self.value.take() {
             Some(value) => value,
@@ -82,24 +82,24 @@ impl Running {
 
     /// Moves to a new frame by removing the rows that left it. Returns false if the state cannot be
     /// reused or recomputing is cheaper.
-    fn follow(
+    fn slide_to(
         &mut self,
         call: &WindowCall,
         frame: &FrameRows,
         rows: &[Row],
         context: &ExecContext<'_>,
     ) -> Poll<SqlResult<bool>> {
-        let (Some(mut old), Some(new)) = (self.frame.whole(), frame.whole()) else {
+        let (Some(mut old), Some(new)) = (self.frame.contiguous(), frame.contiguous()) else {
             return Poll::Ready(Ok(false));
         };
-        let end = old.start + self.taken;
-        let is_useful = new.start >= old.start && new.end >= end;
-        let gone = new.start.saturating_sub(old.start);
-        if !is_useful || gone > self.taken / 2 || (gone > 0 && !can_remove(call)) {
+        let end = old.start + self.processed;
+        let is_reusable = new.start >= old.start && new.end >= end;
+        let removed = new.start.saturating_sub(old.start);
+        if !is_reusable || removed > self.processed / 2 || (removed > 0 && !can_remove(call)) {
             return Poll::Ready(Ok(false));
         }
         while old.start < new.start {
-            if context.slice.is_spent() {
+            if context.slice.is_exhausted() {
                 return Poll::Pending;
             }
             if let Some(args) = arguments(call, &rows[old.start], context)?
@@ -108,9 +108,9 @@ impl Running {
                 return Poll::Ready(Ok(false));
             }
             old.start += 1;
-            self.taken -= 1;
-            self.frame = FrameRows::of(old.clone());
-            context.slice.look_at(1);
+            self.processed -= 1;
+            self.frame = FrameRows::from_range(old.clone());
+            context.slice.charge_rows(1);
         }
         self.frame = frame.clone();
         Poll::Ready(Ok(true))
@@ -135,5 +135,5 @@ fn arguments(call: &WindowCall, row: &Row, context: &ExecContext<'_>) -> SqlResu
     {
         return Ok(None);
     }
-    evaluated(call.args.iter(), row, context).map(Some)
+    eval_exprs(call.args.iter(), row, context).map(Some)
 }

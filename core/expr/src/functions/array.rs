@@ -4,8 +4,8 @@ use std::cmp::Ordering;
 use std::collections::BTreeSet;
 
 use basalt_base::{SqlError, SqlResult, SqlState, limits};
-use basalt_types::array::{Lengths, check_count, too_many_elements};
-use basalt_types::{Array, Datum, SqlType, TextStyle, compare, text_format};
+use basalt_types::array::{ArrayDims, check_element_count, too_many_elements};
+use basalt_types::{Array, Datum, FormatSettings, SqlType, compare, text_format};
 
 use super::{array, check_length, count, elements, integer, text};
 use crate::context::EvalContext;
@@ -36,9 +36,9 @@ pub(super) static ROWS: &[Function] = &[
         subscripts,
     ),
     row(6160, "string_to_table", &[TEXT, TEXT], SqlType::TextArray, |a, _| from_text(a))
-        .sees_nulls(),
+        .non_strict(),
     row(6161, "string_to_table", &[TEXT, TEXT, TEXT], SqlType::TextArray, |a, _| from_text(a))
-        .sees_nulls(),
+        .non_strict(),
     row(747, "array_dims", &[ANY_ARRAY], TEXT, |a, _| {
         let lengths = array(a, 0)?.lengths();
         let bounds: String = lengths.iter().map(|length| format!("[1:{length}]")).collect();
@@ -55,7 +55,7 @@ pub(super) static ROWS: &[Function] = &[
     row(395, ARRAY_TO_STRING, &[ANY_ARRAY, TEXT], TEXT, |a, c| to_text(a, &c.session.style))
         .stable(),
     row(384, ARRAY_TO_STRING, &[ANY_ARRAY, TEXT, TEXT], TEXT, |a, c| to_text(a, &c.session.style))
-        .sees_nulls()
+        .non_strict()
         .stable(),
     row(2289, "pg_options_to_table", &[SqlType::TextArray], SqlType::TextArray, |a, _| {
         options(a, |_, value| value)
@@ -64,38 +64,44 @@ pub(super) static ROWS: &[Function] = &[
         options(a, |name, _| Some(name))
     }),
     // Polymorphic functions. The builder has coerced their arguments to a common element type.
-    row(378, "array_append", &[ANY_ARRAY, ANY], SAME_ARRAY, |a, _| extended(&a[0], &a[1], false))
-        .sees_nulls(),
-    row(379, "array_prepend", &[ANY, ANY_ARRAY], SAME_ARRAY, |a, _| extended(&a[1], &a[0], true))
-        .sees_nulls(),
-    row(383, "array_cat", &[ANY_ARRAY, ANY_ARRAY], SAME_ARRAY, |a, _| joined(&a[0], &a[1]))
-        .sees_nulls(),
+    row(378, "array_append", &[ANY_ARRAY, ANY], SAME_ARRAY, |a, _| {
+        push_element(&a[0], &a[1], false)
+    })
+    .non_strict(),
+    row(379, "array_prepend", &[ANY, ANY_ARRAY], SAME_ARRAY, |a, _| {
+        push_element(&a[1], &a[0], true)
+    })
+    .non_strict(),
+    row(383, "array_cat", &[ANY_ARRAY, ANY_ARRAY], SAME_ARRAY, |a, _| array_cat(&a[0], &a[1]))
+        .non_strict(),
     row(3167, "array_remove", &[ANY_ARRAY, ANY], SAME_ARRAY, |a, _| {
         if a[0].is_null() {
             return Ok(Datum::Null);
         }
-        let kept = list(a, "removing elements from")?.iter().filter(|one| !is_same(one, &a[1]));
+        let kept = one_dimensional_elements(a, "removing elements from")?
+            .iter()
+            .filter(|one| !is_not_distinct(one, &a[1]));
         Ok(Datum::Array(kept.cloned().collect()))
     })
-    .sees_nulls(),
+    .non_strict(),
     row(3168, "array_replace", &[ANY_ARRAY, ANY, ANY], SAME_ARRAY, |a, _| {
         if a[0].is_null() {
             return Ok(Datum::Null);
         }
-        let new = |one: &Datum| Ok(if is_same(one, &a[1]) { &a[2] } else { one }.clone());
+        let new = |one: &Datum| Ok(if is_not_distinct(one, &a[1]) { &a[2] } else { one }.clone());
         array(a, 0)?.map(new).map(Datum::Array)
     })
-    .sees_nulls(),
-    row(3277, "array_position", &[ANY_ARRAY, ANY], INT4, |a, _| position(a)).sees_nulls(),
-    row(3278, "array_position", &[ANY_ARRAY, ANY, INT4], INT4, |a, _| position(a)).sees_nulls(),
+    .non_strict(),
+    row(3277, "array_position", &[ANY_ARRAY, ANY], INT4, |a, _| position(a)).non_strict(),
+    row(3278, "array_position", &[ANY_ARRAY, ANY, INT4], INT4, |a, _| position(a)).non_strict(),
     row(3279, "array_positions", &[ANY_ARRAY, ANY], SqlType::Int4Array, |a, _| {
         if a[0].is_null() {
             return Ok(Datum::Null);
         }
-        Ok(Datum::Array(places(a)?.collect::<SqlResult<_>>()?))
+        Ok(Datum::Array(matching_subscripts(a)?.collect::<SqlResult<_>>()?))
     })
-    .sees_nulls(),
-    row(6172, "trim_array", &[ANY_ARRAY, INT4], SAME_ARRAY, |a, _| trimmed(a)),
+    .non_strict(),
+    row(6172, "trim_array", &[ANY_ARRAY, INT4], SAME_ARRAY, |a, _| trim_array(a)),
     row(
         16_391,
         "array_slice",
@@ -113,9 +119,9 @@ pub(super) static ROWS: &[Function] = &[
     ),
     row(16_200, SET_ELEMENT, &[ANY_ARRAY, SqlType::Int4Array, ANY], SAME_ARRAY, |a, _| {
         let subscripts = assigned_subscripts(a, 1)?;
-        changed(a)?.with_element(&subscripts, a[2].clone()).map(Datum::Array)
+        assignment_target(a)?.with_element(&subscripts, a[2].clone()).map(Datum::Array)
     })
-    .sees_nulls(),
+    .non_strict(),
     row(
         16_201,
         SET_SLICE,
@@ -123,7 +129,7 @@ pub(super) static ROWS: &[Function] = &[
         SAME_ARRAY,
         |a, _| {
             let (first, last) = (assigned_subscripts(a, 1)?, assigned_subscripts(a, 2)?);
-            let whole = changed(a)?;
+            let whole = assignment_target(a)?;
             let Datum::Array(values) = &a[3] else { return Ok(Datum::Array(whole)) };
             let omitted = |(first, last): (i32, i32)| {
                 let (no_first, no_last) = BOUND_OMITTED;
@@ -133,33 +139,33 @@ pub(super) static ROWS: &[Function] = &[
             whole.with_slice(&bounds, values).map(Datum::Array)
         },
     )
-    .sees_nulls(),
+    .non_strict(),
     // The fill value is passed as a one-element array.
-    row(1193, "array_fill", &[ANY_ARRAY, SqlType::Int4Array], SAME_ARRAY, |a, _| filled(a))
-        .sees_nulls(),
+    row(1193, "array_fill", &[ANY_ARRAY, SqlType::Int4Array], SAME_ARRAY, |a, _| array_fill(a))
+        .non_strict(),
     row(
         1286,
         "array_fill",
         &[ANY_ARRAY, SqlType::Int4Array, SqlType::Int4Array],
         SAME_ARRAY,
-        |a, _| filled(a),
+        |a, _| array_fill(a),
     )
-    .sees_nulls(),
-    row(3652, "width_bucket", &[ANY, ANY_ARRAY], INT4, |a, _| bucket(a)),
-    row(2748, "arraycontains", &[ANY_ARRAY, ANY_ARRAY], BOOL, |a, _| has_all(a, 0, 1)),
-    row(2749, "arraycontained", &[ANY_ARRAY, ANY_ARRAY], BOOL, |a, _| has_all(a, 1, 0)),
+    .non_strict(),
+    row(3652, "width_bucket", &[ANY, ANY_ARRAY], INT4, |a, _| width_bucket(a)),
+    row(2748, "arraycontains", &[ANY_ARRAY, ANY_ARRAY], BOOL, |a, _| contains_all(a, 0, 1)),
+    row(2749, "arraycontained", &[ANY_ARRAY, ANY_ARRAY], BOOL, |a, _| contains_all(a, 1, 0)),
     row(2747, "arrayoverlap", &[ANY_ARRAY, ANY_ARRAY], BOOL, |a, _| {
-        let (left, right) = (values(a, 0)?, values(a, 1)?);
+        let (left, right) = (element_set(a, 0)?, element_set(a, 1)?);
         Ok(Datum::Bool(left.iter().any(|value| right.contains(value))))
     }),
     row(394, "string_to_array", &[TEXT, TEXT], SqlType::TextArray, |a, _| from_text(a))
-        .sees_nulls(),
+        .non_strict(),
     row(376, "string_to_array", &[TEXT, TEXT, TEXT], SqlType::TextArray, |a, _| from_text(a))
-        .sees_nulls(),
+        .non_strict(),
 ];
 
 /// Returns the array being assigned to, treating NULL as an empty array.
-fn changed(args: &[Datum]) -> SqlResult<Array> {
+fn assignment_target(args: &[Datum]) -> SqlResult<Array> {
     if args[0].is_null() { Ok(Array::from([])) } else { array(args, 0).cloned() }
 }
 
@@ -176,7 +182,7 @@ fn assigned_subscripts(args: &[Datum], at: usize) -> SqlResult<Vec<i32>> {
 
 /// Implements `array_fill`: builds an array of the given dimensions with one value in every
 /// position.
-fn filled(args: &[Datum]) -> SqlResult<Datum> {
+fn array_fill(args: &[Datum]) -> SqlResult<Datum> {
     let null = |message: &str| SqlError::new(SqlState::NullValueNotAllowed, message);
     if args[1..].iter().any(Datum::is_null) {
         return Err(null("dimension array or low bound array cannot be null"));
@@ -186,7 +192,7 @@ fn filled(args: &[Datum]) -> SqlResult<Datum> {
         SqlError::new(SqlState::ArraySubscriptError, message).with_detail(detail)
     };
     let numbers = |at: usize| -> SqlResult<Vec<i64>> {
-        if array(args, at)?.is_nested() {
+        if array(args, at)?.is_multidimensional() {
             return Err(wrong("Dimension array must be one dimensional."));
         }
         let number = |value: &Datum| match value {
@@ -197,22 +203,22 @@ fn filled(args: &[Datum]) -> SqlResult<Datum> {
     };
     let lengths = numbers(1)?;
     // Too many dimensions must be reported before the lower bounds are checked.
-    Lengths::new(&vec![1; lengths.len()])?;
+    ArrayDims::new(&vec![1; lengths.len()])?;
     let lower_bounds = if args.len() > 2 { numbers(2)? } else { vec![1; lengths.len()] };
     if lower_bounds.len() != lengths.len() {
         return Err(wrong("Low bound array has different size than dimensions array."));
     }
     let lengths = checked_lengths(&lengths, &lower_bounds)?;
     let value = elements(args, 0)?.first().cloned().unwrap_or(Datum::Null);
-    check_length(value.memory_bytes().saturating_mul(lengths.elements()))?;
-    Ok(Datum::Array(Array::new(lengths, vec![value; lengths.elements()])))
+    check_length(value.memory_bytes().saturating_mul(lengths.element_count()))?;
+    Ok(Datum::Array(Array::new(lengths, vec![value; lengths.element_count()])))
 }
 
 /// Validates the dimensions of a new array.
 ///
 /// Errors: 54000 if a dimension is negative or too long, even if another one is empty; 0A000 if a
 /// lower bound is not 1.
-fn checked_lengths(lengths: &[i64], lower_bounds: &[i64]) -> SqlResult<Lengths> {
+fn checked_lengths(lengths: &[i64], lower_bounds: &[i64]) -> SqlResult<ArrayDims> {
     let fits = |number: i64| i32::try_from(number).is_ok();
     let mut product = 1;
     for length in lengths {
@@ -221,13 +227,14 @@ fn checked_lengths(lengths: &[i64], lower_bounds: &[i64]) -> SqlResult<Lengths> 
             return Err(too_many_elements());
         }
     }
-    let checked = Lengths::new(&lengths.iter().map(|length| *length as usize).collect::<Vec<_>>())?;
+    let checked =
+        ArrayDims::new(&lengths.iter().map(|length| *length as usize).collect::<Vec<_>>())?;
     let mut dimensions = lower_bounds.iter().zip(lengths);
     if let Some((bound, _)) = dimensions.find(|(bound, length)| !fits(*bound + *length)) {
         let message = format!("array lower bound is too large: {bound}");
         return Err(SqlError::new(SqlState::ProgramLimitExceeded, message));
     }
-    if checked.elements() > 0 && lower_bounds.iter().any(|bound| *bound != 1) {
+    if checked.element_count() > 0 && lower_bounds.iter().any(|bound| *bound != 1) {
         return Err(SqlError::unsupported("an array whose subscripts do not begin at 1"));
     }
     Ok(checked)
@@ -235,9 +242,9 @@ fn checked_lengths(lengths: &[i64], lower_bounds: &[i64]) -> SqlResult<Lengths> 
 
 /// Implements `width_bucket(operand, thresholds)`: returns the number of sorted thresholds that are
 /// less than or equal to the operand.
-fn bucket(args: &[Datum]) -> SqlResult<Datum> {
+fn width_bucket(args: &[Datum]) -> SqlResult<Datum> {
     let bounds = array(args, 1)?;
-    if bounds.is_nested() {
+    if bounds.is_multidimensional() {
         let message = "thresholds must be one-dimensional array";
         return Err(SqlError::new(SqlState::ArraySubscriptError, message));
     }
@@ -251,23 +258,23 @@ fn bucket(args: &[Datum]) -> SqlResult<Datum> {
 }
 
 /// Prepends or appends one element to a one-dimensional array. A NULL array counts as empty.
-fn extended(list: &Datum, element: &Datum, in_front: bool) -> SqlResult<Datum> {
+fn push_element(list: &Datum, element: &Datum, in_front: bool) -> SqlResult<Datum> {
     let list: &[Datum] = match list {
-        Datum::Array(list) if list.is_nested() => {
+        Datum::Array(list) if list.is_multidimensional() => {
             let message = "argument must be empty or one-dimensional array";
             return Err(SqlError::new(SqlState::DataException, message));
         }
         Datum::Array(list) => list,
         _ => &[],
     };
-    check_count(list.len() + 1)?;
+    check_element_count(list.len() + 1)?;
     let one = std::slice::from_ref(element);
     let (left, right) = if in_front { (one, list) } else { (list, one) };
     Ok(Datum::Array(left.iter().chain(right).cloned().collect()))
 }
 
 /// Concatenates two arrays. A NULL array counts as empty, but the result is NULL if both are NULL.
-fn joined(left: &Datum, right: &Datum) -> SqlResult<Datum> {
+fn array_cat(left: &Datum, right: &Datum) -> SqlResult<Datum> {
     match (left, right) {
         (Datum::Null, other) | (other, Datum::Null) => Ok(other.clone()),
         (Datum::Array(left), Datum::Array(right)) => Array::concat(left, right).map(Datum::Array),
@@ -276,7 +283,7 @@ fn joined(left: &Datum, right: &Datum) -> SqlResult<Datum> {
 }
 
 /// Returns whether two elements of the same type are equal under IS NOT DISTINCT FROM.
-fn is_same(a: &Datum, b: &Datum) -> bool {
+fn is_not_distinct(a: &Datum, b: &Datum) -> bool {
     match (a.is_null(), b.is_null()) {
         (false, false) => compare::equal(SqlType::Unknown, a, b),
         (a, b) => a && b,
@@ -285,18 +292,18 @@ fn is_same(a: &Datum, b: &Datum) -> bool {
 
 /// Returns the elements of the first argument. Fails with 0A000, naming `operation`, if the array
 /// is multidimensional.
-fn list<'a>(args: &'a [Datum], operation: &str) -> SqlResult<&'a [Datum]> {
+fn one_dimensional_elements<'a>(args: &'a [Datum], operation: &str) -> SqlResult<&'a [Datum]> {
     let array = array(args, 0)?;
-    if array.is_nested() {
+    if array.is_multidimensional() {
         return Err(SqlError::unsupported(format_args!("{operation} multidimensional arrays")));
     }
     Ok(array)
 }
 
 /// Returns the subscripts at which the first argument contains the second.
-fn places(args: &[Datum]) -> SqlResult<impl Iterator<Item = SqlResult<Datum>>> {
-    let all = list(args, "searching for elements in")?;
-    let found = all.iter().enumerate().filter(|(_, one)| is_same(one, &args[1]));
+fn matching_subscripts(args: &[Datum]) -> SqlResult<impl Iterator<Item = SqlResult<Datum>>> {
+    let all = one_dimensional_elements(args, "searching for elements in")?;
+    let found = all.iter().enumerate().filter(|(_, one)| is_not_distinct(one, &args[1]));
     Ok(found.map(|(at, _)| count(at + 1)))
 }
 
@@ -306,26 +313,26 @@ fn position(args: &[Datum]) -> SqlResult<Datum> {
     let first = match args.get(2) {
         _ if args[0].is_null() || elements(args, 0)?.is_empty() => return Ok(Datum::Null),
         // A search for NULL in an array without NULLs returns before the start position is checked.
-        Some(Datum::Null) if args[1].is_null() && places(args)?.next().is_none() => 1,
-        Some(Datum::Null) if !array(args, 0)?.is_nested() => {
+        Some(Datum::Null) if args[1].is_null() && matching_subscripts(args)?.next().is_none() => 1,
+        Some(Datum::Null) if !array(args, 0)?.is_multidimensional() => {
             let message = "initial position must not be null";
             return Err(SqlError::new(SqlState::NullValueNotAllowed, message));
         }
         Some(Datum::Null) | None => 1,
         Some(_) => integer(args, 2)?,
     };
-    let behind = |place: &SqlResult<Datum>| match place {
-        Ok(Datum::Int4(place)) => i64::from(*place) >= first,
+    let is_at_or_after_start = |subscript: &SqlResult<Datum>| match subscript {
+        Ok(Datum::Int4(subscript)) => i64::from(*subscript) >= first,
         _ => true,
     };
-    places(args)?.find(behind).unwrap_or(Ok(Datum::Null))
+    matching_subscripts(args)?.find(is_at_or_after_start).unwrap_or(Ok(Datum::Null))
 }
 
 /// Implements `trim_array`: removes the last `n` elements.
-fn trimmed(args: &[Datum]) -> SqlResult<Datum> {
-    let (all, less) = (array(args, 0)?, integer(args, 1)?);
+fn trim_array(args: &[Datum]) -> SqlResult<Datum> {
+    let (all, n) = (array(args, 0)?, integer(args, 1)?);
     let length = all.lengths().first().copied().unwrap_or(0);
-    match usize::try_from(less).ok().and_then(|less| length.checked_sub(less)) {
+    match usize::try_from(n).ok().and_then(|n| length.checked_sub(n)) {
         Some(kept) => Ok(Datum::Array(all.slice(&[(1, kept as i32)]))),
         None => {
             let message = format!("number of elements to trim must be between 0 and {length}");
@@ -335,38 +342,38 @@ fn trimmed(args: &[Datum]) -> SqlResult<Datum> {
 }
 
 /// An array element that is ordered by its SQL type, for use in sets. It must not be NULL.
-struct Value<'a>(&'a Datum);
+struct OrderedElement<'a>(&'a Datum);
 
-impl PartialEq for Value<'_> {
+impl PartialEq for OrderedElement<'_> {
     fn eq(&self, other: &Self) -> bool {
         self.cmp(other).is_eq()
     }
 }
 
-impl Eq for Value<'_> {}
+impl Eq for OrderedElement<'_> {}
 
-impl PartialOrd for Value<'_> {
+impl PartialOrd for OrderedElement<'_> {
     fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         Some(self.cmp(other))
     }
 }
 
-impl Ord for Value<'_> {
+impl Ord for OrderedElement<'_> {
     fn cmp(&self, other: &Self) -> Ordering {
         compare::compare(SqlType::Unknown, self.0, other.0)
     }
 }
 
-fn values(args: &[Datum], at: usize) -> SqlResult<BTreeSet<Value<'_>>> {
-    Ok(elements(args, at)?.iter().filter(|value| !value.is_null()).map(Value).collect())
+fn element_set(args: &[Datum], at: usize) -> SqlResult<BTreeSet<OrderedElement<'_>>> {
+    Ok(elements(args, at)?.iter().filter(|value| !value.is_null()).map(OrderedElement).collect())
 }
 
 /// Returns whether the argument at index `container` has every element of the argument at index
 /// `contained`. A NULL element is never contained.
-fn has_all(args: &[Datum], container: usize, some: usize) -> SqlResult<Datum> {
-    let (known, wanted) = (values(args, container)?, elements(args, some)?);
-    let is_there = |value: &Datum| !value.is_null() && known.contains(&Value(value));
-    Ok(Datum::Bool(wanted.iter().all(is_there)))
+fn contains_all(args: &[Datum], container: usize, contained: usize) -> SqlResult<Datum> {
+    let (known, wanted) = (element_set(args, container)?, elements(args, contained)?);
+    let is_contained = |value: &Datum| !value.is_null() && known.contains(&OrderedElement(value));
+    Ok(Datum::Bool(wanted.iter().all(is_contained)))
 }
 
 /// Maps each option, written as `name=value` or just `name`, to the part that `part` selects.
@@ -395,7 +402,7 @@ fn series(args: &[Datum], _: &EvalContext) -> SqlResult<Datum> {
     let mut values = Vec::new();
     let mut next = Some(start);
     while let Some(value) = next.filter(|v| if step > 0 { *v <= stop } else { *v >= stop }) {
-        check_count(values.len() + 1)?;
+        check_element_count(values.len() + 1)?;
         values.push(if is_wide { Datum::Int8(value) } else { Datum::Int4(value as i32) });
         next = value.checked_add(step);
     }
@@ -403,7 +410,7 @@ fn series(args: &[Datum], _: &EvalContext) -> SqlResult<Datum> {
 }
 
 fn subscripts(args: &[Datum], _: &EvalContext) -> SqlResult<Datum> {
-    let length = length_of(args)?.unwrap_or(0);
+    let length = dimension_length(args)?.unwrap_or(0);
     let mut numbers = (1..=length).map(count).collect::<SqlResult<Vec<Datum>>>()?;
     if args.get(2) == Some(&Datum::Bool(true)) {
         numbers.reverse();
@@ -413,7 +420,7 @@ fn subscripts(args: &[Datum], _: &EvalContext) -> SqlResult<Datum> {
 
 /// Returns the length of the dimension given by the second argument, or `None` if it does not
 /// exist.
-fn length_of(args: &[Datum]) -> SqlResult<Option<usize>> {
+fn dimension_length(args: &[Datum]) -> SqlResult<Option<usize>> {
     let dimension = usize::try_from(integer(args, 1)? - 1).ok();
     let lengths = array(args, 0)?.lengths();
     Ok(dimension.and_then(|dimension| lengths.get(dimension).copied()))
@@ -421,15 +428,15 @@ fn length_of(args: &[Datum]) -> SqlResult<Option<usize>> {
 
 /// Returns a bound computed from the length of the requested dimension, or NULL if the dimension
 /// does not exist.
-fn bound(args: &[Datum], of_length: fn(usize) -> usize) -> SqlResult<Datum> {
-    length_of(args)?.map_or(Ok(Datum::Null), |length| count(of_length(length)))
+fn bound(args: &[Datum], from_length: fn(usize) -> usize) -> SqlResult<Datum> {
+    dimension_length(args)?.map_or(Ok(Datum::Null), |length| count(from_length(length)))
 }
 
-fn to_text(args: &[Datum], style: &TextStyle) -> SqlResult<Datum> {
+fn to_text(args: &[Datum], style: &FormatSettings) -> SqlResult<Datum> {
     if args[0].is_null() || args[1].is_null() {
         return Ok(Datum::Null);
     }
-    let for_null = match args.get(2) {
+    let null_string = match args.get(2) {
         None | Some(Datum::Null) => None,
         Some(_) => Some(text(args, 2)?),
     };
@@ -438,7 +445,7 @@ fn to_text(args: &[Datum], style: &TextStyle) -> SqlResult<Datum> {
     let parts = elements(args, 0)?
         .iter()
         .filter_map(|value| match value {
-            Datum::Null => for_null.map(str::to_owned),
+            Datum::Null => null_string.map(str::to_owned),
             value => Some(text_format::to_string_in(TEXT, value, style)),
         })
         .map(|part| {
@@ -461,16 +468,16 @@ fn from_text(args: &[Datum]) -> SqlResult<Datum> {
     };
     let element = |part: &str| if Some(part) == null { Datum::Null } else { Datum::text(part) };
     // Taking one element more than the limit is enough to detect that it is exceeded.
-    let enough = limits::ARRAY_ELEMENTS_MAX + 1;
+    let limit = limits::ARRAY_ELEMENTS_MAX + 1;
     let parts: Vec<Datum> = match &args[1] {
         _ if s.is_empty() => Vec::new(),
         Datum::Null => {
-            let chars = s.chars().take(enough);
+            let chars = s.chars().take(limit);
             chars.map(|c| element(c.encode_utf8(&mut [0; 4]))).collect()
         }
         _ if text(args, 1)?.is_empty() => vec![element(s)],
-        _ => s.split(text(args, 1)?).take(enough).map(element).collect(),
+        _ => s.split(text(args, 1)?).take(limit).map(element).collect(),
     };
-    check_count(parts.len())?;
+    check_element_count(parts.len())?;
     Ok(Datum::Array(parts.into()))
 }

@@ -13,11 +13,13 @@ pub const DOMAIN_CHECK: &str = "domain_check";
 pub(super) static ROWS: &[Function] = &[
     // The arguments are the constraint's result, the domain name, and the constraint name, which is
     // NULL for a NOT NULL constraint.
-    row(16_366, DOMAIN_CHECK, &[SqlType::Bool, TEXT, TEXT], SqlType::Bool, |a, _| checked(a))
-        .sees_nulls(),
+    row(16_366, DOMAIN_CHECK, &[SqlType::Bool, TEXT, TEXT], SqlType::Bool, |a, _| {
+        check_constraint(a)
+    })
+    .non_strict(),
 ];
 
-fn checked(args: &[Datum]) -> SqlResult<Datum> {
+fn check_constraint(args: &[Datum]) -> SqlResult<Datum> {
     if args[0] != Datum::Bool(false) {
         return Ok(Datum::Bool(true));
     }

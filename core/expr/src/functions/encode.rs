@@ -38,7 +38,7 @@ pub(super) static ROWS: &[Function] = &[
         Datum::Null => Ok(Datum::text("NULL")),
         _ => Ok(Datum::text(quote_literal(text(a, 0)?))),
     })
-    .sees_nulls(),
+    .non_strict(),
     row(1946, "encode", &[BYTEA, TEXT], TEXT, |a, _| encode(bytes(a, 0)?, text(a, 1)?)),
     row(1947, "decode", &[TEXT, TEXT], BYTEA, |a, _| decode(text(a, 0)?, text(a, 1)?)),
     row(1714, "convert_from", &[BYTEA, SqlType::Name], TEXT, |a, _| {
@@ -59,22 +59,22 @@ pub(super) static ROWS: &[Function] = &[
     row(3422, "sha512", &[BYTEA], BYTEA, |a, _| Ok(digest::<Sha512>(bytes(a, 0)?))),
     row(721, "get_byte", &[BYTEA, INT4], INT4, |a, _| {
         let (bytes, at) = (bytes(a, 0)?, integer(a, 1)?);
-        Ok(Datum::Int4(bytes[place(at, bytes.len())?].into()))
+        Ok(Datum::Int4(bytes[checked_index(at, bytes.len())?].into()))
     }),
     row(722, "set_byte", &[BYTEA, INT4, INT4], BYTEA, |a, _| {
         let mut changed = bytes(a, 0)?.to_vec();
-        let at = place(integer(a, 1)?, changed.len())?;
+        let at = checked_index(integer(a, 1)?, changed.len())?;
         changed[at] = integer(a, 2)? as u8;
         Ok(Datum::Bytea(changed.into()))
     }),
     row(723, "get_bit", &[BYTEA, SqlType::Int8], INT4, |a, _| {
         let (bytes, at) = (bytes(a, 0)?, integer(a, 1)?);
-        let at = place(at, bytes.len() * 8)?;
+        let at = checked_index(at, bytes.len() * 8)?;
         Ok(Datum::Int4((bytes[at / 8] >> (at % 8) & 1).into()))
     }),
     row(724, "set_bit", &[BYTEA, SqlType::Int8, INT4], BYTEA, |a, _| {
         let mut changed = bytes(a, 0)?.to_vec();
-        let at = place(integer(a, 1)?, changed.len() * 8)?;
+        let at = checked_index(integer(a, 1)?, changed.len() * 8)?;
         let bit = match integer(a, 2)? {
             bit @ (0 | 1) => bit as u8,
             _ => return Err(invalid_parameter("new bit must be 0 or 1")),
@@ -95,7 +95,7 @@ fn digest<D: Digest>(bytes: &[u8]) -> Datum {
 }
 
 /// Converts index `at` to an offset. Fails with 2202E unless it is in `0..length`.
-fn place(at: i64, length: usize) -> SqlResult<usize> {
+fn checked_index(at: i64, length: usize) -> SqlResult<usize> {
     usize::try_from(at).ok().filter(|at| *at < length).ok_or_else(|| {
         let message = format!("index {at} out of valid range, 0..{}", length as i64 - 1);
         SqlError::new(SqlState::ArraySubscriptError, message)
@@ -115,7 +115,7 @@ enum Encoding {
 }
 
 impl Encoding {
-    fn of(name: &str) -> SqlResult<Encoding> {
+    fn from_name(name: &str) -> SqlResult<Encoding> {
         let letters = name.chars().filter(char::is_ascii_alphanumeric);
         match letters.collect::<String>().to_ascii_lowercase().as_str() {
             "utf8" | "unicode" => Ok(Encoding::Utf8),
@@ -126,7 +126,7 @@ impl Encoding {
 }
 
 fn convert_from(bytes: &[u8], encoding: &str) -> SqlResult<Datum> {
-    let text = match Encoding::of(encoding)? {
+    let text = match Encoding::from_name(encoding)? {
         Encoding::Utf8 => binary_format::decode_text(bytes)?.to_owned(),
         Encoding::Latin1 => bytes.iter().map(|byte| char::from(*byte)).collect(),
     };
@@ -143,7 +143,7 @@ fn convert_to(text: &str, encoding: &str) -> SqlResult<Datum> {
         );
         SqlError::new(SqlState::UntranslatableCharacter, message)
     };
-    let bytes: Vec<u8> = match Encoding::of(encoding)? {
+    let bytes: Vec<u8> = match Encoding::from_name(encoding)? {
         Encoding::Utf8 => text.as_bytes().to_vec(),
         Encoding::Latin1 => {
             let byte = |c: char| u8::try_from(u32::from(c)).map_err(|_| untranslatable(c));
@@ -154,16 +154,16 @@ fn convert_to(text: &str, encoding: &str) -> SqlResult<Datum> {
 }
 
 fn chr(code: i64) -> SqlResult<Datum> {
-    let refused = |message: &str| Err(SqlError::new(SqlState::ProgramLimitExceeded, message));
+    let limit_error = |message: &str| Err(SqlError::new(SqlState::ProgramLimitExceeded, message));
     if code < 0 {
         return Err(invalid_parameter("character number must be positive"));
     }
     if code == 0 {
-        return refused("null character not permitted");
+        return limit_error("null character not permitted");
     }
     match u32::try_from(code).ok().and_then(char::from_u32) {
         Some(c) => Ok(Datum::text(c.to_string())),
-        None => refused(&format!("requested character not valid for encoding: {code}")),
+        None => limit_error(&format!("requested character not valid for encoding: {code}")),
     }
 }
 
@@ -204,8 +204,8 @@ fn unknown_encoding(name: &str) -> SqlError {
 fn encode(value: &[u8], format: &str) -> SqlResult<Datum> {
     let encoded = match format.to_ascii_lowercase().as_str() {
         "hex" => {
-            let shown = text_format::to_string(SqlType::Bytea, &Datum::Bytea(value.into()));
-            shown.trim_start_matches("\\x").to_owned()
+            let hex = text_format::to_string(SqlType::Bytea, &Datum::Bytea(value.into()));
+            hex.trim_start_matches("\\x").to_owned()
         }
         "base64" => {
             // Lines have 76 characters, as in MIME. Every full line ends with a newline, even the

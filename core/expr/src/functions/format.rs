@@ -17,14 +17,14 @@ const TEXT: SqlType = SqlType::Text;
 
 pub(super) static ROWS: &[Function] = &[
     row(3540, "format", &[TEXT], TEXT, |a, _| format(a)).stable(),
-    row(3539, "format", &[TEXT, ANY], TEXT, |a, _| format(a)).sees_nulls().variadic().stable(),
+    row(3539, "format", &[TEXT, ANY], TEXT, |a, _| format(a)).non_strict().variadic().stable(),
 ];
 
 fn format(args: &[Datum]) -> SqlResult<Datum> {
     if args[0].is_null() {
         return Ok(Datum::Null);
     }
-    let mut values = Values { args, last: 0 };
+    let mut values = FormatArgs { args, last: 0 };
     let mut result = String::new();
     let mut rest = text(args, 0)?.chars().peekable();
     while let Some(next) = rest.next() {
@@ -33,7 +33,7 @@ fn format(args: &[Datum]) -> SqlResult<Datum> {
         } else if rest.next_if_eq(&'%').is_some() {
             result.push('%');
         } else {
-            specifier(&mut rest, &mut values, &mut result)?;
+            format_specifier(&mut rest, &mut values, &mut result)?;
         }
         check_length(result.len())?;
     }
@@ -41,13 +41,13 @@ fn format(args: &[Datum]) -> SqlResult<Datum> {
 }
 
 /// A cursor over the arguments that follow the format string.
-struct Values<'a> {
+struct FormatArgs<'a> {
     args: &'a [Datum],
     /// The index of the most recently consumed argument.
     last: usize,
 }
 
-impl<'a> Values<'a> {
+impl<'a> FormatArgs<'a> {
     /// Returns the text of the argument at `position`, or of the next argument if no position is
     /// given. Returns `None` for NULL.
     fn take(&mut self, position: Option<usize>) -> SqlResult<Option<&'a str>> {
@@ -61,31 +61,31 @@ impl<'a> Values<'a> {
 }
 
 /// Parses the format specifier after a `%` and appends the formatted argument to `result`.
-fn specifier(
+fn format_specifier(
     rest: &mut Peekable<Chars<'_>>,
-    values: &mut Values<'_>,
+    values: &mut FormatArgs<'_>,
     result: &mut String,
 ) -> SqlResult<()> {
-    let mut number = digits(rest)?;
+    let mut number = parse_number(rest)?;
     let mut position = None;
     if number.is_some() && rest.next_if_eq(&'$').is_some() {
         position = Some(numbered_from_one(number.take())?);
     }
-    let mut is_left = false;
+    let mut is_left_justified = false;
     while number.is_none() && rest.next_if_eq(&'-').is_some() {
-        is_left = true;
+        is_left_justified = true;
     }
     let width = match number {
         Some(width) => width as i64,
         None if rest.next_if_eq(&'*').is_some() => {
-            let from = digits(rest)?;
+            let from = parse_number(rest)?;
             if from.is_some() && rest.next_if_eq(&'$').is_none() {
                 return Err(invalid_parameter("width argument position must be ended by \"$\""));
             }
             let from = from.map(|number| numbered_from_one(Some(number))).transpose()?;
-            width_of(values.take(from)?)?
+            parse_width(values.take(from)?)?
         }
-        None => digits(rest)?.map_or(0, |width| width as i64),
+        None => parse_number(rest)?.map_or(0, |width| width as i64),
     };
     let kind = rest.next().ok_or_else(|| {
         invalid_parameter("unterminated format() type specifier")
@@ -95,7 +95,7 @@ fn specifier(
         let message = format!("unrecognized format() type specifier \"{kind}\"");
         return Err(invalid_parameter(&message).with_hint("For a single \"%\" use \"%%\"."));
     }
-    let shown = match (kind, values.take(position)?) {
+    let formatted = match (kind, values.take(position)?) {
         ('s', value) => value.unwrap_or_default().to_owned(),
         ('L', None) => "NULL".to_owned(),
         ('L', Some(value)) => quote_literal(value),
@@ -106,16 +106,17 @@ fn specifier(
         }
     };
     let blanks = usize::try_from(width.unsigned_abs()).unwrap_or(usize::MAX);
-    let blanks = blanks.saturating_sub(shown.chars().count());
-    check_length(result.len().saturating_add(shown.len()).saturating_add(blanks))?;
+    let blanks = blanks.saturating_sub(formatted.chars().count());
+    check_length(result.len().saturating_add(formatted.len()).saturating_add(blanks))?;
     let blanks = " ".repeat(blanks);
-    let (before, behind) = if is_left || width < 0 { ("", &*blanks) } else { (&*blanks, "") };
-    result.extend([before, &shown, behind]);
+    let (before, after) =
+        if is_left_justified || width < 0 { ("", &*blanks) } else { (&*blanks, "") };
+    result.extend([before, &formatted, after]);
     Ok(())
 }
 
 /// Consumes a decimal number, or returns `None` if the next character is not a digit.
-fn digits(rest: &mut Peekable<Chars<'_>>) -> SqlResult<Option<usize>> {
+fn parse_number(rest: &mut Peekable<Chars<'_>>) -> SqlResult<Option<usize>> {
     let mut number = None;
     while let Some(digit) = rest.peek().and_then(|c| c.to_digit(10)) {
         let next =
@@ -137,7 +138,7 @@ fn numbered_from_one(position: Option<usize>) -> SqlResult<usize> {
 
 /// Parses a width given as an argument. NULL means 0, and a negative width means left
 /// justification.
-fn width_of(value: Option<&str>) -> SqlResult<i64> {
+fn parse_width(value: Option<&str>) -> SqlResult<i64> {
     let Some(value) = value else { return Ok(0) };
     value.parse::<i32>().map(i64::from).map_err(|_| {
         let message = format!("invalid input syntax for type integer: \"{value}\"");

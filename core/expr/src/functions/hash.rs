@@ -18,7 +18,7 @@ pub(super) static ROWS: &[Function] = &[
     }),
 ];
 
-type State = [u32; 3];
+type Lookup3State = [u32; 3];
 
 /// Returns the 64-bit hash of `bytes`. With a seed of 0, the low 32 bits are the 32-bit hash.
 fn hash(bytes: &[u8], seed: u64) -> u64 {
@@ -45,14 +45,14 @@ fn hash(bytes: &[u8], seed: u64) -> u64 {
     u64::from(state[1]) << 32 | u64::from(state[2])
 }
 
-fn add(state: &mut State, block: &[u8]) {
+fn add(state: &mut Lookup3State, block: &[u8]) {
     for (word, bytes) in state.iter_mut().zip(block.chunks_exact(4)) {
         let bytes = [bytes[0], bytes[1], bytes[2], bytes[3]];
         *word = word.wrapping_add(u32::from_le_bytes(bytes));
     }
 }
 
-fn mix(state: &mut State) {
+fn mix(state: &mut Lookup3State) {
     let [mut a, mut b, mut c] = *state;
     for (first, second, third) in [(4, 6, 8), (16, 19, 4)] {
         a = a.wrapping_sub(c) ^ c.rotate_left(first);
@@ -65,7 +65,7 @@ fn mix(state: &mut State) {
     *state = [a, b, c];
 }
 
-fn finish(state: &mut State) {
+fn finish(state: &mut Lookup3State) {
     let [mut a, mut b, mut c] = *state;
     let step = |word: u32, by: u32, bits: u32| (word ^ by).wrapping_sub(by.rotate_left(bits));
     c = step(c, b, 14);

@@ -32,12 +32,14 @@ pub(super) static ROWS: &[Function] = &[
 
 /// Returns whether the argument at index `inner` is a subnet of the argument at index `outer`.
 /// Equal networks match only if `or_equal` is set.
-fn is_within(args: &[Datum], part: usize, whole: usize, or_same: bool) -> SqlResult<bool> {
+fn is_within(args: &[Datum], inner: usize, outer: usize, or_equal: bool) -> SqlResult<bool> {
     let at = |at: usize| Inet::from_bytes(bytes(args, at)?);
-    let (part, whole) = (at(part)?, at(whole)?);
-    let is_smaller = part.bits > whole.bits || or_same && part.bits == whole.bits;
-    let is_alike = part.version() == whole.version();
-    Ok(is_alike && is_smaller && Inet { bits: whole.bits, ..part }.network() == whole.network())
+    let (inner, outer) = (at(inner)?, at(outer)?);
+    let is_smaller = inner.bits > outer.bits || or_equal && inner.bits == outer.bits;
+    let is_same_family = inner.version() == outer.version();
+    Ok(is_same_family
+        && is_smaller
+        && Inet { bits: outer.bits, ..inner }.network() == outer.network())
 }
 
 fn inet(args: &[Datum]) -> SqlResult<Inet> {

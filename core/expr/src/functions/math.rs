@@ -147,25 +147,25 @@ pub(super) static ROWS: &[Function] = &[
     row(320, "width_bucket", &[FLOAT8, FLOAT8, FLOAT8, INT4], INT4, |a, _| float_bucket(a)),
     row(1610, "pi", &[], FLOAT8, |_, _| Ok(Datum::Float8(std::f64::consts::PI))),
     row(1598, "random", &[], FLOAT8, |_, context| random(context)).volatile(),
-    row(1724, "numeric_add", &[NUMERIC, NUMERIC], NUMERIC, |a, _| pair(a, Numeric::add)),
-    row(1725, "numeric_sub", &[NUMERIC, NUMERIC], NUMERIC, |a, _| pair(a, Numeric::subtract)),
-    row(1726, "numeric_mul", &[NUMERIC, NUMERIC], NUMERIC, |a, _| pair(a, Numeric::multiply)),
-    row(1727, "numeric_div", &[NUMERIC, NUMERIC], NUMERIC, |a, _| pair(a, Numeric::divide)),
-    row(1729, "numeric_mod", &[NUMERIC, NUMERIC], NUMERIC, |a, _| pair(a, Numeric::remainder)),
-    row(1728, "mod", &[NUMERIC, NUMERIC], NUMERIC, |a, _| pair(a, Numeric::remainder)),
-    row(1973, "div", &[NUMERIC, NUMERIC], NUMERIC, |a, _| pair(a, Numeric::divide_integer)),
-    row(1739, "numeric_power", &[NUMERIC, NUMERIC], NUMERIC, |a, _| pair(a, Numeric::power)),
-    row(2169, "power", &[NUMERIC, NUMERIC], NUMERIC, |a, _| pair(a, Numeric::power)),
-    row(1738, "pow", &[NUMERIC, NUMERIC], NUMERIC, |a, _| pair(a, Numeric::power)),
+    row(1724, "numeric_add", &[NUMERIC, NUMERIC], NUMERIC, |a, _| numeric_binary(a, Numeric::add)),
+    row(1725, "numeric_sub", &[NUMERIC, NUMERIC], NUMERIC, |a, _| numeric_binary(a, Numeric::subtract)),
+    row(1726, "numeric_mul", &[NUMERIC, NUMERIC], NUMERIC, |a, _| numeric_binary(a, Numeric::multiply)),
+    row(1727, "numeric_div", &[NUMERIC, NUMERIC], NUMERIC, |a, _| numeric_binary(a, Numeric::divide)),
+    row(1729, "numeric_mod", &[NUMERIC, NUMERIC], NUMERIC, |a, _| numeric_binary(a, Numeric::remainder)),
+    row(1728, "mod", &[NUMERIC, NUMERIC], NUMERIC, |a, _| numeric_binary(a, Numeric::remainder)),
+    row(1973, "div", &[NUMERIC, NUMERIC], NUMERIC, |a, _| numeric_binary(a, Numeric::divide_integer)),
+    row(1739, "numeric_power", &[NUMERIC, NUMERIC], NUMERIC, |a, _| numeric_binary(a, Numeric::power)),
+    row(2169, "power", &[NUMERIC, NUMERIC], NUMERIC, |a, _| numeric_binary(a, Numeric::power)),
+    row(1738, "pow", &[NUMERIC, NUMERIC], NUMERIC, |a, _| numeric_binary(a, Numeric::power)),
     row(1732, "exp", &[NUMERIC], NUMERIC, |a, _| numeric(a, 0)?.exp().map(Datum::Numeric)),
     row(1734, "ln", &[NUMERIC], NUMERIC, |a, _| numeric(a, 0)?.ln().map(Datum::Numeric)),
     row(1741, "log", &[NUMERIC], NUMERIC, |a, _| decimal_log(a)),
     row(1481, "log10", &[NUMERIC], NUMERIC, |a, _| decimal_log(a)),
-    row(1736, "log", &[NUMERIC, NUMERIC], NUMERIC, |a, _| pair(a, Numeric::log)),
-    row(5048, "gcd", &[NUMERIC, NUMERIC], NUMERIC, |a, _| pair(a, Numeric::gcd)),
-    row(5049, "lcm", &[NUMERIC, NUMERIC], NUMERIC, |a, _| pair(a, Numeric::lcm)),
-    row(3281, "scale", &[NUMERIC], INT4, |a, _| shown_scale(numeric(a, 0)?.scale())),
-    row(5042, "min_scale", &[NUMERIC], INT4, |a, _| shown_scale(numeric(a, 0)?.min_scale())),
+    row(1736, "log", &[NUMERIC, NUMERIC], NUMERIC, |a, _| numeric_binary(a, Numeric::log)),
+    row(5048, "gcd", &[NUMERIC, NUMERIC], NUMERIC, |a, _| numeric_binary(a, Numeric::gcd)),
+    row(5049, "lcm", &[NUMERIC, NUMERIC], NUMERIC, |a, _| numeric_binary(a, Numeric::lcm)),
+    row(3281, "scale", &[NUMERIC], INT4, |a, _| scale_datum(numeric(a, 0)?.scale())),
+    row(5042, "min_scale", &[NUMERIC], INT4, |a, _| scale_datum(numeric(a, 0)?.min_scale())),
     row(5043, "trim_scale", &[NUMERIC], NUMERIC, |a, _| numeric(a, 0)?.trim_scale().map(Datum::Numeric)),
     row(2170, "width_bucket", &[NUMERIC, NUMERIC, NUMERIC, INT4], INT4, |a, _| numeric_bucket(a)),
     row(1915, "numeric_uplus", &[NUMERIC], NUMERIC, |a, _| Ok(a[0].clone())),
@@ -185,26 +185,26 @@ pub(super) static ROWS: &[Function] = &[
 ];
 
 /// An SQL integer type, with its name for error messages and its conversion to a datum.
-trait Width: TryFrom<i64> {
+trait SqlInteger: TryFrom<i64> {
     const TYPE_NAME: &'static str;
     fn datum(self) -> Datum;
 }
 
-impl Width for i16 {
+impl SqlInteger for i16 {
     const TYPE_NAME: &'static str = "smallint";
     fn datum(self) -> Datum {
         Datum::Int2(self)
     }
 }
 
-impl Width for i32 {
+impl SqlInteger for i32 {
     const TYPE_NAME: &'static str = "integer";
     fn datum(self) -> Datum {
         Datum::Int4(self)
     }
 }
 
-impl Width for i64 {
+impl SqlInteger for i64 {
     const TYPE_NAME: &'static str = "bigint";
     fn datum(self) -> Datum {
         Datum::Int8(self)
@@ -213,57 +213,57 @@ impl Width for i64 {
 
 /// Converts `result` to the integer type `W`. Fails with 22003 if it is `None` (overflow) or out of
 /// range.
-fn fit<W: Width>(result: Option<i64>) -> SqlResult<Datum> {
+fn to_integer_datum<W: SqlInteger>(result: Option<i64>) -> SqlResult<Datum> {
     match result.map(W::try_from) {
         Some(Ok(value)) => Ok(value.datum()),
         _ => Err(out_of_range(W::TYPE_NAME)),
     }
 }
 
-fn arithmetic<W: Width>(args: &[Datum], op: fn(i64, i64) -> Option<i64>) -> SqlResult<Datum> {
-    fit::<W>(op(integer(args, 0)?, integer(args, 1)?))
+fn arithmetic<W: SqlInteger>(args: &[Datum], op: fn(i64, i64) -> Option<i64>) -> SqlResult<Datum> {
+    to_integer_datum::<W>(op(integer(args, 0)?, integer(args, 1)?))
 }
 
-fn unary<W: Width>(args: &[Datum], op: fn(i64) -> Option<i64>) -> SqlResult<Datum> {
-    fit::<W>(op(integer(args, 0)?))
+fn unary<W: SqlInteger>(args: &[Datum], op: fn(i64) -> Option<i64>) -> SqlResult<Datum> {
+    to_integer_datum::<W>(op(integer(args, 0)?))
 }
 
-fn bits<W: Width>(args: &[Datum], op: fn(i64, i64) -> i64) -> SqlResult<Datum> {
-    fit::<W>(Some(op(integer(args, 0)?, integer(args, 1)?)))
+fn bits<W: SqlInteger>(args: &[Datum], op: fn(i64, i64) -> i64) -> SqlResult<Datum> {
+    to_integer_datum::<W>(Some(op(integer(args, 0)?, integer(args, 1)?)))
 }
 
-fn division<W: Width>(args: &[Datum]) -> SqlResult<Datum> {
+fn division<W: SqlInteger>(args: &[Datum]) -> SqlResult<Datum> {
     let divisor = integer(args, 1)?;
     if divisor == 0 {
         return Err(division_by_zero());
     }
-    fit::<W>(integer(args, 0)?.checked_div(divisor))
+    to_integer_datum::<W>(integer(args, 0)?.checked_div(divisor))
 }
 
-fn remainder<W: Width>(args: &[Datum]) -> SqlResult<Datum> {
+fn remainder<W: SqlInteger>(args: &[Datum]) -> SqlResult<Datum> {
     let divisor = integer(args, 1)?;
     if divisor == 0 {
         return Err(division_by_zero());
     }
-    fit::<W>(Some(integer(args, 0)?.wrapping_rem(divisor)))
+    to_integer_datum::<W>(Some(integer(args, 0)?.wrapping_rem(divisor)))
 }
 
-fn gcd<W: Width>(args: &[Datum]) -> SqlResult<Datum> {
+fn gcd<W: SqlInteger>(args: &[Datum]) -> SqlResult<Datum> {
     let (mut a, mut b) = (integer(args, 0)?.unsigned_abs(), integer(args, 1)?.unsigned_abs());
     while b != 0 {
         (a, b) = (b, a % b);
     }
-    fit::<W>(i64::try_from(a).ok())
+    to_integer_datum::<W>(i64::try_from(a).ok())
 }
 
-fn lcm<W: Width>(args: &[Datum]) -> SqlResult<Datum> {
+fn lcm<W: SqlInteger>(args: &[Datum]) -> SqlResult<Datum> {
     let (a, b) = (i128::from(integer(args, 0)?), i128::from(integer(args, 1)?));
     let (mut divisor, mut rest) = (a.abs(), b.abs());
     while rest != 0 {
         (divisor, rest) = (rest, divisor % rest);
     }
     let multiple = if divisor == 0 { 0 } else { (a / divisor * b).abs() };
-    fit::<W>(i64::try_from(multiple).ok())
+    to_integer_datum::<W>(i64::try_from(multiple).ok())
 }
 
 /// Returns the shift count. Large counts are later masked to the operand's width, matching the
@@ -295,26 +295,26 @@ fn check_divisor(args: &[Datum]) -> SqlResult<()> {
 
 /// Applies `op` in double precision and checks for overflow. With `may_underflow`, a zero result
 /// from nonzero operands is an error too.
-fn float8(args: &[Datum], op: fn(f64, f64) -> f64, may_vanish: bool) -> SqlResult<Datum> {
+fn float8(args: &[Datum], op: fn(f64, f64) -> f64, may_underflow: bool) -> SqlResult<Datum> {
     let (a, b) = (float(args, 0)?, float(args, 1)?);
     let result = op(a, b);
-    check_float(result.is_infinite(), result == 0.0, a, b, may_vanish)?;
+    check_float(result.is_infinite(), result == 0.0, a, b, may_underflow)?;
     Ok(Datum::Float8(result))
 }
 
-fn float4(args: &[Datum], op: fn(f32, f32) -> f32, may_vanish: bool) -> SqlResult<Datum> {
+fn float4(args: &[Datum], op: fn(f32, f32) -> f32, may_underflow: bool) -> SqlResult<Datum> {
     let (a, b) = (float(args, 0)?, float(args, 1)?);
     let result = op(a as f32, b as f32);
-    check_float(result.is_infinite(), result == 0.0, a, b, may_vanish)?;
+    check_float(result.is_infinite(), result == 0.0, a, b, may_underflow)?;
     Ok(Datum::Float4(result))
 }
 
-fn check_float(infinite: bool, zero: bool, a: f64, b: f64, may_vanish: bool) -> SqlResult<()> {
+fn check_float(infinite: bool, zero: bool, a: f64, b: f64, may_underflow: bool) -> SqlResult<()> {
     if infinite && !a.is_infinite() && !b.is_infinite() {
         return Err(float_overflow());
     }
     // Division by infinity yields an exact zero, not an underflow.
-    if may_vanish && zero && a != 0.0 && b != 0.0 && !b.is_infinite() {
+    if may_underflow && zero && a != 0.0 && b != 0.0 && !b.is_infinite() {
         return Err(float_underflow());
     }
     Ok(())
@@ -379,15 +379,15 @@ fn float_exp(args: &[Datum]) -> SqlResult<Datum> {
 
 fn float_log(args: &[Datum], log: fn(f64) -> f64) -> SqlResult<Datum> {
     let value = float(args, 0)?;
-    let refused = |what: &str| {
+    let domain_error = |what: &str| {
         let message = format!("cannot take logarithm of {what}");
         Err(SqlError::new(SqlState::InvalidArgumentForLogarithm, message))
     };
     if value == 0.0 {
-        return refused("zero");
+        return domain_error("zero");
     }
     if value < 0.0 {
-        return refused("a negative number");
+        return domain_error("a negative number");
     }
     Ok(Datum::Float8(log(value)))
 }
@@ -400,7 +400,10 @@ fn random(context: &EvalContext) -> SqlResult<Datum> {
     Ok(Datum::Float8((rng.next_u64() >> 11) as f64 / (1u64 << 53) as f64))
 }
 
-fn pair(args: &[Datum], op: fn(&Numeric, &Numeric) -> SqlResult<Numeric>) -> SqlResult<Datum> {
+fn numeric_binary(
+    args: &[Datum],
+    op: fn(&Numeric, &Numeric) -> SqlResult<Numeric>,
+) -> SqlResult<Datum> {
     op(numeric(args, 0)?, numeric(args, 1)?).map(Datum::Numeric)
 }
 
@@ -408,8 +411,8 @@ fn decimal_log(args: &[Datum]) -> SqlResult<Datum> {
     Numeric::log(&Numeric::from(10), numeric(args, 0)?).map(Datum::Numeric)
 }
 
-fn shown_scale(scale: Option<i64>) -> SqlResult<Datum> {
-    scale.map_or(Ok(Datum::Null), |scale| fit::<i32>(Some(scale)))
+fn scale_datum(scale: Option<i64>) -> SqlResult<Datum> {
+    scale.map_or(Ok(Datum::Null), |scale| to_integer_datum::<i32>(Some(scale)))
 }
 
 fn bucket_count(args: &[Datum]) -> SqlResult<i32> {
@@ -421,7 +424,11 @@ fn bucket_count(args: &[Datum]) -> SqlResult<i32> {
 
 fn numeric_bucket(args: &[Datum]) -> SqlResult<Datum> {
     let count = bucket_count(args)?;
-    fit::<i32>(Some(numeric(args, 0)?.width_bucket(numeric(args, 1)?, numeric(args, 2)?, count)?))
+    to_integer_datum::<i32>(Some(numeric(args, 0)?.width_bucket(
+        numeric(args, 1)?,
+        numeric(args, 2)?,
+        count,
+    )?))
 }
 
 fn float_bucket(args: &[Datum]) -> SqlResult<Datum> {
@@ -443,11 +450,11 @@ fn float_bucket(args: &[Datum]) -> SqlResult<Datum> {
         (_, true) => i64::from(count) + 1,
         // The values are halved so that the difference of distant bounds cannot overflow.
         _ => {
-            let part = (value / 2.0 - low / 2.0) / (high / 2.0 - low / 2.0);
-            ((f64::from(count) * part) as i64).min(i64::from(count) - 1) + 1
+            let fraction = (value / 2.0 - low / 2.0) / (high / 2.0 - low / 2.0);
+            ((f64::from(count) * fraction) as i64).min(i64::from(count) - 1) + 1
         }
     };
-    fit::<i32>(Some(bucket))
+    to_integer_datum::<i32>(Some(bucket))
 }
 
 fn scale(args: &[Datum]) -> SqlResult<i32> {

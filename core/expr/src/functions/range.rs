@@ -1,8 +1,8 @@
 //! Range functions and operators, with one overload per range type.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
-use basalt_types::range::{Bound, Range, Relation};
-use basalt_types::{Datum, SqlType, TextStyle};
+use basalt_types::range::{Bound, Range, RangeRelation};
+use basalt_types::{Datum, FormatSettings, SqlType};
 
 use super::text;
 use crate::function::{Function, row};
@@ -49,25 +49,26 @@ macro_rules! rows {
             const VALUE: SqlType = SqlType::$value;
             const OID: u32 = FIRST_OID + 100 * $place;
             &[
-                row($two, $name, &[VALUE, VALUE], RANGE, |a, _| made(VALUE, a)).sees_nulls(),
-                row($three, $name, &[VALUE, VALUE, TEXT], RANGE, |a, _| made(VALUE, a))
-                    .sees_nulls(),
+                row($two, $name, &[VALUE, VALUE], RANGE, |a, _| construct_range(VALUE, a))
+                    .non_strict(),
+                row($three, $name, &[VALUE, VALUE, TEXT], RANGE, |a, _| construct_range(VALUE, a))
+                    .non_strict(),
                 row(OID, "lower", &[RANGE], VALUE, |a, _| bound(VALUE, a, |b| b.0.value)),
                 row(OID + 1, "upper", &[RANGE], VALUE, |a, _| bound(VALUE, a, |b| b.1.value)),
                 row(OID + 2, "isempty", &[RANGE], BOOL, |a, _| {
                     Ok(Datum::Bool(range(VALUE, a, 0)?.0.is_none()))
                 }),
                 row(OID + 3, "lower_inc", &[RANGE], BOOL, |a, _| {
-                    has(VALUE, a, |b| b.0.is_inclusive)
+                    test_bounds(VALUE, a, |b| b.0.is_inclusive)
                 }),
                 row(OID + 4, "upper_inc", &[RANGE], BOOL, |a, _| {
-                    has(VALUE, a, |b| b.1.is_inclusive)
+                    test_bounds(VALUE, a, |b| b.1.is_inclusive)
                 }),
                 row(OID + 5, "lower_inf", &[RANGE], BOOL, |a, _| {
-                    has(VALUE, a, |b| b.0.value.is_none())
+                    test_bounds(VALUE, a, |b| b.0.value.is_none())
                 }),
                 row(OID + 6, "upper_inf", &[RANGE], BOOL, |a, _| {
-                    has(VALUE, a, |b| b.1.value.is_none())
+                    test_bounds(VALUE, a, |b| b.1.value.is_none())
                 }),
                 row(OID + 7, "range_contains", &[RANGE, RANGE], BOOL, |a, _| {
                     contains(VALUE, a, 0, 1)
@@ -82,34 +83,34 @@ macro_rules! rows {
                     Ok(Datum::Bool(range(VALUE, a, 1)?.contains_value(&a[0], VALUE)))
                 }),
                 row(OID + 11, "range_overlaps", &[RANGE, RANGE], BOOL, |a, _| {
-                    relates(VALUE, a, Relation::Overlaps)
+                    relates(VALUE, a, RangeRelation::Overlaps)
                 }),
                 row(OID + 12, "range_before", &[RANGE, RANGE], BOOL, |a, _| {
-                    relates(VALUE, a, Relation::Before)
+                    relates(VALUE, a, RangeRelation::Before)
                 }),
                 row(OID + 13, "range_after", &[RANGE, RANGE], BOOL, |a, _| {
-                    relates(VALUE, a, Relation::After)
+                    relates(VALUE, a, RangeRelation::After)
                 }),
                 row(OID + 14, "range_overleft", &[RANGE, RANGE], BOOL, |a, _| {
-                    relates(VALUE, a, Relation::EndsNoLater)
+                    relates(VALUE, a, RangeRelation::EndsNoLater)
                 }),
                 row(OID + 15, "range_overright", &[RANGE, RANGE], BOOL, |a, _| {
-                    relates(VALUE, a, Relation::BeginsNoEarlier)
+                    relates(VALUE, a, RangeRelation::BeginsNoEarlier)
                 }),
                 row(OID + 16, "range_adjacent", &[RANGE, RANGE], BOOL, |a, _| {
-                    relates(VALUE, a, Relation::Adjacent)
+                    relates(VALUE, a, RangeRelation::Adjacent)
                 }),
                 row(OID + 17, "range_union", &[RANGE, RANGE], RANGE, |a, _| {
-                    joined(VALUE, a, |a, b| a.union(b, VALUE))
+                    combine_ranges(VALUE, a, |a, b| a.union(b, VALUE))
                 }),
                 row(OID + 18, "range_intersect", &[RANGE, RANGE], RANGE, |a, _| {
-                    joined(VALUE, a, |a, b| Ok(a.intersection(b, VALUE)))
+                    combine_ranges(VALUE, a, |a, b| Ok(a.intersection(b, VALUE)))
                 }),
                 row(OID + 19, "range_minus", &[RANGE, RANGE], RANGE, |a, _| {
-                    joined(VALUE, a, |a, b| a.difference(b, VALUE))
+                    combine_ranges(VALUE, a, |a, b| a.difference(b, VALUE))
                 }),
                 row(OID + 20, "range_merge", &[RANGE, RANGE], RANGE, |a, _| {
-                    joined(VALUE, a, |a, b| Ok(a.span(b, VALUE)))
+                    combine_ranges(VALUE, a, |a, b| Ok(a.span(b, VALUE)))
                 }),
             ]
         };
@@ -127,13 +128,13 @@ fn range(subtype: SqlType, args: &[Datum], at: usize) -> SqlResult<Range> {
     Range::from_canonical(subtype, text(args, at)?)
 }
 
-fn shown(subtype: SqlType, range: &Range) -> Datum {
-    Datum::text(range.to_text(subtype, TextStyle::plain()))
+fn range_datum(subtype: SqlType, range: &Range) -> Datum {
+    Datum::text(range.to_text(subtype, FormatSettings::defaults()))
 }
 
 /// Implements a range constructor. A NULL bound is unbounded, and the optional third argument gives
 /// the inclusivity (default `[)`).
-fn made(subtype: SqlType, args: &[Datum]) -> SqlResult<Datum> {
+fn construct_range(subtype: SqlType, args: &[Datum]) -> SqlResult<Datum> {
     let flags = match args.get(2) {
         None => "[)",
         Some(Datum::Null) => {
@@ -154,7 +155,7 @@ fn made(subtype: SqlType, args: &[Datum]) -> SqlResult<Datum> {
     };
     let lower = bound(&args[0], flags.starts_with('['));
     let upper = bound(&args[1], flags.ends_with(']'));
-    Ok(shown(subtype, &Range::new(subtype, lower, upper)?))
+    Ok(range_datum(subtype, &Range::new(subtype, lower, upper)?))
 }
 
 /// Returns the bound value that `select` picks from the lower and upper bounds, or NULL if the
@@ -169,9 +170,13 @@ fn bound(
 }
 
 /// Applies `predicate` to the lower and upper bounds. The result is false for an empty range.
-fn has(subtype: SqlType, args: &[Datum], is_it: fn((Bound, Bound)) -> bool) -> SqlResult<Datum> {
+fn test_bounds(
+    subtype: SqlType,
+    args: &[Datum],
+    predicate: fn((Bound, Bound)) -> bool,
+) -> SqlResult<Datum> {
     let bounds = range(subtype, args, 0)?.0;
-    Ok(Datum::Bool(bounds.is_some_and(|bounds| is_it((bounds.lower, bounds.upper)))))
+    Ok(Datum::Bool(bounds.is_some_and(|bounds| predicate((bounds.lower, bounds.upper)))))
 }
 
 fn contains(subtype: SqlType, args: &[Datum], whole: usize, part: usize) -> SqlResult<Datum> {
@@ -179,16 +184,16 @@ fn contains(subtype: SqlType, args: &[Datum], whole: usize, part: usize) -> SqlR
     Ok(Datum::Bool(whole.contains(&part, subtype)))
 }
 
-fn relates(subtype: SqlType, args: &[Datum], relation: Relation) -> SqlResult<Datum> {
+fn relates(subtype: SqlType, args: &[Datum], relation: RangeRelation) -> SqlResult<Datum> {
     let (left, right) = (range(subtype, args, 0)?, range(subtype, args, 1)?);
-    Ok(Datum::Bool(left.relates(&right, relation, subtype)))
+    Ok(Datum::Bool(left.has_relation(&right, relation, subtype)))
 }
 
-fn joined(
+fn combine_ranges(
     subtype: SqlType,
     args: &[Datum],
     join: fn(&Range, &Range) -> SqlResult<Range>,
 ) -> SqlResult<Datum> {
     let (left, right) = (range(subtype, args, 0)?, range(subtype, args, 1)?);
-    Ok(shown(subtype, &join(&left, &right)?))
+    Ok(range_datum(subtype, &join(&left, &right)?))
 }

@@ -22,8 +22,8 @@ pub(super) static ROWS: &[Function] = &[
 
 fn record(args: &[Datum]) -> SqlResult<Datum> {
     let mut text = String::from("(");
-    for (place, field) in elements(args, 0)?.iter().enumerate() {
-        if place > 0 {
+    for (index, field) in elements(args, 0)?.iter().enumerate() {
+        if index > 0 {
             text.push(',');
         }
         if let Datum::Text(field) = field {

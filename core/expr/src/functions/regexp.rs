@@ -7,7 +7,7 @@ use std::ops::ControlFlow;
 use std::rc::Rc;
 
 use basalt_base::SqlResult;
-use basalt_types::array::check_count;
+use basalt_types::array::check_element_count;
 use basalt_types::{Datum, SqlType};
 
 use super::{check_length, count, integer, invalid_parameter, text};
@@ -90,8 +90,8 @@ fn negated(value: Datum) -> Datum {
 
 fn is_match(args: &[Datum], case_insensitive: bool, context: &EvalContext) -> SqlResult<Datum> {
     let flags = Flags { case_insensitive, ..Flags::default() };
-    let regex = context.patterns.get(text(args, 1)?, flags)?;
-    regex.is_match(text(args, 0)?, context.work).map(Datum::Bool)
+    let regex = context.regex_cache.get(text(args, 1)?, flags)?;
+    regex.is_match(text(args, 0)?, context.budget).map(Datum::Bool)
 }
 
 /// Parses flag letters. Returns the flags and whether `g` was given. Fails with 22023 for an
@@ -112,7 +112,7 @@ fn parse_flags(letters: &str) -> SqlResult<(Flags, bool)> {
 }
 
 /// Parses the optional flags argument at index `at` of a function that does not allow `g`.
-fn flags_at(args: &[Datum], at: usize, function: &str) -> SqlResult<Flags> {
+fn optional_flags_arg(args: &[Datum], at: usize, function: &str) -> SqlResult<Flags> {
     if args.len() <= at {
         return Ok(Flags::default());
     }
@@ -131,17 +131,23 @@ fn flags_at(args: &[Datum], at: usize, function: &str) -> SqlResult<Flags> {
 
 /// Returns the optional integer argument at index `at`, or `default` if it is omitted. Fails with
 /// 22023 if it is less than `min`.
-fn number_at(args: &[Datum], at: usize, name: &str, least: i64, default: i64) -> SqlResult<usize> {
+fn optional_integer_arg(
+    args: &[Datum],
+    at: usize,
+    name: &str,
+    min: i64,
+    default: i64,
+) -> SqlResult<usize> {
     let value = if args.len() > at { integer(args, at)? } else { default };
     match usize::try_from(value) {
-        Ok(number) if value >= least => Ok(number),
+        Ok(number) if value >= min => Ok(number),
         _ => Err(invalid_parameter(format!("invalid value for parameter \"{name}\": {value}"))),
     }
 }
 
 /// Returns the byte offset of character `position`, counting from 1. The position just past the
 /// last character is valid, and any later one returns `None`.
-fn byte_of(s: &str, position: usize) -> Option<usize> {
+fn byte_offset(s: &str, position: usize) -> Option<usize> {
     let ends = std::iter::once(s.len());
     s.char_indices().map(|(at, _)| at).chain(ends).nth(position - 1)
 }
@@ -156,7 +162,7 @@ fn each_match<'r>(
 ) -> SqlResult<()> {
     let matches = regex.matches(s)?;
     let mut from = from;
-    while let Some(found) = matches.next(from, context.work)? {
+    while let Some(found) = matches.next(from, context.budget)? {
         from = found.end;
         let is_empty = found.is_empty();
         if visit(&matches, found)?.is_break() {
@@ -181,27 +187,27 @@ fn nth_match<T>(
     from: usize,
     n: usize,
     context: &EvalContext,
-    of: impl Fn(&Matches<'_>, Span) -> SqlResult<T>,
+    extract: impl Fn(&Matches<'_>, Span) -> SqlResult<T>,
 ) -> SqlResult<Option<T>> {
-    let (mut left, mut result) = (n, None);
+    let (mut remaining, mut result) = (n, None);
     each_match(regex, s, from, context, |matches, found| {
-        left -= 1;
-        if left > 0 {
+        remaining -= 1;
+        if remaining > 0 {
             return Ok(ControlFlow::Continue(()));
         }
-        result = Some(of(matches, found)?);
+        result = Some(extract(matches, found)?);
         Ok(ControlFlow::Break(()))
     })?;
     Ok(result)
 }
 
-fn part(s: &str, span: Option<Span>) -> Datum {
+fn span_text(s: &str, span: Option<Span>) -> Datum {
     span.map_or(Datum::Null, |span| Datum::text(&s[span]))
 }
 
 /// Returns the captured substrings as an array, or the whole match if the pattern has no capture
 /// groups.
-fn parts(
+fn captures_array(
     regex: &Regex,
     matches: &Matches<'_>,
     found: Span,
@@ -210,21 +216,24 @@ fn parts(
 ) -> SqlResult<Datum> {
     let groups = match regex.groups() {
         0 => vec![Some(found)],
-        _ => matches.groups(&found, context.work)?,
+        _ => matches.groups(&found, context.budget)?,
     };
-    Ok(Datum::Array(groups.into_iter().map(|span| part(s, span)).collect()))
+    Ok(Datum::Array(groups.into_iter().map(|span| span_text(s, span)).collect()))
 }
 
 fn regexp_like(args: &[Datum], context: &EvalContext) -> SqlResult<Datum> {
-    let regex = context.patterns.get(text(args, 1)?, flags_at(args, 2, "regexp_like")?)?;
-    regex.is_match(text(args, 0)?, context.work).map(Datum::Bool)
+    let regex =
+        context.regex_cache.get(text(args, 1)?, optional_flags_arg(args, 2, "regexp_like")?)?;
+    regex.is_match(text(args, 0)?, context.budget).map(Datum::Bool)
 }
 
 fn regexp_match(args: &[Datum], context: &EvalContext) -> SqlResult<Datum> {
     let s = text(args, 0)?;
-    let regex = context.patterns.get(text(args, 1)?, flags_at(args, 2, "regexp_match")?)?;
-    let first =
-        nth_match(&regex, s, 0, 1, context, |m, found| parts(&regex, m, found, s, context))?;
+    let regex =
+        context.regex_cache.get(text(args, 1)?, optional_flags_arg(args, 2, "regexp_match")?)?;
+    let first = nth_match(&regex, s, 0, 1, context, |m, found| {
+        captures_array(&regex, m, found, s, context)
+    })?;
     Ok(first.unwrap_or(Datum::Null))
 }
 
@@ -232,11 +241,11 @@ fn regexp_matches(args: &[Datum], context: &EvalContext) -> SqlResult<Datum> {
     let s = text(args, 0)?;
     let letters = if args.len() > 2 { text(args, 2)? } else { "" };
     let (flags, is_global) = parse_flags(letters)?;
-    let regex = context.patterns.get(text(args, 1)?, flags)?;
+    let regex = context.regex_cache.get(text(args, 1)?, flags)?;
     let mut rows = Vec::new();
     each_match(&regex, s, 0, context, |matches, found| {
-        check_count(rows.len() + 1)?;
-        rows.push(parts(&regex, matches, found, s, context)?);
+        check_element_count(rows.len() + 1)?;
+        rows.push(captures_array(&regex, matches, found, s, context)?);
         Ok(if is_global { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
     })?;
     Ok(Datum::Array(rows.into()))
@@ -244,8 +253,8 @@ fn regexp_matches(args: &[Datum], context: &EvalContext) -> SqlResult<Datum> {
 
 fn regexp_split(args: &[Datum], context: &EvalContext) -> SqlResult<Datum> {
     let s = text(args, 0)?;
-    let flags = flags_at(args, 2, "regexp_split_to_array")?;
-    let regex = context.patterns.get(text(args, 1)?, flags)?;
+    let flags = optional_flags_arg(args, 2, "regexp_split_to_array")?;
+    let regex = context.regex_cache.get(text(args, 1)?, flags)?;
     let (mut pieces, mut start, mut last_end) = (Vec::new(), 0, 0);
     each_match(&regex, s, 0, context, |_, found| {
         // An empty match at either end of the string, or right after another match, does not split.
@@ -257,7 +266,7 @@ fn regexp_split(args: &[Datum], context: &EvalContext) -> SqlResult<Datum> {
         Ok(ControlFlow::Continue(()))
     })?;
     pieces.push(Datum::text(&s[start..]));
-    check_count(pieces.len())?;
+    check_element_count(pieces.len())?;
     Ok(Datum::Array(pieces.into()))
 }
 
@@ -272,8 +281,8 @@ fn regexp_replace_flags(args: &[Datum], context: &EvalContext) -> SqlResult<Datu
 }
 
 fn regexp_replace_from(args: &[Datum], context: &EvalContext) -> SqlResult<Datum> {
-    let start = number_at(args, 3, "start", 1, 1)?;
-    let n = number_at(args, 4, "n", 0, 1)?;
+    let start = optional_integer_arg(args, 3, "start", 1, 1)?;
+    let n = optional_integer_arg(args, 4, "n", 0, 1)?;
     let flags = if args.len() > 5 { parse_flags(text(args, 5)?)?.0 } else { Flags::default() };
     replace(args, start, n, flags, context)
 }
@@ -287,8 +296,8 @@ fn replace(
     context: &EvalContext,
 ) -> SqlResult<Datum> {
     let (s, template) = (text(args, 0)?, text(args, 2)?);
-    let regex = context.patterns.get(text(args, 1)?, flags)?;
-    let Some(from) = byte_of(s, start) else { return Ok(args[0].clone()) };
+    let regex = context.regex_cache.get(text(args, 1)?, flags)?;
+    let Some(from) = byte_offset(s, start) else { return Ok(args[0].clone()) };
     let wants_groups = template.contains('\\') && regex.groups() > 0;
     let (mut result, mut copied, mut seen) = (String::new(), 0, 0);
     each_match(&regex, s, from, context, |matches, found| {
@@ -298,8 +307,9 @@ fn replace(
         }
         result.push_str(&s[copied..found.start]);
         copied = found.end;
-        let groups = if wants_groups { matches.groups(&found, context.work)? } else { Vec::new() };
-        fill(template, s, found, &groups, &mut result);
+        let groups =
+            if wants_groups { matches.groups(&found, context.budget)? } else { Vec::new() };
+        expand_replacement(template, s, found, &groups, &mut result);
         check_length(result.len())?;
         Ok(if n > 0 { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
     })?;
@@ -309,7 +319,13 @@ fn replace(
 
 /// Appends the expanded replacement: `\1` is a capture group, `\&` the whole match and `\\` a
 /// backslash.
-fn fill(template: &str, s: &str, found: Span, groups: &[Option<Span>], result: &mut String) {
+fn expand_replacement(
+    template: &str,
+    s: &str,
+    found: Span,
+    groups: &[Option<Span>],
+    result: &mut String,
+) {
     let mut rest = template;
     while let Some((before, after)) = rest.split_once('\\') {
         result.push_str(before);
@@ -339,9 +355,10 @@ fn fill(template: &str, s: &str, found: Span, groups: &[Option<Span>], result: &
 
 fn regexp_count(args: &[Datum], context: &EvalContext) -> SqlResult<Datum> {
     let s = text(args, 0)?;
-    let start = number_at(args, 2, "start", 1, 1)?;
-    let regex = context.patterns.get(text(args, 1)?, flags_at(args, 3, "regexp_count")?)?;
-    let Some(from) = byte_of(s, start) else { return Ok(Datum::Int4(0)) };
+    let start = optional_integer_arg(args, 2, "start", 1, 1)?;
+    let regex =
+        context.regex_cache.get(text(args, 1)?, optional_flags_arg(args, 3, "regexp_count")?)?;
+    let Some(from) = byte_offset(s, start) else { return Ok(Datum::Int4(0)) };
     let mut found = 0;
     each_match(&regex, s, from, context, |_, _| {
         found += 1;
@@ -352,28 +369,30 @@ fn regexp_count(args: &[Datum], context: &EvalContext) -> SqlResult<Datum> {
 
 /// Returns the span of the `n`th match, or of the requested capture group in it, for `regexp_instr`
 /// and `regexp_substr`.
-fn nth_part(
+fn nth_match_span(
     args: &[Datum],
     function: &str,
     flags_index: usize,
     context: &EvalContext,
 ) -> SqlResult<Option<Span>> {
     let s = text(args, 0)?;
-    let start = number_at(args, 2, "start", 1, 1)?;
-    let n = number_at(args, 3, "n", 1, 1)?;
-    let flags = flags_at(args, flags_index, function)?;
-    let group = number_at(args, flags_index + 1, "subexpr", 0, 0)?;
-    let regex: Rc<Regex> = context.patterns.get(text(args, 1)?, flags)?;
-    let Some(from) = byte_of(s, start).filter(|_| group <= regex.groups()) else { return Ok(None) };
+    let start = optional_integer_arg(args, 2, "start", 1, 1)?;
+    let n = optional_integer_arg(args, 3, "n", 1, 1)?;
+    let flags = optional_flags_arg(args, flags_index, function)?;
+    let group = optional_integer_arg(args, flags_index + 1, "subexpr", 0, 0)?;
+    let regex: Rc<Regex> = context.regex_cache.get(text(args, 1)?, flags)?;
+    let Some(from) = byte_offset(s, start).filter(|_| group <= regex.groups()) else {
+        return Ok(None);
+    };
     let found = nth_match(&regex, s, from, n, context, |matches, found| match group {
         0 => Ok(Some(found)),
-        group => Ok(matches.groups(&found, context.work)?.swap_remove(group - 1)),
+        group => Ok(matches.groups(&found, context.budget)?.swap_remove(group - 1)),
     })?;
     Ok(found.flatten())
 }
 
 fn regexp_instr(args: &[Datum], context: &EvalContext) -> SqlResult<Datum> {
-    let wants_end = match number_at(args, 4, "endoption", 0, 0)? {
+    let wants_end = match optional_integer_arg(args, 4, "endoption", 0, 0)? {
         0 => false,
         1 => true,
         other => {
@@ -381,7 +400,7 @@ fn regexp_instr(args: &[Datum], context: &EvalContext) -> SqlResult<Datum> {
             return Err(invalid_parameter(message));
         }
     };
-    let Some(found) = nth_part(args, "regexp_instr", 5, context)? else {
+    let Some(found) = nth_match_span(args, "regexp_instr", 5, context)? else {
         return Ok(Datum::Int4(0));
     };
     let at = if wants_end { found.end } else { found.start };
@@ -389,16 +408,16 @@ fn regexp_instr(args: &[Datum], context: &EvalContext) -> SqlResult<Datum> {
 }
 
 fn regexp_substr(args: &[Datum], context: &EvalContext) -> SqlResult<Datum> {
-    Ok(part(text(args, 0)?, nth_part(args, "regexp_substr", 4, context)?))
+    Ok(span_text(text(args, 0)?, nth_match_span(args, "regexp_substr", 4, context)?))
 }
 
 /// Implements `substring(text, pattern)`: returns the first capture group of the first match, or
 /// the whole match if the pattern has no groups.
 fn substring(s: &str, pattern: &str, context: &EvalContext) -> SqlResult<Datum> {
-    let regex = context.patterns.get(pattern, Flags::default())?;
+    let regex = context.regex_cache.get(pattern, Flags::default())?;
     let found = nth_match(&regex, s, 0, 1, context, |matches, found| match regex.groups() {
         0 => Ok(Some(found)),
-        _ => Ok(matches.groups(&found, context.work)?.swap_remove(0)),
+        _ => Ok(matches.groups(&found, context.budget)?.swap_remove(0)),
     })?;
-    Ok(part(s, found.flatten()))
+    Ok(span_text(s, found.flatten()))
 }

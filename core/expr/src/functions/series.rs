@@ -1,12 +1,12 @@
 //! `generate_series` for timestamps and `numeric`. The rows are returned as an array.
 
 use basalt_base::SqlResult;
-use basalt_types::array::check_count;
+use basalt_types::array::check_element_count;
 use basalt_types::datetime::arithmetic as sums;
 use basalt_types::{Datum, Numeric, SqlType};
 
 use super::{interval, invalid_parameter, numeric, timestamp};
-use crate::budget::steps_of;
+use crate::budget::value_steps;
 use crate::context::EvalContext;
 use crate::function::{Function, row};
 
@@ -21,43 +21,51 @@ pub(super) static ROWS: &[Function] = &[
         "generate_series",
         &[TIMESTAMP, TIMESTAMP, INTERVAL],
         SqlType::TimestampArray,
-        |a, _| moments(a, &|last, step| sums::add(last, step)),
+        |a, _| timestamp_series(a, &|last, step| sums::add(last, step)),
     ),
     row(
         939,
         "generate_series",
         &[TIMESTAMPTZ, TIMESTAMPTZ, INTERVAL],
         SqlType::TimestampTzArray,
-        |a, c: &EvalContext| moments(a, &|last, step| sums::add_in_zone(last, step, c.zone())),
+        |a, c: &EvalContext| {
+            timestamp_series(a, &|last, step| sums::add_in_zone(last, step, c.zone()))
+        },
     )
     .stable(),
-    row(3260, "generate_series", &[NUMERIC, NUMERIC], SqlType::NumericArray, numbers),
-    row(3259, "generate_series", &[NUMERIC, NUMERIC, NUMERIC], SqlType::NumericArray, numbers),
+    row(3260, "generate_series", &[NUMERIC, NUMERIC], SqlType::NumericArray, numeric_series),
+    row(
+        3259,
+        "generate_series",
+        &[NUMERIC, NUMERIC, NUMERIC],
+        SqlType::NumericArray,
+        numeric_series,
+    ),
 ];
 
-fn no_step<T>() -> SqlResult<T> {
+fn zero_step_error<T>() -> SqlResult<T> {
     Err(invalid_parameter("step size cannot equal zero"))
 }
 
-fn moments(
+fn timestamp_series(
     args: &[Datum],
     add: &dyn Fn(i64, basalt_types::datetime::Interval) -> SqlResult<i64>,
 ) -> SqlResult<Datum> {
     let (mut next, stop, step) = (timestamp(args, 0)?, timestamp(args, 1)?, interval(args, 2)?);
     let sign = step.span().signum();
     if sign == 0 {
-        return no_step();
+        return zero_step_error();
     }
     let mut values = Vec::new();
     while if sign > 0 { next <= stop } else { next >= stop } {
-        check_count(values.len() + 1)?;
+        check_element_count(values.len() + 1)?;
         values.push(Datum::Timestamp(next));
         next = add(next, step)?;
     }
     Ok(Datum::Array(values.into()))
 }
 
-fn numbers(args: &[Datum], context: &EvalContext) -> SqlResult<Datum> {
+fn numeric_series(args: &[Datum], context: &EvalContext) -> SqlResult<Datum> {
     let (mut next, stop) = (numeric(args, 0)?.clone(), numeric(args, 1)?);
     let (one, zero) = (Numeric::from_i128(1), Numeric::from_i128(0));
     let step = if args.len() > 2 { numeric(args, 2)? } else { &one };
@@ -67,14 +75,14 @@ fn numbers(args: &[Datum], context: &EvalContext) -> SqlResult<Datum> {
         return Err(invalid_parameter(format!("{name} cannot be {what}")));
     }
     if *step == zero {
-        return no_step();
+        return zero_step_error();
     }
     let mut values = Vec::new();
     while if *step > zero { next <= *stop } else { next >= *stop } {
-        check_count(values.len() + 1)?;
-        let following = next.add(step)?;
-        let value = Datum::Numeric(std::mem::replace(&mut next, following));
-        context.work.spend(1 + steps_of(&value))?;
+        check_element_count(values.len() + 1)?;
+        let successor = next.add(step)?;
+        let value = Datum::Numeric(std::mem::replace(&mut next, successor));
+        context.budget.charge(1 + value_steps(&value))?;
         values.push(value);
     }
     Ok(Datum::Array(values.into()))

@@ -30,14 +30,14 @@ pub(super) static ROWS: &[Function] = &[
     // These come from PostgreSQL's uuid-ossp extension.
     row(16_393, "uuid_generate_v4", &[], SqlType::Uuid, |_, c| random_uuid(c)).volatile(),
     row(16_394, "uuid_nil", &[], SqlType::Uuid, |_, _| Ok(Datum::Uuid([0; 16]))),
-    row(1081, "format_type", &[SqlType::Oid, INT4], TEXT, format_type).sees_nulls().stable(),
+    row(1081, "format_type", &[SqlType::Oid, INT4], TEXT, format_type).non_strict().stable(),
     row(1349, "oidvectortypes", &[SqlType::OidVector], TEXT, type_names).stable(),
     // The age is always 0, because Basalt has no transaction ID wraparound.
     row(1181, "age", &[SqlType::Xid], INT4, |_, _| Ok(Datum::Int4(0))).stable(),
     // The result is always empty, because no table is a partition.
     row(3425, "pg_partition_ancestors", &[SqlType::Oid], SqlType::OidArray, |_, _| Ok(Datum::Array([].into()))),
-    row(440, "num_nonnulls", &[ANY], INT4, |a, _| super::count(a.iter().filter(|v| !v.is_null()).count())).sees_nulls().variadic(),
-    row(438, "num_nulls", &[ANY], INT4, |a, _| super::count(a.iter().filter(|v| v.is_null()).count())).sees_nulls().variadic(),
+    row(440, "num_nonnulls", &[ANY], INT4, |a, _| super::count(a.iter().filter(|v| !v.is_null()).count())).non_strict().variadic(),
+    row(438, "num_nulls", &[ANY], INT4, |a, _| super::count(a.iter().filter(|v| v.is_null()).count())).non_strict().variadic(),
 ];
 
 /// Returns the name of a PostgreSQL encoding number, or an empty string for anything but 6 (UTF8),
@@ -66,7 +66,7 @@ fn random_uuid(context: &EvalContext) -> SqlResult<Datum> {
 
 /// Looks up the name of a user-defined type in the catalog. Returns `None` if there is no such type
 /// or no catalog.
-fn user_type(oid: u32, context: &EvalContext) -> SqlResult<Option<Arc<str>>> {
+fn user_type_name(oid: u32, context: &EvalContext) -> SqlResult<Option<Arc<str>>> {
     let (Some(catalog), Some(function)) = (context.catalog, named("regtypeout").next()) else {
         return Ok(None);
     };
@@ -95,7 +95,7 @@ fn format_type(args: &[Datum], context: &EvalContext) -> SqlResult<Datum> {
     let oid = u32::try_from(integer(args, 0)?).unwrap_or(0);
     let given = if args[1].is_null() { None } else { Some(integer(args, 1)?) };
     let Some(ty) = SqlType::from_oid(oid) else {
-        return Ok(Datum::text(match user_type(oid, context)? {
+        return Ok(Datum::text(match user_type_name(oid, context)? {
             Some(name) => name,
             None if oid == 0 => "-".into(),
             None => "???".into(),

@@ -40,14 +40,14 @@ fn column_size(value: &Datum) -> usize {
         Datum::Interval(_) | Datum::Uuid(_) => 16,
         Datum::Text(text) => with_header(text.len()),
         Datum::Bytea(bytes) => with_header(bytes.len()),
-        Datum::Numeric(number) => with_header(NUMERIC_HEADER + 2 * groups(number)),
+        Datum::Numeric(number) => with_header(NUMERIC_HEADER + 2 * numeric_digit_groups(number)),
         Datum::Array(array) => {
             // Variable-length elements have a four-byte header and are aligned to four bytes.
             let element = |element: &Datum| match element {
                 Datum::Text(text) => (text.len() + 4).next_multiple_of(4),
                 Datum::Bytea(bytes) => (bytes.len() + 4).next_multiple_of(4),
                 Datum::Numeric(number) => {
-                    (NUMERIC_HEADER + 2 * groups(number) + 4).next_multiple_of(4)
+                    (NUMERIC_HEADER + 2 * numeric_digit_groups(number) + 4).next_multiple_of(4)
                 }
                 other => column_size(other),
             };
@@ -59,7 +59,7 @@ fn column_size(value: &Datum) -> usize {
 
 /// Returns the number of base-10000 digits that PostgreSQL stores for `number`. The groups are
 /// aligned at the decimal point, and leading and trailing zero groups are omitted.
-fn groups(number: &Numeric) -> usize {
+fn numeric_digit_groups(number: &Numeric) -> usize {
     let Some(number) = number.to_big_decimal() else { return 0 };
     let text = number.normalized().abs().to_plain_string();
     let (whole, fraction) = text.split_once('.').unwrap_or((&text, ""));

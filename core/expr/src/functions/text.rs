@@ -73,8 +73,8 @@ pub(super) static ROWS: &[Function] = &[
     row(2088, "split_part", &[TEXT, TEXT, INT4], TEXT, |a, _| split_part(a)),
     row(3062, "reverse", &[TEXT], TEXT, |a, _| Ok(Datum::text(text(a, 0)?.chars().rev().collect::<String>()))),
     row(3696, "starts_with", &[TEXT, TEXT], BOOL, |a, _| Ok(Datum::Bool(text(a, 0)?.starts_with(text(a, 1)?)))),
-    row(3058, "concat", &[ANY], TEXT, |a, _| concat(a)).sees_nulls().variadic().stable(),
-    row(3059, "concat_ws", &[TEXT, ANY], TEXT, |a, _| concat_ws(a)).sees_nulls().variadic().stable(),
+    row(3058, "concat", &[ANY], TEXT, |a, _| concat(a)).non_strict().variadic().stable(),
+    row(3059, "concat_ws", &[TEXT, ANY], TEXT, |a, _| concat_ws(a)).non_strict().variadic().stable(),
 ];
 
 fn join(parts: &[&str]) -> SqlResult<Datum> {
@@ -87,7 +87,7 @@ fn join_bytes(a: &[u8], b: &[u8]) -> SqlResult<Datum> {
     Ok(Datum::Bytea([a, b].concat().into()))
 }
 
-fn single(mut mapped: impl Iterator<Item = char>, original: char) -> char {
+fn single_char_or(mut mapped: impl Iterator<Item = char>, original: char) -> char {
     match (mapped.next(), mapped.next()) {
         (Some(only), None) => only,
         _ => original,
@@ -96,19 +96,22 @@ fn single(mut mapped: impl Iterator<Item = char>, original: char) -> char {
 
 /// Converts `s` to lower case, one character at a time.
 pub(crate) fn lower(s: &str) -> String {
-    s.chars().map(|c| single(c.to_lowercase(), c)).collect()
+    s.chars().map(|c| single_char_or(c.to_lowercase(), c)).collect()
 }
 
 pub(crate) fn upper(s: &str) -> String {
-    s.chars().map(|c| single(c.to_uppercase(), c)).collect()
+    s.chars().map(|c| single_char_or(c.to_uppercase(), c)).collect()
 }
 
 fn initcap(s: &str) -> String {
     let mut in_word = false;
     s.chars()
         .map(|c| {
-            let cased =
-                if in_word { single(c.to_lowercase(), c) } else { single(c.to_uppercase(), c) };
+            let cased = if in_word {
+                single_char_or(c.to_lowercase(), c)
+            } else {
+                single_char_or(c.to_uppercase(), c)
+            };
             in_word = c.is_alphanumeric();
             cased
         })
@@ -118,7 +121,7 @@ fn initcap(s: &str) -> String {
 /// Returns the first argument without trailing blanks, which do not count toward the length of a
 /// `char(n)`.
 fn trimmed(args: &[Datum]) -> SqlResult<&str> {
-    Ok(basalt_types::compare::trimmed(text(args, 0)?))
+    Ok(basalt_types::compare::trim_padding(text(args, 0)?))
 }
 
 /// Returns the zero-based start and the length for `substring(x, start [, length])`. They are not
@@ -157,7 +160,7 @@ fn substring_bytes(args: &[Datum]) -> SqlResult<Datum> {
 
 /// Returns the length of the prefix that `overlay` keeps and the offset at which the original
 /// string resumes.
-fn overlaid(args: &[Datum], placed: usize) -> SqlResult<(usize, usize)> {
+fn overlay_range(args: &[Datum], replacement: usize) -> SqlResult<(usize, usize)> {
     let start = integer(args, 2)?;
     if start <= 0 {
         return Err(SqlError::new(
@@ -165,7 +168,7 @@ fn overlaid(args: &[Datum], placed: usize) -> SqlResult<(usize, usize)> {
             "negative substring length not allowed",
         ));
     }
-    let length = if args.len() > 3 { integer(args, 3)? } else { placed as i64 };
+    let length = if args.len() > 3 { integer(args, 3)? } else { replacement as i64 };
     if i32::try_from(start + length).is_err() {
         return Err(out_of_range("integer"));
     }
@@ -173,31 +176,31 @@ fn overlaid(args: &[Datum], placed: usize) -> SqlResult<(usize, usize)> {
 }
 
 fn overlay(args: &[Datum]) -> SqlResult<Datum> {
-    let (base, placed) = (text(args, 0)?, text(args, 1)?);
-    let (kept, skipped) = overlaid(args, placed.chars().count())?;
+    let (base, replacement) = (text(args, 0)?, text(args, 1)?);
+    let (kept, skipped) = overlay_range(args, replacement.chars().count())?;
     let head: String = base.chars().take(kept).collect();
     let tail: String = base.chars().skip(skipped).collect();
-    join(&[&head, placed, &tail])
+    join(&[&head, replacement, &tail])
 }
 
 fn overlay_bytes(args: &[Datum]) -> SqlResult<Datum> {
-    let (base, placed) = (bytes(args, 0)?, bytes(args, 1)?);
-    let (kept, skipped) = overlaid(args, placed.len())?;
-    check_length(base.len().saturating_mul(2).saturating_add(placed.len()))?;
+    let (base, replacement) = (bytes(args, 0)?, bytes(args, 1)?);
+    let (kept, skipped) = overlay_range(args, replacement.len())?;
+    check_length(base.len().saturating_mul(2).saturating_add(replacement.len()))?;
     let (head, tail) = (&base[..kept.min(base.len())], &base[skipped.min(base.len())..]);
-    Ok(Datum::Bytea([head, placed, tail].concat().into()))
+    Ok(Datum::Bytea([head, replacement, tail].concat().into()))
 }
 
 fn trim_bytes(args: &[Datum], at_start: bool, at_end: bool) -> SqlResult<Datum> {
     let (mut rest, set) = (bytes(args, 0)?, bytes(args, 1)?);
     let mut table = [false; 256];
     set.iter().for_each(|byte| table[usize::from(*byte)] = true);
-    let stays = |byte: &u8| !table[usize::from(*byte)];
+    let is_kept = |byte: &u8| !table[usize::from(*byte)];
     if at_start {
-        rest = &rest[rest.iter().position(stays).unwrap_or(rest.len())..];
+        rest = &rest[rest.iter().position(is_kept).unwrap_or(rest.len())..];
     }
     if at_end {
-        rest = &rest[..rest.iter().rposition(stays).map_or(0, |last| last + 1)];
+        rest = &rest[..rest.iter().rposition(is_kept).map_or(0, |last| last + 1)];
     }
     Ok(Datum::Bytea(rest.into()))
 }
@@ -220,7 +223,7 @@ fn trim(args: &[Datum], at_start: bool, at_end: bool) -> SqlResult<Datum> {
 
 /// Returns the number of characters that `left` and `right` keep: `n`, or all but `-n` if `n` is
 /// negative.
-fn kept(s: &str, n: i64) -> usize {
+fn kept_length(s: &str, n: i64) -> usize {
     let total = s.chars().count() as i64;
     let kept = if n < 0 { (total + n).max(0) } else { n.min(total) };
     kept as usize
@@ -228,7 +231,7 @@ fn kept(s: &str, n: i64) -> usize {
 
 fn left(args: &[Datum]) -> SqlResult<Datum> {
     let s = text(args, 0)?;
-    let part: String = s.chars().take(kept(s, integer(args, 1)?)).collect();
+    let part: String = s.chars().take(kept_length(s, integer(args, 1)?)).collect();
     Ok(Datum::text(part))
 }
 
@@ -237,7 +240,7 @@ fn right(args: &[Datum]) -> SqlResult<Datum> {
     let total = s.chars().count();
     // The smallest integer cannot be negated, and PostgreSQL returns the whole string for it.
     let count = integer(args, 1)?;
-    let kept = if count == i64::from(i32::MIN) { total } else { kept(s, count) };
+    let kept = if count == i64::from(i32::MIN) { total } else { kept_length(s, count) };
     let part: String = s.chars().skip(total - kept).collect();
     Ok(Datum::text(part))
 }
@@ -277,9 +280,9 @@ fn translate(args: &[Datum]) -> SqlResult<Datum> {
     let mut to = to.chars();
     let mut map: BTreeMap<char, Option<char>> = BTreeMap::new();
     for c in from.chars() {
-        let becomes = to.next();
+        let replacement = to.next();
         // If a character is repeated in `from`, its first occurrence wins.
-        map.entry(c).or_insert(becomes);
+        map.entry(c).or_insert(replacement);
     }
     let mapped = s.chars().filter_map(|c| map.get(&c).copied().unwrap_or(Some(c)));
     Ok(Datum::text(mapped.collect::<String>()))

@@ -21,28 +21,28 @@ const RADIANS_PER_DEGREE: f64 = 0.017_453_292_519_943_295;
 
 #[rustfmt::skip]
 pub(super) static ROWS: &[Function] = &[
-    row(1604, "sin", ONE, FLOAT8, |a, _| within(a, f64::is_finite, f64::sin)),
-    row(1605, "cos", ONE, FLOAT8, |a, _| within(a, f64::is_finite, f64::cos)),
-    row(1606, "tan", ONE, FLOAT8, |a, _| within(a, f64::is_finite, f64::tan)),
-    row(1607, "cot", ONE, FLOAT8, |a, _| within(a, f64::is_finite, |x| 1.0 / x.tan())),
-    row(1600, "asin", ONE, FLOAT8, |a, _| within(a, is_ratio, f64::asin)),
-    row(1601, "acos", ONE, FLOAT8, |a, _| within(a, is_ratio, f64::acos)),
-    row(1602, "atan", ONE, FLOAT8, |a, _| within(a, any, f64::atan)),
+    row(1604, "sin", ONE, FLOAT8, |a, _| apply_in_domain(a, f64::is_finite, f64::sin)),
+    row(1605, "cos", ONE, FLOAT8, |a, _| apply_in_domain(a, f64::is_finite, f64::cos)),
+    row(1606, "tan", ONE, FLOAT8, |a, _| apply_in_domain(a, f64::is_finite, f64::tan)),
+    row(1607, "cot", ONE, FLOAT8, |a, _| apply_in_domain(a, f64::is_finite, |x| 1.0 / x.tan())),
+    row(1600, "asin", ONE, FLOAT8, |a, _| apply_in_domain(a, is_ratio, f64::asin)),
+    row(1601, "acos", ONE, FLOAT8, |a, _| apply_in_domain(a, is_ratio, f64::acos)),
+    row(1602, "atan", ONE, FLOAT8, |a, _| apply_in_domain(a, any, f64::atan)),
     row(1603, "atan2", &[FLOAT8, FLOAT8], FLOAT8, |a, _| Ok(Datum::Float8(float(a, 0)?.atan2(float(a, 1)?)))),
-    row(2735, "sind", ONE, FLOAT8, |a, _| within(a, f64::is_finite, sind)),
-    row(2736, "cosd", ONE, FLOAT8, |a, _| within(a, f64::is_finite, cosd)),
-    row(2737, "tand", ONE, FLOAT8, |a, _| within(a, f64::is_finite, tand)),
-    row(2738, "cotd", ONE, FLOAT8, |a, _| within(a, f64::is_finite, cotd)),
-    row(2731, "asind", ONE, FLOAT8, |a, _| within(a, is_ratio, asind)),
-    row(2732, "acosd", ONE, FLOAT8, |a, _| within(a, is_ratio, |x| 90.0 - asind(x))),
-    row(2733, "atand", ONE, FLOAT8, |a, _| within(a, any, |x| eighths(x.atan()))),
-    row(2734, "atan2d", &[FLOAT8, FLOAT8], FLOAT8, |a, _| Ok(Datum::Float8(eighths(float(a, 0)?.atan2(float(a, 1)?))))),
-    row(2462, "sinh", ONE, FLOAT8, |a, _| within(a, any, f64::sinh)),
-    row(2463, "cosh", ONE, FLOAT8, |a, _| within(a, any, f64::cosh)),
-    row(2464, "tanh", ONE, FLOAT8, |a, _| within(a, any, f64::tanh)),
-    row(2465, "asinh", ONE, FLOAT8, |a, _| within(a, any, libm::asinh)),
-    row(2466, "acosh", ONE, FLOAT8, |a, _| within(a, |x| x >= 1.0, libm::acosh)),
-    row(2467, "atanh", ONE, FLOAT8, |a, _| within(a, is_ratio, f64::atanh)),
+    row(2735, "sind", ONE, FLOAT8, |a, _| apply_in_domain(a, f64::is_finite, sind)),
+    row(2736, "cosd", ONE, FLOAT8, |a, _| apply_in_domain(a, f64::is_finite, cosd)),
+    row(2737, "tand", ONE, FLOAT8, |a, _| apply_in_domain(a, f64::is_finite, tand)),
+    row(2738, "cotd", ONE, FLOAT8, |a, _| apply_in_domain(a, f64::is_finite, cotd)),
+    row(2731, "asind", ONE, FLOAT8, |a, _| apply_in_domain(a, is_ratio, asind)),
+    row(2732, "acosd", ONE, FLOAT8, |a, _| apply_in_domain(a, is_ratio, |x| 90.0 - asind(x))),
+    row(2733, "atand", ONE, FLOAT8, |a, _| apply_in_domain(a, any, |x| atan_to_degrees(x.atan()))),
+    row(2734, "atan2d", &[FLOAT8, FLOAT8], FLOAT8, |a, _| Ok(Datum::Float8(atan_to_degrees(float(a, 0)?.atan2(float(a, 1)?))))),
+    row(2462, "sinh", ONE, FLOAT8, |a, _| apply_in_domain(a, any, f64::sinh)),
+    row(2463, "cosh", ONE, FLOAT8, |a, _| apply_in_domain(a, any, f64::cosh)),
+    row(2464, "tanh", ONE, FLOAT8, |a, _| apply_in_domain(a, any, f64::tanh)),
+    row(2465, "asinh", ONE, FLOAT8, |a, _| apply_in_domain(a, any, libm::asinh)),
+    row(2466, "acosh", ONE, FLOAT8, |a, _| apply_in_domain(a, |x| x >= 1.0, libm::acosh)),
+    row(2467, "atanh", ONE, FLOAT8, |a, _| apply_in_domain(a, is_ratio, f64::atanh)),
     row(1608, "degrees", ONE, FLOAT8, |a, _| degrees(float(a, 0)?)),
     row(1609, "radians", ONE, FLOAT8, |a, _| radians(float(a, 0)?)),
 ];
@@ -55,7 +55,11 @@ fn is_ratio(x: f64) -> bool {
     (-1.0..=1.0).contains(&x)
 }
 
-fn within(args: &[Datum], domain: fn(f64) -> bool, of: fn(f64) -> f64) -> SqlResult<Datum> {
+fn apply_in_domain(
+    args: &[Datum],
+    domain: fn(f64) -> bool,
+    function: fn(f64) -> f64,
+) -> SqlResult<Datum> {
     let value = float(args, 0)?;
     if value.is_nan() {
         return Ok(Datum::Float8(value));
@@ -63,7 +67,7 @@ fn within(args: &[Datum], domain: fn(f64) -> bool, of: fn(f64) -> f64) -> SqlRes
     if !domain(value) {
         return Err(SqlError::new(SqlState::NumericValueOutOfRange, "input is out of range"));
     }
-    Ok(Datum::Float8(of(value)))
+    Ok(Datum::Float8(function(value)))
 }
 
 fn degrees(radians: f64) -> SqlResult<Datum> {
@@ -89,8 +93,8 @@ fn sine_to_30(x: f64) -> f64 {
 
 /// Returns the cosine of an angle from 0 to 60 degrees, exact at 60.
 fn cosine_to_60(x: f64) -> f64 {
-    let short_of_one = |x: f64| 1.0 - (x * RADIANS_PER_DEGREE).cos();
-    1.0 - short_of_one(x) / short_of_one(60.0) / 2.0
+    let versine = |x: f64| 1.0 - (x * RADIANS_PER_DEGREE).cos();
+    1.0 - versine(x) / versine(60.0) / 2.0
 }
 
 /// Returns the sine of an angle from 0 to 90 degrees.
@@ -155,7 +159,7 @@ fn asind(x: f64) -> f64 {
 }
 
 /// Converts the result of an arctangent to degrees, exactly at multiples of 45.
-fn eighths(radians: f64) -> f64 {
+fn atan_to_degrees(radians: f64) -> f64 {
     radians / 1f64.atan() * 45.0
 }
 
@@ -164,7 +168,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn degrees_are_exact_where_mathematics_is() {
+    fn special_angles_in_degrees_are_exact() {
         for (value, expected) in [
             (sind(30.0), 0.5),
             (sind(-150.0), -0.5),
@@ -180,7 +184,7 @@ mod tests {
             (asind(0.5), 30.0),
             (asind(-1.0), -90.0),
             (90.0 - asind(0.5), 60.0),
-            (eighths(1f64.atan()), 45.0),
+            (atan_to_degrees(1f64.atan()), 45.0),
         ] {
             assert_eq!(value, expected);
         }

@@ -4,8 +4,8 @@
 static NAMES: &str = include_str!("unsupported.txt");
 
 /// Returns whether `name` is a PostgreSQL function that Basalt does not implement.
-pub fn is_absent(name: &str) -> bool {
-    NAMES.split_ascii_whitespace().any(|absent| absent == name)
+pub fn is_unsupported(name: &str) -> bool {
+    NAMES.split_ascii_whitespace().any(|listed| listed == name)
 }
 
 #[cfg(test)]
@@ -14,12 +14,12 @@ mod tests {
     use crate::{aggregate, function, window};
 
     #[test]
-    fn what_is_there_is_not_absent() {
+    fn implemented_functions_are_not_listed() {
         for name in NAMES.split_ascii_whitespace() {
-            let is_there = function::named(name).next().is_some()
+            let is_implemented = function::named(name).next().is_some()
                 || aggregate::is_aggregate(name)
                 || window::is_window_function(name);
-            assert!(!is_there, "{name} is implemented but listed as unsupported");
+            assert!(!is_implemented, "{name} is implemented but listed as unsupported");
         }
     }
 }

@@ -20,47 +20,47 @@ use std::rc::Rc;
 use basalt_base::{SqlError, SqlResult};
 
 use super::Span;
-use super::nfa::{Automata, Direction, Positions, Text};
+use super::nfa::{Automata, Direction, Positions, Subject};
 use super::parse::{Node, Preference};
-use crate::budget::Work;
+use crate::budget::StepBudget;
 
 /// A subexpression of a pattern, as a node in the tree that assigns captures.
 #[derive(Debug)]
-pub struct Piece {
+pub struct Subexpr {
     automata: Automata,
-    kind: Kind,
-    traits: Traits,
+    kind: SubexprKind,
+    props: SubexprProps,
 }
 
 #[derive(Debug)]
-enum Kind {
+enum SubexprKind {
     /// A subexpression that needs no further division, because it captures nothing.
     Plain,
-    Group(usize, Box<Piece>),
-    Either(Vec<Piece>),
-    Chain(Vec<Piece>),
+    Group(usize, Box<Subexpr>),
+    Alternation(Vec<Subexpr>),
+    Concat(Vec<Subexpr>),
     /// A repetition with a minimum of zero and an optional maximum.
-    Turns(Box<Piece>, Option<u32>),
+    Repeat(Box<Subexpr>, Option<u32>),
     /// A repetition that contains back references, so each iteration must be verified.
-    VerifiedTurns(Box<Piece>, Count),
+    VerifiedRepeat(Box<Subexpr>, RepeatBounds),
     /// A back reference, which matches repetitions of the text that a group captured.
     BackReference {
         group: usize,
         ignores_case: bool,
-        count: Count,
+        count: RepeatBounds,
     },
 }
 
 /// The bounds of a quantifier. A `max` of `None` is unbounded.
 #[derive(Clone, Copy, Debug)]
-struct Count {
+struct RepeatBounds {
     min: u32,
     max: Option<u32>,
 }
 
 /// The properties that determine whether a subexpression can be merged with its neighbors.
 #[derive(Clone, Copy, Debug, Default)]
-struct Traits {
+struct SubexprProps {
     prefers: Option<Preference>,
     /// Whether the subexpression contains both greedy and non-greedy parts.
     is_mixed: bool,
@@ -68,12 +68,12 @@ struct Traits {
     has_back_references: bool,
 }
 
-impl Traits {
+impl SubexprProps {
     /// Combines the properties of two subexpressions. The first one that has a preference
     /// determines the greediness.
-    fn and(self, other: Traits) -> Traits {
+    fn and(self, other: SubexprProps) -> SubexprProps {
         let differ = self.prefers.zip(other.prefers).is_some_and(|(a, b)| a != b);
-        Traits {
+        SubexprProps {
             prefers: self.prefers.or(other.prefers),
             is_mixed: self.is_mixed || other.is_mixed || differ,
             has_groups: self.has_groups || other.has_groups,
@@ -86,47 +86,55 @@ impl Traits {
     }
 }
 
-impl Piece {
-    pub fn new(node: &Rc<Node>) -> Piece {
+impl Subexpr {
+    pub fn new(node: &Rc<Node>) -> Subexpr {
         match &**node {
-            Node::Chars(_) | Node::Look(_) | Node::Around(_) => {
-                Piece::of(node, Kind::Plain, Traits::default())
+            Node::Chars(_) | Node::Look(_) | Node::Lookaround(_) => {
+                Subexpr::from_parts(node, SubexprKind::Plain, SubexprProps::default())
             }
             Node::Group(number, inner) => {
-                let inner = Piece::new(inner);
-                let traits = Traits { has_groups: true, ..inner.traits };
-                Piece::of(node, Kind::Group(*number, Box::new(inner)), traits)
+                let inner = Subexpr::new(inner);
+                let props = SubexprProps { has_groups: true, ..inner.props };
+                Subexpr::from_parts(node, SubexprKind::Group(*number, Box::new(inner)), props)
             }
             Node::BackReference { group, ignores_case, .. } => {
                 let (group, ignores_case) = (*group, *ignores_case);
-                let count = Count { min: 1, max: Some(1) };
-                let traits = Traits { has_back_references: true, ..Traits::default() };
-                Piece::of(node, Kind::BackReference { group, ignores_case, count }, traits)
+                let count = RepeatBounds { min: 1, max: Some(1) };
+                let props = SubexprProps { has_back_references: true, ..SubexprProps::default() };
+                Subexpr::from_parts(
+                    node,
+                    SubexprKind::BackReference { group, ignores_case, count },
+                    props,
+                )
             }
             Node::Alternatives(branches) => {
-                let branches: Vec<Piece> = branches.iter().map(Piece::new).collect();
-                let longer = Traits { prefers: Some(Preference::Longer), ..Traits::default() };
-                let traits =
-                    branches.iter().fold(longer, |traits, branch| traits.and(branch.traits));
-                let kind = if traits.is_plain() { Kind::Plain } else { Kind::Either(branches) };
-                Piece::of(node, kind, traits)
+                let branches: Vec<Subexpr> = branches.iter().map(Subexpr::new).collect();
+                let longer =
+                    SubexprProps { prefers: Some(Preference::Longer), ..SubexprProps::default() };
+                let props = branches.iter().fold(longer, |props, branch| props.and(branch.props));
+                let kind = if props.is_plain() {
+                    SubexprKind::Plain
+                } else {
+                    SubexprKind::Alternation(branches)
+                };
+                Subexpr::from_parts(node, kind, props)
             }
-            Node::Sequence(nodes) => Piece::chain(node, nodes),
-            Node::Repeat { .. } => Piece::chain(node, std::slice::from_ref(node)),
+            Node::Sequence(nodes) => Subexpr::chain(node, nodes),
+            Node::Repeat { .. } => Subexpr::chain(node, std::slice::from_ref(node)),
         }
     }
 
-    fn of(node: &Rc<Node>, kind: Kind, traits: Traits) -> Piece {
-        Piece { automata: Automata::new(node), kind, traits }
+    fn from_parts(node: &Rc<Node>, kind: SubexprKind, props: SubexprProps) -> Subexpr {
+        Subexpr { automata: Automata::new(node), kind, props }
     }
 
-    fn chain(node: &Rc<Node>, nodes: &[Rc<Node>]) -> Piece {
-        let mut pieces: Vec<Piece> = Vec::new();
+    fn chain(node: &Rc<Node>, nodes: &[Rc<Node>]) -> Subexpr {
+        let mut pieces: Vec<Subexpr> = Vec::new();
         // The current run of adjacent atoms without groups and with the same greediness.
-        let (mut plain, mut plain_traits) = (Vec::new(), Traits::default());
+        let (mut plain, mut plain_traits) = (Vec::new(), SubexprProps::default());
         for part in nodes {
-            let piece = Piece::repeated(part);
-            let together = plain_traits.and(piece.traits);
+            let piece = Subexpr::repeated(part);
+            let together = plain_traits.and(piece.props);
             if together.is_plain() {
                 plain.push(part.clone());
                 plain_traits = together;
@@ -134,55 +142,63 @@ impl Piece {
             }
             if !plain.is_empty() {
                 let before = Rc::new(Node::Sequence(std::mem::take(&mut plain)));
-                pieces.push(Piece::of(&before, Kind::Plain, plain_traits));
+                pieces.push(Subexpr::from_parts(&before, SubexprKind::Plain, plain_traits));
             }
-            plain_traits = Traits::default();
+            plain_traits = SubexprProps::default();
             pieces.push(piece);
         }
         if pieces.is_empty() {
-            return Piece::of(node, Kind::Plain, plain_traits);
+            return Subexpr::from_parts(node, SubexprKind::Plain, plain_traits);
         }
         if !plain.is_empty() {
             let rest = Rc::new(Node::Sequence(plain));
-            pieces.push(Piece::of(&rest, Kind::Plain, plain_traits));
+            pieces.push(Subexpr::from_parts(&rest, SubexprKind::Plain, plain_traits));
         }
         if pieces.len() == 1 {
             return pieces.swap_remove(0);
         }
-        let traits =
-            pieces.iter().fold(Traits::default(), |traits, piece| traits.and(piece.traits));
-        Piece::of(node, Kind::Chain(pieces), traits)
+        let props =
+            pieces.iter().fold(SubexprProps::default(), |props, piece| props.and(piece.props));
+        Subexpr::from_parts(node, SubexprKind::Concat(pieces), props)
     }
 
     /// Builds the subexpression for one element of a sequence, including its quantifier.
-    fn repeated(node: &Rc<Node>) -> Piece {
+    fn repeated(node: &Rc<Node>) -> Subexpr {
         let Node::Repeat { node: inner, min, max, prefers } = &**node else {
-            return Piece::new(node);
+            return Subexpr::new(node);
         };
         if *max == Some(0) {
-            return Piece::of(node, Kind::Plain, Traits::default());
+            return Subexpr::from_parts(node, SubexprKind::Plain, SubexprProps::default());
         }
-        let piece = Piece::new(inner);
-        let wanted = Traits { prefers: *prefers, ..Traits::default() };
-        let traits = wanted.and(piece.traits);
+        let piece = Subexpr::new(inner);
+        let wanted = SubexprProps { prefers: *prefers, ..SubexprProps::default() };
+        let props = wanted.and(piece.props);
         let is_once = (*min, *max) == (1, Some(1));
         if is_once
-            && (prefers.is_none() || piece.traits.prefers.is_none_or(|own| Some(own) == *prefers))
+            && (prefers.is_none() || piece.props.prefers.is_none_or(|own| Some(own) == *prefers))
         {
-            return Piece { traits, ..piece };
+            return Subexpr { props, ..piece };
         }
-        let count = Count { min: *min, max: *max };
+        let count = RepeatBounds { min: *min, max: *max };
         if let Node::BackReference { group, ignores_case, .. } = **inner {
-            return Piece::of(node, Kind::BackReference { group, ignores_case, count }, traits);
+            return Subexpr::from_parts(
+                node,
+                SubexprKind::BackReference { group, ignores_case, count },
+                props,
+            );
         }
-        if piece.traits.has_back_references {
-            return Piece::of(node, Kind::VerifiedTurns(Box::new(piece), count), traits);
+        if piece.props.has_back_references {
+            return Subexpr::from_parts(
+                node,
+                SubexprKind::VerifiedRepeat(Box::new(piece), count),
+                props,
+            );
         }
-        if !piece.traits.has_groups {
-            return Piece::of(node, Kind::Plain, traits);
+        if !piece.props.has_groups {
+            return Subexpr::from_parts(node, SubexprKind::Plain, props);
         }
         if *min == 0 {
-            return Piece::of(node, Kind::Turns(Box::new(piece), *max), traits);
+            return Subexpr::from_parts(node, SubexprKind::Repeat(Box::new(piece), *max), props);
         }
         let before = Node::Repeat {
             node: inner.clone(),
@@ -190,21 +206,21 @@ impl Piece {
             max: max.map(|max| max - 1),
             prefers: *prefers,
         };
-        let before_traits = Traits { prefers: traits.prefers, ..Traits::default() };
-        let before = Piece::of(&Rc::new(before), Kind::Plain, before_traits);
-        Piece::of(node, Kind::Chain(vec![before, piece]), traits)
+        let before_traits = SubexprProps { prefers: props.prefers, ..SubexprProps::default() };
+        let before = Subexpr::from_parts(&Rc::new(before), SubexprKind::Plain, before_traits);
+        Subexpr::from_parts(node, SubexprKind::Concat(vec![before, piece]), props)
     }
 
     /// Returns whether the subexpression is non-greedy and so prefers the shortest match.
     pub fn prefers_short(&self) -> bool {
-        self.traits.prefers == Some(Preference::Shorter)
+        self.props.prefers == Some(Preference::Shorter)
     }
 
     /// Returns the positions in `span` at which the subexpression can end if it starts at
     /// `span.start`.
-    fn ends(&self, text: Text<'_>, span: &Span, work: &Work) -> SqlResult<Positions> {
-        let from = Positions::only(span.start);
-        self.automata.of(Direction::Forward)?.reach(text, span, &from, work)
+    fn ends(&self, text: Subject<'_>, span: &Span, budget: &StepBudget) -> SqlResult<Positions> {
+        let from = Positions::single(span.start);
+        self.automata.get(Direction::Forward)?.reach(text, span, &from, budget)
     }
 
     /// Returns the preferred (longest or shortest) position among the `ends` that are `allowed`.
@@ -216,102 +232,106 @@ impl Piece {
 
     /// Records in `groups` the span that each group captures, given that this subexpression matches
     /// exactly `span`.
-    pub fn split(
+    pub fn assign_captures(
         &self,
-        text: Text<'_>,
+        text: Subject<'_>,
         span: Span,
         groups: &mut [Option<Span>],
-        work: &Work,
+        budget: &StepBudget,
     ) -> SqlResult<()> {
-        if !self.traits.has_groups {
+        if !self.props.has_groups {
             return Ok(());
         }
         match &self.kind {
-            Kind::Plain => Ok(()),
-            Kind::Group(number, inner) => {
+            SubexprKind::Plain => Ok(()),
+            SubexprKind::Group(number, inner) => {
                 groups[*number] = Some(span.clone());
-                inner.split(text, span, groups, work)
+                inner.assign_captures(text, span, groups, budget)
             }
-            Kind::Either(branches) => {
+            SubexprKind::Alternation(branches) => {
                 for branch in branches {
-                    if branch.ends(text, &span, work)?.contains(span.end) {
-                        return branch.split(text, span, groups, work);
+                    if branch.ends(text, &span, budget)?.contains(span.end) {
+                        return branch.assign_captures(text, span, groups, budget);
                     }
                 }
                 Err(SqlError::internal("no alternative matches the span"))
             }
-            Kind::Chain(pieces) => split_chain(pieces, text, span, groups, work),
-            Kind::Turns(piece, max) => self.split_turns(piece, *max, text, span, groups, work),
-            Kind::VerifiedTurns(..) | Kind::BackReference { .. } => {
+            SubexprKind::Concat(pieces) => {
+                assign_concat_captures(pieces, text, span, groups, budget)
+            }
+            SubexprKind::Repeat(piece, max) => {
+                self.assign_repeat_captures(piece, *max, text, span, groups, budget)
+            }
+            SubexprKind::VerifiedRepeat(..) | SubexprKind::BackReference { .. } => {
                 Err(SqlError::internal("back reference was not verified"))
             }
         }
     }
 
-    fn split_turns(
+    fn assign_repeat_captures(
         &self,
-        piece: &Piece,
+        piece: &Subexpr,
         max: Option<u32>,
-        text: Text<'_>,
+        text: Subject<'_>,
         span: Span,
         groups: &mut [Option<Span>],
-        work: &Work,
+        budget: &StepBudget,
     ) -> SqlResult<()> {
         if span.is_empty() {
             // A non-greedy subexpression matches the empty string with zero iterations.
             let is_one =
-                !piece.prefers_short() && piece.ends(text, &span, work)?.contains(span.end);
-            return if is_one { piece.split(text, span, groups, work) } else { Ok(()) };
+                !piece.prefers_short() && piece.ends(text, &span, budget)?.contains(span.end);
+            return if is_one { piece.assign_captures(text, span, groups, budget) } else { Ok(()) };
         }
         // `within[n]` holds the positions from which at most `n` more iterations reach the end.
-        let mut within = vec![Positions::only(span.end)];
+        let mut within = vec![Positions::single(span.end)];
         match max {
             None => {
-                let all = self.automata.of(Direction::Backward)?;
-                within[0] = all.reach(text, &span, &Positions::only(span.end), work)?;
+                let all = self.automata.get(Direction::Backward)?;
+                within[0] = all.reach(text, &span, &Positions::single(span.end), budget)?;
             }
             Some(max) => {
-                let one = piece.automata.of(Direction::Backward)?;
-                for turns in 1..max as usize {
-                    let mut more = one.reach(text, &span, &within[turns - 1], work)?;
-                    more.add(&within[turns - 1]);
-                    if more.iter().eq(within[turns - 1].iter()) {
+                let one = piece.automata.get(Direction::Backward)?;
+                for iterations in 1..max as usize {
+                    let mut more = one.reach(text, &span, &within[iterations - 1], budget)?;
+                    more.union_with(&within[iterations - 1]);
+                    if more.iter().eq(within[iterations - 1].iter()) {
                         break;
                     }
                     within.push(more);
                 }
             }
         }
-        let mut left = max.map_or(usize::MAX, |max| max as usize);
+        let mut remaining = max.map_or(usize::MAX, |max| max as usize);
         let mut at = span.start;
         loop {
-            left -= 1;
+            remaining -= 1;
             let rest = at..span.end;
-            let ends = piece.ends(text, &rest, work)?;
-            let mut allowed = Positions::none_of(&rest, work)?;
-            let reaching = &within[left.min(within.len() - 1)];
+            let ends = piece.ends(text, &rest, budget)?;
+            let mut allowed = Positions::empty(&rest, budget)?;
+            let reaching = &within[remaining.min(within.len() - 1)];
             reaching.iter().filter(|end| *end > at).for_each(|end| allowed.insert(end));
             let end = piece.choose(&ends, &allowed)?;
             if end == span.end {
-                return piece.split(text, at..end, groups, work);
+                return piece.assign_captures(text, at..end, groups, budget);
             }
             at = end;
         }
     }
 }
 
-fn split_chain(
-    pieces: &[Piece],
-    text: Text<'_>,
+fn assign_concat_captures(
+    pieces: &[Subexpr],
+    text: Subject<'_>,
     span: Span,
     groups: &mut [Option<Span>],
-    work: &Work,
+    budget: &StepBudget,
 ) -> SqlResult<()> {
     let mut at = span.start;
-    for (piece, allowed) in pieces.iter().zip(allowed_ends(pieces, text, &span, work)?) {
-        let ends = piece.ends(text, &(at..span.end), work)?;
+    for (piece, allowed) in pieces.iter().zip(allowed_ends(pieces, text, &span, budget)?) {
+        let ends = piece.ends(text, &(at..span.end), budget)?;
         let end = piece.choose(&ends, &allowed)?;
-        piece.split(text, at..end, groups, work)?;
+        piece.assign_captures(text, at..end, groups, budget)?;
         at = end;
     }
     Ok(())
@@ -320,16 +340,16 @@ fn split_chain(
 /// Returns, for each subexpression of a concatenation, the positions at which it can end so that
 /// the following ones match the rest of `span`.
 fn allowed_ends(
-    pieces: &[Piece],
-    text: Text<'_>,
+    pieces: &[Subexpr],
+    text: Subject<'_>,
     span: &Span,
-    work: &Work,
+    budget: &StepBudget,
 ) -> SqlResult<Vec<Positions>> {
-    let mut allowed = vec![Positions::only(span.end)];
+    let mut allowed = vec![Positions::single(span.end)];
     for piece in pieces[1..].iter().rev() {
-        let backward = piece.automata.of(Direction::Backward)?;
+        let backward = piece.automata.get(Direction::Backward)?;
         let ends = allowed.last().expect("the list starts with the end of the span");
-        allowed.push(backward.reach(text, span, ends, work)?);
+        allowed.push(backward.reach(text, span, ends, budget)?);
     }
     allowed.reverse();
     Ok(allowed)

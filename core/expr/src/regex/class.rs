@@ -29,10 +29,10 @@ const SPACE: &str =
 pub fn named(name: &str) -> Option<ClassUnicode> {
     static MADE: [OnceLock<ClassUnicode>; NAMED.len()] = [const { OnceLock::new() }; NAMED.len()];
     let at = NAMED.iter().position(|(known, _)| *known == name)?;
-    Some(MADE[at].get_or_init(|| written(NAMED[at].1)).clone())
+    Some(MADE[at].get_or_init(|| parse_class(NAMED[at].1)).clone())
 }
 
-fn written(pattern: &str) -> ClassUnicode {
+fn parse_class(pattern: &str) -> ClassUnicode {
     let hir = regex_syntax::parse(pattern).expect("named classes must be valid");
     match hir.into_kind() {
         HirKind::Class(Class::Unicode(class)) => class,
@@ -41,13 +41,13 @@ fn written(pattern: &str) -> ClassUnicode {
 }
 
 /// Returns the class of the characters from `low` to `high`, inclusive.
-pub fn of(low: char, high: char) -> ClassUnicode {
+pub fn char_range(low: char, high: char) -> ClassUnicode {
     ClassUnicode::new([ClassUnicodeRange::new(low, high)])
 }
 
 /// Makes `class` case-insensitive. A class of single characters uses the mappings of `lower` and
 /// `upper`, and a class with ranges uses Unicode simple case folding.
-pub fn any_case(mut class: ClassUnicode) -> ClassUnicode {
+pub fn fold_case(mut class: ClassUnicode) -> ClassUnicode {
     let singles: Vec<char> =
         class.ranges().iter().filter(|range| range.len() == 1).map(|range| range.start()).collect();
     if singles.len() == class.ranges().len() {
@@ -69,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_named_class_is_one() {
+    fn every_named_class_parses() {
         for (name, _) in NAMED {
             assert!(!named(name).unwrap().ranges().is_empty(), "{name}");
         }

@@ -39,14 +39,14 @@ use std::rc::Rc;
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 
-use crate::budget::Work;
-use captures::Piece;
-use nfa::{LookAround, Positions, Text};
-use parse::Parsed;
+use crate::budget::StepBudget;
+use captures::Subexpr;
+use nfa::{Lookaround, Positions, Subject};
+use parse::ParsedRegex;
 use search::Search;
 
 /// The maximum number of compiled patterns per statement. The cache is cleared when it is full.
-const KEPT_MAX: usize = 32;
+const CACHE_ENTRIES_MAX: usize = 32;
 
 /// The options of a pattern. Embedded options at the start of the pattern override them.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
@@ -54,7 +54,7 @@ pub struct Flags {
     /// `i`: matching ignores case.
     pub case_insensitive: bool,
     /// `n`, `p`: neither `.` nor `[^…]` matches a newline.
-    pub newline_stops: bool,
+    pub excludes_newline: bool,
     /// `n`, `w`: `^` and `$` also match at newlines.
     pub newline_anchors: bool,
     /// `x`: white space and comments are ignored.
@@ -79,38 +79,40 @@ pub type Span = Range<usize>;
 /// A parsed regular expression. Its automata are built on first use.
 #[derive(Debug)]
 pub struct Regex {
-    parsed: Parsed,
+    parsed: ParsedRegex,
     /// The smaller matcher for text that is entirely ASCII.
     ascii: OnceCell<SqlResult<Matcher>>,
-    any: OnceCell<SqlResult<Matcher>>,
+    unicode: OnceCell<SqlResult<Matcher>>,
 }
 
 #[derive(Debug)]
 struct Matcher {
     search: Search,
-    tree: Piece,
-    arounds: Vec<LookAround>,
+    tree: Subexpr,
+    lookarounds: Vec<Lookaround>,
 }
 
 impl Matcher {
-    fn new(parsed: &Parsed, is_ascii: bool) -> SqlResult<Matcher> {
+    fn new(parsed: &ParsedRegex, is_ascii: bool) -> SqlResult<Matcher> {
         let adapted =
-            |node: &Rc<parse::Node>| if is_ascii { node.in_ascii() } else { node.clone() };
+            |node: &Rc<parse::Node>| if is_ascii { node.restrict_to_ascii() } else { node.clone() };
         let node = adapted(&parsed.node);
-        let tree = Piece::new(&node);
-        let looks_around = !parsed.arounds.is_empty();
-        let search = Search::new(&node, tree.prefers_short(), looks_around)?;
-        let arounds = parsed.arounds.iter();
-        let arounds = arounds.map(|around| LookAround::new(&adapted(&around.node), around));
-        Ok(Matcher { search, tree, arounds: arounds.collect() })
+        let tree = Subexpr::new(&node);
+        let has_lookarounds = !parsed.lookarounds.is_empty();
+        let search = Search::new(&node, tree.prefers_short(), has_lookarounds)?;
+        let lookarounds = parsed.lookarounds.iter();
+        let lookarounds =
+            lookarounds.map(|lookaround| Lookaround::new(&adapted(&lookaround.node), lookaround));
+        Ok(Matcher { search, tree, lookarounds: lookarounds.collect() })
     }
 
     /// Returns, for each lookaround, the positions in `string` at which it holds.
-    fn look_around(&self, string: &str, work: &Work) -> SqlResult<Vec<Positions>> {
-        let mut found = Vec::with_capacity(self.arounds.len());
-        for around in &self.arounds {
-            let places = Text { string, arounds: &found }.places_of(around, work)?;
-            found.push(places);
+    fn evaluate_lookarounds(&self, string: &str, budget: &StepBudget) -> SqlResult<Vec<Positions>> {
+        let mut found = Vec::with_capacity(self.lookarounds.len());
+        for lookaround in &self.lookarounds {
+            let positions =
+                Subject { string, lookarounds: &found }.lookaround_positions(lookaround, budget)?;
+            found.push(positions);
         }
         Ok(found)
     }
@@ -122,7 +124,7 @@ impl Regex {
     /// Errors: 2201B if it is malformed, 0A000 if it uses an unsupported feature.
     pub fn new(pattern: &str, flags: Flags) -> SqlResult<Regex> {
         let parsed = parse::parse(pattern, flags)?;
-        Ok(Regex { parsed, ascii: OnceCell::new(), any: OnceCell::new() })
+        Ok(Regex { parsed, ascii: OnceCell::new(), unicode: OnceCell::new() })
     }
 
     /// Returns the number of capture groups.
@@ -134,7 +136,7 @@ impl Regex {
         let matcher = if text.is_ascii() {
             self.ascii.get_or_init(|| Matcher::new(&self.parsed, true))
         } else {
-            self.any.get_or_init(|| Matcher::new(&self.parsed, false))
+            self.unicode.get_or_init(|| Matcher::new(&self.parsed, false))
         };
         matcher.as_ref().map_err(SqlError::clone)
     }
@@ -142,20 +144,20 @@ impl Regex {
     /// Returns whether the pattern matches anywhere in `text`.
     ///
     /// Errors: 54000 if the step budget is exhausted; 2201B if the pattern is too complex.
-    pub fn is_match(&self, text: &str, work: &Work) -> SqlResult<bool> {
+    pub fn is_match(&self, text: &str, budget: &StepBudget) -> SqlResult<bool> {
         let matcher = self.matcher(text)?;
         if matcher.tree.has_back_references() {
-            return Ok(self.matches(text)?.next(0, work)?.is_some());
+            return Ok(self.matches(text)?.next(0, budget)?.is_some());
         }
-        let arounds = matcher.look_around(text, work)?;
-        matcher.search.is_match(Text { string: text, arounds: &arounds }, work)
+        let lookarounds = matcher.evaluate_lookarounds(text, budget)?;
+        matcher.search.is_match(Subject { string: text, lookarounds: &lookarounds }, budget)
     }
 
     /// Prepares a search for successive matches in `text`.
     pub fn matches<'r>(&'r self, text: &'r str) -> SqlResult<Matches<'r>> {
         let matcher = self.matcher(text)?;
-        let (arounds, starts) = (OnceCell::new(), OnceCell::new());
-        Ok(Matches { regex: self, matcher, text, arounds, starts })
+        let (lookarounds, starts) = (OnceCell::new(), OnceCell::new());
+        Ok(Matches { regex: self, matcher, text, lookarounds, starts })
     }
 }
 
@@ -165,7 +167,7 @@ pub struct Matches<'r> {
     matcher: &'r Matcher,
     text: &'r str,
     /// The cached result of [`Matcher::evaluate_lookarounds`].
-    arounds: OnceCell<Vec<Positions>>,
+    lookarounds: OnceCell<Vec<Positions>>,
     /// The start positions of all matches, computed once if the DFA gives up.
     starts: OnceCell<Positions>,
 }
@@ -175,13 +177,14 @@ impl Matches<'_> {
     /// still see the text before `from`.
     ///
     /// Errors: 54000 if the step budget is exhausted.
-    pub fn next(&self, mut from: usize, work: &Work) -> SqlResult<Option<Span>> {
-        let (Matcher { search, tree, .. }, text) = (self.matcher, self.whole(work)?);
-        while let Some(candidate) = search.find(text, from, &self.starts, work)? {
+    pub fn next(&self, mut from: usize, budget: &StepBudget) -> SqlResult<Option<Span>> {
+        let (Matcher { search, tree, .. }, text) = (self.matcher, self.subject(budget)?);
+        while let Some(candidate) = search.find(text, from, &self.starts, budget)? {
             if !tree.has_back_references() {
                 return Ok(Some(candidate));
             }
-            let found = tree.verified_from(text, candidate.start, self.regex.groups(), work)?;
+            let found =
+                tree.find_verified_at(text, candidate.start, self.regex.groups(), budget)?;
             match self.text[candidate.start..].chars().next() {
                 Some(first) if found.is_none() => from = candidate.start + first.len_utf8(),
                 _ => return Ok(found),
@@ -190,22 +193,22 @@ impl Matches<'_> {
         Ok(None)
     }
 
-    fn whole(&self, work: &Work) -> SqlResult<Text<'_>> {
-        let arounds = match self.arounds.get() {
-            Some(arounds) => arounds,
+    fn subject(&self, budget: &StepBudget) -> SqlResult<Subject<'_>> {
+        let lookarounds = match self.lookarounds.get() {
+            Some(lookarounds) => lookarounds,
             None => {
-                let found = self.matcher.look_around(self.text, work)?;
-                self.arounds.get_or_init(|| found)
+                let found = self.matcher.evaluate_lookarounds(self.text, budget)?;
+                self.lookarounds.get_or_init(|| found)
             }
         };
-        Ok(Text { string: self.text, arounds })
+        Ok(Subject { string: self.text, lookarounds })
     }
 
     /// Returns the span that each group captured in the match `found`, with `None` for a group that
     /// did not participate. Errors are the same as for [`Matches::next`].
-    pub fn groups(&self, found: &Span, work: &Work) -> SqlResult<Vec<Option<Span>>> {
+    pub fn groups(&self, found: &Span, budget: &StepBudget) -> SqlResult<Vec<Option<Span>>> {
         let mut spans = vec![None; self.regex.groups()];
-        self.matcher.tree.verify(self.whole(work)?, found.clone(), &mut spans, work)?;
+        self.matcher.tree.verify(self.subject(budget)?, found.clone(), &mut spans, budget)?;
         Ok(spans)
     }
 }
@@ -213,24 +216,24 @@ impl Matches<'_> {
 /// A per-statement cache of compiled patterns, so that a constant pattern is compiled once rather
 /// than once per row.
 #[derive(Debug, Default)]
-pub struct Patterns {
-    kept: RefCell<BTreeMap<(Flags, String), Rc<Regex>>>,
+pub struct RegexCache {
+    entries: RefCell<BTreeMap<(Flags, String), Rc<Regex>>>,
 }
 
-impl Patterns {
+impl RegexCache {
     /// Returns the compiled pattern, compiling it if it is not cached. Errors are the same as for
     /// [`Regex::new`].
     pub fn get(&self, pattern: &str, flags: Flags) -> SqlResult<Rc<Regex>> {
         let key = (flags, pattern.to_owned());
-        let mut kept = self.kept.borrow_mut();
-        if let Some(regex) = kept.get(&key) {
+        let mut entries = self.entries.borrow_mut();
+        if let Some(regex) = entries.get(&key) {
             return Ok(regex.clone());
         }
         let regex = Rc::new(Regex::new(pattern, flags)?);
-        if kept.len() == KEPT_MAX {
-            kept.clear();
+        if entries.len() == CACHE_ENTRIES_MAX {
+            entries.clear();
         }
-        kept.insert(key, regex.clone());
+        entries.insert(key, regex.clone());
         Ok(regex)
     }
 }

@@ -13,35 +13,39 @@ use basalt_base::{SqlError, SqlResult};
 use regex_automata::nfa::thompson::{Compiler, Config, NFA, State, WhichCaptures};
 use regex_automata::util::primitives::StateID;
 
-use super::parse::{Around, MARKS, Node};
+use super::parse::{LOOKAROUND_PLACEHOLDERS, LookaroundSpec, Node};
 use super::{Span, too_complex};
-use crate::budget::Work;
+use crate::budget::StepBudget;
 
 /// The maximum size of one NFA in bytes. For scale, a reverse NFA for `\w` takes 38 KB.
 pub const AUTOMATON_BYTES_MAX: usize = 8 << 20;
 
 /// The text being searched, with the positions at which each lookaround of the pattern holds.
 #[derive(Clone, Copy)]
-pub struct Text<'t> {
+pub struct Subject<'t> {
     pub string: &'t str,
-    pub arounds: &'t [Positions],
+    pub lookarounds: &'t [Positions],
 }
 
-impl Text<'_> {
+impl Subject<'_> {
     /// Returns the positions at which `lookaround` holds. The lookarounds nested in it must already
     /// have been evaluated.
     ///
     /// Errors: 54000 if the step budget is exhausted.
-    pub fn places_of(self, around: &LookAround, work: &Work) -> SqlResult<Positions> {
+    pub fn lookaround_positions(
+        self,
+        lookaround: &Lookaround,
+        budget: &StepBudget,
+    ) -> SqlResult<Positions> {
         let whole = 0..self.string.len();
-        let mut all = Positions::none_of(&whole, work)?;
+        let mut all = Positions::empty(&whole, budget)?;
         (0..=whole.end).for_each(|at| all.insert(at));
-        let automaton = around.automata.of(around.direction)?;
-        let found = automaton.reach(self, &whole, &all, work)?;
-        if !around.is_negated {
+        let automaton = lookaround.automata.get(lookaround.direction)?;
+        let found = automaton.reach(self, &whole, &all, budget)?;
+        if !lookaround.is_negated {
             return Ok(found);
         }
-        let mut others = Positions::none_of(&whole, work)?;
+        let mut others = Positions::empty(&whole, budget)?;
         (0..=whole.end).filter(|at| !found.contains(*at)).for_each(|at| others.insert(at));
         Ok(others)
     }
@@ -50,16 +54,17 @@ impl Text<'_> {
 /// A compiled lookaround constraint. A lookbehind holds where its pattern's matches end, and a
 /// lookahead holds where they start.
 #[derive(Debug)]
-pub struct LookAround {
+pub struct Lookaround {
     automata: Automata,
     direction: Direction,
     is_negated: bool,
 }
 
-impl LookAround {
-    pub fn new(node: &Rc<Node>, around: &Around) -> LookAround {
-        let direction = if around.is_behind { Direction::Forward } else { Direction::Backward };
-        LookAround { automata: Automata::new(node), direction, is_negated: around.is_negated }
+impl Lookaround {
+    pub fn new(node: &Rc<Node>, lookaround: &LookaroundSpec) -> Lookaround {
+        let direction =
+            if lookaround.is_lookbehind { Direction::Forward } else { Direction::Backward };
+        Lookaround { automata: Automata::new(node), direction, is_negated: lookaround.is_negated }
     }
 }
 
@@ -72,12 +77,12 @@ pub struct Positions {
 
 impl Positions {
     /// Returns an empty set that can hold the offsets from `span.start` to `span.end`, inclusive.
-    pub fn none_of(span: &Span, work: &Work) -> SqlResult<Positions> {
-        work.spend(span.len() as u64 / 8)?;
+    pub fn empty(span: &Span, budget: &StepBudget) -> SqlResult<Positions> {
+        budget.charge(span.len() as u64 / 8)?;
         Ok(Positions { first: span.start, bits: vec![0; span.len() / 64 + 1] })
     }
 
-    pub fn only(at: usize) -> Positions {
+    pub fn single(at: usize) -> Positions {
         Positions { first: at, bits: vec![1] }
     }
 
@@ -92,7 +97,7 @@ impl Positions {
     }
 
     /// Adds all offsets of `other`, which must lie within this set's span.
-    pub fn add(&mut self, other: &Positions) {
+    pub fn union_with(&mut self, other: &Positions) {
         other.iter().for_each(|at| self.insert(at));
     }
 
@@ -126,13 +131,13 @@ impl Automata {
         Automata { node: node.clone(), forward: OnceCell::new(), backward: OnceCell::new() }
     }
 
-    pub fn of(&self, direction: Direction) -> SqlResult<&Automaton> {
+    pub fn get(&self, direction: Direction) -> SqlResult<&Automaton> {
         let cell = match direction {
             Direction::Forward => &self.forward,
             Direction::Backward => &self.backward,
         };
-        let made = cell.get_or_init(|| Automaton::new(&self.node, direction));
-        made.as_ref().map_err(SqlError::clone)
+        let automaton = cell.get_or_init(|| Automaton::new(&self.node, direction));
+        automaton.as_ref().map_err(SqlError::clone)
     }
 }
 
@@ -164,17 +169,17 @@ impl Automaton {
     /// Errors: 54000 if the step budget is exhausted.
     pub fn reach(
         &self,
-        text: Text<'_>,
+        text: Subject<'_>,
         span: &Span,
         from: &Positions,
-        work: &Work,
+        budget: &StepBudget,
     ) -> SqlResult<Positions> {
-        let mut found = Positions::none_of(span, work)?;
+        let mut found = Positions::empty(span, budget)?;
         let last = match self.direction {
             Direction::Forward => from.iter().next_back(),
             Direction::Backward => from.iter().next(),
         };
-        self.run(text, span, (&|at| from.contains(at), last), work, &mut |at| {
+        self.run(text, span, (&|at| from.contains(at), last), budget, &mut |at| {
             found.insert(at);
             true
         })?;
@@ -182,9 +187,9 @@ impl Automaton {
     }
 
     /// Returns whether the subexpression matches anywhere in `text`.
-    pub fn is_anywhere(&self, text: Text<'_>, work: &Work) -> SqlResult<bool> {
+    pub fn matches_anywhere(&self, text: Subject<'_>, budget: &StepBudget) -> SqlResult<bool> {
         let mut found = false;
-        self.run(text, &(0..text.string.len()), (&|_| true, None), work, &mut |_| {
+        self.run(text, &(0..text.string.len()), (&|_| true, None), budget, &mut |_| {
             found = true;
             false
         })?;
@@ -196,34 +201,34 @@ impl Automaton {
     /// position, if known.
     fn run(
         &self,
-        text: Text<'_>,
+        text: Subject<'_>,
         span: &Span,
         (begins, last): (&dyn Fn(usize) -> bool, Option<usize>),
-        work: &Work,
+        budget: &StepBudget,
         found: &mut dyn FnMut(usize) -> bool,
     ) -> SqlResult<()> {
-        work.spend(self.nfa.states().len() as u64)?;
+        budget.charge(self.nfa.states().len() as u64)?;
         let bytes = text.string.as_bytes();
-        let (mut now, mut next) = (States::new(&self.nfa), States::new(&self.nfa));
+        let (mut current, mut next) = (StateSet::new(&self.nfa), StateSet::new(&self.nfa));
         let mut may_begin = true;
-        for passed in 0..=span.len() {
+        for scanned in 0..=span.len() {
             let (at, byte) = match self.direction {
-                Direction::Forward => (span.start + passed, span.start + passed),
-                Direction::Backward => (span.end - passed, (span.end - passed).wrapping_sub(1)),
+                Direction::Forward => (span.start + scanned, span.start + scanned),
+                Direction::Backward => (span.end - scanned, (span.end - scanned).wrapping_sub(1)),
             };
             if begins(at) {
-                self.enter(self.nfa.start_anchored(), text, at, &mut now);
+                self.add_closure(self.nfa.start_anchored(), text, at, &mut current);
             }
-            work.spend(now.list.len() as u64 + 1)?;
+            budget.charge(current.list.len() as u64 + 1)?;
             may_begin &= last != Some(at);
-            let is_over = passed == span.len() || !may_begin && now.list.is_empty();
-            if now.is_match && !found(at) || is_over {
+            let is_done = scanned == span.len() || !may_begin && current.list.is_empty();
+            if current.is_match && !found(at) || is_done {
                 break;
             }
             next.clear();
             let after = if self.direction == Direction::Forward { at + 1 } else { at - 1 };
-            for k in 0..now.list.len() {
-                let target = match self.nfa.state(now.list[k]) {
+            for k in 0..current.list.len() {
+                let target = match self.nfa.state(current.list[k]) {
                     State::ByteRange { trans } if trans.matches_byte(bytes[byte]) => trans.next,
                     State::Sparse(sparse) => match sparse.matches_byte(bytes[byte]) {
                         Some(target) => target,
@@ -235,36 +240,37 @@ impl Automaton {
                     },
                     _ => continue,
                 };
-                self.enter(target, text, after, &mut next);
+                self.add_closure(target, text, after, &mut next);
             }
-            std::mem::swap(&mut now, &mut next);
+            std::mem::swap(&mut current, &mut next);
         }
         Ok(())
     }
 
     /// Adds `state` and its epsilon closure at position `at` to `states`.
-    fn enter(&self, state: StateID, text: Text<'_>, at: usize, states: &mut States) {
-        states.open.push(state);
-        while let Some(id) = states.open.pop() {
+    fn add_closure(&self, state: StateID, text: Subject<'_>, at: usize, states: &mut StateSet) {
+        states.stack.push(state);
+        while let Some(id) = states.stack.pop() {
             if !states.add(id) {
                 continue;
             }
             match self.nfa.state(id) {
-                State::Union { alternates } => states.open.extend(alternates.iter()),
-                State::BinaryUnion { alt1, alt2 } => states.open.extend([*alt1, *alt2]),
-                State::Capture { next, .. } => states.open.push(*next),
+                State::Union { alternates } => states.stack.extend(alternates.iter()),
+                State::BinaryUnion { alt1, alt2 } => states.stack.extend([*alt1, *alt2]),
+                State::Capture { next, .. } => states.stack.push(*next),
                 State::Match { .. } => states.is_match = true,
                 State::Look { look, next } => {
                     // A reverse NFA has its assertions mirrored.
                     let backward = self.direction == Direction::Backward;
                     let look = if backward { look.reversed() } else { *look };
-                    let around = MARKS.iter().position(|(_, mark)| *mark == look);
-                    let holds = match around.and_then(|nth| text.arounds.get(nth)) {
-                        Some(places) => places.contains(at),
+                    let lookaround =
+                        LOOKAROUND_PLACEHOLDERS.iter().position(|(_, mark)| *mark == look);
+                    let holds = match lookaround.and_then(|nth| text.lookarounds.get(nth)) {
+                        Some(positions) => positions.contains(at),
                         None => self.nfa.look_matcher().matches(look, text.string.as_bytes(), at),
                     };
                     if holds {
-                        states.open.push(*next);
+                        states.stack.push(*next);
                     }
                 }
                 State::ByteRange { .. } | State::Sparse(_) | State::Dense(_) | State::Fail => {}
@@ -274,18 +280,18 @@ impl Automaton {
 }
 
 /// A set of NFA states in insertion order.
-struct States {
+struct StateSet {
     list: Vec<StateID>,
     present: Vec<bool>,
     /// The work stack for computing the epsilon closure.
-    open: Vec<StateID>,
+    stack: Vec<StateID>,
     is_match: bool,
 }
 
-impl States {
-    fn new(nfa: &NFA) -> States {
+impl StateSet {
+    fn new(nfa: &NFA) -> StateSet {
         let present = vec![false; nfa.states().len()];
-        States { list: Vec::new(), present, open: Vec::new(), is_match: false }
+        StateSet { list: Vec::new(), present, stack: Vec::new(), is_match: false }
     }
 
     fn clear(&mut self) {

@@ -6,7 +6,7 @@ use basalt_base::{SqlError, SqlResult};
 use regex_automata::util::look::Look as Place;
 use regex_syntax::hir::{Class, ClassUnicode, Hir, Look, Repetition};
 
-use super::class::{any_case, named, of};
+use super::class::{char_range, fold_case, named};
 use super::{Flags, invalid, too_complex};
 
 /// The maximum length of a pattern in bytes.
@@ -37,7 +37,7 @@ pub enum Node {
     /// A zero-width assertion, such as `^` or a word boundary.
     Look(Look),
     /// A lookaround constraint, as an index into [`ParsedRegex::lookarounds`].
-    Around(usize),
+    Lookaround(usize),
     Sequence(Vec<Rc<Node>>),
     Alternatives(Vec<Rc<Node>>),
     /// A capture group, numbered from 0.
@@ -47,7 +47,7 @@ pub enum Node {
     BackReference {
         group: usize,
         ignores_case: bool,
-        like: Rc<Node>,
+        approximation: Rc<Node>,
     },
     /// A quantified node. A `max` of `None` is unbounded, and without `prefers` the greediness is
     /// that of `node`.
@@ -61,16 +61,16 @@ pub enum Node {
 
 /// A lookahead or lookbehind constraint: `(?=…)`, `(?!…)`, `(?<=…)` or `(?<!…)`.
 #[derive(Clone, Debug)]
-pub struct Around {
+pub struct LookaroundSpec {
     pub node: Rc<Node>,
-    pub is_behind: bool,
+    pub is_lookbehind: bool,
     pub is_negated: bool,
 }
 
 /// The assertions that stand in for lookarounds, which `regex-automata` does not support. No
 /// PostgreSQL syntax produces them, so they are free for this use. Each pair is the same assertion
 /// in `regex-syntax` and in `regex-automata`.
-pub const MARKS: [(Look, Place); 6] = [
+pub const LOOKAROUND_PLACEHOLDERS: [(Look, Place); 6] = [
     (Look::StartCRLF, Place::StartCRLF),
     (Look::EndCRLF, Place::EndCRLF),
     (Look::WordStartHalfAscii, Place::WordStartHalfAscii),
@@ -81,12 +81,12 @@ pub const MARKS: [(Look, Place); 6] = [
 
 /// The result of parsing a pattern.
 #[derive(Debug)]
-pub struct Parsed {
+pub struct ParsedRegex {
     pub node: Rc<Node>,
     /// The number of capture groups.
     pub groups: usize,
     /// The lookaround constraints. A nested one comes before the one that contains it.
-    pub arounds: Vec<Around>,
+    pub lookarounds: Vec<LookaroundSpec>,
 }
 
 impl Node {
@@ -96,10 +96,10 @@ impl Node {
         match self {
             Node::Chars(class) => Hir::class(Class::Unicode(class.clone())),
             Node::Look(look) => Hir::look(*look),
-            Node::Around(nth) => Hir::look(MARKS[*nth].0),
+            Node::Lookaround(nth) => Hir::look(LOOKAROUND_PLACEHOLDERS[*nth].0),
             Node::Sequence(nodes) => Hir::concat(all(nodes)),
             Node::Alternatives(nodes) => Hir::alternation(all(nodes)),
-            Node::Group(_, node) | Node::BackReference { like: node, .. } => node.hir(),
+            Node::Group(_, node) | Node::BackReference { approximation: node, .. } => node.hir(),
             Node::Repeat { node, min, max, .. } => {
                 let (min, max, greedy, sub) = (*min, *max, true, Box::new(node.hir()));
                 Hir::repetition(Repetition { min, max, greedy, sub })
@@ -108,12 +108,12 @@ impl Node {
     }
 
     /// Returns an equivalent pattern for ASCII-only text, which compiles to a smaller automaton.
-    pub fn in_ascii(&self) -> Rc<Node> {
-        let all = |nodes: &[Rc<Node>]| nodes.iter().map(|node| node.in_ascii()).collect();
+    pub fn restrict_to_ascii(&self) -> Rc<Node> {
+        let all = |nodes: &[Rc<Node>]| nodes.iter().map(|node| node.restrict_to_ascii()).collect();
         Rc::new(match self {
             Node::Chars(class) => {
                 let mut class = class.clone();
-                class.intersect(&of('\0', '\x7f'));
+                class.intersect(&char_range('\0', '\x7f'));
                 Node::Chars(class)
             }
             Node::Look(look) => Node::Look(match look {
@@ -123,62 +123,79 @@ impl Node {
                 Look::WordEndUnicode => Look::WordEndAscii,
                 other => *other,
             }),
-            Node::Around(nth) => Node::Around(*nth),
+            Node::Lookaround(nth) => Node::Lookaround(*nth),
             Node::Sequence(nodes) => Node::Sequence(all(nodes)),
             Node::Alternatives(nodes) => Node::Alternatives(all(nodes)),
-            Node::Group(at, node) => Node::Group(*at, node.in_ascii()),
-            Node::BackReference { group, ignores_case, like } => {
+            Node::Group(at, node) => Node::Group(*at, node.restrict_to_ascii()),
+            Node::BackReference { group, ignores_case, approximation } => {
                 let (group, ignores_case) = (*group, *ignores_case);
-                Node::BackReference { group, ignores_case, like: like.in_ascii() }
+                Node::BackReference {
+                    group,
+                    ignores_case,
+                    approximation: approximation.restrict_to_ascii(),
+                }
             }
-            Node::Repeat { node, min, max, prefers } => {
-                Node::Repeat { node: node.in_ascii(), min: *min, max: *max, prefers: *prefers }
-            }
+            Node::Repeat { node, min, max, prefers } => Node::Repeat {
+                node: node.restrict_to_ascii(),
+                min: *min,
+                max: *max,
+                prefers: *prefers,
+            },
         })
     }
 
     /// Returns a pattern without assertions or captures that matches, in any context, every string
     /// that this one matches in some context.
-    fn anywhere(&self) -> Rc<Node> {
-        let all = |nodes: &[Rc<Node>]| nodes.iter().map(|node| node.anywhere()).collect();
+    fn without_assertions(&self) -> Rc<Node> {
+        let all = |nodes: &[Rc<Node>]| nodes.iter().map(|node| node.without_assertions()).collect();
         Rc::new(match self {
             Node::Chars(class) => Node::Chars(class.clone()),
-            Node::Look(_) | Node::Around(_) => Node::Sequence(Vec::new()),
+            Node::Look(_) | Node::Lookaround(_) => Node::Sequence(Vec::new()),
             Node::Sequence(nodes) => Node::Sequence(all(nodes)),
             Node::Alternatives(nodes) => Node::Alternatives(all(nodes)),
-            Node::Group(_, node) => return node.anywhere(),
+            Node::Group(_, node) => return node.without_assertions(),
             // A nested back reference matches any text, because copies of copies could grow without
             // bound.
             Node::BackReference { .. } => {
-                let node = Rc::new(Node::Chars(of('\0', char::MAX)));
+                let node = Rc::new(Node::Chars(char_range('\0', char::MAX)));
                 Node::Repeat { node, min: 0, max: None, prefers: None }
             }
-            Node::Repeat { node, min, max, prefers } => {
-                Node::Repeat { node: node.anywhere(), min: *min, max: *max, prefers: *prefers }
-            }
+            Node::Repeat { node, min, max, prefers } => Node::Repeat {
+                node: node.without_assertions(),
+                min: *min,
+                max: *max,
+                prefers: *prefers,
+            },
         })
     }
 }
 
 /// Parses `pattern` into a syntax tree. Fails with 2201B if it is malformed or too complex.
-pub fn parse(pattern: &str, flags: Flags) -> SqlResult<Parsed> {
+pub fn parse(pattern: &str, flags: Flags) -> SqlResult<ParsedRegex> {
     if pattern.len() > PATTERN_BYTES_MAX {
         return Err(too_complex());
     }
     let (pattern, flags) = directives(pattern, flags)?;
     let chars = pattern.chars().collect();
-    let (groups, arounds) = (Vec::new(), Vec::new());
-    let mut parser = Parser { chars, at: 0, flags, size: 0, groups, arounds, in_around: false };
+    let (groups, lookarounds) = (Vec::new(), Vec::new());
+    let mut parser =
+        Parser { chars, at: 0, flags, size: 0, groups, lookarounds, in_lookaround: false };
     if flags.literal {
         let mut nodes = Vec::new();
         while let Some(c) = parser.next() {
             nodes.push(parser.character(c)?);
         }
-        return Ok(Parsed { node: Rc::new(Node::Sequence(nodes)), groups: 0, arounds: Vec::new() });
+        return Ok(ParsedRegex {
+            node: Rc::new(Node::Sequence(nodes)),
+            groups: 0,
+            lookarounds: Vec::new(),
+        });
     }
     let node = parser.alternatives(0)?;
     match parser.peek() {
-        None => Ok(Parsed { node, groups: parser.groups.len(), arounds: parser.arounds }),
+        None => {
+            Ok(ParsedRegex { node, groups: parser.groups.len(), lookarounds: parser.lookarounds })
+        }
         Some(_) => Err(invalid("parentheses () not balanced")),
     }
 }
@@ -218,10 +235,10 @@ impl Flags {
             'e' => return Err(SqlError::unsupported("an extended regular expression")),
             'i' => self.case_insensitive = true,
             'c' => self.case_insensitive = false,
-            'm' | 'n' => (self.newline_stops, self.newline_anchors) = (true, true),
-            'p' => (self.newline_stops, self.newline_anchors) = (true, false),
-            'w' => (self.newline_stops, self.newline_anchors) = (false, true),
-            's' => (self.newline_stops, self.newline_anchors) = (false, false),
+            'm' | 'n' => (self.excludes_newline, self.newline_anchors) = (true, true),
+            'p' => (self.excludes_newline, self.newline_anchors) = (true, false),
+            'w' => (self.excludes_newline, self.newline_anchors) = (false, true),
+            's' => (self.excludes_newline, self.newline_anchors) = (false, false),
             'x' => self.expanded = true,
             't' => self.expanded = false,
             'q' => self.literal = true,
@@ -239,9 +256,9 @@ struct Parser {
     size: usize,
     /// The pattern and size of each capture group, or `None` while the group is still open.
     groups: Vec<Option<(Rc<Node>, usize)>>,
-    arounds: Vec<Around>,
+    lookarounds: Vec<LookaroundSpec>,
     /// Whether the parser is inside a lookaround, where parentheses do not capture.
-    in_around: bool,
+    in_lookaround: bool,
 }
 
 /// The meaning of a backslash escape.
@@ -254,7 +271,7 @@ enum Escape {
 }
 
 impl Parser {
-    fn grow(&mut self, size: usize) -> SqlResult<()> {
+    fn add_size(&mut self, size: usize) -> SqlResult<()> {
         self.size += size;
         if self.size > SIZE_MAX { Err(too_complex()) } else { Ok(()) }
     }
@@ -296,7 +313,7 @@ impl Parser {
         }
         let mut branches = vec![self.sequence(depth)?];
         while self.accept("|") {
-            self.grow(1)?;
+            self.add_size(1)?;
             branches.push(self.sequence(depth)?);
         }
         Ok(if branches.len() == 1 {
@@ -317,19 +334,19 @@ impl Parser {
             let atom = self.atom(depth)?;
             self.skip()?;
             // A zero-width assertion cannot be quantified.
-            let is_place = matches!(*atom, Node::Look(_) | Node::Around(_));
-            nodes.push(if is_place { atom } else { self.quantified(atom)? });
+            let is_assertion = matches!(*atom, Node::Look(_) | Node::Lookaround(_));
+            nodes.push(if is_assertion { atom } else { self.quantified(atom)? });
         }
     }
 
     fn atom(&mut self, depth: usize) -> SqlResult<Rc<Node>> {
-        self.grow(1)?;
+        self.add_size(1)?;
         let lines = self.flags.newline_anchors;
         match self.next() {
             Some('.') => {
-                let mut class = of('\0', char::MAX);
-                if self.flags.newline_stops {
-                    class.difference(&of('\n', '\n'));
+                let mut class = char_range('\0', char::MAX);
+                if self.flags.excludes_newline {
+                    class.difference(&char_range('\n', '\n'));
                 }
                 Ok(Rc::new(Node::Chars(class)))
             }
@@ -361,13 +378,15 @@ impl Parser {
         let mut number = None;
         if self.accept("?") {
             let signs = [("=", false), ("!", false), ("<=", true), ("<!", true)];
-            if let Some((sign, is_behind)) = signs.into_iter().find(|(sign, _)| self.accept(sign)) {
-                return self.around(is_behind, sign.ends_with('!'), depth);
+            if let Some((sign, is_lookbehind)) =
+                signs.into_iter().find(|(sign, _)| self.accept(sign))
+            {
+                return self.lookaround(is_lookbehind, sign.ends_with('!'), depth);
             }
             if !self.accept(":") {
                 return Err(invalid("quantifier operand invalid"));
             }
-        } else if !self.in_around {
+        } else if !self.in_lookaround {
             number = Some(self.groups.len());
             self.groups.push(None);
         }
@@ -382,38 +401,50 @@ impl Parser {
     }
 
     fn back_reference(&mut self, group: usize) -> SqlResult<Rc<Node>> {
-        let closed = self.groups.get(group).cloned().flatten().filter(|_| !self.in_around);
+        let closed = self.groups.get(group).cloned().flatten().filter(|_| !self.in_lookaround);
         let Some((node, size)) = closed else {
             return Err(invalid("invalid backreference number"));
         };
-        self.grow(size)?;
+        self.add_size(size)?;
         let ignores_case = self.flags.case_insensitive;
-        Ok(Rc::new(Node::BackReference { group, ignores_case, like: node.anywhere() }))
+        Ok(Rc::new(Node::BackReference {
+            group,
+            ignores_case,
+            approximation: node.without_assertions(),
+        }))
     }
 
-    fn around(&mut self, is_behind: bool, is_negated: bool, depth: usize) -> SqlResult<Rc<Node>> {
-        let is_within = std::mem::replace(&mut self.in_around, true);
+    fn lookaround(
+        &mut self,
+        is_lookbehind: bool,
+        is_negated: bool,
+        depth: usize,
+    ) -> SqlResult<Rc<Node>> {
+        let is_within = std::mem::replace(&mut self.in_lookaround, true);
         let node = self.alternatives(depth + 1)?;
-        self.in_around = is_within;
+        self.in_lookaround = is_within;
         if !self.accept(")") {
             return Err(invalid("parentheses () not balanced"));
         }
-        if self.arounds.len() == MARKS.len() {
-            let what = format!("more than {} lookarounds in a regular expression", MARKS.len());
+        if self.lookarounds.len() == LOOKAROUND_PLACEHOLDERS.len() {
+            let what = format!(
+                "more than {} lookarounds in a regular expression",
+                LOOKAROUND_PLACEHOLDERS.len()
+            );
             return Err(SqlError::unsupported(what));
         }
-        self.arounds.push(Around { node, is_behind, is_negated });
-        Ok(Rc::new(Node::Around(self.arounds.len() - 1)))
+        self.lookarounds.push(LookaroundSpec { node, is_lookbehind, is_negated });
+        Ok(Rc::new(Node::Lookaround(self.lookarounds.len() - 1)))
     }
 
     fn character(&mut self, c: char) -> SqlResult<Rc<Node>> {
-        let class = of(c, c);
-        let class = if self.flags.case_insensitive { any_case(class) } else { class };
+        let class = char_range(c, c);
+        let class = if self.flags.case_insensitive { fold_case(class) } else { class };
         self.class(class)
     }
 
     fn class(&mut self, class: ClassUnicode) -> SqlResult<Rc<Node>> {
-        self.grow(class.ranges().len() / RANGES_PER_SIZE)?;
+        self.add_size(class.ranges().len() / RANGES_PER_SIZE)?;
         Ok(Rc::new(Node::Chars(class)))
     }
 
@@ -483,15 +514,16 @@ impl Parser {
     }
 
     /// Parses a character code of `min_digits` to `max_digits` digits in `radix`.
-    fn code(&mut self, radix: u32, least: usize, most: usize) -> SqlResult<char> {
+    fn code(&mut self, radix: u32, min_digits: usize, max_digits: usize) -> SqlResult<char> {
         let (mut value, mut count) = (0u32, 0);
-        while let Some(digit) = self.peek().and_then(|c| c.to_digit(radix)).filter(|_| count < most)
+        while let Some(digit) =
+            self.peek().and_then(|c| c.to_digit(radix)).filter(|_| count < max_digits)
         {
             value = value.saturating_mul(radix).saturating_add(digit);
             count += 1;
             self.at += 1;
         }
-        if count < least || value > CODE_MAX {
+        if count < min_digits || value > CODE_MAX {
             return Err(invalid("invalid escape \\ sequence"));
         }
         // An invalid code point can never match, so a noncharacter, which is unlikely to occur,
@@ -562,18 +594,18 @@ impl Parser {
         let mut class = ClassUnicode::empty();
         let mut first = true;
         while first || !self.accept("]") {
-            self.grow(1)?;
+            self.add_size(1)?;
             let part = self.bracket_part(first)?;
             class.union(&part);
             first = false;
         }
         if self.flags.case_insensitive {
-            class = any_case(class);
+            class = fold_case(class);
         }
         if negated {
             class.negate();
-            if self.flags.newline_stops {
-                class.difference(&of('\n', '\n'));
+            if self.flags.excludes_newline {
+                class.difference(&char_range('\n', '\n'));
             }
         }
         Ok(class)
@@ -585,7 +617,7 @@ impl Parser {
         }
         if self.accept("[=") {
             let c = self.collating("=]")?;
-            return Ok(of(c, c));
+            return Ok(char_range(c, c));
         }
         if self.peek() == Some('-') && !first && self.chars.get(self.at + 1) != Some(&']') {
             return Err(invalid("invalid character range"));
@@ -600,11 +632,11 @@ impl Parser {
         let is_range =
             self.peek() == Some('-') && self.chars.get(self.at + 1).is_some_and(|c| *c != ']');
         if !is_range {
-            return Ok(of(low, low));
+            return Ok(char_range(low, low));
         }
         self.at += 1;
         match self.bracket_char()? {
-            Escape::Char(high) if low <= high => Ok(of(low, high)),
+            Escape::Char(high) if low <= high => Ok(char_range(low, high)),
             _ => Err(invalid("invalid character range")),
         }
     }

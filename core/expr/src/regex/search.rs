@@ -9,10 +9,10 @@ use regex_automata::nfa::thompson::NFA;
 use regex_automata::util::prefilter::Prefilter;
 use regex_automata::{Anchored, Input, MatchKind};
 
-use super::nfa::{Automata, Direction, Positions, Text, nfa};
+use super::nfa::{Automata, Direction, Positions, Subject, nfa};
 use super::parse::Node;
 use super::{Span, too_complex};
-use crate::budget::Work;
+use crate::budget::StepBudget;
 
 /// The capacity of each lazy DFA's state cache, in bytes.
 const CACHE_BYTES: usize = 1 << 20;
@@ -27,7 +27,7 @@ pub struct Search {
     automata: Automata,
     prefers_short: bool,
     /// Whether the pattern has lookarounds, which the DFAs cannot evaluate.
-    looks_around: bool,
+    has_lookarounds: bool,
     /// The DFA pair that finds the start of the leftmost match.
     leftmost: Regex,
     leftmost_cache: RefCell<regex::Cache>,
@@ -54,7 +54,7 @@ impl Search {
     pub fn new(
         node: &std::rc::Rc<Node>,
         prefers_short: bool,
-        looks_around: bool,
+        has_lookarounds: bool,
     ) -> SqlResult<Search> {
         let forward = nfa(node, Direction::Forward)?;
         let backward = nfa(node, Direction::Backward)?;
@@ -66,7 +66,7 @@ impl Search {
         Ok(Search {
             automata: Automata::new(node),
             prefers_short,
-            looks_around,
+            has_lookarounds,
             leftmost_cache: RefCell::new(leftmost.create_cache()),
             leftmost,
             ends_cache: RefCell::new(ends.create_cache()),
@@ -74,14 +74,14 @@ impl Search {
         })
     }
 
-    pub fn is_match(&self, text: Text<'_>, work: &Work) -> SqlResult<bool> {
-        work.spend(text.string.len() as u64 / 8)?;
+    pub fn is_match(&self, text: Subject<'_>, budget: &StepBudget) -> SqlResult<bool> {
+        budget.charge(text.string.len() as u64 / 8)?;
         let mut cache = self.leftmost_cache.borrow_mut();
         let input = Input::new(text.string).earliest(true);
-        let dfa = Some(self.leftmost.forward()).filter(|_| !self.looks_around);
+        let dfa = Some(self.leftmost.forward()).filter(|_| !self.has_lookarounds);
         match dfa.map(|dfa| dfa.try_search_fwd(cache.forward_mut(), &input)) {
             Some(Ok(found)) => Ok(found.is_some()),
-            _ => self.automata.of(Direction::Forward)?.is_anywhere(text, work),
+            _ => self.automata.get(Direction::Forward)?.matches_anywhere(text, budget),
         }
     }
 
@@ -89,27 +89,27 @@ impl Search {
     /// positions of all matches are computed once and cached in `starts`.
     pub fn find(
         &self,
-        text: Text<'_>,
+        text: Subject<'_>,
         from: usize,
         starts: &OnceCell<Positions>,
-        work: &Work,
+        budget: &StepBudget,
     ) -> SqlResult<Option<Span>> {
         let start = match starts.get() {
             Some(starts) => starts.iter().find(|at| *at >= from),
-            None => match self.leftmost_start(text.string, from, work)? {
+            None => match self.leftmost_start(text.string, from, budget)? {
                 Ok(start) => start,
                 Err(GaveUp) => {
                     let whole = 0..text.string.len();
-                    let mut ends = Positions::none_of(&whole, work)?;
+                    let mut ends = Positions::empty(&whole, budget)?;
                     (0..=whole.end).for_each(|at| ends.insert(at));
-                    let backward = self.automata.of(Direction::Backward)?;
-                    let found = backward.reach(text, &whole, &ends, work)?;
+                    let backward = self.automata.get(Direction::Backward)?;
+                    let found = backward.reach(text, &whole, &ends, budget)?;
                     starts.get_or_init(|| found).iter().find(|at| *at >= from)
                 }
             },
         };
         match start {
-            Some(start) => Ok(Some(start..self.end(text, start, work)?)),
+            Some(start) => Ok(Some(start..self.end(text, start, budget)?)),
             None => Ok(None),
         }
     }
@@ -118,32 +118,32 @@ impl Search {
         &self,
         text: &str,
         from: usize,
-        work: &Work,
+        budget: &StepBudget,
     ) -> SqlResult<Result<Option<usize>, GaveUp>> {
-        if self.looks_around {
+        if self.has_lookarounds {
             return Ok(Err(GaveUp));
         }
         let mut cache = self.leftmost_cache.borrow_mut();
-        let before = Read::by(cache.forward());
+        let before = ScanProgress::capture(cache.forward());
         let found = self.leftmost.try_search(&mut cache, &Input::new(text).range(from..));
-        work.spend(before.until(cache.forward()))?;
+        budget.charge(before.steps_since(cache.forward()))?;
         Ok(found.map(|found| found.map(|found| found.start())).map_err(|_| GaveUp))
     }
 
-    fn end(&self, text: Text<'_>, start: usize, work: &Work) -> SqlResult<usize> {
+    fn end(&self, text: Subject<'_>, start: usize, budget: &StepBudget) -> SqlResult<usize> {
         let mut cache = self.ends_cache.borrow_mut();
-        let before = Read::by(&cache);
+        let before = ScanProgress::capture(&cache);
         let input = Input::new(text.string).range(start..).anchored(Anchored::Yes);
         let input = input.earliest(self.prefers_short);
-        let dfa = Some(&self.ends).filter(|_| !self.looks_around);
+        let dfa = Some(&self.ends).filter(|_| !self.has_lookarounds);
         let found = dfa.map(|dfa| dfa.try_search_fwd(&mut cache, &input));
-        work.spend(before.until(&cache))?;
+        budget.charge(before.steps_since(&cache))?;
         let end = match found {
             Some(Ok(end)) => end.map(|end| end.offset()),
             _ => {
-                let (rest, from) = (start..text.string.len(), Positions::only(start));
-                let forward = self.automata.of(Direction::Forward)?;
-                let ends = forward.reach(text, &rest, &from, work)?;
+                let (rest, from) = (start..text.string.len(), Positions::single(start));
+                let forward = self.automata.get(Direction::Forward)?;
+                let ends = forward.reach(text, &rest, &from, budget)?;
                 let mut ends = ends.iter();
                 if self.prefers_short { ends.next() } else { ends.next_back() }
             }
@@ -157,18 +157,18 @@ impl Search {
 struct GaveUp;
 
 /// A snapshot of a DFA cache's counters, for measuring the bytes scanned by a search.
-struct Read {
+struct ScanProgress {
     bytes: usize,
     clears: usize,
 }
 
-impl Read {
-    fn by(cache: &Cache) -> Read {
-        Read { bytes: cache.search_total_len(), clears: cache.clear_count() }
+impl ScanProgress {
+    fn capture(cache: &Cache) -> ScanProgress {
+        ScanProgress { bytes: cache.search_total_len(), clears: cache.clear_count() }
     }
 
     /// Returns the steps to charge for the bytes scanned since the snapshot, at 8 bytes per step.
-    fn until(&self, cache: &Cache) -> u64 {
+    fn steps_since(&self, cache: &Cache) -> u64 {
         // Clearing the cache resets its byte counter.
         let known = if self.clears == cache.clear_count() { self.bytes } else { 0 };
         1 + cache.search_total_len().saturating_sub(known) as u64 / 8

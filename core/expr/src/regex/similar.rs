@@ -28,7 +28,7 @@ pub fn similar_to_regex(pattern: &str, escape: &str) -> SqlResult<String> {
         if Some(c) == escape {
             match chars.next() {
                 Some('"') if !in_brackets => {
-                    regex.push_str(separators.next().ok_or_else(too_many)?)
+                    regex.push_str(separators.next().ok_or_else(too_many_separators)?)
                 }
                 Some(escaped) => regex.extend(['\\', escaped]),
                 None => {}
@@ -56,7 +56,7 @@ pub fn similar_to_regex(pattern: &str, escape: &str) -> SqlResult<String> {
     Ok(regex)
 }
 
-fn too_many() -> SqlError {
+fn too_many_separators() -> SqlError {
     let message =
         "SQL regular expression may not contain more than two escape-double-quote separators";
     SqlError::new(SqlState::InvalidUseOfEscapeCharacter, message)

@@ -8,10 +8,10 @@ fn regex(pattern: &str) -> Regex {
 }
 
 fn is_match(regex: &Regex, text: &str) -> bool {
-    regex.is_match(text, &Work::default()).unwrap()
+    regex.is_match(text, &StepBudget::default()).unwrap()
 }
 
-fn answer(text: &str, pattern: &str) -> String {
+fn match_result(text: &str, pattern: &str) -> String {
     match Regex::new(pattern, Flags::default()) {
         Ok(regex) => is_match(&regex, text).to_string(),
         Err(error) => error.message.replace("invalid regular expression: ", "! "),
@@ -93,7 +93,7 @@ fn patterns() {
             "more than 6 lookarounds in a regular expression is not supported",
         ),
     ] {
-        assert_eq!(answer(text, pattern), expected, "{text} ~ {pattern}");
+        assert_eq!(match_result(text, pattern), expected, "{text} ~ {pattern}");
     }
     let flags = Flags { case_insensitive: true, ..Flags::default() };
     assert!(is_match(&Regex::new("ÄB\\D", flags).unwrap(), "xäbx"));
@@ -101,15 +101,15 @@ fn patterns() {
 
 /// Describes the first match as its start and end positions (from 1) and its captures, or `-` if
 /// there is none.
-fn found(text: &str, pattern: &str) -> String {
+fn describe_first_match(text: &str, pattern: &str) -> String {
     let regex = match Regex::new(pattern, Flags::default()) {
         Ok(regex) => regex,
         Err(error) => return format!("! {}", error.message),
     };
-    let work = Work::default();
+    let budget = StepBudget::default();
     let matches = regex.matches(text).unwrap();
-    let Some(span) = matches.next(0, &work).unwrap() else { return "-".to_owned() };
-    let mut groups = matches.groups(&span, &work).unwrap();
+    let Some(span) = matches.next(0, &budget).unwrap() else { return "-".to_owned() };
+    let mut groups = matches.groups(&span, &budget).unwrap();
     if groups.is_empty() {
         groups.push(Some(span.clone()));
     }
@@ -122,19 +122,20 @@ fn found(text: &str, pattern: &str) -> String {
 /// The golden file has randomly generated patterns with PostgreSQL 15's results: the start and end
 /// from `regexp_instr`, and the captures from `regexp_match`.
 #[test]
-fn matches_and_groups_are_those_of_postgresql() {
+fn matches_and_captures_agree_with_postgresql() {
     let script = include_str!("../golden/regex.txt");
-    let mut wrong = Vec::new();
+    let mut mismatches = Vec::new();
     for line in script.lines().filter(|line| !line.starts_with("# ")) {
         let [pattern, text, expected] = line.split('\t').collect::<Vec<_>>()[..] else {
             panic!("{line}")
         };
-        let got = found(text, pattern);
+        let got = describe_first_match(text, pattern);
         if got != expected {
-            wrong.push(format!("{pattern}  on  {text:?}\n  expected {expected}\n  got      {got}"));
+            mismatches
+                .push(format!("{pattern}  on  {text:?}\n  expected {expected}\n  got      {got}"));
         }
     }
-    assert!(wrong.is_empty(), "{} lines differ:\n{}", wrong.len(), wrong.join("\n"));
+    assert!(mismatches.is_empty(), "{} lines differ:\n{}", mismatches.len(), mismatches.join("\n"));
 }
 
 #[test]
@@ -149,9 +150,9 @@ fn hard_patterns_stay_cheap() {
         &format!("[{}]", "a".repeat(20_001)),
         &format!("a{{{}1}}", "0".repeat(1 << 20)),
     ] {
-        let refused = Regex::new(pattern, Flags::default())
-            .and_then(|regex| regex.is_match("a", &Work::default()));
-        let error = refused.unwrap_err();
+        let result = Regex::new(pattern, Flags::default())
+            .and_then(|regex| regex.is_match("a", &StepBudget::default()));
+        let error = result.unwrap_err();
         assert_eq!((error.state.code(), error.message.as_str()), ("2201B", complex));
     }
     assert!(is_match(&regex("((((((){255}){255}){255}){255}){8})"), "a"));
@@ -164,8 +165,8 @@ fn steps_are_bounded() {
     // A word boundary next to a non-ASCII character makes the DFA give up.
     let regex = regex("\\y((a?){250}){4}b");
     let steps = |limit: u64| {
-        let work = Work::new(limit);
-        regex.is_match(&text, &work).map(|_| work.spent())
+        let budget = StepBudget::new(limit);
+        regex.is_match(&text, &budget).map(|_| budget.spent())
     };
     let needed = steps(u64::MAX).unwrap();
     assert!(needed > 1_000, "{needed}");
@@ -177,15 +178,18 @@ fn steps_are_bounded() {
 fn backtracking_is_bounded() {
     let regex = regex("^(a*)(a*)(a*)(a*)b\\1\\2\\3\\4$");
     let text = format!("{}b{}", "a".repeat(200), "a".repeat(201));
-    assert_eq!(regex.is_match(&text, &Work::new(1_000_000)).unwrap_err().state.code(), "54000");
+    assert_eq!(
+        regex.is_match(&text, &StepBudget::new(1_000_000)).unwrap_err().state.code(),
+        "54000"
+    );
 }
 
 #[test]
 fn a_statement_compiles_a_pattern_once() {
-    let patterns = Patterns::default();
+    let patterns = RegexCache::default();
     let first = patterns.get("a+", Flags::default()).unwrap();
     assert!(Rc::ptr_eq(&first, &patterns.get("a+", Flags::default()).unwrap()));
-    for k in 0..KEPT_MAX {
+    for k in 0..CACHE_ENTRIES_MAX {
         patterns.get(&k.to_string(), Flags::default()).unwrap();
     }
     assert!(!Rc::ptr_eq(&first, &patterns.get("a+", Flags::default()).unwrap()));
@@ -194,33 +198,33 @@ fn a_statement_compiles_a_pattern_once() {
 proptest! {
     /// Replacing `a` with `é` switches from the ASCII matcher to the Unicode one, which must agree.
     #[test]
-    fn texts_of_any_letters_match_alike(
+    fn ascii_and_unicode_matchers_agree(
         text in "[ab ]{0,8}",
         pattern in "([ab.]|\\([ab|]{1,3}\\)|a[*+?]|\\\\y|b\\{1,2\\}|\\(a\\|ab\\)\\*){0,4}",
     ) {
         let accented = |s: &str| s.replace('a', "é");
-        let here = regex(&pattern);
-        let there = regex(&accented(&pattern));
-        let work = Work::default();
-        let of = |regex: &Regex, text: &str| {
+        let ascii = regex(&pattern);
+        let unicode = regex(&accented(&pattern));
+        let budget = StepBudget::default();
+        let first_match = |regex: &Regex, text: &str| {
             let matches = regex.matches(text).unwrap();
-            matches.next(0, &work).unwrap().map(|span| {
-                let groups = matches.groups(&span, &work).unwrap();
+            matches.next(0, &budget).unwrap().map(|span| {
+                let groups = matches.groups(&span, &budget).unwrap();
                 let shown = |span: Span| text[span].replace('é', "a");
                 (shown(span), groups.into_iter().map(|g| g.map(shown)).collect::<Vec<_>>())
             })
         };
-        prop_assert_eq!(of(&here, &text), of(&there, &accented(&text)));
-        prop_assert_eq!(is_match(&here, &text), of(&here, &text).is_some());
+        prop_assert_eq!(first_match(&ascii, &text), first_match(&unicode, &accented(&text)));
+        prop_assert_eq!(is_match(&ascii, &text), first_match(&ascii, &text).is_some());
     }
 
     #[test]
     fn no_pattern_panics(text in ".{0,8}", pattern in "[ab(){}|*+?\\\\\\[\\]^$:,0-9-]{0,12}") {
         if let Ok(regex) = Regex::new(&pattern, Flags::default()) {
-            let work = Work::default();
+            let budget = StepBudget::default();
             let matches = regex.matches(&text).unwrap();
-            if let Some(span) = matches.next(0, &work).unwrap() {
-                matches.groups(&span, &work).unwrap();
+            if let Some(span) = matches.next(0, &budget).unwrap() {
+                matches.groups(&span, &budget).unwrap();
             }
         }
     }

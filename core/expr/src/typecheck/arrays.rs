@@ -7,21 +7,21 @@
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_types::SqlType;
 
-use super::json::untyped;
+use super::json::untyped_argument_error;
 use super::{CastContext, ExprBuilder, cast};
 use crate::tree::Expr;
 use crate::{function, overload};
 
 /// The role of an argument of a polymorphic array function.
 #[derive(Clone, Copy, PartialEq)]
-enum Part {
+enum ArrayArgKind {
     Array,
     Element,
-    Number,
-    Numbers,
+    Integer,
+    IntegerArray,
 }
 
-use Part::{Array, Element, Number, Numbers};
+use ArrayArgKind::{Array, Element, Integer, IntegerArray};
 
 /// The internal function that implements an array slice. It takes the array and the lower and upper
 /// bounds of each dimension.
@@ -35,20 +35,20 @@ pub const SET_SLICE: &str = "array_set_slice";
 /// The sentinel values for an omitted lower and upper slice bound, as in `a[:]`.
 pub const BOUND_OMITTED: (i32, i32) = (i32::MIN, i32::MAX);
 
-const FUNCTIONS: &[(&str, &[Part])] = &[
+const FUNCTIONS: &[(&str, &[ArrayArgKind])] = &[
     ("array_append", &[Array, Element]),
     ("array_prepend", &[Element, Array]),
     ("array_cat", &[Array, Array]),
     ("array_remove", &[Array, Element]),
     ("array_replace", &[Array, Element, Element]),
     ("array_position", &[Array, Element]),
-    ("array_position", &[Array, Element, Number]),
+    ("array_position", &[Array, Element, Integer]),
     ("array_positions", &[Array, Element]),
-    ("trim_array", &[Array, Number]),
+    ("trim_array", &[Array, Integer]),
     ("width_bucket", &[Element, Array]),
-    (SLICE, &[Array, Numbers, Numbers]),
-    (SET_ELEMENT, &[Array, Numbers, Element]),
-    (SET_SLICE, &[Array, Numbers, Numbers, Array]),
+    (SLICE, &[Array, IntegerArray, IntegerArray]),
+    (SET_ELEMENT, &[Array, IntegerArray, Element]),
+    (SET_SLICE, &[Array, IntegerArray, IntegerArray, Array]),
 ];
 
 /// The operators between two arrays of the same type, each with its implementing function.
@@ -71,39 +71,40 @@ impl ExprBuilder {
         if name == "array_fill" && (2..=3).contains(&count) {
             return self.array_fill(args).map(Ok);
         }
-        let known = FUNCTIONS.iter().find(|(known, parts)| *known == name && parts.len() == count);
-        let Some((_, parts)) = known else { return Ok(Err(args)) };
+        let signature =
+            FUNCTIONS.iter().find(|(signature, parts)| *signature == name && parts.len() == count);
+        let Some((_, parts)) = signature else { return Ok(Err(args)) };
         let given: Vec<SqlType> = args.iter().map(Expr::ty).collect();
-        let none = || overload::no_function(name, &given);
+        let no_function = || overload::no_function(name, &given);
         let mut elements = Vec::with_capacity(count);
         for (part, ty) in parts.iter().zip(&given) {
             match (part, ty.element()) {
-                (Number | Numbers, _) => {}
+                (Integer | IntegerArray, _) => {}
                 (_, _) if *ty == SqlType::Unknown => elements.push(SqlType::Unknown),
                 (Array, Some(element)) => elements.push(element),
-                (Array, None) => return Err(none()),
+                (Array, None) => return Err(no_function()),
                 (Element, _) => elements.push(*ty),
             }
         }
         // An `anyarray` parameter rejects an untyped literal. Functions that also take an element
         // can infer the type.
-        if !parts[1..].contains(&Element) && parts[1] == Number && given[0] == SqlType::Unknown {
-            return Err(untyped());
+        if !parts[1..].contains(&Element) && parts[1] == Integer && given[0] == SqlType::Unknown {
+            return Err(untyped_argument_error());
         }
-        let common = overload::common_type(name, &elements).map_err(|_| none())?;
-        let array = common.array().ok_or_else(none)?;
+        let common = overload::common_type(name, &elements).map_err(|_| no_function())?;
+        let array = common.array().ok_or_else(no_function)?;
         let mut converted = Vec::with_capacity(count);
         for (part, arg) in parts.iter().zip(args) {
-            let wanted = match part {
+            let target = match part {
                 Array => array,
                 Element => common,
-                Number => SqlType::Int4,
-                Numbers => SqlType::Int4Array,
+                Integer => SqlType::Int4,
+                IntegerArray => SqlType::Int4Array,
             };
-            if !cast::can_coerce(arg.ty(), wanted, CastContext::Implicit) {
-                return Err(none());
+            if !cast::can_coerce(arg.ty(), target, CastContext::Implicit) {
+                return Err(no_function());
             }
-            converted.push(self.coerce(arg, wanted, -1, CastContext::Implicit)?);
+            converted.push(self.coerce(arg, target, -1, CastContext::Implicit)?);
         }
         self.array_function(name, converted).map(Ok)
     }
@@ -112,7 +113,7 @@ impl ExprBuilder {
         let mut args = args.into_iter();
         let value = args.next().ok_or_else(|| SqlError::internal("array_fill has no arguments"))?;
         if value.ty() == SqlType::Unknown {
-            return Err(untyped());
+            return Err(untyped_argument_error());
         }
         let Some(ty) = value.ty().array() else {
             let message =

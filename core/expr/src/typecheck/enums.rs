@@ -10,19 +10,19 @@ use crate::Expr;
 /// Evaluates an enum support function whose first argument has type `ty` to a constant. Returns
 /// `None` for any other function.
 pub(super) fn call(name: &str, ty: EnumType, args: &[Expr]) -> SqlResult<Option<Expr>> {
-    let one =
+    let constant =
         |value: Option<Datum>| Expr::constant(value.unwrap_or(Datum::Null), SqlType::Enum(ty));
     Ok(Some(match (name, args) {
-        ("enum_first", [_]) => one(ty.values().next()),
-        ("enum_last", [_]) => one(ty.values().last()),
+        ("enum_first", [_]) => constant(ty.values().next()),
+        ("enum_last", [_]) => constant(ty.values().last()),
         ("enum_range", [_]) => array(ty, ty.values()),
         ("enum_range", [from, to]) => {
             let (Some(from), Some(to)) = (from.as_constant(), to.as_constant()) else {
                 return Err(SqlError::unsupported("enum_range() with non-constant arguments"));
             };
-            let (from, to) = (place(from).unwrap_or(0), place(to).unwrap_or(u32::MAX));
+            let (from, to) = (ordinal(from).unwrap_or(0), ordinal(to).unwrap_or(u32::MAX));
             let is_between =
-                |value: &Datum| place(value).is_some_and(|at| (from..=to).contains(&at));
+                |value: &Datum| ordinal(value).is_some_and(|at| (from..=to).contains(&at));
             array(ty, ty.values().filter(is_between))
         }
         _ => return Ok(None),
@@ -34,7 +34,7 @@ fn array(ty: EnumType, values: impl Iterator<Item = Datum>) -> Expr {
 }
 
 /// Returns the ordinal of an enum value, or `None` for NULL.
-fn place(value: &Datum) -> Option<u32> {
+fn ordinal(value: &Datum) -> Option<u32> {
     match value {
         Datum::Object { oid, .. } => Some(*oid),
         _ => None,

@@ -17,8 +17,8 @@ const ARRAY_TO_JSON: u32 = 3153;
 const ARRAY_TO_LINES: u32 = 3154;
 const BUILD_ARRAY: [u32; 2] = [3198, 3271];
 const BUILD_OBJECT: [u32; 2] = [3200, 3273];
-const AGGREGATED_OBJECTS: [u32; 2] = [3197, 3270];
-const AGGREGATED_ARRAYS: [u32; 2] = [3175, 3267];
+const OBJECT_AGGREGATES: [u32; 2] = [3197, 3270];
+const ARRAY_AGGREGATES: [u32; 2] = [3175, 3267];
 
 /// Returns whether `expr` is a row built by [`ExprBuilder::json_record`].
 fn is_record(expr: &Expr) -> bool {
@@ -30,7 +30,7 @@ fn is_record(expr: &Expr) -> bool {
 }
 
 /// Returns the 42804 error for an untyped argument of a polymorphic function.
-pub(crate) fn untyped() -> SqlError {
+pub(crate) fn untyped_argument_error() -> SqlError {
     let message = "could not determine polymorphic type because input has type unknown";
     SqlError::new(SqlState::DatatypeMismatch, message)
 }
@@ -54,14 +54,14 @@ impl ExprBuilder {
         if [TO_JSON, TO_JSONB, ARRAY_TO_JSON].contains(&oid) {
             let value = args.swap_remove(0);
             if value.ty() == SqlType::Unknown {
-                return Err(untyped());
+                return Err(untyped_argument_error());
             }
-            return self.with_type(oid, value).map(Ok);
+            return self.call_with_type_oid(oid, value).map(Ok);
         }
         if oid == ARRAY_TO_LINES {
             let lines =
                 self.coerce(args.swap_remove(1), SqlType::Bool, -1, CastContext::Implicit)?;
-            let json = self.with_type(ARRAY_TO_JSON, args.swap_remove(0))?;
+            let json = self.call_with_type_oid(ARRAY_TO_JSON, args.swap_remove(0))?;
             return Ok(Ok(Expr::Call { function, args: vec![json, lines] }));
         }
         let is_object = BUILD_OBJECT.contains(&oid);
@@ -73,7 +73,7 @@ impl ExprBuilder {
             parts.push(if is_object && at % 2 == 0 {
                 self.json_key(arg)?
             } else {
-                self.with_type(TO_VALUE, arg)?
+                self.call_with_type_oid(TO_VALUE, arg)?
             });
         }
         Ok(Ok(Expr::Call { function, args: parts }))
@@ -100,7 +100,7 @@ impl ExprBuilder {
         self.coerce(subscript, SqlType::Text, -1, CastContext::Explicit)
     }
 
-    fn with_type(&mut self, oid: u32, value: Expr) -> SqlResult<Expr> {
+    fn call_with_type_oid(&mut self, oid: u32, value: Expr) -> SqlResult<Expr> {
         let value = match value.ty() {
             SqlType::Enum(_) => self.coerce(value, SqlType::Text, -1, CastContext::Explicit)?,
             SqlType::EnumArray(_) => {
@@ -122,11 +122,11 @@ impl ExprBuilder {
             // The cast yields `true`, as JSON requires, whereas the output function yields `t`.
             SqlType::Bool => self.coerce(key, SqlType::Text, -1, CastContext::Explicit),
             SqlType::Date | SqlType::Timestamp | SqlType::TimestampTz => {
-                let whole = Expr::constant(Datum::Array([].into()), SqlType::TextArray);
-                let value = self.with_type(TO_JSONB, key)?;
-                self.binary("#>>", value, whole)
+                let empty_path = Expr::constant(Datum::Array([].into()), SqlType::TextArray);
+                let value = self.call_with_type_oid(TO_JSONB, key)?;
+                self.binary("#>>", value, empty_path)
             }
-            _ => self.shown(key),
+            _ => self.to_output_text(key),
         }
     }
 
@@ -135,7 +135,7 @@ impl ExprBuilder {
         let mut args = Vec::with_capacity(columns.len() * 2);
         for (name, value) in columns {
             args.push(Expr::constant(Datum::text(name), SqlType::Text));
-            args.push(self.with_type(TO_VALUE, value)?);
+            args.push(self.call_with_type_oid(TO_VALUE, value)?);
         }
         call(RECORD, args)
     }
@@ -145,25 +145,25 @@ impl ExprBuilder {
     ///
     /// With DISTINCT, the original arguments are kept in front, because they determine which rows
     /// are duplicates.
-    pub fn json_aggregated(
+    pub fn json_aggregate_args(
         &mut self,
         aggregate: &Aggregate,
         mut args: Vec<Expr>,
         distinct: bool,
     ) -> SqlResult<Vec<Expr>> {
-        let joined = if AGGREGATED_ARRAYS.contains(&aggregate.oid) {
-            self.with_type(TO_ELEMENT, args[0].clone())?
-        } else if AGGREGATED_OBJECTS.contains(&aggregate.oid) {
+        let rendered = if ARRAY_AGGREGATES.contains(&aggregate.oid) {
+            self.call_with_type_oid(TO_ELEMENT, args[0].clone())?
+        } else if OBJECT_AGGREGATES.contains(&aggregate.oid) {
             let (key, value) = (self.json_key(args[0].clone())?, args[1].clone());
-            call(PAIR, vec![key, self.with_type(TO_VALUE, value)?])?
+            call(PAIR, vec![key, self.call_with_type_oid(TO_VALUE, value)?])?
         } else {
             return Ok(args);
         };
         if !distinct {
-            return Ok(vec![joined]);
+            return Ok(vec![rendered]);
         }
         // DISTINCT needs an ordering, which `text` has and `json` lacks.
-        args.push(self.coerce(joined, SqlType::Text, -1, CastContext::Explicit)?);
+        args.push(self.coerce(rendered, SqlType::Text, -1, CastContext::Explicit)?);
         Ok(args)
     }
 }

@@ -11,7 +11,7 @@ use crate::tree::{CaseArm, Expr};
 
 /// The maximum number of expression nodes that row expansion may copy per statement. Without a
 /// limit, nested rows would grow exponentially with their depth.
-const COPIED_MAX: usize = 100_000;
+const COPIED_NODES_MAX: usize = 100_000;
 
 impl ExprBuilder {
     /// Builds the selection of the field at index `at` from a value of composite type `ty`.
@@ -62,8 +62,8 @@ impl ExprBuilder {
     /// any other type, and fails with 54001 if the expansion grows too large.
     pub fn fields(&mut self, row: &Expr) -> SqlResult<Vec<(String, Expr)>> {
         let SqlType::Composite(ty) = row.ty() else { return Ok(Vec::new()) };
-        self.copied += row.node_count().saturating_mul(ty.def().fields.len());
-        if self.copied > COPIED_MAX {
+        self.copied_nodes += row.node_count().saturating_mul(ty.def().fields.len());
+        if self.copied_nodes > COPIED_NODES_MAX {
             return Err(SqlError::new(SqlState::StatementTooComplex, "stack depth limit exceeded")
                 .with_detail("Nested rows are compared field by field."));
         }
@@ -83,7 +83,7 @@ impl ExprBuilder {
     /// Builds `a = b` or `a <> b` field by field when either operand is of a composite type. NULL
     /// fields compare as equal. Returns the operands in the inner `Err` for other types and
     /// operators.
-    pub(super) fn compared_rows(
+    pub(super) fn compare_rows(
         &mut self,
         name: &str,
         left: Expr,
@@ -99,29 +99,29 @@ impl ExprBuilder {
         let left = self.coerce(left, ty, -1, CastContext::Implicit)?;
         let right = self.coerce(right, ty, -1, CastContext::Implicit)?;
         let pairs = self.fields(&left)?.into_iter().zip(self.fields(&right)?);
-        let same = pairs.map(|((_, left), (_, right))| self.is_distinct(left, right, true));
-        let same = Expr::and(same.collect::<SqlResult<Vec<Expr>>>()?);
-        let then = if name == "=" { same } else { self.not(same)? };
-        let is_there = |side| Expr::IsNull { input: Box::new(side), negated: true };
-        let when = Expr::and([is_there(left), is_there(right)]);
+        let all_equal = pairs.map(|((_, left), (_, right))| self.is_distinct(left, right, true));
+        let all_equal = Expr::and(all_equal.collect::<SqlResult<Vec<Expr>>>()?);
+        let then = if name == "=" { all_equal } else { self.not(all_equal)? };
+        let is_not_null = |side| Expr::IsNull { input: Box::new(side), negated: true };
+        let when = Expr::and([is_not_null(left), is_not_null(right)]);
         let arms = vec![CaseArm { when, then }];
         Ok(Ok(Expr::Case { operand: None, arms, otherwise: None, ty: SqlType::Bool }))
     }
 
     /// Fails with 42846 if `row` is a row constructor whose field count differs from that of
     /// composite type `ty`.
-    pub(super) fn check_width(row: &Expr, ty: SqlType) -> SqlResult<()> {
+    pub(super) fn check_field_count(row: &Expr, ty: SqlType) -> SqlResult<()> {
         let (SqlType::Composite(to), Expr::Call { function, args }) = (ty, row) else {
             return Ok(());
         };
         let (RECORD_OF, [Expr::Array { elements, .. }]) = (function.name, args.as_slice()) else {
             return Ok(());
         };
-        let wanted = to.def().fields.len();
-        if elements.len() == wanted {
+        let expected = to.def().fields.len();
+        if elements.len() == expected {
             return Ok(());
         }
-        let few = if elements.len() < wanted { "few" } else { "many" };
+        let few = if elements.len() < expected { "few" } else { "many" };
         let message = format!("cannot cast type record to {}", to.info().sql_name);
         Err(SqlError::new(SqlState::CannotCoerce, message)
             .with_detail(format!("Input has too {few} columns.")))

@@ -7,38 +7,40 @@ use sqlparser::tokenizer::Token;
 use super::function::signature;
 use super::session::{set_value, setting_name};
 use crate::ast::{
-    AccessStmt, AuthMethod, CommonObjects, DefaultPrivileges, Grant, Objects, Privilege, Rights,
-    SetValue, UserChange, UserOptions,
+    AccessStmt, AuthMethod, DefaultPrivileges, Grant, GrantObjects, GrantSubject, Privilege,
+    PublicObjects, SetValue, UserChange, UserOptions,
 };
 use crate::cursor::Cursor;
 
 pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<AccessStmt>> {
-    let stmt = if cursor.words(&["CREATE", "USER"]) {
-        let if_not_exists = cursor.words(&["IF", "NOT", "EXISTS"]);
+    let stmt = if cursor.consume_keywords(&["CREATE", "USER"]) {
+        let if_not_exists = cursor.consume_keywords(&["IF", "NOT", "EXISTS"]);
         let name = cursor.name()?;
         AccessStmt::CreateUser { name, if_not_exists, options: user_options(cursor, true)? }
-    } else if cursor.words(&["ALTER", "USER"]) || cursor.words(&["ALTER", "ROLE"]) {
+    } else if cursor.consume_keywords(&["ALTER", "USER"])
+        || cursor.consume_keywords(&["ALTER", "ROLE"])
+    {
         let name = cursor.name()?;
         AccessStmt::AlterUser { name, change: user_change(cursor)? }
-    } else if cursor.words(&["DROP", "USER"]) {
-        let if_exists = cursor.words(&["IF", "EXISTS"]);
+    } else if cursor.consume_keywords(&["DROP", "USER"]) {
+        let if_exists = cursor.consume_keywords(&["IF", "EXISTS"]);
         AccessStmt::DropUser { names: cursor.names()?, if_exists }
-    } else if cursor.words(&["CREATE", "ROLE"]) {
+    } else if cursor.consume_keywords(&["CREATE", "ROLE"]) {
         create_role(cursor)?
-    } else if cursor.words(&["DROP", "ROLE"]) {
-        let if_exists = cursor.words(&["IF", "EXISTS"]);
+    } else if cursor.consume_keywords(&["DROP", "ROLE"]) {
+        let if_exists = cursor.consume_keywords(&["IF", "EXISTS"]);
         AccessStmt::DropRole { names: cursor.names()?, if_exists }
-    } else if cursor.word("GRANT") {
+    } else if cursor.consume_keyword("GRANT") {
         AccessStmt::Grant(grant(cursor, "TO")?)
-    } else if cursor.word("REVOKE") {
-        if cursor.words(&["GRANT", "OPTION", "FOR"]) {
+    } else if cursor.consume_keyword("REVOKE") {
+        if cursor.consume_keywords(&["GRANT", "OPTION", "FOR"]) {
             return Err(SqlError::unsupported("GRANT OPTION"));
         }
-        if cursor.words(&["ADMIN", "OPTION", "FOR"]) {
+        if cursor.consume_keywords(&["ADMIN", "OPTION", "FOR"]) {
             return Err(SqlError::unsupported("ADMIN OPTION"));
         }
         AccessStmt::Revoke(grant(cursor, "FROM")?)
-    } else if cursor.words(&["ALTER", "DEFAULT", "PRIVILEGES"]) {
+    } else if cursor.consume_keywords(&["ALTER", "DEFAULT", "PRIVILEGES"]) {
         AccessStmt::DefaultPrivileges(default_privileges(cursor)?)
     } else {
         return Ok(None);
@@ -49,7 +51,7 @@ pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<AccessStmt>> {
 /// Parses the rest of `CREATE ROLE`. With `LOGIN` or a password it creates a user, and otherwise a
 /// role.
 fn create_role(cursor: &mut Cursor<'_>) -> SqlResult<AccessStmt> {
-    let if_not_exists = cursor.words(&["IF", "NOT", "EXISTS"]);
+    let if_not_exists = cursor.consume_keywords(&["IF", "NOT", "EXISTS"]);
     let name = cursor.name()?;
     let mut options = user_options(cursor, true)?;
     if options.login == Some(true) || options.password.is_some() {
@@ -60,18 +62,18 @@ fn create_role(cursor: &mut Cursor<'_>) -> SqlResult<AccessStmt> {
 }
 
 fn user_change(cursor: &mut Cursor<'_>) -> SqlResult<UserChange> {
-    if cursor.words(&["RENAME", "TO"]) {
+    if cursor.consume_keywords(&["RENAME", "TO"]) {
         return Ok(UserChange::Rename(cursor.name()?));
     }
-    if cursor.words(&["RESET", "ALL"]) {
+    if cursor.consume_keywords(&["RESET", "ALL"]) {
         return Ok(UserChange::ResetAll);
     }
-    if cursor.word("RESET") {
+    if cursor.consume_keyword("RESET") {
         return Ok(UserChange::Set { name: setting_name(cursor)?, value: SetValue::Default });
     }
-    if cursor.word("SET") {
+    if cursor.consume_keyword("SET") {
         let name = setting_name(cursor)?;
-        if !cursor.word("TO") {
+        if !cursor.consume_keyword("TO") {
             cursor.expect_token(&Token::Eq)?;
         }
         return Ok(UserChange::Set { name, value: set_value(cursor)? });
@@ -87,32 +89,37 @@ fn user_change(cursor: &mut Cursor<'_>) -> SqlResult<UserChange> {
 /// Parses user options in any order: `[WITH] [ENCRYPTED] PASSWORD 'x' [USING method]`, `LOGIN`,
 /// `NOLOGIN` and so on. `IN ROLE` is accepted only if `is_new` is set.
 fn user_options(cursor: &mut Cursor<'_>, is_new: bool) -> SqlResult<UserOptions> {
-    cursor.word("WITH");
+    cursor.consume_keyword("WITH");
     let mut options = UserOptions::default();
     loop {
-        if cursor.words(&["PASSWORD", "NULL"]) {
+        if cursor.consume_keywords(&["PASSWORD", "NULL"]) {
             options.no_password = true;
-        } else if cursor.word("PASSWORD") || cursor.words(&["ENCRYPTED", "PASSWORD"]) {
+        } else if cursor.consume_keyword("PASSWORD")
+            || cursor.consume_keywords(&["ENCRYPTED", "PASSWORD"])
+        {
             options.password = Some(cursor.string()?);
-        } else if cursor.word("USING") {
+        } else if cursor.consume_keyword("USING") {
             options.method = Some(auth_method(cursor)?);
-        } else if cursor.word("LOGIN") {
+        } else if cursor.consume_keyword("LOGIN") {
             options.login = Some(true);
-        } else if cursor.word("NOLOGIN") {
+        } else if cursor.consume_keyword("NOLOGIN") {
             options.login = Some(false);
-        } else if cursor.word("SUPERUSER") {
+        } else if cursor.consume_keyword("SUPERUSER") {
             options.superuser = Some(true);
-        } else if cursor.word("NOSUPERUSER") {
+        } else if cursor.consume_keyword("NOSUPERUSER") {
             options.superuser = Some(false);
-        } else if cursor.word("CREATEROLE") {
+        } else if cursor.consume_keyword("CREATEROLE") {
             options.creates_roles = Some(true);
-        } else if cursor.word("NOCREATEROLE") {
+        } else if cursor.consume_keyword("NOCREATEROLE") {
             options.creates_roles = Some(false);
-        } else if is_new && (cursor.words(&["IN", "ROLE"]) || cursor.words(&["IN", "GROUP"])) {
+        } else if is_new
+            && (cursor.consume_keywords(&["IN", "ROLE"])
+                || cursor.consume_keywords(&["IN", "GROUP"]))
+        {
             options.roles = cursor.names()?;
-        } else if is_as_always(cursor) {
+        } else if consume_default_option(cursor) {
             // The option restates a fixed default, so there is nothing to store.
-        } else if let Some(word) = other_option(cursor) {
+        } else if let Some(word) = unsupported_option(cursor) {
             return Err(SqlError::unsupported(format_args!("{word} of a user")));
         } else {
             return Ok(options);
@@ -122,9 +129,9 @@ fn user_options(cursor: &mut Cursor<'_>, is_new: bool) -> SqlResult<UserOptions>
 
 /// Consumes a user option that only restates Basalt's fixed behavior, such as `NOCREATEDB` or
 /// `CONNECTION LIMIT -1`. Returns whether it did.
-fn is_as_always(cursor: &mut Cursor<'_>) -> bool {
+fn consume_default_option(cursor: &mut Cursor<'_>) -> bool {
     const WORDS: &[&str] = &["NOCREATEDB", "INHERIT", "NOREPLICATION", "NOBYPASSRLS"];
-    if WORDS.iter().any(|word| cursor.word(word)) {
+    if WORDS.iter().any(|word| cursor.consume_keyword(word)) {
         return true;
     }
     let [one, infinity] =
@@ -132,15 +139,17 @@ fn is_as_always(cursor: &mut Cursor<'_>) -> bool {
     let long: [(&[&str], &[Token]); 2] =
         [(&["CONNECTION", "LIMIT"], &[Token::Minus, one]), (&["VALID", "UNTIL"], &[infinity])];
     long.iter().any(|(words, value)| {
-        let behind = |n| cursor.token_behind(words.len() + n);
-        let is_it =
-            cursor.sees(words) && value.iter().enumerate().all(|(n, token)| behind(n) == token);
-        is_it && cursor.words(words) && value.iter().all(|token| cursor.token(token))
+        let value_token = |n| cursor.peek_token_at(words.len() + n);
+        let matches = cursor.peek_keywords(words)
+            && value.iter().enumerate().all(|(n, token)| value_token(n) == token);
+        matches
+            && cursor.consume_keywords(words)
+            && value.iter().all(|token| cursor.consume_token(token))
     })
 }
 
 /// Returns the next keyword if it starts a PostgreSQL user option that Basalt does not support.
-fn other_option(cursor: &Cursor<'_>) -> Option<&'static str> {
+fn unsupported_option(cursor: &Cursor<'_>) -> Option<&'static str> {
     const WORDS: &[&str] = &[
         "CREATEDB",
         "REPLICATION",
@@ -154,7 +163,7 @@ fn other_option(cursor: &Cursor<'_>) -> Option<&'static str> {
         "NOINHERIT",
         "SYSID",
     ];
-    WORDS.iter().find(|word| cursor.sees(&[word])).copied()
+    WORDS.iter().find(|word| cursor.peek_keywords(&[word])).copied()
 }
 
 /// Parses an authentication method: `md5`, `scram-sha256` or PostgreSQL's spelling `scram-sha-256`.
@@ -164,7 +173,7 @@ fn auth_method(cursor: &mut Cursor<'_>) -> SqlResult<AuthMethod> {
         Some(text) => text,
         None => {
             let mut text = cursor.name()?;
-            while cursor.token(&Token::Minus) {
+            while cursor.consume_token(&Token::Minus) {
                 text.push('-');
                 match cursor.optional_number() {
                     Some(digits) => text.push_str(&digits),
@@ -184,64 +193,69 @@ fn auth_method(cursor: &mut Cursor<'_>) -> SqlResult<AuthMethod> {
 /// Parses the rest of `GRANT` or `REVOKE`: privileges or roles, the keyword `to` (`TO` or `FROM`),
 /// and the grantees.
 fn grant(cursor: &mut Cursor<'_>, to: &str) -> SqlResult<Grant> {
-    let rights = match privileges(cursor)? {
-        Some(privileges) => Rights::Privileges { privileges, on: objects(cursor)? },
-        None => Rights::Roles(cursor.names()?),
+    let granted = match privileges(cursor)? {
+        Some(privileges) => GrantSubject::Privileges { privileges, on: objects(cursor)? },
+        None => GrantSubject::Roles(cursor.names()?),
     };
-    grantees(cursor, to, rights)
+    grantees(cursor, to, granted)
 }
 
-fn grantees(cursor: &mut Cursor<'_>, to: &str, rights: Rights) -> SqlResult<Grant> {
-    cursor.expect_word(to)?;
+fn grantees(cursor: &mut Cursor<'_>, to: &str, granted: GrantSubject) -> SqlResult<Grant> {
+    cursor.expect_keyword(to)?;
     let mut grantees = vec![grantee(cursor)?];
-    while cursor.token(&Token::Comma) {
+    while cursor.consume_token(&Token::Comma) {
         grantees.push(grantee(cursor)?);
     }
-    if cursor.sees(&["WITH", "GRANT", "OPTION"]) || cursor.sees(&["WITH", "ADMIN", "OPTION"]) {
+    if cursor.peek_keywords(&["WITH", "GRANT", "OPTION"])
+        || cursor.peek_keywords(&["WITH", "ADMIN", "OPTION"])
+    {
         return Err(SqlError::unsupported("GRANT OPTION"));
     }
-    let by = if cursor.words(&["GRANTED", "BY"]) { Some(grantee(cursor)?) } else { None };
+    let granted_by =
+        if cursor.consume_keywords(&["GRANTED", "BY"]) { Some(grantee(cursor)?) } else { None };
     // `CASCADE` and `RESTRICT` are equivalent, because without grant options no privilege depends
     // on another.
-    if to == "FROM" && !cursor.word("CASCADE") {
-        cursor.word("RESTRICT");
+    if to == "FROM" && !cursor.consume_keyword("CASCADE") {
+        cursor.consume_keyword("RESTRICT");
     }
-    Ok(Grant { rights, grantees, by })
+    Ok(Grant { subject: granted, grantees, granted_by })
 }
 
 /// Parses the rest of `ALTER DEFAULT PRIVILEGES`.
 fn default_privileges(cursor: &mut Cursor<'_>) -> SqlResult<DefaultPrivileges> {
-    let is_for = cursor.words(&["FOR", "ROLE"]) || cursor.words(&["FOR", "USER"]);
-    let makers = if is_for { cursor.names()? } else { Vec::new() };
-    let schemas = if cursor.words(&["IN", "SCHEMA"]) { cursor.names()? } else { Vec::new() };
-    let revoke = cursor.word("REVOKE");
-    if revoke && cursor.sees(&["GRANT", "OPTION", "FOR"]) {
+    let is_for =
+        cursor.consume_keywords(&["FOR", "ROLE"]) || cursor.consume_keywords(&["FOR", "USER"]);
+    let creators = if is_for { cursor.names()? } else { Vec::new() };
+    let schemas =
+        if cursor.consume_keywords(&["IN", "SCHEMA"]) { cursor.names()? } else { Vec::new() };
+    let revoke = cursor.consume_keyword("REVOKE");
+    if revoke && cursor.peek_keywords(&["GRANT", "OPTION", "FOR"]) {
         return Err(SqlError::unsupported("GRANT OPTION"));
     }
     if !revoke {
-        cursor.expect_word("GRANT")?;
+        cursor.expect_keyword("GRANT")?;
     }
     let Some(privileges) = privileges(cursor)? else { return Err(cursor.unexpected()) };
-    cursor.expect_word("ON")?;
-    let common = Objects::Common(CommonObjects::DefaultAcl);
+    cursor.expect_keyword("ON")?;
+    let common = GrantObjects::Public(PublicObjects::DefaultAcl);
     let objects = [
-        ("TABLES", Objects::DefaultAcl(DefaultAclKind::Tables)),
-        ("SEQUENCES", Objects::DefaultAcl(DefaultAclKind::Sequences)),
-        ("SCHEMAS", Objects::DefaultAcl(DefaultAclKind::Schemas)),
+        ("TABLES", GrantObjects::DefaultAcl(DefaultAclKind::Tables)),
+        ("SEQUENCES", GrantObjects::DefaultAcl(DefaultAclKind::Sequences)),
+        ("SCHEMAS", GrantObjects::DefaultAcl(DefaultAclKind::Schemas)),
         ("FUNCTIONS", common.clone()),
         ("ROUTINES", common.clone()),
         ("TYPES", common),
     ];
-    let Some((_, on)) = objects.into_iter().find(|(word, _)| cursor.word(word)) else {
+    let Some((_, on)) = objects.into_iter().find(|(word, _)| cursor.consume_keyword(word)) else {
         return Err(cursor.unexpected());
     };
-    let rights = Rights::Privileges { privileges, on };
-    let grant = grantees(cursor, if revoke { "FROM" } else { "TO" }, rights)?;
-    Ok(DefaultPrivileges { makers, schemas, grant, revoke })
+    let granted = GrantSubject::Privileges { privileges, on };
+    let grant = grantees(cursor, if revoke { "FROM" } else { "TO" }, granted)?;
+    Ok(DefaultPrivileges { creators, schemas, grant, revoke })
 }
 
 fn grantee(cursor: &mut Cursor<'_>) -> SqlResult<String> {
-    let _ = cursor.word("ROLE") || cursor.word("USER");
+    let _ = cursor.consume_keyword("ROLE") || cursor.consume_keyword("USER");
     cursor.name()
 }
 
@@ -250,7 +264,7 @@ fn grantee(cursor: &mut Cursor<'_>) -> SqlResult<String> {
 fn privileges(cursor: &mut Cursor<'_>) -> SqlResult<Option<Vec<Privilege>>> {
     let Some(first) = privilege(cursor)? else { return Ok(None) };
     let mut privileges = vec![first];
-    while cursor.token(&Token::Comma) {
+    while cursor.consume_token(&Token::Comma) {
         let Some(next) = privilege(cursor)? else { return Err(cursor.unexpected()) };
         privileges.push(next);
     }
@@ -276,16 +290,16 @@ fn privilege(cursor: &mut Cursor<'_>) -> SqlResult<Option<Privilege>> {
         ("LOGIN", Privilege::Login),
         ("USAGE", Privilege::Usage),
     ];
-    if let Some(words) = other_privilege(cursor) {
+    if let Some(words) = unsupported_privilege(cursor) {
         return Err(SqlError::unsupported(format_args!("the privilege {}", words.join(" "))));
     }
-    let Some((_, privilege)) = NAMES.iter().find(|(name, _)| cursor.word(name)) else {
+    let Some((_, privilege)) = NAMES.iter().find(|(name, _)| cursor.consume_keyword(name)) else {
         return Ok(None);
     };
     if *privilege == Privilege::All {
-        cursor.word("PRIVILEGES");
+        cursor.consume_keyword("PRIVILEGES");
     }
-    if cursor.next().token == Token::LParen {
+    if cursor.peek().token == Token::LParen {
         return Err(SqlError::unsupported("a privilege on columns"));
     }
     Ok(Some(*privilege))
@@ -293,7 +307,7 @@ fn privilege(cursor: &mut Cursor<'_>) -> SqlResult<Option<Privilege>> {
 
 /// Returns the next keywords if they name a PostgreSQL privilege that Basalt does not support.
 /// Directly before `TO` or `FROM`, such a word is a role name instead.
-fn other_privilege(cursor: &Cursor<'_>) -> Option<&'static [&'static str]> {
+fn unsupported_privilege(cursor: &Cursor<'_>) -> Option<&'static [&'static str]> {
     const NAMES: &[&[&str]] = &[
         &["ALTER", "SYSTEM"],
         &["CONNECT"],
@@ -303,12 +317,12 @@ fn other_privilege(cursor: &Cursor<'_>) -> Option<&'static [&'static str]> {
         &["TEMPORARY"],
         &["TRIGGER"],
     ];
-    let is_role = cursor.sees_behind(1, &["TO"]) || cursor.sees_behind(1, &["FROM"]);
-    NAMES.iter().copied().find(|words| !is_role && cursor.sees(words))
+    let is_role = cursor.peek_keywords_at(1, &["TO"]) || cursor.peek_keywords_at(1, &["FROM"]);
+    NAMES.iter().copied().find(|words| !is_role && cursor.peek_keywords(words))
 }
 
 /// The object types on which PostgreSQL has privileges and Basalt does not.
-const OTHER_OBJECTS: &[&[&str]] = &[
+const UNSUPPORTED_OBJECTS: &[&[&str]] = &[
     &["FOREIGN", "DATA", "WRAPPER"],
     &["FOREIGN", "SERVER"],
     &["LANGUAGE"],
@@ -319,65 +333,73 @@ const OTHER_OBJECTS: &[&[&str]] = &[
     &["TABLESPACE"],
 ];
 
-fn objects(cursor: &mut Cursor<'_>) -> SqlResult<Objects> {
-    if !cursor.word("ON") {
-        return Ok(if cursor.word("TABLE") {
-            Objects::AllTables
-        } else if cursor.word("USER") || cursor.sees(&["TO"]) || cursor.sees(&["FROM"]) {
-            Objects::AllUsers
-        } else if cursor.word("ROLE") {
-            Objects::AllRoles
-        } else if cursor.sees(&["PROCEDURE"]) {
+fn objects(cursor: &mut Cursor<'_>) -> SqlResult<GrantObjects> {
+    if !cursor.consume_keyword("ON") {
+        return Ok(if cursor.consume_keyword("TABLE") {
+            GrantObjects::AllTables
+        } else if cursor.consume_keyword("USER")
+            || cursor.peek_keywords(&["TO"])
+            || cursor.peek_keywords(&["FROM"])
+        {
+            GrantObjects::AllUsers
+        } else if cursor.consume_keyword("ROLE") {
+            GrantObjects::AllRoles
+        } else if cursor.peek_keywords(&["PROCEDURE"]) {
             return Err(SqlError::unsupported("a privilege on procedures"));
         } else {
             return Err(cursor.unexpected());
         });
     }
-    if cursor.words(&["ALL", "TABLES", "IN", "SCHEMA"]) {
-        return Ok(Objects::TablesIn(cursor.names()?));
+    if cursor.consume_keywords(&["ALL", "TABLES", "IN", "SCHEMA"]) {
+        return Ok(GrantObjects::TablesIn(cursor.names()?));
     }
-    if cursor.words(&["ALL", "SEQUENCES", "IN", "SCHEMA"]) {
-        return Ok(Objects::SequencesIn(cursor.names()?));
+    if cursor.consume_keywords(&["ALL", "SEQUENCES", "IN", "SCHEMA"]) {
+        return Ok(GrantObjects::SequencesIn(cursor.names()?));
     }
     for word in ["FUNCTIONS", "ROUTINES", "PROCEDURES"] {
-        if cursor.words(&["ALL", word, "IN", "SCHEMA"]) {
-            return Ok(Objects::Common(CommonObjects::FunctionsIn(cursor.names()?)));
+        if cursor.consume_keywords(&["ALL", word, "IN", "SCHEMA"]) {
+            return Ok(GrantObjects::Public(PublicObjects::FunctionsIn(cursor.names()?)));
         }
     }
-    if cursor.word("SCHEMA") {
-        return Ok(Objects::Schemas(cursor.names()?));
+    if cursor.consume_keyword("SCHEMA") {
+        return Ok(GrantObjects::Schemas(cursor.names()?));
     }
-    if cursor.word("DATABASE") {
+    if cursor.consume_keyword("DATABASE") {
         cursor.names()?;
-        return Ok(Objects::Database);
+        return Ok(GrantObjects::Database);
     }
-    if cursor.word("USER") {
-        return Ok(Objects::Users(cursor.names()?));
+    if cursor.consume_keyword("USER") {
+        return Ok(GrantObjects::Users(cursor.names()?));
     }
-    if cursor.word("ROLE") {
-        return Ok(Objects::Roles(cursor.names()?));
+    if cursor.consume_keyword("ROLE") {
+        return Ok(GrantObjects::Roles(cursor.names()?));
     }
-    if cursor.word("FUNCTION") {
+    if cursor.consume_keyword("FUNCTION") {
         let functions = list(cursor, |cursor| signature(cursor).map(|(name, _)| name))?;
-        return Ok(Objects::Common(CommonObjects::Functions(functions)));
+        return Ok(GrantObjects::Public(PublicObjects::Functions(functions)));
     }
-    if cursor.word("TYPE") || cursor.word("DOMAIN") {
-        return Ok(Objects::Common(CommonObjects::Types(list(cursor, Cursor::qualified_name)?)));
+    if cursor.consume_keyword("TYPE") || cursor.consume_keyword("DOMAIN") {
+        return Ok(GrantObjects::Public(PublicObjects::Types(list(
+            cursor,
+            Cursor::qualified_name,
+        )?)));
     }
-    for other in OTHER_OBJECTS {
+    for other in UNSUPPORTED_OBJECTS {
         // The keyword may also be the name of a table.
-        let is_table = ["TO", "FROM"].iter().any(|word| cursor.sees_behind(other.len(), &[word]))
-            || matches!(cursor.token_behind(other.len()), Token::Comma | Token::Period);
-        if cursor.sees(other) && !is_table {
+        let is_table =
+            ["TO", "FROM"].iter().any(|word| cursor.peek_keywords_at(other.len(), &[word]))
+                || matches!(cursor.peek_token_at(other.len()), Token::Comma | Token::Period);
+        if cursor.peek_keywords(other) && !is_table {
             return Err(SqlError::unsupported(format_args!(
                 "a privilege on a {}",
                 other.join(" ")
             )));
         }
     }
-    let _ = cursor.word("TABLE") || cursor.word("SEQUENCE");
-    let table = |cursor: &mut Cursor<'_>| cursor.foreign(|parser| parser.parse_object_name(false));
-    Ok(Objects::Tables(list(cursor, table)?))
+    let _ = cursor.consume_keyword("TABLE") || cursor.consume_keyword("SEQUENCE");
+    let table =
+        |cursor: &mut Cursor<'_>| cursor.with_sqlparser(|parser| parser.parse_object_name(false));
+    Ok(GrantObjects::Tables(list(cursor, table)?))
 }
 
 fn list<'s, T>(
@@ -385,7 +407,7 @@ fn list<'s, T>(
     mut item: impl FnMut(&mut Cursor<'s>) -> SqlResult<T>,
 ) -> SqlResult<Vec<T>> {
     let mut items = vec![item(cursor)?];
-    while cursor.token(&Token::Comma) {
+    while cursor.consume_token(&Token::Comma) {
         items.push(item(cursor)?);
     }
     Ok(items)

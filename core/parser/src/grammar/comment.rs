@@ -22,49 +22,49 @@ const KINDS: &[(&[&str], ObjectKind)] = &[
 ];
 
 pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<Definition>> {
-    if !cursor.words(&["COMMENT", "ON"]) {
+    if !cursor.consume_keywords(&["COMMENT", "ON"]) {
         return Ok(None);
     }
     let on = object(cursor)?;
-    cursor.expect_word("IS")?;
-    let text = if cursor.word("NULL") { None } else { Some(cursor.string()?) };
+    cursor.expect_keyword("IS")?;
+    let text = if cursor.consume_keyword("NULL") { None } else { Some(cursor.string()?) };
     Ok(Some(Definition::Comment(CommentStmt { on, text })))
 }
 
 fn object(cursor: &mut Cursor<'_>) -> SqlResult<CommentOn> {
-    if let Some((_, kind)) = KINDS.iter().find(|(words, _)| cursor.words(words)) {
+    if let Some((_, kind)) = KINDS.iter().find(|(words, _)| cursor.consume_keywords(words)) {
         return Ok(CommentOn::Object(*kind, cursor.qualified_name()?));
     }
-    if cursor.word("COLUMN") {
+    if cursor.consume_keyword("COLUMN") {
         let column = column_name(cursor)?
             .ok_or_else(|| SqlError::new(SqlState::SyntaxError, "column name must be qualified"))?;
         return Ok(CommentOn::Column(column));
     }
-    if cursor.word("CONSTRAINT") {
+    if cursor.consume_keyword("CONSTRAINT") {
         let constraint = cursor.name()?;
-        cursor.expect_word("ON")?;
-        if cursor.sees(&["DOMAIN"]) {
+        cursor.expect_keyword("ON")?;
+        if cursor.peek_keywords(&["DOMAIN"]) {
             return Err(SqlError::unsupported("a comment on a constraint of a domain"));
         }
         return Ok(CommentOn::Constraint { constraint, table: cursor.qualified_name()? });
     }
-    if cursor.word("FUNCTION") {
+    if cursor.consume_keyword("FUNCTION") {
         return Ok(CommentOn::Function(signature(cursor)?));
     }
-    if cursor.word("ROLE") {
+    if cursor.consume_keyword("ROLE") {
         return Ok(CommentOn::Role(cursor.name()?));
     }
-    if cursor.word("EXTENSION") {
+    if cursor.consume_keyword("EXTENSION") {
         return Ok(CommentOn::Extension(cursor.name()?));
     }
-    if cursor.word("DATABASE") {
+    if cursor.consume_keyword("DATABASE") {
         cursor.name()?;
         return Ok(CommentOn::Database);
     }
-    match &cursor.next().token {
+    match &cursor.peek().token {
         Token::Word(word) if word.quote_style.is_none() => {
-            let what = word.value.to_uppercase();
-            Err(SqlError::unsupported(format_args!("COMMENT ON {what}")))
+            let object_type = word.value.to_uppercase();
+            Err(SqlError::unsupported(format_args!("COMMENT ON {object_type}")))
         }
         _ => Err(cursor.unexpected()),
     }

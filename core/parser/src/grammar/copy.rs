@@ -6,85 +6,85 @@ use sqlparser::parser::Parser;
 use sqlparser::tokenizer::{Span, Token};
 
 use super::query_text;
-use crate::ast::{Copied, CopyOption, CopyPlace, CopyStmt, CopyValue};
+use crate::ast::{CopyEndpoint, CopyOption, CopyStmt, CopySubject, CopyValue};
 use crate::cursor::Cursor;
 
 pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<CopyStmt>> {
-    if !cursor.word("COPY") {
+    if !cursor.consume_keyword("COPY") {
         return Ok(None);
     }
     let mut options = Vec::new();
-    let span = cursor.next().span;
-    if cursor.word("BINARY") {
+    let span = cursor.peek().span;
+    if cursor.consume_keyword("BINARY") {
         options.push(format_option("binary", span));
     }
-    let what = copied(cursor)?;
-    let is_from = matches!(what, Copied::Table { .. }) && cursor.word("FROM");
+    let subject = copy_subject(cursor)?;
+    let is_from = matches!(subject, CopySubject::Table { .. }) && cursor.consume_keyword("FROM");
     if !is_from {
-        cursor.expect_word("TO")?;
+        cursor.expect_keyword("TO")?;
     }
-    let place = place(cursor)?;
-    let span = cursor.next().span;
-    if cursor.words(&["USING", "DELIMITERS"]) || cursor.word("DELIMITERS") {
+    let place = endpoint(cursor)?;
+    let span = cursor.peek().span;
+    if cursor.consume_keywords(&["USING", "DELIMITERS"]) || cursor.consume_keyword("DELIMITERS") {
         options.push(text_option("delimiter", cursor, span)?);
     }
-    cursor.word("WITH");
-    if cursor.token(&Token::LParen) {
+    cursor.consume_keyword("WITH");
+    if cursor.consume_token(&Token::LParen) {
         options.push(option(cursor)?);
-        while cursor.token(&Token::Comma) {
+        while cursor.consume_token(&Token::Comma) {
             options.push(option(cursor)?);
         }
         cursor.expect_token(&Token::RParen)?;
     } else {
-        while let Some(option) = old_option(cursor)? {
+        while let Some(option) = legacy_option(cursor)? {
             options.push(option);
         }
     }
     let condition = condition(cursor, is_from)?;
-    Ok(Some(CopyStmt { what, is_from, place, options, condition }))
+    Ok(Some(CopyStmt { subject, is_from, endpoint: place, options, condition }))
 }
 
-fn copied(cursor: &mut Cursor<'_>) -> SqlResult<Copied> {
-    if cursor.token(&Token::LParen) {
+fn copy_subject(cursor: &mut Cursor<'_>) -> SqlResult<CopySubject> {
+    if cursor.consume_token(&Token::LParen) {
         let text = query_text(cursor, true)?;
         cursor.expect_token(&Token::RParen)?;
-        return Ok(Copied::Query(text));
+        return Ok(CopySubject::Query(text));
     }
     let name = cursor.qualified_name()?;
     let mut columns = Vec::new();
-    if cursor.token(&Token::LParen) {
+    if cursor.consume_token(&Token::LParen) {
         columns = cursor.names()?;
         cursor.expect_token(&Token::RParen)?;
     }
-    Ok(Copied::Table { name, columns })
+    Ok(CopySubject::Table { name, columns })
 }
 
-fn place(cursor: &mut Cursor<'_>) -> SqlResult<CopyPlace> {
-    if cursor.word("STDIN") || cursor.word("STDOUT") {
-        return Ok(CopyPlace::Client);
+fn endpoint(cursor: &mut Cursor<'_>) -> SqlResult<CopyEndpoint> {
+    if cursor.consume_keyword("STDIN") || cursor.consume_keyword("STDOUT") {
+        return Ok(CopyEndpoint::Client);
     }
-    if cursor.word("PROGRAM") {
+    if cursor.consume_keyword("PROGRAM") {
         cursor.string()?;
-        return Ok(CopyPlace::Program);
+        return Ok(CopyEndpoint::Program);
     }
     cursor.string()?;
-    Ok(CopyPlace::File)
+    Ok(CopyEndpoint::File)
 }
 
 /// Parses one entry of a parenthesized option list: a name, optionally followed by a word, string,
 /// number, `*` or column list.
 fn option(cursor: &mut Cursor<'_>) -> SqlResult<CopyOption> {
-    let span = cursor.next().span;
+    let span = cursor.peek().span;
     let name = cursor.name()?;
-    let value = if cursor.token(&Token::Mul) {
+    let value = if cursor.consume_token(&Token::Mul) {
         CopyValue::All
-    } else if cursor.token(&Token::LParen) {
+    } else if cursor.consume_token(&Token::LParen) {
         let columns = cursor.names()?;
         cursor.expect_token(&Token::RParen)?;
         CopyValue::Columns(columns)
     } else if let Some(text) = cursor.optional_string().or_else(|| cursor.optional_number()) {
         CopyValue::Text(text)
-    } else if matches!(cursor.next().token, Token::Word(_)) {
+    } else if matches!(cursor.peek().token, Token::Word(_)) {
         CopyValue::Text(cursor.name()?)
     } else {
         CopyValue::None
@@ -92,20 +92,20 @@ fn option(cursor: &mut Cursor<'_>) -> SqlResult<CopyOption> {
     Ok(CopyOption { name, value, span })
 }
 
-fn old_option(cursor: &mut Cursor<'_>) -> SqlResult<Option<CopyOption>> {
-    let span = cursor.next().span;
+fn legacy_option(cursor: &mut Cursor<'_>) -> SqlResult<Option<CopyOption>> {
+    let span = cursor.peek().span;
     for format in ["binary", "csv"] {
-        if cursor.word(format) {
+        if cursor.consume_keyword(format) {
             return Ok(Some(format_option(format, span)));
         }
     }
     for name in ["freeze", "header"] {
-        if cursor.word(name) {
+        if cursor.consume_keyword(name) {
             return Ok(Some(CopyOption { name: name.into(), value: CopyValue::None, span }));
         }
     }
     for name in ["delimiter", "null", "quote", "escape", "encoding"] {
-        if cursor.word(name) {
+        if cursor.consume_keyword(name) {
             return text_option(name, cursor, span).map(Some);
         }
     }
@@ -115,8 +115,8 @@ fn old_option(cursor: &mut Cursor<'_>) -> SqlResult<Option<CopyOption>> {
         (&["FORCE", "NULL"], "force_null"),
     ];
     for (words, name) in forced {
-        if cursor.words(words) {
-            let value = match cursor.token(&Token::Mul) {
+        if cursor.consume_keywords(words) {
+            let value = match cursor.consume_token(&Token::Mul) {
                 true => CopyValue::All,
                 false => CopyValue::Columns(cursor.names()?),
             };
@@ -131,7 +131,7 @@ fn format_option(format: &str, span: Span) -> CopyOption {
 }
 
 fn text_option(name: &str, cursor: &mut Cursor<'_>, span: Span) -> SqlResult<CopyOption> {
-    cursor.word("AS");
+    cursor.consume_keyword("AS");
     Ok(CopyOption { name: name.into(), value: CopyValue::Text(cursor.string()?), span })
 }
 
@@ -139,7 +139,7 @@ fn condition(
     cursor: &mut Cursor<'_>,
     is_from: bool,
 ) -> SqlResult<Option<(sqlparser::ast::Expr, std::ops::Range<usize>)>> {
-    if !cursor.sees(&["WHERE"]) {
+    if !cursor.peek_keywords(&["WHERE"]) {
         return Ok(None);
     }
     if !is_from {
@@ -149,8 +149,8 @@ fn condition(
         error.fields.position = position;
         return Err(error);
     }
-    cursor.word("WHERE");
+    cursor.consume_keyword("WHERE");
     let start = cursor.offset();
-    let condition = cursor.foreign(Parser::parse_expr)?;
+    let condition = cursor.with_sqlparser(Parser::parse_expr)?;
     Ok(Some((condition, start..cursor.offset())))
 }

@@ -15,16 +15,16 @@ use crate::cursor::Cursor;
 use crate::parse_only;
 
 pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<Definition>> {
-    if !cursor.word("DO") {
+    if !cursor.consume_keyword("DO") {
         return Ok(None);
     }
-    let names_language = cursor.words(&["LANGUAGE", "plpgsql"]);
+    let names_language = cursor.consume_keywords(&["LANGUAGE", "plpgsql"]);
     let body = cursor.string()?;
     if !names_language {
-        cursor.words(&["LANGUAGE", "plpgsql"]);
+        cursor.consume_keywords(&["LANGUAGE", "plpgsql"]);
     }
     let unsupported = || SqlError::unsupported("DO");
-    let text = unless_there(&body).ok_or_else(unsupported)?;
+    let text = guarded_create_type(&body).ok_or_else(unsupported)?;
     match parse_only(text)?.map(|parsed| parsed.stmt) {
         Some(Stmt::Definition(definition, _)) => match *definition {
             Definition::Type(TypeStmt::CreateEnum { mut name, labels, .. }) => {
@@ -42,15 +42,16 @@ pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<Definition>> {
 
 /// Returns the `CREATE TYPE` statement of a block that only runs it and ignores `duplicate_object`,
 /// or `None` for any other block.
-fn unless_there(body: &str) -> Option<&str> {
+fn guarded_create_type(body: &str) -> Option<&str> {
     // ASCII case conversion preserves byte offsets.
     let words = body.to_ascii_uppercase();
     let begin = words.find("BEGIN").filter(|at| words[..*at].trim().is_empty())? + "BEGIN".len();
     let handler = words.rfind("EXCEPTION").filter(|at| *at > begin)?;
     let is_end = |c: char| c.is_whitespace() || c == ';';
-    let said: Vec<&str> = words[handler..].split(is_end).filter(|word| !word.is_empty()).collect();
+    let handler_words: Vec<&str> =
+        words[handler..].split(is_end).filter(|word| !word.is_empty()).collect();
     let statement = body[begin..handler].trim();
-    let is_it = said == ["EXCEPTION", "WHEN", "DUPLICATE_OBJECT", "THEN", "NULL", "END"]
+    let matches = handler_words == ["EXCEPTION", "WHEN", "DUPLICATE_OBJECT", "THEN", "NULL", "END"]
         && words[begin..handler].trim_start().starts_with("CREATE TYPE");
-    is_it.then_some(statement)
+    matches.then_some(statement)
 }

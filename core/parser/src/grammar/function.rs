@@ -17,21 +17,21 @@ use crate::ast::{
 use crate::cursor::Cursor;
 
 /// The first keywords of multiword type names, which must not be mistaken for parameter names.
-const LONG_TYPES: &[&str] =
+const MULTIWORD_TYPES: &[&str] =
     &["DOUBLE", "CHARACTER", "CHAR", "NATIONAL", "BIT", "TIMESTAMP", "TIME", "INTERVAL"];
 
 pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<Definition>> {
-    let or_replace = cursor.words(&["CREATE", "OR", "REPLACE", "FUNCTION"]);
-    if or_replace || cursor.words(&["CREATE", "FUNCTION"]) {
+    let or_replace = cursor.consume_keywords(&["CREATE", "OR", "REPLACE", "FUNCTION"]);
+    if or_replace || cursor.consume_keywords(&["CREATE", "FUNCTION"]) {
         let create = create(cursor, or_replace)?;
         return Ok(Some(Definition::Function(FunctionStmt::Create(Box::new(create)))));
     }
-    if cursor.words(&["DROP", "FUNCTION"]) {
+    if cursor.consume_keywords(&["DROP", "FUNCTION"]) {
         return drop_functions(cursor).map(|stmt| Some(Definition::Function(stmt)));
     }
-    if cursor.words(&["ALTER", "FUNCTION"]) {
+    if cursor.consume_keywords(&["ALTER", "FUNCTION"]) {
         let function = signature(cursor)?;
-        if !cursor.words(&["OWNER", "TO"]) {
+        if !cursor.consume_keywords(&["OWNER", "TO"]) {
             return Err(cursor
                 .unsupported_clause("ALTER FUNCTION")
                 .with_hint("Use CREATE OR REPLACE FUNCTION to redefine the function."));
@@ -54,13 +54,13 @@ fn create(cursor: &mut Cursor<'_>, or_replace: bool) -> SqlResult<CreateFunction
     };
     let mut outputs = Vec::new();
     cursor.expect_token(&Token::LParen)?;
-    while !cursor.token(&Token::RParen) {
+    while !cursor.consume_token(&Token::RParen) {
         if !create.parameters.is_empty() || !outputs.is_empty() {
             cursor.expect_token(&Token::Comma)?;
         }
         parameter(cursor, &mut create.parameters, &mut outputs)?;
     }
-    if cursor.word("RETURNS") {
+    if cursor.consume_keyword("RETURNS") {
         create.returns = Some(returns(cursor)?);
     }
     if !outputs.is_empty() {
@@ -71,7 +71,7 @@ fn create(cursor: &mut Cursor<'_>, or_replace: bool) -> SqlResult<CreateFunction
         });
     }
     let mut language = None;
-    while !cursor.at_end() && cursor.next().token != Token::SemiColon {
+    while !cursor.at_end() && cursor.peek().token != Token::SemiColon {
         option(cursor, &mut create, &mut language)?;
     }
     match language.as_deref() {
@@ -92,16 +92,16 @@ fn parameter(
     inputs: &mut Vec<ParameterStmt>,
     outputs: &mut Vec<(String, DataType)>,
 ) -> SqlResult<()> {
-    if cursor.sees(&["VARIADIC"]) {
+    if cursor.peek_keywords(&["VARIADIC"]) {
         return Err(SqlError::unsupported("a VARIADIC parameter"));
     }
-    let is_both = cursor.word("INOUT");
-    let is_output = is_both || cursor.word("OUT");
+    let is_both = cursor.consume_keyword("INOUT");
+    let is_output = is_both || cursor.consume_keyword("OUT");
     if !is_output {
-        cursor.word("IN");
+        cursor.consume_keyword("IN");
     }
     let name = if has_name(cursor) { cursor.name()? } else { String::new() };
-    let ty = cursor.foreign(Parser::parse_data_type)?;
+    let ty = cursor.with_sqlparser(Parser::parse_data_type)?;
     if is_output {
         let column = match name.is_empty() {
             true => format!("column{}", outputs.len() + 1),
@@ -112,11 +112,11 @@ fn parameter(
     if is_output && !is_both {
         return Ok(());
     }
-    let has_default = cursor.word("DEFAULT") || cursor.token(&Token::Eq);
+    let has_default = cursor.consume_keyword("DEFAULT") || cursor.consume_token(&Token::Eq);
     let default = match has_default {
         true => {
             let start = cursor.offset();
-            cursor.foreign(Parser::parse_expr)?;
+            cursor.with_sqlparser(Parser::parse_expr)?;
             Some(start..cursor.offset())
         }
         false => None,
@@ -127,23 +127,26 @@ fn parameter(
 
 /// Returns whether the upcoming parameter has a name before its type.
 fn has_name(cursor: &Cursor<'_>) -> bool {
-    let is_type = LONG_TYPES.iter().any(|word| cursor.sees(&[word]));
-    let ends = ["DEFAULT", "ARRAY"].iter().any(|word| cursor.sees_behind(1, &[word]));
-    !is_type && !ends && matches!(cursor.token_behind(1), Token::Word(_))
+    let is_type = MULTIWORD_TYPES.iter().any(|word| cursor.peek_keywords(&[word]));
+    let ends = ["DEFAULT", "ARRAY"].iter().any(|word| cursor.peek_keywords_at(1, &[word]));
+    !is_type && !ends && matches!(cursor.peek_token_at(1), Token::Word(_))
 }
 
 fn returns(cursor: &mut Cursor<'_>) -> SqlResult<ReturnsStmt> {
-    if !cursor.word("TABLE") {
-        let is_set = cursor.word("SETOF");
-        return Ok(ReturnsStmt::Type { is_set, ty: cursor.foreign(Parser::parse_data_type)? });
+    if !cursor.consume_keyword("TABLE") {
+        let is_set = cursor.consume_keyword("SETOF");
+        return Ok(ReturnsStmt::Type {
+            is_set,
+            ty: cursor.with_sqlparser(Parser::parse_data_type)?,
+        });
     }
     cursor.expect_token(&Token::LParen)?;
     let mut columns = Vec::new();
-    while !cursor.token(&Token::RParen) {
+    while !cursor.consume_token(&Token::RParen) {
         if !columns.is_empty() {
             cursor.expect_token(&Token::Comma)?;
         }
-        columns.push((cursor.name()?, cursor.foreign(Parser::parse_data_type)?));
+        columns.push((cursor.name()?, cursor.with_sqlparser(Parser::parse_data_type)?));
     }
     Ok(ReturnsStmt::Columns { is_set: true, columns })
 }
@@ -158,36 +161,41 @@ fn option(
         ("STABLE", FunctionVolatility::Stable),
         ("VOLATILE", FunctionVolatility::Volatile),
     ] {
-        if cursor.word(word) {
+        if cursor.consume_keyword(word) {
             create.volatility = volatility;
             return Ok(());
         }
     }
-    if cursor.word("LANGUAGE") {
+    if cursor.consume_keyword("LANGUAGE") {
         let name = match cursor.optional_string() {
             Some(name) => name,
             None => cursor.name()?,
         };
         *language = Some(name.to_ascii_lowercase());
-    } else if cursor.word("STRICT") || cursor.words(&["RETURNS", "NULL", "ON", "NULL", "INPUT"]) {
+    } else if cursor.consume_keyword("STRICT")
+        || cursor.consume_keywords(&["RETURNS", "NULL", "ON", "NULL", "INPUT"])
+    {
         create.is_strict = true;
-    } else if cursor.words(&["CALLED", "ON", "NULL", "INPUT"]) {
+    } else if cursor.consume_keywords(&["CALLED", "ON", "NULL", "INPUT"]) {
         create.is_strict = false;
-    } else if cursor.word("PARALLEL") {
+    } else if cursor.consume_keyword("PARALLEL") {
         cursor.name()?;
-    } else if cursor.word("COST") || cursor.word("ROWS") {
+    } else if cursor.consume_keyword("COST") || cursor.consume_keyword("ROWS") {
         if cursor.optional_number().is_none() {
             return Err(cursor.unexpected());
         }
-    } else if cursor.words(&["SECURITY", "INVOKER"])
-        || cursor.words(&["EXTERNAL", "SECURITY", "INVOKER"])
-        || cursor.words(&["NOT", "LEAKPROOF"])
-        || cursor.word("LEAKPROOF")
+    } else if cursor.consume_keywords(&["SECURITY", "INVOKER"])
+        || cursor.consume_keywords(&["EXTERNAL", "SECURITY", "INVOKER"])
+        || cursor.consume_keywords(&["NOT", "LEAKPROOF"])
+        || cursor.consume_keyword("LEAKPROOF")
     {
         // These options restate the default or have no effect.
-    } else if cursor.sees(&["SECURITY"]) || cursor.sees(&["EXTERNAL"]) {
+    } else if cursor.peek_keywords(&["SECURITY"]) || cursor.peek_keywords(&["EXTERNAL"]) {
         return Err(SqlError::unsupported("SECURITY DEFINER"));
-    } else if cursor.sees(&["SET"]) || cursor.sees(&["WINDOW"]) || cursor.sees(&["SUPPORT"]) {
+    } else if cursor.peek_keywords(&["SET"])
+        || cursor.peek_keywords(&["WINDOW"])
+        || cursor.peek_keywords(&["SUPPORT"])
+    {
         return Err(cursor.unsupported_clause("CREATE FUNCTION"));
     } else {
         create.text = Some(text(cursor)?);
@@ -197,23 +205,23 @@ fn option(
 
 /// Parses a function body: `AS '…'`, `RETURN …` or `BEGIN ATOMIC … END`.
 fn text(cursor: &mut Cursor<'_>) -> SqlResult<FunctionText> {
-    if cursor.word("AS") {
+    if cursor.consume_keyword("AS") {
         return Ok(FunctionText::String(cursor.string()?));
     }
-    if cursor.word("RETURN") {
+    if cursor.consume_keyword("RETURN") {
         let start = cursor.offset();
-        cursor.foreign(Parser::parse_expr)?;
+        cursor.with_sqlparser(Parser::parse_expr)?;
         let text = start..cursor.offset();
         return Ok(FunctionText::Query { text, body: FunctionBody::Return });
     }
-    if !cursor.words(&["BEGIN", "ATOMIC"]) {
+    if !cursor.consume_keywords(&["BEGIN", "ATOMIC"]) {
         return Err(cursor.unexpected());
     }
     let start = cursor.offset();
-    cursor.foreign(|parser| parser.parse_statement().map(drop))?;
+    cursor.with_sqlparser(|parser| parser.parse_statement().map(drop))?;
     let text: Range<usize> = start..cursor.offset();
     cursor.expect_token(&Token::SemiColon)?;
-    if !cursor.word("END") {
+    if !cursor.consume_keyword("END") {
         return Err(SqlError::unsupported("a function of several statements"));
     }
     Ok(FunctionText::Query { text, body: FunctionBody::Atomic })
@@ -222,11 +230,11 @@ fn text(cursor: &mut Cursor<'_>) -> SqlResult<FunctionText> {
 /// Parses a function signature, `name [(type, …)]`. Output parameters are ignored.
 pub(super) fn signature(cursor: &mut Cursor<'_>) -> SqlResult<FunctionName> {
     let name = cursor.qualified_name()?;
-    if !cursor.token(&Token::LParen) {
+    if !cursor.consume_token(&Token::LParen) {
         return Ok((name, None));
     }
     let (mut inputs, mut outputs) = (Vec::new(), Vec::new());
-    while !cursor.token(&Token::RParen) {
+    while !cursor.consume_token(&Token::RParen) {
         if !inputs.is_empty() || !outputs.is_empty() {
             cursor.expect_token(&Token::Comma)?;
         }
@@ -237,17 +245,17 @@ pub(super) fn signature(cursor: &mut Cursor<'_>) -> SqlResult<FunctionName> {
 
 /// Parses the rest of `DROP FUNCTION`: `[IF EXISTS] name [(type, …)] [, …] [CASCADE | RESTRICT]`.
 fn drop_functions(cursor: &mut Cursor<'_>) -> SqlResult<FunctionStmt> {
-    let if_exists = cursor.words(&["IF", "EXISTS"]);
+    let if_exists = cursor.consume_keywords(&["IF", "EXISTS"]);
     let mut functions = Vec::new();
     loop {
         functions.push(signature(cursor)?);
-        if !cursor.token(&Token::Comma) {
+        if !cursor.consume_token(&Token::Comma) {
             break;
         }
     }
-    let cascade = cursor.word("CASCADE");
+    let cascade = cursor.consume_keyword("CASCADE");
     if !cascade {
-        cursor.word("RESTRICT");
+        cursor.consume_keyword("RESTRICT");
     }
     Ok(FunctionStmt::Drop { functions, if_exists, cascade })
 }

@@ -11,20 +11,20 @@ use crate::ast::{CursorOptions, Fetch, SessionStmt};
 use crate::cursor::Cursor;
 
 pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<SessionStmt>> {
-    if cursor.sees(&["PREPARE", "TRANSACTION"]) {
+    if cursor.peek_keywords(&["PREPARE", "TRANSACTION"]) {
         return Err(SqlError::unsupported("two-phase commit by the client"));
     }
-    Ok(Some(if cursor.word("PREPARE") {
+    Ok(Some(if cursor.consume_keyword("PREPARE") {
         prepare(cursor)?
-    } else if let Some(before) = words_before_execute(cursor) {
+    } else if let Some(before) = tokens_before_execute(cursor) {
         execute(cursor, before)?
-    } else if cursor.word("DECLARE") {
+    } else if cursor.consume_keyword("DECLARE") {
         declare(cursor)?
-    } else if cursor.word("FETCH") {
+    } else if cursor.consume_keyword("FETCH") {
         fetch(cursor, false)?
-    } else if cursor.word("MOVE") {
+    } else if cursor.consume_keyword("MOVE") {
         fetch(cursor, true)?
-    } else if cursor.word("LOCK") {
+    } else if cursor.consume_keyword("LOCK") {
         lock(cursor)?
     } else {
         return Ok(None);
@@ -34,56 +34,58 @@ pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<SessionStmt>> {
 fn prepare(cursor: &mut Cursor<'_>) -> SqlResult<SessionStmt> {
     let name = cursor.name()?;
     let mut types = Vec::new();
-    if cursor.token(&Token::LParen) {
-        types.push(cursor.foreign(Parser::parse_data_type)?);
-        while cursor.token(&Token::Comma) {
-            types.push(cursor.foreign(Parser::parse_data_type)?);
+    if cursor.consume_token(&Token::LParen) {
+        types.push(cursor.with_sqlparser(Parser::parse_data_type)?);
+        while cursor.consume_token(&Token::Comma) {
+            types.push(cursor.with_sqlparser(Parser::parse_data_type)?);
         }
         cursor.expect_token(&Token::RParen)?;
     }
-    cursor.expect_word("AS")?;
+    cursor.expect_keyword("AS")?;
     let statement = query_text(cursor, true)?;
     Ok(SessionStmt::Prepare { name, types, statement })
 }
 
 /// Returns the number of tokens before the keyword in `[EXPLAIN [options]] EXECUTE`, or `None` for
 /// any other statement.
-fn words_before_execute(cursor: &Cursor<'_>) -> Option<usize> {
+fn tokens_before_execute(cursor: &Cursor<'_>) -> Option<usize> {
     /// A lookahead limit that exceeds the length of any valid `EXPLAIN` option list.
     const OPTION_TOKENS_MAX: usize = 64;
-    if !cursor.sees(&["EXPLAIN"]) {
-        return cursor.sees(&["EXECUTE"]).then_some(0);
+    if !cursor.peek_keywords(&["EXPLAIN"]) {
+        return cursor.peek_keywords(&["EXECUTE"]).then_some(0);
     }
-    let mut at = 1;
-    if cursor.token_behind(at) == &Token::LParen {
-        at = 1 + (at..OPTION_TOKENS_MAX).find(|at| cursor.token_behind(*at) == &Token::RParen)?;
+    let mut offset = 1;
+    if cursor.peek_token_at(offset) == &Token::LParen {
+        offset = 1
+            + (offset..OPTION_TOKENS_MAX)
+                .find(|offset| cursor.peek_token_at(*offset) == &Token::RParen)?;
     }
     for option in ["ANALYZE", "VERBOSE"] {
-        at += usize::from(cursor.sees_behind(at, &[option]));
+        offset += usize::from(cursor.peek_keywords_at(offset, &[option]));
     }
-    cursor.sees_behind(at, &["EXECUTE"]).then_some(at)
+    cursor.peek_keywords_at(offset, &["EXECUTE"]).then_some(offset)
 }
 
 fn execute(cursor: &mut Cursor<'_>, tokens_before: usize) -> SqlResult<SessionStmt> {
     let start = cursor.offset();
     for _ in 0..tokens_before {
-        cursor.foreign(|parser| Ok(parser.next_token()))?;
+        cursor.with_sqlparser(|parser| Ok(parser.next_token()))?;
     }
     let explain = (tokens_before > 0).then(|| start..cursor.offset());
-    cursor.expect_word("EXECUTE")?;
+    cursor.expect_keyword("EXECUTE")?;
     Ok(SessionStmt::Execute { name: cursor.name()?, arguments: arguments(cursor)?, explain })
 }
 
 fn arguments(cursor: &mut Cursor<'_>) -> SqlResult<Vec<Range<usize>>> {
     let mut arguments = Vec::new();
-    if !cursor.token(&Token::LParen) {
+    if !cursor.consume_token(&Token::LParen) {
         return Ok(arguments);
     }
     loop {
         let start = cursor.offset();
-        cursor.foreign(|parser| parser.parse_expr().map(drop))?;
+        cursor.with_sqlparser(|parser| parser.parse_expr().map(drop))?;
         arguments.push(start..cursor.offset());
-        if !cursor.token(&Token::Comma) {
+        if !cursor.consume_token(&Token::Comma) {
             break;
         }
     }
@@ -93,87 +95,87 @@ fn arguments(cursor: &mut Cursor<'_>) -> SqlResult<Vec<Range<usize>>> {
 
 fn declare(cursor: &mut Cursor<'_>) -> SqlResult<SessionStmt> {
     let name = cursor.name()?;
-    let mut options = CursorOptions { scrolls: None, is_binary: false, is_held: false };
-    while !cursor.word("CURSOR") {
-        if cursor.word("BINARY") {
+    let mut options = CursorOptions { scroll: None, is_binary: false, with_hold: false };
+    while !cursor.consume_keyword("CURSOR") {
+        if cursor.consume_keyword("BINARY") {
             options.is_binary = true;
-        } else if cursor.words(&["NO", "SCROLL"]) {
-            options.scrolls = Some(false);
-        } else if cursor.word("SCROLL") {
-            options.scrolls = Some(true);
-        } else if !cursor.word("INSENSITIVE") && !cursor.word("ASENSITIVE") {
+        } else if cursor.consume_keywords(&["NO", "SCROLL"]) {
+            options.scroll = Some(false);
+        } else if cursor.consume_keyword("SCROLL") {
+            options.scroll = Some(true);
+        } else if !cursor.consume_keyword("INSENSITIVE") && !cursor.consume_keyword("ASENSITIVE") {
             return Err(cursor.unexpected());
         }
     }
-    if cursor.words(&["WITH", "HOLD"]) {
-        options.is_held = true;
+    if cursor.consume_keywords(&["WITH", "HOLD"]) {
+        options.with_hold = true;
     } else {
-        cursor.words(&["WITHOUT", "HOLD"]);
+        cursor.consume_keywords(&["WITHOUT", "HOLD"]);
     }
-    cursor.expect_word("FOR")?;
+    cursor.expect_keyword("FOR")?;
     let query = query_text(cursor, false)?;
     Ok(SessionStmt::Declare { name, options, query })
 }
 
-fn fetch(cursor: &mut Cursor<'_>, moves: bool) -> SqlResult<SessionStmt> {
-    let fetch = if cursor.word("NEXT") {
+fn fetch(cursor: &mut Cursor<'_>, is_move: bool) -> SqlResult<SessionStmt> {
+    let fetch = if cursor.consume_keyword("NEXT") {
         Fetch::Forward(1)
-    } else if cursor.word("PRIOR") {
+    } else if cursor.consume_keyword("PRIOR") {
         Fetch::Forward(-1)
-    } else if cursor.word("FIRST") {
+    } else if cursor.consume_keyword("FIRST") {
         Fetch::Absolute(1)
-    } else if cursor.word("LAST") {
+    } else if cursor.consume_keyword("LAST") {
         Fetch::Absolute(-1)
-    } else if cursor.word("ABSOLUTE") {
+    } else if cursor.consume_keyword("ABSOLUTE") {
         Fetch::Absolute(number(cursor)?)
-    } else if cursor.word("RELATIVE") {
+    } else if cursor.consume_keyword("RELATIVE") {
         Fetch::Relative(number(cursor)?)
-    } else if cursor.word("BACKWARD") {
+    } else if cursor.consume_keyword("BACKWARD") {
         Fetch::Forward(count(cursor)?.saturating_neg())
     } else {
-        cursor.word("FORWARD");
+        cursor.consume_keyword("FORWARD");
         Fetch::Forward(count(cursor)?)
     };
-    if !cursor.word("FROM") {
-        cursor.word("IN");
+    if !cursor.consume_keyword("FROM") {
+        cursor.consume_keyword("IN");
     }
-    Ok(SessionStmt::Fetch { name: cursor.name()?, fetch, moves })
+    Ok(SessionStmt::Fetch { name: cursor.name()?, fetch, is_move })
 }
 
 fn lock(cursor: &mut Cursor<'_>) -> SqlResult<SessionStmt> {
-    cursor.word("TABLE");
+    cursor.consume_keyword("TABLE");
     let mut tables = Vec::new();
     loop {
-        cursor.word("ONLY");
+        cursor.consume_keyword("ONLY");
         tables.push(cursor.qualified_name()?);
-        cursor.token(&Token::Mul);
-        if !cursor.token(&Token::Comma) {
+        cursor.consume_token(&Token::Mul);
+        if !cursor.consume_token(&Token::Comma) {
             break;
         }
     }
     let mut mode = Vec::new();
-    if cursor.word("IN") {
-        while !cursor.word("MODE") {
+    if cursor.consume_keyword("IN") {
+        while !cursor.consume_keyword("MODE") {
             mode.push(cursor.name()?.to_uppercase());
         }
     }
-    let waits = !cursor.word("NOWAIT");
+    let waits = !cursor.consume_keyword("NOWAIT");
     let mode = if mode.is_empty() { "ACCESS EXCLUSIVE".into() } else { mode.join(" ") };
     Ok(SessionStmt::Lock { tables, mode, waits })
 }
 
 /// Parses the row count of `FETCH` or `MOVE`. `ALL` is `i64::MAX`, and the default is 1.
 fn count(cursor: &mut Cursor<'_>) -> SqlResult<i64> {
-    if cursor.word("ALL") {
+    if cursor.consume_keyword("ALL") {
         return Ok(i64::MAX);
     }
-    if cursor.sees_number() { number(cursor) } else { Ok(1) }
+    if cursor.peek_is_number() { number(cursor) } else { Ok(1) }
 }
 
 fn number(cursor: &mut Cursor<'_>) -> SqlResult<i64> {
-    let is_negative = cursor.token(&Token::Minus);
+    let is_negative = cursor.consume_token(&Token::Minus);
     if !is_negative {
-        cursor.token(&Token::Plus);
+        cursor.consume_token(&Token::Plus);
     }
     let unexpected = cursor.unexpected();
     let digits = cursor.optional_number().and_then(|digits| digits.parse::<i64>().ok());

@@ -7,70 +7,71 @@ use basalt_types::schema::Identity;
 use basalt_types::sequence::SequenceOptions;
 use sqlparser::tokenizer::Token;
 
-use super::schema::{altered_table, altered_table_length, role};
+use super::schema::{alter_table_prefix, alter_table_prefix_length, role};
 use crate::ast::{ColumnName, Definition, SequenceChange, SequenceStmt};
 use crate::cursor::Cursor;
 
 pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<Definition>> {
     for temporary in ["TEMPORARY", "TEMP"] {
-        if cursor.sees(&["CREATE", temporary, "SEQUENCE"]) {
+        if cursor.peek_keywords(&["CREATE", temporary, "SEQUENCE"]) {
             return Err(SqlError::unsupported("a temporary sequence"));
         }
     }
-    if cursor.sees(&["CREATE", "UNLOGGED", "SEQUENCE"]) {
+    if cursor.peek_keywords(&["CREATE", "UNLOGGED", "SEQUENCE"]) {
         return Err(SqlError::unsupported("an unlogged sequence"));
     }
-    if cursor.words(&["CREATE", "SEQUENCE"]) {
-        let if_not_exists = cursor.words(&["IF", "NOT", "EXISTS"]);
+    if cursor.consume_keywords(&["CREATE", "SEQUENCE"]) {
+        let if_not_exists = cursor.consume_keywords(&["IF", "NOT", "EXISTS"]);
         let name = cursor.qualified_name()?;
         let stmt = options(cursor)?;
         return Ok(Some(Definition::CreateSequence { name, if_not_exists, stmt }));
     }
-    if cursor.words(&["ALTER", "SEQUENCE"]) {
-        let if_exists = cursor.words(&["IF", "EXISTS"]);
+    if cursor.consume_keywords(&["ALTER", "SEQUENCE"]) {
+        let if_exists = cursor.consume_keywords(&["IF", "EXISTS"]);
         let name = cursor.qualified_name()?;
         let change = change(cursor)?;
         return Ok(Some(Definition::AlterSequence { name, if_exists, change }));
     }
-    match action_on_column(cursor) {
-        Some(at) if names_identity(cursor, at) => add_identity(cursor).map(Some),
-        Some(at) if alters_identity(cursor, at) => alter_identity(cursor).map(Some),
+    match alter_column_prefix_length(cursor) {
+        Some(offset) if adds_named_identity(cursor, offset) => add_identity(cursor).map(Some),
+        Some(offset) if alters_identity(cursor, offset) => alter_identity(cursor).map(Some),
         _ => Ok(None),
     }
 }
 
 /// Returns the number of tokens in the upcoming `ALTER TABLE … ALTER [COLUMN] column`, or `None`
 /// for any other statement.
-fn action_on_column(cursor: &Cursor<'_>) -> Option<usize> {
-    let at = altered_table_length(cursor).filter(|at| cursor.sees_behind(*at, &["ALTER"]))?;
-    Some(at + if cursor.sees_behind(at + 1, &["COLUMN"]) { 3 } else { 2 })
+fn alter_column_prefix_length(cursor: &Cursor<'_>) -> Option<usize> {
+    let offset = alter_table_prefix_length(cursor)
+        .filter(|offset| cursor.peek_keywords_at(*offset, &["ALTER"]))?;
+    Some(offset + if cursor.peek_keywords_at(offset + 1, &["COLUMN"]) { 3 } else { 2 })
 }
 
 /// Returns whether an identity option (`RESTART`, `SET GENERATED`, `SET INCREMENT` and so on)
 /// starts `offset` tokens ahead.
-fn alters_identity(cursor: &Cursor<'_>, at: usize) -> bool {
+fn alters_identity(cursor: &Cursor<'_>, offset: usize) -> bool {
     let set = ["GENERATED", "INCREMENT", "MINVALUE", "MAXVALUE", "NO", "START", "CACHE", "CYCLE"];
-    cursor.sees_behind(at, &["RESTART"])
-        || set.iter().any(|word| cursor.sees_behind(at, &["SET", word]))
+    cursor.peek_keywords_at(offset, &["RESTART"])
+        || set.iter().any(|word| cursor.peek_keywords_at(offset, &["SET", word]))
 }
 
 fn alter_identity(cursor: &mut Cursor<'_>) -> SqlResult<Definition> {
-    let (name, if_exists) = altered_table(cursor)?;
-    cursor.word("ALTER");
-    cursor.word("COLUMN");
+    let (name, if_exists) = alter_table_prefix(cursor)?;
+    cursor.consume_keyword("ALTER");
+    cursor.consume_keyword("COLUMN");
     let column = cursor.name()?;
     let (mut identity, mut stmt) = (None, SequenceStmt::default());
     while alters_identity(cursor, 0) {
-        cursor.word("SET");
-        if cursor.words(&["GENERATED", "ALWAYS"]) {
-            once(&mut identity, Identity::Always)?;
-        } else if cursor.words(&["GENERATED", "BY", "DEFAULT"]) {
-            once(&mut identity, Identity::ByDefault)?;
+        cursor.consume_keyword("SET");
+        if cursor.consume_keywords(&["GENERATED", "ALWAYS"]) {
+            set_once(&mut identity, Identity::Always)?;
+        } else if cursor.consume_keywords(&["GENERATED", "BY", "DEFAULT"]) {
+            set_once(&mut identity, Identity::ByDefault)?;
         } else if !option(cursor, &mut stmt)? {
             return Err(cursor.unexpected());
         }
     }
-    if cursor.token(&Token::Comma) {
+    if cursor.consume_token(&Token::Comma) {
         return Err(SqlError::unsupported(
             "altering an identity column together with other actions",
         )
@@ -80,30 +81,30 @@ fn alter_identity(cursor: &mut Cursor<'_>) -> SqlResult<Definition> {
 }
 
 /// Returns whether `ADD GENERATED … AS IDENTITY (SEQUENCE NAME` starts `offset` tokens ahead.
-fn names_identity(cursor: &Cursor<'_>, mut at: usize) -> bool {
-    if !cursor.sees_behind(at, &["ADD", "GENERATED"]) {
+fn adds_named_identity(cursor: &Cursor<'_>, mut offset: usize) -> bool {
+    if !cursor.peek_keywords_at(offset, &["ADD", "GENERATED"]) {
         return false;
     }
-    at += if cursor.sees_behind(at + 2, &["ALWAYS"]) { 3 } else { 4 };
-    cursor.sees_behind(at, &["AS", "IDENTITY"])
-        && cursor.token_behind(at + 2) == &Token::LParen
-        && cursor.sees_behind(at + 3, &["SEQUENCE", "NAME"])
+    offset += if cursor.peek_keywords_at(offset + 2, &["ALWAYS"]) { 3 } else { 4 };
+    cursor.peek_keywords_at(offset, &["AS", "IDENTITY"])
+        && cursor.peek_token_at(offset + 2) == &Token::LParen
+        && cursor.peek_keywords_at(offset + 3, &["SEQUENCE", "NAME"])
 }
 
 fn add_identity(cursor: &mut Cursor<'_>) -> SqlResult<Definition> {
-    let (name, if_exists) = altered_table(cursor)?;
-    cursor.word("ALTER");
-    cursor.word("COLUMN");
+    let (name, if_exists) = alter_table_prefix(cursor)?;
+    cursor.consume_keyword("ALTER");
+    cursor.consume_keyword("COLUMN");
     let column = cursor.name()?;
-    cursor.words(&["ADD", "GENERATED"]);
-    let identity = match cursor.words(&["BY", "DEFAULT"]) {
+    cursor.consume_keywords(&["ADD", "GENERATED"]);
+    let identity = match cursor.consume_keywords(&["BY", "DEFAULT"]) {
         true => Identity::ByDefault,
         false => Identity::Always,
     };
-    cursor.word("ALWAYS");
-    cursor.words(&["AS", "IDENTITY"]);
+    cursor.consume_keyword("ALWAYS");
+    cursor.consume_keywords(&["AS", "IDENTITY"]);
     cursor.expect_token(&Token::LParen)?;
-    cursor.words(&["SEQUENCE", "NAME"]);
+    cursor.consume_keywords(&["SEQUENCE", "NAME"]);
     let sequence = cursor.qualified_name()?;
     let stmt = options(cursor)?;
     cursor.expect_token(&Token::RParen)?;
@@ -111,13 +112,13 @@ fn add_identity(cursor: &mut Cursor<'_>) -> SqlResult<Definition> {
 }
 
 fn change(cursor: &mut Cursor<'_>) -> SqlResult<SequenceChange> {
-    if cursor.words(&["RENAME", "TO"]) {
+    if cursor.consume_keywords(&["RENAME", "TO"]) {
         return Ok(SequenceChange::Rename(cursor.name()?));
     }
-    if cursor.words(&["OWNER", "TO"]) {
+    if cursor.consume_keywords(&["OWNER", "TO"]) {
         return Ok(SequenceChange::OwnerTo(role(cursor)?));
     }
-    if cursor.words(&["SET", "SCHEMA"]) {
+    if cursor.consume_keywords(&["SET", "SCHEMA"]) {
         return Ok(SequenceChange::SetSchema(cursor.name()?));
     }
     let stmt = options(cursor)?;
@@ -128,8 +129,8 @@ fn change(cursor: &mut Cursor<'_>) -> SqlResult<SequenceChange> {
 }
 
 /// Stores an option's value, or returns `42601` if the option was already specified.
-fn once<T>(place: &mut Option<T>, value: T) -> SqlResult<()> {
-    if place.replace(value).is_some() {
+fn set_once<T>(slot: &mut Option<T>, value: T) -> SqlResult<()> {
+    if slot.replace(value).is_some() {
         return Err(SqlError::new(SqlState::SyntaxError, "conflicting or redundant options"));
     }
     Ok(())
@@ -145,39 +146,39 @@ fn options(cursor: &mut Cursor<'_>) -> SqlResult<SequenceStmt> {
 fn option(cursor: &mut Cursor<'_>, stmt: &mut SequenceStmt) -> SqlResult<bool> {
     let SequenceStmt { data_type, options, owned_by } = stmt;
     let SequenceOptions { increment, min, max, start, restart, cache, cycle, .. } = options;
-    if cursor.word("AS") {
-        once(data_type, cursor.foreign(|parser| parser.parse_data_type())?)?;
-    } else if cursor.word("INCREMENT") {
-        cursor.word("BY");
-        once(increment, number(cursor)?)?;
-    } else if cursor.words(&["NO", "MINVALUE"]) {
-        once(min, None)?;
-    } else if cursor.word("MINVALUE") {
-        once(min, Some(number(cursor)?))?;
-    } else if cursor.words(&["NO", "MAXVALUE"]) {
-        once(max, None)?;
-    } else if cursor.word("MAXVALUE") {
-        once(max, Some(number(cursor)?))?;
-    } else if cursor.word("START") {
-        cursor.word("WITH");
-        once(start, number(cursor)?)?;
-    } else if cursor.word("RESTART") {
-        let is_followed = cursor.word("WITH") || cursor.sees_number();
-        once(restart, if is_followed { Some(number(cursor)?) } else { None })?;
-    } else if cursor.word("CACHE") {
-        once(cache, number(cursor)?)?;
-    } else if cursor.words(&["NO", "CYCLE"]) {
-        once(cycle, false)?;
-    } else if cursor.word("CYCLE") {
-        once(cycle, true)?;
-    } else if cursor.words(&["OWNED", "BY", "NONE"]) {
-        once(owned_by, None)?;
-    } else if cursor.words(&["OWNED", "BY"]) {
+    if cursor.consume_keyword("AS") {
+        set_once(data_type, cursor.with_sqlparser(|parser| parser.parse_data_type())?)?;
+    } else if cursor.consume_keyword("INCREMENT") {
+        cursor.consume_keyword("BY");
+        set_once(increment, number(cursor)?)?;
+    } else if cursor.consume_keywords(&["NO", "MINVALUE"]) {
+        set_once(min, None)?;
+    } else if cursor.consume_keyword("MINVALUE") {
+        set_once(min, Some(number(cursor)?))?;
+    } else if cursor.consume_keywords(&["NO", "MAXVALUE"]) {
+        set_once(max, None)?;
+    } else if cursor.consume_keyword("MAXVALUE") {
+        set_once(max, Some(number(cursor)?))?;
+    } else if cursor.consume_keyword("START") {
+        cursor.consume_keyword("WITH");
+        set_once(start, number(cursor)?)?;
+    } else if cursor.consume_keyword("RESTART") {
+        let has_value = cursor.consume_keyword("WITH") || cursor.peek_is_number();
+        set_once(restart, if has_value { Some(number(cursor)?) } else { None })?;
+    } else if cursor.consume_keyword("CACHE") {
+        set_once(cache, number(cursor)?)?;
+    } else if cursor.consume_keywords(&["NO", "CYCLE"]) {
+        set_once(cycle, false)?;
+    } else if cursor.consume_keyword("CYCLE") {
+        set_once(cycle, true)?;
+    } else if cursor.consume_keywords(&["OWNED", "BY", "NONE"]) {
+        set_once(owned_by, None)?;
+    } else if cursor.consume_keywords(&["OWNED", "BY"]) {
         let column = column_name(cursor)?.ok_or_else(|| {
             SqlError::new(SqlState::SyntaxError, "invalid OWNED BY option")
                 .with_hint("Specify OWNED BY table.column or OWNED BY NONE.")
         })?;
-        once(owned_by, Some(column))?;
+        set_once(owned_by, Some(column))?;
     } else {
         return Ok(false);
     }
@@ -187,7 +188,7 @@ fn option(cursor: &mut Cursor<'_>, stmt: &mut SequenceStmt) -> SqlResult<bool> {
 /// Parses `table.column` or `schema.table.column`. Returns `None` for an unqualified name.
 pub(super) fn column_name(cursor: &mut Cursor<'_>) -> SqlResult<Option<ColumnName>> {
     let mut parts = vec![cursor.name()?];
-    while cursor.token(&Token::Period) {
+    while cursor.consume_token(&Token::Period) {
         parts.push(cursor.name()?);
     }
     let mut parts = parts.into_iter().rev();
@@ -198,9 +199,9 @@ pub(super) fn column_name(cursor: &mut Cursor<'_>) -> SqlResult<Option<ColumnNam
 }
 
 fn number(cursor: &mut Cursor<'_>) -> SqlResult<i64> {
-    let is_negative = cursor.token(&Token::Minus);
+    let is_negative = cursor.consume_token(&Token::Minus);
     if !is_negative {
-        cursor.token(&Token::Plus);
+        cursor.consume_token(&Token::Plus);
     }
     let Some(digits) = cursor.optional_number() else { return Err(cursor.unexpected()) };
     let signed = if is_negative { format!("-{digits}") } else { digits };

@@ -3,64 +3,67 @@
 
 use basalt_base::{SqlError, SqlResult};
 use basalt_types::datetime;
-use basalt_types::datetime::interval_fields::Fields;
+use basalt_types::datetime::interval_fields::IntervalFields;
 use basalt_types::format_settings::IntervalStyle;
 use sqlparser::tokenizer::Token;
 
 use crate::ast::{
-    DiscardWhat, Isolation, Maintenance, SessionStmt, SetScope, SetValue, TransactionModes,
+    DiscardTarget, Isolation, Maintenance, SessionStmt, SetScope, SetValue, TransactionModes,
 };
 use crate::cursor::Cursor;
 
 pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<SessionStmt>> {
-    let stmt = if cursor.word("BEGIN") {
+    let stmt = if cursor.consume_keyword("BEGIN") {
         transaction_word(cursor);
         SessionStmt::Begin { modes: modes(cursor)?, start: false }
-    } else if cursor.words(&["START", "TRANSACTION"]) {
+    } else if cursor.consume_keywords(&["START", "TRANSACTION"]) {
         SessionStmt::Begin { modes: modes(cursor)?, start: true }
-    } else if cursor.sees(&["COMMIT", "PREPARED"]) || cursor.sees(&["ROLLBACK", "PREPARED"]) {
+    } else if cursor.peek_keywords(&["COMMIT", "PREPARED"])
+        || cursor.peek_keywords(&["ROLLBACK", "PREPARED"])
+    {
         return Err(SqlError::unsupported("two-phase commit by the client"));
-    } else if cursor.word("COMMIT") || cursor.word("END") {
+    } else if cursor.consume_keyword("COMMIT") || cursor.consume_keyword("END") {
         transaction_word(cursor);
         SessionStmt::Commit { chain: chain(cursor)? }
-    } else if cursor.word("ROLLBACK") || cursor.word("ABORT") {
+    } else if cursor.consume_keyword("ROLLBACK") || cursor.consume_keyword("ABORT") {
         rollback(cursor)?
-    } else if cursor.word("SAVEPOINT") {
+    } else if cursor.consume_keyword("SAVEPOINT") {
         SessionStmt::Savepoint { name: cursor.name()? }
-    } else if cursor.word("RELEASE") {
-        cursor.word("SAVEPOINT");
+    } else if cursor.consume_keyword("RELEASE") {
+        cursor.consume_keyword("SAVEPOINT");
         SessionStmt::Release { savepoint: cursor.name()? }
-    } else if cursor.word("SET") {
+    } else if cursor.consume_keyword("SET") {
         set(cursor)?
-    } else if cursor.word("SHOW") {
+    } else if cursor.consume_keyword("SHOW") {
         show(cursor)?
-    } else if cursor.word("RESET") {
+    } else if cursor.consume_keyword("RESET") {
         reset(cursor)?
-    } else if cursor.word("DISCARD") {
+    } else if cursor.consume_keyword("DISCARD") {
         SessionStmt::Discard(discard(cursor)?)
-    } else if cursor.word("DEALLOCATE") {
-        cursor.word("PREPARE");
+    } else if cursor.consume_keyword("DEALLOCATE") {
+        cursor.consume_keyword("PREPARE");
         SessionStmt::Deallocate { name: all_or_name(cursor)? }
-    } else if cursor.word("CLOSE") {
+    } else if cursor.consume_keyword("CLOSE") {
         SessionStmt::Close { name: all_or_name(cursor)? }
-    } else if cursor.word("UNLISTEN") {
-        let channel = if cursor.token(&Token::Mul) { None } else { Some(cursor.name()?) };
+    } else if cursor.consume_keyword("UNLISTEN") {
+        let channel = if cursor.consume_token(&Token::Mul) { None } else { Some(cursor.name()?) };
         SessionStmt::Unlisten { channel }
-    } else if cursor.word("LISTEN") {
+    } else if cursor.consume_keyword("LISTEN") {
         SessionStmt::Listen { channel: cursor.name()? }
-    } else if cursor.word("NOTIFY") {
+    } else if cursor.consume_keyword("NOTIFY") {
         let channel = cursor.name()?;
-        let payload = if cursor.token(&Token::Comma) { cursor.string()? } else { String::new() };
+        let payload =
+            if cursor.consume_token(&Token::Comma) { cursor.string()? } else { String::new() };
         SessionStmt::Notify { channel, payload }
-    } else if cursor.words(&["CREATE", "EXTENSION"]) {
-        let if_not_exists = cursor.words(&["IF", "NOT", "EXISTS"]);
+    } else if cursor.consume_keywords(&["CREATE", "EXTENSION"]) {
+        let if_not_exists = cursor.consume_keywords(&["IF", "NOT", "EXISTS"]);
         let name = cursor.name()?;
         // The schema and version options are ignored.
         cursor.skip_statement();
         SessionStmt::CreateExtension { name, if_not_exists }
-    } else if let Some(what) = maintenance(cursor) {
+    } else if let Some(command) = maintenance(cursor) {
         cursor.skip_statement();
-        SessionStmt::Maintenance(what)
+        SessionStmt::Maintenance(command)
     } else {
         return Ok(None);
     };
@@ -68,24 +71,24 @@ pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<SessionStmt>> {
 }
 
 fn transaction_word(cursor: &mut Cursor<'_>) {
-    let _ = cursor.word("WORK") || cursor.word("TRANSACTION");
+    let _ = cursor.consume_keyword("WORK") || cursor.consume_keyword("TRANSACTION");
 }
 
 fn rollback(cursor: &mut Cursor<'_>) -> SqlResult<SessionStmt> {
     transaction_word(cursor);
-    if cursor.word("TO") {
-        cursor.word("SAVEPOINT");
+    if cursor.consume_keyword("TO") {
+        cursor.consume_keyword("SAVEPOINT");
         return Ok(SessionStmt::RollbackTo { savepoint: cursor.name()? });
     }
     Ok(SessionStmt::Rollback { chain: chain(cursor)? })
 }
 
 fn chain(cursor: &mut Cursor<'_>) -> SqlResult<bool> {
-    if !cursor.word("AND") {
+    if !cursor.consume_keyword("AND") {
         return Ok(false);
     }
-    let no = cursor.word("NO");
-    cursor.expect_word("CHAIN")?;
+    let no = cursor.consume_keyword("NO");
+    cursor.expect_keyword("CHAIN")?;
     Ok(!no)
 }
 
@@ -93,31 +96,31 @@ fn chain(cursor: &mut Cursor<'_>) -> SqlResult<bool> {
 fn modes(cursor: &mut Cursor<'_>) -> SqlResult<TransactionModes> {
     let mut modes = TransactionModes::default();
     loop {
-        if cursor.words(&["ISOLATION", "LEVEL"]) {
+        if cursor.consume_keywords(&["ISOLATION", "LEVEL"]) {
             modes.isolation = Some(isolation(cursor)?);
-        } else if cursor.words(&["READ", "ONLY"]) {
+        } else if cursor.consume_keywords(&["READ", "ONLY"]) {
             modes.read_only = Some(true);
-        } else if cursor.words(&["READ", "WRITE"]) {
+        } else if cursor.consume_keywords(&["READ", "WRITE"]) {
             modes.read_only = Some(false);
-        } else if cursor.word("DEFERRABLE") {
+        } else if cursor.consume_keyword("DEFERRABLE") {
             modes.deferrable = Some(true);
-        } else if cursor.words(&["NOT", "DEFERRABLE"]) {
+        } else if cursor.consume_keywords(&["NOT", "DEFERRABLE"]) {
             modes.deferrable = Some(false);
         } else {
             return Ok(modes);
         }
-        cursor.token(&Token::Comma);
+        cursor.consume_token(&Token::Comma);
     }
 }
 
 fn isolation(cursor: &mut Cursor<'_>) -> SqlResult<Isolation> {
-    if cursor.word("SERIALIZABLE") {
+    if cursor.consume_keyword("SERIALIZABLE") {
         Ok(Isolation::Serializable)
-    } else if cursor.words(&["REPEATABLE", "READ"]) {
+    } else if cursor.consume_keywords(&["REPEATABLE", "READ"]) {
         Ok(Isolation::RepeatableRead)
-    } else if cursor.words(&["READ", "COMMITTED"]) {
+    } else if cursor.consume_keywords(&["READ", "COMMITTED"]) {
         Ok(Isolation::ReadCommitted)
-    } else if cursor.words(&["READ", "UNCOMMITTED"]) {
+    } else if cursor.consume_keywords(&["READ", "UNCOMMITTED"]) {
         Ok(Isolation::ReadUncommitted)
     } else {
         Err(cursor.unexpected())
@@ -125,51 +128,51 @@ fn isolation(cursor: &mut Cursor<'_>) -> SqlResult<Isolation> {
 }
 
 fn set(cursor: &mut Cursor<'_>) -> SqlResult<SessionStmt> {
-    if cursor.words(&["SESSION", "CHARACTERISTICS", "AS", "TRANSACTION"]) {
+    if cursor.consume_keywords(&["SESSION", "CHARACTERISTICS", "AS", "TRANSACTION"]) {
         return Ok(SessionStmt::SetTransaction { modes: modes(cursor)?, session: true });
     }
-    if cursor.words(&["TRANSACTION", "SNAPSHOT"]) {
+    if cursor.consume_keywords(&["TRANSACTION", "SNAPSHOT"]) {
         return Err(SqlError::unsupported("SET TRANSACTION SNAPSHOT"));
     }
-    if cursor.word("TRANSACTION") {
+    if cursor.consume_keyword("TRANSACTION") {
         return Ok(SessionStmt::SetTransaction { modes: modes(cursor)?, session: false });
     }
-    if cursor.word("CONSTRAINTS") {
+    if cursor.consume_keyword("CONSTRAINTS") {
         let mut names = Vec::new();
-        if !cursor.word("ALL") {
+        if !cursor.consume_keyword("ALL") {
             names.push(cursor.qualified_name()?);
-            while cursor.token(&Token::Comma) {
+            while cursor.consume_token(&Token::Comma) {
                 names.push(cursor.qualified_name()?);
             }
         }
-        let is_deferred = cursor.word("DEFERRED");
+        let is_deferred = cursor.consume_keyword("DEFERRED");
         if !is_deferred {
-            cursor.expect_word("IMMEDIATE")?;
+            cursor.expect_keyword("IMMEDIATE")?;
         }
         return Ok(SessionStmt::SetConstraints { names, is_deferred });
     }
-    let scope = if cursor.word("LOCAL") {
+    let scope = if cursor.consume_keyword("LOCAL") {
         SetScope::Local
     } else {
-        cursor.word("SESSION");
+        cursor.consume_keyword("SESSION");
         SetScope::Session
     };
-    let name = if cursor.words(&["TIME", "ZONE"]) {
+    let name = if cursor.consume_keywords(&["TIME", "ZONE"]) {
         let value = time_zone(cursor)?;
         return Ok(SessionStmt::Set { scope, name: "timezone".into(), value });
-    } else if cursor.word("NAMES") {
+    } else if cursor.consume_keyword("NAMES") {
         let value = set_value(cursor)?;
         return Ok(SessionStmt::Set { scope, name: "client_encoding".into(), value });
-    } else if cursor.word("SCHEMA") {
+    } else if cursor.consume_keyword("SCHEMA") {
         let value = SetValue::Values(vec![cursor.string()?]);
         return Ok(SessionStmt::Set { scope, name: "search_path".into(), value });
-    } else if cursor.words(&["XML", "OPTION"]) {
+    } else if cursor.consume_keywords(&["XML", "OPTION"]) {
         return Err(SqlError::unsupported("SET XML OPTION"));
-    } else if cursor.word("ROLE") {
+    } else if cursor.consume_keyword("ROLE") {
         let value = set_value(cursor)?;
         return Ok(SessionStmt::Set { scope, name: "role".into(), value });
-    } else if cursor.word("AUTHORIZATION") {
-        if cursor.word("DEFAULT") {
+    } else if cursor.consume_keyword("AUTHORIZATION") {
+        if cursor.consume_keyword("DEFAULT") {
             let name = "session_authorization".into();
             return Ok(SessionStmt::Set { scope, name, value: SetValue::Default });
         }
@@ -177,7 +180,7 @@ fn set(cursor: &mut Cursor<'_>) -> SqlResult<SessionStmt> {
     } else {
         setting_name(cursor)?
     };
-    if !cursor.word("TO") {
+    if !cursor.consume_keyword("TO") {
         cursor.expect_token(&Token::Eq)?;
     }
     Ok(SessionStmt::Set { scope, name, value: set_value(cursor)? })
@@ -186,21 +189,21 @@ fn set(cursor: &mut Cursor<'_>) -> SqlResult<SessionStmt> {
 /// Parses the value of `SET TIME ZONE`: `LOCAL`, `DEFAULT`, a zone name, an offset in hours, or an
 /// interval such as `INTERVAL '+02:00' HOUR TO MINUTE`.
 fn time_zone(cursor: &mut Cursor<'_>) -> SqlResult<SetValue> {
-    if cursor.word("LOCAL") {
+    if cursor.consume_keyword("LOCAL") {
         return Ok(SetValue::Default);
     }
-    if !cursor.word("INTERVAL") {
+    if !cursor.consume_keyword("INTERVAL") {
         return set_value(cursor);
     }
     let Some(text) = cursor.optional_string() else { return Err(cursor.unexpected()) };
-    let fields = if cursor.words(&["HOUR", "TO", "MINUTE"]) {
+    let fields = if cursor.consume_keywords(&["HOUR", "TO", "MINUTE"]) {
         "hour to minute"
-    } else if cursor.word("HOUR") {
+    } else if cursor.consume_keyword("HOUR") {
         "hour"
     } else {
         ""
     };
-    let fields = Fields::named(fields).unwrap_or(Fields::ALL);
+    let fields = IntervalFields::from_name(fields).unwrap_or(IntervalFields::ALL);
     let style = IntervalStyle::Postgres;
     let interval = datetime::parse_interval(&text, fields.typmod(None), style)?;
     Ok(SetValue::Values(vec![format!("INTERVAL '{}'", datetime::interval_text(interval, style))]))
@@ -209,7 +212,7 @@ fn time_zone(cursor: &mut Cursor<'_>) -> SqlResult<SetValue> {
 /// Parses a possibly dotted setting name and returns it in lowercase.
 pub fn setting_name(cursor: &mut Cursor<'_>) -> SqlResult<String> {
     let mut name = cursor.name()?;
-    while cursor.token(&Token::Period) {
+    while cursor.consume_token(&Token::Period) {
         name.push('.');
         name.push_str(&cursor.name()?);
     }
@@ -219,11 +222,11 @@ pub fn setting_name(cursor: &mut Cursor<'_>) -> SqlResult<String> {
 /// Parses the value of `SET`: `DEFAULT`, or a comma-separated list of strings, numbers and
 /// identifiers.
 pub fn set_value(cursor: &mut Cursor<'_>) -> SqlResult<SetValue> {
-    if cursor.word("DEFAULT") {
+    if cursor.consume_keyword("DEFAULT") {
         return Ok(SetValue::Default);
     }
     let mut values = vec![one_value(cursor)?];
-    while cursor.token(&Token::Comma) {
+    while cursor.consume_token(&Token::Comma) {
         values.push(one_value(cursor)?);
     }
     Ok(SetValue::Values(values))
@@ -233,11 +236,11 @@ fn one_value(cursor: &mut Cursor<'_>) -> SqlResult<String> {
     if let Some(text) = cursor.optional_string() {
         return Ok(text);
     }
-    if cursor.token(&Token::Minus) {
+    if cursor.consume_token(&Token::Minus) {
         let Some(digits) = cursor.optional_number() else { return Err(cursor.unexpected()) };
         return Ok(format!("-{digits}"));
     }
-    cursor.token(&Token::Plus);
+    cursor.consume_token(&Token::Plus);
     if let Some(digits) = cursor.optional_number() {
         return Ok(digits);
     }
@@ -245,14 +248,14 @@ fn one_value(cursor: &mut Cursor<'_>) -> SqlResult<String> {
 }
 
 fn show(cursor: &mut Cursor<'_>) -> SqlResult<SessionStmt> {
-    if cursor.word("ALL") {
+    if cursor.consume_keyword("ALL") {
         return Ok(SessionStmt::ShowAll);
     }
-    let name = if cursor.words(&["TIME", "ZONE"]) {
+    let name = if cursor.consume_keywords(&["TIME", "ZONE"]) {
         "timezone".into()
-    } else if cursor.words(&["TRANSACTION", "ISOLATION", "LEVEL"]) {
+    } else if cursor.consume_keywords(&["TRANSACTION", "ISOLATION", "LEVEL"]) {
         "transaction_isolation".into()
-    } else if cursor.words(&["SESSION", "AUTHORIZATION"]) {
+    } else if cursor.consume_keywords(&["SESSION", "AUTHORIZATION"]) {
         "session_authorization".into()
     } else {
         setting_name(cursor)?
@@ -261,12 +264,12 @@ fn show(cursor: &mut Cursor<'_>) -> SqlResult<SessionStmt> {
 }
 
 fn reset(cursor: &mut Cursor<'_>) -> SqlResult<SessionStmt> {
-    if cursor.word("ALL") {
+    if cursor.consume_keyword("ALL") {
         return Ok(SessionStmt::ResetAll);
     }
-    let name = if cursor.words(&["TIME", "ZONE"]) {
+    let name = if cursor.consume_keywords(&["TIME", "ZONE"]) {
         "timezone".into()
-    } else if cursor.words(&["SESSION", "AUTHORIZATION"]) {
+    } else if cursor.consume_keywords(&["SESSION", "AUTHORIZATION"]) {
         "session_authorization".into()
     } else {
         setting_name(cursor)?
@@ -274,34 +277,34 @@ fn reset(cursor: &mut Cursor<'_>) -> SqlResult<SessionStmt> {
     Ok(SessionStmt::Reset { name })
 }
 
-fn discard(cursor: &mut Cursor<'_>) -> SqlResult<DiscardWhat> {
-    if cursor.word("ALL") {
-        Ok(DiscardWhat::All)
-    } else if cursor.word("PLANS") {
-        Ok(DiscardWhat::Plans)
-    } else if cursor.word("SEQUENCES") {
-        Ok(DiscardWhat::Sequences)
-    } else if cursor.word("TEMP") || cursor.word("TEMPORARY") {
-        Ok(DiscardWhat::Temp)
+fn discard(cursor: &mut Cursor<'_>) -> SqlResult<DiscardTarget> {
+    if cursor.consume_keyword("ALL") {
+        Ok(DiscardTarget::All)
+    } else if cursor.consume_keyword("PLANS") {
+        Ok(DiscardTarget::Plans)
+    } else if cursor.consume_keyword("SEQUENCES") {
+        Ok(DiscardTarget::Sequences)
+    } else if cursor.consume_keyword("TEMP") || cursor.consume_keyword("TEMPORARY") {
+        Ok(DiscardTarget::Temp)
     } else {
         Err(cursor.unexpected())
     }
 }
 
 fn all_or_name(cursor: &mut Cursor<'_>) -> SqlResult<Option<String>> {
-    if cursor.word("ALL") { Ok(None) } else { cursor.name().map(Some) }
+    if cursor.consume_keyword("ALL") { Ok(None) } else { cursor.name().map(Some) }
 }
 
 fn maintenance(cursor: &mut Cursor<'_>) -> Option<Maintenance> {
-    if cursor.word("VACUUM") {
+    if cursor.consume_keyword("VACUUM") {
         Some(Maintenance::Vacuum)
-    } else if cursor.word("ANALYZE") || cursor.word("ANALYSE") {
+    } else if cursor.consume_keyword("ANALYZE") || cursor.consume_keyword("ANALYSE") {
         Some(Maintenance::Analyze)
-    } else if cursor.word("CHECKPOINT") {
+    } else if cursor.consume_keyword("CHECKPOINT") {
         Some(Maintenance::Checkpoint)
-    } else if cursor.word("REINDEX") {
+    } else if cursor.consume_keyword("REINDEX") {
         Some(Maintenance::Reindex)
-    } else if cursor.word("CLUSTER") {
+    } else if cursor.consume_keyword("CLUSTER") {
         Some(Maintenance::Cluster)
     } else {
         None

@@ -8,19 +8,19 @@ use crate::ast::{AlterSystem, SystemScope};
 use crate::cursor::Cursor;
 
 pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<AlterSystem>> {
-    if !cursor.words(&["ALTER", "SYSTEM"]) {
+    if !cursor.consume_keywords(&["ALTER", "SYSTEM"]) {
         return Ok(None);
     }
-    if cursor.word("RESET") {
-        if cursor.word("ALL") {
+    if cursor.consume_keyword("RESET") {
+        if cursor.consume_keyword("ALL") {
             return Ok(Some(AlterSystem::ResetAll { scope: scope(cursor)? }));
         }
         let name = setting_name(cursor)?;
         return Ok(Some(AlterSystem::Reset { name, scope: scope(cursor)? }));
     }
-    cursor.expect_word("SET")?;
+    cursor.expect_keyword("SET")?;
     let name = setting_name(cursor)?;
-    if !cursor.word("TO") {
+    if !cursor.consume_keyword("TO") {
         cursor.expect_token(&Token::Eq)?;
     }
     let value = set_value(cursor)?;
@@ -28,9 +28,9 @@ pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<AlterSystem>> {
 }
 
 fn scope(cursor: &mut Cursor<'_>) -> SqlResult<SystemScope> {
-    if cursor.words(&["FOR", "ALL", "TIERS"]) {
+    if cursor.consume_keywords(&["FOR", "ALL", "TIERS"]) {
         Ok(SystemScope::AllTiers)
-    } else if cursor.words(&["FOR", "TIER"]) {
+    } else if cursor.consume_keywords(&["FOR", "TIER"]) {
         Ok(SystemScope::Tier(cursor.name()?))
     } else {
         Ok(SystemScope::Cluster)

@@ -16,25 +16,28 @@ const ON_COMMIT: [(&[&str], OnCommit); 3] = [
 ];
 
 pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<Definition>> {
-    if !is_next(cursor) {
+    if !is_create_table_as(cursor) {
         return Ok(None);
     }
-    cursor.word("CREATE");
-    let _ = cursor.word("LOCAL") || cursor.word("GLOBAL");
-    let is_temporary = cursor.word("TEMP") || cursor.word("TEMPORARY");
-    let unlogged = cursor.word("UNLOGGED");
-    cursor.word("TABLE");
-    let if_not_exists = cursor.words(&["IF", "NOT", "EXISTS"]);
+    cursor.consume_keyword("CREATE");
+    let _ = cursor.consume_keyword("LOCAL") || cursor.consume_keyword("GLOBAL");
+    let is_temporary = cursor.consume_keyword("TEMP") || cursor.consume_keyword("TEMPORARY");
+    let unlogged = cursor.consume_keyword("UNLOGGED");
+    cursor.consume_keyword("TABLE");
+    let if_not_exists = cursor.consume_keywords(&["IF", "NOT", "EXISTS"]);
     let name = cursor.qualified_name()?;
     let mut columns = Vec::new();
-    if cursor.token(&Token::LParen) {
+    if cursor.consume_token(&Token::LParen) {
         columns = cursor.names()?;
         cursor.expect_token(&Token::RParen)?;
     }
-    let on_commit = ON_COMMIT.iter().find(|(words, _)| cursor.words(words)).map(|(_, what)| *what);
-    cursor.expect_word("AS")?;
+    let on_commit = ON_COMMIT
+        .iter()
+        .find(|(words, _)| cursor.consume_keywords(words))
+        .map(|(_, action)| *action);
+    cursor.expect_keyword("AS")?;
     let start = cursor.offset();
-    let query = cursor.foreign(Parser::parse_query)?;
+    let query = cursor.with_sqlparser(Parser::parse_query)?;
     let text = start..cursor.offset();
     let with_data = with_data(cursor);
     let stmt = CreateTableAsStmt {
@@ -54,41 +57,41 @@ pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<Definition>> {
 
 /// Parses an optional `WITH [NO] DATA` clause. Returns false only for `WITH NO DATA`.
 pub(super) fn with_data(cursor: &mut Cursor<'_>) -> bool {
-    if cursor.words(&["WITH", "NO", "DATA"]) {
+    if cursor.consume_keywords(&["WITH", "NO", "DATA"]) {
         return false;
     }
-    cursor.words(&["WITH", "DATA"]);
+    cursor.consume_keywords(&["WITH", "DATA"]);
     true
 }
 
 /// Returns whether `CREATE TABLE name [(column, …)] AS` comes next.
-fn is_next(cursor: &Cursor<'_>) -> bool {
-    if !cursor.sees(&["CREATE"]) {
+fn is_create_table_as(cursor: &Cursor<'_>) -> bool {
+    if !cursor.peek_keywords(&["CREATE"]) {
         return false;
     }
-    let mut at = 1;
+    let mut offset = 1;
     for optional in ["LOCAL", "GLOBAL", "TEMP", "TEMPORARY", "UNLOGGED"] {
-        at += usize::from(cursor.sees_behind(at, &[optional]));
+        offset += usize::from(cursor.peek_keywords_at(offset, &[optional]));
     }
-    if !cursor.sees_behind(at, &["TABLE"]) {
+    if !cursor.peek_keywords_at(offset, &["TABLE"]) {
         return false;
     }
-    at += 1;
-    at += if cursor.sees_behind(at, &["IF", "NOT", "EXISTS"]) { 3 } else { 0 };
-    at += cursor.name_length(at);
-    if cursor.token_behind(at) == &Token::LParen {
-        at += 1;
-        while matches!(cursor.token_behind(at), Token::Word(_) | Token::Comma) {
-            at += 1;
+    offset += 1;
+    offset += if cursor.peek_keywords_at(offset, &["IF", "NOT", "EXISTS"]) { 3 } else { 0 };
+    offset += cursor.name_length(offset);
+    if cursor.peek_token_at(offset) == &Token::LParen {
+        offset += 1;
+        while matches!(cursor.peek_token_at(offset), Token::Word(_) | Token::Comma) {
+            offset += 1;
         }
-        if cursor.token_behind(at) != &Token::RParen {
+        if cursor.peek_token_at(offset) != &Token::RParen {
             return false;
         }
-        at += 1;
+        offset += 1;
     }
-    at += ON_COMMIT
+    offset += ON_COMMIT
         .iter()
-        .find(|(words, _)| cursor.sees_behind(at, words))
+        .find(|(words, _)| cursor.peek_keywords_at(offset, words))
         .map_or(0, |(words, _)| words.len());
-    cursor.sees_behind(at, &["AS"])
+    cursor.peek_keywords_at(offset, &["AS"])
 }

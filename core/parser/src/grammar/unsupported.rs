@@ -195,22 +195,22 @@ const OPENINGS: &[(&str, &str, &str)] = &[
 pub fn statement(cursor: &Cursor<'_>) -> Option<String> {
     // Fast path for queries and DML.
     if matches!(
-        keyword_of(&cursor.next().token),
+        keyword_of(&cursor.peek().token),
         Keyword::SELECT | Keyword::INSERT | Keyword::UPDATE | Keyword::DELETE | Keyword::WITH
     ) {
         return None;
     }
-    let sees = |text: &str| cursor.sees(&text.split(' ').collect::<Vec<_>>());
-    if let Some(name) = STATEMENTS.iter().find(|name| sees(name)) {
+    let is_next = |text: &str| cursor.peek_keywords(&text.split(' ').collect::<Vec<_>>());
+    if let Some(name) = STATEMENTS.iter().find(|name| is_next(name)) {
         return Some(name.to_string());
     }
     // `CREATE EXTENSION` is supported for some extensions.
-    if sees("CREATE EXTENSION") {
+    if is_next("CREATE EXTENSION") {
         return None;
     }
     let verb =
-        ["CREATE OR REPLACE", "CREATE", "ALTER", "DROP"].into_iter().find(|verb| sees(verb))?;
-    let object = OBJECTS.iter().find(|object| sees(&format!("{verb} {object}")))?;
+        ["CREATE OR REPLACE", "CREATE", "ALTER", "DROP"].into_iter().find(|verb| is_next(verb))?;
+    let object = OBJECTS.iter().find(|object| is_next(&format!("{verb} {object}")))?;
     let object = object.trim_end_matches(" FOR").trim_end_matches(" IF");
     Some(format!("{} {object}", verb.trim_end_matches(" OR REPLACE")))
 }
@@ -223,9 +223,11 @@ pub fn clause(error: SqlError, tokens: &[TokenWithSpan], source: &Source<'_>) ->
     }
     let tokens: Vec<&TokenWithSpan> =
         tokens.iter().filter(|token| !matches!(token.token, Token::Whitespace(_))).collect();
-    let is_it = |token: &&TokenWithSpan| source.position(token.span.start) == error.fields.position;
+    let is_error_token =
+        |token: &&TokenWithSpan| source.position(token.span.start) == error.fields.position;
     // If no token has the error's position, the error is at the end of the input.
-    let place = tokens.iter().position(is_it).unwrap_or(tokens.len().saturating_sub(1));
+    let error_index =
+        tokens.iter().position(is_error_token).unwrap_or(tokens.len().saturating_sub(1));
     let is_at = |start: usize, words: &str| {
         words.split(' ').enumerate().all(|(nth, word)| {
             let token = tokens.get(start + nth);
@@ -236,11 +238,11 @@ pub fn clause(error: SqlError, tokens: &[TokenWithSpan], source: &Source<'_>) ->
     };
     let stops_in = |words: &str| {
         let length = words.split(' ').count();
-        (place.saturating_sub(length - 1)..=place).any(|start| is_at(start, words))
+        (error_index.saturating_sub(length - 1)..=error_index).any(|start| is_at(start, words))
     };
-    let stops_behind = |words: &str| (0..place).any(|start| is_at(start, words));
+    let stops_after = |words: &str| (0..error_index).any(|start| is_at(start, words));
     let begins = |first: &str| first.is_empty() || is_at(0, first);
-    let opening = OPENINGS.iter().find(|(first, words, _)| begins(first) && stops_behind(words));
+    let opening = OPENINGS.iter().find(|(first, words, _)| begins(first) && stops_after(words));
     let found = opening
         .or_else(|| CLAUSES.iter().find(|(first, words, _)| begins(first) && stops_in(words)));
     found.map_or(error, |(_, _, name)| SqlError::unsupported(name))

@@ -10,20 +10,20 @@ use crate::cursor::Cursor;
 use crate::names::QualifiedName;
 
 pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<Definition>> {
-    if cursor.words(&["CREATE", "TYPE"]) {
+    if cursor.consume_keywords(&["CREATE", "TYPE"]) {
         return create(cursor).map(|stmt| Some(Definition::Type(stmt)));
     }
-    if cursor.words(&["CREATE", "DOMAIN"]) {
+    if cursor.consume_keywords(&["CREATE", "DOMAIN"]) {
         return create_domain(cursor).map(|stmt| Some(Definition::Type(stmt)));
     }
     for (word, is_domain) in [("TYPE", false), ("DOMAIN", true)] {
-        if cursor.words(&["ALTER", word]) {
+        if cursor.consume_keywords(&["ALTER", word]) {
             let (name, change) = (cursor.qualified_name()?, change(cursor, is_domain)?);
             return Ok(Some(Definition::Type(TypeStmt::Alter { name, change, is_domain })));
         }
-        if cursor.words(&["DROP", word]) {
-            let if_exists = cursor.words(&["IF", "EXISTS"]);
-            let (names, cascade) = dropped(cursor)?;
+        if cursor.consume_keywords(&["DROP", word]) {
+            let if_exists = cursor.consume_keywords(&["IF", "EXISTS"]);
+            let (names, cascade) = drop_list(cursor)?;
             let stmt = TypeStmt::Drop { names, if_exists, cascade, is_domain };
             return Ok(Some(Definition::Type(stmt)));
         }
@@ -33,17 +33,17 @@ pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<Definition>> {
 
 fn create(cursor: &mut Cursor<'_>) -> SqlResult<TypeStmt> {
     let name = cursor.qualified_name()?;
-    if !cursor.words(&["AS", "ENUM"]) {
-        if cursor.sees(&["AS", "RANGE"]) || !cursor.word("AS") {
-            let is_range = cursor.sees(&["AS"]);
-            let what = if is_range { "a range type" } else { "a base type" };
-            return Err(SqlError::unsupported(what));
+    if !cursor.consume_keywords(&["AS", "ENUM"]) {
+        if cursor.peek_keywords(&["AS", "RANGE"]) || !cursor.consume_keyword("AS") {
+            let is_range = cursor.peek_keywords(&["AS"]);
+            let feature = if is_range { "a range type" } else { "a base type" };
+            return Err(SqlError::unsupported(feature));
         }
         return Ok(TypeStmt::CreateComposite { name, fields: fields(cursor)? });
     }
     cursor.expect_token(&Token::LParen)?;
     let mut labels = Vec::new();
-    while !cursor.token(&Token::RParen) {
+    while !cursor.consume_token(&Token::RParen) {
         if !labels.is_empty() {
             cursor.expect_token(&Token::Comma)?;
         }
@@ -56,13 +56,13 @@ fn create(cursor: &mut Cursor<'_>) -> SqlResult<TypeStmt> {
 fn fields(cursor: &mut Cursor<'_>) -> SqlResult<Vec<(String, DataType)>> {
     cursor.expect_token(&Token::LParen)?;
     let mut fields = Vec::new();
-    while !cursor.token(&Token::RParen) {
+    while !cursor.consume_token(&Token::RParen) {
         if !fields.is_empty() {
             cursor.expect_token(&Token::Comma)?;
         }
         let name = cursor.name()?;
-        fields.push((name, cursor.foreign(|parser| parser.parse_data_type())?));
-        if cursor.sees(&["COLLATE"]) {
+        fields.push((name, cursor.with_sqlparser(|parser| parser.parse_data_type())?));
+        if cursor.peek_keywords(&["COLLATE"]) {
             return Err(SqlError::unsupported("a collation of a field"));
         }
     }
@@ -73,12 +73,12 @@ fn fields(cursor: &mut Cursor<'_>) -> SqlResult<Vec<(String, DataType)>> {
 /// `DEFAULT` and `CHECK`.
 fn create_domain(cursor: &mut Cursor<'_>) -> SqlResult<TypeStmt> {
     let domain = cursor.qualified_name()?;
-    cursor.word("AS");
-    let data_type = cursor.foreign(|parser| parser.parse_data_type())?;
+    cursor.consume_keyword("AS");
+    let data_type = cursor.with_sqlparser(|parser| parser.parse_data_type())?;
     let mut options = Vec::new();
     loop {
-        let name = if cursor.word("CONSTRAINT") { Some(cursor.ident()?) } else { None };
-        match cursor.foreign(|parser| parser.parse_optional_column_option())? {
+        let name = if cursor.consume_keyword("CONSTRAINT") { Some(cursor.ident()?) } else { None };
+        match cursor.with_sqlparser(|parser| parser.parse_optional_column_option())? {
             Some(option) => options.push(ColumnOptionDef { name, option }),
             None if name.is_some() => return Err(cursor.unexpected()),
             None => return Ok(TypeStmt::CreateDomain { name: domain, data_type, options }),
@@ -90,56 +90,56 @@ fn change(cursor: &mut Cursor<'_>, is_domain: bool) -> SqlResult<TypeChange> {
     if is_domain && let Some(change) = domain_change(cursor)? {
         return Ok(TypeChange::Domain(change.into()));
     }
-    if cursor.words(&["ADD", "VALUE"]) {
-        let if_not_exists = cursor.words(&["IF", "NOT", "EXISTS"]);
+    if cursor.consume_keywords(&["ADD", "VALUE"]) {
+        let if_not_exists = cursor.consume_keywords(&["IF", "NOT", "EXISTS"]);
         let label = cursor.string()?;
-        let next_to = if cursor.word("BEFORE") {
+        let next_to = if cursor.consume_keyword("BEFORE") {
             Some((true, cursor.string()?))
-        } else if cursor.word("AFTER") {
+        } else if cursor.consume_keyword("AFTER") {
             Some((false, cursor.string()?))
         } else {
             None
         };
         return Ok(TypeChange::AddValue { label, if_not_exists, next_to });
     }
-    if cursor.words(&["RENAME", "VALUE"]) {
+    if cursor.consume_keywords(&["RENAME", "VALUE"]) {
         let from = cursor.string()?;
-        cursor.expect_word("TO")?;
+        cursor.expect_keyword("TO")?;
         return Ok(TypeChange::RenameValue { from, to: cursor.string()? });
     }
-    if cursor.words(&["RENAME", "TO"]) {
+    if cursor.consume_keywords(&["RENAME", "TO"]) {
         return Ok(TypeChange::Rename(cursor.name()?));
     }
-    if cursor.words(&["OWNER", "TO"]) {
+    if cursor.consume_keywords(&["OWNER", "TO"]) {
         return Ok(TypeChange::OwnerTo(role(cursor)?));
     }
-    if cursor.words(&["SET", "SCHEMA"]) {
+    if cursor.consume_keywords(&["SET", "SCHEMA"]) {
         return Ok(TypeChange::SetSchema(cursor.name()?));
     }
     Err(cursor.unexpected())
 }
 
 fn domain_change(cursor: &mut Cursor<'_>) -> SqlResult<Option<DomainChange>> {
-    Ok(Some(if cursor.words(&["SET", "DEFAULT"]) {
-        DomainChange::SetDefault(Some(cursor.foreign(|parser| parser.parse_expr())?))
-    } else if cursor.words(&["DROP", "DEFAULT"]) {
+    Ok(Some(if cursor.consume_keywords(&["SET", "DEFAULT"]) {
+        DomainChange::SetDefault(Some(cursor.with_sqlparser(|parser| parser.parse_expr())?))
+    } else if cursor.consume_keywords(&["DROP", "DEFAULT"]) {
         DomainChange::SetDefault(None)
-    } else if cursor.words(&["SET", "NOT", "NULL"]) {
+    } else if cursor.consume_keywords(&["SET", "NOT", "NULL"]) {
         DomainChange::SetNullable(false)
-    } else if cursor.words(&["DROP", "NOT", "NULL"]) {
+    } else if cursor.consume_keywords(&["DROP", "NOT", "NULL"]) {
         DomainChange::SetNullable(true)
-    } else if cursor.word("ADD") {
-        added_check(cursor)?
-    } else if cursor.words(&["DROP", "CONSTRAINT"]) {
-        let (if_exists, name) = (cursor.words(&["IF", "EXISTS"]), cursor.name()?);
+    } else if cursor.consume_keyword("ADD") {
+        add_check(cursor)?
+    } else if cursor.consume_keywords(&["DROP", "CONSTRAINT"]) {
+        let (if_exists, name) = (cursor.consume_keywords(&["IF", "EXISTS"]), cursor.name()?);
         // `CASCADE` and `RESTRICT` are equivalent, because nothing depends on a domain constraint.
-        let _ = cursor.word("CASCADE") || cursor.word("RESTRICT");
+        let _ = cursor.consume_keyword("CASCADE") || cursor.consume_keyword("RESTRICT");
         DomainChange::DropConstraint { name, if_exists }
-    } else if cursor.words(&["RENAME", "CONSTRAINT"]) {
+    } else if cursor.consume_keywords(&["RENAME", "CONSTRAINT"]) {
         let from = cursor.name()?;
-        cursor.expect_word("TO")?;
+        cursor.expect_keyword("TO")?;
         DomainChange::RenameConstraint { from, to: cursor.name()? }
-    } else if cursor.sees(&["VALIDATE"]) {
+    } else if cursor.peek_keywords(&["VALIDATE"]) {
         return Err(SqlError::unsupported("ALTER DOMAIN … VALIDATE CONSTRAINT"));
     } else {
         return Ok(None);
@@ -147,13 +147,13 @@ fn domain_change(cursor: &mut Cursor<'_>) -> SqlResult<Option<DomainChange>> {
 }
 
 /// Parses `[CONSTRAINT name] CHECK (condition)` after `ALTER DOMAIN … ADD`.
-fn added_check(cursor: &mut Cursor<'_>) -> SqlResult<DomainChange> {
-    let name = if cursor.word("CONSTRAINT") { Some(cursor.name()?) } else { None };
-    cursor.expect_word("CHECK")?;
+fn add_check(cursor: &mut Cursor<'_>) -> SqlResult<DomainChange> {
+    let name = if cursor.consume_keyword("CONSTRAINT") { Some(cursor.name()?) } else { None };
+    cursor.expect_keyword("CHECK")?;
     cursor.expect_token(&Token::LParen)?;
-    let condition = cursor.foreign(|parser| parser.parse_expr())?;
+    let condition = cursor.with_sqlparser(|parser| parser.parse_expr())?;
     cursor.expect_token(&Token::RParen)?;
-    if cursor.sees(&["NOT", "VALID"]) {
+    if cursor.peek_keywords(&["NOT", "VALID"]) {
         return Err(SqlError::unsupported("a constraint of a domain that is NOT VALID"));
     }
     Ok(DomainChange::AddCheck { name, condition })
@@ -161,14 +161,14 @@ fn added_check(cursor: &mut Cursor<'_>) -> SqlResult<DomainChange> {
 
 /// Parses the names in `DROP TYPE` or `DROP DOMAIN`, and returns them with whether `CASCADE` was
 /// given.
-fn dropped(cursor: &mut Cursor<'_>) -> SqlResult<(Vec<QualifiedName>, bool)> {
+fn drop_list(cursor: &mut Cursor<'_>) -> SqlResult<(Vec<QualifiedName>, bool)> {
     let mut names = vec![cursor.qualified_name()?];
-    while cursor.token(&Token::Comma) {
+    while cursor.consume_token(&Token::Comma) {
         names.push(cursor.qualified_name()?);
     }
-    let cascade = cursor.word("CASCADE");
+    let cascade = cursor.consume_keyword("CASCADE");
     if !cascade {
-        cursor.word("RESTRICT");
+        cursor.consume_keyword("RESTRICT");
     }
     Ok((names, cascade))
 }

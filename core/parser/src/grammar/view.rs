@@ -12,7 +12,7 @@ use crate::cursor::Cursor;
 use crate::names::QualifiedName;
 
 /// The accepted forms of `CREATE VIEW`, as (keywords, `OR REPLACE`, temporary).
-const BEGINNINGS: [(&[&str], bool, bool); 6] = [
+const CREATE_VIEW_FORMS: [(&[&str], bool, bool); 6] = [
     (&["CREATE", "VIEW"], false, false),
     (&["CREATE", "OR", "REPLACE", "VIEW"], true, false),
     (&["CREATE", "TEMP", "VIEW"], false, true),
@@ -22,32 +22,32 @@ const BEGINNINGS: [(&[&str], bool, bool); 6] = [
 ];
 
 pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<Definition>> {
-    if cursor.sees(&["CREATE", "RECURSIVE", "VIEW"]) {
+    if cursor.peek_keywords(&["CREATE", "RECURSIVE", "VIEW"]) {
         return Err(SqlError::unsupported("a recursive view"));
     }
-    if cursor.words(&["CREATE", "MATERIALIZED", "VIEW"]) {
-        return materialized(cursor).map(Some);
+    if cursor.consume_keywords(&["CREATE", "MATERIALIZED", "VIEW"]) {
+        return create_materialized_view(cursor).map(Some);
     }
-    if let Some(definition) = altered(cursor)? {
+    if let Some(definition) = alter_view(cursor)? {
         return Ok(Some(definition));
     }
-    if cursor.words(&["REFRESH", "MATERIALIZED", "VIEW"]) {
-        cursor.word("CONCURRENTLY");
+    if cursor.consume_keywords(&["REFRESH", "MATERIALIZED", "VIEW"]) {
+        cursor.consume_keyword("CONCURRENTLY");
         let (name, with_data) = (cursor.qualified_name()?, with_data(cursor));
         return Ok(Some(Definition::RefreshMaterializedView { name, with_data }));
     }
-    let beginning = BEGINNINGS.iter().find(|(words, ..)| cursor.words(words));
-    let Some((_, or_replace, is_temporary)) = beginning else { return Ok(None) };
+    let form = CREATE_VIEW_FORMS.iter().find(|(words, ..)| cursor.consume_keywords(words));
+    let Some((_, or_replace, is_temporary)) = form else { return Ok(None) };
     let (or_replace, is_temporary) = (*or_replace, *is_temporary);
     let (name, columns) = name_with_columns(cursor)?;
-    if cursor.sees(&["WITH"]) {
+    if cursor.peek_keywords(&["WITH"]) {
         return Err(SqlError::unsupported("CREATE VIEW … WITH (options)"));
     }
-    cursor.expect_word("AS")?;
+    cursor.expect_keyword("AS")?;
     let start = cursor.offset();
-    let query = cursor.foreign(Parser::parse_query)?;
+    let query = cursor.with_sqlparser(Parser::parse_query)?;
     let text = start..cursor.offset();
-    if cursor.sees(&["WITH"]) {
+    if cursor.peek_keywords(&["WITH"]) {
         return Err(SqlError::unsupported("WITH CHECK OPTION"));
     }
     let stmt = CreateViewStmt { name, or_replace, is_temporary, columns, query, text };
@@ -55,23 +55,23 @@ pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<Definition>> {
 }
 
 /// Parses `ALTER [MATERIALIZED] VIEW`, or returns `None` for any other statement.
-fn altered(cursor: &mut Cursor<'_>) -> SqlResult<Option<Definition>> {
-    let is_materialized = cursor.words(&["ALTER", "MATERIALIZED", "VIEW"]);
-    if !is_materialized && !cursor.words(&["ALTER", "VIEW"]) {
+fn alter_view(cursor: &mut Cursor<'_>) -> SqlResult<Option<Definition>> {
+    let is_materialized = cursor.consume_keywords(&["ALTER", "MATERIALIZED", "VIEW"]);
+    if !is_materialized && !cursor.consume_keywords(&["ALTER", "VIEW"]) {
         return Ok(None);
     }
-    let if_exists = cursor.words(&["IF", "EXISTS"]);
+    let if_exists = cursor.consume_keywords(&["IF", "EXISTS"]);
     let name = cursor.qualified_name()?;
-    let change = if cursor.words(&["RENAME", "TO"]) {
+    let change = if cursor.consume_keywords(&["RENAME", "TO"]) {
         ViewChange::Rename(cursor.name()?)
-    } else if cursor.word("RENAME") {
-        cursor.word("COLUMN");
+    } else if cursor.consume_keyword("RENAME") {
+        cursor.consume_keyword("COLUMN");
         let from = cursor.name()?;
-        cursor.expect_word("TO")?;
+        cursor.expect_keyword("TO")?;
         ViewChange::RenameColumn { from, to: cursor.name()? }
-    } else if cursor.words(&["OWNER", "TO"]) {
+    } else if cursor.consume_keywords(&["OWNER", "TO"]) {
         ViewChange::OwnerTo(role(cursor)?)
-    } else if cursor.words(&["SET", "SCHEMA"]) {
+    } else if cursor.consume_keywords(&["SET", "SCHEMA"]) {
         ViewChange::SetSchema(cursor.name()?)
     } else {
         return Err(cursor.unsupported_clause("ALTER VIEW"));
@@ -83,7 +83,7 @@ fn altered(cursor: &mut Cursor<'_>) -> SqlResult<Option<Definition>> {
 fn name_with_columns(cursor: &mut Cursor<'_>) -> SqlResult<(QualifiedName, Vec<String>)> {
     let name = cursor.qualified_name()?;
     let mut columns = Vec::new();
-    if cursor.token(&Token::LParen) {
+    if cursor.consume_token(&Token::LParen) {
         columns = cursor.names()?;
         cursor.expect_token(&Token::RParen)?;
     }
@@ -91,15 +91,18 @@ fn name_with_columns(cursor: &mut Cursor<'_>) -> SqlResult<(QualifiedName, Vec<S
 }
 
 /// Parses the rest of `CREATE MATERIALIZED VIEW`.
-fn materialized(cursor: &mut Cursor<'_>) -> SqlResult<Definition> {
-    let if_not_exists = cursor.words(&["IF", "NOT", "EXISTS"]);
+fn create_materialized_view(cursor: &mut Cursor<'_>) -> SqlResult<Definition> {
+    let if_not_exists = cursor.consume_keywords(&["IF", "NOT", "EXISTS"]);
     let (name, columns) = name_with_columns(cursor)?;
-    if cursor.sees(&["USING"]) || cursor.sees(&["WITH"]) || cursor.sees(&["TABLESPACE"]) {
+    if cursor.peek_keywords(&["USING"])
+        || cursor.peek_keywords(&["WITH"])
+        || cursor.peek_keywords(&["TABLESPACE"])
+    {
         return Err(cursor.unsupported_clause("CREATE MATERIALIZED VIEW"));
     }
-    cursor.expect_word("AS")?;
+    cursor.expect_keyword("AS")?;
     let start = cursor.offset();
-    let query = cursor.foreign(Parser::parse_query)?;
+    let query = cursor.with_sqlparser(Parser::parse_query)?;
     let text = start..cursor.offset();
     Ok(Definition::CreateTableAs(CreateTableAsStmt {
         name,

@@ -7,7 +7,7 @@ use crate::Physical;
 
 /// The execution statistics of one plan node.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
-pub struct RowCounts {
+pub struct NodeStats {
     /// The total number of rows returned over all loops.
     pub rows: u64,
     /// The number of times the node was started. The inner side of a dependent join starts once per
@@ -23,33 +23,33 @@ pub struct RowCounts {
 /// and deterministic because nothing depends on the order of the addresses.
 #[derive(Debug, Default)]
 pub struct Instrumentation {
-    parts: RefCell<BTreeMap<usize, RowCounts>>,
+    nodes: RefCell<BTreeMap<usize, NodeStats>>,
 }
 
 impl Instrumentation {
-    pub fn begin(&self, part: &Physical) {
-        self.with(part, |given| given.loops += 1);
+    pub fn start_loop(&self, node: &Physical) {
+        self.update(node, |stats| stats.loops += 1);
     }
 
-    pub fn add(&self, part: &Physical, rows: usize) {
-        self.with(part, |given| given.rows += rows as u64);
+    pub fn add_rows(&self, node: &Physical, rows: usize) {
+        self.update(node, |stats| stats.rows += rows as u64);
     }
 
     /// Records the number of bytes that a node has written to temporary files in its current loop.
-    pub fn note_disk(&self, part: &Physical, bytes: u64) {
-        self.with(part, |given| given.disk_bytes = given.disk_bytes.max(bytes));
+    pub fn record_disk_bytes(&self, node: &Physical, bytes: u64) {
+        self.update(node, |stats| stats.disk_bytes = stats.disk_bytes.max(bytes));
     }
 
     /// Returns the statistics of a node, which are all zero if it never ran.
-    pub fn of(&self, part: &Physical) -> RowCounts {
-        self.parts.borrow().get(&address(part)).copied().unwrap_or_default()
+    pub fn stats(&self, node: &Physical) -> NodeStats {
+        self.nodes.borrow().get(&address(node)).copied().unwrap_or_default()
     }
 
-    fn with(&self, part: &Physical, change: impl FnOnce(&mut RowCounts)) {
-        change(self.parts.borrow_mut().entry(address(part)).or_default());
+    fn update(&self, node: &Physical, change: impl FnOnce(&mut NodeStats)) {
+        change(self.nodes.borrow_mut().entry(address(node)).or_default());
     }
 }
 
-fn address(part: &Physical) -> usize {
-    std::ptr::from_ref(part).addr()
+fn address(node: &Physical) -> usize {
+    std::ptr::from_ref(node).addr()
 }

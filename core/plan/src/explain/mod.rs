@@ -36,18 +36,18 @@ use std::fmt::Write as _;
 
 use basalt_catalog::index_deparse;
 use basalt_expr::Expr;
-use basalt_expr::deparse::Style;
+use basalt_expr::deparse::DeparseStyle;
 use basalt_types::schema::{ColumnIndex, Distribution, TableDef};
 
-use crate::logical::{JoinKind, MarkArgument, MarkKind, SetKind, SortKey, WORKING_TABLE};
+use crate::logical::{CorrelatedParam, JoinKind, MarkKind, SetKind, SortKey, WORKING_TABLE};
 use crate::physical::{
-    Access, Buckets, DependentJoin, HashAggregate, HashJoin, MarkJoin, NestedLoop, Phase, Physical,
-    TableScan,
+    Access, AggregatePhase, Buckets, DependentJoin, HashAggregate, HashJoin, MarkJoin, NestedLoop,
+    Physical, TableScan,
 };
 use crate::window::WindowKind;
-use crate::{Analyze, Explain, Plan, PointPlan, Prepared, SubqueryKind};
-use expr::{shown, shown_all};
-use instrumentation::RowCounts;
+use crate::{AnalyzeOptions, Explain, Plan, PointPlan, Prepared, SubqueryKind};
+use expr::{format_expr, format_exprs};
+use instrumentation::NodeStats;
 
 /// The replica sets and round trips that a statement needs in a cluster with several replica sets.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -58,14 +58,14 @@ pub struct Placement {
     /// parallel.
     pub round_trips: Vec<&'static str>,
     /// Whether `round_trips` is only a lower bound, because the data may require more.
-    pub is_least: bool,
+    pub is_lower_bound: bool,
 }
 
 impl Placement {
     fn round_trips(&self) -> String {
-        let least = if self.is_least { "at least " } else { "" };
+        let qualifier = if self.is_lower_bound { "at least " } else { "" };
         let (count, names) = (self.round_trips.len(), self.round_trips.join(", "));
-        if count == 0 { "0".to_owned() } else { format!("{least}{count} ({names})") }
+        if count == 0 { "0".to_owned() } else { format!("{qualifier}{count} ({names})") }
     }
 
     fn write(&self, lines: &mut Vec<String>) {
@@ -83,11 +83,11 @@ impl Placement {
 
 /// Returns the output lines of EXPLAIN. `placement` is `None` if one replica set holds all data.
 pub fn lines(explain: &Explain, placement: Option<&Placement>) -> Vec<String> {
-    let is_spread = placement.is_some_and(|placement| placement.replica_sets.len() > 1);
-    let distributed = if is_spread { explain.of.distributed() } else { None };
-    let mut root = statement(distributed.as_ref().unwrap_or(&explain.of));
-    if is_spread {
-        root.gather_rows();
+    let is_distributed = placement.is_some_and(|placement| placement.replica_sets.len() > 1);
+    let distributed = if is_distributed { explain.statement.distributed() } else { None };
+    let mut root = statement(distributed.as_ref().unwrap_or(&explain.statement));
+    if is_distributed {
+        root.mark_gather_motions();
     }
     if explain.json {
         let mut json = serde_json::Map::from_iter([("Plan".to_owned(), root.json())]);
@@ -97,7 +97,7 @@ pub fn lines(explain: &Explain, placement: Option<&Placement>) -> Vec<String> {
     let mut lines = Vec::new();
     root.write(0, &mut lines);
     if explain.buckets {
-        lines.push(format!("Buckets: {}", buckets_of(&explain.of.plan)));
+        lines.push(format!("Buckets: {}", buckets_of(&explain.statement.plan)));
     }
     placement.inspect(|placement| placement.write(&mut lines));
     lines
@@ -105,13 +105,13 @@ pub fn lines(explain: &Explain, placement: Option<&Placement>) -> Vec<String> {
 
 /// Returns the output lines of `EXPLAIN ANALYZE` for an executed statement. `rows` is the result
 /// row count, which is needed for point plans because they have no operators.
-pub fn analyzed(prepared: &Prepared, actual: &Instrumentation, rows: u64) -> Vec<String> {
+pub fn analyze_lines(prepared: &Prepared, actual: &Instrumentation, rows: u64) -> Vec<String> {
     let mut root = statement(prepared);
-    root.add_actual(&|part| actual.of(part));
+    root.add_actual(&|part| actual.stats(part));
     if let Plan::Point(_) = prepared.plan {
-        root.actual = Some(RowCounts { rows, loops: 1, disk_bytes: 0 });
+        root.actual = Some(NodeStats { rows, loops: 1, disk_bytes: 0 });
     }
-    let Some(Analyze { json, buckets, .. }) = prepared.analyzes else { return Vec::new() };
+    let Some(AnalyzeOptions { json, buckets, .. }) = prepared.analyze else { return Vec::new() };
     if json {
         let json = serde_json::json!([{ "Plan": root.json() }]);
         return vec![serde_json::to_string_pretty(&json).unwrap_or_default()];
@@ -126,9 +126,9 @@ pub fn analyzed(prepared: &Prepared, actual: &Instrumentation, rows: u64) -> Vec
 
 /// The origin of a node's rows, which determines whether it shows a motion.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Rows {
+enum RowOrigin {
     /// The node's children.
-    Below,
+    Children,
     /// A table scan, whose rows are gathered if several replica sets participate.
     Table,
     /// A fragment, shown as the node's children, that the replica sets execute.
@@ -139,9 +139,9 @@ enum Rows {
 struct Node<'p> {
     title: String,
     /// The corresponding plan node, if it executes on this instance.
-    part: Option<&'p Physical>,
-    actual: Option<RowCounts>,
-    rows: Rows,
+    plan: Option<&'p Physical>,
+    actual: Option<NodeStats>,
+    origin: RowOrigin,
     /// The `Name: text` lines printed under the title.
     notes: Vec<(&'static str, String)>,
     children: Vec<Node<'p>>,
@@ -158,45 +158,53 @@ impl<'p> Node<'p> {
             column.push_str("...");
         }
         let (notes, children) = (Vec::new(), Vec::new());
-        let (part, actual) = (None, None);
-        Node { title: title.into(), part, actual, rows: Rows::Below, notes, children, columns }
+        let (plan, actual) = (None, None);
+        Node {
+            title: title.into(),
+            plan,
+            actual,
+            origin: RowOrigin::Children,
+            notes,
+            children,
+            columns,
+        }
     }
 
     /// Detaches the subtree from its plan nodes and statistics, for a fragment that executes
     /// remotely.
     fn without_counts<'q>(self) -> Node<'q> {
         let children = self.children.into_iter().map(Node::without_counts).collect();
-        let Node { title, rows, notes, columns, .. } = self;
-        Node { title, part: None, actual: None, rows, notes, children, columns }
+        let Node { title, origin, notes, columns, .. } = self;
+        Node { title, plan: None, actual: None, origin, notes, children, columns }
     }
 
     /// Adds `Motion: gather` to every table scan that is not inside a fragment.
-    fn gather_rows(&mut self) {
-        match self.rows {
-            Rows::Below => self.children.iter_mut().for_each(Node::gather_rows),
-            Rows::Table => self.notes.push(("Motion", "gather".to_owned())),
-            Rows::Gathered => {}
+    fn mark_gather_motions(&mut self) {
+        match self.origin {
+            RowOrigin::Children => self.children.iter_mut().for_each(Node::mark_gather_motions),
+            RowOrigin::Table => self.notes.push(("Motion", "gather".to_owned())),
+            RowOrigin::Gathered => {}
         }
     }
 
-    fn add_actual(&mut self, of: &dyn Fn(&Physical) -> RowCounts) {
-        self.actual = self.part.map(of);
+    fn add_actual(&mut self, of: &dyn Fn(&Physical) -> NodeStats) {
+        self.actual = self.plan.map(of);
         self.children.iter_mut().for_each(|child| child.add_actual(of));
     }
 
     /// Formats the `(actual …)` suffix of the title, as PostgreSQL does with `TIMING OFF`.
-    fn shown_actual(&self) -> String {
+    fn format_actual(&self) -> String {
         match self.actual {
             None => String::new(),
-            Some(RowCounts { loops: 0, .. }) => " (never executed)".to_owned(),
-            Some(RowCounts { rows, loops, .. }) => {
-                format!(" (actual rows={} loops={loops})", rows_a_loop(rows, loops))
+            Some(NodeStats { loops: 0, .. }) => " (never executed)".to_owned(),
+            Some(NodeStats { rows, loops, .. }) => {
+                format!(" (actual rows={} loops={loops})", rows_per_loop(rows, loops))
             }
         }
     }
 
     fn is_sort(&self) -> bool {
-        matches!(self.part, Some(Physical::Sort { .. }))
+        matches!(self.plan, Some(Physical::Sort { .. }))
     }
 
     /// Returns the kilobytes written to temporary files, or `None` if the node did not spill.
@@ -217,7 +225,7 @@ impl<'p> Node<'p> {
         }
     }
 
-    fn over(mut self, children: Vec<Node<'p>>) -> Node<'p> {
+    fn with_children(mut self, children: Vec<Node<'p>>) -> Node<'p> {
         self.children = children;
         self
     }
@@ -230,14 +238,14 @@ impl<'p> Node<'p> {
         } else {
             (format!("{}->  ", " ".repeat(depth * 6 - 4)), depth * 6 + 2)
         };
-        lines.push(format!("{title}{}{}", self.title, self.shown_actual()));
+        lines.push(format!("{title}{}{}", self.title, self.format_actual()));
         for (name, text) in &self.notes {
             lines.push(format!("{}{name}: {text}", " ".repeat(notes)));
         }
         if let Some(kilobytes) = self.disk_kilobytes() {
-            let what =
+            let label =
                 if self.is_sort() { "Sort Method: external merge  Disk" } else { "Disk Usage" };
-            lines.push(format!("{}{what}: {kilobytes}kB", " ".repeat(notes)));
+            lines.push(format!("{}{label}: {kilobytes}kB", " ".repeat(notes)));
         }
         for child in &self.children {
             child.write(depth + 1, lines);
@@ -250,8 +258,8 @@ impl<'p> Node<'p> {
         for (name, text) in &self.notes {
             map.insert((*name).into(), text.clone().into());
         }
-        if let Some(RowCounts { rows, loops, .. }) = self.actual {
-            map.insert("Actual Rows".into(), rows_a_loop(rows, loops).into());
+        if let Some(NodeStats { rows, loops, .. }) = self.actual {
+            map.insert("Actual Rows".into(), rows_per_loop(rows, loops).into());
             map.insert("Actual Loops".into(), loops.into());
         }
         if let Some(kilobytes) = self.disk_kilobytes() {
@@ -271,13 +279,13 @@ impl<'p> Node<'p> {
 }
 
 /// Returns the average number of rows per loop, rounded to the nearest integer.
-fn rows_a_loop(rows: u64, loops: u64) -> u64 {
+fn rows_per_loop(rows: u64, loops: u64) -> u64 {
     let loops = loops.max(1);
     (rows + loops / 2) / loops
 }
 
 fn statement(prepared: &Prepared) -> Node<'_> {
-    let mut node = part(&prepared.plan);
+    let mut node = plan_node(&prepared.plan);
     for (at, subquery) in prepared.subqueries.iter().enumerate() {
         let name = match subquery.kind {
             SubqueryKind::Scalar => "InitPlan",
@@ -286,14 +294,14 @@ fn statement(prepared: &Prepared) -> Node<'_> {
         };
         let number = prepared.params.len() + at + 1;
         let init = Node::new(format!("{name} (returns ${number})"), Vec::new())
-            .over(vec![part(&subquery.plan)]);
+            .with_children(vec![plan_node(&subquery.plan)]);
         node.children.insert(at, init);
     }
     node
 }
 
-fn part(plan: &Plan) -> Node<'_> {
-    let (what, table, source) = match plan {
+fn plan_node(plan: &Plan) -> Node<'_> {
+    let (label, table, source) = match plan {
         Plan::Query(plan) => return operator(plan),
         Plan::Point(plan) => return point(plan),
         Plan::Insert(plan) => ("Insert", &plan.table, &plan.source),
@@ -302,14 +310,15 @@ fn part(plan: &Plan) -> Node<'_> {
         Plan::Merge(plan) => ("Merge", &plan.table, &plan.source),
         other => return Node::new(format!("{other:?}"), Vec::new()),
     };
-    Node::new(format!("{what} on {}", table.name), Vec::new()).over(vec![operator(source)])
+    Node::new(format!("{label} on {}", table.name), Vec::new())
+        .with_children(vec![operator(source)])
 }
 
 fn operator(plan: &Physical) -> Node<'_> {
-    Node { part: Some(plan), ..described(plan) }
+    Node { plan: Some(plan), ..describe(plan) }
 }
 
-fn described(plan: &Physical) -> Node<'_> {
+fn describe(plan: &Physical) -> Node<'_> {
     let children: Vec<Node<'_>> = plan.inputs().into_iter().map(operator).collect();
     let below = children.first().map(|child| child.columns.clone()).unwrap_or_default();
     match plan {
@@ -317,19 +326,19 @@ fn described(plan: &Physical) -> Node<'_> {
         Physical::VirtualScan(scan) => {
             let names: Vec<String> = scan.table.columns.iter().map(|c| c.name.clone()).collect();
             let columns = scan.columns.iter().map(|at| names[*at].clone()).collect();
-            let filter = scan.filter.as_ref().map(|filter| shown(filter, &names));
-            Node::new(titled("Virtual Scan", &scan.table.name, &scan.alias), columns)
+            let filter = scan.filter.as_ref().map(|filter| format_expr(filter, &names));
+            Node::new(scan_title("Virtual Scan", &scan.table.name, &scan.alias), columns)
                 .note_some("Filter", filter)
         }
         Physical::Series(_) => {
             Node::new("Function Scan on generate_series", vec!["generate_series".into()])
         }
-        Physical::Recursion(_) => Node::new("Recursive Union", below).over(children),
-        Physical::Shared(shared) if shared.param >= WORKING_TABLE => {
+        Physical::RecursiveUnion(_) => Node::new("Recursive Union", below).with_children(children),
+        Physical::CteScan(shared) if shared.param >= WORKING_TABLE => {
             let columns = shared.columns.iter().map(|(name, _)| name.clone()).collect();
             Node::new(format!("WorkTable Scan on {}", shared.name), columns)
         }
-        Physical::Shared(shared) => {
+        Physical::CteScan(shared) => {
             let columns = shared.columns.iter().map(|(name, _)| name.clone()).collect();
             Node::new(format!("CTE Scan on {} (${})", shared.name, shared.param + 1), columns)
         }
@@ -344,16 +353,18 @@ fn described(plan: &Physical) -> Node<'_> {
             if rows.is_empty() { node.note("One-Time Filter", "false") } else { node }
         }
         Physical::Filter { condition, .. } => {
-            let text = shown(condition, &below);
-            Node::new("Filter", below).note("Filter", text).over(children)
+            let text = format_expr(condition, &below);
+            Node::new("Filter", below).note("Filter", text).with_children(children)
         }
         Physical::Project { exprs, .. } => {
-            let columns = shown_all(exprs, &below);
-            Node::new("Project", columns.clone()).note("Output", columns.join(", ")).over(children)
+            let columns = format_exprs(exprs, &below);
+            Node::new("Project", columns.clone())
+                .note("Output", columns.join(", "))
+                .with_children(children)
         }
         Physical::Window { windows, .. } => {
             let added = windows.calls.iter().map(|call| {
-                let args = shown_all(&call.args, &below).join(", ");
+                let args = format_exprs(&call.args, &below).join(", ");
                 let name = match call.kind {
                     WindowKind::Aggregate(aggregate) => aggregate.name,
                     WindowKind::Function(function) => function.name(),
@@ -361,17 +372,17 @@ fn described(plan: &Physical) -> Node<'_> {
                 format!("{name}({args}) OVER (?)")
             });
             let added: Vec<String> = added.collect();
-            Node::new("WindowAgg", [below, added].concat()).over(children)
+            Node::new("WindowAgg", [below, added].concat()).with_children(children)
         }
-        Physical::Distinct { .. } => Node::new("Unique", below).over(children),
+        Physical::Distinct { .. } => Node::new("Unique", below).with_children(children),
         Physical::Sort { keys, top, .. } => {
             let title = if top.is_some() { "Top-N Sort" } else { "Sort" };
             let text = sort_keys(keys, &below);
-            Node::new(title, below).note("Sort Key", text).over(children)
+            Node::new(title, below).note("Sort Key", text).with_children(children)
         }
-        Physical::LockRows { .. } => Node::new("LockRows", below).over(children),
-        Physical::Limit { .. } => Node::new("Limit", below).over(children),
-        Physical::Append { .. } => Node::new("Append", below).over(children),
+        Physical::LockRows { .. } => Node::new("LockRows", below).with_children(children),
+        Physical::Limit { .. } => Node::new("Limit", below).with_children(children),
+        Physical::Append { .. } => Node::new("Append", below).with_children(children),
         Physical::SetOperation { kind, all, .. } => {
             let name = match kind {
                 SetKind::Except => "Except",
@@ -379,24 +390,24 @@ fn described(plan: &Physical) -> Node<'_> {
                 SetKind::Union => "Union",
             };
             let all = if *all { " All" } else { "" };
-            Node::new(format!("SetOp {name}{all}"), below).over(children)
+            Node::new(format!("SetOp {name}{all}"), below).with_children(children)
         }
-        Physical::Aggregate(node) => aggregate(node, below).over(children),
+        Physical::Aggregate(node) => aggregate(node, below).with_children(children),
         Physical::Gather(gather) => {
-            let part = gather.part.clone().into_physical();
+            let part = gather.fragment.clone().into_physical();
             let part = operator(&part).without_counts();
             let node = Node::new("Gather", part.columns.clone()).note("Motion", "gather");
-            Node { rows: Rows::Gathered, ..node }.over(vec![part])
+            Node { origin: RowOrigin::Gathered, ..node }.with_children(vec![part])
         }
         Physical::HashJoin(join) => hash_join(join, children),
         Physical::NestedLoop(join) => nested_loop(join, children),
         Physical::DependentJoin(join) => dependent_join(join, children),
-        Physical::Expand(expand) => {
-            let arrays = shown_all(&expand.arrays, &below);
+        Physical::ProjectSet(expand) => {
+            let arrays = format_exprs(&expand.arrays, &below);
             let text = arrays.join(", ");
             let ordinality = expand.with_ordinality.then(|| "ordinality".to_owned());
             let columns = below.into_iter().chain(arrays).chain(ordinality).collect();
-            Node::new("ProjectSet", columns).note("Rows", text).over(children)
+            Node::new("ProjectSet", columns).note("Rows", text).with_children(children)
         }
         Physical::Mark(mark) => mark_join(mark, children),
     }
@@ -405,18 +416,19 @@ fn described(plan: &Physical) -> Node<'_> {
 fn hash_join<'p>(join: &HashJoin, children: Vec<Node<'p>>) -> Node<'p> {
     let [left, right] = columns_of_sides(&children);
     let keys = join.left_keys.iter().zip(&join.right_keys);
-    let pairs: Vec<String> =
-        keys.map(|(l, r)| format!("({} = {})", shown(l, left), shown(r, right))).collect();
-    let (columns, filter) = joined(join.kind, join.condition.as_ref(), &children);
+    let pairs: Vec<String> = keys
+        .map(|(l, r)| format!("({} = {})", format_expr(l, left), format_expr(r, right)))
+        .collect();
+    let (columns, filter) = join_output(join.kind, join.condition.as_ref(), &children);
     Node::new(format!("Hash {}Join", join.kind.name()), columns)
         .note("Hash Cond", pairs.join(" AND "))
         .note_some("Join Filter", filter)
         .note("Motion", "local")
-        .over(children)
+        .with_children(children)
 }
 
 fn nested_loop<'p>(join: &NestedLoop, children: Vec<Node<'p>>) -> Node<'p> {
-    let (columns, filter) = joined(join.kind, join.condition.as_ref(), &children);
+    let (columns, filter) = join_output(join.kind, join.condition.as_ref(), &children);
     let title = match join.kind.name() {
         "" => "Nested Loop".to_owned(),
         kind => format!("Nested Loop {kind}Join"),
@@ -424,18 +436,18 @@ fn nested_loop<'p>(join: &NestedLoop, children: Vec<Node<'p>>) -> Node<'p> {
     Node::new(title, columns)
         .note_some("Join Filter", filter)
         .note("Motion", "local")
-        .over(children)
+        .with_children(children)
 }
 
 fn dependent_join<'p>(join: &DependentJoin, children: Vec<Node<'p>>) -> Node<'p> {
     let [left, _] = columns_of_sides(&children);
-    let arguments = shown_arguments(&join.arguments, left);
-    let (columns, filter) = joined(join.kind, join.condition.as_ref(), &children);
+    let arguments = format_arguments(&join.arguments, left);
+    let (columns, filter) = join_output(join.kind, join.condition.as_ref(), &children);
     Node::new(format!("Nested Loop {}Join", join.kind.name()), columns)
         .note_some("Join Filter", filter)
         .note("Parameters", arguments)
         .note("Motion", "local")
-        .over(children)
+        .with_children(children)
 }
 
 fn mark_join<'p>(mark: &MarkJoin, children: Vec<Node<'p>>) -> Node<'p> {
@@ -443,7 +455,7 @@ fn mark_join<'p>(mark: &MarkJoin, children: Vec<Node<'p>>) -> Node<'p> {
     let mut columns = left.to_vec();
     let (title, condition) = match &mark.kind {
         MarkKind::In { keys, matches } => {
-            let (keys, matches) = (shown_all(keys, left), shown_all(matches, right));
+            let (keys, matches) = (format_exprs(keys, left), format_exprs(matches, right));
             let text = format!("({}) IN ({})", keys.join(", "), matches.join(", "));
             ("Hash Mark Join", text)
         }
@@ -451,12 +463,12 @@ fn mark_join<'p>(mark: &MarkJoin, children: Vec<Node<'p>>) -> Node<'p> {
         MarkKind::Exists => ("SubPlan", "EXISTS(SubPlan)".to_owned()),
     };
     columns.push(condition.clone());
-    let arguments = shown_arguments(&mark.arguments, left);
+    let arguments = format_arguments(&mark.arguments, left);
     Node::new(title, columns)
         .note("Output", condition)
         .note_some("Parameters", (!arguments.is_empty()).then_some(arguments))
         .note("Motion", "local")
-        .over(children)
+        .with_children(children)
 }
 
 /// Returns the column names of the left and right inputs of a join.
@@ -465,41 +477,41 @@ fn columns_of_sides<'c>(children: &'c [Node<'_>]) -> [&'c [String]; 2] {
 }
 
 /// Returns the output column names of a join and its formatted condition.
-fn joined(
+fn join_output(
     kind: JoinKind,
     condition: Option<&Expr>,
     children: &[Node<'_>],
 ) -> (Vec<String>, Option<String>) {
     let [left, right] = columns_of_sides(children);
     let both = [left, right].concat();
-    let filter = condition.map(|condition| shown(condition, &both));
+    let filter = condition.map(|condition| format_expr(condition, &both));
     (if kind.is_left_only() { left.to_vec() } else { both }, filter)
 }
 
 /// Formats the correlated parameters of a subquery or dependent join as `$n = value`.
-fn shown_arguments(arguments: &[MarkArgument], below: &[String]) -> String {
-    let shown = arguments
-        .iter()
-        .map(|a| format!("{} = {}", expr::shown(&a.param, below), expr::shown(&a.value, below)));
+fn format_arguments(arguments: &[CorrelatedParam], below: &[String]) -> String {
+    let shown = arguments.iter().map(|a| {
+        format!("{} = {}", expr::format_expr(&a.param, below), expr::format_expr(&a.value, below))
+    });
     shown.collect::<Vec<String>>().join(", ")
 }
 
 fn aggregate<'p>(node: &HashAggregate, below: Vec<String>) -> Node<'p> {
     let HashAggregate { keys, calls, sets, phase, .. } = node;
     let title = match (phase, keys.is_empty()) {
-        (Phase::Whole, true) => "Aggregate",
-        (Phase::Whole, false) => "HashAggregate",
-        (Phase::Partial, true) => "Partial Aggregate",
-        (Phase::Partial, false) => "Partial HashAggregate",
-        (Phase::Final, true) => "Finalize Aggregate",
-        (Phase::Final, false) => "Finalize HashAggregate",
+        (AggregatePhase::Single, true) => "Aggregate",
+        (AggregatePhase::Single, false) => "HashAggregate",
+        (AggregatePhase::Partial, true) => "Partial Aggregate",
+        (AggregatePhase::Partial, false) => "Partial HashAggregate",
+        (AggregatePhase::Final, true) => "Finalize Aggregate",
+        (AggregatePhase::Final, false) => "Finalize HashAggregate",
     };
-    if *phase == Phase::Final {
+    if *phase == AggregatePhase::Final {
         // The partial aggregate below already has the right column names.
         let key = below[..keys.len().min(below.len())].join(", ");
         return Node::new(title, below).note_some("Group Key", (!key.is_empty()).then_some(key));
     }
-    let mut columns = shown_all(keys, &below);
+    let mut columns = format_exprs(keys, &below);
     let groups: Vec<String> = match sets {
         None => vec![columns.join(", ")],
         Some(sets) => sets
@@ -511,7 +523,7 @@ fn aggregate<'p>(node: &HashAggregate, below: Vec<String>) -> Node<'p> {
         let args = if call.args.is_empty() {
             "*".into()
         } else {
-            shown_all(&call.args, &below).join(", ")
+            format_exprs(&call.args, &below).join(", ")
         };
         let distinct = if call.distinct { "DISTINCT " } else { "" };
         columns.push(format!("{}({distinct}{args})", call.aggregate.name));
@@ -538,7 +550,7 @@ fn sort_keys(keys: &[SortKey], below: &[String]) -> String {
             (true, false) => " NULLS LAST",
             _ => "",
         };
-        let shown = shown(&key.expr, below);
+        let shown = format_expr(&key.expr, below);
         write!(text, "{comma}{shown}{descending}{nulls}").expect("writing to a String cannot fail");
     }
     text
@@ -548,7 +560,7 @@ fn table_scan(scan: &TableScan) -> Node<'_> {
     let table = &scan.table;
     let names = table.columns.iter().enumerate().map(|(at, column)| {
         let at = at as ColumnIndex;
-        let generated = index_deparse::generation(table, at, Style::Plan);
+        let generated = index_deparse::deparse_generation_expr(table, at, DeparseStyle::Plan);
         generated.filter(|_| column.hidden).unwrap_or_else(|| column.name.clone())
     });
     let names: Vec<String> = names.collect();
@@ -562,14 +574,14 @@ fn table_scan(scan: &TableScan) -> Node<'_> {
             format!("Index Scan using {}", table.indexes[*index].name)
         }
     };
-    let ensured: Vec<String> = scan.ensured.iter().map(|e| shown(e, &names)).collect();
+    let ensured: Vec<String> = scan.enforced.iter().map(|e| format_expr(e, &names)).collect();
     let condition = (!ensured.is_empty()).then(|| ensured.join(" AND "));
-    let filter = scan.filter.as_ref().map(|filter| shown(filter, &names));
-    let node = Node::new(titled(&title, &table.name, &scan.alias), columns)
+    let filter = scan.filter.as_ref().map(|filter| format_expr(filter, &names));
+    let node = Node::new(scan_title(&title, &table.name, &scan.alias), columns)
         .note_some("Index Cond", condition)
         .note_some("Filter", filter)
         .note("Buckets", scan_buckets(table, &scan.access));
-    Node { rows: Rows::Table, ..node }
+    Node { origin: RowOrigin::Table, ..node }
 }
 
 fn point(plan: &PointPlan) -> Node<'_> {
@@ -580,7 +592,7 @@ fn point(plan: &PointPlan) -> Node<'_> {
         .zip(&plan.key)
         .map(|(column, slot)| {
             let name = &table.columns[usize::from(*column)].name;
-            format!("({name} = {})", expr::slot(slot))
+            format!("({name} = {})", expr::format_slot(slot))
         })
         .collect();
     Node::new(format!("Point Get using {} on {}", table.primary_key_name, table.name), Vec::new())
@@ -588,8 +600,8 @@ fn point(plan: &PointPlan) -> Node<'_> {
         .note("Buckets", by_distribution(table, "one"))
 }
 
-fn titled(what: &str, name: &str, alias: &str) -> String {
-    if name == alias { format!("{what} on {name}") } else { format!("{what} on {name} {alias}") }
+fn scan_title(label: &str, name: &str, alias: &str) -> String {
+    if name == alias { format!("{label} on {name}") } else { format!("{label} on {name} {alias}") }
 }
 
 fn scan_buckets(table: &TableDef, access: &Access) -> String {

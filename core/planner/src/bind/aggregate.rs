@@ -27,17 +27,17 @@ use super::{AGGREGATE_COLUMN, GROUPING_COLUMN, MARK_COLUMN, Scope};
 /// The grouping keys of a `SELECT`, used to rewrite its expressions over the aggregation's output.
 pub struct Grouping<'s> {
     pub scope: &'s Scope,
-    pub by: GroupBy,
+    pub group_by: GroupBy,
     /// The number of aggregate calls.
-    pub calls: usize,
+    pub aggregate_count: usize,
     /// The argument list of each `GROUPING(…)` call.
-    pub questions: Vec<Vec<Expr>>,
+    pub grouping_calls: Vec<Vec<Expr>>,
 }
 
 impl Grouping<'_> {
     /// Adds a grouping key for each column of `expr` that is functionally dependent on the existing
     /// keys, that is, whose table has its whole primary key in every grouping set.
-    pub fn add_dependent(&mut self, expr: &Expr) {
+    pub fn add_dependent_keys(&mut self, expr: &Expr) {
         let mut columns = Vec::new();
         expr.walk(&mut |e| {
             if let Expr::Column { index, .. } = e
@@ -47,17 +47,17 @@ impl Grouping<'_> {
             }
         });
         for (index, column) in columns {
-            if !self.by.keys.contains(&column) && self.is_determined(index) {
-                for set in self.by.sets.iter_mut().flatten() {
-                    set.push(self.by.keys.len());
+            if !self.group_by.keys.contains(&column) && self.is_functionally_dependent(index) {
+                for set in self.group_by.sets.iter_mut().flatten() {
+                    set.push(self.group_by.keys.len());
                 }
-                self.by.keys.push(column);
+                self.group_by.keys.push(column);
             }
         }
     }
 
-    fn is_determined(&self, column: usize) -> bool {
-        let GroupBy { keys, sets } = &self.by;
+    fn is_functionally_dependent(&self, column: usize) -> bool {
+        let GroupBy { keys, sets } = &self.group_by;
         let in_all_sets = |key: usize| sets.iter().flatten().all(|set| set.contains(&key));
         let is_key = |at: &usize| {
             keys.iter().enumerate().any(|(key, expr)| {
@@ -77,18 +77,19 @@ impl Grouping<'_> {
     /// # Errors
     /// `42803`, together with the index of the ungrouped input column if one caused the error.
     pub fn rewrite(&self, expr: &mut Expr) -> Result<(), (SqlError, Option<usize>)> {
-        self.rewrite_part(expr, true)
+        self.rewrite_subexpr(expr, true)
     }
 
     /// Implements [`Self::rewrite`] recursively. `is_root` is true for the top-level expression. A
     /// constant nested in a larger expression is never replaced by a grouping key of equal value.
-    fn rewrite_part(
+    fn rewrite_subexpr(
         &self,
         expr: &mut Expr,
-        is_whole: bool,
+        is_root: bool,
     ) -> Result<(), (SqlError, Option<usize>)> {
-        let can_be_key = is_whole || !matches!(expr, Expr::Constant { .. });
-        let key = self.by.keys.iter().position(|key| key.is_same(expr)).filter(|_| can_be_key);
+        let can_be_key = is_root || !matches!(expr, Expr::Constant { .. });
+        let key =
+            self.group_by.keys.iter().position(|key| key.is_identical(expr)).filter(|_| can_be_key);
         if let Some(index) = key {
             let (ty, typmod) = (expr.ty(), expr.typmod());
             *expr = Expr::Column { index, ty, typmod };
@@ -96,17 +97,17 @@ impl Grouping<'_> {
         }
         if let Expr::Column { index, .. } = expr {
             match *index {
-                at if at < MARK_COLUMN => return Err((self.ungrouped(at), Some(at))),
-                at if at >= GROUPING_COLUMN => *expr = self.answer(at - GROUPING_COLUMN)?,
+                at if at < MARK_COLUMN => return Err((self.ungrouped_column_error(at), Some(at))),
+                at if at >= GROUPING_COLUMN => *expr = self.grouping_mask(at - GROUPING_COLUMN)?,
                 at if at >= AGGREGATE_COLUMN => {
-                    *index = at - AGGREGATE_COLUMN + self.by.keys.len();
+                    *index = at - AGGREGATE_COLUMN + self.group_by.keys.len();
                 }
                 _ => {}
             }
             return Ok(());
         }
         for child in expr.children_mut() {
-            self.rewrite_part(child, false)?;
+            self.rewrite_subexpr(child, false)?;
         }
         Ok(())
     }
@@ -114,16 +115,16 @@ impl Grouping<'_> {
     /// Returns an expression for the result of the `GROUPING(…)` call with the given index: a bit
     /// mask with one bit per argument, set if the row's grouping set does not include that
     /// argument.
-    fn answer(&self, question: usize) -> Result<Expr, (SqlError, Option<usize>)> {
+    fn grouping_mask(&self, call_index: usize) -> Result<Expr, (SqlError, Option<usize>)> {
         let mut args = Vec::new();
-        for arg in &self.questions[question] {
-            let Some(key) = self.by.keys.iter().position(|key| key == arg) else {
+        for arg in &self.grouping_calls[call_index] {
+            let Some(key) = self.group_by.keys.iter().position(|key| key == arg) else {
                 let message = "arguments to GROUPING must be grouping expressions of the associated query level";
                 return Err((SqlError::new(SqlState::GroupingError, message), None));
             };
             args.push(key);
         }
-        let Some(sets) = &self.by.sets else {
+        let Some(sets) = &self.group_by.sets else {
             return Ok(Expr::constant(Datum::Int4(0), SqlType::Int4));
         };
         let mask = |set: &Vec<usize>| {
@@ -132,7 +133,7 @@ impl Grouping<'_> {
         };
         let masks: Vec<Datum> = sets.iter().map(mask).collect();
         let array = Expr::constant(Datum::Array(masks.into()), SqlType::Int4Array);
-        let set = Expr::column(self.by.keys.len() + self.calls, SqlType::Int4);
+        let set = Expr::column(self.group_by.keys.len() + self.aggregate_count, SqlType::Int4);
         Ok(Expr::Subscript { array: Box::new(array), subscript: Box::new(set), ty: SqlType::Int4 })
     }
 
@@ -143,7 +144,7 @@ impl Grouping<'_> {
         SqlError::new(SqlState::GroupingError, message)
     }
 
-    fn ungrouped(&self, index: usize) -> SqlError {
+    fn ungrouped_column_error(&self, index: usize) -> SqlError {
         let message = format!(
             "column \"{}\" must appear in the GROUP BY clause or be used in an aggregate function",
             self.scope.display(index)

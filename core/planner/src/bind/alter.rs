@@ -7,15 +7,15 @@
 
 use basalt_base::{ConstraintId, SqlError, SqlResult, SqlState, UserId};
 use basalt_catalog::ddl::{
-    AddedColumn, ConstraintRequest, CreateTableRequest, DdlRequest, DistributionRequest, NewType,
-    ObjectName, TableAlteration, generated_from,
+    AddedColumn, ColumnTypeChange, ConstraintRequest, CreateTableRequest, DdlRequest,
+    DistributionRequest, ObjectName, TableAlteration, dependent_generated_columns,
 };
-use basalt_expr::deparse::{Deparser, Style};
+use basalt_expr::deparse::{DeparseStyle, Deparser};
 use basalt_expr::{CastContext, Expr};
 use basalt_parser::names::QualifiedName;
-use basalt_parser::{Dropped, dropped, fold, object_name, parse_expression};
+use basalt_parser::{DropColumnProperty, as_drop_action, fold, object_name, parse_expression};
 use basalt_plan::catalog::Relation;
-use basalt_plan::{Check, Ddl};
+use basalt_plan::{Ddl, RowCheckStep};
 use basalt_types::schema::{ColumnDef, ColumnIndex, Identity, TableRef};
 use basalt_types::typmod::format_type;
 use basalt_types::{SqlType, quote_identifier};
@@ -24,12 +24,12 @@ use sqlparser::ast::{
     GeneratedAs, Owner, RenameTableNameKind, TableConstraint,
 };
 
-use super::constraint::{is_deferrable, scope_of};
-use super::user_type::NamedType;
-use super::{At, Binder};
+use super::constraint::{draft_scope, is_deferrable};
+use super::user_type::ResolvedType;
+use super::{Binder, ExprBinder};
 
 /// The state of an `ALTER TABLE` statement while its actions are being bound.
-struct Altering {
+struct AlterTableState {
     table: TableRef,
     /// The table definition after the actions bound so far. New constraints and sequences are moved
     /// from the draft to `alterations` after each action.
@@ -45,36 +45,36 @@ impl Binder<'_> {
         let table = match self.find_relation(&name) {
             None if alter.if_exists => {
                 let notice = format!("relation \"{}\" does not exist, skipping", name.display());
-                return Ok(Ddl::nothing(tag, notice));
+                return Ok(Ddl::skipped(tag, notice));
             }
-            _ => self.alterable(&name)?,
+            _ => self.relation_to_alter(&name)?,
         };
-        let mut altering = Altering {
-            draft: draft_of(&table),
+        let mut state = AlterTableState {
+            draft: table_draft(&table),
             table,
             alterations: Vec::new(),
             notices: Vec::new(),
         };
         let mut operations: Vec<&AlterTableOperation> = alter.operations.iter().collect();
-        operations.sort_by_key(|operation| pass(operation));
+        operations.sort_by_key(|operation| action_pass(operation));
         for operation in operations {
-            self.alteration(&mut altering, operation)?;
+            self.alteration(&mut state, operation)?;
         }
-        let Altering { table, alterations, notices, .. } = altering;
-        let counts_columns = alterations.iter().any(counts_columns);
+        let AlterTableState { table, alterations, notices, .. } = state;
+        let uses_indexes = alterations.iter().any(uses_column_indexes);
         let mut request = self.alter_request(&table, alter.if_exists, alterations);
-        if counts_columns {
-            request.planned_with = Some(table.version);
+        if uses_indexes {
+            request.expected_version = Some(table.version);
         }
         let request = (!request.alterations.is_empty()).then_some(DdlRequest::AlterTable(request));
-        Ok(Ddl { request, ..Ddl::none(tag, notices) })
+        Ok(Ddl { request, ..Ddl::no_op(tag, notices) })
     }
 
     /// Resolves the relation to alter and records it as altered by the statement.
     ///
     /// # Errors
     /// `42P01` if it does not exist, `42501` if it is a system catalog.
-    pub(super) fn alterable(&mut self, name: &QualifiedName) -> SqlResult<TableRef> {
+    pub(super) fn relation_to_alter(&mut self, name: &QualifiedName) -> SqlResult<TableRef> {
         let relation = self.relation(name).map_err(|mut error| {
             // PostgreSQL reports this error without a position.
             error.fields.position = None;
@@ -82,7 +82,7 @@ impl Binder<'_> {
         });
         match relation? {
             Relation::Table(table) => {
-                self.touches.alters.push(table.id);
+                self.access.alters.push(table.id);
                 Ok(table)
             }
             Relation::Virtual(table) => Err(SqlError::new(
@@ -94,10 +94,10 @@ impl Binder<'_> {
 
     fn alteration(
         &mut self,
-        altering: &mut Altering,
+        state: &mut AlterTableState,
         operation: &AlterTableOperation,
     ) -> SqlResult<()> {
-        let table = altering.table.clone();
+        let table = state.table.clone();
         let alteration = match operation {
             AlterTableOperation::RenameTable {
                 table_name: RenameTableNameKind::To(to) | RenameTableNameKind::As(to),
@@ -120,23 +120,23 @@ impl Binder<'_> {
                 if column_position.is_some() {
                     return Err(SqlError::unsupported("ADD COLUMN at a position"));
                 }
-                return self.add_column(altering, column_def, *if_not_exists);
+                return self.add_column(state, column_def, *if_not_exists);
             }
             AlterTableOperation::DropColumn { column_names, if_exists, drop_behavior, .. } => {
                 let cascade = *drop_behavior == Some(DropBehavior::Cascade);
                 for name in column_names {
-                    self.drop_column(altering, name, *if_exists, cascade)?;
+                    self.drop_column(state, name, *if_exists, cascade)?;
                 }
                 return Ok(());
             }
             AlterTableOperation::AlterColumn { column_name, op } => {
-                match self.altered_column(altering, column_name, op)? {
+                match self.alter_column(state, column_name, op)? {
                     Some(alteration) => alteration,
                     None => return Ok(()),
                 }
             }
             AlterTableOperation::AddConstraint { constraint, not_valid } => {
-                return self.add_constraint(altering, constraint, *not_valid);
+                return self.add_constraint(state, constraint, *not_valid);
             }
             AlterTableOperation::DropConstraint { if_exists, name, drop_behavior } => {
                 TableAlteration::DropConstraint {
@@ -152,10 +152,13 @@ impl Binder<'_> {
                 TableAlteration::OwnerTo(self.owner(new_owner)?)
             }
             other => {
-                return Err(SqlError::unsupported(format_args!("ALTER TABLE … {}", words(other))));
+                return Err(SqlError::unsupported(format_args!(
+                    "ALTER TABLE … {}",
+                    leading_keywords(other)
+                )));
             }
         };
-        altering.alterations.push(alteration);
+        state.alterations.push(alteration);
         Ok(())
     }
 
@@ -169,35 +172,35 @@ impl Binder<'_> {
 
     fn add_column(
         &mut self,
-        altering: &mut Altering,
+        state: &mut AlterTableState,
         column: &ast::ColumnDef,
         if_not_exists: bool,
     ) -> SqlResult<()> {
         let name = fold(&column.name);
-        if altering.draft.columns.iter().any(|known| known.name == name) {
-            let error = duplicate_column(&altering.table, &name);
+        if state.draft.columns.iter().any(|existing| existing.name == name) {
+            let error = duplicate_column(&state.table, &name);
             if !if_not_exists {
                 return Err(error);
             }
-            altering.notices.push(format!("{}, skipping", error.message));
+            state.notices.push(format!("{}, skipping", error.message));
             return Ok(());
         }
-        let had_key = !altering.draft.primary_key.is_empty();
-        self.table_column_def(column, &mut altering.draft)?;
-        let is_key = !had_key && !altering.draft.primary_key.is_empty();
-        self.generated_columns(std::slice::from_ref(column), &mut altering.draft)?;
-        let Some(def) = altering.draft.columns.last_mut() else { return Ok(()) };
+        let had_key = !state.draft.primary_key.is_empty();
+        self.table_column_def(column, &mut state.draft)?;
+        let is_key = !had_key && !state.draft.primary_key.is_empty();
+        self.generated_columns(std::slice::from_ref(column), &mut state.draft)?;
+        let Some(def) = state.draft.columns.last_mut() else { return Ok(()) };
         def.nullable &= !is_key;
         let def = def.clone();
         let value = match &def.default {
-            Some(_) => Some(self.value_of_default(&def)?.to_bytes()),
+            Some(_) => Some(self.backfill_default(&def)?.to_bytes()),
             None => None,
         };
-        let sequence = altering.draft.sequences.pop();
+        let sequence = state.draft.sequences.pop();
         let added = AddedColumn { column: def, value, sequence, if_not_exists };
-        altering.alterations.push(TableAlteration::AddColumn(added.into()));
-        self.check_constraints(std::slice::from_ref(column), &[], &mut altering.draft)?;
-        altering.take_constraints(had_key, true);
+        state.alterations.push(TableAlteration::AddColumn(added.into()));
+        self.check_constraints(std::slice::from_ref(column), &[], &mut state.draft)?;
+        state.take_constraints(had_key, true);
         Ok(())
     }
 
@@ -205,13 +208,14 @@ impl Binder<'_> {
     ///
     /// # Errors
     /// `0A000` if the default calls `nextval`.
-    fn value_of_default(&mut self, column: &ColumnDef) -> SqlResult<Expr> {
-        let value = self.default_of(column)?;
-        let mut counts = false;
+    fn backfill_default(&mut self, column: &ColumnDef) -> SqlResult<Expr> {
+        let value = self.column_default(column)?;
+        let mut calls_nextval = false;
         value.walk(&mut |part| {
-            counts |= matches!(part, Expr::Call { function, .. } if function.name == "nextval");
+            calls_nextval |=
+                matches!(part, Expr::Call { function, .. } if function.name == "nextval");
         });
-        if counts {
+        if calls_nextval {
             return Err(SqlError::unsupported(
                 "ADD COLUMN with a default from an existing sequence",
             )
@@ -224,38 +228,38 @@ impl Binder<'_> {
 
     fn drop_column(
         &self,
-        altering: &mut Altering,
+        state: &mut AlterTableState,
         name: &ast::Ident,
         if_exists: bool,
         cascade: bool,
     ) -> SqlResult<()> {
         let column = fold(name);
-        let Some(at) = altering.column(&column) else {
-            let error = no_column_of(&altering.table, &column);
+        let Some(at) = state.column(&column) else {
+            let error = undefined_column(&state.table, &column);
             if !if_exists {
                 return Err(error);
             }
-            altering.notices.push(format!("{}, skipping", error.message));
+            state.notices.push(format!("{}, skipping", error.message));
             return Ok(());
         };
         // Hide the column from the remaining actions of the statement.
-        let dropped = &mut altering.draft.columns[at];
+        let dropped = &mut state.draft.columns[at];
         dropped.name.clear();
         dropped.hidden = true;
-        if altering.draft.primary_key.iter().any(|key| usize::from(*key) == at) {
-            altering.draft.primary_key.clear();
+        if state.draft.primary_key.iter().any(|key| usize::from(*key) == at) {
+            state.draft.primary_key.clear();
         }
-        altering.alterations.push(TableAlteration::DropColumn { column, if_exists, cascade });
+        state.alterations.push(TableAlteration::DropColumn { column, if_exists, cascade });
         Ok(())
     }
 
     fn add_constraint(
         &mut self,
-        altering: &mut Altering,
+        state: &mut AlterTableState,
         constraint: &TableConstraint,
         not_valid: bool,
     ) -> SqlResult<()> {
-        let had_key = !altering.draft.primary_key.is_empty();
+        let had_key = !state.draft.primary_key.is_empty();
         match constraint {
             TableConstraint::PrimaryKeyUsingIndex(key) | TableConstraint::UniqueUsingIndex(key) => {
                 let index = fold(&key.index_name);
@@ -265,39 +269,39 @@ impl Binder<'_> {
                     is_primary: matches!(constraint, TableConstraint::PrimaryKeyUsingIndex(_)),
                     is_deferrable: is_deferrable(key.characteristics.as_ref())?,
                 };
-                altering.alterations.push(TableAlteration::AddConstraint(request));
+                state.alterations.push(TableAlteration::AddConstraint(request));
                 return Ok(());
             }
-            constraint => self.constraint(constraint, &mut altering.draft)?,
+            constraint => self.constraint(constraint, &mut state.draft)?,
         }
-        self.check_constraints(&[], std::slice::from_ref(constraint), &mut altering.draft)?;
-        altering.take_constraints(had_key, !not_valid);
+        self.check_constraints(&[], std::slice::from_ref(constraint), &mut state.draft)?;
+        state.take_constraints(had_key, !not_valid);
         Ok(())
     }
 
-    fn altered_column(
+    fn alter_column(
         &mut self,
-        altering: &mut Altering,
+        state: &mut AlterTableState,
         name: &ast::Ident,
         operation: &AlterColumnOperation,
     ) -> SqlResult<Option<TableAlteration>> {
         let column = fold(name);
-        let at = altering.column(&column);
-        let at = at.ok_or_else(|| no_column_of(&altering.table, &column))?;
-        let def = altering.draft.columns[at].clone();
+        let at = state.column(&column);
+        let at = at.ok_or_else(|| undefined_column(&state.table, &column))?;
+        let def = state.draft.columns[at].clone();
         Ok(Some(match operation {
-            AlterColumnOperation::SetDefault { value } if dropped(value).is_some() => {
-                match dropped(value) {
-                    Some(Dropped::Identity { if_exists }) => {
-                        altering.draft.columns[at].identity = None;
+            AlterColumnOperation::SetDefault { value } if as_drop_action(value).is_some() => {
+                match as_drop_action(value) {
+                    Some(DropColumnProperty::Identity { if_exists }) => {
+                        state.draft.columns[at].identity = None;
                         TableAlteration::DropIdentity { column, if_exists }
                     }
                     _ if def.generated.is_some() => {
                         return Err(SqlError::unsupported("DROP EXPRESSION"));
                     }
                     _ => {
-                        let table = &altering.table.name;
-                        altering.notices.push(format!(
+                        let table = &state.table.name;
+                        state.notices.push(format!(
                             "column \"{column}\" of relation \"{table}\" is not a stored generated column, skipping"
                         ));
                         return Ok(None);
@@ -305,18 +309,18 @@ impl Binder<'_> {
                 }
             }
             AlterColumnOperation::SetDefault { value } => {
-                refuse_identity(&altering.table.name, &def)?;
+                reject_generated_or_identity(&state.table.name, &def)?;
                 let default = Some(self.default_text(value, &def)?);
                 TableAlteration::SetDefault { column, default }
             }
             AlterColumnOperation::DropDefault => {
-                refuse_identity(&altering.table.name, &def)?;
+                reject_generated_or_identity(&state.table.name, &def)?;
                 TableAlteration::SetDefault { column, default: None }
             }
             AlterColumnOperation::SetNotNull => TableAlteration::SetNotNull { column },
             AlterColumnOperation::DropNotNull => TableAlteration::DropNotNull { column },
             AlterColumnOperation::SetDataType { data_type, using, .. } => {
-                self.new_type(altering, at, data_type, using.as_ref())?
+                self.alter_column_type(state, at, data_type, using.as_ref())?
             }
             AlterColumnOperation::AddGenerated { generated_as, sequence_options } => {
                 let identity = match generated_as {
@@ -332,26 +336,26 @@ impl Binder<'_> {
 
     /// Binds `ALTER COLUMN … TYPE`: the expression that converts stored values, the converted
     /// default, and the `CHECK` conditions rebound for the new type.
-    fn new_type(
+    fn alter_column_type(
         &mut self,
-        altering: &mut Altering,
+        state: &mut AlterTableState,
         at: usize,
         data_type: &ast::DataType,
         using: Option<&ast::Expr>,
     ) -> SqlResult<TableAlteration> {
-        let NamedType { ty, typmod, domain } = self.type_of(data_type)?;
-        check_not_computed_with(&altering.table, at)?;
+        let ResolvedType { ty, typmod, domain } = self.resolve_type(data_type)?;
+        check_no_generated_dependency(&state.table, at)?;
         if domain.is_some() {
             return Err(SqlError::unsupported("changing the type of a column to a domain"));
         }
-        let old = altering.draft.columns[at].clone();
-        let before = scope_of(&draft_of(&altering.table))?;
+        let old = state.draft.columns[at].clone();
+        let before = draft_scope(&table_draft(&state.table))?;
         let input = match using {
             None => Expr::Column { index: at, ty: old.ty, typmod: old.typmod },
             Some(using) => {
-                let mut place = At::new(&before, "transform expressions");
-                let bound = self.expr(using, &mut place)?;
-                place.no_marks()?;
+                let mut clause = ExprBinder::new(&before, "transform expressions");
+                let bound = self.expr(using, &mut clause)?;
+                clause.reject_marks()?;
                 bound
             }
         };
@@ -363,16 +367,16 @@ impl Binder<'_> {
             }
             default => default.clone(),
         };
-        let new = &mut altering.draft.columns[at];
+        let new = &mut state.draft.columns[at];
         (new.ty, new.typmod) = (ty, typmod);
-        let stays = using.is_none() && keeps_values(&old, ty, typmod);
-        Ok(TableAlteration::SetType(NewType {
+        let skips_rewrite = using.is_none() && is_binary_compatible(&old, ty, typmod);
+        Ok(TableAlteration::SetType(ColumnTypeChange {
             column: old.name,
             ty,
             typmod,
             default,
-            value: (!stays).then(|| value.to_bytes()),
-            conditions: self.conditions_over(altering, at)?,
+            value: (!skips_rewrite).then(|| value.to_bytes()),
+            conditions: self.rebind_checks(state, at)?,
         }))
     }
 
@@ -386,7 +390,7 @@ impl Binder<'_> {
         old: &ColumnDef,
         (ty, typmod): (SqlType, i32),
     ) -> SqlResult<String> {
-        let value = self.default_of(old)?;
+        let value = self.column_default(old)?;
         let converted = self.exprs.coerce(value, ty, typmod, CastContext::Assignment);
         if converted.is_err() {
             let (name, ty) = (&old.name, ty.info().sql_name);
@@ -404,26 +408,26 @@ impl Binder<'_> {
 
     /// Rebinds the `CHECK` constraints that read `column` against the draft's column types. Returns
     /// the id and the encoded condition of each.
-    fn conditions_over(
+    fn rebind_checks(
         &mut self,
-        altering: &Altering,
+        state: &AlterTableState,
         column: usize,
     ) -> SqlResult<Vec<(ConstraintId, bytes::Bytes)>> {
         let names = |at: usize| {
-            altering.draft.columns.get(at).map_or_else(String::new, |c| quote_identifier(&c.name))
+            state.draft.columns.get(at).map_or_else(String::new, |c| quote_identifier(&c.name))
         };
         let mut conditions = Vec::new();
-        for def in &altering.table.constraints.checks {
-            let condition = Check::condition_of(def)?;
+        for def in &state.table.constraints.checks {
+            let condition = RowCheckStep::condition_of(def)?;
             let mut reads = false;
             condition.walk(&mut |part| {
                 reads |= matches!(part, Expr::Column { index, .. } if *index == column);
             });
             if reads {
-                let text = Deparser { column: &names, style: Style::Definition }.text(&condition);
+                let text =
+                    Deparser { column: &names, style: DeparseStyle::Definition }.text(&condition);
                 let parsed = parse_expression(&text)?;
-                conditions
-                    .push((def.id, self.check_condition(&parsed, &altering.draft)?.to_bytes()));
+                conditions.push((def.id, self.check_condition(&parsed, &state.draft)?.to_bytes()));
             }
         }
         Ok(conditions)
@@ -459,7 +463,7 @@ impl Binder<'_> {
     }
 }
 
-impl Altering {
+impl AlterTableState {
     /// Returns the index of the visible column called `name` in the draft.
     fn column(&self, name: &str) -> Option<usize> {
         self.draft.columns.iter().position(|column| column.name == name && !column.hidden)
@@ -486,7 +490,7 @@ impl Altering {
 
 /// Returns a `CREATE TABLE` request with the columns and primary key of an existing table, against
 /// which new expressions and constraints can be bound.
-pub(super) fn draft_of(table: &TableRef) -> CreateTableRequest {
+pub(super) fn table_draft(table: &TableRef) -> CreateTableRequest {
     let has_key = table.has_primary_key();
     CreateTableRequest {
         columns: table.columns.clone(),
@@ -500,12 +504,12 @@ pub(super) fn draft_of(table: &TableRef) -> CreateTableRequest {
 
 /// Returns the pass in which an `ALTER TABLE` action is processed. As in PostgreSQL, drops come
 /// first, and columns are added before constraints.
-fn pass(operation: &AlterTableOperation) -> u8 {
+fn action_pass(operation: &AlterTableOperation) -> u8 {
     match operation {
         AlterTableOperation::DropColumn { .. } | AlterTableOperation::DropConstraint { .. } => 0,
         AlterTableOperation::AlterColumn { op, .. } => match op {
             AlterColumnOperation::DropNotNull | AlterColumnOperation::DropDefault => 0,
-            AlterColumnOperation::SetDefault { value } if dropped(value).is_some() => 0,
+            AlterColumnOperation::SetDefault { value } if as_drop_action(value).is_some() => 0,
             AlterColumnOperation::SetDataType { .. } => 1,
             _ => 3,
         },
@@ -517,7 +521,7 @@ fn pass(operation: &AlterTableOperation) -> u8 {
 
 /// Returns whether an alteration refers to columns by index, which makes it valid only for the
 /// table version that it was bound against.
-fn counts_columns(alteration: &TableAlteration) -> bool {
+fn uses_column_indexes(alteration: &TableAlteration) -> bool {
     match alteration {
         TableAlteration::AddConstraint(_) | TableAlteration::SetType(_) => true,
         TableAlteration::AddColumn(added) => added.column.generated.is_some(),
@@ -527,7 +531,7 @@ fn counts_columns(alteration: &TableAlteration) -> bool {
 
 /// Returns whether a column's stored values remain valid for the new type without a rewrite: the
 /// type is unchanged, or it is a text type whose length limit is raised or removed.
-fn keeps_values(old: &ColumnDef, ty: SqlType, typmod: i32) -> bool {
+fn is_binary_compatible(old: &ColumnDef, ty: SqlType, typmod: i32) -> bool {
     let is_text = |ty| matches!(ty, SqlType::Text | SqlType::Varchar);
     let is_wider = typmod < 0 || (old.typmod >= 0 && typmod >= old.typmod && old.ty == ty);
     (is_text(old.ty) && is_text(ty) && is_wider) || (old.ty == ty && old.typmod == typmod)
@@ -535,18 +539,18 @@ fn keeps_values(old: &ColumnDef, ty: SqlType, typmod: i32) -> bool {
 
 /// Rejects a type change (`0A000`) if the column is generated, or is used by a generated column, an
 /// index expression or an index predicate.
-fn check_not_computed_with(table: &TableRef, at: usize) -> SqlResult<()> {
+fn check_no_generated_dependency(table: &TableRef, at: usize) -> SqlResult<()> {
     let Some(column) = table.columns.get(at) else { return Ok(()) };
     if column.generated.is_some() {
         return Err(SqlError::unsupported("changing the type of a generated column"));
     }
-    let generated = generated_from(table, at as ColumnIndex);
+    let generated = dependent_generated_columns(table, at as ColumnIndex);
     let Some(other) = generated.first().map(|other| &table.columns[usize::from(*other)]) else {
         return Ok(());
     };
     if other.hidden {
-        let what = "changing the type of a column used in an index expression or predicate";
-        return Err(SqlError::unsupported(what)
+        let subject = "changing the type of a column used in an index expression or predicate";
+        return Err(SqlError::unsupported(subject)
             .with_hint("Drop the index first and recreate it afterward."));
     }
     let message = "cannot alter type of a column used by a generated column";
@@ -555,7 +559,7 @@ fn check_not_computed_with(table: &TableRef, at: usize) -> SqlResult<()> {
     Err(SqlError::new(SqlState::FeatureNotSupported, message).with_detail(detail))
 }
 
-fn refuse_identity(table: &str, column: &ColumnDef) -> SqlResult<()> {
+fn reject_generated_or_identity(table: &str, column: &ColumnDef) -> SqlResult<()> {
     if column.generated.is_some() {
         let message =
             format!("column \"{}\" of relation \"{table}\" is a generated column", column.name);
@@ -577,7 +581,7 @@ fn cannot_convert(error: SqlError, column: &str, ty: SqlType, has_using: bool) -
         return error;
     }
     let ty = ty.info().sql_name;
-    let (what, hint) = match has_using {
+    let (subject, hint) = match has_using {
         true => (
             "result of USING clause for column",
             "You might need to add an explicit cast.".to_owned(),
@@ -587,11 +591,11 @@ fn cannot_convert(error: SqlError, column: &str, ty: SqlType, has_using: bool) -
             ("column", format!("You might need to specify \"USING {column}::{ty}\"."))
         }
     };
-    let message = format!("{what} \"{column}\" cannot be cast automatically to type {ty}");
+    let message = format!("{subject} \"{column}\" cannot be cast automatically to type {ty}");
     SqlError::new(SqlState::DatatypeMismatch, message).with_hint(hint)
 }
 
-fn no_column_of(table: &TableRef, column: &str) -> SqlError {
+fn undefined_column(table: &TableRef, column: &str) -> SqlError {
     let message = format!("column \"{column}\" of relation \"{}\" does not exist", table.name);
     SqlError::new(SqlState::UndefinedColumn, message)
 }
@@ -602,7 +606,7 @@ fn duplicate_column(table: &TableRef, column: &str) -> SqlError {
 }
 
 /// Returns the leading keywords of a clause, to name it in an error message.
-fn words(clause: &impl std::fmt::Display) -> String {
+fn leading_keywords(clause: &impl std::fmt::Display) -> String {
     let text = clause.to_string();
     let words =
         text.split_whitespace().take_while(|word| word.bytes().all(|b| b.is_ascii_uppercase()));

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_expr::Expr;
-use basalt_expr::overload::is_absent;
+use basalt_expr::overload::is_unsupported;
 use basalt_parser::fold;
 use basalt_types::{Datum, SqlType};
 use sqlparser::ast::{self, DuplicateTreatment, FunctionArg, FunctionArgExpr, FunctionArguments};
@@ -17,14 +17,14 @@ const PARAMETERS: &[(&str, &[&str])] = &[
     ("make_time", &["hour", "min", "sec"]),
     ("make_timestamp", &["year", "month", "mday", "hour", "min", "sec"]),
     ("make_timestamptz", &["year", "month", "mday", "hour", "min", "sec", "timezone"]),
-    ("jsonb_path_exists", OF_PATH),
-    ("jsonb_path_match", OF_PATH),
-    ("jsonb_path_query", OF_PATH),
-    ("jsonb_path_query_array", OF_PATH),
-    ("jsonb_path_query_first", OF_PATH),
+    ("jsonb_path_exists", JSONPATH_PARAMETERS),
+    ("jsonb_path_match", JSONPATH_PARAMETERS),
+    ("jsonb_path_query", JSONPATH_PARAMETERS),
+    ("jsonb_path_query_array", JSONPATH_PARAMETERS),
+    ("jsonb_path_query_first", JSONPATH_PARAMETERS),
 ];
 
-const OF_PATH: &[&str] = &["target", "path", "vars", "silent"];
+const JSONPATH_PARAMETERS: &[&str] = &["target", "path", "vars", "silent"];
 
 /// The unbound argument list of a function call, including `*`, `DISTINCT` and `ORDER BY`.
 #[derive(Default)]
@@ -40,7 +40,7 @@ pub(super) struct Arguments<'q> {
 }
 
 impl<'q> Arguments<'q> {
-    pub fn of(args: &'q FunctionArguments) -> SqlResult<Arguments<'q>> {
+    pub fn from_call(args: &'q FunctionArguments) -> SqlResult<Arguments<'q>> {
         let list = match args {
             FunctionArguments::None => return Ok(Arguments::default()),
             FunctionArguments::Subquery(_) => {
@@ -65,7 +65,7 @@ impl<'q> Arguments<'q> {
     }
 
     /// Collects the arguments of a function call in `FROM`.
-    pub fn of_list(args: &'q [FunctionArg]) -> SqlResult<Arguments<'q>> {
+    pub fn from_list(args: &'q [FunctionArg]) -> SqlResult<Arguments<'q>> {
         let mut result = Arguments::default();
         args.iter().try_for_each(|arg| result.add(arg))?;
         Ok(result)
@@ -118,7 +118,7 @@ impl<'q> Arguments<'q> {
 
     /// Removes the arguments that are statement parameters of type `void`. The JDBC driver sends
     /// `{? = call f(?)}` as `f($1, $2)` and declares `$1` as `void` to mark it as the result.
-    pub fn without_result(mut args: Vec<Expr>) -> Vec<Expr> {
+    pub fn strip_void_params(mut args: Vec<Expr>) -> Vec<Expr> {
         args.retain(|arg| !matches!(arg, Expr::Param { ty: SqlType::Void, .. }));
         args
     }
@@ -129,7 +129,7 @@ impl<'q> Arguments<'q> {
     /// # Errors
     /// `0A000` if the array is neither a constant nor a one-dimensional `ARRAY[…]` constructor,
     /// `42804` if the argument is not an array.
-    pub fn spread(mut args: Vec<Expr>) -> SqlResult<Option<Vec<Expr>>> {
+    pub fn expand_variadic(mut args: Vec<Expr>) -> SqlResult<Option<Vec<Expr>>> {
         let last = args.pop().map(Expr::fold);
         let ty = last.as_ref().map_or(SqlType::Unknown, Expr::ty);
         match last {
@@ -159,35 +159,37 @@ impl<'q> Arguments<'q> {
     ///
     /// # Errors
     /// `42883` if a name is unknown or repeated, or a required argument is missing.
-    pub fn in_order(&self, function: &str, args: Vec<Expr>) -> SqlResult<Vec<Expr>> {
+    pub fn to_positional(&self, function: &str, args: Vec<Expr>) -> SqlResult<Vec<Expr>> {
         let has_defaults = function == "make_interval";
         if self.names.is_empty() && !has_defaults {
             return Ok(args);
         }
         let parameters = PARAMETERS.iter().find(|(name, _)| *name == function);
         let parameters = parameters.map_or(&[][..], |(_, parameters)| parameters);
-        let mut placed: Vec<Option<Expr>> = vec![None; parameters.len()];
+        let mut slots: Vec<Option<Expr>> = vec![None; parameters.len()];
         let positional = args.len() - self.names.len();
         for (at, arg) in args.iter().enumerate() {
-            let place = match at.checked_sub(positional).map(|named| &self.names[named]) {
+            let position = match at.checked_sub(positional).map(|named| &self.names[named]) {
                 Some(name) => parameters.iter().position(|parameter| parameter == name),
                 None => Some(at),
             };
-            match place.and_then(|place| placed.get_mut(place)) {
+            match position.and_then(|position| slots.get_mut(position)) {
                 Some(slot @ None) => *slot = Some(arg.clone()),
                 _ => return Err(self.no_function(function, &args)),
             }
         }
-        while !has_defaults && placed.last() == Some(&None) {
-            placed.pop();
+        while !has_defaults && slots.last() == Some(&None) {
+            slots.pop();
         }
         let zero = |at: usize| match at {
             6 => Expr::constant(Datum::Float8(0.0), SqlType::Float8),
             _ => Expr::constant(Datum::Int4(0), SqlType::Int4),
         };
-        let filled = placed.into_iter().enumerate().map(|(at, arg)| match arg {
+        let filled = slots.into_iter().enumerate().map(|(at, arg)| match arg {
             None if has_defaults => Some(zero(at)),
-            None if OF_PATH.get(at) == Some(&"vars") && parameters == OF_PATH => {
+            None if JSONPATH_PARAMETERS.get(at) == Some(&"vars")
+                && parameters == JSONPATH_PARAMETERS =>
+            {
                 Some(Expr::literal("{}"))
             }
             arg => arg,
@@ -196,17 +198,17 @@ impl<'q> Arguments<'q> {
     }
 
     fn no_function(&self, function: &str, args: &[Expr]) -> SqlError {
-        if is_absent(function) {
+        if is_unsupported(function) {
             return SqlError::unsupported(format_args!("function {function}()"));
         }
         let positional = args.len() - self.names.len();
         let names = std::iter::repeat_n(None, positional).chain(self.names.iter().map(Some));
         let types = args.iter().map(|arg| arg.ty().info().sql_name);
-        let shown: Vec<String> = names
+        let signature: Vec<String> = names
             .zip(types)
             .map(|(name, ty)| name.map_or_else(|| ty.to_owned(), |name| format!("{name} => {ty}")))
             .collect();
-        let message = format!("function {function}({}) does not exist", shown.join(", "));
+        let message = format!("function {function}({}) does not exist", signature.join(", "));
         SqlError::new(SqlState::UndefinedFunction, message)
             .with_undefined_function(function)
             .with_hint(

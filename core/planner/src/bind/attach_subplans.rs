@@ -20,21 +20,21 @@ use std::collections::BTreeSet;
 use basalt_base::{SqlError, SqlResult};
 use basalt_expr::Expr;
 use basalt_plan::Logical;
-use basalt_plan::logical::{AggregateCall, Expand, Mark};
+use basalt_plan::logical::{AggregateCall, Mark, ProjectSet};
 use basalt_plan::window::{FrameBound, Windows};
 
 use super::subquery::PendingMark;
 use super::window::PendingWindow;
-use super::{AGGREGATE_COLUMN, At, MARK_COLUMN, SET_COLUMN, WINDOW_COLUMN};
+use super::{AGGREGATE_COLUMN, ExprBinder, MARK_COLUMN, SET_COLUMN, WINDOW_COLUMN};
 
 /// The mapping from placeholder columns to their final column indexes.
-struct Places {
+struct PlaceholderMap {
     marks: Vec<usize>,
     windows: Vec<usize>,
     first_set: usize,
 }
 
-impl Places {
+impl PlaceholderMap {
     fn apply(&self, expr: &mut Expr) {
         expr.rewrite(&mut |part| {
             if let Expr::Column { index, .. } = part {
@@ -49,13 +49,13 @@ impl Places {
     }
 }
 
-impl At<'_> {
+impl ExprBinder<'_> {
     /// Adds to `input` the subqueries and set-returning functions that must be evaluated before
     /// aggregation, because the grouping `keys` or aggregate `calls` depend on them.
     ///
     /// Renumbers the placeholders in `keys`, `calls` and `others`. `others` are the expressions
     /// above the aggregation, which must still match the keys afterward.
-    pub(super) fn settle_groups<'e>(
+    pub(super) fn attach_below_aggregate<'e>(
         &mut self,
         input: Logical,
         keys: &mut [Expr],
@@ -63,9 +63,10 @@ impl At<'_> {
         others: impl IntoIterator<Item = &'e mut Expr>,
     ) -> Logical {
         let in_calls = calls.iter_mut().flat_map(AggregateCall::exprs_mut);
-        let own: Vec<&mut Expr> = keys.iter_mut().chain(in_calls).collect();
-        let mut below: BTreeSet<usize> = own.iter().flat_map(|expr| expr.columns()).collect();
-        for (at, set) in self.sets.iter().enumerate() {
+        let aggregate_inputs: Vec<&mut Expr> = keys.iter_mut().chain(in_calls).collect();
+        let mut below: BTreeSet<usize> =
+            aggregate_inputs.iter().flat_map(|expr| expr.columns()).collect();
+        for (at, set) in self.set_calls.iter().enumerate() {
             if below.contains(&(SET_COLUMN + at)) {
                 below.extend(set.array.columns());
             }
@@ -80,32 +81,34 @@ impl At<'_> {
             return input;
         }
         let is_below = |column: usize| below.contains(&column);
-        let (mut under, places) = divide(&mut self.marks, MARK_COLUMN, input.width(), is_below);
-        let first_set = input.width() + under.len();
-        let (mut rows, set_places) = divide(&mut self.sets, SET_COLUMN, first_set, is_below);
+        let (mut marks_below, columns_map) =
+            split_below_aggregate(&mut self.marks, MARK_COLUMN, input.width(), is_below);
+        let first_set = input.width() + marks_below.len();
+        let (mut sets, set_columns) =
+            split_below_aggregate(&mut self.set_calls, SET_COLUMN, first_set, is_below);
         let apply = |expr: &mut Expr| {
             expr.rewrite(&mut |part| {
                 if let Expr::Column { index, .. } = part {
                     *index = match *index {
-                        at @ SET_COLUMN..AGGREGATE_COLUMN => set_places[at - SET_COLUMN],
-                        at @ MARK_COLUMN..WINDOW_COLUMN => places[at - MARK_COLUMN],
+                        at @ SET_COLUMN..AGGREGATE_COLUMN => set_columns[at - SET_COLUMN],
+                        at @ MARK_COLUMN..WINDOW_COLUMN => columns_map[at - MARK_COLUMN],
                         at => at,
                     };
                 }
             });
         };
-        own.into_iter().for_each(apply);
+        aggregate_inputs.into_iter().for_each(apply);
         others.into_iter().for_each(apply);
-        let marks = self.marks.iter_mut().chain(&mut under);
+        let marks = self.marks.iter_mut().chain(&mut marks_below);
         marks.flat_map(PendingMark::exprs_mut).for_each(apply);
         self.windows.iter_mut().flat_map(PendingWindow::exprs_mut).for_each(apply);
-        self.sets.iter_mut().chain(&mut rows).map(|rows| &mut rows.array).for_each(apply);
-        let input = under.into_iter().fold(input, mark);
-        if rows.is_empty() {
+        self.set_calls.iter_mut().chain(&mut sets).map(|sets| &mut sets.array).for_each(apply);
+        let input = marks_below.into_iter().fold(input, add_mark_node);
+        if sets.is_empty() {
             return input;
         }
         let input = Box::new(input);
-        Logical::Expand(Expand { input, rows, with_ordinality: false, keeps_empty: false })
+        Logical::ProjectSet(ProjectSet { input, sets, with_ordinality: false, keeps_empty: false })
     }
 
     /// Attaches each subquery in the `ON` condition of an outer join to the side that it
@@ -114,7 +117,7 @@ impl At<'_> {
     ///
     /// # Errors
     /// `0A000` if a subquery references both sides.
-    pub(super) fn settle_sides(
+    pub(super) fn attach_to_join_sides(
         &mut self,
         left: Logical,
         right: Logical,
@@ -128,13 +131,13 @@ impl At<'_> {
             mark.exprs_mut().iter().flat_map(|expr| expr.columns()).all(|at| at < split)
         };
         let is_left: Vec<bool> = self.marks.iter_mut().map(is_left).collect();
-        let moved = is_left.iter().filter(|is_left| **is_left).count();
-        let (mut before, mut behind) = (split, split + moved + right.width());
-        let mut places = Vec::with_capacity(is_left.len());
+        let left_added = is_left.iter().filter(|is_left| **is_left).count();
+        let (mut before, mut after) = (split, split + left_added + right.width());
+        let mut columns_map = Vec::with_capacity(is_left.len());
         for is_left in &is_left {
-            let place = if *is_left { &mut before } else { &mut behind };
-            places.push(*place);
-            *place += 1;
+            let next_index = if *is_left { &mut before } else { &mut after };
+            columns_map.push(*next_index);
+            *next_index += 1;
         }
         let mut sides = (left, right);
         for (pending, _) in self.marks.iter_mut().zip(&is_left).filter(|(_, is_left)| !**is_left) {
@@ -153,35 +156,35 @@ impl At<'_> {
         }
         for (pending, is_left) in std::mem::take(&mut self.marks).into_iter().zip(is_left) {
             match is_left {
-                true => sides.0 = mark(sides.0, pending),
-                false => sides.1 = mark(sides.1, pending),
+                true => sides.0 = add_mark_node(sides.0, pending),
+                false => sides.1 = add_mark_node(sides.1, pending),
             }
         }
         on.rewrite(&mut |part| {
             if let Expr::Column { index, .. } = part {
                 *index = match *index {
                     at if at < split => at,
-                    at if at < MARK_COLUMN => at + moved,
-                    at => places[at - MARK_COLUMN],
+                    at if at < MARK_COLUMN => at + left_added,
+                    at => columns_map[at - MARK_COLUMN],
                 };
             }
         });
-        Ok((sides, moved))
+        Ok((sides, left_added))
     }
 
     /// Adds the nodes for all collected subqueries, window functions and set-returning functions on
     /// top of `input`, and replaces their placeholders in `exprs` with the resulting columns.
-    pub(super) fn settle<'e>(
+    pub(super) fn attach_subplans<'e>(
         &mut self,
         input: Logical,
         exprs: impl IntoIterator<Item = &'e mut Expr>,
     ) -> Logical {
-        self.settle_select(input, None, exprs)
+        self.attach_subplans_with_having(input, None, exprs)
     }
 
     /// Like [`ExprBinder::attach_subplans`], but also applies the `having` filter, below the window
     /// functions.
-    pub(super) fn settle_select<'e>(
+    pub(super) fn attach_subplans_with_having<'e>(
         &mut self,
         mut input: Logical,
         having: Option<Expr>,
@@ -191,50 +194,50 @@ impl At<'_> {
             (std::mem::take(&mut self.marks), std::mem::take(&mut self.windows));
         let mut is_late: Vec<bool> = Vec::with_capacity(marks.len());
         for mark in &mut marks {
-            is_late.push(depends_on_late(mark, &is_late));
+            is_late.push(depends_on_window(mark, &is_late));
         }
         let late = is_late.iter().filter(|late| **late).count();
         let first_key = input.width() + marks.len() - late;
         let keys = keys_as_columns(&mut windows, first_key);
         let first_window = first_key + keys.len();
         let count = windows.len();
-        let (mut nodes, positions) = by_order(windows);
+        let (mut nodes, positions) = group_by_window(windows);
         let first_late = first_window + count;
-        let (mut early_place, mut late_place) = (input.width(), first_late);
+        let (mut early_index, mut late_index) = (input.width(), first_late);
         let mut next = |late: bool| {
-            let place = if late { &mut late_place } else { &mut early_place };
-            *place += 1;
-            *place - 1
+            let next_index = if late { &mut late_index } else { &mut early_index };
+            *next_index += 1;
+            *next_index - 1
         };
-        let places = Places {
+        let columns_map = PlaceholderMap {
             marks: is_late.iter().map(|late| next(*late)).collect(),
             windows: positions.into_iter().map(|position| first_window + position).collect(),
             first_set: first_late + late,
         };
-        exprs.into_iter().for_each(|expr| places.apply(expr));
-        marks.iter_mut().flat_map(PendingMark::exprs_mut).for_each(|expr| places.apply(expr));
-        nodes.iter_mut().flat_map(Windows::exprs_mut).for_each(|expr| places.apply(expr));
+        exprs.into_iter().for_each(|expr| columns_map.apply(expr));
+        marks.iter_mut().flat_map(PendingMark::exprs_mut).for_each(|expr| columns_map.apply(expr));
+        nodes.iter_mut().flat_map(Windows::exprs_mut).for_each(|expr| columns_map.apply(expr));
 
-        let (mut before, mut behind) = (Vec::new(), Vec::new());
+        let (mut before, mut after) = (Vec::new(), Vec::new());
         for (mark, late) in marks.into_iter().zip(is_late) {
-            if late { behind.push(mark) } else { before.push(mark) }
+            if late { after.push(mark) } else { before.push(mark) }
         }
-        input = before.into_iter().fold(input, mark);
+        input = before.into_iter().fold(input, add_mark_node);
         if let Some(mut having) = having {
-            places.apply(&mut having);
+            columns_map.apply(&mut having);
             input = Logical::Filter { input: Box::new(input), conditions: having.conjuncts() };
         }
-        input = with_keys(input, keys, &places);
+        input = with_keys(input, keys, &columns_map);
         for windows in nodes {
             input = Logical::Window { input: Box::new(input), windows };
         }
-        input = behind.into_iter().fold(input, mark);
-        if self.sets.is_empty() {
+        input = after.into_iter().fold(input, add_mark_node);
+        if self.set_calls.is_empty() {
             return input;
         }
-        let (input, mut rows) = (Box::new(input), std::mem::take(&mut self.sets));
-        rows.iter_mut().for_each(|rows| places.apply(&mut rows.array));
-        Logical::Expand(Expand { input, rows, with_ordinality: false, keeps_empty: false })
+        let (input, mut sets) = (Box::new(input), std::mem::take(&mut self.set_calls));
+        sets.iter_mut().for_each(|sets| columns_map.apply(&mut sets.array));
+        Logical::ProjectSet(ProjectSet { input, sets, with_ordinality: false, keeps_empty: false })
     }
 }
 
@@ -243,7 +246,7 @@ impl At<'_> {
 ///
 /// Entries were numbered from `first`. The removed ones are renumbered from `first_below`, and the
 /// remaining ones from `first`.
-fn divide<T>(
+fn split_below_aggregate<T>(
     pending: &mut Vec<T>,
     first: usize,
     first_below: usize,
@@ -259,7 +262,7 @@ fn divide<T>(
     (below, columns)
 }
 
-fn mark(input: Logical, mark: PendingMark) -> Logical {
+fn add_mark_node(input: Logical, mark: PendingMark) -> Logical {
     let PendingMark { subquery, kind, arguments, guard, ty, .. } = mark;
     let (input, subquery) = (Box::new(input), Box::new(subquery));
     Logical::Mark(Mark { input, subquery, kind, arguments, guard, ty })
@@ -267,12 +270,12 @@ fn mark(input: Logical, mark: PendingMark) -> Logical {
 
 /// Returns whether a subquery depends on a window function, directly or through an earlier subquery
 /// flagged in `is_late`.
-fn depends_on_late(mark: &mut PendingMark, is_late: &[bool]) -> bool {
-    let is_behind = |at: usize| match at {
+fn depends_on_window(mark: &mut PendingMark, is_late: &[bool]) -> bool {
+    let is_late_column = |at: usize| match at {
         WINDOW_COLUMN..SET_COLUMN => true,
         at => at.checked_sub(MARK_COLUMN).and_then(|at| is_late.get(at)) == Some(&true),
     };
-    mark.exprs_mut().iter().any(|expr| expr.columns().any(is_behind))
+    mark.exprs_mut().iter().any(|expr| expr.columns().any(is_late_column))
 }
 
 /// Replaces each window partition or sort key that is not a plain column with a new column,
@@ -285,8 +288,8 @@ fn keys_as_columns(windows: &mut [PendingWindow], first: usize) -> Vec<Expr> {
             if matches!(key, Expr::Column { .. }) {
                 continue;
             }
-            let known = computed.iter().position(|known| known == key);
-            let index = known.unwrap_or(computed.len());
+            let existing = computed.iter().position(|existing| existing == key);
+            let index = existing.unwrap_or(computed.len());
             let column = Expr::Column { index: first + index, ty: key.ty(), typmod: key.typmod() };
             let key = std::mem::replace(key, column.clone());
             // `RANGE` frame bounds contain a copy of the sort key, so rewrite them too.
@@ -301,7 +304,7 @@ fn keys_as_columns(windows: &mut [PendingWindow], first: usize) -> Vec<Expr> {
                     });
                 }
             }
-            if known.is_none() {
+            if existing.is_none() {
                 computed.push(key);
             }
         }
@@ -310,11 +313,11 @@ fn keys_as_columns(windows: &mut [PendingWindow], first: usize) -> Vec<Expr> {
 }
 
 /// Returns `input` with the computed window `keys` appended as columns.
-fn with_keys(input: Logical, mut keys: Vec<Expr>, places: &Places) -> Logical {
+fn with_keys(input: Logical, mut keys: Vec<Expr>, columns_map: &PlaceholderMap) -> Logical {
     if keys.is_empty() {
         return input;
     }
-    keys.iter_mut().for_each(|key| places.apply(key));
+    keys.iter_mut().for_each(|key| columns_map.apply(key));
     let columns = input.types().into_iter().enumerate().map(|(at, ty)| Expr::column(at, ty));
     let exprs = columns.chain(keys).collect();
     Logical::Project { input: Box::new(input), exprs }
@@ -322,7 +325,7 @@ fn with_keys(input: Logical, mut keys: Vec<Expr>, places: &Places) -> Logical {
 
 /// Groups window calls into one node per distinct partitioning and ordering. Also returns the
 /// offset of each call's result within the combined output of the nodes.
-fn by_order(windows: Vec<PendingWindow>) -> (Vec<Windows>, Vec<usize>) {
+fn group_by_window(windows: Vec<PendingWindow>) -> (Vec<Windows>, Vec<usize>) {
     let mut nodes: Vec<Windows> = Vec::new();
     let mut positions = Vec::with_capacity(windows.len());
     for PendingWindow { partition, order, call } in windows {

@@ -2,7 +2,7 @@
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_catalog::ddl::{
-    CommentRequest, Commented, DdlRequest, ObjectName, PG_AUTHID, PG_DATABASE, PG_EXTENSION,
+    CommentRequest, CommentTarget, DdlRequest, ObjectName, PG_AUTHID, PG_DATABASE, PG_EXTENSION,
     PG_PROC,
 };
 use basalt_parser::names::QualifiedName;
@@ -19,42 +19,42 @@ impl Binder<'_> {
     pub(super) fn comment(&mut self, stmt: &CommentStmt) -> SqlResult<Ddl> {
         let on = match &stmt.on {
             CommentOn::Object(kind, name) => {
-                Commented::Object { kind: *kind, name: self.commented(*kind, name)? }
+                CommentTarget::Object { kind: *kind, name: self.comment_target(*kind, name)? }
             }
             CommentOn::Column(column) => {
                 let mut name = QualifiedName::plain(&column.table);
                 name.schema.clone_from(&column.schema);
-                Commented::Column {
-                    table: self.commented(ObjectKind::Table, &name)?,
+                CommentTarget::Column {
+                    table: self.comment_target(ObjectKind::Table, &name)?,
                     column: column.column.clone(),
                 }
             }
-            CommentOn::Constraint { constraint, table } => Commented::Constraint {
-                table: self.commented(ObjectKind::Table, table)?,
+            CommentOn::Constraint { constraint, table } => CommentTarget::Constraint {
+                table: self.comment_target(ObjectKind::Table, table)?,
                 constraint: constraint.clone(),
             },
             CommentOn::Function(function) => {
                 let (oids, _) = self.functions_named(std::slice::from_ref(function), false)?;
-                Commented::Oid { class: PG_PROC, oid: oids.first().copied().unwrap_or(0) }
+                CommentTarget::Oid { class: PG_PROC, oid: oids.first().copied().unwrap_or(0) }
             }
             CommentOn::Role(name) => {
                 let role = self.role(&RoleName::Named(name.clone()))?;
-                Commented::Oid { class: PG_AUTHID, oid: role.0 }
+                CommentTarget::Oid { class: PG_AUTHID, oid: role.0 }
             }
             CommentOn::Extension(name) => {
                 let Some(oid) = extension_oid(name) else {
                     let message = format!("extension \"{name}\" does not exist");
                     return Err(SqlError::new(SqlState::UndefinedObject, message));
                 };
-                Commented::Oid { class: PG_EXTENSION, oid }
+                CommentTarget::Oid { class: PG_EXTENSION, oid }
             }
-            CommentOn::Database => Commented::Oid { class: PG_DATABASE, oid: DATABASE_OID },
+            CommentOn::Database => CommentTarget::Oid { class: PG_DATABASE, oid: DATABASE_OID },
         };
         let request = CommentRequest { on, text: stmt.text.clone() };
         Ok(Ddl::new("COMMENT", DdlRequest::Comment(request)))
     }
 
-    fn commented(&mut self, kind: ObjectKind, name: &QualifiedName) -> SqlResult<ObjectName> {
+    fn comment_target(&mut self, kind: ObjectKind, name: &QualifiedName) -> SqlResult<ObjectName> {
         match kind {
             ObjectKind::Schema => Ok(ObjectName { schema: String::new(), name: name.name.clone() }),
             ObjectKind::Type => self.existing_type(name),

@@ -62,7 +62,7 @@ impl Binder<'_> {
     fn key_columns(
         &self,
         columns: &[ast::IndexColumn],
-        what: &str,
+        kind: &str,
         table: &CreateTableRequest,
     ) -> SqlResult<Vec<ColumnIndex>> {
         let mut keys = Vec::with_capacity(columns.len());
@@ -76,7 +76,7 @@ impl Binder<'_> {
             let index = self.table_column(ident, table)?;
             if keys.contains(&index) {
                 let message =
-                    format!("column \"{}\" appears twice in {what} constraint", fold(ident));
+                    format!("column \"{}\" appears twice in {kind} constraint", fold(ident));
                 return Err(self.error_at(SqlState::DuplicateColumn, message, ident.span));
             }
             keys.push(index);
@@ -93,20 +93,20 @@ impl Binder<'_> {
         table: &mut CreateTableRequest,
     ) -> SqlResult<()> {
         let options = columns.iter().flat_map(|column| &column.options);
-        let of_columns = options.filter_map(|option| match &option.option {
+        let column_checks = options.filter_map(|option| match &option.option {
             ColumnOption::Check(check) => Some((check, option.name.as_ref())),
             _ => None,
         });
-        let of_table = constraints.iter().filter_map(|constraint| match constraint {
+        let table_checks = constraints.iter().filter_map(|constraint| match constraint {
             TableConstraint::Check(check) => Some((check, None)),
             _ => None,
         });
-        for (check, name) in of_columns.chain(of_table) {
+        for (check, name) in column_checks.chain(table_checks) {
             if check.enforced == Some(false) {
                 return Err(SqlError::unsupported("NOT ENFORCED"));
             }
             let condition = |binder: &mut Self| binder.check_condition(&check.expr, table);
-            let (condition, calls) = self.with_calls(condition)?;
+            let (condition, calls) = self.collect_function_calls(condition)?;
             let name = name.or(check.name.as_ref()).map(fold);
             if name.is_some() && table.checks.iter().any(|other| other.name == name) {
                 let name = name.unwrap_or_default();
@@ -124,20 +124,20 @@ impl Binder<'_> {
         expr: &ast::Expr,
         table: &CreateTableRequest,
     ) -> SqlResult<Expr> {
-        let what = ("check constraint", "check constraints");
-        let bound = self.row_expression(expr, table, what)?;
-        self.exprs.condition("CHECK", bound).map_err(|error| self.at(error, expr.span()))
+        let kind = ("check constraint", "check constraints");
+        let bound = self.row_expression(expr, table, kind)?;
+        self.exprs.condition("CHECK", bound).map_err(|error| self.with_position(error, expr.span()))
     }
 }
 
 /// Returns a scope that contains the columns of a table being defined, qualified by its name.
-pub(super) fn scope_of(table: &CreateTableRequest) -> SqlResult<Scope> {
+pub(super) fn draft_scope(table: &CreateTableRequest) -> SqlResult<Scope> {
     let column = |column: &basalt_types::schema::ColumnDef| ScopeColumn {
         name: column.name.clone(),
         ty: column.ty,
         typmod: column.typmod,
         origin: None,
-        shy: column.hidden,
+        qualified_only: column.hidden,
     };
     let mut scope = Scope::default();
     let entry = ScopeTable { name: table.name.clone(), ..ScopeTable::default() };
@@ -154,7 +154,7 @@ pub(super) fn set_primary_key(
     if !table.primary_key.is_empty() {
         return Err(multiple_keys(&table.name));
     }
-    refuse_include(&key.include)?;
+    reject_include(&key.include)?;
     table.has_deferrable_key = is_deferrable(key.characteristics.as_ref())?;
     table.primary_key = columns;
     table.primary_key_name = name;
@@ -174,7 +174,7 @@ pub(super) fn add_unique(
     name: Option<String>,
 ) -> SqlResult<()> {
     let is_deferrable = is_deferrable(unique.characteristics.as_ref())?;
-    refuse_include(&unique.include)?;
+    reject_include(&unique.include)?;
     if unique.nulls_distinct == NullsDistinctOption::NotDistinct {
         return Err(SqlError::unsupported("NULLS NOT DISTINCT"));
     }
@@ -184,11 +184,11 @@ pub(super) fn add_unique(
 
 /// Removes `UNIQUE` constraints that duplicate the primary key or an earlier `UNIQUE` constraint,
 /// as PostgreSQL does. An unnamed constraint takes the name of its removed duplicate.
-pub(super) fn merge_keys(table: &mut CreateTableRequest) {
+pub(super) fn dedup_unique_constraints(table: &mut CreateTableRequest) {
     let mut kept: Vec<UniqueRequest> = Vec::with_capacity(table.uniques.len());
     for unique in std::mem::take(&mut table.uniques) {
         let same = kept.iter_mut().find(|other| other.columns == unique.columns);
-        let known_name = if unique.columns == table.primary_key {
+        let surviving_name = if unique.columns == table.primary_key {
             &mut table.primary_key_name
         } else if let Some(other) = same {
             &mut other.name
@@ -196,8 +196,8 @@ pub(super) fn merge_keys(table: &mut CreateTableRequest) {
             kept.push(unique);
             continue;
         };
-        if known_name.is_none() {
-            *known_name = unique.name;
+        if surviving_name.is_none() {
+            *surviving_name = unique.name;
         }
     }
     table.uniques = kept;
@@ -223,6 +223,6 @@ pub(super) fn is_deferrable(
     }
 }
 
-fn refuse_include(columns: &[ast::Ident]) -> SqlResult<()> {
+fn reject_include(columns: &[ast::Ident]) -> SqlResult<()> {
     if columns.is_empty() { Ok(()) } else { Err(SqlError::unsupported("INCLUDE")) }
 }

@@ -2,7 +2,7 @@
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_parser::names::QualifiedName;
-use basalt_parser::{Copied, CopyOption, CopyPlace, CopyStmt, CopyValue};
+use basalt_parser::{CopyEndpoint, CopyOption, CopyStmt, CopySubject, CopyValue};
 use basalt_pgwire::Encoding;
 use basalt_plan::catalog::Relation;
 use basalt_plan::copy::{
@@ -12,28 +12,30 @@ use basalt_types::quote_identifier;
 use basalt_types::schema::TableRef;
 
 use super::insert::target_scope;
-use super::{At, Binder};
+use super::{Binder, ExprBinder};
 
 /// Characters that are reserved for backslash escapes, and so cannot be the delimiter in text
 /// format.
-const NO_DELIMITERS: &str = "\\.abcdefghijklmnopqrstuvwxyz0123456789";
+const RESERVED_DELIMITERS: &str = "\\.abcdefghijklmnopqrstuvwxyz0123456789";
 
 impl Binder<'_> {
     pub fn copy(&mut self, stmt: &CopyStmt) -> SqlResult<Copy> {
-        refuse_place(stmt.place, stmt.is_from)?;
+        reject_server_side_copy(stmt.endpoint, stmt.is_from)?;
         let options = self.copy_options(stmt)?;
-        match &stmt.what {
-            Copied::Query(text) => Ok(Copy::Out(CopyOut {
+        match &stmt.subject {
+            CopySubject::Query(text) => Ok(Copy::Out(CopyOut {
                 table: None,
                 pages: None,
                 query: self.source.text().get(text.clone()).unwrap_or_default().to_owned(),
                 force_quote: options.force_quote.clone(),
                 format: options.format(),
             })),
-            Copied::Table { name, columns } if stmt.is_from => {
+            CopySubject::Table { name, columns } if stmt.is_from => {
                 self.copy_in(name, columns, options, stmt).map(Copy::In)
             }
-            Copied::Table { name, columns } => self.copy_out(name, columns, options).map(Copy::Out),
+            CopySubject::Table { name, columns } => {
+                self.copy_out(name, columns, options).map(Copy::Out)
+            }
         }
     }
 
@@ -41,24 +43,24 @@ impl Binder<'_> {
         &mut self,
         name: &QualifiedName,
         listed: &[String],
-        options: Options,
+        options: CopyOptionSet,
     ) -> SqlResult<CopyOut> {
-        let (table, schema, name, known, key) = match self.copied_relation(name)? {
+        let (table, schema, name, available, key) = match self.copied_relation(name)? {
             Relation::Table(table) => {
-                refuse_kind(&table, "from")?;
-                let known = given_columns(&table, listed)?;
+                check_copyable(&table, "from")?;
+                let available = copyable_columns(&table, listed)?;
                 let key = table.primary_key.iter().map(|at| &table.columns[usize::from(*at)].name);
                 let key = key.map(|column| format!("t.{}", quote_identifier(column))).collect();
-                (Some(table.id), table.schema.clone(), table.name.clone(), known, key)
+                (Some(table.id), table.schema.clone(), table.name.clone(), available, key)
             }
             Relation::Virtual(table) => {
-                let known = table.columns.iter().map(|column| column.name.clone()).collect();
-                (None, table.schema.clone(), table.name.clone(), known, Vec::new())
+                let available = table.columns.iter().map(|column| column.name.clone()).collect();
+                (None, table.schema.clone(), table.name.clone(), available, Vec::new())
             }
         };
-        let columns = copied_columns(&name, &known, listed)?;
+        let columns = copied_columns(&name, &available, listed)?;
         if let ForceQuote::Columns(forced) = &options.force_quote {
-            check_forced("FORCE_QUOTE", forced, &name, &known, &columns)?;
+            check_forced("FORCE_QUOTE", forced, &name, &available, &columns)?;
         }
         let listed: Vec<String> = columns.iter().map(|column| quote_identifier(column)).collect();
         let listed = listed.join(", ");
@@ -80,7 +82,7 @@ impl Binder<'_> {
         &mut self,
         name: &QualifiedName,
         listed: &[String],
-        options: Options,
+        options: CopyOptionSet,
         stmt: &CopyStmt,
     ) -> SqlResult<CopyIn> {
         let table = match self.copied_relation(name)? {
@@ -90,15 +92,15 @@ impl Binder<'_> {
                 return Err(SqlError::new(SqlState::InsufficientPrivilege, message));
             }
         };
-        refuse_kind(&table, "to")?;
-        self.touches.write(table.id);
-        let known = given_columns(&table, listed)?;
-        let names = copied_columns(&table.name, &known, listed)?;
+        check_copyable(&table, "to")?;
+        self.access.write(table.id);
+        let available = copyable_columns(&table, listed)?;
+        let names = copied_columns(&table.name, &available, listed)?;
         let forced =
             [("FORCE_NOT_NULL", &options.force_not_null), ("FORCE_NULL", &options.force_null)];
         for (option, forced) in forced {
             let forced = forced.as_deref().unwrap_or_default();
-            check_forced(option, forced, &table.name, &known, &names)?;
+            check_forced(option, forced, &table.name, &available, &names)?;
         }
         let is_forced = |forced: &Option<Vec<String>>, name: &String| {
             forced.as_ref().is_some_and(|forced| forced.contains(name))
@@ -142,10 +144,10 @@ impl Binder<'_> {
     ) -> SqlResult<Option<String>> {
         let Some((condition, text)) = &stmt.condition else { return Ok(None) };
         let scope = target_scope(table, &table.name)?;
-        let mut at = At::new(&scope, "COPY FROM WHERE conditions");
+        let mut at = ExprBinder::new(&scope, "COPY FROM WHERE conditions");
         let before = self.subqueries.len();
         let bound = self.condition(condition, &mut at)?;
-        let is_marked = at.no_marks().is_err();
+        let is_marked = at.reject_marks().is_err();
         if is_marked || self.subqueries.len() > before {
             let message = "cannot use subquery in COPY FROM WHERE condition";
             return Err(SqlError::new(SqlState::FeatureNotSupported, message));
@@ -158,15 +160,15 @@ impl Binder<'_> {
         Ok(self.source.text().get(text.clone()).map(str::to_owned))
     }
 
-    fn copy_options(&mut self, stmt: &CopyStmt) -> SqlResult<Options> {
-        let mut options = Options { is_from: stmt.is_from, ..Options::default() };
+    fn copy_options(&mut self, stmt: &CopyStmt) -> SqlResult<CopyOptionSet> {
+        let mut options = CopyOptionSet { is_from: stmt.is_from, ..CopyOptionSet::default() };
         for (at, option) in stmt.options.iter().enumerate() {
             if stmt.options[..at].iter().any(|other| other.name == option.name) {
                 let message = "conflicting or redundant options";
                 return Err(self.error_at(SqlState::SyntaxError, message, option.span));
             }
-            options.take(option).map_err(|(error, has_place)| match has_place {
-                true => self.at(error, option.span),
+            options.set(option).map_err(|(error, has_position)| match has_position {
+                true => self.with_position(error, option.span),
                 false => error,
             })?;
         }
@@ -180,16 +182,16 @@ fn without_position(mut error: SqlError) -> SqlError {
     error
 }
 
-fn refuse_place(place: CopyPlace, is_from: bool) -> SqlResult<()> {
-    let message = match (place, is_from) {
-        (CopyPlace::Client, _) => return Ok(()),
-        (CopyPlace::File, true) => {
+fn reject_server_side_copy(endpoint: CopyEndpoint, is_from: bool) -> SqlResult<()> {
+    let message = match (endpoint, is_from) {
+        (CopyEndpoint::Client, _) => return Ok(()),
+        (CopyEndpoint::File, true) => {
             "must be superuser or have privileges of the pg_read_server_files role to COPY from a file"
         }
-        (CopyPlace::File, false) => {
+        (CopyEndpoint::File, false) => {
             "must be superuser or have privileges of the pg_write_server_files role to COPY to a file"
         }
-        (CopyPlace::Program, _) => {
+        (CopyEndpoint::Program, _) => {
             "must be superuser or have privileges of the pg_execute_server_program role to COPY to or from an external program"
         }
     };
@@ -199,17 +201,17 @@ fn refuse_place(place: CopyPlace, is_from: bool) -> SqlResult<()> {
 }
 
 /// Rejects `COPY` of a sequence or view (`42809`). `direction` is "from" or "to", for the message.
-fn refuse_kind(table: &TableRef, way: &str) -> SqlResult<()> {
+fn check_copyable(table: &TableRef, direction: &str) -> SqlResult<()> {
     let name = &table.name;
-    let refuse = |what: &str| {
-        let message = format!("cannot copy {way} {what} \"{name}\"");
+    let refuse = |label: &str| {
+        let message = format!("cannot copy {direction} {label} \"{name}\"");
         SqlError::new(SqlState::WrongObjectType, message)
     };
     if table.sequence().is_some() {
         return Err(refuse("sequence"));
     }
     if table.view().is_some() {
-        return Err(refuse("view").with_hint(match way {
+        return Err(refuse("view").with_hint(match direction {
             "from" => "Try the COPY (SELECT ...) TO variant.",
             _ => "To enable copying to a view, provide an INSTEAD OF INSERT trigger.",
         }));
@@ -221,7 +223,7 @@ fn refuse_kind(table: &TableRef, way: &str) -> SqlResult<()> {
 ///
 /// # Errors
 /// `42P10` if `listed` contains a generated column.
-fn given_columns(table: &TableRef, listed: &[String]) -> SqlResult<Vec<String>> {
+fn copyable_columns(table: &TableRef, listed: &[String]) -> SqlResult<Vec<String>> {
     let declared = || table.columns.iter().filter(|column| !column.hidden);
     let generated = declared().find(|c| c.generated.is_some() && listed.contains(&c.name));
     if let Some(column) = generated {
@@ -229,15 +231,19 @@ fn given_columns(table: &TableRef, listed: &[String]) -> SqlResult<Vec<String>> 
         return Err(SqlError::new(SqlState::InvalidColumnReference, message)
             .with_detail("Generated columns cannot be used in COPY."));
     }
-    let known = declared().filter(|column| column.generated.is_none());
-    Ok(known.map(|column| column.name.clone()).collect())
+    let available = declared().filter(|column| column.generated.is_none());
+    Ok(available.map(|column| column.name.clone()).collect())
 }
 
 /// Returns the columns to copy: `listed` after validation, or all of `available` if the statement
 /// has no column list.
-fn copied_columns(relation: &str, known: &[String], listed: &[String]) -> SqlResult<Vec<String>> {
+fn copied_columns(
+    relation: &str,
+    available: &[String],
+    listed: &[String],
+) -> SqlResult<Vec<String>> {
     for (at, name) in listed.iter().enumerate() {
-        if !known.contains(name) {
+        if !available.contains(name) {
             return Err(no_column(name, relation));
         }
         if listed[..at].contains(name) {
@@ -245,7 +251,7 @@ fn copied_columns(relation: &str, known: &[String], listed: &[String]) -> SqlRes
             return Err(SqlError::new(SqlState::DuplicateColumn, message));
         }
     }
-    let columns = if listed.is_empty() { known } else { listed };
+    let columns = if listed.is_empty() { available } else { listed };
     if columns.is_empty() {
         return Err(SqlError::unsupported("COPY of a table without columns"));
     }
@@ -256,11 +262,11 @@ fn check_forced(
     option: &str,
     forced: &[String],
     relation: &str,
-    known: &[String],
+    available: &[String],
     copied: &[String],
 ) -> SqlResult<()> {
     for name in forced {
-        if !known.contains(name) {
+        if !available.contains(name) {
             return Err(no_column(name, relation));
         }
         if !copied.contains(name) {
@@ -278,7 +284,7 @@ fn no_column(name: &str, relation: &str) -> SqlError {
 
 /// The options of a `COPY` statement. `None` means that the option was not specified.
 #[derive(Default)]
-struct Options {
+struct CopyOptionSet {
     is_from: bool,
     kind: Option<CopyKind>,
     delimiter: Option<String>,
@@ -304,10 +310,10 @@ fn invalid(message: impl Into<String>) -> SqlError {
     SqlError::new(SqlState::InvalidParameterValue, message)
 }
 
-impl Options {
+impl CopyOptionSet {
     /// Parses one option and stores its value. The flag returned with an error is true if
     /// PostgreSQL reports that error with the option's position.
-    fn take(&mut self, option: &CopyOption) -> Result<(), (SqlError, bool)> {
+    fn set(&mut self, option: &CopyOption) -> Result<(), (SqlError, bool)> {
         let name = option.name.as_str();
         let text = || match &option.value {
             CopyValue::Text(text) => Ok(Some(text.clone())),
@@ -350,7 +356,7 @@ impl Options {
             "force_null" => self.force_null = columns()?,
             "encoding" => {
                 let encoding = text()?.unwrap_or_default();
-                let Some(encoding) = Encoding::named(&encoding) else {
+                let Some(encoding) = Encoding::from_name(&encoding) else {
                     let message = "argument to option \"encoding\" must be a valid encoding name";
                     return Err((invalid(message), true));
                 };
@@ -382,8 +388,8 @@ impl Options {
         let kind = self.kind.unwrap_or(CopyKind::Text);
         if kind == CopyKind::Binary {
             let set = [(self.delimiter.is_some(), "DELIMITER"), (self.null.is_some(), "NULL")];
-            if let Some((_, what)) = set.iter().find(|(is_set, _)| *is_set) {
-                return Err(syntax(format!("cannot specify {what} in BINARY mode")));
+            if let Some((_, label)) = set.iter().find(|(is_set, _)| *is_set) {
+                return Err(syntax(format!("cannot specify {label} in BINARY mode")));
             }
         }
         self.check_delimiter(kind)?;
@@ -396,13 +402,13 @@ impl Options {
             (self.force_not_null.is_some(), "not null", "FROM", self.is_from),
             (self.force_null.is_some(), "null", "FROM", self.is_from),
         ];
-        for (is_set, what, way, is_that_way) in forced {
+        for (is_set, label, direction, direction_matches) in forced {
             if is_set && kind != CopyKind::Csv {
-                return Err(unsupported(format!("COPY force {what} available only in CSV mode")));
+                return Err(unsupported(format!("COPY force {label} available only in CSV mode")));
             }
-            if is_set && !is_that_way {
+            if is_set && !direction_matches {
                 return Err(unsupported(format!(
-                    "COPY force {what} only available using COPY {way}"
+                    "COPY force {label} only available using COPY {direction}"
                 )));
             }
         }
@@ -432,7 +438,7 @@ impl Options {
             return Err(invalid(message));
         }
         match &self.delimiter {
-            Some(delimiter) if kind != CopyKind::Csv && NO_DELIMITERS.contains(delimiter) => {
+            Some(delimiter) if kind != CopyKind::Csv && RESERVED_DELIMITERS.contains(delimiter) => {
                 Err(invalid(format!("COPY delimiter cannot be \"{delimiter}\"")))
             }
             _ => Ok(()),
@@ -440,16 +446,16 @@ impl Options {
     }
 
     fn check_quotes(&self, kind: CopyKind) -> SqlResult<()> {
-        for (value, what) in [(&self.quote, "quote"), (&self.escape, "escape")] {
+        for (value, label) in [(&self.quote, "quote"), (&self.escape, "escape")] {
             let Some(value) = value else { continue };
             if kind != CopyKind::Csv {
-                return Err(unsupported(format!("COPY {what} available only in CSV mode")));
+                return Err(unsupported(format!("COPY {label} available only in CSV mode")));
             }
             if value.len() != 1 {
-                let message = format!("COPY {what} must be a single one-byte character");
+                let message = format!("COPY {label} must be a single one-byte character");
                 return Err(unsupported(message));
             }
-            if what == "quote" && *value == self.delimiter.as_deref().unwrap_or(",") {
+            if label == "quote" && *value == self.delimiter.as_deref().unwrap_or(",") {
                 return Err(invalid("COPY delimiter and quote must be different"));
             }
         }
@@ -462,8 +468,8 @@ impl Options {
             CopyKind::Csv => (b',', ""),
             _ => (b'\t', "\\N"),
         };
-        let byte = |text: &Option<String>, usual: u8| {
-            text.as_ref().and_then(|text| text.bytes().next()).unwrap_or(usual)
+        let byte = |text: &Option<String>, default: u8| {
+            text.as_ref().and_then(|text| text.bytes().next()).unwrap_or(default)
         };
         let quote = byte(&self.quote, b'"');
         CopyFormat {

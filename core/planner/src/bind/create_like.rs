@@ -2,10 +2,10 @@
 //! the properties selected by `INCLUDING`.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
-use basalt_catalog::ddl::sequences::named_in;
+use basalt_catalog::ddl::sequences::referenced_sequences;
 use basalt_catalog::ddl::{
     CheckRequest, ColumnSequence, CreateIndexRequest, CreateTableRequest, IndexExpression,
-    IndexKeyRequest, UniqueRequest, condition_of, generation_of, with_columns,
+    IndexKeyRequest, UniqueRequest, check_condition, generation_expr, remap_columns,
 };
 use basalt_catalog::index_deparse;
 use basalt_parser::LikeClause;
@@ -27,25 +27,25 @@ impl Binder<'_> {
         let Relation::Table(source) = self.relation(&like.name)? else {
             return Err(SqlError::unsupported("LIKE with a system catalog"));
         };
-        self.touches.read(source.id);
+        self.access.read(source.id);
         let first = table.columns.len() as ColumnIndex;
         for column in source.columns.iter().filter(|column| !column.hidden) {
-            if table.columns.iter().any(|known| known.name == column.name) {
+            if table.columns.iter().any(|existing| existing.name == column.name) {
                 let message = format!("column \"{}\" specified more than once", column.name);
                 return Err(SqlError::new(SqlState::DuplicateColumn, message));
             }
             self.copy_column(column, like, table)?;
         }
         // Maps a source column index to its index in the new table. Hidden columns are not copied.
-        let moved = |column: ColumnIndex| {
+        let remap = |column: ColumnIndex| {
             let before = &source.columns[..usize::from(column)];
             first + before.iter().filter(|column| !column.hidden).count() as ColumnIndex
         };
         if like.including.generated {
             for (at, column) in source.columns.iter().enumerate().filter(|(_, c)| !c.hidden) {
-                if let Some(value) = generation_of(column)? {
-                    let value = with_columns(value, |at| usize::from(moved(at as ColumnIndex)));
-                    let new = usize::from(moved(at as ColumnIndex));
+                if let Some(value) = generation_expr(column)? {
+                    let value = remap_columns(value, |at| usize::from(remap(at as ColumnIndex)));
+                    let new = usize::from(remap(at as ColumnIndex));
                     table.columns[new].generated = Some(value.to_bytes());
                     table.columns[new].calls.clone_from(&column.calls);
                 }
@@ -53,15 +53,16 @@ impl Binder<'_> {
         }
         if like.including.constraints {
             for check in &source.constraints.checks {
-                let condition =
-                    with_columns(condition_of(check)?, |at| usize::from(moved(at as ColumnIndex)));
+                let condition = remap_columns(check_condition(check)?, |at| {
+                    usize::from(remap(at as ColumnIndex))
+                });
                 let (name, calls) = (Some(check.name.clone()), check.calls.clone());
                 table.checks.push(CheckRequest { name, condition: condition.to_bytes(), calls });
             }
         }
         if like.including.indexes {
             if source.has_primary_key() {
-                let columns = source.primary_key.iter().copied().map(moved).collect();
+                let columns = source.primary_key.iter().copied().map(remap).collect();
                 if !table.primary_key.is_empty() {
                     return Err(multiple_keys(&table.name));
                 }
@@ -69,7 +70,7 @@ impl Binder<'_> {
                 let key = source.primary_key_id;
                 table.has_deferrable_key = source.constraints.deferrable.contains(&key);
             }
-            copy_indexes(&source, moved, table)?;
+            copy_indexes(&source, remap, table)?;
         }
         Ok(())
     }
@@ -85,10 +86,11 @@ impl Binder<'_> {
         let has_default = like.including.defaults && !is_identity;
         let identity = column.identity.filter(|_| like.including.identity);
         if identity.is_some() {
-            let sequence = named_in(column.default.as_deref().unwrap_or_default()).next();
+            let sequence =
+                referenced_sequences(column.default.as_deref().unwrap_or_default()).next();
             let sequence = sequence.and_then(|id| self.context.catalog.table(id));
             let options = match sequence.as_ref().and_then(|sequence| sequence.sequence()) {
-                Some(sequence) => options_of(sequence),
+                Some(sequence) => copy_sequence_options(sequence),
                 None => SequenceOptions { ty: Some(column.ty), ..SequenceOptions::default() },
             };
             table.sequences.push(ColumnSequence { column: at, name: None, options });
@@ -102,7 +104,7 @@ impl Binder<'_> {
 }
 
 /// Returns the options that create a new sequence with the same parameters as `sequence`.
-fn options_of(sequence: &SequenceDef) -> SequenceOptions {
+fn copy_sequence_options(sequence: &SequenceDef) -> SequenceOptions {
     SequenceOptions {
         ty: Some(sequence.ty),
         increment: Some(sequence.increment),
@@ -117,14 +119,14 @@ fn options_of(sequence: &SequenceDef) -> SequenceOptions {
 
 fn copy_indexes(
     source: &TableDef,
-    moved: impl Fn(ColumnIndex) -> ColumnIndex,
+    remap: impl Fn(ColumnIndex) -> ColumnIndex,
     table: &mut CreateTableRequest,
 ) -> SqlResult<()> {
     let expression = |column: ColumnIndex| {
         let def = &source.columns[usize::from(column)];
-        let value = generation_of(def)?.filter(|_| source.is_expression(column));
+        let value = generation_expr(def)?.filter(|_| source.is_expression(column));
         SqlResult::Ok(value.map(|value| IndexExpression {
-            value: with_columns(value, |at| usize::from(moved(at as ColumnIndex))).to_bytes(),
+            value: remap_columns(value, |at| usize::from(remap(at as ColumnIndex))).to_bytes(),
             ty: def.ty,
             typmod: def.typmod,
             calls: def.calls.clone(),
@@ -133,13 +135,13 @@ fn copy_indexes(
     let name = |column: &ColumnIndex| source.columns[usize::from(*column)].name.clone();
     for index in &source.indexes {
         if index.is_constraint {
-            let columns = index.columns.iter().map(|key| moved(key.column)).collect();
+            let columns = index.columns.iter().map(|key| remap(key.column)).collect();
             let is_deferrable = source.constraints.deferrable.contains(&index.id);
             table.uniques.push(UniqueRequest { name: None, columns, is_deferrable });
             continue;
         }
         let keys = index.declared_columns();
-        let names = index_deparse::names(source, keys.iter().map(|key| key.column));
+        let names = index_deparse::column_names(source, keys.iter().map(|key| key.column));
         let mut columns = Vec::with_capacity(keys.len());
         for (key, column) in keys.iter().zip(names) {
             let expression = expression(key.column)?;
@@ -157,7 +159,7 @@ fn copy_indexes(
             predicate,
             include: index.include.iter().map(name).collect(),
             method: index.method,
-            planned_with: None,
+            expected_version: None,
         });
     }
     Ok(())

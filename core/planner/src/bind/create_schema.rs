@@ -14,18 +14,18 @@ impl Binder<'_> {
         match definition {
             Definition::Schema(definition) => self.schema_definition(definition),
             Definition::SetSchema { name, if_exists, to } => {
-                self.altered(name, *if_exists, TableAlteration::SetSchema(to.clone()))
+                self.single_alteration(name, *if_exists, TableAlteration::SetSchema(to.clone()))
             }
             Definition::AddIdentity { name, if_exists, column, identity, sequence, stmt } => {
                 let (column, identity) = (column.clone(), *identity);
                 let (sequence, options) = (Some(sequence.name.clone()), stmt.options.clone());
                 let alteration =
                     TableAlteration::AddIdentity { column, identity, sequence, options };
-                self.altered(name, *if_exists, alteration)
+                self.single_alteration(name, *if_exists, alteration)
             }
             Definition::AlterIdentity { name, if_exists, column, identity, options } => {
                 let (column, identity, options) = (column.clone(), *identity, options.clone());
-                self.altered(
+                self.single_alteration(
                     name,
                     *if_exists,
                     TableAlteration::AlterIdentity { column, identity, options },
@@ -53,7 +53,7 @@ impl Binder<'_> {
 
     /// Builds an `ALTER TABLE` request with a single alteration. With `if_exists`, a missing table
     /// yields only a notice.
-    fn altered(
+    fn single_alteration(
         &mut self,
         name: &QualifiedName,
         if_exists: bool,
@@ -62,9 +62,9 @@ impl Binder<'_> {
         let tag = "ALTER TABLE";
         if if_exists && self.find_relation(name).is_none() {
             let notice = format!("relation \"{}\" does not exist, skipping", name.display());
-            return Ok(Ddl::nothing(tag, notice));
+            return Ok(Ddl::skipped(tag, notice));
         }
-        let table = self.alterable(name)?;
+        let table = self.relation_to_alter(name)?;
         let request = self.alter_request(&table, if_exists, vec![alteration]);
         Ok(Ddl::new(tag, DdlRequest::AlterTable(request)))
     }

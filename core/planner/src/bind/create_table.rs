@@ -22,14 +22,14 @@ use sqlparser::ast::{
     Statement,
 };
 
-use super::alter::draft_of;
-use super::constraint::{add_unique, merge_keys, set_primary_key};
-use super::row_expression::{check_generated, not_of_type};
+use super::alter::table_draft;
+use super::constraint::{add_unique, dedup_unique_constraints, set_primary_key};
+use super::row_expression::{check_generated, column_type_mismatch};
 use super::scope::Scope;
 use super::select::{column_name, is_descending};
 use super::sequence::serial_type;
-use super::user_type::NamedType;
-use super::{At, Binder, constant, gin, types};
+use super::user_type::ResolvedType;
+use super::{Binder, ExprBinder, constant, gin, types};
 
 impl Binder<'_> {
     /// Binds a DDL statement parsed by sqlparser and returns the catalog request to execute.
@@ -48,11 +48,11 @@ impl Binder<'_> {
     }
 
     fn create_table(&mut self, create: &ast::CreateTable, stmt: &DdlStmt) -> SqlResult<Ddl> {
-        refuse_table_extras(create)?;
+        reject_unsupported_clauses(create)?;
         let name = object_name(&create.name)?;
         let on_commit = create.on_commit.unwrap_or(OnCommit::PreserveRows);
         let (schema, temporary) =
-            self.place_of_table(&name, create.temporary.then_some(on_commit))?;
+            self.new_table_schema(&name, create.temporary.then_some(on_commit))?;
         if self.context.catalog.relation(&schema, &name.name).is_some() {
             return already_exists(&name.name, create.if_not_exists, "CREATE TABLE");
         }
@@ -77,13 +77,13 @@ impl Binder<'_> {
         for constraint in &create.constraints {
             self.constraint(constraint, &mut table)?;
         }
-        merge_keys(&mut table);
+        dedup_unique_constraints(&mut table);
         self.generated_columns(&create.columns, &mut table)?;
         self.check_constraints(&create.columns, &create.constraints, &mut table)?;
         for key in &table.primary_key {
             table.columns[usize::from(*key)].nullable = false;
         }
-        self.place(stmt.distribution.as_ref(), &mut table)?;
+        self.set_distribution(stmt.distribution.as_ref(), &mut table)?;
         check_orderable(&table)?;
         check_distribution(&table)?;
         Ok(Ddl { temporary, ..Ddl::new("CREATE TABLE", DdlRequest::CreateTable(table)) })
@@ -95,16 +95,16 @@ impl Binder<'_> {
         table: &mut CreateTableRequest,
     ) -> SqlResult<()> {
         let name = fold(&column.name);
-        if table.columns.iter().any(|known| known.name == name) {
+        if table.columns.iter().any(|existing| existing.name == name) {
             let message = format!("column \"{name}\" specified more than once");
             return Err(self.error_at(SqlState::DuplicateColumn, message, column.name.span));
         }
         let serial = serial_type(&column.data_type);
-        let NamedType { ty, typmod, domain } = match serial {
-            Some(ty) => NamedType { ty, typmod: types::NO_TYPMOD, domain: None },
-            None => {
-                self.type_of(&column.data_type).map_err(|error| self.at(error, column.name.span))?
-            }
+        let ResolvedType { ty, typmod, domain } = match serial {
+            Some(ty) => ResolvedType { ty, typmod: types::NO_TYPMOD, domain: None },
+            None => self
+                .resolve_type(&column.data_type)
+                .map_err(|error| self.with_position(error, column.name.span))?,
         };
         let index = table.columns.len() as ColumnIndex;
         table.columns.push(ColumnDef { domain, ..ColumnDef::plain(name, ty, typmod) });
@@ -146,8 +146,8 @@ impl Binder<'_> {
             ColumnOption::Collation(collation) => {
                 let collation = object_name(collation)?.name;
                 if !matches!(collation.as_str(), "default" | "C" | "POSIX") {
-                    let what = format!("collation \"{collation}\"");
-                    return Err(SqlError::unsupported(what));
+                    let feature = format!("collation \"{collation}\"");
+                    return Err(SqlError::unsupported(feature));
                 }
             }
             ColumnOption::ForeignKey(key) => self.foreign_key(key, vec![index], name, table)?,
@@ -191,17 +191,17 @@ impl Binder<'_> {
         column: &ColumnDef,
     ) -> SqlResult<String> {
         let scope = Scope::default();
-        let mut at = At::new(&scope, "DEFAULT expressions");
+        let mut at = ExprBinder::new(&scope, "DEFAULT expressions");
         let subqueries = self.subqueries.len();
         let bound = self.expr(expr, &mut at).map_err(|error| {
-            let names_column = error.state == SqlState::UndefinedColumn;
-            if !names_column {
+            let references_column = error.state == SqlState::UndefinedColumn;
+            if !references_column {
                 return error;
             }
             let message = "cannot use column reference in DEFAULT expression";
             SqlError { message: message.into(), state: SqlState::FeatureNotSupported, ..error }
         })?;
-        at.no_marks()?;
+        at.reject_marks()?;
         if self.subqueries.len() > subqueries {
             let message = "cannot use subquery in DEFAULT expression";
             return Err(SqlError::new(SqlState::FeatureNotSupported, message));
@@ -212,13 +212,13 @@ impl Binder<'_> {
             Ok(value) => {
                 return match constant::literal(expr, &value) {
                     Some(literal) => Ok(literal),
-                    None => self.kept_default(expr),
+                    None => self.stored_default(expr),
                 };
             }
             Err(error) if error.state != SqlState::CannotCoerce => return Err(error),
             Err(_) => {}
         }
-        Err(not_of_type(column, "default expression", from))
+        Err(column_type_mismatch(column, "default expression", from))
     }
 
     pub(super) fn table_column(
@@ -236,7 +236,7 @@ impl Binder<'_> {
         }
     }
 
-    fn place(
+    fn set_distribution(
         &self,
         clause: Option<&DistributedClause>,
         table: &mut CreateTableRequest,
@@ -283,16 +283,16 @@ impl Binder<'_> {
                 return already_exists(name, create.if_not_exists, "CREATE INDEX");
             }
         }
-        let draft = draft_of(&table);
+        let draft = table_draft(&table);
         let mut columns = Vec::with_capacity(create.columns.len());
         let mut methods = Vec::new();
         for column in &create.columns {
             let key = &column.column.expr;
-            let (name, expression) = match unwrapped(key) {
+            let (name, expression) = match without_parens(key) {
                 ast::Expr::Identifier(ident) => (fold(ident), None),
                 expr => {
-                    let expression =
-                        self.index_part(|binder| binder.index_expression(expr, &draft))?;
+                    let expression = self
+                        .encode_index_expression(|binder| binder.index_expression(expr, &draft))?;
                     let name = match column_name(expr) {
                         name if name == "?column?" => "expr".to_owned(),
                         name => name,
@@ -300,9 +300,9 @@ impl Binder<'_> {
                     (name, Some(expression))
                 }
             };
-            let ty = match (&expression, unwrapped(key)) {
+            let ty = match (&expression, without_parens(key)) {
                 (Some(expression), _) => expression.ty,
-                (None, ast::Expr::Identifier(ident)) => self.indexed(&table, ident)?,
+                (None, ast::Expr::Identifier(ident)) => self.index_column_type(&table, ident)?,
                 (None, _) => {
                     return Err(SqlError::internal(
                         "index key is neither a column nor an expression",
@@ -315,7 +315,7 @@ impl Binder<'_> {
             if is_gin {
                 methods.push(gin::method(ty, class, options)?);
             } else {
-                orderable(ty)?;
+                require_orderable(ty)?;
                 class.map_or(Ok(()), |class| check_operator_class(class, ty))?;
             }
             let descending = is_descending(options)?;
@@ -323,14 +323,15 @@ impl Binder<'_> {
             columns.push(IndexKeyRequest { column: name, expression, descending, nulls_first });
         }
         let predicate = match &create.predicate {
-            Some(predicate) => {
-                Some(self.index_part(|binder| binder.index_predicate(predicate, &draft))?)
-            }
+            Some(predicate) => Some(
+                self.encode_index_expression(|binder| binder.index_predicate(predicate, &draft))?,
+            ),
             None => None,
         };
-        let counts = predicate.is_some() || columns.iter().any(|key| key.expression.is_some());
+        let uses_column_indexes =
+            predicate.is_some() || columns.iter().any(|key| key.expression.is_some());
         for column in &create.include {
-            self.indexed(&table, column)?;
+            self.index_column_type(&table, column)?;
         }
         let request = CreateIndexRequest {
             schema,
@@ -342,11 +343,11 @@ impl Binder<'_> {
             predicate,
             include: create.include.iter().map(fold).collect(),
             method: gin::common_method(&methods)?,
-            planned_with: counts.then_some(table.version),
+            expected_version: uses_column_indexes.then_some(table.version),
         };
         let mut ddl = Ddl::new("CREATE INDEX", DdlRequest::CreateIndex(request));
         if is_gin {
-            ddl.notices.push(gin::UNUSED.to_owned());
+            ddl.notices.push(gin::UNUSED_NOTICE.to_owned());
         }
         Ok(ddl)
     }
@@ -355,7 +356,7 @@ impl Binder<'_> {
         let name = object_name(&create.table_name)?;
         match self.relation(&name)? {
             Relation::Table(table) => {
-                self.touches.alters.push(table.id);
+                self.access.alters.push(table.id);
                 Ok((table.schema.clone(), table))
             }
             Relation::Virtual(table) => Err(SqlError::new(
@@ -366,7 +367,7 @@ impl Binder<'_> {
     }
 
     /// Returns the type of a column named in `CREATE INDEX`, or `42703` if it does not exist.
-    fn indexed(&self, table: &TableRef, ident: &ast::Ident) -> SqlResult<SqlType> {
+    fn index_column_type(&self, table: &TableRef, ident: &ast::Ident) -> SqlResult<SqlType> {
         let name = fold(ident);
         let Some(index) = table.column(&name) else {
             let message = format!("column \"{name}\" does not exist");
@@ -389,7 +390,7 @@ impl Binder<'_> {
         if to_drop && table.is_constraint(id) {
             return Err(needed_by_constraint(&name.name, &table.name));
         }
-        self.touches.alters.push(table.id);
+        self.access.alters.push(table.id);
         Ok(Some(ObjectName { schema: table.schema.clone(), name: name.name.clone() }))
     }
 }
@@ -406,7 +407,7 @@ pub(super) fn check_column_count(count: usize) -> SqlResult<()> {
 pub(super) fn already_exists(name: &str, if_not_exists: bool, tag: &'static str) -> SqlResult<Ddl> {
     let message = format!("relation \"{name}\" already exists");
     if if_not_exists {
-        return Ok(Ddl::nothing(tag, format!("{message}, skipping")));
+        return Ok(Ddl::skipped(tag, format!("{message}, skipping")));
     }
     Err(SqlError::new(SqlState::DuplicateTable, message))
 }
@@ -415,10 +416,10 @@ pub(super) fn already_exists(name: &str, if_not_exists: bool, tag: &'static str)
 /// classes are accepted, because text is always compared bytewise, which makes them equivalent to
 /// the default class.
 fn check_operator_class(name: &str, ty: SqlType) -> SqlResult<()> {
-    let of_text = matches!(ty, SqlType::Text | SqlType::Varchar | SqlType::Bpchar | SqlType::Name);
+    let is_text = matches!(ty, SqlType::Text | SqlType::Varchar | SqlType::Bpchar | SqlType::Name);
     let default = format!("{}_ops", if ty.element().is_some() { "array" } else { ty.info().name });
     let is_default = name == default || (name == "text_ops" && ty == SqlType::Varchar);
-    if is_default || (of_text && name.ends_with("_pattern_ops")) {
+    if is_default || (is_text && name.ends_with("_pattern_ops")) {
         return Ok(());
     }
     if name.ends_with("_ops") {
@@ -429,19 +430,19 @@ fn check_operator_class(name: &str, ty: SqlType) -> SqlResult<()> {
 }
 
 /// Returns `ty` if it can be a B-tree key, and an error if it has no sort order.
-fn orderable(ty: SqlType) -> SqlResult<SqlType> {
-    if basalt_types::memcomparable::is_orderable(ty) { Ok(ty) } else { Err(no_order(ty)) }
+fn require_orderable(ty: SqlType) -> SqlResult<SqlType> {
+    if basalt_types::memcomparable::is_orderable(ty) { Ok(ty) } else { Err(not_orderable(ty)) }
 }
 
 /// Strips the enclosing parentheses from an expression.
-pub(super) fn unwrapped(expr: &ast::Expr) -> &ast::Expr {
+pub(super) fn without_parens(expr: &ast::Expr) -> &ast::Expr {
     match expr {
-        ast::Expr::Nested(inner) => unwrapped(inner),
+        ast::Expr::Nested(inner) => without_parens(inner),
         expr => expr,
     }
 }
 
-fn no_order(ty: SqlType) -> SqlError {
+fn not_orderable(ty: SqlType) -> SqlError {
     if ty.is_row() {
         return SqlError::unsupported("an index on a row value");
     }
@@ -460,7 +461,7 @@ fn check_orderable(table: &CreateTableRequest) -> SqlResult<()> {
     for key in table.primary_key.iter().chain(uniques) {
         let ty = table.columns[usize::from(*key)].ty;
         if !basalt_types::memcomparable::is_orderable(ty) {
-            return Err(no_order(ty));
+            return Err(not_orderable(ty));
         }
     }
     Ok(())
@@ -498,8 +499,8 @@ fn check_distribution(table: &CreateTableRequest) -> SqlResult<()> {
     Ok(())
 }
 
-fn refuse_table_extras(create: &ast::CreateTable) -> SqlResult<()> {
-    let refused = [
+fn reject_unsupported_clauses(create: &ast::CreateTable) -> SqlResult<()> {
+    let unsupported = [
         (create.query.is_some(), "CREATE TABLE AS"),
         (create.or_replace, "CREATE OR REPLACE TABLE"),
         (create.like.is_some(), "CREATE TABLE LIKE"),
@@ -508,8 +509,8 @@ fn refuse_table_extras(create: &ast::CreateTable) -> SqlResult<()> {
         (create.inherits.is_some(), "INHERITS"),
         (create.external, "an external table"),
     ];
-    if let Some((_, what)) = refused.iter().find(|(present, _)| *present) {
-        return Err(SqlError::unsupported(what));
+    if let Some((_, feature)) = unsupported.iter().find(|(present, _)| *present) {
+        return Err(SqlError::unsupported(feature));
     }
     if create.on_commit.is_some() && !create.temporary {
         let message = "ON COMMIT can only be used on temporary tables";
@@ -531,7 +532,7 @@ fn check_index_options(create: &CreateIndex) -> SqlResult<bool> {
         // Hash and BRIN indexes are built as B-trees, which support the same lookups.
         None | Some(IndexType::BTree | IndexType::Hash | IndexType::BRIN) => Ok(false),
         Some(IndexType::Custom(name)) if name.value.eq_ignore_ascii_case("tree") => Ok(false),
-        Some(IndexType::GIN) => gin::refuse_extras(create).map(|()| true),
+        Some(IndexType::GIN) => gin::reject_unsupported_clauses(create).map(|()| true),
         Some(other) => Err(SqlError::unsupported(format_args!("index method {other}"))),
     }
 }

@@ -6,9 +6,9 @@ use basalt_plan::logical::{Join, JoinKind};
 use sqlparser::ast::{Delete, FromTable};
 
 use super::Binder;
-use super::foreign_key::Change;
+use super::foreign_key::DmlKind;
 use super::statement::BoundDelete;
-use super::updatable_view::Target;
+use super::updatable_view::DmlTarget;
 
 impl Binder<'_> {
     pub(super) fn delete(&mut self, delete: &Delete) -> SqlResult<BoundDelete> {
@@ -26,24 +26,24 @@ impl Binder<'_> {
         }
         let (target, alias) = self.target_factor(&target.relation, "delete from")?;
         let (mut source, mut scope) = self.target_rows(&target, alias)?;
-        let Target { table, seen, .. } = target;
+        let DmlTarget { table, visible, .. } = target;
         if let Some(using) = &delete.using {
             let (right, right_scope) = self.table_list(using)?;
             source = Logical::Join(Join::new(JoinKind::Inner, source, right, Vec::new()));
             scope.append(right_scope)?;
         }
         if let Some(condition) = &delete.selection {
-            self.touches.read(seen.id);
+            self.access.read(visible.id);
             source = self.filter(source, &scope, condition, "WHERE")?;
         }
         let returning = match &delete.returning {
             Some(items) => {
-                self.touches.show(seen.id);
+                self.access.require_read(visible.id);
                 Some(self.returning(items, &scope)?)
             }
             None => None,
         };
-        self.changes.push((table.clone(), Change::Delete));
+        self.changes.push((table.clone(), DmlKind::Delete));
         Ok(BoundDelete { table, source, returning })
     }
 }

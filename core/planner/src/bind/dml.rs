@@ -9,30 +9,30 @@ use sqlparser::ast::{
     self, Assignment, AssignmentTarget, Ident, ObjectName, ObjectNamePart, Spanned, TableFactor,
 };
 
-use super::field_assign::column_of_row;
+use super::field_assign::old_column_value;
 use super::scope::Scope;
-use super::sequence::check_changeable;
-use super::updatable_view::Target;
-use super::{At, Binder};
+use super::sequence::check_writable;
+use super::updatable_view::DmlTarget;
+use super::{Binder, ExprBinder};
 
 /// The default expression of the hidden key column of a table that has no primary key.
-const HIDDEN_KEY: &str = "gen_random_uuid()";
+const HIDDEN_KEY_DEFAULT: &str = "gen_random_uuid()";
 
 impl Binder<'_> {
     /// Resolves the name of a table that the statement modifies, and records the write.
     pub(super) fn target(&mut self, name: &ObjectName) -> SqlResult<TableRef> {
         let relation = self.relation(&object_name(name)?)?;
-        self.changed_table(relation)
+        self.writable_table(relation)
     }
 
-    pub(super) fn changed_table(&mut self, relation: Relation) -> SqlResult<TableRef> {
+    pub(super) fn writable_table(&mut self, relation: Relation) -> SqlResult<TableRef> {
         match relation {
             Relation::Table(table) => {
-                check_changeable(&table)?;
+                check_writable(&table)?;
                 if table.query().is_some() {
-                    self.touches.changes_view = Some(table.name.clone());
+                    self.access.changes_view = Some(table.name.clone());
                 }
-                self.touches.write(table.id);
+                self.access.write(table.id);
                 Ok(table)
             }
             Relation::Virtual(table) => Err(SqlError::new(
@@ -47,12 +47,12 @@ impl Binder<'_> {
     pub(super) fn target_factor<'q>(
         &mut self,
         factor: &'q TableFactor,
-        what: &str,
-    ) -> SqlResult<(Target, Option<&'q ast::TableAlias>)> {
+        action: &str,
+    ) -> SqlResult<(DmlTarget, Option<&'q ast::TableAlias>)> {
         let TableFactor::Table { name, alias, args: None, .. } = factor else {
             return Err(SqlError::unsupported("a DML target other than a table"));
         };
-        Ok((self.changed(name, what)?, alias.as_ref()))
+        Ok((self.dml_target(name, action)?, alias.as_ref()))
     }
 
     /// Returns the index of the column that a statement assigns to, or `42703` if the table has no
@@ -77,12 +77,12 @@ impl Binder<'_> {
         &mut self,
         table: &TableRef,
         list: &[Assignment],
-        at: &mut At<'_>,
+        at: &mut ExprBinder<'_>,
     ) -> SqlResult<Vec<(ColumnIndex, Expr)>> {
         let mut bound: Vec<(ColumnIndex, Expr)> = Vec::with_capacity(list.len());
-        let mut in_parts = Vec::new();
+        let mut partially_assigned = Vec::new();
         for assignment in list {
-            for (target, value) in self.pairs(assignment, at)? {
+            for (target, value) in self.assignment_pairs(assignment, at)? {
                 let (ident, part) = match target.0.as_slice() {
                     [ObjectNamePart::Identifier(ident)] => (ident, None),
                     [ObjectNamePart::Identifier(ident), ObjectNamePart::Identifier(part)] => {
@@ -91,37 +91,37 @@ impl Binder<'_> {
                     _ => return Err(SqlError::unsupported("assignment to a nested field")),
                 };
                 let index = self.target_column(table, ident)?;
-                let before = bound.iter().position(|(other, _)| *other == index);
-                if before.is_some() && !(part.is_some() && in_parts.contains(&index)) {
+                let earlier = bound.iter().position(|(other, _)| *other == index);
+                if earlier.is_some() && !(part.is_some() && partially_assigned.contains(&index)) {
                     let message =
                         format!("multiple assignments to same column \"{}\"", fold(ident));
                     return Err(SqlError::new(SqlState::SyntaxError, message));
                 }
                 let column = &table.columns[usize::from(index)];
-                if !matches!(value, Given::Written(value) if is_default(value)) {
+                if !matches!(value, AssignedValue::Unbound(value) if is_default(value)) {
                     check_updatable(column)?;
                 }
                 let Some(part) = part else {
                     let value = match value {
-                        Given::Written(value) => self.assigned(value, column, at)?,
-                        Given::Bound(value) => self.assign(value, column)?,
+                        AssignedValue::Unbound(value) => self.assigned_value(value, column, at)?,
+                        AssignedValue::Bound(value) => self.assign(value, column)?,
                     };
                     bound.push((index, value));
                     continue;
                 };
-                let Given::Written(value) = value else {
+                let AssignedValue::Unbound(value) = value else {
                     return Err(SqlError::unsupported(
                         "multiple-column assignment to an element or field",
                     ));
                 };
                 // Assignments to several elements or fields of one column are applied in order,
                 // each to the result of the previous one.
-                let whole = match before {
-                    Some(before) => bound.remove(before).1,
-                    None => column_of_row(table, index, at, part.span)?,
+                let current = match earlier {
+                    Some(earlier) => bound.remove(earlier).1,
+                    None => old_column_value(table, index, at, part.span)?,
                 };
-                in_parts.push(index);
-                bound.push((index, self.with_part(whole, (ident, part, value), column, at)?));
+                partially_assigned.push(index);
+                bound.push((index, self.assign_part(current, (ident, part, value), column, at)?));
             }
         }
         Ok(bound)
@@ -129,57 +129,57 @@ impl Binder<'_> {
 
     /// Splits an assignment into (column, value) pairs. Accepts `a = 1`, `(a, b) = (1, 2)` and
     /// `(a, b) = (SELECT …)`.
-    fn pairs<'q>(
+    fn assignment_pairs<'q>(
         &mut self,
         assignment: &'q Assignment,
-        at: &mut At<'_>,
-    ) -> SqlResult<Vec<(&'q ObjectName, Given<'q>)>> {
+        at: &mut ExprBinder<'_>,
+    ) -> SqlResult<Vec<(&'q ObjectName, AssignedValue<'q>)>> {
         let names = match &assignment.target {
             AssignmentTarget::ColumnName(name) => {
-                return Ok(vec![(name, Given::Written(&assignment.value))]);
+                return Ok(vec![(name, AssignedValue::Unbound(&assignment.value))]);
             }
             AssignmentTarget::Tuple(names) => names,
         };
-        let values: Vec<Given<'q>> = match &assignment.value {
-            ast::Expr::Tuple(values) => values.iter().map(Given::Written).collect(),
-            ast::Expr::Nested(value) if names.len() == 1 => vec![Given::Written(value)],
+        let values: Vec<AssignedValue<'q>> = match &assignment.value {
+            ast::Expr::Tuple(values) => values.iter().map(AssignedValue::Unbound).collect(),
+            ast::Expr::Nested(value) if names.len() == 1 => vec![AssignedValue::Unbound(value)],
             ast::Expr::Subquery(query) => {
-                self.row_of_query(query, at)?.into_iter().map(Given::Bound).collect()
+                self.row_subquery(query, at)?.into_iter().map(AssignedValue::Bound).collect()
             }
             value => {
-                if let Some(fields) = self.constructed(value, at)? {
-                    let fields = fields.into_iter().map(Given::Bound).collect();
-                    return matched(names, fields);
+                if let Some(fields) = self.row_constructor(value, at)? {
+                    let fields = fields.into_iter().map(AssignedValue::Bound).collect();
+                    return zip_columns(names, fields);
                 }
                 let message = "source for a multiple-column UPDATE item must be a sub-SELECT or ROW() expression";
                 let span = assignment.value.span();
                 return Err(self.error_at(SqlState::FeatureNotSupported, message, span));
             }
         };
-        matched(names, values)
+        zip_columns(names, values)
     }
 
     /// Binds an expression or the keyword `DEFAULT` as a value for `column`, with an assignment
     /// cast.
-    pub(super) fn assigned(
+    pub(super) fn assigned_value(
         &mut self,
         value: &ast::Expr,
         column: &ColumnDef,
-        at: &mut At<'_>,
+        at: &mut ExprBinder<'_>,
     ) -> SqlResult<Expr> {
         if is_default(value) {
-            return self.default_of(column);
+            return self.column_default(column);
         }
         let bound = self.expr(value, at)?;
-        self.assign(bound, column).map_err(|error| self.at(error, value.span()))
+        self.assign(bound, column).map_err(|error| self.with_position(error, value.span()))
     }
 
     /// Binds the default of a column, falling back to its domain's default and then to NULL.
-    pub(super) fn default_of(&mut self, column: &ColumnDef) -> SqlResult<Expr> {
-        let of_domain = column.domain.as_ref().and_then(|domain| domain.default.as_ref());
-        let text = match column.default.as_ref().or(of_domain) {
+    pub(super) fn column_default(&mut self, column: &ColumnDef) -> SqlResult<Expr> {
+        let domain_default = column.domain.as_ref().and_then(|domain| domain.default.as_ref());
+        let text = match column.default.as_ref().or(domain_default) {
             Some(text) => text,
-            None if column.hidden && !column.nullable => HIDDEN_KEY,
+            None if column.hidden && !column.nullable => HIDDEN_KEY_DEFAULT,
             None => return Ok(Expr::null(column.ty)),
         };
         let parsed = match parse_expression(text)? {
@@ -193,19 +193,19 @@ impl Binder<'_> {
             other => other,
         };
         let scope = Scope::default();
-        let mut at = At::new(&scope, "DEFAULT");
+        let mut at = ExprBinder::new(&scope, "DEFAULT");
         let bound = self.expr(&parsed, &mut at)?;
-        at.no_marks()?;
+        at.reject_marks()?;
         self.assign(bound, column)
     }
 }
 
 /// Pairs the columns of a multi-column assignment with their values, or returns `42601` if the
 /// counts differ.
-fn matched<'q>(
+fn zip_columns<'q>(
     names: &'q [ObjectName],
-    values: Vec<Given<'q>>,
-) -> SqlResult<Vec<(&'q ObjectName, Given<'q>)>> {
+    values: Vec<AssignedValue<'q>>,
+) -> SqlResult<Vec<(&'q ObjectName, AssignedValue<'q>)>> {
     if values.len() != names.len() {
         let message = "number of columns does not match number of values";
         return Err(SqlError::new(SqlState::SyntaxError, message));
@@ -214,8 +214,8 @@ fn matched<'q>(
 }
 
 /// The right-hand side of an assignment to one column.
-enum Given<'q> {
-    Written(&'q ast::Expr),
+enum AssignedValue<'q> {
+    Unbound(&'q ast::Expr),
     /// An already bound field of a subquery's row or of a `ROW(…)` constructor.
     Bound(Expr),
 }
@@ -223,7 +223,7 @@ enum Given<'q> {
 /// Rejects an update (`428C9`) of a generated column or a `GENERATED ALWAYS` identity column.
 fn check_updatable(column: &ColumnDef) -> SqlResult<()> {
     let name = &column.name;
-    let why = if column.generated.is_some() {
+    let reason = if column.generated.is_some() {
         "a generated column"
     } else if column.identity == Some(Identity::Always) {
         "an identity column defined as GENERATED ALWAYS"
@@ -232,7 +232,7 @@ fn check_updatable(column: &ColumnDef) -> SqlResult<()> {
     };
     let message = format!("column \"{name}\" can only be updated to DEFAULT");
     Err(SqlError::new(SqlState::GeneratedAlways, message)
-        .with_detail(format!("Column \"{name}\" is {why}.")))
+        .with_detail(format!("Column \"{name}\" is {reason}.")))
 }
 
 /// Returns whether `expr` is the keyword `DEFAULT`.

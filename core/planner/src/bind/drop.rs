@@ -50,7 +50,7 @@ impl Binder<'_> {
                 Some(found) if !request.names.contains(&found) => request.names.push(found),
                 Some(_) => {}
                 None => {
-                    let error = self.missing(kind, &name);
+                    let error = self.undefined_object(kind, &name);
                     if !if_exists {
                         return Err(error);
                     }
@@ -59,28 +59,28 @@ impl Binder<'_> {
             }
         }
         if cascade && kind != ObjectKind::Index {
-            self.alter_views_along();
+            self.record_dependent_views();
         }
         let request = (!request.names.is_empty()).then_some(DdlRequest::Drop(request));
-        Ok(Ddl { request, ..Ddl::none(tag, notices) })
+        Ok(Ddl { request, ..Ddl::no_op(tag, notices) })
     }
 
     /// Records the views that `CASCADE` drops, directly or transitively, as altered by the
     /// statement.
-    fn alter_views_along(&mut self) {
-        let mut known: BTreeSet<TableId> = self.touches.alters.iter().copied().collect();
-        let mut open = self.touches.alters.clone();
-        while let Some(relation) = open.pop() {
-            for view in self.context.catalog.views_of(relation) {
-                if known.insert(view.id) {
-                    self.touches.alters.push(view.id);
-                    open.push(view.id);
+    fn record_dependent_views(&mut self) {
+        let mut visited: BTreeSet<TableId> = self.access.alters.iter().copied().collect();
+        let mut worklist = self.access.alters.clone();
+        while let Some(relation) = worklist.pop() {
+            for view in self.context.catalog.dependent_views(relation) {
+                if visited.insert(view.id) {
+                    self.access.alters.push(view.id);
+                    worklist.push(view.id);
                 }
             }
         }
     }
 
-    fn missing(&self, kind: ObjectKind, name: &QualifiedName) -> SqlError {
+    fn undefined_object(&self, kind: ObjectKind, name: &QualifiedName) -> SqlError {
         if let Some(schema) = &name.schema
             && !self.context.catalog.has_schema(schema)
         {
@@ -88,15 +88,15 @@ impl Binder<'_> {
             return SqlError::new(SqlState::InvalidSchemaName, message);
         }
         SqlError::new(
-            kind.undefined(),
-            format!("{} \"{}\" does not exist", kind.word(), name.display()),
+            kind.undefined_sqlstate(),
+            format!("{} \"{}\" does not exist", kind.noun(), name.display()),
         )
     }
 
     fn relation_to_drop(&mut self, name: &QualifiedName) -> SqlResult<Option<ObjectName>> {
         match self.find_relation(name) {
             Some(Relation::Table(table)) => {
-                self.touches.alters.push(table.id);
+                self.access.alters.push(table.id);
                 Ok(Some(ObjectName { schema: table.schema.clone(), name: table.name.clone() }))
             }
             Some(Relation::Virtual(table)) => Err(SqlError::new(

@@ -5,7 +5,7 @@ use basalt_expr::cast::CastContext;
 use basalt_expr::tree::{CaseArm, Truth};
 use basalt_expr::typecheck::{LikeForm, SLICE};
 use basalt_expr::{CompareOp, Expr};
-use basalt_parser::{elements_of_list, fold, object_name};
+use basalt_parser::{fold, in_list_elements, object_name};
 use basalt_sysviews::pg_catalog;
 use basalt_types::{Datum, SqlType};
 use sqlparser::ast::{
@@ -14,32 +14,34 @@ use sqlparser::ast::{
 use sqlparser::tokenizer::Span;
 
 use super::record::fields_of_record;
-use super::row_expression::not_of_type;
-use super::scope::{Found, Scope, ScopeTable, ambiguous, no_column};
-use super::user_type::NamedType;
-use super::{At, Binder, set_returning, types};
+use super::row_expression::column_type_mismatch;
+use super::scope::{ColumnLookup, Scope, ScopeTable, ambiguous, no_column};
+use super::user_type::ResolvedType;
+use super::{Binder, ExprBinder, set_returning, types};
 
 impl Binder<'_> {
     /// Binds and type-checks an expression against the scope of `at`. String literals and untyped
     /// parameters keep the type `unknown` until the caller coerces them.
-    pub fn expr(&mut self, expr: &ast::Expr, at: &mut At<'_>) -> SqlResult<Expr> {
-        self.deeper(|binder| binder.expr_here(expr, at))
+    pub fn expr(&mut self, expr: &ast::Expr, at: &mut ExprBinder<'_>) -> SqlResult<Expr> {
+        self.with_depth_check(|binder| binder.bind_expr_node(expr, at))
     }
 
     /// Binds an expression and coerces it to boolean. A type error names the clause `at.clause`.
-    pub fn condition(&mut self, expr: &ast::Expr, at: &mut At<'_>) -> SqlResult<Expr> {
+    pub fn condition(&mut self, expr: &ast::Expr, at: &mut ExprBinder<'_>) -> SqlResult<Expr> {
         let bound = self.expr(expr, at)?;
-        self.exprs.condition(at.clause, bound).map_err(|error| self.at(error, expr.span()))
+        self.exprs
+            .condition(at.clause, bound)
+            .map_err(|error| self.with_position(error, expr.span()))
     }
 
-    fn expr_here(&mut self, expr: &ast::Expr, at: &mut At<'_>) -> SqlResult<Expr> {
+    fn bind_expr_node(&mut self, expr: &ast::Expr, at: &mut ExprBinder<'_>) -> SqlResult<Expr> {
         use ast::Expr as E;
         match expr {
             E::Identifier(ident) => self.column(std::slice::from_ref(ident), at),
             E::CompoundIdentifier(parts) => self.column(parts, at),
             E::Value(value) => self.value(&value.value, value.span),
             E::Nested(inner) => self.expr(inner, at),
-            E::BinaryOp { .. } => self.chain(expr, at),
+            E::BinaryOp { .. } => self.binary_chain(expr, at),
             E::UnaryOp { op, expr } => self.unary(*op, expr, at),
             E::Cast { kind, expr, data_type, format } => {
                 if !matches!(kind, ast::CastKind::Cast | ast::CastKind::DoubleColon)
@@ -54,7 +56,7 @@ impl Binder<'_> {
                         true => Expr::literal("{}"),
                         false => self.expr(expr, at)?,
                     };
-                self.cast(input, data_type).map_err(|error| self.at(error, expr.span()))
+                self.cast(input, data_type).map_err(|error| self.with_position(error, expr.span()))
             }
             E::TypedString(typed) => {
                 let text = self.value(&typed.value.value, typed.value.span)?;
@@ -73,7 +75,7 @@ impl Binder<'_> {
         }
     }
 
-    fn predicate(&mut self, expr: &ast::Expr, at: &mut At<'_>) -> SqlResult<Expr> {
+    fn predicate(&mut self, expr: &ast::Expr, at: &mut ExprBinder<'_>) -> SqlResult<Expr> {
         use ast::Expr as E;
         match expr {
             E::IsNull(e) => self.is_null(e, false, at),
@@ -87,7 +89,7 @@ impl Binder<'_> {
             E::IsDistinctFrom(a, b) => self.is_distinct(a, b, false, at),
             E::IsNotDistinctFrom(a, b) => self.is_distinct(a, b, true, at),
             E::InList { expr, list, negated } => {
-                self.in_list(expr, elements_of_list(list), *negated, at)
+                self.in_list(expr, in_list_elements(list), *negated, at)
             }
             E::Between { expr, negated, low, high } => self.between(expr, low, high, *negated, at),
             // `LIKE ANY (…)` does not reach this arm, because the parser turns it into an operator.
@@ -123,29 +125,33 @@ impl Binder<'_> {
         }
     }
 
-    pub(super) fn exprs(&mut self, list: &[ast::Expr], at: &mut At<'_>) -> SqlResult<Vec<Expr>> {
+    pub(super) fn exprs(
+        &mut self,
+        list: &[ast::Expr],
+        at: &mut ExprBinder<'_>,
+    ) -> SqlResult<Vec<Expr>> {
         list.iter().map(|e| self.expr(e, at)).collect()
     }
 
     /// Resolves a column reference: `column`, `table.column` or `schema.table.column`. A name that
     /// is not a column in scope may be an outer reference or a whole-row reference.
-    fn column(&mut self, parts: &[Ident], at: &mut At<'_>) -> SqlResult<Expr> {
+    fn column(&mut self, parts: &[Ident], at: &mut ExprBinder<'_>) -> SqlResult<Expr> {
         let found = match parts {
             [name] => match at.scope.column(&fold(name)) {
-                Found::Column(index) => Ok(index),
-                Found::Ambiguous => Err(ambiguous(name)),
-                Found::Nothing => Err(no_column(None, name)),
+                ColumnLookup::Column(index) => Ok(index),
+                ColumnLookup::Ambiguous => Err(ambiguous(name)),
+                ColumnLookup::NotFound => Err(no_column(None, name)),
             },
-            [_, _] => return self.qualified(None, parts, at),
+            [_, _] => return self.qualified_column(None, parts, at),
             [schema, _, _] | [_, schema, _, _] => {
-                return self.qualified(Some(fold(schema)), parts, at);
+                return self.qualified_column(Some(fold(schema)), parts, at);
             }
             _ => return Err(SqlError::new(SqlState::SyntaxError, "improper qualified name")),
         };
         match found {
             Ok(index) => {
-                self.name_column_in_full(parts, at.scope, index);
-                Ok(column_at(at, index, parts[0].span))
+                self.qualify_column_name(parts, at.scope, index);
+                Ok(column_ref(at, index, parts[0].span))
             }
             Err((error, span)) => {
                 if error.state == SqlState::UndefinedColumn {
@@ -156,45 +162,45 @@ impl Binder<'_> {
                         return Ok(outer);
                     }
                     // A whole-row reference to a scalar function in `FROM` is the function's value.
-                    if let Some(table) = at.scope.table(None, &name).filter(|t| t.is_value) {
+                    if let Some(table) = at.scope.table(None, &name).filter(|t| t.is_scalar) {
                         let first = table.first;
-                        return Ok(column_at(at, first, parts[0].span));
+                        return Ok(column_ref(at, first, parts[0].span));
                     }
                     if let Some(table) = at.scope.table(None, &name).cloned() {
-                        return self.record_of_table(&table, parts[0].span, at);
+                        return self.whole_row_record(&table, parts[0].span, at);
                     }
                     if let [only] = at.scope.tables.as_slice()
                         && only.count > 0
                         && let first = only.first
-                        && let Some(value) = same_in_all_rows(at, &name, first, parts[0].span)
+                        && let Some(value) = constant_system_column(at, &name, first, parts[0].span)
                     {
                         return value;
                     }
-                    if let Some(error) = missing_feature(&name, at.scope) {
-                        return Err(self.at(error, span));
+                    if let Some(error) = unsupported_reference(&name, at.scope) {
+                        return Err(self.with_position(error, span));
                     }
                 }
-                Err(self.at(error, span))
+                Err(self.with_position(error, span))
             }
         }
     }
 
-    fn qualified(
+    fn qualified_column(
         &mut self,
         schema: Option<String>,
         parts: &[Ident],
-        at: &mut At<'_>,
+        at: &mut ExprBinder<'_>,
     ) -> SqlResult<Expr> {
         let [.., table, name] = parts else {
             return Err(SqlError::internal("qualified name has too few parts"));
         };
         let table_name = fold(table);
         let Some(entry) = at.scope.table(schema.as_deref(), &table_name) else {
-            let look = |scope: &Scope| match scope.table(schema.as_deref(), &table_name) {
+            let lookup = |scope: &Scope| match scope.table(schema.as_deref(), &table_name) {
                 Some(entry) => scope.column_of(entry, &fold(name)),
-                None => Found::Nothing,
+                None => ColumnLookup::NotFound,
             };
-            if let Some(outer) = self.outer_column(parts, at, look)? {
+            if let Some(outer) = self.outer_column(parts, at, lookup)? {
                 return Ok(outer);
             }
             let [row @ .., _] = parts else {
@@ -204,23 +210,23 @@ impl Binder<'_> {
                 && matches!(row.ty(), SqlType::Composite(_))
             {
                 let field = self.exprs.field(&row, &fold(name));
-                return field.map_err(|error| self.at(error, table.span));
+                return field.map_err(|error| self.with_position(error, table.span));
             }
-            return Err(self.no_table(schema.as_deref(), &table_name, table.span));
+            return Err(self.missing_from_entry(schema.as_deref(), &table_name, table.span));
         };
         match at.scope.column_of(entry, &fold(name)) {
-            Found::Column(index) => {
-                self.name_column_in_full(parts, at.scope, index);
-                Ok(column_at(at, index, table.span))
+            ColumnLookup::Column(index) => {
+                self.qualify_column_name(parts, at.scope, index);
+                Ok(column_ref(at, index, table.span))
             }
-            Found::Ambiguous => {
+            ColumnLookup::Ambiguous => {
                 let (error, span) = ambiguous(name);
-                Err(self.at(error, span))
+                Err(self.with_position(error, span))
             }
-            Found::Nothing => {
+            ColumnLookup::NotFound => {
                 if entry.count > 0
                     && let first = entry.first
-                    && let Some(value) = same_in_all_rows(at, &fold(name), first, table.span)
+                    && let Some(value) = constant_system_column(at, &fold(name), first, table.span)
                 {
                     return value;
                 }
@@ -228,14 +234,19 @@ impl Binder<'_> {
                     true => system_column(&fold(name)),
                     false => no_column(Some(&table_name), name).0,
                 };
-                Err(self.at(error, table.span))
+                Err(self.with_position(error, table.span))
             }
         }
     }
 
     /// Returns the `42P01` error for a table qualifier that is not in scope, with a hint if the
     /// table is in `FROM` but is not visible without `LATERAL`.
-    pub(super) fn no_table(&self, schema: Option<&str>, name: &str, span: Span) -> SqlError {
+    pub(super) fn missing_from_entry(
+        &self,
+        schema: Option<&str>,
+        name: &str,
+        span: Span,
+    ) -> SqlError {
         if !self.siblings.iter().any(|sibling| sibling.has_table(schema, name)) {
             let message = format!("missing FROM-clause entry for table \"{name}\"");
             return self.error_at(SqlState::UndefinedTable, message, span);
@@ -257,7 +268,7 @@ impl Binder<'_> {
             Value::Boolean(value) => Ok(Expr::bool(*value)),
             Value::Null => Ok(Expr::null(SqlType::Unknown)),
             Value::Placeholder(name) => self.param(name, span),
-            _ => Err(self.at(SqlError::unsupported("a bit string literal"), span)),
+            _ => Err(self.with_position(SqlError::unsupported("a bit string literal"), span)),
         }
     }
 
@@ -281,7 +292,7 @@ impl Binder<'_> {
         let literal = Expr::literal(digits);
         let number =
             self.exprs.coerce(literal, SqlType::Numeric, types::NO_TYPMOD, CastContext::Explicit);
-        number.map_err(|e| self.at(e, span))
+        number.map_err(|e| self.with_position(e, span))
     }
 
     fn param(&mut self, name: &str, span: Span) -> SqlResult<Expr> {
@@ -291,17 +302,17 @@ impl Binder<'_> {
             let message = format!("there is no parameter {name}");
             return Err(self.error_at(SqlState::UndefinedParameter, message, span));
         };
-        if !self.calls.is_empty() {
+        if !self.function_stack.is_empty() {
             let message = format!("there is no parameter {name}");
             let undefined = || SqlError::new(SqlState::UndefinedParameter, message);
             return self.function_parameter(number).ok_or_else(undefined);
         }
-        self.exprs.param(number).map_err(|e| self.at(e, span))
+        self.exprs.param(number).map_err(|e| self.with_position(e, span))
     }
 
     /// Binds a left-deep chain of binary operators iteratively, so that a long chain cannot
     /// overflow the stack.
-    fn chain(&mut self, expr: &ast::Expr, at: &mut At<'_>) -> SqlResult<Expr> {
+    fn binary_chain(&mut self, expr: &ast::Expr, at: &mut ExprBinder<'_>) -> SqlResult<Expr> {
         let mut steps = Vec::new();
         let mut first = expr;
         while let ast::Expr::BinaryOp { left, op, right } = first {
@@ -327,12 +338,12 @@ impl Binder<'_> {
         left: &ast::Expr,
         op: &BinaryOperator,
         right: &ast::Expr,
-        at: &mut At<'_>,
+        at: &mut ExprBinder<'_>,
     ) -> SqlResult<Expr> {
-        if row_parts(left).is_some() && matches!(right, ast::Expr::Subquery(_)) {
+        if row_fields(left).is_some() && matches!(right, ast::Expr::Subquery(_)) {
             return Err(SqlError::unsupported("a row compared with a subquery"));
         }
-        if let (Some(left), Some(right)) = (row_parts(left), row_parts(right)) {
+        if let (Some(left), Some(right)) = (row_fields(left), row_fields(right)) {
             return self.compare_rows(left, op, right, at);
         }
         let span = left.span();
@@ -348,7 +359,7 @@ impl Binder<'_> {
         span: Span,
         op: &BinaryOperator,
         right: &ast::Expr,
-        at: &mut At<'_>,
+        at: &mut ExprBinder<'_>,
     ) -> SqlResult<Expr> {
         let right_span = right.span();
         let marks = at.marks.len();
@@ -361,16 +372,21 @@ impl Binder<'_> {
                 let right_is_text = matches!(right, Expr::Constant { ty: SqlType::Unknown, .. });
                 return self.exprs.binary(&name, left, right).map_err(|error| match error.state {
                     SqlState::UndefinedFunction | SqlState::AmbiguousFunction => {
-                        self.at_operator(error, span, right_span)
+                        self.with_operator_position(error, span, right_span)
                     }
-                    _ if right_is_text => self.at(error, right_span),
-                    _ => self.at(error, span),
+                    _ if right_is_text => self.with_position(error, right_span),
+                    _ => self.with_position(error, span),
                 });
             }
         };
-        let left = self.exprs.condition(construct, left).map_err(|error| self.at(error, span))?;
-        let right =
-            self.exprs.condition(construct, right).map_err(|error| self.at(error, right_span))?;
+        let left = self
+            .exprs
+            .condition(construct, left)
+            .map_err(|error| self.with_position(error, span))?;
+        let right = self
+            .exprs
+            .condition(construct, right)
+            .map_err(|error| self.with_position(error, right_span))?;
         at.guard_marks(marks, || match op {
             BinaryOperator::And => left.clone(),
             _ => Expr::Not(Box::new(left.clone())),
@@ -384,7 +400,7 @@ impl Binder<'_> {
     /// Sets an error's position to the operator between two operands, unless it already has a
     /// position. The operator is taken to be the first character after the left operand that is not
     /// whitespace or a parenthesis.
-    fn at_operator(&self, error: SqlError, left: Span, right: Span) -> SqlError {
+    fn with_operator_position(&self, error: SqlError, left: Span, right: Span) -> SqlError {
         let between = self.source.slice(Span { start: left.end, end: right.start });
         let skipped =
             between.chars().take_while(|c| c.is_whitespace() || *c == ')' || *c == '(').count();
@@ -401,7 +417,7 @@ impl Binder<'_> {
         left: &[ast::Expr],
         op: &BinaryOperator,
         right: &[ast::Expr],
-        at: &mut At<'_>,
+        at: &mut ExprBinder<'_>,
     ) -> SqlResult<Expr> {
         check_same_width(left, right)?;
         let negated = match op {
@@ -412,7 +428,7 @@ impl Binder<'_> {
                 args.extend(self.exprs(right, at)?);
                 return self.exprs.call("overlaps", args);
             }
-            op => return self.order_rows(left, comparison(op)?, right, at),
+            op => return self.row_inequality(left, comparison(op)?, right, at),
         };
         let mut equal = Vec::with_capacity(left.len());
         for (l, r) in left.iter().zip(right) {
@@ -426,12 +442,12 @@ impl Binder<'_> {
     /// Binds an ordering comparison of two row constructors, which the first unequal pair of fields
     /// decides. `(a, b) < (c, d)` becomes `a <= c AND (a < c OR b < d)`, so that the leading column
     /// can bound an index scan.
-    fn order_rows(
+    fn row_inequality(
         &mut self,
         left: &[ast::Expr],
         op: CompareOp,
         right: &[ast::Expr],
-        at: &mut At<'_>,
+        at: &mut ExprBinder<'_>,
     ) -> SqlResult<Expr> {
         let (strict, or_equal) = match op {
             CompareOp::Lt | CompareOp::Le => ("<", "<="),
@@ -455,7 +471,7 @@ impl Binder<'_> {
         &mut self,
         op: UnaryOperator,
         operand: &ast::Expr,
-        at: &mut At<'_>,
+        at: &mut ExprBinder<'_>,
     ) -> SqlResult<Expr> {
         if let (UnaryOperator::Minus, ast::Expr::Value(v)) = (op, operand)
             && let Value::Number(digits, _) = &v.value
@@ -480,7 +496,7 @@ impl Binder<'_> {
     }
 
     pub(super) fn cast(&mut self, input: Expr, ty: &ast::DataType) -> SqlResult<Expr> {
-        let NamedType { ty, typmod, domain } = self.type_of(ty)?;
+        let ResolvedType { ty, typmod, domain } = self.resolve_type(ty)?;
         let mut value = self.exprs.coerce(input, ty, typmod, CastContext::Explicit)?;
         // The result has the cast's type modifier: `c::varchar` has no length limit even if `c` is
         // a `varchar(5)`.
@@ -488,7 +504,7 @@ impl Binder<'_> {
             value = Expr::Cast { input: Box::new(value), ty, typmod, explicit: true };
         }
         match domain {
-            Some(domain) => self.value_of_domain(value, &domain),
+            Some(domain) => self.coerce_to_domain(value, &domain),
             None => Ok(value),
         }
     }
@@ -498,7 +514,7 @@ impl Binder<'_> {
         operand: Option<&ast::Expr>,
         arms: &[CaseWhen],
         otherwise: Option<&ast::Expr>,
-        at: &mut At<'_>,
+        at: &mut ExprBinder<'_>,
     ) -> SqlResult<Expr> {
         let operand = operand.map(|e| self.expr(e, at)).transpose()?;
         let mut bound: Vec<(Expr, Expr)> = Vec::with_capacity(arms.len());
@@ -512,7 +528,7 @@ impl Binder<'_> {
                 when = self
                     .exprs
                     .condition("CASE/WHEN", when)
-                    .map_err(|error| self.at(error, arm.condition.span()))?;
+                    .map_err(|error| self.with_position(error, arm.condition.span()))?;
             }
             at.guard_marks(marks, || self.reach_condition(operand.as_ref(), &bound, None));
             let marks = at.marks.len();
@@ -545,7 +561,12 @@ impl Binder<'_> {
         }))
     }
 
-    fn is_null(&mut self, input: &ast::Expr, negated: bool, at: &mut At<'_>) -> SqlResult<Expr> {
+    fn is_null(
+        &mut self,
+        input: &ast::Expr,
+        negated: bool,
+        at: &mut ExprBinder<'_>,
+    ) -> SqlResult<Expr> {
         let input = self.expr(input, at)?;
         if let Some(fields) = fields_of_record(&input) {
             // A row `IS NULL` if all its fields are null, and `IS NOT NULL` if none is.
@@ -565,7 +586,7 @@ impl Binder<'_> {
         input: &ast::Expr,
         truth: Truth,
         negated: bool,
-        at: &mut At<'_>,
+        at: &mut ExprBinder<'_>,
     ) -> SqlResult<Expr> {
         let construct = match (truth, negated) {
             (Truth::True, false) => "IS TRUE",
@@ -585,9 +606,9 @@ impl Binder<'_> {
         left: &ast::Expr,
         right: &ast::Expr,
         negated: bool,
-        at: &mut At<'_>,
+        at: &mut ExprBinder<'_>,
     ) -> SqlResult<Expr> {
-        let (Some(left), Some(right)) = (row_parts(left), row_parts(right)) else {
+        let (Some(left), Some(right)) = (row_fields(left), row_fields(right)) else {
             let (left, right) = (self.expr(left, at)?, self.expr(right, at)?);
             return self.exprs.is_distinct(left, right, negated);
         };
@@ -605,12 +626,12 @@ impl Binder<'_> {
         input: &ast::Expr,
         list: &[ast::Expr],
         negated: bool,
-        at: &mut At<'_>,
+        at: &mut ExprBinder<'_>,
     ) -> SqlResult<Expr> {
-        if let Some(parts) = row_parts(input) {
+        if let Some(parts) = row_fields(input) {
             let mut any = Vec::with_capacity(list.len());
             for element in list {
-                let Some(element) = row_parts(element) else {
+                let Some(element) = row_fields(element) else {
                     return Err(SqlError::unsupported("IN with a row and a scalar"));
                 };
                 any.push(self.compare_rows(parts, &BinaryOperator::Eq, element, at)?);
@@ -629,7 +650,7 @@ impl Binder<'_> {
         low: &ast::Expr,
         high: &ast::Expr,
         negated: bool,
-        at: &mut At<'_>,
+        at: &mut ExprBinder<'_>,
     ) -> SqlResult<Expr> {
         let input = self.expr(input, at)?;
         let low = self.expr(low, at)?;
@@ -646,7 +667,7 @@ impl Binder<'_> {
         pattern: &ast::Expr,
         escape: Option<&ast::Expr>,
         form: LikeForm,
-        at: &mut At<'_>,
+        at: &mut ExprBinder<'_>,
     ) -> SqlResult<Expr> {
         let input = self.expr(input, at)?;
         let pattern = self.expr(pattern, at)?;
@@ -658,7 +679,7 @@ impl Binder<'_> {
         &mut self,
         root: &ast::Expr,
         chain: &[AccessExpr],
-        at: &mut At<'_>,
+        at: &mut ExprBinder<'_>,
     ) -> SqlResult<Expr> {
         if let (ast::Expr::Nested(inner), [AccessExpr::Dot(ast::Expr::Identifier(field))]) =
             (root, chain)
@@ -666,7 +687,7 @@ impl Binder<'_> {
             && let Ok(name) = object_name(&call.name)
             && set_returning::returns_records(&name.name)
         {
-            return self.field_of_set(&name.name, call, &fold(field), at);
+            return self.srf_field(&name.name, call, &fold(field), at);
         }
         // In `t.a[1]`, the leading dotted names form the column reference.
         let names = chain.iter().map_while(|access| match access {
@@ -706,7 +727,12 @@ impl Binder<'_> {
 
     /// Binds an array slice such as `array[1:2][3]`. As in PostgreSQL, if any subscript is a slice,
     /// a plain subscript `n` means `1:n`.
-    fn slice(&mut self, array: Expr, chain: &[AccessExpr], at: &mut At<'_>) -> SqlResult<Expr> {
+    fn slice(
+        &mut self,
+        array: Expr,
+        chain: &[AccessExpr],
+        at: &mut ExprBinder<'_>,
+    ) -> SqlResult<Expr> {
         let (mut first, mut last) = (Vec::new(), Vec::new());
         let open = |bound: i32| Expr::constant(Datum::Int4(bound), SqlType::Int4);
         for access in chain {
@@ -744,18 +770,18 @@ impl Binder<'_> {
         op: &BinaryOperator,
         right: &ast::Expr,
         all: bool,
-        at: &mut At<'_>,
+        at: &mut ExprBinder<'_>,
     ) -> SqlResult<Expr> {
         let bound = match right {
             ast::Expr::Subquery(query) => match (op, all) {
                 (BinaryOperator::Eq, false) => return self.in_subquery(left, query, false, at),
                 (BinaryOperator::NotEq, true) => return self.in_subquery(left, query, true, at),
-                _ if row_parts(left).is_some_and(|parts| parts.len() > 1) => {
+                _ if row_fields(left).is_some_and(|parts| parts.len() > 1) => {
                     return Err(SqlError::unsupported(
                         "a row compared with ANY or ALL of a subquery",
                     ));
                 }
-                _ => (self.expr(left, at)?, self.compared_rows(query, at)?),
+                _ => (self.expr(left, at)?, self.quantified_subquery(query, at)?),
             },
             _ => (self.expr(left, at)?, self.expr(right, at)?),
         };
@@ -763,8 +789,10 @@ impl Binder<'_> {
         condition.map_err(|error| match error.state {
             SqlState::UndefinedFunction
             | SqlState::AmbiguousFunction
-            | SqlState::WrongObjectType => self.at_operator(error, left.span(), right.span()),
-            _ => self.at(error, right.span()),
+            | SqlState::WrongObjectType => {
+                self.with_operator_position(error, left.span(), right.span())
+            }
+            _ => self.with_position(error, right.span()),
         })
     }
 
@@ -780,7 +808,7 @@ impl Binder<'_> {
         result.map_err(|error| match error.state {
             // An error with a detail is more specific than the generic mismatch, so keep it.
             SqlState::CannotCoerce if error.fields.detail.is_none() => {
-                not_of_type(column, "expression", from)
+                column_type_mismatch(column, "expression", from)
             }
             _ => error,
         })
@@ -803,9 +831,9 @@ fn comparison(op: &BinaryOperator) -> SqlResult<CompareOp> {
 
 /// Returns a reference to the scope's column `index`. Outside aggregate calls, also records `span`
 /// so that later errors about the column can report its position.
-pub(super) fn column_at(at: &mut At<'_>, index: usize, span: Span) -> Expr {
+pub(super) fn column_ref(at: &mut ExprBinder<'_>, index: usize, span: Span) -> Expr {
     if !at.in_aggregate {
-        at.columns.push((index, span));
+        at.column_refs.push((index, span));
     }
     let column = &at.scope.columns[index];
     Expr::Column { index, ty: column.ty, typmod: column.typmod }
@@ -813,7 +841,7 @@ pub(super) fn column_at(at: &mut At<'_>, index: usize, span: Span) -> Expr {
 
 /// Returns a `0A000` error if an unresolved name would be a system column or a whole-row reference
 /// in PostgreSQL, and `None` otherwise.
-fn missing_feature(name: &str, scope: &Scope) -> Option<SqlError> {
+fn unsupported_reference(name: &str, scope: &Scope) -> Option<SqlError> {
     if is_system_column(name) && scope.tables.iter().any(|table| is_stored(table, scope)) {
         return Some(system_column(name));
     }
@@ -838,8 +866,8 @@ fn system_column(name: &str) -> SqlError {
 ///
 /// `first` is the scope index of the table's first column. Like the table's other columns, the
 /// value is NULL in a row that an outer join has null-extended.
-fn same_in_all_rows(
-    at: &mut At<'_>,
+fn constant_system_column(
+    at: &mut ExprBinder<'_>,
     name: &str,
     first: usize,
     span: Span,
@@ -855,7 +883,7 @@ fn same_in_all_rows(
     };
     let key = at.scope.tables.iter().find(|entry| entry.first == first);
     let never_null = key.and_then(|entry| entry.key.first().copied()).unwrap_or(first);
-    let input = Box::new(column_at(at, never_null, span));
+    let input = Box::new(column_ref(at, never_null, span));
     let arm = CaseArm {
         when: Expr::IsNull { input, negated: true },
         then: Expr::constant(Datum::Oid(value), ty),
@@ -872,7 +900,7 @@ fn is_empty_array(mut expr: &ast::Expr) -> bool {
 
 /// Returns the fields of a row constructor with at least two fields, or `None` for any other
 /// expression.
-pub(super) fn row_parts(expr: &ast::Expr) -> Option<&[ast::Expr]> {
+pub(super) fn row_fields(expr: &ast::Expr) -> Option<&[ast::Expr]> {
     match expr {
         ast::Expr::Tuple(parts) if parts.len() > 1 => Some(parts),
         _ => None,

@@ -14,25 +14,25 @@ use sqlparser::ast::{self, AccessExpr, Ident, Spanned, Subscript};
 use sqlparser::tokenizer::Span;
 
 use super::dml::is_default;
-use super::expr::column_at;
-use super::{At, Binder};
+use super::expr::column_ref;
+use super::{Binder, ExprBinder};
 
 /// Returns a reference to the old value of a column in the row being updated.
-pub(super) fn column_of_row(
+pub(super) fn old_column_value(
     table: &TableRef,
     column: ColumnIndex,
-    at: &mut At<'_>,
+    at: &mut ExprBinder<'_>,
     span: Span,
 ) -> SqlResult<Expr> {
     let number = i16::try_from(usize::from(column) + 1).unwrap_or(i16::MAX);
     let columns = &at.scope.columns;
-    let is_it = |place: &usize| columns[*place].origin == Some((table.id, number));
-    let mut places = (0..columns.len()).filter(is_it);
+    let is_target = |index: &usize| columns[*index].origin == Some((table.id, number));
+    let mut indexes = (0..columns.len()).filter(is_target);
     // The table may also appear as a source. In `MERGE` the target's columns come last, and in
     // other statements they come first.
-    let place = if at.clause.starts_with("MERGE") { places.next_back() } else { places.next() };
-    match place {
-        Some(place) => Ok(column_at(at, place, span)),
+    let index = if at.clause.starts_with("MERGE") { indexes.next_back() } else { indexes.next() };
+    match index {
+        Some(index) => Ok(column_ref(at, index, span)),
         None => Err(SqlError::internal("target table is not in scope")),
     }
 }
@@ -42,15 +42,15 @@ fn mismatch(message: String) -> SqlError {
 }
 
 /// The subscript or slice bounds for one dimension. For a plain subscript, `lower` is `None`.
-struct Subscripts {
-    first: Option<Expr>,
-    last: Expr,
+struct DimensionBounds {
+    lower: Option<Expr>,
+    upper: Expr,
     /// The character position of the subscript in the statement text, for errors.
     position: Option<u32>,
 }
 
-impl Subscripts {
-    fn blame(&self, error: SqlError) -> SqlError {
+impl DimensionBounds {
+    fn with_position(&self, error: SqlError) -> SqlError {
         match self.position {
             Some(position) if error.fields.position.is_none() => error.at(position),
             _ => error,
@@ -62,34 +62,36 @@ impl Binder<'_> {
     /// Returns an expression for the column value `current` with one element, slice or field
     /// replaced. `target` holds the column name, the field name or encoded subscripts, and the new
     /// value.
-    pub(super) fn with_part(
+    pub(super) fn assign_part(
         &mut self,
-        whole: Expr,
+        current: Expr,
         target: (&Ident, &Ident, &ast::Expr),
         column: &ColumnDef,
-        at: &mut At<'_>,
+        at: &mut ExprBinder<'_>,
     ) -> SqlResult<Expr> {
         let (name, part, value) = target;
-        let subscripts = subscripts::of_target(part)?;
+        let subscripts = subscripts::decode_target(part)?;
         if is_default(value) {
             let what = if subscripts.is_some() { "an array element" } else { "a subfield" };
             let message = format!("cannot set {what} to DEFAULT");
             return Err(self.error_at(SqlState::FeatureNotSupported, message, name.span));
         }
-        let given = self.expr(value, at)?;
+        let new_value = self.expr(value, at)?;
         let changed = match &subscripts {
-            None => self.with_field(whole, &fold(part), given, column),
+            None => self.assign_field(current, &fold(part), new_value, column),
             Some(chain) => {
                 let chain = self.assigned_subscripts(chain, part.span, at)?;
-                match whole.ty() {
-                    SqlType::Jsonb => self.with_json(whole, chain, given, column),
-                    _ => self.with_elements(whole, chain, given, column),
+                match current.ty() {
+                    SqlType::Jsonb => self.assign_jsonb_path(current, chain, new_value, column),
+                    _ => self.assign_elements(current, chain, new_value, column),
                 }
             }
         };
         let changed = changed.map_err(|error| match error.state {
-            SqlState::DatatypeMismatch | SqlState::UndefinedColumn => self.at(error, name.span),
-            _ => self.at(error, value.span()),
+            SqlState::DatatypeMismatch | SqlState::UndefinedColumn => {
+                self.with_position(error, name.span)
+            }
+            _ => self.with_position(error, value.span()),
         })?;
         self.assign(changed, column)
     }
@@ -98,8 +100,8 @@ impl Binder<'_> {
         &mut self,
         chain: &[AccessExpr],
         span: Span,
-        at: &mut At<'_>,
-    ) -> SqlResult<Vec<Subscripts>> {
+        at: &mut ExprBinder<'_>,
+    ) -> SqlResult<Vec<DimensionBounds>> {
         let omitted = |bound: i32| Expr::constant(Datum::Int4(bound), SqlType::Int4);
         let begin = self.source.position(span.start);
         // The subscripts were parsed separately with a one-letter prefix, so convert their column
@@ -118,7 +120,7 @@ impl Binder<'_> {
         for access in chain {
             subscripts.push(match access {
                 AccessExpr::Subscript(Subscript::Index { index }) => {
-                    Subscripts { first: None, last: bound(index)?, position: position(index) }
+                    DimensionBounds { lower: None, upper: bound(index)?, position: position(index) }
                 }
                 AccessExpr::Subscript(Subscript::Slice {
                     lower_bound,
@@ -127,9 +129,9 @@ impl Binder<'_> {
                 }) => {
                     let lower = lower_bound.as_ref().map(&mut bound).transpose()?;
                     let upper = upper_bound.as_ref().map(&mut bound).transpose()?;
-                    Subscripts {
-                        first: Some(lower.unwrap_or_else(|| omitted(BOUND_OMITTED.0))),
-                        last: upper.unwrap_or_else(|| omitted(BOUND_OMITTED.1)),
+                    DimensionBounds {
+                        lower: Some(lower.unwrap_or_else(|| omitted(BOUND_OMITTED.0))),
+                        upper: upper.unwrap_or_else(|| omitted(BOUND_OMITTED.1)),
                         position: upper_bound.as_ref().or(lower_bound.as_ref()).and_then(position),
                     }
                 }
@@ -139,88 +141,92 @@ impl Binder<'_> {
         Ok(subscripts)
     }
 
-    fn with_elements(
+    fn assign_elements(
         &mut self,
-        whole: Expr,
-        chain: Vec<Subscripts>,
-        given: Expr,
+        current: Expr,
+        chain: Vec<DimensionBounds>,
+        new_value: Expr,
         column: &ColumnDef,
     ) -> SqlResult<Expr> {
-        let Some(element) = whole.ty().element().filter(|_| !whole.ty().is_vector()) else {
-            let ty = whole.ty().info().sql_name;
+        let Some(element) = current.ty().element().filter(|_| !current.ty().is_vector()) else {
+            let ty = current.ty().info().sql_name;
             let message =
                 format!("cannot subscript type {ty} because it does not support subscripting");
             return Err(mismatch(message));
         };
-        let is_slice = chain.iter().any(|subscripts| subscripts.first.is_some());
-        let (wanted, typmod) = if is_slice { (whole.ty(), -1) } else { (element, column.typmod) };
-        let value = self.value_of_part(given, wanted, typmod, |ty| {
+        let is_slice = chain.iter().any(|subscripts| subscripts.lower.is_some());
+        let (expected, typmod) =
+            if is_slice { (current.ty(), -1) } else { (element, column.typmod) };
+        let value = self.coerce_part(new_value, expected, typmod, |ty| {
             format!("subscripted assignment to \"{}\" requires type {ty}", column.name)
         })?;
         let (mut first, mut last) = (Vec::new(), Vec::new());
         for subscripts in chain {
             let one = || Expr::constant(Datum::Int4(1), SqlType::Int4);
-            let lower = subscripts.first.clone().unwrap_or_else(one);
-            for (bounds, bound) in [(&mut first, lower), (&mut last, subscripts.last.clone())] {
+            let lower = subscripts.lower.clone().unwrap_or_else(one);
+            for (bounds, bound) in [(&mut first, lower), (&mut last, subscripts.upper.clone())] {
                 let bound = self.exprs.coerce(bound, SqlType::Int4, -1, CastContext::Assignment);
-                bounds.push(bound.map_err(|error| subscripts.blame(error))?);
+                bounds.push(bound.map_err(|error| subscripts.with_position(error))?);
             }
         }
         let numbers = |elements| Expr::Array { elements, ty: SqlType::Int4Array };
         if is_slice {
-            return self.exprs.call(SET_SLICE, vec![whole, numbers(first), numbers(last), value]);
+            return self.exprs.call(SET_SLICE, vec![current, numbers(first), numbers(last), value]);
         }
-        self.exprs.call(SET_ELEMENT, vec![whole, numbers(last), value])
+        self.exprs.call(SET_ELEMENT, vec![current, numbers(last), value])
     }
 
-    fn with_json(
+    fn assign_jsonb_path(
         &mut self,
-        whole: Expr,
-        chain: Vec<Subscripts>,
-        given: Expr,
+        current: Expr,
+        chain: Vec<DimensionBounds>,
+        new_value: Expr,
         column: &ColumnDef,
     ) -> SqlResult<Expr> {
-        let value = self.value_of_part(given, SqlType::Jsonb, -1, |ty| {
+        let value = self.coerce_part(new_value, SqlType::Jsonb, -1, |ty| {
             format!("subscripted assignment to \"{}\" requires type {ty}", column.name)
         })?;
         let mut path = Vec::with_capacity(chain.len());
         // The type of the first subscript decides whether a NULL value becomes an array or an
         // object.
-        let mut of_array = false;
+        let mut creates_array = false;
         for subscripts in chain {
-            if subscripts.first.is_some() {
+            if subscripts.lower.is_some() {
                 let message = "jsonb subscript does not support slices";
-                return Err(subscripts.blame(mismatch(message.to_owned())));
+                return Err(subscripts.with_position(mismatch(message.to_owned())));
             }
-            let step = subscripts.last.clone();
-            of_array |= path.is_empty() && step.ty().info().category == 'N';
-            path.push(self.exprs.jsonb_step(step).map_err(|error| subscripts.blame(error))?);
+            let step = subscripts.upper.clone();
+            creates_array |= path.is_empty() && step.ty().info().category == 'N';
+            path.push(
+                self.exprs.jsonb_step(step).map_err(|error| subscripts.with_position(error))?,
+            );
         }
         let path = self.exprs.array(path)?;
-        self.exprs.call("jsonb_set_element", vec![whole, path, value, Expr::bool(of_array)])
+        self.exprs.call("jsonb_set_element", vec![current, path, value, Expr::bool(creates_array)])
     }
 
-    fn with_field(
+    fn assign_field(
         &mut self,
-        whole: Expr,
+        current: Expr,
         name: &str,
-        given: Expr,
+        new_value: Expr,
         column: &ColumnDef,
     ) -> SqlResult<Expr> {
-        let ty = whole.ty();
-        let refused = format!("cannot assign to field \"{name}\" of column \"{}\"", column.name);
-        let shown = ty.info().sql_name;
+        let ty = current.ty();
+        let prefix = format!("cannot assign to field \"{name}\" of column \"{}\"", column.name);
+        let type_name = ty.info().sql_name;
         if !matches!(ty, SqlType::Composite(_)) {
-            let why = format!("because its type {shown} is not a composite type");
-            return Err(mismatch(format!("{refused} {why}")));
+            let reason = format!("because its type {type_name} is not a composite type");
+            return Err(mismatch(format!("{prefix} {reason}")));
         }
-        let mut fields = self.exprs.fields(&whole)?;
+        let mut fields = self.exprs.fields(&current)?;
         let Some(at) = fields.iter().position(|(known, _)| known == name) else {
-            let message = format!("{refused} because there is no such column in data type {shown}");
+            let message =
+                format!("{prefix} because there is no such column in data type {type_name}");
             return Err(SqlError::new(SqlState::UndefinedColumn, message));
         };
-        let (wanted, typmod) = (fields[at].1.ty(), fields[at].1.typmod());
-        fields[at].1 = self.value_of_part(given, wanted, typmod, |ty| {
+        let (expected, typmod) = (fields[at].1.ty(), fields[at].1.typmod());
+        fields[at].1 = self.coerce_part(new_value, expected, typmod, |ty| {
             format!("subfield \"{name}\" is of type {ty}")
         })?;
         let row = self.exprs.record(fields.into_iter().map(|(_, value)| value).collect())?;
@@ -229,19 +235,19 @@ impl Binder<'_> {
 
     /// Coerces an assigned value to the type of the element or field. On a mismatch (`42804`),
     /// `describe` receives the required type's name and returns the start of the message.
-    fn value_of_part(
+    fn coerce_part(
         &mut self,
-        given: Expr,
+        new_value: Expr,
         ty: SqlType,
         typmod: i32,
-        wants: impl Fn(&str) -> String,
+        describe: impl Fn(&str) -> String,
     ) -> SqlResult<Expr> {
-        let from = given.ty().info().sql_name;
-        let value = self.exprs.coerce(given, ty, typmod, CastContext::Assignment);
+        let from = new_value.ty().info().sql_name;
+        let value = self.exprs.coerce(new_value, ty, typmod, CastContext::Assignment);
         value.map_err(|error| match error.state {
             SqlState::CannotCoerce => {
-                let wanted = wants(ty.info().sql_name);
-                mismatch(format!("{wanted} but expression is of type {from}"))
+                let expected = describe(ty.info().sql_name);
+                mismatch(format!("{expected} but expression is of type {from}"))
                     .with_hint("You will need to rewrite or cast the expression.")
             }
             _ => error,

@@ -9,10 +9,10 @@ use basalt_catalog::ddl::{CreateTableRequest, ForeignKeyRequest, ObjectName};
 use basalt_expr::{CompareOp, Expr};
 use basalt_parser::{fold, object_name};
 use basalt_plan::catalog::Relation;
-use basalt_plan::foreign_key::{Action, Reference, References, Related};
+use basalt_plan::foreign_key::{FkAction, FkConstraint, FkTable, ForeignKeyPlan};
 use basalt_plan::logical::Scan;
 use basalt_plan::physical::Access;
-use basalt_plan::{Arbiter, Check, Logical, Physical, layout_of, lower};
+use basalt_plan::{Arbiter, Logical, Physical, RowCheckStep, layout_of, lower};
 use basalt_types::schema::{
     ColumnIndex, Deferral, ForeignKeyDef, ReferentialAction, TableDef, TableRef,
 };
@@ -24,29 +24,29 @@ use super::Binder;
 
 /// The kind of modification that a statement makes to the rows of a table.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Change {
+pub(super) enum DmlKind {
     Insert,
     /// An update that assigns to these columns.
     Update(BTreeSet<ColumnIndex>),
     Delete,
 }
 
-impl Change {
+impl DmlKind {
     /// Returns whether the modification may write new values to any of `columns`.
-    fn gives(&self, columns: &[ColumnIndex]) -> bool {
+    fn writes_any(&self, columns: &[ColumnIndex]) -> bool {
         match self {
-            Change::Insert => true,
-            Change::Update(changed) => columns.iter().any(|column| changed.contains(column)),
-            Change::Delete => false,
+            DmlKind::Insert => true,
+            DmlKind::Update(changed) => columns.iter().any(|column| changed.contains(column)),
+            DmlKind::Delete => false,
         }
     }
 
     /// Returns whether the modification may remove existing values from any of `columns`.
-    fn takes(&self, columns: &[ColumnIndex]) -> bool {
+    fn removes_any(&self, columns: &[ColumnIndex]) -> bool {
         match self {
-            Change::Insert => false,
-            Change::Update(_) => self.gives(columns),
-            Change::Delete => true,
+            DmlKind::Insert => false,
+            DmlKind::Update(_) => self.writes_any(columns),
+            DmlKind::Delete => true,
         }
     }
 }
@@ -61,20 +61,23 @@ impl Binder<'_> {
         table: &mut CreateTableRequest,
     ) -> SqlResult<()> {
         let named = object_name(&key.foreign_table)?;
-        let is_own = named.name == table.name
+        let is_self_reference = named.name == table.name
             && named.schema.as_ref().is_none_or(|schema| *schema == table.schema);
         // The new table shadows tables of the same name that come later in the search path.
-        let hides = |parent: &TableDef| {
-            let is_one = |schema: &&str| **schema == table.schema || **schema == parent.schema;
-            is_own && self.schemas().find(is_one) == Some(&table.schema)
+        let shadows = |parent: &TableDef| {
+            let is_candidate =
+                |schema: &&str| **schema == table.schema || **schema == parent.schema;
+            is_self_reference && self.schemas().find(is_candidate) == Some(&table.schema)
         };
-        let is_hidden =
-            |found: &Relation| matches!(found, Relation::Table(parent) if hides(parent));
-        let references = match self.find_relation(&named).filter(|found| !is_hidden(found)) {
+        let is_shadowed =
+            |found: &Relation| matches!(found, Relation::Table(parent) if shadows(parent));
+        let references = match self.find_relation(&named).filter(|found| !is_shadowed(found)) {
             Some(Relation::Table(parent)) => {
                 ObjectName { schema: parent.schema.clone(), name: parent.name.clone() }
             }
-            _ if is_own => ObjectName { schema: table.schema.clone(), name: table.name.clone() },
+            _ if is_self_reference => {
+                ObjectName { schema: table.schema.clone(), name: table.name.clone() }
+            }
             Some(Relation::Virtual(_)) => {
                 let message = format!("referenced relation \"{}\" is not a table", named.name);
                 return Err(SqlError::new(SqlState::WrongObjectType, message));
@@ -84,7 +87,7 @@ impl Binder<'_> {
                 return Err(SqlError::new(SqlState::UndefinedTable, message));
             }
         };
-        self.check_both_temporary(&table.schema, &references.schema)?;
+        self.check_same_persistence(&table.schema, &references.schema)?;
         let match_full = match key.match_kind {
             None | Some(ConstraintReferenceMatchKind::Simple) => false,
             Some(ConstraintReferenceMatchKind::Full) => true,
@@ -107,59 +110,61 @@ impl Binder<'_> {
 
     /// Plans the foreign keys affected by the statement's modifications, following referential
     /// actions transitively. Returns `None` if no foreign key is affected.
-    pub fn references(&mut self) -> SqlResult<Option<Arc<References>>> {
-        let mut found = References { tables: Vec::new(), keys: Vec::new() };
-        let mut open: Vec<(usize, Change)> = Vec::new();
+    pub fn plan_foreign_keys(&mut self) -> SqlResult<Option<Arc<ForeignKeyPlan>>> {
+        let mut found = ForeignKeyPlan { tables: Vec::new(), keys: Vec::new() };
+        let mut worklist: Vec<(usize, DmlKind)> = Vec::new();
         for (table, change) in std::mem::take(&mut self.changes) {
             let constraints = &table.constraints;
             if !constraints.foreign_keys.is_empty() || !constraints.referenced_by.is_empty() {
-                open.push((self.related(&table, &mut found)?, change));
+                worklist.push((self.add_fk_table(&table, &mut found)?, change));
             }
         }
-        let mut seen = BTreeSet::new();
-        while let Some((at, change)) = open.pop() {
-            if !seen.insert((at, change.clone())) {
+        let mut visited = BTreeSet::new();
+        while let Some((at, change)) = worklist.pop() {
+            if !visited.insert((at, change.clone())) {
                 continue;
             }
             let table = found.tables[at].table.clone();
             // A row with a pending deferred check must be tracked when its primary key changes,
             // even if its referencing columns do not.
-            let may_wait = |key: &ForeignKeyDef| {
-                key.deferral != Deferral::NotDeferrable && change.gives(&table.primary_key)
+            let may_be_deferred = |key: &ForeignKeyDef| {
+                key.deferral != Deferral::NotDeferrable && change.writes_any(&table.primary_key)
             };
-            let is_concerned = |key: &&ForeignKeyDef| change.gives(&key.columns) || may_wait(key);
-            for key in table.constraints.foreign_keys.iter().filter(is_concerned) {
-                let parent = self.table_of(key.references)?;
-                let parent = self.related(&parent, &mut found)?;
-                self.reference(key, (at, parent), false, &mut found)?;
+            let is_affected =
+                |key: &&ForeignKeyDef| change.writes_any(&key.columns) || may_be_deferred(key);
+            for key in table.constraints.foreign_keys.iter().filter(is_affected) {
+                let parent = self.table_by_id(key.references)?;
+                let parent = self.add_fk_table(&parent, &mut found)?;
+                self.add_fk_constraint(key, (at, parent), false, &mut found)?;
             }
             for child in &table.constraints.referenced_by {
-                let child = self.table_of(*child)?;
+                let child = self.table_by_id(*child)?;
                 let keys = child.constraints.foreign_keys.iter();
-                let concerned =
-                    keys.filter(|key| key.references == table.id && change.takes(&key.referenced));
-                for key in concerned {
-                    let child = self.related(&child, &mut found)?;
-                    self.reference(key, (child, at), true, &mut found)?;
+                let affected = keys.filter(|key| {
+                    key.references == table.id && change.removes_any(&key.referenced)
+                });
+                for key in affected {
+                    let child = self.add_fk_table(&child, &mut found)?;
+                    self.add_fk_constraint(key, (child, at), true, &mut found)?;
                     let columns = || key.columns.iter().copied().collect();
                     let action = match change {
-                        Change::Delete => key.on_delete,
+                        DmlKind::Delete => key.on_delete,
                         _ => key.on_update,
                     };
-                    let follows = match action {
+                    let cascaded = match action {
                         ReferentialAction::NoAction | ReferentialAction::Restrict => continue,
-                        ReferentialAction::Cascade if change == Change::Delete => Change::Delete,
-                        _ => Change::Update(columns()),
+                        ReferentialAction::Cascade if change == DmlKind::Delete => DmlKind::Delete,
+                        _ => DmlKind::Update(columns()),
                     };
-                    self.touches.change_along(found.tables[child].table.id);
-                    open.push((child, follows));
+                    self.access.write_indirectly(found.tables[child].table.id);
+                    worklist.push((child, cascaded));
                 }
             }
         }
         Ok((!found.keys.is_empty()).then(|| Arc::new(found)))
     }
 
-    fn table_of(&self, id: TableId) -> SqlResult<TableRef> {
+    fn table_by_id(&self, id: TableId) -> SqlResult<TableRef> {
         let found = self.context.catalog.table(id);
         found
             .ok_or_else(|| SqlError::internal(format!("foreign key references missing table {id}")))
@@ -167,27 +172,27 @@ impl Binder<'_> {
 
     /// Returns the index of `table` in the foreign key plan. On first use, adds the table and
     /// records the statement's dependency on it.
-    fn related(&mut self, table: &TableRef, found: &mut References) -> SqlResult<usize> {
-        if let Some(at) = found.tables.iter().position(|known| known.table.id == table.id) {
+    fn add_fk_table(&mut self, table: &TableRef, found: &mut ForeignKeyPlan) -> SqlResult<usize> {
+        if let Some(at) = found.tables.iter().position(|existing| existing.table.id == table.id) {
             return Ok(at);
         }
-        self.touches.look_up(table.id);
-        self.touches.definitions.push(table.version);
-        let (layout, checks) = (layout_of(table), Check::of(table)?);
-        found.tables.push(Related { table: table.clone(), layout, checks });
+        self.access.read_for_foreign_key(table.id);
+        self.access.definitions.push(table.version);
+        let (layout, checks) = (layout_of(table), RowCheckStep::for_table(table)?);
+        found.tables.push(FkTable { table: table.clone(), layout, checks });
         Ok(found.tables.len() - 1)
     }
 
-    fn reference(
+    fn add_fk_constraint(
         &mut self,
         key: &ForeignKeyDef,
         (child, parent): (usize, usize),
         may_lose_parents: bool,
-        found: &mut References,
+        found: &mut ForeignKeyPlan,
     ) -> SqlResult<()> {
-        let is_same = |other: &&mut Reference| (other.child, &other.name) == (child, &key.name);
-        if let Some(known) = found.keys.iter_mut().find(is_same) {
-            known.may_lose_parents |= may_lose_parents;
+        let is_same = |other: &&mut FkConstraint| (other.child, &other.name) == (child, &key.name);
+        if let Some(existing) = found.keys.iter_mut().find(is_same) {
+            existing.may_lose_parents |= may_lose_parents;
             return Ok(());
         }
         let table = found.tables[child].table.clone();
@@ -196,8 +201,8 @@ impl Binder<'_> {
             Some(at) => Arbiter::Index(at),
             None => Arbiter::PrimaryKey,
         };
-        let (children, finds_by_key) = children(&table, &key.columns);
-        found.keys.push(Reference {
+        let (children, finds_by_key) = child_scan(&table, &key.columns);
+        found.keys.push(FkConstraint {
             name: key.name.clone(),
             child,
             parent,
@@ -207,35 +212,35 @@ impl Binder<'_> {
             match_full: key.match_full,
             deferral: key.deferral,
             may_lose_parents,
-            on_delete: self.action(key.on_delete, &key.columns, &table)?,
-            on_update: self.action(key.on_update, &key.columns, &table)?,
+            on_delete: self.fk_action(key.on_delete, &key.columns, &table)?,
+            on_update: self.fk_action(key.on_update, &key.columns, &table)?,
             children,
             finds_by_key,
         });
         Ok(())
     }
 
-    fn action(
+    fn fk_action(
         &mut self,
         action: ReferentialAction,
         columns: &[ColumnIndex],
         table: &TableRef,
-    ) -> SqlResult<Action> {
+    ) -> SqlResult<FkAction> {
         let mut set = Vec::with_capacity(columns.len());
         for at in columns {
             let column = &table.columns[usize::from(*at)];
             set.push((
                 *at,
                 match action {
-                    ReferentialAction::NoAction => return Ok(Action::NoAction),
-                    ReferentialAction::Restrict => return Ok(Action::Restrict),
-                    ReferentialAction::Cascade => return Ok(Action::Cascade),
+                    ReferentialAction::NoAction => return Ok(FkAction::NoAction),
+                    ReferentialAction::Restrict => return Ok(FkAction::Restrict),
+                    ReferentialAction::Cascade => return Ok(FkAction::Cascade),
                     ReferentialAction::SetNull => Expr::null(column.ty),
-                    ReferentialAction::SetDefault => self.default_of(column)?,
+                    ReferentialAction::SetDefault => self.column_default(column)?,
                 },
             ));
         }
-        Ok(Action::Set(set))
+        Ok(FkAction::Set(set))
     }
 }
 
@@ -243,7 +248,7 @@ impl Binder<'_> {
 ///
 /// If an index or the primary key helps, returns a lookup of the rows whose `columns` equal the
 /// parameters, and true. Otherwise returns an unfiltered full scan, and false.
-fn children(table: &TableRef, columns: &[ColumnIndex]) -> (Physical, bool) {
+fn child_scan(table: &TableRef, columns: &[ColumnIndex]) -> (Physical, bool) {
     let scan = |conditions| {
         lower(Logical::Scan(Scan {
             relation: Relation::Table(table.clone()),

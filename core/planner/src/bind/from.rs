@@ -17,9 +17,9 @@ use basalt_base::limits::RELATIONS_MAX;
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_expr::{CastContext, Expr, overload};
 use basalt_parser::names::QualifiedName;
-use basalt_parser::{Stmt, fold, object_name, parse_once};
+use basalt_parser::{Stmt, fold, object_name, parse_cached};
 use basalt_plan::catalog::Relation;
-use basalt_plan::logical::{Join, JoinKind, MarkArgument, Scan, Series};
+use basalt_plan::logical::{CorrelatedParam, Join, JoinKind, Scan, Series};
 use basalt_plan::{Logical, ResultColumn};
 use basalt_types::{Datum, SqlType};
 use sqlparser::ast::{
@@ -28,12 +28,12 @@ use sqlparser::ast::{
 };
 
 use super::arguments::Arguments;
-use super::query::{rename, table_scope};
-use super::scope::{Found, Scope, ScopeColumn, ScopeTable, ambiguous};
+use super::query::{apply_column_aliases, table_scope};
+use super::scope::{ColumnLookup, Scope, ScopeColumn, ScopeTable, ambiguous};
 use super::set_returning::{TableFunction, plain_arguments};
 use super::sql_function::NamedCall;
-use super::subquery::Outer;
-use super::{At, Binder, BoundQuery};
+use super::subquery::OuterScope;
+use super::{Binder, BoundQuery, ExprBinder};
 
 impl Binder<'_> {
     /// Binds a `FROM` list as the cross join of its items and returns the plan and its scope. An
@@ -41,30 +41,30 @@ impl Binder<'_> {
     pub(super) fn table_list(&mut self, from: &[TableWithJoins]) -> SqlResult<(Logical, Scope)> {
         // `LATERAL` in this list must not expose the `FROM` items of enclosing queries. If they are
         // visible at all, it is as ordinary outer scopes.
-        let around = std::mem::replace(&mut self.first_sibling, self.siblings.len());
-        let joined = self.joined_list(from);
-        self.first_sibling = around;
+        let saved = std::mem::replace(&mut self.first_sibling, self.siblings.len());
+        let joined = self.cross_join_items(from);
+        self.first_sibling = saved;
         joined
     }
 
-    fn joined_list(&mut self, from: &[TableWithJoins]) -> SqlResult<(Logical, Scope)> {
+    fn cross_join_items(&mut self, from: &[TableWithJoins]) -> SqlResult<(Logical, Scope)> {
         let (mut plan, mut scope) = (None, Scope::default());
         for item in from {
             let ((right, right_scope), arguments) =
                 match (self.built_in_call(&item.relation)?, plan.take()) {
                     (Some(call), Some(left)) if item.joins.is_empty() => {
-                        let (joined, added) = self.after(&call, left, &scope, false)?;
+                        let (joined, added) = self.lateral_function(&call, left, &scope, false)?;
                         scope.append(added)?;
                         plan = Some(joined);
                         continue;
                     }
                     (_, left) => {
                         plan = left;
-                        self.beside(&scope, |binder| binder.table_item(item))?
+                        self.with_preceding_scope(&scope, |binder| binder.table_item(item))?
                     }
                 };
             plan = Some(match plan {
-                Some(left) if arguments.is_empty() => cross(left, right),
+                Some(left) if arguments.is_empty() => cross_join(left, right),
                 Some(left) => {
                     let join = Join::new(JoinKind::Inner, left, right, Vec::new());
                     Logical::Join(Join { arguments, ..join })
@@ -78,12 +78,12 @@ impl Binder<'_> {
 
     /// Runs `bind` on a `FROM` item with `scope`, the preceding items, available to `LATERAL`
     /// references. Also returns the correlated parameters that the item needs from those items.
-    fn beside<T>(
+    fn with_preceding_scope<T>(
         &mut self,
         scope: &Scope,
         bind: impl FnOnce(&mut Self) -> SqlResult<T>,
-    ) -> SqlResult<(T, Vec<MarkArgument>)> {
-        self.siblings.push(Outer::new(scope));
+    ) -> SqlResult<(T, Vec<CorrelatedParam>)> {
+        self.siblings.push(OuterScope::new(scope));
         let bound = bind(self);
         let arguments = self.siblings.pop().map(|sibling| sibling.arguments).unwrap_or_default();
         Ok((bound?, arguments))
@@ -91,10 +91,10 @@ impl Binder<'_> {
 
     /// Runs `bind` with the preceding `FROM` items of the current query visible as outer scopes.
     fn lateral<T>(&mut self, bind: impl FnOnce(&mut Self) -> SqlResult<T>) -> SqlResult<T> {
-        let around = self.outer.len();
+        let saved = self.outer.len();
         self.outer.extend(self.siblings.drain(self.first_sibling..));
         let bound = bind(self);
-        self.siblings.extend(self.outer.drain(around..));
+        self.siblings.extend(self.outer.drain(saved..));
         bound
     }
 
@@ -112,31 +112,31 @@ impl Binder<'_> {
     /// Binds a built-in function in `FROM` and joins it to `left`, whose columns (`scope`) its
     /// arguments may reference. `is_left_join` keeps left rows for which the function returns
     /// nothing. Returns the joined plan and a scope with only the function's columns.
-    fn after(
+    fn lateral_function(
         &mut self,
         call: &TableFunction<'_>,
         left: Logical,
         scope: &Scope,
-        keeps_left: bool,
+        is_left_join: bool,
     ) -> SqlResult<(Logical, Scope)> {
         self.count_relation()?;
-        if call.name == "generate_series" && !call.with_ordinality && !keeps_left {
+        if call.name == "generate_series" && !call.with_ordinality && !is_left_join {
             // An uncorrelated series is streamed instead of built as an array, and can be joined
             // like a table.
-            let mut at = At::new(scope, "FROM");
+            let mut at = ExprBinder::new(scope, "FROM");
             let mut bounds = Vec::with_capacity(3);
             for arg in &call.args {
                 bounds.push(self.expr(arg, &mut at)?);
             }
-            at.no_marks()?;
-            let bounds = Arguments::without_result(bounds);
+            at.reject_marks()?;
+            let bounds = Arguments::strip_void_params(bounds);
             let is_numeric = |bound: &Expr| bound.ty() == SqlType::Numeric;
             if !bounds.iter().any(|bound| bound.reads_columns() || is_numeric(bound)) {
                 let (right, scope) = self.series_table(bounds, call)?;
-                return Ok((cross(left, right), scope));
+                return Ok((cross_join(left, right), scope));
             }
         }
-        self.function_in_from(call, left, scope, keeps_left)
+        self.function_in_from(call, left, scope, is_left_join)
     }
 
     /// Binds a join whose right side is a built-in function: `t CROSS JOIN f(t.a)`,
@@ -150,7 +150,7 @@ impl Binder<'_> {
     ) -> SqlResult<Result<(Logical, Scope), (Logical, Scope)>> {
         use JoinOperator as J;
         let Some(call) = self.built_in_call(&join.relation)? else { return Ok(Err((left, scope))) };
-        let (keeps_left, condition) = match &join.join_operator {
+        let (is_left_join, condition) = match &join.join_operator {
             J::CrossJoin(JoinConstraint::None) => (false, None),
             J::Join(JoinConstraint::On(on)) | J::Inner(JoinConstraint::On(on)) => (false, Some(on)),
             J::Left(JoinConstraint::On(on)) | J::LeftOuter(JoinConstraint::On(on))
@@ -160,22 +160,22 @@ impl Binder<'_> {
             }
             _ => return Ok(Err((left, scope))),
         };
-        let (plan, added) = self.after(&call, left, &scope, keeps_left)?;
+        let (plan, added) = self.lateral_function(&call, left, &scope, is_left_join)?;
         scope.append(added)?;
         let Some(condition) = condition else { return Ok(Ok((plan, scope))) };
-        let mut at = At::new(&scope, "JOIN/ON");
+        let mut at = ExprBinder::new(&scope, "JOIN/ON");
         let mut condition = self.condition(condition, &mut at)?;
         let plan = match plan {
             // Attach the condition to the cross join that was just built for the function.
-            Logical::Join(join) if join.on.is_empty() && at.no_marks().is_ok() => {
+            Logical::Join(join) if join.on.is_empty() && at.reject_marks().is_ok() => {
                 Logical::Join(Join { on: condition.conjuncts(), ..join })
             }
             plan => {
-                let input = Box::new(at.settle(plan, [&mut condition]));
-                let kept = Logical::Filter { input, conditions: condition.conjuncts() };
+                let input = Box::new(at.attach_subplans(plan, [&mut condition]));
+                let filtered = Logical::Filter { input, conditions: condition.conjuncts() };
                 // Project away the columns that subqueries in the condition added.
                 let exprs = (0..scope.columns.len()).map(|at| scope_expr(&scope, at)).collect();
-                Logical::Project { input: Box::new(kept), exprs }
+                Logical::Project { input: Box::new(filtered), exprs }
             }
         };
         Ok(Ok((plan, scope)))
@@ -188,8 +188,8 @@ impl Binder<'_> {
     }
 
     fn count_relation(&mut self) -> SqlResult<()> {
-        self.relations += 1;
-        if self.relations > RELATIONS_MAX {
+        self.relation_count += 1;
+        if self.relation_count > RELATIONS_MAX {
             return Err(SqlError::new(SqlState::StatementTooComplex, "stack depth limit exceeded")
                 .with_hint(format!("A statement joins at most {RELATIONS_MAX} relations.")));
         }
@@ -197,35 +197,35 @@ impl Binder<'_> {
     }
 
     fn factor(&mut self, factor: &TableFactor) -> SqlResult<(Logical, Scope)> {
-        if let Some(NamedCall { name, known, args }) = self.sql_function_in_from(factor)? {
+        if let Some(NamedCall { name, overloads, args }) = self.sql_function_in_from(factor)? {
             self.count_relation()?;
             return self.lateral(|binder| {
-                let arguments = Arguments::of_list(args)?;
+                let arguments = Arguments::from_list(args)?;
                 let scope = Scope::default();
-                let mut at = At::new(&scope, "FROM");
+                let mut at = ExprBinder::new(&scope, "FROM");
                 let bound = arguments.exprs.iter().map(|arg| binder.expr(arg, &mut at));
                 let bound = bound.collect::<SqlResult<Vec<Expr>>>()?;
-                at.no_marks()?;
-                let bound = Arguments::without_result(bound);
-                let call = binder.sql_call(&name, &known, bound, &arguments.names)?;
+                at.reject_marks()?;
+                let bound = Arguments::strip_void_params(bound);
+                let call = binder.sql_call(&name, &overloads, bound, &arguments.names)?;
                 binder.sql_call_rows(call, alias_of(factor))
             });
         }
         if let Some(call) = function(factor)? {
             return self.lateral(|binder| {
-                binder.after(&call, Logical::one_row(), &Scope::default(), false)
+                binder.lateral_function(&call, Logical::one_row(), &Scope::default(), false)
             });
         }
         self.count_relation()?;
-        if let Some(function) = with_query(factor) {
-            return self.rows_of_query(function, alias_of(factor));
+        if let Some(function) = find_query_function(factor) {
+            return self.query_function(function, alias_of(factor));
         }
         match factor {
             TableFactor::Table { name, alias, args: None, .. } => {
-                refuse_table_extras(factor)?;
+                reject_unsupported_clauses(factor)?;
                 self.rename_in_from(name, alias.as_ref())?;
                 let table = self.table_factor(&object_name(name)?, alias.as_ref())?;
-                self.sampled(table, factor)
+                self.table_sample(table, factor)
             }
             TableFactor::Derived { lateral: false, subquery, alias, sample: None } => {
                 self.derived(subquery, alias.as_ref())
@@ -234,10 +234,11 @@ impl Binder<'_> {
                 self.lateral(|binder| binder.derived(subquery, alias.as_ref()))
             }
             TableFactor::NestedJoin { table_with_joins, alias: None } => {
-                self.deeper(|binder| binder.table_item(table_with_joins))
+                self.with_depth_check(|binder| binder.table_item(table_with_joins))
             }
             TableFactor::NestedJoin { table_with_joins, alias: Some(alias) } => {
-                let (plan, scope) = self.deeper(|binder| binder.table_item(table_with_joins))?;
+                let (plan, scope) =
+                    self.with_depth_check(|binder| binder.table_item(table_with_joins))?;
                 let columns = scope.star.iter().map(|at| {
                     let ScopeColumn { name, ty, typmod, origin, .. } = scope.columns[*at].clone();
                     ResultColumn { name, ty, typmod, origin }
@@ -253,12 +254,12 @@ impl Binder<'_> {
 
     /// Binds a catalog function that is defined by a SQL query (see [`QUERY_FUNCTIONS`]) as a
     /// subquery in `FROM`.
-    fn rows_of_query(
+    fn query_function(
         &mut self,
         (name, query): (&str, &str),
         alias: Option<&TableAlias>,
     ) -> SqlResult<(Logical, Scope)> {
-        let parsed = parse_once(query)?;
+        let parsed = parse_cached(query)?;
         let statement = parsed.as_deref().and_then(|parsed| match &parsed.stmt {
             Stmt::Sql(statement) => Some(&**statement),
             _ => None,
@@ -268,14 +269,14 @@ impl Binder<'_> {
         };
         let (ctes, outer) = (std::mem::take(&mut self.ctes), std::mem::take(&mut self.outer));
         let edits = self.edits.take();
-        let bound = self.deeper(|binder| binder.query(query));
+        let bound = self.with_depth_check(|binder| binder.query(query));
         (self.ctes, self.outer, self.edits) = (ctes, outer, edits);
         self.aliased(bound?, name, alias)
     }
 
     /// Applies a table's `TABLESAMPLE` clause, if any, as a random filter. Rows are sampled
     /// independently for both `BERNOULLI` and `SYSTEM`.
-    fn sampled(
+    fn table_sample(
         &mut self,
         (plan, scope): (Logical, Scope),
         factor: &TableFactor,
@@ -295,10 +296,10 @@ impl Binder<'_> {
         if sample.seed.is_some() {
             return Err(SqlError::unsupported("TABLESAMPLE … REPEATABLE"));
         }
-        let nothing = Scope::default();
-        let mut at = At::new(&nothing, "TABLESAMPLE");
+        let empty_scope = Scope::default();
+        let mut at = ExprBinder::new(&empty_scope, "TABLESAMPLE");
         let percent = self.expr(&quantity.value, &mut at)?;
-        at.no_marks()?;
+        at.reject_marks()?;
         let percent = self.exprs.coerce(percent, SqlType::Float8, -1, CastContext::Assignment)?;
         let percent = percent.fold();
         let is_out_of_range = |percent: &Datum| match percent {
@@ -309,10 +310,10 @@ impl Binder<'_> {
             let message = "sample percentage must be between 0 and 100";
             return Err(SqlError::new(SqlState::InvalidTablesampleArgument, message));
         }
-        let drawn = self.exprs.call("random", Vec::new())?;
+        let random = self.exprs.call("random", Vec::new())?;
         let hundred = Expr::constant(Datum::Float8(100.0), SqlType::Float8);
-        let drawn = self.exprs.binary("*", drawn, hundred)?;
-        let condition = self.exprs.binary("<", drawn, percent)?;
+        let random = self.exprs.binary("*", random, hundred)?;
+        let condition = self.exprs.binary("<", random, percent)?;
         Ok((Logical::Filter { input: Box::new(plan), conditions: vec![condition] }, scope))
     }
 
@@ -323,24 +324,25 @@ impl Binder<'_> {
     ) -> SqlResult<(Logical, Scope)> {
         let cte = self.ctes.iter().rposition(|cte| cte.name == name.name);
         if let Some(at) = cte.filter(|_| name.schema.is_none()) {
-            let bound = self.use_common_table(at).map_err(|error| self.at(error, name.span))?;
+            let bound =
+                self.reference_cte(at).map_err(|error| self.with_position(error, name.span))?;
             return self.aliased(bound, &name.name, alias);
         }
         let relation = self.relation(name)?;
         match self.view_owner {
-            Some(owner) => self.touches.read_for(relation.id(), owner),
-            None => self.touches.read(relation.id()),
+            Some(owner) => self.access.read_as_owner(relation.id(), owner),
+            None => self.access.read(relation.id()),
         }
         if let Relation::Table(table) = &relation {
-            self.touches.reads_sequence |= table.sequence().is_some();
+            self.access.reads_sequence |= table.sequence().is_some();
             if !table.is_populated() {
-                self.touches.unpopulated_view.get_or_insert_with(|| table.name.clone());
+                self.access.unpopulated_view.get_or_insert_with(|| table.name.clone());
             }
             if let Some(view) = table.view() {
                 let bound = self.view_query(table, view)?;
                 let (plan, mut scope) = self.aliased(bound, &table.name, alias)?;
-                let of_relation = scope_table(&relation, alias).relation;
-                scope.tables.iter_mut().for_each(|table| table.relation = of_relation);
+                let relation_id = scope_table(&relation, alias).relation;
+                scope.tables.iter_mut().for_each(|table| table.relation = relation_id);
                 return Ok((plan, scope));
             }
         }
@@ -358,7 +360,8 @@ impl Binder<'_> {
         let name = table.name.clone();
         let mut columns = scope_columns(&relation);
         if let Some(alias) = alias {
-            let visible: Vec<usize> = (0..columns.len()).filter(|at| !columns[*at].shy).collect();
+            let visible: Vec<usize> =
+                (0..columns.len()).filter(|at| !columns[*at].qualified_only).collect();
             if alias.columns.len() > visible.len() {
                 let message = format!(
                     "table \"{name}\" has {} columns available but {} columns specified",
@@ -384,7 +387,7 @@ impl Binder<'_> {
         query: &Query,
         alias: Option<&TableAlias>,
     ) -> SqlResult<(Logical, Scope)> {
-        let bound = self.deeper(|binder| binder.query(query))?;
+        let bound = self.with_depth_check(|binder| binder.query(query))?;
         let Some(alias) = alias else {
             return Err(SqlError::new(
                 SqlState::SyntaxError,
@@ -405,7 +408,7 @@ impl Binder<'_> {
         let name = alias.map_or_else(|| name.to_owned(), |alias| fold(&alias.name));
         let names: Vec<String> =
             alias.iter().flat_map(|alias| &alias.columns).map(|c| fold(&c.name)).collect();
-        rename(&mut bound, format_args!("table \"{name}\""), &names)?;
+        apply_column_aliases(&mut bound, format_args!("table \"{name}\""), &names)?;
         let scope = table_scope(&bound, &name);
         Ok((bound.plan, scope))
     }
@@ -432,9 +435,9 @@ impl Binder<'_> {
                 "function generate_series needs two or three arguments",
             ));
         }
-        let is_moment = |bound: &Expr| matches!(bound.ty().info().category, 'D' | 'T');
-        if bounds.iter().any(is_moment) {
-            return self.series_of_moments(bounds);
+        let is_temporal = |bound: &Expr| matches!(bound.ty().info().category, 'D' | 'T');
+        if bounds.iter().any(is_temporal) {
+            return self.timestamp_series(bounds);
         }
         if bounds.len() == 2 {
             bounds.push(Expr::constant(basalt_types::Datum::Int4(1), SqlType::Int4));
@@ -450,8 +453,10 @@ impl Binder<'_> {
                 SqlType::Unknown | SqlType::Int2 | SqlType::Int4 | SqlType::Int8
             );
             if !known {
-                let what = bound.ty().info().sql_name;
-                return Err(SqlError::unsupported(format_args!("generate_series over {what}")));
+                let type_name = bound.ty().info().sql_name;
+                return Err(SqlError::unsupported(format_args!(
+                    "generate_series over {type_name}"
+                )));
             }
             let taken = std::mem::replace(bound, Expr::bool(true));
             *bound = self.exprs.coerce(taken, ty, -1, CastContext::Implicit)?;
@@ -463,13 +468,13 @@ impl Binder<'_> {
     }
 
     /// Binds `generate_series(start, stop, step)` over timestamps, where `step` is an interval.
-    fn series_of_moments(&mut self, bounds: Vec<Expr>) -> SqlResult<Logical> {
+    fn timestamp_series(&mut self, bounds: Vec<Expr>) -> SqlResult<Logical> {
         let types: Vec<SqlType> = bounds.iter().map(Expr::ty).collect();
         let arguments = |ty| vec![ty, ty, SqlType::Interval];
         // A date resolves to `timestamptz`, the preferred type of its category.
         let candidates = [SqlType::Timestamp, SqlType::TimestampTz].map(|ty| (ty, arguments(ty)));
-        let ty = match overload::choose(candidates.into(), &types, &types) {
-            overload::Choice::One(ty) => ty,
+        let ty = match overload::choose_overload(candidates.into(), &types, &types) {
+            overload::OverloadChoice::One(ty) => ty,
             _ => return Err(overload::no_function("generate_series", &types)),
         };
         let mut converted = Vec::with_capacity(3);
@@ -489,7 +494,7 @@ impl Binder<'_> {
         join: &AstJoin,
     ) -> SqlResult<(Logical, Scope)> {
         let ((mut right, mut right_scope), arguments) =
-            self.beside(&left_scope, |binder| binder.factor(&join.relation))?;
+            self.with_preceding_scope(&left_scope, |binder| binder.factor(&join.relation))?;
         use JoinOperator as J;
         let (kind, flipped, constraint) = match &join.join_operator {
             J::Join(c) | J::Inner(c) => (JoinKind::Inner, false, c),
@@ -506,13 +511,14 @@ impl Binder<'_> {
                 .with_hint("Use CROSS JOIN for a Cartesian product."));
         }
         if flipped || kind == JoinKind::Full {
-            refuse_arguments(&arguments, &left_scope)?;
+            reject_lateral_references(&arguments, &left_scope)?;
         }
         let left_width = left_scope.columns.len();
         // The number of subquery result columns inserted before the right side's columns.
-        let mut moved = 0;
+        let mut inserted = 0;
         let mut scope = left_scope;
-        let outer = |scope: &mut Scope| scope.tables.iter_mut().for_each(|t| t.is_outer = true);
+        let outer =
+            |scope: &mut Scope| scope.tables.iter_mut().for_each(|t| t.is_nullable_side = true);
         if kind == JoinKind::Full || (kind == JoinKind::Left && flipped) {
             outer(&mut scope);
         }
@@ -539,22 +545,22 @@ impl Binder<'_> {
         }
         if !pairs.is_empty() && kind == JoinKind::Full {
             let join = Logical::Join(Join::new(kind, left, right, on));
-            return self.merge_full(join, scope, left_width, &pairs);
+            return self.merge_full_join_columns(join, scope, left_width, &pairs);
         }
-        merge(&mut scope, left_width, &pairs, (flipped, kind == JoinKind::Inner));
+        merge_using_columns(&mut scope, left_width, &pairs, (flipped, kind == JoinKind::Inner));
         if let JoinConstraint::On(condition) = constraint {
-            let mut at = At::new(&scope, "JOIN/ON");
+            let mut at = ExprBinder::new(&scope, "JOIN/ON");
             let mut condition = self.condition(condition, &mut at)?;
-            if kind == JoinKind::Inner && at.no_marks().is_err() {
+            if kind == JoinKind::Inner && at.reject_marks().is_err() {
                 // An inner join with a subquery in `ON` becomes a cross join followed by a filter.
                 let join = Join { arguments, ..Join::new(kind, left, right, on) };
-                let input = Box::new(at.settle(Logical::Join(join), [&mut condition]));
-                let kept = Logical::Filter { input, conditions: condition.conjuncts() };
+                let input = Box::new(at.attach_subplans(Logical::Join(join), [&mut condition]));
+                let filtered = Logical::Filter { input, conditions: condition.conjuncts() };
                 let columns = (0..scope.columns.len()).map(|at| scope_expr(&scope, at)).collect();
-                return Ok((Logical::Project { input: Box::new(kept), exprs: columns }, scope));
+                return Ok((Logical::Project { input: Box::new(filtered), exprs: columns }, scope));
             }
-            if at.no_marks().is_err() {
-                ((left, right), moved) = at.settle_sides(left, right, &mut condition)?;
+            if at.reject_marks().is_err() {
+                ((left, right), inserted) = at.attach_to_join_sides(left, right, &mut condition)?;
             }
             on = condition.conjuncts();
         }
@@ -564,12 +570,12 @@ impl Binder<'_> {
             if let Expr::Column { index, .. } = column
                 && *index >= left_width
             {
-                *index += moved;
+                *index += inserted;
             }
         }
         let is_wider = left.width() + right.width() > columns.len();
         let plan = match flipped {
-            true => flip(left, right, on, columns),
+            true => right_join(left, right, on, columns),
             false => {
                 let join = Logical::Join(Join { arguments, ..Join::new(kind, left, right, on) });
                 match is_wider {
@@ -578,12 +584,12 @@ impl Binder<'_> {
                 }
             }
         };
-        self.convert_merged(plan, scope, left_width, &pairs)
+        self.coerce_using_columns(plan, scope, left_width, &pairs)
     }
 
     /// Casts each `USING` column to the common type of both sides, if the side that represents it
     /// has a different type. The cast value is appended as a new column.
-    fn convert_merged(
+    fn coerce_using_columns(
         &mut self,
         plan: Logical,
         mut scope: Scope,
@@ -595,17 +601,17 @@ impl Binder<'_> {
         // The merged columns come first in the expansion of `*`.
         for (at, (left, right)) in pairs.iter().enumerate() {
             let types = [scope.columns[*left].ty, scope.columns[left_width + right].ty];
-            let (stays, common) = (scope.star[at], overload::common_type("JOIN/USING", &types)?);
-            if scope.columns[stays].ty == common {
+            let (visible, common) = (scope.star[at], overload::common_type("JOIN/USING", &types)?);
+            if scope.columns[visible].ty == common {
                 continue;
             }
-            let value = exprs[stays].clone();
+            let value = exprs[visible].clone();
             exprs.push(self.exprs.coerce(value, common, -1, CastContext::Implicit)?);
             scope.star[at] = scope.columns.len();
-            let name = scope.columns[stays].name.clone();
-            scope.columns[stays].shy = true;
-            let (typmod, origin, shy) = (-1, None, false);
-            scope.columns.push(ScopeColumn { name, ty: common, typmod, origin, shy });
+            let name = scope.columns[visible].name.clone();
+            scope.columns[visible].qualified_only = true;
+            let (typmod, origin, qualified_only) = (-1, None, false);
+            scope.columns.push(ScopeColumn { name, ty: common, typmod, origin, qualified_only });
         }
         if exprs.len() == width {
             return Ok((plan, scope));
@@ -615,7 +621,7 @@ impl Binder<'_> {
 
     /// Appends the `USING` columns of a full join as `COALESCE(left, right)`, because either side
     /// may be NULL, and hides the original columns from unqualified names.
-    fn merge_full(
+    fn merge_full_join_columns(
         &mut self,
         join: Logical,
         mut scope: Scope,
@@ -631,11 +637,17 @@ impl Binder<'_> {
             let value = self.exprs.coalesce(vec![exprs[left].clone(), exprs[right].clone()])?;
             let (ty, typmod) = (value.ty(), value.typmod());
             for side in [left, right] {
-                scope.columns[side].shy = true;
+                scope.columns[side].qualified_only = true;
                 scope.star.retain(|at| *at != side);
             }
             merged.push(scope.columns.len());
-            scope.columns.push(ScopeColumn { name, ty, typmod, origin: None, shy: false });
+            scope.columns.push(ScopeColumn {
+                name,
+                ty,
+                typmod,
+                origin: None,
+                qualified_only: false,
+            });
             exprs.push(value);
         }
         scope.star.splice(0..0, merged);
@@ -645,19 +657,19 @@ impl Binder<'_> {
 
 /// Rejects lateral references (`42P10`) from the right side of a right or full join, which must
 /// also produce right rows that have no left row.
-fn refuse_arguments(arguments: &[MarkArgument], left: &Scope) -> SqlResult<()> {
+fn reject_lateral_references(arguments: &[CorrelatedParam], left: &Scope) -> SqlResult<()> {
     let Some(column) = arguments.iter().find_map(|argument| argument.value.columns().next()) else {
         return Ok(());
     };
     let table = left.table_at(column).map_or("?", |table| &table.name);
     let message = format!("invalid reference to FROM-clause entry for table \"{table}\"");
-    let why = "The combining JOIN type must be INNER or LEFT for a LATERAL reference.";
-    Err(SqlError::new(SqlState::InvalidColumnReference, message).with_detail(why))
+    let detail = "The combining JOIN type must be INNER or LEFT for a LATERAL reference.";
+    Err(SqlError::new(SqlState::InvalidColumnReference, message).with_detail(detail))
 }
 
 /// The catalog functions that are defined by a SQL query, as (name, query) pairs.
 #[rustfmt::skip]
-const QUERIES: &[(&str, &str)] = &[
+const QUERY_FUNCTIONS: &[(&str, &str)] = &[
     ("pg_show_all_settings", "SELECT * FROM pg_catalog.pg_settings"),
     ("pg_timezone_names", "SELECT * FROM pg_catalog.pg_timezone_names"),
     ("pg_timezone_abbrevs", "SELECT * FROM pg_catalog.pg_timezone_abbrevs"),
@@ -665,19 +677,19 @@ const QUERIES: &[(&str, &str)] = &[
 ];
 
 /// Returns the entry of [`QUERY_FUNCTIONS`] that a `FROM` item calls, if any.
-fn with_query(factor: &TableFactor) -> Option<(&'static str, &'static str)> {
+fn find_query_function(factor: &TableFactor) -> Option<(&'static str, &'static str)> {
     let TableFactor::Table { name, args: Some(args), with_ordinality: false, .. } = factor else {
         return None;
     };
     let name = object_name(name).ok().filter(|_| args.args.is_empty())?.name;
-    QUERIES.iter().find(|(known, _)| *known == name).copied()
+    QUERY_FUNCTIONS.iter().find(|(known, _)| *known == name).copied()
 }
 
 /// Returns the function call that a `FROM` item consists of, or `None` if the item is not a call or
 /// calls one of [`QUERY_FUNCTIONS`].
 fn function(factor: &TableFactor) -> SqlResult<Option<TableFunction<'_>>> {
     let (name, args, alias, with_ordinality) = match factor {
-        _ if with_query(factor).is_some() => return Ok(None),
+        _ if find_query_function(factor).is_some() => return Ok(None),
         TableFactor::Table { name, alias, args: Some(args), with_ordinality, .. } => {
             (name, args.args.as_slice(), alias, *with_ordinality)
         }
@@ -711,7 +723,7 @@ fn is_true(expr: &ast::Expr) -> bool {
 
 /// Builds a right join as a left join with swapped inputs, followed by a projection of `columns`
 /// that restores the original column order.
-fn flip(left: Logical, right: Logical, mut on: Vec<Expr>, mut columns: Vec<Expr>) -> Logical {
+fn right_join(left: Logical, right: Logical, mut on: Vec<Expr>, mut columns: Vec<Expr>) -> Logical {
     let (left_width, right_width) = (left.width(), right.width());
     for expr in on.iter_mut().chain(&mut columns) {
         expr.rewrite(&mut |e| {
@@ -725,7 +737,7 @@ fn flip(left: Logical, right: Logical, mut on: Vec<Expr>, mut columns: Vec<Expr>
     Logical::Project { input: Box::new(Logical::Join(join)), exprs: columns }
 }
 
-fn cross(left: Logical, right: Logical) -> Logical {
+fn cross_join(left: Logical, right: Logical) -> Logical {
     if left.is_one_row() {
         return right;
     }
@@ -745,12 +757,12 @@ fn shared_names(left: &Scope, right: &Scope) -> Vec<String> {
 /// Returns the (left, right) scope indexes of each `USING` column.
 fn using_pairs(left: &Scope, right: &Scope, names: &[String]) -> SqlResult<Vec<(usize, usize)>> {
     let find = |scope: &Scope, side: &str, name: &str| match scope.column(name) {
-        Found::Column(index) => Ok(index),
-        Found::Nothing => Err(SqlError::new(
+        ColumnLookup::Column(index) => Ok(index),
+        ColumnLookup::NotFound => Err(SqlError::new(
             SqlState::UndefinedColumn,
             format!("column \"{name}\" specified in USING clause does not exist in {side} table"),
         )),
-        Found::Ambiguous => Err(ambiguous(&Ident::new(name)).0),
+        ColumnLookup::Ambiguous => Err(ambiguous(&Ident::new(name)).0),
     };
     names.iter().map(|name| Ok((find(left, "left", name)?, find(right, "right", name)?))).collect()
 }
@@ -758,11 +770,11 @@ fn using_pairs(left: &Scope, right: &Scope, names: &[String]) -> SqlResult<Vec<(
 /// Updates `scope` for `USING`: hides one column of each pair and moves the other to the front of
 /// `*`. The visible column is the one from the preserved side of an outer join. In an inner join it
 /// is the left one, unless only the right one has the common type.
-fn merge(
+fn merge_using_columns(
     scope: &mut Scope,
     left_width: usize,
     pairs: &[(usize, usize)],
-    (right_stays, is_inner): (bool, bool),
+    (prefers_right, is_inner): (bool, bool),
 ) {
     let mut first = Vec::with_capacity(pairs.len());
     for (left, right) in pairs {
@@ -772,11 +784,11 @@ fn merge(
             types[0] != types[1]
                 && overload::common_type("JOIN/USING", &types).is_ok_and(|ty| ty == types[1])
         };
-        let (stays, hides) =
-            if right_stays || is_inner && is_wider() { (right, *left) } else { (*left, right) };
-        scope.columns[hides].shy = true;
-        scope.star.retain(|at| *at != hides && *at != stays);
-        first.push(stays);
+        let (visible, hidden) =
+            if prefers_right || is_inner && is_wider() { (right, *left) } else { (*left, right) };
+        scope.columns[hidden].qualified_only = true;
+        scope.star.retain(|at| *at != hidden && *at != visible);
+        first.push(visible);
     }
     scope.star.splice(0..0, first);
 }
@@ -803,18 +815,18 @@ pub(super) fn scope_columns(relation: &Relation) -> Vec<ScopeColumn> {
     (0..relation.width())
         .filter_map(|index| {
             let (name, ty, typmod) = relation.column(index)?;
-            let shy = match relation {
+            let qualified_only = match relation {
                 Relation::Table(table) => table.columns[index].hidden,
                 Relation::Virtual(_) => false,
             };
             let number = i16::try_from(index + 1).unwrap_or(i16::MAX);
             let origin = Some((relation.id(), number));
-            Some(ScopeColumn { name: name.to_owned(), ty, typmod, origin, shy })
+            Some(ScopeColumn { name: name.to_owned(), ty, typmod, origin, qualified_only })
         })
         .collect()
 }
 
-fn refuse_table_extras(factor: &TableFactor) -> SqlResult<()> {
+fn reject_unsupported_clauses(factor: &TableFactor) -> SqlResult<()> {
     let TableFactor::Table {
         with_hints,
         version,

@@ -14,16 +14,16 @@ use sqlparser::ast::{
 use sqlparser::tokenizer::Span;
 
 use super::arguments::Arguments;
-use super::expr::row_parts;
+use super::expr::row_fields;
 use super::subquery::PendingMark;
 use super::{
-    AGGREGATE_COLUMN, At, Binder, CATALOG_SCHEMA, GROUPING_COLUMN, MARK_COLUMN, set_returning,
-    types,
+    AGGREGATE_COLUMN, Binder, CATALOG_SCHEMA, ExprBinder, GROUPING_COLUMN, MARK_COLUMN,
+    set_returning, types,
 };
 
 /// Functions whose `VARIADIC text[]` form is implemented by an operator, as (function, type of the
 /// first argument, operator).
-const OVER_ARRAYS: &[(&str, SqlType, &str)] = &[
+const VARIADIC_OPERATORS: &[(&str, SqlType, &str)] = &[
     ("json_extract_path", SqlType::Json, "#>"),
     ("jsonb_extract_path", SqlType::Jsonb, "#>"),
     ("json_extract_path_text", SqlType::Json, "#>>"),
@@ -34,29 +34,33 @@ const OVER_ARRAYS: &[(&str, SqlType, &str)] = &[
 /// Returns whether `name` is a built-in scalar or set-returning function, or one of `COALESCE`,
 /// `GREATEST`, `LEAST` and `NULLIF`.
 pub(super) fn is_built_in(name: &str) -> bool {
-    const SPELLED: [&str; 4] = ["coalesce", "greatest", "least", "nullif"];
-    SPELLED.contains(&name)
+    const SPECIAL_FORMS: [&str; 4] = ["coalesce", "greatest", "least", "nullif"];
+    SPECIAL_FORMS.contains(&name)
         || function::named(name).next().is_some()
         || set_returning::returns_set(name)
 }
 
 impl Binder<'_> {
-    pub(super) fn function(&mut self, call: &ast::Function, at: &mut At<'_>) -> SqlResult<Expr> {
+    pub(super) fn function(
+        &mut self,
+        call: &ast::Function,
+        at: &mut ExprBinder<'_>,
+    ) -> SqlResult<Expr> {
         let name = object_name(&call.name)?;
-        self.call(call, &name, at).map_err(|error| self.at(error, name.span))
+        self.call(call, &name, at).map_err(|error| self.with_position(error, name.span))
     }
 
     fn call(
         &mut self,
         call: &ast::Function,
         name: &QualifiedName,
-        at: &mut At<'_>,
+        at: &mut ExprBinder<'_>,
     ) -> SqlResult<Expr> {
         if call.null_treatment.is_some() {
             return Err(SqlError::unsupported("IGNORE NULLS or RESPECT NULLS"));
         }
         if let (FunctionArguments::Subquery(query), "array") = (&call.args, name.name.as_str()) {
-            return self.array_of_rows(query, at);
+            return self.array_subquery(query, at);
         }
         if let Some(over) = &call.over {
             return self.window_call(call, name, over, at);
@@ -68,7 +72,7 @@ impl Binder<'_> {
             let message = format!("window function {} requires an OVER clause", name.name);
             return Err(SqlError::new(SqlState::WrongObjectType, message));
         }
-        let arguments = Arguments::of(&call.args)?;
+        let arguments = Arguments::from_call(&call.args)?;
         if is_aggregate(&name.name) {
             return self.aggregate(call, name, &arguments, at);
         }
@@ -104,20 +108,22 @@ impl Binder<'_> {
                 at.guard_marks(marks, || Expr::and(before.iter().map(is_null)));
             }
         }
-        let args = Arguments::without_result(args);
+        let args = Arguments::strip_void_params(args);
         if name.name == "row" && name.schema.is_none() {
-            super::record::fields_of(call)?;
+            super::record::row_call_fields(call)?;
             return self.exprs.record(args);
         }
         let known = self.sql_functions(name);
-        let is_other = name.schema.as_deref().is_some_and(|schema| schema != CATALOG_SCHEMA);
-        if !known.is_empty() && (is_other || !is_built_in(&name.name)) {
+        let is_user_schema = name.schema.as_deref().is_some_and(|schema| schema != CATALOG_SCHEMA);
+        if !known.is_empty() && (is_user_schema || !is_built_in(&name.name)) {
             let call = self.sql_call(name, &known, args, &arguments.names)?;
             return self.sql_call_value(call, at);
         }
-        let mut args = arguments.in_order(&name.name, args)?;
-        let over_array = OVER_ARRAYS.iter().find(|(function, ..)| *function == name.name);
-        if let (true, Some((_, ty, operator)), [_, _]) = (arguments.variadic, over_array, &args[..])
+        let mut args = arguments.to_positional(&name.name, args)?;
+        let variadic_operator =
+            VARIADIC_OPERATORS.iter().find(|(function, ..)| *function == name.name);
+        if let (true, Some((_, ty, operator)), [_, _]) =
+            (arguments.variadic, variadic_operator, &args[..])
         {
             let mut converted = Vec::with_capacity(2);
             for (arg, ty) in args.into_iter().zip([*ty, SqlType::TextArray]) {
@@ -128,8 +134,8 @@ impl Binder<'_> {
         }
         if arguments.variadic {
             let mut one = args.clone();
-            match Arguments::spread(args)? {
-                Some(spread) => args = spread,
+            match Arguments::expand_variadic(args)? {
+                Some(expanded) => args = expanded,
                 None => {
                     // A NULL array makes the result NULL. Resolve the call with one element to find
                     // the result type.
@@ -141,13 +147,13 @@ impl Binder<'_> {
         }
         if let Err(error) = self.sequence_arguments(&name.name, &mut args) {
             return Err(match first {
-                Some(span) => self.at(error, span),
+                Some(span) => self.with_position(error, span),
                 None => error,
             });
         }
         if set_returning::returns_set(&name.name) {
-            at.marks_are_of_call(first_mark);
-            return self.set_in_list(&name.name, args, at);
+            at.flag_call_arguments(first_mark);
+            return self.srf_in_expr(&name.name, args, at);
         }
         if known.is_empty() {
             return self.named_call(&name.name, args);
@@ -163,7 +169,7 @@ impl Binder<'_> {
 
     /// Binds `GROUPING(a, b)` as a placeholder column, which is resolved once the grouping sets are
     /// known.
-    fn grouping(&mut self, arguments: &Arguments<'_>, at: &mut At<'_>) -> SqlResult<Expr> {
+    fn grouping(&mut self, arguments: &Arguments<'_>, at: &mut ExprBinder<'_>) -> SqlResult<Expr> {
         if arguments.exprs.len() > 31 {
             let message = "GROUPING must have fewer than 32 arguments";
             return Err(SqlError::new(SqlState::TooManyArguments, message));
@@ -196,33 +202,33 @@ impl Binder<'_> {
         call: &ast::Function,
         name: &QualifiedName,
         arguments: &Arguments<'_>,
-        at: &mut At<'_>,
+        at: &mut ExprBinder<'_>,
     ) -> SqlResult<Expr> {
         let grouping = |message: String| SqlError::new(SqlState::GroupingError, message);
         if at.in_aggregate {
             return Err(grouping("aggregate function calls cannot be nested".into()));
         }
         at.in_aggregate = true;
-        let (around, marks) = (std::mem::replace(&mut self.outermost, usize::MAX), at.marks.len());
+        let (saved, marks) = (std::mem::replace(&mut self.outermost, usize::MAX), at.marks.len());
         let mut bound = self.aggregate_call(call, name, arguments, at);
         at.in_aggregate = false;
-        at.marks_are_of_call(marks);
+        at.flag_call_arguments(marks);
         // An aggregate belongs to the innermost query whose columns its arguments reference,
         // including references from subqueries in the arguments.
-        let names_outer = self.outermost < self.outer.len();
-        self.outermost = self.outermost.min(around);
-        let of_marks = at.marks[marks..].iter_mut().flat_map(PendingMark::exprs_mut);
-        let of_call = bound.iter_mut().flat_map(|(call, _)| call.exprs_mut());
-        let names_own =
-            of_call.chain(of_marks).any(|expr| expr.columns().any(|at| at < MARK_COLUMN));
-        if names_outer && !names_own {
+        let references_outer = self.outermost < self.outer.len();
+        self.outermost = self.outermost.min(saved);
+        let mark_exprs = at.marks[marks..].iter_mut().flat_map(PendingMark::exprs_mut);
+        let call_exprs = bound.iter_mut().flat_map(|(call, _)| call.exprs_mut());
+        let references_local =
+            call_exprs.chain(mark_exprs).any(|expr| expr.columns().any(|at| at < MARK_COLUMN));
+        if references_outer && !references_local {
             return Err(SqlError::unsupported("an aggregate of an outer query's columns"));
         }
         if at.aggregates.is_none() {
             let message = format!("aggregate functions are not allowed in {}", at.clause);
             return Err(grouping(message));
         }
-        let (bound, of_enum) = bound?;
+        let (bound, enum_type) = bound?;
         let ty = bound.aggregate.result;
         let calls = at.aggregates.get_or_insert_default();
         let index = match calls.iter().position(|known| is_same_call(known, &bound)) {
@@ -233,8 +239,8 @@ impl Binder<'_> {
             }
         };
         let value = Expr::column(AGGREGATE_COLUMN + index, ty);
-        Ok(match of_enum {
-            Some(ty) => enums::from_places(value, ty),
+        Ok(match enum_type {
+            Some(ty) => enums::from_ordinals(value, ty),
             None => value,
         })
     }
@@ -249,10 +255,10 @@ impl Binder<'_> {
         call: &ast::Function,
         name: &QualifiedName,
         arguments: &Arguments<'_>,
-        at: &mut At<'_>,
+        at: &mut ExprBinder<'_>,
     ) -> SqlResult<(AggregateCall, Option<SqlType>)> {
         if let ("count", true, [arg]) = (&*name.name, arguments.distinct, &arguments.exprs[..])
-            && let Some(fields) = self.constructed(arg, at)?
+            && let Some(fields) = self.row_constructor(arg, at)?
         {
             return self.count_distinct_rows(call, fields, at);
         }
@@ -268,8 +274,8 @@ impl Binder<'_> {
                 format!("{}(*) must be used to call a parameterless aggregate function", name.name);
             return Err(SqlError::new(SqlState::WrongObjectType, message));
         }
-        let written = args.clone();
-        let of_enum = enums::aggregated(&name.name, &mut args);
+        let uncoerced = args.clone();
+        let enum_type = enums::rewrite_aggregate_args(&name.name, &mut args);
         let types: Vec<_> = args.iter().map(Expr::ty).collect();
         let aggregate = resolve_aggregate(&name.name, &types)?;
         if aggregate.is_ordered_set() != (call.within_group.len() == 1) {
@@ -291,20 +297,20 @@ impl Binder<'_> {
             let taken = std::mem::replace(arg, Expr::bool(true));
             *arg = self.exprs.coerce(taken, ty, -1, CastContext::Implicit)?;
         }
-        args = self.exprs.json_aggregated(aggregate, args, arguments.distinct)?;
+        args = self.exprs.json_aggregate_args(aggregate, args, arguments.distinct)?;
         let filter = self.aggregate_filter(call, at)?;
         let order = match (call.within_group.as_slice(), args.last()) {
             ([key], Some(sorted)) => vec![super::select::sort_key(sorted.clone(), key)?],
-            _ => self.aggregate_order(arguments, (&written, &args), at)?,
+            _ => self.aggregate_order(arguments, (&uncoerced, &args), at)?,
         };
         let distinct = arguments.distinct;
-        Ok((AggregateCall { aggregate, args, distinct, filter, order }, of_enum))
+        Ok((AggregateCall { aggregate, args, distinct, filter, order }, enum_type))
     }
 
     fn aggregate_filter(
         &mut self,
         call: &ast::Function,
-        at: &mut At<'_>,
+        at: &mut ExprBinder<'_>,
     ) -> SqlResult<Option<Expr>> {
         let Some(filter) = &call.filter else { return Ok(None) };
         let filter = self.expr(filter, at)?;
@@ -317,12 +323,12 @@ impl Binder<'_> {
         &mut self,
         call: &ast::Function,
         fields: Vec<Expr>,
-        at: &mut At<'_>,
+        at: &mut ExprBinder<'_>,
     ) -> SqlResult<(AggregateCall, Option<SqlType>)> {
         let aggregate = resolve_aggregate("count", &[SqlType::Bool])?;
         let mut args = vec![Expr::bool(true)];
         for mut field in fields {
-            self.sortable(&mut field)?;
+            self.unknown_to_text(&mut field)?;
             args.push(field);
         }
         let filter = self.aggregate_filter(call, at)?;
@@ -332,19 +338,19 @@ impl Binder<'_> {
     fn aggregate_order(
         &mut self,
         arguments: &Arguments<'_>,
-        (written, args): (&[Expr], &[Expr]),
-        at: &mut At<'_>,
+        (uncoerced, args): (&[Expr], &[Expr]),
+        at: &mut ExprBinder<'_>,
     ) -> SqlResult<Vec<SortKey>> {
         let mut keys = Vec::with_capacity(arguments.order.len());
         for key in arguments.order {
-            let parts = row_parts(&key.expr).unwrap_or(std::slice::from_ref(&key.expr));
+            let parts = row_fields(&key.expr).unwrap_or(std::slice::from_ref(&key.expr));
             for part in parts {
                 let mut expr = self.expr(part, at)?;
                 if arguments.distinct {
                     // Match the key against the argument as written, because the argument may since
                     // have been coerced to the aggregate's parameter type.
-                    let place = written.iter().position(|arg| *arg == expr);
-                    expr = place.and_then(|place| args.get(place)).cloned().ok_or_else(|| {
+                    let position = uncoerced.iter().position(|arg| *arg == expr);
+                    expr = position.and_then(|position| args.get(position)).cloned().ok_or_else(|| {
                         let message = "in an aggregate with DISTINCT, ORDER BY expressions must appear in argument list";
                         SqlError::new(SqlState::InvalidColumnReference, message)
                     })?;
@@ -360,7 +366,7 @@ impl Binder<'_> {
     pub(super) fn special_function(
         &mut self,
         expr: &ast::Expr,
-        at: &mut At<'_>,
+        at: &mut ExprBinder<'_>,
     ) -> SqlResult<Expr> {
         use ast::Expr as E;
         match expr {
@@ -371,8 +377,8 @@ impl Binder<'_> {
             E::Ceil { expr, field } => self.rounding("ceil", expr, field, at),
             E::Floor { expr, field } => self.rounding("floor", expr, field, at),
             E::Position { expr, r#in } => {
-                let (needle, hay) = (self.expr(expr, at)?, self.expr(r#in, at)?);
-                self.exprs.call("position", vec![hay, needle])
+                let (needle, haystack) = (self.expr(expr, at)?, self.expr(r#in, at)?);
+                self.exprs.call("position", vec![haystack, needle])
             }
             E::Substring { expr, substring_from, substring_for, shorthand, .. } => {
                 let name = if *shorthand { "substr" } else { "substring" };
@@ -433,7 +439,7 @@ impl Binder<'_> {
     }
 
     /// Binds an interval literal such as `INTERVAL '1-2' YEAR TO MONTH`.
-    fn interval(&mut self, interval: &ast::Interval, at: &mut At<'_>) -> SqlResult<Expr> {
+    fn interval(&mut self, interval: &ast::Interval, at: &mut ExprBinder<'_>) -> SqlResult<Expr> {
         let name = |field: &Option<DateTimeField>| field.as_ref().map(field_name).transpose();
         let (first, last) = (name(&interval.leading_field)?, name(&interval.last_field)?);
         let fields = match (first, last) {
@@ -454,7 +460,7 @@ impl Binder<'_> {
         name: &str,
         expr: &ast::Expr,
         field: &CeilFloorKind,
-        at: &mut At<'_>,
+        at: &mut ExprBinder<'_>,
     ) -> SqlResult<Expr> {
         if !matches!(field, CeilFloorKind::DateTimeField(DateTimeField::NoDateTime)) {
             return Err(SqlError::unsupported(format_args!("{name} to a field")));
@@ -468,7 +474,7 @@ impl Binder<'_> {
         name: &str,
         expr: &ast::Expr,
         (from, count): (Option<&ast::Expr>, Option<&ast::Expr>),
-        at: &mut At<'_>,
+        at: &mut ExprBinder<'_>,
     ) -> SqlResult<Expr> {
         let mut args = vec![self.expr(expr, at)?];
         args.push(match from {
@@ -486,7 +492,7 @@ impl Binder<'_> {
         side: Option<TrimWhereField>,
         what: Option<&ast::Expr>,
         expr: &ast::Expr,
-        at: &mut At<'_>,
+        at: &mut ExprBinder<'_>,
     ) -> SqlResult<Expr> {
         let name = match side {
             None | Some(TrimWhereField::Both) => "btrim",

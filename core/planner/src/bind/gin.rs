@@ -9,14 +9,14 @@ use basalt_types::schema::IndexMethod;
 use sqlparser::ast::{CreateIndex, OrderByOptions};
 
 /// The notice sent to a client that creates a GIN index.
-pub const UNUSED: &str = "queries do not use GIN indexes yet";
+pub const UNUSED_NOTICE: &str = "queries do not use GIN indexes yet";
 
 /// Rejects `UNIQUE` and `INCLUDE` on a GIN index with PostgreSQL's `0A000` errors.
-pub fn refuse_extras(create: &CreateIndex) -> SqlResult<()> {
+pub fn reject_unsupported_clauses(create: &CreateIndex) -> SqlResult<()> {
     if create.unique {
-        return Err(without("unique indexes"));
+        return Err(gin_unsupported("unique indexes"));
     }
-    if create.include.is_empty() { Ok(()) } else { Err(without("included columns")) }
+    if create.include.is_empty() { Ok(()) } else { Err(gin_unsupported("included columns")) }
 }
 
 /// Returns the index method for a GIN key of type `ty` with operator class `class`. Returns `None`
@@ -31,10 +31,10 @@ pub fn method(
     options: &OrderByOptions,
 ) -> SqlResult<Option<IndexMethod>> {
     if options.sort.is_some() {
-        return Err(without("ASC/DESC options"));
+        return Err(gin_unsupported("ASC/DESC options"));
     }
     if options.nulls_first.is_some() {
-        return Err(without("NULLS FIRST/LAST options"));
+        return Err(gin_unsupported("NULLS FIRST/LAST options"));
     }
     let is_array = ty.element().is_some() && !ty.is_vector();
     match class {
@@ -67,19 +67,19 @@ pub fn method(
 /// Returns the method of an index from the results of [`method`] for its keys. An empty list means
 /// a B-tree. Returns `0A000` if the keys use different `jsonb` operator classes.
 pub fn common_method(methods: &[Option<IndexMethod>]) -> SqlResult<IndexMethod> {
-    let mut of_json = methods.iter().flatten();
-    let first = match (of_json.next(), methods) {
+    let mut jsonb_methods = methods.iter().flatten();
+    let first = match (jsonb_methods.next(), methods) {
         (Some(first), _) => *first,
         (None, []) => IndexMethod::Tree,
         (None, _) => IndexMethod::Gin,
     };
-    if of_json.all(|method| *method == first) {
+    if jsonb_methods.all(|method| *method == first) {
         return Ok(first);
     }
     Err(SqlError::unsupported("a GIN index with several operator classes of jsonb"))
 }
 
-fn without(what: &str) -> SqlError {
-    let message = format!("access method \"gin\" does not support {what}");
+fn gin_unsupported(feature: &str) -> SqlError {
+    let message = format!("access method \"gin\" does not support {feature}");
     SqlError::new(SqlState::FeatureNotSupported, message)
 }

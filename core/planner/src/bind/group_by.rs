@@ -11,10 +11,10 @@ use basalt_expr::Expr;
 use basalt_parser::{fold, object_name};
 use sqlparser::ast::{self, FunctionArg, FunctionArgExpr, FunctionArguments, GroupByExpr};
 
-use super::query::bare;
-use super::scope::Found;
-use super::select::{Outputs, check_target_count};
-use super::{At, Binder};
+use super::query::strip_parens;
+use super::scope::ColumnLookup;
+use super::select::{SelectList, check_target_count};
+use super::{Binder, ExprBinder};
 
 const SETS_MAX: usize = 4_096;
 const CUBE_MAX: usize = 12;
@@ -28,7 +28,7 @@ pub(super) struct GroupBy {
 }
 
 /// An unbound item of a `GROUP BY` list.
-enum Item<'q> {
+enum GroupByItem<'q> {
     Key(&'q ast::Expr),
     /// The grouping sets that the item expands to, each a list of key expressions.
     Sets(Vec<Vec<&'q ast::Expr>>),
@@ -40,8 +40,8 @@ impl Binder<'_> {
     pub(super) fn group_by(
         &mut self,
         group_by: &GroupByExpr,
-        outputs: &Outputs,
-        at: &mut At<'_>,
+        outputs: &SelectList,
+        at: &mut ExprBinder<'_>,
     ) -> SqlResult<Option<GroupBy>> {
         let GroupByExpr::Expressions(items, modifiers) = group_by else {
             return Err(SqlError::unsupported("GROUP BY ALL"));
@@ -52,40 +52,40 @@ impl Binder<'_> {
         if items.is_empty() {
             return Ok(None);
         }
-        let (aggregates, named) = (at.aggregates.take(), at.columns.len());
+        let (aggregates, column_ref_count) = (at.aggregates.take(), at.column_refs.len());
         at.clause = "GROUP BY";
         let mut keys = Vec::new();
         let mut sets = vec![Vec::new()];
         let mut has_sets = false;
         for item in items {
-            let alternatives = match item_of(item)? {
-                Item::Key(key) => vec![vec![key]],
-                Item::Sets(sets) => {
+            let alternatives = match expand_item(item)? {
+                GroupByItem::Key(key) => vec![vec![key]],
+                GroupByItem::Sets(sets) => {
                     has_sets = true;
                     sets
                 }
             };
             let mut bound = Vec::with_capacity(alternatives.len());
             for set in alternatives {
-                let mut places = Vec::with_capacity(set.len());
+                let mut key_indexes = Vec::with_capacity(set.len());
                 for item in set {
                     for key in self.group_keys(item, outputs, at)? {
-                        places.push(self.key_place(key, &mut keys)?);
+                        key_indexes.push(self.add_group_key(key, &mut keys)?);
                     }
                 }
-                bound.push(places);
+                bound.push(key_indexes);
             }
-            sets = product(&sets, &bound)?;
+            sets = cross_product(&sets, &bound)?;
         }
         at.aggregates = aggregates;
-        at.columns.truncate(named);
+        at.column_refs.truncate(column_ref_count);
         Ok(Some(GroupBy { keys, sets: has_sets.then_some(sets) }))
     }
 
     /// Returns the index of `key` in `keys`, appending it if it is new. Rejects keys that contain
     /// aggregates or window functions.
-    fn key_place(&mut self, mut key: Expr, keys: &mut Vec<Expr>) -> SqlResult<usize> {
-        self.sortable(&mut key)?;
+    fn add_group_key(&mut self, mut key: Expr, keys: &mut Vec<Expr>) -> SqlResult<usize> {
+        self.unknown_to_text(&mut key)?;
         let has = |columns: std::ops::Range<usize>| key.columns().any(|at| columns.contains(&at));
         if has(super::WINDOW_COLUMN..super::SET_COLUMN) {
             let message = "window functions are not allowed in GROUP BY";
@@ -96,8 +96,8 @@ impl Binder<'_> {
             return Err(SqlError::new(SqlState::GroupingError, message));
         }
         check_target_count(keys.len())?;
-        let known = keys.iter().position(|known| known.is_same(&key));
-        Ok(known.unwrap_or_else(|| {
+        let existing = keys.iter().position(|existing| existing.is_identical(&key));
+        Ok(existing.unwrap_or_else(|| {
             keys.push(key);
             keys.len() - 1
         }))
@@ -109,42 +109,42 @@ impl Binder<'_> {
     fn group_keys(
         &mut self,
         item: &ast::Expr,
-        outputs: &Outputs,
-        at: &mut At<'_>,
+        outputs: &SelectList,
+        at: &mut ExprBinder<'_>,
     ) -> SqlResult<Vec<Expr>> {
-        let item = bare(item);
+        let item = strip_parens(item);
         if let Some(index) = self.output_position(item, &outputs.columns, at.clause)? {
-            return Ok(outputs.compared(index));
+            return Ok(outputs.comparison_exprs(index));
         }
         if let ast::Expr::Identifier(ident) = item
-            && at.scope.column(&fold(ident)) == Found::Nothing
+            && at.scope.column(&fold(ident)) == ColumnLookup::NotFound
             && let Some(index) = self.output_named(ident, outputs)?
         {
-            return Ok(outputs.compared(index));
+            return Ok(outputs.comparison_exprs(index));
         }
         Ok(vec![self.expr(item, at)?])
     }
 }
 
-fn item_of(item: &ast::Expr) -> SqlResult<Item<'_>> {
+fn expand_item(item: &ast::Expr) -> SqlResult<GroupByItem<'_>> {
     use ast::Expr as E;
     Ok(match item {
-        E::Tuple(keys) => Item::Sets(vec![keys.iter().collect()]),
-        E::Rollup(groups) => Item::Sets(rollup(&by_reference(groups))),
-        E::Cube(groups) => Item::Sets(cube(&by_reference(groups))?),
+        E::Tuple(keys) => GroupByItem::Sets(vec![keys.iter().collect()]),
+        E::Rollup(groups) => GroupByItem::Sets(rollup(&by_reference(groups))),
+        E::Cube(groups) => GroupByItem::Sets(cube(&by_reference(groups))?),
         E::GroupingSets(groups) => {
             let mut sets = Vec::new();
             for group in groups {
                 // A single-element group may itself be a `ROLLUP`, `CUBE` or `GROUPING SETS`.
                 match group.as_slice() {
-                    [only] => match item_of(only)? {
-                        Item::Key(key) => sets.push(vec![key]),
-                        Item::Sets(inner) => sets.extend(inner),
+                    [only] => match expand_item(only)? {
+                        GroupByItem::Key(key) => sets.push(vec![key]),
+                        GroupByItem::Sets(inner) => sets.extend(inner),
                     },
                     keys => sets.push(keys.iter().collect()),
                 }
             }
-            Item::Sets(sets)
+            GroupByItem::Sets(sets)
         }
         // Inside `GROUPING SETS`, sqlparser parses `ROLLUP` and `CUBE` as function calls.
         E::Function(call) => match (object_name(&call.name)?.name.as_str(), &call.args) {
@@ -157,11 +157,11 @@ fn item_of(item: &ast::Expr) -> SqlResult<Item<'_>> {
                     _ => Err(SqlError::unsupported("this GROUP BY item")),
                 });
                 let groups = groups.collect::<SqlResult<Vec<Vec<&E>>>>()?;
-                Item::Sets(if name == "cube" { cube(&groups)? } else { rollup(&groups) })
+                GroupByItem::Sets(if name == "cube" { cube(&groups)? } else { rollup(&groups) })
             }
-            _ => Item::Key(item),
+            _ => GroupByItem::Key(item),
         },
-        _ => Item::Key(item),
+        _ => GroupByItem::Key(item),
     })
 }
 
@@ -190,7 +190,7 @@ fn cube<'q>(groups: &[Vec<&'q ast::Expr>]) -> SqlResult<Vec<Vec<&'q ast::Expr>>>
 
 /// Returns the cross product of two lists of grouping sets: the union of each left set with each
 /// right set. Returns `54001` if there would be more than [`SETS_MAX`].
-fn product(left: &[Vec<usize>], right: &[Vec<usize>]) -> SqlResult<Vec<Vec<usize>>> {
+fn cross_product(left: &[Vec<usize>], right: &[Vec<usize>]) -> SqlResult<Vec<Vec<usize>>> {
     if left.len().saturating_mul(right.len()) > SETS_MAX {
         let message = format!("too many grouping sets present (maximum {SETS_MAX})");
         return Err(SqlError::new(SqlState::StatementTooComplex, message));

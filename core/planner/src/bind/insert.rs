@@ -2,79 +2,87 @@
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_expr::Expr;
-use basalt_parser::conflict_target::{self, Inference};
+use basalt_parser::conflict_target::{self, ConflictInference};
 use basalt_parser::overriding::{self, Overriding};
 use basalt_parser::{fold, object_name};
 use basalt_plan::catalog::Relation;
-use basalt_plan::{Arbiter, Check, Logical, access_path};
+use basalt_plan::{Arbiter, Logical, RowCheckStep, access_path};
 use basalt_types::schema::{ColumnDef, ColumnIndex, TableRef};
 use sqlparser::ast::{
     self, ConflictTarget, Insert, OnConflictAction, OnInsert, Query, SetExpr, TableObject,
 };
 
-use super::alter::draft_of;
-use super::create_table::unwrapped;
+use super::alter::table_draft;
+use super::create_table::without_parens;
 use super::dml::is_default;
-use super::foreign_key::Change;
+use super::foreign_key::DmlKind;
 use super::from::scope_columns;
 use super::scope::{Scope, ScopeTable};
 use super::sequence::check_not_identity;
-use super::statement::{BoundChange, BoundConflict, BoundInsert};
-use super::updatable_view::Target;
+use super::statement::{BoundConflict, BoundConflictUpdate, BoundInsert};
+use super::updatable_view::DmlTarget;
 use super::update::generated_columns;
 use super::values::{ValuesRow, values_plan};
-use super::{At, Binder};
+use super::{Binder, ExprBinder};
 
 impl Binder<'_> {
     pub(super) fn insert(&mut self, insert: &Insert) -> SqlResult<BoundInsert> {
-        refuse_extras(insert)?;
+        reject_unsupported_clauses(insert)?;
         let TableObject::TableName(name) = &insert.table else {
             return Err(SqlError::unsupported("INSERT into anything but a table"));
         };
-        let target = self.changed(name, "insert into")?;
-        let (table, seen) = (target.table.clone(), target.seen.clone());
+        let target = self.dml_target(name, "insert into")?;
+        let (table, visible) = (target.table.clone(), target.visible.clone());
         let alias = match &insert.table_alias {
             Some(alias) => fold(&alias.alias),
-            None => seen.name.clone(),
+            None => visible.name.clone(),
         };
         let targets = self.insert_targets(&target, &insert.columns)?;
-        let targets = Targets { overriding: overriding::of(insert), ..targets };
+        let targets = InsertTargets { overriding: overriding::get(insert), ..targets };
         let source = self.insert_source(&table, &targets, insert)?;
-        let on_conflict = self.on_conflict(&seen, &alias, insert)?;
-        let mut scope = target_scope(&seen, &alias)?;
-        target.put_in_order(&mut scope);
+        let on_conflict = self.on_conflict(&visible, &alias, insert)?;
+        let mut scope = target_scope(&visible, &alias)?;
+        target.apply_view_order(&mut scope);
         let returning = match &insert.returning {
             Some(items) => {
-                self.touches.show(seen.id);
+                self.access.require_read(visible.id);
                 Some(self.returning(items, &scope)?)
             }
             None => None,
         };
-        let checks = Check::of(&table)?;
-        let changes = changes_of(&table, &on_conflict);
+        let checks = RowCheckStep::for_table(&table)?;
+        let changes = dml_kinds(&table, &on_conflict);
         self.changes.extend(changes.map(|change| (table.clone(), change)));
         Ok(BoundInsert { table, source, on_conflict, checks, returning })
     }
 
     /// Resolves the column list of an `INSERT`. Without a list, the targets are all visible
     /// columns.
-    fn insert_targets(&self, target: &Target, listed: &[ast::ObjectName]) -> SqlResult<Targets> {
+    fn insert_targets(
+        &self,
+        target: &DmlTarget,
+        listed: &[ast::ObjectName],
+    ) -> SqlResult<InsertTargets> {
         if listed.is_empty() {
-            return Ok(Targets { columns: target.columns(), listed: false, overriding: None });
+            return Ok(InsertTargets {
+                columns: target.columns(),
+                listed: false,
+                overriding: None,
+            });
         }
         let mut columns = Vec::with_capacity(listed.len());
         for name in listed {
             let [ast::ObjectNamePart::Identifier(ident)] = name.0.as_slice() else {
                 return Err(SqlError::unsupported("INSERT into a part of a column"));
             };
-            let index = self.target_column(&target.seen, ident)?;
+            let index = self.target_column(&target.visible, ident)?;
             if columns.contains(&index) {
                 let message = format!("column \"{}\" specified more than once", fold(ident));
                 return Err(self.error_at(SqlState::DuplicateColumn, message, ident.span));
             }
             columns.push(index);
         }
-        Ok(Targets { columns, listed: true, overriding: None })
+        Ok(InsertTargets { columns, listed: true, overriding: None })
     }
 
     /// Binds the source of an `INSERT` as a plan that produces every column of the table, with
@@ -82,7 +90,7 @@ impl Binder<'_> {
     fn insert_source(
         &mut self,
         table: &TableRef,
-        targets: &Targets,
+        targets: &InsertTargets,
         insert: &Insert,
     ) -> SqlResult<Logical> {
         let Some(query) = &insert.source else {
@@ -98,7 +106,7 @@ impl Binder<'_> {
     fn insert_values(
         &mut self,
         table: &TableRef,
-        targets: &Targets,
+        targets: &InsertTargets,
         values: &ast::Values,
     ) -> SqlResult<Logical> {
         let scope = Scope::default();
@@ -111,71 +119,71 @@ impl Binder<'_> {
                     "VALUES lists must all be the same length",
                 ));
             }
-            let mut at = At::new(&scope, "VALUES");
-            let exprs = self.given_row(table, targets, &row.content, &mut at)?;
+            let mut at = ExprBinder::new(&scope, "VALUES");
+            let exprs = self.values_row(table, targets, &row.content, &mut at)?;
             rows.push(ValuesRow::new(exprs, &mut at));
         }
         Ok(values_plan(table.columns.len(), rows))
     }
 
     /// Binds one row of `VALUES` and returns a value for every column of the table.
-    fn given_row(
+    fn values_row(
         &mut self,
         table: &TableRef,
-        targets: &Targets,
+        targets: &InsertTargets,
         values: &[ast::Expr],
-        at: &mut At<'_>,
+        at: &mut ExprBinder<'_>,
     ) -> SqlResult<Vec<Expr>> {
-        targets.check(values.len())?;
-        let mut given = Vec::with_capacity(values.len());
+        targets.check_width(values.len())?;
+        let mut supplied = Vec::with_capacity(values.len());
         for (value, target) in values.iter().zip(&targets.columns) {
             let column = &table.columns[usize::from(*target)];
-            given.push(if is_default(value) || targets.takes_default(column) {
-                self.default_of(column)?
+            supplied.push(if is_default(value) || targets.takes_default(column) {
+                self.column_default(column)?
             } else {
-                targets.check_given(column)?;
-                self.assigned(value, column, at)?
+                targets.check_explicit_value(column)?;
+                self.assigned_value(value, column, at)?
             });
         }
-        self.full_row(table, &targets.columns, given)
+        self.full_row(table, &targets.columns, supplied)
     }
 
     /// Binds the `INSERT` action of a `MERGE` and returns a value for every column of the table.
-    pub(super) fn inserted_row(
+    pub(super) fn merge_insert_row(
         &mut self,
         table: &TableRef,
         columns: &[ast::ObjectName],
         values: &[ast::Expr],
-        at: &mut At<'_>,
+        at: &mut ExprBinder<'_>,
     ) -> SqlResult<Vec<Expr>> {
-        let targets = self.insert_targets(&Target::of(table.clone()), columns)?;
-        self.given_row(table, &targets, values, at)
+        let targets = self.insert_targets(&DmlTarget::from_table(table.clone()), columns)?;
+        self.values_row(table, &targets, values, at)
     }
 
     fn insert_query(
         &mut self,
         table: &TableRef,
-        targets: &Targets,
+        targets: &InsertTargets,
         query: &Query,
     ) -> SqlResult<Logical> {
         let mut bound = self.untyped_query(query)?;
-        targets.check(bound.columns.len())?;
-        let mut given = Vec::with_capacity(bound.columns.len());
+        targets.check_width(bound.columns.len())?;
+        let mut supplied = Vec::with_capacity(bound.columns.len());
         for (index, target) in targets.columns.iter().take(bound.columns.len()).enumerate() {
             let column = &table.columns[usize::from(*target)];
             if targets.takes_default(column) {
-                given.push(self.default_of(column)?);
+                supplied.push(self.column_default(column)?);
                 continue;
             }
-            targets.check_given(column)?;
+            targets.check_explicit_value(column)?;
             if bound.columns[index].ty == basalt_types::SqlType::Unknown {
                 let context = basalt_expr::CastContext::Assignment;
-                self.convert(&mut bound, index, column.ty, -1, context)?;
+                self.coerce_output(&mut bound, index, column.ty, -1, context)?;
             }
             let value = super::query::column_expr(&bound.columns, index);
-            given.push(self.assign(value, column)?);
+            supplied.push(self.assign(value, column)?);
         }
-        let exprs = self.full_row(table, &targets.columns, given)?;
+        let exprs = self.full_row(table, &targets.columns, supplied)?;
         Ok(Logical::Project { input: Box::new(bound.plan), exprs })
     }
 
@@ -185,17 +193,17 @@ impl Binder<'_> {
         &mut self,
         table: &TableRef,
         targets: &[ColumnIndex],
-        given: Vec<Expr>,
+        supplied: Vec<Expr>,
     ) -> SqlResult<Vec<Expr>> {
         let mut row: Vec<Option<Expr>> = vec![None; table.columns.len()];
-        for (target, value) in targets.iter().zip(given) {
+        for (target, value) in targets.iter().zip(supplied) {
             row[usize::from(*target)] = Some(value);
         }
         let mut full = Vec::with_capacity(row.len());
         for (value, column) in row.into_iter().zip(&table.columns) {
             full.push(match value {
                 Some(value) => value,
-                None => self.default_of(column)?,
+                None => self.column_default(column)?,
             });
         }
         Ok(full)
@@ -214,7 +222,7 @@ impl Binder<'_> {
         };
         let arbiter = match &conflict.conflict_target {
             Some(target) => Some(self.arbiter(table, target)?),
-            None => match conflict_target::of(insert) {
+            None => match conflict_target::get(insert) {
                 Some(inference) => Some(self.inferred_arbiter(table, &inference)?),
                 None => None,
             },
@@ -241,17 +249,20 @@ impl Binder<'_> {
             )
             .with_hint("For example, ON CONFLICT (column_name)."));
         };
-        self.touches.read(table.id);
+        self.access.read(table.id);
         let mut scope = target_scope(table, alias)?;
         scope.append(target_scope(table, "excluded")?)?;
-        let mut at = At::new(&scope, "ON CONFLICT");
+        let mut at = ExprBinder::new(&scope, "ON CONFLICT");
         let assignments = self.assignments(table, &update.assignments, &mut at)?;
         let condition = match &update.selection {
             Some(condition) => Some(self.condition(condition, &mut at)?),
             None => None,
         };
-        at.no_marks()?;
-        Ok(BoundConflict::Update { arbiter, change: BoundChange { assignments, condition } })
+        at.reject_marks()?;
+        Ok(BoundConflict::Update {
+            arbiter,
+            change: BoundConflictUpdate { assignments, condition },
+        })
     }
 
     /// Resolves an `ON CONFLICT` target to the unique index with exactly the listed columns, or to
@@ -272,24 +283,28 @@ impl Binder<'_> {
                 })
             }
             ConflictTarget::Columns(idents) => {
-                let mut named = Vec::with_capacity(idents.len());
+                let mut key_columns = Vec::with_capacity(idents.len());
                 for ident in idents {
-                    named.push(self.conflict_column(table, ident)?);
+                    key_columns.push(self.conflict_column(table, ident)?);
                 }
-                named.sort_unstable();
-                named.dedup();
-                arbiter_of(table, &named, &[]).ok_or_else(no_arbiter)
+                key_columns.sort_unstable();
+                key_columns.dedup();
+                find_arbiter(table, &key_columns, &[]).ok_or_else(no_arbiter)
             }
         }
     }
 
     /// Infers the arbiter for an `ON CONFLICT` target that has expressions or a `WHERE` clause: a
     /// unique index on exactly those keys whose predicate, if any, the clause implies.
-    fn inferred_arbiter(&mut self, table: &TableRef, inference: &Inference) -> SqlResult<Arbiter> {
-        let draft = draft_of(table);
-        let mut named = Vec::with_capacity(inference.keys.len());
+    fn inferred_arbiter(
+        &mut self,
+        table: &TableRef,
+        inference: &ConflictInference,
+    ) -> SqlResult<Arbiter> {
+        let draft = table_draft(table);
+        let mut key_columns = Vec::with_capacity(inference.keys.len());
         for key in &inference.keys {
-            named.push(match unwrapped(key) {
+            key_columns.push(match without_parens(key) {
                 ast::Expr::Identifier(ident) => self.conflict_column(table, ident)?,
                 expr => {
                     let value = Some(self.index_expression(expr, &draft)?.to_bytes());
@@ -298,8 +313,8 @@ impl Binder<'_> {
                 }
             });
         }
-        named.sort_unstable();
-        named.dedup();
+        key_columns.sort_unstable();
+        key_columns.dedup();
         let conditions = match &inference.predicate {
             Some(predicate) => match self.index_predicate(predicate, &draft)?.fold() {
                 Expr::And(parts) => parts,
@@ -307,8 +322,8 @@ impl Binder<'_> {
             },
             None => Vec::new(),
         };
-        let conditions = access_path::over_expressions(table, conditions);
-        arbiter_of(table, &named, &conditions).ok_or_else(no_arbiter)
+        let conditions = access_path::substitute_index_exprs(table, conditions);
+        find_arbiter(table, &key_columns, &conditions).ok_or_else(no_arbiter)
     }
 
     fn conflict_column(&self, table: &TableRef, ident: &ast::Ident) -> SqlResult<ColumnIndex> {
@@ -321,14 +336,14 @@ impl Binder<'_> {
 }
 
 /// The target columns of an `INSERT`.
-struct Targets {
+struct InsertTargets {
     columns: Vec<ColumnIndex>,
     /// Whether the statement has an explicit column list.
     listed: bool,
     overriding: Option<Overriding>,
 }
 
-impl Targets {
+impl InsertTargets {
     /// Returns whether `OVERRIDING USER VALUE` makes `column` ignore the supplied value and use its
     /// default.
     fn takes_default(&self, column: &ColumnDef) -> bool {
@@ -337,7 +352,7 @@ impl Targets {
 
     /// Rejects an explicit value (`428C9`) for a generated column, or for a `GENERATED ALWAYS`
     /// identity column without `OVERRIDING SYSTEM VALUE`.
-    fn check_given(&self, column: &ColumnDef) -> SqlResult<()> {
+    fn check_explicit_value(&self, column: &ColumnDef) -> SqlResult<()> {
         if column.generated.is_some() {
             let name = &column.name;
             let message = format!("cannot insert a non-DEFAULT value into column \"{name}\"");
@@ -353,29 +368,29 @@ impl Targets {
 
     /// Checks that a row of `width` values matches the target columns (`42601`). Without a column
     /// list, the row may be shorter.
-    fn check(&self, width: usize) -> SqlResult<()> {
-        let what = if width > self.columns.len() {
+    fn check_width(&self, width: usize) -> SqlResult<()> {
+        let message = if width > self.columns.len() {
             "INSERT has more expressions than target columns"
         } else if self.listed && width < self.columns.len() {
             "INSERT has more target columns than expressions"
         } else {
             return Ok(());
         };
-        Err(SqlError::new(SqlState::SyntaxError, what))
+        Err(SqlError::new(SqlState::SyntaxError, message))
     }
 }
 
 /// Returns the kinds of modification that an `INSERT` can make: an insert, plus an update if it has
 /// `ON CONFLICT DO UPDATE`.
-fn changes_of(table: &TableRef, on_conflict: &BoundConflict) -> impl Iterator<Item = Change> {
+fn dml_kinds(table: &TableRef, on_conflict: &BoundConflict) -> impl Iterator<Item = DmlKind> {
     let update = match on_conflict {
         BoundConflict::Update { change, .. } => {
             let columns = change.assignments.iter().map(|(column, _)| *column);
-            Some(Change::Update(columns.chain(generated_columns(table)).collect()))
+            Some(DmlKind::Update(columns.chain(generated_columns(table)).collect()))
         }
         _ => None,
     };
-    std::iter::once(Change::Insert).chain(update)
+    std::iter::once(DmlKind::Insert).chain(update)
 }
 
 /// Returns the `42P10` error for an `ON CONFLICT` target that matches no unique index.
@@ -386,7 +401,7 @@ fn no_arbiter() -> SqlError {
     )
 }
 
-fn arbiter_of(table: &TableRef, sorted: &[ColumnIndex], conditions: &[Expr]) -> Option<Arbiter> {
+fn find_arbiter(table: &TableRef, sorted: &[ColumnIndex], conditions: &[Expr]) -> Option<Arbiter> {
     let same = |mut columns: Vec<ColumnIndex>| {
         columns.sort_unstable();
         columns == sorted
@@ -431,7 +446,7 @@ fn plain_values(query: &Query) -> Option<&ast::Values> {
     }
 }
 
-fn refuse_extras(insert: &Insert) -> SqlResult<()> {
+fn reject_unsupported_clauses(insert: &Insert) -> SqlResult<()> {
     let extra = insert.or.is_some()
         || insert.ignore
         || insert.overwrite

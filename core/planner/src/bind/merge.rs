@@ -14,13 +14,13 @@
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_plan::catalog::Relation;
 use basalt_plan::logical::{Join, JoinKind};
-use basalt_plan::{Check, Logical, MergeAction, MergeClause};
+use basalt_plan::{Logical, MergeAction, MergeClause, RowCheckStep};
 use basalt_types::schema::TableRef;
 use sqlparser::ast::{self, MergeClauseKind, MergeInsertKind, MergeUpdateKind, TableWithJoins};
 
-use super::foreign_key::Change;
+use super::foreign_key::DmlKind;
 use super::scope::Scope;
-use super::{At, Binder};
+use super::{Binder, ExprBinder};
 
 /// A bound `MERGE` statement, whose source is still a logical plan.
 #[derive(Clone, Debug)]
@@ -28,8 +28,8 @@ pub struct BoundMerge {
     pub table: TableRef,
     pub source: Logical,
     /// The index of the target table's first column in the rows of `source`.
-    pub first: usize,
-    pub checks: Vec<Check>,
+    pub target_offset: usize,
+    pub checks: Vec<RowCheckStep>,
     pub clauses: Vec<MergeClause>,
 }
 
@@ -43,31 +43,31 @@ impl Binder<'_> {
             return Err(SqlError::unsupported("MERGE into a view"));
         }
         let table = target.table;
-        self.touches.read(table.id);
+        self.access.read(table.id);
         let from = TableWithJoins { relation: merge.source.clone(), joins: Vec::new() };
-        let (source, of_source) = self.table_list(&[from])?;
-        let (target, of_target) = self.scan(Relation::Table(table.clone()), alias)?;
-        let first = source.width();
-        let mut scope = of_source.clone();
-        scope.append(of_target)?;
-        let mut at = At::new(&scope, "JOIN/ON");
+        let (source, source_scope) = self.table_list(&[from])?;
+        let (target, target_scope) = self.scan(Relation::Table(table.clone()), alias)?;
+        let target_offset = source.width();
+        let mut scope = source_scope.clone();
+        scope.append(target_scope)?;
+        let mut at = ExprBinder::new(&scope, "JOIN/ON");
         let on = self.condition(&merge.on, &mut at)?.conjuncts();
-        at.no_marks()?;
+        at.reject_marks()?;
         let source = Logical::Join(Join::new(JoinKind::Left, source, target, on));
         let mut clauses = Vec::with_capacity(merge.clauses.len());
         for clause in &merge.clauses {
-            let clause = self.merge_clause(clause, &table, (&of_source, &scope))?;
-            let is_reached = |before: &MergeClause| {
-                before.is_matched != clause.is_matched || before.condition.is_some()
+            let clause = self.merge_clause(clause, &table, (&source_scope, &scope))?;
+            let leaves_reachable = |earlier: &MergeClause| {
+                earlier.is_matched != clause.is_matched || earlier.condition.is_some()
             };
-            if !clauses.iter().all(is_reached) {
+            if !clauses.iter().all(leaves_reachable) {
                 let message = "unreachable WHEN clause specified after unconditional WHEN clause";
                 return Err(SqlError::new(SqlState::SyntaxError, message));
             }
             clauses.push(clause);
         }
-        let checks = Check::of(&table)?;
-        Ok(BoundMerge { table, source, first, checks, clauses })
+        let checks = RowCheckStep::for_table(&table)?;
+        Ok(BoundMerge { table, source, target_offset, checks, clauses })
     }
 
     /// Binds one `WHEN` clause of a `MERGE`. `scopes` holds the scope of the source alone, for
@@ -86,7 +86,7 @@ impl Binder<'_> {
             }
         };
         let scope = if is_matched { scopes.1 } else { scopes.0 };
-        let mut at = At::new(scope, "MERGE WHEN conditions");
+        let mut at = ExprBinder::new(scope, "MERGE WHEN conditions");
         let condition = match &clause.predicate {
             Some(condition) => Some(self.condition(condition, &mut at)?),
             None => None,
@@ -94,7 +94,7 @@ impl Binder<'_> {
         let action = match &clause.action {
             ast::MergeAction::DoNothing { .. } => MergeAction::Nothing,
             ast::MergeAction::Delete { .. } => {
-                self.changes.push((table.clone(), Change::Delete));
+                self.changes.push((table.clone(), DmlKind::Delete));
                 MergeAction::Delete
             }
             ast::MergeAction::Update(update) => {
@@ -106,7 +106,7 @@ impl Binder<'_> {
                 }
                 let assignments = self.assignments(table, assignments, &mut at)?;
                 let assigned = assignments.iter().map(|(column, _)| *column).collect();
-                self.changes.push((table.clone(), Change::Update(assigned)));
+                self.changes.push((table.clone(), DmlKind::Update(assigned)));
                 MergeAction::Update(assignments)
             }
             ast::MergeAction::Insert(insert) => {
@@ -122,12 +122,12 @@ impl Binder<'_> {
                         "INSERT in MERGE must specify exactly one row",
                     ));
                 };
-                self.changes.push((table.clone(), Change::Insert));
-                let row = self.inserted_row(table, &insert.columns, &row.content, &mut at)?;
+                self.changes.push((table.clone(), DmlKind::Insert));
+                let row = self.merge_insert_row(table, &insert.columns, &row.content, &mut at)?;
                 MergeAction::Insert(row)
             }
         };
-        at.no_marks()?;
+        at.reject_marks()?;
         Ok(MergeClause { is_matched, condition, action })
     }
 }

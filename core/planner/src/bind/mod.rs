@@ -69,7 +69,8 @@ pub use merge::BoundMerge;
 pub use query::BoundQuery;
 pub use scope::Scope;
 pub use statement::{
-    Bound, BoundChange, BoundConflict, BoundDelete, BoundInsert, BoundUpdate, Returning,
+    BoundConflict, BoundConflictUpdate, BoundDelete, BoundInsert, BoundStatement, BoundUpdate,
+    Returning,
 };
 pub use temporary_tables::{TEMPORARY_PREFIX, is_temporary};
 
@@ -81,14 +82,14 @@ use basalt_expr::{Expr, ExprBuilder, ParamTypes};
 use basalt_parser::Source;
 use basalt_parser::names::QualifiedName;
 use basalt_plan::catalog::{Catalog, Relation};
-use basalt_plan::logical::{AggregateCall, Rows};
-use basalt_plan::{Logical, SubqueryKind, Touches};
+use basalt_plan::logical::{AggregateCall, SetExpansion};
+use basalt_plan::{Logical, SubqueryKind, TableAccess};
 use basalt_types::schema::TableRef;
-use basalt_types::{SqlType, TextStyle};
+use basalt_types::{FormatSettings, SqlType};
 use sqlparser::ast::NamedWindowDefinition;
 use sqlparser::tokenizer::Span;
 
-use subquery::{Outer, PendingMark};
+use subquery::{OuterScope, PendingMark};
 use window::PendingWindow;
 
 /// The first parameter index reserved during binding for the results of uncorrelated subqueries.
@@ -119,7 +120,7 @@ pub const CATALOG_SCHEMA: &str = "pg_catalog";
 ///
 /// # Errors
 /// `42704` if the type does not exist, `0A000` if it is not supported.
-pub fn type_named(ty: &sqlparser::ast::DataType) -> SqlResult<SqlType> {
+pub fn resolve_type_name(ty: &sqlparser::ast::DataType) -> SqlResult<SqlType> {
     types::resolve(ty).map(|(ty, _)| ty)
 }
 
@@ -133,7 +134,7 @@ pub struct BindContext<'a> {
     /// The current user, who owns any objects that the statement creates.
     pub user: UserId,
     /// The session settings used to parse date, time and interval literals.
-    pub style: &'a TextStyle,
+    pub style: &'a FormatSettings,
 }
 
 /// The state for binding one statement.
@@ -142,14 +143,14 @@ pub struct Binder<'a> {
     source: &'a Source<'a>,
     exprs: ExprBuilder,
     pub subqueries: Vec<BoundSubquery>,
-    pub touches: Touches,
+    pub access: TableAccess,
     /// The common table expressions in scope. Later entries shadow earlier ones of the same name.
-    ctes: Vec<CommonTable>,
+    ctes: Vec<BoundCte>,
     /// The scopes of the enclosing queries, innermost last.
-    outer: Vec<Outer>,
+    outer: Vec<OuterScope>,
     /// The scopes of the `FROM` items that precede the one being bound. They are visible only to
     /// `LATERAL` items and functions.
-    siblings: Vec<Outer>,
+    siblings: Vec<OuterScope>,
     /// The index of the first entry of `siblings` that belongs to the current query. Earlier
     /// entries are not visible to it.
     first_sibling: usize,
@@ -161,16 +162,16 @@ pub struct Binder<'a> {
     outermost: usize,
     depth: usize,
     /// The number of recursive CTEs bound so far.
-    recursions: usize,
+    recursive_cte_count: usize,
     /// The number of `FROM` items bound so far in the whole statement.
-    relations: usize,
+    relation_count: usize,
     /// The modifications that the statement makes to each table, used to plan foreign key checks.
-    changes: Vec<(TableRef, foreign_key::Change)>,
+    changes: Vec<(TableRef, foreign_key::DmlKind)>,
     /// Whether the next `WITH` clause is at the top level, where it may contain data-modifying
     /// statements.
-    with_may_change: bool,
+    allows_modifying_cte: bool,
     /// Whether the binder is inside a CTE, which may be executed more than once.
-    in_with: bool,
+    in_cte: bool,
     /// Whether the binder is inside a branch that `CASE` or `COALESCE` may skip.
     in_branch: bool,
     /// The owner of the view being expanded, whose privileges apply to the relations that it reads.
@@ -179,18 +180,18 @@ pub struct Binder<'a> {
     /// The views that are being expanded, outermost first. Never contains a view twice.
     view_stack: Vec<TableId>,
     /// The OIDs of the SQL functions currently being inlined, outermost first.
-    calls: Vec<u32>,
+    function_stack: Vec<u32>,
     /// The number of expression nodes that function inlining has added to the statement so far.
     inlined_nodes: usize,
     /// The edits to apply to the query text before it is stored as a view definition. `None` unless
     /// such a query is being bound.
-    edits: Option<Vec<view::Edit>>,
+    edits: Option<Vec<view::TextEdit>>,
     /// The rename to apply to a view's text, while the view is rebound for `ALTER … RENAME`.
-    renaming: Option<view_rename::Renaming>,
+    renaming: Option<view_rename::RelationRename>,
 }
 
 /// A bound common table expression (CTE).
-struct CommonTable {
+struct BoundCte {
     name: String,
     bound: Rc<BoundQuery>,
     /// The outermost enclosing scope that the CTE references. See [`Binder::outermost`].
@@ -203,7 +204,7 @@ struct CommonTable {
     has_rows: bool,
     /// The highest number of references at which the CTE is still inlined. With more, it is
     /// materialized once.
-    most_inline: usize,
+    max_inlined_uses: usize,
     uses: usize,
 }
 
@@ -221,15 +222,15 @@ pub struct BoundSubquery {
 pub enum SubqueryBody {
     Query(Logical),
     /// An `INSERT`, `UPDATE` or `DELETE` in a `WITH` clause.
-    Change {
-        change: Bound,
-        is_named: bool,
+    Dml {
+        change: BoundStatement,
+        is_referenced: bool,
     },
 }
 
 /// The state for binding the expressions of one clause: the input scope, the constructs that are
 /// allowed, and the aggregates, subqueries and window functions collected so far.
-pub struct At<'s> {
+pub struct ExprBinder<'s> {
     pub scope: &'s Scope,
     /// The clause's name as used in error messages, such as `WHERE` or `RETURNING`.
     pub clause: &'static str,
@@ -241,7 +242,7 @@ pub struct At<'s> {
     /// [`MARK_COLUMN`] + `i`.
     marks: Vec<PendingMark>,
     /// Whether `Mark` nodes can be added to the clause's input.
-    takes_marks: bool,
+    allows_marks: bool,
     /// The window function calls collected so far. Entry `i` is the placeholder column
     /// [`WINDOW_COLUMN`] + `i`.
     windows: Vec<PendingWindow>,
@@ -249,30 +250,30 @@ pub struct At<'s> {
     named_windows: &'s [NamedWindowDefinition],
     /// The set-returning function calls collected so far. Entry `i` is the placeholder column
     /// [`SET_COLUMN`] + `i`.
-    sets: Vec<Rows>,
+    set_calls: Vec<SetExpansion>,
     in_aggregate: bool,
     in_window: bool,
     /// The input columns referenced outside aggregate calls, with their source spans for error
     /// positions.
-    columns: Vec<(usize, Span)>,
+    column_refs: Vec<(usize, Span)>,
 }
 
-impl<'s> At<'s> {
+impl<'s> ExprBinder<'s> {
     /// Creates the state for a clause that reads rows of `scope` and does not allow aggregates.
-    pub fn new(scope: &'s Scope, clause: &'static str) -> At<'s> {
-        At {
+    pub fn new(scope: &'s Scope, clause: &'static str) -> ExprBinder<'s> {
+        ExprBinder {
             scope,
             clause,
             aggregates: None,
             groupings: Vec::new(),
             marks: Vec::new(),
-            takes_marks: false,
+            allows_marks: false,
             windows: Vec::new(),
             named_windows: &[],
-            sets: Vec::new(),
+            set_calls: Vec::new(),
             in_aggregate: false,
             in_window: false,
-            columns: Vec::new(),
+            column_refs: Vec::new(),
         }
     }
 }
@@ -288,7 +289,7 @@ impl<'a> Binder<'a> {
             source,
             exprs: ExprBuilder::new(ParamTypes::declared(params), context.style.clone()),
             subqueries: Vec::new(),
-            touches: Touches::default(),
+            access: TableAccess::default(),
             ctes: Vec::new(),
             outer: Vec::new(),
             siblings: Vec::new(),
@@ -296,15 +297,15 @@ impl<'a> Binder<'a> {
             outer_params: 0,
             outermost: usize::MAX,
             depth: 0,
-            recursions: 0,
-            relations: 0,
+            recursive_cte_count: 0,
+            relation_count: 0,
             changes: Vec::new(),
-            with_may_change: false,
-            in_with: false,
+            allows_modifying_cte: false,
+            in_cte: false,
             in_branch: false,
             view_owner: None,
             view_stack: Vec::new(),
-            calls: Vec::new(),
+            function_stack: Vec::new(),
             inlined_nodes: 0,
             edits: None,
             renaming: None,
@@ -318,7 +319,10 @@ impl<'a> Binder<'a> {
 
     /// Runs `bind` one nesting level deeper, or returns `54001` if that would exceed the depth
     /// limit.
-    fn deeper<T>(&mut self, bind: impl FnOnce(&mut Self) -> SqlResult<T>) -> SqlResult<T> {
+    fn with_depth_check<T>(
+        &mut self,
+        bind: impl FnOnce(&mut Self) -> SqlResult<T>,
+    ) -> SqlResult<T> {
         if self.depth >= EXPR_DEPTH_MAX {
             return Err(SqlError::new(SqlState::StatementTooComplex, "stack depth limit exceeded"));
         }
@@ -329,10 +333,10 @@ impl<'a> Binder<'a> {
     }
 
     /// Sets an error's position to the start of `span`, unless it already has a position.
-    fn at(&self, error: SqlError, span: Span) -> SqlError {
+    fn with_position(&self, error: SqlError, span: Span) -> SqlError {
         // Spans inside a view or function body do not refer to the statement's text.
-        let is_elsewhere = self.view_owner.is_some() || !self.calls.is_empty();
-        if error.fields.position.is_some() || is_elsewhere {
+        let in_stored_text = self.view_owner.is_some() || !self.function_stack.is_empty();
+        if error.fields.position.is_some() || in_stored_text {
             return error;
         }
         match self.source.position(span.start) {
@@ -342,7 +346,7 @@ impl<'a> Binder<'a> {
     }
 
     fn error_at(&self, state: SqlState, message: impl Into<String>, span: Span) -> SqlError {
-        self.at(SqlError::new(state, message), span)
+        self.with_position(SqlError::new(state, message), span)
     }
 
     /// Resolves a relation name and records the plan's dependency on its definition. Returns
@@ -351,9 +355,9 @@ impl<'a> Binder<'a> {
         match self.find_relation(name) {
             Some(relation) => {
                 if let Relation::Table(table) = &relation {
-                    self.touches.definitions.push(table.version);
+                    self.access.definitions.push(table.version);
                 }
-                self.name_in_full(name, &relation);
+                self.qualify_relation_name(name, &relation);
                 Ok(relation)
             }
             None => Err(self.error_at(
@@ -367,7 +371,7 @@ impl<'a> Binder<'a> {
     fn find_relation(&self, name: &QualifiedName) -> Option<Relation> {
         let catalog = self.context.catalog;
         if let Some(schema) = &name.schema {
-            return catalog.relation(self.schema_of(schema), &name.name);
+            return catalog.relation(self.resolve_schema_alias(schema), &name.name);
         }
         self.schemas().find_map(|schema| catalog.relation(schema, &name.name))
     }
@@ -391,8 +395,8 @@ impl<'a> Binder<'a> {
             let message = format!("schema \"{schema}\" does not exist");
             return Err(self.error_at(SqlState::InvalidSchemaName, message, name.span));
         }
-        let may_be = |schema: &&String| !is_temporary(schema) && catalog.has_schema(schema);
-        let schema = self.context.search_path.iter().find(may_be);
+        let is_eligible = |schema: &&String| !is_temporary(schema) && catalog.has_schema(schema);
+        let schema = self.context.search_path.iter().find(is_eligible);
         schema.cloned().ok_or_else(|| {
             SqlError::new(SqlState::InvalidSchemaName, "no schema has been selected to create in")
         })

@@ -11,23 +11,23 @@ use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_plan::{Logical, SubqueryKind};
 use sqlparser::ast::{Cte, Statement};
 
-use super::{Binder, Bound, BoundQuery, BoundSubquery, CommonTable, SubqueryBody};
+use super::{Binder, BoundCte, BoundQuery, BoundStatement, BoundSubquery, SubqueryBody};
 
 impl Binder<'_> {
     /// Binds a data-modifying CTE and registers it as a subquery of the statement.
     ///
     /// # Errors
     /// `0A000` if the `WITH` clause is not at the top level, `42P19` if the CTE is recursive.
-    pub(super) fn changing_table(
+    pub(super) fn modifying_cte(
         &mut self,
         cte: &Cte,
         name: String,
         change: &Statement,
-        is_at_top: bool,
+        is_top_level: bool,
         is_recursive: bool,
-    ) -> SqlResult<CommonTable> {
+    ) -> SqlResult<BoundCte> {
         let span = cte.alias.name.span;
-        if !is_at_top {
+        if !is_top_level {
             let message =
                 "WITH clause containing a data-modifying statement must be at the top level";
             return Err(self.error_at(SqlState::FeatureNotSupported, message, span));
@@ -38,13 +38,13 @@ impl Binder<'_> {
             return Err(self.error_at(SqlState::InvalidRecursion, message, span));
         }
         let before = self.ctes.len();
-        let change = self.with(&cte.query).and_then(|()| self.statement(change));
+        let change = self.with_clause(&cte.query).and_then(|()| self.statement(change));
         self.ctes.truncate(before);
         let change = change?;
         let returning = match &change {
-            Bound::Insert(insert) => &insert.returning,
-            Bound::Update(update) => &update.returning,
-            Bound::Delete(delete) => &delete.returning,
+            BoundStatement::Insert(insert) => &insert.returning,
+            BoundStatement::Update(update) => &update.returning,
+            BoundStatement::Delete(delete) => &delete.returning,
             _ => {
                 return Err(SqlError::internal(
                     "data-modifying WITH query is not INSERT, UPDATE or DELETE",
@@ -54,17 +54,17 @@ impl Binder<'_> {
         let has_rows = returning.is_some();
         let columns = returning.as_ref().map_or(Vec::new(), |(_, columns)| columns.clone());
         let mut bound = BoundQuery { plan: Logical::one_row(), columns };
-        self.name_columns(cte, &mut bound)?;
-        let body = SubqueryBody::Change { change, is_named: false };
+        self.alias_cte_columns(cte, &mut bound)?;
+        let body = SubqueryBody::Dml { change, is_referenced: false };
         self.subqueries.push(BoundSubquery { kind: SubqueryKind::Rows, body, is_shared: true });
-        Ok(CommonTable {
+        Ok(BoundCte {
             name,
             bound: bound.into(),
             outermost: usize::MAX,
             is_volatile: true,
             subquery: Some(self.subqueries.len() - 1),
             has_rows,
-            most_inline: 0,
+            max_inlined_uses: 0,
             uses: 0,
         })
     }

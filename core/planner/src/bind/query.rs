@@ -8,7 +8,7 @@ use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_expr::window::WindowFunction;
 use basalt_expr::{CastContext, CompareOp, Expr};
 use basalt_parser::{Exclusion, fold, with_ties};
-use basalt_plan::logical::{SetKind, Shared, SortKey};
+use basalt_plan::logical::{CteScan, SetKind, SortKey};
 use basalt_plan::window::{Frame, FrameBound, FrameUnit, WindowCall, WindowKind, Windows};
 use basalt_plan::{Logical, ResultColumn, RowLock, SubqueryKind};
 use basalt_types::{Datum, SqlType};
@@ -19,7 +19,7 @@ use sqlparser::ast::{
 
 use super::scope::{Scope, ScopeColumn, ScopeTable};
 use super::values::{ValuesRow, values_plan};
-use super::{At, Binder, BoundSubquery, CommonTable, SUBQUERY_PARAM, SubqueryBody};
+use super::{Binder, BoundCte, BoundSubquery, ExprBinder, SUBQUERY_PARAM, SubqueryBody};
 
 /// A bound query: its logical plan and its output columns.
 #[derive(Clone, Debug)]
@@ -30,7 +30,7 @@ pub struct BoundQuery {
 
 /// The clauses that follow a query body: `ORDER BY`, `LIMIT`, `OFFSET` and row locking.
 #[derive(Clone, Copy, Default)]
-pub(super) struct Ending<'q> {
+pub(super) struct QueryModifiers<'q> {
     pub order: &'q [ast::OrderByExpr],
     pub limit: Option<&'q ast::Expr>,
     pub offset: Option<&'q ast::Expr>,
@@ -40,9 +40,9 @@ pub(super) struct Ending<'q> {
     pub locks: &'q [ast::LockClause],
 }
 
-impl<'q> Ending<'q> {
+impl<'q> QueryModifiers<'q> {
     /// Returns the locking clauses that specify `SKIP LOCKED`.
-    pub fn skipping(&self) -> impl Iterator<Item = &'q ast::LockClause> {
+    pub fn skip_locked_clauses(&self) -> impl Iterator<Item = &'q ast::LockClause> {
         self.locks.iter().filter(|lock| lock.nonblock == Some(NonBlock::SkipLocked))
     }
 
@@ -50,7 +50,7 @@ impl<'q> Ending<'q> {
         self.order.is_empty()
             && self.limit.is_none()
             && self.offset.is_none()
-            && self.skipping().next().is_none()
+            && self.skip_locked_clauses().next().is_none()
     }
 }
 
@@ -64,7 +64,7 @@ impl Binder<'_> {
 
     /// Binds a query and leaves untyped output columns as `unknown`, for the caller to coerce.
     pub(super) fn untyped_query(&mut self, query: &Query) -> SqlResult<BoundQuery> {
-        self.deeper(|binder| {
+        self.with_depth_check(|binder| {
             let before = binder.ctes.len();
             let bound = binder.query_with(query);
             binder.ctes.truncate(before);
@@ -73,37 +73,37 @@ impl Binder<'_> {
     }
 
     fn query_with(&mut self, query: &Query) -> SqlResult<BoundQuery> {
-        self.with(query)?;
+        self.with_clause(query)?;
         for lock in &query.locks {
             if lock.nonblock == Some(NonBlock::SkipLocked) {
-                self.touches.skips_locked = true;
+                self.access.skips_locked = true;
                 continue;
             }
-            self.touches.fails_if_locked |= lock.nonblock.is_some();
-            self.touches.locks_rows = Some(match lock.lock_type {
+            self.access.fails_if_locked |= lock.nonblock.is_some();
+            self.access.locks_rows = Some(match lock.lock_type {
                 LockType::Share => RowLock::Share,
                 LockType::Update => RowLock::Update,
             });
         }
-        if self.touches.skips_locked && self.touches.locks_rows.is_some() {
+        if self.access.skips_locked && self.access.locks_rows.is_some() {
             return Err(SqlError::unsupported("SKIP LOCKED combined with another locking clause"));
         }
-        let ending = ending(query)?;
-        self.body(&query.body, ending)
+        let modifiers = query_modifiers(query)?;
+        self.body(&query.body, modifiers)
     }
 
     /// Binds a query's `WITH` clause, if any, and brings its CTEs into scope. The caller removes
     /// them from `ctes` afterward.
-    pub(super) fn with(&mut self, query: &Query) -> SqlResult<()> {
-        let may_change = std::mem::take(&mut self.with_may_change);
+    pub(super) fn with_clause(&mut self, query: &Query) -> SqlResult<()> {
+        let allows_dml = std::mem::take(&mut self.allows_modifying_cte);
         let Some(with) = &query.with else { return Ok(()) };
-        let around = std::mem::replace(&mut self.in_with, true);
-        let noted = self.common_tables(with, may_change);
-        self.in_with = around;
-        noted
+        let saved = std::mem::replace(&mut self.in_cte, true);
+        let result = self.bind_ctes(with, allows_dml);
+        self.in_cte = saved;
+        result
     }
 
-    fn common_tables(&mut self, with: &ast::With, may_change: bool) -> SqlResult<()> {
+    fn bind_ctes(&mut self, with: &ast::With, allows_dml: bool) -> SqlResult<()> {
         for (at, cte) in with.cte_tables.iter().enumerate() {
             let name = fold(&cte.alias.name);
             if with.cte_tables[..at].iter().any(|other| fold(&other.alias.name) == name) {
@@ -111,9 +111,9 @@ impl Binder<'_> {
                 return Err(self.error_at(SqlState::DuplicateAlias, message, cte.alias.name.span));
             }
             let is_recursive = with.recursive && mentions(&cte.query, &name);
-            let table = match changes_rows(&cte.query) {
-                Some(change) => self.changing_table(cte, name, change, may_change, is_recursive)?,
-                None => self.common_table(cte, name, is_recursive)?,
+            let table = match as_dml(&cte.query) {
+                Some(change) => self.modifying_cte(cte, name, change, allows_dml, is_recursive)?,
+                None => self.read_only_cte(cte, name, is_recursive)?,
             };
             self.ctes.push(table);
         }
@@ -122,54 +122,54 @@ impl Binder<'_> {
 
     /// Binds a read-only CTE. An uncorrelated one is also registered as a subquery of the
     /// statement, so that it can be materialized.
-    fn common_table(
+    fn read_only_cte(
         &mut self,
         cte: &Cte,
         name: String,
         is_recursive: bool,
-    ) -> SqlResult<CommonTable> {
-        let around = std::mem::replace(&mut self.outermost, usize::MAX);
-        let recursive = if is_recursive { self.recursive(cte, &name) } else { Ok(None) };
+    ) -> SqlResult<BoundCte> {
+        let saved = std::mem::replace(&mut self.outermost, usize::MAX);
+        let recursive = if is_recursive { self.recursive_cte(cte, &name) } else { Ok(None) };
         let bound = match recursive {
             Ok(None) => self.cte(cte),
             Ok(Some(bound)) => Ok(bound),
             Err(error) => Err(error),
         };
         let outermost = self.outermost;
-        self.outermost = outermost.min(around);
+        self.outermost = outermost.min(saved);
         let mut bound = bound?;
         let is_volatile = bound.plan.is_volatile();
-        let depends = outermost < self.outer.len();
-        let subquery = (!depends).then(|| {
+        let is_correlated = outermost < self.outer.len();
+        let subquery = (!is_correlated).then(|| {
             let (kind, body) = (SubqueryKind::Rows, SubqueryBody::Query(bound.plan.clone()));
             self.subqueries.push(BoundSubquery { kind, body, is_shared: false });
             self.subqueries.len() - 1
         });
-        let most_inline = match cte.materialized {
+        let max_inlined_uses = match cte.materialized {
             _ if is_volatile => 1,
             Some(CteAsMaterialized::Materialized) => 0,
             Some(CteAsMaterialized::NotMaterialized) => usize::MAX,
             None => 1,
         };
         let bound = Rc::new(bound);
-        Ok(CommonTable {
+        Ok(BoundCte {
             name,
             bound,
             outermost,
             is_volatile,
             subquery,
             has_rows: true,
-            most_inline,
+            max_inlined_uses,
             uses: 0,
         })
     }
 
     /// Returns the plan and columns for a reference to the CTE at index `at`. Marks the CTE as
     /// materialized if the number of references or its volatility requires that.
-    pub(super) fn use_common_table(&mut self, at: usize) -> SqlResult<BoundQuery> {
+    pub(super) fn reference_cte(&mut self, at: usize) -> SqlResult<BoundQuery> {
         // A reference from the top-level query is executed only once, so even a volatile CTE can be
         // inlined there. It then produces only as many rows as are consumed.
-        let is_run_once = self.outer.is_empty() && !self.in_with && self.view_owner.is_none();
+        let is_run_once = self.outer.is_empty() && !self.in_cte && self.view_owner.is_none();
         let table = &mut self.ctes[at];
         table.uses += 1;
         self.outermost = self.outermost.min(table.outermost);
@@ -183,20 +183,20 @@ impl Binder<'_> {
                 }
                 let known = &mut self.subqueries[subquery];
                 known.is_shared |=
-                    table.uses > table.most_inline || table.is_volatile && !is_run_once;
-                if let SubqueryBody::Change { is_named, .. } = &mut known.body {
-                    *is_named = true;
+                    table.uses > table.max_inlined_uses || table.is_volatile && !is_run_once;
+                if let SubqueryBody::Dml { is_referenced, .. } = &mut known.body {
+                    *is_referenced = true;
                 }
                 let columns = bound.columns.iter().map(|column| (column.name.clone(), column.ty));
-                bound.plan = Logical::Shared(Shared {
+                bound.plan = Logical::CteScan(CteScan {
                     param: SUBQUERY_PARAM + subquery,
                     name: table.name.clone(),
                     columns: columns.collect(),
                 });
             }
             None if table.uses > 1 && table.is_volatile => {
-                let what = "more than one reference to a volatile correlated WITH query";
-                return Err(SqlError::unsupported(what));
+                let subject = "more than one reference to a volatile correlated WITH query";
+                return Err(SqlError::unsupported(subject));
             }
             None => {}
         }
@@ -205,33 +205,37 @@ impl Binder<'_> {
 
     fn cte(&mut self, cte: &Cte) -> SqlResult<BoundQuery> {
         let mut bound = self.query(&cte.query)?;
-        self.name_columns(cte, &mut bound)?;
+        self.alias_cte_columns(cte, &mut bound)?;
         Ok(bound)
     }
 
     /// Renames the output columns of a CTE according to its column alias list.
-    pub(super) fn name_columns(&self, cte: &Cte, bound: &mut BoundQuery) -> SqlResult<()> {
+    pub(super) fn alias_cte_columns(&self, cte: &Cte, bound: &mut BoundQuery) -> SqlResult<()> {
         let names: Vec<String> = cte.alias.columns.iter().map(|c| fold(&c.name)).collect();
         let name = fold(&cte.alias.name);
-        rename(bound, format_args!("WITH query \"{name}\""), &names)
-            .map_err(|error| self.at(error, cte.alias.name.span))
+        apply_column_aliases(bound, format_args!("WITH query \"{name}\""), &names)
+            .map_err(|error| self.with_position(error, cte.alias.name.span))
     }
 
-    pub(super) fn body(&mut self, body: &SetExpr, ending: Ending<'_>) -> SqlResult<BoundQuery> {
+    pub(super) fn body(
+        &mut self,
+        body: &SetExpr,
+        modifiers: QueryModifiers<'_>,
+    ) -> SqlResult<BoundQuery> {
         match body {
-            SetExpr::Select(select) => self.select(select, ending),
-            SetExpr::Query(query) if ending.is_empty() => self.untyped_query(query),
+            SetExpr::Select(select) => self.select(select, modifiers),
+            SetExpr::Query(query) if modifiers.is_empty() => self.untyped_query(query),
             SetExpr::Query(query) => {
                 let bound = self.untyped_query(query)?;
-                self.end_by_output(bound, ending, false)
+                self.apply_modifiers(bound, modifiers, false)
             }
             SetExpr::Values(values) => {
                 let bound = self.values(values)?;
-                self.end_by_output(bound, ending, false)
+                self.apply_modifiers(bound, modifiers, false)
             }
             SetExpr::SetOperation { .. } => {
                 let bound = self.set_operations(body)?;
-                self.end_by_output(bound, ending, true)
+                self.apply_modifiers(bound, modifiers, true)
             }
             SetExpr::Table(_) => Err(SqlError::unsupported("TABLE in this position")),
             SetExpr::Insert(_) | SetExpr::Update(_) | SetExpr::Delete(_) | SetExpr::Merge(_) => {
@@ -252,9 +256,10 @@ impl Binder<'_> {
         if steps.len() + self.depth > basalt_base::limits::EXPR_DEPTH_MAX {
             return Err(SqlError::new(SqlState::StatementTooComplex, "stack depth limit exceeded"));
         }
-        let mut left = self.body(first, Ending::default())?;
+        let mut left = self.body(first, QueryModifiers::default())?;
         while let Some((op, quantifier, right)) = steps.pop() {
-            let right = self.deeper(|binder| binder.body(right, Ending::default()))?;
+            let right =
+                self.with_depth_check(|binder| binder.body(right, QueryModifiers::default()))?;
             left = self.set_operation(*op, *quantifier, left, right)?;
         }
         Ok(left)
@@ -288,8 +293,8 @@ impl Binder<'_> {
             common.push(basalt_expr::overload::common_type(name, &[l.ty, r.ty])?);
         }
         for (index, ty) in common.into_iter().enumerate() {
-            self.convert(&mut left, index, ty, -1, CastContext::Implicit)?;
-            self.convert(&mut right, index, ty, -1, CastContext::Implicit)?;
+            self.coerce_output(&mut left, index, ty, -1, CastContext::Implicit)?;
+            self.coerce_output(&mut right, index, ty, -1, CastContext::Implicit)?;
             let column = &mut left.columns[index];
             if column.typmod != right.columns[index].typmod {
                 column.typmod = -1;
@@ -310,7 +315,7 @@ impl Binder<'_> {
         let mut rows = Vec::with_capacity(values.rows.len());
         for row in &values.rows {
             super::select::check_target_count(row.content.len())?;
-            let mut at = At::new(&scope, "VALUES");
+            let mut at = ExprBinder::new(&scope, "VALUES");
             rows.push(ValuesRow::new(self.exprs(&row.content, &mut at)?, &mut at));
         }
         let has_marks = rows.iter().any(ValuesRow::has_marks);
@@ -340,21 +345,21 @@ impl Binder<'_> {
 
     /// Applies `ORDER BY`, `LIMIT` and `OFFSET` to a bound query. The sort keys can refer only to
     /// its output columns.
-    fn end_by_output(
+    fn apply_modifiers(
         &mut self,
         mut bound: BoundQuery,
-        ending: Ending<'_>,
+        modifiers: QueryModifiers<'_>,
         is_set_operation: bool,
     ) -> SqlResult<BoundQuery> {
-        if ending.skipping().next().is_some() {
+        if modifiers.skip_locked_clauses().next().is_some() {
             return Err(SqlError::unsupported("SKIP LOCKED on a relation that is not a table"));
         }
-        if !ending.order.is_empty() {
+        if !modifiers.order.is_empty() {
             self.resolve_unknown(&mut bound)?;
             let scope = output_scope(&bound);
-            let mut keys = Vec::with_capacity(ending.order.len());
-            for key in ending.order {
-                let item = bare(&key.expr);
+            let mut keys = Vec::with_capacity(modifiers.order.len());
+            for key in modifiers.order {
+                let item = strip_parens(&key.expr);
                 let expr = match self.output_position(item, &bound.columns, "ORDER BY")? {
                     Some(index) => column_expr(&bound.columns, index),
                     None if is_set_operation && !matches!(item, ast::Expr::Identifier(_)) => {
@@ -370,9 +375,9 @@ impl Binder<'_> {
                         ));
                     }
                     None => {
-                        let mut at = At::new(&scope, "ORDER BY");
+                        let mut at = ExprBinder::new(&scope, "ORDER BY");
                         let expr = self.expr(&key.expr, &mut at)?;
-                        at.no_marks()?;
+                        at.reject_marks()?;
                         expr
                     }
                 };
@@ -381,23 +386,27 @@ impl Binder<'_> {
             bound.plan = Logical::Sort { input: Box::new(bound.plan), keys };
         }
         let scope = if is_set_operation { Scope::default() } else { output_scope(&bound) };
-        bound.plan = self.row_counts(ending, &scope)?.over(bound.plan)?;
+        bound.plan = self.limit_and_offset(modifiers, &scope)?.apply(bound.plan)?;
         Ok(bound)
     }
 
     /// Binds `LIMIT` and `OFFSET`. `scope` is used only to reject references to the query's
     /// columns.
-    pub(super) fn row_counts(&mut self, ending: Ending<'_>, scope: &Scope) -> SqlResult<RowCounts> {
-        let limit = self.row_count(ending.limit, "LIMIT", scope)?;
-        let offset = self.row_count(ending.offset, "OFFSET", scope)?;
-        let last = match (&limit, &offset) {
-            (Some(limit), Some(offset)) if ending.with_ties => {
+    pub(super) fn limit_and_offset(
+        &mut self,
+        modifiers: QueryModifiers<'_>,
+        scope: &Scope,
+    ) -> SqlResult<BoundLimit> {
+        let limit = self.row_count(modifiers.limit, "LIMIT", scope)?;
+        let offset = self.row_count(modifiers.offset, "OFFSET", scope)?;
+        let max_rank = match (&limit, &offset) {
+            (Some(limit), Some(offset)) if modifiers.with_ties => {
                 Some(self.exprs.binary("+", limit.clone(), offset.clone())?)
             }
-            (Some(limit), None) if ending.with_ties => Some(limit.clone()),
+            (Some(limit), None) if modifiers.with_ties => Some(limit.clone()),
             _ => None,
         };
-        Ok(RowCounts { limit, offset, last })
+        Ok(BoundLimit { limit, offset, max_rank })
     }
 
     /// Binds a row count such as the argument of `LIMIT` and coerces it to `bigint`. Returns `None`
@@ -409,13 +418,13 @@ impl Binder<'_> {
         scope: &Scope,
     ) -> SqlResult<Option<Expr>> {
         let Some(expr) = expr else { return Ok(None) };
-        let mut at = At::new(scope, clause);
+        let mut at = ExprBinder::new(scope, clause);
         let bound = self.expr(expr, &mut at)?;
-        if let Some((_, span)) = at.columns.first() {
+        if let Some((_, span)) = at.column_refs.first() {
             let message = format!("argument of {clause} must not contain variables");
             return Err(self.error_at(SqlState::InvalidColumnReference, message, *span));
         }
-        at.no_marks()?;
+        at.reject_marks()?;
         let from = bound.ty();
         let int8 = self.exprs.coerce(bound, SqlType::Int8, -1, CastContext::Assignment);
         int8.map(Some).map_err(|error| {
@@ -441,7 +450,7 @@ impl Binder<'_> {
         columns: &[ResultColumn],
         clause: &str,
     ) -> SqlResult<Option<usize>> {
-        let (is_negative, constant) = signed(item);
+        let (is_negative, constant) = strip_signs(item);
         let ast::Expr::Value(value) = constant else { return Ok(None) };
         let position = match &value.value {
             ast::Value::Placeholder(_) => return Ok(None),
@@ -472,14 +481,14 @@ impl Binder<'_> {
     pub(super) fn resolve_unknown(&mut self, bound: &mut BoundQuery) -> SqlResult<()> {
         for index in 0..bound.columns.len() {
             if bound.columns[index].ty == SqlType::Unknown {
-                self.convert(bound, index, SqlType::Text, -1, CastContext::Implicit)?;
+                self.coerce_output(bound, index, SqlType::Text, -1, CastContext::Implicit)?;
             }
         }
         Ok(())
     }
 
     /// Coerces output column `index` of a query to `ty`, adding a projection if necessary.
-    pub(super) fn convert(
+    pub(super) fn coerce_output(
         &mut self,
         bound: &mut BoundQuery,
         index: usize,
@@ -491,7 +500,7 @@ impl Binder<'_> {
         if column.ty == ty && (typmod == -1 || typmod == column.typmod) {
             return Ok(());
         }
-        if column.ty == SqlType::Unknown && self.convert_inside(&mut bound.plan, index, ty)? {
+        if column.ty == SqlType::Unknown && self.coerce_in_place(&mut bound.plan, index, ty)? {
             bound.columns[index].ty = ty;
         } else {
             let input = std::mem::replace(&mut bound.plan, Logical::one_row());
@@ -508,12 +517,17 @@ impl Binder<'_> {
 
     /// Coerces an `unknown` output column in the plan node that produces it, so that its literal or
     /// parameter takes the type `ty` directly. Returns false if that node cannot be found.
-    fn convert_inside(&mut self, plan: &mut Logical, index: usize, ty: SqlType) -> SqlResult<bool> {
+    fn coerce_in_place(
+        &mut self,
+        plan: &mut Logical,
+        index: usize,
+        ty: SqlType,
+    ) -> SqlResult<bool> {
         let mut cells: Vec<&mut Expr> = match plan {
             Logical::Project { exprs, .. } => vec![&mut exprs[index]],
             Logical::Values { rows, .. } => rows.iter_mut().map(|row| &mut row[index]).collect(),
             Logical::Limit { input, .. } | Logical::Distinct { input, .. } => {
-                return self.convert_inside(input, index, ty);
+                return self.coerce_in_place(input, index, ty);
             }
             Logical::Sort { input, keys } => {
                 for key in keys.iter_mut() {
@@ -525,14 +539,14 @@ impl Binder<'_> {
                         }
                     });
                 }
-                return self.convert_inside(input, index, ty);
+                return self.coerce_in_place(input, index, ty);
             }
             _ => return Ok(false),
         };
         if let [Expr::Column { index, ty: SqlType::Unknown, .. }] = cells.as_slice() {
             let inner = *index;
             let Logical::Project { input, exprs } = plan else { return Ok(false) };
-            let done = self.convert_inside(input, inner, ty)?;
+            let done = self.coerce_in_place(input, inner, ty)?;
             if done {
                 for expr in exprs {
                     if let Expr::Column { index, ty: known, .. } = expr
@@ -553,7 +567,7 @@ impl Binder<'_> {
 }
 
 /// Strips the enclosing parentheses from an expression, so that `ORDER BY (1)` means `ORDER BY 1`.
-pub(super) fn bare(mut expr: &ast::Expr) -> &ast::Expr {
+pub(super) fn strip_parens(mut expr: &ast::Expr) -> &ast::Expr {
     while let ast::Expr::Nested(inner) = expr {
         expr = inner;
     }
@@ -562,35 +576,35 @@ pub(super) fn bare(mut expr: &ast::Expr) -> &ast::Expr {
 
 /// Strips leading minus signs and parentheses from an expression. Returns whether the number of
 /// signs is odd, and the remaining operand.
-fn signed(expr: &ast::Expr) -> (bool, &ast::Expr) {
+fn strip_signs(expr: &ast::Expr) -> (bool, &ast::Expr) {
     let mut is_negative = false;
-    let mut expr = bare(expr);
+    let mut expr = strip_parens(expr);
     while let ast::Expr::UnaryOp { op: ast::UnaryOperator::Minus, expr: operand } = expr {
         is_negative = !is_negative;
-        expr = bare(operand);
+        expr = strip_parens(operand);
     }
     (is_negative, expr)
 }
 
 /// The bound `LIMIT` and `OFFSET` of a query.
-pub(super) struct RowCounts {
+pub(super) struct BoundLimit {
     limit: Option<Expr>,
     offset: Option<Expr>,
     /// For `WITH TIES`, the highest rank to return: the limit plus the offset.
-    last: Option<Expr>,
+    max_rank: Option<Expr>,
 }
 
-impl RowCounts {
+impl BoundLimit {
     /// Returns whether the limit has `WITH TIES`.
     pub fn has_ties(&self) -> bool {
-        self.last.is_some()
+        self.max_rank.is_some()
     }
 
     /// Returns `plan` with the limit and offset applied.
-    pub fn over(self, plan: Logical) -> SqlResult<Logical> {
-        let RowCounts { limit, offset, last } = self;
-        if let (Some(limit), Some(last)) = (&limit, last) {
-            return rows_with_ties(plan, limit, offset, last);
+    pub fn apply(self, plan: Logical) -> SqlResult<Logical> {
+        let BoundLimit { limit, offset, max_rank } = self;
+        if let (Some(limit), Some(max_rank)) = (&limit, max_rank) {
+            return rows_with_ties(plan, limit, offset, max_rank);
         }
         if limit.is_none() && offset.is_none() {
             return Ok(plan);
@@ -605,7 +619,7 @@ fn rows_with_ties(
     plan: Logical,
     limit: &Expr,
     offset: Option<Expr>,
-    last: Expr,
+    max_rank: Expr,
 ) -> SqlResult<Logical> {
     let Some(keys) = sort_keys(&plan).map(<[SortKey]>::to_vec) else {
         let message = "WITH TIES cannot be specified without ORDER BY clause";
@@ -638,10 +652,10 @@ fn rows_with_ties(
     let one = Expr::constant(Datum::Int8(1), SqlType::Int8);
     let conditions = vec![
         at_most(one, limit.clone()),
-        at_most(Expr::column(columns.len(), SqlType::Int8), last),
+        at_most(Expr::column(columns.len(), SqlType::Int8), max_rank),
     ];
-    let kept = Logical::Filter { input: Box::new(ranked), conditions };
-    let mut rows = Logical::Sort { input: Box::new(kept), keys };
+    let filtered = Logical::Filter { input: Box::new(ranked), conditions };
+    let mut rows = Logical::Sort { input: Box::new(filtered), keys };
     if offset.is_some() {
         rows = Logical::Limit { input: Box::new(rows), limit: None, offset };
     }
@@ -669,7 +683,7 @@ fn output_scope(bound: &BoundQuery) -> Scope {
         ty: column.ty,
         typmod: column.typmod,
         origin: column.origin,
-        shy: false,
+        qualified_only: false,
     });
     Scope { columns: columns.collect(), tables: Vec::new(), star: Vec::new() }
 }
@@ -690,15 +704,15 @@ pub(super) fn table_scope(bound: &BoundQuery, name: &str) -> Scope {
 
 /// Renames the leading output columns according to an alias list. Returns `42P10` if there are more
 /// names than columns, with `subject` naming the table or CTE in the message.
-pub(super) fn rename(
+pub(super) fn apply_column_aliases(
     bound: &mut BoundQuery,
-    what: fmt::Arguments<'_>,
+    subject: fmt::Arguments<'_>,
     names: &[String],
 ) -> SqlResult<()> {
     let available = bound.columns.len();
     if names.len() > available {
         let message = format!(
-            "{what} has {available} columns available but {} columns specified",
+            "{subject} has {available} columns available but {} columns specified",
             names.len()
         );
         return Err(SqlError::new(SqlState::InvalidColumnReference, message));
@@ -709,22 +723,22 @@ pub(super) fn rename(
     Ok(())
 }
 
-fn ending(query: &Query) -> SqlResult<Ending<'_>> {
-    refuse_extras(query)?;
-    let mut ending = Ending { locks: &query.locks, ..Ending::default() };
+fn query_modifiers(query: &Query) -> SqlResult<QueryModifiers<'_>> {
+    reject_unsupported_clauses(query)?;
+    let mut modifiers = QueryModifiers { locks: &query.locks, ..QueryModifiers::default() };
     if let Some(order) = &query.order_by {
         match &order.kind {
-            OrderByKind::Expressions(keys) => ending.order = keys,
+            OrderByKind::Expressions(keys) => modifiers.order = keys,
             OrderByKind::All(_) => return Err(SqlError::unsupported("ORDER BY ALL")),
         }
     }
     match &query.limit_clause {
         None => {}
         Some(LimitClause::LimitOffset { limit, offset, limit_by }) if limit_by.is_empty() => {
-            let tied = limit.as_ref().and_then(with_ties);
-            ending.with_ties = tied.is_some();
-            ending.limit = tied.or(limit.as_ref());
-            ending.offset = offset.as_ref().map(|offset| &offset.value);
+            let ties_limit = limit.as_ref().and_then(with_ties);
+            modifiers.with_ties = ties_limit.is_some();
+            modifiers.limit = ties_limit.or(limit.as_ref());
+            modifiers.offset = offset.as_ref().map(|offset| &offset.value);
         }
         Some(LimitClause::LimitOffset { .. }) => return Err(SqlError::unsupported("LIMIT BY")),
         Some(LimitClause::OffsetCommaLimit { .. }) => {
@@ -739,16 +753,16 @@ fn ending(query: &Query) -> SqlResult<Ending<'_>> {
                 "syntax error at or near \"PERCENT\"",
             ));
         }
-        ending.with_ties = *with_ties;
+        modifiers.with_ties = *with_ties;
         static ONE: std::sync::LazyLock<ast::Expr> = std::sync::LazyLock::new(|| {
             ast::Expr::value(ast::Value::Number("1".to_owned(), false))
         });
-        ending.limit = Some(quantity.as_ref().unwrap_or(&ONE));
+        modifiers.limit = Some(quantity.as_ref().unwrap_or(&ONE));
     }
-    Ok(ending)
+    Ok(modifiers)
 }
 
-fn refuse_extras(query: &Query) -> SqlResult<()> {
+fn reject_unsupported_clauses(query: &Query) -> SqlResult<()> {
     if query.for_clause.is_some()
         || query.settings.is_some()
         || query.format_clause.is_some()
@@ -761,7 +775,7 @@ fn refuse_extras(query: &Query) -> SqlResult<()> {
 
 /// Returns the `INSERT`, `UPDATE` or `DELETE` that is the body of a CTE, or `None` for any other
 /// body.
-pub(super) fn changes_rows(query: &Query) -> Option<&ast::Statement> {
+pub(super) fn as_dml(query: &Query) -> Option<&ast::Statement> {
     match &*query.body {
         SetExpr::Insert(change) | SetExpr::Update(change) | SetExpr::Delete(change) => Some(change),
         _ => None,

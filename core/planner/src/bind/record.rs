@@ -15,21 +15,21 @@ use basalt_expr::tree::CaseArm;
 use basalt_expr::{Expr, RECORD_OF, overload};
 use basalt_parser::{fold, object_name};
 use basalt_plan::catalog::Relation;
-use basalt_plan::logical::{Expand, Rows};
+use basalt_plan::logical::{ProjectSet, SetExpansion};
 use basalt_plan::{Logical, ResultColumn};
 use basalt_types::SqlType;
 use sqlparser::ast::{self, Spanned, TableAlias};
 use sqlparser::tokenizer::Span;
 
 use super::arguments::Arguments;
-use super::expr::column_at;
-use super::query::bare;
-use super::scope::{Found, ScopeTable};
+use super::expr::column_ref;
+use super::query::strip_parens;
+use super::scope::{ColumnLookup, ScopeTable};
 use super::set_returning::TableFunction;
-use super::{At, Binder, types};
+use super::{Binder, ExprBinder, types};
 
 /// The functions whose row arguments are converted to JSON objects during binding.
-const TAKE_ROWS: &[&str] = &[
+const ROW_ARGUMENT_FUNCTIONS: &[&str] = &[
     "count",
     "json_agg",
     "json_build_array",
@@ -46,14 +46,14 @@ const TAKE_ROWS: &[&str] = &[
 
 /// Returns whether `name` is a function that expands JSON into records, such as `json_to_record` or
 /// `jsonb_populate_recordset`.
-pub(super) fn makes_record(name: &str) -> bool {
+pub(super) fn is_json_record_function(name: &str) -> bool {
     let name = name.strip_prefix("jsonb_").or_else(|| name.strip_prefix("json_"));
     matches!(name, Some("to_record" | "to_recordset" | "populate_record" | "populate_recordset"))
 }
 
 /// Returns the unbound fields of a `ROW(…)` constructor, or `0A000` for `ROW(table.*)`.
-pub(super) fn fields_of(call: &ast::Function) -> SqlResult<Vec<Cow<'_, ast::Expr>>> {
-    let fields = Arguments::of(&call.args)?.exprs;
+pub(super) fn row_call_fields(call: &ast::Function) -> SqlResult<Vec<Cow<'_, ast::Expr>>> {
+    let fields = Arguments::from_call(&call.args)?.exprs;
     let ast::FunctionArguments::List(list) = &call.args else { return Ok(fields) };
     let is_star = |arg: &ast::FunctionArg| {
         matches!(arg, ast::FunctionArg::Unnamed(ast::FunctionArgExpr::QualifiedWildcard(_)))
@@ -66,7 +66,7 @@ pub(super) fn fields_of(call: &ast::Function) -> SqlResult<Vec<Cow<'_, ast::Expr
 }
 
 /// An output column of a function that expands JSON into records.
-struct Field {
+struct RecordField {
     name: String,
     ty: SqlType,
     typmod: i32,
@@ -79,9 +79,9 @@ impl Binder<'_> {
         &mut self,
         function: &str,
         arg: &ast::Expr,
-        at: &mut At<'_>,
+        at: &mut ExprBinder<'_>,
     ) -> SqlResult<Expr> {
-        if !TAKE_ROWS.contains(&function) {
+        if !ROW_ARGUMENT_FUNCTIONS.contains(&function) {
             let value = self.expr(arg, at)?;
             if function == "array_agg"
                 && matches!(value.ty(), SqlType::Record | SqlType::Composite(_))
@@ -91,16 +91,20 @@ impl Binder<'_> {
             return Ok(value);
         }
         match arg {
-            ast::Expr::Tuple(parts) => self.row_of(&parts.iter().collect::<Vec<_>>(), at),
-            ast::Expr::Function(call) if object_name(&call.name).is_ok_and(|n| n.name == "row") => {
-                let parts = fields_of(call)?;
-                self.row_of(&parts.iter().map(AsRef::as_ref).collect::<Vec<_>>(), at)
+            ast::Expr::Tuple(parts) => {
+                self.row_to_json_object(&parts.iter().collect::<Vec<_>>(), at)
             }
-            ast::Expr::Identifier(name) if at.scope.column(&fold(name)) == Found::Nothing => {
+            ast::Expr::Function(call) if object_name(&call.name).is_ok_and(|n| n.name == "row") => {
+                let parts = row_call_fields(call)?;
+                self.row_to_json_object(&parts.iter().map(AsRef::as_ref).collect::<Vec<_>>(), at)
+            }
+            ast::Expr::Identifier(name)
+                if at.scope.column(&fold(name)) == ColumnLookup::NotFound =>
+            {
                 match at.scope.table(None, &fold(name)) {
-                    Some(table) if !table.is_value => {
+                    Some(table) if !table.is_scalar => {
                         let table = table.clone();
-                        self.whole_row(&table, arg, at)
+                        self.whole_row_json(&table, arg, at)
                     }
                     _ => self.expr(arg, at),
                 }
@@ -116,25 +120,29 @@ impl Binder<'_> {
     }
 
     /// Binds the fields of `ROW(a, b)` as a JSON object with the keys `f1`, `f2` and so on.
-    fn row_of(&mut self, parts: &[&ast::Expr], at: &mut At<'_>) -> SqlResult<Expr> {
+    fn row_to_json_object(
+        &mut self,
+        parts: &[&ast::Expr],
+        at: &mut ExprBinder<'_>,
+    ) -> SqlResult<Expr> {
         let mut columns = Vec::with_capacity(parts.len());
-        for (place, part) in parts.iter().enumerate() {
-            columns.push((format!("f{}", place + 1), self.expr(part, at)?));
+        for (position, part) in parts.iter().enumerate() {
+            columns.push((format!("f{}", position + 1), self.expr(part, at)?));
         }
         self.exprs.json_record(columns)
     }
 
     /// Binds the fields of a row constructor, `(a, b)` or `ROW(a, b)`. Returns `None` for any other
     /// expression.
-    pub(super) fn constructed(
+    pub(super) fn row_constructor(
         &mut self,
         expr: &ast::Expr,
-        at: &mut At<'_>,
+        at: &mut ExprBinder<'_>,
     ) -> SqlResult<Option<Vec<Expr>>> {
-        let parts: Vec<Cow<'_, ast::Expr>> = match bare(expr) {
+        let parts: Vec<Cow<'_, ast::Expr>> = match strip_parens(expr) {
             ast::Expr::Tuple(parts) => parts.iter().map(Cow::Borrowed).collect(),
             ast::Expr::Function(call) if object_name(&call.name).is_ok_and(|n| n.name == "row") => {
-                fields_of(call)?
+                row_call_fields(call)?
             }
             _ => return Ok(None),
         };
@@ -147,52 +155,53 @@ impl Binder<'_> {
 
     /// Binds a whole-row reference as a JSON object. The value is NULL in rows that an outer join
     /// has null-extended.
-    fn whole_row(
+    fn whole_row_json(
         &mut self,
         table: &ScopeTable,
-        written: &ast::Expr,
-        at: &mut At<'_>,
+        source_expr: &ast::Expr,
+        at: &mut ExprBinder<'_>,
     ) -> SqlResult<Expr> {
-        let span = written.span();
-        let columns = at.scope.star_of(table).into_iter();
+        let span = source_expr.span();
+        let columns = at.scope.expand_star(table).into_iter();
         let columns = columns
-            .map(|index| (at.scope.columns[index].name.clone(), column_at(at, index, span)))
+            .map(|index| (at.scope.columns[index].name.clone(), column_ref(at, index, span)))
             .collect();
         let record = self.exprs.json_record(columns)?;
-        if !table.is_outer {
+        if !table.is_nullable_side {
             return Ok(record);
         }
         // A real row has a non-null primary key. Without a key, a row of all NULLs is treated as
         // null-extended.
-        let marks = if table.key.is_empty() { at.scope.star_of(table) } else { table.key.clone() };
-        let is_there = marks.into_iter().map(|index| Expr::IsNull {
-            input: Box::new(column_at(at, index, span)),
+        let witnesses =
+            if table.key.is_empty() { at.scope.expand_star(table) } else { table.key.clone() };
+        let is_present = witnesses.into_iter().map(|index| Expr::IsNull {
+            input: Box::new(column_ref(at, index, span)),
             negated: true,
         });
-        let arm = CaseArm { when: Expr::or(is_there), then: record };
+        let arm = CaseArm { when: Expr::or(is_present), then: record };
         Ok(Expr::Case { operand: None, arms: vec![arm], otherwise: None, ty: SqlType::Json })
     }
 
     /// Binds a whole-row reference as a `record`. The value is NULL in rows that an outer join has
     /// null-extended.
-    pub(super) fn record_of_table(
+    pub(super) fn whole_row_record(
         &mut self,
         table: &ScopeTable,
         span: Span,
-        at: &mut At<'_>,
+        at: &mut ExprBinder<'_>,
     ) -> SqlResult<Expr> {
-        let columns = at.scope.star_of(table);
-        let fields = columns.iter().map(|index| column_at(at, *index, span)).collect();
+        let columns = at.scope.expand_star(table);
+        let fields = columns.iter().map(|index| column_ref(at, *index, span)).collect();
         let record = self.exprs.record(fields)?;
-        if !table.is_outer {
+        if !table.is_nullable_side {
             return Ok(record);
         }
-        let marks = if table.key.is_empty() { columns } else { table.key.clone() };
-        let is_there = marks.into_iter().map(|index| Expr::IsNull {
-            input: Box::new(column_at(at, index, span)),
+        let witnesses = if table.key.is_empty() { columns } else { table.key.clone() };
+        let is_present = witnesses.into_iter().map(|index| Expr::IsNull {
+            input: Box::new(column_ref(at, index, span)),
             negated: true,
         });
-        let arm = CaseArm { when: Expr::or(is_there), then: record };
+        let arm = CaseArm { when: Expr::or(is_present), then: record };
         Ok(Expr::Case { operand: None, arms: vec![arm], otherwise: None, ty: SqlType::Record })
     }
 
@@ -203,7 +212,7 @@ impl Binder<'_> {
         &mut self,
         call: &TableFunction<'_>,
         left: Logical,
-        at: &mut At<'_>,
+        at: &mut ExprBinder<'_>,
     ) -> SqlResult<(Logical, Vec<ResultColumn>)> {
         let (fields, json) = match call.args[..] {
             [json] if !call.name.contains("populate") => (defined_fields(call.alias)?, json),
@@ -217,7 +226,7 @@ impl Binder<'_> {
         let json = self.expr(json, at)?;
         let json = self.exprs.coerce(json, ty, -1, CastContext::Implicit)?;
         let json = self.exprs.coerce(json, SqlType::Json, -1, CastContext::Explicit)?;
-        at.no_marks()?;
+        at.reject_marks()?;
         let width = left.types().len();
         let is_set = call.name.ends_with('t');
         let checked = if is_set { "json_record_rows" } else { "json_record_row" };
@@ -225,26 +234,31 @@ impl Binder<'_> {
         let value = self.exprs.call(checked, vec![json, name])?;
         // Append the JSON value as a temporary column, then replace it with its fields.
         let input = if is_set {
-            let rows = vec![Rows { array: value, ty: SqlType::Json }];
+            let sets = vec![SetExpansion { array: value, ty: SqlType::Json }];
             let input = Box::new(left);
-            Logical::Expand(Expand { input, rows, with_ordinality: false, keeps_empty: false })
+            Logical::ProjectSet(ProjectSet {
+                input,
+                sets,
+                with_ordinality: false,
+                keeps_empty: false,
+            })
         } else {
-            let mut exprs = columns_of(&left);
+            let mut exprs = identity_projection(&left);
             exprs.push(value);
             Logical::Project { input: Box::new(left), exprs }
         };
-        let mut exprs = columns_of(&input);
+        let mut exprs = identity_projection(&input);
         exprs.truncate(width);
         let mut columns = Vec::with_capacity(fields.len());
         for field in fields {
             exprs.push(self.field_of_record(Expr::column(width, SqlType::Json), &field)?);
-            let Field { name, ty, typmod } = field;
+            let RecordField { name, ty, typmod } = field;
             columns.push(ResultColumn { name, ty, typmod, origin: None });
         }
         Ok((Logical::Project { input: Box::new(input), exprs }, columns))
     }
 
-    fn field_of_record(&mut self, json: Expr, field: &Field) -> SqlResult<Expr> {
+    fn field_of_record(&mut self, json: Expr, field: &RecordField) -> SqlResult<Expr> {
         let args = vec![json, Expr::literal(&field.name)];
         let value = match field.ty {
             ty if ty.element().is_some() => self.exprs.call("json_array_literal", args)?,
@@ -263,18 +277,18 @@ impl Binder<'_> {
 
     /// Returns the output columns of `json_populate_record` from its first argument, which must
     /// have the form `NULL::t` for a table `t`.
-    fn fields_of_type(&mut self, base: &ast::Expr) -> SqlResult<Vec<Field>> {
-        let refused = || SqlError::unsupported("a base row other than NULL of a table's type");
+    fn fields_of_type(&mut self, base: &ast::Expr) -> SqlResult<Vec<RecordField>> {
+        let unsupported = || SqlError::unsupported("a base row other than NULL of a table's type");
         let ast::Expr::Cast { expr, data_type: ast::DataType::Custom(name, _), .. } = base else {
-            return Err(refused());
+            return Err(unsupported());
         };
         if !matches!(&**expr, ast::Expr::Value(value) if value.value == ast::Value::Null) {
-            return Err(refused());
+            return Err(unsupported());
         }
         let name = object_name(name)?;
-        let Relation::Table(table) = self.relation(&name)? else { return Err(refused()) };
+        let Relation::Table(table) = self.relation(&name)? else { return Err(unsupported()) };
         let columns = table.columns.iter().filter(|column| !column.hidden);
-        let field = |column: &basalt_types::schema::ColumnDef| Field {
+        let field = |column: &basalt_types::schema::ColumnDef| RecordField {
             name: column.name.clone(),
             ty: column.ty,
             typmod: column.typmod,
@@ -295,19 +309,19 @@ pub(super) fn fields_of_record(record: &Expr) -> Option<&[Expr]> {
     }
 }
 
-fn columns_of(plan: &Logical) -> Vec<Expr> {
+fn identity_projection(plan: &Logical) -> Vec<Expr> {
     plan.types().into_iter().enumerate().map(|(at, ty)| Expr::column(at, ty)).collect()
 }
 
 /// Returns the columns of a column definition list such as `AS r(a int, b text)`, or `42601` if the
 /// list is missing or invalid.
-fn defined_fields(alias: Option<&TableAlias>) -> SqlResult<Vec<Field>> {
+fn defined_fields(alias: Option<&TableAlias>) -> SqlResult<Vec<RecordField>> {
     let columns = alias.map_or(&[][..], |alias| &alias.columns);
     let fields = columns.iter().map(|column| {
         let (ty, typmod) = types::resolve(column.data_type.as_ref()?).ok()?;
-        Some(Field { name: fold(&column.name), ty, typmod })
+        Some(RecordField { name: fold(&column.name), ty, typmod })
     });
-    match fields.collect::<Option<Vec<Field>>>() {
+    match fields.collect::<Option<Vec<RecordField>>>() {
         Some(fields) if !fields.is_empty() => Ok(fields),
         _ => Err(SqlError::new(
             SqlState::SyntaxError,

@@ -9,18 +9,18 @@
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_expr::{CastContext, overload};
 use basalt_plan::Logical;
-use basalt_plan::logical::{Recursion, Shared, WORKING_TABLE};
+use basalt_plan::logical::{CteScan, RecursiveCte, WORKING_TABLE};
 use sqlparser::ast::{Cte, SetExpr, SetOperator, SetQuantifier, Spanned};
 
-use super::query::Ending;
-use super::{Binder, BoundQuery, BoundSubquery, CommonTable, SubqueryBody};
+use super::query::QueryModifiers;
+use super::{Binder, BoundCte, BoundQuery, BoundSubquery, SubqueryBody};
 
 impl Binder<'_> {
     /// Binds a CTE that may reference itself. Returns `None` if its body is not a `UNION`.
     ///
     /// # Errors
     /// `42P19` if the self-reference appears more than once or inside an uncorrelated subquery.
-    pub(super) fn recursive(&mut self, cte: &Cte, name: &str) -> SqlResult<Option<BoundQuery>> {
+    pub(super) fn recursive_cte(&mut self, cte: &Cte, name: &str) -> SqlResult<Option<BoundQuery>> {
         let SetExpr::SetOperation { left, op: SetOperator::Union, set_quantifier, right } =
             &*cte.query.body
         else {
@@ -30,21 +30,22 @@ impl Binder<'_> {
             return Err(SqlError::unsupported("ORDER BY or LIMIT in a recursive query"));
         }
         let before = self.ctes.len();
-        let bound = self.with(&cte.query).and_then(|()| {
-            let mut first = self.deeper(|binder| binder.body(left, Ending::default()))?;
+        let bound = self.with_clause(&cte.query).and_then(|()| {
+            let mut first =
+                self.with_depth_check(|binder| binder.body(left, QueryModifiers::default()))?;
             self.resolve_unknown(&mut first)?;
-            self.name_columns(cte, &mut first)?;
+            self.alias_cte_columns(cte, &mut first)?;
             let (mut next, param, uses) = self.recursive_term(right, name, &first)?;
             if uses == 0 {
                 return self.set_operation(SetOperator::Union, *set_quantifier, first, next);
             }
-            self.fit_recursive_term(&first, &mut next, name)
-                .map_err(|error| self.at(error, right.span()))?;
+            self.coerce_recursive_term(&first, &mut next, name)
+                .map_err(|error| self.with_position(error, right.span()))?;
             let (width, expected) = (next.columns.len(), first.columns.len());
             assert_eq!(width, expected, "columns of a recursive query");
             let all = matches!(set_quantifier, SetQuantifier::All);
             let (first_plan, next) = (Box::new(first.plan), Box::new(next.plan));
-            let plan = Logical::Recursion(Recursion { first: first_plan, next, param, all });
+            let plan = Logical::RecursiveCte(RecursiveCte { first: first_plan, next, param, all });
             Ok(BoundQuery { plan, columns: first.columns })
         });
         self.ctes.truncate(before);
@@ -59,47 +60,47 @@ impl Binder<'_> {
         name: &str,
         first: &BoundQuery,
     ) -> SqlResult<(BoundQuery, usize, usize)> {
-        let param = WORKING_TABLE + self.recursions;
-        self.recursions += 1;
+        let param = WORKING_TABLE + self.recursive_cte_count;
+        self.recursive_cte_count += 1;
         let columns = first.columns.iter().map(|column| (column.name.clone(), column.ty)).collect();
-        let rows = Logical::Shared(Shared { param, name: name.to_owned(), columns });
+        let rows = Logical::CteScan(CteScan { param, name: name.to_owned(), columns });
         let bound = BoundQuery { plan: rows, columns: first.columns.clone() };
         let before = self.subqueries.len();
-        self.ctes.push(CommonTable {
+        self.ctes.push(BoundCte {
             name: name.to_owned(),
             bound: bound.into(),
             outermost: usize::MAX,
             is_volatile: false,
             subquery: None,
             has_rows: true,
-            most_inline: usize::MAX,
+            max_inlined_uses: usize::MAX,
             uses: 0,
         });
-        let next = self.deeper(|binder| binder.body(term, Ending::default()));
+        let next = self.with_depth_check(|binder| binder.body(term, QueryModifiers::default()));
         let uses = self.ctes.pop().map_or(0, |table| table.uses);
-        let refused = |place: &str| {
+        let invalid = |location: &str| {
             let message =
-                format!("recursive reference to query \"{name}\" must not appear {place}");
+                format!("recursive reference to query \"{name}\" must not appear {location}");
             Err(SqlError::new(SqlState::InvalidRecursion, message))
         };
         let next = next?;
         if uses > 1 {
-            return refused("more than once");
+            return invalid("more than once");
         }
         // Uncorrelated subqueries run once before the statement, when there is no working table.
-        let reads_rows = |subquery: &mut BoundSubquery| match &mut subquery.body {
-            SubqueryBody::Query(plan) => plan.reads(param),
-            SubqueryBody::Change { .. } => false,
+        let reads_working_table = |subquery: &mut BoundSubquery| match &mut subquery.body {
+            SubqueryBody::Query(plan) => plan.reads_cte(param),
+            SubqueryBody::Dml { .. } => false,
         };
-        if self.subqueries[before..].iter_mut().any(reads_rows) {
-            return refused("within a subquery");
+        if self.subqueries[before..].iter_mut().any(reads_working_table) {
+            return invalid("within a subquery");
         }
         Ok((next, param, uses))
     }
 
     /// Coerces the columns of the recursive term to the types of the non-recursive term. Returns
     /// `42804` if the common type of a column differs from its non-recursive type.
-    fn fit_recursive_term(
+    fn coerce_recursive_term(
         &mut self,
         first: &BoundQuery,
         next: &mut BoundQuery,
@@ -120,7 +121,7 @@ impl Binder<'_> {
                 return Err(SqlError::new(SqlState::DatatypeMismatch, message)
                     .with_hint("Cast the output of the non-recursive term to the correct type."));
             }
-            self.convert(next, at, column.ty, -1, CastContext::Implicit)?;
+            self.coerce_output(next, at, column.ty, -1, CastContext::Implicit)?;
         }
         Ok(())
     }

@@ -9,8 +9,8 @@ use basalt_types::SqlType;
 use basalt_types::schema::{ColumnDef, ColumnIndex};
 use sqlparser::ast::{self, ColumnOption, GeneratedAs, GeneratedExpressionMode, Spanned};
 
-use super::constraint::scope_of;
-use super::{At, Binder};
+use super::constraint::draft_scope;
+use super::{Binder, ExprBinder};
 
 impl Binder<'_> {
     /// Binds an expression against the columns of `table`, rejecting subqueries and parameters.
@@ -19,15 +19,15 @@ impl Binder<'_> {
         &mut self,
         expr: &ast::Expr,
         table: &CreateTableRequest,
-        what: (&str, &'static str),
+        kind: (&str, &'static str),
     ) -> SqlResult<Expr> {
-        let (one, several) = what;
-        let scope = scope_of(table)?;
-        let mut at = At::new(&scope, several);
+        let (singular, plural) = kind;
+        let scope = draft_scope(table)?;
+        let mut at = ExprBinder::new(&scope, plural);
         let subqueries = self.subqueries.len();
         let bound = self.expr(expr, &mut at)?;
-        if self.subqueries.len() > subqueries || at.no_marks().is_err() {
-            let message = format!("cannot use subquery in {one}");
+        if self.subqueries.len() > subqueries || at.reject_marks().is_err() {
+            let message = format!("cannot use subquery in {singular}");
             return Err(SqlError::new(SqlState::FeatureNotSupported, message));
         }
         let mut param = None;
@@ -56,11 +56,11 @@ impl Binder<'_> {
             else {
                 continue;
             };
-            let Some(at) = table.columns.iter().position(|known| known.name == name) else {
+            let Some(at) = table.columns.iter().position(|existing| existing.name == name) else {
                 continue;
             };
             let (value, calls) =
-                self.with_calls(|binder| binder.generated_value(expr, at, table))?;
+                self.collect_function_calls(|binder| binder.generated_value(expr, at, table))?;
             let column = &mut table.columns[at];
             (column.generated, column.calls) = (Some(value.to_bytes()), calls);
         }
@@ -73,8 +73,8 @@ impl Binder<'_> {
         at: usize,
         table: &CreateTableRequest,
     ) -> SqlResult<Expr> {
-        let what = ("column generation expression", "column generation expressions");
-        let bound = self.row_expression(expr, table, what)?;
+        let kind = ("column generation expression", "column generation expressions");
+        let bound = self.row_expression(expr, table, kind)?;
         let column = &table.columns[at];
         let mut nested = None;
         bound.walk(&mut |part| {
@@ -85,7 +85,7 @@ impl Binder<'_> {
             }
         });
         if let Some(name) = nested {
-            let message = format!("cannot use generated column \"{name}\" in {}", what.0);
+            let message = format!("cannot use generated column \"{name}\" in {}", kind.0);
             let detail = "A generated column cannot reference another generated column.";
             let error = SqlError::new(SqlState::InvalidObjectDefinition, message);
             return Err(error.with_detail(detail));
@@ -96,7 +96,7 @@ impl Binder<'_> {
         let from = bound.ty();
         let value = self.exprs.coerce(bound, column.ty, column.typmod, CastContext::Assignment);
         let value = value.map_err(|error| match error.state {
-            SqlState::CannotCoerce => not_of_type(column, "default expression", from),
+            SqlState::CannotCoerce => column_type_mismatch(column, "default expression", from),
             _ => error,
         })?;
         // The cast to the column's type must be immutable too.
@@ -109,25 +109,25 @@ impl Binder<'_> {
 
     /// Runs `bind` and returns its expression with the sorted, distinct OIDs of the user-defined
     /// functions that it calls.
-    pub(super) fn with_calls(
+    pub(super) fn collect_function_calls(
         &mut self,
         bind: impl FnOnce(&mut Self) -> SqlResult<Expr>,
     ) -> SqlResult<(Expr, Vec<u32>)> {
-        let before = std::mem::take(&mut self.touches.calls);
+        let before = std::mem::take(&mut self.access.calls);
         let bound = bind(self);
-        let mut calls = std::mem::replace(&mut self.touches.calls, before);
-        self.touches.calls.extend(&calls);
+        let mut calls = std::mem::replace(&mut self.access.calls, before);
+        self.access.calls.extend(&calls);
         calls.sort_unstable();
         calls.dedup();
         Ok((bound?, calls))
     }
 
     /// Runs `bind` to get an index expression or predicate, and encodes the result for the catalog.
-    pub(super) fn index_part(
+    pub(super) fn encode_index_expression(
         &mut self,
         bind: impl FnOnce(&mut Self) -> SqlResult<Expr>,
     ) -> SqlResult<IndexExpression> {
-        let (value, calls) = self.with_calls(bind)?;
+        let (value, calls) = self.collect_function_calls(bind)?;
         let (ty, typmod) = (value.ty(), value.typmod());
         Ok(IndexExpression { value: value.to_bytes(), ty, typmod, calls })
     }
@@ -153,7 +153,7 @@ impl Binder<'_> {
     ) -> SqlResult<Expr> {
         let bound = self.row_expression(expr, table, ("index predicate", "index predicates"))?;
         let bound = self.exprs.condition("WHERE", bound);
-        let bound = bound.map_err(|error| self.at(error, expr.span()))?;
+        let bound = bound.map_err(|error| self.with_position(error, expr.span()))?;
         if !is_immutable(&bound) {
             return Err(not_immutable("functions in index predicate must be marked IMMUTABLE"));
         }
@@ -196,9 +196,9 @@ pub(super) fn check_generated(
 
 /// Returns the `42804` error for a value of type `from` that has no assignment cast to the column's
 /// type. `kind` is "expression" or "default expression".
-pub(super) fn not_of_type(column: &ColumnDef, what: &str, from: SqlType) -> SqlError {
+pub(super) fn column_type_mismatch(column: &ColumnDef, kind: &str, from: SqlType) -> SqlError {
     let message = format!(
-        "column \"{}\" is of type {} but {what} is of type {}",
+        "column \"{}\" is of type {} but {kind} is of type {}",
         column.name,
         column.ty.info().sql_name,
         from.info().sql_name
@@ -210,14 +210,14 @@ pub(super) fn not_of_type(column: &ColumnDef, what: &str, from: SqlType) -> SqlE
 /// Returns whether an expression's value depends only on its input row, and not on the session or
 /// the time.
 fn is_immutable(expr: &Expr) -> bool {
-    let mut depends = false;
+    let mut is_mutable = false;
     expr.walk(&mut |part| {
         // A cast to or from an enum is not immutable, because labels can be renamed.
-        let shows_label =
+        let casts_enum =
             matches!(part, Expr::Cast { input, ty, .. } if input.ty().is_enum() != ty.is_enum());
-        depends |= shows_label || part.depends_on_session();
+        is_mutable |= casts_enum || part.depends_on_session();
     });
-    !depends
+    !is_mutable
 }
 
 fn not_immutable(message: &str) -> SqlError {

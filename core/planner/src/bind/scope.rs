@@ -16,7 +16,7 @@ pub struct ScopeColumn {
     pub origin: Option<(TableId, i16)>,
     /// Whether the column is invisible to unqualified names and `*`. This applies to hidden columns
     /// and to join columns that `USING` has merged into another.
-    pub shy: bool,
+    pub qualified_only: bool,
 }
 
 /// A table, subquery or function in scope. Its columns are the `count` scope columns starting at
@@ -35,12 +35,12 @@ pub struct ScopeTable {
     pub key: Vec<usize>,
     /// Whether this is a scalar function such as `unnest(a) AS x`, where a whole-row reference `x`
     /// means the value rather than a record.
-    pub is_value: bool,
+    pub is_scalar: bool,
     /// Whether the table is on the nullable side of an outer join.
-    pub is_outer: bool,
+    pub is_nullable_side: bool,
     /// The columns that `table.*` expands to, as offsets from `first`. Empty means the table's own
     /// column order.
-    pub order: Vec<usize>,
+    pub star_order: Vec<usize>,
 }
 
 /// The tables and columns visible to an expression, in input row order.
@@ -54,9 +54,9 @@ pub struct Scope {
 
 /// The result of looking up a column name in a scope.
 #[derive(Debug, PartialEq)]
-pub enum Found {
+pub enum ColumnLookup {
     Column(usize),
-    Nothing,
+    NotFound,
     Ambiguous,
 }
 
@@ -67,7 +67,7 @@ impl Scope {
     /// # Errors
     /// `42712` if a table of that name is already in scope.
     pub fn add(&mut self, mut table: ScopeTable, columns: Vec<ScopeColumn>) -> SqlResult<()> {
-        if let Some(error) = self.taken(&table) {
+        if let Some(error) = self.duplicate_name_error(&table) {
             return Err(error);
         }
         table.first = self.columns.len();
@@ -75,7 +75,7 @@ impl Scope {
         for key in &mut table.key {
             *key += table.first;
         }
-        let visible = columns.iter().enumerate().filter(|(_, column)| !column.shy);
+        let visible = columns.iter().enumerate().filter(|(_, column)| !column.qualified_only);
         self.star.extend(visible.map(|(at, _)| table.first + at));
         self.tables.push(table);
         self.columns.extend(columns);
@@ -87,7 +87,7 @@ impl Scope {
     pub fn append(&mut self, other: Scope) -> SqlResult<()> {
         let shift = self.columns.len();
         for mut table in other.tables {
-            if let Some(error) = self.taken(&table) {
+            if let Some(error) = self.duplicate_name_error(&table) {
                 return Err(error);
             }
             table.first += shift;
@@ -101,7 +101,7 @@ impl Scope {
         Ok(())
     }
 
-    fn taken(&self, table: &ScopeTable) -> Option<SqlError> {
+    fn duplicate_name_error(&self, table: &ScopeTable) -> Option<SqlError> {
         let same = |other: &&ScopeTable| {
             other.name == table.name
                 && (other.schema == table.schema
@@ -115,12 +115,13 @@ impl Scope {
     }
 
     /// Looks up an unqualified column name.
-    pub fn column(&self, name: &str) -> Found {
-        let mut matches = self.columns.iter().enumerate().filter(|(_, c)| !c.shy && c.name == name);
+    pub fn column(&self, name: &str) -> ColumnLookup {
+        let mut matches =
+            self.columns.iter().enumerate().filter(|(_, c)| !c.qualified_only && c.name == name);
         match (matches.next(), matches.next()) {
-            (None, _) => Found::Nothing,
-            (Some((at, _)), None) => Found::Column(at),
-            _ => Found::Ambiguous,
+            (None, _) => ColumnLookup::NotFound,
+            (Some((at, _)), None) => ColumnLookup::Column(at),
+            _ => ColumnLookup::Ambiguous,
         }
     }
 
@@ -132,13 +133,13 @@ impl Scope {
     }
 
     /// Looks up a column name within `table`.
-    pub fn column_of(&self, table: &ScopeTable, name: &str) -> Found {
+    pub fn column_of(&self, table: &ScopeTable, name: &str) -> ColumnLookup {
         let range = table.first..table.first + table.count;
         let mut matches = range.filter(|at| self.columns[*at].name == name);
         match (matches.next(), matches.next()) {
-            (None, _) => Found::Nothing,
-            (Some(at), None) => Found::Column(at),
-            _ => Found::Ambiguous,
+            (None, _) => ColumnLookup::NotFound,
+            (Some(at), None) => ColumnLookup::Column(at),
+            _ => ColumnLookup::Ambiguous,
         }
     }
 
@@ -149,13 +150,17 @@ impl Scope {
     }
 
     /// Returns the scope indexes of the columns that `table.*` expands to.
-    pub fn star_of(&self, table: &ScopeTable) -> Vec<usize> {
-        if !table.order.is_empty() {
-            return table.order.iter().map(|at| table.first + at).collect();
+    pub fn expand_star(&self, table: &ScopeTable) -> Vec<usize> {
+        if !table.star_order.is_empty() {
+            return table.star_order.iter().map(|at| table.first + at).collect();
         }
         let declared = |at: &usize| {
             let column = &self.columns[*at];
-            !column.shy || self.columns.iter().any(|other| !other.shy && other.name == column.name)
+            !column.qualified_only
+                || self
+                    .columns
+                    .iter()
+                    .any(|other| !other.qualified_only && other.name == column.name)
         };
         (table.first..table.first + table.count).filter(declared).collect()
     }

@@ -10,9 +10,9 @@ use std::collections::BTreeMap;
 use basalt_base::limits::TARGETS_MAX;
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_expr::{CastContext, Expr};
-use basalt_parser::names::{QualifiedName, no_string};
+use basalt_parser::names::{QualifiedName, reject_string_ident};
 use basalt_parser::{fold, object_name};
-use basalt_plan::logical::{AggregateCall, Group, LockedTable, Scan, SortKey};
+use basalt_plan::logical::{AggregateCall, LockedTable, LogicalAggregate, Scan, SortKey};
 use basalt_plan::{Logical, ResultColumn};
 use basalt_types::SqlType;
 use basalt_types::schema::TableRef;
@@ -21,16 +21,16 @@ use sqlparser::tokenizer::Span;
 
 use super::aggregate::Grouping;
 use super::group_by::GroupBy;
-use super::query::{BoundQuery, Ending, RowCounts, bare, column_expr};
+use super::query::{BoundLimit, BoundQuery, QueryModifiers, column_expr, strip_parens};
 use super::scope::Scope;
 use super::set_returning::series_in_from;
 use super::window::PendingWindow;
-use super::{At, Binder};
-use crate::optimizer::LateColumns;
+use super::{Binder, ExprBinder};
+use crate::optimizer::LateProjection;
 
 /// A bound select list.
 #[derive(Default)]
-pub(super) struct Outputs {
+pub(super) struct SelectList {
     pub exprs: Vec<Expr>,
     pub columns: Vec<ResultColumn>,
     /// The fields of each output that is a row constructor, keyed by output index.
@@ -41,20 +41,20 @@ pub(super) struct Outputs {
 /// input.
 enum OrderItem {
     Output(usize),
-    Beside(Expr),
+    Expr(Expr),
 }
 
 impl OrderItem {
-    fn beside(&mut self) -> Option<&mut Expr> {
+    fn expr_mut(&mut self) -> Option<&mut Expr> {
         match self {
-            OrderItem::Beside(expr) => Some(expr),
+            OrderItem::Expr(expr) => Some(expr),
             OrderItem::Output(_) => None,
         }
     }
 }
 
 /// The bound `DISTINCT` clause of a `SELECT`.
-enum Distinction {
+enum DistinctClause {
     None,
     /// Plain `DISTINCT`, which compares all output columns.
     Rows,
@@ -64,28 +64,32 @@ enum Distinction {
     On(Vec<OrderItem>),
 }
 
-impl Distinction {
+impl DistinctClause {
     fn items_mut(&mut self) -> &mut [OrderItem] {
         match self {
-            Distinction::On(items) | Distinction::Fields(items) => items,
-            Distinction::None | Distinction::Rows => &mut [],
+            DistinctClause::On(items) | DistinctClause::Fields(items) => items,
+            DistinctClause::None | DistinctClause::Rows => &mut [],
         }
     }
 }
 
 impl Binder<'_> {
-    pub(super) fn select(&mut self, select: &Select, ending: Ending<'_>) -> SqlResult<BoundQuery> {
-        refuse_extras(select)?;
+    pub(super) fn select(
+        &mut self,
+        select: &Select,
+        modifiers: QueryModifiers<'_>,
+    ) -> SqlResult<BoundQuery> {
+        reject_unsupported_clauses(select)?;
         if let Some(select) = series_in_from(select)? {
-            return self.select(&select, ending);
+            return self.select(&select, modifiers);
         }
         let (mut plan, scope) = self.table_list(&select.from)?;
-        let mut locked = self.locked_tables(&mut plan, &scope, ending)?;
+        let mut locked = self.locked_tables(&mut plan, &scope, modifiers)?;
         if let Some(condition) = &select.selection {
             plan = self.filter(plan, &scope, condition, "WHERE")?;
         }
-        let mut at = At::new(&scope, "SELECT");
-        (at.aggregates, at.takes_marks) = (Some(Vec::new()), true);
+        let mut at = ExprBinder::new(&scope, "SELECT");
+        (at.aggregates, at.allows_marks) = (Some(Vec::new()), true);
         at.named_windows = &select.named_window;
         self.check_windows(&at)?;
         let mut outputs = self.select_list(&select.projection, &mut at)?;
@@ -98,49 +102,59 @@ impl Binder<'_> {
             None => None,
         };
         at.clause = "ORDER BY";
-        let mut order = self.order_items(ending.order, &outputs, &mut at)?;
-        let mut distinct = self.distinction(select, &outputs, &mut at)?;
-        let is_distinct = !matches!(distinct, Distinction::None);
+        let mut order = self.order_items(modifiers.order, &outputs, &mut at)?;
+        let mut distinct = self.distinct_clause(select, &outputs, &mut at)?;
+        let is_distinct = !matches!(distinct, DistinctClause::None);
         let items = order.iter_mut().map(|(item, _)| item).chain(distinct.items_mut());
-        let beside = items.filter_map(OrderItem::beside);
+        let extra_exprs = items.filter_map(OrderItem::expr_mut);
         let mut exprs: Vec<&mut Expr> =
-            outputs.exprs.iter_mut().chain(&mut having).chain(beside).collect();
+            outputs.exprs.iter_mut().chain(&mut having).chain(extra_exprs).collect();
         let mut calls = at.aggregates.take().unwrap_or_default();
-        let mut questions = std::mem::take(&mut at.groupings);
-        let in_groups = group_by.iter_mut().flat_map(|by| &mut by.keys);
-        let in_groups = in_groups.chain(calls.iter_mut().flat_map(AggregateCall::exprs_mut));
-        let in_groups = in_groups.chain(questions.iter_mut().flatten());
-        at.share_marks(exprs.iter_mut().map(|expr| &mut **expr).chain(in_groups));
-        let is_grouped = group_by.is_some() || !calls.is_empty() || !questions.is_empty();
+        let mut grouping_calls = std::mem::take(&mut at.groupings);
+        let below_aggregate = group_by.iter_mut().flat_map(|by| &mut by.keys);
+        let below_aggregate =
+            below_aggregate.chain(calls.iter_mut().flat_map(AggregateCall::exprs_mut));
+        let below_aggregate = below_aggregate.chain(grouping_calls.iter_mut().flatten());
+        at.dedup_marks(exprs.iter_mut().map(|expr| &mut **expr).chain(below_aggregate));
+        let is_grouped = group_by.is_some() || !calls.is_empty() || !grouping_calls.is_empty();
         if !locked.is_empty() {
-            let in_the_way = [
+            let conflicts = [
                 (is_grouped || select.having.is_some(), "GROUP BY clause"),
                 (is_distinct, "DISTINCT clause"),
                 (!at.windows.is_empty(), "window functions"),
             ];
-            if let Some((_, clause)) = in_the_way.iter().find(|(is_there, _)| *is_there) {
+            if let Some((_, clause)) = conflicts.iter().find(|(is_present, _)| *is_present) {
                 let message = format!("FOR UPDATE is not allowed with {clause}");
                 return Err(SqlError::new(SqlState::FeatureNotSupported, message));
             }
         }
         if is_grouped || select.having.is_some() {
             let by = group_by.unwrap_or_default();
-            let grouping = Grouping { scope: &scope, by, calls: calls.len(), questions };
+            let grouping = Grouping {
+                scope: &scope,
+                group_by: by,
+                aggregate_count: calls.len(),
+                grouping_calls,
+            };
             plan =
                 group(plan, grouping, calls, &mut exprs, &mut at).map_err(|(error, column)| {
-                    match at.columns.iter().find(|(index, _)| Some(*index) == column) {
-                        Some((_, span)) => self.at(error, *span),
+                    match at.column_refs.iter().find(|(index, _)| Some(*index) == column) {
+                        Some((_, span)) => self.with_position(error, *span),
                         None => error,
                     }
                 })?;
         }
         drop(exprs);
         let items = order.iter_mut().map(|(item, _)| item).chain(distinct.items_mut());
-        let beside = items.filter_map(OrderItem::beside);
-        let beside = beside.chain(locked.iter_mut().flat_map(|(_, key)| key));
-        plan = at.settle_select(plan, having, outputs.exprs.iter_mut().chain(beside));
-        let counts = self.row_counts(ending, &scope)?;
-        self.project(plan, outputs, (order, distinct), locked, counts)
+        let extra_exprs = items.filter_map(OrderItem::expr_mut);
+        let extra_exprs = extra_exprs.chain(locked.iter_mut().flat_map(|(_, key)| key));
+        plan = at.attach_subplans_with_having(
+            plan,
+            having,
+            outputs.exprs.iter_mut().chain(extra_exprs),
+        );
+        let limit = self.limit_and_offset(modifiers, &scope)?;
+        self.project(plan, outputs, (order, distinct), locked, limit)
     }
 
     /// Returns the tables that `SKIP LOCKED` applies to, each with its primary key columns, and
@@ -150,17 +164,17 @@ impl Binder<'_> {
         &mut self,
         plan: &mut Logical,
         scope: &Scope,
-        ending: Ending<'_>,
+        modifiers: QueryModifiers<'_>,
     ) -> SqlResult<Vec<(TableRef, Vec<Expr>)>> {
         let mut locked = Vec::new();
-        for lock in ending.skipping() {
+        for lock in modifiers.skip_locked_clauses() {
             let of = lock.of.as_ref().map(object_name).transpose()?;
             let before = locked.len();
             for place in &scope.tables {
                 if of.as_ref().is_some_and(|of| of.name != place.name) {
                     continue;
                 }
-                if place.is_outer {
+                if place.is_nullable_side {
                     let message =
                         "FOR UPDATE cannot be applied to the nullable side of an outer join";
                     return Err(SqlError::new(SqlState::FeatureNotSupported, message));
@@ -197,61 +211,61 @@ impl Binder<'_> {
         condition: &ast::Expr,
         clause: &'static str,
     ) -> SqlResult<Logical> {
-        let mut at = At::new(scope, clause);
-        at.takes_marks = true;
+        let mut at = ExprBinder::new(scope, clause);
+        at.allows_marks = true;
         let mut condition = self.condition(condition, &mut at)?;
-        let input = Box::new(at.settle(plan, [&mut condition]));
+        let input = Box::new(at.attach_subplans(plan, [&mut condition]));
         Ok(Logical::Filter { input, conditions: condition.conjuncts() })
     }
 
     fn project(
         &mut self,
         plan: Logical,
-        outputs: Outputs,
-        (order, distinct): (Vec<(OrderItem, &ast::OrderByExpr)>, Distinction),
+        outputs: SelectList,
+        (order, distinct): (Vec<(OrderItem, &ast::OrderByExpr)>, DistinctClause),
         locked: Vec<(TableRef, Vec<Expr>)>,
-        counts: RowCounts,
+        limit: BoundLimit,
     ) -> SqlResult<BoundQuery> {
-        let Outputs { mut exprs, columns, .. } = outputs;
+        let SelectList { mut exprs, columns, .. } = outputs;
         let width = exprs.len();
-        let may_be_late =
-            !order.is_empty() && matches!(distinct, Distinction::None | Distinction::On(_));
+        let may_defer =
+            !order.is_empty() && matches!(distinct, DistinctClause::None | DistinctClause::On(_));
         let mut keys = Vec::with_capacity(order.len());
-        for (item, written) in order {
+        for (item, order_by) in order {
             let index = match item {
                 OrderItem::Output(index) => {
-                    self.sortable(&mut exprs[index])?;
+                    self.unknown_to_text(&mut exprs[index])?;
                     index
                 }
-                OrderItem::Beside(expr) => {
-                    let is_shown = match &distinct {
-                        Distinction::Rows => exprs.contains(&expr),
-                        Distinction::Fields(items) => items.iter().any(|item| match item {
+                OrderItem::Expr(expr) => {
+                    let is_selected = match &distinct {
+                        DistinctClause::Rows => exprs.contains(&expr),
+                        DistinctClause::Fields(items) => items.iter().any(|item| match item {
                             OrderItem::Output(index) => exprs[*index] == expr,
-                            OrderItem::Beside(field) => *field == expr,
+                            OrderItem::Expr(field) => *field == expr,
                         }),
-                        Distinction::None | Distinction::On(_) => true,
+                        DistinctClause::None | DistinctClause::On(_) => true,
                     };
-                    if !is_shown {
+                    if !is_selected {
                         return Err(SqlError::new(
                             SqlState::InvalidColumnReference,
                             "for SELECT DISTINCT, ORDER BY expressions must appear in select list",
                         ));
                     }
                     check_target_count(exprs.len())?;
-                    place_of(expr, &mut exprs)
+                    find_or_append(expr, &mut exprs)
                 }
             };
-            keys.push(sort_key(output_column(&exprs, index), written)?);
+            keys.push(sort_key(output_column(&exprs, index), order_by)?);
         }
-        let (all_distinct, first_of) = match distinct {
-            Distinction::None => (false, None),
-            Distinction::Rows => (true, None),
-            Distinction::On(items) | Distinction::Fields(items) => {
+        let (all_distinct, distinct_on_columns) = match distinct {
+            DistinctClause::None => (false, None),
+            DistinctClause::Rows => (true, None),
+            DistinctClause::On(items) | DistinctClause::Fields(items) => {
                 (false, Some(self.distinct_on(items, &mut exprs, &mut keys)?))
             }
         };
-        let mut place = |expr| place_of(expr, &mut exprs);
+        let mut place = |expr| find_or_append(expr, &mut exprs);
         let tables = locked.into_iter().map(|(table, key)| {
             let key = key.into_iter().map(&mut place).collect();
             LockedTable { table, key }
@@ -265,13 +279,15 @@ impl Binder<'_> {
             .map(|(column, expr)| ResultColumn { ty: expr.ty(), typmod: expr.typmod(), ..column })
             .collect();
         let mut late = None;
-        if may_be_late {
+        if may_defer {
             let mut is_late: Vec<bool> = exprs.iter().map(Expr::is_volatile).collect();
             let compared = keys.iter().flat_map(|key| key.expr.columns());
-            compared.chain(first_of.iter().flatten().copied()).for_each(|at| is_late[at] = false);
+            compared
+                .chain(distinct_on_columns.iter().flatten().copied())
+                .for_each(|at| is_late[at] = false);
             if is_late.contains(&true) {
                 let (first, second) =
-                    LateColumns::divide(exprs, &is_late, &plan.types(), Vec::new());
+                    LateProjection::split(exprs, &is_late, &plan.types(), Vec::new());
                 (exprs, late) = (first, Some(second));
             }
         }
@@ -282,19 +298,19 @@ impl Binder<'_> {
         if !keys.is_empty() {
             plan = Logical::Sort { input: Box::new(plan), keys };
         }
-        if let Some(columns) = first_of {
+        if let Some(columns) = distinct_on_columns {
             plan = Logical::Distinct { input: Box::new(plan), columns };
         }
-        let has_ties = counts.has_ties();
+        let has_ties = limit.has_ties();
         if let Some(late) = late.take_if(|_| !has_ties) {
-            plan = late.over(plan);
+            plan = late.apply(plan);
         }
         if !tables.is_empty() {
             plan = Logical::LockRows { input: Box::new(plan), tables };
         }
-        plan = counts.over(plan)?;
+        plan = limit.apply(plan)?;
         if let Some(late) = late {
-            plan = late.over(plan);
+            plan = late.apply(plan);
         }
         if total > width {
             let exprs = (0..width).map(|index| column_expr(&columns, index)).collect();
@@ -318,10 +334,10 @@ impl Binder<'_> {
         for item in items {
             let column = match item {
                 OrderItem::Output(index) => {
-                    self.sortable(&mut exprs[index])?;
+                    self.unknown_to_text(&mut exprs[index])?;
                     index
                 }
-                OrderItem::Beside(expr) => place_of(expr, exprs),
+                OrderItem::Expr(expr) => find_or_append(expr, exprs),
             };
             if !columns.contains(&column) {
                 columns.push(column);
@@ -343,32 +359,34 @@ impl Binder<'_> {
         Ok(columns)
     }
 
-    fn distinction(
+    fn distinct_clause(
         &mut self,
         select: &Select,
-        outputs: &Outputs,
-        at: &mut At<'_>,
-    ) -> SqlResult<Distinction> {
+        outputs: &SelectList,
+        at: &mut ExprBinder<'_>,
+    ) -> SqlResult<DistinctClause> {
         let items = match &select.distinct {
-            None | Some(Distinct::All) => return Ok(Distinction::None),
-            Some(Distinct::Distinct) if outputs.fields.is_empty() => return Ok(Distinction::Rows),
+            None | Some(Distinct::All) => return Ok(DistinctClause::None),
+            Some(Distinct::Distinct) if outputs.fields.is_empty() => {
+                return Ok(DistinctClause::Rows);
+            }
             Some(Distinct::Distinct) => {
                 let mut items = Vec::new();
                 for index in 0..outputs.exprs.len() {
-                    items.extend(self.compared_output(index, outputs)?);
+                    items.extend(self.output_sort_items(index, outputs)?);
                 }
-                return Ok(Distinction::Fields(items));
+                return Ok(DistinctClause::Fields(items));
             }
             Some(Distinct::On(items)) => items,
         };
         at.clause = "DISTINCT ON";
         let items = items.iter().map(|item| self.order_item(item, outputs, at));
-        Ok(Distinction::On(items.collect::<SqlResult<Vec<OrderItem>>>()?))
+        Ok(DistinctClause::On(items.collect::<SqlResult<Vec<OrderItem>>>()?))
     }
 
     /// Coerces an expression of type `unknown` to `text`, so that it can be sorted, grouped or
     /// returned.
-    pub(super) fn sortable(&mut self, expr: &mut Expr) -> SqlResult<()> {
+    pub(super) fn unknown_to_text(&mut self, expr: &mut Expr) -> SqlResult<()> {
         if expr.ty() == SqlType::Unknown {
             let taken = std::mem::replace(expr, Expr::bool(true));
             *expr = self.exprs.coerce(taken, SqlType::Text, -1, CastContext::Implicit)?;
@@ -376,8 +394,12 @@ impl Binder<'_> {
         Ok(())
     }
 
-    fn select_list(&mut self, items: &[SelectItem], at: &mut At<'_>) -> SqlResult<Outputs> {
-        let mut outputs = Outputs::default();
+    fn select_list(
+        &mut self,
+        items: &[SelectItem],
+        at: &mut ExprBinder<'_>,
+    ) -> SqlResult<SelectList> {
+        let mut outputs = SelectList::default();
         for item in items {
             match item {
                 SelectItem::UnnamedExpr(expr) => {
@@ -388,7 +410,7 @@ impl Binder<'_> {
                     }
                 }
                 SelectItem::ExprWithAlias { expr, alias } => {
-                    no_string(alias)?;
+                    reject_string_ident(alias)?;
                     self.output(expr, fold(alias), at, &mut outputs)?;
                 }
                 SelectItem::Wildcard(options) => {
@@ -399,7 +421,7 @@ impl Binder<'_> {
                         ));
                     }
                     let star = at.scope.star.clone();
-                    self.write_star_out(options.wildcard_token.0.span, at.scope, &star);
+                    self.record_star_expansion(options.wildcard_token.0.span, at.scope, &star);
                     for index in star {
                         outputs.column(at.scope, index);
                     }
@@ -409,7 +431,7 @@ impl Binder<'_> {
                     options,
                 ) => {
                     let star = options.wildcard_token.0.span;
-                    self.star_of(name, star, at, &mut outputs)?;
+                    self.expand_qualified_star(name, star, at, &mut outputs)?;
                 }
                 _ => return Err(SqlError::unsupported("this item of a select list")),
             }
@@ -425,11 +447,11 @@ impl Binder<'_> {
         items: &[SelectItem],
         scope: &Scope,
     ) -> SqlResult<(Vec<Expr>, Vec<ResultColumn>)> {
-        let mut at = At::new(scope, "RETURNING");
+        let mut at = ExprBinder::new(scope, "RETURNING");
         let mut outputs = self.select_list(items, &mut at)?;
-        at.no_marks()?;
+        at.reject_marks()?;
         for (expr, column) in outputs.exprs.iter_mut().zip(&mut outputs.columns) {
-            self.sortable(expr)?;
+            self.unknown_to_text(expr)?;
             (column.ty, column.typmod) = (expr.ty(), expr.typmod());
         }
         Ok((outputs.exprs, outputs.columns))
@@ -439,10 +461,10 @@ impl Binder<'_> {
         &mut self,
         expr: &ast::Expr,
         name: String,
-        at: &mut At<'_>,
-        outputs: &mut Outputs,
+        at: &mut ExprBinder<'_>,
+        outputs: &mut SelectList,
     ) -> SqlResult<()> {
-        let bound = match self.constructed(expr, at)? {
+        let bound = match self.row_constructor(expr, at)? {
             Some(fields) => {
                 outputs.fields.insert(outputs.exprs.len(), fields.clone());
                 self.exprs.record(fields)?
@@ -459,22 +481,26 @@ impl Binder<'_> {
         Ok(())
     }
 
-    fn star_of(
+    fn expand_qualified_star(
         &mut self,
         name: &ast::ObjectName,
         star: Span,
-        at: &mut At<'_>,
-        outputs: &mut Outputs,
+        at: &mut ExprBinder<'_>,
+        outputs: &mut SelectList,
     ) -> SqlResult<()> {
         let name = object_name(name)?;
         let Some(table) = at.scope.table(name.schema.as_deref(), &name.name) else {
-            if self.fields_of_column(&name, at, outputs)? {
+            if self.expand_composite_star(&name, at, outputs)? {
                 return Ok(());
             }
-            return Err(self.no_table(name.schema.as_deref(), &name.name, name.span));
+            return Err(self.missing_from_entry(name.schema.as_deref(), &name.name, name.span));
         };
-        let columns = at.scope.star_of(table);
-        self.write_star_out(Span { start: name.span.start, end: star.end }, at.scope, &columns);
+        let columns = at.scope.expand_star(table);
+        self.record_star_expansion(
+            Span { start: name.span.start, end: star.end },
+            at.scope,
+            &columns,
+        );
         for index in columns {
             outputs.column(at.scope, index);
         }
@@ -483,11 +509,11 @@ impl Binder<'_> {
 
     /// Expands `(column).*` into the fields of a composite column. Returns false if `name` is not a
     /// column of a composite type.
-    fn fields_of_column(
+    fn expand_composite_star(
         &mut self,
         name: &QualifiedName,
-        at: &mut At<'_>,
-        outputs: &mut Outputs,
+        at: &mut ExprBinder<'_>,
+        outputs: &mut SelectList,
     ) -> SqlResult<bool> {
         let column = ast::Ident::new(&name.name);
         let row = self.expr(&ast::Expr::Identifier(column), at);
@@ -509,21 +535,21 @@ impl Binder<'_> {
     fn order_items<'q>(
         &mut self,
         items: &'q [ast::OrderByExpr],
-        outputs: &Outputs,
-        at: &mut At<'_>,
+        outputs: &SelectList,
+        at: &mut ExprBinder<'_>,
     ) -> SqlResult<Vec<(OrderItem, &'q ast::OrderByExpr)>> {
         let mut bound = Vec::with_capacity(items.len());
         for item in items {
             // A row constructor sorts by each of its fields in turn.
-            let parts = super::expr::row_parts(bare(&item.expr));
+            let parts = super::expr::row_fields(strip_parens(&item.expr));
             for part in parts.unwrap_or(std::slice::from_ref(&item.expr)) {
                 let key = match parts {
-                    Some(_) => OrderItem::Beside(self.sort_expr(part, at)?),
+                    Some(_) => OrderItem::Expr(self.sort_expr(part, at)?),
                     None => self.order_item(part, outputs, at)?,
                 };
                 match key {
                     OrderItem::Output(index) => {
-                        let keys = self.compared_output(index, outputs)?;
+                        let keys = self.output_sort_items(index, outputs)?;
                         bound.extend(keys.into_iter().map(|key| (key, item)));
                     }
                     key => bound.push((key, item)),
@@ -535,13 +561,17 @@ impl Binder<'_> {
 
     /// Returns the keys by which an output column is compared: the column itself, or its fields if
     /// it is a row constructor.
-    fn compared_output(&mut self, index: usize, outputs: &Outputs) -> SqlResult<Vec<OrderItem>> {
+    fn output_sort_items(
+        &mut self,
+        index: usize,
+        outputs: &SelectList,
+    ) -> SqlResult<Vec<OrderItem>> {
         let Some(fields) = outputs.fields.get(&index) else {
             return Ok(vec![OrderItem::Output(index)]);
         };
         let fields = fields.iter().cloned().map(|mut field| {
-            self.sortable(&mut field)?;
-            SqlResult::Ok(OrderItem::Beside(field))
+            self.unknown_to_text(&mut field)?;
+            SqlResult::Ok(OrderItem::Expr(field))
         });
         fields.collect()
     }
@@ -551,10 +581,10 @@ impl Binder<'_> {
     fn order_item(
         &mut self,
         item: &ast::Expr,
-        outputs: &Outputs,
-        at: &mut At<'_>,
+        outputs: &SelectList,
+        at: &mut ExprBinder<'_>,
     ) -> SqlResult<OrderItem> {
-        let item = bare(item);
+        let item = strip_parens(item);
         if let Some(index) = self.output_position(item, &outputs.columns, at.clause)? {
             return Ok(OrderItem::Output(index));
         }
@@ -563,12 +593,12 @@ impl Binder<'_> {
         {
             return Ok(OrderItem::Output(index));
         }
-        Ok(OrderItem::Beside(self.sort_expr(item, at)?))
+        Ok(OrderItem::Expr(self.sort_expr(item, at)?))
     }
 
-    fn sort_expr(&mut self, item: &ast::Expr, at: &mut At<'_>) -> SqlResult<Expr> {
+    fn sort_expr(&mut self, item: &ast::Expr, at: &mut ExprBinder<'_>) -> SqlResult<Expr> {
         let mut expr = self.expr(item, at)?;
-        self.sortable(&mut expr)?;
+        self.unknown_to_text(&mut expr)?;
         Ok(expr)
     }
 
@@ -577,7 +607,7 @@ impl Binder<'_> {
     pub(super) fn output_named(
         &self,
         ident: &ast::Ident,
-        outputs: &Outputs,
+        outputs: &SelectList,
     ) -> SqlResult<Option<usize>> {
         let name = fold(ident);
         let mut matches = (0..outputs.columns.len()).filter(|at| outputs.columns[*at].name == name);
@@ -590,10 +620,10 @@ impl Binder<'_> {
     }
 }
 
-impl Outputs {
+impl SelectList {
     /// Returns the expressions by which an output column is compared: the column's own, or its
     /// fields if it is a row constructor.
-    pub fn compared(&self, index: usize) -> Vec<Expr> {
+    pub fn comparison_exprs(&self, index: usize) -> Vec<Expr> {
         let own = || vec![self.exprs[index].clone()];
         self.fields.get(&index).cloned().unwrap_or_else(own)
     }
@@ -618,12 +648,12 @@ fn group(
     mut grouping: Grouping<'_>,
     mut calls: Vec<AggregateCall>,
     exprs: &mut [&mut Expr],
-    at: &mut At<'_>,
+    at: &mut ExprBinder<'_>,
 ) -> Result<Logical, (SqlError, Option<usize>)> {
-    let questions = grouping.questions.iter_mut().flatten();
-    let others = exprs.iter_mut().map(|expr| &mut **expr).chain(questions);
-    let plan = at.settle_groups(plan, &mut grouping.by.keys, &mut calls, others);
-    let in_sets = at.sets.iter_mut().map(|rows| &mut rows.array);
+    let grouping_calls = grouping.grouping_calls.iter_mut().flatten();
+    let others = exprs.iter_mut().map(|expr| &mut **expr).chain(grouping_calls);
+    let plan = at.attach_below_aggregate(plan, &mut grouping.group_by.keys, &mut calls, others);
+    let in_sets = at.set_calls.iter_mut().map(|rows| &mut rows.array);
     let in_windows = at.windows.iter_mut().flat_map(PendingWindow::exprs_mut).chain(in_sets);
     let mut all: Vec<&mut Expr> = exprs.iter_mut().map(|e| &mut **e).chain(in_windows).collect();
     let mut in_subqueries = Vec::new();
@@ -633,7 +663,7 @@ fn group(
         all.extend(others);
     }
     for expr in all.iter().chain(&in_subqueries) {
-        grouping.add_dependent(expr);
+        grouping.add_dependent_keys(expr);
     }
     for expr in &mut all {
         grouping.rewrite(expr)?;
@@ -644,8 +674,8 @@ fn group(
             None => (error, column),
         })?;
     }
-    let GroupBy { keys, sets } = grouping.by;
-    Ok(Logical::Aggregate(Group { input: Box::new(plan), keys, calls, sets }))
+    let GroupBy { keys, sets } = grouping.group_by;
+    Ok(Logical::Aggregate(LogicalAggregate { input: Box::new(plan), keys, calls, sets }))
 }
 
 /// Builds the sort key for an `ORDER BY` item. By default, NULLs sort last in ascending order and
@@ -683,8 +713,8 @@ pub(super) fn check_target_count(count: usize) -> SqlResult<()> {
 }
 
 /// Returns the index of `expr` in `exprs`, appending it if it is new.
-fn place_of(expr: Expr, exprs: &mut Vec<Expr>) -> usize {
-    exprs.iter().position(|known| *known == expr).unwrap_or_else(|| {
+fn find_or_append(expr: Expr, exprs: &mut Vec<Expr>) -> usize {
+    exprs.iter().position(|existing| *existing == expr).unwrap_or_else(|| {
         exprs.push(expr);
         exprs.len() - 1
     })
@@ -711,8 +741,8 @@ fn skip_locked(plan: &mut Logical, name: &str) {
     }
 }
 
-fn refuse_extras(select: &Select) -> SqlResult<()> {
-    let refused = [
+fn reject_unsupported_clauses(select: &Select) -> SqlResult<()> {
+    let unsupported = [
         (select.into.is_some(), "SELECT INTO"),
         (select.top.is_some(), "TOP"),
         (!select.lateral_views.is_empty(), "LATERAL VIEW"),
@@ -725,22 +755,22 @@ fn refuse_extras(select: &Select) -> SqlResult<()> {
         (select.value_table_mode.is_some(), "SELECT AS"),
         (select.exclude.is_some(), "EXCLUDE"),
     ];
-    match refused.iter().find(|(present, _)| *present) {
-        Some((_, what)) => Err(SqlError::unsupported(what)),
+    match unsupported.iter().find(|(present, _)| *present) {
+        Some((_, feature)) => Err(SqlError::unsupported(feature)),
         None => Ok(()),
     }
 }
 
 /// Returns the name that PostgreSQL gives to an output column without an alias.
 pub(super) fn column_name(expr: &ast::Expr) -> String {
-    named(expr).map_or_else(|| "?column?".to_owned(), |(name, _)| name)
+    figure_column_name(expr).map_or_else(|| "?column?".to_owned(), |(name, _)| name)
 }
 
 /// Derives an output column name from an expression, like PostgreSQL's `FigureColname`. The flag is
 /// false for a weak name, such as a cast's type, which an enclosing expression may override.
-fn named(expr: &ast::Expr) -> Option<(String, bool)> {
+fn figure_column_name(expr: &ast::Expr) -> Option<(String, bool)> {
     use ast::Expr as E;
-    let good = |name: &str| Some((name.to_owned(), true));
+    let strong = |name: &str| Some((name.to_owned(), true));
     match expr {
         E::Identifier(ident) => Some((fold(ident), true)),
         E::CompoundIdentifier(parts) => parts.last().map(|ident| (fold(ident), true)),
@@ -748,42 +778,42 @@ fn named(expr: &ast::Expr) -> Option<(String, bool)> {
             Ok(name) => Some((name.name, true)),
             Err(_) => None,
         },
-        E::Nested(inner) | E::Collate { expr: inner, .. } => named(inner),
-        E::Cast { expr, data_type, .. } => match named(expr) {
+        E::Nested(inner) | E::Collate { expr: inner, .. } => figure_column_name(inner),
+        E::Cast { expr, data_type, .. } => match figure_column_name(expr) {
             Some((name, true)) => Some((name, true)),
             _ => type_name(data_type),
         },
         E::TypedString(typed) => type_name(&typed.data_type),
-        E::Case { else_result, .. } => match else_result.as_deref().and_then(named) {
+        E::Case { else_result, .. } => match else_result.as_deref().and_then(figure_column_name) {
             Some((name, true)) => Some((name, true)),
             _ => Some(("case".to_owned(), false)),
         },
-        E::Exists { negated: false, .. } => good("exists"),
+        E::Exists { negated: false, .. } => strong("exists"),
         E::Subquery(query) => subquery_name(query),
-        E::Array(_) => good("array"),
+        E::Array(_) => strong("array"),
         E::CompoundFieldAccess { root, access_chain } => {
             let last = access_chain.iter().rev().find_map(|access| match access {
                 ast::AccessExpr::Dot(E::Identifier(field)) => Some((fold(field), true)),
                 _ => None,
             });
-            last.or_else(|| named(root))
+            last.or_else(|| figure_column_name(root))
         }
-        E::Extract { .. } => good("extract"),
-        E::Ceil { .. } => good("ceil"),
-        E::Floor { .. } => good("floor"),
-        E::Position { .. } => good("position"),
-        E::Overlay { .. } => good("overlay"),
-        E::Substring { shorthand: true, .. } => good("substr"),
-        E::Substring { .. } => good("substring"),
-        E::Trim { trim_where, .. } => good(match trim_where {
+        E::Extract { .. } => strong("extract"),
+        E::Ceil { .. } => strong("ceil"),
+        E::Floor { .. } => strong("floor"),
+        E::Position { .. } => strong("position"),
+        E::Overlay { .. } => strong("overlay"),
+        E::Substring { shorthand: true, .. } => strong("substr"),
+        E::Substring { .. } => strong("substring"),
+        E::Trim { trim_where, .. } => strong(match trim_where {
             None | Some(ast::TrimWhereField::Both) => "btrim",
             Some(ast::TrimWhereField::Leading) => "ltrim",
             Some(ast::TrimWhereField::Trailing) => "rtrim",
         }),
-        E::AtTimeZone { .. } => good("timezone"),
+        E::AtTimeZone { .. } => strong("timezone"),
         E::Interval(_) => Some(("interval".to_owned(), false)),
-        E::Tuple(_) => good("row"),
-        E::BinaryOp { op: ast::BinaryOperator::Overlaps, .. } => good("overlaps"),
+        E::Tuple(_) => strong("row"),
+        E::BinaryOp { op: ast::BinaryOperator::Overlaps, .. } => strong("overlaps"),
         _ => None,
     }
 }

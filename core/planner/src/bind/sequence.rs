@@ -51,9 +51,9 @@ impl Binder<'_> {
         let tag = "ALTER SEQUENCE";
         if if_exists && self.find_relation(name).is_none() {
             let notice = format!("relation \"{}\" does not exist, skipping", name.display());
-            return Ok(Ddl::nothing(tag, notice));
+            return Ok(Ddl::skipped(tag, notice));
         }
-        let relation = self.alterable(name)?;
+        let relation = self.relation_to_alter(name)?;
         if relation.sequence().is_none() {
             let message = format!("\"{}\" is not a sequence", relation.name);
             return Err(SqlError::new(SqlState::WrongObjectType, message));
@@ -77,7 +77,7 @@ impl Binder<'_> {
     fn owned_by(&mut self, stmt: &SequenceStmt) -> SqlResult<Option<OwnedBy>> {
         let Some(owner) = &stmt.owned_by else { return Ok(None) };
         let Some(ColumnName { schema, table, column }) = owner else {
-            return Ok(Some(OwnedBy::Nobody));
+            return Ok(Some(OwnedBy::None));
         };
         let name = QualifiedName {
             schema: schema.clone(),
@@ -114,16 +114,16 @@ impl Binder<'_> {
     ) -> SqlResult<()> {
         let table_name = table.name.clone();
         let def = &mut table.columns[usize::from(column)];
-        let twice = |what: &str| {
+        let conflict = |what: &str| {
             let message =
                 format!("{what} specified for column \"{}\" of table \"{table_name}\"", def.name);
             Err(SqlError::new(SqlState::SyntaxError, message))
         };
         if def.identity.is_some() {
-            return twice("multiple identity specifications");
+            return conflict("multiple identity specifications");
         }
         if def.default.is_some() || table.sequences.iter().any(|s| s.column == column) {
-            return twice("both default and identity");
+            return conflict("both default and identity");
         }
         if !matches!(def.ty, SqlType::Int2 | SqlType::Int4 | SqlType::Int8) {
             let message = "identity column type must be smallint, integer, or bigint";
@@ -149,13 +149,13 @@ impl Binder<'_> {
         if function != "lastval" && !FUNCTIONS.contains(&function) {
             return Ok(());
         }
-        self.touches.uses_sequences = true;
+        self.access.uses_sequences = true;
         let Some(first) = args.first_mut() else { return Ok(()) };
         let Some(text) = literal(first) else { return Ok(()) };
         let relation = match text.parse() {
             Ok(oid) => {
                 let known = self.context.catalog.table(TableId(oid));
-                self.touches.definitions.extend(known.as_ref().map(|table| table.version));
+                self.access.definitions.extend(known.as_ref().map(|table| table.version));
                 known
             }
             Err(_) => match self.relation(&parse_name(&text)?)? {
@@ -173,10 +173,10 @@ impl Binder<'_> {
 
     /// Returns the text of a default expression to store in the catalog. Sequence names are
     /// replaced by OIDs, so that the default survives a rename.
-    pub(super) fn kept_default(&mut self, expr: &E) -> SqlResult<String> {
-        let mut kept = expr.clone();
-        self.name_sequences_by_oid(&mut kept)?;
-        Ok(kept.to_string())
+    pub(super) fn stored_default(&mut self, expr: &E) -> SqlResult<String> {
+        let mut stored = expr.clone();
+        self.name_sequences_by_oid(&mut stored)?;
+        Ok(stored.to_string())
     }
 
     fn name_sequences_by_oid(&mut self, expr: &mut E) -> SqlResult<()> {
@@ -238,7 +238,7 @@ pub(super) fn check_not_identity(column: &ColumnDef) -> SqlResult<()> {
 }
 
 /// Rejects DML on a sequence (`42809`) or directly on a view (`0A000`).
-pub(super) fn check_changeable(table: &TableRef) -> SqlResult<()> {
+pub(super) fn check_writable(table: &TableRef) -> SqlResult<()> {
     match table.kind {
         // `REFRESH` modifies a materialized view with ordinary DML. User DML is rejected later,
         // based on `TableAccess::changes_view`.

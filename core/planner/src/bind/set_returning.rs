@@ -14,22 +14,22 @@
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_expr::Expr;
-use basalt_parser::{Stmt, fold, parse_once};
-use basalt_plan::logical::{Expand, Rows};
+use basalt_parser::{Stmt, fold, parse_cached};
+use basalt_plan::logical::{ProjectSet, SetExpansion};
 use basalt_plan::{Logical, ResultColumn};
 use basalt_types::SqlType;
 use sqlparser::ast::{self, FunctionArg, FunctionArgExpr, TableAlias};
 
 use super::arguments::Arguments;
-use super::query::rename;
-use super::record::makes_record;
+use super::query::apply_column_aliases;
+use super::record::is_json_record_function;
 use super::scope::{Scope, ScopeColumn, ScopeTable};
-use super::{AGGREGATE_COLUMN, At, Binder, BoundQuery, SET_COLUMN};
+use super::{AGGREGATE_COLUMN, Binder, BoundQuery, ExprBinder, SET_COLUMN};
 
 /// The built-in set-returning functions and their output column names. An empty list means a single
 /// column named after the function or its alias. Their implementations in the function table return
 /// arrays.
-const COLUMNS: &[(&str, &[&str])] = &[
+const SET_RETURNING_FUNCTIONS: &[(&str, &[&str])] = &[
     ("unnest", &[]),
     ("generate_series", &[]),
     ("generate_subscripts", &[]),
@@ -55,20 +55,23 @@ const COLUMNS: &[(&str, &[&str])] = &[
     ("pg_partition_tree", &["relid", "parentrelid", "isleaf", "level"]),
 ];
 
-fn columns_of(name: &str) -> &'static [&'static str] {
-    COLUMNS.iter().find(|(known, _)| *known == name).map_or(&[], |(_, columns)| columns)
+fn output_names(name: &str) -> &'static [&'static str] {
+    SET_RETURNING_FUNCTIONS
+        .iter()
+        .find(|(existing, _)| *existing == name)
+        .map_or(&[], |(_, columns)| columns)
 }
 
 pub(super) fn returns_set(name: &str) -> bool {
-    COLUMNS.iter().any(|(known, _)| *known == name)
+    SET_RETURNING_FUNCTIONS.iter().any(|(existing, _)| *existing == name)
 }
 
 /// Returns whether the set-returning function `name` has more than one output column.
 pub(super) fn returns_records(name: &str) -> bool {
-    columns_of(name).len() > 1
+    output_names(name).len() > 1
 }
 
-fn not_here(clause: &str) -> SqlError {
+fn srf_not_allowed(clause: &str) -> SqlError {
     let message = format!("set-returning functions are not allowed in {clause}");
     SqlError::new(SqlState::FeatureNotSupported, message)
 }
@@ -95,7 +98,7 @@ pub(super) fn series_in_from(select: &ast::Select) -> SqlResult<Option<ast::Sele
     if !is_series {
         return Ok(None);
     }
-    let parsed = parse_once(&format!("SELECT * FROM {call} AS generate_series"))?;
+    let parsed = parse_cached(&format!("SELECT * FROM {call} AS generate_series"))?;
     let Some(Stmt::Sql(statement)) = parsed.as_deref().map(|parsed| &parsed.stmt) else {
         return Ok(None);
     };
@@ -132,11 +135,11 @@ pub(super) fn plain_arguments(args: &[FunctionArg]) -> SqlResult<Vec<&ast::Expr>
 impl Binder<'_> {
     /// Binds a set-returning function call in an expression and returns its placeholder column.
     /// Such calls are allowed only in the select list, `ORDER BY` and `GROUP BY`.
-    pub(super) fn set_in_list(
+    pub(super) fn srf_in_expr(
         &mut self,
         name: &str,
         args: Vec<Expr>,
-        at: &mut At<'_>,
+        at: &mut ExprBinder<'_>,
     ) -> SqlResult<Expr> {
         if at.in_aggregate {
             let message = "aggregate function calls cannot contain set-returning function calls";
@@ -152,12 +155,12 @@ impl Binder<'_> {
         }
         let is_in_list = matches!(at.clause, "SELECT" | "ORDER BY") && at.aggregates.is_some();
         if !is_in_list && at.clause != "GROUP BY" {
-            return Err(not_here(at.clause));
+            return Err(srf_not_allowed(at.clause));
         }
         if returns_records(name) {
             return Err(SqlError::unsupported(format_args!("a row of {name} as a value")));
         }
-        let rows = self.rows_of(name, args)?;
+        let rows = self.srf_array(name, args)?;
         if rows.array.columns().any(|index| (SET_COLUMN..AGGREGATE_COLUMN).contains(&index)) {
             return Err(SqlError::unsupported(
                 "a set-returning function in the arguments of another",
@@ -165,22 +168,23 @@ impl Binder<'_> {
         }
         let ty = rows.ty;
         // `ORDER BY` and `GROUP BY` reuse an identical call from the select list.
-        let known = at.sets.iter().position(|known| at.clause != "SELECT" && *known == rows);
-        let place = known.unwrap_or(at.sets.len());
-        if known.is_none() {
-            at.sets.push(rows);
+        let existing =
+            at.set_calls.iter().position(|existing| at.clause != "SELECT" && *existing == rows);
+        let place = existing.unwrap_or(at.set_calls.len());
+        if existing.is_none() {
+            at.set_calls.push(rows);
         }
         Ok(Expr::column(SET_COLUMN + place, ty))
     }
 
     /// Binds a field selection from a record-returning function in a select list, such as
     /// `(jsonb_each(x)).key`, and returns its placeholder column.
-    pub(super) fn field_of_set(
+    pub(super) fn srf_field(
         &mut self,
         name: &str,
         call: &ast::Function,
         field: &str,
-        at: &mut At<'_>,
+        at: &mut ExprBinder<'_>,
     ) -> SqlResult<Expr> {
         let ast::FunctionArguments::List(list) = &call.args else {
             return Err(SqlError::unsupported(format_args!("this form of call to {name}")));
@@ -188,19 +192,19 @@ impl Binder<'_> {
         let [arg] = plain_arguments(&list.args)?[..] else {
             return Err(basalt_expr::overload::no_function(name, &[]));
         };
-        if !columns_of(name).contains(&field) {
+        if !output_names(name).contains(&field) {
             let message = format!("column \"{field}\" not found in data type record");
             return Err(SqlError::new(SqlState::UndefinedColumn, message));
         }
         let arg = self.expr(arg, at)?;
-        let rows = self.column_of_records(name, arg, field)?;
+        let rows = self.srf_column(name, arg, field)?;
         let ty = rows.ty;
-        at.sets.push(rows);
-        Ok(Expr::column(SET_COLUMN + at.sets.len() - 1, ty))
+        at.set_calls.push(rows);
+        Ok(Expr::column(SET_COLUMN + at.set_calls.len() - 1, ty))
     }
 
     /// Binds a set-returning function call as an array of its rows, together with the row type.
-    fn rows_of(&mut self, name: &str, mut args: Vec<Expr>) -> SqlResult<Rows> {
+    fn srf_array(&mut self, name: &str, mut args: Vec<Expr>) -> SqlResult<SetExpansion> {
         let array = match name {
             "unnest" if args.len() == 1 => args.swap_remove(0),
             // `int2vector` and `oidvector` subscripts start at 0.
@@ -226,7 +230,7 @@ impl Binder<'_> {
                 });
             }
         };
-        Ok(Rows { array, ty })
+        Ok(SetExpansion { array, ty })
     }
 
     /// Binds a built-in function in `FROM`, evaluated for each row of `left`. `is_left_join` keeps
@@ -237,10 +241,10 @@ impl Binder<'_> {
         call: &TableFunction<'_>,
         left: Logical,
         left_scope: &Scope,
-        keeps_left: bool,
+        is_left_join: bool,
     ) -> SqlResult<(Logical, Scope)> {
-        let mut at = At::new(left_scope, "FROM");
-        if makes_record(&call.name) {
+        let mut at = ExprBinder::new(left_scope, "FROM");
+        if is_json_record_function(&call.name) {
             let (plan, columns) = self.record_in_from(call, left, &mut at)?;
             return Ok((plan, function_scope(columns, call)?));
         }
@@ -248,26 +252,26 @@ impl Binder<'_> {
         for arg in &call.args {
             args.push(self.expr(arg, &mut at)?);
         }
-        at.no_marks()?;
-        let mut args = Arguments::without_result(args);
+        at.reject_marks()?;
+        let mut args = Arguments::strip_void_params(args);
         let mut columns = Vec::new();
         let mut column = |name: &str, ty| {
             columns.push(ResultColumn { name: name.to_owned(), ty, typmod: -1, origin: None });
         };
-        let mut rows = Vec::new();
+        let mut sets = Vec::new();
         if call.name == "unnest" && !args.is_empty() {
             for arg in args {
-                rows.push(self.rows_of(&call.name, vec![arg])?);
+                sets.push(self.srf_array(&call.name, vec![arg])?);
             }
         } else if returns_records(&call.name) {
             let Some(arg) = args.pop() else {
                 return Err(basalt_expr::overload::no_function(&call.name, &[]));
             };
-            for field in columns_of(&call.name) {
-                rows.push(self.column_of_records(&call.name, arg.clone(), field)?);
+            for field in output_names(&call.name) {
+                sets.push(self.srf_column(&call.name, arg.clone(), field)?);
             }
         } else if returns_set(&call.name) {
-            rows.push(self.rows_of(&call.name, args)?);
+            sets.push(self.srf_array(&call.name, args)?);
         } else {
             // A scalar function appends its value to each input row.
             let value = self.exprs.call(&call.name, args)?;
@@ -277,30 +281,30 @@ impl Binder<'_> {
             let plan = Logical::Project { input: Box::new(left), exprs };
             return Ok((plan, function_scope(columns, call)?));
         }
-        for (at, row) in rows.iter().enumerate() {
-            column(columns_of(&call.name).get(at).unwrap_or(&call.name.as_str()), row.ty);
+        for (at, row) in sets.iter().enumerate() {
+            column(output_names(&call.name).get(at).unwrap_or(&call.name.as_str()), row.ty);
         }
         if call.with_ordinality {
             column("ordinality", SqlType::Int8);
         }
-        let expand = Expand {
+        let expand = ProjectSet {
             input: Box::new(left),
-            rows,
+            sets,
             with_ordinality: call.with_ordinality,
-            keeps_empty: keeps_left,
+            keeps_empty: is_left_join,
         };
-        Ok((Logical::Expand(expand), function_scope(columns, call)?))
+        Ok((Logical::ProjectSet(expand), function_scope(columns, call)?))
     }
 
     /// Binds one output column of a record-returning function. Each column is implemented as a
     /// separate set-returning function.
-    fn column_of_records(&mut self, name: &str, arg: Expr, field: &str) -> SqlResult<Rows> {
+    fn srf_column(&mut self, name: &str, arg: Expr, field: &str) -> SqlResult<SetExpansion> {
         match (name, field) {
-            ("_pg_expandarray", "x") => self.rows_of("unnest", vec![arg]),
+            ("_pg_expandarray", "x") => self.srf_array("unnest", vec![arg]),
             ("_pg_expandarray", _) => {
                 let length = self.exprs.call("cardinality", vec![arg])?;
                 let one = Expr::constant(basalt_types::Datum::Int4(1), SqlType::Int4);
-                self.rows_of("generate_series", vec![one, length])
+                self.srf_array("generate_series", vec![one, length])
             }
             // The result is always empty, because partitioned tables are not supported.
             ("pg_partition_tree", field) => {
@@ -309,13 +313,13 @@ impl Binder<'_> {
                     "level" => SqlType::Int4Array,
                     _ => SqlType::OidArray,
                 };
-                self.rows_of("unnest", vec![Expr::Array { elements: Vec::new(), ty }])
+                self.srf_array("unnest", vec![Expr::Array { elements: Vec::new(), ty }])
             }
             ("pg_options_to_table", "option_name") => {
-                self.rows_of("pg_options_to_table_name", vec![arg])
+                self.srf_array("pg_options_to_table_name", vec![arg])
             }
-            (_, "key") => self.rows_of(&format!("{name}_key"), vec![arg]),
-            _ => self.rows_of(name, vec![arg]),
+            (_, "key") => self.srf_array(&format!("{name}_key"), vec![arg]),
+            _ => self.srf_array(name, vec![arg]),
         }
     }
 }
@@ -324,24 +328,24 @@ impl Binder<'_> {
 /// takes the function's alias as its name.
 fn function_scope(mut columns: Vec<ResultColumn>, call: &TableFunction<'_>) -> SqlResult<Scope> {
     let name = call.alias.map_or_else(|| call.name.clone(), |alias| fold(&alias.name));
-    let own = columns.len() - usize::from(call.with_ordinality);
-    let is_value = own == 1 && !makes_record(&call.name);
-    if is_value && columns_of(&call.name).is_empty() {
+    let value_columns = columns.len() - usize::from(call.with_ordinality);
+    let is_scalar = value_columns == 1 && !is_json_record_function(&call.name);
+    if is_scalar && output_names(&call.name).is_empty() {
         columns[0].name.clone_from(&name);
     }
     let names: Vec<String> =
         call.alias.iter().flat_map(|alias| &alias.columns).map(|c| fold(&c.name)).collect();
     let mut bound = BoundQuery { plan: Logical::one_row(), columns };
-    rename(&mut bound, format_args!("table \"{name}\""), &names)?;
+    apply_column_aliases(&mut bound, format_args!("table \"{name}\""), &names)?;
     let columns = bound.columns.into_iter().map(|column| ScopeColumn {
         name: column.name,
         ty: column.ty,
         typmod: column.typmod,
         origin: None,
-        shy: false,
+        qualified_only: false,
     });
     let mut scope = Scope::default();
-    let table = ScopeTable { name, is_value, ..ScopeTable::default() };
+    let table = ScopeTable { name, is_scalar, ..ScopeTable::default() };
     scope.add(table, columns.collect())?;
     Ok(scope)
 }

@@ -19,29 +19,29 @@ use std::sync::Arc;
 use basalt_base::limits::EXPR_DEPTH_MAX;
 use basalt_base::{CatalogVersion, SqlError, SqlResult, SqlState};
 use basalt_catalog::ddl::DdlRequest;
-use basalt_expr::overload::{self, Choice};
+use basalt_expr::overload::{self, OverloadChoice};
 use basalt_expr::{CaseArm, CastContext, Expr};
 use basalt_parser::names::QualifiedName;
 use basalt_parser::{
     CreateFunctionStmt, FunctionName, FunctionStmt, FunctionText, ReturnsStmt, Stmt, object_name,
-    parse_expression, parse_once,
+    parse_cached, parse_expression,
 };
 use basalt_plan::catalog::Relation;
-use basalt_plan::logical::{Join, JoinKind, MarkArgument};
+use basalt_plan::logical::{CorrelatedParam, Join, JoinKind};
 use basalt_plan::{Ddl, Logical};
-use basalt_types::function_def::{FunctionBody, FunctionDef, Parameter, Returns};
+use basalt_types::function_def::{FunctionBody, FunctionDef, FunctionReturn, Parameter};
 use basalt_types::{Datum, SqlType, quote_identifier};
 use sqlparser::ast::{self, Statement, TableAlias};
 use sqlparser::tokenizer::Span;
 
 use super::function::is_built_in;
-use super::query::{BoundQuery, changes_rows};
+use super::query::{BoundQuery, as_dml};
 use super::scope::{Scope, ScopeColumn, ScopeTable};
-use super::subquery::Outer;
-use super::{At, Binder, OUTER_PARAM};
+use super::subquery::OuterScope;
+use super::{Binder, ExprBinder, OUTER_PARAM};
 
 /// The maximum nesting depth of SQL function calls.
-const CALLS_MAX: usize = 32;
+const CALL_DEPTH_MAX: usize = 32;
 /// The maximum number of expression nodes that inlining may add to one statement.
 const INLINED_NODES_MAX: usize = 100_000;
 /// The maximum size, in expression nodes, of an argument that inlining may duplicate. A larger
@@ -57,7 +57,7 @@ pub(super) struct SqlCall {
 /// An unbound call in `FROM`, with the user-defined functions that match its name.
 pub(super) struct NamedCall<'q> {
     pub name: QualifiedName,
-    pub known: Vec<Arc<FunctionDef>>,
+    pub overloads: Vec<Arc<FunctionDef>>,
     pub args: &'q [ast::FunctionArg],
 }
 
@@ -87,29 +87,32 @@ impl Binder<'_> {
     pub(super) fn sql_call(
         &mut self,
         name: &QualifiedName,
-        known: &[Arc<FunctionDef>],
+        overloads: &[Arc<FunctionDef>],
         args: Vec<Expr>,
         names: &[String],
     ) -> SqlResult<SqlCall> {
         let types: Vec<SqlType> = args.iter().map(Expr::ty).collect();
         let mut candidates = Vec::new();
-        for def in known {
-            let Some(places) = places_of(def, args.len(), names) else { continue };
-            let wanted: Vec<SqlType> = places.iter().map(|at| def.parameters[*at].ty).collect();
-            let is_hidden = |(other, _): &((Arc<FunctionDef>, Vec<usize>), Vec<SqlType>)| {
+        for def in overloads {
+            let Some(positions) = argument_positions(def, args.len(), names) else { continue };
+            let expected: Vec<SqlType> =
+                positions.iter().map(|at| def.parameters[*at].ty).collect();
+            let is_shadowed = |(other, _): &((Arc<FunctionDef>, Vec<usize>), Vec<SqlType>)| {
                 other.0.types() == def.types()
             };
-            if !candidates.iter().any(is_hidden) {
-                candidates.push(((def.clone(), places), wanted));
+            if !candidates.iter().any(is_shadowed) {
+                candidates.push(((def.clone(), positions), expected));
             }
         }
-        let (def, places) = match overload::choose(candidates, &types, &types) {
-            Choice::One(found) => found,
-            Choice::None => return Err(overload::no_function(&name.name, &types)),
-            Choice::Many => return Err(overload::ambiguous_function(&name.name, &types)),
+        let (def, positions) = match overload::choose_overload(candidates, &types, &types) {
+            OverloadChoice::One(found) => found,
+            OverloadChoice::None => return Err(overload::no_function(&name.name, &types)),
+            OverloadChoice::Ambiguous => {
+                return Err(overload::ambiguous_function(&name.name, &types));
+            }
         };
         let mut placed: Vec<Option<Expr>> = vec![None; def.parameters.len()];
-        for (arg, at) in args.into_iter().zip(places) {
+        for (arg, at) in args.into_iter().zip(positions) {
             placed[at] = Some(arg);
         }
         let mut all = Vec::with_capacity(placed.len());
@@ -121,9 +124,9 @@ impl Binder<'_> {
             };
             all.push(self.exprs.coerce(arg, *ty, -1, CastContext::Implicit)?);
         }
-        self.name_function_in_full(name, &def);
-        self.touches.definitions.push(def.version);
-        self.touches.calls.push(def.oid);
+        self.qualify_function_name(name, &def);
+        self.access.definitions.push(def.version);
+        self.access.calls.push(def.oid);
         Ok(SqlCall { def, args: all })
     }
 
@@ -133,11 +136,11 @@ impl Binder<'_> {
         let parsed = parse_expression(text)?;
         let edits = self.edits.take();
         let (scope, subqueries) = (Scope::default(), self.subqueries.len());
-        let mut at = At::new(&scope, "DEFAULT expressions");
+        let mut at = ExprBinder::new(&scope, "DEFAULT expressions");
         let value = self.expr(&parsed, &mut at);
         self.edits = edits;
         let value = value?;
-        if at.no_marks().is_err() || self.subqueries.len() > subqueries {
+        if at.reject_marks().is_err() || self.subqueries.len() > subqueries {
             let message = "cannot use subquery in DEFAULT expression";
             return Err(SqlError::new(SqlState::FeatureNotSupported, message));
         }
@@ -152,16 +155,20 @@ impl Binder<'_> {
 
     /// Inlines a SQL function call in an expression. A simple body becomes an expression, and any
     /// other body becomes a subquery.
-    pub(super) fn sql_call_value(&mut self, call: SqlCall, at: &mut At<'_>) -> SqlResult<Expr> {
+    pub(super) fn sql_call_value(
+        &mut self,
+        call: SqlCall,
+        at: &mut ExprBinder<'_>,
+    ) -> SqlResult<Expr> {
         let SqlCall { def, args } = call;
         let Some(ty) = def.returns.ty else {
             return Err(SqlError::unsupported(format_args!("a row of {} as a value", def.name)));
         };
         let (mut bound, arguments) = self.function_query(&def)?;
         let value = single_value(&bound.plan).filter(|_| !def.returns.is_set);
-        if let Some(mut value) = value.filter(|value| may_copy(value, &arguments, &args)) {
+        if let Some(mut value) = value.filter(|value| can_substitute(value, &arguments, &args)) {
             self.count_copies(&value, &arguments, &args)?;
-            value.rewrite(&mut |part| put_argument(part, &arguments, &args));
+            value.rewrite(&mut |part| substitute_argument(part, &arguments, &args));
             if !def.is_strict {
                 return check_depth(value);
             }
@@ -175,19 +182,19 @@ impl Binder<'_> {
             bound.plan = first_row(bound.plan);
         }
         let is_volatile = bound.plan.is_volatile();
-        let mut around = self.put_arguments(&mut bound.plan, arguments, &args)?;
-        if is_volatile && around.0.is_empty() && !at.scope.columns.is_empty() {
+        let mut correlation = self.pass_arguments(&mut bound.plan, arguments, &args)?;
+        if is_volatile && correlation.0.is_empty() && !at.scope.columns.is_empty() {
             // Add an unused correlated parameter, so that the volatile body is evaluated for every
             // row.
             let param = Expr::Param { index: OUTER_PARAM + self.outer_params, ty: SqlType::Bool };
             self.outer_params += 1;
-            around = (vec![MarkArgument { param, value: Expr::bool(true) }], true);
+            correlation = (vec![CorrelatedParam { param, value: Expr::bool(true) }], true);
         }
         if def.returns.is_set {
-            let array = self.array_of_bound(bound, around, at)?;
-            return self.set_in_list("unnest", vec![array], at);
+            let array = self.bound_array_subquery(bound, correlation, at)?;
+            return self.srf_in_expr("unnest", vec![array], at);
         }
-        self.value_of_bound(bound, around, at)
+        self.bound_scalar_subquery(bound, correlation, at)
     }
 
     /// Charges the size that `expr` will have after argument substitution against the inlining
@@ -195,12 +202,14 @@ impl Binder<'_> {
     fn count_copies(
         &mut self,
         expr: &Expr,
-        arguments: &[MarkArgument],
+        arguments: &[CorrelatedParam],
         args: &[Expr],
     ) -> SqlResult<()> {
         let sizes: Vec<usize> = args.iter().map(Expr::node_count).collect();
         let mut count = 0;
-        expr.walk(&mut |part| count += argument_of(part, arguments).map_or(1, |at| sizes[at]));
+        expr.walk(&mut |part| {
+            count += argument_position(part, arguments).map_or(1, |at| sizes[at])
+        });
         self.count_nodes(count)
     }
 
@@ -219,19 +228,22 @@ impl Binder<'_> {
     /// substituted into `plan`. Otherwise they become correlated parameters.
     ///
     /// Returns the correlated parameters, and whether the body now depends on an enclosing query.
-    fn put_arguments(
+    fn pass_arguments(
         &mut self,
         plan: &mut Logical,
-        arguments: Vec<MarkArgument>,
+        arguments: Vec<CorrelatedParam>,
         args: &[Expr],
-    ) -> SqlResult<(Vec<MarkArgument>, bool)> {
+    ) -> SqlResult<(Vec<CorrelatedParam>, bool)> {
         let is_fixed = |arg: &Expr| !arg.reads_columns() && !arg.is_volatile();
         if !args.iter().all(is_fixed) {
-            let given = arguments.into_iter().map(|MarkArgument { param, value }| match value {
-                Expr::Column { index, .. } => MarkArgument { param, value: args[index].clone() },
-                value => MarkArgument { param, value },
-            });
-            return Ok((given.collect(), true));
+            let passed =
+                arguments.into_iter().map(|CorrelatedParam { param, value }| match value {
+                    Expr::Column { index, .. } => {
+                        CorrelatedParam { param, value: args[index].clone() }
+                    }
+                    value => CorrelatedParam { param, value },
+                });
+            return Ok((passed.collect(), true));
         }
         let mut done = Ok(());
         plan.rewrite_exprs(&mut |expr| {
@@ -239,18 +251,18 @@ impl Binder<'_> {
                 done = self.count_copies(expr, &arguments, args);
             }
             if done.is_ok() {
-                expr.rewrite(&mut |part| put_argument(part, &arguments, args));
+                expr.rewrite(&mut |part| substitute_argument(part, &arguments, args));
                 done = if expr.depth() > EXPR_DEPTH_MAX { Err(too_deep()) } else { Ok(()) };
             }
         });
         done?;
-        let mut takes_outer = false;
+        let mut is_correlated = false;
         for arg in args {
             arg.walk(&mut |part| {
-                takes_outer |= matches!(part, Expr::Param { index, .. } if *index >= OUTER_PARAM);
+                is_correlated |= matches!(part, Expr::Param { index, .. } if *index >= OUTER_PARAM);
             });
         }
-        Ok((Vec::new(), takes_outer))
+        Ok((Vec::new(), is_correlated))
     }
 
     /// Inlines a SQL function call in `FROM`. Any lateral references in the arguments have already
@@ -268,19 +280,19 @@ impl Binder<'_> {
         if def.is_strict {
             bound.plan = strict_query(bound.plan, &arguments, true);
         }
-        let (arguments, _) = self.put_arguments(&mut bound.plan, arguments, &args)?;
+        let (arguments, _) = self.pass_arguments(&mut bound.plan, arguments, &args)?;
         let mut plan = bound.plan;
         if !arguments.is_empty() {
             let join = Join::new(JoinKind::Inner, Logical::one_row(), plan, Vec::new());
             plan = Logical::Join(Join { arguments, ..join });
         }
         bound.plan = plan;
-        let is_value = def.returns.ty.is_some();
-        if let (true, Some(alias), [column]) = (is_value, alias, bound.columns.as_mut_slice()) {
+        let is_scalar = def.returns.ty.is_some();
+        if let (true, Some(alias), [column]) = (is_scalar, alias, bound.columns.as_mut_slice()) {
             column.name = basalt_parser::fold(&alias.name);
         }
         let (plan, mut scope) = self.aliased(bound, &def.name, alias)?;
-        scope.tables.iter_mut().for_each(|table| table.is_value = is_value);
+        scope.tables.iter_mut().for_each(|table| table.is_scalar = is_scalar);
         Ok((plan, scope))
     }
 
@@ -288,54 +300,62 @@ impl Binder<'_> {
     ///
     /// Also returns the correlated parameters that represent the function's arguments. The value of
     /// each is a column whose index is the argument's position.
-    fn function_query(&mut self, def: &FunctionDef) -> SqlResult<(BoundQuery, Vec<MarkArgument>)> {
-        if self.calls.contains(&def.oid) {
+    fn function_query(
+        &mut self,
+        def: &FunctionDef,
+    ) -> SqlResult<(BoundQuery, Vec<CorrelatedParam>)> {
+        if self.function_stack.contains(&def.oid) {
             let message = format!("function {}, which calls itself", def.signature());
             return Err(SqlError::unsupported(message));
         }
-        if self.calls.len() >= CALLS_MAX {
+        if self.function_stack.len() >= CALL_DEPTH_MAX {
             return Err(SqlError::new(SqlState::StatementTooComplex, "stack depth limit exceeded"));
         }
         // Calls that copy no arguments count too, because their number can double at each level.
         self.count_nodes(1)?;
-        let parsed = parse_once(&def.query)?;
+        let parsed = parse_cached(&def.query)?;
         let query = match parsed.as_deref().map(|parsed| &parsed.stmt) {
             Some(Stmt::Sql(statement)) => match &**statement {
-                Statement::Query(query) if changes_rows(query).is_none() => query,
+                Statement::Query(query) if as_dml(query).is_none() => query,
                 _ => return Err(SqlError::unsupported("a data-modifying function")),
             },
             None => {
-                return Err(mismatch(
+                return Err(return_type_mismatch(
                     def,
                     "Function's final statement must be SELECT or INSERT/UPDATE/DELETE RETURNING.",
                 ));
             }
             _ => return Err(SqlError::unsupported("a function whose body is not a query")),
         };
-        self.calls.push(def.oid);
+        self.function_stack.push(def.oid);
         let ctes = std::mem::take(&mut self.ctes);
-        let outer = std::mem::replace(&mut self.outer, vec![Outer::new(&scope_of(def)?)]);
+        let outer =
+            std::mem::replace(&mut self.outer, vec![OuterScope::new(&parameter_scope(def)?)]);
         let siblings = std::mem::take(&mut self.siblings);
         let first_sibling = std::mem::take(&mut self.first_sibling);
         let outermost = std::mem::replace(&mut self.outermost, usize::MAX);
         let edits = self.edits.take();
         // The body runs with the caller's privileges, even if it is called from a view.
         let view_owner = self.view_owner.take();
-        let bound = self.deeper(|binder| binder.query(query));
+        let bound = self.with_depth_check(|binder| binder.query(query));
         if def.is_strict && bound.is_ok() {
             // A strict function tests every argument for NULL, so each needs a parameter even if
             // the body does not use it.
-            (0..def.parameters.len()).for_each(|at| drop(self.take_outer(0, at)));
+            (0..def.parameters.len()).for_each(|at| drop(self.correlated_param(0, at)));
         }
         let own = std::mem::replace(&mut self.outer, outer).pop();
         (self.ctes, self.siblings, self.first_sibling) = (ctes, siblings, first_sibling);
         (self.outermost, self.edits, self.view_owner) = (outermost, edits, view_owner);
-        self.calls.pop();
-        let bound = self.as_declared(bound?, def)?;
+        self.function_stack.pop();
+        let bound = self.coerce_to_return_type(bound?, def)?;
         Ok((bound, own.map(|own| own.arguments).unwrap_or_default()))
     }
 
-    fn as_declared(&mut self, bound: BoundQuery, def: &FunctionDef) -> SqlResult<BoundQuery> {
+    fn coerce_to_return_type(
+        &mut self,
+        bound: BoundQuery,
+        def: &FunctionDef,
+    ) -> SqlResult<BoundQuery> {
         let one;
         let declared = match def.returns.ty {
             Some(ty) => {
@@ -352,7 +372,7 @@ impl Binder<'_> {
                 }
                 None => "Final statement returns too many columns.",
             };
-            return Err(mismatch(def, detail));
+            return Err(return_type_mismatch(def, detail));
         }
         let BoundQuery { plan, mut columns } = bound;
         let mut exprs = Vec::with_capacity(columns.len());
@@ -363,8 +383,8 @@ impl Binder<'_> {
             let actual = column.ty.info().sql_name;
             let value = self.exprs.coerce(value, *ty, -1, CastContext::Assignment);
             exprs.push(value.map_err(|_| match def.returns.ty {
-                Some(_) => mismatch(def, &format!("Actual return type is {actual}.")),
-                None => mismatch(
+                Some(_) => return_type_mismatch(def, &format!("Actual return type is {actual}.")),
+                None => return_type_mismatch(
                     def,
                     &format!(
                         "Final statement returns {actual} instead of {} at column {}.",
@@ -396,10 +416,10 @@ impl Binder<'_> {
     }
 
     /// Records an edit that schema-qualifies a function name in the view being defined.
-    fn name_function_in_full(&mut self, name: &QualifiedName, def: &FunctionDef) {
+    fn qualify_function_name(&mut self, name: &QualifiedName, def: &FunctionDef) {
         if self.edits.is_some() && name.schema.is_none() && name.span != Span::empty() {
             let schema = quote_identifier(&def.schema);
-            self.edit(name.span, format!("{schema}.{}", quote_identifier(&def.name)));
+            self.record_edit(name.span, format!("{schema}.{}", quote_identifier(&def.name)));
         }
     }
 
@@ -419,14 +439,14 @@ impl Binder<'_> {
             _ => return Ok(None),
         };
         let name = object_name(name)?;
-        let known = self.sql_functions(&name);
-        if known.is_empty() || name.schema.is_none() && is_built_in(&name.name) {
+        let overloads = self.sql_functions(&name);
+        if overloads.is_empty() || name.schema.is_none() && is_built_in(&name.name) {
             return Ok(None);
         }
         if with_ordinality {
             return Err(SqlError::unsupported("WITH ORDINALITY of a function in SQL"));
         }
-        Ok(Some(NamedCall { name, known, args }))
+        Ok(Some(NamedCall { name, overloads, args }))
     }
 
     pub(super) fn function_statement(&mut self, stmt: &FunctionStmt) -> SqlResult<Ddl> {
@@ -437,11 +457,11 @@ impl Binder<'_> {
                 let cascade = *cascade;
                 let request =
                     (!oids.is_empty()).then_some(DdlRequest::DropFunctions { oids, cascade });
-                Ok(Ddl { request, ..Ddl::none("DROP FUNCTION", notices) })
+                Ok(Ddl { request, ..Ddl::no_op("DROP FUNCTION", notices) })
             }
             FunctionStmt::OwnerTo { function, owner } => {
                 let (oids, _) = self.functions_named(std::slice::from_ref(function), false)?;
-                let request = DdlRequest::OwnFunctions { oids, owner: self.role(owner)? };
+                let request = DdlRequest::AlterFunctionsOwner { oids, owner: self.role(owner)? };
                 Ok(Ddl::new("ALTER FUNCTION", request))
             }
         }
@@ -451,10 +471,10 @@ impl Binder<'_> {
         let text = self.source.text();
         let mut parameters: Vec<Parameter> = Vec::with_capacity(stmt.parameters.len());
         for parameter in &stmt.parameters {
-            let ty = self.type_of_function(&parameter.ty)?;
+            let ty = self.signature_type(&parameter.ty)?;
             let default = match &parameter.default {
-                Some(place) => {
-                    let default = text.get(place.clone()).unwrap_or("").trim().to_owned();
+                Some(range) => {
+                    let default = text.get(range.clone()).unwrap_or("").trim().to_owned();
                     let value = self.parameter_default(&default)?;
                     self.exprs.coerce(value, ty, -1, CastContext::Assignment)?;
                     Some(default)
@@ -467,17 +487,17 @@ impl Binder<'_> {
                 None => None,
             };
             let name = parameter.name.clone();
-            if !name.is_empty() && parameters.iter().any(|known| known.name == name) {
+            if !name.is_empty() && parameters.iter().any(|overloads| overloads.name == name) {
                 let message = format!("parameter name \"{name}\" used more than once");
                 return Err(SqlError::new(SqlState::InvalidFunctionDefinition, message));
             }
             parameters.push(Parameter { name, ty, default });
         }
-        let returns = self.returned(stmt.returns.as_ref())?;
+        let returns = self.return_type(stmt.returns.as_ref())?;
         let (body, query) = match &stmt.text {
             Some(FunctionText::String(query)) => (FunctionBody::Text, query.clone()),
-            Some(FunctionText::Query { text: place, body }) => {
-                let query = text.get(place.clone()).unwrap_or("").trim();
+            Some(FunctionText::Query { text: range, body }) => {
+                let query = text.get(range.clone()).unwrap_or("").trim();
                 let select = if *body == FunctionBody::Return { "SELECT " } else { "" };
                 (*body, format!("{select}{query}"))
             }
@@ -510,12 +530,12 @@ impl Binder<'_> {
         // Discard the recorded table accesses, because privileges are checked when the function is
         // called. Setting `view_owner` suppresses error positions, which would refer to the body's
         // text.
-        let touches = std::mem::take(&mut self.touches);
+        let access = std::mem::take(&mut self.access);
         let owner = self.view_owner.replace(def.owner);
         let subqueries = self.subqueries.len();
         let checked = self.function_query(def).map(drop);
         self.subqueries.truncate(subqueries);
-        (self.touches, self.view_owner) = (touches, owner);
+        (self.access, self.view_owner) = (access, owner);
         checked.map_err(|error| {
             if error.fields.undefined_function.as_ref() == Some(&def.name) {
                 return SqlError::unsupported("a function that calls itself");
@@ -524,7 +544,7 @@ impl Binder<'_> {
         })
     }
 
-    fn returned(&mut self, stmt: Option<&ReturnsStmt>) -> SqlResult<Returns> {
+    fn return_type(&mut self, stmt: Option<&ReturnsStmt>) -> SqlResult<FunctionReturn> {
         match stmt {
             None => {
                 let message = "function result type must be specified";
@@ -533,21 +553,26 @@ impl Binder<'_> {
             Some(ReturnsStmt::Columns { is_set, columns }) => {
                 let mut typed = Vec::with_capacity(columns.len());
                 for (name, ty) in columns {
-                    typed.push((name.clone(), self.type_of_function(ty)?));
+                    typed.push((name.clone(), self.signature_type(ty)?));
                 }
-                Ok(Returns { is_set: *is_set, ty: None, columns: typed, relation: None })
+                Ok(FunctionReturn { is_set: *is_set, ty: None, columns: typed, relation: None })
             }
             Some(ReturnsStmt::Type { is_set, ty }) => {
                 if let Some(RowType { name, columns }) = self.row_type(ty)? {
-                    return Ok(Returns {
+                    return Ok(FunctionReturn {
                         is_set: *is_set,
                         ty: None,
                         columns,
                         relation: Some(name),
                     });
                 }
-                let ty = self.type_of_function(ty)?;
-                Ok(Returns { is_set: *is_set, ty: Some(ty), columns: Vec::new(), relation: None })
+                let ty = self.signature_type(ty)?;
+                Ok(FunctionReturn {
+                    is_set: *is_set,
+                    ty: Some(ty),
+                    columns: Vec::new(),
+                    relation: None,
+                })
             }
         }
     }
@@ -566,8 +591,8 @@ impl Binder<'_> {
         Ok(Some(RowType { name: quote_identifier(&table.name), columns }))
     }
 
-    fn type_of_function(&mut self, spelled: &ast::DataType) -> SqlResult<SqlType> {
-        let named = self.type_of(spelled)?;
+    fn signature_type(&mut self, type_name: &ast::DataType) -> SqlResult<SqlType> {
+        let named = self.resolve_type(type_name)?;
         match named.ty {
             _ if named.domain.is_some() => {
                 Err(SqlError::unsupported("a domain in a function signature"))
@@ -586,33 +611,33 @@ impl Binder<'_> {
     ) -> SqlResult<(Vec<u32>, Vec<String>)> {
         let (mut oids, mut notices) = (Vec::new(), Vec::new());
         for (name, types) in functions {
-            let mut known = self.sql_functions(name);
-            let mut shown = name.name.clone();
+            let mut overloads = self.sql_functions(name);
+            let mut display_name = name.name.clone();
             if let Some(types) = types {
-                let mut wanted = Vec::with_capacity(types.len());
+                let mut expected = Vec::with_capacity(types.len());
                 for ty in types {
-                    wanted.push(self.type_of_function(ty)?);
+                    expected.push(self.signature_type(ty)?);
                 }
-                known.retain(|def| def.types() == wanted);
-                let types: Vec<&str> = wanted.iter().map(|ty| ty.info().sql_name).collect();
-                shown = format!("{}({})", name.name, types.join(","));
+                overloads.retain(|def| def.types() == expected);
+                let types: Vec<&str> = expected.iter().map(|ty| ty.info().sql_name).collect();
+                display_name = format!("{}({})", name.name, types.join(","));
             }
-            match known.as_slice() {
+            match overloads.as_slice() {
                 [] if if_exists => {
-                    notices.push(format!("function {shown} does not exist, skipping"));
+                    notices.push(format!("function {display_name} does not exist, skipping"));
                 }
                 [] if types.is_none() => {
-                    let message = format!("could not find a function named \"{shown}\"");
+                    let message = format!("could not find a function named \"{display_name}\"");
                     return Err(SqlError::new(SqlState::UndefinedFunction, message));
                 }
                 [] => {
-                    let message = format!("function {shown} does not exist");
+                    let message = format!("function {display_name} does not exist");
                     return Err(SqlError::new(SqlState::UndefinedFunction, message));
                 }
                 [one] => oids.push(one.oid),
                 [first, ..] if types.is_some() => oids.push(first.oid),
                 _ => {
-                    let message = format!("function name \"{shown}\" is not unique");
+                    let message = format!("function name \"{display_name}\" is not unique");
                     return Err(SqlError::new(SqlState::AmbiguousFunction, message).with_hint(
                         "Specify the argument list to select the function unambiguously.",
                     ));
@@ -625,24 +650,24 @@ impl Binder<'_> {
 
 /// Returns the parameter index for each of `count` arguments, of which the last ones are named by
 /// `names`. Returns `None` if the arguments do not fit the function's signature.
-fn places_of(def: &FunctionDef, count: usize, names: &[String]) -> Option<Vec<usize>> {
+fn argument_positions(def: &FunctionDef, count: usize, names: &[String]) -> Option<Vec<usize>> {
     let positional = count.checked_sub(names.len())?;
-    let mut places: Vec<usize> = (0..positional).collect();
+    let mut positions: Vec<usize> = (0..positional).collect();
     for name in names {
         let at = def.parameters.iter().position(|parameter| parameter.name == *name)?;
-        if places.contains(&at) {
+        if positions.contains(&at) {
             return None;
         }
-        places.push(at);
+        positions.push(at);
     }
-    let is_given = |at: usize| places.contains(&at) || def.parameters[at].default.is_some();
+    let is_given = |at: usize| positions.contains(&at) || def.parameters[at].default.is_some();
     let fits = count <= def.parameters.len() && (0..def.parameters.len()).all(is_given);
-    fits.then_some(places)
+    fits.then_some(positions)
 }
 
 /// Returns a scope with one column per function parameter. Unnamed parameters are called `$1`, `$2`
 /// and so on.
-fn scope_of(def: &FunctionDef) -> SqlResult<Scope> {
+fn parameter_scope(def: &FunctionDef) -> SqlResult<Scope> {
     let column = |(at, parameter): (usize, &Parameter)| ScopeColumn {
         name: match parameter.name.as_str() {
             "" => format!("${}", at + 1),
@@ -651,7 +676,7 @@ fn scope_of(def: &FunctionDef) -> SqlResult<Scope> {
         ty: parameter.ty,
         typmod: -1,
         origin: None,
-        shy: false,
+        qualified_only: false,
     };
     let columns: Vec<ScopeColumn> = def.parameters.iter().enumerate().map(column).collect();
     let table = ScopeTable { name: def.name.clone(), ..ScopeTable::default() };
@@ -674,7 +699,7 @@ fn single_value(plan: &Logical) -> Option<Expr> {
 
 /// Returns the position of the function argument that `part` represents, or `None` if it is not one
 /// of the parameters in `arguments`.
-fn argument_of(part: &Expr, arguments: &[MarkArgument]) -> Option<usize> {
+fn argument_position(part: &Expr, arguments: &[CorrelatedParam]) -> Option<usize> {
     match arguments.iter().find(|argument| argument.param == *part)?.value {
         Expr::Column { index, .. } => Some(index),
         _ => None,
@@ -682,18 +707,18 @@ fn argument_of(part: &Expr, arguments: &[MarkArgument]) -> Option<usize> {
 }
 
 /// Replaces `part` with the corresponding entry of `args` if it represents a function argument.
-fn put_argument(part: &mut Expr, arguments: &[MarkArgument], args: &[Expr]) {
-    if let Some(at) = argument_of(part, arguments) {
+fn substitute_argument(part: &mut Expr, arguments: &[CorrelatedParam], args: &[Expr]) {
+    if let Some(at) = argument_position(part, arguments) {
         *part = args[at].clone();
     }
 }
 
 /// Returns whether `args` can be substituted into the body `value`: no argument is volatile, and no
 /// large argument is used more than once.
-fn may_copy(value: &Expr, arguments: &[MarkArgument], args: &[Expr]) -> bool {
+fn can_substitute(value: &Expr, arguments: &[CorrelatedParam], args: &[Expr]) -> bool {
     let mut uses = vec![0; args.len()];
     value.walk(&mut |part| {
-        if let Some(at) = argument_of(part, arguments) {
+        if let Some(at) = argument_position(part, arguments) {
             uses[at] += 1;
         }
     });
@@ -710,7 +735,7 @@ pub(super) fn check_depth(value: Expr) -> SqlResult<Expr> {
 }
 
 /// Wraps the body of a strict function so that it yields NULL, or no rows, if any argument is NULL.
-fn strict_query(plan: Logical, arguments: &[MarkArgument], is_set: bool) -> Logical {
+fn strict_query(plan: Logical, arguments: &[CorrelatedParam], is_set: bool) -> Logical {
     let params: Vec<Expr> = arguments.iter().map(|argument| argument.param.clone()).collect();
     match plan {
         Logical::Project { input, exprs } if !is_set && input.is_one_row() => {
@@ -721,8 +746,8 @@ fn strict_query(plan: Logical, arguments: &[MarkArgument], is_set: bool) -> Logi
             Logical::Project { input, exprs: exprs.into_iter().map(or_null).collect() }
         }
         plan => {
-            let is_there = |param| Expr::IsNull { input: Box::new(param), negated: true };
-            let conditions: Vec<Expr> = params.into_iter().map(is_there).collect();
+            let is_not_null = |param| Expr::IsNull { input: Box::new(param), negated: true };
+            let conditions: Vec<Expr> = params.into_iter().map(is_not_null).collect();
             match conditions.is_empty() {
                 true => plan,
                 false => Logical::Filter { input: Box::new(plan), conditions },
@@ -751,7 +776,7 @@ fn strict(value: Expr, args: &[Expr], ty: SqlType) -> Expr {
 }
 
 /// Returns the `42P13` error for a body that does not match the declared return type.
-fn mismatch(def: &FunctionDef, detail: &str) -> SqlError {
+fn return_type_mismatch(def: &FunctionDef, detail: &str) -> SqlError {
     let declared = match def.returns.ty {
         Some(ty) => ty.info().sql_name,
         None => "record",

@@ -3,7 +3,7 @@
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_expr::Expr;
-use basalt_plan::{Analyze, Arbiter, Check, Logical, ResultColumn};
+use basalt_plan::{AnalyzeOptions, Arbiter, Logical, ResultColumn, RowCheckStep};
 use basalt_types::schema::{ColumnIndex, TableRef};
 use sqlparser::ast::{self, SetExpr, Statement, UtilityOption};
 
@@ -11,7 +11,7 @@ use super::{Binder, BoundMerge};
 
 /// A bound statement, whose logical plans have not been optimized yet.
 #[derive(Clone, Debug)]
-pub enum Bound {
+pub enum BoundStatement {
     Query {
         plan: Logical,
         columns: Vec<ResultColumn>,
@@ -22,8 +22,8 @@ pub enum Bound {
     Merge(BoundMerge),
     /// `EXPLAIN`. `analyze` is set if the statement is also to be executed.
     Explain {
-        of: Box<Bound>,
-        analyze: Option<Analyze>,
+        statement: Box<BoundStatement>,
+        analyze: Option<AnalyzeOptions>,
         buckets: bool,
         json: bool,
     },
@@ -38,7 +38,7 @@ pub struct BoundInsert {
     pub table: TableRef,
     pub source: Logical,
     pub on_conflict: BoundConflict,
-    pub checks: Vec<Check>,
+    pub checks: Vec<RowCheckStep>,
     pub returning: Returning,
 }
 
@@ -47,12 +47,12 @@ pub struct BoundInsert {
 pub enum BoundConflict {
     Error,
     Nothing(Option<Arbiter>),
-    Update { arbiter: Arbiter, change: BoundChange },
+    Update { arbiter: Arbiter, change: BoundConflictUpdate },
 }
 
 /// The assignments and optional `WHERE` condition of `ON CONFLICT DO UPDATE`.
 #[derive(Clone, Debug)]
-pub struct BoundChange {
+pub struct BoundConflictUpdate {
     pub assignments: Vec<(ColumnIndex, Expr)>,
     pub condition: Option<Expr>,
 }
@@ -62,7 +62,7 @@ pub struct BoundUpdate {
     pub table: TableRef,
     pub source: Logical,
     pub assignments: Vec<(ColumnIndex, Expr)>,
-    pub checks: Vec<Check>,
+    pub checks: Vec<RowCheckStep>,
     pub returning: Returning,
 }
 
@@ -76,13 +76,13 @@ pub struct BoundDelete {
 impl Binder<'_> {
     /// Binds a query, a DML statement, or an `EXPLAIN` of either. Returns `0A000` for any other
     /// statement.
-    pub fn statement(&mut self, statement: &Statement) -> SqlResult<Bound> {
+    pub fn statement(&mut self, statement: &Statement) -> SqlResult<BoundStatement> {
         match statement {
             Statement::Query(query) => self.query_statement(query),
-            Statement::Insert(insert) => self.insert(insert).map(Bound::Insert),
-            Statement::Update(update) => self.update(update).map(Bound::Update),
-            Statement::Delete(delete) => self.delete(delete).map(Bound::Delete),
-            Statement::Merge(merge) => self.merge(merge).map(Bound::Merge),
+            Statement::Insert(insert) => self.insert(insert).map(BoundStatement::Insert),
+            Statement::Update(update) => self.update(update).map(BoundStatement::Update),
+            Statement::Delete(delete) => self.delete(delete).map(BoundStatement::Delete),
+            Statement::Merge(merge) => self.merge(merge).map(BoundStatement::Merge),
             Statement::Explain { analyze, verbose, statement, format, options, .. } => {
                 let _ = verbose;
                 if format.is_some() {
@@ -94,8 +94,8 @@ impl Binder<'_> {
         }
     }
 
-    fn query_statement(&mut self, query: &ast::Query) -> SqlResult<Bound> {
-        self.with_may_change = true;
+    fn query_statement(&mut self, query: &ast::Query) -> SqlResult<BoundStatement> {
+        self.allows_modifying_cte = true;
         let inner = match query.body.as_ref() {
             SetExpr::Insert(inner)
             | SetExpr::Update(inner)
@@ -103,11 +103,11 @@ impl Binder<'_> {
             | SetExpr::Merge(inner) => inner,
             _ => {
                 let bound = self.query(query)?;
-                return Ok(Bound::Query { plan: bound.plan, columns: bound.columns });
+                return Ok(BoundStatement::Query { plan: bound.plan, columns: bound.columns });
             }
         };
         let before = self.ctes.len();
-        self.with(query)?;
+        self.with_clause(query)?;
         let bound = self.statement(inner);
         self.ctes.truncate(before);
         bound
@@ -118,7 +118,7 @@ impl Binder<'_> {
         analyze: bool,
         options: &[UtilityOption],
         statement: &Statement,
-    ) -> SqlResult<Bound> {
+    ) -> SqlResult<BoundStatement> {
         let (mut analyze, mut buckets, mut json, mut summary) = (analyze, false, false, true);
         for option in options {
             let name = option.name.value.to_lowercase();
@@ -136,12 +136,12 @@ impl Binder<'_> {
                 }
             }
         }
-        let of = self.deeper(|binder| binder.statement(statement))?;
-        if matches!(of, Bound::Explain { .. }) {
+        let explained = self.with_depth_check(|binder| binder.statement(statement))?;
+        if matches!(explained, BoundStatement::Explain { .. }) {
             return Err(SqlError::unsupported("EXPLAIN of this statement"));
         }
-        let analyze = analyze.then_some(Analyze { json, buckets, summary });
-        Ok(Bound::Explain { of: Box::new(of), analyze, buckets, json })
+        let analyze = analyze.then_some(AnalyzeOptions { json, buckets, summary });
+        Ok(BoundStatement::Explain { statement: Box::new(explained), analyze, buckets, json })
     }
 }
 

@@ -28,31 +28,31 @@ use std::rc::Rc;
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_expr::aggregate::resolve_aggregate;
 use basalt_expr::{CompareOp, Expr, enums};
-use basalt_plan::logical::{AggregateCall, Group, MarkArgument, MarkKind};
+use basalt_plan::logical::{AggregateCall, CorrelatedParam, LogicalAggregate, MarkKind};
 use basalt_plan::{Logical, ResultColumn, SubqueryKind};
 use basalt_types::SqlType;
 use sqlparser::ast;
 
-use super::expr::row_parts;
+use super::expr::row_fields;
 use super::query::{BoundQuery, column_expr};
-use super::scope::{Found, Scope};
+use super::scope::{ColumnLookup, Scope};
 use super::window::PendingWindow;
 use super::{
-    AGGREGATE_COLUMN, At, Binder, BoundSubquery, MARK_COLUMN, OUTER_PARAM, SUBQUERY_PARAM,
+    AGGREGATE_COLUMN, Binder, BoundSubquery, ExprBinder, MARK_COLUMN, OUTER_PARAM, SUBQUERY_PARAM,
     SubqueryBody, WINDOW_COLUMN,
 };
 
 /// An enclosing scope of the subquery being bound.
-pub(super) struct Outer {
+pub(super) struct OuterScope {
     scope: Rc<Scope>,
     /// The columns of this scope that the subquery references, each with the parameter that carries
     /// it.
-    pub arguments: Vec<MarkArgument>,
+    pub arguments: Vec<CorrelatedParam>,
 }
 
-impl Outer {
-    pub fn new(scope: &Scope) -> Outer {
-        Outer { scope: Rc::new(scope.clone()), arguments: Vec::new() }
+impl OuterScope {
+    pub fn new(scope: &Scope) -> OuterScope {
+        OuterScope { scope: Rc::new(scope.clone()), arguments: Vec::new() }
     }
 
     pub fn has_table(&self, schema: Option<&str>, name: &str) -> bool {
@@ -64,20 +64,20 @@ impl Outer {
 pub(super) struct PendingMark {
     pub subquery: Logical,
     pub kind: MarkKind,
-    pub arguments: Vec<MarkArgument>,
+    pub arguments: Vec<CorrelatedParam>,
     /// A condition on the input row. The subquery is skipped for rows where it is false.
     pub guard: Option<Expr>,
     /// Whether the subquery is an argument of an aggregate, window or set-returning function. It
     /// then ignores guards from outside the call, because the function needs its value for every
     /// input row.
-    pub is_of_call: bool,
+    pub is_call_argument: bool,
     pub ty: SqlType,
 }
 
 /// A bound subquery and its references to enclosing queries.
-struct Inner {
+struct SubqueryBinding {
     bound: BoundQuery,
-    arguments: Vec<MarkArgument>,
+    arguments: Vec<CorrelatedParam>,
     is_correlated: bool,
 }
 
@@ -88,159 +88,177 @@ impl Binder<'_> {
     pub(super) fn outer_column(
         &mut self,
         parts: &[ast::Ident],
-        at: &At<'_>,
-        look: impl Fn(&Scope) -> Found,
+        at: &ExprBinder<'_>,
+        lookup: impl Fn(&Scope) -> ColumnLookup,
     ) -> SqlResult<Option<Expr>> {
         for level in (0..self.outer.len()).rev() {
-            let index = match look(&self.outer[level].scope) {
-                Found::Nothing => continue,
-                Found::Ambiguous => {
+            let index = match lookup(&self.outer[level].scope) {
+                ColumnLookup::NotFound => continue,
+                ColumnLookup::Ambiguous => {
                     let message = "column reference to an outer query is ambiguous";
                     return Err(SqlError::new(SqlState::AmbiguousColumn, message));
                 }
-                Found::Column(index) => index,
+                ColumnLookup::Column(index) => index,
             };
             let scope = self.outer[level].scope.clone();
             let name = scope.table_at(index).map(|table| table.name.as_str());
-            let hides = |inner: &Scope| name.is_some_and(|name| inner.table(None, name).is_some());
+            let shadows =
+                |inner: &Scope| name.is_some_and(|name| inner.table(None, name).is_some());
             let inner = self.outer[level + 1..].iter().map(|inner| &*inner.scope);
-            if !inner.chain([at.scope]).any(hides) {
-                self.name_column_in_full(parts, &scope, index);
+            if !inner.chain([at.scope]).any(shadows) {
+                self.qualify_column_name(parts, &scope, index);
             }
-            return Ok(Some(self.take_outer(level, index)));
+            return Ok(Some(self.correlated_param(level, index)));
         }
         Ok(None)
     }
 
     /// Returns the correlated parameter for column `index` of the enclosing scope at `level`,
     /// allocating it on first use.
-    pub(super) fn take_outer(&mut self, level: usize, index: usize) -> Expr {
+    pub(super) fn correlated_param(&mut self, level: usize, index: usize) -> Expr {
         self.outermost = self.outermost.min(level);
         let outer = &mut self.outer[level];
         let column = &outer.scope.columns[index];
         let value = Expr::Column { index, ty: column.ty, typmod: column.typmod };
-        if let Some(known) = outer.arguments.iter().find(|known| known.value == value) {
-            return known.param.clone();
+        if let Some(existing) = outer.arguments.iter().find(|existing| existing.value == value) {
+            return existing.param.clone();
         }
         let param = Expr::Param { index: OUTER_PARAM + self.outer_params, ty: column.ty };
         self.outer_params += 1;
-        outer.arguments.push(MarkArgument { param: param.clone(), value });
+        outer.arguments.push(CorrelatedParam { param: param.clone(), value });
         param
     }
 
     /// Resolves `$number` in a SQL function body, where the function's parameters form the
     /// outermost scope. Returns `None` if there is no such parameter.
     pub(super) fn function_parameter(&mut self, number: usize) -> Option<Expr> {
-        let count = self.outer.first().filter(|_| !self.calls.is_empty())?.scope.columns.len();
-        (1..=count).contains(&number).then(|| self.take_outer(0, number - 1))
+        let count =
+            self.outer.first().filter(|_| !self.function_stack.is_empty())?.scope.columns.len();
+        (1..=count).contains(&number).then(|| self.correlated_param(0, number - 1))
     }
 
-    fn inner(&mut self, query: &ast::Query, at: &At<'_>) -> SqlResult<Inner> {
-        let around = std::mem::replace(&mut self.outermost, usize::MAX);
-        self.outer.push(Outer::new(at.scope));
-        let bound = self.deeper(|binder| binder.query(query));
+    fn bind_subquery(
+        &mut self,
+        query: &ast::Query,
+        at: &ExprBinder<'_>,
+    ) -> SqlResult<SubqueryBinding> {
+        let saved = std::mem::replace(&mut self.outermost, usize::MAX);
+        self.outer.push(OuterScope::new(at.scope));
+        let bound = self.with_depth_check(|binder| binder.query(query));
         let outer = self.outer.pop().expect("pushed above");
         let is_correlated = self.outermost <= self.outer.len();
-        self.outermost = self.outermost.min(around);
-        Ok(Inner { bound: bound?, arguments: outer.arguments, is_correlated })
+        self.outermost = self.outermost.min(saved);
+        Ok(SubqueryBinding { bound: bound?, arguments: outer.arguments, is_correlated })
     }
 
     pub(super) fn scalar_subquery(
         &mut self,
         query: &ast::Query,
-        at: &mut At<'_>,
+        at: &mut ExprBinder<'_>,
     ) -> SqlResult<Expr> {
-        let inner = self.inner(query, at)?;
+        let inner = self.bind_subquery(query, at)?;
         let [column] = inner.bound.columns.as_slice() else {
             return Err(one_column());
         };
         let ty = column.ty;
-        Ok(self.value_of(inner, SubqueryKind::Scalar, ty, at))
+        Ok(self.subquery_expr(inner, SubqueryKind::Scalar, ty, at))
     }
 
     /// Binds a subquery that returns at most one row, and returns an expression for each column.
     /// The values are NULL if there is no row. The row is packed into one record, so that the
     /// subquery is evaluated only once.
-    pub(super) fn row_of_query(
+    pub(super) fn row_subquery(
         &mut self,
         query: &ast::Query,
-        at: &mut At<'_>,
+        at: &mut ExprBinder<'_>,
     ) -> SqlResult<Vec<Expr>> {
-        let mut inner = self.inner(query, at)?;
+        let mut inner = self.bind_subquery(query, at)?;
         let columns = std::mem::take(&mut inner.bound.columns);
         let fields = (0..columns.len()).map(|index| column_expr(&columns, index));
         let exprs = vec![self.exprs.record(fields.collect())?];
         inner.bound.plan = Logical::Project { input: Box::new(inner.bound.plan), exprs };
-        let row = self.value_of(inner, SubqueryKind::Scalar, SqlType::Record, at);
-        let field = |(place, column): (usize, &ResultColumn)| {
-            self.exprs.field_of_record(&row, place, column.ty, column.typmod)
+        let row = self.subquery_expr(inner, SubqueryKind::Scalar, SqlType::Record, at);
+        let field = |(position, column): (usize, &ResultColumn)| {
+            self.exprs.field_of_record(&row, position, column.ty, column.typmod)
         };
         columns.iter().enumerate().map(field).collect()
     }
 
     /// Binds `ARRAY(SELECT …)`, which collects a single-column subquery into an array. No rows
     /// yield an empty array.
-    pub(super) fn array_of_rows(&mut self, query: &ast::Query, at: &mut At<'_>) -> SqlResult<Expr> {
-        let inner = self.inner(query, at)?;
-        self.array_of(inner, at)
+    pub(super) fn array_subquery(
+        &mut self,
+        query: &ast::Query,
+        at: &mut ExprBinder<'_>,
+    ) -> SqlResult<Expr> {
+        let inner = self.bind_subquery(query, at)?;
+        self.collect_into_array(inner, at)
     }
 
     /// Binds the subquery of `ANY` or `ALL` as an array of its values. A subquery that returns
     /// arrays is rejected, because the comparison would use their elements instead.
-    pub(super) fn compared_rows(&mut self, query: &ast::Query, at: &mut At<'_>) -> SqlResult<Expr> {
-        let inner = self.inner(query, at)?;
+    pub(super) fn quantified_subquery(
+        &mut self,
+        query: &ast::Query,
+        at: &mut ExprBinder<'_>,
+    ) -> SqlResult<Expr> {
+        let inner = self.bind_subquery(query, at)?;
         let ty = inner.bound.columns.first().map(|column| column.ty);
         if ty.is_some_and(|ty| ty.element().is_some()) {
             return Err(SqlError::unsupported("an array compared with ANY or ALL of a subquery"));
         }
-        self.array_of(inner, at)
+        self.collect_into_array(inner, at)
     }
 
     /// Like [`Binder::array_subquery`], for an already bound query and its correlated parameters.
-    pub(super) fn array_of_bound(
+    pub(super) fn bound_array_subquery(
         &mut self,
         bound: BoundQuery,
-        (arguments, is_correlated): (Vec<MarkArgument>, bool),
-        at: &mut At<'_>,
+        (arguments, is_correlated): (Vec<CorrelatedParam>, bool),
+        at: &mut ExprBinder<'_>,
     ) -> SqlResult<Expr> {
-        self.array_of(Inner { bound, arguments, is_correlated }, at)
+        self.collect_into_array(SubqueryBinding { bound, arguments, is_correlated }, at)
     }
 
     /// Returns a scalar subquery expression for an already bound query and its correlated
     /// parameters.
-    pub(super) fn value_of_bound(
+    pub(super) fn bound_scalar_subquery(
         &mut self,
         bound: BoundQuery,
-        (arguments, is_correlated): (Vec<MarkArgument>, bool),
-        at: &mut At<'_>,
+        (arguments, is_correlated): (Vec<CorrelatedParam>, bool),
+        at: &mut ExprBinder<'_>,
     ) -> SqlResult<Expr> {
         let [column] = bound.columns.as_slice() else { return Err(one_column()) };
         let ty = column.ty;
-        let inner = Inner { bound, arguments, is_correlated };
-        Ok(self.value_of(inner, SubqueryKind::Scalar, ty, at))
+        let inner = SubqueryBinding { bound, arguments, is_correlated };
+        Ok(self.subquery_expr(inner, SubqueryKind::Scalar, ty, at))
     }
 
-    fn array_of(&mut self, mut inner: Inner, at: &mut At<'_>) -> SqlResult<Expr> {
+    fn collect_into_array(
+        &mut self,
+        mut inner: SubqueryBinding,
+        at: &mut ExprBinder<'_>,
+    ) -> SqlResult<Expr> {
         let [column] = inner.bound.columns.as_mut_slice() else {
             return Err(one_column());
         };
         let value = Expr::Column { index: 0, ty: column.ty, typmod: column.typmod };
         let mut args = vec![value];
-        let of_enum = enums::aggregated("array_agg", &mut args);
+        let enum_type = enums::rewrite_aggregate_args("array_agg", &mut args);
         let aggregate = resolve_aggregate("array_agg", &[args[0].ty()])?;
         let call =
             AggregateCall { aggregate, args, distinct: false, filter: None, order: Vec::new() };
         let no_rows = Expr::literal("{}");
         let collected = Expr::column(0, aggregate.result);
-        let collected = match of_enum {
-            Some(ty) => enums::from_places(collected, ty),
+        let collected = match enum_type {
+            Some(ty) => enums::from_ordinals(collected, ty),
             None => collected,
         };
         let array = self.exprs.coalesce(vec![collected, no_rows])?;
         let ty = array.ty();
         column.ty = ty;
         inner.bound.plan = Logical::Project {
-            input: Box::new(Logical::Aggregate(Group {
+            input: Box::new(Logical::Aggregate(LogicalAggregate {
                 input: Box::new(inner.bound.plan),
                 keys: Vec::new(),
                 calls: vec![call],
@@ -248,38 +266,38 @@ impl Binder<'_> {
             })),
             exprs: vec![array],
         };
-        Ok(self.value_of(inner, SubqueryKind::Scalar, ty, at))
+        Ok(self.subquery_expr(inner, SubqueryKind::Scalar, ty, at))
     }
 
     pub(super) fn exists(
         &mut self,
         query: &ast::Query,
         negated: bool,
-        at: &mut At<'_>,
+        at: &mut ExprBinder<'_>,
     ) -> SqlResult<Expr> {
-        let mut inner = self.inner(query, at)?;
-        inner.bound.plan = without_outputs(inner.bound.plan);
-        let exists = self.value_of(inner, SubqueryKind::Exists, SqlType::Bool, at);
+        let mut inner = self.bind_subquery(query, at)?;
+        inner.bound.plan = simplify_exists(inner.bound.plan);
+        let exists = self.subquery_expr(inner, SubqueryKind::Exists, SqlType::Bool, at);
         Ok(if negated { Expr::Not(Box::new(exists)) } else { exists })
     }
 
     /// Binds an expression that `CASE` or `COALESCE` evaluates only for some rows.
-    pub(super) fn branch(&mut self, expr: &ast::Expr, at: &mut At<'_>) -> SqlResult<Expr> {
-        let around = std::mem::replace(&mut self.in_branch, true);
+    pub(super) fn branch(&mut self, expr: &ast::Expr, at: &mut ExprBinder<'_>) -> SqlResult<Expr> {
+        let saved = std::mem::replace(&mut self.in_branch, true);
         let bound = self.expr(expr, at);
-        self.in_branch = around;
+        self.in_branch = saved;
         bound
     }
 
-    fn value_of(
+    fn subquery_expr(
         &mut self,
-        mut inner: Inner,
+        mut inner: SubqueryBinding,
         kind: SubqueryKind,
         ty: SqlType,
-        at: &mut At<'_>,
+        at: &mut ExprBinder<'_>,
     ) -> Expr {
-        let waits = self.in_branch && at.takes_marks && inner.bound.plan.is_volatile();
-        if !inner.is_correlated && !waits {
+        let is_lazy = self.in_branch && at.allows_marks && inner.bound.plan.is_volatile();
+        if !inner.is_correlated && !is_lazy {
             let body = SubqueryBody::Query(inner.bound.plan);
             self.subqueries.push(BoundSubquery { kind, body, is_shared: true });
             return Expr::Param { index: SUBQUERY_PARAM + self.subqueries.len() - 1, ty };
@@ -289,7 +307,14 @@ impl Binder<'_> {
             SubqueryKind::Scalar | SubqueryKind::Rows => MarkKind::Scalar,
         };
         let (subquery, arguments) = (inner.bound.plan, inner.arguments);
-        at.mark(PendingMark { subquery, kind, arguments, guard: None, is_of_call: false, ty })
+        at.add_mark(PendingMark {
+            subquery,
+            kind,
+            arguments,
+            guard: None,
+            is_call_argument: false,
+            ty,
+        })
     }
 
     /// Binds `key [NOT] IN (SELECT …)`, where `key` may be a row constructor.
@@ -298,13 +323,13 @@ impl Binder<'_> {
         key: &ast::Expr,
         query: &ast::Query,
         negated: bool,
-        at: &mut At<'_>,
+        at: &mut ExprBinder<'_>,
     ) -> SqlResult<Expr> {
-        let keys = match row_parts(key) {
+        let keys = match row_fields(key) {
             Some(parts) => self.exprs(parts, at)?,
             None => vec![self.expr(key, at)?],
         };
-        let Inner { bound, arguments, .. } = self.inner(query, at)?;
+        let SubqueryBinding { bound, arguments, .. } = self.bind_subquery(query, at)?;
         if bound.columns.len() != keys.len() {
             let few = bound.columns.len() < keys.len();
             let message = format!("subquery has too {} columns", if few { "few" } else { "many" });
@@ -323,15 +348,21 @@ impl Binder<'_> {
         }
         let kind = MarkKind::In { keys: lefts, matches: rights };
         let (subquery, ty) = (bound.plan, SqlType::Bool);
-        let found =
-            at.mark(PendingMark { subquery, kind, arguments, guard: None, is_of_call: false, ty });
+        let found = at.add_mark(PendingMark {
+            subquery,
+            kind,
+            arguments,
+            guard: None,
+            is_call_argument: false,
+            ty,
+        });
         Ok(if negated { Expr::Not(Box::new(found)) } else { found })
     }
 }
 
 /// Simplifies the plan of an `EXISTS` subquery by removing its sorting and any volatile select
 /// list, whose values must never be evaluated.
-fn without_outputs(mut plan: Logical) -> Logical {
+fn simplify_exists(mut plan: Logical) -> Logical {
     fn is_sorted(plan: &Logical) -> bool {
         match plan {
             Logical::Sort { .. } => true,
@@ -357,9 +388,9 @@ fn one_column() -> SqlError {
     SqlError::new(SqlState::SyntaxError, "subquery must return only one column")
 }
 
-impl At<'_> {
+impl ExprBinder<'_> {
     /// Registers a subquery that needs a `Mark` node and returns its placeholder column.
-    fn mark(&mut self, mark: PendingMark) -> Expr {
+    fn add_mark(&mut self, mark: PendingMark) -> Expr {
         let ty = mark.ty;
         self.marks.push(mark);
         Expr::column(MARK_COLUMN + self.marks.len() - 1, ty)
@@ -368,23 +399,23 @@ impl At<'_> {
     /// Merges identical pending subqueries, so that a subquery in `GROUP BY` matches its copy in
     /// the select list. `exprs` must include every expression outside `self` that may contain their
     /// placeholders.
-    pub(super) fn share_marks<'e>(&mut self, exprs: impl IntoIterator<Item = &'e mut Expr>) {
-        let mut places: Vec<usize> = Vec::with_capacity(self.marks.len());
-        let mut kept: Vec<PendingMark> = Vec::with_capacity(self.marks.len());
+    pub(super) fn dedup_marks<'e>(&mut self, exprs: impl IntoIterator<Item = &'e mut Expr>) {
+        let mut new_indexes: Vec<usize> = Vec::with_capacity(self.marks.len());
+        let mut unique: Vec<PendingMark> = Vec::with_capacity(self.marks.len());
         for mut mark in std::mem::take(&mut self.marks) {
-            mark.exprs_mut().into_iter().for_each(|expr| move_marks(expr, &places));
-            let known = kept.iter_mut().position(|known| known.is_same(&mark));
-            places.push(known.unwrap_or(kept.len()));
-            kept.extend(known.is_none().then_some(mark));
+            mark.exprs_mut().into_iter().for_each(|expr| renumber_marks(expr, &new_indexes));
+            let existing = unique.iter_mut().position(|existing| existing.is_same(&mark));
+            new_indexes.push(existing.unwrap_or(unique.len()));
+            unique.extend(existing.is_none().then_some(mark));
         }
-        self.marks = kept;
-        if self.marks.len() == places.len() {
+        self.marks = unique;
+        if self.marks.len() == new_indexes.len() {
             return;
         }
-        exprs.into_iter().for_each(|expr| move_marks(expr, &places));
+        exprs.into_iter().for_each(|expr| renumber_marks(expr, &new_indexes));
         let in_windows = self.windows.iter_mut().flat_map(PendingWindow::exprs_mut);
-        let noted = self.sets.iter_mut().map(|rows| &mut rows.array).chain(in_windows);
-        noted.for_each(|expr| move_marks(expr, &places));
+        let pending_exprs = self.set_calls.iter_mut().map(|rows| &mut rows.array).chain(in_windows);
+        pending_exprs.for_each(|expr| renumber_marks(expr, &new_indexes));
     }
 
     /// Adds `condition` to the guard of every subquery from index `before` on, so that it runs only
@@ -396,11 +427,11 @@ impl At<'_> {
         let condition = condition();
         // A guard cannot use window or set-returning function results, because they are computed
         // after it.
-        let is_known = |at: usize| !(WINDOW_COLUMN..AGGREGATE_COLUMN).contains(&at);
-        if condition.is_volatile() || !condition.columns().all(is_known) {
+        let is_available = |at: usize| !(WINDOW_COLUMN..AGGREGATE_COLUMN).contains(&at);
+        if condition.is_volatile() || !condition.columns().all(is_available) {
             return;
         }
-        for mark in self.marks[before..].iter_mut().filter(|mark| !mark.is_of_call) {
+        for mark in self.marks[before..].iter_mut().filter(|mark| !mark.is_call_argument) {
             let inner = mark.guard.take();
             mark.guard = Some(Expr::and([condition.clone()].into_iter().chain(inner)));
         }
@@ -408,29 +439,30 @@ impl At<'_> {
 
     /// Flags every subquery from index `before` on as a [function
     /// argument](PendingMark::is_call_argument).
-    pub(super) fn marks_are_of_call(&mut self, before: usize) {
-        self.marks[before..].iter_mut().for_each(|mark| mark.is_of_call = true);
+    pub(super) fn flag_call_arguments(&mut self, before: usize) {
+        self.marks[before..].iter_mut().for_each(|mark| mark.is_call_argument = true);
     }
 
     /// Returns `0A000` if any subquery needs a `Mark` node. Used for clauses whose input cannot be
     /// extended with more columns.
-    pub(super) fn no_marks(&self) -> SqlResult<()> {
-        let what = match self.marks.first().map(|mark| &mark.kind) {
+    pub(super) fn reject_marks(&self) -> SqlResult<()> {
+        let construct = match self.marks.first().map(|mark| &mark.kind) {
             None => return Ok(()),
             Some(MarkKind::In { .. }) => "IN with a subquery",
             Some(_) => "a correlated subquery",
         };
-        Err(SqlError::unsupported(format_args!("{what} in {}", self.clause)))
+        Err(SqlError::unsupported(format_args!("{construct} in {}", self.clause)))
     }
 }
 
 /// Renumbers the subquery placeholders in `expr`, so that subquery `i` becomes `new_indexes[i]`.
-fn move_marks(expr: &mut Expr, places: &[usize]) {
+fn renumber_marks(expr: &mut Expr, new_indexes: &[usize]) {
     expr.rewrite(&mut |part| {
         if let Expr::Column { index, .. } = part
-            && let Some(place) = index.checked_sub(MARK_COLUMN).and_then(|at| places.get(at))
+            && let Some(position) =
+                index.checked_sub(MARK_COLUMN).and_then(|at| new_indexes.get(at))
         {
-            *index = MARK_COLUMN + place;
+            *index = MARK_COLUMN + position;
         }
     });
 }
@@ -442,10 +474,11 @@ impl PendingMark {
         let values = |mark: &PendingMark| {
             mark.arguments.iter().map(|argument| argument.value.clone()).collect::<Vec<Expr>>()
         };
-        let is_about_same = (self.ty, self.is_of_call) == (other.ty, other.is_of_call)
+        let has_same_inputs = (self.ty, self.is_call_argument)
+            == (other.ty, other.is_call_argument)
             && (&self.kind, &self.guard) == (&other.kind, &other.guard)
             && values(self) == values(other);
-        if !is_about_same || self.subquery.is_volatile() {
+        if !has_same_inputs || self.subquery.is_volatile() {
             return false;
         }
         let mut subquery = other.subquery.clone();
@@ -460,7 +493,7 @@ impl PendingMark {
             others.push(expr.clone());
         });
         self.subquery.rewrite_exprs(&mut |expr| own.push(expr.clone()));
-        self.subquery == subquery && own.iter().zip(&others).all(|(a, b)| a.is_same(b))
+        self.subquery == subquery && own.iter().zip(&others).all(|(a, b)| a.is_identical(b))
     }
 
     /// Returns all expressions that are evaluated on the input row: correlated values, `IN` keys

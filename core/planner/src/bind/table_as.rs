@@ -10,33 +10,34 @@ use basalt_catalog::ddl::{CreateTableRequest, DdlRequest, TableAlteration};
 use basalt_parser::CreateTableAsStmt;
 use basalt_parser::names::QualifiedName;
 use basalt_plan::catalog::Relation;
-use basalt_plan::{Ddl, Filling};
+use basalt_plan::{Ddl, Populate};
 use basalt_types::quote_identifier;
 use basalt_types::schema::RelationKind;
 
 use super::Binder;
 use super::create_table::{already_exists, check_column_count};
-use super::view::{Edit, columns_of, named_query};
+use super::view::{TextEdit, named_query, query_column_defs};
 
 const TAG: &str = "CREATE TABLE AS";
 
 impl Binder<'_> {
     pub(super) fn create_table_as(&mut self, stmt: &CreateTableAsStmt) -> SqlResult<Ddl> {
-        let into = stmt.into.iter().map(|place| Edit { place: place.clone(), text: String::new() });
+        let into =
+            stmt.into.iter().map(|range| TextEdit { range: range.clone(), text: String::new() });
         self.edits = Some(into.collect());
         let bound = self.query(&stmt.query)?;
         if !self.param_types()?.is_empty() {
             return Err(SqlError::unsupported("a parameter in CREATE TABLE AS"));
         }
-        let query = self.edited(stmt.text.clone());
+        let query = self.apply_edits(stmt.text.clone());
         let tag = if stmt.is_view { "CREATE MATERIALIZED VIEW" } else { TAG };
-        let (schema, temporary) = self.place_of_table(&stmt.name, stmt.temporary)?;
+        let (schema, temporary) = self.new_table_schema(&stmt.name, stmt.temporary)?;
         let name = &stmt.name.name;
         if self.context.catalog.relation(&schema, name).is_some() {
             return already_exists(name, stmt.if_not_exists, tag);
         }
         let too_many = "too many column names were specified";
-        let columns = columns_of(&bound.columns, &stmt.columns, too_many)?;
+        let columns = query_column_defs(&bound.columns, &stmt.columns, too_many)?;
         check_column_count(columns.len())?;
         for (at, column) in columns.iter().enumerate() {
             if columns[..at].iter().any(|other| other.name == column.name) {
@@ -51,7 +52,7 @@ impl Binder<'_> {
             ..CreateTableRequest::new(schema, name.clone(), self.context.user)
         };
         let kind = if stmt.is_view { "MATERIALIZED VIEW" } else { "TABLE" };
-        let filling = stmt.with_data.then(|| Filling {
+        let populate = stmt.with_data.then(|| Populate {
             clear: None,
             insert: format!("INSERT INTO {table} {query}"),
             undo: Some(format!("DROP {kind} {table}")),
@@ -68,7 +69,7 @@ impl Binder<'_> {
             }
             false => DdlRequest::CreateTable(request),
         };
-        Ok(Ddl { filling, temporary, ..Ddl::new(tag, request) })
+        Ok(Ddl { populate, temporary, ..Ddl::new(tag, request) })
     }
 
     /// Binds `REFRESH MATERIALIZED VIEW` as a `DELETE` and an `INSERT`, plus a catalog change if
@@ -90,17 +91,17 @@ impl Binder<'_> {
         let name = format!("{}.{}", quote_identifier(&table.schema), quote_identifier(&table.name));
         let query = if with_data { &*view.query } else { "SELECT WHERE false" };
         let populates = with_data && !table.is_populated();
-        let filling = Filling {
+        let populate = Populate {
             clear: Some(format!("DELETE FROM {name}")),
             insert: format!("INSERT INTO {name} {query}"),
             undo: populates.then(|| format!("REFRESH MATERIALIZED VIEW {name} WITH NO DATA")),
         };
         let request = (with_data != table.is_populated()).then(|| {
-            self.touches.alters.push(table.id);
+            self.access.alters.push(table.id);
             let alterations = vec![TableAlteration::SetPopulated(with_data)];
             DdlRequest::AlterTable(self.alter_request(table, false, alterations))
         });
         let tag = "REFRESH MATERIALIZED VIEW";
-        Ok(Ddl { request, filling: Some(filling), ..Ddl::none(tag, Vec::new()) })
+        Ok(Ddl { request, populate: Some(populate), ..Ddl::no_op(tag, Vec::new()) })
     }
 }

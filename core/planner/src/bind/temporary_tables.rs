@@ -29,7 +29,7 @@ impl<'a> Binder<'a> {
 
     /// Resolves `pg_temp` to the session's temporary schema. Other schema names are returned
     /// unchanged.
-    pub(super) fn schema_of<'n>(&self, schema: &'n str) -> &'n str
+    pub(super) fn resolve_schema_alias<'n>(&self, schema: &'n str) -> &'n str
     where
         'a: 'n,
     {
@@ -38,7 +38,7 @@ impl<'a> Binder<'a> {
 
     /// Returns the schema in which to create a table, and its `ON COMMIT` action if it is
     /// temporary. Naming the schema `pg_temp` also makes the table temporary.
-    pub(super) fn place_of_table(
+    pub(super) fn new_table_schema(
         &self,
         name: &QualifiedName,
         temporary: Option<ast::OnCommit>,
@@ -60,7 +60,7 @@ impl<'a> Binder<'a> {
 
     /// Rejects a foreign key (`42P16`) between a temporary and a permanent table. `child` and
     /// `parent` are schema names.
-    pub(super) fn check_both_temporary(&self, child: &str, parent: &str) -> SqlResult<()> {
+    pub(super) fn check_same_persistence(&self, child: &str, parent: &str) -> SqlResult<()> {
         let kind = match (is_temporary(child), is_temporary(parent)) {
             (true, false) => "temporary",
             (false, true) => "permanent",

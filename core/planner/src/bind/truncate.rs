@@ -17,7 +17,7 @@ impl Binder<'_> {
         let mut tables: Vec<TableRef> = Vec::with_capacity(truncate.table_names.len());
         for target in &truncate.table_names {
             let table = self.target(&target.name)?;
-            if tables.iter().all(|known| known.id != table.id) {
+            if tables.iter().all(|existing| existing.id != table.id) {
                 tables.push(table);
             }
         }
@@ -46,12 +46,12 @@ impl Binder<'_> {
         while let Some(table) = tables.get(at).cloned() {
             at += 1;
             for child in &table.constraints.referenced_by {
-                if tables.iter().any(|known| known.id == *child) {
+                if tables.iter().any(|existing| existing.id == *child) {
                     continue;
                 }
                 let Some(child) = self.context.catalog.table(*child) else { continue };
                 notices.push(format!("truncate cascades to table \"{}\"", child.name));
-                self.touches.write(child.id);
+                self.access.write(child.id);
                 tables.push(child);
             }
         }
@@ -63,11 +63,11 @@ impl Binder<'_> {
 fn children_first(mut tables: Vec<TableRef>) -> Vec<TableRef> {
     let mut ordered = Vec::with_capacity(tables.len());
     while !tables.is_empty() {
-        let is_free = |table: &TableRef| {
+        let is_unreferenced = |table: &TableRef| {
             let mut children = table.constraints.referenced_by.iter();
             !children.any(|c| *c != table.id && tables.iter().any(|other| other.id == *c))
         };
-        let next = tables.iter().position(is_free).unwrap_or(0);
+        let next = tables.iter().position(is_unreferenced).unwrap_or(0);
         ordered.push(tables.remove(next));
     }
     ordered

@@ -3,7 +3,7 @@
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_parser::object_name;
 use basalt_types::SqlType;
-use basalt_types::datetime::interval_fields::Fields;
+use basalt_types::datetime::interval_fields::IntervalFields;
 use sqlparser::ast::{
     ArrayElemTypeDef, CharacterLength, DataType, ExactNumberInfo, ObjectName, TimezoneInfo,
 };
@@ -109,7 +109,7 @@ fn characters(
     length: &Option<CharacterLength>,
     default: Option<i32>,
 ) -> SqlResult<(SqlType, i32)> {
-    let invalid = |what: String| Err(SqlError::new(SqlState::InvalidParameterValue, what));
+    let invalid = |message: String| Err(SqlError::new(SqlState::InvalidParameterValue, message));
     match length {
         None => Ok((ty, default.map_or(NO_TYPMOD, |n| n + TYPMOD_HEADER))),
         Some(CharacterLength::Max) => Err(SqlError::unsupported("a length of MAX")),
@@ -140,8 +140,8 @@ fn timestamp(precision: Option<u64>, zone: &TimezoneInfo) -> SqlResult<(SqlType,
 /// `day to second`, and an optional fractional precision.
 pub fn interval(fields: Option<&str>, precision: Option<u64>) -> SqlResult<(SqlType, i32)> {
     let fields = match fields {
-        None => Fields::ALL,
-        Some(name) => Fields::named(name)
+        None => IntervalFields::ALL,
+        Some(name) => IntervalFields::from_name(name)
             .ok_or_else(|| SqlError::new(SqlState::SyntaxError, "invalid fields of an interval"))?,
     };
     Ok((SqlType::Interval, fields.typmod(precision.map(|digits| digits.min(6) as i32))))
@@ -214,7 +214,7 @@ fn custom(name: &ObjectName, arguments: &[String]) -> SqlResult<(SqlType, i32)> 
     if let (Some(ty), true) = (known, arguments.is_empty()) {
         return Ok((ty, NO_TYPMOD));
     }
-    if known.is_some() || is_known_elsewhere(&qualified.name) {
+    if known.is_some() || is_unsupported_type(&qualified.name) {
         return Err(SqlError::unsupported(format_args!("type {}", qualified.name)));
     }
     let message = format!("type \"{}\" does not exist", qualified.display());
@@ -222,7 +222,7 @@ fn custom(name: &ObjectName, arguments: &[String]) -> SqlResult<(SqlType, i32)> 
 }
 
 /// Returns whether `name` is a PostgreSQL or Picodata type that Basalt does not support.
-fn is_known_elsewhere(name: &str) -> bool {
+fn is_unsupported_type(name: &str) -> bool {
     const NAMES: &[&str] = &[
         "serial",
         "serial2",

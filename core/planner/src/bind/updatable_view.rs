@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use basalt_base::{SqlError, SqlResult, SqlState, TableId};
-use basalt_parser::{Stmt, fold, object_name, parse_once};
+use basalt_parser::{Stmt, fold, object_name, parse_cached};
 use basalt_plan::Logical;
 use basalt_plan::catalog::Relation;
 use basalt_types::schema::{ColumnDef, ColumnIndex, RelationKind, TableDef, TableRef};
@@ -23,32 +23,32 @@ use sqlparser::ast::{
 
 use super::from::scope_expr;
 use super::scope::Scope;
-use super::view::query_of;
-use super::{At, Binder};
+use super::view::parsed_view_query;
+use super::{Binder, ExprBinder};
 
 /// The target of a DML statement: a base table, possibly reached through updatable views.
-pub(super) struct Target {
+pub(super) struct DmlTarget {
     pub table: TableRef,
     /// The table definition used for name resolution. For a view, this is the base table's layout
     /// with the view's id, name and column names.
-    pub seen: TableRef,
+    pub visible: TableRef,
     /// The base table's column indexes in the view's column order. Empty if the target is a table.
     order: Vec<ColumnIndex>,
     /// The views between the statement and the base table, innermost first.
-    views: Vec<Layer>,
+    views: Vec<ViewLayer>,
 }
 
-struct Layer {
+struct ViewLayer {
     view: TableRef,
     /// The relation that the view's query reads, with the names that the query uses for it.
-    seen: TableRef,
+    source: TableRef,
     alias: Option<ast::TableAlias>,
     condition: Option<AstExpr>,
 }
 
-impl Target {
-    pub fn of(table: TableRef) -> Target {
-        Target { seen: table.clone(), table, order: Vec::new(), views: Vec::new() }
+impl DmlTarget {
+    pub fn from_table(table: TableRef) -> DmlTarget {
+        DmlTarget { visible: table.clone(), table, order: Vec::new(), views: Vec::new() }
     }
 
     pub fn is_view(&self) -> bool {
@@ -67,13 +67,13 @@ impl Target {
 
     /// Makes `*` expand to the view's columns in the view's order. The target must be the first
     /// table in `scope`. Does nothing if the target is a table.
-    pub fn put_in_order(&self, scope: &mut Scope) {
+    pub fn apply_view_order(&self, scope: &mut Scope) {
         if !self.is_view() {
             return;
         }
         scope.star = self.order.iter().map(|column| usize::from(*column)).collect();
         if let Some(table) = scope.tables.first_mut() {
-            table.order.clone_from(&scope.star);
+            table.star_order.clone_from(&scope.star);
             table.relation = None;
         }
     }
@@ -82,61 +82,61 @@ impl Target {
 impl Binder<'_> {
     /// Resolves the target of a DML statement, looking through updatable views. `action` is "insert
     /// into", "update", "delete from" or "merge into", for error messages.
-    pub(super) fn changed(&mut self, name: &ObjectName, what: &str) -> SqlResult<Target> {
+    pub(super) fn dml_target(&mut self, name: &ObjectName, action: &str) -> SqlResult<DmlTarget> {
         let relation = self.relation(&object_name(name)?)?;
         if let Relation::Table(view) = &relation
             && view.view().is_some()
         {
-            self.touches.write_through(view.id);
-            return self.through(view, what);
+            self.access.write_through(view.id);
+            return self.view_target(view, action);
         }
-        self.changed_table(relation).map(Target::of)
+        self.writable_table(relation).map(DmlTarget::from_table)
     }
 
-    fn through(&mut self, view: &TableRef, what: &str) -> SqlResult<Target> {
-        let refused = |why: &str| {
-            let message = format!("cannot {what} view \"{}\"", view.name);
+    fn view_target(&mut self, view: &TableRef, action: &str) -> SqlResult<DmlTarget> {
+        let not_updatable = |reason: &str| {
+            let message = format!("cannot {action} view \"{}\"", view.name);
             SqlError::new(SqlState::ObjectNotInPrerequisiteState, message)
-                .with_detail(format!("Views {why} are not automatically updatable."))
+                .with_detail(format!("Views {reason} are not automatically updatable."))
                 .with_hint("Modify the view's base tables instead.")
         };
         let Some(def) = view.view() else {
             return Err(SqlError::internal("relation is not a view"));
         };
-        let parsed = parse_once(&def.query)?;
-        let query = innermost(query_of(view, parsed.as_deref())?);
-        let select = plain_select(query).map_err(refused)?;
+        let parsed = parse_cached(&def.query)?;
+        let query = innermost(parsed_view_query(view, parsed.as_deref())?);
+        let select = plain_select(query).map_err(not_updatable)?;
         let single = "that do not select from a single table or view";
-        let [from] = select.from.as_slice() else { return Err(refused(single)) };
+        let [from] = select.from.as_slice() else { return Err(not_updatable(single)) };
         let TableFactor::Table { name, alias, args: None, sample, .. } = &from.relation else {
-            return Err(refused(single));
+            return Err(not_updatable(single));
         };
         if sample.is_some() {
-            return Err(refused("containing TABLESAMPLE"));
+            return Err(not_updatable("containing TABLESAMPLE"));
         }
         if alias.as_ref().is_some_and(|alias| !alias.columns.is_empty()) {
-            let what = "modifying a view that has column aliases in FROM";
-            return Err(SqlError::unsupported(what));
+            let action = "modifying a view that has column aliases in FROM";
+            return Err(SqlError::unsupported(action));
         }
         let name = object_name(name)?;
         let inner = match self.within_view(view, def, |binder| binder.relation(&name))? {
             Relation::Table(inner) if from.joins.is_empty() => inner,
-            _ => return Err(refused(single)),
+            _ => return Err(not_updatable(single)),
         };
-        self.touches.read_for(inner.id, view.owner);
-        self.touches.write_for(inner.id, view.owner);
+        self.access.read_as_owner(inner.id, view.owner);
+        self.access.write_as_owner(inner.id, view.owner);
         let mut target = if inner.view().is_some() {
-            self.within_view(view, def, |binder| binder.through(&inner, what))?
+            self.within_view(view, def, |binder| binder.view_target(&inner, action))?
         } else if inner.kind == RelationKind::Table {
-            self.touches.change_along(inner.id);
-            Target::of(inner)
+            self.access.write_indirectly(inner.id);
+            DmlTarget::from_table(inner)
         } else {
-            return Err(refused(single));
+            return Err(not_updatable(single));
         };
-        let (seen, order) = seen_through(view, &target.seen, select)?;
-        target.views.push(Layer {
+        let (visible, order) = apply_view_names(view, &target.visible, select)?;
+        target.views.push(ViewLayer {
             view: view.clone(),
-            seen: std::mem::replace(&mut target.seen, seen),
+            source: std::mem::replace(&mut target.visible, visible),
             alias: alias.clone(),
             condition: select.selection.clone(),
         });
@@ -146,8 +146,8 @@ impl Binder<'_> {
 
     /// Returns the relation to which DML on a view with the query `text` is redirected, or `None`
     /// if the view is not automatically updatable. The result is stored as `ViewDef::base`.
-    pub(super) fn base_of(&self, text: &str) -> Option<TableId> {
-        let parsed = parse_once(text).ok()??;
+    pub(super) fn updatable_base(&self, text: &str) -> Option<TableId> {
+        let parsed = parse_cached(text).ok()??;
         let Stmt::Sql(statement) = &parsed.stmt else { return None };
         let ast::Statement::Query(query) = &**statement else { return None };
         let select = plain_select(innermost(query)).ok()?;
@@ -159,10 +159,11 @@ impl Binder<'_> {
         let Relation::Table(base) = self.find_relation(&object_name(name).ok()?)? else {
             return None;
         };
-        let place = |item| base.column(&plain_column(item)?);
-        let places: BTreeSet<ColumnIndex> = select.projection.iter().filter_map(place).collect();
+        let position = |item| base.column(&plain_column(item)?);
+        let positions: BTreeSet<ColumnIndex> =
+            select.projection.iter().filter_map(position).collect();
         let keeps_names = alias.as_ref().is_none_or(|alias| alias.columns.is_empty());
-        let is_plain = places.len() == select.projection.len() && from.joins.is_empty();
+        let is_plain = positions.len() == select.projection.len() && from.joins.is_empty();
         (keeps_names && is_plain).then_some(base.id)
     }
 
@@ -170,7 +171,7 @@ impl Binder<'_> {
     /// scope with the target's column names.
     pub(super) fn target_rows(
         &mut self,
-        target: &Target,
+        target: &DmlTarget,
         alias: Option<&ast::TableAlias>,
     ) -> SqlResult<(Logical, Scope)> {
         if !target.is_view() {
@@ -182,37 +183,37 @@ impl Binder<'_> {
                 continue;
             };
             let (_, scope) =
-                self.scan(Relation::Table(layer.seen.clone()), layer.alias.as_ref())?;
+                self.scan(Relation::Table(layer.source.clone()), layer.alias.as_ref())?;
             plan = self.within_view(&layer.view, def, |binder| {
-                let mut at = At::new(&scope, "WHERE");
+                let mut at = ExprBinder::new(&scope, "WHERE");
                 let mut condition = binder.condition(condition, &mut at)?;
-                let input = Box::new(at.settle(plan, [&mut condition]));
-                let kept = Logical::Filter { input, conditions: condition.conjuncts() };
-                if kept.width() == scope.columns.len() {
-                    return Ok(kept);
+                let input = Box::new(at.attach_subplans(plan, [&mut condition]));
+                let filtered = Logical::Filter { input, conditions: condition.conjuncts() };
+                if filtered.width() == scope.columns.len() {
+                    return Ok(filtered);
                 }
                 // Project away the columns that subqueries in the condition added.
                 let exprs = (0..scope.columns.len()).map(|at| scope_expr(&scope, at)).collect();
-                Ok(Logical::Project { input: Box::new(kept), exprs })
+                Ok(Logical::Project { input: Box::new(filtered), exprs })
             })?;
         }
-        let (_, mut scope) = self.scan(Relation::Table(target.seen.clone()), alias)?;
-        target.put_in_order(&mut scope);
+        let (_, mut scope) = self.scan(Relation::Table(target.visible.clone()), alias)?;
+        target.apply_view_order(&mut scope);
         Ok((plan, scope))
     }
 }
 
 /// Strips any enclosing queries that only rename columns.
 fn innermost(mut query: &Query) -> &Query {
-    while let Some(inner) = renamed(query) {
+    while let Some(inner) = unwrap_renaming(query) {
         query = inner;
     }
     query
 }
 
 /// Returns the inner query if `query` only renames its columns, in the form that
-/// `ViewDef::with_names` generates.
-fn renamed(query: &Query) -> Option<&Query> {
+/// `ViewDef::rename_columns` generates.
+fn unwrap_renaming(query: &Query) -> Option<&Query> {
     let select = plain_select(query).ok()?;
     let [from] = select.from.as_slice() else { return None };
     let TableFactor::Derived { lateral: false, subquery, alias: Some(alias), .. } = &from.relation
@@ -260,7 +261,7 @@ fn plain_select(query: &Query) -> Result<&Select, &'static str> {
 ///
 /// # Errors
 /// `0A000` if a view column is computed or repeats another.
-fn seen_through(
+fn apply_view_names(
     view: &TableRef,
     inner: &TableRef,
     select: &Select,
@@ -275,21 +276,21 @@ fn seen_through(
     for (item, column) in select.projection.iter().zip(declared) {
         let is_new =
             |at: &ColumnIndex| !inner.columns[usize::from(*at)].hidden && !order.contains(at);
-        let place = plain_column(item).and_then(|name| inner.column(&name)).filter(is_new);
-        let Some(place) = place else {
+        let position = plain_column(item).and_then(|name| inner.column(&name)).filter(is_new);
+        let Some(position) = position else {
             let message =
                 format!("changing the rows of view \"{}\", which has computed columns", view.name);
             return Err(
                 SqlError::unsupported(message).with_hint("Modify the view's base tables instead.")
             );
         };
-        let seen = &mut columns[usize::from(place)];
-        (seen.name, seen.hidden) = (column.name.clone(), false);
-        order.push(place);
+        let visible = &mut columns[usize::from(position)];
+        (visible.name, visible.hidden) = (column.name.clone(), false);
+        order.push(position);
     }
     let (id, schema, name) = (view.id, view.schema.clone(), view.name.clone());
-    let seen = TableDef { id, schema, name, columns, ..TableDef::clone(inner) };
-    Ok((Arc::new(seen), order))
+    let visible = TableDef { id, schema, name, columns, ..TableDef::clone(inner) };
+    Ok((Arc::new(visible), order))
 }
 
 /// Returns the column name if a select list item is a plain column reference.

@@ -2,14 +2,14 @@
 
 use basalt_base::{SqlError, SqlResult};
 use basalt_plan::logical::{Join, JoinKind};
-use basalt_plan::{Check, Logical};
+use basalt_plan::{Logical, RowCheckStep};
 use basalt_types::schema::{ColumnIndex, TableDef};
 use sqlparser::ast::{Update, UpdateTableFromKind};
 
-use super::foreign_key::Change;
+use super::foreign_key::DmlKind;
 use super::statement::BoundUpdate;
-use super::updatable_view::Target;
-use super::{At, Binder};
+use super::updatable_view::DmlTarget;
+use super::{Binder, ExprBinder};
 
 /// Returns the indexes of a table's generated columns, which every update recomputes.
 pub(super) fn generated_columns(table: &TableDef) -> impl Iterator<Item = ColumnIndex> {
@@ -29,7 +29,7 @@ impl Binder<'_> {
         }
         let (target, alias) = self.target_factor(&update.table.relation, "update")?;
         let (mut source, mut scope) = self.target_rows(&target, alias)?;
-        let Target { table, seen, .. } = target;
+        let DmlTarget { table, visible, .. } = target;
         let from = match &update.from {
             None => &[][..],
             Some(UpdateTableFromKind::AfterSet(from) | UpdateTableFromKind::BeforeSet(from)) => {
@@ -42,26 +42,26 @@ impl Binder<'_> {
             scope.append(right_scope)?;
         }
         if let Some(condition) = &update.selection {
-            self.touches.read(seen.id);
+            self.access.read(visible.id);
             source = self.filter(source, &scope, condition, "WHERE")?;
         }
-        let mut at = At::new(&scope, "UPDATE");
-        at.takes_marks = true;
-        let mut assignments = self.assignments(&seen, &update.assignments, &mut at)?;
+        let mut at = ExprBinder::new(&scope, "UPDATE");
+        at.allows_marks = true;
+        let mut assignments = self.assignments(&visible, &update.assignments, &mut at)?;
         if update.returning.is_some()
             || assignments.iter().any(|(_, value)| value.columns().next().is_some())
         {
-            self.touches.show(seen.id);
+            self.access.require_read(visible.id);
         }
-        source = at.settle(source, assignments.iter_mut().map(|(_, value)| value));
+        source = at.attach_subplans(source, assignments.iter_mut().map(|(_, value)| value));
         let returning = match &update.returning {
             Some(items) => Some(self.returning(items, &scope)?),
             None => None,
         };
-        let checks = Check::of(&table)?;
+        let checks = RowCheckStep::for_table(&table)?;
         let assigned = assignments.iter().map(|(column, _)| *column);
         let assigned = assigned.chain(generated_columns(&table)).collect();
-        self.changes.push((table.clone(), Change::Update(assigned)));
+        self.changes.push((table.clone(), DmlKind::Update(assigned)));
         Ok(BoundUpdate { table, source, assignments, checks, returning })
     }
 }

@@ -3,15 +3,15 @@
 use std::sync::Arc;
 
 use basalt_base::{SqlError, SqlResult, SqlState};
-use basalt_catalog::ddl::{condition_of, 
+use basalt_catalog::ddl::{
     CheckRequest, CreateDomainRequest, CreateTableRequest, DdlRequest, DomainAlteration,
-    DropRequest, ObjectName, TypeAlteration,
+    DropRequest, ObjectName, TypeAlteration, check_condition,
 };
 use basalt_expr::{CaseArm, DOMAIN_CHECK, Expr};
 use basalt_parser::names::QualifiedName;
 use basalt_parser::{DomainChange, TypeChange, TypeStmt, fold, object_name};
-use basalt_plan::{Check, Ddl};
-use basalt_types::composite::Field;
+use basalt_plan::{Ddl, RowCheckStep};
+use basalt_types::composite::CompositeField;
 use basalt_types::object_kind::ObjectKind;
 use basalt_types::schema::ColumnDef;
 use basalt_types::user_type::{DomainDef, TypeDef};
@@ -27,7 +27,7 @@ use crate::optimizer::is_volatile;
 const DOMAIN_CAST_NODES_MAX: usize = 100_000;
 
 /// A resolved type name. For a domain, `ty` and `typmod` describe the base type.
-pub(super) struct NamedType {
+pub(super) struct ResolvedType {
     pub ty: SqlType,
     pub typmod: i32,
     pub domain: Option<Arc<DomainDef>>,
@@ -38,13 +38,13 @@ impl Binder<'_> {
     ///
     /// # Errors
     /// The same as [`types::resolve`], and `0A000` for an array of a domain or composite type.
-    pub(super) fn type_of(&mut self, spelled: &DataType) -> SqlResult<NamedType> {
-        let error = match types::resolve(spelled) {
+    pub(super) fn resolve_type(&mut self, type_name: &DataType) -> SqlResult<ResolvedType> {
+        let error = match types::resolve(type_name) {
             Err(error) if error.state == SqlState::UndefinedObject => error,
             Err(error) => return Err(error),
-            Ok((ty, typmod)) => return Ok(NamedType { ty, typmod, domain: None }),
+            Ok((ty, typmod)) => return Ok(ResolvedType { ty, typmod, domain: None }),
         };
-        let (element, is_array) = match spelled {
+        let (element, is_array) = match type_name {
             DataType::Array(
                 ArrayElemTypeDef::SquareBracket(element, _)
                 | ArrayElemTypeDef::Qualified(element, _),
@@ -54,23 +54,25 @@ impl Binder<'_> {
         let DataType::Custom(name, arguments) = element else { return Err(error) };
         let name = object_name(name)?;
         let Some(def) = self.find_type(&name).filter(|_| arguments.is_empty()) else {
-            return Err(self.at(error, name.span));
+            return Err(self.with_position(error, name.span));
         };
-        self.touches.definitions.push(def.version);
+        self.access.definitions.push(def.version);
         if name.schema.is_none() && name.span != Span::empty() {
             let (schema, own) = (quote_identifier(&def.schema), quote_identifier(def.name()));
-            self.edit(name.span, format!("{schema}.{own}"));
+            self.record_edit(name.span, format!("{schema}.{own}"));
         }
         let ty = def.ty();
         Ok(match def.domain() {
             Some(_) if is_array => return Err(SqlError::unsupported("an array of a domain")),
-            Some(domain) => NamedType { ty, typmod: domain.typmod, domain: Some(domain.clone()) },
+            Some(domain) => {
+                ResolvedType { ty, typmod: domain.typmod, domain: Some(domain.clone()) }
+            }
             None if is_array && ty.array().is_none() => {
                 return Err(SqlError::unsupported("an array of a composite type"));
             }
             None => {
                 let ty = if is_array { ty.array().unwrap_or(ty) } else { ty };
-                NamedType { ty, typmod: types::NO_TYPMOD, domain: None }
+                ResolvedType { ty, typmod: types::NO_TYPMOD, domain: None }
             }
         })
     }
@@ -78,13 +80,13 @@ impl Binder<'_> {
     /// Wraps `value` in an expression that fails at run time unless the value satisfies the
     /// constraints of `domain`. Returns `0A000` for a volatile value, which would be evaluated more
     /// than once.
-    pub(super) fn value_of_domain(&mut self, value: Expr, domain: &DomainDef) -> SqlResult<Expr> {
+    pub(super) fn coerce_to_domain(&mut self, value: Expr, domain: &DomainDef) -> SqlResult<Expr> {
         if is_volatile(&value) {
             return Err(SqlError::unsupported("a volatile expression as a value of a domain"));
         }
         check_domain_cast_size(&value, domain)?;
         let mut conditions = Vec::new();
-        for check in Check::of_domain(domain, &value)? {
+        for check in RowCheckStep::for_domain(domain, &value)? {
             let text = |text: String| Expr::constant(Datum::text(text), SqlType::Text);
             let constraint = match check.name.is_empty() {
                 true => Expr::null(SqlType::Text),
@@ -128,7 +130,7 @@ impl Binder<'_> {
                 let tag = if *if_not_exists { "DO" } else { "CREATE TYPE" };
                 let known = self.context.catalog.user_type(&name.schema, &name.name);
                 if *if_not_exists && known.is_some() {
-                    return Ok(Ddl::none(tag, Vec::new()));
+                    return Ok(Ddl::no_op(tag, Vec::new()));
                 }
                 let (owner, labels) = (self.context.user, labels.clone());
                 Ok(Ddl::new(tag, DdlRequest::CreateEnum { name, owner, labels }))
@@ -169,18 +171,18 @@ impl Binder<'_> {
         fields: &[(String, DataType)],
     ) -> SqlResult<Ddl> {
         let name = ObjectName { schema: self.creation_schema(name)?, name: name.name.clone() };
-        let mut known: Vec<Field> = Vec::with_capacity(fields.len());
+        let mut known: Vec<CompositeField> = Vec::with_capacity(fields.len());
         for (name, ty) in fields {
-            let NamedType { ty, typmod, domain } = self.type_of(ty)?;
+            let ResolvedType { ty, typmod, domain } = self.resolve_type(ty)?;
             if domain.is_some() || SqlType::from_oid(ty.info().oid).is_none() {
-                let what = "a composite type with a field of a user-defined type";
-                return Err(SqlError::unsupported(what));
+                let feature = "a composite type with a field of a user-defined type";
+                return Err(SqlError::unsupported(feature));
             }
             if known.iter().any(|known| known.name == *name) {
                 let message = format!("column \"{name}\" specified more than once");
                 return Err(SqlError::new(SqlState::DuplicateColumn, message));
             }
-            known.push(Field { name: name.clone(), ty, typmod });
+            known.push(CompositeField { name: name.clone(), ty, typmod });
         }
         Ok(Ddl::new("CREATE TYPE", DdlRequest::CreateComposite { name, fields: known }))
     }
@@ -192,32 +194,36 @@ impl Binder<'_> {
         options: &[ColumnOptionDef],
     ) -> SqlResult<Ddl> {
         let schema = self.creation_schema(name)?;
-        let NamedType { ty, typmod, domain } = self.type_of(data_type)?;
+        let ResolvedType { ty, typmod, domain } = self.resolve_type(data_type)?;
         if domain.is_some() || matches!(ty, SqlType::Composite(_)) {
             return Err(SqlError::unsupported("a domain over a domain or a composite type"));
         }
         // Bind the default and constraints against a draft table whose only column is `value`.
         let value = ColumnDef::plain("value", ty, typmod);
-        let mut like = CreateTableRequest::new(schema, name.name.clone(), self.context.user);
-        like.columns.push(value);
+        let mut draft = CreateTableRequest::new(schema, name.name.clone(), self.context.user);
+        draft.columns.push(value);
         for ColumnOptionDef { name, option } in options {
             match option {
                 ColumnOption::Null => {}
-                ColumnOption::NotNull => like.columns[0].nullable = false,
+                ColumnOption::NotNull => draft.columns[0].nullable = false,
                 ColumnOption::Default(expr) => {
-                    let default = self.default_text(expr, &like.columns[0])?;
-                    like.columns[0].default = Some(default);
+                    let default = self.default_text(expr, &draft.columns[0])?;
+                    draft.columns[0].default = Some(default);
                 }
                 ColumnOption::Check(check) => {
-                    let condition = |binder: &mut Self| binder.check_condition(&check.expr, &like);
-                    let (condition, calls) = self.with_calls(condition)?;
+                    let condition = |binder: &mut Self| binder.check_condition(&check.expr, &draft);
+                    let (condition, calls) = self.collect_function_calls(condition)?;
                     let name = name.as_ref().or(check.name.as_ref()).map(fold);
-                    like.checks.push(CheckRequest { name, condition: condition.to_bytes(), calls });
+                    draft.checks.push(CheckRequest {
+                        name,
+                        condition: condition.to_bytes(),
+                        calls,
+                    });
                 }
                 other => return Err(SqlError::unsupported(format_args!("{other} of a domain"))),
             }
         }
-        let CreateTableRequest { schema, name, owner, mut columns, checks, .. } = like;
+        let CreateTableRequest { schema, name, owner, mut columns, checks, .. } = draft;
         let value = columns.remove(0);
         Ok(Ddl::new(
             "CREATE DOMAIN",
@@ -243,7 +249,7 @@ impl Binder<'_> {
             let message = format!("{} is not a domain", name.name);
             return Err(SqlError::new(SqlState::WrongObjectType, message));
         };
-        self.touches.definitions.push(def.version);
+        self.access.definitions.push(def.version);
         let value = ColumnDef::plain("value", domain.ty, domain.typmod);
         Ok(match change {
             DomainChange::SetDefault(default) => {
@@ -252,11 +258,11 @@ impl Binder<'_> {
             }
             DomainChange::SetNullable(nullable) => DomainAlteration::SetNullable(nullable),
             DomainChange::AddCheck { name: check, condition } => {
-                let mut like =
+                let mut draft =
                     CreateTableRequest::new(name.schema.clone(), name.name.clone(), def.owner);
-                like.columns.push(value);
-                let (condition, calls) =
-                    self.with_calls(|binder| binder.check_condition(&condition, &like))?;
+                draft.columns.push(value);
+                let (condition, calls) = self
+                    .collect_function_calls(|binder| binder.check_condition(&condition, &draft))?;
                 DomainAlteration::AddCheck(CheckRequest {
                     name: check,
                     condition: condition.to_bytes(),
@@ -291,7 +297,7 @@ impl Binder<'_> {
             }
         }
         let request = (!request.names.is_empty()).then_some(DdlRequest::Drop(request));
-        Ok(Ddl { request, ..Ddl::none(tag, notices) })
+        Ok(Ddl { request, ..Ddl::no_op(tag, notices) })
     }
 }
 
@@ -307,7 +313,7 @@ fn check_domain_cast_size(value: &Expr, domain: &DomainDef) -> SqlResult<()> {
     // Both branches of the CASE and the NOT NULL test each hold a copy.
     let mut nodes = 3 * value_nodes;
     for check in &domain.checks {
-        condition_of(check)?.walk(&mut |node| {
+        check_condition(check)?.walk(&mut |node| {
             nodes += if matches!(node, Expr::Column { .. }) { value_nodes } else { 1 };
         });
     }

@@ -16,7 +16,7 @@ use basalt_expr::Expr;
 use basalt_plan::Logical;
 use basalt_plan::logical::SetKind;
 
-use super::At;
+use super::ExprBinder;
 
 /// One bound row of a `VALUES` list.
 pub(super) struct ValuesRow {
@@ -29,9 +29,9 @@ pub(super) struct ValuesRow {
 impl ValuesRow {
     /// Creates a row from `exprs`, taking the pending subqueries that were collected in `at` while
     /// they were bound.
-    pub fn new(mut exprs: Vec<Expr>, at: &mut At<'_>) -> ValuesRow {
-        let marks =
-            (!at.marks.is_empty()).then(|| Box::new(at.settle(Logical::one_row(), &mut exprs)));
+    pub fn new(mut exprs: Vec<Expr>, at: &mut ExprBinder<'_>) -> ValuesRow {
+        let marks = (!at.marks.is_empty())
+            .then(|| Box::new(at.attach_subplans(Logical::one_row(), &mut exprs)));
         ValuesRow { exprs, marks }
     }
 

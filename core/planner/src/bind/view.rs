@@ -16,24 +16,24 @@ use std::ops::Range;
 use basalt_base::{SqlError, SqlResult, SqlState, TableId};
 use basalt_catalog::ddl::{CreateViewRequest, DdlRequest, TableAlteration};
 use basalt_parser::names::QualifiedName;
-use basalt_parser::{CreateViewStmt, Parsed, Stmt, ViewChange, parse_once};
+use basalt_parser::{CreateViewStmt, ParsedStatement, Stmt, ViewChange, parse_cached};
 use basalt_plan::catalog::Relation;
 use basalt_plan::{Ddl, ResultColumn};
 use basalt_types::datetime::zone::TimeZone;
 use basalt_types::schema::{ColumnDef, TableRef, ViewDef};
-use basalt_types::{TextStyle, quote_identifier};
+use basalt_types::{FormatSettings, quote_identifier};
 use sqlparser::ast::{self, Query, Statement};
 use sqlparser::tokenizer::Span;
 
-use super::query::{BoundQuery, changes_rows};
+use super::query::{BoundQuery, as_dml};
 use super::scope::Scope;
 use super::{Binder, DEFAULT_SCHEMA, is_temporary};
 
 /// A replacement for a byte range of the statement text, applied before the text is stored as a
 /// view definition.
 #[derive(Debug)]
-pub struct Edit {
-    pub place: Range<usize>,
+pub struct TextEdit {
+    pub range: Range<usize>,
     pub text: String,
 }
 
@@ -45,12 +45,12 @@ impl Binder<'_> {
         relation: &TableRef,
         view: &ViewDef,
     ) -> SqlResult<BoundQuery> {
-        let parsed = parse_once(&view.query)?;
-        let query = query_of(relation, parsed.as_deref())?;
+        let parsed = parse_cached(&view.query)?;
+        let query = parsed_view_query(relation, parsed.as_deref())?;
         let mut bound = self.within_view(relation, view, |binder| binder.query(query))?;
         let declared: Vec<&ColumnDef> = relation.columns.iter().filter(|c| !c.hidden).collect();
         if declared.len() != bound.columns.len() {
-            return Err(broken(relation));
+            return Err(invalid_view_error(relation));
         }
         for (k, (column, def)) in bound.columns.iter_mut().zip(declared).enumerate() {
             column.name.clone_from(&def.name);
@@ -78,24 +78,24 @@ impl Binder<'_> {
         let owner = self.view_owner.replace(relation.owner);
         let (ctes, outer) = (std::mem::take(&mut self.ctes), std::mem::take(&mut self.outer));
         let edits = self.edits.take();
-        let style = TextStyle {
-            zone: TimeZone::named(&view.zone).unwrap_or_else(TimeZone::utc),
+        let style = FormatSettings {
+            zone: TimeZone::from_name(&view.zone).unwrap_or_else(TimeZone::utc),
             date_order: view.date_order,
             ..self.context.style.clone()
         };
-        let own_style = self.exprs.change_style(style);
-        let bound = self.deeper(bind);
+        let session_style = self.exprs.replace_style(style);
+        let bound = self.with_depth_check(bind);
         self.view_stack.pop();
-        self.exprs.change_style(own_style);
+        self.exprs.replace_style(session_style);
         (self.view_owner, self.ctes, self.outer, self.edits) = (owner, ctes, outer, edits);
         bound
     }
 
     pub(super) fn create_view(&mut self, stmt: &CreateViewStmt) -> SqlResult<Ddl> {
         let on_commit = stmt.is_temporary.then_some(ast::OnCommit::PreserveRows);
-        let (schema, temporary) = self.place_of_table(&stmt.name, on_commit)?;
+        let (schema, temporary) = self.new_table_schema(&stmt.name, on_commit)?;
         let ctes = stmt.query.with.iter().flat_map(|with| &with.cte_tables);
-        if ctes.into_iter().any(|cte| changes_rows(&cte.query).is_some()) {
+        if ctes.into_iter().any(|cte| as_dml(&cte.query).is_some()) {
             let message = "views must not contain data-modifying statements in WITH";
             return Err(SqlError::new(SqlState::FeatureNotSupported, message));
         }
@@ -104,18 +104,18 @@ impl Binder<'_> {
         if !self.param_types()?.is_empty() {
             return Err(SqlError::new(SqlState::UndefinedParameter, "there is no parameter $1"));
         }
-        let query = self.edited(stmt.text.clone());
+        let query = self.apply_edits(stmt.text.clone());
         let too_many = "CREATE VIEW specifies more column names than columns";
-        let columns = columns_of(&bound.columns, &stmt.columns, too_many)?;
+        let columns = query_column_defs(&bound.columns, &stmt.columns, too_many)?;
         let query = named_query(query, &bound.columns, &columns);
-        let of_session = |id: &TableId| {
+        let is_temporary_table = |id: &TableId| {
             self.context.catalog.table(*id).is_some_and(|table| is_temporary(&table.schema))
         };
-        if temporary.is_none() && self.touches.own_reads.iter().any(of_session) {
+        if temporary.is_none() && self.access.direct_reads.iter().any(is_temporary_table) {
             return Err(SqlError::unsupported("a permanent view on a temporary table")
                 .with_hint("Use CREATE TEMPORARY VIEW instead."));
         }
-        let view = ViewDef { base: self.base_of(&query), ..self.view_def(query) };
+        let view = ViewDef { base: self.updatable_base(&query), ..self.view_def(query) };
         let request = CreateViewRequest {
             schema,
             name: stmt.name.name.clone(),
@@ -128,9 +128,9 @@ impl Binder<'_> {
     }
 
     pub(super) fn view_def(&self, query: String) -> ViewDef {
-        let TextStyle { zone, date_order, .. } = self.context.style;
+        let FormatSettings { zone, date_order, .. } = self.context.style;
         let (zone, date_order) = (zone.name().to_owned(), *date_order);
-        ViewDef { query, sources: self.sources(), zone, date_order, base: None }
+        ViewDef { query, sources: self.view_dependencies(), zone, date_order, base: None }
     }
 
     pub(super) fn alter_view(
@@ -140,17 +140,17 @@ impl Binder<'_> {
         is_materialized: bool,
         change: &ViewChange,
     ) -> SqlResult<Ddl> {
-        let (tag, what) = match is_materialized {
+        let (tag, kind) = match is_materialized {
             true => ("ALTER MATERIALIZED VIEW", "materialized view"),
             false => ("ALTER VIEW", "view"),
         };
         if if_exists && self.find_relation(name).is_none() {
             let notice = format!("relation \"{}\" does not exist, skipping", name.display());
-            return Ok(Ddl::nothing(tag, notice));
+            return Ok(Ddl::skipped(tag, notice));
         }
-        let relation = self.alterable(name)?;
+        let relation = self.relation_to_alter(name)?;
         if relation.query().is_none() || relation.view().is_none() != is_materialized {
-            let message = format!("\"{}\" is not a {what}", relation.name);
+            let message = format!("\"{}\" is not a {kind}", relation.name);
             return Err(SqlError::new(SqlState::WrongObjectType, message));
         }
         let alteration = match change.clone() {
@@ -165,14 +165,14 @@ impl Binder<'_> {
 
     /// Returns the dependencies of the view being defined: the ids of the user relations that it
     /// reads directly and the OIDs of the user-defined functions that it calls.
-    pub(super) fn sources(&self) -> Vec<TableId> {
-        let is_of_user = |id: &&TableId| **id >= TableId::FIRST_USER;
-        let functions = self.touches.calls.iter().map(|oid| TableId(*oid));
-        self.touches.own_reads.iter().filter(is_of_user).copied().chain(functions).collect()
+    pub(super) fn view_dependencies(&self) -> Vec<TableId> {
+        let is_user_relation = |id: &&TableId| **id >= TableId::FIRST_USER;
+        let functions = self.access.calls.iter().map(|oid| TableId(*oid));
+        self.access.direct_reads.iter().filter(is_user_relation).copied().chain(functions).collect()
     }
 
     /// Records an edit that schema-qualifies a relation name in the view being defined.
-    pub(super) fn name_in_full(&mut self, name: &QualifiedName, relation: &Relation) {
+    pub(super) fn qualify_relation_name(&mut self, name: &QualifiedName, relation: &Relation) {
         if self.edits.is_none() || name.schema.is_some() || name.span == Span::empty() {
             return;
         }
@@ -181,47 +181,51 @@ impl Binder<'_> {
             Relation::Virtual(table) => &table.schema,
         };
         let text = format!("{}.{}", quote_identifier(schema), quote_identifier(relation.name()));
-        self.edit(name.span, text);
+        self.record_edit(name.span, text);
     }
 
     /// Records an edit that replaces a `*` in the view being defined with an explicit column list.
-    pub(super) fn write_star_out(&mut self, star: Span, scope: &Scope, columns: &[usize]) {
+    pub(super) fn record_star_expansion(&mut self, star: Span, scope: &Scope, columns: &[usize]) {
         if self.edits.is_none() {
             return;
         }
         let name = |at: &usize| {
             let column = quote_identifier(&scope.columns[*at].name);
-            let of = scope.tables.iter().find(|t| (t.first..t.first + t.count).contains(at));
-            of.map_or_else(|| column.clone(), |t| format!("{}.{column}", quote_identifier(&t.name)))
+            let owner_table =
+                scope.tables.iter().find(|t| (t.first..t.first + t.count).contains(at));
+            owner_table.map_or_else(
+                || column.clone(),
+                |t| format!("{}.{column}", quote_identifier(&t.name)),
+            )
         };
         let names: Vec<String> = columns.iter().map(name).collect();
-        self.edit(star, names.join(", "));
+        self.record_edit(star, names.join(", "));
     }
 
-    pub(super) fn edit(&mut self, span: Span, text: String) {
+    pub(super) fn record_edit(&mut self, span: Span, text: String) {
         if let Some(edits) = &mut self.edits {
-            edits.push(Edit { place: self.source.bytes(span), text });
+            edits.push(TextEdit { range: self.source.bytes(span), text });
         }
     }
 
     /// Returns the byte range `part` of the statement text with the recorded edits applied, and
     /// stops recording edits.
-    pub(super) fn edited(&mut self, part: Range<usize>) -> String {
+    pub(super) fn apply_edits(&mut self, part: Range<usize>) -> String {
         let mut edits = self.edits.take().unwrap_or_default();
-        edits.sort_by_key(|edit| edit.place.start);
-        edits.dedup_by_key(|edit| edit.place.start);
+        edits.sort_by_key(|edit| edit.range.start);
+        edits.dedup_by_key(|edit| edit.range.start);
         let text = self.source.text();
-        let (mut kept, mut from) = (String::new(), part.start);
-        for Edit { place, text: instead } in edits {
-            if place.start < from || place.end > part.end {
+        let (mut result, mut from) = (String::new(), part.start);
+        for TextEdit { range, text: replacement } in edits {
+            if range.start < from || range.end > part.end {
                 continue;
             }
-            kept.push_str(text.get(from..place.start).unwrap_or(""));
-            kept.push_str(&instead);
-            from = place.end;
+            result.push_str(text.get(from..range.start).unwrap_or(""));
+            result.push_str(&replacement);
+            from = range.end;
         }
-        kept.push_str(text.get(from..part.end).unwrap_or(""));
-        kept.trim().to_owned()
+        result.push_str(text.get(from..part.end).unwrap_or(""));
+        result.trim().to_owned()
     }
 }
 
@@ -230,7 +234,7 @@ impl Binder<'_> {
 ///
 /// # Errors
 /// `42601` with the message `too_many` if there are more names than columns.
-pub(super) fn columns_of(
+pub(super) fn query_column_defs(
     bound: &[ResultColumn],
     names: &[String],
     too_many: &str,
@@ -249,27 +253,27 @@ pub(super) fn columns_of(
 pub(super) fn named_query(query: String, found: &[ResultColumn], columns: &[ColumnDef]) -> String {
     let found: Vec<String> = found.iter().map(|column| column.name.clone()).collect();
     let columns: Vec<&str> = columns.iter().map(|column| column.name.as_str()).collect();
-    ViewDef::with_names(query, &found, &columns)
+    ViewDef::rename_columns(query, &found, &columns)
 }
 
 /// Extracts the query from the parsed text of a view, or returns an internal error if the text is
 /// not a query.
-pub(super) fn query_of<'p>(
+pub(super) fn parsed_view_query<'p>(
     relation: &TableRef,
-    parsed: Option<&'p Parsed>,
+    parsed: Option<&'p ParsedStatement>,
 ) -> SqlResult<&'p Query> {
     match parsed.map(|parsed| &parsed.stmt) {
         Some(Stmt::Sql(statement)) => match &**statement {
             Statement::Query(query) => Ok(query),
-            _ => Err(broken(relation)),
+            _ => Err(invalid_view_error(relation)),
         },
-        _ => Err(broken(relation)),
+        _ => Err(invalid_view_error(relation)),
     }
 }
 
 /// Returns the internal error for a view whose stored query no longer produces its columns. This
 /// should not happen, because DDL that would break a view is rejected.
-fn broken(relation: &TableRef) -> SqlError {
+fn invalid_view_error(relation: &TableRef) -> SqlError {
     let name = match relation.schema.as_str() {
         DEFAULT_SCHEMA => relation.name.clone(),
         schema => format!("{schema}.{}", relation.name),

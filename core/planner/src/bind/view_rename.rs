@@ -13,8 +13,10 @@
 use std::sync::Arc;
 
 use basalt_base::{CatalogVersion, IndexId, SqlError, SqlResult, TableId, UserId};
-use basalt_catalog::ddl::{AlterTableRequest, TableAlteration, ViewAfter, generated_from};
-use basalt_parser::{Stmt, object_name, parse_once};
+use basalt_catalog::ddl::{
+    AlterTableRequest, DependentView, TableAlteration, dependent_generated_columns,
+};
+use basalt_parser::{Stmt, object_name, parse_cached};
 use basalt_plan::Logical;
 use basalt_plan::catalog::{Catalog, Relation};
 use basalt_types::function_def::FunctionDef;
@@ -24,12 +26,12 @@ use basalt_types::user_type::TypeDef;
 use sqlparser::ast::{self, Ident, Spanned, Statement, TableAlias};
 use sqlparser::tokenizer::Span;
 
-use super::scope::{Found, Scope, ScopeColumn, ScopeTable};
+use super::scope::{ColumnLookup, Scope, ScopeColumn, ScopeTable};
 use super::{BindContext, Binder, SubqueryBody};
 
 /// The new names that an `ALTER` statement gives to a relation and its columns.
 #[derive(Clone)]
-pub(super) struct Renaming {
+pub(super) struct RelationRename {
     table: TableId,
     /// The `attnum` and new name of each renamed column.
     columns: Vec<(i16, String)>,
@@ -37,39 +39,40 @@ pub(super) struct Renaming {
     relation: Option<String>,
 }
 
-impl Renaming {
+impl RelationRename {
     fn column(&self, table: &ScopeTable, column: &ScopeColumn) -> Option<&str> {
         let (origin, number) = column.origin?;
-        let is_its = table.relation == Some(self.table) && origin == self.table;
-        let renamed = self.columns.iter().find(|(renamed, _)| is_its && *renamed == number);
+        let is_renamed_table = table.relation == Some(self.table) && origin == self.table;
+        let renamed =
+            self.columns.iter().find(|(renamed, _)| is_renamed_table && *renamed == number);
         renamed.map(|(_, to)| to.as_str())
     }
 }
 
 /// A catalog overlay that replaces the definitions of some relations.
-struct Changed<'a> {
+struct CatalogOverlay<'a> {
     catalog: &'a dyn Catalog,
     relations: Vec<TableRef>,
 }
 
-impl Changed<'_> {
-    fn changed(&self, id: TableId) -> Option<&TableRef> {
+impl CatalogOverlay<'_> {
+    fn replacement(&self, id: TableId) -> Option<&TableRef> {
         self.relations.iter().find(|relation| relation.id == id)
     }
 }
 
-impl Catalog for Changed<'_> {
+impl Catalog for CatalogOverlay<'_> {
     fn version(&self) -> CatalogVersion {
         self.catalog.version()
     }
     fn relation(&self, schema: &str, name: &str) -> Option<Relation> {
-        let is_it = |relation: &&TableRef| relation.schema == schema && relation.name == name;
-        if let Some(relation) = self.relations.iter().find(is_it) {
+        let matches = |relation: &&TableRef| relation.schema == schema && relation.name == name;
+        if let Some(relation) = self.relations.iter().find(matches) {
             return Some(Relation::Table(relation.clone()));
         }
         // A renamed relation must not be found under its old name.
-        let known = self.catalog.relation(schema, name);
-        known.filter(|known| self.changed(known.id()).is_none())
+        let existing = self.catalog.relation(schema, name);
+        existing.filter(|existing| self.replacement(existing.id()).is_none())
     }
     fn user_type(&self, schema: &str, name: &str) -> Option<Arc<TypeDef>> {
         self.catalog.user_type(schema, name)
@@ -78,7 +81,7 @@ impl Catalog for Changed<'_> {
         self.catalog.functions(schema, name)
     }
     fn table(&self, id: TableId) -> Option<TableRef> {
-        self.changed(id).cloned().or_else(|| self.catalog.table(id))
+        self.replacement(id).cloned().or_else(|| self.catalog.table(id))
     }
     fn index(&self, schema: &str, name: &str) -> Option<(TableRef, IndexId)> {
         self.catalog.index(schema, name)
@@ -95,22 +98,22 @@ impl Catalog for Changed<'_> {
     fn table_bytes(&self, id: TableId) -> Option<u64> {
         self.catalog.table_bytes(id)
     }
-    fn is_spread(&self) -> bool {
-        self.catalog.is_spread()
+    fn is_distributed(&self) -> bool {
+        self.catalog.is_distributed()
     }
 }
 
 /// The logical plans that a view's text binds to. Two texts are considered equivalent if these are
 /// equal.
 #[derive(PartialEq)]
-struct Meaning {
+struct ViewPlans {
     plan: Logical,
     subqueries: Vec<Logical>,
 }
 
 /// The result of binding a view's text.
 struct BoundText {
-    meaning: Meaning,
+    plans: ViewPlans,
     columns: Vec<String>,
     /// The text with the recorded edits applied.
     text: String,
@@ -130,15 +133,15 @@ impl Binder<'_> {
             schema: table.schema.clone(),
             name: table.name.clone(),
             if_exists,
-            planned_with: (!views.is_empty()).then_some(table.version),
+            expected_version: (!views.is_empty()).then_some(table.version),
             alterations,
             views,
         }
     }
 
-    fn views_after(&self, table: &TableRef, alterations: &[TableAlteration]) -> Vec<ViewAfter> {
+    fn views_after(&self, table: &TableRef, alterations: &[TableAlteration]) -> Vec<DependentView> {
         let mut after = TableDef::clone(table);
-        let (mut columns, mut lost) = (Vec::new(), Vec::new());
+        let (mut columns, mut removed) = (Vec::new(), Vec::new());
         for alteration in alterations {
             match alteration {
                 TableAlteration::RenameTo(to) => after.name.clone_from(to),
@@ -148,41 +151,47 @@ impl Binder<'_> {
                     after.columns[usize::from(at)].name.clone_from(to);
                     columns.push((i16::try_from(at + 1).unwrap_or(i16::MAX), to.clone()));
                 }
-                TableAlteration::DropColumn { column, .. } => lost.extend(table.column(column)),
-                TableAlteration::SetType(new) => lost.extend(table.column(&new.column)),
+                TableAlteration::DropColumn { column, .. } => removed.extend(table.column(column)),
+                TableAlteration::SetType(new) => removed.extend(table.column(&new.column)),
                 _ => {}
             }
         }
         let is_moved = (&after.schema, &after.name) != (&table.schema, &table.name);
-        if !is_moved && columns.is_empty() && lost.is_empty() {
+        if !is_moved && columns.is_empty() && removed.is_empty() {
             return Vec::new();
         }
         let full_name =
             || format!("{}.{}", quote_identifier(&after.schema), quote_identifier(&after.name));
         let relation = is_moved.then(full_name);
-        let renaming = Renaming { table: table.id, columns, relation };
+        let renaming = RelationRename { table: table.id, columns, relation };
         let catalog = self.context.catalog;
-        let views = catalog.views_of(table.id);
+        let views = catalog.dependent_views(table.id);
         let new_text = |view: &TableRef| {
             let bound = self.bound_text(catalog, &view.query()?.query, Some(&renaming));
             Some(with_query(view, bound.ok()?.text))
         };
         let new: Vec<Option<TableRef>> = views.iter().map(new_text).collect();
         let relations = new.iter().flatten().cloned().chain([Arc::new(after)]).collect();
-        let changed = Changed { catalog, relations };
+        let overlay = CatalogOverlay { catalog, relations };
         let after = |(view, new): (&TableRef, Option<TableRef>)| {
             let before = view.query().map(|view| self.bound_text(catalog, &view.query, None));
-            let before = before.and_then(Result::ok).map(|bound| bound.meaning);
+            let before = before.and_then(Result::ok).map(|bound| bound.plans);
             let reads = |column: &ColumnIndex| {
-                let without = Changed { catalog, relations: vec![without(table, *column)] };
-                before.is_none() || self.meaning(&without, table, view) != before
+                let without =
+                    CatalogOverlay { catalog, relations: vec![hide_column(table, *column)] };
+                before.is_none() || self.view_plans(&without, table, view) != before
             };
-            let reads = lost.iter().filter(|column| reads(column));
+            let reads = removed.iter().filter(|column| reads(column));
             let reads = reads.map(|column| table.columns[usize::from(*column)].name.clone());
-            let new =
-                new.filter(|new| before.is_some() && self.meaning(&changed, table, new) == before);
-            let query = new.and_then(|new| self.named_text(&changed, &new));
-            ViewAfter { id: view.id, version: view.version, query, reads: reads.collect() }
+            let new = new
+                .filter(|new| before.is_some() && self.view_plans(&overlay, table, new) == before);
+            let query = new.and_then(|new| self.named_text(&overlay, &new));
+            DependentView {
+                id: view.id,
+                version: view.version,
+                query,
+                required_columns: reads.collect(),
+            }
         };
         views.iter().zip(new).map(after).collect()
     }
@@ -190,13 +199,18 @@ impl Binder<'_> {
     /// Binds `view` against `catalog` and returns its plans, or `None` if binding fails. Scans of
     /// `table` are reset to its original definition, so that the plans can be compared across
     /// catalogs.
-    fn meaning(&self, catalog: &dyn Catalog, table: &TableRef, view: &TableDef) -> Option<Meaning> {
-        let mut meaning = self.bound_text(catalog, &view.query()?.query, None).ok()?.meaning;
-        let Meaning { plan, subqueries } = &mut meaning;
+    fn view_plans(
+        &self,
+        catalog: &dyn Catalog,
+        table: &TableRef,
+        view: &TableDef,
+    ) -> Option<ViewPlans> {
+        let mut plans = self.bound_text(catalog, &view.query()?.query, None).ok()?.plans;
+        let ViewPlans { plan, subqueries } = &mut plans;
         for plan in subqueries.iter_mut().chain([plan]) {
-            put_table(plan, table);
+            replace_table_def(plan, table);
         }
-        Some(meaning)
+        Some(plans)
     }
 
     /// Returns a view's text, rewritten if necessary so that its output columns keep their declared
@@ -206,16 +220,16 @@ impl Binder<'_> {
         let found = self.bound_text(catalog, text, None).ok()?.columns;
         let declared = view.columns.iter().filter(|column| !column.hidden);
         let declared: Vec<&str> = declared.map(|column| column.name.as_str()).collect();
-        Some(ViewDef::with_names(text.clone(), &found, &declared))
+        Some(ViewDef::rename_columns(text.clone(), &found, &declared))
     }
 
     fn bound_text(
         &self,
         catalog: &dyn Catalog,
         text: &str,
-        renaming: Option<&Renaming>,
+        renaming: Option<&RelationRename>,
     ) -> SqlResult<BoundText> {
-        let parsed = parse_once(text)?;
+        let parsed = parse_cached(text)?;
         let parsed = parsed.ok_or_else(|| SqlError::internal("a view without a query"))?;
         let Stmt::Sql(statement) = &parsed.stmt else { return Err(no_query()) };
         let Statement::Query(query) = &**statement else { return Err(no_query()) };
@@ -225,20 +239,20 @@ impl Binder<'_> {
         binder.renaming = renaming.cloned();
         binder.edits = renaming.map(|_| Vec::new());
         let bound = binder.query(query)?;
-        let text = binder.edited(0..source.text().len());
+        let text = binder.apply_edits(0..source.text().len());
         let subqueries = binder.subqueries.into_iter().filter_map(|subquery| match subquery.body {
             SubqueryBody::Query(plan) => Some(plan),
-            SubqueryBody::Change { .. } => None,
+            SubqueryBody::Dml { .. } => None,
         });
-        let meaning = Meaning { plan: bound.plan, subqueries: subqueries.collect() };
+        let plans = ViewPlans { plan: bound.plan, subqueries: subqueries.collect() };
         let columns = bound.columns.into_iter().map(|column| column.name).collect();
-        Ok(BoundText { meaning, columns, text })
+        Ok(BoundText { plans, columns, text })
     }
 
     /// Records an edit that rewrites a column reference in a view as `table.column`, using the new
     /// name if the column is being renamed. The qualifier keeps the reference unambiguous if
     /// another table later gains a column of the same name.
-    pub(super) fn name_column_in_full(&mut self, parts: &[Ident], scope: &Scope, index: usize) {
+    pub(super) fn qualify_column_name(&mut self, parts: &[Ident], scope: &Scope, index: usize) {
         let (Some(first), Some(last)) = (parts.first(), parts.last()) else { return };
         let Some(table) = scope.table_at(index) else { return };
         let column = &scope.columns[index];
@@ -246,12 +260,12 @@ impl Binder<'_> {
         if self.edits.is_none() || (renamed.is_none() && parts.len() == 2) {
             return;
         }
-        let is_found = scope.table(None, &table.name).is_some_and(|t| t.first == table.first)
-            && scope.column_of(table, &column.name) == Found::Column(index);
-        if is_found && first.span != Span::empty() {
+        let resolves_back = scope.table(None, &table.name).is_some_and(|t| t.first == table.first)
+            && scope.column_of(table, &column.name) == ColumnLookup::Column(index);
+        if resolves_back && first.span != Span::empty() {
             let name = quote_identifier(renamed.unwrap_or(&column.name));
             let text = format!("{}.{name}", quote_identifier(&table.name));
-            self.edit(Span { start: first.span.start, end: last.span.end }, text);
+            self.record_edit(Span { start: first.span.start, end: last.span.end }, text);
         }
     }
 
@@ -268,7 +282,7 @@ impl Binder<'_> {
         let is_renamed = |table| renaming.column(table, &scope.columns[index]).is_some();
         if let Some(last) = last.filter(|_| table.is_some_and(is_renamed)) {
             let name = format!(" AS {}", quote_identifier(&scope.columns[index].name));
-            self.edit(Span { start: last.span.end, end: last.span.end }, name);
+            self.record_edit(Span { start: last.span.end, end: last.span.end }, name);
         }
     }
 
@@ -287,7 +301,7 @@ impl Binder<'_> {
             Some(_) => new.clone(),
             None => format!("{new} AS {}", quote_identifier(relation.name())),
         };
-        self.edit(name.span(), text);
+        self.record_edit(name.span(), text);
         Ok(())
     }
 }
@@ -306,9 +320,9 @@ fn with_query(view: &TableRef, query: String) -> TableRef {
 
 /// Returns a copy of `table` in which `column` and the columns generated from it cannot be
 /// referenced.
-fn without(table: &TableRef, column: ColumnIndex) -> TableRef {
+fn hide_column(table: &TableRef, column: ColumnIndex) -> TableRef {
     let mut without = TableDef::clone(table);
-    for at in [column].into_iter().chain(generated_from(table, column)) {
+    for at in [column].into_iter().chain(dependent_generated_columns(table, column)) {
         let column = &mut without.columns[usize::from(at)];
         column.name = format!("\0{at}");
         column.hidden = true;
@@ -317,13 +331,13 @@ fn without(table: &TableRef, column: ColumnIndex) -> TableRef {
 }
 
 /// Replaces the table definition in every scan of `table` in `plan`.
-fn put_table(plan: &mut Logical, table: &TableRef) {
+fn replace_table_def(plan: &mut Logical, table: &TableRef) {
     if let Logical::Scan(scan) = plan
         && scan.relation.id() == table.id
     {
         scan.relation = Relation::Table(table.clone());
     }
     for input in plan.inputs_mut() {
-        put_table(input, table);
+        replace_table_def(input, table);
     }
 }

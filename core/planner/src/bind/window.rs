@@ -15,7 +15,7 @@ use basalt_expr::cast::can_coerce;
 use basalt_expr::window::{WindowFunction, is_window_function, resolve_window};
 use basalt_expr::{CastContext, Expr, enums};
 use basalt_parser::names::QualifiedName;
-use basalt_parser::{Exclusion, excluded_from_frame, fold};
+use basalt_parser::{Exclusion, fold, split_frame_exclusion};
 use basalt_plan::logical::SortKey;
 use basalt_plan::window::{Frame, FrameBound, FrameOffset, FrameUnit, WindowCall, WindowKind};
 use basalt_types::SqlType;
@@ -26,7 +26,7 @@ use sqlparser::ast::{
 
 use super::arguments::Arguments;
 use super::select::sort_key;
-use super::{At, Binder, WINDOW_COLUMN};
+use super::{Binder, ExprBinder, WINDOW_COLUMN};
 use crate::optimizer::is_volatile;
 
 /// A bound window function call whose `Window` node has not been added to the plan yet.
@@ -45,39 +45,40 @@ impl PendingWindow {
         self.partition.iter_mut().chain(order).chain(self.call.exprs_mut()).collect()
     }
 
-    /// Returns whether two calls are identical, comparing their expressions with [`Expr::is_same`].
+    /// Returns whether two calls are identical, comparing their expressions with [`Expr::is_identical`].
     fn is_same(&mut self, other: &mut PendingWindow) -> bool {
-        *self == *other && self.exprs_mut().iter().zip(other.exprs_mut()).all(|(a, b)| a.is_same(b))
+        *self == *other
+            && self.exprs_mut().iter().zip(other.exprs_mut()).all(|(a, b)| a.is_identical(b))
     }
 }
 
 /// The unbound clauses of a window definition.
 #[derive(Clone, Copy)]
-struct Clauses<'q> {
+struct WindowClauses<'q> {
     partition: &'q [ast::Expr],
     order: &'q [OrderByExpr],
     frame: Option<&'q ast::WindowFrame>,
     exclusion: Exclusion,
 }
 
-fn windowing(message: impl Into<String>) -> SqlError {
+fn windowing_error(message: impl Into<String>) -> SqlError {
     SqlError::new(SqlState::WindowingError, message)
 }
 
 impl Binder<'_> {
     /// Validates every definition in the `WINDOW` clause, including unused ones.
-    pub(super) fn check_windows(&mut self, at: &At<'_>) -> SqlResult<()> {
+    pub(super) fn check_windows(&mut self, at: &ExprBinder<'_>) -> SqlResult<()> {
         for (place, NamedWindowDefinition(name, _)) in at.named_windows.iter().enumerate() {
             let folded = fold(name);
             if at.named_windows[..place].iter().any(|other| fold(&other.0) == folded) {
-                let error = windowing(format!("window \"{folded}\" is already defined"));
-                return Err(self.at(error, name.span));
+                let error = windowing_error(format!("window \"{folded}\" is already defined"));
+                return Err(self.with_position(error, name.span));
             }
             let clauses = self.named_window(name, &at.named_windows[..=place])?;
-            let mut apart = At::new(at.scope, "SELECT");
-            apart.aggregates = Some(Vec::new());
-            let (_, order) = self.window_keys(clauses, &mut apart)?;
-            self.frame(clauses, &order, &apart)?;
+            let mut scratch = ExprBinder::new(at.scope, "SELECT");
+            scratch.aggregates = Some(Vec::new());
+            let (_, order) = self.window_keys(clauses, &mut scratch)?;
+            self.frame(clauses, &order, &scratch)?;
         }
         Ok(())
     }
@@ -87,14 +88,14 @@ impl Binder<'_> {
         call: &ast::Function,
         name: &QualifiedName,
         over: &WindowType,
-        at: &mut At<'_>,
+        at: &mut ExprBinder<'_>,
     ) -> SqlResult<Expr> {
         if at.in_aggregate {
             let message = "aggregate function calls cannot contain window function calls";
             return Err(SqlError::new(SqlState::GroupingError, message));
         }
         if at.in_window {
-            return Err(windowing("window function calls cannot be nested"));
+            return Err(windowing_error("window function calls cannot be nested"));
         }
         if !matches!(at.clause, "SELECT" | "ORDER BY" | "DISTINCT ON") || at.aggregates.is_none() {
             let place = match at.clause {
@@ -102,32 +103,34 @@ impl Binder<'_> {
                 "FROM" => "functions in FROM",
                 clause => clause,
             };
-            return Err(windowing(format!("window functions are not allowed in {place}")));
+            return Err(windowing_error(format!("window functions are not allowed in {place}")));
         }
         at.in_window = true;
         let marks = at.marks.len();
         let bound = self.windowed_function(call, name, at);
         at.in_window = false;
-        let (mut call, of_enum) = bound?;
+        let (mut call, enum_type) = bound?;
         let clauses = match over {
             WindowType::NamedWindow(name) => self.named_window(name, at.named_windows)?,
             WindowType::WindowSpec(spec) => self.window_spec(spec, at.named_windows)?,
         };
         let (partition, order) = self.window_keys(clauses, at)?;
         call.frame = self.frame(clauses, &order, at)?;
-        at.marks_are_of_call(marks);
+        at.flag_call_arguments(marks);
         let ty = call.ty;
         let mut pending = PendingWindow { partition, order, call };
         let is_volatile = pending.exprs_mut().iter().any(|expr| is_volatile(expr));
-        let known =
-            at.windows.iter_mut().position(|known| !is_volatile && known.is_same(&mut pending));
-        let place = known.unwrap_or_else(|| {
+        let existing = at
+            .windows
+            .iter_mut()
+            .position(|existing| !is_volatile && existing.is_same(&mut pending));
+        let place = existing.unwrap_or_else(|| {
             at.windows.push(pending);
             at.windows.len() - 1
         });
         let value = Expr::column(WINDOW_COLUMN + place, ty);
-        Ok(match of_enum {
-            Some(ty) => enums::from_places(value, ty),
+        Ok(match enum_type {
+            Some(ty) => enums::from_ordinals(value, ty),
             None => value,
         })
     }
@@ -139,11 +142,11 @@ impl Binder<'_> {
         &mut self,
         call: &ast::Function,
         name: &QualifiedName,
-        at: &mut At<'_>,
+        at: &mut ExprBinder<'_>,
     ) -> SqlResult<(WindowCall, Option<SqlType>)> {
         let wrong = |message: String| Err(SqlError::new(SqlState::WrongObjectType, message));
-        let refused = |message: &str| Err(SqlError::new(SqlState::FeatureNotSupported, message));
-        let arguments = Arguments::of(&call.args)?;
+        let reject = |message: &str| Err(SqlError::new(SqlState::FeatureNotSupported, message));
+        let arguments = Arguments::from_call(&call.args)?;
         // A provisional frame, which the caller replaces after binding the window.
         let frame = Frame {
             unit: FrameUnit::Rows,
@@ -152,16 +155,16 @@ impl Binder<'_> {
             exclusion: Exclusion::Nothing,
         };
         if arguments.distinct {
-            return refused("DISTINCT is not implemented for window functions");
+            return reject("DISTINCT is not implemented for window functions");
         }
         if !arguments.order.is_empty() {
-            return refused("aggregate ORDER BY is not implemented for window functions");
+            return reject("aggregate ORDER BY is not implemented for window functions");
         }
         if is_aggregate(&name.name) {
-            let (call, of_enum) = self.aggregate_call(call, name, &arguments, at)?;
+            let (call, enum_type) = self.aggregate_call(call, name, &arguments, at)?;
             let (args, filter, ty) = (call.args, call.filter, call.aggregate.result);
             let kind = WindowKind::Aggregate(call.aggregate);
-            return Ok((WindowCall { kind, args, filter, frame, ty }, of_enum));
+            return Ok((WindowCall { kind, args, filter, frame, ty }, enum_type));
         }
         if !is_window_function(&name.name) {
             return wrong(format!(
@@ -170,7 +173,7 @@ impl Binder<'_> {
             ));
         }
         if call.filter.is_some() {
-            return refused("FILTER is not implemented for non-aggregate window functions");
+            return reject("FILTER is not implemented for non-aggregate window functions");
         }
         let mut args = Vec::with_capacity(arguments.exprs.len());
         for arg in &arguments.exprs {
@@ -209,7 +212,7 @@ impl Binder<'_> {
         }
         match args {
             [value, _, default] => drop(self.exprs.unify(name, &mut [value, default])?),
-            [value, ..] if value.ty() == SqlType::Unknown => self.sortable(value)?,
+            [value, ..] if value.ty() == SqlType::Unknown => self.unknown_to_text(value)?,
             _ => {}
         }
         Ok(())
@@ -221,14 +224,14 @@ impl Binder<'_> {
         &mut self,
         name: &Ident,
         named: &'q [NamedWindowDefinition],
-    ) -> SqlResult<Clauses<'q>> {
+    ) -> SqlResult<WindowClauses<'q>> {
         let folded = fold(name);
-        let Some(place) = named.iter().position(|known| fold(&known.0) == folded) else {
+        let Some(place) = named.iter().position(|existing| fold(&existing.0) == folded) else {
             let message = format!("window \"{folded}\" does not exist");
             return Err(self.error_at(SqlState::UndefinedObject, message, name.span));
         };
         // A window can extend only windows that are defined before it.
-        self.deeper(|binder| match &named[place].1 {
+        self.with_depth_check(|binder| match &named[place].1 {
             NamedWindowExpr::NamedWindow(other) => binder.named_window(other, &named[..place]),
             NamedWindowExpr::WindowSpec(spec) => binder.window_spec(spec, &named[..place]),
         })
@@ -238,44 +241,44 @@ impl Binder<'_> {
         &mut self,
         spec: &'q WindowSpec,
         named: &'q [NamedWindowDefinition],
-    ) -> SqlResult<Clauses<'q>> {
-        let (order, exclusion) = excluded_from_frame(&spec.order_by);
+    ) -> SqlResult<WindowClauses<'q>> {
+        let (order, exclusion) = split_frame_exclusion(&spec.order_by);
         let partition = spec.partition_by.as_slice();
-        let own = Clauses { partition, order, frame: spec.window_frame.as_ref(), exclusion };
+        let own = WindowClauses { partition, order, frame: spec.window_frame.as_ref(), exclusion };
         let Some(name) = &spec.window_name else { return Ok(own) };
         let base = self.named_window(name, named)?;
         let folded = fold(name);
-        let refused = |message: String| Err(self.at(windowing(message), name.span));
+        let reject = |message: String| Err(self.with_position(windowing_error(message), name.span));
         if !own.partition.is_empty() {
-            return refused(format!("cannot override PARTITION BY clause of window \"{folded}\""));
+            return reject(format!("cannot override PARTITION BY clause of window \"{folded}\""));
         }
         if !own.order.is_empty() && !base.order.is_empty() {
-            return refused(format!("cannot override ORDER BY clause of window \"{folded}\""));
+            return reject(format!("cannot override ORDER BY clause of window \"{folded}\""));
         }
         if base.frame.is_some() {
             let message = format!("cannot copy window \"{folded}\" because it has a frame clause");
-            let mut error = windowing(message);
+            let mut error = windowing_error(message);
             if own.order.is_empty() && own.frame.is_none() {
                 error = error.with_hint("Omit the parentheses in this OVER clause.");
             }
-            return Err(self.at(error, name.span));
+            return Err(self.with_position(error, name.span));
         }
         let order = if own.order.is_empty() { base.order } else { own.order };
-        Ok(Clauses { partition: base.partition, order, ..own })
+        Ok(WindowClauses { partition: base.partition, order, ..own })
     }
 
     /// Binds the `PARTITION BY` and `ORDER BY` keys of a window.
     fn window_keys(
         &mut self,
-        clauses: Clauses<'_>,
-        at: &mut At<'_>,
+        clauses: WindowClauses<'_>,
+        at: &mut ExprBinder<'_>,
     ) -> SqlResult<(Vec<Expr>, Vec<SortKey>)> {
         let clause = std::mem::replace(&mut at.clause, "window definitions");
         let mut keys = || {
             let mut partition = Vec::with_capacity(clauses.partition.len());
             for expr in clauses.partition {
                 let mut key = self.expr(expr, at)?;
-                self.sortable(&mut key)?;
+                self.unknown_to_text(&mut key)?;
                 if !partition.contains(&key) {
                     partition.push(key);
                 }
@@ -283,7 +286,7 @@ impl Binder<'_> {
             let mut order = Vec::with_capacity(clauses.order.len());
             for item in clauses.order {
                 let mut key = self.expr(&item.expr, at)?;
-                self.sortable(&mut key)?;
+                self.unknown_to_text(&mut key)?;
                 order.push(sort_key(key, item)?);
             }
             Ok((partition, order))
@@ -293,23 +296,28 @@ impl Binder<'_> {
         keys
     }
 
-    fn frame(&mut self, clauses: Clauses<'_>, order: &[SortKey], at: &At<'_>) -> SqlResult<Frame> {
+    fn frame(
+        &mut self,
+        clauses: WindowClauses<'_>,
+        order: &[SortKey],
+        at: &ExprBinder<'_>,
+    ) -> SqlResult<Frame> {
         let exclusion = clauses.exclusion;
-        let Some(written) = clauses.frame else {
+        let Some(frame_clause) = clauses.frame else {
             let (start, end) = (FrameBound::Unbounded, FrameBound::Current);
             return Ok(Frame { unit: FrameUnit::Range, start, end, exclusion });
         };
-        check_bounds(written)?;
-        let unit = match written.units {
+        check_bounds(frame_clause)?;
+        let unit = match frame_clause.units {
             WindowFrameUnits::Rows => FrameUnit::Rows,
             WindowFrameUnits::Range => FrameUnit::Range,
             WindowFrameUnits::Groups => FrameUnit::Groups,
         };
         if unit == FrameUnit::Groups && order.is_empty() {
-            return Err(windowing("GROUPS mode requires an ORDER BY clause"));
+            return Err(windowing_error("GROUPS mode requires an ORDER BY clause"));
         }
-        let start = self.frame_bound(&written.start_bound, unit, order, at)?;
-        let end = match &written.end_bound {
+        let start = self.frame_bound(&frame_clause.start_bound, unit, order, at)?;
+        let end = match &frame_clause.end_bound {
             Some(bound) => self.frame_bound(bound, unit, order, at)?,
             None => FrameBound::Current,
         };
@@ -321,7 +329,7 @@ impl Binder<'_> {
         bound: &WindowFrameBound,
         unit: FrameUnit,
         order: &[SortKey],
-        at: &At<'_>,
+        at: &ExprBinder<'_>,
     ) -> SqlResult<FrameBound> {
         let (distance, follows) = match bound {
             WindowFrameBound::CurrentRow => return Ok(FrameBound::Current),
@@ -335,7 +343,7 @@ impl Binder<'_> {
         let clause = match unit {
             FrameUnit::Rows => "ROWS",
             FrameUnit::Groups => "GROUPS",
-            FrameUnit::Range => return self.value_bound(distance, follows, order, at),
+            FrameUnit::Range => return self.range_offset_bound(distance, follows, order, at),
         };
         let distance = self.row_count(Some(distance), clause, at.scope)?;
         let distance = distance.ok_or_else(|| SqlError::internal("a frame without its offset"))?;
@@ -344,25 +352,25 @@ impl Binder<'_> {
 
     /// Binds a `RANGE` frame bound with an offset, such as `RANGE 5 PRECEDING`. The boundary value
     /// is the sort key plus or minus the offset.
-    fn value_bound(
+    fn range_offset_bound(
         &mut self,
         distance: &ast::Expr,
         follows: bool,
         order: &[SortKey],
-        at: &At<'_>,
+        at: &ExprBinder<'_>,
     ) -> SqlResult<FrameBound> {
         let [key] = order else {
-            return Err(windowing(
+            return Err(windowing_error(
                 "RANGE with offset PRECEDING/FOLLOWING requires exactly one ORDER BY column",
             ));
         };
-        let mut apart = At::new(at.scope, "window RANGE");
-        let distance = self.expr(distance, &mut apart)?;
-        if let Some((_, span)) = apart.columns.first() {
+        let mut scratch = ExprBinder::new(at.scope, "window RANGE");
+        let distance = self.expr(distance, &mut scratch)?;
+        if let Some((_, span)) = scratch.column_refs.first() {
             let message = "argument of RANGE must not contain variables";
             return Err(self.error_at(SqlState::InvalidColumnReference, message, *span));
         }
-        apart.no_marks()?;
+        scratch.reject_marks()?;
         let ty = offset_type(key.expr.ty(), distance.ty())?;
         let distance = self.exprs.coerce(distance, ty, -1, CastContext::Implicit)?;
         let operator = if follows == key.descending { "-" } else { "+" };
@@ -400,7 +408,7 @@ fn check_bounds(frame: &ast::WindowFrame) -> SqlResult<()> {
         }
         _ => return Ok(()),
     };
-    Err(windowing(message))
+    Err(windowing_error(message))
 }
 
 /// Returns the type to which a `RANGE` offset of type `given` is coerced for a sort key of type
@@ -409,8 +417,8 @@ fn check_bounds(frame: &ast::WindowFrame) -> SqlResult<()> {
 /// # Errors
 /// `0A000` if the combination of types is unsupported or ambiguous.
 fn offset_type(key: SqlType, given: SqlType) -> SqlResult<SqlType> {
-    let refused = |what: String| {
-        let message = format!("RANGE with offset PRECEDING/FOLLOWING {what}");
+    let reject = |reason: String| {
+        let message = format!("RANGE with offset PRECEDING/FOLLOWING {reason}");
         SqlError::new(SqlState::FeatureNotSupported, message)
     };
     let (key_name, given_name) = (key.info().sql_name, given.info().sql_name);
@@ -422,21 +430,22 @@ fn offset_type(key: SqlType, given: SqlType) -> SqlResult<SqlType> {
         SqlType::Date | SqlType::Timestamp | SqlType::TimestampTz | SqlType::Interval => {
             &[SqlType::Interval]
         }
-        _ => return Err(refused(format!("is not supported for column type {key_name}"))),
+        _ => return Err(reject(format!("is not supported for column type {key_name}"))),
     };
     let preferred = if given == SqlType::Unknown { key } else { given };
     if candidates.contains(&preferred) {
         return Ok(preferred);
     }
-    let mut fitting = candidates.iter().filter(|ty| can_coerce(given, **ty, CastContext::Implicit));
-    match (fitting.next(), fitting.next()) {
+    let mut coercible =
+        candidates.iter().filter(|ty| can_coerce(given, **ty, CastContext::Implicit));
+    match (coercible.next(), coercible.next()) {
         (Some(only), None) => Ok(*only),
         (None, _) => {
-            let what =
+            let reason =
                 format!("is not supported for column type {key_name} and offset type {given_name}");
-            Err(refused(what).with_hint("Cast the offset value to an appropriate type."))
+            Err(reject(reason).with_hint("Cast the offset value to an appropriate type."))
         }
-        _ => Err(refused(format!(
+        _ => Err(reject(format!(
             "has multiple interpretations for column type {key_name} and offset type {given_name}"
         ))
         .with_hint("Cast the offset value to the exact intended type.")),

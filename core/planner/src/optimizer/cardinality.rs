@@ -12,70 +12,70 @@ use basalt_types::schema::{ColumnDef, ColumnIndex, TableDef};
 use basalt_types::{Datum, SqlType};
 
 /// The default row count of a relation of unknown size.
-const UNKNOWN: f64 = 1_000.0;
+const DEFAULT_ROWS: f64 = 1_000.0;
 /// The default number of distinct values of a non-unique column.
-const DISTINCT: f64 = 200.0;
+const DEFAULT_DISTINCT: f64 = 200.0;
 /// The assumed number of distinct values of a single-character column.
 const DISTINCT_CHARACTERS: f64 = 5.0;
 /// The assumed number of rows per value of the first column of a composite primary key.
-const ROWS_A_PREFIX: f64 = 4.0;
+const ROWS_PER_PREFIX: f64 = 4.0;
 
 /// The assumed size of a row in bytes, including its key and index entries.
 const ROW_BYTES: u64 = 100;
 
 /// The cost of one local index lookup, in units of sequentially scanned rows.
-pub const ROWS_A_LOOKUP: f64 = 8.0;
+pub const ROWS_PER_LOOKUP: f64 = 8.0;
 /// The cost of one index lookup in a distributed cluster, where it sends a message to every replica
 /// set.
-const ROWS_A_REMOTE_LOOKUP: f64 = 1_000.0;
+const ROWS_PER_REMOTE_LOOKUP: f64 = 1_000.0;
 
 /// The assumed value of a LIMIT or OFFSET that is not a constant.
-const UNKNOWN_LIMIT: f64 = 100.0;
+const DEFAULT_LIMIT: f64 = 100.0;
 
 /// Returns the estimated number of rows that a LIMIT consumes, including its OFFSET.
-pub fn wanted_rows(limit: &Expr, offset: Option<&Expr>) -> f64 {
+pub fn limit_rows(limit: &Expr, offset: Option<&Expr>) -> f64 {
     let count = |expr: &Expr| match expr.as_constant() {
         Some(Datum::Int8(count)) => *count as f64,
-        _ => UNKNOWN_LIMIT,
+        _ => DEFAULT_LIMIT,
     };
     count(limit) + offset.map_or(0.0, count)
 }
 
 /// A join input, and a mapping from a column of the joined row to its position in that input.
-pub type Side<'a> = (&'a Logical, &'a dyn Fn(usize) -> Option<usize>);
+pub type JoinInput<'a> = (&'a Logical, &'a dyn Fn(usize) -> Option<usize>);
 
 /// A cardinality estimator based on the current table sizes in the catalog.
 #[derive(Clone, Copy)]
-pub struct Sizes<'a>(pub &'a dyn Catalog);
+pub struct CardinalityEstimator<'a>(pub &'a dyn Catalog);
 
-impl Sizes<'_> {
-    pub fn table(&self, table: &TableDef) -> f64 {
+impl CardinalityEstimator<'_> {
+    pub fn table_rows(&self, table: &TableDef) -> f64 {
         let bytes = self.0.table_bytes(table.id);
-        bytes.map_or(UNKNOWN, |bytes| (bytes / ROW_BYTES).max(1) as f64)
+        bytes.map_or(DEFAULT_ROWS, |bytes| (bytes / ROW_BYTES).max(1) as f64)
     }
 
     /// Returns the cost of one index lookup, in units of sequentially scanned rows.
-    pub fn rows_a_lookup(&self) -> f64 {
-        if self.0.is_spread() { ROWS_A_REMOTE_LOOKUP } else { ROWS_A_LOOKUP }
+    pub fn rows_per_lookup(&self) -> f64 {
+        if self.0.is_distributed() { ROWS_PER_REMOTE_LOOKUP } else { ROWS_PER_LOOKUP }
     }
 
     /// Returns the estimated number of rows of a plan, at least 1.
     pub fn rows(&self, plan: &Logical) -> f64 {
         let rows = match plan {
             Logical::Scan(scan) => self.scan(scan),
-            Logical::Series(_) | Logical::Shared(_) | Logical::Recursion(_) => UNKNOWN,
+            Logical::Series(_) | Logical::CteScan(_) | Logical::RecursiveCte(_) => DEFAULT_ROWS,
             Logical::Values { rows, .. } => rows.len() as f64,
             Logical::Filter { input, conditions } => {
-                let share =
-                    |condition| self.share(condition, &|column| self.distinct(input, column));
-                self.rows(input) * conditions.iter().map(share).product::<f64>()
+                let selectivity =
+                    |condition| self.selectivity(condition, &|column| self.distinct(input, column));
+                self.rows(input) * conditions.iter().map(selectivity).product::<f64>()
             }
             Logical::Project { input, .. }
             | Logical::Window { input, .. }
             | Logical::Sort { input, .. }
             | Logical::LockRows { input, .. } => self.rows(input),
             Logical::Mark(mark) => self.rows(&mark.input),
-            Logical::Expand(expand) => self.rows(&expand.input) * 10.0,
+            Logical::ProjectSet(expand) => self.rows(&expand.input) * 10.0,
             Logical::Join(join) => self.join(join),
             Logical::Aggregate(group) if group.keys.is_empty() => 1.0,
             Logical::Aggregate(group) => {
@@ -98,14 +98,14 @@ impl Sizes<'_> {
 
     fn scan(&self, scan: &Scan) -> f64 {
         let rows = match &scan.relation {
-            Relation::Table(table) => self.table(table),
-            Relation::Virtual(_) => UNKNOWN,
+            Relation::Table(table) => self.table_rows(table),
+            Relation::Virtual(_) => DEFAULT_ROWS,
         };
         let distinct = |column| self.distinct_in(&scan.relation, column);
         rows * scan
             .conditions
             .iter()
-            .map(|condition| self.share(condition, &distinct))
+            .map(|condition| self.selectivity(condition, &distinct))
             .product::<f64>()
     }
 
@@ -129,41 +129,46 @@ impl Sizes<'_> {
         let on: Vec<&Expr> = join.on.iter().collect();
         let of_left = |column: usize| (column < width).then_some(column);
         let of_right = |column: usize| column.checked_sub(width);
-        let sides: [Side<'_>; 2] = [(&join.left, &of_left), (&join.right, &of_right)];
-        left * right * self.share_of_pairs(&on, &distinct, sides)
+        let sides: [JoinInput<'_>; 2] = [(&join.left, &of_left), (&join.right, &of_right)];
+        left * right * self.join_selectivity(&on, &distinct, sides)
     }
 
     /// Returns the estimated fraction of row pairs that satisfy all join conditions.
     ///
     /// Conditions are assumed to be independent, except for equalities that cover a primary key.
     /// Together those match one row, regardless of the number of distinct values in each column.
-    pub fn share_of_pairs(
+    pub fn join_selectivity(
         &self,
         on: &[&Expr],
         distinct: &dyn Fn(usize) -> f64,
-        sides: [Side<'_>; 2],
+        sides: [JoinInput<'_>; 2],
     ) -> f64 {
         let (equalities, others): (Vec<&Expr>, Vec<&Expr>) =
             on.iter().partition(|on| matches!(on, Expr::Compare { op: CompareOp::Eq, .. }));
-        let share = |on: &[&Expr]| on.iter().map(|on| self.share(on, distinct)).product::<f64>();
+        let selectivity =
+            |on: &[&Expr]| on.iter().map(|on| self.selectivity(on, distinct)).product::<f64>();
         let columns: Vec<usize> = equalities.iter().flat_map(|on| on.columns()).collect();
-        let keys = sides.iter().filter_map(|(plan, place)| {
-            let columns: Vec<usize> = columns.iter().filter_map(|column| place(*column)).collect();
+        let keys = sides.iter().filter_map(|(plan, position)| {
+            let columns: Vec<usize> =
+                columns.iter().filter_map(|column| position(*column)).collect();
             Some(1.0 / self.rows_of_key(plan, &columns)?)
         });
-        share(&equalities).max(keys.fold(0.0, f64::max)) * share(&others)
+        selectivity(&equalities).max(keys.fold(0.0, f64::max)) * selectivity(&others)
     }
 
     /// Returns the row count of the table that `plan` scans if `columns` cover its primary key, and
     /// `None` otherwise.
     fn rows_of_key(&self, plan: &Logical, columns: &[usize]) -> Option<f64> {
         match plan {
-            Logical::Scan(Scan { relation: Relation::Table(table), columns: places, .. }) => {
-                let is_there =
-                    |key: &ColumnIndex| columns.iter().any(|at| places[*at] == usize::from(*key));
+            Logical::Scan(Scan {
+                relation: Relation::Table(table), columns: positions, ..
+            }) => {
+                let is_covered = |key: &ColumnIndex| {
+                    columns.iter().any(|at| positions[*at] == usize::from(*key))
+                };
                 let has_key =
-                    !table.primary_key.is_empty() && table.primary_key.iter().all(is_there);
-                has_key.then(|| self.table(table))
+                    !table.primary_key.is_empty() && table.primary_key.iter().all(is_covered);
+                has_key.then(|| self.table_rows(table))
             }
             Logical::Filter { input, .. } => self.rows_of_key(input, columns),
             _ => None,
@@ -172,19 +177,19 @@ impl Sizes<'_> {
 
     /// Returns the estimated fraction of rows that satisfy a condition. `distinct` returns the
     /// number of distinct values of a column.
-    pub fn share(&self, condition: &Expr, distinct: &dyn Fn(usize) -> f64) -> f64 {
+    pub fn selectivity(&self, condition: &Expr, distinct: &dyn Fn(usize) -> f64) -> f64 {
         let values = |expr: &Expr| match expr {
             Expr::Column { index, .. } => distinct(*index),
             _ => 1.0,
         };
-        let share = match condition {
+        let selectivity = match condition {
             Expr::Compare { op: CompareOp::Eq, left, right } => {
                 let most = values(left).max(values(right));
-                1.0 / if most > 1.0 { most } else { DISTINCT }
+                1.0 / if most > 1.0 { most } else { DEFAULT_DISTINCT }
             }
             Expr::Compare { op: CompareOp::Ne, .. } | Expr::Not(_) => 0.9,
             Expr::InList { input, list, negated: false } => {
-                list.len() as f64 / values(input).max(DISTINCT)
+                list.len() as f64 / values(input).max(DEFAULT_DISTINCT)
             }
             Expr::Like { negated: false, .. } => 0.05,
             Expr::IsNull { negated, .. } => {
@@ -194,17 +199,17 @@ impl Sizes<'_> {
                     0.05
                 }
             }
-            Expr::And(all) => all.iter().map(|part| self.share(part, distinct)).product(),
-            Expr::Or(any) => any.iter().map(|part| self.share(part, distinct)).sum(),
+            Expr::And(all) => all.iter().map(|part| self.selectivity(part, distinct)).product(),
+            Expr::Or(any) => any.iter().map(|part| self.selectivity(part, distinct)).sum(),
             _ => 1.0 / 3.0,
         };
-        share.clamp(0.0, 1.0)
+        selectivity.clamp(0.0, 1.0)
     }
 
     fn distinct_of(&self, plan: &Logical, expr: &Expr) -> f64 {
         match expr {
             Expr::Column { index, .. } => self.distinct(plan, *index),
-            _ => DISTINCT,
+            _ => DEFAULT_DISTINCT,
         }
     }
 
@@ -235,51 +240,51 @@ impl Sizes<'_> {
             Logical::Aggregate(group) if group.keys.len() == 1 && column == 0 => {
                 self.distinct_of(&group.input, &group.keys[0])
             }
-            _ => DISTINCT,
+            _ => DEFAULT_DISTINCT,
         }
     }
 
     /// Returns the number of distinct values of a column that is a single-column unique key, or
     /// `None` for any other column.
-    pub fn key_values(&self, plan: &Logical, column: usize) -> Option<f64> {
+    pub fn key_cardinality(&self, plan: &Logical, column: usize) -> Option<f64> {
         match plan {
             Logical::Scan(Scan { relation: Relation::Table(table), columns, .. }) => {
-                is_key(table, columns[column]).then(|| self.table(table))
+                is_key(table, columns[column]).then(|| self.table_rows(table))
             }
-            Logical::Filter { input, .. } => self.key_values(input, column),
+            Logical::Filter { input, .. } => self.key_cardinality(input, column),
             _ => None,
         }
     }
 
     fn distinct_in(&self, relation: &Relation, column: usize) -> f64 {
-        let Relation::Table(table) = relation else { return DISTINCT };
-        let rows = self.table(table);
+        let Relation::Table(table) = relation else { return DEFAULT_DISTINCT };
+        let rows = self.table_rows(table);
         if is_key(table, column) {
             return rows;
         }
         if table.primary_key.first().is_some_and(|first| usize::from(*first) == column) {
-            return (rows / ROWS_A_PREFIX).max(1.0);
+            return (rows / ROWS_PER_PREFIX).max(1.0);
         }
-        rows.min(values_of_type(&table.columns[column]))
+        rows.min(distinct_for_type(&table.columns[column]))
     }
 }
 
 /// Returns whether a column alone is the primary key or a unique key of its table.
 fn is_key(table: &TableDef, column: usize) -> bool {
-    let is_it = |other: ColumnIndex| usize::from(other) == column;
+    let is_column = |other: ColumnIndex| usize::from(other) == column;
     let mut unique = table.indexes.iter().filter(|index| index.unique);
-    matches!(table.primary_key[..], [only] if is_it(only))
-        || unique.any(|index| matches!(index.columns[..], [only] if is_it(only.column)))
+    matches!(table.primary_key[..], [only] if is_column(only))
+        || unique.any(|index| matches!(index.columns[..], [only] if is_column(only.column)))
 }
 
 /// Returns the number of distinct values to assume for a column, based only on its type.
-fn values_of_type(column: &ColumnDef) -> f64 {
+fn distinct_for_type(column: &ColumnDef) -> f64 {
     /// The type modifier of `char(1)` and `varchar(1)`.
     const ONE_CHARACTER: i32 = 5;
     match column.ty {
         SqlType::Bool => 2.0,
         SqlType::Enum(ty) => ty.def().labels.len().max(1) as f64,
         SqlType::Bpchar | SqlType::Varchar if column.typmod == ONE_CHARACTER => DISTINCT_CHARACTERS,
-        _ => DISTINCT,
+        _ => DEFAULT_DISTINCT,
     }
 }

@@ -20,41 +20,43 @@
 use basalt_expr::aggregate::Accumulator;
 use basalt_expr::tree::{CaseArm, Truth};
 use basalt_expr::{CompareOp, Expr};
-use basalt_plan::logical::{Group, Join, JoinKind, Mark, MarkArgument, MarkKind};
+use basalt_plan::logical::{CorrelatedParam, Join, JoinKind, LogicalAggregate, Mark, MarkKind};
 use basalt_plan::{Logical, is_hashable};
 use basalt_types::{Datum, SqlType};
 
-use super::cardinality::{Sizes, wanted_rows};
+use super::cardinality::{CardinalityEstimator, limit_rows};
 use super::{index_join, is_volatile};
 
 /// Converts subqueries to joins where possible.
-pub fn unnest(plan: Logical, sizes: Sizes<'_>) -> Logical {
-    unnest_for(plan, f64::INFINITY, sizes)
+pub fn decorrelate(plan: Logical, estimator: CardinalityEstimator<'_>) -> Logical {
+    decorrelate_limited(plan, f64::INFINITY, estimator)
 }
 
 /// Like [`decorrelate`], for a plan of which only the first `wanted` rows are needed.
-fn unnest_for(plan: Logical, wanted: f64, sizes: Sizes<'_>) -> Logical {
+fn decorrelate_limited(plan: Logical, wanted: f64, estimator: CardinalityEstimator<'_>) -> Logical {
     match plan {
         Logical::Limit { input, limit: Some(limit), offset } => {
-            let wanted = wanted.min(wanted_rows(&limit, offset.as_ref()));
-            let input = Box::new(unnest_for(*input, wanted, sizes));
+            let wanted = wanted.min(limit_rows(&limit, offset.as_ref()));
+            let input = Box::new(decorrelate_limited(*input, wanted, estimator));
             Logical::Limit { input, limit: Some(limit), offset }
         }
-        Logical::Project { input, exprs } => {
-            Logical::Project { input: Box::new(unnest_for(*input, wanted, sizes)), exprs }
-        }
+        Logical::Project { input, exprs } => Logical::Project {
+            input: Box::new(decorrelate_limited(*input, wanted, estimator)),
+            exprs,
+        },
         Logical::Filter { input, conditions } => {
-            let (input, conditions) = unnest_marks(*input, conditions, f64::INFINITY, sizes);
+            let (input, conditions) =
+                decorrelate_marks(*input, conditions, f64::INFINITY, estimator);
             match conditions.is_empty() {
                 true => input,
                 false => Logical::Filter { input: Box::new(input), conditions },
             }
         }
-        mark @ Logical::Mark(_) => unnest_marks(mark, Vec::new(), wanted, sizes).0,
+        mark @ Logical::Mark(_) => decorrelate_marks(mark, Vec::new(), wanted, estimator).0,
         mut other => {
             for input in other.inputs_mut() {
                 let taken = std::mem::replace(input, Logical::one_row());
-                *input = unnest(taken, sizes);
+                *input = decorrelate(taken, estimator);
             }
             other
         }
@@ -63,38 +65,39 @@ fn unnest_for(plan: Logical, wanted: f64, sizes: Sizes<'_>) -> Logical {
 
 /// Decorrelates the chain of mark joins at the top of `plan`, which is filtered by `conditions`.
 /// Returns the new plan and the conditions that the joins do not enforce.
-fn unnest_marks(
+fn decorrelate_marks(
     mut plan: Logical,
     mut conditions: Vec<Expr>,
     wanted: f64,
-    sizes: Sizes<'_>,
+    estimator: CardinalityEstimator<'_>,
 ) -> (Logical, Vec<Expr>) {
     let mut marks = Vec::new();
     while let Logical::Mark(mut mark) = plan {
         plan = std::mem::replace(&mut *mark.input, Logical::one_row());
         marks.push(mark);
     }
-    plan = unnest_for(plan, wanted, sizes);
+    plan = decorrelate_limited(plan, wanted, estimator);
     // Subqueries that were moved above a sort run for few rows, and a join might not preserve the
     // order.
     let is_late = wanted.is_finite() && matches!(plan, Logical::Sort { .. });
     while let Some(mut mark) = marks.pop() {
         mark.input = Box::new(plan);
-        *mark.subquery = unnest(std::mem::replace(&mut *mark.subquery, Logical::one_row()), sizes);
+        *mark.subquery =
+            decorrelate(std::mem::replace(&mut *mark.subquery, Logical::one_row()), estimator);
         plan = match as_semi_join(&mark, &conditions) {
             Some((join, condition)) => {
                 conditions.remove(condition);
                 join
             }
             None if is_late => Logical::Mark(mark),
-            None => as_left_join(&mark, wanted, sizes).unwrap_or(Logical::Mark(mark)),
+            None => as_left_join(&mark, wanted, estimator).unwrap_or(Logical::Mark(mark)),
         };
     }
     (plan, conditions)
 }
 
 /// A subquery separated from its correlated conditions.
-struct Apart {
+struct SplitSubquery {
     plan: Logical,
     /// The correlated conditions, over the rows of `plan`. Parameters represent the outer row.
     conditions: Vec<Expr>,
@@ -102,7 +105,7 @@ struct Apart {
     outputs: Vec<Expr>,
 }
 
-fn depends_on(expr: &Expr, arguments: &[MarkArgument]) -> bool {
+fn depends_on(expr: &Expr, arguments: &[CorrelatedParam]) -> bool {
     let mut depends = false;
     expr.walk(&mut |part| depends |= arguments.iter().any(|argument| argument.param == *part));
     depends
@@ -110,7 +113,7 @@ fn depends_on(expr: &Expr, arguments: &[MarkArgument]) -> bool {
 
 /// Extracts the correlated conditions from a subquery whose row order and duplicates do not matter.
 /// Returns `None` if the rest of it is correlated or volatile.
-fn apart(mut plan: Logical, arguments: &[MarkArgument]) -> Option<Apart> {
+fn split_subquery(mut plan: Logical, arguments: &[CorrelatedParam]) -> Option<SplitSubquery> {
     let columns = plan.types().into_iter().enumerate();
     let mut outputs: Vec<Expr> = columns.map(|(at, ty)| Expr::column(at, ty)).collect();
     let mut conditions = Vec::new();
@@ -151,12 +154,12 @@ fn apart(mut plan: Logical, arguments: &[MarkArgument]) -> Option<Apart> {
     }
     let mut depends = false;
     plan.rewrite_exprs(&mut |expr| depends |= depends_on(expr, arguments) || is_volatile(expr));
-    (!depends).then_some(Apart { plan, conditions, outputs })
+    (!depends).then_some(SplitSubquery { plan, conditions, outputs })
 }
 
 /// Rewrites an expression over the subquery's row as one over the joined row, shifting columns and
 /// replacing correlated parameters.
-fn joined(mut expr: Expr, shift: usize, arguments: &[MarkArgument]) -> Expr {
+fn over_joined_row(mut expr: Expr, shift: usize, arguments: &[CorrelatedParam]) -> Expr {
     expr.rewrite(&mut |part| {
         if let Expr::Column { index, .. } = part {
             *index += shift;
@@ -183,9 +186,10 @@ fn as_semi_join(mark: &Mark, conditions: &[Expr]) -> Option<(Logical, usize)> {
     if matches!(mark.kind, MarkKind::Exists) && mark.arguments.is_empty() {
         return None;
     }
-    let Apart { plan, conditions, outputs } = apart((*mark.subquery).clone(), &mark.arguments)?;
+    let SplitSubquery { plan, conditions, outputs } =
+        split_subquery((*mark.subquery).clone(), &mark.arguments)?;
     let mut on: Vec<Expr> =
-        conditions.into_iter().map(|expr| joined(expr, width, &mark.arguments)).collect();
+        conditions.into_iter().map(|expr| over_joined_row(expr, width, &mark.arguments)).collect();
     for (key, found) in keys.iter().zip(matches) {
         let mut found = found.clone();
         found.rewrite(&mut |part| {
@@ -193,7 +197,7 @@ fn as_semi_join(mark: &Mark, conditions: &[Expr]) -> Option<(Logical, usize)> {
                 *part = outputs[*index].clone();
             }
         });
-        let right = Box::new(joined(found, width, &mark.arguments));
+        let right = Box::new(over_joined_row(found, width, &mark.arguments));
         on.push(Expr::Compare { op: CompareOp::Eq, left: Box::new(key.clone()), right });
     }
     // Without an equality the join would test every pair, whereas the subquery stops at the first
@@ -215,7 +219,11 @@ fn with_column(plan: Logical, width: usize, column: Expr) -> Logical {
 /// Converts a scalar aggregate subquery that is correlated by equalities to a left join with a
 /// grouped aggregation. Returns `None` if that is impossible, or if running it for each of the
 /// `wanted` rows is cheaper.
-pub fn as_left_join(mark: &Mark, wanted: f64, sizes: Sizes<'_>) -> Option<Logical> {
+pub fn as_left_join(
+    mark: &Mark,
+    wanted: f64,
+    estimator: CardinalityEstimator<'_>,
+) -> Option<Logical> {
     if mark.kind != MarkKind::Scalar || mark.arguments.is_empty() {
         return None;
     }
@@ -223,7 +231,7 @@ pub fn as_left_join(mark: &Mark, wanted: f64, sizes: Sizes<'_>) -> Option<Logica
         Logical::Project { input, exprs } => (exprs.first()?.clone(), &**input),
         aggregate => (Expr::column(0, mark.ty), aggregate),
     };
-    let Logical::Aggregate(Group { input, keys, calls, sets: None }) = aggregate else {
+    let Logical::Aggregate(LogicalAggregate { input, keys, calls, sets: None }) = aggregate else {
         return None;
     };
     let Logical::Filter { input: rows, conditions } = &**input else { return None };
@@ -247,9 +255,9 @@ pub fn as_left_join(mark: &Mark, wanted: f64, sizes: Sizes<'_>) -> Option<Logica
         return None;
     }
     let (keys, values) = equal_keys(&outer, &mark.arguments)?;
-    let looked_at = sizes.rows(&mark.input).min(wanted) * sizes.rows_a_lookup();
-    let work = index_join::finds(&rows, &keys);
-    if work.is_some_and(|work| looked_at * work < sizes.rows(&rows)) {
+    let probe_cost = estimator.rows(&mark.input).min(wanted) * estimator.rows_per_lookup();
+    let cost = index_join::plan_lookup_cost(&rows, &keys);
+    if cost.is_some_and(|cost| probe_cost * cost < estimator.rows(&rows)) {
         return None;
     }
     if !own.is_empty() {
@@ -270,7 +278,9 @@ pub fn as_left_join(mark: &Mark, wanted: f64, sizes: Sizes<'_>) -> Option<Logica
         let column = Expr::column(first_call + at, ty);
         results.push(match Accumulator::new(call.aggregate).finish().ok()? {
             Datum::Null => column,
-            none => Expr::Coalesce { args: vec![column, Expr::constant(none, ty)], ty },
+            empty_result => {
+                Expr::Coalesce { args: vec![column, Expr::constant(empty_result, ty)], ty }
+            }
         });
     }
     let mut value = value;
@@ -287,7 +297,8 @@ pub fn as_left_join(mark: &Mark, wanted: f64, sizes: Sizes<'_>) -> Option<Logica
         let arms = vec![CaseArm { when, then: value }];
         value = Expr::Case { operand: None, arms, otherwise: None, ty };
     }
-    let groups = Logical::Aggregate(Group { input: Box::new(rows), keys, calls, sets: None });
+    let groups =
+        Logical::Aggregate(LogicalAggregate { input: Box::new(rows), keys, calls, sets: None });
     let join = Logical::Join(Join::new(JoinKind::Left, (*mark.input).clone(), groups, on));
     Some(with_column(join, width, value))
 }
@@ -317,7 +328,10 @@ fn can_fail(expr: &Expr) -> bool {
 
 /// Splits conditions of the form `inner = outer` into the inner keys and the outer values. Returns
 /// `None` if any condition has another form.
-fn equal_keys(conditions: &[Expr], arguments: &[MarkArgument]) -> Option<(Vec<Expr>, Vec<Expr>)> {
+fn equal_keys(
+    conditions: &[Expr],
+    arguments: &[CorrelatedParam],
+) -> Option<(Vec<Expr>, Vec<Expr>)> {
     let (mut inner, mut outer) = (Vec::new(), Vec::new());
     for condition in conditions {
         let Expr::Compare { op: CompareOp::Eq, left, right } = condition else { return None };
@@ -333,7 +347,7 @@ fn equal_keys(conditions: &[Expr], arguments: &[MarkArgument]) -> Option<(Vec<Ex
             return None;
         }
         inner.push((**key).clone());
-        outer.push(joined((**value).clone(), 0, arguments));
+        outer.push(over_joined_row((**value).clone(), 0, arguments));
     }
     Some((inner, outer))
 }

@@ -5,7 +5,7 @@ use basalt_expr::Expr;
 use basalt_plan::Logical;
 use basalt_types::Datum;
 
-use super::or_factoring::factored;
+use super::or_factoring::factor_or;
 
 /// Folds every expression in the plan and simplifies constant filter conditions.
 pub fn fold(mut plan: Logical) -> Logical {
@@ -24,7 +24,7 @@ fn simplify(mut plan: Logical) -> Logical {
     match plan {
         Logical::Filter { input, conditions } => filter(*input, conditions),
         Logical::Join(mut join) => {
-            join.on = join.on.into_iter().flat_map(factored).collect();
+            join.on = join.on.into_iter().flat_map(factor_or).collect();
             Logical::Join(join)
         }
         other => other,
@@ -33,7 +33,7 @@ fn simplify(mut plan: Logical) -> Logical {
 
 fn filter(input: Logical, conditions: Vec<Expr>) -> Logical {
     let mut kept = Vec::with_capacity(conditions.len());
-    for condition in conditions.into_iter().flat_map(Expr::conjuncts).flat_map(factored) {
+    for condition in conditions.into_iter().flat_map(Expr::conjuncts).flat_map(factor_or) {
         match condition {
             Expr::Constant { value: Datum::Bool(true), .. } => {}
             Expr::Constant { .. } => {

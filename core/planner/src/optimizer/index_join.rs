@@ -11,23 +11,29 @@ use std::cell::Cell;
 
 use basalt_expr::{CompareOp, Expr};
 use basalt_plan::catalog::Relation;
-use basalt_plan::logical::{Join, JoinKind, MarkArgument, Scan};
-use basalt_plan::{Logical, is_hashable, lookup_work};
+use basalt_plan::logical::{CorrelatedParam, Join, JoinKind, Scan};
+use basalt_plan::{Logical, is_hashable, lookup_cost};
 use basalt_types::SqlType;
 
-use super::cardinality::Sizes;
+use super::cardinality::CardinalityEstimator;
 
 /// Converts joins to index joins where that is estimated to be cheaper. `params` is the next unused
 /// parameter number.
-pub fn look_up(mut plan: Logical, sizes: Sizes<'_>, params: &Cell<usize>) -> Logical {
+pub fn plan_index_joins(
+    mut plan: Logical,
+    estimator: CardinalityEstimator<'_>,
+    params: &Cell<usize>,
+) -> Logical {
     for input in plan.inputs_mut() {
         let taken = std::mem::replace(input, Logical::one_row());
-        *input = look_up(taken, sizes, params);
+        *input = plan_index_joins(taken, estimator, params);
     }
     match plan {
-        Logical::Join(join) if is_worth_it(&join, sizes) => Logical::Join(by_lookup(join, params)),
+        Logical::Join(join) if prefers_index_join(&join, estimator) => {
+            Logical::Join(to_index_join(join, params))
+        }
         Logical::Join(join) => {
-            looked_up_by_subquery(&join, sizes, params).unwrap_or(Logical::Join(join))
+            invert_semi_join(&join, estimator, params).unwrap_or(Logical::Join(join))
         }
         other => other,
     }
@@ -42,7 +48,11 @@ pub fn look_up(mut plan: Logical, sizes: Sizes<'_>, params: &Cell<usize>) -> Log
 ///   └── Scan a                                │   └── Scan a
 ///                                             └── Scan b  id = $1
 /// ```
-fn looked_up_by_subquery(join: &Join, sizes: Sizes<'_>, params: &Cell<usize>) -> Option<Logical> {
+fn invert_semi_join(
+    join: &Join,
+    estimator: CardinalityEstimator<'_>,
+    params: &Cell<usize>,
+) -> Option<Logical> {
     let Logical::Scan(scan) = &*join.left else { return None };
     if join.kind != JoinKind::Semi || !join.arguments.is_empty() || scan.index.is_some() {
         return None;
@@ -75,37 +85,38 @@ fn looked_up_by_subquery(join: &Join, sizes: Sizes<'_>, params: &Cell<usize>) ->
         });
         keys.push(key);
     }
-    let few = Logical::Project { input: join.right.clone(), exprs: keys };
-    let few = Logical::Distinct { input: Box::new(few), columns: (0..count).collect() };
-    let join = Join::new(JoinKind::Inner, few, (*join.left).clone(), on);
-    if !is_worth_it(&join, sizes) {
+    let outer = Logical::Project { input: join.right.clone(), exprs: keys };
+    let outer = Logical::Distinct { input: Box::new(outer), columns: (0..count).collect() };
+    let join = Join::new(JoinKind::Inner, outer, (*join.left).clone(), on);
+    if !prefers_index_join(&join, estimator) {
         return None;
     }
     let types = join.right.types().into_iter().enumerate();
     let exprs = types.map(|(at, ty)| Expr::column(count + at, ty)).collect();
-    Some(Logical::Project { input: Box::new(Logical::Join(by_lookup(join, params))), exprs })
+    Some(Logical::Project { input: Box::new(Logical::Join(to_index_join(join, params))), exprs })
 }
 
 /// Returns whether looking up the right table once per left row is estimated to be cheaper than
 /// scanning it.
-pub fn is_worth_it(join: &Join, sizes: Sizes<'_>) -> bool {
+pub fn prefers_index_join(join: &Join, estimator: CardinalityEstimator<'_>) -> bool {
     let Logical::Scan(scan) = &*join.right else { return false };
     let Relation::Table(table) = &scan.relation else { return false };
     if join.kind == JoinKind::Full || !join.arguments.is_empty() {
         return false;
     }
-    let looked_at = sizes.rows(&join.left) * sizes.rows_a_lookup();
-    looked_at < sizes.table(table)
-        && lookup_work_of(join).is_some_and(|work| looked_at * work < sizes.table(table))
+    let probe_cost = estimator.rows(&join.left) * estimator.rows_per_lookup();
+    probe_cost < estimator.table_rows(table)
+        && join_lookup_cost(join)
+            .is_some_and(|cost| probe_cost * cost < estimator.table_rows(table))
 }
 
 /// Returns the [`lookup_cost`] of finding the matches of one left row, or `None` if the right side
 /// has no usable key.
-pub fn lookup_work_of(join: &Join) -> Option<f64> {
+pub fn join_lookup_cost(join: &Join) -> Option<f64> {
     let Logical::Scan(scan) = &*join.right else { return None };
     let width = join.left.width();
     let keys = join.on.iter().filter_map(|on| equal_column(on, width));
-    finds_in(scan, keys.map(|(column, value)| (column, value.ty())))
+    scan_lookup_cost(scan, keys.map(|(column, value)| (column, value.ty())))
 }
 
 /// Matches an equality between a right column and an expression over the left row. Returns the
@@ -125,7 +136,7 @@ fn equal_column(on: &Expr, width: usize) -> Option<(Expr, &Expr)> {
 
 /// Returns the [`lookup_cost`] of a scan with added equalities between the given columns and values
 /// of the given types, or `None` if no key is usable.
-fn finds_in(scan: &Scan, columns: impl Iterator<Item = (Expr, SqlType)>) -> Option<f64> {
+fn scan_lookup_cost(scan: &Scan, columns: impl Iterator<Item = (Expr, SqlType)>) -> Option<f64> {
     let Relation::Table(table) = &scan.relation else { return None };
     let mut conditions = scan.conditions.clone();
     let before = conditions.len();
@@ -135,22 +146,24 @@ fn finds_in(scan: &Scan, columns: impl Iterator<Item = (Expr, SqlType)>) -> Opti
         let (left, right) = (Box::new(column), Box::new(Expr::Param { index: 0, ty: value }));
         Some(Expr::Compare { op: CompareOp::Eq, left, right })
     }));
-    if conditions.len() > before { lookup_work(table, &conditions) } else { None }
+    if conditions.len() > before { lookup_cost(table, &conditions) } else { None }
 }
 
 /// Returns the [`lookup_cost`] of finding the rows of `plan` by equality on `keys`, or `None`
 /// unless it is a scan with a usable key.
-pub fn finds(plan: &Logical, keys: &[Expr]) -> Option<f64> {
+pub fn plan_lookup_cost(plan: &Logical, keys: &[Expr]) -> Option<f64> {
     match plan {
-        Logical::Filter { input, .. } => finds(input, keys),
-        Logical::Scan(scan) => finds_in(scan, keys.iter().map(|key| (key.clone(), key.ty()))),
+        Logical::Filter { input, .. } => plan_lookup_cost(input, keys),
+        Logical::Scan(scan) => {
+            scan_lookup_cost(scan, keys.iter().map(|key| (key.clone(), key.ty())))
+        }
         _ => None,
     }
 }
 
 /// Converts a join to an index join by moving its equalities into the right scan as correlated
 /// parameters. `params` is the next unused parameter number.
-pub fn by_lookup(join: Join, params: &Cell<usize>) -> Join {
+pub fn to_index_join(join: Join, params: &Cell<usize>) -> Join {
     let width = join.left.width();
     let Join { kind, left, mut right, on, mut arguments } = join;
     let mut rest = Vec::new();
@@ -163,7 +176,7 @@ pub fn by_lookup(join: Join, params: &Cell<usize>) -> Join {
         };
         let param = Expr::Param { index: params.get(), ty: value.ty() };
         params.set(params.get() + 1);
-        arguments.push(MarkArgument { param: param.clone(), value: value.clone() });
+        arguments.push(CorrelatedParam { param: param.clone(), value: value.clone() });
         let mut column = column;
         if let Expr::Column { index, .. } = &mut column {
             *index = scan.columns[*index];

@@ -24,7 +24,7 @@ use basalt_expr::{CompareOp, Expr};
 use basalt_plan::Logical;
 use basalt_plan::logical::{Join, JoinKind};
 
-use super::cardinality::{Side, Sizes};
+use super::cardinality::{CardinalityEstimator, JoinInput};
 use super::index_join;
 
 /// The maximum number of inputs to reorder. While more remain, they are joined in the order
@@ -33,24 +33,24 @@ const INPUTS_MAX: usize = 40;
 
 /// A flattened tree of inner joins: its inputs and join conditions.
 #[derive(Default)]
-pub struct Region {
+pub struct JoinGraph {
     /// Each input, with the positions of its columns in the concatenation of all inputs.
     pub inputs: Vec<(Logical, Vec<usize>)>,
     /// The join conditions, over the concatenated columns of all inputs.
     pub conditions: Vec<Expr>,
 }
 
-impl Region {
+impl JoinGraph {
     /// Flattens the inner joins of `plan` into the graph, from left to right. `first` is the
     /// position of the plan's first column.
-    pub fn gather(&mut self, plan: Logical, first: usize) {
+    pub fn flatten(&mut self, plan: Logical, first: usize) {
         match plan {
             Logical::Join(Join { kind: JoinKind::Inner, left, right, on, arguments })
                 if arguments.is_empty() =>
             {
                 let width = left.width();
-                self.gather(*left, first);
-                self.gather(*right, first + width);
+                self.flatten(*left, first);
+                self.flatten(*right, first + width);
                 self.conditions.extend(on.into_iter().map(|mut on| {
                     on.rewrite(&mut |part| {
                         if let Expr::Column { index, .. } = part {
@@ -69,13 +69,13 @@ impl Region {
 
     /// Builds the join tree. Also returns, for each of its output columns, the position in the
     /// concatenation of all inputs.
-    pub fn join(self, sizes: Sizes<'_>) -> (Logical, Vec<usize>) {
-        let values = self.values_of_references(sizes);
-        let Region { mut inputs, mut conditions } = self;
-        let mut rows: Vec<f64> = inputs.iter().map(|(input, _)| sizes.rows(input)).collect();
+    pub fn join(self, estimator: CardinalityEstimator<'_>) -> (Logical, Vec<usize>) {
+        let values = self.reference_cardinalities(estimator);
+        let JoinGraph { mut inputs, mut conditions } = self;
+        let mut rows: Vec<f64> = inputs.iter().map(|(input, _)| estimator.rows(input)).collect();
         while inputs.len() > 1 {
             let (left, right, result) = match inputs.len() <= INPUTS_MAX {
-                true => smallest_pair(&inputs, &rows, &conditions, (sizes, &values)),
+                true => smallest_pair(&inputs, &rows, &conditions, (estimator, &values)),
                 false => (0, 1, rows[0].max(rows[1])),
             };
             rows.remove(left.max(right));
@@ -86,7 +86,7 @@ impl Region {
                 let first = inputs.remove(left);
                 (inputs.remove(right), first)
             };
-            let joined = pair(first, second, &mut conditions, sizes);
+            let joined = join_pair(first, second, &mut conditions, estimator);
             inputs.insert(left.min(right), joined);
         }
         inputs.pop().unwrap_or((Logical::one_row(), Vec::new()))
@@ -94,7 +94,7 @@ impl Region {
 
     /// Returns the estimated number of distinct values of each non-key column that is equated with
     /// a unique key.
-    fn values_of_references(&self, sizes: Sizes<'_>) -> BTreeMap<usize, f64> {
+    fn reference_cardinalities(&self, estimator: CardinalityEstimator<'_>) -> BTreeMap<usize, f64> {
         let mut classes: Vec<BTreeSet<usize>> = Vec::new();
         for condition in &self.conditions {
             let Expr::Compare { op: CompareOp::Eq, left, right } = condition else { continue };
@@ -105,11 +105,11 @@ impl Region {
             };
             let mut class = BTreeSet::from([*left, *right]);
             classes.retain(|other| {
-                let is_apart = other.is_disjoint(&class);
-                if !is_apart {
+                let is_disjoint = other.is_disjoint(&class);
+                if !is_disjoint {
                     class.extend(other);
                 }
-                is_apart
+                is_disjoint
             });
             classes.push(class);
         }
@@ -117,7 +117,7 @@ impl Region {
             let at = |columns: &[usize]| columns.iter().position(|known| known == column);
             let (input, at) =
                 self.inputs.iter().find_map(|(input, columns)| Some((input, at(columns)?)))?;
-            sizes.key_values(input, at)
+            estimator.key_cardinality(input, at)
         };
         let mut values = BTreeMap::new();
         for class in classes {
@@ -130,7 +130,7 @@ impl Region {
 }
 
 /// Returns whether a condition reads only columns from the two lists.
-fn is_over(condition: &Expr, columns: [&[usize]; 2]) -> bool {
+fn reads_only(condition: &Expr, columns: [&[usize]; 2]) -> bool {
     condition.columns().all(|at| columns.iter().any(|known| known.contains(&at)))
 }
 
@@ -140,15 +140,15 @@ fn smallest_pair(
     inputs: &[(Logical, Vec<usize>)],
     rows: &[f64],
     conditions: &[Expr],
-    (sizes, values): (Sizes<'_>, &BTreeMap<usize, f64>),
+    (estimator, values): (CardinalityEstimator<'_>, &BTreeMap<usize, f64>),
 ) -> (usize, usize, f64) {
     let mut best = (f64::INFINITY, true, (0, 1));
     for left in 0..inputs.len() {
         for right in left + 1..inputs.len() {
             let columns = [inputs[left].1.as_slice(), &inputs[right].1];
             let between: Vec<&Expr> =
-                conditions.iter().filter(|condition| is_over(condition, columns)).collect();
-            let place = |side: usize| {
+                conditions.iter().filter(|condition| reads_only(condition, columns)).collect();
+            let position = |side: usize| {
                 move |column: usize| columns[side].iter().position(|known| *known == column)
             };
             let distinct = |column: usize| {
@@ -157,12 +157,12 @@ fn smallest_pair(
                 }
                 let side = usize::from(!columns[0].contains(&column));
                 let input = &inputs[[left, right][side]].0;
-                place(side)(column).map_or(1.0, |at| sizes.distinct(input, at))
+                position(side)(column).map_or(1.0, |at| estimator.distinct(input, at))
             };
-            let sides: [Side<'_>; 2] =
-                [(&inputs[left].0, &place(0)), (&inputs[right].0, &place(1))];
-            let share = sizes.share_of_pairs(&between, &distinct, sides);
-            let result = rows[left] * rows[right] * share;
+            let sides: [JoinInput<'_>; 2] =
+                [(&inputs[left].0, &position(0)), (&inputs[right].0, &position(1))];
+            let selectivity = estimator.join_selectivity(&between, &distinct, sides);
+            let result = rows[left] * rows[right] * selectivity;
             let is_cross = between.is_empty();
             if (is_cross, result) < (best.1, best.0) {
                 let sides = if rows[left] < rows[right] { (right, left) } else { (left, right) };
@@ -175,15 +175,15 @@ fn smallest_pair(
 }
 
 /// Joins two inputs, removing from `conditions` all that the join can evaluate.
-fn pair(
+fn join_pair(
     (left, mut columns): (Logical, Vec<usize>),
     (right, right_columns): (Logical, Vec<usize>),
     conditions: &mut Vec<Expr>,
-    sizes: Sizes<'_>,
+    estimator: CardinalityEstimator<'_>,
 ) -> (Logical, Vec<usize>) {
     columns.extend(right_columns);
     let (mut on, rest): (Vec<Expr>, Vec<Expr>) =
-        std::mem::take(conditions).into_iter().partition(|c| is_over(c, [&columns, &[]]));
+        std::mem::take(conditions).into_iter().partition(|c| reads_only(c, [&columns, &[]]));
     *conditions = rest;
     for condition in &mut on {
         condition.rewrite(&mut |part| {
@@ -194,15 +194,15 @@ fn pair(
         });
     }
     let mut join = Join::new(JoinKind::Inner, left, right, on);
-    flip(&mut join, &mut columns);
-    if !index_join::is_worth_it(&join, sizes) {
-        flip(&mut join, &mut columns);
+    swap_sides(&mut join, &mut columns);
+    if !index_join::prefers_index_join(&join, estimator) {
+        swap_sides(&mut join, &mut columns);
     }
     (Logical::Join(join), columns)
 }
 
 /// Swaps the sides of a join and renumbers its conditions.
-fn flip(join: &mut Join, columns: &mut [usize]) {
+fn swap_sides(join: &mut Join, columns: &mut [usize]) {
     let (left_width, right_width) = (join.left.width(), join.right.width());
     std::mem::swap(&mut join.left, &mut join.right);
     columns.rotate_left(left_width);
@@ -211,7 +211,10 @@ fn flip(join: &mut Join, columns: &mut [usize]) {
 
 /// Pushes a semi or anti join below the projection or join that produces its left input, if that
 /// does not increase the rows to probe. Otherwise returns the join unchanged as `Err`.
-pub fn sink(mut join: Join, sizes: Sizes<'_>) -> Result<Logical, Join> {
+pub fn push_down_semi_join(
+    mut join: Join,
+    estimator: CardinalityEstimator<'_>,
+) -> Result<Logical, Join> {
     let width = join.left.width();
     let columns: Vec<usize> =
         join.on.iter().flat_map(Expr::columns).filter(|column| *column < width).collect();
@@ -237,13 +240,13 @@ pub fn sink(mut join: Join, sizes: Sizes<'_>) -> Result<Logical, Join> {
             let split = inner.left.width();
             let to_left = columns.iter().all(|column| *column < split);
             let to_right = inner.kind == JoinKind::Inner && columns.iter().all(|at| *at >= split);
-            let rows = sizes.rows(&Logical::Join(inner.clone()));
-            let is_worth_it = |side: &Logical| sizes.rows(side) <= rows;
-            if to_left && is_worth_it(&inner.left) {
+            let rows = estimator.rows(&Logical::Join(inner.clone()));
+            let is_no_larger = |side: &Logical| estimator.rows(side) <= rows;
+            if to_left && is_no_larger(&inner.left) {
                 renumber(&mut join.on, |at| if at < width { at } else { at - width + split });
                 join.left = inner.left;
                 inner.left = Box::new(Logical::Join(join));
-            } else if to_right && !to_left && is_worth_it(&inner.right) {
+            } else if to_right && !to_left && is_no_larger(&inner.right) {
                 renumber(&mut join.on, |column| column - split);
                 join.left = inner.right;
                 inner.right = Box::new(Logical::Join(join));
@@ -260,11 +263,11 @@ pub fn sink(mut join: Join, sizes: Sizes<'_>) -> Result<Logical, Join> {
     }
 }
 
-fn renumber(exprs: &mut [Expr], place: impl Fn(usize) -> usize) {
+fn renumber(exprs: &mut [Expr], position: impl Fn(usize) -> usize) {
     for expr in exprs {
         expr.rewrite(&mut |part| {
             if let Expr::Column { index, .. } = part {
-                *index = place(*index);
+                *index = position(*index);
             }
         });
     }

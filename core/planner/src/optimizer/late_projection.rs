@@ -19,28 +19,28 @@ use basalt_plan::Logical;
 use basalt_plan::logical::{Mark, SortKey};
 use basalt_types::SqlType;
 
-use super::cardinality::{Sizes, wanted_rows};
+use super::cardinality::{CardinalityEstimator, limit_rows};
 use super::decorrelate::as_left_join;
 use super::mark_columns;
 
 /// The late half of a split projection. It is applied to the output of the early half, typically
 /// after a sort.
-pub struct LateColumns {
+pub struct LateProjection {
     marks: Vec<Mark>,
     exprs: Vec<Expr>,
 }
 
-impl LateColumns {
+impl LateProjection {
     /// Splits a projection over input columns of `types` into early expressions and a late half.
     /// The early half keeps every output position, with NULL for the late ones, and appends the
     /// inputs that the late half needs. The columns of `marks` follow the input columns, and only
     /// late expressions may read them.
-    pub fn divide(
+    pub fn split(
         exprs: Vec<Expr>,
         is_late: &[bool],
         types: &[SqlType],
         mut marks: Vec<Mark>,
-    ) -> (Vec<Expr>, LateColumns) {
+    ) -> (Vec<Expr>, LateProjection) {
         let mut needed = vec![false; types.len() + marks.len()];
         let late = exprs.iter().zip(is_late).filter(|(_, is_late)| **is_late);
         late.for_each(|(expr, _)| mark_columns(expr, &mut needed));
@@ -48,18 +48,21 @@ impl LateColumns {
         in_marks.for_each(|expr| mark_columns(expr, &mut needed));
         needed[types.len()..].fill(true);
         let mut next = exprs.len();
-        let places = needed.iter().map(|needed| {
+        let positions = needed.iter().map(|needed| {
             next += usize::from(*needed);
             next - 1
         });
-        let places: Vec<usize> = places.collect();
-        marks.iter_mut().flat_map(Mark::input_exprs_mut).for_each(|expr| renumber(expr, &places));
+        let positions: Vec<usize> = positions.collect();
+        marks
+            .iter_mut()
+            .flat_map(Mark::input_exprs_mut)
+            .for_each(|expr| renumber(expr, &positions));
 
         let (mut first, mut second) = (Vec::with_capacity(next), Vec::with_capacity(exprs.len()));
         for (index, (mut expr, is_late)) in exprs.into_iter().zip(is_late).enumerate() {
             let (ty, typmod) = (expr.ty(), expr.typmod());
             if *is_late {
-                renumber(&mut expr, &places);
+                renumber(&mut expr, &positions);
                 first.push(Expr::null(ty));
                 second.push(expr);
             } else {
@@ -69,11 +72,11 @@ impl LateColumns {
         }
         let passed = types.iter().enumerate().filter(|(at, _)| needed[*at]);
         first.extend(passed.map(|(at, ty)| Expr::column(at, *ty)));
-        (first, LateColumns { marks, exprs: second })
+        (first, LateProjection { marks, exprs: second })
     }
 
     /// Applies the late half to `plan`, which must output the columns of the early half.
-    pub fn over(self, plan: Logical) -> Logical {
+    pub fn apply(self, plan: Logical) -> Logical {
         let input = Box::new(self.marks.into_iter().fold(plan, with_mark));
         Logical::Project { input, exprs: self.exprs }
     }
@@ -83,37 +86,37 @@ fn with_mark(input: Logical, mark: Mark) -> Logical {
     Logical::Mark(Mark { input: Box::new(input), ..mark })
 }
 
-fn renumber(expr: &mut Expr, places: &[usize]) {
+fn renumber(expr: &mut Expr, positions: &[usize]) {
     expr.rewrite(&mut |part| {
         if let Expr::Column { index, .. } = part {
-            *index = places[*index];
+            *index = positions[*index];
         }
     });
 }
 
 /// Applies late projection to the subqueries under each LIMIT in a plan.
-pub fn postpone_subqueries(mut plan: Logical, sizes: Sizes<'_>) -> Logical {
+pub fn postpone_subqueries(mut plan: Logical, estimator: CardinalityEstimator<'_>) -> Logical {
     for input in plan.inputs_mut() {
         let taken = std::mem::replace(input, Logical::one_row());
-        *input = postpone_subqueries(taken, sizes);
+        *input = postpone_subqueries(taken, estimator);
     }
     if let Logical::Limit { input, limit: Some(limit), offset } = &mut plan {
-        let wanted = wanted_rows(limit, offset.as_ref());
+        let wanted = limit_rows(limit, offset.as_ref());
         let taken = std::mem::replace(&mut **input, Logical::one_row());
-        **input = below_limit(taken, wanted, sizes);
+        **input = below_limit(taken, wanted, estimator);
     }
     plan
 }
 
 /// Applies late projection to a plan of which only the first `wanted` rows are needed.
-fn below_limit(plan: Logical, wanted: f64, sizes: Sizes<'_>) -> Logical {
+fn below_limit(plan: Logical, wanted: f64, estimator: CardinalityEstimator<'_>) -> Logical {
     match plan {
         Logical::Project { input, exprs } => {
-            Logical::Project { input: Box::new(below_limit(*input, wanted, sizes)), exprs }
+            Logical::Project { input: Box::new(below_limit(*input, wanted, estimator)), exprs }
         }
         Logical::Sort { input, keys } => match *input {
             Logical::Project { input, exprs } if matches!(*input, Logical::Mark(_)) => {
-                behind_sort(*input, exprs, keys, (wanted, sizes))
+                move_above_sort(*input, exprs, keys, (wanted, estimator))
             }
             input => Logical::Sort { input: Box::new(input), keys },
         },
@@ -124,15 +127,15 @@ fn below_limit(plan: Logical, wanted: f64, sizes: Sizes<'_>) -> Logical {
 /// Builds a sorted projection over `plan`, moving its topmost mark joins above the sort. A mark
 /// join stays below if a sort key depends on it, or if it is cheaper as a join even for `wanted`
 /// rows.
-fn behind_sort(
+fn move_above_sort(
     mut plan: Logical,
     mut exprs: Vec<Expr>,
     keys: Vec<SortKey>,
-    (wanted, sizes): (f64, Sizes<'_>),
+    (wanted, estimator): (f64, CardinalityEstimator<'_>),
 ) -> Logical {
     let mut marks = Vec::new();
     while let Logical::Mark(mut mark) = plan {
-        let is_join = as_left_join(&mark, wanted, sizes).is_some();
+        let is_join = as_left_join(&mark, wanted, estimator).is_some();
         plan = std::mem::replace(&mut *mark.input, Logical::one_row());
         marks.push((mark, !is_join));
     }
@@ -151,18 +154,18 @@ fn behind_sort(
     }
     let early = is_early.iter().filter(|is_early| **is_early).count();
     let (mut next_early, mut next_late) = (0, early);
-    let places = is_early.iter().map(|is_early| {
+    let positions = is_early.iter().map(|is_early| {
         let next = if *is_early { &mut next_early } else { &mut next_late };
         *next += 1;
         *next - 1
     });
-    let places: Vec<usize> = places.collect();
+    let positions: Vec<usize> = positions.collect();
     let is_late: Vec<bool> =
         exprs.iter().map(|expr| expr.columns().any(|column| !is_early[column])).collect();
-    exprs.iter_mut().for_each(|expr| renumber(expr, &places));
+    exprs.iter_mut().for_each(|expr| renumber(expr, &positions));
     let mut late = Vec::new();
     for (at, (mut mark, _)) in marks.into_iter().enumerate() {
-        mark.input_exprs_mut().into_iter().for_each(|expr| renumber(expr, &places));
+        mark.input_exprs_mut().into_iter().for_each(|expr| renumber(expr, &positions));
         match is_early[width + at] {
             true => plan = with_mark(plan, mark),
             false => late.push(mark),
@@ -172,7 +175,7 @@ fn behind_sort(
         let input = Box::new(Logical::Project { input: Box::new(plan), exprs });
         return Logical::Sort { input, keys };
     }
-    let (first, late) = LateColumns::divide(exprs, &is_late, &plan.types(), late);
+    let (first, late) = LateProjection::split(exprs, &is_late, &plan.types(), late);
     let input = Box::new(Logical::Project { input: Box::new(plan), exprs: first });
-    late.over(Logical::Sort { input, keys })
+    late.apply(Logical::Sort { input, keys })
 }

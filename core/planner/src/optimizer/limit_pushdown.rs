@@ -17,43 +17,47 @@ use basalt_expr::Expr;
 use basalt_plan::Logical;
 use basalt_plan::access_path::{self, matching_key_order};
 use basalt_plan::catalog::Relation;
-use basalt_plan::logical::{AggregateCall, Group, Join, JoinKind, Scan, SortKey};
+use basalt_plan::logical::{AggregateCall, Join, JoinKind, LogicalAggregate, Scan, SortKey};
 use basalt_plan::physical::{Access, TOP_ROWS_MAX};
 use basalt_types::{Datum, KeyOrder, SqlType};
 
-use super::cardinality::{ROWS_A_LOOKUP, Sizes, wanted_rows};
-use super::index_join::{by_lookup, lookup_work_of};
+use super::cardinality::{CardinalityEstimator, ROWS_PER_LOOKUP, limit_rows};
+use super::index_join::{join_lookup_cost, to_index_join};
 
 /// Applies limit pushdown to each top-N, `min` and `max` in a plan. `params` is the next unused
 /// parameter number.
-pub fn read_first_rows(mut plan: Logical, sizes: Sizes<'_>, params: &Cell<usize>) -> Logical {
+pub fn push_down_limits(
+    mut plan: Logical,
+    estimator: CardinalityEstimator<'_>,
+    params: &Cell<usize>,
+) -> Logical {
     for input in plan.inputs_mut() {
         let taken = std::mem::replace(input, Logical::one_row());
-        *input = read_first_rows(taken, sizes, params);
+        *input = push_down_limits(taken, estimator, params);
     }
     match plan {
         Logical::Limit { mut input, limit: Some(limit), offset } => {
-            if let Some((input, keys)) = sorted(&mut input) {
-                let wanted = wanted_rows(&limit, offset.as_ref());
+            if let Some((input, keys)) = find_sort(&mut input) {
+                let wanted = limit_rows(&limit, offset.as_ref());
                 if wanted <= TOP_ROWS_MAX as f64 {
-                    let first = FirstRows::new(input, wanted, sizes);
-                    keys.first().and_then(|key| first.read(input, column_of(key)?, params));
+                    let pushdown = TopNPushdown::new(input, wanted, estimator);
+                    keys.first().and_then(|key| pushdown.push(input, column_of(key)?, params));
                 }
             }
             Logical::Limit { input, limit: Some(limit), offset }
         }
-        Logical::Aggregate(group) => extremes(group, sizes, params),
+        Logical::Aggregate(group) => rewrite_min_max(group, estimator, params),
         other => other,
     }
 }
 
 /// Returns the input and keys of the sort that determines the plan's row order, looking through
 /// projections and mark joins.
-fn sorted(plan: &mut Logical) -> Option<(&mut Logical, &[SortKey])> {
+fn find_sort(plan: &mut Logical) -> Option<(&mut Logical, &[SortKey])> {
     match plan {
         Logical::Sort { input, keys } => Some((&mut **input, keys.as_slice())),
-        Logical::Project { input, .. } => sorted(input),
-        Logical::Mark(mark) => sorted(&mut mark.input),
+        Logical::Project { input, .. } => find_sort(input),
+        Logical::Mark(mark) => find_sort(&mut mark.input),
         _ => None,
     }
 }
@@ -69,72 +73,73 @@ fn column_of(key: &SortKey) -> Option<OrderedColumn> {
 }
 
 /// The estimates for pushing one top-N down into its input.
-struct FirstRows<'a> {
-    wanted: f64,
+struct TopNPushdown<'a> {
+    limit: f64,
     /// `wanted` as a fraction of the plan's estimated rows.
-    share: f64,
-    sizes: Sizes<'a>,
+    fraction: f64,
+    estimator: CardinalityEstimator<'a>,
 }
 
-impl<'a> FirstRows<'a> {
-    fn new(plan: &Logical, wanted: f64, sizes: Sizes<'a>) -> FirstRows<'a> {
-        FirstRows { wanted, share: (wanted / sizes.rows(plan)).min(1.0), sizes }
+impl<'a> TopNPushdown<'a> {
+    fn new(plan: &Logical, limit: f64, estimator: CardinalityEstimator<'a>) -> TopNPushdown<'a> {
+        TopNPushdown { limit, fraction: (limit / estimator.rows(plan)).min(1.0), estimator }
     }
 
     /// Makes the plan read its table in the order of `column`, if a key provides that order.
     /// Returns the estimated number of rows read, or `None`, leaving the plan unchanged, if there
     /// is no such key.
-    fn read(&self, plan: &mut Logical, column: OrderedColumn, params: &Cell<usize>) -> Option<f64> {
+    fn push(&self, plan: &mut Logical, column: OrderedColumn, params: &Cell<usize>) -> Option<f64> {
         match plan {
-            Logical::Scan(scan) => self.read_scan(scan, column),
+            Logical::Scan(scan) => self.push_into_scan(scan, column),
             Logical::Filter { input, conditions } if !conditions.iter().any(Expr::is_volatile) => {
-                self.read(input, column, params)
+                self.push(input, column, params)
             }
             Logical::Project { input, exprs } => match exprs[column.0] {
-                Expr::Column { index, .. } => self.read(input, (index, column.1), params),
+                Expr::Column { index, .. } => self.push(input, (index, column.1), params),
                 _ => None,
             },
             Logical::Mark(mark) => {
                 let may_pass = column.0 < mark.input.width() && !mark.subquery.is_volatile();
-                if may_pass { self.read(&mut mark.input, column, params) } else { None }
+                if may_pass { self.push(&mut mark.input, column, params) } else { None }
             }
             Logical::Join(join) => {
                 let is_left = column.0 < join.left.width() && join.kind != JoinKind::Full;
-                if !is_left || self.sizes.0.is_spread() {
+                if !is_left || self.estimator.0.is_distributed() {
                     return None;
                 }
-                let looked_at = self.read(&mut join.left, column, params)?;
-                let work = lookup_work_of(join).filter(|_| join.arguments.is_empty());
-                let right = self.sizes.rows(&join.right);
-                if work.is_some_and(|work| looked_at * work * ROWS_A_LOOKUP < right) {
-                    let none = Join::new(join.kind, Logical::one_row(), Logical::one_row(), vec![]);
-                    *join = by_lookup(std::mem::replace(join, none), params);
+                let rows_read = self.push(&mut join.left, column, params)?;
+                let cost = join_lookup_cost(join).filter(|_| join.arguments.is_empty());
+                let right = self.estimator.rows(&join.right);
+                if cost.is_some_and(|cost| rows_read * cost * ROWS_PER_LOOKUP < right) {
+                    let placeholder =
+                        Join::new(join.kind, Logical::one_row(), Logical::one_row(), vec![]);
+                    *join = to_index_join(std::mem::replace(join, placeholder), params);
                 }
-                Some(looked_at)
+                Some(rows_read)
             }
             _ => None,
         }
     }
 
-    fn read_scan(&self, scan: &mut Scan, (column, order): OrderedColumn) -> Option<f64> {
+    fn push_into_scan(&self, scan: &mut Scan, (column, order): OrderedColumn) -> Option<f64> {
         let Relation::Table(table) = &scan.relation else { return None };
         if scan.conditions.iter().any(Expr::is_volatile) {
             return None;
         }
-        let rows = self.sizes.table(table);
-        let looked_at = (rows * self.share).max(self.wanted);
-        let conditions = access_path::over_expressions(table, scan.conditions.clone());
+        let rows = self.estimator.table_rows(table);
+        let rows_read = (rows * self.fraction).max(self.limit);
+        let conditions = access_path::substitute_index_exprs(table, scan.conditions.clone());
         let path = access_path::choose(table, &conditions).access;
         let column = || [(scan.columns[column] as u16, order)].into_iter();
         if matching_key_order(table, &path, column()).is_some() {
-            return Some(looked_at);
+            return Some(rows_read);
         }
         let equal = match &path {
             Access::Full => 0,
             Access::Index { range, .. } | Access::KeyRange { range, .. } => range.equal.len(),
             Access::Get { .. } => return None,
         };
-        if equal == 0 && (path != Access::Full || looked_at * ROWS_A_LOOKUP >= rows) {
+        if equal == 0 && (path != Access::Full || rows_read * ROWS_PER_LOOKUP >= rows) {
             return None;
         }
         // Look for an index that provides the order and has at least as long an equality prefix as
@@ -144,23 +149,27 @@ impl<'a> FirstRows<'a> {
             if !def.is_tree() || def.predicate().is_some() {
                 return false;
             }
-            let access = access_path::in_order_of(table, *index, &conditions).access;
+            let access = access_path::ordered_index_path(table, *index, &conditions).access;
             let finds =
                 matches!(&access, Access::Index { range, .. } if range.equal.len() >= equal);
             finds && matching_key_order(table, &access, column()).is_some()
         };
         scan.index = Some((0..table.indexes.len()).find(in_order)?);
-        Some(looked_at)
+        Some(rows_read)
     }
 }
 
 /// Rewrites an aggregation of only `min` and `max` calls to read one row per call, if keys provide
 /// all the orders.
-fn extremes(group: Group, sizes: Sizes<'_>, params: &Cell<usize>) -> Logical {
+fn rewrite_min_max(
+    group: LogicalAggregate,
+    estimator: CardinalityEstimator<'_>,
+    params: &Cell<usize>,
+) -> Logical {
     if !group.keys.is_empty() || group.sets.is_some() {
         return Logical::Aggregate(group);
     }
-    let parts = group.calls.iter().map(|call| extreme(&group.input, call, sizes, params));
+    let parts = group.calls.iter().map(|call| min_max_plan(&group.input, call, estimator, params));
     let parts = parts.collect::<Option<Vec<Logical>>>();
     let pair = |left, right| Logical::Join(Join::new(JoinKind::Inner, left, right, vec![]));
     let joined = parts.and_then(|parts| parts.into_iter().reduce(pair));
@@ -169,10 +178,10 @@ fn extremes(group: Group, sizes: Sizes<'_>, params: &Cell<usize>) -> Logical {
 
 /// Rewrites one call as `SELECT min(a) FROM (… WHERE a IS NOT NULL ORDER BY a LIMIT
 /// 1)`. Returns `None` if the call is not a plain `min` or `max`, or no key provides the order.
-fn extreme(
+fn min_max_plan(
     input: &Logical,
     call: &AggregateCall,
-    sizes: Sizes<'_>,
+    estimator: CardinalityEstimator<'_>,
     params: &Cell<usize>,
 ) -> Option<Logical> {
     let descending = match call.aggregate.name {
@@ -186,19 +195,19 @@ fn extreme(
     }
     let mut input = Box::new(input.clone());
     let key = SortKey { expr: Expr::column(index, ty), descending, nulls_first: descending };
-    FirstRows::new(&input, 1.0, sizes).read(&mut input, (index, key.order()), params)?;
-    leave_out_nulls(&mut input, index);
+    TopNPushdown::new(&input, 1.0, estimator).push(&mut input, (index, key.order()), params)?;
+    exclude_nulls(&mut input, index);
     let input = Box::new(Logical::Limit {
         input: Box::new(Logical::Sort { input, keys: vec![key] }),
         limit: Some(Expr::constant(Datum::Int8(1), SqlType::Int8)),
         offset: None,
     });
     let calls = vec![call.clone()];
-    Some(Logical::Aggregate(Group { input, keys: Vec::new(), calls, sets: None }))
+    Some(Logical::Aggregate(LogicalAggregate { input, keys: Vec::new(), calls, sets: None }))
 }
 
 /// Adds `IS NOT NULL` for `column` to the scan of a plan that [`TopNPushdown::push`] has accepted.
-fn leave_out_nulls(plan: &mut Logical, column: usize) {
+fn exclude_nulls(plan: &mut Logical, column: usize) {
     match plan {
         Logical::Scan(scan) => {
             let at = scan.columns[column];
@@ -211,12 +220,12 @@ fn leave_out_nulls(plan: &mut Logical, column: usize) {
         }
         Logical::Project { input, exprs } => {
             if let Expr::Column { index, .. } = exprs[column] {
-                leave_out_nulls(input, index);
+                exclude_nulls(input, index);
             }
         }
-        Logical::Filter { input, .. } => leave_out_nulls(input, column),
-        Logical::Mark(mark) => leave_out_nulls(&mut mark.input, column),
-        Logical::Join(join) => leave_out_nulls(&mut join.left, column),
+        Logical::Filter { input, .. } => exclude_nulls(input, column),
+        Logical::Mark(mark) => exclude_nulls(&mut mark.input, column),
+        Logical::Join(join) => exclude_nulls(&mut join.left, column),
         _ => {}
     }
 }

@@ -23,7 +23,7 @@ mod or_factoring;
 mod prune;
 mod pushdown;
 
-pub use late_projection::LateColumns;
+pub use late_projection::LateProjection;
 
 use std::cell::Cell;
 
@@ -38,11 +38,11 @@ const INLINED_NODES_MAX: usize = 10_000;
 /// Applies all rules, preserving the plan's output columns. `params` is the next unused parameter
 /// number, and is advanced for each parameter that the rules introduce.
 pub fn rewrite(plan: Logical, catalog: &dyn Catalog, params: &Cell<usize>) -> Logical {
-    let (width, sizes) = (plan.width(), cardinality::Sizes(catalog));
-    let plan = late_projection::postpone_subqueries(fold::fold(plan), sizes);
-    let plan = pushdown::pushdown(decorrelate::unnest(plan, sizes));
-    let plan = limit_pushdown::read_first_rows(prune::prune(plan, sizes), sizes, params);
-    let plan = or_expansion::split_scans(index_join::look_up(plan, sizes, params));
+    let (width, estimator) = (plan.width(), cardinality::CardinalityEstimator(catalog));
+    let plan = late_projection::postpone_subqueries(fold::fold(plan), estimator);
+    let plan = pushdown::pushdown(decorrelate::decorrelate(plan, estimator));
+    let plan = limit_pushdown::push_down_limits(prune::prune(plan, estimator), estimator, params);
+    let plan = or_expansion::expand_ors(index_join::plan_index_joins(plan, estimator, params));
     assert_eq!(plan.width(), width, "optimizer changed the number of columns");
     plan
 }

@@ -8,37 +8,37 @@
 
 use basalt_expr::Expr;
 use basalt_expr::tree::Truth;
-use basalt_plan::access_path::over_expressions;
+use basalt_plan::access_path::substitute_index_exprs;
 use basalt_plan::catalog::Relation;
 use basalt_plan::logical::{Scan, SetKind};
-use basalt_plan::{Logical, lookup_work};
+use basalt_plan::{Logical, lookup_cost};
 
 /// The maximum number of OR branches to expand.
 const BRANCHES_MAX: usize = 8;
 
 /// Applies OR expansion to every scan in the plan that benefits from it.
-pub fn split_scans(mut plan: Logical) -> Logical {
+pub fn expand_ors(mut plan: Logical) -> Logical {
     for input in plan.inputs_mut() {
         let taken = std::mem::replace(input, Logical::one_row());
-        *input = split_scans(taken);
+        *input = expand_ors(taken);
     }
     match plan {
-        Logical::Scan(scan) => split(&scan).unwrap_or(Logical::Scan(scan)),
+        Logical::Scan(scan) => expand_scan(&scan).unwrap_or(Logical::Scan(scan)),
         other => other,
     }
 }
 
-fn split(scan: &Scan) -> Option<Logical> {
+fn expand_scan(scan: &Scan) -> Option<Logical> {
     let Relation::Table(table) = &scan.relation else { return None };
     if scan.index.is_some() || scan.skips_locked {
         return None;
     }
     let is_or = |condition: &Expr| matches!(condition, Expr::Or(any) if any.len() <= BRANCHES_MAX);
     let at = scan.conditions.iter().position(is_or)?;
-    let finds = |conditions: &[Expr]| {
-        lookup_work(table, &over_expressions(table, conditions.to_vec())) == Some(1.0)
+    let is_key_lookup = |conditions: &[Expr]| {
+        lookup_cost(table, &substitute_index_exprs(table, conditions.to_vec())) == Some(1.0)
     };
-    if finds(&scan.conditions) || scan.conditions[at].is_volatile() {
+    if is_key_lookup(&scan.conditions) || scan.conditions[at].is_volatile() {
         return None;
     }
     let Expr::Or(branches) = &scan.conditions[at] else { return None };
@@ -47,7 +47,7 @@ fn split(scan: &Scan) -> Option<Logical> {
     for branch in branches {
         let mut conditions = scan.conditions.clone();
         conditions.splice(at..=at, branch.clone().conjuncts());
-        if !finds(&conditions) {
+        if !is_key_lookup(&conditions) {
             return None;
         }
         // Exclude rows that match an earlier branch, so that no row is returned twice.

@@ -19,14 +19,14 @@ use super::is_volatile;
 
 /// Factors the common conjuncts out of an OR. Returns conditions whose conjunction is equivalent to
 /// `condition`.
-pub fn factored(condition: Expr) -> Vec<Expr> {
+pub fn factor_or(condition: Expr) -> Vec<Expr> {
     let Expr::Or(branches) = condition else { return vec![condition] };
     if branches.iter().any(is_volatile) {
         return vec![Expr::Or(branches)];
     }
     let mut branches: Vec<Vec<Expr>> = branches.into_iter().map(Expr::conjuncts).collect();
     let (first, rest) = branches.split_first().expect("an OR has operands");
-    let has = |all: &[Expr], part: &Expr| all.iter().any(|known| known.is_same(part));
+    let has = |all: &[Expr], part: &Expr| all.iter().any(|known| known.is_identical(part));
     let is_common = |part: &&Expr| rest.iter().all(|branch| has(branch, part));
     let mut common: Vec<Expr> = first.iter().filter(is_common).cloned().collect();
     if common.is_empty() {
@@ -44,16 +44,16 @@ pub fn factored(condition: Expr) -> Vec<Expr> {
 
 /// Returns a weaker condition that an OR implies, built only from conjuncts that satisfy
 /// `is_local`. Returns `None` if `condition` is not an OR or some branch has no such conjunct.
-pub fn implied(condition: &Expr, is_here: impl Fn(&Expr) -> bool) -> Option<Expr> {
+pub fn implied_restriction(condition: &Expr, is_local: impl Fn(&Expr) -> bool) -> Option<Expr> {
     let Expr::Or(branches) = condition else { return None };
-    let here = branches.iter().map(|branch| {
+    let restrictions = branches.iter().map(|branch| {
         let parts = match branch {
             Expr::And(parts) => parts.as_slice(),
             single => std::slice::from_ref(single),
         };
         let parts: Vec<Expr> =
-            parts.iter().filter(|part| is_here(part) && !is_volatile(part)).cloned().collect();
+            parts.iter().filter(|part| is_local(part) && !is_volatile(part)).cloned().collect();
         (!parts.is_empty()).then(|| Expr::and(parts))
     });
-    here.collect::<Option<Vec<Expr>>>().map(Expr::or)
+    restrictions.collect::<Option<Vec<Expr>>>().map(Expr::or)
 }

@@ -5,23 +5,23 @@
 //! columns.
 
 use basalt_expr::Expr;
-use basalt_plan::logical::{Expand, Group, Join, JoinKind, Mark, MarkKind};
+use basalt_plan::logical::{Join, JoinKind, LogicalAggregate, Mark, MarkKind, ProjectSet};
 use basalt_plan::window::Windows;
 use basalt_plan::{Logical, plain_columns};
 use basalt_types::SqlType;
 
-use super::cardinality::Sizes;
-use super::join_order::{Region, sink};
+use super::cardinality::CardinalityEstimator;
+use super::join_order::{JoinGraph, push_down_semi_join};
 use super::{is_volatile, mark_columns};
 
 /// The new position of each old column, or `None` if the column was dropped.
-type Moves = Vec<Option<usize>>;
+type ColumnMap = Vec<Option<usize>>;
 
 /// Drops unused columns throughout the plan and orders its inner joins. The output columns are
 /// unchanged.
-pub fn prune(plan: Logical, sizes: Sizes<'_>) -> Logical {
+pub fn prune(plan: Logical, estimator: CardinalityEstimator<'_>) -> Logical {
     let types = plan.types();
-    let (plan, moves) = Pruning { sizes }.prune_to(plan, &vec![true; types.len()]);
+    let (plan, moves) = ColumnPruner { estimator }.prune_to(plan, &vec![true; types.len()]);
     if plan.width() == types.len() && moves.iter().enumerate().all(|(at, to)| *to == Some(at)) {
         return plan;
     }
@@ -32,12 +32,12 @@ pub fn prune(plan: Logical, sizes: Sizes<'_>) -> Logical {
     Logical::Project { input: Box::new(plan), exprs }
 }
 
-struct Pruning<'a> {
-    sizes: Sizes<'a>,
+struct ColumnPruner<'a> {
+    estimator: CardinalityEstimator<'a>,
 }
 
-impl Pruning<'_> {
-    fn prune_to(&self, plan: Logical, needed: &[bool]) -> (Logical, Moves) {
+impl ColumnPruner<'_> {
+    fn prune_to(&self, plan: Logical, needed: &[bool]) -> (Logical, ColumnMap) {
         match plan {
             Logical::Scan(mut scan) => {
                 let moves = compact(needed);
@@ -93,15 +93,17 @@ impl Pruning<'_> {
                 (Logical::Limit { input: Box::new(input), limit, offset }, moves)
             }
             Logical::Join(join) if join.kind == JoinKind::Inner && join.arguments.is_empty() => {
-                self.prune_region(join, needed)
+                self.prune_inner_joins(join, needed)
             }
-            Logical::Join(join) if join.kind.is_left_only() => match sink(join, self.sizes) {
-                Ok(other) => self.prune_to(other, needed),
-                Err(join) => self.prune_join(join, needed),
-            },
+            Logical::Join(join) if join.kind.is_left_only() => {
+                match push_down_semi_join(join, self.estimator) {
+                    Ok(other) => self.prune_to(other, needed),
+                    Err(join) => self.prune_join(join, needed),
+                }
+            }
             Logical::Join(join) => self.prune_join(join, needed),
             Logical::Mark(mark) => self.prune_mark(mark, needed),
-            Logical::Expand(expand) => self.prune_expand(expand, needed),
+            Logical::ProjectSet(expand) => self.prune_project_set(expand, needed),
             Logical::Aggregate(group) => self.prune_group(group, needed),
             Logical::Window { input, windows } => self.prune_windows(*input, windows, needed),
             Logical::Distinct { input, mut columns } => {
@@ -115,24 +117,26 @@ impl Pruning<'_> {
             }
             Logical::SetOperation { kind, all, left, right } => {
                 let width = left.width();
-                let (left, right) =
-                    (Box::new(prune(*left, self.sizes)), Box::new(prune(*right, self.sizes)));
-                (Logical::SetOperation { kind, all, left, right }, unmoved(width))
+                let (left, right) = (
+                    Box::new(prune(*left, self.estimator)),
+                    Box::new(prune(*right, self.estimator)),
+                );
+                (Logical::SetOperation { kind, all, left, right }, identity_map(width))
             }
-            Logical::Recursion(mut recursion) => {
+            Logical::RecursiveCte(mut recursion) => {
                 let width = recursion.first.width();
-                recursion.first = Box::new(prune(*recursion.first, self.sizes));
-                recursion.next = Box::new(prune(*recursion.next, self.sizes));
-                (Logical::Recursion(recursion), unmoved(width))
+                recursion.first = Box::new(prune(*recursion.first, self.estimator));
+                recursion.next = Box::new(prune(*recursion.next, self.estimator));
+                (Logical::RecursiveCte(recursion), identity_map(width))
             }
-            leaf @ (Logical::Values { .. } | Logical::Series(_) | Logical::Shared(_)) => {
+            leaf @ (Logical::Values { .. } | Logical::Series(_) | Logical::CteScan(_)) => {
                 let width = leaf.width();
-                (leaf, unmoved(width))
+                (leaf, identity_map(width))
             }
         }
     }
 
-    fn prune_join(&self, join: Join, needed: &[bool]) -> (Logical, Moves) {
+    fn prune_join(&self, join: Join, needed: &[bool]) -> (Logical, ColumnMap) {
         let Join { kind, left, right, mut on, mut arguments } = join;
         let mut below = needed.to_vec();
         below.resize(left.width() + right.width(), false);
@@ -151,12 +155,12 @@ impl Pruning<'_> {
     }
 
     /// Prunes the inputs of a tree of inner joins and then reorders the joins.
-    fn prune_region(&self, join: Join, needed: &[bool]) -> (Logical, Moves) {
-        let mut region = Region::default();
-        region.gather(Logical::Join(join), 0);
+    fn prune_inner_joins(&self, join: Join, needed: &[bool]) -> (Logical, ColumnMap) {
+        let mut graph = JoinGraph::default();
+        graph.flatten(Logical::Join(join), 0);
         let mut below = needed.to_vec();
-        region.conditions.iter().for_each(|e| mark_columns(e, &mut below));
-        let inputs = region.inputs.into_iter().map(|(input, columns)| {
+        graph.conditions.iter().for_each(|e| mark_columns(e, &mut below));
+        let inputs = graph.inputs.into_iter().map(|(input, columns)| {
             let needed: Vec<bool> = columns.iter().map(|at| below[*at]).collect();
             let (input, moves) = self.prune_to(input, &needed);
             let mut kept = vec![usize::MAX; input.width()];
@@ -165,14 +169,14 @@ impl Pruning<'_> {
             }
             (input, kept)
         });
-        region.inputs = inputs.collect();
-        let (plan, columns) = region.join(self.sizes);
-        let place = |column| columns.iter().position(|known| *known == column);
-        (plan, (0..needed.len()).map(place).collect())
+        graph.inputs = inputs.collect();
+        let (plan, columns) = graph.join(self.estimator);
+        let position = |column| columns.iter().position(|known| *known == column);
+        (plan, (0..needed.len()).map(position).collect())
     }
 
     /// Prunes a mark join, removing it if its column is unused and its subquery is not volatile.
-    fn prune_mark(&self, mut mark: Mark, needed: &[bool]) -> (Logical, Moves) {
+    fn prune_mark(&self, mut mark: Mark, needed: &[bool]) -> (Logical, ColumnMap) {
         let column = mark.input.width();
         let mut below = needed[..column].to_vec();
         if !needed[column] && !mark.subquery.is_volatile() {
@@ -194,19 +198,19 @@ impl Pruning<'_> {
         (Logical::Mark(mark), moves)
     }
 
-    fn prune_expand(&self, mut expand: Expand, needed: &[bool]) -> (Logical, Moves) {
-        let added = expand.added();
+    fn prune_project_set(&self, mut expand: ProjectSet, needed: &[bool]) -> (Logical, ColumnMap) {
+        let added = expand.added_columns();
         let mut below = needed[..expand.input.width()].to_vec();
-        expand.rows.iter().for_each(|rows| mark_columns(&rows.array, &mut below));
+        expand.sets.iter().for_each(|rows| mark_columns(&rows.array, &mut below));
         let (input, mut moves) = self.prune_to(*expand.input, &below);
-        expand.rows.iter_mut().for_each(|rows| relocate(&mut rows.array, &moves));
+        expand.sets.iter_mut().for_each(|rows| relocate(&mut rows.array, &moves));
         moves.extend((0..added).map(|at| Some(input.width() + at)));
         expand.input = Box::new(input);
-        (Logical::Expand(expand), moves)
+        (Logical::ProjectSet(expand), moves)
     }
 
-    fn prune_group(&self, group: Group, needed: &[bool]) -> (Logical, Moves) {
-        let Group { input, mut keys, calls, sets } = group;
+    fn prune_group(&self, group: LogicalAggregate, needed: &[bool]) -> (Logical, ColumnMap) {
+        let LogicalAggregate { input, mut keys, calls, sets } = group;
         let mut kept = vec![true; keys.len()];
         kept.extend(&needed[keys.len()..keys.len() + calls.len()]);
         kept.extend(sets.as_ref().map(|_| true));
@@ -227,7 +231,7 @@ impl Pruning<'_> {
         for call in &mut calls {
             call.exprs_mut().into_iter().for_each(|e| relocate(e, &moved));
         }
-        (Logical::Aggregate(Group { input: Box::new(input), keys, calls, sets }), moves)
+        (Logical::Aggregate(LogicalAggregate { input: Box::new(input), keys, calls, sets }), moves)
     }
 
     /// Prunes a window node, removing it if none of its calls are needed.
@@ -236,7 +240,7 @@ impl Pruning<'_> {
         input: Logical,
         mut windows: Windows,
         needed: &[bool],
-    ) -> (Logical, Moves) {
+    ) -> (Logical, ColumnMap) {
         let (mut below, calls) = (needed[..input.width()].to_vec(), &needed[input.width()..]);
         let mut kept = calls.iter();
         windows.calls.retain(|_| kept.next() == Some(&true));
@@ -254,7 +258,7 @@ impl Pruning<'_> {
     }
 }
 
-fn compact(needed: &[bool]) -> Moves {
+fn compact(needed: &[bool]) -> ColumnMap {
     let mut next = 0;
     needed
         .iter()
@@ -267,11 +271,11 @@ fn compact(needed: &[bool]) -> Moves {
         .collect()
 }
 
-fn unmoved(width: usize) -> Moves {
+fn identity_map(width: usize) -> ColumnMap {
     (0..width).map(Some).collect()
 }
 
-fn relocate(expr: &mut Expr, moves: &Moves) {
+fn relocate(expr: &mut Expr, moves: &ColumnMap) {
     expr.rewrite(&mut |e| {
         if let Expr::Column { index, .. } = e {
             *index = moves[*index].expect("referenced columns are not pruned");

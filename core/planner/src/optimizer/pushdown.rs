@@ -12,10 +12,10 @@
 
 use basalt_expr::Expr;
 use basalt_plan::Logical;
-use basalt_plan::logical::{Group, Join, JoinKind, Mark, SetKind};
+use basalt_plan::logical::{Join, JoinKind, LogicalAggregate, Mark, SetKind};
 use basalt_plan::window::Windows;
 
-use super::or_factoring::implied;
+use super::or_factoring::implied_restriction;
 use super::{inlines_within_limits, is_volatile, mark_columns};
 
 /// Pushes every condition in the plan as far down as possible.
@@ -49,13 +49,13 @@ fn push(plan: Logical, conditions: Vec<Expr>) -> Logical {
         }
         Logical::Join(join) => push_join(join, conditions),
         Logical::Mark(mark) => push_mark(mark, conditions),
-        Logical::Expand(mut expand) => {
+        Logical::ProjectSet(mut expand) => {
             let width = expand.input.width();
             let (below, above) = split(conditions, |condition| {
                 condition.columns().all(|index| index < width) && !is_volatile(condition)
             });
             expand.input = Box::new(push(*expand.input, below));
-            filter(Logical::Expand(expand), above)
+            filter(Logical::ProjectSet(expand), above)
         }
         Logical::Aggregate(group) => push_group(group, conditions),
         Logical::Window { input, windows } => {
@@ -94,12 +94,12 @@ fn push(plan: Logical, conditions: Vec<Expr>) -> Logical {
             filter(Logical::Limit { input, limit, offset }, conditions)
         }
         // Keep the conditions above, because rows that fail them can still produce rows that pass.
-        Logical::Recursion(mut recursion) => {
+        Logical::RecursiveCte(mut recursion) => {
             recursion.first = Box::new(pushdown(*recursion.first));
             recursion.next = Box::new(pushdown(*recursion.next));
-            filter(Logical::Recursion(recursion), conditions)
+            filter(Logical::RecursiveCte(recursion), conditions)
         }
-        leaf @ (Logical::Values { .. } | Logical::Series(_) | Logical::Shared(_)) => {
+        leaf @ (Logical::Values { .. } | Logical::Series(_) | Logical::CteScan(_)) => {
             filter(leaf, conditions)
         }
     }
@@ -135,8 +135,8 @@ fn push_join(join: Join, conditions: Vec<Expr>) -> Logical {
     if kind == JoinKind::Inner {
         for condition in &kept {
             let on = |side| move |part: &Expr| side_of(part, left_width, width) == side;
-            to_left.extend(implied(condition, on(Side::Left)));
-            to_right.extend(implied(condition, on(Side::Right)));
+            to_left.extend(implied_restriction(condition, on(Side::Left)));
+            to_right.extend(implied_restriction(condition, on(Side::Right)));
         }
     }
     for condition in &mut to_right {
@@ -166,8 +166,8 @@ fn push_mark(mark: Mark, conditions: Vec<Expr>) -> Logical {
 
 /// Pushes conditions on group keys below an aggregation. Such a condition holds for a group exactly
 /// if it holds for each of its rows. With grouping sets, the keys must be in every set.
-fn push_group(group: Group, conditions: Vec<Expr>) -> Logical {
-    let Group { input, keys, calls, sets } = group;
+fn push_group(group: LogicalAggregate, conditions: Vec<Expr>) -> Logical {
+    let LogicalAggregate { input, keys, calls, sets } = group;
     let is_key = |at: usize| {
         at < keys.len() && sets.iter().flatten().all(|set: &Vec<usize>| set.contains(&at))
     };
@@ -180,7 +180,7 @@ fn push_group(group: Group, conditions: Vec<Expr>) -> Logical {
     });
     let below = below.into_iter().map(|condition| substitute(condition, &keys)).collect();
     let input = Box::new(push(*input, below));
-    filter(Logical::Aggregate(Group { input, keys, calls, sets }), above)
+    filter(Logical::Aggregate(LogicalAggregate { input, keys, calls, sets }), above)
 }
 
 fn is_partition_key(windows: &Windows, column: usize) -> bool {

@@ -30,14 +30,14 @@ impl Fields {
     ///
     /// # Errors
     /// Fails with SQLSTATE 22P04 on an unterminated quote or a corrupt end-of-copy marker.
-    pub fn cut(&mut self, line: &[u8], format: &CopyFormat) -> SqlResult<()> {
+    pub fn split(&mut self, line: &[u8], format: &CopyFormat) -> SqlResult<()> {
         self.bytes.clear();
         self.ends.clear();
         let mut rest = Some(line);
         while let Some(field) = rest {
             let (raw, was_quoted) = match format.kind {
-                CopyKind::Csv => self.csv(field, format)?,
-                _ => (self.text(field, format.delimiter)?, false),
+                CopyKind::Csv => self.parse_csv(field, format)?,
+                _ => (self.parse_text(field, format.delimiter)?, false),
             };
             let is_null = !was_quoted && field[..raw] == *format.null.as_bytes();
             self.ends.push((self.bytes.len(), is_null));
@@ -48,7 +48,7 @@ impl Fields {
 
     /// Parses one text-format field and returns the number of input bytes consumed, excluding the
     /// delimiter.
-    fn text(&mut self, line: &[u8], delimiter: u8) -> SqlResult<usize> {
+    fn parse_text(&mut self, line: &[u8], delimiter: u8) -> SqlResult<usize> {
         let mut at = 0;
         while let Some(next) = memchr2(delimiter, b'\\', &line[at..]) {
             self.bytes.extend_from_slice(&line[at..at + next]);
@@ -56,18 +56,18 @@ impl Fields {
             if line[at] == delimiter {
                 return Ok(at);
             }
-            at += 1 + self.escaped(&line[at + 1..])?;
+            at += 1 + self.parse_escape(&line[at + 1..])?;
         }
         self.bytes.extend_from_slice(&line[at..]);
         Ok(line.len())
     }
 
     /// Decodes the escape sequence after a backslash and returns the number of bytes consumed.
-    fn escaped(&mut self, rest: &[u8]) -> SqlResult<usize> {
+    fn parse_escape(&mut self, rest: &[u8]) -> SqlResult<usize> {
         let Some(first) = rest.first().copied() else { return Ok(0) };
-        let number = |from: usize, most: usize, radix: u32| {
+        let number = |from: usize, max_digits: usize, radix: u32| {
             let digits =
-                rest[from..].iter().take(most).map_while(|b| char::from(*b).to_digit(radix));
+                rest[from..].iter().take(max_digits).map_while(|b| char::from(*b).to_digit(radix));
             digits.fold((0, from), |(value, length), digit| (value * radix + digit, length + 1))
         };
         let (byte, length) = match first {
@@ -97,7 +97,7 @@ impl Fields {
 
     /// Parses one CSV field. Returns the number of input bytes consumed and whether any part of the
     /// field was quoted.
-    fn csv(&mut self, line: &[u8], format: &CopyFormat) -> SqlResult<(usize, bool)> {
+    fn parse_csv(&mut self, line: &[u8], format: &CopyFormat) -> SqlResult<(usize, bool)> {
         let (mut at, mut was_quoted) = (0, false);
         while let Some(next) = memchr2(format.delimiter, format.quote, &line[at..]) {
             self.bytes.extend_from_slice(&line[at..at + next]);
@@ -106,7 +106,7 @@ impl Fields {
                 return Ok((at, was_quoted));
             }
             was_quoted = true;
-            at += 1 + self.quoted(&line[at + 1..], format)?;
+            at += 1 + self.parse_quoted(&line[at + 1..], format)?;
         }
         self.bytes.extend_from_slice(&line[at..]);
         Ok((line.len(), was_quoted))
@@ -114,16 +114,16 @@ impl Fields {
 
     /// Parses the text after an opening quote and returns the number of bytes consumed, including
     /// the closing quote.
-    fn quoted(&mut self, rest: &[u8], format: &CopyFormat) -> SqlResult<usize> {
+    fn parse_quoted(&mut self, rest: &[u8], format: &CopyFormat) -> SqlResult<usize> {
         let CopyFormat { quote, escape, .. } = *format;
         let mut at = 0;
         while let Some(next) = memchr2(quote, escape, &rest[at..]) {
             self.bytes.extend_from_slice(&rest[at..at + next]);
             at += next;
-            let behind = rest.get(at + 1).copied().filter(|b| *b == quote || *b == escape);
-            match (rest[at], behind) {
-                (byte, Some(meant)) if byte == escape => {
-                    self.bytes.push(meant);
+            let following = rest.get(at + 1).copied().filter(|b| *b == quote || *b == escape);
+            match (rest[at], following) {
+                (byte, Some(literal)) if byte == escape => {
+                    self.bytes.push(literal);
                     at += 2;
                 }
                 (byte, _) if byte == quote => return Ok(at + 1),

@@ -24,30 +24,30 @@ const FLAG_OIDS: u32 = 1 << 16;
 /// The maximum size of a row in binary format. Larger rows fail with SQLSTATE 54000.
 const ROW_BYTES_MAX: usize = 32 << 20;
 /// The maximum number of characters of a line or value shown in an error.
-const SHOWN_MAX: usize = 100;
+const DISPLAY_CHARS_MAX: usize = 100;
 
 /// A batch of parsed rows that are waiting to be inserted.
 #[derive(Debug, Default)]
-pub struct Batch {
+pub struct CopyBatch {
     /// The values of all rows, in row-major order.
     pub values: Vec<Datum>,
     /// The input position of each row.
-    pub places: Vec<Place>,
+    pub positions: Vec<RowPosition>,
     /// The number of input bytes that the rows were parsed from.
     pub text_bytes: usize,
 }
 
 /// The position of a row in the COPY input, for error context.
 #[derive(Debug)]
-pub struct Place {
+pub struct RowPosition {
     line: u64,
     /// The start of the line's text, or `None` in binary format.
     text: Option<Box<str>>,
 }
 
-impl Place {
+impl RowPosition {
     /// Adds this row's position to `error` as its context.
-    pub fn blame(&self, relation: &str, error: SqlError) -> SqlError {
+    pub fn add_context(&self, relation: &str, error: SqlError) -> SqlError {
         // PostgreSQL omits the line's text for unique violations, because it checks them after
         // discarding the line.
         let text = self.text.as_ref().filter(|_| error.state != SqlState::UniqueViolation);
@@ -57,9 +57,9 @@ impl Place {
 }
 
 /// Returns `bytes` as text, truncated for display in an error.
-fn shown(bytes: &[u8]) -> Box<str> {
-    let text = String::from_utf8_lossy(&bytes[..bytes.len().min(4 * SHOWN_MAX + 4)]);
-    match text.char_indices().nth(SHOWN_MAX) {
+fn truncate_for_display(bytes: &[u8]) -> Box<str> {
+    let text = String::from_utf8_lossy(&bytes[..bytes.len().min(4 * DISPLAY_CHARS_MAX + 4)]);
+    match text.char_indices().nth(DISPLAY_CHARS_MAX) {
         Some((end, _)) => format!("{}...", &text[..end]).into(),
         None => text.into(),
     }
@@ -67,7 +67,7 @@ fn shown(bytes: &[u8]) -> Box<str> {
 
 /// An incremental parser for `COPY FROM` data in any format.
 #[derive(Debug)]
-pub struct Input {
+pub struct CopyParser {
     relation: String,
     encoding: Encoding,
     source: Source,
@@ -76,31 +76,31 @@ pub struct Input {
 #[derive(Debug)]
 enum Source {
     Lines { lines: Lines, fields: Fields, header: CopyHeader },
-    Binary(Binary),
+    Binary(BinaryParser),
 }
 
 #[derive(Debug, Default)]
-struct Binary {
+struct BinaryParser {
     buffer: Vec<u8>,
     at: usize,
-    has_begun: bool,
+    has_header: bool,
     is_complete: bool,
-    is_over: bool,
+    saw_end_marker: bool,
     rows: u64,
     /// The number of additional bytes needed before parsing of the current row can continue.
-    lacks: usize,
+    missing_bytes: usize,
 }
 
-impl Input {
-    pub fn new(copy: &CopyIn, encoding: Encoding) -> Input {
+impl CopyParser {
+    pub fn new(copy: &CopyIn, encoding: Encoding) -> CopyParser {
         let source = match copy.format.kind {
-            CopyKind::Binary => Source::Binary(Binary::default()),
+            CopyKind::Binary => Source::Binary(BinaryParser::default()),
             _ => {
                 let (lines, fields) = (Lines::new(), Fields::default());
                 Source::Lines { lines, fields, header: copy.format.header }
             }
         };
-        Input { relation: copy.relation.clone(), encoding, source }
+        CopyParser { relation: copy.relation.clone(), encoding, source }
     }
 
     pub fn push(&mut self, bytes: &[u8]) {
@@ -109,7 +109,7 @@ impl Input {
             Source::Binary(binary) => {
                 binary.buffer.drain(..std::mem::take(&mut binary.at));
                 binary.buffer.extend_from_slice(bytes);
-                binary.lacks = binary.lacks.saturating_sub(bytes.len());
+                binary.missing_bytes = binary.missing_bytes.saturating_sub(bytes.len());
             }
         }
     }
@@ -123,7 +123,7 @@ impl Input {
     }
 
     /// Adds the current input line number to `error` as its context.
-    pub fn place(&self, error: SqlError) -> SqlError {
+    pub fn add_context(&self, error: SqlError) -> SqlError {
         let line = match &self.source {
             Source::Lines { lines, .. } => lines.number + 1,
             Source::Binary(binary) => binary.rows + 1,
@@ -140,9 +140,9 @@ impl Input {
         &mut self,
         copy: &CopyIn,
         context: &TextContext<'_>,
-        batch: &mut Batch,
+        batch: &mut CopyBatch,
     ) -> SqlResult<bool> {
-        let Input { encoding, source, .. } = self;
+        let CopyParser { encoding, source, .. } = self;
         match source {
             Source::Binary(binary) => binary.next_row(copy, *encoding, batch),
             Source::Lines { lines, fields, header } => loop {
@@ -151,14 +151,14 @@ impl Input {
                     Ok(None) => return Ok(false),
                     Err(error) => {
                         let line = lines.number + 1;
-                        let place = format!("COPY {}, line {line}", copy.relation);
-                        return Err(error.with_context(place));
+                        let location = format!("COPY {}, line {line}", copy.relation);
+                        return Err(error.with_context(location));
                     }
                 };
                 let line = Line { number: lines.number, bytes: lines.bytes(line) };
                 match std::mem::replace(header, CopyHeader::None) {
                     CopyHeader::None => {
-                        line.take(copy, fields, (*encoding, context), batch)?;
+                        line.parse_row(copy, fields, (*encoding, context), batch)?;
                         return Ok(true);
                     }
                     CopyHeader::Names => {}
@@ -177,7 +177,8 @@ struct Line<'a> {
 
 impl Line<'_> {
     fn error(&self, copy: &CopyIn, error: SqlError) -> SqlError {
-        let (relation, number, text) = (&copy.relation, self.number, shown(self.bytes));
+        let (relation, number, text) =
+            (&copy.relation, self.number, truncate_for_display(self.bytes));
         error.with_context(format!("COPY {relation}, line {number}: \"{text}\""))
     }
 
@@ -185,15 +186,15 @@ impl Line<'_> {
         self.error(copy, SqlError::new(SqlState::BadCopyFileFormat, message))
     }
 
-    fn take(
+    fn parse_row(
         &self,
         copy: &CopyIn,
         fields: &mut Fields,
         (encoding, context): (Encoding, &TextContext<'_>),
-        batch: &mut Batch,
+        batch: &mut CopyBatch,
     ) -> SqlResult<()> {
         let decoded = encoding.decode(self.bytes).map_err(|error| self.error(copy, error))?;
-        fields.cut(&decoded, &copy.format).map_err(|error| self.error(copy, error))?;
+        fields.split(&decoded, &copy.format).map_err(|error| self.error(copy, error))?;
         if fields.len() > copy.columns.len() {
             return Err(self.corrupt(copy, "extra data after last expected column".into()));
         }
@@ -215,18 +216,20 @@ impl Line<'_> {
             let value = text_format::parse_in(column.ty, column.typmod, text, context);
             batch.values.push(value.map_err(|error| {
                 let (relation, line) = (&copy.relation, self.number);
-                let (name, text) = (&column.name, shown(bytes));
-                let place = format!("COPY {relation}, line {line}, column {name}: \"{text}\"");
-                error.with_context(place)
+                let (name, text) = (&column.name, truncate_for_display(bytes));
+                let location = format!("COPY {relation}, line {line}, column {name}: \"{text}\"");
+                error.with_context(location)
             })?);
         }
-        batch.places.push(Place { line: self.number, text: Some(shown(self.bytes)) });
+        batch
+            .positions
+            .push(RowPosition { line: self.number, text: Some(truncate_for_display(self.bytes)) });
         batch.text_bytes += self.bytes.len();
         Ok(())
     }
 
     fn check_header(&self, copy: &CopyIn, fields: &mut Fields) -> SqlResult<()> {
-        fields.cut(self.bytes, &copy.format).map_err(|error| self.error(copy, error))?;
+        fields.split(self.bytes, &copy.format).map_err(|error| self.error(copy, error))?;
         let (got, expected) = (fields.len(), copy.columns.len());
         if got != expected {
             let message =
@@ -253,11 +256,11 @@ impl Line<'_> {
     }
 }
 
-impl Binary {
+impl BinaryParser {
     /// Consumes `length` bytes, or returns `None` and records the shortfall if fewer are buffered.
     fn take(&mut self, length: usize) -> Option<Vec<u8>> {
         let end = self.at.checked_add(length)?;
-        self.lacks = end.saturating_sub(self.buffer.len());
+        self.missing_bytes = end.saturating_sub(self.buffer.len());
         let bytes = self.buffer.get(self.at..end)?.to_vec();
         self.at = end;
         Some(bytes)
@@ -271,20 +274,21 @@ impl Binary {
         &mut self,
         copy: &CopyIn,
         encoding: Encoding,
-        batch: &mut Batch,
+        batch: &mut CopyBatch,
     ) -> SqlResult<bool> {
         let begin = self.at;
-        if self.lacks > 0 && !self.is_complete && self.buffer.len() - begin <= ROW_BYTES_MAX {
+        if self.missing_bytes > 0 && !self.is_complete && self.buffer.len() - begin <= ROW_BYTES_MAX
+        {
             return Ok(false);
         }
         let line = self.rows + 1;
-        let place = |error: SqlError| match error.fields.context {
+        let location = |error: SqlError| match error.fields.context {
             Some(_) => error,
             None => error.with_context(format!("COPY {}, line {line}", copy.relation)),
         };
-        if !self.has_begun {
+        if !self.has_header {
             match self.header()? {
-                true => self.has_begun = true,
+                true => self.has_header = true,
                 false => {
                     self.at = begin;
                     return Ok(false);
@@ -292,31 +296,31 @@ impl Binary {
             }
             return self.next_row(copy, encoding, batch);
         }
-        if self.is_over {
+        if self.saw_end_marker {
             return match self.buffer.len() > self.at {
-                true => Err(place(corrupt("received copy data after EOF marker"))),
+                true => Err(location(corrupt("received copy data after EOF marker"))),
                 false => Ok(false),
             };
         }
         let before = batch.values.len();
         let bytes = self.buffer.len() - begin;
-        match self.row(copy, encoding, batch).map_err(place)? {
+        match self.row(copy, encoding, batch).map_err(location)? {
             Some(true) => {
                 self.rows += 1;
-                batch.places.push(Place { line, text: None });
+                batch.positions.push(RowPosition { line, text: None });
                 batch.text_bytes += self.at - begin;
                 Ok(true)
             }
             Some(false) => {
-                self.is_over = true;
+                self.saw_end_marker = true;
                 self.next_row(copy, encoding, batch)
             }
             None if bytes > ROW_BYTES_MAX => {
                 let message = format!("COPY row exceeds {ROW_BYTES_MAX} bytes");
-                Err(place(SqlError::new(SqlState::ProgramLimitExceeded, message)))
+                Err(location(SqlError::new(SqlState::ProgramLimitExceeded, message)))
             }
             None if self.is_complete && bytes > 0 => {
-                Err(place(corrupt("unexpected EOF in COPY data")))
+                Err(location(corrupt("unexpected EOF in COPY data")))
             }
             None => {
                 self.at = begin;
@@ -328,8 +332,9 @@ impl Binary {
 
     /// Reads the file header. Returns `false` if it is still incomplete.
     fn header(&mut self) -> SqlResult<bool> {
-        let there = self.buffer.len().min(SIGNATURE.len());
-        if self.buffer[..there] != SIGNATURE[..there] || there < SIGNATURE.len() && self.is_complete
+        let available = self.buffer.len().min(SIGNATURE.len());
+        if self.buffer[..available] != SIGNATURE[..available]
+            || available < SIGNATURE.len() && self.is_complete
         {
             return Err(corrupt("COPY file signature not recognized"));
         }
@@ -361,7 +366,7 @@ impl Binary {
         &mut self,
         copy: &CopyIn,
         encoding: Encoding,
-        batch: &mut Batch,
+        batch: &mut CopyBatch,
     ) -> SqlResult<Option<bool>> {
         let Some(count) = self.number() else { return Ok(None) };
         let count = i16::from_be_bytes(count);
@@ -389,8 +394,9 @@ impl Binary {
                         .and_then(|value| typmod::apply(column.ty, column.typmod, value, false));
                     fitted.map_err(|error| {
                         let (relation, line) = (&copy.relation, self.rows + 1);
-                        let place = format!("COPY {relation}, line {line}, column {}", column.name);
-                        error.with_context(place)
+                        let location =
+                            format!("COPY {relation}, line {line}, column {}", column.name);
+                        error.with_context(location)
                     })?
                 }
             };

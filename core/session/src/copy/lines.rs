@@ -32,7 +32,7 @@ pub struct Lines {
     /// The offset at which the next line starts.
     start: usize,
     /// The offset up to which the buffer has been scanned for a terminator.
-    seen: usize,
+    scanned: usize,
     /// Whether the scan position is inside a quoted CSV field.
     in_quotes: bool,
     /// Whether the last scanned byte escapes the next one.
@@ -41,7 +41,7 @@ pub struct Lines {
     /// Whether all input has been received.
     is_complete: bool,
     /// Whether the end-of-data marker was seen. Any further input is ignored.
-    is_over: bool,
+    saw_end_marker: bool,
     /// The 1-based number of the last line returned. Newlines inside quotes count as lines.
     pub number: u64,
 }
@@ -55,22 +55,22 @@ impl Lines {
         Lines {
             buffer: Vec::new(),
             start: 0,
-            seen: 0,
+            scanned: 0,
             in_quotes: false,
             is_escaped: false,
             newline: None,
             is_complete: false,
-            is_over: false,
+            saw_end_marker: false,
             number: 0,
         }
     }
 
     pub fn push(&mut self, bytes: &[u8]) {
-        if self.is_over {
+        if self.saw_end_marker {
             return;
         }
         self.buffer.drain(..self.start);
-        self.seen -= self.start;
+        self.scanned -= self.start;
         self.start = 0;
         self.buffer.extend_from_slice(bytes);
     }
@@ -91,7 +91,7 @@ impl Lines {
     /// Fails with SQLSTATE 22P04 on inconsistent line terminators, or 54000 if the line is too
     /// long.
     pub fn next(&mut self, format: &CopyFormat) -> SqlResult<Option<Range<usize>>> {
-        if self.is_over {
+        if self.saw_end_marker {
             return Ok(None);
         }
         let is_csv = format.kind == CopyKind::Csv;
@@ -104,7 +104,7 @@ impl Lines {
                 return Err(SqlError::new(SqlState::ProgramLimitExceeded, message));
             }
             None if self.is_complete && begin < self.buffer.len() => {
-                (self.start, self.seen) = (self.buffer.len(), self.buffer.len());
+                (self.start, self.scanned) = (self.buffer.len(), self.buffer.len());
                 begin..self.buffer.len()
             }
             None => return Ok(None),
@@ -114,11 +114,11 @@ impl Lines {
             if is_csv && is_last && !self.is_complete {
                 // Wait for more input, because the marker ends the data only if it is the last
                 // line.
-                (self.start, self.seen) = (begin, begin);
+                (self.start, self.scanned) = (begin, begin);
                 return Ok(None);
             }
             if !is_csv || is_last {
-                self.is_over = true;
+                self.saw_end_marker = true;
                 return Ok(None);
             }
         }
@@ -127,36 +127,36 @@ impl Lines {
     }
 
     fn end_of_text(&mut self) -> SqlResult<Option<usize>> {
-        if self.is_escaped && self.seen < self.buffer.len() {
-            self.seen += 1;
+        if self.is_escaped && self.scanned < self.buffer.len() {
+            self.scanned += 1;
             self.is_escaped = false;
         }
-        while let Some(next) = memchr3(b'\\', b'\n', b'\r', &self.buffer[self.seen..]) {
-            let at = self.seen + next;
+        while let Some(next) = memchr3(b'\\', b'\n', b'\r', &self.buffer[self.scanned..]) {
+            let at = self.scanned + next;
             if self.buffer[at] != b'\\' {
                 return self.newline_at(at, "literal", "\"\\n\"", "\"\\r\"");
             }
-            self.seen = (at + 2).min(self.buffer.len());
+            self.scanned = (at + 2).min(self.buffer.len());
             self.is_escaped = at + 1 == self.buffer.len();
         }
-        self.seen = self.buffer.len();
+        self.scanned = self.buffer.len();
         Ok(None)
     }
 
     fn end_of_csv(&mut self, format: &CopyFormat) -> SqlResult<Option<usize>> {
         let escape = (format.escape != format.quote).then_some(format.escape);
         let counted = if self.newline == Some(Newline::Cr) { b'\r' } else { b'\n' };
-        while let Some(byte) = self.buffer.get(self.seen).copied() {
+        while let Some(byte) = self.buffer.get(self.scanned).copied() {
             if !self.in_quotes && matches!(byte, b'\n' | b'\r') {
                 let quoted = "quoted CSV field";
-                return self.newline_at(self.seen, "unquoted", quoted, quoted);
+                return self.newline_at(self.scanned, "unquoted", quoted, quoted);
             }
             if byte == format.quote && !self.is_escaped {
                 self.in_quotes = !self.in_quotes;
             }
             self.is_escaped = self.in_quotes && Some(byte) == escape && !self.is_escaped;
             self.number += u64::from(self.in_quotes && byte == counted);
-            self.seen += 1;
+            self.scanned += 1;
         }
         Ok(None)
     }
@@ -174,7 +174,7 @@ impl Lines {
         let found = match (self.buffer[at], next) {
             (b'\n', _) => Newline::Lf,
             (_, None) if !self.is_complete => {
-                self.seen = at;
+                self.scanned = at;
                 return Ok(None);
             }
             (_, Some(b'\n')) if self.newline != Some(Newline::Cr) => Newline::CrLf,
@@ -189,7 +189,7 @@ impl Lines {
                 .with_hint(format!("Use {instead} to represent {what}.")));
         }
         self.start = at + if found == Newline::CrLf { 2 } else { 1 };
-        self.seen = self.start;
+        self.scanned = self.start;
         Ok(Some(at))
     }
 }
@@ -213,11 +213,11 @@ mod tests {
 
     /// Splits `text`, fed in chunks of `size` bytes, and returns the numbered lines or the error
     /// message.
-    fn cut(kind: CopyKind, text: &str, size: usize) -> String {
+    fn split_lines(kind: CopyKind, text: &str, size: usize) -> String {
         let format = format(kind);
         let mut lines = Lines::new();
         let mut found = Vec::new();
-        let mut pieces = text.as_bytes().chunks(size);
+        let mut chunks = text.as_bytes().chunks(size);
         loop {
             match lines.next(&format) {
                 Err(error) => return error.message,
@@ -225,8 +225,8 @@ mod tests {
                     let text = String::from_utf8_lossy(lines.bytes(line)).into_owned();
                     found.push(format!("{}:{text}", lines.number));
                 }
-                Ok(None) => match pieces.next() {
-                    Some(piece) => lines.push(piece),
+                Ok(None) => match chunks.next() {
+                    Some(chunk) => lines.push(chunk),
                     None if lines.is_complete => return found.join("|"),
                     None => lines.finish(),
                 },
@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_end_as_the_first_one_does_however_they_come() {
+    fn first_terminator_applies_with_any_chunk_size() {
         use CopyKind::{Csv, Text};
         for (kind, text, expected) in [
             (Text, "a\nb", "1:a|2:b"),
@@ -252,7 +252,7 @@ mod tests {
             (Csv, "a\nb\r", "unquoted carriage return found in data"),
         ] {
             for size in [1, 2, 3, 100] {
-                assert_eq!(cut(kind, text, size), expected, "{text:?} in chunks of {size}");
+                assert_eq!(split_lines(kind, text, size), expected, "{text:?} in chunks of {size}");
             }
         }
     }

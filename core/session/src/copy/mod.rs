@@ -41,14 +41,14 @@ use basalt_plan::copy::{Copy, CopyFormat, CopyIn, CopyKind, CopyOut};
 use basalt_plan::{Plan, Prepared};
 use basalt_types::TextContext;
 
-use super::cursors::Kept;
+use super::cursors::MaterializedRows;
 use super::engine::{Engine, Tag};
-use super::execution::{self, Rows};
-use super::extended_query::forget_sent;
+use super::execution::{self, RowDestination};
+use super::extended_query::discard_sent;
 use super::rows::ResultFormats;
-use crate::message_loop::{Conversation, execution};
-use input::{Batch, Input};
-use output::Output;
+use crate::message_loop::{Session, execution};
+use input::{CopyBatch, CopyParser};
+use output::CopyWriter;
 
 /// The maximum number of rows per `INSERT`. Like all batch sizes, it is a power of two.
 const ROWS_MAX: usize = 512;
@@ -57,12 +57,12 @@ const VALUES_MAX: usize = 4_096;
 /// The input size at which a batch is inserted, regardless of its row count.
 const BATCH_BYTES: usize = 1 << 20;
 /// The number of result bytes written before yielding to other sessions.
-const PORTION_BYTES: usize = 32 << 10;
+const CHUNK_BYTES: usize = 32 << 10;
 /// The approximate cost of parsing a row relative to writing one, used to scale the fairness charge
 /// for output.
-const WRITES_A_READ: usize = 8;
+const READ_TO_WRITE_COST_RATIO: usize = 8;
 
-impl<E: Engine> Conversation<E> {
+impl<E: Engine> Session<E> {
     /// Executes a `COPY` statement to completion.
     pub(super) async fn copy(&mut self, prepared: &Prepared, copy: &Copy) -> SqlResult<Tag> {
         self.check_may_run(prepared)?;
@@ -71,17 +71,17 @@ impl<E: Engine> Conversation<E> {
             Copy::Out(copy) => (copy.table, false),
         };
         let progress = CopyProgress { table, is_from, ..CopyProgress::default() };
-        self.client.shared.status.copying(Some(progress));
+        self.client.shared.status.set_copy_progress(Some(progress));
         let rows = match copy {
             Copy::In(copy) => self.copy_in(copy).await,
             Copy::Out(copy) => self.copy_out(copy).await,
         };
-        self.client.shared.status.copying(None);
-        Ok(Tag { words: "COPY", rows: Some(rows?) })
+        self.client.shared.status.set_copy_progress(None);
+        Ok(Tag { command: "COPY", rows: Some(rows?) })
     }
 
     fn copy_encoding(&self, format: &CopyFormat) -> SqlResult<Encoding> {
-        let named = format.encoding.as_deref().and_then(Encoding::named);
+        let named = format.encoding.as_deref().and_then(Encoding::from_name);
         let encoding = named.unwrap_or(self.client.encoding);
         if encoding.embeds_ascii() && format.kind != CopyKind::Binary {
             return Err(SqlError::unsupported(format_args!("COPY of text in {}", encoding.name())));
@@ -92,16 +92,16 @@ impl<E: Engine> Conversation<E> {
     /// Inserts the rows that the client sends and returns the number inserted.
     async fn copy_in(&mut self, copy: &CopyIn) -> SqlResult<u64> {
         let encoding = self.copy_encoding(&copy.format)?;
-        self.begin_implicitly();
+        self.begin_implicit();
         let format = wire_format(&copy.format);
         let (direction, columns) = (CopyDirection::In, copy.columns.len());
         backend::copy_response(&mut self.client.out.bytes, direction, format, columns)?;
         self.client.flush();
         let timeout = self.settings.borrow().timeouts().statement;
         let until = timeout.map(|timeout| self.engine.now() + timeout);
-        let mut input = Input::new(copy, encoding);
-        let mut loading = Loading::new(copy);
-        let mut batch = Batch::default();
+        let mut input = CopyParser::new(copy, encoding);
+        let mut loader = CopyLoader::new(copy);
+        let mut batch = CopyBatch::default();
         let mut is_done = false;
         while !is_done {
             let frame = self.client.copy_frame(&*self.engine, until).await?;
@@ -115,9 +115,9 @@ impl<E: Engine> Conversation<E> {
                     input.finish();
                     is_done = true;
                 }
-                Message::CopyFail(why) => {
-                    let message = format!("COPY from stdin failed: {why}");
-                    return Err(input.place(SqlError::new(SqlState::QueryCanceled, message)));
+                Message::CopyFail(reason) => {
+                    let message = format!("COPY from stdin failed: {reason}");
+                    return Err(input.add_context(SqlError::new(SqlState::QueryCanceled, message)));
                 }
                 // A client may send these after `Execute`, before it knows that the statement is a
                 // COPY.
@@ -137,28 +137,32 @@ impl<E: Engine> Conversation<E> {
                 if !has_row && !is_done {
                     break;
                 }
-                if !has_row || loading.is_full(&batch) {
-                    self.take_turn(batch.text_bytes).await?;
-                    self.insert(&mut loading, &batch).await?;
-                    batch = Batch::default();
+                if !has_row || loader.is_full(&batch) {
+                    self.yield_if_needed(batch.text_bytes).await?;
+                    self.insert_batch(&mut loader, &batch).await?;
+                    batch = CopyBatch::default();
                 }
                 if !has_row {
                     break;
                 }
             }
         }
-        Ok(loading.inserted)
+        Ok(loader.inserted)
     }
 
-    async fn insert(&mut self, loading: &mut Loading<'_>, batch: &Batch) -> SqlResult<()> {
+    async fn insert_batch(
+        &mut self,
+        loader: &mut CopyLoader<'_>,
+        batch: &CopyBatch,
+    ) -> SqlResult<()> {
         let mut at = 0;
-        while at < batch.places.len() {
-            let rows = at..at + loading.next_count(batch.places.len() - at);
-            let inserted = match self.insert_some(loading, batch, rows.clone()).await {
+        while at < batch.positions.len() {
+            let rows = at..at + loader.next_count(batch.positions.len() - at);
+            let inserted = match self.insert_range(loader, batch, rows.clone()).await {
                 Ok(inserted) => inserted,
-                Err(error) => return Err(self.blame(loading, batch, rows, error).await),
+                Err(error) => return Err(self.locate_failed_row(loader, batch, rows, error).await),
             };
-            loading.inserted += inserted;
+            loader.inserted += inserted;
             self.client.shared.status.count_copied(|done| {
                 done.rows += inserted;
                 done.rows_excluded += (rows.len() as u64).saturating_sub(inserted);
@@ -168,39 +172,40 @@ impl<E: Engine> Conversation<E> {
         Ok(())
     }
 
-    async fn insert_some(
+    async fn insert_range(
         &mut self,
-        loading: &mut Loading<'_>,
-        batch: &Batch,
+        loader: &mut CopyLoader<'_>,
+        batch: &CopyBatch,
         rows: Range<usize>,
     ) -> SqlResult<u64> {
-        let width = loading.copy.columns.len();
+        let width = loader.copy.columns.len();
         let params = &batch.values[rows.start * width..rows.end * width];
         let slot = rows.len().ilog2() as usize;
-        let prepared = match loading.inserts.get(slot) {
-            Some(Some(prepared)) => self.current(&prepared.clone()).await,
+        let prepared = match loader.inserts.get(slot) {
+            Some(Some(prepared)) => self.revalidate(&prepared.clone()).await,
             _ => {
-                let types = loading.copy.columns.iter().map(|column| column.ty);
+                let types = loader.copy.columns.iter().map(|column| column.ty);
                 let types: Vec<_> = types.cycle().take(params.len()).collect();
-                self.plan(&loading.statement(rows.len()), &types).await
+                self.plan(&loader.statement(rows.len()), &types).await
             }
         };
-        let prepared = prepared.map_err(for_good)?;
-        loading.inserts.resize(loading.inserts.len().max(slot + 1), None);
-        loading.inserts[slot] = Some(prepared.clone());
+        let prepared = prepared.map_err(without_replan)?;
+        loader.inserts.resize(loader.inserts.len().max(slot + 1), None);
+        loader.inserts[slot] = Some(prepared.clone());
         let formats = ResultFormats::default();
         let execution = execution(&self.context, &self.settings, &prepared, params, &formats);
-        let run = execution::run(&mut self.client, &*self.engine, execution, Rows::Reply).await;
-        Ok(run.map_err(for_good)?.rows.unwrap_or(0))
+        let run =
+            execution::run(&mut self.client, &*self.engine, execution, RowDestination::Reply).await;
+        Ok(run.map_err(without_replan)?.rows.unwrap_or(0))
     }
 
     /// Bisects a failed batch to find the row that violates a constraint, and returns the error
     /// with that row's line as context. Other errors are returned unchanged. The transaction is
     /// about to abort, so rows inserted by these attempts do not matter.
-    async fn blame(
+    async fn locate_failed_row(
         &mut self,
-        loading: &mut Loading<'_>,
-        batch: &Batch,
+        loader: &mut CopyLoader<'_>,
+        batch: &CopyBatch,
         mut rows: Range<usize>,
         mut error: SqlError,
     ) -> SqlError {
@@ -210,9 +215,9 @@ impl<E: Engine> Conversation<E> {
             return error;
         }
         while rows.len() > 1 {
-            self.take_back_statement();
+            self.roll_back_statement();
             let middle = rows.start + rows.len() / 2;
-            match self.insert_some(loading, batch, rows.start..middle).await {
+            match self.insert_range(loader, batch, rows.start..middle).await {
                 Ok(_) => rows.start = middle,
                 Err(other) if violations.contains(&other.state) => {
                     (error, rows.end) = (other, middle)
@@ -220,8 +225,8 @@ impl<E: Engine> Conversation<E> {
                 Err(_) => return error,
             }
         }
-        let Some(place) = batch.places.get(rows.start) else { return error };
-        place.blame(&loading.copy.relation, error)
+        let Some(position) = batch.positions.get(rows.start) else { return error };
+        position.add_context(&loader.copy.relation, error)
     }
 
     /// Sends the result of a query to the client and returns the row count.
@@ -237,13 +242,13 @@ impl<E: Engine> Conversation<E> {
             return Err(SqlError::unsupported("COPY of this statement"));
         }
         let names: Vec<&str> = columns.iter().map(|column| column.name.as_str()).collect();
-        let output = Output::new(copy, &names)?;
+        let output = CopyWriter::new(copy, &names)?;
         let format = wire_format(&copy.format);
         let limit = if copy.pages.is_some() { self.page_bytes() } else { usize::MAX };
-        let rows = match self.gather(&prepared, &[], (format, encoding), limit).await {
+        let rows = match self.materialize(&prepared, &[], (format, encoding), limit).await {
             Ok(rows) => Some(rows),
             Err(error) if error.state == SqlState::ProgramLimitExceeded && copy.pages.is_some() => {
-                self.take_back_statement();
+                self.roll_back_statement();
                 None
             }
             Err(error) => return Err(without_position(error)),
@@ -256,28 +261,32 @@ impl<E: Engine> Conversation<E> {
             (Some(rows), _) => self.send_copied(rows, &output).await,
             (None, None) => Ok(0),
         };
-        let count = sent.map_err(for_good)?;
+        let count = sent.map_err(without_replan)?;
         output.end(&mut self.client.out.bytes);
         backend::copy_done(&mut self.client.out.bytes);
         Ok(count)
     }
 
-    async fn send_copied(&mut self, rows: Kept, output: &Output<'_>) -> SqlResult<u64> {
-        let Kept { bytes: mut rows, memory, count, .. } = rows;
+    async fn send_copied(
+        &mut self,
+        rows: MaterializedRows,
+        output: &CopyWriter<'_>,
+    ) -> SqlResult<u64> {
+        let MaterializedRows { bytes: mut rows, memory, count, .. } = rows;
         let mut sent = 0;
         while sent < rows.len() {
-            let portion = self.write_copied(output, &rows[sent..], PORTION_BYTES);
-            sent += portion;
-            forget_sent(&mut rows, &mut sent);
-            memory.keep_at_most(rows.len());
-            self.take_turn(portion / WRITES_A_READ).await?;
+            let chunk_bytes = self.write_copied(output, &rows[sent..], CHUNK_BYTES);
+            sent += chunk_bytes;
+            discard_sent(&mut rows, &mut sent);
+            memory.shrink_to(rows.len());
+            self.yield_if_needed(chunk_bytes / READ_TO_WRITE_COST_RATIO).await?;
         }
         Ok(count)
     }
 
     /// Writes rows to the client with [`CopyWriter::rows`] and updates the progress counters.
     /// Returns the number of bytes of `rows` consumed.
-    fn write_copied(&mut self, output: &Output<'_>, rows: &[u8], limit: usize) -> usize {
+    fn write_copied(&mut self, output: &CopyWriter<'_>, rows: &[u8], limit: usize) -> usize {
         /// The size of the tag and length fields of a `CopyData` message.
         const HEADER_BYTES: u64 = 5;
         let before = self.client.out.bytes.len();
@@ -292,7 +301,7 @@ impl<E: Engine> Conversation<E> {
 }
 
 /// The prepared `INSERT` statements and progress of one `COPY FROM`.
-struct Loading<'a> {
+struct CopyLoader<'a> {
     copy: &'a CopyIn,
     /// The statements for 1, 2, 4, … rows, prepared on first use.
     inserts: Vec<Option<Arc<Prepared>>>,
@@ -300,14 +309,14 @@ struct Loading<'a> {
     inserted: u64,
 }
 
-impl Loading<'_> {
-    fn new(copy: &CopyIn) -> Loading<'_> {
+impl CopyLoader<'_> {
+    fn new(copy: &CopyIn) -> CopyLoader<'_> {
         let fit = (VALUES_MAX / copy.columns.len().max(1)).clamp(1, ROWS_MAX);
-        Loading { copy, inserts: Vec::new(), rows_max: 1 << fit.ilog2(), inserted: 0 }
+        CopyLoader { copy, inserts: Vec::new(), rows_max: 1 << fit.ilog2(), inserted: 0 }
     }
 
-    fn is_full(&self, batch: &Batch) -> bool {
-        batch.places.len() >= self.rows_max || batch.text_bytes >= BATCH_BYTES
+    fn is_full(&self, batch: &CopyBatch) -> bool {
+        batch.positions.len() >= self.rows_max || batch.text_bytes >= BATCH_BYTES
     }
 
     /// Returns how many of the `left` remaining rows the next statement inserts.
@@ -355,7 +364,7 @@ fn without_position(mut error: SqlError) -> SqlError {
 
 /// Converts a "table changed" error into a serialization failure. The statement cannot be replanned
 /// and restarted, because the COPY data cannot be transferred again.
-fn for_good(error: SqlError) -> SqlError {
+fn without_replan(error: SqlError) -> SqlError {
     if !error.is_table_changed() {
         return without_position(error);
     }

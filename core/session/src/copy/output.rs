@@ -9,19 +9,19 @@ use basalt_plan::copy::{CopyFormat, CopyHeader, CopyKind, CopyOut, ForceQuote};
 use super::input::SIGNATURE;
 
 /// A formatter that converts `DataRow` messages into `CopyData` messages.
-pub struct Output<'a> {
+pub struct CopyWriter<'a> {
     format: &'a CopyFormat,
     /// For each column, whether `FORCE_QUOTE` applies.
     forced: Vec<bool>,
     /// Whether the binary header still has to be written. As in PostgreSQL, it is sent in the same
     /// message as the first row, because psycopg requires that.
-    begins: Cell<bool>,
+    needs_header: Cell<bool>,
 }
 
-impl Output<'_> {
+impl CopyWriter<'_> {
     /// Creates a writer for the columns `names`. Fails with SQLSTATE 42703 if `FORCE_QUOTE` names a
     /// column that is not in the result.
-    pub fn new<'a>(copy: &'a CopyOut, names: &[&str]) -> SqlResult<Output<'a>> {
+    pub fn new<'a>(copy: &'a CopyOut, names: &[&str]) -> SqlResult<CopyWriter<'a>> {
         let is_forced = |name: &&str| match &copy.force_quote {
             ForceQuote::None => false,
             ForceQuote::All => true,
@@ -33,10 +33,10 @@ impl Output<'_> {
             let message = format!("column \"{missing}\" does not exist");
             return Err(SqlError::new(SqlState::UndefinedColumn, message));
         }
-        Ok(Output {
+        Ok(CopyWriter {
             format: &copy.format,
             forced: names.iter().map(is_forced).collect(),
-            begins: Cell::new(true),
+            needs_header: Cell::new(true),
         })
     }
 
@@ -58,7 +58,7 @@ impl Output<'_> {
             let Some(body) = rows.get(at + 5..at + length) else { return (rows.len(), count) };
             backend::copy_data(out, |out| match self.format.kind {
                 CopyKind::Binary => self.binary(body, out),
-                _ => self.line(backend::values_of(body), &self.forced, out),
+                _ => self.line(backend::data_row_values(body), &self.forced, out),
             });
             at += length;
             count += 1;
@@ -74,7 +74,7 @@ impl Output<'_> {
     }
 
     fn binary(&self, body: &[u8], out: &mut Vec<u8>) {
-        if self.begins.take() {
+        if self.needs_header.take() {
             out.extend_from_slice(SIGNATURE);
             out.extend_from_slice(&[0; 8]);
         }
@@ -153,7 +153,7 @@ mod tests {
     proptest! {
         /// COPY output parses back to the same rows, including special characters.
         #[test]
-        fn rows_there_and_back(
+        fn rows_round_trip(
             rows in prop::collection::vec(
                 prop::collection::vec(prop::option::of("[a\\\\.,'\"\n\r\t\u{8}x0N ]{0,4}"), 2),
                 1..6,
@@ -174,7 +174,7 @@ mod tests {
             };
             let force_quote = if force_quote { ForceQuote::All } else { ForceQuote::None };
             let copy = CopyOut { table: None, query: String::new(), pages: None, force_quote, format };
-            let output = Output::new(&copy, &["a", "b"]).unwrap();
+            let output = CopyWriter::new(&copy, &["a", "b"]).unwrap();
             let mut text = Vec::new();
             for row in &rows {
                 let values = row.iter().map(|value| value.as_ref().map(|value| value.as_bytes()));
@@ -185,7 +185,7 @@ mod tests {
             lines.finish();
             for row in &rows {
                 let line = lines.next(&copy.format).unwrap().unwrap();
-                fields.cut(lines.bytes(line), &copy.format).unwrap();
+                fields.split(lines.bytes(line), &copy.format).unwrap();
                 let read = (0..fields.len()).map(|at| fields.get(at)).map(|(value, is_null)| {
                     (!is_null).then(|| String::from_utf8(value.to_vec()).unwrap())
                 });

@@ -20,23 +20,23 @@ use basalt_plan::copy::CopyPages;
 use basalt_plan::physical::TOP_ROWS_MAX;
 use basalt_types::{Datum, SqlType};
 
-use super::output::Output;
-use super::{PORTION_BYTES, WRITES_A_READ};
-use crate::cursors::Kept;
+use super::output::CopyWriter;
+use super::{CHUNK_BYTES, READ_TO_WRITE_COST_RATIO};
+use crate::cursors::MaterializedRows;
 use crate::engine::Engine;
-use crate::message_loop::Conversation;
-use crate::rows::{Presentation, ResultFormats, RowWriter};
+use crate::message_loop::Session;
+use crate::rows::{ResultEncoding, ResultFormats, RowWriter};
 
 /// The approximate maximum size of a page. A smaller table is sent as an ordinary result.
 pub const PAGE_BYTES: usize = 16 << 20;
 /// The row count of the first page. Later pages adapt to the byte limit.
-const FIRST_ROWS: u64 = 10_000;
+const FIRST_PAGE_ROWS: u64 = 10_000;
 /// The maximum number of rows per page. Up to [`TOP_ROWS_MAX`], a top-N sort needs memory only for
 /// the page. A larger limit would sort the whole table.
 const ROWS_MAX: u64 = TOP_ROWS_MAX;
 
 /// Returns the first value of `key` if it is an integer.
-fn whole_number(key: &[Datum]) -> Option<i64> {
+fn leading_integer(key: &[Datum]) -> Option<i64> {
     match key.first()? {
         Datum::Int2(value) => Some((*value).into()),
         Datum::Int4(value) => Some((*value).into()),
@@ -45,28 +45,30 @@ fn whole_number(key: &[Datum]) -> Option<i64> {
     }
 }
 
-impl<E: Engine> Conversation<E> {
+impl<E: Engine> Session<E> {
     /// Sends a table page by page and returns the row count.
     pub(super) async fn copy_pages(
         &mut self,
         pages: &CopyPages,
-        output: &Output<'_>,
+        output: &CopyWriter<'_>,
         (format, encoding): (Format, Encoding),
     ) -> SqlResult<u64> {
-        self.begin_implicitly();
+        self.begin_implicit();
         let (mut after, mut types): (Vec<Datum>, Vec<SqlType>) = (Vec::new(), Vec::new());
-        let (mut rows_a_page, mut sent) = (FIRST_ROWS, 0);
+        let (mut rows_per_page, mut sent) = (FIRST_PAGE_ROWS, 0);
         let mut end = None;
         loop {
-            let statement = pages.statement(!after.is_empty(), end, rows_a_page);
+            let statement = pages.statement(!after.is_empty(), end, rows_per_page);
             let page = self.plan(&statement, &types).await?;
             self.check_may_run(&page)?;
             let limit = self.page_bytes();
             let binary = (Format::Binary, Encoding::UTF8);
-            let mut rows = match self.gather(&page, &after, binary, limit).await {
-                Err(error) if error.state == SqlState::ProgramLimitExceeded && rows_a_page > 1 => {
-                    self.take_back_statement();
-                    rows_a_page = (rows_a_page / 4).max(1);
+            let mut rows = match self.materialize(&page, &after, binary, limit).await {
+                Err(error)
+                    if error.state == SqlState::ProgramLimitExceeded && rows_per_page > 1 =>
+                {
+                    self.roll_back_statement();
+                    rows_per_page = (rows_per_page / 4).max(1);
                     continue;
                 }
                 gathered => gathered?,
@@ -75,23 +77,23 @@ impl<E: Engine> Conversation<E> {
             let columns = page.columns.as_deref().unwrap_or_default();
             let width = columns.len() - pages.key.len();
             self.send_page(&rows, (columns, width), output, (format, encoding)).await?;
-            let before = whole_number(&after);
+            let before = leading_integer(&after);
             if rows.count > 0 {
                 after = rows.row(rows.count as usize, columns)?.split_off(width);
             }
             types = columns[width..].iter().map(|column| column.ty).collect();
             sent += rows.count;
-            if rows.count < rows_a_page {
+            if rows.count < rows_per_page {
                 if end.take().is_none() {
                     return Ok(sent);
                 }
                 continue;
             }
-            end = before.zip(whole_number(&after)).and_then(|(before, now)| {
+            end = before.zip(leading_integer(&after)).and_then(|(before, now)| {
                 now.checked_add(now.checked_sub(before)?.max(1).checked_mul(2)?)
             });
             if rows.bytes.len() < limit / 4 {
-                rows_a_page = (2 * rows_a_page).min(ROWS_MAX);
+                rows_per_page = (2 * rows_per_page).min(ROWS_MAX);
             }
         }
     }
@@ -99,29 +101,29 @@ impl<E: Engine> Conversation<E> {
     /// Sends the first `width` columns of one page of rows.
     async fn send_page(
         &mut self,
-        rows: &Kept,
+        rows: &MaterializedRows,
         (columns, width): (&[ResultColumn], usize),
-        output: &Output<'_>,
+        output: &CopyWriter<'_>,
         (format, encoding): (Format, Encoding),
     ) -> SqlResult<()> {
         let formats = ResultFormats::all(format);
         let mut number = 0;
         while number < rows.count as usize {
-            let mut portion = Vec::new();
-            let kept = Memory::new(usize::MAX, &self.client.sessions.results);
-            let shown =
-                Presentation { formats: &formats, style: &self.context.values.style, encoding };
+            let mut chunk = Vec::new();
+            let memory = Memory::new(usize::MAX, &self.client.sessions.results);
+            let presentation =
+                ResultEncoding { formats: &formats, style: &self.context.values.style, encoding };
             let mut writer =
-                RowWriter::new(&mut portion, &columns[..width], shown, usize::MAX, &kept);
+                RowWriter::new(&mut chunk, &columns[..width], presentation, usize::MAX, &memory);
             let mut written = 0;
-            while number < rows.count as usize && written < PORTION_BYTES {
+            while number < rows.count as usize && written < CHUNK_BYTES {
                 number += 1;
                 let values = rows.row(number, columns)?;
                 writer.row(&values[..width])?;
                 written += values.iter().map(Datum::memory_bytes).sum::<usize>();
             }
-            self.write_copied(output, &portion, usize::MAX);
-            self.take_turn(portion.len() / WRITES_A_READ).await?;
+            self.write_copied(output, &chunk, usize::MAX);
+            self.yield_if_needed(chunk.len() / READ_TO_WRITE_COST_RATIO).await?;
         }
         Ok(())
     }

@@ -38,22 +38,22 @@ use basalt_plan::Prepared;
 use basalt_types::schema::{ColumnIndex, TableDef, TableRef};
 use basalt_types::{Datum, text_format};
 
-use super::undo_log::{BeforeChange, Step, asking_for, request_of, setting_aside};
+use super::undo_log::{UndoInfo, UndoStep, request_of, with_pending_drop, with_request};
 use crate::engine::{Call, Engine, Interrupt, SessionContext, Tag};
-use crate::execution::{self, Rows};
-use crate::message_loop::{Conversation, execution};
-use crate::planning::Patience;
+use crate::execution::{self, RowDestination};
+use crate::message_loop::{Session, execution};
+use crate::planning::ReplanDeadline;
 use crate::rows::ResultFormats;
 use crate::temporary_tables::first_row;
-use crate::transaction_block::State;
+use crate::transaction_block::BlockState;
 
 /// Table definitions, keyed by table ID.
 pub(crate) type Definitions = BTreeMap<TableId, TableRef>;
 
 /// State captured before a statement runs, for use by [`Session::after_statement`].
 #[derive(Default)]
-pub(crate) struct Noted {
-    before: Option<BeforeChange>,
+pub(crate) struct StatementDdlState {
+    before: Option<UndoInfo>,
     adoption: Option<Adoption>,
 }
 
@@ -65,7 +65,7 @@ struct Adoption {
     validates: Vec<String>,
 }
 
-impl<E: Engine> Conversation<E> {
+impl<E: Engine> Session<E> {
     /// Prepares the transaction for a statement. DDL inside a transaction block may be replaced in
     /// `prepared` by a form that can be adopted and rolled back.
     ///
@@ -75,13 +75,13 @@ impl<E: Engine> Conversation<E> {
     pub(crate) async fn before_statement(
         &mut self,
         prepared: &mut Arc<Prepared>,
-    ) -> SqlResult<Noted> {
+    ) -> SqlResult<StatementDdlState> {
         if self.block.is_none() || request_of(prepared).is_none() {
-            return Ok(Noted::default());
+            return Ok(StatementDdlState::default());
         }
         self.drop_not_null_checks(prepared);
         let adoption = Box::pin(self.begin_adoption(prepared)).await?;
-        Ok(Noted { before: self.before_change(prepared).await, adoption })
+        Ok(StatementDdlState { before: self.before_change(prepared).await, adoption })
     }
 
     /// Finishes a statement that returned `result`: records how to undo its schema change, if any,
@@ -89,22 +89,24 @@ impl<E: Engine> Conversation<E> {
     pub(crate) async fn after_statement(
         &mut self,
         prepared: &Prepared,
-        Noted { before, adoption }: Noted,
+        StatementDdlState { before, adoption }: StatementDdlState,
         result: SqlResult<Tag>,
     ) -> SqlResult<Tag> {
-        let Some(adoption) = adoption else { return self.fill(prepared, before, result?).await };
+        let Some(adoption) = adoption else {
+            return self.finish_statement(prepared, before, result?).await;
+        };
         let tag = match result {
             Err(error) if error.state == SqlState::UniqueViolation => {
                 return Err(Box::pin(self.explain_duplicates(prepared, &adoption)).await);
             }
-            result => self.fill(prepared, before, result?).await?,
+            result => self.finish_statement(prepared, before, result?).await?,
         };
         Box::pin(self.end_adoption(prepared, &adoption)).await.map(|()| tag)
     }
 
     /// Returns the tables that the transaction has written to and that the statement's new foreign
     /// keys reference.
-    pub(crate) fn written_parents(&self, prepared: &Prepared) -> Vec<TableId> {
+    pub(crate) fn written_referenced_tables(&self, prepared: &Prepared) -> Vec<TableId> {
         let Some(block) = &self.block else { return Vec::new() };
         let keys = request_of(prepared).map_or(Vec::new(), new_foreign_keys);
         let is_parent = |table: &TableRef| {
@@ -127,7 +129,7 @@ impl<E: Engine> Conversation<E> {
         if !alterations.is_empty() {
             alterations.extend_from_slice(&request.alterations);
             let request = AlterTableRequest { alterations, ..request.clone() };
-            *prepared = Arc::new(asking_for(prepared, DdlRequest::AlterTable(request)));
+            *prepared = Arc::new(with_request(prepared, DdlRequest::AlterTable(request)));
         }
     }
 
@@ -137,7 +139,7 @@ impl<E: Engine> Conversation<E> {
         prepared: &'p Prepared,
     ) -> Option<(&'p AlterTableRequest, TableRef)> {
         let DdlRequest::AlterTable(request) = request_of(prepared)? else { return None };
-        Some((request, self.engine.definition(*prepared.touches.alters.first()?)?))
+        Some((request, self.engine.definition(*prepared.access.alters.first()?)?))
     }
 
     /// Prepares the transaction to adopt a schema change. Returns `None` if the change needs no
@@ -146,18 +148,19 @@ impl<E: Engine> Conversation<E> {
         &mut self,
         prepared: &mut Arc<Prepared>,
     ) -> SqlResult<Option<Adoption>> {
-        let Some(block) = self.block.as_ref().filter(|block| block.state == State::Open) else {
+        let Some(block) = self.block.as_ref().filter(|block| block.state == BlockState::Open)
+        else {
             return Ok(None);
         };
-        let alters_used = prepared.touches.alters.iter().any(|table| block.used.contains(table));
-        if !alters_used && self.written_parents(prepared).is_empty() {
+        let alters_used = prepared.access.alters.iter().any(|table| block.used.contains(table));
+        if !alters_used && self.written_referenced_tables(prepared).is_empty() {
             return Ok(None);
         }
         let mut planned = self.plan_adoption(prepared);
         if let Err(doubt) = &planned
             && doubt.state != SqlState::FeatureNotSupported
         {
-            self.renew_catalog(doubt).await?;
+            self.refresh_catalog(doubt).await?;
             planned = self.plan_adoption(prepared);
         }
         let (adoptable, adoption) = match planned {
@@ -167,7 +170,7 @@ impl<E: Engine> Conversation<E> {
             Err(error) => return Err(error),
         };
         if let Some(block) = &mut self.block {
-            block.used.extend(&prepared.touches.alters);
+            block.used.extend(&prepared.access.alters);
         }
         self.expect_change().await?;
         *prepared = adoptable;
@@ -180,42 +183,45 @@ impl<E: Engine> Conversation<E> {
         let (mut adoptable, mut validates) = (prepared.clone(), Vec::new());
         if let Some((request, table)) = self.alteration_of(prepared) {
             let request = without_validation(request, &table, &mut validates)
-                .ok_or_else(|| refusal(prepared, Refusal::NotValid))?;
-            adoptable = Arc::new(asking_for(prepared, DdlRequest::AlterTable(request)));
+                .ok_or_else(|| ddl_rejection_error(prepared, DdlRejection::NotValid))?;
+            adoptable = Arc::new(with_request(prepared, DdlRequest::AlterTable(request)));
         }
         if !self.can_undo(&adoptable) {
-            return Err(refusal(prepared, Refusal::Lasting));
+            return Err(ddl_rejection_error(prepared, DdlRejection::Irreversible));
         }
-        let rehearsed = setting_aside(&adoptable, &format!("{DROPPED_PREFIX}rehearsal"));
-        let expected = self.rehearse(&self.context, &rehearsed)?;
-        let expected = expected.ok_or_else(|| refusal(prepared, Refusal::Rewrites))?;
+        let dry_run_statement =
+            with_pending_drop(&adoptable, &format!("{DROPPED_PREFIX}rehearsal"));
+        let expected = self.dry_run(&self.context, &dry_run_statement)?;
+        let expected =
+            expected.ok_or_else(|| ddl_rejection_error(prepared, DdlRejection::Rewrites))?;
         Ok((adoptable, Adoption { expected, validates }))
     }
 
     /// Dry-runs a schema change and returns the resulting definitions of the tables that it alters
     /// or that the transaction has used. Returns `None` if the transaction could not adopt them.
-    pub(crate) fn rehearse(
+    pub(crate) fn dry_run(
         &self,
         context: &SessionContext,
         prepared: &Arc<Prepared>,
     ) -> SqlResult<Option<Vec<TableRef>>> {
         let interrupt = &Interrupt::default();
         let stages =
-            match self.engine.rehearse(&Call { prepared, params: &[], context, interrupt })? {
+            match self.engine.dry_run(&Call { prepared, params: &[], context, interrupt })? {
                 Some(SchemaOp::Stages(stages)) => stages,
                 op => op.into_iter().collect(),
             };
-        let is_concerned = |table: &TableId| {
-            prepared.touches.alters.contains(table)
+        let is_affected = |table: &TableId| {
+            prepared.access.alters.contains(table)
                 || self.block.as_ref().is_some_and(|block| block.used.contains(table))
         };
-        let ops = || stages.iter().flat_map(SchemaOp::each);
-        let tables = ops().filter_map(SchemaOp::puts_table).filter(|table| is_concerned(&table.id));
+        let ops = || stages.iter().flat_map(SchemaOp::ops);
+        let tables =
+            ops().filter_map(SchemaOp::new_definition).filter(|table| is_affected(&table.id));
         let tables: Vec<TableRef> = tables.cloned().collect();
         let keeps_values = |table: &TableRef| {
-            self.engine.definition(table.id).is_none_or(|known| keeps_values(&known, table))
+            self.engine.definition(table.id).is_none_or(|known| preserves_values(&known, table))
         };
-        let keeps_rows = !ops().filter_map(SchemaOp::replaces_rows).any(|id| is_concerned(&id));
+        let keeps_rows = !ops().filter_map(SchemaOp::replaces_rows).any(|id| is_affected(&id));
         Ok((keeps_rows && tables.iter().all(keeps_values)).then_some(tables))
     }
 
@@ -246,15 +252,16 @@ impl<E: Engine> Conversation<E> {
     }
 
     async fn end_adoption(&mut self, prepared: &Prepared, adoption: &Adoption) -> SqlResult<()> {
-        let altered = prepared.touches.alters.first();
-        let is_asked_for = |constraint: &Constraint| Some(&constraint.table.id) == altered;
+        let altered = prepared.access.alters.first();
+        let is_requested = |constraint: &Constraint| Some(&constraint.table.id) == altered;
         let new = self.adopt_and_check(|table, name| {
             Some(&table) == altered && adoption.validates.iter().any(|known| known == name)
         });
-        for constraint in new.await?.into_iter().filter(is_asked_for) {
+        for constraint in new.await?.into_iter().filter(is_requested) {
             if let (Some((id, name)), Some(block)) = (constraint.not_valid(), &mut self.block) {
-                let constraint = Unvalidated { table: constraint.table.id, id, name: name.into() };
-                block.steps.push(Step::Checked(constraint));
+                let constraint =
+                    PendingValidation { table: constraint.table.id, id, name: name.into() };
+                block.undo_log.push(UndoStep::ValidateOnCommit(constraint));
             }
         }
         Ok(())
@@ -268,15 +275,15 @@ impl<E: Engine> Conversation<E> {
     /// failure.
     pub(crate) async fn adopt_and_check(
         &mut self,
-        is_doubted: impl Fn(TableId, &str) -> bool,
+        needs_check: impl Fn(TableId, &str) -> bool,
     ) -> SqlResult<Vec<Constraint>> {
         let now = self.adopt().await?;
         let before = self.block.as_ref().and_then(|block| block.checked_against.clone());
         let before = before.unwrap_or_else(|| now.clone());
         let mut new = Vec::new();
         for table in now.values() {
-            let is_doubted = |name: &str| is_doubted(table.id, name);
-            new.extend(self.new_constraints(&before, table, is_doubted).await?);
+            let needs_check = |name: &str| needs_check(table.id, name);
+            new.extend(self.new_constraints(&before, table, needs_check).await?);
         }
         for constraint in &new {
             self.check_rows(constraint).await?;
@@ -289,15 +296,15 @@ impl<E: Engine> Conversation<E> {
 
     /// Switches the transaction to the current table definitions and returns them.
     async fn adopt(&mut self) -> SqlResult<Definitions> {
-        let mut patience = Patience::default();
+        let mut retry = ReplanDeadline::default();
         loop {
             let tables = self.used_definitions();
             let Some(transaction) = self.context.transaction.clone() else { return Ok(tables) };
             match self.engine.adopt(&transaction, &versions(&tables)).await {
-                Err(doubt) if patience.lasts(&doubt, self.engine.now(), None) => {
-                    self.renew_catalog(&doubt).await?;
+                Err(error) if retry.should_retry(&error, self.engine.now(), None) => {
+                    self.refresh_catalog(&error).await?;
                 }
-                adopted => return adopted.map(|()| tables).map_err(not_to_be_repeated),
+                adopted => return adopted.map(|()| tables).map_err(without_replan),
             }
         }
     }
@@ -308,7 +315,7 @@ impl<E: Engine> Conversation<E> {
         &self,
         before: &Definitions,
         table: &TableRef,
-        is_doubted: impl Fn(&str) -> bool,
+        needs_check: impl Fn(&str) -> bool,
     ) -> SqlResult<Vec<Constraint>> {
         let old = before.get(&table.id);
         let mut kinds = Vec::new();
@@ -316,15 +323,16 @@ impl<E: Engine> Conversation<E> {
             let is_new = old.map_or(before.contains_key(&key.references), |old| {
                 old.constraints.foreign_keys.iter().all(|known| known.id != key.id)
             });
-            if is_new || is_doubted(&key.name) {
-                let parent = self.engine.definition(key.references).ok_or_else(changed_by_other)?;
+            if is_new || needs_check(&key.name) {
+                let parent =
+                    self.engine.definition(key.references).ok_or_else(concurrent_ddl_error)?;
                 kinds.push(ConstraintKind::ForeignKey { key: key.clone(), parent });
             }
         }
         // The transaction has not written to a table that is missing from `before`.
         let old = old.unwrap_or(table);
-        if !keeps_values(old, table) {
-            return Err(changed_by_other());
+        if !preserves_values(old, table) {
+            return Err(concurrent_ddl_error());
         }
         for (at, column) in table.columns.iter().enumerate() {
             let was_nullable = old.columns.get(at).map_or(column.missing.is_none(), |c| c.nullable);
@@ -334,15 +342,16 @@ impl<E: Engine> Conversation<E> {
         }
         for check in &table.constraints.checks {
             let is_new = old.constraints.checks.iter().all(|known| known.id != check.id);
-            if is_new || is_doubted(&check.name) {
+            if is_new || needs_check(&check.name) {
                 let sql =
                     format!("SELECT conbin FROM pg_catalog.pg_constraint WHERE oid = {}", check.id);
-                let condition = self.ask_apart(&sql).await?.ok_or_else(changed_by_other)?;
+                let condition =
+                    self.query_internal(&sql).await?.ok_or_else(concurrent_ddl_error)?;
                 kinds.push(ConstraintKind::Check { check: check.clone(), condition });
             }
         }
         for index in table.indexes.iter().filter(|index| index.unique) {
-            if old.indexes.iter().all(|known| known.id != index.id) || is_doubted(&index.name) {
+            if old.indexes.iter().all(|known| known.id != index.id) || needs_check(&index.name) {
                 kinds.push(ConstraintKind::Unique(index.clone()));
             }
         }
@@ -361,14 +370,14 @@ impl<E: Engine> Conversation<E> {
         let context = SessionContext { search_path, ..self.context.clone() };
         let prepared = self.engine.prepare(&context, &sql, &[])?;
         if let Some(block) = &mut self.block {
-            block.used.extend(&prepared.touches.reads);
+            block.used.extend(&prepared.access.reads);
         }
         let (formats, mut rows) = (ResultFormats::default(), Vec::new());
-        let kept = Memory::new(usize::MAX, &self.client.sessions.results);
+        let memory = Memory::new(usize::MAX, &self.client.sessions.results);
         let execution = execution(&context, &self.settings, &prepared, &[], &formats);
-        let to = Rows::Portal(&mut rows, &kept);
-        let ran = execution::run(&mut self.client, &*self.engine, execution, to).await;
-        ran.map_err(not_to_be_repeated)?;
+        let to = RowDestination::Portal(&mut rows, &memory);
+        let result = execution::run(&mut self.client, &*self.engine, execution, to).await;
+        result.map_err(without_replan)?;
         if rows.is_empty() {
             return Ok(());
         }
@@ -402,13 +411,16 @@ impl<E: Engine> Conversation<E> {
             }
             Ok(())
         };
-        checked.await.err().unwrap_or_else(|| refusal(prepared, Refusal::Duplicates))
+        checked
+            .await
+            .err()
+            .unwrap_or_else(|| ddl_rejection_error(prepared, DdlRejection::Duplicates))
     }
 }
 
 /// A `NOT VALID` constraint that all rows will satisfy once the transaction has committed.
 #[derive(Debug)]
-pub(crate) struct Unvalidated {
+pub(crate) struct PendingValidation {
     pub table: TableId,
     id: ConstraintId,
     /// The constraint's name, used as a fallback because its ID changes if it is dropped and
@@ -416,7 +428,7 @@ pub(crate) struct Unvalidated {
     name: String,
 }
 
-impl Unvalidated {
+impl PendingValidation {
     /// Returns the alterations that validate the constraint in the current definition of `table`,
     /// or none if the constraint no longer exists.
     pub fn validation(&self, table: &TableDef) -> Vec<TableAlteration> {
@@ -501,8 +513,8 @@ fn without_validation(
             })),
         }
     }
-    let planned_with = request.planned_with.or(Some(table.version));
-    Some(AlterTableRequest { alterations, planned_with, ..request.clone() })
+    let expected_version = request.expected_version.or(Some(table.version));
+    Some(AlterTableRequest { alterations, expected_version, ..request.clone() })
 }
 
 fn new_foreign_keys(request: &DdlRequest) -> Vec<&ForeignKeyRequest> {
@@ -535,7 +547,7 @@ fn not_null_check_of(table: &TableDef, column: ColumnIndex) -> Option<String> {
 
 /// Returns whether rows written under the definition `before` are valid under `now` without
 /// computing values or checking domains.
-fn keeps_values(before: &TableDef, now: &TableDef) -> bool {
+fn preserves_values(before: &TableDef, now: &TableDef) -> bool {
     now.columns.iter().enumerate().all(|(at, column)| match before.columns.get(at) {
         Some(old) => column.domain.is_none() || column.domain == old.domain,
         None => column.domain.is_none() && column.generated.is_none(),
@@ -549,12 +561,12 @@ fn versions(tables: &Definitions) -> Vec<(TableId, CatalogVersion)> {
 
 /// Converts a "table changed" error into a serialization failure. The schema change has already
 /// been applied, so its statement must not be replanned and run again.
-pub(crate) fn not_to_be_repeated(error: SqlError) -> SqlError {
-    if error.is_table_changed() { changed_by_other() } else { error }
+pub(crate) fn without_replan(error: SqlError) -> SqlError {
+    if error.is_table_changed() { concurrent_ddl_error() } else { error }
 }
 
 /// Returns the serialization failure (SQLSTATE 40001) for a concurrent schema change.
-fn changed_by_other() -> SqlError {
+fn concurrent_ddl_error() -> SqlError {
     let message = "could not serialize access due to a concurrent schema change";
     SqlError::new(SqlState::SerializationFailure, message)
         .with_hint("The transaction might succeed if retried.")
@@ -562,35 +574,37 @@ fn changed_by_other() -> SqlError {
 
 /// The reason that a transaction cannot adopt a schema change.
 #[derive(Clone, Copy)]
-pub(crate) enum Refusal {
+pub(crate) enum DdlRejection {
     Rewrites,
-    Lasting,
+    Irreversible,
     NotValid,
     Duplicates,
 }
 
 /// Returns the error (SQLSTATE 0A000) for a schema change that the transaction cannot adopt.
-pub(crate) fn refusal(prepared: &Prepared, why: Refusal) -> SqlError {
-    const ELSEWHERE: &str = "Run it before the transaction writes, or in a transaction of its own.";
-    let (detail, hint) = match why {
-        Refusal::Rewrites => (
+pub(crate) fn ddl_rejection_error(prepared: &Prepared, reason: DdlRejection) -> SqlError {
+    const DEFAULT_HINT: &str =
+        "Run it before the transaction writes, or in a transaction of its own.";
+    let (detail, hint) = match reason {
+        DdlRejection::Rewrites => (
             "It would rewrite or remove the table's rows while the transaction has uncommitted writes.",
-            ELSEWHERE,
+            DEFAULT_HINT,
         ),
-        Refusal::Lasting => {
-            ("It could not be rolled back, and the transaction has uncommitted writes.", ELSEWHERE)
-        }
-        Refusal::NotValid => (
+        DdlRejection::Irreversible => (
+            "It could not be rolled back, and the transaction has uncommitted writes.",
+            DEFAULT_HINT,
+        ),
+        DdlRejection::NotValid => (
             "The transaction's uncommitted rows would escape the validation of a NOT VALID constraint.",
             "Leave out NOT VALID, or add the constraint before the transaction writes.",
         ),
-        Refusal::Duplicates => (
+        DdlRejection::Duplicates => (
             "The key is unique only with the transaction's uncommitted writes.",
             "Commit the removal of the duplicates first.",
         ),
     };
-    let words = crate::utility::writing(&prepared.plan).unwrap_or_default();
-    SqlError::unsupported(format_args!("{words} of a table that its transaction has used"))
+    let command = crate::utility::write_command(&prepared.plan).unwrap_or_default();
+    SqlError::unsupported(format_args!("{command} of a table that its transaction has used"))
         .with_detail(detail)
         .with_hint(hint)
 }

@@ -3,20 +3,20 @@
 
 use basalt_base::{SqlResult, TableId};
 use basalt_catalog::ddl::{
-    CommentRequest, Commented, CreateViewRequest, DdlRequest, NamespaceAlteration, ObjectName,
+    CommentRequest, CommentTarget, CreateViewRequest, DdlRequest, NamespaceAlteration, ObjectName,
     TypeAlteration,
 };
 use basalt_types::object_kind::ObjectKind;
 use basalt_types::schema::TableRef;
 
-use super::undo_log::{BeforeChange, Kind};
+use super::undo_log::{UndoInfo, UndoObjectKind};
 use crate::engine::Engine;
-use crate::message_loop::Conversation;
+use crate::message_loop::Session;
 
 /// A DDL request that undoes a schema change.
 #[derive(Debug)]
-pub(crate) struct Inverse {
-    pub kind: Kind,
+pub(crate) struct InverseDdl {
+    pub kind: UndoObjectKind,
     /// The object's name after the change, which the request uses to find it.
     pub name: ObjectName,
     pub request: DdlRequest,
@@ -28,76 +28,78 @@ pub(crate) fn may_have_inverse(request: &DdlRequest) -> bool {
         DdlRequest::CreateView(view) => view.or_replace,
         DdlRequest::CreateFunction { or_replace, .. } => *or_replace,
         DdlRequest::Comment(CommentRequest { on, .. }) => commented_relation(on).is_some(),
-        other => of_renaming(other).is_some(),
+        other => inverse_rename(other).is_some(),
     }
 }
 
-impl<E: Engine> Conversation<E> {
+impl<E: Engine> Session<E> {
     /// Captures how to undo `request`, which is about to be executed. Returns `None` if it cannot
     /// be undone.
-    pub(crate) async fn inverse_of(&self, request: &DdlRequest) -> SqlResult<Option<BeforeChange>> {
+    pub(crate) async fn inverse_of(&self, request: &DdlRequest) -> SqlResult<Option<UndoInfo>> {
         Ok(match request {
             DdlRequest::CreateView(new) => {
                 let name = ObjectName { schema: new.schema.clone(), name: new.name.clone() };
-                match self.oid_of(Kind::Relation, &name).await? {
-                    None => Some(BeforeChange::New(Kind::Relation, name)),
+                match self.oid_of(UndoObjectKind::Relation, &name).await? {
+                    None => Some(UndoInfo::New(UndoObjectKind::Relation, name)),
                     Some(oid) => self.engine.definition(TableId(oid)).and_then(|old| {
-                        let request = replacement(&old, new)?;
-                        Some(BeforeChange::Inverse(
-                            Inverse { kind: Kind::Relation, name, request }.into(),
+                        let request = restore_view_request(&old, new)?;
+                        Some(UndoInfo::Inverse(
+                            InverseDdl { kind: UndoObjectKind::Relation, name, request }.into(),
                         ))
                     }),
                 }
             }
             DdlRequest::CreateFunction { def, .. } => {
                 let name = ObjectName { schema: def.schema.clone(), name: def.name.clone() };
-                let is_new = self.oid_of(Kind::Function, &name).await?.is_none();
-                is_new.then_some(BeforeChange::New(Kind::Function, name))
+                let is_new = self.oid_of(UndoObjectKind::Function, &name).await?.is_none();
+                is_new.then_some(UndoInfo::New(UndoObjectKind::Function, name))
             }
             DdlRequest::Comment(comment) => {
-                self.old_comment(&comment.on).await?.map(|old| BeforeChange::Inverse(old.into()))
+                self.old_comment(&comment.on).await?.map(|old| UndoInfo::Inverse(old.into()))
             }
-            other => of_renaming(other).map(|inverse| BeforeChange::Inverse(inverse.into())),
+            other => inverse_rename(other).map(|inverse| UndoInfo::Inverse(inverse.into())),
         })
     }
 
-    async fn old_comment(&self, on: &Commented) -> SqlResult<Option<Inverse>> {
+    async fn old_comment(&self, on: &CommentTarget) -> SqlResult<Option<InverseDdl>> {
         let Some(name) = commented_relation(on) else { return Ok(None) };
-        let Some(oid) = self.oid_of(Kind::Relation, name).await? else { return Ok(None) };
+        let Some(oid) = self.oid_of(UndoObjectKind::Relation, name).await? else { return Ok(None) };
         let text = match on {
-            Commented::Column { column, .. } => {
+            CommentTarget::Column { column, .. } => {
                 let Some(table) = self.engine.definition(TableId(oid)) else { return Ok(None) };
                 table.column(column).and_then(|at| table.columns[usize::from(at)].comment.clone())
             }
             _ => {
                 let query = format!("SELECT pg_catalog.obj_description({oid}::oid, 'pg_class')");
-                self.ask_apart(&query).await?
+                self.query_internal(&query).await?
             }
         };
         let request = DdlRequest::Comment(CommentRequest { on: on.clone(), text });
-        Ok(Some(Inverse { kind: Kind::Relation, name: name.clone(), request }))
+        Ok(Some(InverseDdl { kind: UndoObjectKind::Relation, name: name.clone(), request }))
     }
 }
 
 /// Returns the relation that a relation or column comment belongs to, or `None` for other comments.
-fn commented_relation(on: &Commented) -> Option<&ObjectName> {
+fn commented_relation(on: &CommentTarget) -> Option<&ObjectName> {
     match on {
-        Commented::Object { kind: ObjectKind::Schema | ObjectKind::Type, .. } => None,
-        Commented::Object { name, .. } | Commented::Column { table: name, .. } => Some(name),
-        Commented::Constraint { .. } | Commented::Oid { .. } => None,
+        CommentTarget::Object { kind: ObjectKind::Schema | ObjectKind::Type, .. } => None,
+        CommentTarget::Object { name, .. } | CommentTarget::Column { table: name, .. } => {
+            Some(name)
+        }
+        CommentTarget::Constraint { .. } | CommentTarget::Oid { .. } => None,
     }
 }
 
 /// Returns the request that restores a view's old query. Returns `None` if the new query adds
 /// columns, because view columns cannot be dropped.
-fn replacement(old: &TableRef, new: &CreateViewRequest) -> Option<DdlRequest> {
+fn restore_view_request(old: &TableRef, new: &CreateViewRequest) -> Option<DdlRequest> {
     let columns: Vec<_> = old.columns.iter().filter(|column| !column.hidden).cloned().collect();
     let view = old.view().filter(|_| columns.len() == new.columns.len())?.clone();
     Some(DdlRequest::CreateView(CreateViewRequest { columns, view, ..new.clone() }))
 }
 
 /// Returns the inverse of a rename or `SET SCHEMA`, or `None` for other requests.
-fn of_renaming(request: &DdlRequest) -> Option<Inverse> {
+fn inverse_rename(request: &DdlRequest) -> Option<InverseDdl> {
     match request {
         DdlRequest::AlterType { name: old, alteration } => {
             let mut name = old.clone();
@@ -116,13 +118,13 @@ fn of_renaming(request: &DdlRequest) -> Option<Inverse> {
                 | TypeAlteration::Domain(_) => return None,
             };
             let request = DdlRequest::AlterType { name: name.clone(), alteration };
-            Some(Inverse { kind: Kind::Type, name, request })
+            Some(InverseDdl { kind: UndoObjectKind::Type, name, request })
         }
         DdlRequest::AlterNamespace { name: old, alteration: NamespaceAlteration::RenameTo(to) } => {
             let alteration = NamespaceAlteration::RenameTo(old.clone());
             let request = DdlRequest::AlterNamespace { name: to.clone(), alteration };
             let name = ObjectName { schema: String::new(), name: to.clone() };
-            Some(Inverse { kind: Kind::Schema, name, request })
+            Some(InverseDdl { kind: UndoObjectKind::Schema, name, request })
         }
         _ => None,
     }

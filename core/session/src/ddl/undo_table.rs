@@ -10,8 +10,8 @@
 //! | anything else | cannot be undone |
 
 use basalt_catalog::ddl::{
-    AlterTableRequest, ConstraintRequest, DdlRequest, DropRequest, NewType, ObjectName,
-    TableAlteration, can_set_aside, parts_of_column,
+    AlterTableRequest, ColumnTypeChange, ConstraintRequest, DdlRequest, DropRequest, ObjectName,
+    TableAlteration, can_defer_drop_column, column_dependents,
 };
 use basalt_expr::Expr;
 use basalt_types::object_kind::ObjectKind;
@@ -21,56 +21,57 @@ use basalt_types::{SqlType, quote_identifier, quote_literal};
 
 /// One step in undoing a schema change.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Reversal {
+pub(crate) enum TableUndo {
     /// An SQL statement to execute.
     Statement(String),
     /// A query that returns the statement to execute. It must be run before the change is made.
-    Asked(String),
+    FromQuery(String),
     /// Drops the constraints and indexes that the table did not have before the change.
-    DropNewParts,
+    DropNewConstraintsAndIndexes,
 }
 
 /// Returns the steps that undo `request`, in execution order, or `None` if it cannot be undone.
-pub(crate) fn of(request: &DdlRequest, table: Option<&TableDef>) -> Option<Vec<Reversal>> {
+pub(crate) fn undo_steps(request: &DdlRequest, table: Option<&TableDef>) -> Option<Vec<TableUndo>> {
     match request {
         DdlRequest::AlterTable(request) => {
             let table = table?;
             let changes = request.alterations.iter().rev();
-            let steps = changes.map(|change| of_alteration(request, change, table));
+            let steps = changes.map(|change| undo_alteration(request, change, table));
             Some(steps.collect::<Option<Vec<_>>>()?.concat())
         }
-        DdlRequest::CreateIndex(_) => Some(vec![Reversal::DropNewParts]),
+        DdlRequest::CreateIndex(_) => Some(vec![TableUndo::DropNewConstraintsAndIndexes]),
         DdlRequest::RenameIndex { schema, name, to } => {
             let renamed = qualified(schema, to);
-            let back = format!("ALTER INDEX {renamed} RENAME TO {}", quote_identifier(name));
-            Some(vec![Reversal::Statement(back)])
+            let inverse = format!("ALTER INDEX {renamed} RENAME TO {}", quote_identifier(name));
+            Some(vec![TableUndo::Statement(inverse)])
         }
         DdlRequest::Drop(DropRequest { kind: ObjectKind::Index, names, .. }) => {
-            let definition = |ObjectName { schema, name }: &ObjectName| index_of(schema, name);
+            let definition =
+                |ObjectName { schema, name }: &ObjectName| recreate_index(schema, name);
             Some(names.iter().map(definition).collect())
         }
         _ => None,
     }
 }
 
-fn of_alteration(
+fn undo_alteration(
     request: &AlterTableRequest,
     change: &TableAlteration,
     table: &TableDef,
-) -> Option<Vec<Reversal>> {
+) -> Option<Vec<TableUndo>> {
     let AlterTableRequest { schema, name, .. } = request;
     let alter = |action: String| {
-        Reversal::Statement(format!("ALTER TABLE {} {action}", qualified(schema, name)))
+        TableUndo::Statement(format!("ALTER TABLE {} {action}", qualified(schema, name)))
     };
-    let known = |name: &String| table.columns.iter().find(|column| column.name == *name);
+    let find_column = |name: &String| table.columns.iter().find(|column| column.name == *name);
     Some(match change {
         TableAlteration::RenameTo(to) => {
             let (renamed, name) = (qualified(schema, to), quote_identifier(name));
-            vec![Reversal::Statement(format!("ALTER TABLE {renamed} RENAME TO {name}"))]
+            vec![TableUndo::Statement(format!("ALTER TABLE {renamed} RENAME TO {name}"))]
         }
         TableAlteration::SetSchema(to) => {
             let (moved, schema) = (qualified(to, name), quote_identifier(schema));
-            vec![Reversal::Statement(format!("ALTER TABLE {moved} SET SCHEMA {schema}"))]
+            vec![TableUndo::Statement(format!("ALTER TABLE {moved} SET SCHEMA {schema}"))]
         }
         TableAlteration::RenameColumn { from, to } => {
             vec![alter(format!("RENAME {} TO {}", quote_identifier(to), quote_identifier(from)))]
@@ -79,25 +80,25 @@ fn of_alteration(
             let (from, to) = (quote_identifier(from), quote_identifier(to));
             vec![alter(format!("RENAME CONSTRAINT {to} TO {from}"))]
         }
-        TableAlteration::AddColumn(added) if known(&added.column.name).is_none() => {
+        TableAlteration::AddColumn(added) if find_column(&added.column.name).is_none() => {
             vec![alter(format!("DROP COLUMN {} CASCADE", quote_identifier(&added.column.name)))]
         }
         TableAlteration::SetDefault { column, .. } => {
             // A column added by the same statement needs no step, because it is dropped anyway.
-            known(column).map_or(Vec::new(), |column| vec![alter(default_of(column))])
+            find_column(column).map_or(Vec::new(), |column| vec![alter(restore_default(column))])
         }
         TableAlteration::SetNotNull { column } => {
-            let was_nullable = known(column).is_some_and(|column| column.nullable);
-            let back = || alter(format!("ALTER {} DROP NOT NULL", quote_identifier(column)));
-            was_nullable.then(back).into_iter().collect()
+            let was_nullable = find_column(column).is_some_and(|column| column.nullable);
+            let inverse = || alter(format!("ALTER {} DROP NOT NULL", quote_identifier(column)));
+            was_nullable.then(inverse).into_iter().collect()
         }
         TableAlteration::DropNotNull { column } => {
-            let had_none = known(column).is_some_and(|column| !column.nullable);
-            let back = || alter(format!("ALTER {} SET NOT NULL", quote_identifier(column)));
-            had_none.then(back).into_iter().collect()
+            let was_not_null = find_column(column).is_some_and(|column| !column.nullable);
+            let inverse = || alter(format!("ALTER {} SET NOT NULL", quote_identifier(column)));
+            was_not_null.then(inverse).into_iter().collect()
         }
         TableAlteration::SetType(new) => {
-            let old = known(&new.column)?;
+            let old = find_column(&new.column)?;
             if !converts_back(table, old, new) {
                 return None;
             }
@@ -106,7 +107,7 @@ fn of_alteration(
             // assignment cast rejects them.
             let has_length = matches!(old.ty, SqlType::Varchar | SqlType::Bpchar);
             let using = if has_length { String::new() } else { format!(" USING {name}::{ty}") };
-            vec![alter(format!("ALTER {name} TYPE {ty}{using}")), alter(default_of(old))]
+            vec![alter(format!("ALTER {name} TYPE {ty}{using}")), alter(restore_default(old))]
         }
         TableAlteration::AddIdentity { column, .. } => {
             vec![alter(format!("ALTER {} DROP IDENTITY", quote_identifier(column)))]
@@ -118,28 +119,28 @@ fn of_alteration(
             ..
         }) => {
             let drop = alter(format!("DROP CONSTRAINT {}", quote_identifier(name)));
-            vec![drop, index_of(schema, index)]
+            vec![drop, recreate_index(schema, index)]
         }
         TableAlteration::AddConstraint(ConstraintRequest::UsingIndex { .. }) => return None,
-        TableAlteration::AddConstraint(_) => vec![Reversal::DropNewParts],
+        TableAlteration::AddConstraint(_) => vec![TableUndo::DropNewConstraintsAndIndexes],
         TableAlteration::DropConstraint { name: constraint, .. }
             if table.constraints.referenced_by.is_empty() || !is_key(table, constraint) =>
         {
-            vec![constraint_of(table, constraint)]
+            vec![recreate_constraint(table, constraint)]
         }
         TableAlteration::DropColumn { column, .. } => {
-            let at = table.column(column).filter(|at| can_set_aside(table, *at))?;
-            if request.views.iter().any(|view| view.reads.contains(column)) {
+            let at = table.column(column).filter(|at| can_defer_drop_column(table, *at))?;
+            if request.views.iter().any(|view| view.required_columns.contains(column)) {
                 return None;
             }
             let old = &table.columns[usize::from(at)];
             let not_null = format!("ALTER {} SET NOT NULL", quote_identifier(column));
-            let (constraints, indexes) = parts_of_column(table, at);
+            let (constraints, indexes) = column_dependents(table, at);
             let mut steps = Vec::new();
-            steps.extend(old.default.is_some().then(|| alter(default_of(old))));
+            steps.extend(old.default.is_some().then(|| alter(restore_default(old))));
             steps.extend((!old.nullable).then(|| alter(not_null)));
-            steps.extend(indexes.into_iter().map(|index| index_of(schema, index)));
-            steps.extend(constraints.into_iter().map(|name| constraint_of(table, name)));
+            steps.extend(indexes.into_iter().map(|index| recreate_index(schema, index)));
+            steps.extend(constraints.into_iter().map(|name| recreate_constraint(table, name)));
             steps
         }
         TableAlteration::ValidateConstraint(_) => Vec::new(),
@@ -147,8 +148,9 @@ fn of_alteration(
             // Only the catalog change of this statement is run, because the transaction's rollback
             // restores the rows.
             let data = if table.is_populated() { "DATA" } else { "NO DATA" };
-            let back = format!("REFRESH MATERIALIZED VIEW {} WITH {data}", qualified(schema, name));
-            vec![Reversal::Statement(back)]
+            let inverse =
+                format!("REFRESH MATERIALIZED VIEW {} WITH {data}", qualified(schema, name));
+            vec![TableUndo::Statement(inverse)]
         }
         _ => return None,
     })
@@ -162,8 +164,8 @@ fn is_key(table: &TableDef, constraint: &str) -> bool {
 }
 
 /// Returns the step that recreates an index with its current definition.
-fn index_of(schema: &str, name: &str) -> Reversal {
-    Reversal::Asked(format!(
+fn recreate_index(schema: &str, name: &str) -> TableUndo {
+    TableUndo::FromQuery(format!(
         "SELECT indexdef FROM pg_catalog.pg_indexes WHERE schemaname = {} AND indexname = {}",
         quote_literal(schema),
         quote_literal(name)
@@ -171,8 +173,8 @@ fn index_of(schema: &str, name: &str) -> Reversal {
 }
 
 /// Returns the step that recreates a constraint with its current definition.
-fn constraint_of(table: &TableDef, constraint: &str) -> Reversal {
-    Reversal::Asked(format!(
+fn recreate_constraint(table: &TableDef, constraint: &str) -> TableUndo {
+    TableUndo::FromQuery(format!(
         "SELECT 'ALTER TABLE ' || {} || ' ADD CONSTRAINT ' || quote_ident(conname) || ' ' \
          || pg_get_constraintdef(oid) FROM pg_catalog.pg_constraint \
          WHERE conrelid = {} AND conname = {}",
@@ -182,7 +184,7 @@ fn constraint_of(table: &TableDef, constraint: &str) -> Reversal {
     ))
 }
 
-fn default_of(column: &ColumnDef) -> String {
+fn restore_default(column: &ColumnDef) -> String {
     let name = quote_identifier(&column.name);
     match &column.default {
         Some(default) => format!("ALTER {name} SET DEFAULT {default}"),
@@ -191,7 +193,7 @@ fn default_of(column: &ColumnDef) -> String {
 }
 
 /// Returns whether a column's values can be converted back from the new type without loss.
-fn converts_back(table: &TableDef, old: &ColumnDef, new: &NewType) -> bool {
+fn converts_back(table: &TableDef, old: &ColumnDef, new: &ColumnTypeChange) -> bool {
     if old.domain.is_some() || old.identity.is_some() {
         return false;
     }
@@ -200,11 +202,12 @@ fn converts_back(table: &TableDef, old: &ColumnDef, new: &NewType) -> bool {
     let Expr::Cast { input, .. } = value else { return false };
     let Expr::Column { index, .. } = *input else { return false };
     let is_itself = table.columns.get(index).is_some_and(|column| column.name == old.name);
-    let is_whole = |ty| matches!(ty, SqlType::Int2 | SqlType::Int4 | SqlType::Int8);
+    let is_integer = |ty| matches!(ty, SqlType::Int2 | SqlType::Int4 | SqlType::Int8);
     let is_text = |ty| matches!(ty, SqlType::Text | SqlType::Varchar);
     // In these conversions, a value that does not fit raises an error instead of being truncated.
     is_itself
-        && (is_whole(old.ty) && (is_whole(new.ty) || new.ty == SqlType::Numeric && new.typmod < 0)
+        && (is_integer(old.ty)
+            && (is_integer(new.ty) || new.ty == SqlType::Numeric && new.typmod < 0)
             || is_text(new.ty) && new.typmod < 0
             || old.ty == SqlType::Date && new.ty == SqlType::Timestamp)
 }

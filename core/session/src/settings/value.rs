@@ -6,9 +6,9 @@ use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_pgwire::Encoding;
 use basalt_types::datetime::zone::TimeZone;
 use basalt_types::format_settings::{DateOrder, DateStyle, IntervalStyle};
-use basalt_types::{TextStyle, datetime};
+use basalt_types::{FormatSettings, datetime};
 
-use super::table::{Kind, Setting, Unit};
+use super::table::{Setting, SettingKind, Unit};
 
 /// Validates `values` for `setting` and returns the canonical value to store, with numbers in the
 /// base unit. For a list setting, each value is one element. `current` is the value in effect,
@@ -17,26 +17,26 @@ pub fn check(setting: &Setting, values: &[String], current: &str) -> SqlResult<S
     setting.check_changeable()?;
     let text = values.join(", ");
     match setting.kind {
-        Kind::Fixed | Kind::Locked(_) => Err(invalid(setting, &text)),
-        Kind::Zone => time_zone(setting, text.trim()),
-        Kind::DateStyle => date_style(setting, &text, current),
-        Kind::Encoding => encoding(setting, &text),
-        Kind::List => Ok(join_list(values)),
-        Kind::Text => Ok(text),
-        Kind::Bool => boolean(setting, &text),
-        Kind::Int { min, max, unit } => integer(setting, &text, min, max, unit),
-        Kind::Float => match text.trim().parse::<f64>() {
+        SettingKind::Fixed | SettingKind::Locked(_) => Err(invalid(setting, &text)),
+        SettingKind::Zone => time_zone(setting, text.trim()),
+        SettingKind::DateStyle => date_style(setting, &text, current),
+        SettingKind::Encoding => encoding(setting, &text),
+        SettingKind::List => Ok(join_list(values)),
+        SettingKind::Text => Ok(text),
+        SettingKind::Bool => boolean(setting, &text),
+        SettingKind::Int { min, max, unit } => integer(setting, &text, min, max, unit),
+        SettingKind::Float => match text.trim().parse::<f64>() {
             Ok(value) if value.is_finite() => Ok(text.trim().to_owned()),
             _ => Err(invalid(setting, &text)),
         },
-        Kind::Enum(choices) => {
+        SettingKind::Enum(choices) => {
             let found = choices.iter().find(|c| c.eq_ignore_ascii_case(text.trim()));
             found.map(|c| (*c).to_owned()).ok_or_else(|| {
                 invalid(setting, &text)
                     .with_hint(format!("Available values: {}.", choices.join(", ")))
             })
         }
-        Kind::Only { accepted, canonical } => {
+        SettingKind::Only { accepted, canonical } => {
             let plain = text.trim();
             if accepted.iter().any(|a| a.eq_ignore_ascii_case(plain)) {
                 return Ok(canonical.to_owned());
@@ -64,7 +64,7 @@ fn time_zone(setting: &Setting, text: &str) -> SqlResult<String> {
     } else {
         match text.parse::<f64>() {
             Ok(hours) if hours.is_finite() => fixed(hours * 3600.0),
-            _ => TimeZone::named(text),
+            _ => TimeZone::from_name(text),
         }
     };
     zone.map(|zone| zone.name().to_owned()).ok_or_else(|| invalid(setting, text))
@@ -110,14 +110,14 @@ fn date_style(setting: &Setting, text: &str, current: &str) -> SqlResult<String>
 }
 
 /// Builds the text format settings, using `value` to look up each setting's canonical value.
-pub fn text_style<'v>(value: impl Fn(&str) -> Cow<'v, str>) -> TextStyle {
+pub fn text_style<'v>(value: impl Fn(&str) -> Cow<'v, str>) -> FormatSettings {
     let dates = value("DateStyle");
     let (style, order) = dates.split_once(", ").unwrap_or_default();
-    TextStyle {
-        zone: TimeZone::named(&value("TimeZone")).unwrap_or_else(TimeZone::utc),
-        date_style: chosen(&DATE_STYLES, style),
-        date_order: chosen(&DATE_ORDERS, order),
-        interval_style: chosen(
+    FormatSettings {
+        zone: TimeZone::from_name(&value("TimeZone")).unwrap_or_else(TimeZone::utc),
+        date_style: lookup_choice(&DATE_STYLES, style),
+        date_order: lookup_choice(&DATE_ORDERS, order),
+        interval_style: lookup_choice(
             &[
                 ("postgres", IntervalStyle::Postgres),
                 ("postgres_verbose", IntervalStyle::PostgresVerbose),
@@ -131,7 +131,7 @@ pub fn text_style<'v>(value: impl Fn(&str) -> Cow<'v, str>) -> TextStyle {
     }
 }
 
-fn chosen<T: Copy + Default>(choices: &[(&str, T)], name: &str) -> T {
+fn lookup_choice<T: Copy + Default>(choices: &[(&str, T)], name: &str) -> T {
     choices.iter().find(|(known, _)| *known == name).map_or_else(T::default, |(_, value)| *value)
 }
 
@@ -139,7 +139,7 @@ fn chosen<T: Copy + Default>(choices: &[(&str, T)], name: &str) -> T {
 fn encoding(setting: &Setting, text: &str) -> SqlResult<String> {
     /// The PostgreSQL encodings that Basalt cannot convert, reduced to lowercase letters and
     /// digits.
-    const LACKING: [&str; 8] = [
+    const UNSUPPORTED: [&str; 8] = [
         "euccn",
         "eucjis2004",
         "euckr",
@@ -149,11 +149,11 @@ fn encoding(setting: &Setting, text: &str) -> SqlResult<String> {
         "muleinternal",
         "shiftjis2004",
     ];
-    if let Some(encoding) = Encoding::named(text) {
+    if let Some(encoding) = Encoding::from_name(text) {
         return Ok(encoding.name().to_owned());
     }
     let plain: String = text.chars().filter(char::is_ascii_alphanumeric).collect();
-    if LACKING.contains(&plain.to_ascii_lowercase().as_str()) {
+    if UNSUPPORTED.contains(&plain.to_ascii_lowercase().as_str()) {
         return Err(SqlError::unsupported(format_args!("{} \"{}\"", setting.name, text.trim())));
     }
     Err(invalid(setting, text.trim()))
@@ -161,8 +161,8 @@ fn encoding(setting: &Setting, text: &str) -> SqlResult<String> {
 
 /// Formats a value as `SHOW` prints it, with integers in the largest unit that divides them
 /// exactly.
-pub fn shown<'a>(setting: &Setting, raw: Cow<'a, str>) -> Cow<'a, str> {
-    let Kind::Int { unit, .. } = setting.kind else { return raw };
+pub fn display<'a>(setting: &Setting, raw: Cow<'a, str>) -> Cow<'a, str> {
+    let SettingKind::Int { unit, .. } = setting.kind else { return raw };
     let Some(number) = raw.parse::<i64>().ok().filter(|n| *n > 0) else { return raw };
     let scales = unit.scales();
     match scales.iter().rev().find(|(_, factor)| number % factor == 0) {
@@ -220,7 +220,7 @@ fn invalid(setting: &Setting, text: &str) -> SqlError {
 /// accepted.
 fn boolean(setting: &Setting, text: &str) -> SqlResult<String> {
     let text = text.trim().to_ascii_lowercase();
-    let begins = |word: &str, least: usize| text.len() >= least && word.starts_with(&text);
+    let begins = |word: &str, min_len: usize| text.len() >= min_len && word.starts_with(&text);
     if begins("true", 1) || begins("yes", 1) || begins("on", 2) || text == "1" {
         return Ok("on".to_owned());
     }

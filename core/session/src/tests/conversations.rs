@@ -12,13 +12,13 @@ use crate::SessionLimits;
 const SCRIPT: &str = include_str!("conversations.txt");
 
 #[test]
-fn conversations_go_as_written() {
+fn script_output_matches() {
     check("conversations.txt", SCRIPT, usize::MAX);
 }
 
 /// Replies do not depend on how TCP segments the requests.
 #[test]
-fn conversations_do_not_depend_on_cutting() {
+fn script_output_does_not_depend_on_chunking() {
     for chunk in [1, 2, 7, 30] {
         check("conversations.txt", SCRIPT, chunk);
     }
@@ -42,7 +42,7 @@ fn log_in(user: &str, password: &str) -> (World, Client, ClientEvent) {
 }
 
 #[test]
-fn a_password_lets_in() {
+fn correct_password_logs_in() {
     let (mut world, mut client, event) = log_in("bob", "secret");
     assert_eq!(event, ClientEvent::Ready);
     assert_eq!(client.parameters()["session_authorization"], "bob");
@@ -116,21 +116,21 @@ fn a_full_output_stops_reading() {
 }
 
 #[test]
-fn word_that_bytes_left_wakes_a_session_only_where_it_waits_for_room() {
+fn flush_wakes_a_session_only_if_it_waits_for_capacity() {
     let limits = SessionLimits { output_bytes: 2000, ..Default::default() };
     let mut world = World::new(ConnKind::Admin, limits);
     world.connect();
-    let mut answers_leave = |questions: usize| {
+    let mut wakes_on_flush = |queries: usize| {
         let mut out = BytesMut::new();
-        (0..questions).for_each(|_| client::query(&mut out, "SHOW work_mem"));
+        (0..queries).for_each(|_| client::query(&mut out, "SHOW work_mem"));
         world.handle.receive(out.freeze());
         world.run();
         let left = world.handle.drain().bytes.len();
         world.handle.flushed(left);
         world.executor.has_ready()
     };
-    assert!(!answers_leave(1), "the session waits for the next query");
-    assert!(answers_leave(400), "the session has more output");
+    assert!(!wakes_on_flush(1), "the session waits for the next query");
+    assert!(wakes_on_flush(400), "the session has more output");
 }
 
 /// Runs one turn and returns the number of completed inserts and the transcript of the replies.
@@ -156,7 +156,7 @@ fn a_query_of_many_statements_takes_many_turns() {
     world.executor.run_until_stalled();
     let (mut done, mut turns) = (0, 0);
     while done < 2_000 {
-        assert!(world.sessions.turns().are_wanted(), "the session only waits for the next turn");
+        assert!(world.sessions.turns().has_waiters(), "the session only waits for the next turn");
         let (more, _) = one_turn(&mut world);
         assert!(more <= 300, "{more} statements in one turn");
         done += more;
@@ -165,11 +165,11 @@ fn a_query_of_many_statements_takes_many_turns() {
     // The whole string is parsed before the first statement runs.
     assert!(turns > 5_000 / 256 + 2_000 / 300, "{turns}");
     world.handle.cancel();
-    let (more, said) = one_turn(&mut world);
+    let (more, replies) = one_turn(&mut world);
     let canceled = "ErrorResponse ERROR 57014 canceling statement due to user request\n\
         ReadyForQuery I\n";
-    assert!(more == 0 && said.ends_with(canceled), "{said}");
-    assert!(!world.sessions.turns().are_wanted());
+    assert!(more == 0 && replies.ends_with(canceled), "{replies}");
+    assert!(!world.sessions.turns().has_waiters());
     client::query(&mut out, "SELECT count(*) FROM kv");
     let counted = transcript(&world.exchange(&out));
     assert!(counted.contains("DataRow 0\n"), "they are one transaction: {counted}");
@@ -220,7 +220,7 @@ fn a_table_of_any_size_is_copied() {
 }
 
 #[test]
-fn names_are_bounded() {
+fn statement_and_portal_counts_are_bounded() {
     let limits = SessionLimits { statements: 2, portals: 1, ..Default::default() };
     let mut world = World::new(ConnKind::Admin, limits);
     world.connect();
@@ -246,12 +246,12 @@ proptest! {
     /// After login, arbitrary bytes produce replies or end the connection, but never panic. The
     /// replies do not depend on how the input is chunked.
     #[test]
-    fn garbage_is_answered_alike_however_cut(
+    fn garbage_gets_the_same_replies_with_any_chunking(
         messages in prop::collection::vec(
             (prop::sample::select(&b"QPBDECHSFdcfXz"[..]), prop::collection::vec(any::<u8>(), 0..24)),
             0..20,
         ),
-        cut in 1usize..40,
+        chunk_size in 1usize..40,
     ) {
         let mut bytes = Vec::new();
         for (tag, body) in &messages {
@@ -266,6 +266,6 @@ proptest! {
             replies.extend(world.exchange(&bytes));
             (replies, world.closed)
         };
-        prop_assert_eq!(replies(usize::MAX), replies(cut));
+        prop_assert_eq!(replies(usize::MAX), replies(chunk_size));
     }
 }

@@ -10,8 +10,8 @@ use basalt_base::{
 };
 use basalt_exec::{Memory, Pool};
 use basalt_expr::EvalContext;
-use basalt_expr::budget::Work;
-use basalt_expr::regex::Patterns;
+use basalt_expr::budget::StepBudget;
+use basalt_expr::regex::RegexCache;
 use basalt_pgwire::CancelKey;
 use basalt_pgwire::scram::Verifier;
 use basalt_plan::catalog::Catalog;
@@ -24,17 +24,17 @@ use basalt_types::SqlType;
 
 use crate::functions::SessionFunctions;
 use crate::{
-    Attempt, Call, Credentials, Done, Engine, Gate, Interrupt, Outcome, RowWriter, SessionContext,
-    Tag, Transaction,
+    Call, CommandCompletion, CommitBarrier, Credentials, Engine, FastPathResult, Interrupt,
+    Outcome, RowWriter, SessionContext, Tag, Transaction,
 };
 
-pub struct Fake {
+pub struct FakeEngine {
     spawner: Spawner,
     db: RefCell<TestDb>,
     /// A copy of the database from the start of the transaction, for rollback.
     before: RefCell<Option<TestDb>>,
     /// The commit barrier that holds the replies to writes, if set.
-    pub gate: RefCell<Option<Gate>>,
+    pub barrier: RefCell<Option<CommitBarrier>>,
     /// The blocked statements that read the table `slow`.
     pub waiting: RefCell<Vec<Resolver<()>>>,
     timers: RefCell<Vec<(Mono, Resolver<()>)>>,
@@ -42,16 +42,16 @@ pub struct Fake {
     rng: RefCell<Rng>,
 }
 
-impl Fake {
-    pub fn new(spawner: Spawner) -> Rc<Fake> {
+impl FakeEngine {
+    pub fn new(spawner: Spawner) -> Rc<FakeEngine> {
         let mut db = TestDb::new();
         db.run("CREATE TABLE kv (k int8 PRIMARY KEY, v text)");
         db.run("CREATE TABLE slow (n int PRIMARY KEY); INSERT INTO slow VALUES (7)");
-        Rc::new(Fake {
+        Rc::new(FakeEngine {
             spawner,
             db: RefCell::new(db),
             before: RefCell::default(),
-            gate: RefCell::default(),
+            barrier: RefCell::default(),
             waiting: RefCell::default(),
             timers: RefCell::default(),
             now: Cell::new(Mono(0)),
@@ -74,42 +74,45 @@ impl Fake {
 
     fn is_slow(&self, prepared: &Prepared) -> bool {
         let db = self.db.borrow();
-        prepared.touches.reads.iter().any(|id| db.table(*id).is_some_and(|t| t.name == "slow"))
+        prepared.access.reads.iter().any(|id| db.table(*id).is_some_and(|t| t.name == "slow"))
     }
 
     fn run(&self, call: &Call<'_>, rows: &mut RowWriter<'_>) -> Outcome {
         if let Plan::Ddl(change, _) = &call.prepared.plan {
             self.db.borrow_mut().change_schema(change);
-            let tag = Tag { words: "CREATE TABLE", rows: None };
-            return Outcome { result: Ok(Done { tag, notices: Vec::new() }), gate: None };
+            let tag = Tag { command: "CREATE TABLE", rows: None };
+            return Outcome {
+                result: Ok(CommandCompletion { tag, notices: Vec::new() }),
+                barrier: None,
+            };
         }
         let functions = SessionFunctions { context: call.context, catalog: None };
         let eval = EvalContext {
             params: call.params,
-            failures: &[],
+            param_failures: &[],
             transaction_time: 0,
             statement_time: 0,
             session: &call.context.values,
             rng: &self.rng,
             catalog: Some(&functions),
-            work: &Work::default(),
-            patterns: &Patterns::default(),
+            budget: &StepBudget::default(),
+            regex_cache: &RegexCache::default(),
             case_operand: None,
         };
         let memory = Memory::new(1 << 20, &Pool::new(1 << 20, "All"));
         let outcome = basalt_exec::execute(call.prepared, &*self.db.borrow(), eval, memory, rows);
         let writes = matches!(call.prepared.plan, Plan::Insert(_) | Plan::Update(_));
-        let gate = self.gate.borrow().clone().filter(|_| writes);
+        let barrier = self.barrier.borrow().clone().filter(|_| writes);
         let result = outcome.map(|outcome| {
             self.db.borrow_mut().apply(outcome.writes);
-            Done { tag: outcome.tag.into(), notices: Vec::new() }
+            CommandCompletion { tag: outcome.tag.into(), notices: Vec::new() }
         });
-        Outcome { result, gate }
+        Outcome { result, barrier }
     }
 }
 
-impl Engine for Fake {
-    fn renew_catalog<'a>(
+impl Engine for FakeEngine {
+    fn refresh_catalog<'a>(
         &'a self,
         _: &'a SqlError,
         _: &'a Interrupt,
@@ -120,7 +123,7 @@ impl Engine for Fake {
     fn login(&self, name: &str) -> Option<Credentials> {
         let mut rng = Rng::from_u64(5);
         let verifier = match name {
-            "bob" => Some(Verifier::of_password("secret", 16, &mut rng)),
+            "bob" => Some(Verifier::from_password("secret", 16, &mut rng)),
             "admin" => None,
             _ => return None,
         };
@@ -158,11 +161,11 @@ impl Engine for Fake {
         Ok(Arc::new(prepared))
     }
 
-    fn try_execute(&self, call: &Call<'_>, rows: &mut RowWriter<'_>) -> Attempt {
+    fn try_execute(&self, call: &Call<'_>, rows: &mut RowWriter<'_>) -> FastPathResult {
         if self.is_slow(call.prepared) {
-            return Attempt::MustWait;
+            return FastPathResult::MustWait;
         }
-        Attempt::Done(self.run(call, rows))
+        FastPathResult::Done(self.run(call, rows))
     }
 
     async fn execute<'a>(&'a self, call: &'a Call<'a>, rows: &'a mut RowWriter<'_>) -> Outcome {
@@ -179,11 +182,11 @@ impl Engine for Fake {
         match waited {
             Ok(()) => self.run(call, rows),
             // Simulate a write that was sent to another instance, whose outcome is then unknown.
-            Err(_) if !call.prepared.touches.writes.is_empty() => {
+            Err(_) if !call.prepared.access.writes.is_empty() => {
                 let unknown = SqlError::new(SqlState::TransactionResolutionUnknown, "unknown");
-                Outcome { result: Err(unknown), gate: None }
+                Outcome { result: Err(unknown), barrier: None }
             }
-            Err(error) => Outcome { result: Err(error), gate: None },
+            Err(error) => Outcome { result: Err(error), barrier: None },
         }
     }
 
@@ -193,15 +196,15 @@ impl Engine for Fake {
         Transaction::begin(id, 0)
     }
 
-    fn try_commit(&self, _: &Transaction) -> Attempt {
+    fn try_commit(&self, _: &Transaction) -> FastPathResult {
         *self.before.borrow_mut() = None;
-        let tag = Tag { words: "COMMIT", rows: None };
-        let result = Ok(Done { tag, notices: Vec::new() });
-        Attempt::Done(Outcome { result, gate: self.gate.borrow().clone() })
+        let tag = Tag { command: "COMMIT", rows: None };
+        let result = Ok(CommandCompletion { tag, notices: Vec::new() });
+        FastPathResult::Done(Outcome { result, barrier: self.barrier.borrow().clone() })
     }
 
     async fn commit<'a>(&'a self, _: &'a Transaction, _: &'a Interrupt) -> Outcome {
-        Outcome { result: Err(SqlError::internal("commits never wait")), gate: None }
+        Outcome { result: Err(SqlError::internal("commits never wait")), barrier: None }
     }
 
     /// Rolls back the whole transaction. Savepoints are not supported.
@@ -229,5 +232,5 @@ impl Engine for Fake {
         self.now.get().0 as i64 / 1_000
     }
 
-    async fn cancel_elsewhere(&self, _: CancelKey) {}
+    async fn forward_cancel(&self, _: CancelKey) {}
 }

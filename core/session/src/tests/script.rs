@@ -28,15 +28,15 @@ use basalt_pgwire::{CancelKey, Format};
 use basalt_runtime::{ConnKind, Executor, Rng};
 use bytes::{Bytes, BytesMut};
 
-use super::fake::Fake;
-use crate::{Gate, Handle, SessionLimits, Sessions};
+use super::fake::FakeEngine;
+use crate::{CommitBarrier, SessionHandle, SessionLimits, Sessions};
 
 /// A test fixture with one connection and its database.
 pub struct World {
     pub executor: Executor,
     pub sessions: Rc<Sessions>,
-    pub engine: Rc<Fake>,
-    pub handle: Handle,
+    pub engine: Rc<FakeEngine>,
+    pub handle: SessionHandle,
     /// The maximum size of the chunks in which input is delivered.
     pub chunk: usize,
     pub closed: bool,
@@ -49,7 +49,7 @@ impl World {
         let results = Pool::new(2 * limits.result_bytes, "Results");
         let sessions =
             Sessions::new(InstanceId(0), spawner.clone(), Rng::from_u64(3), limits, results);
-        let engine = Fake::new(spawner);
+        let engine = FakeEngine::new(spawner);
         let handle = sessions.open(&engine, ConnId(1), kind, ("unix", 0));
         World { executor, sessions, engine, handle, chunk: usize::MAX, closed: false }
     }
@@ -66,7 +66,7 @@ impl World {
     /// Runs turns until no session is waiting for one.
     pub fn run(&mut self) {
         self.executor.run_until_stalled();
-        while self.sessions.turns().are_wanted() {
+        while self.sessions.turns().has_waiters() {
             self.turn();
         }
     }
@@ -153,11 +153,11 @@ fn act(world: &mut World, word: &str, rest: &str) {
     let engine = &world.engine;
     match word {
         "open" => drop(world.connect()),
-        "hold" => *engine.gate.borrow_mut() = Some(Gate::new()),
-        "commit" => engine.gate.borrow_mut().take().expect("held").open(),
-        "doubt" => engine.gate.borrow().as_ref().expect("held").doubt(),
-        "undo" => engine.gate.borrow_mut().take().expect("held").undo(),
-        "lose" => engine.gate.borrow_mut().take().expect("held").lose(),
+        "hold" => *engine.barrier.borrow_mut() = Some(CommitBarrier::new()),
+        "commit" => engine.barrier.borrow_mut().take().expect("held").open(),
+        "doubt" => engine.barrier.borrow().as_ref().expect("held").mark_in_doubt(),
+        "undo" => engine.barrier.borrow_mut().take().expect("held").abort(),
+        "lose" => engine.barrier.borrow_mut().take().expect("held").mark_unknown(),
         "release" => engine.waiting.borrow_mut().remove(0).resolve(()),
         "cancel" => world.handle.cancel(),
         "advance" => engine.advance(rest.parse::<u64>().expect("milliseconds") * 1_000_000),

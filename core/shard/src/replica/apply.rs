@@ -7,22 +7,22 @@ use basalt_catalog::ddl::SchemaChange;
 use basalt_consensus::raft::{Entry, EntryKind};
 use basalt_runtime::{Mono, WorkKind};
 
-use super::{ShardMember, Uncommitted};
+use super::{ShardReplica, UncommittedEntries};
 use crate::index_build::IndexBuild;
 use crate::txn::ShardEntry;
-use crate::txn::ledger::{Arrival, BucketChange, Prepared};
+use crate::txn::ledger::{BucketChange, MigrationPart, PreparedTransaction};
 
-impl ShardMember {
+impl ShardReplica {
     /// Queues committed entries, in log order, for [`ShardReplica::advance`] to apply.
-    pub fn committed(&mut self, entries: Vec<Entry>) {
+    pub fn enqueue_committed(&mut self, entries: Vec<Entry>) {
         self.backlog.extend(entries);
     }
 
     /// Returns whether the turn's budget ran out with entries left to apply, roll back or resolve.
     pub fn has_backlog(&self) -> bool {
-        let is_behind = self.leading.is_some() && self.speculated < self.group.last_index();
+        let is_behind = self.leader_term.is_some() && self.speculated < self.group.last_index();
         self.budget.is_spent()
-            && (self.undoing_to.is_some()
+            && (self.rollback_target.is_some()
                 || !self.backlog.is_empty()
                 || self.store.can_resolve_intents()
                 || is_behind)
@@ -31,24 +31,24 @@ impl ShardMember {
     /// Applies queued entries within the turn's budget and releases the replies for committed
     /// entries.
     pub fn advance(&mut self) {
-        if !self.undo() {
+        if !self.continue_rollback() {
             return;
         }
         while !self.budget.is_spent() && self.resolve_intents() && self.apply_next() {}
-        if self.leading.is_some() {
-            self.settle();
+        if self.leader_term.is_some() {
+            self.release_committed();
             self.resolve_intents();
             self.speculate();
-            self.settle();
+            self.release_committed();
         }
     }
 
     /// Continues rolling back speculative writes after a step-down. Returns `false` if more remain.
-    fn undo(&mut self) -> bool {
-        let Some(keep) = self.undoing_to else { return true };
+    fn continue_rollback(&mut self) -> bool {
+        let Some(keep) = self.rollback_target else { return true };
         let is_done = self.store.undo_above(keep, self.budget.rows);
         if is_done {
-            self.undoing_to = None;
+            self.rollback_target = None;
             self.speculated = keep;
         } else {
             basalt_runtime::sometimes!("shard: rollback spans several turns");
@@ -72,18 +72,20 @@ impl ShardMember {
     fn apply_next(&mut self) -> bool {
         let Some(next) = self.backlog.front() else { return false };
         let is_change = next.kind == EntryKind::Normal && ShardEntry::is_schema(&next.data);
-        let begins = ShardEntry::is_intents(&next.data) && !self.store.has_intents();
-        if is_change && self.building.is_some() {
+        let starts_large_transaction =
+            ShardEntry::is_intents(&next.data) && !self.store.has_intents();
+        if is_change && self.index_build.is_some() {
             // The index build advances in every turn and must finish before the next schema change.
             return false;
         }
-        let judges = self.building.as_ref().and_then(IndexBuild::closed_to_writers).is_some();
-        if judges && ShardEntry::is_buckets(&next.data) {
+        let builds_unique_index =
+            self.index_build.as_ref().and_then(IndexBuild::write_blocked_table).is_some();
+        if builds_unique_index && ShardEntry::is_buckets(&next.data) {
             // The change may drop rows, but every replica must check the same rows for duplicates.
             basalt_runtime::sometimes!("shard: bucket change waits for a unique index build");
             return false;
         }
-        if begins && self.snapshot_is_due && next.index > self.speculated {
+        if starts_large_transaction && self.snapshot_is_due && next.index > self.speculated {
             basalt_runtime::sometimes!("shard: a large transaction waits for a snapshot");
             return false;
         }
@@ -101,11 +103,11 @@ impl ShardMember {
                 }
                 self.budget.spend(1, 0);
             }
-            EntryKind::Normal if entry.index <= self.speculated => self.confirm(entry),
+            EntryKind::Normal if entry.index <= self.speculated => self.confirm_speculated(entry),
             EntryKind::Normal => {
                 // The entry is committed, so the store needs no undo information for it.
                 self.store.committed(entry.index);
-                self.show(entry);
+                self.apply_effects(entry);
             }
         }
         if ShardEntry::is_buckets(&entry.data) {
@@ -115,7 +117,7 @@ impl ShardMember {
         self.applied = entry.index;
         self.applied_term = entry.term;
         self.speculated = self.speculated.max(entry.index);
-        self.gates.applied(entry.index, entry.term);
+        self.commit_waiters.applied(entry.index, entry.term);
     }
 
     /// Applies a committed bucket change. Bucket changes are never applied speculatively.
@@ -125,15 +127,15 @@ impl ShardMember {
         };
         let (emptied, arrived) = self.ledger.change_buckets(&change);
         emptied.into_iter().for_each(|bucket| self.store.drop_bucket(bucket));
-        if let BucketChange::Arrive(Arrival { mut rows, .. }) = change {
+        if let BucketChange::Arrive(MigrationPart { mut rows, .. }) = change {
             rows.retain(|row| arrived.contains(&row.bucket));
-            self.store.put_arrived(entry.index, &rows);
+            self.store.ingest_rows(entry.index, &rows);
             self.budget.spend(rows.len(), 0);
         }
     }
 
     /// Records the commit of an entry that was already applied speculatively.
-    fn confirm(&mut self, entry: &Entry) {
+    fn confirm_speculated(&mut self, entry: &Entry) {
         self.budget.spend(1, 0);
         if let Some(timestamp) = ShardEntry::timestamp(&entry.data) {
             self.applied_at = timestamp;
@@ -141,11 +143,11 @@ impl ShardMember {
     }
 
     /// Applies an entry's effects to the store, the ledger and the clock.
-    fn show(&mut self, entry: &Entry) {
+    fn apply_effects(&mut self, entry: &Entry) {
         let (index, bytes) = (entry.index, entry.data.len());
         self.store.work().add(WorkKind::Code, bytes);
         if entry.data.is_empty() {
-            self.end_intents_before(entry);
+            self.abort_orphaned_intents(entry);
             return self.budget.spend(1, 0);
         }
         let rows = match ShardEntry::decode(entry.data.clone()) {
@@ -168,14 +170,14 @@ impl ShardMember {
                 self.store.decide_intents(index, commit);
                 1
             }
-            Ok(ShardEntry::Prepare { transaction, anchor, writes }) => {
+            Ok(ShardEntry::Prepare { transaction, primary, writes }) => {
                 let rows = writes.len();
-                let prepared = Prepared { anchor, writes, intents: BTreeSet::new() };
+                let prepared = PreparedTransaction { primary, writes, intents: BTreeSet::new() };
                 self.ledger.prepare(index, transaction, prepared);
                 rows
             }
-            Ok(ShardEntry::PrepareIntents { transaction, anchor }) => {
-                self.show_prepared_intents(index, transaction, anchor);
+            Ok(ShardEntry::PrepareIntents { transaction, primary }) => {
+                self.record_prepared_intents(index, transaction, primary);
                 1
             }
             Ok(ShardEntry::End { commit, transaction, others }) => {
@@ -204,9 +206,9 @@ impl ShardMember {
 
     /// Aborts the undecided intents of earlier terms when the no-op entry of a new term is applied.
     /// Their leader is gone, so they can never commit unless they are prepared.
-    fn end_intents_before(&mut self, entry: &Entry) {
+    fn abort_orphaned_intents(&mut self, entry: &Entry) {
         let are_orphaned = self.intents_term < entry.term && !self.ledger.has_prepared_intents();
-        if self.store.has_open_intents() && are_orphaned {
+        if self.store.has_undecided_intents() && are_orphaned {
             basalt_runtime::sometimes!("shard: orphaned large transaction is aborted");
             self.store.decide_intents(entry.index, None);
         }
@@ -215,40 +217,40 @@ impl ShardMember {
     /// Handles a gain or loss of leadership. In-doubt replies wait for their outcome until `until`.
     /// Must run before the turn's committed entries are applied, because those entries may
     /// overwrite speculatively applied ones.
-    pub fn follow_role(&mut self, until: Mono) {
+    pub fn handle_role_change(&mut self, until: Mono) {
         let leads = self.group.is_leader().then(|| self.group.term());
-        if self.leading == leads {
+        if self.leader_term == leads {
             return;
         }
-        if self.leading.is_some() {
+        if self.leader_term.is_some() {
             self.step_down(until);
         }
-        self.leading = leads;
+        self.leader_term = leads;
     }
 
     /// Starts rolling back the entries not known to be committed and marks their replies as
     /// in-doubt.
     fn step_down(&mut self, until: Mono) {
-        self.uncommitted = Uncommitted::default();
-        let keep = self.undoing_to.unwrap_or(self.settled.max(self.applied));
+        self.uncommitted = UncommittedEntries::default();
+        let keep = self.rollback_target.unwrap_or(self.committed_as_leader.max(self.applied));
         if self.speculated > keep && !basalt_runtime::canary!(KeepSpeculation) {
             basalt_runtime::sometimes!("shard: speculative writes rolled back on step-down");
             if !basalt_runtime::canary!(KeepUncommittedPrepare) {
                 self.ledger.undo_above(keep);
             }
-            self.undoing_to = Some(keep);
-            self.undo();
+            self.rollback_target = Some(keep);
+            self.continue_rollback();
         }
-        self.gates.lead_lost(keep, until);
+        self.commit_waiters.leadership_lost(keep, until);
     }
 
     /// Propagates the leader's commit index to the store and releases the replies up to it.
-    fn settle(&mut self) {
+    fn release_committed(&mut self) {
         let committed = self.group.committed().min(self.speculated);
-        self.settled = self.settled.max(committed);
+        self.committed_as_leader = self.committed_as_leader.max(committed);
         self.store.committed(committed);
         self.uncommitted.committed(committed);
-        self.gates.committed(committed);
+        self.commit_waiters.committed(committed);
     }
 
     /// Speculatively applies the uncommitted log tail. Stops at the first unapplied schema or
@@ -267,7 +269,7 @@ impl ShardMember {
                 self.uncommitted.push(next, entry.data.len());
                 if !basalt_runtime::canary!(SkipTail) {
                     let applied_at = self.applied_at;
-                    self.show(&entry);
+                    self.apply_effects(&entry);
                     self.applied_at = applied_at;
                 }
             }
@@ -277,6 +279,6 @@ impl ShardMember {
 
     /// Returns whether `entry` must wait for intents that are decided but not yet resolved.
     fn waits_for_intents(&self, entry: &Entry) -> bool {
-        self.store.has_intents() && !self.store.has_open_intents() && !entry.data.is_empty()
+        self.store.has_intents() && !self.store.has_undecided_intents() && !entry.data.is_empty()
     }
 }

@@ -6,14 +6,14 @@ use std::collections::BTreeSet;
 use basalt_base::{CatalogVersion, LogIndex, SqlResult, TableId};
 use basalt_catalog::ddl::{SchemaChange, SchemaOp};
 use basalt_consensus::raft::ProposeError;
-use basalt_runtime::memory::{Demand, MemoryUse, Wanted};
+use basalt_runtime::memory::{MemoryDemand, MemoryRequest, MemoryUse};
 use basalt_types::schema::TableRef;
 
-use super::ShardMember;
+use super::ShardReplica;
 use crate::index_build::IndexBuild;
 use crate::txn::ShardEntry;
 
-impl ShardMember {
+impl ShardReplica {
     /// Rejects an index build that would exceed the memory limit, before any replica starts it. The
     /// rejection is recorded for the governor like any other.
     ///
@@ -21,9 +21,10 @@ impl ShardMember {
     /// SQLSTATE `53200` (out of memory).
     pub fn admit_schema(&mut self, memory: MemoryUse, change: &SchemaChange) -> SqlResult<()> {
         let SchemaOp::CreateIndex { table, .. } = &change.op else { return Ok(()) };
-        let wanted = Wanted { bytes: self.store.index_bytes(table.id), demand: Demand::Growth };
+        let wanted =
+            MemoryRequest { bytes: self.store.index_bytes(table.id), demand: MemoryDemand::Growth };
         let admitted = memory.admit(wanted);
-        admitted.inspect_err(|error| self.refused = Some((change.version, error.clone())))
+        admitted.inspect_err(|error| self.rejected_schema = Some((change.version, error.clone())))
     }
 
     /// Returns the tables that `op` drops, truncates, rewrites or alters incompatibly, and thereby
@@ -33,17 +34,17 @@ impl ShardMember {
             self.store.table(table.id).is_some_and(|known| !table.is_compatible_with(known))
         };
         let redefined = |op: &SchemaOp| match op {
-            SchemaOp::DropTable(table) | SchemaOp::Truncate(table) | SchemaOp::Close(table) => {
-                Some(*table)
-            }
-            SchemaOp::ChangeRows(change) if change.copy.is_some() => {
+            SchemaOp::DropTable(table)
+            | SchemaOp::Truncate(table)
+            | SchemaOp::BlockWrites(table) => Some(*table),
+            SchemaOp::Backfill(change) if change.copy.is_some() => {
                 (!change.is_staged).then_some(change.table.id)
             }
-            // Writes to the table were already blocked by an earlier `Close`.
-            SchemaOp::TakeCopy { .. } => None,
-            op => op.puts_table().filter(|table| redefines(table)).map(|table| table.id),
+            // Writes to the table were already blocked by an earlier `BlockWrites`.
+            SchemaOp::SwapInCopy { .. } => None,
+            op => op.new_definition().filter(|table| redefines(table)).map(|table| table.id),
         };
-        op.each().iter().filter_map(redefined).collect()
+        op.ops().iter().filter_map(redefined).collect()
     }
 
     /// Proposes a schema change.
@@ -71,70 +72,73 @@ impl ShardMember {
         version: CatalogVersion,
         change: &SchemaChange,
     ) {
-        if self.building.as_ref().is_some_and(|building| building.version == version) {
+        if self.index_build.as_ref().is_some_and(|build| build.version == version) {
             return;
         }
-        assert!(self.building.is_none(), "schema version {version} applied during an index build");
+        assert!(
+            self.index_build.is_none(),
+            "schema version {version} applied during an index build"
+        );
         if version <= self.schema {
             return;
         }
         let current =
-            matches!(change.op, SchemaOp::Everything(_)) || change.previous == self.schema;
+            matches!(change.op, SchemaOp::FullSchema(_)) || change.previous == self.schema;
         if !current {
             return;
         }
-        self.building = IndexBuild::begin(&mut self.store, &self.ledger, change, at);
-        if self.building.is_some() {
+        self.index_build = IndexBuild::begin(&mut self.store, &self.ledger, change, at);
+        if self.index_build.is_some() {
             self.build_index(self.index_rows);
         } else {
             self.change_tables(&change.op);
-            self.changed(version);
+            self.set_schema_version(version);
         }
     }
 
-    fn changed(&mut self, version: CatalogVersion) {
-        self.refused = None;
+    fn set_schema_version(&mut self, version: CatalogVersion) {
+        self.rejected_schema = None;
         self.schema = version;
     }
 
     /// Advances the current index build, if any, by `rows` rows. A failure is recorded for the
     /// governor.
     pub(super) fn build_index(&mut self, rows: usize) {
-        let Some(mut building) = self.building.take() else { return };
-        match building.advance(&mut self.store, rows) {
+        let Some(mut build) = self.index_build.take() else { return };
+        match build.advance(&mut self.store, rows) {
             None if rows == usize::MAX => unreachable!("an unbounded index build must finish"),
-            None => self.building = Some(building),
+            None => self.index_build = Some(build),
             Some(Ok(())) => {
-                self.store.alter_table(building.table.clone());
-                self.changed(building.version);
+                self.store.alter_table(build.table.clone());
+                self.set_schema_version(build.version);
             }
             Some(Err(error)) => {
-                self.store.abandon_index(building.table.id);
-                self.refused = Some((building.version, error));
+                self.store.abandon_index(build.table.id);
+                self.rejected_schema = Some((build.version, error));
             }
         }
     }
 
     /// Returns whether writes to `table` must wait, because a unique index is being built on it or
     /// the table is being rewritten.
-    pub fn is_closed_to_writers(&self, table: TableId) -> bool {
-        self.building().and_then(IndexBuild::closed_to_writers) == Some(table)
-            || self.closed.contains(&table)
+    pub fn is_write_blocked(&self, table: TableId) -> bool {
+        self.index_build().and_then(IndexBuild::write_blocked_table) == Some(table)
+            || self.write_blocked.contains(&table)
     }
 
     /// Returns the tables whose writes are blocked until their rewrite finishes.
-    pub fn closed_tables(&self) -> &BTreeSet<TableId> {
-        &self.closed
+    pub fn write_blocked_tables(&self) -> &BTreeSet<TableId> {
+        &self.write_blocked
     }
 
     /// Returns the index build in progress, if any.
-    pub fn building(&self) -> Option<&IndexBuild> {
-        self.building.as_ref()
+    pub fn index_build(&self) -> Option<&IndexBuild> {
+        self.index_build.as_ref()
     }
 
     fn change_tables(&mut self, op: &SchemaOp) {
         match op {
-            SchemaOp::Several(ops) => ops.iter().for_each(|op| self.change_tables(op)),
+            SchemaOp::Batch(ops) => ops.iter().for_each(|op| self.change_tables(op)),
             SchemaOp::PutNamespace(_)
             | SchemaOp::DropNamespace(_)
             | SchemaOp::PutType(_)
@@ -142,22 +146,22 @@ impl ShardMember {
             | SchemaOp::PutFunction(_)
             | SchemaOp::DropFunction(_)
             | SchemaOp::PutComment(_)
-            | SchemaOp::CheckRows(_)
+            | SchemaOp::ValidateGlobally(_)
             | SchemaOp::Stages(_) => {}
-            SchemaOp::Prepare(tables) => {
+            SchemaOp::PrepareCopy(tables) => {
                 tables.iter().for_each(|table| self.store.create_table(table.clone()));
             }
-            SchemaOp::ChangeRows(change) if change.is_staged => {}
-            SchemaOp::ChangeRows(change) => match change.copy {
-                Some(copy) => self.take_copy(&change.table, copy),
+            SchemaOp::Backfill(change) if change.is_staged => {}
+            SchemaOp::Backfill(change) => match change.copy {
+                Some(copy) => self.swap_in_copy(&change.table, copy),
                 None => self.store.alter_table(change.table.clone()),
             },
-            SchemaOp::Close(id) => {
-                self.closed.insert(*id);
+            SchemaOp::BlockWrites(id) => {
+                self.write_blocked.insert(*id);
             }
-            SchemaOp::TakeCopy { table, copy } => {
-                self.take_copy(table, *copy);
-                self.closed.remove(&table.id);
+            SchemaOp::SwapInCopy { table, copy } => {
+                self.swap_in_copy(table, *copy);
+                self.write_blocked.remove(&table.id);
             }
             SchemaOp::CreateTable(table) => self.store.create_table(table.clone()),
             SchemaOp::DropTable(id) => self.store.drop_table(*id),
@@ -165,8 +169,8 @@ impl ShardMember {
                 self.store.alter_table(table.clone());
             }
             SchemaOp::Truncate(id) => self.store.truncate_table(*id),
-            SchemaOp::Everything(tables) => {
-                self.closed.clear();
+            SchemaOp::FullSchema(tables) => {
+                self.write_blocked.clear();
                 let known: Vec<TableId> = self.store.tables().map(|t| t.id).collect();
                 for id in known.into_iter().filter(|id| tables.iter().all(|t| t.id != *id)) {
                     self.store.drop_table(id);
@@ -180,7 +184,7 @@ impl ShardMember {
 
     /// Replaces the rows of `table` with those of its rewritten `copy`. A replica set without
     /// buckets may never have created the copy, but it has no rows to lose.
-    fn take_copy(&mut self, table: &TableRef, copy: TableId) {
+    fn swap_in_copy(&mut self, table: &TableRef, copy: TableId) {
         if self.store.table(copy).is_some() {
             self.store.replace_table(table.clone(), copy);
         } else {

@@ -12,8 +12,10 @@ use basalt_base::{CatalogVersion, SqlError, SqlResult, TableId, TransactionProgr
 use basalt_storage::Store;
 use basalt_types::schema::TableRef;
 
-use super::{FOLLOWED_ROWS_MAX, Open, Transactions, Validity, conflict, read_changed};
-use crate::ShardMember;
+use super::{
+    OpenTransaction, REDEFINED_ROWS_MAX, ReadValidity, Transactions, conflict, read_conflict,
+};
+use crate::ShardReplica;
 
 impl Transactions {
     /// Records that a transaction is about to alter some of `tables`, given with their expected
@@ -24,18 +26,19 @@ impl Transactions {
     /// transaction cannot continue, or `0A000` if deferred foreign key checks are pending.
     pub fn expect_change(
         &mut self,
-        shard: &ShardMember,
+        shard: &ShardReplica,
         progress: TransactionProgress,
         tables: &[(TableId, CatalogVersion)],
     ) -> SqlResult<()> {
-        let open = self.whole(shard, progress)?;
-        if !open.orphans.is_empty() {
+        let open = self.resume(shard, progress)?;
+        if !open.deferred_checks.is_empty() {
             return Err(SqlError::change_with_deferred_checks());
         }
-        open.check_may_go_on(shard)?;
-        open.follow_tables(&shard.store)?;
+        open.check_can_continue(shard)?;
+        open.refresh_table_definitions(&shard.store)?;
         let tables = open.used_among(&shard.store, tables)?;
-        open.born = tables.iter().map(|table| (table.id, shard.store.born(table.id))).collect();
+        open.generations =
+            tables.iter().map(|table| (table.id, shard.store.generation(table.id))).collect();
         open.is_changing_tables = true;
         Ok(())
     }
@@ -48,13 +51,13 @@ impl Transactions {
     /// different version, or SQLSTATE `40001` if the transaction cannot continue.
     pub fn adopt(
         &mut self,
-        shard: &ShardMember,
+        shard: &ShardReplica,
         progress: TransactionProgress,
         tables: &[(TableId, CatalogVersion)],
     ) -> SqlResult<()> {
-        let (open, store) = (self.whole(shard, progress)?, &shard.store);
+        let (open, store) = (self.resume(shard, progress)?, &shard.store);
         for table in open.used_among(store, tables)? {
-            if open.born.get(&table.id) != Some(&store.born(table.id)) {
+            if open.generations.get(&table.id) != Some(&store.generation(table.id)) {
                 continue;
             }
             open.build_indexes(table)?;
@@ -63,11 +66,11 @@ impl Transactions {
             open.latest.reads.widen_dropped_indexes(table);
             open.table_versions.insert(table.id, store.incompatible_since(table.id));
         }
-        open.check_may_go_on(shard)
+        open.check_can_continue(shard)
     }
 }
 
-impl Open {
+impl OpenTransaction {
     /// Returns the definitions of the `tables` that the transaction has used on this leader. Fails
     /// if one does not have the given version.
     fn used_among<'s>(
@@ -83,14 +86,14 @@ impl Open {
         used.map(definition).collect()
     }
 
-    fn check_may_go_on(&mut self, shard: &ShardMember) -> SqlResult<()> {
+    fn check_can_continue(&mut self, shard: &ShardReplica) -> SqlResult<()> {
         let mut used = self.table_versions.iter();
         if used.any(|(table, version)| shard.store.incompatible_since(*table) != *version) {
             return Err(conflict("a table that it used was changed"));
         }
         match self.validity(shard) {
-            Validity::Overtaken => Err(read_changed()),
-            Validity::Valid | Validity::StatementOutdated => Ok(()),
+            ReadValidity::Invalidated => Err(read_conflict()),
+            ReadValidity::Valid | ReadValidity::StatementOutdated => Ok(()),
         }
     }
 
@@ -98,7 +101,7 @@ impl Open {
     /// Each call processes one slice and returns `statement_outdated` while rows remain.
     fn build_indexes(&mut self, table: &TableRef) -> SqlResult<()> {
         while let Some(own) = self.writes.table(table.id)
-            && self.writes.table_keys(table.id) > FOLLOWED_ROWS_MAX
+            && self.writes.table_keys(table.id) > REDEFINED_ROWS_MAX
         {
             let is_known = |id| own.indexes.iter().any(|index| index.id == id);
             let Some(new) = table.indexes.iter().find(|index| !is_known(index.id)) else { break };
@@ -108,7 +111,7 @@ impl Open {
                 self.writes.abandon_index(table.id);
                 self.writes.begin_index(table, new.id);
             }
-            let rows = FOLLOWED_ROWS_MAX as usize;
+            let rows = REDEFINED_ROWS_MAX as usize;
             if self.writes.fill_index(table.id, rows) == rows {
                 return Err(SqlError::statement_outdated());
             }

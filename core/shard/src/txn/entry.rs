@@ -49,7 +49,7 @@ pub enum ShardEntry {
     Decision { commit: Option<Timestamp> },
     /// Prepares this replica set's writes of a distributed transaction. `primary` decides the
     /// outcome.
-    Prepare { transaction: TransactionId, anchor: GroupId, writes: Vec<RowWrite> },
+    Prepare { transaction: TransactionId, primary: GroupId, writes: Vec<RowWrite> },
     /// Commits a prepared transaction at the timestamp `commit`, or aborts it if that is `None`. On
     /// the primary participant this is the decision, and `others` are the participants to notify.
     End { commit: Option<Timestamp>, transaction: TransactionId, others: Vec<GroupId> },
@@ -58,7 +58,7 @@ pub enum ShardEntry {
     /// A step of a bucket migration.
     Buckets(BucketChange),
     /// Like [`ShardEntry::Prepare`], for a transaction whose writes are the preceding intents.
-    PrepareIntents { transaction: TransactionId, anchor: GroupId },
+    PrepareIntents { transaction: TransactionId, primary: GroupId },
 }
 
 fn write_header(tag: u8, capacity: usize) -> Writer {
@@ -69,14 +69,14 @@ fn write_header(tag: u8, capacity: usize) -> Writer {
 }
 
 /// Returns the buffer size in bytes to reserve for encoding `writes`.
-fn size_of(writes: &[RowWrite]) -> usize {
+fn encoded_capacity(writes: &[RowWrite]) -> usize {
     writes.iter().map(|x| x.key.len() + x.row.as_ref().map_or(0, Bytes::len) + 16).sum()
 }
 
 impl ShardEntry {
     /// Encodes a `Write` entry from borrowed writes.
     pub fn encode_write(timestamp: Timestamp, writes: &[RowWrite]) -> Bytes {
-        let mut w = write_header(1, size_of(writes) + 24);
+        let mut w = write_header(1, encoded_capacity(writes) + 24);
         w.u64(timestamp.0);
         w.list(writes, |w, write| write.write(w));
         w.into_bytes()
@@ -84,7 +84,7 @@ impl ShardEntry {
 
     /// Encodes an `Intents` entry from borrowed writes.
     pub fn encode_intents(writes: &[RowWrite]) -> Bytes {
-        let mut w = write_header(3, size_of(writes) + 16);
+        let mut w = write_header(3, encoded_capacity(writes) + 16);
         w.list(writes, |w, write| write.write(w));
         w.into_bytes()
     }
@@ -130,10 +130,10 @@ impl ShardEntry {
                 w.option(*commit, |w, commit| w.u64(commit.0));
                 w.into_bytes()
             }
-            ShardEntry::Prepare { transaction, anchor, writes } => {
-                let mut w = write_header(5, size_of(writes) + 32);
+            ShardEntry::Prepare { transaction, primary, writes } => {
+                let mut w = write_header(5, encoded_capacity(writes) + 32);
                 transaction.write(&mut w);
-                anchor.write(&mut w);
+                primary.write(&mut w);
                 writes.write(&mut w);
                 w.into_bytes()
             }
@@ -154,10 +154,10 @@ impl ShardEntry {
                 change.write(&mut w);
                 w.into_bytes()
             }
-            ShardEntry::PrepareIntents { transaction, anchor } => {
+            ShardEntry::PrepareIntents { transaction, primary } => {
                 let mut w = write_header(9, 24);
                 transaction.write(&mut w);
-                anchor.write(&mut w);
+                primary.write(&mut w);
                 w.into_bytes()
             }
         }
@@ -181,8 +181,8 @@ impl ShardEntry {
                 ShardEntry::Decision { commit }
             }
             5 => {
-                let (transaction, anchor) = Wire::read(&mut r)?;
-                ShardEntry::Prepare { transaction, anchor, writes: Wire::read(&mut r)? }
+                let (transaction, primary) = Wire::read(&mut r)?;
+                ShardEntry::Prepare { transaction, primary, writes: Wire::read(&mut r)? }
             }
             6 => {
                 let commit = r.option(Reader::u64)?.map(Timestamp);
@@ -192,8 +192,8 @@ impl ShardEntry {
             7 => ShardEntry::Forget { transactions: Wire::read(&mut r)? },
             8 => ShardEntry::Buckets(Wire::read(&mut r)?),
             9 => {
-                let (transaction, anchor) = Wire::read(&mut r)?;
-                ShardEntry::PrepareIntents { transaction, anchor }
+                let (transaction, primary) = Wire::read(&mut r)?;
+                ShardEntry::PrepareIntents { transaction, primary }
             }
             tag => return r.unknown_tag(tag),
         };
@@ -254,7 +254,7 @@ mod tests {
         let commit = Some(Timestamp(0x0304));
         for (entry, expected) in [
             (
-                ShardEntry::Prepare { transaction, anchor: GroupId(2), writes: vec![write] },
+                ShardEntry::Prepare { transaction, primary: GroupId(2), writes: vec![write] },
                 "0105030201000000000000020109010 16b00",
             ),
             (
@@ -263,7 +263,7 @@ mod tests {
             ),
             (ShardEntry::Forget { transactions: vec![transaction] }, "010701030201000000000000"),
             (
-                ShardEntry::PrepareIntents { transaction, anchor: GroupId(2) },
+                ShardEntry::PrepareIntents { transaction, primary: GroupId(2) },
                 "0109030201000000000000 02",
             ),
         ] {

@@ -12,11 +12,11 @@ pub const MAX_AHEAD_US: u64 = 5_000_000;
 
 /// The hybrid logical clock of one instance.
 #[derive(Debug, Default)]
-pub struct Clock {
+pub struct HybridClock {
     last: Timestamp,
 }
 
-impl Clock {
+impl HybridClock {
     /// Returns a timestamp greater than every timestamp issued or observed so far.
     pub fn tick(&mut self, wall: Wall) -> Timestamp {
         let from_wall = Timestamp::from_micros(wall.0);
@@ -37,11 +37,11 @@ impl Clock {
     /// Advances the clock to a timestamp from another instance. Returns `false` and ignores it if
     /// it is more than [`MAX_AHEAD_US`] ahead of the wall clock.
     pub fn observe_remote(&mut self, seen: Timestamp, wall: Wall) -> bool {
-        let believable = seen.micros() <= wall.0.saturating_add(MAX_AHEAD_US);
-        if believable {
+        let is_plausible = seen.micros() <= wall.0.saturating_add(MAX_AHEAD_US);
+        if is_plausible {
             self.observe(seen);
         }
-        believable
+        is_plausible
     }
 }
 
@@ -50,8 +50,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_never_goes_back_and_follows_the_wall_when_it_can() {
-        let mut clock = Clock::default();
+    fn clock_is_monotonic_and_tracks_wall_time() {
+        let mut clock = HybridClock::default();
         let first = clock.tick(Wall(1_000));
         assert_eq!(first, Timestamp::from_micros(1_000));
         assert_eq!(clock.tick(Wall(900)), Timestamp(first.0 + 1));

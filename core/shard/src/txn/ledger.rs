@@ -45,13 +45,13 @@ use basalt_types::RowWrite;
 use xxhash_rust::xxh3::xxh3_64;
 
 /// The number of recent bucket ownership changes that are remembered for read validation.
-const CHANGES_KEPT: usize = 100_000;
+const CHANGE_HISTORY_MAX: usize = 100_000;
 
 /// The two-phase commit state of a distributed transaction on one participant.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Record {
+pub enum TwoPhaseRecord {
     /// The transaction is prepared and waits for the decision.
-    Prepared(Rc<Prepared>),
+    Prepared(Rc<PreparedTransaction>),
     /// This replica set is the primary participant and has decided to commit. The participants in
     /// `others` may not know the decision yet.
     Committed { others: Vec<GroupId> },
@@ -59,9 +59,9 @@ pub enum Record {
 
 /// A participant's prepared share of a distributed transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Prepared {
+pub struct PreparedTransaction {
     /// The primary participant, which decides the outcome.
-    pub anchor: GroupId,
+    pub primary: GroupId,
     pub writes: Vec<RowWrite>,
     /// The tables that hold the transaction's intents, if it is too large for one entry. `writes`
     /// is then empty.
@@ -70,14 +70,14 @@ pub struct Prepared {
 
 /// A replica set's ownership state of one bucket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Holding {
+pub struct BucketOwnership {
     /// The ownership epoch, which increases by one with each new owner.
     pub epoch: u32,
-    pub state: HoldingState,
+    pub state: OwnershipState,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum HoldingState {
+pub enum OwnershipState {
     /// The replica set has the rows and serves reads and writes.
     Owned,
     /// The rows are being migrated to `to`, and can be neither read nor written.
@@ -98,7 +98,7 @@ pub enum BucketChange {
     /// On the source: cancels the migration and resumes serving the buckets.
     Stay { buckets: Vec<BucketId> },
     /// On the destination: ingests one part of the rows.
-    Arrive(Arrival),
+    Arrive(MigrationPart),
     /// On the source: gives up ownership and drops the rows, because the destination has all of
     /// them.
     Given { buckets: Vec<BucketId>, attempt: u64 },
@@ -109,7 +109,7 @@ pub enum BucketChange {
 /// One part of the rows of migrating buckets. Parts are numbered from 0, and the final one has
 /// `is_last` set.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Arrival {
+pub struct MigrationPart {
     pub from: GroupId,
     /// The number of the source's transfer attempt, which increases with each retry.
     pub attempt: u64,
@@ -120,30 +120,30 @@ pub struct Arrival {
     pub rows: Vec<RowWrite>,
 }
 
-wire_struct!(Arrival { from, attempt, buckets, part, is_last, rows });
+wire_struct!(MigrationPart { from, attempt, buckets, part, is_last, rows });
 
-type Place = (TableId, BucketId, Key);
+type PreparedKey = (TableId, BucketId, Key);
 
 /// The two-phase commit records and the bucket ownership of a replica set.
 #[derive(Clone, Debug, Default)]
 pub struct Ledger {
-    transactions: BTreeMap<TransactionId, Record>,
+    transactions: BTreeMap<TransactionId, TwoPhaseRecord>,
     /// The prepared subset of `transactions`. It is indexed separately because decision records are
     /// long-lived.
-    prepared: BTreeMap<TransactionId, Rc<Prepared>>,
+    prepared: BTreeMap<TransactionId, Rc<PreparedTransaction>>,
     /// The keys written by prepared transactions.
-    writers: BTreeMap<Place, TransactionId>,
+    writers: BTreeMap<PreparedKey, TransactionId>,
     /// The prepared transaction that owns the store's intents, if any.
-    large: Option<(TransactionId, Rc<Prepared>)>,
+    large: Option<(TransactionId, Rc<PreparedTransaction>)>,
     /// The replica set's Raft group. The first replica set of a cluster initially owns all buckets.
     group: GroupId,
     /// The buckets whose state has changed since the replica set was created.
-    buckets: BTreeMap<BucketId, Holding>,
+    buckets: BTreeMap<BucketId, BucketOwnership>,
     /// The number of entries in `buckets` that are not owned.
     not_owned: usize,
     /// The previous transaction records replaced by entries that may still be rolled back, in log
     /// order.
-    undo: VecDeque<(LogIndex, TransactionId, Option<Record>)>,
+    undo: VecDeque<(LogIndex, TransactionId, Option<TwoPhaseRecord>)>,
     /// The number of ownership changes since the instance started. `changed` has the buckets of the
     /// latest ones.
     changes: u64,
@@ -166,8 +166,13 @@ impl Ledger {
     // Transactions
 
     /// Applies the entry at `index` that prepares a transaction.
-    pub fn prepare(&mut self, index: LogIndex, transaction: TransactionId, prepared: Prepared) {
-        self.record(index, transaction, Some(Record::Prepared(Rc::new(prepared))));
+    pub fn prepare(
+        &mut self,
+        index: LogIndex,
+        transaction: TransactionId,
+        prepared: PreparedTransaction,
+    ) {
+        self.record(index, transaction, Some(TwoPhaseRecord::Prepared(Rc::new(prepared))));
     }
 
     /// Applies the entry at `index` that commits or aborts a prepared transaction. Returns its
@@ -179,13 +184,13 @@ impl Ledger {
         transaction: TransactionId,
         commit: bool,
         others: &[GroupId],
-    ) -> Option<Rc<Prepared>> {
-        let Some(Record::Prepared(prepared)) = self.transactions.get(&transaction) else {
+    ) -> Option<Rc<PreparedTransaction>> {
+        let Some(TwoPhaseRecord::Prepared(prepared)) = self.transactions.get(&transaction) else {
             return None;
         };
         let prepared = prepared.clone();
-        let is_asked_for = commit && prepared.anchor == self.group;
-        let record = is_asked_for.then(|| Record::Committed { others: others.to_vec() });
+        let keeps_decision = commit && prepared.primary == self.group;
+        let record = keeps_decision.then(|| TwoPhaseRecord::Committed { others: others.to_vec() });
         self.record(index, transaction, record);
         Some(prepared)
     }
@@ -194,30 +199,34 @@ impl Ledger {
     /// anymore.
     pub fn forget(&mut self, index: LogIndex, transactions: &[TransactionId]) {
         for transaction in transactions {
-            if let Some(Record::Committed { .. }) = self.transactions.get(transaction) {
+            if let Some(TwoPhaseRecord::Committed { .. }) = self.transactions.get(transaction) {
                 self.record(index, *transaction, None);
             }
         }
     }
 
-    fn record(&mut self, index: LogIndex, id: TransactionId, record: Option<Record>) {
+    fn record(&mut self, index: LogIndex, id: TransactionId, record: Option<TwoPhaseRecord>) {
         let before = self.put_record(id, record);
         self.undo.push_back((index, id, before));
     }
 
-    fn put_record(&mut self, id: TransactionId, record: Option<Record>) -> Option<Record> {
-        let place = |write: &RowWrite| (write.table, write.bucket, Key::new(&write.key));
+    fn put_record(
+        &mut self,
+        id: TransactionId,
+        record: Option<TwoPhaseRecord>,
+    ) -> Option<TwoPhaseRecord> {
+        let location = |write: &RowWrite| (write.table, write.bucket, Key::new(&write.key));
         let before = self.transactions.remove(&id);
-        if let Some(Record::Prepared(prepared)) = &before {
+        if let Some(TwoPhaseRecord::Prepared(prepared)) = &before {
             self.prepared.remove(&id);
             for write in &prepared.writes {
-                self.writers.remove(&place(write));
+                self.writers.remove(&location(write));
             }
             self.large.take_if(|(large, _)| *large == id);
         }
-        if let Some(Record::Prepared(prepared)) = &record {
+        if let Some(TwoPhaseRecord::Prepared(prepared)) = &record {
             self.prepared.insert(id, prepared.clone());
-            self.writers.extend(prepared.writes.iter().map(|write| (place(write), id)));
+            self.writers.extend(prepared.writes.iter().map(|write| (location(write), id)));
             if !prepared.intents.is_empty() {
                 assert!(self.large.is_none(), "two transactions have prepared intents");
                 self.large = Some((id, prepared.clone()));
@@ -227,7 +236,7 @@ impl Ledger {
         before
     }
 
-    pub fn transaction(&self, id: TransactionId) -> Option<&Record> {
+    pub fn transaction(&self, id: TransactionId) -> Option<&TwoPhaseRecord> {
         self.transactions.get(&id)
     }
 
@@ -237,17 +246,17 @@ impl Ledger {
     }
 
     /// Returns the transaction records in id order, after `last` or from the start if it is `None`.
-    pub fn transactions_behind(
+    pub fn transactions_after(
         &self,
         last: Option<TransactionId>,
-    ) -> impl Iterator<Item = (TransactionId, &Record)> {
+    ) -> impl Iterator<Item = (TransactionId, &TwoPhaseRecord)> {
         let from = last.map_or(Bound::Unbounded, Bound::Excluded);
-        let behind = self.transactions.range((from, Bound::Unbounded));
-        behind.map(|(id, record)| (*id, record))
+        let after = self.transactions.range((from, Bound::Unbounded));
+        after.map(|(id, record)| (*id, record))
     }
 
     /// Returns the prepared transactions.
-    pub fn prepared(&self) -> impl Iterator<Item = (TransactionId, &Prepared)> {
+    pub fn prepared(&self) -> impl Iterator<Item = (TransactionId, &PreparedTransaction)> {
         self.prepared.iter().map(|(id, prepared)| (*id, &**prepared))
     }
 
@@ -264,9 +273,9 @@ impl Ledger {
 
     /// Like [`Ledger::has_prepared_intents`], but also requires that no uncommitted entry prepares
     /// or ends that transaction.
-    pub fn has_settled_intents(&self) -> bool {
-        let is_settled = |id| self.undo.iter().all(|(_, changed, _)| *changed != id);
-        self.large.as_ref().is_some_and(|(id, _)| is_settled(*id))
+    pub fn has_committed_intent_prepare(&self) -> bool {
+        let is_committed = |id| self.undo.iter().all(|(_, changed, _)| *changed != id);
+        self.large.as_ref().is_some_and(|(id, _)| is_committed(*id))
     }
 
     /// Returns the prepared transaction that has intents in `table`, if any.
@@ -277,8 +286,8 @@ impl Ledger {
 
     /// Returns the prepared transaction that writes the key of `write` or has intents in its table.
     fn writer_of(&self, write: &RowWrite) -> Option<TransactionId> {
-        let place = (write.table, write.bucket, Key::new(&write.key));
-        self.large_writer_to(write.table).or_else(|| self.writers.get(&place).copied())
+        let location = (write.table, write.bucket, Key::new(&write.key));
+        self.large_writer_to(write.table).or_else(|| self.writers.get(&location).copied())
     }
 
     /// Returns any prepared transaction that writes to `table`.
@@ -292,16 +301,16 @@ impl Ledger {
     }
 
     /// Returns a prepared transaction other than `transaction` that conflicts with one of `writes`.
-    pub fn in_the_way(
+    pub fn conflicting_writer(
         &self,
         writes: &[RowWrite],
-        who: Option<TransactionId>,
+        transaction: Option<TransactionId>,
     ) -> Option<TransactionId> {
         if !self.has_prepared() {
             return None;
         }
         let mut writers = writes.iter().filter_map(|write| self.writer_of(write));
-        writers.find(|writer| Some(*writer) != who)
+        writers.find(|writer| Some(*writer) != transaction)
     }
 
     // Buckets
@@ -309,10 +318,10 @@ impl Ledger {
     /// Returns whether this replica set owns and serves `bucket`.
     pub fn owns(&self, bucket: BucketId) -> bool {
         match self.buckets.get(&bucket) {
-            Some(Holding { state: HoldingState::Leaving { .. }, .. }) => {
+            Some(BucketOwnership { state: OwnershipState::Leaving { .. }, .. }) => {
                 basalt_runtime::canary!(ServeLeavingBucket)
             }
-            Some(holding) => holding.state == HoldingState::Owned,
+            Some(ownership) => ownership.state == OwnershipState::Owned,
             None => self.began_with_all(),
         }
     }
@@ -320,9 +329,11 @@ impl Ledger {
     /// Returns whether this replica set owns `bucket` or has received all its rows in a migration.
     /// While rows are missing, the source still has all of them.
     pub fn has_rows_of(&self, bucket: BucketId) -> bool {
-        use HoldingState::{Arriving, Owned};
-        let held = self.holding(bucket);
-        held.is_some_and(|held| matches!(held.state, Owned | Arriving { is_complete: true, .. }))
+        use OwnershipState::{Arriving, Owned};
+        let ownership = self.ownership(bucket);
+        ownership.is_some_and(|ownership| {
+            matches!(ownership.state, Owned | Arriving { is_complete: true, .. })
+        })
     }
 
     /// Returns whether this replica set owns every bucket.
@@ -332,69 +343,76 @@ impl Ledger {
 
     /// Returns how many of the cluster's `all` buckets this replica set owns, excluding the bucket
     /// of global tables.
-    pub fn owned(&self, all: u16) -> usize {
+    pub fn owned_count(&self, all: u16) -> usize {
         let global = self.buckets.get(&BucketId::GLOBAL);
-        let (known, not_owned) = match global.map(|held| held.state == HoldingState::Owned) {
-            None => (self.buckets.len(), self.not_owned),
-            Some(true) => (self.buckets.len() - 1, self.not_owned),
-            Some(false) => (self.buckets.len() - 1, self.not_owned - 1),
-        };
+        let (known, not_owned) =
+            match global.map(|ownership| ownership.state == OwnershipState::Owned) {
+                None => (self.buckets.len(), self.not_owned),
+                Some(true) => (self.buckets.len() - 1, self.not_owned),
+                Some(false) => (self.buckets.len() - 1, self.not_owned - 1),
+            };
         let began_with = if self.began_with_all() { usize::from(all) } else { known };
         // Saturate, because `all` is 0 until the ring's state is known.
         began_with.saturating_sub(not_owned)
     }
 
-    pub fn holding(&self, bucket: BucketId) -> Option<Holding> {
-        let first = Holding { epoch: 1, state: HoldingState::Owned };
+    pub fn ownership(&self, bucket: BucketId) -> Option<BucketOwnership> {
+        let first = BucketOwnership { epoch: 1, state: OwnershipState::Owned };
         self.buckets.get(&bucket).copied().or(self.began_with_all().then_some(first))
     }
 
     /// Returns the buckets that have taken part in a migration, with their ownership state.
-    pub fn holdings(&self) -> impl Iterator<Item = (BucketId, Holding)> {
-        self.buckets.iter().map(|(bucket, holding)| (*bucket, *holding))
+    pub fn ownerships(&self) -> impl Iterator<Item = (BucketId, BucketOwnership)> {
+        self.buckets.iter().map(|(bucket, ownership)| (*bucket, *ownership))
     }
 
     /// Returns the buckets that are being migrated to another replica set.
     pub fn leaving(&self) -> impl Iterator<Item = BucketId> {
-        let leaves = |(_, held): &(_, Holding)| matches!(held.state, HoldingState::Leaving { .. });
-        self.holdings().filter(leaves).map(|(bucket, _)| bucket)
+        let leaves = |(_, ownership): &(_, BucketOwnership)| {
+            matches!(ownership.state, OwnershipState::Leaving { .. })
+        };
+        self.ownerships().filter(leaves).map(|(bucket, _)| bucket)
     }
 
     /// Applies a committed bucket change. A stale or duplicate change has no effect. Returns the
     /// buckets whose rows must be dropped, and the buckets for which the change's rows must be
     /// inserted.
     pub fn change_buckets(&mut self, change: &BucketChange) -> (Vec<BucketId>, Vec<BucketId>) {
-        use HoldingState::{Arriving, Given, Leaving, Owned};
+        use OwnershipState::{Arriving, Given, Leaving, Owned};
         let (mut emptied, mut arrived) = (Vec::new(), Vec::new());
         let known = |ledger: &Ledger, bucket: BucketId| {
-            ledger
-                .holding(bucket)
-                .unwrap_or(Holding { epoch: 0, state: Given { to: GroupId(0), attempt: 0 } })
+            ledger.ownership(bucket).unwrap_or(BucketOwnership {
+                epoch: 0,
+                state: Given { to: GroupId(0), attempt: 0 },
+            })
         };
         match change {
             BucketChange::Leave { buckets, to } => {
                 for bucket in buckets {
-                    let held = known(self, *bucket);
-                    if held.state == Owned {
-                        self.hold(*bucket, Holding { state: Leaving { to: *to }, ..held });
+                    let ownership = known(self, *bucket);
+                    if ownership.state == Owned {
+                        self.set_ownership(
+                            *bucket,
+                            BucketOwnership { state: Leaving { to: *to }, ..ownership },
+                        );
                     }
                 }
             }
             BucketChange::Stay { buckets } => {
                 for bucket in buckets {
-                    let held = known(self, *bucket);
-                    if matches!(held.state, Leaving { .. }) {
-                        self.hold(*bucket, Holding { state: Owned, ..held });
+                    let ownership = known(self, *bucket);
+                    if matches!(ownership.state, Leaving { .. }) {
+                        self.set_ownership(*bucket, BucketOwnership { state: Owned, ..ownership });
                     }
                 }
             }
             BucketChange::Given { buckets, attempt } => {
                 for bucket in buckets {
-                    let held = known(self, *bucket);
-                    if let Leaving { to } = held.state {
-                        self.hold(
+                    let ownership = known(self, *bucket);
+                    if let Leaving { to } = ownership.state {
+                        self.set_ownership(
                             *bucket,
-                            Holding { state: Given { to, attempt: *attempt }, ..held },
+                            BucketOwnership { state: Given { to, attempt: *attempt }, ..ownership },
                         );
                         emptied.push(*bucket);
                     }
@@ -402,26 +420,26 @@ impl Ledger {
             }
             BucketChange::Arrive(arrival) => {
                 for (bucket, epoch) in &arrival.buckets {
-                    let held = known(self, *bucket);
-                    if !arrival.follows(held, *epoch) {
+                    let ownership = known(self, *bucket);
+                    if !arrival.is_next_part(ownership, *epoch) {
                         continue;
                     }
                     if arrival.part == 0 && !basalt_runtime::canary!(KeepRowsOfFailedMove) {
                         emptied.push(*bucket);
                     }
-                    let Arrival { from, attempt, part, is_last, .. } = *arrival;
+                    let MigrationPart { from, attempt, part, is_last, .. } = *arrival;
                     let state = Arriving { from, attempt, next: part + 1, is_complete: is_last };
-                    self.hold(*bucket, Holding { epoch: *epoch, state });
+                    self.set_ownership(*bucket, BucketOwnership { epoch: *epoch, state });
                     arrived.push(*bucket);
                 }
             }
             BucketChange::Own { buckets, from, attempt } => {
                 for bucket in buckets {
-                    let held = known(self, *bucket);
-                    if let Arriving { is_complete: true, .. } = held.state
-                        && held.came_by(*from, *attempt)
+                    let ownership = known(self, *bucket);
+                    if let Arriving { is_complete: true, .. } = ownership.state
+                        && ownership.is_from_attempt(*from, *attempt)
                     {
-                        self.hold(*bucket, Holding { state: Owned, ..held });
+                        self.set_ownership(*bucket, BucketOwnership { state: Owned, ..ownership });
                     }
                 }
             }
@@ -429,17 +447,17 @@ impl Ledger {
         (emptied, arrived)
     }
 
-    fn hold(&mut self, bucket: BucketId, holding: Holding) {
-        let is_owned = holding.state == HoldingState::Owned;
+    fn set_ownership(&mut self, bucket: BucketId, ownership: BucketOwnership) {
+        let is_owned = ownership.state == OwnershipState::Owned;
         let before = self.owns(bucket);
-        let replaced = self.buckets.insert(bucket, holding);
-        self.not_owned -= usize::from(replaced.is_some_and(|h| h.state != HoldingState::Owned));
+        let replaced = self.buckets.insert(bucket, ownership);
+        self.not_owned -= usize::from(replaced.is_some_and(|h| h.state != OwnershipState::Owned));
         self.not_owned += usize::from(!is_owned);
         if is_owned != before {
             self.changes += 1;
             self.departures += u64::from(before);
             self.changed.push_back(bucket);
-            if self.changed.len() > CHANGES_KEPT {
+            if self.changed.len() > CHANGE_HISTORY_MAX {
                 self.changed.pop_front();
             }
         }
@@ -503,18 +521,22 @@ impl Ledger {
     }
 }
 
-impl Holding {
+impl BucketOwnership {
     /// Returns whether the bucket is being received from `source` in the given attempt.
-    pub fn came_by(&self, giver: GroupId, its_attempt: u64) -> bool {
-        matches!(self.state, HoldingState::Arriving { from, attempt, .. } if (from, attempt) == (giver, its_attempt))
+    pub fn is_from_attempt(&self, source: GroupId, expected_attempt: u64) -> bool {
+        matches!(self.state, OwnershipState::Arriving { from, attempt, .. } if (from, attempt) == (source, expected_attempt))
     }
 }
 
-impl Arrival {
+impl MigrationPart {
     /// Creates a cancellation: an attempt without rows. It supersedes earlier attempts, whose rows
     /// the destination then drops.
-    pub fn cancellation(from: GroupId, attempt: u64, buckets: Vec<(BucketId, u32)>) -> Arrival {
-        Arrival { from, attempt, buckets, part: 0, is_last: false, rows: Vec::new() }
+    pub fn cancellation(
+        from: GroupId,
+        attempt: u64,
+        buckets: Vec<(BucketId, u32)>,
+    ) -> MigrationPart {
+        MigrationPart { from, attempt, buckets, part: 0, is_last: false, rows: Vec::new() }
     }
 
     pub fn is_cancellation(&self) -> bool {
@@ -523,28 +545,28 @@ impl Arrival {
 
     /// Returns whether this attempt supersedes `ownership`, which must stem from an earlier attempt
     /// of the same source in the same epoch.
-    pub fn ends(&self, held: Holding, epoch: u32) -> bool {
-        let is_earlier = matches!(held.state, HoldingState::Arriving { from, attempt, .. }
+    pub fn supersedes(&self, ownership: BucketOwnership, epoch: u32) -> bool {
+        let is_earlier = matches!(ownership.state, OwnershipState::Arriving { from, attempt, .. }
             if from == self.from && attempt < self.attempt);
-        is_earlier && held.epoch == epoch
+        is_earlier && ownership.epoch == epoch
     }
 
     /// Returns whether this part is the one that a bucket in the state `ownership` expects next.
-    fn follows(&self, held: Holding, epoch: u32) -> bool {
-        let Arrival { from, attempt, part, .. } = *self;
-        match held.state {
-            HoldingState::Arriving { next, .. }
-                if held.epoch == epoch && held.came_by(from, attempt) =>
+    fn is_next_part(&self, ownership: BucketOwnership, epoch: u32) -> bool {
+        let MigrationPart { from, attempt, part, .. } = *self;
+        match ownership.state {
+            OwnershipState::Arriving { next, .. }
+                if ownership.epoch == epoch && ownership.is_from_attempt(from, attempt) =>
             {
                 part == next
             }
-            HoldingState::Arriving { attempt: before, .. } if held.epoch == epoch => {
+            OwnershipState::Arriving { attempt: before, .. } if ownership.epoch == epoch => {
                 part == 0 && attempt > before
             }
-            HoldingState::Arriving { .. } | HoldingState::Given { .. } => {
-                part == 0 && epoch > held.epoch
+            OwnershipState::Arriving { .. } | OwnershipState::Given { .. } => {
+                part == 0 && epoch > ownership.epoch
             }
-            HoldingState::Owned | HoldingState::Leaving { .. } => false,
+            OwnershipState::Owned | OwnershipState::Leaving { .. } => false,
         }
     }
 }
@@ -558,59 +580,59 @@ impl Wire for Ledger {
     }
 
     fn read(r: &mut Reader) -> CodecResult<Ledger> {
-        let transactions: BTreeMap<TransactionId, Record> = Wire::read(r)?;
-        let (group, buckets): (GroupId, BTreeMap<BucketId, Holding>) = Wire::read(r)?;
+        let transactions: BTreeMap<TransactionId, TwoPhaseRecord> = Wire::read(r)?;
+        let (group, buckets): (GroupId, BTreeMap<BucketId, BucketOwnership>) = Wire::read(r)?;
         let mut ledger = Ledger::new(group);
         for (id, record) in transactions {
             ledger.put_record(id, Some(record));
         }
-        for (bucket, holding) in buckets {
-            ledger.hold(bucket, holding);
+        for (bucket, ownership) in buckets {
+            ledger.set_ownership(bucket, ownership);
         }
         Ok(ledger)
     }
 }
 
-impl Wire for Record {
+impl Wire for TwoPhaseRecord {
     fn write(&self, w: &mut Writer) {
         match self {
-            Record::Prepared(prepared) => {
+            TwoPhaseRecord::Prepared(prepared) => {
                 w.u8(1);
                 prepared.write(w);
             }
-            Record::Committed { others } => {
+            TwoPhaseRecord::Committed { others } => {
                 w.u8(2);
                 others.write(w);
             }
         }
     }
 
-    fn read(r: &mut Reader) -> CodecResult<Record> {
+    fn read(r: &mut Reader) -> CodecResult<TwoPhaseRecord> {
         Ok(match r.u8()? {
-            1 => Record::Prepared(Rc::new(Wire::read(r)?)),
-            2 => Record::Committed { others: Wire::read(r)? },
+            1 => TwoPhaseRecord::Prepared(Rc::new(Wire::read(r)?)),
+            2 => TwoPhaseRecord::Committed { others: Wire::read(r)? },
             tag => return r.unknown_tag(tag),
         })
     }
 }
 
-wire_struct!(Prepared { anchor, writes, intents });
+wire_struct!(PreparedTransaction { primary, writes, intents });
 
-impl Wire for Holding {
+impl Wire for BucketOwnership {
     fn write(&self, w: &mut Writer) {
         self.epoch.write(w);
         match self.state {
-            HoldingState::Owned => w.u8(1),
-            HoldingState::Leaving { to } => {
+            OwnershipState::Owned => w.u8(1),
+            OwnershipState::Leaving { to } => {
                 w.u8(2);
                 to.write(w);
             }
-            HoldingState::Given { to, attempt } => {
+            OwnershipState::Given { to, attempt } => {
                 w.u8(3);
                 to.write(w);
                 attempt.write(w);
             }
-            HoldingState::Arriving { from, attempt, next, is_complete } => {
+            OwnershipState::Arriving { from, attempt, next, is_complete } => {
                 w.u8(4);
                 from.write(w);
                 attempt.write(w);
@@ -620,13 +642,13 @@ impl Wire for Holding {
         }
     }
 
-    fn read(r: &mut Reader) -> CodecResult<Holding> {
+    fn read(r: &mut Reader) -> CodecResult<BucketOwnership> {
         let epoch = Wire::read(r)?;
         let state = match r.u8()? {
-            1 => HoldingState::Owned,
-            2 => HoldingState::Leaving { to: Wire::read(r)? },
-            3 => HoldingState::Given { to: Wire::read(r)?, attempt: Wire::read(r)? },
-            4 => HoldingState::Arriving {
+            1 => OwnershipState::Owned,
+            2 => OwnershipState::Leaving { to: Wire::read(r)? },
+            3 => OwnershipState::Given { to: Wire::read(r)?, attempt: Wire::read(r)? },
+            4 => OwnershipState::Arriving {
                 from: Wire::read(r)?,
                 attempt: Wire::read(r)?,
                 next: Wire::read(r)?,
@@ -634,7 +656,7 @@ impl Wire for Holding {
             },
             tag => return r.unknown_tag(tag),
         };
-        Ok(Holding { epoch, state })
+        Ok(BucketOwnership { epoch, state })
     }
 }
 
@@ -707,53 +729,67 @@ mod tests {
 
     fn arrival(epoch: u32, attempt: u64, part: u32, is_last: bool) -> BucketChange {
         let (from, buckets) = (GroupId(1), vec![(BucketId(7), epoch)]);
-        BucketChange::Arrive(Arrival { from, attempt, buckets, part, is_last, rows: Vec::new() })
+        BucketChange::Arrive(MigrationPart {
+            from,
+            attempt,
+            buckets,
+            part,
+            is_last,
+            rows: Vec::new(),
+        })
     }
 
     #[test]
-    fn a_bucket_is_served_by_one_of_two_at_most_and_by_who_has_all_rows() {
-        let (mut giver, mut taker) = (Ledger::new(GroupId(1)), Ledger::new(GroupId(2)));
+    fn bucket_has_at_most_one_owner_which_has_all_rows() {
+        let (mut source, mut destination) = (Ledger::new(GroupId(1)), Ledger::new(GroupId(2)));
         let (bucket, to) = (BucketId(7), GroupId(2));
         let own = |attempt| BucketChange::Own { buckets: vec![bucket], from: GroupId(1), attempt };
-        assert!(giver.owns_all() && giver.owns(bucket) && taker.owned(3000) == 0);
-        giver.change_buckets(&BucketChange::Leave { buckets: vec![bucket], to });
-        assert!(!giver.owns(bucket) && !giver.owns_all() && giver.owns(BucketId(8)));
-        taker.change_buckets(&arrival(2, 1, 0, false));
-        taker.change_buckets(&arrival(2, 1, 2, true));
-        taker.change_buckets(&own(1));
-        assert!(!taker.owns(bucket), "the second part is missing");
+        assert!(source.owns_all() && source.owns(bucket) && destination.owned_count(3000) == 0);
+        source.change_buckets(&BucketChange::Leave { buckets: vec![bucket], to });
+        assert!(!source.owns(bucket) && !source.owns_all() && source.owns(BucketId(8)));
+        destination.change_buckets(&arrival(2, 1, 0, false));
+        destination.change_buckets(&arrival(2, 1, 2, true));
+        destination.change_buckets(&own(1));
+        assert!(!destination.owns(bucket), "the second part is missing");
         // The source retries, and parts of its first attempt arrive late.
-        assert_eq!(taker.change_buckets(&arrival(2, 2, 0, false)), (vec![bucket], vec![bucket]));
-        assert_eq!(taker.change_buckets(&arrival(2, 1, 0, false)), (vec![], vec![]));
-        taker.change_buckets(&arrival(2, 1, 1, true));
-        taker.change_buckets(&own(2));
-        assert!(!taker.owns(bucket));
-        taker.change_buckets(&arrival(2, 2, 1, true));
+        assert_eq!(
+            destination.change_buckets(&arrival(2, 2, 0, false)),
+            (vec![bucket], vec![bucket])
+        );
+        assert_eq!(destination.change_buckets(&arrival(2, 1, 0, false)), (vec![], vec![]));
+        destination.change_buckets(&arrival(2, 1, 1, true));
+        destination.change_buckets(&own(2));
+        assert!(!destination.owns(bucket));
+        destination.change_buckets(&arrival(2, 2, 1, true));
         let given = BucketChange::Given { buckets: vec![bucket], attempt: 2 };
-        assert_eq!(giver.change_buckets(&given), (vec![bucket], vec![]));
-        giver.change_buckets(&BucketChange::Stay { buckets: vec![bucket] });
-        taker.change_buckets(&own(1));
-        assert!(!giver.owns(bucket) && !taker.owns(bucket));
-        taker.change_buckets(&own(2));
-        assert!(taker.owns(bucket) && taker.owned(3000) == 1 && !taker.owns_all());
+        assert_eq!(source.change_buckets(&given), (vec![bucket], vec![]));
+        source.change_buckets(&BucketChange::Stay { buckets: vec![bucket] });
+        destination.change_buckets(&own(1));
+        assert!(!source.owns(bucket) && !destination.owns(bucket));
+        destination.change_buckets(&own(2));
+        assert!(
+            destination.owns(bucket)
+                && destination.owned_count(3000) == 1
+                && !destination.owns_all()
+        );
         // A stale part must not drop the rows of an owned bucket.
-        assert_eq!(taker.change_buckets(&arrival(2, 3, 0, false)), (vec![], vec![]));
-        assert!(taker.owns(bucket));
+        assert_eq!(destination.change_buckets(&arrival(2, 3, 0, false)), (vec![], vec![]));
+        assert!(destination.owns(bucket));
     }
 
     proptest! {
         /// Rolling back to an entry restores the ledger as of that entry, and encoding round-trips.
         #[test]
-        fn undo_and_codec_give_what_was(steps in prop::collection::vec((0..9u8, 0..4u8), 0..40), keep in 0..40u64) {
+        fn undo_and_codec_preserve_state(steps in prop::collection::vec((0..9u8, 0..4u8), 0..40), keep in 0..40u64) {
             let mut ledger = Ledger::new(GroupId(1));
             let mut kept = ledger.digest();
-            for (at, (what, number)) in steps.into_iter().enumerate() {
+            for (at, (operation, number)) in steps.into_iter().enumerate() {
                 let index = LogIndex(at as u64 + 1);
                 let (id, buckets) = (id(number.into()), vec![BucketId(number.into())]);
-                match what {
+                match operation {
                     0 | 1 if ledger.transaction(id).is_none() => {
-                        let (anchor, writes) = (GroupId(1), vec![write(number)]);
-                        ledger.prepare(index, id, Prepared { anchor, writes, intents: BTreeSet::new() });
+                        let (primary, writes) = (GroupId(1), vec![write(number)]);
+                        ledger.prepare(index, id, PreparedTransaction { primary, writes, intents: BTreeSet::new() });
                     }
                     2 => drop(ledger.end(index, id, true, &[GroupId(2)])),
                     3 => drop(ledger.end(index, id, false, &[])),

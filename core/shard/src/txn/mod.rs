@@ -7,6 +7,6 @@ pub mod ledger;
 pub mod read_set;
 
 pub use entry::ShardEntry;
-pub use hlc::Clock;
+pub use hlc::HybridClock;
 pub use ledger::Ledger;
 pub use read_set::ReadSet;

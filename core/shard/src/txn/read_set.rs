@@ -36,7 +36,7 @@ const WRITES_MAX: usize = 250_000;
 #[derive(Debug, Default)]
 pub struct ReadSet {
     /// The key ranges read from each table, by index. `None` stands for the primary key.
-    of: BTreeMap<(TableId, Option<IndexId>), Ranges>,
+    ranges: BTreeMap<(TableId, Option<IndexId>), RangeSet>,
     /// The primary keys for which only the existence of a row was read.
     presences: BTreeSet<(TableId, BucketId, Key)>,
     buckets: BTreeSet<BucketId>,
@@ -45,26 +45,26 @@ pub struct ReadSet {
 
 /// A set of disjoint key ranges, ordered by start key.
 #[derive(Debug, Default)]
-struct Ranges {
-    ends: BTreeMap<Key, End>,
+struct RangeSet {
+    ends: BTreeMap<Key, RangeEnd>,
     /// The heap bytes of the start and end keys.
     key_bytes: u64,
 }
 
 /// The end of a key range. For ranges with the same start, a greater value means a longer range.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum End {
+enum RangeEnd {
     /// The range contains only its start key.
     AtStart,
     Before(Key),
-    Nowhere,
+    Unbounded,
 }
 
 impl ReadSet {
     /// Records a point lookup of a primary key.
     pub fn add_key(&mut self, table: TableId, bucket: BucketId, key: &[u8]) {
         self.buckets.insert(bucket);
-        self.of.entry((table, None)).or_default().add(Key::new(key), End::AtStart);
+        self.ranges.entry((table, None)).or_default().add(Key::new(key), RangeEnd::AtStart);
     }
 
     /// Records an existence check for a primary key.
@@ -75,17 +75,17 @@ impl ReadSet {
 
     /// Returns whether the existence of this key was read, and `exists` differs from its existence
     /// at `at`.
-    fn misses_row(
+    fn presence_changed(
         &self,
         store: &Store,
         (table, bucket, key): (TableId, BucketId, &[u8]),
         at: Timestamp,
-        is_there: impl FnOnce() -> bool,
+        exists: impl FnOnce() -> bool,
     ) -> bool {
         if self.presences.is_empty() || !self.presences.contains(&(table, bucket, Key::new(key))) {
             return false;
         }
-        store.get(table, bucket, key, at).is_some_and(|seen| seen.row.is_some()) != is_there()
+        store.get(table, bucket, key, at).is_some_and(|seen| seen.row.is_some()) != exists()
     }
 
     /// Records a scan of one bucket, or of all buckets if `bucket` is `None`.
@@ -111,12 +111,12 @@ impl ReadSet {
         if end.is_some_and(|end| end <= start) {
             return;
         }
-        let end = end.map_or(End::Nowhere, |end| End::Before(Key::new(end)));
-        self.of.entry((table, index)).or_default().add(Key::new(start), end);
+        let end = end.map_or(RangeEnd::Unbounded, |end| RangeEnd::Before(Key::new(end)));
+        self.ranges.entry((table, index)).or_default().add(Key::new(start), end);
     }
 
     pub fn is_empty(&self) -> bool {
-        self.of.is_empty()
+        self.ranges.is_empty()
             && self.presences.is_empty()
             && self.buckets.is_empty()
             && !self.has_read_all_buckets
@@ -124,73 +124,74 @@ impl ReadSet {
 
     /// Returns whether any read of `table` is recorded.
     pub fn has_read(&self, table: TableId) -> bool {
-        let looked = self.presences.range((table, BucketId(0), Key::new(&[]))..).next();
-        self.of_table(table).next().is_some() || looked.is_some_and(|(found, ..)| *found == table)
+        let first_presence = self.presences.range((table, BucketId(0), Key::new(&[]))..).next();
+        self.table_ranges(table).next().is_some()
+            || first_presence.is_some_and(|(found, ..)| *found == table)
     }
 
     /// Replaces the ranges of indexes that `table` no longer has with a read of the whole table.
     pub fn widen_dropped_indexes(&mut self, table: &TableDef) {
         let is_dropped = |id: IndexId| table.indexes.iter().all(|index| index.id != id);
-        let count = self.of.len();
-        self.of.retain(|(of, index), _| *of != table.id || !index.is_some_and(is_dropped));
-        if self.of.len() < count {
+        let count = self.ranges.len();
+        self.ranges.retain(|(of, index), _| *of != table.id || !index.is_some_and(is_dropped));
+        if self.ranges.len() < count {
             self.add_range(table.id, None, &[], None);
         }
     }
 
     /// Merges another read set into this one.
     pub fn absorb(&mut self, other: ReadSet) {
-        unite(&mut self.buckets, other.buckets);
-        unite(&mut self.presences, other.presences);
+        merge_sets(&mut self.buckets, other.buckets);
+        merge_sets(&mut self.presences, other.presences);
         self.has_read_all_buckets |= other.has_read_all_buckets;
-        if self.of.is_empty() {
-            self.of = other.of;
+        if self.ranges.is_empty() {
+            self.ranges = other.ranges;
             return;
         }
-        for (what, ranges) in other.of {
-            let known = self.of.entry(what).or_default();
+        for (source, ranges) in other.ranges {
+            let known = self.ranges.entry(source).or_default();
             ranges.ends.into_iter().for_each(|(start, end)| known.add(start, end));
         }
     }
 
     /// Returns the approximate memory usage in bytes.
     pub fn bytes(&self) -> usize {
-        let of = |ranges: &Ranges| {
-            ranges.ends.len() * size_of::<(Key, End)>() + ranges.key_bytes as usize
+        let of = |ranges: &RangeSet| {
+            ranges.ends.len() * size_of::<(Key, RangeEnd)>() + ranges.key_bytes as usize
         };
         let presence = |(_, _, key): &(TableId, BucketId, Key)| {
             size_of::<(TableId, BucketId, Key)>() + key.heap_bytes() as usize
         };
-        self.of.values().map(of).sum::<usize>()
+        self.ranges.values().map(of).sum::<usize>()
             + self.presences.iter().map(presence).sum::<usize>()
             + self.buckets.len() * size_of::<BucketId>()
     }
 
     /// Returns whether a write that is not yet visible would invalidate the reads made at `at`. The
     /// caller must have kept `at` pinned.
-    pub fn is_touched_by(&self, store: &Store, write: &RowWrite, at: Timestamp) -> bool {
-        let place = (write.table, write.bucket, &write.key[..]);
-        self.misses_row(store, place, at, || write.row.is_some())
-            || self.of_table(write.table).any(|((table, index), ranges)| match index {
-                None => ranges.cover(&write.key),
+    pub fn conflicts_with(&self, store: &Store, write: &RowWrite, at: Timestamp) -> bool {
+        let location = (write.table, write.bucket, &write.key[..]);
+        self.presence_changed(store, location, at, || write.row.is_some())
+            || self.table_ranges(write.table).any(|((table, index), ranges)| match index {
+                None => ranges.contains(&write.key),
                 Some(index) => {
-                    let place = (write.bucket, &write.key[..]);
-                    let mut keys = store.index_keys_since((*table, *index), place, at);
+                    let location = (write.bucket, &write.key[..]);
+                    let mut keys = store.index_keys_since((*table, *index), location, at);
                     let new = || {
                         let row = write.row.as_deref()?;
                         store.index_key((*table, *index), row, &write.key)
                     };
-                    keys.any(|key| ranges.cover(&key))
-                        || new().is_some_and(|key| ranges.cover(&key))
+                    keys.any(|key| ranges.contains(&key))
+                        || new().is_some_and(|key| ranges.contains(&key))
                 }
             })
     }
 
     /// Returns whether all reads are primary key lookups that satisfy `is_written`.
-    pub fn is_within(&self, is_written: impl Fn(TableId, &[u8]) -> bool) -> bool {
-        self.of.iter().all(|((table, index), ranges)| {
-            let is_one = |(key, end): (&Key, &End)| {
-                *end == End::AtStart && is_written(*table, key.as_slice())
+    pub fn reads_only_keys(&self, is_written: impl Fn(TableId, &[u8]) -> bool) -> bool {
+        self.ranges.iter().all(|((table, index), ranges)| {
+            let is_one = |(key, end): (&Key, &RangeEnd)| {
+                *end == RangeEnd::AtStart && is_written(*table, key.as_slice())
             };
             index.is_none() && ranges.ends.iter().all(is_one)
         }) && self.presences.iter().all(|(table, _, key)| is_written(*table, key.as_slice()))
@@ -198,74 +199,74 @@ impl ReadSet {
 
     /// Returns whether no write since `at` invalidates the reads. Conservatively returns `false` if
     /// there are too many writes to check. The caller must have kept `at` pinned.
-    pub fn holds_since(&self, store: &Store, at: Timestamp) -> bool {
+    pub fn is_valid_since(&self, store: &Store, at: Timestamp) -> bool {
         let mut written = store.written_after(at, |table| self.has_read(table));
-        let touched = written.by_ref().take(WRITES_MAX).any(|(table, bucket, key)| {
-            let is_there = || {
+        let has_conflict = written.by_ref().take(WRITES_MAX).any(|(table, bucket, key)| {
+            let exists = || {
                 store.get(table, bucket, key, Timestamp::MAX).is_some_and(|seen| seen.row.is_some())
             };
-            self.misses_row(store, (table, bucket, key), at, is_there)
-                || self.of_table(table).any(|((_, index), ranges)| match index {
-                    None => ranges.cover(key),
+            self.presence_changed(store, (table, bucket, key), at, exists)
+                || self.table_ranges(table).any(|((_, index), ranges)| match index {
+                    None => ranges.contains(key),
                     Some(index) => {
                         let mut keys = store.index_keys_since((table, *index), (bucket, key), at);
-                        keys.any(|key| ranges.cover(&key))
+                        keys.any(|key| ranges.contains(&key))
                     }
                 })
         });
-        !touched && written.next().is_none()
+        !has_conflict && written.next().is_none()
     }
 
     /// Returns the ranges read from `table`, for the primary key and for each index.
-    fn of_table(
+    fn table_ranges(
         &self,
         table: TableId,
-    ) -> impl Iterator<Item = (&(TableId, Option<IndexId>), &Ranges)> {
-        self.of.range((table, None)..=(table, Some(IndexId(u32::MAX))))
+    ) -> impl Iterator<Item = (&(TableId, Option<IndexId>), &RangeSet)> {
+        self.ranges.range((table, None)..=(table, Some(IndexId(u32::MAX))))
     }
 }
 
 /// Merges two sets by inserting the smaller into the larger. `BTreeSet::append` would rebuild both
 /// for every statement of a transaction.
-fn unite<T: Ord>(set: &mut BTreeSet<T>, mut other: BTreeSet<T>) {
+fn merge_sets<T: Ord>(set: &mut BTreeSet<T>, mut other: BTreeSet<T>) {
     if other.len() > set.len() {
         std::mem::swap(set, &mut other);
     }
     set.extend(other);
 }
 
-impl Ranges {
+impl RangeSet {
     /// Returns the last range that starts at or before `key`.
-    fn at_or_before(&self, key: &[u8]) -> Option<(&Key, &End)> {
+    fn at_or_before(&self, key: &[u8]) -> Option<(&Key, &RangeEnd)> {
         self.ends.range::<[u8], _>((Bound::Unbounded, Bound::Included(key))).next_back()
     }
 
-    fn cover(&self, key: &[u8]) -> bool {
-        self.at_or_before(key).is_some_and(|(start, end)| end.is_behind(start, key))
+    fn contains(&self, key: &[u8]) -> bool {
+        self.at_or_before(key).is_some_and(|(start, end)| end.covers(start, key))
     }
 
-    fn add(&mut self, mut start: Key, mut end: End) {
-        if let Some((before, its_end)) = self.at_or_before(start.as_slice())
-            && its_end.is_behind(before, start.as_slice())
+    fn add(&mut self, mut start: Key, mut end: RangeEnd) {
+        if let Some((before, other_end)) = self.at_or_before(start.as_slice())
+            && other_end.covers(before, start.as_slice())
         {
-            if *its_end >= end {
+            if *other_end >= end {
                 return;
             }
             start = before.clone();
         }
-        if end == End::AtStart {
+        if end == RangeEnd::AtStart {
             // No range contains the key, and a single key cannot overlap a later range.
             return self.insert(start, end);
         }
         let next =
             self.ends.range::<[u8], _>((Bound::Included(start.as_slice()), Bound::Unbounded));
-        let swallowed =
-            next.map(|(next, _)| next).take_while(|n| end.is_behind(&start, n.as_slice()));
-        let gone: Vec<Key> = swallowed.cloned().collect();
-        for next in gone {
-            if let Some(its_end) = self.ends.remove(&next) {
-                self.key_bytes -= next.heap_bytes() + its_end.key_bytes();
-                end = end.max(its_end);
+        let overlapped =
+            next.map(|(next, _)| next).take_while(|n| end.covers(&start, n.as_slice()));
+        let merged: Vec<Key> = overlapped.cloned().collect();
+        for next in merged {
+            if let Some(other_end) = self.ends.remove(&next) {
+                self.key_bytes -= next.heap_bytes() + other_end.key_bytes();
+                end = end.max(other_end);
             }
         }
         self.insert(start, end);
@@ -273,31 +274,31 @@ impl Ranges {
 
     /// Inserts a range that overlaps no other, and widens the set to all keys if it grows too
     /// large.
-    fn insert(&mut self, start: Key, end: End) {
+    fn insert(&mut self, start: Key, end: RangeEnd) {
         self.key_bytes += start.heap_bytes() + end.key_bytes();
         self.ends.insert(start, end);
         if self.ends.len() > RANGES_MAX {
-            self.ends = BTreeMap::from([(Key::new(&[]), End::Nowhere)]);
+            self.ends = BTreeMap::from([(Key::new(&[]), RangeEnd::Unbounded)]);
             self.key_bytes = 0;
         }
     }
 }
 
-impl End {
+impl RangeEnd {
     fn key_bytes(&self) -> u64 {
         match self {
-            End::Before(key) => key.heap_bytes(),
-            End::AtStart | End::Nowhere => 0,
+            RangeEnd::Before(key) => key.heap_bytes(),
+            RangeEnd::AtStart | RangeEnd::Unbounded => 0,
         }
     }
 
     /// Returns whether the range from `start` to this end contains `key`, which must not precede
     /// `start`.
-    fn is_behind(&self, start: &Key, key: &[u8]) -> bool {
+    fn covers(&self, start: &Key, key: &[u8]) -> bool {
         match self {
-            End::AtStart => start.as_slice() == key,
-            End::Before(end) => key < end.as_slice(),
-            End::Nowhere => true,
+            RangeEnd::AtStart => start.as_slice() == key,
+            RangeEnd::Before(end) => key < end.as_slice(),
+            RangeEnd::Unbounded => true,
         }
     }
 }
@@ -322,7 +323,7 @@ mod tests {
     proptest! {
         /// The ranges cover the same keys as a plain list of the reads, in any insertion order.
         #[test]
-        fn ranges_cover_what_was_added(added in prop::collection::vec((range(), any::<bool>()), 0..12)) {
+        fn ranges_cover_exactly_the_added_keys(added in prop::collection::vec((range(), any::<bool>()), 0..12)) {
             let mut reads = ReadSet::default();
             let mut other = ReadSet::default();
             let table = TableId(1);
@@ -334,21 +335,21 @@ mod tests {
                 }
             }
             reads.absorb(other);
-            let ranges = reads.of.remove(&(table, None)).unwrap_or_default();
+            let ranges = reads.ranges.remove(&(table, None)).unwrap_or_default();
             for at in 0..45u8 {
                 let was_read = added.iter().any(|((start, end), _)| match end {
                     Some(end) if end == start => at == *start,
                     Some(end) => (*start..*end).contains(&at),
                     None => at >= *start,
                 });
-                prop_assert_eq!(ranges.cover(&key(at)), was_read, "{} of {:?}", at, ranges);
+                prop_assert_eq!(ranges.contains(&key(at)), was_read, "{} of {:?}", at, ranges);
             }
             let keys = ranges.ends.iter().map(|(start, end)| start.heap_bytes() + end.key_bytes());
             prop_assert_eq!(keys.sum::<u64>(), ranges.key_bytes);
-            let mut last: Option<(&Key, &End)> = None;
+            let mut last: Option<(&Key, &RangeEnd)> = None;
             for (start, end) in &ranges.ends {
-                if let Some((before, its_end)) = last {
-                    prop_assert!(!its_end.is_behind(before, start.as_slice()), "{:?}", ranges);
+                if let Some((before, other_end)) = last {
+                    prop_assert!(!other_end.covers(before, start.as_slice()), "{:?}", ranges);
                 }
                 last = Some((start, end));
             }

@@ -8,80 +8,93 @@ use basalt_exec::{CommandTag, RowSink};
 use basalt_plan::explain::{self, Placement};
 use basalt_plan::physical::Physical;
 use basalt_plan::{Explain, Plan, Prepared};
-use basalt_session::{Call, Done, Outcome};
+use basalt_session::{Call, CommandCompletion, Outcome};
 
-use crate::query::async_calls::{ClusterAccess, Statement};
+use crate::query::async_calls::{AsyncCallState, Statement};
 use crate::state::State;
 
 /// The maximum number of buckets that are listed by number rather than counted.
-const NAMED_BUCKETS: usize = 4;
+const LISTED_BUCKETS_MAX: usize = 4;
 
 impl State {
     /// Executes `EXPLAIN` locally, without reading any rows.
     pub fn explain(&self, call: &Call<'_>, plan: &Explain, rows: &mut dyn RowSink) -> Outcome {
-        let told = self.placement(call, &plan.of).and_then(|placement| {
+        let result = self.placement(call, &plan.statement).and_then(|placement| {
             let lines = explain::lines(plan, Some(&placement));
             lines.into_iter().try_for_each(|line| rows.row(&[basalt_types::Datum::text(line)]))
         });
-        let done = Done { tag: CommandTag::Explain.into(), notices: Vec::new() };
-        Outcome { result: told.map(|()| done), gate: None }
+        let done = CommandCompletion { tag: CommandTag::Explain.into(), notices: Vec::new() };
+        Outcome { result: result.map(|()| done), barrier: None }
     }
 
     fn placement(&self, call: &Call<'_>, of: &Prepared) -> SqlResult<Placement> {
-        let access = ClusterAccess::default();
+        let access = AsyncCallState::default();
         let (params, context) = (call.params, call.context);
-        let looks = self.looks_at(&Statement { prepared: of, params, context, access: &access })?;
+        let accessed = self.predicted_access(&Statement {
+            prepared: of,
+            params,
+            context,
+            async_calls: &access,
+        })?;
         let name = |group: &GroupId| {
             let sets = self.ring.as_ref().map(|ring| &ring.state.replicasets);
             let name = sets.and_then(|sets| sets.get(group)).map(|set| set.name.clone());
             name.unwrap_or_else(|| group.to_string())
         };
         let commit = match &context.transaction {
-            None => Commit::AtOnce,
-            Some(of) if of.done() == 0 && of.parts().is_empty() => Commit::LaterButChecked,
-            Some(_) => Commit::Later,
-        };
-        let round_trips = match looks.keys().next() {
-            None => Vec::new(),
-            Some(only) if looks.len() == 1 => {
-                let is_led_here = self.leads_rows() && *only == self.own_group();
-                if is_led_here { Vec::new() } else { vec!["execute"] }
+            None => CommitMode::Autocommit,
+            Some(of) if of.completed_statements() == 0 && of.participants().is_empty() => {
+                CommitMode::FirstInTransaction
             }
-            Some(_) => round_trips(of, looks.len(), commit),
+            Some(_) => CommitMode::InTransaction,
+        };
+        let round_trips = match accessed.keys().next() {
+            None => Vec::new(),
+            Some(only) if accessed.len() == 1 => {
+                let is_local = self.is_shard_leader() && *only == self.own_group();
+                if is_local { Vec::new() } else { vec!["execute"] }
+            }
+            Some(_) => round_trips(of, accessed.len(), commit),
         };
         Ok(Placement {
-            replica_sets: looks.iter().map(|(group, looks)| (name(group), looks.words())).collect(),
-            is_least: round_trips.contains(&"read"),
+            replica_sets: accessed
+                .iter()
+                .map(|(group, accessed)| (name(group), accessed.describe()))
+                .collect(),
+            is_lower_bound: round_trips.contains(&"read"),
             round_trips,
         })
     }
 
     /// Returns the buckets that a statement is predicted to access, by replica set.
-    fn looks_at(&self, statement: &Statement<'_>) -> SqlResult<BTreeMap<GroupId, Looks>> {
-        let (buckets, is_everywhere) = self.surveyed(statement)?;
-        let mut looks: BTreeMap<GroupId, Looks> = BTreeMap::new();
+    fn predicted_access(
+        &self,
+        statement: &Statement<'_>,
+    ) -> SqlResult<BTreeMap<GroupId, BucketAccess>> {
+        let (buckets, is_everywhere) = self.predict_buckets(statement)?;
+        let mut accessed: BTreeMap<GroupId, BucketAccess> = BTreeMap::new();
         for bucket in buckets {
-            looks.entry(self.routes.owner(bucket)).or_default().buckets.insert(bucket);
+            accessed.entry(self.bucket_map.owner(bucket)).or_default().buckets.insert(bucket);
         }
         if is_everywhere {
-            for (group, count) in self.routes.bucket_counts() {
-                looks.entry(group).or_default().all = Some(count);
+            for (group, count) in self.bucket_map.bucket_counts() {
+                accessed.entry(group).or_default().all = Some(count);
             }
         }
-        Ok(looks)
+        Ok(accessed)
     }
 }
 
 /// The buckets that a statement accesses on one replica set.
 #[derive(Debug, Default)]
-struct Looks {
+struct BucketAccess {
     buckets: BTreeSet<BucketId>,
     /// The replica set's bucket count, if the statement accesses all of its buckets.
     all: Option<usize>,
 }
 
-impl Looks {
-    fn words(&self) -> String {
+impl BucketAccess {
+    fn describe(&self) -> String {
         let numbers = |buckets: &mut dyn Iterator<Item = &BucketId>| {
             buckets.map(|bucket| bucket.to_string()).collect::<Vec<_>>().join(", ")
         };
@@ -93,7 +106,7 @@ impl Looks {
             1 if self.all.is_none() => {
                 Some(format!("bucket {}", numbers(&mut of_tables.into_iter())))
             }
-            2..=NAMED_BUCKETS if self.all.is_none() => {
+            2..=LISTED_BUCKETS_MAX if self.all.is_none() => {
                 Some(format!("buckets {}", numbers(&mut of_tables.into_iter())))
             }
             count => Some(format!("{count} buckets")),
@@ -105,33 +118,33 @@ impl Looks {
 
 /// When the explained statement would be committed and validated.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Commit {
-    AtOnce,
-    Later,
+enum CommitMode {
+    Autocommit,
+    InTransaction,
     /// The statement is the first of its transaction, so a query's reads are validated immediately.
-    LaterButChecked,
+    FirstInTransaction,
 }
 
 /// Returns the sequential round trips that the coordinator makes to execute a statement on `sets`
 /// replica sets.
-fn round_trips(of: &Prepared, sets: usize, commit: Commit) -> Vec<&'static str> {
-    let distributed = of.distributed().filter(|_| !of.touches.locks_any_rows());
+fn round_trips(of: &Prepared, sets: usize, commit: CommitMode) -> Vec<&'static str> {
+    let distributed = of.distributed().filter(|_| !of.access.locks_any_rows());
     let of = distributed.as_ref().unwrap_or(of);
     let mut trips = Vec::new();
     let plans = of.subqueries.iter().map(|subquery| &subquery.plan).chain([&of.plan]);
     plans.filter_map(Plan::source).for_each(|source| add_reads(source, &mut trips));
-    if !of.touches.writes.is_empty() && !trips.contains(&"read") {
+    if !of.access.writes.is_empty() && !trips.contains(&"read") {
         // A write first reads its keys to check for duplicates.
         trips.push("read");
     }
-    let each_set = |what: &'static str| std::iter::repeat_n(what, sets);
-    if of.touches.locks_any_rows() {
+    let each_set = |label: &'static str| std::iter::repeat_n(label, sets);
+    if of.access.locks_any_rows() {
         trips.extend(each_set("lock"));
     }
-    match (of.touches.writes.is_empty(), commit) {
-        (true, Commit::Later) => {}
+    match (of.access.writes.is_empty(), commit) {
+        (true, CommitMode::InTransaction) => {}
         (true, _) => trips.push("validate"),
-        (false, Commit::AtOnce) => {
+        (false, CommitMode::Autocommit) => {
             trips.extend(each_set("write"));
             trips.extend(["prepare", "validate", "decide"]);
         }

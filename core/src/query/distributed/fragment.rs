@@ -11,54 +11,59 @@ use basalt_base::{
     CatalogVersion, LogIndex, SqlError, SqlResult, SqlState, TableId, Term, Timestamp,
     TransactionId, TransactionProgress, UserId,
 };
-use basalt_exec::operator::{Opened, open};
+use basalt_exec::operator::{ExecNode, open};
 use basalt_exec::{Memory, RowSink, Slice};
-use basalt_plan::fragment::Part;
+use basalt_plan::fragment::Fragment;
 use basalt_session::Interrupt;
-use basalt_shard::ShardMember;
-use basalt_shard::reader::{Coverage, Own, StoreReader};
-use basalt_shard::transactions::lost;
+use basalt_shard::ShardReplica;
+use basalt_shard::reader::{BucketCoverage, StoreReader, TxnOverlay};
+use basalt_shard::transactions::transaction_lost;
 use basalt_shard::txn::ReadSet;
-use basalt_storage::{AsOf, Hold};
+use basalt_storage::{AsOf, GcPin};
 use bytes::Bytes;
 
 use crate::rpc::message::ResponseKind;
 use crate::rpc::row_codec::{ResultRows, ResultWriter};
-use crate::state::{Shared, State};
-use crate::txn::write_admission::wait_for_end;
-use crate::wait::{self, next_turn, settled, share_turn};
+use crate::state::{InstanceHandle, State};
+use crate::txn::write_admission::wait_for_resolution;
+use crate::wait::{self, next_turn, respond_when_committed, yield_if_slice_spent};
 
 /// Executes an encoded plan fragment in a transaction, waiting for conflicting prepared
 /// transactions to be resolved.
 pub async fn run(
-    me: &Shared,
+    instance: &InstanceHandle,
     progress: TransactionProgress,
-    part: &Bytes,
+    fragment: &Bytes,
     interrupt: &Interrupt,
 ) -> ResponseKind {
-    let deadline = me.borrow().patience_ends();
+    let deadline = instance.borrow().leader_wait_deadline();
     loop {
-        share_turn(me).await;
-        match run_once(me, progress, part, interrupt).await {
-            Ok(Ended::Ran { rows, buckets, schema, observed }) => {
-                let index = me.borrow().unsettled(observed);
-                return settled(me, index, ResponseKind::Part { rows, buckets, schema }).await;
+        yield_if_slice_spent(instance).await;
+        match run_once(instance, progress, fragment, interrupt).await {
+            Ok(FragmentOutcome::Finished { rows, buckets, schema, observed }) => {
+                let index = instance.borrow().uncommitted_index(observed);
+                return respond_when_committed(
+                    instance,
+                    index,
+                    ResponseKind::FragmentRows { rows, buckets, schema },
+                )
+                .await;
             }
-            Ok(Ended::InDoubt(id)) => {
-                if let Err(error) = wait_for_end(me, id, deadline, interrupt).await {
+            Ok(FragmentOutcome::InDoubt(id)) => {
+                if let Err(error) = wait_for_resolution(instance, id, deadline, interrupt).await {
                     return ResponseKind::Failed(error);
                 }
             }
             Err(error) => return ResponseKind::Failed(error),
         }
-        if !me.borrow().leads_rows() {
+        if !instance.borrow().is_shard_leader() {
             return ResponseKind::NotLeader(None);
         }
     }
 }
 
-enum Ended {
-    Ran {
+enum FragmentOutcome {
+    Finished {
         rows: ResultRows,
         buckets: u16,
         schema: CatalogVersion,
@@ -69,32 +74,32 @@ enum Ended {
 }
 
 /// The snapshot that a fragment reads, and the versions that must not change while it runs.
-struct View {
+struct FragmentSnapshot {
     progress: TransactionProgress,
     table: TableId,
     at: Timestamp,
-    _hold: Hold,
+    _hold: GcPin,
     term: Option<Term>,
-    /// The table's definition version (`Store::shape_of`) when the fragment started.
+    /// The table's definition version (`Store::definition_epoch`) when the fragment started.
     table_version: Option<u64>,
     /// The bucket ownership change count when the fragment started.
-    moves: u64,
+    ownership_changes: u64,
 }
 
 async fn run_once(
-    me: &Shared,
+    instance: &InstanceHandle,
     progress: TransactionProgress,
-    part: &Bytes,
+    fragment: &Bytes,
     interrupt: &Interrupt,
-) -> SqlResult<Ended> {
-    let (part, view) = me.borrow_mut().begin_part(progress, part)?;
+) -> SqlResult<FragmentOutcome> {
+    let (fragment, snapshot) = instance.borrow_mut().begin_fragment(progress, fragment)?;
     let (mut rows, memory, slice_rows) = {
-        let state = me.borrow();
+        let state = instance.borrow();
         let memory = state.statement_memory();
-        let rows = ResultWriter::new(part.types(), &state.workbench.results);
+        let rows = ResultWriter::new(fragment.types(), &state.resources.results);
         (rows, memory, state.config.limits.slice_rows)
     };
-    let plan = part.into_physical();
+    let plan = fragment.into_physical();
     let mut operator = open(&plan);
     let reads = RefCell::default();
     let mut observed = LogIndex(0);
@@ -102,80 +107,83 @@ async fn run_once(
         interrupt.check()?;
         let slice = Slice::new(slice_rows);
         let run = (&mut operator, &memory, &slice);
-        let (advanced, seen) = me.borrow().advance_part(&view, run, &reads, &mut rows)?;
+        let (advanced, seen) =
+            instance.borrow().advance_fragment(&snapshot, run, &reads, &mut rows)?;
         observed = observed.max(seen);
         match advanced {
             Poll::Ready(ended) => break ended?,
             Poll::Pending => {
-                if memory.takes_disk_wait() {
-                    wait::woken().await;
+                if memory.take_disk_wait() {
+                    wait::suspend_once().await;
                 }
-                next_turn(me).await;
+                next_turn(instance).await;
                 if slice_rows < basalt_exec::slice::SLICE_ROWS {
                     // With a reduced slice size, let time pass to simulate a full slice.
-                    wait::pause(me).await;
+                    wait::pause(instance).await;
                 }
             }
         }
     }
-    me.borrow_mut().end_part(&view, reads.into_inner(), rows, observed)
+    instance.borrow_mut().end_fragment(&snapshot, reads.into_inner(), rows, observed)
 }
 
 impl State {
-    fn begin_part(
+    fn begin_fragment(
         &mut self,
         progress: TransactionProgress,
-        part: &Bytes,
-    ) -> SqlResult<(Part, View)> {
-        let shard = self.shard.as_ref().ok_or_else(lost)?;
+        fragment: &Bytes,
+    ) -> SqlResult<(Fragment, FragmentSnapshot)> {
+        let shard = self.shard.as_ref().ok_or_else(transaction_lost)?;
         let find =
             |id, version| shard.store.table(id).filter(|table| table.version == version).cloned();
-        let part = Part::from_bytes(part.clone(), find)
+        let fragment = Fragment::from_bytes(fragment.clone(), find)
             .map_err(|error| SqlError::new(SqlState::ProtocolViolation, error.to_string()))?;
-        let part = part.ok_or_else(SqlError::table_changed)?;
-        let table = part.scan.table.id;
+        let fragment = fragment.ok_or_else(SqlError::table_changed)?;
+        let table = fragment.scan.table.id;
         let at = self.begin_statement(progress, [table].into_iter())?;
-        let shard = self.shard.as_mut().ok_or_else(lost)?;
-        let view = View {
+        let shard = self.shard.as_mut().ok_or_else(transaction_lost)?;
+        let snapshot = FragmentSnapshot {
             progress,
             table,
             at,
-            _hold: shard.store.hold(AsOf::ts(at)),
-            term: shard.leading(),
-            table_version: shard.store.shape_of(table),
-            moves: shard.ledger.changes(),
+            _hold: shard.store.pin(AsOf::ts(at)),
+            term: shard.leader_term(),
+            table_version: shard.store.definition_epoch(table),
+            ownership_changes: shard.ledger.changes(),
         };
-        Ok((part, view))
+        Ok((fragment, snapshot))
     }
 
     /// Returns the local shard, after checking that the term, the transaction, the table definition
     /// and bucket ownership are unchanged since the fragment started.
-    fn part_shard(&self, view: &View) -> SqlResult<&ShardMember> {
-        let shard = self.shard.as_ref().filter(|shard| shard.leading() == view.term);
-        let shard =
-            shard.filter(|_| self.transactions.is_within(view.progress)).ok_or_else(lost)?;
-        if shard.store.shape_of(view.table) != view.table_version {
+    fn checked_shard(&self, snapshot: &FragmentSnapshot) -> SqlResult<&ShardReplica> {
+        let shard = self.shard.as_ref().filter(|shard| shard.leader_term() == snapshot.term);
+        let shard = shard
+            .filter(|_| self.transactions.is_latest_attempt(snapshot.progress))
+            .ok_or_else(transaction_lost)?;
+        if shard.store.definition_epoch(snapshot.table) != snapshot.table_version {
             return Err(SqlError::table_changed());
         }
-        if shard.ledger.changes() != view.moves {
+        if shard.ledger.changes() != snapshot.ownership_changes {
             return Err(SqlError::rows_elsewhere());
         }
         Ok(shard)
     }
 
-    fn advance_part(
+    fn advance_fragment(
         &self,
-        view: &View,
-        (operator, memory, slice): (&mut Opened<'_>, &Memory, &Slice),
+        snapshot: &FragmentSnapshot,
+        (operator, memory, slice): (&mut ExecNode<'_>, &Memory, &Slice),
         reads: &RefCell<ReadSet>,
         rows: &mut ResultWriter,
     ) -> SqlResult<(Poll<SqlResult<()>>, LogIndex)> {
-        let shard = self.part_shard(view)?;
-        let ring = &self.ring.as_ref().ok_or_else(lost)?.state;
-        let writes = self.transactions.writes_of(view.progress.id).ok_or_else(lost)?;
-        let own = Own { writes, reads, locking: None };
-        let reader = StoreReader::new(Some(shard), ring, UserId(0), &[], view.at);
-        let reader = reader.within(Some(own)).covering(Coverage::Owned);
+        let shard = self.checked_shard(snapshot)?;
+        let ring = &self.ring.as_ref().ok_or_else(transaction_lost)?.state;
+        let writes =
+            self.transactions.writes_of(snapshot.progress.id).ok_or_else(transaction_lost)?;
+        let overlay = TxnOverlay { writes, reads, locking: None };
+        let reader = StoreReader::new(Some(shard), ring, UserId(0), &[], snapshot.at);
+        let reader = reader.with_overlay(Some(overlay)).with_coverage(BucketCoverage::Owned);
         let advanced = self.with_reader(&reader, memory, slice, |context| {
             loop {
                 match operator.next(context) {
@@ -190,30 +198,30 @@ impl State {
                 }
             }
         });
-        self.looked_at(slice);
+        self.charge_slice(slice);
         Ok((advanced, reader.observed()))
     }
 
-    fn end_part(
+    fn end_fragment(
         &mut self,
-        view: &View,
+        snapshot: &FragmentSnapshot,
         reads: ReadSet,
         rows: ResultWriter,
         observed: LogIndex,
-    ) -> SqlResult<Ended> {
-        let shard = self.part_shard(view)?;
-        let id = view.progress.id;
-        if !self.transactions.has_fixed_snapshot(id) {
-            let all = self.transactions.reads_of(id).chain([(&reads, view.at)]);
-            if let Some(other) = shard.prepared_over(Some(id), all) {
-                return Ok(Ended::InDoubt(other));
+    ) -> SqlResult<FragmentOutcome> {
+        let shard = self.checked_shard(snapshot)?;
+        let id = snapshot.progress.id;
+        if !self.transactions.has_pinned_snapshot(id) {
+            let all = self.transactions.reads_of(id).chain([(&reads, snapshot.at)]);
+            if let Some(other) = shard.conflicting_prepared(Some(id), all) {
+                return Ok(FragmentOutcome::InDoubt(other));
             }
         }
         let all = self.ring.as_ref().map_or(0, |ring| ring.state.default_bucket_count());
-        let buckets = u16::try_from(shard.ledger.owned(all)).unwrap_or(u16::MAX);
+        let buckets = u16::try_from(shard.ledger.owned_count(all)).unwrap_or(u16::MAX);
         let schema = shard.schema;
-        let (transactions, shard) = self.kept_transactions()?;
-        transactions.note_reads(shard, view.progress, reads)?;
-        Ok(Ended::Ran { rows: rows.finish().0, buckets, schema, observed })
+        let (transactions, shard) = self.transactions_and_shard()?;
+        transactions.record_reads(shard, snapshot.progress, reads)?;
+        Ok(FragmentOutcome::Finished { rows: rows.finish().0, buckets, schema, observed })
     }
 }

@@ -8,7 +8,7 @@ use std::rc::Rc;
 use basalt_base::{BucketId, CatalogVersion, GroupId, SqlError, SqlResult, TableId};
 use basalt_exec::reader::GatheredRows;
 use basalt_exec::{
-    KeyRange, NOT_HERE_YET, Reader, ScanPosition, ScanRequest, ScanSource, StoredRows,
+    KeyRange, ROWS_PENDING, Reader, ScanPosition, ScanRequest, ScanSink, ScanSource,
 };
 use basalt_plan::catalog::VirtualTable;
 use basalt_shard::reader::StoreReader;
@@ -17,69 +17,69 @@ use basalt_types::{Datum, SqlType};
 use bytes::Bytes;
 use itertools::Itertools;
 
-use crate::rebalance::bucket_map::Routes;
-use crate::rpc::message::{Found, Lookup, LookupKind};
+use crate::rebalance::bucket_map::BucketMap;
+use crate::rpc::message::{Lookup, LookupKind, LookupResult};
 use crate::rpc::row_codec::ResultRows;
 use crate::state::State;
 
 /// The remote rows that a distributed statement has fetched, and the cache misses that it still
 /// needs.
-pub struct Gathered {
+pub struct RemoteRowCache {
     pub groups: Vec<GroupId>,
-    owners: Rc<Routes>,
-    pub rows: Fetched<RowKey, Option<Bytes>, CatalogVersion>,
+    owners: Rc<BucketMap>,
+    pub rows: FetchCache<RowKey, Option<Bytes>, CatalogVersion>,
     /// The rows fetched outside the read set, which are valid only once they are
     /// [locked](RemoteRowCache::locks).
-    pub unchecked_rows: Fetched<RowKey, Option<Bytes>, CatalogVersion>,
+    pub unchecked_rows: FetchCache<RowKey, Option<Bytes>, CatalogVersion>,
     /// Whether the statement locks the rows that it returns. If so, they are collected in
     /// `rows_to_lock`.
     pub locks_rows: bool,
-    pub found: RefCell<Vec<FoundRow>>,
+    pub rows_to_lock: RefCell<Vec<RowLocator>>,
     /// The existing row that caused a uniqueness violation. See [`Reader::note_conflict`].
-    pub in_conflict: RefCell<Option<FoundRow>>,
+    pub conflicting_row: RefCell<Option<RowLocator>>,
     /// The result of each non-blocking row lock attempt, for `SKIP LOCKED`.
-    pub locks: Fetched<FoundRow, bool>,
+    pub locks: FetchCache<RowLocator, bool>,
     /// The ranges fetched in full, for operators that cannot suspend in the middle of a scan.
-    pub ranges: Fetched<PageKey, Vec<Bytes>>,
+    pub ranges: FetchCache<PageKey, Vec<Bytes>>,
     /// The results of each encoded plan fragment, one per replica set.
-    pub parts: RefCell<BTreeMap<Bytes, Rc<[ResultRows]>>>,
+    pub fragment_results: RefCell<BTreeMap<Bytes, Rc<[ResultRows]>>>,
     /// The fragment that execution is suspended on, if any.
-    pub wanted_part: Cell<Option<Bytes>>,
+    pub pending_fragment: Cell<Option<Bytes>>,
     /// The fetched pages that their scans have not consumed yet.
     pages: RefCell<BTreeMap<PageKey, Page>>,
     /// The page that execution is suspended on, if any.
-    pub wanted: Cell<Option<PageKey>>,
+    pub pending_page: Cell<Option<PageKey>>,
     versions: RefCell<BTreeMap<TableId, CatalogVersion>>,
     /// The total number of buckets. A full scan is complete only if the counts in `served` add up
     /// to it.
-    all_buckets: u16,
+    total_buckets: u16,
     /// The bucket count and schema version that each replica set last reported in a full scan.
     served: RefCell<BTreeMap<GroupId, (u16, CatalogVersion)>>,
     /// Whether a scan ended without the rows of a migrating bucket, or saw different schema
     /// versions.
-    pub has_missed_some: Cell<bool>,
+    pub is_incomplete: Cell<bool>,
 }
 
-impl Gathered {
-    pub fn new(state: &State) -> Gathered {
-        Gathered {
-            groups: state.routes.groups().iter().copied().collect(),
-            owners: state.routes.clone(),
-            rows: Fetched::default(),
-            unchecked_rows: Fetched::default(),
+impl RemoteRowCache {
+    pub fn new(state: &State) -> RemoteRowCache {
+        RemoteRowCache {
+            groups: state.bucket_map.groups().iter().copied().collect(),
+            owners: state.bucket_map.clone(),
+            rows: FetchCache::default(),
+            unchecked_rows: FetchCache::default(),
             locks_rows: false,
-            found: RefCell::default(),
-            in_conflict: RefCell::default(),
-            locks: Fetched::default(),
-            ranges: Fetched::default(),
-            parts: RefCell::default(),
-            wanted_part: Cell::default(),
+            rows_to_lock: RefCell::default(),
+            conflicting_row: RefCell::default(),
+            locks: FetchCache::default(),
+            ranges: FetchCache::default(),
+            fragment_results: RefCell::default(),
+            pending_fragment: Cell::default(),
             pages: RefCell::default(),
-            wanted: Cell::default(),
+            pending_page: Cell::default(),
             versions: RefCell::default(),
-            all_buckets: state.ring.as_ref().map_or(0, |ring| ring.state.default_bucket_count()),
+            total_buckets: state.ring.as_ref().map_or(0, |ring| ring.state.default_bucket_count()),
             served: RefCell::default(),
-            has_missed_some: Cell::new(false),
+            is_incomplete: Cell::new(false),
         }
     }
 
@@ -89,15 +89,15 @@ impl Gathered {
 
     /// Returns whether buckets have changed owners during a full scan. The scan may then have read
     /// some rows twice and missed others, even if the bucket counts add up.
-    pub fn is_overtaken_by_moves(&self, routes: &Routes) -> bool {
-        !self.served.borrow().is_empty() && !self.owners.have_owners_of(routes)
+    pub fn is_invalidated_by_migration(&self, bucket_map: &BucketMap) -> bool {
+        !self.served.borrow().is_empty() && !self.owners.has_same_owners(bucket_map)
     }
 
-    pub fn is_missing_any(&self) -> bool {
-        self.rows.is_missing_any()
-            || self.unchecked_rows.is_missing_any()
-            || self.ranges.is_missing_any()
-            || self.locks.is_missing_any()
+    pub fn has_misses(&self) -> bool {
+        self.rows.has_misses()
+            || self.unchecked_rows.has_misses()
+            || self.ranges.has_misses()
+            || self.locks.has_misses()
     }
 
     /// Returns the replica sets that a scan reads, in scan order.
@@ -105,7 +105,7 @@ impl Gathered {
         match page.source {
             _ if page.is_global => vec![self.owner(BucketId::GLOBAL)],
             ScanSource::Bucket(bucket) => vec![self.owner(bucket)],
-            ScanSource::Index(_) if basalt_runtime::canary!(IndexOfOneSet) => {
+            ScanSource::Index(_) if basalt_runtime::canary!(LocalIndexOnly) => {
                 vec![self.owner(BucketId(1))]
             }
             ScanSource::AllBuckets | ScanSource::Index(_) => self.groups.clone(),
@@ -114,30 +114,38 @@ impl Gathered {
 
     /// Returns the pages to fetch when a scan needs `page`. At the start of a scan, these are the
     /// first pages of all its replica sets.
-    pub fn pages_to_turn(&self, page: &PageKey) -> Vec<PageKey> {
-        if page.position != SpreadPosition::default() {
+    pub fn pages_to_fetch(&self, page: &PageKey) -> Vec<PageKey> {
+        if page.position != DistributedScanPosition::default() {
             return vec![page.clone()];
         }
-        let first = |set| PageKey { position: SpreadPosition { set, after: None }, ..page.clone() };
+        let first = |set| PageKey {
+            position: DistributedScanPosition { set, after: None },
+            ..page.clone()
+        };
         (0..self.groups_of(page).len()).map(first).collect()
     }
 
     /// Returns the replica set that has `page`, and the lookup that fetches it.
     pub fn lookup_of(&self, page: &PageKey) -> SqlResult<(GroupId, Lookup)> {
-        let SpreadPosition { set, after } = page.position.clone();
+        let DistributedScanPosition { set, after } = page.position.clone();
         let groups = self.groups_of(page);
         let group =
             *groups.get(set).ok_or_else(|| SqlError::internal("scan position is past the end"))?;
         let (source, range, filter) = (page.source, page.range.clone(), page.filter.clone());
         let version = self.versions.borrow().get(&page.table).copied().unwrap_or_default();
-        let what = LookupKind::Range { source, range, filter, after };
-        Ok((group, Lookup { table: page.table, version, what }))
+        let kind = LookupKind::Range { source, range, filter, after };
+        Ok((group, Lookup { table: page.table, version, kind }))
     }
 
     /// Returns the scan position after `found`, or `None` at the end. At the end of a full scan,
     /// also checks that it covered all buckets.
-    pub fn go_on(&self, page: &PageKey, group: GroupId, found: &Found) -> Option<SpreadPosition> {
-        let next = self.next_of(page, found);
+    pub fn advance_scan(
+        &self,
+        page: &PageKey,
+        group: GroupId,
+        found: &LookupResult,
+    ) -> Option<DistributedScanPosition> {
+        let next = self.next_position(page, found);
         let is_of_one_set = match page.source {
             ScanSource::Bucket(_) => true,
             ScanSource::Index(_) => page.is_global || basalt_runtime::canary!(LocalIndexOnly),
@@ -146,9 +154,9 @@ impl Gathered {
         if !is_of_one_set {
             let mut served = self.served.borrow_mut();
             served.insert(group, (found.buckets, found.schema));
-            if next.is_none() && !self.is_whole(served.values()) {
+            if next.is_none() && !self.covers_all_buckets(served.values()) {
                 basalt_runtime::sometimes!("statement: scan missed a migrating bucket");
-                self.has_missed_some.set(true);
+                self.is_incomplete.set(true);
             }
         }
         next
@@ -156,28 +164,32 @@ impl Gathered {
 
     /// Returns whether the given replica sets' bucket counts and schema versions show that they
     /// together hold all rows at one schema version.
-    pub fn is_whole<'s>(
+    pub fn covers_all_buckets<'s>(
         &self,
         served: impl Iterator<Item = &'s (u16, CatalogVersion)> + Clone,
     ) -> bool {
         let buckets: u32 = served.clone().map(|(buckets, _)| u32::from(*buckets)).sum();
         let has_one_schema = served.map(|(_, schema)| schema).all_equal();
-        (buckets == u32::from(self.all_buckets) || basalt_runtime::canary!(ScanMissesBuckets))
+        (buckets == u32::from(self.total_buckets) || basalt_runtime::canary!(ScanMissesBuckets))
             && has_one_schema
     }
 
     /// Returns the scan position after `found`, or `None` at the end of the scan.
-    fn next_of(&self, page: &PageKey, found: &Found) -> Option<SpreadPosition> {
+    fn next_position(
+        &self,
+        page: &PageKey,
+        found: &LookupResult,
+    ) -> Option<DistributedScanPosition> {
         let set = page.position.set;
         if found.after.is_some() && !found.done {
-            return Some(SpreadPosition { set, after: found.after.clone() });
+            return Some(DistributedScanPosition { set, after: found.after.clone() });
         }
-        let next = SpreadPosition { set: set + 1, after: None };
+        let next = DistributedScanPosition { set: set + 1, after: None };
         (next.set < self.groups_of(page).len()).then_some(next)
     }
 
-    pub fn add_page(&self, key: PageKey, group: GroupId, found: Found) {
-        let next = self.go_on(&key, group, &found);
+    pub fn add_page(&self, key: PageKey, group: GroupId, found: LookupResult) {
+        let next = self.advance_scan(&key, group, &found);
         self.pages.borrow_mut().insert(key, Page { rows: found.rows, next });
     }
 }
@@ -185,7 +197,7 @@ impl Gathered {
 pub type RowKey = (TableId, BucketId, Vec<u8>);
 
 /// The table, bucket and key of a row.
-pub type FoundRow = (TableId, (BucketId, Bytes));
+pub type RowLocator = (TableId, (BucketId, Bytes));
 
 /// The identity of one page of a distributed scan: the scan's parameters and its position.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -197,26 +209,26 @@ pub struct PageKey {
     filter: Option<Bytes>,
     /// Whether the scan bypasses the read set, because its rows will be locked.
     pub is_unchecked: bool,
-    pub position: SpreadPosition,
+    pub position: DistributedScanPosition,
 }
 
 /// The position of a scan over several replica sets.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct SpreadPosition {
+pub struct DistributedScanPosition {
     /// The index of the current replica set in the scan order.
     set: usize,
     /// The bucket and key of the last row examined in that replica set, or `None` at its start.
     after: Option<(BucketId, Vec<u8>)>,
 }
 
-impl SpreadPosition {
+impl DistributedScanPosition {
     /// Decodes a position that [`DistributedScanPosition::store`] has encoded in `position`.
-    fn load(position: &ScanPosition) -> SpreadPosition {
-        let Some((set, key)) = &position.after else { return SpreadPosition::default() };
+    fn load(position: &ScanPosition) -> DistributedScanPosition {
+        let Some((set, key)) = &position.after else { return DistributedScanPosition::default() };
         let after = key
             .split_first_chunk()
             .map(|(bucket, key)| (BucketId(u16::from_be_bytes(*bucket)), key.to_vec()));
-        SpreadPosition { set: usize::from(set.0), after }
+        DistributedScanPosition { set: usize::from(set.0), after }
     }
 
     /// Encodes this position in the executor's `position`. The replica set's index takes the place
@@ -229,66 +241,66 @@ impl SpreadPosition {
 
 struct Page {
     rows: Vec<Bytes>,
-    next: Option<SpreadPosition>,
+    next: Option<DistributedScanPosition>,
 }
 
 /// A cache of fetched values that records its misses, each with the metadata `M` needed to fetch
 /// it.
-pub struct Fetched<K, V, M = ()> {
-    pub known: RefCell<BTreeMap<K, V>>,
+pub struct FetchCache<K, V, M = ()> {
+    pub values: RefCell<BTreeMap<K, V>>,
     pub missing: RefCell<BTreeMap<K, M>>,
 }
 
-impl<K, V, M> Default for Fetched<K, V, M> {
-    fn default() -> Fetched<K, V, M> {
-        Fetched { known: RefCell::default(), missing: RefCell::default() }
+impl<K, V, M> Default for FetchCache<K, V, M> {
+    fn default() -> FetchCache<K, V, M> {
+        FetchCache { values: RefCell::default(), missing: RefCell::default() }
     }
 }
 
-impl<K: Ord, V: Clone, M> Fetched<K, V, M> {
+impl<K: Ord, V: Clone, M> FetchCache<K, V, M> {
     /// Returns the cached value of `key`, or records a miss and returns `None`.
-    fn get(&self, key: K, about: M) -> Option<V> {
-        let known = self.known.borrow().get(&key).cloned();
-        if known.is_none() {
-            self.missing.borrow_mut().insert(key, about);
+    fn get(&self, key: K, metadata: M) -> Option<V> {
+        let cached = self.values.borrow().get(&key).cloned();
+        if cached.is_none() {
+            self.missing.borrow_mut().insert(key, metadata);
         }
-        known
+        cached
     }
 
-    fn is_missing_any(&self) -> bool {
+    fn has_misses(&self) -> bool {
         !self.missing.borrow().is_empty()
     }
 }
 
 /// A [`Reader`] that serves rows from a [`RemoteRowCache`] and records cache misses.
-pub struct SpreadReader<'a> {
+pub struct DistributedReader<'a> {
     /// The local reader, used for system tables and bucket counts.
-    pub around: StoreReader<'a>,
-    pub gathered: &'a Gathered,
+    pub local: StoreReader<'a>,
+    pub cache: &'a RemoteRowCache,
 }
 
-impl Reader for SpreadReader<'_> {
+impl Reader for DistributedReader<'_> {
     fn is_missing_rows(&self) -> bool {
-        self.gathered.is_missing_any()
+        self.cache.has_misses()
     }
 
     fn bucket_count(&self, table: &TableDef) -> u16 {
-        self.around.bucket_count(table)
+        self.local.bucket_count(table)
     }
 
     fn get(&self, table: &TableDef, bucket: BucketId, key: &[u8]) -> SqlResult<Option<Bytes>> {
         let key = (table.id, bucket, key.to_vec());
-        Ok(self.gathered.rows.get(key, table.version).flatten())
+        Ok(self.cache.rows.get(key, table.version).flatten())
     }
 
-    fn get_unchecked(
+    fn get_unvalidated(
         &self,
         table: &TableDef,
         bucket: BucketId,
         key: &[u8],
     ) -> SqlResult<Option<Bytes>> {
         let key = (table.id, bucket, key.to_vec());
-        Ok(self.gathered.unchecked_rows.get(key, table.version).flatten())
+        Ok(self.cache.unchecked_rows.get(key, table.version).flatten())
     }
 
     fn scan<'s>(
@@ -296,26 +308,26 @@ impl Reader for SpreadReader<'_> {
         request: &ScanRequest<'_>,
         position: &mut ScanPosition,
         _: usize,
-        rows: &mut dyn StoredRows<'s>,
+        rows: &mut dyn ScanSink<'s>,
     ) -> SqlResult<usize> {
-        let gathered = self.gathered;
+        let cache = self.cache;
         let table = request.table;
-        gathered.versions.borrow_mut().insert(table.id, table.version);
+        cache.versions.borrow_mut().insert(table.id, table.version);
         let key = PageKey {
             table: table.id,
             source: request.source,
             is_global: table.distribution_columns().is_empty(),
             range: request.range.clone(),
             filter: request.filter.clone(),
-            is_unchecked: request.is_unchecked,
-            position: SpreadPosition::load(position),
+            is_unchecked: request.skips_validation,
+            position: DistributedScanPosition::load(position),
         };
-        if let Some(all) = gathered.ranges.known.borrow().get(&key) {
+        if let Some(all) = cache.ranges.values.borrow().get(&key) {
             all.iter().for_each(|row| rows.add_shared(row));
             position.done = true;
             return Ok(all.len());
         }
-        if let Some(page) = gathered.pages.borrow_mut().remove(&key) {
+        if let Some(page) = cache.pages.borrow_mut().remove(&key) {
             let count = page.rows.len();
             page.rows.iter().for_each(|row| rows.add_shared(row));
             match page.next {
@@ -324,54 +336,54 @@ impl Reader for SpreadReader<'_> {
             }
             return Ok(count);
         }
-        let wanted = gathered.wanted.take();
+        let wanted = cache.pending_page.take();
         if wanted.as_ref() == Some(&key) {
             // The same page was requested again, so the operator cannot suspend. Record a miss for
             // the whole range.
-            gathered.ranges.missing.borrow_mut().insert(key, ());
+            cache.ranges.missing.borrow_mut().insert(key, ());
             position.done = true;
             return Ok(0);
         }
-        gathered.wanted.set(Some(key));
-        Ok(NOT_HERE_YET)
+        cache.pending_page.set(Some(key));
+        Ok(ROWS_PENDING)
     }
 
-    fn takes_filters(&self) -> bool {
+    fn supports_filters(&self) -> bool {
         true
     }
 
-    fn gather(&self, part: &Bytes, types: &[SqlType]) -> SqlResult<Option<GatheredRows>> {
-        let known = self.gathered.parts.borrow().get(part).cloned();
-        let Some(answers) = known else {
-            self.gathered.wanted_part.set(Some(part.clone()));
+    fn gather(&self, fragment: &Bytes, types: &[SqlType]) -> SqlResult<Option<GatheredRows>> {
+        let cached = self.cache.fragment_results.borrow().get(fragment).cloned();
+        let Some(results) = cached else {
+            self.cache.pending_fragment.set(Some(fragment.clone()));
             return Ok(None);
         };
-        let rows: Vec<_> = answers.iter().map(|answer| answer.rows(types)).collect();
+        let rows: Vec<_> = results.iter().map(|result| result.rows(types)).collect();
         Ok(Some(Box::new(rows.into_iter().flatten())))
     }
 
     fn locks_rows(&self) -> bool {
-        self.gathered.locks_rows
+        self.cache.locks_rows
     }
 
     fn lock(&self, table: &TableDef, bucket: BucketId, key: &[u8]) {
         let row = (table.id, (bucket, Bytes::copy_from_slice(key)));
-        self.gathered.found.borrow_mut().push(row);
+        self.cache.rows_to_lock.borrow_mut().push(row);
     }
 
     fn note_conflict(&self, table: &TableDef, bucket: BucketId, key: &[u8]) {
         let row = (table.id, (bucket, Bytes::copy_from_slice(key)));
-        *self.gathered.in_conflict.borrow_mut() = Some(row);
+        *self.cache.conflicting_row.borrow_mut() = Some(row);
     }
 
     fn try_lock(&self, table: &TableDef, bucket: BucketId, key: &[u8]) -> SqlResult<bool> {
         let row = (table.id, (bucket, Bytes::copy_from_slice(key)));
         // Assume that an untried row is lockable, so that a `LIMIT` stops the scan and no surplus
         // rows are locked.
-        Ok(self.gathered.locks.get(row, ()).unwrap_or(true))
+        Ok(self.cache.locks.get(row, ()).unwrap_or(true))
     }
 
     fn virtual_rows(&self, table: &VirtualTable) -> SqlResult<Vec<Vec<Datum>>> {
-        self.around.virtual_rows(table)
+        self.local.virtual_rows(table)
     }
 }

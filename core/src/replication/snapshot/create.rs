@@ -6,43 +6,43 @@ use std::time::Duration;
 use basalt_base::{GroupId, LogIndex, Timestamp};
 use basalt_consensus::group::Group;
 use basalt_consensus::raft;
-use basalt_shard::ShardPosition;
+use basalt_shard::ShardSnapshotState;
 use basalt_storage::snapshot::{
-    self, ScanStep, SliceLimits, SnapshotDamage, SnapshotMeta, SnapshotScan, SnapshotWriter,
+    self, ScanStep, SliceLimits, SnapshotError, SnapshotMeta, SnapshotScan, SnapshotWriter,
 };
 use basalt_types::schema::TableRef;
 
 use super::file::encode_position;
 use super::progress;
 use crate::membership::phase::Phase;
-use crate::state::{Shared, State};
+use crate::state::{InstanceHandle, State};
 use crate::wait;
 
 /// The delay before retrying a failed snapshot, for example on a full disk.
-const AFTER_FAILURE: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The number of consecutive snapshot failures after which a leader under memory pressure transfers
 /// leadership. It also limits how often leadership moves if all replicas have the same problem.
 const FAILURES_BEFORE_TRANSFER: u32 = 5;
 
 /// Creates a snapshot of `group` and compacts its log. A failure is logged and retried later.
-pub async fn take(me: Shared, group: GroupId) {
-    if let Err(damage) = write_snapshot(&me, group).await {
+pub async fn create_snapshot(instance: InstanceHandle, group: GroupId) {
+    if let Err(damage) = write_snapshot(&instance, group).await {
         // The log is unchanged, and a later attempt can succeed once there is disk space.
         tracing::warn!(%group, %damage, "could not create snapshot");
-        me.borrow_mut().snapshot_failed(group);
+        instance.borrow_mut().snapshot_failed(group);
     }
-    me.borrow_mut().snapshots.taking.remove(&group);
+    instance.borrow_mut().snapshots.creating.remove(&group);
 }
 
-async fn write_snapshot(me: &Shared, group: GroupId) -> Result<(), SnapshotDamage> {
-    let disk = me.borrow().disk.clone();
+async fn write_snapshot(instance: &InstanceHandle, group: GroupId) -> Result<(), SnapshotError> {
+    let disk = instance.borrow().disk.clone();
     let (meta, position, mut scan) = {
-        let state = &mut *me.borrow_mut();
+        let state = &mut *instance.borrow_mut();
         let Some(begun) = state.begin_snapshot(group) else { return Ok(()) };
         begun
     };
     let written = match SnapshotWriter::create(disk.clone(), &meta).await {
-        Ok(mut writer) => match write_chunks(me, &mut writer, &mut scan).await {
+        Ok(mut writer) => match write_chunks(instance, &mut writer, &mut scan).await {
             Ok(true) => Ok(Some(writer)),
             Ok(false) => writer.abandon().await.map(|()| None),
             Err(damage) => writer.abandon().await.and(Err(damage)),
@@ -58,10 +58,10 @@ async fn write_snapshot(me: &Shared, group: GroupId) -> Result<(), SnapshotDamag
     }
     let Some(writer) = written? else { return Ok(()) };
     writer.finish().await?;
-    me.borrow_mut().snapshot_taken(group, position);
-    if let Err(damage) = sweep(me, group).await {
+    instance.borrow_mut().register_snapshot(group, position);
+    if let Err(damage) = remove_obsolete_files(instance, group).await {
         tracing::warn!(%group, %damage, "could not remove obsolete snapshot files");
-        me.borrow_mut().snapshots.unswept.insert(group);
+        instance.borrow_mut().snapshots.needs_cleanup.insert(group);
     }
     Ok(())
 }
@@ -69,18 +69,18 @@ async fn write_snapshot(me: &Shared, group: GroupId) -> Result<(), SnapshotDamag
 /// Writes all chunks of `scan`. Returns `false` if the snapshot was superseded by the leader's, or
 /// became outdated.
 async fn write_chunks(
-    me: &Shared,
+    instance: &InstanceHandle,
     writer: &mut SnapshotWriter,
     scan: &mut Option<SnapshotScan>,
-) -> Result<bool, SnapshotDamage> {
-    let limits = slice_limits(me);
+) -> Result<bool, SnapshotError> {
+    let limits = slice_limits(instance);
     while let Some(running) = scan {
-        let Some(step) = next_slice(me, running, limits) else { return Ok(false) };
+        let Some(step) = next_slice(instance, running, limits) else { return Ok(false) };
         match step {
             ScanStep::Chunk(chunk) => writer.append(chunk).await?,
-            ScanStep::Nothing => {
+            ScanStep::Empty => {
                 let pause = {
-                    let state = &mut *me.borrow_mut();
+                    let state = &mut *instance.borrow_mut();
                     let at = state.now.mono;
                     state.sleep_until(at)
                 };
@@ -95,9 +95,13 @@ async fn write_chunks(
 
 /// Scans the next time slice. Returns `None` if the shard's state has been or is about to be
 /// replaced by the leader's snapshot.
-fn next_slice(me: &Shared, scan: &mut SnapshotScan, limits: SliceLimits) -> Option<ScanStep> {
-    let state = me.borrow();
-    let shard = state.shard.as_ref().filter(|shard| scan.is_of(&shard.store))?;
+fn next_slice(
+    instance: &InstanceHandle,
+    scan: &mut SnapshotScan,
+    limits: SliceLimits,
+) -> Option<ScanStep> {
+    let state = instance.borrow();
+    let shard = state.shard.as_ref().filter(|shard| scan.belongs_to(&shard.store))?;
     if state.snapshots.fetching.contains_key(&shard.group.id()) {
         return None;
     }
@@ -107,16 +111,19 @@ fn next_slice(me: &Shared, scan: &mut SnapshotScan, limits: SliceLimits) -> Opti
     Some(scan.next_chunk(&shard.store, limits))
 }
 
-fn slice_limits(me: &Shared) -> SliceLimits {
-    SliceLimits { bytes: me.borrow().config.limits.snapshot_chunk, ..SliceLimits::default() }
+fn slice_limits(instance: &InstanceHandle) -> SliceLimits {
+    SliceLimits { bytes: instance.borrow().config.limits.snapshot_chunk, ..SliceLimits::default() }
 }
 
 /// Removes a group's obsolete snapshot files, after waiting for the WAL marks that make them
 /// obsolete to be durable.
-async fn sweep(me: &Shared, group: GroupId) -> Result<(), SnapshotDamage> {
-    wait::log_is_durable(me).await;
+async fn remove_obsolete_files(
+    instance: &InstanceHandle,
+    group: GroupId,
+) -> Result<(), SnapshotError> {
+    wait::wait_wal_durable(instance).await;
     let (disk, needed) = {
-        let state = me.borrow();
+        let state = instance.borrow();
         (state.disk.clone(), state.snapshots_needed(group))
     };
     match needed {
@@ -127,11 +134,11 @@ async fn sweep(me: &Shared, group: GroupId) -> Result<(), SnapshotDamage> {
 
 /// Removes a group's obsolete snapshot files without creating a snapshot, for example after a
 /// transfer. No snapshot of the group starts meanwhile.
-pub async fn sweep_alone(me: Shared, group: GroupId) {
-    if let Err(damage) = sweep(&me, group).await {
+pub async fn run_cleanup(instance: InstanceHandle, group: GroupId) {
+    if let Err(damage) = remove_obsolete_files(&instance, group).await {
         tracing::warn!(%group, %damage, "could not remove obsolete snapshot files");
     }
-    me.borrow_mut().snapshots.taking.remove(&group);
+    instance.borrow_mut().snapshots.creating.remove(&group);
 }
 
 impl State {
@@ -151,14 +158,14 @@ impl State {
             let meta = SnapshotMeta { group, index, term, ts: Timestamp(0), state };
             return Some((meta, raft::SnapshotMeta { index, term, membership }, None));
         }
-        let shard = self.shard.as_mut().filter(|shard| shard.is_at_rest())?;
+        let shard = self.shard.as_mut().filter(|shard| shard.can_snapshot())?;
         let (index, term) = (shard.applied, shard.applied_term);
         let ledger = shard.ledger.as_of(shard.applied);
-        let position = ShardPosition {
+        let position = ShardSnapshotState {
             applied_at: shard.applied_at,
             schema: shard.schema,
             ledger,
-            closed: shard.closed_tables().clone(),
+            write_blocked: shard.write_blocked_tables().clone(),
         };
         let tables: Vec<TableRef> = shard.store.tables().cloned().collect();
         let state = encode_position(&position, &tables);
@@ -171,14 +178,14 @@ impl State {
     /// transfers leadership, because the uncompacted log stays in memory and another replica may
     /// have capacity.
     fn snapshot_failed(&mut self, group: GroupId) {
-        self.snapshots.not_before.insert(group, self.now.mono + AFTER_FAILURE);
+        self.snapshots.not_before.insert(group, self.now.mono + RETRY_DELAY);
         // Removing obsolete files may free enough disk space for the next attempt.
-        self.snapshots.unswept.insert(group);
+        self.snapshots.needs_cleanup.insert(group);
         let failures = self.snapshots.failures.entry(group).or_default();
         *failures += 1;
         if failures.is_multiple_of(FAILURES_BEFORE_TRANSFER)
             && group != GroupId::RING
-            && self.is_short_of_memory()
+            && self.is_under_memory_pressure()
             && let Some(member) = self.group_mut(group).filter(|member| member.is_leader())
             && let Some(successor) = member.successor()
         {
@@ -189,43 +196,43 @@ impl State {
 
     /// Registers a durable snapshot: marks it in the WAL, compacts the in-memory log, and makes the
     /// previous snapshot the fallback.
-    fn snapshot_taken(&mut self, group: GroupId, position: raft::SnapshotMeta) {
+    fn register_snapshot(&mut self, group: GroupId, position: raft::SnapshotMeta) {
         self.snapshots.failures.remove(&group);
         let Some(member) = self.group(group) else { return };
         if position.index <= member.node().snapshot().index {
             return;
         }
         let before = member.node().snapshot().index;
-        let cut = self.may_cut(member, position.index);
+        let compact_to = self.compaction_index(member, position.index);
         let Some(member) = self.group_mut(group) else { return };
         member.set_snapshot(position.clone());
-        member.truncate(cut);
+        member.compact(compact_to);
         if self.snapshots.unreadable.get(&group) != Some(&before) {
-            self.snapshots.older.insert(group, before);
+            self.snapshots.fallback.insert(group, before);
         }
-        let older = self.snapshots.older.get(&group).copied().unwrap_or(position.index);
-        self.durability.mark_snapshot(group, &position, older);
-        self.counting.metrics.snapshots_written += 1;
+        let fallback = self.snapshots.fallback.get(&group).copied().unwrap_or(position.index);
+        self.persistence.mark_snapshot(group, &position, fallback);
+        self.collector.metrics.snapshots_written += 1;
     }
 
     /// Returns the index up to which a group's in-memory log may be compacted, given a snapshot at
     /// `covered` and the needs of its followers.
-    pub fn may_cut(&self, member: &Group, covered: LogIndex) -> LogIndex {
+    pub fn compaction_index(&self, member: &Group, covered: LogIndex) -> LogIndex {
         let needs = match basalt_runtime::buggify!("snapshots: compaction ignores followers") {
             true => Vec::new(),
-            false => self.snapshots.receivers.needs(member),
+            false => self.snapshots.transfers.retention_needs(member),
         };
         let limit = self.config.limits.log_before_snapshot;
         let bytes = member.node().log_bytes() as u64;
-        progress::may_cut(&needs, (member.node().first_index(), covered), bytes, limit)
+        progress::compaction_index(&needs, (member.node().first_index(), covered), bytes, limit)
     }
 
     /// Returns the indexes of the snapshots that recovery or a transfer still needs, or `None` if
     /// no files may be removed because the instance has stopped.
     fn snapshots_needed(&self, group: GroupId) -> Option<Vec<LogIndex>> {
         let member = self.group(group).filter(|_| self.phase != Phase::Stopped)?;
-        let older = self.snapshots.older.get(&group).copied();
+        let fallback = self.snapshots.fallback.get(&group).copied();
         let offered = member.node().snapshot_receivers().map(|(_, offered, _)| offered);
-        Some(older.into_iter().chain(offered).chain([member.node().snapshot().index]).collect())
+        Some(fallback.into_iter().chain(offered).chain([member.node().snapshot().index]).collect())
     }
 }

@@ -4,23 +4,22 @@ use basalt_base::codec::{CodecResult, Reader, Writer};
 use basalt_base::{CatalogVersion, GroupId, LogIndex, Timestamp, Wire};
 use basalt_cluster::RingState;
 use basalt_runtime::WorkMeter;
-use basalt_shard::ShardPosition;
-use basalt_storage::snapshot::{SnapshotDamage, SnapshotLoad, SnapshotMeta, SnapshotReader};
+use basalt_shard::ShardSnapshotState;
+use basalt_storage::snapshot::{SnapshotError, SnapshotLoad, SnapshotMeta, SnapshotReader};
 use basalt_storage::{DiskHandle, Store};
 use basalt_types::schema::{TableDef, TableRef};
 use bytes::Bytes;
 
-use crate::state::Shared;
+use crate::state::InstanceHandle;
 use crate::wait::next_turn;
 
 /// The size of one read from a snapshot file during recovery, in bytes. It is large because there
 /// is no competing disk I/O.
-const PIECE_BYTES: usize = 4 << 20;
+const READ_BYTES: usize = 4 << 20;
 
 /// Loads the ring's snapshot at `index`, which a mark in the WAL refers to.
-pub async fn load_ring(disk: &DiskHandle, index: LogIndex) -> Result<RingState, SnapshotDamage> {
-    let mut reader =
-        SnapshotReader::open(disk.clone(), (GroupId::RING, index), PIECE_BYTES).await?;
+pub async fn load_ring(disk: &DiskHandle, index: LogIndex) -> Result<RingState, SnapshotError> {
+    let mut reader = SnapshotReader::open(disk.clone(), (GroupId::RING, index), READ_BYTES).await?;
     let first = first_chunk(&mut reader).await;
     // Close the file before reporting any read error.
     let closed = reader.close().await;
@@ -31,13 +30,13 @@ pub async fn load_ring(disk: &DiskHandle, index: LogIndex) -> Result<RingState, 
 
 /// Loads a replica set's snapshot at `index`, which a mark in the WAL refers to.
 pub async fn load_shard(
-    me: &Shared,
+    instance: &InstanceHandle,
     group: GroupId,
     index: LogIndex,
-) -> Result<(Store, ShardPosition), SnapshotDamage> {
-    let disk = me.borrow().disk.clone();
-    let mut reader = SnapshotReader::open(disk, (group, index), PIECE_BYTES).await?;
-    let loaded = read_shard(me, &mut reader).await;
+) -> Result<(Store, ShardSnapshotState), SnapshotError> {
+    let disk = instance.borrow().disk.clone();
+    let mut reader = SnapshotReader::open(disk, (group, index), READ_BYTES).await?;
+    let loaded = read_shard(instance, &mut reader).await;
     let closed = reader.close().await;
     let loaded = loaded?;
     closed?;
@@ -45,17 +44,17 @@ pub async fn load_shard(
 }
 
 async fn read_shard(
-    me: &Shared,
+    instance: &InstanceHandle,
     reader: &mut SnapshotReader,
-) -> Result<(Store, ShardPosition), SnapshotDamage> {
+) -> Result<(Store, ShardSnapshotState), SnapshotError> {
     let first = first_chunk(reader).await?;
-    let (mut load, mut store, position) = begin_load(&first, &me.borrow().work)?;
+    let (mut load, mut store, position) = begin_load(&first, &instance.borrow().work)?;
     while let Some(chunk) = reader.next_chunk().await? {
         load.chunk(&mut store, &chunk)?;
-        next_turn(me).await;
+        next_turn(instance).await;
     }
-    while !fill_some(me, &mut load, &mut store) {
-        next_turn(me).await;
+    while !build_indexes_slice(instance, &mut load, &mut store) {
+        next_turn(instance).await;
     }
     load.finish(&mut store);
     Ok((store, position))
@@ -63,22 +62,26 @@ async fn read_shard(
 
 /// Builds indexes for one time slice's worth of loaded rows. Returns `true` when the indexes are
 /// complete.
-pub fn fill_some(me: &Shared, load: &mut SnapshotLoad, store: &mut Store) -> bool {
-    let rows = me.borrow().config.limits.slice_rows;
+pub fn build_indexes_slice(
+    instance: &InstanceHandle,
+    load: &mut SnapshotLoad,
+    store: &mut Store,
+) -> bool {
+    let rows = instance.borrow().config.limits.slice_rows;
     load.fill_indexes(store, rows.max(1))
 }
 
-async fn first_chunk(reader: &mut SnapshotReader) -> Result<Bytes, SnapshotDamage> {
+async fn first_chunk(reader: &mut SnapshotReader) -> Result<Bytes, SnapshotError> {
     match reader.next_chunk().await? {
         Some(chunk) => Ok(chunk),
-        None => Err(SnapshotDamage::Corrupt("snapshot has no chunks".into())),
+        None => Err(SnapshotError::Corrupt("snapshot has no chunks".into())),
     }
 }
 
 pub fn begin_load(
     first: &Bytes,
     work: &WorkMeter,
-) -> Result<(SnapshotLoad, Store, ShardPosition), SnapshotDamage> {
+) -> Result<(SnapshotLoad, Store, ShardSnapshotState), SnapshotError> {
     let load = SnapshotLoad::start(first)?;
     let (position, tables) = decode_position(load.meta().state.clone())?;
     let mut store = Store::with_work(work);
@@ -90,26 +93,26 @@ pub fn begin_load(
 
 /// Encodes a shard's state other than its rows: the timestamp, schema version, table definitions,
 /// ledger and closed tables.
-pub fn encode_position(position: &ShardPosition, tables: &[TableRef]) -> Bytes {
+pub fn encode_position(position: &ShardSnapshotState, tables: &[TableRef]) -> Bytes {
     let mut w = Writer::new();
     w.u64(position.applied_at.0);
     w.varint(position.schema.0);
     w.list(tables, |w, table| table.write(w));
     position.ledger.write(&mut w);
-    let closed: Vec<_> = position.closed.iter().copied().collect();
+    let closed: Vec<_> = position.write_blocked.iter().copied().collect();
     closed.write(&mut w);
     w.into_bytes()
 }
 
-fn decode_position(bytes: Bytes) -> CodecResult<(ShardPosition, Vec<TableRef>)> {
+fn decode_position(bytes: Bytes) -> CodecResult<(ShardSnapshotState, Vec<TableRef>)> {
     let mut r = Reader::new(bytes, "shard snapshot");
     let applied_at = Timestamp(r.u64()?);
     let schema = CatalogVersion(r.varint()?);
     let tables = r.list(|r| Ok(TableRef::new(TableDef::read(r)?)))?;
     let ledger = Wire::read(&mut r)?;
     // Snapshots written by older versions end here.
-    let closed: Vec<_> = if r.left() > 0 { Wire::read(&mut r)? } else { Vec::new() };
+    let write_blocked: Vec<_> = if r.remaining() > 0 { Wire::read(&mut r)? } else { Vec::new() };
     r.finish()?;
-    let closed = closed.into_iter().collect();
-    Ok((ShardPosition { applied_at, schema, ledger, closed }, tables))
+    let write_blocked = write_blocked.into_iter().collect();
+    Ok((ShardSnapshotState { applied_at, schema, ledger, write_blocked }, tables))
 }

@@ -11,25 +11,25 @@ use basalt_cluster::RingState;
 use basalt_consensus::raft::{self, Message, Ready};
 use basalt_runtime::{Completion, Lane, PeerAddr, StopReason};
 use basalt_storage::Store;
-use basalt_storage::snapshot::{SnapshotDamage, SnapshotLoad, SnapshotMeta, SnapshotWriter};
+use basalt_storage::snapshot::{SnapshotError, SnapshotLoad, SnapshotMeta, SnapshotWriter};
 use bytes::Bytes;
 
-use super::file::{begin_load, fill_some};
-use super::state::{Fetch, Staged};
+use super::file::{begin_load, build_indexes_slice};
+use super::state::{SnapshotFetch, StagedSnapshot};
 use crate::rpc::message::{Body, SnapshotChunk, SnapshotPull};
-use crate::state::{Shared, State};
+use crate::state::{InstanceHandle, State};
 use crate::wait;
 
 /// The timeout after which a follower requests a chunk again. It is also the maximum interval
 /// between pulls.
-const CHUNK_PATIENCE: Duration = Duration::from_secs(1);
+const CHUNK_TIMEOUT: Duration = Duration::from_secs(1);
 /// The maximum number of times that a follower requests one chunk.
-const CHUNK_TRIES: usize = 3;
+const CHUNK_ATTEMPTS_MAX: usize = 3;
 
 /// Handles a leader's snapshot offer: fetches the snapshot in a task, and only then passes the
 /// offer `message` to Raft.
-pub fn offered(
-    shared: &Shared,
+pub fn on_snapshot_offer(
+    shared: &InstanceHandle,
     state: &mut State,
     group: GroupId,
     offer: raft::SnapshotMeta,
@@ -40,7 +40,7 @@ pub fn offered(
     if let Some(fetch) = state.snapshots.fetching.get_mut(&group) {
         if term > fetch.term {
             basalt_runtime::sometimes!("snapshots: fetch superseded by a later leader's offer");
-            fetch.next = Some((offer, message));
+            fetch.next_offer = Some((offer, message));
             state.snapshots.waiting.remove(&group);
         }
         return;
@@ -48,94 +48,94 @@ pub fn offered(
     let Some(member) = state.group_mut(group) else { return };
     if offer.index <= member.committed() || term < member.term() {
         // Let Raft respond, because the snapshot is unnecessary or the leader is stale.
-        member.message(now, message);
+        member.step(now, message);
         return;
     }
     let leader = message.from();
     let Some(address) = state.address_of(leader) else { return };
-    let begun = Fetch::new(term, offer.index, address.clone(), now);
+    let begun = SnapshotFetch::new(term, offer.index, address.clone(), now);
     state.snapshots.fetching.insert(group, begun);
-    let me = shared.clone();
+    let instance = shared.clone();
     state.spawner.spawn(async move {
-        match fetch(&me, group, offer.index, &address).await {
+        match fetch(&instance, group, offer.index, &address).await {
             Ok(staged) => {
-                let state = &mut *me.borrow_mut();
+                let state = &mut *instance.borrow_mut();
                 state.snapshots.staged.insert(group, (offer.index, staged));
                 let now = state.now.mono;
                 if let Some(member) = state.group_mut(group) {
-                    member.message(now, message);
+                    member.step(now, message);
                 }
             }
             Err(damage) => tracing::warn!(%group, %damage, "could not fetch snapshot"),
         }
-        let state = &mut *me.borrow_mut();
+        let state = &mut *instance.borrow_mut();
         let fetch = state.snapshots.fetching.remove(&group);
-        if let Some((offer, message)) = fetch.and_then(|fetch| fetch.next) {
-            offered(&me, state, group, offer, message);
+        if let Some((offer, message)) = fetch.and_then(|fetch| fetch.next_offer) {
+            on_snapshot_offer(&instance, state, group, offer, message);
         }
     });
 }
 
 async fn fetch(
-    me: &Shared,
+    instance: &InstanceHandle,
     group: GroupId,
     index: LogIndex,
     from: &PeerAddr,
-) -> Result<Staged, SnapshotDamage> {
-    let disk = me.borrow().disk.clone();
-    while me.borrow().snapshots.taking.contains_key(&group) {
+) -> Result<StagedSnapshot, SnapshotError> {
+    let disk = instance.borrow().disk.clone();
+    while instance.borrow().snapshots.creating.contains_key(&group) {
         basalt_runtime::sometimes!("snapshots: fetch waits for a local snapshot");
-        wait::pause(me).await;
+        wait::pause(instance).await;
     }
-    let first = match pull(me, group, index, 0, from).await? {
+    let first = match pull(instance, group, index, 0, from).await? {
         Some(first) => first,
-        None => return Err(SnapshotDamage::Corrupt("snapshot has no chunks".into())),
+        None => return Err(SnapshotError::Corrupt("snapshot has no chunks".into())),
     };
     let meta = SnapshotMeta::from_chunk(&first)?;
     if meta.group != group || meta.index != index {
-        return Err(SnapshotDamage::Corrupt("snapshot does not match the offer".into()));
+        return Err(SnapshotError::Corrupt("snapshot does not match the offer".into()));
     }
     let mut writer = SnapshotWriter::create(disk, &meta).await?;
-    let staged = match fetch_rest(me, &mut writer, &meta, &first, from).await {
+    let staged = match fetch_rest(instance, &mut writer, &meta, &first, from).await {
         Ok(staged) => staged,
         Err(damage) => return writer.abandon().await.and(Err(damage)),
     };
     match writer.finish().await {
         Ok(()) => Ok(staged),
         Err(damage) => {
-            me.borrow_mut().free_staged(staged);
+            instance.borrow_mut().free_staged(staged);
             Err(damage)
         }
     }
 }
 
 async fn fetch_rest(
-    me: &Shared,
+    instance: &InstanceHandle,
     writer: &mut SnapshotWriter,
     meta: &SnapshotMeta,
     first: &Bytes,
     from: &PeerAddr,
-) -> Result<Staged, SnapshotDamage> {
+) -> Result<StagedSnapshot, SnapshotError> {
     let (group, index) = (meta.group, meta.index);
     if group == GroupId::RING {
-        while let Some(chunk) = pull(me, group, index, 1, from).await? {
+        while let Some(chunk) = pull(instance, group, index, 1, from).await? {
             writer.append(chunk).await?;
         }
-        return Ok(Staged::Ring(Box::new(RingState::decode_snapshot(meta.state.clone())?)));
+        return Ok(StagedSnapshot::Ring(Box::new(RingState::decode_snapshot(meta.state.clone())?)));
     }
-    let (mut load, mut store, position) = begin_load(first, &me.borrow().work)?;
-    let fetched = match fetch_rows(me, writer, meta, (&mut load, &mut store), from).await {
-        Ok(end) => fill_indexes(me, &mut load, &mut store, end, from).await,
+    let (mut load, mut store, position) = begin_load(first, &instance.borrow().work)?;
+    let fetched = match fetch_rows(instance, writer, meta, (&mut load, &mut store), from).await {
+        Ok(end) => fill_indexes(instance, &mut load, &mut store, end, from).await,
         Err(damage) => Err(damage),
     };
     if fetched.is_ok() {
         load.finish(&mut store);
     }
-    let staged = Staged::Shard(Box::new((store, position)));
+    let staged = StagedSnapshot::Shard(Box::new((store, position)));
     match fetched {
         Ok(()) => Ok(staged),
         Err(damage) => {
-            me.borrow_mut().free_staged(staged);
+            instance.borrow_mut().free_staged(staged);
             Err(damage)
         }
     }
@@ -144,15 +144,15 @@ async fn fetch_rest(
 /// Fetches, loads and writes all row chunks. Returns a keepalive pull for the position of the end
 /// of the file.
 async fn fetch_rows(
-    me: &Shared,
+    instance: &InstanceHandle,
     writer: &mut SnapshotWriter,
     meta: &SnapshotMeta,
     (load, store): (&mut SnapshotLoad, &mut Store),
     from: &PeerAddr,
-) -> Result<SnapshotPull, SnapshotDamage> {
+) -> Result<SnapshotPull, SnapshotError> {
     let (group, index) = (meta.group, meta.index);
     let mut chunk = 1;
-    while let Some(bytes) = pull(me, group, index, chunk, from).await? {
+    while let Some(bytes) = pull(instance, group, index, chunk, from).await? {
         load.chunk(store, &bytes)?;
         writer.append(bytes).await?;
         chunk += 1;
@@ -163,25 +163,25 @@ async fn fetch_rows(
 /// Builds the indexes of the loaded rows. This can take long, so it sends keepalive pulls with
 /// increasing chunk numbers, without which the leader would consider the transfer stalled.
 async fn fill_indexes(
-    me: &Shared,
+    instance: &InstanceHandle,
     load: &mut SnapshotLoad,
     store: &mut Store,
     mut end: SnapshotPull,
     from: &PeerAddr,
-) -> Result<(), SnapshotDamage> {
-    let mut asked = me.borrow().now.mono;
-    while !fill_some(me, load, store) {
+) -> Result<(), SnapshotError> {
+    let mut last_pull_at = instance.borrow().now.mono;
+    while !build_indexes_slice(instance, load, store) {
         {
-            let state = &mut *me.borrow_mut();
-            state.check_wanted(end.group)?;
+            let state = &mut *instance.borrow_mut();
+            state.check_fetch_current(end.group)?;
             let now = state.now.mono;
-            if now.since(asked) >= CHUNK_PATIENCE {
-                asked = now;
+            if now.since(last_pull_at) >= CHUNK_TIMEOUT {
+                last_pull_at = now;
                 end.chunk = end.chunk.saturating_add(1);
                 state.send(from.clone(), Lane::Bulk, Body::SnapshotPull(end));
             }
         }
-        wait::next_turn(me).await;
+        wait::next_turn(instance).await;
     }
     Ok(())
 }
@@ -189,45 +189,46 @@ async fn fill_indexes(
 /// Returns the chunk numbered `chunk`, requesting it and retrying as necessary, or `None` at the
 /// end of the file.
 async fn pull(
-    me: &Shared,
+    instance: &InstanceHandle,
     group: GroupId,
     index: LogIndex,
     chunk: u32,
     from: &PeerAddr,
-) -> Result<Option<Bytes>, SnapshotDamage> {
+) -> Result<Option<Bytes>, SnapshotError> {
     let pull = SnapshotPull { group, index, chunk, count: SnapshotPull::COUNT_MAX };
     let (mut tries, mut is_lost) = (0, false);
-    while tries < CHUNK_TRIES {
-        me.borrow().check_wanted(group)?;
-        let early = me.borrow_mut().take_or_ask(pull, from, is_lost);
-        let arrived = if early.is_some() { early } else { wait_for_chunk(me, pull).await };
+    while tries < CHUNK_ATTEMPTS_MAX {
+        instance.borrow().check_fetch_current(group)?;
+        let buffered = instance.borrow_mut().take_or_request_chunk(pull, from, is_lost);
+        let arrived =
+            if buffered.is_some() { buffered } else { wait_for_chunk(instance, pull).await };
         match arrived {
             Some(arrived) if arrived.last => return Ok(None),
             Some(arrived) if arrived.data.is_empty() => break,
             Some(arrived) => return Ok(Some(arrived.data)),
             None => {
                 // While other chunks are arriving, this one may only be queued after them.
-                let fetching = &me.borrow().snapshots.fetching;
+                let fetching = &instance.borrow().snapshots.fetching;
                 is_lost = fetching.get(&group).is_none_or(|fetch| !fetch.is_arriving);
                 tries += usize::from(is_lost);
             }
         }
     }
-    Err(SnapshotDamage::Corrupt(format!("chunk {chunk} was not received")))
+    Err(SnapshotError::Corrupt(format!("chunk {chunk} was not received")))
 }
 
 /// Returns a completion for the first chunk of `pull`. It ends without a value after
 /// [`CHUNK_TIMEOUT`].
-fn wait_for_chunk(me: &Shared, pull: SnapshotPull) -> Completion<SnapshotChunk> {
-    let state = &mut *me.borrow_mut();
+fn wait_for_chunk(instance: &InstanceHandle, pull: SnapshotPull) -> Completion<SnapshotChunk> {
+    let state = &mut *instance.borrow_mut();
     let (completion, resolver) = state.spawner.completion();
     state.snapshots.waiting.insert(pull.group, (pull.index, pull.chunk, resolver));
-    let at = state.now.mono + CHUNK_PATIENCE;
-    let late = state.sleep_until(at);
-    let me = me.clone();
+    let at = state.now.mono + CHUNK_TIMEOUT;
+    let timer = state.sleep_until(at);
+    let instance = instance.clone();
     state.spawner.spawn(async move {
-        late.await;
-        let waiting = &mut me.borrow_mut().snapshots.waiting;
+        timer.await;
+        let waiting = &mut instance.borrow_mut().snapshots.waiting;
         let same = waiting
             .get(&pull.group)
             .is_some_and(|(index, chunk, _)| *index == pull.index && *chunk == pull.chunk);
@@ -241,7 +242,7 @@ fn wait_for_chunk(me: &Shared, pull: SnapshotPull) -> Completion<SnapshotChunk> 
 impl State {
     /// Returns the first chunk of `pull` if it is buffered. Otherwise sends the pull, unless the
     /// chunk has already been requested and `is_lost` is not set.
-    fn take_or_ask(
+    fn take_or_request_chunk(
         &mut self,
         pull: SnapshotPull,
         from: &PeerAddr,
@@ -249,74 +250,74 @@ impl State {
     ) -> Option<SnapshotChunk> {
         let now = self.now.mono;
         let fetch = self.snapshots.fetching.get_mut(&pull.group)?;
-        let is_due = is_lost || !fetch.asked.contains(&pull.chunk);
+        let is_due = is_lost || !fetch.requested.contains(&pull.chunk);
         // Drop duplicates of chunks that were already consumed.
-        fetch.early.retain(|chunk, _| *chunk >= pull.chunk);
-        fetch.asked.start = pull.chunk;
+        fetch.buffered.retain(|chunk, _| *chunk >= pull.chunk);
+        fetch.requested.start = pull.chunk;
         fetch.is_arriving = false;
-        let early = fetch.early.remove(&pull.chunk);
-        let count = if early.is_none() && is_due {
-            fetch.asked.end = pull.chunk.saturating_add(pull.count.into());
+        let buffered = fetch.buffered.remove(&pull.chunk);
+        let count = if buffered.is_none() && is_due {
+            fetch.requested.end = pull.chunk.saturating_add(pull.count.into());
             pull.count
-        } else if now.since(fetch.asked_at) >= CHUNK_PATIENCE {
+        } else if now.since(fetch.last_pull_at) >= CHUNK_TIMEOUT {
             // Send a keepalive, because the leader treats a follower that stops pulling as stalled.
             0
         } else {
-            return early;
+            return buffered;
         };
-        fetch.asked_at = now;
+        fetch.last_pull_at = now;
         let body = Body::SnapshotPull(SnapshotPull { count, ..pull });
         if basalt_runtime::buggify!("snapshots: duplicate pull") {
             self.send(from.clone(), Lane::Bulk, body.clone());
         }
         self.send(from.clone(), Lane::Bulk, body);
-        early
+        buffered
     }
 
     /// Fails if the leader that offered the snapshot being fetched is known to have been replaced.
-    fn check_wanted(&self, group: GroupId) -> Result<(), SnapshotDamage> {
+    fn check_fetch_current(&self, group: GroupId) -> Result<(), SnapshotError> {
         let (fetch, member) = (self.snapshots.fetching.get(&group), self.group(group));
-        let is_wanted = fetch
-            .zip(member)
-            .is_some_and(|(fetch, member)| fetch.next.is_none() && member.term() <= fetch.term);
-        if is_wanted {
+        let is_current = fetch.zip(member).is_some_and(|(fetch, member)| {
+            fetch.next_offer.is_none() && member.term() <= fetch.term
+        });
+        if is_current {
             return Ok(());
         }
-        Err(SnapshotDamage::Corrupt("the sending leader was replaced".into()))
+        Err(SnapshotError::Corrupt("the sending leader was replaced".into()))
     }
 
     /// Discards fetched snapshots that Raft did not install. Raft installs a snapshot in the round
     /// in which it receives the offer, or never, if a later leader has made it unnecessary.
     pub fn drop_staged(&mut self) {
         for (group, (_, staged)) in std::mem::take(&mut self.snapshots.staged) {
-            self.snapshots.unswept.insert(group);
+            self.snapshots.needs_cleanup.insert(group);
             self.free_staged(staged);
         }
     }
 
     /// Frees a fetched snapshot's rows incrementally.
-    fn free_staged(&mut self, staged: Staged) {
-        if let (Staged::Shard(fetched), Some(shard)) = (staged, &mut self.shard) {
+    fn free_staged(&mut self, staged: StagedSnapshot) {
+        if let (StagedSnapshot::Shard(fetched), Some(shard)) = (staged, &mut self.shard) {
             let (store, _) = *fetched;
-            shard.store.free(store);
+            shard.store.free_incrementally(store);
         }
     }
 
     /// Installs the fetched state if `ready` contains a snapshot. Stops the instance if no matching
     /// state is staged.
-    pub fn take_over_snapshot(&mut self, group: GroupId, ready: &Ready) {
+    pub fn install_snapshot(&mut self, group: GroupId, ready: &Ready) {
         let Some(meta) = &ready.snapshot else { return };
         // The log now starts at this snapshot, so there is no fallback.
-        self.snapshots.older.remove(&group);
+        self.snapshots.fallback.remove(&group);
         self.snapshots.failures.remove(&group);
-        self.snapshots.unswept.insert(group);
+        self.snapshots.needs_cleanup.insert(group);
         match self.snapshots.staged.remove(&group) {
-            Some((index, Staged::Ring(state))) if index == meta.index => {
+            Some((index, StagedSnapshot::Ring(state))) if index == meta.index => {
                 if let Some(ring) = &mut self.ring {
                     ring.restore(*state, index);
                 }
             }
-            Some((index, Staged::Shard(fetched))) if index == meta.index => {
+            Some((index, StagedSnapshot::Shard(fetched))) if index == meta.index => {
                 if let Some(shard) = &mut self.shard {
                     let (store, position) = *fetched;
                     shard.restore(store, index, meta.term, position);

@@ -17,57 +17,64 @@ use basalt_runtime::Mono;
 
 /// The time without a pull after which a started snapshot transfer counts as failed, so that a
 /// snapshot is offered again.
-pub const PULL_PATIENCE: Duration = Duration::from_secs(5);
+pub const PULL_TIMEOUT: Duration = Duration::from_secs(5);
 /// The timeout for a transfer that has not started or whose chunk could not be sent. The offer may
 /// have been lost, or the file may be unreadable.
-const OFFER_PATIENCE: Duration = Duration::from_secs(1);
+const OFFER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The transfer progress of a follower that needs a snapshot.
-struct Receiver {
+struct SnapshotTransfer {
     offered: LogIndex,
     /// When the snapshot was offered, or when a pull last showed progress.
     progress: Mono,
     /// One past the highest chunk number at which a pull has started.
     next_chunk: u32,
     /// Whether the follower has installed the snapshot, so that Raft sends it log entries again.
-    has_it: bool,
+    is_installed: bool,
 }
 
-impl Receiver {
-    fn new(offered: LogIndex, now: Mono) -> Receiver {
-        Receiver { offered, progress: now, next_chunk: 0, has_it: false }
+impl SnapshotTransfer {
+    fn new(offered: LogIndex, now: Mono) -> SnapshotTransfer {
+        SnapshotTransfer { offered, progress: now, next_chunk: 0, is_installed: false }
     }
 
-    fn has_stopped(&self, now: Mono) -> bool {
+    fn is_stalled(&self, now: Mono) -> bool {
         let has_begun = self.next_chunk > 0;
-        now.since(self.progress) > if has_begun { PULL_PATIENCE } else { OFFER_PATIENCE }
+        now.since(self.progress) > if has_begun { PULL_TIMEOUT } else { OFFER_TIMEOUT }
     }
 }
 
 /// The result of polling a group's snapshot transfers.
 #[derive(Default)]
-pub struct Seen {
+pub struct TransferPoll {
     /// The followers whose transfers must be reported to Raft, each with whether it succeeded.
     pub reports: Vec<(InstanceId, bool)>,
     /// Whether a follower no longer needs a snapshot file that was retained for it.
-    pub somebody_left: bool,
+    pub has_released_snapshot: bool,
 }
 
 /// The snapshot transfers of all groups that this instance leads.
 #[derive(Default)]
-pub struct Receivers {
-    all: BTreeMap<(GroupId, InstanceId), Receiver>,
+pub struct SnapshotTransfers {
+    all: BTreeMap<(GroupId, InstanceId), SnapshotTransfer>,
 }
 
-impl Receivers {
-    fn of(&self, group: GroupId) -> impl Iterator<Item = (InstanceId, &Receiver)> {
+impl SnapshotTransfers {
+    fn in_group(&self, group: GroupId) -> impl Iterator<Item = (InstanceId, &SnapshotTransfer)> {
         let range = (group, InstanceId(0))..=(group, InstanceId(u64::MAX));
         self.all.range(range).map(|((_, id), receiver)| (*id, receiver))
     }
 
     /// Records a follower's pull of `chunk`. The request is untrusted, so it counts only if it
     /// matches the offered snapshot and advances.
-    pub fn asks(&mut self, group: GroupId, id: InstanceId, index: LogIndex, chunk: u32, now: Mono) {
+    pub fn record_pull(
+        &mut self,
+        group: GroupId,
+        id: InstanceId,
+        index: LogIndex,
+        chunk: u32,
+        now: Mono,
+    ) {
         let Some(receiver) = self.all.get_mut(&(group, id)) else { return };
         if receiver.offered == index && chunk >= receiver.next_chunk {
             receiver.progress = now;
@@ -76,75 +83,86 @@ impl Receivers {
     }
 
     /// Resets a follower's progress after a requested chunk could not be sent.
-    pub fn was_sent_nothing(&mut self, group: GroupId, id: InstanceId, index: LogIndex, now: Mono) {
+    pub fn record_send_failure(
+        &mut self,
+        group: GroupId,
+        id: InstanceId,
+        index: LogIndex,
+        now: Mono,
+    ) {
         if let Some(receiver) = self.all.get_mut(&(group, id))
             && receiver.offered == index
         {
-            *receiver = Receiver::new(index, now);
+            *receiver = SnapshotTransfer::new(index, now);
         }
     }
 
     /// Synchronizes the tracked transfers with Raft's view of `group`, and detects completed and
     /// stalled ones.
-    pub fn look(&mut self, group: GroupId, member: Option<&Group>, now: Mono) -> Seen {
-        let mut seen = Seen::default();
+    pub fn poll(&mut self, group: GroupId, member: Option<&Group>, now: Mono) -> TransferPoll {
+        let mut result = TransferPoll::default();
         let Some(member) = member.filter(|member| member.is_leader()) else {
             let before = self.all.len();
-            self.all.retain(|(of, _), _| *of != group);
-            seen.somebody_left = self.all.len() < before;
-            return seen;
+            self.all.retain(|(group_id, _), _| *group_id != group);
+            result.has_released_snapshot = self.all.len() < before;
+            return result;
         };
-        for (id, offered, has_it) in member.node().snapshot_receivers() {
+        for (id, offered, is_installed) in member.node().snapshot_receivers() {
             let receiver =
-                self.all.entry((group, id)).or_insert_with(|| Receiver::new(offered, now));
-            if receiver.offered != offered || receiver.has_it {
-                *receiver = Receiver::new(offered, now);
-                seen.somebody_left = true;
+                self.all.entry((group, id)).or_insert_with(|| SnapshotTransfer::new(offered, now));
+            if receiver.offered != offered || receiver.is_installed {
+                *receiver = SnapshotTransfer::new(offered, now);
+                result.has_released_snapshot = true;
             }
-            if has_it {
+            if is_installed {
                 basalt_runtime::sometimes!("snapshots: installation learned from a heartbeat");
-                seen.reports.push((id, true));
-            } else if receiver.has_stopped(now) {
-                seen.reports.push((id, false));
+                result.reports.push((id, true));
+            } else if receiver.is_stalled(now) {
+                result.reports.push((id, false));
             }
         }
-        if self.of(group).next().is_some() {
-            self.forget(group, member, &mut seen);
+        if self.in_group(group).next().is_some() {
+            self.remove_finished(group, member, &mut result);
         }
-        seen.reports.sort_unstable();
-        seen
+        result.reports.sort_unstable();
+        result
     }
 
     /// Stops tracking followers that have stalled, become inactive, or caught up with the newest
     /// snapshot, so that the log is no longer retained for them.
-    fn forget(&mut self, group: GroupId, member: &Group, seen: &mut Seen) {
+    fn remove_finished(&mut self, group: GroupId, member: &Group, result: &mut TransferPoll) {
         let covered = member.node().snapshot().index;
-        let receiving: BTreeMap<InstanceId, bool> =
-            (member.node().snapshot_receivers()).map(|(id, _, has_it)| (id, has_it)).collect();
+        let receiving: BTreeMap<InstanceId, bool> = (member.node().snapshot_receivers())
+            .map(|(id, _, is_installed)| (id, is_installed))
+            .collect();
         let progress = member.progress();
         let before = self.all.len();
-        self.all.retain(|(of, id), receiver| {
-            if *of != group {
+        self.all.retain(|(group_id, id), receiver| {
+            if *group_id != group {
                 return true;
             }
             if receiving.get(id) == Some(&false) {
-                return !seen.reports.contains(&(*id, false));
+                return !result.reports.contains(&(*id, false));
             }
-            receiver.has_it = true;
+            receiver.is_installed = true;
             progress.iter().any(|p| p.id == *id && p.recent_active && p.matched < covered)
         });
-        seen.somebody_left |= self.all.len() < before;
+        result.has_released_snapshot |= self.all.len() < before;
     }
 
     /// Returns the log positions from which the group's active followers and snapshot receivers
     /// will resume.
-    pub fn needs(&self, member: &Group) -> Vec<Need> {
-        let known = self.of(member.id()).map(|(id, receiver)| (id, receiver.offered));
+    pub fn retention_needs(&self, member: &Group) -> Vec<RetentionNeed> {
+        let known = self.in_group(member.id()).map(|(id, receiver)| (id, receiver.offered));
         let offered = member.node().snapshot_receivers().map(|(id, offered, _)| (id, offered));
         let sent: BTreeMap<InstanceId, LogIndex> = known.chain(offered).collect();
         let need = |p: Progress| match sent.get(&p.id) {
-            Some(offered) => Some(Need { behind: p.matched.max(*offered), is_receiver: true }),
-            None => p.recent_active.then_some(Need { behind: p.matched, is_receiver: false }),
+            Some(offered) => {
+                Some(RetentionNeed { after: p.matched.max(*offered), is_receiver: true })
+            }
+            None => {
+                p.recent_active.then_some(RetentionNeed { after: p.matched, is_receiver: false })
+            }
         };
         member.progress().into_iter().filter_map(need).collect()
     }
@@ -152,10 +170,10 @@ impl Receivers {
 
 /// A follower's requirement on log retention.
 #[derive(Clone, Copy, Debug)]
-pub struct Need {
+pub struct RetentionNeed {
     /// The index after which the follower needs entries, or 0 if that is unknown because the leader
     /// or the follower is new.
-    pub behind: LogIndex,
+    pub after: LogIndex,
     /// Whether the follower is tracked as a snapshot receiver.
     pub is_receiver: bool,
 }
@@ -165,21 +183,21 @@ pub struct Need {
 ///
 /// Entries are retained for any follower that can still resume from the log while its size is at
 /// most twice `limit`, and for snapshot receivers while it is at most four times `limit`.
-pub fn may_cut(
-    needs: &[Need],
+pub fn compaction_index(
+    needs: &[RetentionNeed],
     (first, covered): (LogIndex, LogIndex),
     bytes: u64,
     limit: u64,
 ) -> LogIndex {
-    let gone = LogIndex(first.0 - 1);
-    let counts = |need: &&Need| {
+    let compacted = LogIndex(first.0 - 1);
+    let counts = |need: &&RetentionNeed| {
         let bound = if need.is_receiver { 4 * limit } else { 2 * limit };
         // A follower that needs already compacted entries gains nothing from retention.
-        let is_served = need.behind >= gone || need.behind == LogIndex(0);
+        let is_served = need.after >= compacted || need.after == LogIndex(0);
         is_served && bytes <= bound
     };
-    let kept = needs.iter().filter(counts).map(|need| need.behind).min();
-    kept.map_or(covered, |kept| kept.min(covered)).max(gone)
+    let retained = needs.iter().filter(counts).map(|need| need.after).min();
+    retained.map_or(covered, |retained| retained.min(covered)).max(compacted)
 }
 
 #[cfg(test)]
@@ -187,26 +205,31 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_log_is_kept_for_those_it_serves_and_within_bounds() {
-        let need = |behind, is_receiver| Need { behind: LogIndex(behind), is_receiver };
+    fn log_is_retained_for_followers_within_bounds() {
+        let need = |after, is_receiver| RetentionNeed { after: LogIndex(after), is_receiver };
         let (near, far, sent) = (need(95, false), need(50, false), need(60, true));
         // The log starts at index 41, and a snapshot covers it up to 90.
-        let cut =
-            |needs: &[Need], bytes| may_cut(needs, (LogIndex(41), LogIndex(90)), bytes, 100).0;
-        assert_eq!(cut(&[near], 10), 90);
-        assert_eq!(cut(&[near, far], 200), 50, "retained for a lagging follower");
-        assert_eq!(cut(&[near, far], 201), 90, "up to a bound");
-        assert_eq!(cut(&[near, far, sent], 200), 50);
-        assert_eq!(cut(&[near, far, sent], 201), 60, "a snapshot receiver has a higher bound");
-        assert_eq!(cut(&[near, sent], 400), 60);
-        assert_eq!(cut(&[near, sent], 401), 90);
-        assert_eq!(cut(&[near, need(39, true), need(20, false)], 10), 90, "too far behind");
-        assert_eq!(cut(&[near, need(40, true)], 10), 40, "exactly at the start of the log");
-        assert_eq!(cut(&[near, need(0, false)], 200), 40, "follower with unknown progress");
-        assert_eq!(cut(&[near, need(0, false)], 201), 90);
-        assert_eq!(cut(&[], 10), 90);
+        let compact_to = |needs: &[RetentionNeed], bytes| {
+            compaction_index(needs, (LogIndex(41), LogIndex(90)), bytes, 100).0
+        };
+        assert_eq!(compact_to(&[near], 10), 90);
+        assert_eq!(compact_to(&[near, far], 200), 50, "retained for a lagging follower");
+        assert_eq!(compact_to(&[near, far], 201), 90, "up to a bound");
+        assert_eq!(compact_to(&[near, far, sent], 200), 50);
         assert_eq!(
-            may_cut(&[], (LogIndex(96), LogIndex(90)), 10, 100).0,
+            compact_to(&[near, far, sent], 201),
+            60,
+            "a snapshot receiver has a higher bound"
+        );
+        assert_eq!(compact_to(&[near, sent], 400), 60);
+        assert_eq!(compact_to(&[near, sent], 401), 90);
+        assert_eq!(compact_to(&[near, need(39, true), need(20, false)], 10), 90, "too far behind");
+        assert_eq!(compact_to(&[near, need(40, true)], 10), 40, "exactly at the start of the log");
+        assert_eq!(compact_to(&[near, need(0, false)], 200), 40, "follower with unknown progress");
+        assert_eq!(compact_to(&[near, need(0, false)], 201), 90);
+        assert_eq!(compact_to(&[], 10), 90);
+        assert_eq!(
+            compaction_index(&[], (LogIndex(96), LogIndex(90)), 10, 100).0,
             95,
             "never before the start"
         );

@@ -3,102 +3,103 @@
 use basalt_base::{GroupId, LogIndex};
 use basalt_runtime::{Lane, PeerAddr};
 use basalt_storage::DiskHandle;
-use basalt_storage::snapshot::{ChunkPosition, SnapshotDamage, SnapshotReader};
+use basalt_storage::snapshot::{ChunkPosition, SnapshotError, SnapshotReader};
 use bytes::Bytes;
 
 use super::state::{OpenReader, ReaderKey};
 use crate::rpc::message::{Body, SnapshotChunk, SnapshotPull};
-use crate::state::{Shared, State};
+use crate::state::{InstanceHandle, State};
 use crate::wait;
 
 /// The size of one read from a snapshot file, in bytes, which is about two chunks. It is small
 /// because WAL writes wait for the disk meanwhile.
-const PIECE_BYTES: usize = 512 << 10;
+const READ_BYTES: usize = 512 << 10;
 
 /// Serves a follower's pull: records its progress and sends the requested chunks.
-pub async fn send_chunks(me: Shared, to: PeerAddr, pull: SnapshotPull) {
+pub async fn send_chunks(instance: InstanceHandle, to: PeerAddr, pull: SnapshotPull) {
     let key = (pull.group, pull.index, to.clone());
-    let (disk, open, place, receiver) = {
-        let state = &mut *me.borrow_mut();
+    let (disk, open, position, receiver) = {
+        let state = &mut *instance.borrow_mut();
         let receiver = state.instance_at(&to);
         if let Some(id) = receiver {
             let now = state.now.mono;
-            state.snapshots.receivers.asks(pull.group, id, pull.index, pull.chunk, now);
+            state.snapshots.transfers.record_pull(pull.group, id, pull.index, pull.chunk, now);
         }
         if pull.count == 0 {
             return;
         }
         let snapshots = &mut state.snapshots;
-        if !snapshots.answering.insert(key.clone()) {
+        if !snapshots.active_pulls.insert(key.clone()) {
             basalt_runtime::sometimes!("snapshots: pull repeated while being served");
             return;
         }
-        let (open, place) = (snapshots.readers.remove(&key), snapshots.places.remove(&key));
-        (state.disk.clone(), open, place, receiver)
+        let (open, position) =
+            (snapshots.readers.remove(&key), snapshots.saved_positions.remove(&key));
+        (state.disk.clone(), open, position, receiver)
     };
     // Collect the readers to close, because an open file keeps its disk space even after deletion.
-    let mut done = Vec::new();
-    let (chunk, read) = match seek(&disk, &pull, (open, place), &mut done).await {
-        Ok(Some(reader)) => send_all_but_last(&me, &key, &pull, reader, &mut done).await,
+    let mut to_close = Vec::new();
+    let (chunk, read) = match seek(&disk, &pull, (open, position), &mut to_close).await {
+        Ok(Some(reader)) => send_all_but_last(&instance, &key, &pull, reader, &mut to_close).await,
         ended => (pull.chunk, ended.map(|_| None)),
     };
     {
-        let state = &mut *me.borrow_mut();
+        let state = &mut *instance.borrow_mut();
         let now = state.now.mono;
         let data = match read {
-            Ok(Some((reader, place, data))) => {
-                let open = OpenReader { reader, place, used: now };
-                done.extend(state.snapshots.keep_open(key.clone(), open));
+            Ok(Some((reader, position, data))) => {
+                let open = OpenReader { reader, position, last_used: now };
+                to_close.extend(state.snapshots.cache_reader(key.clone(), open));
                 Some(data)
             }
             Ok(None) => None,
             Err(damage) => {
                 tracing::warn!(group = %pull.group, index = %pull.index, %damage, "could not read snapshot chunk");
-                state.found_unreadable(pull.group, pull.index);
+                state.mark_snapshot_unreadable(pull.group, pull.index);
                 if let Some(id) = receiver {
-                    state.snapshots.receivers.was_sent_nothing(pull.group, id, pull.index, now);
+                    state.snapshots.transfers.record_send_failure(pull.group, id, pull.index, now);
                 }
                 Some(Bytes::new())
             }
         };
         // Clear the flag before sending the last chunk, because that chunk triggers the next pull.
-        state.snapshots.answering.remove(&key);
+        state.snapshots.active_pulls.remove(&key);
         state.send_chunk(&to, &pull, chunk, data);
     }
-    for reader in done {
+    for reader in to_close {
         close(reader).await;
     }
 }
 
 /// The result of reading a chunk: the reader positioned after it, the position at which the pull
 /// began, and the data. `None` at the end of the file.
-type Read = Result<Option<(SnapshotReader, ChunkPosition, Bytes)>, SnapshotDamage>;
+type ChunkRead = Result<Option<(SnapshotReader, ChunkPosition, Bytes)>, SnapshotError>;
 
 /// Sends the chunks of a pull, one per turn, except the last. Returns the number and read result of
 /// the last chunk, or of the first that could not be read.
 async fn send_all_but_last(
-    me: &Shared,
+    instance: &InstanceHandle,
     key: &ReaderKey,
     pull: &SnapshotPull,
     mut reader: SnapshotReader,
-    done: &mut Vec<SnapshotReader>,
-) -> (u32, Read) {
-    let (place, (_, _, to)) = (reader.place().clone(), key);
+    to_close: &mut Vec<SnapshotReader>,
+) -> (u32, ChunkRead) {
+    let (position, (_, _, to)) = (reader.position().clone(), key);
     let count = pull.count.clamp(1, SnapshotPull::COUNT_MAX);
     let last = pull.chunk.saturating_add(u32::from(count - 1));
     let mut chunk = pull.chunk;
     loop {
         match reader.next_chunk().await {
-            Ok(Some(data)) if chunk == last => return (chunk, Ok(Some((reader, place, data)))),
-            Ok(Some(data)) => me.borrow_mut().send_chunk(to, pull, chunk, Some(data)),
+            Ok(Some(data)) if chunk == last => return (chunk, Ok(Some((reader, position, data)))),
+            Ok(Some(data)) => instance.borrow_mut().send_chunk(to, pull, chunk, Some(data)),
             ended => {
-                me.borrow_mut().snapshots.keep_place(key.clone(), place);
-                done.push(reader);
+                instance.borrow_mut().snapshots.save_position(key.clone(), position);
+                to_close.push(reader);
                 return (chunk, ended.map(|_| None));
             }
         }
         chunk += 1;
-        wait::next_turn(me).await;
+        wait::next_turn(instance).await;
     }
 }
 
@@ -107,30 +108,30 @@ async fn send_all_but_last(
 async fn seek(
     disk: &DiskHandle,
     pull: &SnapshotPull,
-    (open, place): (Option<OpenReader>, Option<ChunkPosition>),
-    done: &mut Vec<SnapshotReader>,
-) -> Result<Option<SnapshotReader>, SnapshotDamage> {
+    (open, position): (Option<OpenReader>, Option<ChunkPosition>),
+    to_close: &mut Vec<SnapshotReader>,
+) -> Result<Option<SnapshotReader>, SnapshotError> {
     let wanted = u64::from(pull.chunk);
-    let place = match open {
-        Some(open) if open.reader.place().chunk == wanted => return Ok(Some(open.reader)),
+    let position = match open {
+        Some(open) if open.reader.position().chunk == wanted => return Ok(Some(open.reader)),
         Some(open) => {
             basalt_runtime::sometimes!("snapshots: a chunk sent again");
-            done.push(open.reader);
-            Some(open.place)
+            to_close.push(open.reader);
+            Some(open.position)
         }
-        None => place,
+        None => position,
     };
-    let place = place.filter(|place| place.chunk <= wanted).unwrap_or_default();
+    let position = position.filter(|position| position.chunk <= wanted).unwrap_or_default();
     let snapshot = (pull.group, pull.index);
-    let mut reader = SnapshotReader::open_at(disk.clone(), snapshot, PIECE_BYTES, place).await?;
+    let mut reader = SnapshotReader::open_at(disk.clone(), snapshot, READ_BYTES, position).await?;
     if wanted >= reader.chunks() {
         // The follower already has all earlier chunks, so there is no need to read them.
-        done.push(reader);
+        to_close.push(reader);
         return Ok(None);
     }
-    while reader.place().chunk < wanted {
+    while reader.position().chunk < wanted {
         if let ended @ (Ok(None) | Err(_)) = reader.next_chunk().await {
-            done.push(reader);
+            to_close.push(reader);
             return ended.map(|_| None);
         }
     }
@@ -154,10 +155,10 @@ impl State {
 
     /// Records that a snapshot file could not be read. If it is the group's newest snapshot, a
     /// replacement will be created.
-    fn found_unreadable(&mut self, group: GroupId, index: LogIndex) {
+    fn mark_snapshot_unreadable(&mut self, group: GroupId, index: LogIndex) {
         if self.group(group).is_some_and(|member| member.node().snapshot().index == index) {
             basalt_runtime::sometimes!("snapshots: newest snapshot is unreadable");
-            self.counting.metrics.snapshots_unreadable += 1;
+            self.collector.metrics.snapshots_unreadable += 1;
             self.snapshots.unreadable.insert(group, index);
         }
     }

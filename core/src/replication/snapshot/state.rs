@@ -7,53 +7,53 @@ use basalt_base::{GroupId, LogIndex, Term};
 use basalt_cluster::RingState;
 use basalt_consensus::raft;
 use basalt_runtime::{Mono, PeerAddr, Resolver};
-use basalt_shard::ShardPosition;
+use basalt_shard::ShardSnapshotState;
 use basalt_storage::Store;
 use basalt_storage::snapshot::{ChunkPosition, SnapshotReader};
 
-use super::progress::Receivers;
+use super::progress::SnapshotTransfers;
 use crate::rpc::message::SnapshotChunk;
 
 /// The snapshot activity of this instance, by Raft group.
 #[derive(Default)]
-pub struct Snapshots {
+pub struct SnapshotState {
     /// The groups for which a snapshot is being written or obsolete files are being removed.
-    pub taking: BTreeMap<GroupId, ()>,
+    pub creating: BTreeMap<GroupId, ()>,
     /// The earliest time for the next attempt after a failed snapshot.
     pub not_before: BTreeMap<GroupId, Mono>,
     /// The number of consecutive failed snapshot attempts.
     pub failures: BTreeMap<GroupId, u32>,
-    pub fetching: BTreeMap<GroupId, Fetch>,
+    pub fetching: BTreeMap<GroupId, SnapshotFetch>,
     /// The index of the fallback snapshot, after which the WAL is retained in case the newest
     /// snapshot is corrupt.
-    pub older: BTreeMap<GroupId, LogIndex>,
+    pub fallback: BTreeMap<GroupId, LogIndex>,
     /// The index of the group's current snapshot, if that or a newer one could not be read, so that
     /// a new one must be created.
     pub unreadable: BTreeMap<GroupId, LogIndex>,
-    pub staged: BTreeMap<GroupId, (LogIndex, Staged)>,
+    pub staged: BTreeMap<GroupId, (LogIndex, StagedSnapshot)>,
     pub waiting: BTreeMap<GroupId, (LogIndex, u32, Resolver<SnapshotChunk>)>,
     /// The snapshot files that are open for pulling followers.
     pub readers: BTreeMap<ReaderKey, OpenReader>,
     /// The pulls that are being served.
-    pub answering: BTreeSet<ReaderKey>,
+    pub active_pulls: BTreeSet<ReaderKey>,
     /// A bounded cache of the read positions of closed readers.
-    pub places: BTreeMap<ReaderKey, ChunkPosition>,
-    pub receivers: Receivers,
+    pub saved_positions: BTreeMap<ReaderKey, ChunkPosition>,
+    pub transfers: SnapshotTransfers,
     /// The groups that may have obsolete snapshot files.
-    pub unswept: BTreeSet<GroupId>,
+    pub needs_cleanup: BTreeSet<GroupId>,
     /// The time of the next check for due snapshot work.
-    pub next_look: Mono,
+    pub next_poll: Mono,
 }
 
-impl Snapshots {
+impl SnapshotState {
     #[cfg(test)]
-    pub fn looks_next(&self) -> Mono {
-        self.next_look
+    pub fn next_poll_time(&self) -> Mono {
+        self.next_poll
     }
 
     /// Records the snapshot that recovery loaded for `group`.
-    pub fn loaded(&mut self, group: GroupId, loaded: &Loaded) {
-        self.older.extend(loaded.older.map(|older| (group, older)));
+    pub fn record_loaded(&mut self, group: GroupId, loaded: &LoadedSnapshot) {
+        self.fallback.extend(loaded.fallback.map(|older| (group, older)));
         if loaded.newest_is_damaged {
             self.unreadable.insert(group, loaded.index);
         }
@@ -61,8 +61,8 @@ impl Snapshots {
 
     /// Returns the number of snapshot operations in progress: creations, fetches and waits for
     /// chunks.
-    pub fn under_way(&self) -> usize {
-        self.taking.len() + self.fetching.len() + self.waiting.len()
+    pub fn in_progress(&self) -> usize {
+        self.creating.len() + self.fetching.len() + self.waiting.len()
     }
 
     /// Returns the number of snapshots that have been fetched but not installed.
@@ -77,34 +77,34 @@ impl Snapshots {
 
     /// Caches an open reader. If the cache is full, evicts the least recently used reader and
     /// returns it for closing.
-    pub fn keep_open(&mut self, key: ReaderKey, open: OpenReader) -> Option<SnapshotReader> {
-        let full = self.readers.len() >= OPEN_READERS;
-        let idle = self.readers.iter().filter(|_| full).min_by_key(|(_, open)| open.used);
+    pub fn cache_reader(&mut self, key: ReaderKey, open: OpenReader) -> Option<SnapshotReader> {
+        let full = self.readers.len() >= OPEN_READERS_MAX;
+        let idle = self.readers.iter().filter(|_| full).min_by_key(|(_, open)| open.last_used);
         let idle = idle.map(|(key, _)| key.clone());
         self.readers.insert(key, open);
-        idle.and_then(|key| self.give_up_reader(&key))
+        idle.and_then(|key| self.evict_reader(&key))
     }
 
     /// Removes a reader from the cache and returns it for closing. Its position is remembered for
     /// later pulls.
-    pub fn give_up_reader(&mut self, key: &ReaderKey) -> Option<SnapshotReader> {
+    pub fn evict_reader(&mut self, key: &ReaderKey) -> Option<SnapshotReader> {
         let open = self.readers.remove(key)?;
-        self.keep_place(key.clone(), open.place);
+        self.save_position(key.clone(), open.position);
         Some(open.reader)
     }
 
     /// Remembers the read position of a closed reader.
-    pub fn keep_place(&mut self, key: ReaderKey, place: ChunkPosition) {
-        if self.places.len() >= PLACES_KEPT {
-            self.places.pop_first();
+    pub fn save_position(&mut self, key: ReaderKey, position: ChunkPosition) {
+        if self.saved_positions.len() >= SAVED_POSITIONS_MAX {
+            self.saved_positions.pop_first();
         }
-        self.places.insert(key, place);
+        self.saved_positions.insert(key, position);
     }
 
     /// Delivers a received chunk to the fetch in progress. Only chunks from the leader that offered
     /// the snapshot are accepted, because another replica's file for the same index may have
     /// different chunk boundaries.
-    pub fn arrived(&mut self, from: &PeerAddr, chunk: SnapshotChunk) {
+    pub fn on_chunk(&mut self, from: &PeerAddr, chunk: SnapshotChunk) {
         let Some(fetch) = self.fetching.get_mut(&chunk.group) else { return };
         if fetch.from != *from || fetch.index != chunk.index {
             return;
@@ -114,43 +114,52 @@ impl Snapshots {
             self.waiting.get(&chunk.group).is_some_and(|(_, number, _)| *number == chunk.chunk);
         if expected && let Some((_, _, resolver)) = self.waiting.remove(&chunk.group) {
             resolver.resolve(chunk);
-        } else if fetch.asked.contains(&chunk.chunk) {
-            fetch.early.insert(chunk.chunk, chunk);
+        } else if fetch.requested.contains(&chunk.chunk) {
+            fetch.buffered.insert(chunk.chunk, chunk);
         }
     }
 }
 
 /// The state of a snapshot that is being fetched from a leader.
-pub struct Fetch {
+pub struct SnapshotFetch {
     /// The term in which the leader offered the snapshot.
     pub term: Term,
     index: LogIndex,
     from: PeerAddr,
     /// When the last pull was sent.
-    pub asked_at: Mono,
+    pub last_pull_at: Mono,
     /// Whether any chunk has arrived since the wait for the next one began.
     pub is_arriving: bool,
     /// The chunks that have been requested but not yet loaded.
-    pub asked: Range<u32>,
+    pub requested: Range<u32>,
     /// The requested chunks that arrived before they were needed.
-    pub early: BTreeMap<u32, SnapshotChunk>,
+    pub buffered: BTreeMap<u32, SnapshotChunk>,
     /// An offer from the leader of a later term, which supersedes this fetch.
-    pub next: Option<(raft::SnapshotMeta, raft::Message)>,
+    pub next_offer: Option<(raft::SnapshotMeta, raft::Message)>,
 }
 
-impl Fetch {
+impl SnapshotFetch {
     /// Returns the initial state for fetching the snapshot at `index`, offered in `term` by the
     /// leader at `from`.
-    pub fn new(term: Term, index: LogIndex, from: PeerAddr, now: Mono) -> Fetch {
-        let (asked, early) = (0..0, BTreeMap::new());
-        Fetch { term, index, from, asked_at: now, is_arriving: false, asked, early, next: None }
+    pub fn new(term: Term, index: LogIndex, from: PeerAddr, now: Mono) -> SnapshotFetch {
+        let (requested, buffered) = (0..0, BTreeMap::new());
+        SnapshotFetch {
+            term,
+            index,
+            from,
+            last_pull_at: now,
+            is_arriving: false,
+            requested,
+            buffered,
+            next_offer: None,
+        }
     }
 }
 
 /// The state loaded from a fetched snapshot, ready to be installed.
-pub enum Staged {
+pub enum StagedSnapshot {
     Ring(Box<RingState>),
-    Shard(Box<(Store, ShardPosition)>),
+    Shard(Box<(Store, ShardSnapshotState)>),
 }
 
 /// The group and index of a snapshot, and the address of the follower that is pulling it.
@@ -160,20 +169,20 @@ pub type ReaderKey = (GroupId, LogIndex, PeerAddr);
 pub struct OpenReader {
     pub reader: SnapshotReader,
     /// The start of the last batch of chunks sent, for rewinding if one of them is lost.
-    pub place: ChunkPosition,
-    pub used: Mono,
+    pub position: ChunkPosition,
+    pub last_used: Mono,
 }
 
 /// The maximum number of readers kept open for followers.
-const OPEN_READERS: usize = 8;
-const PLACES_KEPT: usize = 64;
+const OPEN_READERS_MAX: usize = 8;
+const SAVED_POSITIONS_MAX: usize = 64;
 
 /// A description of the snapshot that recovery loaded for a group.
-pub struct Loaded {
+pub struct LoadedSnapshot {
     pub index: LogIndex,
     /// The index of the oldest snapshot that is presumed intact and from which the WAL can also be
     /// replayed.
-    pub older: Option<LogIndex>,
+    pub fallback: Option<LogIndex>,
     /// Whether a newer snapshot exists but could not be read.
     pub newest_is_damaged: bool,
 }

@@ -38,13 +38,13 @@ const COUNTER_BITS: u32 = 12;
 impl Record<'_> {
     /// Returns whether the record is a committed row without older versions, so that later
     /// snapshots see it and earlier snapshots see no row.
-    pub fn is_settled(&self) -> bool {
+    pub fn is_all_visible(&self) -> bool {
         self.version.row.is_some() && !self.has_older && !self.version.is_intent()
     }
 }
 
 /// The encoded header of a leaf entry, that is, everything except the row.
-pub struct Form {
+pub struct EntryHeader {
     /// The stamp number if the entry is a bare row without a header, otherwise 0.
     pub plain: u8,
     head: Varints,
@@ -53,7 +53,7 @@ pub struct Form {
     written: Varints,
 }
 
-impl Form {
+impl EntryHeader {
     /// Encodes an entry header. `number` is the entry's stamp number (0 if the leaf lacks its
     /// stamp), and `first` is the leaf's first stamp.
     pub fn new(
@@ -61,22 +61,22 @@ impl Form {
         has_key: bool,
         record: Record<'_>,
         (number, first): (u8, AsOf),
-    ) -> Form {
-        let nothing = Varints::default();
-        if number > 0 && has_key && record.is_settled() {
-            return Form { plain: number, head: nothing, key_bytes: 0, written: nothing };
+    ) -> EntryHeader {
+        let empty = Varints::default();
+        if number > 0 && has_key && record.is_all_visible() {
+            return EntryHeader { plain: number, head: empty, key_bytes: 0, written: empty };
         }
         let flag = |is_set, flag| if is_set { flag } else { 0 };
         let flags = flag(record.version.row.is_some(), HAS_ROW)
             | flag(record.has_older, HAS_OLDER)
             | flag(record.version.is_intent(), IS_INTENT)
             | flag(has_key, HAS_KEY);
-        let head = nothing.byte(flags | number);
-        Form {
+        let head = empty.byte(flags | number);
+        EntryHeader {
             plain: 0,
             head: if has_key { head } else { head.varint(rest.len() as u64) },
             key_bytes: if has_key { 0 } else { rest.len() },
-            written: if number > 0 { nothing } else { differences(record.version, first) },
+            written: if number > 0 { empty } else { encode_deltas(record.version, first) },
         }
     }
 
@@ -103,7 +103,7 @@ impl Form {
 }
 
 /// Encodes a version's timestamp and log index as deltas from the leaf's first stamp.
-fn differences(version: VersionRef<'_>, first: AsOf) -> Varints {
+fn encode_deltas(version: VersionRef<'_>, first: AsOf) -> Varints {
     let mut written = Varints::default();
     if !version.is_intent() {
         let since = version.ts.0.wrapping_sub(first.ts.0).cast_signed();
@@ -118,7 +118,7 @@ fn differences(version: VersionRef<'_>, first: AsOf) -> Varints {
 }
 
 /// Decodes the output of [`encode_deltas`] at offset `at`, and advances `at`.
-pub fn read_written(bytes: &[u8], at: &mut usize, is_intent: bool, first: AsOf) -> AsOf {
+pub fn decode_deltas(bytes: &[u8], at: &mut usize, is_intent: bool, first: AsOf) -> AsOf {
     let mut ts = Timestamp::MAX;
     if !is_intent {
         let micros = varint(bytes, at);

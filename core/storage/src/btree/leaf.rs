@@ -35,7 +35,9 @@ use std::ops::Range;
 use basalt_base::{LogIndex, Timestamp};
 use basalt_runtime::memory::allocation_bytes;
 
-use super::entry::{Form, HAS_KEY, HAS_OLDER, HAS_ROW, IS_INTENT, STAMPS, read_written, varint};
+use super::entry::{
+    EntryHeader, HAS_KEY, HAS_OLDER, HAS_ROW, IS_INTENT, STAMPS, decode_deltas, varint,
+};
 use super::record::Record;
 use crate::key::KeyRef;
 use crate::version::{AsOf, VersionRef};
@@ -46,9 +48,9 @@ pub const LEAF_BYTES: usize = 12 << 10;
 pub const LEAF_BYTES_MAX: usize = (16 << 10) - 64;
 
 const NEWEST: usize = 0;
-const UNSETTLED: usize = 16;
+const NOT_ALL_VISIBLE: usize = 16;
 const STAMP_COUNT: usize = 18;
-const KEY_PLACE: usize = 19;
+const KEY_POSITION: usize = 19;
 /// The size of the leaf header in bytes.
 const HEADER: usize = 21;
 const STAMP: usize = 16;
@@ -57,7 +59,7 @@ const PREFIX_MAX: usize = u8::MAX as usize;
 /// The minimum number of entries that must share a stamp for it to enter the stamp table.
 const SHARERS_MIN: usize = 4;
 /// The number of leading row offsets at which the key suffix is searched for.
-const KEY_PLACES: usize = 64;
+const KEY_SEARCH_BYTES: usize = 64;
 
 /// The width of the offset field of a slot in bits.
 const OFFSET_BITS: u32 = 14;
@@ -81,31 +83,32 @@ const _: () = assert!(LEAF_BYTES_MAX + 32 < 1 << OFFSET_BITS);
 const _: () = assert!(STAMPS << OFFSET_BITS <= 1 << HEAD_BITS);
 
 /// A contiguous range of entries in a leaf.
-type Part<'a> = (&'a Leaf, Range<usize>);
+type LeafSlice<'a> = (&'a Leaf, Range<usize>);
 
 impl Leaf {
     /// Creates a leaf with one entry. `prefix` is the number of key bytes that later keys are
     /// expected to share.
     pub fn new(key: &[u8], prefix: usize, record: Record<'_>) -> Leaf {
         let prefix = key.len().min(prefix).min(PREFIX_MAX);
-        let place = place_of_key([(key.into(), record); 2], prefix);
+        let key_position = find_key_position([(key.into(), record); 2], prefix);
         let VersionRef { ts, log_index, .. } = record.version;
-        let mut leaf = Leaf::empty(key[..prefix].into(), place, &[AsOf { ts, log_index }]);
+        let mut leaf = Leaf::empty(key[..prefix].into(), key_position, &[AsOf { ts, log_index }]);
         leaf.insert(0, key, record);
         leaf
     }
 
     /// Builds a leaf from as many leading `entries` as fit, but at least one. Returns the leaf and
     /// the number of entries it holds.
-    pub fn of(entries: &[(KeyRef<'_>, Record<'_>)]) -> (Leaf, usize) {
-        let mut least = HEADER + STAMP;
+    pub fn from_entries(entries: &[(KeyRef<'_>, Record<'_>)]) -> (Leaf, usize) {
+        let mut min_bytes = HEADER + STAMP;
         let may_fit = entries.iter().take_while(|(_, Record { version, .. })| {
-            least += version.row.map_or(0, <[u8]>::len) + SLOT;
-            least <= LEAF_BYTES
+            min_bytes += version.row.map_or(0, <[u8]>::len) + SLOT;
+            min_bytes <= LEAF_BYTES
         });
         let entries = &entries[..may_fit.count().max(1)];
-        let written = entries.iter().map(|(_, record)| written(record)).collect();
-        let leaf = Leaf::suited_to([entries[0], entries[entries.len() - 1]], written, PREFIX_MAX);
+        let written = entries.iter().map(|(_, record)| stamp_of(record)).collect();
+        let leaf =
+            Leaf::layout_for_bounds([entries[0], entries[entries.len() - 1]], written, PREFIX_MAX);
         let leaf = leaf.filled_with(entries.iter().copied(), (LEAF_BYTES, entries.len()));
         let taken = leaf.len();
         (leaf, taken)
@@ -116,7 +119,7 @@ impl Leaf {
     fn empty(prefix: KeyRef<'_>, (at, len): (usize, usize), stamps: &[AsOf]) -> Leaf {
         let mut bytes = vec![0; HEADER];
         bytes[STAMP_COUNT] = stamps.len() as u8;
-        bytes[KEY_PLACE..HEADER].copy_from_slice(&[at as u8, len as u8]);
+        bytes[KEY_POSITION..HEADER].copy_from_slice(&[at as u8, len as u8]);
         for stamp in stamps {
             bytes.extend_from_slice(&stamp_bytes(*stamp));
         }
@@ -149,9 +152,9 @@ impl Leaf {
 
     /// Returns an upper bound on the bytes in use after inserting the given entry.
     pub fn size_with(&self, key: &[u8], record: Record<'_>) -> usize {
-        let shared = common_bytes(self.prefix(), key);
+        let shared = common_prefix_len(self.prefix(), key);
         if shared < self.prefix_len() {
-            let leaf = self.alike(0..self.len(), shared);
+            let leaf = self.same_layout(0..self.len(), shared);
             return size_of_parts(&leaf, &[(self, 0..self.len())]) + leaf.entry_bytes(key, record);
         }
         self.size() + self.entry_bytes(key, record)
@@ -162,7 +165,7 @@ impl Leaf {
         let row = record.version.row.map_or(0, <[u8]>::len);
         // Reserve space for the stamp that resolving the intent will add.
         let later = if record.version.is_intent() { STAMP } else { 0 };
-        self.form(key[self.prefix_len()..].into(), record).len() + row + SLOT + later
+        self.entry_header(key[self.prefix_len()..].into(), record).len() + row + SLOT + later
     }
 
     /// Returns the bytes in use after replacing the entry at `at` with `record`.
@@ -178,7 +181,7 @@ impl Leaf {
         let Some(rest) = key.strip_prefix(prefix) else {
             return Err(if key < prefix { 0 } else { self.len() });
         };
-        let head = head_of(rest.into());
+        let head = abbreviated_key(rest.into());
         let (mut low, mut high) = (0, self.len());
         while low < high {
             let middle = low.midpoint(high);
@@ -213,8 +216,8 @@ impl Leaf {
         let slots = self.bytes.len() - SLOT * at.end..self.bytes.len() - SLOT * at.start;
         let mut end = self.end(at.end - 1);
         // Slots are stored in reverse order.
-        let places = rows[before..].iter_mut().rev().zip(at.rev());
-        for ((row, at), slot) in places.zip(self.bytes[slots].as_chunks().0) {
+        let targets = rows[before..].iter_mut().rev().zip(at.rev());
+        for ((row, at), slot) in targets.zip(self.bytes[slots].as_chunks().0) {
             let slot = u32::from_le_bytes(*slot);
             let start = (slot & OFFSET_MASK) as usize;
             *row = match stamp_number(slot) {
@@ -227,27 +230,27 @@ impl Leaf {
 
     /// Returns an upper bound on the commit positions of the rows if all entries are all-visible,
     /// otherwise `None`.
-    pub fn settled(&self) -> Option<AsOf> {
-        (self.unsettled() == 0).then(|| self.stamp_at(NEWEST))
+    pub fn all_visible_since(&self) -> Option<AsOf> {
+        (self.not_all_visible() == 0).then(|| self.stamp_at(NEWEST))
     }
 
     /// Inserts an entry at position `at`, which must preserve the key order.
     pub fn insert(&mut self, at: usize, key: &[u8], record: Record<'_>) {
         if !key.starts_with(self.prefix()) {
-            let leaf = self.alike(0..self.len(), common_bytes(self.prefix(), key));
+            let leaf = self.same_layout(0..self.len(), common_prefix_len(self.prefix(), key));
             *self = leaf.filled(&[(&*self, 0..self.len())]);
         }
-        self.note_written(record.version);
+        self.track_stamp(record.version);
         let rest = &key[self.prefix_len()..];
-        let form = self.form(rest.into(), record);
+        let header = self.entry_header(rest.into(), record);
         let row = record.version.row.unwrap_or_default();
-        let bytes = form.len() + row.len();
+        let bytes = header.len() + row.len();
         if self.size() + bytes + SLOT > self.bytes.len() {
             // The leaf must be copied anyway and has enough keys to predict later ones, so try to
             // lengthen the prefix.
             let prefix = self.longest_prefix(rest);
             if prefix > self.prefix_len() && self.size() > LEAF_BYTES / 2 {
-                *self = self.part(0..self.len(), prefix);
+                *self = self.rebuild_range(0..self.len(), prefix);
                 return self.insert(at, key, record);
             }
             self.reserve(bytes + SLOT);
@@ -257,26 +260,26 @@ impl Leaf {
         let slots = self.bytes.len() - SLOT * self.len()..self.bytes.len() - SLOT * at;
         self.bytes.copy_within(slots.clone(), slots.start - SLOT);
         self.len += 1;
-        self.set_slot(at, slot(rest.into(), &form, start));
-        form.write(rest, &mut self.bytes[start..]);
-        self.bytes[start + form.len()..start + bytes].copy_from_slice(row);
-        self.count_unsettled(false, !record.is_settled());
+        self.set_slot(at, slot(rest.into(), &header, start));
+        header.write(rest, &mut self.bytes[start..]);
+        self.bytes[start + header.len()..start + bytes].copy_from_slice(row);
+        self.update_not_all_visible(false, !record.is_all_visible());
     }
 
     /// Replaces the record of the entry at `at`, whose key must be `key`.
     pub fn replace(&mut self, at: usize, key: &[u8], record: Record<'_>) {
-        self.note_written(record.version);
-        let was_settled = self.record(at).is_settled();
+        self.track_stamp(record.version);
+        let was_all_visible = self.record(at).is_all_visible();
         let rest = &key[self.prefix_len()..];
-        let form = self.form(rest.into(), record);
+        let header = self.entry_header(rest.into(), record);
         let row = record.version.row.unwrap_or_default();
-        let (old, bytes) = (self.start(at)..self.end(at), form.len() + row.len());
+        let (old, bytes) = (self.start(at)..self.end(at), header.len() + row.len());
         self.reserve(bytes.saturating_sub(old.len()));
         self.resize(at + 1, old.clone(), bytes);
-        self.set_slot(at, slot(rest.into(), &form, old.start));
-        form.write(rest, &mut self.bytes[old.start..]);
-        self.bytes[old.start + form.len()..old.start + bytes].copy_from_slice(row);
-        self.count_unsettled(!was_settled, !record.is_settled());
+        self.set_slot(at, slot(rest.into(), &header, old.start));
+        header.write(rest, &mut self.bytes[old.start..]);
+        self.bytes[old.start + header.len()..old.start + bytes].copy_from_slice(row);
+        self.update_not_all_visible(!was_all_visible, !record.is_all_visible());
         self.shrink();
     }
 
@@ -284,13 +287,13 @@ impl Leaf {
     pub fn resolve(&mut self, at: usize, commit: AsOf) {
         let Record { version, has_older } = self.record(at);
         assert!(version.is_intent(), "version at {} is already resolved", version.ts);
-        if usize::from(self.unsettled()) >= SHARERS_MIN {
+        if usize::from(self.not_all_visible()) >= SHARERS_MIN {
             // The other entries are probably intents of the same transaction and will share the
             // stamp.
             self.add_stamp(commit);
         }
         let AsOf { ts, log_index } = commit;
-        self.note_written(VersionRef { ts, log_index, row: None });
+        self.track_stamp(VersionRef { ts, log_index, row: None });
         self.rewrite(at, commit, has_older);
     }
 
@@ -308,52 +311,52 @@ impl Leaf {
         let before = self.record(at);
         let version = VersionRef { ts: written.ts, log_index: written.log_index, ..before.version };
         let after = Record { version, has_older };
-        let (form, rest) = (self.form(rest.into(), after), KeyRef::from(rest).to_key());
-        let unsettled = (!before.is_settled(), !after.is_settled());
+        let (header, rest) = (self.entry_header(rest.into(), after), KeyRef::from(rest).to_key());
+        let not_all_visible = (!before.is_all_visible(), !after.is_all_visible());
         let old = self.start(at)..self.end(at) - row.len();
-        self.reserve(form.len().saturating_sub(old.len()));
-        self.resize(at + 1, old.clone(), form.len());
-        self.set_slot(at, slot(rest.as_slice().into(), &form, old.start));
-        form.write(rest.as_slice(), &mut self.bytes[old.start..]);
-        self.count_unsettled(unsettled.0, unsettled.1);
+        self.reserve(header.len().saturating_sub(old.len()));
+        self.resize(at + 1, old.clone(), header.len());
+        self.set_slot(at, slot(rest.as_slice().into(), &header, old.start));
+        header.write(rest.as_slice(), &mut self.bytes[old.start..]);
+        self.update_not_all_visible(not_all_visible.0, not_all_visible.1);
     }
 
     pub fn remove(&mut self, at: usize) {
-        let was_settled = self.record(at).is_settled();
+        let was_all_visible = self.record(at).is_all_visible();
         let old = self.start(at)..self.end(at);
         self.resize(at + 1, old, 0);
         let slots = self.bytes.len() - SLOT * self.len()..self.bytes.len() - SLOT * (at + 1);
         self.bytes.copy_within(slots.clone(), slots.start + SLOT);
         self.len -= 1;
-        self.count_unsettled(!was_settled, false);
+        self.update_not_all_visible(!was_all_visible, false);
         self.shrink();
     }
 
     /// Moves the entries from `at` on into a new leaf. Both leaves must end up nonempty.
     pub fn split_off(&mut self, at: usize) -> Leaf {
-        let right = self.part(at..self.len(), PREFIX_MAX);
-        *self = self.part(0..at, PREFIX_MAX);
+        let right = self.rebuild_range(at..self.len(), PREFIX_MAX);
+        *self = self.rebuild_range(0..at, PREFIX_MAX);
         right
     }
 
     /// Re-encodes the leaf to compress it. Returns whether that freed a significant amount of
     /// space.
-    pub fn pack(&mut self) -> bool {
+    pub fn repack(&mut self) -> bool {
         let before = self.size();
         let plain = (0..self.len()).filter(|at| self.plain(*at) != 0);
         // Estimate a saving of 8 bytes for each entry that is not a bare row.
         if (self.len() - plain.count()) * 8 < LEAF_BYTES / 32 {
             return false;
         }
-        *self = self.part(0..self.len(), PREFIX_MAX);
+        *self = self.rebuild_range(0..self.len(), PREFIX_MAX);
         self.size() + LEAF_BYTES / 32 < before
     }
 
     /// Returns this leaf merged with its right sibling, or `None` if that would exceed `size_max`
     /// bytes.
-    pub fn joined(&self, next: &Leaf, size_max: usize) -> Option<Leaf> {
+    pub fn merged_with(&self, next: &Leaf, size_max: usize) -> Option<Leaf> {
         let parts = [(self, 0..self.len()), (next, 0..next.len())];
-        let leaf = Leaf::suited(&parts, PREFIX_MAX);
+        let leaf = Leaf::layout_for(&parts, PREFIX_MAX);
         (size_of_parts(&leaf, &parts) <= size_max).then(|| leaf.filled(&parts))
     }
 
@@ -369,54 +372,54 @@ impl Leaf {
     }
 
     /// Builds a leaf from a nonempty range of entries, which take no more space than in this leaf.
-    fn part(&self, at: Range<usize>, prefix_max: usize) -> Leaf {
+    fn rebuild_range(&self, at: Range<usize>, prefix_max: usize) -> Leaf {
         let bytes = self.end(at.end - 1) - self.start(at.start) + SLOT * at.len();
         let parts = [(self, at.clone())];
-        let leaf = Leaf::suited(&parts, prefix_max).filled(&parts);
+        let leaf = Leaf::layout_for(&parts, prefix_max).filled(&parts);
         if leaf.size() <= self.start(0) + bytes {
             return leaf;
         }
         // The new first stamp is far from the others, which enlarged the deltas. Keep the old
         // stamps.
-        self.alike(at, leaf.prefix_len()).filled(&parts)
+        self.same_layout(at, leaf.prefix_len()).filled(&parts)
     }
 
     /// Returns an empty leaf whose prefix (at most `prefix_max` bytes), key position and stamp
     /// table are optimized for the given nonempty entries.
-    fn suited(parts: &[Part<'_>], prefix_max: usize) -> Leaf {
-        let written = entries(parts).map(|(_, record)| written(&record));
-        Leaf::suited_to(ends(parts), written.collect(), prefix_max)
+    fn layout_for(parts: &[LeafSlice<'_>], prefix_max: usize) -> Leaf {
+        let written = entries(parts).map(|(_, record)| stamp_of(&record));
+        Leaf::layout_for_bounds(ends(parts), written.collect(), prefix_max)
     }
 
     /// Returns an empty leaf optimized for entries with the given first and last entry and stamps.
-    fn suited_to(
+    fn layout_for_bounds(
         ends: [(KeyRef<'_>, Record<'_>); 2],
         written: Vec<AsOf>,
         prefix_max: usize,
     ) -> Leaf {
         let [first, last] = ends.map(|(key, _)| key);
-        let prefix = first.common_bytes(last).min(prefix_max);
-        let place = place_of_key(ends, prefix);
-        Leaf::empty(first.truncated(prefix), place, &shared_stamps(written))
+        let prefix = first.common_prefix_len(last).min(prefix_max);
+        let key_position = find_key_position(ends, prefix);
+        Leaf::empty(first.truncated(prefix), key_position, &shared_stamps(written))
     }
 
     /// Returns an empty leaf for the entries in `at`, with this leaf's stamp table and a prefix of
     /// `prefix` bytes.
-    fn alike(&self, at: Range<usize>, prefix: usize) -> Leaf {
+    fn same_layout(&self, at: Range<usize>, prefix: usize) -> Leaf {
         let stamps: Vec<AsOf> =
             (1..=self.bytes[STAMP_COUNT]).map(|number| self.stamp(number)).collect();
         let ends = ends(&[(self, at)]);
-        let Range { start, end } = self.key_place();
+        let Range { start, end } = self.key_position();
         let moved = (start + prefix).checked_sub(self.prefix_len()).filter(|_| start < end);
-        let place = match moved {
+        let key_position = match moved {
             Some(start) if start < end && end <= PREFIX_MAX => (start, end - start),
-            _ => place_of_key(ends, prefix),
+            _ => find_key_position(ends, prefix),
         };
-        Leaf::empty(ends[0].0.truncated(prefix), place, &stamps)
+        Leaf::empty(ends[0].0.truncated(prefix), key_position, &stamps)
     }
 
     /// Fills this empty leaf with the entries of `parts`.
-    fn filled(self, parts: &[Part<'_>]) -> Leaf {
+    fn filled(self, parts: &[LeafSlice<'_>]) -> Leaf {
         let count = parts.iter().map(|(_, at)| at.len()).sum();
         self.filled_with(entries(parts), (usize::MAX, count))
     }
@@ -432,22 +435,23 @@ impl Leaf {
         let mut bytes = Vec::with_capacity(LEAF_BYTES);
         let mut slots: Vec<[u8; SLOT]> = Vec::with_capacity(count);
         bytes.extend_from_slice(&self.bytes[..self.used()]);
-        let (mut newest, mut unsettled) = (AsOf { ts: Timestamp(0), log_index: LogIndex(0) }, 0);
+        let (mut newest, mut not_all_visible) =
+            (AsOf { ts: Timestamp(0), log_index: LogIndex(0) }, 0);
         for (key, record) in entries {
             let rest = key.skip(prefix);
-            let form = self.form(rest, record);
-            let entry = form.len() + record.version.row.map_or(0, <[u8]>::len) + SLOT;
+            let header = self.entry_header(rest, record);
+            let entry = header.len() + record.version.row.map_or(0, <[u8]>::len) + SLOT;
             if !slots.is_empty() && bytes.len() + SLOT * slots.len() + entry > size_max {
                 break;
             }
-            slots.push(slot(rest, &form, bytes.len()).to_le_bytes());
-            form.append_to(rest, &mut bytes);
+            slots.push(slot(rest, &header, bytes.len()).to_le_bytes());
+            header.append_to(rest, &mut bytes);
             bytes.extend_from_slice(record.version.row.unwrap_or_default());
-            newest = later(newest, record.version);
-            unsettled += u16::from(!record.is_settled());
+            newest = max_stamp(newest, record.version);
+            not_all_visible += u16::from(!record.is_all_visible());
         }
         bytes[NEWEST..NEWEST + STAMP].copy_from_slice(&stamp_bytes(newest));
-        bytes[UNSETTLED..UNSETTLED + 2].copy_from_slice(&unsettled.to_le_bytes());
+        bytes[NOT_ALL_VISIBLE..NOT_ALL_VISIBLE + 2].copy_from_slice(&not_all_visible.to_le_bytes());
         slots.reverse();
         let (used, len) = (bytes.len() as u32, slots.len() as u16);
         let slots = slots.as_flattened();
@@ -461,12 +465,12 @@ impl Leaf {
             return 0;
         }
         let (first, last) = (self.entry(0).rest, self.entry(self.len() - 1).rest);
-        let more = common_bytes(first, last).min(common_bytes(first, rest));
+        let more = common_prefix_len(first, last).min(common_prefix_len(first, rest));
         (self.prefix_len() + more).min(PREFIX_MAX)
     }
 
     /// Updates the header and the stamp table for a version that is about to be stored.
-    fn note_written(&mut self, version: VersionRef<'_>) {
+    fn track_stamp(&mut self, version: VersionRef<'_>) {
         if version.is_intent() {
             return;
         }
@@ -479,7 +483,7 @@ impl Leaf {
             // A stamp that occurs twice is likely to occur again.
             self.add_stamp(before);
         }
-        let newest = later(before, version);
+        let newest = max_stamp(before, version);
         self.bytes[NEWEST..NEWEST + STAMP].copy_from_slice(&stamp_bytes(newest));
     }
 
@@ -487,7 +491,7 @@ impl Leaf {
     fn add_stamp(&mut self, stamp: AsOf) {
         let AsOf { ts, log_index } = stamp;
         let (count, end) = (usize::from(self.bytes[STAMP_COUNT]), self.prefix_start());
-        if self.number_of(VersionRef { ts, log_index, row: None }) == 0
+        if self.find_stamp(VersionRef { ts, log_index, row: None }) == 0
             && count + 1 < STAMPS
             && self.size() + STAMP <= self.bytes.len().min(LEAF_BYTES_MAX)
         {
@@ -497,9 +501,9 @@ impl Leaf {
         }
     }
 
-    fn count_unsettled(&mut self, before: bool, after: bool) {
-        let count = self.unsettled() - u16::from(before) + u16::from(after);
-        self.bytes[UNSETTLED..UNSETTLED + 2].copy_from_slice(&count.to_le_bytes());
+    fn update_not_all_visible(&mut self, before: bool, after: bool) {
+        let count = self.not_all_visible() - u16::from(before) + u16::from(after);
+        self.bytes[NOT_ALL_VISIBLE..NOT_ALL_VISIBLE + 2].copy_from_slice(&count.to_le_bytes());
     }
 
     /// Ensures that `bytes` more bytes fit.
@@ -540,19 +544,19 @@ impl Leaf {
         }
     }
 
-    fn form(&self, rest: KeyRef<'_>, record: Record<'_>) -> Form {
+    fn entry_header(&self, rest: KeyRef<'_>, record: Record<'_>) -> EntryHeader {
         let row = record.version.row.unwrap_or_default();
-        let has_key = row.get(self.key_place()).is_some_and(|key| rest == key.into());
-        Form::new(rest, has_key, record, (self.number_of(record.version), self.stamp(1)))
+        let has_key = row.get(self.key_position()).is_some_and(|key| rest == key.into());
+        EntryHeader::new(rest, has_key, record, (self.find_stamp(record.version), self.stamp(1)))
     }
 
     /// Returns the number of a version's stamp in the stamp table, or 0 if it is absent.
-    fn number_of(&self, version: VersionRef<'_>) -> u8 {
-        let is_its = |number: &u8| {
+    fn find_stamp(&self, version: VersionRef<'_>) -> u8 {
+        let is_match = |number: &u8| {
             let AsOf { ts, log_index } = self.stamp(*number);
             log_index == version.log_index && (ts == version.ts || version.is_intent())
         };
-        (1..=self.bytes[STAMP_COUNT]).find(is_its).unwrap_or(0)
+        (1..=self.bytes[STAMP_COUNT]).find(is_match).unwrap_or(0)
     }
 
     /// Returns the stamp with the given 1-based number.
@@ -566,14 +570,14 @@ impl Leaf {
         AsOf { ts: Timestamp(ts), log_index: LogIndex(log_index) }
     }
 
-    fn unsettled(&self) -> u16 {
-        u16::from_le_bytes([self.bytes[UNSETTLED], self.bytes[UNSETTLED + 1]])
+    fn not_all_visible(&self) -> u16 {
+        u16::from_le_bytes([self.bytes[NOT_ALL_VISIBLE], self.bytes[NOT_ALL_VISIBLE + 1]])
     }
 
     /// Returns the byte range at which rows contain their key suffix. It is empty if there is none.
-    fn key_place(&self) -> Range<usize> {
-        let start = usize::from(self.bytes[KEY_PLACE]);
-        start..start + usize::from(self.bytes[KEY_PLACE + 1])
+    fn key_position(&self) -> Range<usize> {
+        let start = usize::from(self.bytes[KEY_POSITION]);
+        start..start + usize::from(self.bytes[KEY_POSITION + 1])
     }
 
     fn prefix(&self) -> &[u8] {
@@ -597,7 +601,7 @@ impl Leaf {
             let flags = HAS_ROW | HAS_KEY;
             return Entry {
                 flags,
-                rest: &bytes[self.key_place()],
+                rest: &bytes[self.key_position()],
                 written: self.stamp(plain),
                 row: bytes,
             };
@@ -612,11 +616,11 @@ impl Leaf {
             None
         };
         let written = match flags % STAMPS as u8 {
-            0 => read_written(bytes, &mut at, flags & IS_INTENT != 0, self.stamp(1)),
+            0 => decode_deltas(bytes, &mut at, flags & IS_INTENT != 0, self.stamp(1)),
             number => self.stamp(number),
         };
         let row = &bytes[at..];
-        Entry { flags, rest: rest.unwrap_or_else(|| &row[self.key_place()]), written, row }
+        Entry { flags, rest: rest.unwrap_or_else(|| &row[self.key_position()]), written, row }
     }
 
     fn start(&self, at: usize) -> usize {
@@ -651,17 +655,17 @@ impl Leaf {
         let mut end = self.prefix_start() + self.prefix_len();
         for at in 0..self.len() {
             assert_eq!(self.start(at), end, "entry {at}");
-            assert_eq!(self.slot(at) >> HEAD_BITS, head_of(self.entry(at).rest.into()));
+            assert_eq!(self.slot(at) >> HEAD_BITS, abbreviated_key(self.entry(at).rest.into()));
             assert!(at == 0 || self.key(at - 1) < self.key(at), "entry {at}");
             end = self.end(at);
         }
         assert_eq!(end, self.used());
         assert!(self.size() <= self.bytes.len());
         let records = || (0..self.len()).map(|at| self.record(at));
-        let unsettled = records().filter(|record| !record.is_settled()).count();
-        assert_eq!(usize::from(self.unsettled()), unsettled);
+        let not_all_visible = records().filter(|record| !record.is_all_visible()).count();
+        assert_eq!(usize::from(self.not_all_visible()), not_all_visible);
         let newest = self.stamp_at(NEWEST);
-        assert!(records().all(|record| later(newest, record.version) == newest));
+        assert!(records().all(|record| max_stamp(newest, record.version) == newest));
     }
 }
 
@@ -687,43 +691,43 @@ impl<'a> Entry<'a> {
     }
 }
 
-fn entries<'a>(parts: &[Part<'a>]) -> impl Iterator<Item = (KeyRef<'a>, Record<'a>)> {
+fn entries<'a>(parts: &[LeafSlice<'a>]) -> impl Iterator<Item = (KeyRef<'a>, Record<'a>)> {
     parts.iter().flat_map(|(leaf, at)| at.clone().map(|at| leaf.get(at)))
 }
 
 /// Returns the bytes that the empty `leaf` would use after being filled with `parts`.
-fn size_of_parts(leaf: &Leaf, parts: &[Part<'_>]) -> usize {
+fn size_of_parts(leaf: &Leaf, parts: &[LeafSlice<'_>]) -> usize {
     let entry = |(key, record): (KeyRef<'_>, Record<'_>)| {
         let row = record.version.row.map_or(0, <[u8]>::len);
-        leaf.form(key.skip(leaf.prefix_len()), record).len() + row + SLOT
+        leaf.entry_header(key.skip(leaf.prefix_len()), record).len() + row + SLOT
     };
     leaf.used() + entries(parts).map(entry).sum::<usize>()
 }
 
 /// Returns a record's stamp. For an intent, only the log index is meaningful.
-fn written(record: &Record<'_>) -> AsOf {
+fn stamp_of(record: &Record<'_>) -> AsOf {
     let VersionRef { ts, log_index, .. } = record.version;
     AsOf { ts, log_index }
 }
 
 /// Returns the first and the last entry of `parts`.
-fn ends<'a>(parts: &[Part<'a>]) -> [(KeyRef<'a>, Record<'a>); 2] {
+fn ends<'a>(parts: &[LeafSlice<'a>]) -> [(KeyRef<'a>, Record<'a>); 2] {
     let (first, last) = (&parts[0], &parts[parts.len() - 1]);
     [first.0.get(first.1.start), last.0.get(last.1.end - 1)]
 }
 
 /// Returns the offset and length at which both rows contain their key suffix, or (0, 0) if there is
 /// no such position.
-fn place_of_key(ends: [(KeyRef<'_>, Record<'_>); 2], prefix: usize) -> (usize, usize) {
+fn find_key_position(ends: [(KeyRef<'_>, Record<'_>); 2], prefix: usize) -> (usize, usize) {
     let [first, last] =
         ends.map(|(key, record)| (key.skip(prefix), record.version.row.unwrap_or_default()));
     let len = first.0.len();
     let has_key = |(key, row): (KeyRef<'_>, &[u8]), at: usize| {
         row.get(at..at + len).is_some_and(|found| key == found.into())
     };
-    let place = (0..KEY_PLACES).find(|at| has_key(last, *at) && has_key(first, *at));
+    let key_position = (0..KEY_SEARCH_BYTES).find(|at| has_key(last, *at) && has_key(first, *at));
     // The end must fit in a byte, because the start moves toward it when the prefix grows.
-    place.filter(|at| at + len <= PREFIX_MAX).map_or((0, 0), |at| (at, len))
+    key_position.filter(|at| at + len <= PREFIX_MAX).map_or((0, 0), |at| (at, len))
 }
 
 /// Chooses a stamp table: the most frequent stamps, or the oldest one if none is frequent enough.
@@ -739,7 +743,7 @@ fn shared_stamps(mut written: Vec<AsOf>) -> Vec<AsOf> {
 }
 
 /// Returns the componentwise maximum of `newest` and the version's stamp. Intents are ignored.
-fn later(newest: AsOf, version: VersionRef<'_>) -> AsOf {
+fn max_stamp(newest: AsOf, version: VersionRef<'_>) -> AsOf {
     if version.is_intent() {
         return newest;
     }
@@ -777,8 +781,10 @@ fn block(front: &[u8], back: &[u8], size: usize) -> Box<[u8]> {
 }
 
 /// Encodes the slot of an entry at offset `start`.
-fn slot(rest: KeyRef<'_>, form: &Form, start: usize) -> u32 {
-    head_of(rest) << HEAD_BITS | u32::from(form.plain) << OFFSET_BITS | start as u32 & OFFSET_MASK
+fn slot(rest: KeyRef<'_>, header: &EntryHeader, start: usize) -> u32 {
+    abbreviated_key(rest) << HEAD_BITS
+        | u32::from(header.plain) << OFFSET_BITS
+        | start as u32 & OFFSET_MASK
 }
 
 /// Returns a slot's stamp number if its entry is a bare row, otherwise 0.
@@ -787,11 +793,11 @@ fn stamp_number(slot: u32) -> u8 {
 }
 
 /// Returns the abbreviated key: the first 15 bits of the key suffix, which preserve the key order.
-fn head_of(rest: KeyRef<'_>) -> u32 {
+fn abbreviated_key(rest: KeyRef<'_>) -> u32 {
     let mut bytes = rest.bytes().map(u32::from);
     (bytes.next().unwrap_or(0) << 8 | bytes.next().unwrap_or(0)) >> (HEAD_BITS - 16)
 }
 
-fn common_bytes(a: &[u8], b: &[u8]) -> usize {
+fn common_prefix_len(a: &[u8], b: &[u8]) -> usize {
     a.iter().zip(b).take_while(|(a, b)| a == b).count()
 }

@@ -26,45 +26,45 @@ const MAP_ENTRY_BYTES: u64 = {
 /// The leaves in key order. Each has a separator key that is at most its smallest key and greater
 /// than all keys of earlier leaves.
 #[derive(Clone, Debug)]
-pub enum Directory {
+pub enum LeafIndex {
     List(Vec<(Key, Leaf)>),
     /// The representation used once the number of leaves has exceeded [`LIST_LEAVES`].
     Map(BTreeMap<Key, Leaf>),
 }
 
-impl Default for Directory {
-    fn default() -> Directory {
-        Directory::List(Vec::new())
+impl Default for LeafIndex {
+    fn default() -> LeafIndex {
+        LeafIndex::List(Vec::new())
     }
 }
 
-impl Directory {
+impl LeafIndex {
     /// Returns the bytes allocated for the index itself, excluding separator keys and leaves.
     pub fn bytes(&self) -> u64 {
         match self {
-            Directory::List(list) => allocation_bytes(list.capacity() * size_of::<(Key, Leaf)>()),
-            Directory::Map(map) => map.len() as u64 * MAP_ENTRY_BYTES,
+            LeafIndex::List(list) => allocation_bytes(list.capacity() * size_of::<(Key, Leaf)>()),
+            LeafIndex::Map(map) => map.len() as u64 * MAP_ENTRY_BYTES,
         }
     }
 
     /// Returns the leaf whose range contains `key`, with its separator key.
     pub fn leaf_of(&self, key: &[u8]) -> Option<(&Key, &Leaf)> {
         match self {
-            Directory::List(list) => {
-                let (first, leaf) = list.get(behind(list, key).checked_sub(1)?)?;
+            LeafIndex::List(list) => {
+                let (first, leaf) = list.get(upper_bound(list, key).checked_sub(1)?)?;
                 Some((first, leaf))
             }
-            Directory::Map(map) => map.range::<[u8], _>((Unbounded, Included(key))).next_back(),
+            LeafIndex::Map(map) => map.range::<[u8], _>((Unbounded, Included(key))).next_back(),
         }
     }
 
     pub fn leaf_of_mut(&mut self, key: &[u8]) -> Option<&mut Leaf> {
         match self {
-            Directory::List(list) => {
-                let at = behind(list, key).checked_sub(1)?;
+            LeafIndex::List(list) => {
+                let at = upper_bound(list, key).checked_sub(1)?;
                 Some(&mut list.get_mut(at)?.1)
             }
-            Directory::Map(map) => {
+            LeafIndex::Map(map) => {
                 let (_, leaf) = map.range_mut::<[u8], _>((Unbounded, Included(key))).next_back()?;
                 Some(leaf)
             }
@@ -73,26 +73,26 @@ impl Directory {
 
     pub fn last_mut(&mut self) -> Option<(&Key, &mut Leaf)> {
         match self {
-            Directory::List(list) => list.last_mut().map(|(first, leaf)| (&*first, leaf)),
-            Directory::Map(map) => map.iter_mut().next_back(),
+            LeafIndex::List(list) => list.last_mut().map(|(first, leaf)| (&*first, leaf)),
+            LeafIndex::Map(map) => map.iter_mut().next_back(),
         }
     }
 
     /// Inserts a leaf. Panics if its separator key is already in use.
     pub fn insert(&mut self, first: Key, leaf: Leaf) {
-        if let Directory::List(list) = self
+        if let LeafIndex::List(list) = self
             && list.len() == LIST_LEAVES
         {
-            *self = Directory::Map(std::mem::take(list).into_iter().collect());
+            *self = LeafIndex::Map(std::mem::take(list).into_iter().collect());
         }
         match self {
-            Directory::List(list) => {
-                let at = behind(list, first.as_slice());
+            LeafIndex::List(list) => {
+                let at = upper_bound(list, first.as_slice());
                 assert!(at == 0 || list[at - 1].0 != first, "duplicate separator key");
                 list.reserve_exact(1);
                 list.insert(at, (first, leaf));
             }
-            Directory::Map(map) => {
+            LeafIndex::Map(map) => {
                 let other = map.insert(first, leaf);
                 assert!(other.is_none(), "duplicate separator key");
             }
@@ -101,39 +101,39 @@ impl Directory {
 
     pub fn remove(&mut self, first: &Key) -> Option<Leaf> {
         match self {
-            Directory::List(list) => {
+            LeafIndex::List(list) => {
                 let at = list.binary_search_by(|(known, _)| known.cmp(first)).ok()?;
                 let (_, leaf) = list.remove(at);
                 list.shrink_to_fit();
                 Some(leaf)
             }
-            Directory::Map(map) => map.remove(first),
+            LeafIndex::Map(map) => map.remove(first),
         }
     }
 
     /// Returns the leaves whose separator keys are in the range, which must not be inverted.
     pub fn range(&self, (start, end): (Bound<&[u8]>, Bound<&[u8]>)) -> Leaves<'_> {
         match self {
-            Directory::List(list) => {
+            LeafIndex::List(list) => {
                 let from = match start {
                     Unbounded => 0,
                     Included(start) => list.partition_point(|(first, _)| first.as_slice() < start),
-                    Excluded(start) => behind(list, start),
+                    Excluded(start) => upper_bound(list, start),
                 };
                 let to = match end {
                     Unbounded => list.len(),
-                    Included(end) => behind(list, end),
+                    Included(end) => upper_bound(list, end),
                     Excluded(end) => list.partition_point(|(first, _)| first.as_slice() < end),
                 };
                 Leaves::List(list.get(from..to).unwrap_or_default().iter())
             }
-            Directory::Map(map) => Leaves::Map(map.range::<[u8], _>((start, end))),
+            LeafIndex::Map(map) => Leaves::Map(map.range::<[u8], _>((start, end))),
         }
     }
 }
 
 /// Returns the number of leaves whose separator key is at most `key`.
-fn behind(list: &[(Key, Leaf)], key: &[u8]) -> usize {
+fn upper_bound(list: &[(Key, Leaf)], key: &[u8]) -> usize {
     list.partition_point(|(first, _)| first.as_slice() <= key)
 }
 

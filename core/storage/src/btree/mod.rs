@@ -19,18 +19,18 @@ mod tests;
 use std::ops::Bound::{self, Excluded, Included, Unbounded};
 
 use leaf::{LEAF_BYTES, LEAF_BYTES_MAX, Leaf};
-use leaf_index::{Directory, Leaves};
-pub use record::{Merge, Record};
+use leaf_index::{LeafIndex, Leaves};
+pub use record::{PutAction, Record};
 
 use super::key::{Key, KeyRef};
 use super::version::{AsOf, VersionRef};
-use crate::ordered_map::{ALL_KEYS, KeyRange, is_backwards};
+use crate::ordered_map::{ALL_KEYS, KeyRange, is_inverted};
 
 /// An ordered map from keys to the newest version of each row.
 #[derive(Clone, Debug, Default)]
 pub struct PackedTree {
     /// The leaves, none of which is empty. The first leaf's separator is the empty key.
-    leaves: Directory,
+    leaves: LeafIndex,
     len: usize,
     /// The bytes allocated for the leaves and their separator keys.
     bytes: u64,
@@ -67,7 +67,7 @@ impl PackedTree {
         &mut self,
         key: &[u8],
         version: VersionRef<'_>,
-        merge: impl FnOnce(Record<'_>) -> Merge,
+        merge: impl FnOnce(Record<'_>) -> PutAction,
     ) {
         let fresh = Record { version, has_older: false };
         let Some((leaf, found)) = self.find_mut(key) else { return self.insert(key, fresh) };
@@ -81,8 +81,8 @@ impl PackedTree {
             }
             Err(_) => self.insert(key, fresh),
             Ok(at) => match merge(leaf.record(at)) {
-                Merge::Keep { has_older } => self.set_has_older(key, has_older),
-                Merge::Replace { has_older } => {
+                PutAction::Keep { has_older } => self.set_has_older(key, has_older),
+                PutAction::Replace { has_older } => {
                     let record = Record { version, has_older };
                     if leaf.len() > 1 && leaf.size_replacing(at, key, record) > LEAF_BYTES_MAX {
                         self.remove(key);
@@ -108,7 +108,7 @@ impl PackedTree {
             let (before, size) = (leaf.heap_bytes(), leaf.size_with(key, record));
             // Saturate, because a shorter prefix re-encodes the leaf, which may make it smaller.
             let is_large = size.saturating_sub(leaf.size()) > LEAF_BYTES / 2;
-            if size > LEAF_BYTES && leaf.pack() {
+            if size > LEAF_BYTES && leaf.repack() {
                 let after = leaf.heap_bytes();
                 self.bytes = self.bytes + after - before;
                 continue;
@@ -124,7 +124,7 @@ impl PackedTree {
                 let first = separator(key.into(), leaf.key(0));
                 (true, Some((first, std::mem::replace(leaf, Leaf::new(key, prefix, record)))))
             } else {
-                (false, Some(cut(leaf, if is_large { at } else { leaf.middle() })))
+                (false, Some(split_leaf(leaf, if is_large { at } else { leaf.middle() })))
             };
             let after = leaf.heap_bytes();
             self.bytes = self.bytes + after - before;
@@ -149,14 +149,14 @@ impl PackedTree {
         }
         let mut left = if last.is_some() { &all[..] } else { entries };
         while !left.is_empty() {
-            let (leaf, taken) = Leaf::of(left);
+            let (leaf, taken) = Leaf::from_entries(left);
             self.add_leaf(first, leaf);
-            let (before, behind) = left.split_at(taken);
-            first = match behind.first() {
+            let (before, remaining) = left.split_at(taken);
+            first = match remaining.first() {
                 Some((next, _)) => separator(before[taken - 1].0, *next),
                 None => break,
             };
-            left = behind;
+            left = remaining;
         }
         self.len += entries.len();
     }
@@ -178,7 +178,7 @@ impl PackedTree {
         let before = leaf.heap_bytes();
         change(leaf, at);
         let is_full = leaf.len() > 1 && leaf.size() > LEAF_BYTES_MAX;
-        let right = is_full.then(|| cut(leaf, leaf.middle()));
+        let right = is_full.then(|| split_leaf(leaf, leaf.middle()));
         let after = leaf.heap_bytes();
         self.bytes = self.bytes + after - before;
         if let Some((first, right)) = right {
@@ -195,7 +195,7 @@ impl PackedTree {
         self.len -= 1;
         self.bytes = self.bytes + after - before;
         if is_empty || is_small {
-            self.join(key);
+            self.merge_or_remove_leaf(key);
         }
     }
 
@@ -219,7 +219,7 @@ impl PackedTree {
 
     /// Returns the entries in `range` in order. An inverted range is empty.
     pub fn range(&self, range: KeyRange<'_>) -> Range<'_> {
-        if is_backwards(range) {
+        if is_inverted(range) {
             return Range::default();
         }
         let (start, end) = range;
@@ -231,8 +231,9 @@ impl PackedTree {
             }
         };
         let mut leaves = self.leaves.range((first, end));
-        let mut front = leaves.next().map(|(_, leaf)| Run::new(leaf)).unwrap_or_default();
-        let mut back = leaves.next_back().map(|(_, leaf)| Run::new(leaf)).unwrap_or_default();
+        let mut front = leaves.next().map(|(_, leaf)| LeafCursor::new(leaf)).unwrap_or_default();
+        let mut back =
+            leaves.next_back().map(|(_, leaf)| LeafCursor::new(leaf)).unwrap_or_default();
         front.skip_to(start);
         if back.leaf.is_some() { &mut back } else { &mut front }.end_at(end);
         Range { leaves, front, back }
@@ -259,7 +260,7 @@ impl PackedTree {
 
     /// Removes the leaf for `key` if it is empty, or merges it with its right sibling if both are
     /// small.
-    fn join(&mut self, key: &[u8]) {
+    fn merge_or_remove_leaf(&mut self, key: &[u8]) {
         let Some((first, leaf)) = self.leaves.leaf_of(key) else { return };
         let next = self.leaves.range((Excluded(first.as_slice()), Unbounded)).next();
         let (first, is_empty) = (first.clone(), leaf.is_empty());
@@ -270,7 +271,7 @@ impl PackedTree {
                 Some((next.clone(), other.clone()))
             }
             Some((next, other)) if !is_empty && leaf.size() + other.size() <= LEAF_BYTES / 2 => {
-                leaf.joined(other, LEAF_BYTES / 2).map(|joined| (next.clone(), joined))
+                leaf.merged_with(other, LEAF_BYTES / 2).map(|joined| (next.clone(), joined))
             }
             _ => None,
         };
@@ -289,32 +290,32 @@ fn leaf_bytes(first: &Key, leaf: &Leaf) -> u64 {
 }
 
 /// Splits `leaf` at position `at`, and returns the new right leaf with its separator key.
-fn cut(leaf: &mut Leaf, at: usize) -> (Key, Leaf) {
+fn split_leaf(leaf: &mut Leaf, at: usize) -> (Key, Leaf) {
     let first = separator(leaf.key(at - 1), leaf.key(at));
     (first, leaf.split_off(at))
 }
 
 /// Returns the shortest key `k` with `left < k <= right`. Requires `left < right`.
 fn separator(left: KeyRef<'_>, right: KeyRef<'_>) -> Key {
-    right.truncated(left.common_bytes(right) + 1).to_key()
+    right.truncated(left.common_prefix_len(right) + 1).to_key()
 }
 
 /// A double-ended iterator over a key range.
 #[derive(Clone, Debug, Default)]
 pub struct Range<'a> {
     leaves: Leaves<'a>,
-    front: Run<'a>,
-    back: Run<'a>,
+    front: LeafCursor<'a>,
+    back: LeafCursor<'a>,
 }
 
 /// A nonempty run of adjacent rows in one leaf, all of which are visible to the scan's snapshot.
 #[derive(Clone, Debug)]
-pub struct SettledRows<'a> {
+pub struct AllVisibleRows<'a> {
     leaf: &'a Leaf,
     at: std::ops::Range<usize>,
 }
 
-impl<'a> SettledRows<'a> {
+impl<'a> AllVisibleRows<'a> {
     pub fn count(&self) -> usize {
         self.at.len()
     }
@@ -332,32 +333,32 @@ impl<'a> Range<'a> {
     /// Consumes the next run of rows in the current leaf, at most `max_rows` but at least one,
     /// without checking each row's visibility. Returns `None` unless the whole leaf is known to be
     /// visible at `at`.
-    pub fn next_settled(&mut self, at: AsOf, most: usize) -> Option<SettledRows<'a>> {
+    pub fn next_all_visible(&mut self, at: AsOf, max_rows: usize) -> Option<AllVisibleRows<'a>> {
         if self.front.at == self.front.end {
             self.front = match self.leaves.next() {
-                Some((_, leaf)) => Run::new(leaf),
+                Some((_, leaf)) => LeafCursor::new(leaf),
                 None => std::mem::take(&mut self.back),
             };
         }
-        let Run { leaf, at: first, end } = self.front;
+        let LeafCursor { leaf, at: first, end } = self.front;
         let leaf = leaf.filter(|_| first < end)?;
-        leaf.settled().filter(|newest| at.includes(*newest))?;
-        self.front.at = end.min(first.saturating_add(most.max(1)));
-        Some(SettledRows { leaf, at: first..self.front.at })
+        leaf.all_visible_since().filter(|newest| at.includes(*newest))?;
+        self.front.at = end.min(first.saturating_add(max_rows.max(1)));
+        Some(AllVisibleRows { leaf, at: first..self.front.at })
     }
 }
 
 /// A cursor over a range of entries in one leaf.
 #[derive(Clone, Debug, Default)]
-struct Run<'a> {
+struct LeafCursor<'a> {
     leaf: Option<&'a Leaf>,
     at: usize,
     end: usize,
 }
 
-impl<'a> Run<'a> {
-    fn new(leaf: &'a Leaf) -> Run<'a> {
-        Run { leaf: Some(leaf), at: 0, end: leaf.len() }
+impl<'a> LeafCursor<'a> {
+    fn new(leaf: &'a Leaf) -> LeafCursor<'a> {
+        LeafCursor { leaf: Some(leaf), at: 0, end: leaf.len() }
     }
 
     fn skip_to(&mut self, start: Bound<&[u8]>) {
@@ -400,7 +401,7 @@ impl<'a> Iterator for Range<'a> {
                 return Some(entry);
             }
             match self.leaves.next() {
-                Some((_, leaf)) => self.front = Run::new(leaf),
+                Some((_, leaf)) => self.front = LeafCursor::new(leaf),
                 None => return self.back.next(),
             }
         }
@@ -414,7 +415,7 @@ impl DoubleEndedIterator for Range<'_> {
                 return Some(entry);
             }
             match self.leaves.next_back() {
-                Some((_, leaf)) => self.back = Run::new(leaf),
+                Some((_, leaf)) => self.back = LeafCursor::new(leaf),
                 None => return self.front.next_back(),
             }
         }

@@ -12,7 +12,7 @@ pub struct Record<'a> {
 
 /// The action to take when a version is inserted at an existing key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Merge {
+pub enum PutAction {
     /// Replace the existing version with the new one.
     Replace { has_older: bool },
     /// Keep the existing version.

@@ -8,20 +8,20 @@ use proptest::prelude::*;
 use super::*;
 
 /// An owned record: timestamp, log index, row, and whether older versions exist.
-type Owned = (Timestamp, LogIndex, Option<Vec<u8>>, bool);
+type OwnedRecord = (Timestamp, LogIndex, Option<Vec<u8>>, bool);
 
-fn owned(record: Record<'_>) -> Owned {
+fn owned(record: Record<'_>) -> OwnedRecord {
     let VersionRef { ts, log_index, row } = record.version;
     (ts, log_index, row.map(<[u8]>::to_vec), record.has_older)
 }
 
-fn borrowed((ts, log_index, row, _): &Owned) -> VersionRef<'_> {
+fn borrowed((ts, log_index, row, _): &OwnedRecord) -> VersionRef<'_> {
     VersionRef { ts: *ts, log_index: *log_index, row: row.as_deref() }
 }
 
 #[derive(Clone, Debug)]
 enum Step {
-    Put(Vec<u8>, Owned),
+    Put(Vec<u8>, OwnedRecord),
     /// Inserts adjacent keys: (first key, ascending, count).
     Fill(u16, bool, usize),
     /// Writes intents whose rows contain their keys, then resolves them: (first key, stride,
@@ -106,18 +106,18 @@ fn step() -> impl Strategy<Value = Step> {
 }
 
 #[derive(Default)]
-struct Pair {
+struct TreeAndModel {
     tree: PackedTree,
-    model: BTreeMap<Vec<u8>, Owned>,
+    model: BTreeMap<Vec<u8>, OwnedRecord>,
 }
 
-impl Pair {
-    fn put(&mut self, key: Vec<u8>, version: Owned) {
+impl TreeAndModel {
+    fn put(&mut self, key: Vec<u8>, version: OwnedRecord) {
         let before = self.model.get(&key).cloned();
         let (mut found, has_older) = (None, version.3);
         self.tree.put(&key, borrowed(&version), |record| {
             found = Some(owned(record));
-            Merge::Replace { has_older }
+            PutAction::Replace { has_older }
         });
         assert_eq!(found, before);
         let has_older = has_older && before.is_some();
@@ -164,7 +164,7 @@ impl Pair {
                     let row = [&key[..], &vec![k as u8; bytes / (k % 3 + 1)]].concat();
                     (key, (Timestamp((k as u64 / 9) << 40), LogIndex(7), Some(row), k % 50 == 49))
                 };
-                let entries: Vec<(Vec<u8>, Owned)> = (0..count).map(entry).collect();
+                let entries: Vec<(Vec<u8>, OwnedRecord)> = (0..count).map(entry).collect();
                 let record = |version| Record { version: borrowed(version), has_older: version.3 };
                 let borrowed: Vec<_> = entries
                     .iter()
@@ -199,7 +199,7 @@ impl Pair {
     fn check_range(&self, start: &Bound<Vec<u8>>, end: &Bound<Vec<u8>>, ends: u64) {
         let range = (start.as_ref().map(Vec::as_slice), end.as_ref().map(Vec::as_slice));
         let mut found = self.tree.range(range);
-        let is_behind = |key: &Vec<u8>| match start {
+        let is_after = |key: &Vec<u8>| match start {
             Unbounded => true,
             Included(start) => key >= start,
             Excluded(start) => key > start,
@@ -209,7 +209,7 @@ impl Pair {
             Included(end) => key <= end,
             Excluded(end) => key < end,
         };
-        let expected = self.model.iter().filter(|(key, _)| is_behind(key) && is_before(key));
+        let expected = self.model.iter().filter(|(key, _)| is_after(key) && is_before(key));
         let mut expected = expected.map(|(key, version)| (key.clone(), version.clone()));
         for at in 0.. {
             let (found, expected) = match ends >> (at % 64) & 1 {
@@ -225,17 +225,17 @@ impl Pair {
 
     /// Compares a full scan at `at` with the model, taking runs of up to `max_rows` rows where
     /// possible.
-    fn check_settled(&self, at: AsOf, most: usize) {
+    fn check_all_visible(&self, at: AsOf, max_rows: usize) {
         let (mut found, mut expected) = (self.tree.range(ALL_KEYS), self.model.iter());
         loop {
-            if let Some(settled) = found.next_settled(at, most) {
-                assert!((1..=most).contains(&settled.count()), "{} of {most}", settled.count());
+            if let Some(run) = found.next_all_visible(at, max_rows) {
+                assert!((1..=max_rows).contains(&run.count()), "{} of {max_rows}", run.count());
                 let mut rows = vec![&b"before"[..]];
-                settled.append_to(&mut rows);
-                let entries: Vec<_> = expected.by_ref().take(settled.count()).collect();
+                run.append_to(&mut rows);
+                let entries: Vec<_> = expected.by_ref().take(run.count()).collect();
                 assert_eq!(
                     entries.last().map(|(key, _)| (*key).clone()),
-                    Some(settled.last_key().to_vec())
+                    Some(run.last_key().to_vec())
                 );
                 for (key, (ts, log_index, _, has_older)) in &entries {
                     let written = AsOf { ts: *ts, log_index: *log_index };
@@ -243,7 +243,7 @@ impl Pair {
                 }
                 let expected = entries.iter().map(|(_, (_, _, row, _))| row.as_deref());
                 let expected = [Some(&b"before"[..])].into_iter().chain(expected);
-                assert!(rows.into_iter().map(Some).eq(expected), "up to {:?}", settled.last_key());
+                assert!(rows.into_iter().map(Some).eq(expected), "up to {:?}", run.last_key());
             } else {
                 let (found, expected) = (found.next(), expected.next());
                 assert_eq!(
@@ -258,10 +258,10 @@ impl Pair {
     }
 
     fn check(&self) {
-        self.check_settled(AsOf::ts(Timestamp(1 << 52)), usize::MAX);
-        self.check_settled(AsOf::ts(Timestamp(u64::MAX - 1)), 7);
+        self.check_all_visible(AsOf::ts(Timestamp(1 << 52)), usize::MAX);
+        self.check_all_visible(AsOf::ts(Timestamp(u64::MAX - 1)), 7);
         let log_index = LogIndex(100_000);
-        self.check_settled(AsOf { ts: Timestamp(u64::MAX - 1), log_index }, 100);
+        self.check_all_visible(AsOf { ts: Timestamp(u64::MAX - 1), log_index }, 100);
         assert_eq!(self.tree.len(), self.model.len());
         assert_eq!(self.tree.is_empty(), self.model.is_empty());
         assert_eq!(self.tree.bytes(), self.tree.recount_bytes());
@@ -292,8 +292,8 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(150))]
 
     #[test]
-    fn it_is_a_map_in_order(steps in prop::collection::vec(step(), 1..80)) {
-        let mut pair = Pair::default();
+    fn matches_btree_map_model(steps in prop::collection::vec(step(), 1..80)) {
+        let mut pair = TreeAndModel::default();
         for (at, step) in steps.into_iter().enumerate() {
             pair.step(step);
             if at % 8 == 0 {
@@ -308,7 +308,7 @@ proptest! {
 #[test]
 fn leaves_of_many_tenants_stay_small() {
     const ROWS: u16 = 500;
-    let mut pair = Pair::default();
+    let mut pair = TreeAndModel::default();
     let keys = (0..20).flat_map(|tenant| (0..ROWS).map(move |id| tenant_key(tenant, id)));
     let mut keys: Vec<Vec<u8>> = keys.collect();
     for (at, key) in keys.iter().enumerate() {
@@ -324,13 +324,13 @@ fn leaves_of_many_tenants_stay_small() {
 }
 
 #[test]
-fn rows_are_counted_by_leaves() {
-    let mut pair = Pair::default();
+fn all_visible_leaves_are_counted_in_bulk() {
+    let mut pair = TreeAndModel::default();
     pair.step(Step::Load(0, 1, 5_000));
-    let counted = |pair: &Pair| -> usize {
+    let counted = |pair: &TreeAndModel| -> usize {
         let mut found = pair.tree.range(ALL_KEYS);
         let at = AsOf::ts(Timestamp(1 << 52));
-        std::iter::from_fn(|| found.next_settled(at, usize::MAX)).map(|rows| rows.count()).sum()
+        std::iter::from_fn(|| found.next_all_visible(at, usize::MAX)).map(|rows| rows.count()).sum()
     };
     let leaves = pair.tree.leaves.range(ALL_KEYS).count();
     assert!(leaves < 60, "{leaves}");
@@ -344,14 +344,14 @@ fn rows_are_counted_by_leaves() {
 
 /// Returns the bytes per row, including the key, of a large tree of 110-byte rows. The rows are
 /// written as intents and committed in batches of `batch_rows`.
-fn bytes_a_row(keys: impl Iterator<Item = u64>, together: usize) -> u64 {
+fn bytes_per_row(keys: impl Iterator<Item = u64>, batch_rows: usize) -> u64 {
     let (mut tree, keys) = (PackedTree::default(), keys.collect::<Vec<u64>>());
-    for (at, keys) in keys.chunks(together).enumerate() {
+    for (at, keys) in keys.chunks(batch_rows).enumerate() {
         let at = at as u64;
         for key in keys {
             let row = [&[16, 0], &key.to_be_bytes()[..], &[7; 100]].concat();
             let version = VersionRef::intent(LogIndex(at * 100), Some(&row));
-            tree.put(&key.to_be_bytes(), version, |_| Merge::Replace { has_older: false });
+            tree.put(&key.to_be_bytes(), version, |_| PutAction::Replace { has_older: false });
         }
         let commit =
             AsOf { ts: Timestamp((1 << 52) + (at << 30)), log_index: LogIndex(at * 100 + 99) };
@@ -362,26 +362,26 @@ fn bytes_a_row(keys: impl Iterator<Item = u64>, together: usize) -> u64 {
 
 #[test]
 fn leaves_are_full() {
-    let spread = |key: u64| key.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 20;
+    let scatter = |key: u64| key.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 20;
     let cases = [
-        ("ascending", bytes_a_row(0..50_000, 1), 125),
+        ("ascending", bytes_per_row(0..50_000, 1), 125),
         (
             "ascending, by statements of 30 rows",
-            bytes_a_row((0..50_000).map(|key| key * 3_000), 30),
+            bytes_per_row((0..50_000).map(|key| key * 3_000), 30),
             118,
         ),
-        ("descending", bytes_a_row((0..50_000).rev(), 1), 125),
-        ("two interleaved series", bytes_a_row((0..50_000).map(|k| (k % 2) << 40 | k), 1), 125),
-        ("random", bytes_a_row((0..50_000).map(spread), 1), 145),
-        ("random, in one batch", bytes_a_row((0..50_000).map(spread), 50_000), 130),
+        ("descending", bytes_per_row((0..50_000).rev(), 1), 125),
+        ("two interleaved series", bytes_per_row((0..50_000).map(|k| (k % 2) << 40 | k), 1), 125),
+        ("random", bytes_per_row((0..50_000).map(scatter), 1), 145),
+        ("random, in one batch", bytes_per_row((0..50_000).map(scatter), 50_000), 130),
     ];
-    for (order, bytes, most) in cases {
-        assert!(bytes <= most, "{order}: {bytes} bytes per row");
+    for (order, bytes, max_rows) in cases {
+        assert!(bytes <= max_rows, "{order}: {bytes} bytes per row");
     }
 }
 
 #[test]
-fn leaves_are_full_that_were_filled_in_order() {
+fn bulk_loaded_leaves_are_full() {
     let (mut tree, keys) = (PackedTree::default(), (0..50_000_u64).collect::<Vec<u64>>());
     let row = |key: &u64| [&[16, 0], &key.to_be_bytes()[..], &[7; 100]].concat();
     // Use batches of the size of a snapshot chunk.
@@ -405,7 +405,7 @@ fn leaves_are_full_that_were_filled_in_order() {
 /// Rows contain their 254-byte keys, so the key position within rows moves when the prefix grows.
 #[test]
 fn rows_may_contain_long_keys() {
-    let mut pair = Pair::default();
+    let mut pair = TreeAndModel::default();
     let mut put = |key: String, rest: usize| {
         let key = [key.as_bytes(), &[0, 1]].concat();
         let row = [&[1, 2, 3][..], &key, &vec![0; rest]].concat();

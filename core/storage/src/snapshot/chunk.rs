@@ -21,7 +21,7 @@ use basalt_base::{BucketId, GroupId, LogIndex, TableId, Term, Timestamp};
 use basalt_types::RowWrite;
 use bytes::Bytes;
 
-use super::SnapshotDamage;
+use super::SnapshotError;
 use crate::version::AsOf;
 
 pub(super) const HEADER: usize = 24;
@@ -30,7 +30,7 @@ const CHUNK_VERSION: u16 = 2;
 
 /// The type of a chunk's payload.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Kind {
+pub(super) enum ChunkKind {
     Meta = 1,
     Rows = 2,
     /// The intents of a prepared transaction.
@@ -64,14 +64,14 @@ impl SnapshotMeta {
         w.varint(self.term.0);
         w.varint(self.ts.0);
         w.bytes(&self.state);
-        seal(w, Kind::Meta, 0)
+        seal(w, ChunkKind::Meta, 0)
     }
 
     /// Decodes the metadata from a snapshot's first chunk.
-    pub fn from_chunk(chunk: &Bytes) -> Result<SnapshotMeta, SnapshotDamage> {
+    pub fn from_chunk(chunk: &Bytes) -> Result<SnapshotMeta, SnapshotError> {
         let (header, payload) = open(chunk)?;
-        if header.kind != Kind::Meta || header.number != 0 {
-            return Err(SnapshotDamage::Corrupt("the first chunk is not the meta chunk".into()));
+        if header.kind != ChunkKind::Meta || header.number != 0 {
+            return Err(SnapshotError::Corrupt("the first chunk is not the meta chunk".into()));
         }
         let mut r = Reader::new(payload, "snapshot meta");
         let meta = SnapshotMeta {
@@ -89,7 +89,7 @@ impl SnapshotMeta {
 /// The validated header of a chunk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct ChunkHeader {
-    pub kind: Kind,
+    pub kind: ChunkKind,
     pub number: u64,
 }
 
@@ -101,11 +101,11 @@ pub(super) fn begin() -> Writer {
 }
 
 /// Completes a chunk by filling in its header and checksum.
-pub(super) fn seal(w: Writer, kind: Kind, number: u64) -> Bytes {
+pub(super) fn seal(w: Writer, kind: ChunkKind, number: u64) -> Bytes {
     let mut bytes = w.into_vec();
     let len = u32::try_from(bytes.len() - HEADER).expect("a chunk is far below 4 GiB");
     bytes[0..4].copy_from_slice(&MAGIC);
-    let version: u16 = if kind == Kind::Intents { 2 } else { 1 };
+    let version: u16 = if kind == ChunkKind::Intents { 2 } else { 1 };
     bytes[4..6].copy_from_slice(&version.to_le_bytes());
     bytes[6..8].copy_from_slice(&(kind as u16).to_le_bytes());
     bytes[8..16].copy_from_slice(&number.to_le_bytes());
@@ -116,10 +116,10 @@ pub(super) fn seal(w: Writer, kind: Kind, number: u64) -> Bytes {
 }
 
 /// Validates a complete chunk and returns its header and payload.
-pub(super) fn open(chunk: &Bytes) -> Result<(ChunkHeader, Bytes), SnapshotDamage> {
+pub(super) fn open(chunk: &Bytes) -> Result<(ChunkHeader, Bytes), SnapshotError> {
     let len = payload_bytes(chunk)?;
     if chunk.len() != HEADER + len {
-        return Err(SnapshotDamage::Corrupt(format!(
+        return Err(SnapshotError::Corrupt(format!(
             "chunk has {} bytes, but its header specifies {}",
             chunk.len(),
             HEADER + len
@@ -129,30 +129,30 @@ pub(super) fn open(chunk: &Bytes) -> Result<(ChunkHeader, Bytes), SnapshotDamage
     let (version, kind, number) = (r.u16()?, r.u16()?, r.u64()?);
     let (_, crc) = (r.u32()?, r.u32()?);
     if crc != checksum(chunk) {
-        return Err(SnapshotDamage::Corrupt("chunk checksum mismatch".into()));
+        return Err(SnapshotError::Corrupt("chunk checksum mismatch".into()));
     }
     if version > CHUNK_VERSION {
         let error = CodecError::NewerVersion { what: "snapshot chunk", version: version.into() };
         return Err(error.into());
     }
     let kind = match kind {
-        1 => Kind::Meta,
-        2 => Kind::Rows,
-        3 => Kind::Intents,
+        1 => ChunkKind::Meta,
+        2 => ChunkKind::Rows,
+        3 => ChunkKind::Intents,
         other => {
-            return Err(SnapshotDamage::Corrupt(format!("unknown chunk kind {other}")));
+            return Err(SnapshotError::Corrupt(format!("unknown chunk kind {other}")));
         }
     };
     Ok((ChunkHeader { kind, number }, chunk.slice(HEADER..)))
 }
 
 /// Returns the payload length in bytes from the header at the start of a chunk.
-pub(super) fn payload_bytes(start: &[u8]) -> Result<usize, SnapshotDamage> {
+pub(super) fn payload_bytes(start: &[u8]) -> Result<usize, SnapshotError> {
     match start.get(..HEADER) {
         Some(header) if header[0..4] == MAGIC => {
             Ok(u32::from_le_bytes([header[16], header[17], header[18], header[19]]) as usize)
         }
-        _ => Err(SnapshotDamage::Corrupt("invalid chunk header".into())),
+        _ => Err(SnapshotError::Corrupt("invalid chunk header".into())),
     }
 }
 

@@ -19,7 +19,7 @@ use basalt_runtime::{DiskOp, FileId, OpenMode, Sync};
 use bytes::Bytes;
 
 use super::chunk::{self, HEADER};
-use super::{SnapshotDamage, SnapshotMeta};
+use super::{SnapshotError, SnapshotMeta};
 use crate::DiskHandle;
 use crate::disk::ROOT_DIR;
 use crate::read_ahead::ReadAhead;
@@ -31,7 +31,7 @@ const FILE_VERSION: u32 = 1;
 const FOOTER: usize = 32;
 /// The number of bytes after which a snapshot file is synced. This bounds the duration of each
 /// sync, which delays WAL writes.
-const SYNCED_EVERY: u64 = 8 << 20;
+const SYNC_INTERVAL_BYTES: u64 = 8 << 20;
 
 fn group_dir(group: GroupId) -> String {
     format!("{SNAPSHOT_DIR}/{:016x}", group.0)
@@ -59,7 +59,7 @@ impl SnapshotWriter {
     pub async fn create(
         disk: DiskHandle,
         meta: &SnapshotMeta,
-    ) -> Result<SnapshotWriter, SnapshotDamage> {
+    ) -> Result<SnapshotWriter, SnapshotError> {
         let (group, index) = (meta.group, meta.index);
         disk.run(DiskOp::MakeDir { dir: SNAPSHOT_DIR.into() }).await?;
         disk.sync_dir(ROOT_DIR).await?;
@@ -72,15 +72,15 @@ impl SnapshotWriter {
         let mut writer = SnapshotWriter { disk, file, group, index, chunks, bytes, synced, crc };
         match writer.append(meta.to_chunk()).await {
             Ok(()) => Ok(writer),
-            Err(damage) => writer.abandon().await.and(Err(damage)),
+            Err(error) => writer.abandon().await.and(Err(error)),
         }
     }
 
     /// Appends a chunk after validating its checksum and number, because it may come from a peer.
-    pub async fn append(&mut self, chunk: Bytes) -> Result<(), SnapshotDamage> {
+    pub async fn append(&mut self, chunk: Bytes) -> Result<(), SnapshotError> {
         let (header, _) = chunk::open(&chunk)?;
         if header.number != self.chunks {
-            return Err(SnapshotDamage::Corrupt(format!(
+            return Err(SnapshotError::Corrupt(format!(
                 "found chunk {}, expected chunk {}",
                 header.number, self.chunks
             )));
@@ -89,7 +89,7 @@ impl SnapshotWriter {
         self.chunks += 1;
         let offset = self.bytes;
         self.bytes += chunk.len() as u64;
-        let is_due = self.bytes - self.synced >= SYNCED_EVERY;
+        let is_due = self.bytes - self.synced >= SYNC_INTERVAL_BYTES;
         if is_due {
             self.synced = self.bytes;
         }
@@ -103,9 +103,9 @@ impl SnapshotWriter {
 
     /// Writes the footer and durably renames the file to its final name. Removes the file if the
     /// footer cannot be written.
-    pub async fn finish(self) -> Result<(), SnapshotDamage> {
-        if let Err(damage) = self.write_footer().await {
-            return self.abandon().await.and(Err(damage));
+    pub async fn finish(self) -> Result<(), SnapshotError> {
+        if let Err(error) = self.write_footer().await {
+            return self.abandon().await.and(Err(error));
         }
         self.disk.close(self.file).await?;
         let path = file_path(self.group, self.index);
@@ -115,15 +115,15 @@ impl SnapshotWriter {
         Ok(())
     }
 
-    async fn write_footer(&self) -> Result<(), SnapshotDamage> {
+    async fn write_footer(&self) -> Result<(), SnapshotError> {
         let mut w = Writer::new();
         w.raw(&MAGIC);
         w.u32(FILE_VERSION);
         w.u64(self.chunks);
         w.u64(self.bytes);
         w.u32(self.crc.clone().finalize());
-        let own = crc32fast::hash(w.as_slice());
-        w.u32(own);
+        let actual = crc32fast::hash(w.as_slice());
+        w.u32(actual);
         self.write(self.bytes, w.into_bytes(), Sync::No).await?;
         // Use a full sync, because the new file length must be durable too.
         self.disk.run(DiskOp::Sync { file: self.file }).await?;
@@ -131,14 +131,14 @@ impl SnapshotWriter {
     }
 
     /// Abandons the snapshot and removes its temporary file.
-    pub async fn abandon(self) -> Result<(), SnapshotDamage> {
+    pub async fn abandon(self) -> Result<(), SnapshotError> {
         self.disk.close(self.file).await?;
         let path = format!("{}.part", file_path(self.group, self.index)).into();
         self.disk.run(DiskOp::Remove { path }).await?;
         Ok(())
     }
 
-    async fn write(&self, offset: u64, data: Bytes, then: Sync) -> Result<(), SnapshotDamage> {
+    async fn write(&self, offset: u64, data: Bytes, then: Sync) -> Result<(), SnapshotError> {
         let file = self.file;
         self.disk.run(DiskOp::WriteAt { file, offset, data, then }).await?;
         Ok(())
@@ -152,8 +152,8 @@ pub struct SnapshotReader {
     file: FileId,
     content: ReadAhead,
     /// The position of the next chunk.
-    place: ChunkPosition,
-    chunks: Chunks,
+    position: ChunkPosition,
+    chunks: Footer,
 }
 
 /// The position of a chunk in a snapshot file, from which a reader can resume.
@@ -165,12 +165,12 @@ pub struct ChunkPosition {
     /// The running checksum of all preceding chunks.
     crc: crc32fast::Hasher,
     /// The footer of the file to which this position belongs.
-    of: Chunks,
+    footer: Footer,
 }
 
 /// The totals over all chunks that a file's footer records.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-struct Chunks {
+struct Footer {
     count: u64,
     bytes: u64,
     crc: u32,
@@ -182,9 +182,9 @@ impl SnapshotReader {
     pub async fn open(
         disk: DiskHandle,
         snapshot: (GroupId, LogIndex),
-        piece_bytes: usize,
-    ) -> Result<SnapshotReader, SnapshotDamage> {
-        SnapshotReader::open_at(disk, snapshot, piece_bytes, ChunkPosition::default()).await
+        block_bytes: usize,
+    ) -> Result<SnapshotReader, SnapshotError> {
+        SnapshotReader::open_at(disk, snapshot, block_bytes, ChunkPosition::default()).await
     }
 
     /// Like [`SnapshotReader::open`], but resumes at `position`. Starts from the beginning if that
@@ -192,25 +192,25 @@ impl SnapshotReader {
     pub async fn open_at(
         disk: DiskHandle,
         (group, index): (GroupId, LogIndex),
-        piece_bytes: usize,
-        place: ChunkPosition,
-    ) -> Result<SnapshotReader, SnapshotDamage> {
+        block_bytes: usize,
+        position: ChunkPosition,
+    ) -> Result<SnapshotReader, SnapshotError> {
         let (file, len) = disk.open(&file_path(group, index), OpenMode::Existing).await?;
         let Some(end) = len.checked_sub(FOOTER as u64) else {
             disk.close(file).await?;
             return corrupt("the file is shorter than its footer");
         };
-        let footer = disk.read_at(file, end, FOOTER as u32).await.map_err(SnapshotDamage::from);
+        let footer = disk.read_at(file, end, FOOTER as u32).await.map_err(SnapshotError::from);
         match footer.and_then(|footer| read_footer(footer, end)) {
             Ok(chunks) => {
-                let start = ChunkPosition { of: chunks, ..ChunkPosition::default() };
-                let place = if place.of == chunks { place } else { start };
-                let content = ReadAhead::of_part(&disk, file, place.offset..end, piece_bytes);
-                Ok(SnapshotReader { disk, file, content, place, chunks })
+                let start = ChunkPosition { footer: chunks, ..ChunkPosition::default() };
+                let position = if position.footer == chunks { position } else { start };
+                let content = ReadAhead::for_range(&disk, file, position.offset..end, block_bytes);
+                Ok(SnapshotReader { disk, file, content, position, chunks })
             }
-            Err(damage) => {
+            Err(error) => {
                 disk.close(file).await?;
-                Err(damage)
+                Err(error)
             }
         }
     }
@@ -221,65 +221,65 @@ impl SnapshotReader {
     }
 
     /// Returns the position of the next chunk.
-    pub fn place(&self) -> &ChunkPosition {
-        &self.place
+    pub fn position(&self) -> &ChunkPosition {
+        &self.position
     }
 
     /// Reads and validates the next chunk, starting with the meta chunk. Returns `None` after the
     /// last.
-    pub async fn next_chunk(&mut self) -> Result<Option<Bytes>, SnapshotDamage> {
-        let (place, all) = (&mut self.place, self.chunks);
-        if place.chunk == all.count {
-            let crc = place.crc.clone().finalize();
-            if (place.offset, crc) != (all.bytes, all.crc) {
+    pub async fn next_chunk(&mut self) -> Result<Option<Bytes>, SnapshotError> {
+        let (position, footer) = (&mut self.position, self.chunks);
+        if position.chunk == footer.count {
+            let crc = position.crc.clone().finalize();
+            if (position.offset, crc) != (footer.bytes, footer.crc) {
                 return corrupt("the chunks do not match the footer");
             }
             return Ok(None);
         }
         let header = self.content.peek(HEADER).await?;
         let len = chunk::payload_bytes(&header)? + HEADER;
-        if place.offset + len as u64 > all.bytes {
+        if position.offset + len as u64 > footer.bytes {
             return corrupt("a chunk extends past the end of the file");
         }
         let mut bytes = self.content.peek(len).await?;
         bytes.truncate(len);
         chunk::open(&bytes)?;
-        place.crc.update(&bytes);
+        position.crc.update(&bytes);
         self.content.skip(len);
-        place.offset += len as u64;
-        place.chunk += 1;
+        position.offset += len as u64;
+        position.chunk += 1;
         Ok(Some(bytes))
     }
 
-    pub async fn close(self) -> Result<(), SnapshotDamage> {
+    pub async fn close(self) -> Result<(), SnapshotError> {
         Ok(self.disk.close(self.file).await?)
     }
 }
 
-fn read_footer(footer: Bytes, chunk_bytes: u64) -> Result<Chunks, SnapshotDamage> {
+fn read_footer(footer: Bytes, chunk_bytes: u64) -> Result<Footer, SnapshotError> {
     if footer.len() != FOOTER || footer[0..4] != MAGIC {
         return corrupt("the footer is missing");
     }
-    let own = crc32fast::hash(&footer[..FOOTER - 4]);
+    let actual = crc32fast::hash(&footer[..FOOTER - 4]);
     let mut r = Reader::new(footer.slice(4..), "snapshot footer");
     let (version, count, bytes) = (r.u32()?, r.u64()?, r.u64()?);
     let (crc, expected) = (r.u32()?, r.u32()?);
-    if own != expected || bytes != chunk_bytes {
+    if actual != expected || bytes != chunk_bytes {
         return corrupt("the footer is damaged");
     }
     if version > FILE_VERSION {
         let error = CodecError::NewerVersion { what: "snapshot", version: version.into() };
         return Err(error.into());
     }
-    Ok(Chunks { count, bytes, crc })
+    Ok(Footer { count, bytes, crc })
 }
 
-fn corrupt<T>(why: &str) -> Result<T, SnapshotDamage> {
-    Err(SnapshotDamage::Corrupt(why.into()))
+fn corrupt<T>(why: &str) -> Result<T, SnapshotError> {
+    Err(SnapshotError::Corrupt(why.into()))
 }
 
 /// Returns the log indexes of a group's finished snapshots, oldest first.
-pub async fn list(disk: &DiskHandle, group: GroupId) -> Result<Vec<LogIndex>, SnapshotDamage> {
+pub async fn list(disk: &DiskHandle, group: GroupId) -> Result<Vec<LogIndex>, SnapshotError> {
     let names = disk.list(&group_dir(group)).await?;
     Ok(names.iter().filter_map(|name| finished_index(name)).collect())
 }
@@ -291,16 +291,16 @@ pub async fn clean(
     disk: &DiskHandle,
     group: GroupId,
     needed: &[LogIndex],
-) -> Result<(), SnapshotDamage> {
-    let needless = |name: &str| match finished_index(name) {
+) -> Result<(), SnapshotError> {
+    let is_obsolete = |name: &str| match finished_index(name) {
         Some(index) => !needed.contains(&index),
         None => is_unfinished(name),
     };
-    remove(disk, group, needless).await
+    remove(disk, group, is_obsolete).await
 }
 
 /// Removes the unfinished snapshots left by a crash, which could otherwise fill the disk.
-pub async fn remove_unfinished(disk: &DiskHandle, group: GroupId) -> Result<(), SnapshotDamage> {
+pub async fn remove_unfinished(disk: &DiskHandle, group: GroupId) -> Result<(), SnapshotError> {
     remove(disk, group, is_unfinished).await
 }
 
@@ -311,16 +311,16 @@ fn is_unfinished(name: &str) -> bool {
 async fn remove(
     disk: &DiskHandle,
     group: GroupId,
-    is_needless: impl Fn(&str) -> bool,
-) -> Result<(), SnapshotDamage> {
+    should_remove: impl Fn(&str) -> bool,
+) -> Result<(), SnapshotError> {
     let dir = group_dir(group);
     let names = disk.list(&dir).await?;
-    let needless = |name: &&String| is_needless(name);
-    let mut gone = names.iter().filter(needless).peekable();
-    if gone.peek().is_none() {
+    let is_obsolete = |name: &&String| should_remove(name);
+    let mut obsolete = names.iter().filter(is_obsolete).peekable();
+    if obsolete.peek().is_none() {
         return Ok(());
     }
-    for name in gone {
+    for name in obsolete {
         disk.run(DiskOp::Remove { path: format!("{dir}/{name}").into() }).await?;
     }
     disk.sync_dir(&dir).await?;

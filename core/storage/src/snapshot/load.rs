@@ -7,8 +7,8 @@ use basalt_base::{BucketId, LogIndex, TableId, Wire};
 use basalt_types::RowWrite;
 use bytes::Bytes;
 
-use super::chunk::{Kind, open, read_row};
-use super::{SnapshotDamage, SnapshotMeta};
+use super::chunk::{ChunkKind, open, read_row};
+use super::{SnapshotError, SnapshotMeta};
 use crate::key::Key;
 use crate::store::Store;
 use crate::version::{AsOf, VersionRef};
@@ -33,7 +33,7 @@ fn version((as_of, write): &(AsOf, RowWrite)) -> (&[u8], VersionRef<'_>) {
 
 impl SnapshotLoad {
     /// Starts a restore from the meta chunk.
-    pub fn start(chunk: &Bytes) -> Result<SnapshotLoad, SnapshotDamage> {
+    pub fn start(chunk: &Bytes) -> Result<SnapshotLoad, SnapshotError> {
         let (meta, intents) = (SnapshotMeta::from_chunk(chunk)?, VecDeque::new());
         Ok(SnapshotLoad { meta, next: 1, rows: 0, last: None, intents })
     }
@@ -49,20 +49,20 @@ impl SnapshotLoad {
 
     /// Adds the next chunk's rows to `store`, which must have the snapshot's tables and no applied
     /// entries. After an error, the store must be discarded.
-    pub fn chunk(&mut self, store: &mut Store, chunk: &Bytes) -> Result<(), SnapshotDamage> {
+    pub fn chunk(&mut self, store: &mut Store, chunk: &Bytes) -> Result<(), SnapshotError> {
         let (header, payload) = open(chunk)?;
-        if header.kind == Kind::Meta || header.number != self.next {
-            return Err(SnapshotDamage::Corrupt(format!(
+        if header.kind == ChunkKind::Meta || header.number != self.next {
+            return Err(SnapshotError::Corrupt(format!(
                 "found chunk {}, expected chunk {}",
                 header.number, self.next
             )));
         }
         self.next += 1;
-        if header.kind == Kind::Intents {
-            return self.keep_intents(store, payload);
+        if header.kind == ChunkKind::Intents {
+            return self.buffer_intents(store, payload);
         }
         let (mut r, mut rows) = (Reader::new(payload, "snapshot chunk"), Vec::new());
-        while r.left() > 0 {
+        while r.remaining() > 0 {
             rows.push(read_row(&mut r)?);
         }
         self.check_order(&rows)?;
@@ -71,21 +71,21 @@ impl SnapshotLoad {
             let versions: Vec<(&[u8], VersionRef<'_>)> = rows.iter().map(version).collect();
             if !store.load(table, bucket, &versions) {
                 let why = format!("row belongs to unknown table {table}");
-                return Err(SnapshotDamage::Corrupt(why));
+                return Err(SnapshotError::Corrupt(why));
             }
         }
         self.rows += rows.len() as u64;
         Ok(())
     }
 
-    fn keep_intents(&mut self, store: &Store, payload: Bytes) -> Result<(), SnapshotDamage> {
+    fn buffer_intents(&mut self, store: &Store, payload: Bytes) -> Result<(), SnapshotError> {
         let (mut r, mut intents) = (Reader::new(payload, "snapshot chunk"), Vec::new());
         let mut last = self.intents.back().and_then(|chunk| chunk.last()).map(|(at, _)| *at);
-        while r.left() > 0 {
+        while r.remaining() > 0 {
             let (at, write) = (LogIndex(r.varint()?), RowWrite::read(&mut r)?);
             if Some(at) < last || at > self.meta.index || store.table(write.table).is_none() {
                 let why = format!("unexpected intent at {at} in table {}", write.table);
-                return Err(SnapshotDamage::Corrupt(why));
+                return Err(SnapshotError::Corrupt(why));
             }
             last = Some(at);
             intents.push((at, write));
@@ -96,16 +96,16 @@ impl SnapshotLoad {
 
     /// Verifies that rows are in strictly ascending table, bucket and key order, as a scan emits
     /// them.
-    fn check_order(&mut self, rows: &[(AsOf, RowWrite)]) -> Result<(), SnapshotDamage> {
+    fn check_order(&mut self, rows: &[(AsOf, RowWrite)]) -> Result<(), SnapshotError> {
         let mut last =
             self.last.as_ref().map(|(table, bucket, key)| (*table, *bucket, key.as_slice()));
         for (_, RowWrite { table, bucket, key, .. }) in rows {
-            let place = Some((*table, *bucket, &key[..]));
-            if place <= last {
+            let position = Some((*table, *bucket, &key[..]));
+            if position <= last {
                 let why = format!("rows of table {table} are out of order");
-                return Err(SnapshotDamage::Corrupt(why));
+                return Err(SnapshotError::Corrupt(why));
             }
-            last = place;
+            last = position;
         }
         self.last = last.map(|(table, bucket, key)| (table, bucket, Key::new(key)));
         Ok(())
@@ -126,7 +126,7 @@ impl SnapshotLoad {
     /// Completes the restore and sets the store's applied index to the snapshot's index.
     pub fn finish(mut self, store: &mut Store) -> SnapshotMeta {
         while !self.fill_indexes(store, usize::MAX) {}
-        store.loaded(self.meta.as_of());
+        store.finish_load(self.meta.as_of());
         self.meta
     }
 }

@@ -34,26 +34,26 @@ use basalt_runtime::DiskError;
 
 /// An error that makes a snapshot unusable. Another snapshot, local or from a peer, may still work.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum SnapshotDamage {
+pub enum SnapshotError {
     #[error("the snapshot is corrupt: {0}")]
     Corrupt(String),
     #[error("the snapshot was written by a newer version ({0})")]
-    Newer(CodecError),
+    NewerVersion(CodecError),
     #[error("the snapshot cannot be read or written: {}", .0.message)]
     Disk(DiskError),
 }
 
-impl From<DiskError> for SnapshotDamage {
-    fn from(error: DiskError) -> SnapshotDamage {
-        SnapshotDamage::Disk(error)
+impl From<DiskError> for SnapshotError {
+    fn from(error: DiskError) -> SnapshotError {
+        SnapshotError::Disk(error)
     }
 }
 
-impl From<CodecError> for SnapshotDamage {
-    fn from(error: CodecError) -> SnapshotDamage {
+impl From<CodecError> for SnapshotError {
+    fn from(error: CodecError) -> SnapshotError {
         match error {
-            CodecError::NewerVersion { .. } => SnapshotDamage::Newer(error),
-            other => SnapshotDamage::Corrupt(other.to_string()),
+            CodecError::NewerVersion { .. } => SnapshotError::NewerVersion(error),
+            other => SnapshotError::Corrupt(other.to_string()),
         }
     }
 }

@@ -15,11 +15,11 @@ use bytes::Bytes;
 use itertools::Itertools;
 
 use super::SnapshotMeta;
-use super::chunk::{ChunkRow, HEADER, Kind, begin, seal};
+use super::chunk::{ChunkKind, ChunkRow, HEADER, begin, seal};
 use crate::dropped_buckets::DroppedBuckets;
 use crate::key::{Key, KeyRef};
-use crate::mvcc_tree::Chain;
-use crate::store::{Hold, Store, TableRows};
+use crate::mvcc_tree::VersionChain;
+use crate::store::{GcPin, Store, TableStorage};
 use crate::version::AsOf;
 
 /// The work limits of one scan slice.
@@ -44,7 +44,7 @@ pub enum ScanStep {
     /// A chunk with at least one row or intent.
     Chunk(Bytes),
     /// No examined key had a visible row, but the scan is not finished.
-    Nothing,
+    Empty,
     /// The scan is finished, and the previous chunk was the last.
     Done,
     /// The transaction that was prepared when the scan started has since been decided. The snapshot
@@ -53,16 +53,16 @@ pub enum ScanStep {
 }
 
 /// The location of a scanned key.
-type Position = (TableId, BucketId, Key);
+type ScannedKey = (TableId, BucketId, Key);
 
 /// A snapshot scan in progress.
 #[derive(Debug)]
 pub struct SnapshotScan {
     at: AsOf,
-    hold: Hold,
+    gc_pin: GcPin,
     dropped: Rc<RefCell<DroppedBuckets>>,
     /// The tables that are not completely scanned yet.
-    tables: VecDeque<TableRows>,
+    tables: VecDeque<TableStorage>,
     /// The last key examined in the first of `tables`.
     after: Option<(BucketId, Key)>,
     /// The log index of the first intent in the snapshot, and the number of intents emitted so far.
@@ -82,35 +82,35 @@ impl SnapshotScan {
             store.applied()
         );
         let at = meta.as_of();
-        let hold = store.hold_tables(at);
-        let dropped = store.keep_dropped_buckets();
-        let tables = store.table_rows().collect();
-        let intents = store.open_intents_begin().map(|first| (first, 0));
-        SnapshotScan { at, hold, dropped, tables, after: None, intents, number: 1 }
+        let gc_pin = store.pin_tables(at);
+        let dropped = store.copy_dropped_buckets();
+        let tables = store.table_storages().collect();
+        let intents = store.first_undecided_intent().map(|first| (first, 0));
+        SnapshotScan { at, gc_pin, dropped, tables, after: None, intents, number: 1 }
     }
 
     /// Returns whether the scan was started on `store`, which is false after a snapshot from the
     /// leader has replaced the store.
-    pub fn is_of(&self, store: &Store) -> bool {
-        store.keeps(&self.hold)
+    pub fn belongs_to(&self, store: &Store) -> bool {
+        store.owns_pin(&self.gc_pin)
     }
 
     /// Scans the next slice.
     pub fn next_chunk(&mut self, store: &Store, limits: SliceLimits) -> ScanStep {
         if let Some((first, _)) = self.intents
-            && store.open_intents_begin() != Some(first)
+            && store.first_undecided_intent() != Some(first)
         {
             return ScanStep::Outdated;
         }
         let (chunk, last) = self.next_rows(store, limits);
         let Some(last) = last else { return self.next_intents(store, limits) };
         self.move_to(last);
-        let Some(chunk) = chunk else { return ScanStep::Nothing };
+        let Some(chunk) = chunk else { return ScanStep::Empty };
         self.number += 1;
         ScanStep::Chunk(chunk)
     }
 
-    fn next_rows(&self, store: &Store, limits: SliceLimits) -> (Option<Bytes>, Option<Position>) {
+    fn next_rows(&self, store: &Store, limits: SliceLimits) -> (Option<Bytes>, Option<ScannedKey>) {
         let dropped = &*self.dropped.borrow();
         let keys = self.tables.iter().enumerate().flat_map(|(nth, rows)| {
             let after = self.after.as_ref().filter(|_| nth == 0);
@@ -118,7 +118,7 @@ impl SnapshotScan {
                 after.map_or((BucketId(0), None), |(bucket, key)| (*bucket, Some(key.as_slice())));
             // If a dropped bucket has returned, order the copy of a key first, because it has the
             // version that the snapshot needs.
-            let copied = dropped.keys_of(rows.number, from);
+            let copied = dropped.keys_of(rows.storage_id, from);
             let keys = copied.merge_by(store.keys_of(*rows, from), |a, b| (a.0, a.1) <= (b.0, b.1));
             keys.map(|(bucket, key, chain)| (rows.table, bucket, key, chain))
         });
@@ -127,14 +127,14 @@ impl SnapshotScan {
     }
 
     /// Advances the scan position and frees the bucket copies that it has passed.
-    fn move_to(&mut self, (table, bucket, key): Position) {
+    fn move_to(&mut self, (table, bucket, key): ScannedKey) {
         let dropped = &mut *self.dropped.borrow_mut();
         while let Some(rows) = self.tables.front() {
             if rows.table == table {
-                dropped.release_below(rows.number, bucket);
+                dropped.release_below(rows.storage_id, bucket);
                 break;
             }
-            dropped.release(rows.number);
+            dropped.release(rows.storage_id);
             self.tables.pop_front();
         }
         self.after = Some((bucket, key));
@@ -143,7 +143,7 @@ impl SnapshotScan {
     fn next_intents(&mut self, store: &Store, limits: SliceLimits) -> ScanStep {
         let Some((_, done)) = &mut self.intents else { return ScanStep::Done };
         let mut w = begin();
-        for (log_index, write) in store.intents_behind(*done).take(limits.keys.max(1)) {
+        for (log_index, write) in store.intents_after(*done).take(limits.keys.max(1)) {
             store.work().add(WorkKind::Snapshot, 1);
             *done += 1;
             w.varint(log_index.0);
@@ -155,7 +155,7 @@ impl SnapshotScan {
         if w.len() == HEADER {
             return ScanStep::Done;
         }
-        let chunk = seal(w, Kind::Intents, self.number);
+        let chunk = seal(w, ChunkKind::Intents, self.number);
         self.number += 1;
         ScanStep::Chunk(chunk)
     }
@@ -165,10 +165,10 @@ impl SnapshotScan {
 /// row was visible, and the last key examined.
 fn slice<'a>(
     at: AsOf,
-    keys: impl Iterator<Item = (TableId, BucketId, KeyRef<'a>, Chain<'a>)>,
+    keys: impl Iterator<Item = (TableId, BucketId, KeyRef<'a>, VersionChain<'a>)>,
     limits: SliceLimits,
     number: u64,
-) -> (Option<Bytes>, Option<Position>) {
+) -> (Option<Bytes>, Option<ScannedKey>) {
     let mut w = begin();
     let mut last = None;
     let mut drop_one = basalt_runtime::canary!(SnapshotDropsRow);
@@ -187,6 +187,6 @@ fn slice<'a>(
         }
     }
     let last = last.map(|(table, bucket, key)| (table, bucket, key.to_key()));
-    let chunk = (w.len() > HEADER).then(|| seal(w, Kind::Rows, number));
+    let chunk = (w.len() > HEADER).then(|| seal(w, ChunkKind::Rows, number));
     (chunk, last)
 }

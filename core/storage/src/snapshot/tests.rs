@@ -31,14 +31,14 @@ fn empty_store() -> Store {
 }
 
 /// A store and a generator that applies one random write per log entry.
-struct Writes {
+struct RandomWriter {
     rng: Rng,
     store: Store,
     index: u64,
 }
 
-impl Writes {
-    fn one(&mut self) {
+impl RandomWriter {
+    fn write_one(&mut self) {
         self.index += 1;
         let (table, id) = (self.rng.range(1, 2) as u32, self.rng.below(40) as i64);
         let bucket = (id % 5) as u16;
@@ -56,7 +56,7 @@ impl Writes {
 }
 
 /// Scans in slices of random size, interleaved with writes, commits and garbage collection.
-fn scan_under_load(writes: &mut Writes, meta: &SnapshotMeta) -> Vec<Bytes> {
+fn scan_under_load(writes: &mut RandomWriter, meta: &SnapshotMeta) -> Vec<Bytes> {
     let mut scan = SnapshotScan::start(&mut writes.store, meta);
     let mut chunks = vec![meta.to_chunk()];
     loop {
@@ -66,12 +66,12 @@ fn scan_under_load(writes: &mut Writes, meta: &SnapshotMeta) -> Vec<Bytes> {
         };
         match scan.next_chunk(&writes.store, limits) {
             ScanStep::Chunk(chunk) => chunks.push(chunk),
-            ScanStep::Nothing => {}
+            ScanStep::Empty => {}
             ScanStep::Done => break,
             ScanStep::Outdated => panic!("nothing was prepared"),
         }
         for _ in 0..writes.rng.below(6) {
-            writes.one();
+            writes.write_one();
         }
         if writes.rng.chance(500_000) {
             writes.commit();
@@ -82,7 +82,7 @@ fn scan_under_load(writes: &mut Writes, meta: &SnapshotMeta) -> Vec<Bytes> {
     chunks
 }
 
-fn load(chunks: &[Bytes]) -> Result<Store, SnapshotDamage> {
+fn load(chunks: &[Bytes]) -> Result<Store, SnapshotError> {
     let mut store = empty_store();
     let mut load = SnapshotLoad::start(&chunks[0])?;
     for chunk in &chunks[1..] {
@@ -92,14 +92,14 @@ fn load(chunks: &[Bytes]) -> Result<Store, SnapshotDamage> {
     Ok(store)
 }
 
-fn written(seed: u64, entries: u64) -> Writes {
-    let mut writes = Writes { rng: Rng::from_u64(seed), store: empty_store(), index: 0 };
-    (0..entries).for_each(|_| writes.one());
+fn written(seed: u64, entries: u64) -> RandomWriter {
+    let mut writes = RandomWriter { rng: Rng::from_u64(seed), store: empty_store(), index: 0 };
+    (0..entries).for_each(|_| writes.write_one());
     writes.commit();
     writes
 }
 
-async fn write_file(disk: DiskHandle, chunks: Vec<Bytes>) -> Result<(), SnapshotDamage> {
+async fn write_file(disk: DiskHandle, chunks: Vec<Bytes>) -> Result<(), SnapshotError> {
     let mut writer = SnapshotWriter::create(disk, &SnapshotMeta::from_chunk(&chunks[0])?).await?;
     for chunk in &chunks[1..] {
         writer.append(chunk.clone()).await?;
@@ -107,7 +107,7 @@ async fn write_file(disk: DiskHandle, chunks: Vec<Bytes>) -> Result<(), Snapshot
     writer.finish().await
 }
 
-async fn read_file(disk: DiskHandle, index: LogIndex) -> Result<Vec<Bytes>, SnapshotDamage> {
+async fn read_file(disk: DiskHandle, index: LogIndex) -> Result<Vec<Bytes>, SnapshotError> {
     let mut reader = SnapshotReader::open(disk, (GroupId(3), index), 700).await?;
     let mut chunks = Vec::new();
     while let Some(chunk) = reader.next_chunk().await? {
@@ -136,7 +136,7 @@ fn sample_chunks() -> Vec<Bytes> {
 
 /// A change to a table or bucket between two slices.
 #[derive(Clone, Copy, Debug)]
-enum Change {
+enum TableChange {
     Drop(u32),
     Truncate(u32),
     /// The first table takes over the rows of the second, which is removed.
@@ -147,11 +147,12 @@ enum Change {
 
 /// Covers drops, truncations and rewrites between any two slices, followed by further writes.
 #[test]
-fn a_table_changed_during_the_scan_is_in_the_snapshot_as_it_was() {
+fn snapshot_ignores_table_changes_during_the_scan() {
     let one = SliceLimits { bytes: 1, keys: 1 };
-    let changes = [1, 2, 3].into_iter().flat_map(|id| [Change::Drop(id), Change::Truncate(id)]);
-    let changes = changes.chain([Change::Replace(1, 2), Change::Replace(2, 1)]);
-    let changes: Vec<Change> = changes.chain([0, 3].map(Change::DropBucket)).collect();
+    let changes =
+        [1, 2, 3].into_iter().flat_map(|id| [TableChange::Drop(id), TableChange::Truncate(id)]);
+    let changes = changes.chain([TableChange::Replace(1, 2), TableChange::Replace(2, 1)]);
+    let changes: Vec<TableChange> = changes.chain([0, 3].map(TableChange::DropBucket)).collect();
     for (change, before) in (0..70u64).flat_map(|before| changes.iter().map(move |c| (*c, before)))
     {
         let mut writes = written(before, 60);
@@ -161,14 +162,14 @@ fn a_table_changed_during_the_scan_is_in_the_snapshot_as_it_was() {
         let mut chunks = vec![meta.to_chunk()];
         for slice in 0u64.. {
             match change {
-                Change::DropBucket(bucket) if slice == before + 9 => {
+                TableChange::DropBucket(bucket) if slice == before + 9 => {
                     writes.store.drop_bucket(BucketId(bucket));
                 }
                 _ if slice != before => {}
-                Change::Drop(id) => writes.store.drop_table(TableId(id)),
-                Change::Truncate(id) => writes.store.truncate_table(TableId(id)),
-                Change::DropBucket(bucket) => writes.store.drop_bucket(BucketId(bucket)),
-                Change::Replace(id, rows) => {
+                TableChange::Drop(id) => writes.store.drop_table(TableId(id)),
+                TableChange::Truncate(id) => writes.store.truncate_table(TableId(id)),
+                TableChange::DropBucket(bucket) => writes.store.drop_bucket(BucketId(bucket)),
+                TableChange::Replace(id, rows) => {
                     writes.store.replace_table(table(id, id == 1), TableId(rows));
                     // Also cover dropping the table that took over the rows.
                     if before % 2 == 0 {
@@ -176,12 +177,12 @@ fn a_table_changed_during_the_scan_is_in_the_snapshot_as_it_was() {
                     }
                 }
             }
-            writes.one();
+            writes.write_one();
             writes.commit();
             writes.store.gc(Timestamp::MAX, 1_000);
             match scan.next_chunk(&writes.store, one) {
                 ScanStep::Chunk(chunk) => chunks.push(chunk),
-                ScanStep::Nothing => {}
+                ScanStep::Empty => {}
                 ScanStep::Done => break,
                 ScanStep::Outdated => panic!("nothing was prepared"),
             }
@@ -189,12 +190,12 @@ fn a_table_changed_during_the_scan_is_in_the_snapshot_as_it_was() {
         assert_eq!(load(&chunks).unwrap().state_hash(), expected, "{change:?} before {before}");
         drop(scan);
         while writes.store.gc(Timestamp::MAX, 10) {}
-        assert_eq!(writes.store.doomed(), 0);
+        assert_eq!(writes.store.pending_free(), 0);
     }
 }
 
 #[test]
-fn what_is_prepared_is_in_a_snapshot_unless_it_ends_meanwhile() {
+fn snapshot_includes_prepared_intents_unless_decided() {
     let mut store = written(7, 60).store;
     let before = store.state_hash();
     // A mix of inserts, updates and deletes.
@@ -215,7 +216,7 @@ fn what_is_prepared_is_in_a_snapshot_unless_it_ends_meanwhile() {
     loop {
         match scan.next_chunk(&store, limits) {
             ScanStep::Chunk(chunk) => chunks.push(chunk),
-            ScanStep::Nothing => {}
+            ScanStep::Empty => {}
             ScanStep::Done => break,
             ScanStep::Outdated => panic!("the transaction is still undecided"),
         }
@@ -245,12 +246,12 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(200))]
 
     #[test]
-    fn a_scan_under_load_gives_the_state_it_began_with(seed in any::<u64>()) {
+    fn scan_under_load_captures_the_initial_state(seed in any::<u64>()) {
         let mut writes = written(seed, 60);
         let expected = writes.store.state_hash();
         // Uncommitted entries are excluded even if their timestamps precede the snapshot's.
         for _ in 0..5 {
-            writes.one();
+            writes.write_one();
         }
         let chunks = scan_under_load(&mut writes, &meta(60, 640));
         let mut loaded = load(&chunks).unwrap();
@@ -283,7 +284,7 @@ proptest! {
     }
 
     #[test]
-    fn a_flipped_bit_is_found(at in any::<prop::sample::Index>(), bit in 0..8) {
+    fn flipped_bit_is_detected(at in any::<prop::sample::Index>(), bit in 0..8) {
         let chunks = sample_chunks();
         let mut disk = ModelDisk::default();
         process(&mut disk, |disk| write_file(disk, chunks)).unwrap().unwrap();
@@ -292,39 +293,39 @@ proptest! {
         let at = at.index(content.len());
         content[at] ^= 1u8 << bit;
         let outcome = process(&mut disk, |disk| read_file(disk, LogIndex(100))).unwrap();
-        prop_assert!(matches!(outcome, Err(SnapshotDamage::Corrupt(_))), "{:?}", outcome);
+        prop_assert!(matches!(outcome, Err(SnapshotError::Corrupt(_))), "{:?}", outcome);
     }
 
     #[test]
-    fn no_bytes_make_loading_panic(noise in prop::collection::vec(any::<u8>(), 0..300)) {
+    fn loading_never_panics(noise in prop::collection::vec(any::<u8>(), 0..300)) {
         let mut chunk = chunk::begin();
         chunk.raw(&noise);
-        let chunk = chunk::seal(chunk, chunk::Kind::Rows, 1);
+        let chunk = chunk::seal(chunk, chunk::ChunkKind::Rows, 1);
         let _ = load(&[meta(1, 1).to_chunk(), chunk]);
         prop_assert!(SnapshotLoad::start(&Bytes::from(noise)).is_err());
     }
 }
 
 #[test]
-fn chunks_are_taken_in_order_and_once() {
+fn reordered_or_duplicate_chunks_are_rejected() {
     let chunks = sample_chunks();
     for order in [vec![0, 2, 1], vec![0, 1, 1], vec![1], vec![0, 0]] {
         let chosen: Vec<Bytes> = order.iter().map(|at| chunks[*at].clone()).collect();
-        assert!(matches!(load(&chosen), Err(SnapshotDamage::Corrupt(_))), "{order:?}");
+        assert!(matches!(load(&chosen), Err(SnapshotError::Corrupt(_))), "{order:?}");
     }
 }
 
 #[test]
-fn a_missing_or_short_file_is_told_apart() {
+fn missing_and_truncated_files_give_different_errors() {
     let mut disk = ModelDisk::default();
     let outcome = process(&mut disk, |disk| read_file(disk, LogIndex(100))).unwrap();
-    assert!(matches!(outcome, Err(SnapshotDamage::Disk(_))), "{outcome:?}");
+    assert!(matches!(outcome, Err(SnapshotError::Disk(_))), "{outcome:?}");
     process(&mut disk, |disk| write_file(disk, sample_chunks())).unwrap().unwrap();
     let path = disk.paths().remove(0);
     for len in [0, 10, 500] {
         disk.file(&path).truncate(len);
         let outcome = process(&mut disk, |disk| read_file(disk, LogIndex(100))).unwrap();
-        assert!(matches!(outcome, Err(SnapshotDamage::Corrupt(_))), "{len}: {outcome:?}");
+        assert!(matches!(outcome, Err(SnapshotError::Corrupt(_))), "{len}: {outcome:?}");
     }
 }
 
@@ -355,7 +356,7 @@ fn golden_bytes() {
     let as_of = crate::AsOf { ts: Timestamp(300), log_index: LogIndex(7) };
     let (table, bucket) = (basalt_base::TableId(16_384), basalt_base::BucketId(9));
     chunk::ChunkRow { table, bucket, key: b"key", as_of, row: b"row" }.write(&mut w);
-    let rows = chunk::seal(w, chunk::Kind::Rows, 1);
+    let rows = chunk::seal(w, chunk::ChunkKind::Rows, 1);
     let hex = |bytes: &Bytes| bytes.iter().map(|b| format!("{b:02x}")).collect::<String>();
     let mut meta = meta(300, 5);
     meta.state = Bytes::from_static(b"s");

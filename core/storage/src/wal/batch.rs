@@ -29,14 +29,14 @@ use super::Lsn;
 pub(super) const SECTOR: usize = 512;
 pub(super) const HEADER: usize = 44;
 /// The number of header bytes that precede the checksum.
-const CHECKED: usize = 40;
+const CHECKSUM_OFFSET: usize = 40;
 const MAGIC: [u8; 4] = *b"BWAL";
 /// The format version of batches and of the rows in them. Versions 1 and 2 had different headers.
 const BATCH_VERSION: u16 = 3;
 
 /// The values that identify a batch as belonging to a given segment.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Origin {
+pub(super) struct SegmentIdentity {
     pub segment_seq: u64,
     /// The log's salt, or `None` until the first batch of the log has been read.
     pub salt: Option<u64>,
@@ -63,12 +63,12 @@ pub(super) struct Batch {
 
 /// The result of reading a batch at an offset of a segment.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) enum Found {
+pub(super) enum BatchRead {
     Batch(Batch),
     /// A batch with a valid checksum but an unsupported format version.
-    Newer(u16),
+    UnknownVersion(u16),
     /// No valid batch of this segment.
-    Nothing,
+    Invalid,
 }
 
 /// Returns the size on disk of a batch with `payload` bytes of payload.
@@ -88,31 +88,31 @@ pub(super) fn seal(bytes: &mut Vec<u8>, (segment_seq, salt): (u64, u64), lsn: Ls
     bytes[16..24].copy_from_slice(&lsn.0.to_le_bytes());
     bytes[24..28].copy_from_slice(&records.to_le_bytes());
     bytes[28..32].copy_from_slice(&len.to_le_bytes());
-    bytes[32..CHECKED].copy_from_slice(&salt.to_le_bytes());
-    let crc = checksum(segment_seq, &bytes[..CHECKED], &bytes[HEADER..]);
-    bytes[CHECKED..HEADER].copy_from_slice(&crc.to_le_bytes());
+    bytes[32..CHECKSUM_OFFSET].copy_from_slice(&salt.to_le_bytes());
+    let crc = checksum(segment_seq, &bytes[..CHECKSUM_OFFSET], &bytes[HEADER..]);
+    bytes[CHECKSUM_OFFSET..HEADER].copy_from_slice(&crc.to_le_bytes());
     bytes.resize(size_on_disk(payload), 0);
 }
 
 /// Reads and validates the batch at `offset` of a segment.
-pub(super) fn read_at(segment: &Bytes, offset: usize, origin: Origin) -> Found {
+pub(super) fn read_at(segment: &Bytes, offset: usize, origin: SegmentIdentity) -> BatchRead {
     let rest = segment.get(offset..).unwrap_or_default();
-    let Some(header) = header_of(rest, origin) else { return Found::Nothing };
+    let Some(header) = header_of(rest, origin) else { return BatchRead::Invalid };
     let segment_seq = origin.segment_seq;
     let len = field_u32(header, 28);
     let start = offset + HEADER;
     let Some(payload) = segment.get(start..start.saturating_add(len as usize)) else {
-        return Found::Nothing;
+        return BatchRead::Invalid;
     };
-    let crc = checksum(segment_seq, &header[..CHECKED], payload);
-    if crc != field_u32(header, CHECKED) && !basalt_runtime::canary!(IgnoreBatchChecksum) {
-        return Found::Nothing;
+    let crc = checksum(segment_seq, &header[..CHECKSUM_OFFSET], payload);
+    if crc != field_u32(header, CHECKSUM_OFFSET) && !basalt_runtime::canary!(IgnoreBatchChecksum) {
+        return BatchRead::Invalid;
     }
     let version = u16::from_le_bytes([header[4], header[5]]);
     if version != BATCH_VERSION {
-        return Found::Newer(version);
+        return BatchRead::UnknownVersion(version);
     }
-    Found::Batch(Batch {
+    BatchRead::Batch(Batch {
         header: BatchHeader {
             segment_seq,
             salt: field_u64(header, 32),
@@ -127,16 +127,16 @@ pub(super) fn read_at(segment: &Bytes, offset: usize, origin: Origin) -> Found {
 
 /// Returns the unpadded size that the batch header at the start of `bytes` declares, without
 /// verifying the checksum. Returns `None` if there is no header of this segment.
-pub(super) fn claimed_size(bytes: &[u8], origin: Origin) -> Option<usize> {
+pub(super) fn claimed_size(bytes: &[u8], origin: SegmentIdentity) -> Option<usize> {
     header_of(bytes, origin).map(|header| HEADER + field_u32(header, 28) as usize)
 }
 
 /// Returns the header at the start of `bytes` if its magic number, segment and salt match.
-fn header_of(bytes: &[u8], origin: Origin) -> Option<&[u8]> {
+fn header_of(bytes: &[u8], origin: SegmentIdentity) -> Option<&[u8]> {
     let header = bytes.get(..HEADER).filter(|header| header[0..4] == MAGIC)?;
-    let is_its = field_u64(header, 8) == origin.segment_seq
+    let matches_segment = field_u64(header, 8) == origin.segment_seq
         && origin.salt.is_none_or(|salt| salt == field_u64(header, 32));
-    is_its.then_some(header)
+    matches_segment.then_some(header)
 }
 
 /// Computes a batch's checksum. Seeding it with the segment number keeps a stale batch in a

@@ -21,7 +21,8 @@ use crate::model_disk::ModelDisk;
 
 const OWNER: WalOwner = WalOwner { cluster: [1; 16], instance: [2; 16] };
 const SALT: u64 = 0x5a17_5a17_5a17_5a17;
-const SMALL: WalConfig = WalConfig { segment_bytes: 4096, spare_segments: 1, piece_bytes: 1536 };
+const SMALL: WalConfig =
+    WalConfig { segment_bytes: 4096, spare_segments: 1, allocation_step_bytes: 1536 };
 
 /// The expected state of a group. Its entries are never compacted.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -79,21 +80,21 @@ impl ModelGroup {
     fn older_marks_match(&self, got: &RecoveredGroup) -> bool {
         let own = &self.state;
         let covered = own.mark.as_ref().map_or(LogIndex(0), |mark| mark.index);
-        let goes_on = |older: &&SnapshotMark| {
+        let is_contiguous = |older: &&SnapshotMark| {
             (older.index.0 + 1..=covered.0).all(|at| own.entries.iter().any(|e| e.index.0 == at))
         };
         let needed = own.older_marks.iter().filter(|older| older.index >= self.released);
-        got.older_marks.iter().all(|older| own.older_marks.contains(older) && goes_on(&older))
-            && needed.filter(goes_on).all(|older| got.older_marks.contains(older))
+        got.older_marks.iter().all(|older| own.older_marks.contains(older) && is_contiguous(&older))
+            && needed.filter(is_contiguous).all(|older| got.older_marks.contains(older))
     }
 }
 
 /// Compares all groups. A group with no state (an empty log was truncated) may or may not be
 /// recovered.
-fn matches(model: &Model, got: &Recovered) -> bool {
-    let something = |state: &RecoveredGroup| *state != RecoveredGroup::default();
-    let expected = model.iter().filter(|(_, m)| something(&m.state));
-    let found = got.groups.iter().filter(|(_, g)| something(g));
+fn matches(model: &Model, got: &RecoveredWal) -> bool {
+    let has_state = |state: &RecoveredGroup| *state != RecoveredGroup::default();
+    let expected = model.iter().filter(|(_, m)| has_state(&m.state));
+    let found = got.groups.iter().filter(|(_, g)| has_state(g));
     expected.clone().count() == found.clone().count()
         && expected.zip(found).all(|((a, m), (b, g))| a == b && m.matches(g))
 }
@@ -125,7 +126,7 @@ impl World {
 
     /// Runs one incarnation: recovers, verifies the recovered state, and writes until the next
     /// crash.
-    fn life(&mut self) {
+    fn run_incarnation(&mut self) {
         let mut executor = Executor::new();
         let disk = DiskHandle::new(executor.spawner());
         if self.rng.chance(200_000) {
@@ -147,7 +148,7 @@ impl World {
         }
     }
 
-    fn adopt(&mut self, recovered: &Recovered) {
+    fn adopt(&mut self, recovered: &RecoveredWal) {
         assert!(recovered.durable >= self.durable, "{recovered:?} lost {:?}", self.durable);
         let state = self.states.iter().find(|(lsn, _)| *lsn == recovered.durable);
         let (lsn, mut model) = state.expect("a batch ends where an append ends").clone();
@@ -189,7 +190,7 @@ impl World {
         let mut model = self.states.last().expect("never empty").1.clone();
         let id = GroupId(self.rng.below(3));
         let group = model.entry(id).or_default();
-        let records = self.draw_records(id, group);
+        let records = self.random_records(id, group);
         records.iter().for_each(|record| group.apply(record));
         if matches!(records[..], [Record::Remove(_)]) {
             model.remove(&id);
@@ -201,7 +202,7 @@ impl World {
         }
     }
 
-    fn draw_records(&mut self, id: GroupId, group: &ModelGroup) -> Vec<Record> {
+    fn random_records(&mut self, id: GroupId, group: &ModelGroup) -> Vec<Record> {
         let covered = group.state.mark.as_ref().map_or(0, |m| m.index.0);
         let commit = group.state.hard_state.commit.0.max(covered);
         let (last, term) = (group.last(), group.state.hard_state.term.0);
@@ -263,7 +264,7 @@ fn entry(id: u64, index: u64, data: &'static [u8]) -> Record {
     Record::Entry(GroupId(id), LogEntry { index, term, kind: 0, data: Bytes::from_static(data) })
 }
 
-fn recover_on(disk: &mut ModelDisk, owner: WalOwner) -> Result<(Wal, Recovered), WalDamage> {
+fn recover_on(disk: &mut ModelDisk, owner: WalOwner) -> Result<(Wal, RecoveredWal), WalError> {
     recover_with(disk, owner, SMALL)
 }
 
@@ -271,7 +272,7 @@ fn recover_with(
     disk: &mut ModelDisk,
     owner: WalOwner,
     config: WalConfig,
-) -> Result<(Wal, Recovered), WalDamage> {
+) -> Result<(Wal, RecoveredWal), WalError> {
     disk.close_all();
     let mut executor = Executor::new();
     let handle = DiskHandle::new(executor.spawner());
@@ -284,18 +285,18 @@ fn recover_with(
 }
 
 /// Returns the indexes of group 1's entries after `mark`.
-fn entries_behind_on(disk: &mut ModelDisk, mark: LogIndex) -> Result<Vec<u64>, WalDamage> {
+fn entries_after_on(disk: &mut ModelDisk, mark: LogIndex) -> Result<Vec<u64>, WalError> {
     disk.close_all();
     let mut executor = Executor::new();
     let handle = DiskHandle::new(executor.spawner());
-    let asked = handle.clone();
-    let task = async move { entries_behind(&asked, OWNER, GroupId(1), mark).await };
+    let task_disk = handle.clone();
+    let task = async move { entries_after(&task_disk, OWNER, GroupId(1), mark).await };
     let entries = disk.block_on(&mut executor, &handle, task).expect("no crash point is set")?;
     Ok(entries.iter().map(|entry| entry.index.0).collect())
 }
 
 /// Flushes the WAL and executes its disk operations until it is idle.
-fn settle(wal: &mut Wal, disk: &mut ModelDisk, handle: &DiskHandle) {
+fn flush_until_idle(wal: &mut Wal, disk: &mut ModelDisk, handle: &DiskHandle) {
     loop {
         wal.flush(handle);
         let ops = handle.take_ops();
@@ -305,7 +306,7 @@ fn settle(wal: &mut Wal, disk: &mut ModelDisk, handle: &DiskHandle) {
         for (id, op) in ops {
             let result = disk.run(op).expect("no crash point is set");
             let event = wal.disk_done(id, &result, handle);
-            assert!(!matches!(event, WalEvent::NotMine | WalEvent::Failed(_)), "{event:?}");
+            assert!(!matches!(event, WalEvent::Unrelated | WalEvent::Failed(_)), "{event:?}");
         }
     }
 }
@@ -318,7 +319,7 @@ fn written_log(batches: u64) -> ModelDisk {
     let handle = DiskHandle::new(Executor::new().spawner());
     for index in 1..=batches {
         wal.append(&[entry(1, index, &[7; 700])]);
-        settle(&mut wal, &mut disk, &handle);
+        flush_until_idle(&mut wal, &mut disk, &handle);
     }
     disk
 }
@@ -327,19 +328,19 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(400))]
 
     #[test]
-    fn what_was_reported_durable_survives_any_crash(seed in any::<u64>()) {
+    fn durable_records_survive_any_crash(seed in any::<u64>()) {
         // Enable fault injection, so that some cases use single-append batches and early segment
         // switches.
         basalt_runtime::probe::begin_run(Vec::new(), Some(Rng::from_u64(seed).fork("buggify")));
         let mut world = World::new(seed);
         for _ in 0..8 {
-            world.life();
+            world.run_incarnation();
         }
         basalt_runtime::probe::begin_run(Vec::new(), None);
     }
 
     #[test]
-    fn a_flipped_bit_is_never_taken_for_data(seed in any::<u64>()) {
+    fn flipped_bit_is_never_recovered_as_data(seed in any::<u64>()) {
         let mut rng = Rng::from_u64(seed);
         let batches = rng.range(1, 12);
         let mut disk = written_log(batches);
@@ -355,13 +356,13 @@ proptest! {
                 let entries = recovered.groups.get(&GroupId(1)).map_or(&[][..], |g| &g.entries);
                 prop_assert!(entries.iter().all(|e| e.data[..] == [7; 700]));
             }
-            Err(WalDamage::Corrupt { .. }) => {}
+            Err(WalError::Corrupt { .. }) => {}
             Err(other) => prop_assert!(false, "{}", other),
         }
     }
 
     #[test]
-    fn no_bytes_make_recovery_panic(content in proptest::collection::vec(any::<u8>(), 0..2000)) {
+    fn recovery_never_panics(content in proptest::collection::vec(any::<u8>(), 0..2000)) {
         let mut disk = written_log(1);
         *disk.file("wal/0000000000000001") = content;
         let _ = recover_on(&mut disk, OWNER);
@@ -369,10 +370,10 @@ proptest! {
 }
 
 #[test]
-fn released_segments_are_used_again() {
+fn released_segments_are_recycled() {
     let recycled = (0..20).filter(|seed| {
         let mut world = World::new(*seed);
-        (0..8).for_each(|_| world.life());
+        (0..8).for_each(|_| world.run_incarnation());
         world.recycled
     });
     assert!(recycled.count() > 5);
@@ -389,7 +390,7 @@ fn the_log_stays_small_while_groups_release() {
             wal.append(&[mark(GroupId(1), index, 1)]);
             wal.release(GroupId(1), LogIndex(index));
         }
-        settle(&mut wal, &mut disk, &handle);
+        flush_until_idle(&mut wal, &mut disk, &handle);
         assert!(wal.bytes_retained() < 30_000, "{} at {index}", wal.bytes_retained());
     }
     let paths = disk.paths();
@@ -399,30 +400,30 @@ fn the_log_stays_small_while_groups_release() {
 }
 
 #[test]
-fn a_group_that_does_not_release_is_named() {
+fn pinned_by_reports_the_retaining_group() {
     let mut disk = ModelDisk::default();
     let (mut wal, _) = recover_on(&mut disk, OWNER).unwrap();
     let handle = DiskHandle::new(Executor::new().spawner());
     wal.append(&[entry(2, 1, b"idle")]);
     for index in 1..=20 {
         wal.append(&[entry(1, index, &[7; 700])]);
-        settle(&mut wal, &mut disk, &handle);
+        flush_until_idle(&mut wal, &mut disk, &handle);
     }
     wal.append(&[mark(GroupId(1), 20, 1)]);
     wal.release(GroupId(1), LogIndex(20));
-    settle(&mut wal, &mut disk, &handle);
+    flush_until_idle(&mut wal, &mut disk, &handle);
     assert_eq!(wal.pinned_by(), [(GroupId(2), LogIndex(1))]);
     wal.append(&[Record::Remove(GroupId(2))]);
-    settle(&mut wal, &mut disk, &handle);
+    flush_until_idle(&mut wal, &mut disk, &handle);
     assert_eq!(wal.pinned_by(), []);
 }
 
 #[test]
-fn one_write_is_in_flight_and_the_rest_gathers() {
+fn appends_are_batched_while_a_write_is_in_flight() {
     let mut disk = ModelDisk::default();
     let (mut wal, _) = recover_on(&mut disk, OWNER).unwrap();
     let handle = DiskHandle::new(Executor::new().spawner());
-    settle(&mut wal, &mut disk, &handle);
+    flush_until_idle(&mut wal, &mut disk, &handle);
     assert_eq!(wal.append(&[entry(1, 1, b"a")]), Lsn(1));
     wal.flush(&handle);
     let first = handle.take_ops();
@@ -434,16 +435,16 @@ fn one_write_is_in_flight_and_the_rest_gathers() {
     let result = disk.run(op).unwrap();
     assert_eq!(wal.disk_done(id, &result, &handle), WalEvent::Durable(Lsn(1)));
     assert!(wal.bytes_waiting() > 0);
-    settle(&mut wal, &mut disk, &handle);
+    flush_until_idle(&mut wal, &mut disk, &handle);
     assert_eq!((wal.durable(), wal.bytes_waiting()), (Lsn(3), 0));
 }
 
 #[test]
-fn the_log_is_written_between_two_pieces_of_a_new_segment() {
+fn writes_interleave_with_segment_preallocation() {
     let mut disk = ModelDisk::default();
     let (mut wal, _) = recover_on(&mut disk, OWNER).unwrap();
     let handle = DiskHandle::new(Executor::new().spawner());
-    settle(&mut wal, &mut disk, &handle);
+    flush_until_idle(&mut wal, &mut disk, &handle);
     let mut pending = VecDeque::new();
     let mut lengths = BTreeMap::new();
     let mut done = String::new();
@@ -455,7 +456,7 @@ fn the_log_is_written_between_two_pieces_of_a_new_segment() {
         match &op {
             DiskOp::Allocate { file, len, reserve } => {
                 let before = lengths.insert(*file, *len).unwrap_or(0);
-                assert!(*len - before <= SMALL.piece_bytes && *reserve >= *len, "{op:?}");
+                assert!(*len - before <= SMALL.allocation_step_bytes && *reserve >= *len, "{op:?}");
                 done.push('a');
             }
             DiskOp::WriteAt { .. } => done.push('w'),
@@ -468,7 +469,7 @@ fn the_log_is_written_between_two_pieces_of_a_new_segment() {
 }
 
 #[test]
-fn the_first_write_after_a_start_waits_for_one_piece_or_none() {
+fn first_write_waits_for_at_most_one_allocation() {
     let first = [SMALL.segment_bytes];
     for (disk, waited_for) in [(&mut ModelDisk::default(), &first[..]), (&mut written_log(1), &[])]
     {
@@ -494,7 +495,7 @@ fn a_failed_write_stops_the_log() {
     let mut disk = ModelDisk::default();
     let (mut wal, _) = recover_on(&mut disk, OWNER).unwrap();
     let handle = DiskHandle::new(Executor::new().spawner());
-    settle(&mut wal, &mut disk, &handle);
+    flush_until_idle(&mut wal, &mut disk, &handle);
     wal.append(&[entry(1, 1, b"a")]);
     wal.flush(&handle);
     let (id, _) = handle.take_ops().remove(0);
@@ -516,11 +517,11 @@ fn damage_before_good_batches_is_corruption() {
         ("truncated segment", |d| d.file("wal/0000000000000002").truncate(600)),
         ("missing segment", |d| d.remove("wal/0000000000000002")),
     ];
-    for (what, damage) in damages {
+    for (case, damage) in damages {
         let mut disk = written_log(10);
         damage(&mut disk);
         let outcome = recover_on(&mut disk, OWNER);
-        assert!(matches!(outcome, Err(WalDamage::Corrupt { .. })), "{what}: {outcome:?}");
+        assert!(matches!(outcome, Err(WalError::Corrupt { .. })), "{case}: {outcome:?}");
     }
 }
 
@@ -529,15 +530,15 @@ fn missing_oldest_segments_are_corruption() {
     let mut disk = written_log(10);
     disk.remove("wal/0000000000000001");
     let outcome = recover_on(&mut disk, OWNER);
-    assert!(matches!(outcome, Err(WalDamage::Corrupt { .. })), "{outcome:?}");
+    assert!(matches!(outcome, Err(WalError::Corrupt { .. })), "{outcome:?}");
 }
 
 #[test]
-fn a_bad_last_batch_is_cut_for_good() {
+fn torn_last_batch_is_truncated_permanently() {
     let mut disk = written_log(2);
     disk.file("wal/0000000000000001")[1100] ^= 1;
     let (_, recovered) = recover_on(&mut disk, OWNER).unwrap();
-    assert_eq!(recovered.cut, Some(WalPosition { segment_seq: 1, offset: 1024 }));
+    assert_eq!(recovered.torn_at, Some(WalPosition { segment_seq: 1, offset: 1024 }));
     assert_eq!(recovered.durable, Lsn(1));
     // Repairing the bit later must not resurrect the truncated batch.
     disk.file("wal/0000000000000001")[1100] ^= 1;
@@ -545,7 +546,7 @@ fn a_bad_last_batch_is_cut_for_good() {
 }
 
 /// Recovers a single-segment log whose only batch has the two given records and a valid checksum.
-fn recover_crafted(lsn: u64, write: impl Fn(&mut Writer)) -> Result<(Wal, Recovered), WalDamage> {
+fn recover_crafted(lsn: u64, write: impl Fn(&mut Writer)) -> Result<(Wal, RecoveredWal), WalError> {
     let mut w = Writer::new();
     w.raw(&[0; batch::HEADER]);
     write(&mut w);
@@ -556,7 +557,7 @@ fn recover_crafted(lsn: u64, write: impl Fn(&mut Writer)) -> Result<(Wal, Recove
     recover_on(&mut disk, OWNER)
 }
 
-fn crafted(record: &Record) -> Result<(Wal, Recovered), WalDamage> {
+fn crafted(record: &Record) -> Result<(Wal, RecoveredWal), WalError> {
     recover_crafted(1, |w| {
         record::write_segment(w, &OWNER, 0);
         record.write(w);
@@ -564,7 +565,7 @@ fn crafted(record: &Record) -> Result<(Wal, Recovered), WalDamage> {
 }
 
 #[test]
-fn numbers_to_which_no_log_counts_are_corruption() {
+fn out_of_range_numbers_are_corruption() {
     let id = GroupId(1);
     let state = |term, commit| {
         let state = HardState { term: Term(term), vote: InstanceId(0), commit: LogIndex(commit) };
@@ -575,7 +576,7 @@ fn numbers_to_which_no_log_counts_are_corruption() {
         record::write_segment(w, &OWNER, 0);
         entry(1, 1, b"").write(w);
     });
-    assert!(matches!(from_zero, Err(WalDamage::Corrupt { .. })), "lsn 0: {from_zero:?}");
+    assert!(matches!(from_zero, Err(WalError::Corrupt { .. })), "lsn 0: {from_zero:?}");
     assert!(crafted(&mark(id, u64::MAX >> 1, 1)).is_ok());
     for number in [1 << 63, u64::MAX] {
         let records = [
@@ -587,23 +588,23 @@ fn numbers_to_which_no_log_counts_are_corruption() {
         ];
         for record in records {
             let found = crafted(&record);
-            assert!(matches!(found, Err(WalDamage::Corrupt { .. })), "{record:?}: {found:?}");
+            assert!(matches!(found, Err(WalError::Corrupt { .. })), "{record:?}: {found:?}");
         }
         let found = recover_crafted(number, |w| {
             record::write_segment(w, &OWNER, 0);
             entry(1, 1, b"").write(w);
         });
-        assert!(matches!(found, Err(WalDamage::Corrupt { .. })), "lsn {number}: {found:?}");
+        assert!(matches!(found, Err(WalError::Corrupt { .. })), "lsn {number}: {found:?}");
         let found = recover_crafted(1, |w| {
             record::write_segment(w, &OWNER, number);
             entry(1, 1, b"").write(w);
         });
-        assert!(matches!(found, Err(WalDamage::Corrupt { .. })), "carries {number}: {found:?}");
+        assert!(matches!(found, Err(WalError::Corrupt { .. })), "carries {number}: {found:?}");
     }
 }
 
 #[test]
-fn a_log_cut_in_padding_goes_on_in_a_new_segment() {
+fn log_truncated_in_padding_continues_in_a_new_segment() {
     let mut disk = written_log(1);
     let segment = disk.file("wal/0000000000000001");
     let used = segment.iter().rposition(|byte| *byte != 0).expect("a batch") + 1;
@@ -612,7 +613,7 @@ fn a_log_cut_in_padding_goes_on_in_a_new_segment() {
     let (mut wal, recovered) = recover_on(&mut disk, OWNER).unwrap();
     let handle = DiskHandle::new(Executor::new().spawner());
     let lsn = wal.append(&[entry(1, 2, b"more")]);
-    settle(&mut wal, &mut disk, &handle);
+    flush_until_idle(&mut wal, &mut disk, &handle);
     assert_eq!((wal.durable(), lsn), (lsn, Lsn(recovered.durable.0 + 1)));
     let (_, recovered) = recover_on(&mut disk, OWNER).unwrap();
     assert_eq!(recovered.durable, lsn);
@@ -623,7 +624,7 @@ fn a_copied_log_is_refused() {
     let mut disk = written_log(1);
     let other = WalOwner { instance: [9; 16], ..OWNER };
     let outcome = recover_on(&mut disk, other);
-    assert!(matches!(outcome, Err(WalDamage::Foreign { found: OWNER, .. })), "{outcome:?}");
+    assert!(matches!(outcome, Err(WalError::Foreign { found: OWNER, .. })), "{outcome:?}");
 }
 
 #[test]
@@ -634,17 +635,17 @@ fn a_newer_log_is_refused() {
     let mut disk = written_log(1);
     disk.file("wal/0000000000000001")[..512].copy_from_slice(&bytes);
     let outcome = recover_on(&mut disk, OWNER);
-    assert!(matches!(outcome, Err(WalDamage::Newer { .. })), "{outcome:?}");
+    assert!(matches!(outcome, Err(WalError::OtherVersion { .. })), "{outcome:?}");
 }
 
 #[test]
-fn a_log_that_is_kept_for_an_earlier_mark_names_both_however_many_segments_later() {
+fn older_mark_is_recovered_while_its_entries_are_retained() {
     let mut disk = ModelDisk::default();
     let (mut wal, _) = recover_on(&mut disk, OWNER).unwrap();
     let handle = DiskHandle::new(Executor::new().spawner());
     for index in 1..=40 {
         wal.append(&[entry(1, index, &[7; 700])]);
-        settle(&mut wal, &mut disk, &handle);
+        flush_until_idle(&mut wal, &mut disk, &handle);
         if index == 10 || index == 20 {
             wal.append(&[mark(GroupId(1), index, 1)]);
             wal.release(GroupId(1), LogIndex(10));
@@ -652,7 +653,7 @@ fn a_log_that_is_kept_for_an_earlier_mark_names_both_however_many_segments_later
             for commit in 1..=10 {
                 let state = HardState { commit: LogIndex(commit), ..HardState::default() };
                 wal.append(&[mark(GroupId(2), 10, 1), Record::HardState(GroupId(2), state)]);
-                settle(&mut wal, &mut disk, &handle);
+                flush_until_idle(&mut wal, &mut disk, &handle);
             }
         }
     }
@@ -663,16 +664,16 @@ fn a_log_that_is_kept_for_an_earlier_mark_names_both_however_many_segments_later
     assert_eq!(group.mark.as_ref().unwrap().index, LogIndex(20));
     assert_eq!(indexes(&group.older_marks), [10]);
     assert_eq!(group.entries[0].index, LogIndex(21));
-    let behind = |mark| entries_behind_on(&mut disk.clone(), LogIndex(mark));
-    let behind: Vec<Vec<u64>> = [10, 20].map(behind).into_iter().map(Result::unwrap).collect();
-    assert_eq!(behind, [(11..=40).collect::<Vec<u64>>(), (21..=40).collect()]);
-    let gone = entries_behind_on(&mut disk.clone(), LogIndex(1));
-    assert!(matches!(gone, Err(WalDamage::Corrupt { .. })), "{gone:?}");
+    let after = |mark| entries_after_on(&mut disk.clone(), LogIndex(mark));
+    let after: Vec<Vec<u64>> = [10, 20].map(after).into_iter().map(Result::unwrap).collect();
+    assert_eq!(after, [(11..=40).collect::<Vec<u64>>(), (21..=40).collect()]);
+    let gone = entries_after_on(&mut disk.clone(), LogIndex(1));
+    assert!(matches!(gone, Err(WalError::Corrupt { .. })), "{gone:?}");
     // Once its entries are released, the older mark is no longer recovered.
     wal.release(GroupId(1), LogIndex(20));
     for index in 41..=60 {
         wal.append(&[entry(1, index, &[7; 700])]);
-        settle(&mut wal, &mut disk, &handle);
+        flush_until_idle(&mut wal, &mut disk, &handle);
     }
     let (_, recovered) = recover_on(&mut disk, OWNER).unwrap();
     assert_eq!(recovered.groups[&GroupId(1)].older_marks, []);
@@ -681,7 +682,7 @@ fn a_log_that_is_kept_for_an_earlier_mark_names_both_however_many_segments_later
     let truncate = Record::Truncate { group: GroupId(1), from: LogIndex(0) };
     wal.append(&[mark(GroupId(1), 60, 1), truncate, mark(GroupId(1), 99, 1)]);
     wal.append(&[entry(1, 100, b"a")]);
-    settle(&mut wal, &mut disk, &handle);
+    flush_until_idle(&mut wal, &mut disk, &handle);
     let (_, recovered) = recover_on(&mut disk, OWNER).unwrap();
     assert_eq!(recovered.groups[&GroupId(1)].older_marks, []);
 }
@@ -696,23 +697,23 @@ fn entries_that_the_newest_snapshot_covers_are_not_kept_in_memory() {
         if index % 10 == 0 {
             wal.append(&[mark(GroupId(1), index, 1)]);
         }
-        settle(&mut wal, &mut disk, &handle);
+        flush_until_idle(&mut wal, &mut disk, &handle);
     }
-    let indexes = |recovered: &Recovered| -> Vec<u64> {
+    let indexes = |recovered: &RecoveredWal| -> Vec<u64> {
         recovered.groups[&GroupId(1)].entries.iter().map(|entry| entry.index.0).collect()
     };
     let (mut wal, recovered) = recover_on(&mut disk, OWNER).unwrap();
     assert_eq!(indexes(&recovered), [31, 32, 33, 34, 35]);
     // If the newest snapshot was corrupt, a new one may be taken before replay reaches its index.
     wal.append(&[mark(GroupId(1), 25, 1)]);
-    settle(&mut wal, &mut disk, &handle);
+    flush_until_idle(&mut wal, &mut disk, &handle);
     let (_, recovered) = recover_on(&mut disk, OWNER).unwrap();
     assert_eq!(indexes(&recovered), (26..=35).collect::<Vec<u64>>());
 }
 
 /// A client can craft row data that looks like the next batch at any position in a recycled file.
 #[test]
-fn what_a_client_wrote_is_never_taken_for_a_batch() {
+fn client_data_cannot_forge_a_batch() {
     let forged = |salt, lsn| {
         let mut w = Writer::new();
         w.raw(&[0; batch::HEADER]);
@@ -748,17 +749,17 @@ fn log_with_a_bad_sector(covered: u64, is_quiet_group_covered: bool) -> ModelDis
         if index == 5 {
             wal.append(&[entry(2, 1, b"quiet"), entry(2, 2, b"quiet")]);
         }
-        settle(&mut wal, &mut disk, &handle);
+        flush_until_idle(&mut wal, &mut disk, &handle);
     }
     wal.append(&[mark(GroupId(1), covered, 1)]);
     wal.append(&[mark(GroupId(2), if is_quiet_group_covered { 2 } else { 1 }, 1)]);
-    settle(&mut wal, &mut disk, &handle);
-    disk.spoil("wal/0000000000000002", 700);
+    flush_until_idle(&mut wal, &mut disk, &handle);
+    disk.mark_bad_sector("wal/0000000000000002", 700);
     disk
 }
 
 #[test]
-fn a_segment_that_cannot_be_read_and_that_nobody_needs_stops_no_start() {
+fn unneeded_unreadable_segment_does_not_fail_recovery() {
     let mut disk = log_with_a_bad_sector(10, true);
     let handle = DiskHandle::new(Executor::new().spawner());
     for covered in [10, 20, 30] {
@@ -769,12 +770,12 @@ fn a_segment_that_cannot_be_read_and_that_nobody_needs_stops_no_start() {
         assert_eq!(recovered.groups[&GroupId(2)].mark.as_ref().unwrap().index, LogIndex(2));
         for index in covered + 11..=covered + 20 {
             wal.append(&[entry(1, index, &[7; 700])]);
-            settle(&mut wal, &mut disk, &handle);
+            flush_until_idle(&mut wal, &mut disk, &handle);
         }
         wal.append(&[mark(GroupId(1), covered + 10, 1)]);
         wal.release(GroupId(1), LogIndex(covered + 10));
         wal.release(GroupId(2), LogIndex(2));
-        settle(&mut wal, &mut disk, &handle);
+        flush_until_idle(&mut wal, &mut disk, &handle);
     }
     let paths = disk.paths();
     assert!(
@@ -784,25 +785,27 @@ fn a_segment_that_cannot_be_read_and_that_nobody_needs_stops_no_start() {
 }
 
 #[test]
-fn a_segment_that_cannot_be_read_and_is_needed_is_a_failure_of_the_disk_and_no_damage() {
+fn needed_unreadable_segment_is_a_disk_error() {
     let mut last_segment = written_log(2);
-    last_segment.spoil("wal/0000000000000001", 1100);
+    last_segment.mark_bad_sector("wal/0000000000000001", 1100);
     let cases = [
         ("entries after the snapshot", log_with_a_bad_sector(4, true)),
         ("the last entry of a quiet group", log_with_a_bad_sector(10, false)),
         ("the last segment with a batch", last_segment),
     ];
-    for (what, mut disk) in cases {
+    for (case, mut disk) in cases {
         let outcome = recover_on(&mut disk, OWNER);
-        let is_of_disk = matches!(&outcome, Err(WalDamage::Disk(e)) if e.kind == DiskErrorKind::Io);
-        assert!(is_of_disk, "{what}: {outcome:?}");
+        let is_disk_error =
+            matches!(&outcome, Err(WalError::Disk(e)) if e.kind == DiskErrorKind::Io);
+        assert!(is_disk_error, "{case}: {outcome:?}");
     }
 }
 
 /// Recovery reads 4 MiB blocks, and the second batch spans two of them.
 #[test]
-fn a_read_that_fails_once_hides_no_batch() {
-    let config = WalConfig { segment_bytes: 16 << 20, spare_segments: 1, piece_bytes: 16 << 20 };
+fn transient_read_error_loses_no_batch() {
+    let config =
+        WalConfig { segment_bytes: 16 << 20, spare_segments: 1, allocation_step_bytes: 16 << 20 };
     let mut disk = ModelDisk::default();
     let (mut wal, _) = recover_with(&mut disk, OWNER, config).unwrap();
     let handle = DiskHandle::new(Executor::new().spawner());
@@ -810,7 +813,7 @@ fn a_read_that_fails_once_hides_no_batch() {
     for index in 1..=4 {
         let entry = LogEntry { index: LogIndex(index), term: Term(1), kind: 0, data: data.clone() };
         wal.append(&[Record::Entry(GroupId(1), entry)]);
-        settle(&mut wal, &mut disk, &handle);
+        flush_until_idle(&mut wal, &mut disk, &handle);
     }
     let durable = |fail_read_after| {
         let mut disk = disk.clone();
@@ -822,26 +825,26 @@ fn a_read_that_fails_once_hides_no_batch() {
 
 /// Disk space becomes available again before the instance gives up.
 #[test]
-fn batches_wait_for_room_on_the_disk() {
+fn batches_wait_for_disk_space() {
     let mut disk = ModelDisk::default();
     let (mut wal, _) = recover_on(&mut disk, OWNER).unwrap();
     let handle = DiskHandle::new(Executor::new().spawner());
-    settle(&mut wal, &mut disk, &handle);
-    let no_room = DiskError { kind: DiskErrorKind::NoSpace, message: "no room".into() };
-    let mut run = |wal: &mut Wal, has_room: bool| {
-        let mut told = 0;
+    flush_until_idle(&mut wal, &mut disk, &handle);
+    let no_space = DiskError { kind: DiskErrorKind::NoSpace, message: "no room".into() };
+    let mut run = |wal: &mut Wal, has_space: bool| {
+        let mut reports = 0;
         loop {
             wal.flush(&handle);
             let ops = handle.take_ops();
             if ops.is_empty() {
-                return told;
+                return reports;
             }
             for (id, op) in ops {
-                let is_refused = !has_room && matches!(op, DiskOp::Allocate { .. });
-                let result = if is_refused { Err(no_room.clone()) } else { disk.run(op).unwrap() };
+                let is_refused = !has_space && matches!(op, DiskOp::Allocate { .. });
+                let result = if is_refused { Err(no_space.clone()) } else { disk.run(op).unwrap() };
                 match wal.disk_done(id, &result, &handle) {
-                    WalEvent::NoRoom(error) => told += usize::from(error == no_room),
-                    event => assert!(!matches!(event, WalEvent::NotMine | WalEvent::Failed(_))),
+                    WalEvent::DiskFull(error) => reports += usize::from(error == no_space),
+                    event => assert!(!matches!(event, WalEvent::Unrelated | WalEvent::Failed(_))),
                 }
             }
         }
@@ -859,10 +862,10 @@ fn batches_wait_for_room_on_the_disk() {
         assert!(wal.durable() < written);
         for _ in 0..3 {
             assert_eq!(run(&mut wal, false), 0, "the allocation is not retried in every turn");
-            wal.try_again();
+            wal.retry_allocation();
             assert_eq!(run(&mut wal, false), 1);
         }
-        wal.try_again();
+        wal.retry_allocation();
         assert_eq!((run(&mut wal, true), wal.durable()), (0, written));
     }
     let (_, recovered) = recover_on(&mut disk, OWNER).unwrap();
@@ -883,7 +886,7 @@ fn golden_bytes() {
         Record::Truncate { group: GroupId(0), from: LogIndex(9) },
         Record::Remove(GroupId(0)),
     ]);
-    settle(&mut wal, &mut disk, &handle);
+    flush_until_idle(&mut wal, &mut disk, &handle);
     let content = disk.file("wal/0000000000000001");
     let text: Vec<String> = content[..128]
         .chunks(16)

@@ -14,27 +14,27 @@ use crate::DiskHandle;
 
 /// The number of batches after which preallocating the next segment is retried when the disk is
 /// full.
-const AGAIN_AFTER: u64 = 100;
+const ALLOCATION_RETRY_BATCHES: u64 = 100;
 
 /// The effect of a completed disk operation on the WAL.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum WalEvent {
     /// The WAL did not submit this operation.
-    NotMine,
+    Unrelated,
     /// The operation was handled, but no new records became durable.
     Progress,
     /// All records up to this LSN are durable.
     Durable(Lsn),
     /// Batches are waiting for a new segment, but the disk is full. No data is lost or in doubt,
     /// and the caller may retry with [`Wal::retry_allocation`].
-    NoRoom(DiskError),
+    DiskFull(DiskError),
     /// The disk failed. No further record will become durable, so the instance must stop.
     Failed(DiskError),
 }
 
 /// Counters of the writes submitted since the WAL was opened.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Written {
+pub struct WalWriteStats {
     pub batches: u64,
     pub bytes: u64,
 }
@@ -42,16 +42,16 @@ pub struct Written {
 /// The write-ahead log of an instance, created by [`super::recover`].
 #[derive(Debug)]
 pub struct Wal {
-    written: Written,
+    written: WalWriteStats,
     config: WalConfig,
     owner: WalOwner,
     /// The log's random salt, which is stored in every batch header.
     salt: u64,
-    tracker: Tracker,
+    tracker: RetentionTracker,
     /// The batches not yet written, oldest first. Only the last one accepts more records.
-    gathering: VecDeque<Gathering>,
+    pending: VecDeque<PendingBatch>,
     /// The batch being written. At most one write is in flight.
-    writing: Option<Writing>,
+    writing: Option<InFlightWrite>,
     /// The running sequence of file maintenance operations, if any.
     job: Option<Job>,
     /// The preallocated segment that follows the current one.
@@ -63,9 +63,9 @@ pub struct Wal {
     /// Whether a batch is waiting for the next segment.
     needs_next: bool,
     /// The batch count at the time that preallocating the next segment failed for lack of space.
-    no_room_at: Option<u64>,
+    disk_full_at: Option<u64>,
     /// Whether batches are blocked on a full disk until [`Wal::retry_allocation`] is called.
-    waits_for_room: bool,
+    waits_for_space: bool,
     last_lsn: Lsn,
     durable: Lsn,
     failed: bool,
@@ -73,25 +73,25 @@ pub struct Wal {
 
 /// A batch that is still accumulating records or waiting to be written.
 #[derive(Debug)]
-struct Gathering {
+struct PendingBatch {
     /// Space for the batch header, followed by the encoded records.
     bytes: Writer,
     records: u32,
     first_lsn: Lsn,
-    changes: Vec<Change>,
+    changes: Vec<RetentionChange>,
 }
 
 #[derive(Debug)]
-struct Writing {
+struct InFlightWrite {
     op: OpId,
     bytes_on_disk: u64,
     last_lsn: Lsn,
-    changes: Vec<Change>,
+    changes: Vec<RetentionChange>,
 }
 
 /// The effect of a record on segment retention.
 #[derive(Clone, Debug)]
-pub(super) enum Change {
+pub(super) enum RetentionChange {
     Entries {
         group: GroupId,
         first: LogIndex,
@@ -136,27 +136,27 @@ impl Segment {
 #[derive(Debug)]
 struct Job {
     op: OpId,
-    takes: Takes,
+    space_demand: SpaceDemand,
     steps: VecDeque<DiskOp>,
     then: JobResult,
 }
 
 /// The disk space that a step needs, and for lack of which it may fail.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Takes {
+enum SpaceDemand {
     Nothing,
     /// A directory entry.
-    Name,
+    DirectoryEntry,
     /// Data blocks of an open file.
     Bytes,
 }
 
-impl Takes {
-    fn of(step: &DiskOp) -> Takes {
+impl SpaceDemand {
+    fn of(step: &DiskOp) -> SpaceDemand {
         match step {
-            DiskOp::Open { .. } => Takes::Name,
-            DiskOp::Allocate { .. } => Takes::Bytes,
-            _ => Takes::Nothing,
+            DiskOp::Open { .. } => SpaceDemand::DirectoryEntry,
+            DiskOp::Allocate { .. } => SpaceDemand::Bytes,
+            _ => SpaceDemand::Nothing,
         }
     }
 }
@@ -171,8 +171,8 @@ enum JobResult {
 /// The per-group and per-segment state implied by the durable batches, which determines the
 /// segments that are still needed.
 #[derive(Debug, Default)]
-pub(super) struct Tracker {
-    groups: BTreeMap<GroupId, GroupTrack>,
+pub(super) struct RetentionTracker {
+    groups: BTreeMap<GroupId, GroupRetention>,
     /// The sealed segments, oldest first. Their sequence numbers are consecutive and precede the
     /// current one.
     pub sealed: VecDeque<Segment>,
@@ -180,7 +180,7 @@ pub(super) struct Tracker {
 }
 
 #[derive(Debug, Default)]
-struct GroupTrack {
+struct GroupRetention {
     hard_state: Option<HardState>,
     mark: Option<SnapshotMark>,
     last: LogIndex,
@@ -191,7 +191,7 @@ impl Wal {
     pub(super) fn new(
         config: WalConfig,
         (owner, salt): (WalOwner, u64),
-        tracker: Tracker,
+        tracker: RetentionTracker,
         durable: Lsn,
         leftover: bool,
     ) -> Wal {
@@ -203,25 +203,26 @@ impl Wal {
             config.segment_bytes
         );
         assert!(
-            config.piece_bytes > 0 && config.piece_bytes.is_multiple_of(SECTOR as u64),
+            config.allocation_step_bytes > 0
+                && config.allocation_step_bytes.is_multiple_of(SECTOR as u64),
             "invalid WAL allocation step of {} bytes",
-            config.piece_bytes
+            config.allocation_step_bytes
         );
         Wal {
-            written: Written::default(),
+            written: WalWriteStats::default(),
             config,
             owner,
             salt,
             tracker,
-            gathering: VecDeque::new(),
+            pending: VecDeque::new(),
             writing: None,
             job: None,
             next: None,
             leftover,
             to_close: Vec::new(),
             needs_next: false,
-            no_room_at: None,
-            waits_for_room: false,
+            disk_full_at: None,
+            waits_for_space: false,
             last_lsn: durable,
             durable,
             failed: false,
@@ -236,20 +237,20 @@ impl Wal {
         rest.iter().for_each(|record| record.write(&mut encoded));
         let first_lsn = Lsn(self.last_lsn.0 + 1);
         let full = self.config.segment_bytes / 2;
-        let fits = |g: &Gathering| (g.bytes.len() + encoded.len()) as u64 <= full;
-        if !self.gathering.back().is_some_and(fits)
+        let fits = |g: &PendingBatch| (g.bytes.len() + encoded.len()) as u64 <= full;
+        if !self.pending.back().is_some_and(fits)
             || basalt_runtime::buggify!("wal: start a new batch for an append")
         {
             let mut bytes = Writer::new();
             bytes.raw(&[0; HEADER]);
-            self.gathering.push_back(Gathering { bytes, records: 0, first_lsn, changes: vec![] });
+            self.pending.push_back(PendingBatch { bytes, records: 0, first_lsn, changes: vec![] });
         }
-        let gathering = self.gathering.back_mut().expect("a batch was just ensured");
-        gathering.bytes.raw(encoded.as_slice());
+        let batch = self.pending.back_mut().expect("a batch was just ensured");
+        batch.bytes.raw(encoded.as_slice());
         for record in records {
-            gathering.records += 1;
+            batch.records += 1;
             self.last_lsn.0 += 1;
-            push_change(&mut gathering.changes, record);
+            push_change(&mut batch.changes, record);
         }
         self.last_lsn
     }
@@ -269,13 +270,13 @@ impl Wal {
         let is_write = self.writing.as_ref().is_some_and(|w| w.op == op);
         let is_job = self.job.as_ref().is_some_and(|j| j.op == op);
         if !is_write && !is_job {
-            return WalEvent::NotMine;
+            return WalEvent::Unrelated;
         }
         if let Err(error) = result {
-            if is_job && error.kind == DiskErrorKind::NoSpace && self.give_up_next(disk) {
-                let is_waited_for = self.waits_for_room;
+            if is_job && error.kind == DiskErrorKind::NoSpace && self.abort_preallocation(disk) {
+                let is_waited_for = self.waits_for_space;
                 return if is_waited_for {
-                    WalEvent::NoRoom(error.clone())
+                    WalEvent::DiskFull(error.clone())
                 } else {
                     WalEvent::Progress
                 };
@@ -297,8 +298,8 @@ impl Wal {
     }
 
     /// Retries the failed segment allocation at the next flush.
-    pub fn try_again(&mut self) {
-        self.waits_for_room = false;
+    pub fn retry_allocation(&mut self) {
+        self.waits_for_space = false;
     }
 
     /// Returns the file of the current segment, if there is one.
@@ -307,7 +308,7 @@ impl Wal {
     }
 
     /// Returns the number of batches and bytes submitted so far.
-    pub fn written(&self) -> Written {
+    pub fn written(&self) -> WalWriteStats {
         self.written
     }
 
@@ -324,8 +325,8 @@ impl Wal {
     /// Declares that the entries of `group` up to `index` are no longer needed. `index` must not
     /// exceed the group's snapshot mark. Takes effect once all records appended so far are durable.
     pub fn release(&mut self, group: GroupId, index: LogIndex) {
-        let change = Change::Release { group, index };
-        if let Some(batch) = self.gathering.back_mut() {
+        let change = RetentionChange::Release { group, index };
+        if let Some(batch) = self.pending.back_mut() {
             batch.changes.push(change);
         } else if let Some(writing) = &mut self.writing {
             writing.changes.push(change);
@@ -337,7 +338,7 @@ impl Wal {
     /// Returns the bytes that are appended but not yet durable.
     #[cfg(test)]
     pub(super) fn bytes_waiting(&self) -> u64 {
-        let gathered: usize = self.gathering.iter().map(|batch| batch.bytes.len()).sum();
+        let gathered: usize = self.pending.iter().map(|batch| batch.bytes.len()).sum();
         gathered as u64 + self.writing.as_ref().map_or(0, |writing| writing.bytes_on_disk)
     }
 
@@ -375,24 +376,24 @@ impl Wal {
         if self.writing.is_some() {
             return;
         }
-        let Some(batch) = self.gathering.front() else { return };
+        let Some(batch) = self.pending.front() else { return };
         let payload = batch.bytes.len() - HEADER;
         // Saturate, because a file truncated within the padding of its last batch is shorter than
         // `end`.
-        let room = self.tracker.current.as_ref().map_or(0, |s| s.len.saturating_sub(s.end));
-        let fits = room >= size_on_disk(payload) as u64;
-        let head = if fits && !self.leaves_segment_early() {
-            Head::default()
+        let free_bytes = self.tracker.current.as_ref().map_or(0, |s| s.len.saturating_sub(s.end));
+        let fits = free_bytes >= size_on_disk(payload) as u64;
+        let preamble = if fits && !self.leaves_segment_early() {
+            SegmentPreamble::default()
         } else {
-            let head = self.segment_head();
-            let needed = size_on_disk(head.bytes.len() + payload) as u64;
+            let preamble = self.segment_preamble();
+            let needed = size_on_disk(preamble.bytes.len() + payload) as u64;
             if !self.switch_segment(needed, disk) {
                 return;
             }
-            head
+            preamble
         };
-        let batch = self.gathering.pop_front().expect("the queue was checked above");
-        self.write(batch, head, disk);
+        let batch = self.pending.pop_front().expect("the queue was checked above");
+        self.write(batch, preamble, disk);
     }
 
     /// Returns whether fault injection forces a switch to the next segment before the current one
@@ -404,13 +405,13 @@ impl Wal {
             && basalt_runtime::buggify!("wal: switch segments early")
     }
 
-    fn write(&mut self, batch: Gathering, head: Head, disk: &DiskHandle) {
+    fn write(&mut self, batch: PendingBatch, preamble: SegmentPreamble, disk: &DiskHandle) {
         let segment = self.tracker.current.as_ref().expect("the current segment has space");
         let last_lsn = Lsn(batch.first_lsn.0 + u64::from(batch.records) - 1);
         let mut bytes = batch.bytes.into_vec();
-        bytes.splice(HEADER..HEADER, head.bytes);
+        bytes.splice(HEADER..HEADER, preamble.bytes);
         let origin = (segment.seq, self.salt);
-        seal(&mut bytes, origin, batch.first_lsn, batch.records + head.records);
+        seal(&mut bytes, origin, batch.first_lsn, batch.records + preamble.records);
         let bytes_on_disk = bytes.len() as u64;
         assert!(
             segment.end + bytes_on_disk <= segment.len,
@@ -426,7 +427,7 @@ impl Wal {
         });
         self.written.batches += 1;
         self.written.bytes += bytes_on_disk;
-        self.writing = Some(Writing { op, bytes_on_disk, last_lsn, changes: batch.changes });
+        self.writing = Some(InFlightWrite { op, bytes_on_disk, last_lsn, changes: batch.changes });
     }
 
     fn write_done(&mut self) {
@@ -441,7 +442,7 @@ impl Wal {
 
     /// Encodes the preamble of a new segment: the `Segment` record, followed by a copy of each
     /// group's snapshot mark, end of log and hard state.
-    fn segment_head(&self) -> Head {
+    fn segment_preamble(&self) -> SegmentPreamble {
         let mut carried = Writer::new();
         let mut records = 0;
         for (group, track) in &self.tracker.groups {
@@ -462,7 +463,7 @@ impl Wal {
         let mut bytes = Writer::new();
         write_segment(&mut bytes, &self.owner, u64::from(records));
         bytes.raw(carried.as_slice());
-        Head { bytes: bytes.into_vec(), records: records + 1 }
+        SegmentPreamble { bytes: bytes.into_vec(), records: records + 1 }
     }
 
     /// Seals the current segment and switches to the next. Returns `false` if the next one is not
@@ -482,10 +483,10 @@ impl Wal {
     }
 
     fn grow_next(&mut self, needed: u64, disk: &DiskHandle) {
-        let (None, Some(next), false) = (&self.job, &self.next, self.waits_for_room) else {
+        let (None, Some(next), false) = (&self.job, &self.next, self.waits_for_space) else {
             return;
         };
-        let steps = self.pieces(next.file, next.len, needed).collect();
+        let steps = self.allocation_steps(next.file, next.len, needed).collect();
         self.start_job(steps, JobResult::NextGrown(needed), disk);
     }
 
@@ -494,12 +495,17 @@ impl Wal {
     /// The host may run disk operations serially, so one large allocation would delay commits. A
     /// single step is used if there is no current segment, because all writes have to wait for it
     /// anyway.
-    fn pieces(&self, file: FileId, len: u64, needed: u64) -> impl Iterator<Item = DiskOp> + use<> {
+    fn allocation_steps(
+        &self,
+        file: FileId,
+        len: u64,
+        needed: u64,
+    ) -> impl Iterator<Item = DiskOp> + use<> {
         let is_waited_for = self.tracker.current.is_none();
-        let piece = if is_waited_for { needed } else { self.config.piece_bytes };
-        let count = (needed - len).div_ceil(piece).max(1);
+        let step_bytes = if is_waited_for { needed } else { self.config.allocation_step_bytes };
+        let count = (needed - len).div_ceil(step_bytes).max(1);
         (1..=count).map(move |k| {
-            let len = needed.min(len + k * piece);
+            let len = needed.min(len + k * step_bytes);
             DiskOp::Allocate { file, len, reserve: needed }
         })
     }
@@ -512,9 +518,11 @@ impl Wal {
         // Recovery relies on the next segment's file being created only after the current one has a
         // durable batch.
         let current_started = self.tracker.current.as_ref().is_none_or(|s| s.end > 0);
-        let has_waited = self.no_room_at.is_none_or(|at| self.written.batches >= at + AGAIN_AFTER);
+        let has_waited = self
+            .disk_full_at
+            .is_none_or(|at| self.written.batches >= at + ALLOCATION_RETRY_BATCHES);
         let is_due = has_waited || self.needs_next || self.oldest_is_reusable();
-        if self.next.is_none() && current_started && is_due && !self.waits_for_room {
+        if self.next.is_none() && current_started && is_due && !self.waits_for_space {
             let (steps, segment) = self.plan_next(disk);
             self.start_job(steps, JobResult::NextReady(segment), disk);
         } else if self.tracker.sealed.len() > self.config.spare_segments
@@ -542,7 +550,7 @@ impl Wal {
             written = oldest.len;
         }
         steps.push_back(DiskOp::Open { file, path, mode: OpenMode::Create });
-        steps.extend(self.pieces(file, written, len));
+        steps.extend(self.allocation_steps(file, written, len));
         steps.push_back(DiskOp::SyncDir { dir: WAL_DIR.into() });
         (steps, Segment { seq, file, len, end: 0, highest: BTreeMap::new() })
     }
@@ -566,24 +574,26 @@ impl Wal {
 
     fn start_job(&mut self, mut steps: VecDeque<DiskOp>, then: JobResult, disk: &DiskHandle) {
         let first = steps.pop_front().expect("a job has steps");
-        let takes = Takes::of(&first);
-        self.job = Some(Job { op: disk.submit(first), takes, steps, then });
+        let space_demand = SpaceDemand::of(&first);
+        self.job = Some(Job { op: disk.submit(first), space_demand, steps, then });
     }
 
     /// Handles a full disk while the next segment is being prepared. This is not fatal, because
     /// that segment has no data yet, and is retried later. Returns `false` if the failed step was
     /// not an allocation.
-    fn give_up_next(&mut self, disk: &DiskHandle) -> bool {
-        let Some(job) = self.job.take_if(|job| job.takes != Takes::Nothing) else { return false };
-        self.waits_for_room = self.needs_next;
+    fn abort_preallocation(&mut self, disk: &DiskHandle) -> bool {
+        let Some(job) = self.job.take_if(|job| job.space_demand != SpaceDemand::Nothing) else {
+            return false;
+        };
+        self.waits_for_space = self.needs_next;
         if self.needs_next {
             basalt_runtime::sometimes!("wal: batches wait for disk space");
         } else {
             basalt_runtime::sometimes!("wal: no disk space to preallocate the next segment");
         }
-        self.no_room_at = Some(self.written.batches);
-        if let (JobResult::NextReady(Segment { file, seq, .. }), Takes::Bytes) =
-            (job.then, job.takes)
+        self.disk_full_at = Some(self.written.batches);
+        if let (JobResult::NextReady(Segment { file, seq, .. }), SpaceDemand::Bytes) =
+            (job.then, job.space_demand)
         {
             // Remove the partly allocated file to give its space back.
             let path = segment_path(seq).into();
@@ -597,7 +607,7 @@ impl Wal {
     fn job_step_done(&mut self, disk: &DiskHandle) {
         let mut job = self.job.take().expect("the job of the completed step");
         if let Some(step) = job.steps.pop_front() {
-            job.takes = Takes::of(&step);
+            job.space_demand = SpaceDemand::of(&step);
             job.op = disk.submit(step);
             self.job = Some(job);
             return;
@@ -605,7 +615,7 @@ impl Wal {
         match job.then {
             JobResult::NextReady(segment) => {
                 self.next = Some(segment);
-                (self.needs_next, self.no_room_at) = (false, None);
+                (self.needs_next, self.disk_full_at) = (false, None);
             }
             JobResult::NextGrown(len) => {
                 self.next.as_mut().expect("the segment that grew").len = len;
@@ -617,16 +627,16 @@ impl Wal {
 
 /// The encoded records that precede the new records in a segment's first batch.
 #[derive(Default)]
-struct Head {
+struct SegmentPreamble {
     bytes: Vec<u8>,
     records: u32,
 }
 
 /// Appends the retention change of `record`, coalescing consecutive entries of a group.
-fn push_change(changes: &mut Vec<Change>, record: &Record) {
+fn push_change(changes: &mut Vec<RetentionChange>, record: &Record) {
     let change = change_of(record);
-    if let Change::Entries { group, first, .. } = change
-        && let Some(Change::Entries { group: same, last, .. }) = changes.last_mut()
+    if let RetentionChange::Entries { group, first, .. } = change
+        && let Some(RetentionChange::Entries { group: same, last, .. }) = changes.last_mut()
         && *same == group
         && last.0 + 1 == first.0
     {
@@ -636,41 +646,43 @@ fn push_change(changes: &mut Vec<Change>, record: &Record) {
     changes.push(change);
 }
 
-pub(super) fn change_of(record: &Record) -> Change {
+pub(super) fn change_of(record: &Record) -> RetentionChange {
     match record {
         Record::Entry(group, entry) => {
-            Change::Entries { group: *group, first: entry.index, last: entry.index }
+            RetentionChange::Entries { group: *group, first: entry.index, last: entry.index }
         }
-        Record::HardState(group, state) => Change::HardState(*group, *state),
-        Record::SnapshotMark(group, mark) => Change::Mark(*group, mark.clone()),
-        Record::Truncate { group, from } => Change::Truncate { group: *group, from: *from },
-        Record::Remove(group) => Change::Remove(*group),
+        Record::HardState(group, state) => RetentionChange::HardState(*group, *state),
+        Record::SnapshotMark(group, mark) => RetentionChange::Mark(*group, mark.clone()),
+        Record::Truncate { group, from } => {
+            RetentionChange::Truncate { group: *group, from: *from }
+        }
+        Record::Remove(group) => RetentionChange::Remove(*group),
     }
 }
 
-impl Tracker {
+impl RetentionTracker {
     /// Applies a change that is durable in the current segment.
-    pub(super) fn apply(&mut self, change: Change) {
+    pub(super) fn apply(&mut self, change: RetentionChange) {
         match change {
-            Change::Entries { group, first, last } => {
+            RetentionChange::Entries { group, first, last } => {
                 if first <= self.groups.entry(group).or_default().last {
-                    self.forget_from(group, first);
+                    self.truncate_from(group, first);
                 }
                 self.groups.entry(group).or_default().last = last;
                 let current = self.current.as_mut().expect("entries are in a segment");
                 current.highest.insert(group, last);
             }
-            Change::HardState(group, state) => {
+            RetentionChange::HardState(group, state) => {
                 self.groups.entry(group).or_default().hard_state = Some(state);
             }
-            Change::Mark(group, mark) => {
+            RetentionChange::Mark(group, mark) => {
                 let track = self.groups.entry(group).or_default();
                 track.last = track.last.max(mark.index);
                 track.mark = Some(mark);
             }
-            Change::Truncate { group, from } => self.forget_from(group, from),
-            Change::Release { group, index } => self.release(group, index),
-            Change::Remove(group) => {
+            RetentionChange::Truncate { group, from } => self.truncate_from(group, from),
+            RetentionChange::Release { group, index } => self.release(group, index),
+            RetentionChange::Remove(group) => {
                 self.groups.remove(&group);
                 for segment in self.sealed.iter_mut().chain(&mut self.current) {
                     segment.highest.remove(&group);
@@ -679,7 +691,7 @@ impl Tracker {
         }
     }
 
-    fn forget_from(&mut self, group: GroupId, from: LogIndex) {
+    fn truncate_from(&mut self, group: GroupId, from: LogIndex) {
         let kept = LogIndex(from.0.saturating_sub(1));
         let track = self.groups.entry(group).or_default();
         track.last = track.last.min(kept);

@@ -52,7 +52,7 @@ use std::collections::BTreeMap;
 
 pub use log::{Wal, WalEvent};
 pub use record::{HardState, LogEntry, Record, SnapshotMark, WalOwner};
-pub use recover::{entries_behind, recover};
+pub use recover::{entries_after, recover};
 
 use basalt_base::GroupId;
 use basalt_base::codec::CodecError;
@@ -75,12 +75,12 @@ pub struct WalConfig {
     pub spare_segments: usize,
     /// The bytes zero-filled per step when a segment is preallocated. Batches are written between
     /// steps.
-    pub piece_bytes: u64,
+    pub allocation_step_bytes: u64,
 }
 
 impl Default for WalConfig {
     fn default() -> WalConfig {
-        WalConfig { segment_bytes: 64 << 20, spare_segments: 2, piece_bytes: 1 << 20 }
+        WalConfig { segment_bytes: 64 << 20, spare_segments: 2, allocation_step_bytes: 1 << 20 }
     }
 }
 
@@ -98,12 +98,12 @@ pub struct RecoveredGroup {
 
 /// The result of WAL recovery.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Recovered {
+pub struct RecoveredWal {
     pub groups: BTreeMap<GroupId, RecoveredGroup>,
     /// The LSN of the last recovered record, which is durable.
     pub durable: Lsn,
     /// The position at which a torn batch was truncated, if any.
-    pub cut: Option<WalPosition>,
+    pub torn_at: Option<WalPosition>,
     /// Whether the WAL was empty, because the instance is new or has lost its disk.
     pub fresh: bool,
 }
@@ -123,7 +123,7 @@ impl std::fmt::Display for WalPosition {
 
 /// An error that prevents WAL recovery.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum WalDamage {
+pub enum WalError {
     /// Data that precedes valid data is corrupt or missing. The instance may have acknowledged the
     /// lost records, so it must never vote again under its id.
     #[error("the log is corrupt: {at}: {why}; the instance must rejoin under a new identity")]
@@ -131,14 +131,14 @@ pub enum WalDamage {
     #[error("{at} belongs to another instance or cluster; was the data directory copied?")]
     Foreign { at: WalPosition, found: WalOwner },
     #[error("{at} was written by another version ({source}); run that one")]
-    Newer { at: WalPosition, source: CodecError },
+    OtherVersion { at: WalPosition, source: CodecError },
     #[error("the log cannot be read: {}", .0.message)]
     Disk(DiskError),
 }
 
-impl From<DiskError> for WalDamage {
-    fn from(error: DiskError) -> WalDamage {
-        WalDamage::Disk(error)
+impl From<DiskError> for WalError {
+    fn from(error: DiskError) -> WalError {
+        WalError::Disk(error)
     }
 }
 

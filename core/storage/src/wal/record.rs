@@ -134,8 +134,8 @@ impl Record {
 /// An element of a batch: a group's record, or the `Segment` record that starts a segment's first
 /// batch.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) enum Item {
-    Fact(Record),
+pub(super) enum BatchItem {
+    Record(Record),
     /// The segment's owner. The next `carried` records are copies of state from earlier segments.
     Segment {
         owner: WalOwner,
@@ -153,7 +153,7 @@ pub(super) fn write_segment(w: &mut Writer, owner: &WalOwner, carried: u64) {
 }
 
 /// Decodes one item. An entry's data shares the batch's buffer.
-pub(super) fn read_item(r: &mut Reader) -> CodecResult<Item> {
+pub(super) fn read_item(r: &mut Reader) -> CodecResult<BatchItem> {
     let kind = r.u8()?;
     let version = r.u8()?;
     if version > RECORD_VERSION {
@@ -190,11 +190,11 @@ pub(super) fn read_item(r: &mut Reader) -> CodecResult<Item> {
         REMOVE => Record::Remove(group),
         SEGMENT => {
             let owner = WalOwner { cluster: uuid(r)?, instance: uuid(r)? };
-            return Ok(Item::Segment { owner, carried: r.varint()? });
+            return Ok(BatchItem::Segment { owner, carried: r.varint()? });
         }
         other => return r.unknown_tag(other),
     };
-    Ok(Item::Fact(record))
+    Ok(BatchItem::Record(record))
 }
 
 fn uuid(r: &mut Reader) -> CodecResult<[u8; 16]> {

@@ -22,11 +22,11 @@ use basalt_base::{GroupId, LogIndex};
 use basalt_runtime::{DiskError, DiskErrorKind, DiskOp, FileId, OpenMode, Sync};
 use bytes::Bytes;
 
-use super::batch::{Batch, Found, Origin, SECTOR, claimed_size, read_at};
-use super::log::{Segment, Tracker, Wal, change_of};
-use super::record::{Item, LogEntry, Record, WalOwner, read_item};
+use super::batch::{Batch, BatchRead, SECTOR, SegmentIdentity, claimed_size, read_at};
+use super::log::{RetentionTracker, Segment, Wal, change_of};
+use super::record::{BatchItem, LogEntry, Record, WalOwner, read_item};
 use super::{
-    HardState, Lsn, Recovered, RecoveredGroup, SnapshotMark, WAL_DIR, WalConfig, WalDamage,
+    HardState, Lsn, RecoveredGroup, RecoveredWal, SnapshotMark, WAL_DIR, WalConfig, WalError,
     WalPosition, segment_path, segment_seq,
 };
 use crate::DiskHandle;
@@ -38,10 +38,14 @@ use crate::read_ahead::ReadAhead;
 const NUMBER_MAX: u64 = u64::MAX >> 1;
 
 /// The bytes of WAL that are read at once and processed in one turn.
-const PIECE_BYTES: usize = 4 << 20;
+const READ_BLOCK_BYTES: usize = 4 << 20;
 
-fn piece_bytes() -> usize {
-    if basalt_runtime::buggify!("wal: recover with small reads") { 4 << 10 } else { PIECE_BYTES }
+fn read_block_bytes() -> usize {
+    if basalt_runtime::buggify!("wal: recover with small reads") {
+        4 << 10
+    } else {
+        READ_BLOCK_BYTES
+    }
 }
 
 /// Recovers the WAL of `owner`, makes the recovered records durable, and returns the writer and the
@@ -54,12 +58,12 @@ pub async fn recover(
     owner: WalOwner,
     config: WalConfig,
     salt: u64,
-) -> Result<(Wal, Recovered), WalDamage> {
+) -> Result<(Wal, RecoveredWal), WalError> {
     disk.run(DiskOp::MakeDir { dir: WAL_DIR.into() }).await?;
     disk.sync_dir(ROOT_DIR).await?;
-    let mut replay = Replay::read(&disk, owner, Kept::Uncovered).await?;
+    let mut replay = Replay::read(&disk, owner, EntryRetention::Uncovered).await?;
     if replay.lacks_entries() {
-        replay = Replay::read(&disk, owner, Kept::All).await?;
+        replay = Replay::read(&disk, owner, EntryRetention::All).await?;
     }
     for patch in replay.patches() {
         patch.write(&disk).await?;
@@ -73,21 +77,21 @@ pub async fn recover(
 
 /// Rereads the WAL and returns a group's entries after an older snapshot `mark`. [`recover`] only
 /// returns the entries after the newest mark.
-pub async fn entries_behind(
+pub async fn entries_after(
     disk: &DiskHandle,
     owner: WalOwner,
     group: GroupId,
     mark: LogIndex,
-) -> Result<Vec<LogEntry>, WalDamage> {
-    let mut replay = Replay::read(disk, owner, Kept::All).await?;
+) -> Result<Vec<LogEntry>, WalError> {
+    let mut replay = Replay::read(disk, owner, EntryRetention::All).await?;
     let mut found = replay.groups.remove(&group).unwrap_or_default();
     if found.missing_to() > mark {
         let at = WalPosition { segment_seq: replay.previous_seq.unwrap_or(1), offset: 0 };
         let why = format!("entries of group {group} after {mark} are missing");
-        return Err(replay.unread.map_or(WalDamage::Corrupt { at, why }, WalDamage::Disk));
+        return Err(replay.read_error.map_or(WalError::Corrupt { at, why }, WalError::Disk));
     }
     found.drop_to(mark);
-    Ok(found.known.entries)
+    Ok(found.recovered.entries)
 }
 
 /// Bytes that must be written to a segment before the WAL is used.
@@ -113,7 +117,7 @@ impl Patch {
 
 /// The entries that replay keeps in memory.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Kept {
+enum EntryRetention {
     /// Only the entries after each group's newest snapshot mark.
     Uncovered,
     All,
@@ -122,11 +126,11 @@ enum Kept {
 /// The state of a WAL replay in progress.
 struct Replay {
     owner: WalOwner,
-    kept: Kept,
+    retention: EntryRetention,
     /// The log's salt, or `None` before the first batch.
     salt: Option<u64>,
     groups: BTreeMap<GroupId, GroupReplay>,
-    tracker: Tracker,
+    tracker: RetentionTracker,
     /// The LSN that the next batch must have, or `None` before the first batch.
     expected: Option<Lsn>,
     previous_seq: Option<u64>,
@@ -137,35 +141,39 @@ struct Replay {
     ends: Vec<Patch>,
     /// The start of the last segment read, if it has no batch.
     empty_segment: Option<WalPosition>,
-    cut: Option<WalPosition>,
+    torn_at: Option<WalPosition>,
     /// The disk error because of which the beginning of the WAL was skipped.
-    unread: Option<DiskError>,
+    read_error: Option<DiskError>,
 }
 
-fn corrupt<T>(at: WalPosition, why: impl Into<String>) -> Result<T, WalDamage> {
-    Err(WalDamage::Corrupt { at, why: why.into() })
+fn corrupt<T>(at: WalPosition, why: impl Into<String>) -> Result<T, WalError> {
+    Err(WalError::Corrupt { at, why: why.into() })
 }
 
 impl Replay {
-    fn new(owner: WalOwner, kept: Kept) -> Replay {
+    fn new(owner: WalOwner, retention: EntryRetention) -> Replay {
         Replay {
             owner,
-            kept,
+            retention,
             salt: None,
             groups: BTreeMap::new(),
-            tracker: Tracker::default(),
+            tracker: RetentionTracker::default(),
             expected: None,
             previous_seq: None,
             last_batch: None,
             ends: Vec::new(),
             empty_segment: None,
-            cut: None,
-            unread: None,
+            torn_at: None,
+            read_error: None,
         }
     }
 
     /// Reads and validates all segments.
-    async fn read(disk: &DiskHandle, owner: WalOwner, kept: Kept) -> Result<Replay, WalDamage> {
+    async fn read(
+        disk: &DiskHandle,
+        owner: WalOwner,
+        kept: EntryRetention,
+    ) -> Result<Replay, WalError> {
         let names = disk.list(WAL_DIR).await?;
         let mut seqs: Vec<u64> = names.iter().filter_map(|name| segment_seq(name)).collect();
         seqs.sort_unstable();
@@ -173,25 +181,25 @@ impl Replay {
         match replay.segments(disk, &seqs).await {
             // The apparent corruption may be caused by the skipped segments, so report the disk
             // error.
-            Err(WalDamage::Corrupt { at, why }) if replay.unread.is_some() => {
+            Err(WalError::Corrupt { at, why }) if replay.read_error.is_some() => {
                 tracing::error!(%at, why, "WAL recovery failed: a required segment is unreadable");
-                Err(replay.unread.map_or(WalDamage::Corrupt { at, why }, WalDamage::Disk))
+                Err(replay.read_error.map_or(WalError::Corrupt { at, why }, WalError::Disk))
             }
             read => read.map(|()| replay),
         }
     }
 
-    async fn segments(&mut self, disk: &DiskHandle, seqs: &[u64]) -> Result<(), WalDamage> {
+    async fn segments(&mut self, disk: &DiskHandle, seqs: &[u64]) -> Result<(), WalError> {
         for (at, seq) in seqs.iter().enumerate() {
             let (file, len) = disk.open(&segment_path(*seq), OpenMode::Existing).await?;
             let read =
-                self.segment(*seq, ReadAhead::new(disk, file, len, piece_bytes()), len).await;
+                self.segment(*seq, ReadAhead::new(disk, file, len, read_block_bytes()), len).await;
             disk.close(file).await?;
             match read {
-                Err(WalDamage::Disk(error))
+                Err(WalError::Disk(error))
                     if error.kind == DiskErrorKind::Io && at + 1 < seqs.len() =>
                 {
-                    self.pass_over(&seqs[..=at], error);
+                    self.skip_segments(&seqs[..=at], error);
                 }
                 read => read?,
             }
@@ -202,25 +210,25 @@ impl Replay {
 
     /// Restarts the replay after the segments `seqs`, the last of which is unreadable. They are
     /// tracked as unneeded, so that they are eventually removed.
-    fn pass_over(&mut self, seqs: &[u64], error: DiskError) {
+    fn skip_segments(&mut self, seqs: &[u64], error: DiskError) {
         tracing::warn!(
             segment = seqs.last(),
             error = error.message,
             "WAL segment is unreadable, skipping it and all earlier segments"
         );
-        let mut tracker = Tracker::default();
+        let mut tracker = RetentionTracker::default();
         tracker.sealed.extend(seqs.iter().map(|seq| Segment::new(*seq, 0)));
         *self = Replay {
             salt: self.salt,
             tracker,
             previous_seq: seqs.last().copied(),
-            unread: Some(error),
-            ..Replay::new(self.owner, self.kept)
+            read_error: Some(error),
+            ..Replay::new(self.owner, self.retention)
         };
     }
 
-    fn origin(&self, segment_seq: u64) -> Origin {
-        Origin { segment_seq, salt: self.salt }
+    fn segment_identity(&self, segment_seq: u64) -> SegmentIdentity {
+        SegmentIdentity { segment_seq, salt: self.salt }
     }
 
     /// Replays the batches of the next segment, whose file has `len` bytes.
@@ -229,21 +237,21 @@ impl Replay {
         seq: u64,
         mut content: ReadAhead,
         len: u64,
-    ) -> Result<(), WalDamage> {
+    ) -> Result<(), WalError> {
         self.begin_segment(seq, len)?;
         let mut end = 0;
         loop {
-            let piece = content.peek(SECTOR).await?;
-            let mut taken = self.batches(seq, end, &piece)?;
-            let claimed = claimed_size(&piece, self.origin(seq));
+            let block = content.peek(SECTOR).await?;
+            let mut taken = self.batches(seq, end, &block)?;
+            let claimed = claimed_size(&block, self.segment_identity(seq));
             if taken == 0
-                && let Some(size) = claimed.filter(|size| *size > piece.len())
+                && let Some(size) = claimed.filter(|size| *size > block.len())
             {
                 let size = size.next_multiple_of(SECTOR);
                 taken = self.batches(seq, end, &content.peek(size).await?)?;
             }
             if taken == 0 {
-                self.end_segment(seq, end, piece.slice(..piece.len().min(SECTOR)));
+                self.end_segment(seq, end, block.slice(..block.len().min(SECTOR)));
                 return Ok(());
             }
             content.skip(taken);
@@ -253,7 +261,7 @@ impl Replay {
 
     /// Starts the next segment, whose file has `len` bytes, and checks that it follows the previous
     /// one.
-    fn begin_segment(&mut self, seq: u64, len: u64) -> Result<(), WalDamage> {
+    fn begin_segment(&mut self, seq: u64, len: u64) -> Result<(), WalError> {
         let start = WalPosition { segment_seq: seq, offset: 0 };
         check_number(start, seq)?;
         if let Some(at) = self.empty_segment {
@@ -275,27 +283,27 @@ impl Replay {
             self.empty_segment = Some(at);
             self.tracker.current = self.tracker.sealed.pop_back();
         } else {
-            self.cut = None;
+            self.torn_at = None;
             self.ends.clear();
         }
         // A batch header at this position indicates a torn write.
-        self.cut = self.cut.or(claimed_size(&rest, self.origin(seq)).map(|_| at));
+        self.torn_at = self.torn_at.or(claimed_size(&rest, self.segment_identity(seq)).map(|_| at));
         self.ends.push(Patch { at, data: rest });
     }
 
     /// Replays the complete batches in `block`, which is at offset `start` of its segment. Returns
     /// the bytes consumed.
-    fn batches(&mut self, seq: u64, start: u64, piece: &Bytes) -> Result<usize, WalDamage> {
+    fn batches(&mut self, seq: u64, start: u64, block: &Bytes) -> Result<usize, WalError> {
         let mut taken = 0;
         loop {
             let at = WalPosition { segment_seq: seq, offset: start + taken as u64 };
-            match read_at(piece, taken, self.origin(seq)) {
-                Found::Nothing => return Ok(taken),
-                Found::Newer(version) => return Err(newer(at, version)),
-                Found::Batch(batch) => {
+            match read_at(block, taken, self.segment_identity(seq)) {
+                BatchRead::Invalid => return Ok(taken),
+                BatchRead::UnknownVersion(version) => return Err(newer(at, version)),
+                BatchRead::Batch(batch) => {
                     self.batch(at, &batch)?;
                     let end = taken + batch.bytes_on_disk;
-                    let data = piece.slice(taken..piece.len().min(end));
+                    let data = block.slice(taken..block.len().min(end));
                     self.last_batch = Some(Patch { at, data });
                     taken = end;
                     let segment = self.tracker.current.as_mut().expect("the segment being read");
@@ -307,12 +315,12 @@ impl Replay {
 
     /// Fails if a valid batch follows the apparent end of the log, because that indicates
     /// corruption rather than a torn write.
-    async fn check_tails(&self, disk: &DiskHandle) -> Result<(), WalDamage> {
+    async fn check_tails(&self, disk: &DiskHandle) -> Result<(), WalError> {
         for end in &self.ends {
             let seq = end.at.segment_seq;
             let (file, len) = disk.open(&segment_path(seq), OpenMode::Existing).await?;
-            let behind = end.at.offset + SECTOR as u64;
-            let found = find_batch(disk, file, behind..len, self.origin(seq)).await;
+            let after = end.at.offset + SECTOR as u64;
+            let found = find_batch(disk, file, after..len, self.segment_identity(seq)).await;
             disk.close(file).await?;
             if let Some(offset) = found? {
                 return corrupt(end.at, format!("a bad batch before a good one at byte {offset}"));
@@ -321,7 +329,7 @@ impl Replay {
         Ok(())
     }
 
-    fn batch(&mut self, at: WalPosition, batch: &Batch) -> Result<(), WalDamage> {
+    fn batch(&mut self, at: WalPosition, batch: &Batch) -> Result<(), WalError> {
         let lsn = batch.header.lsn;
         self.salt = Some(batch.header.salt);
         check_number(at, lsn.0)?;
@@ -335,21 +343,21 @@ impl Replay {
         let mut reader = Reader::new(batch.payload.clone(), "log batch");
         let mut carried = 0;
         for number in 0..batch.header.records {
-            match read_item(&mut reader).map_err(|error| unreadable(at, error))? {
-                Item::Segment { owner, .. } if owner != self.owner => {
-                    return Err(WalDamage::Foreign { at, found: owner });
+            match read_item(&mut reader).map_err(|error| decode_error(at, error))? {
+                BatchItem::Segment { owner, .. } if owner != self.owner => {
+                    return Err(WalError::Foreign { at, found: owner });
                 }
-                Item::Segment { carried: count, .. } if at.offset == 0 && number == 0 => {
+                BatchItem::Segment { carried: count, .. } if at.offset == 0 && number == 0 => {
                     // The `Segment` record itself has no LSN either.
                     carried = count.saturating_add(1);
                 }
-                Item::Fact(record) if at.offset > 0 || number > 0 => {
+                BatchItem::Record(record) if at.offset > 0 || number > 0 => {
                     self.record(at, record, u64::from(number) < carried)?;
                 }
                 _ => return corrupt(at, "missing or misplaced segment header record"),
             }
         }
-        reader.finish().map_err(|error| unreadable(at, error))?;
+        reader.finish().map_err(|error| decode_error(at, error))?;
         let Some(new) = u64::from(batch.header.records).checked_sub(carried) else {
             return corrupt(at, "batch has fewer records than its carried-over count");
         };
@@ -363,23 +371,23 @@ impl Replay {
         at: WalPosition,
         record: Record,
         is_carried: bool,
-    ) -> Result<(), WalDamage> {
+    ) -> Result<(), WalError> {
         check_number(at, largest_number(&record))?;
         self.tracker.apply(change_of(&record));
         let group = self.groups.entry(record.group()).or_default();
         match record {
             Record::Entry(id, entry) => {
-                if let Err(last) = group.put(entry, self.kept) {
+                if let Err(last) = group.put(entry, self.retention) {
                     return corrupt(at, format!("a gap after entry {last} of group {id}"));
                 }
             }
-            Record::HardState(_, state) => group.known.hard_state = state,
-            Record::SnapshotMark(_, mark) => group.add_mark(mark, self.kept),
-            Record::Truncate { from, .. } if is_carried => group.goes_on_at(from),
+            Record::HardState(_, state) => group.recovered.hard_state = state,
+            Record::SnapshotMark(_, mark) => group.add_mark(mark, self.retention),
+            Record::Truncate { from, .. } if is_carried => group.continue_at(from),
             Record::Truncate { from, .. } => {
                 group.truncate(from);
-                if group.known.mark.as_ref().is_some_and(|mark| from <= mark.index) {
-                    group.known.older_marks.clear();
+                if group.recovered.mark.as_ref().is_some_and(|mark| from <= mark.index) {
+                    group.recovered.older_marks.clear();
                 }
             }
             Record::Remove(id) => {
@@ -390,7 +398,7 @@ impl Replay {
     }
 
     /// Verifies that every group's log is complete from its snapshot mark to its commit index.
-    fn check_end(&self) -> Result<(), WalDamage> {
+    fn check_end(&self) -> Result<(), WalError> {
         let at = self.ends.last().map_or(WalPosition { segment_seq: 1, offset: 0 }, |end| end.at);
         if self.expected.is_none() && at.segment_seq != 1 {
             return corrupt(at, "no batch in the only segment, which is not the first");
@@ -401,7 +409,7 @@ impl Replay {
             if group.missing_to() > covered {
                 return corrupt(at, format!("entries of group {id} after {covered} are missing"));
             }
-            let HardState { commit, .. } = group.known.hard_state;
+            let HardState { commit, .. } = group.recovered.hard_state;
             if commit > last {
                 return corrupt(
                     at,
@@ -416,7 +424,7 @@ impl Replay {
     /// older mark superseded a newer one whose snapshot was corrupt.
     fn lacks_entries(&self) -> bool {
         let lacks = |group: &GroupReplay| {
-            (group.known.entries.len() as u64) < group.last.0.saturating_sub(group.covered().0)
+            (group.recovered.entries.len() as u64) < group.last.0.saturating_sub(group.covered().0)
         };
         self.groups.values().any(lacks)
     }
@@ -429,11 +437,11 @@ impl Replay {
         patches
     }
 
-    fn finish(self, config: WalConfig, salt: u64) -> (Wal, Recovered) {
+    fn finish(self, config: WalConfig, salt: u64) -> (Wal, RecoveredWal) {
         let fresh = self.expected.is_none();
         let durable = Lsn(self.expected.map_or(0, |next| next.0.saturating_sub(1)));
         let groups = self.groups.into_iter().map(|(id, group)| (id, group.finish())).collect();
-        let recovered = Recovered { groups, durable, cut: self.cut, fresh };
+        let recovered = RecoveredWal { groups, durable, torn_at: self.torn_at, fresh };
         let leftover = self.empty_segment.is_some();
         let identity = (self.owner, self.salt.unwrap_or(salt));
         (Wal::new(config, identity, self.tracker, durable, leftover), recovered)
@@ -445,28 +453,28 @@ async fn find_batch(
     disk: &DiskHandle,
     file: FileId,
     part: Range<u64>,
-    origin: Origin,
+    identity: SegmentIdentity,
 ) -> Result<Option<u64>, DiskError> {
     let mut start = part.start;
-    let mut content = ReadAhead::of_part(disk, file, part, piece_bytes());
+    let mut content = ReadAhead::for_range(disk, file, part, read_block_bytes());
     loop {
-        let piece = content.peek(SECTOR).await?;
-        if piece.is_empty() {
+        let block = content.peek(SECTOR).await?;
+        if block.is_empty() {
             return Ok(None);
         }
-        for at in (0..piece.len()).step_by(SECTOR) {
-            let Some(size) = claimed_size(&piece[at..], origin) else { continue };
+        for at in (0..block.len()).step_by(SECTOR) {
+            let Some(size) = claimed_size(&block[at..], identity) else { continue };
             let (at, size) = (start + at as u64, u32::try_from(size).unwrap_or(u32::MAX));
-            if read_at(&disk.read_at(file, at, size).await?, 0, origin) != Found::Nothing {
+            if read_at(&disk.read_at(file, at, size).await?, 0, identity) != BatchRead::Invalid {
                 return Ok(Some(at));
             }
         }
-        content.skip(piece.len());
-        start += piece.len() as u64;
+        content.skip(block.len());
+        start += block.len() as u64;
     }
 }
 
-fn check_number(at: WalPosition, number: u64) -> Result<(), WalDamage> {
+fn check_number(at: WalPosition, number: u64) -> Result<(), WalError> {
     if number > NUMBER_MAX {
         return corrupt(at, format!("number {number} is out of range"));
     }
@@ -494,7 +502,7 @@ fn largest_number(record: &Record) -> u64 {
 /// ```
 #[derive(Default)]
 struct GroupReplay {
-    known: RecoveredGroup,
+    recovered: RecoveredGroup,
     /// The last index of the group's log, which is at least that of its snapshot mark.
     last: LogIndex,
     /// The number of consecutive entries replayed that end at `last`.
@@ -504,47 +512,47 @@ struct GroupReplay {
 impl GroupReplay {
     /// Appends an entry after truncating the log at its index. The first replayed entry may have
     /// any index. After that, a gap fails with the last index.
-    fn put(&mut self, entry: LogEntry, kept: Kept) -> Result<(), LogIndex> {
+    fn put(&mut self, entry: LogEntry, kept: EntryRetention) -> Result<(), LogIndex> {
         self.truncate(entry.index);
         if self.read > 0 && self.last.0 + 1 != entry.index.0 {
             return Err(self.last);
         }
         (self.last, self.read) = (entry.index, self.read + 1);
-        if kept == Kept::All || entry.index > self.covered() {
+        if kept == EntryRetention::All || entry.index > self.covered() {
             // Copy the data, so that the entry does not keep the whole read buffer alive.
             let data = Bytes::copy_from_slice(&entry.data);
-            self.known.entries.push(LogEntry { data, ..entry });
+            self.recovered.entries.push(LogEntry { data, ..entry });
         }
         Ok(())
     }
 
     /// Makes `mark` the latest snapshot mark. Repeating a mark has no effect.
-    fn add_mark(&mut self, mark: SnapshotMark, kept: Kept) {
-        let known = &mut self.known;
-        known.older_marks.retain(|older| older.index < mark.index);
+    fn add_mark(&mut self, mark: SnapshotMark, kept: EntryRetention) {
+        let recovered = &mut self.recovered;
+        recovered.older_marks.retain(|older| older.index < mark.index);
         let index = mark.index;
-        let earlier = known.mark.replace(mark);
-        known.older_marks.extend(earlier.filter(|earlier| earlier.index < index));
+        let earlier = recovered.mark.replace(mark);
+        recovered.older_marks.extend(earlier.filter(|earlier| earlier.index < index));
         if self.last < index {
             (self.last, self.read) = (index, 0);
-            known.entries.clear();
-        } else if kept == Kept::Uncovered {
+            recovered.entries.clear();
+        } else if kept == EntryRetention::Uncovered {
             self.drop_to(index);
         }
     }
 
     /// Handles a segment preamble that says that the log continues at `next`. Earlier entries that
     /// were not replayed count as missing.
-    fn goes_on_at(&mut self, next: LogIndex) {
+    fn continue_at(&mut self, next: LogIndex) {
         let last = LogIndex(next.0.saturating_sub(1));
         if last > self.last {
             (self.last, self.read) = (last, 0);
-            self.known.entries.clear();
+            self.recovered.entries.clear();
         }
     }
 
     fn covered(&self) -> LogIndex {
-        self.known.mark.as_ref().map_or(LogIndex(0), |mark| mark.index)
+        self.recovered.mark.as_ref().map_or(LogIndex(0), |mark| mark.index)
     }
 
     /// Returns the highest index that was not replayed. All later entries up to `last` were.
@@ -557,33 +565,33 @@ impl GroupReplay {
             let last = LogIndex(from.0.saturating_sub(1));
             self.read = self.read.saturating_sub(self.last.0 - last.0);
             self.last = last;
-            let kept = self.known.entries.partition_point(|entry| entry.index < from);
-            self.known.entries.truncate(kept);
+            let kept = self.recovered.entries.partition_point(|entry| entry.index < from);
+            self.recovered.entries.truncate(kept);
         }
     }
 
     /// Discards the entries up to `index` from memory.
     fn drop_to(&mut self, index: LogIndex) {
-        let dropped = self.known.entries.partition_point(|entry| entry.index <= index);
-        self.known.entries.drain(..dropped);
+        let dropped = self.recovered.entries.partition_point(|entry| entry.index <= index);
+        self.recovered.entries.drain(..dropped);
     }
 
     fn finish(mut self) -> RecoveredGroup {
         self.drop_to(self.covered());
         let missing_to = self.missing_to();
-        self.known.older_marks.retain(|mark| missing_to <= mark.index);
-        self.known
+        self.recovered.older_marks.retain(|mark| missing_to <= mark.index);
+        self.recovered
     }
 }
 
-fn unreadable(at: WalPosition, error: CodecError) -> WalDamage {
+fn decode_error(at: WalPosition, error: CodecError) -> WalError {
     match error {
-        CodecError::NewerVersion { .. } => WalDamage::Newer { at, source: error },
-        other => WalDamage::Corrupt { at, why: other.to_string() },
+        CodecError::NewerVersion { .. } => WalError::OtherVersion { at, source: error },
+        other => WalError::Corrupt { at, why: other.to_string() },
     }
 }
 
-fn newer(at: WalPosition, version: u16) -> WalDamage {
+fn newer(at: WalPosition, version: u16) -> WalError {
     let source = CodecError::NewerVersion { what: "log batch", version: version.into() };
-    WalDamage::Newer { at, source }
+    WalError::OtherVersion { at, source }
 }

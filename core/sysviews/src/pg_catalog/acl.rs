@@ -17,109 +17,113 @@ use basalt_types::Datum;
 use basalt_types::object_kind::DefaultAclKind;
 use basalt_types::schema::TableDef;
 
-use super::{DATABASE_OWNER, DATABASE_OWNER_NAME, ShownSchema};
+use super::{DATABASE_OWNER, DATABASE_OWNER_NAME, SchemaInfo};
 use crate::virtual_table::{array, text};
 
 /// Returns the read and write privileges granted on a table, as a map from (grantee, grantor) to
 /// (can read, can write).
-pub(super) fn given_on(
+pub(super) fn table_grants(
     users: &Users,
     table: &TableDef,
 ) -> BTreeMap<(UserId, UserId), (bool, bool)> {
-    let mut given: BTreeMap<(UserId, UserId), (bool, bool)> = BTreeMap::new();
+    let mut granted: BTreeMap<(UserId, UserId), (bool, bool)> = BTreeMap::new();
     for (grant, by) in users.grants().filter(|(g, _)| g.object == Object::Table(Some(table.id))) {
-        let rights = given.entry((grant.grantee, by.grantor)).or_default();
+        let privileges = granted.entry((grant.grantee, by.grantor)).or_default();
         match grant.privilege {
-            Privilege::Read => rights.0 = true,
-            Privilege::Write => rights.1 = true,
+            Privilege::Read => privileges.0 = true,
+            Privilege::Write => privileges.1 = true,
             _ => {}
         }
     }
-    given.retain(|_, (reads, writes)| *reads || *writes);
-    given
+    granted.retain(|_, (reads, writes)| *reads || *writes);
+    granted
 }
 
 /// The kind of object that an ACL belongs to, which determines its privilege letters.
 #[derive(Clone, Copy)]
-enum Kind {
+enum AclObjectKind {
     Table,
     Sequence,
     Schema,
 }
 
-impl Kind {
-    fn of_owner(self) -> &'static str {
+impl AclObjectKind {
+    fn owner_letters(self) -> &'static str {
         match self {
-            Kind::Table => "arwdDxt",
-            Kind::Sequence => "rwU",
-            Kind::Schema => "UC",
+            AclObjectKind::Table => "arwdDxt",
+            AclObjectKind::Sequence => "rwU",
+            AclObjectKind::Schema => "UC",
         }
     }
 
-    fn letters(self, rights: &BTreeSet<Privilege>) -> String {
+    fn letters(self, privileges: &BTreeSet<Privilege>) -> String {
         use Privilege::{Create, Read, Usage, Write};
         let letters: &[(char, Privilege)] = match self {
-            Kind::Table => &[('a', Write), ('r', Read), ('w', Write), ('d', Write), ('D', Write)],
-            Kind::Sequence => &[('r', Read), ('w', Write), ('U', Usage)],
-            Kind::Schema => &[('U', Usage), ('C', Create)],
+            AclObjectKind::Table => {
+                &[('a', Write), ('r', Read), ('w', Write), ('d', Write), ('D', Write)]
+            }
+            AclObjectKind::Sequence => &[('r', Read), ('w', Write), ('U', Usage)],
+            AclObjectKind::Schema => &[('U', Usage), ('C', Create)],
         };
         letters
             .iter()
-            .filter(|(_, right)| rights.contains(right))
+            .filter(|(_, privilege)| privileges.contains(privilege))
             .map(|(letter, _)| letter)
             .collect()
     }
 }
 
 /// Returns the privileges granted on an object as `grantee=letters/grantor` items.
-fn given(users: &Users, object: Object, kind: Kind) -> Vec<Datum> {
-    let mut given: BTreeMap<(UserId, UserId), BTreeSet<Privilege>> = BTreeMap::new();
+fn granted_items(users: &Users, object: Object, kind: AclObjectKind) -> Vec<Datum> {
+    let mut granted: BTreeMap<(UserId, UserId), BTreeSet<Privilege>> = BTreeMap::new();
     for (grant, by) in users.grants().filter(|(grant, _)| grant.object == object) {
-        given.entry((grant.grantee, by.grantor)).or_default().insert(grant.privilege);
+        granted.entry((grant.grantee, by.grantor)).or_default().insert(grant.privilege);
     }
-    let shown = given.into_iter().map(|((to, by), rights)| (to, by, kind.letters(&rights)));
-    let shown = shown.filter(|(_, _, letters)| !letters.is_empty());
-    shown
+    let items =
+        granted.into_iter().map(|((to, by), privileges)| (to, by, kind.letters(&privileges)));
+    let items = items.filter(|(_, _, letters)| !letters.is_empty());
+    items
         .map(|(to, by, letters)| text(format!("{}={letters}/{}", role(users, to), role(users, by))))
         .collect()
 }
 
 /// Returns an object's ACL: the owner's privileges followed by all grants. Returns NULL if there
 /// are no grants.
-fn acl(users: &Users, owner: UserId, object: Object, kind: Kind) -> Datum {
-    let others = given(users, object, kind);
+fn acl(users: &Users, owner: UserId, object: Object, kind: AclObjectKind) -> Datum {
+    let others = granted_items(users, object, kind);
     if others.is_empty() {
         return Datum::Null;
     }
     array(std::iter::once(of_owner(users, owner, kind)).chain(others))
 }
 
-fn of_owner(users: &Users, owner: UserId, kind: Kind) -> Datum {
+fn of_owner(users: &Users, owner: UserId, kind: AclObjectKind) -> Datum {
     let owner = role(users, owner);
-    text(format!("{owner}={}/{owner}", kind.of_owner()))
+    text(format!("{owner}={}/{owner}", kind.owner_letters()))
 }
 
 /// Returns `relacl` for a relation, or NULL if no privileges were granted on it.
 pub(super) fn table_acl(users: &Users, table: &TableDef) -> Datum {
-    let kind = if table.sequence().is_some() { Kind::Sequence } else { Kind::Table };
+    let kind =
+        if table.sequence().is_some() { AclObjectKind::Sequence } else { AclObjectKind::Table };
     acl(users, table.owner, Object::Table(Some(table.id)), kind)
 }
 
 /// Returns `nspacl` for a schema, or NULL if no privileges were granted on it.
-pub(super) fn schema_acl(users: &Users, schema: &ShownSchema<'_>) -> Datum {
-    acl(users, schema.owner, Object::Schema(Some(NamespaceId(schema.oid))), Kind::Schema)
+pub(super) fn schema_acl(users: &Users, schema: &SchemaInfo<'_>) -> Datum {
+    acl(users, schema.owner, Object::Schema(Some(NamespaceId(schema.oid))), AclObjectKind::Schema)
 }
 
 /// Returns `defaclacl`, the default privileges for new objects. An entry that applies to all
 /// schemas starts with the owner's privileges.
-pub(super) fn shown_default_acl(users: &Users, default_acl: DefaultAcl) -> Datum {
+pub(super) fn format_default_acl(users: &Users, default_acl: DefaultAcl) -> Datum {
     let kind = match default_acl.kind {
-        DefaultAclKind::Tables => Kind::Table,
-        DefaultAclKind::Sequences => Kind::Sequence,
-        DefaultAclKind::Schemas => Kind::Schema,
+        DefaultAclKind::Tables => AclObjectKind::Table,
+        DefaultAclKind::Sequences => AclObjectKind::Sequence,
+        DefaultAclKind::Schemas => AclObjectKind::Schema,
     };
-    let own = default_acl.schema.is_none().then(|| of_owner(users, default_acl.maker, kind));
-    array(own.into_iter().chain(given(users, Object::DefaultAcl(default_acl), kind)))
+    let own = default_acl.schema.is_none().then(|| of_owner(users, default_acl.creator, kind));
+    array(own.into_iter().chain(granted_items(users, Object::DefaultAcl(default_acl), kind)))
 }
 
 /// Implements `acldefault`: returns the ACL of an object with no explicit grants. `kind` is

@@ -2,7 +2,7 @@
 //! backed by an index has the same OID as the index.
 
 use basalt_expr::Expr;
-use basalt_expr::deparse::Style;
+use basalt_expr::deparse::DeparseStyle;
 use basalt_types::Datum;
 use basalt_types::schema::{
     CheckDef, ColumnIndex, Deferral, ForeignKeyDef, ReferentialAction, TableDef,
@@ -10,12 +10,12 @@ use basalt_types::schema::{
 use basalt_types::user_type::TypeDef;
 
 use super::deparse::{condition, domain_condition};
-use super::relations::{each_index, numbers};
-use super::{ShownIndex, schema_oid};
-use crate::virtual_table::{View, array, letter, small, text, user_tables};
+use super::relations::{all_indexes, key_attnums};
+use super::{IndexInfo, schema_oid};
+use crate::virtual_table::{VirtualTableContext, array, letter, small, text, user_tables};
 
 /// The fields of a `pg_constraint` row that vary between constraints.
-struct Constraint<'a> {
+struct ConstraintRow<'a> {
     oid: u32,
     name: &'a str,
     kind: char,
@@ -35,25 +35,26 @@ struct Constraint<'a> {
     condition: Datum,
 }
 
-pub(super) fn rows(view: &View<'_>) -> Vec<Vec<Datum>> {
-    let keys = each_index(view).filter(|(_, index)| index.is_constraint);
+pub(super) fn rows(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
+    let keys = all_indexes(view).filter(|(_, index)| index.is_constraint);
     let mut rows: Vec<Vec<Datum>> =
-        keys.map(|(table, index)| row(view, &of_index(table, &index))).collect();
+        keys.map(|(table, index)| row(view, &index_constraint(table, &index))).collect();
     for table in user_tables(view) {
-        let checks = table.constraints.checks.iter().map(|check| of_check(table, check));
+        let checks = table.constraints.checks.iter().map(|check| check_constraint(table, check));
         rows.extend(checks.map(|check| row(view, &check)));
-        let keys = table.constraints.foreign_keys.iter().map(|key| of_foreign_key(table, key));
+        let keys =
+            table.constraints.foreign_keys.iter().map(|key| foreign_key_constraint(table, key));
         rows.extend(keys.map(|key| row(view, &key)));
     }
     for def in view.ring.catalog.types.iter() {
         let Some(domain) = def.domain() else { continue };
-        rows.extend(domain.checks.iter().map(|check| row(view, &of_domain(def, check))));
+        rows.extend(domain.checks.iter().map(|check| row(view, &domain_constraint(def, check))));
     }
     rows
 }
 
-fn of_domain<'a>(def: &'a TypeDef, check: &'a CheckDef) -> Constraint<'a> {
-    Constraint {
+fn domain_constraint<'a>(def: &'a TypeDef, check: &'a CheckDef) -> ConstraintRow<'a> {
+    ConstraintRow {
         oid: check.id.0,
         name: &check.name,
         kind: 'c',
@@ -65,12 +66,12 @@ fn of_domain<'a>(def: &'a TypeDef, check: &'a CheckDef) -> Constraint<'a> {
         index: 0,
         columns: Datum::Null,
         foreign_key: None,
-        condition: text(domain_condition(check, Style::Definition)),
+        condition: text(domain_condition(check, DeparseStyle::Definition)),
     }
 }
 
-fn of_index<'a>(table: &'a TableDef, index: &ShownIndex<'a>) -> Constraint<'a> {
-    Constraint {
+fn index_constraint<'a>(table: &'a TableDef, index: &IndexInfo<'a>) -> ConstraintRow<'a> {
+    ConstraintRow {
         oid: index.oid,
         name: index.name,
         kind: if index.primary { 'p' } else { 'u' },
@@ -83,14 +84,14 @@ fn of_index<'a>(table: &'a TableDef, index: &ShownIndex<'a>) -> Constraint<'a> {
         table: table.id.0,
         domain: 0,
         index: index.oid,
-        columns: numbers(index),
+        columns: key_attnums(index),
         foreign_key: None,
         condition: Datum::Null,
     }
 }
 
-fn of_check<'a>(table: &'a TableDef, check: &'a CheckDef) -> Constraint<'a> {
-    Constraint {
+fn check_constraint<'a>(table: &'a TableDef, check: &'a CheckDef) -> ConstraintRow<'a> {
+    ConstraintRow {
         oid: check.id.0,
         name: &check.name,
         kind: 'c',
@@ -100,14 +101,14 @@ fn of_check<'a>(table: &'a TableDef, check: &'a CheckDef) -> Constraint<'a> {
         table: table.id.0,
         domain: 0,
         index: 0,
-        columns: array(check_columns(check).into_iter().map(|at| small(at + 1))),
+        columns: array(check_columns(check).into_iter().map(|position| small(position + 1))),
         foreign_key: None,
-        condition: text(condition(table, check, Style::Definition)),
+        condition: text(condition(table, check, DeparseStyle::Definition)),
     }
 }
 
-fn of_foreign_key<'a>(table: &'a TableDef, key: &'a ForeignKeyDef) -> Constraint<'a> {
-    Constraint {
+fn foreign_key_constraint<'a>(table: &'a TableDef, key: &'a ForeignKeyDef) -> ConstraintRow<'a> {
+    ConstraintRow {
         oid: key.id.0,
         name: &key.name,
         kind: 'f',
@@ -132,7 +133,7 @@ fn positions(columns: &[ColumnIndex]) -> Datum {
 pub(super) fn check_columns(check: &CheckDef) -> Vec<usize> {
     let mut columns = Vec::new();
     if let Ok(condition) = Expr::from_bytes(check.condition.clone()) {
-        condition.walk(&mut |part| match part {
+        condition.walk(&mut |node| match node {
             Expr::Column { index, .. } if !columns.contains(index) => columns.push(*index),
             _ => {}
         });
@@ -140,7 +141,7 @@ pub(super) fn check_columns(check: &CheckDef) -> Vec<usize> {
     columns
 }
 
-fn row(view: &View<'_>, c: &Constraint<'_>) -> Vec<Datum> {
+fn row(view: &VirtualTableContext<'_>, c: &ConstraintRow<'_>) -> Vec<Datum> {
     let key = c.foreign_key;
     let action = |action: Option<ReferentialAction>| {
         letter(match action {

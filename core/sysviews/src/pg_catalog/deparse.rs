@@ -4,27 +4,27 @@
 use basalt_catalog::index_deparse;
 use basalt_cluster::ring::RingState;
 use basalt_expr::Expr;
-use basalt_expr::deparse::{Deparser, Style};
+use basalt_expr::deparse::{DeparseStyle, Deparser};
 use basalt_types::schema::{
     CheckDef, ColumnIndex, Deferral, ForeignKeyDef, IndexColumn, IndexMethod, ReferentialAction,
     TableDef, ViewDef,
 };
 use basalt_types::{SqlType, quote_identifier};
 
-use super::{ShownIndex, shown_indexes};
+use super::{IndexInfo, visible_indexes};
 
 /// Implements `pg_get_indexdef(oid, column, pretty)`. Returns the whole `CREATE INDEX` command if
 /// `column` is 0, and otherwise the definition of that one-based column. Returns `None` if there is
 /// no such index or column.
 pub fn index_definition(ring: &RingState, oid: u32, column: u16, pretty: bool) -> Option<String> {
     let (table, index) = find_index(ring, oid)?;
-    let style = if pretty { Style::Pretty } else { Style::Definition };
+    let style = if pretty { DeparseStyle::Pretty } else { DeparseStyle::Definition };
     match column.checked_sub(1) {
         None => Some(create_index(table, &index, style)),
-        Some(at) => {
+        Some(position) => {
             let keys = index.columns.iter().map(|key| key.column);
-            let column = keys.chain(index.include.iter().copied()).nth(usize::from(at))?;
-            Some(index_deparse::key(table, column, style))
+            let column = keys.chain(index.include.iter().copied()).nth(usize::from(position))?;
+            Some(index_deparse::deparse_key(table, column, style))
         }
     }
 }
@@ -42,7 +42,7 @@ pub fn constraint_definition(
     }
     let domains = ring.catalog.types.iter().filter_map(|def| def.domain());
     if let Some(check) = domains.flat_map(|def| &def.checks).find(|check| check.id.0 == oid) {
-        let style = if pretty { Style::Pretty } else { Style::Definition };
+        let style = if pretty { DeparseStyle::Pretty } else { DeparseStyle::Definition };
         return Some(format!("CHECK ({})", domain_condition(check, style)));
     }
     ring.catalog.tables.iter().filter(|t| t.operable).find_map(|table| {
@@ -62,16 +62,16 @@ pub(super) fn view_definition(view: &ViewDef) -> String {
     format!(" {};", view.query)
 }
 
-fn find_index(ring: &RingState, oid: u32) -> Option<(&TableDef, ShownIndex<'_>)> {
+fn find_index(ring: &RingState, oid: u32) -> Option<(&TableDef, IndexInfo<'_>)> {
     ring.catalog.tables.iter().filter(|t| t.operable).find_map(|table| {
-        let index = shown_indexes(table).into_iter().find(|i| i.oid == oid)?;
+        let index = visible_indexes(table).into_iter().find(|i| i.oid == oid)?;
         Some((&**table, index))
     })
 }
 
 /// Deparses an index, such as `CREATE UNIQUE INDEX t_pkey ON public.t USING btree (a, b
 /// DESC)`, including any `INCLUDE` and `WHERE` clauses.
-pub(super) fn create_index(table: &TableDef, index: &ShownIndex<'_>, style: Style) -> String {
+pub(super) fn create_index(table: &TableDef, index: &IndexInfo<'_>, style: DeparseStyle) -> String {
     let unique = if index.unique { "UNIQUE " } else { "" };
     let class = |key: &IndexColumn| match table.columns[usize::from(key.column)].ty {
         SqlType::Jsonb if index.method == IndexMethod::GinPaths => " jsonb_path_ops",
@@ -88,30 +88,33 @@ pub(super) fn create_index(table: &TableDef, index: &ShownIndex<'_>, style: Styl
         keys.join(", ")
     );
     if !index.include.is_empty() {
-        let columns = index.include.iter().map(|column| index_deparse::key(table, *column, style));
+        let columns =
+            index.include.iter().map(|column| index_deparse::deparse_key(table, *column, style));
         text += &format!(" INCLUDE ({})", columns.collect::<Vec<_>>().join(", "));
     }
     if let Some(predicate) = index.predicate {
-        let predicate = index_deparse::generation(table, predicate, style).unwrap_or_default();
+        let predicate =
+            index_deparse::deparse_generation_expr(table, predicate, style).unwrap_or_default();
         text += &format!(" WHERE {predicate}");
     }
     text
 }
 
-fn index_key(table: &TableDef, key: &IndexColumn, style: Style) -> String {
+fn index_key(table: &TableDef, key: &IndexColumn, style: DeparseStyle) -> String {
     let order = match (key.descending, key.nulls_first) {
         (false, false) => "",
         (false, true) => " NULLS FIRST",
         (true, true) => " DESC",
         (true, false) => " DESC NULLS LAST",
     };
-    index_deparse::key(table, key.column, style) + order
+    index_deparse::deparse_key(table, key.column, style) + order
 }
 
 /// Deparses a foreign key, such as `FOREIGN KEY (a) REFERENCES p(id) ON DELETE CASCADE`.
 fn foreign_key(table: &TableDef, key: &ForeignKeyDef, parent: &TableDef, name: &str) -> String {
     let names = |table: &TableDef, columns: &[ColumnIndex]| {
-        let name = |at: &ColumnIndex| quote_identifier(&table.columns[usize::from(*at)].name);
+        let name =
+            |position: &ColumnIndex| quote_identifier(&table.columns[usize::from(*position)].name);
         columns.iter().map(name).collect::<Vec<String>>().join(", ")
     };
     let mut text = format!(
@@ -125,7 +128,7 @@ fn foreign_key(table: &TableDef, key: &ForeignKeyDef, parent: &TableDef, name: &
     }
     for (event, action) in [("UPDATE", key.on_update), ("DELETE", key.on_delete)] {
         if action != ReferentialAction::NoAction {
-            text += &format!(" ON {event} {}", action.words());
+            text += &format!(" ON {event} {}", action.as_sql());
         }
     }
     text += match key.deferral {
@@ -141,14 +144,14 @@ fn foreign_key(table: &TableDef, key: &ForeignKeyDef, parent: &TableDef, name: &
 
 /// Deparses a check constraint, such as `CHECK ((a > 0))`.
 fn check_constraint(table: &TableDef, check: &CheckDef, pretty: bool) -> String {
-    let style = if pretty { Style::Pretty } else { Style::Definition };
+    let style = if pretty { DeparseStyle::Pretty } else { DeparseStyle::Definition };
     let condition = condition(table, check, style);
     let not_valid = if check.is_validated { "" } else { " NOT VALID" };
     format!("CHECK ({condition}){not_valid}")
 }
 
 /// Deparses the condition of a domain's `CHECK` constraint, with `VALUE` for the checked value.
-pub(super) fn domain_condition(check: &CheckDef, style: Style) -> String {
+pub(super) fn domain_condition(check: &CheckDef, style: DeparseStyle) -> String {
     match Expr::from_bytes(check.condition.clone()) {
         Ok(condition) => Deparser { column: &|_| "VALUE".to_owned(), style }.text(&condition),
         Err(error) => format!("({error})"),
@@ -156,15 +159,15 @@ pub(super) fn domain_condition(check: &CheckDef, style: Style) -> String {
 }
 
 /// Deparses the condition of a table's `CHECK` constraint, using the current column names.
-pub(super) fn condition(table: &TableDef, check: &CheckDef, style: Style) -> String {
+pub(super) fn condition(table: &TableDef, check: &CheckDef, style: DeparseStyle) -> String {
     match Expr::from_bytes(check.condition.clone()) {
-        Ok(condition) => index_deparse::over_columns(table, &condition, style),
+        Ok(condition) => index_deparse::deparse_expr(table, &condition, style),
         Err(error) => format!("({error})"),
     }
 }
 
 /// Deparses a key constraint, such as `PRIMARY KEY (a, b)` or `UNIQUE (a)`.
-fn key_constraint(table: &TableDef, index: &ShownIndex<'_>) -> String {
+fn key_constraint(table: &TableDef, index: &IndexInfo<'_>) -> String {
     let kind = if index.primary { "PRIMARY KEY" } else { "UNIQUE" };
     let columns: Vec<String> = index
         .columns

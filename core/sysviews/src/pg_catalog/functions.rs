@@ -23,7 +23,7 @@ use basalt_types::{Datum, quote_identifier};
 
 use super::acl::default_acl;
 use super::deparse::{constraint_definition, index_definition, view_definition};
-use super::{DATABASE_OWNER, DATABASE_OWNER_NAME, schema_oid, with_names};
+use super::{DATABASE_OWNER, DATABASE_OWNER_NAME, schema_oid, with_relation_names};
 use crate::system_tables::bucket_ranges;
 use crate::virtual_table;
 
@@ -49,8 +49,8 @@ impl CatalogFunctions for RingFunctions<'_> {
             other => other.clone(),
         };
         let args: Vec<Datum> = args.iter().map(oid).collect();
-        match self.answer(function.name, &args) {
-            Some(answer) => answer,
+        match self.evaluate(function.name, &args) {
+            Some(result) => result,
             None => Err(SqlError::unsupported(format_args!("{}()", function.name))),
         }
     }
@@ -59,23 +59,24 @@ impl CatalogFunctions for RingFunctions<'_> {
 impl RingFunctions<'_> {
     /// Evaluates the catalog function `name`. Returns `None` if no catalog function matches the
     /// name and arguments.
-    fn answer(&self, name: &str, args: &[Datum]) -> Option<SqlResult<Datum>> {
+    fn evaluate(&self, name: &str, args: &[Datum]) -> Option<SqlResult<Datum>> {
         Some(match (name, args) {
             ("current_schema", []) => {
-                let first = self.schemas_of_path().find(|name| !is_temporary(name));
+                let first = self.effective_search_path().find(|name| !is_temporary(name));
                 Ok(first.map_or(Datum::Null, Datum::text))
             }
             ("pg_my_temp_schema", []) => Ok(Datum::Oid(self.own_temporary_schema())),
             ("pg_is_other_temp_schema", [Datum::Oid(oid)]) => {
                 let schemas = &self.ring.catalog.namespaces;
-                let is_it = schemas.iter().any(|of| of.id.0 == *oid && is_temporary(&of.name));
-                Ok(Datum::Bool(is_it && *oid != self.own_temporary_schema()))
+                let matches =
+                    schemas.iter().any(|schema| schema.id.0 == *oid && is_temporary(&schema.name));
+                Ok(Datum::Bool(matches && *oid != self.own_temporary_schema()))
             }
             ("current_schemas", [Datum::Bool(implicit)]) => {
                 let implicit_too = *implicit;
                 let implicit = implicit.then(|| self.implicit_schema()).flatten();
                 let is_shown = |name: &&str| implicit_too || !is_temporary(name);
-                let all = implicit.into_iter().chain(self.schemas_of_path().filter(is_shown));
+                let all = implicit.into_iter().chain(self.effective_search_path().filter(is_shown));
                 Ok(Datum::Array(all.map(Datum::text).collect()))
             }
             ("pg_table_is_visible", [Datum::Oid(oid)]) => Ok(self.relation_is_visible(*oid)),
@@ -105,13 +106,14 @@ impl RingFunctions<'_> {
             }
             ("pg_get_constraintdef", [Datum::Oid(oid), pretty @ ..]) => {
                 let pretty = pretty == [Datum::Bool(true)];
-                let name = |table: &TableDef| self.shown_relation(table.id.0).unwrap_or_default();
+                let name =
+                    |table: &TableDef| self.relation_display_name(table.id.0).unwrap_or_default();
                 let text = constraint_definition(self.ring, *oid, pretty, name);
                 Ok(text_or_null(text.map(|text| self.with_visible_types(text))))
             }
             // Expressions are already stored as SQL text, but with OIDs in place of relation names.
             ("pg_get_expr", [Datum::Text(expr), _, ..]) => {
-                let named = with_names(expr, |oid| self.shown_relation(oid));
+                let named = with_relation_names(expr, |oid| self.relation_display_name(oid));
                 Ok(Datum::text(self.with_visible_types(named)))
             }
             ("pg_get_serial_sequence", [Datum::Text(table), Datum::Text(column)]) => {
@@ -133,8 +135,10 @@ impl RingFunctions<'_> {
             }
             ("col_description", [Datum::Oid(table), Datum::Int4(number)]) => {
                 let table = self.ring.catalog.by_id(TableId(*table));
-                let at = usize::try_from(*number).ok().and_then(|number| number.checked_sub(1));
-                let column = table.zip(at).and_then(|(table, at)| table.columns.get(at));
+                let position =
+                    usize::try_from(*number).ok().and_then(|number| number.checked_sub(1));
+                let column =
+                    table.zip(position).and_then(|(table, position)| table.columns.get(position));
                 Ok(text_or_null(column.and_then(|column| column.comment.clone())))
             }
             ("_pico_bucket", [Datum::Text(tier)]) => {
@@ -149,10 +153,10 @@ impl RingFunctions<'_> {
             ("pg_relation_is_publishable", [_]) => Ok(Datum::Bool(false)),
             // The result is a bitmask of the supported commands: INSERT, UPDATE and DELETE.
             ("pg_relation_is_updatable", [Datum::Oid(oid), _]) => {
-                Ok(Datum::Int4(if self.has_changeable_rows(*oid) { 8 | 4 | 16 } else { 0 }))
+                Ok(Datum::Int4(if self.is_updatable(*oid) { 8 | 4 | 16 } else { 0 }))
             }
             ("pg_column_is_updatable", [Datum::Oid(oid), Datum::Int2(column), _]) => {
-                Ok(Datum::Bool(*column > 0 && self.has_changeable_rows(*oid)))
+                Ok(Datum::Bool(*column > 0 && self.is_updatable(*oid)))
             }
             ("pg_relation_filenode", [Datum::Oid(oid)]) => {
                 let has_rows = self.ring.catalog.by_id(TableId(*oid)).is_some_and(|t| t.has_rows());
@@ -172,10 +176,12 @@ impl RingFunctions<'_> {
             }
             ("pg_indexes_size", [oid]) => Ok(self.size_of_indexes(oid)),
             // There is only one database, and it is in one tablespace.
-            ("pg_database_size" | "pg_tablespace_size", [_]) => Ok(self.size_of_all()),
+            ("pg_database_size" | "pg_tablespace_size", [_]) => Ok(self.database_size()),
             ("pg_tablespace_location", [_]) => Ok(Datum::text("")),
             _ => {
-                let named = self.named(name, args).or_else(|| self.right(name, args));
+                let named = self
+                    .evaluate_oid_alias(name, args)
+                    .or_else(|| self.evaluate_privilege_inquiry(name, args));
                 let functions = &self.ring.catalog.functions;
                 let described =
                     || procedures::describe(functions, name, args).map(text_or_null).map(Ok);
@@ -212,7 +218,7 @@ impl RingFunctions<'_> {
     }
 
     /// Returns whether the relation is a table or an updatable view.
-    fn has_changeable_rows(&self, oid: u32) -> bool {
+    fn is_updatable(&self, oid: u32) -> bool {
         let relation = self.ring.catalog.by_id(TableId(oid));
         relation.is_some_and(|relation| self.ring.catalog.tables.is_updatable(relation))
     }
@@ -224,8 +230,9 @@ impl RingFunctions<'_> {
             Datum::Text(name) => virtual_table::find(None, name).map_or(0, |catalog| catalog.oid),
             _ => 0,
         });
-        let is_it = |found: &(u32, u32, &str)| found.1 == oid && class.is_none_or(|c| c == found.0);
-        let found = self.ring.catalog.comments.iter().find(is_it);
+        let matches =
+            |found: &(u32, u32, &str)| found.1 == oid && class.is_none_or(|c| c == found.0);
+        let found = self.ring.catalog.comments.iter().find(matches);
         found.map_or(Datum::Null, |(_, _, text)| Datum::text(text))
     }
 
@@ -275,7 +282,7 @@ impl RingFunctions<'_> {
         if self.relation_name(oid).is_some() { Datum::Int8(0) } else { Datum::Null }
     }
 
-    fn size_of_all(&self) -> Datum {
+    fn database_size(&self) -> Datum {
         let bytes = self.ring.catalog.tables.iter().map(|table| (self.table_bytes)(table.id));
         Datum::Int8(i64::try_from(bytes.sum::<u64>()).unwrap_or(i64::MAX))
     }
@@ -312,7 +319,7 @@ impl RingFunctions<'_> {
     /// exist.
     fn relation_is_visible(&self, oid: u32) -> Datum {
         let Some((_, name)) = self.relation_name(oid) else { return Datum::Null };
-        Datum::Bool(self.unqualified(name) == Some(oid))
+        Datum::Bool(self.resolve_unqualified(name) == Some(oid))
     }
 
     /// Returns the OID of the session's temporary schema, or 0 if it has none.
@@ -329,18 +336,18 @@ impl RingFunctions<'_> {
     }
 
     /// Returns the schemas in the search path that exist and that the user has `USAGE` on.
-    fn schemas_of_path(&self) -> impl Iterator<Item = &str> {
+    fn effective_search_path(&self) -> impl Iterator<Item = &str> {
         let catalog = &self.ring.catalog;
         let path = self.search_path.iter().map(String::as_str);
         path.filter(move |name| match catalog.namespaces.get(name) {
-            Some(namespace) => catalog.check(self.user, Access::Use(namespace)).is_ok(),
+            Some(namespace) => catalog.check(self.user, Access::UseSchema(namespace)).is_ok(),
             None => namespaces::is_built_in(name),
         })
     }
 
     /// Resolves an unqualified relation name through the search path and returns its OID.
-    fn unqualified(&self, name: &str) -> Option<u32> {
-        let mut path = self.implicit_schema().into_iter().chain(self.schemas_of_path());
+    fn resolve_unqualified(&self, name: &str) -> Option<u32> {
+        let mut path = self.implicit_schema().into_iter().chain(self.effective_search_path());
         path.find_map(|schema| self.in_schema(schema, name))
     }
 

@@ -4,27 +4,27 @@ use basalt_base::{TableId, UserId};
 use basalt_catalog::ddl::namespaces::{DATABASE, INFORMATION_SCHEMA};
 use basalt_catalog::index_deparse;
 use basalt_catalog::roles::PUBLIC;
-use basalt_expr::deparse::Style;
+use basalt_expr::deparse::DeparseStyle;
 use basalt_types::SqlType::{Int4, Name, Text, TimestampTz};
 use basalt_types::schema::{ColumnDef, ColumnIndex, Deferral, ForeignKeyDef, Identity, TableDef};
 use basalt_types::sequence::SequenceDef;
 use basalt_types::{Datum, SqlType};
 
-use super::acl::given_on;
+use super::acl::table_grants;
 use super::constraints::check_columns;
 use super::deparse::{condition, view_definition};
 use super::relations::is_view;
-use super::{ShownIndex, ShownSchema, schemas, shown_indexes, with_names};
+use super::{IndexInfo, SchemaInfo, schemas, visible_indexes, with_relation_names};
 use crate::virtual_table::{
-    View, VirtualColumn, VirtualTable, all, int, no_rows, text, text_or_null, user_relations,
-    user_sequences, user_tables, user_views,
+    VirtualColumn, VirtualTable, VirtualTableContext, all, int, no_rows, text, text_or_null,
+    user_relations, user_sequences, user_tables, user_views,
 };
 
 const fn table(
     offset: u32,
     name: &'static str,
     columns: &'static [VirtualColumn],
-    rows: fn(&View<'_>) -> Vec<Vec<Datum>>,
+    rows: fn(&VirtualTableContext<'_>) -> Vec<Vec<Datum>>,
 ) -> VirtualTable {
     let oid = super::INFORMATION_SCHEMA_OID + offset;
     VirtualTable { schema: INFORMATION_SCHEMA, name, oid, columns, rows }
@@ -250,11 +250,11 @@ pub(super) static TABLES: [VirtualTable; 13] = [
         ],
         no_rows,
     ),
-    table(14, "table_privileges", OF_PRIVILEGES, |view| privileges(view, true)),
-    table(15, "role_table_grants", OF_PRIVILEGES, |view| privileges(view, false)),
+    table(14, "table_privileges", PRIVILEGE_COLUMNS, |view| privileges(view, true)),
+    table(15, "role_table_grants", PRIVILEGE_COLUMNS, |view| privileges(view, false)),
 ];
 
-const OF_PRIVILEGES: &[VirtualColumn] = &[
+const PRIVILEGE_COLUMNS: &[VirtualColumn] = &[
     ("grantor", Name),
     ("grantee", Name),
     ("table_catalog", Name),
@@ -267,7 +267,7 @@ const OF_PRIVILEGES: &[VirtualColumn] = &[
 
 /// Returns the table and view privileges that were granted to or by the current user's roles.
 /// Grants to `PUBLIC` are included only if `include_public` is set.
-pub(super) fn privileges(view: &View<'_>, shows_public: bool) -> Vec<Vec<Datum>> {
+pub(super) fn privileges(view: &VirtualTableContext<'_>, include_public: bool) -> Vec<Vec<Datum>> {
     const OWN: &[&str] =
         &["INSERT", "SELECT", "UPDATE", "DELETE", "TRUNCATE", "REFERENCES", "TRIGGER"];
     const WRITES: &[&str] = &["INSERT", "UPDATE", "DELETE", "TRUNCATE"];
@@ -278,22 +278,24 @@ pub(super) fn privileges(view: &View<'_>, shows_public: bool) -> Vec<Vec<Datum>>
         user => text(user.map_or("", |user| user.name.as_str())),
     };
     let mut rows = Vec::new();
-    let mut add = |table: &TableDef, (grantee, grantor): (UserId, UserId), rights: &[&str]| {
-        let is_shown = is_own(grantor) || grantee == PUBLIC || is_own(grantee);
-        if !is_shown || grantee == PUBLIC && !shows_public {
+    let mut add = |table: &TableDef,
+                   (grantee, grantor): (UserId, UserId),
+                   privilege_types: &[&str]| {
+        let is_visible = is_own(grantor) || grantee == PUBLIC || is_own(grantee);
+        if !is_visible || grantee == PUBLIC && !include_public {
             return;
         }
-        for right in rights {
+        for privilege_type in privilege_types {
             let mut row = vec![name(grantor), name(grantee)];
             row.extend(full_name(table, &table.name));
             let is_owner = yes_or_no(grantee == table.owner);
-            row.extend([text(*right), is_owner, yes_or_no(*right == "SELECT")]);
+            row.extend([text(*privilege_type), is_owner, yes_or_no(*privilege_type == "SELECT")]);
             rows.push(row);
         }
     };
     for table in user_relations(view).filter(|table| table.sequence().is_none()) {
         add(table, (table.owner, table.owner), OWN);
-        for (by, (reads, writes)) in given_on(&catalog.users, table) {
+        for (by, (reads, writes)) in table_grants(&catalog.users, table) {
             add(table, by, if reads { &["SELECT"] } else { &[] });
             add(table, by, if writes { WRITES } else { &[] });
         }
@@ -303,7 +305,7 @@ pub(super) fn privileges(view: &View<'_>, shows_public: bool) -> Vec<Vec<Datum>>
 
 /// Returns the rows of `information_schema.sequences`. As in PostgreSQL, the sequences of identity
 /// columns are omitted.
-fn sequences(view: &View<'_>) -> Vec<Vec<Datum>> {
+fn sequences(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     let own = user_sequences(view).filter(|(_, s)| s.owner.is_none_or(|owner| !owner.identity));
     own.map(|(relation, s)| {
         let [precision, radix, scale] = numeric_sizes(s.ty, -1);
@@ -320,9 +322,9 @@ fn yes_or_no(yes: bool) -> Datum {
     text(if yes { "YES" } else { "NO" })
 }
 
-fn schemata(view: &View<'_>) -> Vec<Vec<Datum>> {
+fn schemata(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     let catalog = &view.ring.catalog;
-    let row = |schema: ShownSchema<'_>| {
+    let row = |schema: SchemaInfo<'_>| {
         let owner = catalog.users.get(schema.owner).map_or("", |u| u.name.as_str());
         let mut row = vec![text(DATABASE), text(schema.name), text(owner)];
         row.resize(7, Datum::Null);
@@ -331,7 +333,7 @@ fn schemata(view: &View<'_>) -> Vec<Vec<Datum>> {
     schemas(catalog).map(row).collect()
 }
 
-fn tables(view: &View<'_>) -> Vec<Vec<Datum>> {
+fn tables(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     let row = |schema: &str, name: &str, is_view: bool, writable: bool| {
         let mut row = vec![
             text(DATABASE),
@@ -350,13 +352,13 @@ fn tables(view: &View<'_>) -> Vec<Vec<Datum>> {
     own.chain(views).chain(all().map(|t| row(t.schema, t.name, is_view(t), false))).collect()
 }
 
-fn columns(view: &View<'_>) -> Vec<Vec<Datum>> {
+fn columns(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     let mut rows = Vec::new();
     let views = user_views(view).map(|(relation, _)| relation);
     for table in user_tables(view).chain(views) {
-        let shown = table.columns.iter().enumerate().filter(|(_, c)| !c.hidden);
-        rows.extend(shown.map(|(k, c)| {
-            column(&Column {
+        let visible = table.columns.iter().enumerate().filter(|(_, c)| !c.hidden);
+        rows.extend(visible.map(|(k, c)| {
+            column(&ColumnRow {
                 schema: &table.schema,
                 table: &table.name,
                 name: &c.name,
@@ -365,16 +367,20 @@ fn columns(view: &View<'_>) -> Vec<Vec<Datum>> {
                 type_schema: type_schema(view, c.ty),
                 typmod: c.typmod,
                 nullable: c.nullable,
-                default: shown_default(view, c),
+                default: display_default(view, c),
                 identity: identity(view, table, k).map(|sequence| (c.identity, sequence)),
-                generation: index_deparse::generation(table, k as ColumnIndex, Style::Definition),
+                generation: index_deparse::deparse_generation_expr(
+                    table,
+                    k as ColumnIndex,
+                    DeparseStyle::Definition,
+                ),
                 updatable: view.ring.catalog.tables.is_updatable(table),
             })
         }));
     }
     for table in all() {
         rows.extend(table.columns.iter().enumerate().map(|(k, (name, ty))| {
-            column(&Column {
+            column(&ColumnRow {
                 schema: table.schema,
                 table: table.name,
                 name,
@@ -393,7 +399,7 @@ fn columns(view: &View<'_>) -> Vec<Vec<Datum>> {
     rows
 }
 
-struct Column<'a> {
+struct ColumnRow<'a> {
     schema: &'a str,
     table: &'a str,
     name: &'a str,
@@ -412,22 +418,26 @@ struct Column<'a> {
 }
 
 /// Returns the schema of a user-defined type, or `None` for a built-in type.
-pub(super) fn type_schema<'a>(view: &View<'a>, ty: SqlType) -> Option<&'a str> {
+pub(super) fn type_schema<'a>(view: &VirtualTableContext<'a>, ty: SqlType) -> Option<&'a str> {
     view.ring.catalog.types.by_oid(ty.info().oid).map(|def| def.schema.as_str())
 }
 
 /// Returns a column's default expression with sequence OIDs replaced by names. Returns `None` for
 /// an identity column.
-fn shown_default(view: &View<'_>, column: &ColumnDef) -> Option<String> {
+fn display_default(view: &VirtualTableContext<'_>, column: &ColumnDef) -> Option<String> {
     let default = column.default.as_ref().filter(|_| column.identity.is_none())?;
-    Some(with_names(default, |oid| {
+    Some(with_relation_names(default, |oid| {
         let relation = view.ring.catalog.by_id(TableId(oid))?;
-        Some(super::name_in_public(relation))
+        Some(super::default_display_name(relation))
     }))
 }
 
 /// Returns the sequence of an identity column, or `None` for any other column.
-fn identity<'a>(view: &View<'a>, table: &TableDef, column: usize) -> Option<&'a SequenceDef> {
+fn identity<'a>(
+    view: &VirtualTableContext<'a>,
+    table: &TableDef,
+    column: usize,
+) -> Option<&'a SequenceDef> {
     table.columns[column].identity?;
     let owns = |s: &SequenceDef| {
         s.owner.is_some_and(|o| o.table == table.id && usize::from(o.column) == column)
@@ -435,7 +445,7 @@ fn identity<'a>(view: &View<'a>, table: &TableDef, column: usize) -> Option<&'a 
     user_sequences(view).map(|(_, s)| s).find(|s| owns(s))
 }
 
-fn column(c: &Column<'_>) -> Vec<Datum> {
+fn column(c: &ColumnRow<'_>) -> Vec<Datum> {
     let info = c.ty.info();
     let (length, octets) = character_lengths(c.ty, c.typmod);
     let [precision, radix, scale] = numeric_sizes(c.ty, c.typmod);
@@ -525,9 +535,13 @@ pub(super) fn datetime_precision(ty: SqlType) -> Datum {
 }
 
 /// Returns all primary key and unique constraints, each with its table.
-pub(super) fn each_key<'a>(view: &View<'a>) -> Vec<(&'a TableDef, ShownIndex<'a>)> {
+pub(super) fn key_constraints<'a>(
+    view: &VirtualTableContext<'a>,
+) -> Vec<(&'a TableDef, IndexInfo<'a>)> {
     user_tables(view)
-        .flat_map(|t| shown_indexes(t).into_iter().filter(|i| i.is_constraint).map(move |i| (t, i)))
+        .flat_map(|t| {
+            visible_indexes(t).into_iter().filter(|i| i.is_constraint).map(move |i| (t, i))
+        })
         .collect()
 }
 
@@ -536,14 +550,14 @@ fn full_name(table: &TableDef, name: &str) -> [Datum; 3] {
     [text(DATABASE), text(table.schema.as_str()), text(name)]
 }
 
-fn table_constraints(view: &View<'_>) -> Vec<Vec<Datum>> {
+fn table_constraints(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     let row = |table: &TableDef, name: &str, kind: &str, nulls_distinct: Datum| {
         let mut row = full_name(table, name).to_vec();
         row.extend(full_name(table, &table.name));
         row.extend([text(kind), text("NO"), text("NO"), text("YES"), nulls_distinct]);
         row
     };
-    let keys = each_key(view).into_iter().map(|(table, index)| {
+    let keys = key_constraints(view).into_iter().map(|(table, index)| {
         let mut row = match index.primary {
             true => row(table, index.name, "PRIMARY KEY", Datum::Null),
             false => row(table, index.name, "UNIQUE", text("YES")),
@@ -551,9 +565,9 @@ fn table_constraints(view: &View<'_>) -> Vec<Vec<Datum>> {
         row[7] = yes_or_no(index.is_deferrable);
         row
     });
-    let conditions = each_condition(view);
+    let conditions = check_constraint_rows(view);
     let conditions = conditions.iter().map(|c| row(c.table, &c.name, "CHECK", Datum::Null));
-    let foreign = each_foreign_key(view).into_iter();
+    let foreign = foreign_keys(view).into_iter();
     let foreign = foreign.map(|(table, key)| {
         let mut row = row(table, &key.name, "FOREIGN KEY", Datum::Null);
         row[7] = yes_or_no(key.deferral != Deferral::NotDeferrable);
@@ -564,52 +578,57 @@ fn table_constraints(view: &View<'_>) -> Vec<Vec<Datum>> {
 }
 
 /// Returns all foreign keys, each with its referencing table.
-pub(super) fn each_foreign_key<'a>(view: &View<'a>) -> Vec<(&'a TableDef, &'a ForeignKeyDef)> {
+pub(super) fn foreign_keys<'a>(
+    view: &VirtualTableContext<'a>,
+) -> Vec<(&'a TableDef, &'a ForeignKeyDef)> {
     let of = |table: &'a TableDef| table.constraints.foreign_keys.iter().map(move |k| (table, k));
     user_tables(view).flat_map(of).collect()
 }
 
 /// Returns the table and the unique index that a foreign key references.
-fn referenced<'a>(view: &View<'a>, key: &ForeignKeyDef) -> Option<(&'a TableDef, ShownIndex<'a>)> {
+fn referenced<'a>(
+    view: &VirtualTableContext<'a>,
+    key: &ForeignKeyDef,
+) -> Option<(&'a TableDef, IndexInfo<'a>)> {
     let table = view.ring.catalog.by_id(key.references)?;
-    let index = shown_indexes(table).into_iter().find(|index| index.oid == key.index.0)?;
+    let index = visible_indexes(table).into_iter().find(|index| index.oid == key.index.0)?;
     Some((table, index))
 }
 
-fn referential_constraints(view: &View<'_>) -> Vec<Vec<Datum>> {
+fn referential_constraints(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     let row = |(table, key): (&TableDef, &ForeignKeyDef)| {
         let (parent, index) = referenced(view, key)?;
         let mut row = full_name(table, &key.name).to_vec();
         row.extend(full_name(parent, index.name));
         let matching = if key.match_full { "FULL" } else { "NONE" };
-        row.extend([text(matching), text(key.on_update.words()), text(key.on_delete.words())]);
+        row.extend([text(matching), text(key.on_update.as_sql()), text(key.on_delete.as_sql())]);
         Some(row)
     };
-    each_foreign_key(view).into_iter().filter_map(row).collect()
+    foreign_keys(view).into_iter().filter_map(row).collect()
 }
 
 /// A `CHECK` or `NOT NULL` constraint. The SQL standard treats both as check constraints.
-struct Condition<'a> {
+struct CheckConstraintRow<'a> {
     table: &'a TableDef,
     name: String,
     clause: String,
     columns: Vec<usize>,
 }
 
-fn each_condition<'a>(view: &View<'a>) -> Vec<Condition<'a>> {
+fn check_constraint_rows<'a>(view: &VirtualTableContext<'a>) -> Vec<CheckConstraintRow<'a>> {
     let mut all = Vec::new();
     for table in user_tables(view) {
         let schema = super::schema_oid(&view.ring.catalog, &table.schema);
-        all.extend(table.constraints.checks.iter().map(|check| Condition {
+        all.extend(table.constraints.checks.iter().map(|check| CheckConstraintRow {
             table,
             name: check.name.clone(),
-            clause: format!("({})", condition(table, check, Style::Definition)),
+            clause: format!("({})", condition(table, check, DeparseStyle::Definition)),
             columns: check_columns(check),
         }));
-        let shown = table.columns.iter().enumerate().filter(|(_, c)| !c.hidden && !c.nullable);
-        all.extend(shown.map(|(at, column)| Condition {
+        let visible = table.columns.iter().enumerate().filter(|(_, c)| !c.hidden && !c.nullable);
+        all.extend(visible.map(|(position, column)| CheckConstraintRow {
             table,
-            name: format!("{schema}_{}_{}_not_null", table.id, at + 1),
+            name: format!("{schema}_{}_{}_not_null", table.id, position + 1),
             clause: format!("{} IS NOT NULL", column.name),
             columns: Vec::new(),
         }));
@@ -617,18 +636,18 @@ fn each_condition<'a>(view: &View<'a>) -> Vec<Condition<'a>> {
     all
 }
 
-fn check_constraints(view: &View<'_>) -> Vec<Vec<Datum>> {
-    let row = |c: &Condition<'_>| {
+fn check_constraints(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
+    let row = |c: &CheckConstraintRow<'_>| {
         let mut row = full_name(c.table, &c.name).to_vec();
         row.push(text(c.clause.as_str()));
         row
     };
-    each_condition(view).iter().map(row).collect()
+    check_constraint_rows(view).iter().map(row).collect()
 }
 
-fn key_column_usage(view: &View<'_>) -> Vec<Vec<Datum>> {
+fn key_column_usage(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     let mut rows = Vec::new();
-    for (table, index) in each_key(view) {
+    for (table, index) in key_constraints(view) {
         for (k, key) in index.columns.iter().enumerate() {
             let mut row = full_name(table, index.name).to_vec();
             row.extend(full_name(table, &table.name));
@@ -637,7 +656,7 @@ fn key_column_usage(view: &View<'_>) -> Vec<Vec<Datum>> {
             rows.push(row);
         }
     }
-    for (table, key) in each_foreign_key(view) {
+    for (table, key) in foreign_keys(view) {
         let index = referenced(view, key).map(|(_, index)| index.columns).unwrap_or_default();
         for (k, (column, parent)) in key.columns.iter().zip(&key.referenced).enumerate() {
             let mut row = full_name(table, &key.name).to_vec();
@@ -652,7 +671,7 @@ fn key_column_usage(view: &View<'_>) -> Vec<Vec<Datum>> {
     rows
 }
 
-fn constraint_column_usage(view: &View<'_>) -> Vec<Vec<Datum>> {
+fn constraint_column_usage(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     let row = |table: &TableDef, column: usize, name: &str| {
         let mut row = full_name(table, &table.name).to_vec();
         row.push(text(table.columns[column].name.as_str()));
@@ -660,14 +679,14 @@ fn constraint_column_usage(view: &View<'_>) -> Vec<Vec<Datum>> {
         row
     };
     let mut rows = Vec::new();
-    for (table, index) in each_key(view) {
+    for (table, index) in key_constraints(view) {
         let columns = index.columns.iter().map(|key| usize::from(key.column));
         rows.extend(columns.map(|column| row(table, column, index.name)));
     }
-    for c in each_condition(view) {
+    for c in check_constraint_rows(view) {
         rows.extend(c.columns.iter().map(|column| row(c.table, *column, &c.name)));
     }
-    for (_, key) in each_foreign_key(view) {
+    for (_, key) in foreign_keys(view) {
         let Some((parent, _)) = referenced(view, key) else { continue };
         let columns = key.referenced.iter().map(|column| usize::from(*column));
         rows.extend(columns.map(|column| row(parent, column, &key.name)));
@@ -675,7 +694,7 @@ fn constraint_column_usage(view: &View<'_>) -> Vec<Vec<Datum>> {
     rows
 }
 
-fn views(view: &View<'_>) -> Vec<Vec<Datum>> {
+fn views(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     let row = |schema: &str, name: &str, definition: Datum, is_updatable: bool| {
         let mut row = vec![text(DATABASE), text(schema), text(name), definition, text("NONE")];
         row.resize(7, yes_or_no(is_updatable));

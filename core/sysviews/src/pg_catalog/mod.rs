@@ -42,7 +42,7 @@ use basalt_catalog::roles::ADMIN;
 use basalt_types::schema::{ColumnIndex, IndexColumn, IndexMethod, TableDef};
 use basalt_types::{Datum, SqlType, quote_identifier};
 
-use super::virtual_table::{View, VirtualColumn, VirtualTable};
+use super::virtual_table::{VirtualColumn, VirtualTable, VirtualTableContext};
 
 /// The OID of the `pg_catalog` schema.
 pub const PG_CATALOG_OID: u32 = 11;
@@ -80,22 +80,22 @@ const fn table(
     oid: u32,
     name: &'static str,
     columns: &'static [VirtualColumn],
-    rows: fn(&View<'_>) -> Vec<Vec<Datum>>,
+    rows: fn(&VirtualTableContext<'_>) -> Vec<Vec<Datum>>,
 ) -> VirtualTable {
     VirtualTable { schema: PG_CATALOG, name, oid, columns, rows }
 }
 
 /// Returns all schemas, starting with the system schemas.
-pub(super) fn schemas(catalog: &Catalog) -> impl Iterator<Item = ShownSchema<'_>> {
+pub(super) fn schemas(catalog: &Catalog) -> impl Iterator<Item = SchemaInfo<'_>> {
     let built_in = [(PG_CATALOG, PG_CATALOG_OID), (INFORMATION_SCHEMA, INFORMATION_SCHEMA_OID)];
-    let built_in = built_in.map(|(name, oid)| ShownSchema { oid, name, owner: ADMIN });
+    let built_in = built_in.map(|(name, oid)| SchemaInfo { oid, name, owner: ADMIN });
     let own = catalog.namespaces.iter();
     let own = own.map(|n| {
         // PostgreSQL reports this owner for `public`, and matching it keeps `pg_dump` from emitting
         // an ownership change.
-        let has_usual_owner = n.name == PUBLIC_SCHEMA && n.owner == ADMIN;
-        let owner = if has_usual_owner { DATABASE_OWNER } else { n.owner };
-        ShownSchema { oid: n.id.0, name: &n.name, owner }
+        let has_default_owner = n.name == PUBLIC_SCHEMA && n.owner == ADMIN;
+        let owner = if has_default_owner { DATABASE_OWNER } else { n.owner };
+        SchemaInfo { oid: n.id.0, name: &n.name, owner }
     });
     built_in.into_iter().chain(own)
 }
@@ -105,7 +105,7 @@ pub(super) const DATABASE_OWNER: UserId = UserId(6_171);
 pub(super) const DATABASE_OWNER_NAME: &str = "pg_database_owner";
 
 /// A schema as it appears in `pg_namespace`.
-pub(super) struct ShownSchema<'a> {
+pub(super) struct SchemaInfo<'a> {
     pub oid: u32,
     pub name: &'a str,
     pub owner: UserId,
@@ -122,26 +122,26 @@ fn schema_oid(catalog: &Catalog, name: &str) -> u32 {
 
 /// Replaces the OIDs in a default expression's `regclass` literals with relation names, as in
 /// `nextval('t_id_seq'::regclass)`. An OID for which `name` returns `None` is left unchanged.
-pub(super) fn with_names(default: &str, name: impl Fn(u32) -> Option<String>) -> String {
+pub(super) fn with_relation_names(default: &str, name: impl Fn(u32) -> Option<String>) -> String {
     const CAST: &str = "'::regclass";
     let mut parts = default.split(CAST).peekable();
-    let mut shown = String::with_capacity(default.len());
+    let mut result = String::with_capacity(default.len());
     while let Some(part) = parts.next() {
         if parts.peek().is_none() {
-            shown.push_str(part);
+            result.push_str(part);
             break;
         }
         let named = part.rsplit_once('\'').and_then(|(before, oid)| {
             Some(format!("{before}'{}", name(oid.parse().ok()?)?.replace('\'', "''")))
         });
-        shown.push_str(named.as_deref().unwrap_or(part));
-        shown.push_str(CAST);
+        result.push_str(named.as_deref().unwrap_or(part));
+        result.push_str(CAST);
     }
-    shown
+    result
 }
 
 /// Returns a relation's quoted name, which is schema-qualified unless the relation is in `public`.
-pub(super) fn name_in_public(relation: &TableDef) -> String {
+pub(super) fn default_display_name(relation: &TableDef) -> String {
     let name = quote_identifier(&relation.name);
     match relation.schema.as_str() {
         PUBLIC_SCHEMA => name,
@@ -150,7 +150,7 @@ pub(super) fn name_in_public(relation: &TableDef) -> String {
 }
 
 /// An index as it appears in the system catalogs, which treat the primary key as an index too.
-pub struct ShownIndex<'a> {
+pub struct IndexInfo<'a> {
     pub oid: u32,
     pub name: &'a str,
     pub primary: bool,
@@ -174,13 +174,13 @@ fn access_method(method: IndexMethod) -> u32 {
 }
 
 /// Returns a table's user-visible indexes, starting with the primary key unless it is hidden.
-pub fn shown_indexes(table: &TableDef) -> Vec<ShownIndex<'_>> {
-    let mut shown = Vec::with_capacity(table.indexes.len() + 1);
+pub fn visible_indexes(table: &TableDef) -> Vec<IndexInfo<'_>> {
+    let mut result = Vec::with_capacity(table.indexes.len() + 1);
     let hidden = |k: &ColumnIndex| table.columns[usize::from(*k)].hidden;
     let is_deferrable = |index| table.constraints.deferrable.contains(&index);
     if !table.primary_key.iter().any(hidden) {
         let ascending = |&column| IndexColumn { column, descending: false, nulls_first: false };
-        shown.push(ShownIndex {
+        result.push(IndexInfo {
             oid: table.primary_key_id.0,
             name: &table.primary_key_name,
             primary: true,
@@ -193,7 +193,7 @@ pub fn shown_indexes(table: &TableDef) -> Vec<ShownIndex<'_>> {
             method: IndexMethod::Tree,
         });
     }
-    shown.extend(table.indexes.iter().map(|i| ShownIndex {
+    result.extend(table.indexes.iter().map(|i| IndexInfo {
         oid: i.id.0,
         name: &i.name,
         primary: false,
@@ -205,7 +205,7 @@ pub fn shown_indexes(table: &TableDef) -> Vec<ShownIndex<'_>> {
         include: &i.include,
         method: i.method,
     }));
-    shown
+    result
 }
 
 /// Returns `pg_type.typalign`, the storage alignment of a type in PostgreSQL.

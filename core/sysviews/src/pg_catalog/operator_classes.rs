@@ -7,7 +7,7 @@ use basalt_types::schema::IndexMethod;
 use basalt_types::{Datum, SqlType};
 
 use super::{BTREE, GIN, PG_CATALOG_OID, table};
-use crate::virtual_table::{View, VirtualTable, text};
+use crate::virtual_table::{VirtualTable, VirtualTableContext, text};
 
 pub(super) static TABLE: VirtualTable = table(
     2616,
@@ -29,7 +29,7 @@ pub(super) static TABLE: VirtualTable = table(
 const ANY_ARRAY: u32 = 2277;
 
 /// The B-tree operator classes, as (OID, name, family OID, input type OID).
-static CLASSES: &[(u32, &str, u32, u32)] = &[
+static BTREE_CLASSES: &[(u32, &str, u32, u32)] = &[
     (10_003, "bool_ops", 424, 16),
     (10_006, "bytea_ops", 428, 17),
     (10_007, "char_ops", 429, 18),
@@ -80,24 +80,25 @@ pub(super) fn operator_class(ty: SqlType, method: IndexMethod) -> u32 {
         array if array.element().is_some() && !array.is_vector() => ANY_ARRAY,
         ty => ty.info().oid,
     };
-    CLASSES.iter().find(|(_, _, _, of)| *of == ty).map_or(0, |(oid, ..)| *oid)
+    BTREE_CLASSES.iter().find(|(_, _, _, input_type)| *input_type == ty).map_or(0, |(oid, ..)| *oid)
 }
 
-fn rows(_: &View<'_>) -> Vec<Vec<Datum>> {
-    let row = |method: u32, (oid, name, family, ty, parts): (u32, &'static str, u32, u32, u32)| {
-        vec![
-            Datum::Oid(oid),
-            Datum::Oid(method),
-            text(name),
-            Datum::Oid(PG_CATALOG_OID),
-            Datum::Oid(ADMIN.0),
-            Datum::Oid(family),
-            Datum::Oid(ty),
-            Datum::Bool(oid != JSONB_GIN_PATHS),
-            Datum::Oid(parts),
-        ]
-    };
-    let trees = CLASSES.iter().map(|(oid, name, family, ty)| (*oid, *name, *family, *ty, 0));
+fn rows(_: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
+    let row =
+        |method: u32, (oid, name, family, ty, key_type): (u32, &'static str, u32, u32, u32)| {
+            vec![
+                Datum::Oid(oid),
+                Datum::Oid(method),
+                text(name),
+                Datum::Oid(PG_CATALOG_OID),
+                Datum::Oid(ADMIN.0),
+                Datum::Oid(family),
+                Datum::Oid(ty),
+                Datum::Bool(oid != JSONB_GIN_PATHS),
+                Datum::Oid(key_type),
+            ]
+        };
+    let trees = BTREE_CLASSES.iter().map(|(oid, name, family, ty)| (*oid, *name, *family, *ty, 0));
     let trees = trees.map(|class| row(BTREE, class));
     trees.chain(GIN_CLASSES.iter().map(|class| row(GIN, *class))).collect()
 }

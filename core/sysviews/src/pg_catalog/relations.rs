@@ -6,7 +6,7 @@ use basalt_catalog::ddl::namespaces::{PG_CATALOG, PUBLIC_NAMESPACE, TEMPORARY_PR
 use basalt_catalog::ddl::{PG_AUTHID, PG_CLASS, PG_DATABASE, PG_NAMESPACE};
 use basalt_catalog::index_deparse;
 use basalt_catalog::roles::ADMIN;
-use basalt_expr::deparse::Style;
+use basalt_expr::deparse::DeparseStyle;
 use basalt_types::SqlType::{
     Bool, Char, Float4, Int2, Int2Array, Int2Vector, Int4, Name, Oid, OidArray, OidVector, Text,
     TextArray,
@@ -20,12 +20,12 @@ use super::acl::table_acl;
 use super::deparse::{create_index, view_definition};
 use super::operator_classes::operator_class;
 use super::{
-    HEAP, ShownIndex, access_method, alignment, collation, constraints, is_by_value, schema_oid,
-    shown_indexes, storage, table,
+    HEAP, IndexInfo, access_method, alignment, collation, constraints, is_by_value, schema_oid,
+    storage, table, visible_indexes,
 };
 use crate::virtual_table::{
-    View, VirtualTable, all, array, int, letter, small, text, text_or_null, user_relations,
-    user_tables, user_views,
+    VirtualTable, VirtualTableContext, all, array, int, letter, small, text, text_or_null,
+    user_relations, user_tables, user_views,
 };
 
 pub(super) static TABLES: [VirtualTable; 10] = [
@@ -225,7 +225,7 @@ pub(super) static TABLES: [VirtualTable; 10] = [
 ];
 
 /// The fields of a `pg_class` row that vary between relations.
-struct Class<'a> {
+struct ClassRow<'a> {
     oid: u32,
     name: &'a str,
     schema: u32,
@@ -243,10 +243,10 @@ struct Class<'a> {
     acl: Datum,
 }
 
-fn classes(view: &View<'_>) -> Vec<Vec<Datum>> {
+fn classes(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     let mut rows = Vec::new();
     for table in user_relations(view) {
-        let indexes = shown_indexes(table);
+        let indexes = visible_indexes(table);
         let schema = schema_oid(&view.ring.catalog, &table.schema);
         let owner = table.owner.0;
         let persistence = match table.schema.starts_with(TEMPORARY_PREFIX) {
@@ -254,7 +254,7 @@ fn classes(view: &View<'_>) -> Vec<Vec<Datum>> {
             false if table.unlogged => 'u',
             false => 'p',
         };
-        rows.push(class(&Class {
+        rows.push(class(&ClassRow {
             oid: table.id.0,
             name: &table.name,
             schema,
@@ -276,7 +276,7 @@ fn classes(view: &View<'_>) -> Vec<Vec<Datum>> {
             acl: table_acl(&view.ring.catalog.users, table),
         }));
         rows.extend(indexes.iter().map(|index| {
-            class(&Class {
+            class(&ClassRow {
                 oid: index.oid,
                 name: index.name,
                 schema,
@@ -293,12 +293,12 @@ fn classes(view: &View<'_>) -> Vec<Vec<Datum>> {
             })
         }));
     }
-    rows.extend(composites(view).map(|(def, owned)| {
-        class(&Class {
+    rows.extend(composites(view).map(|(def, type_def)| {
+        class(&ClassRow {
             oid: def.relation_oid,
             name: &def.name,
-            schema: schema_oid(&view.ring.catalog, &owned.schema),
-            owner: owned.owner.0,
+            schema: schema_oid(&view.ring.catalog, &type_def.schema),
+            owner: type_def.owner.0,
             access_method: 0,
             kind: 'c',
             columns: def.fields.len(),
@@ -311,7 +311,7 @@ fn classes(view: &View<'_>) -> Vec<Vec<Datum>> {
         })
     }));
     rows.extend(all().map(|t| {
-        class(&Class {
+        class(&ClassRow {
             oid: t.oid,
             name: t.name,
             schema: schema_oid(&view.ring.catalog, t.schema),
@@ -332,10 +332,10 @@ fn classes(view: &View<'_>) -> Vec<Vec<Datum>> {
 
 /// Returns all user-defined composite types.
 fn composites<'a>(
-    view: &View<'a>,
+    view: &VirtualTableContext<'a>,
 ) -> impl Iterator<Item = (&'a CompositeDef, &'a TypeDef)> + use<'a> {
-    view.ring.catalog.types.iter().filter_map(|owned| match &owned.kind {
-        TypeKind::Composite(def) => Some((def, &**owned)),
+    view.ring.catalog.types.iter().filter_map(|type_def| match &type_def.kind {
+        TypeKind::Composite(def) => Some((def, &**type_def)),
         _ => None,
     })
 }
@@ -346,7 +346,7 @@ pub(super) fn is_view(table: &VirtualTable) -> bool {
     table.schema != PG_CATALOG || table.oid >= 12_000
 }
 
-fn class(c: &Class<'_>) -> Vec<Datum> {
+fn class(c: &ClassRow<'_>) -> Vec<Datum> {
     let no = Datum::Bool(false);
     vec![
         Datum::Oid(c.oid),
@@ -392,7 +392,7 @@ fn class(c: &Class<'_>) -> Vec<Datum> {
 }
 
 /// The fields of a `pg_attribute` row that vary between columns.
-struct Attribute<'a> {
+struct AttributeRow<'a> {
     relation: u32,
     name: &'a str,
     ty: SqlType,
@@ -407,7 +407,7 @@ struct Attribute<'a> {
     is_generated: bool,
 }
 
-fn attributes(view: &View<'_>) -> Vec<Vec<Datum>> {
+fn attributes(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     let mut rows = Vec::new();
     for table in user_relations(view) {
         let columns = table.columns.iter().take(attribute_count(table));
@@ -415,7 +415,7 @@ fn attributes(view: &View<'_>) -> Vec<Vec<Datum>> {
             if c.hidden {
                 return dropped_attribute(table.id.0, k + 1);
             }
-            attribute(&Attribute {
+            attribute(&AttributeRow {
                 relation: table.id.0,
                 name: &c.name,
                 ty: c.ty,
@@ -428,13 +428,13 @@ fn attributes(view: &View<'_>) -> Vec<Vec<Datum>> {
                 is_generated: c.generated.is_some(),
             })
         }));
-        for index in shown_indexes(table) {
+        for index in visible_indexes(table) {
             let keys = index.columns.iter().map(|key| key.column);
             let columns: Vec<_> = keys.chain(index.include.iter().copied()).collect();
-            let names = index_deparse::names(table, columns.iter().copied());
+            let names = index_deparse::column_names(table, columns.iter().copied());
             rows.extend(columns.iter().zip(&names).enumerate().map(|(k, (column, name))| {
                 let c = &table.columns[usize::from(*column)];
-                attribute(&Attribute {
+                attribute(&AttributeRow {
                     relation: index.oid,
                     name,
                     ty: c.ty,
@@ -451,7 +451,7 @@ fn attributes(view: &View<'_>) -> Vec<Vec<Datum>> {
     }
     for (def, _) in composites(view) {
         rows.extend(def.fields.iter().enumerate().map(|(k, field)| {
-            attribute(&Attribute {
+            attribute(&AttributeRow {
                 relation: def.relation_oid,
                 name: &field.name,
                 ty: field.ty,
@@ -467,7 +467,7 @@ fn attributes(view: &View<'_>) -> Vec<Vec<Datum>> {
     }
     for table in all() {
         rows.extend(table.columns.iter().enumerate().map(|(k, (name, ty))| {
-            attribute(&Attribute {
+            attribute(&AttributeRow {
                 relation: table.oid,
                 name,
                 ty: *ty,
@@ -484,7 +484,7 @@ fn attributes(view: &View<'_>) -> Vec<Vec<Datum>> {
     rows
 }
 
-fn attribute(a: &Attribute<'_>) -> Vec<Datum> {
+fn attribute(a: &AttributeRow<'_>) -> Vec<Datum> {
     let no = Datum::Bool(false);
     let dimensions = i32::from(a.ty.info().category == 'A');
     vec![
@@ -528,7 +528,7 @@ fn attribute_count(table: &TableDef) -> usize {
 }
 
 fn dropped_attribute(relation: u32, number: usize) -> Vec<Datum> {
-    let mut row = attribute(&Attribute {
+    let mut row = attribute(&AttributeRow {
         relation,
         name: &format!("........pg.dropped.{number}........"),
         ty: SqlType::Int4,
@@ -540,20 +540,24 @@ fn dropped_attribute(relation: u32, number: usize) -> Vec<Datum> {
         identity: None,
         is_generated: false,
     });
-    row[DROPPED] = Datum::Bool(true);
+    row[ATTISDROPPED_POSITION] = Datum::Bool(true);
     row
 }
 
 /// The position of `attisdropped` in a `pg_attribute` row.
-const DROPPED: usize = 18;
+const ATTISDROPPED_POSITION: usize = 18;
 
 /// Returns the rows of `pg_attrdef`. `adbin` holds SQL text, so `pg_get_expr` does not need to
 /// deparse it. Defaults have no stored OID; see [`default_oid`].
-fn defaults(view: &View<'_>) -> Vec<Vec<Datum>> {
+fn defaults(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     let mut rows = Vec::new();
     for table in user_tables(view) {
         for (k, column) in table.columns.iter().enumerate() {
-            let generated = index_deparse::generation(table, k as ColumnIndex, Style::Definition);
+            let generated = index_deparse::deparse_generation_expr(
+                table,
+                k as ColumnIndex,
+                DeparseStyle::Definition,
+            );
             let default = column.default.as_ref().filter(|_| column.identity.is_none());
             let default = default.map(|default| with_schema(view, column.ty, default));
             let Some(value) = generated.or(default).filter(|_| !column.hidden) else { continue };
@@ -577,7 +581,7 @@ pub(super) fn default_oid(table: &TableDef, k: usize) -> u32 {
 
 /// Schema-qualifies the trailing cast of a default if its type is user-defined, as in
 /// `'sad'::public.mood`.
-fn with_schema(view: &View<'_>, ty: SqlType, default: &str) -> String {
+fn with_schema(view: &VirtualTableContext<'_>, ty: SqlType, default: &str) -> String {
     let name = ty.info().sql_name;
     let def = view.ring.catalog.types.by_oid(ty.info().oid);
     match (def, default.strip_suffix(name).filter(|rest| rest.ends_with("::"))) {
@@ -587,20 +591,20 @@ fn with_schema(view: &View<'_>, ty: SqlType, default: &str) -> String {
 }
 
 /// Returns all user-visible indexes, each with its table.
-pub(super) fn each_index<'a>(
-    view: &View<'a>,
-) -> impl Iterator<Item = (&'a TableDef, ShownIndex<'a>)> + use<'a> {
+pub(super) fn all_indexes<'a>(
+    view: &VirtualTableContext<'a>,
+) -> impl Iterator<Item = (&'a TableDef, IndexInfo<'a>)> + use<'a> {
     let tables: Vec<&'a TableDef> = user_relations(view).filter(|t| t.has_rows()).collect();
-    tables.into_iter().flat_map(|t| shown_indexes(t).into_iter().map(move |i| (t, i)))
+    tables.into_iter().flat_map(|t| visible_indexes(t).into_iter().map(move |i| (t, i)))
 }
 
-pub(super) fn numbers(index: &ShownIndex<'_>) -> Datum {
+pub(super) fn key_attnums(index: &IndexInfo<'_>) -> Datum {
     array(index.columns.iter().map(|key| small(usize::from(key.column) + 1)))
 }
 
-fn indexes(view: &View<'_>) -> Vec<Vec<Datum>> {
+fn indexes(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     let (yes, no) = (Datum::Bool(true), Datum::Bool(false));
-    each_index(view)
+    all_indexes(view)
         .map(|(table, index)| {
             let key_type = |k: u16| table.columns[usize::from(k)].ty;
             let collations =
@@ -610,13 +614,14 @@ fn indexes(view: &View<'_>) -> Vec<Vec<Datum>> {
                 .iter()
                 .map(|k| Datum::Int2(i16::from(k.descending) | i16::from(k.nulls_first) << 1));
             let expressions = index.columns.iter().filter(|k| table.is_expression(k.column));
-            let expressions = expressions
-                .filter_map(|k| index_deparse::generation(table, k.column, Style::Definition));
+            let expressions = expressions.filter_map(|k| {
+                index_deparse::deparse_generation_expr(table, k.column, DeparseStyle::Definition)
+            });
             let expressions: Vec<String> = expressions.collect();
             let expressions = (!expressions.is_empty()).then(|| expressions.join(", "));
-            let predicate = index
-                .predicate
-                .and_then(|at| index_deparse::generation(table, at, Style::Definition));
+            let predicate = index.predicate.and_then(|position| {
+                index_deparse::deparse_generation_expr(table, position, DeparseStyle::Definition)
+            });
             let number = |column: ColumnIndex| match table.is_expression(column) {
                 true => small(0),
                 false => small(usize::from(column) + 1),
@@ -655,7 +660,7 @@ fn indexes(view: &View<'_>) -> Vec<Vec<Datum>> {
         .collect()
 }
 
-fn pg_tables(view: &View<'_>) -> Vec<Vec<Datum>> {
+fn pg_tables(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     let users = &view.ring.catalog.users;
     let row = |schema: &str, name: &str, owner, has_index: bool| {
         let owner = users.get(owner).map_or("", |u| u.name.as_str());
@@ -672,26 +677,26 @@ fn pg_tables(view: &View<'_>) -> Vec<Vec<Datum>> {
         ]
     };
     let own =
-        user_tables(view).map(|t| row(&t.schema, &t.name, t.owner, !shown_indexes(t).is_empty()));
+        user_tables(view).map(|t| row(&t.schema, &t.name, t.owner, !visible_indexes(t).is_empty()));
     let system = all().filter(|t| !is_view(t)).map(|t| row(t.schema, t.name, ADMIN, false));
     own.chain(system).collect()
 }
 
-fn pg_indexes(view: &View<'_>) -> Vec<Vec<Datum>> {
-    each_index(view)
+fn pg_indexes(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
+    all_indexes(view)
         .map(|(table, index)| {
             vec![
                 text(table.schema.as_str()),
                 text(table.name.as_str()),
                 text(index.name),
                 Datum::Null,
-                text(create_index(table, &index, Style::Definition)),
+                text(create_index(table, &index, DeparseStyle::Definition)),
             ]
         })
         .collect()
 }
 
-fn pg_matviews(view: &View<'_>) -> Vec<Vec<Datum>> {
+fn pg_matviews(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     let users = &view.ring.catalog.users;
     let is_materialized = |t: &&TableDef| matches!(t.kind, RelationKind::MaterializedView { .. });
     let row = |table: &TableDef| {
@@ -713,7 +718,7 @@ pub(super) fn is_shared(class: u32) -> bool {
     matches!(class, PG_AUTHID | PG_DATABASE)
 }
 
-fn descriptions(view: &View<'_>) -> Vec<Vec<Datum>> {
+fn descriptions(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     let row = |class: u32, oid: u32, part: usize, comment: &str| {
         vec![Datum::Oid(oid), Datum::Oid(class), int(part), text(comment)]
     };
@@ -724,13 +729,14 @@ fn descriptions(view: &View<'_>) -> Vec<Vec<Datum>> {
     }
     for table in user_relations(view) {
         let columns = table.columns.iter().enumerate();
-        let commented = columns.filter_map(|(at, c)| Some((at + 1, c.comment.as_ref()?)));
+        let commented =
+            columns.filter_map(|(position, c)| Some((position + 1, c.comment.as_ref()?)));
         rows.extend(commented.map(|(number, text)| row(PG_CLASS, table.id.0, number, text)));
     }
     rows
 }
 
-fn pg_views(view: &View<'_>) -> Vec<Vec<Datum>> {
+fn pg_views(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     let users = &view.ring.catalog.users;
     let name = |owner| text(users.get(owner).map_or("", |u| u.name.as_str()));
     let own = user_views(view).map(|(relation, v)| {

@@ -1,14 +1,16 @@
 //! The system catalogs for sequences and dependencies: `pg_sequence`, `pg_sequences`, `pg_rewrite`
 //! and `pg_depend`.
 
-use basalt_catalog::ddl::sequences::named_in;
+use basalt_catalog::ddl::sequences::referenced_sequences;
 use basalt_types::Datum;
 use basalt_types::SqlType::{Bool, Char, Int4, Int8, Name, Oid, Text};
 use basalt_types::schema::{TableDef, ViewDef};
 
 use super::relations::default_oid;
-use super::{shown_indexes, table};
-use crate::virtual_table::{View, VirtualTable, letter, text, user_relations, user_sequences};
+use super::{table, visible_indexes};
+use crate::virtual_table::{
+    VirtualTable, VirtualTableContext, letter, text, user_relations, user_sequences,
+};
 
 /// The OID of `pg_class`. `pg_depend` identifies an object's kind by the OID of its system catalog.
 const PG_CLASS: u32 = 1259;
@@ -82,7 +84,7 @@ pub(super) static TABLES: [VirtualTable; 4] = [
     ),
 ];
 
-fn sequences(view: &View<'_>) -> Vec<Vec<Datum>> {
+fn sequences(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     let mut rows = Vec::new();
     for (relation, s) in user_sequences(view) {
         rows.push(vec![
@@ -101,7 +103,7 @@ fn sequences(view: &View<'_>) -> Vec<Vec<Datum>> {
 
 /// Returns the rows of `pg_sequences`. `last_value` is NULL because only the leader of the
 /// sequence's shard knows it; use `SELECT last_value FROM s` instead.
-fn sequence_view(view: &View<'_>) -> Vec<Vec<Datum>> {
+fn sequence_view(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     let users = &view.ring.catalog.users;
     let mut rows = Vec::new();
     for (relation, s) in user_sequences(view) {
@@ -124,7 +126,7 @@ fn sequence_view(view: &View<'_>) -> Vec<Vec<Datum>> {
 
 /// Returns the rows of `pg_rewrite`: one `_RETURN` rule per view, because PostgreSQL implements a
 /// view as a table with a rewrite rule.
-fn rules(view: &View<'_>) -> Vec<Vec<Datum>> {
+fn rules(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     let views = user_relations(view).filter(|relation| relation.query().is_some());
     let rule = |relation: &TableDef| {
         vec![
@@ -149,19 +151,22 @@ fn rule_oid(view: &TableDef) -> u32 {
 
 /// Returns the OIDs of the primary keys that a view may depend on. A query that groups by a primary
 /// key may select the table's other columns.
-fn needed_keys<'a>(view: &'a View<'_>, query: &'a ViewDef) -> impl Iterator<Item = u32> + 'a {
+fn primary_key_dependencies<'a>(
+    view: &'a VirtualTableContext<'_>,
+    query: &'a ViewDef,
+) -> impl Iterator<Item = u32> + 'a {
     // This can also match a string literal, but a spurious dependency is harmless.
     let is_grouped = query.query.to_ascii_uppercase().contains("GROUP BY");
     let sources = query.sources.iter().filter(move |_| is_grouped);
     let tables = sources.filter_map(move |source| view.ring.catalog.by_id(*source));
-    tables.flat_map(|table| shown_indexes(table)).filter(|key| key.primary).map(|key| key.oid)
+    tables.flat_map(|table| visible_indexes(table)).filter(|key| key.primary).map(|key| key.oid)
 }
 
 /// Returns the rows of `pg_depend`, from which `pg_dump` derives the order of object creation. An
 /// owned sequence depends on its column, with type `i` for an identity column and `a` otherwise. A
 /// default depends on the sequences that it references, and a view's rule on the objects that the
 /// view reads.
-fn dependencies(view: &View<'_>) -> Vec<Vec<Datum>> {
+fn dependencies(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     let mut rows = Vec::new();
     for (relation, s) in user_sequences(view) {
         let Some(owner) = s.owner else { continue };
@@ -194,13 +199,13 @@ fn dependencies(view: &View<'_>) -> Vec<Vec<Datum>> {
                 let is_relation = view.ring.catalog.by_id(*source).is_some();
                 depends(rule, (if is_relation { PG_CLASS } else { PG_PROC }, source.0), 'n')
             }));
-            let keys = needed_keys(view, query);
+            let keys = primary_key_dependencies(view, query);
             rows.extend(keys.map(|key| depends(rule, (PG_CONSTRAINT, key), 'n')));
         }
-        for (at, column) in relation.columns.iter().enumerate() {
+        for (position, column) in relation.columns.iter().enumerate() {
             let named = column.default.iter().filter(|_| column.identity.is_none());
-            let default = (PG_ATTRDEF, default_oid(relation, at));
-            let sequences = named.flat_map(|text| named_in(text));
+            let default = (PG_ATTRDEF, default_oid(relation, position));
+            let sequences = named.flat_map(|text| referenced_sequences(text));
             rows.extend(sequences.map(|id| depends(default, (PG_CLASS, id.0), 'n')));
         }
     }

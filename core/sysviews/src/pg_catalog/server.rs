@@ -14,9 +14,11 @@ use basalt_types::{Datum, datetime};
 use super::acl::schema_acl;
 use super::{
     BTREE, DATABASE_OID, DATABASE_OWNER, DATABASE_OWNER_NAME, GIN, HEAP, PG_CATALOG_OID,
-    ShownSchema, schemas, table,
+    SchemaInfo, schemas, table,
 };
-use crate::virtual_table::{EXTENSIONS, View, VirtualTable, array, extension_oid, letter, text};
+use crate::virtual_table::{
+    EXTENSIONS, VirtualTable, VirtualTableContext, array, extension_oid, letter, text,
+};
 
 /// PostgreSQL's encoding ID for UTF8.
 const UTF8: i32 = 6;
@@ -211,15 +213,15 @@ pub(super) static TABLES: [VirtualTable; 15] = [
     ),
 ];
 
-fn namespaces(view: &View<'_>) -> Vec<Vec<Datum>> {
-    let row = |schema: ShownSchema<'_>| {
+fn namespaces(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
+    let row = |schema: SchemaInfo<'_>| {
         let acl = schema_acl(&view.ring.catalog.users, &schema);
         vec![Datum::Oid(schema.oid), text(schema.name), Datum::Oid(schema.owner.0), acl]
     };
     schemas(&view.ring.catalog).map(row).collect()
 }
 
-fn databases(_: &View<'_>) -> Vec<Vec<Datum>> {
+fn databases(_: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     vec![vec![
         Datum::Oid(DATABASE_OID),
         text(DATABASE),
@@ -240,14 +242,14 @@ fn databases(_: &View<'_>) -> Vec<Vec<Datum>> {
     ]]
 }
 
-fn tablespaces(_: &View<'_>) -> Vec<Vec<Datum>> {
+fn tablespaces(_: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     let row = |oid, name: &str| {
         vec![Datum::Oid(oid), text(name), Datum::Oid(ADMIN.0), Datum::Null, Datum::Null]
     };
     vec![row(1663, "pg_default"), row(1664, "pg_global")]
 }
 
-fn extensions(_: &View<'_>) -> Vec<Vec<Datum>> {
+fn extensions(_: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     let row = |(name, version): &(&str, &str)| {
         vec![
             Datum::Oid(extension_oid(name).unwrap_or(0)),
@@ -263,13 +265,13 @@ fn extensions(_: &View<'_>) -> Vec<Vec<Datum>> {
     EXTENSIONS.iter().map(row).collect()
 }
 
-fn access_methods(_: &View<'_>) -> Vec<Vec<Datum>> {
+fn access_methods(_: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     let row =
         |oid, name: &str, kind| vec![Datum::Oid(oid), text(name), Datum::Oid(0), letter(kind)];
     vec![row(HEAP, "heap", 't'), row(BTREE, "btree", 'i'), row(GIN, "gin", 'i')]
 }
 
-fn languages(_: &View<'_>) -> Vec<Vec<Datum>> {
+fn languages(_: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     let row = |oid, name: &str| {
         vec![
             Datum::Oid(oid),
@@ -303,7 +305,7 @@ fn database_owner() -> User {
 }
 
 /// Returns `rolcreaterole`: whether a role may create other roles. Superusers always may.
-fn creates_roles(view: &View<'_>, user: &User) -> bool {
+fn can_create_roles(view: &VirtualTableContext<'_>, user: &User) -> bool {
     view.ring.catalog.users.holds(user.id, Privilege::Create, Object::User(None))
 }
 
@@ -320,18 +322,18 @@ fn config(user: &User) -> Datum {
     array(user.settings.iter().map(|(name, value)| text(format!("{name}={value}"))))
 }
 
-fn role_settings(view: &View<'_>) -> Vec<Vec<Datum>> {
+fn role_settings(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     let users = view.ring.catalog.users.iter().filter(|user| !user.settings.is_empty());
     users.map(|user| vec![Datum::Oid(0), Datum::Oid(user.id.0), config(user)]).collect()
 }
 
-fn roles(view: &View<'_>) -> Vec<Vec<Datum>> {
+fn roles(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     let row = |u: &User| {
         vec![
             text(u.name.as_str()),
             Datum::Bool(u.superuser),
             Datum::Bool(true),
-            Datum::Bool(creates_roles(view, u)),
+            Datum::Bool(can_create_roles(view, u)),
             Datum::Bool(false),
             Datum::Bool(can_login(u)),
             Datum::Bool(false),
@@ -347,14 +349,14 @@ fn roles(view: &View<'_>) -> Vec<Vec<Datum>> {
 }
 
 /// Returns the rows of `pg_authid`. The password column is always NULL, even for superusers.
-fn authids(view: &View<'_>) -> Vec<Vec<Datum>> {
+fn authids(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     let row = |u: &User| {
         vec![
             Datum::Oid(u.id.0),
             text(u.name.as_str()),
             Datum::Bool(u.superuser),
             Datum::Bool(true),
-            Datum::Bool(creates_roles(view, u)),
+            Datum::Bool(can_create_roles(view, u)),
             Datum::Bool(false),
             Datum::Bool(can_login(u)),
             Datum::Bool(false),
@@ -367,7 +369,7 @@ fn authids(view: &View<'_>) -> Vec<Vec<Datum>> {
     [&database_owner()].into_iter().chain(view.ring.catalog.users.iter()).map(row).collect()
 }
 
-fn users(view: &View<'_>) -> Vec<Vec<Datum>> {
+fn users(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     let row = |u: &User| {
         vec![
             text(u.name.as_str()),
@@ -384,10 +386,10 @@ fn users(view: &View<'_>) -> Vec<Vec<Datum>> {
     view.ring.catalog.users.iter().filter(|u| can_login(u)).map(row).collect()
 }
 
-fn groups(view: &View<'_>) -> Vec<Vec<Datum>> {
+fn groups(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     let users = &view.ring.catalog.users;
     let members = |role| {
-        let direct = memberships_of(view).filter(move |(of, _, _)| *of == role);
+        let direct = role_memberships(view).filter(move |(of, _, _)| *of == role);
         array(direct.map(|(_, member, _)| Datum::Int4(member.cast_signed())))
     };
     let roles = users.iter().filter(|u| u.kind == UserKind::Role);
@@ -395,8 +397,8 @@ fn groups(view: &View<'_>) -> Vec<Vec<Datum>> {
 }
 
 /// Returns all direct role memberships as (role OID, member OID, grantor OID).
-pub(super) fn memberships_of<'a>(
-    view: &View<'a>,
+pub(super) fn role_memberships<'a>(
+    view: &VirtualTableContext<'a>,
 ) -> impl Iterator<Item = (u32, u32, u32)> + use<'a> {
     view.ring.catalog.users.grants().filter_map(|(grant, by)| match grant.object {
         Object::Role(Some(role)) if grant.privilege == Privilege::Execute => {
@@ -406,15 +408,15 @@ pub(super) fn memberships_of<'a>(
     })
 }
 
-fn memberships(view: &View<'_>) -> Vec<Vec<Datum>> {
-    memberships_of(view)
+fn memberships(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
+    role_memberships(view)
         .map(|(role, member, grantor)| {
             vec![Datum::Oid(role), Datum::Oid(member), Datum::Oid(grantor), Datum::Bool(false)]
         })
         .collect()
 }
 
-fn settings(view: &View<'_>) -> Vec<Vec<Datum>> {
+fn settings(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     let row = |s: &crate::virtual_table::SettingRow| {
         let mut row = vec![
             text(s.name.as_str()),
@@ -440,7 +442,7 @@ fn offset(seconds: i32) -> Datum {
     Datum::Interval(datetime::Interval::new(0, 0, i64::from(seconds) * datetime::SECOND_MICROS))
 }
 
-fn time_zones(view: &View<'_>) -> Vec<Vec<Datum>> {
+fn time_zones(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     let row = |zone: TimeZone| {
         let now = zone.offset_at(view.now);
         let is_daylight = Datum::Bool(now.is_daylight);
@@ -449,7 +451,7 @@ fn time_zones(view: &View<'_>) -> Vec<Vec<Datum>> {
     TimeZone::all().map(row).collect()
 }
 
-fn time_zone_abbreviations(view: &View<'_>) -> Vec<Vec<Datum>> {
+fn time_zone_abbreviations(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     let row =
         |(name, seconds, is_daylight)| vec![text(name), offset(seconds), Datum::Bool(is_daylight)];
     zone::abbreviations_at(view.now).map(row).collect()

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use basalt_base::{TableId, TransactionId};
 use basalt_catalog::ddl::namespaces::DATABASE;
-use basalt_cluster::activity::{Activity, Backend, Wait, xid};
+use basalt_cluster::activity::{Activity, Backend, StatementWait, xid};
 use basalt_types::Datum;
 use basalt_types::SqlType::{Bool, Int2, Int4, Int8, Name, Oid, Text, TextArray, TimestampTz};
 use basalt_types::lock_tag::AdvisoryKey;
@@ -17,7 +17,7 @@ use basalt_types::lock_tag::AdvisoryKey;
 use super::{DATABASE_OID, table};
 use crate::virtual_table::{
     CursorRow, PG_CURSORS, PG_LOCKS, PG_PREPARED_STATEMENTS, PG_STAT_ACTIVITY, PG_STAT_GSSAPI,
-    PG_STAT_PROGRESS_COPY, PreparedRow, View, VirtualTable, array, text,
+    PG_STAT_PROGRESS_COPY, PreparedRow, VirtualTable, VirtualTableContext, array, text,
 };
 
 pub(super) static TABLES: [VirtualTable; 6] = [
@@ -125,13 +125,13 @@ pub(super) static TABLES: [VirtualTable; 6] = [
     ),
 ];
 
-fn prepared_statements(view: &View<'_>) -> Vec<Vec<Datum>> {
-    let row = |of: &PreparedRow| {
+fn prepared_statements(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
+    let row = |item: &PreparedRow| {
         vec![
-            text(of.name.as_str()),
-            Datum::Text(of.text.clone()),
-            Datum::Timestamp(of.prepared_at),
-            array(of.parameters.iter().map(|ty| text(ty.info().sql_name))),
+            text(item.name.as_str()),
+            Datum::Text(item.text.clone()),
+            Datum::Timestamp(item.prepared_at),
+            array(item.parameters.iter().map(|ty| text(ty.info().sql_name))),
             Datum::Bool(false),
             // Plan counts are not tracked.
             Datum::Null,
@@ -141,15 +141,15 @@ fn prepared_statements(view: &View<'_>) -> Vec<Vec<Datum>> {
     view.session.statements.iter().map(row).collect()
 }
 
-fn cursors(view: &View<'_>) -> Vec<Vec<Datum>> {
-    let row = |of: &CursorRow| {
+fn cursors(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
+    let row = |item: &CursorRow| {
         vec![
-            text(of.name.as_str()),
-            Datum::Text(of.text.clone()),
-            Datum::Bool(of.is_holdable),
-            Datum::Bool(of.is_binary),
-            Datum::Bool(of.is_scrollable),
-            Datum::Timestamp(of.created_at),
+            text(item.name.as_str()),
+            Datum::Text(item.text.clone()),
+            Datum::Bool(item.is_holdable),
+            Datum::Bool(item.is_binary),
+            Datum::Bool(item.is_scrollable),
+            Datum::Timestamp(item.created_at),
         ]
     };
     view.session.cursors.iter().map(row).collect()
@@ -163,20 +163,20 @@ fn xid_datum(transaction: TransactionId) -> Datum {
     Datum::Int4(xid(transaction).cast_signed())
 }
 
-fn sessions(view: &View<'_>) -> Vec<Vec<Datum>> {
+fn sessions(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     let waits = view.activity.waits.iter().map(|wait| (wait.pid, wait)).collect();
     let holders = view.activity.holders.iter().map(|holder| holder.transaction).collect();
-    let others = Others { waits, holders };
-    view.activity.backends.iter().map(|backend| session(view, backend, &others)).collect()
+    let lock_activity = LockActivity { waits, holders };
+    view.activity.backends.iter().map(|backend| session(view, backend, &lock_activity)).collect()
 }
 
 /// Returns whether the current user may see the details of a session.
-fn may_see(view: &View<'_>, backend: &Backend) -> bool {
+fn may_see(view: &VirtualTableContext<'_>, backend: &Backend) -> bool {
     let catalog = &view.ring.catalog;
     catalog.is_superuser(view.user) || catalog.users.is_member(view.user, backend.user)
 }
 
-fn copy_progress(view: &View<'_>, backend: &Backend) -> Option<Vec<Datum>> {
+fn copy_progress(view: &VirtualTableContext<'_>, backend: &Backend) -> Option<Vec<Datum>> {
     let copy = backend.copy?;
     let mut row = vec![Datum::Int4(backend.pid), Datum::Oid(DATABASE_OID), text(DATABASE)];
     if may_see(view, backend) {
@@ -199,15 +199,19 @@ fn without_gssapi(backend: &Backend) -> Vec<Datum> {
 }
 
 /// The waits and lock holders reported by all instances, indexed for joining with sessions.
-struct Others<'a> {
-    waits: BTreeMap<i32, &'a Wait>,
+struct LockActivity<'a> {
+    waits: BTreeMap<i32, &'a StatementWait>,
     holders: BTreeSet<TransactionId>,
 }
 
-fn session(view: &View<'_>, backend: &Backend, others: &Others<'_>) -> Vec<Datum> {
+fn session(
+    view: &VirtualTableContext<'_>,
+    backend: &Backend,
+    lock_activity: &LockActivity<'_>,
+) -> Vec<Datum> {
     let users = &view.ring.catalog.users;
     let user = users.get(backend.user).map(|user| text(user.name.as_str()));
-    let transaction = backend.transaction.filter(|id| others.holders.contains(id));
+    let transaction = backend.transaction.filter(|id| lock_activity.holders.contains(id));
     let mut row = vec![
         Datum::Oid(DATABASE_OID),
         text(DATABASE),
@@ -227,7 +231,7 @@ fn session(view: &View<'_>, backend: &Backend, others: &Others<'_>) -> Vec<Datum
         Some((address, port)) => (text(address.as_str()), i32::from(*port)),
         None => (Datum::Null, -1),
     };
-    let wait = others.waits.get(&backend.pid).map(|wait| wait.event).or(backend.waits_for);
+    let wait = lock_activity.waits.get(&backend.pid).map(|wait| wait.event).or(backend.wait_event);
     let (wait_type, wait) = match wait.map(|event| event.names()) {
         Some((wait_type, wait)) => (text(wait_type), text(wait)),
         None => (Datum::Null, Datum::Null),
@@ -253,12 +257,12 @@ fn session(view: &View<'_>, backend: &Backend, others: &Others<'_>) -> Vec<Datum
 }
 
 /// A row of `pg_locks`.
-struct Lock {
+struct LockRow {
     /// The transaction that holds or awaits the lock, or `None` if the session is not in a
     /// transaction.
-    by: Option<TransactionId>,
+    transaction: Option<TransactionId>,
     pid: Option<i32>,
-    on: LockedObject,
+    object: LockedObject,
     mode: &'static str,
     /// The start of the wait in microseconds since 2000-01-01 UTC, or `None` if the lock is
     /// granted.
@@ -271,26 +275,32 @@ enum LockedObject {
     Advisory(AdvisoryKey),
 }
 
-fn locks(view: &View<'_>) -> Vec<Vec<Datum>> {
-    locks_of(view.activity).iter().map(lock).collect()
+fn locks(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
+    lock_rows(view.activity).iter().map(lock).collect()
 }
 
-fn locks_of(activity: &Activity) -> Vec<Lock> {
-    let owners = activity.owners();
+fn lock_rows(activity: &Activity) -> Vec<LockRow> {
+    let owners = activity.transaction_pids();
     let mut locks = Vec::new();
-    let changes = |by: TransactionId, table: TableId| Lock {
-        by: Some(by),
+    let table_lock = |by: TransactionId, table: TableId| LockRow {
+        transaction: Some(by),
         pid: owners.get(&by).copied(),
-        on: LockedObject::Table(table),
+        object: LockedObject::Table(table),
         mode: "RowExclusiveLock",
         waits_since: None,
     };
     for holder in &activity.holders {
         let by = holder.transaction;
-        let on = LockedObject::Transaction(by);
+        let object = LockedObject::Transaction(by);
         let pid = owners.get(&by).copied();
-        locks.push(Lock { by: Some(by), pid, on, mode: "ExclusiveLock", waits_since: None });
-        locks.extend(holder.tables.iter().map(|table| changes(by, *table)));
+        locks.push(LockRow {
+            transaction: Some(by),
+            pid,
+            object,
+            mode: "ExclusiveLock",
+            waits_since: None,
+        });
+        locks.extend(holder.tables.iter().map(|table| table_lock(by, *table)));
     }
     let changed = activity
         .holders
@@ -298,35 +308,41 @@ fn locks_of(activity: &Activity) -> Vec<Lock> {
         .flat_map(|holder| holder.tables.iter().map(|table| (holder.transaction, *table)));
     let changed: BTreeSet<(TransactionId, TableId)> = changed.collect();
     for wait in &activity.waits {
-        let Some(wanted) = &wait.lock else { continue };
-        let by = wanted.transaction;
-        if !changed.contains(&(by, wanted.table)) {
-            locks.push(changes(by, wanted.table));
+        let Some(requested) = &wait.lock else { continue };
+        let by = requested.transaction;
+        if !changed.contains(&(by, requested.table)) {
+            locks.push(table_lock(by, requested.table));
         }
-        if let Some(holder) = wanted.blockers.first() {
-            let on = LockedObject::Transaction(*holder);
+        if let Some(holder) = requested.blockers.first() {
+            let object = LockedObject::Transaction(*holder);
             let (pid, waits_since) = (Some(wait.pid), Some(wait.since));
-            locks.push(Lock { by: Some(by), pid, on, mode: "ShareLock", waits_since });
+            locks.push(LockRow {
+                transaction: Some(by),
+                pid,
+                object,
+                mode: "ShareLock",
+                waits_since,
+            });
         }
     }
     let transaction_of = |pid: i32| activity.backends.iter().find(|b| b.pid == pid)?.transaction;
-    locks.extend(activity.advisory.iter().map(|claim| Lock {
-        by: transaction_of(claim.pid),
-        pid: Some(claim.pid),
-        on: LockedObject::Advisory(claim.lock.key),
-        mode: claim.lock.mode(),
-        waits_since: claim.waits_since,
+    locks.extend(activity.advisory.iter().map(|advisory| LockRow {
+        transaction: transaction_of(advisory.pid),
+        pid: Some(advisory.pid),
+        object: LockedObject::Advisory(advisory.lock.key),
+        mode: advisory.lock.mode(),
+        waits_since: advisory.waits_since,
     }));
     locks
 }
 
-fn lock(lock: &Lock) -> Vec<Datum> {
-    let (kind, database, relation, transaction) = match lock.on {
+fn lock(lock: &LockRow) -> Vec<Datum> {
+    let (kind, database, relation, transaction) = match lock.object {
         LockedObject::Transaction(id) => ("transactionid", Datum::Null, Datum::Null, xid_datum(id)),
         LockedObject::Table(id) => {
             ("relation", Datum::Oid(DATABASE_OID), Datum::Oid(id.0), Datum::Null)
         }
-        LockedObject::Advisory(key) if key.parts == AdvisoryKey::TABLE => {
+        LockedObject::Advisory(key) if key.key_space == AdvisoryKey::TABLE => {
             ("relation", Datum::Oid(DATABASE_OID), Datum::Oid(key.object), Datum::Null)
         }
         LockedObject::Advisory(_) => {
@@ -336,15 +352,15 @@ fn lock(lock: &Lock) -> Vec<Datum> {
     let mut row = vec![text(kind), database, relation];
     row.resize(6, Datum::Null);
     row.push(transaction);
-    match lock.on {
-        LockedObject::Advisory(AdvisoryKey { class, object, parts })
-            if parts != AdvisoryKey::TABLE =>
+    match lock.object {
+        LockedObject::Advisory(AdvisoryKey { class, object, key_space })
+            if key_space != AdvisoryKey::TABLE =>
         {
-            row.extend([Datum::Oid(class), Datum::Oid(object), Datum::Int2(parts.into())]);
+            row.extend([Datum::Oid(class), Datum::Oid(object), Datum::Int2(key_space.into())]);
         }
         _ => row.resize(10, Datum::Null),
     }
-    let by = match (lock.by, lock.pid) {
+    let by = match (lock.transaction, lock.pid) {
         (Some(by), _) => format!("{}/{}", by.instance, xid(by)),
         (None, pid) => format!("{}/0", pid.unwrap_or_default()),
     };

@@ -10,11 +10,11 @@ use basalt_types::SqlType::{Float8, Int4, Int8, Name, Oid, TimestampTz};
 
 use super::{DATABASE_OID, table};
 use crate::virtual_table::{
-    PG_STAT_ALL_TABLES, PG_STAT_DATABASE, PG_STAT_USER_TABLES, View, VirtualColumn, VirtualTable,
-    bigint, int, no_rows, text, user_tables,
+    PG_STAT_ALL_TABLES, PG_STAT_DATABASE, PG_STAT_USER_TABLES, VirtualColumn, VirtualTable,
+    VirtualTableContext, bigint, int, no_rows, text, user_tables,
 };
 
-const OF_TABLES: &[VirtualColumn] = &[
+const TABLE_STAT_COLUMNS: &[VirtualColumn] = &[
     ("relid", Oid),
     ("schemaname", Name),
     ("relname", Name),
@@ -39,7 +39,7 @@ const OF_TABLES: &[VirtualColumn] = &[
     ("analyze_count", Int8),
     ("autoanalyze_count", Int8),
 ];
-const OF_BLOCKS: &[VirtualColumn] = &[
+const TABLE_IO_COLUMNS: &[VirtualColumn] = &[
     ("relid", Oid),
     ("schemaname", Name),
     ("relname", Name),
@@ -53,7 +53,7 @@ const OF_BLOCKS: &[VirtualColumn] = &[
     ("tidx_blks_hit", Int8),
 ];
 /// The position of `n_live_tup` in [`TABLE_STAT_COLUMNS`].
-const LIVE_ROWS: usize = 11;
+const LIVE_ROWS_POSITION: usize = 11;
 
 pub(super) static TABLES: [VirtualTable; 7] = [
     table(
@@ -91,16 +91,16 @@ pub(super) static TABLES: [VirtualTable; 7] = [
         ],
         database,
     ),
-    table(PG_STAT_ALL_TABLES, "pg_stat_all_tables", OF_TABLES, tables),
-    table(PG_STAT_USER_TABLES, "pg_stat_user_tables", OF_TABLES, tables),
+    table(PG_STAT_ALL_TABLES, "pg_stat_all_tables", TABLE_STAT_COLUMNS, tables),
+    table(PG_STAT_USER_TABLES, "pg_stat_user_tables", TABLE_STAT_COLUMNS, tables),
     // System tables are virtual, so they have no statistics.
-    table(12_152, "pg_stat_sys_tables", OF_TABLES, no_rows),
-    table(12_170, "pg_statio_all_tables", OF_BLOCKS, blocks),
-    table(12_175, "pg_statio_sys_tables", OF_BLOCKS, no_rows),
-    table(12_179, "pg_statio_user_tables", OF_BLOCKS, blocks),
+    table(12_152, "pg_stat_sys_tables", TABLE_STAT_COLUMNS, no_rows),
+    table(12_170, "pg_statio_all_tables", TABLE_IO_COLUMNS, blocks),
+    table(12_175, "pg_statio_sys_tables", TABLE_IO_COLUMNS, no_rows),
+    table(12_179, "pg_statio_user_tables", TABLE_IO_COLUMNS, blocks),
 ];
 
-fn database(view: &View<'_>) -> Vec<Vec<Datum>> {
+fn database(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     let counts = &view.activity.counts;
     let mut row = vec![
         Datum::Oid(DATABASE_OID),
@@ -120,20 +120,21 @@ fn database(view: &View<'_>) -> Vec<Vec<Datum>> {
 
 /// Returns the rows of `pg_statio_*_tables`. All block counters are NULL because rows are stored in
 /// memory.
-fn blocks(view: &View<'_>) -> Vec<Vec<Datum>> {
+fn blocks(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     let row = |id: TableId, schema: &str, name: &str| {
         let mut row = vec![Datum::Oid(id.0), text(schema), text(name)];
-        row.resize(OF_BLOCKS.len(), Datum::Null);
+        row.resize(TABLE_IO_COLUMNS.len(), Datum::Null);
         row
     };
     user_tables(view).map(|table| row(table.id, &table.schema, &table.name)).collect()
 }
 
-fn tables(view: &View<'_>) -> Vec<Vec<Datum>> {
+fn tables(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     let row = |id: TableId, schema: &str, name: &str| {
         let mut row = vec![Datum::Oid(id.0), text(schema), text(name)];
-        row.resize(OF_TABLES.len(), Datum::Null);
-        row[LIVE_ROWS] = view.activity.rows.get(&id).map_or(Datum::Null, |rows| bigint(*rows));
+        row.resize(TABLE_STAT_COLUMNS.len(), Datum::Null);
+        row[LIVE_ROWS_POSITION] =
+            view.activity.rows.get(&id).map_or(Datum::Null, |rows| bigint(*rows));
         row
     };
     user_tables(view).map(|table| row(table.id, &table.schema, &table.name)).collect()

@@ -18,20 +18,20 @@ use basalt_types::schema::TableDef;
 use basalt_types::user_type::TypeDef;
 use basalt_types::{Datum, SqlType};
 
-use super::acl::shown_default_acl;
+use super::acl::format_default_acl;
 use super::information_schema::{
-    character_lengths, datetime_precision, each_foreign_key, each_key, numeric_sizes, privileges,
-    type_schema,
+    character_lengths, datetime_precision, foreign_keys, key_constraints, numeric_sizes,
+    privileges, type_schema,
 };
-use super::relations::{each_index, is_shared};
-use super::server::memberships_of;
+use super::relations::{all_indexes, is_shared};
+use super::server::role_memberships;
 use crate::virtual_table::{
-    EXTENSIONS, View, VirtualColumn, VirtualTable, int, letter, no_rows, text, text_or_null,
-    user_relations, user_sequences, user_tables, user_views,
+    EXTENSIONS, VirtualColumn, VirtualTable, VirtualTableContext, int, letter, no_rows, text,
+    text_or_null, user_relations, user_sequences, user_tables, user_views,
 };
 
 /// A sparse row: pairs of column name and value.
-type Row = Vec<(&'static str, Datum)>;
+type SparseRow = Vec<(&'static str, Datum)>;
 
 static TABLES: LazyLock<Vec<VirtualTable>> = LazyLock::new(|| {
     let paragraphs = include_str!("stubs.txt").split("\n\n");
@@ -44,14 +44,14 @@ pub(super) fn tables() -> impl Iterator<Item = &'static VirtualTable> {
 
 /// Parses one paragraph of `listed.txt`, in the form `schema.name oid: column type, …`.
 fn relation(paragraph: &'static str) -> VirtualTable {
-    let halves = |text: &'static str, sign: char| {
+    let split_pair = |text: &'static str, sign: char| {
         text.split_once(sign).unwrap_or_else(|| panic!("listed.txt: {text:?} in {paragraph}"))
     };
-    let (head, columns) = halves(paragraph, ':');
-    let (full_name, oid) = halves(head, ' ');
-    let (schema, name) = halves(full_name, '.');
+    let (head, columns) = split_pair(paragraph, ':');
+    let (full_name, oid) = split_pair(head, ' ');
+    let (schema, name) = split_pair(full_name, '.');
     let column = |column: &'static str| -> VirtualColumn {
-        let (name, ty) = halves(column.trim(), ' ');
+        let (name, ty) = split_pair(column.trim(), ' ');
         let found = SqlType::ALL.into_iter().find(|known| known.info().name == ty);
         (name, found.unwrap_or_else(|| panic!("listed.txt: unknown type {ty}")))
     };
@@ -67,16 +67,16 @@ fn relation(paragraph: &'static str) -> VirtualTable {
 }
 
 /// Expands sparse rows to the full column list of `table`, with NULL for the missing columns.
-fn filled(table: &str, rows: Vec<Row>) -> Vec<Vec<Datum>> {
-    let is_it = |t: &&VirtualTable| table == format!("{}.{}", t.schema, t.name);
-    let columns = TABLES.iter().find(is_it).map_or(&[][..], |table| table.columns);
+fn expand_rows(table: &str, rows: Vec<SparseRow>) -> Vec<Vec<Datum>> {
+    let matches = |t: &&VirtualTable| table == format!("{}.{}", t.schema, t.name);
+    let columns = TABLES.iter().find(matches).map_or(&[][..], |table| table.columns);
     let mut filled = Vec::with_capacity(rows.len());
     for row in rows {
         let mut values = vec![Datum::Null; columns.len()];
         for (name, value) in row {
-            let place = columns.iter().position(|(known, _)| *known == name);
-            let place = place.unwrap_or_else(|| panic!("{table} has no column {name}"));
-            values[place] = value;
+            let position = columns.iter().position(|(known, _)| *known == name);
+            let position = position.unwrap_or_else(|| panic!("{table} has no column {name}"));
+            values[position] = value;
         }
         filled.push(values);
     }
@@ -85,13 +85,13 @@ fn filled(table: &str, rows: Vec<Row>) -> Vec<Vec<Datum>> {
 
 macro_rules! rows {
     ($($table:literal: $rows:expr,)*) => {
-        &[$(($table, |view| filled($table, $rows(view)))),*]
+        &[$(($table, |view| expand_rows($table, $rows(view)))),*]
     };
 }
 
-type Rows = fn(&View<'_>) -> Vec<Vec<Datum>>;
+type RowsFn = fn(&VirtualTableContext<'_>) -> Vec<Vec<Datum>>;
 
-static ROWS: &[(&str, Rows)] = rows! {
+static ROWS: &[(&str, RowsFn)] = rows! {
     "pg_catalog.pg_available_extensions": available_extensions,
     "pg_catalog.pg_available_extension_versions": available_versions,
     "pg_catalog.pg_default_acl": default_acls,
@@ -105,14 +105,14 @@ static ROWS: &[(&str, Rows)] = rows! {
     "pg_catalog.pg_statio_user_indexes": indexes,
     "pg_catalog.pg_statio_all_sequences": sequences,
     "pg_catalog.pg_statio_user_sequences": sequences,
-    "pg_catalog.pg_stat_xact_all_tables": tables_of_users,
-    "pg_catalog.pg_stat_xact_user_tables": tables_of_users,
+    "pg_catalog.pg_stat_xact_all_tables": user_table_names,
+    "pg_catalog.pg_stat_xact_user_tables": user_table_names,
     "information_schema.applicable_roles": applicable_roles,
     "information_schema.character_sets": character_sets,
     "information_schema.collations": collations,
-    "information_schema.column_domain_usage": columns_of_domains,
+    "information_schema.column_domain_usage": column_domain_usage,
     "information_schema.column_privileges": |view| column_privileges(view, true),
-    "information_schema.constraint_table_usage": tables_of_constraints,
+    "information_schema.constraint_table_usage": constraint_table_usage,
     "information_schema.domain_constraints": domain_constraints,
     "information_schema.domains": domains,
     "information_schema.element_types": element_types,
@@ -122,14 +122,14 @@ static ROWS: &[(&str, Rows)] = rows! {
     "information_schema.role_column_grants": |view| column_privileges(view, false),
     "information_schema.routines": routines,
     "information_schema.user_defined_types": composite_types,
-    "information_schema.view_table_usage": tables_of_views,
+    "information_schema.view_table_usage": view_table_usage,
 };
 
 fn name(name: &str) -> Datum {
     text(name)
 }
 
-fn available_extensions(_: &View<'_>) -> Vec<Row> {
+fn available_extensions(_: &VirtualTableContext<'_>) -> Vec<SparseRow> {
     let row = |(extension, version): &(&str, &str)| {
         let installed = ("installed_version", name(version));
         vec![("name", name(extension)), ("default_version", name(version)), installed]
@@ -137,7 +137,7 @@ fn available_extensions(_: &View<'_>) -> Vec<Row> {
     EXTENSIONS.iter().map(row).collect()
 }
 
-fn available_versions(_: &View<'_>) -> Vec<Row> {
+fn available_versions(_: &VirtualTableContext<'_>) -> Vec<SparseRow> {
     let row = |(extension, version): &(&str, &str)| {
         let (yes, no) = (Datum::Bool(true), Datum::Bool(false));
         vec![
@@ -152,7 +152,7 @@ fn available_versions(_: &View<'_>) -> Vec<Row> {
     EXTENSIONS.iter().map(row).collect()
 }
 
-fn ranges(_: &View<'_>) -> Vec<Row> {
+fn ranges(_: &VirtualTableContext<'_>) -> Vec<SparseRow> {
     let types = SqlType::ALL.into_iter().filter_map(|ty| Some((ty, ty.subtype()?)));
     let row = |(ty, subtype): (SqlType, SqlType)| {
         vec![
@@ -165,7 +165,7 @@ fn ranges(_: &View<'_>) -> Vec<Row> {
     types.map(row).collect()
 }
 
-fn default_acls(view: &View<'_>) -> Vec<Row> {
+fn default_acls(view: &VirtualTableContext<'_>) -> Vec<SparseRow> {
     let users = &view.ring.catalog.users;
     let default_acl = users.grants().filter_map(|(grant, _)| match grant.object {
         Object::DefaultAcl(default_acl) => Some(default_acl),
@@ -179,17 +179,17 @@ fn default_acls(view: &View<'_>) -> Vec<Row> {
         };
         vec![
             ("oid", Datum::Oid(oid)),
-            ("defaclrole", Datum::Oid(default_acl.maker.0)),
+            ("defaclrole", Datum::Oid(default_acl.creator.0)),
             ("defaclnamespace", Datum::Oid(default_acl.schema.map_or(0, |schema| schema.0))),
             ("defaclobjtype", letter(kind)),
-            ("defaclacl", shown_default_acl(users, default_acl)),
+            ("defaclacl", format_default_acl(users, default_acl)),
         ]
     };
     (1..).zip(default_acl.collect::<BTreeSet<_>>()).map(row).collect()
 }
 
 /// Returns the rows of `pg_shadow`. The password column is always NULL.
-fn shadow(view: &View<'_>) -> Vec<Row> {
+fn shadow(view: &VirtualTableContext<'_>) -> Vec<SparseRow> {
     let users = view.ring.catalog.users.iter().filter(|user| super::server::can_login(user));
     let row = |user: &User| {
         vec![
@@ -204,12 +204,12 @@ fn shadow(view: &View<'_>) -> Vec<Row> {
     users.map(row).collect()
 }
 
-fn shared_descriptions(view: &View<'_>) -> Vec<Row> {
+fn shared_descriptions(view: &VirtualTableContext<'_>) -> Vec<SparseRow> {
     let users = &view.ring.catalog.users;
     // The comment on a dropped role stays in the catalog, so it must be filtered out.
-    let is_there = |class, oid| class != PG_AUTHID || users.get(UserId(oid)).is_some();
+    let exists = |class, oid| class != PG_AUTHID || users.get(UserId(oid)).is_some();
     let shared = view.ring.catalog.comments.iter();
-    let shared = shared.filter(|(class, oid, _)| is_shared(*class) && is_there(*class, *oid));
+    let shared = shared.filter(|(class, oid, _)| is_shared(*class) && exists(*class, *oid));
     let row = |(class, oid, description)| {
         let (object, class) = (("objoid", Datum::Oid(oid)), ("classoid", Datum::Oid(class)));
         vec![object, class, ("description", name(description))]
@@ -219,12 +219,12 @@ fn shared_descriptions(view: &View<'_>) -> Vec<Row> {
 
 /// Returns the rows of `pg_stat_ssl`. Only `pid` is set, because only the host knows whether a
 /// connection uses TLS.
-fn connections(view: &View<'_>) -> Vec<Row> {
+fn connections(view: &VirtualTableContext<'_>) -> Vec<SparseRow> {
     view.activity.backends.iter().map(|backend| vec![("pid", Datum::Int4(backend.pid))]).collect()
 }
 
-fn indexes(view: &View<'_>) -> Vec<Row> {
-    let row = |(table, index): (&TableDef, super::ShownIndex<'_>)| {
+fn indexes(view: &VirtualTableContext<'_>) -> Vec<SparseRow> {
+    let row = |(table, index): (&TableDef, super::IndexInfo<'_>)| {
         vec![
             ("relid", Datum::Oid(table.id.0)),
             ("indexrelid", Datum::Oid(index.oid)),
@@ -233,10 +233,10 @@ fn indexes(view: &View<'_>) -> Vec<Row> {
             ("indexrelname", name(index.name)),
         ]
     };
-    each_index(view).map(row).collect()
+    all_indexes(view).map(row).collect()
 }
 
-fn relation_names(table: &TableDef) -> Row {
+fn relation_names(table: &TableDef) -> SparseRow {
     vec![
         ("relid", Datum::Oid(table.id.0)),
         ("schemaname", name(&table.schema)),
@@ -244,35 +244,36 @@ fn relation_names(table: &TableDef) -> Row {
     ]
 }
 
-fn sequences(view: &View<'_>) -> Vec<Row> {
+fn sequences(view: &VirtualTableContext<'_>) -> Vec<SparseRow> {
     user_sequences(view).map(|(relation, _)| relation_names(relation)).collect()
 }
 
-fn tables_of_users(view: &View<'_>) -> Vec<Row> {
+fn user_table_names(view: &VirtualTableContext<'_>) -> Vec<SparseRow> {
     user_tables(view).map(relation_names).collect()
 }
 
-fn is_of_user(view: &View<'_>, role: UserId) -> bool {
+fn is_enabled_role(view: &VirtualTableContext<'_>, role: UserId) -> bool {
     let catalog = &view.ring.catalog;
     role == view.user || catalog.is_superuser(view.user) || catalog.users.is_member(view.user, role)
 }
 
-fn enabled_roles(view: &View<'_>) -> Vec<Row> {
-    let roles = view.ring.catalog.users.iter().filter(|role| is_of_user(view, role.id));
+fn enabled_roles(view: &VirtualTableContext<'_>) -> Vec<SparseRow> {
+    let roles = view.ring.catalog.users.iter().filter(|role| is_enabled_role(view, role.id));
     roles.map(|role| vec![("role_name", name(&role.name))]).collect()
 }
 
-fn applicable_roles(view: &View<'_>) -> Vec<Row> {
+fn applicable_roles(view: &VirtualTableContext<'_>) -> Vec<SparseRow> {
     let users = &view.ring.catalog.users;
     let role = |oid| users.get(UserId(oid)).map_or(Datum::Null, |user| name(&user.name));
-    let of_user = memberships_of(view).filter(|(_, member, _)| is_of_user(view, UserId(*member)));
+    let of_user =
+        role_memberships(view).filter(|(_, member, _)| is_enabled_role(view, UserId(*member)));
     let row = |(of, member, _)| {
         vec![("grantee", role(member)), ("role_name", role(of)), ("is_grantable", text("NO"))]
     };
     of_user.map(row).collect()
 }
 
-fn character_sets(_: &View<'_>) -> Vec<Row> {
+fn character_sets(_: &VirtualTableContext<'_>) -> Vec<SparseRow> {
     vec![vec![
         ("character_set_name", text("UTF8")),
         ("character_repertoire", text("UCS")),
@@ -283,7 +284,7 @@ fn character_sets(_: &View<'_>) -> Vec<Row> {
     ]]
 }
 
-fn collations(_: &View<'_>) -> Vec<Row> {
+fn collations(_: &VirtualTableContext<'_>) -> Vec<SparseRow> {
     let row = |collation| {
         vec![
             ("collation_catalog", text(DATABASE)),
@@ -296,17 +297,20 @@ fn collations(_: &View<'_>) -> Vec<Row> {
 }
 
 /// Expands the table privileges that also apply to columns into one row per column.
-fn column_privileges(view: &View<'_>, shows_public: bool) -> Vec<Row> {
+fn column_privileges(view: &VirtualTableContext<'_>, include_public: bool) -> Vec<SparseRow> {
     let mut rows = Vec::new();
-    for given in privileges(view, shows_public) {
-        let [grantor, grantee, catalog, schema, table, right, is_grantable, _] = &given[..] else {
+    for given in privileges(view, include_public) {
+        let [grantor, grantee, catalog, schema, table, privilege_type, is_grantable, _] =
+            &given[..]
+        else {
             continue;
         };
-        let is_of_columns = ["SELECT", "INSERT", "UPDATE", "REFERENCES"].map(text).contains(right);
-        let is_it = |relation: &&TableDef| {
+        let applies_to_columns =
+            ["SELECT", "INSERT", "UPDATE", "REFERENCES"].map(text).contains(privilege_type);
+        let matches = |relation: &&TableDef| {
             name(&relation.schema) == *schema && name(&relation.name) == *table
         };
-        let relation = user_relations(view).find(is_it).filter(|_| is_of_columns);
+        let relation = user_relations(view).find(matches).filter(|_| applies_to_columns);
         for column in relation.iter().flat_map(|r| &r.columns).filter(|column| !column.hidden) {
             rows.push(vec![
                 ("grantor", grantor.clone()),
@@ -315,7 +319,7 @@ fn column_privileges(view: &View<'_>, shows_public: bool) -> Vec<Row> {
                 ("table_schema", schema.clone()),
                 ("table_name", table.clone()),
                 ("column_name", name(&column.name)),
-                ("privilege_type", right.clone()),
+                ("privilege_type", privilege_type.clone()),
                 ("is_grantable", is_grantable.clone()),
             ]);
         }
@@ -324,7 +328,7 @@ fn column_privileges(view: &View<'_>, shows_public: bool) -> Vec<Row> {
 }
 
 /// Returns the `data_type` and `udt_*` columns that describe a type.
-fn type_names(view: &View<'_>, ty: SqlType) -> Row {
+fn type_names(view: &VirtualTableContext<'_>, ty: SqlType) -> SparseRow {
     let shown = match ty.info().category {
         'A' => "ARRAY",
         'C' | 'E' => "USER-DEFINED",
@@ -338,7 +342,7 @@ fn type_names(view: &View<'_>, ty: SqlType) -> Row {
     ]
 }
 
-fn domains(view: &View<'_>) -> Vec<Row> {
+fn domains(view: &VirtualTableContext<'_>) -> Vec<SparseRow> {
     let row = |def: &Arc<TypeDef>| {
         let domain = def.domain()?;
         let (length, octets) = character_lengths(domain.ty, domain.typmod);
@@ -366,7 +370,7 @@ fn domains(view: &View<'_>) -> Vec<Row> {
     view.ring.catalog.types.iter().filter_map(row).collect()
 }
 
-fn domain_constraints(view: &View<'_>) -> Vec<Row> {
+fn domain_constraints(view: &VirtualTableContext<'_>) -> Vec<SparseRow> {
     let mut rows = Vec::new();
     for def in view.ring.catalog.types.iter() {
         for check in def.domain().iter().flat_map(|domain| &domain.checks) {
@@ -385,7 +389,7 @@ fn domain_constraints(view: &View<'_>) -> Vec<Row> {
     rows
 }
 
-fn columns_of_domains(view: &View<'_>) -> Vec<Row> {
+fn column_domain_usage(view: &VirtualTableContext<'_>) -> Vec<SparseRow> {
     let mut rows = Vec::new();
     for table in user_relations(view).filter(|relation| relation.sequence().is_none()) {
         for column in table.columns.iter().filter(|column| !column.hidden) {
@@ -405,7 +409,7 @@ fn columns_of_domains(view: &View<'_>) -> Vec<Row> {
     rows
 }
 
-fn composite_types(view: &View<'_>) -> Vec<Row> {
+fn composite_types(view: &VirtualTableContext<'_>) -> Vec<SparseRow> {
     let composites = view.ring.catalog.types.iter().filter(|def| def.relation_oid().is_some());
     let row = |def: &Arc<TypeDef>| {
         vec![
@@ -426,7 +430,7 @@ fn specific_name(function: &FunctionDef) -> Datum {
 
 /// Returns the rows of `information_schema.routines`, which lists only user-defined functions.
 /// Built-in functions appear in `pg_proc`.
-fn routines(view: &View<'_>) -> Vec<Row> {
+fn routines(view: &VirtualTableContext<'_>) -> Vec<SparseRow> {
     use basalt_types::function_def::FunctionVolatility::Immutable;
     let yes_or_no = |yes| text(if yes { "YES" } else { "NO" });
     let row = |function: &Arc<FunctionDef>| {
@@ -470,25 +474,25 @@ fn routines(view: &View<'_>) -> Vec<Row> {
     view.ring.catalog.functions.iter().map(row).collect()
 }
 
-fn parameters(view: &View<'_>) -> Vec<Row> {
+fn parameters(view: &VirtualTableContext<'_>) -> Vec<SparseRow> {
     let mut rows = Vec::new();
     for function in view.ring.catalog.functions.iter() {
         let given = function.parameters.iter();
         let given = given.map(|p| (p.name.as_str(), p.ty, p.default.as_deref(), "IN"));
         let columns = function.returns.columns.iter();
         let columns = columns.map(|(name, ty)| (name.as_str(), *ty, None, "OUT"));
-        for (at, (parameter, ty, default, mode)) in given.chain(columns).enumerate() {
+        for (index, (parameter, ty, default, mode)) in given.chain(columns).enumerate() {
             let mut row = type_names(view, ty);
             row.extend([
                 ("specific_catalog", text(DATABASE)),
                 ("specific_schema", name(&function.schema)),
                 ("specific_name", specific_name(function)),
-                ("ordinal_position", int(at + 1)),
+                ("ordinal_position", int(index + 1)),
                 ("parameter_mode", text(mode)),
                 ("is_result", text("NO")),
                 ("as_locator", text("NO")),
                 ("parameter_name", text_or_null(Some(parameter).filter(|name| !name.is_empty()))),
-                ("dtd_identifier", text((at + 1).to_string())),
+                ("dtd_identifier", text((index + 1).to_string())),
                 ("parameter_default", text_or_null(default)),
             ]);
             rows.push(row);
@@ -499,9 +503,9 @@ fn parameters(view: &View<'_>) -> Vec<Row> {
 
 /// Returns the rows of `information_schema.element_types`: the element types of array-typed
 /// columns, domains, parameters and function results.
-fn element_types(view: &View<'_>) -> Vec<Row> {
+fn element_types(view: &VirtualTableContext<'_>) -> Vec<SparseRow> {
     let mut rows = Vec::new();
-    let mut add = |schema: &str, object: Datum, kind: &str, place: usize, ty: SqlType| {
+    let mut add = |schema: &str, object: Datum, kind: &str, position: usize, ty: SqlType| {
         let Some(element) = ty.element().filter(|_| !ty.is_vector()) else { return };
         let mut row = type_names(view, element);
         row.extend([
@@ -509,15 +513,15 @@ fn element_types(view: &View<'_>) -> Vec<Row> {
             ("object_schema", text(schema)),
             ("object_name", object),
             ("object_type", text(kind)),
-            ("collection_type_identifier", text(place.to_string())),
-            ("dtd_identifier", text(format!("a{place}"))),
+            ("collection_type_identifier", text(position.to_string())),
+            ("dtd_identifier", text(format!("a{position}"))),
         ]);
         rows.push(row);
     };
     for table in user_relations(view).filter(|relation| relation.sequence().is_none()) {
         let shown = table.columns.iter().enumerate().filter(|(_, column)| !column.hidden);
-        for (at, column) in shown.filter(|(_, column)| column.domain.is_none()) {
-            add(&table.schema, name(&table.name), "TABLE", at + 1, column.ty);
+        for (index, column) in shown.filter(|(_, column)| column.domain.is_none()) {
+            add(&table.schema, name(&table.name), "TABLE", index + 1, column.ty);
         }
     }
     for def in view.ring.catalog.types.iter() {
@@ -527,14 +531,14 @@ fn element_types(view: &View<'_>) -> Vec<Row> {
     }
     for function in view.ring.catalog.functions.iter() {
         let result = function.returns.ty.into_iter().map(|ty| (0, ty));
-        for (at, ty) in (1..).zip(function.types()).chain(result) {
-            add(&function.schema, specific_name(function), "ROUTINE", at, ty);
+        for (index, ty) in (1..).zip(function.types()).chain(result) {
+            add(&function.schema, specific_name(function), "ROUTINE", index, ty);
         }
     }
     rows
 }
 
-fn tables_of_constraints(view: &View<'_>) -> Vec<Row> {
+fn constraint_table_usage(view: &VirtualTableContext<'_>) -> Vec<SparseRow> {
     let row = |table: &TableDef, schema: &str, constraint: &str| {
         vec![
             ("table_catalog", text(DATABASE)),
@@ -545,16 +549,16 @@ fn tables_of_constraints(view: &View<'_>) -> Vec<Row> {
             ("constraint_name", text(constraint)),
         ]
     };
-    let keys = each_key(view).into_iter();
+    let keys = key_constraints(view).into_iter();
     let keys = keys.map(|(table, key)| row(table, &table.schema, key.name));
-    let foreign = each_foreign_key(view).into_iter().filter_map(|(table, key)| {
+    let foreign = foreign_keys(view).into_iter().filter_map(|(table, key)| {
         let parent = view.ring.catalog.by_id(key.references)?;
         Some(row(parent, &table.schema, &key.name))
     });
     keys.chain(foreign).collect()
 }
 
-fn tables_of_views(view: &View<'_>) -> Vec<Row> {
+fn view_table_usage(view: &VirtualTableContext<'_>) -> Vec<SparseRow> {
     let mut rows = Vec::new();
     for (relation, definition) in user_views(view) {
         for table in definition.sources.iter().filter_map(|id| view.ring.catalog.by_id(*id)) {

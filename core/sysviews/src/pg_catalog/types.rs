@@ -19,7 +19,7 @@ use super::{
     C_COLLATION, DEFAULT_COLLATION, PG_CATALOG_OID, alignment, collation, is_by_value, schema_oid,
     storage, table,
 };
-use crate::virtual_table::{View, VirtualTable, array, letter, small, text};
+use crate::virtual_table::{VirtualTable, VirtualTableContext, array, letter, small, text};
 
 pub(super) static TABLES: [VirtualTable; 4] = [
     table(
@@ -125,7 +125,7 @@ pub(super) static TABLES: [VirtualTable; 4] = [
 ];
 
 /// The PostgreSQL OIDs of a type's input, output, receive and send functions.
-struct Io {
+struct IoFunctionOids {
     input: u32,
     output: u32,
     receive: u32,
@@ -134,12 +134,14 @@ struct Io {
     prefix: &'static str,
 }
 
-const ARRAY_IO: Io = Io { input: 750, output: 751, receive: 2400, send: 2401, prefix: "array_" };
+const ARRAY_IO: IoFunctionOids =
+    IoFunctionOids { input: 750, output: 751, receive: 2400, send: 2401, prefix: "array_" };
 const DOMAIN_INPUT: u32 = 2597;
 const DOMAIN_RECEIVE: u32 = 2598;
 const ARRAY_SUBSCRIPTS: u32 = 6179;
 const JSONB_SUBSCRIPTS: u32 = 6098;
-const ENUM_IO: Io = Io { input: 3504, output: 3505, receive: 3506, send: 3507, prefix: "enum_" };
+const ENUM_IO: IoFunctionOids =
+    IoFunctionOids { input: 3504, output: 3505, receive: 3506, send: 3507, prefix: "enum_" };
 /// The OID of `anyenum`. It and the following pseudo-types occur only in function signatures.
 const ANY_ENUM: u32 = 3500;
 const CSTRING: u32 = 2275;
@@ -148,7 +150,7 @@ const ANY_ARRAY: u32 = 2277;
 /// The OID of the `internal` language, which all built-in functions report.
 const INTERNAL: u32 = 12;
 
-fn io(ty: SqlType) -> Io {
+fn io(ty: SqlType) -> IoFunctionOids {
     let (input, output, receive, send, prefix) = match ty {
         SqlType::Unknown => (109, 110, 2416, 2417, "unknown"),
         SqlType::Bool => (1242, 1243, 2436, 2437, "bool"),
@@ -194,7 +196,7 @@ fn io(ty: SqlType) -> Io {
         SqlType::OidVector => (54, 55, 2420, 2421, "oidvector"),
         _ => return ARRAY_IO,
     };
-    Io { input, output, receive, send, prefix }
+    IoFunctionOids { input, output, receive, send, prefix }
 }
 
 /// Returns whether a type is an array type. `int2vector` and `oidvector` are not, because they are
@@ -203,7 +205,7 @@ fn is_array(ty: SqlType) -> bool {
     ty.element().is_some() && !ty.is_vector()
 }
 
-fn enum_labels(view: &View<'_>) -> Vec<Vec<Datum>> {
+fn enum_labels(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     let mut rows = Vec::new();
     for def in view.ring.catalog.types.iter() {
         let TypeKind::Enum(def) = &def.kind else { continue };
@@ -215,15 +217,15 @@ fn enum_labels(view: &View<'_>) -> Vec<Vec<Datum>> {
     rows
 }
 
-fn types(view: &View<'_>) -> Vec<Vec<Datum>> {
+fn types(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     let mut rows = Vec::new();
     let catalog = &view.ring.catalog;
-    let of_users = catalog.types.iter().filter(|def| def.domain().is_none()).map(|def| {
+    let user_types = catalog.types.iter().filter(|def| def.domain().is_none()).map(|def| {
         let schema = schema_oid(catalog, &def.schema);
         (def.ty(), schema, def.owner.0)
     });
-    let from_start = SqlType::ALL.into_iter().map(|ty| (ty, PG_CATALOG_OID, ADMIN.0));
-    for (ty, schema, owner) in from_start.chain(of_users).filter(|(ty, ..)| !is_array(*ty)) {
+    let built_in = SqlType::ALL.into_iter().map(|ty| (ty, PG_CATALOG_OID, ADMIN.0));
+    for (ty, schema, owner) in built_in.chain(user_types).filter(|(ty, ..)| !is_array(*ty)) {
         let pseudo = matches!(ty, SqlType::Unknown | SqlType::Void | SqlType::Record);
         rows.push(type_row(&TypeRow {
             oid: ty.info().oid,
@@ -296,7 +298,7 @@ fn domain_row(domain: &DomainDef, schema: u32, owner: u32) -> Vec<Datum> {
         preferred: false,
         element: 0,
         array: domain.array_oid,
-        io: Io { input: DOMAIN_INPUT, receive: DOMAIN_RECEIVE, ..base },
+        io: IoFunctionOids { input: DOMAIN_INPUT, receive: DOMAIN_RECEIVE, ..base },
         alignment: alignment(ty),
         storage: storage(ty),
         collation: collation(ty),
@@ -312,8 +314,8 @@ fn domain_row(domain: &DomainDef, schema: u32, owner: u32) -> Vec<Datum> {
         ("typdefaultbin", default.clone()),
         ("typdefault", default),
     ] {
-        if let Some(at) = column(name) {
-            row[at] = value;
+        if let Some(position) = column(name) {
+            row[position] = value;
         }
     }
     row
@@ -333,7 +335,7 @@ struct TypeRow {
     preferred: bool,
     element: u32,
     array: u32,
-    io: Io,
+    io: IoFunctionOids,
     alignment: char,
     storage: char,
     collation: u32,
@@ -408,10 +410,10 @@ pub fn io_functions_of_types() -> impl Iterator<Item = IoFunction> {
     own.chain(io_functions(&ARRAY_IO, "anyarray", ANY_ARRAY))
 }
 
-fn io_functions(io: &Io, type_name: &str, ty: u32) -> [IoFunction; 4] {
+fn io_functions(io: &IoFunctionOids, type_name: &str, ty: u32) -> [IoFunction; 4] {
     // The input and receive functions of these types also take an element type OID and a type
     // modifier.
-    let more = io.prefix == ARRAY_IO.prefix
+    let takes_typmod = io.prefix == ARRAY_IO.prefix
         || [
             "varchar",
             "bpchar",
@@ -425,8 +427,10 @@ fn io_functions(io: &Io, type_name: &str, ty: u32) -> [IoFunction; 4] {
         .contains(&io.prefix);
     let function = |oid, suffix: &str, from: &str, from_oid, returns| {
         let reads = from_oid != ty;
-        let arguments = if more && reads { format!("{from},oid,integer") } else { from.to_owned() };
-        let argument_oids = if more && reads { vec![from_oid, 26, 23] } else { vec![from_oid] };
+        let arguments =
+            if takes_typmod && reads { format!("{from},oid,integer") } else { from.to_owned() };
+        let argument_oids =
+            if takes_typmod && reads { vec![from_oid, 26, 23] } else { vec![from_oid] };
         let name = format!("{}{suffix}", io.prefix);
         IoFunction { oid, name, arguments, argument_oids, returns }
     };
@@ -438,11 +442,11 @@ fn io_functions(io: &Io, type_name: &str, ty: u32) -> [IoFunction; 4] {
     ]
 }
 
-fn functions(view: &View<'_>) -> Vec<Vec<Datum>> {
-    let of_types: Vec<IoFunction> = io_functions_of_types().collect();
-    let is_known = |f: &&Function| of_types.iter().any(|known| known.oid == f.oid);
-    let others = function::all().filter(|f| !is_known(f)).map(callable);
-    let rows = of_types.iter().map(|f| {
+fn functions(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
+    let io_functions_list: Vec<IoFunction> = io_functions_of_types().collect();
+    let is_known = |f: &&Function| io_functions_list.iter().any(|known| known.oid == f.oid);
+    let others = function::all().filter(|f| !is_known(f)).map(builtin_function_row);
+    let rows = io_functions_list.iter().map(|f| {
         function_row(&FunctionRow {
             oid: f.oid,
             name: &f.name,
@@ -454,12 +458,12 @@ fn functions(view: &View<'_>) -> Vec<Vec<Datum>> {
         })
     });
     let catalog = &view.ring.catalog;
-    let own = catalog.functions.iter().map(|def| written_in_sql(catalog, def));
+    let own = catalog.functions.iter().map(|def| user_function_row(catalog, def));
     rows.chain(others).chain(own).collect()
 }
 
 /// Returns the `pg_proc` row of a user-defined SQL function.
-fn written_in_sql(catalog: &Catalog, def: &FunctionDef) -> Vec<Datum> {
+fn user_function_row(catalog: &Catalog, def: &FunctionDef) -> Vec<Datum> {
     const SQL: u32 = 14;
     const RECORD: u32 = 2249;
     let mut row = function_row(&FunctionRow {
@@ -484,7 +488,7 @@ fn written_in_sql(catalog: &Catalog, def: &FunctionDef) -> Vec<Datum> {
     row[6] = Datum::Float4(if def.returns.is_set { 1_000.0 } else { 0.0 });
     row[13] = Datum::Bool(def.returns.is_set);
     row[15] = letter('u');
-    row[17] = small(inputs - def.required());
+    row[17] = small(inputs - def.required_arguments());
     let names = def.parameters.iter().map(|parameter| &parameter.name);
     let mut names: Vec<&String> = names.collect();
     if is_table {
@@ -543,7 +547,7 @@ fn function_row(f: &FunctionRow<'_>) -> Vec<Datum> {
 }
 
 /// Returns the `pg_proc` row of a built-in function that statements can call.
-fn callable(f: &'static Function) -> Vec<Datum> {
+fn builtin_function_row(f: &'static Function) -> Vec<Datum> {
     const ANY_OID: u32 = 2276;
     let oid = |ty: &SqlType| match *ty {
         function::ANY => ANY_OID,
@@ -565,7 +569,7 @@ fn callable(f: &'static Function) -> Vec<Datum> {
     })
 }
 
-fn collations(_: &View<'_>) -> Vec<Vec<Datum>> {
+fn collations(_: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     let row = |oid, name: &str, provider, locale: Option<&str>| {
         let locale = locale.map_or(Datum::Null, text);
         vec![

@@ -1,14 +1,14 @@
 //! Tests of the operators that are pushed down to the replica sets.
 
 use basalt_plan::Plan;
-use basalt_plan::fragment::Part;
+use basalt_plan::fragment::Fragment;
 use basalt_plan::physical::Physical;
 
 use crate::database::TestDb;
 
-fn parts(plan: &Physical, found: &mut Vec<Part>) {
+fn parts(plan: &Physical, found: &mut Vec<Fragment>) {
     if let Physical::Gather(gather) = plan {
-        found.push(gather.part.clone());
+        found.push(gather.fragment.clone());
     }
     plan.inputs().into_iter().for_each(|input| parts(input, found));
 }
@@ -25,7 +25,7 @@ fn steps_of(sql: &str) -> Vec<usize> {
     parts(plan, &mut found);
     for part in &found {
         let table = part.scan.table.clone();
-        let read = Part::from_bytes(part.to_bytes(), |_, _| Some(table)).unwrap().unwrap();
+        let read = Fragment::from_bytes(part.to_bytes(), |_, _| Some(table)).unwrap().unwrap();
         assert_eq!(read.steps, part.steps, "{sql}");
         assert_eq!((&read.scan.access, &read.scan.filter), (&part.scan.access, &part.scan.filter));
     }
@@ -33,7 +33,7 @@ fn steps_of(sql: &str) -> Vec<usize> {
 }
 
 #[test]
-fn what_gives_fewer_rows_is_done_beside_them() {
+fn row_reducing_operators_are_pushed_down() {
     for (sql, expected) in [
         ("select count(*) from items", &[1][..]),
         (

@@ -5,13 +5,13 @@ use basalt_exec::operator::BATCH_ROWS;
 use basalt_runtime::Rng;
 use basalt_types::Datum;
 
-use crate::database::{TestDb, shown_error};
+use crate::database::{TestDb, format_error};
 
 /// Runs a golden script against one database, repeating each statement with spilling enabled.
 /// `\bind a, b` after a statement supplies its parameters.
 fn check(name: &str, script: &str) {
     let mut db = TestDb::new();
-    db.spill_from = Some(300);
+    db.spill_threshold = Some(300);
     check_in(db, name, script);
 }
 
@@ -22,7 +22,7 @@ fn check_in(mut db: TestDb, name: &str, script: &str) {
             params.split(',').map(str::trim).filter(|p| !p.is_empty()).collect();
         match db.try_run(text, &params) {
             Ok(lines) => lines.join("\n"),
-            Err(e) => shown_error(&e),
+            Err(e) => format_error(&e),
         }
     });
 }
@@ -122,7 +122,7 @@ fn error_script() {
 /// Each query exceeds the memory limit. It must fail without temporary files, and with them return
 /// the same result as with enough memory.
 #[test]
-fn what_does_not_fit_in_memory_goes_to_the_disk() {
+fn operators_spill_when_memory_is_exceeded() {
     let mut db = TestDb::new();
     for query in [
         "select g % 700, g from generate_series(1, 6000) g order by 1 desc",
@@ -168,7 +168,7 @@ fn what_does_not_fit_in_memory_goes_to_the_disk() {
 
 /// Some state cannot spill, such as a single group or the build rows of a single join key.
 #[test]
-fn what_has_to_fit_in_memory_fails_with_temporary_files_too() {
+fn unspillable_state_fails_with_out_of_memory() {
     let mut db = TestDb::new();
     db.memory_limit = 100_000;
     for query in [
@@ -218,7 +218,7 @@ fn memory_is_bounded() {
 
 /// Every kind of operator yields when its slice runs out.
 #[test]
-fn a_long_statement_lets_others_have_their_turn() {
+fn long_statements_yield() {
     let mut db = TestDb::new();
     db.memory_limit = 256 << 20;
     db.run("create table t (id int primary key, v int)");
@@ -264,7 +264,7 @@ fn a_long_statement_lets_others_have_their_turn() {
 
 /// A volatile join key is evaluated once per row, regardless of where the slices end.
 #[test]
-fn a_volatile_key_of_a_join_is_evaluated_once() {
+fn volatile_join_key_is_evaluated_once() {
     let mut db = TestDb::new();
     let joined = "select a, b from generate_series(1, 20) a join generate_series(1, 20) b \
                   on a.a * 0 + (random() * 9)::int = b.b % 10 order by 1, 2";
@@ -275,7 +275,7 @@ fn a_volatile_key_of_a_join_is_evaluated_once() {
 /// An expensive row ends the slice in every operator, and the work done for earlier rows is not
 /// repeated.
 #[test]
-fn rows_of_long_expressions_let_others_have_their_turn() {
+fn expensive_expressions_yield() {
     let mut db = TestDb::new();
     db.memory_limit = 256 << 20;
     db.run("create table t (id int primary key, v text)");
@@ -329,7 +329,7 @@ fn rows_of_long_expressions_let_others_have_their_turn() {
 /// Expressions that would take minutes or gigabytes either run efficiently or fail at a limit. Each
 /// limit is tested from both sides.
 #[test]
-fn one_expression_does_not_stop_an_instance() {
+fn expression_cost_is_bounded() {
     let mut db = TestDb::new();
     let steps = "ERROR 54000 expression evaluation exceeded the step limit";
     let length = "ERROR 54000 requested length too large";
@@ -364,7 +364,7 @@ fn one_expression_does_not_stop_an_instance() {
 }
 
 #[test]
-fn a_statement_of_many_rows_is_atomic() {
+fn multi_row_statement_is_atomic() {
     let mut db = TestDb::new();
     db.run("create table t (id int primary key, v text)");
     assert_eq!(
@@ -381,7 +381,7 @@ fn a_statement_of_many_rows_is_atomic() {
 
 /// The expected types and type modifiers are those that PostgreSQL reports.
 #[test]
-fn one_of_several_values_keeps_what_they_have_in_common() {
+fn conditional_expressions_keep_common_typmod() {
     use basalt_types::SqlType::{Numeric, Text, Varchar};
     let mut db = TestDb::new();
     db.run("create table t (id int primary key, v varchar(5), n numeric(10,2))");
@@ -405,7 +405,7 @@ fn one_of_several_values_keeps_what_they_have_in_common() {
 }
 
 #[test]
-fn the_point_path_gives_what_the_general_one_gives() {
+fn point_path_matches_general_path() {
     let mut db = TestDb::new();
     db.run("create table t (a int, b text, v int, primary key (b, a)) distributed by (a)");
     db.run("insert into t select g % 10, 'k' || g, g from generate_series(1, 50) g");
@@ -425,7 +425,7 @@ fn the_point_path_gives_what_the_general_one_gives() {
 /// A condition on a key returns the same rows as an equivalent one that the planner cannot use for
 /// an index.
 #[test]
-fn access_paths_find_what_full_scans_find() {
+fn access_paths_match_full_scans() {
     let mut db = TestDb::new();
     db.run(
         "create table t (a int, b text, c bigint, d int, primary key (a, b)) distributed by (a)",
@@ -544,7 +544,7 @@ mod random {
         /// Any token sequence produces a result or a user error, never a panic or an internal
         /// error.
         #[test]
-        fn no_statement_breaks_us(words in prop::collection::vec(prop::sample::select(WORDS), 1..14)) {
+        fn random_statements_never_panic(words in prop::collection::vec(prop::sample::select(WORDS), 1..14)) {
             let mut db = TestDb::new();
             db.run("create table t (a int primary key, b text)");
             db.run("create table u (x int primary key, y text)");
@@ -585,7 +585,7 @@ mod random {
 /// Large values end a batch early, so that a thousand of them are never in memory at once. Such a
 /// batch is charged to the slice as a full one.
 #[test]
-fn batches_of_long_values_are_short() {
+fn large_values_shorten_batches() {
     let db = TestDb::new();
     let rows = "select repeat('x', 1000000 + g * 0) from generate_series(1, 40) g";
     let values = format!("values {}", vec!["(repeat('x', 1000000))"; 40].join(", "));

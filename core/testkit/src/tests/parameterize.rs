@@ -80,7 +80,7 @@ proptest! {
     /// [`TestDb`] runs each statement both with literals and with parameters, and compares the
     /// results.
     #[test]
-    fn conditions_mean_the_same(condition in condition()) {
+    fn parameterization_preserves_results(condition in condition()) {
         let mut db = db();
         db.run(&format!("SELECT a, b FROM t WHERE {condition}"));
         db.run(&format!("UPDATE t SET b = b + 1 WHERE {condition}"));

@@ -5,7 +5,7 @@ use proptest::prelude::*;
 use crate::database::TestDb;
 
 /// A no-op clause that disables vectorization, because it contains a volatile function.
-const BY_ROWS: &str = "having count(*) filter (where random() < 0) = 0";
+const FORCE_ROW_MODE: &str = "having count(*) filter (where random() < 0) = 0";
 
 const COLUMNS: &str =
     "id int primary key, i int, b bigint, n numeric, f float8, s text, c char(3), k bool, d date";
@@ -57,13 +57,13 @@ fn database(t: &[String], u: &[String]) -> TestDb {
 /// Asserts that a query has the same result with and without vectorization. The query must be able
 /// to take a trailing HAVING clause.
 fn check(db: &mut TestDb, query: &str) {
-    let by_rows = db.run(&format!("{query} {BY_ROWS}"));
+    let by_rows = db.run(&format!("{query} {FORCE_ROW_MODE}"));
     assert_eq!(db.run(query), by_rows, "{query}");
 }
 
 /// A scan of an empty key range produces no batch at all, not even an empty one.
 #[test]
-fn a_side_without_rows() {
+fn join_with_empty_side() {
     let mut db = database(&["1, 1, 1, 1, 'a', 'a', true, null".into()], &[]);
     for nothing in ["where id = 3000000000", "where id < 0", ""] {
         let join = format!("join (select * from u {nothing}) v on t.i = v.i");
@@ -114,7 +114,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(100))]
 
     #[test]
-    fn groups_of_a_table(rows in rows(), aggregates in some(AGGREGATES, 4), keys in some(KEYS, 3)) {
+    fn table_aggregation_matches_row_mode(rows in rows(), aggregates in some(AGGREGATES, 4), keys in some(KEYS, 3)) {
         let mut db = database(&rows, &[]);
         let (aggregates, keys) = (aggregates.join(", "), keys.join(", "));
         check(&mut db, &format!("select {aggregates} from t"));
@@ -122,7 +122,7 @@ proptest! {
     }
 
     #[test]
-    fn groups_of_a_join(
+    fn join_aggregation_matches_row_mode(
         t in rows(), u in rows(), aggregates in some(AGGREGATES, 3), keys in some(KEYS, 2),
         kind in prop::sample::select(vec!["join", "left join", "right join", "full join"]),
         on in prop::sample::select(vec![

@@ -5,7 +5,7 @@
 
 /// The definition of a time zone abbreviation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Meaning {
+pub enum AbbreviationDef {
     /// A standard-time offset, in seconds east of UTC.
     Standard(i32),
     /// A daylight-saving offset, in seconds east of UTC.
@@ -15,11 +15,11 @@ pub enum Meaning {
     Of(&'static str),
 }
 
-use Meaning::{Daylight, Of, Standard};
+use AbbreviationDef::{Daylight, Of, Standard};
 
 /// All abbreviations, in upper case and sorted by name.
 #[rustfmt::skip]
-pub static ABBREVIATIONS: &[(&str, Meaning)] = &[
+pub static ABBREVIATIONS: &[(&str, AbbreviationDef)] = &[
     ("ACDT", Daylight(37_800)), ("ACSST", Daylight(37_800)), ("ACST", Standard(34_200)),
     ("ACT", Standard(-18_000)), ("ACWST", Standard(31_500)), ("ADT", Daylight(-10_800)),
     ("AEDT", Daylight(39_600)), ("AESST", Daylight(39_600)), ("AEST", Standard(36_000)),

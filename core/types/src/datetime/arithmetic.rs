@@ -11,11 +11,11 @@ use basalt_base::{SqlError, SqlResult, SqlState};
 use super::interval::{Interval, interval_out_of_range};
 use super::zone::TimeZone;
 use super::{
-    Civil, DAY_MICROS, HOUR_MICROS, MINUTE_MICROS, SECOND_MICROS, TIMESTAMP_NEG_INFINITY,
+    CivilDate, DAY_MICROS, HOUR_MICROS, MINUTE_MICROS, SECOND_MICROS, TIMESTAMP_NEG_INFINITY,
     civil_from_days, days_from_civil, is_infinite, month_days, out_of_range, timestamp_is_valid,
 };
 
-fn checked(micros: Option<i64>) -> SqlResult<i64> {
+fn check_range(micros: Option<i64>) -> SqlResult<i64> {
     let valid = micros.filter(|micros| timestamp_is_valid(*micros) && !is_infinite(*micros));
     valid.ok_or_else(|| out_of_range("timestamp"))
 }
@@ -27,7 +27,7 @@ pub fn to_local(micros: i64, zone: &TimeZone) -> SqlResult<i64> {
 
 /// Converts a local timestamp in `zone` to UTC. Infinities are unchanged.
 pub fn from_local(micros: i64, zone: &TimeZone) -> SqlResult<i64> {
-    shift(micros, -i64::from(zone.seconds_of_local(micros)))
+    shift(micros, -i64::from(zone.seconds_at_local(micros)))
 }
 
 /// Adds `seconds` to a timestamp. Infinities are unchanged. Errors: 22008 if the result is out of
@@ -36,7 +36,7 @@ pub fn shift(micros: i64, seconds: i64) -> SqlResult<i64> {
     if is_infinite(micros) {
         return Ok(micros);
     }
-    checked(micros.checked_add(seconds * SECOND_MICROS))
+    check_range(micros.checked_add(seconds * SECOND_MICROS))
 }
 
 /// Implements `timestamp + interval`.
@@ -44,8 +44,8 @@ pub fn add(micros: i64, interval: Interval) -> SqlResult<i64> {
     if is_infinite(micros) {
         return Ok(micros);
     }
-    let moved = add_months_and_days(micros, interval)?;
-    checked(moved.checked_add(interval.micros))
+    let shifted = add_months_and_days(micros, interval)?;
+    check_range(shifted.checked_add(interval.micros))
 }
 
 /// Implements `timestamptz + interval`, adding months and days in the local time of `zone`.
@@ -53,15 +53,15 @@ pub fn add_in_zone(micros: i64, interval: Interval, zone: &TimeZone) -> SqlResul
     if is_infinite(micros) {
         return Ok(micros);
     }
-    let mut moved = micros;
+    let mut shifted = micros;
     // Add months and days separately, because either step may land on a daylight-saving transition.
     for step in [Interval::new(interval.months, 0, 0), Interval::new(0, interval.days, 0)] {
         if step != Interval::default() {
-            let local = add_months_and_days(to_local(moved, zone)?, step)?;
-            moved = from_local(local, zone)?;
+            let local = add_months_and_days(to_local(shifted, zone)?, step)?;
+            shifted = from_local(local, zone)?;
         }
     }
-    checked(moved.checked_add(interval.micros))
+    check_range(shifted.checked_add(interval.micros))
 }
 
 fn add_months_and_days(micros: i64, interval: Interval) -> SqlResult<i64> {
@@ -71,10 +71,10 @@ fn add_months_and_days(micros: i64, interval: Interval) -> SqlResult<i64> {
         let months = civil.year * 12 + civil.month - 1 + i64::from(interval.months);
         let (year, month) = (months.div_euclid(12), months.rem_euclid(12) + 1);
         let day = civil.day.min(month_days(year, month));
-        days = days_from_civil(Civil { year, month, day });
+        days = days_from_civil(CivilDate { year, month, day });
     }
     days += i64::from(interval.days);
-    checked(days.checked_mul(DAY_MICROS).and_then(|days| days.checked_add(time)))
+    check_range(days.checked_mul(DAY_MICROS).and_then(|days| days.checked_add(time)))
 }
 
 /// Implements `timestamp - timestamp`. The result has days and a time, but no months.
@@ -137,7 +137,7 @@ pub fn bin(stride: Interval, micros: i64, origin: i64) -> SqlResult<i64> {
         return error(SqlState::DatetimeFieldOverflow, "stride must be greater than zero");
     }
     let distance = micros.checked_sub(origin).ok_or_else(interval_out_of_range)?;
-    checked(origin.checked_add(distance.div_euclid(length).saturating_mul(length)))
+    check_range(origin.checked_add(distance.div_euclid(length).saturating_mul(length)))
 }
 
 /// Implements `time + interval`, wrapping at midnight. The interval's months and days are ignored.
@@ -152,7 +152,7 @@ pub fn from_fields(date: [i64; 3], hour: i64, minute: i64, second: f64) -> SqlRe
     let [year, month, day] = date;
     let days = date_from_fields(year, month, day)?;
     let time = time_from_fields(hour, minute, second)?;
-    checked(days.checked_mul(DAY_MICROS).and_then(|days| days.checked_add(time)))
+    check_range(days.checked_mul(DAY_MICROS).and_then(|days| days.checked_add(time)))
 }
 
 /// Returns the days since 2000-01-01 for a year, month and day. A negative year is BC. Errors:
@@ -162,13 +162,14 @@ pub fn date_from_fields(year: i64, month: i64, day: i64) -> SqlResult<i64> {
         let message = format!("date field value out of range: {year}-{month:02}-{day:02}");
         SqlError::new(SqlState::DatetimeFieldOverflow, message)
     };
-    let counted = if year < 0 { year + 1 } else { year };
-    let is_day =
-        year != 0 && (1..=12).contains(&month) && (1..=month_days(counted, month)).contains(&day);
-    if !is_day {
+    let astronomical_year = if year < 0 { year + 1 } else { year };
+    let is_valid_date = year != 0
+        && (1..=12).contains(&month)
+        && (1..=month_days(astronomical_year, month)).contains(&day);
+    if !is_valid_date {
         return Err(overflow());
     }
-    let days = days_from_civil(Civil { year: counted, month, day });
+    let days = days_from_civil(CivilDate { year: astronomical_year, month, day });
     if (super::DATE_MIN..=super::DATE_MAX).contains(&days) {
         return Ok(days);
     }
@@ -179,12 +180,12 @@ pub fn date_from_fields(year: i64, month: i64, day: i64) -> SqlResult<i64> {
 /// Returns the microseconds since midnight for an hour, minute and second. Errors: 22008.
 pub fn time_from_fields(hour: i64, minute: i64, second: f64) -> SqlResult<i64> {
     let micros = (second * SECOND_MICROS as f64).round_ties_even();
-    let is_time = (0..=24).contains(&hour)
+    let is_valid_time = (0..=24).contains(&hour)
         && (0..60).contains(&minute)
         && (0.0..=60.0 * SECOND_MICROS as f64).contains(&micros);
     let total = || hour * HOUR_MICROS + minute * MINUTE_MICROS + micros as i64;
-    is_time.then(total).filter(|total| *total <= DAY_MICROS).ok_or_else(|| {
-        let shown = crate::float::general(second, 6);
+    is_valid_time.then(total).filter(|total| *total <= DAY_MICROS).ok_or_else(|| {
+        let shown = crate::float::format_general(second, 6);
         let message = format!("time field value out of range: {hour}:{minute:02}:{shown:0>2}");
         SqlError::new(SqlState::DatetimeFieldOverflow, message)
     })

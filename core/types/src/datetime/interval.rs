@@ -29,13 +29,13 @@ pub fn interval_out_of_range() -> SqlError {
 }
 
 /// Rounds to six decimal places to remove floating-point error, like PostgreSQL's `TSROUND`.
-fn near_whole(value: f64) -> f64 {
+fn round_to_micro(value: f64) -> f64 {
     (value * 1e6).round_ties_even() / 1e6
 }
 
 fn to_i32(value: f64) -> SqlResult<i32> {
-    let is_within = (f64::from(i32::MIN)..=f64::from(i32::MAX)).contains(&value);
-    if is_within { Ok(value as i32) } else { Err(interval_out_of_range()) }
+    let in_range = (f64::from(i32::MIN)..=f64::from(i32::MAX)).contains(&value);
+    if in_range { Ok(value as i32) } else { Err(interval_out_of_range()) }
 }
 
 fn to_i64(value: f64) -> SqlResult<i64> {
@@ -58,14 +58,14 @@ impl Interval {
 
     /// Returns the interval with the given [`Interval::span`], using the largest possible units.
     pub fn from_span(span: i128) -> Interval {
-        let part = |span: i128, unit: i128, least: i64, most: i64| {
-            (span / unit).clamp(i128::from(least), i128::from(most))
+        let part = |span: i128, unit: i128, min: i64, max: i64| {
+            (span / unit).clamp(i128::from(min), i128::from(max))
         };
-        let (least, most) = (i64::from(i32::MIN), i64::from(i32::MAX));
+        let (min, max) = (i64::from(i32::MIN), i64::from(i32::MAX));
         let day = i128::from(DAY_MICROS);
         let month = day * i128::from(MONTH_DAYS);
-        let months = part(span, month, least, most);
-        let days = part(span - months * month, day, least, most);
+        let months = part(span, month, min, max);
+        let days = part(span - months * month, day, min, max);
         let micros = part(span - months * month - days * day, 1, i64::MIN, i64::MAX);
         Interval::new(months as i32, days as i32, micros as i64)
     }
@@ -100,11 +100,11 @@ impl Interval {
     pub fn multiply(self, factor: f64) -> SqlResult<Interval> {
         let months = to_i32(f64::from(self.months) * factor)?;
         let days = to_i32(f64::from(self.days) * factor)?;
-        let lost = (
+        let remainders = (
             f64::from(self.months) * factor - f64::from(months),
             f64::from(self.days) * factor - f64::from(days),
         );
-        Interval::with_rest(months, days, self.micros as f64 * factor, lost)
+        Interval::cascade_fractions(months, days, self.micros as f64 * factor, remainders)
     }
 
     /// Implements `interval / float8`. Errors: 22012 for a zero divisor, 22008 on overflow.
@@ -114,16 +114,22 @@ impl Interval {
         }
         let (months, days) = (f64::from(self.months) / divisor, f64::from(self.days) / divisor);
         let whole = (to_i32(months)?, to_i32(days)?);
-        let lost = (months - f64::from(whole.0), days - f64::from(whole.1));
-        Interval::with_rest(whole.0, whole.1, self.micros as f64 / divisor, lost)
+        let remainders = (months - f64::from(whole.0), days - f64::from(whole.1));
+        Interval::cascade_fractions(whole.0, whole.1, self.micros as f64 / divisor, remainders)
     }
 
     /// Builds an interval, cascading `remainders` (the fractional month and the fractional day)
     /// into smaller units.
-    fn with_rest(months: i32, days: i32, micros: f64, lost: (f64, f64)) -> SqlResult<Interval> {
+    fn cascade_fractions(
+        months: i32,
+        days: i32,
+        micros: f64,
+        remainders: (f64, f64),
+    ) -> SqlResult<Interval> {
         let day_seconds = 86_400.0;
-        let more_days = near_whole(lost.0 * MONTH_DAYS as f64);
-        let mut seconds = near_whole((lost.1 + more_days - more_days.trunc()) * day_seconds);
+        let more_days = round_to_micro(remainders.0 * MONTH_DAYS as f64);
+        let mut seconds =
+            round_to_micro((remainders.1 + more_days - more_days.trunc()) * day_seconds);
         let mut days = i64::from(days) + more_days as i64;
         if seconds.abs() >= day_seconds {
             let whole = (seconds / day_seconds).trunc();
@@ -138,8 +144,8 @@ impl Interval {
     /// Implements `justify_hours`: converts 24-hour periods to days, and gives the days and the
     /// time the same sign.
     pub fn justify_hours(self) -> SqlResult<Interval> {
-        let moved = i64::from(self.days) + self.micros / DAY_MICROS;
-        let (days, micros) = one_sign(moved, self.micros % DAY_MICROS, DAY_MICROS);
+        let total = i64::from(self.days) + self.micros / DAY_MICROS;
+        let (days, micros) = align_signs(total, self.micros % DAY_MICROS, DAY_MICROS);
         let days = i32::try_from(days).map_err(|_| interval_out_of_range())?;
         Ok(Interval { days, micros, ..self })
     }
@@ -148,8 +154,8 @@ impl Interval {
     /// days the same sign.
     pub fn justify_days(self) -> SqlResult<Interval> {
         let days = i64::from(self.days);
-        let moved = i64::from(self.months) + days / MONTH_DAYS;
-        let (months, days) = one_sign(moved, days % MONTH_DAYS, MONTH_DAYS);
+        let total = i64::from(self.months) + days / MONTH_DAYS;
+        let (months, days) = align_signs(total, days % MONTH_DAYS, MONTH_DAYS);
         let months = i32::try_from(months).map_err(|_| interval_out_of_range())?;
         Ok(Interval { months, days: days as i32, ..self })
     }
@@ -168,7 +174,7 @@ impl Interval {
             (-1, Ordering::Greater) => (months, days) = (months + 1, days - MONTH_DAYS),
             _ => {}
         }
-        (days, micros) = one_sign(days, micros, DAY_MICROS);
+        (days, micros) = align_signs(days, micros, DAY_MICROS);
         let months = i32::try_from(months).map_err(|_| interval_out_of_range())?;
         Ok(Interval::new(months, days as i32, micros))
     }
@@ -176,7 +182,7 @@ impl Interval {
 
 /// Adjusts two fields to have the same sign without changing their total. One `large` equals `unit`
 /// times one `small`.
-fn one_sign(large: i64, small: i64, unit: i64) -> (i64, i64) {
+fn align_signs(large: i64, small: i64, unit: i64) -> (i64, i64) {
     if large > 0 && small < 0 {
         (large - 1, small + unit)
     } else if large < 0 && small > 0 {

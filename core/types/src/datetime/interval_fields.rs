@@ -10,7 +10,7 @@ use super::{HOUR_MICROS, MINUTE_MICROS, round_half_away};
 
 /// The set of fields to which an interval type is restricted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Fields(u16);
+pub struct IntervalFields(u16);
 
 const MONTH: u16 = 1 << 1;
 const YEAR: u16 = 1 << 2;
@@ -37,22 +37,26 @@ const NAMES: &[(u16, &str)] = &[
     (MINUTE | SECOND, "minute to second"),
 ];
 
-impl Fields {
-    pub const ALL: Fields = Fields(0x7FFF);
-    pub(super) const MINUTE_TO_SECOND: Fields = Fields(MINUTE | SECOND);
+impl IntervalFields {
+    pub const ALL: IntervalFields = IntervalFields(0x7FFF);
+    pub(super) const MINUTE_TO_SECOND: IntervalFields = IntervalFields(MINUTE | SECOND);
 
     /// Looks up a lowercase field restriction such as `day to second`.
-    pub fn named(name: &str) -> Option<Fields> {
-        NAMES.iter().find(|(_, known)| *known == name).map(|(bits, _)| Fields(*bits))
+    pub fn from_name(name: &str) -> Option<IntervalFields> {
+        NAMES.iter().find(|(_, known)| *known == name).map(|(bits, _)| IntervalFields(*bits))
     }
 
-    pub fn of_typmod(typmod: i32) -> Fields {
-        if typmod < 0 { Fields::ALL } else { Fields((typmod >> 16) as u16 & 0x7FFF) }
+    pub fn from_typmod(typmod: i32) -> IntervalFields {
+        if typmod < 0 {
+            IntervalFields::ALL
+        } else {
+            IntervalFields((typmod >> 16) as u16 & 0x7FFF)
+        }
     }
 
     /// Encodes the fields and `precision` as a type modifier. Returns -1 if neither is restricted.
     pub fn typmod(self, precision: Option<i32>) -> i32 {
-        if self == Fields::ALL && precision.is_none() {
+        if self == IntervalFields::ALL && precision.is_none() {
             return -1;
         }
         i32::from(self.0) << 16 | precision.unwrap_or(NO_PRECISION)
@@ -79,7 +83,7 @@ fn precision(typmod: i32) -> Option<i32> {
 
 /// Formats a type modifier as the suffix of the type name `interval`, such as ` day to second(3)`.
 pub fn suffix(typmod: i32) -> String {
-    let fields = Fields::of_typmod(typmod);
+    let fields = IntervalFields::from_typmod(typmod);
     let name = NAMES.iter().find(|(bits, _)| *bits == fields.0);
     let name = name.map_or(String::new(), |(_, name)| format!(" {name}"));
     precision(typmod).map_or(name.clone(), |digits| format!("{name}({digits})"))
@@ -87,9 +91,9 @@ pub fn suffix(typmod: i32) -> String {
 
 /// Applies a type modifier: discards fields below the least significant allowed field and rounds
 /// the seconds to the precision.
-pub fn limit(interval: Interval, typmod: i32) -> Interval {
+pub fn apply_typmod(interval: Interval, typmod: i32) -> Interval {
     let Interval { mut months, mut days, mut micros } = interval;
-    match Fields::of_typmod(typmod).last_unit() {
+    match IntervalFields::from_typmod(typmod).last_unit() {
         Unit::Year => (months, days, micros) = (months / 12 * 12, 0, 0),
         Unit::Month => (days, micros) = (0, 0),
         Unit::Day => micros = 0,
@@ -114,11 +118,11 @@ mod tests {
             ("day to second", Some(3), 470_286_339, " day to second(3)"),
             ("year to month", None, 458_751, " year to month"),
         ] {
-            let fields = Fields::named(name).unwrap();
+            let fields = IntervalFields::from_name(name).unwrap();
             assert_eq!((fields.typmod(precision), &*suffix(typmod)), (typmod, shown));
-            assert_eq!(Fields::of_typmod(typmod), fields);
+            assert_eq!(IntervalFields::from_typmod(typmod), fields);
         }
-        assert_eq!(Fields::ALL.typmod(None), -1);
-        assert_eq!(suffix(Fields::ALL.typmod(Some(2))), "(2)");
+        assert_eq!(IntervalFields::ALL.typmod(None), -1);
+        assert_eq!(suffix(IntervalFields::ALL.typmod(Some(2))), "(2)");
     }
 }

@@ -11,37 +11,37 @@
 
 use basalt_base::SqlResult;
 
-use super::input::{Problem, clock_time, fraction};
+use super::input::{DateTimeParseError, fraction, parse_time_fields};
 use super::interval::{Interval, interval_out_of_range};
-use super::interval_fields::Fields;
-use super::keywords::{Unit, word};
-use super::lexer::{Kind, Token, scan};
+use super::interval_fields::IntervalFields;
+use super::keywords::{Unit, lookup_keyword};
+use super::lexer::{Token, TokenKind, scan};
 use super::{DAY_MICROS, HOUR_MICROS, MINUTE_MICROS, SECOND_MICROS};
 use crate::format_settings::IntervalStyle;
 
 /// The fields of an interval being parsed. Years and months are separate because overflow of a
 /// single field and overflow of their sum are different errors.
 #[derive(Default)]
-struct Sum {
+struct IntervalBuilder {
     years: i32,
     months: i32,
     days: i32,
     micros: i64,
 }
 
-type Decoded<T> = Result<T, Problem>;
+type DecodeResult<T> = Result<T, DateTimeParseError>;
 
-const OVERFLOW: Problem = Problem::IntervalOverflow;
+const OVERFLOW: DateTimeParseError = DateTimeParseError::IntervalOverflow;
 
-impl Sum {
-    fn add_micros(&mut self, whole: i64, fraction: f64, scale: i64) -> Decoded<()> {
+impl IntervalBuilder {
+    fn add_micros(&mut self, whole: i64, fraction: f64, scale: i64) -> DecodeResult<()> {
         let whole = whole.checked_mul(scale).and_then(|micros| self.micros.checked_add(micros));
         self.micros = whole.ok_or(OVERFLOW)?;
         self.add_fraction(fraction, scale)
     }
 
     /// Adds `fraction` of a unit that is `scale` microseconds long.
-    fn add_fraction(&mut self, fraction: f64, scale: i64) -> Decoded<()> {
+    fn add_fraction(&mut self, fraction: f64, scale: i64) -> DecodeResult<()> {
         let exact = fraction * scale as f64;
         let mut micros = exact as i64;
         let rest = exact - micros as f64;
@@ -52,29 +52,29 @@ impl Sum {
         Ok(())
     }
 
-    fn add_days(&mut self, whole: i64, scale: i32) -> Decoded<()> {
+    fn add_days(&mut self, whole: i64, scale: i32) -> DecodeResult<()> {
         add(&mut self.days, whole, scale)
     }
 
     /// Adds `fraction` of a unit that is `scale` days long.
-    fn add_fraction_of_days(&mut self, fraction: f64, scale: i32) -> Decoded<()> {
+    fn add_fraction_of_days(&mut self, fraction: f64, scale: i32) -> DecodeResult<()> {
         let exact = fraction * f64::from(scale);
         self.add_days(exact as i64, 1)?;
         self.add_fraction(exact - exact.trunc(), DAY_MICROS)
     }
 
-    fn add_months(&mut self, whole: i64, fraction: f64) -> Decoded<()> {
+    fn add_months(&mut self, whole: i64, fraction: f64) -> DecodeResult<()> {
         add(&mut self.months, whole, 1)?;
         self.add_fraction_of_days(fraction, 30)
     }
 
-    fn add_years(&mut self, whole: i64, fraction: f64, scale: i32) -> Decoded<()> {
+    fn add_years(&mut self, whole: i64, fraction: f64, scale: i32) -> DecodeResult<()> {
         add(&mut self.years, whole, scale)?;
         let months = (fraction * f64::from(scale) * 12.0).round_ties_even();
         add(&mut self.months, months as i64, 1)
     }
 
-    fn add_unit(&mut self, unit: Unit, whole: i64, fraction: f64) -> Decoded<()> {
+    fn add_unit(&mut self, unit: Unit, whole: i64, fraction: f64) -> DecodeResult<()> {
         match unit {
             Unit::Microsecond => self.add_micros(whole, fraction, 1),
             Unit::Millisecond => self.add_micros(whole, fraction, 1_000),
@@ -94,11 +94,11 @@ impl Sum {
             Unit::Decade => self.add_years(whole, fraction, 10),
             Unit::Century => self.add_years(whole, fraction, 100),
             Unit::Millennium => self.add_years(whole, fraction, 1_000),
-            Unit::Quarter => Err(Problem::BadFormat),
+            Unit::Quarter => Err(DateTimeParseError::BadFormat),
         }
     }
 
-    fn negate(&mut self) -> Decoded<()> {
+    fn negate(&mut self) -> DecodeResult<()> {
         self.years = self.years.checked_neg().ok_or(OVERFLOW)?;
         self.months = self.months.checked_neg().ok_or(OVERFLOW)?;
         self.days = self.days.checked_neg().ok_or(OVERFLOW)?;
@@ -106,14 +106,14 @@ impl Sum {
         Ok(())
     }
 
-    fn interval(self) -> SqlResult<Interval> {
+    fn build(self) -> SqlResult<Interval> {
         let months = i64::from(self.years) * 12 + i64::from(self.months);
         let months = i32::try_from(months).map_err(|_| interval_out_of_range())?;
         Ok(Interval::new(months, self.days, self.micros))
     }
 }
 
-fn add(sum: &mut i32, value: i64, scale: i32) -> Decoded<()> {
+fn add(sum: &mut i32, value: i64, scale: i32) -> DecodeResult<()> {
     let scaled = i32::try_from(value).ok().and_then(|value| value.checked_mul(scale));
     *sum = scaled.and_then(|value| sum.checked_add(value)).ok_or(OVERFLOW)?;
     Ok(())
@@ -121,35 +121,39 @@ fn add(sum: &mut i32, value: i64, scale: i32) -> Decoded<()> {
 
 /// Parses an `interval`. The type modifier determines the unit of a number that has none.
 pub fn parse_interval(text: &str, modifier: i32, style: IntervalStyle) -> SqlResult<Interval> {
-    let fields = Fields::of_typmod(modifier);
-    let read = match by_units(text, fields, style) {
-        Err(Problem::BadFormat) => iso8601(text),
+    let fields = IntervalFields::from_typmod(modifier);
+    let read = match parse_with_units(text, fields, style) {
+        Err(DateTimeParseError::BadFormat) => parse_iso8601(text),
         read => read,
     };
-    let sum = read.map_err(|problem| {
-        let problem = if problem == Problem::FieldOverflow { OVERFLOW } else { problem };
-        problem.error(text, "interval")
+    let sum = read.map_err(|error| {
+        let error = if error == DateTimeParseError::FieldOverflow { OVERFLOW } else { error };
+        error.into_sql_error(text, "interval")
     })?;
-    sum.interval()
+    sum.build()
 }
 
 /// Parses the PostgreSQL and SQL-standard formats. Tokens are processed from right to left so that
 /// each unit is seen before its number.
-fn by_units(text: &str, fields: Fields, style: IntervalStyle) -> Decoded<Sum> {
-    let tokens = scan(text, |letters| word(letters).is_some())?;
-    // In the `sql_standard` style, a leading minus applies to all fields unless another field has a
+fn parse_with_units(
+    text: &str,
+    fields: IntervalFields,
+    style: IntervalStyle,
+) -> DecodeResult<IntervalBuilder> {
+    let tokens = scan(text, |letters| lookup_keyword(letters).is_some())?;
+    // In the `format_sql_standard` style, a leading minus applies to all fields unless another field has a
     // sign.
     let is_signed = |token: &Token| token.text.starts_with(['-', '+']);
     let all_negative = style == IntervalStyle::SqlStandard
         && tokens.first().is_some_and(|first| first.text.starts_with('-'))
         && !tokens.iter().skip(1).any(is_signed);
-    let mut sum = Sum::default();
+    let mut sum = IntervalBuilder::default();
     let mut seen: Vec<Unit> = Vec::new();
     let mut unit = None;
     let mut is_ago = false;
     for token in tokens.iter().rev() {
-        let has_time = matches!(token.kind, Kind::Time)
-            || (token.kind == Kind::Signed && token.text.contains(':'));
+        let has_time = matches!(token.kind, TokenKind::Time)
+            || (token.kind == TokenKind::Signed && token.text.contains(':'));
         match token.kind {
             _ if has_time => {
                 let mut micros = time(&token.text, fields)?;
@@ -157,32 +161,32 @@ fn by_units(text: &str, fields: Fields, style: IntervalStyle) -> Decoded<Sum> {
                     micros = -micros;
                 }
                 sum.micros = micros;
-                mark(&mut seen, &[Unit::Hour, Unit::Minute, Unit::Second])?;
-                mark(&mut seen, &[Unit::Millisecond, Unit::Microsecond])?;
+                mark_seen(&mut seen, &[Unit::Hour, Unit::Minute, Unit::Second])?;
+                mark_seen(&mut seen, &[Unit::Millisecond, Unit::Microsecond])?;
                 unit = Some(Unit::Day);
             }
-            Kind::Word | Kind::SignedWord => match token.text.as_str() {
+            TokenKind::Word | TokenKind::SignedWord => match token.text.as_str() {
                 "ago" => is_ago = true,
                 "at" | "on" => {}
-                name => unit = Some(Unit::named(name).ok_or(Problem::BadFormat)?),
+                name => unit = Some(Unit::from_name(name).ok_or(DateTimeParseError::BadFormat)?),
             },
             _ => {
-                let own = unit.unwrap_or(fields.last_unit());
-                let (own, whole, part) = number(&token.text, own)?;
+                let number_unit = unit.unwrap_or(fields.last_unit());
+                let (number_unit, whole, part) = number(&token.text, number_unit)?;
                 let negate = all_negative && (whole > 0 || part > 0.0);
                 let (whole, part) = if negate { (-whole, -part) } else { (whole, part) };
-                sum.add_unit(own, whole, part)?;
-                mark(&mut seen, &[own])?;
-                if own == Unit::Second && part != 0.0 {
-                    mark(&mut seen, &[Unit::Millisecond, Unit::Microsecond])?;
+                sum.add_unit(number_unit, whole, part)?;
+                mark_seen(&mut seen, &[number_unit])?;
+                if number_unit == Unit::Second && part != 0.0 {
+                    mark_seen(&mut seen, &[Unit::Millisecond, Unit::Microsecond])?;
                 }
                 // In `3 4 hours`, the number before the hours is days.
-                unit = Some(if own == Unit::Hour { Unit::Day } else { own });
+                unit = Some(if number_unit == Unit::Hour { Unit::Day } else { number_unit });
             }
         }
     }
     if seen.is_empty() {
-        return Err(Problem::BadFormat);
+        return Err(DateTimeParseError::BadFormat);
     }
     if is_ago {
         sum.negate()?;
@@ -191,45 +195,48 @@ fn by_units(text: &str, fields: Fields, style: IntervalStyle) -> Decoded<Sum> {
 }
 
 /// Records `units` as seen. Fails if one of them has already occurred.
-fn mark(seen: &mut Vec<Unit>, units: &[Unit]) -> Decoded<()> {
+fn mark_seen(seen: &mut Vec<Unit>, units: &[Unit]) -> DecodeResult<()> {
     if units.iter().any(|unit| seen.contains(unit)) {
-        return Err(Problem::BadFormat);
+        return Err(DateTimeParseError::BadFormat);
     }
     seen.extend_from_slice(units);
     Ok(())
 }
 
 /// Parses `[-]hh:mm[:ss[.ffffff]]` into microseconds.
-fn time(text: &str, fields: Fields) -> Decoded<i64> {
+fn time(text: &str, fields: IntervalFields) -> DecodeResult<i64> {
     let unsigned = text.trim_start_matches(['-', '+']);
-    let [hour, minute, second, micros] = clock_time(unsigned, fields == Fields::MINUTE_TO_SECOND)?;
+    let [hour, minute, second, micros] =
+        parse_time_fields(unsigned, fields == IntervalFields::MINUTE_TO_SECOND)?;
     let hours = hour.checked_mul(HOUR_MICROS);
     let rest = minute * MINUTE_MICROS + second * SECOND_MICROS + micros;
-    let total = hours.and_then(|hours| hours.checked_add(rest)).ok_or(Problem::FieldOverflow)?;
+    let total =
+        hours.and_then(|hours| hours.checked_add(rest)).ok_or(DateTimeParseError::FieldOverflow)?;
     Ok(if text.starts_with('-') { -total } else { total })
 }
 
 /// Parses a quantity of `unit`, such as `1.5`, and returns the unit, integer part and fraction. The
 /// SQL-standard form `years-months` is returned in months.
-fn number(text: &str, unit: Unit) -> Decoded<(Unit, i64, f64)> {
+fn number(text: &str, unit: Unit) -> DecodeResult<(Unit, i64, f64)> {
     let is_negative = text.starts_with('-');
     let sign = if is_negative { "-" } else { "" };
     let unsigned = text.trim_start_matches(['-', '+']);
     let end = unsigned.find(|c: char| !c.is_ascii_digit()).unwrap_or(unsigned.len());
     let (digits, rest) = unsigned.split_at(end);
     let digits = if digits.is_empty() { "0" } else { digits };
-    let whole: i64 = format!("{sign}{digits}").parse().map_err(|_| Problem::FieldOverflow)?;
+    let whole: i64 =
+        format!("{sign}{digits}").parse().map_err(|_| DateTimeParseError::FieldOverflow)?;
     if let Some(months) = rest.strip_prefix('-') {
         if !months.bytes().all(|b| b.is_ascii_digit()) {
-            return Err(Problem::BadFormat);
+            return Err(DateTimeParseError::BadFormat);
         }
         let months = if months.is_empty() { 0 } else { months.parse().unwrap_or(12) };
         if months > 11 {
-            return Err(Problem::FieldOverflow);
+            return Err(DateTimeParseError::FieldOverflow);
         }
         let months = if is_negative { -months } else { months };
         let total = whole.checked_mul(12).and_then(|total| total.checked_add(months));
-        return Ok((Unit::Month, total.ok_or(Problem::FieldOverflow)?, 0.0));
+        return Ok((Unit::Month, total.ok_or(DateTimeParseError::FieldOverflow)?, 0.0));
     }
     let part = if rest.is_empty() { 0.0 } else { fraction(rest)? };
     Ok((unit, whole, if is_negative { -part } else { part }))
@@ -237,9 +244,10 @@ fn number(text: &str, unit: Unit) -> Decoded<(Unit, i64, f64)> {
 
 /// Parses the ISO 8601 formats `PnYnMnDTnHnMnS`, `PnW`, `Pyyyy-mm-ddThh:mm:ss` and
 /// `PyyyymmddThhmmss`.
-fn iso8601(text: &str) -> Decoded<Sum> {
-    let mut rest = text.strip_prefix('P').filter(|r| !r.is_empty()).ok_or(Problem::BadFormat)?;
-    let mut sum = Sum::default();
+fn parse_iso8601(text: &str) -> DecodeResult<IntervalBuilder> {
+    let mut rest =
+        text.strip_prefix('P').filter(|r| !r.is_empty()).ok_or(DateTimeParseError::BadFormat)?;
+    let mut sum = IntervalBuilder::default();
     let (mut in_time, mut has_field) = (false, false);
     while !rest.is_empty() {
         if let Some(time) = rest.strip_prefix('T') {
@@ -258,7 +266,7 @@ fn iso8601(text: &str) -> Decoded<Sum> {
             (Some('M'), true) => Some(Unit::Minute),
             (Some('S'), true) => Some(Unit::Second),
             (None | Some('T' | '-'), false) | (None | Some(':'), true) => None,
-            _ => return Err(Problem::BadFormat),
+            _ => return Err(DateTimeParseError::BadFormat),
         };
         if let Some(unit) = unit {
             rest = &rest[1..];
@@ -267,7 +275,7 @@ fn iso8601(text: &str) -> Decoded<Sum> {
             continue;
         }
         if has_field {
-            return Err(Problem::BadFormat);
+            return Err(DateTimeParseError::BadFormat);
         }
         let units = if in_time {
             [Unit::Hour, Unit::Minute, Unit::Second]
@@ -294,7 +302,7 @@ fn iso8601(text: &str) -> Decoded<Sum> {
             }
         }
         if !rest.is_empty() && (in_time || !rest.starts_with('T')) {
-            return Err(Problem::BadFormat);
+            return Err(DateTimeParseError::BadFormat);
         }
     }
     Ok(sum)
@@ -302,13 +310,13 @@ fn iso8601(text: &str) -> Decoded<Sum> {
 
 /// Consumes a number from `rest` and returns its integer part and fraction, which have the same
 /// sign.
-fn iso_number(rest: &mut &str) -> Decoded<(i64, f64)> {
+fn iso_number(rest: &mut &str) -> DecodeResult<(i64, f64)> {
     let unsigned = rest.strip_prefix('-').unwrap_or(rest);
     let end = unsigned.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(unsigned.len());
     let length = rest.len() - unsigned.len() + end;
-    let value: f64 = rest[..length].parse().map_err(|_| Problem::BadFormat)?;
+    let value: f64 = rest[..length].parse().map_err(|_| DateTimeParseError::BadFormat)?;
     if !(-1e15..=1e15).contains(&value) {
-        return Err(Problem::FieldOverflow);
+        return Err(DateTimeParseError::FieldOverflow);
     }
     *rest = &rest[length..];
     Ok((value.trunc() as i64, value - value.trunc()))
@@ -341,16 +349,16 @@ fn seconds(second: i64, micros: i64, width: usize) -> String {
 /// Formats an interval in the given `IntervalStyle`.
 pub fn interval_text(interval: Interval, style: IntervalStyle) -> String {
     match style {
-        IntervalStyle::Postgres => postgres(interval),
-        IntervalStyle::PostgresVerbose => verbose(interval),
-        IntervalStyle::SqlStandard => sql_standard(interval),
-        IntervalStyle::Iso8601 => iso8601_text(interval),
+        IntervalStyle::Postgres => format_postgres(interval),
+        IntervalStyle::PostgresVerbose => format_verbose(interval),
+        IntervalStyle::SqlStandard => format_sql_standard(interval),
+        IntervalStyle::Iso8601 => format_iso8601(interval),
     }
 }
 
 /// Formats the `postgres` style, such as `1 year -2 days +03:04:05`. A plus sign appears only after
 /// a negative field.
-fn postgres(interval: Interval) -> String {
+fn format_postgres(interval: Interval) -> String {
     let [years, months, days, hours, minutes, second, micros] = parts(interval);
     let mut words = Vec::new();
     let mut after_negative = false;
@@ -376,7 +384,7 @@ fn postgres(interval: Interval) -> String {
 
 /// Formats the `postgres_verbose` style, such as `@ 1 year 2 days ago`. If the first nonzero field
 /// is negative, all fields are negated and `ago` is appended.
-fn verbose(interval: Interval) -> String {
+fn format_verbose(interval: Interval) -> String {
     let [years, months, days, hours, minutes, second, micros] = parts(interval);
     let mut text = "@".to_owned();
     let mut is_ago = None;
@@ -403,9 +411,9 @@ fn verbose(interval: Interval) -> String {
     text
 }
 
-/// Formats the `sql_standard` style: `1-2`, `3 4:05:06`, or `+1-2 +3 +4:05:06` for a value that the
+/// Formats the `format_sql_standard` style: `1-2`, `3 4:05:06`, or `+1-2 +3 +4:05:06` for a value that the
 /// SQL standard cannot express.
-fn sql_standard(interval: Interval) -> String {
+fn format_sql_standard(interval: Interval) -> String {
     let parts = parts(interval);
     let has_negative = parts.iter().any(|part| *part < 0);
     let has_positive = parts.iter().any(|part| *part > 0);
@@ -431,7 +439,7 @@ fn sql_standard(interval: Interval) -> String {
     }
 }
 
-fn iso8601_text(interval: Interval) -> String {
+fn format_iso8601(interval: Interval) -> String {
     let [years, months, days, hours, minutes, second, micros] = parts(interval);
     let shown = |parts: &[(i64, char)]| -> String {
         let parts = parts.iter().filter(|(value, _)| *value != 0);

@@ -2,15 +2,15 @@
 
 /// A keyword in date or time input.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Word {
+pub(super) enum DateKeyword {
     /// A month name, numbered from 1.
     Month(i64),
     /// A weekday name, which is accepted and ignored.
     Weekday,
     /// `pm` (true) or `am` (false).
-    Afternoon(bool),
+    Meridiem(bool),
     /// `bc` (true) or `ad` (false).
-    BeforeChrist(bool),
+    Era(bool),
     Now,
     /// `yesterday`, `today` or `tomorrow`, as an offset in days from the current date.
     Day(i64),
@@ -21,11 +21,11 @@ pub(super) enum Word {
     /// The `DST` modifier, which adds an hour to a standard-time zone, as in `MET DST`.
     Daylight,
     /// The ISO 8601 `T` between the date and the time.
-    TimeFollows,
+    TimeSeparator,
     /// A keyword that names the field of the following number.
     Label(Label),
     /// The noise words `at` and `on`, which are ignored.
-    Filler,
+    Noise,
 }
 
 /// The field that a keyword assigns to the following number.
@@ -45,43 +45,46 @@ pub(super) enum Label {
 }
 
 /// The number of significant characters in a keyword (PostgreSQL's `TOKMAXLEN`).
-const LETTERS: usize = 10;
+const SIGNIFICANT_CHARS: usize = 10;
 
 #[rustfmt::skip]
-const WORDS: &[(&str, Word)] = &[
-    ("january", Word::Month(1)), ("february", Word::Month(2)), ("march", Word::Month(3)),
-    ("april", Word::Month(4)), ("may", Word::Month(5)), ("june", Word::Month(6)),
-    ("july", Word::Month(7)), ("august", Word::Month(8)), ("september", Word::Month(9)),
-    ("october", Word::Month(10)), ("november", Word::Month(11)), ("december", Word::Month(12)),
-    ("jan", Word::Month(1)), ("feb", Word::Month(2)), ("mar", Word::Month(3)), ("apr", Word::Month(4)),
-    ("jun", Word::Month(6)), ("jul", Word::Month(7)), ("aug", Word::Month(8)), ("sep", Word::Month(9)),
-    ("sept", Word::Month(9)), ("oct", Word::Month(10)), ("nov", Word::Month(11)), ("dec", Word::Month(12)),
-    ("sunday", Word::Weekday), ("monday", Word::Weekday), ("tuesday", Word::Weekday),
-    ("wednesday", Word::Weekday), ("thursday", Word::Weekday), ("friday", Word::Weekday),
-    ("saturday", Word::Weekday), ("sun", Word::Weekday), ("mon", Word::Weekday), ("tue", Word::Weekday),
-    ("tues", Word::Weekday), ("wed", Word::Weekday), ("weds", Word::Weekday), ("thu", Word::Weekday),
-    ("thur", Word::Weekday), ("thurs", Word::Weekday), ("fri", Word::Weekday), ("sat", Word::Weekday),
-    ("am", Word::Afternoon(false)), ("pm", Word::Afternoon(true)),
-    ("ad", Word::BeforeChrist(false)), ("bc", Word::BeforeChrist(true)),
-    ("now", Word::Now), ("today", Word::Day(0)), ("tomorrow", Word::Day(1)), ("yesterday", Word::Day(-1)),
-    ("epoch", Word::Epoch), ("infinity", Word::Infinity),
-    ("-infinity", Word::NegInfinity), ("allballs", Word::Midnight), ("dst", Word::Daylight),
-    ("t", Word::TimeFollows), ("at", Word::Filler), ("on", Word::Filler),
-    ("y", Word::Label(Label::Year)), ("m", Word::Label(Label::Month)), ("d", Word::Label(Label::Day)),
-    ("h", Word::Label(Label::Hour)), ("mm", Word::Label(Label::Minute)), ("s", Word::Label(Label::Second)),
-    ("j", Word::Label(Label::Julian)), ("jd", Word::Label(Label::Julian)),
-    ("julian", Word::Label(Label::Julian)), ("dow", Word::Label(Label::Other)),
-    ("doy", Word::Label(Label::Other)), ("isodow", Word::Label(Label::Other)),
-    ("isoyear", Word::Label(Label::Other)),
+const KEYWORDS: &[(&str, DateKeyword)] = &[
+    ("january", DateKeyword::Month(1)), ("february", DateKeyword::Month(2)), ("march", DateKeyword::Month(3)),
+    ("april", DateKeyword::Month(4)), ("may", DateKeyword::Month(5)), ("june", DateKeyword::Month(6)),
+    ("july", DateKeyword::Month(7)), ("august", DateKeyword::Month(8)), ("september", DateKeyword::Month(9)),
+    ("october", DateKeyword::Month(10)), ("november", DateKeyword::Month(11)), ("december", DateKeyword::Month(12)),
+    ("jan", DateKeyword::Month(1)), ("feb", DateKeyword::Month(2)), ("mar", DateKeyword::Month(3)), ("apr", DateKeyword::Month(4)),
+    ("jun", DateKeyword::Month(6)), ("jul", DateKeyword::Month(7)), ("aug", DateKeyword::Month(8)), ("sep", DateKeyword::Month(9)),
+    ("sept", DateKeyword::Month(9)), ("oct", DateKeyword::Month(10)), ("nov", DateKeyword::Month(11)), ("dec", DateKeyword::Month(12)),
+    ("sunday", DateKeyword::Weekday), ("monday", DateKeyword::Weekday), ("tuesday", DateKeyword::Weekday),
+    ("wednesday", DateKeyword::Weekday), ("thursday", DateKeyword::Weekday), ("friday", DateKeyword::Weekday),
+    ("saturday", DateKeyword::Weekday), ("sun", DateKeyword::Weekday), ("mon", DateKeyword::Weekday), ("tue", DateKeyword::Weekday),
+    ("tues", DateKeyword::Weekday), ("wed", DateKeyword::Weekday), ("weds", DateKeyword::Weekday), ("thu", DateKeyword::Weekday),
+    ("thur", DateKeyword::Weekday), ("thurs", DateKeyword::Weekday), ("fri", DateKeyword::Weekday), ("sat", DateKeyword::Weekday),
+    ("am", DateKeyword::Meridiem(false)), ("pm", DateKeyword::Meridiem(true)),
+    ("ad", DateKeyword::Era(false)), ("bc", DateKeyword::Era(true)),
+    ("now", DateKeyword::Now), ("today", DateKeyword::Day(0)), ("tomorrow", DateKeyword::Day(1)), ("yesterday", DateKeyword::Day(-1)),
+    ("epoch", DateKeyword::Epoch), ("infinity", DateKeyword::Infinity),
+    ("-infinity", DateKeyword::NegInfinity), ("allballs", DateKeyword::Midnight), ("dst", DateKeyword::Daylight),
+    ("t", DateKeyword::TimeSeparator), ("at", DateKeyword::Noise), ("on", DateKeyword::Noise),
+    ("y", DateKeyword::Label(Label::Year)), ("m", DateKeyword::Label(Label::Month)), ("d", DateKeyword::Label(Label::Day)),
+    ("h", DateKeyword::Label(Label::Hour)), ("mm", DateKeyword::Label(Label::Minute)), ("s", DateKeyword::Label(Label::Second)),
+    ("j", DateKeyword::Label(Label::Julian)), ("jd", DateKeyword::Label(Label::Julian)),
+    ("julian", DateKeyword::Label(Label::Julian)), ("dow", DateKeyword::Label(Label::Other)),
+    ("doy", DateKeyword::Label(Label::Other)), ("isodow", DateKeyword::Label(Label::Other)),
+    ("isoyear", DateKeyword::Label(Label::Other)),
 ];
 
-fn cut(word: &str) -> &str {
-    word.get(..LETTERS).unwrap_or(word)
+fn significant_prefix(word: &str) -> &str {
+    word.get(..SIGNIFICANT_CHARS).unwrap_or(word)
 }
 
 /// Looks up a lowercase keyword.
-pub(super) fn word(text: &str) -> Option<Word> {
-    WORDS.iter().find(|(known, _)| cut(known) == cut(text)).map(|(_, word)| *word)
+pub(super) fn lookup_keyword(text: &str) -> Option<DateKeyword> {
+    KEYWORDS
+        .iter()
+        .find(|(known, _)| significant_prefix(known) == significant_prefix(text))
+        .map(|(_, word)| *word)
 }
 
 /// An interval unit, also accepted as a field by `extract` and `date_trunc`.
@@ -121,8 +124,10 @@ const UNITS: &[(Unit, &[&str])] = &[
 
 impl Unit {
     /// Looks up a unit by its lowercase name, which may be singular, plural or abbreviated.
-    pub fn named(text: &str) -> Option<Unit> {
-        let is_it = |names: &&[&str]| names.iter().any(|name| cut(name) == cut(text));
-        UNITS.iter().find(|(_, names)| is_it(names)).map(|(unit, _)| *unit)
+    pub fn from_name(text: &str) -> Option<Unit> {
+        let matches = |names: &&[&str]| {
+            names.iter().any(|name| significant_prefix(name) == significant_prefix(text))
+        };
+        UNITS.iter().find(|(_, names)| matches(names)).map(|(unit, _)| *unit)
     }
 }

@@ -9,11 +9,11 @@
 //! Token boundaries follow PostgreSQL's `ParseDateTime`, because they determine which spellings are
 //! accepted.
 
-use super::input::Problem;
+use super::input::DateTimeParseError;
 
 /// The lexical class of a token. Its meaning depends on the surrounding tokens.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(super) enum TokenKind {
     /// Digits with an optional fraction.
     Number,
     /// Digits or letters separated by `-`, `/` or `.`.
@@ -30,7 +30,7 @@ pub(super) enum Kind {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Token {
-    pub kind: Kind,
+    pub kind: TokenKind,
     /// The token's text, in lower case.
     pub text: String,
 }
@@ -73,61 +73,61 @@ impl Scanner<'_> {
     }
 
     /// Scans a token that starts with a digit.
-    fn numeric(&mut self) -> Kind {
+    fn numeric(&mut self) -> TokenKind {
         self.digits();
         let delimiter = self.peek();
         match delimiter {
             b':' => {
                 self.take_while(|b| b.is_ascii_digit() || b == b':' || b == b'.');
-                Kind::Time
+                TokenKind::Time
             }
             b'-' | b'/' | b'.' => {
                 self.take();
                 if !self.peek().is_ascii_digit() {
                     // The date has a month name, or ends with the delimiter.
                     self.take_while(|b| b.is_ascii_alphanumeric() || b == delimiter);
-                    return Kind::Date;
+                    return TokenKind::Date;
                 }
                 self.digits();
                 if self.peek() == delimiter {
                     self.take_while(|b| b.is_ascii_digit() || b == delimiter);
-                    return Kind::Date;
+                    return TokenKind::Date;
                 }
-                if delimiter == b'.' { Kind::Number } else { Kind::Date }
+                if delimiter == b'.' { TokenKind::Number } else { TokenKind::Date }
             }
-            _ => Kind::Number,
+            _ => TokenKind::Number,
         }
     }
 
     /// Scans a token that starts with a letter.
-    fn word(&mut self, is_known: impl Fn(&str) -> bool) -> Kind {
+    fn word(&mut self, is_keyword: impl Fn(&str) -> bool) -> TokenKind {
         self.take_while(|b| b.is_ascii_alphabetic());
-        let goes_on = match self.peek() {
+        let continues = match self.peek() {
             b'-' | b'/' | b'.' => true,
             // `GMT+3` is a single zone name, but `jan5` and `t1200` are two tokens each.
-            b'+' | b'0'..=b'9' => !is_known(&self.token),
+            b'+' | b'0'..=b'9' => !is_keyword(&self.token),
             _ => false,
         };
-        if !goes_on {
-            return Kind::Word;
+        if !continues {
+            return TokenKind::Word;
         }
         self.take_while(|b| b.is_ascii_alphanumeric() || b"+-/_.:".contains(&b));
-        Kind::Date
+        TokenKind::Date
     }
 
     /// Scans the remainder of a token after its sign.
-    fn signed(&mut self) -> Result<Kind, Problem> {
+    fn signed(&mut self) -> Result<TokenKind, DateTimeParseError> {
         self.skip_blanks();
         match self.peek() {
             b'0'..=b'9' => {
                 self.take_while(|b| b.is_ascii_digit() || b":.-".contains(&b));
-                Ok(Kind::Signed)
+                Ok(TokenKind::Signed)
             }
             b'a'..=b'z' | b'A'..=b'Z' => {
                 self.take_while(|b| b.is_ascii_alphabetic());
-                Ok(Kind::SignedWord)
+                Ok(TokenKind::SignedWord)
             }
-            _ => Err(Problem::BadFormat),
+            _ => Err(DateTimeParseError::BadFormat),
         }
     }
 }
@@ -138,9 +138,12 @@ fn is_blank(byte: u8) -> bool {
 
 /// Splits `text` into tokens. `is_keyword` returns whether a run of letters is a date keyword, which
 /// ends its token even if a digit follows.
-pub(super) fn scan(text: &str, is_known: impl Fn(&str) -> bool) -> Result<Vec<Token>, Problem> {
+pub(super) fn scan(
+    text: &str,
+    is_keyword: impl Fn(&str) -> bool,
+) -> Result<Vec<Token>, DateTimeParseError> {
     if text.len() > BYTES_MAX {
-        return Err(Problem::BadFormat);
+        return Err(DateTimeParseError::BadFormat);
     }
     let mut scanner = Scanner { rest: text.as_bytes(), token: String::new() };
     let mut tokens = Vec::new();
@@ -150,7 +153,7 @@ pub(super) fn scan(text: &str, is_known: impl Fn(&str) -> bool) -> Result<Vec<To
             return Ok(tokens);
         }
         if tokens.len() >= TOKENS_MAX {
-            return Err(Problem::BadFormat);
+            return Err(DateTimeParseError::BadFormat);
         }
         let first = scanner.peek();
         let kind = match first {
@@ -158,9 +161,9 @@ pub(super) fn scan(text: &str, is_known: impl Fn(&str) -> bool) -> Result<Vec<To
             b'.' => {
                 scanner.take();
                 scanner.digits();
-                Kind::Number
+                TokenKind::Number
             }
-            b'a'..=b'z' | b'A'..=b'Z' => scanner.word(&is_known),
+            b'a'..=b'z' | b'A'..=b'Z' => scanner.word(&is_keyword),
             b'+' | b'-' => {
                 scanner.take();
                 scanner.signed()?
@@ -169,7 +172,7 @@ pub(super) fn scan(text: &str, is_known: impl Fn(&str) -> bool) -> Result<Vec<To
                 scanner.rest = &scanner.rest[1..];
                 continue;
             }
-            _ => return Err(Problem::BadFormat),
+            _ => return Err(DateTimeParseError::BadFormat),
         };
         tokens.push(Token { kind, text: std::mem::take(&mut scanner.token) });
     }

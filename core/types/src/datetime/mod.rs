@@ -81,14 +81,14 @@ impl TimeTz {
 
 /// A calendar date with an astronomical year number (year 0 is 1 BC).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Civil {
+pub struct CivilDate {
     pub year: i64,
     pub month: i64,
     pub day: i64,
 }
 
 /// Converts a calendar date to days since 2000-01-01. The fields are not validated.
-pub fn days_from_civil(civil: Civil) -> i64 {
+pub fn days_from_civil(civil: CivilDate) -> i64 {
     let year = if civil.month <= 2 { civil.year - 1 } else { civil.year };
     let cycle = year.div_euclid(400);
     let year_of_cycle = year.rem_euclid(400);
@@ -100,7 +100,7 @@ pub fn days_from_civil(civil: Civil) -> i64 {
 }
 
 /// Converts days since 2000-01-01 to a calendar date.
-pub fn civil_from_days(days: i64) -> Civil {
+pub fn civil_from_days(days: i64) -> CivilDate {
     let shifted = days + 730_425;
     let cycle = shifted.div_euclid(146_097);
     let day_of_cycle = shifted.rem_euclid(146_097);
@@ -113,7 +113,7 @@ pub fn civil_from_days(days: i64) -> Civil {
     let day = day_of_year - (153 * month_from_march + 2) / 5 + 1;
     let month = if month_from_march < 10 { month_from_march + 3 } else { month_from_march - 9 };
     let year = year_of_cycle + cycle * 400 + i64::from(month <= 2);
-    Civil { year, month, day }
+    CivilDate { year, month, day }
 }
 
 /// Returns the number of days in a month.
@@ -174,11 +174,11 @@ pub fn add_days(date: i32, days: i64) -> SqlResult<i32> {
     if date == DATE_INFINITY || date == DATE_NEG_INFINITY {
         return Ok(date);
     }
-    let moved = i64::from(date) + days;
-    if !(DATE_MIN..=DATE_MAX).contains(&moved) {
+    let shifted = i64::from(date) + days;
+    if !(DATE_MIN..=DATE_MAX).contains(&shifted) {
         return Err(out_of_range("date"));
     }
-    i32::try_from(moved).map_err(|_| out_of_range("date"))
+    i32::try_from(shifted).map_err(|_| out_of_range("date"))
 }
 
 /// Returns whether a time of day is between 00:00:00 and 24:00:00, inclusive.

@@ -12,10 +12,10 @@ use std::io::Write as _;
 
 use super::zone::Offset;
 use super::{
-    Civil, DATE_INFINITY, DATE_NEG_INFINITY, DAY_MICROS, HOUR_MICROS, MINUTE_MICROS, SECOND_MICROS,
-    TIMESTAMP_INFINITY, TIMESTAMP_NEG_INFINITY, TimeTz, civil_from_days,
+    CivilDate, DATE_INFINITY, DATE_NEG_INFINITY, DAY_MICROS, HOUR_MICROS, MINUTE_MICROS,
+    SECOND_MICROS, TIMESTAMP_INFINITY, TIMESTAMP_NEG_INFINITY, TimeTz, civil_from_days,
 };
-use crate::format_settings::{DateOrder, DateStyle, TextStyle};
+use crate::format_settings::{DateOrder, DateStyle, FormatSettings};
 
 const MONTHS: [&str; 12] =
     ["Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec"];
@@ -31,18 +31,18 @@ macro_rules! put {
 }
 
 /// Returns the positive year number to display. `write_era` adds the `BC` suffix.
-fn shown_year(civil: Civil) -> i64 {
+fn display_year(civil: CivilDate) -> i64 {
     if civil.year <= 0 { 1 - civil.year } else { civil.year }
 }
 
-fn write_era(civil: Civil, out: &mut Vec<u8>) {
+fn write_era(civil: CivilDate, out: &mut Vec<u8>) {
     if civil.year <= 0 {
         out.extend_from_slice(b" BC");
     }
 }
 
 /// Appends a date.
-pub fn write_date(days: i32, style: &TextStyle, out: &mut Vec<u8>) {
+pub fn write_date(days: i32, style: &FormatSettings, out: &mut Vec<u8>) {
     match days {
         DATE_INFINITY => return out.extend_from_slice(b"infinity"),
         DATE_NEG_INFINITY => return out.extend_from_slice(b"-infinity"),
@@ -51,14 +51,14 @@ pub fn write_date(days: i32, style: &TextStyle, out: &mut Vec<u8>) {
     let civil = civil_from_days(i64::from(days));
     match style.date_style {
         DateStyle::Postgres => write_numbers(civil, '-', style.date_order, out),
-        style_of_numbers => write_day(civil, style_of_numbers, style.date_order, out),
+        numeric_style => write_day(civil, numeric_style, style.date_order, out),
     }
     write_era(civil, out);
 }
 
 /// Appends a date in one of the numeric styles: ISO, SQL or German.
-fn write_day(civil: Civil, style: DateStyle, order: DateOrder, out: &mut Vec<u8>) {
-    let (year, month, day) = (shown_year(civil), civil.month, civil.day);
+fn write_day(civil: CivilDate, style: DateStyle, order: DateOrder, out: &mut Vec<u8>) {
+    let (year, month, day) = (display_year(civil), civil.month, civil.day);
     match style {
         DateStyle::German => put!(out, "{day:02}.{month:02}.{year:04}"),
         DateStyle::Sql => write_numbers(civil, '/', order, out),
@@ -66,12 +66,12 @@ fn write_day(civil: Civil, style: DateStyle, order: DateOrder, out: &mut Vec<u8>
     }
 }
 
-fn write_numbers(civil: Civil, delimiter: char, order: DateOrder, out: &mut Vec<u8>) {
+fn write_numbers(civil: CivilDate, delimiter: char, order: DateOrder, out: &mut Vec<u8>) {
     let (first, second) = match order {
         DateOrder::Dmy => (civil.day, civil.month),
         _ => (civil.month, civil.day),
     };
-    put!(out, "{first:02}{delimiter}{second:02}{delimiter}{:04}", shown_year(civil));
+    put!(out, "{first:02}{delimiter}{second:02}{delimiter}{:04}", display_year(civil));
 }
 
 /// Appends a time of day.
@@ -106,21 +106,26 @@ fn write_offset(seconds: i32, out: &mut Vec<u8>) {
 }
 
 /// Appends a timestamp.
-pub fn write_timestamp(micros: i64, style: &TextStyle, out: &mut Vec<u8>) {
-    write_moment(micros, None, style, out);
+pub fn write_timestamp(micros: i64, style: &FormatSettings, out: &mut Vec<u8>) {
+    write_local_timestamp(micros, None, style, out);
 }
 
 /// Appends a `timestamptz` in the session's time zone.
-pub fn write_timestamptz(micros: i64, style: &TextStyle, out: &mut Vec<u8>) {
+pub fn write_timestamptz(micros: i64, style: &FormatSettings, out: &mut Vec<u8>) {
     if super::is_infinite(micros) {
-        return write_moment(micros, None, style, out);
+        return write_local_timestamp(micros, None, style, out);
     }
     let offset = style.zone.offset_at(micros);
     let local = micros + i64::from(offset.seconds) * SECOND_MICROS;
-    write_moment(local, Some(&offset), style, out);
+    write_local_timestamp(local, Some(&offset), style, out);
 }
 
-fn write_moment(micros: i64, offset: Option<&Offset>, style: &TextStyle, out: &mut Vec<u8>) {
+fn write_local_timestamp(
+    micros: i64,
+    offset: Option<&Offset>,
+    style: &FormatSettings,
+    out: &mut Vec<u8>,
+) {
     match micros {
         TIMESTAMP_INFINITY => return out.extend_from_slice(b"infinity"),
         TIMESTAMP_NEG_INFINITY => return out.extend_from_slice(b"-infinity"),
@@ -136,7 +141,7 @@ fn write_moment(micros: i64, offset: Option<&Offset>, style: &TextStyle, out: &m
             _ => put!(out, "{weekday} {month} {:02} ", civil.day),
         }
         write_time(time, out);
-        put!(out, " {:04}", shown_year(civil));
+        put!(out, " {:04}", display_year(civil));
     } else {
         write_day(civil, style.date_style, style.date_order, out);
         out.push(b' ');

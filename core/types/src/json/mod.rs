@@ -16,7 +16,7 @@ pub mod path;
 
 use std::fmt::Write as _;
 
-pub use parse::{check, parse, parse_canonical, unescaped};
+pub use parse::{check, parse, parse_canonical, unescape};
 
 use basalt_base::SqlResult;
 
@@ -195,7 +195,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn texts_become_canonical() {
+    fn jsonb_text_is_canonicalized() {
         for (text, expected) in [
             (r#" {"b":1, "aa":[1e2,1.50 ], "b":"\u00e9"} "#, r#"{"b": "é", "aa": [100, 1.50]}"#),
             ("[ ]", "[]"),

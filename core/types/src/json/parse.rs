@@ -10,42 +10,42 @@ use crate::Numeric;
 ///
 /// Errors: 22P02 for invalid syntax, 54001 for excessive nesting.
 pub fn check(text: &str) -> SqlResult<()> {
-    read(text, Purpose::Check).map(drop)
+    read(text, ParseMode::Validate).map(drop)
 }
 
 /// Parses with `json` semantics, preserving key order, duplicate keys and number text. Errors: as
 /// [`super::canonical`].
 pub fn parse(text: &str) -> SqlResult<Json> {
-    read(text, Purpose::Keep)
+    read(text, ParseMode::Preserve)
 }
 
 /// Parses with `jsonb` semantics, sorting and deduplicating keys and normalizing numbers. Errors:
 /// as [`super::canonical`].
 pub fn parse_canonical(text: &str) -> SqlResult<Json> {
-    read(text, Purpose::Canonical)
+    read(text, ParseMode::Canonical)
 }
 
-fn read(text: &str, purpose: Purpose) -> SqlResult<Json> {
-    let mut parser = Parser { text, at: 0, purpose, nodes: 0 };
+fn read(text: &str, mode: ParseMode) -> SqlResult<Json> {
+    let mut parser = Parser { text, at: 0, mode, nodes: 0 };
     let first = parser.next()?;
     let value = parser.value(first, 0)?;
     match parser.next()? {
-        Token { kind: Kind::End, .. } => Ok(value),
-        token => Err(token.instead_of("end of input")),
+        Token { kind: TokenKind::End, .. } => Ok(value),
+        token => Err(token.unexpected("end of input")),
     }
 }
 
 /// The kind of output that the parser builds.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Purpose {
+enum ParseMode {
     /// Validates the syntax only.
-    Check,
-    Keep,
+    Validate,
+    Preserve,
     Canonical,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Kind {
+enum TokenKind {
     /// A string. The token text includes the quotes.
     String,
     Number,
@@ -53,13 +53,13 @@ enum Kind {
     False,
     Null,
     /// One of `{}[]:,`.
-    Sign(u8),
+    Punctuation(u8),
     End,
 }
 
 #[derive(Clone, Copy)]
 struct Token<'t> {
-    kind: Kind,
+    kind: TokenKind,
     text: &'t str,
 }
 
@@ -73,9 +73,9 @@ fn invalid_token(text: &str) -> SqlError {
 }
 
 impl Token<'_> {
-    fn instead_of(self, expected: &str) -> SqlError {
+    fn unexpected(self, expected: &str) -> SqlError {
         match self.kind {
-            Kind::End => invalid("The input string ended unexpectedly.".to_owned()),
+            TokenKind::End => invalid("The input string ended unexpectedly.".to_owned()),
             _ => invalid(format!("Expected {expected}, but found \"{}\".", self.text)),
         }
     }
@@ -84,7 +84,7 @@ impl Token<'_> {
 struct Parser<'t> {
     text: &'t str,
     at: usize,
-    purpose: Purpose,
+    mode: ParseMode,
     nodes: usize,
 }
 
@@ -97,9 +97,9 @@ impl<'t> Parser<'t> {
         self.text.as_bytes().get(self.at).copied()
     }
 
-    fn skip(&mut self, wanted: impl Fn(u8) -> bool) -> usize {
+    fn skip(&mut self, predicate: impl Fn(u8) -> bool) -> usize {
         let start = self.at;
-        while self.peek().is_some_and(&wanted) {
+        while self.peek().is_some_and(&predicate) {
             self.at += 1;
         }
         self.at - start
@@ -109,27 +109,27 @@ impl<'t> Parser<'t> {
         self.skip(|b| matches!(b, b' ' | b'\t' | b'\n' | b'\r'));
         let start = self.at;
         let kind = match self.peek() {
-            None => Kind::End,
+            None => TokenKind::End,
             Some(sign @ (b'{' | b'}' | b'[' | b']' | b':' | b',')) => {
                 self.at += 1;
-                Kind::Sign(sign)
+                TokenKind::Punctuation(sign)
             }
             Some(b'"') => {
                 self.string_end()?;
-                Kind::String
+                TokenKind::String
             }
             Some(b'-' | b'0'..=b'9') => {
                 self.number_end()?;
-                Kind::Number
+                TokenKind::Number
             }
             Some(_) => {
                 if self.skip(is_word) == 0 {
                     self.at += 1;
                 }
                 match &self.text[start..self.at] {
-                    "true" => Kind::True,
-                    "false" => Kind::False,
-                    "null" => Kind::Null,
+                    "true" => TokenKind::True,
+                    "false" => TokenKind::False,
+                    "null" => TokenKind::Null,
                     other => return Err(invalid_token(other)),
                 }
             }
@@ -207,46 +207,48 @@ impl<'t> Parser<'t> {
     }
 
     fn value(&mut self, first: Token<'t>, depth: usize) -> SqlResult<Json> {
-        self.nodes += usize::from(self.purpose != Purpose::Check);
+        self.nodes += usize::from(self.mode != ParseMode::Validate);
         if self.nodes > JSON_NODES_MAX {
             let message = format!("number of JSON values exceeds the maximum ({JSON_NODES_MAX})");
             return Err(SqlError::new(SqlState::ProgramLimitExceeded, message));
         }
-        let is_nested = matches!(first.kind, Kind::Sign(b'[' | b'{'));
+        let is_nested = matches!(first.kind, TokenKind::Punctuation(b'[' | b'{'));
         if is_nested && depth >= JSON_DEPTH_MAX {
             let hint = format!("JSON values have at most {JSON_DEPTH_MAX} levels.");
             return Err(SqlError::new(SqlState::StatementTooComplex, "stack depth limit exceeded")
                 .with_hint(hint));
         }
         Ok(match first.kind {
-            Kind::Null => Json::Null,
-            Kind::True => Json::Bool(true),
-            Kind::False => Json::Bool(false),
-            Kind::String => Json::String(self.string(first)?),
-            Kind::Number if self.purpose == Purpose::Canonical => Json::Number(number(first.text)?),
-            Kind::Number => Json::Number(first.text.to_owned()),
-            Kind::Sign(b'[') => self.array(depth)?,
-            Kind::Sign(b'{') => self.object(depth)?,
-            _ => return Err(first.instead_of("JSON value")),
+            TokenKind::Null => Json::Null,
+            TokenKind::True => Json::Bool(true),
+            TokenKind::False => Json::Bool(false),
+            TokenKind::String => Json::String(self.string(first)?),
+            TokenKind::Number if self.mode == ParseMode::Canonical => {
+                Json::Number(number(first.text)?)
+            }
+            TokenKind::Number => Json::Number(first.text.to_owned()),
+            TokenKind::Punctuation(b'[') => self.array(depth)?,
+            TokenKind::Punctuation(b'{') => self.object(depth)?,
+            _ => return Err(first.unexpected("JSON value")),
         })
     }
 
     fn array(&mut self, depth: usize) -> SqlResult<Json> {
         let mut elements = Vec::new();
         let mut token = self.next()?;
-        if token.kind == Kind::Sign(b']') {
+        if token.kind == TokenKind::Punctuation(b']') {
             return Ok(Json::Array(elements));
         }
         loop {
             let element = self.value(token, depth + 1)?;
-            if self.purpose != Purpose::Check {
+            if self.mode != ParseMode::Validate {
                 elements.push(element);
             }
             token = self.next()?;
             match token.kind {
-                Kind::Sign(b']') => return Ok(Json::Array(elements)),
-                Kind::Sign(b',') => token = self.next()?,
-                _ => return Err(token.instead_of("\",\" or \"]\"")),
+                TokenKind::Punctuation(b']') => return Ok(Json::Array(elements)),
+                TokenKind::Punctuation(b',') => token = self.next()?,
+                _ => return Err(token.unexpected("\",\" or \"]\"")),
             }
         }
     }
@@ -254,47 +256,47 @@ impl<'t> Parser<'t> {
     fn object(&mut self, depth: usize) -> SqlResult<Json> {
         let mut fields = Vec::new();
         let mut token = self.next()?;
-        if token.kind != Kind::Sign(b'}') {
+        if token.kind != TokenKind::Punctuation(b'}') {
             let mut expected = "string or \"}\"";
             loop {
-                if token.kind != Kind::String {
-                    return Err(token.instead_of(expected));
+                if token.kind != TokenKind::String {
+                    return Err(token.unexpected(expected));
                 }
                 let key = self.string(token)?;
                 token = self.next()?;
-                if token.kind != Kind::Sign(b':') {
-                    return Err(token.instead_of("\":\""));
+                if token.kind != TokenKind::Punctuation(b':') {
+                    return Err(token.unexpected("\":\""));
                 }
                 token = self.next()?;
                 let value = self.value(token, depth + 1)?;
-                if self.purpose != Purpose::Check {
+                if self.mode != ParseMode::Validate {
                     fields.push((key, value));
                 }
                 token = self.next()?;
                 match token.kind {
-                    Kind::Sign(b'}') => break,
-                    Kind::Sign(b',') => token = self.next()?,
-                    _ => return Err(token.instead_of("\",\" or \"}\"")),
+                    TokenKind::Punctuation(b'}') => break,
+                    TokenKind::Punctuation(b',') => token = self.next()?,
+                    _ => return Err(token.unexpected("\",\" or \"}\"")),
                 }
                 expected = "string";
             }
         }
-        Ok(match self.purpose {
-            Purpose::Canonical => Json::canonical_object(fields),
+        Ok(match self.mode {
+            ParseMode::Canonical => Json::canonical_object(fields),
             _ => Json::Object(fields),
         })
     }
 
     /// Decodes a string token. Returns an empty string when only validating.
     fn string(&self, token: Token<'_>) -> SqlResult<String> {
-        if self.purpose == Purpose::Check { Ok(String::new()) } else { unescaped(token.text) }
+        if self.mode == ParseMode::Validate { Ok(String::new()) } else { unescape(token.text) }
     }
 }
 
 /// Decodes a syntactically valid JSON string, given with its quotes.
 ///
 /// Errors: 22P05 for `\u0000`, 22P02 for an unpaired surrogate.
-pub fn unescaped(string: &str) -> SqlResult<String> {
+pub fn unescape(string: &str) -> SqlResult<String> {
     let mut rest = &string[1..string.len() - 1];
     let mut out = String::with_capacity(rest.len());
     let mut high = None;
@@ -319,8 +321,8 @@ pub fn unescaped(string: &str) -> SqlResult<String> {
             });
             continue;
         }
-        let (digits, behind) = rest.split_at(4);
-        rest = behind;
+        let (digits, after) = rest.split_at(4);
+        rest = after;
         let unit = u16::from_str_radix(digits, 16).map_err(|_| invalid_token(string))?;
         match (high.take(), unit) {
             (_, 0) => {
@@ -364,7 +366,7 @@ mod tests {
 
     /// The expected details are PostgreSQL 15's.
     #[test]
-    fn errors_say_what_is_wrong() {
+    fn error_details_match_postgres() {
         for (text, detail) in [
             ("", "The input string ended unexpectedly."),
             ("{", "The input string ended unexpectedly."),

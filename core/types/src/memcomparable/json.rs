@@ -15,7 +15,7 @@
 
 use basalt_base::{SqlError, SqlResult};
 
-use super::{Input, corrupt, decode_numeric, encode_bytes, encode_numeric};
+use super::{KeyReader, corrupt, decode_numeric, encode_bytes, encode_numeric};
 use crate::json::{self, Json};
 use crate::{Datum, Numeric, binary_format};
 
@@ -76,7 +76,7 @@ fn count(parts: usize) -> SqlResult<[u8; 4]> {
     }
 }
 
-pub(super) fn decode(input: &mut Input) -> SqlResult<Datum> {
+pub(super) fn decode(input: &mut KeyReader) -> SqlResult<Datum> {
     let value = match input.byte()? {
         EMPTY_ARRAY => Json::Array(Vec::new()),
         tag => decode_value(tag, 0, input)?,
@@ -84,11 +84,11 @@ pub(super) fn decode(input: &mut Input) -> SqlResult<Datum> {
     Ok(Datum::text(value.to_string()))
 }
 
-fn decode_value(tag: u8, depth: usize, input: &mut Input) -> SqlResult<Json> {
+fn decode_value(tag: u8, depth: usize, input: &mut KeyReader) -> SqlResult<Json> {
     if depth > json::JSON_DEPTH_MAX {
         return Err(corrupt("JSON value in key is nested too deeply"));
     }
-    let text = |input: &mut Input| {
+    let text = |input: &mut KeyReader| {
         let bytes = input.bytes()?;
         binary_format::decode_text(&bytes).map(str::to_owned)
     };
@@ -125,7 +125,7 @@ mod tests {
 
     /// The values are listed in PostgreSQL 15's sort order.
     #[test]
-    fn keys_are_in_order() {
+    fn encoding_follows_postgres_order() {
         let values = [
             "[]",
             "null",

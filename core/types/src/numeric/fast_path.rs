@@ -52,8 +52,8 @@ pub fn compare(a: &Numeric, b: &Numeric) -> Option<Ordering> {
 /// the slow path must decide.
 pub fn fits(value: &Numeric, precision: i32, scale: i32) -> bool {
     match value {
-        Numeric::Small { digits, scale: own } => {
-            i32::from(*own) == scale
+        Numeric::Small { digits, scale: value_scale } => {
+            i32::from(*value_scale) == scale
                 && 10u64
                     .checked_pow(precision.unsigned_abs())
                     .is_none_or(|bound| digits.unsigned_abs() < bound)
@@ -75,15 +75,15 @@ mod tests {
     proptest! {
         /// The fast path gives the same results as arbitrary-precision arithmetic.
         #[test]
-        fn agrees_with_the_general_way(a: i64, b: i64, short in -1000i64..1000, scales in prop::array::uniform2(0u16..45)) {
+        fn fast_path_matches_arbitrary_precision(a: i64, b: i64, short in -1000i64..1000, scales in prop::array::uniform2(0u16..45)) {
             for b in [b, short, a] {
                 let small = [Numeric::from_parts(a, scales[0]), Numeric::from_parts(b, scales[1])];
                 let general = [large(a, scales[0]), large(b, scales[1])];
-                let shown = |value: Option<Numeric>| value.map(|value| value.to_string());
-                if let Some(sum) = shown(add(&small[0], &small[1])) {
+                let to_text = |value: Option<Numeric>| value.map(|value| value.to_string());
+                if let Some(sum) = to_text(add(&small[0], &small[1])) {
                     prop_assert_eq!(sum, general[0].add(&general[1]).unwrap().to_string());
                 }
-                prop_assert_eq!(shown(multiply(&small[0], &small[1])), shown(general[0].multiply(&general[1]).ok()));
+                prop_assert_eq!(to_text(multiply(&small[0], &small[1])), to_text(general[0].multiply(&general[1]).ok()));
                 prop_assert_eq!(small[0].cmp(&small[1]), general[0].cmp(&general[1]));
             }
         }

@@ -5,7 +5,7 @@ use basalt_base::{SqlError, SqlResult, SqlState};
 use bigdecimal::num_bigint::BigInt;
 use bigdecimal::num_traits::{Signed, Zero};
 
-use super::{Decimal, ten_to};
+use super::{Decimal, pow10};
 use crate::Numeric;
 
 /// The largest argument whose factorial fits in a `numeric`.
@@ -20,12 +20,12 @@ impl Numeric {
     /// Returns the smallest scale that represents the value exactly, or `None` for NaN and
     /// infinities.
     pub fn min_scale(&self) -> Option<i64> {
-        self.decimal().map(|value| trimmed(value).scale)
+        self.decimal().map(|value| trim_trailing_zeros(value).scale)
     }
 
     /// Removes trailing fractional zeros.
     pub fn trim_scale(&self) -> SqlResult<Numeric> {
-        self.decimal().map_or_else(|| Ok(self.clone()), |value| trimmed(value).finish())
+        self.decimal().map_or_else(|| Ok(self.clone()), |value| trim_trailing_zeros(value).finish())
     }
 
     /// Returns the non-negative greatest common divisor, with the larger of the two scales.
@@ -92,14 +92,14 @@ pub fn bucket_error(message: &str) -> SqlError {
     SqlError::new(SqlState::InvalidArgumentForWidthBucket, message)
 }
 
-fn trimmed(mut value: Decimal) -> Decimal {
+fn trim_trailing_zeros(mut value: Decimal) -> Decimal {
     if value.digits.is_zero() {
         return Decimal { digits: value.digits, scale: 0 };
     }
     // Halve the step size, so that thousands of trailing zeros need only a few divisions.
     let mut step = value.scale;
     while step > 0 {
-        let power = ten_to(step);
+        let power = pow10(step);
         if value.scale >= step && (&value.digits % &power).is_zero() {
             value = Decimal { digits: value.digits / power, scale: value.scale - step };
         } else {
@@ -174,9 +174,9 @@ mod tests {
     }
 
     #[test]
-    fn a_long_tail_of_zeros_is_trimmed() {
-        let value = Decimal { digits: BigInt::from(12).pow(1) * ten_to(9_001), scale: 9_000 };
-        let cut = trimmed(value);
+    fn many_trailing_zeros_are_trimmed() {
+        let value = Decimal { digits: BigInt::from(12).pow(1) * pow10(9_001), scale: 9_000 };
+        let cut = trim_trailing_zeros(value);
         assert_eq!((cut.digits.to_i64(), cut.scale), (Some(120), 0));
     }
 }

@@ -19,7 +19,7 @@ use bigdecimal::num_traits::{One, Signed, ToPrimitive, Zero};
 
 use super::{
     Decimal, GROUP_DIGITS, RESULT_SCALE_MAX, SCALE_MAX, SIGNIFICANT_DIGITS_MIN, digit_count,
-    divide_rounded, division_by_zero, overflow, quotient, ten_to,
+    divide_rounded, division_by_zero, overflow, pow10, quotient,
 };
 use crate::Numeric;
 
@@ -30,7 +30,7 @@ const EXPONENT_MAX: f64 = 6_000.0;
 const GUARD_DIGITS: i64 = 10;
 
 /// Returns an `invalid_argument_for_logarithm` error (2201E).
-fn no_logarithm(of: &str) -> SqlError {
+fn logarithm_error(of: &str) -> SqlError {
     let message = format!("cannot take logarithm of {of}");
     SqlError::new(SqlState::InvalidArgumentForLogarithm, message)
 }
@@ -86,8 +86,8 @@ impl Numeric {
 
     fn check_logarithm(&self) -> SqlResult<()> {
         match self.signum() {
-            0 => Err(no_logarithm("zero")),
-            sign if sign < 0 => Err(no_logarithm("a negative number")),
+            0 => Err(logarithm_error("zero")),
+            sign if sign < 0 => Err(logarithm_error("a negative number")),
             _ => Ok(()),
         }
     }
@@ -106,14 +106,14 @@ pub(super) fn general_power(base: &Decimal, exponent: &Decimal) -> SqlResult<Dec
     }
     let magnitude = Decimal { digits: base.digits.abs(), scale: base.scale };
     let rough_scale = i64::from((8 - ln_weight(&magnitude)).max(0));
-    let rough = times(&ln(&magnitude, rough_scale), exponent).approximate();
-    if rough.abs() > EXPONENT_MAX * 1.003_3 {
-        if rough > 0.0 {
+    let estimate = times(&ln(&magnitude, rough_scale), exponent).approximate();
+    if estimate.abs() > EXPONENT_MAX * 1.003_3 {
+        if estimate > 0.0 {
             return Err(overflow());
         }
         return Ok(Decimal { digits: BigInt::zero(), scale: RESULT_SCALE_MAX });
     }
-    let weight = rough * std::f64::consts::LOG10_E;
+    let weight = estimate * std::f64::consts::LOG10_E;
     let scale = result_scale(weight, &[base, exponent]);
     // The error in the logarithm is amplified by the exponent and by the magnitude of the result.
     let digits = scale + (weight as i64).max(0) + exponent.integer_digits().max(0) + GUARD_DIGITS;
@@ -132,8 +132,8 @@ fn times(a: &Decimal, b: &Decimal) -> Decimal {
 fn result_scale(weight: f64, arguments: &[&Decimal]) -> i64 {
     let limit = 2 * RESULT_SCALE_MAX as i32;
     let weight = weight.clamp(f64::from(-limit), f64::from(limit)) as i64;
-    let shown = arguments.iter().map(|argument| argument.scale).max().unwrap_or(0);
-    (SIGNIFICANT_DIGITS_MIN - weight).max(shown).clamp(0, RESULT_SCALE_MAX)
+    let argument_scale = arguments.iter().map(|argument| argument.scale).max().unwrap_or(0);
+    (SIGNIFICANT_DIGITS_MIN - weight).max(argument_scale).clamp(0, RESULT_SCALE_MAX)
 }
 
 /// Estimates the decimal exponent of `ln value` from the leading digits, like PostgreSQL's
@@ -143,7 +143,7 @@ fn ln_weight(value: &Decimal) -> i32 {
     let scale = value.scale.max(1);
     let digits = value.digits_at(scale);
     if digits >= tenths(9).digits_at(scale) && digits <= tenths(11).digits_at(scale) {
-        let rest = Decimal { digits: digits - ten_to(scale), scale };
+        let rest = Decimal { digits: digits - pow10(scale), scale };
         let (weight, first) = rest.leading_group();
         if first == 0 {
             return 0;
@@ -154,7 +154,7 @@ fn ln_weight(value: &Decimal) -> i32 {
     // Take the two leading base-10,000 digits as an integer.
     let places = (weight - 1) * GROUP_DIGITS;
     let first = Decimal { digits: value.digits.clone(), scale: value.scale + places };
-    let first = if first.scale >= 0 { first.truncated(0) } else { first.shown() };
+    let first = if first.scale >= 0 { first.truncated(0) } else { first.normalize_scale() };
     let first = first.digits.to_f64().unwrap_or(1.0);
     (first.ln() + places as f64 * std::f64::consts::LN_10).abs().log10() as i32
 }
@@ -164,9 +164,9 @@ impl Decimal {
     fn approximate(&self) -> f64 {
         let count = digit_count(&self.digits);
         let dropped = (count - 20).max(0);
-        let kept = (&self.digits / ten_to(dropped)).to_f64().unwrap_or(0.0);
+        let leading = (&self.digits / pow10(dropped)).to_f64().unwrap_or(0.0);
         let power = (dropped - self.scale).clamp(-100_000, 1_000_000);
-        kept * 10f64.powi(power as i32)
+        leading * 10f64.powi(power as i32)
     }
 }
 
@@ -178,34 +178,34 @@ fn bits_for(digits: i64) -> u64 {
 
 /// Converts to binary fixed point with `bits` fractional bits.
 fn to_fixed(value: &Decimal, bits: u64) -> BigInt {
-    (&value.digits << bits) / ten_to(value.scale)
+    (&value.digits << bits) / pow10(value.scale)
 }
 
 fn from_fixed(value: &BigInt, bits: u64, scale: i64) -> Decimal {
-    Decimal { digits: divide_rounded(&(value * ten_to(scale)), &(BigInt::one() << bits)), scale }
+    Decimal { digits: divide_rounded(&(value * pow10(scale)), &(BigInt::one() << bits)), scale }
 }
 
 /// Returns `e ^ value`, rounded to `scale`.
 fn exp(value: &Decimal, scale: i64) -> SqlResult<Decimal> {
-    let rough = value.approximate();
-    if rough.abs() >= EXPONENT_MAX {
-        if rough > 0.0 {
+    let estimate = value.approximate();
+    if estimate.abs() >= EXPONENT_MAX {
+        if estimate > 0.0 {
             return Err(overflow());
         }
         return Ok(Decimal { digits: BigInt::zero(), scale });
     }
-    let weight = (rough * std::f64::consts::LOG10_E) as i64;
+    let weight = (estimate * std::f64::consts::LOG10_E) as i64;
     let needed = bits_for(scale + weight.max(0) + GUARD_DIGITS);
     // Each squaring doubles the error, and the rest of the range reduction doubles it once more.
     let squarings = needed.isqrt() / 2 + 1;
     let bits = needed + 2 * squarings + 32;
     let ln2 = ln2(bits);
     let fixed = to_fixed(value, bits);
-    let mut twos = &fixed / &ln2;
+    let mut binary_exponent = &fixed / &ln2;
     if fixed.is_negative() {
-        twos -= 1;
+        binary_exponent -= 1;
     }
-    let rest: BigInt = (fixed - &twos * ln2) >> squarings;
+    let rest: BigInt = (fixed - &binary_exponent * ln2) >> squarings;
     let one = BigInt::one() << bits;
     let (mut sum, mut term, mut at) = (one.clone(), one, 1u32);
     loop {
@@ -219,8 +219,9 @@ fn exp(value: &Decimal, scale: i64) -> SqlResult<Decimal> {
     for _ in 0..squarings {
         sum = (&sum * &sum) >> bits;
     }
-    let twos = twos.to_i64().expect("binary exponent is bounded by EXPONENT_MAX");
-    let power = if twos >= 0 { sum << twos } else { sum >> -twos };
+    let binary_exponent =
+        binary_exponent.to_i64().expect("binary exponent is bounded by EXPONENT_MAX");
+    let power = if binary_exponent >= 0 { sum << binary_exponent } else { sum >> -binary_exponent };
     Ok(from_fixed(&power, bits, scale))
 }
 
@@ -229,10 +230,10 @@ fn ln(value: &Decimal, scale: i64) -> Decimal {
     let needed = bits_for(scale + GUARD_DIGITS) + 32;
     let roots = needed.isqrt() / 6 + 1;
     let bits = needed + 2 * roots;
-    let unit = ten_to(value.scale);
-    let mut twos = value.digits.bits() as i64 - unit.bits() as i64;
-    let mantissa = |twos: i64| {
-        let shift = bits as i64 - twos;
+    let unit = pow10(value.scale);
+    let mut binary_exponent = value.digits.bits() as i64 - unit.bits() as i64;
+    let mantissa = |binary_exponent: i64| {
+        let shift = bits as i64 - binary_exponent;
         if shift >= 0 {
             (&value.digits << shift) / &unit
         } else {
@@ -240,13 +241,13 @@ fn ln(value: &Decimal, scale: i64) -> Decimal {
         }
     };
     // Normalize the mantissa to [3/4, 3/2), so that values near 1 have a binary exponent of zero.
-    let mut near_one = mantissa(twos);
+    let mut near_one = mantissa(binary_exponent);
     if near_one >= BigInt::from(3) << (bits - 1) {
-        twos += 1;
-        near_one = mantissa(twos);
+        binary_exponent += 1;
+        near_one = mantissa(binary_exponent);
     } else if near_one < BigInt::from(3) << (bits - 2) {
-        twos -= 1;
-        near_one = mantissa(twos);
+        binary_exponent -= 1;
+        near_one = mantissa(binary_exponent);
     }
     let one = BigInt::one() << bits;
     let mut taken = 0;
@@ -256,7 +257,7 @@ fn ln(value: &Decimal, scale: i64) -> Decimal {
         taken += 1;
     }
     let argument = ((&near_one - &one) << bits) / (&near_one + &one);
-    let logarithm = (atanh(&argument, bits) << (taken + 1)) + ln2(bits) * twos;
+    let logarithm = (atanh(&argument, bits) << (taken + 1)) + ln2(bits) * binary_exponent;
     from_fixed(&logarithm, bits, scale + GUARD_DIGITS)
 }
 
@@ -310,7 +311,7 @@ mod tests {
 
     /// The expected values are PostgreSQL 15's results.
     #[test]
-    fn values_have_the_digits_of_postgresql() {
+    fn exp_and_ln_match_postgres() {
         for (input, exp, ln) in [
             ("1.0", "2.7182818284590452", "0.0000000000000000"),
             ("2", "7.3890560989306502", "0.6931471805599453"),
@@ -329,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn logarithms_have_a_base() {
+    fn log_with_base() {
         for (base, value, expected) in [
             ("2.0", "64.0", "6.0000000000000000"),
             ("10", "2.0", "0.3010299956639812"),
@@ -345,7 +346,7 @@ mod tests {
     }
 
     #[test]
-    fn powers_are_not_only_integers() {
+    fn non_integer_powers() {
         for (base, exponent, expected) in [
             ("2.0", "0.5", "1.4142135623730950"),
             ("0.5", "100.5", "0.0000000000000000000000000000005578088954947358"),

@@ -1,17 +1,17 @@
 //! Builds a [`History`] from batches of parsed events by pairing invocations with completions.
 
-use super::steps::Shaper;
-use super::{Atom, Batch, Dense, Event, EventType, History, OperationId, Outcome, ReadError};
+use super::steps::StepDecoder;
+use super::{Atom, Batch, DenseIndex, Event, EventType, History, OperationId, Outcome, ReadError};
 
 #[derive(Default)]
 pub(super) struct Assembler {
-    shaper: Shaper,
+    decoder: StepDecoder,
     history: History,
-    processes: Dense,
+    processes: DenseIndex,
     /// For each process, the operation that it has invoked but not completed.
     open: Vec<Option<OperationId>>,
     /// Whether any event of a non-client process was skipped.
-    has_others: bool,
+    has_skipped_events: bool,
 }
 
 impl Assembler {
@@ -20,10 +20,10 @@ impl Assembler {
     /// # Errors
     /// Fails if an event is malformed or inconsistent with earlier events, or if the batch carries
     /// a parse error.
-    pub fn take(&mut self, batch: &mut Batch) -> Result<(), ReadError> {
-        self.has_others |= batch.has_others;
+    pub fn add_batch(&mut self, batch: &mut Batch) -> Result<(), ReadError> {
+        self.has_skipped_events |= batch.has_skipped_events;
         for text in &batch.names {
-            self.history.names.learn(text);
+            self.history.names.insert(text);
         }
         for event in &batch.events {
             let value = &batch.nodes[event.value.start as usize..event.value.end as usize];
@@ -39,7 +39,7 @@ impl Assembler {
     /// # Errors
     /// Fails if every event was skipped, because checking the empty result would pass vacuously.
     pub fn finish(self) -> Result<History, ReadError> {
-        match self.has_others && self.history.operation_count() == 0 {
+        match self.has_skipped_events && self.history.operation_count() == 0 {
             true => Err(ReadError::NoClient),
             false => Ok(self.history),
         }
@@ -72,8 +72,8 @@ impl Assembler {
                 open.0
             ));
         }
-        let function = self.shaper.shape(event, value, None, &self.history.names)?;
-        let steps = self.shaper.steps(value);
+        let function = self.decoder.decode(event, value, None, &self.history.names)?;
+        let steps = self.decoder.steps(value);
         let id = self.history.begin(process, event.time_ns, function, steps);
         self.open[slot] = Some(id);
         Ok(())
@@ -93,11 +93,11 @@ impl Assembler {
         };
         if outcome == Outcome::Ok {
             let invoked = self.history.operation(id).function;
-            self.shaper.shape(event, value, Some(invoked), &self.history.names)?;
+            self.decoder.decode(event, value, Some(invoked), &self.history.names)?;
         } else {
-            self.shaper.clear();
+            self.decoder.clear();
         }
-        self.history.end(id, event.time_ns, outcome, self.shaper.steps(value));
+        self.history.end(id, event.time_ns, outcome, self.decoder.steps(value));
         Ok(())
     }
 }

@@ -5,8 +5,10 @@
 use std::marker::PhantomData;
 
 use super::scan::{Delimiters, digits};
-use super::{Atom, Collection, DEPTH_MAX, Event, FunctionName, Names, Node, Stop, TOO_DEEP};
-use super::{bad, event_type, function_name};
+use super::{
+    Atom, Collection, DEPTH_MAX, Event, FunctionName, Node, ParseError, SymbolTable, TOO_DEEP,
+};
+use super::{event_type, function_name, invalid};
 
 /// The format-specific part of the event parser.
 pub(super) trait Syntax: Sized {
@@ -22,19 +24,19 @@ pub(super) trait Syntax: Sized {
 
     /// Returns the offset of the first byte at or after `at` that is not whitespace. `depth` is the
     /// current nesting depth.
-    fn skip_blank(text: &[u8], at: usize, depth: u32) -> Result<usize, Stop>;
+    fn skip_whitespace(text: &[u8], at: usize, depth: u32) -> Result<usize, ParseError>;
 
     /// Parses one event, calling [`Cursor::field`] for each of its fields.
-    fn event(cursor: &mut Cursor<'_, Self>, event: &mut Event) -> Result<(), Stop>;
+    fn event(cursor: &mut Cursor<'_, Self>, event: &mut Event) -> Result<(), ParseError>;
 
     /// Parses a field, type or function name and returns it without quotes or a leading colon.
-    fn name<'a>(cursor: &mut Cursor<'a, Self>) -> Result<&'a [u8], Stop>;
+    fn name<'a>(cursor: &mut Cursor<'a, Self>) -> Result<&'a [u8], ParseError>;
 
     /// Parses a value and appends its nodes. `depth` is the current nesting depth.
-    fn value(cursor: &mut Cursor<'_, Self>, depth: u32) -> Result<(), Stop>;
+    fn value(cursor: &mut Cursor<'_, Self>, depth: u32) -> Result<(), ParseError>;
 
     /// Parses and appends a scalar that is neither a string nor a small integer.
-    fn word(cursor: &mut Cursor<'_, Self>) -> Result<(), Stop>;
+    fn word(cursor: &mut Cursor<'_, Self>) -> Result<(), ParseError>;
 }
 
 /// Parses the event that starts at offset `at`, appends its value to `nodes`, and returns its end
@@ -44,18 +46,23 @@ pub(super) fn event<S: Syntax>(
     at: usize,
     event: &mut Event,
     nodes: &mut Vec<Atom>,
-    names: &mut Names,
-) -> Result<usize, Stop> {
-    let mut cursor = Cursor::<S> { text, at, nodes, names, keeps_names: true, syntax: PhantomData };
+    names: &mut SymbolTable,
+) -> Result<usize, ParseError> {
+    let mut cursor =
+        Cursor::<S> { text, at, nodes, names, interns_symbols: true, syntax: PhantomData };
     S::event(&mut cursor, event)?;
     Ok(cursor.at)
 }
 
 /// Returns the end offset of the value that starts at offset `at`, discarding the value.
-pub(super) fn value_end<S: Syntax>(text: &[u8], at: usize, depth: u32) -> Result<usize, Stop> {
-    let (nodes, names) = (&mut Vec::new(), &mut Names::default());
+pub(super) fn value_end<S: Syntax>(
+    text: &[u8],
+    at: usize,
+    depth: u32,
+) -> Result<usize, ParseError> {
+    let (nodes, names) = (&mut Vec::new(), &mut SymbolTable::default());
     let mut cursor =
-        Cursor::<S> { text, at, nodes, names, keeps_names: false, syntax: PhantomData };
+        Cursor::<S> { text, at, nodes, names, interns_symbols: false, syntax: PhantomData };
     S::value(&mut cursor, depth)?;
     Ok(cursor.at)
 }
@@ -65,20 +72,20 @@ pub(super) struct Cursor<'a, S> {
     pub text: &'a [u8],
     pub at: usize,
     nodes: &'a mut Vec<Atom>,
-    names: &'a mut Names,
+    names: &'a mut SymbolTable,
     /// Whether new symbols are interned. False while skipping a value, so that ignored fields do
     /// not grow the symbol table.
-    keeps_names: bool,
+    interns_symbols: bool,
     syntax: PhantomData<S>,
 }
 
 impl<'a, S: Syntax> Cursor<'a, S> {
-    pub fn peek(&self) -> Result<u8, Stop> {
-        self.text.get(self.at).copied().ok_or(Stop::More)
+    pub fn peek(&self) -> Result<u8, ParseError> {
+        self.text.get(self.at).copied().ok_or(ParseError::Incomplete)
     }
 
     /// Parses the value of the field `name` into `event`. Unknown fields are skipped.
-    pub fn field(&mut self, name: &[u8], event: &mut Event) -> Result<(), Stop> {
+    pub fn field(&mut self, name: &[u8], event: &mut Event) -> Result<(), ParseError> {
         match name {
             b"process" => event.process = Some(self.scalar_field("process")?),
             b"time" => event.time_ns = self.time()?,
@@ -97,30 +104,30 @@ impl<'a, S: Syntax> Cursor<'a, S> {
         Ok(())
     }
 
-    fn scalar_field(&mut self, field: &str) -> Result<Atom, Stop> {
+    fn scalar_field(&mut self, field: &str) -> Result<Atom, ParseError> {
         let start = self.nodes.len();
         S::value(self, 0)?;
         let atom = self.nodes[start];
         self.nodes.truncate(start);
-        match Node::of(atom) {
+        match Node::decode(atom) {
             Node::Scalar => Ok(atom),
-            Node::Head(..) => bad(format!("the {field} must be a scalar")),
+            Node::Head(..) => invalid(format!("the {field} must be a scalar")),
         }
     }
 
     /// Parses a timestamp. A scalar that is not an integer is read as 0.
-    fn time(&mut self) -> Result<i64, Stop> {
-        self.keeps_names = false;
+    fn time(&mut self) -> Result<i64, ParseError> {
+        self.interns_symbols = false;
         let time = self.scalar_field("time")?;
-        self.keeps_names = true;
+        self.interns_symbols = true;
         Ok(time.as_integer().unwrap_or(0))
     }
 
-    fn skip_value(&mut self) -> Result<(), Stop> {
+    fn skip_value(&mut self) -> Result<(), ParseError> {
         let start = self.nodes.len();
-        self.keeps_names = false;
+        self.interns_symbols = false;
         S::value(self, 0)?;
-        self.keeps_names = true;
+        self.interns_symbols = true;
         self.nodes.truncate(start);
         Ok(())
     }
@@ -132,10 +139,10 @@ impl<'a, S: Syntax> Cursor<'a, S> {
         &mut self,
         kind: Collection,
         depth: u32,
-        items: impl FnOnce(&mut Self) -> Result<(), Stop>,
-    ) -> Result<(), Stop> {
+        items: impl FnOnce(&mut Self) -> Result<(), ParseError>,
+    ) -> Result<(), ParseError> {
         if depth == DEPTH_MAX {
-            return bad(TOO_DEEP);
+            return invalid(TOO_DEEP);
         }
         self.at += 1;
         let head = self.nodes.len();
@@ -162,7 +169,7 @@ impl<'a, S: Syntax> Cursor<'a, S> {
         self.at > first
     }
 
-    pub fn number(&mut self) -> Result<(), Stop> {
+    pub fn number(&mut self) -> Result<(), ParseError> {
         let Some((number, end)) = S::DELIMITERS.integer(self.text, self.at) else {
             return S::word(self);
         };
@@ -172,17 +179,17 @@ impl<'a, S: Syntax> Cursor<'a, S> {
     }
 
     /// Returns the end offset of the bare token that begins at `start`.
-    pub fn word_end(&self, start: usize) -> Result<usize, Stop> {
-        S::DELIMITERS.word_end(self.text, start).ok_or(Stop::More)
+    pub fn word_end(&self, start: usize) -> Result<usize, ParseError> {
+        S::DELIMITERS.word_end(self.text, start).ok_or(ParseError::Incomplete)
     }
 
     /// Consumes a quoted string and returns the start and end offsets of its content.
-    pub fn string(&mut self) -> Result<(usize, usize), Stop> {
+    pub fn string(&mut self) -> Result<(usize, usize), ParseError> {
         let start = self.at + 1;
         let mut at = start;
         loop {
             match self.text.get(at) {
-                None => return Err(Stop::More),
+                None => return Err(ParseError::Incomplete),
                 Some(b'"') => break,
                 Some(b'\\') => at += 2,
                 Some(_) => at += 1,
@@ -194,13 +201,13 @@ impl<'a, S: Syntax> Cursor<'a, S> {
 
     /// Appends `text` as a symbol, interning it unless the value is being skipped.
     #[inline]
-    pub fn symbol(&mut self, text: &[u8]) -> Result<(), Stop> {
-        let atom = match self.names.recall(text) {
+    pub fn symbol(&mut self, text: &[u8]) -> Result<(), ParseError> {
+        let atom = match self.names.cached(text) {
             Some(atom) => atom,
-            None if !self.keeps_names => Atom::NIL,
+            None if !self.interns_symbols => Atom::NIL,
             None => match std::str::from_utf8(text) {
                 Ok(text) => self.names.intern(text),
-                Err(_) => return bad("invalid UTF-8"),
+                Err(_) => return invalid("invalid UTF-8"),
             },
         };
         self.scalar(atom);

@@ -4,7 +4,7 @@
 
 use super::cursor::{Cursor, Syntax, value_end};
 use super::scan::Delimiters;
-use super::{Atom, Collection, DEPTH_MAX, Event, Stop, TOO_DEEP, bad, lossy};
+use super::{Atom, Collection, DEPTH_MAX, Event, ParseError, TOO_DEEP, invalid, lossy};
 
 pub(super) enum Edn {}
 
@@ -18,26 +18,26 @@ impl Syntax for Edn {
     /// Skips whitespace, commas, comments and `#_` discards. A discard counts toward the depth
     /// limit, because discards can nest.
     #[inline]
-    fn skip_blank(text: &[u8], mut at: usize, depth: u32) -> Result<usize, Stop> {
+    fn skip_whitespace(text: &[u8], mut at: usize, depth: u32) -> Result<usize, ParseError> {
         while let Some(b' ' | b'\n' | b',') = text.get(at) {
             at += 1;
         }
         match text.get(at) {
-            Some(b'\t' | b'\r' | b';' | b'#') => skip_rare_blank(text, at, depth),
+            Some(b'\t' | b'\r' | b';' | b'#') => skip_whitespace_slow(text, at, depth),
             _ => Ok(at),
         }
     }
 
-    fn event(cursor: &mut Cursor<'_, Edn>, event: &mut Event) -> Result<(), Stop> {
+    fn event(cursor: &mut Cursor<'_, Edn>, event: &mut Event) -> Result<(), ParseError> {
         cursor.skip_tag(0)?;
         if cursor.peek()? != b'{' {
             let rest = &cursor.text[cursor.at..];
             let word = rest.split(|b| b.is_ascii_whitespace()).next().unwrap_or(rest);
-            return bad(format!("expected an operation {{…}}, found {:?}", lossy(word)));
+            return invalid(format!("expected an operation {{…}}, found {:?}", lossy(word)));
         }
         cursor.at += 1;
         loop {
-            cursor.blank(0)?;
+            cursor.skip_edn_whitespace(0)?;
             match cursor.peek()? {
                 b'}' => {
                     cursor.at += 1;
@@ -45,33 +45,33 @@ impl Syntax for Edn {
                 }
                 b':' => {
                     let name = Edn::name(cursor)?;
-                    cursor.blank(0)?;
+                    cursor.skip_edn_whitespace(0)?;
                     cursor.field(name, event)?;
                 }
-                _ => return bad("the keys of an operation must be keywords"),
+                _ => return invalid("the keys of an operation must be keywords"),
             }
         }
     }
 
     /// Parses a keyword and returns it without the colon.
-    fn name<'a>(cursor: &mut Cursor<'a, Edn>) -> Result<&'a [u8], Stop> {
+    fn name<'a>(cursor: &mut Cursor<'a, Edn>) -> Result<&'a [u8], ParseError> {
         if cursor.peek()? != b':' {
-            return bad("expected a keyword");
+            return invalid("expected a keyword");
         }
         let start = cursor.at + 1;
         cursor.at = cursor.word_end(start)?;
         Ok(&cursor.text[start..cursor.at])
     }
 
-    fn value(cursor: &mut Cursor<'_, Edn>, depth: u32) -> Result<(), Stop> {
-        cursor.blank(depth)?;
+    fn value(cursor: &mut Cursor<'_, Edn>, depth: u32) -> Result<(), ParseError> {
+        cursor.skip_edn_whitespace(depth)?;
         if cursor.peek()? == b'#' {
             cursor.skip_tag(depth)?;
         }
         cursor.untagged(depth)
     }
 
-    fn word(cursor: &mut Cursor<'_, Edn>) -> Result<(), Stop> {
+    fn word(cursor: &mut Cursor<'_, Edn>) -> Result<(), ParseError> {
         let start = cursor.at;
         let mut end = cursor.word_end(start)?;
         // In a character literal such as `\]`, the byte after the backslash may be a delimiter.
@@ -79,7 +79,7 @@ impl Syntax for Edn {
             end = cursor.word_end(start + 2)?;
         }
         if end == start {
-            return bad(format!("unexpected {:?}", lossy(&cursor.text[start..start + 1])));
+            return invalid(format!("unexpected {:?}", lossy(&cursor.text[start..start + 1])));
         }
         cursor.at = end;
         match &cursor.text[start..end] {
@@ -90,17 +90,17 @@ impl Syntax for Edn {
     }
 }
 
-fn skip_rare_blank(text: &[u8], mut at: usize, depth: u32) -> Result<usize, Stop> {
+fn skip_whitespace_slow(text: &[u8], mut at: usize, depth: u32) -> Result<usize, ParseError> {
     loop {
         match text.get(at) {
             Some(b' ' | b'\n' | b',' | b'\t' | b'\r') => at += 1,
             Some(b';') => {
                 let length = text[at..].iter().position(|&byte| byte == b'\n');
-                at += length.ok_or(Stop::More)?;
+                at += length.ok_or(ParseError::Incomplete)?;
             }
             Some(b'#') if text.get(at + 1) == Some(&b'_') => {
                 if depth == DEPTH_MAX {
-                    return bad(TOO_DEEP);
+                    return invalid(TOO_DEEP);
                 }
                 at = value_end::<Edn>(text, at + 2, depth + 1)?;
             }
@@ -110,13 +110,13 @@ fn skip_rare_blank(text: &[u8], mut at: usize, depth: u32) -> Result<usize, Stop
 }
 
 impl Cursor<'_, Edn> {
-    fn blank(&mut self, depth: u32) -> Result<(), Stop> {
-        self.at = Edn::skip_blank(self.text, self.at, depth)?;
+    fn skip_edn_whitespace(&mut self, depth: u32) -> Result<(), ParseError> {
+        self.at = Edn::skip_whitespace(self.text, self.at, depth)?;
         Ok(())
     }
 
     #[inline(always)]
-    fn untagged(&mut self, depth: u32) -> Result<(), Stop> {
+    fn untagged(&mut self, depth: u32) -> Result<(), ParseError> {
         match self.peek()? {
             b'[' => self.items(Collection::Vector, b']', depth),
             b':' => Edn::word(self),
@@ -137,29 +137,29 @@ impl Cursor<'_, Edn> {
 
     /// Skips tags such as `#some.Tag`, leaving the cursor at the tagged value. `#{` opens a set and
     /// is not skipped.
-    fn skip_tag(&mut self, depth: u32) -> Result<(), Stop> {
+    fn skip_tag(&mut self, depth: u32) -> Result<(), ParseError> {
         while self.peek()? == b'#' {
             match self.text.get(self.at + 1) {
-                None => return Err(Stop::More),
+                None => return Err(ParseError::Incomplete),
                 Some(b'{') => return Ok(()),
                 Some(b'"') => self.at += 1,
                 Some(_) => {
                     self.at = self.word_end(self.at + 1)?;
-                    self.blank(depth)?;
+                    self.skip_edn_whitespace(depth)?;
                 }
             }
         }
         Ok(())
     }
 
-    fn items(&mut self, kind: Collection, close: u8, depth: u32) -> Result<(), Stop> {
+    fn items(&mut self, kind: Collection, close: u8, depth: u32) -> Result<(), ParseError> {
         self.collection(kind, depth, |cursor| {
             loop {
                 cursor.numbers();
-                cursor.blank(depth + 1)?;
+                cursor.skip_edn_whitespace(depth + 1)?;
                 match cursor.peek()? {
                     byte if byte == close => return Ok(()),
-                    b']' | b')' | b'}' => return bad("brackets do not match"),
+                    b']' | b')' | b'}' => return invalid("brackets do not match"),
                     b'#' => Edn::value(cursor, depth + 1)?,
                     _ => cursor.untagged(depth + 1)?,
                 }

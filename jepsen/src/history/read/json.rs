@@ -5,7 +5,7 @@
 
 use super::cursor::{Cursor, Syntax};
 use super::scan::Delimiters;
-use super::{Atom, Collection, Event, Stop, bad, lossy};
+use super::{Atom, Collection, Event, ParseError, invalid, lossy};
 
 pub(super) enum Json {}
 
@@ -16,23 +16,23 @@ impl Syntax for Json {
     const SEPARATOR: u8 = b',';
     const NAME_BEGIN: u8 = b'"';
 
-    fn skip_blank(text: &[u8], at: usize, _depth: u32) -> Result<usize, Stop> {
+    fn skip_whitespace(text: &[u8], at: usize, _depth: u32) -> Result<usize, ParseError> {
         Ok(skip_blank(text, at))
     }
 
-    fn event(cursor: &mut Cursor<'_, Json>, event: &mut Event) -> Result<(), Stop> {
+    fn event(cursor: &mut Cursor<'_, Json>, event: &mut Event) -> Result<(), ParseError> {
         cursor.expect(b'{')?;
-        cursor.blank();
+        cursor.skip_json_whitespace();
         if cursor.peek()? == b'}' {
             cursor.at += 1;
             return Ok(());
         }
         loop {
-            cursor.blank();
+            cursor.skip_json_whitespace();
             let name = Json::name(cursor)?;
             cursor.colon()?;
             cursor.field(name, event)?;
-            cursor.blank();
+            cursor.skip_json_whitespace();
             if cursor.peek()? == b'}' {
                 cursor.at += 1;
                 return Ok(());
@@ -42,13 +42,13 @@ impl Syntax for Json {
     }
 
     /// Parses a string and returns its content without a leading colon. Escapes are not decoded.
-    fn name<'a>(cursor: &mut Cursor<'a, Json>) -> Result<&'a [u8], Stop> {
+    fn name<'a>(cursor: &mut Cursor<'a, Json>) -> Result<&'a [u8], ParseError> {
         let (start, end) = cursor.expect_string()?;
         let text = &cursor.text[start..end];
         Ok(text.strip_prefix(b":").unwrap_or(text))
     }
 
-    fn value(cursor: &mut Cursor<'_, Json>, depth: u32) -> Result<(), Stop> {
+    fn value(cursor: &mut Cursor<'_, Json>, depth: u32) -> Result<(), ParseError> {
         match cursor.peek()? {
             b'[' => cursor.items(Collection::Vector, b']', depth),
             b'{' => cursor.items(Collection::Map, b'}', depth),
@@ -62,7 +62,7 @@ impl Syntax for Json {
     }
 
     /// Parses `null`, `true`, `false`, or a number that is not a small integer.
-    fn word(cursor: &mut Cursor<'_, Json>) -> Result<(), Stop> {
+    fn word(cursor: &mut Cursor<'_, Json>) -> Result<(), ParseError> {
         let start = cursor.at;
         let end = cursor.word_end(start)?;
         let word = &cursor.text[start..end];
@@ -75,7 +75,7 @@ impl Syntax for Json {
             _ if is_number => cursor.symbol(word)?,
             _ => {
                 let found = lossy(if word.is_empty() { &cursor.text[start..=start] } else { word });
-                return bad(format!("expected a value, found {found:?}"));
+                return invalid(format!("expected a value, found {found:?}"));
             }
         }
         Ok(())
@@ -90,58 +90,58 @@ fn skip_blank(text: &[u8], mut at: usize) -> usize {
 }
 
 impl Cursor<'_, Json> {
-    fn blank(&mut self) {
+    fn skip_json_whitespace(&mut self) {
         self.at = skip_blank(self.text, self.at);
     }
 
-    fn expect(&mut self, byte: u8) -> Result<(), Stop> {
+    fn expect(&mut self, byte: u8) -> Result<(), ParseError> {
         if self.peek()? != byte {
             let found = lossy(&self.text[self.at..=self.at]);
-            return bad(format!("expected {:?}, found {found:?}", char::from(byte)));
+            return invalid(format!("expected {:?}, found {found:?}", char::from(byte)));
         }
         self.at += 1;
         Ok(())
     }
 
-    fn expect_string(&mut self) -> Result<(usize, usize), Stop> {
+    fn expect_string(&mut self) -> Result<(usize, usize), ParseError> {
         if self.peek()? != b'"' {
             let found = lossy(&self.text[self.at..=self.at]);
-            return bad(format!("expected a string, found {found:?}"));
+            return invalid(format!("expected a string, found {found:?}"));
         }
         self.string()
     }
 
     /// Consumes the colon between a name and its value, with any surrounding whitespace.
-    fn colon(&mut self) -> Result<(), Stop> {
-        self.blank();
+    fn colon(&mut self) -> Result<(), ParseError> {
+        self.skip_json_whitespace();
         self.expect(b':')?;
-        self.blank();
+        self.skip_json_whitespace();
         Ok(())
     }
 
     /// Appends the string whose content is `text[start..end]`, as a keyword if it starts with a
     /// colon.
-    fn quoted(&mut self, start: usize, end: usize) -> Result<(), Stop> {
+    fn quoted(&mut self, start: usize, end: usize) -> Result<(), ParseError> {
         let is_keyword = self.text[start] == b':' && end > start + 1;
         let range = if is_keyword { start..end } else { start - 1..end + 1 };
         self.symbol(&self.text[range])
     }
 
-    fn items(&mut self, kind: Collection, close: u8, depth: u32) -> Result<(), Stop> {
+    fn items(&mut self, kind: Collection, close: u8, depth: u32) -> Result<(), ParseError> {
         self.collection(kind, depth, |cursor| {
-            cursor.blank();
+            cursor.skip_json_whitespace();
             if cursor.peek()? == close {
                 return Ok(());
             }
             loop {
-                cursor.blank();
+                cursor.skip_json_whitespace();
                 if kind == Collection::Map {
                     cursor.object_key()?;
                     Json::value(cursor, depth + 1)?;
                 } else if !cursor.numbers() {
                     Json::value(cursor, depth + 1)?;
                 }
-                cursor.blank();
+                cursor.skip_json_whitespace();
                 if cursor.peek()? == close {
                     return Ok(());
                 }
@@ -152,7 +152,7 @@ impl Cursor<'_, Json> {
 
     /// Parses an object key and its colon. JSON keys must be strings, so a numeric key is read as
     /// an integer: `{"0": 10}` equals the EDN map `{0 10}`.
-    fn object_key(&mut self) -> Result<(), Stop> {
+    fn object_key(&mut self) -> Result<(), ParseError> {
         let (start, end) = self.expect_string()?;
         let text = std::str::from_utf8(&self.text[start..end]).ok();
         let number = text.and_then(|text| text.parse().ok()).and_then(Atom::integer);

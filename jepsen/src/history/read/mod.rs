@@ -26,7 +26,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::sync::mpsc::sync_channel;
 
-use super::{Atom, Dense, Function, History, Names, OperationId, Outcome};
+use super::{Atom, DenseIndex, Function, History, OperationId, Outcome, SymbolTable};
 use assemble::Assembler;
 use parse::Parser;
 
@@ -50,14 +50,14 @@ pub enum ReadError {
 
 /// The reason that an event could not be parsed.
 #[derive(Debug, PartialEq)]
-enum Stop {
+enum ParseError {
     /// The buffered input ends in the middle of the event.
-    More,
-    Bad(Box<str>),
+    Incomplete,
+    Invalid(Box<str>),
 }
 
-fn bad<T>(message: impl Into<String>) -> Result<T, Stop> {
-    Err(Stop::Bad(message.into().into_boxed_str()))
+fn invalid<T>(message: impl Into<String>) -> Result<T, ParseError> {
+    Err(ParseError::Invalid(message.into().into_boxed_str()))
 }
 
 /// The interpretation of one atom in a flattened value. A value is stored in preorder as scalars
@@ -77,7 +77,7 @@ enum Collection {
 }
 
 impl Node {
-    fn of(atom: Atom) -> Node {
+    fn decode(atom: Atom) -> Node {
         let Some(head) = atom.as_head() else { return Node::Scalar };
         let kind = match head & 3 {
             0 => Collection::Vector,
@@ -129,7 +129,7 @@ struct Batch {
     /// The texts first interned while parsing this batch, in symbol order.
     names: Vec<Arc<str>>,
     /// Whether any event of a non-client process was skipped.
-    has_others: bool,
+    has_skipped_events: bool,
     /// The error that stopped the parser after these events, if any.
     failure: Option<ReadError>,
 }
@@ -139,7 +139,7 @@ impl Batch {
         self.events.clear();
         self.nodes.clear();
         self.names.clear();
-        self.has_others = false;
+        self.has_skipped_events = false;
         self.failure = None;
     }
 
@@ -152,7 +152,7 @@ impl Batch {
     }
 }
 
-fn function_name(text: &[u8], names: &mut Names) -> FunctionName {
+fn function_name(text: &[u8], names: &mut SymbolTable) -> FunctionName {
     let known = match text {
         b"txn" => Function::Transaction,
         b"read" | b"r" => Function::Read,
@@ -167,14 +167,17 @@ fn function_name(text: &[u8], names: &mut Names) -> FunctionName {
     FunctionName::Known(known)
 }
 
-fn event_type(text: &[u8]) -> Result<EventType, Stop> {
+fn event_type(text: &[u8]) -> Result<EventType, ParseError> {
     Ok(match text {
         b"invoke" => EventType::Invoke,
         b"ok" => EventType::End(Outcome::Ok),
         b"fail" => EventType::End(Outcome::Fail),
         b"info" => EventType::End(Outcome::Info),
         _ => {
-            return bad(format!("invalid type {}; expected invoke, ok, fail or info", lossy(text)));
+            return invalid(format!(
+                "invalid type {}; expected invoke, ok, fail or info",
+                lossy(text)
+            ));
         }
     })
 }
@@ -206,7 +209,7 @@ pub fn read_history(source: impl Read, format: Format) -> Result<History, ReadEr
     let mut batch = Batch::default();
     loop {
         let may_be_more = parser.parse(&mut batch);
-        assembler.take(&mut batch)?;
+        assembler.add_batch(&mut batch)?;
         if !may_be_more {
             return assembler.finish();
         }
@@ -239,7 +242,7 @@ pub fn read_history_on_two_threads(
         });
         let mut assembler = Assembler::default();
         for mut batch in filled {
-            assembler.take(&mut batch)?;
+            assembler.add_batch(&mut batch)?;
             // The send fails harmlessly if the parser has reached the end of the input.
             let _ = empty.send(batch);
         }
@@ -266,8 +269,10 @@ pub fn guess_format(file_name: &str, head: &[u8]) -> Format {
 
 /// Counts newlines. Partial sums are kept in `u8` so that the loop vectorizes well.
 fn count_lines(text: &[u8]) -> u64 {
-    let few = text.chunks(usize::from(u8::MAX));
-    few.map(|few| u64::from(few.iter().map(|&byte| u8::from(byte == b'\n')).sum::<u8>())).sum()
+    let chunks = text.chunks(usize::from(u8::MAX));
+    chunks
+        .map(|chunks| u64::from(chunks.iter().map(|&byte| u8::from(byte == b'\n')).sum::<u8>()))
+        .sum()
 }
 
 #[cfg(test)]
@@ -276,14 +281,14 @@ mod tests {
 
     /// Reads `text` with one thread and with two, and asserts that the results agree.
     fn read(text: &str, format: Format) -> Result<History, String> {
-        let alone = read_history(text.as_bytes(), format).map_err(|error| error.to_string());
-        let both = read_history_on_two_threads(text.as_bytes(), format);
-        match (&alone, both.map_err(|error| error.to_string())) {
-            (Ok(one), Ok(two)) => assert_eq!(story(one), story(&two)),
+        let one_thread = read_history(text.as_bytes(), format).map_err(|error| error.to_string());
+        let two_threads = read_history_on_two_threads(text.as_bytes(), format);
+        match (&one_thread, two_threads.map_err(|error| error.to_string())) {
+            (Ok(one), Ok(two)) => assert_eq!(describe_history(one), describe_history(&two)),
             (Err(one), Err(two)) => assert_eq!(*one, two),
             (one, two) => panic!("{:?} but {:?}", one.is_ok(), two.is_ok()),
         }
-        alone
+        one_thread
     }
 
     fn edn(text: &str) -> Result<History, String> {
@@ -294,7 +299,7 @@ mod tests {
         read(text, Format::JsonLines)
     }
 
-    fn story(history: &History) -> Vec<String> {
+    fn describe_history(history: &History) -> Vec<String> {
         history.operations().map(|(id, _)| history.describe(id)).collect()
     }
 
@@ -314,22 +319,22 @@ mod tests {
 "#;
 
     #[test]
-    fn edn_and_json_lines_say_the_same() {
+    fn edn_and_json_lines_parse_identically() {
         let expected = [
             "T0 (process 0, events 0–1, ok): append 5 1, read 6 [2 3]",
             "T1 (process 1, events 2–…, info): append :k \"v\"",
         ];
-        assert_eq!(story(&edn(EDN).unwrap()), expected);
-        assert_eq!(story(&json(JSON).unwrap()), expected);
+        assert_eq!(describe_history(&edn(EDN).unwrap()), expected);
+        assert_eq!(describe_history(&json(JSON).unwrap()), expected);
         let lines: Vec<&str> = JSON.trim().lines().collect();
-        assert_eq!(story(&json(&format!("[{}]", lines.join(",\n"))).unwrap()), expected);
-        assert_eq!(story(&edn(&format!("[{EDN}]")).unwrap()), expected);
+        assert_eq!(describe_history(&json(&format!("[{}]", lines.join(",\n"))).unwrap()), expected);
+        assert_eq!(describe_history(&edn(&format!("[{EDN}]")).unwrap()), expected);
     }
 
     /// A reader that returns one byte per call, so that events are split at every offset.
-    struct Drip<'a>(&'a [u8]);
+    struct ByteAtATime<'a>(&'a [u8]);
 
-    impl Read for Drip<'_> {
+    impl Read for ByteAtATime<'_> {
         fn read(&mut self, buffer: &mut [u8]) -> std::io::Result<usize> {
             let count = usize::from(!self.0.is_empty());
             buffer[..count].copy_from_slice(&self.0[..count]);
@@ -339,22 +344,26 @@ mod tests {
     }
 
     #[test]
-    fn events_may_be_cut_by_chunks() {
-        let expected = story(&edn(EDN).unwrap());
+    fn events_may_span_chunks() {
+        let expected = describe_history(&edn(EDN).unwrap());
         for capacity in 1..400 {
-            let mut parser = Parser::new(Drip(EDN.as_bytes()), Format::Edn, capacity);
+            let mut parser = Parser::new(ByteAtATime(EDN.as_bytes()), Format::Edn, capacity);
             let mut assembler = Assembler::default();
             let mut batch = Batch::default();
             while parser.parse(&mut batch) {
-                assembler.take(&mut batch).unwrap();
+                assembler.add_batch(&mut batch).unwrap();
             }
-            assembler.take(&mut batch).unwrap();
-            assert_eq!(story(&assembler.finish().unwrap()), expected, "chunks of {capacity} bytes");
+            assembler.add_batch(&mut batch).unwrap();
+            assert_eq!(
+                describe_history(&assembler.finish().unwrap()),
+                expected,
+                "chunks of {capacity} bytes"
+            );
         }
     }
 
     #[test]
-    fn every_function_has_its_shape() {
+    fn every_function_decodes_to_its_steps() {
         let text = r#"
 {:process 0 :type :invoke :f :read :value nil}    {:process 0 :type :ok :f :read :value 3}
 {:process 0 :type :invoke :f :read :value [7 nil]} {:process 0 :type :ok :f :read :value [7 4]}
@@ -399,7 +408,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_history_is_an_error_with_its_line() {
+    fn malformed_input_reports_its_line() {
         let ok = "{:process 0 :type :invoke :f :txn :value [[:append 5 1]]}\n";
         let cases = [
             ("{:process 0 :type :invoke :f :txn :value [[:append 5", "ends inside an operation"),
@@ -451,7 +460,7 @@ mod tests {
     }
 
     #[test]
-    fn deep_nesting_is_refused_and_does_not_exhaust_the_stack() {
+    fn deep_nesting_is_rejected_without_stack_overflow() {
         let deep = "[".repeat(1_000_000);
         let text = format!("{{:process 1 :type :invoke :f :txn :value {deep}");
         assert!(edn(&text).unwrap_err().contains("nested"));
@@ -467,22 +476,22 @@ mod tests {
     }
 
     #[test]
-    fn only_names_that_are_of_use_are_kept() {
-        let first = Names::default().intern("first");
+    fn ignored_fields_are_not_interned() {
+        let first = SymbolTable::default().intern("first");
         let events = |event: fn(u32) -> String| (0..100).map(event).collect::<String>();
         let text = events(|n| {
             format!("{{:process {n} :type :invoke :f :read :time 1e{n} :error \"e{n}\"}}\n")
         });
         assert_eq!(edn(&text).unwrap().name("first"), first);
         let text = events(|n| {
-            let what = "\"type\":\"invoke\",\"f\":\"read\"";
-            format!("{{\"process\":{n},{what},\"time\":1e{n},\"error\":\"e{n}\"}}\n")
+            let fields = "\"type\":\"invoke\",\"f\":\"read\"";
+            format!("{{\"process\":{n},{fields},\"time\":1e{n},\"error\":\"e{n}\"}}\n")
         });
         assert_eq!(json(&text).unwrap().name("first"), first);
     }
 
     #[test]
-    fn a_history_without_clients_is_refused() {
+    fn history_without_clients_is_rejected() {
         let nemesis = "{:process :nemesis :type :info :f :start}\n";
         let client = "{:process 0 :type :invoke :f :read}\n";
         assert!(edn(nemesis).unwrap_err().contains("no client events"));

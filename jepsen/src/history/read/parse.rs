@@ -5,14 +5,14 @@ use std::io::{ErrorKind, Read};
 use super::cursor::{self, Syntax};
 use super::edn::Edn;
 use super::json::Json;
-use super::{Atom, Batch, EVENT_BYTES_MAX, Event, Format, Names, Stop, count_lines};
+use super::{Atom, Batch, EVENT_BYTES_MAX, Event, Format, ParseError, SymbolTable, count_lines};
 
 pub(super) struct Parser<R> {
     source: R,
     format: Format,
-    names: Names,
+    names: SymbolTable,
     /// Number of symbols already passed to the assembler in earlier batches.
-    names_told: usize,
+    names_sent: usize,
     chunk_bytes: usize,
     /// The start of an incomplete event, carried over to the next batch.
     rest: Vec<u8>,
@@ -28,8 +28,8 @@ impl<R: Read> Parser<R> {
         Parser {
             source,
             format,
-            names: Names::default(),
-            names_told: 0,
+            names: SymbolTable::default(),
+            names_sent: 0,
             chunk_bytes,
             rest: Vec::new(),
             line: 1,
@@ -51,7 +51,7 @@ impl<R: Read> Parser<R> {
                 batch.failure = Some(error.into());
                 return false;
             }
-            let consumed = self.take_events(batch);
+            let consumed = self.parse_events(batch);
             if consumed > 0 || self.at_end || batch.failure.is_some() {
                 break consumed;
             }
@@ -64,8 +64,8 @@ impl<R: Read> Parser<R> {
         };
         self.rest.extend_from_slice(&batch.text[consumed..]);
         self.line += count_lines(&batch.text[..consumed]);
-        batch.names.extend(self.names.texts_from(self.names_told));
-        self.names_told += batch.names.len();
+        batch.names.extend(self.names.texts_from(self.names_sent));
+        self.names_sent += batch.names.len();
         !self.at_end && batch.failure.is_none()
     }
 
@@ -93,7 +93,7 @@ impl<R: Read> Parser<R> {
     }
 
     /// Parses every complete event in the batch's text and returns the number of bytes consumed.
-    fn take_events(&mut self, batch: &mut Batch) -> usize {
+    fn parse_events(&mut self, batch: &mut Batch) -> usize {
         let mut at = 0;
         loop {
             let first_node = batch.nodes.len();
@@ -109,21 +109,21 @@ impl<R: Read> Parser<R> {
                         batch.events.push(event);
                     } else {
                         batch.nodes.truncate(first_node);
-                        batch.has_others = true;
+                        batch.has_skipped_events = true;
                     }
                     at = end;
                 }
                 Ok(None) => return start,
-                Err(Stop::More) if !self.at_end => {
+                Err(ParseError::Incomplete) if !self.at_end => {
                     batch.nodes.truncate(first_node);
                     return start;
                 }
-                Err(Stop::More) => {
+                Err(ParseError::Incomplete) => {
                     let message = "the file ends inside an operation".to_string();
                     batch.failure = Some(batch.malformed(start, message));
                     return start;
                 }
-                Err(Stop::Bad(message)) => {
+                Err(ParseError::Invalid(message)) => {
                     batch.failure = Some(batch.malformed(start, message.into_string()));
                     return start;
                 }
@@ -138,11 +138,11 @@ impl<R: Read> Parser<R> {
         batch: &mut Batch,
         from: usize,
         event: &mut Event,
-    ) -> (usize, Result<Option<usize>, Stop>) {
+    ) -> (usize, Result<Option<usize>, ParseError>) {
         let text = batch.text.as_slice();
         let mut at = from;
         loop {
-            at = match S::skip_blank(text, at, 0) {
+            at = match S::skip_whitespace(text, at, 0) {
                 Ok(at) => at,
                 Err(stop) => return (at, Err(stop)),
             };
@@ -161,8 +161,8 @@ impl<R: Read> Parser<R> {
 
     /// Handles the end of the buffered text. Fails if the input has ended while the top-level
     /// vector is still open.
-    fn end_of_text(&self) -> Result<Option<usize>, Stop> {
-        if self.at_end && self.depth > 0 { Err(Stop::More) } else { Ok(None) }
+    fn end_of_text(&self) -> Result<Option<usize>, ParseError> {
+        if self.at_end && self.depth > 0 { Err(ParseError::Incomplete) } else { Ok(None) }
     }
 }
 

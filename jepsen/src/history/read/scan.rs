@@ -71,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn digits_end_before_something_else() {
+    fn digits_require_a_following_byte() {
         assert_eq!(digits(b"12]", 0), Some((12, 2)));
         assert_eq!(digits(b"-7 ", 1), Some((7, 2)));
         assert_eq!(digits(b"12", 0), None, "more digits may follow in the next chunk");
@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn integers_have_a_sign_or_none_and_end_at_a_delimiter() {
+    fn integers_have_optional_sign_and_end_at_delimiter() {
         const BLANK: Delimiters = Delimiters::new(b" ");
         let limit = (1 << 62) - 1;
         let cases = [("12 ", 12, 2), ("-7 ", -7, 2), ("-4611686018427387903 ", -limit, 20)];

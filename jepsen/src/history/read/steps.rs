@@ -19,14 +19,14 @@
 
 use std::ops::Range;
 
-use crate::history::{Function, Names, Predicate, Step};
+use crate::history::{Function, Predicate, Step, SymbolTable};
 
 use super::{Atom, Collection, Event, EventType, FunctionName, Node};
 
 /// A decoded step. Lists and rows are stored as index ranges into the event's value, so that the
 /// step borrows nothing.
 #[derive(Clone, Copy, Debug)]
-enum Shaped {
+enum DecodedStep {
     Whole(Step<'static>),
     List { key: Atom, first: usize, end: usize },
     Rows { predicate: Predicate, first: usize, end: usize },
@@ -34,18 +34,18 @@ enum Shaped {
 
 /// Decodes event values into steps, reusing its buffers across events.
 #[derive(Default)]
-pub(super) struct Shaper {
-    shaped: Vec<Shaped>,
+pub(super) struct StepDecoder {
+    decoded: Vec<DecodedStep>,
     /// A cache from symbol to micro-operation. It is searched linearly, because a history uses only
     /// a few names.
-    verbs: Vec<(Atom, Verb)>,
+    verbs: Vec<(Atom, StepName)>,
     /// Whether an `:add` has been seen. If so, a two-element read result is a set rather than
     /// `[key value]`.
     has_sets: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Verb {
+enum StepName {
     Append,
     Read,
     Write,
@@ -54,19 +54,19 @@ enum Verb {
     Unknown,
 }
 
-impl Shaper {
+impl StepDecoder {
     pub fn clear(&mut self) {
-        self.shaped.clear();
+        self.decoded.clear();
     }
 
     /// Decodes the steps of `event` and returns its function. For a completion, `invoked` is the
     /// function of the matching invocation.
-    pub fn shape(
+    pub fn decode(
         &mut self,
         event: &Event,
         value: &[Atom],
         invoked: Option<Function>,
-        names: &Names,
+        names: &SymbolTable,
     ) -> Result<Function, String> {
         self.clear();
         let is_ok = event.kind != Some(EventType::Invoke);
@@ -97,43 +97,48 @@ impl Shaper {
 
     /// Returns the steps of the last decoded event. `value` must be that event's value.
     pub fn steps<'a>(&'a self, value: &'a [Atom]) -> impl Iterator<Item = Step<'a>> {
-        self.shaped.iter().map(|shaped| match *shaped {
-            Shaped::Whole(step) => step,
-            Shaped::List { key, first, end } => {
+        self.decoded.iter().map(|decoded| match *decoded {
+            DecodedStep::Whole(step) => step,
+            DecodedStep::List { key, first, end } => {
                 Step::ReadList { key, elements: &value[first..end] }
             }
-            Shaped::Rows { predicate, first, end } => {
+            DecodedStep::Rows { predicate, first, end } => {
                 Step::ReadWhere { predicate, rows: Some(value[first..end].as_chunks().0) }
             }
         })
     }
 
     fn push(&mut self, step: Step<'static>) {
-        self.shaped.push(Shaped::Whole(step));
+        self.decoded.push(DecodedStep::Whole(step));
     }
 
     /// Adds a list read whose elements are `value[list]`. Fails if an element is not a scalar.
     fn push_list(&mut self, key: Atom, value: &[Atom], list: Range<usize>) -> Result<(), String> {
         if value[list.clone()].iter().any(|atom| atom.as_head().is_some()) {
-            return Err(NO_SCALAR.into());
+            return Err(NOT_SCALAR.into());
         }
-        self.shaped.push(Shaped::List { key, first: list.start, end: list.end });
+        self.decoded.push(DecodedStep::List { key, first: list.start, end: list.end });
         Ok(())
     }
 
-    fn transaction(&mut self, value: &[Atom], is_ok: bool, names: &Names) -> Result<(), String> {
+    fn transaction(
+        &mut self,
+        value: &[Atom],
+        is_ok: bool,
+        names: &SymbolTable,
+    ) -> Result<(), String> {
         let Some(&head) = value.first() else {
             return Err("the transaction has no value".into());
         };
         if head.is_nil() && !is_ok {
             return Ok(());
         }
-        let Node::Head(Collection::Vector, _) = Node::of(head) else {
+        let Node::Head(Collection::Vector, _) = Node::decode(head) else {
             return Err("the value of a transaction must be a vector of steps".into());
         };
         let mut at = 1;
         while let Some(&step) = value.get(at) {
-            let Node::Head(Collection::Vector, span) = Node::of(step) else {
+            let Node::Head(Collection::Vector, span) = Node::decode(step) else {
                 return Err("a step of a transaction must be a vector".into());
             };
             self.transaction_step(value, at + 1..at + 1 + span, is_ok, names)?;
@@ -148,40 +153,40 @@ impl Shaper {
         value: &[Atom],
         step: Range<usize>,
         is_ok: bool,
-        names: &Names,
+        names: &SymbolTable,
     ) -> Result<(), String> {
         let [verb, key, rest @ ..] = &value[step.clone()] else {
             return Err("a step requires a name and a key".into());
         };
         let kind = self.verb(scalar(*verb)?, names);
-        if kind == Verb::ReadWhere {
+        if kind == StepName::ReadWhere {
             return self.predicate_read(value, step, names);
         }
         let key = scalar(*key)?;
         match (kind, rest) {
-            (Verb::Append, [value]) => {
-                self.push(Step::Append { key, value: written(*value)? });
+            (StepName::Append, [value]) => {
+                self.push(Step::Append { key, value: non_nil_scalar(*value)? });
             }
-            (Verb::Write, [value]) => {
-                self.push(Step::Write { key, value: written(*value)? });
+            (StepName::Write, [value]) => {
+                self.push(Step::Write { key, value: non_nil_scalar(*value)? });
             }
-            (Verb::Delete, []) => self.push(Step::Delete { key }),
-            (Verb::Read, []) => self.push(Step::Read { key, value: None }),
-            (Verb::Read, [list, ..]) if list.as_head().is_some() => {
+            (StepName::Delete, []) => self.push(Step::Delete { key }),
+            (StepName::Read, []) => self.push(Step::Read { key, value: None }),
+            (StepName::Read, [list, ..]) if list.as_head().is_some() => {
                 const NAME_KEY_AND_HEAD: usize = 3;
                 self.push_list(key, value, step.start + NAME_KEY_AND_HEAD..step.end)?;
             }
-            (Verb::Read, [value]) => {
+            (StepName::Read, [value]) => {
                 let known = is_ok || !value.is_nil();
                 self.push(Step::Read { key, value: known.then_some(*value) });
             }
-            (Verb::Unknown, _) => {
+            (StepName::Unknown, _) => {
                 let verb = names.text(*verb);
                 return Err(format!(
                     "invalid step {verb}; expected :append, :r, :w, :insert, :delete or :rp"
                 ));
             }
-            (Verb::Delete, _) => return Err(":delete takes only a key".into()),
+            (StepName::Delete, _) => return Err(":delete takes only a key".into()),
             (kind, _) => return Err(format!("a step of kind {kind:?} requires one scalar value")),
         }
         Ok(())
@@ -192,22 +197,22 @@ impl Shaper {
         &mut self,
         value: &[Atom],
         step: Range<usize>,
-        names: &Names,
+        names: &SymbolTable,
     ) -> Result<(), String> {
         let (predicate, length) = predicate(&value[step.start + 1..step.end], names)?;
-        let answer = step.start + 1 + length;
-        let rows = value.get(answer..step.end).unwrap_or_default();
-        match rows.first().map(|&head| (head, Node::of(head))) {
+        let result_start = step.start + 1 + length;
+        let rows = value.get(result_start..step.end).unwrap_or_default();
+        match rows.first().map(|&head| (head, Node::decode(head))) {
             None => self.push(Step::ReadWhere { predicate, rows: None }),
             Some((head, Node::Scalar)) if head.is_nil() && rows.len() == 1 => {
                 self.push(Step::ReadWhere { predicate, rows: None });
             }
             Some((_, Node::Head(Collection::Map, span))) if span % 2 == 0 => {
-                let (first, end) = (answer + 1, step.end);
+                let (first, end) = (result_start + 1, step.end);
                 if value[first..end].iter().any(|atom| atom.as_head().is_some()) {
-                    return Err(NO_SCALAR.into());
+                    return Err(NOT_SCALAR.into());
                 }
-                self.shaped.push(Shaped::Rows { predicate, first, end });
+                self.decoded.push(DecodedStep::Rows { predicate, first, end });
             }
             Some(_) => return Err("the result of a predicate read must be a map".into()),
         }
@@ -219,30 +224,30 @@ impl Shaper {
         if head.is_nil() {
             return Ok(());
         }
-        let Node::Head(Collection::Map, _) = Node::of(head) else {
+        let Node::Head(Collection::Map, _) = Node::decode(head) else {
             return Err(":init requires a map of keys and values".into());
         };
         let (pairs, []) = pairs.as_chunks() else {
             return Err(":init requires a map with a value for each key".into());
         };
         for &[key, value] in pairs {
-            self.push(Step::Write { key: scalar(key)?, value: written(value)? });
+            self.push(Step::Write { key: scalar(key)?, value: non_nil_scalar(value)? });
         }
         Ok(())
     }
 
-    fn verb(&mut self, atom: Atom, names: &Names) -> Verb {
+    fn verb(&mut self, atom: Atom, names: &SymbolTable) -> StepName {
         if let Some(&(_, verb)) = self.verbs.iter().find(|(known, _)| *known == atom) {
             return verb;
         }
         let text = names.text(atom);
-        let verb = match bare(&text) {
-            "append" => Verb::Append,
-            "r" | "read" => Verb::Read,
-            "w" | "write" | "insert" => Verb::Write,
-            "delete" => Verb::Delete,
-            "rp" => Verb::ReadWhere,
-            _ => Verb::Unknown,
+        let verb = match strip_sigils(&text) {
+            "append" => StepName::Append,
+            "r" | "read" => StepName::Read,
+            "w" | "write" | "insert" => StepName::Write,
+            "delete" => StepName::Delete,
+            "rp" => StepName::ReadWhere,
+            _ => StepName::Unknown,
         };
         self.verbs.push((atom, verb));
         verb
@@ -254,7 +259,7 @@ impl Shaper {
             self.push(Step::Read { key, value: None });
             return Ok(());
         };
-        match (Node::of(head), inner) {
+        match (Node::decode(head), inner) {
             (Node::Scalar, _) => {
                 let known = is_ok || !head.is_nil();
                 self.push(Step::Read { key, value: known.then_some(head) });
@@ -282,8 +287,8 @@ impl Shaper {
 
     fn write(&mut self, value: &[Atom]) -> Result<(), String> {
         let (key, value) = match *value {
-            [value] => (Atom::NIL, written(value)?),
-            [_, key, value] => (scalar(key)?, written(value)?),
+            [value] => (Atom::NIL, non_nil_scalar(value)?),
+            [_, key, value] => (scalar(key)?, non_nil_scalar(value)?),
             _ => return Err(":write requires a value or [key value]".into()),
         };
         self.push(Step::Write { key, value });
@@ -292,9 +297,9 @@ impl Shaper {
 
     fn compare_and_set(&mut self, value: &[Atom]) -> Result<(), String> {
         let (key, old, new) = match *value {
-            [_, old, new] => (Atom::NIL, scalar(old)?, written(new)?),
+            [_, old, new] => (Atom::NIL, scalar(old)?, non_nil_scalar(new)?),
             [_, key, pair, old, new] if pair.as_head().is_some() => {
-                (scalar(key)?, scalar(old)?, written(new)?)
+                (scalar(key)?, scalar(old)?, non_nil_scalar(new)?)
             }
             _ => return Err(":cas requires [old new] or [key [old new]]".into()),
         };
@@ -305,14 +310,14 @@ impl Shaper {
     fn add(&mut self, value: &[Atom]) -> Result<(), String> {
         let &[value] = value else { return Err(":add requires one scalar".into()) };
         self.has_sets = true;
-        self.push(Step::Append { key: Atom::NIL, value: written(value)? });
+        self.push(Step::Append { key: Atom::NIL, value: non_nil_scalar(value)? });
         Ok(())
     }
 
-    fn transfer(&mut self, value: &[Atom], names: &Names) -> Result<(), String> {
+    fn transfer(&mut self, value: &[Atom], names: &SymbolTable) -> Result<(), String> {
         let field = |name: &str| {
             let mut pairs = value.get(1..).unwrap_or(&[]).chunks_exact(2);
-            let pair = pairs.find(|pair| bare(&names.text(pair[0])) == name);
+            let pair = pairs.find(|pair| strip_sigils(&names.text(pair[0])) == name);
             pair.map_or_else(|| Err(format!("the transfer has no {name}")), |pair| scalar(pair[1]))
         };
         let (from, to, amount) = (field("from")?, field("to")?, field("amount")?);
@@ -323,7 +328,7 @@ impl Shaper {
 
     fn generate(&mut self, value: &[Atom], is_ok: bool) -> Result<(), String> {
         match *value {
-            [value] if is_ok => self.push(Step::Generate { value: written(value)? }),
+            [value] if is_ok => self.push(Step::Generate { value: non_nil_scalar(value)? }),
             _ if is_ok => return Err(":generate requires one scalar".into()),
             _ => {}
         }
@@ -333,15 +338,15 @@ impl Shaper {
 
 /// Parses the predicate at the start of `nodes` and returns it with the number of nodes that it
 /// occupies.
-fn predicate(nodes: &[Atom], names: &Names) -> Result<(Predicate, usize), String> {
-    let named = |atom: Atom, name: &str| bare(&names.text(atom)) == name;
-    let inner = match nodes.first().map(|&head| (head, Node::of(head))) {
+fn predicate(nodes: &[Atom], names: &SymbolTable) -> Result<(Predicate, usize), String> {
+    let named = |atom: Atom, name: &str| strip_sigils(&names.text(atom)) == name;
+    let inner = match nodes.first().map(|&head| (head, Node::decode(head))) {
         Some((head, Node::Scalar)) if named(head, "true") => return Ok((Predicate::All, 1)),
         Some((_, Node::Head(Collection::Vector, span))) => &nodes[1..1 + span],
         _ => &[],
     };
     let predicate = match *inner {
-        [name, value] if named(name, "=") => Predicate::Equals(written(value)?),
+        [name, value] if named(name, "=") => Predicate::Equals(non_nil_scalar(value)?),
         [name, modulus, remainder] if named(name, "mod") => {
             let (Some(modulus), Some(remainder)) = (modulus.as_integer(), remainder.as_integer())
             else {
@@ -358,23 +363,23 @@ fn predicate(nodes: &[Atom], names: &Names) -> Result<(Predicate, usize), String
 }
 
 /// Strips the colon from a keyword or the quotes from a string.
-fn bare(text: &str) -> &str {
+fn strip_sigils(text: &str) -> &str {
     text.trim_matches(|c| c == ':' || c == '"')
 }
 
 /// Returns whether the value is a vector whose first item is also a vector.
 fn is_transaction(value: &[Atom]) -> bool {
-    let is_vector = |atom: &Atom| matches!(Node::of(*atom), Node::Head(Collection::Vector, _));
+    let is_vector = |atom: &Atom| matches!(Node::decode(*atom), Node::Head(Collection::Vector, _));
     value.len() > 1 && value[..2].iter().all(is_vector)
 }
 
-const NO_SCALAR: &str = "a key or a value must be a scalar";
+const NOT_SCALAR: &str = "a key or a value must be a scalar";
 
 fn scalar(atom: Atom) -> Result<Atom, String> {
-    if atom.as_head().is_some() { Err(NO_SCALAR.into()) } else { Ok(atom) }
+    if atom.as_head().is_some() { Err(NOT_SCALAR.into()) } else { Ok(atom) }
 }
 
-fn written(atom: Atom) -> Result<Atom, String> {
+fn non_nil_scalar(atom: Atom) -> Result<Atom, String> {
     let value = scalar(atom)?;
     if value.is_nil() { Err("nil cannot be written".into()) } else { Ok(value) }
 }

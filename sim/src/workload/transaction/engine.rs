@@ -13,13 +13,13 @@ use basalt_core::runtime::Rng;
 use super::conversation::tests::{done, failed, rows};
 use super::*;
 use crate::plan::{ClientPlan, Topology};
-use crate::workload::multi_statement::{Statement, Talk};
+use crate::workload::multi_statement::{MultiStatementOp, Statement};
 use crate::workload::pg::Value;
-use crate::workload::{Answer, Entry, History, Op, Outcome};
+use crate::workload::{Entry, History, Op, Outcome, Response};
 
 /// A bug to plant in the in-memory engine.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Flaw {
+pub enum EngineBug {
     None,
     /// Reads are not validated at commit.
     CommitUnvalidated,
@@ -47,7 +47,7 @@ struct Session {
 }
 
 struct Engine {
-    flaw: Flaw,
+    bug: EngineBug,
     lists: Lists,
     commits: u64,
     /// The number of the last commit that wrote each list.
@@ -55,9 +55,9 @@ struct Engine {
 }
 
 impl Engine {
-    fn new(flaw: Flaw) -> Engine {
-        let lists = (0..LISTS_OF_SETUP).map(|key| (key, Vec::new())).collect();
-        Engine { flaw, lists, commits: 0, changed: BTreeMap::new() }
+    fn new(bug: EngineBug) -> Engine {
+        let lists = (0..SETUP_LISTS).map(|key| (key, Vec::new())).collect();
+        Engine { bug, lists, commits: 0, changed: BTreeMap::new() }
     }
 
     fn begin(&self) -> Session {
@@ -72,7 +72,7 @@ impl Engine {
             }
             (_, None) => {
                 let mut alone = self.begin();
-                let reply = alone.carry_out(statement, b'I');
+                let reply = alone.execute(statement, b'I');
                 self.commit(&alone);
                 reply
             }
@@ -87,14 +87,14 @@ impl Engine {
                 }
             }
             (sql, Some(open)) => {
-                if self.flaw == Flaw::RefreshBlindly {
+                if self.bug == EngineBug::RefreshBlindly {
                     self.refresh(open);
                 }
-                if sql.starts_with("ROLLBACK TO") && self.flaw == Flaw::KeepRolledBack {
+                if sql.starts_with("ROLLBACK TO") && self.bug == EngineBug::KeepRolledBack {
                     open.failed = false;
                     return done("ROLLBACK", b'T');
                 }
-                open.carry_out(statement, b'T')
+                open.execute(statement, b'T')
             }
         }
     }
@@ -107,11 +107,11 @@ impl Engine {
 
     fn commit(&mut self, session: &Session) -> bool {
         let is_changed = |key: &u8| self.changed.get(key).is_some_and(|at| *at > session.as_of);
-        let compares = self.flaw != Flaw::CommitUnvalidated;
+        let validates = self.bug != EngineBug::CommitUnvalidated;
         let stale_write = session.written.iter().any(is_changed);
-        let stale_read = compares && session.read.iter().any(is_changed);
-        let phantom = compares
-            && self.flaw != Flaw::ForgetReadRanges
+        let stale_read = validates && session.read.iter().any(is_changed);
+        let phantom = validates
+            && self.bug != EngineBug::ForgetReadRanges
             && session.missed.iter().any(is_changed);
         if stale_write || (!session.written.is_empty() && (stale_read || phantom)) {
             return false;
@@ -134,7 +134,7 @@ fn copy(keys: &BTreeSet<u8>, from: &Lists, to: &mut Lists) {
 }
 
 impl Session {
-    fn carry_out(&mut self, statement: &Statement, status: u8) -> Reply {
+    fn execute(&mut self, statement: &Statement, status: u8) -> Reply {
         let number = |at: usize| match statement.parameters.get(at) {
             Some(Value::Number(number)) => *number as u8,
             other => panic!("parameter {at} is {other:?}"),
@@ -168,9 +168,14 @@ impl Session {
                 let Some(row) = found.rows().next() else { return done("SELECT 0", status) };
                 let list = String::from_utf8_lossy(row[1].as_ref().unwrap()).into_owned();
                 self.failed = true;
-                let mut told = failed("22P02", b'E');
-                told.error.as_mut().unwrap().fields.insert(b'M', format!("no number: \"{list}\""));
-                told
+                let mut error_reply = failed("22P02", b'E');
+                error_reply
+                    .error
+                    .as_mut()
+                    .unwrap()
+                    .fields
+                    .insert(b'M', format!("no number: \"{list}\""));
+                error_reply
             }
             sql if sql.starts_with("DELETE") => {
                 let mut found = self.select(|key| key == number(0), status);
@@ -226,40 +231,40 @@ impl Session {
 }
 
 /// A client that runs its transactions against the in-memory engine.
-struct Talker {
+struct EngineClient {
     id: u16,
     plan: ClientPlan,
     at: usize,
     attempt: u32,
-    talk: Option<(Op, Conversation)>,
+    current: Option<(Op, TransactionDriver)>,
     session: Option<Session>,
     due_us: u64,
 }
 
-impl Talker {
+impl EngineClient {
     /// Executes the client's next statement and advances its clock by at least a millisecond.
     ///
     /// # Errors
     ///
     /// Fails if a correct database cannot send the reply.
-    fn go_on(
+    fn step(
         &mut self,
         engine: &mut Engine,
         history: &mut History,
         rng: &mut Rng,
     ) -> Result<(), String> {
-        let talk = self.talk.take();
-        let (op, mut conversation) = talk.unwrap_or_else(|| {
+        let current = self.current.take();
+        let (op, mut driver) = current.unwrap_or_else(|| {
             let op = self.plan.ops[self.at].attempt(self.attempt);
             let Op::Transaction(transaction) = op else { panic!("{op:?}") };
             history.push(self.entry(op, Outcome::Invoked));
-            (op, Conversation::new(transaction))
+            (op, TransactionDriver::new(transaction))
         });
-        let reply = engine.reply(&mut self.session, &conversation.statement());
-        let (ended, pause_us) = match conversation.hear(&reply, None)? {
-            None => (None, u64::from(conversation.pause_us())),
-            Some(Answer::Rows(rows)) => (Some((Outcome::Ok(rows), false)), self.plan.think_us),
-            Some(Answer::Refused { code, retry, .. }) => {
+        let reply = engine.reply(&mut self.session, &driver.statement());
+        let (ended, pause_us) = match driver.on_reply(&reply, None)? {
+            None => (None, u64::from(driver.pause_us())),
+            Some(Response::Rows(rows)) => (Some((Outcome::Ok(rows), false)), self.plan.think_us),
+            Some(Response::Failed { code, retry, .. }) => {
                 let pause_us = if retry { 20_000 } else { self.plan.think_us };
                 (Some((Outcome::Fail(code), retry)), pause_us)
             }
@@ -267,10 +272,10 @@ impl Talker {
         };
         match ended {
             None => {
-                if let Some(reads) = conversation.block_reads() {
+                if let Some(reads) = driver.block_reads() {
                     history.record_block_reads(u32::from(self.id), reads);
                 }
-                self.talk = Some((op, conversation));
+                self.current = Some((op, driver));
             }
             Some((outcome, retry)) => {
                 history.push(self.entry(op, outcome));
@@ -294,18 +299,25 @@ impl Talker {
 /// # Errors
 ///
 /// Fails if a client received a reply that a correct database cannot send.
-pub fn run_in_memory(seed: u64, flaw: Flaw) -> Result<History, String> {
+pub fn run_in_memory(seed: u64, bug: EngineBug) -> Result<History, String> {
     let topology = Topology { nodes: vec![0], replication_factor: 1, latency_us: vec![vec![100]] };
     let mut rng = Rng::from_u64(seed);
-    let plans = draw_transactions(false, 10_000, &topology, &mut rng);
-    let talker =
-        |(id, plan)| Talker { id, plan, at: 0, attempt: 0, talk: None, session: None, due_us: 0 };
-    let mut talkers: Vec<Talker> = (0..).zip(plans).map(talker).collect();
-    let mut engine = Engine::new(flaw);
+    let plans = generate_transactions(false, 10_000, &topology, &mut rng);
+    let client = |(id, plan)| EngineClient {
+        id,
+        plan,
+        at: 0,
+        attempt: 0,
+        current: None,
+        session: None,
+        due_us: 0,
+    };
+    let mut clients: Vec<EngineClient> = (0..).zip(plans).map(client).collect();
+    let mut engine = Engine::new(bug);
     let mut history = History::default();
-    let is_busy = |talker: &&mut Talker| talker.at < talker.plan.ops.len();
-    while let Some(next) = talkers.iter_mut().filter(is_busy).min_by_key(|talker| talker.due_us) {
-        next.go_on(&mut engine, &mut history, &mut rng)?;
+    let is_busy = |client: &&mut EngineClient| client.at < client.plan.ops.len();
+    while let Some(next) = clients.iter_mut().filter(is_busy).min_by_key(|client| client.due_us) {
+        next.step(&mut engine, &mut history, &mut rng)?;
     }
     Ok(history)
 }

@@ -2,16 +2,14 @@
 
 use basalt_core::runtime::Rng;
 
-use super::{
-    ATTEMPTS_MAX, Ending, LIST_GROUPS, LISTS, LISTS_OF_SETUP, STEPS_MAX, Step, Transaction,
-};
+use super::{ATTEMPTS_MAX, Ending, LIST_GROUPS, LISTS, SETUP_LISTS, STEPS_MAX, Step, Transaction};
 use crate::plan::{ClientPlan, Topology};
 use crate::workload::op::Op;
 
 /// The maximum number of transactions in a run, across all clients.
 const TRANSACTIONS_MAX: u64 = 160;
 /// The number of clients in a high-concurrency run.
-const MANY: u64 = 12;
+const MANY_CLIENTS: u64 = 12;
 /// The number of list elements reserved for one transaction, across all of its attempts.
 const ELEMENTS: u32 = ATTEMPTS_MAX * STEPS_MAX as u32;
 /// The maximum number of reads and writes in a transaction, not counting savepoint steps.
@@ -24,24 +22,24 @@ const SLOW_PAUSE_US: u32 = 70_000;
 
 /// Generates clients that contend on a few lists: `MANY_CLIENTS` if `has_many` is set, and
 /// otherwise two to five.
-pub fn draw_transactions(
+pub fn generate_transactions(
     has_many: bool,
     chaos_ms: u64,
     topology: &Topology,
     rng: &mut Rng,
 ) -> Vec<ClientPlan> {
     let few = rng.range(2, 5);
-    let clients = if has_many { MANY } else { few };
-    let each = rng.range(8, TRANSACTIONS_MAX / clients);
-    let hot = rng.range(2, u64::from(LISTS_OF_SETUP)) as u8;
-    let think_us = chaos_ms * 1_000 / each;
+    let clients = if has_many { MANY_CLIENTS } else { few };
+    let per_client = rng.range(8, TRANSACTIONS_MAX / clients);
+    let hot = rng.range(2, u64::from(SETUP_LISTS)) as u8;
+    let think_us = chaos_ms * 1_000 / per_client;
     let mut draw = |client: u64| ClientPlan {
         dc: rng.below(u64::from(topology.dcs())) as u8,
         think_us,
-        ops: (0..each)
+        ops: (0..per_client)
             .map(|k| {
-                let first = (client * each + k + 1) as u32 * ELEMENTS;
-                let keys = Keys { hot, next: next_key(k, each) };
+                let first = (client * per_client + k + 1) as u32 * ELEMENTS;
+                let keys = KeyWindow { hot, next: next_key(k, per_client) };
                 Op::Transaction(transaction(first, keys, think_us, rng))
             })
             .collect(),
@@ -54,13 +52,13 @@ pub fn draw_transactions(
 /// Replaces about a third of the transactions with slow ones, which read one list and then read or
 /// append to another. Leader changes and migrations can then happen between their statements, while
 /// they hold almost no locks.
-pub fn draw_slow_transactions(clients: &mut [ClientPlan], rng: &mut Rng) {
+pub fn add_slow_transactions(clients: &mut [ClientPlan], rng: &mut Rng) {
     for op in clients.iter_mut().flat_map(|client| &mut client.ops) {
         let Op::Transaction(transaction) = op else { continue };
         if rng.below(3) != 0 {
             continue;
         }
-        let [read, other] = [(); 2].map(|()| rng.below(u64::from(LISTS_OF_SETUP)) as u8);
+        let [read, other] = [(); 2].map(|()| rng.below(u64::from(SETUP_LISTS)) as u8);
         let then = if rng.below(3) == 0 { Step::Read(other) } else { Step::Append(other) };
         let mut steps = [None; STEPS_MAX];
         (steps[0], steps[1]) = (Some(Step::Read(read)), Some(then));
@@ -71,7 +69,7 @@ pub fn draw_slow_transactions(clients: &mut [ClientPlan], rng: &mut Rng) {
 
 /// The keys that transactions use at one point in the run.
 #[derive(Clone, Copy)]
-struct Keys {
+struct KeyWindow {
     /// The number of hot keys, which start at 0 and are used throughout the run.
     hot: u8,
     /// The first of the `NEXT_KEYS` keys whose rows are being created at this point.
@@ -80,16 +78,16 @@ struct Keys {
 
 /// Returns the first new key for transaction `k` of a client's `count`. All clients advance through
 /// the keys together, so that one often inserts a row while another searches for it.
-fn next_key(k: u64, of: u64) -> u8 {
-    let fresh = u64::from(LISTS - LISTS_OF_SETUP - (NEXT_KEYS - 1));
-    LISTS_OF_SETUP + (k * fresh / of) as u8
+fn next_key(k: u64, count: u64) -> u8 {
+    let fresh = u64::from(LISTS - SETUP_LISTS - (NEXT_KEYS - 1));
+    SETUP_LISTS + (k * fresh / count) as u8
 }
 
 /// The width of the window of new keys, which lets clients collide even if their progress differs.
 const NEXT_KEYS: u8 = 3;
 
-impl Keys {
-    fn draw(self, rng: &mut Rng) -> u8 {
+impl KeyWindow {
+    fn choose(self, rng: &mut Rng) -> u8 {
         match rng.below(3) {
             0 => self.next + rng.below(u64::from(NEXT_KEYS)) as u8,
             _ => rng.below(u64::from(self.hot)) as u8,
@@ -97,26 +95,28 @@ impl Keys {
     }
 }
 
-fn transaction(first: u32, keys: Keys, think_us: u64, rng: &mut Rng) -> Transaction {
+fn transaction(first: u32, keys: KeyWindow, think_us: u64, rng: &mut Rng) -> Transaction {
     if rng.below(5) == 0 {
         let step = match access(keys, rng) {
             // A renewal needs several statements, so it cannot run in autocommit mode.
             Step::Renew(key) => Step::Append(key),
             step => step,
         };
-        return Transaction::alone(first, step);
+        return Transaction::autocommit(first, step);
     }
     let mut accesses: Vec<Step> =
         (0..rng.range(1, ACCESSES_MAX)).map(|_| access(keys, rng)).collect();
     if rng.below(5) == 0 {
         // Generate a transaction that first locks the only row that it accesses.
         let key = rng.below(u64::from(keys.hot)) as u8;
-        accesses.iter_mut().for_each(|step| *step = *rng.choose(&within(key)).expect("some"));
+        accesses
+            .iter_mut()
+            .for_each(|step| *step = *rng.choose(&single_row_steps(key)).expect("some"));
         accesses[0] = Step::Lock(key);
     }
     let with_savepoint = match rng.below(8) {
-        0 | 1 => save(&accesses, keys, rng),
-        2 => save_twice(&accesses, rng),
+        0 | 1 => add_savepoint(&accesses, keys, rng),
+        2 => add_nested_savepoints(&accesses, rng),
         _ => accesses,
     };
     let mut steps = [None; STEPS_MAX];
@@ -129,49 +129,49 @@ fn transaction(first: u32, keys: Keys, think_us: u64, rng: &mut Rng) -> Transact
 }
 
 /// Returns the steps to choose from for a transaction that accesses only `key`.
-fn within(key: u8) -> [Step; 3] {
+fn single_row_steps(key: u8) -> [Step; 3] {
     [Step::Append(key), Step::Append(key), Step::Read(key)]
 }
 
-fn access(keys: Keys, rng: &mut Rng) -> Step {
+fn access(keys: KeyWindow, rng: &mut Rng) -> Step {
     match rng.below(12) {
-        0..5 => Step::Append(keys.draw(rng)),
-        5 | 6 => Step::Read(keys.draw(rng)),
+        0..5 => Step::Append(keys.choose(rng)),
+        5 | 6 => Step::Read(keys.choose(rng)),
         7 => {
-            let from = keys.draw(rng);
+            let from = keys.choose(rng);
             Step::ReadRange(from, from + rng.range(1, u64::from(LISTS - from)) as u8)
         }
         8 => Step::ReadGroup(rng.below(u64::from(LIST_GROUPS)) as u8),
-        9 => Step::Lock(keys.draw(rng)),
-        10 => Step::Renew(keys.draw(rng)),
+        9 => Step::Lock(keys.choose(rng)),
+        10 => Step::Renew(keys.choose(rng)),
         _ => Step::ReadAll,
     }
 }
 
 /// Inserts a savepoint at a random position in `steps`, and usually a later rollback to it.
-fn save(steps: &[Step], keys: Keys, rng: &mut Rng) -> Vec<Step> {
+fn add_savepoint(steps: &[Step], keys: KeyWindow, rng: &mut Rng) -> Vec<Step> {
     let from = rng.below(steps.len() as u64 + 1) as usize;
     let to = rng.range(from as u64, steps.len() as u64) as usize;
-    let over = [Step::StumbleOver(keys.draw(rng)), Step::RollBack];
-    let back: &[Step] = match rng.below(6) {
+    let over = [Step::StumbleOver(keys.choose(rng)), Step::RollBack];
+    let rollback: &[Step] = match rng.below(6) {
         0 => &[],
         1 => &[Step::Stumble, Step::RollBack],
         2 | 3 => &over,
         _ => &[Step::RollBack],
     };
-    [&steps[..from], &[Step::Savepoint], &steps[from..to], back, &steps[to..]].concat()
+    [&steps[..from], &[Step::Savepoint], &steps[from..to], rollback, &steps[to..]].concat()
 }
 
 /// Inserts a savepoint before each of the first two steps, and then rolls back to one or both.
-fn save_twice(steps: &[Step], rng: &mut Rng) -> Vec<Step> {
+fn add_nested_savepoints(steps: &[Step], rng: &mut Rng) -> Vec<Step> {
     let (first, rest) = steps.split_at(steps.len().min(1));
     let (second, rest) = rest.split_at(rest.len().min(1));
-    let back: &[Step] = match rng.below(3) {
+    let rollback: &[Step] = match rng.below(3) {
         0 => &[Step::RollBack],
         1 => &[Step::Release, Step::RollBack],
         _ => &[Step::RollBack, Step::Release, Step::RollBack],
     };
-    let all = [&[Step::Savepoint], first, &[Step::Savepoint], second, back, rest].concat();
+    let all = [&[Step::Savepoint], first, &[Step::Savepoint], second, rollback, rest].concat();
     all.into_iter().take(STEPS_MAX).collect()
 }
 
@@ -181,11 +181,15 @@ mod tests {
 
     use super::*;
 
-    fn drawn(seed: u64) -> Vec<Transaction> {
+    fn generated(seed: u64) -> Vec<Transaction> {
         let topology =
             Topology { nodes: vec![0], replication_factor: 1, latency_us: vec![vec![100]] };
-        let clients =
-            draw_transactions(seed.is_multiple_of(4), 10_000, &topology, &mut Rng::from_u64(seed));
+        let clients = generate_transactions(
+            seed.is_multiple_of(4),
+            10_000,
+            &topology,
+            &mut Rng::from_u64(seed),
+        );
         let ops = clients.into_iter().flat_map(|client| client.ops);
         ops.map(|op| match op {
             Op::Transaction(transaction) => transaction,
@@ -195,17 +199,17 @@ mod tests {
     }
 
     #[test]
-    fn elements_are_unique_over_all_attempts_and_the_steps_fit() {
+    fn elements_are_unique_across_attempts_and_keys_are_in_range() {
         for seed in 0..50 {
-            let transactions = drawn(seed);
+            let transactions = generated(seed);
             assert!(transactions.len() as u64 <= TRANSACTIONS_MAX);
             let mut elements = BTreeSet::new();
             for transaction in &transactions {
-                let places = transaction.steps().count();
-                assert_eq!(places, transaction.steps.iter().flatten().count(), "no gaps");
+                let step_count = transaction.steps().count();
+                assert_eq!(step_count, transaction.steps.iter().flatten().count(), "no gaps");
                 for attempt in [0, 1, 6] {
                     let again = transaction.attempt(attempt);
-                    assert!((0..places).all(|place| elements.insert(again.element(place))));
+                    assert!((0..step_count).all(|index| elements.insert(again.element(index))));
                 }
                 for (_, step) in transaction.steps() {
                     if let Step::Append(key)
@@ -222,15 +226,15 @@ mod tests {
     }
 
     #[test]
-    fn all_kinds_of_steps_and_endings_are_drawn() {
-        let transactions: Vec<Transaction> = (0..50).flat_map(drawn).collect();
+    fn all_steps_and_endings_are_generated() {
+        let transactions: Vec<Transaction> = (0..50).flat_map(generated).collect();
         let share = |fits: &dyn Fn(&Transaction) -> bool| {
             transactions.iter().filter(|t| fits(t)).count() * 100 / transactions.len()
         };
         let has = |step: Step| share(&|t: &Transaction| t.steps.contains(&Some(step)));
         assert!(has(Step::Savepoint) > 10 && has(Step::RollBack) > 10 && has(Step::Stumble) > 2);
         assert!(has(Step::ReadAll) > 10 && share(&Transaction::appends) > 50);
-        assert!(has(Step::Release) > 2 && share(&Transaction::is_guarded) > 5);
+        assert!(has(Step::Release) > 2 && share(&Transaction::locks_its_only_row) > 5);
         let renews = |t: &Transaction| t.steps().any(|(_, step)| matches!(step, Step::Renew(_)));
         assert!(share(&renews) > 5);
         assert!(share(&|t| t.ending == Ending::Alone) > 10);

@@ -22,10 +22,10 @@ mod generate;
 
 use serde::{Deserialize, Serialize};
 
-pub(super) use conversation::Conversation;
+pub(super) use conversation::TransactionDriver;
 #[cfg(test)]
-pub use engine::{Flaw, run_in_memory};
-pub use generate::{draw_slow_transactions, draw_transactions};
+pub use engine::{EngineBug, run_in_memory};
+pub use generate::{add_slow_transactions, generate_transactions};
 
 /// One element that was read, as (step index × `LISTS` + key, element). `None` marks a missing row.
 type Row = (i64, Option<i64>);
@@ -35,7 +35,7 @@ pub const STEPS_MAX: usize = 8;
 /// The number of list keys. Setup creates rows for the first `SETUP_LISTS` keys, and the others get
 /// a row with their first append.
 pub const LISTS: u8 = 16;
-pub const LISTS_OF_SETUP: u8 = 4;
+pub const SETUP_LISTS: u8 = 4;
 /// The number of groups that the keys are divided into. The group column has a secondary index.
 pub const LIST_GROUPS: u8 = 3;
 /// The exclusive upper bound on a transaction's retries, each of which appends different elements.
@@ -92,7 +92,7 @@ pub enum Ending {
 
 /// An append or a read within a transaction, in the form that the checker uses.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Fact {
+pub enum MicroOp {
     Append {
         key: u8,
         element: i64,
@@ -137,7 +137,7 @@ pub fn group_of(key: u8) -> u8 {
 
 impl Transaction {
     /// Creates a transaction that runs `step` as a single autocommit statement.
-    pub fn alone(first: u32, step: Step) -> Transaction {
+    pub fn autocommit(first: u32, step: Step) -> Transaction {
         let mut steps = [None; STEPS_MAX];
         steps[0] = Some(step);
         Transaction { first, steps, ending: Ending::Alone, pause_us: 0 }
@@ -159,28 +159,28 @@ impl Transaction {
 
     /// Returns whether the transaction starts by locking the only row that it accesses, so that it
     /// cannot have a serialization conflict.
-    pub fn is_guarded(&self) -> bool {
+    pub fn locks_its_only_row(&self) -> bool {
         let Some(Step::Lock(key)) = self.steps[0] else { return false };
         let is_within = |step: Step| match step {
             Step::Append(to) | Step::Read(to) | Step::Lock(to) | Step::StumbleOver(to) => to == key,
             Step::Savepoint | Step::Stumble | Step::RollBack | Step::Release => true,
             Step::Renew(_) | Step::ReadRange(..) | Step::ReadGroup(_) | Step::ReadAll => false,
         };
-        key < LISTS_OF_SETUP
+        key < SETUP_LISTS
             && self.ending != Ending::Alone
             && self.steps().all(|(_, step)| is_within(step))
     }
 
     /// Returns the element that the step at `index` appends.
-    pub fn element(&self, place: usize) -> i64 {
-        i64::from(self.first) + place as i64
+    pub fn element(&self, index: usize) -> i64 {
+        i64::from(self.first) + index as i64
     }
 
     /// Returns whether the data or concurrent transactions can make this transaction abort with
     /// SQLSTATE `code`.
-    pub fn may_be_refused(&self, code: &str) -> bool {
+    pub fn may_fail_with(&self, code: &str) -> bool {
         match code {
-            CHOSEN => self.ending == Ending::RollBack,
+            INTENTIONAL_ROLLBACK => self.ending == Ending::RollBack,
             "23505" => self.appends(),
             "40001" | "40P01" => self.ending != Ending::Alone,
             _ => false,
@@ -190,56 +190,58 @@ impl Transaction {
     /// Returns the transaction's reads and appends in order, omitting the appends that it rolled
     /// back to a savepoint. `rows` is the recorded result. Without it, the reads have unknown
     /// values.
-    pub fn facts(&self, rows: Option<&[Row]>) -> Vec<Fact> {
-        let mut facts = Vec::new();
-        for (place, step) in self.steps() {
+    pub fn micro_ops(&self, rows: Option<&[Row]>) -> Vec<MicroOp> {
+        let mut micro_ops = Vec::new();
+        for (index, step) in self.steps() {
             if let Step::Append(key) = step
-                && rows.is_some_and(|rows| rows.contains(&missing(place, key)))
+                && rows.is_some_and(|rows| rows.contains(&missing(index, key)))
             {
-                facts.push(Fact::Read { key, list: Some(Vec::new()) });
+                micro_ops.push(MicroOp::Read { key, list: Some(Vec::new()) });
             }
             for key in (0..LISTS).filter(|key| step.reads(*key)) {
-                let passing = self.own(key, place).filter(|(at, _)| !self.holds(*at, STEPS_MAX));
-                let passing: Vec<i64> = passing.map(|(_, element)| element).collect();
+                let rolled_back =
+                    self.own_appends(key, index).filter(|(at, _)| !self.survives(*at, STEPS_MAX));
+                let rolled_back: Vec<i64> = rolled_back.map(|(_, element)| element).collect();
                 let list = rows.map(|rows| {
-                    let all = list_seen(rows, place, key);
-                    all.filter(|element| !passing.contains(element)).collect()
+                    let all = list_seen(rows, index, key);
+                    all.filter(|element| !rolled_back.contains(element)).collect()
                 });
-                facts.push(Fact::Read { key, list });
+                micro_ops.push(MicroOp::Read { key, list });
             }
             if let Some(key) = step.appends_to()
-                && self.holds(place, STEPS_MAX)
+                && self.survives(index, STEPS_MAX)
             {
-                facts.push(Fact::Append { key, element: self.element(place) });
+                micro_ops.push(MicroOp::Append { key, element: self.element(index) });
             }
         }
-        facts
+        micro_ops
     }
 
     /// Returns the reads of the first `steps` steps as those of a read-only transaction, that is,
     /// without the transaction's own elements.
     ///
     /// # Errors
-    /// As [`Transaction::sees_itself`].
-    pub fn external_reads(mut self, steps: usize, rows: &[Row]) -> Result<Vec<Fact>, String> {
+    /// As [`Transaction::check_own_writes`].
+    pub fn external_reads(mut self, steps: usize, rows: &[Row]) -> Result<Vec<MicroOp>, String> {
         self.steps[steps..].fill(None);
-        self.sees_itself(rows)?;
-        let mut facts = self.facts(Some(rows));
-        facts.retain_mut(|fact| {
-            let Fact::Read { key, list: Some(list) } = fact else { return false };
-            list.retain(|element| self.own(*key, steps).all(|(_, own)| own != *element));
+        self.check_own_writes(rows)?;
+        let mut micro_ops = self.micro_ops(Some(rows));
+        micro_ops.retain_mut(|fact| {
+            let MicroOp::Read { key, list: Some(list) } = fact else { return false };
+            list.retain(|element| self.own_appends(*key, steps).all(|(_, own)| own != *element));
             true
         });
-        Ok(facts)
+        Ok(micro_ops)
     }
 
     /// Checks that the transaction read its own writes: each list that it read must end with its
     /// earlier appends to that list.
-    pub fn sees_itself(&self, rows: &[Row]) -> Result<(), String> {
-        for (place, step) in self.steps() {
+    pub fn check_own_writes(&self, rows: &[Row]) -> Result<(), String> {
+        for (index, step) in self.steps() {
             for key in (0..LISTS).filter(|key| step.reads(*key)) {
-                let list: Vec<i64> = list_seen(rows, place, key).collect();
-                let own: Vec<i64> = self.own(key, place).map(|(_, element)| element).collect();
+                let list: Vec<i64> = list_seen(rows, index, key).collect();
+                let own: Vec<i64> =
+                    self.own_appends(key, index).map(|(_, element)| element).collect();
                 if !list.ends_with(&own) {
                     return Err(format!("read list {key} as {list:?} after appending {own:?}"));
                 }
@@ -250,27 +252,27 @@ impl Transaction {
 
     /// Returns the (step index, element) of each append to `key` that is in effect just before step
     /// `until`.
-    fn own(&self, key: u8, until: usize) -> impl Iterator<Item = (usize, i64)> {
+    fn own_appends(&self, key: u8, until: usize) -> impl Iterator<Item = (usize, i64)> {
         let appends =
             self.steps().take(until).filter(move |(_, step)| step.appends_to() == Some(key));
-        let held = appends.filter(move |(place, _)| self.holds(*place, until));
-        held.map(|(place, _)| (place, self.element(place)))
+        let held = appends.filter(move |(index, _)| self.survives(*index, until));
+        held.map(|(index, _)| (index, self.element(index)))
     }
 
     /// Returns whether the effect of the step at `index` has not been rolled back before step
     /// `until`.
-    fn holds(&self, place: usize, until: usize) -> bool {
+    fn survives(&self, index: usize, until: usize) -> bool {
         let back_to = |at: usize| self.savepoint(at).unwrap_or(at);
-        let mut later = self.steps().take(until).skip(place + 1);
-        !later.any(|(at, step)| step == Step::RollBack && back_to(at) < place)
+        let mut later = self.steps().take(until).skip(index + 1);
+        !later.any(|(at, step)| step == Step::RollBack && back_to(at) < index)
     }
 
     /// Returns the index of the most recent savepoint that exists just before step `until`.
     fn savepoint(&self, until: usize) -> Option<usize> {
         let mut savepoints = Vec::new();
-        for (place, step) in self.steps().take(until) {
+        for (index, step) in self.steps().take(until) {
             match step {
-                Step::Savepoint => savepoints.push(place),
+                Step::Savepoint => savepoints.push(index),
                 Step::Release => drop(savepoints.pop()),
                 _ => {}
             }
@@ -280,20 +282,20 @@ impl Transaction {
 }
 
 /// The placeholder SQLSTATE for an intentional rollback.
-const CHOSEN: &str = "ROLLBACK";
+const INTENTIONAL_ROLLBACK: &str = "ROLLBACK";
 
 /// Returns the history entry for one element of list `key`, read by the step at `index`.
-fn element_seen(place: usize, key: u8, element: i64) -> Row {
-    (place as i64 * i64::from(LISTS) + i64::from(key), Some(element))
+fn element_seen(index: usize, key: u8, element: i64) -> Row {
+    (index as i64 * i64::from(LISTS) + i64::from(key), Some(element))
 }
 
 /// Returns the history entry that records that the append at `index` found no row.
-fn missing(place: usize, key: u8) -> Row {
-    (element_seen(place, key, 0).0, None)
+fn missing(index: usize, key: u8) -> Row {
+    (element_seen(index, key, 0).0, None)
 }
 
-fn list_seen(rows: &[Row], place: usize, key: u8) -> impl Iterator<Item = i64> {
-    let (wanted, _) = missing(place, key);
+fn list_seen(rows: &[Row], index: usize, key: u8) -> impl Iterator<Item = i64> {
+    let (wanted, _) = missing(index, key);
     rows.iter().filter(move |(at, _)| *at == wanted).filter_map(|(_, element)| *element)
 }
 
@@ -307,55 +309,55 @@ mod tests {
         Transaction { first: 100, steps: all, ending: Ending::Commit, pause_us: 0 }
     }
 
-    fn read(key: u8, list: &[i64]) -> Fact {
-        Fact::Read { key, list: Some(list.to_vec()) }
+    fn read(key: u8, list: &[i64]) -> MicroOp {
+        MicroOp::Read { key, list: Some(list.to_vec()) }
     }
 
     #[test]
-    fn what_was_rolled_back_is_no_fact_and_what_was_read_of_it_neither() {
+    fn rolled_back_appends_are_omitted_from_micro_ops() {
         use Step::{Append, Read, RollBack, Savepoint};
         let steps =
             [Append(3), Savepoint, Append(3), Read(3), RollBack, Append(3), Read(3), Savepoint];
         let transaction = transaction(&steps);
-        let seen = |place, list: &[i64]| {
-            list.iter().map(|element| element_seen(place, 3, *element)).collect::<Vec<Row>>()
+        let seen = |index, list: &[i64]| {
+            list.iter().map(|element| element_seen(index, 3, *element)).collect::<Vec<Row>>()
         };
         let rows = [seen(3, &[7, 100, 102]), seen(6, &[7, 100, 105])].concat();
-        assert_eq!(transaction.sees_itself(&rows), Ok(()));
-        let append = |element| Fact::Append { key: 3, element };
+        assert_eq!(transaction.check_own_writes(&rows), Ok(()));
+        let append = |element| MicroOp::Append { key: 3, element };
         assert_eq!(
-            transaction.facts(Some(&rows)),
+            transaction.micro_ops(Some(&rows)),
             [append(100), read(3, &[7, 100]), append(105), read(3, &[7, 100, 105])]
         );
-        let unknown = Fact::Read { key: 3, list: None };
+        let unknown = MicroOp::Read { key: 3, list: None };
         assert_eq!(
-            transaction.facts(None),
+            transaction.micro_ops(None),
             [append(100), unknown.clone(), append(105), unknown],
             "the invocation"
         );
         let still_there = [seen(3, &[7, 100, 102]), seen(6, &[7, 100, 102, 105])].concat();
-        assert!(transaction.sees_itself(&still_there).is_err());
-        assert_eq!(transaction.facts(Some(&still_there))[3], read(3, &[7, 100, 102, 105]));
+        assert!(transaction.check_own_writes(&still_there).is_err());
+        assert_eq!(transaction.micro_ops(Some(&still_there))[3], read(3, &[7, 100, 102, 105]));
         let never_there = [seen(3, &[7, 100]), seen(6, &[7, 100, 105])].concat();
-        assert!(transaction.sees_itself(&never_there).is_err());
+        assert!(transaction.check_own_writes(&never_there).is_err());
     }
 
     #[test]
-    fn a_roll_back_goes_to_the_last_savepoint_only() {
+    fn rollback_goes_to_the_latest_savepoint_only() {
         use Step::{Append, RollBack, Savepoint};
         let steps = [Savepoint, Append(1), Savepoint, Append(1), RollBack, Append(1)];
         let transaction = transaction(&steps);
-        let held = [1, 3, 5].map(|place| transaction.holds(place, STEPS_MAX));
+        let held = [1, 3, 5].map(|index| transaction.survives(index, STEPS_MAX));
         assert_eq!(held, [true, false, true]);
-        assert!(transaction.holds(3, 4), "in effect until the rollback");
+        assert!(transaction.survives(3, 4), "in effect until the rollback");
     }
 
     #[test]
-    fn a_released_savepoint_uncovers_the_one_before_it() {
+    fn release_exposes_the_previous_savepoint() {
         use Step::{Append, Release, RollBack, Savepoint};
         let steps = [Savepoint, Append(1), Savepoint, Append(1), Release, Append(1), RollBack];
-        let held = |steps: &[Step], places: &[usize]| -> Vec<bool> {
-            places.iter().map(|place| transaction(steps).holds(*place, STEPS_MAX)).collect()
+        let held = |steps: &[Step], indexes: &[usize]| -> Vec<bool> {
+            indexes.iter().map(|index| transaction(steps).survives(*index, STEPS_MAX)).collect()
         };
         assert_eq!(held(&steps, &[1, 3, 5]), [false, false, false]);
         let steps = [Append(1), Savepoint, Append(1), Savepoint, RollBack, Release, Append(1)];
@@ -363,34 +365,34 @@ mod tests {
     }
 
     #[test]
-    fn who_locks_the_only_row_first_is_guarded() {
+    fn detects_transactions_that_lock_their_only_row() {
         use Step::{Append, Lock, Read, ReadAll, Savepoint};
-        let is_guarded = |steps: &[Step]| transaction(steps).is_guarded();
-        assert!(is_guarded(&[Lock(1), Read(1), Savepoint, Append(1)]));
-        assert!(!is_guarded(&[Read(1), Lock(1), Append(1)]));
-        assert!(!is_guarded(&[Lock(1), Append(2)]));
-        assert!(!is_guarded(&[Lock(1), ReadAll]));
-        assert!(!is_guarded(&[Lock(LISTS_OF_SETUP)]), "the row may not exist");
+        let locks_only_row = |steps: &[Step]| transaction(steps).locks_its_only_row();
+        assert!(locks_only_row(&[Lock(1), Read(1), Savepoint, Append(1)]));
+        assert!(!locks_only_row(&[Read(1), Lock(1), Append(1)]));
+        assert!(!locks_only_row(&[Lock(1), Append(2)]));
+        assert!(!locks_only_row(&[Lock(1), ReadAll]));
+        assert!(!locks_only_row(&[Lock(SETUP_LISTS)]), "the row may not exist");
     }
 
     #[test]
-    fn a_renewed_list_was_read_with_its_group_and_then_appended_to() {
+    fn renew_reads_the_group_and_then_appends() {
         let transaction = transaction(&[Step::Renew(1)]);
         let rows = [element_seen(0, 1, 7), element_seen(0, 4, 9)];
-        let facts = transaction.facts(Some(&rows));
+        let micro_ops = transaction.micro_ops(Some(&rows));
         let groups = usize::from(LISTS).div_ceil(usize::from(LIST_GROUPS));
-        assert_eq!(facts[..2], [read(1, &[7]), read(4, &[9])]);
-        assert_eq!(facts.last(), Some(&Fact::Append { key: 1, element: 100 }));
-        assert!(facts.len() <= groups + 1, "{facts:?}");
+        assert_eq!(micro_ops[..2], [read(1, &[7]), read(4, &[9])]);
+        assert_eq!(micro_ops.last(), Some(&MicroOp::Append { key: 1, element: 100 }));
+        assert!(micro_ops.len() <= groups + 1, "{micro_ops:?}");
     }
 
     #[test]
-    fn a_list_that_is_not_there_is_read_as_empty() {
+    fn missing_list_is_read_as_empty() {
         let transaction = transaction(&[Step::ReadRange(4, 6), Step::Append(5)]);
         let rows = vec![element_seen(0, 4, 9), missing(1, 5)];
         assert_eq!(
-            transaction.facts(Some(&rows)),
-            [read(4, &[9]), read(5, &[]), read(5, &[]), Fact::Append { key: 5, element: 101 }]
+            transaction.micro_ops(Some(&rows)),
+            [read(4, &[9]), read(5, &[]), read(5, &[]), MicroOp::Append { key: 5, element: 101 }]
         );
     }
 }

@@ -60,7 +60,7 @@ impl Field {
 
 /// The letter case of a keyword, which determines the case of its output.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Case {
+pub enum LetterCase {
     Upper,
     Capitalized,
     Lower,
@@ -157,24 +157,24 @@ static KEYWORDS: &[Keyword] = &[
 
 impl Keyword {
     /// Returns the case of the keyword if `text` starts with it.
-    fn matches(&self, text: &str) -> Option<Case> {
+    fn matches(&self, text: &str) -> Option<LetterCase> {
         let start = text.get(..self.name.len())?;
         if start == self.name {
-            return Some(Case::Upper);
+            return Some(LetterCase::Upper);
         }
         if start == self.name.to_ascii_lowercase() {
-            return Some(Case::Lower);
+            return Some(LetterCase::Lower);
         }
         let (first, rest) = self.name.split_at(1);
         let capitalized = start.starts_with(first) && start[1..] == rest.to_ascii_lowercase();
-        (self.field.is_name() && capitalized).then_some(Case::Capitalized)
+        (self.field.is_name() && capitalized).then_some(LetterCase::Capitalized)
     }
 }
 
 /// One element of a parsed date/time template.
 #[derive(Debug)]
-pub enum Part {
-    Field(FieldPart),
+pub enum DateToken {
+    Field(FieldToken),
     /// An ASCII punctuation character.
     Separator(char),
     Space(char),
@@ -183,22 +183,22 @@ pub enum Part {
 
 /// A keyword in a template, with its modifiers.
 #[derive(Clone, Copy, Debug)]
-pub struct FieldPart {
+pub struct FieldToken {
     pub keyword: &'static Keyword,
-    pub case: Case,
+    pub case: LetterCase,
     /// Whether the `FM` prefix (fill mode) suppresses padding.
-    pub fill: bool,
+    pub fill_mode: bool,
     /// The case of the ordinal suffix `TH` or `th`, if present.
-    pub ordinal: Option<Case>,
+    pub ordinal: Option<LetterCase>,
 }
 
-impl FieldPart {
+impl FieldToken {
     /// Returns the keyword in the case that the template uses.
     pub fn name(&self) -> String {
         match self.case {
-            Case::Upper => self.keyword.name.to_owned(),
-            Case::Lower => self.keyword.name.to_ascii_lowercase(),
-            Case::Capitalized => {
+            LetterCase::Upper => self.keyword.name.to_owned(),
+            LetterCase::Lower => self.keyword.name.to_ascii_lowercase(),
+            LetterCase::Capitalized => {
                 let (first, rest) = self.keyword.name.split_at(1);
                 format!("{first}{}", rest.to_ascii_lowercase())
             }
@@ -211,12 +211,12 @@ fn strip<'t>(text: &'t str, choices: &[&str]) -> Option<&'t str> {
 }
 
 /// Parses a date/time template. Text that is not a keyword is literal.
-pub fn parse(pattern: &str) -> Vec<Part> {
+pub fn parse(pattern: &str) -> Vec<DateToken> {
     let mut parts = Vec::new();
     let mut rest = pattern;
     while !rest.is_empty() {
         let without_fill = strip(rest, &["FM", "fm"]);
-        let is_filled = without_fill.is_some();
+        let has_fill_mode = without_fill.is_some();
         // Names are always English, so the only effect of `TM` is to suppress their trailing
         // blanks.
         let translated = without_fill.is_none().then(|| strip(rest, &["TM", "tm"])).flatten();
@@ -225,14 +225,14 @@ pub fn parse(pattern: &str) -> Vec<Part> {
         if let Some((keyword, case)) = found {
             rest = &rest[keyword.name.len()..];
             let ordinal = match rest.get(..2) {
-                Some("TH") => Some(Case::Upper),
-                Some("th") => Some(Case::Lower),
+                Some("TH") => Some(LetterCase::Upper),
+                Some("th") => Some(LetterCase::Lower),
                 _ => None,
             };
             rest =
                 if ordinal.is_some() { &rest[2..] } else { strip(rest, &["SP"]).unwrap_or(rest) };
-            let fill = is_filled || (translated.is_some() && keyword.field.is_name());
-            parts.push(Part::Field(FieldPart { keyword, case, fill, ordinal }));
+            let fill_mode = has_fill_mode || (translated.is_some() && keyword.field.is_name());
+            parts.push(DateToken::Field(FieldToken { keyword, case, fill_mode, ordinal }));
             continue;
         }
         rest = literal(rest, &mut parts);
@@ -241,25 +241,25 @@ pub fn parse(pattern: &str) -> Vec<Part> {
 }
 
 /// Parses a quoted string or one literal character, and returns the remaining text.
-fn literal<'t>(text: &'t str, parts: &mut Vec<Part>) -> &'t str {
+fn literal<'t>(text: &'t str, parts: &mut Vec<DateToken>) -> &'t str {
     let mut characters = text.chars();
     let Some(first) = characters.next() else { return "" };
     if first != '"' {
         // Outside quotes, a backslash escapes only a double quote.
         let escaped = text.strip_prefix('\\').filter(|rest| rest.starts_with('"'));
-        let shown = if escaped.is_some() { '"' } else { first };
-        parts.push(match shown {
-            c if c.is_ascii_punctuation() => Part::Separator(c),
-            c if c.is_ascii_whitespace() => Part::Space(c),
-            c => Part::Text(c),
+        let character = if escaped.is_some() { '"' } else { first };
+        parts.push(match character {
+            c if c.is_ascii_punctuation() => DateToken::Separator(c),
+            c if c.is_ascii_whitespace() => DateToken::Space(c),
+            c => DateToken::Text(c),
         });
         return escaped.map_or(characters.as_str(), |rest| &rest[1..]);
     }
     while let Some(c) = characters.next() {
         match c {
             '"' => break,
-            '\\' => parts.push(Part::Text(characters.next().unwrap_or('\\'))),
-            c => parts.push(Part::Text(c)),
+            '\\' => parts.push(DateToken::Text(characters.next().unwrap_or('\\'))),
+            c => parts.push(DateToken::Text(c)),
         }
     }
     characters.as_str()

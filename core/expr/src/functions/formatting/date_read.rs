@@ -7,16 +7,16 @@
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_types::datetime::fields::iso_week_start;
 use basalt_types::datetime::{
-    Civil, DAY_MICROS, HOUR_MICROS, JULIAN_DAY, MINUTE_MICROS, SECOND_MICROS, civil_from_days,
+    CivilDate, DAY_MICROS, HOUR_MICROS, JULIAN_DAY, MINUTE_MICROS, SECOND_MICROS, civil_from_days,
     days_from_civil, month_days,
 };
 
-use super::date_pattern::{Calendar, Field, FieldPart, Part};
+use super::date_pattern::{Calendar, DateToken, Field, FieldToken};
 use super::date_write::{DAYS, MONTHS, ROMAN_MONTHS};
 
 /// A parsed local date and time, with its UTC offset if the input had one.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Read {
+pub struct ParsedDateTime {
     /// Days since 2000-01-01.
     pub days: i64,
     /// Microseconds since midnight.
@@ -27,11 +27,11 @@ pub struct Read {
 
 /// The numeric values of the parsed fields. As in PostgreSQL, 0 means that a field was not given.
 #[derive(Default)]
-struct Fields {
+struct ParsedFields {
     calendar: Option<Calendar>,
-    half_day_clock: bool,
+    is_12_hour_clock: bool,
     /// 1 for PM, and 0 for AM.
-    afternoon: i64,
+    pm: i64,
     hour: i64,
     minute: i64,
     second: i64,
@@ -47,7 +47,7 @@ struct Fields {
     /// The number of year digits in the template.
     year_digits: u8,
     /// 1 for BC, and 0 for AD.
-    before_christ: i64,
+    bc: i64,
     week: i64,
     week_of_month: i64,
     century: i64,
@@ -73,8 +73,8 @@ fn skip_character(text: &str) -> &str {
 
 /// Parses `text` according to the template `parts`. Fails with 22007 for malformed input and 22008
 /// for a field that is out of range.
-pub fn read(text: &str, parts: &[Part]) -> SqlResult<Read> {
-    let mut fields = Fields::default();
+pub fn read(text: &str, parts: &[DateToken]) -> SqlResult<ParsedDateTime> {
+    let mut fields = ParsedFields::default();
     let mut rest = text;
     let mut is_exact = false;
     // The number of input characters skipped beyond the template's own separators.
@@ -83,13 +83,16 @@ pub fn read(text: &str, parts: &[Part]) -> SqlResult<Read> {
         if rest.is_empty() {
             break;
         }
-        let begins_exact = matches!(part, Part::Field(part) if part.keyword.field == Field::Exact);
-        if !is_exact && !begins_exact && (at == 0 || matches!(part, Part::Field(_))) {
+        let begins_exact =
+            matches!(part, DateToken::Field(part) if part.keyword.field == Field::Exact);
+        if !is_exact && !begins_exact && (at == 0 || matches!(part, DateToken::Field(_))) {
             extra += skip_blanks(&mut rest);
         }
         match part {
-            Part::Separator(_) | Part::Space(_) if is_exact => rest = skip_character(rest),
-            Part::Separator(_) | Part::Space(_) => {
+            DateToken::Separator(_) | DateToken::Space(_) if is_exact => {
+                rest = skip_character(rest)
+            }
+            DateToken::Separator(_) | DateToken::Space(_) => {
                 extra -= 1;
                 if rest.starts_with(|c: char| is_blank(c) || c.is_ascii_punctuation()) {
                     rest = &rest[1..];
@@ -97,13 +100,13 @@ pub fn read(text: &str, parts: &[Part]) -> SqlResult<Read> {
                 }
             }
             // The matching input character may already have been skipped as a blank.
-            Part::Text(_) if !is_exact && extra > 0 => extra -= 1,
-            Part::Text(_) => rest = skip_character(rest),
-            Part::Field(part) if part.keyword.field == Field::Exact => is_exact = true,
-            Part::Field(part) => {
+            DateToken::Text(_) if !is_exact && extra > 0 => extra -= 1,
+            DateToken::Text(_) => rest = skip_character(rest),
+            DateToken::Field(part) if part.keyword.field == Field::Exact => is_exact = true,
+            DateToken::Field(part) => {
                 let skipped_minus = extra > 0 && text[..text.len() - rest.len()].ends_with('-');
-                let number_ends = ends_number(part, parts.get(at + 1));
-                let mut reader = Reader { rest, part, number_ends, skipped_minus };
+                let is_variable_width = ends_number(part, parts.get(at + 1));
+                let mut reader = FieldParser { rest, part, is_variable_width, skipped_minus };
                 reader.field(&mut fields)?;
                 rest = reader.rest;
                 if !is_exact {
@@ -112,7 +115,7 @@ pub fn read(text: &str, parts: &[Part]) -> SqlResult<Read> {
             }
         }
     }
-    fields.settle(text)
+    fields.resolve(text)
 }
 
 fn skip_blanks(rest: &mut &str) -> i64 {
@@ -123,42 +126,44 @@ fn skip_blanks(rest: &mut &str) -> i64 {
 }
 
 /// Returns whether the number for `part` may have any width, because no digit can follow it.
-fn ends_number(part: &FieldPart, next: Option<&Part>) -> bool {
+fn ends_number(part: &FieldToken, next: Option<&DateToken>) -> bool {
     part.ordinal.is_some()
         || match next {
             None => true,
-            Some(Part::Field(next)) => !next.keyword.is_digits,
-            Some(Part::Separator(c) | Part::Space(c) | Part::Text(c)) => !c.is_ascii_digit(),
+            Some(DateToken::Field(next)) => !next.keyword.is_digits,
+            Some(DateToken::Separator(c) | DateToken::Space(c) | DateToken::Text(c)) => {
+                !c.is_ascii_digit()
+            }
         }
 }
 
 /// A parser for one field of the input.
-struct Reader<'t, 'p> {
+struct FieldParser<'t, 'p> {
     rest: &'t str,
-    part: &'p FieldPart,
-    number_ends: bool,
+    part: &'p FieldToken,
+    is_variable_width: bool,
     /// Whether the preceding character was a minus sign that was consumed as a separator.
     skipped_minus: bool,
 }
 
-impl Reader<'_, '_> {
-    fn field(&mut self, fields: &mut Fields) -> SqlResult<()> {
+impl FieldParser<'_, '_> {
+    fn field(&mut self, fields: &mut ParsedFields) -> SqlResult<()> {
         self.check_calendar(fields)?;
         match self.part.keyword.field {
             Field::Meridiem => {
                 let names = if self.has_periods() { ["A.M.", "P.M."] } else { ["AM", "PM"] };
                 let value = self.one_of(&names)?;
-                self.set(&mut fields.afternoon, value)?;
-                fields.half_day_clock = true;
+                self.set(&mut fields.pm, value)?;
+                fields.is_12_hour_clock = true;
             }
             Field::Era => {
                 let names = if self.has_periods() { ["A.D.", "B.C."] } else { ["AD", "BC"] };
                 let value = self.one_of(&names)?;
-                self.set(&mut fields.before_christ, value)?;
+                self.set(&mut fields.bc, value)?;
             }
             Field::Hour12 => {
                 self.number(&mut fields.hour, 2)?;
-                fields.half_day_clock = true;
+                fields.is_12_hour_clock = true;
             }
             Field::Hour24 => self.number(&mut fields.hour, 2).map(drop)?,
             Field::Minute => self.number(&mut fields.minute, 2).map(drop)?,
@@ -251,7 +256,7 @@ impl Reader<'_, '_> {
         Ok(())
     }
 
-    fn check_calendar(&self, fields: &mut Fields) -> SqlResult<()> {
+    fn check_calendar(&self, fields: &mut ParsedFields) -> SqlResult<()> {
         let Some(calendar) = self.part.keyword.calendar else { return Ok(()) };
         if *fields.calendar.get_or_insert(calendar) == calendar {
             return Ok(());
@@ -299,11 +304,11 @@ impl Reader<'_, '_> {
         let name = self.part.name();
         let start = self.rest;
         let body = start.trim_start_matches(is_blank);
-        let is_free = self.part.fill || self.number_ends;
+        let is_any_width = self.part.fill_mode || self.is_variable_width;
         let end = body.char_indices().nth(width).map_or(body.len(), |(at, _)| at);
-        let piece = if is_free { body } else { &body[..end] };
+        let piece = if is_any_width { body } else { &body[..end] };
         let hint = "If your source string is not fixed-width, try using the \"FM\" modifier.";
-        if !is_free && piece.len() < width {
+        if !is_any_width && piece.len() < width {
             let message = format!("source string too short for \"{name}\" formatting field");
             let detail =
                 format!("Field requires {width} characters, but only {} remain.", piece.len());
@@ -312,15 +317,15 @@ impl Reader<'_, '_> {
         let unsigned = piece.strip_prefix(['+', '-']).unwrap_or(piece);
         let digits = unsigned.bytes().take_while(u8::is_ascii_digit).count();
         let used = if digits == 0 { 0 } else { piece.len() - unsigned.len() + digits };
-        if !is_free && used > 0 && used < width {
+        if !is_any_width && used > 0 && used < width {
             let message = format!("invalid value \"{piece}\" for \"{name}\"");
             let detail =
                 format!("Field requires {width} characters, but only {used} could be parsed.");
             return Err(bad_value(message).with_detail(detail).with_hint(hint));
         }
         if used == 0 {
-            let shown = &body[..end];
-            let message = format!("invalid value \"{shown}\" for \"{name}\"");
+            let found = &body[..end];
+            let message = format!("invalid value \"{found}\" for \"{name}\"");
             return Err(bad_value(message).with_detail("Value must be an integer."));
         }
         let value: i32 = piece[..used].parse().map_err(|_| {
@@ -333,19 +338,20 @@ impl Reader<'_, '_> {
         Ok(start.len() - self.rest.len())
     }
 
-    fn year_with_comma(&mut self, fields: &mut Fields) -> SqlResult<()> {
+    fn year_with_comma(&mut self, fields: &mut ParsedFields) -> SqlResult<()> {
         let body = self.rest.trim_start_matches(is_blank);
         let digits = |text: &str| text.bytes().take_while(u8::is_ascii_digit).count();
         let thousands = digits(body);
-        let behind = body[thousands..].strip_prefix(',').unwrap_or_default();
-        let years = digits(behind).min(3);
-        let parsed = body[..thousands].parse::<i32>().ok().zip(behind[..years].parse::<i32>().ok());
+        let after_comma = body[thousands..].strip_prefix(',').unwrap_or_default();
+        let years = digits(after_comma).min(3);
+        let parsed =
+            body[..thousands].parse::<i32>().ok().zip(after_comma[..years].parse::<i32>().ok());
         let Some((millennia, year)) = parsed else {
             return Err(bad_value("invalid input string for \"Y,YYY\"".to_owned()));
         };
         self.set(&mut fields.year, i64::from(millennia) * 1_000 + i64::from(year))?;
         fields.year_digits = 4;
-        self.rest = &behind[years..];
+        self.rest = &after_comma[years..];
         Ok(())
     }
 }
@@ -361,9 +367,9 @@ fn near_2020(year: i64) -> i64 {
     }
 }
 
-impl Fields {
+impl ParsedFields {
     /// Combines the fields into a date and time. `text` is the input, for error messages.
-    fn settle(mut self, text: &str) -> SqlResult<Read> {
+    fn resolve(mut self, text: &str) -> SqlResult<ParsedDateTime> {
         let overflow = || {
             let message = format!("date/time field value out of range: \"{text}\"");
             SqlError::new(SqlState::DatetimeFieldOverflow, message)
@@ -375,23 +381,23 @@ impl Fields {
             (sign, hour @ 0..=15, minute @ 0..60) => Some(sign * (hour * 3600 + minute * 60)),
             _ => return Err(overflow()),
         };
-        Ok(Read { days, time, offset })
+        Ok(ParsedDateTime { days, time, offset })
     }
 
     /// Returns the time of day in microseconds, or `None` if a field is out of range.
     fn time(&self) -> SqlResult<Option<i64>> {
-        let of_day = self.second_of_day;
+        let second_of_day = self.second_of_day;
         let pick = |field: i64, other: i64| if field != 0 { field } else { other };
-        let mut hour = pick(self.hour, of_day / 3600);
-        let minute = pick(self.minute, of_day / 60 % 60);
-        let second = pick(self.second, of_day % 60);
-        if self.half_day_clock {
+        let mut hour = pick(self.hour, second_of_day / 3600);
+        let minute = pick(self.minute, second_of_day / 60 % 60);
+        let second = pick(self.second, second_of_day % 60);
+        if self.is_12_hour_clock {
             if !(1..=12).contains(&hour) {
                 let message = format!("hour \"{hour}\" is invalid for the 12-hour clock");
                 return Err(bad_value(message)
                     .with_hint("Use the 24-hour clock, or give an hour between 1 and 12."));
             }
-            hour = hour % 12 + self.afternoon * 12;
+            hour = hour % 12 + self.pm * 12;
         }
         let micros = self.millis * 1_000 + self.micros;
         let is_time = (0..24).contains(&hour)
@@ -404,7 +410,7 @@ impl Fields {
 
     /// Returns the astronomical year, in which 0 is 1 BC.
     fn year(&self) -> i64 {
-        let century = if self.before_christ != 0 { -self.century } else { self.century };
+        let century = if self.bc != 0 { -self.century } else { self.century };
         if self.year != 0 && self.century != 0 && self.year_digits <= 2 {
             return match (self.year % 100, century) {
                 (0, ..0) => century * 100 + 1,
@@ -414,7 +420,7 @@ impl Fields {
             };
         }
         if self.year != 0 {
-            let year = if self.before_christ != 0 { -self.year } else { self.year };
+            let year = if self.bc != 0 { -self.year } else { self.year };
             return if year < 0 { year + 1 } else { year };
         }
         match century {
@@ -426,7 +432,7 @@ impl Fields {
 
     /// Returns the date in days since 2000-01-01, or `None` if it does not exist.
     fn date(&mut self) -> SqlResult<Option<i64>> {
-        let mut civil = Civil { year: self.year(), month: 1, day: 1 };
+        let mut civil = CivilDate { year: self.year(), month: 1, day: 1 };
         if self.julian != 0 {
             civil = civil_from_days(self.julian - JULIAN_DAY);
         }
@@ -453,7 +459,7 @@ impl Fields {
             civil.month = self.month;
         }
         if self.day_of_year != 0 && (civil.month <= 1 || civil.day <= 1) {
-            if civil.year == 0 && self.before_christ == 0 {
+            if civil.year == 0 && self.bc == 0 {
                 let message = "cannot calculate day of year without year information";
                 return Err(bad_value(message.to_owned()));
             }

@@ -2,15 +2,15 @@
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_types::datetime::fields::{
-    day_of_year, iso_week, iso_week_start, iso_weekday, shown_year,
+    day_of_year, display_year, iso_week, iso_week_start, iso_weekday,
 };
 use basalt_types::datetime::zone::Offset;
 use basalt_types::datetime::{
-    Civil, DAY_MICROS, HOUR_MICROS, Interval, JULIAN_DAY, MINUTE_MICROS, SECOND_MICROS,
+    CivilDate, DAY_MICROS, HOUR_MICROS, Interval, JULIAN_DAY, MINUTE_MICROS, SECOND_MICROS,
     civil_from_days, days_from_civil,
 };
 
-use super::date_pattern::{Case, Field, FieldPart, Part};
+use super::date_pattern::{DateToken, Field, FieldToken, LetterCase};
 use super::ordinal_suffix;
 
 pub const MONTHS: [&str; 12] = [
@@ -34,7 +34,7 @@ pub const ROMAN_MONTHS: [&str; 12] =
     ["I", "II", "III", "IV", "V", "VI", "VII", "VIII", "IX", "X", "XI", "XII"];
 
 /// The broken-down fields of the local timestamp or interval to format.
-pub struct Shown<'z> {
+pub struct DateTimeFields<'z> {
     year: i64,
     month: i64,
     day: i64,
@@ -46,19 +46,19 @@ pub struct Shown<'z> {
     offset: Option<Offset<'z>>,
 }
 
-impl<'z> Shown<'z> {
+impl<'z> DateTimeFields<'z> {
     /// Breaks down a local timestamp, given in microseconds since 2000-01-01. `offset` is its time
     /// zone offset, if it has one.
-    pub fn moment(local: i64, offset: Option<Offset<'z>>) -> Shown<'z> {
+    pub fn timestamp(local: i64, offset: Option<Offset<'z>>) -> DateTimeFields<'z> {
         let days = local.div_euclid(DAY_MICROS);
-        let Civil { year, month, day } = civil_from_days(days);
+        let CivilDate { year, month, day } = civil_from_days(days);
         let (time, date) = (local.rem_euclid(DAY_MICROS), Some(days));
-        Shown { year, month, day, day_of_year: day_of_year(days), time, date, offset }
+        DateTimeFields { year, month, day, day_of_year: day_of_year(days), time, date, offset }
     }
 
-    pub fn interval(interval: Interval) -> Shown<'static> {
+    pub fn interval(interval: Interval) -> DateTimeFields<'static> {
         let (months, day) = (i64::from(interval.months), i64::from(interval.days));
-        Shown {
+        DateTimeFields {
             year: months / 12,
             month: months % 12,
             day,
@@ -75,16 +75,16 @@ impl<'z> Shown<'z> {
 
     /// Returns the year to display: the positive year within its era for a date, and the signed
     /// value for an interval.
-    fn shown_year(&self, year: i64) -> i64 {
-        if self.date.is_some() { shown_year(year).abs() } else { year }
+    fn display_year(&self, year: i64) -> i64 {
+        if self.date.is_some() { display_year(year).abs() } else { year }
     }
 
     /// Returns the days since 2000-01-01. As in PostgreSQL, an interval's fields are treated as a
     /// date: month 0 is the previous December, and the two months before the previous March have 31
     /// and 30 days.
     fn days(&self) -> i64 {
-        let Shown { year, month, day, .. } = *self;
-        let from = |year, month| days_from_civil(Civil { year, month, day });
+        let DateTimeFields { year, month, day, .. } = *self;
+        let from = |year, month| days_from_civil(CivilDate { year, month, day });
         self.date.unwrap_or_else(|| match month {
             1.. => from(year, month),
             -9..=0 => from(year - 1, month + 12),
@@ -107,38 +107,38 @@ impl<'z> Shown<'z> {
 
 /// Formats `fields` according to the template `parts`. Fails with 22007 if an interval is formatted
 /// with a field that needs a calendar date.
-pub fn write(parts: &[Part], shown: &Shown<'_>) -> SqlResult<String> {
+pub fn write(parts: &[DateToken], fields: &DateTimeFields<'_>) -> SqlResult<String> {
     let mut out = String::new();
     for part in parts {
         match part {
-            Part::Field(part) => write_field(part, shown, &mut out)?,
-            Part::Separator(c) | Part::Space(c) | Part::Text(c) => out.push(*c),
+            DateToken::Field(part) => write_field(part, fields, &mut out)?,
+            DateToken::Separator(c) | DateToken::Space(c) | DateToken::Text(c) => out.push(*c),
         }
     }
     Ok(out)
 }
 
-fn cased(text: &str, case: Case) -> String {
+fn cased(text: &str, case: LetterCase) -> String {
     match case {
-        Case::Upper => text.to_uppercase(),
-        Case::Capitalized => text.to_owned(),
-        Case::Lower => text.to_lowercase(),
+        LetterCase::Upper => text.to_uppercase(),
+        LetterCase::Capitalized => text.to_owned(),
+        LetterCase::Lower => text.to_lowercase(),
     }
 }
 
 /// Zero-pads `value` to `width` characters, unless `FM` suppresses padding.
-fn padded(value: i64, width: usize, part: &FieldPart) -> String {
-    let width = if part.fill { 0 } else { width };
+fn padded(value: i64, width: usize, part: &FieldToken) -> String {
+    let width = if part.fill_mode { 0 } else { width };
     format!("{value:0width$}")
 }
 
 /// Zero-pads `value` to `width` digits, not counting the sign.
-fn signed(value: i64, width: usize, part: &FieldPart) -> String {
+fn signed(value: i64, width: usize, part: &FieldToken) -> String {
     padded(value, width + usize::from(value < 0), part)
 }
 
 /// Returns whether `field` needs a calendar date and is therefore invalid for an interval.
-fn is_of_date(field: Field) -> bool {
+fn requires_date(field: Field) -> bool {
     matches!(
         field,
         Field::ZoneName
@@ -155,33 +155,33 @@ fn is_of_date(field: Field) -> bool {
     )
 }
 
-fn write_field(part: &FieldPart, shown: &Shown<'_>, out: &mut String) -> SqlResult<()> {
+fn write_field(part: &FieldToken, fields: &DateTimeFields<'_>, out: &mut String) -> SqlResult<()> {
     let field = part.keyword.field;
-    if shown.date.is_none() && is_of_date(field) {
+    if fields.date.is_none() && requires_date(field) {
         let message = "invalid format specification for an interval value";
         return Err(SqlError::new(SqlState::InvalidDatetimeFormat, message)
             .with_hint("Intervals are not tied to specific calendar dates."));
     }
-    let text = match number(part, shown) {
+    let text = match number(part, fields) {
         Some(number) => {
             let suffix = part.ordinal.map(|case| ordinal_suffix(&number, case));
             format!("{number}{}", suffix.transpose()?.unwrap_or_default())
         }
-        None => words(part, shown),
+        None => text_field(part, fields),
     };
     out.push_str(&text);
     Ok(())
 }
 
 /// Formats a numeric field, which may take an ordinal suffix. Returns `None` for other fields.
-fn number(part: &FieldPart, shown: &Shown<'_>) -> Option<String> {
-    let (hour, minute) = (shown.time / HOUR_MICROS, shown.time / MINUTE_MICROS % 60);
-    let (second, micros) = (shown.time / SECOND_MICROS % 60, shown.time % SECOND_MICROS);
-    let last_digits = |year: i64, count: u8| shown.shown_year(year) % 10i64.pow(count.into());
+fn number(part: &FieldToken, fields: &DateTimeFields<'_>) -> Option<String> {
+    let (hour, minute) = (fields.time / HOUR_MICROS, fields.time / MINUTE_MICROS % 60);
+    let (second, micros) = (fields.time / SECOND_MICROS % 60, fields.time % SECOND_MICROS);
+    let last_digits = |year: i64, count: u8| fields.display_year(year) % 10i64.pow(count.into());
     let year = |year: i64, count: u8| {
-        let value = if count == 4 { shown.shown_year(year) } else { last_digits(year, count) };
+        let value = if count == 4 { fields.display_year(year) } else { last_digits(year, count) };
         // A negative interval reserves a position for the sign in the ISO year too.
-        let has_sign = shown.shown_year(shown.year) < 0;
+        let has_sign = fields.display_year(fields.year) < 0;
         padded(value, usize::from(count) + usize::from(has_sign), part)
     };
     Some(match part.keyword.field {
@@ -189,47 +189,47 @@ fn number(part: &FieldPart, shown: &Shown<'_>) -> Option<String> {
         Field::Hour12 => {
             // The width depends on the sign of the hour, even if it is displayed as 12.
             let value = if hour % 12 == 0 { 12 } else { hour % 12 };
-            let width = if part.fill { 0 } else { 2 + usize::from(hour < 0) };
+            let width = if part.fill_mode { 0 } else { 2 + usize::from(hour < 0) };
             format!("{value:0width$}")
         }
         Field::Minute => signed(minute, 2, part),
         Field::Second => signed(second, 2, part),
-        Field::SecondOfDay => (shown.time / SECOND_MICROS).to_string(),
+        Field::SecondOfDay => (fields.time / SECOND_MICROS).to_string(),
         Field::Fraction(digits) => {
             let value = micros / 10i64.pow(6 - u32::from(digits));
             format!("{value:0width$}", width = digits.into())
         }
-        Field::Month => signed(shown.month, 2, part),
-        Field::Day => padded(shown.day, 2, part),
-        Field::DayOfYear => padded(shown.day_of_year, 3, part),
-        Field::IsoDayOfYear => padded(shown.days_in_iso_year() + 1, 3, part),
-        Field::Weekday => (shown.weekday() + 1).to_string(),
-        Field::IsoWeekday => iso_weekday(shown.days()).to_string(),
-        Field::Week => padded((shown.day_of_year - 1) / 7 + 1, 2, part),
-        Field::IsoWeek => padded(shown.days_in_iso_year() / 7 + 1, 2, part),
-        Field::WeekOfMonth => ((shown.day - 1) / 7 + 1).to_string(),
-        Field::Quarter if shown.month == 0 => return None,
-        Field::Quarter => ((shown.month - 1) / 3 + 1).to_string(),
+        Field::Month => signed(fields.month, 2, part),
+        Field::Day => padded(fields.day, 2, part),
+        Field::DayOfYear => padded(fields.day_of_year, 3, part),
+        Field::IsoDayOfYear => padded(fields.days_in_iso_year() + 1, 3, part),
+        Field::Weekday => (fields.weekday() + 1).to_string(),
+        Field::IsoWeekday => iso_weekday(fields.days()).to_string(),
+        Field::Week => padded((fields.day_of_year - 1) / 7 + 1, 2, part),
+        Field::IsoWeek => padded(fields.days_in_iso_year() / 7 + 1, 2, part),
+        Field::WeekOfMonth => ((fields.day - 1) / 7 + 1).to_string(),
+        Field::Quarter if fields.month == 0 => return None,
+        Field::Quarter => ((fields.month - 1) / 3 + 1).to_string(),
         Field::Century => {
-            let century = match (shown.date, shown.year) {
+            let century = match (fields.date, fields.year) {
                 (None, year) => year / 100,
                 (_, year) if year > 0 => (year - 1) / 100 + 1,
                 (_, year) => year / 100 - 1,
             };
             signed(century, 2, part)
         }
-        Field::Year(digits) => year(shown.year, digits),
-        Field::IsoYear(digits) => year(shown.iso_year(), digits),
+        Field::Year(digits) => year(fields.year, digits),
+        Field::IsoYear(digits) => year(fields.iso_year(), digits),
         Field::YearWithComma => {
-            let year = shown.shown_year(shown.year);
+            let year = fields.display_year(fields.year);
             format!("{},{:03}", year / 1000, year % 1000)
         }
-        Field::Julian => (shown.days() + JULIAN_DAY).to_string(),
+        Field::Julian => (fields.days() + JULIAN_DAY).to_string(),
         _ => return None,
     })
 }
 
-fn words(part: &FieldPart, shown: &Shown<'_>) -> String {
+fn text_field(part: &FieldToken, fields: &DateTimeFields<'_>) -> String {
     let case = part.case;
     let with_periods = part.keyword.name.contains('.');
     let either = |is_second: bool, names: [&str; 2], with_periods_names: [&str; 2]| {
@@ -237,28 +237,28 @@ fn words(part: &FieldPart, shown: &Shown<'_>) -> String {
         cased(names[usize::from(is_second)], case)
     };
     let name = |name: &str, width: usize| {
-        let width = if part.fill { 0 } else { width };
+        let width = if part.fill_mode { 0 } else { width };
         format!("{:width$}", cased(name, case))
     };
-    let month = (shown.month - 1).clamp(0, 11) as usize;
-    let offset = shown.offset.as_ref();
+    let month = (fields.month - 1).clamp(0, 11) as usize;
+    let offset = fields.offset.as_ref();
     let east = offset.map_or(0, |offset| offset.seconds);
     let sign = if east < 0 { '-' } else { '+' };
     match part.keyword.field {
         Field::Meridiem => {
-            let hour = shown.time / HOUR_MICROS;
+            let hour = fields.time / HOUR_MICROS;
             either(hour % 24 >= 12, ["AM", "PM"], ["A.M.", "P.M."])
         }
-        Field::Era => either(shown.year <= 0, ["AD", "BC"], ["A.D.", "B.C."]),
+        Field::Era => either(fields.year <= 0, ["AD", "BC"], ["A.D.", "B.C."]),
         Field::MonthName => name(MONTHS[month], 9),
         Field::MonthShort => name(&MONTHS[month][..3], 0),
-        Field::DayName => name(DAYS[shown.weekday() as usize], 9),
-        Field::DayShort => name(&DAYS[shown.weekday() as usize][..3], 0),
-        Field::Roman if shown.month == 0 && shown.year == 0 => String::new(),
+        Field::DayName => name(DAYS[fields.weekday() as usize], 9),
+        Field::DayShort => name(&DAYS[fields.weekday() as usize][..3], 0),
+        Field::Roman if fields.month == 0 && fields.year == 0 => String::new(),
         Field::Roman => {
             // The months of a negative interval count backward from December.
-            let at = match shown.month {
-                0 if shown.year >= 0 => 11,
+            let at = match fields.month {
+                0 if fields.year >= 0 => 11,
                 0 => 0,
                 month if month < 0 => 12 + month,
                 month => month - 1,
@@ -269,7 +269,7 @@ fn words(part: &FieldPart, shown: &Shown<'_>) -> String {
         Field::ZoneHour => format!("{sign}{:02}", east.abs() / 3600),
         Field::ZoneMinute => format!("{:02}", east.abs() / 60 % 60),
         Field::Offset => {
-            let width = if part.fill { 0 } else { 2 };
+            let width = if part.fill_mode { 0 } else { 2 };
             let hours = format!("{sign}{:0width$}", east.abs() / 3600);
             match east.abs() % 3600 {
                 0 => hours,

@@ -19,9 +19,9 @@ use bigdecimal::{BigDecimal, RoundingMode};
 use super::{float, integer, interval, numeric, text, timestamp};
 use crate::context::EvalContext;
 use crate::function::{Function, row};
-use date_pattern::Case;
-use date_write::Shown;
-use number_pattern::Picture;
+use date_pattern::LetterCase;
+use date_write::DateTimeFields;
+use number_pattern::NumberFormat;
 use number_write::Digits;
 
 const TEXT: SqlType = SqlType::Text;
@@ -30,9 +30,9 @@ const TEXT: SqlType = SqlType::Text;
 pub(super) static ROWS: &[Function] = &[
     row(1770, "to_char", &[SqlType::TimestampTz, TEXT], TEXT, |a, c| timestamptz_to_char(timestamp(a, 0)?, template(a)?, c)).stable(),
     row(2049, "to_char", &[SqlType::Timestamp, TEXT], TEXT, |a, _| {
-        moment_to_char(timestamp(a, 0)?, template(a)?, |local| Ok(Shown::moment(local, None)))
+        timestamp_to_char(timestamp(a, 0)?, template(a)?, |local| Ok(DateTimeFields::timestamp(local, None)))
     }).stable(),
-    row(1768, "to_char", &[SqlType::Interval, TEXT], TEXT, |a, _| shown(template(a)?, &Shown::interval(interval(a, 0)?))).stable(),
+    row(1768, "to_char", &[SqlType::Interval, TEXT], TEXT, |a, _| format_datetime(template(a)?, &DateTimeFields::interval(interval(a, 0)?))).stable(),
     row(1772, "to_char", &[SqlType::Numeric, TEXT], TEXT, |a, _| numeric_to_char(numeric(a, 0)?, template(a)?)).stable(),
     row(1773, "to_char", &[SqlType::Int4, TEXT], TEXT, |a, _| integer_to_char(integer(a, 0)?, template(a)?)).stable(),
     row(1774, "to_char", &[SqlType::Int8, TEXT], TEXT, |a, _| numeric_to_char(&Numeric::from(integer(a, 0)?), template(a)?)).stable(),
@@ -59,7 +59,7 @@ fn template(args: &[Datum]) -> SqlResult<&str> {
 
 /// Returns the ordinal suffix (`st`, `nd`, `rd` or `th`) for the digits in `number`. Fails with
 /// 22P02 if it does not end in a digit.
-fn ordinal_suffix(number: &str, case: Case) -> SqlResult<&'static str> {
+fn ordinal_suffix(number: &str, case: LetterCase) -> SqlResult<&'static str> {
     let bytes = number.as_bytes();
     let is_teen = bytes.len() > 1 && bytes[bytes.len() - 2] == b'1';
     let suffixes = match bytes.last() {
@@ -72,29 +72,36 @@ fn ordinal_suffix(number: &str, case: Case) -> SqlResult<&'static str> {
             return Err(SqlError::new(SqlState::InvalidTextRepresentation, message));
         }
     };
-    Ok(suffixes[usize::from(case != Case::Upper)])
+    Ok(suffixes[usize::from(case != LetterCase::Upper)])
 }
 
 /// Formats a timestamp or interval. An empty template yields NULL.
-fn shown(pattern: &str, shown: &Shown<'_>) -> SqlResult<Datum> {
+fn format_datetime(pattern: &str, shown: &DateTimeFields<'_>) -> SqlResult<Datum> {
     if pattern.is_empty() {
         return Ok(Datum::Null);
     }
     date_write::write(&date_pattern::parse(pattern), shown).map(Datum::text)
 }
 
-fn moment_to_char<'z>(
+fn timestamp_to_char<'z>(
     micros: i64,
     pattern: &str,
-    moment: impl FnOnce(i64) -> SqlResult<Shown<'z>>,
+    timestamp_value: impl FnOnce(i64) -> SqlResult<DateTimeFields<'z>>,
 ) -> SqlResult<Datum> {
-    if is_infinite(micros) { Ok(Datum::Null) } else { shown(pattern, &moment(micros)?) }
+    if is_infinite(micros) {
+        Ok(Datum::Null)
+    } else {
+        format_datetime(pattern, &timestamp_value(micros)?)
+    }
 }
 
 fn timestamptz_to_char(micros: i64, pattern: &str, context: &EvalContext) -> SqlResult<Datum> {
-    moment_to_char(micros, pattern, |micros| {
+    timestamp_to_char(micros, pattern, |micros| {
         let offset = context.zone().offset_at(micros);
-        Ok(Shown::moment(arithmetic::shift(micros, offset.seconds.into())?, Some(offset)))
+        Ok(DateTimeFields::timestamp(
+            arithmetic::shift(micros, offset.seconds.into())?,
+            Some(offset),
+        ))
     })
 }
 
@@ -105,20 +112,20 @@ pub(super) fn time_of_day(context: &EvalContext) -> SqlResult<Datum> {
 }
 
 fn to_timestamp(value: &str, pattern: &str, context: &EvalContext) -> SqlResult<Datum> {
-    let read = date_read::read(value, &date_pattern::parse(pattern))?;
-    let local = read.days.checked_mul(DAY_MICROS).and_then(|days| days.checked_add(read.time));
+    let parsed = date_read::read(value, &date_pattern::parse(pattern))?;
+    let local = parsed.days.checked_mul(DAY_MICROS).and_then(|days| days.checked_add(parsed.time));
     let local = local.filter(|local| datetime::timestamp_is_valid(*local));
     let local = local.ok_or_else(|| datetime::out_of_range("timestamp"))?;
-    let moment = match read.offset {
+    let timestamp_value = match parsed.offset {
         Some(east) => arithmetic::shift(local, -east),
         None => arithmetic::from_local(local, context.zone()),
     };
-    moment.map(Datum::Timestamp)
+    timestamp_value.map(Datum::Timestamp)
 }
 
 fn to_date(value: &str, pattern: &str) -> SqlResult<Datum> {
-    let read = date_read::read(value, &date_pattern::parse(pattern))?;
-    match i32::try_from(read.days) {
+    let parsed = date_read::read(value, &date_pattern::parse(pattern))?;
+    match i32::try_from(parsed.days) {
         Ok(days) if datetime::date_is_valid(days) && days != i32::MAX => Ok(Datum::Date(days)),
         _ => {
             let message = format!("date out of range: \"{value}\"");
@@ -136,69 +143,69 @@ fn digits(number: &Numeric, fraction: usize) -> SqlResult<Digits> {
 }
 
 fn numeric_to_char(number: &Numeric, pattern: &str) -> SqlResult<Datum> {
-    let mut picture = Picture::parse(pattern)?;
-    if picture.scientific {
+    let mut format = NumberFormat::parse(pattern)?;
+    if format.scientific {
         return Ok(Datum::text(match number.to_big_decimal() {
-            Some(value) => scientific(&value, picture.fraction),
-            None => scientific_hashes(&picture),
+            Some(value) => scientific(&value, format.fraction),
+            None => scientific_hashes(&format),
         }));
     }
-    if picture.roman {
+    if format.roman {
         let whole = number.round(0)?.to_i64("integer")?;
         let whole = i32::try_from(whole).map_err(|_| out_of_range("integer"))?;
-        return roman(&picture, Some(i64::from(whole)));
+        return roman(&format, Some(i64::from(whole)));
     }
-    picture.whole += picture.shift;
+    format.integer_digits += format.shift;
     let scaled =
-        if picture.shift > 0 { number.multiply(&power_of_ten(&picture))? } else { number.clone() };
-    let number = digits(&scaled, picture.fraction)?;
-    number_write::write(&picture, &number).map(Datum::text)
+        if format.shift > 0 { number.multiply(&power_of_ten(&format))? } else { number.clone() };
+    let number = digits(&scaled, format.fraction)?;
+    number_write::write(&format, &number).map(Datum::text)
 }
 
 /// Formats an `integer`. Scientific notation goes through `float8`, and all other formats through
 /// `numeric`.
 fn integer_to_char(number: i64, pattern: &str) -> SqlResult<Datum> {
-    if Picture::parse(pattern)?.scientific {
+    if NumberFormat::parse(pattern)?.scientific {
         return float_to_char(number as f64, 15, pattern);
     }
     numeric_to_char(&Numeric::from(number), pattern)
 }
 
-fn roman(picture: &Picture, number: Option<i64>) -> SqlResult<Datum> {
+fn roman(format: &NumberFormat, number: Option<i64>) -> SqlResult<Datum> {
     let number = Digits { is_negative: false, text: number_write::roman(number) };
-    number_write::write(picture, &number).map(Datum::text)
+    number_write::write(format, &number).map(Datum::text)
 }
 
 /// Returns the power of ten by which `V` scales the number.
-fn power_of_ten(picture: &Picture) -> Numeric {
-    Numeric::from_i128(10i128.pow(picture.shift.min(38) as u32))
+fn power_of_ten(format: &NumberFormat) -> Numeric {
+    Numeric::from_i128(10i128.pow(format.shift.min(38) as u32))
 }
 
 /// Formats a float. `precision` is the number of decimal digits that its type always preserves.
 fn float_to_char(value: f64, precision: usize, pattern: &str) -> SqlResult<Datum> {
-    let mut picture = Picture::parse(pattern)?;
-    if picture.scientific {
+    let mut format = NumberFormat::parse(pattern)?;
+    if format.scientific {
         return Ok(Datum::text(if value.is_finite() {
-            exponent_form(&format!("{value:.*e}", picture.fraction))
+            exponent_form(&format!("{value:.*e}", format.fraction))
         } else {
-            scientific_hashes(&picture)
+            scientific_hashes(&format)
         }));
     }
-    if picture.roman {
+    if format.roman {
         let is_integer = value.abs() < f64::from(i32::MAX);
-        return roman(&picture, is_integer.then_some(value.round_ties_even() as i64));
+        return roman(&format, is_integer.then_some(value.round_ties_even() as i64));
     }
-    picture.whole += picture.shift;
-    let value = value * 10f64.powi(picture.shift as i32);
+    format.integer_digits += format.shift;
+    let value = value * 10f64.powi(format.shift as i32);
     let shown = |fraction: usize| match value {
         value if value.is_nan() => "NaN".to_owned(),
         value if value.is_infinite() => "Infinity".to_owned(),
         value => format!("{:.fraction$}", value.abs()),
     };
-    picture.fraction = picture.fraction.min(precision.saturating_sub(shown(0).len()));
+    format.fraction = format.fraction.min(precision.saturating_sub(shown(0).len()));
     let is_negative = value < 0.0 || (value == 0.0 && value.is_sign_negative());
-    let number = Digits { is_negative, text: shown(picture.fraction) };
-    number_write::write(&picture, &number).map(Datum::text)
+    let number = Digits { is_negative, text: shown(format.fraction) };
+    number_write::write(&format, &number).map(Datum::text)
 }
 
 /// Formats `value` like `-1.23e+04`, with a blank instead of a plus sign. As in PostgreSQL, the
@@ -220,36 +227,36 @@ fn exponent_form(text: &str) -> String {
     let (mantissa, exponent) = text.split_once('e').unwrap_or((text, "0"));
     let exponent: i64 = exponent.parse().unwrap_or(0);
     let sign = if exponent < 0 { '-' } else { '+' };
-    let room = if mantissa.starts_with('-') { "" } else { " " };
-    format!("{room}{mantissa}e{sign}{:02}", exponent.abs())
+    let sign_padding = if mantissa.starts_with('-') { "" } else { " " };
+    format!("{sign_padding}{mantissa}e{sign}{:02}", exponent.abs())
 }
 
-fn scientific_hashes(picture: &Picture) -> String {
-    let behind = "#".repeat(picture.fraction + 4);
-    format!(" {}.{behind}", "#".repeat(picture.whole))
+fn scientific_hashes(format: &NumberFormat) -> String {
+    let fraction_hashes = "#".repeat(format.fraction + 4);
+    format!(" {}.{fraction_hashes}", "#".repeat(format.integer_digits))
 }
 
 fn to_number(value: &str, pattern: &str) -> SqlResult<Datum> {
-    let picture = Picture::parse(pattern)?;
-    let refused = |what: &str| {
+    let format = NumberFormat::parse(pattern)?;
+    let unsupported = |what: &str| {
         let message = format!("\"{what}\" not supported for input");
         Err(SqlError::new(SqlState::FeatureNotSupported, message))
     };
     if pattern.is_empty() {
         return Ok(Datum::Null);
     }
-    if picture.scientific {
-        return refused("EEEE");
+    if format.scientific {
+        return unsupported("EEEE");
     }
-    if picture.roman {
-        return refused("RN");
+    if format.roman {
+        return unsupported("RN");
     }
-    let (text, scale) = number_read::read(&picture, value);
+    let (text, scale) = number_read::read(&format, value);
     let number = Numeric::parse(if text.is_empty() { " " } else { &text })?;
-    let precision = (picture.whole + picture.shift + scale) as i32;
+    let precision = (format.integer_digits + format.shift + scale) as i32;
     let number = number.apply_typmod((precision << 16 | scale as i32) + 4)?;
-    if picture.shift == 0 {
+    if format.shift == 0 {
         return Ok(Datum::Numeric(number));
     }
-    number.divide(&power_of_ten(&picture)).map(Datum::Numeric)
+    number.divide(&power_of_ten(&format)).map(Datum::Numeric)
 }

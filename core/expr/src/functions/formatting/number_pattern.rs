@@ -8,7 +8,7 @@ use basalt_base::{SqlError, SqlResult, SqlState};
 
 /// One element of a parsed numeric template.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Part {
+pub enum NumberToken {
     /// `9`
     Digit,
     /// `0`
@@ -37,19 +37,19 @@ pub enum Part {
 
 /// The position of the sign for the `S` keyword.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Anchored {
+pub enum SignPosition {
     /// Before the first digit.
     Before,
     /// After the last digit.
-    Behind,
+    After,
 }
 
 /// A parsed numeric template.
 #[derive(Clone, Debug, Default)]
-pub struct Picture {
-    pub parts: Vec<Part>,
+pub struct NumberFormat {
+    pub parts: Vec<NumberToken>,
     /// The number of digit positions before the decimal point. `fraction` is the number after it.
-    pub whole: usize,
+    pub integer_digits: usize,
     pub fraction: usize,
     /// The number of digit positions after `V`.
     pub shift: usize,
@@ -60,9 +60,9 @@ pub struct Picture {
     pub has_point: bool,
     pub has_shift: bool,
     /// Whether `FM` (fill mode) suppresses padding.
-    pub fill: bool,
+    pub fill_mode: bool,
     pub blank: bool,
-    pub sign: Option<Anchored>,
+    pub sign: Option<SignPosition>,
     /// The number of integer digit positions before `S`.
     pub digits_before_sign: usize,
     pub has_minus: bool,
@@ -79,14 +79,14 @@ const KEYWORDS: [&str; 20] = [
     "L", "S", "V",
 ];
 
-fn refused(message: &str) -> SqlError {
+fn syntax_error(message: &str) -> SqlError {
     SqlError::new(SqlState::SyntaxError, message)
 }
 
-impl Picture {
+impl NumberFormat {
     /// Parses a numeric template. Fails with 42601 if it combines incompatible keywords.
-    pub fn parse(pattern: &str) -> SqlResult<Picture> {
-        let mut picture = Picture::default();
+    pub fn parse(pattern: &str) -> SqlResult<NumberFormat> {
+        let mut format = NumberFormat::default();
         let mut rest = pattern;
         while let Some(first) = rest.chars().next() {
             let keyword = KEYWORDS.iter().find_map(|name| {
@@ -96,121 +96,124 @@ impl Picture {
             });
             if let Some((name, is_upper)) = keyword {
                 rest = &rest[name.len()..];
-                let part = picture.keyword(name, is_upper)?;
-                picture.parts.push(part);
+                let part = format.keyword(name, is_upper)?;
+                format.parts.push(part);
             } else {
-                rest = picture.literal(rest, first);
+                rest = format.literal(rest, first);
             }
         }
-        Ok(picture)
+        Ok(format)
     }
 
     fn literal<'t>(&mut self, text: &'t str, first: char) -> &'t str {
-        let behind = &text[first.len_utf8()..];
+        let after = &text[first.len_utf8()..];
         if first != '"' {
             let escaped = text.strip_prefix("\\\"");
-            self.parts.push(Part::Text(if escaped.is_some() { '"' } else { first }));
-            return escaped.unwrap_or(behind);
+            self.parts.push(NumberToken::Text(if escaped.is_some() { '"' } else { first }));
+            return escaped.unwrap_or(after);
         }
-        let mut characters = behind.chars();
+        let mut characters = after.chars();
         while let Some(c) = characters.next() {
             match c {
                 '"' => break,
-                '\\' => self.parts.push(Part::Text(characters.next().unwrap_or('\\'))),
-                c => self.parts.push(Part::Text(c)),
+                '\\' => self.parts.push(NumberToken::Text(characters.next().unwrap_or('\\'))),
+                c => self.parts.push(NumberToken::Text(c)),
             }
         }
         characters.as_str()
     }
 
-    fn keyword(&mut self, name: &str, is_upper: bool) -> SqlResult<Part> {
-        let unless =
-            |wrong: bool, message: &str| if wrong { Err(refused(message)) } else { Ok(()) };
+    fn keyword(&mut self, name: &str, is_upper: bool) -> SqlResult<NumberToken> {
+        let fail_if = |is_invalid: bool, message: &str| {
+            if is_invalid { Err(syntax_error(message)) } else { Ok(()) }
+        };
         if self.scientific && name != "EEEE" {
-            return Err(refused("\"EEEE\" must be the last pattern used"));
+            return Err(syntax_error("\"EEEE\" must be the last pattern used"));
         }
         let has_sign = self.has_minus || self.has_plus;
         Ok(match name {
             "9" => {
-                unless(self.brackets, "\"9\" must be ahead of \"PR\"")?;
+                fail_if(self.brackets, "\"9\" must be ahead of \"PR\"")?;
                 if self.has_shift {
                     self.shift += 1;
                 } else {
                     self.count_digit();
                 }
-                Part::Digit
+                NumberToken::Digit
             }
             "0" => {
-                unless(self.brackets, "\"0\" must be ahead of \"PR\"")?;
+                fail_if(self.brackets, "\"0\" must be ahead of \"PR\"")?;
                 if !self.has_point && self.zero_start.is_none() {
-                    self.zero_start = Some(self.whole + 1);
+                    self.zero_start = Some(self.integer_digits + 1);
                 }
                 self.count_digit();
-                self.zero_end = self.whole + self.fraction;
-                Part::Zero
+                self.zero_end = self.integer_digits + self.fraction;
+                NumberToken::Zero
             }
             "." | "D" => {
-                unless(self.has_point, "multiple decimal points")?;
-                unless(self.has_shift, "cannot use \"V\" and decimal point together")?;
+                fail_if(self.has_point, "multiple decimal points")?;
+                fail_if(self.has_shift, "cannot use \"V\" and decimal point together")?;
                 self.has_point = true;
-                Part::Point
+                NumberToken::Point
             }
-            "," => Part::Comma,
-            "G" => Part::Group,
-            "L" => Part::Currency,
+            "," => NumberToken::Comma,
+            "G" => NumberToken::Group,
+            "L" => NumberToken::Currency,
             "B" => {
-                self.blank |= self.whole == 0 && self.fraction == 0 && self.zero_start.is_none();
-                Part::Global
+                self.blank |=
+                    self.integer_digits == 0 && self.fraction == 0 && self.zero_start.is_none();
+                NumberToken::Global
             }
-            "C" => Part::Global,
+            "C" => NumberToken::Global,
             "FM" => {
-                self.fill = true;
-                Part::Global
+                self.fill_mode = true;
+                NumberToken::Global
             }
             "S" => {
-                unless(self.sign.is_some(), "cannot use \"S\" twice")?;
+                fail_if(self.sign.is_some(), "cannot use \"S\" twice")?;
                 let message = "cannot use \"S\" and \"PL\"/\"MI\"/\"SG\"/\"PR\" together";
-                unless(has_sign || self.brackets, message)?;
-                self.digits_before_sign = self.whole;
-                let place = if self.has_point { Anchored::Behind } else { Anchored::Before };
-                self.sign = Some(place);
-                Part::Global
+                fail_if(has_sign || self.brackets, message)?;
+                self.digits_before_sign = self.integer_digits;
+                let position =
+                    if self.has_point { SignPosition::After } else { SignPosition::Before };
+                self.sign = Some(position);
+                NumberToken::Global
             }
             "MI" => {
-                unless(self.sign.is_some(), "cannot use \"S\" and \"MI\" together")?;
+                fail_if(self.sign.is_some(), "cannot use \"S\" and \"MI\" together")?;
                 self.has_minus = true;
-                Part::Minus
+                NumberToken::Minus
             }
             "PL" => {
-                unless(self.sign.is_some(), "cannot use \"S\" and \"PL\" together")?;
+                fail_if(self.sign.is_some(), "cannot use \"S\" and \"PL\" together")?;
                 self.has_plus = true;
-                Part::Plus
+                NumberToken::Plus
             }
             "SG" => {
-                unless(self.sign.is_some(), "cannot use \"S\" and \"SG\" together")?;
+                fail_if(self.sign.is_some(), "cannot use \"S\" and \"SG\" together")?;
                 (self.has_minus, self.has_plus) = (true, true);
-                Part::Sign
+                NumberToken::Sign
             }
             "PR" => {
                 let message = "cannot use \"PR\" and \"S\"/\"PL\"/\"MI\"/\"SG\" together";
-                unless(self.sign.is_some() || has_sign, message)?;
+                fail_if(self.sign.is_some() || has_sign, message)?;
                 self.brackets = true;
-                Part::Global
+                NumberToken::Global
             }
             "RN" => {
                 self.roman = true;
-                Part::Roman(is_upper)
+                NumberToken::Roman(is_upper)
             }
-            "TH" => Part::Ordinal(is_upper),
+            "TH" => NumberToken::Ordinal(is_upper),
             "V" => {
-                unless(self.has_point, "cannot use \"V\" and decimal point together")?;
+                fail_if(self.has_point, "cannot use \"V\" and decimal point together")?;
                 self.has_shift = true;
-                Part::Global
+                NumberToken::Global
             }
             "EEEE" => {
-                unless(self.scientific, "cannot use \"EEEE\" twice")?;
+                fail_if(self.scientific, "cannot use \"EEEE\" twice")?;
                 let others = self.blank
-                    || self.fill
+                    || self.fill_mode
                     || self.sign.is_some()
                     || self.brackets
                     || has_sign
@@ -219,14 +222,13 @@ impl Picture {
                 if others {
                     let detail =
                         "\"EEEE\" may only be used together with digit and decimal point patterns.";
-                    return Err(
-                        refused("\"EEEE\" is incompatible with other formats").with_detail(detail)
-                    );
+                    return Err(syntax_error("\"EEEE\" is incompatible with other formats")
+                        .with_detail(detail));
                 }
                 self.scientific = true;
-                Part::Global
+                NumberToken::Global
             }
-            _ => Part::Global,
+            _ => NumberToken::Global,
         })
     }
 
@@ -234,7 +236,7 @@ impl Picture {
         if self.has_point {
             self.fraction += 1;
         } else {
-            self.whole += 1;
+            self.integer_digits += 1;
         }
     }
 }

@@ -3,34 +3,34 @@
 //! Digits, the decimal point and signs are read where the template has them. Each literal character
 //! in the template skips any one input character.
 
-use super::number_pattern::{Anchored, Part, Picture};
+use super::number_pattern::{NumberFormat, NumberToken, SignPosition};
 
 /// A cursor over the input that is driven by the elements of a numeric template.
-struct Reader<'p> {
-    picture: &'p Picture,
+struct NumberParser<'p> {
+    format: &'p NumberFormat,
     text: Vec<char>,
     at: usize,
     sign: Option<char>,
     number: String,
     before_point: usize,
-    behind_point: usize,
+    after_point: usize,
     has_point: bool,
 }
 
 /// Parses `text`. Returns the number as a plain decimal string, and its count of digits after the
 /// decimal point.
-pub fn read(picture: &Picture, text: &str) -> (String, usize) {
-    let mut reader = Reader {
-        picture,
+pub fn read(format: &NumberFormat, text: &str) -> (String, usize) {
+    let mut reader = NumberParser {
+        format,
         text: text.chars().collect(),
         at: 0,
         sign: None,
         number: String::new(),
         before_point: 0,
-        behind_point: 0,
+        after_point: 0,
         has_point: false,
     };
-    for part in &picture.parts {
+    for part in &format.parts {
         if reader.at >= reader.text.len() {
             break;
         }
@@ -38,32 +38,32 @@ pub fn read(picture: &Picture, text: &str) -> (String, usize) {
     }
     let digits = reader.number.trim_end_matches('.');
     let sign = reader.sign.map_or(String::new(), String::from);
-    (format!("{sign}{digits}"), reader.behind_point)
+    (format!("{sign}{digits}"), reader.after_point)
 }
 
-impl Reader<'_> {
+impl NumberParser<'_> {
     fn peek(&self) -> Option<char> {
         self.text.get(self.at).copied()
     }
 
-    fn part(&mut self, part: Part) {
+    fn part(&mut self, part: NumberToken) {
         match part {
-            Part::Digit | Part::Zero | Part::Point => {
-                self.digit(part != Part::Point);
+            NumberToken::Digit | NumberToken::Zero | NumberToken::Point => {
+                self.digit(part != NumberToken::Point);
                 self.at += 1;
             }
-            Part::Comma | Part::Group => {
-                if self.peek() == Some(',') && !self.picture.fill {
+            NumberToken::Comma | NumberToken::Group => {
+                if self.peek() == Some(',') && !self.format.fill_mode {
                     self.at += 1;
                 }
             }
-            Part::Currency => self.skip(1),
-            Part::Ordinal(_) => self.skip(2),
-            Part::Minus => self.own_sign("-"),
-            Part::Plus => self.own_sign("+"),
-            Part::Sign => self.own_sign("+-"),
-            Part::Text(_) => self.at += 1,
-            Part::Roman(_) | Part::Global => {}
+            NumberToken::Currency => self.skip(1),
+            NumberToken::Ordinal(_) => self.skip(2),
+            NumberToken::Minus => self.explicit_sign("-"),
+            NumberToken::Plus => self.explicit_sign("+"),
+            NumberToken::Sign => self.explicit_sign("+-"),
+            NumberToken::Text(_) => self.at += 1,
+            NumberToken::Roman(_) | NumberToken::Global => {}
         }
     }
 
@@ -77,7 +77,7 @@ impl Reader<'_> {
         }
     }
 
-    fn own_sign(&mut self, signs: &str) {
+    fn explicit_sign(&mut self, signs: &str) {
         match self.peek().filter(|c| signs.contains(*c)) {
             Some(sign) => {
                 self.sign = Some(sign);
@@ -93,42 +93,42 @@ impl Reader<'_> {
         if self.peek() == Some(' ') {
             self.at += 1;
         }
-        let is_first = self.before_point + self.behind_point == 0;
+        let is_first = self.before_point + self.after_point == 0;
         if self.sign.is_none() && is_digit && is_first {
             self.leading_sign();
         }
         let mut was_read = false;
         match self.peek() {
             Some(digit) if digit.is_ascii_digit() => {
-                if self.has_point && self.behind_point == self.picture.fraction {
+                if self.has_point && self.after_point == self.format.fraction {
                     return;
                 }
                 self.number.push(digit);
                 let count =
-                    if self.has_point { &mut self.behind_point } else { &mut self.before_point };
+                    if self.has_point { &mut self.after_point } else { &mut self.before_point };
                 *count += 1;
                 was_read = true;
             }
-            Some('.') if self.picture.has_point && !self.has_point => {
+            Some('.') if self.format.has_point && !self.has_point => {
                 self.number.push('.');
                 self.has_point = true;
                 was_read = true;
             }
             _ => {}
         }
-        if self.sign.is_none() && self.before_point + self.behind_point > 0 {
+        if self.sign.is_none() && self.before_point + self.after_point > 0 {
             self.trailing_sign(was_read);
         }
     }
 
     fn leading_sign(&mut self) {
-        let is_expected = match self.picture.sign {
-            Some(place) => place == Anchored::Before,
+        let is_expected = match self.format.sign {
+            Some(position) => position == SignPosition::Before,
             None => true,
         };
         let sign = match self.peek() {
             Some('-') => '-',
-            Some('<') if self.picture.brackets => '-',
+            Some('<') if self.format.brackets => '-',
             Some('+') => '+',
             _ => return,
         };
@@ -141,13 +141,13 @@ impl Reader<'_> {
     /// Reads a sign that follows the last digit.
     fn trailing_sign(&mut self, was_read: bool) {
         let signs = |c: &char| "+-".contains(*c);
-        if self.picture.sign.is_some() {
+        if self.format.sign.is_some() {
             let next = self.text.get(self.at + 1).copied();
             if let Some(sign) = next.filter(|_| was_read).filter(signs) {
                 self.sign = Some(sign);
                 self.at += 1;
             }
-        } else if !was_read && (self.picture.has_plus || self.picture.has_minus) {
+        } else if !was_read && (self.format.has_plus || self.format.has_minus) {
             self.sign = self.peek().filter(signs);
         }
     }

@@ -15,7 +15,7 @@ use std::borrow::Cow;
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_types::format_settings::DateStyle;
 use basalt_types::json::{canonical, write_string};
-use basalt_types::{Datum, SqlType, TextStyle, text_format};
+use basalt_types::{Datum, FormatSettings, SqlType, text_format};
 
 use super::super::{array, integer, invalid_parameter, text};
 use super::{JSON, JSONB, TEXT, TEXTS};
@@ -41,30 +41,30 @@ pub const PAIR: u32 = 16_373;
 pub(super) static ROWS: &[Function] = &[
     row(TO_JSON, "to_json", &[ANY], JSON, |a, c| to_json(a, c).map(Datum::text)).stable(),
     row(TO_JSONB, "to_jsonb", &[ANY], JSONB, |a, c| canonical(&to_json(a, c)?).map(Datum::text)).stable(),
-    row(TO_VALUE, "json_value", &[ANY], JSON, |a, c| to_json(a, c).map(Datum::text)).sees_nulls().stable(),
+    row(TO_VALUE, "json_value", &[ANY], JSON, |a, c| to_json(a, c).map(Datum::text)).non_strict().stable(),
     row(TO_ELEMENT, "json_element", &[ANY], JSON, |a, c| {
         let is_nested = !a[0].is_null() && (a[1] == Datum::Oid(RECORD_TYPE) || type_of(a)?.element().is_some());
         Ok(Datum::text(format!("{}{}", if is_nested { "\n " } else { "" }, to_json(a, c)?)))
-    }).sees_nulls().stable(),
+    }).non_strict().stable(),
     row(RECORD, "json_record", &[TEXT, JSON], JSON, |a, _| {
-        joined(a, ["{", ",", ":", "}"], |_| no_name()).map(Datum::text)
-    }).sees_nulls().variadic(),
+        render_pairs(a, ["{", ",", ":", "}"], |_| null_key_error()).map(Datum::text)
+    }).non_strict().variadic(),
     row(PAIR, "json_pair", &[TEXT, JSON], JSON, |a, _| {
-        joined(a, ["", "", " : ", ""], |_| no_name()).map(Datum::text)
-    }).sees_nulls(),
+        render_pairs(a, ["", "", " : ", ""], |_| null_key_error()).map(Datum::text)
+    }).non_strict(),
     row(3153, "array_to_json", &[ANY_ARRAY], JSON, |a, c| to_json(a, c).map(Datum::text)).stable(),
-    row(3200, "json_build_object", &[ANY], JSON, |a, _| build_object(a, "json_build_object").map(Datum::text)).sees_nulls().variadic(),
-    row(3273, "jsonb_build_object", &[ANY], JSONB, |a, _| canonical(&build_object(a, "jsonb_build_object")?).map(Datum::text)).sees_nulls().variadic(),
+    row(3200, "json_build_object", &[ANY], JSON, |a, _| build_object(a, "json_build_object").map(Datum::text)).non_strict().variadic(),
+    row(3273, "jsonb_build_object", &[ANY], JSONB, |a, _| canonical(&build_object(a, "jsonb_build_object")?).map(Datum::text)).non_strict().variadic(),
     row(3201, "json_build_object", &[], JSON, |_, _| Ok(Datum::text("{}"))),
     row(3274, "jsonb_build_object", &[], JSONB, |_, _| Ok(Datum::text("{}"))),
-    row(3198, "json_build_array", &[ANY], JSON, |a, _| build_array(a).map(Datum::text)).sees_nulls().variadic(),
-    row(3271, "jsonb_build_array", &[ANY], JSONB, |a, _| canonical(&build_array(a)?).map(Datum::text)).sees_nulls().variadic(),
+    row(3198, "json_build_array", &[ANY], JSON, |a, _| build_array(a).map(Datum::text)).non_strict().variadic(),
+    row(3271, "jsonb_build_array", &[ANY], JSONB, |a, _| canonical(&build_array(a)?).map(Datum::text)).non_strict().variadic(),
     row(3199, "json_build_array", &[], JSON, |_, _| Ok(Datum::text("[]"))),
     row(3272, "jsonb_build_array", &[], JSONB, |_, _| Ok(Datum::text("[]"))),
-    row(3202, "json_object", &[TEXTS], JSON, |a, _| object_of(alternating(a)?).map(Datum::text)),
-    row(3263, "jsonb_object", &[TEXTS], JSONB, |a, _| canonical(&object_of(alternating(a)?)?).map(Datum::text)),
-    row(3203, "json_object", &[TEXTS, TEXTS], JSON, |a, _| object_of(side_by_side(a)?).map(Datum::text)),
-    row(3264, "jsonb_object", &[TEXTS, TEXTS], JSONB, |a, _| canonical(&object_of(side_by_side(a)?)?).map(Datum::text)),
+    row(3202, "json_object", &[TEXTS], JSON, |a, _| render_string_object(pairs_from_array(a)?).map(Datum::text)),
+    row(3263, "jsonb_object", &[TEXTS], JSONB, |a, _| canonical(&render_string_object(pairs_from_array(a)?)?).map(Datum::text)),
+    row(3203, "json_object", &[TEXTS, TEXTS], JSON, |a, _| render_string_object(pairs_from_two_arrays(a)?).map(Datum::text)),
+    row(3264, "jsonb_object", &[TEXTS, TEXTS], JSONB, |a, _| canonical(&render_string_object(pairs_from_two_arrays(a)?)?).map(Datum::text)),
 ];
 
 /// The OID of PostgreSQL's `record` type. As a type argument, it marks a value that is already
@@ -94,7 +94,7 @@ fn to_json(args: &[Datum], context: &EvalContext) -> SqlResult<String> {
     Ok(out)
 }
 
-fn write(ty: SqlType, value: &Datum, style: &TextStyle, out: &mut String) {
+fn write(ty: SqlType, value: &Datum, style: &FormatSettings, out: &mut String) {
     if let (Datum::Array(array), Some(element)) = (value, ty.element()) {
         for (at, (opens, value, closes)) in array.bracketed().enumerate() {
             out.push_str(if at == 0 { "" } else { "," });
@@ -112,7 +112,9 @@ fn write(ty: SqlType, value: &Datum, style: &TextStyle, out: &mut String) {
     match ty {
         SqlType::Json | SqlType::Jsonb => out.push_str(&text),
         SqlType::Timestamp => write_string(&text.replacen(' ', "T", 1), out),
-        SqlType::TimestampTz => write_string(&with_whole_offset(&text.replacen(' ', "T", 1)), out),
+        SqlType::TimestampTz => {
+            write_string(&with_offset_minutes(&text.replacen(' ', "T", 1)), out)
+        }
         // Only finite numbers are unquoted. OIDs and object identifiers are strings, although they
         // are in the numeric category.
         _ if is_number(ty) && text.ends_with(|c: char| c.is_ascii_digit()) => out.push_str(&text),
@@ -126,23 +128,25 @@ fn is_number(ty: SqlType) -> bool {
 }
 
 /// Expands a whole-hour UTC offset from `+01`, as in PostgreSQL's text output, to `+01:00`.
-fn with_whole_offset(text: &str) -> String {
-    let (moment, era) = text.strip_suffix(" BC").map_or((text, ""), |moment| (moment, " BC"));
-    let is_short = moment.len() > 3 && matches!(moment.as_bytes()[moment.len() - 3], b'+' | b'-');
-    format!("{moment}{}{era}", if is_short { ":00" } else { "" })
+fn with_offset_minutes(text: &str) -> String {
+    let (timestamp, era) =
+        text.strip_suffix(" BC").map_or((text, ""), |timestamp| (timestamp, " BC"));
+    let is_short =
+        timestamp.len() > 3 && matches!(timestamp.as_bytes()[timestamp.len() - 3], b'+' | b'-');
+    format!("{timestamp}{}{era}", if is_short { ":00" } else { "" })
 }
 
 /// Renders alternating keys and JSON values with the given punctuation. `null_key` makes the error
 /// for a NULL key from its argument index.
-fn joined(
+fn render_pairs(
     args: &[Datum],
     [open, comma, colon, close]: [&str; 4],
-    no_name: impl Fn(usize) -> SqlError,
+    null_key: impl Fn(usize) -> SqlError,
 ) -> SqlResult<String> {
     let mut out = open.to_owned();
     for at in (0..args.len()).step_by(2) {
         if args[at].is_null() {
-            return Err(no_name(at));
+            return Err(null_key(at));
         }
         out.push_str(if at == 0 { "" } else { comma });
         write_string(text(args, at)?, &mut out);
@@ -153,7 +157,7 @@ fn joined(
     Ok(out)
 }
 
-fn no_name() -> SqlError {
+fn null_key_error() -> SqlError {
     invalid_parameter("field name must not be null")
 }
 
@@ -165,7 +169,7 @@ fn build_object(args: &[Datum], function: &str) -> SqlResult<String> {
             invalid_parameter("argument list must have even number of elements").with_hint(hint)
         );
     }
-    joined(args, ["{", ", ", " : ", "}"], |at| match function {
+    render_pairs(args, ["{", ", ", " : ", "}"], |at| match function {
         "json_build_object" => invalid_parameter(format!("argument {} cannot be null", at + 1))
             .with_hint("Object keys should be text."),
         _ => invalid_parameter(format!("argument {}: key must not be null", at + 1)),
@@ -181,35 +185,37 @@ type Pairs<'a> = Vec<(&'a Datum, &'a Datum)>;
 
 pub(super) const WRONG_DIMENSIONS: &str = "wrong number of array subscripts";
 
-pub(super) fn wrong_shape(message: &str) -> SqlError {
+pub(super) fn array_shape_error(message: &str) -> SqlError {
     SqlError::new(SqlState::ArraySubscriptError, message)
 }
 
 /// Returns the key/value pairs of a one-dimensional array of alternating keys and values, or of an
 /// array with two columns.
-fn alternating(args: &[Datum]) -> SqlResult<Pairs<'_>> {
+fn pairs_from_array(args: &[Datum]) -> SqlResult<Pairs<'_>> {
     let parts = array(args, 0)?;
     match *parts.lengths() {
-        [length] if length % 2 == 1 => Err(wrong_shape("array must have even number of elements")),
+        [length] if length % 2 == 1 => {
+            Err(array_shape_error("array must have even number of elements"))
+        }
         [] | [_] | [_, 2] => Ok(parts.chunks_exact(2).map(|pair| (&pair[0], &pair[1])).collect()),
-        [_, _] => Err(wrong_shape("array must have two columns")),
-        _ => Err(wrong_shape(WRONG_DIMENSIONS)),
+        [_, _] => Err(array_shape_error("array must have two columns")),
+        _ => Err(array_shape_error(WRONG_DIMENSIONS)),
     }
 }
 
-fn side_by_side(args: &[Datum]) -> SqlResult<Pairs<'_>> {
+fn pairs_from_two_arrays(args: &[Datum]) -> SqlResult<Pairs<'_>> {
     let (keys, values) = (array(args, 0)?, array(args, 1)?);
-    if keys.is_nested() || keys.lengths().len() != values.lengths().len() {
-        return Err(wrong_shape(WRONG_DIMENSIONS));
+    if keys.is_multidimensional() || keys.lengths().len() != values.lengths().len() {
+        return Err(array_shape_error(WRONG_DIMENSIONS));
     }
     if keys.len() != values.len() {
-        return Err(wrong_shape("mismatched array dimensions"));
+        return Err(array_shape_error("mismatched array dimensions"));
     }
     Ok(keys.iter().zip(values.iter()).collect())
 }
 
 /// Renders `pairs` as a JSON object with string values.
-fn object_of(pairs: Pairs<'_>) -> SqlResult<String> {
+fn render_string_object(pairs: Pairs<'_>) -> SqlResult<String> {
     let mut out = "{".to_owned();
     for (at, (key, value)) in pairs.into_iter().enumerate() {
         let Datum::Text(key) = key else {

@@ -3,7 +3,7 @@
 use std::cmp::Ordering;
 
 use basalt_base::SqlResult;
-use basalt_types::json::{Json, parse_canonical, unescaped};
+use basalt_types::json::{Json, parse_canonical, unescape};
 use basalt_types::{Datum, Numeric};
 
 use super::super::{elements, text};
@@ -16,14 +16,14 @@ pub(super) static ROWS: &[Function] = &[
     row(4046, "jsonb_contains", &[JSONB, JSONB], BOOL, |a, c| contains(text(a, 0)?, text(a, 1)?, c)),
     row(4050, "jsonb_contained", &[JSONB, JSONB], BOOL, |a, c| contains(text(a, 1)?, text(a, 0)?, c)),
     row(4047, "jsonb_exists", &[JSONB, TEXT], BOOL, |a, _| {
-        Ok(Datum::Bool(names(text(a, 0)?)?.iter().any(|name| Some(name.as_str()) == text(a, 1).ok())))
+        Ok(Datum::Bool(top_level_strings(text(a, 0)?)?.iter().any(|name| Some(name.as_str()) == text(a, 1).ok())))
     }),
     row(4048, "jsonb_exists_any", &[JSONB, TEXTS], BOOL, |a, _| {
-        let names = names(text(a, 0)?)?;
+        let names = top_level_strings(text(a, 0)?)?;
         Ok(Datum::Bool(elements(a, 1)?.iter().any(|wanted| is_among(wanted, &names))))
     }),
     row(4049, "jsonb_exists_all", &[JSONB, TEXTS], BOOL, |a, _| {
-        let names = names(text(a, 0)?)?;
+        let names = top_level_strings(text(a, 0)?)?;
         Ok(Datum::Bool(elements(a, 1)?.iter().all(|wanted| wanted.is_null() || is_among(wanted, &names))))
     }),
 ];
@@ -34,29 +34,29 @@ fn is_among(wanted: &Datum, names: &[String]) -> bool {
 
 /// Returns the strings that `?` tests: an object's keys, an array's string elements, or the value
 /// itself if it is a string.
-fn names(json: &str) -> SqlResult<Vec<String>> {
+fn top_level_strings(json: &str) -> SqlResult<Vec<String>> {
     let strings: Vec<&str> = match extract::fields(json)? {
         Some(fields) => fields.into_iter().map(|(key, _)| key).collect(),
         None => extract::elements(json)?.unwrap_or_else(|| vec![json]),
     };
-    strings.into_iter().filter(|part| part.starts_with('"')).map(unescaped).collect()
+    strings.into_iter().filter(|contained| contained.starts_with('"')).map(unescape).collect()
 }
 
-fn contains(whole: &str, part: &str, context: &EvalContext) -> SqlResult<Datum> {
-    let (whole, part) = (parse_canonical(whole)?, parse_canonical(part)?);
-    let found = match (&whole, &part) {
+fn contains(container: &str, contained: &str, context: &EvalContext) -> SqlResult<Datum> {
+    let (container, contained) = (parse_canonical(container)?, parse_canonical(contained)?);
+    let found = match (&container, &contained) {
         // As a special case at the top level only, an array contains a scalar that is one of its
         // elements.
         (Json::Array(_), scalar) if scalar.is_scalar() => {
-            has_part(&whole, &Json::Array(vec![part.clone()]), context)?
+            deep_contains(&container, &Json::Array(vec![contained.clone()]), context)?
         }
-        _ => has_part(&whole, &part, context)?,
+        _ => deep_contains(&container, &contained, context)?,
     };
     Ok(Datum::Bool(found))
 }
 
 /// Returns whether two scalars are equal. Numbers are compared by value, so `1.0` equals `1`.
-pub fn is_equal(a: &Json, b: &Json) -> bool {
+pub fn scalars_equal(a: &Json, b: &Json) -> bool {
     match (a, b) {
         (Json::Number(a), Json::Number(b)) if a != b => {
             let (a, b) = (Numeric::parse(a), Numeric::parse(b));
@@ -68,19 +68,19 @@ pub fn is_equal(a: &Json, b: &Json) -> bool {
 
 /// Returns whether `container` contains `contained`, recursively. Comparing arrays takes quadratic
 /// time, so each comparison charges the step budget.
-fn has_part(whole: &Json, part: &Json, context: &EvalContext) -> SqlResult<bool> {
-    context.work.spend(1)?;
-    match (whole, part) {
+fn deep_contains(container: &Json, contained: &Json, context: &EvalContext) -> SqlResult<bool> {
+    context.budget.charge(1)?;
+    match (container, contained) {
         (Json::Array(all), Json::Array(wanted)) => {
             for wanted in wanted {
-                let mut is_there = false;
+                let mut is_found = false;
                 for element in all {
-                    if has_part(element, wanted, context)? {
-                        is_there = true;
+                    if deep_contains(element, wanted, context)? {
+                        is_found = true;
                         break;
                     }
                 }
-                if !is_there {
+                if !is_found {
                     return Ok(false);
                 }
             }
@@ -88,14 +88,17 @@ fn has_part(whole: &Json, part: &Json, context: &EvalContext) -> SqlResult<bool>
         }
         (Json::Object(all), Json::Object(wanted)) => {
             for (key, wanted) in wanted {
-                let by = |(known, _): &(String, Json)| (known.len(), known).cmp(&(key.len(), key));
-                let Ok(at) = all.binary_search_by(by) else { return Ok(false) };
-                if !has_part(&all[at].1, wanted, context)? {
+                let compare_key =
+                    |(known, _): &(String, Json)| (known.len(), known).cmp(&(key.len(), key));
+                let Ok(at) = all.binary_search_by(compare_key) else { return Ok(false) };
+                if !deep_contains(&all[at].1, wanted, context)? {
                     return Ok(false);
                 }
             }
             Ok(true)
         }
-        (whole, part) => Ok(whole.is_scalar() && part.is_scalar() && is_equal(whole, part)),
+        (container, contained) => Ok(container.is_scalar()
+            && contained.is_scalar()
+            && scalars_equal(container, contained)),
     }
 }

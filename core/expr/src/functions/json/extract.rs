@@ -4,7 +4,7 @@
 //! The text was validated on input, so [`Scanner`] only finds the boundaries of values.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
-use basalt_types::json::unescaped;
+use basalt_types::json::unescape;
 
 pub fn malformed() -> SqlError {
     SqlError::new(SqlState::InvalidTextRepresentation, "invalid input syntax for type json")
@@ -27,8 +27,9 @@ pub fn kind(json: &str) -> &'static str {
 pub fn field<'a>(json: &'a str, key: &str) -> SqlResult<Option<&'a str>> {
     let Some(fields) = fields(json)? else { return Ok(None) };
     for (name, value) in fields.into_iter().rev() {
-        let is_it = if name.contains('\\') { unescaped(name)? == key } else { plain(name) == key };
-        if is_it {
+        let is_match =
+            if name.contains('\\') { unescape(name)? == key } else { strip_quotes(name) == key };
+        if is_match {
             return Ok(Some(value));
         }
     }
@@ -36,7 +37,7 @@ pub fn field<'a>(json: &'a str, key: &str) -> SqlResult<Option<&'a str>> {
 }
 
 /// Strips the quotes from a JSON string that has no escapes.
-fn plain(string: &str) -> &str {
+fn strip_quotes(string: &str) -> &str {
     &string[1..string.len() - 1]
 }
 
@@ -84,12 +85,12 @@ pub fn elements(json: &str) -> SqlResult<Option<Vec<&str>>> {
 /// Returns the array element at index `at`, counting from 0. A negative index counts from the end.
 pub fn element(json: &str, at: i64) -> SqlResult<Option<&str>> {
     let Some(values) = elements(json)? else { return Ok(None) };
-    Ok(place(at, values.len()).and_then(|at| values.get(at).copied()))
+    Ok(resolve_index(at, values.len()).and_then(|at| values.get(at).copied()))
 }
 
 /// Converts index `at`, which counts from the end if negative, to an offset in an array of `count`
 /// elements. Returns `None` if it is before the start; the upper bound is not checked.
-pub fn place(at: i64, count: usize) -> Option<usize> {
+pub fn resolve_index(at: i64, count: usize) -> Option<usize> {
     usize::try_from(if at < 0 { count as i64 + at } else { at }).ok()
 }
 
@@ -166,7 +167,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn parts_keep_their_text() {
+    fn extraction_preserves_original_text() {
         let json = r#" {"a" : [1, 2.50 ,{"b":"x,]"}], "c\u0041":null, "a2":"q\"\n", "a2":0} "#;
         assert_eq!(field(json, "a").unwrap(), Some(r#"[1, 2.50 ,{"b":"x,]"}]"#));
         assert_eq!(field(json, "cA").unwrap(), Some("null"));

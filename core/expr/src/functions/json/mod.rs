@@ -23,7 +23,7 @@ mod record;
 pub use construct::{PAIR, RECORD, RECORD_TYPE, TO_ELEMENT, TO_JSON, TO_JSONB, TO_VALUE};
 
 use basalt_base::SqlResult;
-use basalt_types::json::unescaped;
+use basalt_types::json::unescape;
 use basalt_types::{Datum, SqlType};
 
 use super::{elements, integer, text};
@@ -47,43 +47,43 @@ pub(super) const TABLES: [&[Function]; 6] =
 // one function per column.
 #[rustfmt::skip]
 static ROWS: &[Function] = &[
-    row(3947, "json_object_field", &[JSON, TEXT], JSON, |a, _| part(extract::field(text(a, 0)?, text(a, 1)?)?)),
-    row(3478, "jsonb_object_field", &[JSONB, TEXT], JSONB, |a, _| part(extract::field(text(a, 0)?, text(a, 1)?)?)),
+    row(3947, "json_object_field", &[JSON, TEXT], JSON, |a, _| as_json(extract::field(text(a, 0)?, text(a, 1)?)?)),
+    row(3478, "jsonb_object_field", &[JSONB, TEXT], JSONB, |a, _| as_json(extract::field(text(a, 0)?, text(a, 1)?)?)),
     row(3948, "json_object_field_text", &[JSON, TEXT], TEXT, |a, _| as_text(extract::field(text(a, 0)?, text(a, 1)?)?)),
     row(3214, "jsonb_object_field_text", &[JSONB, TEXT], TEXT, |a, _| as_text(extract::field(text(a, 0)?, text(a, 1)?)?)),
-    row(3949, "json_array_element", &[JSON, INT4], JSON, |a, _| part(extract::element(text(a, 0)?, integer(a, 1)?)?)),
-    row(3215, "jsonb_array_element", &[JSONB, INT4], JSONB, |a, _| part(jsonb_element(text(a, 0)?, integer(a, 1)?)?)),
+    row(3949, "json_array_element", &[JSON, INT4], JSON, |a, _| as_json(extract::element(text(a, 0)?, integer(a, 1)?)?)),
+    row(3215, "jsonb_array_element", &[JSONB, INT4], JSONB, |a, _| as_json(jsonb_element(text(a, 0)?, integer(a, 1)?)?)),
     row(3950, "json_array_element_text", &[JSON, INT4], TEXT, |a, _| as_text(extract::element(text(a, 0)?, integer(a, 1)?)?)),
     row(3216, "jsonb_array_element_text", &[JSONB, INT4], TEXT, |a, _| as_text(jsonb_element(text(a, 0)?, integer(a, 1)?)?)),
-    row(3951, "json_extract_path", &[JSON, TEXTS], JSON, |a, _| part(at_path(text(a, 0)?, elements(a, 1)?)?)),
-    row(3217, "jsonb_extract_path", &[JSONB, TEXTS], JSONB, |a, _| part(at_path(text(a, 0)?, elements(a, 1)?)?)),
-    row(3953, "json_extract_path_text", &[JSON, TEXTS], TEXT, |a, _| as_text(at_path(text(a, 0)?, elements(a, 1)?)?)),
-    row(3940, "jsonb_extract_path_text", &[JSONB, TEXTS], TEXT, |a, _| as_text(at_path(text(a, 0)?, elements(a, 1)?)?)),
-    row(16_360, "json_extract_path", &[JSON, TEXT], JSON, |a, _| part(at_path(text(a, 0)?, &a[1..])?)).variadic(),
-    row(16_361, "jsonb_extract_path", &[JSONB, TEXT], JSONB, |a, _| part(at_path(text(a, 0)?, &a[1..])?)).variadic(),
-    row(16_362, "json_extract_path_text", &[JSON, TEXT], TEXT, |a, _| as_text(at_path(text(a, 0)?, &a[1..])?)).variadic(),
-    row(16_363, "jsonb_extract_path_text", &[JSONB, TEXT], TEXT, |a, _| as_text(at_path(text(a, 0)?, &a[1..])?)).variadic(),
+    row(3951, "json_extract_path", &[JSON, TEXTS], JSON, |a, _| as_json(extract_path(text(a, 0)?, elements(a, 1)?)?)),
+    row(3217, "jsonb_extract_path", &[JSONB, TEXTS], JSONB, |a, _| as_json(extract_path(text(a, 0)?, elements(a, 1)?)?)),
+    row(3953, "json_extract_path_text", &[JSON, TEXTS], TEXT, |a, _| as_text(extract_path(text(a, 0)?, elements(a, 1)?)?)),
+    row(3940, "jsonb_extract_path_text", &[JSONB, TEXTS], TEXT, |a, _| as_text(extract_path(text(a, 0)?, elements(a, 1)?)?)),
+    row(16_360, "json_extract_path", &[JSON, TEXT], JSON, |a, _| as_json(extract_path(text(a, 0)?, &a[1..])?)).variadic(),
+    row(16_361, "jsonb_extract_path", &[JSONB, TEXT], JSONB, |a, _| as_json(extract_path(text(a, 0)?, &a[1..])?)).variadic(),
+    row(16_362, "json_extract_path_text", &[JSON, TEXT], TEXT, |a, _| as_text(extract_path(text(a, 0)?, &a[1..])?)).variadic(),
+    row(16_363, "jsonb_extract_path_text", &[JSONB, TEXT], TEXT, |a, _| as_text(extract_path(text(a, 0)?, &a[1..])?)).variadic(),
     row(3968, "json_typeof", &[JSON], TEXT, |a, _| Ok(Datum::text(extract::kind(text(a, 0)?)))),
     row(3210, "jsonb_typeof", &[JSONB], TEXT, |a, _| Ok(Datum::text(extract::kind(text(a, 0)?)))),
     row(3956, "json_array_length", &[JSON], INT4, |a, _| array_length(text(a, 0)?)),
     row(3207, "jsonb_array_length", &[JSONB], INT4, |a, _| array_length(text(a, 0)?)),
-    row(3955, "json_array_elements", &[JSON], JSONS, |a, _| array_rows(a, "json_array_elements", part)),
-    row(3219, "jsonb_array_elements", &[JSONB], JSONBS, |a, _| array_rows(a, "", part)),
+    row(3955, "json_array_elements", &[JSON], JSONS, |a, _| array_rows(a, "json_array_elements", as_json)),
+    row(3219, "jsonb_array_elements", &[JSONB], JSONBS, |a, _| array_rows(a, "", as_json)),
     row(3969, "json_array_elements_text", &[JSON], TEXTS, |a, _| array_rows(a, "json_array_elements_text", as_text)),
     row(3465, "jsonb_array_elements_text", &[JSONB], TEXTS, |a, _| array_rows(a, "", as_text)),
     row(3957, "json_object_keys", &[JSON], TEXTS, |a, _| object_keys(text(a, 0)?, "json_object_keys")),
     row(3931, "jsonb_object_keys", &[JSONB], TEXTS, |a, _| object_keys(text(a, 0)?, "jsonb_object_keys")),
-    row(3958, "json_each", &[JSON], JSONS, |a, _| fields(a, "", |_, value| part(Some(value)))),
-    row(3208, "jsonb_each", &[JSONB], JSONBS, |a, _| fields(a, "jsonb_each", |_, value| part(Some(value)))),
-    row(3959, "json_each_text", &[JSON], TEXTS, |a, _| fields(a, "", |_, value| as_text(Some(value)))),
-    row(3932, "jsonb_each_text", &[JSONB], TEXTS, |a, _| fields(a, "jsonb_each_text", |_, value| as_text(Some(value)))),
-    row(16_377, "json_each_key", &[JSON], TEXTS, |a, _| fields(a, "", |key, _| as_text(Some(key)))),
-    row(16_378, "jsonb_each_key", &[JSONB], TEXTS, |a, _| fields(a, "jsonb_each", |key, _| as_text(Some(key)))),
-    row(16_379, "json_each_text_key", &[JSON], TEXTS, |a, _| fields(a, "", |key, _| as_text(Some(key)))),
-    row(16_380, "jsonb_each_text_key", &[JSONB], TEXTS, |a, _| fields(a, "jsonb_each_text", |key, _| as_text(Some(key)))),
+    row(3958, "json_each", &[JSON], JSONS, |a, _| field_rows(a, "", |_, value| as_json(Some(value)))),
+    row(3208, "jsonb_each", &[JSONB], JSONBS, |a, _| field_rows(a, "jsonb_each", |_, value| as_json(Some(value)))),
+    row(3959, "json_each_text", &[JSON], TEXTS, |a, _| field_rows(a, "", |_, value| as_text(Some(value)))),
+    row(3932, "jsonb_each_text", &[JSONB], TEXTS, |a, _| field_rows(a, "jsonb_each_text", |_, value| as_text(Some(value)))),
+    row(16_377, "json_each_key", &[JSON], TEXTS, |a, _| field_rows(a, "", |key, _| as_text(Some(key)))),
+    row(16_378, "jsonb_each_key", &[JSONB], TEXTS, |a, _| field_rows(a, "jsonb_each", |key, _| as_text(Some(key)))),
+    row(16_379, "json_each_text_key", &[JSON], TEXTS, |a, _| field_rows(a, "", |key, _| as_text(Some(key)))),
+    row(16_380, "jsonb_each_text_key", &[JSONB], TEXTS, |a, _| field_rows(a, "jsonb_each_text", |key, _| as_text(Some(key)))),
 ];
 
-fn part(part: Option<&str>) -> SqlResult<Datum> {
+fn as_json(part: Option<&str>) -> SqlResult<Datum> {
     Ok(part.map_or(Datum::Null, Datum::text))
 }
 
@@ -92,7 +92,7 @@ fn part(part: Option<&str>) -> SqlResult<Datum> {
 fn as_text(part: Option<&str>) -> SqlResult<Datum> {
     match part.map(str::trim) {
         None | Some("null") => Ok(Datum::Null),
-        Some(part) if part.starts_with('"') => Ok(Datum::text(unescaped(part)?)),
+        Some(part) if part.starts_with('"') => Ok(Datum::text(unescape(part)?)),
         Some(part) => Ok(Datum::text(part)),
     }
 }
@@ -102,12 +102,12 @@ fn jsonb_element(json: &str, at: i64) -> SqlResult<Option<&str>> {
     match extract::kind(json) {
         "array" => extract::element(json, at),
         "object" => Ok(None),
-        _ => Ok(extract::place(at, 1).filter(|at| *at == 0).map(|_| json)),
+        _ => Ok(extract::resolve_index(at, 1).filter(|at| *at == 0).map(|_| json)),
     }
 }
 
 /// Returns the value at a path of keys and array indexes, or `None` if the path does not exist.
-fn at_path<'a>(json: &'a str, path: &[Datum]) -> SqlResult<Option<&'a str>> {
+fn extract_path<'a>(json: &'a str, path: &[Datum]) -> SqlResult<Option<&'a str>> {
     let mut found = json;
     for at in 0..path.len() {
         if path[at].is_null() {
@@ -138,9 +138,9 @@ fn array_length(json: &str) -> SqlResult<Datum> {
 
 fn array_of<T>(
     parts: impl IntoIterator<Item = T>,
-    show: impl Fn(T) -> SqlResult<Datum>,
+    convert: impl Fn(T) -> SqlResult<Datum>,
 ) -> SqlResult<Datum> {
-    Ok(Datum::Array(parts.into_iter().map(show).collect::<SqlResult<_>>()?))
+    Ok(Datum::Array(parts.into_iter().map(convert).collect::<SqlResult<_>>()?))
 }
 
 /// Returns the elements of a JSON array as the rows of a set. `name` is the function to mention in
@@ -148,11 +148,11 @@ fn array_of<T>(
 fn array_rows(
     args: &[Datum],
     name: &str,
-    show: fn(Option<&str>) -> SqlResult<Datum>,
+    convert: fn(Option<&str>) -> SqlResult<Datum>,
 ) -> SqlResult<Datum> {
     let json = text(args, 0)?;
     if let Some(parts) = extract::elements(json)? {
-        return array_of(parts, |part| show(Some(part)));
+        return array_of(parts, |part| convert(Some(part)));
     }
     let is_object = extract::kind(json) == "object";
     Err(super::invalid_parameter(match (name, is_object) {
@@ -165,7 +165,7 @@ fn array_rows(
 
 fn object_keys(json: &str, name: &str) -> SqlResult<Datum> {
     match extract::fields(json)? {
-        Some(fields) => array_of(fields, |(key, _)| Ok(Datum::text(unescaped(key)?))),
+        Some(fields) => array_of(fields, |(key, _)| Ok(Datum::text(unescape(key)?))),
         None => {
             let what = if extract::kind(json) == "array" { "an array" } else { "a scalar" };
             Err(super::invalid_parameter(format!("cannot call {name} on {what}")))
@@ -175,14 +175,14 @@ fn object_keys(json: &str, name: &str) -> SqlResult<Datum> {
 
 /// Returns one row per field of a JSON object, computed by `convert` from the key and value. `name`
 /// is the function to mention in errors, or empty for none.
-fn fields(
+fn field_rows(
     args: &[Datum],
     name: &str,
-    show: fn(&str, &str) -> SqlResult<Datum>,
+    convert: fn(&str, &str) -> SqlResult<Datum>,
 ) -> SqlResult<Datum> {
     let json = text(args, 0)?;
     if let Some(fields) = extract::fields(json)? {
-        return array_of(fields, |(key, value)| show(key, value));
+        return array_of(fields, |(key, value)| convert(key, value));
     }
     Err(super::invalid_parameter(match (name, extract::kind(json)) {
         ("", "array") => "cannot deconstruct an array as an object".to_owned(),

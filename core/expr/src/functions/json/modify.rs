@@ -3,11 +3,11 @@
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_types::Datum;
-use basalt_types::array::check_count;
+use basalt_types::array::check_element_count;
 use basalt_types::json::{JSON_DEPTH_MAX, Json, parse, parse_canonical};
 
 use super::super::{array, elements, invalid_parameter, text};
-use super::construct::{WRONG_DIMENSIONS, wrong_shape};
+use super::construct::{WRONG_DIMENSIONS, array_shape_error};
 use super::{BOOL, INT4, JSON, JSONB, TEXT, TEXTS, extract};
 use crate::context::EvalContext;
 use crate::function::{Function, row};
@@ -15,34 +15,34 @@ use crate::function::{Function, row};
 #[rustfmt::skip]
 pub(super) static ROWS: &[Function] = &[
     row(3301, "jsonb_concat", &[JSONB, JSONB], JSONB, |a, _| concat(jsonb(a, 0)?, jsonb(a, 1)?)),
-    row(3302, "jsonb_delete", &[JSONB, TEXT], JSONB, |a, _| delete_names(jsonb(a, 0)?, &a[1..])),
-    row(3343, "jsonb_delete", &[JSONB, TEXTS], JSONB, |a, _| delete_names(jsonb(a, 0)?, names(a, 1)?)),
+    row(3302, "jsonb_delete", &[JSONB, TEXT], JSONB, |a, _| delete_keys(jsonb(a, 0)?, &a[1..])),
+    row(3343, "jsonb_delete", &[JSONB, TEXTS], JSONB, |a, _| delete_keys(jsonb(a, 0)?, text_array_arg(a, 1)?)),
     row(3303, "jsonb_delete", &[JSONB, INT4], JSONB, |a, _| delete_element(jsonb(a, 0)?, super::integer(a, 1)?)),
-    row(3304, "jsonb_delete_path", &[JSONB, TEXTS], JSONB, |a, _| at_path(a, &Change::Delete, "cannot delete path in scalar")),
+    row(3304, "jsonb_delete_path", &[JSONB, TEXTS], JSONB, |a, _| edit_at_path(a, &PathEdit::Delete, "cannot delete path in scalar")),
     row(3305, "jsonb_set", &[JSONB, TEXTS, JSONB, BOOL], JSONB, |a, _| {
-        let change = Change::Set { value: jsonb(a, 2)?, creates: a[3] == Datum::Bool(true) };
-        at_path(a, &change, SCALAR)
+        let change = PathEdit::Set { value: jsonb(a, 2)?, create_if_missing: a[3] == Datum::Bool(true) };
+        edit_at_path(a, &change, SET_IN_SCALAR_MESSAGE)
     }),
     row(16_364, "jsonb_set", &[JSONB, TEXTS, JSONB], JSONB, |a, _| {
-        at_path(a, &Change::Set { value: jsonb(a, 2)?, creates: true }, SCALAR)
+        edit_at_path(a, &PathEdit::Set { value: jsonb(a, 2)?, create_if_missing: true }, SET_IN_SCALAR_MESSAGE)
     }),
-    row(16_203, "jsonb_set_lax", &[JSONB, TEXTS, JSONB], JSONB, set_lax).sees_nulls(),
-    row(16_204, "jsonb_set_lax", &[JSONB, TEXTS, JSONB, BOOL], JSONB, set_lax).sees_nulls(),
-    row(5054, "jsonb_set_lax", &[JSONB, TEXTS, JSONB, BOOL, TEXT], JSONB, set_lax).sees_nulls(),
+    row(16_203, "jsonb_set_lax", &[JSONB, TEXTS, JSONB], JSONB, set_lax).non_strict(),
+    row(16_204, "jsonb_set_lax", &[JSONB, TEXTS, JSONB, BOOL], JSONB, set_lax).non_strict(),
+    row(5054, "jsonb_set_lax", &[JSONB, TEXTS, JSONB, BOOL, TEXT], JSONB, set_lax).non_strict(),
     row(3579, "jsonb_insert", &[JSONB, TEXTS, JSONB, BOOL], JSONB, |a, _| {
-        let change = Change::Insert { value: jsonb(a, 2)?, after: a[3] == Datum::Bool(true) };
-        at_path(a, &change, SCALAR)
+        let change = PathEdit::Insert { value: jsonb(a, 2)?, after: a[3] == Datum::Bool(true) };
+        edit_at_path(a, &change, SET_IN_SCALAR_MESSAGE)
     }),
     row(16_365, "jsonb_insert", &[JSONB, TEXTS, JSONB], JSONB, |a, _| {
-        at_path(a, &Change::Insert { value: jsonb(a, 2)?, after: false }, SCALAR)
+        edit_at_path(a, &PathEdit::Insert { value: jsonb(a, 2)?, after: false }, SET_IN_SCALAR_MESSAGE)
     }),
-    row(16_202, "jsonb_set_element", &[JSONB, TEXTS, JSONB, BOOL], JSONB, |a, _| with_element(a)).sees_nulls(),
-    row(3262, "jsonb_strip_nulls", &[JSONB], JSONB, |a, _| Ok(Datum::text(without_nulls(jsonb(a, 0)?).to_string()))),
-    row(3261, "json_strip_nulls", &[JSON], JSON, |a, _| Ok(Datum::text(without_nulls(parse(text(a, 0)?)?).to_compact()))),
+    row(16_202, "jsonb_set_element", &[JSONB, TEXTS, JSONB, BOOL], JSONB, |a, _| set_element(a)).non_strict(),
+    row(3262, "jsonb_strip_nulls", &[JSONB], JSONB, |a, _| Ok(Datum::text(strip_nulls(jsonb(a, 0)?).to_string()))),
+    row(3261, "json_strip_nulls", &[JSON], JSON, |a, _| Ok(Datum::text(strip_nulls(parse(text(a, 0)?)?).to_compact()))),
     row(3306, "jsonb_pretty", &[JSONB], TEXT, |a, _| Ok(Datum::text(jsonb(a, 0)?.to_pretty()))),
 ];
 
-const SCALAR: &str = "cannot set path in scalar";
+const SET_IN_SCALAR_MESSAGE: &str = "cannot set path in scalar";
 
 fn jsonb(args: &[Datum], at: usize) -> SqlResult<Json> {
     parse_canonical(text(args, at)?)
@@ -50,9 +50,9 @@ fn jsonb(args: &[Datum], at: usize) -> SqlResult<Json> {
 
 /// Returns the keys or path elements in the argument at index `at`. Fails if the array is
 /// multidimensional.
-fn names(args: &[Datum], at: usize) -> SqlResult<&[Datum]> {
-    if array(args, at)?.is_nested() {
-        return Err(wrong_shape(WRONG_DIMENSIONS));
+fn text_array_arg(args: &[Datum], at: usize) -> SqlResult<&[Datum]> {
+    if array(args, at)?.is_multidimensional() {
+        return Err(array_shape_error(WRONG_DIMENSIONS));
     }
     elements(args, at)
 }
@@ -78,7 +78,7 @@ fn concat(left: Json, right: Json) -> SqlResult<Datum> {
     Ok(Datum::text(joined.to_string()))
 }
 
-fn delete_names(value: Json, names: &[Datum]) -> SqlResult<Datum> {
+fn delete_keys(value: Json, names: &[Datum]) -> SqlResult<Datum> {
     let is_named =
         |text: &str| names.iter().any(|name| matches!(name, Datum::Text(name) if **name == *text));
     let rest = match value {
@@ -98,7 +98,9 @@ fn delete_names(value: Json, names: &[Datum]) -> SqlResult<Datum> {
 fn delete_element(value: Json, at: i64) -> SqlResult<Datum> {
     match value {
         Json::Array(mut elements) => {
-            if let Some(at) = extract::place(at, elements.len()).filter(|at| *at < elements.len()) {
+            if let Some(at) =
+                extract::resolve_index(at, elements.len()).filter(|at| *at < elements.len())
+            {
                 elements.remove(at);
             }
             Ok(Datum::text(Json::Array(elements).to_string()))
@@ -108,13 +110,13 @@ fn delete_element(value: Json, at: i64) -> SqlResult<Datum> {
     }
 }
 
-fn without_nulls(value: Json) -> Json {
+fn strip_nulls(value: Json) -> Json {
     match value {
         Json::Object(fields) => {
             let kept = fields.into_iter().filter(|(_, value)| *value != Json::Null);
-            Json::Object(kept.map(|(key, value)| (key, without_nulls(value))).collect())
+            Json::Object(kept.map(|(key, value)| (key, strip_nulls(value))).collect())
         }
-        Json::Array(elements) => Json::Array(elements.into_iter().map(without_nulls).collect()),
+        Json::Array(elements) => Json::Array(elements.into_iter().map(strip_nulls).collect()),
         scalar => scalar,
     }
 }
@@ -125,18 +127,26 @@ fn set_lax(args: &[Datum], _: &EvalContext) -> SqlResult<Datum> {
     if args[..2].iter().chain(args.get(3)).any(Datum::is_null) {
         return Ok(Datum::Null);
     }
-    let creates = args.get(3) != Some(&Datum::Bool(false));
+    let create_if_missing = args.get(3) != Some(&Datum::Bool(false));
     let treatment = match args.get(4) {
         None => "use_json_null",
         Some(Datum::Text(treatment)) => treatment,
         Some(_) => return Err(unknown_treatment()),
     };
     if !args[2].is_null() {
-        return at_path(args, &Change::Set { value: jsonb(args, 2)?, creates }, SCALAR);
+        return edit_at_path(
+            args,
+            &PathEdit::Set { value: jsonb(args, 2)?, create_if_missing },
+            SET_IN_SCALAR_MESSAGE,
+        );
     }
     match treatment {
-        "use_json_null" => at_path(args, &Change::Set { value: Json::Null, creates }, SCALAR),
-        "delete_key" => at_path(args, &Change::Delete, "cannot delete path in scalar"),
+        "use_json_null" => edit_at_path(
+            args,
+            &PathEdit::Set { value: Json::Null, create_if_missing },
+            SET_IN_SCALAR_MESSAGE,
+        ),
+        "delete_key" => edit_at_path(args, &PathEdit::Delete, "cannot delete path in scalar"),
         "return_target" => Ok(args[0].clone()),
         "raise_exception" => {
             let message = "JSON value must not be null";
@@ -159,7 +169,7 @@ fn unknown_treatment() -> SqlError {
 /// Missing objects and arrays along the path are created, and gaps in arrays are filled with JSON
 /// null. A NULL target starts as an empty array if the last argument is true, and otherwise as an
 /// empty object.
-fn with_element(args: &[Datum]) -> SqlResult<Datum> {
+fn set_element(args: &[Datum]) -> SqlResult<Datum> {
     let path = elements(args, 1)?;
     if path.iter().any(Datum::is_null) {
         let message = "jsonb subscript in assignment must not be null";
@@ -186,25 +196,26 @@ fn assign(value: &mut Json, path: &[&str], level: usize, new: Json) -> SqlResult
     };
     match value {
         Json::Object(fields) => {
-            let by = |(key, _): &(String, Json)| (key.len(), &**key).cmp(&(step.len(), step));
-            match fields.binary_search_by(by) {
+            let compare_key =
+                |(key, _): &(String, Json)| (key.len(), &**key).cmp(&(step.len(), step));
+            match fields.binary_search_by(compare_key) {
                 Ok(at) => assign(&mut fields[at].1, path, level + 1, new),
                 Err(at) => {
-                    fields.insert(at, (step.to_owned(), made(&path[level + 1..], new)?));
+                    fields.insert(at, (step.to_owned(), wrap_in_path(&path[level + 1..], new)?));
                     Ok(())
                 }
             }
         }
         Json::Array(elements) => {
             let Some(index) = extract::index(step) else {
-                return Err(no_index(level, step));
+                return Err(non_integer_index(level, step));
             };
-            match extract::place(index, elements.len()) {
+            match extract::resolve_index(index, elements.len()) {
                 Some(at) if at < elements.len() => assign(&mut elements[at], path, level + 1, new),
                 Some(at) => {
-                    check_count(at)?;
+                    check_element_count(at)?;
                     elements.resize(at, Json::Null);
-                    elements.push(made(&path[level + 1..], new)?);
+                    elements.push(wrap_in_path(&path[level + 1..], new)?);
                     Ok(())
                 }
                 None => Err(invalid_parameter(format!(
@@ -219,13 +230,13 @@ fn assign(value: &mut Json, path: &[&str], level: usize, new: Json) -> SqlResult
 }
 
 /// Wraps `value` in the nested objects and arrays needed to place it at `path`.
-fn made(path: &[&str], value: Json) -> SqlResult<Json> {
+fn wrap_in_path(path: &[&str], value: Json) -> SqlResult<Json> {
     path.iter().rev().try_fold(value, |value, step| {
         let Some(index) = extract::index(step) else {
             return Ok(Json::Object(vec![((*step).to_owned(), value)]));
         };
         let gap = usize::try_from(index).unwrap_or(0);
-        check_count(gap)?;
+        check_element_count(gap)?;
         let mut elements = vec![Json::Null; gap];
         elements.push(value);
         Ok(Json::Array(elements))
@@ -233,19 +244,19 @@ fn made(path: &[&str], value: Json) -> SqlResult<Json> {
 }
 
 /// Returns the 22P02 error for a path element that is used as an array index but is not an integer.
-fn no_index(level: usize, step: &str) -> SqlError {
+fn non_integer_index(level: usize, step: &str) -> SqlError {
     let message = format!("path element at position {} is not an integer: \"{step}\"", level + 1);
     SqlError::new(SqlState::InvalidTextRepresentation, message)
 }
 
 /// A modification to apply at the end of a path.
-enum Change {
+enum PathEdit {
     Delete,
     /// Replaces the value. With `create_if_missing`, also adds it if the last path element does not
     /// exist.
     Set {
         value: Json,
-        creates: bool,
+        create_if_missing: bool,
     },
     /// Inserts the value before or after an array element, or as a new object field.
     Insert {
@@ -258,10 +269,10 @@ enum Change {
 ///
 /// Errors: 22023 with `scalar_message` if the target is a scalar, 22004 for a NULL path element,
 /// 22P02 for an array index that is not an integer.
-fn at_path(args: &[Datum], change: &Change, of_scalar: &str) -> SqlResult<Datum> {
-    let (mut value, path) = (jsonb(args, 0)?, names(args, 1)?);
+fn edit_at_path(args: &[Datum], change: &PathEdit, scalar_message: &str) -> SqlResult<Datum> {
+    let (mut value, path) = (jsonb(args, 0)?, text_array_arg(args, 1)?);
     if value.is_scalar() {
-        return Err(invalid_parameter(of_scalar));
+        return Err(invalid_parameter(scalar_message));
     }
     // PostgreSQL does not validate the path if the array is empty and nothing can be added.
     let has_elements = !matches!(&value, Json::Array(elements) if elements.is_empty());
@@ -271,7 +282,7 @@ fn at_path(args: &[Datum], change: &Change, of_scalar: &str) -> SqlResult<Datum>
     Ok(Datum::text(value.to_string()))
 }
 
-impl Change {
+impl PathEdit {
     fn apply(&self, value: &mut Json, path: &[Datum], level: usize) -> SqlResult<()> {
         let Datum::Text(step) = &path[level] else {
             let message = format!("path element at position {} is null", level + 1);
@@ -283,10 +294,10 @@ impl Change {
         let is_last = level + 1 == path.len();
         match value {
             Json::Object(fields) => {
-                let by =
+                let compare_key =
                     |(key, _): &(String, Json)| (key.len(), &**key).cmp(&(step.len(), &**step));
-                match fields.binary_search_by(by) {
-                    Ok(at) if is_last => self.field(fields, at)?,
+                match fields.binary_search_by(compare_key) {
+                    Ok(at) if is_last => self.apply_to_field(fields, at)?,
                     Ok(at) => self.apply(&mut fields[at].1, path, level + 1)?,
                     Err(at) if is_last => {
                         if let Some(value) = self.new_value() {
@@ -298,16 +309,18 @@ impl Change {
             }
             Json::Array(elements) => {
                 let Some(index) = extract::index(step) else {
-                    return Err(no_index(level, step));
+                    return Err(non_integer_index(level, step));
                 };
-                match extract::place(index, elements.len()) {
-                    Some(at) if at < elements.len() && is_last => self.element(elements, at),
+                match extract::resolve_index(index, elements.len()) {
+                    Some(at) if at < elements.len() && is_last => {
+                        self.apply_to_element(elements, at)
+                    }
                     Some(at) if at < elements.len() => {
                         self.apply(&mut elements[at], path, level + 1)?;
                     }
-                    place if is_last => {
+                    position if is_last => {
                         if let Some(value) = self.new_value() {
-                            let at = place.map_or(0, |_| elements.len());
+                            let at = position.map_or(0, |_| elements.len());
                             elements.insert(at, value.clone());
                         }
                     }
@@ -322,16 +335,16 @@ impl Change {
     /// Returns the value to add when the last path element does not exist, if any.
     fn new_value(&self) -> Option<&Json> {
         match self {
-            Change::Delete | Change::Set { creates: false, .. } => None,
-            Change::Set { value, .. } | Change::Insert { value, .. } => Some(value),
+            PathEdit::Delete | PathEdit::Set { create_if_missing: false, .. } => None,
+            PathEdit::Set { value, .. } | PathEdit::Insert { value, .. } => Some(value),
         }
     }
 
-    fn field(&self, fields: &mut Vec<(String, Json)>, at: usize) -> SqlResult<()> {
+    fn apply_to_field(&self, fields: &mut Vec<(String, Json)>, at: usize) -> SqlResult<()> {
         match self {
-            Change::Delete => drop(fields.remove(at)),
-            Change::Set { value, .. } => fields[at].1 = value.clone(),
-            Change::Insert { .. } => {
+            PathEdit::Delete => drop(fields.remove(at)),
+            PathEdit::Set { value, .. } => fields[at].1 = value.clone(),
+            PathEdit::Insert { .. } => {
                 return Err(invalid_parameter("cannot replace existing key")
                     .with_hint("Try using the function jsonb_set to replace key value."));
             }
@@ -339,11 +352,11 @@ impl Change {
         Ok(())
     }
 
-    fn element(&self, elements: &mut Vec<Json>, at: usize) {
+    fn apply_to_element(&self, elements: &mut Vec<Json>, at: usize) {
         match self {
-            Change::Delete => drop(elements.remove(at)),
-            Change::Set { value, .. } => elements[at] = value.clone(),
-            Change::Insert { value, after } => {
+            PathEdit::Delete => drop(elements.remove(at)),
+            PathEdit::Set { value, .. } => elements[at] = value.clone(),
+            PathEdit::Insert { value, after } => {
                 elements.insert(at + usize::from(*after), value.clone());
             }
         }

@@ -8,15 +8,15 @@ use std::borrow::Cow;
 use std::cmp::Ordering;
 
 use basalt_base::{SqlError, SqlResult, SqlState};
-use basalt_types::array::check_count;
+use basalt_types::array::check_element_count;
 use basalt_types::json::path::{
-    self, Arithmetic, Comparison, Item, LEAVES, Method, Node, Path, Pattern, Step,
+    self, Arithmetic, Comparison, Item, LAST_LEVEL, Method, Node, Path, Pattern, Step,
 };
 use basalt_types::json::{Json, parse_canonical};
 use basalt_types::{Datum, Numeric, SqlType};
 
 use super::super::{invalid_parameter, text};
-use super::contain::is_equal;
+use super::contain::scalars_equal;
 use super::{BOOL, JSONB, JSONBS};
 use crate::context::EvalContext;
 use crate::function::{Function, row};
@@ -60,7 +60,7 @@ pub(super) static ROWS: &[Function] = rows! {
 type Items<'v> = Vec<Cow<'v, Json>>;
 /// The destination of result items. `None` means that the caller only needs to know whether any
 /// item exists.
-type Found<'f, 'v> = Option<&'f mut Items<'v>>;
+type ItemSink<'f, 'v> = Option<&'f mut Items<'v>>;
 
 /// Parses the target, path and variables from `args` and runs `body`. Returns `None` if `is_silent`
 /// suppresses an error.
@@ -68,7 +68,7 @@ fn with_path<T>(
     args: &[Datum],
     is_silent: bool,
     context: &EvalContext,
-    body: impl FnOnce(View<'_>, &Path) -> SqlResult<T>,
+    body: impl FnOnce(PathEvaluator<'_>, &Path) -> SqlResult<T>,
 ) -> SqlResult<Option<T>> {
     let root = parse_canonical(text(args, 0)?)?;
     let path = path::parse(text(args, 1)?)?;
@@ -78,22 +78,22 @@ fn with_path<T>(
         return Err(invalid_parameter("\"vars\" argument is not an object").with_detail(detail));
     }
     let is_lax = !path.is_strict;
-    let view = View {
+    let evaluator = PathEvaluator {
         root: &root,
         current: &root,
         vars: &vars,
-        length: 0,
+        array_length: 0,
         is_lax,
-        is_lenient: is_lax,
+        ignores_structural_errors: is_lax,
         context,
     };
-    let result = body(view, &path);
-    if is_silent { silent(result) } else { result.map(Some) }
+    let result = body(evaluator, &path);
+    if is_silent { suppress_data_errors(result) } else { result.map(Some) }
 }
 
 /// Maps a data exception (class 22) to `None` and passes other errors on. An invalid regular
 /// expression is never suppressed.
-fn silent<T>(result: SqlResult<T>) -> SqlResult<Option<T>> {
+fn suppress_data_errors<T>(result: SqlResult<T>) -> SqlResult<Option<T>> {
     match result {
         Ok(value) => Ok(Some(value)),
         Err(error) if error.state == SqlState::InvalidRegularExpression => Err(error),
@@ -102,47 +102,48 @@ fn silent<T>(result: SqlResult<T>) -> SqlResult<Option<T>> {
     }
 }
 
-fn found(args: &[Datum], is_silent: bool, context: &EvalContext) -> SqlResult<Vec<Json>> {
-    let found = with_path(args, is_silent, context, |view, path| {
+fn query_items(args: &[Datum], is_silent: bool, context: &EvalContext) -> SqlResult<Vec<Json>> {
+    let results = with_path(args, is_silent, context, |evaluator, path| {
         let mut items = Vec::new();
-        view.node(&path.root, Some(&mut items))?;
+        evaluator.eval_node(&path.root, Some(&mut items))?;
         Ok(items.into_iter().map(Cow::into_owned).collect())
     });
-    Ok(found?.unwrap_or_default())
+    Ok(results?.unwrap_or_default())
 }
 
-fn shown(value: &Json) -> Datum {
+fn to_datum(value: &Json) -> Datum {
     Datum::text(value.to_string())
 }
 
 fn query(args: &[Datum], is_silent: bool, context: &EvalContext) -> SqlResult<Datum> {
-    Ok(Datum::Array(found(args, is_silent, context)?.iter().map(shown).collect()))
+    Ok(Datum::Array(query_items(args, is_silent, context)?.iter().map(to_datum).collect()))
 }
 
 fn query_array(args: &[Datum], is_silent: bool, context: &EvalContext) -> SqlResult<Datum> {
-    Ok(shown(&Json::Array(found(args, is_silent, context)?)))
+    Ok(to_datum(&Json::Array(query_items(args, is_silent, context)?)))
 }
 
 fn query_first(args: &[Datum], is_silent: bool, context: &EvalContext) -> SqlResult<Datum> {
-    Ok(found(args, is_silent, context)?.first().map_or(Datum::Null, shown))
+    Ok(query_items(args, is_silent, context)?.first().map_or(Datum::Null, to_datum))
 }
 
 fn exists(args: &[Datum], is_silent: bool, context: &EvalContext) -> SqlResult<Datum> {
-    let exists = with_path(args, is_silent, context, |view, path| view.exists(&path.root))?;
+    let exists =
+        with_path(args, is_silent, context, |evaluator, path| evaluator.exists(&path.root))?;
     Ok(exists.map_or(Datum::Null, Datum::Bool))
 }
 
 fn is_match(args: &[Datum], is_silent: bool, context: &EvalContext) -> SqlResult<Datum> {
-    match found(args, is_silent, context)?.as_slice() {
+    match query_items(args, is_silent, context)?.as_slice() {
         [Json::Bool(value)] => Ok(Datum::Bool(*value)),
         [Json::Null] => Ok(Datum::Null),
         _ if is_silent => Ok(Datum::Null),
-        _ => Err(not_single("single boolean result is expected")),
+        _ => Err(singleton_required("single boolean result is expected")),
     }
 }
 
 /// Returns the 22038 error for a result that must be a single item.
-fn not_single(message: impl Into<String>) -> SqlError {
+fn singleton_required(message: impl Into<String>) -> SqlError {
     SqlError::new(SqlState::SingletonSqlJsonItemRequired, message)
 }
 
@@ -153,7 +154,7 @@ fn number(value: &Json) -> SqlResult<Option<Numeric>> {
     }
 }
 
-fn of_number(number: &Numeric) -> Cow<'static, Json> {
+fn number_item(number: &Numeric) -> Cow<'static, Json> {
     Cow::Owned(Json::Number(number.to_string()))
 }
 
@@ -175,44 +176,44 @@ fn fields_of<'v>(value: &Cow<'v, Json>) -> Option<&'v [(String, Json)]> {
 
 /// The evaluation state for one part of a path.
 #[derive(Clone, Copy)]
-struct View<'v> {
+struct PathEvaluator<'v> {
     root: &'v Json,
     /// The current item, `@`.
     current: &'v Json,
     vars: &'v Json,
     /// The length of the array being subscripted, which defines `last`.
-    length: usize,
+    array_length: usize,
     is_lax: bool,
     /// Whether a structural error yields no items instead of failing.
-    is_lenient: bool,
+    ignores_structural_errors: bool,
     context: &'v EvalContext<'v>,
 }
 
-impl<'v> View<'v> {
+impl<'v> PathEvaluator<'v> {
     /// Returns whether `node` yields any item. A strict path is evaluated completely, because a
     /// later item may raise an error.
     fn exists(self, node: &'v Node) -> SqlResult<bool> {
         if self.is_lax {
-            return self.node(node, None);
+            return self.eval_node(node, None);
         }
-        let mut found = Vec::new();
-        self.node(node, Some(&mut found))?;
-        Ok(!found.is_empty())
+        let mut results = Vec::new();
+        self.eval_node(node, Some(&mut results))?;
+        Ok(!results.is_empty())
     }
 
     /// Evaluates `node`, appends its items to `results`, and returns whether there were any.
-    fn node(self, node: &'v Node, found: Found<'_, 'v>) -> SqlResult<bool> {
-        self.context.work.spend(1)?;
+    fn eval_node(self, node: &'v Node, results: ItemSink<'_, 'v>) -> SqlResult<bool> {
+        self.context.budget.charge(1)?;
         let value = match &node.item {
             Item::Literal(value) => Cow::Borrowed(value),
             Item::Variable(name) => Cow::Borrowed(self.variable(name)?),
             Item::Root => Cow::Borrowed(self.root),
             Item::Current => Cow::Borrowed(self.current),
-            Item::Last => of_number(&Numeric::from(self.length as i64 - 1)),
+            Item::Last => number_item(&Numeric::from(self.array_length as i64 - 1)),
             Item::Arithmetic(op, left, right) => {
                 let left = self.operand(left, "left", *op)?;
                 let right = self.operand(right, "right", *op)?;
-                of_number(&match op {
+                number_item(&match op {
                     Arithmetic::Add => left.add(&right)?,
                     Arithmetic::Subtract => left.subtract(&right)?,
                     Arithmetic::Multiply => left.multiply(&right)?,
@@ -221,11 +222,11 @@ impl<'v> View<'v> {
                 })
             }
             Item::Signed { is_negative, of } => {
-                return self.signed(*is_negative, of, &node.steps, found);
+                return self.eval_unary_sign(*is_negative, of, &node.steps, results);
             }
-            _ => Cow::Owned(self.truth(node)?.map_or(Json::Null, Json::Bool)),
+            _ => Cow::Owned(self.eval_predicate(node)?.map_or(Json::Null, Json::Bool)),
         };
-        self.next(&node.steps, value, found)
+        self.apply_steps(&node.steps, value, results)
     }
 
     fn variable(self, name: &str) -> SqlResult<&'v Json> {
@@ -242,19 +243,19 @@ impl<'v> View<'v> {
     /// Returns the items of `node`. In lax mode with `unwraps` set, arrays are replaced by their
     /// elements.
     fn operands(self, node: &'v Node, unwraps: bool) -> SqlResult<Items<'v>> {
-        let mut found = Vec::new();
-        self.node(node, Some(&mut found))?;
-        if !unwraps || !self.is_lax || !found.iter().any(|item| elements_of(item).is_some()) {
-            return Ok(found);
+        let mut results = Vec::new();
+        self.eval_node(node, Some(&mut results))?;
+        if !unwraps || !self.is_lax || !results.iter().any(|item| elements_of(item).is_some()) {
+            return Ok(results);
         }
-        let mut all = Vec::with_capacity(found.len());
-        for item in found {
+        let mut all = Vec::with_capacity(results.len());
+        for item in results {
             match elements_of(&item) {
                 Some(elements) => all.extend(elements.iter().map(Cow::Borrowed)),
                 None => all.push(item),
             }
         }
-        self.context.work.spend(all.len() as u64)?;
+        self.context.budget.charge(all.len() as u64)?;
         Ok(all)
     }
 
@@ -265,23 +266,23 @@ impl<'v> View<'v> {
             _ => None,
         };
         value.ok_or_else(|| {
-            let sign = op.sign();
-            not_single(format!(
+            let sign = op.symbol();
+            singleton_required(format!(
                 "{side} operand of jsonpath operator {sign} is not a single numeric value"
             ))
         })
     }
 
-    fn signed(
+    fn eval_unary_sign(
         self,
         is_negative: bool,
         of: &'v Node,
         steps: &'v [Step],
-        mut found: Found<'_, 'v>,
+        mut results: ItemSink<'_, 'v>,
     ) -> SqlResult<bool> {
         let mut is_any = false;
         for operand in self.operands(of, true)? {
-            let is_wanted = found.is_some() || !steps.is_empty();
+            let is_wanted = results.is_some() || !steps.is_empty();
             let Some(number) = number(&operand)? else {
                 if !is_wanted {
                     continue;
@@ -292,8 +293,8 @@ impl<'v> View<'v> {
                 return Err(SqlError::new(SqlState::SqlJsonNumberNotFound, message));
             };
             let number = if is_negative { number.negate() } else { number };
-            is_any |= self.next(steps, of_number(&number), found.as_deref_mut())?;
-            if is_any && found.is_none() {
+            is_any |= self.apply_steps(steps, number_item(&number), results.as_deref_mut())?;
+            if is_any && results.is_none() {
                 break;
             }
         }
@@ -301,34 +302,34 @@ impl<'v> View<'v> {
     }
 
     /// Applies the remaining `steps` to `value`. Returns whether any item resulted.
-    fn next(
+    fn apply_steps(
         self,
         steps: &'v [Step],
         value: Cow<'v, Json>,
-        found: Found<'_, 'v>,
+        results: ItemSink<'_, 'v>,
     ) -> SqlResult<bool> {
         if let Some((step, rest)) = steps.split_first() {
-            return self.step(step, rest, value, self.is_lax, found);
+            return self.step(step, rest, value, self.is_lax, results);
         }
-        if let Some(found) = found {
-            check_count(found.len() + 1)?;
-            found.push(value);
+        if let Some(results) = results {
+            check_element_count(results.len() + 1)?;
+            results.push(value);
         }
         Ok(true)
     }
 
     /// Like [`PathEvaluator::apply_steps`], for each of `values`.
-    fn each(
+    fn apply_steps_to_each(
         self,
         steps: &'v [Step],
         values: impl Iterator<Item = &'v Json>,
-        mut found: Found<'_, 'v>,
+        mut results: ItemSink<'_, 'v>,
     ) -> SqlResult<bool> {
         let mut is_any = false;
         for value in values {
-            self.context.work.spend(1)?;
-            is_any |= self.next(steps, Cow::Borrowed(value), found.as_deref_mut())?;
-            if is_any && found.is_none() {
+            self.context.budget.charge(1)?;
+            is_any |= self.apply_steps(steps, Cow::Borrowed(value), results.as_deref_mut())?;
+            if is_any && results.is_none() {
                 break;
             }
         }
@@ -336,8 +337,8 @@ impl<'v> View<'v> {
     }
 
     /// Handles a structural error: yields no items if such errors are ignored, and fails otherwise.
-    fn misfit(self, state: SqlState, message: impl Into<String>) -> SqlResult<bool> {
-        if self.is_lenient { Ok(false) } else { Err(SqlError::new(state, message)) }
+    fn structural_error(self, state: SqlState, message: impl Into<String>) -> SqlResult<bool> {
+        if self.ignores_structural_errors { Ok(false) } else { Err(SqlError::new(state, message)) }
     }
 
     fn step(
@@ -346,9 +347,9 @@ impl<'v> View<'v> {
         rest: &'v [Step],
         value: Cow<'v, Json>,
         unwraps: bool,
-        mut found: Found<'_, 'v>,
+        mut results: ItemSink<'_, 'v>,
     ) -> SqlResult<bool> {
-        self.context.work.spend(1)?;
+        self.context.budget.charge(1)?;
         let elements = elements_of(&value);
         let wants_elements = match step {
             Step::Key(_) | Step::AnyKey | Step::Filter(_) => true,
@@ -359,8 +360,8 @@ impl<'v> View<'v> {
             let mut is_any = false;
             for element in elements {
                 let element = Cow::Borrowed(element);
-                is_any |= self.step(step, rest, element, false, found.as_deref_mut())?;
-                if is_any && found.is_none() {
+                is_any |= self.step(step, rest, element, false, results.as_deref_mut())?;
+                if is_any && results.is_none() {
                     break;
                 }
             }
@@ -369,55 +370,57 @@ impl<'v> View<'v> {
         match step {
             Step::Key(key) => match fields_of(&value) {
                 Some(fields) => match fields.iter().find(|(known, _)| known == key) {
-                    Some((_, value)) => self.next(rest, Cow::Borrowed(value), found),
-                    None => self.misfit(
+                    Some((_, value)) => self.apply_steps(rest, Cow::Borrowed(value), results),
+                    None => self.structural_error(
                         SqlState::SqlJsonMemberNotFound,
                         format!("JSON object does not contain key \"{key}\""),
                     ),
                 },
-                None => self.misfit(
+                None => self.structural_error(
                     SqlState::SqlJsonMemberNotFound,
                     "jsonpath member accessor can only be applied to an object",
                 ),
             },
             Step::AnyKey => match fields_of(&value) {
-                Some(fields) => self.each(rest, fields.iter().map(|(_, value)| value), found),
-                None => self.misfit(
+                Some(fields) => {
+                    self.apply_steps_to_each(rest, fields.iter().map(|(_, value)| value), results)
+                }
+                None => self.structural_error(
                     SqlState::SqlJsonObjectNotFound,
                     "jsonpath wildcard member accessor can only be applied to an object",
                 ),
             },
             Step::AnyElement => match elements {
-                Some(elements) => self.each(rest, elements.iter(), found),
-                None if self.is_lax => self.next(rest, value, found),
-                None => self.misfit(
+                Some(elements) => self.apply_steps_to_each(rest, elements.iter(), results),
+                None if self.is_lax => self.apply_steps(rest, value, results),
+                None => self.structural_error(
                     SqlState::SqlJsonArrayNotFound,
                     "jsonpath wildcard array accessor can only be applied to an array",
                 ),
             },
-            Step::Elements(_) if elements.is_none() && !self.is_lax => self.misfit(
+            Step::Elements(_) if elements.is_none() && !self.is_lax => self.structural_error(
                 SqlState::SqlJsonArrayNotFound,
                 "jsonpath array accessor can only be applied to an array",
             ),
-            Step::Elements(subscripts) => self.elements(subscripts, rest, value, found),
+            Step::Elements(subscripts) => self.elements(subscripts, rest, value, results),
             Step::Descend(first, last) => {
-                let lenient = View { is_lenient: true, ..self };
-                let is_here =
-                    *first == 0 && lenient.next(rest, value.clone(), found.as_deref_mut())?;
-                if is_here && found.is_none() {
+                let lenient = PathEvaluator { ignores_structural_errors: true, ..self };
+                let matches_root = *first == 0
+                    && lenient.apply_steps(rest, value.clone(), results.as_deref_mut())?;
+                if matches_root && results.is_none() {
                     return Ok(true);
                 }
-                Ok(lenient.descend((*first, *last), 1, rest, value, found)? || is_here)
+                Ok(lenient.descend((*first, *last), 1, rest, value, results)? || matches_root)
             }
             Step::Filter(condition) => {
-                let within = View { current: &value, ..self };
-                if within.truth(condition)? == Some(true) {
-                    self.next(rest, value, found)
+                let within = PathEvaluator { current: &value, ..self };
+                if within.eval_predicate(condition)? == Some(true) {
+                    self.apply_steps(rest, value, results)
                 } else {
                     Ok(false)
                 }
             }
-            Step::Method(method) => self.method(*method, rest, value, found),
+            Step::Method(method) => self.method(*method, rest, value, results),
         }
     }
 
@@ -426,28 +429,28 @@ impl<'v> View<'v> {
         subscripts: &'v [(Node, Option<Node>)],
         rest: &'v [Step],
         value: Cow<'v, Json>,
-        mut found: Found<'_, 'v>,
+        mut results: ItemSink<'_, 'v>,
     ) -> SqlResult<bool> {
         let elements = elements_of(&value);
         // A non-array is treated as a one-element array.
-        let length = elements.map_or(1, <[Json]>::len);
-        let view = View { length, ..self };
+        let array_length = elements.map_or(1, <[Json]>::len);
+        let evaluator = PathEvaluator { array_length, ..self };
         let mut is_any = false;
         for (first, last) in subscripts {
-            let first = view.subscript(first)?;
-            let last = last.as_ref().map_or(Ok(first), |last| view.subscript(last))?;
-            let is_within = 0 <= first && first <= last && last < length as i64;
-            if !is_within && !self.is_lenient {
+            let first = evaluator.subscript(first)?;
+            let last = last.as_ref().map_or(Ok(first), |last| evaluator.subscript(last))?;
+            let is_within = 0 <= first && first <= last && last < array_length as i64;
+            if !is_within && !self.ignores_structural_errors {
                 let message = "jsonpath array subscript is out of bounds";
                 return Err(SqlError::new(SqlState::InvalidSqlJsonSubscript, message));
             }
-            for at in first.max(0)..=last.min(length as i64 - 1) {
+            for at in first.max(0)..=last.min(array_length as i64 - 1) {
                 let element = match elements {
                     Some(elements) => Cow::Borrowed(&elements[at as usize]),
                     None => value.clone(),
                 };
-                is_any |= view.next(rest, element, found.as_deref_mut())?;
-                if is_any && found.is_none() {
+                is_any |= evaluator.apply_steps(rest, element, results.as_deref_mut())?;
+                if is_any && results.is_none() {
                     return Ok(true);
                 }
             }
@@ -457,9 +460,9 @@ impl<'v> View<'v> {
 
     fn subscript(self, node: &'v Node) -> SqlResult<i64> {
         let invalid = |message: &str| SqlError::new(SqlState::InvalidSqlJsonSubscript, message);
-        let mut found = Vec::new();
-        self.node(node, Some(&mut found))?;
-        let number = match found.as_slice() {
+        let mut results = Vec::new();
+        self.eval_node(node, Some(&mut results))?;
+        let number = match results.as_slice() {
             [one] => number(one)?,
             _ => None,
         };
@@ -480,7 +483,7 @@ impl<'v> View<'v> {
         level: u32,
         rest: &'v [Step],
         value: Cow<'v, Json>,
-        mut found: Found<'_, 'v>,
+        mut results: ItemSink<'_, 'v>,
     ) -> SqlResult<bool> {
         let (first, last) = levels;
         let parts: Vec<&'v Json> = match (elements_of(&value), fields_of(&value)) {
@@ -491,16 +494,17 @@ impl<'v> View<'v> {
         };
         let mut is_any = false;
         for part in parts {
-            self.context.work.spend(1)?;
-            let is_wanted = level >= first || levels == (LEAVES, LEAVES) && part.is_scalar();
+            self.context.budget.charge(1)?;
+            let is_wanted =
+                level >= first || levels == (LAST_LEVEL, LAST_LEVEL) && part.is_scalar();
             if is_wanted {
-                is_any |= self.next(rest, Cow::Borrowed(part), found.as_deref_mut())?;
+                is_any |= self.apply_steps(rest, Cow::Borrowed(part), results.as_deref_mut())?;
             }
-            if level < last && !(is_any && found.is_none()) {
+            if level < last && !(is_any && results.is_none()) {
                 let part = Cow::Borrowed(part);
-                is_any |= self.descend(levels, level + 1, rest, part, found.as_deref_mut())?;
+                is_any |= self.descend(levels, level + 1, rest, part, results.as_deref_mut())?;
             }
-            if is_any && found.is_none() {
+            if is_any && results.is_none() {
                 break;
             }
         }
@@ -512,21 +516,21 @@ impl<'v> View<'v> {
         method: Method,
         rest: &'v [Step],
         value: Cow<'v, Json>,
-        found: Found<'_, 'v>,
+        results: ItemSink<'_, 'v>,
     ) -> SqlResult<bool> {
         let name = method.name();
-        let refused = |what: &str| {
+        let wrong_type = |what: &str| {
             let message = format!("jsonpath item method .{name}() can only be applied to {what}");
             SqlError::new(SqlState::NonNumericSqlJsonItem, message)
         };
         let result = match method {
             Method::Type => Cow::Owned(Json::String(value.kind().to_owned())),
             Method::Size => match elements_of(&value) {
-                Some(elements) => of_number(&Numeric::from(elements.len() as i64)),
-                None if self.is_lax => of_number(&Numeric::from(1)),
+                Some(elements) => number_item(&Numeric::from(elements.len() as i64)),
+                None if self.is_lax => number_item(&Numeric::from(1)),
                 None => {
-                    let message = refused("an array").message;
-                    return self.misfit(SqlState::SqlJsonArrayNotFound, message);
+                    let message = wrong_type("an array").message;
+                    return self.structural_error(SqlState::SqlJsonArrayNotFound, message);
                 }
             },
             Method::Double => double(value).map_err(|()| {
@@ -535,46 +539,46 @@ impl<'v> View<'v> {
                 );
                 SqlError::new(SqlState::NonNumericSqlJsonItem, message)
             })?
-            .ok_or_else(|| refused("a string or numeric value"))?,
+            .ok_or_else(|| wrong_type("a string or numeric value"))?,
             Method::Abs | Method::Ceiling | Method::Floor => {
-                let number = number(&value)?.ok_or_else(|| refused("a numeric value"))?;
-                of_number(&match method {
+                let number = number(&value)?.ok_or_else(|| wrong_type("a numeric value"))?;
+                number_item(&match method {
                     Method::Abs => number.abs(),
                     Method::Ceiling => number.ceil()?,
                     _ => number.floor()?,
                 })
             }
         };
-        self.next(rest, result, found)
+        self.apply_steps(rest, result, results)
     }
 
     /// Evaluates a predicate. Returns `None` for unknown.
-    fn truth(self, node: &'v Node) -> SqlResult<Option<bool>> {
-        self.context.work.spend(1)?;
+    fn eval_predicate(self, node: &'v Node) -> SqlResult<Option<bool>> {
+        self.context.budget.charge(1)?;
         match &node.item {
-            Item::And(left, right) => match self.truth(left)? {
+            Item::And(left, right) => match self.eval_predicate(left)? {
                 Some(false) => Ok(Some(false)),
-                left => Ok(match self.truth(right)? {
+                left => Ok(match self.eval_predicate(right)? {
                     Some(true) => left,
                     right => right,
                 }),
             },
-            Item::Or(left, right) => match self.truth(left)? {
+            Item::Or(left, right) => match self.eval_predicate(left)? {
                 Some(true) => Ok(Some(true)),
-                left => Ok(match self.truth(right)? {
+                left => Ok(match self.eval_predicate(right)? {
                     Some(false) => left,
                     right => right,
                 }),
             },
-            Item::Not(condition) => Ok(self.truth(condition)?.map(|holds| !holds)),
-            Item::IsUnknown(condition) => Ok(Some(self.truth(condition)?.is_none())),
-            Item::Exists(node) => silent(self.exists(node)),
+            Item::Not(condition) => Ok(self.eval_predicate(condition)?.map(|holds| !holds)),
+            Item::IsUnknown(condition) => Ok(Some(self.eval_predicate(condition)?.is_none())),
+            Item::Exists(node) => suppress_data_errors(self.exists(node)),
             Item::Compare(op, left, right) => {
-                let right = silent(self.operands(right, true))?;
+                let right = suppress_data_errors(self.operands(right, true))?;
                 self.any_pair(left, right, |left, right| compare(*op, left, right))
             }
             Item::StartsWith(text, initial) => {
-                let initial = silent(self.operands(initial, false))?;
+                let initial = suppress_data_errors(self.operands(initial, false))?;
                 self.any_pair(text, initial, |text, initial| match (text, initial) {
                     (Json::String(text), Json::String(initial)) => {
                         Ok(Some(text.starts_with(initial.as_str())))
@@ -583,11 +587,11 @@ impl<'v> View<'v> {
                 })
             }
             Item::Like(text, pattern) => {
-                let regex = self.context.patterns.get(&pattern.text, flags_of(pattern))?;
+                let regex = self.context.regex_cache.get(&pattern.text, flags_of(pattern))?;
                 // The pattern is the same for all items, so the right operand is a placeholder.
                 let right = Some(vec![Cow::Owned(Json::Null)]);
                 self.any_pair(text, right, |text, _| match text {
-                    Json::String(text) => regex.is_match(text, self.context.work).map(Some),
+                    Json::String(text) => regex.is_match(text, self.context.budget).map(Some),
                     _ => Ok(None),
                 })
             }
@@ -603,13 +607,14 @@ impl<'v> View<'v> {
         right: Option<Items<'v>>,
         holds: impl Fn(&Json, &Json) -> SqlResult<Option<bool>>,
     ) -> SqlResult<Option<bool>> {
-        let (Some(left), Some(right)) = (silent(self.operands(left, true))?, right) else {
+        let (Some(left), Some(right)) = (suppress_data_errors(self.operands(left, true))?, right)
+        else {
             return Ok(None);
         };
         let (mut is_any, mut is_unknown) = (false, false);
         for left in &left {
             for right in &right {
-                self.context.work.spend(1)?;
+                self.context.budget.charge(1)?;
                 match holds(left, right)? {
                     None if !self.is_lax => return Ok(None),
                     Some(true) if self.is_lax => return Ok(Some(true)),
@@ -625,7 +630,7 @@ impl<'v> View<'v> {
 fn flags_of(pattern: &Pattern) -> Flags {
     Flags {
         case_insensitive: pattern.case_insensitive,
-        newline_stops: !pattern.dot_matches_newline && !pattern.is_literal,
+        excludes_newline: !pattern.dot_matches_newline && !pattern.is_literal,
         newline_anchors: pattern.is_multiline && !pattern.is_literal,
         literal: pattern.is_literal,
         expanded: false,
@@ -643,7 +648,7 @@ fn double(value: Cow<'_, Json>) -> Result<Option<Cow<'_, Json>>, ()> {
     let number = basalt_types::text_format::parse(SqlType::Float8, -1, text).map_err(|_| ())?;
     match number {
         Datum::Float8(number) if number.is_finite() => {
-            Ok(Some(of_number(&Numeric::from_f64(number))))
+            Ok(Some(number_item(&Numeric::from_f64(number))))
         }
         _ => Err(()),
     }
@@ -657,7 +662,7 @@ fn compare(op: Comparison, left: &Json, right: &Json) -> SqlResult<Option<bool>>
         (Json::Null, _) | (_, Json::Null) => return Ok(Some(op == Comparison::Ne)),
         (Json::Bool(left), Json::Bool(right)) => left.cmp(right),
         (Json::String(left), Json::String(right)) => left.as_bytes().cmp(right.as_bytes()),
-        (Json::Number(_), Json::Number(_)) if is_equal(left, right) => Ordering::Equal,
+        (Json::Number(_), Json::Number(_)) if scalars_equal(left, right) => Ordering::Equal,
         (Json::Number(left), Json::Number(right)) => {
             Numeric::parse(left)?.cmp(&Numeric::parse(right)?)
         }

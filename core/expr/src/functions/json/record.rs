@@ -3,7 +3,7 @@
 
 use basalt_base::SqlResult;
 use basalt_types::Datum;
-use basalt_types::json::unescaped;
+use basalt_types::json::unescape;
 
 use super::super::{invalid_parameter, text};
 use super::{BOOL, JSON, JSONS, TEXT, array_of, extract};
@@ -16,8 +16,8 @@ pub(super) static ROWS: &[Function] = &[
     row(16_375, "json_record_rows", &[JSON, TEXT], JSONS, |a, _| records(text(a, 0)?, text(a, 1)?)),
     row(16_376, "json_array_literal", &[JSON, TEXT], TEXT, |a, _| array_literal(text(a, 0)?, text(a, 1)?)),
     row(3155, "row_to_json", &[JSON], JSON, |a, _| Ok(a[0].clone())),
-    row(3156, "row_to_json", &[JSON, BOOL], JSON, |a, _| in_lines(a)),
-    row(3154, "array_to_json", &[ANY_ARRAY, BOOL], JSON, |a, _| in_lines(a)),
+    row(3156, "row_to_json", &[JSON, BOOL], JSON, |a, _| pretty_print(a)),
+    row(3154, "array_to_json", &[ANY_ARRAY, BOOL], JSON, |a, _| pretty_print(a)),
 ];
 
 fn record(json: &str) -> SqlResult<Datum> {
@@ -55,7 +55,7 @@ fn array_literal(json: &str, key: &str) -> SqlResult<Datum> {
                 out.push_str("NULL");
                 continue;
             }
-            string if string.starts_with('"') => unescaped(string)?,
+            string if string.starts_with('"') => unescape(string)?,
             other => other.to_owned(),
         };
         out.push('"');
@@ -67,7 +67,7 @@ fn array_literal(json: &str, key: &str) -> SqlResult<Datum> {
 }
 
 /// Puts each top-level field or element on its own line if the second argument (`pretty`) is true.
-fn in_lines(args: &[Datum]) -> SqlResult<Datum> {
+fn pretty_print(args: &[Datum]) -> SqlResult<Datum> {
     let json = text(args, 0)?;
     if args[1] != Datum::Bool(true) {
         return Ok(args[0].clone());

@@ -78,13 +78,13 @@ pub(in super::super) static ROWS: &[Function] = &[
 /// Declares an overload of `(start, end) OVERLAPS (start, end)`. Either end may be given as an
 /// interval from its start.
 const fn overlaps(oid: u32, args: &'static [SqlType]) -> Function {
-    row(oid, "overlaps", args, BOOL, |a, _| overlap(a, None)).sees_nulls()
+    row(oid, "overlaps", args, BOOL, |a, _| overlap(a, None)).non_strict()
 }
 
 /// Like [`overlaps`], but adds intervals in the session's time zone, where a day can have 23 or 25
 /// hours.
 const fn overlaps_in_zone(oid: u32, args: &'static [SqlType]) -> Function {
-    row(oid, "overlaps", args, BOOL, |a, c| overlap(a, Some(c.zone()))).sees_nulls().stable()
+    row(oid, "overlaps", args, BOOL, |a, c| overlap(a, Some(c.zone()))).non_strict().stable()
 }
 
 fn add_days(date: i32, days: i64) -> SqlResult<Datum> {

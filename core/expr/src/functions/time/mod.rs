@@ -4,7 +4,7 @@ pub(super) mod arithmetic;
 pub(super) mod zone;
 
 use basalt_base::{SqlError, SqlResult, SqlState};
-use basalt_types::datetime::fields::{self, Moment};
+use basalt_types::datetime::fields::{self, ExtractSource};
 use basalt_types::datetime::{self, DAY_MICROS, Interval, SECOND_MICROS, arithmetic as sums};
 use basalt_types::{Datum, Numeric, SqlType};
 
@@ -53,19 +53,19 @@ pub(super) static ROWS: &[Function] = &[
     }),
     row(6177, "date_bin", &[INTERVAL, TIMESTAMP, TIMESTAMP], TIMESTAMP, |a, _| bin(a)),
     row(6178, "date_bin", &[INTERVAL, TIMESTAMPTZ, TIMESTAMPTZ], TIMESTAMPTZ, |a, _| bin(a)),
-    row(6199, "extract", &[TEXT, DATE], NUMERIC, |a, _| extract(a, Moment::Date(date(a, 1)?))),
-    row(6200, "extract", &[TEXT, TIME], NUMERIC, |a, _| extract(a, Moment::Time(time(a, 1)?))),
-    row(6201, "extract", &[TEXT, TIMETZ], NUMERIC, |a, _| extract(a, Moment::TimeTz(timetz(a, 1)?))),
-    row(6202, "extract", &[TEXT, TIMESTAMP], NUMERIC, |a, _| extract(a, Moment::Timestamp(timestamp(a, 1)?))),
-    row(6203, "extract", &[TEXT, TIMESTAMPTZ], NUMERIC, |a, c| extract(a, Moment::TimestampTz(timestamp(a, 1)?, c.zone()))).stable(),
-    row(6204, "extract", &[TEXT, INTERVAL], NUMERIC, |a, _| extract(a, Moment::Interval(interval(a, 1)?))),
+    row(6199, "extract", &[TEXT, DATE], NUMERIC, |a, _| extract(a, ExtractSource::Date(date(a, 1)?))),
+    row(6200, "extract", &[TEXT, TIME], NUMERIC, |a, _| extract(a, ExtractSource::Time(time(a, 1)?))),
+    row(6201, "extract", &[TEXT, TIMETZ], NUMERIC, |a, _| extract(a, ExtractSource::TimeTz(timetz(a, 1)?))),
+    row(6202, "extract", &[TEXT, TIMESTAMP], NUMERIC, |a, _| extract(a, ExtractSource::Timestamp(timestamp(a, 1)?))),
+    row(6203, "extract", &[TEXT, TIMESTAMPTZ], NUMERIC, |a, c| extract(a, ExtractSource::TimestampTz(timestamp(a, 1)?, c.zone()))).stable(),
+    row(6204, "extract", &[TEXT, INTERVAL], NUMERIC, |a, _| extract(a, ExtractSource::Interval(interval(a, 1)?))),
     // PostgreSQL casts the date to a timestamp first, so time fields such as `hour` are valid.
-    row(1384, "date_part", &[TEXT, DATE], FLOAT8, |a, _| part(a, Moment::Timestamp(datetime::date_to_timestamp(date(a, 1)?)?))),
-    row(1385, "date_part", &[TEXT, TIME], FLOAT8, |a, _| part(a, Moment::Time(time(a, 1)?))),
-    row(1273, "date_part", &[TEXT, TIMETZ], FLOAT8, |a, _| part(a, Moment::TimeTz(timetz(a, 1)?))),
-    row(2021, "date_part", &[TEXT, TIMESTAMP], FLOAT8, |a, _| part(a, Moment::Timestamp(timestamp(a, 1)?))),
-    row(1171, "date_part", &[TEXT, TIMESTAMPTZ], FLOAT8, |a, c| part(a, Moment::TimestampTz(timestamp(a, 1)?, c.zone()))).stable(),
-    row(1172, "date_part", &[TEXT, INTERVAL], FLOAT8, |a, _| part(a, Moment::Interval(interval(a, 1)?))),
+    row(1384, "date_part", &[TEXT, DATE], FLOAT8, |a, _| date_part(a, ExtractSource::Timestamp(datetime::date_to_timestamp(date(a, 1)?)?))),
+    row(1385, "date_part", &[TEXT, TIME], FLOAT8, |a, _| date_part(a, ExtractSource::Time(time(a, 1)?))),
+    row(1273, "date_part", &[TEXT, TIMETZ], FLOAT8, |a, _| date_part(a, ExtractSource::TimeTz(timetz(a, 1)?))),
+    row(2021, "date_part", &[TEXT, TIMESTAMP], FLOAT8, |a, _| date_part(a, ExtractSource::Timestamp(timestamp(a, 1)?))),
+    row(1171, "date_part", &[TEXT, TIMESTAMPTZ], FLOAT8, |a, c| date_part(a, ExtractSource::TimestampTz(timestamp(a, 1)?, c.zone()))).stable(),
+    row(1172, "date_part", &[TEXT, INTERVAL], FLOAT8, |a, _| date_part(a, ExtractSource::Interval(interval(a, 1)?))),
     row(3846, "make_date", &[INT4, INT4, INT4], DATE, |a, _| {
         let days = sums::date_from_fields(integer(a, 0)?, integer(a, 1)?, integer(a, 2)?)?;
         Ok(Datum::Date(days as i32))
@@ -79,7 +79,7 @@ pub(super) static ROWS: &[Function] = &[
     }).stable(),
     row(3463, "make_timestamptz", &[INT4, INT4, INT4, INT4, INT4, FLOAT8, TEXT], TIMESTAMPTZ, |a, _| {
         let local = make_timestamp(a)?;
-        sums::shift(local, -i64::from(zone::offset_given(text(a, 6)?)?.seconds_of_local(local))).map(Datum::Timestamp)
+        sums::shift(local, -i64::from(zone::resolve_zone_or_offset(text(a, 6)?)?.seconds_at_local(local))).map(Datum::Timestamp)
     }).stable(),
     row(3464, "make_interval", &[INT4, INT4, INT4, INT4, INT4, INT4, FLOAT8], INTERVAL, |a, _| make_interval(a)),
     row(1158, "to_timestamp", &[FLOAT8], TIMESTAMPTZ, |a, _| to_timestamp(float(a, 0)?)),
@@ -96,11 +96,11 @@ fn local_now(context: &EvalContext) -> SqlResult<i64> {
     sums::to_local(context.transaction_time, context.zone())
 }
 
-fn extract(args: &[Datum], moment: Moment) -> SqlResult<Datum> {
+fn extract(args: &[Datum], moment: ExtractSource) -> SqlResult<Datum> {
     Ok(fields::extract(text(args, 0)?, moment)?.map_or(Datum::Null, Datum::Numeric))
 }
 
-fn part(args: &[Datum], moment: Moment) -> SqlResult<Datum> {
+fn date_part(args: &[Datum], moment: ExtractSource) -> SqlResult<Datum> {
     match fields::extract(text(args, 0)?, moment)? {
         Some(value) => Numeric::to_f64(&value).map(Datum::Float8),
         None => Ok(Datum::Null),
@@ -146,7 +146,10 @@ fn to_timestamp(seconds: f64) -> SqlResult<Datum> {
         micros if in_range && datetime::timestamp_is_valid(micros) => Ok(Datum::Timestamp(micros)),
         _ => Err(SqlError::new(
             SqlState::DatetimeFieldOverflow,
-            format!("timestamp out of range: \"{}\"", basalt_types::float::general(seconds, 6)),
+            format!(
+                "timestamp out of range: \"{}\"",
+                basalt_types::float::format_general(seconds, 6)
+            ),
         )),
     }
 }

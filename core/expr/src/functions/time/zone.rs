@@ -20,61 +20,61 @@ pub(in super::super) static ROWS: &[Function] = &[
         if datetime::is_infinite(micros) {
             return Ok(a[1].clone());
         }
-        arithmetic::shift(micros, i64::from(offset_of(text(a, 0)?)?.seconds_at(micros))).map(Datum::Timestamp)
+        arithmetic::shift(micros, i64::from(resolve_zone(text(a, 0)?)?.seconds_at(micros))).map(Datum::Timestamp)
     }),
     row(2069, "timezone", &[TEXT, TIMESTAMP], TIMESTAMPTZ, |a, _| {
         let local = timestamp(a, 1)?;
         if datetime::is_infinite(local) {
             return Ok(a[1].clone());
         }
-        arithmetic::shift(local, -i64::from(offset_of(text(a, 0)?)?.seconds_of_local(local))).map(Datum::Timestamp)
+        arithmetic::shift(local, -i64::from(resolve_zone(text(a, 0)?)?.seconds_at_local(local))).map(Datum::Timestamp)
     }),
     row(2037, "timezone", &[TEXT, TIMETZ], TIMETZ, |a, c| {
-        let east = offset_of(text(a, 0)?)?.seconds_at(c.transaction_time);
-        Ok(Datum::TimeTz(moved(timetz(a, 1)?, east)))
+        let east = resolve_zone(text(a, 0)?)?.seconds_at(c.transaction_time);
+        Ok(Datum::TimeTz(at_offset(timetz(a, 1)?, east)))
     }).stable(),
     row(1026, "timezone", &[INTERVAL, TIMESTAMPTZ], TIMESTAMP, |a, _| {
         if datetime::is_infinite(timestamp(a, 1)?) {
             return Ok(a[1].clone());
         }
-        arithmetic::shift(timestamp(a, 1)?, seconds(interval(a, 0)?)?).map(Datum::Timestamp)
+        arithmetic::shift(timestamp(a, 1)?, offset_seconds(interval(a, 0)?)?).map(Datum::Timestamp)
     }),
     row(2070, "timezone", &[INTERVAL, TIMESTAMP], TIMESTAMPTZ, |a, _| {
         if datetime::is_infinite(timestamp(a, 1)?) {
             return Ok(a[1].clone());
         }
-        arithmetic::shift(timestamp(a, 1)?, -seconds(interval(a, 0)?)?).map(Datum::Timestamp)
+        arithmetic::shift(timestamp(a, 1)?, -offset_seconds(interval(a, 0)?)?).map(Datum::Timestamp)
     }),
     row(2038, "timezone", &[INTERVAL, TIMETZ], TIMETZ, |a, _| {
-        Ok(Datum::TimeTz(moved(timetz(a, 1)?, seconds(interval(a, 0)?)? as i32)))
+        Ok(Datum::TimeTz(at_offset(timetz(a, 1)?, offset_seconds(interval(a, 0)?)? as i32)))
     }),
 ];
 
 /// Resolves a time zone name or abbreviation. Fails with 22023 if it is unknown.
-pub fn offset_of(name: &str) -> SqlResult<NamedOffset> {
-    NamedOffset::named(name).ok_or_else(|| unknown_zone(name))
+pub fn resolve_zone(name: &str) -> SqlResult<NamedOffset> {
+    NamedOffset::from_name(name).ok_or_else(|| unknown_zone(name))
 }
 
 /// Like [`resolve_zone`], but also accepts a numeric UTC offset, where `+02` is east of UTC.
-pub fn offset_given(name: &str) -> SqlResult<NamedOffset> {
+pub fn resolve_zone_or_offset(name: &str) -> SqlResult<NamedOffset> {
     match datetime::parse_offset(name)? {
         Some(seconds) => Ok(NamedOffset::Fixed { seconds, is_daylight: false }),
-        None => offset_of(name),
+        None => resolve_zone(name),
     }
 }
 
 /// Returns the time zone called `name`. An abbreviation of a fixed offset yields a zone that always
 /// has that offset.
 pub fn named(name: &str) -> SqlResult<TimeZone> {
-    let zone = match offset_of(name)? {
-        NamedOffset::Zone(zone) | NamedOffset::Called(_, zone) => Some(zone),
+    let zone = match resolve_zone(name)? {
+        NamedOffset::Zone(zone) | NamedOffset::DynamicAbbreviation(_, zone) => Some(zone),
         NamedOffset::Fixed { seconds, .. } => TimeZone::fixed(seconds),
     };
     zone.ok_or_else(|| unknown_zone(name))
 }
 
 /// Converts an interval to a UTC offset in seconds east. Fails with 22023 if it has months or days.
-fn seconds(interval: Interval) -> SqlResult<i64> {
+fn offset_seconds(interval: Interval) -> SqlResult<i64> {
     if interval.months != 0 || interval.days != 0 {
         let shown = basalt_types::datetime::interval_text(interval, Default::default());
         let message = format!("interval time zone \"{shown}\" must not include months or days");
@@ -84,7 +84,7 @@ fn seconds(interval: Interval) -> SqlResult<i64> {
 }
 
 /// Converts `time` to the same instant at an offset of `east` seconds east of UTC.
-fn moved(time: TimeTz, east: i32) -> TimeTz {
+fn at_offset(time: TimeTz, east: i32) -> TimeTz {
     let micros = (time.utc_micros() + i64::from(east) * SECOND_MICROS).rem_euclid(DAY_MICROS);
     TimeTz { micros, west: -east }
 }

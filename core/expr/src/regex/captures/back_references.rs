@@ -13,10 +13,10 @@
 
 use basalt_base::SqlResult;
 
-use super::{Count, Kind, Piece, allowed_ends};
-use crate::budget::Work;
+use super::{RepeatBounds, Subexpr, SubexprKind, allowed_ends};
+use crate::budget::StepBudget;
 use crate::regex::Span;
-use crate::regex::nfa::{Positions, Text};
+use crate::regex::nfa::{Positions, Subject};
 
 /// The steps charged per attempt, in addition to those of its automata. This also bounds the memory
 /// that the backtracking stack holds.
@@ -25,7 +25,7 @@ const ATTEMPT_STEPS: u64 = 256;
 type Groups = [Option<Span>];
 
 /// A backtracking point: the start of a subexpression and its untried end positions.
-struct Choice {
+struct ChoicePoint {
     start: usize,
     /// The untried end positions, with the preferred one last.
     ends: Vec<usize>,
@@ -33,35 +33,36 @@ struct Choice {
     groups: Vec<Option<Span>>,
 }
 
-impl Choice {
+impl ChoicePoint {
     /// Restores the captures and returns the next span to try, or `None` if there are no more.
-    fn next(&mut self, groups: &mut Groups, work: &Work) -> SqlResult<Option<Span>> {
-        work.spend(ATTEMPT_STEPS + size_of::<Option<Span>>() as u64 * groups.len() as u64)?;
+    fn next(&mut self, groups: &mut Groups, budget: &StepBudget) -> SqlResult<Option<Span>> {
+        budget.charge(ATTEMPT_STEPS + size_of::<Option<Span>>() as u64 * groups.len() as u64)?;
         groups.clone_from_slice(&self.groups);
         Ok(self.ends.pop().map(|end| self.start..end))
     }
 }
 
-impl Piece {
+impl Subexpr {
     pub fn has_back_references(&self) -> bool {
-        self.traits.has_back_references
+        self.props.has_back_references
     }
 
     /// Returns the preferred verified match that starts at `start`, if any. `groups` is the number
     /// of capture groups in the pattern.
     ///
     /// Errors: 54000 if the step budget is exhausted.
-    pub fn verified_from(
+    pub fn find_verified_at(
         &self,
-        text: Text<'_>,
+        text: Subject<'_>,
         start: usize,
         groups: usize,
-        work: &Work,
+        budget: &StepBudget,
     ) -> SqlResult<Option<Span>> {
         let mut groups = vec![None; groups];
-        let mut choice = self.choice(text, start..text.string.len(), None, &groups, work)?;
-        while let Some(span) = choice.next(&mut groups, work)? {
-            if self.verify(text, span.clone(), &mut groups, work)? {
+        let mut choice =
+            self.choice_point(text, start..text.string.len(), None, &groups, budget)?;
+        while let Some(span) = choice.next(&mut groups, budget)? {
+            if self.verify(text, span.clone(), &mut groups, budget)? {
                 return Ok(Some(span));
             }
         }
@@ -72,67 +73,67 @@ impl Piece {
     /// accepted. On success, `groups` holds the captures.
     pub fn verify(
         &self,
-        text: Text<'_>,
+        text: Subject<'_>,
         span: Span,
         groups: &mut Groups,
-        work: &Work,
+        budget: &StepBudget,
     ) -> SqlResult<bool> {
         match &self.kind {
-            Kind::Group(number, inner) if self.has_back_references() => {
+            SubexprKind::Group(number, inner) if self.has_back_references() => {
                 groups[*number] = Some(span.clone());
-                inner.verify(text, span, groups, work)
+                inner.verify(text, span, groups, budget)
             }
-            Kind::Either(branches) if self.has_back_references() => {
-                verify_either(branches, text, span, groups, work)
+            SubexprKind::Alternation(branches) if self.has_back_references() => {
+                verify_alternation(branches, text, span, groups, budget)
             }
-            Kind::Chain(pieces) if self.has_back_references() => {
-                verify_chain(pieces, text, span, groups, work)
+            SubexprKind::Concat(pieces) if self.has_back_references() => {
+                verify_concat(pieces, text, span, groups, budget)
             }
-            Kind::VerifiedTurns(piece, count) => {
-                verify_turns(piece, *count, text, span, groups, work)
+            SubexprKind::VerifiedRepeat(piece, count) => {
+                verify_repeat(piece, *count, text, span, groups, budget)
             }
-            Kind::BackReference { group, ignores_case, count } => {
-                work.spend(span.len() as u64)?;
-                let Some(taken) = groups[*group].clone() else { return Ok(false) };
-                Ok(is_repeated(&text.string[span], &text.string[taken], *count, *ignores_case))
+            SubexprKind::BackReference { group, ignores_case, count } => {
+                budget.charge(span.len() as u64)?;
+                let Some(captured) = groups[*group].clone() else { return Ok(false) };
+                Ok(is_repeated(&text.string[span], &text.string[captured], *count, *ignores_case))
             }
-            _ => self.split(text, span, groups, work).map(|()| true),
+            _ => self.assign_captures(text, span, groups, budget).map(|()| true),
         }
     }
 
     /// Creates the backtracking point for matching the subexpression at the start of `span`,
     /// limited to the `allowed` end positions.
-    fn choice(
+    fn choice_point(
         &self,
-        text: Text<'_>,
+        text: Subject<'_>,
         span: Span,
         allowed: Option<&Positions>,
         groups: &Groups,
-        work: &Work,
-    ) -> SqlResult<Choice> {
+        budget: &StepBudget,
+    ) -> SqlResult<ChoicePoint> {
         let is_allowed = |end: &usize| allowed.is_none_or(|allowed| allowed.contains(*end));
         let mut ends: Vec<usize> =
-            self.ends(text, &span, work)?.iter().filter(is_allowed).collect();
-        work.spend(ATTEMPT_STEPS + 8 * ends.len() as u64)?;
+            self.ends(text, &span, budget)?.iter().filter(is_allowed).collect();
+        budget.charge(ATTEMPT_STEPS + 8 * ends.len() as u64)?;
         if self.prefers_short() {
             ends.reverse();
         }
-        Ok(Choice { start: span.start, ends, groups: groups.to_vec() })
+        Ok(ChoicePoint { start: span.start, ends, groups: groups.to_vec() })
     }
 }
 
-fn verify_either(
-    branches: &[Piece],
-    text: Text<'_>,
+fn verify_alternation(
+    branches: &[Subexpr],
+    text: Subject<'_>,
     span: Span,
     groups: &mut Groups,
-    work: &Work,
+    budget: &StepBudget,
 ) -> SqlResult<bool> {
-    let allowed = Positions::only(span.end);
+    let allowed = Positions::single(span.end);
     for branch in branches {
-        let mut choice = branch.choice(text, span.clone(), Some(&allowed), groups, work)?;
-        while let Some(share) = choice.next(groups, work)? {
-            if branch.verify(text, share, groups, work)? {
+        let mut choice = branch.choice_point(text, span.clone(), Some(&allowed), groups, budget)?;
+        while let Some(candidate) = choice.next(groups, budget)? {
+            if branch.verify(text, candidate, groups, budget)? {
                 return Ok(true);
             }
         }
@@ -140,81 +141,87 @@ fn verify_either(
     Ok(false)
 }
 
-fn verify_chain(
-    pieces: &[Piece],
-    text: Text<'_>,
+fn verify_concat(
+    pieces: &[Subexpr],
+    text: Subject<'_>,
     span: Span,
     groups: &mut Groups,
-    work: &Work,
+    budget: &StepBudget,
 ) -> SqlResult<bool> {
-    let allowed = allowed_ends(pieces, text, &span, work)?;
-    let mut choices = vec![pieces[0].choice(text, span.clone(), allowed.first(), groups, work)?];
+    let allowed = allowed_ends(pieces, text, &span, budget)?;
+    let mut choices =
+        vec![pieces[0].choice_point(text, span.clone(), allowed.first(), groups, budget)?];
     while let Some(choice) = choices.last_mut() {
-        let Some(share) = choice.next(groups, work)? else {
+        let Some(candidate) = choice.next(groups, budget)? else {
             choices.pop();
             continue;
         };
-        let (next, rest) = (choices.len(), share.end..span.end);
-        if !pieces[next - 1].verify(text, share, groups, work)? {
+        let (next, rest) = (choices.len(), candidate.end..span.end);
+        if !pieces[next - 1].verify(text, candidate, groups, budget)? {
             continue;
         }
         let Some(piece) = pieces.get(next) else { return Ok(true) };
-        choices.push(piece.choice(text, rest, allowed.get(next), groups, work)?);
+        choices.push(piece.choice_point(text, rest, allowed.get(next), groups, budget)?);
     }
     Ok(false)
 }
 
-fn verify_turns(
-    piece: &Piece,
-    Count { min, max }: Count,
-    text: Text<'_>,
+fn verify_repeat(
+    piece: &Subexpr,
+    RepeatBounds { min, max }: RepeatBounds,
+    text: Subject<'_>,
     span: Span,
     groups: &mut Groups,
-    work: &Work,
+    budget: &StepBudget,
 ) -> SqlResult<bool> {
     // A non-greedy subexpression matches the empty string with zero iterations.
-    let needs_no_turn = min == 0 && span.is_empty();
-    if needs_no_turn && piece.prefers_short() {
+    let allows_zero_iterations = min == 0 && span.is_empty();
+    if allows_zero_iterations && piece.prefers_short() {
         return Ok(true);
     }
     // An iteration does not see the captures of earlier iterations.
     let before = groups.to_vec();
-    let mut choices = vec![piece.choice(text, span.clone(), None, &before, work)?];
+    let mut choices = vec![piece.choice_point(text, span.clone(), None, &before, budget)?];
     while let Some(choice) = choices.last_mut() {
-        let Some(share) = choice.next(groups, work)? else {
+        let Some(candidate) = choice.next(groups, budget)? else {
             choices.pop();
             continue;
         };
-        let (turns, rest) = (choices.len() as u64, share.end..span.end);
-        let missing = u64::from(min).saturating_sub(turns);
-        let is_of_use = match rest.is_empty() {
+        let (iterations, rest) = (choices.len() as u64, candidate.end..span.end);
+        let missing = u64::from(min).saturating_sub(iterations);
+        let is_useful = match rest.is_empty() {
             true => missing == 0,
             // An empty iteration is useful only to reach the minimum count.
-            false => !share.is_empty() || missing >= rest.len() as u64,
+            false => !candidate.is_empty() || missing >= rest.len() as u64,
         };
-        if !is_of_use || !piece.verify(text, share, groups, work)? {
+        if !is_useful || !piece.verify(text, candidate, groups, budget)? {
             continue;
         }
         if rest.is_empty() {
             return Ok(true);
         }
-        if max.is_none_or(|max| turns < u64::from(max)) {
-            choices.push(piece.choice(text, rest, None, &before, work)?);
+        if max.is_none_or(|max| iterations < u64::from(max)) {
+            choices.push(piece.choice_point(text, rest, None, &before, budget)?);
         }
     }
-    Ok(needs_no_turn)
+    Ok(allows_zero_iterations)
 }
 
 /// Returns whether `text` consists of `min` to `max` copies of `captured`.
-fn is_repeated(text: &str, taken: &str, Count { min, max }: Count, ignores_case: bool) -> bool {
-    if taken.is_empty() {
+fn is_repeated(
+    text: &str,
+    captured: &str,
+    RepeatBounds { min, max }: RepeatBounds,
+    ignores_case: bool,
+) -> bool {
+    if captured.is_empty() {
         return text.is_empty();
     }
     let is_same =
         |a: char, b: char| a == b || ignores_case && a.to_lowercase().eq(b.to_lowercase());
     let (mut rest, mut copies) = (text.chars(), 0);
     while !rest.as_str().is_empty() {
-        if !taken.chars().all(|wanted| rest.next().is_some_and(|c| is_same(c, wanted))) {
+        if !captured.chars().all(|wanted| rest.next().is_some_and(|c| is_same(c, wanted))) {
             return false;
         }
         copies += 1;

@@ -21,11 +21,15 @@ use crate::pg_catalog::{DATABASE_OWNER, DATABASE_OWNER_NAME, schema_oid, schemas
 impl RingFunctions<'_> {
     /// Evaluates a `to_reg…`, `reg…in` or `reg…out` function. Returns `None` for any other
     /// function.
-    pub(super) fn named(&self, function: &str, args: &[Datum]) -> Option<SqlResult<Datum>> {
+    pub(super) fn evaluate_oid_alias(
+        &self,
+        function: &str,
+        args: &[Datum],
+    ) -> Option<SqlResult<Datum>> {
         if let Some(kind) = function.strip_prefix("to_reg") {
             let [Datum::Text(text)] = args else { return None };
             // Unlike the input functions, the `to_reg…` functions do not accept a numeric OID.
-            return Some(or_null(self.find(kind, text)).map(|oid| self.object(kind, oid)));
+            return Some(or_null(self.find(kind, text)).map(|oid| self.oid_alias_value(kind, oid)));
         }
         let kind = function.strip_prefix("reg")?;
         match args {
@@ -36,9 +40,11 @@ impl RingFunctions<'_> {
                     Ok(oid) => Ok(oid),
                     Err(_) => self.find(kind, text),
                 };
-                Some(found.map(|oid| self.object(kind, Some(oid))))
+                Some(found.map(|oid| self.oid_alias_value(kind, Some(oid))))
             }
-            [Datum::Oid(oid)] => Some(Ok(self.object(kind.strip_suffix("out")?, Some(*oid)))),
+            [Datum::Oid(oid)] => {
+                Some(Ok(self.oid_alias_value(kind.strip_suffix("out")?, Some(*oid))))
+            }
             _ => None,
         }
     }
@@ -61,13 +67,13 @@ impl RingFunctions<'_> {
 
     /// Builds a value of the OID alias type `reg<kind>` by looking up the object's display name.
     /// Returns NULL if `oid` is `None`.
-    fn object(&self, kind: &str, oid: Option<u32>) -> Datum {
+    fn oid_alias_value(&self, kind: &str, oid: Option<u32>) -> Datum {
         let Some(oid) = oid else { return Datum::Null };
         let name = match kind {
-            "class" => self.shown_relation(oid),
+            "class" => self.relation_display_name(oid),
             "type" => match SqlType::from_oid(oid) {
                 Some(ty) => Some(ty.info().sql_name.to_owned()),
-                None => self.shown_type(oid),
+                None => self.type_display_name(oid),
             },
             "proc" => {
                 let own = || self.ring.catalog.functions.by_oid(oid).map(|def| def.name.clone());
@@ -94,9 +100,9 @@ impl RingFunctions<'_> {
     /// Resolves a possibly qualified and quoted relation name to its OID. Fails with 42P01 if the
     /// relation does not exist.
     pub(super) fn find_relation(&self, text: &str) -> SqlResult<u32> {
-        let parts = split(text)?;
+        let parts = split_qualified_name(text)?;
         let found = match parts.as_slice() {
-            [name] => self.unqualified(name),
+            [name] => self.resolve_unqualified(name),
             [schema, name] | [_, schema, name] => self.in_schema(schema, name),
             _ => return Err(invalid_name(text)),
         };
@@ -109,7 +115,7 @@ impl RingFunctions<'_> {
     /// Resolves a possibly quoted schema name to its OID. Fails with 3F000 if the schema does not
     /// exist.
     pub(super) fn find_schema(&self, text: &str) -> SqlResult<u32> {
-        let parts = split(text)?;
+        let parts = split_qualified_name(text)?;
         let [name] = parts.as_slice() else { return Err(invalid_name(text)) };
         match schema_oid(&self.ring.catalog, name) {
             0 => Err(namespaces::undefined(name)),
@@ -128,9 +134,10 @@ impl RingFunctions<'_> {
             None => (text, None),
         };
         let functions = &self.ring.catalog.functions;
-        let known: Vec<&Arc<FunctionDef>> = match split(name).ok()?.as_slice() {
+        let known: Vec<&Arc<FunctionDef>> = match split_qualified_name(name).ok()?.as_slice() {
             [name] => {
-                let all = self.schemas_of_path().flat_map(|schema| functions.named(schema, name));
+                let all =
+                    self.effective_search_path().flat_map(|schema| functions.named(schema, name));
                 all.filter(|def| self.function_is_visible(def)).collect()
             }
             [schema, name] | [_, schema, name] => functions.named(schema, name).collect(),
@@ -141,17 +148,18 @@ impl RingFunctions<'_> {
                 def.types().iter().map(|ty| ty.info().oid).eq(types.iter().copied())
             })
         };
-        let mut fitting = known.into_iter().filter(has_types);
-        let found = fitting.next()?;
+        let mut matching = known.into_iter().filter(has_types);
+        let found = matching.next()?;
         // A name without argument types must match exactly one function.
-        (types.is_some() || fitting.next().is_none()).then_some(found.oid)
+        (types.is_some() || matching.next().is_none()).then_some(found.oid)
     }
 
     /// Returns whether a function is the first one in the search path with its name and parameter
     /// types.
     pub(super) fn function_is_visible(&self, def: &FunctionDef) -> bool {
         let functions = &self.ring.catalog.functions;
-        let named = self.schemas_of_path().flat_map(|schema| functions.named(schema, &def.name));
+        let named =
+            self.effective_search_path().flat_map(|schema| functions.named(schema, &def.name));
         let first = { named }.find(|other| other.types() == def.types());
         first.is_some_and(|first| first.oid == def.oid)
     }
@@ -164,8 +172,8 @@ impl RingFunctions<'_> {
             None => (text, false),
         };
         let types = &self.ring.catalog.types;
-        let def = match split(element).ok()?.as_slice() {
-            [name] => self.schemas_of_path().find_map(|schema| types.get(schema, name)),
+        let def = match split_qualified_name(element).ok()?.as_slice() {
+            [name] => self.effective_search_path().find_map(|schema| types.get(schema, name)),
             [schema, name] | [_, schema, name] => types.get(schema, name),
             _ => None,
         }?;
@@ -174,7 +182,7 @@ impl RingFunctions<'_> {
 
     /// Returns the display name of a user-defined type, which is schema-qualified only if the type
     /// is not visible in the search path.
-    fn shown_type(&self, oid: u32) -> Option<String> {
+    fn type_display_name(&self, oid: u32) -> Option<String> {
         let def = self.ring.catalog.types.by_oid(oid)?;
         let name = match self.type_is_visible(oid) {
             Datum::Bool(true) => quote_identifier(def.name()),
@@ -190,12 +198,12 @@ impl RingFunctions<'_> {
         let Some(def) = types.by_oid(oid) else {
             return SqlType::from_oid(oid).map_or(Datum::Null, |_| Datum::Bool(true));
         };
-        let found = self.schemas_of_path().find_map(|schema| types.get(schema, def.name()));
+        let found = self.effective_search_path().find_map(|schema| types.get(schema, def.name()));
         Datum::Bool(found.is_some_and(|found| found.oid() == def.oid()))
     }
 
     fn find_role(&self, text: &str) -> SqlResult<u32> {
-        match split(text)?.as_slice() {
+        match split_qualified_name(text)?.as_slice() {
             [name] if name == DATABASE_OWNER_NAME => Ok(DATABASE_OWNER.0),
             [name] => Ok(self.ring.catalog.users.require(name)?.id.0),
             _ => Err(invalid_name(text)),
@@ -204,9 +212,9 @@ impl RingFunctions<'_> {
 
     /// Returns the display name of a relation, which is schema-qualified only if the relation is
     /// not visible in the search path.
-    pub(super) fn shown_relation(&self, oid: u32) -> Option<String> {
+    pub(super) fn relation_display_name(&self, oid: u32) -> Option<String> {
         let (schema, name) = self.relation_name(oid)?;
-        if self.unqualified(name) == Some(oid) {
+        if self.resolve_unqualified(name) == Some(oid) {
             return Some(quote_identifier(name));
         }
         Some(format!("{}.{}", quote_identifier(schema), quote_identifier(name)))
@@ -236,13 +244,13 @@ fn signature(oid: u32) -> Option<String> {
 }
 
 fn find_function(text: &str) -> SqlResult<u32> {
-    let parts = split(text)?;
+    let parts = split_qualified_name(text)?;
     let undefined = |message| Err(SqlError::new(SqlState::UndefinedFunction, message));
     let missing = || undefined(format!("function \"{text}\" does not exist"));
     let Some(name) = in_pg_catalog(&parts) else { return missing() };
-    let called = function::named(name).map(|f| f.oid);
+    let callable = function::named(name).map(|f| f.oid);
     let others = types::io_functions_of_types().filter(|f| f.name == name).map(|f| f.oid);
-    let mut known = called.chain(others);
+    let mut known = callable.chain(others);
     match (known.next(), known.next()) {
         (Some(oid), None) => Ok(oid),
         (None, _) => missing(),
@@ -265,20 +273,20 @@ fn find_signature(text: &str) -> SqlResult<u32> {
         let message = format!("function \"{text}\" does not exist");
         SqlError::new(SqlState::UndefinedFunction, message)
     };
-    let parts = split(name)?;
+    let parts = split_qualified_name(name)?;
     let name = in_pg_catalog(&parts).ok_or_else(missing)?;
     // Normalize type aliases. Pseudo-types that occur only in function signatures are kept as
     // written.
-    let one_name = |given: &str| match find_type(given).ok().and_then(SqlType::from_oid) {
+    let canonical_name = |given: &str| match find_type(given).ok().and_then(SqlType::from_oid) {
         Some(ty) => ty.info().sql_name.to_owned(),
         None => given.trim().to_lowercase(),
     };
-    let given = arguments.split(',').filter(|a| !a.trim().is_empty()).map(one_name);
+    let given = arguments.split(',').filter(|a| !a.trim().is_empty()).map(canonical_name);
     let given = given.collect::<Vec<_>>().join(",");
-    let called = function::named(name).map(|f| f.oid);
+    let callable = function::named(name).map(|f| f.oid);
     let others = types::io_functions_of_types().filter(|f| f.name == name).map(|f| f.oid);
     let wanted = format!("{}({given})", quote_identifier(name));
-    called.chain(others).find(|oid| signature(*oid).as_ref() == Some(&wanted)).ok_or_else(missing)
+    callable.chain(others).find(|oid| signature(*oid).as_ref() == Some(&wanted)).ok_or_else(missing)
 }
 
 /// Resolves the name of a built-in type to its OID. Accepts forms such as `int4`, `integer`,
@@ -300,7 +308,7 @@ fn find_type(text: &str) -> SqlResult<u32> {
     let folded = base.to_lowercase();
     let spelled = SqlType::ALL.into_iter().find(|ty| ty.info().sql_name == folded);
     let found = spelled.or_else(|| {
-        let parts = split(&base).ok()?;
+        let parts = split_qualified_name(&base).ok()?;
         let name = in_pg_catalog(&parts)?;
         if base.trim() == "\"char\"" {
             return Some(SqlType::Char);
@@ -334,7 +342,7 @@ fn in_pg_catalog(parts: &[String]) -> Option<&str> {
 
 /// Splits a dotted SQL name into its identifiers, folding unquoted ones to lowercase. Fails with
 /// 42602 on invalid syntax.
-fn split(text: &str) -> SqlResult<Vec<String>> {
+fn split_qualified_name(text: &str) -> SqlResult<Vec<String>> {
     let mut parts = Vec::new();
     let mut rest = text.trim();
     loop {
@@ -384,8 +392,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_split_as_sql_reads_them() {
-        let parts = |text: &str| split(text).map(|p| p.join("|")).map_err(|e| e.state);
+    fn qualified_names_split_by_sql_rules() {
+        let parts =
+            |text: &str| split_qualified_name(text).map(|p| p.join("|")).map_err(|e| e.state);
         assert_eq!(parts("T").unwrap(), "t");
         assert_eq!(parts(" public . \"My \"\"T\"\".x\" ").unwrap(), "public|My \"T\".x");
         assert_eq!(parts("a.b.c").unwrap(), "a|b|c");
@@ -395,7 +404,7 @@ mod tests {
     }
 
     #[test]
-    fn types_are_found_by_each_of_their_names() {
+    fn types_resolve_by_all_aliases() {
         let found = |text| find_type(text).ok().and_then(SqlType::from_oid);
         for name in ["int4", "INTEGER", "int", "pg_catalog.int4"] {
             assert_eq!(found(name), Some(SqlType::Int4), "{name}");

@@ -14,29 +14,33 @@ use basalt_types::Datum;
 use super::RingFunctions;
 use crate::pg_catalog::{schema_oid, schemas};
 
-const TABLE: [&str; 7] =
+const TABLE_PRIVILEGES: [&str; 7] =
     ["SELECT", "INSERT", "UPDATE", "DELETE", "TRUNCATE", "REFERENCES", "TRIGGER"];
-const COLUMN: [&str; 4] = ["SELECT", "INSERT", "UPDATE", "REFERENCES"];
-const SEQUENCE: [&str; 3] = ["USAGE", "SELECT", "UPDATE"];
-const SCHEMA: [&str; 2] = ["CREATE", "USAGE"];
-const DATABASE_RIGHTS: [&str; 4] = ["CREATE", "CONNECT", "TEMPORARY", "TEMP"];
-const ROLE: [&str; 3] = ["USAGE", "MEMBER", "SET"];
+const COLUMN_PRIVILEGES: [&str; 4] = ["SELECT", "INSERT", "UPDATE", "REFERENCES"];
+const SEQUENCE_PRIVILEGES: [&str; 3] = ["USAGE", "SELECT", "UPDATE"];
+const SCHEMA_PRIVILEGES: [&str; 2] = ["CREATE", "USAGE"];
+const DATABASE_PRIVILEGES: [&str; 4] = ["CREATE", "CONNECT", "TEMPORARY", "TEMP"];
+const ROLE_PRIVILEGES: [&str; 3] = ["USAGE", "MEMBER", "SET"];
 
 /// One item in the privilege list of an inquiry function.
-struct Right {
+struct RequestedPrivilege {
     name: &'static str,
-    to_grant: bool,
+    with_grant_option: bool,
 }
 
 impl RingFunctions<'_> {
     /// Evaluates a privilege inquiry function. Returns `None` for any other function.
-    pub(super) fn right(&self, function: &str, args: &[Datum]) -> Option<SqlResult<Datum>> {
+    pub(super) fn evaluate_privilege_inquiry(
+        &self,
+        function: &str,
+        args: &[Datum],
+    ) -> Option<SqlResult<Datum>> {
         if function == "has_column_privilege" {
             let (others, [column, list]) = args.split_last_chunk()?;
             let without: Vec<Datum> = others.iter().chain([list]).cloned().collect();
-            return Some(self.has_column(others.last()?, column).and_then(|is_there| {
-                let has = || self.right("has_any_column_privilege", &without);
-                if is_there { has().unwrap_or(Ok(Datum::Null)) } else { Ok(Datum::Null) }
+            return Some(self.has_column(others.last()?, column).and_then(|exists| {
+                let has = || self.evaluate_privilege_inquiry("has_any_column_privilege", &without);
+                if exists { has().unwrap_or(Ok(Datum::Null)) } else { Ok(Datum::Null) }
             }));
         }
         let (user, object, list) = match args {
@@ -47,13 +51,19 @@ impl RingFunctions<'_> {
             _ => return None,
         };
         let has = |user| match function {
-            "has_table_privilege" => self.on_table(user, object, parse(list, &TABLE)?),
+            "has_table_privilege" => {
+                self.has_table_privilege(user, object, parse(list, &TABLE_PRIVILEGES)?)
+            }
             // Privileges are granted only on whole tables, not on columns.
-            "has_any_column_privilege" => self.on_table(user, object, parse(list, &COLUMN)?),
-            "has_sequence_privilege" => self.on_sequence(user, object, parse(list, &SEQUENCE)?),
-            "has_schema_privilege" => self.on_schema(user, object, list),
-            "has_database_privilege" => self.on_database(user, object, list),
-            _ => self.on_role(user, object, list),
+            "has_any_column_privilege" => {
+                self.has_table_privilege(user, object, parse(list, &COLUMN_PRIVILEGES)?)
+            }
+            "has_sequence_privilege" => {
+                self.has_sequence_privilege(user, object, parse(list, &SEQUENCE_PRIVILEGES)?)
+            }
+            "has_schema_privilege" => self.has_schema_privilege(user, object, list),
+            "has_database_privilege" => self.has_database_privilege(user, object, list),
+            _ => self.has_role(user, object, list),
         };
         let known = [
             "has_table_privilege",
@@ -81,14 +91,20 @@ impl RingFunctions<'_> {
                 Err(SqlError::new(SqlState::UndefinedColumn, message))
             }
             Datum::Int2(number) => {
-                let at = usize::try_from(*number).unwrap_or(0);
-                Ok(at > 0 && table.columns.get(at - 1).is_some_and(|column| !column.hidden))
+                let position = usize::try_from(*number).unwrap_or(0);
+                Ok(position > 0
+                    && table.columns.get(position - 1).is_some_and(|column| !column.hidden))
             }
             _ => Ok(true),
         }
     }
 
-    fn on_table(&self, user: UserId, object: &Datum, rights: Vec<Right>) -> SqlResult<Datum> {
+    fn has_table_privilege(
+        &self,
+        user: UserId,
+        object: &Datum,
+        privileges: Vec<RequestedPrivilege>,
+    ) -> SqlResult<Datum> {
         let oid = match object {
             Datum::Text(name) => self.find_relation(name)?,
             Datum::Oid(oid) => *oid,
@@ -97,19 +113,24 @@ impl RingFunctions<'_> {
         let catalog = &self.ring.catalog;
         let Some(table) = catalog.by_id(TableId(oid)) else {
             // System tables are read-only and readable by all roles.
-            let reads = rights.iter().any(|r| r.name == "SELECT" && !r.to_grant);
+            let reads = privileges.iter().any(|r| r.name == "SELECT" && !r.with_grant_option);
             return Ok(self.relation_name(oid).map_or(Datum::Null, |_| Datum::Bool(reads)));
         };
-        let access = |right: &Right| match right.name {
-            _ if right.to_grant => Access::GrantOn(table),
+        let access = |privilege: &RequestedPrivilege| match privilege.name {
+            _ if privilege.with_grant_option => Access::GrantOn(table),
             "SELECT" => Access::Read(table),
             "REFERENCES" | "TRIGGER" => Access::GrantOn(table),
             _ => Access::Write(table),
         };
-        Ok(Datum::Bool(rights.iter().any(|r| catalog.check(user, access(r)).is_ok())))
+        Ok(Datum::Bool(privileges.iter().any(|r| catalog.check(user, access(r)).is_ok())))
     }
 
-    fn on_sequence(&self, user: UserId, object: &Datum, rights: Vec<Right>) -> SqlResult<Datum> {
+    fn has_sequence_privilege(
+        &self,
+        user: UserId,
+        object: &Datum,
+        privileges: Vec<RequestedPrivilege>,
+    ) -> SqlResult<Datum> {
         let oid = match object {
             Datum::Text(name) => self.find_relation(name)?,
             Datum::Oid(oid) => *oid,
@@ -122,17 +143,17 @@ impl RingFunctions<'_> {
             let message = format!("\"{name}\" is not a sequence");
             return Err(SqlError::new(SqlState::WrongObjectType, message));
         };
-        let access = |right: &Right| match right.name {
-            _ if right.to_grant => Access::GrantOn(sequence),
+        let access = |privilege: &RequestedPrivilege| match privilege.name {
+            _ if privilege.with_grant_option => Access::GrantOn(sequence),
             "USAGE" => Access::UseSequence(sequence),
             "SELECT" => Access::Read(sequence),
             _ => Access::Write(sequence),
         };
-        Ok(Datum::Bool(rights.iter().any(|r| catalog.check(user, access(r)).is_ok())))
+        Ok(Datum::Bool(privileges.iter().any(|r| catalog.check(user, access(r)).is_ok())))
     }
 
-    fn on_schema(&self, user: UserId, object: &Datum, list: &str) -> SqlResult<Datum> {
-        let rights = parse(list, &SCHEMA)?;
+    fn has_schema_privilege(&self, user: UserId, object: &Datum, list: &str) -> SqlResult<Datum> {
+        let privileges = parse(list, &SCHEMA_PRIVILEGES)?;
         let catalog = &self.ring.catalog;
         let oid = match object {
             Datum::Text(name) => match schema_oid(catalog, name) {
@@ -144,20 +165,22 @@ impl RingFunctions<'_> {
         };
         let Some(schema) = catalog.namespaces.by_id(NamespaceId(oid)) else {
             // All roles may use the system schemas, but cannot create objects in them.
-            let holds = |right: &Right| right.name == "USAGE" && !right.to_grant;
-            return Ok(Datum::Bool(catalog.is_superuser(user) || rights.iter().any(holds)));
+            let holds = |privilege: &RequestedPrivilege| {
+                privilege.name == "USAGE" && !privilege.with_grant_option
+            };
+            return Ok(Datum::Bool(catalog.is_superuser(user) || privileges.iter().any(holds)));
         };
-        let access = |right: &Right| match right.name {
-            _ if right.to_grant => Access::Own(schema),
-            "USAGE" => Access::Use(schema),
+        let access = |privilege: &RequestedPrivilege| match privilege.name {
+            _ if privilege.with_grant_option => Access::OwnSchema(schema),
+            "USAGE" => Access::UseSchema(schema),
             _ => Access::CreateIn(schema),
         };
-        Ok(Datum::Bool(rights.iter().any(|r| catalog.check(user, access(r)).is_ok())))
+        Ok(Datum::Bool(privileges.iter().any(|r| catalog.check(user, access(r)).is_ok())))
     }
 
     /// Implements `has_database_privilege`. All roles may connect and create temporary tables.
-    fn on_database(&self, user: UserId, object: &Datum, list: &str) -> SqlResult<Datum> {
-        let rights = parse(list, &DATABASE_RIGHTS)?;
+    fn has_database_privilege(&self, user: UserId, object: &Datum, list: &str) -> SqlResult<Datum> {
+        let privileges = parse(list, &DATABASE_PRIVILEGES)?;
         match object {
             Datum::Text(name) if &**name != DATABASE => {
                 let message = format!("database \"{name}\" does not exist");
@@ -166,19 +189,21 @@ impl RingFunctions<'_> {
             Datum::Oid(oid) if *oid != super::super::DATABASE_OID => Ok(Datum::Null),
             _ => {
                 let catalog = &self.ring.catalog;
-                let holds = |r: &Right| match r.name {
+                let holds = |r: &RequestedPrivilege| match r.name {
                     _ if catalog.is_superuser(user) => true,
-                    "CONNECT" | "TEMPORARY" | "TEMP" => !r.to_grant,
-                    "CREATE" => !r.to_grant && catalog.check(user, Access::CreateNamespace).is_ok(),
+                    "CONNECT" | "TEMPORARY" | "TEMP" => !r.with_grant_option,
+                    "CREATE" => {
+                        !r.with_grant_option && catalog.check(user, Access::CreateNamespace).is_ok()
+                    }
                     _ => false,
                 };
-                Ok(Datum::Bool(rights.iter().any(holds)))
+                Ok(Datum::Bool(privileges.iter().any(holds)))
             }
         }
     }
 
-    fn on_role(&self, user: UserId, object: &Datum, list: &str) -> SqlResult<Datum> {
-        let rights = parse(list, &ROLE)?;
+    fn has_role(&self, user: UserId, object: &Datum, list: &str) -> SqlResult<Datum> {
+        let privileges = parse(list, &ROLE_PRIVILEGES)?;
         let users = &self.ring.catalog.users;
         let role = match object {
             Datum::Text(name) => users.require(name)?.id,
@@ -187,20 +212,20 @@ impl RingFunctions<'_> {
         };
         let superuser = self.ring.catalog.is_superuser(user);
         let member = superuser || users.is_member(user, role);
-        let holds = |r: &Right| if r.to_grant { superuser } else { member };
-        Ok(Datum::Bool(rights.iter().any(holds)))
+        let holds = |r: &RequestedPrivilege| if r.with_grant_option { superuser } else { member };
+        Ok(Datum::Bool(privileges.iter().any(holds)))
     }
 }
 
 /// Parses a comma-separated privilege list. Fails with 22023 if a privilege is not in `known`.
-fn parse(list: &str, known: &[&'static str]) -> SqlResult<Vec<Right>> {
+fn parse(list: &str, known: &[&'static str]) -> SqlResult<Vec<RequestedPrivilege>> {
     let one = |word: &str| {
         let upper = word.trim().to_uppercase();
         let plain = upper.strip_suffix(" WITH GRANT OPTION");
         let plain = plain.or_else(|| upper.strip_suffix(" WITH ADMIN OPTION"));
         let name = known.iter().find(|k| **k == plain.unwrap_or(&upper));
         match name {
-            Some(name) => Ok(Right { name, to_grant: plain.is_some() }),
+            Some(name) => Ok(RequestedPrivilege { name, with_grant_option: plain.is_some() }),
             None => {
                 let message = format!("unrecognized privilege type: \"{}\"", word.trim());
                 Err(SqlError::new(SqlState::InvalidParameterValue, message))

@@ -9,9 +9,13 @@ use crate::pg_catalog::types;
 
 /// Evaluates `pg_get_functiondef` or a related function. Returns `None` if `name` is not one of
 /// them, and `Some(None)` if the result is NULL.
-pub(super) fn describe(own: &Functions, name: &str, args: &[Datum]) -> Option<Option<String>> {
+pub(super) fn describe(
+    user_functions: &Functions,
+    name: &str,
+    args: &[Datum],
+) -> Option<Option<String>> {
     let [Datum::Oid(oid)] = args else { return None };
-    if let Some(def) = own.by_oid(*oid) {
+    if let Some(def) = user_functions.by_oid(*oid) {
         return Some(match name {
             "pg_get_function_arguments" => Some(def.arguments(true, true)),
             "pg_get_function_identity_arguments" => Some(def.arguments(true, false)),
@@ -38,11 +42,11 @@ fn arguments(oid: u32) -> Option<String> {
         return Some(io.arguments.replace(',', ", "));
     };
     let last = function.args.len().saturating_sub(1);
-    let shown = function.args.iter().enumerate().map(|(at, ty)| {
-        let is_variadic = function.variadic && at == last;
+    let formatted = function.args.iter().enumerate().map(|(position, ty)| {
+        let is_variadic = function.variadic && position == last;
         format!("{}{}", if is_variadic { "VARIADIC " } else { "" }, argument_name(*ty))
     });
-    Some(shown.collect::<Vec<_>>().join(", "))
+    Some(formatted.collect::<Vec<_>>().join(", "))
 }
 
 fn result(oid: u32) -> Option<String> {
@@ -83,8 +87,8 @@ fn properties(function: &Function) -> &'static str {
 /// Returns the name of a built-in function, which is either callable from SQL or a type's I/O
 /// function.
 pub(super) fn function_name(oid: u32) -> Option<String> {
-    let called = function::by_oid(oid).map(|f| f.name.to_owned());
-    called.or_else(|| types::io_functions_of_types().find(|f| f.oid == oid).map(|f| f.name))
+    let callable = function::by_oid(oid).map(|f| f.name.to_owned());
+    callable.or_else(|| types::io_functions_of_types().find(|f| f.oid == oid).map(|f| f.name))
 }
 
 pub(super) fn argument_name(ty: SqlType) -> &'static str {

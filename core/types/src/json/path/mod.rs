@@ -17,7 +17,7 @@ mod tree;
 use basalt_base::SqlResult;
 
 pub use parse::parse;
-pub use tree::{Arithmetic, Comparison, Item, LEAVES, Method, Node, Path, Pattern, Step};
+pub use tree::{Arithmetic, Comparison, Item, LAST_LEVEL, Method, Node, Path, Pattern, Step};
 
 /// Converts a path to its canonical text. Errors: as [`parse()`].
 pub fn canonical(text: &str) -> SqlResult<String> {

@@ -2,13 +2,13 @@
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 
-use super::tree::{Arithmetic, Comparison, Item, LEAVES, Method, Node, Path, Pattern, Step};
+use super::tree::{Arithmetic, Comparison, Item, LAST_LEVEL, Method, Node, Path, Pattern, Step};
 use crate::Numeric;
 use crate::json::Json;
 
 /// The maximum number of items and steps in a path. Bounds the stack depth, because evaluation
 /// recurses once for each.
-const PARTS_MAX: usize = 300;
+const NODES_MAX: usize = 300;
 const DEPTH_MAX: usize = 50;
 
 /// Parses a path. Errors: 42601 for invalid syntax, 22P02 for empty input, 0A000 for an unsupported
@@ -19,7 +19,7 @@ pub fn parse(text: &str) -> SqlResult<Path> {
         at: 0,
         token: Token::End,
         start: 0,
-        parts: 0,
+        nodes: 0,
         depth: 0,
         filters: 0,
         subscripts: 0,
@@ -33,7 +33,7 @@ pub fn parse(text: &str) -> SqlResult<Path> {
     if !is_strict {
         parser.accept_word("lax")?;
     }
-    let root = parser.alternatives()?;
+    let root = parser.disjunction()?;
     if parser.token == Token::End { Ok(Path { is_strict, root }) } else { Err(parser.unexpected()) }
 }
 
@@ -44,12 +44,12 @@ enum Token {
     String(String),
     Variable(String),
     Number(String),
-    Sign(&'static str),
+    Symbol(&'static str),
     End,
 }
 
 /// The operators and punctuation, longest first so that the longest match wins.
-const SIGNS: [&str; 30] = [
+const SYMBOLS: [&str; 30] = [
     "**", "&&", "||", "==", "!=", "<>", "<=", ">=", "<", ">", "!", "$", "@", ".", "*", "+", "-",
     "/", "%", "?", "(", ")", "[", "]", "{", "}", ",", "=", ":", "#",
 ];
@@ -66,7 +66,7 @@ struct Parser<'t> {
     token: Token,
     /// The byte offset of the start of the current token.
     start: usize,
-    parts: usize,
+    nodes: usize,
     depth: usize,
     /// The number of enclosing filters. `@` is valid only inside a filter.
     filters: usize,
@@ -122,11 +122,11 @@ impl<'t> Parser<'t> {
             Some('0'..='9') => self.number()?,
             Some('.') if second.is_some_and(|c| c.is_ascii_digit()) => self.number()?,
             Some(c) if ends_word(c) => {
-                let Some(sign) = SIGNS.into_iter().find(|sign| rest.starts_with(sign)) else {
+                let Some(sign) = SYMBOLS.into_iter().find(|sign| rest.starts_with(sign)) else {
                     return Err(self.unexpected_text(&rest[..c.len_utf8()]));
                 };
                 self.at += sign.len();
-                Token::Sign(sign)
+                Token::Symbol(sign)
             }
             Some(_) => Token::Word(self.word()?),
         };
@@ -217,7 +217,7 @@ impl<'t> Parser<'t> {
                 self.at += 1;
                 code
             }
-            'u' => return self.units(out).ok_or_else(|| invalid("Unicode escape")),
+            'u' => return self.unicode_escape(out).ok_or_else(|| invalid("Unicode escape")),
             c => c,
         };
         if escaped == '\0' {
@@ -243,7 +243,7 @@ impl<'t> Parser<'t> {
 
     /// Decodes the four digits after `\u`. A high surrogate must be followed by an escaped low
     /// surrogate.
-    fn units(&mut self, out: &mut String) -> Option<()> {
+    fn unicode_escape(&mut self, out: &mut String) -> Option<()> {
         let first = self.hexadecimal(4)?;
         if let Some(c) = char::from_u32(first).filter(|c| *c != '\0') {
             out.push(c);
@@ -267,16 +267,16 @@ impl<'t> Parser<'t> {
         syntax_error(format!("syntax error at or near \"{text}\" of jsonpath input"))
     }
 
-    fn sees(&self, sign: &'static str) -> bool {
-        self.token == Token::Sign(sign)
+    fn at_symbol(&self, sign: &'static str) -> bool {
+        self.token == Token::Symbol(sign)
     }
 
     fn accept(&mut self, sign: &'static str) -> SqlResult<bool> {
-        let is_it = self.sees(sign);
-        if is_it {
+        let matches = self.at_symbol(sign);
+        if matches {
             self.advance()?;
         }
-        Ok(is_it)
+        Ok(matches)
     }
 
     fn expect(&mut self, sign: &'static str) -> SqlResult<()> {
@@ -285,16 +285,16 @@ impl<'t> Parser<'t> {
 
     /// Returns whether the current token is the keyword `word`. Keywords are case-insensitive,
     /// except for `true`, `false` and `null`.
-    fn sees_word(&self, word: &str) -> bool {
+    fn at_keyword(&self, word: &str) -> bool {
         matches!(&self.token, Token::Word(found) if found.eq_ignore_ascii_case(word))
     }
 
     fn accept_word(&mut self, word: &str) -> SqlResult<bool> {
-        let is_it = self.sees_word(word);
-        if is_it {
+        let matches = self.at_keyword(word);
+        if matches {
             self.advance()?;
         }
-        Ok(is_it)
+        Ok(matches)
     }
 
     fn expect_word(&mut self, word: &str) -> SqlResult<()> {
@@ -302,22 +302,22 @@ impl<'t> Parser<'t> {
     }
 
     fn node(&mut self, item: Item) -> SqlResult<Node> {
-        self.grow()?;
+        self.count_node()?;
         Ok(Node { item, steps: Vec::new() })
     }
 
-    fn grow(&mut self) -> SqlResult<()> {
-        self.parts += 1;
-        if self.parts > PARTS_MAX { Err(too_deep()) } else { Ok(()) }
+    fn count_node(&mut self) -> SqlResult<()> {
+        self.nodes += 1;
+        if self.nodes > NODES_MAX { Err(too_deep()) } else { Ok(()) }
     }
 
     /// Checks that `node` is a predicate if `is_predicate` is set, and a value expression
     /// otherwise.
-    fn checked(&self, node: Node, is_predicate: bool) -> SqlResult<Node> {
+    fn check_kind(&self, node: Node, is_predicate: bool) -> SqlResult<Node> {
         if node.is_predicate() == is_predicate { Ok(node) } else { Err(self.unexpected()) }
     }
 
-    fn deeper<T>(&mut self, read: impl FnOnce(&mut Self) -> SqlResult<T>) -> SqlResult<T> {
+    fn nested<T>(&mut self, read: impl FnOnce(&mut Self) -> SqlResult<T>) -> SqlResult<T> {
         self.depth += 1;
         if self.depth > DEPTH_MAX {
             return Err(too_deep());
@@ -327,13 +327,13 @@ impl<'t> Parser<'t> {
         result
     }
 
-    fn alternatives(&mut self) -> SqlResult<Node> {
+    fn disjunction(&mut self) -> SqlResult<Node> {
         let mut left = self.conjunction()?;
-        while self.sees("||") {
-            left = self.checked(left, true)?;
+        while self.at_symbol("||") {
+            left = self.check_kind(left, true)?;
             self.advance()?;
             let right = self.conjunction()?;
-            let right = self.checked(right, true)?;
+            let right = self.check_kind(right, true)?;
             left = self.node(Item::Or(Box::new(left), Box::new(right)))?;
         }
         Ok(left)
@@ -341,11 +341,11 @@ impl<'t> Parser<'t> {
 
     fn conjunction(&mut self) -> SqlResult<Node> {
         let mut left = self.condition()?;
-        while self.sees("&&") {
-            left = self.checked(left, true)?;
+        while self.at_symbol("&&") {
+            left = self.check_kind(left, true)?;
             self.advance()?;
             let right = self.condition()?;
-            let right = self.checked(right, true)?;
+            let right = self.check_kind(right, true)?;
             left = self.node(Item::And(Box::new(left), Box::new(right)))?;
         }
         Ok(left)
@@ -355,14 +355,14 @@ impl<'t> Parser<'t> {
     fn condition(&mut self) -> SqlResult<Node> {
         let left = self.sum()?;
         let comparison = match self.token {
-            Token::Sign("==") => Comparison::Eq,
-            Token::Sign("!=" | "<>") => Comparison::Ne,
-            Token::Sign("<") => Comparison::Lt,
-            Token::Sign("<=") => Comparison::Le,
-            Token::Sign(">") => Comparison::Gt,
-            Token::Sign(">=") => Comparison::Ge,
-            _ if self.sees_word("starts") => {
-                let left = self.checked(left, false)?;
+            Token::Symbol("==") => Comparison::Eq,
+            Token::Symbol("!=" | "<>") => Comparison::Ne,
+            Token::Symbol("<") => Comparison::Lt,
+            Token::Symbol("<=") => Comparison::Le,
+            Token::Symbol(">") => Comparison::Gt,
+            Token::Symbol(">=") => Comparison::Ge,
+            _ if self.at_keyword("starts") => {
+                let left = self.check_kind(left, false)?;
                 self.advance()?;
                 self.expect_word("with")?;
                 let initial = match self.token.clone() {
@@ -374,18 +374,18 @@ impl<'t> Parser<'t> {
                 let initial = self.node(initial)?;
                 return self.node(Item::StartsWith(Box::new(left), Box::new(initial)));
             }
-            _ if self.sees_word("like_regex") => {
-                let left = self.checked(left, false)?;
+            _ if self.at_keyword("like_regex") => {
+                let left = self.check_kind(left, false)?;
                 self.advance()?;
                 let pattern = self.pattern()?;
                 return self.node(Item::Like(Box::new(left), pattern));
             }
             _ => return Ok(left),
         };
-        let left = self.checked(left, false)?;
+        let left = self.check_kind(left, false)?;
         self.advance()?;
         let right = self.sum()?;
-        let right = self.checked(right, false)?;
+        let right = self.check_kind(right, false)?;
         self.node(Item::Compare(comparison, Box::new(left), Box::new(right)))
     }
 
@@ -423,61 +423,63 @@ impl<'t> Parser<'t> {
         let mut left = self.product()?;
         loop {
             let op = match self.token {
-                Token::Sign("+") => Arithmetic::Add,
-                Token::Sign("-") => Arithmetic::Subtract,
+                Token::Symbol("+") => Arithmetic::Add,
+                Token::Symbol("-") => Arithmetic::Subtract,
                 _ => return Ok(left),
             };
-            left = self.computed(op, left, Self::product)?;
+            left = self.binary_arithmetic(op, left, Self::product)?;
         }
     }
 
     fn product(&mut self) -> SqlResult<Node> {
-        let mut left = self.signed()?;
+        let mut left = self.unary()?;
         loop {
             let op = match self.token {
-                Token::Sign("*") => Arithmetic::Multiply,
-                Token::Sign("/") => Arithmetic::Divide,
-                Token::Sign("%") => Arithmetic::Remainder,
+                Token::Symbol("*") => Arithmetic::Multiply,
+                Token::Symbol("/") => Arithmetic::Divide,
+                Token::Symbol("%") => Arithmetic::Remainder,
                 _ => return Ok(left),
             };
-            left = self.computed(op, left, Self::signed)?;
+            left = self.binary_arithmetic(op, left, Self::unary)?;
         }
     }
 
-    fn computed(
+    fn binary_arithmetic(
         &mut self,
         op: Arithmetic,
         left: Node,
         right: fn(&mut Self) -> SqlResult<Node>,
     ) -> SqlResult<Node> {
-        let left = self.checked(left, false)?;
+        let left = self.check_kind(left, false)?;
         self.advance()?;
         let right = right(self)?;
-        let right = self.checked(right, false)?;
+        let right = self.check_kind(right, false)?;
         self.node(Item::Arithmetic(op, Box::new(left), Box::new(right)))
     }
 
-    fn signed(&mut self) -> SqlResult<Node> {
-        let is_negative = self.sees("-");
-        if !is_negative && !self.sees("+") {
-            return self.accessed();
+    fn unary(&mut self) -> SqlResult<Node> {
+        let is_negative = self.at_symbol("-");
+        if !is_negative && !self.at_symbol("+") {
+            return self.accessor_expr();
         }
         self.advance()?;
-        let of = self.deeper(Self::signed)?;
-        let of = self.checked(of, false)?;
-        if let (Item::Literal(Json::Number(digits)), true) = (&of.item, of.steps.is_empty()) {
+        let operand = self.nested(Self::unary)?;
+        let operand = self.check_kind(operand, false)?;
+        if let (Item::Literal(Json::Number(digits)), true) =
+            (&operand.item, operand.steps.is_empty())
+        {
             let number = Numeric::parse(digits)?;
             let number = if is_negative { number.negate() } else { number };
             return self.node(Item::Literal(Json::Number(number.to_string())));
         }
-        self.node(Item::Signed { is_negative, of: Box::new(of) })
+        self.node(Item::Signed { is_negative, of: Box::new(operand) })
     }
 
     /// Parses a primary expression followed by its accessors.
-    fn accessed(&mut self) -> SqlResult<Node> {
+    fn accessor_expr(&mut self) -> SqlResult<Node> {
         let mut node = self.primary()?;
         while let Some(step) = self.step()? {
-            self.grow()?;
+            self.count_node()?;
             node.steps.push(step);
         }
         Ok(node)
@@ -485,9 +487,9 @@ impl<'t> Parser<'t> {
 
     fn primary(&mut self) -> SqlResult<Node> {
         if self.accept("(")? {
-            let inner = self.deeper(Self::alternatives)?;
+            let inner = self.nested(Self::disjunction)?;
             self.expect(")")?;
-            if !inner.is_predicate() || !self.sees_word("is") {
+            if !inner.is_predicate() || !self.at_keyword("is") {
                 return Ok(inner);
             }
             self.advance()?;
@@ -495,17 +497,17 @@ impl<'t> Parser<'t> {
             return self.node(Item::IsUnknown(Box::new(inner)));
         }
         if self.accept("!")? {
-            let has_parentheses = self.sees("(") || self.sees_word("exists");
-            let condition = self.deeper(Self::primary)?;
+            let has_parentheses = self.at_symbol("(") || self.at_keyword("exists");
+            let condition = self.nested(Self::primary)?;
             if !has_parentheses || !condition.is_predicate() {
                 return Err(self.unexpected());
             }
             return self.node(Item::Not(Box::new(condition)));
         }
         let item = match self.token.clone() {
-            Token::Sign("$") => Item::Root,
-            Token::Sign("@") if self.filters > 0 => Item::Current,
-            Token::Sign("@") => {
+            Token::Symbol("$") => Item::Root,
+            Token::Symbol("@") if self.filters > 0 => Item::Current,
+            Token::Symbol("@") => {
                 return Err(syntax_error("@ is not allowed in root expressions"));
             }
             Token::Number(digits) => Item::Literal(Json::Number(digits)),
@@ -515,15 +517,15 @@ impl<'t> Parser<'t> {
                 "null" => Item::Literal(Json::Null),
                 "true" => Item::Literal(Json::Bool(true)),
                 "false" => Item::Literal(Json::Bool(false)),
-                _ if self.sees_word("last") && self.subscripts > 0 => Item::Last,
-                _ if self.sees_word("last") => {
+                _ if self.at_keyword("last") && self.subscripts > 0 => Item::Last,
+                _ if self.at_keyword("last") => {
                     return Err(syntax_error("LAST is allowed only in array subscripts"));
                 }
-                _ if self.sees_word("exists") => {
+                _ if self.at_keyword("exists") => {
                     self.advance()?;
                     self.expect("(")?;
-                    let inner = self.deeper(Self::sum)?;
-                    let inner = self.checked(inner, false)?;
+                    let inner = self.nested(Self::sum)?;
+                    let inner = self.check_kind(inner, false)?;
                     self.expect(")")?;
                     return self.node(Item::Exists(Box::new(inner)));
                 }
@@ -558,9 +560,9 @@ impl<'t> Parser<'t> {
         if self.accept("?")? {
             self.expect("(")?;
             self.filters += 1;
-            let condition = self.deeper(Self::alternatives)?;
+            let condition = self.nested(Self::disjunction)?;
             self.filters -= 1;
-            let condition = self.checked(condition, true)?;
+            let condition = self.check_kind(condition, true)?;
             self.expect(")")?;
             return Ok(Some(Step::Filter(condition)));
         }
@@ -568,11 +570,11 @@ impl<'t> Parser<'t> {
             return Ok(None);
         }
         let key = match self.token.clone() {
-            Token::Sign("*") => {
+            Token::Symbol("*") => {
                 self.advance()?;
                 return Ok(Some(Step::AnyKey));
             }
-            Token::Sign("**") => {
+            Token::Symbol("**") => {
                 self.advance()?;
                 return self.levels().map(Some);
             }
@@ -584,17 +586,17 @@ impl<'t> Parser<'t> {
             _ => return Err(self.unexpected()),
         };
         self.advance()?;
-        if !self.sees("(") {
+        if !self.at_symbol("(") {
             return Ok(Some(Step::Key(key)));
         }
-        let is_it = |name: &str| name.eq_ignore_ascii_case(&key);
-        if is_it("datetime") || is_it("keyvalue") {
+        let matches = |name: &str| name.eq_ignore_ascii_case(&key);
+        if matches("datetime") || matches("keyvalue") {
             return Err(SqlError::unsupported(format_args!(
                 "the jsonpath method .{}()",
                 key.to_lowercase()
             )));
         }
-        let method = Method::NAMES.iter().find(|(_, name)| is_it(name));
+        let method = Method::NAMES.iter().find(|(_, name)| matches(name));
         let Some((method, _)) = method else { return Err(self.unexpected()) };
         self.advance()?;
         self.expect(")")?;
@@ -602,14 +604,14 @@ impl<'t> Parser<'t> {
     }
 
     fn subscript(&mut self) -> SqlResult<Node> {
-        let subscript = self.deeper(Self::sum)?;
-        self.checked(subscript, false)
+        let subscript = self.nested(Self::sum)?;
+        self.check_kind(subscript, false)
     }
 
     /// Parses the optional level range after `.**`, such as `{1}` or `{1 to last}`.
     fn levels(&mut self) -> SqlResult<Step> {
         if !self.accept("{")? {
-            return Ok(Step::Descend(0, LEAVES));
+            return Ok(Step::Descend(0, LAST_LEVEL));
         }
         let first = self.level()?;
         let last = if self.accept_word("to")? { self.level()? } else { first };
@@ -620,7 +622,7 @@ impl<'t> Parser<'t> {
     fn level(&mut self) -> SqlResult<u32> {
         let level = match &self.token {
             Token::Number(digits) => digits.parse().ok(),
-            _ => self.sees_word("last").then_some(LEAVES),
+            _ => self.at_keyword("last").then_some(LAST_LEVEL),
         };
         let level = level.ok_or_else(|| self.unexpected())?;
         self.advance()?;
@@ -637,7 +639,7 @@ mod tests {
     proptest! {
         /// Parsing never panics, and canonical text is a fixed point.
         #[test]
-        fn shown_paths_are_read_again(
+        fn canonical_text_round_trips(
             parts in prop::collection::vec(prop::sample::select(vec![
                 "$", "@", ".a", ".\"b c\"", "[0]", "[*]", "[last]", "[1 to 2, 3]", ".**", ".**{1 to last}", ".*", "?(", ")",
                 "(", "1", "2.50", "-", "+", "*", "/", "==", "<", "&&", "||", "!", " is unknown", "exists", "\"x\"", "$v",

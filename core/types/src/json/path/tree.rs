@@ -93,7 +93,7 @@ pub enum Step {
 
 /// The level written as `last`. As an upper bound it means no limit, and as both bounds it selects
 /// only leaf values.
-pub const LEAVES: u32 = u32::MAX;
+pub const LAST_LEVEL: u32 = u32::MAX;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Method {
@@ -121,7 +121,7 @@ impl Method {
 }
 
 impl Arithmetic {
-    pub fn sign(self) -> &'static str {
+    pub fn symbol(self) -> &'static str {
         match self {
             Arithmetic::Add => "+",
             Arithmetic::Subtract => "-",
@@ -133,7 +133,7 @@ impl Arithmetic {
 }
 
 impl Comparison {
-    fn sign(self) -> &'static str {
+    fn symbol(self) -> &'static str {
         match self {
             Comparison::Eq => "==",
             Comparison::Ne => "!=",
@@ -165,7 +165,7 @@ impl Node {
 
     /// Returns the precedence of the node's operator. Higher values bind tighter, and nodes without
     /// an operator have the highest.
-    fn tightness(&self) -> u8 {
+    fn precedence(&self) -> u8 {
         match &self.item {
             Item::Or(..) => 0,
             Item::And(..) => 1,
@@ -181,7 +181,7 @@ impl Node {
         let (open, close) =
             if in_parentheses || !self.steps.is_empty() { ("(", ")") } else { ("", "") };
         let operand =
-            |node: &Node, out: &mut String| node.write(node.tightness() <= self.tightness(), out);
+            |node: &Node, out: &mut String| node.write(node.precedence() <= self.precedence(), out);
         let infix = |left: &Node, sign: &str, right: &Node, out: &mut String| {
             out.push_str(open);
             operand(left, out);
@@ -206,7 +206,7 @@ impl Node {
             Item::Root => out.push('$'),
             Item::Current => out.push('@'),
             Item::Last => out.push_str("last"),
-            Item::Arithmetic(op, left, right) => infix(left, op.sign(), right, out),
+            Item::Arithmetic(op, left, right) => infix(left, op.symbol(), right, out),
             Item::Signed { is_negative, of } => {
                 out.push_str(open);
                 out.push(if *is_negative { '-' } else { '+' });
@@ -218,14 +218,14 @@ impl Node {
             Item::Not(condition) => within("!(", condition, ")", out),
             Item::IsUnknown(condition) => within("(", condition, ") is unknown", out),
             Item::Exists(node) => within("exists (", node, ")", out),
-            Item::Compare(op, left, right) => infix(left, op.sign(), right, out),
+            Item::Compare(op, left, right) => infix(left, op.symbol(), right, out),
             Item::StartsWith(left, right) => infix(left, "starts with", right, out),
             Item::Like(node, pattern) => {
                 out.push_str(open);
                 operand(node, out);
                 out.push_str(" like_regex ");
                 write_string(&pattern.text, out);
-                let letters = pattern.letters();
+                let letters = pattern.flag_letters();
                 if !letters.is_empty() {
                     write!(out, " flag \"{letters}\"").expect("writing to a String cannot fail");
                 }
@@ -238,7 +238,7 @@ impl Node {
 
 impl Pattern {
     /// Returns the flags as a string of letters.
-    fn letters(&self) -> String {
+    fn flag_letters(&self) -> String {
         let flags = [
             (self.case_insensitive, 'i'),
             (self.dot_matches_newline, 's'),
@@ -271,13 +271,13 @@ impl Step {
             }
             Step::Descend(first, last) => {
                 let level = |level: u32| match level {
-                    LEAVES => "last".to_owned(),
+                    LAST_LEVEL => "last".to_owned(),
                     level => level.to_string(),
                 };
                 out.push_str(".**");
                 if first == last {
                     write!(out, "{{{}}}", level(*first)).expect("writing to a String cannot fail");
-                } else if (*first, *last) != (0, LEAVES) {
+                } else if (*first, *last) != (0, LAST_LEVEL) {
                     write!(out, "{{{} to {}}}", level(*first), level(*last))
                         .expect("writing to a String cannot fail");
                 }
