@@ -295,19 +295,33 @@ impl Wire for ErrorFields {
 
 wire_tags!(RetryReason { TableChanged = 0, RowsElsewhere = 1, StatementOutdated = 2, PlanChanged = 3 });
 
+/// Precedes the retry reason of an error that has one. Other errors start with the length of their
+/// SQLSTATE, which is never zero, and so keep the encoding that existing logs contain.
+const RETRY_REASON_MARKER: u8 = 0;
+
 impl Wire for SqlError {
     fn write(&self, w: &mut Writer) {
+        if let Some(reason) = self.retry_reason {
+            w.u8(RETRY_REASON_MARKER);
+            reason.write(w);
+        }
         self.state.write(w);
         self.message.write(w);
         self.fields.write(w);
-        self.retry_reason.write(w);
     }
     fn read(r: &mut Reader) -> CodecResult<Self> {
+        let retry_reason = match r.clone().u8()? {
+            RETRY_REASON_MARKER => {
+                r.u8()?;
+                Some(Wire::read(r)?)
+            }
+            _ => None,
+        };
         Ok(SqlError {
             state: Wire::read(r)?,
             message: Wire::read(r)?,
             fields: Box::new(Wire::read(r)?),
-            retry_reason: Wire::read(r)?,
+            retry_reason,
         })
     }
 }

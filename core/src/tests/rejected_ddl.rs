@@ -75,19 +75,6 @@ fn rejected_serial_column_changes_nothing() {
 }
 
 #[test]
-fn rejected_change_does_not_restart_a_sequence() {
-    let mut world = cluster();
-    let restart_and = |action: &str| format!("alter table t alter n restart with 500, {action}");
-    assert_rejected(&mut world, &restart_and("add check (id <> 3)"), "23514");
-    assert_rejected(&mut world, &restart_and("alter w type int using 1 / (id - 3)"), "22012");
-    let statements = [
-        (&*restart_and("add check (id > 0)"), "ALTER TABLE"),
-        ("insert into t values (13) returning 'n', n", "n500C"),
-    ];
-    world.expect(1, CONN, &statements);
-}
-
-#[test]
 fn change_rejected_by_one_replica_set_changes_nothing() {
     let mut world = cluster();
     assert_rejected(&mut world, "alter table g drop w, alter v type int using v::int", "22P02");

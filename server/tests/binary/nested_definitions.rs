@@ -23,7 +23,7 @@ fn run_chain(setup: &str, levels: usize, link: impl Fn(usize) -> String, queries
     assert!(errors.contains("stack depth limit exceeded"), "{errors}");
     let (succeeded, output, errors) = run(queries);
     assert!(succeeded, "{errors}");
-    assert!(server.stop("TERM"));
+    assert!(server.stop("-TERM"));
     output
 }
 
@@ -42,7 +42,7 @@ fn view_chain_reaches_the_depth_limit() {
 #[test]
 fn view_chain_that_doubles_is_not_inlined() {
     let output = run_chain(
-        "CREATE TABLE t (a int PRIMARY KEY); INSERT INTO t VALUES (1); CREATE VIEW v0 AS TABLE t;",
+        "CREATE TABLE t AS SELECT 1 AS a; CREATE VIEW v0 AS SELECT a FROM t;",
         140,
         |level| format!("CREATE VIEW v{level} AS SELECT a * a AS a FROM v{}", level - 1),
         "SELECT a FROM v60 WHERE a > 0; EXPLAIN SELECT a FROM v60; \

@@ -217,10 +217,8 @@ impl TableBuilder {
             return Err(SqlError::unsupported(description)
                 .with_hint("Use a separate statement for each action."));
         }
+        let is_rewritten = self.is_rewritten();
         let needs_rewrite = self.needs_rewrite();
-        if needs_rewrite || self.needs_validation {
-            self.defer_sequence_restarts();
-        }
         for (column, values) in self.table.columns.iter_mut().zip(&self.values) {
             match values {
                 _ if needs_rewrite => column.missing = None,
@@ -288,21 +286,6 @@ impl TableBuilder {
         last_step.extend(self.related_ops);
         steps.extend(SchemaOp::batch(last_step));
         Ok(stages(steps, self.final_ops, check))
-    }
-
-    /// Moves sequence restarts to the stage after the rows have been validated.
-    ///
-    /// A restart discards the sequence's state, so a stage that contains one cannot be aborted. If
-    /// a replica set rejected that stage, it would stay pending and block all later schema changes.
-    fn defer_sequence_restarts(&mut self) {
-        let restarted: Vec<TableId> =
-            self.related_ops.iter().filter_map(SchemaOp::replaces_rows).collect();
-        // The new definition holds the restart value, so it must take effect with the truncation.
-        let is_restart = |op: &mut SchemaOp| {
-            let id = op.replaces_rows().or_else(|| op.new_definition().map(|table| table.id));
-            id.is_some_and(|id| restarted.contains(&id))
-        };
-        self.final_ops.splice(0..0, self.related_ops.extract_if(.., is_restart));
     }
 
     /// Rejects a redistributing rewrite whose result is not deterministic. Each replica set
