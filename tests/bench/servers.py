@@ -1,4 +1,4 @@
-"""The servers that benchmarks compare. Each runs on loopback, keeps its files in a given folder, and is stopped by pid."""
+"""The servers that benchmarks compare. Each listens on loopback and uses a given directory."""
 
 import contextlib
 import importlib.util
@@ -14,25 +14,25 @@ import tempfile
 import time
 import urllib.request
 
-ROOT = pathlib.Path(__file__).resolve().parents[2]
-sys.path.insert(0, str(ROOT / "tests/clients"))
-# The build that users run: read by `cluster`, so imported first by whoever measures.
-os.environ.setdefault("BASALT", str(ROOT / "target/dist/basalt"))
+from tests.harness import process
+from tests.harness.cluster import Cluster, free_ports
+from tests.harness.paths import server_binary
 
-from cluster import BINARY, Cluster, free_ports  # noqa: E402
+# Benchmarks measure the build that is distributed to users.
+BINARY = server_binary("dist")
 
-# Room for the largest tables, of 11 million rows together.
+# Enough for the largest benchmark, which has 11 million rows in total.
 MEMORY = "4G"
 QUIET = {"stdout": subprocess.DEVNULL, "stderr": subprocess.DEVNULL}
 
 
 @contextlib.contextmanager
 def running(*kinds):
-    """Starts a server of each kind that is installed, all in one temporary folder, and gives them in that order."""
-    folder = pathlib.Path(tempfile.mkdtemp(prefix="basalt-bench-"))
+    """Starts each installed kind of server in one temporary directory and yields them in order."""
+    directory = pathlib.Path(tempfile.mkdtemp(prefix="basalt-bench-"))
     with contextlib.ExitStack() as stack:
-        stack.callback(shutil.rmtree, folder, ignore_errors=True)
-        servers = [kind(kind.__name__.lower(), folder) for kind in kinds if kind.is_installed()]
+        stack.callback(shutil.rmtree, directory, ignore_errors=True)
+        servers = [kind(kind.__name__.lower(), directory) for kind in kinds if kind.is_installed()]
         for server in servers:
             stack.callback(server.stop)
             server.start()
@@ -46,41 +46,44 @@ def children(pid):
 
 
 def cpu_seconds(pid):
-    """User + system time of a process, its living children, and the dead ones it waited for."""
-    tick = os.sysconf("SC_CLK_TCK")
+    """Returns the user and system time of a process and all its descendants."""
     total = 0
-    for p in [pid, *children(pid)]:
-        try:
-            fields = pathlib.Path(f"/proc/{p}/stat").read_text().rsplit(")", 1)[1].split()
-        except FileNotFoundError:
-            continue
-        total += sum(int(fields[k]) for k in (11, 12, 13, 14))
-    return total / tick
+    for member in [pid, *children(pid)]:
+        with contextlib.suppress(FileNotFoundError):
+            total += process.cpu_seconds(member)
+    return total
 
 
 class Server:
-    """One running server: where it is and which process to account."""
+    """The base class of a server under measurement."""
 
-    def __init__(self, name, folder):
-        self.name, self.folder, (self.port,) = name, folder, free_ports(1)
+    def __init__(self, name, directory):
+        self.name, self.directory, (self.port,) = name, directory, free_ports(1)
         self.process = None
 
     @staticmethod
     def is_installed():
-        """A server that a benchmark cannot do without says yes, and fails when it is started."""
+        """Returns whether the server is available. Only optional servers override this."""
         return True
 
     def cpu_seconds(self):
         return cpu_seconds(self.process.pid)
 
     def milliseconds(self, statement):
-        """How long a statement takes, as psql's \\timing shows it."""
-        return float(re.search(r"Time: ([0-9.]+) ms", self.psql(f"\\timing on\n{statement};").stdout).group(1))
+        """Returns the duration of a statement in milliseconds."""
+        return float(
+            re.search(r"Time: ([0-9.]+) ms", self.psql(f"\\timing on\n{statement};").stdout).group(
+                1
+            )
+        )
 
     def psql(self, sql):
         return subprocess.run(
             ["psql", "-X", "-q", "-v", "ON_ERROR_STOP=1", self.url(), "-f", "-"],
-            input=sql, text=True, check=True, capture_output=True,
+            input=sql,
+            text=True,
+            check=True,
+            capture_output=True,
         )
 
     def wait(self):
@@ -90,7 +93,7 @@ class Server:
                 return
             except subprocess.CalledProcessError:
                 time.sleep(0.2)
-        sys.exit(f"{self.name} does not answer on port {self.port}")
+        sys.exit(f"{self.name} does not respond on port {self.port}")
 
     def stop(self):
         if self.process and self.process.poll() is None:
@@ -103,50 +106,62 @@ class Server:
 
 class Postgres(Server):
     def start(self):
-        data = self.folder / "pg"
+        data = self.directory / "pg"
         user = None
         if os.getuid() == 0:
             user = "postgres"
             entry = pwd.getpwnam(user)
             data.mkdir()
             os.chown(data, entry.pw_uid, entry.pw_gid)
-            os.chmod(self.folder, 0o755)
+            os.chmod(self.directory, 0o755)
         self.user = user or pwd.getpwuid(os.getuid()).pw_name
-        subprocess.run(["initdb", "-D", str(data), "-A", "trust"], user=user, check=True, cwd="/", **QUIET)
+        subprocess.run(
+            ["initdb", "-D", str(data), "-A", "trust"], user=user, check=True, cwd="/", **QUIET
+        )
         self.resume()
         self.wait()
 
     def resume(self):
-        """Starts it on the data it has, and does not wait until it answers."""
+        """Starts the server on its existing data without waiting for it to accept connections."""
         self.process = subprocess.Popen(
-            ["postgres", "-D", str(self.folder / "pg"), "-p", str(self.port), "-c", "listen_addresses=127.0.0.1",
-             "-c", "unix_socket_directories=", "-c", "synchronous_commit=on", "-c", "max_connections=200",
+            ["postgres", "-D", str(self.directory / "pg"), "-p", str(self.port),
+             "-c", "listen_addresses=127.0.0.1", "-c", "unix_socket_directories=",
+             "-c", "synchronous_commit=on", "-c", "max_connections=200",
              "-c", "shared_buffers=512MB"],
-            user=self.user if os.getuid() == 0 else None, cwd="/", **QUIET)
+            user=self.user if os.getuid() == 0 else None, cwd="/", **QUIET)  # fmt: skip
 
     def url(self):
         return f"postgresql://{self.user}@127.0.0.1:{self.port}/postgres"
 
 
 class Basalt(Server):
-    def __init__(self, name, folder, binary=BINARY):
-        super().__init__(name, folder)
+    def __init__(self, name, directory, binary=BINARY):
+        super().__init__(name, directory)
         self.binary, (self.http_port,) = binary, free_ports(1)
 
     def start(self):
-        data, binary = self.folder / self.name, self.binary
+        data, binary = self.directory / self.name, self.binary
         if not binary.exists():
-            sys.exit("build it first: cargo build --profile dist -p basalt-server")
+            sys.exit(f"{binary} does not exist; run: cargo build --profile dist -p basalt-server")
         self.process = subprocess.Popen(
-            [str(binary), "run", "--data-dir", str(data), "--listen", f"127.0.0.1:{free_ports(1)[0]}",
-             "--pg-listen", f"127.0.0.1:{self.port}", "--http-listen", f"127.0.0.1:{self.http_port}",
-             "--memory", MEMORY],
-            stdout=open(self.folder / f"{self.name}.log", "w"), stderr=subprocess.STDOUT)
+            [
+                str(binary), "run", "--data-dir", str(data),
+                "--listen", f"127.0.0.1:{free_ports(1)[0]}",
+                "--pg-listen", f"127.0.0.1:{self.port}",
+                "--http-listen", f"127.0.0.1:{self.http_port}", "--memory", MEMORY,
+            ],
+            stdout=open(self.directory / f"{self.name}.log", "w"),
+            stderr=subprocess.STDOUT,
+        )  # fmt: skip
         socket_path = data / "admin.sock"
         script = "CREATE USER bench WITH PASSWORD 'Bench-pass1';\nGRANT CREATE TABLE TO bench;\n"
         for _ in range(100):
-            done = subprocess.run([str(binary), "admin", str(socket_path)], input=script,
-                                  text=True, capture_output=True)
+            done = subprocess.run(
+                [str(binary), "admin", str(socket_path)],
+                input=script,
+                text=True,
+                capture_output=True,
+            )
             if done.returncode == 0:
                 break
             time.sleep(0.2)
@@ -165,23 +180,28 @@ class Redis(Server):
 
     def start(self):
         self.process = subprocess.Popen(
-            ["redis-server", "--bind", "127.0.0.1", "--port", str(self.port), "--dir", str(self.folder),
-             "--save", "", "--appendonly", "yes", "--appendfsync", "always"], **QUIET)
+            [
+                "redis-server", "--bind", "127.0.0.1", "--port", str(self.port),
+                "--dir", str(self.directory), "--save", "", "--appendonly", "yes",
+                "--appendfsync", "always",
+            ],
+            **QUIET,
+        )  # fmt: skip
         for _ in range(100):
             if subprocess.run(["redis-cli", "-p", str(self.port), "ping"], **QUIET).returncode == 0:
                 return
             time.sleep(0.1)
-        sys.exit(f"redis does not answer on port {self.port}")
+        sys.exit(f"redis does not respond on port {self.port}")
 
     def url(self):
         return f"redis://127.0.0.1:{self.port}"
 
 
 class Replicated(Server):
-    """Three Basalt instances in one replica set. Clients talk to the leader."""
+    """Three Basalt instances in one replica set. Clients connect to the leader."""
 
     def start(self):
-        self.name, self.cluster = "basalt", Cluster(3)
+        self.name, self.cluster = "basalt", Cluster(3, binary=BINARY)
         self.cluster.start()
 
     def url(self):
@@ -195,7 +215,7 @@ class Replicated(Server):
 
 
 class Etcd(Server):
-    """Three members of an etcd cluster. Clients talk to the leader."""
+    """A three-member etcd cluster. Clients connect to the leader."""
 
     @staticmethod
     def is_installed():
@@ -204,13 +224,20 @@ class Etcd(Server):
     def start(self):
         self.ports, self.members = free_ports(3), []
         peers = {f"m{k}": f"http://127.0.0.1:{port}" for k, port in enumerate(free_ports(3))}
-        everyone = ",".join(f"{name}={peer}" for name, peer in peers.items())
+        initial_cluster = ",".join(f"{name}={peer}" for name, peer in peers.items())
         for (name, peer), port in zip(peers.items(), self.ports):
             url = f"http://127.0.0.1:{port}"
-            self.members.append(subprocess.Popen(
-                ["etcd", "--name", name, "--data-dir", str(self.folder / name), "--initial-cluster", everyone,
-                 "--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer,
-                 "--listen-client-urls", url, "--advertise-client-urls", url], **QUIET))
+            self.members.append(
+                subprocess.Popen(
+                    [
+                        "etcd", "--name", name, "--data-dir", str(self.directory / name),
+                        "--initial-cluster", initial_cluster, "--listen-peer-urls", peer,
+                        "--initial-advertise-peer-urls", peer, "--listen-client-urls", url,
+                        "--advertise-client-urls", url,
+                    ],
+                    **QUIET,
+                )
+            )  # fmt: skip
 
     def leader_port(self):
         for _ in range(100):
@@ -231,7 +258,7 @@ class Etcd(Server):
 
 
 class DuckDb(Server):
-    """DuckDB's Python module, in this process and in memory: nothing that it writes is durable."""
+    """An in-process, in-memory DuckDB database. Its writes are not durable."""
 
     @staticmethod
     def is_installed():
@@ -245,15 +272,16 @@ class DuckDb(Server):
         return self.connection.execute(sql).fetchall()
 
     def milliseconds(self, statement):
-        begun = time.perf_counter()
+        """Returns the duration of a statement in milliseconds."""
+        started = time.perf_counter()
         self.psql(statement)
-        return (time.perf_counter() - begun) * 1000
+        return (time.perf_counter() - started) * 1000
 
     def stop(self):
         self.connection.close()
 
 
 def metric(port, name):
-    """The value of a metric without labels, from an HTTP port that speaks Prometheus."""
-    with urllib.request.urlopen(f"http://127.0.0.1:{port}/metrics", timeout=5) as answer:
-        return float(re.search(rf"^{name} (\S+)", answer.read().decode(), re.M).group(1))
+    """Returns the value of an unlabeled metric from a Prometheus endpoint."""
+    with urllib.request.urlopen(f"http://127.0.0.1:{port}/metrics", timeout=5) as response:
+        return float(re.search(rf"^{name} (\S+)", response.read().decode(), re.M).group(1))

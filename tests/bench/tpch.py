@@ -1,12 +1,12 @@
-#!/usr/bin/env python3
-"""TPC-H: the answers and times of its 22 queries, beside PostgreSQL on the same rows in the same run.
+"""The results and run times of the 22 TPC-H queries, compared with PostgreSQL.
 
-    cargo build --profile dist -p basalt-server && python3 tests/bench/tpch.py [--scale 0.1] [--rounds 3] [--only 9]
+    cargo build --profile dist -p basalt-server
+    tests/python -m tests.bench.tpch [--scale 0.1] [--rounds 3] [--only 9]
 
-Makes rows with the ranges, keys and proportions that TPC-H gives, the same ones each time, and loads them into both
-servers. Prints for each query its rows, whether the answers are the same, the milliseconds it took (the least of the
-rounds) and how many times as long as PostgreSQL. Fails where an answer differs, or where one takes more than 20 times as
-long. Needs psql, postgres and initdb on PATH. Everything runs on loopback in a temporary folder.
+Generates deterministic rows with the ranges, keys and proportions of the TPC-H specification and
+loads them into both servers. For each query, prints the row count, whether the results match, the
+best time of all rounds, and the ratio to PostgreSQL. Fails if a result differs or a query is more
+than 20 times slower. Needs psql, postgres and initdb on PATH.
 """
 
 import argparse
@@ -18,52 +18,61 @@ import subprocess
 import sys
 import time
 
-from servers import Basalt, DuckDb, Postgres, running
+from tests.bench.servers import Basalt, DuckDb, Postgres, running
 
 HERE = pathlib.Path(__file__).resolve().parent
-SLOWEST = 20
+MAX_RATIO = 20
 TIMEOUT = "120s"
-PATIENCE_MS = 5_000
+REPEAT_BUDGET_MS = 5_000
 
 SCHEMA = """
-create table region (r_regionkey integer primary key, r_name char(25) not null, r_comment varchar(152));
-create table nation (n_nationkey integer primary key, n_name char(25) not null, n_regionkey integer not null,
-  n_comment varchar(152));
-create table part (p_partkey integer primary key, p_name varchar(55) not null, p_mfgr char(25) not null,
-  p_brand char(10) not null, p_type varchar(25) not null, p_size integer not null, p_container char(10) not null,
-  p_retailprice decimal(15,2) not null, p_comment varchar(23) not null);
-create table supplier (s_suppkey integer primary key, s_name char(25) not null, s_address varchar(40) not null,
-  s_nationkey integer not null, s_phone char(15) not null, s_acctbal decimal(15,2) not null,
-  s_comment varchar(101) not null);
-create table partsupp (ps_partkey integer not null, ps_suppkey integer not null, ps_availqty integer not null,
-  ps_supplycost decimal(15,2) not null, ps_comment varchar(199) not null, primary key (ps_partkey, ps_suppkey));
-create table customer (c_custkey integer primary key, c_name varchar(25) not null, c_address varchar(40) not null,
-  c_nationkey integer not null, c_phone char(15) not null, c_acctbal decimal(15,2) not null,
-  c_mktsegment char(10) not null, c_comment varchar(117) not null);
-create table orders (o_orderkey integer primary key, o_custkey integer not null, o_orderstatus char(1) not null,
-  o_totalprice decimal(15,2) not null, o_orderdate date not null, o_orderpriority char(15) not null,
-  o_clerk char(15) not null, o_shippriority integer not null, o_comment varchar(79) not null);
-create table lineitem (l_orderkey integer not null, l_partkey integer not null, l_suppkey integer not null,
-  l_linenumber integer not null, l_quantity decimal(15,2) not null, l_extendedprice decimal(15,2) not null,
-  l_discount decimal(15,2) not null, l_tax decimal(15,2) not null, l_returnflag char(1) not null,
-  l_linestatus char(1) not null, l_shipdate date not null, l_commitdate date not null, l_receiptdate date not null,
+create table region (r_regionkey integer primary key, r_name char(25) not null,
+  r_comment varchar(152));
+create table nation (n_nationkey integer primary key, n_name char(25) not null,
+  n_regionkey integer not null, n_comment varchar(152));
+create table part (p_partkey integer primary key, p_name varchar(55) not null,
+  p_mfgr char(25) not null, p_brand char(10) not null, p_type varchar(25) not null,
+  p_size integer not null, p_container char(10) not null, p_retailprice decimal(15,2) not null,
+  p_comment varchar(23) not null);
+create table supplier (s_suppkey integer primary key, s_name char(25) not null,
+  s_address varchar(40) not null, s_nationkey integer not null, s_phone char(15) not null,
+  s_acctbal decimal(15,2) not null, s_comment varchar(101) not null);
+create table partsupp (ps_partkey integer not null, ps_suppkey integer not null,
+  ps_availqty integer not null, ps_supplycost decimal(15,2) not null,
+  ps_comment varchar(199) not null, primary key (ps_partkey, ps_suppkey));
+create table customer (c_custkey integer primary key, c_name varchar(25) not null,
+  c_address varchar(40) not null, c_nationkey integer not null, c_phone char(15) not null,
+  c_acctbal decimal(15,2) not null, c_mktsegment char(10) not null,
+  c_comment varchar(117) not null);
+create table orders (o_orderkey integer primary key, o_custkey integer not null,
+  o_orderstatus char(1) not null, o_totalprice decimal(15,2) not null, o_orderdate date not null,
+  o_orderpriority char(15) not null, o_clerk char(15) not null, o_shippriority integer not null,
+  o_comment varchar(79) not null);
+create table lineitem (l_orderkey integer not null, l_partkey integer not null,
+  l_suppkey integer not null, l_linenumber integer not null, l_quantity decimal(15,2) not null,
+  l_extendedprice decimal(15,2) not null, l_discount decimal(15,2) not null,
+  l_tax decimal(15,2) not null, l_returnflag char(1) not null, l_linestatus char(1) not null,
+  l_shipdate date not null, l_commitdate date not null, l_receiptdate date not null,
   l_shipinstruct char(25) not null, l_shipmode char(10) not null, l_comment varchar(44) not null,
   primary key (l_orderkey, l_linenumber));
 """
 
+# fmt: off
 REGIONS = ["AFRICA", "AMERICA", "ASIA", "EUROPE", "MIDDLE EAST"]
 NATIONS = [
-    ("ALGERIA", 0), ("ARGENTINA", 1), ("BRAZIL", 1), ("CANADA", 1), ("EGYPT", 4), ("ETHIOPIA", 0), ("FRANCE", 3),
-    ("GERMANY", 3), ("INDIA", 2), ("INDONESIA", 2), ("IRAN", 4), ("IRAQ", 4), ("JAPAN", 2), ("JORDAN", 4), ("KENYA", 0),
-    ("MOROCCO", 0), ("MOZAMBIQUE", 0), ("PERU", 1), ("CHINA", 2), ("ROMANIA", 3), ("SAUDI ARABIA", 4), ("VIETNAM", 2),
-    ("RUSSIA", 3), ("UNITED KINGDOM", 3), ("UNITED STATES", 1),
+    ("ALGERIA", 0), ("ARGENTINA", 1), ("BRAZIL", 1), ("CANADA", 1), ("EGYPT", 4), ("ETHIOPIA", 0),
+    ("FRANCE", 3), ("GERMANY", 3), ("INDIA", 2), ("INDONESIA", 2), ("IRAN", 4), ("IRAQ", 4),
+    ("JAPAN", 2), ("JORDAN", 4), ("KENYA", 0), ("MOROCCO", 0), ("MOZAMBIQUE", 0), ("PERU", 1),
+    ("CHINA", 2), ("ROMANIA", 3), ("SAUDI ARABIA", 4), ("VIETNAM", 2), ("RUSSIA", 3),
+    ("UNITED KINGDOM", 3), ("UNITED STATES", 1),
 ]
-COLOURS = """almond antique aquamarine azure beige bisque black blanched blue blush brown burlywood chartreuse chiffon
-    chocolate coral cornflower cream cyan dark deep dim dodger drab firebrick floral forest frosted gainsboro ghost
-    goldenrod green grey honeydew hot indian ivory khaki lace lavender lawn lemon light lime linen magenta maroon
-    medium metallic midnight mint misty moccasin navajo navy olive orange orchid pale papaya peach peru pink plum
-    powder puff purple red rose rosy royal saddle salmon sandy seashell sienna sky slate smoke snow spring steel tan
-    thistle tomato turquoise violet wheat white yellow""".split()
+COLORS = """almond antique aquamarine azure beige bisque black blanched blue blush brown burlywood
+    chartreuse chiffon chocolate coral cornflower cream cyan dark deep dim dodger drab firebrick
+    floral forest frosted gainsboro ghost goldenrod green grey honeydew hot indian ivory khaki lace
+    lavender lawn lemon light lime linen magenta maroon medium metallic midnight mint misty moccasin
+    navajo navy olive orange orchid pale papaya peach peru pink plum powder puff purple red rose
+    rosy royal saddle salmon sandy seashell sienna sky slate smoke snow spring steel tan thistle
+    tomato turquoise violet wheat white yellow""".split()
 SIZES = ["STANDARD", "SMALL", "MEDIUM", "LARGE", "ECONOMY", "PROMO"]
 FINISHES = ["ANODIZED", "BURNISHED", "PLATED", "POLISHED", "BRUSHED"]
 METALS = ["TIN", "NICKEL", "BRASS", "STEEL", "COPPER"]
@@ -73,9 +82,11 @@ SEGMENTS = ["AUTOMOBILE", "BUILDING", "FURNITURE", "MACHINERY", "HOUSEHOLD"]
 PRIORITIES = ["1-URGENT", "2-HIGH", "3-MEDIUM", "4-NOT SPECIFIED", "5-LOW"]
 INSTRUCTIONS = ["DELIVER IN PERSON", "COLLECT COD", "NONE", "TAKE BACK RETURN"]
 MODES = ["REG AIR", "AIR", "RAIL", "SHIP", "TRUCK", "MAIL", "FOB"]
-WORDS = """foxes ideas theodolites pinto beans instructions dependencies excuses platelets asymptotes courts dolphins
-    sleep wake are cajole haggle nag use boost affix detect integrate quickly slowly carefully special pending unusual
-    express furious sly packages accounts requests deposits""".split()
+WORDS = """foxes ideas theodolites pinto beans instructions dependencies excuses platelets
+    asymptotes courts dolphins sleep wake are cajole haggle nag use boost affix detect integrate
+    quickly slowly carefully special pending unusual express furious sly packages accounts requests
+    deposits""".split()
+# fmt: on
 FIRST_DAY = datetime.date(1992, 1, 1)
 ORDER_DAYS = 2406
 TODAY = (datetime.date(1995, 6, 17) - FIRST_DAY).days
@@ -87,12 +98,14 @@ def cents(value):
 
 
 class Rows:
-    """The rows of each table, as text that COPY reads."""
+    """A generator that writes each table as a file in COPY text format."""
 
-    def __init__(self, scale, folder):
+    def __init__(self, scale, directory):
         self.random = random.Random(7)
-        self.folder = folder
-        self.days = [(FIRST_DAY + datetime.timedelta(n)).isoformat() for n in range(ORDER_DAYS + 200)]
+        self.directory = directory
+        self.days = [
+            (FIRST_DAY + datetime.timedelta(n)).isoformat() for n in range(ORDER_DAYS + 200)
+        ]
         count = lambda whole: max(20, int(whole * scale))  # noqa: E731
         self.parts, self.suppliers = count(200_000), count(10_000)
         self.customers, self.orders = count(150_000), count(1_500_000)
@@ -101,56 +114,95 @@ class Rows:
         return " ".join(self.random.choices(WORDS, k=words))
 
     def phone(self, nation):
-        return f"{nation + 10}-{self.random.randrange(100, 1000)}-{self.random.randrange(100, 1000)}-" \
+        return (
+            f"{nation + 10}-{self.random.randrange(100, 1000)}-{self.random.randrange(100, 1000)}-"
             f"{self.random.randrange(1000, 10000)}"
+        )
 
     def supplier_of(self, part, which):
-        """One of the four suppliers that a part has."""
-        all_of_them = self.suppliers
-        return (part + which * (all_of_them // 4 + (part - 1) // all_of_them)) % all_of_them + 1
+        """Returns one of the four suppliers of a part."""
+        count = self.suppliers
+        return (part + which * (count // 4 + (part - 1) // count)) % count + 1
 
     def price(self, part):
         return 90_000 + part // 10 % 20_001 + 100 * (part % 1_000)
 
     def write(self, table, rows):
-        with open(self.folder / f"{table}.tsv", "w") as file:
+        with open(self.directory / f"{table}.tsv", "w") as file:
             for row in rows:
                 file.write("\t".join(map(str, row)) + "\n")
 
     def write_all(self):
         choice, number = self.random.choice, self.random.randrange
         self.write("region", ((k, name, self.text(5)) for k, name in enumerate(REGIONS)))
-        self.write("nation", ((k, name, region, self.text(5)) for k, (name, region) in enumerate(NATIONS)))
+        self.write(
+            "nation", ((k, name, region, self.text(5)) for k, (name, region) in enumerate(NATIONS))
+        )
         self.write("part", (self.part(key) for key in range(1, self.parts + 1)))
         self.write("supplier", (self.supplier(key) for key in range(1, self.suppliers + 1)))
-        self.write("partsupp", (
-            (part, self.supplier_of(part, which), number(1, 10_000), cents(number(100, 100_001)), self.text(12))
-            for part in range(1, self.parts + 1) for which in range(4)))
-        self.write("customer", (
-            (key, f"Customer#{key:09}", self.text(2), nation, self.phone(nation), cents(number(-99_999, 1_000_000)),
-             choice(SEGMENTS), self.text(8))
-            for key in range(1, self.customers + 1) for nation in [number(25)]))
+        self.write(
+            "partsupp",
+            (
+                (
+                    part,
+                    self.supplier_of(part, which),
+                    number(1, 10_000),
+                    cents(number(100, 100_001)),
+                    self.text(12),
+                )
+                for part in range(1, self.parts + 1)
+                for which in range(4)
+            ),
+        )
+        self.write(
+            "customer",
+            (
+                (
+                    key,
+                    f"Customer#{key:09}",
+                    self.text(2),
+                    nation,
+                    self.phone(nation),
+                    cents(number(-99_999, 1_000_000)),
+                    choice(SEGMENTS),
+                    self.text(8),
+                )
+                for key in range(1, self.customers + 1)
+                for nation in [number(25)]
+            ),
+        )
         self.write_orders()
 
     def part(self, key):
         choice, number = self.random.choice, self.random.randrange
         maker = number(1, 6)
-        return (key, " ".join(self.random.sample(COLOURS, 5)), f"Manufacturer#{maker}", f"Brand#{maker}{number(1, 6)}",
-                f"{choice(SIZES)} {choice(FINISHES)} {choice(METALS)}", number(1, 51), f"{choice(PACKS)} {choice(BOXES)}",
-                cents(self.price(key)), self.text(2)[:23])
+        return (
+            key,
+            " ".join(self.random.sample(COLORS, 5)),
+            f"Manufacturer#{maker}",
+            f"Brand#{maker}{number(1, 6)}",
+            f"{choice(SIZES)} {choice(FINISHES)} {choice(METALS)}",
+            number(1, 51),
+            f"{choice(PACKS)} {choice(BOXES)}",
+            cents(self.price(key)),
+            self.text(2)[:23],
+        )
 
     def supplier(self, key):
         nation = self.random.randrange(25)
-        complains = "Customer said Complaints" if key % 200 == 7 else self.text(8)
+        comment = "Customer said Complaints" if key % 200 == 7 else self.text(8)
         balance = cents(self.random.randrange(-99_999, 1_000_000))
-        return key, f"Supplier#{key:09}", self.text(2), nation, self.phone(nation), balance, complains
+        return key, f"Supplier#{key:09}", self.text(2), nation, self.phone(nation), balance, comment
 
     def write_orders(self):
-        """Orders, and their lines in the same go: an order's price and state are made of these."""
+        """Writes orders together with their line items, which determine their price and status."""
         choice, number, days = self.random.choice, self.random.randrange, self.days
-        with open(self.folder / "orders.tsv", "w") as orders, open(self.folder / "lineitem.tsv", "w") as lines:
+        with (
+            open(self.directory / "orders.tsv", "w") as orders,
+            open(self.directory / "lineitem.tsv", "w") as lines,
+        ):
             for n in range(self.orders):
-                # Only 8 of 32 keys are used, and a third of the customers orders nothing.
+                # Only 8 of every 32 keys are used, and a third of the customers have no orders.
                 key, day = n // 8 * 32 + n % 8 + 1, number(ORDER_DAYS - 151)
                 customer = number(self.customers) // 3 * 3 + number(1, 3)
                 total, states = 0, set()
@@ -164,89 +216,117 @@ class Rows:
                     states.add(state)
                     total += price * (100 - discount) * (100 + tax) // 10_000
                     lines.write(
-                        f"{key}\t{part}\t{self.supplier_of(part, number(4))}\t{line}\t{quantity}\t{cents(price)}\t"
-                        f"0.{discount:02}\t0.{tax:02}\t{returned}\t{state}\t{days[shipped]}\t{days[due]}\t"
-                        f"{days[received]}\t{choice(INSTRUCTIONS)}\t{choice(MODES)}\t{choice(WORDS)}\n")
+                        f"{key}\t{part}\t{self.supplier_of(part, number(4))}\t{line}\t{quantity}\t"
+                        f"{cents(price)}\t0.{discount:02}\t0.{tax:02}\t{returned}\t{state}\t"
+                        f"{days[shipped]}\t{days[due]}\t"
+                        f"{days[received]}\t{choice(INSTRUCTIONS)}\t"
+                        f"{choice(MODES)}\t{choice(WORDS)}\n"
+                    )
                 state = states.pop() if len(states) == 1 else "P"
                 orders.write(
-                    f"{key}\t{min(customer, self.customers)}\t{state}\t{cents(total)}\t{days[day]}\t{choice(PRIORITIES)}\t"
-                    f"Clerk#{number(1, 1_000):09}\t0\t{self.text(6)}\n")
+                    f"{key}\t{min(customer, self.customers)}\t{state}\t{cents(total)}\t"
+                    f"{days[day]}\t{choice(PRIORITIES)}\tClerk#{number(1, 1_000):09}\t0\t"
+                    f"{self.text(6)}\n"
+                )
 
 
-def load(server, folder):
-    begun = time.perf_counter()
+def load(server, directory):
+    started = time.perf_counter()
     copy = "\\copy {} from '{}.tsv'"
     if isinstance(server, DuckDb):
         copy = "copy {} from '{}.tsv' (delimiter '\t', header false);"
-    copies = [copy.format(name, folder / name) for name in re.findall(r"create table (\w+)", SCHEMA)]
+    copies = [
+        copy.format(name, directory / name) for name in re.findall(r"create table (\w+)", SCHEMA)
+    ]
     server.psql(SCHEMA + "\n".join(copies) + "\nanalyze;\n")
-    print(f"{server.name} took {time.perf_counter() - begun:.1f} s to load", flush=True)
+    print(f"{server.name} took {time.perf_counter() - started:.1f} s to load", flush=True)
 
 
 def run(server, query, rounds):
-    """The answer of a query, and the least time it took in milliseconds; `None` where it fails."""
+    """Returns a query's rows and its best time in milliseconds, or its error and None."""
     script = f"set statement_timeout = '{TIMEOUT}';\n\\timing on\n{query}\n"
     times = []
-    # What takes long is not worth another round.
-    while len(times) < rounds and sum(times) < PATIENCE_MS:
-        done = subprocess.run(["psql", "-X", "-q", "-A", "-t", "-v", "ON_ERROR_STOP=1", server.url(), "-f", "-"],
-                              input=script, text=True, capture_output=True)
+    # Do not repeat slow queries.
+    while len(times) < rounds and sum(times) < REPEAT_BUDGET_MS:
+        done = subprocess.run(
+            ["psql", "-X", "-q", "-A", "-t", "-v", "ON_ERROR_STOP=1", server.url(), "-f", "-"],
+            input=script,
+            text=True,
+            capture_output=True,
+        )
         if done.returncode != 0:
             return done.stderr.strip(), None
-        *answer, last = done.stdout.splitlines()
+        *result, last = done.stdout.splitlines()
         times.append(float(last.split()[1]))
-    return answer, min(times)
+    return result, min(times)
 
 
 def compare(servers, queries, rounds):
-    """Prints a line for each query; returns the milliseconds of each by the server's name, and what is wrong.
+    """Prints a line per query, and returns the times by server name and a list of problems.
 
-    PostgreSQL is the first server and Basalt the second. Any others are only timed.
+    The first server must be PostgreSQL and the second Basalt. Any others are only timed.
     """
-    times, wrong, others = {server.name: [] for server in servers}, [], servers[2:]
-    print(f"{'':4} {'rows':>6} {'answer':>8} {'postgres':>10} {'basalt':>10} {'times':>7}",
-          *(f"{s.name:>10}" for s in others))
+    times, problems, others = {server.name: [] for server in servers}, [], servers[2:]
+    print(
+        f"{'':4} {'rows':>6} {'result':>8} {'postgres':>10} {'basalt':>10} {'times':>7}",
+        *(f"{s.name:>10}" for s in others),
+    )
     for name, query in queries.items():
-        (expected, least), (found, took) = (run(server, query, rounds) for server in servers[:2])
+        (expected, reference_ms), (found, basalt_ms) = (
+            run(server, query, rounds) for server in servers[:2]
+        )
         theirs = [min(server.milliseconds(query) for _ in range(rounds)) for server in others]
-        for column, milliseconds in zip(times.values(), [least, took, *theirs]):
+        for column, milliseconds in zip(times.values(), [reference_ms, basalt_ms, *theirs]):
             column.append(milliseconds)
-        is_same = took is not None and found == expected
-        ratio = took / least if is_same else float("nan")
-        print(f"{name:4} {len(expected):6} {'same' if is_same else 'DIFFERS':>8} {least or 0:8.1f}ms {took or 0:8.1f}ms",
-              f"{ratio:7.1f}", *(f"{milliseconds:8.1f}ms" for milliseconds in theirs), flush=True)
+        is_same = basalt_ms is not None and found == expected
+        ratio = basalt_ms / reference_ms if is_same else float("nan")
+        print(
+            f"{name:4} {len(expected):6} {'same' if is_same else 'DIFFERS':>8} "
+            f"{reference_ms or 0:8.1f}ms {basalt_ms or 0:8.1f}ms",
+            f"{ratio:7.1f}",
+            *(f"{milliseconds:8.1f}ms" for milliseconds in theirs),
+            flush=True,
+        )
         if not is_same:
-            wrong.append(f"{name}: {found if took is None else found[:3]}, not {expected[:3]}")
-        elif ratio > SLOWEST:
-            wrong.append(f"{name} takes {ratio:.0f} times as long")
-    return times, wrong
+            problems.append(
+                f"{name}: {found if basalt_ms is None else found[:3]}, not {expected[:3]}"
+            )
+        elif ratio > MAX_RATIO:
+            problems.append(f"{name} takes {ratio:.0f} times as long")
+    return times, problems
 
 
 def queries():
-    """The texts of the 22 queries, by name."""
+    """Returns the text of each query by name."""
     parts = re.split(r"^-- (Q\d+)\n", (HERE / "tpch.sql").read_text(), flags=re.M)[1:]
     return {name: text.strip() for name, text in zip(parts[::2], parts[1::2])}
 
 
 def measure(servers, scale, chosen, rounds):
-    """Makes the rows, loads them into each server, and returns what `compare` does."""
-    folder = servers[0].folder
-    Rows(scale, folder).write_all()
+    """Generates and loads the data, and returns the result of `compare`."""
+    directory = servers[0].directory
+    Rows(scale, directory).write_all()
     for server in servers:
-        load(server, folder)
+        load(server, directory)
     return compare(servers, chosen, rounds)
 
 
 def main():
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
+    parser = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.RawTextHelpFormatter
+    )
     parser.add_argument("--scale", type=float, default=0.1)
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--only", type=int, action="append")
     args = parser.parse_args()
-    chosen = {name: text for name, text in queries().items() if not args.only or int(name[1:]) in args.only}
+    chosen = {
+        name: text
+        for name, text in queries().items()
+        if not args.only or int(name[1:]) in args.only
+    }
     with running(Postgres, Basalt) as servers:
-        _, wrong = measure(servers, args.scale, chosen, args.rounds)
-    sys.exit("\n".join(wrong) if wrong else 0)
+        _, problems = measure(servers, args.scale, chosen, args.rounds)
+    sys.exit("\n".join(problems) if problems else 0)
 
 
 if __name__ == "__main__":

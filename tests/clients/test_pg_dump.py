@@ -1,77 +1,87 @@
-"""pg_dump and pg_restore carry `restore.sql` from PostgreSQL into a server, and out of it into PostgreSQL again.
+"""pg_dump and pg_restore, within one server and in both directions between it and PostgreSQL."""
 
-PostgreSQL judges both ways: the server has the rows that it has, and it dumps what came back as it dumped the original.
-"""
+import pathlib
+import urllib.parse
 
-import difflib
-import subprocess
+import pytest
 
-from fetch import HERE
-from postgres import Postgres
+from tests.harness.postgres import Postgres
+from tests.harness.process import run
 
+pytestmark = pytest.mark.needs("psql", "pg_dump")
+
+SCRIPTS = pathlib.Path(__file__).with_name("sql")
 SCHEMA = "fleet"
-RELATIONS = f"""SELECT c.oid::regclass FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
-                WHERE n.nspname = '{SCHEMA}' AND c.relkind IN ('r', 'v', 'm') ORDER BY c.relname"""
+RELATIONS = f"""
+    SELECT c.oid::regclass FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
+    WHERE n.nspname = '{SCHEMA}' AND c.relkind IN ('r', 'v', 'm') ORDER BY c.relname"""
 
 
-class Failed(Exception):
-    """A step has failed; the steps behind it need it."""
+def psql(url, *arguments, **options):
+    return run("psql", "-XqAt", "-v", "ON_ERROR_STOP=1", *arguments, url, **options).splitlines()
 
 
-def run(*command):
-    done = subprocess.run(command, capture_output=True, text=True, timeout=120)
-    if done.returncode != 0:
-        raise Failed(f"{command[0]}: {done.stderr[-3000:]}")
-    return done.stdout.splitlines()
+def stable_lines(dump):
+    """Returns the lines of a dump except \\restrict and \\unrestrict, which hold a random key."""
+    return [line for line in dump.splitlines() if "restrict " not in line]
 
 
-def psql(url, *arguments):
-    return run("psql", "-X", "-q", "-A", "-t", "-v", "ON_ERROR_STOP=1", *arguments, url)
+def test_plain_dump_round_trip(url):
+    """Loads a dump written by PostgreSQL and dumps it. Repeating that must give the same dump."""
+    owner = urllib.parse.urlsplit(url).username
+    dump = (SCRIPTS / "dump.sql").read_text().replace("OWNER TO app", f"OWNER TO {owner}")
+    dumps = []
+    for _ in range(2):
+        psql(url, input=dump)
+        dump = run("pg_dump", "--schema=shop", url)
+        # Row order is unspecified.
+        dumps.append(sorted(stable_lines(dump)))
+        psql(url, "-c", "DROP SCHEMA shop CASCADE")
+    assert dumps[0] == dumps[1]
+    assert any("COPY" in line for line in dumps[0])
 
 
 def rows(url):
     relations = psql(url, "-c", RELATIONS)
-    return [f"{name}: {row}" for name in relations for row in sorted(psql(url, "-c", f"TABLE {name}"))]
+    return [
+        f"{name}: {row}" for name in relations for row in sorted(psql(url, "-c", f"TABLE {name}"))
+    ]
 
 
 def definitions(url):
-    # Two lines have a key that is new each time.
-    return [line for line in run("pg_dump", "--schema-only", f"--schema={SCHEMA}", url) if "restrict " not in line]
+    return stable_lines(run("pg_dump", "--schema-only", f"--schema={SCHEMA}", url))
 
 
-def carry(source, target, archive):
+def copy_schema(source, target, archive):
     run("pg_dump", "--format=custom", f"--schema={SCHEMA}", f"--file={archive}", source)
     run("pg_restore", f"--dbname={target}", archive)
 
 
-def compared(name, expected, got):
-    difference = "\n".join(difflib.unified_diff(expected, got, lineterm="", n=1))
-    return f"ok {name}" if expected and not difference else f"FAIL {name}\n{difference}"
-
-
-def steps(url, postgres):
-    judge, archive = postgres.url(), postgres.folder / "archive"
-    psql(judge, "-f", HERE / "restore.sql")
-    original_rows, original_definitions = rows(judge), definitions(judge)
-    carry(judge, url, archive)
-    yield compared("rows restored from PostgreSQL", original_rows, rows(url))
-    psql(judge, "-c", f"DROP SCHEMA {SCHEMA} CASCADE")
-    carry(url, judge, archive)
-    yield compared("rows restored into PostgreSQL", original_rows, rows(judge))
-    yield compared("definitions restored into PostgreSQL", original_definitions, definitions(judge))
-    run("pg_restore", "--clean", "--if-exists", f"--dbname={url}", archive)
-    yield compared("own archive restored over what is there", original_rows, rows(url))
-    run("pg_restore", "--single-transaction", "--clean", "--if-exists", f"--dbname={url}", archive)
-    yield compared("the same in a single transaction", original_rows, rows(url))
-
-
-def check(url):
-    """Returns a line for each case."""
-    lines = []
+@pytest.fixture
+def reference(url):
+    """Yields the URL of a PostgreSQL server that has restore.sql loaded."""
     with Postgres() as postgres:
-        try:
-            lines.extend(steps(url, postgres))
-        except Failed as why:
-            lines.append(f"FAIL {why}")
-        psql(url, "-c", f"DROP SCHEMA IF EXISTS {SCHEMA} CASCADE")
-    return lines
+        psql(postgres.url(), "-f", SCRIPTS / "restore.sql")
+        yield postgres.url()
+    psql(url, "-c", f"DROP SCHEMA IF EXISTS {SCHEMA} CASCADE")
+
+
+@pytest.mark.needs("pg_restore", "initdb", "pg_ctl")
+def test_archive_round_trip_through_postgresql(url, reference, tmp_path):
+    archive = tmp_path / "archive"
+    original_rows, original_definitions = rows(reference), definitions(reference)
+    assert original_rows and original_definitions
+
+    copy_schema(reference, url, archive)
+    assert rows(url) == original_rows
+
+    psql(reference, "-c", f"DROP SCHEMA {SCHEMA} CASCADE")
+    copy_schema(url, reference, archive)
+    assert rows(reference) == original_rows
+    assert definitions(reference) == original_definitions
+
+    # Restore the server's own archive over the existing objects.
+    run("pg_restore", "--clean", "--if-exists", f"--dbname={url}", archive)
+    assert rows(url) == original_rows
+    run("pg_restore", "--single-transaction", "--clean", "--if-exists", f"--dbname={url}", archive)
+    assert rows(url) == original_rows

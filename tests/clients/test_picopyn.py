@@ -1,57 +1,43 @@
-"""picopyn, Picodata's driver, against the server in $URL: the examples of its README, as its package has them."""
+"""picopyn, Picodata's driver: the examples from its README, and instance discovery.
 
-import asyncio
-import contextlib
+The driver pins its own versions of psycopg and asyncpg, so it runs in a subprocess.
+"""
+
 import importlib.metadata
-import io
-import os
+import pathlib
 import re
 import sys
 
-from picopyn.asynchronous import Pool
-from picopyn.synchronous import connect
+import psycopg
+import pytest
 
-from report import Report
+from tests.harness.packages import install_separately
+from tests.harness.process import run
 
-URL = os.environ["URL"]
-# The only part of an example that is replaced. It names no database, and neither does what takes its place.
+# The only part of an example that is replaced. Like its replacement, it names no database.
 EXAMPLE_ADDRESS = "postgresql://admin:pass@localhost:5432"
-PRINTED = {"asynchronous": "[<Record id=1 item='test'>]", "synchronous": "[(1, 'test')]"}
+EXPECTED_OUTPUT = {"asynchronous": "[<Record id=1 item='test'>]", "synchronous": "[(1, 'test')]"}
 
 
-def example(module):
-    readme = importlib.metadata.metadata("picopyn").get_payload()
-    blocks = re.findall(r"```python\n(.*?)```", readme, re.DOTALL)
+@pytest.fixture(scope="module")
+def packages():
+    return install_separately("picopyn")
+
+
+@pytest.mark.parametrize("module", EXPECTED_OUTPUT)
+def test_readme_example(module, url, packages):
+    (distribution,) = importlib.metadata.distributions(name="picopyn", path=[str(packages)])
+    blocks = re.findall(r"```python\n(.*?)```", distribution.metadata.get_payload(), re.DOTALL)
     (code,) = [block for block in blocks if f"from picopyn.{module} " in block]
-    printed = io.StringIO()
+    code = code.replace(EXAMPLE_ADDRESS, url.rpartition("/")[0])
     try:
-        with contextlib.redirect_stdout(printed):
-            exec(code.replace(EXAMPLE_ADDRESS, URL.rpartition("/")[0]), {})
+        output = run(sys.executable, "-c", code, env={"PYTHONPATH": packages})
     finally:
-        with connect(URL) as connection:
-            connection.cursor().execute("DROP TABLE IF EXISTS warehouse")
-    assert printed.getvalue().strip() == PRINTED[module], printed.getvalue()
+        with psycopg.connect(url) as connection:
+            connection.execute("DROP TABLE IF EXISTS warehouse")
+    assert output.strip() == EXPECTED_OUTPUT[module]
 
 
-async def discovery():
-    """A pool that is given one address connects to all instances."""
-    pool = Pool(dsn=URL, enable_discovery=True)
-    await pool.open()
-    try:
-        instances = await pool.fetch("SELECT name FROM _pico_instance")
-        # No two instances started in the same microsecond.
-        starts = {(await pool.fetch("SELECT pg_postmaster_start_time()"))[0][0] for _ in range(50)}
-        assert len(starts) == len(instances), (starts, instances)
-    finally:
-        await pool.close()
-
-
-def main():
-    report = Report()
-    for module in PRINTED:
-        report.case(f"{module} example", lambda m=module: example(m))
-    report.case("discovery", lambda: asyncio.run(discovery()))
-    return 1 if report.failed else 0
-
-
-sys.exit(main())
+def test_discovery(url, packages):
+    program = pathlib.Path(__file__).with_name("picopyn_discovery.py")
+    run(sys.executable, program, env={"PYTHONPATH": packages, "URL": url})

@@ -1,164 +1,164 @@
-#!/usr/bin/env python3
-"""What a client can do about a statement that waits for a majority, or that is long: cancel it, or let it time out.
-
-    python3 -m pip install 'psycopg[binary]' && python3 tests/clients/cancel.py
-
-Two of three instances stand still, so statements on the third wait. Each case ends one of them, within a second of
-when it should, and with its SQLSTATE; the connection goes on when the others do. Then all work, and a statement that
-would take hours runs on the leader, for a client of its own and for one of a follower: while it does, others are
-answered, nobody else is elected, and it ends when it should. The last line is `N passed, N failed`.
-"""
+"""Cancel requests and statement timeouts, for blocked and for long-running statements."""
 
 import contextlib
-import signal
-import sys
 import threading
 import time
 
 import psycopg
+import pytest
 from psycopg import errors
 
-from cluster import Cluster
-from report import Report
+from tests.harness.cluster import Cluster
 
-AFTER = 0.5
-SLACK = 1.0
-LEASE = 0.5
+# Statements are interrupted after DELAY seconds and must end within TOLERANCE seconds of that.
+DELAY, TOLERANCE = 0.5, 1.0
+LEASE_SECONDS = 0.5
+COUNT = "SELECT count(*) FROM item"
+LONG_QUERY = (
+    "SELECT count(*) FROM generate_series(1, 1000000) a, generate_series(1, 1000000) b, item"
+)
 
 
 def connect(node):
     return psycopg.connect(node.url(), autocommit=True, connect_timeout=5)
 
 
+@pytest.fixture(scope="module")
+def cluster():
+    with Cluster(3) as cluster:
+        with connect(follower(cluster)) as connection:
+            connection.execute("CREATE TABLE item (id int PRIMARY KEY)")
+            connection.execute("INSERT INTO item VALUES (1)")
+        yield cluster
+
+
+def follower(cluster):
+    leader = cluster.leader()
+    return next(node for node in cluster.nodes if node is not leader)
+
+
 @contextlib.contextmanager
-def standing_still(nodes):
-    """The one that is left may lead by now: its lease runs out before anything is asked."""
-    for node in nodes:
-        node.pause()
-    time.sleep(LEASE)
-    try:
+def without_quorum(cluster):
+    """Pauses all nodes but one follower, and yields a connection to that follower.
+
+    Afterward, checks that the same connection can read and write again.
+    """
+    survivor = follower(cluster)
+    others = [node for node in cluster.nodes if node is not survivor]
+    with connect(survivor) as connection:
+        for node in others:
+            node.pause()
+        try:
+            # The survivor may have become the leader in the meantime, so let its lease expire.
+            time.sleep(LEASE_SECONDS)
+            yield connection
+        finally:
+            for node in others:
+                node.resume()
+        assert count_with_retries(connection) == 1
+        connection.execute("INSERT INTO item VALUES (2)")
+        assert count_with_retries(connection) == 2
+        connection.execute("DELETE FROM item WHERE id = 2")
+
+
+def count_with_retries(connection, seconds=20):
+    deadline = time.monotonic() + seconds
+    while True:
+        try:
+            return connection.execute(COUNT).fetchone()[0]
+        except psycopg.Error:
+            if time.monotonic() > deadline or connection.closed:
+                raise
+
+
+@contextlib.contextmanager
+def expect_interruption(reason):
+    """Checks that the block fails with SQLSTATE 57014 about DELAY seconds after it starts."""
+    started = time.monotonic()
+    with pytest.raises(errors.QueryCanceled, match=f"canceling statement due to {reason}"):
         yield
-    finally:
-        for node in nodes:
-            node.signal(signal.SIGCONT)
+    assert DELAY - 0.1 <= time.monotonic() - started <= DELAY + TOLERANCE
 
 
-def ends_with(kind, message, body):
-    """`body` ends with this error, about half a second after its start."""
-    begin = time.monotonic()
-    try:
-        body()
-        raise AssertionError("no error")
-    except kind as error:
-        assert message in str(error), error
-    took = time.monotonic() - begin
-    assert AFTER - 0.1 <= took <= AFTER + SLACK, f"took {took:.2f} s"
-
-
-def cancelled(connection, body):
-    timer = threading.Timer(AFTER, connection.cancel_safe)
+@contextlib.contextmanager
+def cancel_request(connection):
+    timer = threading.Timer(DELAY, connection.cancel_safe)
     timer.start()
     try:
-        ends_with(errors.QueryCanceled, "canceling statement due to user request", body)
+        with expect_interruption("user request"):
+            yield
     finally:
         timer.join()
 
 
-def timed_out(connection, body):
-    connection.execute(f"SET statement_timeout = '{int(AFTER * 1000)}ms'")
+@contextlib.contextmanager
+def statement_timeout(connection):
+    connection.execute(f"SET statement_timeout = '{int(DELAY * 1000)}ms'")
     try:
-        ends_with(errors.QueryCanceled, "canceling statement due to statement timeout", body)
+        with expect_interruption("statement timeout"):
+            yield
     finally:
         connection.execute("RESET statement_timeout")
 
 
-def wait_for(connection, seconds=20):
-    """Statements are answered again."""
-    end = time.monotonic() + seconds
-    while True:
-        try:
-            return connection.execute("SELECT count(*) FROM kept").fetchone()
-        except psycopg.Error:
-            if time.monotonic() > end or connection.closed:
-                raise
+def simple(connection):
+    psycopg.ClientCursor(connection).execute(COUNT)
 
 
-def main():
-    report = Report()
-    with Cluster(3) as cluster:
-        leader = cluster.leader()
-        asked = next(node for node in cluster.nodes if node is not leader)
-        with connect(asked) as connection:
-            connection.execute("CREATE TABLE kept (id int PRIMARY KEY)")
-            connection.execute("INSERT INTO kept VALUES (1)")
-            select = "SELECT count(*) FROM kept"
-            ways = {
-                "simple": lambda: psycopg.ClientCursor(connection).execute(select),
-                "prepared": lambda: connection.execute(select, prepare=True),
-                "pipelined": lambda: pipelined(connection, select),
-            }
-            with standing_still([node for node in cluster.nodes if node is not asked]):
-                for name, body in ways.items():
-                    report.case(f"cancelled, {name}", lambda b=body: cancelled(connection, b))
-                    report.case(f"timed out, {name}", lambda b=body: timed_out(connection, b))
-                report.case("what needs no other instance is answered", lambda: settings(connection))
-            report.case("the connection goes on", lambda: goes_on(connection))
-        for where, node in {"leader": leader, "follower": asked}.items():
-            with connect(node) as connection:
-                report.case(f"a long one cancelled, {where}", lambda: cancelled(connection, lambda: long(connection)))
-                report.case(f"a long one timed out, {where}", lambda: timed_out(connection, lambda: long(connection)))
-                report.case(f"beside a long one, {where}", lambda: beside_a_long_one(cluster, connection))
-    print(f"{report.passed} passed, {report.failed} failed")
-    return 1 if report.failed else 0
+def prepared(connection):
+    connection.execute(COUNT, prepare=True)
 
 
-def pipelined(connection, select):
+def pipelined(connection):
     with connection.pipeline():
         connection.execute("SELECT 1")
-        connection.execute(select)
+        connection.execute(COUNT)
 
 
-HOURS = "SELECT count(*) FROM generate_series(1, 1000000) a, generate_series(1, 1000000) b"
+@pytest.mark.parametrize("interruption", [cancel_request, statement_timeout])
+@pytest.mark.parametrize("execute", [simple, prepared, pipelined])
+def test_statement_waiting_for_quorum(cluster, execute, interruption):
+    with without_quorum(cluster) as connection:
+        with interruption(connection):
+            execute(connection)
+        # Statements that need no other node are still answered.
+        assert connection.execute("SHOW statement_timeout").fetchone() == ("0",)
+        assert connection.execute("SELECT count(*) FROM _pico_instance").fetchone() == (3,)
 
 
-def long(connection):
-    connection.execute(f"{HOURS}, kept")
+@pytest.fixture(params=["leader", "follower"])
+def connection(request, cluster):
+    with connect(
+        cluster.leader() if request.param == "leader" else follower(cluster)
+    ) as connection:
+        yield connection
 
 
-def beside_a_long_one(cluster, connection):
-    """For three seconds, each of many short statements is answered at once, by the same leader."""
+@pytest.mark.parametrize("interruption", [cancel_request, statement_timeout])
+def test_long_statement(connection, interruption):
+    with interruption(connection):
+        connection.execute(LONG_QUERY)
+
+
+def test_long_statement_does_not_block_others(cluster, connection):
+    """Short statements stay fast during a long one, and the leader does not change."""
+
+    def run_until_canceled():
+        with contextlib.suppress(errors.QueryCanceled):
+            connection.execute(LONG_QUERY)
+
     leader = cluster.leader()
-    slowest, end = 0, time.monotonic() + 3
-    runner = threading.Thread(target=lambda: ends(connection))
-    runner.start()
+    slowest, deadline = 0, time.monotonic() + 3
+    thread = threading.Thread(target=run_until_canceled)
+    thread.start()
     try:
         with connect(leader) as other:
-            while time.monotonic() < end:
-                begin = time.monotonic()
-                other.execute("SELECT count(*) FROM kept")
-                slowest = max(slowest, time.monotonic() - begin)
+            while time.monotonic() < deadline:
+                started = time.monotonic()
+                other.execute(COUNT)
+                slowest = max(slowest, time.monotonic() - started)
     finally:
         connection.cancel_safe()
-        runner.join()
-    assert slowest < 0.25, f"one took {slowest:.3f} s"
+        thread.join()
+    assert slowest < 0.25
     assert cluster.leader() is leader
-
-
-def ends(connection):
-    with contextlib.suppress(errors.QueryCanceled):
-        long(connection)
-
-
-def settings(connection):
-    assert connection.execute("SHOW statement_timeout").fetchone() == ("0",)
-    assert connection.execute("SELECT count(*) FROM _pico_instance").fetchone() == (3,)
-
-
-def goes_on(connection):
-    assert wait_for(connection) == (1,)
-    connection.execute("INSERT INTO kept VALUES (2)")
-    assert wait_for(connection) == (2,)
-
-
-if __name__ == "__main__":
-    sys.exit(main())

@@ -1,53 +1,45 @@
-#!/usr/bin/env python3
-"""Kills, pauses and stops real instances under a writing client: no acknowledged row may be lost.
+"""Durability and availability of one replica set while nodes are killed, paused and restarted.
 
-    python3 -m pip install 'psycopg[binary]' && python3 tests/clients/failover.py
-
-Each case runs writers that record every acknowledged row, disturbs the cluster, and then lets each
-instance lead in turn and reads all rows back from it. A row whose outcome was unknown may be there or
-not; a row that was refused must not be. Rows must have been acknowledged before the disturbance and
-after it, and the time without any is bounded: by what the cluster promises where one instance is lost,
-by what a start takes where all are.
+Each test injects a fault while writers record the outcome of every insert. It then makes each node
+the leader in turn and reads all rows from it. Acknowledged rows must be present, refused rows must
+be absent, and rows with an unknown outcome may be either. Writes must succeed both before and after
+the fault, and the longest gap between acknowledgments is bounded.
 """
 
 import signal
-import sys
 import threading
 import time
 
 import psycopg
-
-from cluster import Cluster
+import pytest
 
 WRITERS = 4
-# What a client hears of an instance that is stopped cleanly: the end of its connection between two
-# statements, and that it comes too early or too late for a new one.
-STOPS = {"57P01", "57P03"}
-# libpq takes the first as a notice where it follows a reply at once, and then knows of a closed connection
-# only.
-CLOSED = "server closed the connection unexpectedly"
+# Errors of a clean shutdown: admin_shutdown between statements, and cannot_connect_now.
+SHUTDOWN_STATES = {"57P01", "57P03"}
+# If 57P01 immediately follows a response, libpq treats it as a notice and reports only this text.
+CONNECTION_CLOSED = "server closed the connection unexpectedly"
 
 
 class Writer(threading.Thread):
-    """Inserts increasing ids through whichever node answers, and records what became of each."""
+    """A thread that inserts increasing IDs through any available node and records each outcome."""
 
     def __init__(self, cluster, number):
         super().__init__(daemon=True)
         self.cluster, self.number = cluster, number
         self.acked, self.refused, self.unknown = set(), set(), set()
         self.acks = []
-        self.errors = []  # the SQLSTATE and the message of each statement that failed
+        self.errors = []  # (SQLSTATE, message) of each failed statement.
         self.done = threading.Event()
 
     def run(self):
-        turn, connection, n = self.number, None, 0
+        attempt, connection, n = self.number, None, 0
         while not self.done.is_set():
             n += 1
             row = self.number * 1_000_000 + n
             try:
                 if connection is None:
-                    turn += 1
-                    node = self.cluster.nodes[turn % len(self.cluster.nodes)]
+                    attempt += 1
+                    node = self.cluster.nodes[attempt % len(self.cluster.nodes)]
                     connection = psycopg.connect(node.url(), autocommit=True, connect_timeout=2)
                     connection.execute("SET statement_timeout = '3s'")
             except psycopg.Error:
@@ -55,43 +47,47 @@ class Writer(threading.Thread):
                 n -= 1
                 continue
             try:
-                connection.execute("INSERT INTO kept (id, writer) VALUES (%s, %s)", (row, self.number))
+                connection.execute(
+                    "INSERT INTO written (id, writer) VALUES (%s, %s)", (row, self.number)
+                )
                 self.acked.add(row)
                 self.acks.append(time.monotonic())
             except psycopg.Error as error:
-                # A class 40 or 53 error says that nothing was done, and so do those of a stop; anything
-                # else leaves it open.
+                # Classes 40 and 53 and shutdown errors guarantee that the statement had no
+                # effect. After any other error the outcome is unknown.
                 state = error.sqlstate or ""
                 self.errors.append((state, str(error).strip()))
-                nothing_done = state.startswith(("40", "53")) and state != "40003" or state in STOPS
-                (self.refused if nothing_done else self.unknown).add(row)
+                had_no_effect = (
+                    state.startswith(("40", "53")) and state != "40003" or state in SHUTDOWN_STATES
+                )
+                (self.refused if had_no_effect else self.unknown).add(row)
                 connection.close()
                 connection = None
         if connection is not None:
             connection.close()
 
 
-def rows_of(node):
+def read_rows(node):
     with psycopg.connect(node.url(), autocommit=True, connect_timeout=5) as connection:
-        return {row[0] for row in connection.execute("SELECT id FROM kept")}
+        return {row[0] for row in connection.execute("SELECT id FROM written")}
 
 
 def longest_gap(writers, since, until):
-    """The longest time without an acknowledgement between the two moments."""
+    """Returns the longest time without an acknowledgment in an interval, in seconds."""
     times = sorted(t for w in writers for t in w.acks if since <= t <= until)
     return max(b - a for a, b in zip([since] + times, times + [until]))
 
 
-def make_lead(cluster, node):
-    """Stops whoever else leads, and starts it again, until `node` does."""
+def make_leader(cluster, node):
+    """Restarts the current leader until `node` is the leader."""
     end = time.monotonic() + 60
     while True:
         leader = cluster.leader()
         if leader is node:
             return
         if time.monotonic() > end:
-            raise SystemExit(f"node {node.number} does not get to lead")
-        # With the third one silent, leadership goes here; it is back before this one needs it.
+            pytest.fail(f"node {node.number} did not become the leader")
+        # Pausing the third node makes `node` the only candidate for the leadership transfer.
         third = next(n for n in cluster.nodes if n is not leader and n is not node)
         third.signal(signal.SIGSTOP)
         time.sleep(0.5)
@@ -103,57 +99,65 @@ def make_lead(cluster, node):
         cluster.wait_online(len(cluster.nodes))
 
 
-def problems_of(node, acked, refused, unknown):
-    found = rows_of(node)
+def row_problems(node, acked, refused, unknown):
+    found = read_rows(node)
     if acked - found:
         yield f"node {node.number} lost {len(acked - found)} acknowledged rows"
     if refused & found:
-        yield f"node {node.number} shows {len(refused & found)} refused rows"
+        yield f"node {node.number} has {len(refused & found)} refused rows"
     if found - acked - unknown - refused:
-        yield f"node {node.number} shows rows nobody wrote"
+        yield f"node {node.number} has rows that were never inserted"
 
 
-def disturbed(name, disturb, resumes_within, judge=lambda writers, found: []):
-    with Cluster(3) as cluster:
-        with psycopg.connect(cluster.nodes[0].url(), autocommit=True) as connection:
-            connection.execute("CREATE TABLE kept (id BIGINT PRIMARY KEY, writer INTEGER)")
-        writers = [Writer(cluster, k) for k in range(1, WRITERS + 1)]
-        for writer in writers:
-            writer.start()
-        time.sleep(1.5)
-        before = time.monotonic()
-        disturb(cluster)
-        disturbed_until = time.monotonic()
+def run_with_fault(
+    cluster, inject_fault, resumes_within=1.0, extra_check=lambda writers, found: []
+):
+    """Injects a fault under write load and checks the rows and the length of the outage.
+
+    `resumes_within` is in seconds. `extra_check` yields descriptions of further problems.
+    """
+    with psycopg.connect(cluster.nodes[0].url(), autocommit=True) as connection:
+        connection.execute("CREATE TABLE written (id BIGINT PRIMARY KEY, writer INTEGER)")
+    writers = [Writer(cluster, k) for k in range(1, WRITERS + 1)]
+    for writer in writers:
+        writer.start()
+    time.sleep(1.5)
+    before = time.monotonic()
+    try:
+        inject_fault(cluster)
+        fault_ended = time.monotonic()
         time.sleep(3)
         after = time.monotonic()
+    finally:
         for writer in writers:
             writer.done.set()
-        for writer in writers:
-            writer.join(15)
-        gap = longest_gap(writers, before, after)
-        for node in cluster.nodes:
-            if not node.alive():
-                node.start()
-                node.wait_ready()
-        cluster.wait_online(3)
-        acked = set().union(*(w.acked for w in writers))
-        refused = set().union(*(w.refused for w in writers))
-        unknown = set().union(*(w.unknown for w in writers))
-        problems = list(judge(writers, rows_of(cluster.nodes[0])))
-        times = [t for w in writers for t in w.acks]
-        for when, some in (("before", any(t < before for t in times)),
-                           ("after", any(t > disturbed_until for t in times))):
-            if not some:
-                problems.append(f"nothing was acknowledged {when} the disturbance")
-        for node in cluster.nodes:
-            make_lead(cluster, node)
-            problems.extend(problems_of(node, acked, refused, unknown))
-        if gap > resumes_within:
-            problems.append(f"writes stood still for {gap:.2f} s, more than {resumes_within} s")
-        verdict = "; ".join(problems) or "ok"
-        print(f"{name:28} acked {len(acked):6} unknown {len(unknown):4} refused {len(refused):4} "
-              f"longest gap {gap:5.2f} s   {verdict}", flush=True)
-        return not problems
+    for writer in writers:
+        writer.join(15)
+    gap = longest_gap(writers, before, after)
+    for node in cluster.nodes:
+        if not node.alive():
+            node.start()
+            node.wait_ready()
+    cluster.wait_online(3)
+    acked = set().union(*(w.acked for w in writers))
+    refused = set().union(*(w.refused for w in writers))
+    unknown = set().union(*(w.unknown for w in writers))
+    problems = list(extra_check(writers, read_rows(cluster.nodes[0])))
+    times = [t for w in writers for t in w.acks]
+    for when, some in (
+        ("before", any(t < before for t in times)),
+        ("after", any(t > fault_ended for t in times)),
+    ):
+        if not some:
+            problems.append(f"nothing was acknowledged {when} the fault")
+    for node in cluster.nodes:
+        make_leader(cluster, node)
+        problems.extend(row_problems(node, acked, refused, unknown))
+    if gap > resumes_within:
+        problems.append(f"writes stalled for {gap:.2f} s, more than {resumes_within} s")
+    print(f"{len(acked)} acknowledged, {len(unknown)} unknown, {len(refused)} refused")
+    print(f"longest gap {gap:.2f} s")
+    assert not problems, "\n".join(problems)
 
 
 def kill_leader(cluster):
@@ -161,10 +165,11 @@ def kill_leader(cluster):
 
 
 def kill_follower(which):
-    def disturb(cluster):
+    def inject_fault(cluster):
         leader = cluster.leader()
         [n for n in cluster.nodes if n is not leader][which].kill()
-    return disturb
+
+    return inject_fault
 
 
 def kill_all(cluster):
@@ -179,89 +184,87 @@ def kill_all(cluster):
 
 
 def pause_leader(cluster):
-    """A paused leader wakes up and must not serve what it remembers."""
+    """Pauses the leader until it is replaced, and checks that it then serves no stale read."""
     leader = cluster.leader()
     with psycopg.connect(leader.url(), autocommit=True) as old:
-        old.execute("SELECT count(*) FROM kept").fetchone()
+        old.execute("SELECT count(*) FROM written").fetchone()
         leader.signal(signal.SIGSTOP)
         time.sleep(5)
         other = next(n for n in cluster.nodes if n is not leader)
         with psycopg.connect(other.url(), autocommit=True) as new:
-            new.execute("INSERT INTO kept (id, writer) VALUES (99000001, 99)")
+            new.execute("INSERT INTO written (id, writer) VALUES (99000001, 99)")
         marker = 99000001
         leader.signal(signal.SIGCONT)
         try:
-            seen = old.execute("SELECT count(*) FROM kept WHERE id = %s", (marker,)).fetchone()[0]
+            query = "SELECT count(*) FROM written WHERE id = %s"
+            (seen,) = old.execute(query, (marker,)).fetchone()
         except psycopg.Error:
             seen = 1
         with psycopg.connect(other.url(), autocommit=True) as new:
-            new.execute("DELETE FROM kept WHERE id = 99000001")
-    if seen != 1:
-        raise SystemExit("stale read: the old leader answered from before its pause")
+            new.execute("DELETE FROM written WHERE id = 99000001")
+    assert seen == 1, "the former leader served a stale read"
 
 
-def damage_the_founder(cluster):
-    """The first instance, which is told no peer but itself, comes back as a new one when its log is damaged."""
-    founder = cluster.nodes[0]
+def corrupt_first_node(cluster):
+    """Corrupts the WAL of the bootstrap node, whose only `--peer` is itself.
+
+    The node must rejoin the existing cluster as a new member.
+    """
+    first = cluster.nodes[0]
     newest = "SELECT max(raft_id) FROM _pico_instance"
-    before = founder.value(newest)
-    founder.kill()
-    segment = sorted((founder.folder / "wal").iterdir())[0]
+    before = first.value(newest)
+    first.kill()
+    segment = sorted((first.directory / "wal").iterdir())[0]
     with open(segment, "r+b") as file:
-        file.seek(3)  # in the header of the first batch: no torn end
+        file.seek(3)  # Corrupt the first batch header, which cannot be taken for a torn write.
         byte = file.read(1)[0]
         file.seek(3)
         file.write(bytes([byte ^ 1]))
-    founder.start()
-    founder.wait_ready()
+    first.start()
+    first.wait_ready()
     cluster.wait_online(len(cluster.nodes))
-    if founder.value(newest) == before:
-        raise SystemExit("the founder goes on as if its log were sound")
+    assert first.value(newest) != before, "the node did not rejoin with a new Raft ID"
 
 
-def stop_in_turn(cluster):
-    """A rolling restart: each instance is told to stop, and started again."""
+def rolling_restart(cluster):
+    """Shuts down and restarts each node in turn."""
     for node in cluster.nodes:
         node.signal(signal.SIGTERM)
         node.process.wait(15)
-        if node.process.returncode != 0:
-            raise SystemExit(f"node {node.number} ended with {node.process.returncode}")
+        assert node.process.returncode == 0
         node.start()
         node.wait_ready()
         cluster.wait_online(len(cluster.nodes))
 
 
-def only_reconnects(writers, found):
-    """A clean stop costs a client its connection, between two statements, and nothing else."""
+def shutdown_problems(writers, found):
+    """Yields every effect of a clean shutdown other than a disconnect between statements."""
     for state, message in (error for w in writers for error in w.errors):
-        if state not in STOPS and not (state == "" and CLOSED in message):
-            yield f"a client heard {state or 'no SQLSTATE'}: {message.splitlines()[0]}"
+        if state not in SHUTDOWN_STATES and not (state == "" and CONNECTION_CLOSED in message):
+            yield f"a client received {state or 'no SQLSTATE'}: {message.splitlines()[0]}"
     cut = found & set().union(*(w.unknown for w in writers))
     if cut:
-        yield f"{len(cut)} statements were carried out and not answered"
+        yield f"{len(cut)} statements were committed but not acknowledged"
 
 
-CASES = {
-    "kill -9 leader": (kill_leader, 1.0),
-    "kill -9 follower 1": (kill_follower(0), 1.0),
-    "kill -9 follower 2": (kill_follower(1), 1.0),
-    "kill -9 all three": (kill_all, 5.0),
-    "flipped bit in the founder's log": (damage_the_founder, 1.0),
-    # The writers that had asked it hear nothing until it goes on; the others do.
-    "SIGSTOP leader 5 s": (pause_leader, 1.0),
-    "SIGTERM each in turn": (stop_in_turn, 1.0, only_reconnects),
-}
+@pytest.mark.parametrize(
+    "fault",
+    [
+        pytest.param(kill_leader, id="kill-leader"),
+        pytest.param(kill_follower(0), id="kill-first-follower"),
+        pytest.param(kill_follower(1), id="kill-second-follower"),
+        pytest.param(corrupt_first_node, id="corrupt-wal"),
+        # Writers connected to the paused node block, so the others must keep the gap short.
+        pytest.param(pause_leader, id="pause-leader"),
+    ],
+)
+def test_single_node_fault(cluster, fault):
+    run_with_fault(cluster, fault)
 
 
-def main():
-    wanted = sys.argv[1:]
-    good = 0
-    cases = [(n, c) for n, c in CASES.items() if not wanted or any(w in n for w in wanted)]
-    for name, case in cases:
-        good += disturbed(name, *case)
-    print(f"{good} passed, {len(cases) - good} failed")
-    sys.exit(0 if good == len(cases) else 1)
+def test_kill_all_nodes(cluster):
+    run_with_fault(cluster, kill_all, resumes_within=5.0)
 
 
-if __name__ == "__main__":
-    main()
+def test_rolling_restart(cluster):
+    run_with_fault(cluster, rolling_restart, extra_check=shutdown_problems)

@@ -1,67 +1,64 @@
-#!/usr/bin/env python3
-"""Fills a server until it refuses more, and checks that it keeps to `--memory` and goes on.
+"""The `--memory` limit.
 
-    cargo build --release -p basalt-server && python3 tests/clients/memory.py [--memory 256M] [case…]
-
-Each case loads a server of its own with rows of one shape until an error 53200. The process must have stayed
-within 1.1 times its limit, what it counts within a tenth of what it holds; rows are still read, half of them are
-deleted, and then others go in. Needs the standard library only. BASALT names another binary. The last line is
-`N passed, N failed`.
+Each test inserts rows of one shape until the server reports SQLSTATE 53200. Peak RSS must stay
+within 1.1 times the limit, and tracked memory within 10% of the memory held. The rows must remain
+readable, and deleting half of them must make room for new ones.
 """
 
-import argparse
-import sys
 import time
 
-from bad_input import Pg, Refused, check
-from cluster import Cluster
+import pytest
+
+from tests.harness.cluster import Cluster
+from tests.harness.process import peak_resident_bytes
+from tests.harness.wire import Connection, ServerError
+
+pytestmark = pytest.mark.optional
 
 MIB = 1 << 20
-UNITS = {"M": MIB, "G": 1 << 30}
-FULL = "53200"
-# The process may take so much of its limit; what it holds may differ from what it counts by so much.
-RESIDENT_MAX, UNCOUNTED_MAX = 1.1, 0.1
-# The program itself and its threads, which a small limit feels.
+OUT_OF_MEMORY = "53200"
+# The largest allowed ratio of peak RSS to the limit, and the largest allowed relative difference
+# between held and tracked memory.
+RESIDENT_MAX, UNTRACKED_MAX = 1.1, 0.1
+# An allowance for code and thread stacks, which matter when the limit is small.
 PROCESS_BYTES = 16 * MIB
 
 
 class Server:
-    """One instance with a limit, and a connection to it."""
+    """A node with a memory limit, and a connection to it."""
 
     def __init__(self, node, limit):
         self.node, self.limit = node, limit
-        self.pg = Pg(node.pg, 120)
-
-    def peak_bytes(self):
-        """The most that the process ever had in physical memory."""
-        with open(f"/proc/{self.node.process.pid}/status") as status:
-            line = next(line for line in status if line.startswith("VmHWM:"))
-        return int(line.split()[1]) << 10
+        self.pg = Connection(node.pg, 120)
 
     def memory(self):
-        """What the metrics say, in bytes: limit, counted, held, resident."""
+        """Returns the memory metrics in bytes, by name."""
         lines = self.node.get("/metrics").splitlines()
         names = {"limit", "counted", "held", "resident"}
-        return {name: int(line.split()[-1]) for name in names for line in lines
-                if line.startswith(f"basalt_memory_{name}_bytes ")}
+        return {
+            name: int(line.split()[-1])
+            for name in names
+            for line in lines
+            if line.startswith(f"basalt_memory_{name}_bytes ")
+        }
 
     def value(self, query):
         [[value]] = self.pg.query(query)
         return int(value)
 
-    def refuses(self, statement):
-        """Whether the server has no memory for a statement."""
+    def runs_out_of_memory(self, statement):
+        """Runs a statement and returns whether it failed with SQLSTATE 53200."""
         try:
             self.pg.query(statement)
             return False
-        except Refused as error:
-            check(error.code == FULL, f"{error} instead of {FULL}")
+        except ServerError as error:
+            assert error.code == OUT_OF_MEMORY, error
             self.pg.expect(b"Z")
             return True
 
 
 class Table:
-    """Rows of one shape: their columns, and an expression that makes each from its number `g`."""
+    """A row shape: column definitions, and expressions that derive a row from its number `g`."""
 
     def __init__(self, columns, values, batch, indexes=()):
         self.columns, self.values, self.batch, self.indexes = columns, values, batch, indexes
@@ -76,21 +73,22 @@ class Table:
         return f"INSERT INTO t SELECT g, {self.values} FROM generate_series({first}, {last}) g"
 
     def fill(self, server):
-        """Gives how many rows went in."""
+        """Inserts rows until memory is exhausted and returns their number."""
         self.create(server)
         rows = 0
-        while not server.refuses(self.insert(rows + 1, self.batch)):
+        while not server.runs_out_of_memory(self.insert(rows + 1, self.batch)):
             rows += self.batch
-            check(rows * 24 < server.limit * 2, f"{rows} rows, and no end")
+            assert rows * 24 < server.limit * 2, f"the limit was not enforced after {rows} rows"
         return rows
 
 
-class Updated(Table):
-    """As many rows as take half of the memory, and then new versions of all of them, again and again."""
+class UpdatedTable(Table):
+    """A table whose rows are all updated several times once they fill half of the memory."""
 
     ROUNDS = 5
 
     def fill(self, server):
+        """Inserts rows until memory is exhausted and returns their number."""
         self.create(server)
         rows = 0
         while server.memory()["held"] < server.limit / 2:
@@ -98,11 +96,12 @@ class Updated(Table):
             rows += self.batch
         for _ in range(self.ROUNDS):
             for first in range(1, rows, self.batch):
-                server.pg.query(f"UPDATE t SET v = v || 'x' WHERE id BETWEEN {first} AND {first + self.batch - 1}")
-        more = rows
-        while not server.refuses(self.insert(more + 1, self.batch)):
-            more += self.batch
-        return more
+                last = first + self.batch - 1
+                server.pg.query(f"UPDATE t SET v = v || 'x' WHERE id BETWEEN {first} AND {last}")
+        total = rows
+        while not server.runs_out_of_memory(self.insert(total + 1, self.batch)):
+            total += self.batch
+        return total
 
 
 CASES = {
@@ -110,13 +109,16 @@ CASES = {
     "text": Table("v TEXT", "repeat('x', 100)", 20_000),
     "large": Table("v TEXT", "repeat('x', 20000)", 200),
     "mixed": Table("v TEXT", "repeat('x', g % 3000)", 2_000),
-    "indexed": Table("a BIGINT, b TEXT", "g::bigint * 7919 % 1000003, 'b' || g", 10_000, indexes=("a", "b")),
-    "updated": Updated("v TEXT", "repeat('x', 100)", 20_000),
+    "indexed": Table(
+        "a BIGINT, b TEXT", "g::bigint * 7919 % 1000003, 'b' || g", 10_000, indexes=("a", "b")
+    ),
+    "updated": UpdatedTable("v TEXT", "repeat('x', 100)", 20_000),
 }
 
 
-def run(name, limit):
-    """One case; gives a line of figures."""
+@pytest.mark.parametrize("name", CASES)
+def test_memory_limit(name, pytestconfig):
+    limit = pytestconfig.getoption("memory_mib") * MIB
     cluster = Cluster(1)
     cluster.nodes[0].flags = ["--memory", str(limit)]
     table = CASES[name]
@@ -126,20 +128,19 @@ def run(name, limit):
         rows = table.fill(server)
         seconds = time.monotonic() - began
         time.sleep(0.3)
-        peak, memory = server.peak_bytes(), server.memory()
-        figures = (f"{rows} rows in {seconds:.0f} s, {memory['held'] // max(rows, 1)} bytes each; of the limit: "
-                   f"peak {peak / limit:.0%}, " + ", ".join(f"{k} {memory[k] / limit:.0%}" for k in sorted(memory)))
-        print(f"   {name}: {figures}", flush=True)
-        check(server.value("SELECT count(*) FROM t") == rows, "rows are missing")
-        check(server.value(f"SELECT id FROM t WHERE id = {rows}") == rows, "the last row is missing")
+        peak, memory = peak_resident_bytes(server.node.process.pid), server.memory()
+        print(f"{rows} rows in {seconds:.0f} s, {memory['held'] // max(rows, 1)} bytes per row")
+        for kind, size in sorted({**memory, "peak": peak}.items()):
+            print(f"{kind}: {size / limit:.0%} of the limit")
+        assert server.value("SELECT count(*) FROM t") == rows
+        assert server.value(f"SELECT id FROM t WHERE id = {rows}") == rows
         delete_half(server, rows, table.batch)
-        check(server.value("SELECT count(*) FROM t") == rows - rows // 2, "not half of the rows are left")
-        goes_on(server, table, rows)
-        check(server.node.alive(), "the server has ended")
-        check(peak <= RESIDENT_MAX * limit + PROCESS_BYTES, f"the process took {peak} bytes of {limit}")
-        uncounted = abs(memory["held"] - memory["counted"]) - PROCESS_BYTES
-        check(uncounted <= UNCOUNTED_MAX * memory["held"], f"held and counted differ by {uncounted} bytes")
-    return figures
+        assert server.value("SELECT count(*) FROM t") == rows - rows // 2
+        refill(server, table, rows)
+        assert server.node.alive()
+        assert peak <= RESIDENT_MAX * limit + PROCESS_BYTES, f"peak RSS is {peak}, limit is {limit}"
+        untracked = abs(memory["held"] - memory["counted"]) - PROCESS_BYTES
+        assert untracked <= UNTRACKED_MAX * memory["held"], memory
 
 
 def delete_half(server, rows, batch):
@@ -148,34 +149,8 @@ def delete_half(server, rows, batch):
         server.pg.query(f"DELETE FROM t WHERE id BETWEEN {first} AND {last}")
 
 
-def goes_on(server, table, rows):
-    """A quarter as many rows go in again as there were."""
+def refill(server, table, rows):
+    """Checks that a quarter of the original row count fits again after the deletion."""
     time.sleep(0.5)
     for first in range(rows + 1, rows + rows // 4, table.batch):
-        check(not server.refuses(table.insert(first, table.batch)), "no rows go in where others were deleted")
-
-
-def size(text):
-    return int(text[:-1]) * UNITS[text[-1]]
-
-
-def main():
-    parser = argparse.ArgumentParser(description="Fills servers to their --memory.")
-    parser.add_argument("cases", nargs="*", metavar="case", help=f"of {', '.join(CASES)}; all if none is named")
-    parser.add_argument("--memory", type=size, default=size("256M"), help="the limit, as 256M or 1G")
-    options = parser.parse_args()
-    passed = failed = 0
-    for name in options.cases or CASES:
-        try:
-            run(name, options.memory)
-            print(f"ok {name}", flush=True)
-            passed += 1
-        except (AssertionError, Refused, OSError) as why:
-            print(f"FAIL {name}: {why}", flush=True)
-            failed += 1
-    print(f"{passed} passed, {failed} failed")
-    return 1 if failed else 0
-
-
-if __name__ == "__main__":
-    sys.exit(main())
+        assert not server.runs_out_of_memory(table.insert(first, table.batch))

@@ -1,37 +1,58 @@
-#!/usr/bin/env python3
-"""The cluster page in a real browser: what it shows of a healthy cluster, of a lost instance, and on a phone.
+"""The cluster page in Chromium, at desktop and phone sizes, before and after nodes fail."""
 
-    cargo build --release -p basalt-server && python3 tests/clients/page.py [FOLDER_FOR_SCREENSHOTS]
-
-Needs `chromium` on PATH (`apt-get install chromium`), and says so where it is missing. It fetches Playwright by itself.
-"""
-
-import os
 import shutil
-import sys
 
-from cluster import Cluster
-from fetch import PYTHON, VENV, pip
+import pytest
 
-DESK, PHONE = {"width": 1280, "height": 800}, {"width": 360, "height": 740}
+from tests.harness import packages
+from tests.harness.cluster import Cluster
+
+pytestmark = pytest.mark.needs("chromium")
+
+DESKTOP, PHONE = {"width": 1280, "height": 800}, {"width": 360, "height": 740}
 WAIT_MS = 20_000
 
 
-def look(page, cluster, shots):
+@pytest.fixture
+def cluster():
+    with Cluster(6, 3, data_centers=3) as cluster:
+        yield cluster
+
+
+@pytest.fixture
+def page():
+    packages.install("browser")
+    from playwright.sync_api import sync_playwright
+
+    offline = ["--disable-background-networking", "--disable-component-update"]
+    with sync_playwright() as playwright:
+        browser = playwright.chromium.launch(executable_path=shutil.which("chromium"), args=offline)
+        yield browser.new_page(locale="en-US")
+        browser.close()
+
+
+def test_page_follows_the_cluster_state(page, cluster, pytestconfig):
     from playwright.sync_api import expect
 
-    def fits(name):
-        for kind, size in (("desk", DESK), ("phone", PHONE)):
+    screenshots = pytestconfig.getoption("screenshots")
+
+    def assert_fits(name):
+        for kind, size in (("desktop", DESKTOP), ("phone", PHONE)):
             page.set_viewport_size(size)
             width = page.evaluate("document.documentElement.scrollWidth")
-            assert width <= size["width"], f"{name}: {width} pixels wide in a window of {size['width']}"
-            if shots:
-                page.screenshot(path=f"{shots}/{name}-{kind}.png", full_page=True)
+            assert width <= size["width"], f"{name} overflows the {kind} viewport"
+            if screenshots:
+                page.screenshot(path=f"{screenshots}/{name}-{kind}.png", full_page=True)
 
     expect.set_options(timeout=WAIT_MS)
-    shown, lost = cluster.nodes[0], cluster.nodes[5]
-    origin, outside, errors = f"http://127.0.0.1:{shown.http}/", [], []
-    page.on("request", lambda request: request.url.startswith((origin, "data:")) or outside.append(request.url))
+    serving, lost = cluster.nodes[0], cluster.nodes[5]
+    origin, external_requests, errors = f"http://127.0.0.1:{serving.http}/", [], []
+    page.on(
+        "request",
+        lambda request: (
+            request.url.startswith((origin, "data:")) or external_requests.append(request.url)
+        ),
+    )
     page.on("pageerror", errors.append)
     page.goto(origin)
     expect(page.locator("#summary")).to_contain_text("6 of 6 instances online · 2 replica sets")
@@ -39,33 +60,12 @@ def look(page, cluster, shots):
     expect(page.locator(".instance .tag")).to_have_text(["leader"] * 2)
     expect(page.get_by_text("2 of 2 online")).to_have_count(3)
     expect(page.locator("#attention")).to_have_text("Nothing needs attention.")
-    fits("healthy")
+    assert_fits("healthy")
     lost.kill()
     expect(page.locator(".instance.away")).to_have_count(1)
     expect(page.locator("#attention .risk").first).to_be_visible()
     assert page.title().startswith("⚠"), page.title()
-    fits("one-lost")
-    shown.kill()
+    assert_fits("one-lost")
+    serving.kill()
     expect(page.locator("#attention")).to_contain_text("No response")
-    assert not outside and not errors, (outside, errors)
-
-
-def main():
-    chromium = shutil.which("chromium")
-    if not chromium:
-        return print("SKIPPED: the cluster page, as there is no chromium")
-    if sys.prefix != str(VENV):
-        pip("install", "playwright>=1.50,<2")
-        os.execv(PYTHON, [PYTHON, *sys.argv])
-    from playwright.sync_api import sync_playwright
-
-    quiet = ["--disable-background-networking", "--disable-component-update"]
-    with Cluster(6, 3, centres=3) as cluster, sync_playwright() as playwright:
-        browser = playwright.chromium.launch(executable_path=chromium, args=quiet)
-        look(browser.new_page(locale="en-US"), cluster, sys.argv[1] if sys.argv[1:] else None)
-        browser.close()
-    print("the cluster page shows what happens, at a desk and on a phone")
-
-
-if __name__ == "__main__":
-    main()
+    assert not external_requests and not errors, (external_requests, errors)

@@ -1,6 +1,7 @@
-"""A local Basalt cluster of real processes, for tests: start, kill, pause, restart, stop.
+"""A local cluster of Basalt processes that can be killed, paused and restarted.
 
-Everything is on loopback, in a temporary folder, bounded in time, and stopped by pid.
+All nodes listen on loopback and keep their files in one temporary directory. Set KEEP=1 to preserve
+that directory, which includes the logs.
 """
 
 import json
@@ -17,15 +18,19 @@ import time
 import urllib.error
 import urllib.request
 
-ROOT = pathlib.Path(__file__).resolve().parents[2]
-BINARY = pathlib.Path(os.environ.get("BASALT", ROOT / "target/release/basalt"))
+from tests.harness.paths import server_binary
+from tests.harness.process import run
+
 USER, PASSWORD = "app", "App-pass1"
 
+_allocated_ports = set()
 
-def free_ports(count, taken=set()):
-    """Ports nobody listens on and no outgoing connection is given: below the ephemeral range.
 
-    A node that is down for a while finds its own again. None is handed out twice.
+def free_ports(count):
+    """Returns unused ports, never the same one twice.
+
+    The ports are below the ephemeral range, so an outgoing connection cannot take the port of a
+    node that is temporarily down.
     """
     found = []
     while len(found) < count:
@@ -35,8 +40,8 @@ def free_ports(count, taken=set()):
                 s.bind(("127.0.0.1", port))
             except OSError:
                 continue
-        if port not in taken:
-            taken.add(port)
+        if port not in _allocated_ports:
+            _allocated_ports.add(port)
             found.append(port)
     return found
 
@@ -44,30 +49,31 @@ def free_ports(count, taken=set()):
 class Node:
     """One `basalt run` process and its data directory."""
 
-    def __init__(self, folder, number, peer, factor, domain):
-        self.number = number
-        self.folder = folder / f"i{number}"
-        self.secret = folder / "cluster.secret"  # the first node makes it
+    def __init__(self, directory, number, peer, factor, domain, binary):
+        self.number, self.binary = number, binary
+        self.directory = directory / f"i{number}"
+        self.secret = directory / "cluster.secret"  # Created by the first node.
         self.port, self.pg, self.http = free_ports(3)
         self.peer = peer or f"127.0.0.1:{self.port}"
         self.factor, self.domain = factor, domain
-        self.log = folder / f"i{number}.log"
+        self.log = directory / f"i{number}.log"
         self.process = None
-        self.open_files = None  # a limit for the process, if it is to have one
-        self.flags = []  # more of the command line
+        self.open_files = None  # File descriptor limit; None inherits ours.
+        self.flags = []  # Additional command-line arguments.
 
     def start(self):
         args = [
-            str(BINARY), "run", "--data-dir", str(self.folder),
+            str(self.binary), "run", "--data-dir", str(self.directory),
             "--listen", f"127.0.0.1:{self.port}", "--peer", self.peer,
             "--pg-listen", f"127.0.0.1:{self.pg}", "--http-listen", f"127.0.0.1:{self.http}",
             "--init-replication-factor", str(self.factor),
             "--failure-domain", json.dumps({"dc": self.domain}),
             "--cluster-secret-file", str(self.secret), *self.flags,
-        ]
+        ]  # fmt: skip
         if self.open_files is not None:
             args = ["sh", "-c", 'ulimit -n "$0" && exec "$@"', str(self.open_files), *args]
-        self.process = subprocess.Popen(args, stdout=open(self.log, "a"), stderr=subprocess.STDOUT)
+        with open(self.log, "a") as log:
+            self.process = subprocess.Popen(args, stdout=log, stderr=subprocess.STDOUT)
 
     def alive(self):
         return self.process is not None and self.process.poll() is None
@@ -76,19 +82,25 @@ class Node:
         self.process.send_signal(number)
 
     def pause(self):
-        """Stand still, until SIGCONT; back when every thread does."""
+        """Sends SIGSTOP and waits until every thread has stopped."""
         self.signal(signal.SIGSTOP)
         tasks = pathlib.Path(f"/proc/{self.process.pid}/task")
-        while any(" T " not in stat.read_text().rpartition(")")[2][:3] for stat in tasks.glob("*/stat")):
+        while any(
+            " T " not in stat.read_text().rpartition(")")[2][:3] for stat in tasks.glob("*/stat")
+        ):
             time.sleep(0.001)
+
+    def resume(self):
+        self.signal(signal.SIGCONT)
 
     def kill(self):
         self.signal(signal.SIGKILL)
         self.process.wait(10)
 
     def stop(self):
+        """Shuts the node down, and kills it if it has not exited after 15 seconds."""
         if self.alive():
-            self.signal(signal.SIGCONT)
+            self.resume()
             self.signal(signal.SIGTERM)
             try:
                 self.process.wait(15)
@@ -96,38 +108,38 @@ class Node:
                 self.kill()
 
     def get(self, path):
-        with urllib.request.urlopen(f"http://127.0.0.1:{self.http}{path}", timeout=2) as answer:
-            return answer.read().decode()
+        """Returns the body of an HTTP GET request."""
+        with urllib.request.urlopen(f"http://127.0.0.1:{self.http}{path}", timeout=2) as response:
+            return response.read().decode()
 
     def health(self):
-        """What the node says of its own health, ready or not."""
+        """Returns the readiness report, whether or not the node is ready."""
         try:
             return json.loads(self.get("/health/ready"))
-        except urllib.error.HTTPError as answer:
-            return json.loads(answer.read())
+        except urllib.error.HTTPError as response:
+            return json.loads(response.read())
 
     def wait_ready(self, seconds=20):
         end = time.monotonic() + seconds
         while time.monotonic() < end:
             if not self.alive():
-                raise SystemExit(f"node {self.number} ended:\n{self.log.read_text()[-2000:]}")
+                raise RuntimeError(f"node {self.number} exited:\n{self.log.read_text()[-2000:]}")
             try:
                 if json.loads(self.get("/health/ready"))["ready"]:
                     return
             except (OSError, ValueError, KeyError):
                 pass
             time.sleep(0.05)
-        raise SystemExit(f"node {self.number} is not ready:\n{self.log.read_text()[-2000:]}")
+        raise RuntimeError(f"node {self.number} is not ready:\n{self.log.read_text()[-2000:]}")
 
     def admin(self, script):
-        done = subprocess.run([str(BINARY), "admin", str(self.folder / "admin.sock"), "-j"],
-                              input=script, text=True, capture_output=True, timeout=30)
-        if done.returncode != 0:
-            raise SystemExit(f"admin on node {self.number}: {done.stdout}{done.stderr}")
-        return done.stdout
+        """Runs SQL as the superuser and returns the results as JSON text."""
+        return run(
+            self.binary, "admin", self.directory / "admin.sock", "-j", input=script, timeout=30
+        )
 
     def value(self, query):
-        """The only value of a query, run as the superuser."""
+        """Runs a query as the superuser and returns its first value as text, or None."""
         rows = json.loads(self.admin(query + ";\n").strip().splitlines()[-1])
         return next(iter(rows[0].values())) if rows else None
 
@@ -136,18 +148,23 @@ class Node:
 
 
 class Cluster:
-    """`count` nodes in replica sets of `factor`, dealt out to `centres` data centres. A context manager.
+    """A context manager for `count` nodes in replica sets of `factor` nodes each.
 
-    By default they are one replica set, and each has a data centre of its own.
+    Nodes are assigned to `data_centers` failure domains in turn. By default they form one replica
+    set, with one data center per node. Nodes can be configured before the context is entered.
     """
 
-    def __init__(self, count=3, factor=None, centres=None):
-        self.folder = pathlib.Path(tempfile.mkdtemp(prefix="basalt-test-"))
+    def __init__(self, count=3, factor=None, data_centers=None, binary=None):
+        binary = binary or server_binary()
+        if not binary.exists():
+            raise RuntimeError(f"{binary} does not exist; build basalt-server or set BASALT")
+        self.directory = pathlib.Path(tempfile.mkdtemp(prefix="basalt-test-"))
         self.nodes = []
         factor = factor or count
         for k in range(1, count + 1):
             peer = f"127.0.0.1:{self.nodes[0].port}" if self.nodes else None
-            self.nodes.append(Node(self.folder, k, peer, factor, f"dc{(k - 1) % (centres or count) + 1}"))
+            domain = f"dc{(k - 1) % (data_centers or count) + 1}"
+            self.nodes.append(Node(self.directory, k, peer, factor, domain, binary))
 
     def __enter__(self):
         try:
@@ -163,7 +180,8 @@ class Cluster:
             node.wait_ready()
         self.nodes[0].admin(
             f"CREATE USER {USER} WITH PASSWORD '{PASSWORD}';\nGRANT CREATE TABLE TO {USER};\n"
-            f"GRANT CREATE ON DATABASE basalt TO {USER};\n")
+            f"GRANT CREATE ON DATABASE basalt TO {USER};\n"
+        )
         self.wait_online(len(self.nodes))
 
     def __exit__(self, *_):
@@ -171,46 +189,46 @@ class Cluster:
             if node.process is not None:
                 node.stop()
         if os.environ.get("KEEP"):
-            print(f"kept {self.folder}")
+            print(f"kept {self.directory}")
         else:
-            shutil.rmtree(self.folder, ignore_errors=True)
-
-    def state(self):
-        """The cluster as some living node sees it."""
-        for node in self.nodes:
-            if node.alive():
-                try:
-                    return json.loads(node.get("/api/v1/cluster"))
-                except (OSError, ValueError):
-                    continue
-        return {}
+            shutil.rmtree(self.directory, ignore_errors=True)
 
     def wait_online(self, count, seconds=30):
         end = time.monotonic() + seconds
         online = ""
         while time.monotonic() < end:
-            live = next(n for n in self.nodes if n.alive())
-            online = live.value("SELECT count(*) FROM _pico_instance WHERE current_state->>0 = 'Online'")
+            online = self.live().value(
+                "SELECT count(*) FROM _pico_instance WHERE current_state->>0 = 'Online'"
+            )
             if online == str(count):
                 return
             time.sleep(0.1)
-        raise SystemExit(f"{online} of {count} instances are online")
+        raise RuntimeError(f"{online} of {count} instances are online")
 
     def leader(self):
-        """The node that leads the replica set."""
+        """Returns the leader of a cluster that has one replica set."""
         name = self.live().value("SELECT current_master_name FROM _pico_replicaset")
-        port = self.live().value(
-            "SELECT a.address FROM _pico_peer_address a JOIN _pico_instance i ON a.raft_id = i.raft_id "
-            f"WHERE i.name = '{name}' AND a.connection_type = 'iproto'").rsplit(":", 1)[1]
+        port = (
+            self.live()
+            .value(
+                "SELECT a.address FROM _pico_peer_address a "
+                "JOIN _pico_instance i ON a.raft_id = i.raft_id "
+                f"WHERE i.name = '{name}' AND a.connection_type = 'iproto'"
+            )
+            .rsplit(":", 1)[1]
+        )
         return next(n for n in self.nodes if str(n.port) == port)
 
-    def keys_by_set(self, table, keys):
-        """These values of a table's key `id`, by the name of the replica set that has their row."""
-        plans = self.live().admin("".join(f"EXPLAIN SELECT * FROM {table} WHERE id = {key};\n" for key in keys))
+    def keys_by_replica_set(self, table, keys):
+        """Groups values of the key column `id` by the name of the replica set that stores them."""
+        plans = self.live().admin(
+            "".join(f"EXPLAIN SELECT * FROM {table} WHERE id = {key};\n" for key in keys)
+        )
         found = {}
         for key, name in zip(keys, re.findall(r"Replica Sets: (\w+)", plans), strict=True):
             found.setdefault(name, []).append(key)
         return found
 
     def live(self):
+        """Returns the first running node."""
         return next(n for n in self.nodes if n.alive())

@@ -1,30 +1,46 @@
-"""Where tests keep the drivers and sources that they fetch, and how they fetch them."""
+"""Installs on first use the packages that only some tests need."""
 
-import pathlib
-import subprocess
-import venv
+import importlib
+import shutil
+import sys
 
-from cluster import ROOT
+from tests.harness.paths import ROOT
+from tests.harness.process import run
 
-HERE = pathlib.Path(__file__).resolve().parent
+REQUIREMENTS = ROOT / "tests/requirements"
 CACHE = ROOT / "target/clients"
-VENV = ROOT / "target/venv"
-PYTHON = VENV / "bin/python"
-SECONDS = 300
-
-
-class SetupFailed(Exception):
-    """A driver could not be fetched: a failure, not a skip."""
-
-
-def setup(*command, folder=None):
-    done = subprocess.run(command, cwd=folder, capture_output=True, text=True, timeout=SECONDS)
-    if done.returncode != 0:
-        raise SetupFailed(f"{' '.join(map(str, command[:5]))}: {(done.stdout + done.stderr)[-300:]}")
-    return done.stdout.strip()
 
 
 def pip(*arguments):
-    if not PYTHON.exists():
-        venv.create(VENV, with_pip=True)
-    setup(PYTHON, "-m", "pip", "--quiet", "--disable-pip-version-check", *arguments)
+    """Runs pip in the current virtual environment."""
+    if sys.prefix == sys.base_prefix:
+        raise RuntimeError("not in a virtual environment; run the tests with tests/pytest")
+    run(sys.executable, "-m", "pip", "--quiet", "--disable-pip-version-check", *arguments)
+
+
+def install(group):
+    """Installs requirements/GROUP.txt into the current virtual environment."""
+    pip("install", "-r", REQUIREMENTS / f"{group}.txt")
+    importlib.invalidate_caches()
+
+
+def install_separately(group):
+    """Installs exactly the packages in requirements/GROUP.txt into a directory and returns it."""
+    pinned, directory = REQUIREMENTS / f"{group}.txt", CACHE / group
+    installed = directory / "installed.txt"
+    if not installed.exists() or installed.read_text() != pinned.read_text():
+        shutil.rmtree(directory, ignore_errors=True)
+        pip("install", "--no-deps", "--only-binary=:all:", "--target", directory, "-r", pinned)
+        shutil.copy(pinned, installed)
+    return directory
+
+
+def install_npm(name, packages):
+    """Installs `package@version` specifications and returns their node_modules directory."""
+    directory = CACHE / name
+    installed, pinned = directory / "installed.txt", "\n".join(packages)
+    if not installed.exists() or installed.read_text() != pinned:
+        directory.mkdir(parents=True, exist_ok=True)
+        run("npm", "install", "--prefix", directory, "--no-fund", "--no-audit", *packages)
+        installed.write_text(pinned)
+    return directory / "node_modules"

@@ -1,22 +1,12 @@
-// Two ORMs on node-postgres, Sequelize and TypeORM, against the server in $URL: schemas, relations, migrations.
+// Tests Sequelize and TypeORM against the server in $URL: schemas, relations and migrations.
 const assert = require("node:assert");
+const { test } = require("node:test");
 const { Sequelize, DataTypes, Op, fn, col, literal } = require("sequelize");
 const { DataSource, EntitySchema, MoreThan } = require("typeorm");
 
-let failed = false;
-
-async function check(name, body) {
-  try {
-    await body();
-    console.log(`ok ${name}`);
-  } catch (error) {
-    failed = true;
-    console.log(`FAIL ${name}: ${String(error.message || error).split("\n").slice(0, 3).join(" ")}`);
-  }
-}
-
-async function withSequelize() {
+test("Sequelize", async (t) => {
   const db = new Sequelize(process.env.URL, { dialect: "postgres", logging: false });
+  t.after(() => db.close());
   const Author = db.define("Author", {
     name: { type: DataTypes.STRING(40), allowNull: false, unique: true },
     mood: { type: DataTypes.ENUM("sad", "happy"), defaultValue: "happy" },
@@ -34,11 +24,11 @@ async function withSequelize() {
   Book.belongsToMany(Topic, { through: "BookTopics" });
   Topic.belongsToMany(Book, { through: "BookTopics" });
 
-  await check("sequelize: tables are made, and made again", async () => {
+  await t.test("creating and altering tables", async () => {
     await db.sync({ force: true });
     await db.sync({ alter: true });
   });
-  await check("sequelize: objects with others in them", async () => {
+  await t.test("nested objects", async () => {
     const author = await Author.create({
       name: "Božena", tags: ["a", "b c"], data: { a: { b: [1, null] } }, born: "1820-02-04",
       books: [{ title: "one", price: "1.50" }, { title: "two", price: "20.00" }],
@@ -48,7 +38,7 @@ async function withSequelize() {
     assert.deepStrictEqual(found.books.map((book) => book.price), ["20.00", "1.50"]);
     assert.deepStrictEqual([found.mood, found.tags, found.data, found.born], ["happy", ["a", "b c"], { a: { b: [1, null] } }, "1820-02-04"]);
   });
-  await check("sequelize: conditions", async () => {
+  await t.test("conditions", async () => {
     await Author.bulkCreate([{ name: "x", tags: ["b"], data: { a: 1 } }, { name: "y", mood: "sad" }]);
     const names = async (where) => (await Author.findAll({ where, order: ["name"] })).map((author) => author.name);
     assert.deepStrictEqual(await names({ tags: { [Op.contains]: ["b"] } }), ["x"]);
@@ -56,7 +46,7 @@ async function withSequelize() {
     assert.deepStrictEqual(await names({ name: { [Op.iLike]: "BO%" } }), ["Božena"]);
     assert.deepStrictEqual(await names({ [Op.or]: [{ mood: "sad" }, { name: { [Op.in]: ["x"] } }] }), ["x", "y"]);
   });
-  await check("sequelize: many to many, groups, counts", async () => {
+  await t.test("many-to-many relations, grouping and counts", async () => {
     const [one, two] = await Book.findAll({ order: ["id"] });
     const topics = await Topic.bulkCreate([{ name: "t1" }, { name: "t2" }]);
     await one.setTopics(topics);
@@ -69,7 +59,7 @@ async function withSequelize() {
     const page = await Book.findAndCountAll({ include: ["author", Topic], distinct: true, limit: 1, order: [["id", "DESC"]] });
     assert.deepStrictEqual([page.count, page.rows[0].author.name], [2, "Božena"]);
   });
-  await check("sequelize: upserts, changes and their errors", async () => {
+  await t.test("upserts, updates and constraint violations", async () => {
     await Author.upsert({ name: "x", mood: "sad" }, { conflictFields: ["name"] });
     assert.strictEqual(await Author.count({ where: { mood: "sad" } }), 2);
     const [count, rows] = await Book.update({ price: literal("price + 1") }, { where: { title: "one" }, returning: true });
@@ -79,7 +69,7 @@ async function withSequelize() {
     await Book.destroy({ where: { title: "two" } });
     assert.deepStrictEqual([await Book.count(), await Book.count({ paranoid: false })], [1, 2]);
   });
-  await check("sequelize: transactions", async () => {
+  await t.test("transactions", async () => {
     await assert.rejects(db.transaction({ isolationLevel: "SERIALIZABLE" }, async (transaction) => {
       await Author.destroy({ where: { name: "Božena" }, transaction });
       assert.strictEqual(await Book.count({ transaction }), 0);
@@ -87,7 +77,7 @@ async function withSequelize() {
     }), { message: "no" });
     assert.strictEqual(await Book.count(), 1);
   });
-  await check("sequelize: a table changed as migrations do", async () => {
+  await t.test("schema changes", async () => {
     const changes = db.getQueryInterface();
     await changes.addColumn("Authors", "height", { type: DataTypes.INTEGER, defaultValue: 5, allowNull: false });
     await changes.changeColumn("Authors", "height", { type: DataTypes.BIGINT });
@@ -99,9 +89,8 @@ async function withSequelize() {
     await changes.removeIndex("Authors", "by_size");
     await changes.removeColumn("Authors", "size");
   });
-  await check("sequelize: everything is dropped", () => db.drop({ cascade: true }));
-  await db.close();
-}
+  await t.test("dropping the schema", () => db.drop({ cascade: true }));
+});
 
 const Customer = new EntitySchema({
   name: "Customer",
@@ -137,34 +126,35 @@ class AddNote1700000000000 {
   }
 }
 
-async function withTypeorm() {
+test("TypeORM", async (t) => {
   const db = new DataSource({
     type: "postgres", url: process.env.URL, entities: [Customer, Purchase], migrations: [AddNote1700000000000], uuidExtension: "pgcrypto",
     installExtensions: false,
   });
   await db.initialize();
-  await check("typeorm: the schema, and nothing to change in it then", async () => {
+  t.after(() => db.destroy());
+  await t.test("synchronizing leaves no pending changes", async () => {
     await db.synchronize();
-    const left = await db.driver.createSchemaBuilder().log();
-    assert.deepStrictEqual(left.upQueries.map((query) => query.query), []);
+    const pending = await db.driver.createSchemaBuilder().log();
+    assert.deepStrictEqual(pending.upQueries.map((query) => query.query), []);
   });
   const customers = db.getRepository("Customer");
-  await check("typeorm: objects with others in them", async () => {
+  await t.test("nested objects", async () => {
     const saved = await customers.save({ name: "a", settings: { a: [1] }, tags: ["x"], orders: [{ total: 5 }, { total: 7.5 }] });
     assert.deepStrictEqual([saved.id, saved.kind, saved.version], [1, "new", 1]);
     const found = await customers.findOne({ where: { name: "a", orders: { total: MoreThan(6) } }, relations: { orders: true } });
     assert.deepStrictEqual(found.orders.map((order) => order.total), ["7.50"]);
-    const alone = await customers.findOneBy({ name: "a" });
-    alone.kind = "old";
-    assert.strictEqual((await customers.save(alone)).version, 2);
+    const customer = await customers.findOneBy({ name: "a" });
+    customer.kind = "old";
+    assert.strictEqual((await customers.save(customer)).version, 2);
   });
-  await check("typeorm: pages over a join", async () => {
+  await t.test("pagination over a join", async () => {
     await customers.save([..."bcdef"].map((name, k) => ({ name, orders: [{ total: k }] })));
     const [rows, count] = await customers.createQueryBuilder("c").leftJoinAndSelect("c.orders", "o")
       .where("o.total > :least", { least: 0 }).orderBy("c.name", "DESC").addOrderBy("o.total").skip(1).take(2).getManyAndCount();
     assert.deepStrictEqual([rows.map((row) => row.name), count], [["e", "d"], 5]);
   });
-  await check("typeorm: transactions and locks", async () => {
+  await t.test("transactions and locks", async () => {
     await assert.rejects(db.transaction("SERIALIZABLE", async (manager) => {
       await manager.findOne("Customer", { where: { id: 1 }, lock: { mode: "pessimistic_write" } });
       await manager.delete("Customer", { id: 1 });
@@ -174,14 +164,14 @@ async function withTypeorm() {
     await customers.upsert({ name: "b", kind: "old" }, ["name"]);
     assert.strictEqual(await customers.countBy({ kind: "old" }), 2);
   });
-  await check("typeorm: migrations there and back", async () => {
+  await t.test("running and reverting migrations", async () => {
     assert.strictEqual((await db.runMigrations()).length, 1);
     await db.query("INSERT INTO note (body) VALUES ($1)", ["text"]);
     assert.strictEqual((await db.runMigrations()).length, 0);
     await db.undoLastMigration();
     await assert.rejects(db.query("SELECT * FROM note"), { code: "42P01" });
   });
-  await check("typeorm: everything is dropped", async () => {
+  await t.test("dropping the schema", async () => {
     const runner = db.createQueryRunner();
     for (const table of ["purchase", "customer", "migrations"]) {
       await runner.dropTable(table, true, true);
@@ -189,10 +179,4 @@ async function withTypeorm() {
     await runner.query("DROP TYPE customer_kind_enum");
     await runner.release();
   });
-  await db.destroy();
-}
-
-withSequelize().then(withTypeorm).then(() => process.exit(failed ? 1 : 0)).catch((error) => {
-  console.log(`FAIL connection: ${error.message}`);
-  process.exit(1);
 });

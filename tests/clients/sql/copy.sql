@@ -1,4 +1,4 @@
--- COPY, statements by name and cursors, as psql 15 shows them of PostgreSQL 15.
+-- COPY, prepared statements and cursors. The expected output is that of PostgreSQL 15.
 CREATE TABLE copied (a int PRIMARY KEY, b varchar(3), c text NOT NULL DEFAULT 'd', CHECK (a < 100));
 COPY copied FROM STDIN;
 1	x	one
@@ -6,7 +6,7 @@ COPY copied FROM STDIN;
 \.
 COPY copied TO STDOUT;
 COPY copied (c, a) TO STDOUT WITH (FORMAT csv, HEADER, DELIMITER ';');
--- What is wrong is told with its place.
+-- Errors report the line and column.
 COPY copied FROM STDIN;
 3	y
 \.
@@ -97,7 +97,7 @@ a,b,c
 COPY (SELECT * FROM copied ORDER BY a) TO STDOUT WITH DELIMITER '|' NULL AS '-';
 COPY (DELETE FROM copied WHERE a = 8 RETURNING a) TO STDOUT;
 DROP TABLE copied;
--- Statements by name.
+-- Prepared statements.
 PREPARE p (int, text) AS SELECT $1 + 1 AS n, $2 AS t;
 EXECUTE p (1, 'x');
 EXECUTE p (1);

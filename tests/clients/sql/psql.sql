@@ -1,4 +1,4 @@
--- What people type into psql, and what its backslash commands ask.
+-- Typical interactive statements, and the catalog queries of backslash commands.
 CREATE TABLE item (id int PRIMARY KEY, name text NOT NULL, price numeric(10,2) DEFAULT 0, added timestamp);
 CREATE INDEX item_name ON item (name);
 \d
@@ -6,7 +6,7 @@ CREATE INDEX item_name ON item (name);
 \d item
 \di
 \dn
--- What these show differs from one psql and one build to the next.
+-- The output of these commands depends on the psql version and the build.
 \o /dev/null
 \l
 \dt+
@@ -57,7 +57,7 @@ DELETE FROM item WHERE id = 2;
 DROP TABLE item;
 SELECT 1 AS a, 'x'::text AS b, NULL::numeric(10,2) AS c \gdesc
 SELECT 'SELECT ' || n AS "generated" FROM generate_series(1, 2) AS g (n) \gexec
--- Every type: what is written comes back.
+-- A round trip of every data type.
 CREATE TABLE kind (id int PRIMARY KEY, b boolean, i2 smallint, i4 integer, i8 bigint, f4 real, f8 double precision, n numeric, n12 numeric(12,3), t text, v varchar(5), c char(4), u uuid, ba bytea, d date, ts timestamp, tz timestamptz, j json, ia integer[], ta text[]);
 INSERT INTO kind VALUES
   (1, true, -32768, -2147483648, -9223372036854775808, 'NaN', '-Infinity', 'NaN', -999999999.9994, '', '', '', '00000000-0000-0000-0000-000000000000', '\x', '-infinity', '0001-01-01', '4714-11-24 BC', 'null', '{}', '{}'),

@@ -1,4 +1,4 @@
--- A schema with what pg_dump and pg_restore have to carry between PostgreSQL and Basalt, in both directions.
+-- The schema that pg_dump and pg_restore copy between PostgreSQL and Basalt in both directions.
 CREATE SCHEMA fleet;
 COMMENT ON SCHEMA fleet IS 'Ships and their voyages';
 SET search_path = fleet;

@@ -1,5 +1,4 @@
-//! Compatibility tests for sqlx against the server at `$URL`: migrations, type lookups,
-//! transactions and pooling.
+//! Tests sqlx against the server in `$URL`: migrations, type lookup, transactions and pooling.
 
 use std::fmt::Debug;
 use std::process::ExitCode;
@@ -11,7 +10,7 @@ use sqlx::types::{Decimal, Json, Uuid, time::OffsetDateTime};
 
 type Result<T = ()> = std::result::Result<T, Box<dyn std::error::Error>>;
 
-/// Returns the migrator, which starts each run by taking an advisory lock.
+/// Returns the migrator, which takes an advisory lock before it runs.
 fn migrator() -> Migrator {
     sqlx::migrate!()
 }
@@ -36,7 +35,7 @@ fn equal<T: PartialEq<U> + Debug, U: Debug>(got: T, want: U) -> Result {
     if got == want { Ok(()) } else { Err(format!("got {got:?}, not {want:?}").into()) }
 }
 
-/// Runs a statement that must fail, and returns its SQLSTATE.
+/// Runs a statement that must fail and returns its SQLSTATE.
 async fn state(pool: &PgPool, sql: &'static str) -> Result<String> {
     match sqlx::query(sql).execute(pool).await {
         Err(sqlx::Error::Database(error)) => Ok(error.code().unwrap_or_default().into()),
@@ -96,9 +95,9 @@ async fn transactions(pool: &PgPool) -> Result {
     equal(payments, 2)?;
     outer.commit().await?;
     // Dropping a transaction rolls it back.
-    let mut forgotten = pool.begin().await?;
-    sqlx::query("DELETE FROM account").execute(&mut *forgotten).await?;
-    drop(forgotten);
+    let mut dropped = pool.begin().await?;
+    sqlx::query("DELETE FROM account").execute(&mut *dropped).await?;
+    drop(dropped);
     let sum: Decimal =
         sqlx::query_scalar("SELECT sum(balance) FROM account").fetch_one(pool).await?;
     equal(sum, Decimal::new(200, 2))

@@ -1,9 +1,9 @@
-"""What Django's test runner is told: the server of `URL`, everything else as Django has it by default.
+"""Django settings that run its test suite against the server in $URL.
 
-Basalt has one database, whatever a client calls it: tests run in that one, with `--keepdb`, and the second connection that
-some of them use leads there, too.
+Basalt has a single database, so both connection aliases use it and the tests need `--keepdb`.
 
-The outcome of each test goes to the file `RESULTS`: its name, and null if it was skipped, "" if it passed, or why not.
+Outcomes are written to the JSON file $RESULTS by test name: null for a skipped test, an empty
+string for a passed one, and otherwise the traceback.
 """
 
 import json
@@ -22,7 +22,10 @@ def database(name):
     return {
         "ENGINE": "django.db.backends.postgresql",
         "NAME": name,
-        "USER": URL.username, "PASSWORD": URL.password, "HOST": URL.hostname, "PORT": URL.port,
+        "USER": URL.username,
+        "PASSWORD": URL.password,
+        "HOST": URL.hostname,
+        "PORT": URL.port,
         "TEST": {"NAME": "basalt"},
     }
 
@@ -37,50 +40,51 @@ USE_TZ = False
 class Result(unittest.TextTestResult):
     outcomes = {}
 
-    def note(self, test, why):
-        # A test with several subtests fails with the first that does.
+    def record(self, test, outcome):
+        # Keep the first failure of a test that has subtests.
         name = getattr(test, "test_case", test).id()
         if self.outcomes.get(name) in (None, ""):
-            self.outcomes[name] = why
+            self.outcomes[name] = outcome
 
     def stopTest(self, test):
         super().stopTest(test)
-        # Where the end of a schema editor fails, Django leaves its transaction open, and all later tests fail in it.
+        # If a schema editor fails on exit, Django leaves its transaction open, which would fail
+        # all later tests.
         if isinstance(test, TransactionTestCase) and not isinstance(test, TestCase):
             for connection in connections.all(initialized_only=True):
                 if connection.in_atomic_block:
-                    # Else it would refuse to connect again.
+                    # Django does not reconnect inside an atomic block.
                     connection.in_atomic_block = False
                     connection.close()
 
     def addSuccess(self, test):
         super().addSuccess(test)
-        self.note(test, "")
+        self.record(test, "")
 
     def addSkip(self, test, reason):
         super().addSkip(test, reason)
-        self.note(test, None)
+        self.record(test, None)
 
     def addExpectedFailure(self, test, error):
         super().addExpectedFailure(test, error)
-        self.note(test, None)
+        self.record(test, None)
 
     def addUnexpectedSuccess(self, test):
         super().addUnexpectedSuccess(test)
-        self.note(test, "unexpected success")
+        self.record(test, "unexpected success")
 
     def addFailure(self, test, error):
         super().addFailure(test, error)
-        self.note(test, self.failures[-1][1])
+        self.record(test, self.failures[-1][1])
 
     def addError(self, test, error):
         super().addError(test, error)
-        self.note(test, self.errors[-1][1])
+        self.record(test, self.errors[-1][1])
 
     def addSubTest(self, test, subtest, error):
         super().addSubTest(test, subtest, error)
         if error is not None:
-            self.note(test, self._exc_info_to_string(error, subtest))
+            self.record(test, self._exc_info_to_string(error, subtest))
 
 
 class TestRunner(DiscoverRunner):

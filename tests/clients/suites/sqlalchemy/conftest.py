@@ -1,22 +1,22 @@
-"""Starts SQLAlchemy's plugin for pytest, as its README.dialects asks for.
+"""Loads SQLAlchemy's pytest plugin, as described in its README.dialects.
 
-Before the tests, SQLAlchemy makes the extensions `hstore` and `citext`, which only tests outside this suite use,
-and expects two schemas that its README.unittests asks for.
+The provisioning hook is replaced. The original creates the extensions `hstore` and `citext`, which
+this suite does not use. Ours creates the two schemas required by README.unittests.
 """
 
 import pytest
 
 pytest.register_assert_rewrite("sqlalchemy.testing.assertions")
 
-from sqlalchemy.testing.plugin.pytestplugin import *  # noqa: E402,F401,F403
 from sqlalchemy.testing.plugin import pytestplugin  # noqa: E402
+from sqlalchemy.testing.plugin.pytestplugin import *  # noqa: E402,F401,F403
 
 
 def pytest_sessionstart(session):
     from sqlalchemy.dialects.postgresql import provision
 
     @provision.post_configure_engine.for_db("postgresql")
-    def make_schemas(_url, engine, _follower):
+    def create_schemas(_url, engine, _follower):
         with engine.begin() as connection:
             for schema in ("test_schema", "test_schema_2"):
                 connection.exec_driver_sql(f"CREATE SCHEMA IF NOT EXISTS {schema}")

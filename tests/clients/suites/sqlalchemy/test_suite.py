@@ -1,1 +1,1 @@
-from sqlalchemy.testing.suite import *
+from sqlalchemy.testing.suite import *  # noqa: F403

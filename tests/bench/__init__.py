@@ -1,0 +1,1 @@
+"""Benchmarks. Run each as a module: `tests/python -m tests.bench.pair --help`."""

@@ -1,0 +1,1 @@
+"""Compatibility tests: PostgreSQL tools, drivers and ORMs against one shared cluster."""

@@ -1,0 +1,43 @@
+"""Command-line options and the `needs` marker."""
+
+import shutil
+
+import pytest
+
+pytest.register_assert_rewrite("tests.harness")
+
+
+def pytest_addoption(parser):
+    add = parser.getgroup("basalt").addoption
+    add(
+        "--url",
+        help="run the client tests against this server and skip the cluster tests",
+    )
+    add(
+        "--require",
+        default="",
+        metavar="PROGRAM,...",
+        help="fail instead of skipping when one of these programs is missing; 'all' means any",
+    )
+    add("--update", action="store_true", help="rewrite the .expected files and suites/counts.json")
+    add(
+        "--suite-filter",
+        metavar="PATTERN",
+        help="run only the matching tests of an ORM suite, without comparing with counts.json",
+    )
+    add("--memory-mib", type=int, default=256, help="server memory limit in the memory tests")
+    add("--screenshots", metavar="DIRECTORY", help="save screenshots of the web page")
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_setup(item):
+    """Skips or fails a test whose programs are missing, before any of its fixtures start."""
+    required = set(item.config.getoption("require").split(","))
+    programs = {program for mark in item.iter_markers("needs") for program in mark.args}
+    missing = {program for program in programs if shutil.which(program) is None}
+    if not missing:
+        return
+    reason = f"not on PATH: {', '.join(sorted(missing))}"
+    if "all" in required or missing & required:
+        pytest.fail(f"{reason} (required by --require)", pytrace=False)
+    pytest.skip(reason)

@@ -1,0 +1,1 @@
+"""Servers, clients and package installation shared by the tests and the benchmarks."""

@@ -1,0 +1,16 @@
+"""Locations of the repository and of the binaries under test."""
+
+import os
+import pathlib
+
+ROOT = pathlib.Path(__file__).resolve().parents[2]
+
+
+def server_binary(profile="release"):
+    """Returns $BASALT if it is set, and otherwise the server built with a Cargo profile."""
+    return pathlib.Path(os.environ.get("BASALT", ROOT / "target" / profile / "basalt")).absolute()
+
+
+def simulator_binary():
+    """Returns $BASALT_SIM if it is set, and otherwise the release build of the simulator."""
+    return pathlib.Path(os.environ.get("BASALT_SIM", ROOT / "target/release/basalt-sim")).absolute()
