@@ -45,10 +45,10 @@ def bytes_per_row(basalt, postgres, rows):
         in_files = int(
             re.search(r"\d+", postgres.psql("SELECT pg_total_relation_size('kv');").stdout).group()
         )
-        counted = metric(basalt.http_port, "basalt_memory_tracked_bytes")
+        tracked = metric(basalt.http_port, "basalt_memory_tracked_bytes")
         return {
             "basalt": resident_bytes(basalt.process.pid),
-            "counted": counted,
+            "tracked": tracked,
             "postgres": in_files,
         }
 

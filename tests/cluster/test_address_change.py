@@ -82,7 +82,7 @@ def test_peer_of_another_cluster(cluster):
             first, ["1 of 3 voters", f"--peer {first.peer} does not answer", "--peer HOST:PORT"]
         )
         wait_for_log_line(first, [first.peer, "the cluster secrets differ"])
-        wait_for_log_line(foreign, ["it does not have the secret of this cluster"])
+        wait_for_log_line(foreign, ["peer does not have the cluster secret"])
         reason = first.health()["waits_for"]
         assert "1 of 3 voters" in reason, reason
     for node in others:

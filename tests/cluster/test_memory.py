@@ -1,7 +1,7 @@
 """The `--memory` limit.
 
 Each test inserts rows of one shape until the server reports SQLSTATE 53200. Peak RSS must stay
-within 1.1 times the limit, and tracked memory within 10% of the memory held. The rows must remain
+within 1.1 times the limit, and tracked memory within 10% of allocated memory. The rows must remain
 readable, and deleting half of them must make room for new ones.
 """
 
@@ -18,7 +18,7 @@ pytestmark = pytest.mark.optional
 MIB = 1 << 20
 OUT_OF_MEMORY = "53200"
 # The largest allowed ratio of peak RSS to the limit, and the largest allowed relative difference
-# between held and tracked memory.
+# between allocated and tracked memory.
 RESIDENT_MAX, UNTRACKED_MAX = 1.1, 0.1
 # An allowance for code and thread stacks, which matter when the limit is small.
 PROCESS_BYTES = 16 * MIB
@@ -34,7 +34,7 @@ class Server:
     def memory(self):
         """Returns the memory metrics in bytes, by name."""
         lines = self.node.get("/metrics").splitlines()
-        names = {"limit", "counted", "held", "resident"}
+        names = {"limit", "tracked", "allocated", "resident"}
         return {
             name: int(line.split()[-1])
             for name in names
@@ -91,7 +91,7 @@ class UpdatedTable(Table):
         """Inserts rows until memory is exhausted and returns their number."""
         self.create(server)
         rows = 0
-        while server.memory()["held"] < server.limit / 2:
+        while server.memory()["allocated"] < server.limit / 2:
             server.pg.query(self.insert(rows + 1, self.batch))
             rows += self.batch
         for _ in range(self.ROUNDS):
@@ -129,7 +129,9 @@ def test_memory_limit(name, pytestconfig):
         seconds = time.monotonic() - began
         time.sleep(0.3)
         peak, memory = peak_resident_bytes(server.node.process.pid), server.memory()
-        print(f"{rows} rows in {seconds:.0f} s, {memory['held'] // max(rows, 1)} bytes per row")
+        print(
+            f"{rows} rows in {seconds:.0f} s, {memory['allocated'] // max(rows, 1)} bytes per row"
+        )
         for kind, size in sorted({**memory, "peak": peak}.items()):
             print(f"{kind}: {size / limit:.0%} of the limit")
         assert server.value("SELECT count(*) FROM t") == rows
@@ -139,8 +141,8 @@ def test_memory_limit(name, pytestconfig):
         refill(server, table, rows)
         assert server.node.alive()
         assert peak <= RESIDENT_MAX * limit + PROCESS_BYTES, f"peak RSS is {peak}, limit is {limit}"
-        untracked = abs(memory["held"] - memory["counted"]) - PROCESS_BYTES
-        assert untracked <= UNTRACKED_MAX * memory["held"], memory
+        untracked = abs(memory["allocated"] - memory["tracked"]) - PROCESS_BYTES
+        assert untracked <= UNTRACKED_MAX * memory["allocated"], memory
 
 
 def delete_half(server, rows, batch):

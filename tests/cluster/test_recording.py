@@ -91,4 +91,4 @@ def test_corrupt_recording(contents, replay_bytes):
 
 def test_file_of_another_format(replay_bytes):
     status, output = replay_bytes(b"something else")
-    assert status == EXIT_INVALID_INPUT and "does not begin as a recording does" in output, output
+    assert status == EXIT_INVALID_INPUT and "invalid magic number" in output, output

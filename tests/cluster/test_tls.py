@@ -127,7 +127,7 @@ def test_peer_connections(cluster):
     cluster.wait_online(3)
     for node in cluster.nodes:
         log = node.log.read_text()
-        assert "no connection to a peer" not in log, log[-1000:]
+        assert "peer authentication failed" not in log, log[-1000:]
 
 
 @pytest.mark.needs("psql")
