@@ -209,7 +209,7 @@ fn corrupt_peer_file_provides_no_peers() {
     world.nodes[0].disk.file(FILE)[12] ^= 1;
     world.start(0);
     world.run(Duration::from_secs(1));
-    asks_for_a_peer(&world);
+    assert_stopped_for_missing_peer(&world);
 }
 
 #[test]

@@ -217,7 +217,6 @@ impl TableBuilder {
             return Err(SqlError::unsupported(description)
                 .with_hint("Use a separate statement for each action."));
         }
-        let is_rewritten = self.is_rewritten();
         let needs_rewrite = self.needs_rewrite();
         for (column, values) in self.table.columns.iter_mut().zip(&self.values) {
             match values {
