@@ -32,57 +32,70 @@ pub struct Writer {
 }
 
 impl Writer {
+    #[inline]
     pub fn new() -> Writer {
         Writer::default()
     }
 
     /// Creates a writer that appends to the existing contents of `buffer`. [`Writer::into_vec`]
     /// returns the buffer.
+    #[inline]
     pub fn append_to(buffer: Vec<u8>) -> Writer {
         Writer { buffer }
     }
 
+    #[inline]
     pub fn with_capacity(bytes: usize) -> Writer {
         Writer { buffer: Vec::with_capacity(bytes) }
     }
 
+    #[inline]
     pub fn len(&self) -> usize {
         self.buffer.len()
     }
 
+    #[inline]
     pub fn is_empty(&self) -> bool {
         self.buffer.is_empty()
     }
 
+    #[inline]
     pub fn u8(&mut self, v: u8) {
         self.buffer.push(v);
     }
 
+    #[inline]
     pub fn bool(&mut self, v: bool) {
         self.buffer.push(u8::from(v));
     }
 
+    #[inline]
     pub fn u16(&mut self, v: u16) {
         self.buffer.extend_from_slice(&v.to_le_bytes());
     }
 
+    #[inline]
     pub fn u32(&mut self, v: u32) {
         self.buffer.extend_from_slice(&v.to_le_bytes());
     }
 
+    #[inline]
     pub fn u64(&mut self, v: u64) {
         self.buffer.extend_from_slice(&v.to_le_bytes());
     }
 
+    #[inline]
     pub fn i32(&mut self, v: i32) {
         self.buffer.extend_from_slice(&v.to_le_bytes());
     }
 
+    #[inline]
     pub fn i64(&mut self, v: i64) {
         self.buffer.extend_from_slice(&v.to_le_bytes());
     }
 
     /// Writes an LEB128 varint: 7 bits per byte, least significant first, 1 to 10 bytes in total.
+    #[inline]
     pub fn varint(&mut self, mut v: u64) {
         if v < 0x80 {
             return self.buffer.push(v as u8);
@@ -98,16 +111,19 @@ impl Writer {
     }
 
     /// Writes the length as a varint, followed by the bytes.
+    #[inline]
     pub fn bytes(&mut self, v: &[u8]) {
         self.varint(v.len() as u64);
         self.buffer.extend_from_slice(v);
     }
 
+    #[inline]
     pub fn str(&mut self, v: &str) {
         self.bytes(v.as_bytes());
     }
 
     /// Writes the bytes without a length prefix.
+    #[inline]
     pub fn raw(&mut self, v: &[u8]) {
         self.buffer.extend_from_slice(v);
     }
@@ -128,14 +144,17 @@ impl Writer {
         }
     }
 
+    #[inline]
     pub fn as_slice(&self) -> &[u8] {
         &self.buffer
     }
 
+    #[inline]
     pub fn into_vec(self) -> Vec<u8> {
         self.buffer
     }
 
+    #[inline]
     pub fn into_bytes(self) -> Bytes {
         Bytes::from(self.buffer)
     }
@@ -151,21 +170,25 @@ pub struct Reader {
 }
 
 impl Reader {
+    #[inline]
     pub fn new(bytes: Bytes, what: &'static str) -> Reader {
         Reader { rest: bytes, what }
     }
 
     /// Returns the number of unread bytes.
+    #[inline]
     pub fn remaining(&self) -> usize {
         self.rest.len()
     }
 
     /// Returns all unread bytes.
+    #[inline]
     pub fn rest(self) -> Bytes {
         self.rest
     }
 
     /// Checks that the input was consumed completely. Errors: [`CodecError::TrailingBytes`].
+    #[inline]
     pub fn finish(self) -> CodecResult<()> {
         if self.rest.is_empty() {
             Ok(())
@@ -183,6 +206,7 @@ impl Reader {
     }
 
     /// Reads `len` bytes that have no length prefix. The result shares the input buffer.
+    #[inline]
     pub fn raw(&mut self, len: usize) -> CodecResult<Bytes> {
         if self.rest.len() < len {
             return self.truncated(len);
@@ -200,10 +224,12 @@ impl Reader {
         Err(CodecError::Truncated { what: self.what, needed, left: self.rest.len() })
     }
 
+    #[inline]
     pub fn u8(&mut self) -> CodecResult<u8> {
         Ok(self.array::<1>()?[0])
     }
 
+    #[inline]
     pub fn bool(&mut self) -> CodecResult<bool> {
         match self.u8()? {
             0 => Ok(false),
@@ -212,26 +238,32 @@ impl Reader {
         }
     }
 
+    #[inline]
     pub fn u16(&mut self) -> CodecResult<u16> {
         Ok(u16::from_le_bytes(self.array()?))
     }
 
+    #[inline]
     pub fn u32(&mut self) -> CodecResult<u32> {
         Ok(u32::from_le_bytes(self.array()?))
     }
 
+    #[inline]
     pub fn u64(&mut self) -> CodecResult<u64> {
         Ok(u64::from_le_bytes(self.array()?))
     }
 
+    #[inline]
     pub fn i32(&mut self) -> CodecResult<i32> {
         Ok(i32::from_le_bytes(self.array()?))
     }
 
+    #[inline]
     pub fn i64(&mut self) -> CodecResult<i64> {
         Ok(i64::from_le_bytes(self.array()?))
     }
 
+    #[inline]
     pub fn varint(&mut self) -> CodecResult<u64> {
         let first = self.u8()?;
         let mut value = u64::from(first & 0x7f);
@@ -261,6 +293,7 @@ impl Reader {
         }
     }
 
+    #[inline]
     pub fn bytes(&mut self) -> CodecResult<Bytes> {
         let len: usize = self.varint_as()?;
         self.raw(len)

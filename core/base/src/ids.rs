@@ -122,11 +122,13 @@ impl Timestamp {
     pub const MAX: Timestamp = Timestamp(u64::MAX);
 
     /// Returns the timestamp with `micros` since the Unix epoch and a logical counter of zero.
+    #[inline]
     pub fn from_micros(micros: u64) -> Timestamp {
         Timestamp(micros << Self::COUNTER_BITS)
     }
 
     /// Returns the physical component, in microseconds since the Unix epoch.
+    #[inline]
     pub fn micros(self) -> u64 {
         self.0 >> Self::COUNTER_BITS
     }

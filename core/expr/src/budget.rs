@@ -38,12 +38,14 @@ impl Default for StepBudget {
 }
 
 impl StepBudget {
+    #[inline]
     pub fn new(limit: u64) -> StepBudget {
         StepBudget { spent: Cell::new(0), limit }
     }
 
     /// Charges `steps`, before or after the work is done. Fails with 54000 if the total exceeds the
     /// limit.
+    #[inline]
     pub fn charge(&self, steps: u64) -> SqlResult<()> {
         let spent = self.spent.get().saturating_add(steps);
         self.spent.set(spent);
@@ -55,6 +57,7 @@ impl StepBudget {
         Ok(())
     }
 
+    #[inline]
     pub fn spent(&self) -> u64 {
         self.spent.get()
     }
@@ -71,6 +74,7 @@ fn bytes(value: &Datum) -> usize {
 }
 
 /// Returns the steps to charge for reading or producing `value`.
+#[inline]
 pub fn value_steps(value: &Datum) -> u64 {
     match value {
         Datum::Numeric(Numeric::Large(number)) => {
@@ -84,6 +88,7 @@ pub fn value_steps(value: &Datum) -> u64 {
 
 /// Fails with 54000 if `value` exceeds the maximum value size, so that further operations cannot
 /// keep growing it.
+#[inline]
 pub fn check_size(value: &Datum) -> SqlResult<()> {
     if bytes(value) > limits::VALUE_BYTES_MAX {
         return Err(SqlError::new(SqlState::ProgramLimitExceeded, "requested length too large"));

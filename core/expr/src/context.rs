@@ -111,11 +111,13 @@ pub struct EvalContext<'a> {
 
 impl<'a> EvalContext<'a> {
     /// Returns the context for parsing text input: the format settings and the transaction time.
+    #[inline]
     pub fn text(&self) -> TextContext<'a> {
         TextContext::new(&self.session.style, self.transaction_time)
     }
 
     /// Returns the session's time zone.
+    #[inline]
     pub fn zone(&self) -> &'a TimeZone {
         &self.session.style.zone
     }

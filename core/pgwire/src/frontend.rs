@@ -77,16 +77,19 @@ pub struct Formats<'a>(&'a [u8]);
 
 impl Formats<'_> {
     /// Returns the number of format codes that were sent.
+    #[inline]
     pub fn count(self) -> usize {
         self.0.len() / 2
     }
 
     /// Returns whether the number of codes is valid for `values` values.
+    #[inline]
     pub fn is_valid_for(self, values: usize) -> bool {
         self.count() <= 1 || self.count() == values
     }
 
     /// Returns the format of value `k`. The number of codes must be valid for the number of values.
+    #[inline]
     pub fn get(self, k: usize) -> Format {
         let at = if self.count() > 1 { k } else { 0 };
         match self.0.get(2 * at + 1) {
@@ -104,6 +107,7 @@ pub struct Parameters<'a> {
 }
 
 impl<'a> Parameters<'a> {
+    #[inline]
     pub fn count(self) -> usize {
         usize::from(self.count)
     }
@@ -127,6 +131,7 @@ impl<'a> Oids<'a> {
 
 impl Frame {
     /// Returns whether this is a `CopyData`, `CopyDone` or `CopyFail` message.
+    #[inline]
     pub fn is_copy_message(&self) -> bool {
         matches!(self.tag, b'd' | b'c' | b'f')
     }
@@ -159,6 +164,7 @@ impl Frame {
 
     /// Returns whether the tag is valid after authentication. An unknown tag means that protocol
     /// synchronization is lost.
+    #[inline]
     pub fn is_known(&self) -> bool {
         b"QPBDECHSXFdcf".contains(&self.tag)
     }

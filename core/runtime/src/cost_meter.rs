@@ -36,11 +36,13 @@ macro_rules! kinds {
             pub const ALL: [WorkKind; [$($name),*].len()] = [$(WorkKind::$kind),*];
 
             /// Returns the name used in logs and metrics.
+            #[inline]
             pub const fn name(self) -> &'static str {
                 match self { $(WorkKind::$kind => $name,)* }
             }
 
             /// Returns the approximate cost of one unit on a modern CPU core, in nanoseconds.
+            #[inline]
             pub const fn unit_ns(self) -> u64 {
                 match self { $(WorkKind::$kind => $unit_ns,)* }
             }
@@ -77,17 +79,20 @@ pub struct WorkMeter(Rc<[Cell<u64>; WorkKind::ALL.len()]>);
 
 impl WorkMeter {
     /// Adds `units` of completed work of the given kind.
+    #[inline]
     pub fn add(&self, kind: WorkKind, units: usize) {
         let count = &self.0[kind as usize];
         count.set(count.get().saturating_add(units as u64));
     }
 
     /// Returns the units of `kind` counted since the last [`WorkMeter::take`].
+    #[inline]
     pub fn units(&self, kind: WorkKind) -> u64 {
         self.0[kind as usize].get()
     }
 
     /// Returns the work counted since the last call, and resets the counters.
+    #[inline]
     pub fn take(&self) -> TurnWork {
         TurnWork(std::array::from_fn(|kind| self.0[kind].take()))
     }
@@ -99,17 +104,20 @@ pub struct TurnWork([u64; WorkKind::ALL.len()]);
 
 impl TurnWork {
     /// Returns the number of units of `kind`.
+    #[inline]
     pub fn units(&self, kind: WorkKind) -> u64 {
         self.0[kind as usize]
     }
 
     /// Returns the estimated total duration in nanoseconds.
+    #[inline]
     pub fn cost_ns(&self) -> u64 {
         WorkKind::ALL.into_iter().fold(0, |sum, kind| sum.saturating_add(self.cost_of(kind)))
     }
 
     /// Returns the kind with the highest estimated cost and its unit count, or `None` if no work
     /// was counted.
+    #[inline]
     pub fn dominant(&self) -> Option<(WorkKind, u64)> {
         let longest = WorkKind::ALL.into_iter().max_by_key(|kind| self.cost_of(*kind))?;
         Some((longest, self.units(longest))).filter(|(_, units)| *units > 0)

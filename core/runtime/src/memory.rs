@@ -8,6 +8,7 @@ use basalt_base::{SqlError, SqlResult, SqlState, wire_struct};
 
 /// Returns the bytes that jemalloc allocates for a request of `len` bytes. Its size classes are 8,
 /// multiples of 16 up to 128, and then four classes per power of two.
+#[inline]
 pub const fn allocation_bytes(len: usize) -> u64 {
     let len = len as u64;
     match len {
@@ -55,6 +56,7 @@ pub struct MemoryRequest {
 
 impl MemoryRequest {
     /// Returns the sum of two requests, which counts as growth if either does.
+    #[inline]
     pub fn plus(self, other: MemoryRequest) -> MemoryRequest {
         let grows = self.demand == MemoryDemand::Growth || other.demand == MemoryDemand::Growth;
         let demand = if grows { MemoryDemand::Growth } else { MemoryDemand::Delete };
@@ -98,6 +100,7 @@ impl MemoryUse {
 
     /// Returns whether an incoming bucket migration could run out of memory, although small writes
     /// may still fit.
+    #[inline]
     pub fn is_nearly_full(self) -> bool {
         let MemoryUse { limit, resident, .. } = self;
         limit > 0
@@ -106,6 +109,7 @@ impl MemoryUse {
     }
 
     /// Returns the bytes that may still be allocated for `demand`.
+    #[inline]
     pub fn available(self, demand: MemoryDemand) -> u64 {
         let allowed = u128::from(self.limit) * u128::from(demand.percent()) / 100;
         (allowed as u64).saturating_sub(self.held)

@@ -25,6 +25,7 @@ pub struct Now {
 
 impl Wall {
     /// Returns the time as microseconds since 2000-01-01 UTC, which is PostgreSQL's epoch.
+    #[inline]
     pub fn since_2000(self) -> i64 {
         /// Microseconds from the Unix epoch to 2000-01-01.
         const EPOCH_US: i64 = 946_684_800_000_000;
@@ -37,6 +38,7 @@ impl Mono {
     pub const NEVER: Mono = Mono(u64::MAX);
 
     /// Returns the time elapsed since `earlier`, or zero if `earlier` is later than `self`.
+    #[inline]
     pub fn since(self, earlier: Mono) -> Duration {
         Duration::from_nanos(self.0.saturating_sub(earlier.0))
     }

@@ -22,6 +22,7 @@ enum Repr {
 const _: () = assert!(size_of::<Key>() == 24);
 
 impl Key {
+    #[inline]
     pub fn new(key: &[u8]) -> Key {
         if key.len() > INLINE_BYTES {
             return Key(Repr::Heap(key.into()));
@@ -43,6 +44,7 @@ impl Key {
         Key(Repr::Inline { len: len as u8, bytes })
     }
 
+    #[inline]
     pub fn as_slice(&self) -> &[u8] {
         match &self.0 {
             Repr::Inline { len, bytes } => &bytes[..usize::from(*len)],
@@ -51,6 +53,7 @@ impl Key {
     }
 
     /// Returns the bytes allocated on the heap, which is 0 for an inline key.
+    #[inline]
     pub fn heap_bytes(&self) -> u64 {
         match &self.0 {
             Repr::Inline { .. } => 0,
@@ -100,29 +103,35 @@ pub struct KeyRef<'a> {
 }
 
 impl<'a> KeyRef<'a> {
+    #[inline]
     pub fn new(shared: &'a [u8], rest: &'a [u8]) -> KeyRef<'a> {
         KeyRef { shared, rest }
     }
 
     #[expect(clippy::len_without_is_empty, reason = "no caller needs `is_empty`")]
+    #[inline]
     pub fn len(self) -> usize {
         self.shared.len() + self.rest.len()
     }
 
+    #[inline]
     pub fn to_key(self) -> Key {
         Key::join(self.shared, self.rest)
     }
 
+    #[inline]
     pub fn to_vec(self) -> Vec<u8> {
         [self.shared, self.rest].concat()
     }
 
+    #[inline]
     pub fn append_to(self, out: &mut Vec<u8>) {
         out.extend_from_slice(self.shared);
         out.extend_from_slice(self.rest);
     }
 
     /// Returns the key without its first `bytes` bytes.
+    #[inline]
     pub fn skip(self, bytes: usize) -> KeyRef<'a> {
         let (shared, rest) = (self.shared, self.rest);
         let in_rest = bytes.saturating_sub(shared.len());
@@ -133,6 +142,7 @@ impl<'a> KeyRef<'a> {
     }
 
     /// Returns the first `bytes` bytes of the key.
+    #[inline]
     pub fn truncated(self, bytes: usize) -> KeyRef<'a> {
         let (shared, rest) = (self.shared, self.rest);
         let in_rest = bytes.saturating_sub(shared.len());
@@ -143,6 +153,7 @@ impl<'a> KeyRef<'a> {
     }
 
     /// Returns the length of the common prefix of the two keys.
+    #[inline]
     pub fn common_prefix_len(self, other: KeyRef<'_>) -> usize {
         self.bytes().zip(other.bytes()).take_while(|(a, b)| a == b).count()
     }

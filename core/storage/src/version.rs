@@ -24,10 +24,12 @@ pub struct VersionRef<'a> {
 
 impl<'a> VersionRef<'a> {
     /// Creates an intent, which has no timestamp and is invisible until its transaction commits.
+    #[inline]
     pub fn intent(log_index: LogIndex, row: Option<&'a [u8]>) -> VersionRef<'a> {
         VersionRef { ts: Timestamp::MAX, log_index, row }
     }
 
+    #[inline]
     pub fn is_intent(self) -> bool {
         self.ts == Timestamp::MAX
     }
@@ -43,6 +45,7 @@ impl<'a> VersionRef<'a> {
     }
 
     /// Returns the sort key of the version within its chain.
+    #[inline]
     pub fn rank(self) -> (Timestamp, LogIndex) {
         (self.ts, self.log_index)
     }
@@ -71,6 +74,7 @@ impl From<VersionRef<'_>> for Version {
 }
 
 impl Version {
+    #[inline]
     pub fn get(&self) -> VersionRef<'_> {
         VersionRef {
             ts: Timestamp(self.number(0)),
@@ -79,6 +83,7 @@ impl Version {
         }
     }
 
+    #[inline]
     pub fn heap_bytes(&self) -> u64 {
         allocation_bytes(self.0.len())
     }
@@ -100,6 +105,7 @@ pub struct AsOf {
 
 impl AsOf {
     /// Returns the position of a transaction's snapshot, which is bounded only by a timestamp.
+    #[inline]
     pub fn ts(ts: Timestamp) -> AsOf {
         AsOf { ts, log_index: LogIndex(u64::MAX) }
     }
@@ -111,6 +117,7 @@ impl AsOf {
     }
 
     /// Returns the componentwise minimum of two positions.
+    #[inline]
     pub fn min(self, other: AsOf) -> AsOf {
         AsOf { ts: self.ts.min(other.ts), log_index: self.log_index.min(other.log_index) }
     }

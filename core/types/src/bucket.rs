@@ -25,6 +25,7 @@ const SEED: u32 = 13;
 /// values.
 ///
 /// Errors: as [`keycode::encode`].
+#[inline]
 pub fn bucket_of(columns: &[(SqlType, &Datum)], count: u16) -> SqlResult<BucketId> {
     let mut key = Vec::with_capacity(32);
     for (ty, value) in columns {
@@ -35,6 +36,7 @@ pub fn bucket_of(columns: &[(SqlType, &Datum)], count: u16) -> SqlResult<BucketI
 
 /// Returns the bucket, out of `count`, for already encoded distribution columns. Panics if `count`
 /// is 0.
+#[inline]
 pub fn bucket_of_key(key: &[u8], count: u16) -> BucketId {
     assert!(count > 0, "a tier must have at least one bucket");
     let bucket = murmur3_32(key, SEED) % u32::from(count) + 1;

@@ -48,16 +48,19 @@ pub fn compare(ty: SqlType, a: &Datum, b: &Datum) -> Ordering {
 }
 
 /// Returns the type to pass to [`compare`] for operands of two comparable types.
+#[inline]
 pub fn common_type(left: SqlType, right: SqlType) -> SqlType {
     if right == SqlType::Bpchar { right } else { left }
 }
 
 /// Returns whether two non-NULL values are equal.
+#[inline]
 pub fn equal(ty: SqlType, a: &Datum, b: &Datum) -> bool {
     compare(ty, a, b).is_eq()
 }
 
 /// Compares two possibly NULL values under the sort direction and NULL placement in `order`.
+#[inline]
 pub fn compare_ordered(ty: SqlType, a: &Datum, b: &Datum, order: KeyOrder) -> Ordering {
     match (a.is_null(), b.is_null()) {
         (true, true) => Ordering::Equal,
@@ -71,12 +74,14 @@ pub fn compare_ordered(ty: SqlType, a: &Datum, b: &Datum, order: KeyOrder) -> Or
 }
 
 /// Strips trailing spaces, which are insignificant in `char(n)` values.
+#[inline]
 pub fn trim_padding(text: &str) -> &str {
     text.trim_end_matches(' ')
 }
 
 /// Compares two doubles as PostgreSQL does: NaN equals itself and is greater than all other values,
 /// and -0 equals 0.
+#[inline]
 pub fn compare_f64(a: f64, b: f64) -> Ordering {
     a.partial_cmp(&b).unwrap_or_else(|| a.is_nan().cmp(&b.is_nan()))
 }

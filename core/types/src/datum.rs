@@ -67,6 +67,7 @@ pub enum Datum {
 impl Datum {
     /// Estimates the memory used by the value in bytes, including heap data that may be shared with
     /// other values.
+    #[inline]
     pub fn memory_bytes(&self) -> usize {
         std::mem::size_of::<Datum>()
             + match self {
@@ -79,6 +80,7 @@ impl Datum {
     }
 
     /// Returns whether the value is SQL NULL.
+    #[inline]
     pub fn is_null(&self) -> bool {
         matches!(self, Datum::Null)
     }

@@ -66,6 +66,7 @@ const ARRAY_END: u8 = 0x00;
 const DIMENSIONS: u8 = 0x03;
 
 /// Returns whether the type has a sort order and can therefore be used in keys.
+#[inline]
 pub fn is_orderable(ty: SqlType) -> bool {
     let has_no_order =
         matches!(ty, SqlType::Json | SqlType::JsonArray | SqlType::Jsonpath | SqlType::Void);
@@ -109,6 +110,7 @@ pub fn encode_key<'a>(
 
 /// Decodes one column from the front of `input` and advances past it. Errors: XX001 for an invalid
 /// encoding.
+#[inline]
 pub fn decode(ty: SqlType, order: KeyOrder, input: &mut &[u8]) -> SqlResult<Datum> {
     match take::<1>(input)?[0] {
         NOT_NULL => decode_body(ty, &mut KeyReader { rest: input, inverted: order.descending }),
@@ -120,6 +122,7 @@ pub fn decode(ty: SqlType, order: KeyOrder, input: &mut &[u8]) -> SqlResult<Datu
 
 /// Appends the same bytes as [`encode`] does for an ascending text column, without requiring a
 /// `Datum`.
+#[inline]
 pub fn encode_text(ty: SqlType, text: &str, out: &mut Vec<u8>) {
     let text = if ty == SqlType::Bpchar { compare::trim_padding(text) } else { text };
     out.push(NOT_NULL);
@@ -127,6 +130,7 @@ pub fn encode_text(ty: SqlType, text: &str, out: &mut Vec<u8>) {
 }
 
 /// Returns the exclusive upper bound of all keys whose leading columns encode to `columns`.
+#[inline]
 pub fn columns_end(mut columns: Vec<u8>) -> Vec<u8> {
     // Every following column starts with a smaller byte. A multidimensional array continues with
     // this byte, but it is a different value and must be excluded.
@@ -136,6 +140,7 @@ pub fn columns_end(mut columns: Vec<u8>) -> Vec<u8> {
 
 /// Returns the smallest byte string greater than every string that starts with `prefix`, or `None`
 /// if the prefix is empty or all `FF`.
+#[inline]
 pub fn prefix_end(prefix: &[u8]) -> Option<Vec<u8>> {
     let last = prefix.iter().rposition(|b| *b != 0xFF)?;
     let mut end = prefix[..=last].to_vec();

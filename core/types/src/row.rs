@@ -69,6 +69,7 @@ pub struct RowLayout {
 
 impl RowLayout {
     /// Creates the layout for rows with the given columns and schema `version`.
+    #[inline]
     pub fn new(columns: &[ColumnDef], version: u16) -> RowLayout {
         let mut layout = RowLayout::from_types(columns.iter().map(|c| c.ty), version);
         if columns.iter().any(|column| column.missing.is_some()) {
@@ -114,15 +115,18 @@ impl RowLayout {
     }
 
     /// Returns the number of columns.
+    #[inline]
     pub fn len(&self) -> usize {
         self.types.len()
     }
 
+    #[inline]
     pub fn is_empty(&self) -> bool {
         self.types.is_empty()
     }
 
     /// Returns the type of `column`, or `None` if it is out of range.
+    #[inline]
     pub fn column_type(&self, column: usize) -> Option<SqlType> {
         self.types.get(column).copied()
     }
@@ -263,6 +267,7 @@ fn corrupt(message: String) -> SqlError {
 }
 
 /// Returns the schema version under which `row` was written, or `None` if `row` is too short.
+#[inline]
 pub fn schema_version(row: &[u8]) -> Option<u16> {
     row.first_chunk().map(|version| u16::from_le_bytes(*version))
 }
@@ -321,10 +326,12 @@ impl<'a> RowRef<'a> {
 
     /// Returns the number of columns in the layout. All of them can be read, even if the row stores
     /// fewer.
+    #[inline]
     pub fn len(&self) -> usize {
         self.layout.types.len()
     }
 
+    #[inline]
     pub fn is_empty(&self) -> bool {
         self.layout.types.is_empty()
     }
@@ -354,6 +361,7 @@ impl<'a> RowRef<'a> {
     }
 
     /// Decodes one column.
+    #[inline]
     pub fn datum(&self, column: usize) -> SqlResult<Datum> {
         match self.raw(column)? {
             Some(bytes) => binary_format::decode(self.layout.types[column], bytes),
@@ -362,6 +370,7 @@ impl<'a> RowRef<'a> {
     }
 
     /// Decodes all columns.
+    #[inline]
     pub fn datums(&self) -> SqlResult<Vec<Datum>> {
         (0..self.len()).map(|column| self.datum(column)).collect()
     }
@@ -414,6 +423,7 @@ enum ColumnLocation {
 }
 
 impl<'a> ColumnReader<'a> {
+    #[inline]
     pub fn new(layout: &'a RowLayout, column: usize) -> ColumnReader<'a> {
         ColumnReader { layout, column, header: None, location: None, has_nulls: false }
     }

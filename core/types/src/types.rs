@@ -177,6 +177,7 @@ sql_types! {
 
 impl SqlType {
     /// Returns the type's `pg_type` properties.
+    #[inline]
     pub fn info(self) -> &'static TypeInfo {
         match self {
             SqlType::Enum(ty) => ty.info(),
@@ -187,6 +188,7 @@ impl SqlType {
     }
 
     /// Returns the built-in type with this OID, or `None` if there is none.
+    #[inline]
     pub fn from_oid(oid: u32) -> Option<SqlType> {
         Self::ALL.into_iter().find(|t| t.info().oid == oid)
     }
@@ -233,6 +235,7 @@ impl SqlType {
     }
 
     /// Returns the array type with this element type, or `None` if it is not supported.
+    #[inline]
     pub fn array(self) -> Option<SqlType> {
         if let SqlType::Enum(ty) = self {
             return Some(SqlType::EnumArray(ty));
@@ -241,6 +244,7 @@ impl SqlType {
     }
 
     /// Returns the subtype of a range type, or `None` for other types.
+    #[inline]
     pub fn subtype(self) -> Option<SqlType> {
         match self {
             SqlType::Int4Range => Some(SqlType::Int4),
@@ -254,11 +258,13 @@ impl SqlType {
     }
 
     /// Returns whether this is `int2vector` or `oidvector`, whose subscripts start at 0.
+    #[inline]
     pub fn is_vector(self) -> bool {
         matches!(self, SqlType::Int2Vector | SqlType::OidVector)
     }
 
     /// Returns whether this is an OID alias type, such as `regclass`.
+    #[inline]
     pub fn is_oid_alias(self) -> bool {
         use SqlType::{
             Regclass, Regnamespace, Regoperator, Regproc, Regprocedure, Regrole, Regtype,
@@ -270,11 +276,13 @@ impl SqlType {
     }
 
     /// Returns whether this is `record` or a composite type.
+    #[inline]
     pub fn is_row(self) -> bool {
         matches!(self, SqlType::Record | SqlType::Composite(_))
     }
 
     /// Returns whether this is an enum type or an array of one.
+    #[inline]
     pub fn is_enum(self) -> bool {
         matches!(self, SqlType::Enum(_) | SqlType::EnumArray(_))
     }

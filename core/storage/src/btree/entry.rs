@@ -38,6 +38,7 @@ const COUNTER_BITS: u32 = 12;
 impl Record<'_> {
     /// Returns whether the record is a committed row without older versions, so that later
     /// snapshots see it and earlier snapshots see no row.
+    #[inline]
     pub fn is_all_visible(&self) -> bool {
         self.version.row.is_some() && !self.has_older && !self.version.is_intent()
     }
@@ -81,11 +82,13 @@ impl EntryHeader {
     }
 
     /// Returns the length of the header in bytes.
+    #[inline]
     pub fn len(&self) -> usize {
         self.head.len() + self.key_bytes + self.written.len()
     }
 
     /// Appends the header to `out`. `rest` is the key suffix.
+    #[inline]
     pub fn append_to(&self, rest: KeyRef<'_>, out: &mut Vec<u8>) {
         out.extend_from_slice(self.head.as_slice());
         rest.truncated(self.key_bytes).append_to(out);
@@ -93,6 +96,7 @@ impl EntryHeader {
     }
 
     /// Writes the header to the start of `out`. `rest` is the key suffix.
+    #[inline]
     pub fn write(&self, rest: &[u8], out: &mut [u8]) {
         let (head, out) = out.split_at_mut(self.head.len());
         head.copy_from_slice(self.head.as_slice());
@@ -118,6 +122,7 @@ fn encode_deltas(version: VersionRef<'_>, first: AsOf) -> Varints {
 }
 
 /// Decodes the output of [`encode_deltas`] at offset `at`, and advances `at`.
+#[inline]
 pub fn decode_deltas(bytes: &[u8], at: &mut usize, is_intent: bool, first: AsOf) -> AsOf {
     let mut ts = Timestamp::MAX;
     if !is_intent {
@@ -170,6 +175,7 @@ impl Varints {
 }
 
 /// Decodes a varint at offset `at`, and advances `at`.
+#[inline]
 pub fn varint(bytes: &[u8], at: &mut usize) -> u64 {
     let (mut value, mut shift) = (0, 0);
     loop {
