@@ -1,7 +1,7 @@
-//! Checks of the tree itself.
+//! Tests of the repository as a whole.
 //!
-//! `tidy` reads the sources and enforces what no compiler knows: layers, bans and sizes.
-//! [`fuzz_targets`] runs the fuzz targets over their corpus.
+//! `tidy` checks the sources for rules that the compiler cannot enforce, and [`fuzz_targets`] runs
+//! the fuzz targets over their corpus.
 
 pub mod fuzz_targets;
 #[cfg(test)]

@@ -1,25 +1,25 @@
-//! Docstrings name what they are about: those of functions and types do not begin in the middle of a sentence.
+//! Finds docstrings of functions and types that start in the middle of a sentence.
 
 use proc_macro2::{Group, TokenStream, TokenTree};
 
-/// First words of a docstring that lacks its subject.
+/// First words that indicate a docstring without a subject.
 const FRAGMENTS: [&str; 7] = ["Of", "Those", "That", "Likewise", "By", "With", "In"];
 const ITEMS: [&str; 4] = ["fn", "struct", "enum", "trait"];
-/// Words that stand between a docstring and the word that tells the kind of its item.
+/// Keywords that can appear between a docstring and the keyword of its item.
 const QUALIFIERS: [&str; 5] = ["pub", "const", "async", "unsafe", "default"];
 
-/// The lines on which docstrings of functions, structs, enums and traits begin with a fragment.
+/// Returns the line of each function, struct, enum or trait docstring that starts with a fragment.
 ///
 /// # Errors
-/// The text is not Rust.
+/// Fails if `text` cannot be tokenized as Rust.
 pub fn fragments(text: &str) -> Result<Vec<usize>, String> {
     let mut found = Vec::new();
-    look(text.parse().map_err(|error| format!("{error}"))?, &mut found);
+    scan(text.parse().map_err(|error| format!("{error}"))?, &mut found);
     Ok(found)
 }
 
-fn look(tokens: TokenStream, found: &mut Vec<usize>) {
-    // The line and the first word of the docstring that was read last, until its item is known.
+fn scan(tokens: TokenStream, found: &mut Vec<usize>) {
+    // The line and first word of the latest docstring, kept until the kind of its item is known.
     let mut doc: Option<(usize, String)> = None;
     let mut last = String::new();
     for token in tokens {
@@ -30,7 +30,7 @@ fn look(tokens: TokenStream, found: &mut Vec<usize>) {
                     "pub" => {}
                     _ => doc = None,
                 }
-                look(group.stream(), found);
+                scan(group.stream(), found);
                 String::new()
             }
             token => token.to_string(),
@@ -45,7 +45,7 @@ fn look(tokens: TokenStream, found: &mut Vec<usize>) {
     }
 }
 
-/// The first word of a line of a docstring, which is the attribute `#[doc = "…"]`, with the number of the line.
+/// Returns the line number and first word of a `#[doc = "…"]` attribute.
 fn first_word(attribute: &Group) -> Option<(usize, String)> {
     let mut tokens = attribute.stream().into_iter();
     tokens.next().filter(|name| name.to_string() == "doc")?;

@@ -1,72 +1,66 @@
-//! The tree keeps its promises: dependencies point one way, and nothing outside leaks into `core`.
+//! Source checks for rules that the compiler cannot enforce.
 //!
-//! `core` is one crate of layers, a folder each, and so is what is around it, with files for layers. A layer
-//! uses only earlier ones; this module reads the [`paths`] that the sources name and says which break
-//! the rule.
+//! - `core` is deterministic: it uses no clock, thread, file, socket or hash table.
+//! - The modules of the crates around `core` form layers. Cargo enforces the layers of `core`.
+//! - No new dependency [`cycles`] appear between the modules of `core`.
+//! - [`docstrings`] do not start in the middle of a sentence.
 
 mod cycles;
 mod docstrings;
 mod paths;
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use paths::{NamedPath, Whose, named_paths};
+use paths::{NamedPath, Origin, named_paths};
 
-/// A crate and its layers, lowest first.
-pub struct Crate {
-    /// Where its sources are.
-    pub sources: &'static str,
-    pub layers: &'static [&'static str],
-    /// Two that know each other, the earlier first.
-    pub knots: &'static [(&'static str, &'static str)],
+/// A crate whose top-level modules may depend only on the modules listed before them.
+struct LayeredCrate {
+    /// The source directory, relative to the repository root.
+    sources: &'static str,
+    /// The top-level modules, lowest first.
+    layers: &'static [&'static str],
+    /// The permitted upward dependencies, as (lower, higher) pairs.
+    exceptions: &'static [(&'static str, &'static str)],
 }
 
-/// All crates that have layers.
-pub const CRATES: [Crate; 5] = [
-    Crate {
-        sources: "core/src",
-        layers: &[
-            "base", "seam", "expr", "storage", "pgwire", "raft", "group", "txn", "bucket",
-            "topology", "sql", "exec", "session", "shard", "admin", "instance",
-        ],
-        knots: &[],
-    },
-    Crate {
+const LAYERED_CRATES: [LayeredCrate; 4] = [
+    LayeredCrate {
         sources: "net/src",
         layers: &[
-            "cores",
-            "turn_times",
+            "affinity",
+            "stall_detector",
             "counters",
             "doorbell",
             "frame",
             "secret",
             "handshake",
-            "gate",
+            "flow_control",
             "machine",
-            "slots",
-            "core_instance",
+            "slab",
+            "instance_adapter",
             "flight_recorder",
             "mailbox",
             "memory",
             "platform",
             "inbox",
-            "greeting",
-            "outlet",
+            "peer_auth",
+            "write_buffer",
             "clients",
-            "links",
+            "outbound",
             "http",
             "inbound",
             "reactor",
-            "descriptors",
+            "fd_limit",
             "disk",
             "tokio_platform",
             "peer_client",
             "instance",
         ],
-        knots: &[],
+        exceptions: &[],
     },
-    Crate {
+    LayeredCrate {
         sources: "server/src",
         layers: &[
             "settings",
@@ -85,86 +79,53 @@ pub const CRATES: [Crate; 5] = [
             "demo",
             "run",
         ],
-        knots: &[],
+        exceptions: &[],
     },
-    Crate {
+    LayeredCrate {
         sources: "sim/src",
         layers: &[
             "clock", "queue", "plan", "faults", "workload", "node", "check", "disk", "network",
-            "world", "basalt", "toy", "scenario", "run", "shrink", "report", "mutants", "repeat",
+            "world", "basalt", "toy", "scenario", "run", "shrink", "report", "mutants", "determinism",
             "replay", "sweep",
         ],
-        // A plan is data: of faults, of operations.
-        knots: &[("plan", "faults"), ("plan", "workload"), ("network", "world"), ("run", "report")],
+        // A plan is plain data that refers to the types of faults and operations.
+        exceptions: &[("plan", "faults"), ("plan", "workload"), ("network", "world"), ("run", "report")],
     },
-    Crate {
+    LayeredCrate {
         sources: "jepsen/src",
         layers: &[
             "check",
             "generate",
             "test",
-            "dice",
+            "rng",
             "history",
             "parallel",
             "generator",
             "workload",
             "nemesis",
-            "figures",
+            "stats",
             "verdict",
-            "draw",
+            "render",
             "graph",
             "invariant",
             "register",
             "transaction",
         ],
-        knots: &[],
+        exceptions: &[],
     },
 ];
 
-/// Folders of `core` whose modules use one another in [cycles](cycles). Others do not, and this list only gets shorter.
-const WITH_CYCLES: [&str; 30] = [
-    "admin",
-    "base",
-    "base/datetime",
-    "base/json",
-    "base/keycode",
-    "base/numeric",
-    "exec",
-    "expr",
-    "expr/build",
-    "expr/functions",
-    "expr/functions/json",
-    "expr/functions/template",
-    "expr/functions/time",
-    "expr/regex",
-    "pgwire",
-    "session",
-    "session/settings",
-    "sql",
-    "sql/bind",
-    "sql/parse",
-    "sql/parse/own",
-    "sql/plan",
-    "sql/rules",
-    "storage",
-    "storage/snapshot",
-    "storage/wal",
-    "topology",
-    "topology/ddl",
-    "topology/governor",
-    "topology/pg_catalog",
-];
+/// The folders of the library crates of `core` whose modules form dependency cycles. Entries may
+/// be removed but not added.
+const FOLDERS_WITH_CYCLES: &[&str] = &[];
 
-/// A foreign crate, or a module of one, and the one layer of `core` that may name it.
-const ONE_DOOR: [(&[&str], &str); 2] = [(&["raft"], "raft"), (&["pgwire", "messages"], "pgwire")];
-
-/// What must not appear in `core`, in code.
+/// Path prefixes that `core` must not use, because they would make it nondeterministic.
 const BANNED: [&[&str]; 16] = [
     &["std", "*"],
     &["std", "fs"],
     &["std", "net"],
     &["std", "thread"],
-    // Their order is another in each process.
+    // The iteration order of hash tables differs between processes.
     &["std", "collections", "HashMap"],
     &["std", "collections", "HashSet"],
     &["std", "collections", "hash_map"],
@@ -179,7 +140,7 @@ const BANNED: [&[&str]; 16] = [
     &["rand"],
 ];
 
-/// The same, by the end of its name, whatever it is called by.
+/// Names that are banned anywhere in a path, so that an aliased import cannot hide them.
 const BANNED_CALLS: [&[&str]; 6] = [
     &["Instant", "now"],
     &["SystemTime", "now"],
@@ -189,59 +150,57 @@ const BANNED_CALLS: [&[&str]; 6] = [
     &["RandomState"],
 ];
 
-/// One broken rule.
+/// A violated rule.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Finding {
-    pub file: String,
-    pub line: usize,
-    pub why: String,
+struct Violation {
+    file: String,
+    line: usize,
+    message: String,
 }
 
-/// Every `.rs` file under `root`, sorted.
-///
-/// # Panics
-/// If a folder cannot be read.
-pub fn sources(root: &Path) -> Vec<PathBuf> {
-    let mut files = Vec::new();
-    let mut folders = vec![root.to_path_buf()];
+fn repository() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
+}
+
+/// Returns the text of every Rust file below `sources`, keyed by its path relative to `sources`.
+fn read_sources(sources: &str) -> BTreeMap<String, String> {
+    let root = repository().join(sources);
+    let mut files = BTreeMap::new();
+    let mut folders = vec![root.clone()];
     while let Some(folder) = folders.pop() {
-        for entry in fs::read_dir(&folder).expect("the tree can be read") {
-            let path = entry.expect("the tree can be read").path();
+        for entry in fs::read_dir(&folder).unwrap() {
+            let path = entry.unwrap().path();
             if path.is_dir() {
                 folders.push(path);
-            } else if path.extension().is_some_and(|e| e == "rs") {
-                files.push(path);
+            } else if path.extension().is_some_and(|extension| extension == "rs") {
+                let name = path.strip_prefix(&root).unwrap().to_string_lossy().into_owned();
+                files.insert(name, fs::read_to_string(&path).unwrap());
             }
         }
     }
-    files.sort();
     files
 }
 
-/// Findings in the text of one file of a crate, named relative to its sources.
-///
-/// # Panics
-/// If the text is not Rust.
-pub fn check_file(of: &Crate, name: &str, text: &str) -> Vec<Finding> {
-    let module = module_of(name);
-    let layer = module.first().and_then(|first| of.layers.iter().position(|l| l == first));
-    let paths = named_paths(text, &module).unwrap_or_else(|why| panic!("{name}: {why}"));
-    let mut findings = Vec::new();
-    for path in &paths {
-        let mut report = |why| {
-            findings.push(Finding { file: name.to_owned(), line: path.line, why });
-        };
-        if let Some(own) = layer.filter(|_| !path.in_tests && !is_test_code(name)) {
-            upward(of, own, path).into_iter().for_each(&mut report);
-        }
-        if of.sources == "core/src" {
-            foreign(&module, path).into_iter().for_each(&mut report);
-        }
-    }
-    findings
+/// Returns the names of the library crates under `core`, sorted.
+fn core_libraries() -> Vec<String> {
+    let mut names: Vec<String> = fs::read_dir(repository().join("core"))
+        .unwrap()
+        .map(|entry| entry.unwrap())
+        .filter(|entry| entry.path().join("Cargo.toml").exists())
+        .map(|entry| entry.file_name().into_string().unwrap())
+        .collect();
+    names.sort();
+    assert!(names.iter().any(|name| name == "storage"), "{names:?}");
+    names
 }
 
-/// What a file is, from the root of its crate.
+/// Returns the source directories of all crates under `core`, including the instance.
+fn core_sources() -> impl Iterator<Item = String> {
+    let libraries = core_libraries().into_iter().map(|name| format!("core/{name}/src"));
+    libraries.chain(["core/src".to_owned()])
+}
+
+/// Returns the module path of a file, relative to the root of its crate.
 fn module_of(name: &str) -> Vec<String> {
     let mut module: Vec<String> =
         name.trim_end_matches(".rs").split('/').map(str::to_owned).collect();
@@ -251,155 +210,182 @@ fn module_of(name: &str) -> Vec<String> {
     module
 }
 
-/// Files that are compiled for tests only: they may look at their layer from above.
+/// Returns whether a file is compiled only for tests, which exempts it from the dependency rules.
 fn is_test_code(name: &str) -> bool {
     let file = name.rsplit('/').next().unwrap_or(name);
-    name.contains("/tests/")
+    name.split('/').any(|folder| folder == "tests")
         || ["tests.rs", "testing.rs"].contains(&file)
         || file.ends_with("_tests.rs")
 }
 
-/// What is wrong with a path that layer `own` names.
-fn upward(of: &Crate, own: usize, path: &NamedPath) -> Option<String> {
-    if path.whose != Whose::Own {
-        return None;
-    }
-    let own_name = of.layers[own];
-    let Some(first) = path.segments.first().filter(|first| *first != "*") else {
-        return Some(format!(
-            "{own_name} names the root of the crate, behind which all layers are"
-        ));
+/// Applies `rule` to every path in a file. The rule returns a message for each violation.
+fn violations(
+    name: &str,
+    text: &str,
+    rule: impl Fn(&NamedPath) -> Option<String>,
+) -> Vec<Violation> {
+    let paths = named_paths(text, &module_of(name)).unwrap_or_else(|e| panic!("{name}: {e}"));
+    let check = |path: &NamedPath| {
+        Some(Violation { file: name.to_owned(), line: path.line, message: rule(path)? })
     };
-    let later = *of.layers[own + 1..].iter().find(|layer| *layer == first)?;
-    let known = of.knots.contains(&(own_name, later));
-    (!known).then(|| format!("{own_name} uses {later}, a later layer"))
+    paths.iter().filter_map(check).collect()
 }
 
-/// What does not belong in a module of `core`.
-fn foreign(module: &[String], path: &NamedPath) -> Option<String> {
-    let shown = path.segments.join("::");
-    let begins = |words: &[&str]| {
-        path.whose == Whose::Foreign
-            && path.segments.len() >= words.len()
-            && path.segments.iter().zip(words).all(|(a, b)| a == b)
-    };
-    let calls = |words: &&[&str]| path.segments.windows(words.len()).any(|some| some == *words);
-    if BANNED.iter().any(|banned| begins(banned)) || BANNED_CALLS.iter().any(calls) {
-        return Some(format!("{shown} does not belong in core"));
-    }
-    let outside = |door: &str| module.first().is_none_or(|layer| layer != door);
-    let (_, door) = ONE_DOOR.iter().find(|(words, door)| begins(words) && outside(door))?;
-    Some(format!("{shown} is named outside {door}"))
+/// Returns the references in a file to higher layers of its crate.
+fn layer_violations(layered: &LayeredCrate, name: &str, text: &str) -> Vec<Violation> {
+    let module = module_of(name);
+    let layer = module.first().and_then(|top| layered.layers.iter().position(|l| l == top));
+    let Some(layer) = layer.filter(|_| !is_test_code(name)) else { return Vec::new() };
+    let current = layered.layers[layer];
+    violations(name, text, |path| {
+        if path.in_tests || path.origin != Origin::Crate {
+            return None;
+        }
+        let Some(first) = path.segments.first().filter(|first| *first != "*") else {
+            return Some(format!("{current} imports the crate root, which exposes every layer"));
+        };
+        let higher = *layered.layers[layer + 1..].iter().find(|layer| *layer == first)?;
+        let is_permitted = layered.exceptions.contains(&(current, higher));
+        (!is_permitted).then(|| format!("{current} uses {higher}, a higher layer"))
+    })
 }
 
-#[cfg(test)]
+/// Returns the uses of banned paths in a file of `core`.
+fn ban_violations(name: &str, text: &str) -> Vec<Violation> {
+    violations(name, text, |path| {
+        let full_path = path.segments.join("::");
+        let starts_with = |prefix: &[&str]| {
+            path.origin == Origin::External
+                && path.segments.len() >= prefix.len()
+                && path.segments.iter().zip(prefix).all(|(a, b)| a == b)
+        };
+        let contains = |words: &&[&str]| path.segments.windows(words.len()).any(|w| w == *words);
+        if BANNED.iter().any(|banned| starts_with(banned)) || BANNED_CALLS.iter().any(contains) {
+            return Some(format!("{full_path} is not allowed in core"));
+        }
+        // Only the wrapper may use raft-rs, so that its types stay out of our own interfaces.
+        (starts_with(&["raft"]) && !name.starts_with("raft/"))
+            .then(|| format!("{full_path} is used outside the raft module"))
+    })
+}
+
 mod tests {
     use super::*;
 
-    fn root() -> PathBuf {
-        Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
-    }
-
     #[test]
-    fn every_crate_keeps_its_layers_and_core_its_bans() {
-        let mut findings = Vec::new();
-        for of in &CRATES {
-            let folder = root().join(of.sources);
-            for path in sources(&folder) {
-                let name = path.strip_prefix(&folder).unwrap().to_string_lossy().into_owned();
-                findings.extend(check_file(of, &name, &fs::read_to_string(&path).unwrap()));
+    fn core_uses_no_banned_paths() {
+        for sources in core_sources() {
+            for (name, text) in read_sources(&sources) {
+                assert_eq!(ban_violations(&name, &text), [], "{sources}");
             }
         }
-        assert!(findings.is_empty(), "{findings:#?}");
     }
 
     #[test]
-    fn each_layer_is_a_module_of_its_crate_and_the_other_way_round() {
-        for of in &CRATES {
-            let folder = root().join(of.sources);
-            let modules = fs::read_dir(&folder).unwrap().map(|entry| {
-                let name = entry.unwrap().file_name().into_string().unwrap();
-                name.trim_end_matches(".rs").to_owned()
-            });
-            let is_root = |name: &String| ["lib", "main", "tests"].contains(&name.as_str());
-            let mut found: Vec<String> = modules.filter(|name| !is_root(name)).collect();
+    fn modules_use_only_lower_layers() {
+        for layered in &LAYERED_CRATES {
+            for (name, text) in read_sources(layered.sources) {
+                assert_eq!(layer_violations(layered, &name, &text), [], "{}", layered.sources);
+            }
+        }
+    }
+
+    #[test]
+    fn layers_match_the_top_level_modules() {
+        for layered in &LAYERED_CRATES {
+            let files = read_sources(layered.sources);
+            let modules = files.keys().filter_map(|name| module_of(name).into_iter().next());
+            let mut found: Vec<String> = modules.filter(|module| module != "tests").collect();
             found.sort_unstable();
-            let mut expected = of.layers.to_vec();
+            found.dedup();
+            let mut expected = layered.layers.to_vec();
             expected.sort_unstable();
-            assert_eq!(found, expected, "{}", of.sources);
+            assert_eq!(found, expected, "{}", layered.sources);
         }
     }
 
     #[test]
     fn docstrings_of_functions_and_types_have_a_subject() {
-        let files = CRATES.iter().flat_map(|of| sources(&root().join(of.sources)));
-        let found = files.filter_map(|path| {
-            let lines = docstrings::fragments(&fs::read_to_string(&path).unwrap()).unwrap();
-            (!lines.is_empty()).then(|| format!("{}: {lines:?}", path.display()))
-        });
-        assert_eq!(found.collect::<Vec<_>>(), [""; 0]);
+        let layered = LAYERED_CRATES.iter().map(|layered| layered.sources.to_owned());
+        let mut found = Vec::new();
+        for sources in core_sources().chain(layered) {
+            for (name, text) in read_sources(&sources) {
+                let lines = docstrings::fragments(&text).unwrap();
+                found.extend(lines.iter().map(|line| format!("{sources}/{name}:{line}")));
+            }
+        }
+        assert_eq!(found, [""; 0]);
     }
 
     #[test]
-    fn the_modules_of_a_folder_use_one_another_in_no_cycle() {
-        let folder = root().join(CRATES[0].sources);
-        let read = |path: &PathBuf| {
-            let name = path.strip_prefix(&folder).unwrap().to_string_lossy().into_owned();
-            (name, fs::read_to_string(path).unwrap())
+    fn library_crates_have_no_new_cycles() {
+        let mut found = BTreeMap::new();
+        for name in core_libraries() {
+            let files = read_sources(&format!("core/{name}/src"));
+            for (folder, modules) in cycles::folder_cycles(&files) {
+                found.insert(format!("{name}/{folder}").trim_end_matches('/').to_owned(), modules);
+            }
+        }
+        assert_eq!(found.keys().collect::<Vec<_>>(), FOLDERS_WITH_CYCLES, "{found:#?}");
+    }
+
+    /// The subsystem folders depend on each other through `State`, so the rule applies per file.
+    #[test]
+    fn files_of_the_instance_have_no_cycles() {
+        assert_eq!(cycles::file_cycles(&read_sources("core/src")), [""; 0]);
+    }
+
+    #[test]
+    fn upward_reference_is_found_in_every_form() {
+        let layered = LayeredCrate {
+            sources: "",
+            layers: &["base", "storage", "raft", "group", "sql", "exec"],
+            exceptions: &[("raft", "group")],
         };
-        let found = cycles::cycles(&sources(&folder).iter().map(read).collect());
-        let folders: Vec<&str> = found.keys().map(String::as_str).collect();
-        assert_eq!(folders, WITH_CYCLES, "{found:#?}");
-    }
-
-    fn lines(of: usize, name: &str, text: &str) -> Vec<usize> {
-        check_file(&CRATES[of], name, text).iter().map(|finding| finding.line).collect()
-    }
-
-    #[test]
-    fn an_upward_use_is_found_in_every_form() {
+        let lines = |name: &str, text: &str| -> Vec<usize> {
+            layer_violations(&layered, name, text).iter().map(|found| found.line).collect()
+        };
         let text = "use crate::raft::Node;\n// use crate::sql::Plan;\nuse crate::{base, exec};\n";
-        assert_eq!(lines(0, "storage/table.rs", text), [1, 3]);
+        assert_eq!(lines("storage/table.rs", text), [1, 3]);
         let long = "use crate::{\n    base::Row,\n    sql::{\n        Plan,\n    },\n};\n";
-        assert_eq!(lines(0, "storage/table.rs", long), [4]);
-        assert_eq!(lines(0, "storage/wal/log.rs", "use super::super::super::exec::Run;"), [1]);
-        assert_eq!(lines(0, "storage/mod.rs", "fn f() { g(super::exec::RUN) }"), [1]);
-        assert_eq!(lines(0, "storage/mod.rs", "mod a {\n use super::super::exec;\n}"), [2]);
+        assert_eq!(lines("storage/table.rs", long), [4]);
+        assert_eq!(lines("storage/wal/log.rs", "use super::super::super::exec::Run;"), [1]);
+        assert_eq!(lines("storage/mod.rs", "fn f() { g(super::exec::RUN) }"), [1]);
+        assert_eq!(lines("storage/mod.rs", "mod a {\n use super::super::exec;\n}"), [2]);
         assert_eq!(
-            lines(0, "storage/mod.rs", "use crate::*; use super::*; use crate as c;"),
+            lines("storage/mod.rs", "use crate::*; use super::*; use crate as c;"),
             [1, 1, 1]
         );
-        assert_eq!(lines(0, "storage/mod.rs", "f!(matches!(x, crate::exec::Run))"), [1]);
-        assert_eq!(lines(0, "group/mod.rs", "use crate::raft::Node; use super::base;"), [0; 0]);
-        assert_eq!(lines(0, "storage/store_tests.rs", "use crate::exec::Run;"), [0; 0]);
-        assert_eq!(lines(1, "frame.rs", "use crate::{\n  cores,\n  reactor::Reactor};"), [3]);
-        assert_eq!(lines(2, "settings/mod.rs", "use super::run;"), [1]);
-        assert_eq!(lines(3, "clock.rs", "use crate::world::World;"), [1]);
-        assert_eq!(lines(4, "history/mod.rs", "use super::check;\nuse super::graph;"), [2]);
+        assert_eq!(lines("storage/mod.rs", "f!(matches!(x, crate::exec::Run))"), [1]);
+        assert_eq!(lines("group/mod.rs", "use crate::raft::Node; use super::base;"), [0; 0]);
+        assert_eq!(lines("storage/store_tests.rs", "use crate::exec::Run;"), [0; 0]);
+        assert_eq!(lines("raft/mod.rs", "use super::group;\nuse super::sql;"), [2]);
+    }
+
+    fn banned_lines(name: &str, text: &str) -> Vec<usize> {
+        ban_violations(name, text).iter().map(|found| found.line).collect()
     }
 
     #[test]
-    fn a_ban_is_found_in_every_form() {
+    fn banned_path_is_found_in_every_form() {
         let text = "fn f() { let now = std::time::Instant::now();\nraft::RawNode::new() }\n";
-        assert_eq!(lines(0, "group/mod.rs", text), [1, 2]);
-        assert_eq!(lines(0, "raft/node.rs", "use raft::RawNode;"), [0; 0]);
+        assert_eq!(banned_lines("group/mod.rs", text), [1, 2]);
+        assert_eq!(banned_lines("raft/node.rs", "use raft::RawNode;"), [0; 0]);
         let groups = "use std::{\n    sync::Arc,\n    time::{Duration, SystemTime},\n    fs,\n};";
-        assert_eq!(lines(0, "group/mod.rs", groups), [3, 4]);
+        assert_eq!(banned_lines("group/mod.rs", groups), [3, 4]);
         assert_eq!(
-            lines(0, "group/mod.rs", "use std::time as t; fn f() { t::Instant::now() }"),
+            banned_lines("group/mod.rs", "use std::time as t; fn f() { t::Instant::now() }"),
             [1]
         );
         let maps = "fn f() { std::collections::hash_map::HashMap::new()\n}\n\
                     use std::collections as c; fn g() {\nc::HashMap::new(); c::BTreeMap::new();\n\
                     c::hash_set::HashSet::new() }\nuse std::hash::{Hash,\n RandomState};\n\
                     use hashbrown::hash_table as h;\nuse std::collections::*; use std::hash::*;";
-        assert_eq!(lines(0, "group/mod.rs", maps), [1, 4, 5, 7, 8, 9, 9]);
+        assert_eq!(banned_lines("group/mod.rs", maps), [1, 4, 5, 7, 8, 9, 9]);
         assert_eq!(
-            lines(0, "group/mod.rs", "use std::{collections::BTreeMap, hash::Hash};"),
+            banned_lines("group/mod.rs", "use std::{collections::BTreeMap, hash::Hash};"),
             [0; 0]
         );
-        assert_eq!(lines(0, "lib.rs", "use pgwire::{api, messages::data};"), [1]);
-        assert_eq!(lines(0, "group/mod.rs", "use rand_chacha::ChaCha8Rng;"), [0; 0]);
-        assert_eq!(lines(1, "frame.rs", "use std::fs;"), [0; 0]);
+        assert_eq!(banned_lines("group/mod.rs", "use rand_chacha::ChaCha8Rng;"), [0; 0]);
     }
 }

@@ -1,59 +1,59 @@
-//! The paths that a source file names, resolved: what `use` groups, `self`, `super` and `crate` stand for.
+//! Extracts the paths in a source file, expanding `use` groups, `self`, `super` and `crate`.
 //!
-//! It looks at tokens, not at a syntax tree, so that it sees into the arguments of macros too.
+//! It reads tokens instead of a syntax tree so that it also finds paths in macro arguments.
 
 use std::collections::BTreeSet;
 
 use proc_macro2::{Delimiter, Ident, TokenStream, TokenTree};
 
-/// Whose a path is.
+/// The namespace in which a path's first segment is resolved.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Whose {
-    /// From the root of the crate.
-    Own,
-    /// It begins with the name of another crate, or with one that the file does not explain.
-    Foreign,
-    /// It begins with a name that the file imports or declares, which was judged there.
+pub enum Origin {
+    /// The root of the current crate.
+    Crate,
+    /// Another crate, or a name that the file neither imports nor declares.
+    External,
+    /// A name that the file imports or declares. The import is reported as a path of its own.
     Local,
 }
 
-/// A path, and the line of what it imports, or that it begins on.
+/// A path and its line: that of the imported name in a `use`, and otherwise the first line.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NamedPath {
     pub line: usize,
-    pub whose: Whose,
-    /// In an item that is compiled for tests only.
+    pub origin: Origin,
+    /// Whether the path is inside a `#[cfg(test)]` item.
     pub in_tests: bool,
-    /// The last is `*` where everything in it is meant.
+    /// The segments. The last one is `*` for a glob import.
     pub segments: Vec<String>,
 }
 
-/// The paths in the text of a file, in its order, and each import of a `use` group for itself. `module` is
-/// what the file is, from the root of its crate.
+/// Returns the paths in `text` in source order, with one entry per name in a `use` group.
+/// `module` is the file's module path, relative to the root of its crate.
 ///
 /// # Errors
-/// The text is not Rust.
+/// Fails if `text` cannot be tokenized as Rust.
 pub fn named_paths(text: &str, module: &[String]) -> Result<Vec<NamedPath>, String> {
     let tokens: TokenStream = text.parse().map_err(|error| format!("{error}"))?;
     let mut walk = Walk::default();
     walk.tokens(tokens, module);
     let Walk { found, known, .. } = walk;
-    let explained = |(mut path, is_global): (NamedPath, bool)| {
-        let first = path.segments.first().filter(|_| path.whose == Whose::Foreign && !is_global);
+    let classify = |(mut path, is_global): (NamedPath, bool)| {
+        let first = path.segments.first().filter(|_| path.origin == Origin::External && !is_global);
         if first.is_some_and(|first| known.contains(first)) {
-            path.whose = Whose::Local;
+            path.origin = Origin::Local;
         }
         path
     };
-    Ok(found.into_iter().map(explained).collect())
+    Ok(found.into_iter().map(classify).collect())
 }
 
 #[derive(Default)]
 struct Walk {
-    /// Each with whether it begins with `::`.
+    /// The paths found so far, each with a flag that is set if it starts with `::`.
     found: Vec<(NamedPath, bool)>,
     in_tests: bool,
-    /// Names that the file imports or declares modules of.
+    /// The imported names and declared modules of the file.
     known: BTreeSet<String>,
 }
 
@@ -66,7 +66,7 @@ impl Walk {
         }
     }
 
-    /// Takes what begins at a token; gives where the next thing does.
+    /// Consumes the construct that starts at token `at`, and returns the position after it.
     fn item(&mut self, tokens: &[TokenTree], at: usize, module: &[String]) -> usize {
         match &tokens[at] {
             TokenTree::Group(group) => {
@@ -95,16 +95,16 @@ impl Walk {
         }
     }
 
-    /// Takes a whole item: up to a semicolon, or a body.
+    /// Consumes a `#[cfg(test)]` item up to its semicolon or the end of its body.
     fn item_of_tests(&mut self, tokens: &[TokenTree], mut at: usize, module: &[String]) -> usize {
         let outer = std::mem::replace(&mut self.in_tests, true);
         while at < tokens.len() {
-            let begun = at;
+            let start = at;
             at = self.item(tokens, at, module);
-            let is_end = match &tokens[begun] {
+            let is_end = match &tokens[start] {
                 TokenTree::Group(group) => group.delimiter() == Delimiter::Brace,
                 TokenTree::Punct(punct) => punct.as_char() == ';',
-                // Its body is taken together with its name.
+                // A module's body is consumed together with its name.
                 TokenTree::Ident(word) => *word == "mod",
                 TokenTree::Literal(_) => false,
             };
@@ -128,7 +128,7 @@ impl Walk {
         at + 3
     }
 
-    /// Takes the tree of a `use` behind `prefix`; gives where it ends.
+    /// Consumes the `use` tree that follows `prefix`, and returns the position after it.
     fn use_tree(
         &mut self,
         tokens: &[TokenTree],
@@ -162,7 +162,7 @@ impl Walk {
                 Some(TokenTree::Ident(word)) => {
                     so_far.push(word.clone());
                     at += 1;
-                    // A name that nothing follows is what is imported.
+                    // The last name of the path is the imported one.
                     let ends = !is_separator(tokens, at)
                         && !matches!(tokens.get(at), Some(TokenTree::Ident(word)) if *word == "as");
                     if ends {
@@ -180,7 +180,7 @@ impl Walk {
     fn import(&mut self, path: &[Ident], glob: Option<&str>, is_global: bool, module: &[String]) {
         let Some(last) = path.last() else { return };
         let mut segments: Vec<String> = path.iter().map(ToString::to_string).collect();
-        // `{self}` is what the group is of.
+        // `{self}` imports the group's prefix.
         if segments.len() > 1 && segments.last().is_some_and(|last| last == "self") {
             segments.pop();
         }
@@ -190,23 +190,23 @@ impl Walk {
 
     fn note(&mut self, at: &Ident, segments: Vec<String>, is_global: bool, module: &[String]) {
         let line = at.span().start().line;
-        let (whose, segments) = match segments.first().map(String::as_str) {
-            Some("crate") => (Whose::Own, segments[1..].to_vec()),
+        let (origin, segments) = match segments.first().map(String::as_str) {
+            Some("crate") => (Origin::Crate, segments[1..].to_vec()),
             Some("self" | "super") => {
                 let relative = segments.iter().take_while(|s| *s == "self" || *s == "super");
                 let up = relative.clone().filter(|s| *s == "super").count();
                 let down = relative.count();
                 let base = &module[..module.len().saturating_sub(up)];
-                (Whose::Own, base.iter().chain(&segments[down..]).cloned().collect())
+                (Origin::Crate, base.iter().chain(&segments[down..]).cloned().collect())
             }
-            _ => (Whose::Foreign, segments),
+            _ => (Origin::External, segments),
         };
         let in_tests = self.in_tests;
-        self.found.push((NamedPath { line, whose, in_tests, segments }, is_global));
+        self.found.push((NamedPath { line, origin, in_tests, segments }, is_global));
     }
 }
 
-/// Whether an attribute says so.
+/// Returns whether the attribute is `cfg(test)`.
 fn is_for_tests(token: Option<&TokenTree>) -> bool {
     token.is_some_and(|token| token.to_string().replace(' ', "") == "[cfg(test)]")
 }
@@ -215,18 +215,18 @@ fn is_punct(token: Option<&TokenTree>, char: char) -> bool {
     matches!(token, Some(TokenTree::Punct(punct)) if punct.as_char() == char)
 }
 
-/// Whether `::` is at `at`.
+/// Returns whether the tokens at `at` are `::`.
 fn is_separator(tokens: &[TokenTree], at: usize) -> bool {
     is_punct(tokens.get(at), ':') && is_punct(tokens.get(at.wrapping_add(1)), ':')
 }
 
-/// Whether the word at `at` is the first of a path: neither the rest of one, nor a field, nor a lifetime.
+/// Returns whether the identifier at `at` starts a path and is not a field or a lifetime.
 fn begins_path(tokens: &[TokenTree], at: usize) -> bool {
     let Some(before) = at.checked_sub(1).map(|before| &tokens[before]) else { return true };
     if is_punct(Some(before), '.') || is_punct(Some(before), '\'') {
         return false;
     }
-    // `::word` begins one if no type or word is before it.
+    // `::word` starts a path unless a type or an identifier precedes it.
     let Some(separator) = at.checked_sub(2).filter(|at| is_separator(tokens, *at)) else {
         return true;
     };
@@ -237,7 +237,7 @@ fn begins_path(tokens: &[TokenTree], at: usize) -> bool {
     }
 }
 
-/// The words that `::` joins from `at` on, and where they end.
+/// Returns the segments of the path that starts at `at`, and the position after it.
 fn path(tokens: &[TokenTree], mut at: usize) -> (Vec<String>, usize) {
     let mut segments = Vec::new();
     while let Some(TokenTree::Ident(word)) = tokens.get(at) {
@@ -258,18 +258,18 @@ mod tests {
     fn shown(text: &str) -> Vec<String> {
         let module = ["exec", "join"].map(str::to_owned);
         let shown = |path: &NamedPath| {
-            let whose = match path.whose {
-                Whose::Own => "/",
-                Whose::Foreign => "",
-                Whose::Local => "~",
+            let origin = match path.origin {
+                Origin::Crate => "/",
+                Origin::External => "",
+                Origin::Local => "~",
             };
-            format!("{} {whose}{}", path.line, path.segments.join("::"))
+            format!("{} {origin}{}", path.line, path.segments.join("::"))
         };
         named_paths(text, &module).unwrap().iter().map(shown).collect()
     }
 
     #[test]
-    fn what_a_use_imports_is_taken_apart() {
+    fn use_groups_are_expanded() {
         assert_eq!(
             shown("use crate::{\n  base::{self, Row as R},\n  sql::*,\n};"),
             ["2 /base", "2 /base::Row", "3 /sql::*"]
@@ -289,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn a_path_is_found_wherever_it_stands() {
+    fn paths_are_found_in_every_position() {
         let text = "fn f(x: &'a crate::sql::Plan) -> <T as crate::exec::Run>::Out {\n\
                     assert!(matches!(x.y, super::super::admin::Z::<u8> { .. }));\n\
                     ::rand::random(); raft::Node::new(); x.raft::<u8>(); $crate::seam::probe::f() }";
@@ -312,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_compiled_for_tests_only_is_known() {
+    fn paths_in_test_items_are_marked() {
         let text = "#[cfg(test)] use crate::a::A; use crate::b::B; #[cfg(test)] #[path = \"x\"] mod t { \
                     use crate::c::C; fn f() { crate::d::d() } } fn g() { crate::e::e() } \
                     #[cfg(test)] fn h() -> crate::f::F { crate::g::g() } #[cfg(feature)] use crate::h::H;";
@@ -327,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_that_the_file_explains_is_its_own() {
+    fn imported_and_declared_names_are_local() {
         assert_eq!(
             shown("use crate::raft; fn f() { raft::Node::new() }"),
             ["1 /raft", "1 ~raft::Node::new"]
