@@ -19,7 +19,7 @@ def pytest_addoption(parser):
         metavar="PROGRAM,...",
         help="fail instead of skipping when one of these programs is missing; 'all' means any",
     )
-    add("--update", action="store_true", help="rewrite the .expected files and suites/counts.json")
+    add("--update", action="store_true", help="rewrite the expected and generated files")
     add(
         "--suite-filter",
         metavar="PATTERN",

@@ -6,6 +6,8 @@
 
 mod file;
 mod parse;
+#[cfg(test)]
+mod reference;
 mod resolve;
 
 use std::collections::BTreeMap;
@@ -61,7 +63,7 @@ pub const SETTINGS: &[Setting] = &[
     Setting { default: Some("1G"), ..setting("memory", "SIZE", "Memory limit per instance, in bytes or with a suffix K, M, G or T (powers of 1024); at least 64M. One statement may use up to a quarter of it") },
     setting("admin-sock", "PATH", "Path of the Unix socket for `basalt admin`, which gives superuser access without a password. With several --cores, instance k uses PATH.k. Defaults to admin.sock in the instance's data directory"),
     setting("record", "DIR", "Directory in which to record all input of each instance for `basalt-sim replay`, in a new file per start. Recordings contain rows, statements and passwords, and grow without limit. Disabled by default"),
-    Setting { default: Some("info"), ..setting("log-level", "LEVEL", "Log level: off, error, warn, info, debug, trace, or a filter such as info,basalt_core=debug") },
+    Setting { default: Some("info"), ..setting("log-level", "LEVEL", "Log level: off, error, warn, info, debug, trace, or a filter such as info,basalt=debug") },
     Setting { default: Some("plain"), ..setting("log-format", "FORMAT", "Format of the log on stderr: plain or json") },
 ];
 
@@ -183,7 +185,10 @@ pub fn default_file() -> String {
                 continue;
             };
             let value = setting.default.unwrap_or("null");
-            out.push_str(&format!("  # {}\n  {key}: {value}\n", setting.help));
+            for sentence in setting.help.split_inclusive(". ") {
+                out.push_str(&format!("  # {}\n", sentence.trim_end()));
+            }
+            out.push_str(&format!("  {key}: {value}\n"));
         }
     }
     out

@@ -2,7 +2,7 @@
 //! rows, column names, types or SQLSTATEs.
 //!
 //! ```text
-//! tests/differential/run.py --queries 1000000 --seed 1
+//! tests/python -m tests.differential.run --queries 1000000 --seed 1
 //! ```
 //!
 //! Each round creates random [tables](schema) on both servers and runs a few thousand test cases

@@ -1,0 +1,74 @@
+"""Runs the examples of the guides and compares their output with the text.
+
+An `sql` block is input for the SQL shell of `basalt demo`, and an `sh` block is input for Bash. A
+`text` block directly after either kind is its expected output. The shell examples listen on the
+default ports, so stop any local cluster first.
+"""
+
+import contextlib
+import os
+import re
+import signal
+import subprocess
+
+import pytest
+
+from tests.harness.paths import ROOT, server_binary
+
+EXAMPLE = re.compile(r"^```(\w+)\n(.*?)^```\n(?:\n```text\n(.*?)^```\n)?", re.S | re.M)
+TIMEOUT_SECONDS = 240
+
+
+def examples(document, language):
+    """Returns the input and the expected output of each example in `language`."""
+    found = EXAMPLE.findall((ROOT / document).read_text())
+    selected = [(source, output) for kind, source, output in found if kind == language]
+    assert selected, f"{document} has no {language} examples"
+    return selected
+
+
+def lines(text):
+    return [line.rstrip() for line in text.splitlines() if line.strip()]
+
+
+def run(command, directory):
+    """Returns the exit status and output of a command, and kills any server that it left behind."""
+    path = f"{server_binary().resolve().parent}{os.pathsep}{os.environ['PATH']}"
+    log = directory / "output"
+    with log.open("w") as output:
+        process = subprocess.Popen(
+            command,
+            cwd=directory,
+            env={**os.environ, "PATH": path},
+            stdin=subprocess.DEVNULL,
+            stdout=output,
+            stderr=subprocess.STDOUT,
+            start_new_session=True,
+        )
+    try:
+        process.wait(TIMEOUT_SECONDS)
+    except subprocess.TimeoutExpired:
+        pytest.fail(f"the examples did not finish:\n{log.read_text()}")
+    finally:
+        with contextlib.suppress(ProcessLookupError):
+            os.killpg(process.pid, signal.SIGKILL)
+    return process.returncode, log.read_text()
+
+
+@pytest.mark.parametrize("document", ["README.md", "docs/tutorial.md"])
+def test_sql_examples_print_the_documented_output(document, tmp_path):
+    sql = examples(document, "sql")
+    commands = [f"--command={source}" for source, _ in sql]
+    _, output = run([server_binary(), "demo", "--continue-on-error", *commands], tmp_path)
+    assert lines(output) == lines("".join(expected for _, expected in sql))
+
+
+@pytest.mark.needs("psql", "curl")
+@pytest.mark.parametrize("document", ["docs/tutorial.md", "docs/operations.md"])
+def test_shell_examples_succeed(document, tmp_path):
+    shell = examples(document, "sh")
+    status, output = run(["bash", "-ec", "".join(source for source, _ in shell)], tmp_path)
+    assert status == 0, output
+    remaining = iter(lines(output))
+    for line in lines("".join(expected for _, expected in shell)):
+        assert line in remaining, f"{line!r} is missing or out of order in:\n{output}"
