@@ -20,6 +20,7 @@ use std::collections::{BTreeMap, VecDeque};
 use basalt_base::{SqlError, SqlResult, SqlState};
 use bytes::{Bytes, BytesMut};
 use pgwire::messages::cancel::CancelRequest;
+use pgwire::messages::copy::{CopyData, CopyDone, CopyFail};
 use pgwire::messages::startup::{SASLInitialResponse, SASLResponse, SecretKey, SslRequest};
 use pgwire::messages::{Message, extendedquery, simplequery, startup, terminate};
 
@@ -73,6 +74,8 @@ pub struct ResultSet {
     /// The columns from `RowDescription`. Empty if the server sent none.
     pub columns: Vec<Column>,
     pub rows: Vec<Vec<Option<Bytes>>>,
+    /// The `CopyData` messages of `COPY TO STDOUT`; `None` for any other statement.
+    pub copy_out: Option<Vec<Bytes>>,
     pub end: ResultEnd,
 }
 
@@ -189,6 +192,7 @@ pub struct Client {
     parameters: BTreeMap<String, String>,
     cancel_key: Option<CancelKey>,
     startup_notices: Vec<ServerError>,
+    copy_in_requested: bool,
 }
 
 impl Client {
@@ -204,6 +208,7 @@ impl Client {
             parameters: BTreeMap::new(),
             cancel_key: None,
             startup_notices: Vec::new(),
+            copy_in_requested: false,
         }
     }
 
@@ -232,6 +237,12 @@ impl Client {
     /// sent it.
     pub fn cancel_key(&self) -> Option<&CancelKey> {
         self.cancel_key.as_ref()
+    }
+
+    /// Returns true once for each `COPY FROM STDIN` that is waiting for data. The caller must then
+    /// send [`copy_data`] messages, followed by [`copy_done`] or [`copy_fail`].
+    pub fn take_copy_in_request(&mut self) -> bool {
+        std::mem::take(&mut self.copy_in_requested)
     }
 
     /// Processes bytes received from the server, and appends any authentication responses to `out`.
@@ -280,6 +291,11 @@ impl Client {
                 self.reply.open_result().rows.push(row);
             }
             b'C' => self.reply.open_result().end = ResultEnd::Complete(body.str()?.to_owned()),
+            b'G' => self.copy_in_requested = true,
+            b'H' => self.reply.open_result().copy_out = Some(Vec::new()),
+            b'd' => self.reply.open_result().copy_out.get_or_insert_default().push(frame.body.clone()),
+            // CopyDone: CommandComplete follows and ends the result.
+            b'c' => {}
             b's' => self.reply.open_result().end = ResultEnd::Suspended,
             b'I' => self.reply.open_result().end = ResultEnd::Empty,
             // ParseComplete, BindComplete, CloseComplete, NoData, NegotiateProtocolVersion.
@@ -315,7 +331,7 @@ impl Client {
             return Ok(());
         }
         let Some(scram) = &mut self.scram else {
-            return Err(protocol_violation("the server requires a password"));
+            return Err(SqlError::new(SqlState::InvalidPassword, "the server requires a password"));
         };
         match step {
             10 => {
@@ -463,6 +479,21 @@ pub fn sync(out: &mut BytesMut) {
 
 pub fn terminate(out: &mut BytesMut) {
     append(out, &terminate::Terminate::new());
+}
+
+/// Appends a chunk of `COPY FROM STDIN` data. Chunks need not end at row boundaries.
+pub fn copy_data(out: &mut BytesMut, data: Bytes) {
+    append(out, &CopyData::new(data));
+}
+
+/// Completes a `COPY FROM STDIN`.
+pub fn copy_done(out: &mut BytesMut) {
+    append(out, &CopyDone::new());
+}
+
+/// Aborts a `COPY FROM STDIN`. The server includes `reason` in its error.
+pub fn copy_fail(out: &mut BytesMut, reason: &str) {
+    append(out, &CopyFail::new(reason.to_owned()));
 }
 
 /// Appends `Parse`, `Bind`, `Describe`, `Execute` and `Sync` for the unnamed statement, with values
