@@ -30,13 +30,15 @@ pub enum Command {
     /// Run a server: bootstrap a new cluster, join an existing one, or restart from a data
     /// directory
     Run(RunArguments),
-    /// Run SQL as the superuser through an instance's admin socket, interactively or from stdin
+    /// Open an SQL shell on a postgres:// URL
+    Sql(SqlArguments),
+    /// Open an SQL shell as the superuser on an instance's admin socket
     Admin(AdminArguments),
     /// Show the state of a cluster's instances and replica sets
     Status(StatusArguments),
     /// Permanently remove an instance or a replica set from a cluster
     Expel(ExpelArguments),
-    /// Run a local demo cluster in a single process
+    /// Start a temporary local cluster with sample data and open an SQL shell
     Demo(DemoArguments),
     /// Print the default configuration
     #[command(subcommand)]
@@ -51,19 +53,45 @@ pub enum ConfigCommand {
     Default,
 }
 
-/// Options of `basalt admin`.
+/// The arguments of `basalt sql`.
+#[derive(Args, Debug)]
+pub struct SqlArguments {
+    /// postgres://USER[:PASSWORD]@HOST[:PORT][/DATABASE][?PARAMETER=VALUE&...]
+    ///
+    /// The parameters are sslmode (disable, prefer, require or verify-full), sslrootcert,
+    /// application_name and options. If the URL has no password, it is read from PGPASSWORD or
+    /// prompted for.
+    pub url: String,
+    #[command(flatten)]
+    pub shell: ShellArguments,
+}
+
+/// The arguments of `basalt admin`.
 #[derive(Args, Debug)]
 pub struct AdminArguments {
     /// Path of the instance's admin socket, for example data/admin.sock
     pub socket: PathBuf,
-    /// Print results as aligned tables (the default)
+    #[command(flatten)]
+    pub shell: ShellArguments,
+}
+
+/// The options shared by every command that opens the SQL shell.
+#[derive(Args, Debug)]
+pub struct ShellArguments {
+    /// Run these statements and exit; may be repeated
+    #[arg(short, long, value_name = "SQL", allow_hyphen_values = true)]
+    pub command: Vec<String>,
+    /// Run the rest of a script after an error; the exit status is still nonzero
+    #[arg(long)]
+    pub continue_on_error: bool,
+    /// Print aligned tables (the default)
     #[arg(short, long, group = "format")]
     pub table: bool,
-    /// Print each result as one line of JSON
+    /// Print one line of JSON per result
     #[arg(short, long, group = "format")]
     pub json: bool,
     /// Print results as CSV with a header line
-    #[arg(short, long, group = "format")]
+    #[arg(long, group = "format")]
     pub csv: bool,
 }
 
@@ -110,6 +138,7 @@ fn instance_uuid(text: &str) -> Result<Uuid, &'static str> {
         .map_err(|_| "expected a UUID from `basalt status`; use --replicaset for a replica set")
 }
 
+/// The arguments of `basalt demo`.
 #[derive(Args, Debug)]
 pub struct DemoArguments {
     /// Number of instances, from 1 to 32
@@ -125,6 +154,14 @@ pub struct DemoArguments {
     /// Log level: off, error, warn, info, debug, trace, or a filter such as info,basalt_core=debug
     #[arg(long, value_name = "LEVEL", default_value = "warn", env = "BASALT_LOG_LEVEL")]
     pub log_level: String,
+    /// Do not load the sample data into a new cluster
+    #[arg(long)]
+    pub empty: bool,
+    /// Serve until interrupted instead of opening a shell; implied if stdin is not a terminal
+    #[arg(long, conflicts_with = "ShellArguments")]
+    pub no_shell: bool,
+    #[command(flatten)]
+    pub shell: ShellArguments,
 }
 
 /// The command line of `basalt run`: setting flags, `-c` overrides and the configuration file path.

@@ -24,14 +24,23 @@ pub fn start(level: &str, format: LogFormat) -> Result<()> {
     Ok(())
 }
 
-/// Parses a log level or a filter such as `info,basalt_core=debug`. Any other single word is
+/// Starts logging to a file instead of stderr, appending if the file exists.
+pub fn start_in_file(level: &str, path: &std::path::Path) -> Result<()> {
+    let builder = tracing_subscriber::fmt().with_env_filter(filter(level)?);
+    let file = std::fs::File::options().create(true).append(true).open(path);
+    let file = file.with_context(|| format!("cannot open log file {}", path.display()))?;
+    builder.with_writer(file).log_internal_errors(false).with_ansi(false).init();
+    Ok(())
+}
+
+/// Parses a log level or a filter such as `info,basalt=debug`. Any other single word is
 /// rejected, because `EnvFilter` would treat it as a target name and silence all other logs.
 fn filter(level: &str) -> Result<EnvFilter> {
     let is_filter = level.contains(['=', ',', '[']);
     ensure!(
         is_filter || (!level.is_empty() && level.parse::<LevelFilter>().is_ok()),
         "{level:?} is not a log level; expected off, error, warn, info, debug, trace, or a filter such as \
-         info,basalt_core=debug"
+         info,basalt=debug"
     );
     EnvFilter::try_new(level).with_context(|| format!("log level {level:?}"))
 }
@@ -42,7 +51,7 @@ mod tests {
 
     #[test]
     fn misspelled_level_is_rejected() {
-        for level in ["off", "error", "WARN", "info", "debug", "trace", "info,basalt_core=debug"] {
+        for level in ["off", "error", "WARN", "info", "debug", "trace", "info,basalt=debug"] {
             assert!(filter(level).is_ok(), "{level}");
         }
         for level in ["", "warning", "infoo", "basalt_core", "info,basalt_core=loud"] {

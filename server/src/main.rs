@@ -9,7 +9,6 @@
 //! Every fatal error during startup or operation is reported as one line on stderr and a nonzero
 //! exit status.
 
-mod admin;
 mod allocator;
 mod arguments;
 mod demo;
@@ -22,6 +21,7 @@ mod reload;
 mod run;
 mod secret;
 mod settings;
+mod shell;
 mod status;
 mod tls;
 
@@ -59,7 +59,8 @@ fn main() -> ExitCode {
 fn execute(command: Command) -> anyhow::Result<ExitCode> {
     match command {
         Command::Run(arguments) => run::run(&arguments.sources()?.resolve()?),
-        Command::Admin(arguments) => admin::run(&arguments),
+        Command::Sql(arguments) => shell::run_sql(&arguments),
+        Command::Admin(arguments) => shell::run_admin(&arguments),
         Command::Status(arguments) => status::run(&arguments.cluster),
         Command::Expel(arguments) => expel::run(&arguments),
         Command::Demo(arguments) => demo::run(&arguments),

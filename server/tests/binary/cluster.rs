@@ -6,7 +6,7 @@ use crate::demo::Demo;
 fn demo_serves_statements_and_keeps_data_across_restart() {
     let directory = tempfile::tempdir().unwrap();
     let demo = Demo::start(directory.path());
-    assert_eq!(demo.greeting.matches("psql \"postgres://admin:").count(), 3);
+    assert_eq!(demo.greeting.matches("\"postgres://admin:").count(), 3);
     let script = "create table t (id int primary key, v text);\n\
                   insert into t values (1, 'a;b'), (2, null);\nselect * from t order by id";
     assert_eq!(demo.admin(script), (true, "id,v\n1,a;b\n2,\n".to_owned()));
@@ -18,7 +18,7 @@ fn demo_serves_statements_and_keeps_data_across_restart() {
                 copy c to stdout;";
     assert_eq!(demo.admin(dump), (true, "1\ta;b\n2\t\\N\n".to_owned()));
     let (succeeded, printed) = demo.admin("copy c from stdin;\n3\tcut off\n");
-    assert!(!succeeded && printed.contains("the data do not end with"), "{printed}");
+    assert!(!succeeded && printed.contains("missing end-of-data marker"), "{printed}");
     let (succeeded, printed) = demo.admin("copy d from stdin;\n1\tx\n\\.\ncopy c to stdout;");
     assert!(!succeeded && printed.starts_with("1\ta;b\n2\t\\N\nERROR:  "), "{printed}");
     assert_eq!(printed.matches("ERROR").count(), 1, "COPY data ran as SQL: {printed}");

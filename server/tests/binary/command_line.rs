@@ -43,7 +43,7 @@ fn command_line_errors_name_their_cause() {
         (&["status"], "--cluster-secret-file must point to cluster.secret"),
         (&["run", "--peer", "a:1"], "the cluster secret is required to join a cluster"),
         (&["run", "--log-level", "warning"], "\"warning\" is not a log level"),
-        (&["demo", "--nodes", "1", "--replication-factor", "3"], "1 nodes cannot hold 3 copies"),
+        (&["demo", "--nodes", "1", "--replication-factor", "3"], "--replication-factor 3 requires"),
         (&["fly"], "unrecognized subcommand 'fly'"),
     ];
     for (args, expected) in cases {

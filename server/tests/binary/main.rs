@@ -10,5 +10,7 @@ mod nested_definitions;
 mod process;
 mod recording;
 mod retries;
+mod shell;
+mod terminal;
 mod tokio_client;
 mod wire_values;

@@ -73,6 +73,11 @@ impl Process {
         output
     }
 
+    /// Waits for the process to exit and returns whether it succeeded.
+    pub fn wait(mut self) -> bool {
+        self.0.wait().unwrap().success()
+    }
+
     /// Sends a signal, given as an option of `kill` such as `-TERM`.
     pub fn signal(&self, signal: &str) {
         let pid = self.0.id().to_string();
@@ -97,6 +102,7 @@ impl Drop for Process {
 /// stderr.
 pub fn admin(socket: &Path, script: &str) -> (bool, String, String) {
     let mut admin = basalt(&["admin".as_ref(), socket.as_os_str(), "--csv".as_ref()])
+        .arg("--continue-on-error")
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())

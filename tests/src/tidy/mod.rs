@@ -69,7 +69,7 @@ const LAYERED_CRATES: [LayeredCrate; 4] = [
             "instances",
             "logging",
             "peers",
-            "admin",
+            "shell",
             "reload",
             "secret",
             "tls",

@@ -1,0 +1,167 @@
+//! The configuration and data directory of a demo cluster.
+
+use std::collections::BTreeMap;
+use std::io::{Read, Write};
+use std::net::{TcpListener, TcpStream};
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, bail};
+use basalt_net::reactor;
+use tokio::sync::watch;
+
+use crate::instances::InstanceOptions;
+use crate::secret::SecretFile;
+use crate::settings::HostPort;
+
+const READY_TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// The ports that a new cluster picks from. They are below the ephemeral range, so outgoing
+/// connections cannot take them while the cluster is stopped.
+const PORTS: Range<u16> = 10_000..32_000;
+const PORTS_FILE: &str = "ports";
+
+/// The directory that holds the data of all instances.
+pub struct Directory {
+    pub path: PathBuf,
+    /// Deletes the directory when dropped. `None` if the user chose the directory.
+    pub temporary: Option<tempfile::TempDir>,
+    /// Whether no cluster has been started in the directory before.
+    pub is_new: bool,
+}
+
+impl Directory {
+    /// Opens or creates `path`, or creates a temporary directory if it is `None`.
+    pub fn open(path: Option<&Path>) -> Result<Directory> {
+        if let Some(path) = path {
+            std::fs::create_dir_all(path)
+                .with_context(|| format!("cannot create directory {}", path.display()))?;
+            let is_new = !path.join(PORTS_FILE).exists();
+            return Ok(Directory { path: path.to_owned(), temporary: None, is_new });
+        }
+        let temporary = tempfile::Builder::new()
+            .prefix("basalt-demo-")
+            .tempdir()
+            .context("cannot create a temporary directory")?;
+        Ok(Directory {
+            path: temporary.path().to_owned(),
+            temporary: Some(temporary),
+            is_new: true,
+        })
+    }
+}
+
+/// Returns the options of `count` instances whose data directories are inside `directory`.
+pub fn instances(
+    count: u8,
+    replication_factor: u8,
+    directory: &Path,
+) -> Result<Vec<InstanceOptions>> {
+    let secrets = watch::channel(SecretFile::in_directory(directory)?.read()?).1;
+    let ports = ports(usize::from(count) * 3, &directory.join(PORTS_FILE))?;
+    let address = |port: u16| HostPort { host: "127.0.0.1".to_owned(), port };
+    let first = address(ports[0]);
+    let instances = ports.chunks(3).enumerate().map(|(k, ports)| {
+        let [listen, pg, http] = [0, 1, 2].map(|index| address(ports[index]));
+        let data_dir = directory.join(format!("node{}", k + 1));
+        // The instances share one process, and therefore its limit on open files.
+        let limits = basalt_core::Limits { connections: 1_000, ..basalt_core::Limits::default() };
+        let reactor = reactor::Config {
+            listen: listen.to_string(),
+            advertise: None,
+            pg_listen: Some(pg.to_string()),
+            http_listen: Some(http.to_string()),
+            admin_socket: Some(data_dir.join("admin.sock")),
+            connections_max: limits.connections,
+            peer_connections_max: reactor::PEER_CONNECTIONS_MAX,
+            // Busy polling would take CPU time from the other instances and from the client.
+            spin: Duration::ZERO,
+            memory: None,
+            secrets: secrets.clone(),
+        };
+        let instance = basalt_core::Config {
+            address: listen.to_string(),
+            pg_address: pg.to_string(),
+            http_address: http.to_string(),
+            peers: vec![first.to_string()],
+            cluster_name: Some("demo".to_owned()),
+            instance_name: None,
+            replicaset_name: None,
+            tier: "default".to_owned(),
+            replication_factor,
+            failure_domain: BTreeMap::new(),
+            limits,
+            times: basalt_core::Times::of_servers(),
+        };
+        InstanceOptions { data_dir, address: listen, core: None, record: None, reactor, instance }
+    });
+    Ok(instances.collect())
+}
+
+/// Returns the ports recorded in `file`, or picks free ports and records them. Addresses are part
+/// of the cluster's state, so a restarted cluster must listen on the same ports.
+fn ports(count: usize, file: &Path) -> Result<Vec<u16>> {
+    if let Ok(text) = std::fs::read_to_string(file) {
+        let ports: Result<Vec<u16>, _> = text.split_whitespace().map(str::parse).collect();
+        let ports = ports.with_context(|| format!("{} does not list ports", file.display()))?;
+        if ports.len() != count {
+            let nodes = ports.len() / 3;
+            bail!("the existing cluster has {nodes} nodes; restart it with --nodes {nodes}");
+        }
+        return Ok(ports);
+    }
+    // The offset keeps clusters that start at the same time from picking the same ports.
+    let offset = std::process::id() as usize * 16 % PORTS.len();
+    let ports: Vec<u16> = (PORTS.skip(offset).chain(PORTS))
+        .filter(|port| TcpListener::bind(("127.0.0.1", *port)).is_ok())
+        .take(count)
+        .collect();
+    let text: Vec<_> = ports.iter().map(ToString::to_string).collect();
+    std::fs::write(file, text.join(" "))
+        .with_context(|| format!("cannot write {}", file.display()))?;
+    Ok(ports)
+}
+
+/// Waits until the readiness endpoint at each HTTP address reports success.
+pub fn wait_until_ready(http: &[String]) -> Result<()> {
+    let start = Instant::now();
+    for address in http {
+        while !is_ready(address) {
+            if start.elapsed() > READY_TIMEOUT {
+                bail!("the cluster was not ready within {} s", READY_TIMEOUT.as_secs());
+            }
+            std::thread::sleep(POLL_INTERVAL);
+        }
+    }
+    Ok(())
+}
+
+fn is_ready(address: &str) -> bool {
+    let probe = || -> std::io::Result<bool> {
+        let mut stream = TcpStream::connect(address)?;
+        stream.set_read_timeout(Some(Duration::from_secs(1)))?;
+        write!(stream, "GET /health/ready HTTP/1.1\r\nHost: {address}\r\n\r\n")?;
+        let mut response = String::new();
+        stream.read_to_string(&mut response)?;
+        Ok(response.starts_with("HTTP/1.1 200 "))
+    };
+    probe().unwrap_or(false)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_restarted_cluster_keeps_its_ports_and_its_size() {
+        let directory = tempfile::tempdir().unwrap();
+        let addresses = || {
+            let instances = instances(3, 3, directory.path()).unwrap();
+            instances.into_iter().map(|options| options.instance.pg_address).collect::<Vec<_>>()
+        };
+        assert_eq!(addresses(), addresses());
+        let error = instances(2, 2, directory.path()).unwrap_err().to_string();
+        assert!(error.contains("has 3 nodes"), "{error}");
+    }
+}

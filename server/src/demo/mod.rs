@@ -1,0 +1,226 @@
+//! `basalt demo`: a local cluster in one process, with sample data and an SQL shell.
+//!
+//! The main thread watches the instances and the signals. Setup and the shell block, so they run on
+//! another thread, which is abandoned if an instance fails or a signal arrives first.
+
+mod cluster;
+
+use std::fmt::Write as _;
+use std::future::pending;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use anyhow::{Context, Result, bail};
+use basalt_net::Bound;
+use tokio::runtime::Runtime;
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::task::spawn_blocking;
+
+use crate::arguments::DemoArguments;
+use crate::process::{Process, Signals, judge, runtime};
+use crate::settings::LogFormat;
+use crate::shell::{self, Connection, Shell, Target, TerminalGuard};
+use crate::{logging, say, secret};
+use cluster::Directory;
+
+const DEFAULT_REPLICATION_FACTOR: u8 = 3;
+const LOG_FILE: &str = "demo.log";
+
+const SAMPLE_DATA: &str = include_str!("sample.sql");
+const SAMPLE_EXISTS: &str = "SELECT count(*) = 3 FROM pg_catalog.pg_class \
+                             WHERE relname IN ('warehouse', 'customer', 'orders')";
+const SAMPLE_QUERIES: &str = "
+The sample tables are warehouse, customer and orders. Try:
+
+  SELECT * FROM orders WHERE o_w_id = 1;
+
+  SELECT w_city, c_name, sum(o_total) FROM orders
+    JOIN customer ON c_w_id = o_w_id AND c_id = o_c_id
+    JOIN warehouse ON w_id = o_w_id
+    GROUP BY w_city, c_name ORDER BY 3 DESC;
+
+  SELECT name, replicaset_name, current_state FROM _pico_instance;
+";
+
+/// The demo's activity once the cluster is ready.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Mode {
+    /// Runs the shell on the terminal until the user quits.
+    Interactive,
+    /// Runs the `--command` statements and prints only their results.
+    Commands,
+    /// Serves clients until a signal arrives.
+    Serve,
+}
+
+impl Mode {
+    fn of(arguments: &DemoArguments) -> Mode {
+        if !arguments.shell.command.is_empty() {
+            Mode::Commands
+        } else if !arguments.no_shell && shell::is_foreground_terminal() {
+            Mode::Interactive
+        } else {
+            Mode::Serve
+        }
+    }
+}
+
+/// Starts the cluster, runs the shell or waits for a signal, and stops the cluster.
+pub fn run(arguments: &DemoArguments) -> Result<ExitCode> {
+    let nodes = arguments.nodes;
+    let factor = arguments.replication_factor.unwrap_or(nodes.min(DEFAULT_REPLICATION_FACTOR));
+    if factor > nodes {
+        bail!("--replication-factor {factor} requires at least --nodes {factor}");
+    }
+    let mode = Mode::of(arguments);
+    let directory = Directory::open(arguments.data_dir.as_deref())?;
+    if mode == Mode::Serve {
+        logging::start(&arguments.log_level, LogFormat::Plain)?;
+    } else {
+        // Log lines on stderr would be interleaved with the prompt and the results.
+        logging::start_in_file(&arguments.log_level, &directory.path.join(LOG_FILE))?;
+    }
+    let runtime = runtime()?;
+    let signals = Signals::listen(&runtime)?;
+    let mut process = Process::start(cluster::instances(nodes, factor, &directory.path)?, None)?;
+    if mode == Mode::Interactive {
+        say("Starting the cluster...\n");
+    }
+    let bound = process.bound.clone();
+    let status = runtime.block_on(async {
+        tokio::select! {
+            biased;
+            outcome = process.ended() => outcome.map_or(Ok(()), judge).map(|()| ExitCode::SUCCESS),
+            status = session(arguments, mode, bound, &directory, signals) => status,
+        }
+    });
+    if mode != Mode::Commands {
+        say("\nStopping the cluster.\n");
+    }
+    let stopped = stop(process, &runtime);
+    // Setup or the shell may still be blocked, so do not wait for their thread.
+    runtime.shutdown_background();
+    status.and_then(|status| stopped.map(|()| status))
+}
+
+/// Sets up the cluster and uses it. Returns when the cluster should stop.
+async fn session(
+    arguments: &DemoArguments,
+    mode: Mode,
+    bound: Vec<Bound>,
+    directory: &Directory,
+    mut signals: Signals,
+) -> Result<ExitCode> {
+    // A signal is the normal way to stop a server, but it leaves `--command` unfinished.
+    let interrupted = if mode == Mode::Commands { ExitCode::FAILURE } else { ExitCode::SUCCESS };
+    let socket = PathBuf::from(bound[0].admin.clone().unwrap_or_default());
+    let http: Vec<_> = bound.iter().filter_map(|bound| bound.http.clone()).collect();
+    let load_sample = directory.is_new && !arguments.empty;
+    let setup = spawn_blocking(move || set_up(&http, &socket, load_sample));
+    let setup = tokio::select! {
+        biased;
+        () = signals.next() => return Ok(interrupted),
+        setup = setup => setup??,
+    };
+    if mode != Mode::Commands {
+        say(&welcome(mode, &bound, directory, &setup)?);
+    }
+    let shell = Shell::new(setup.connection, &arguments.shell);
+    let _terminal = (mode == Mode::Interactive).then(TerminalGuard::new);
+    let work = async {
+        match mode {
+            Mode::Serve => pending().await,
+            Mode::Interactive | Mode::Commands => spawn_blocking(|| shell.run()).await?,
+        }
+    };
+    let stop_requested = async {
+        match mode {
+            Mode::Serve | Mode::Commands => signals.next().await,
+            // SIGINT belongs to the shell, where it cancels the running statement.
+            Mode::Interactive => terminated().await?,
+        }
+        Ok(interrupted)
+    };
+    tokio::select! {
+        biased;
+        status = stop_requested => status,
+        status = work => status,
+    }
+}
+
+/// Waits for SIGTERM, or for the SIGHUP of a closed terminal.
+async fn terminated() -> Result<()> {
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut hangup = signal(SignalKind::hangup())?;
+    tokio::select! {
+        biased;
+        _ = terminate.recv() => Ok(()),
+        _ = hangup.recv() => Ok(()),
+    }
+}
+
+/// Stops the instances gracefully, unless another signal cuts the wait short.
+fn stop(process: Process, runtime: &Runtime) -> Result<()> {
+    let mut signals = Signals::listen(runtime)?;
+    runtime.block_on(async {
+        tokio::select! {
+            biased;
+            stopped = process.stop() => stopped,
+            () = signals.next() => Ok(()),
+        }
+    })
+}
+
+/// The result of setting up a cluster.
+struct Setup {
+    /// A superuser session on the first instance.
+    connection: Connection,
+    /// The superuser's password, which changes at every start.
+    password: String,
+    has_sample: bool,
+}
+
+fn set_up(http: &[String], socket: &Path, load_sample: bool) -> Result<Setup> {
+    cluster::wait_until_ready(http)?;
+    let mut connection = Connection::open(Target::admin(socket))?;
+    // The superuser can only connect over TCP once it has a password. The prefix satisfies the
+    // password policy, which requires both cases and a digit.
+    let password = format!("Demo1-{}", shell::random_token()?);
+    connection
+        .execute(&format!("ALTER USER admin WITH PASSWORD '{password}'"))
+        .context("cannot set the superuser's password")?;
+    if load_sample {
+        connection.execute(SAMPLE_DATA).context("cannot load the sample data")?;
+    }
+    let has_sample = connection.execute(SAMPLE_EXISTS)?.single_value() == Some("t");
+    Ok(Setup { connection, password, has_sample })
+}
+
+fn welcome(mode: Mode, bound: &[Bound], directory: &Directory, setup: &Setup) -> Result<String> {
+    let (version, first) = (env!("CARGO_PKG_VERSION"), &bound[0]);
+    let mut out = format!("\nWelcome to Basalt {version}. ");
+    writeln!(out, "A {}-instance cluster is running on this machine.\n", bound.len())?;
+    writeln!(out, "Connect to any instance with basalt sql, psql or a PostgreSQL driver:")?;
+    for address in bound.iter().filter_map(|bound| bound.pg.as_ref()) {
+        writeln!(out, "  \"postgres://admin:{}@{address}/basalt\"", setup.password)?;
+    }
+    writeln!(out, "\nCluster page:  http://{}/", first.http.as_deref().unwrap_or_default())?;
+    writeln!(out, "Admin shell:   basalt admin {}", first.admin.as_deref().unwrap_or_default())?;
+    let (peer, secret) = (&first.advertise.0, directory.path.join(secret::FILE));
+    writeln!(out, "Join flags:    --peer {peer} --cluster-secret-file {}", secret.display())?;
+    if mode == Mode::Interactive {
+        writeln!(out, "Server log:    {}", directory.path.join(LOG_FILE).display())?;
+    }
+    match directory.temporary {
+        Some(_) => writeln!(out, "Data:          deleted on exit; use --data-dir to keep it")?,
+        None => writeln!(out, "Data:          {}", directory.path.display())?,
+    }
+    if setup.has_sample {
+        out.push_str(SAMPLE_QUERIES);
+    }
+    out.push_str(match mode {
+        Mode::Interactive => "\nType \\? for help, or \\q to quit and stop the cluster.\n\n",
+        Mode::Commands | Mode::Serve => "\nCtrl-C stops the cluster.\n",
+    });
+    Ok(out)
+}

@@ -1,0 +1,204 @@
+//! A blocking database session: the sans-I/O client of `basalt-pgwire`, driven over a socket.
+
+use std::io::{ErrorKind, Read, Write};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Instant;
+
+use anyhow::{Context, Result, anyhow, bail, ensure};
+use basalt_core::base::SqlState;
+use basalt_core::pgwire::client::{self, Client, ClientEvent, Login, Reply, ServerError};
+use bytes::{Bytes, BytesMut};
+
+use super::target::Target;
+use super::transport::{self, CONNECT_TIMEOUT, Stream};
+use crate::complain;
+
+/// The size of the read buffer, and the size at which buffered COPY data is sent.
+const CHUNK_BYTES: usize = 64 << 10;
+
+/// The data for `COPY FROM STDIN`. An error aborts the COPY and gives the reason.
+pub type CopySource<'a> = dyn Iterator<Item = Result<Vec<u8>>> + 'a;
+
+/// The error of a login that needs a password but has none.
+#[derive(Debug)]
+pub struct PasswordRequired;
+
+impl std::fmt::Display for PasswordRequired {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("the server requires a password; put it in the URL or set PGPASSWORD")
+    }
+}
+
+/// An authenticated session that uses the simple query protocol.
+pub struct Connection {
+    target: Target,
+    stream: Box<dyn Stream>,
+    client: Client,
+    /// The transaction status of the last `ReadyForQuery`: `I`, `T` or `E`.
+    status: u8,
+}
+
+impl Connection {
+    /// Connects and logs in. Fails with [`PasswordRequired`] if a password is needed but missing.
+    pub fn open(target: Target) -> Result<Connection> {
+        let client = Client::new(Login {
+            user: &target.user,
+            database: &target.database,
+            password: target.password.as_deref(),
+            nonce: &random_token()?,
+        });
+        let mut parameters = vec![
+            ("user", target.user.as_str()),
+            ("database", &target.database),
+            ("client_encoding", "UTF8"),
+            ("application_name", "basalt sql"),
+        ];
+        parameters.extend(target.parameters.iter().map(|(name, value)| (&**name, &**value)));
+        let mut startup = BytesMut::new();
+        client::startup_packet(&mut startup, 0, &parameters);
+        let stream = transport::connect(&target.address)?;
+        let mut connection = Connection { target, stream, client, status: b'I' };
+        connection.send(&mut startup)?;
+        let start = Instant::now();
+        loop {
+            match connection.client.event() {
+                Some(ClientEvent::Closed(error)) => return Err(to_error(&error)),
+                Some(_) => return Ok(connection),
+                None => connection.receive()?,
+            }
+            ensure!(start.elapsed() < CONNECT_TIMEOUT, "timed out while logging in");
+        }
+    }
+
+    pub fn target(&self) -> &Target {
+        &self.target
+    }
+
+    /// Returns the notices that the server sent during login.
+    pub fn login_notices(&self) -> &[ServerError] {
+        self.client.greeting()
+    }
+
+    /// Returns the transaction status: `I` (idle), `T` (in a transaction) or `E` (failed).
+    pub fn status(&self) -> u8 {
+        self.status
+    }
+
+    pub fn is_superuser(&self) -> bool {
+        self.client.parameters().get("is_superuser").is_some_and(|value| value == "on")
+    }
+
+    /// Runs statements that take no COPY data, and treats an SQL error as an error.
+    pub fn execute(&mut self, sql: &str) -> Result<Reply> {
+        let reply = self.query(sql, &mut std::iter::empty(), &AtomicBool::new(false))?;
+        reply.error.as_ref().map(to_error).map_or(Ok(reply), Err)
+    }
+
+    /// Runs statements, and cancels them if `interrupted` becomes true. SQL errors are part of the
+    /// reply; `Err` means that the connection is lost.
+    pub fn query(
+        &mut self,
+        sql: &str,
+        copy_source: &mut CopySource<'_>,
+        interrupted: &AtomicBool,
+    ) -> Result<Reply> {
+        let mut out = BytesMut::new();
+        client::query(&mut out, sql);
+        self.send(&mut out)?;
+        loop {
+            match self.client.event() {
+                Some(ClientEvent::Reply(reply)) => {
+                    self.status = reply.status;
+                    return Ok(reply);
+                }
+                Some(ClientEvent::Closed(error)) => return Err(to_error(&error)),
+                Some(ClientEvent::Ready) | None => self.receive()?,
+            }
+            if self.client.take_copy_in_request() {
+                self.copy_in(copy_source)?;
+            }
+            if interrupted.swap(false, Ordering::Relaxed) {
+                self.cancel().context("cannot cancel the statement")?;
+            }
+        }
+    }
+
+    fn copy_in(&mut self, source: &mut CopySource<'_>) -> Result<()> {
+        let mut out = BytesMut::new();
+        loop {
+            match source.next() {
+                Some(Ok(data)) => client::copy_data(&mut out, data.into()),
+                Some(Err(error)) => break client::copy_fail(&mut out, &error.to_string()),
+                None => break client::copy_done(&mut out),
+            }
+            if out.len() >= CHUNK_BYTES {
+                self.send(&mut out)?;
+            }
+        }
+        self.send(&mut out)
+    }
+
+    /// Sends a cancel request, which the protocol requires to use a separate connection.
+    fn cancel(&self) -> Result<()> {
+        let key = self.client.cancel_key().context("the server sent no cancel key")?;
+        let mut request = BytesMut::new();
+        client::cancel_request(&mut request, key);
+        let mut stream = transport::connect(&self.target.address)?;
+        stream.write_all(&request)?;
+        stream.flush()?;
+        // The server closes the connection after handling the request. Waiting briefly for that
+        // keeps a late request from canceling the next statement.
+        let _ = stream.read(&mut [0]);
+        complain("\nCancel request sent\n");
+        Ok(())
+    }
+
+    fn send(&mut self, out: &mut BytesMut) -> Result<()> {
+        let sent = self.stream.write_all(&out.split()).and_then(|()| self.stream.flush());
+        sent.context("the connection to the server was lost")
+    }
+
+    /// Feeds the client the bytes that arrive within the stream's read timeout, if any.
+    fn receive(&mut self) -> Result<()> {
+        let mut buffer = [0; CHUNK_BYTES];
+        let bytes = match self.stream.read(&mut buffer) {
+            Ok(0) => bail!("the server closed the connection unexpectedly"),
+            Ok(length) => Bytes::copy_from_slice(&buffer[..length]),
+            Err(error) => match error.kind() {
+                ErrorKind::WouldBlock | ErrorKind::Interrupted => return Ok(()),
+                _ => return Err(error).context("the connection to the server was lost"),
+            },
+        };
+        let mut out = BytesMut::new();
+        match self.client.receive(bytes, &mut out) {
+            Ok(()) if out.is_empty() => Ok(()),
+            Ok(()) => self.send(&mut out),
+            Err(error) if error.state == SqlState::InvalidPassword => bail!(PasswordRequired),
+            Err(error) => bail!("cannot communicate with the server: {}", error.message),
+        }
+    }
+}
+
+impl Drop for Connection {
+    fn drop(&mut self) {
+        let mut out = BytesMut::new();
+        client::terminate(&mut out);
+        let _ = self.send(&mut out);
+    }
+}
+
+fn to_error(error: &ServerError) -> anyhow::Error {
+    match error.fields.get(&b'H') {
+        Some(hint) => anyhow!("{}. {hint}", error.message()),
+        None => anyhow!("{}", error.message()),
+    }
+}
+
+/// Returns 96 random bits in hexadecimal, for a nonce or a password.
+pub fn random_token() -> Result<String> {
+    let mut bytes = [0; 16];
+    std::fs::File::open("/dev/urandom")
+        .and_then(|mut file| file.read_exact(&mut bytes[..12]))
+        .context("cannot read /dev/urandom")?;
+    Ok(format!("{:024x}", u128::from_le_bytes(bytes)))
+}

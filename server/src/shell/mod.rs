@@ -1,0 +1,323 @@
+//! The SQL shell of `basalt sql`, `basalt admin` and `basalt demo`, modeled on psql.
+//!
+//! ```text
+//!   terminal, stdin ──► input ──► statement ────► connection ──► format ──► stdout, stderr
+//!   or --command          └─────► meta-command ──────┘
+//! ```
+//!
+//! Each statement is sent as its own simple query. A script stops at its first error and exits with
+//! a nonzero status. The data of `COPY FROM STDIN` follows the statement and ends with the line
+//! `\.`, as in the output of pg_dump. With `--command`, the data is all of stdin instead.
+
+mod connection;
+mod format;
+mod input;
+mod meta;
+mod target;
+mod transport;
+
+use std::io::{BufRead, Cursor, IsTerminal};
+use std::ops::ControlFlow;
+use std::process::ExitCode;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Instant;
+
+use anyhow::{Context, Result, bail};
+use basalt_core::pgwire::client::Reply;
+
+use crate::arguments::{AdminArguments, ShellArguments, SqlArguments};
+use crate::{complain, put, say, with_causes};
+use connection::PasswordRequired;
+pub use connection::{Connection, random_token};
+use format::Format;
+use input::{Buffer, Input, Item, Line, Terminal};
+pub use input::{TerminalGuard, is_foreground_terminal};
+use meta::Meta;
+pub use target::Target;
+
+/// Runs `basalt sql`.
+pub fn run_sql(arguments: &SqlArguments) -> Result<ExitCode> {
+    let env = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
+    let mut target = Target::from_url(&arguments.url, env)?;
+    let connection = match Connection::open(target.clone()) {
+        Err(error) if error.is::<PasswordRequired>() => {
+            // The prompt uses the controlling terminal, so it also works with a script on stdin.
+            let prompt = format!("Password for user {}: ", target.user);
+            target.password = Some(rpassword::prompt_password(prompt).map_err(|_| error)?);
+            Connection::open(target)?
+        }
+        connection => connection?,
+    };
+    run(connection, &arguments.shell)
+}
+
+/// Runs `basalt admin`.
+pub fn run_admin(arguments: &AdminArguments) -> Result<ExitCode> {
+    run(Connection::open(Target::admin(&arguments.socket))?, &arguments.shell)
+}
+
+fn run(connection: Connection, arguments: &ShellArguments) -> Result<ExitCode> {
+    if arguments.command.is_empty() && std::io::stdin().is_terminal() {
+        say(&format!(
+            "Basalt {}. Type \\? for help, or \\q to quit.\n\n",
+            env!("CARGO_PKG_VERSION")
+        ));
+    }
+    Shell::new(connection, arguments).run()
+}
+
+/// A shell session and its settings.
+pub struct Shell {
+    connection: Connection,
+    /// The `--command` arguments. If there are none, the shell reads stdin.
+    commands: Vec<String>,
+    continue_on_error: bool,
+    format: Format,
+    expanded: bool,
+    timing: bool,
+    /// Whether any statement or meta-command has failed.
+    failed: bool,
+    /// Set by SIGINT in an interactive session.
+    interrupted: Arc<AtomicBool>,
+}
+
+impl Shell {
+    pub fn new(connection: Connection, arguments: &ShellArguments) -> Shell {
+        let format = match arguments {
+            ShellArguments { json: true, .. } => Format::Json,
+            ShellArguments { csv: true, .. } => Format::Csv,
+            _ => Format::Table,
+        };
+        Shell {
+            connection,
+            commands: arguments.command.clone(),
+            continue_on_error: arguments.continue_on_error,
+            format,
+            expanded: false,
+            timing: false,
+            failed: false,
+            interrupted: Arc::default(),
+        }
+    }
+
+    /// Runs the commands, the script on stdin or an interactive session, and returns the exit
+    /// status. Fails if the input is unreadable or the connection is lost for good.
+    pub fn run(mut self) -> Result<ExitCode> {
+        for notice in self.connection.login_notices() {
+            complain(&format::report(notice, ""));
+        }
+        if !self.commands.is_empty() {
+            for command in self.commands.clone() {
+                if self.run_input(Input::Script(Box::new(Cursor::new(command))))?.is_break() {
+                    break;
+                }
+            }
+        } else if std::io::stdin().is_terminal() {
+            signal_hook::flag::register(signal_hook::consts::SIGINT, self.interrupted.clone())?;
+            let _ = self.run_input(Input::Terminal(Box::new(Terminal::open()?)))?;
+            return Ok(ExitCode::SUCCESS);
+        } else {
+            let _ = self.run_input(Input::Script(Box::new(std::io::stdin().lock())))?;
+        }
+        Ok(if self.failed { ExitCode::FAILURE } else { ExitCode::SUCCESS })
+    }
+
+    /// Runs `input` to its end. Returns `Break` if the shell should exit early.
+    fn run_input(&mut self, mut input: Input) -> Result<ControlFlow<()>> {
+        let is_interactive = matches!(input, Input::Terminal(_));
+        let mut buffer = Buffer::default();
+        loop {
+            let is_first_line = is_interactive && buffer.is_empty();
+            let items = match input.read_line(&self.prompt(is_first_line))? {
+                Line::Text(line) => match line.trim().trim_end_matches(';') {
+                    "quit" | "exit" if is_first_line => vec![Item::Meta("\\q".to_owned())],
+                    "help" if is_first_line => vec![Item::Meta("\\?".to_owned())],
+                    _ => buffer.push(&line),
+                },
+                Line::Interrupted => {
+                    buffer = Buffer::default();
+                    continue;
+                }
+                // Ctrl-D discards an unfinished statement, but a script may omit the last semicolon.
+                Line::End if is_interactive => return Ok(ControlFlow::Break(())),
+                Line::End => return self.run_items(buffer.finish(), &mut input),
+            };
+            if self.run_items(items, &mut input)?.is_break() {
+                return Ok(ControlFlow::Break(()));
+            }
+        }
+    }
+
+    fn run_items(
+        &mut self,
+        items: impl IntoIterator<Item = Item>,
+        input: &mut Input,
+    ) -> Result<ControlFlow<()>> {
+        for item in items {
+            if let Input::Terminal(terminal) = input {
+                let (Item::Statement(text) | Item::Meta(text)) = &item;
+                terminal.add_history(text);
+            }
+            let succeeded = match item {
+                Item::Statement(sql) => self.run_statement(&sql, input)?,
+                Item::Meta(line) => match Meta::parse(&line) {
+                    Ok(Meta::Quit) => return Ok(ControlFlow::Break(())),
+                    Ok(Meta::List(sql)) => self.run_statement(&sql, input)?,
+                    meta => meta
+                        .and_then(|meta| self.run_meta(meta))
+                        .inspect_err(|error| complain(&format!("{}\n", with_causes(error))))
+                        .is_ok(),
+                },
+            };
+            self.failed |= !succeeded;
+            match input {
+                _ if succeeded || self.continue_on_error => {}
+                Input::Script(_) => return Ok(ControlFlow::Break(())),
+                // Pasted statements are a script too: the rest may depend on the failed one.
+                Input::Terminal(terminal) => {
+                    terminal.discard_pending();
+                    break;
+                }
+            }
+        }
+        Ok(ControlFlow::Continue(()))
+    }
+
+    /// Returns psql's default prompt, such as `basalt=*#`.
+    fn prompt(&self, is_first_line: bool) -> String {
+        let line = if is_first_line { '=' } else { '-' };
+        let transaction = match self.connection.status() {
+            b'T' => "*",
+            b'E' => "!",
+            _ => "",
+        };
+        let role = if self.connection.is_superuser() { '#' } else { '>' };
+        format!("{}{line}{transaction}{role} ", self.connection.target().database)
+    }
+
+    /// Runs a statement, prints its outcome and returns whether it succeeded.
+    fn run_statement(&mut self, sql: &str, input: &mut Input) -> Result<bool> {
+        let is_inline = self.commands.is_empty();
+        let mut copy_started = false;
+        let mut copy_source = std::iter::from_fn(|| {
+            let is_first = !std::mem::replace(&mut copy_started, true);
+            if is_first && matches!(input, Input::Terminal(_)) {
+                say("Enter the data, and end it with \\. on a line by itself.\n");
+            }
+            if is_inline { read_copy_line(input) } else { read_stdin_chunk() }.transpose()
+        });
+        self.interrupted.store(false, Ordering::Relaxed);
+        let start = Instant::now();
+        let reply = match self.connection.query(sql, &mut copy_source, &self.interrupted) {
+            Ok(reply) => reply,
+            Err(error) if matches!(input, Input::Script(_)) => return Err(error),
+            Err(error) => return self.reconnect(&error).map(|()| false),
+        };
+        let elapsed_ms = start.elapsed().as_secs_f64() * 1e3;
+        self.print(&reply, sql);
+        if self.timing {
+            say(&format!("Time: {elapsed_ms:.3} ms\n"));
+        }
+        // If a script's COPY failed before reading its data, the data must not run as SQL.
+        let continues_script = self.continue_on_error && matches!(input, Input::Script(_));
+        if continues_script && is_inline && !copy_started && is_copy_from_stdin(sql) {
+            while let Ok(Some(_)) = read_copy_line(input) {}
+        }
+        Ok(reply.error.is_none())
+    }
+
+    fn reconnect(&mut self, error: &anyhow::Error) -> Result<()> {
+        complain(&format!("{}\n", with_causes(error)));
+        let target = self.connection.target().clone();
+        self.connection = Connection::open(target).context("cannot reconnect")?;
+        complain("Reconnected in a new session. The last statement may or may not have run.\n");
+        Ok(())
+    }
+
+    fn print(&self, reply: &Reply, sql: &str) {
+        for notice in &reply.notices {
+            complain(&format::report(notice, sql));
+        }
+        let format = match self.format {
+            Format::Table if self.expanded => Format::Expanded,
+            format => format,
+        };
+        for result in &reply.results {
+            match &result.copy_out {
+                Some(chunks) => put(&chunks.concat()),
+                None => say(&format::result(result, format)),
+            }
+        }
+        if let Some(error) = &reply.error {
+            complain(&format::report(error, sql));
+        }
+        for (channel, payload) in &reply.notifications {
+            complain(&format!("Notification on channel {channel:?} with payload {payload:?}.\n"));
+        }
+    }
+
+    fn run_meta(&mut self, meta: Meta) -> Result<()> {
+        let set = |name: &str, setting: &mut bool, value: Option<bool>| {
+            *setting = value.unwrap_or(!*setting);
+            say(&format!("{name} is {}.\n", if *setting { "on" } else { "off" }));
+        };
+        match meta {
+            Meta::Help => say(meta::HELP),
+            Meta::Timing(value) => set("Timing", &mut self.timing, value),
+            Meta::Expanded(_) if self.format != Format::Table => {
+                bail!("\\x cannot be used with --json or --csv")
+            }
+            Meta::Expanded(value) => set("Expanded display", &mut self.expanded, value),
+            Meta::Describe(name) => say(&meta::describe(&mut self.connection, &name)?),
+            Meta::Quit | Meta::List(_) => unreachable!("handled by run_items"),
+        }
+        Ok(())
+    }
+}
+
+/// Reads a line of inline COPY data. Returns `None` at the end of the data.
+fn read_copy_line(input: &mut Input) -> Result<Option<Vec<u8>>> {
+    match input.read_line(">> ")? {
+        Line::Text(line) if line.trim_end_matches(['\r', '\n']) == "\\." => Ok(None),
+        Line::Text(line) => Ok(Some(line.into_bytes())),
+        Line::Interrupted => bail!("canceled by user"),
+        Line::End if matches!(input, Input::Terminal(_)) => Ok(None),
+        // The script may have been truncated, so loading a part of the data would be wrong.
+        Line::End => bail!("missing end-of-data marker \\."),
+    }
+}
+
+/// Reads raw COPY data from stdin. Returns `None` at the end of the file.
+fn read_stdin_chunk() -> Result<Option<Vec<u8>>> {
+    let mut stdin = std::io::stdin().lock();
+    let chunk = stdin.fill_buf()?.to_vec();
+    stdin.consume(chunk.len());
+    Ok(Some(chunk).filter(|chunk| !chunk.is_empty()))
+}
+
+/// Returns whether data follows a statement. It looks only at keywords, because the statement may
+/// have failed to parse.
+fn is_copy_from_stdin(sql: &str) -> bool {
+    let sql = sql.to_ascii_lowercase();
+    let words = sql.split(|c: char| !c.is_alphanumeric() && c != '_');
+    let words: Vec<_> = words.filter(|word| !word.is_empty()).collect();
+    words.first() == Some(&"copy") && words.windows(2).any(|pair| pair == ["from", "stdin"])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn copy_from_stdin_is_recognized() {
+        for (sql, expected) in [
+            ("COPY public.t (a) FROM stdin;", true),
+            ("copy t from\n  stdin with (format csv)", true),
+            ("COPY t TO STDOUT", false),
+            ("INSERT INTO t VALUES ('copy from stdin')", false),
+        ] {
+            assert_eq!(is_copy_from_stdin(sql), expected, "{sql}");
+        }
+    }
+}

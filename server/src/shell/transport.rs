@@ -1,0 +1,147 @@
+//! Blocking sockets to a server, with TLS negotiated as the PostgreSQL protocol specifies.
+
+use std::io::{self, Read, Write};
+use std::net::{TcpStream, ToSocketAddrs};
+use std::os::unix::net::UnixStream;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail, ensure};
+use basalt_core::pgwire::client;
+use bytes::BytesMut;
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::crypto::{self, WebPkiSupportedAlgorithms};
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::{
+    ClientConfig, ClientConnection, DigitallySignedStruct, RootCertStore, SignatureScheme,
+    StreamOwned,
+};
+
+use super::target::{Address, SslMode};
+
+/// The timeout of each step of establishing a connection.
+pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
+/// The read timeout of an open stream, which bounds how long Ctrl-C goes unnoticed.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// A byte stream whose reads fail with `WouldBlock` after [`POLL_INTERVAL`].
+pub trait Stream: Read + Write + Send {}
+
+impl<T: Read + Write + Send> Stream for T {}
+
+/// Opens a stream that is ready for a startup packet or a cancel request.
+pub fn connect(address: &Address) -> Result<Box<dyn Stream>> {
+    match address {
+        Address::AdminSocket(path) => {
+            let stream = UnixStream::connect(path)
+                .with_context(|| format!("cannot connect to admin socket {}", path.display()))?;
+            stream.set_read_timeout(Some(POLL_INTERVAL))?;
+            Ok(Box::new(stream))
+        }
+        Address::Tcp { host, port, ssl_mode } => connect_tcp(host, *port, ssl_mode)
+            .with_context(|| format!("cannot connect to {host} port {port}")),
+    }
+}
+
+fn connect_tcp(host: &str, port: u16, ssl_mode: &SslMode) -> Result<Box<dyn Stream>> {
+    let mut stream = Err(io::ErrorKind::AddrNotAvailable.into());
+    for address in (host, port).to_socket_addrs()? {
+        stream = stream.or_else(|_| TcpStream::connect_timeout(&address, CONNECT_TIMEOUT));
+    }
+    let mut stream = stream?;
+    stream.set_nodelay(true)?;
+    stream.set_read_timeout(Some(CONNECT_TIMEOUT))?;
+    if *ssl_mode == SslMode::Disable || !request_tls(&mut stream)? {
+        let is_optional = matches!(ssl_mode, SslMode::Disable | SslMode::Prefer);
+        ensure!(is_optional, "the server does not support TLS, which sslmode requires");
+        stream.set_read_timeout(Some(POLL_INTERVAL))?;
+        return Ok(Box::new(stream));
+    }
+    let name = ServerName::try_from(host.to_owned())?;
+    let mut tls = ClientConnection::new(Arc::new(tls_config(ssl_mode)?), name)?;
+    while tls.is_handshaking() {
+        tls.complete_io(&mut stream).context("TLS handshake failed")?;
+    }
+    stream.set_read_timeout(Some(POLL_INTERVAL))?;
+    Ok(Box::new(StreamOwned::new(tls, stream)))
+}
+
+/// Sends an `SSLRequest` and returns whether the server accepted it.
+fn request_tls(stream: &mut TcpStream) -> Result<bool> {
+    let mut request = BytesMut::new();
+    client::ssl_request(&mut request);
+    stream.write_all(&request)?;
+    // Read exactly one byte, so that injected plaintext cannot pass for encrypted data.
+    let mut response = [0];
+    match stream.read_exact(&mut response).map(|()| response[0]) {
+        Ok(b'S') => Ok(true),
+        Ok(b'N') => Ok(false),
+        _ => bail!("no valid response from the server; check that this is its PostgreSQL port"),
+    }
+}
+
+fn tls_config(ssl_mode: &SslMode) -> Result<ClientConfig> {
+    #[expect(deprecated, reason = "the provider with post-quantum key exchange is slow to build")]
+    let provider = Arc::new(crypto::ring::default_provider());
+    let algorithms = provider.signature_verification_algorithms;
+    let builder =
+        ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
+    let SslMode::VerifyFull(path) = ssl_mode else {
+        let verifier = Arc::new(AnyCertificate(algorithms));
+        return Ok(builder
+            .dangerous()
+            .with_custom_certificate_verifier(verifier)
+            .with_no_client_auth());
+    };
+    let read_roots = || {
+        let mut roots = RootCertStore::empty();
+        for certificate in CertificateDer::pem_slice_iter(&std::fs::read(path)?) {
+            roots.add(certificate?)?;
+        }
+        ensure!(!roots.is_empty(), "the file contains no certificate");
+        Ok(roots)
+    };
+    let roots =
+        read_roots().with_context(|| format!("cannot use sslrootcert {}", path.display()))?;
+    Ok(builder.with_root_certificates(roots).with_no_client_auth())
+}
+
+/// A verifier for `prefer` and `require`, which encrypt without authenticating the server.
+#[derive(Debug)]
+struct AnyCertificate(WebPkiSupportedAlgorithms);
+
+impl ServerCertVerifier for AnyCertificate {
+    fn verify_server_cert(
+        &self,
+        _certificate: &CertificateDer<'_>,
+        _intermediates: &[CertificateDer<'_>],
+        _name: &ServerName<'_>,
+        _ocsp_response: &[u8],
+        _now: UnixTime,
+    ) -> Result<ServerCertVerified, rustls::Error> {
+        Ok(ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        crypto::verify_tls12_signature(message, certificate, signature, &self.0)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        crypto::verify_tls13_signature(message, certificate, signature, &self.0)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.0.supported_schemes()
+    }
+}
