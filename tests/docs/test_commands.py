@@ -33,7 +33,7 @@ def lines(text):
 
 def run(command, directory):
     """Returns the exit status and output of a command, and kills any server that it left behind."""
-    path = f"{server_binary().resolve().parent}{os.pathsep}{os.environ['PATH']}"
+    path = f"{server_binary().parent}{os.pathsep}{os.environ['PATH']}"
     log = directory / "output"
     with log.open("w") as output:
         process = subprocess.Popen(
