@@ -270,7 +270,7 @@ impl Instance {
             Body::Report(report) => {
                 if state.is_member(report.from, &from) {
                     state.learn_address(report.from, &from);
-                    state.governor.record_report(state.now.mono, report);
+                    state.record_report(report);
                 }
             }
             Body::Status { request } => {

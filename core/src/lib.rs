@@ -94,6 +94,7 @@ pub mod replay;
 mod replication;
 pub mod rpc;
 mod state;
+mod term_scoped;
 #[cfg(test)]
 mod tests;
 mod timers;

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::pin::Pin;
 use std::rc::Rc;
 
-use basalt_base::{CatalogVersion, GroupId, InstanceId, TransactionId};
+use basalt_base::{CatalogVersion, GroupId, InstanceId, Term, TransactionId};
 use basalt_cluster::activity::WaitEvent;
 use basalt_cluster::topology::InstanceState;
 use basalt_consensus::group::Group;
@@ -34,6 +34,7 @@ use crate::governor::state::GovernorState;
 use crate::membership::discovery_state::Discovery;
 use crate::membership::identity::Identity;
 use crate::membership::peer_file::PeerFile;
+use crate::membership::report_state::ReportState;
 use crate::monitor::metrics::MetricsCollector;
 use crate::monitor::wait_events::{SessionWait, WaitEvents};
 use crate::query::resources::{MemorySample, StatementResources};
@@ -46,10 +47,9 @@ use crate::rpc::inflight::InflightRequests;
 use crate::rpc::message::{Body, BootId, Envelope, JoinReply, Msg, RequestKind, ResponseKind};
 use crate::rpc::pending::{PendingRequests, RequestDedup};
 use crate::rpc::relay_state::Reachability;
+use crate::term_scoped::TermScoped;
 use crate::timers::Timers;
-use crate::txn::leader_state::{
-    CommitFreezes, DeadlockDetectorState, LockedTables, MigrationState, TwoPhaseState,
-};
+use crate::txn::leader_state::LeaderState;
 
 /// A task's shared handle to the instance's [`State`].
 pub type InstanceHandle = Rc<RefCell<State>>;
@@ -118,26 +118,26 @@ pub struct State {
     pub scheduler: SliceScheduler,
     pub sequences: RefCell<Sequences>,
     pub transactions: Transactions,
-    pub large_commit_lock: LockedTables,
-    pub two_phase: TwoPhaseState,
-    pub deadlocks: DeadlockDetectorState,
-    pub freezes: CommitFreezes,
-    pub migration: MigrationState,
+    /// The state of the term in which this instance leads its replica set.
+    pub leader: TermScoped<LeaderState>,
+    /// The destinations that may still hold rows of failed migrations, because they have not
+    /// confirmed the cleanup. The ring no longer lists them, so they are kept across leader terms.
+    pub uncleaned_destinations: BTreeSet<GroupId>,
     /// An empty write buffer, used for statements that track reads but have no buffered writes.
     pub empty_write_buffer: Store,
-    /// The version of the schema change whose backfill is running on this instance.
-    pub backfill_version: Option<CatalogVersion>,
     pub wait_events: WaitEvents,
     /// The advisory locks of this instance's sessions.
     pub advisory: AdvisoryClaims,
-    /// The cluster-wide advisory lock table, used while this instance is the ring leader.
-    pub advisory_table: AdvisoryTable,
+    /// The cluster-wide advisory lock table of the term in which this instance leads the ring.
+    pub advisory_table: TermScoped<AdvisoryTable>,
     pub request_dedup: RequestDedup,
     pub timers: Timers,
     pub clients: Clients,
     pub snapshots: SnapshotState,
     pub peer_file: PeerFile,
-    pub governor: GovernorState,
+    /// The governor of the term in which this instance leads the ring.
+    pub governor: TermScoped<GovernorState>,
+    pub reports: ReportState,
     /// The unprocessed replies to this instance's join requests, in arrival order.
     pub join_replies: Vec<JoinReply>,
 }
@@ -204,22 +204,19 @@ impl State {
             scheduler: SliceScheduler::default(),
             sequences: RefCell::default(),
             transactions,
-            large_commit_lock: LockedTables::default(),
-            two_phase: TwoPhaseState::default(),
-            deadlocks: DeadlockDetectorState::default(),
-            freezes: CommitFreezes::default(),
-            migration: MigrationState::default(),
+            leader: TermScoped::default(),
+            uncleaned_destinations: BTreeSet::new(),
             empty_write_buffer: Store::new(),
-            backfill_version: None,
             wait_events: WaitEvents::default(),
             advisory: AdvisoryClaims::default(),
-            advisory_table: AdvisoryTable::default(),
+            advisory_table: TermScoped::default(),
             request_dedup: RequestDedup::new(boot),
             timers: Timers::default(),
             clients: Clients::default(),
             snapshots: SnapshotState::default(),
             peer_file: PeerFile::default(),
-            governor: GovernorState::default(),
+            governor: TermScoped::default(),
+            reports: ReportState::default(),
             join_replies: Vec::new(),
         }
     }
@@ -256,6 +253,11 @@ impl State {
             return member.leader();
         }
         self.ring.as_ref()?.state.replicasets.get(&group)?.current_master
+    }
+
+    /// Returns the term in which this instance leads the ring, or `None` if it does not.
+    pub fn ring_leader_term(&self) -> Option<Term> {
+        self.ring.as_ref().filter(|ring| ring.group.is_leader()).map(|ring| ring.group.term())
     }
 
     pub fn catalog_version(&self) -> CatalogVersion {

@@ -17,11 +17,13 @@ use basalt_runtime::{Effect, Lane, Mono, StopReason};
 use basalt_shard::ShardReplica;
 
 use super::state::State;
+use crate::advisory::lock_table::AdvisoryTable;
 use crate::deadlines::{GroupView, HousekeepingView};
 use crate::membership::phase::Phase;
 use crate::rebalance::bucket_map::BucketMap;
 use crate::replication::ring_replica::RingReplica;
 use crate::rpc::message::{Body, Response, ResponseKind};
+use crate::txn::leader_state::LeaderState;
 
 /// The maximum number of rounds of tasks and Raft per turn. Remaining work runs in the next turn,
 /// which follows immediately.
@@ -56,6 +58,7 @@ impl State {
             ring.sync_role(now, until);
             ring.expire(now);
             self.update_governor_role();
+            self.advisory_table.set_term(self.ring_leader_term(), AdvisoryTable::new);
         }
         self.shard.iter_mut().for_each(ShardReplica::begin_turn);
         if let Some(shard) = &mut self.shard
@@ -64,6 +67,7 @@ impl State {
             shard.group.advance(now);
             // Handle role changes now, before any statement runs in this turn.
             shard.handle_role_change(until);
+            self.leader.set_term(shard.leader_term(), |_| LeaderState::default());
             shard.expire(now);
         }
         if is_due && matches!(self.phase, Phase::Running | Phase::ShuttingDown) {
@@ -80,7 +84,7 @@ impl State {
         let should_run = is_due
             || now >= self.deadlines.housekeeping
             || view != self.deadlines.last_view
-            || self.governor.needs_planning();
+            || self.needs_planning();
         if should_run {
             self.deadlines.housekeeping = now + self.config.times.group.tick;
             self.deadlines.last_view = view;
@@ -193,6 +197,7 @@ impl State {
         let persisted = std::mem::take(&mut ready.persisted_messages);
         shard.group.hold(ready.number, ticket, persisted);
         shard.handle_role_change(self.now.mono + self.config.times.statement_patience);
+        self.leader.set_term(shard.leader_term(), |_| LeaderState::default());
         self.install_snapshot(group, &ready);
         self.send_ready(group, &mut ready);
         let Some(shard) = &mut self.shard else { return true };
@@ -217,7 +222,7 @@ impl State {
     /// Returns whether no timed or background work is due, so that a turn without significant
     /// events can be skipped.
     pub fn is_idle(&self) -> bool {
-        self.next_work() > self.now.mono && !self.governor.needs_planning()
+        self.next_work() > self.now.mono && !self.needs_planning()
     }
 
     /// Ends a turn that has no work, only scheduling the next wakeup.
@@ -248,7 +253,7 @@ impl State {
         let shard = self.shard.as_ref().map(ShardReplica::next_wake);
         at = ring.into_iter().chain(shard).fold(at, Mono::min);
         if matches!(self.phase, Phase::Running | Phase::ShuttingDown) {
-            at = at.min(self.governor.next_wake()).min(self.reachability.next_wake());
+            at = at.min(self.reports.next_report).min(self.reachability.next_wake());
         }
         at
     }

@@ -17,8 +17,8 @@ use super::message::{Claim, ClaimReport, Incarnation, Registration};
 /// The cluster-wide advisory lock table, valid for one term of the ring leader.
 #[derive(Debug, Default)]
 pub struct AdvisoryTable {
-    /// The leader term for which the table is valid.
-    term: Option<Term>,
+    /// The leader term, which is part of every registration.
+    term: Term,
     /// The number of registrations issued in this term.
     registrations: u64,
     instances: BTreeMap<InstanceId, InstanceLease>,
@@ -70,17 +70,15 @@ pub enum AcquireResult {
 }
 
 impl AdvisoryTable {
-    /// Clears the table if `term` differs from the term for which it was built.
-    pub fn begin_term(&mut self, term: Term) {
-        if self.term != Some(term) {
-            *self = AdvisoryTable { term: Some(term), ..AdvisoryTable::default() };
-        }
+    /// Creates the empty table of the leader of `term`.
+    pub fn new(term: Term) -> AdvisoryTable {
+        AdvisoryTable { term, ..AdvisoryTable::default() }
     }
 
     /// Returns the registration of `instance`. Its number is 0 if the instance is not registered.
     pub fn registration(&self, instance: InstanceId) -> Registration {
         let number = self.instances.get(&instance).map_or(0, |entry| entry.registration);
-        Registration { term: self.term.map_or(0, |term| term.0), number }
+        Registration { term: self.term.0, number }
     }
 
     pub fn is_registered(&self, instance: InstanceId) -> bool {

@@ -418,10 +418,10 @@ impl State {
         let (now, own) = (self.now.mono, self.instance_id());
         let leader = self.leader_of(GroupId::RING).filter(|id| *id != own);
         let ring = self.ring.as_ref().filter(|ring| ring.group.may_serve(now));
-        let Some(ring) = ring else { return Err(GrantError::NotLeader(leader)) };
-        self.advisory_table.begin_term(ring.group.term());
-        self.advisory_table.expire(now, LEASE);
-        Ok(&mut self.advisory_table)
+        let table = ring.and_then(|ring| self.advisory_table.get_mut(ring.group.term()));
+        let table = table.ok_or(GrantError::NotLeader(leader))?;
+        table.expire(now, LEASE);
+        Ok(table)
     }
 
     /// Returns the instances that may hold locks that are not yet in the lock table.
@@ -429,8 +429,9 @@ impl State {
         self.leader_lock_table()?;
         let now = self.now;
         let claims = self.own_claims();
-        if !self.advisory_table.is_registered(claims.incarnation.instance) {
-            self.advisory_table.renew(claims, now.mono);
+        let table = self.leader_lock_table()?;
+        if !table.is_registered(claims.incarnation.instance) {
+            table.renew(claims, now.mono);
         }
         let Some(ring) = &self.ring else { return Ok(BTreeSet::new()) };
         if now.mono >= ring.leader_since + LEASE {
@@ -440,8 +441,10 @@ impl State {
         let possible_holders = ring.state.instances.values().filter(|instance| {
             instance.is_online() || instance.target_changed.since_2000() > long_ago
         });
-        let ids = possible_holders.map(|instance| instance.id);
-        Ok(ids.filter(|id| !self.advisory_table.is_registered(*id)).collect())
+        let mut ids: BTreeSet<InstanceId> = possible_holders.map(|instance| instance.id).collect();
+        let table = self.leader_lock_table()?;
+        ids.retain(|id| !table.is_registered(*id));
+        Ok(ids)
     }
 }
 
@@ -455,24 +458,23 @@ async fn rebuild_lock_table(instance: &InstanceHandle) -> Result<(), GrantError>
             if unreported.is_empty() {
                 return Ok(());
             }
-            let is_collecting = std::mem::replace(&mut state.advisory_table.is_collecting, true);
+            let is_collecting =
+                std::mem::replace(&mut state.leader_lock_table()?.is_collecting, true);
             (!is_collecting).then_some(unreported)
         };
         if let Some(unreported) = unreported {
             let (term, deadline) = {
                 let state = instance.borrow();
-                let term = state.ring.as_ref().map_or(0, |ring| ring.group.term().0);
+                let term = state.ring_leader_term().ok_or(GrantError::NotLeader(None))?;
                 (term, state.now.mono + COLLECT_TIMEOUT)
             };
-            let recall = RequestKind::Advisory(AdvisoryRequest::CollectClaims { term });
+            let recall = RequestKind::Advisory(AdvisoryRequest::CollectClaims { term: term.0 });
             let outcomes = broadcast(instance, &unreported, &recall, deadline).await;
             let state = &mut *instance.borrow_mut();
             // The responses are stale after a term change, because another leader may have granted
             // locks.
-            if state.ring.as_ref().is_none_or(|ring| ring.group.term().0 != term) {
-                return Err(GrantError::NotLeader(None));
-            }
-            state.advisory_table.is_collecting = false;
+            state.advisory_table.get_mut(term).ok_or(GrantError::NotLeader(None))?.is_collecting =
+                false;
             let now = state.now.mono;
             let table = state.leader_lock_table()?;
             for outcome in outcomes.into_values() {

@@ -20,7 +20,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use basalt_base::{GroupId, SqlError, SqlResult, TableId, Timestamp};
+use basalt_base::{GroupId, SqlError, SqlResult, TableId, Term, Timestamp};
 use basalt_catalog::ddl::{BackfillSpec, SchemaChange};
 use basalt_exec::table_rewrite::{FkValidator, SequenceColumn, TableRewrite};
 use basalt_exec::{KeyRange, ScanPosition, ScanSource};
@@ -49,26 +49,29 @@ const PREPARED_TIMEOUT: Duration = Duration::from_secs(1);
 /// Starts the backfill for `change` unless it is already running. The task appends the change to
 /// the log when it is done.
 pub fn begin(instance: &InstanceHandle, state: &mut State, change: SchemaChange) {
-    if state.backfill_version == Some(change.version) {
-        return;
+    let Ok(term) = state.leading_term() else { return };
+    let Some(leader) = state.leader_state_in(term) else { return };
+    if leader.backfill_version.replace(change.version) != Some(change.version) {
+        state.spawner.spawn(run_backfill(instance.clone(), term, change));
     }
-    state.backfill_version = Some(change.version);
-    state.spawner.spawn(run_backfill(instance.clone(), change));
 }
 
-async fn run_backfill(instance: InstanceHandle, change: SchemaChange) {
+async fn run_backfill(instance: InstanceHandle, term: Term, change: SchemaChange) {
     let interrupt = Interrupt::default();
-    let result = try_backfill(&instance, &change, &interrupt).await;
+    let result = try_backfill(&instance, term, &change, &interrupt).await;
     let state = &mut *instance.borrow_mut();
+    // The next leader starts over and reaches its own result.
+    let Some(leader) = state.leader_state_in(term) else { return };
+    leader.backfill_version.take_if(|version| *version == change.version);
     if let (Err(LargeCommitOutcome::Failed(error)), Some(shard)) = (result, &mut state.shard) {
         basalt_runtime::sometimes!("schema: existing rows violate the change");
         shard.rejected_schema = Some((change.version, error));
     }
-    state.backfill_version.take_if(|version| *version == change.version);
 }
 
 async fn try_backfill(
     instance: &InstanceHandle,
+    term: Term,
     change: &SchemaChange,
     interrupt: &Interrupt,
 ) -> Result<(), LargeCommitOutcome> {
@@ -82,6 +85,10 @@ async fn try_backfill(
     let parents = keys.filter(|key| rows.foreign_keys.contains(&key.id)).map(|key| key.references);
     let tables: BTreeSet<TableId> = parents.chain([rows.table.id]).collect();
     wait_for_buckets(instance).await?;
+    // A later term runs its own backfill.
+    if instance.borrow().leading_term() != Ok(term) {
+        return Err(LargeCommitOutcome::LeadershipLost);
+    }
     let lock = LargeCommit::begin(instance, tables, interrupt).await?;
     if let Some(copy) = rows.copy {
         clear_copy(instance, copy, &lock).await?;
@@ -159,7 +166,7 @@ async fn try_backfill(
         .borrow()
         .shard
         .as_ref()
-        .is_some_and(|s| s.schema < change.version && s.leader_term().is_some())
+        .is_some_and(|s| s.schema < change.version && s.leader_term() == Some(term))
     {
         wait::pause(instance).await;
     }

@@ -5,18 +5,19 @@
 //! executes each resulting step as a task. The driver keeps no durable state, because a new leader
 //! receives the same reports.
 
-use basalt_base::{BucketId, GroupId};
+use basalt_base::{BucketId, GroupId, Term};
 use basalt_cluster::entry::RingEntry;
 use basalt_cluster::governor::{self, GovernorView, MembershipChange, Step};
 use basalt_cluster::topology::InstanceState::{Expelled, Offline};
 use basalt_cluster::topology::{Instance, ReplicasetState};
 use basalt_consensus::raft::MemberChange;
 
+use super::state::GovernorState;
 use crate::ddl::validate;
 use crate::membership::phase::Phase;
 use crate::membership::register::{STEP_TIMEOUT, bootstrap_if_due, register_if_changed};
 use crate::rpc::client;
-use crate::rpc::message::{RequestKind, ResponseKind, ShardRequest};
+use crate::rpc::message::{Report, RequestKind, ResponseKind, ShardRequest};
 use crate::rpc::pending::RpcOutcome;
 use crate::state::{InstanceHandle, State};
 use crate::wait;
@@ -26,26 +27,41 @@ use crate::wait;
 const MISSED_REPORTS_MAX: u32 = 4;
 
 impl State {
-    /// Resets the governor's state when this instance becomes the ring leader. Planning happens in
-    /// [`advance`].
+    /// Creates the governor's state when this instance becomes the ring leader, and drops it when
+    /// the term ends. Planning happens in [`advance`].
     pub fn update_governor_role(&mut self) {
-        let leads = self.ring.as_ref().is_some_and(|r| r.group.is_leader());
-        if leads && !self.governor.leads_ring {
+        self.governor.set_term(self.ring_leader_term(), |_| {
             // An offline instance is not presumed reachable until it sends a report.
             let is_expected =
                 |i: &&Instance| i.current.state != Expelled && i.target.state != Offline;
             let all = self.ring.iter().flat_map(|r| r.state.instances.values());
-            self.governor
-                .reset_for_leadership(self.now.mono, all.filter(is_expected).map(|i| i.id));
+            GovernorState::new(self.now.mono, all.filter(is_expected).map(|i| i.id))
+        });
+    }
+
+    /// Returns the governor of the current term, if this instance is the ring leader.
+    pub fn current_governor(&self) -> Option<&GovernorState> {
+        self.governor.get(self.ring_leader_term()?)
+    }
+
+    /// Returns whether this instance is the ring leader and planning is needed.
+    pub fn needs_planning(&self) -> bool {
+        self.current_governor().is_some_and(|governor| governor.dirty)
+    }
+
+    /// Passes a status report to the governor. Ignores it unless this instance is the ring leader.
+    pub fn record_report(&mut self, report: Report) {
+        if let Some(governor) = self.ring_leader_term().and_then(|term| self.governor.get_mut(term))
+        {
+            governor.record_report(self.now.mono, report);
         }
-        self.governor.leads_ring = leads;
     }
 }
 
 /// Runs the governor's housekeeping: sends this instance's report if it is due and, on the ring
 /// leader, plans steps and starts them.
 pub fn advance(instance: &InstanceHandle) {
-    let steps = {
+    let (term, steps) = {
         let state = &mut *instance.borrow_mut();
         if !matches!(state.phase, Phase::Running | Phase::ShuttingDown) {
             return;
@@ -53,29 +69,29 @@ pub fn advance(instance: &InstanceHandle) {
         state.report_if_due();
         bootstrap_if_due(instance, state);
         register_if_changed(instance, state);
-        plan(state)
+        let Some(term) = state.ring_leader_term() else { return };
+        (term, plan(state, term))
     };
     for step in steps {
-        let task = execute_step(instance.clone(), step);
+        let task = execute_step(instance.clone(), term, step);
         instance.borrow().spawner.spawn(task);
     }
 }
 
 /// Returns the governor steps to start now, and marks them as in flight.
-fn plan(state: &mut State) -> Vec<Step> {
+fn plan(state: &mut State, term: Term) -> Vec<Step> {
     let now = state.now;
-    let Some(ring) = &state.ring else { return Vec::new() };
+    let (Some(ring), Some(driver)) = (&state.ring, state.governor.get_mut(term)) else {
+        return Vec::new();
+    };
     if !ring.group.may_serve(now.mono) {
         return Vec::new();
     }
     let timeout = state.config.times.report * MISSED_REPORTS_MAX;
-    state
-        .governor
-        .update_reachability(now.mono, timeout, || governor::auto_offline_timeout(&ring.state));
+    driver.update_reachability(now.mono, timeout, || governor::auto_offline_timeout(&ring.state));
     let is_balancing_due = governor::balancing_period(&ring.state)
-        .is_some_and(|period| now.mono.since(state.governor.balanced_at) >= period);
-    let has_changes =
-        state.governor.dirty || state.governor.planned_at != ring.applied || is_balancing_due;
+        .is_some_and(|period| now.mono.since(driver.balanced_at) >= period);
+    let has_changes = driver.dirty || driver.planned_at != ring.applied || is_balancing_due;
     // A stalled leader plans nothing, but still tracks reachability above.
     if !has_changes || ring.group.is_stalled() {
         return Vec::new();
@@ -83,32 +99,32 @@ fn plan(state: &mut State) -> Vec<Step> {
     if basalt_runtime::buggify!("governor: planning delayed") {
         return Vec::new();
     }
-    state.governor.dirty = false;
-    state.governor.planned_at = ring.applied;
+    driver.dirty = false;
+    driver.planned_at = ring.applied;
     // An instance that was offline when this governor took over may be restarting while it is being
     // expelled.
     let is_being_expelled = |i: &&Instance| !i.is_member() && i.current.state != Expelled;
     for instance in ring.state.instances.values().filter(is_being_expelled) {
-        state.governor.presume_unreachable(now.mono, instance.id);
+        driver.presume_unreachable(now.mono, instance.id);
     }
     let view = GovernorView {
         now,
         ring: &ring.state,
-        instances: state.governor.instance_facts(now.mono),
-        groups: state.governor.group_facts(),
+        instances: driver.instance_facts(now.mono),
+        groups: driver.group_facts(),
     };
     let mut steps = governor::plan(&view);
     if is_balancing_due {
-        let transfer = governor::balance_leaders(&view, state.governor.last_transfer.as_ref());
+        let transfer = governor::balance_leaders(&view, driver.last_transfer.as_ref());
         if let Some(transfer) = &transfer {
             basalt_runtime::sometimes!("governor: leader rebalanced across failure domains");
             steps.push(transfer.clone());
         }
-        (state.governor.balanced_at, state.governor.last_transfer) = (now.mono, transfer);
+        (driver.balanced_at, driver.last_transfer) = (now.mono, transfer);
     }
-    steps.retain(|step| !state.governor.in_flight.iter().any(|other| same_step(step, other)));
+    steps.retain(|step| !driver.in_flight.iter().any(|other| same_step(step, other)));
     steps.iter().for_each(|step| warn_of_lost_decisions(&view, step));
-    state.governor.in_flight.extend(steps.iter().cloned());
+    driver.in_flight.extend(steps.iter().cloned());
     steps
 }
 
@@ -142,7 +158,7 @@ fn same_step(a: &Step, b: &Step) -> bool {
     }
 }
 
-async fn execute_step(instance: InstanceHandle, step: Step) {
+async fn execute_step(instance: InstanceHandle, term: Term, step: Step) {
     tracing::debug!(%step, "governor");
     instance.borrow_mut().collector.metrics.governor_steps += 1;
     let next = match &step {
@@ -155,8 +171,9 @@ async fn execute_step(instance: InstanceHandle, step: Step) {
         send_step(&instance, next).await;
     }
     let state = &mut *instance.borrow_mut();
-    state.governor.in_flight.retain(|other| !same_step(other, &step));
-    state.governor.dirty = true;
+    let Some(driver) = state.governor.get_mut(term) else { return };
+    driver.in_flight.retain(|other| !same_step(other, &step));
+    driver.dirty = true;
 }
 
 /// Sends a governor step to the leader of the Raft group that must execute it.

@@ -10,8 +10,7 @@ use basalt_runtime::memory::MemoryUse;
 
 use crate::rpc::message::{GroupReport, Report};
 
-/// The governor's view of the cluster on the ring leader, plus every instance's own reporting
-/// state.
+/// The governor's view of the cluster during one term of the ring leader.
 #[derive(Debug, Default)]
 pub struct GovernorState {
     liveness: BTreeMap<InstanceId, InstanceLiveness>,
@@ -30,15 +29,6 @@ pub struct GovernorState {
     pub balanced_at: Mono,
     /// The leadership transfer planned by the last balance check, if any.
     pub last_transfer: Option<Step>,
-    pub next_report: Mono,
-    pub last_report: Vec<GroupReport>,
-    /// The ring leader at the time of the last report.
-    pub reported_to: Option<InstanceId>,
-    pub is_bootstrapping: bool,
-    pub is_registering: bool,
-    /// The ring index at which this instance's registration was last found to be current.
-    pub registered_at: LogIndex,
-    pub leads_ring: bool,
 }
 
 /// Two samples of a group's commit index. Lag is measured against the older one, because under load
@@ -73,14 +63,11 @@ impl CommitSamples {
 }
 
 impl GovernorState {
-    /// Resets the state when this instance becomes the ring leader. The `expected` instances are
-    /// presumed reachable as of `now`.
-    pub fn reset_for_leadership(&mut self, now: Mono, expected: impl Iterator<Item = InstanceId>) {
-        self.groups.clear();
-        self.commit_samples.clear();
-        self.balanced_at = now;
-        self.liveness = expected.map(|id| (id, InstanceLiveness::new(now, false, true))).collect();
-        self.dirty = true;
+    /// Creates the state of a term that begins at `now`. The `expected` instances are presumed
+    /// reachable.
+    pub fn new(now: Mono, expected: impl Iterator<Item = InstanceId>) -> GovernorState {
+        let liveness = expected.map(|id| (id, InstanceLiveness::new(now, false, true))).collect();
+        GovernorState { liveness, balanced_at: now, dirty: true, ..GovernorState::default() }
     }
 
     /// Marks an instance as unreachable since `now`, unless it is already being tracked.
@@ -118,15 +105,6 @@ impl GovernorState {
                 self.dirty |= facts.leader.is_none() && merge_schema_facts(facts, &group);
             }
         }
-    }
-
-    pub fn next_wake(&self) -> Mono {
-        self.next_report
-    }
-
-    /// Returns whether this instance is the ring leader and planning is needed.
-    pub fn needs_planning(&self) -> bool {
-        self.leads_ring && self.dirty
     }
 
     /// Returns the number of steps in flight.

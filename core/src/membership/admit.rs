@@ -44,7 +44,7 @@ async fn join_reply(instance: &InstanceHandle, join: Join) -> Option<JoinReply> 
                 )));
             }
             if let Some(old) = placement::replaced_instance(&ring.state, &request)
-                && state.governor.is_reachable(old.id)
+                && state.current_governor().is_none_or(|governor| governor.is_reachable(old.id))
             {
                 return Some(JoinReply::RetryLater(format!(
                     "instance {} with that address or data directory is still running",
@@ -86,7 +86,11 @@ async fn join_reply(instance: &InstanceHandle, join: Join) -> Option<JoinReply> 
 /// instance can still be restarted with its data directory.
 fn reason_not_to_replace(state: &State, ring: &RingState, old: &Instance) -> Option<String> {
     let set = ring.replicasets.get(&old.replicaset)?;
-    if !ring.owns_buckets(set.id) || state.governor.has_majority_without(set.id, old.id) {
+    if !ring.owns_buckets(set.id)
+        || state
+            .current_governor()
+            .is_some_and(|governor| governor.has_majority_without(set.id, old.id))
+    {
         return None;
     }
     basalt_runtime::sometimes!("join: replacement would cost a replica set its quorum");

@@ -22,19 +22,19 @@ impl State {
     pub fn report_if_due(&mut self) {
         let now = self.now.mono;
         let leader = self.leader_of(GroupId::RING);
-        let changed = leader != self.governor.reported_to || self.differs_from_last_report();
-        if now < self.governor.next_report && !changed {
+        let changed = leader != self.reports.reported_to || self.differs_from_last_report();
+        if now < self.reports.next_report && !changed {
             return;
         }
         let report = self.report();
         let period = self.config.times.report;
         let has_learner = report.groups.iter().any(|group| self.has_lagging_learner(group));
-        self.governor.next_report =
+        self.reports.next_report =
             now + if has_learner { period.min(LEARNER_REPORT_INTERVAL) } else { period };
-        self.governor.last_report.clone_from(&report.groups);
-        self.governor.reported_to = leader;
+        self.reports.last_report.clone_from(&report.groups);
+        self.reports.reported_to = leader;
         match leader {
-            Some(id) if id == self.instance_id() => self.governor.record_report(now, report),
+            Some(id) if id == self.instance_id() => self.record_report(report),
             Some(id) => {
                 self.send_to(id, Lane::Fast, Body::Report(report));
             }
@@ -106,7 +106,7 @@ impl State {
     /// Returns whether the state has changed since the last report, ignoring values that change
     /// constantly, such as log indexes.
     fn differs_from_last_report(&self) -> bool {
-        let last = &self.governor.last_report;
+        let last = &self.reports.last_report;
         let same = |((group, applied), last): ((&Group, LogIndex), &GroupReport)| {
             let leads = is_active_leader(group);
             let shard = self.shard.as_ref().filter(|s| s.group.id() == group.id());

@@ -22,4 +22,5 @@ pub mod phase;
 pub mod readiness;
 pub mod recovery;
 pub mod register;
+pub mod report_state;
 pub mod shutdown;

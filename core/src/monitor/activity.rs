@@ -83,6 +83,7 @@ impl State {
         let led = self.shard.as_ref().filter(|_| self.is_shard_leader());
         let tables =
             led.into_iter().flat_map(|shard| shard.store.tables().map(move |t| (shard, t)));
+        let advisory_table = self.ring_leader_term().and_then(|term| self.advisory_table.get(term));
         Activity {
             rows: tables.map(|(shard, t)| (t.id, shard.store.table_keys(t.id))).collect(),
             counts,
@@ -90,7 +91,9 @@ impl State {
             waits: self.wait_events.0.iter().map(wait).collect(),
             backends: self.clients.backends(),
             holders: self.transactions.lock_holders(),
-            advisory: if leads_ring { self.advisory_table.list_claims() } else { Vec::new() },
+            advisory: advisory_table
+                .filter(|_| leads_ring)
+                .map_or_else(Vec::new, |table| table.list_claims()),
         }
     }
 }

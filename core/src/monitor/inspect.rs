@@ -155,9 +155,9 @@ impl State {
         if let Some(shard) = &self.shard {
             groups.insert(shard.group.id(), local_group_facts(&shard.group, shard.schema));
         }
-        if ring.group.is_leader() {
-            instances = self.governor.instance_facts(self.now.mono);
-            groups.extend(self.governor.group_facts());
+        if let Some(governor) = self.current_governor() {
+            instances = governor.instance_facts(self.now.mono);
+            groups.extend(governor.group_facts());
         }
         render(&ClusterView { ring: &ring.state, instances: &instances, groups: &groups })
     }

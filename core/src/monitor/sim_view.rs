@@ -119,7 +119,7 @@ impl Instance {
             ring_waiters: state.ring.as_ref().map_or(0, |r| r.waiter_count() as u64),
             requests: state.requests.len() as u64,
             serving: state.inflight.len() as u64,
-            steps: state.governor.steps_in_flight() as u64,
+            steps: state.current_governor().map_or(0, |governor| governor.steps_in_flight() as u64),
             alone: state.scheduler.exclusive_locks() as u64,
             transactions: (state.transactions.count() + state.transactions.begun()) as u64,
             prepared: shard.map_or(0, |s| s.ledger.prepared().count() as u64),

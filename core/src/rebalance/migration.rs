@@ -78,29 +78,36 @@ pub async fn migrate(
     wait_for_map(instance, &buckets, to).await;
     wait_for_locks(instance, &buckets).await;
     wait_for_readers(instance).await;
+    let Ok(term) = instance.borrow().leading_term() else { return ResponseKind::NotLeader(None) };
     let (leaves, until) = {
         let state = &mut *instance.borrow_mut();
         let own = state.own_group();
-        let may_leave = !state.migration.is_starting
+        let may_leave = !state.is_migration_starting()
             && state.are_owned_by(own, &buckets)
-            && state.may_start_migration();
+            && state.may_start_migration(term);
         (may_leave, state.now.mono + MIGRATION_TIMEOUT)
     };
     if leaves {
         // Use a separate task, because the request may be canceled partway.
         let spawner = instance.borrow().spawner.clone();
         let (left, resolver) = spawner.completion();
-        instance.borrow_mut().migration.is_starting = true;
+        if let Some(migration) = instance.borrow_mut().migration_in(term) {
+            migration.is_starting = true;
+        }
         let (state, leaving) = (instance.clone(), buckets.clone());
         spawner.spawn(async move {
-            let left = start_migration(&state, &leaving, to).await;
-            state.borrow_mut().migration.is_starting = false;
+            let left = start_migration(&state, term, &leaving, to).await;
+            if let Some(migration) = state.borrow_mut().migration_in(term) {
+                migration.is_starting = false;
+            }
             resolver.resolve(left);
         });
         match left.await.unwrap_or_else(|| Err(transaction_lost())) {
             Ok(()) => {
                 // Start sending immediately, because statements now block on these buckets.
-                instance.borrow_mut().migration.next_attempt_at = Mono::default();
+                if let Some(migration) = instance.borrow_mut().migration_in(term) {
+                    migration.next_attempt_at = Mono::default();
+                }
                 advance(instance);
             }
             Err(error) if error == transaction_lost() => return ResponseKind::NotLeader(None),
@@ -115,12 +122,12 @@ pub async fn migrate(
 
 async fn start_migration(
     instance: &InstanceHandle,
+    term: Term,
     buckets: &[BucketId],
     to: GroupId,
 ) -> SqlResult<()> {
-    let term = instance.borrow().leading_term()?;
-    register_destination(instance, to).await?;
-    if !instance.borrow_mut().may_start_migration() {
+    register_destination(instance, term, to).await?;
+    if !instance.borrow_mut().may_start_migration(term) {
         return Err(migration_error("a conflicting operation has started"));
     }
     apply_bucket_change(instance, term, BucketChange::Leave { buckets: buckets.to_vec(), to }).await
@@ -128,13 +135,11 @@ async fn start_migration(
 
 /// Registers `to` in the ring as a migration destination. It may soon hold the only copy of the
 /// rows, before the bucket map reflects that.
-async fn register_destination(instance: &InstanceHandle, to: GroupId) -> SqlResult<()> {
-    let (term, destinations, entry, deadline) = {
+async fn register_destination(instance: &InstanceHandle, term: Term, to: GroupId) -> SqlResult<()> {
+    let (destinations, entry, deadline) = {
         let state = &mut *instance.borrow_mut();
-        let (source, order) = state.next_attempt()?;
-        let term = state.leading_term()?;
-        let known = state.migration.announced.as_ref().filter(|(of, _)| *of == term);
-        if known.is_some_and(|(_, destinations)| destinations.contains(&to)) {
+        let (source, order) = state.next_attempt(term)?;
+        if state.migration_in(term).is_some_and(|migration| migration.announced.contains(&to)) {
             return Ok(());
         }
         let mut destinations = state.destinations();
@@ -142,12 +147,13 @@ async fn register_destination(instance: &InstanceHandle, to: GroupId) -> SqlResu
         let registered = destinations.iter().copied().collect();
         let entry = RingEntry::SetMigrationDestinations { source, order, destinations: registered }
             .encode();
-        (term, destinations, entry, state.now.mono + REQUEST_TIMEOUT)
+        (destinations, entry, state.now.mono + REQUEST_TIMEOUT)
     };
     match client::call_leader(instance, GroupId::RING, RequestKind::Ring { entry }, deadline).await
     {
         RpcOutcome::Response(ResponseKind::Applied { .. }) => {
-            instance.borrow_mut().migration.announced = Some((term, destinations));
+            let state = &mut *instance.borrow_mut();
+            state.migration_in(term).ok_or_else(transaction_lost)?.announced = destinations;
             Ok(())
         }
         RpcOutcome::Response(ResponseKind::Failed(error)) => Err(error),
@@ -168,7 +174,7 @@ struct Cleanup {
     buckets: Vec<(BucketId, u32)>,
 }
 
-async fn clean_up(instance: InstanceHandle, cleanup: Cleanup) {
+async fn clean_up(instance: InstanceHandle, term: Term, cleanup: Cleanup) {
     let Cleanup { source, order, schema, destinations, buckets } = cleanup;
     let deadline = instance.borrow().now.mono + REQUEST_TIMEOUT;
     let cancel = |destination: &GroupId| {
@@ -181,9 +187,13 @@ async fn clean_up(instance: InstanceHandle, cleanup: Cleanup) {
         )
     };
     let outcomes = wait::join(destinations.iter().map(cancel)).await;
+    if instance.borrow().leading_term() != Ok(term) {
+        // A later term repeats the cleanup.
+        return;
+    }
     for (destination, outcome) in destinations.iter().zip(outcomes) {
         if matches!(outcome, RpcOutcome::Response(ResponseKind::Done)) {
-            instance.borrow_mut().migration.uncleaned_destinations.remove(destination);
+            instance.borrow_mut().uncleaned_destinations.remove(destination);
         }
     }
     // Unregister unresponsive destinations too, because they hold no needed rows and must not block
@@ -195,35 +205,50 @@ async fn clean_up(instance: InstanceHandle, cleanup: Cleanup) {
         client::call_leader(&instance, GroupId::RING, RequestKind::Ring { entry }, deadline).await;
     }
     let state = &mut *instance.borrow_mut();
-    state.migration.is_cleaning_up = false;
-    state.migration.clean_up_at = state.now.mono + CLEANUP_DELAY;
+    let now = state.now.mono;
+    let Some(migration) = state.migration_in(term) else { return };
+    migration.is_cleaning_up = false;
+    migration.clean_up_at = now + CLEANUP_DELAY;
 }
 
 impl State {
+    /// Returns the migration state of `term`, or `None` once that term has ended.
+    fn migration_in(&mut self, term: Term) -> Option<&mut MigrationState> {
+        self.leader_state_in(term).map(|leader| &mut leader.migration)
+    }
+
+    /// Returns whether a migration's `Leave` entry is or will soon be in the log.
+    fn is_migration_starting(&self) -> bool {
+        self.current_leader_state().is_some_and(|leader| leader.migration.is_starting)
+    }
+
     /// Returns whether the bucket map assigns all `buckets` to `owner`.
     fn are_owned_by(&self, owner: GroupId, buckets: &[BucketId]) -> bool {
         buckets.iter().all(|bucket| self.bucket_map.owner(*bucket) == owner)
     }
 
-    /// Returns whether a new outbound migration may start.
-    fn may_start_migration(&mut self) -> bool {
-        let is_postponed = self.postpones_migrations();
+    /// Returns whether a new outbound migration may start in `term`.
+    fn may_start_migration(&mut self, term: Term) -> bool {
+        let is_postponed = self.postpones_migrations(term);
+        let Some(&mut MigrationState { not_before, .. }) = self.migration_in(term) else {
+            return false;
+        };
         self.shard.as_ref().is_some_and(|shard| {
             !is_postponed
                 && shard.index_build().is_none()
                 && !self.is_backfilling()
-                && self.now.mono >= self.migration.not_before
+                && self.now.mono >= not_before
                 && shard.ledger.leaving().next().is_none()
         })
     }
 
     /// Returns this replica set's ID and a new attempt number, which is higher than any earlier one
     /// because it includes the term.
-    fn next_attempt(&mut self) -> SqlResult<(GroupId, u64)> {
-        let shard = self.shard.as_ref().ok_or_else(transaction_lost)?;
-        let term = shard.leader_term().ok_or_else(transaction_lost)?;
-        self.migration.attempts += 1;
-        Ok((shard.group.id(), term.0 << 32 | self.migration.attempts))
+    fn next_attempt(&mut self, term: Term) -> SqlResult<(GroupId, u64)> {
+        let own = self.own_group();
+        let migration = self.migration_in(term).ok_or_else(transaction_lost)?;
+        migration.attempts += 1;
+        Ok((own, term.0 << 32 | migration.attempts))
     }
 
     /// Returns the destination of a bucket whose outbound migration is unfinished: it is leaving,
@@ -261,11 +286,12 @@ impl State {
 
     /// Starts a cleanup if one is due and any destinations are registered or uncleaned, and returns
     /// its parameters. No migration may be in progress.
-    fn begin_cleanup(&mut self) -> Option<Cleanup> {
-        let MigrationState { is_starting, is_cleaning_up, clean_up_at, .. } = self.migration;
+    fn begin_cleanup(&mut self, term: Term) -> Option<Cleanup> {
+        let MigrationState { is_starting, is_cleaning_up, clean_up_at, .. } =
+            *self.migration_in(term)?;
         let shard = self.shard.as_ref()?;
         // The entries of earlier leaders must be applied first.
-        let has_applied_all = Some(shard.applied_term) == shard.leader_term();
+        let has_applied_all = shard.applied_term == term;
         if is_starting
             || is_cleaning_up
             || self.now.mono < clean_up_at
@@ -274,7 +300,7 @@ impl State {
         {
             return None;
         }
-        let mut destinations = &self.destinations() | &self.migration.uncleaned_destinations;
+        let mut destinations = &self.destinations() | &self.uncleaned_destinations;
         if destinations.is_empty() {
             return None;
         }
@@ -285,9 +311,11 @@ impl State {
             .ownerships()
             .filter(|(_, ownership)| ownership.state == OwnershipState::Owned);
         let buckets = owned.map(|(bucket, ownership)| (bucket, ownership.epoch + 1)).collect();
-        self.migration.uncleaned_destinations.clone_from(&destinations);
-        let (source, order) = self.next_attempt().ok()?;
-        (self.migration.announced, self.migration.is_cleaning_up) = (None, true);
+        self.uncleaned_destinations.clone_from(&destinations);
+        let (source, order) = self.next_attempt(term).ok()?;
+        let migration = self.migration_in(term)?;
+        migration.announced.clear();
+        migration.is_cleaning_up = true;
         Some(Cleanup {
             source,
             order,
@@ -299,7 +327,9 @@ impl State {
 
     /// Returns the next batch number that this destination expects for the attempt of `arrival`.
     fn next_batch(&self, arrival: &MigrationPart) -> u32 {
-        let appended = self.migration.ingest_progress.get(&arrival.from);
+        let leader = self.current_leader_state();
+        let appended =
+            leader.and_then(|leader| leader.migration.ingest_progress.get(&arrival.from));
         let appended = appended.filter(|(attempt, _)| *attempt == arrival.attempt);
         let committed = arrival.buckets.first().and_then(|(bucket, _)| {
             let ownership = self.shard.as_ref()?.ledger.ownership(*bucket)?;
@@ -317,13 +347,16 @@ impl State {
 
     /// Returns whether migrations are postponed for work that would be expensive to retry: a large
     /// transaction, such as a bulk load, or a long statement with an exclusive lock.
-    fn postpones_migrations(&mut self) -> bool {
+    fn postpones_migrations(&mut self, term: Term) -> bool {
         let now = self.now.mono;
-        if !self.transactions.has_large_writer(now) && self.scheduler.exclusive_locks() == 0 {
-            self.migration.postponed_since = None;
+        let has_long_work =
+            self.transactions.has_large_writer(now) || self.scheduler.exclusive_locks() > 0;
+        let Some(migration) = self.migration_in(term) else { return false };
+        if !has_long_work {
+            migration.postponed_since = None;
             return false;
         }
-        let since = *self.migration.postponed_since.get_or_insert(now);
+        let since = *migration.postponed_since.get_or_insert(now);
         if now >= since + POSTPONED_MAX {
             // The limit is reached. Allow migrations until there is a moment without such work.
             return false;
@@ -392,7 +425,7 @@ pub async fn pin(
             OwnershipState::Given { .. } => state.bucket_map.owner(*bucket) == own,
             OwnershipState::Owned | OwnershipState::Arriving { .. } => false,
         });
-        state.now.mono < deadline && (state.migration.is_starting || migrating.next().is_some())
+        state.now.mono < deadline && (state.is_migration_starting() || migrating.next().is_some())
     };
     while is_migrating(&instance.borrow()) {
         interrupt.check()?;
@@ -434,6 +467,7 @@ pub async fn ingest(
     check_may_ingest(&instance.borrow(), schema)?;
     instance.borrow_mut().admit(Store::memory_for(&arrival.rows))?;
     let MigrationPart { from, attempt, part: batch, .. } = arrival;
+    let term = instance.borrow().leading_term()?;
     let deadline = instance.borrow().now.mono + BATCH_REORDER_TIMEOUT;
     while instance.borrow().next_batch(&arrival) < batch && instance.borrow().now.mono < deadline {
         basalt_runtime::sometimes!("buckets: batch arrived out of order");
@@ -441,9 +475,10 @@ pub async fn ingest(
     }
     // Check again, because a schema change may have started during the wait.
     check_may_ingest(&instance.borrow(), schema)?;
-    instance.borrow_mut().migration.ingest_progress.insert(from, (attempt, batch + 1));
+    if let Some(migration) = instance.borrow_mut().migration_in(term) {
+        migration.ingest_progress.insert(from, (attempt, batch + 1));
+    }
     let buckets: Vec<BucketId> = arrival.buckets.iter().map(|(bucket, _)| *bucket).collect();
-    let term = instance.borrow().leading_term()?;
     apply_bucket_change(instance, term, BucketChange::Arrive(arrival)).await?;
     let state = instance.borrow();
     let has_arrived = |bucket: &BucketId| {
@@ -537,46 +572,51 @@ async fn wait_applied(instance: &InstanceHandle, term: Term, index: LogIndex) ->
 /// Resumes unfinished outbound migrations as part of housekeeping, or starts the cleanup if there
 /// are none.
 pub fn advance(instance: &InstanceHandle) {
-    let spawner = {
-        let state = &mut *instance.borrow_mut();
-        let now = state.now;
-        let is_due = !state.migration.is_busy && now.mono >= state.migration.next_attempt_at;
-        let Some(shard) = state.shard.as_ref().filter(|shard| is_due && shard.may_serve(now))
-        else {
-            return;
-        };
-        if !shard.ledger.ownerships().any(|ownership| state.destination_of(ownership).is_some()) {
-            state.migration.next_attempt_at = now.mono + RETRY_DELAY;
-            if let Some(cleanup) = state.begin_cleanup() {
-                state.spawner.spawn(clean_up(instance.clone(), cleanup));
-            }
-            return;
-        }
-        state.migration.is_busy = true;
-        state.spawner.clone()
+    let state = &mut *instance.borrow_mut();
+    let now = state.now;
+    let Some(shard) = &state.shard else { return };
+    let (Some(term), Some(leader)) = (shard.leader_term(), state.current_leader_state()) else {
+        return;
     };
+    let is_due = !leader.migration.is_busy && now.mono >= leader.migration.next_attempt_at;
+    if !is_due || !shard.may_serve(now) {
+        return;
+    }
+    let has_unfinished =
+        shard.ledger.ownerships().any(|ownership| state.destination_of(ownership).is_some());
+    let Some(migration) = state.migration_in(term) else { return };
+    if !has_unfinished {
+        migration.next_attempt_at = now.mono + RETRY_DELAY;
+        if let Some(cleanup) = state.begin_cleanup(term) {
+            state.spawner.spawn(clean_up(instance.clone(), term, cleanup));
+        }
+        return;
+    }
+    migration.is_busy = true;
     let instance = instance.clone();
-    spawner.spawn(async move {
-        let moved = advance_migrations(&instance).await;
+    state.spawner.spawn(async move {
+        let moved = advance_migrations(&instance, term).await;
         let state = &mut *instance.borrow_mut();
-        state.migration.is_busy = false;
-        state.migration.clean_up_at = state.now.mono + CLEANUP_DELAY;
+        let now = state.now.mono;
+        let Some(migration) = state.migration_in(term) else { return };
+        migration.is_busy = false;
+        migration.clean_up_at = now + CLEANUP_DELAY;
         if let Err(error) = moved {
             tracing::debug!(%error, "bucket migration failed: will retry");
-            state.migration.next_attempt_at = state.now.mono + RETRY_DELAY;
+            migration.next_attempt_at = now + RETRY_DELAY;
             // Clean up promptly, so that the destination drops the rows of an aborted migration.
-            state.migration.clean_up_at = state.now.mono;
+            migration.clean_up_at = now;
         }
     });
 }
 
 /// Advances every unfinished outbound migration: notifies the new owners of relinquished buckets,
 /// and sends and relinquishes the leaving ones.
-async fn advance_migrations(instance: &InstanceHandle) -> SqlResult<()> {
-    let term = instance.borrow().leading_term()?;
+async fn advance_migrations(instance: &InstanceHandle, term: Term) -> SqlResult<()> {
     let (own, leaving, given) = {
         let state = instance.borrow();
-        let shard = state.shard.as_ref().ok_or_else(transaction_lost)?;
+        let shard = state.shard.as_ref().filter(|shard| shard.leader_term() == Some(term));
+        let shard = shard.ok_or_else(transaction_lost)?;
         let own = shard.group.id();
         let mut leaving: BTreeMap<GroupId, Vec<(BucketId, u32)>> = BTreeMap::new();
         let mut given: BTreeMap<(GroupId, u64), Vec<BucketId>> = BTreeMap::new();
@@ -618,7 +658,8 @@ async fn advance_migrations(instance: &InstanceHandle) -> SqlResult<()> {
                 basalt_runtime::sometimes!("buckets: migration aborted");
                 apply_bucket_change(instance, term, BucketChange::Stay { buckets: ids }).await?;
                 let state = &mut *instance.borrow_mut();
-                state.migration.not_before = state.now.mono + REFUSAL_BACKOFF;
+                let not_before = state.now.mono + REFUSAL_BACKOFF;
+                state.migration_in(term).ok_or_else(transaction_lost)?.not_before = not_before;
                 return Err(error);
             }
         }
@@ -665,7 +706,7 @@ async fn send_rows(
     }
     let (attempt, schema) = {
         let state = &mut *instance.borrow_mut();
-        let (_, attempt) = state.next_attempt()?;
+        let (_, attempt) = state.next_attempt(term)?;
         let shard = state.shard.as_ref().ok_or_else(transaction_lost)?;
         (attempt, shard.schema)
     };
@@ -794,7 +835,7 @@ impl State {
     /// migrate.
     fn is_backfilling(&self) -> bool {
         let is_closed = |shard: &ShardReplica| !shard.write_blocked_tables().is_empty();
-        self.backfill_version.is_some() || self.shard.as_ref().is_some_and(is_closed)
+        self.backfill_version().is_some() || self.shard.as_ref().is_some_and(is_closed)
     }
 
     /// Returns whether the local shard is at the schema version `schema`.
@@ -812,7 +853,7 @@ impl State {
         };
         shard.applied < last
             || shard.store.has_intents()
-            || !self.large_commit_lock.is_free()
+            || self.has_large_commit()
             || shard.ledger.prepared().any(|(_, prepared)| is_written(prepared))
     }
 }

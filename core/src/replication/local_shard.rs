@@ -22,6 +22,7 @@ use basalt_types::{FormatSettings, RowWrite};
 use crate::errors::starting;
 use crate::query::resources::WaitReason;
 use crate::state::State;
+use crate::txn::leader_state::LeaderState;
 
 impl State {
     /// Returns the replica set that this instance belongs to.
@@ -48,6 +49,24 @@ impl State {
     /// `40001` if this instance is not the leader.
     pub fn leading_term(&self) -> SqlResult<Term> {
         self.shard.as_ref().and_then(ShardReplica::leader_term).ok_or_else(transaction_lost)
+    }
+
+    /// Returns the state of the current term, if this instance leads its replica set.
+    pub fn current_leader_state(&self) -> Option<&LeaderState> {
+        self.leader.get(self.shard.as_ref()?.leader_term()?)
+    }
+
+    /// Returns the state of the current term, if this instance leads its replica set. A task that
+    /// continues earlier work after a wait must use [`State::leader_state_in`] instead.
+    pub fn current_leader_state_mut(&mut self) -> Option<&mut LeaderState> {
+        self.leader.get_mut(self.shard.as_ref()?.leader_term()?)
+    }
+
+    /// Returns the state of `term`, or `None` once this instance no longer leads its replica set in
+    /// that term.
+    pub fn leader_state_in(&mut self, term: Term) -> Option<&mut LeaderState> {
+        self.shard.as_ref()?.leader_term().filter(|current| *current == term)?;
+        self.leader.get_mut(term)
     }
 
     /// Returns whether this instance may serve requests as the leader of the replica set `group`:
@@ -98,7 +117,8 @@ impl State {
     /// Returns whether an outbound bucket migration is starting or in progress.
     pub fn is_migrating_buckets(&self) -> bool {
         let is_leaving = |shard: &ShardReplica| shard.ledger.leaving().next().is_some();
-        self.migration.is_starting || self.shard.as_ref().is_some_and(is_leaving)
+        self.current_leader_state().is_some_and(|leader| leader.migration.is_starting)
+            || self.shard.as_ref().is_some_and(is_leaving)
     }
 
     /// Appends `writes` to the log as one entry, applies them, and returns the entry's index. The

@@ -232,8 +232,8 @@ fn must_keep_leadership(state: &State) -> bool {
     let own = state.ring.as_ref().and_then(|ring| ring.state.instances.get(&state.instance_id()));
     let has_long_work = state.transactions.has_large_writer(state.now.mono)
         || state.scheduler.exclusive_locks() > 0
-        || !state.large_commit_lock.is_free()
-        || state.backfill_version.is_some();
+        || state.has_large_commit()
+        || state.backfill_version().is_some();
     has_long_work && own.is_some_and(|own| own.is_member())
 }
 

@@ -281,12 +281,17 @@ fn foreign_key_lookups_are_batched() {
 #[test]
 fn no_replica_set_freezes_while_another_defers_the_global_snapshot() {
     let mut world = replica_sets(2);
-    let is_frozen =
-        |world: &World| (0..2).any(|at| world.state(at, |s| !s.freezes.by_transaction.is_empty()));
+    let is_frozen = |world: &World| {
+        (0..2).any(|at| {
+            world
+                .state(at, |s| !s.current_leader_state().unwrap().freezes.by_transaction.is_empty())
+        })
+    };
     assert!(world.returns(0, A, "begin read only", "BEGIN"));
     let other = world.nodes[1].instance.as_ref().unwrap().state.clone();
     let now = other.borrow().now.mono;
-    other.borrow_mut().freezes.not_before = now + Duration::from_millis(400);
+    other.borrow_mut().current_leader_state_mut().unwrap().freezes.not_before =
+        now + Duration::from_millis(400);
     world.query(0, A, "select 'n', count(*) from account");
     for _ in 0..30 {
         world.run(Duration::from_millis(10));
@@ -608,7 +613,8 @@ fn large_transactions_span_replica_sets() {
     assert!(world.returns(0, A, update, "UPDATE 1999"), "{:?}", world.response(0, A));
     let slow = world.nodes[1].instance.as_ref().unwrap().state.clone();
     let other = Rc::new(std::collections::BTreeSet::new());
-    slow.borrow_mut().large_commit_lock = LockedTables(Rc::downgrade(&other));
+    slow.borrow_mut().current_leader_state_mut().unwrap().large_commit_lock =
+        LockedTables(Rc::downgrade(&other));
     world.query(0, A, "commit");
     world.run(Duration::from_secs(4));
     drop(other);

@@ -1,7 +1,7 @@
 //! Tests of the outcome that a client receives when the leader fails or is partitioned during a
 //! write.
 
-use basalt_base::TransactionId;
+use basalt_base::{CatalogVersion, TransactionId};
 
 use super::*;
 use crate::txn::global_snapshot;
@@ -388,4 +388,53 @@ fn write_freeze_is_invalidated_by_an_interim_leader() {
         }
         assert_eq!(instance.borrow_mut().thaw(reader).is_err(), is_interrupted);
     }
+}
+
+#[test]
+fn leader_state_is_dropped_when_its_term_ends() {
+    let mut world = three_instances();
+    let first = world.leaders(GroupId(1))[0];
+    let instance = world.nodes[first].instance.as_ref().unwrap().state.clone();
+    let term = instance.borrow().leading_term().unwrap();
+    let spawner = instance.borrow().spawner.clone();
+    let (resolved, resolver) = spawner.completion();
+    let is_woken = std::rc::Rc::new(std::cell::Cell::new(false));
+    let woken = is_woken.clone();
+    spawner.spawn(async move { woken.set(resolved.await.is_none()) });
+    {
+        let state = &mut *instance.borrow_mut();
+        let leader = state.leader_state_in(term).unwrap();
+        leader.backfill_version = Some(CatalogVersion(99));
+        let transaction = TransactionId { instance: InstanceId(1), number: 1 };
+        leader.two_phase.waiting.push((transaction, resolver));
+    }
+    world.run(Duration::from_secs(1));
+    assert!(!is_woken.get());
+
+    world.transfer_leadership(GroupId(1), (first + 1) % 3);
+    assert_eq!(instance.borrow().leader.term(), None);
+    assert!(is_woken.get(), "the end of the term should wake its waiters");
+
+    world.transfer_leadership(GroupId(1), first);
+    let state = &mut *instance.borrow_mut();
+    assert!(state.leader_state_in(term).is_none(), "an old task reached the new term's state");
+    assert_eq!(state.current_leader_state().unwrap().backfill_version, None);
+}
+
+#[test]
+fn ring_leader_state_is_dropped_when_its_term_ends() {
+    let mut world = three_instances();
+    let first = world.leaders(GroupId::RING)[0];
+    let terms =
+        |world: &World| world.state(first, |s| [s.governor.term(), s.advisory_table.term()]);
+    let old = world.state(first, |s| s.ring_leader_term());
+    assert_eq!(terms(&world), [old; 2]);
+
+    world.transfer_leadership(GroupId::RING, (first + 1) % 3);
+    assert_eq!(terms(&world), [None; 2]);
+
+    world.transfer_leadership(GroupId::RING, first);
+    let new = world.state(first, |s| s.ring_leader_term());
+    assert!(new > old);
+    assert_eq!(terms(&world), [new; 2]);
 }

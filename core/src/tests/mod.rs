@@ -709,7 +709,7 @@ fn ring_leader_keeps_idle_report_rate_with_learners_and_an_offline_instance() {
     let mut reports = std::collections::BTreeSet::new();
     for _ in 0..500 {
         world.run(Duration::from_millis(10));
-        reports.insert(world.state(leader, |s| s.governor.next_wake()));
+        reports.insert(world.state(leader, |s| s.reports.next_report));
     }
     // The idle rate is four reports per second. It is twenty only while a learner is catching up.
     assert!(reports.len() <= 22, "{} reports in five seconds", reports.len());

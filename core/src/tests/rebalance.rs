@@ -330,11 +330,12 @@ fn commit_decisions_are_processed_in_bounded_batches() {
         }
     }
     // Reset the in-memory state, so that the decisions are discovered as by a new leader.
-    instance.borrow_mut().two_phase = Default::default();
+    instance.borrow_mut().current_leader_state_mut().unwrap().two_phase = Default::default();
     let known = |world: &World| {
         world.state(0, |s| {
-            let decisions = &s.two_phase.decisions;
-            (decisions.undelivered.len() + decisions.delivered.len(), s.two_phase.resolving.len())
+            let two_phase = &s.current_leader_state().unwrap().two_phase;
+            let decisions = &two_phase.decisions;
+            (decisions.undelivered.len() + decisions.delivered.len(), two_phase.resolving.len())
         })
     };
     let mut before = 0;

@@ -355,7 +355,8 @@ fn blocked_commit_can_be_canceled() {
         let tables = s.shard.as_ref().unwrap().store.tables();
         Rc::new(tables.map(|table| table.id).collect::<BTreeSet<_>>())
     });
-    leader.borrow_mut().large_commit_lock = LockedTables(Rc::downgrade(&tables));
+    leader.borrow_mut().current_leader_state_mut().unwrap().large_commit_lock =
+        LockedTables(Rc::downgrade(&tables));
     run_script(&mut world, at, "a: commit => ...\n a => statement timeout");
     drop(tables);
     assert_eq!(world.usage(at[2]).locked_rows, 0);

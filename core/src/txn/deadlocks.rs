@@ -15,7 +15,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use basalt_base::{GroupId, TransactionId};
+use basalt_base::{GroupId, Term, TransactionId};
 use basalt_shard::row_locks::RowWait;
 
 use crate::rpc::client::call_shard;
@@ -44,10 +44,13 @@ pub fn advance(instance: &InstanceHandle) {
     let is_due = {
         let state = &mut *instance.borrow_mut();
         let now = state.now.mono;
-        if state.bucket_map.sole_owner().is_some() || !state.transactions.locks.has_waiters() {
-            state.deadlocks.next_search = now + SEARCH_INTERVAL;
+        let is_idle =
+            state.bucket_map.sole_owner().is_some() || !state.transactions.locks.has_waiters();
+        let Some(leader) = state.current_leader_state_mut() else { return };
+        if is_idle {
+            leader.deadlocks.next_search = now + SEARCH_INTERVAL;
         }
-        now >= state.deadlocks.next_search
+        now >= leader.deadlocks.next_search
     };
     if is_due {
         begin_search(instance);
@@ -60,7 +63,8 @@ pub fn search_if_new(instance: &InstanceHandle) {
     let is_new = {
         let state = instance.borrow();
         let latest = state.transactions.locks.latest_distributed_wait();
-        state.bucket_map.sole_owner().is_none() && latest > state.deadlocks.last_wait_seen
+        let Some(leader) = state.current_leader_state() else { return };
+        state.bucket_map.sole_owner().is_none() && latest > leader.deadlocks.last_wait_seen
     };
     if is_new {
         begin_search(instance);
@@ -69,24 +73,31 @@ pub fn search_if_new(instance: &InstanceHandle) {
 
 fn begin_search(instance: &InstanceHandle) {
     let state = &mut *instance.borrow_mut();
-    if !std::mem::replace(&mut state.deadlocks.is_searching, true) {
-        state.spawner.spawn(search(instance.clone()));
+    let Ok(term) = state.leading_term() else { return };
+    let Some(leader) = state.leader_state_in(term) else { return };
+    if !std::mem::replace(&mut leader.deadlocks.is_searching, true) {
+        state.spawner.spawn(search(instance.clone(), term));
     }
 }
 
-/// Searches for deadlocks repeatedly, until no new wait has started during a search.
-async fn search(instance: InstanceHandle) {
+/// Searches for deadlocks repeatedly, until no new wait has started during a search or `term` ends.
+async fn search(instance: InstanceHandle, term: Term) {
     loop {
         {
             let state = &mut *instance.borrow_mut();
-            state.deadlocks.last_wait_seen = state.transactions.locks.latest_distributed_wait();
-            state.deadlocks.next_search = state.now.mono + SEARCH_INTERVAL;
+            let (now, latest) =
+                (state.now.mono, state.transactions.locks.latest_distributed_wait());
+            let Some(leader) = state.leader_state_in(term) else { return };
+            leader.deadlocks.last_wait_seen = latest;
+            leader.deadlocks.next_search = now + SEARCH_INTERVAL;
         }
         search_once(&instance).await;
         wait::pause_for(&instance, SEARCH_DELAY).await;
         let state = &mut *instance.borrow_mut();
-        if state.transactions.locks.latest_distributed_wait() <= state.deadlocks.last_wait_seen {
-            state.deadlocks.is_searching = false;
+        let latest = state.transactions.locks.latest_distributed_wait();
+        let Some(leader) = state.leader_state_in(term) else { return };
+        if latest <= leader.deadlocks.last_wait_seen {
+            leader.deadlocks.is_searching = false;
             return;
         }
     }

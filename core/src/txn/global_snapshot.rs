@@ -155,8 +155,11 @@ pub async fn pin_snapshot(
 /// Waits until writers have had as much time as the last freeze cost them. This differs between
 /// replica sets, so a reader waits for all of them before it freezes any.
 pub async fn wait_for_freeze_cooldown(instance: &InstanceHandle) {
-    let not_before = instance.borrow().freezes.not_before;
-    sleep_until(instance, not_before).await;
+    let not_before =
+        instance.borrow().current_leader_state().map(|leader| leader.freezes.not_before);
+    if let Some(not_before) = not_before {
+        sleep_until(instance, not_before).await;
+    }
 }
 
 async fn sleep_until(instance: &InstanceHandle, time: Mono) {
@@ -167,18 +170,21 @@ async fn sleep_until(instance: &InstanceHandle, time: Mono) {
 }
 
 /// Blocks commits to `tables`, or to all tables if that is empty, until the thaw or [`FREEZE_MAX`].
+/// Does nothing if leadership is lost, in which case the thaw fails.
 pub async fn freeze(instance: &InstanceHandle, transaction: TransactionId, tables: Vec<TableId>) {
-    let until = {
+    let (term, until) = {
         let state = instance.borrow();
-        state.freezes.not_before.min(state.now.mono + FREEZE_DELAY_MAX)
+        let (Ok(term), Some(leader)) = (state.leading_term(), state.current_leader_state()) else {
+            return;
+        };
+        (term, leader.freezes.not_before.min(state.now.mono + FREEZE_DELAY_MAX))
     };
     sleep_until(instance, until).await;
     let state = &mut *instance.borrow_mut();
     let since = state.now.mono;
-    let tables = tables.into_iter().collect();
-    let freeze =
-        Freeze { tables, term: state.leading_term().ok(), since, until: since + FREEZE_MAX };
-    state.freezes.by_transaction.insert(transaction, freeze);
+    let Some(leader) = state.leader_state_in(term) else { return };
+    let freeze = Freeze { tables: tables.into_iter().collect(), since, until: since + FREEZE_MAX };
+    leader.freezes.by_transaction.insert(transaction, freeze);
 }
 
 impl State {
@@ -205,14 +211,10 @@ impl State {
     /// committed during it.
     pub fn thaw(&mut self, transaction: TransactionId) -> SqlResult<()> {
         let now = self.now.mono;
-        let freeze =
-            self.freezes.by_transaction.remove(&transaction).ok_or_else(transaction_lost)?;
-        self.freezes.by_transaction.retain(|_, freeze| freeze.until > now);
-        self.freezes.not_before = now + freeze.until.min(now).since(freeze.since);
-        if freeze.until > now && freeze.term == Some(self.leading_term()?) {
-            Ok(())
-        } else {
-            Err(transaction_lost())
-        }
+        let freezes = &mut self.current_leader_state_mut().ok_or_else(transaction_lost)?.freezes;
+        let freeze = freezes.by_transaction.remove(&transaction).ok_or_else(transaction_lost)?;
+        freezes.by_transaction.retain(|_, freeze| freeze.until > now);
+        freezes.not_before = now + freeze.until.min(now).since(freeze.since);
+        if freeze.until > now { Ok(()) } else { Err(transaction_lost()) }
     }
 }

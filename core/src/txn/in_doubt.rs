@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use basalt_base::{GroupId, TransactionId};
+use basalt_base::{GroupId, Term, TransactionId};
 use basalt_runtime::Mono;
 use basalt_shard::txn::Ledger;
 use basalt_shard::txn::ledger::TwoPhaseRecord;
@@ -28,20 +28,19 @@ const REDELIVERIES_MAX: usize = 1_000;
 /// transactions, redelivers unacknowledged commit decisions, and deletes the decisions that no
 /// longer need to be kept.
 pub fn advance(instance: &InstanceHandle) {
-    let (spawner, in_doubt, redeliveries) = {
+    let (spawner, term, in_doubt, redeliveries) = {
         let state = &mut *instance.borrow_mut();
         let now = state.now;
-        let Some(shard) = state.shard.as_mut().filter(|_| now.mono >= state.two_phase.next_poll)
-        else {
-            return;
-        };
-        state.two_phase.next_poll = now.mono + POLL_INTERVAL;
-        state.two_phase.waiting.retain(|(_, waiting)| !waiting.is_abandoned());
-        if !shard.may_serve(now) {
-            state.two_phase.last_contact.clear();
+        let Some(shard) = &mut state.shard else { return };
+        let Some(term) = shard.leader_term() else { return };
+        let Some(leader) = state.leader.get_mut(term) else { return };
+        let TwoPhaseState { last_contact, decisions, resolving, waiting, next_poll, .. } =
+            &mut leader.two_phase;
+        if now.mono < *next_poll || !shard.may_serve(now) {
             return;
         }
-        let TwoPhaseState { last_contact, decisions, resolving, .. } = &mut state.two_phase;
+        *next_poll = now.mono + POLL_INTERVAL;
+        waiting.retain(|(_, waiter)| !waiter.is_abandoned());
         last_contact.retain(|id, _| {
             matches!(shard.ledger.transaction(*id), Some(TwoPhaseRecord::Prepared(_)))
         });
@@ -55,7 +54,6 @@ pub fn advance(instance: &InstanceHandle) {
                 in_doubt.push((id, prepared.primary));
             }
         }
-        decisions.reset_for_term(shard.leader_term());
         decisions.scan_ledger(now.mono, &shard.ledger);
         let limit = REDELIVERIES_MAX.saturating_sub(resolving.len());
         let redeliveries = decisions.take_undelivered(now.mono, &shard.ledger, limit);
@@ -71,13 +69,13 @@ pub fn advance(instance: &InstanceHandle) {
             basalt_runtime::sometimes!("transaction: a decision is forgotten");
             let _ = shard.forget_decisions(now, forgotten);
         }
-        (state.spawner.clone(), in_doubt, redeliveries)
+        (state.spawner.clone(), term, in_doubt, redeliveries)
     };
     for (id, primary) in in_doubt {
-        spawner.spawn(query_primary(instance.clone(), id, primary));
+        spawner.spawn(query_primary(instance.clone(), term, id, primary));
     }
     for (id, others) in redeliveries {
-        spawner.spawn(redeliver_decision(instance.clone(), id, others));
+        spawner.spawn(redeliver_decision(instance.clone(), term, id, others));
     }
 }
 
@@ -137,7 +135,12 @@ impl CommitDecisions {
 }
 
 /// Queries the primary participant for the outcome of an in-doubt transaction, and applies it.
-async fn query_primary(instance: InstanceHandle, transaction: TransactionId, primary: GroupId) {
+async fn query_primary(
+    instance: InstanceHandle,
+    term: Term,
+    transaction: TransactionId,
+    primary: GroupId,
+) {
     basalt_runtime::sometimes!("transaction: in-doubt outcome queried");
     let (is_removed, deadline) = {
         let state = instance.borrow();
@@ -163,9 +166,10 @@ async fn query_primary(instance: InstanceHandle, transaction: TransactionId, pri
         }
     };
     let state = &mut *instance.borrow_mut();
-    state.two_phase.resolving.remove(&transaction);
+    // If leadership is lost, the next leader queries the primary again.
+    let Some(leader) = state.leader_state_in(term) else { return };
+    leader.two_phase.resolving.remove(&transaction);
     if let Some(commit) = outcome.filter(|_| state.is_shard_leader()) {
-        // If leadership is lost, the next leader queries the primary again.
         let _ = state.apply_outcome(transaction, commit);
     }
 }
@@ -174,6 +178,7 @@ async fn query_primary(instance: InstanceHandle, transaction: TransactionId, pri
 /// acknowledge it.
 async fn redeliver_decision(
     instance: InstanceHandle,
+    term: Term,
     transaction: TransactionId,
     others: Vec<GroupId>,
 ) {
@@ -188,11 +193,12 @@ async fn redeliver_decision(
     };
     let ended = wait::join(others.iter().map(end)).await;
     let state = &mut *instance.borrow_mut();
-    state.two_phase.resolving.remove(&transaction);
     let now = state.now.mono;
+    let Some(leader) = state.leader_state_in(term) else { return };
+    leader.two_phase.resolving.remove(&transaction);
     if ended.iter().all(is_done) {
-        state.two_phase.decisions.delivered(now, transaction);
+        leader.two_phase.decisions.delivered(now, transaction);
     } else {
-        state.two_phase.decisions.enqueue(now, transaction);
+        leader.two_phase.decisions.enqueue(now, transaction);
     }
 }

@@ -100,21 +100,22 @@ impl<'a> LargeCommit<'a> {
         interrupt: &'a Interrupt,
     ) -> Result<LargeCommit<'a>, LargeCommitOutcome> {
         let tables = Rc::new(tables);
-        let start_term =
+        // Stay in this term, because another leader may discard rows that the caller has read.
+        let term =
             instance.borrow().leading_term().map_err(|_| LargeCommitOutcome::LeadershipLost)?;
         let mut since = instance.borrow().now.mono;
         loop {
             interrupt.check().map_err(LargeCommitOutcome::Failed)?;
-            // An intervening leader may have discarded uncommitted rows that the caller has read.
-            if instance.borrow().leading_term() != Ok(start_term) {
-                return Err(LargeCommitOutcome::LeadershipLost);
-            }
-            if let Some(term) = instance.borrow_mut().try_lock_for_large_commit(&tables)? {
+            if instance.borrow_mut().try_lock_for_large_commit(term, &tables)? {
                 return Ok(LargeCommit { me: instance, tables, term, interrupt });
             }
             wait::pause(instance).await;
             if instance.borrow().now.mono >= since + LOCK_WAIT_MAX {
-                if instance.borrow_mut().large_commit_lock.release(&tables) {
+                if instance
+                    .borrow_mut()
+                    .leader_state_in(term)
+                    .is_some_and(|leader| leader.large_commit_lock.release(&tables))
+                {
                     basalt_runtime::sometimes!("transaction: large commit yields its table locks");
                     wait::pause_for(instance, LOCK_WAIT_MAX).await;
                 }
@@ -296,37 +297,34 @@ pub async fn lock_and_collect_writes<'a>(
 }
 
 impl State {
-    /// Tries to lock `tables` for a large commit. Returns the current leader term on success, or
-    /// `None` if the caller must retry.
+    /// Tries to lock `tables` in `term`. Returns `false` if the caller must retry.
     fn try_lock_for_large_commit(
         &mut self,
+        term: Term,
         tables: &Rc<BTreeSet<TableId>>,
-    ) -> Result<Option<Term>, LargeCommitOutcome> {
+    ) -> Result<bool, LargeCommitOutcome> {
         let leads = self.is_shard_leader();
-        let Some(shard) = self.shard.as_ref().filter(|_| leads) else {
+        let shard = self.shard.as_ref().filter(|_| leads);
+        let (Some(shard), Some(leader)) = (shard, self.leader.get_mut(term)) else {
             return Err(LargeCommitOutcome::LeadershipLost);
         };
-        let is_free = self.large_commit_lock.is_free_for(tables)
+        let is_free = leader.large_commit_lock.is_free_for(tables)
             && !shard.store.has_intents()
             && !shard.snapshot_is_due;
         if !is_free {
             basalt_runtime::sometimes!("transaction: large commit waits for another");
-            return Ok(None);
+            return Ok(false);
         }
-        self.large_commit_lock = LockedTables(Rc::downgrade(tables));
-        if tables.iter().any(|table| shard.ledger.writer_to(*table).is_some()) {
-            // Keep the lock so that no more transactions prepare, and wait for the prepared ones to
-            // finish.
-            return Ok(None);
-        }
-        Ok(shard.leader_term())
+        leader.large_commit_lock = LockedTables(Rc::downgrade(tables));
+        // Keep the lock while waiting for prepared transactions, so that no more of them prepare.
+        Ok(tables.iter().all(|table| shard.ledger.writer_to(*table).is_none()))
     }
 
     /// Aborts, as part of housekeeping, the write intents of a large commit that was abandoned
     /// before its decision.
     pub fn abort_orphaned_intents(&mut self) {
         let now = self.now;
-        let is_unlocked = self.large_commit_lock.is_free();
+        let is_unlocked = !self.has_large_commit();
         let is_orphaned = |shard: &&mut ShardReplica| {
             let is_undecided =
                 shard.store.has_undecided_intents() && !shard.ledger.has_prepared_intents();

@@ -3,8 +3,21 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::{Rc, Weak};
 
-use basalt_base::{GroupId, TableId, Term, TransactionId};
+use basalt_base::{CatalogVersion, GroupId, TableId, TransactionId};
 use basalt_runtime::{Mono, Resolver};
+
+/// The state of a replica set's leader for one term. It is dropped when the term ends, which wakes
+/// its waiters and releases its locks and freezes, so a reelected leader starts like any other.
+#[derive(Debug, Default)]
+pub struct LeaderState {
+    pub two_phase: TwoPhaseState,
+    pub deadlocks: DeadlockDetectorState,
+    pub freezes: CommitFreezes,
+    pub large_commit_lock: LockedTables,
+    pub migration: MigrationState,
+    /// The version of the schema change whose backfill is running.
+    pub backfill_version: Option<CatalogVersion>,
+}
 
 /// The leader's volatile state for the two-phase commit records in its ledger.
 #[derive(Debug, Default)]
@@ -30,10 +43,8 @@ pub struct TwoPhaseState {
 ///   decided in this term ─┬─► undelivered ─► redelivered if necessary ─► retained for retries ─► forgotten
 ///   by earlier leaders ───┘
 /// ```
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct CommitDecisions {
-    /// The term for which this state is valid.
-    pub term: Option<Term>,
     /// The cursor of the ledger scan for earlier leaders' decisions: `Some(None)` at the start,
     /// `Some(Some(id))` to continue after `id`, and `None` when the scan is done.
     pub scan_cursor: Option<Option<TransactionId>>,
@@ -47,14 +58,18 @@ pub struct CommitDecisions {
     pub retained: VecDeque<(Mono, TransactionId)>,
 }
 
-impl CommitDecisions {
-    /// Resets the state if `term` differs from the term for which it was built.
-    pub fn reset_for_term(&mut self, term: Option<Term>) {
-        if self.term != term {
-            *self = CommitDecisions { term, scan_cursor: Some(None), ..CommitDecisions::default() };
+impl Default for CommitDecisions {
+    fn default() -> CommitDecisions {
+        CommitDecisions {
+            scan_cursor: Some(None),
+            undelivered: VecDeque::new(),
+            delivered: BTreeSet::new(),
+            retained: VecDeque::new(),
         }
     }
+}
 
+impl CommitDecisions {
     pub fn enqueue(&mut self, now: Mono, id: TransactionId) {
         self.undelivered.push_back((now, id));
     }
@@ -98,8 +113,6 @@ impl CommitFreezes {
 #[derive(Debug)]
 pub struct Freeze {
     pub tables: BTreeSet<TableId>,
-    /// The leader term in which the freeze began. Other leaders do not know of the freeze.
-    pub term: Option<Term>,
     pub since: Mono,
     pub until: Mono,
 }
@@ -145,16 +158,13 @@ pub struct MigrationState {
     /// Whether a migration is starting, so that its `Leave` entry is or will soon be in the log.
     pub is_starting: bool,
     pub next_attempt_at: Mono,
-    /// The term in which this leader registered destinations with the ring, and those destinations.
-    pub announced: Option<(Term, BTreeSet<GroupId>)>,
-    /// The destinations that may still hold rows of failed migrations, because they have not
-    /// confirmed the cleanup.
-    pub uncleaned_destinations: BTreeSet<GroupId>,
+    /// The destinations that this leader has registered with the ring since its last cleanup.
+    pub announced: BTreeSet<GroupId>,
     pub is_cleaning_up: bool,
     /// The earliest time for the next cleanup. Migrations come in series, and one cleanup after the
     /// last is enough.
     pub clean_up_at: Mono,
-    /// The number of migration attempts by this process.
+    /// The number of migration attempts in this term.
     pub attempts: u64,
     /// For each source replica set, the attempt being ingested and the next expected batch number.
     pub ingest_progress: BTreeMap<GroupId, (u64, u32)>,

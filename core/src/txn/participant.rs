@@ -295,7 +295,9 @@ async fn wait_until_may_prepare(
     let has_to_wait = |state: &State| {
         state.is_commit_locked_out(id)
             || state.is_log_full()
-            || state.now.mono < state.two_phase.paused_until
+            || state
+                .current_leader_state()
+                .is_some_and(|leader| state.now.mono < leader.two_phase.paused_until)
     };
     while has_to_wait(&instance.borrow()) {
         interrupt.check()?;
@@ -547,8 +549,9 @@ impl State {
     fn touch_prepared(&mut self, id: TransactionId) -> bool {
         let is_known =
             self.shard.as_ref().is_some_and(|shard| shard.ledger.transaction(id).is_some());
-        if is_known {
-            self.two_phase.last_contact.insert(id, self.now.mono);
+        let now = self.now.mono;
+        if is_known && let Some(leader) = self.current_leader_state_mut() {
+            leader.two_phase.last_contact.insert(id, now);
         }
         is_known
     }
@@ -556,9 +559,10 @@ impl State {
     /// Delays new prepares for [`PREPARE_PAUSE`], unless a pause is active or has just ended.
     pub fn pause_preparing(&mut self) {
         let now = self.now.mono;
-        if now >= self.two_phase.paused_until + PREPARE_PAUSE {
+        let Some(leader) = self.current_leader_state_mut() else { return };
+        if now >= leader.two_phase.paused_until + PREPARE_PAUSE {
             basalt_runtime::sometimes!("transaction: prepares paused for a schema change");
-            self.two_phase.paused_until = now + PREPARE_PAUSE;
+            leader.two_phase.paused_until = now + PREPARE_PAUSE;
         }
     }
 
@@ -624,12 +628,15 @@ impl State {
             .filter(|shard| shard.may_serve(now))
             .ok_or_else(transaction_lost)?;
         let index = shard.end_prepared(now, id, commit, others).map_err(|_| transaction_lost())?;
-        if self.has_committed(id) {
-            self.two_phase.decisions.enqueue(now.mono, id);
-        }
+        let is_decision = self.has_committed(id);
         self.transactions.close(id);
-        for (_, pending) in self.two_phase.waiting.extract_if(.., |(of, _)| *of == id) {
-            pending.resolve(());
+        if let Some(leader) = self.current_leader_state_mut() {
+            if is_decision {
+                leader.two_phase.decisions.enqueue(now.mono, id);
+            }
+            for (_, pending) in leader.two_phase.waiting.extract_if(.., |(of, _)| *of == id) {
+                pending.resolve(());
+            }
         }
         Ok(Some(index))
     }
@@ -660,7 +667,10 @@ impl State {
         match shard.ledger.transaction(id) {
             Some(TwoPhaseRecord::Prepared(_)) => self.end_transaction(id, commit, Vec::new()),
             Some(TwoPhaseRecord::Committed { .. }) if commit => {
-                self.two_phase.decisions.delivered(self.now.mono, id);
+                let now = self.now.mono;
+                if let Some(leader) = self.current_leader_state_mut() {
+                    leader.two_phase.decisions.delivered(now, id);
+                }
                 Ok(None)
             }
             _ => {

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::rc::{Rc, Weak};
 use std::time::Duration;
 
-use basalt_base::{SqlError, SqlResult, SqlState, TableId, TransactionId};
+use basalt_base::{CatalogVersion, SqlError, SqlResult, SqlState, TableId, TransactionId};
 use basalt_catalog::ddl::SchemaChange;
 use basalt_plan::Prepared;
 use basalt_runtime::Mono;
@@ -108,13 +108,14 @@ impl State {
     /// Returns whether `table` is locked by a committing large transaction, or still has unresolved
     /// write intents of one.
     pub fn is_table_locked(&self, table: TableId) -> bool {
-        self.large_commit_lock.contains(table)
+        self.current_leader_state().is_some_and(|leader| leader.large_commit_lock.contains(table))
             || self.shard.as_ref().is_some_and(|shard| shard.store.has_intents_in(table))
     }
 
     /// Returns whether a global snapshot currently blocks commits to `table`.
     pub fn is_frozen(&self, table: TableId) -> bool {
-        let mut frozen = self.freezes.tables(self.now.mono);
+        let Some(leader) = self.current_leader_state() else { return false };
+        let mut frozen = leader.freezes.tables(self.now.mono);
         frozen.any(|tables| tables.is_empty() || tables.contains(&table))
     }
 
@@ -123,7 +124,22 @@ impl State {
     pub fn has_large_in_doubt(&self) -> bool {
         let prepared = self.shard.iter().flat_map(|shard| shard.ledger.prepared());
         let mut large = prepared.filter(|(_, prepared)| !prepared.intents.is_empty());
-        large.any(|(id, _)| self.two_phase.resolving.contains(&id))
+        large.any(|(id, _)| self.is_resolving(id))
+    }
+
+    /// Returns whether an outcome query or a decision redelivery is in flight for transaction `id`.
+    fn is_resolving(&self, id: TransactionId) -> bool {
+        self.current_leader_state().is_some_and(|leader| leader.two_phase.resolving.contains(&id))
+    }
+
+    /// Returns whether a large commit holds the locks on its tables.
+    pub fn has_large_commit(&self) -> bool {
+        self.current_leader_state().is_some_and(|leader| !leader.large_commit_lock.is_free())
+    }
+
+    /// Returns the version of the schema change whose backfill is running on this leader.
+    pub fn backfill_version(&self) -> Option<CatalogVersion> {
+        self.current_leader_state()?.backfill_version
     }
 
     /// Fails with SQLSTATE `55P03` if `deadline` has passed and [a large transaction is in
@@ -154,7 +170,11 @@ impl State {
 /// Sleeps briefly before a delayed writer checks again. The sleep is shorter during a freeze,
 /// because freezes are brief.
 pub async fn pause(instance: &InstanceHandle) {
-    if instance.borrow().freezes.by_transaction.is_empty() {
+    if instance
+        .borrow()
+        .current_leader_state()
+        .is_none_or(|leader| leader.freezes.by_transaction.is_empty())
+    {
         wait::pause(instance).await;
     } else {
         wait::pause_for(instance, POLL_INTERVAL).await;
@@ -175,7 +195,7 @@ pub async fn drain_writers(
         let state = &mut *instance.borrow_mut();
         let shard = state.shard.as_ref().filter(|shard| shard.schema == change.previous)?;
         let is_in_progress =
-            shard.index_build().is_some() || state.backfill_version == Some(change.version);
+            shard.index_build().is_some() || state.backfill_version() == Some(change.version);
         let tables = shard.tables_redefined_by(&change.op);
         if is_in_progress || !state.transactions.has_writers_in(&tables) {
             return None;
@@ -199,7 +219,8 @@ pub async fn wait_until_thawed(instance: &InstanceHandle) {
     loop {
         let is_frozen = {
             let state = instance.borrow();
-            state.freezes.tables(state.now.mono).next().is_some()
+            let Some(leader) = state.current_leader_state() else { return };
+            leader.freezes.tables(state.now.mono).next().is_some()
         };
         if !is_frozen {
             return;
@@ -219,18 +240,26 @@ pub async fn wait_for_resolution(
     deadline: Mono,
     interrupt: &Interrupt,
 ) -> SqlResult<()> {
-    let ended = {
+    let (ended, timer) = {
         let state = &mut *instance.borrow_mut();
         let Some(primary) = state.primary_of(id) else { return Ok(()) };
-        if state.now.mono >= deadline && state.two_phase.resolving.contains(&id) {
+        if state.now.mono >= deadline && state.is_resolving(id) {
             basalt_runtime::sometimes!("transaction: timed out waiting for an in-doubt outcome");
             return Err(no_leader(primary));
         }
-        let (ended, resolver) = state.spawner.completion();
-        state.two_phase.waiting.push((id, resolver));
+        let spawner = state.spawner.clone();
+        let ended = state.current_leader_state_mut().map(|leader| {
+            let (ended, resolver) = spawner.completion();
+            leader.two_phase.waiting.push((id, resolver));
+            ended
+        });
         let poll_at = state.now.mono + INTERRUPT_POLL_INTERVAL;
         (ended, state.deadline(poll_at))
     };
-    unless_interrupted(interrupt, wait::with_timeout(ended.0, ended.1)).await;
+    match ended {
+        Some(ended) => unless_interrupted(interrupt, wait::with_timeout(ended, timer)).await,
+        // A deposed leader is not notified of outcomes, so it can only poll.
+        None => unless_interrupted(interrupt, timer).await,
+    };
     Ok(())
 }

@@ -1,0 +1,19 @@
+//! The state of an instance's status reports and of its registration in the ring.
+
+use basalt_base::{InstanceId, LogIndex};
+use basalt_runtime::Mono;
+
+use crate::rpc::message::GroupReport;
+
+/// This instance's last report to the ring leader, and the progress of its registration.
+#[derive(Debug, Default)]
+pub struct ReportState {
+    pub next_report: Mono,
+    pub last_report: Vec<GroupReport>,
+    /// The ring leader at the time of the last report.
+    pub reported_to: Option<InstanceId>,
+    pub is_bootstrapping: bool,
+    pub is_registering: bool,
+    /// The ring index at which this instance's registration was last found to be current.
+    pub registered_at: LogIndex,
+}
