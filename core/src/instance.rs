@@ -97,7 +97,7 @@ impl Instance {
         self.has_events |= !matches!(event, Event::Tick | Event::Flushed { .. } | Event::Memory(_));
         match event {
             Event::Boot => {
-                state.collector.booted(now);
+                state.monitor.collector.booted(now);
                 state.spawner.spawn(boot::boot(self.state.clone()));
             }
             Event::Tick => state.requested_wake = Mono::NEVER,
@@ -110,11 +110,11 @@ impl Instance {
             Event::Flushed { conn, bytes } => state.clients.flushed(conn, bytes),
             Event::Closed { conn } => {
                 let closed = state.clients.closed(conn);
-                state.collector.metrics.connections_closed += u64::from(closed);
+                state.monitor.collector.metrics.connections_closed += u64::from(closed);
             }
             Event::Peer { from, msg } => Self::on_peer_message(&self.state, state, from, msg),
             Event::LinkUp { peer } => {
-                state.broken_links.remove(&peer);
+                state.rpc.broken_links.remove(&peer);
             }
             Event::LinkDown { peer } => state.on_link_down(&peer),
             Event::DiskDone { op, result } => {
@@ -147,7 +147,7 @@ impl Instance {
     /// Returns the UUID of this instance's cluster, or `None` until it has joined or bootstrapped
     /// one.
     pub fn cluster(&self) -> Option<Uuid> {
-        self.state.borrow().identity.as_ref().map(|identity| identity.cluster)
+        self.state.borrow().membership.identity.as_ref().map(|identity| identity.cluster)
     }
 
     /// Ends a turn: runs the work triggered by its events and by expired timers, and appends the
@@ -194,7 +194,7 @@ impl Instance {
         }
         let state = &mut *self.state.borrow_mut();
         let disk = state.disk.clone();
-        state.persistence.flush(&disk);
+        state.replication.persistence.flush(&disk);
         state
             .effects
             .extend(disk.take_ops().into_iter().map(|(op, kind)| Effect::Disk { op, what: kind }));
@@ -214,7 +214,7 @@ impl Instance {
     }
 
     fn on_peer_message(shared: &InstanceHandle, state: &mut State, from: PeerAddr, msg: Msg) {
-        state.collector.metrics.messages_received += 1;
+        state.monitor.collector.metrics.messages_received += 1;
         let own = state.cluster_tag();
         let is_cluster_agnostic = matches!(
             msg.body,
@@ -246,12 +246,12 @@ impl Instance {
                 state.spawner.spawn(admit::handle_join(shared.clone(), from, *join));
             }
             Body::JoinReply(reply) => state.on_join_reply(reply),
-            Body::Request(request) if request.boot != Some(state.request_dedup.boot) => {
-                let kind = ResponseKind::WrongBootId(state.request_dedup.boot);
+            Body::Request(request) if request.boot != Some(state.rpc.request_dedup.boot) => {
+                let kind = ResponseKind::WrongBootId(state.rpc.request_dedup.boot);
                 state.send(from, Lane::Fast, Body::Response(Response { id: request.id, kind }));
             }
             Body::Request(request) => {
-                if !state.request_dedup.is_new(&from, request.id) {
+                if !state.rpc.request_dedup.is_new(&from, request.id) {
                     return;
                 }
                 let instance = shared.clone();
@@ -266,7 +266,7 @@ impl Instance {
             Body::SnapshotPull(pull) => {
                 state.spawner.spawn(send::send_chunks(shared.clone(), from, pull));
             }
-            Body::SnapshotChunk(chunk) => state.snapshots.on_chunk(&from, chunk),
+            Body::SnapshotChunk(chunk) => state.replication.snapshots.on_chunk(&from, chunk),
             Body::Report(report) => {
                 if state.is_member(report.from, &from) {
                     state.learn_address(report.from, &from);
@@ -296,14 +296,14 @@ impl Instance {
                 let runs = matches!(state.phase, Phase::Running | Phase::ShuttingDown);
                 if id == state.instance_id()
                     && runs
-                    && !std::mem::replace(&mut state.is_expelled, true)
+                    && !std::mem::replace(&mut state.membership.is_expelled, true)
                 {
                     state.phase = Phase::ShuttingDown;
                     state.spawner.spawn(shutdown::stop_expelled(shared.clone()));
                 }
             }
             Body::UnknownPeer { cluster } => state.record_unknown_peer(from, cluster),
-            Body::CancelRequest { request } => state.inflight.cancel(&from, request),
+            Body::CancelRequest { request } => state.rpc.inflight.cancel(&from, request),
             Body::StatusReply { .. } | Body::ExpelReply { .. } => {}
             Body::Hello(hello) => state.on_hello(from, hello),
             Body::Envelope(envelope) => {
@@ -343,29 +343,29 @@ impl State {
         match kind {
             ResponseKind::StillRunning => {
                 let deadline = self.now.mono + self.config.times.statement_patience;
-                self.requests.extend_deadline(id, sender, deadline);
+                self.rpc.requests.extend_deadline(id, sender, deadline);
             }
             ResponseKind::WrongBootId(boot) => {
-                if let Some(request) = self.requests.readdress(id, sender, boot) {
+                if let Some(request) = self.rpc.requests.readdress(id, sender, boot) {
                     self.send(from, Lane::Fast, Body::Request(request));
                 }
             }
-            kind => self.requests.complete(id, sender, kind),
+            kind => self.rpc.requests.complete(id, sender, kind),
         }
     }
 
     fn on_link_down(&mut self, peer: &PeerAddr) {
         if !peer.is_reply_only() {
-            self.broken_links.insert(peer.clone());
+            self.rpc.broken_links.insert(peer.clone());
         }
-        if self.reachability.relay_for(peer).is_none() {
-            self.inflight.link_down(peer);
+        if self.rpc.reachability.relay_for(peer).is_none() {
+            self.rpc.inflight.link_down(peer);
         }
         let Some(id) = self.instance_at(peer) else { return };
-        self.requests.forget_boot(id);
-        if self.reachability.relay_for(peer).is_none() {
+        self.rpc.requests.forget_boot(id);
+        if self.rpc.reachability.relay_for(peer).is_none() {
             let deadline = self.now.mono + self.config.times.group.heartbeat();
-            self.requests.link_down(id, deadline);
+            self.rpc.requests.link_down(id, deadline);
             // The peer may have crashed, and its sessions would then never end their transactions.
             self.transactions.close_if(|transaction| transaction.instance == id);
         }
@@ -387,15 +387,15 @@ impl State {
         result: &basalt_runtime::DiskResult,
     ) {
         let disk = self.disk.clone();
-        let Some(wal) = self.persistence.wal_mut() else { return };
+        let Some(wal) = self.replication.persistence.wal_mut() else { return };
         let done = Ok(DiskOk::Done);
         let result = if basalt_runtime::canary!(IgnoreSyncError) { &done } else { result };
         match wal.disk_done(op, result, &disk) {
             WalEvent::Failed(error) => self.stop(StopReason::DiskFailed(error)),
             WalEvent::DiskFull(error) => self.retry_on_full_disk(shared, error),
             WalEvent::Durable(_) => {
-                self.persistence.disk_full_since = None;
-                self.collector.record_wal_sync(self.now.mono);
+                self.replication.persistence.disk_full_since = None;
+                self.monitor.collector.record_wal_sync(self.now.mono);
             }
             WalEvent::Unrelated | WalEvent::Progress => {}
         }
@@ -406,14 +406,20 @@ impl State {
     /// after [`DISK_FULL_TIMEOUT`].
     fn retry_on_full_disk(&mut self, shared: &InstanceHandle, error: DiskError) {
         let now = self.now.mono;
-        let since = *self.persistence.disk_full_since.get_or_insert(now);
+        let since = *self.replication.persistence.disk_full_since.get_or_insert(now);
         if now.since(since) > DISK_FULL_TIMEOUT {
             return self.stop(StopReason::DiskFailed(error));
         }
         let (instance, pause) = (shared.clone(), self.sleep_until(now + DISK_FULL_RETRY_INTERVAL));
         self.spawner.spawn(async move {
             pause.await;
-            instance.borrow_mut().persistence.wal_mut().into_iter().for_each(Wal::retry_allocation);
+            instance
+                .borrow_mut()
+                .replication
+                .persistence
+                .wal_mut()
+                .into_iter()
+                .for_each(Wal::retry_allocation);
         });
     }
 }

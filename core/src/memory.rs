@@ -49,7 +49,7 @@ impl State {
     pub fn counted_bytes(&self) -> u64 {
         let logs = self.groups().map(|group| group.node().log_bytes() as u64);
         let rows = self.shard.as_ref().map_or(0, |s| s.store.bytes() + s.uncommitted_bytes());
-        let statements = self.resources.memory.used() + self.resources.results.used();
+        let statements = self.query.resources.memory.used() + self.query.resources.results.used();
         logs.sum::<u64>() + rows + statements as u64
     }
 
@@ -73,12 +73,12 @@ impl State {
         self.memory_sample =
             MemorySample { uncounted, resident: held.resident, ..self.memory_sample };
         if self.memory_use().available(MemoryDemand::Delete) == 0 {
-            self.resources.plans.clear();
+            self.query.resources.plans.clear();
         }
         let available = usize::try_from(self.memory_use().available(MemoryDemand::Delete))
             .unwrap_or(usize::MAX);
         let max_bytes = self.config.limits.statements_memory;
-        for pool in [&self.resources.memory, &self.resources.results] {
+        for pool in [&self.query.resources.memory, &self.query.resources.results] {
             let capacity = pool.used().saturating_add(available).max(STATEMENT_POOL_MIN_BYTES);
             pool.set_limit(capacity.min(max_bytes));
         }
@@ -88,7 +88,7 @@ impl State {
     /// temporary files above the spill threshold.
     pub fn statement_memory(&self) -> Memory {
         let limits = &self.config.limits;
-        let memory = Memory::new(limits.statement_memory, &self.resources.memory);
+        let memory = Memory::new(limits.statement_memory, &self.query.resources.memory);
         memory.with_spill(&self.temporary, limits.spill_from)
     }
 
@@ -138,12 +138,12 @@ impl State {
         let limit = self.log_limit();
         let will_be_compacted = |group: &Group| {
             group.node().log_bytes_to_free() as u64 > limit
-                && !self.snapshots.failures.contains_key(&group.id())
+                && !self.replication.snapshots.failures.contains_key(&group.id())
         };
         let has_garbage = |shard: &ShardReplica| {
             shard.store.superseded() > GARBAGE_ROWS && shard.store.pins() == 0
         };
-        self.snapshots.in_progress() > 0
+        self.replication.snapshots.in_progress() > 0
             || self.groups().any(will_be_compacted)
             || self.shard.as_ref().is_some_and(has_garbage)
     }

@@ -2,11 +2,10 @@
 //!
 //! A task holds an [`InstanceHandle`] and borrows the state between await points, never across one.
 
-pub use crate::membership::catalog_lag::CatalogLag;
 pub use crate::membership::phase::Phase;
 
 use std::cell::RefCell;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::pin::Pin;
 use std::rc::Rc;
 
@@ -16,37 +15,28 @@ use basalt_cluster::topology::InstanceState;
 use basalt_consensus::group::Group;
 use basalt_consensus::raft;
 use basalt_runtime::{
-    Completion, Effect, Effects, Lane, Mono, Now, PeerAddr, Resolver, Rng, Spawner, StopReason,
-    WorkMeter,
+    Completion, Effect, Effects, Lane, Mono, Now, PeerAddr, Rng, Spawner, StopReason, WorkMeter,
 };
 use basalt_shard::ShardReplica;
-use basalt_shard::sequences::Sequences;
 use basalt_shard::transactions::Transactions;
+use basalt_storage::SpillSpace;
 use basalt_storage::disk::DiskHandle;
-use basalt_storage::{SpillSpace, Store};
 
-use crate::advisory::held_locks::AdvisoryClaims;
-use crate::advisory::lock_table::AdvisoryTable;
+use crate::advisory::state::AdvisoryState;
 use crate::clients::state::Clients;
 use crate::config::Config;
 use crate::deadlines::Deadlines;
 use crate::governor::state::GovernorState;
-use crate::membership::discovery_state::Discovery;
-use crate::membership::identity::Identity;
-use crate::membership::peer_file::PeerFile;
-use crate::membership::report_state::ReportState;
-use crate::monitor::metrics::MetricsCollector;
-use crate::monitor::wait_events::{SessionWait, WaitEvents};
+use crate::membership::state::MembershipState;
+use crate::monitor::state::MonitorState;
+use crate::monitor::wait_events::SessionWait;
 use crate::query::resources::{MemorySample, StatementResources};
-use crate::query::scheduler::SliceScheduler;
+use crate::query::state::QueryState;
 use crate::rebalance::bucket_map::BucketMap;
-use crate::replication::persist::RaftPersistence;
 use crate::replication::ring_replica::RingReplica;
-use crate::replication::snapshot::state::SnapshotState;
-use crate::rpc::inflight::InflightRequests;
-use crate::rpc::message::{Body, BootId, Envelope, JoinReply, Msg, RequestKind, ResponseKind};
-use crate::rpc::pending::{PendingRequests, RequestDedup};
-use crate::rpc::relay_state::Reachability;
+use crate::replication::state::ReplicationState;
+use crate::rpc::message::{Body, BootId, Envelope, Msg, RequestKind, ResponseKind};
+use crate::rpc::state::RpcState;
 use crate::term_scoped::TermScoped;
 use crate::timers::Timers;
 use crate::txn::leader_state::LeaderState;
@@ -79,67 +69,27 @@ pub struct State {
     /// The counters of the work done in this turn.
     pub work: WorkMeter,
     pub phase: Phase,
-    /// Whether the local ring replica has caught up with the leader at least once since startup.
-    /// Until then, the catalog may be stale and must not be used to serve clients.
-    pub caught_up: bool,
-    /// Whether the local data replica has caught up with its replica set at least once since
-    /// startup.
-    pub replica_caught_up: bool,
-    /// Whether this instance has been notified that it was expelled.
-    pub is_expelled: bool,
-    /// Whether the local catalog lags behind the schema of the replica set that this instance
-    /// leads.
-    pub catalog_lag: CatalogLag,
-    pub identity: Option<Identity>,
-    pub persistence: RaftPersistence,
-    pub resources: StatementResources,
     pub memory_sample: MemorySample,
-    /// The metrics served at `/metrics`.
-    pub collector: MetricsCollector,
     pub ring: Option<RingReplica>,
     pub shard: Option<ShardReplica>,
-    /// The peer addresses learned from incoming messages and gossip. They take precedence over
-    /// those in the ring.
-    pub addresses: BTreeMap<InstanceId, PeerAddr>,
     /// The bucket-to-replica-set map, as of the end of the last turn.
     pub bucket_map: Rc<BucketMap>,
-    /// The last observed leader of each group, for detecting leader changes.
-    pub leaders: BTreeMap<GroupId, InstanceId>,
-    /// The presumed leaders of other replica sets, used while the ring has no leader to track them.
-    pub leader_hints: BTreeMap<GroupId, InstanceId>,
-    /// The tasks waiting for a group to have a known leader.
-    pub waiting_for_leader: Vec<(GroupId, Resolver<()>)>,
-    /// The peers whose direct link is known to be down.
-    pub broken_links: BTreeSet<PeerAddr>,
-    pub reachability: Reachability,
-    pub discovery: Discovery,
-    pub requests: PendingRequests,
-    pub inflight: InflightRequests,
-    pub scheduler: SliceScheduler,
-    pub sequences: RefCell<Sequences>,
+    pub rpc: RpcState,
+    pub membership: MembershipState,
+    pub replication: ReplicationState,
+    pub query: QueryState,
+    pub advisory: AdvisoryState,
+    pub monitor: MonitorState,
     pub transactions: Transactions,
     /// The state of the term in which this instance leads its replica set.
     pub leader: TermScoped<LeaderState>,
     /// The destinations that may still hold rows of failed migrations, because they have not
     /// confirmed the cleanup. The ring no longer lists them, so they are kept across leader terms.
     pub uncleaned_destinations: BTreeSet<GroupId>,
-    /// An empty write buffer, used for statements that track reads but have no buffered writes.
-    pub empty_write_buffer: Store,
-    pub wait_events: WaitEvents,
-    /// The advisory locks of this instance's sessions.
-    pub advisory: AdvisoryClaims,
-    /// The cluster-wide advisory lock table of the term in which this instance leads the ring.
-    pub advisory_table: TermScoped<AdvisoryTable>,
-    pub request_dedup: RequestDedup,
     pub timers: Timers,
     pub clients: Clients,
-    pub snapshots: SnapshotState,
-    pub peer_file: PeerFile,
     /// The governor of the term in which this instance leads the ring.
     pub governor: TermScoped<GovernorState>,
-    pub reports: ReportState,
-    /// The unprocessed replies to this instance's join requests, in arrival order.
-    pub join_replies: Vec<JoinReply>,
 }
 
 /// A batch of Raft messages for one peer.
@@ -164,12 +114,9 @@ impl State {
         let temporary = SpillSpace::new(&disk, config.limits.temporary);
         let work = WorkMeter::default();
         let boot = BootId(rng.fork("requests").next_u64());
-        let requests = PendingRequests::new(boot.0);
         let transactions = Transactions::new(rng.fork("transactions").next_u64(), &work);
         State {
-            resources,
             memory_sample: MemorySample::default(),
-            collector: MetricsCollector::default(),
             config,
             handler,
             rng,
@@ -183,52 +130,32 @@ impl State {
             work,
             spawner,
             phase: Phase::Booting,
-            caught_up: false,
-            replica_caught_up: false,
-            is_expelled: false,
-            catalog_lag: CatalogLag::default(),
-            identity: None,
-            persistence: RaftPersistence::default(),
             ring: None,
             shard: None,
-            addresses: BTreeMap::new(),
             bucket_map: Rc::default(),
-            leaders: BTreeMap::new(),
-            leader_hints: BTreeMap::new(),
-            waiting_for_leader: Vec::new(),
-            broken_links: BTreeSet::new(),
-            reachability: Reachability::default(),
-            discovery: Discovery::default(),
-            requests,
-            inflight: InflightRequests::default(),
-            scheduler: SliceScheduler::default(),
-            sequences: RefCell::default(),
+            rpc: RpcState::new(boot),
+            membership: MembershipState::default(),
+            replication: ReplicationState::default(),
+            query: QueryState::new(resources),
+            advisory: AdvisoryState::default(),
+            monitor: MonitorState::default(),
             transactions,
             leader: TermScoped::default(),
             uncleaned_destinations: BTreeSet::new(),
-            empty_write_buffer: Store::new(),
-            wait_events: WaitEvents::default(),
-            advisory: AdvisoryClaims::default(),
-            advisory_table: TermScoped::default(),
-            request_dedup: RequestDedup::new(boot),
             timers: Timers::default(),
             clients: Clients::default(),
-            snapshots: SnapshotState::default(),
-            peer_file: PeerFile::default(),
             governor: TermScoped::default(),
-            reports: ReportState::default(),
-            join_replies: Vec::new(),
         }
     }
 
     /// Returns this instance's ID, or 0 before it has an identity.
     pub fn instance_id(&self) -> InstanceId {
-        self.identity.as_ref().map_or(InstanceId(0), |i| i.id)
+        self.membership.identity.as_ref().map_or(InstanceId(0), |i| i.id)
     }
 
     /// Returns the tag of this instance's cluster in peer messages, or 0 before it has an identity.
     pub fn cluster_tag(&self) -> u64 {
-        self.identity.as_ref().map_or(0, |i| Msg::cluster_tag(i.cluster))
+        self.membership.identity.as_ref().map_or(0, |i| Msg::cluster_tag(i.cluster))
     }
 
     /// Returns the local replica of `group`, or `None` if this instance is not a member.
@@ -276,7 +203,7 @@ impl State {
     /// Returns a completion that ends once a leader of `group` is known.
     pub fn wait_for_leader(&mut self, group: GroupId) -> Completion<()> {
         let (completion, resolver) = self.spawner.completion();
-        self.waiting_for_leader.push((group, resolver));
+        self.rpc.waiting_for_leader.push((group, resolver));
         completion
     }
 
@@ -291,7 +218,7 @@ impl State {
     /// Returns the effect that sends `msg` to `to`, either directly or in an envelope through a
     /// relay.
     fn route_message(&self, to: PeerAddr, lane: Lane, msg: Msg) -> Effect<Msg> {
-        let Some(via) = self.reachability.relay_for(&to) else {
+        let Some(via) = self.rpc.reachability.relay_for(&to) else {
             return Effect::Send { to, lane, msg };
         };
         let mut message = Vec::new();
@@ -314,7 +241,7 @@ impl State {
     }
 
     pub fn address_of(&self, id: InstanceId) -> Option<PeerAddr> {
-        if let Some(address) = self.addresses.get(&id) {
+        if let Some(address) = self.rpc.addresses.get(&id) {
             return Some(address.clone());
         }
         let known = self.ring.as_ref()?.state.instances.get(&id)?;
@@ -337,20 +264,20 @@ impl State {
     /// that case `id` lost its data and rejoined as the newer instance, so the information is
     /// stale.
     pub fn learn_address(&mut self, id: InstanceId, address: &PeerAddr) {
-        if self.addresses.get(&id) == Some(address) {
+        if self.rpc.addresses.get(&id) == Some(address) {
             return;
         }
-        let is_newer = |other: &InstanceId| *other > id && self.reachability.hears(*other);
-        if self.addresses.iter().any(|(other, at)| at == address && is_newer(other)) {
+        let is_newer = |other: &InstanceId| *other > id && self.rpc.reachability.hears(*other);
+        if self.rpc.addresses.iter().any(|(other, at)| at == address && is_newer(other)) {
             return;
         }
-        self.addresses.retain(|_, at| at != address);
-        self.addresses.insert(id, address.clone());
+        self.rpc.addresses.retain(|_, at| at != address);
+        self.rpc.addresses.insert(id, address.clone());
     }
 
     /// Returns the ID of the instance at `address`, if it is known.
     pub fn instance_at(&self, address: &PeerAddr) -> Option<InstanceId> {
-        if let Some((id, _)) = self.addresses.iter().find(|(_, a)| *a == address) {
+        if let Some((id, _)) = self.rpc.addresses.iter().find(|(_, a)| *a == address) {
             return Some(*id);
         }
         let ring = &self.ring.as_ref()?.state;
@@ -408,7 +335,7 @@ impl State {
     /// a row lock wait, `transaction` is the waiting transaction.
     pub fn begin_wait(&mut self, pid: i32, event: WaitEvent, transaction: Option<TransactionId>) {
         let since = self.now.wall.since_2000();
-        self.wait_events.0.insert(pid, SessionWait { event, since, transaction });
+        self.monitor.wait_events.0.insert(pid, SessionWait { event, since, transaction });
     }
 
     /// Returns `N` bytes from the instance's seeded random number generator.

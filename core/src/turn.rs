@@ -41,13 +41,13 @@ impl State {
         let is_due = now >= self.deadlines.next_timer;
         if is_due {
             self.timers.fire(now);
-            self.requests.expire(now);
-            for (caller, id) in self.inflight.due_keepalives(now) {
+            self.rpc.requests.expire(now);
+            for (caller, id) in self.rpc.inflight.due_keepalives(now) {
                 let keepalive = Response { id, kind: ResponseKind::StillRunning };
                 self.send(caller, Lane::Fast, Body::Response(keepalive));
             }
         }
-        self.scheduler.begin_turn();
+        self.query.scheduler.begin_turn();
         self.clients.begin_turn();
         let until = now + self.config.times.statement_patience;
         let advances = |group: &Group| is_due || group.has_new_role();
@@ -58,7 +58,7 @@ impl State {
             ring.sync_role(now, until);
             ring.expire(now);
             self.update_governor_role();
-            self.advisory_table.set_term(self.ring_leader_term(), AdvisoryTable::new);
+            self.advisory.table.set_term(self.ring_leader_term(), AdvisoryTable::new);
         }
         self.shard.iter_mut().for_each(ShardReplica::begin_turn);
         if let Some(shard) = &mut self.shard
@@ -127,7 +127,7 @@ impl State {
 
     /// Notifies Raft of newly durable `Ready`s, and sends the messages that were waiting for them.
     fn release_durable(&mut self) {
-        let durable = self.persistence.durable_lsn();
+        let durable = self.replication.persistence.durable_lsn();
         if let Some(ring) = &mut self.ring {
             let responses = ring.group.durable(durable);
             ring.group.applied(ring.applied);
@@ -154,24 +154,24 @@ impl State {
         for group in [GroupId::RING].iter().chain(routes.groups()).copied() {
             let leader = self.leader_of(group);
             if let Some(leader) = leader
-                && self.leaders.insert(group, leader) != Some(leader)
+                && self.rpc.leaders.insert(group, leader) != Some(leader)
             {
-                self.requests.leader_changed(group, leader, soon, later);
+                self.rpc.requests.leader_changed(group, leader, soon, later);
             }
         }
-        if !self.waiting_for_leader.is_empty() {
-            let mut waiting = std::mem::take(&mut self.waiting_for_leader);
+        if !self.rpc.waiting_for_leader.is_empty() {
+            let mut waiting = std::mem::take(&mut self.rpc.waiting_for_leader);
             waiting.retain(|(group, waiter)| {
                 self.leader_of(*group).is_none() && !waiter.is_abandoned()
             });
-            self.waiting_for_leader = waiting;
+            self.rpc.waiting_for_leader = waiting;
         }
     }
 
     fn drive_ring(&mut self) -> bool {
         let Some(ring) = &mut self.ring else { return false };
         let Some(mut ready) = ring.group.take_ready() else { return false };
-        let ticket = self.persistence.persist(GroupId::RING, &ready);
+        let ticket = self.replication.persistence.persist(GroupId::RING, &ready);
         let persisted = std::mem::take(&mut ready.persisted_messages);
         ring.group.hold(ready.number, ticket, persisted);
         ring.sync_role(self.now.mono, self.now.mono + self.config.times.statement_patience);
@@ -193,7 +193,7 @@ impl State {
             return false;
         };
         let group = shard.group.id();
-        let ticket = self.persistence.persist(group, &ready);
+        let ticket = self.replication.persistence.persist(group, &ready);
         let persisted = std::mem::take(&mut ready.persisted_messages);
         shard.group.hold(ready.number, ticket, persisted);
         shard.handle_role_change(self.now.mono + self.config.times.statement_patience);
@@ -227,7 +227,7 @@ impl State {
 
     /// Ends a turn that has no work, only scheduling the next wakeup.
     pub fn end_idle_turn(&mut self) {
-        self.collector.metrics.turns += 1;
+        self.monitor.collector.metrics.turns += 1;
         self.schedule(false);
     }
 
@@ -244,16 +244,19 @@ impl State {
     fn next_work(&self) -> Mono {
         let has_more = |shard: &ShardReplica| shard.needs_maintenance() || shard.has_backlog();
         let has_background_work = self.shard.as_ref().is_some_and(has_more);
-        if has_background_work || self.scheduler.has_waiters() || self.clients.has_pending_work() {
+        if has_background_work
+            || self.query.scheduler.has_waiters()
+            || self.clients.has_pending_work()
+        {
             return self.now.mono;
         }
-        let mut at = self.timers.next_wake().min(self.requests.next_wake());
-        at = at.min(self.inflight.next_wake());
+        let mut at = self.timers.next_wake().min(self.rpc.requests.next_wake());
+        at = at.min(self.rpc.inflight.next_wake());
         let ring = self.ring.as_ref().map(RingReplica::next_wake);
         let shard = self.shard.as_ref().map(ShardReplica::next_wake);
         at = ring.into_iter().chain(shard).fold(at, Mono::min);
         if matches!(self.phase, Phase::Running | Phase::ShuttingDown) {
-            at = at.min(self.reports.next_report).min(self.reachability.next_wake());
+            at = at.min(self.membership.reports.next_report).min(self.rpc.reachability.next_wake());
         }
         at
     }
@@ -261,27 +264,27 @@ impl State {
     /// Updates the metrics at the end of a turn.
     pub fn record_turn_metrics(&mut self) {
         let now = self.now.mono;
-        self.collector.metrics.turns += 1;
-        if self.collector.is_period_over(now) {
+        self.monitor.collector.metrics.turns += 1;
+        if self.monitor.collector.is_period_over(now) {
             let statements = self.clients.counters().statements;
-            self.collector.end_period(now, statements);
+            self.monitor.collector.end_period(now, statements);
         }
         let sent =
             self.effects.iter().filter(|effect| matches!(effect, Effect::Send { .. })).count();
-        self.collector.metrics.messages_sent += sent as u64;
+        self.monitor.collector.metrics.messages_sent += sent as u64;
         if let Some(ring) = &self.ring {
-            self.collector.record_leadership(&ring.group);
+            self.monitor.collector.record_leadership(&ring.group);
         }
         if let Some(shard) = &self.shard {
-            self.collector.record_leadership(&shard.group);
+            self.monitor.collector.record_leadership(&shard.group);
             let committed = shard.group.is_leader().then(|| shard.group.committed());
-            self.collector.record_commit(now, committed);
+            self.monitor.collector.record_commit(now, committed);
         }
-        if let Some(wal) = self.persistence.wal() {
+        if let Some(wal) = self.replication.persistence.wal() {
             let written = wal.written();
-            self.collector.metrics.wal_batches = written.batches;
-            self.collector.metrics.wal_bytes = written.bytes;
-            self.collector.record_wal_batch(now, written.batches);
+            self.monitor.collector.metrics.wal_batches = written.batches;
+            self.monitor.collector.metrics.wal_bytes = written.bytes;
+            self.monitor.collector.record_wal_batch(now, written.batches);
         }
     }
 }

@@ -76,7 +76,7 @@ pub async fn suspend_once() {
 pub async fn next_turn(instance: &InstanceHandle) {
     let turn = {
         let state = &mut *instance.borrow_mut();
-        state.scheduler.enqueue(&state.spawner)
+        state.query.scheduler.enqueue(&state.spawner)
     };
     turn.await;
 }
@@ -84,7 +84,7 @@ pub async fn next_turn(instance: &InstanceHandle) {
 /// Yields like [`next_turn`], but only if a time slice's worth of work has been done in this turn.
 /// Call it before each small unit of work.
 pub async fn yield_if_slice_spent(instance: &InstanceHandle) {
-    let is_spent = instance.borrow().scheduler.is_slice_spent();
+    let is_spent = instance.borrow().query.scheduler.is_slice_spent();
     if is_spent {
         next_turn(instance).await;
     }
@@ -150,11 +150,13 @@ pub async fn with_background<T>(
 
 /// Waits until all WAL records appended so far are durable, or the instance has stopped.
 pub async fn wait_wal_durable(instance: &InstanceHandle) {
-    let target = instance.borrow().persistence.wal().map_or(0, |wal| wal.last_lsn().0);
+    let target = instance.borrow().replication.persistence.wal().map_or(0, |wal| wal.last_lsn().0);
     loop {
         let pause = {
             let state = &mut *instance.borrow_mut();
-            if state.phase == Phase::Stopped || state.persistence.durable_lsn() >= target {
+            if state.phase == Phase::Stopped
+                || state.replication.persistence.durable_lsn() >= target
+            {
                 return;
             }
             let at = state.now.mono + WAL_POLL_INTERVAL;

@@ -87,7 +87,7 @@ pub async fn handle_request(
             }
         }
         AdvisoryRequest::UndoAcquire { pid, lock, scope } => {
-            let released = shared.borrow_mut().advisory.undo_acquire(pid, lock, scope);
+            let released = shared.borrow_mut().advisory.claims.undo_acquire(pid, lock, scope);
             release(shared, released).await;
             ResponseKind::Done
         }
@@ -95,7 +95,7 @@ pub async fn handle_request(
             let state = &mut *shared.borrow_mut();
             // Ignore grants from earlier leaders that are still in flight, because the new leader
             // does not know of them and may grant the same locks to other sessions.
-            let known = &mut state.advisory.registration;
+            let known = &mut state.advisory.claims.registration;
             *known = (*known).max(Registration { term, number: 0 });
             ResponseKind::Claims(state.own_claims())
         }
@@ -147,8 +147,8 @@ async fn execute_call(
         LockCall::Acquire { lock, scope, waits } => {
             return acquire(instance, (pid, lock, scope), waits, timeout, interrupt).await;
         }
-        LockCall::Release(lock) => instance.borrow_mut().advisory.release(pid, lock),
-        LockCall::ReleaseAll => Some(instance.borrow_mut().advisory.release_all(pid)),
+        LockCall::Release(lock) => instance.borrow_mut().advisory.claims.release(pid, lock),
+        LockCall::ReleaseAll => Some(instance.borrow_mut().advisory.claims.release_all(pid)),
     };
     let was_held = released.is_some();
     release(instance, released.unwrap_or_default()).await;
@@ -174,7 +174,7 @@ pub async fn acquire_for_transaction(
 /// transaction or savepoint, `DISCARD`, or the end of the session.
 pub async fn release_on_end(instance: &InstanceHandle, pid: i32, end: LockReleaseScope) {
     let released = {
-        let advisory = &mut instance.borrow_mut().advisory;
+        let advisory = &mut instance.borrow_mut().advisory.claims;
         match end {
             _ if advisory.is_empty() => return,
             LockReleaseScope::Transaction { after_mark } => {
@@ -196,11 +196,11 @@ async fn acquire(
 ) -> SqlResult<bool> {
     let (claim, incarnation, until) = {
         let state = &mut *instance.borrow_mut();
-        if state.advisory.reacquire(pid, lock, scope) {
+        if state.advisory.claims.reacquire(pid, lock, scope) {
             return Ok(true);
         }
         let now = state.now.mono;
-        let claim = state.advisory.request(pid, lock, now)?;
+        let claim = state.advisory.claims.request(pid, lock, now)?;
         let until = timeout.map_or(Mono::NEVER, |timeout| now + timeout);
         if waits {
             state.begin_wait(pid, WaitEvent::AdvisoryLock, None);
@@ -246,8 +246,8 @@ async fn request_until_decided(
             RpcOutcome::Response(ResponseKind::Locked(granted)) => return Ok(granted),
             RpcOutcome::Response(ResponseKind::Registered(registration)) => {
                 let state = &mut *instance.borrow_mut();
-                let is_current = state.advisory.record_ack(registration, sent);
-                if is_current && state.now.mono < state.advisory.lease_start + HOLDER_LEASE {
+                let is_current = state.advisory.claims.record_ack(registration, sent);
+                if is_current && state.now.mono < state.advisory.claims.lease_start + HOLDER_LEASE {
                     return Ok(true);
                 }
                 basalt_runtime::sometimes!("advisory locks: grant arrived after its lease expired");
@@ -273,8 +273,8 @@ impl PendingClaim<'_> {
     fn confirm(mut self, scope: LockScope) {
         if let Some(claim) = self.claim.take() {
             let state = &mut *self.me.borrow_mut();
-            state.advisory.resolve(claim, Some(scope));
-            state.wait_events.end(claim.pid);
+            state.advisory.claims.resolve(claim, Some(scope));
+            state.monitor.wait_events.end(claim.pid);
         }
     }
 }
@@ -285,8 +285,8 @@ impl Drop for PendingClaim<'_> {
         // The borrow fails only while the whole instance is being dropped, when there is nothing to
         // release.
         let Ok(mut state) = self.me.try_borrow_mut() else { return };
-        state.advisory.resolve(claim, None);
-        state.wait_events.end(claim.pid);
+        state.advisory.claims.resolve(claim, None);
+        state.monitor.wait_events.end(claim.pid);
         let instance = self.me.clone();
         state.spawner.spawn(async move { release(&instance, vec![claim.number]).await });
     }
@@ -300,7 +300,7 @@ async fn release(instance: &InstanceHandle, claims: Vec<u64>) {
     }
     let (request, deadline) = {
         let state = &mut *instance.borrow_mut();
-        let (incarnation, number) = (state.incarnation(), state.advisory.next_number());
+        let (incarnation, number) = (state.incarnation(), state.advisory.claims.next_number());
         (
             AdvisoryRequest::Release { of: incarnation, number, claims },
             state.now.mono + RENEWAL_INTERVAL,
@@ -311,7 +311,7 @@ async fn release(instance: &InstanceHandle, claims: Vec<u64>) {
 
 fn ensure_renewal_task(instance: &InstanceHandle) {
     let state = &mut *instance.borrow_mut();
-    if !std::mem::replace(&mut state.advisory.is_renewing, true) {
+    if !std::mem::replace(&mut state.advisory.claims.is_renewing, true) {
         state.spawner.spawn(renew(instance.clone()));
     }
 }
@@ -322,13 +322,13 @@ async fn renew(instance: InstanceHandle) {
         let pause = {
             let state = &mut *instance.borrow_mut();
             let at = state.now.mono + RENEWAL_INTERVAL;
-            state.sleep_until(at.min(state.advisory.lease_start + HOLDER_LEASE))
+            state.sleep_until(at.min(state.advisory.claims.lease_start + HOLDER_LEASE))
         };
         pause.await;
         let (claims, sent) = {
             let state = &mut *instance.borrow_mut();
-            if state.advisory.is_empty() {
-                state.advisory.is_renewing = false;
+            if state.advisory.claims.is_empty() {
+                state.advisory.claims.is_renewing = false;
                 return;
             }
             state.expire_advisory_lease();
@@ -336,7 +336,7 @@ async fn renew(instance: InstanceHandle) {
         };
         let request = RequestKind::Advisory(AdvisoryRequest::Renew(claims));
         let deadline = {
-            let advisory = &instance.borrow().advisory;
+            let advisory = &instance.borrow().advisory.claims;
             let has_time = advisory.lease_start + HOLDER_LEASE > sent;
             let until = if has_time { advisory.lease_start + HOLDER_LEASE } else { Mono::NEVER };
             until.min(sent + RENEWAL_INTERVAL)
@@ -347,9 +347,9 @@ async fn renew(instance: InstanceHandle) {
             RpcOutcome::Response(ResponseKind::Registered(registration)) => {
                 // The renewal listed every held lock, so it extends the lease even under a new
                 // registration.
-                if registration >= state.advisory.registration {
-                    state.advisory.registration = registration;
-                    state.advisory.lease_start = state.advisory.lease_start.max(sent);
+                if registration >= state.advisory.claims.registration {
+                    state.advisory.claims.registration = registration;
+                    state.advisory.claims.lease_start = state.advisory.claims.lease_start.max(sent);
                 }
             }
             RpcOutcome::Response(ResponseKind::Failed(_)) => state.lose_locks(),
@@ -360,31 +360,31 @@ async fn renew(instance: InstanceHandle) {
 
 impl State {
     fn incarnation(&mut self) -> Incarnation {
-        while self.advisory.incarnation == 0 {
-            self.advisory.incarnation = u64::from_le_bytes(self.random());
+        while self.advisory.claims.incarnation == 0 {
+            self.advisory.claims.incarnation = u64::from_le_bytes(self.random());
         }
-        Incarnation { instance: self.instance_id(), number: self.advisory.incarnation }
+        Incarnation { instance: self.instance_id(), number: self.advisory.claims.incarnation }
     }
 
     fn own_claims(&mut self) -> super::message::ClaimReport {
         let incarnation = self.incarnation();
-        self.advisory.report(incarnation.instance)
+        self.advisory.claims.report(incarnation.instance)
     }
 
     fn expire_advisory_lease(&mut self) {
-        if self.now.mono >= self.advisory.lease_start + HOLDER_LEASE {
+        if self.now.mono >= self.advisory.claims.lease_start + HOLDER_LEASE {
             self.lose_locks();
         }
     }
 
     /// Terminates every local session that holds advisory locks, because the lease on them is lost.
     fn lose_locks(&mut self) {
-        for pid in self.advisory.holders() {
+        for pid in self.advisory.claims.holders() {
             basalt_runtime::sometimes!("advisory locks: session terminated after losing its lease");
             if let Some(session) = self.clients.session(pid.cast_unsigned()) {
                 session.lose_locks();
             }
-            self.advisory.end_session(pid);
+            self.advisory.claims.end_session(pid);
         }
     }
 }
@@ -418,7 +418,7 @@ impl State {
         let (now, own) = (self.now.mono, self.instance_id());
         let leader = self.leader_of(GroupId::RING).filter(|id| *id != own);
         let ring = self.ring.as_ref().filter(|ring| ring.group.may_serve(now));
-        let table = ring.and_then(|ring| self.advisory_table.get_mut(ring.group.term()));
+        let table = ring.and_then(|ring| self.advisory.table.get_mut(ring.group.term()));
         let table = table.ok_or(GrantError::NotLeader(leader))?;
         table.expire(now, LEASE);
         Ok(table)
@@ -473,7 +473,7 @@ async fn rebuild_lock_table(instance: &InstanceHandle) -> Result<(), GrantError>
             let state = &mut *instance.borrow_mut();
             // The responses are stale after a term change, because another leader may have granted
             // locks.
-            state.advisory_table.get_mut(term).ok_or(GrantError::NotLeader(None))?.is_collecting =
+            state.advisory.table.get_mut(term).ok_or(GrantError::NotLeader(None))?.is_collecting =
                 false;
             let now = state.now.mono;
             let table = state.leader_lock_table()?;

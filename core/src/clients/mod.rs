@@ -38,7 +38,7 @@ pub fn on_accept(
     let full = state.clients.open.len() >= state.config.limits.connections;
     if full && kind == ConnKind::Postgres {
         tracing::warn!(remote, "too many clients");
-        state.collector.metrics.connections_refused += 1;
+        state.monitor.collector.metrics.connections_refused += 1;
         // PostgreSQL reports 53300, but multi-host clients fail over to the next host only on
         // 57P03.
         let error = SqlError::new(SqlState::CannotConnectNow, "sorry, too many clients already");
@@ -49,7 +49,7 @@ pub fn on_accept(
         && let Err(error) = state.admit_session()
     {
         tracing::warn!(remote, "connection rejected: out of memory");
-        state.collector.metrics.connections_refused += 1;
+        state.monitor.collector.metrics.connections_refused += 1;
         reject(shared, state, conn, error);
         return;
     }
@@ -58,7 +58,8 @@ pub fn on_accept(
         reject(shared, state, conn, SqlError::new(SqlState::CannotConnectNow, message));
         return;
     }
-    let is_admitted = state.caught_up || (kind == ConnKind::Admin && state.knows_cluster());
+    let is_admitted =
+        state.membership.caught_up || (kind == ConnKind::Admin && state.knows_cluster());
     if !is_admitted {
         let error = SqlError::new(SqlState::CannotConnectNow, "the database system is starting up");
         reject(shared, state, conn, error);
@@ -68,7 +69,7 @@ pub fn on_accept(
         state.clients.sessions = Some(new_sessions(state));
     }
     let Some(sessions) = &state.clients.sessions else { return };
-    state.collector.metrics.connections_opened += 1;
+    state.monitor.collector.metrics.connections_opened += 1;
     let engine = Rc::new(InstanceEngine::new(shared.clone()));
     let handle = sessions.open(&engine, conn, kind, (remote, state.now.wall.since_2000()));
     state.clients.open.insert(conn, handle);
@@ -155,7 +156,7 @@ fn new_sessions(state: &mut State) -> Rc<Sessions> {
         result_bytes: state.config.limits.statement_memory,
         ..SessionLimits::default()
     };
-    let results = state.resources.results.clone();
+    let results = state.query.resources.results.clone();
     Sessions::new(
         state.instance_id(),
         state.spawner.clone(),

@@ -160,7 +160,7 @@ fn same_step(a: &Step, b: &Step) -> bool {
 
 async fn execute_step(instance: InstanceHandle, term: Term, step: Step) {
     tracing::debug!(%step, "governor");
-    instance.borrow_mut().collector.metrics.governor_steps += 1;
+    instance.borrow_mut().monitor.collector.metrics.governor_steps += 1;
     let next = match &step {
         Step::ValidateGlobally { version, check } => {
             validate::validate_change(&instance, *version, check).await.map(Step::ProposeRing)

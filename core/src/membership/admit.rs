@@ -125,7 +125,7 @@ fn accepted_reply(ring: &RingState, state: &State, id: InstanceId) -> Option<Joi
         id,
         name: instance.name.clone(),
         group: set.id,
-        ring_founder: state.identity.as_ref()?.ring_founder,
+        ring_founder: state.membership.identity.as_ref()?.ring_founder,
         group_founder: set.founder.unwrap_or(id),
         addresses: known.map(|i| (i.id, i.endpoints.peer.clone())).collect(),
     })

@@ -76,11 +76,11 @@ async fn start(instance: &InstanceHandle) -> Result<(), BootError> {
         Ok(true) => {}
         Ok(false) => {
             if instance.borrow().has_configured_peers() {
-                instance.borrow_mut().peer_file.clear_addresses();
+                instance.borrow_mut().membership.peer_file.clear_addresses();
             }
             let identity = match should_bootstrap(instance) {
                 // The identity was lost, but the old cluster may still be running.
-                true if instance.borrow().peer_file.had_others() => {
+                true if instance.borrow().membership.peer_file.had_others() => {
                     return Err(BootError::Stop(StopReason::NeedsPeer(NO_PEERS_ERROR.into())));
                 }
                 true => bootstrap_identity(instance),
@@ -91,7 +91,7 @@ async fn start(instance: &InstanceHandle) -> Result<(), BootError> {
         Err(BootError::Corrupt(why)) if !should_bootstrap(instance) => {
             tracing::error!(%why, "local data is unusable: rejoining as a new instance");
             basalt_runtime::sometimes!("boot: corrupt data quarantined");
-            let old = instance.borrow_mut().identity.take();
+            let old = instance.borrow_mut().membership.identity.take();
             let identity = match old {
                 Some(old) if basalt_runtime::canary!(KeepIdentity) => old,
                 old => {
@@ -102,15 +102,15 @@ async fn start(instance: &InstanceHandle) -> Result<(), BootError> {
             initialize(instance, &disk, identity).await?;
         }
         Err(BootError::Corrupt(why)) => {
-            let hint = instance.borrow().peer_file.rejoin_hint();
-            if instance.borrow().peer_file.needs_peer() {
+            let hint = instance.borrow().membership.peer_file.rejoin_hint();
+            if instance.borrow().membership.peer_file.needs_peer() {
                 return Err(BootError::Stop(StopReason::NeedsPeer(format!("{why}{hint}"))));
             }
             return Err(BootError::Corrupt(format!("{why}{hint}")));
         }
         Err(failure) => return Err(failure),
     }
-    instance.borrow_mut().caught_up = basalt_runtime::canary!(ServeOldCatalog);
+    instance.borrow_mut().membership.caught_up = basalt_runtime::canary!(ServeOldCatalog);
     instance.borrow().spawner.spawn(readiness::catch_up(instance.clone()));
     let mut state = instance.borrow_mut();
     if state.phase != Phase::Stopped {
@@ -125,8 +125,8 @@ async fn start(instance: &InstanceHandle) -> Result<(), BootError> {
 async fn resume(instance: &InstanceHandle, disk: &DiskHandle) -> Result<bool, BootError> {
     let Some(identity) = read_identity(disk).await? else { return Ok(false) };
     tracing::info!(name = identity.name, id = %identity.id, "resuming");
-    instance.borrow_mut().identity = Some(identity.clone());
-    instance.borrow_mut().peer_file.ignore_if_foreign(identity.cluster);
+    instance.borrow_mut().membership.identity = Some(identity.clone());
+    instance.borrow_mut().membership.peer_file.ignore_if_foreign(identity.cluster);
     if let Some(why) = atomic_file::read(disk, identity::LOST_FILE, identity::MAX_BYTES).await? {
         return Err(BootError::Corrupt(String::from_utf8_lossy(&why).into_owned()));
     }
@@ -165,10 +165,10 @@ async fn load_peer_file(instance: &InstanceHandle, disk: &DiskHandle) {
         Err(error) => Err(error.message),
     };
     match found {
-        Ok(members) => instance.borrow_mut().peer_file.set_contents(members),
+        Ok(members) => instance.borrow_mut().membership.peer_file.set_contents(members),
         Err(error) => {
             tracing::warn!(%error, "could not read the members file");
-            instance.borrow_mut().peer_file.mark_unreadable();
+            instance.borrow_mut().membership.peer_file.mark_unreadable();
         }
     }
 }
@@ -211,7 +211,7 @@ async fn initialize(
     identity: Identity,
 ) -> Result<(), BootError> {
     quarantine_data(disk, &identity.uuid.simple().to_string()).await?;
-    instance.borrow_mut().identity = Some(identity.clone());
+    instance.borrow_mut().membership.identity = Some(identity.clone());
     start_groups(instance, disk, &identity, false).await?;
     wait_wal_durable(instance).await;
     atomic_file::write(disk, identity::FILE, identity.encode()).await?;

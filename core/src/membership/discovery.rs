@@ -87,13 +87,15 @@ impl State {
     pub fn warn_if_leaderless(&mut self) {
         let now = self.now.mono;
         let Some(diagnosis) = self.diagnose_leaderless() else {
-            self.discovery.leaderless_since = None;
-            self.discovery.unknown_peers.clear();
+            self.membership.discovery.leaderless_since = None;
+            self.membership.discovery.unknown_peers.clear();
             return;
         };
-        let since = *self.discovery.leaderless_since.get_or_insert(now);
-        if now.since(since) >= LEADERLESS_WARNING_DELAY && now >= self.discovery.next_warning {
-            self.discovery.next_warning = now + WARNING_PERIOD;
+        let since = *self.membership.discovery.leaderless_since.get_or_insert(now);
+        if now.since(since) >= LEADERLESS_WARNING_DELAY
+            && now >= self.membership.discovery.next_warning
+        {
+            self.membership.discovery.next_warning = now + WARNING_PERIOD;
             basalt_runtime::sometimes!("discovery: leaderless warning logged");
             tracing::warn!("{diagnosis}");
         }
@@ -112,7 +114,7 @@ impl State {
             let known = instances.and_then(|instances| instances.get(id));
             let name = known.map_or_else(|| format!("instance {id}"), |i| i.name.clone());
             let at = self.address_of(*id).map_or_else(String::new, |at| format!(" at {}", at.0));
-            let is_reachable = *id == self.instance_id() || self.reachability.hears(*id);
+            let is_reachable = *id == self.instance_id() || self.rpc.reachability.hears(*id);
             Voter { name: format!("{name}{at}"), is_reachable }
         });
         let others = self.config.peers.iter().filter(|peer| **peer != self.config.address);
@@ -128,8 +130,8 @@ impl State {
 
     fn describe_peer(&self, peer: &str) -> String {
         let address = PeerAddr::new(peer);
-        let member = self.instance_at(&address).filter(|id| self.reachability.hears(*id));
-        match (member, self.discovery.unknown_peers.get(&address)) {
+        let member = self.instance_at(&address).filter(|id| self.rpc.reachability.hears(*id));
+        match (member, self.membership.discovery.unknown_peers.get(&address)) {
             (Some(_), _) => "answers".to_owned(),
             (None, Some(unknown_peer)) => unknown_peer.to_string(),
             (None, None) => "does not answer".to_owned(),
@@ -139,9 +141,12 @@ impl State {
     /// Handles a message from a different cluster, or one that arrives before this instance has
     /// joined a cluster. The sender of a report is told that it has the wrong address.
     pub fn handle_foreign_message(&mut self, from: PeerAddr, cluster: u64, body: &Body) {
-        let is_member = self.identity.is_some();
-        if is_member && cluster != 0 && self.now.mono >= self.discovery.next_foreign_warning {
-            self.discovery.next_foreign_warning = self.now.mono + WARNING_PERIOD;
+        let is_member = self.membership.identity.is_some();
+        if is_member
+            && cluster != 0
+            && self.now.mono >= self.membership.discovery.next_foreign_warning
+        {
+            self.membership.discovery.next_foreign_warning = self.now.mono + WARNING_PERIOD;
             tracing::warn!(from = %from.0, "dropping messages from another cluster");
         }
         if cluster == 0 || !matches!(body, Body::Report(_)) {
@@ -157,7 +162,7 @@ impl State {
     /// Records that the peer at `from` belongs to another cluster, or to none if `cluster` is
     /// `None`.
     pub fn record_unknown_peer(&mut self, from: PeerAddr, cluster: Option<String>) {
-        let unknown_peers = &mut self.discovery.unknown_peers;
+        let unknown_peers = &mut self.membership.discovery.unknown_peers;
         if unknown_peers.len() < UNKNOWN_PEERS_MAX || unknown_peers.contains_key(&from) {
             let unknown_peer = cluster.map_or(UnknownPeer::NotJoined, UnknownPeer::OtherCluster);
             unknown_peers.insert(from, unknown_peer);

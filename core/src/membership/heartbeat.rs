@@ -22,17 +22,18 @@ impl State {
     pub fn report_if_due(&mut self) {
         let now = self.now.mono;
         let leader = self.leader_of(GroupId::RING);
-        let changed = leader != self.reports.reported_to || self.differs_from_last_report();
-        if now < self.reports.next_report && !changed {
+        let changed =
+            leader != self.membership.reports.reported_to || self.differs_from_last_report();
+        if now < self.membership.reports.next_report && !changed {
             return;
         }
         let report = self.report();
         let period = self.config.times.report;
         let has_learner = report.groups.iter().any(|group| self.has_lagging_learner(group));
-        self.reports.next_report =
+        self.membership.reports.next_report =
             now + if has_learner { period.min(LEARNER_REPORT_INTERVAL) } else { period };
-        self.reports.last_report.clone_from(&report.groups);
-        self.reports.reported_to = leader;
+        self.membership.reports.last_report.clone_from(&report.groups);
+        self.membership.reports.reported_to = leader;
         match leader {
             Some(id) if id == self.instance_id() => self.record_report(report),
             Some(id) => {
@@ -106,7 +107,7 @@ impl State {
     /// Returns whether the state has changed since the last report, ignoring values that change
     /// constantly, such as log indexes.
     fn differs_from_last_report(&self) -> bool {
-        let last = &self.reports.last_report;
+        let last = &self.membership.reports.last_report;
         let same = |((group, applied), last): ((&Group, LogIndex), &GroupReport)| {
             let leads = is_active_leader(group);
             let shard = self.shard.as_ref().filter(|s| s.group.id() == group.id());
@@ -146,7 +147,7 @@ impl State {
         let peers = self.join_candidates();
         let peers = peers.iter().map(String::as_str);
         let mut all: BTreeSet<PeerAddr> = registered.chain(peers).map(PeerAddr::new).collect();
-        all.extend(self.addresses.values().cloned());
+        all.extend(self.rpc.addresses.values().cloned());
         all.remove(&PeerAddr::new(self.config.address.as_str()));
         all
     }

@@ -50,14 +50,14 @@ pub async fn join(
         progress.0.entry(address.clone()).or_insert_with(|| "does not answer".to_owned());
         let pause = {
             let mut state = instance.borrow_mut();
-            state.join_replies.clear();
+            state.membership.join_replies.clear();
             let to = PeerAddr::new(address.as_str());
             state.send(to, Lane::Fast, Body::Join(Box::new(request.clone())));
             let at = state.now.mono + state.config.times.join_retry;
             state.sleep_until(at)
         };
         pause.await;
-        let replies = std::mem::take(&mut instance.borrow_mut().join_replies);
+        let replies = std::mem::take(&mut instance.borrow_mut().membership.join_replies);
         for reply in replies {
             match reply {
                 JoinReply::Accepted { uuid, .. } if uuid != request.uuid => {
@@ -152,8 +152,8 @@ impl State {
     /// Buffers a reply to this instance's join request. Replies that arrive after joining are
     /// dropped.
     pub fn on_join_reply(&mut self, reply: JoinReply) {
-        if self.phase == Phase::Joining && self.join_replies.len() < JOIN_REPLIES_MAX {
-            self.join_replies.push(reply);
+        if self.phase == Phase::Joining && self.membership.join_replies.len() < JOIN_REPLIES_MAX {
+            self.membership.join_replies.push(reply);
         }
     }
 }

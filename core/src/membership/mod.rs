@@ -24,3 +24,4 @@ pub mod recovery;
 pub mod register;
 pub mod report_state;
 pub mod shutdown;
+pub mod state;

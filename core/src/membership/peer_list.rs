@@ -12,20 +12,20 @@ use crate::state::{InstanceHandle, State};
 pub fn advance(instance: &InstanceHandle) {
     let members = {
         let state = &mut *instance.borrow_mut();
-        if state.phase != Phase::Running || state.peer_file.writing {
+        if state.phase != Phase::Running || state.membership.peer_file.writing {
             return;
         }
         let Some((ring, shard)) = state.ring.as_ref().zip(state.shard.as_ref()) else { return };
         let now = (ring.applied, has_quorum_without(shard.group.membership(), state.instance_id()));
-        if state.peer_file.last_checked == Some(now) {
+        if state.membership.peer_file.last_checked == Some(now) {
             return;
         }
-        state.peer_file.last_checked = Some(now);
+        state.membership.peer_file.last_checked = Some(now);
         let Some(members) = state.desired_peer_file() else { return };
-        if state.peer_file.contains_exactly(&members) {
+        if state.membership.peer_file.contains_exactly(&members) {
             return;
         }
-        state.peer_file.writing = true;
+        state.membership.peer_file.writing = true;
         members
     };
     let task = write_peer_file(instance.clone(), members);
@@ -35,32 +35,32 @@ pub fn advance(instance: &InstanceHandle) {
 async fn write_peer_file(instance: InstanceHandle, members: PeerList) {
     let disk = instance.borrow().disk.clone();
     match atomic_file::write(&disk, FILE, members.encode()).await {
-        Ok(()) => instance.borrow_mut().peer_file.set_contents(members),
+        Ok(()) => instance.borrow_mut().membership.peer_file.set_contents(members),
         Err(error) => {
             tracing::warn!(error = error.message, "could not write the members file");
             let pause = {
                 let state = &mut *instance.borrow_mut();
-                state.peer_file.last_checked = None;
+                state.membership.peer_file.last_checked = None;
                 let at = state.now.mono + RETRY_DELAY;
                 state.sleep_until(at)
             };
             pause.await;
         }
     }
-    instance.borrow_mut().peer_file.writing = false;
+    instance.borrow_mut().membership.peer_file.writing = false;
 }
 
 impl State {
     /// Returns the desired contents of the `members` file, or `None` if no file is needed because
     /// this instance is not a cluster member yet or has always been the only one.
     fn desired_peer_file(&self) -> Option<PeerList> {
-        let cluster = self.identity.as_ref()?.cluster;
+        let cluster = self.membership.identity.as_ref()?.cluster;
         let ring =
             self.ring.as_ref().filter(|r| r.state.instances.contains_key(&self.instance_id()))?;
         let others =
             ring.state.instances.values().filter(|i| i.is_member() && i.id != self.instance_id());
         let mut addresses: Vec<String> = others.map(|i| i.endpoints.peer.clone()).collect();
-        if addresses.is_empty() && !self.peer_file.had_others() {
+        if addresses.is_empty() && !self.membership.peer_file.had_others() {
             return None;
         }
         if !self.is_expendable() {
@@ -92,7 +92,7 @@ impl State {
     pub fn join_candidates(&self) -> Vec<String> {
         let own = &self.config.address;
         let mut all: Vec<String> = Vec::new();
-        for peer in self.config.peers.iter().chain(&self.peer_file.addresses) {
+        for peer in self.config.peers.iter().chain(&self.membership.peer_file.addresses) {
             if peer != own && !all.contains(peer) {
                 all.push(peer.clone());
             }

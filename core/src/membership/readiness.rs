@@ -56,7 +56,7 @@ pub async fn catch_up(instance: InstanceHandle) {
         if let Some(index) = index
             && wait_ring_applied(&instance, index, deadline).await
         {
-            instance.borrow_mut().caught_up = true;
+            instance.borrow_mut().membership.caught_up = true;
             tracing::info!(ring = %index, "caught up with the ring: accepting clients");
             break;
         }
@@ -70,7 +70,7 @@ pub async fn catch_up(instance: InstanceHandle) {
         }
         wait::pause_for(&instance, REPLICA_POLL_INTERVAL).await;
     }
-    instance.borrow_mut().replica_caught_up = true;
+    instance.borrow_mut().membership.replica_caught_up = true;
 }
 
 /// Fetches the commit index of this instance's replica set, and returns whether the local replica
@@ -152,7 +152,7 @@ async fn transfer_if_catalog_stale(instance: InstanceHandle) {
             transfer_to_current_replica(&instance, Some(index)).await;
         }
     }
-    instance.borrow_mut().catalog_lag = CatalogLag::None;
+    instance.borrow_mut().membership.catalog_lag = CatalogLag::None;
 }
 
 /// Transfers leadership of the replica set to a replica that has applied the ring log up to
@@ -197,21 +197,21 @@ impl State {
     /// of the local catalog for so long that the ring leader should be consulted.
     fn check_catalog_lag(&mut self) -> bool {
         let is_ahead = match (&self.ring, &self.shard) {
-            (Some(ring), Some(shard)) if self.caught_up && shard.group.is_leader() => {
+            (Some(ring), Some(shard)) if self.membership.caught_up && shard.group.is_leader() => {
                 shard.schema > ring.state.catalog.schema_version
             }
             _ => false,
         };
         let now = self.now.mono;
         let max_lag = self.config.times.group.election_timeout() * CATALOG_LAG_TIMEOUTS;
-        self.catalog_lag = match self.catalog_lag {
+        self.membership.catalog_lag = match self.membership.catalog_lag {
             CatalogLag::Checking => return false,
             _ if !is_ahead => CatalogLag::None,
             CatalogLag::None => CatalogLag::Since(now),
             CatalogLag::Since(since) if now.since(since) > max_lag => CatalogLag::Checking,
             unchanged => unchanged,
         };
-        matches!(self.catalog_lag, CatalogLag::Checking)
+        matches!(self.membership.catalog_lag, CatalogLag::Checking)
     }
 
     /// Returns the current term and the replicas that could take over leadership, or `None` if this

@@ -102,20 +102,24 @@ async fn start_recovered(
     let state = &mut *instance.borrow_mut();
     let hard: BTreeMap<GroupId, HardState> =
         [(ring.group, ring.hard_state), (data.group, data.hard_state)].into();
-    state.persistence.start(log, &hard);
+    state.replication.persistence.start(log, &hard);
     for start in [&ring, &data] {
         if start.fresh {
-            state.persistence.mark_snapshot(start.group, &start.meta, start.meta.index);
+            state.replication.persistence.mark_snapshot(start.group, &start.meta, start.meta.index);
         } else {
             // Release the WAL before the oldest snapshot that recovery could need. Those entries
             // were not loaded into memory, so they cannot serve followers either.
             let loaded = &start.loaded;
-            state.persistence.release(start.group, loaded.fallback.unwrap_or(loaded.index));
-            state.snapshots.record_loaded(start.group, loaded);
+            state
+                .replication
+                .persistence
+                .release(start.group, loaded.fallback.unwrap_or(loaded.index));
+            state.replication.snapshots.record_loaded(start.group, loaded);
             if !loaded.newest_is_damaged {
-                state.snapshots.needs_cleanup.insert(start.group);
+                state.replication.snapshots.needs_cleanup.insert(start.group);
             }
-            state.collector.metrics.snapshots_unreadable += u64::from(loaded.newest_is_damaged);
+            state.monitor.collector.metrics.snapshots_unreadable +=
+                u64::from(loaded.newest_is_damaged);
         }
     }
     let seed = state.rng.fork("elections").next_u64();

@@ -33,9 +33,9 @@ const BOOTSTRAP_MESSAGE: &str = "bootstrapped a new cluster; once it has other i
 /// and the entry has not been applied yet.
 pub fn bootstrap_if_due(instance: &InstanceHandle, state: &mut State) {
     let now = state.now;
-    let Some(identity) = &state.identity else { return };
+    let Some(identity) = &state.membership.identity else { return };
     let due = identity.ring_founder == identity.id
-        && !state.reports.is_bootstrapping
+        && !state.membership.reports.is_bootstrapping
         && state.ring.as_ref().is_some_and(|r| {
             r.state.cluster.is_none()
                 && r.group.may_serve(now.mono)
@@ -45,7 +45,7 @@ pub fn bootstrap_if_due(instance: &InstanceHandle, state: &mut State) {
         return;
     }
     let identity = identity.clone();
-    state.reports.is_bootstrapping = true;
+    state.membership.reports.is_bootstrapping = true;
     let secret = Secret(state.random());
     let entry = RingEntry::Bootstrap(Box::new(bootstrap(state, &identity)), Some(secret));
     let instance = instance.clone();
@@ -63,7 +63,7 @@ pub fn bootstrap_if_due(instance: &InstanceHandle, state: &mut State) {
                 _ => {}
             }
         }
-        instance.borrow_mut().reports.is_bootstrapping = false;
+        instance.borrow_mut().membership.reports.is_bootstrapping = false;
     });
 }
 
@@ -101,7 +101,7 @@ fn bootstrap(state: &mut State, identity: &Identity) -> Bootstrap {
 /// domain or version. Stops the instance if the cluster's format version is too new for this build.
 pub fn register_if_changed(instance: &InstanceHandle, state: &mut State) {
     let Some(ring) = &state.ring else { return };
-    if state.reports.registered_at == ring.applied {
+    if state.membership.reports.registered_at == ring.applied {
         return;
     }
     let Some(own) = ring.state.instances.get(&state.instance_id()) else { return };
@@ -123,13 +123,13 @@ pub fn register_if_changed(instance: &InstanceHandle, state: &mut State) {
         && own.failure_domain == failure_domain
         && (own.version.as_str(), own.format_version) == (version, FORMAT_VERSION);
     if is_current {
-        state.reports.registered_at = ring.applied;
+        state.membership.reports.registered_at = ring.applied;
     }
     // The ring rejects updates from an instance that is being expelled.
-    if state.reports.is_registering || is_current || !own.is_member() {
+    if state.membership.reports.is_registering || is_current || !own.is_member() {
         return;
     }
-    state.reports.is_registering = true;
+    state.membership.reports.is_registering = true;
     let entry = RingEntry::UpdateInstance {
         id: own.id,
         endpoints: endpoints(&state.config),
@@ -147,7 +147,7 @@ pub fn register_if_changed(instance: &InstanceHandle, state: &mut State) {
             tracing::warn!(%error, "the ring rejected this instance's registration update");
             wait::pause_for(&instance, STEP_TIMEOUT).await;
         }
-        instance.borrow_mut().reports.is_registering = false;
+        instance.borrow_mut().membership.reports.is_registering = false;
     });
 }
 

@@ -62,7 +62,7 @@ pub async fn shut_down(instance: InstanceHandle) {
                 state.clients.shutdown();
             }
             let late = now >= began + SHUTDOWN_TIMEOUT;
-            let idle = state.clients.count() == 0 && state.inflight.is_idle();
+            let idle = state.clients.count() == 0 && state.rpc.inflight.is_idle();
             if (is_drained && idle) || late {
                 state.stop(StopReason::Shutdown);
                 return;

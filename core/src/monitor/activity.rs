@@ -75,7 +75,7 @@ impl State {
             commits: sessions.commits,
             rollbacks: sessions.rollbacks,
             deadlocks: sessions.errors.get(&SqlState::DeadlockDetected).copied().unwrap_or(0),
-            sessions: self.collector.metrics.connections_opened,
+            sessions: self.monitor.collector.metrics.connections_opened,
             sessions_terminated: sessions.terminated,
         };
         let leads_ring =
@@ -83,12 +83,12 @@ impl State {
         let led = self.shard.as_ref().filter(|_| self.is_shard_leader());
         let tables =
             led.into_iter().flat_map(|shard| shard.store.tables().map(move |t| (shard, t)));
-        let advisory_table = self.ring_leader_term().and_then(|term| self.advisory_table.get(term));
+        let advisory_table = self.ring_leader_term().and_then(|term| self.advisory.table.get(term));
         Activity {
             rows: tables.map(|(shard, t)| (t.id, shard.store.table_keys(t.id))).collect(),
             counts,
-            loads: [(self.instance_id(), self.collector.loads())].into(),
-            waits: self.wait_events.0.iter().map(wait).collect(),
+            loads: [(self.instance_id(), self.monitor.collector.loads())].into(),
+            waits: self.monitor.wait_events.0.iter().map(wait).collect(),
             backends: self.clients.backends(),
             holders: self.transactions.lock_holders(),
             advisory: advisory_table

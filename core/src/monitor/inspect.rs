@@ -116,8 +116,8 @@ impl State {
     /// ring and its replica set, and knows the leaders of the ring and of the data.
     pub fn is_ready(&self) -> bool {
         self.phase == Phase::Running
-            && self.caught_up
-            && (self.replica_caught_up || self.leads_own_group())
+            && self.membership.caught_up
+            && (self.membership.replica_caught_up || self.leads_own_group())
             && self.leader_of(GroupId::RING).is_some()
             && self.leader_of(self.data_group()).is_some()
             && self.ring.as_ref().is_some_and(|r| r.state.cluster.is_some())
@@ -140,7 +140,7 @@ impl State {
                 None if self.leader_of(self.data_group()).is_none() => {
                     "a leader of the replica set that holds the rows"
                 }
-                None if !self.caught_up => "the current catalog of the cluster",
+                None if !self.membership.caught_up => "the current catalog of the cluster",
                 None => "the rows of its replica set",
             },
         };
@@ -163,7 +163,7 @@ impl State {
     }
 
     fn metrics(&self) -> Metrics {
-        let stats = &self.collector;
+        let stats = &self.monitor.collector;
         let sessions = self.clients.counters();
         let mut metrics = Metrics {
             uptime_seconds: stats.uptime_seconds(self.now.mono),

@@ -5,4 +5,5 @@ pub mod inspect;
 pub mod metrics;
 pub mod signals;
 pub mod sim_view;
+pub(crate) mod state;
 pub mod wait_events;

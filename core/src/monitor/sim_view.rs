@@ -117,16 +117,16 @@ impl Instance {
             tasks: self.tasks_awake(state.timers.sleeping_tasks()),
             gates: shard.map_or(0, |s| s.commit_waiters() as u64),
             ring_waiters: state.ring.as_ref().map_or(0, |r| r.waiter_count() as u64),
-            requests: state.requests.len() as u64,
-            serving: state.inflight.len() as u64,
+            requests: state.rpc.requests.len() as u64,
+            serving: state.rpc.inflight.len() as u64,
             steps: state.current_governor().map_or(0, |governor| governor.steps_in_flight() as u64),
-            alone: state.scheduler.exclusive_locks() as u64,
+            alone: state.query.scheduler.exclusive_locks() as u64,
             transactions: (state.transactions.count() + state.transactions.begun()) as u64,
             prepared: shard.map_or(0, |s| s.ledger.prepared().count() as u64),
             buckets_leaving: shard.map_or(0, |s| s.ledger.leaving().count() as u64),
             locked_rows: state.transactions.locks.count() as u64,
             statement_bytes: {
-                let workbench = &state.resources;
+                let workbench = &state.query.resources;
                 (workbench.memory.used() + workbench.results.used()) as u64
             },
             uncommitted_bytes: shard.map_or(0, ShardReplica::uncommitted_bytes),
@@ -135,16 +135,16 @@ impl Instance {
             doomed: of_store(Store::pending_free),
             schema_behind: u64::from(schema_is_behind(&state)),
             indexes_under_way: shard.map_or(0, |s| u64::from(s.index_build().is_some())),
-            snapshots_under_way: state.snapshots.in_progress() as u64,
-            snapshots_staged: state.snapshots.staged() as u64,
-            snapshot_readers: state.snapshots.readers() as u64,
-            log_bytes: state.persistence.wal().map_or(0, Wal::bytes_retained),
+            snapshots_under_way: state.replication.snapshots.in_progress() as u64,
+            snapshots_staged: state.replication.snapshots.staged() as u64,
+            snapshot_readers: state.replication.snapshots.readers() as u64,
+            log_bytes: state.replication.persistence.wal().map_or(0, Wal::bytes_retained),
         }
     }
 
     /// Returns the boot ID that a request must carry for this process to execute it.
     pub fn boot_id(&self) -> crate::rpc::message::BootId {
-        self.state.borrow().request_dedup.boot
+        self.state.borrow().rpc.request_dedup.boot
     }
 
     /// Returns the bytes in the store beyond the latest row versions and their index entries. This
@@ -181,7 +181,7 @@ impl Instance {
     /// started.
     pub fn is_caught_up(&self) -> bool {
         let state = self.state.borrow();
-        state.caught_up && state.replica_caught_up
+        state.membership.caught_up && state.membership.replica_caught_up
     }
 
     /// Returns whether the health endpoint reports the instance as ready.
@@ -192,13 +192,13 @@ impl Instance {
     /// Returns whether all appended WAL records are durable. On a full disk, they can stay buffered
     /// in memory.
     pub fn is_log_durable(&self) -> bool {
-        let durability = &self.state.borrow().persistence;
+        let durability = &self.state.borrow().replication.persistence;
         durability.wal().is_none_or(|wal| durability.durable_lsn() >= wal.last_lsn().0)
     }
 
     /// Returns the instance's UUID, or `None` before it has an identity.
     pub fn uuid(&self) -> Option<uuid::Uuid> {
-        self.state.borrow().identity.as_ref().map(|identity| identity.uuid)
+        self.state.borrow().membership.identity.as_ref().map(|identity| identity.uuid)
     }
 
     /// Returns the cluster tag in this instance's messages, or 0 before it belongs to a cluster.

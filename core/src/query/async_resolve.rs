@@ -48,7 +48,7 @@ impl AsyncCallState {
             };
             unless_interrupted(interrupt, pin!(poll_timer)).await;
         }
-        instance.borrow_mut().wait_events.end(pid);
+        instance.borrow_mut().monitor.wait_events.end(pid);
         self.slept.set(self.slept.get() + due);
     }
 

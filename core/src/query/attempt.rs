@@ -160,7 +160,7 @@ impl State {
         let has_prepared = shard.is_some_and(|shard| shard.ledger.has_prepared());
         let touches = &attempt.statement.prepared.access;
         let needs_overlay = has_prepared || touches.skips_locked || touches.fails_if_locked;
-        let writes = writes.or(needs_overlay.then_some(&self.empty_write_buffer));
+        let writes = writes.or(needs_overlay.then_some(&self.query.empty_write_buffer));
         let locks_all = touches.locks_rows.is_some();
         let locking = (locks_all || touches.skips_locked).then_some(LockContext {
             rows: &attempt.rows_to_lock,

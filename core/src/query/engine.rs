@@ -93,7 +93,7 @@ impl Engine for InstanceEngine {
         // With a stale catalog, any error other than a syntax error may be spurious.
         prepared.map_err(|error| match error.state {
             SqlState::SyntaxError => error,
-            _ if state.caught_up => error,
+            _ if state.membership.caught_up => error,
             _ => stale_catalog_error(&error),
         })
     }
@@ -205,7 +205,7 @@ impl Engine for InstanceEngine {
     }
 
     fn turn_is_full(&self) -> bool {
-        self.me.borrow().scheduler.is_turn_full()
+        self.me.borrow().query.scheduler.is_turn_full()
     }
 
     fn timer(&self, at: Mono) -> Completion<()> {
@@ -225,7 +225,7 @@ impl Engine for InstanceEngine {
     }
 
     fn locks_mark(&self) -> u64 {
-        self.me.borrow_mut().advisory.mark()
+        self.me.borrow_mut().advisory.claims.mark()
     }
 
     fn take_lock(
@@ -260,7 +260,7 @@ impl State {
         let known = self.ring.as_ref().and_then(|ring| ring.state.secret.as_ref());
         let from_uuid = || {
             let mut secret = [0; 32];
-            if let Some(identity) = &self.identity {
+            if let Some(identity) = &self.membership.identity {
                 secret[..16].copy_from_slice(identity.cluster.as_bytes());
             }
             secret
@@ -274,7 +274,7 @@ impl State {
         let message = "the ring has had no leader since this instance started";
         let warning = SqlError::new(SqlState::Warning, message)
             .with_detail("Its information about users, tables and instances may be stale.");
-        (!self.caught_up).then(|| Notice::warning(warning))
+        (!self.membership.caught_up).then(|| Notice::warning(warning))
     }
 
     fn outcome(
@@ -286,7 +286,7 @@ impl State {
         let writes = !call.prepared.access.writes.is_empty();
         let commits = writes && result.is_ok() && call.context.transaction.is_none();
         let wait_reason = if commits { WaitReason::Commit } else { WaitReason::Read };
-        self.collector.record_statement(self.now.mono, began, wait, writes);
+        self.monitor.collector.record_statement(self.now.mono, began, wait, writes);
         let barrier = wait.map(|index| self.commit_barrier_at(index, wait_reason));
         Outcome {
             result: result.map(|tag| CommandCompletion { tag: tag.into(), notices: Vec::new() }),
@@ -319,7 +319,7 @@ async fn execute(instance: &InstanceHandle, call: &Call<'_>, rows: &mut RowWrite
         },
     };
     let state = &mut *instance.borrow_mut();
-    state.collector.record_statement(state.now.mono, began, None, false);
+    state.monitor.collector.record_statement(state.now.mono, began, None, false);
     outcome
 }
 

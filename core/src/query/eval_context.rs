@@ -31,19 +31,19 @@ impl State {
             ring,
             user: context.user,
             search_path: &context.search_path,
-            started: self.collector.started,
+            started: self.monitor.collector.started,
             table_bytes: &table_bytes,
         };
         let sequences = SequenceFunctions {
             ring,
             shard: self.shard.as_ref(),
-            sequences: &self.sequences,
+            sequences: &self.query.sequences,
             context,
             async_calls,
             fallback: &ring_functions,
             observed: Cell::default(),
         };
-        let rng = async_calls.rng().unwrap_or(&self.resources.rng);
+        let rng = async_calls.rng().unwrap_or(&self.query.resources.rng);
         let fallback = &SessionFunctions { context, catalog: Some(&sequences) };
         let functions = AsyncFunctions { async_calls, context, now: self.now.wall, rng, fallback };
         let eval = EvalContext {

@@ -165,7 +165,7 @@ async fn run_request(
     };
     let columns = prepared.columns.as_deref().unwrap_or(&[]);
     let types = columns.iter().map(|column| column.ty).collect();
-    let mut rows = ResultWriter::new(types, &instance.borrow().resources.results);
+    let mut rows = ResultWriter::new(types, &instance.borrow().query.resources.results);
     let executed = local::run(instance, statement, interrupt, &mut rows).await;
     let Some((result, wait)) = executed else { return Ok(None) };
     Ok(Some(match result {

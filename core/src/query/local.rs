@@ -319,7 +319,7 @@ async fn run_once(
         }
         let turn = {
             let state = &mut *instance.borrow_mut();
-            state.scheduler.enqueue(&state.spawner)
+            state.query.scheduler.enqueue(&state.spawner)
         };
         if turn.await.is_none() {
             break AttemptOutcome::LeadershipLost;
@@ -445,6 +445,6 @@ impl State {
     /// Locks the statement's tables against other writers until the returned guard is dropped.
     fn lock_exclusively(&mut self, prepared: &Prepared) -> Rc<BTreeSet<TableId>> {
         basalt_runtime::sometimes!("statement: takes an exclusive table lock");
-        self.scheduler.lock_tables(prepared.access.tables().collect())
+        self.query.scheduler.lock_tables(prepared.access.tables().collect())
     }
 }

@@ -17,3 +17,4 @@ pub mod resources;
 pub mod route;
 pub mod scheduler;
 pub mod sequences;
+pub mod state;

@@ -51,14 +51,14 @@ impl State {
             catalog_version: ring.state.catalog.version,
             style: context.values.style.clone(),
         };
-        let known = self.resources.plans.get(&key);
+        let known = self.query.resources.plans.get(&key);
         let plan = match known.filter(|plan| !plan.needs_replan(&catalog)) {
             Some(plan) => {
-                self.collector.metrics.plan_cache_hits += 1;
+                self.monitor.collector.metrics.plan_cache_hits += 1;
                 plan
             }
             None => {
-                self.collector.metrics.plan_cache_misses += 1;
+                self.monitor.collector.metrics.plan_cache_misses += 1;
                 let Some(parsed) = basalt_parser::parse_cached(sql)? else {
                     return Err(SqlError::internal("cannot plan an empty statement"));
                 };
@@ -75,7 +75,7 @@ impl State {
                 // Do not cache DDL plans, because they embed the creating user as the owner and are
                 // rarely repeated.
                 if !matches!(plan.plan, Plan::Ddl(..)) {
-                    self.resources.plans.insert(key, plan.clone());
+                    self.query.resources.plans.insert(key, plan.clone());
                 }
                 plan
             }

@@ -48,7 +48,7 @@ impl State {
             return (Err(starting()), None);
         };
         let reader = StoreReader::new(Some(shard), &ring.state, UserId(0), &[], Timestamp::MAX);
-        let sent = reader.point(plan, params, &mut self.resources.key, sink);
+        let sent = reader.point(plan, params, &mut self.query.resources.key, sink);
         let observed = reader.observed();
         (sent.map(CommandTag::Select), self.uncommitted_index(observed))
     }
@@ -75,7 +75,7 @@ impl State {
         let own = writes.map(|writes| TxnOverlay { writes, reads: &reads, locking: None });
         let reader =
             StoreReader::new(Some(shard), &ring.state, UserId(0), &[], at).with_overlay(own);
-        let sent = reader.point(plan, call.params, &mut self.resources.key, sink);
+        let sent = reader.point(plan, call.params, &mut self.query.resources.key, sink);
         let observed = reader.observed();
         let written = sent.is_ok().then_some(&[][..]);
         let recorded = self.transactions.record(shard, progress, reads.take(), written, Vec::new());

@@ -92,7 +92,7 @@ impl State {
             buckets: RefCell::default(),
             scans_all_buckets: Cell::new(false),
         };
-        let memory = Memory::new(self.config.limits.statement_memory, &self.resources.memory);
+        let memory = Memory::new(self.config.limits.statement_memory, &self.query.resources.memory);
         let mut execution = Execution::new(statement.prepared, statement.params, memory)?;
         let slice = Slice::new(self.config.limits.slice_rows);
         // Use throwaway state, because async calls are resolved only during real execution.

@@ -296,7 +296,7 @@ impl State {
             || is_cleaning_up
             || self.now.mono < clean_up_at
             || !has_applied_all
-            || !self.caught_up
+            || !self.membership.caught_up
         {
             return None;
         }
@@ -350,7 +350,7 @@ impl State {
     fn postpones_migrations(&mut self, term: Term) -> bool {
         let now = self.now.mono;
         let has_long_work =
-            self.transactions.has_large_writer(now) || self.scheduler.exclusive_locks() > 0;
+            self.transactions.has_large_writer(now) || self.query.scheduler.exclusive_locks() > 0;
         let Some(migration) = self.migration_in(term) else { return false };
         if !has_long_work {
             migration.postponed_since = None;

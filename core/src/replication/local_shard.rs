@@ -74,7 +74,7 @@ impl State {
     pub fn serves_group(&self, group: GroupId) -> bool {
         let serves = self.shard.as_ref().filter(|shard| shard.group.id() == group);
         // A stale catalog may have outdated table definitions.
-        self.caught_up && serves.is_some_and(|shard| shard.may_serve(self.now))
+        self.membership.caught_up && serves.is_some_and(|shard| shard.may_serve(self.now))
     }
 
     /// Returns whether the replica set `group` has been removed from the cluster, either after it
@@ -181,7 +181,7 @@ impl State {
     /// Returns a [`CommitBarrier`] that opens when the log is committed up to `index`. Consecutive calls
     /// with the same arguments share one.
     pub fn commit_barrier_at(&mut self, index: LogIndex, reason: WaitReason) -> CommitBarrier {
-        if let Some((at, cached_reason, gate)) = &self.resources.last_barrier
+        if let Some((at, cached_reason, gate)) = &self.query.resources.last_barrier
             && (*at, *cached_reason) == (index, reason)
             && gate.state() == basalt_session::BarrierState::Pending
         {
@@ -191,21 +191,21 @@ impl State {
         if let Some(shard) = &mut self.shard {
             shard.add_commit_waiter(index, Box::new(BarrierWaiter(gate.clone(), reason)));
         }
-        self.resources.last_barrier = Some((index, reason, gate.clone()));
+        self.query.resources.last_barrier = Some((index, reason, gate.clone()));
         gate
     }
 
     /// Appends pending sequence advances to the log. See `Sequences::log`.
     pub fn log_sequences(&mut self) -> Result<Option<LogIndex>, LeadershipLost> {
         let (Some(shard), Some(ring)) = (&mut self.shard, &self.ring) else { return Ok(None) };
-        self.sequences.get_mut().log(shard, &ring.state, self.now)
+        self.query.sequences.get_mut().log(shard, &ring.state, self.now)
     }
 
     /// Makes the current values of the sequences among `tables` visible to reads. See
     /// `Sequences::log_exact_values`.
     pub fn show_sequences(&mut self, tables: &[TableId]) -> SqlResult<()> {
         let (Some(shard), Some(ring)) = (&mut self.shard, &self.ring) else { return Ok(()) };
-        self.sequences.get_mut().log_exact_values(shard, &ring.state, self.now, tables)
+        self.query.sequences.get_mut().log_exact_values(shard, &ring.state, self.now, tables)
     }
 
     /// Runs `body` for an internal statement, with a reader over the latest row versions overlaid
@@ -221,7 +221,7 @@ impl State {
         };
         let reader = StoreReader::new(Some(shard), &ring.state, UserId(0), &[], Timestamp::MAX);
         let reader = reader.with_overlay(own).with_coverage(coverage);
-        let memory = Memory::new(self.config.limits.statement_memory, &self.resources.memory);
+        let memory = Memory::new(self.config.limits.statement_memory, &self.query.resources.memory);
         self.with_reader(&reader, &memory, &Slice::unlimited(), body)
     }
 
@@ -249,7 +249,7 @@ impl State {
             transaction_time: now,
             statement_time: now,
             session: &session,
-            rng: &self.resources.rng,
+            rng: &self.query.resources.rng,
             catalog: None,
             budget: slice.work(),
             regex_cache: &RegexCache::default(),
@@ -276,7 +276,7 @@ impl State {
 
     /// Charges `rows` scanned rows to the current turn.
     pub fn charge_rows(&self, rows: usize) {
-        self.scheduler.rows_this_turn.set(self.scheduler.rows_this_turn.get() + rows);
+        self.query.scheduler.rows_this_turn.set(self.query.scheduler.rows_this_turn.get() + rows);
         self.work.add(WorkKind::Scan, rows);
     }
 }

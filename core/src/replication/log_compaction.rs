@@ -65,10 +65,10 @@ pub fn advance(instance: &InstanceHandle) {
     let (due, cleanups) = {
         let state = &mut *instance.borrow_mut();
         let now = state.now.mono;
-        if now < state.snapshots.next_poll || state.phase != Phase::Running {
+        if now < state.replication.snapshots.next_poll || state.phase != Phase::Running {
             return;
         }
-        state.snapshots.next_poll = now + state.config.times.group.tick;
+        state.replication.snapshots.next_poll = now + state.config.times.group.tick;
         state.poll_snapshot_transfers();
         state.close_idle_readers();
         let pinned = state.groups_pinning_wal();
@@ -80,7 +80,7 @@ pub fn advance(instance: &InstanceHandle) {
         // Creating a snapshot includes a cleanup, so those groups need no separate one.
         let cleanups = state.cleanups_due(&due);
         let begun = due.iter().chain(&cleanups).map(|group| (*group, ()));
-        state.snapshots.creating.extend(begun);
+        state.replication.snapshots.creating.extend(begun);
         (due, cleanups)
     };
     for group in due {
@@ -97,7 +97,7 @@ impl State {
     /// Returns the groups whose oldest entries prevent truncating the WAL, if the WAL is too large.
     fn groups_pinning_wal(&self) -> Vec<GroupId> {
         let limits = &self.config.limits;
-        let Some(wal) = self.persistence.wal() else { return Vec::new() };
+        let Some(wal) = self.replication.persistence.wal() else { return Vec::new() };
         // Allow one snapshot interval before the newest snapshot and one after it.
         let long = 2 * limits.log_before_snapshot + 2 * limits.wal_segment;
         let full = wal.retains_more_than(long);
@@ -110,19 +110,19 @@ impl State {
         let limits = &self.config.limits;
         let bound = 3 * limits.log_before_snapshot + 3 * limits.wal_segment;
         let too_long = |wal: &Wal| wal.retains_more_than(bound);
-        if pinned.is_empty() || !self.persistence.wal().is_some_and(too_long) {
+        if pinned.is_empty() || !self.replication.persistence.wal().is_some_and(too_long) {
             return;
         }
         for group in pinned {
             let Some(member) = self.group(*group) else { continue };
             let newest = member.node().snapshot().index;
-            if self.snapshots.unreadable.get(group) == Some(&newest) {
+            if self.replication.snapshots.unreadable.get(group) == Some(&newest) {
                 continue;
             }
-            let Some(older) = self.snapshots.fallback.remove(group) else { continue };
+            let Some(older) = self.replication.snapshots.fallback.remove(group) else { continue };
             basalt_runtime::sometimes!("snapshots: fallback dropped to bound the WAL");
             tracing::warn!(%group, %older, %newest, "WAL is too large: dropping the fallback snapshot");
-            self.persistence.release(*group, newest);
+            self.replication.persistence.release(*group, newest);
         }
     }
 
@@ -167,13 +167,18 @@ impl State {
             let long = member.node().log_bytes_to_free() as u64 > limit
                 || on_disk > self.config.limits.log_before_snapshot;
             let has_new_entries = applied > member.node().snapshot().index;
-            let damaged =
-                self.snapshots.unreadable.get(&group) == Some(&member.node().snapshot().index);
+            let damaged = self.replication.snapshots.unreadable.get(&group)
+                == Some(&member.node().snapshot().index);
             let needed =
                 long || damaged || pinned.contains(&group) || member.node().needs_newer_snapshot();
-            let can_start = !self.snapshots.creating.contains_key(&group)
-                && !self.snapshots.fetching.contains_key(&group)
-                && self.snapshots.not_before.get(&group).is_none_or(|at| *at <= self.now.mono);
+            let can_start = !self.replication.snapshots.creating.contains_key(&group)
+                && !self.replication.snapshots.fetching.contains_key(&group)
+                && self
+                    .replication
+                    .snapshots
+                    .not_before
+                    .get(&group)
+                    .is_none_or(|at| *at <= self.now.mono);
             if needed && has_new_entries && can_start {
                 due.push(group);
             }
@@ -185,7 +190,8 @@ impl State {
     /// Dequeues the groups whose obsolete snapshot files can be removed now, except those in `due`,
     /// which are about to create a snapshot.
     fn cleanups_due(&mut self, due: &[GroupId]) -> Vec<GroupId> {
-        let SnapshotState { needs_cleanup: cleanups, creating, fetching, .. } = &mut self.snapshots;
+        let SnapshotState { needs_cleanup: cleanups, creating, fetching, .. } =
+            &mut self.replication.snapshots;
         cleanups.retain(|group| !due.contains(group));
         let can_start =
             |group: &GroupId| !creating.contains_key(group) && !fetching.contains_key(group);
@@ -197,16 +203,17 @@ impl State {
     /// Appends an empty entry to each idle group that must replace an unreadable snapshot or unpin
     /// the WAL, because a new snapshot needs a higher index than the last.
     fn bump_idle_groups(&mut self, pinned: &[GroupId]) {
-        if pinned.is_empty() && self.snapshots.unreadable.is_empty() {
+        if pinned.is_empty() && self.replication.snapshots.unreadable.is_empty() {
             return;
         }
-        let mut unreadable = std::mem::take(&mut self.snapshots.unreadable);
+        let mut unreadable = std::mem::take(&mut self.replication.snapshots.unreadable);
         unreadable.retain(|group, index| {
             self.group(*group).is_some_and(|member| member.node().snapshot().index == *index)
         });
-        let idle = pinned.iter().filter(|group| !self.snapshots.creating.contains_key(group));
+        let idle =
+            pinned.iter().filter(|group| !self.replication.snapshots.creating.contains_key(group));
         let groups: BTreeSet<GroupId> = unreadable.keys().chain(idle).copied().collect();
-        self.snapshots.unreadable = unreadable;
+        self.replication.snapshots.unreadable = unreadable;
         for group in groups {
             let Some(member) = self.group_mut(group) else { continue };
             if member.is_leader() && member.last_index() == member.node().snapshot().index {
@@ -239,11 +246,11 @@ impl State {
         let now = self.now.mono;
         let groups: Vec<GroupId> = self.applied_positions().map(|(group, _)| group).collect();
         for group in groups {
-            let mut receivers = std::mem::take(&mut self.snapshots.transfers);
+            let mut receivers = std::mem::take(&mut self.replication.snapshots.transfers);
             let polled = receivers.poll(group, self.group(group), now);
-            self.snapshots.transfers = receivers;
+            self.replication.snapshots.transfers = receivers;
             if polled.has_released_snapshot {
-                self.snapshots.needs_cleanup.insert(group);
+                self.replication.snapshots.needs_cleanup.insert(group);
             }
             let Some(member) = self.group_mut(group) else { continue };
             for (id, is_installed) in polled.reports {
@@ -255,10 +262,10 @@ impl State {
     /// Closes idle snapshot readers, because an open file keeps its disk space even after deletion.
     fn close_idle_readers(&mut self) {
         let now = self.now.mono;
-        let open = self.snapshots.readers.iter();
+        let open = self.replication.snapshots.readers.iter();
         let idle = open.filter(|(_, open)| now.since(open.last_used) > PULL_TIMEOUT);
         for key in idle.map(|(key, _)| key.clone()).collect::<Vec<_>>() {
-            if let Some(reader) = self.snapshots.evict_reader(&key) {
+            if let Some(reader) = self.replication.snapshots.evict_reader(&key) {
                 self.spawner.spawn(close(reader));
             }
         }

@@ -5,3 +5,4 @@ pub mod log_compaction;
 pub mod persist;
 pub mod ring_replica;
 pub mod snapshot;
+pub mod state;

@@ -152,7 +152,7 @@ pub async fn call_leader_interruptible(
     }
     let timer = {
         let state = &mut *instance.borrow_mut();
-        state.requests.end_if_unaddressed(guard.id);
+        state.rpc.requests.end_if_unaddressed(guard.id);
         state.send_to(guard.to, Lane::Fast, Body::CancelRequest { request: guard.id });
         let at = state.now.mono + CANCEL_TIMEOUT;
         state.deadline(at)
@@ -202,10 +202,13 @@ fn start_request(
     let state = &mut *instance.borrow_mut();
     let address = state.address_of(to)?;
     // Fail fast, because a message sent over a broken link is dropped silently.
-    if state.broken_links.contains(&address) && state.reachability.relay_for(&address).is_none() {
+    if state.rpc.broken_links.contains(&address)
+        && state.rpc.reachability.relay_for(&address).is_none()
+    {
         return None;
     }
-    let (request, completion) = state.requests.open(&state.spawner, (to, group), kind, deadline);
+    let (request, completion) =
+        state.rpc.requests.open(&state.spawner, (to, group), kind, deadline);
     let id = request.id;
     state.send_to(to, Lane::Fast, Body::Request(request));
     Some((RequestGuard { me: instance, to, id }, completion))
@@ -223,7 +226,7 @@ impl Drop for RequestGuard<'_> {
         // The borrow fails only while the whole instance is being dropped, when no cancellation can
         // be sent.
         let Ok(mut state) = self.me.try_borrow_mut() else { return };
-        if state.requests.cancel(self.id) {
+        if state.rpc.requests.cancel(self.id) {
             state.send_to(self.to, Lane::Fast, Body::CancelRequest { request: self.id });
         }
     }

@@ -30,13 +30,13 @@ use crate::wait::with_timeout;
 pub async fn handle_request(instance: InstanceHandle, from: PeerAddr, id: u64, kind: RequestKind) {
     let interrupt = {
         let state = &mut *instance.borrow_mut();
-        state.inflight.begin(&from, id, state.now.mono)
+        state.rpc.inflight.begin(&from, id, state.now.mono)
     };
     let kind = inflight::retryable_if_disconnected(
         dispatch(&instance, kind, &interrupt).await,
         &interrupt,
     );
-    instance.borrow_mut().inflight.end(&from, id);
+    instance.borrow_mut().rpc.inflight.end(&from, id);
     let body = Body::Response(Response { id, kind });
     instance.borrow_mut().send(from, Lane::Fast, body);
 }
@@ -51,7 +51,7 @@ pub async fn dispatch(
     match kind {
         RequestKind::Statement { group, statement } => {
             if !is_leader_of(instance, group)
-                || !instance.borrow().caught_up
+                || !instance.borrow().membership.caught_up
                 || basalt_runtime::buggify!("serve: spurious NotLeader response")
             {
                 return not_leader(instance, group);
@@ -231,7 +231,7 @@ fn transfer_leadership(instance: &InstanceHandle, group: GroupId, to: InstanceId
 fn must_keep_leadership(state: &State) -> bool {
     let own = state.ring.as_ref().and_then(|ring| ring.state.instances.get(&state.instance_id()));
     let has_long_work = state.transactions.has_large_writer(state.now.mono)
-        || state.scheduler.exclusive_locks() > 0
+        || state.query.scheduler.exclusive_locks() > 0
         || state.has_large_commit()
         || state.backfill_version().is_some();
     has_long_work && own.is_some_and(|own| own.is_member())

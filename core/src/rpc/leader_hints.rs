@@ -12,7 +12,7 @@ impl State {
     /// Returns the instance to send requests for `group`'s leader to: the hint if one applies, and
     /// otherwise the known leader.
     pub fn presumed_leader(&self, group: GroupId) -> Option<InstanceId> {
-        let hint = self.leader_hints.get(&group).filter(|_| self.uses_leader_hint(group));
+        let hint = self.rpc.leader_hints.get(&group).filter(|_| self.uses_leader_hint(group));
         hint.copied().or_else(|| self.leader_of(group))
     }
 
@@ -24,14 +24,16 @@ impl State {
         contacted: InstanceId,
         leader: Option<InstanceId>,
     ) {
-        self.leader_hints.remove(&group);
+        self.rpc.leader_hints.remove(&group);
         let Some(ring) = self.ring.as_ref().filter(|_| self.uses_leader_hint(group)) else {
             return;
         };
         let members = || ring.state.members(group).map(|member| member.id);
         let mut round_robin = members().filter(|id| *id > contacted).chain(members());
-        if let Some(hint) = leader.or_else(|| round_robin.find(|id| self.reachability.hears(*id))) {
-            self.leader_hints.insert(group, hint);
+        if let Some(hint) =
+            leader.or_else(|| round_robin.find(|id| self.rpc.reachability.hears(*id)))
+        {
+            self.rpc.leader_hints.insert(group, hint);
         }
     }
 

@@ -12,3 +12,4 @@ pub mod relay_state;
 pub mod request;
 pub mod row_codec;
 pub mod signal;
+pub(crate) mod state;

@@ -43,41 +43,41 @@ impl State {
     /// routes.
     pub fn advance_reachability(&mut self) {
         let (own_id, now) = (self.instance_id(), self.now.mono);
-        if now < self.reachability.next_hello || own_id == InstanceId(0) {
+        if now < self.rpc.reachability.next_hello || own_id == InstanceId(0) {
             return;
         }
         let period: Duration = self.config.times.report;
-        self.reachability.next_hello = now + period;
+        self.rpc.reachability.next_hello = now + period;
         let window = (period * GOSSIP_EXPIRY_PERIODS).as_nanos() as u64;
-        self.reachability.expire_before(Mono(now.0.saturating_sub(window)));
+        self.rpc.reachability.expire_before(Mono(now.0.saturating_sub(window)));
         self.warn_if_leaderless();
         let others = self.other_members();
         if others.is_empty() {
             return;
         }
-        let hello = self.reachability.hello(own_id, &self.config.address, now);
+        let hello = self.rpc.reachability.hello(own_id, &self.config.address, now);
         for (_, address) in &others {
             let msg = Msg { cluster: self.cluster_tag(), body: Body::Hello(hello.clone()) };
             self.effects.push(Effect::Send { to: address.clone(), lane: Lane::Fast, msg });
         }
         let relay_route = |(id, address): &(InstanceId, PeerAddr)| {
-            let relay = self.reachability.find_relay(own_id, *id)?;
+            let relay = self.rpc.reachability.find_relay(own_id, *id)?;
             let (_, via) = others.iter().find(|(other, _)| *other == relay)?;
             Some((address.clone(), via.clone()))
         };
         let relays: BTreeMap<_, _> = others.iter().filter_map(relay_route).collect();
         for (id, address) in &others {
-            if relays.contains_key(address) || self.reachability.relays.contains_key(address) {
-                self.requests.link_down(*id, now + RELAYED_REQUEST_TIMEOUT);
+            if relays.contains_key(address) || self.rpc.reachability.relays.contains_key(address) {
+                self.rpc.requests.link_down(*id, now + RELAYED_REQUEST_TIMEOUT);
             }
         }
-        if relays != self.reachability.relays {
+        if relays != self.rpc.reachability.relays {
             if relays.is_empty() {
                 tracing::info!("no instances need a relay anymore");
             } else {
                 tracing::info!(?relays, "relaying messages to instances without a direct link");
             }
-            self.reachability.relays = relays;
+            self.rpc.reachability.relays = relays;
         }
     }
 
@@ -95,7 +95,7 @@ impl State {
         }
         self.learn_address(hello.from, &from);
         let (own_id, now) = (self.instance_id(), self.now.mono);
-        for (id, address) in self.reachability.merge_gossip(own_id, now, hello) {
+        for (id, address) in self.rpc.reachability.merge_gossip(own_id, now, hello) {
             let known = self.ring.as_ref().and_then(|ring| ring.state.instances.get(&id));
             if known.is_some_and(|instance| instance.is_member()) {
                 self.learn_address(id, &address);

@@ -28,7 +28,7 @@ fn two_clients() -> World {
 }
 
 fn buffered_bytes(world: &World) -> usize {
-    world.state(0, |s| s.resources.results.used())
+    world.state(0, |s| s.query.resources.results.used())
 }
 
 /// Asserts that the stalled client's result is still buffered, so that the other client's large

@@ -982,7 +982,7 @@ fn replica_set_is_drained_before_removal() {
     assert!(world.returns(0, A, create, "CREATE TABLE"), "{:?}", world.response(0, A));
     assert!(world.returns(0, A, "insert into rate values ('a', 7)", "INSERT 0 1"));
     for (leaving, expected_buckets) in [(2, [1500, 1500]), (0, [0, 3000])] {
-        let id = world.state(leaving, |s| s.identity.as_ref().unwrap().uuid);
+        let id = world.state(leaving, |s| s.membership.identity.as_ref().unwrap().uuid);
         let leader = world.leaders(GroupId::RING)[0];
         let instance = world.nodes[leader].instance.as_ref().unwrap().state.clone();
         let expel = crate::membership::shutdown::expel(

@@ -26,7 +26,7 @@ fn holder_of_remote_locks_does_not_wait_for_an_exclusive_statement() {
         world.state(0, |s| s.shard.as_ref().unwrap().store.tables().map(|t| t.id).collect()),
     );
     let instance = world.nodes[0].instance.as_ref().unwrap().state.clone();
-    instance.borrow_mut().scheduler.exclusive.push(Rc::downgrade(&tables));
+    instance.borrow_mut().query.scheduler.exclusive.push(Rc::downgrade(&tables));
     world.query(0, B, &update(local_id));
     world.query(0, A, &update(local_id));
     world.run(Duration::from_millis(300));

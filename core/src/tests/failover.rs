@@ -426,7 +426,7 @@ fn ring_leader_state_is_dropped_when_its_term_ends() {
     let mut world = three_instances();
     let first = world.leaders(GroupId::RING)[0];
     let terms =
-        |world: &World| world.state(first, |s| [s.governor.term(), s.advisory_table.term()]);
+        |world: &World| world.state(first, |s| [s.governor.term(), s.advisory.table.term()]);
     let old = world.state(first, |s| s.ring_leader_term());
     assert_eq!(terms(&world), [old; 2]);
 

@@ -17,7 +17,7 @@ fn early_tick_reschedules_wakeup_and_flush_has_no_effects() {
         instance.step(now, event, &mut effects);
         instance.end_turn(now, &mut effects);
         // A non-idle turn checks whether a log needs compaction, which advances this time.
-        (effects, instance.state.borrow().snapshots.next_poll_time())
+        (effects, instance.state.borrow().replication.snapshots.next_poll_time())
     };
     let wake = |effects: &[Effect<Msg>]| {
         let wakes = effects.iter().filter_map(|effect| match effect {

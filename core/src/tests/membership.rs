@@ -72,7 +72,7 @@ fn instance_older_than_cluster_format_stops_without_writing() {
     let applied = |world: &World| world.state(0, |s| s.ring.as_ref().unwrap().applied.0);
     let before = applied(&world);
     let instance = world.nodes[2].instance.as_ref().unwrap().state.clone();
-    instance.borrow_mut().reports.registered_at = LogIndex(0);
+    instance.borrow_mut().membership.reports.registered_at = LogIndex(0);
     instance.borrow_mut().config.pg_address = "elsewhere:1".into();
     world.run(Duration::from_secs(1));
     let stopped = &world.nodes[2].stopped;
@@ -108,7 +108,7 @@ fn instance_registers_new_format_version_and_failure_domain() {
         instances.get_mut(&InstanceId(3)).unwrap().format_version = FORMAT_VERSION - 1;
     }
     let instance = world.nodes[2].instance.as_ref().unwrap().state.clone();
-    instance.borrow_mut().reports.registered_at = LogIndex(0);
+    instance.borrow_mut().membership.reports.registered_at = LogIndex(0);
     world.run(Duration::from_secs(1));
     assert_eq!(ring_record(&world, 2).format_version, FORMAT_VERSION);
 }

@@ -663,7 +663,10 @@ fn instance_restored_from_old_disk_rejoins_with_new_id() {
     world.kill(offline);
     world.start(offline);
     world.run(Duration::from_secs(2));
-    assert_eq!(world.state(offline, |s| (s.instance_id(), s.caught_up)), (InstanceId(4), true));
+    assert_eq!(
+        world.state(offline, |s| (s.instance_id(), s.membership.caught_up)),
+        (InstanceId(4), true)
+    );
 }
 
 fn four_instances() -> World {
@@ -709,7 +712,7 @@ fn ring_leader_keeps_idle_report_rate_with_learners_and_an_offline_instance() {
     let mut reports = std::collections::BTreeSet::new();
     for _ in 0..500 {
         world.run(Duration::from_millis(10));
-        reports.insert(world.state(leader, |s| s.reports.next_report));
+        reports.insert(world.state(leader, |s| s.membership.reports.next_report));
     }
     // The idle rate is four reports per second. It is twenty only while a learner is catching up.
     assert!(reports.len() <= 22, "{} reports in five seconds", reports.len());
@@ -726,12 +729,12 @@ fn join_replies_are_queued_only_while_joining_and_are_bounded() {
         world.push(0, MS, NodeInput::Event(Box::new(event)));
     }
     world.run(Duration::from_secs(1));
-    assert_eq!(world.state(0, |s| s.join_replies.len()), 0);
+    assert_eq!(world.state(0, |s| s.membership.join_replies.len()), 0);
     let instance = world.nodes[0].instance.as_ref().unwrap().state.clone();
     let state = &mut *instance.borrow_mut();
     state.phase = Phase::Joining;
     (0..100).for_each(|_| state.on_join_reply(reply()));
-    assert_eq!(state.join_replies.len(), 16);
+    assert_eq!(state.membership.join_replies.len(), 16);
 }
 
 #[test]
@@ -748,11 +751,13 @@ fn messages_are_relayed_around_a_broken_link() {
     let applied = |world: &World, at: usize| world.state(at, |s| s.ring.as_ref().unwrap().applied);
     assert_eq!(applied(&world, isolated), applied(&world, other));
     let at = |k: usize| PeerAddr::new(format!("i{}:3301", k + 1));
-    assert!(world.state(leader, |s| s.reachability.relay_for(&at(isolated)) == Some(&at(other))));
+    assert!(
+        world.state(leader, |s| s.rpc.reachability.relay_for(&at(isolated)) == Some(&at(other)))
+    );
     world.nodes[leader].unreachable.clear();
     world.run(Duration::from_secs(2));
     assert!(
-        world.state(leader, |s| s.reachability.relay_for(&at(isolated)).is_none()),
+        world.state(leader, |s| s.rpc.reachability.relay_for(&at(isolated)).is_none()),
         "the link has healed"
     );
 }
@@ -971,7 +976,7 @@ fn admin_connection_bypasses_connection_limit() {
     assert_eq!(open_now(1, ConnKind::Postgres), 1);
     assert_eq!(open_now(2, ConnKind::Postgres), 1, "over the connection limit");
     assert_eq!(open_now(3, ConnKind::Admin), 2);
-    assert_eq!(world.state(0, |s| s.collector.metrics.connections_refused), 1);
+    assert_eq!(world.state(0, |s| s.monitor.collector.metrics.connections_refused), 1);
 }
 
 /// The instance waits for the startup message before it rejects a client, because many clients do

@@ -77,7 +77,7 @@ fn replica_set_is_not_removed_while_participants_are_in_doubt() {
         ],
     );
     assert!(has_prepared(&world, 0));
-    let id = world.state(1, |s| s.identity.as_ref().unwrap().uuid);
+    let id = world.state(1, |s| s.membership.identity.as_ref().unwrap().uuid);
     let instance =
         world.nodes[world.leaders(GroupId::RING)[0]].instance.as_ref().unwrap().state.clone();
     let expel = crate::membership::shutdown::expel(

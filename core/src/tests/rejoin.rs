@@ -264,7 +264,7 @@ pub(super) fn expel(world: &mut World, contacted: usize, uuid: uuid::Uuid) {
 fn three_with_one_expelled() -> World {
     let mut world = three_instances();
     let expelled = (1..3).find(|at| !world.leaders(GroupId::RING).contains(at)).unwrap();
-    let uuid = world.state(expelled, |s| s.identity.as_ref().unwrap().uuid);
+    let uuid = world.state(expelled, |s| s.membership.identity.as_ref().unwrap().uuid);
     expel(&mut world, 0, uuid);
     assert_eq!(world.voters(0, GroupId::RING).len(), 2);
     world
@@ -277,7 +277,8 @@ fn instance_expelled_before_it_receives_ring_state_stops() {
     corrupt_wal(&mut world, 0);
     world.start(0);
     let has_rejoined = |world: &World| {
-        world.state(0, |s| s.identity.as_ref().is_some_and(|own| own.id == InstanceId(4)))
+        world
+            .state(0, |s| s.membership.identity.as_ref().is_some_and(|own| own.id == InstanceId(4)))
     };
     while !has_rejoined(&world) {
         world.run(Duration::from_micros(100));
@@ -287,7 +288,7 @@ fn instance_expelled_before_it_receives_ring_state_stops() {
     let knows_the_cluster =
         |s: &State| s.ring.as_ref().is_some_and(|ring| ring.state.cluster.is_some());
     assert!(!world.state(0, knows_the_cluster));
-    let uuid = world.state(0, |s| s.identity.as_ref().unwrap().uuid);
+    let uuid = world.state(0, |s| s.membership.identity.as_ref().unwrap().uuid);
     world.kill(0);
     expel(&mut world, 1, uuid);
     world.start(0);

@@ -165,7 +165,7 @@ fn a_forwarded_statement_survives_a_broken_link() {
     world.turn_time = 20 * MS;
     world.query(other, CLIENT, "update t set v = v * 2");
     world.run(Duration::from_millis(10));
-    assert!(world.state(leader, |s| !s.inflight.is_idle()), "should be running on the leader");
+    assert!(world.state(leader, |s| !s.rpc.inflight.is_idle()), "should be running on the leader");
     let peer = PeerAddr::new(world.nodes[other].config.address.as_str());
     for event in [Event::LinkDown { peer: peer.clone() }, Event::LinkUp { peer }] {
         world.push(leader, 0, NodeInput::Event(Box::new(event)));
@@ -238,6 +238,6 @@ fn mock_salt_secret_is_cluster_wide_and_not_the_cluster_uuid() {
     let world = three_instances();
     let secrets: Vec<_> = (0..3).map(|at| world.state(at, |s| s.salt_secret())).collect();
     assert!(secrets.iter().all(|secret| *secret == secrets[0]));
-    let uuid = world.state(0, |s| s.identity.as_ref().unwrap().cluster);
+    let uuid = world.state(0, |s| s.membership.identity.as_ref().unwrap().cluster);
     assert!(!secrets[0].starts_with(uuid.as_bytes()));
 }

@@ -34,7 +34,7 @@ fn snapshot_after_every_write(world: &mut World, disk_full: bool) {
 #[test]
 fn failed_snapshot_is_retried_after_a_delay_and_does_not_block_gc() {
     let mut world = one_with_a_row();
-    let written = |w: &World| w.state(0, |s| s.collector.metrics.snapshots_written);
+    let written = |w: &World| w.state(0, |s| s.monitor.collector.metrics.snapshots_written);
     snapshot_after_every_write(&mut world, true);
     let before = written(&world);
     for _ in 0..5 {
@@ -131,9 +131,9 @@ fn late_or_duplicate_chunk_request_does_not_reread_the_file() {
         assert!(world.nodes[0].disk.open_files() <= files + 1);
     }
     assert_eq!(world.usage(0).snapshot_readers, 1);
-    assert_eq!(world.state(0, |s| s.collector.metrics.snapshots_unreadable), 0);
+    assert_eq!(world.state(0, |s| s.monitor.collector.metrics.snapshots_unreadable), 0);
     pull(&mut world, group, 0);
-    assert_eq!(world.state(0, |s| s.collector.metrics.snapshots_unreadable), 1);
+    assert_eq!(world.state(0, |s| s.monitor.collector.metrics.snapshots_unreadable), 1);
 }
 
 /// Starts a snapshot of replica set 1 on node `at`, with chunks of `chunk` bytes.
@@ -178,7 +178,7 @@ fn latest_snapshot(world: &World, at: usize) -> LogIndex {
 }
 
 fn is_fetching(world: &World, at: usize) -> bool {
-    world.state(at, |s| s.snapshots.fetching.contains_key(&GroupId(1)))
+    world.state(at, |s| s.replication.snapshots.fetching.contains_key(&GroupId(1)))
 }
 
 /// The rows arrive quickly, but building their indexes takes longer than the leader's timeout for
@@ -278,7 +278,7 @@ fn discarded_staged_snapshot_is_freed_incrementally() {
             .map(|id| RowWrite { key: id.to_be_bytes().to_vec().into(), ..row.clone() });
         fetched.apply(LogIndex(1), Timestamp(1), &rows.collect::<Vec<_>>());
         let staged = StagedSnapshot::Shard(Box::new((fetched, ShardSnapshotState::default())));
-        state.snapshots.staged.insert(GroupId(1), (LogIndex(9_999), staged));
+        state.replication.snapshots.staged.insert(GroupId(1), (LogIndex(9_999), staged));
         state.drop_staged();
         let store = &state.shard.as_ref().unwrap().store;
         assert!(store.pending_free() == 1 && store.bytes() > before + 30_000 * 10);
@@ -389,7 +389,8 @@ fn log_retained_for_a_receiver_triggers_no_extra_snapshots() {
     let one = (bytes(&world) - before) as u64;
     let instance = world.nodes[leader].instance.as_ref().unwrap().state.clone();
     instance.borrow_mut().config.limits.log_before_snapshot = 5 * one / 2;
-    let written = |world: &World| world.state(leader, |s| s.collector.metrics.snapshots_written);
+    let written =
+        |world: &World| world.state(leader, |s| s.monitor.collector.metrics.snapshots_written);
     let before = written(&world);
     (1..4).for_each(|k| insert(&mut world, 2_000 + k * 100));
     assert!(bytes(&world) as u64 > 3 * one, "the whole log should be retained");
@@ -500,7 +501,7 @@ fn recovery_from_fallback_snapshot_loses_nothing() {
         assert_eq!(world.nodes[0].stopped, None, "{group}");
         assert!(has_all_rows(&mut world), "{group}: {:?}", world.response(0, CONN));
         world.check_stores();
-        assert_eq!(world.state(0, |s| s.collector.metrics.snapshots_unreadable), 1);
+        assert_eq!(world.state(0, |s| s.monitor.collector.metrics.snapshots_unreadable), 1);
         // A new snapshot has replaced the corrupt one, with the same older snapshot as its
         // fallback.
         let after = snapshot_paths(&world, group);
@@ -509,7 +510,7 @@ fn recovery_from_fallback_snapshot_loses_nothing() {
         restart(&mut world);
         assert!(has_all_rows(&mut world), "{group}: {:?}", world.response(0, CONN));
         restart(&mut world);
-        assert_eq!(world.state(0, |s| s.collector.metrics.snapshots_unreadable), 0);
+        assert_eq!(world.state(0, |s| s.monitor.collector.metrics.snapshots_unreadable), 0);
         assert!(has_all_rows(&mut world), "{group}: {:?}", world.response(0, CONN));
     }
 }
@@ -625,7 +626,7 @@ fn fallback_wal_is_retained_while_latest_snapshot_is_corrupt() {
     let before = snapshot_paths(&world, rows);
     flip_a_bit(&mut world, &before[1]);
     pull(&mut world, rows, 1);
-    assert_eq!(world.state(0, |s| s.collector.metrics.snapshots_unreadable), 1);
+    assert_eq!(world.state(0, |s| s.monitor.collector.metrics.snapshots_unreadable), 1);
     while world.usage(0).log_bytes <= 2 * fallback_wal_limit(&world) {
         generate_wal(&mut world, 1);
     }
@@ -653,7 +654,7 @@ fn fallback_wal_is_retained_while_latest_snapshot_is_corrupt() {
 fn fallback_wal_is_dropped_when_no_new_snapshot_can_be_written() {
     let mut world = one_with_long_wal_and_two_snapshots();
     world.nodes[0].fail_snapshot_create = true;
-    let written = |w: &World| w.state(0, |s| s.collector.metrics.snapshots_written);
+    let written = |w: &World| w.state(0, |s| s.monitor.collector.metrics.snapshots_written);
     let before = written(&world);
     let bound = fallback_wal_limit(&world);
     let mut log = world.usage(0).log_bytes;
@@ -681,7 +682,7 @@ fn restart_retains_wal_after_fallback_snapshot() {
         flip_a_bit(&mut world, &newest);
         restart(&mut world);
         assert_eq!(world.nodes[0].stopped, None, "{group}");
-        assert_eq!(world.state(0, |s| s.collector.metrics.snapshots_unreadable), 1);
+        assert_eq!(world.state(0, |s| s.monitor.collector.metrics.snapshots_unreadable), 1);
         world.connect(0, CONN);
         assert!(world.returns(0, CONN, "select count(*), sum(v) from t", "11"), "{group}");
     }
@@ -709,7 +710,8 @@ fn restart_skips_corrupt_snapshot_when_choosing_the_fallback() {
     world.start(0);
     let is_marked = |s: &State| {
         let is_durable = |wal: &Wal| wal.durable() == wal.last_lsn();
-        s.collector.metrics.snapshots_written > 0 && s.persistence.wal().is_some_and(is_durable)
+        s.monitor.collector.metrics.snapshots_written > 0
+            && s.replication.persistence.wal().is_some_and(is_durable)
     };
     while !world.state(0, is_marked) {
         world.run(Duration::from_micros(50));
@@ -717,7 +719,7 @@ fn restart_skips_corrupt_snapshot_when_choosing_the_fallback() {
     let after = snapshot_paths(&world, rows);
     assert_eq!((after.len(), &after[..2]), (3, &before[..]), "{after:?}");
     restart(&mut world);
-    assert_eq!(world.state(0, |s| s.collector.metrics.snapshots_unreadable), 0);
+    assert_eq!(world.state(0, |s| s.monitor.collector.metrics.snapshots_unreadable), 0);
     assert!(world.usage(0).log_bytes >= log, "{} of {log}", world.usage(0).log_bytes);
     flip_a_bit(&mut world, &after[2]);
     restart(&mut world);
@@ -864,7 +866,7 @@ fn snapshot_chunks_are_pipelined() {
     }
     let mut peak = 0;
     while is_fetching(&world, follower) {
-        let early = |s: &State| s.snapshots.fetching[&GroupId(1)].buffered.len();
+        let early = |s: &State| s.replication.snapshots.fetching[&GroupId(1)].buffered.len();
         peak = peak.max(world.state(follower, early));
         world.run(Duration::from_micros(100));
     }

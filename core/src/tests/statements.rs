@@ -128,7 +128,7 @@ fn long_update_is_not_starved() {
         assert!(writes < 500, "the long update is starved");
     }
     assert!(writes > 3, "too few concurrent writes: {writes}");
-    assert!(world.state(0, |s| !s.scheduler.has_waiters()));
+    assert!(world.state(0, |s| !s.query.scheduler.has_waiters()));
 }
 
 #[test]
@@ -144,7 +144,7 @@ fn forwarded_statement_outlasts_rpc_timeout_and_is_canceled_on_disconnect() {
     world.query(other, SHORT, "select count(*) from t a, t b");
     // Run longer than the timeout for an unresponsive instance.
     world.run(Duration::from_secs(15));
-    let running = |world: &World| world.state(leader, |s| s.scheduler.has_waiters());
+    let running = |world: &World| world.state(leader, |s| s.query.scheduler.has_waiters());
     assert!(world.response(other, SHORT).is_none());
     assert!(running(&world));
     let closed = Event::Closed { conn: SHORT };

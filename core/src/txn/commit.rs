@@ -354,7 +354,7 @@ impl State {
     }
 
     fn commit_outcome(&mut self, result: SqlResult<()>, wait: Option<LogIndex>) -> Outcome {
-        self.collector.record_statement(self.now.mono, self.now.mono, wait, true);
+        self.monitor.collector.record_statement(self.now.mono, self.now.mono, wait, true);
         let barrier = wait.map(|index| self.commit_barrier_at(index, WaitReason::Commit));
         Outcome { result: result.and_then(|()| committed()), barrier }
     }

@@ -123,7 +123,7 @@ impl State {
         let Some(ring) = &self.ring else { return Err(starting()) };
         let local_reader = StoreReader::new(None, &ring.state, UserId(0), &[], Timestamp::MAX);
         let reader = DistributedReader { local: local_reader, cache };
-        let memory = Memory::new(self.config.limits.statement_memory, &self.resources.memory);
+        let memory = Memory::new(self.config.limits.statement_memory, &self.query.resources.memory);
         self.with_reader(&reader, &memory, &Slice::unlimited(), |context| {
             // Run every check before failing, so that all cache misses are fetched in one round.
             let result: Vec<SqlResult<()>> = checks.iter().map(|row| row.check(context)).collect();

@@ -68,7 +68,7 @@ pub async fn wait_for_row(
             deadlocks::search_if_new(instance);
         }
     }
-    instance.borrow_mut().wait_events.end(waiter.pid);
+    instance.borrow_mut().monitor.wait_events.end(waiter.pid);
     if result.is_none() {
         instance.borrow_mut().transactions.locks.stop_waiting(locker.id);
     }

@@ -43,7 +43,8 @@ impl State {
         tables: impl Iterator<Item = TableId>,
     ) -> SqlResult<Timestamp> {
         let shard = self.shard.as_mut().ok_or_else(transaction_lost)?;
-        let memory = || Memory::new(self.config.limits.statement_memory, &self.resources.memory);
+        let memory =
+            || Memory::new(self.config.limits.statement_memory, &self.query.resources.memory);
         let before = shard.store.work().units(WorkKind::Validate);
         let at =
             self.transactions.begin_statement(shard, progress, tables, (self.now.mono, memory));
@@ -51,7 +52,7 @@ impl State {
         // snapshot. Transactions that waited for the same large commit then refresh in separate
         // turns.
         let compared = shard.store.work().units(WorkKind::Validate) - before;
-        self.scheduler.rows_this_turn.update(|rows| rows.saturating_add(compared as usize));
+        self.query.scheduler.rows_this_turn.update(|rows| rows.saturating_add(compared as usize));
         at
     }
 
@@ -62,7 +63,8 @@ impl State {
     /// The errors of [`State::begin_statement`].
     pub fn pin_global_snapshot(&mut self, progress: TransactionProgress) -> SqlResult<()> {
         let shard = self.shard.as_mut().ok_or_else(transaction_lost)?;
-        let memory = || Memory::new(self.config.limits.statement_memory, &self.resources.memory);
+        let memory =
+            || Memory::new(self.config.limits.statement_memory, &self.query.resources.memory);
         self.transactions.pin_snapshot(shard, progress, (self.now.mono, memory))
     }
 

@@ -89,7 +89,7 @@ impl State {
         if self.is_log_full() {
             return Some(WriteDelay::Replication);
         }
-        let mut exclusive = self.scheduler.exclusive.iter().filter_map(Weak::upgrade);
+        let mut exclusive = self.query.scheduler.exclusive.iter().filter_map(Weak::upgrade);
         let is_locked_by_other =
             exclusive.any(|tables| writes.iter().any(|table| tables.contains(table)));
         is_locked_by_other.then_some(WriteDelay::ExclusiveStatement)
@@ -201,7 +201,7 @@ pub async fn drain_writers(
             return None;
         }
         basalt_runtime::sometimes!("schema: a change waits for open transactions");
-        (state.scheduler.lock_tables(tables), state.now.mono + WRITER_DRAIN_TIMEOUT)
+        (state.query.scheduler.lock_tables(tables), state.now.mono + WRITER_DRAIN_TIMEOUT)
     };
     let is_waiting = |state: &State| {
         state.now.mono < deadline

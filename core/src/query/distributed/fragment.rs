@@ -96,7 +96,7 @@ async fn run_once(
     let (mut rows, memory, slice_rows) = {
         let state = instance.borrow();
         let memory = state.statement_memory();
-        let rows = ResultWriter::new(fragment.types(), &state.resources.results);
+        let rows = ResultWriter::new(fragment.types(), &state.query.resources.results);
         (rows, memory, state.config.limits.slice_rows)
     };
     let plan = fragment.into_physical();

@@ -31,7 +31,7 @@ pub async fn create_snapshot(instance: InstanceHandle, group: GroupId) {
         tracing::warn!(%group, %damage, "could not create snapshot");
         instance.borrow_mut().snapshot_failed(group);
     }
-    instance.borrow_mut().snapshots.creating.remove(&group);
+    instance.borrow_mut().replication.snapshots.creating.remove(&group);
 }
 
 async fn write_snapshot(instance: &InstanceHandle, group: GroupId) -> Result<(), SnapshotError> {
@@ -61,7 +61,7 @@ async fn write_snapshot(instance: &InstanceHandle, group: GroupId) -> Result<(),
     instance.borrow_mut().register_snapshot(group, position);
     if let Err(damage) = remove_obsolete_files(instance, group).await {
         tracing::warn!(%group, %damage, "could not remove obsolete snapshot files");
-        instance.borrow_mut().snapshots.needs_cleanup.insert(group);
+        instance.borrow_mut().replication.snapshots.needs_cleanup.insert(group);
     }
     Ok(())
 }
@@ -102,7 +102,7 @@ fn next_slice(
 ) -> Option<ScanStep> {
     let state = instance.borrow();
     let shard = state.shard.as_ref().filter(|shard| scan.belongs_to(&shard.store))?;
-    if state.snapshots.fetching.contains_key(&shard.group.id()) {
+    if state.replication.snapshots.fetching.contains_key(&shard.group.id()) {
         return None;
     }
     let one = SliceLimits { bytes: 1, keys: 1 };
@@ -138,7 +138,7 @@ pub async fn run_cleanup(instance: InstanceHandle, group: GroupId) {
     if let Err(damage) = remove_obsolete_files(&instance, group).await {
         tracing::warn!(%group, %damage, "could not remove obsolete snapshot files");
     }
-    instance.borrow_mut().snapshots.creating.remove(&group);
+    instance.borrow_mut().replication.snapshots.creating.remove(&group);
 }
 
 impl State {
@@ -178,10 +178,10 @@ impl State {
     /// transfers leadership, because the uncompacted log stays in memory and another replica may
     /// have capacity.
     fn snapshot_failed(&mut self, group: GroupId) {
-        self.snapshots.not_before.insert(group, self.now.mono + RETRY_DELAY);
+        self.replication.snapshots.not_before.insert(group, self.now.mono + RETRY_DELAY);
         // Removing obsolete files may free enough disk space for the next attempt.
-        self.snapshots.needs_cleanup.insert(group);
-        let failures = self.snapshots.failures.entry(group).or_default();
+        self.replication.snapshots.needs_cleanup.insert(group);
+        let failures = self.replication.snapshots.failures.entry(group).or_default();
         *failures += 1;
         if failures.is_multiple_of(FAILURES_BEFORE_TRANSFER)
             && group != GroupId::RING
@@ -197,7 +197,7 @@ impl State {
     /// Registers a durable snapshot: marks it in the WAL, compacts the in-memory log, and makes the
     /// previous snapshot the fallback.
     fn register_snapshot(&mut self, group: GroupId, position: raft::SnapshotMeta) {
-        self.snapshots.failures.remove(&group);
+        self.replication.snapshots.failures.remove(&group);
         let Some(member) = self.group(group) else { return };
         if position.index <= member.node().snapshot().index {
             return;
@@ -207,12 +207,13 @@ impl State {
         let Some(member) = self.group_mut(group) else { return };
         member.set_snapshot(position.clone());
         member.compact(compact_to);
-        if self.snapshots.unreadable.get(&group) != Some(&before) {
-            self.snapshots.fallback.insert(group, before);
+        if self.replication.snapshots.unreadable.get(&group) != Some(&before) {
+            self.replication.snapshots.fallback.insert(group, before);
         }
-        let fallback = self.snapshots.fallback.get(&group).copied().unwrap_or(position.index);
-        self.persistence.mark_snapshot(group, &position, fallback);
-        self.collector.metrics.snapshots_written += 1;
+        let fallback =
+            self.replication.snapshots.fallback.get(&group).copied().unwrap_or(position.index);
+        self.replication.persistence.mark_snapshot(group, &position, fallback);
+        self.monitor.collector.metrics.snapshots_written += 1;
     }
 
     /// Returns the index up to which a group's in-memory log may be compacted, given a snapshot at
@@ -220,7 +221,7 @@ impl State {
     pub fn compaction_index(&self, member: &Group, covered: LogIndex) -> LogIndex {
         let needs = match basalt_runtime::buggify!("snapshots: compaction ignores followers") {
             true => Vec::new(),
-            false => self.snapshots.transfers.retention_needs(member),
+            false => self.replication.snapshots.transfers.retention_needs(member),
         };
         let limit = self.config.limits.log_before_snapshot;
         let bytes = member.node().log_bytes() as u64;
@@ -231,7 +232,7 @@ impl State {
     /// no files may be removed because the instance has stopped.
     fn snapshots_needed(&self, group: GroupId) -> Option<Vec<LogIndex>> {
         let member = self.group(group).filter(|_| self.phase != Phase::Stopped)?;
-        let fallback = self.snapshots.fallback.get(&group).copied();
+        let fallback = self.replication.snapshots.fallback.get(&group).copied();
         let offered = member.node().snapshot_receivers().map(|(_, offered, _)| offered);
         Some(fallback.into_iter().chain(offered).chain([member.node().snapshot().index]).collect())
     }

@@ -37,11 +37,11 @@ pub fn on_snapshot_offer(
 ) {
     let now = state.now.mono;
     let term = message.term();
-    if let Some(fetch) = state.snapshots.fetching.get_mut(&group) {
+    if let Some(fetch) = state.replication.snapshots.fetching.get_mut(&group) {
         if term > fetch.term {
             basalt_runtime::sometimes!("snapshots: fetch superseded by a later leader's offer");
             fetch.next_offer = Some((offer, message));
-            state.snapshots.waiting.remove(&group);
+            state.replication.snapshots.waiting.remove(&group);
         }
         return;
     }
@@ -54,13 +54,13 @@ pub fn on_snapshot_offer(
     let leader = message.from();
     let Some(address) = state.address_of(leader) else { return };
     let begun = SnapshotFetch::new(term, offer.index, address.clone(), now);
-    state.snapshots.fetching.insert(group, begun);
+    state.replication.snapshots.fetching.insert(group, begun);
     let instance = shared.clone();
     state.spawner.spawn(async move {
         match fetch(&instance, group, offer.index, &address).await {
             Ok(staged) => {
                 let state = &mut *instance.borrow_mut();
-                state.snapshots.staged.insert(group, (offer.index, staged));
+                state.replication.snapshots.staged.insert(group, (offer.index, staged));
                 let now = state.now.mono;
                 if let Some(member) = state.group_mut(group) {
                     member.step(now, message);
@@ -69,7 +69,7 @@ pub fn on_snapshot_offer(
             Err(damage) => tracing::warn!(%group, %damage, "could not fetch snapshot"),
         }
         let state = &mut *instance.borrow_mut();
-        let fetch = state.snapshots.fetching.remove(&group);
+        let fetch = state.replication.snapshots.fetching.remove(&group);
         if let Some((offer, message)) = fetch.and_then(|fetch| fetch.next_offer) {
             on_snapshot_offer(&instance, state, group, offer, message);
         }
@@ -83,7 +83,7 @@ async fn fetch(
     from: &PeerAddr,
 ) -> Result<StagedSnapshot, SnapshotError> {
     let disk = instance.borrow().disk.clone();
-    while instance.borrow().snapshots.creating.contains_key(&group) {
+    while instance.borrow().replication.snapshots.creating.contains_key(&group) {
         basalt_runtime::sometimes!("snapshots: fetch waits for a local snapshot");
         wait::pause(instance).await;
     }
@@ -208,7 +208,7 @@ async fn pull(
             Some(arrived) => return Ok(Some(arrived.data)),
             None => {
                 // While other chunks are arriving, this one may only be queued after them.
-                let fetching = &instance.borrow().snapshots.fetching;
+                let fetching = &instance.borrow().replication.snapshots.fetching;
                 is_lost = fetching.get(&group).is_none_or(|fetch| !fetch.is_arriving);
                 tries += usize::from(is_lost);
             }
@@ -222,13 +222,13 @@ async fn pull(
 fn wait_for_chunk(instance: &InstanceHandle, pull: SnapshotPull) -> Completion<SnapshotChunk> {
     let state = &mut *instance.borrow_mut();
     let (completion, resolver) = state.spawner.completion();
-    state.snapshots.waiting.insert(pull.group, (pull.index, pull.chunk, resolver));
+    state.replication.snapshots.waiting.insert(pull.group, (pull.index, pull.chunk, resolver));
     let at = state.now.mono + CHUNK_TIMEOUT;
     let timer = state.sleep_until(at);
     let instance = instance.clone();
     state.spawner.spawn(async move {
         timer.await;
-        let waiting = &mut instance.borrow_mut().snapshots.waiting;
+        let waiting = &mut instance.borrow_mut().replication.snapshots.waiting;
         let same = waiting
             .get(&pull.group)
             .is_some_and(|(index, chunk, _)| *index == pull.index && *chunk == pull.chunk);
@@ -249,7 +249,7 @@ impl State {
         is_lost: bool,
     ) -> Option<SnapshotChunk> {
         let now = self.now.mono;
-        let fetch = self.snapshots.fetching.get_mut(&pull.group)?;
+        let fetch = self.replication.snapshots.fetching.get_mut(&pull.group)?;
         let is_due = is_lost || !fetch.requested.contains(&pull.chunk);
         // Drop duplicates of chunks that were already consumed.
         fetch.buffered.retain(|chunk, _| *chunk >= pull.chunk);
@@ -276,7 +276,7 @@ impl State {
 
     /// Fails if the leader that offered the snapshot being fetched is known to have been replaced.
     fn check_fetch_current(&self, group: GroupId) -> Result<(), SnapshotError> {
-        let (fetch, member) = (self.snapshots.fetching.get(&group), self.group(group));
+        let (fetch, member) = (self.replication.snapshots.fetching.get(&group), self.group(group));
         let is_current = fetch.zip(member).is_some_and(|(fetch, member)| {
             fetch.next_offer.is_none() && member.term() <= fetch.term
         });
@@ -289,8 +289,8 @@ impl State {
     /// Discards fetched snapshots that Raft did not install. Raft installs a snapshot in the round
     /// in which it receives the offer, or never, if a later leader has made it unnecessary.
     pub fn drop_staged(&mut self) {
-        for (group, (_, staged)) in std::mem::take(&mut self.snapshots.staged) {
-            self.snapshots.needs_cleanup.insert(group);
+        for (group, (_, staged)) in std::mem::take(&mut self.replication.snapshots.staged) {
+            self.replication.snapshots.needs_cleanup.insert(group);
             self.free_staged(staged);
         }
     }
@@ -308,10 +308,10 @@ impl State {
     pub fn install_snapshot(&mut self, group: GroupId, ready: &Ready) {
         let Some(meta) = &ready.snapshot else { return };
         // The log now starts at this snapshot, so there is no fallback.
-        self.snapshots.fallback.remove(&group);
-        self.snapshots.failures.remove(&group);
-        self.snapshots.needs_cleanup.insert(group);
-        match self.snapshots.staged.remove(&group) {
+        self.replication.snapshots.fallback.remove(&group);
+        self.replication.snapshots.failures.remove(&group);
+        self.replication.snapshots.needs_cleanup.insert(group);
+        match self.replication.snapshots.staged.remove(&group) {
             Some((index, StagedSnapshot::Ring(state))) if index == meta.index => {
                 if let Some(ring) = &mut self.ring {
                     ring.restore(*state, index);

@@ -23,12 +23,16 @@ pub async fn send_chunks(instance: InstanceHandle, to: PeerAddr, pull: SnapshotP
         let receiver = state.instance_at(&to);
         if let Some(id) = receiver {
             let now = state.now.mono;
-            state.snapshots.transfers.record_pull(pull.group, id, pull.index, pull.chunk, now);
+            state
+                .replication
+                .snapshots
+                .transfers
+                .record_pull(pull.group, id, pull.index, pull.chunk, now);
         }
         if pull.count == 0 {
             return;
         }
-        let snapshots = &mut state.snapshots;
+        let snapshots = &mut state.replication.snapshots;
         if !snapshots.active_pulls.insert(key.clone()) {
             basalt_runtime::sometimes!("snapshots: pull repeated while being served");
             return;
@@ -49,7 +53,7 @@ pub async fn send_chunks(instance: InstanceHandle, to: PeerAddr, pull: SnapshotP
         let data = match read {
             Ok(Some((reader, position, data))) => {
                 let open = OpenReader { reader, position, last_used: now };
-                to_close.extend(state.snapshots.cache_reader(key.clone(), open));
+                to_close.extend(state.replication.snapshots.cache_reader(key.clone(), open));
                 Some(data)
             }
             Ok(None) => None,
@@ -57,13 +61,17 @@ pub async fn send_chunks(instance: InstanceHandle, to: PeerAddr, pull: SnapshotP
                 tracing::warn!(group = %pull.group, index = %pull.index, %damage, "could not read snapshot chunk");
                 state.mark_snapshot_unreadable(pull.group, pull.index);
                 if let Some(id) = receiver {
-                    state.snapshots.transfers.record_send_failure(pull.group, id, pull.index, now);
+                    state
+                        .replication
+                        .snapshots
+                        .transfers
+                        .record_send_failure(pull.group, id, pull.index, now);
                 }
                 Some(Bytes::new())
             }
         };
         // Clear the flag before sending the last chunk, because that chunk triggers the next pull.
-        state.snapshots.active_pulls.remove(&key);
+        state.replication.snapshots.active_pulls.remove(&key);
         state.send_chunk(&to, &pull, chunk, data);
     }
     for reader in to_close {
@@ -93,7 +101,7 @@ async fn send_all_but_last(
             Ok(Some(data)) if chunk == last => return (chunk, Ok(Some((reader, position, data)))),
             Ok(Some(data)) => instance.borrow_mut().send_chunk(to, pull, chunk, Some(data)),
             ended => {
-                instance.borrow_mut().snapshots.save_position(key.clone(), position);
+                instance.borrow_mut().replication.snapshots.save_position(key.clone(), position);
                 to_close.push(reader);
                 return (chunk, ended.map(|_| None));
             }
@@ -158,8 +166,8 @@ impl State {
     fn mark_snapshot_unreadable(&mut self, group: GroupId, index: LogIndex) {
         if self.group(group).is_some_and(|member| member.node().snapshot().index == index) {
             basalt_runtime::sometimes!("snapshots: newest snapshot is unreadable");
-            self.collector.metrics.snapshots_unreadable += 1;
-            self.snapshots.unreadable.insert(group, index);
+            self.monitor.collector.metrics.snapshots_unreadable += 1;
+            self.replication.snapshots.unreadable.insert(group, index);
         }
     }
 }

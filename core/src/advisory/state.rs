@@ -1,0 +1,14 @@
+//! The state of the advisory lock service.
+
+use super::held_locks::AdvisoryClaims;
+use super::lock_table::AdvisoryTable;
+use crate::term_scoped::TermScoped;
+
+/// An instance's own advisory locks and, on the ring leader, those of the whole cluster.
+#[derive(Default)]
+pub struct AdvisoryState {
+    /// The advisory locks of this instance's sessions.
+    pub claims: AdvisoryClaims,
+    /// The cluster-wide advisory lock table of the term in which this instance leads the ring.
+    pub table: TermScoped<AdvisoryTable>,
+}

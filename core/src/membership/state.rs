@@ -1,0 +1,30 @@
+//! The state of the membership subsystem.
+
+use super::catalog_lag::CatalogLag;
+use super::discovery_state::Discovery;
+use super::identity::Identity;
+use super::peer_file::PeerFile;
+use super::report_state::ReportState;
+use crate::rpc::message::JoinReply;
+
+/// An instance's identity, its progress in joining the cluster, and its status reports.
+#[derive(Default)]
+pub struct MembershipState {
+    pub identity: Option<Identity>,
+    /// Whether the local ring replica has caught up with the leader at least once since startup.
+    /// Until then, the catalog may be stale and must not be used to serve clients.
+    pub caught_up: bool,
+    /// Whether the local data replica has caught up with its replica set at least once since
+    /// startup.
+    pub replica_caught_up: bool,
+    /// Whether this instance has been notified that it was expelled.
+    pub is_expelled: bool,
+    /// Whether the local catalog lags behind the schema of the replica set that this instance
+    /// leads.
+    pub catalog_lag: CatalogLag,
+    pub discovery: Discovery,
+    pub peer_file: PeerFile,
+    pub reports: ReportState,
+    /// The unprocessed replies to this instance's join requests, in arrival order.
+    pub join_replies: Vec<JoinReply>,
+}

@@ -1,0 +1,47 @@
+//! The state of the RPC layer: requests in both directions, and routes to peers and leaders.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use basalt_base::{GroupId, InstanceId};
+use basalt_runtime::{PeerAddr, Resolver};
+
+use super::inflight::InflightRequests;
+use super::message::BootId;
+use super::pending::{PendingRequests, RequestDedup};
+use super::relay_state::Reachability;
+
+/// An instance's outstanding requests and its knowledge of peers.
+pub struct RpcState {
+    pub requests: PendingRequests,
+    pub request_dedup: RequestDedup,
+    pub inflight: InflightRequests,
+    /// The peer addresses learned from incoming messages and gossip. They take precedence over
+    /// those in the ring.
+    pub addresses: BTreeMap<InstanceId, PeerAddr>,
+    /// The last observed leader of each group, for detecting leader changes.
+    pub leaders: BTreeMap<GroupId, InstanceId>,
+    /// The presumed leaders of other replica sets, used while the ring has no leader to track them.
+    pub leader_hints: BTreeMap<GroupId, InstanceId>,
+    /// The tasks waiting for a group to have a known leader.
+    pub waiting_for_leader: Vec<(GroupId, Resolver<()>)>,
+    /// The peers whose direct link is known to be down.
+    pub broken_links: BTreeSet<PeerAddr>,
+    pub reachability: Reachability,
+}
+
+impl RpcState {
+    /// Creates the state of the process that `boot` identifies.
+    pub fn new(boot: BootId) -> RpcState {
+        RpcState {
+            requests: PendingRequests::new(boot.0),
+            request_dedup: RequestDedup::new(boot),
+            inflight: InflightRequests::default(),
+            addresses: BTreeMap::new(),
+            leaders: BTreeMap::new(),
+            leader_hints: BTreeMap::new(),
+            waiting_for_leader: Vec::new(),
+            broken_links: BTreeSet::new(),
+            reachability: Reachability::default(),
+        }
+    }
+}
