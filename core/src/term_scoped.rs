@@ -20,6 +20,7 @@ impl<T> TermScoped<T> {
     /// drops the old term's value and calls `create` for the new term's.
     pub fn set_term(&mut self, term: Option<Term>, create: impl FnOnce(Term) -> T) {
         if self.term() != term {
+            assert!(term.is_none() || term > self.term(), "leader term decreased to {term:?}");
             self.0 = term.map(|term| (term, create(term)));
         }
     }

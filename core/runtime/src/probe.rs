@@ -138,7 +138,7 @@ canaries! {
     OwnBeforeHandoff => "ownership",
     /// A bucket's rows are sent while transactions that write to it are still prepared or
     /// unapplied.
-    SendRowsEarly => "acks linearizability serializability invariants sql",
+    SendRowsEarly => "acks linearizability serializability invariants sql crash",
     /// A bucket migration drops a row.
     MoveDropsRow => "acks linearizability serializability invariants sql",
     /// The destination keeps the rows from an earlier, failed attempt to migrate a bucket.
@@ -178,7 +178,7 @@ canaries! {
     /// Distributed deadlock detection is disabled.
     IgnoreDistributedDeadlock => "answers liveness acks",
     /// A leader that steps down keeps prepared transactions whose log entries were never committed.
-    KeepUncommittedPrepare => "replicas",
+    KeepUncommittedPrepare => "replicas crash",
     /// A snapshot omits prepared transactions and commit decisions.
     SnapshotOmitsTransactions => "replicas",
 }

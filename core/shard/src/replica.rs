@@ -141,6 +141,10 @@ struct UncommittedEntries {
 
 impl UncommittedEntries {
     fn push(&mut self, index: LogIndex, bytes: usize) {
+        assert!(
+            self.entries.back().is_none_or(|(last, _)| *last < index),
+            "entry {index} is speculated out of order"
+        );
         self.entries.push_back((index, bytes as u64));
         self.bytes += bytes as u64;
     }

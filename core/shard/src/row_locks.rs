@@ -110,6 +110,10 @@ impl Lock {
             None => self.holder = Some(transaction.id),
             Some(_) => self.sharers.extend(is_new.then_some(transaction.id)),
         }
+        assert!(
+            self.is_shared || self.sharers.is_empty(),
+            "exclusive row lock has several holders"
+        );
         is_new
     }
 
@@ -117,7 +121,9 @@ impl Lock {
         if self.holder == Some(transaction) {
             self.holder = self.sharers.pop();
         } else {
+            let sharers = self.sharers.len();
             self.sharers.retain(|sharer| *sharer != transaction);
+            assert!(self.sharers.len() < sharers, "{transaction:?} does not hold the row lock");
         }
     }
 }
@@ -281,7 +287,8 @@ impl RowLocks {
                 let at = position.min(lock.waiting.len());
                 lock.waiting
                     .insert(at, LockWaiter { locker: transaction, number: self.waits, resolver });
-                self.wanted_locks.insert(transaction.id, row);
+                let other = self.wanted_locks.insert(transaction.id, row);
+                assert!(other.is_none(), "{:?} waits for two rows", transaction.id);
             }
             None => resolver.resolve(LockWaitOutcome::Granted),
         }
@@ -380,7 +387,7 @@ impl RowLocks {
     /// Releases one lock of `transaction` and grants it to the next waiters.
     fn release_row(&mut self, row: &LockKey, transaction: TransactionId) {
         self.work.add(WorkKind::Lock, 1);
-        let Some(lock) = self.rows.get_mut(row) else { return };
+        let lock = self.rows.get_mut(row).expect("a held row lock is in the lock table");
         if !lock.waiting.is_empty() && basalt_runtime::canary!(KeepRowLock) {
             return;
         }
@@ -400,10 +407,12 @@ impl RowLocks {
             if lock.grant(next) {
                 self.held.entry(next.id).or_default().push((next.statement, row.clone()));
             }
-            self.wanted_locks.remove(&next.id);
+            let wanted = self.wanted_locks.remove(&next.id);
+            assert!(wanted.as_ref() == Some(row), "{:?} is queued for the wrong row", next.id);
             resolver.resolve(LockWaitOutcome::Granted);
         }
         if lock.holder.is_none() {
+            assert!(lock.waiting.is_empty(), "free row lock has waiters");
             self.rows.remove(row);
         }
     }

@@ -152,9 +152,8 @@ impl AdvisoryTable {
     }
 
     fn index_claim(&mut self, instance: InstanceId, claim: Claim) {
-        if let Some(entry) = self.instances.get_mut(&instance) {
-            entry.claims.insert(claim.number, claim.lock.key);
-        }
+        let entry = self.instances.get_mut(&instance).expect("a claim's instance is registered");
+        entry.claims.insert(claim.number, claim.lock.key);
     }
 
     /// Grants, refuses or queues a claim. Returns `None` if the request is stale: its incarnation
@@ -237,10 +236,14 @@ impl AdvisoryTable {
         for number in claims {
             let entry = self.instances.get_mut(&instance);
             let Some(key) = entry.and_then(|entry| entry.claims.remove(number)) else { continue };
-            let Some(lock) = self.locks.get_mut(&key) else { continue };
+            let lock = self.locks.get_mut(&key).expect("an indexed claim is held or queued");
             lock.held.retain(|(owner, claim)| (*owner, claim.number) != (instance, *number));
             lock.waiting.retain(|w| (w.from, w.claim.number) != (instance, *number));
             lock.grant_waiters();
+            assert!(
+                !lock.held.is_empty() || lock.waiting.is_empty(),
+                "free advisory lock has waiters"
+            );
             if lock.is_free() {
                 self.locks.remove(&key);
             }

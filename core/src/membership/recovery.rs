@@ -156,9 +156,15 @@ async fn build_log(
         recovered
     };
     let mut entries = entries.into_iter().skip_while(|entry| entry.index <= start.meta.index);
+    let mut term = start.meta.term;
     loop {
         for entry in entries.by_ref().take(ENTRIES_PER_TURN) {
             let entry = from_log(&entry).map_err(|detail| corrupt_group(start.group, &detail))?;
+            if entry.term < term {
+                let detail = format!("entry {} has a lower term than its predecessor", entry.index);
+                return Err(corrupt_group(start.group, &detail));
+            }
+            term = entry.term;
             log.push(&entry);
         }
         if entries.size_hint().1 == Some(0) {

@@ -207,6 +207,7 @@ async fn clean_up(instance: InstanceHandle, term: Term, cleanup: Cleanup) {
     let state = &mut *instance.borrow_mut();
     let now = state.now.mono;
     let Some(migration) = state.migration_in(term) else { return };
+    assert!(migration.is_cleaning_up, "two cleanups ran concurrently in term {term}");
     migration.is_cleaning_up = false;
     migration.clean_up_at = now + CLEANUP_DELAY;
 }
@@ -248,6 +249,7 @@ impl State {
         let own = self.own_group();
         let migration = self.migration_in(term).ok_or_else(transaction_lost)?;
         migration.attempts += 1;
+        assert!(migration.attempts < 1 << 32, "migration attempt number overflows into the term");
         Ok((own, term.0 << 32 | migration.attempts))
     }
 
@@ -599,6 +601,7 @@ pub fn advance(instance: &InstanceHandle) {
         let state = &mut *instance.borrow_mut();
         let now = state.now.mono;
         let Some(migration) = state.migration_in(term) else { return };
+        assert!(migration.is_busy, "two tasks drive the migrations of term {term}");
         migration.is_busy = false;
         migration.clean_up_at = now + CLEANUP_DELAY;
         if let Err(error) = moved {
@@ -650,6 +653,10 @@ async fn advance_migrations(instance: &InstanceHandle, term: Term) -> SqlResult<
                     BucketChange::Given { buckets: ids.clone(), attempt },
                 )
                 .await?;
+                assert!(
+                    !ids.iter().any(|bucket| instance.borrow().owns(*bucket)),
+                    "buckets are handed to replica set {to} while their source still serves them"
+                );
                 finish_migration(instance, own, (to, attempt), ids).await?;
             }
             // The next leader resumes the migration.

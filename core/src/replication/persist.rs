@@ -47,6 +47,12 @@ impl RaftPersistence {
         let wal = self.wal.as_mut().expect("groups start after recovery");
         let (written, latest) = self.hard_states.entry(group).or_default();
         if let Some(state) = ready.hard_state {
+            assert!(
+                state.term >= latest.term,
+                "group {group} persists term {} after term {}",
+                state.term,
+                latest.term
+            );
             *latest = state;
         }
         let only_commit = (written.term, written.vote) == (latest.term, latest.vote);

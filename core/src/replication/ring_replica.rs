@@ -130,6 +130,11 @@ impl RingReplica {
     /// its state diverge from that of newer builds.
     pub fn apply(&mut self, entry: &Entry) -> Result<(), String> {
         assert_eq!(entry.index.0, self.applied.0 + 1, "the ring applies in order");
+        assert!(
+            entry.index <= self.group.committed(),
+            "ring entry {} is not committed",
+            entry.index
+        );
         let outcome = match entry.kind {
             EntryKind::Config => match self.group.apply_change(entry) {
                 Ok(_) => Ok(Applied::Done),
@@ -164,6 +169,7 @@ impl RingReplica {
     }
 
     fn advance_applied(&mut self, index: LogIndex) {
+        assert!(index >= self.applied, "applied index decreased from {} to {index}", self.applied);
         self.applied = index;
         while let Some(entry) = self.readers.first_entry() {
             if entry.key().0 > index {

@@ -80,6 +80,10 @@ impl Store {
         let mut intents = self.intents.take().unwrap_or_default();
         assert!(intents.decision.is_none(), "intent written after the decision");
         for (log_index, write) in writes {
+            assert!(
+                intents.keys.back().is_none_or(|last| last.log_index <= log_index),
+                "entry {log_index} writes intents out of log order"
+            );
             let RowWrite { table, bucket, .. } = *write;
             let version = VersionRef::intent(log_index, write.row.as_deref());
             let put = self.change(table, |rows| rows.put(bucket, &write.key, version));
@@ -173,6 +177,11 @@ impl Store {
         }
         let Some(mut intents) = self.intents.take() else { return 0 };
         if let Some(decision) = intents.decision {
+            assert!(
+                decision.at >= self.last_resolved_decision,
+                "decision at {} is resolved out of log order",
+                decision.at
+            );
             self.last_resolved_decision = decision.at;
         }
         let commit = intents.commit();

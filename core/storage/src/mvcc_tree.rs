@@ -93,6 +93,7 @@ impl MvccTree {
     pub fn get(&self, key: &[u8]) -> Option<VersionChain<'_>> {
         let record = self.newest.get(key)?;
         let older = if record.has_older { self.older.get(key) } else { &[] };
+        assert_eq!(record.has_older, !older.is_empty(), "older versions of a key are missing");
         Some(VersionChain { newest: record.version, older })
     }
 
@@ -132,7 +133,12 @@ impl MvccTree {
     /// chain.
     pub fn resolve(&mut self, key: &[u8], commit: AsOf) -> Option<VersionChain<'_>> {
         self.newest.resolve(key, commit);
-        self.get(key)
+        let chain = self.get(key)?;
+        assert!(
+            chain.older.last().is_none_or(|older| older.get().rank() < chain.newest.rank()),
+            "intent committed at {commit:?} precedes the version that it replaces"
+        );
+        Some(chain)
     }
 
     /// Removes and returns the versions of `key` for which `keep` returns `false`.
@@ -209,6 +215,7 @@ impl MvccTree {
         } else {
             None
         };
+        assert_eq!(has_older, next.is_some(), "the version to promote is missing");
         match next {
             Some(next) => {
                 let has_older = !self.older.get(key).is_empty();

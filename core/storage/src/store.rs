@@ -702,6 +702,10 @@ impl Store {
             self.superseded.push_back(written_key.clone());
         }
         if log_index > self.committed {
+            assert!(
+                self.undo.back().is_none_or(|last| last.log_index <= log_index),
+                "entry {log_index} writes versions out of log order"
+            );
             self.queued_bytes += written_key.bytes();
             self.undo.push_back(written_key);
         }

@@ -460,6 +460,10 @@ impl Group {
             }
             self.lead_transferee = None;
         } else if self.leader_since.is_none_or(|(previous_term, _)| previous_term != term) {
+            assert!(
+                self.leader_since.is_none_or(|(previous_term, _)| previous_term < term),
+                "elected in term {term} after leading a later term"
+            );
             tracing::info!(group = %self.id(), %term, "became leader");
             self.leader_since = Some((term, self.now));
             let membership = self.node.membership();

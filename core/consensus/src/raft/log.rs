@@ -92,6 +92,19 @@ impl Log {
     }
 
     pub fn set_hard_state(&mut self, state: HardState) {
+        let old = self.hard_state;
+        assert!(state.term >= old.term, "term decreased from {} to {}", old.term, state.term);
+        assert!(
+            state.commit >= old.commit,
+            "commit index decreased from {} to {}",
+            old.commit,
+            state.commit
+        );
+        assert!(
+            state.term > old.term || old.vote == InstanceId(0) || state.vote == old.vote,
+            "vote changed within term {}",
+            state.term
+        );
         self.hard_state = state;
     }
 
@@ -111,10 +124,23 @@ impl Log {
             head.index,
             self.snapshot.index
         );
+        assert!(
+            head.index > self.last().min(self.hard_state.commit.0),
+            "entry {} overwrites a committed entry",
+            head.index
+        );
         while self.last() >= head.index {
             self.bytes -= self.entries.pop_back().as_ref().map_or(0, memory_bytes);
         }
         for entry in entries.iter().map(Entry::from_raft) {
+            let previous_term = self.entries.back().map_or(self.truncated.1, |last| last.term.0);
+            assert_eq!(entry.index.0, self.last() + 1, "log entries must be contiguous");
+            assert!(
+                entry.term.0 >= previous_term,
+                "entry {} of term {} follows an entry of term {previous_term}",
+                entry.index,
+                entry.term
+            );
             self.bytes += memory_bytes(&entry);
             self.entries.push_back(entry);
         }

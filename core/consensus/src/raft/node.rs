@@ -400,10 +400,11 @@ impl Node {
     }
 
     /// Processes a message from a peer. Drops messages that raft-rs rejects (from a non-member, for
-    /// example) and messages that reveal lost entries, on which raft-rs would panic or wrongly
-    /// assume that the logs match.
+    /// example), malformed appends, and messages that reveal lost entries, on which raft-rs would
+    /// panic or wrongly assume that the logs match.
     pub fn step(&mut self, message: Message) {
-        if self.reveals_lost_entries(&message.0)
+        if has_decreasing_terms(&message.0)
+            || self.reveals_lost_entries(&message.0)
             || self.conflicts_with_committed(&message.0)
             || self.acks_past_end_of_log(&message.0)
         {
@@ -619,6 +620,18 @@ impl Node {
         out.messages = raw.take_messages().into_iter().map(Message).collect();
         out.persisted_messages = raw.take_persisted_messages().into_iter().map(Message).collect();
         out.committed = raw.take_committed_entries().iter().map(Entry::from_raft).collect();
+        if let (Some(first), Some(last)) = (out.committed.first(), out.committed.last()) {
+            assert_eq!(
+                first.index.0,
+                self.emitted + 1,
+                "committed entries must be emitted in order"
+            );
+            assert!(
+                last.index <= self.appliable(),
+                "entry {} is not committed and durable",
+                last.index
+            );
+        }
         self.emitted = out.committed.last().map_or(self.emitted, |entry| entry.index.0);
         out.read_contexts =
             raw.take_read_states().into_iter().map(|s| s.request_ctx.into()).collect();
@@ -637,6 +650,7 @@ impl Node {
         let log = &self.raw.raft.raft_log;
         let index = index.0.min(log.committed).min(log.persisted);
         if index > log.applied {
+            assert!(index <= self.emitted, "entry {index} was applied before it was emitted");
             self.raw.advance_apply_to(index);
         }
     }
@@ -677,6 +691,14 @@ impl Node {
             self.raw.mut_store().discard(applied.min(handed_out));
         }
     }
+}
+
+/// Returns whether the terms of an append's entries decrease, starting from the term of the entry
+/// that precedes them. raft-rs does not check this.
+fn has_decreasing_terms(message: &eraftpb::Message) -> bool {
+    let terms = message.entries.iter().map(|entry| entry.term);
+    message.get_msg_type() == eraftpb::MessageType::MsgAppend
+        && !std::iter::once(message.log_term).chain(terms).is_sorted()
 }
 
 fn to_conf_change(change: &MemberChange) -> ConfChangeSingle {
@@ -771,6 +793,17 @@ mod tests {
             let lost = if node.lost_entries().is_some() { " lost" } else { "" };
             let actual = format!("last {} committed {}{lost}", node.last_index(), node.committed());
             assert_eq!(actual, expected, "{input}");
+        }
+    }
+
+    #[test]
+    fn append_with_decreasing_terms_is_dropped() {
+        for (term, last) in [(2, 5), (1, 4)] {
+            let mut node = follower((1, 1));
+            let mut append = message("2 append 4/2 commit 2");
+            append.0.entries[0].term = term;
+            node.step(append);
+            assert_eq!(node.last_index(), LogIndex(last), "entry of term {term}");
         }
     }
 

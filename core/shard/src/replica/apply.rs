@@ -46,6 +46,7 @@ impl ShardReplica {
     /// Continues rolling back speculative writes after a step-down. Returns `false` if more remain.
     fn continue_rollback(&mut self) -> bool {
         let Some(keep) = self.rollback_target else { return true };
+        assert!(keep >= self.applied, "rollback to {keep} would undo applied entries");
         let is_done = self.store.undo_above(keep, self.budget.rows);
         if is_done {
             self.rollback_target = None;
@@ -96,6 +97,19 @@ impl ShardReplica {
 
     fn apply(&mut self, entry: &Entry) {
         assert_eq!(entry.index.0, self.applied.0 + 1, "entries must be applied in log order");
+        assert!(entry.index <= self.group.committed(), "entry {} is not committed", entry.index);
+        assert!(
+            entry.term >= self.applied_term,
+            "entry {} of term {} is applied after term {}",
+            entry.index,
+            entry.term,
+            self.applied_term
+        );
+        assert!(
+            self.rollback_target.is_none(),
+            "entry {} is applied during a rollback",
+            entry.index
+        );
         match entry.kind {
             EntryKind::Config => {
                 if let Err(error) = self.group.apply_change(entry) {
@@ -222,6 +236,7 @@ impl ShardReplica {
         if self.leader_term == leads {
             return;
         }
+        assert!(leads.is_none() || leads > self.leader_term, "leader term decreased to {leads:?}");
         if self.leader_term.is_some() {
             self.step_down(until);
         }

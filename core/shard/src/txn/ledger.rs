@@ -206,6 +206,10 @@ impl Ledger {
     }
 
     fn record(&mut self, index: LogIndex, id: TransactionId, record: Option<TwoPhaseRecord>) {
+        assert!(
+            self.undo.back().is_none_or(|(last, ..)| *last <= index),
+            "entry {index} changes the ledger out of log order"
+        );
         let before = self.put_record(id, record);
         self.undo.push_back((index, id, before));
     }
@@ -218,7 +222,8 @@ impl Ledger {
         let location = |write: &RowWrite| (write.table, write.bucket, Key::new(&write.key));
         let before = self.transactions.remove(&id);
         if let Some(TwoPhaseRecord::Prepared(prepared)) = &before {
-            self.prepared.remove(&id);
+            let indexed = self.prepared.remove(&id);
+            assert!(indexed.is_some(), "prepared transaction {id:?} is not indexed");
             for write in &prepared.writes {
                 self.writers.remove(&location(write));
             }
@@ -391,7 +396,7 @@ impl Ledger {
                 for bucket in buckets {
                     let ownership = known(self, *bucket);
                     if ownership.state == Owned {
-                        self.set_ownership(
+                        self.transition(
                             *bucket,
                             BucketOwnership { state: Leaving { to: *to }, ..ownership },
                         );
@@ -402,7 +407,7 @@ impl Ledger {
                 for bucket in buckets {
                     let ownership = known(self, *bucket);
                     if matches!(ownership.state, Leaving { .. }) {
-                        self.set_ownership(*bucket, BucketOwnership { state: Owned, ..ownership });
+                        self.transition(*bucket, BucketOwnership { state: Owned, ..ownership });
                     }
                 }
             }
@@ -410,7 +415,7 @@ impl Ledger {
                 for bucket in buckets {
                     let ownership = known(self, *bucket);
                     if let Leaving { to } = ownership.state {
-                        self.set_ownership(
+                        self.transition(
                             *bucket,
                             BucketOwnership { state: Given { to, attempt: *attempt }, ..ownership },
                         );
@@ -429,7 +434,7 @@ impl Ledger {
                     }
                     let MigrationPart { from, attempt, part, is_last, .. } = *arrival;
                     let state = Arriving { from, attempt, next: part + 1, is_complete: is_last };
-                    self.set_ownership(*bucket, BucketOwnership { epoch: *epoch, state });
+                    self.transition(*bucket, BucketOwnership { epoch: *epoch, state });
                     arrived.push(*bucket);
                 }
             }
@@ -439,12 +444,38 @@ impl Ledger {
                     if let Arriving { is_complete: true, .. } = ownership.state
                         && ownership.is_from_attempt(*from, *attempt)
                     {
-                        self.set_ownership(*bucket, BucketOwnership { state: Owned, ..ownership });
+                        self.transition(*bucket, BucketOwnership { state: Owned, ..ownership });
                     }
                 }
             }
         }
         (emptied, arrived)
+    }
+
+    /// Moves `bucket` to the next step of a migration. Panics if the step could give the bucket two
+    /// owners or an owner without its rows.
+    fn transition(&mut self, bucket: BucketId, new: BucketOwnership) {
+        use OwnershipState::{Arriving, Given, Leaving, Owned};
+        let old = self.ownership(bucket);
+        let (state, epoch) = (old.map(|old| old.state), old.map_or(0, |old| old.epoch));
+        let is_valid_step = matches!(
+            (state, new.state),
+            (Some(Owned), Leaving { .. })
+                | (Some(Leaving { .. }), Owned | Given { .. })
+                | (None | Some(Given { .. } | Arriving { .. }), Arriving { .. })
+                | (Some(Arriving { is_complete: true, .. }), Owned)
+        );
+        assert!(is_valid_step, "{bucket:?} cannot change from {old:?} to {new:?}");
+        match (state, new.state) {
+            (Some(Arriving { .. }), Arriving { .. }) => {
+                assert!(new.epoch >= epoch, "epoch of {bucket:?} decreased from {epoch}");
+            }
+            (_, Arriving { .. }) => {
+                assert!(new.epoch > epoch, "{bucket:?} arrives without a new epoch");
+            }
+            _ => assert_eq!(new.epoch, epoch, "epoch of {bucket:?} changed without an arrival"),
+        }
+        self.set_ownership(bucket, new);
     }
 
     fn set_ownership(&mut self, bucket: BucketId, ownership: BucketOwnership) {

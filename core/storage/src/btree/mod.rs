@@ -104,7 +104,7 @@ impl PackedTree {
             let Some((leaf, found)) = self.find_mut(key) else {
                 return self.add_leaf(Key::new(&[]), Leaf::new(key, key.len(), record));
             };
-            let at = found.unwrap_or_else(|at| at);
+            let at = found.expect_err("an inserted key is not in the tree yet");
             let (before, size) = (leaf.heap_bytes(), leaf.size_with(key, record));
             // Saturate, because a shorter prefix re-encodes the leaf, which may make it smaller.
             let is_large = size.saturating_sub(leaf.size()) > LEAF_BYTES / 2;
@@ -144,6 +144,10 @@ impl PackedTree {
         let last = last.and_then(|first| self.take_leaf(&first).map(|leaf| (first, leaf)));
         let (mut first, mut all) = (Key::new(&[]), Vec::new());
         if let Some((key, leaf)) = &last {
+            assert!(
+                entries.first().is_none_or(|(next, _)| leaf.key(leaf.len() - 1) < *next),
+                "appended keys must sort after all existing keys"
+            );
             first = key.clone();
             all.extend((0..leaf.len()).map(|at| leaf.get(at)).chain(entries.iter().copied()));
         }
@@ -248,6 +252,8 @@ impl PackedTree {
     }
 
     fn add_leaf(&mut self, first: Key, leaf: Leaf) {
+        assert!(!leaf.is_empty(), "empty leaf added to the tree");
+        assert!(KeyRef::from(first.as_slice()) <= leaf.key(0), "leaf starts before its separator");
         self.bytes += leaf_bytes(&first, &leaf);
         self.leaves.insert(first, leaf);
     }
@@ -271,7 +277,14 @@ impl PackedTree {
                 Some((next.clone(), other.clone()))
             }
             Some((next, other)) if !is_empty && leaf.size() + other.size() <= LEAF_BYTES / 2 => {
-                leaf.merged_with(other, LEAF_BYTES / 2).map(|joined| (next.clone(), joined))
+                assert!(
+                    leaf.key(leaf.len() - 1) < KeyRef::from(next.as_slice()),
+                    "leaf extends past the separator of its right sibling"
+                );
+                leaf.merged_with(other, LEAF_BYTES / 2).map(|joined| {
+                    assert_eq!(joined.len(), leaf.len() + other.len(), "merge lost entries");
+                    (next.clone(), joined)
+                })
             }
             _ => None,
         };
@@ -291,12 +304,17 @@ fn leaf_bytes(first: &Key, leaf: &Leaf) -> u64 {
 
 /// Splits `leaf` at position `at`, and returns the new right leaf with its separator key.
 fn split_leaf(leaf: &mut Leaf, at: usize) -> (Key, Leaf) {
+    let len = leaf.len();
+    assert!(0 < at && at < len, "split at {at} of {len} entries leaves an empty leaf");
     let first = separator(leaf.key(at - 1), leaf.key(at));
-    (first, leaf.split_off(at))
+    let right = leaf.split_off(at);
+    assert_eq!((leaf.len(), right.len()), (at, len - at), "split lost entries");
+    (first, right)
 }
 
 /// Returns the shortest key `k` with `left < k <= right`. Requires `left < right`.
 fn separator(left: KeyRef<'_>, right: KeyRef<'_>) -> Key {
+    assert!(left < right, "keys are out of order at a leaf boundary");
     right.truncated(left.common_prefix_len(right) + 1).to_key()
 }
 
