@@ -184,7 +184,7 @@ fn main() -> ExitCode {
             run_one(&source, trace.as_deref(), report.as_deref(), &bundle_options)
         }
         CliCommand::Sweep {
-            seeds,
+            seeds: (from, to),
             scenario,
             jobs,
             json,
@@ -194,7 +194,7 @@ fn main() -> ExitCode {
         } => {
             let out =
                 SweepOutput { json: json.as_deref(), thorough, bundle_options: &bundle_options };
-            run_sweep(seeds, &scenario, jobs, out, &subject)
+            run_sweep(from, to, &scenario, jobs, out, &subject)
         }
         CliCommand::Shrink { which: source, runs, leaves: bundle_options } => {
             run_shrink(&source, runs, &bundle_options)
@@ -417,7 +417,8 @@ struct SweepOutput<'a> {
 }
 
 fn run_sweep(
-    (from, to): (u64, u64),
+    from: u64,
+    to: u64,
     scenario: &str,
     jobs: Option<usize>,
     out: SweepOutput<'_>,

@@ -374,8 +374,14 @@ impl<'p> FkEnforcer<'p> {
         values: &[Datum],
         context: &ExecContext<'_>,
     ) -> SqlResult<bool> {
-        let target = (&key.referenced[..], key.arbiter);
-        has_parent(&self.changes[key.parent], target, key.match_full, values, context)
+        has_parent(
+            &self.changes[key.parent],
+            &key.referenced,
+            key.arbiter,
+            key.match_full,
+            values,
+            context,
+        )
     }
 
     fn no_parent(&self, key: &FkConstraint, row: &Row) -> SqlError {
@@ -551,8 +557,7 @@ impl<'p> FkEnforcer<'p> {
 
     fn still_referenced(&self, key: &FkConstraint, row: &Row) -> SqlError {
         let (child, parent) = (self.changes[key.child].table(), self.changes[key.parent].table());
-        let columns = (&key.columns[..], &key.referenced[..]);
-        violation::still_referenced(child, parent, &key.name, columns, row)
+        violation::still_referenced(child, parent, &key.name, &key.columns, &key.referenced, row)
     }
 }
 
@@ -561,7 +566,8 @@ impl<'p> FkEnforcer<'p> {
 /// accepted only if all values are NULL.
 pub fn has_parent(
     parent: &WriteSet<'_>,
-    (columns, arbiter): (&[ColumnIndex], Arbiter),
+    columns: &[ColumnIndex],
+    arbiter: Arbiter,
     match_full: bool,
     values: &[Datum],
     context: &ExecContext<'_>,

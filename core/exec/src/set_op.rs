@@ -172,7 +172,7 @@ impl<'p> SetOpExec<'p> {
                 self.left = None;
             }
         }
-        sorted.poll_batch(self.kind == SetKind::Intersect, self.all, context)
+        sorted.poll_batch(self.kind, self.all, context)
     }
 }
 
@@ -234,8 +234,15 @@ struct KeyMatchState {
 impl KeyMatchState {
     /// Consumes the next sorted row and returns whether it belongs to the result. Right rows never
     /// do.
-    fn should_emit(&mut self, key: Datum, is_left: bool, row: &Row, kind: (bool, bool)) -> bool {
-        let (wants_match, all) = kind;
+    fn should_emit(
+        &mut self,
+        key: Datum,
+        is_left: bool,
+        row: &Row,
+        kind: SetKind,
+        all: bool,
+    ) -> bool {
+        let wants_match = kind == SetKind::Intersect;
         if self.key.as_ref() != Some(&key) {
             *self = KeyMatchState { key: Some(key), ..KeyMatchState::default() };
         }
@@ -298,7 +305,7 @@ impl SortedSetOp {
     /// Returns the next result rows in the order of the left input, or an empty batch at the end.
     fn poll_batch(
         &mut self,
-        wants_match: bool,
+        kind: SetKind,
         all: bool,
         context: &ExecContext<'_>,
     ) -> Poll<SqlResult<Vec<Row>>> {
@@ -316,7 +323,7 @@ impl SortedSetOp {
                 let number = keys.split_off(1);
                 let key = keys.pop().unwrap_or(Datum::Null);
                 let is_left = number != [Datum::Int8(0)];
-                let is_picked = matching.should_emit(key, is_left, &row, (wants_match, all));
+                let is_picked = matching.should_emit(key, is_left, &row, kind, all);
                 Ok(is_picked.then_some((number, row)))
             }))?;
             self.is_matching_done = true;

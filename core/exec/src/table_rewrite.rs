@@ -151,7 +151,8 @@ pub struct FkValidator {
 
 impl FkValidator {
     pub fn new(
-        (stored, child): (TableRef, TableRef),
+        stored: TableRef,
+        child: TableRef,
         parent: TableRef,
         key: ForeignKeyDef,
     ) -> FkValidator {
@@ -186,8 +187,7 @@ impl FkValidator {
             let row = RowRef::new(&self.child_layout, &bytes)?.datums()?;
             let values: Vec<Datum> =
                 key.columns.iter().map(|column| row[usize::from(*column)].clone()).collect();
-            let target = (&key.referenced[..], arbiter);
-            if !has_parent(&parents, target, key.match_full, &values, context)? {
+            if !has_parent(&parents, &key.referenced, arbiter, key.match_full, &values, context)? {
                 return Err(violation::no_parent(child, parent, &key.name, &key.columns, &row));
             }
         }

@@ -93,7 +93,8 @@ pub fn still_referenced(
     child: &TableDef,
     parent: &TableDef,
     constraint: &str,
-    (columns, referenced): (&[ColumnIndex], &[ColumnIndex]),
+    columns: &[ColumnIndex],
+    referenced: &[ColumnIndex],
     row: &[Datum],
 ) -> SqlError {
     let names: Vec<&str> =

@@ -883,12 +883,12 @@ impl Accumulator {
             ) => Datum::Numeric(a.add(b)?),
             (AggKind::SumFloat, Datum::Float4(a), Datum::Float4(b)) => {
                 let sum = a + b;
-                check_sum(sum.is_infinite(), a.is_infinite() || b.is_infinite())?;
+                check_sum(sum, a.is_infinite() || b.is_infinite())?;
                 Datum::Float4(sum)
             }
             (AggKind::SumFloat | AggKind::AverageFloat, Datum::Float8(a), Datum::Float8(b)) => {
                 let sum = a + b;
-                check_sum(sum.is_infinite(), a.is_infinite() || b.is_infinite())?;
+                check_sum(sum, a.is_infinite() || b.is_infinite())?;
                 Datum::Float8(sum)
             }
             (
@@ -1019,8 +1019,8 @@ impl Accumulator {
     }
 }
 
-fn check_sum(infinite: bool, given_infinite: bool) -> SqlResult<()> {
-    if infinite && !given_infinite { Err(float_overflow()) } else { Ok(()) }
+fn check_sum(sum: impl Into<f64>, has_infinite_operand: bool) -> SqlResult<()> {
+    if sum.into().is_infinite() && !has_infinite_operand { Err(float_overflow()) } else { Ok(()) }
 }
 
 fn check_size(bytes: usize) -> SqlResult<()> {

@@ -375,7 +375,7 @@ fn decode(r: &mut Reader, depth: usize) -> CodecResult<Expr> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::typecheck::LikeForm;
+    use crate::operator::LikeForm;
     use crate::{CastContext, ExprBuilder};
     use proptest::prelude::*;
 

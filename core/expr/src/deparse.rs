@@ -12,7 +12,7 @@
 use basalt_types::{Datum, SqlType, quote_identifier, text_format, typmod};
 
 use super::functions::record::FIELD_OF;
-use super::operator;
+use super::operator::{self, LikeForm};
 use super::tree::{CompareOp, Expr, Truth};
 
 /// A converter from expressions to SQL text.
@@ -107,7 +107,10 @@ impl Deparser<'_> {
                 self.in_list(&text(input), expr, list, *negated)
             }
             Expr::Like { input, pattern, escape, negated, case_insensitive } => {
-                let op = operator::like_name(*negated, *case_insensitive);
+                let op = operator::like_name(LikeForm {
+                    negated: *negated,
+                    case_insensitive: *case_insensitive,
+                });
                 let pattern = match escape {
                     Some(escape) => format!("like_escape({}, {})", sub(pattern), sub(escape)),
                     None => sub(pattern),

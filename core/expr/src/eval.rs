@@ -10,7 +10,7 @@ use basalt_types::{Array, Datum, SqlType, compare, typmod as modifier};
 
 use super::context::{ColumnSource, EvalContext};
 use super::function::{Body, Function};
-use super::operator::OperatorAction;
+use super::operator::{LikeForm, OperatorAction};
 use super::tree::{Expr, Truth};
 use super::{cast, functions, like};
 use crate::budget;
@@ -106,7 +106,8 @@ impl Expr {
                         Ok(Datum::Bool(op.holds(compare::compare(ty, &value, element))))
                     }
                     OperatorAction::Like { negated, case_insensitive } => {
-                        let form = (*negated, *case_insensitive);
+                        let form =
+                            LikeForm { negated: *negated, case_insensitive: *case_insensitive };
                         matches_pattern(&value, element, Some('\\'), form, context)
                     }
                     OperatorAction::Call(function) => {
@@ -171,7 +172,13 @@ impl Expr {
             None => Some('\\'),
         };
         let (text, pattern) = (input.eval(row, context)?, pattern.eval(row, context)?);
-        matches_pattern(&text, &pattern, escape, (*negated, *case_insensitive), context)
+        matches_pattern(
+            &text,
+            &pattern,
+            escape,
+            LikeForm { negated: *negated, case_insensitive: *case_insensitive },
+            context,
+        )
     }
 }
 
@@ -180,9 +187,10 @@ fn matches_pattern(
     text: &Datum,
     pattern: &Datum,
     escape: Option<char>,
-    (negated, case_insensitive): (bool, bool),
+    form: LikeForm,
     context: &EvalContext,
 ) -> SqlResult<Datum> {
+    let LikeForm { negated, case_insensitive } = form;
     let (Datum::Text(text), Datum::Text(pattern)) = (text, pattern) else {
         return Ok(Datum::Null);
     };

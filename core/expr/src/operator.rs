@@ -17,6 +17,13 @@ pub enum OperatorAction {
     Like { negated: bool, case_insensitive: bool },
 }
 
+/// The variant of a pattern match: LIKE or ILIKE, optionally negated.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LikeForm {
+    pub negated: bool,
+    pub case_insensitive: bool,
+}
+
 impl OperatorAction {
     /// Returns the operator's SQL name, such as `+` or `~~`.
     pub fn name(&self) -> &'static str {
@@ -24,15 +31,15 @@ impl OperatorAction {
             OperatorAction::Compare(op) => op.name(),
             OperatorAction::Call(function) => name_of(function).unwrap_or(function.name),
             OperatorAction::Like { negated, case_insensitive } => {
-                like_name(*negated, *case_insensitive)
+                like_name(LikeForm { negated: *negated, case_insensitive: *case_insensitive })
             }
         }
     }
 }
 
 /// Returns the operator name of a variant of LIKE.
-pub fn like_name(negated: bool, case_insensitive: bool) -> &'static str {
-    match (negated, case_insensitive) {
+pub fn like_name(form: LikeForm) -> &'static str {
+    match (form.negated, form.case_insensitive) {
         (false, false) => "~~",
         (true, false) => "!~~",
         (false, true) => "~~*",
@@ -227,7 +234,10 @@ fn compare_named(name: &str) -> Option<CompareOp> {
 fn like_named(name: &str) -> Option<(&'static str, OperatorAction)> {
     let forms = [(false, false), (true, false), (false, true), (true, true)];
     let forms = forms.map(|(negated, case_insensitive)| {
-        (like_name(negated, case_insensitive), OperatorAction::Like { negated, case_insensitive })
+        (
+            like_name(LikeForm { negated, case_insensitive }),
+            OperatorAction::Like { negated, case_insensitive },
+        )
     });
     forms.into_iter().find(|(candidate, _)| *candidate == name)
 }

@@ -21,7 +21,7 @@ use super::cast::{self, CastContext};
 use super::function::{ANY, Function};
 use super::functions::record::RECORD_OF;
 use super::functions::{ARRAY_TO_STRING, BOOL_OUTPUT, COLUMN_SIZE};
-use super::operator::{Operator, OperatorAction, like_name};
+use super::operator::{LikeForm, Operator, OperatorAction, like_name};
 use super::tree::{CaseArm, Expr};
 use super::{function, tree};
 use crate::overload;
@@ -73,13 +73,6 @@ impl ParamTypes {
         }
         Ok(())
     }
-}
-
-/// The variant of a pattern match: LIKE or ILIKE, optionally negated.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct LikeForm {
-    pub negated: bool,
-    pub case_insensitive: bool,
 }
 
 /// A builder of typed expressions. Each statement has its own.
@@ -636,7 +629,7 @@ impl ExprBuilder {
         escape: Option<Expr>,
         form: LikeForm,
     ) -> SqlResult<Expr> {
-        let name = like_name(form.negated, form.case_insensitive);
+        let name = like_name(form);
         let operator = overload::resolve_operator(name, Some(input.ty()), pattern.ty())?;
         let (input, pattern) = self.coerce_operands(&operator, input, pattern)?;
         let escape = escape.map(|e| self.coerce_argument(e, SqlType::Text)).transpose()?;

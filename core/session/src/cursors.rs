@@ -30,10 +30,18 @@ use super::rows::{ResultEncoding, ResultFormats, RowWriter};
 use crate::message_loop::{Session, execution};
 use crate::portal::PortalState;
 
+/// The format and the client encoding in which result values are encoded.
+#[derive(Clone, Copy)]
+pub(crate) struct WireFormat {
+    pub format: Format,
+    pub encoding: Encoding,
+}
+
 /// The number of rows sent before yielding to other sessions.
 const CHUNK_ROWS: usize = 256;
 /// The format and encoding of materialized rows that the session decodes itself.
-const BINARY: (Format, Encoding) = (Format::Binary, Encoding::UTF8);
+pub(crate) const BINARY: WireFormat =
+    WireFormat { format: Format::Binary, encoding: Encoding::UTF8 };
 
 #[derive(Debug)]
 pub(super) struct Cursor {
@@ -204,9 +212,10 @@ impl<E: Engine> Session<E> {
         &mut self,
         prepared: &Arc<Prepared>,
         params: &[Datum],
-        (format, encoding): (Format, Encoding),
+        wire: WireFormat,
         limit: usize,
     ) -> SqlResult<MaterializedRows> {
+        let WireFormat { format, encoding } = wire;
         let formats = ResultFormats::all(format);
         let mut bytes = Vec::new();
         let memory = Memory::new(usize::MAX, &self.client.sessions.results);
@@ -223,9 +232,11 @@ impl<E: Engine> Session<E> {
     /// parameter types.
     pub(super) async fn declare(
         &mut self,
-        (name, options): (&str, CursorOptions),
+        name: &str,
+        options: CursorOptions,
         query: &str,
-        (declared, params): (&Prepared, &[Datum]),
+        declared: &Prepared,
+        params: &[Datum],
     ) -> SqlResult<Tag> {
         if self.cursors.contains(name) || self.portals.get_mut(name).is_ok() {
             let message = format!("cursor \"{name}\" already exists");
@@ -270,7 +281,8 @@ impl<E: Engine> Session<E> {
     pub(super) async fn fetch(
         &mut self,
         name: &str,
-        (fetch, moves): (Fetch, bool),
+        fetch: Fetch,
+        moves: bool,
         formats: &ResultFormats,
     ) -> SqlResult<Tag> {
         if let (false, Fetch::Forward(count @ 0..), true) =
@@ -282,7 +294,9 @@ impl<E: Engine> Session<E> {
         let mut cursor = self.cursors.by_name.remove(name).ok_or_else(|| no_cursor(name))?;
         let passed = cursor.advance(fetch);
         let sent = match &passed {
-            Ok(Some(rows)) if !moves => self.send_cursor_rows(&cursor, *rows, formats).await,
+            Ok(Some((first, last))) if !moves => {
+                self.send_cursor_rows(&cursor, *first, *last, formats).await
+            }
             _ => Ok(()),
         };
         self.cursors.by_name.insert(name.to_owned(), cursor);
@@ -315,7 +329,8 @@ impl<E: Engine> Session<E> {
     async fn send_cursor_rows(
         &mut self,
         cursor: &Cursor,
-        (first, last): (usize, usize),
+        first: usize,
+        last: usize,
         formats: &ResultFormats,
     ) -> SqlResult<()> {
         let columns = cursor.prepared.columns.as_deref().unwrap_or_default();

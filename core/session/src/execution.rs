@@ -82,7 +82,7 @@ pub(super) async fn run<E: Engine>(
                     _ => outcome,
                 }
             };
-            wait(engine, (&shared, &client.sessions), timeout, running).await
+            wait(engine, &shared, &client.sessions, timeout, running).await
         }
     };
     match &context.transaction {
@@ -124,7 +124,7 @@ pub(super) async fn commit<E: Engine>(
             mark = client.out.bytes.len();
             let shared = client.shared.clone();
             let running = engine.commit(transaction, &shared.interrupt);
-            wait(engine, (&shared, &client.sessions), timeout, running).await
+            wait(engine, &shared, &client.sessions, timeout, running).await
         }
     };
     client.sessions.counters.borrow_mut().transaction(outcome.result.is_ok());
@@ -146,13 +146,14 @@ pub(super) async fn wait_for_barriers<E: Engine>(
     }
     client.submit_output();
     let done = async { Outcome { result: Ok(CommandCompletion::default()), barrier: None } };
-    wait(engine, (&client.shared, &client.sessions), timeout, done).await.result.map(drop)
+    wait(engine, &client.shared, &client.sessions, timeout, done).await.result.map(drop)
 }
 
 /// Awaits an engine operation, interrupting it on cancellation or when `timeout` expires.
 async fn wait<E: Engine>(
     engine: &E,
-    (shared, sessions): (&SessionShared, &Sessions),
+    shared: &SessionShared,
+    sessions: &Sessions,
     timeout: Option<Duration>,
     operation: impl Future<Output = Outcome>,
 ) -> Outcome {

@@ -59,10 +59,16 @@ impl<E: Engine> Session<E> {
         let limit = self.client.sessions.limits.portals;
         let now = self.text_context().now();
         let portal = self.portals.create(bind.portal, limit, self.engine.wall())?;
-        let parameters = (bind.parameters, bind.parameter_formats);
         let context = TextContext::new(&self.context.values.style, now);
-        let context = (context, self.client.encoding);
-        let filled = fill_parameters(&mut portal.params, parameters, types, &context);
+        let encoding = self.client.encoding;
+        let filled = fill_parameters(
+            &mut portal.params,
+            bind.parameters,
+            bind.parameter_formats,
+            types,
+            &context,
+            encoding,
+        );
         if let Err(error) = filled {
             self.portals.remove(bind.portal);
             return Err(error);
@@ -172,7 +178,7 @@ impl<E: Engine> Session<E> {
             let portal = self.portals.get_mut(name)?;
             let (formats, params) = (portal.formats.clone(), portal.params.clone());
             self.check_block(&prepared)?;
-            let tag = self.session_statement(stmt, (&prepared, &params), &formats).await?;
+            let tag = self.session_statement(stmt, &prepared, &params, &formats).await?;
             complete(&mut self.client, tag);
             return Ok(());
         }
@@ -205,8 +211,8 @@ impl<E: Engine> Session<E> {
         max_rows: u32,
     ) -> SqlResult<()> {
         self.check_may_run(prepared)?;
-        if let Some(truncated) = self.truncated_in_block(prepared) {
-            let tag = self.truncate_by_delete(truncated).await?;
+        if let Some((tables, restarts)) = self.truncated_in_block(prepared) {
+            let tag = self.truncate_by_delete(tables, restarts).await?;
             complete(&mut self.client, tag);
             return Ok(());
         }
@@ -322,9 +328,11 @@ fn check_counts(bind: &Bind<'_>, parameters: usize, columns: usize) -> SqlResult
 
 fn fill_parameters(
     params: &mut Vec<Datum>,
-    (values, formats): (Parameters<'_>, Formats<'_>),
+    values: Parameters<'_>,
+    formats: Formats<'_>,
     types: &[SqlType],
-    (context, encoding): &(TextContext<'_>, Encoding),
+    context: &TextContext<'_>,
+    encoding: Encoding,
 ) -> SqlResult<()> {
     for (k, (value, ty)) in values.iter().zip(types).enumerate() {
         params.push(match value {
@@ -334,7 +342,7 @@ fn fill_parameters(
                     text_format::parse_in(*ty, -1, utf8(&encoding.decode(bytes)?)?, context)?
                 }
                 Format::Binary if may_have_text(*ty) => {
-                    binary_format::receive(*ty, &decode_binary(*ty, bytes, *encoding)?)?
+                    binary_format::receive(*ty, &decode_binary(*ty, bytes, encoding)?)?
                 }
                 Format::Binary => binary_format::receive(*ty, bytes)?,
             },

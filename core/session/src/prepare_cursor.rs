@@ -69,7 +69,8 @@ impl<E: Engine> Session<E> {
     pub(super) async fn run_named_statement(
         &mut self,
         stmt: &SessionStmt,
-        (prepared, params): (&Prepared, &[Datum]),
+        prepared: &Prepared,
+        params: &[Datum],
         formats: &ResultFormats,
     ) -> SqlResult<Tag> {
         match stmt {
@@ -93,10 +94,10 @@ impl<E: Engine> Session<E> {
                     return Err(transaction_block::only_in_block("DECLARE CURSOR"));
                 }
                 let query = text_range(prepared, query);
-                self.declare((name, *options), query, (prepared, params)).await
+                self.declare(name, *options, query, prepared, params).await
             }
             SessionStmt::Fetch { name, fetch, is_move } => {
-                self.fetch(name, (*fetch, *is_move), formats).await
+                self.fetch(name, *fetch, *is_move, formats).await
             }
             SessionStmt::Lock { tables, mode, waits } => self.lock(tables, mode, *waits).await,
             _ => Err(SqlError::internal("unexpected statement on the PREPARE and cursor path")),

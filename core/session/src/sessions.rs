@@ -147,7 +147,8 @@ impl Sessions {
         engine: &Rc<E>,
         conn: ConnId,
         kind: ConnKind,
-        (remote, now): (&str, i64),
+        remote: &str,
+        now: i64,
     ) -> SessionHandle {
         let ticket = self.flush.ticket(conn);
         let output = OutputQueue::new(ticket.clone(), &self.results);

@@ -126,14 +126,14 @@ impl<E: Engine> Session<E> {
         }
         if let Plan::Session(stmt) = &prepared.plan {
             self.check_block(prepared)?;
-            return self.session_statement(stmt, (prepared, &[]), &formats).await;
+            return self.session_statement(stmt, prepared, &[], &formats).await;
         }
         if let Plan::Copy(copy) = &prepared.plan {
             return self.copy(prepared, copy).await;
         }
         self.check_may_run(prepared)?;
-        if let Some(truncated) = self.truncated_in_block(prepared) {
-            return self.truncate_by_delete(truncated).await;
+        if let Some((tables, restarts)) = self.truncated_in_block(prepared) {
+            return self.truncate_by_delete(tables, restarts).await;
         }
         let mut prepared = prepared.clone();
         let ddl_state = self.before_statement(&mut prepared).await?;
@@ -194,7 +194,8 @@ impl<E: Engine> Session<E> {
     /// if requested.
     pub(super) async fn truncate_by_delete(
         &mut self,
-        (tables, restarts): (&[ObjectName], bool),
+        tables: &[ObjectName],
+        restarts: bool,
     ) -> SqlResult<Tag> {
         for ObjectName { schema, name } in tables {
             let sql =

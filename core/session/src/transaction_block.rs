@@ -483,7 +483,8 @@ impl<E: Engine> Session<E> {
     pub(super) async fn session_statement(
         &mut self,
         stmt: &SessionStmt,
-        (prepared, params): (&Prepared, &[Datum]),
+        prepared: &Prepared,
+        params: &[Datum],
         formats: &ResultFormats,
     ) -> SqlResult<Tag> {
         match stmt {
@@ -492,7 +493,7 @@ impl<E: Engine> Session<E> {
             | SessionStmt::Declare { .. }
             | SessionStmt::Fetch { .. }
             | SessionStmt::Lock { .. } => {
-                self.run_named_statement(stmt, (prepared, params), formats).await
+                self.run_named_statement(stmt, prepared, params, formats).await
             }
             SessionStmt::Begin { modes, start } => {
                 self.begin(*modes)?;

@@ -106,7 +106,8 @@ fn row_of(table: &TableDef, at: SequenceValue, left: u64) -> [Datum; 4] {
 /// returns the start value and index 0.
 fn logged_value(
     shard: &ShardReplica,
-    (table, def): (&TableDef, &SequenceDef),
+    table: &TableDef,
+    def: &SequenceDef,
     buckets: u16,
 ) -> SqlResult<(SequenceValue, LogIndex)> {
     let (bucket, key) = row_location(table, buckets)?;
@@ -151,7 +152,7 @@ impl Sequences {
                 && open.epoch == epoch_of(open.bucket)
         };
         if !self.open.get(&table.id).is_some_and(is_valid) {
-            let (value, logged) = logged_value(shard, (table, def), buckets)?;
+            let (value, logged) = logged_value(shard, table, def, buckets)?;
             let (version, (bucket, _)) = (table.version, row_location(table, buckets)?);
             let epoch = epoch_of(bucket);
             let open =

@@ -574,7 +574,8 @@ impl Transactions {
         shard: &mut ShardReplica,
         progress: TransactionProgress,
         tables: impl Iterator<Item = TableId>,
-        (now, memory): (Mono, impl FnOnce() -> Memory),
+        now: Mono,
+        memory: impl FnOnce() -> Memory,
     ) -> SqlResult<Timestamp> {
         let Some(term) = shard.leader_term() else { return Err(transaction_lost()) };
         let id = progress.id;
@@ -697,7 +698,8 @@ impl Transactions {
         &mut self,
         shard: &mut ShardReplica,
         progress: TransactionProgress,
-        new: (Mono, impl FnOnce() -> Memory),
+        now: Mono,
+        memory: impl FnOnce() -> Memory,
     ) -> SqlResult<()> {
         if progress.first_answered.is_none() {
             // The client never saw the reads of earlier attempts, and they could prevent the
@@ -707,7 +709,7 @@ impl Transactions {
             open.is_pinned = false;
         }
         let newest = shard.clock.last();
-        let at = self.begin_statement(shard, progress, std::iter::empty(), new)?;
+        let at = self.begin_statement(shard, progress, std::iter::empty(), now, memory)?;
         if at < newest {
             return Err(read_conflict());
         }

@@ -140,9 +140,7 @@ async fn call_home_instance(
     let request = RequestKind::Advisory(request);
     match home {
         Some(home) if home == own => RpcOutcome::Response(handler(instance, request).await),
-        Some(home) => {
-            client::call_instance(instance, (home, GroupId::RING), request, deadline).await
-        }
+        Some(home) => client::call_instance(instance, home, GroupId::RING, request, deadline).await,
         None => RpcOutcome::NotExecuted,
     }
 }

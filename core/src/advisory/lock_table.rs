@@ -161,9 +161,11 @@ impl AdvisoryTable {
     pub fn acquire(
         &mut self,
         spawner: &Spawner,
-        (owner, claim): (Incarnation, Claim),
+        owner: Incarnation,
+        claim: Claim,
         waits: bool,
-        (now, since): (Mono, i64),
+        now: Mono,
+        since: i64,
     ) -> Option<AcquireResult> {
         let entry = self.instances.get_mut(&owner.instance)?;
         if entry.incarnation != owner.number {
@@ -349,7 +351,7 @@ mod tests {
         }
 
         fn take(&mut self, claim: Claim) -> &'static str {
-            match self.table.acquire(&self.spawner, (INCARNATION, claim), true, (self.now, 0)) {
+            match self.table.acquire(&self.spawner, INCARNATION, claim, true, self.now, 0) {
                 None => "unknown",
                 Some(AcquireResult::Granted) => "granted",
                 Some(AcquireResult::Refused) => "refused",

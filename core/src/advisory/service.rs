@@ -100,7 +100,7 @@ pub async fn handle_request(
             ResponseKind::Claims(state.own_claims())
         }
         AdvisoryRequest::Acquire { of: incarnation, claim, waits } => {
-            match grant(shared, (incarnation, claim), waits, interrupt).await {
+            match grant(shared, incarnation, claim, waits, interrupt).await {
                 Ok(Some(registration)) => ResponseKind::Registered(registration),
                 Ok(None) => ResponseKind::Locked(false),
                 Err(declined) => declined.into(),
@@ -145,7 +145,7 @@ async fn execute_call(
 ) -> SqlResult<bool> {
     let released = match call {
         LockCall::Acquire { lock, scope, waits } => {
-            return acquire(instance, (pid, lock, scope), waits, timeout, interrupt).await;
+            return acquire(instance, pid, lock, scope, waits, timeout, interrupt).await;
         }
         LockCall::Release(lock) => instance.borrow_mut().advisory.claims.release(pid, lock),
         LockCall::ReleaseAll => Some(instance.borrow_mut().advisory.claims.release_all(pid)),
@@ -159,7 +159,8 @@ async fn execute_call(
 /// and `wait` is `NoWait`.
 pub async fn acquire_for_transaction(
     instance: &InstanceHandle,
-    (pid, lock): (i32, AdvisoryLock),
+    pid: i32,
+    lock: AdvisoryLock,
     wait: LockWait,
     interrupt: &Interrupt,
 ) -> SqlResult<bool> {
@@ -167,7 +168,7 @@ pub async fn acquire_for_transaction(
         LockWait::NoWait => (false, None),
         LockWait::AtMost(timeout) => (true, timeout),
     };
-    acquire(instance, (pid, lock, LockScope::Transaction), waits, timeout, interrupt).await
+    acquire(instance, pid, lock, LockScope::Transaction, waits, timeout, interrupt).await
 }
 
 /// Releases the advisory locks of session `pid` whose scope ends with the event `end`: the end of a
@@ -189,7 +190,9 @@ pub async fn release_on_end(instance: &InstanceHandle, pid: i32, end: LockReleas
 
 async fn acquire(
     instance: &InstanceHandle,
-    (pid, lock, scope): (i32, AdvisoryLock, LockScope),
+    pid: i32,
+    lock: AdvisoryLock,
+    scope: LockScope,
     waits: bool,
     timeout: Option<Duration>,
     interrupt: &Interrupt,
@@ -494,7 +497,8 @@ async fn rebuild_lock_table(instance: &InstanceHandle) -> Result<(), GrantError>
 /// if the lock is not available and `waits` is not set.
 async fn grant(
     instance: &InstanceHandle,
-    claim: (Incarnation, Claim),
+    owner: Incarnation,
+    claim: Claim,
     waits: bool,
     interrupt: &Interrupt,
 ) -> Result<Option<Registration>, GrantError> {
@@ -503,18 +507,17 @@ async fn grant(
         let state = &mut *instance.borrow_mut();
         let (now, spawner) = (state.now, state.spawner.clone());
         let table = state.leader_lock_table()?;
-        table.register(claim.0, now.mono);
-        let times = (now.mono, now.wall.since_2000());
-        match table.acquire(&spawner, claim, waits, times) {
-            Some(AcquireResult::Granted) => return Ok(Some(table.registration(claim.0.instance))),
+        table.register(owner, now.mono);
+        match table.acquire(&spawner, owner, claim, waits, now.mono, now.wall.since_2000()) {
+            Some(AcquireResult::Granted) => return Ok(Some(table.registration(owner.instance))),
             Some(AcquireResult::Refused) => return Ok(None),
             Some(AcquireResult::Queued(granted)) => {
-                (granted, table.registration(claim.0.instance).term)
+                (granted, table.registration(owner.instance).term)
             }
             None => return Err(GrantError::NotLeader(None)),
         }
     };
-    let pid = claim.1.pid;
+    let pid = claim.pid;
     let mut granted = pin!(granted);
     let mut pause = DEADLOCK_TIMEOUT;
     let mut search_at = instance.borrow().now.mono + pause;
@@ -533,7 +536,7 @@ async fn grant(
         match ended.await {
             Some(Some(())) => {
                 let state = &mut *instance.borrow_mut();
-                let registration = state.leader_lock_table()?.registration(claim.0.instance);
+                let registration = state.leader_lock_table()?.registration(owner.instance);
                 // A grant from an earlier term is void, because an intervening leader did not know
                 // of it.
                 let is_valid = registration.term == term;

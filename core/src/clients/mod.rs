@@ -71,7 +71,7 @@ pub fn on_accept(
     let Some(sessions) = &state.clients.sessions else { return };
     state.monitor.collector.metrics.connections_opened += 1;
     let engine = Rc::new(InstanceEngine::new(shared.clone()));
-    let handle = sessions.open(&engine, conn, kind, (remote, state.now.wall.since_2000()));
+    let handle = sessions.open(&engine, conn, kind, remote, state.now.wall.since_2000());
     state.clients.open.insert(conn, handle);
 }
 

@@ -191,7 +191,7 @@ async fn pull_remote_rows(
         let id = state.transactions.begin(instance);
         (others, Transaction::begin(id, state.now.wall.since_2000()))
     };
-    let gathered = pull_from_groups(shared, (&others, &transaction), rows, rewrite, lock).await;
+    let gathered = pull_from_groups(shared, &others, &transaction, rows, rewrite, lock).await;
     coordinator::roll_back(shared, &transaction);
     shared.borrow_mut().transactions.ended(transaction.id());
     gathered
@@ -199,7 +199,8 @@ async fn pull_remote_rows(
 
 async fn pull_from_groups(
     instance: &InstanceHandle,
-    (others, transaction): (&BTreeSet<GroupId>, &Transaction),
+    others: &BTreeSet<GroupId>,
+    transaction: &Transaction,
     rows: &BackfillSpec,
     rewrite: &mut TableRewrite,
     lock: &LargeCommit<'_>,
@@ -357,7 +358,7 @@ impl State {
         let check = |key: &ForeignKeyDef| {
             let stored = table(change.table.id)?;
             let child = if change.copy.is_some() { stored.clone() } else { change.table.clone() };
-            Ok(FkValidator::new((stored, child), table(key.references)?, key.clone()))
+            Ok(FkValidator::new(stored, child, table(key.references)?, key.clone()))
         };
         keys.map(check).collect()
     }

@@ -217,9 +217,13 @@ impl State {
                 continue;
             };
             let slice = Slice::new(self.config.limits.slice_rows);
-            let time = (self.now.wall.since_2000(), &slice);
-            let (found, _) = self
-                .with_eval_context(&ring.state, &statement, time, |eval| value.eval(&NoRow, &eval));
+            let (found, _) = self.with_eval_context(
+                &ring.state,
+                &statement,
+                self.now.wall.since_2000(),
+                &slice,
+                |eval| value.eval(&NoRow, &eval),
+            );
             // Leave a failing default unevaluated. The table rewrite raises the error if the table
             // has rows.
             if let Ok(found) = found {

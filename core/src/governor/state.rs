@@ -62,24 +62,33 @@ impl CommitSamples {
     }
 }
 
+/// The initial status of an instance whose liveness is tracked.
+#[derive(Clone, Copy)]
+struct LivenessStatus {
+    leaving: bool,
+    reachable: bool,
+}
+
 impl GovernorState {
     /// Creates the state of a term that begins at `now`. The `expected` instances are presumed
     /// reachable.
     pub fn new(now: Mono, expected: impl Iterator<Item = InstanceId>) -> GovernorState {
-        let liveness = expected.map(|id| (id, InstanceLiveness::new(now, false, true))).collect();
+        let liveness = expected.map(|id| (id, InstanceLiveness::new(now, LivenessStatus { leaving: false, reachable: true }))).collect();
         GovernorState { liveness, balanced_at: now, dirty: true, ..GovernorState::default() }
     }
 
     /// Marks an instance as unreachable since `now`, unless it is already being tracked.
     pub fn presume_unreachable(&mut self, now: Mono, id: InstanceId) {
         // As after a graceful shutdown, only a report can make the instance reachable again.
-        let (leaving, reachable) = (true, false);
-        self.liveness.entry(id).or_insert_with(|| InstanceLiveness::new(now, leaving, reachable));
+        let status = LivenessStatus { leaving: true, reachable: false };
+        self.liveness.entry(id).or_insert_with(|| InstanceLiveness::new(now, status));
     }
 
     /// Updates the facts from an instance's status report.
     pub fn record_report(&mut self, now: Mono, report: Report) {
-        let fresh = || InstanceLiveness::new(now, report.leaving, false);
+        let fresh = || {
+            InstanceLiveness::new(now, LivenessStatus { leaving: report.leaving, reachable: false })
+        };
         let liveness = self.liveness.entry(report.from).or_insert_with(fresh);
         liveness.last_report = now;
         self.dirty |= liveness.memory.is_nearly_full() != report.memory.is_nearly_full();
@@ -201,7 +210,8 @@ struct InstanceLiveness {
 
 impl InstanceLiveness {
     /// Returns the state of an instance that is first tracked at `now`.
-    fn new(now: Mono, leaving: bool, reachable: bool) -> InstanceLiveness {
+    fn new(now: Mono, status: LivenessStatus) -> InstanceLiveness {
+        let LivenessStatus { leaving, reachable } = status;
         let memory = MemoryUse::default();
         InstanceLiveness {
             last_report: now,

@@ -47,7 +47,7 @@ pub async fn start_groups(
     let recovering = wal::recover(disk.clone(), log_owner(identity), config, salt);
     let (log, recovered) = recovering.await.map_err(classify_wal_error)?;
     let log_file = log.file();
-    let started = start_recovered((instance, disk), (identity, restarted), log, recovered).await;
+    let started = start_recovered(instance, disk, identity, restarted, log, recovered).await;
     if let (Err(_), Some(file)) = (&started, log_file) {
         // Close the file, because this process may quarantine it and continue with a new WAL.
         disk.close(file).await?;
@@ -62,8 +62,10 @@ fn log_owner(identity: &Identity) -> WalOwner {
 /// Loads the snapshots of the ring and the replica set, and starts both groups from the recovered
 /// WAL.
 async fn start_recovered(
-    (instance, disk): (&InstanceHandle, &DiskHandle),
-    (identity, restarted): (&Identity, bool),
+    instance: &InstanceHandle,
+    disk: &DiskHandle,
+    identity: &Identity,
+    restarted: bool,
     log: Wal,
     mut recovered: RecoveredWal,
 ) -> Result<(), BootError> {

@@ -45,7 +45,7 @@ pub async fn send(
     } else {
         let deadline = instance.borrow().now.mono + SIGNAL_TIMEOUT + Duration::from_millis(wait_ms);
         let request = RequestKind::Signal { pid: session, signal };
-        client::call_instance(instance, (home, GroupId::RING), request, deadline).await
+        client::call_instance(instance, home, GroupId::RING, request, deadline).await
     };
     match outcome {
         RpcOutcome::Response(ResponseKind::SignalOutcome(SignalOutcome::Sent)) => Ok((true, None)),
@@ -80,7 +80,7 @@ pub async fn forward_cancel(instance: InstanceHandle, key: CancelKey) {
     basalt_runtime::sometimes!("signal: cancel request forwarded");
     let signal = Signal::CancelByKey { secret: key.secret };
     let request = RequestKind::Signal { pid: key.pid, signal };
-    client::call_instance(&instance, (home, GroupId::RING), request, deadline).await;
+    client::call_instance(&instance, home, GroupId::RING, request, deadline).await;
 }
 
 /// Delivers `signal` to a local session, and waits for the session to end if the signal requests

@@ -86,7 +86,7 @@ impl AsyncCallState {
                 let SequenceValue { last, is_called } = at;
                 let set = |name: &str| format!("SELECT setval({name}, {last}, {is_called})");
                 let deadline = instance.borrow().leader_wait_deadline();
-                query_sequence(instance, (sequence, &set), deadline, interrupt).await?;
+                query_sequence(instance, sequence, &set, deadline, interrupt).await?;
                 self.set_sequences.borrow_mut().push((sequence, at));
             }
             AsyncCall::Lock(call, waiter) => {
@@ -106,7 +106,8 @@ impl AsyncCallState {
 /// `08007` if the outcome is unknown, or `57P03` if no leader executed the query by `deadline`.
 pub async fn query_sequence(
     instance: &InstanceHandle,
-    (sequence, query): (TableId, &dyn Fn(&str) -> String),
+    sequence: TableId,
+    query: &dyn Fn(&str) -> String,
     deadline: Mono,
     interrupt: &Interrupt,
 ) -> SqlResult<Vec<i64>> {

@@ -178,7 +178,7 @@ impl State {
         let (statement, time, execution) =
             (attempt.statement, attempt.time, &mut attempt.execution);
         let (result, observed) =
-            self.with_eval_context(&ring.state, &statement, (time, &slice), |eval| {
+            self.with_eval_context(&ring.state, &statement, time, &slice, |eval| {
                 execution.advance(&reader, eval, &slice, sink)
             });
         attempt.observed = attempt.observed.max(reader.observed()).max(observed);

@@ -235,7 +235,7 @@ impl Engine for InstanceEngine {
         wait: LockWait,
         interrupt: &Interrupt,
     ) -> impl Future<Output = SqlResult<bool>> {
-        service::acquire_for_transaction(&self.me, (pid, lock), wait, interrupt)
+        service::acquire_for_transaction(&self.me, pid, lock, wait, interrupt)
     }
 
     fn release_locks(&self, pid: i32, end: LockReleaseScope) -> impl Future<Output = ()> {

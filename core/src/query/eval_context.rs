@@ -22,7 +22,8 @@ impl State {
         &self,
         ring: &RingState,
         statement: &Statement<'_>,
-        (time, slice): (i64, &Slice),
+        time: i64,
+        slice: &Slice,
         advance: impl FnOnce(EvalContext<'_>) -> T,
     ) -> (T, LogIndex) {
         let Statement { params, context, async_calls, .. } = *statement;

@@ -132,7 +132,8 @@ impl PendingResponse {
         tag: CommandTag,
         rows: ResultWriter,
         warnings: Vec<SqlError>,
-        (wait, commits): (Option<LogIndex>, bool),
+        wait: Option<LogIndex>,
+        commits: bool,
         sequences: Option<SessionSequences>,
     ) -> PendingResponse {
         let (tag, count) = tag.to_wire();
@@ -152,7 +153,7 @@ async fn run_request(
 ) -> SqlResult<Option<PendingResponse>> {
     let (types, params) = decode_parameters(&forwarded.parameters)?;
     let context = instance.borrow().forwarded_context(forwarded)?;
-    let prepared = plan_forwarded(instance, forwarded, (&context, &types), interrupt).await?;
+    let prepared = plan_forwarded(instance, forwarded, &context, &types, interrupt).await?;
     if !instance.borrow().can_run_locally(&prepared) {
         return Ok(None);
     }
@@ -177,7 +178,8 @@ async fn run_request(
                 tag,
                 rows,
                 async_calls.take_warnings(),
-                (wait, commits),
+                wait,
+                commits,
                 sequences,
             )
         }
@@ -194,7 +196,8 @@ async fn run_request(
 async fn plan_forwarded(
     instance: &InstanceHandle,
     forwarded: &ForwardedStatement,
-    (context, types): (&SessionContext, &[SqlType]),
+    context: &SessionContext,
+    types: &[SqlType],
     interrupt: &Interrupt,
 ) -> SqlResult<Arc<Prepared>> {
     let newest = forwarded.definitions.iter().max();

@@ -98,7 +98,7 @@ impl State {
         // Use throwaway state, because async calls are resolved only during real execution.
         let statement = Statement { async_calls: &AsyncCallState::default(), ..*statement };
         let time = self.now.wall.since_2000();
-        self.with_eval_context(ring, &statement, (time, &slice), |eval| {
+        self.with_eval_context(ring, &statement, time, &slice, |eval| {
             let _ = execution.advance(&recorder, eval, &slice, &mut NullSink);
         });
         Ok(recorder)

@@ -637,7 +637,7 @@ async fn advance_migrations(instance: &InstanceHandle, term: Term) -> SqlResult<
         (own, leaving, given)
     };
     for ((to, attempt), buckets) in given {
-        finish_migration(instance, own, (to, attempt), buckets).await?;
+        finish_migration(instance, own, to, attempt, buckets).await?;
     }
     for (to, buckets) in leaving {
         let ids: Vec<BucketId> = buckets.iter().map(|(bucket, _)| *bucket).collect();
@@ -645,7 +645,7 @@ async fn advance_migrations(instance: &InstanceHandle, term: Term) -> SqlResult<
             Ok(attempt) => {
                 basalt_runtime::sometimes!("buckets: migrated to another replica set");
                 if basalt_runtime::canary!(OwnBeforeHandoff) {
-                    finish_migration(instance, own, (to, attempt), ids.clone()).await?;
+                    finish_migration(instance, own, to, attempt, ids.clone()).await?;
                 }
                 apply_bucket_change(
                     instance,
@@ -657,7 +657,7 @@ async fn advance_migrations(instance: &InstanceHandle, term: Term) -> SqlResult<
                     !ids.iter().any(|bucket| instance.borrow().owns(*bucket)),
                     "buckets are handed to replica set {to} while their source still serves them"
                 );
-                finish_migration(instance, own, (to, attempt), ids).await?;
+                finish_migration(instance, own, to, attempt, ids).await?;
             }
             // The next leader resumes the migration.
             Err(error) if error == transaction_lost() => return Err(error),
@@ -797,7 +797,8 @@ fn rows_after(
 async fn finish_migration(
     instance: &InstanceHandle,
     from: GroupId,
-    (to, attempt): (GroupId, u64),
+    to: GroupId,
+    attempt: u64,
     buckets: Vec<BucketId>,
 ) -> SqlResult<()> {
     let deadline = instance.borrow().now.mono + STEP_TIMEOUT;

@@ -46,7 +46,7 @@ pub async fn broadcast(
     let outcomes = RefCell::new(BTreeMap::new());
     let ask = async |other| {
         let outcome =
-            call_instance(instance, (other, GroupId::RING), request.clone(), deadline).await;
+            call_instance(instance, other, GroupId::RING, request.clone(), deadline).await;
         outcomes.borrow_mut().insert(other, outcome);
     };
     let mut pending: Vec<_> = others.iter().map(|other| Box::pin(ask(*other))).collect();

@@ -65,7 +65,7 @@ pub async fn call_leader_tracking(
                 let handler = instance.borrow().handler;
                 RpcOutcome::Response(handler(instance, kind.clone()).await)
             } else {
-                call_instance(instance, (leader, group), kind.clone(), deadline).await
+                call_instance(instance, leader, group, kind.clone(), deadline).await
             };
             match outcome {
                 RpcOutcome::Response(ResponseKind::NotLeader(other)) => {
@@ -119,7 +119,7 @@ pub async fn call_leader_once(
         state.presumed_leader(group).filter(|id| *id != state.instance_id())
     };
     match leader {
-        Some(leader) => call_instance(instance, (leader, group), kind, deadline).await,
+        Some(leader) => call_instance(instance, leader, group, kind, deadline).await,
         None => RpcOutcome::NotExecuted,
     }
 }
@@ -139,14 +139,15 @@ pub async fn call_leader_interruptible(
         .presumed_leader(group)
         .filter(|id| *id != instance.borrow().instance_id());
     let Some(leader) = leader else { return Some(RpcOutcome::NotExecuted) };
-    let Some((guard, completion)) = start_request(instance, (leader, group), kind, deadline) else {
-        return Some(note_redirect(instance, (leader, group), RpcOutcome::NotExecuted));
+    let Some((guard, completion)) = start_request(instance, leader, group, kind, deadline) else {
+        return Some(note_redirect(instance, leader, group, RpcOutcome::NotExecuted));
     };
     let mut completion = pin!(completion);
     if let Some(outcome) = wait::unless_interrupted(interrupt, &mut completion).await {
         return Some(note_redirect(
             instance,
-            (leader, group),
+            leader,
+            group,
             outcome.unwrap_or(RpcOutcome::Unknown),
         ));
     }
@@ -160,26 +161,28 @@ pub async fn call_leader_interruptible(
     with_timeout(completion, timer).await
 }
 
-/// Sends a request to one instance without retrying. `to` is the instance and the Raft group that
-/// the request concerns.
+/// Sends a request to one instance without retrying. `group` is the Raft group that the request
+/// concerns.
 pub async fn call_instance(
     instance: &InstanceHandle,
-    to: (InstanceId, GroupId),
+    to: InstanceId,
+    group: GroupId,
     kind: RequestKind,
     deadline: Mono,
 ) -> RpcOutcome {
-    let outcome = match start_request(instance, to, kind, deadline) {
+    let outcome = match start_request(instance, to, group, kind, deadline) {
         Some((_guard, completion)) => completion.await.unwrap_or(RpcOutcome::Unknown),
         None => RpcOutcome::NotExecuted,
     };
-    note_redirect(instance, to, outcome)
+    note_redirect(instance, to, group, outcome)
 }
 
 /// Updates the leader hint for `group` if the instance `to` is unreachable or not the leader.
 /// Returns the outcome unchanged.
 fn note_redirect(
     instance: &InstanceHandle,
-    (to, group): (InstanceId, GroupId),
+    to: InstanceId,
+    group: GroupId,
     outcome: RpcOutcome,
 ) -> RpcOutcome {
     let leader = match &outcome {
@@ -195,7 +198,8 @@ fn note_redirect(
 /// unknown or its link is down.
 fn start_request(
     instance: &InstanceHandle,
-    (to, group): (InstanceId, GroupId),
+    to: InstanceId,
+    group: GroupId,
     kind: RequestKind,
     deadline: Mono,
 ) -> Option<(RequestGuard<'_>, Completion<RpcOutcome>)> {
@@ -208,7 +212,7 @@ fn start_request(
         return None;
     }
     let (request, completion) =
-        state.rpc.requests.open(&state.spawner, (to, group), kind, deadline);
+        state.rpc.requests.open(&state.spawner, to, group, kind, deadline);
     let id = request.id;
     state.send_to(to, Lane::Fast, Body::Request(request));
     Some((RequestGuard { me: instance, to, id }, completion))

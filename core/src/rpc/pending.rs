@@ -114,7 +114,8 @@ impl PendingRequests {
     pub fn open(
         &mut self,
         spawner: &Spawner,
-        (to, group): (InstanceId, GroupId),
+        to: InstanceId,
+        group: GroupId,
         kind: RequestKind,
         deadline: Mono,
     ) -> (Request, Completion<RpcOutcome>) {

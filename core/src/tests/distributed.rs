@@ -837,10 +837,15 @@ fn global_snapshot_cannot_read_an_excluded_replica_set() {
             let groups = [GroupId(1), GroupId(2)];
             for known in [&groups[..1], &groups[..]] {
                 let known = known.iter().copied().collect();
-                let taken = (&known, Vec::new());
-                crate::txn::global_snapshot::take(&shared, &transaction, taken, deadline)
-                    .await
-                    .unwrap();
+                crate::txn::global_snapshot::take(
+                    &shared,
+                    &transaction,
+                    &known,
+                    Vec::new(),
+                    deadline,
+                )
+                .await
+                .unwrap();
                 for group in groups {
                     let progress = transaction.progress(group);
                     let what = ShardRequest::Read { transaction: progress, lookups: Vec::new() };
@@ -892,8 +897,14 @@ fn global_snapshot_is_current_despite_earlier_reads() {
             let groups = [GroupId(1), GroupId(2)];
             let deadline = shared.borrow().now.mono + Duration::from_secs(1);
             if takes_snapshot {
-                let all = (&groups.into(), Vec::new());
-                let taken = crate::txn::global_snapshot::take(&shared, &transaction, all, deadline);
+                let groups = groups.into();
+                let taken = crate::txn::global_snapshot::take(
+                    &shared,
+                    &transaction,
+                    &groups,
+                    Vec::new(),
+                    deadline,
+                );
                 taken.await.unwrap();
             }
             for group in groups {

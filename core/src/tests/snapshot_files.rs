@@ -755,11 +755,7 @@ fn receivers(world: &World, leader: usize) -> usize {
 }
 
 /// Runs for `time` and returns whether the follower has reached the leader's applied index.
-fn catches_up_within(
-    world: &mut World,
-    (leader, follower): (usize, usize),
-    time: Duration,
-) -> bool {
+fn catches_up_within(world: &mut World, leader: usize, follower: usize, time: Duration) -> bool {
     world.run(time);
     let applied = |at: usize| world.state(at, |s| s.shard.as_ref().unwrap().applied);
     applied(follower) == applied(leader)
@@ -780,7 +776,7 @@ fn follower_catches_up_after_lost_snapshot_acknowledgment() {
     world.nodes[follower].unreachable.clear();
     assert_eq!(receivers(&world, leader), 1, "the acknowledgment should be lost");
     assert!(world.returns(leader, CONN, "update t set v = v + 1", "UPDATE 1"));
-    assert!(catches_up_within(&mut world, (leader, follower), Duration::from_millis(100)));
+    assert!(catches_up_within(&mut world, leader, follower, Duration::from_millis(100)));
 }
 
 #[test]
@@ -795,11 +791,7 @@ fn lost_snapshot_offer_is_repeated() {
         world.nodes[leader].unreachable.clear();
         if before == 0 && receivers(&world, leader) == 1 {
             lost += 1;
-            assert!(catches_up_within(
-                &mut world,
-                (leader, follower),
-                Duration::from_millis(1_500)
-            ));
+            assert!(catches_up_within(&mut world, leader, follower, Duration::from_millis(1_500)));
         }
     }
     assert!(lost > 0, "no offer was lost");

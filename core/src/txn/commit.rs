@@ -261,7 +261,7 @@ async fn check_liveness(instance: InstanceHandle, transaction: TransactionId) {
     };
     let request = RequestKind::IsOpen { transaction };
     let outcome =
-        client::call_instance(&instance, (transaction.instance, group), request, deadline).await;
+        client::call_instance(&instance, transaction.instance, group, request, deadline).await;
     let transactions = &mut instance.borrow_mut().transactions;
     match outcome {
         RpcOutcome::Response(ResponseKind::Failed(_)) => {

@@ -29,7 +29,8 @@ const ROWS_PER_TURN: usize = 1_000;
 pub async fn set_constraints(
     instance: &InstanceHandle,
     transaction: &Transaction,
-    (names, is_deferred): (&[QualifiedName], bool),
+    names: &[QualifiedName],
+    is_deferred: bool,
     interrupt: &Interrupt,
 ) -> SqlResult<()> {
     let names = instance.borrow().resolve_deferrable(names, is_deferred)?;

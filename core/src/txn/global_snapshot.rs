@@ -51,7 +51,8 @@ const FREEZE_DELAY_MAX: Duration = Duration::from_millis(20);
 pub async fn take(
     instance: &InstanceHandle,
     transaction: &Transaction,
-    (groups, tables): (&BTreeSet<GroupId>, Vec<TableId>),
+    groups: &BTreeSet<GroupId>,
+    tables: Vec<TableId>,
     deadline: Mono,
 ) -> SqlResult<()> {
     basalt_runtime::sometimes!("statement: global snapshot");

@@ -50,10 +50,10 @@ pub async fn handle_request(
 ) -> ResponseKind {
     let done = match request {
         ShardRequest::Read { transaction, lookups } => {
-            return read(instance, transaction, (lookups, ReadMode::Checked), interrupt).await;
+            return read(instance, transaction, lookups, ReadMode::Checked, interrupt).await;
         }
         ShardRequest::ReadUnchecked { transaction, lookups } => {
-            return read(instance, transaction, (lookups, ReadMode::Unchecked), interrupt).await;
+            return read(instance, transaction, lookups, ReadMode::Unchecked, interrupt).await;
         }
         ShardRequest::RunFragment { transaction, part: batch_number } => {
             return fragment::run(instance, transaction, &batch_number, interrupt).await;
@@ -62,7 +62,7 @@ pub async fn handle_request(
             let pending =
                 LockRequest { me: instance, transaction, waiter, shares: false, interrupt };
             let buffer = |state: &mut State| {
-                state.try_buffer_writes(transaction, (batch_number, is_last), &writes)
+                state.try_buffer_writes(transaction, batch_number, is_last, &writes)
             };
             pending.acquire_waiting(buffer).await.map(|()| None)
         }
@@ -370,7 +370,8 @@ impl State {
     fn try_buffer_writes(
         &mut self,
         progress: TransactionProgress,
-        (batch_number, is_last): (u64, bool),
+        batch_number: u64,
+        is_last: bool,
         writes: &[RowWrite],
     ) -> SqlResult<Option<LockConflict>> {
         let tables: BTreeSet<TableId> = writes.iter().map(|write| write.table).collect();
@@ -380,7 +381,7 @@ impl State {
         } else if !self.transactions.is_latest_attempt(progress) {
             return Err(transaction_lost());
         }
-        if let Some(conflict) = self.find_conflict(progress, &tables, (&rows, false))? {
+        if let Some(conflict) = self.find_conflict(progress, &tables, &rows, false)? {
             return Ok(Some(conflict));
         }
         let shard = self.shard.as_ref().ok_or_else(transaction_lost)?;
@@ -415,7 +416,7 @@ impl State {
         }
         let tables: BTreeSet<TableId> = rows.iter().map(|(table, ..)| *table).collect();
         self.begin_statement(progress, tables.iter().copied())?;
-        if let Some(conflict) = self.find_conflict(progress, &tables, (rows, shares))? {
+        if let Some(conflict) = self.find_conflict(progress, &tables, rows, shares)? {
             return Ok(Some(conflict));
         }
         self.check_valid(progress.id)?;
@@ -439,7 +440,7 @@ impl State {
         if !rows.iter().all(|(_, bucket, _)| shard.ledger.owns(*bucket)) {
             return Err(SqlError::rows_elsewhere());
         }
-        if let Some(conflict) = self.find_conflict(progress, &tables, (&[], shares))? {
+        if let Some(conflict) = self.find_conflict(progress, &tables, &[], shares)? {
             return Ok(Err(conflict));
         }
         self.check_valid(progress.id)?;
@@ -483,7 +484,8 @@ impl State {
         &self,
         progress: TransactionProgress,
         tables: &BTreeSet<TableId>,
-        (rows, shares): (&[LockKey], bool),
+        rows: &[LockKey],
+        shares: bool,
     ) -> SqlResult<Option<LockConflict>> {
         let shard = self.shard.as_ref().ok_or_else(transaction_lost)?;
         if !rows.iter().filter_map(bucket_of).all(|bucket| shard.ledger.owns(bucket)) {

@@ -46,8 +46,7 @@ impl State {
         let memory =
             || Memory::new(self.config.limits.statement_memory, &self.query.resources.memory);
         let before = shard.store.work().units(WorkKind::Validate);
-        let at =
-            self.transactions.begin_statement(shard, progress, tables, (self.now.mono, memory));
+        let at = self.transactions.begin_statement(shard, progress, tables, self.now.mono, memory);
         // Charge the snapshot refresh to the turn, because it examines every write since the
         // snapshot. Transactions that waited for the same large commit then refresh in separate
         // turns.
@@ -65,7 +64,7 @@ impl State {
         let shard = self.shard.as_mut().ok_or_else(transaction_lost)?;
         let memory =
             || Memory::new(self.config.limits.statement_memory, &self.query.resources.memory);
-        self.transactions.pin_snapshot(shard, progress, (self.now.mono, memory))
+        self.transactions.pin_snapshot(shard, progress, self.now.mono, memory)
     }
 
     /// Returns whether a transaction may still write, which requires that none of its reads has

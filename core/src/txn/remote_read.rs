@@ -49,7 +49,8 @@ pub enum ReadMode {
 pub async fn read(
     instance: &InstanceHandle,
     progress: TransactionProgress,
-    (mut lookups, mode): (Vec<Lookup>, ReadMode),
+    mut lookups: Vec<Lookup>,
+    mode: ReadMode,
     interrupt: &Interrupt,
 ) -> ResponseKind {
     let mut pages = 0;

@@ -66,19 +66,33 @@ impl DroppedBuckets {
     pub fn keys_of(
         &self,
         table: u64,
-        from: (BucketId, Option<&[u8]>),
+        from: KeyPosition<'_>,
     ) -> impl Iterator<Item = (BucketId, KeyRef<'_>, VersionChain<'_>)> {
         let buckets =
-            self.for_tables.get(&table).into_iter().flat_map(move |all| all.range(from.0..));
+            self.for_tables.get(&table).into_iter().flat_map(move |all| all.range(from.bucket..));
         keys_after(buckets.map(|(bucket, tree)| (*bucket, tree)), from)
     }
 }
 
-/// Returns the keys of `buckets` in order. In the bucket `first`, skips the keys up to `after`.
+/// The position at which a scan of a table in bucket and key order resumes.
+#[derive(Clone, Copy)]
+pub struct KeyPosition<'a> {
+    pub bucket: BucketId,
+    /// The last key already visited in `bucket`, or `None` to start at its first key.
+    pub after: Option<&'a [u8]>,
+}
+
+impl KeyPosition<'_> {
+    /// The position before the first key of a table.
+    pub const START: Self = KeyPosition { bucket: BucketId(0), after: None };
+}
+
+/// Returns the keys of `buckets` in order. Skips the keys of `from.bucket` up to `from.after`.
 pub fn keys_after<'a>(
     buckets: impl Iterator<Item = (BucketId, &'a MvccTree)>,
-    (first, after): (BucketId, Option<&[u8]>),
+    from: KeyPosition<'_>,
 ) -> impl Iterator<Item = (BucketId, KeyRef<'a>, VersionChain<'a>)> {
+    let KeyPosition { bucket: first, after } = from;
     let start = after.map_or(Bound::Unbounded, Bound::Excluded);
     buckets.flat_map(move |(bucket, tree)| {
         let range = if bucket == first { (start, Bound::Unbounded) } else { ALL_KEYS };

@@ -34,7 +34,7 @@ use basalt_types::schema::TableRef;
 use bytes::Bytes;
 use xxhash_rust::xxh3::Xxh3;
 
-use super::dropped_buckets::{DroppedBuckets, keys_after};
+use super::dropped_buckets::{DroppedBuckets, KeyPosition, keys_after};
 use super::intents::{Intents, LargeWrite};
 use super::key::{Key, KeyRef};
 use super::scan::BucketScan;
@@ -123,9 +123,9 @@ pub(super) struct TableStorage {
 /// Returns a table's keys after the position `from`, in bucket and key order.
 fn rows_of<'a>(
     table: &'a Table,
-    from: (BucketId, Option<&[u8]>),
+    from: KeyPosition<'_>,
 ) -> impl Iterator<Item = (BucketId, KeyRef<'a>, VersionChain<'a>)> {
-    keys_after(table.buckets_from(from.0), from)
+    keys_after(table.buckets_from(from.bucket), from)
 }
 
 /// A guard that prevents garbage collection of the versions visible at an MVCC position until it is
@@ -394,10 +394,10 @@ impl Store {
         range: KeyRange<'_>,
         at: LogIndex,
     ) -> impl Iterator<Item = IndexHit<'_>> {
-        let at = (AsOf { ts: Timestamp::MAX, log_index: at }, None);
+        let (at, commit) = (AsOf { ts: Timestamp::MAX, log_index: at }, None);
         let found = self.tables.get(&table).and_then(|t| Some((t, t.backfill()?.index())));
         let pending = self.has_dropped_buckets();
-        let hits = found.map(|(table, index)| table.index_scan(index, range, at, pending));
+        let hits = found.map(|(table, index)| table.index_scan(index, range, at, commit, pending));
         hits.into_iter().flatten()
     }
 
@@ -484,8 +484,10 @@ impl Store {
     /// versions. Empty if the index does not exist.
     pub fn index_keys_since(
         &self,
-        (table, index): (TableId, IndexId),
-        (bucket, key): (BucketId, &[u8]),
+        table: TableId,
+        index: IndexId,
+        bucket: BucketId,
+        key: &[u8],
         at: Timestamp,
     ) -> impl Iterator<Item = Vec<u8>> {
         let found = self.tables.get(&table).and_then(|table| Some((table, table.index(index)?)));
@@ -505,7 +507,8 @@ impl Store {
     /// excludes the row.
     pub fn index_key(
         &self,
-        (table, index): (TableId, IndexId),
+        table: TableId,
+        index: IndexId,
         row: &[u8],
         primary_key: &[u8],
     ) -> Option<Vec<u8>> {
@@ -543,22 +546,21 @@ impl Store {
 
     /// Returns the newest version of every key as a write, including deletes.
     pub fn writes(&self) -> impl Iterator<Item = RowWrite> {
-        self.writes_from((TableId(0), BucketId(0), None))
+        self.writes_from(TableId(0), KeyPosition::START)
     }
 
     /// Returns the next `limit` of [`Store::writes`] after the write `after`, or the first ones if
     /// it is `None`.
     pub fn next_writes(&self, after: Option<&RowWrite>, limit: usize) -> Vec<RowWrite> {
-        let start = (TableId(0), BucketId(0), None);
-        let from = after.map_or(start, |write| (write.table, write.bucket, Some(&write.key[..])));
-        self.writes_from(from).take(limit).collect()
+        let start = (TableId(0), KeyPosition::START);
+        let (table, from) = after.map_or(start, |write| {
+            (write.table, KeyPosition { bucket: write.bucket, after: Some(&write.key[..]) })
+        });
+        self.writes_from(table, from).take(limit).collect()
     }
 
-    fn writes_from(
-        &self,
-        from: (TableId, BucketId, Option<&[u8]>),
-    ) -> impl Iterator<Item = RowWrite> {
-        let rows = self.rows_from(from).inspect(|_| self.work.add(WorkKind::Scan, 1));
+    fn writes_from(&self, table: TableId, from: KeyPosition<'_>) -> impl Iterator<Item = RowWrite> {
+        let rows = self.rows_from(table, from).inspect(|_| self.work.add(WorkKind::Scan, 1));
         rows.map(|(table, bucket, key, chain)| RowWrite {
             table,
             bucket,
@@ -631,8 +633,8 @@ impl Store {
     ) -> impl DoubleEndedIterator<Item = IndexHit<'a>> + use<'a> {
         let found = self.tables.get(&table).and_then(|table| Some((table, table.index(index)?)));
         let pending = self.has_dropped_buckets();
-        let at = (AsOf::ts(at), self.commit_of_intents());
-        let hits = found.map(|(table, index)| table.index_scan(index, range, at, pending));
+        let (at, commit) = (AsOf::ts(at), self.commit_of_intents());
+        let hits = found.map(|(table, index)| table.index_scan(index, range, at, commit, pending));
         hits.into_iter().flatten()
     }
 
@@ -1036,10 +1038,11 @@ impl Store {
     /// Returns the keys after a position, in table, bucket and key order.
     fn rows_from(
         &self,
-        (table, bucket, after): (TableId, BucketId, Option<&[u8]>),
+        table: TableId,
+        from: KeyPosition<'_>,
     ) -> impl Iterator<Item = (TableId, BucketId, KeyRef<'_>, VersionChain<'_>)> {
         self.tables.range(table..).flat_map(move |(id, rows)| {
-            let from = if *id == table { (bucket, after) } else { (BucketId(0), None) };
+            let from = if *id == table { from } else { KeyPosition::START };
             let found = rows_of(rows, from);
             found.map(move |(bucket, key, chain)| (*id, bucket, key, chain))
         })
@@ -1058,7 +1061,7 @@ impl Store {
     pub(super) fn keys_of(
         &self,
         rows: TableStorage,
-        from: (BucketId, Option<&[u8]>),
+        from: KeyPosition<'_>,
     ) -> impl Iterator<Item = (BucketId, KeyRef<'_>, VersionChain<'_>)> {
         let is_match = |table: &&Table| table.storage_id() == rows.storage_id;
         let elsewhere = || {

@@ -293,7 +293,8 @@ impl Table {
         &'a self,
         index: &'a SecondaryIndex,
         range: KeyRange<'_>,
-        (at, commit): (AsOf, Option<AsOf>),
+        at: AsOf,
+        commit: Option<AsOf>,
         rows_pending_sweep: bool,
     ) -> impl DoubleEndedIterator<Item = IndexHit<'a>> + use<'a> {
         index.entries().range(range).filter_map(move |(index_key, entry)| {

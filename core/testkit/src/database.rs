@@ -286,7 +286,7 @@ impl TestDb {
         slice: impl FnMut() -> Slice,
     ) -> TestResult {
         let memory = Memory::new(self.memory_limit, &Pool::new(usize::MAX, "All"));
-        self.run_with(memory, (prepared, params), rng, slice, || {})
+        self.run_with(memory, prepared, params, rng, slice, || {})
     }
 
     /// Runs a statement with a spill threshold of `threshold` bytes, and asserts that it leaves no
@@ -308,7 +308,7 @@ impl TestDb {
                 handle.complete(id, result);
             }
         };
-        let ran = self.run_with(memory, (prepared, params), rng, || Slice::new(100), &mut work);
+        let ran = self.run_with(memory, prepared, params, rng, || Slice::new(100), &mut work);
         work();
         assert_eq!((disk.paths(), disk.open_files()), (Vec::new(), 0), "{}", prepared.text);
         ran
@@ -318,7 +318,8 @@ impl TestDb {
     fn run_with(
         &self,
         memory: Memory,
-        (prepared, params): (&Prepared, &[Datum]),
+        prepared: &Prepared,
+        params: &[Datum],
         rng: &RefCell<Rng>,
         mut slice: impl FnMut() -> Slice,
         mut pause: impl FnMut(),

@@ -68,6 +68,17 @@ pub enum FunctionBody {
     Atomic,
 }
 
+/// The level of detail in a formatted parameter list.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ArgumentStyle {
+    /// Types only.
+    TypesOnly,
+    /// Names and types.
+    Identity,
+    /// Names, types and defaults.
+    Full,
+}
+
 impl FunctionDef {
     /// Returns the number of leading parameters without a default, which every call must supply.
     pub fn required_arguments(&self) -> usize {
@@ -80,19 +91,21 @@ impl FunctionDef {
 
     /// Returns the signature for use in messages, such as `f(integer,text)`.
     pub fn signature(&self) -> String {
-        format!("{}({})", self.name, self.arguments(false, false).replace(", ", ","))
+        format!("{}({})", self.name, self.arguments(ArgumentStyle::TypesOnly).replace(", ", ","))
     }
 
-    /// Formats the parameter list as SQL, optionally with parameter names and defaults.
-    pub fn arguments(&self, names: bool, defaults: bool) -> String {
+    /// Formats the parameter list as SQL.
+    pub fn arguments(&self, style: ArgumentStyle) -> String {
         let shown = self.parameters.iter().map(|Parameter { name, ty, default }| {
             let mut text = String::new();
-            if names && !name.is_empty() {
+            if style != ArgumentStyle::TypesOnly && !name.is_empty() {
                 text = format!("{} ", quote_identifier(name));
             }
             text += &format_type(*ty, -1);
             match default {
-                Some(default) if defaults => format!("{text} DEFAULT {default}"),
+                Some(default) if style == ArgumentStyle::Full => {
+                    format!("{text} DEFAULT {default}")
+                }
                 _ => text,
             }
         });
@@ -140,7 +153,7 @@ impl FunctionDef {
             "CREATE OR REPLACE FUNCTION {}.{}({})\n RETURNS {}\n LANGUAGE sql\n{properties}{body}\n",
             quote_identifier(&self.schema),
             quote_identifier(&self.name),
-            self.arguments(true, true),
+            self.arguments(ArgumentStyle::Full),
             self.result(),
         )
     }

@@ -51,7 +51,8 @@ impl<'a> CycleBfs<'a> {
     pub fn new(
         graph: &'a Graph,
         rule: CycleRule,
-        (part_of, part): (&'a [u32], u32),
+        part_of: &'a [u32],
+        part: u32,
         scratch: &'a mut BfsScratch,
     ) -> CycleBfs<'a> {
         CycleBfs { graph, rule, part_of, part, scratch, positions: None, steps: 0 }

@@ -318,9 +318,9 @@ impl<'a> ComponentSearch<'a> {
     /// Returns a shortest cycle that satisfies `rule` and begins with one of `starts`, if there is
     /// one.
     fn shortest(&mut self, starts: &[StartEdge], rule: &CycleRule) -> Option<FoundCycle> {
-        let inside = (self.part_of.as_slice(), self.part);
         let graph = &self.component.graph;
-        let mut walk = CycleBfs::new(graph, *rule, inside, &mut self.scratch);
+        let mut walk =
+            CycleBfs::new(graph, *rule, self.part_of.as_slice(), self.part, &mut self.scratch);
         if rule.is_single() {
             walk.prune_with(self.order.positions());
         }

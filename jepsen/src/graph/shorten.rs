@@ -123,7 +123,7 @@ fn shortest_among(component: &Component, cycle: &[(u32, EdgeReason)], rule: Cycl
     let starts = start_edges(&small, &all, &rule, |_| true);
     let states = operations.len() * 2;
     let (everywhere, mut scratch) = (vec![0; states], BfsScratch::new(states));
-    let mut walk = CycleBfs::new(&small.graph, rule, (&everywhere, 0), &mut scratch);
+    let mut walk = CycleBfs::new(&small.graph, rule, &everywhere, 0, &mut scratch);
     let shortest = walk.shortest(&starts).expect("the subgraph contains the original cycle");
     shortest.into_iter().map(|(node, reason)| (operations[node as usize], reason)).collect()
 }

@@ -8,13 +8,23 @@ use crate::verdict::CheckError;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Writer(u32);
 
+/// The position of a write among the writes of its transaction to the same key.
+#[derive(Clone, Copy)]
+struct WriteFlags {
+    /// Whether an earlier step wrote the key.
+    is_repeat: bool,
+    /// Whether a later step writes the key.
+    is_intermediate: bool,
+}
+
 impl Writer {
     /// No operation wrote the value. Both flag bits are clear, as they are in `ABORTED`.
     pub const UNWRITTEN: Writer = Writer(u32::MAX << 2);
     /// Only failed operations wrote the value.
     pub const ABORTED: Writer = Writer((u32::MAX - 1) << 2);
 
-    fn new(id: OperationId, is_repeat: bool, is_intermediate: bool) -> Writer {
+    fn new(id: OperationId, flags: WriteFlags) -> Writer {
+        let WriteFlags { is_repeat, is_intermediate } = flags;
         assert!(id.0 < Writer::ABORTED.0 >> 2, "a history must have fewer than 2^30 transactions");
         Writer(id.0 << 2 | u32::from(is_repeat) << 1 | u32::from(is_intermediate))
     }
@@ -116,7 +126,7 @@ fn writes_by_key(history: &History, kind: StepKind) -> (Vec<u32>, Vec<Write>) {
                 writer: if failed {
                     Writer::ABORTED
                 } else {
-                    Writer::new(id, is_repeat, is_intermediate)
+                    Writer::new(id, WriteFlags { is_repeat, is_intermediate })
                 },
                 failed_by: failed.then_some(id),
             };

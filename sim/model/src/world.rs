@@ -179,10 +179,10 @@ impl World {
         match event {
             Event::Advance(txn) => self.advance(txn),
             Event::Request { set, txn, round, term, request, tries } => {
-                self.serve(set, (txn, round, term), request, tries);
+                self.serve(set, txn, round, term, request, tries);
             }
             Event::Response { set, txn, round, term, answer: response } => {
-                self.on_response(set, (txn, round, term), response);
+                self.on_response(set, txn, round, term, response);
             }
             Event::Timeout { txn, round } => {
                 let client = &self.clients[&txn];
@@ -283,7 +283,9 @@ impl World {
     fn serve(
         &mut self,
         at: SetId,
-        (txn, round, term): (TxnId, u32, Option<u32>),
+        txn: TxnId,
+        round: u32,
+        term: Option<u32>,
         request: Request,
         tries: u32,
     ) {
@@ -549,12 +551,7 @@ impl World {
         self.advance(txn);
     }
 
-    fn on_response(
-        &mut self,
-        set: SetId,
-        (txn, round, term): (TxnId, u32, u32),
-        response: Response,
-    ) {
+    fn on_response(&mut self, set: SetId, txn: TxnId, round: u32, term: u32, response: Response) {
         let rules = self.rules;
         let Some(client) = self.clients.get_mut(&txn) else { return };
         if client.round != round || client.phase == TxnPhase::Ended || !client.awaited.remove(&set)

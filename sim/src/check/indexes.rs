@@ -40,7 +40,7 @@ pub fn check(history: &History) -> Result<(), String> {
                     // then fails on duplicate rows.
                     let is_building =
                         operations.iter().any(|other| creates_index_during(other, operation));
-                    check_group_violation(operation, &timelines, (&schema, is_building))
+                    check_group_violation(operation, &timelines, &schema, is_building)
                         .map_err(with_context)?;
                 }
                 Some(Conflict::PrimaryKey) | None => {}
@@ -210,7 +210,8 @@ fn check_unique_violation(
 fn check_group_violation(
     operation: &Operation<'_>,
     timelines: &BTreeMap<u16, Timeline<State>>,
-    (schema, is_building): (&Timeline<Schema>, bool),
+    schema: &Timeline<Schema>,
+    is_building: bool,
 ) -> Result<(), String> {
     let (row, g) = match operation.invocation.op {
         Op::ItemInsert { row, item } => (row, item.g),

@@ -12,7 +12,7 @@ use super::FaultKind;
 use super::budget::shuffle;
 use crate::plan::{Fault, Topology};
 
-fn fault(kind: FaultKind, at_ms: u64, for_ms: u64, (nodes, peers): (&[u16], &[u16])) -> Fault {
+fn fault(kind: FaultKind, at_ms: u64, for_ms: u64, nodes: &[u16], peers: &[u16]) -> Fault {
     let (nodes, peers) = (nodes.to_vec(), peers.to_vec());
     // An odd amount targets the leader of a replica set instead of the ring's.
     Fault { kind, at_ms, for_ms: Some(for_ms), nodes, peers, amount: 1 }
@@ -42,12 +42,12 @@ pub fn stale_lease(
         let (leader, others) = leader_and_others(topology, rng);
         let slow_ms = election_ms * 3;
         let delay_us = rng.range(election_ms * 300, election_ms * 900);
-        let delay = fault(FaultKind::NetDelay, at_ms + election_ms, slow_ms, (&others, &[leader]));
+        let delay = fault(FaultKind::NetDelay, at_ms + election_ms, slow_ms, &others, &[leader]);
         let cut_at_ms = at_ms + election_ms * 2 + rng.below(election_ms + 1);
         faults.extend([
-            fault(FaultKind::HandOver, at_ms, 1, (&[leader], &[])),
+            fault(FaultKind::HandOver, at_ms, 1, &[leader], &[]),
             Fault { amount: delay_us, ..delay },
-            fault(FaultKind::NetOneWay, cut_at_ms, election_ms * 3, (&[leader], &others)),
+            fault(FaultKind::NetOneWay, cut_at_ms, election_ms * 3, &[leader], &others),
         ]);
         at_ms += election_ms * 8 + rng.below(500);
     }
@@ -61,8 +61,8 @@ pub fn long_outage(topology: &Topology, chaos_ms: u64, rng: &mut Rng) -> Vec<Fau
     let at_ms = rng.below(chaos_ms / 4 + 1);
     let for_ms = (chaos_ms - at_ms) * rng.range(5, 9) / 10;
     vec![
-        fault(FaultKind::HandOver, at_ms, 1, (&[leader], &[])),
-        fault(FaultKind::NetHalves, at_ms + 200, for_ms, (&[leader], &others)),
+        fault(FaultKind::HandOver, at_ms, 1, &[leader], &[]),
+        fault(FaultKind::NetHalves, at_ms + 200, for_ms, &[leader], &others),
     ]
 }
 
@@ -74,7 +74,7 @@ pub fn storm(chaos_ms: u64, rng: &mut Rng) -> Vec<Fault> {
     let start_times = (1..).map(|k| k * STORM_EVERY_MS).take_while(|at_ms| *at_ms < chaos_ms);
     let isolation = |at_ms| {
         let for_ms = rng.range(50, 400);
-        fault(FaultKind::NetIsolateLeader, at_ms + rng.below(100), for_ms, (&[0], &[]))
+        fault(FaultKind::NetIsolateLeader, at_ms + rng.below(100), for_ms, &[0], &[])
     };
     start_times.map(isolation).collect()
 }

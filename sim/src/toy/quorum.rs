@@ -319,7 +319,9 @@ impl Quorum {
     fn append(
         &mut self,
         now: Now,
-        (key, stamp, value): (u64, Timestamp, i64),
+        key: u64,
+        stamp: Timestamp,
+        value: i64,
         waiter: AppendWaiter,
         effects: &mut Effects<Message>,
     ) {
@@ -370,7 +372,7 @@ impl Quorum {
             }
             Message::Store { request, key, stamp, value } => {
                 let waiter = AppendWaiter::Peer { to: from, request };
-                self.append(now, (key, stamp, value), waiter, effects);
+                self.append(now, key, stamp, value, waiter, effects);
             }
             Message::Found { request, stamp, value } => {
                 self.on_found(now, sender, request, (stamp, value), effects);
@@ -483,7 +485,7 @@ impl Quorum {
             return;
         }
         self.broadcast(request, effects);
-        self.append(now, (key, stamp, value), AppendWaiter::Local { request }, effects);
+        self.append(now, key, stamp, value, AppendWaiter::Local { request }, effects);
     }
 
     fn on_stored(

@@ -143,7 +143,8 @@ impl<W: ClientProtocol> Client<W> {
         dc: u8,
         role: Role,
         requests: Vec<Request>,
-        (think_us, options): (u64, SessionOptions),
+        think_us: u64,
+        options: SessionOptions,
         rng: Rng,
     ) -> Self {
         let has_password = options.has_password && role != Role::Setup;
@@ -474,7 +475,7 @@ impl<W: ClientProtocol> Client<W> {
         let request = match request {
             Request::Op(op) => {
                 let op = op.attempt(self.attempt);
-                self.record(now_ns, (self.process, op), Outcome::Invoked, history);
+                self.record(now_ns, self.process, op, Outcome::Invoked, history);
                 if !op.is_read() {
                     self.started_write = Some(op);
                 }
@@ -536,7 +537,7 @@ impl<W: ClientProtocol> Client<W> {
             self.process += 1_000;
         }
         if let Request::Op(op) = in_flight.request {
-            self.record(now_ns, (in_flight.process, op), outcome, history);
+            self.record(now_ns, in_flight.process, op, outcome, history);
         }
     }
 
@@ -691,13 +692,7 @@ impl<W: ClientProtocol> Client<W> {
         actions.push(ClientAction::WakeAt(self.deadline_ns));
     }
 
-    fn record(
-        &self,
-        time_ns: u64,
-        (process, op): (u32, Op),
-        outcome: Outcome,
-        history: &mut History,
-    ) {
+    fn record(&self, time_ns: u64, process: u32, op: Op, outcome: Outcome, history: &mut History) {
         history.push(Entry { time_ns, process, client: self.id, op, outcome });
     }
 }

@@ -91,7 +91,8 @@ impl StatementCache {
     /// result in two parts, to exercise suspended portals.
     fn execute(
         &mut self,
-        (sql, parameters): (&'static str, Vec<Value>),
+        sql: &'static str,
+        parameters: Vec<Value>,
         is_read: bool,
         out: &mut BytesMut,
     ) {
@@ -312,7 +313,7 @@ impl PgWire {
                 let texts: Vec<_> = texts.iter().map(Option::as_deref).collect();
                 client::extended_query(out, sql, &texts);
             }
-            _ => self.prepared.execute((sql, parameters), is_read, out),
+            _ => self.prepared.execute(sql, parameters, is_read, out),
         }
     }
 

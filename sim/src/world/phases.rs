@@ -541,8 +541,8 @@ impl<N: Node> World<'_, N> {
     fn add_client(&mut self, dc: u8, role: Role, requests: Vec<Request>, think_us: u64) {
         let id = self.clients.len() as u16;
         let rng = self.root.fork(&format!("client/c{id}"));
-        let options = (think_us, self.plan.session_options());
-        let mut client = Client::new(id, dc, role, requests, options, rng);
+        let mut client =
+            Client::new(id, dc, role, requests, think_us, self.plan.session_options(), rng);
         let mut actions = Vec::new();
         client.start(self.now_ns, &mut actions);
         self.clients.push(client);

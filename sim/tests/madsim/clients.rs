@@ -62,7 +62,7 @@ impl ClientPool {
         self.running.set(self.running.get() + 1);
         let rng = rng.fork(&format!("client/c{id}"));
         let options = SessionOptions { has_password: true, ..SessionOptions::default() };
-        let client = Client::new(id, 0, role, requests, (think_us, options), rng);
+        let client = Client::new(id, 0, role, requests, think_us, options, rng);
         let (pool, driven) = (self.clone(), Driver::new(client, self.clone()));
         madsim::task::spawn_local(async move {
             driven.run().await;

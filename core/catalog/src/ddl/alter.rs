@@ -24,7 +24,7 @@ use super::sequences::referenced_sequences;
 use super::table_builder::{ColumnValueSource, TableBuilder, is_cross_shard_unique};
 use super::{
     AddedColumn, AlterSequenceRequest, AlterTableRequest, ColumnSequence, ColumnTypeChange,
-    Resolver, SchemaOp, TableAlteration, check_name,
+    DropOptions, Resolver, SchemaOp, TableAlteration, check_name,
 };
 use crate::catalog::Access;
 
@@ -83,7 +83,11 @@ impl Resolver<'_> {
             }
             TableAlteration::AddColumn(added) => return self.add_column(builder, added),
             TableAlteration::DropColumn { column, if_exists, cascade } => {
-                return self.drop_column(builder, column, *if_exists, *cascade);
+                return self.drop_column(
+                    builder,
+                    column,
+                    DropOptions { if_exists: *if_exists, cascade: *cascade },
+                );
             }
             TableAlteration::DeferDropColumn { column, aside: hidden_name } => {
                 self.defer_drop_column(builder, column, hidden_name)?;
@@ -120,7 +124,11 @@ impl Resolver<'_> {
             }
             TableAlteration::AddConstraint(request) => self.add_constraint(builder, request)?,
             TableAlteration::DropConstraint { name, if_exists, cascade } => {
-                return self.drop_constraint(builder, name, *if_exists, *cascade);
+                return self.drop_constraint(
+                    builder,
+                    name,
+                    DropOptions { if_exists: *if_exists, cascade: *cascade },
+                );
             }
             TableAlteration::ValidateConstraint(name) => {
                 return validate(builder, name, self.has_multiple_replicasets);
@@ -202,9 +210,9 @@ impl Resolver<'_> {
         &mut self,
         builder: &mut TableBuilder,
         name: &str,
-        if_exists: bool,
-        cascade: bool,
+        options: DropOptions,
     ) -> SqlResult<bool> {
+        let DropOptions { if_exists, cascade } = options;
         let Some(position) = builder.table.column(name).filter(|_| !name.is_empty()) else {
             let error = undefined_table_column(name, &builder.table);
             if !if_exists {
@@ -252,12 +260,7 @@ impl Resolver<'_> {
         dropped.extend(table.primary_key.contains(&position).then_some(table.primary_key_id));
         self.remove_back_references(builder, &before);
         for index in &dropped {
-            self.drop_dependent_foreign_keys(
-                builder,
-                *index,
-                (&description, &description),
-                cascade,
-            )?;
+            self.drop_dependent_foreign_keys(builder, *index, &description, &description, cascade)?;
         }
         let table = &mut builder.table;
         table.indexes.retain(|index| !dropped.contains(&index.id));
@@ -305,7 +308,10 @@ impl Resolver<'_> {
         };
         let notice = cascades.map(|message| SqlError::new(SqlState::SuccessfulCompletion, message));
         self.notices.extend(notice);
-        names.iter().try_for_each(|name| self.drop_column(builder, name, false, true).map(drop))
+        names.iter().try_for_each(|name| {
+            self.drop_column(builder, name, DropOptions { if_exists: false, cascade: true })
+                .map(drop)
+        })
     }
 
     /// Drops the sequences owned by a column. The drop runs in the final stage, because a

@@ -15,7 +15,7 @@ use basalt_types::schema::{CheckDef, ColumnDef, ColumnIndex, IndexDef, TableDef}
 use super::names::{NameAllocator, choose_name};
 use super::resolve::check_index_count;
 use super::table_builder::TableBuilder;
-use super::{CheckRequest, ConstraintRequest, Resolver, check_name};
+use super::{CheckRequest, ConstraintRequest, DropOptions, Resolver, check_name};
 
 /// The name prefix of `CHECK` constraints that substitute for `NOT NULL`.
 const NOT_NULL_PREFIX: &str = "pg_not_null_";
@@ -134,7 +134,7 @@ impl Resolver<'_> {
     ) -> SqlResult<IndexId> {
         let index = builder.table.indexes[position].clone();
         let description = format!("index {}", index.name);
-        self.drop_dependent_foreign_keys(builder, index.id, (&description, &description), false)?;
+        self.drop_dependent_foreign_keys(builder, index.id, &description, &description, false)?;
         builder.table.indexes.remove(position);
         let columns: Vec<ColumnIndex> = index.columns.iter().map(|key| key.column).collect();
         self.set_primary_key(builder, &columns, None)?;
@@ -147,21 +147,21 @@ impl Resolver<'_> {
         &mut self,
         builder: &mut TableBuilder,
         name: &str,
-        if_exists: bool,
-        cascade: bool,
+        options: DropOptions,
     ) -> SqlResult<bool> {
+        let DropOptions { if_exists, cascade } = options;
         let table = &mut builder.table;
         let (description, on) =
             (format!("constraint {name} on table {}", table.name), format!("index {name}"));
         if table.has_primary_key() && table.primary_key_name == name {
             let index = table.primary_key_id;
-            self.drop_dependent_foreign_keys(builder, index, (&description, &on), cascade)?;
+            self.drop_dependent_foreign_keys(builder, index, &description, &on, cascade)?;
             self.drop_primary_key(builder)?;
             return Ok(true);
         }
         let mut indexes = table.indexes.iter().filter(|index| index.is_constraint);
         if let Some(index) = indexes.find(|index| index.name == name).map(|index| index.id) {
-            self.drop_dependent_foreign_keys(builder, index, (&description, &on), cascade)?;
+            self.drop_dependent_foreign_keys(builder, index, &description, &on, cascade)?;
             builder.table.indexes.retain(|existing| existing.id != index);
             builder.table.constraints.deferrable.retain(|deferrable| *deferrable != index);
             return Ok(true);

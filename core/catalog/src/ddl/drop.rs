@@ -154,8 +154,8 @@ impl<'a> Resolver<'a> {
         for table in self.catalog.tables.iter().filter(survives) {
             let without = self.without_defaults(table, &gone, &mut dependents)?;
             let without = self.without_foreign_keys(table, without, &gone, &mut dependents);
-            let found = (&mut dependents, &mut columns);
-            let without = self.without_calls(table, without, &functions, found);
+            let without =
+                self.without_calls(table, without, &functions, &mut dependents, &mut columns);
             changed.extend(without.map(|without| SchemaOp::AlterTable(Arc::new(without))));
         }
         dependents
@@ -183,9 +183,10 @@ impl<'a> Resolver<'a> {
         functions: &[&Arc<FunctionDef>],
     ) -> Vec<TableId> {
         let needs = |table: &&TableRef| {
-            let calls = (&mut Vec::new(), &mut Vec::new());
             types.iter().any(|def| table.columns.iter().any(|column| uses_type(column, def)))
-                || self.without_calls(table, None, functions, calls).is_some()
+                || self
+                    .without_calls(table, None, functions, &mut Vec::new(), &mut Vec::new())
+                    .is_some()
         };
         let tables =
             self.catalog.tables.iter().filter(|table| is_pending_drop(table)).filter(needs);
@@ -242,7 +243,8 @@ impl<'a> Resolver<'a> {
         table: &TableDef,
         mut changed: Option<TableDef>,
         functions: &[&Arc<FunctionDef>],
-        (dependents, columns): (&mut Vec<Dependent>, &mut Vec<String>),
+        dependents: &mut Vec<Dependent>,
+        columns: &mut Vec<String>,
     ) -> Option<TableDef> {
         for def in functions {
             let calls = |calls: &[u32]| calls.contains(&def.oid);

@@ -116,7 +116,8 @@ impl Resolver<'_> {
         &mut self,
         builder: &mut TableBuilder,
         index: IndexId,
-        (description, on): (&str, &str),
+        description: &str,
+        on: &str,
         cascade: bool,
     ) -> SqlResult<()> {
         let table = &builder.table;

@@ -90,9 +90,9 @@ pub use request::{
     AddedColumn, AlterSequenceRequest, AlterTableRequest, CheckRequest, ColumnSequence,
     ColumnTypeChange, ConstraintRequest, CreateDomainRequest, CreateIndexRequest,
     CreateSequenceRequest, CreateTableRequest, CreateViewRequest, DdlRequest, DependentView,
-    DistributionRequest, DomainAlteration, DropRequest, ForeignKeyRequest, IndexExpression,
-    IndexKeyRequest, NamespaceAlteration, ObjectName, OwnedBy, TableAlteration, TypeAlteration,
-    UniqueRequest,
+    DistributionRequest, DomainAlteration, DropOptions, DropRequest, ForeignKeyRequest,
+    IndexExpression, IndexKeyRequest, NamespaceAlteration, ObjectName, OwnedBy, TableAlteration,
+    TypeAlteration, UniqueRequest,
 };
 pub use resolve::Resolver;
 pub use tables::{Relation, Tables};

@@ -15,6 +15,15 @@ use bytes::Bytes;
 
 use super::CommentRequest;
 
+/// The `IF EXISTS` and `CASCADE` options of a `DROP` action.
+#[derive(Clone, Copy, Debug)]
+pub struct DropOptions {
+    /// Whether a missing object is skipped instead of being an error.
+    pub if_exists: bool,
+    /// Whether dependent objects are dropped too.
+    pub cascade: bool,
+}
+
 /// A DDL statement as stored in the ring's log. Names are already case-folded.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DdlRequest {

@@ -244,7 +244,7 @@ fn eval_arithmetic(
             Values::Floats(values)
         }
         (Values::Decimals { digits: a, scale }, Values::Decimals { digits: b, scale: other }) => {
-            decimal(operation, (a, *scale), (b, *other))?
+            decimal(operation, a, *scale, b, *other)?
         }
         _ => return None,
     };
@@ -272,8 +272,10 @@ fn checked<T: Copy>(a: &[T], b: &[T], of: impl Fn(T, T) -> (T, bool)) -> Option<
 /// scale, and a product has the sum of the scales. Returns `None` on overflow.
 fn decimal(
     operation: Arithmetic,
-    (a, scale): (&[i128], u16),
-    (b, other): (&[i128], u16),
+    a: &[i128],
+    scale: u16,
+    b: &[i128],
+    other: u16,
 ) -> Option<Values> {
     /// Larger scales are left to the row-at-a-time path.
     const SCALE_MAX: u16 = 1_000;

@@ -106,7 +106,7 @@ impl Vector {
         column: usize,
         rows: &[&[u8]],
     ) -> SqlResult<Vector> {
-        let source = (layout, column, rows);
+        let source = EncodedColumn { layout, column, rows };
         let (values, nulls) = match ty {
             SqlType::Int2 => integers(source, |b: [u8; 2]| i16::from_be_bytes(b).into())?,
             SqlType::Int4 | SqlType::Date => {
@@ -132,7 +132,8 @@ impl Vector {
         Ok(Vector::new(ty, values, nulls))
     }
 
-    fn decode_each(ty: SqlType, (layout, column, rows): EncodedColumn<'_>) -> SqlResult<Vector> {
+    fn decode_each(ty: SqlType, source: EncodedColumn<'_>) -> SqlResult<Vector> {
+        let EncodedColumn { layout, column, rows } = source;
         let value = |row: &&[u8]| RowRef::new(layout, row)?.datum(column);
         Ok(Vector::from_datums(ty, rows.iter().map(value).collect::<SqlResult<_>>()?))
     }
@@ -384,14 +385,20 @@ fn fixed<const N: usize>(bytes: &[u8]) -> [u8; N] {
 }
 
 /// A column to decode: the row layout, the column position and the encoded rows.
-type EncodedColumn<'a> = (&'a RowLayout, usize, &'a [&'a [u8]]);
+#[derive(Clone, Copy)]
+struct EncodedColumn<'a> {
+    layout: &'a RowLayout,
+    column: usize,
+    rows: &'a [&'a [u8]],
+}
 
 /// Decodes a column by calling `read` on each value's bytes, or on `None` for NULL. Returns the
 /// values and the null mask, which is empty if there are no NULLs.
 fn read<T>(
-    (layout, column, rows): EncodedColumn<'_>,
+    source: EncodedColumn<'_>,
     mut read: impl FnMut(Option<&[u8]>) -> T,
 ) -> SqlResult<(Vec<T>, Vec<bool>)> {
+    let EncodedColumn { layout, column, rows } = source;
     let mut reader = ColumnReader::new(layout, column);
     let (mut values, mut nulls) = (Vec::with_capacity(rows.len()), Vec::new());
     for (at, row) in rows.iter().enumerate() {
@@ -426,8 +433,8 @@ fn texts(source: EncodedColumn<'_>) -> SqlResult<(Values, Vec<bool>)> {
         Ok(all) if are_texts(&all) => all,
         _ => {
             let mut text = String::new();
-            let mut reader = ColumnReader::new(source.0, source.1);
-            for row in source.2 {
+            let mut reader = ColumnReader::new(source.layout, source.column);
+            for row in source.rows {
                 let bytes = reader.raw(row)?.unwrap_or_default();
                 text.push_str(binary_format::decode_text(bytes)?);
             }

@@ -298,23 +298,24 @@ fn check_divisor(args: &[Datum]) -> SqlResult<()> {
 fn float8(args: &[Datum], op: fn(f64, f64) -> f64, may_underflow: bool) -> SqlResult<Datum> {
     let (a, b) = (float(args, 0)?, float(args, 1)?);
     let result = op(a, b);
-    check_float(result.is_infinite(), result == 0.0, a, b, may_underflow)?;
+    check_float(result, a, b, may_underflow)?;
     Ok(Datum::Float8(result))
 }
 
 fn float4(args: &[Datum], op: fn(f32, f32) -> f32, may_underflow: bool) -> SqlResult<Datum> {
     let (a, b) = (float(args, 0)?, float(args, 1)?);
     let result = op(a as f32, b as f32);
-    check_float(result.is_infinite(), result == 0.0, a, b, may_underflow)?;
+    check_float(result, a, b, may_underflow)?;
     Ok(Datum::Float4(result))
 }
 
-fn check_float(infinite: bool, zero: bool, a: f64, b: f64, may_underflow: bool) -> SqlResult<()> {
-    if infinite && !a.is_infinite() && !b.is_infinite() {
+fn check_float(result: impl Into<f64>, a: f64, b: f64, may_underflow: bool) -> SqlResult<()> {
+    let result: f64 = result.into();
+    if result.is_infinite() && !a.is_infinite() && !b.is_infinite() {
         return Err(float_overflow());
     }
     // Division by infinity yields an exact zero, not an underflow.
-    if may_underflow && zero && a != 0.0 && b != 0.0 && !b.is_infinite() {
+    if may_underflow && result == 0.0 && a != 0.0 && b != 0.0 && !b.is_infinite() {
         return Err(float_underflow());
     }
     Ok(())
@@ -355,12 +356,13 @@ fn float_power(args: &[Datum]) -> SqlResult<Datum> {
         ));
     }
     let result = base.powf(exponent);
-    check_finite(result, base.is_finite() && exponent.is_finite(), base == 0.0)?;
+    check_finite(result, &[base, exponent], base == 0.0)?;
     Ok(Datum::Float8(result))
 }
 
-/// Checks `result` for overflow and underflow, provided that the arguments were `finite`.
-fn check_finite(result: f64, finite: bool, may_be_zero: bool) -> SqlResult<()> {
+/// Checks `result` for overflow and underflow, provided that all `arguments` were finite.
+fn check_finite(result: f64, arguments: &[f64], may_be_zero: bool) -> SqlResult<()> {
+    let finite = arguments.iter().all(|argument| argument.is_finite());
     if finite && result.is_infinite() {
         return Err(float_overflow());
     }
@@ -373,7 +375,7 @@ fn check_finite(result: f64, finite: bool, may_be_zero: bool) -> SqlResult<()> {
 fn float_exp(args: &[Datum]) -> SqlResult<Datum> {
     let value = float(args, 0)?;
     let result = value.exp();
-    check_finite(result, value.is_finite(), false)?;
+    check_finite(result, &[value], false)?;
     Ok(Datum::Float8(result))
 }
 

@@ -18,6 +18,14 @@ const BYTEA: SqlType = SqlType::Bytea;
 const INT4: SqlType = SqlType::Int4;
 const BOOL: SqlType = SqlType::Bool;
 
+/// The ends of a string that `trim` removes characters from.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum TrimSide {
+    Leading,
+    Trailing,
+    Both,
+}
+
 #[rustfmt::skip]
 pub(super) static ROWS: &[Function] = &[
     row(1258, "textcat", &[TEXT, TEXT], TEXT, |a, _| join(&[text(a, 0)?, text(a, 1)?])),
@@ -50,15 +58,15 @@ pub(super) static ROWS: &[Function] = &[
     row(752, "overlay", &[BYTEA, BYTEA, INT4], BYTEA, |a, _| overlay_bytes(a)),
     row(749, "overlay", &[BYTEA, BYTEA, INT4, INT4], BYTEA, |a, _| overlay_bytes(a)),
     row(2014, "position", &[BYTEA, BYTEA], INT4, |a, _| position_of_bytes(bytes(a, 0)?, bytes(a, 1)?)),
-    row(2015, "btrim", &[BYTEA, BYTEA], BYTEA, |a, _| trim_bytes(a, true, true)),
-    row(6195, "ltrim", &[BYTEA, BYTEA], BYTEA, |a, _| trim_bytes(a, true, false)),
-    row(6196, "rtrim", &[BYTEA, BYTEA], BYTEA, |a, _| trim_bytes(a, false, true)),
-    row(885, "btrim", &[TEXT], TEXT, |a, _| trim(a, true, true)),
-    row(884, "btrim", &[TEXT, TEXT], TEXT, |a, _| trim(a, true, true)),
-    row(881, "ltrim", &[TEXT], TEXT, |a, _| trim(a, true, false)),
-    row(875, "ltrim", &[TEXT, TEXT], TEXT, |a, _| trim(a, true, false)),
-    row(882, "rtrim", &[TEXT], TEXT, |a, _| trim(a, false, true)),
-    row(876, "rtrim", &[TEXT, TEXT], TEXT, |a, _| trim(a, false, true)),
+    row(2015, "btrim", &[BYTEA, BYTEA], BYTEA, |a, _| trim_bytes(a, TrimSide::Both)),
+    row(6195, "ltrim", &[BYTEA, BYTEA], BYTEA, |a, _| trim_bytes(a, TrimSide::Leading)),
+    row(6196, "rtrim", &[BYTEA, BYTEA], BYTEA, |a, _| trim_bytes(a, TrimSide::Trailing)),
+    row(885, "btrim", &[TEXT], TEXT, |a, _| trim(a, TrimSide::Both)),
+    row(884, "btrim", &[TEXT, TEXT], TEXT, |a, _| trim(a, TrimSide::Both)),
+    row(881, "ltrim", &[TEXT], TEXT, |a, _| trim(a, TrimSide::Leading)),
+    row(875, "ltrim", &[TEXT, TEXT], TEXT, |a, _| trim(a, TrimSide::Leading)),
+    row(882, "rtrim", &[TEXT], TEXT, |a, _| trim(a, TrimSide::Trailing)),
+    row(876, "rtrim", &[TEXT, TEXT], TEXT, |a, _| trim(a, TrimSide::Trailing)),
     row(3060, "left", &[TEXT, INT4], TEXT, |a, _| left(a)),
     row(3061, "right", &[TEXT, INT4], TEXT, |a, _| right(a)),
     row(879, "lpad", &[TEXT, INT4], TEXT, |a, _| pad(a, true)),
@@ -191,31 +199,31 @@ fn overlay_bytes(args: &[Datum]) -> SqlResult<Datum> {
     Ok(Datum::Bytea([head, replacement, tail].concat().into()))
 }
 
-fn trim_bytes(args: &[Datum], at_start: bool, at_end: bool) -> SqlResult<Datum> {
+fn trim_bytes(args: &[Datum], side: TrimSide) -> SqlResult<Datum> {
     let (mut rest, set) = (bytes(args, 0)?, bytes(args, 1)?);
     let mut table = [false; 256];
     set.iter().for_each(|byte| table[usize::from(*byte)] = true);
     let is_kept = |byte: &u8| !table[usize::from(*byte)];
-    if at_start {
+    if side != TrimSide::Trailing {
         rest = &rest[rest.iter().position(is_kept).unwrap_or(rest.len())..];
     }
-    if at_end {
+    if side != TrimSide::Leading {
         rest = &rest[..rest.iter().rposition(is_kept).map_or(0, |last| last + 1)];
     }
     Ok(Datum::Bytea(rest.into()))
 }
 
-fn trim(args: &[Datum], at_start: bool, at_end: bool) -> SqlResult<Datum> {
+fn trim(args: &[Datum], side: TrimSide) -> SqlResult<Datum> {
     let set = if args.len() > 1 { text(args, 1)? } else { " " };
     // The set is sorted so that each character needs only a binary search.
     let mut set: Vec<char> = set.chars().collect();
     set.sort_unstable();
     let in_set = |c: char| set.binary_search(&c).is_ok();
     let mut rest = text(args, 0)?;
-    if at_start {
+    if side != TrimSide::Trailing {
         rest = rest.trim_start_matches(in_set);
     }
-    if at_end {
+    if side != TrimSide::Leading {
         rest = rest.trim_end_matches(in_set);
     }
     Ok(Datum::text(rest))

@@ -43,7 +43,7 @@ use crate::budget::StepBudget;
 use captures::Subexpr;
 use nfa::{Lookaround, Positions, Subject};
 use parse::ParsedRegex;
-use search::Search;
+use search::{PatternTraits, Search};
 
 /// The maximum number of compiled patterns per statement. The cache is cleared when it is full.
 const CACHE_ENTRIES_MAX: usize = 32;
@@ -99,7 +99,8 @@ impl Matcher {
         let node = adapted(&parsed.node);
         let tree = Subexpr::new(&node);
         let has_lookarounds = !parsed.lookarounds.is_empty();
-        let search = Search::new(&node, tree.prefers_short(), has_lookarounds)?;
+        let traits = PatternTraits { prefers_short: tree.prefers_short(), has_lookarounds };
+        let search = Search::new(&node, traits)?;
         let lookarounds = parsed.lookarounds.iter();
         let lookarounds =
             lookarounds.map(|lookaround| Lookaround::new(&adapted(&lookaround.node), lookaround));

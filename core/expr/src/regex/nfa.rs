@@ -179,7 +179,7 @@ impl Automaton {
             Direction::Forward => from.iter().next_back(),
             Direction::Backward => from.iter().next(),
         };
-        self.run(text, span, (&|at| from.contains(at), last), budget, &mut |at| {
+        self.run(text, span, &|at| from.contains(at), last, budget, &mut |at| {
             found.insert(at);
             true
         })?;
@@ -189,7 +189,7 @@ impl Automaton {
     /// Returns whether the subexpression matches anywhere in `text`.
     pub fn matches_anywhere(&self, text: Subject<'_>, budget: &StepBudget) -> SqlResult<bool> {
         let mut found = false;
-        self.run(text, &(0..text.string.len()), (&|_| true, None), budget, &mut |_| {
+        self.run(text, &(0..text.string.len()), &|_| true, None, budget, &mut |_| {
             found = true;
             false
         })?;
@@ -203,7 +203,8 @@ impl Automaton {
         &self,
         text: Subject<'_>,
         span: &Span,
-        (begins, last): (&dyn Fn(usize) -> bool, Option<usize>),
+        begins: &dyn Fn(usize) -> bool,
+        last: Option<usize>,
         budget: &StepBudget,
         found: &mut dyn FnMut(usize) -> bool,
     ) -> SqlResult<()> {

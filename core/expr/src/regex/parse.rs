@@ -270,6 +270,13 @@ enum Escape {
     BackReference(usize),
 }
 
+/// The direction and polarity of a lookaround constraint.
+#[derive(Clone, Copy)]
+struct LookaroundKind {
+    is_lookbehind: bool,
+    is_negated: bool,
+}
+
 impl Parser {
     fn add_size(&mut self, size: usize) -> SqlResult<()> {
         self.size += size;
@@ -381,7 +388,10 @@ impl Parser {
             if let Some((sign, is_lookbehind)) =
                 signs.into_iter().find(|(sign, _)| self.accept(sign))
             {
-                return self.lookaround(is_lookbehind, sign.ends_with('!'), depth);
+                return self.lookaround(
+                    LookaroundKind { is_lookbehind, is_negated: sign.ends_with('!') },
+                    depth,
+                );
             }
             if !self.accept(":") {
                 return Err(invalid("quantifier operand invalid"));
@@ -414,12 +424,8 @@ impl Parser {
         }))
     }
 
-    fn lookaround(
-        &mut self,
-        is_lookbehind: bool,
-        is_negated: bool,
-        depth: usize,
-    ) -> SqlResult<Rc<Node>> {
+    fn lookaround(&mut self, kind: LookaroundKind, depth: usize) -> SqlResult<Rc<Node>> {
+        let LookaroundKind { is_lookbehind, is_negated } = kind;
         let is_within = std::mem::replace(&mut self.in_lookaround, true);
         let node = self.alternatives(depth + 1)?;
         self.in_lookaround = is_within;

@@ -49,13 +49,18 @@ fn dfa(nfa: NFA, kind: MatchKind, prefilter: Option<Prefilter>) -> SqlResult<DFA
     DFA::builder().configure(config).build_from_nfa(nfa).map_err(|_| too_complex())
 }
 
+/// The properties of a pattern that determine how it is searched for.
+#[derive(Clone, Copy)]
+pub(super) struct PatternTraits {
+    /// Whether the pattern as a whole is non-greedy.
+    pub prefers_short: bool,
+    pub has_lookarounds: bool,
+}
+
 impl Search {
     /// Builds the automata for `node`. Fails with 2201B if the pattern is too complex.
-    pub fn new(
-        node: &std::rc::Rc<Node>,
-        prefers_short: bool,
-        has_lookarounds: bool,
-    ) -> SqlResult<Search> {
+    pub fn new(node: &std::rc::Rc<Node>, traits: PatternTraits) -> SqlResult<Search> {
+        let PatternTraits { prefers_short, has_lookarounds } = traits;
         let forward = nfa(node, Direction::Forward)?;
         let backward = nfa(node, Direction::Backward)?;
         let prefilter = Prefilter::from_hir_prefix(MatchKind::LeftmostFirst, &node.hir());

@@ -8,7 +8,7 @@
 use basalt_base::{ConstraintId, SqlError, SqlResult, SqlState, UserId};
 use basalt_catalog::ddl::{
     AddedColumn, ColumnTypeChange, ConstraintRequest, CreateTableRequest, DdlRequest,
-    DistributionRequest, ObjectName, TableAlteration, dependent_generated_columns,
+    DistributionRequest, DropOptions, ObjectName, TableAlteration, dependent_generated_columns,
 };
 use basalt_expr::deparse::{DeparseStyle, Deparser};
 use basalt_expr::{CastContext, Expr};
@@ -125,7 +125,7 @@ impl Binder<'_> {
             AlterTableOperation::DropColumn { column_names, if_exists, drop_behavior, .. } => {
                 let cascade = *drop_behavior == Some(DropBehavior::Cascade);
                 for name in column_names {
-                    self.drop_column(state, name, *if_exists, cascade)?;
+                    self.drop_column(state, name, DropOptions { if_exists: *if_exists, cascade })?;
                 }
                 return Ok(());
             }
@@ -200,7 +200,7 @@ impl Binder<'_> {
         let added = AddedColumn { column: def, value, sequence, if_not_exists };
         state.alterations.push(TableAlteration::AddColumn(added.into()));
         self.check_constraints(std::slice::from_ref(column), &[], &mut state.draft)?;
-        state.take_constraints(had_key, true);
+        state.take_constraints(had_key, Validation::Immediate);
         Ok(())
     }
 
@@ -230,9 +230,9 @@ impl Binder<'_> {
         &self,
         state: &mut AlterTableState,
         name: &ast::Ident,
-        if_exists: bool,
-        cascade: bool,
+        options: DropOptions,
     ) -> SqlResult<()> {
+        let DropOptions { if_exists, cascade } = options;
         let column = fold(name);
         let Some(at) = state.column(&column) else {
             let error = undefined_column(&state.table, &column);
@@ -275,7 +275,8 @@ impl Binder<'_> {
             constraint => self.constraint(constraint, &mut state.draft)?,
         }
         self.check_constraints(&[], std::slice::from_ref(constraint), &mut state.draft)?;
-        state.take_constraints(had_key, !not_valid);
+        let validation = if not_valid { Validation::NotValid } else { Validation::Immediate };
+        state.take_constraints(had_key, validation);
         Ok(())
     }
 
@@ -363,7 +364,7 @@ impl Binder<'_> {
         let value = value.map_err(|error| cannot_convert(error, &old.name, ty, using.is_some()))?;
         let default = match &old.default {
             Some(text) if old.identity.is_none() => {
-                Some(self.converted_default(text, &old, (ty, typmod))?)
+                Some(self.converted_default(text, &old, ty, typmod)?)
             }
             default => default.clone(),
         };
@@ -388,7 +389,8 @@ impl Binder<'_> {
         &mut self,
         text: &str,
         old: &ColumnDef,
-        (ty, typmod): (SqlType, i32),
+        ty: SqlType,
+        typmod: i32,
     ) -> SqlResult<String> {
         let value = self.column_default(old)?;
         let converted = self.exprs.coerce(value, ty, typmod, CastContext::Assignment);
@@ -463,6 +465,14 @@ impl Binder<'_> {
     }
 }
 
+/// Whether existing rows are checked against a new constraint.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Validation {
+    Immediate,
+    /// The constraint was added with `NOT VALID`.
+    NotValid,
+}
+
 impl AlterTableState {
     /// Returns the index of the visible column called `name` in the draft.
     fn column(&self, name: &str) -> Option<usize> {
@@ -471,7 +481,8 @@ impl AlterTableState {
 
     /// Moves the constraints that were added to the draft into `AddConstraint` alterations.
     /// `had_key` is true if the table had a primary key before the current action.
-    fn take_constraints(&mut self, had_key: bool, is_validated: bool) {
+    fn take_constraints(&mut self, had_key: bool, validation: Validation) {
+        let is_validated = validation == Validation::Immediate;
         let draft = &mut self.draft;
         let mut requests = Vec::new();
         if !had_key && !draft.primary_key.is_empty() {

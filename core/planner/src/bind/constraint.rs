@@ -11,6 +11,7 @@ use sqlparser::ast::{
 
 use super::Binder;
 use super::foreign_key::deferral;
+use super::row_expression::ExpressionLabel;
 use super::scope::{Scope, ScopeColumn, ScopeTable};
 use super::select::is_descending;
 
@@ -124,8 +125,8 @@ impl Binder<'_> {
         expr: &ast::Expr,
         table: &CreateTableRequest,
     ) -> SqlResult<Expr> {
-        let kind = ("check constraint", "check constraints");
-        let bound = self.row_expression(expr, table, kind)?;
+        let label = ExpressionLabel { singular: "check constraint", plural: "check constraints" };
+        let bound = self.row_expression(expr, table, label)?;
         self.exprs.condition("CHECK", bound).map_err(|error| self.with_position(error, expr.span()))
     }
 }

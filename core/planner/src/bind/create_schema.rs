@@ -8,6 +8,7 @@ use basalt_parser::{Definition, RoleName, SchemaDefinition};
 use basalt_plan::Ddl;
 
 use super::Binder;
+use super::view::AlterViewTarget;
 
 impl Binder<'_> {
     pub fn definition(&mut self, definition: &Definition) -> SqlResult<Ddl> {
@@ -42,9 +43,10 @@ impl Binder<'_> {
             }
             Definition::Type(stmt) => self.type_statement(stmt),
             Definition::Function(stmt) => self.function_statement(stmt),
-            Definition::AlterView { name, if_exists, is_materialized, change } => {
-                self.alter_view(name, *if_exists, *is_materialized, change)
-            }
+            Definition::AlterView { name, if_exists, is_materialized, change } => self.alter_view(
+                AlterViewTarget { name, if_exists: *if_exists, is_materialized: *is_materialized },
+                change,
+            ),
             Definition::AlterSequence { name, if_exists, change } => {
                 self.alter_sequence(name, *if_exists, change)
             }

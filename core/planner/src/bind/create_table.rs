@@ -174,7 +174,7 @@ impl Binder<'_> {
                 generation_expr: Some(_),
                 generation_expr_mode,
                 ..
-            } => check_generated(table, index, (generated_as, generation_expr_mode.as_ref()))?,
+            } => check_generated(table, index, generated_as, generation_expr_mode.as_ref())?,
             ColumnOption::Generated { .. } | ColumnOption::Identity(_) => {
                 return Err(SqlError::unsupported("a generated column of this kind"));
             }

@@ -121,7 +121,7 @@ impl Binder<'_> {
                     None => old_column_value(table, index, at, part.span)?,
                 };
                 partially_assigned.push(index);
-                bound.push((index, self.assign_part(current, (ident, part, value), column, at)?));
+                bound.push((index, self.assign_part(current, ident, part, value, column, at)?));
             }
         }
         Ok(bound)

@@ -2,8 +2,9 @@
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_expr::cast::CastContext;
+use basalt_expr::operator::LikeForm;
 use basalt_expr::tree::{CaseArm, Truth};
-use basalt_expr::typecheck::{LikeForm, SLICE};
+use basalt_expr::typecheck::SLICE;
 use basalt_expr::{CompareOp, Expr};
 use basalt_parser::{fold, in_list_elements, object_name};
 use basalt_sysviews::pg_catalog;

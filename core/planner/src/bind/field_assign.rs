@@ -65,11 +65,12 @@ impl Binder<'_> {
     pub(super) fn assign_part(
         &mut self,
         current: Expr,
-        target: (&Ident, &Ident, &ast::Expr),
+        name: &Ident,
+        part: &Ident,
+        value: &ast::Expr,
         column: &ColumnDef,
         at: &mut ExprBinder<'_>,
     ) -> SqlResult<Expr> {
-        let (name, part, value) = target;
         let subscripts = subscripts::decode_target(part)?;
         if is_default(value) {
             let what = if subscripts.is_some() { "an array element" } else { "a subfield" };

@@ -135,7 +135,7 @@ impl Binder<'_> {
             for key in table.constraints.foreign_keys.iter().filter(is_affected) {
                 let parent = self.table_by_id(key.references)?;
                 let parent = self.add_fk_table(&parent, &mut found)?;
-                self.add_fk_constraint(key, (at, parent), false, &mut found)?;
+                self.add_fk_constraint(key, at, parent, false, &mut found)?;
             }
             for child in &table.constraints.referenced_by {
                 let child = self.table_by_id(*child)?;
@@ -145,7 +145,7 @@ impl Binder<'_> {
                 });
                 for key in affected {
                     let child = self.add_fk_table(&child, &mut found)?;
-                    self.add_fk_constraint(key, (child, at), true, &mut found)?;
+                    self.add_fk_constraint(key, child, at, true, &mut found)?;
                     let columns = || key.columns.iter().copied().collect();
                     let action = match change {
                         DmlKind::Delete => key.on_delete,
@@ -186,7 +186,8 @@ impl Binder<'_> {
     fn add_fk_constraint(
         &mut self,
         key: &ForeignKeyDef,
-        (child, parent): (usize, usize),
+        child: usize,
+        parent: usize,
         may_lose_parents: bool,
         found: &mut ForeignKeyPlan,
     ) -> SqlResult<()> {

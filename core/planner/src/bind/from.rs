@@ -35,6 +35,14 @@ use super::sql_function::NamedCall;
 use super::subquery::OuterScope;
 use super::{Binder, BoundQuery, ExprBinder};
 
+/// The properties of a join that determine which side supplies a merged `USING` column.
+#[derive(Clone, Copy)]
+struct UsingJoin {
+    /// Whether the inputs were swapped, so that the right one is the first in the query text.
+    prefers_right: bool,
+    is_inner: bool,
+}
+
 impl Binder<'_> {
     /// Binds a `FROM` list as the cross join of its items and returns the plan and its scope. An
     /// empty list yields one row with no columns.
@@ -217,15 +225,15 @@ impl Binder<'_> {
             });
         }
         self.count_relation()?;
-        if let Some(function) = find_query_function(factor) {
-            return self.query_function(function, alias_of(factor));
+        if let Some((name, query)) = find_query_function(factor) {
+            return self.query_function(name, query, alias_of(factor));
         }
         match factor {
             TableFactor::Table { name, alias, args: None, .. } => {
                 reject_unsupported_clauses(factor)?;
                 self.rename_in_from(name, alias.as_ref())?;
-                let table = self.table_factor(&object_name(name)?, alias.as_ref())?;
-                self.table_sample(table, factor)
+                let (plan, scope) = self.table_factor(&object_name(name)?, alias.as_ref())?;
+                self.table_sample(plan, scope, factor)
             }
             TableFactor::Derived { lateral: false, subquery, alias, sample: None } => {
                 self.derived(subquery, alias.as_ref())
@@ -256,7 +264,8 @@ impl Binder<'_> {
     /// subquery in `FROM`.
     fn query_function(
         &mut self,
-        (name, query): (&str, &str),
+        name: &str,
+        query: &str,
         alias: Option<&TableAlias>,
     ) -> SqlResult<(Logical, Scope)> {
         let parsed = parse_cached(query)?;
@@ -278,7 +287,8 @@ impl Binder<'_> {
     /// independently for both `BERNOULLI` and `SYSTEM`.
     fn table_sample(
         &mut self,
-        (plan, scope): (Logical, Scope),
+        plan: Logical,
+        scope: Scope,
         factor: &TableFactor,
     ) -> SqlResult<(Logical, Scope)> {
         let TableFactor::Table { sample: Some(sample), .. } = factor else {
@@ -547,7 +557,12 @@ impl Binder<'_> {
             let join = Logical::Join(Join::new(kind, left, right, on));
             return self.merge_full_join_columns(join, scope, left_width, &pairs);
         }
-        merge_using_columns(&mut scope, left_width, &pairs, (flipped, kind == JoinKind::Inner));
+        merge_using_columns(
+            &mut scope,
+            left_width,
+            &pairs,
+            UsingJoin { prefers_right: flipped, is_inner: kind == JoinKind::Inner },
+        );
         if let JoinConstraint::On(condition) = constraint {
             let mut at = ExprBinder::new(&scope, "JOIN/ON");
             let mut condition = self.condition(condition, &mut at)?;
@@ -774,8 +789,9 @@ fn merge_using_columns(
     scope: &mut Scope,
     left_width: usize,
     pairs: &[(usize, usize)],
-    (prefers_right, is_inner): (bool, bool),
+    join: UsingJoin,
 ) {
+    let UsingJoin { prefers_right, is_inner } = join;
     let mut first = Vec::with_capacity(pairs.len());
     for (left, right) in pairs {
         let right = left_width + right;

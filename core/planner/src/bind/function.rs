@@ -301,7 +301,7 @@ impl Binder<'_> {
         let filter = self.aggregate_filter(call, at)?;
         let order = match (call.within_group.as_slice(), args.last()) {
             ([key], Some(sorted)) => vec![super::select::sort_key(sorted.clone(), key)?],
-            _ => self.aggregate_order(arguments, (&uncoerced, &args), at)?,
+            _ => self.aggregate_order(arguments, &uncoerced, &args, at)?,
         };
         let distinct = arguments.distinct;
         Ok((AggregateCall { aggregate, args, distinct, filter, order }, enum_type))
@@ -338,7 +338,8 @@ impl Binder<'_> {
     fn aggregate_order(
         &mut self,
         arguments: &Arguments<'_>,
-        (uncoerced, args): (&[Expr], &[Expr]),
+        uncoerced: &[Expr],
+        args: &[Expr],
         at: &mut ExprBinder<'_>,
     ) -> SqlResult<Vec<SortKey>> {
         let mut keys = Vec::with_capacity(arguments.order.len());
@@ -382,8 +383,7 @@ impl Binder<'_> {
             }
             E::Substring { expr, substring_from, substring_for, shorthand, .. } => {
                 let name = if *shorthand { "substr" } else { "substring" };
-                let parts = (substring_from.as_deref(), substring_for.as_deref());
-                self.substring(name, expr, parts, at)
+                self.substring(name, expr, substring_from.as_deref(), substring_for.as_deref(), at)
             }
             E::Trim { trim_where, trim_what, expr, trim_characters } => {
                 let what = trim_what.as_deref();
@@ -473,7 +473,8 @@ impl Binder<'_> {
         &mut self,
         name: &str,
         expr: &ast::Expr,
-        (from, count): (Option<&ast::Expr>, Option<&ast::Expr>),
+        from: Option<&ast::Expr>,
+        count: Option<&ast::Expr>,
         at: &mut ExprBinder<'_>,
     ) -> SqlResult<Expr> {
         let mut args = vec![self.expr(expr, at)?];

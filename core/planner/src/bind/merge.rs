@@ -56,7 +56,7 @@ impl Binder<'_> {
         let source = Logical::Join(Join::new(JoinKind::Left, source, target, on));
         let mut clauses = Vec::with_capacity(merge.clauses.len());
         for clause in &merge.clauses {
-            let clause = self.merge_clause(clause, &table, (&source_scope, &scope))?;
+            let clause = self.merge_clause(clause, &table, &source_scope, &scope)?;
             let leaves_reachable = |earlier: &MergeClause| {
                 earlier.is_matched != clause.is_matched || earlier.condition.is_some()
             };
@@ -70,13 +70,14 @@ impl Binder<'_> {
         Ok(BoundMerge { table, source, target_offset, checks, clauses })
     }
 
-    /// Binds one `WHEN` clause of a `MERGE`. `scopes` holds the scope of the source alone, for
-    /// `NOT MATCHED`, and the scope of the source followed by the target, for `MATCHED`.
+    /// Binds one `WHEN` clause of a `MERGE`. `source_scope` has the source alone, for
+    /// `NOT MATCHED`, and `joined_scope` has the source followed by the target, for `MATCHED`.
     fn merge_clause(
         &mut self,
         clause: &ast::MergeClause,
         table: &TableRef,
-        scopes: (&Scope, &Scope),
+        source_scope: &Scope,
+        joined_scope: &Scope,
     ) -> SqlResult<MergeClause> {
         let is_matched = match clause.clause_kind {
             MergeClauseKind::Matched => true,
@@ -85,7 +86,7 @@ impl Binder<'_> {
                 return Err(SqlError::unsupported(clause.clause_kind));
             }
         };
-        let scope = if is_matched { scopes.1 } else { scopes.0 };
+        let scope = if is_matched { joined_scope } else { source_scope };
         let mut at = ExprBinder::new(scope, "MERGE WHEN conditions");
         let condition = match &clause.predicate {
             Some(condition) => Some(self.condition(condition, &mut at)?),

@@ -13,6 +13,13 @@ use sqlparser::ast::{Cte, Statement};
 
 use super::{Binder, BoundCte, BoundQuery, BoundStatement, BoundSubquery, SubqueryBody};
 
+/// The properties of a `WITH` clause that determine whether it may modify data.
+#[derive(Clone, Copy)]
+pub(super) struct WithClauseInfo {
+    pub is_top_level: bool,
+    pub is_recursive: bool,
+}
+
 impl Binder<'_> {
     /// Binds a data-modifying CTE and registers it as a subquery of the statement.
     ///
@@ -23,9 +30,9 @@ impl Binder<'_> {
         cte: &Cte,
         name: String,
         change: &Statement,
-        is_top_level: bool,
-        is_recursive: bool,
+        clause: WithClauseInfo,
     ) -> SqlResult<BoundCte> {
+        let WithClauseInfo { is_top_level, is_recursive } = clause;
         let span = cte.alias.name.span;
         if !is_top_level {
             let message =

@@ -17,6 +17,7 @@ use sqlparser::ast::{
     SetExpr, SetOperator, SetQuantifier,
 };
 
+use super::modifying_cte::WithClauseInfo;
 use super::scope::{Scope, ScopeColumn, ScopeTable};
 use super::values::{ValuesRow, values_plan};
 use super::{Binder, BoundCte, BoundSubquery, ExprBinder, SUBQUERY_PARAM, SubqueryBody};
@@ -112,7 +113,12 @@ impl Binder<'_> {
             }
             let is_recursive = with.recursive && mentions(&cte.query, &name);
             let table = match as_dml(&cte.query) {
-                Some(change) => self.modifying_cte(cte, name, change, allows_dml, is_recursive)?,
+                Some(change) => self.modifying_cte(
+                    cte,
+                    name,
+                    change,
+                    WithClauseInfo { is_top_level: allows_dml, is_recursive },
+                )?,
                 None => self.read_only_cte(cte, name, is_recursive)?,
             };
             self.ctes.push(table);

@@ -12,6 +12,13 @@ use sqlparser::ast::{self, ColumnOption, GeneratedAs, GeneratedExpressionMode, S
 use super::constraint::draft_scope;
 use super::{Binder, ExprBinder};
 
+/// The name of a kind of row expression in error messages.
+#[derive(Clone, Copy)]
+pub(super) struct ExpressionLabel {
+    pub singular: &'static str,
+    pub plural: &'static str,
+}
+
 impl Binder<'_> {
     /// Binds an expression against the columns of `table`, rejecting subqueries and parameters.
     /// `kind` holds the singular and plural name of the construct, for error messages.
@@ -19,9 +26,9 @@ impl Binder<'_> {
         &mut self,
         expr: &ast::Expr,
         table: &CreateTableRequest,
-        kind: (&str, &'static str),
+        label: ExpressionLabel,
     ) -> SqlResult<Expr> {
-        let (singular, plural) = kind;
+        let ExpressionLabel { singular, plural } = label;
         let scope = draft_scope(table)?;
         let mut at = ExprBinder::new(&scope, plural);
         let subqueries = self.subqueries.len();
@@ -73,8 +80,11 @@ impl Binder<'_> {
         at: usize,
         table: &CreateTableRequest,
     ) -> SqlResult<Expr> {
-        let kind = ("column generation expression", "column generation expressions");
-        let bound = self.row_expression(expr, table, kind)?;
+        let label = ExpressionLabel {
+            singular: "column generation expression",
+            plural: "column generation expressions",
+        };
+        let bound = self.row_expression(expr, table, label)?;
         let column = &table.columns[at];
         let mut nested = None;
         bound.walk(&mut |part| {
@@ -85,7 +95,7 @@ impl Binder<'_> {
             }
         });
         if let Some(name) = nested {
-            let message = format!("cannot use generated column \"{name}\" in {}", kind.0);
+            let message = format!("cannot use generated column \"{name}\" in {}", label.singular);
             let detail = "A generated column cannot reference another generated column.";
             let error = SqlError::new(SqlState::InvalidObjectDefinition, message);
             return Err(error.with_detail(detail));
@@ -138,7 +148,8 @@ impl Binder<'_> {
         expr: &ast::Expr,
         table: &CreateTableRequest,
     ) -> SqlResult<Expr> {
-        let bound = self.row_expression(expr, table, ("index expression", "index expressions"))?;
+        let label = ExpressionLabel { singular: "index expression", plural: "index expressions" };
+        let bound = self.row_expression(expr, table, label)?;
         if !is_immutable(&bound) {
             return Err(not_immutable("functions in index expression must be marked IMMUTABLE"));
         }
@@ -151,7 +162,8 @@ impl Binder<'_> {
         expr: &ast::Expr,
         table: &CreateTableRequest,
     ) -> SqlResult<Expr> {
-        let bound = self.row_expression(expr, table, ("index predicate", "index predicates"))?;
+        let label = ExpressionLabel { singular: "index predicate", plural: "index predicates" };
+        let bound = self.row_expression(expr, table, label)?;
         let bound = self.exprs.condition("WHERE", bound);
         let bound = bound.map_err(|error| self.with_position(error, expr.span()))?;
         if !is_immutable(&bound) {
@@ -174,7 +186,8 @@ fn generation(option: &ColumnOption) -> Option<&ast::Expr> {
 pub(super) fn check_generated(
     table: &CreateTableRequest,
     at: ColumnIndex,
-    (generated_as, mode): (&GeneratedAs, Option<&GeneratedExpressionMode>),
+    generated_as: &GeneratedAs,
+    mode: Option<&GeneratedExpressionMode>,
 ) -> SqlResult<()> {
     if *generated_as == GeneratedAs::ByDefault {
         let message = "for a generated column, GENERATED ALWAYS must be specified";

@@ -154,7 +154,7 @@ impl Binder<'_> {
             outputs.exprs.iter_mut().chain(extra_exprs),
         );
         let limit = self.limit_and_offset(modifiers, &scope)?;
-        self.project(plan, outputs, (order, distinct), locked, limit)
+        self.project(plan, outputs, order, distinct, locked, limit)
     }
 
     /// Returns the tables that `SKIP LOCKED` applies to, each with its primary key columns, and
@@ -222,7 +222,8 @@ impl Binder<'_> {
         &mut self,
         plan: Logical,
         outputs: SelectList,
-        (order, distinct): (Vec<(OrderItem, &ast::OrderByExpr)>, DistinctClause),
+        order: Vec<(OrderItem, &ast::OrderByExpr)>,
+        distinct: DistinctClause,
         locked: Vec<(TableRef, Vec<Expr>)>,
         limit: BoundLimit,
     ) -> SqlResult<BoundQuery> {

@@ -37,7 +37,7 @@ use sqlparser::tokenizer::Span;
 use super::function::is_built_in;
 use super::query::{BoundQuery, as_dml};
 use super::scope::{Scope, ScopeColumn, ScopeTable};
-use super::subquery::OuterScope;
+use super::subquery::{Correlation, OuterScope};
 use super::{Binder, ExprBinder, OUTER_PARAM};
 
 /// The maximum nesting depth of SQL function calls.
@@ -183,12 +183,13 @@ impl Binder<'_> {
         }
         let is_volatile = bound.plan.is_volatile();
         let mut correlation = self.pass_arguments(&mut bound.plan, arguments, &args)?;
-        if is_volatile && correlation.0.is_empty() && !at.scope.columns.is_empty() {
+        if is_volatile && correlation.arguments.is_empty() && !at.scope.columns.is_empty() {
             // Add an unused correlated parameter, so that the volatile body is evaluated for every
             // row.
             let param = Expr::Param { index: OUTER_PARAM + self.outer_params, ty: SqlType::Bool };
             self.outer_params += 1;
-            correlation = (vec![CorrelatedParam { param, value: Expr::bool(true) }], true);
+            let arguments = vec![CorrelatedParam { param, value: Expr::bool(true) }];
+            correlation = Correlation { arguments, is_correlated: true };
         }
         if def.returns.is_set {
             let array = self.bound_array_subquery(bound, correlation, at)?;
@@ -233,7 +234,7 @@ impl Binder<'_> {
         plan: &mut Logical,
         arguments: Vec<CorrelatedParam>,
         args: &[Expr],
-    ) -> SqlResult<(Vec<CorrelatedParam>, bool)> {
+    ) -> SqlResult<Correlation> {
         let is_fixed = |arg: &Expr| !arg.reads_columns() && !arg.is_volatile();
         if !args.iter().all(is_fixed) {
             let passed =
@@ -243,7 +244,7 @@ impl Binder<'_> {
                     }
                     value => CorrelatedParam { param, value },
                 });
-            return Ok((passed.collect(), true));
+            return Ok(Correlation { arguments: passed.collect(), is_correlated: true });
         }
         let mut done = Ok(());
         plan.rewrite_exprs(&mut |expr| {
@@ -262,7 +263,7 @@ impl Binder<'_> {
                 is_correlated |= matches!(part, Expr::Param { index, .. } if *index >= OUTER_PARAM);
             });
         }
-        Ok((Vec::new(), is_correlated))
+        Ok(Correlation { arguments: Vec::new(), is_correlated })
     }
 
     /// Inlines a SQL function call in `FROM`. Any lateral references in the arguments have already
@@ -280,7 +281,8 @@ impl Binder<'_> {
         if def.is_strict {
             bound.plan = strict_query(bound.plan, &arguments, true);
         }
-        let (arguments, _) = self.pass_arguments(&mut bound.plan, arguments, &args)?;
+        let Correlation { arguments, .. } =
+            self.pass_arguments(&mut bound.plan, arguments, &args)?;
         let mut plan = bound.plan;
         if !arguments.is_empty() {
             let join = Join::new(JoinKind::Inner, Logical::one_row(), plan, Vec::new());

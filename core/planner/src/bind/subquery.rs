@@ -81,6 +81,14 @@ struct SubqueryBinding {
     is_correlated: bool,
 }
 
+/// The dependence of a subquery on its enclosing queries.
+pub(super) struct Correlation {
+    /// The values that the enclosing query passes to the subquery.
+    pub arguments: Vec<CorrelatedParam>,
+    /// Whether the subquery refers to any enclosing query.
+    pub is_correlated: bool,
+}
+
 impl Binder<'_> {
     /// Looks up a column in the enclosing scopes, innermost first, using `lookup`. Returns the
     /// correlated parameter that carries the column, or `None` if no scope has it. `parts` is the
@@ -214,9 +222,10 @@ impl Binder<'_> {
     pub(super) fn bound_array_subquery(
         &mut self,
         bound: BoundQuery,
-        (arguments, is_correlated): (Vec<CorrelatedParam>, bool),
+        correlation: Correlation,
         at: &mut ExprBinder<'_>,
     ) -> SqlResult<Expr> {
+        let Correlation { arguments, is_correlated } = correlation;
         self.collect_into_array(SubqueryBinding { bound, arguments, is_correlated }, at)
     }
 
@@ -225,9 +234,10 @@ impl Binder<'_> {
     pub(super) fn bound_scalar_subquery(
         &mut self,
         bound: BoundQuery,
-        (arguments, is_correlated): (Vec<CorrelatedParam>, bool),
+        correlation: Correlation,
         at: &mut ExprBinder<'_>,
     ) -> SqlResult<Expr> {
+        let Correlation { arguments, is_correlated } = correlation;
         let [column] = bound.columns.as_slice() else { return Err(one_column()) };
         let ty = column.ty;
         let inner = SubqueryBinding { bound, arguments, is_correlated };

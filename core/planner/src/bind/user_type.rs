@@ -5,7 +5,7 @@ use std::sync::Arc;
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_catalog::ddl::{
     CheckRequest, CreateDomainRequest, CreateTableRequest, DdlRequest, DomainAlteration,
-    DropRequest, ObjectName, TypeAlteration, check_condition,
+    DropOptions, DropRequest, ObjectName, TypeAlteration, check_condition,
 };
 use basalt_expr::{CaseArm, DOMAIN_CHECK, Expr};
 use basalt_parser::names::QualifiedName;
@@ -160,7 +160,11 @@ impl Binder<'_> {
             }
             TypeStmt::Drop { names, if_exists, cascade, is_domain } => {
                 let tag = if *is_domain { "DROP DOMAIN" } else { "DROP TYPE" };
-                self.drop_types(names, tag, *if_exists, *cascade)
+                self.drop_types(
+                    names,
+                    tag,
+                    DropOptions { if_exists: *if_exists, cascade: *cascade },
+                )
             }
         }
     }
@@ -282,9 +286,9 @@ impl Binder<'_> {
         &self,
         names: &[QualifiedName],
         tag: &'static str,
-        if_exists: bool,
-        cascade: bool,
+        options: DropOptions,
     ) -> SqlResult<Ddl> {
+        let DropOptions { if_exists, cascade } = options;
         let kind = ObjectKind::Type;
         let mut request = DropRequest { kind, names: Vec::new(), if_exists, cascade };
         let mut notices = Vec::new();

@@ -37,6 +37,14 @@ pub struct TextEdit {
     pub text: String,
 }
 
+/// The view that an `ALTER [MATERIALIZED] VIEW` statement names.
+#[derive(Clone, Copy)]
+pub(super) struct AlterViewTarget<'a> {
+    pub name: &'a QualifiedName,
+    pub if_exists: bool,
+    pub is_materialized: bool,
+}
+
 impl Binder<'_> {
     /// Expands a reference to a view: parses and binds its stored query, and applies the view's
     /// column names.
@@ -135,11 +143,10 @@ impl Binder<'_> {
 
     pub(super) fn alter_view(
         &mut self,
-        name: &QualifiedName,
-        if_exists: bool,
-        is_materialized: bool,
+        target: AlterViewTarget<'_>,
         change: &ViewChange,
     ) -> SqlResult<Ddl> {
+        let AlterViewTarget { name, if_exists, is_materialized } = target;
         let (tag, kind) = match is_materialized {
             true => ("ALTER MATERIALIZED VIEW", "materialized view"),
             false => ("ALTER VIEW", "view"),

@@ -75,7 +75,7 @@ impl JoinGraph {
         let mut rows: Vec<f64> = inputs.iter().map(|(input, _)| estimator.rows(input)).collect();
         while inputs.len() > 1 {
             let (left, right, result) = match inputs.len() <= INPUTS_MAX {
-                true => smallest_pair(&inputs, &rows, &conditions, (estimator, &values)),
+                true => smallest_pair(&inputs, &rows, &conditions, estimator, &values),
                 false => (0, 1, rows[0].max(rows[1])),
             };
             rows.remove(left.max(right));
@@ -140,7 +140,8 @@ fn smallest_pair(
     inputs: &[(Logical, Vec<usize>)],
     rows: &[f64],
     conditions: &[Expr],
-    (estimator, values): (CardinalityEstimator<'_>, &BTreeMap<usize, f64>),
+    estimator: CardinalityEstimator<'_>,
+    values: &BTreeMap<usize, f64>,
 ) -> (usize, usize, f64) {
     let mut best = (f64::INFINITY, true, (0, 1));
     for left in 0..inputs.len() {

@@ -116,7 +116,7 @@ fn below_limit(plan: Logical, wanted: f64, estimator: CardinalityEstimator<'_>) 
         }
         Logical::Sort { input, keys } => match *input {
             Logical::Project { input, exprs } if matches!(*input, Logical::Mark(_)) => {
-                move_above_sort(*input, exprs, keys, (wanted, estimator))
+                move_above_sort(*input, exprs, keys, wanted, estimator)
             }
             input => Logical::Sort { input: Box::new(input), keys },
         },
@@ -131,7 +131,8 @@ fn move_above_sort(
     mut plan: Logical,
     mut exprs: Vec<Expr>,
     keys: Vec<SortKey>,
-    (wanted, estimator): (f64, CardinalityEstimator<'_>),
+    wanted: f64,
+    estimator: CardinalityEstimator<'_>,
 ) -> Logical {
     let mut marks = Vec::new();
     while let Logical::Mark(mut mark) = plan {

@@ -158,7 +158,7 @@ impl CopyParser {
                 let line = Line { number: lines.number, bytes: lines.bytes(line) };
                 match std::mem::replace(header, CopyHeader::None) {
                     CopyHeader::None => {
-                        line.parse_row(copy, fields, (*encoding, context), batch)?;
+                        line.parse_row(copy, fields, *encoding, context, batch)?;
                         return Ok(true);
                     }
                     CopyHeader::Names => {}
@@ -190,7 +190,8 @@ impl Line<'_> {
         &self,
         copy: &CopyIn,
         fields: &mut Fields,
-        (encoding, context): (Encoding, &TextContext<'_>),
+        encoding: Encoding,
+        context: &TextContext<'_>,
         batch: &mut CopyBatch,
     ) -> SqlResult<()> {
         let decoded = encoding.decode(self.bytes).map_err(|error| self.error(copy, error))?;

@@ -46,6 +46,7 @@ use super::engine::{Engine, Tag};
 use super::execution::{self, RowDestination};
 use super::extended_query::discard_sent;
 use super::rows::ResultFormats;
+use crate::cursors::WireFormat;
 use crate::message_loop::{Session, execution};
 use input::{CopyBatch, CopyParser};
 use output::CopyWriter;
@@ -245,7 +246,10 @@ impl<E: Engine> Session<E> {
         let output = CopyWriter::new(copy, &names)?;
         let format = wire_format(&copy.format);
         let limit = if copy.pages.is_some() { self.page_bytes() } else { usize::MAX };
-        let rows = match self.materialize(&prepared, &[], (format, encoding), limit).await {
+        let rows = match self
+            .materialize(&prepared, &[], WireFormat { format, encoding }, limit)
+            .await
+        {
             Ok(rows) => Some(rows),
             Err(error) if error.state == SqlState::ProgramLimitExceeded && copy.pages.is_some() => {
                 self.roll_back_statement();
@@ -257,7 +261,9 @@ impl<E: Engine> Session<E> {
         backend::copy_response(out, CopyDirection::Out, format, columns.len())?;
         output.begin(&names, out);
         let sent = match (rows, &copy.pages) {
-            (None, Some(pages)) => self.copy_pages(pages, &output, (format, encoding)).await,
+            (None, Some(pages)) => {
+                self.copy_pages(pages, &output, WireFormat { format, encoding }).await
+            }
             (Some(rows), _) => self.send_copied(rows, &output).await,
             (None, None) => Ok(0),
         };

@@ -14,7 +14,6 @@
 
 use basalt_base::{SqlResult, SqlState};
 use basalt_exec::{Memory, RowSink};
-use basalt_pgwire::{Encoding, Format};
 use basalt_plan::ResultColumn;
 use basalt_plan::copy::CopyPages;
 use basalt_plan::physical::TOP_ROWS_MAX;
@@ -22,7 +21,7 @@ use basalt_types::{Datum, SqlType};
 
 use super::output::CopyWriter;
 use super::{CHUNK_BYTES, READ_TO_WRITE_COST_RATIO};
-use crate::cursors::MaterializedRows;
+use crate::cursors::{BINARY, MaterializedRows, WireFormat};
 use crate::engine::Engine;
 use crate::message_loop::Session;
 use crate::rows::{ResultEncoding, ResultFormats, RowWriter};
@@ -51,7 +50,7 @@ impl<E: Engine> Session<E> {
         &mut self,
         pages: &CopyPages,
         output: &CopyWriter<'_>,
-        (format, encoding): (Format, Encoding),
+        wire: WireFormat,
     ) -> SqlResult<u64> {
         self.begin_implicit();
         let (mut after, mut types): (Vec<Datum>, Vec<SqlType>) = (Vec::new(), Vec::new());
@@ -62,8 +61,7 @@ impl<E: Engine> Session<E> {
             let page = self.plan(&statement, &types).await?;
             self.check_may_run(&page)?;
             let limit = self.page_bytes();
-            let binary = (Format::Binary, Encoding::UTF8);
-            let mut rows = match self.materialize(&page, &after, binary, limit).await {
+            let mut rows = match self.materialize(&page, &after, BINARY, limit).await {
                 Err(error)
                     if error.state == SqlState::ProgramLimitExceeded && rows_per_page > 1 =>
                 {
@@ -76,7 +74,7 @@ impl<E: Engine> Session<E> {
             rows.index();
             let columns = page.columns.as_deref().unwrap_or_default();
             let width = columns.len() - pages.key.len();
-            self.send_page(&rows, (columns, width), output, (format, encoding)).await?;
+            self.send_page(&rows, columns, width, output, wire).await?;
             let before = leading_integer(&after);
             if rows.count > 0 {
                 after = rows.row(rows.count as usize, columns)?.split_off(width);
@@ -102,10 +100,12 @@ impl<E: Engine> Session<E> {
     async fn send_page(
         &mut self,
         rows: &MaterializedRows,
-        (columns, width): (&[ResultColumn], usize),
+        columns: &[ResultColumn],
+        width: usize,
         output: &CopyWriter<'_>,
-        (format, encoding): (Format, Encoding),
+        wire: WireFormat,
     ) -> SqlResult<()> {
+        let WireFormat { format, encoding } = wire;
         let formats = ResultFormats::all(format);
         let mut number = 0;
         while number < rows.count as usize {

@@ -77,7 +77,7 @@ fn a_cancel_request_on_another_connection_reaches_the_statement() {
     client::query(&mut out, "SELECT * FROM slow");
     world.exchange(&out.split());
     let other =
-        world.sessions.open(&world.engine, basalt_base::ConnId(2), ConnKind::Postgres, ("unix", 0));
+        world.sessions.open(&world.engine, basalt_base::ConnId(2), ConnKind::Postgres, "unix", 0);
     client::cancel_request(&mut out, client.cancel_key().unwrap());
     other.receive(out.split().freeze());
     let replies = transcript(&world.collect());

@@ -50,7 +50,7 @@ impl World {
         let sessions =
             Sessions::new(InstanceId(0), spawner.clone(), Rng::from_u64(3), limits, results);
         let engine = FakeEngine::new(spawner);
-        let handle = sessions.open(&engine, ConnId(1), kind, ("unix", 0));
+        let handle = sessions.open(&engine, ConnId(1), kind, "unix", 0);
         World { executor, sessions, engine, handle, chunk: usize::MAX, closed: false }
     }
 

@@ -78,7 +78,9 @@ impl ReadSet {
     fn presence_changed(
         &self,
         store: &Store,
-        (table, bucket, key): (TableId, BucketId, &[u8]),
+        table: TableId,
+        bucket: BucketId,
+        key: &[u8],
         at: Timestamp,
         exists: impl FnOnce() -> bool,
     ) -> bool {
@@ -170,21 +172,20 @@ impl ReadSet {
     /// Returns whether a write that is not yet visible would invalidate the reads made at `at`. The
     /// caller must have kept `at` pinned.
     pub fn conflicts_with(&self, store: &Store, write: &RowWrite, at: Timestamp) -> bool {
-        let location = (write.table, write.bucket, &write.key[..]);
-        self.presence_changed(store, location, at, || write.row.is_some())
-            || self.table_ranges(write.table).any(|((table, index), ranges)| match index {
-                None => ranges.contains(&write.key),
-                Some(index) => {
-                    let location = (write.bucket, &write.key[..]);
-                    let mut keys = store.index_keys_since((*table, *index), location, at);
-                    let new = || {
-                        let row = write.row.as_deref()?;
-                        store.index_key((*table, *index), row, &write.key)
-                    };
-                    keys.any(|key| ranges.contains(&key))
-                        || new().is_some_and(|key| ranges.contains(&key))
-                }
-            })
+        self.presence_changed(store, write.table, write.bucket, &write.key, at, || {
+            write.row.is_some()
+        }) || self.table_ranges(write.table).any(|((table, index), ranges)| match index {
+            None => ranges.contains(&write.key),
+            Some(index) => {
+                let mut keys = store.index_keys_since(*table, *index, write.bucket, &write.key, at);
+                let new = || {
+                    let row = write.row.as_deref()?;
+                    store.index_key(*table, *index, row, &write.key)
+                };
+                keys.any(|key| ranges.contains(&key))
+                    || new().is_some_and(|key| ranges.contains(&key))
+            }
+        })
     }
 
     /// Returns whether all reads are primary key lookups that satisfy `is_written`.
@@ -205,11 +206,11 @@ impl ReadSet {
             let exists = || {
                 store.get(table, bucket, key, Timestamp::MAX).is_some_and(|seen| seen.row.is_some())
             };
-            self.presence_changed(store, (table, bucket, key), at, exists)
+            self.presence_changed(store, table, bucket, key, at, exists)
                 || self.table_ranges(table).any(|((_, index), ranges)| match index {
                     None => ranges.contains(key),
                     Some(index) => {
-                        let mut keys = store.index_keys_since((table, *index), (bucket, key), at);
+                        let mut keys = store.index_keys_since(table, *index, bucket, key, at);
                         keys.any(|key| ranges.contains(&key))
                     }
                 })

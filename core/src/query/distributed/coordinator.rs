@@ -66,8 +66,8 @@ pub async fn run(
         if let Plan::Session(SessionStmt::SetConstraints { names, is_deferred }) =
             &statement.prepared.plan
         {
-            let change = (&names[..], *is_deferred);
-            deferred_fk::set_constraints(instance, transaction, change, interrupt).await?;
+            deferred_fk::set_constraints(instance, transaction, names, *is_deferred, interrupt)
+                .await?;
             return Ok(CommandTag::SetConstraints);
         }
         transaction.begin_statement();
@@ -98,8 +98,7 @@ pub async fn run(
             run_until_valid(instance, statement, &transaction, interrupt, rows).await
         } else if is_read_only(statement.prepared) {
             let tables = statement.prepared.access.tables().collect();
-            run_on_global_snapshot(instance, statement, &transaction, (interrupt, tables), rows)
-                .await
+            run_on_global_snapshot(instance, statement, &transaction, interrupt, tables, rows).await
         } else {
             run_with_pinned_buckets(instance, statement, &transaction, interrupt, rows).await
         };
@@ -175,7 +174,7 @@ async fn run_in_transaction(
     let mut attempts = if may_take_snapshot && is_read_only { OPTIMISTIC_ATTEMPTS } else { 0 };
     loop {
         let result = if may_take_snapshot && attempts >= OPTIMISTIC_ATTEMPTS {
-            run_on_global_snapshot(instance, statement, transaction, (interrupt, Vec::new()), rows)
+            run_on_global_snapshot(instance, statement, transaction, interrupt, Vec::new(), rows)
                 .await
         } else {
             match run_until_valid(instance, statement, transaction, interrupt, rows).await {
@@ -202,14 +201,15 @@ async fn run_on_global_snapshot(
     instance: &InstanceHandle,
     statement: Statement<'_>,
     transaction: &Transaction,
-    (interrupt, tables): (&Interrupt, Vec<TableId>),
+    interrupt: &Interrupt,
+    tables: Vec<TableId>,
     rows: &mut dyn RowSink,
 ) -> SqlResult<ExecOutcome> {
     let (routes, deadline) = {
         let state = instance.borrow();
         (state.bucket_map.clone(), state.leader_wait_deadline())
     };
-    global_snapshot::take(instance, transaction, (routes.groups(), tables), deadline).await?;
+    global_snapshot::take(instance, transaction, routes.groups(), tables, deadline).await?;
     run_once(instance, statement, transaction, interrupt, rows).await
 }
 
@@ -429,10 +429,9 @@ impl State {
         let local_reader = local_reader.with_time(time).view_context(known, &context.objects);
         let reader = DistributedReader { local: local_reader, cache };
         let slice = Slice::new(self.config.limits.slice_rows);
-        let (advanced, _) =
-            self.with_eval_context(&ring.state, statement, (time, &slice), |eval| {
-                execution.advance(&reader, eval, &slice, rows)
-            });
+        let (advanced, _) = self.with_eval_context(&ring.state, statement, time, &slice, |eval| {
+            execution.advance(&reader, eval, &slice, rows)
+        });
         advanced
     }
 }

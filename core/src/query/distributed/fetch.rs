@@ -312,7 +312,7 @@ impl RemoteExecutor<'_> {
         let next = |name: &str| format!("SELECT nextval({name}) FROM generate_series(1, {count})");
         let deadline = self.me.borrow().leader_wait_deadline();
         loop {
-            match query_sequence(self.me, (sequence, &next), deadline, self.interrupt).await {
+            match query_sequence(self.me, sequence, &next, deadline, self.interrupt).await {
                 // Retrying is safe, because sequences may have gaps.
                 Err(error) if error.state == SqlState::TransactionResolutionUnknown => {
                     basalt_runtime::sometimes!("statement: sequence fetch retried");

@@ -106,9 +106,14 @@ async fn run_once(
     loop {
         interrupt.check()?;
         let slice = Slice::new(slice_rows);
-        let run = (&mut operator, &memory, &slice);
-        let (advanced, seen) =
-            instance.borrow().advance_fragment(&snapshot, run, &reads, &mut rows)?;
+        let (advanced, seen) = instance.borrow().advance_fragment(
+            &snapshot,
+            &mut operator,
+            &memory,
+            &slice,
+            &reads,
+            &mut rows,
+        )?;
         observed = observed.max(seen);
         match advanced {
             Poll::Ready(ended) => break ended?,
@@ -173,7 +178,9 @@ impl State {
     fn advance_fragment(
         &self,
         snapshot: &FragmentSnapshot,
-        (operator, memory, slice): (&mut ExecNode<'_>, &Memory, &Slice),
+        operator: &mut ExecNode<'_>,
+        memory: &Memory,
+        slice: &Slice,
         reads: &RefCell<ReadSet>,
         rows: &mut ResultWriter,
     ) -> SqlResult<(Poll<SqlResult<()>>, LogIndex)> {

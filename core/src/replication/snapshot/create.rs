@@ -225,7 +225,7 @@ impl State {
         };
         let limit = self.config.limits.log_before_snapshot;
         let bytes = member.node().log_bytes() as u64;
-        progress::compaction_index(&needs, (member.node().first_index(), covered), bytes, limit)
+        progress::compaction_index(&needs, member.node().first_index(), covered, bytes, limit)
     }
 
     /// Returns the indexes of the snapshots that recovery or a transfer still needs, or `None` if

@@ -19,7 +19,7 @@ const READ_BYTES: usize = 4 << 20;
 
 /// Loads the ring's snapshot at `index`, which a mark in the WAL refers to.
 pub async fn load_ring(disk: &DiskHandle, index: LogIndex) -> Result<RingState, SnapshotError> {
-    let mut reader = SnapshotReader::open(disk.clone(), (GroupId::RING, index), READ_BYTES).await?;
+    let mut reader = SnapshotReader::open(disk.clone(), GroupId::RING, index, READ_BYTES).await?;
     let first = first_chunk(&mut reader).await;
     // Close the file before reporting any read error.
     let closed = reader.close().await;
@@ -35,7 +35,7 @@ pub async fn load_shard(
     index: LogIndex,
 ) -> Result<(Store, ShardSnapshotState), SnapshotError> {
     let disk = instance.borrow().disk.clone();
-    let mut reader = SnapshotReader::open(disk, (group, index), READ_BYTES).await?;
+    let mut reader = SnapshotReader::open(disk, group, index, READ_BYTES).await?;
     let loaded = read_shard(instance, &mut reader).await;
     let closed = reader.close().await;
     let loaded = loaded?;

@@ -124,7 +124,7 @@ async fn fetch_rest(
         return Ok(StagedSnapshot::Ring(Box::new(RingState::decode_snapshot(meta.state.clone())?)));
     }
     let (mut load, mut store, position) = begin_load(first, &instance.borrow().work)?;
-    let fetched = match fetch_rows(instance, writer, meta, (&mut load, &mut store), from).await {
+    let fetched = match fetch_rows(instance, writer, meta, &mut load, &mut store, from).await {
         Ok(end) => fill_indexes(instance, &mut load, &mut store, end, from).await,
         Err(damage) => Err(damage),
     };
@@ -147,7 +147,8 @@ async fn fetch_rows(
     instance: &InstanceHandle,
     writer: &mut SnapshotWriter,
     meta: &SnapshotMeta,
-    (load, store): (&mut SnapshotLoad, &mut Store),
+    load: &mut SnapshotLoad,
+    store: &mut Store,
     from: &PeerAddr,
 ) -> Result<SnapshotPull, SnapshotError> {
     let (group, index) = (meta.group, meta.index);

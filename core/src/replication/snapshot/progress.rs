@@ -185,7 +185,8 @@ pub struct RetentionNeed {
 /// most twice `limit`, and for snapshot receivers while it is at most four times `limit`.
 pub fn compaction_index(
     needs: &[RetentionNeed],
-    (first, covered): (LogIndex, LogIndex),
+    first: LogIndex,
+    covered: LogIndex,
     bytes: u64,
     limit: u64,
 ) -> LogIndex {
@@ -210,7 +211,7 @@ mod tests {
         let (near, far, sent) = (need(95, false), need(50, false), need(60, true));
         // The log starts at index 41, and a snapshot covers it up to 90.
         let compact_to = |needs: &[RetentionNeed], bytes| {
-            compaction_index(needs, (LogIndex(41), LogIndex(90)), bytes, 100).0
+            compaction_index(needs, LogIndex(41), LogIndex(90), bytes, 100).0
         };
         assert_eq!(compact_to(&[near], 10), 90);
         assert_eq!(compact_to(&[near, far], 200), 50, "retained for a lagging follower");
@@ -229,7 +230,7 @@ mod tests {
         assert_eq!(compact_to(&[near, need(0, false)], 201), 90);
         assert_eq!(compact_to(&[], 10), 90);
         assert_eq!(
-            compaction_index(&[], (LogIndex(96), LogIndex(90)), 10, 100).0,
+            compaction_index(&[], LogIndex(96), LogIndex(90), 10, 100).0,
             95,
             "never before the start"
         );

@@ -43,7 +43,7 @@ pub async fn send_chunks(instance: InstanceHandle, to: PeerAddr, pull: SnapshotP
     };
     // Collect the readers to close, because an open file keeps its disk space even after deletion.
     let mut to_close = Vec::new();
-    let (chunk, read) = match seek(&disk, &pull, (open, position), &mut to_close).await {
+    let (chunk, read) = match seek(&disk, &pull, open, position, &mut to_close).await {
         Ok(Some(reader)) => send_all_but_last(&instance, &key, &pull, reader, &mut to_close).await,
         ended => (pull.chunk, ended.map(|_| None)),
     };
@@ -116,7 +116,8 @@ async fn send_all_but_last(
 async fn seek(
     disk: &DiskHandle,
     pull: &SnapshotPull,
-    (open, position): (Option<OpenReader>, Option<ChunkPosition>),
+    open: Option<OpenReader>,
+    position: Option<ChunkPosition>,
     to_close: &mut Vec<SnapshotReader>,
 ) -> Result<Option<SnapshotReader>, SnapshotError> {
     let wanted = u64::from(pull.chunk);
@@ -130,8 +131,8 @@ async fn seek(
         None => position,
     };
     let position = position.filter(|position| position.chunk <= wanted).unwrap_or_default();
-    let snapshot = (pull.group, pull.index);
-    let mut reader = SnapshotReader::open_at(disk.clone(), snapshot, READ_BYTES, position).await?;
+    let mut reader =
+        SnapshotReader::open_at(disk.clone(), pull.group, pull.index, READ_BYTES, position).await?;
     if wanted >= reader.chunks() {
         // The follower already has all earlier chunks, so there is no need to read them.
         to_close.push(reader);

@@ -61,7 +61,8 @@ impl EntryHeader {
         rest: KeyRef<'_>,
         has_key: bool,
         record: Record<'_>,
-        (number, first): (u8, AsOf),
+        number: u8,
+        first: AsOf,
     ) -> EntryHeader {
         let empty = Varints::default();
         if number > 0 && has_key && record.is_all_visible() {

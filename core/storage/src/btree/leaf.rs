@@ -109,17 +109,18 @@ impl Leaf {
         let written = entries.iter().map(|(_, record)| stamp_of(record)).collect();
         let leaf =
             Leaf::layout_for_bounds([entries[0], entries[entries.len() - 1]], written, PREFIX_MAX);
-        let leaf = leaf.filled_with(entries.iter().copied(), (LEAF_BYTES, entries.len()));
+        let leaf = leaf.filled_with(entries.iter().copied(), LEAF_BYTES, entries.len());
         let taken = leaf.len();
         (leaf, taken)
     }
 
     /// Creates a leaf without entries from its key prefix, key position within rows, and stamp
     /// table.
-    fn empty(prefix: KeyRef<'_>, (at, len): (usize, usize), stamps: &[AsOf]) -> Leaf {
+    fn empty(prefix: KeyRef<'_>, key_position: Range<usize>, stamps: &[AsOf]) -> Leaf {
         let mut bytes = vec![0; HEADER];
         bytes[STAMP_COUNT] = stamps.len() as u8;
-        bytes[KEY_POSITION..HEADER].copy_from_slice(&[at as u8, len as u8]);
+        bytes[KEY_POSITION..HEADER]
+            .copy_from_slice(&[key_position.start as u8, key_position.len() as u8]);
         for stamp in stamps {
             bytes.extend_from_slice(&stamp_bytes(*stamp));
         }
@@ -412,7 +413,7 @@ impl Leaf {
         let Range { start, end } = self.key_position();
         let moved = (start + prefix).checked_sub(self.prefix_len()).filter(|_| start < end);
         let key_position = match moved {
-            Some(start) if start < end && end <= PREFIX_MAX => (start, end - start),
+            Some(start) if start < end && end <= PREFIX_MAX => start..end,
             _ => find_key_position(ends, prefix),
         };
         Leaf::empty(ends[0].0.truncated(prefix), key_position, &stamps)
@@ -421,7 +422,7 @@ impl Leaf {
     /// Fills this empty leaf with the entries of `parts`.
     fn filled(self, parts: &[LeafSlice<'_>]) -> Leaf {
         let count = parts.iter().map(|(_, at)| at.len()).sum();
-        self.filled_with(entries(parts), (usize::MAX, count))
+        self.filled_with(entries(parts), usize::MAX, count)
     }
 
     /// Fills this empty leaf with `entries` up to `size_max` bytes, but with at least one. `count`
@@ -429,7 +430,8 @@ impl Leaf {
     fn filled_with<'a>(
         self,
         entries: impl Iterator<Item = (KeyRef<'a>, Record<'a>)>,
-        (size_max, count): (usize, usize),
+        size_max: usize,
+        count: usize,
     ) -> Leaf {
         let prefix = self.prefix_len();
         let mut bytes = Vec::with_capacity(LEAF_BYTES);
@@ -547,7 +549,7 @@ impl Leaf {
     fn entry_header(&self, rest: KeyRef<'_>, record: Record<'_>) -> EntryHeader {
         let row = record.version.row.unwrap_or_default();
         let has_key = row.get(self.key_position()).is_some_and(|key| rest == key.into());
-        EntryHeader::new(rest, has_key, record, (self.find_stamp(record.version), self.stamp(1)))
+        EntryHeader::new(rest, has_key, record, self.find_stamp(record.version), self.stamp(1))
     }
 
     /// Returns the number of a version's stamp in the stamp table, or 0 if it is absent.
@@ -716,9 +718,8 @@ fn ends<'a>(parts: &[LeafSlice<'a>]) -> [(KeyRef<'a>, Record<'a>); 2] {
     [first.0.get(first.1.start), last.0.get(last.1.end - 1)]
 }
 
-/// Returns the offset and length at which both rows contain their key suffix, or (0, 0) if there is
-/// no such position.
-fn find_key_position(ends: [(KeyRef<'_>, Record<'_>); 2], prefix: usize) -> (usize, usize) {
+/// Returns the byte range in which both rows contain their key suffix, or `0..0` if there is none.
+fn find_key_position(ends: [(KeyRef<'_>, Record<'_>); 2], prefix: usize) -> Range<usize> {
     let [first, last] =
         ends.map(|(key, record)| (key.skip(prefix), record.version.row.unwrap_or_default()));
     let len = first.0.len();
@@ -727,7 +728,7 @@ fn find_key_position(ends: [(KeyRef<'_>, Record<'_>); 2], prefix: usize) -> (usi
     };
     let key_position = (0..KEY_SEARCH_BYTES).find(|at| has_key(last, *at) && has_key(first, *at));
     // The end must fit in a byte, because the start moves toward it when the prefix grows.
-    key_position.filter(|at| at + len <= PREFIX_MAX).map_or((0, 0), |at| (at, len))
+    key_position.filter(|at| at + len <= PREFIX_MAX).map_or(0..0, |at| at..at + len)
 }
 
 /// Chooses a stamp table: the most frequent stamps, or the oldest one if none is frequent enough.

@@ -181,17 +181,19 @@ impl SnapshotReader {
     /// `block_bytes`.
     pub async fn open(
         disk: DiskHandle,
-        snapshot: (GroupId, LogIndex),
+        group: GroupId,
+        index: LogIndex,
         block_bytes: usize,
     ) -> Result<SnapshotReader, SnapshotError> {
-        SnapshotReader::open_at(disk, snapshot, block_bytes, ChunkPosition::default()).await
+        SnapshotReader::open_at(disk, group, index, block_bytes, ChunkPosition::default()).await
     }
 
     /// Like [`SnapshotReader::open`], but resumes at `position`. Starts from the beginning if that
     /// position belongs to a file with a different footer.
     pub async fn open_at(
         disk: DiskHandle,
-        (group, index): (GroupId, LogIndex),
+        group: GroupId,
+        index: LogIndex,
         block_bytes: usize,
         position: ChunkPosition,
     ) -> Result<SnapshotReader, SnapshotError> {

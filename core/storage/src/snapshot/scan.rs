@@ -16,7 +16,7 @@ use itertools::Itertools;
 
 use super::SnapshotMeta;
 use super::chunk::{ChunkKind, ChunkRow, HEADER, begin, seal};
-use crate::dropped_buckets::DroppedBuckets;
+use crate::dropped_buckets::{DroppedBuckets, KeyPosition};
 use crate::key::{Key, KeyRef};
 use crate::mvcc_tree::VersionChain;
 use crate::store::{GcPin, Store, TableStorage};
@@ -114,8 +114,10 @@ impl SnapshotScan {
         let dropped = &*self.dropped.borrow();
         let keys = self.tables.iter().enumerate().flat_map(|(nth, rows)| {
             let after = self.after.as_ref().filter(|_| nth == 0);
-            let from =
-                after.map_or((BucketId(0), None), |(bucket, key)| (*bucket, Some(key.as_slice())));
+            let from = after.map_or(KeyPosition::START, |(bucket, key)| KeyPosition {
+                bucket: *bucket,
+                after: Some(key.as_slice()),
+            });
             // If a dropped bucket has returned, order the copy of a key first, because it has the
             // version that the snapshot needs.
             let copied = dropped.keys_of(rows.storage_id, from);

@@ -108,7 +108,7 @@ async fn write_file(disk: DiskHandle, chunks: Vec<Bytes>) -> Result<(), Snapshot
 }
 
 async fn read_file(disk: DiskHandle, index: LogIndex) -> Result<Vec<Bytes>, SnapshotError> {
-    let mut reader = SnapshotReader::open(disk, (GroupId(3), index), 700).await?;
+    let mut reader = SnapshotReader::open(disk, GroupId(3), index, 700).await?;
     let mut chunks = Vec::new();
     while let Some(chunk) = reader.next_chunk().await? {
         chunks.push(chunk);

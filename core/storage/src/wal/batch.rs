@@ -78,7 +78,7 @@ pub(super) fn size_on_disk(payload: usize) -> usize {
 
 /// Fills in the header of `bytes`, whose payload starts at `HEADER`, and pads it to a sector
 /// boundary.
-pub(super) fn seal(bytes: &mut Vec<u8>, (segment_seq, salt): (u64, u64), lsn: Lsn, records: u32) {
+pub(super) fn seal(bytes: &mut Vec<u8>, segment_seq: u64, salt: u64, lsn: Lsn, records: u32) {
     let payload = bytes.len() - HEADER;
     let len = u32::try_from(payload).expect("a batch is far below 4 GiB");
     bytes[0..4].copy_from_slice(&MAGIC);

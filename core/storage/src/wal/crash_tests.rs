@@ -551,7 +551,7 @@ fn recover_crafted(lsn: u64, write: impl Fn(&mut Writer)) -> Result<(Wal, Recove
     w.raw(&[0; batch::HEADER]);
     write(&mut w);
     let mut bytes = w.into_vec();
-    batch::seal(&mut bytes, (1, SALT), Lsn(lsn), 2);
+    batch::seal(&mut bytes, 1, SALT, Lsn(lsn), 2);
     let mut disk = written_log(1);
     *disk.file("wal/0000000000000001") = bytes;
     recover_on(&mut disk, OWNER)
@@ -631,7 +631,7 @@ fn a_copied_log_is_refused() {
 fn a_newer_log_is_refused() {
     let mut bytes = vec![0; batch::HEADER];
     bytes.extend_from_slice(&[1, 200, 1]);
-    batch::seal(&mut bytes, (1, SALT), Lsn(1), 1);
+    batch::seal(&mut bytes, 1, SALT, Lsn(1), 1);
     let mut disk = written_log(1);
     disk.file("wal/0000000000000001")[..512].copy_from_slice(&bytes);
     let outcome = recover_on(&mut disk, OWNER);
@@ -719,7 +719,7 @@ fn client_data_cannot_forge_a_batch() {
         w.raw(&[0; batch::HEADER]);
         entry(1, lsn, b"forged").write(&mut w);
         let mut bytes = w.into_vec();
-        batch::seal(&mut bytes, (1, salt), Lsn(lsn), 1);
+        batch::seal(&mut bytes, 1, salt, Lsn(lsn), 1);
         bytes
     };
     let segment = "wal/0000000000000001";

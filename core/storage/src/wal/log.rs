@@ -190,7 +190,8 @@ struct GroupRetention {
 impl Wal {
     pub(super) fn new(
         config: WalConfig,
-        (owner, salt): (WalOwner, u64),
+        owner: WalOwner,
+        salt: u64,
         tracker: RetentionTracker,
         durable: Lsn,
         leftover: bool,
@@ -410,8 +411,7 @@ impl Wal {
         let last_lsn = Lsn(batch.first_lsn.0 + u64::from(batch.records) - 1);
         let mut bytes = batch.bytes.into_vec();
         bytes.splice(HEADER..HEADER, preamble.bytes);
-        let origin = (segment.seq, self.salt);
-        seal(&mut bytes, origin, batch.first_lsn, batch.records + preamble.records);
+        seal(&mut bytes, segment.seq, self.salt, batch.first_lsn, batch.records + preamble.records);
         let bytes_on_disk = bytes.len() as u64;
         assert!(
             segment.end + bytes_on_disk <= segment.len,

@@ -443,8 +443,8 @@ impl Replay {
         let groups = self.groups.into_iter().map(|(id, group)| (id, group.finish())).collect();
         let recovered = RecoveredWal { groups, durable, torn_at: self.torn_at, fresh };
         let leftover = self.empty_segment.is_some();
-        let identity = (self.owner, self.salt.unwrap_or(salt));
-        (Wal::new(config, identity, self.tracker, durable, leftover), recovered)
+        let salt = self.salt.unwrap_or(salt);
+        (Wal::new(config, self.owner, salt, self.tracker, durable, leftover), recovered)
     }
 }
 

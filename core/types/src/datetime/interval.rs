@@ -100,11 +100,17 @@ impl Interval {
     pub fn multiply(self, factor: f64) -> SqlResult<Interval> {
         let months = to_i32(f64::from(self.months) * factor)?;
         let days = to_i32(f64::from(self.days) * factor)?;
-        let remainders = (
+        let (month_fraction, day_fraction) = (
             f64::from(self.months) * factor - f64::from(months),
             f64::from(self.days) * factor - f64::from(days),
         );
-        Interval::cascade_fractions(months, days, self.micros as f64 * factor, remainders)
+        Interval::cascade_fractions(
+            months,
+            days,
+            self.micros as f64 * factor,
+            month_fraction,
+            day_fraction,
+        )
     }
 
     /// Implements `interval / float8`. Errors: 22012 for a zero divisor, 22008 on overflow.
@@ -114,22 +120,30 @@ impl Interval {
         }
         let (months, days) = (f64::from(self.months) / divisor, f64::from(self.days) / divisor);
         let whole = (to_i32(months)?, to_i32(days)?);
-        let remainders = (months - f64::from(whole.0), days - f64::from(whole.1));
-        Interval::cascade_fractions(whole.0, whole.1, self.micros as f64 / divisor, remainders)
+        let (month_fraction, day_fraction) =
+            (months - f64::from(whole.0), days - f64::from(whole.1));
+        Interval::cascade_fractions(
+            whole.0,
+            whole.1,
+            self.micros as f64 / divisor,
+            month_fraction,
+            day_fraction,
+        )
     }
 
-    /// Builds an interval, cascading `remainders` (the fractional month and the fractional day)
-    /// into smaller units.
+    /// Builds an interval, cascading the fractional month and the fractional day into smaller
+    /// units.
     fn cascade_fractions(
         months: i32,
         days: i32,
         micros: f64,
-        remainders: (f64, f64),
+        month_fraction: f64,
+        day_fraction: f64,
     ) -> SqlResult<Interval> {
         let day_seconds = 86_400.0;
-        let more_days = round_to_micro(remainders.0 * MONTH_DAYS as f64);
+        let more_days = round_to_micro(month_fraction * MONTH_DAYS as f64);
         let mut seconds =
-            round_to_micro((remainders.1 + more_days - more_days.trunc()) * day_seconds);
+            round_to_micro((day_fraction + more_days - more_days.trunc()) * day_seconds);
         let mut days = i64::from(days) + more_days as i64;
         if seconds.abs() >= day_seconds {
             let whole = (seconds / day_seconds).trunc();

@@ -410,7 +410,7 @@ impl<'v> PathEvaluator<'v> {
                 if matches_root && results.is_none() {
                     return Ok(true);
                 }
-                Ok(lenient.descend((*first, *last), 1, rest, value, results)? || matches_root)
+                Ok(lenient.descend(*first, *last, 1, rest, value, results)? || matches_root)
             }
             Step::Filter(condition) => {
                 let within = PathEvaluator { current: &value, ..self };
@@ -476,16 +476,16 @@ impl<'v> PathEvaluator<'v> {
     }
 
     /// Implements `.**`: applies `rest` to each descendant of `value` whose depth is within
-    /// `levels`. The children of `value` are at depth `level`.
+    /// `first..=last`. The children of `value` are at depth `level`.
     fn descend(
         self,
-        levels: (u32, u32),
+        first: u32,
+        last: u32,
         level: u32,
         rest: &'v [Step],
         value: Cow<'v, Json>,
         mut results: ItemSink<'_, 'v>,
     ) -> SqlResult<bool> {
-        let (first, last) = levels;
         let parts: Vec<&'v Json> = match (elements_of(&value), fields_of(&value)) {
             _ if level > last => return Ok(false),
             (Some(elements), _) => elements.iter().collect(),
@@ -496,13 +496,14 @@ impl<'v> PathEvaluator<'v> {
         for part in parts {
             self.context.budget.charge(1)?;
             let is_wanted =
-                level >= first || levels == (LAST_LEVEL, LAST_LEVEL) && part.is_scalar();
+                level >= first || (first, last) == (LAST_LEVEL, LAST_LEVEL) && part.is_scalar();
             if is_wanted {
                 is_any |= self.apply_steps(rest, Cow::Borrowed(part), results.as_deref_mut())?;
             }
             if level < last && !(is_any && results.is_none()) {
                 let part = Cow::Borrowed(part);
-                is_any |= self.descend(levels, level + 1, rest, part, results.as_deref_mut())?;
+                is_any |=
+                    self.descend(first, last, level + 1, rest, part, results.as_deref_mut())?;
             }
             if is_any && results.is_none() {
                 break;

@@ -3,6 +3,7 @@
 
 use basalt_catalog::ddl::Functions;
 use basalt_expr::function::{self, ANY, ANY_ARRAY, Function, SAME_ARRAY, Volatility};
+use basalt_types::function_def::ArgumentStyle;
 use basalt_types::{Datum, SqlType, quote_identifier};
 
 use crate::pg_catalog::types;
@@ -17,8 +18,8 @@ pub(super) fn describe(
     let [Datum::Oid(oid)] = args else { return None };
     if let Some(def) = user_functions.by_oid(*oid) {
         return Some(match name {
-            "pg_get_function_arguments" => Some(def.arguments(true, true)),
-            "pg_get_function_identity_arguments" => Some(def.arguments(true, false)),
+            "pg_get_function_arguments" => Some(def.arguments(ArgumentStyle::Full)),
+            "pg_get_function_identity_arguments" => Some(def.arguments(ArgumentStyle::Identity)),
             "pg_get_function_result" => Some(def.result()),
             "pg_get_functiondef" => Some(def.definition()),
             "pg_get_function_sqlbody" => def.sql_body(),
