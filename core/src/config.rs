@@ -112,7 +112,7 @@ pub struct Times {
     /// The interval between status reports to the ring leader.
     pub report: Duration,
     /// How long a statement waits for a leader before it fails.
-    pub statement_patience: Duration,
+    pub leader_wait_timeout: Duration,
     /// The interval between attempts to join a cluster.
     pub join_retry: Duration,
 }
@@ -178,7 +178,7 @@ impl Default for Times {
         Times {
             group: GroupTiming::default(),
             report: Duration::from_millis(250),
-            statement_patience: Duration::from_secs(10),
+            leader_wait_timeout: Duration::from_secs(10),
             join_retry: Duration::from_millis(250),
         }
     }

@@ -122,14 +122,14 @@ impl Instance {
                     state.on_wal_io_done(&self.state, op, &result);
                 }
             }
-            Event::Inspect { request, what: Inspect::Cluster } => {
+            Event::Inspect { request, subject: Inspect::Cluster } => {
                 state.spawner.spawn(crate::monitor::inspect::handle_cluster_page(
                     self.state.clone(),
                     request,
                 ));
             }
-            Event::Inspect { request, what } => {
-                let body = state.inspect(what);
+            Event::Inspect { request, subject } => {
+                let body = state.inspect(subject);
                 effects.push(Effect::Inspected { request, body });
             }
             Event::Memory(held) => state.record_memory_sample(held),
@@ -195,9 +195,9 @@ impl Instance {
         let state = &mut *self.state.borrow_mut();
         let disk = state.disk.clone();
         state.replication.persistence.flush(&disk);
-        state
-            .effects
-            .extend(disk.take_ops().into_iter().map(|(op, kind)| Effect::Disk { op, what: kind }));
+        state.effects.extend(
+            disk.take_ops().into_iter().map(|(op, kind)| Effect::Disk { op, operation: kind }),
+        );
         state.flush_raft();
         state.track_leader_changes();
         state.flush_clients();
@@ -342,7 +342,7 @@ impl State {
         let Some(sender) = self.instance_at(&from) else { return };
         match kind {
             ResponseKind::StillRunning => {
-                let deadline = self.now.mono + self.config.times.statement_patience;
+                let deadline = self.now.mono + self.config.times.leader_wait_timeout;
                 self.rpc.requests.extend_deadline(id, sender, deadline);
             }
             ResponseKind::WrongBootId(boot) => {

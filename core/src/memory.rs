@@ -6,7 +6,7 @@
 //!   │ rows · logs · statements │ sessions, plans, buffers │   refused: growth, then deletes and statements
 //! ```
 //! The instance counts the memory of its rows, in-memory Raft logs and running statements. The host
-//! periodically measures the whole process ([`HeldMemory`]). The difference changes slowly, so
+//! periodically measures the whole process ([`AllocatorMemory`]). The difference changes slowly, so
 //! current use is estimated as the current count plus the last measured difference. Writes and
 //! garbage collection therefore affect the estimate immediately.
 //!
@@ -19,7 +19,7 @@ use std::time::Duration;
 use basalt_base::SqlResult;
 use basalt_consensus::group::Group;
 use basalt_exec::Memory;
-use basalt_runtime::HeldMemory;
+use basalt_runtime::AllocatorMemory;
 use basalt_runtime::memory::{MemoryDemand, MemoryRequest, MemoryUse};
 use basalt_session::Interrupt;
 use basalt_shard::ShardReplica;
@@ -68,7 +68,7 @@ impl State {
 
     /// Records a memory measurement from the host and resizes the statement memory pools to the
     /// remaining capacity. Clears the plan cache if no capacity remains.
-    pub fn record_memory_sample(&mut self, held: HeldMemory) {
+    pub fn record_memory_sample(&mut self, held: AllocatorMemory) {
         let uncounted = held.allocated.saturating_sub(self.counted_bytes());
         self.memory_sample =
             MemorySample { uncounted, resident: held.resident, ..self.memory_sample };
@@ -159,7 +159,7 @@ pub async fn wait_for_memory(
     wanted: MemoryRequest,
     interrupt: &Interrupt,
 ) -> SqlResult<()> {
-    let deadline = instance.borrow().now.mono + instance.borrow().config.times.statement_patience;
+    let deadline = instance.borrow().now.mono + instance.borrow().config.times.leader_wait_timeout;
     loop {
         let admitted = instance.borrow_mut().admit(wanted);
         let should_give_up =

@@ -328,7 +328,7 @@ impl State {
 
     /// Returns the deadline for a wait for a leader that starts now.
     pub fn leader_wait_deadline(&self) -> Mono {
-        self.now.mono + self.config.times.statement_patience
+        self.now.mono + self.config.times.leader_wait_timeout
     }
 
     /// Records, for `pg_stat_activity`, that the session `pid` has started to wait for `event`. For

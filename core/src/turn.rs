@@ -49,7 +49,7 @@ impl State {
         }
         self.query.scheduler.begin_turn();
         self.clients.begin_turn();
-        let until = now + self.config.times.statement_patience;
+        let until = now + self.config.times.leader_wait_timeout;
         let advances = |group: &Group| is_due || group.has_new_role();
         if let Some(ring) = &mut self.ring
             && advances(&ring.group)
@@ -146,7 +146,7 @@ impl State {
     pub fn track_leader_changes(&mut self) {
         let now = self.now.mono;
         let soon = now + self.config.times.group.election_timeout();
-        let later = now + self.config.times.statement_patience / PROPOSAL_GRACE_DIVISOR;
+        let later = now + self.config.times.leader_wait_timeout / PROPOSAL_GRACE_DIVISOR;
         if let Some(ring) = &self.ring {
             BucketMap::refresh(&mut self.bucket_map, &ring.state);
         }
@@ -174,14 +174,14 @@ impl State {
         let ticket = self.replication.persistence.persist(GroupId::RING, &ready);
         let persisted = std::mem::take(&mut ready.persisted_messages);
         ring.group.hold(ready.number, ticket, persisted);
-        ring.sync_role(self.now.mono, self.now.mono + self.config.times.statement_patience);
+        ring.sync_role(self.now.mono, self.now.mono + self.config.times.leader_wait_timeout);
         self.install_snapshot(GroupId::RING, &ready);
         self.send_ready(GroupId::RING, &mut ready);
         let Some(ring) = &mut self.ring else { return true };
         let applied = ready.committed.iter().try_for_each(|entry| ring.apply(entry));
         ring.group.applied(ring.applied);
-        if let Err(why) = applied {
-            self.stop(StopReason::Unusable(why));
+        if let Err(reason) = applied {
+            self.stop(StopReason::Unusable(reason));
         }
         true
     }
@@ -196,7 +196,7 @@ impl State {
         let ticket = self.replication.persistence.persist(group, &ready);
         let persisted = std::mem::take(&mut ready.persisted_messages);
         shard.group.hold(ready.number, ticket, persisted);
-        shard.handle_role_change(self.now.mono + self.config.times.statement_patience);
+        shard.handle_role_change(self.now.mono + self.config.times.leader_wait_timeout);
         self.leader.set_term(shard.leader_term(), |_| LeaderState::default());
         self.install_snapshot(group, &ready);
         self.send_ready(group, &mut ready);

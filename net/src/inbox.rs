@@ -92,7 +92,7 @@ pub enum ReactorInput<P: Platform, M> {
         msg: M,
     },
     Inspect {
-        what: Inspect,
+        subject: Inspect,
         reply: oneshot::Sender<String>,
     },
 }

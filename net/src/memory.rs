@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use basalt_core::runtime::{HeldMemory, Mono};
+use basalt_core::runtime::{AllocatorMemory, Mono};
 
 /// The interval between measurements. A busy instance can allocate a few megabytes in this time.
 const MEASURE_INTERVAL: Duration = Duration::from_millis(50);
@@ -16,13 +16,13 @@ const MEASURE_INTERVAL: Duration = Duration::from_millis(50);
 /// The memory measurement shared by all instances of the process.
 #[derive(Debug)]
 pub struct ProcessMemory {
-    measure: fn() -> HeldMemory,
+    measure: fn() -> AllocatorMemory,
     /// The sum of the bytes that each instance accounted for at its last measurement.
     counted: AtomicU64,
 }
 
 impl ProcessMemory {
-    pub fn new(measure: fn() -> HeldMemory) -> Arc<ProcessMemory> {
+    pub fn new(measure: fn() -> AllocatorMemory) -> Arc<ProcessMemory> {
         Arc::new(ProcessMemory { measure, counted: AtomicU64::new(0) })
     }
 }
@@ -43,7 +43,7 @@ impl MemoryShare {
 
     /// Returns the instance's share of the process's memory, or `None` if no measurement is due.
     /// `counted` returns the bytes that the instance accounts for.
-    pub fn measure(&mut self, now: Mono, counted: impl FnOnce() -> u64) -> Option<HeldMemory> {
+    pub fn measure(&mut self, now: Mono, counted: impl FnOnce() -> u64) -> Option<AllocatorMemory> {
         if now < self.next {
             return None;
         }
@@ -52,10 +52,10 @@ impl MemoryShare {
         // Wrapping arithmetic makes the delta correct even if it is negative.
         let change = own.wrapping_sub(std::mem::replace(&mut self.counted, own));
         let all = self.process.counted.fetch_add(change, Ordering::Relaxed).wrapping_add(change);
-        let HeldMemory { allocated, resident } = (self.process.measure)();
+        let AllocatorMemory { allocated, resident } = (self.process.measure)();
         let share =
             |held: u64| (u128::from(held) * u128::from(own) / u128::from(all.max(own))) as u64;
-        Some(HeldMemory { allocated: share(allocated), resident: share(resident) })
+        Some(AllocatorMemory { allocated: share(allocated), resident: share(resident) })
     }
 }
 
@@ -71,10 +71,10 @@ mod tests {
 
     #[test]
     fn shares_are_proportional_to_counted_bytes() {
-        let process = ProcessMemory::new(|| HeldMemory { allocated: 1200, resident: 2400 });
+        let process = ProcessMemory::new(|| AllocatorMemory { allocated: 1200, resident: 2400 });
         let mut first = MemoryShare::new(process.clone());
         let mut second = MemoryShare::new(process.clone());
-        let held = |allocated, resident| Some(HeldMemory { allocated, resident });
+        let held = |allocated, resident| Some(AllocatorMemory { allocated, resident });
         assert_eq!(
             first.measure(Mono(0), || 300),
             held(1200, 2400),

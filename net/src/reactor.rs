@@ -76,8 +76,8 @@ pub struct BoundAddresses {
 /// An error starting a reactor.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    #[error("cannot listen on {address} for {what}: {source}")]
-    Listen { what: &'static str, address: String, source: io::Error },
+    #[error("cannot listen on {address} for {subject}: {source}")]
+    Listen { subject: &'static str, address: String, source: io::Error },
     #[error("cannot start instance thread: {0}")]
     Thread(io::Error),
     #[error("cannot pin an instance to core {core}: {source}")]
@@ -165,7 +165,7 @@ impl<P: Platform> Listeners<P> {
 
 async fn listen<P: Platform>(
     platform: &P,
-    what: &'static str,
+    subject: &'static str,
     endpoint: Endpoint,
 ) -> Result<P::Listener, StartError> {
     platform.listen(&endpoint).await.map_err(|source| {
@@ -173,7 +173,7 @@ async fn listen<P: Platform>(
             Endpoint::Tcp(address) => address,
             Endpoint::Unix(path) => path.display().to_string(),
         };
-        StartError::Listen { what, address, source }
+        StartError::Listen { subject, address, source }
     })
 }
 
@@ -388,11 +388,11 @@ impl<P: Platform, M: Machine> Reactor<P, M> {
                 self.links.on_requester_disconnected(requester)
             }
             ReactorInput::Peer { from, msg } => Some(Event::Peer { from, msg }),
-            ReactorInput::Inspect { what, reply } => {
+            ReactorInput::Inspect { subject, reply } => {
                 let request = self.next_inspection;
                 self.next_inspection += 1;
                 self.inspections.insert(request, reply);
-                Some(Event::Inspect { request, what })
+                Some(Event::Inspect { request, subject })
             }
         }
     }
@@ -421,9 +421,9 @@ impl<P: Platform, M: Machine> Reactor<P, M> {
                     Ok(false) => add(&self.inbox.counters.peer_messages_dropped, 1),
                     Err(msg) => self.links.send(to, lane, &msg, now),
                 },
-                Effect::Disk { op, what } => {
+                Effect::Disk { op, operation } => {
                     add(&self.inbox.counters.disk_operations, 1);
-                    self.disk.submit(op, what);
+                    self.disk.submit(op, operation);
                 }
                 Effect::Close { conn } => self.clients.close(conn),
                 Effect::Throttle { conn, paused } => self.clients.throttle(conn, paused),

@@ -178,11 +178,11 @@ impl Toy {
                 let (file, open) = (FileId(1), OpId(self.next_op));
                 let write = OpId(self.next_op + 1);
                 self.next_op += 2;
-                let what = DiskOp::Open { file, path: "toy".into(), mode: OpenMode::Create };
-                effects.push(Effect::Disk { op: open, what });
+                let operation = DiskOp::Open { file, path: "toy".into(), mode: OpenMode::Create };
+                effects.push(Effect::Disk { op: open, operation });
                 let data = Bytes::from(text.to_owned());
-                let what = DiskOp::WriteAt { file, offset: 0, data, then: Sync::Data };
-                effects.push(Effect::Disk { op: write, what });
+                let operation = DiskOp::WriteAt { file, offset: 0, data, then: Sync::Data };
+                effects.push(Effect::Disk { op: write, operation });
                 self.writes.insert(write, conn);
             }
             ["tick", ms] => {

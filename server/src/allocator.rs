@@ -6,7 +6,7 @@
 
 use std::os::raw::c_char;
 
-use basalt_core::runtime::HeldMemory;
+use basalt_core::runtime::AllocatorMemory;
 use tikv_jemalloc_ctl::{epoch, stats};
 
 #[global_allocator]
@@ -19,11 +19,11 @@ static SETTINGS: Option<&'static c_char> =
     Some(unsafe { &*c"background_thread:true,dirty_decay_ms:1000,muzzy_decay_ms:0".as_ptr() });
 
 /// Returns the bytes currently allocated and resident in this process, according to jemalloc.
-pub fn memory_usage() -> HeldMemory {
+pub fn memory_usage() -> AllocatorMemory {
     // Refreshing and reading the statistics fail only if jemalloc was built without them.
     let _ = epoch::advance();
     let bytes = |read: tikv_jemalloc_ctl::Result<usize>| read.map_or(0, |bytes| bytes as u64);
-    HeldMemory {
+    AllocatorMemory {
         allocated: bytes(stats::allocated::read()),
         resident: bytes(stats::resident::read()),
     }

@@ -145,7 +145,7 @@ struct PlanSource {
 }
 
 /// Prints a line to standard output, ignoring errors such as a closed pipe.
-macro_rules! say {
+macro_rules! print_line {
     ($($part:tt)*) => {{
         use std::io::Write as _;
         let _ = writeln!(std::io::stdout(), $($part)*);
@@ -203,7 +203,7 @@ fn main() -> ExitCode {
             run_mutants(seeds, only.as_deref(), jobs, &subject)
         }
         CliCommand::Plan { which: source } => chosen_plan(&source).map(|plan| {
-            say!("{}", plan.to_json());
+            print_line!("{}", plan.to_json());
             0
         }),
         CliCommand::Replay { dir } => replay(&dir),
@@ -271,7 +271,7 @@ fn print_echo(window: Option<(u64, u64)>) -> Result<u8, String> {
     let plan = Plan::from_json(&text)?;
     let echo = run_digest(&plan, window.map(|(from, to)| EventWindow { from, to }));
     let line = serde_json::to_string(&echo).map_err(|e| e.to_string())?;
-    say!("{ECHO_PREFIX}{line}");
+    print_line!("{ECHO_PREFIX}{line}");
     Ok(0)
 }
 
@@ -312,8 +312,8 @@ fn run_traced(plan: &Plan, path: &Path) -> Result<Verdict, String> {
 
 fn finish_one(plan: &Plan, verdict: &Verdict, bundle_options: &BundleOptions) -> u8 {
     let dir = report::bundle_dir(&bundle_options.bundles, plan);
-    say!("{}", report::describe(plan, verdict, &report::plan_file(&dir)).trim_end());
-    say!(
+    print_line!("{}", report::describe(plan, verdict, &report::plan_file(&dir)).trim_end());
+    print_line!(
         "simulated {:.1} s, events {}, operations acknowledged {}",
         verdict.simulated_ns as f64 / 1e9,
         verdict.events,
@@ -322,7 +322,7 @@ fn finish_one(plan: &Plan, verdict: &Verdict, bundle_options: &BundleOptions) ->
     let Some(failure) = &verdict.failure else { return 0 };
     let bounds = shrink_limits(bundle_options);
     match report::write_bundle(&bundle_options.bundles, plan, verdict, bounds, &mut |_, _| {}) {
-        Ok(bundle) => say!("{}", describe_bundle(plan, &bundle)),
+        Ok(bundle) => print_line!("{}", describe_bundle(plan, &bundle)),
         Err(error) => report_bundle_error(bundle_options, &error),
     }
     failure.check.exit_status()
@@ -368,7 +368,7 @@ fn replay(dir: &Path) -> Result<u8, String> {
         let name = path.display().to_string();
         let status = match replay_recording(&name, &path) {
             Ok(replayed) => {
-                say!("{name}: {}", replayed.describe());
+                print_line!("{name}: {}", replayed.describe());
                 replayed.exit_status()
             }
             Err(message) => {
@@ -390,9 +390,9 @@ fn replay_bundle(dir: &Path) -> Result<u8, String> {
     let file = report::plan_file(dir);
     let plan = read_plan(&file)?;
     let verdict = run(&plan);
-    say!("{}", report::describe(&plan, &verdict, &file).trim_end());
+    print_line!("{}", report::describe(&plan, &verdict, &file).trim_end());
     if let Err(message) = compare(&plan, &verdict, &echo_command) {
-        say!("check determinism failed: {message}");
+        print_line!("check determinism failed: {message}");
         return Ok(Check::Determinism.exit_status());
     }
     Ok(verdict.failure.map_or(0, |failure| failure.check.exit_status()))
@@ -449,7 +449,7 @@ fn run_sweep(
             };
             let file = report::plan_file(&report::bundle_dir(&bundle_options.bundles, plan));
             let text = report::describe(plan, verdict, &file);
-            progress.suspend(|| say!("{}", text.trim_end()));
+            progress.suspend(|| print_line!("{}", text.trim_end()));
             let mut bounds = shrink_limits(bundle_options);
             bounds.runs *= u32::from(earlier < SHRUNK_PER_SWEEP);
             let bundle = report::write_bundle(
@@ -461,7 +461,9 @@ fn run_sweep(
             );
             let (seed, scenario) = (plan.seed, &plan.scenario);
             progress.suspend(|| match bundle {
-                Ok(b) => say!("seed {seed} scenario {scenario}: {}\n", describe_bundle(plan, &b)),
+                Ok(b) => {
+                    print_line!("seed {seed} scenario {scenario}: {}\n", describe_bundle(plan, &b))
+                }
                 Err(error) => report_bundle_error(bundle_options, &error),
             });
         }
@@ -491,11 +493,11 @@ fn coverage_gaps(summary: &SweepSummary) -> Vec<String> {
 
 fn print_summary(summary: &SweepSummary, gaps: &[String]) {
     for gap in gaps {
-        say!("{gap}");
+        print_line!("{gap}");
     }
     for done in summary.failures() {
         if let Some(failure) = &done.failure {
-            say!(
+            print_line!(
                 "failing: seed {} scenario {} check {}",
                 done.seed,
                 done.scenario,
@@ -504,10 +506,10 @@ fn print_summary(summary: &SweepSummary, gaps: &[String]) {
         }
     }
     if let Some(moves) = summary.migrations_line() {
-        say!("{moves}");
+        print_line!("{moves}");
     }
-    say!("{}", summary.rates_line());
-    say!("{}", summary.last_line());
+    print_line!("{}", summary.rates_line());
+    print_line!("{}", summary.last_line());
 }
 
 fn summary_json(summary: &SweepSummary) -> String {
@@ -556,7 +558,7 @@ fn run_shrink(
     let plan = chosen_plan(source)?;
     let verdict = run(&plan);
     let Some(failure) = &verdict.failure else {
-        say!("seed {} scenario {} does not fail", plan.seed, plan.scenario);
+        print_line!("seed {} scenario {} does not fail", plan.seed, plan.scenario);
         return Ok(0);
     };
     let progress = progress_bar(u64::from(runs));
@@ -579,15 +581,15 @@ fn run_shrink(
     match &bundle.shrunk {
         Some(shrunk) => {
             let minimal = bundle.dir.join("minimal.json");
-            say!("{}", report::describe(&shrunk.plan, &shrunk.verdict, &minimal).trim_end());
+            print_line!("{}", report::describe(&shrunk.plan, &shrunk.verdict, &minimal).trim_end());
         }
         None => {
             let file = report::plan_file(&bundle.dir);
-            say!("{}", report::describe(&plan, &verdict, &file).trim_end());
-            say!("no smaller plan found");
+            print_line!("{}", report::describe(&plan, &verdict, &file).trim_end());
+            print_line!("no smaller plan found");
         }
     }
-    say!("{}", describe_bundle(&plan, &bundle));
+    print_line!("{}", describe_bundle(&plan, &bundle));
     Ok(failure.check.exit_status())
 }
 
@@ -639,7 +641,7 @@ fn run_mutants(
     for result in &results {
         print_mutant_result(result);
     }
-    say!("mutants {}, caught {caught}, by an expected check {fitting}", results.len());
+    print_line!("mutants {}, caught {caught}, by an expected check {fitting}", results.len());
     Ok(u8::from(fitting < results.len()))
 }
 
@@ -650,43 +652,45 @@ fn print_mutant_result(caught: &MutantResult) {
     let line = |catch: &Detection, note: &str| {
         let Detection { seeds, check, message } = catch;
         let message: String = message.chars().take(100).collect();
-        say!("{name:<20} seeds {seeds:>6}  by {check:<16} {note} {expected_checks:<36} {message}");
+        print_line!(
+            "{name:<20} seeds {seeds:>6}  by {check:<16} {note} {expected_checks:<36} {message}"
+        );
     };
     if let Some(catch) = &caught.unexpected {
         line(catch, "not in");
     }
     match &caught.expected {
         Some(catch) => line(catch, "one of"),
-        None => say!("{name:<20} missed by {expected_checks}"),
+        None => print_line!("{name:<20} missed by {expected_checks}"),
     }
 }
 
 fn list() {
-    say!("scenarios");
+    print_line!("scenarios");
     for scenario in SCENARIOS {
-        say!("  {:<16} {}", scenario.name, scenario.description);
+        print_line!("  {:<16} {}", scenario.name, scenario.description);
     }
-    say!("faults");
+    print_line!("faults");
     for kind in FaultKind::ALL {
         let damage = match kind.damage() {
             faults::Damage::None => "",
             faults::Damage::OneCopy => " (damages one replica)",
             faults::Damage::BeyondBudget => " (beyond budget only)",
         };
-        say!("  {:>2} {:<24} {}{damage}", kind.id(), kind.name(), kind.description());
+        print_line!("  {:>2} {:<24} {}{damage}", kind.id(), kind.name(), kind.description());
     }
-    say!("workloads");
+    print_line!("workloads");
     for (name, description) in WORKLOADS {
-        say!("  {name:<16} {description}");
+        print_line!("  {name:<16} {description}");
     }
-    say!("checks");
+    print_line!("checks");
     for (check, description) in Check::ALL {
-        say!("  {:<16} {description}", check.name());
+        print_line!("  {:<16} {description}", check.name());
     }
-    say!("subjects");
+    print_line!("subjects");
     for capabilities in SUBJECTS {
         let bugs: Vec<&str> = mutants(capabilities.subject).iter().map(|m| m.name).collect();
-        say!("  {:<16} bugs: {}", capabilities.subject, bugs.join(", "));
+        print_line!("  {:<16} bugs: {}", capabilities.subject, bugs.join(", "));
     }
 }
 

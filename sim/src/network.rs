@@ -410,9 +410,9 @@ impl Network {
         let queued_ns = now_ns.max(link.wire_free_ns) + bytes.len() as u64 * 1_000_000_000 / rate;
         let sent_ns = queued_ns.min(now_ns + WIRE_WAIT_NS_MAX);
         link.wire_free_ns = sent_ns;
-        let spread_ns = base_ns / 8 + link.faults.jitter_ns;
+        let max_jitter_ns = base_ns / 8 + link.faults.jitter_ns;
         let mut arrival_ns =
-            sent_ns + base_ns + link.faults.extra_ns + link.rng.below(spread_ns + 1);
+            sent_ns + base_ns + link.faults.extra_ns + link.rng.below(max_jitter_ns + 1);
         coverage.record_if(link.faults.extra_ns > 0, FaultKind::NetDelay);
         coverage.record_if(link.faults.jitter_ns > 0, FaultKind::NetJitter);
         coverage.record_if(link.faults.bandwidth.is_some(), FaultKind::NetBandwidth);

@@ -186,7 +186,7 @@ fn database_rejects_writes_at_the_memory_limit_and_recovers() {
             entries[from..].iter().position(fits).map(|at| from + at)
         };
         let is_refused =
-            |e: &Entry| matches!(&e.outcome, Outcome::Fail(why) if why.starts_with("53200"));
+            |e: &Entry| matches!(&e.outcome, Outcome::Fail(reason) if reason.starts_with("53200"));
         let is_deleted = |e: &Entry| {
             matches!(e.op, Op::ItemDelete { .. }) && e.outcome == Outcome::Ok(vec![(1, None)])
         };
@@ -252,10 +252,10 @@ fn bootstrap_instance_without_a_peer_list_rejoins() {
     // Four bit flips usually hit the WAL but miss the member list.
     let rots = [fault(FaultKind::DiskBitRot, 500, 4), fault(FaultKind::ProcessKill, 600, 1)];
     let is_wiped = [fault(FaultKind::ProcessWiped, 600, 1)];
-    let mut asked = [0; 3];
+    let mut requested = [0; 3];
     for mut plan in plans_of_three().take(12) {
         let cases = [(true, rots.to_vec()), (false, rots.to_vec()), (true, is_wiped.to_vec())];
-        for ((has_no_peers, faults), asked) in cases.into_iter().zip(&mut asked) {
+        for ((has_no_peers, faults), requested) in cases.into_iter().zip(&mut requested) {
             plan.founder_is_told_of_nobody = has_no_peers;
             plan.faults = faults;
             let verdict = run(&plan);
@@ -266,10 +266,13 @@ fn bootstrap_instance_without_a_peer_list_rejoins() {
                 plan.seed,
                 verdict.event_log.join("\n")
             );
-            *asked += verdict.marks.get(MEMBER_LIST_MARK).copied().unwrap_or(0).min(1);
+            *requested += verdict.marks.get(MEMBER_LIST_MARK).copied().unwrap_or(0).min(1);
         }
     }
-    assert!(asked[0] > 2 && asked[1..] == [0, 0], "plans that used the member list: {asked:?}");
+    assert!(
+        requested[0] > 2 && requested[1..] == [0, 0],
+        "plans that used the member list: {requested:?}"
+    );
 }
 
 #[test]

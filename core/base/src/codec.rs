@@ -6,20 +6,20 @@
 
 use bytes::{Buf as _, Bytes};
 
-/// A decoding error. The input is corrupt or was written by an incompatible version. `what` names
-/// the record or message being decoded.
+/// A decoding error. The input is corrupt or was written by an incompatible version. `subject`
+/// names the record or message being decoded.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CodecError {
-    #[error("{what}: {needed} bytes needed, {left} left")]
-    Truncated { what: &'static str, needed: usize, left: usize },
-    #[error("{what}: unknown tag {tag}")]
-    UnknownTag { what: &'static str, tag: u64 },
-    #[error("{what}: {why}")]
-    Invalid { what: &'static str, why: &'static str },
-    #[error("{what}: version {version} is not supported by this build")]
-    NewerVersion { what: &'static str, version: u64 },
-    #[error("{left} bytes left over after {what}")]
-    TrailingBytes { what: &'static str, left: usize },
+    #[error("{subject}: {needed} bytes needed, {left} left")]
+    Truncated { subject: &'static str, needed: usize, left: usize },
+    #[error("{subject}: unknown tag {tag}")]
+    UnknownTag { subject: &'static str, tag: u64 },
+    #[error("{subject}: {reason}")]
+    Invalid { subject: &'static str, reason: &'static str },
+    #[error("{subject}: version {version} is not supported by this build")]
+    NewerVersion { subject: &'static str, version: u64 },
+    #[error("{left} bytes left over after {subject}")]
+    TrailingBytes { subject: &'static str, left: usize },
 }
 
 /// The result of a decoding operation.
@@ -166,13 +166,13 @@ impl Writer {
 pub struct Reader {
     rest: Bytes,
     /// The name of the record or message being decoded, for error messages.
-    what: &'static str,
+    subject: &'static str,
 }
 
 impl Reader {
     #[inline]
-    pub fn new(bytes: Bytes, what: &'static str) -> Reader {
-        Reader { rest: bytes, what }
+    pub fn new(bytes: Bytes, subject: &'static str) -> Reader {
+        Reader { rest: bytes, subject }
     }
 
     /// Returns the number of unread bytes.
@@ -193,16 +193,16 @@ impl Reader {
         if self.rest.is_empty() {
             Ok(())
         } else {
-            Err(CodecError::TrailingBytes { what: self.what, left: self.rest.len() })
+            Err(CodecError::TrailingBytes { subject: self.subject, left: self.rest.len() })
         }
     }
 
-    pub fn invalid<T>(&self, why: &'static str) -> CodecResult<T> {
-        Err(CodecError::Invalid { what: self.what, why })
+    pub fn invalid<T>(&self, reason: &'static str) -> CodecResult<T> {
+        Err(CodecError::Invalid { subject: self.subject, reason })
     }
 
     pub fn unknown_tag<T>(&self, tag: impl Into<u64>) -> CodecResult<T> {
-        Err(CodecError::UnknownTag { what: self.what, tag: tag.into() })
+        Err(CodecError::UnknownTag { subject: self.subject, tag: tag.into() })
     }
 
     /// Reads `len` bytes that have no length prefix. The result shares the input buffer.
@@ -221,7 +221,7 @@ impl Reader {
     }
 
     fn truncated<T>(&self, needed: usize) -> CodecResult<T> {
-        Err(CodecError::Truncated { what: self.what, needed, left: self.rest.len() })
+        Err(CodecError::Truncated { subject: self.subject, needed, left: self.rest.len() })
     }
 
     #[inline]
@@ -323,7 +323,7 @@ impl Reader {
         let count: usize = self.varint_as()?;
         if count > self.rest.len() {
             return Err(CodecError::Truncated {
-                what: self.what,
+                subject: self.subject,
                 needed: count,
                 left: self.rest.len(),
             });

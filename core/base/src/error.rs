@@ -62,9 +62,10 @@ impl SqlError {
         SqlError { state, message: message.into(), fields: Box::default(), retry_reason: None }
     }
 
-    /// Returns a `feature_not_supported` error (0A000) with the message "`what` is not supported".
-    pub fn unsupported(what: impl fmt::Display) -> SqlError {
-        SqlError::new(SqlState::FeatureNotSupported, format!("{what} is not supported"))
+    /// Returns a `feature_not_supported` error (0A000) with the message "`feature` is not
+    /// supported".
+    pub fn unsupported(feature: impl fmt::Display) -> SqlError {
+        SqlError::new(SqlState::FeatureNotSupported, format!("{feature} is not supported"))
     }
 
     /// Returns the error (0A000) for a schema change in a transaction that has pending deferred

@@ -204,7 +204,10 @@ impl RingEntry {
         let mut r = Reader::new(bytes, "ring entry");
         let version = r.u8()?;
         if version > FORMAT {
-            return Err(CodecError::NewerVersion { what: "ring entry", version: version.into() });
+            return Err(CodecError::NewerVersion {
+                subject: "ring entry",
+                version: version.into(),
+            });
         }
         let entry = RingEntry::read(&mut r)?;
         r.finish()?;

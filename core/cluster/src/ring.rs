@@ -947,7 +947,7 @@ impl RingState {
         let version = r.u8()?;
         if version > SNAPSHOT_WITH_MIGRATIONS {
             return Err(CodecError::NewerVersion {
-                what: "ring snapshot",
+                subject: "ring snapshot",
                 version: version.into(),
             });
         }

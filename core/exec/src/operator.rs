@@ -323,22 +323,22 @@ impl Operator for FilterExec<'_> {
             } else if context.slice.is_exhausted() {
                 return Poll::Pending;
             }
-            let mut kept = Vec::with_capacity(self.pending.len());
+            let mut retained = Vec::with_capacity(self.pending.len());
             for row in self.pending.by_ref() {
                 match self.condition.eval_condition(&row, &context.eval) {
-                    Ok(true) => kept.push(row),
+                    Ok(true) => retained.push(row),
                     Ok(false) => {}
                     Err(error) => {
-                        self.deferred_error.defer(error, kept.len())?;
+                        self.deferred_error.defer(error, retained.len())?;
                         break;
                     }
                 }
-                if context.slice.check_steps() || self.row_at_a_time && !kept.is_empty() {
+                if context.slice.check_steps() || self.row_at_a_time && !retained.is_empty() {
                     break;
                 }
             }
-            if !kept.is_empty() {
-                return Poll::Ready(Ok(Some(kept)));
+            if !retained.is_empty() {
+                return Poll::Ready(Ok(Some(retained)));
             }
         }
     }

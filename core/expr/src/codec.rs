@@ -40,8 +40,8 @@ const SUBSCRIPT: u8 = 21;
 const SIMPLE_CASE: u8 = 22;
 const CASE_OPERAND: u8 = 23;
 
-fn invalid<T>(why: &'static str) -> CodecResult<T> {
-    Err(CodecError::Invalid { what: "expression", why })
+fn invalid<T>(reason: &'static str) -> CodecResult<T> {
+    Err(CodecError::Invalid { subject: "expression", reason })
 }
 
 /// Writes a type.
@@ -255,7 +255,7 @@ fn read_truth(r: &mut Reader) -> CodecResult<Truth> {
 fn decode_operands(r: &mut Reader, count: usize, depth: usize) -> CodecResult<Vec<Expr>> {
     if count > r.remaining() {
         return Err(CodecError::Truncated {
-            what: "expression",
+            subject: "expression",
             needed: count,
             left: r.remaining(),
         });

@@ -269,8 +269,8 @@ pub fn apply(
         (Body::Native(body), _) => body(args, context)?,
         (Body::Catalog, Some(catalog)) => catalog.call(function, args)?,
         (Body::Catalog, None) => {
-            let what = format!("function {}() without catalog access", function.name);
-            return Err(SqlError::unsupported(what));
+            let feature = format!("function {}() without catalog access", function.name);
+            return Err(SqlError::unsupported(feature));
         }
     };
     context.budget.charge(budget::value_steps(&value))?;

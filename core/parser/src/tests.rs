@@ -44,7 +44,7 @@ fn shape(stmt: &Stmt) -> String {
                 tables.iter().map(ToString::to_string).collect::<Vec<_>>().join(","),
                 g.grantees
             ),
-            rights => format!("Access {rights:?} to {:?}", g.grantees),
+            privileges => format!("Access {privileges:?} to {:?}", g.grantees),
         },
         Stmt::Access(s) => format!("Access {s:?}"),
         Stmt::AlterSystem(s) => format!("AlterSystem {s:?}"),

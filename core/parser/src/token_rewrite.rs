@@ -100,12 +100,12 @@ fn pass(tokens: Vec<TokenWithSpan>) -> (Vec<TokenWithSpan>, bool) {
     let mut edits = edits.into_iter().peekable();
     for (nth, at) in visible.iter().enumerate() {
         let span = tokens[*at].span;
-        let mut is_kept = true;
+        let mut is_retained = true;
         while let Some(edit) = edits.next_if(|edit| edit.at == nth) {
-            is_kept &= edit.keeps_original;
+            is_retained &= edit.keeps_original;
             result.extend(edit.tokens.into_iter().map(|token| TokenWithSpan { token, span }));
         }
-        if is_kept {
+        if is_retained {
             result.push(tokens[*at].clone());
         }
     }

@@ -100,16 +100,16 @@ pub enum CopyHeader {
 impl CopyPages {
     /// Returns the query for the next `rows` rows. Except on the first page, the parameters hold
     /// the last key sent, and `end` optionally bounds the first key column.
-    pub fn statement(&self, is_behind: bool, end: Option<i64>, rows: u64) -> String {
+    pub fn statement(&self, is_continuation: bool, end: Option<i64>, rows: u64) -> String {
         let CopyPages { select, key } = self;
         let order = key.join(", ");
-        let condition = match (is_behind, key.first()) {
+        let condition = match (is_continuation, key.first()) {
             (true, Some(first)) => {
                 format!(" WHERE {first} >= $1 AND {}", self.after_key_condition(0))
             }
             _ => String::new(),
         };
-        let end = match (is_behind, key.first(), end) {
+        let end = match (is_continuation, key.first(), end) {
             (true, Some(first), Some(end)) => format!(" AND {first} <= {end}"),
             _ => String::new(),
         };

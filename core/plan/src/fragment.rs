@@ -155,8 +155,8 @@ impl Fragment {
         };
         let has_columns = columns.iter().all(|at| usize::from(*at) < table.columns.len());
         if !has_index || !has_columns {
-            let why = "unknown column or index";
-            return Err(CodecError::Invalid { what: "query fragment", why });
+            let reason = "unknown column or index";
+            return Err(CodecError::Invalid { subject: "query fragment", reason });
         }
         let (layout, alias) = (layout_of(&table), table.name.clone());
         let (enforced, skips_locked) = (Vec::new(), false);

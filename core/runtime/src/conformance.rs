@@ -391,8 +391,8 @@ impl<M: ConformanceMessage> CaseContext<M> {
         self.effects.extend(self.conn.map(|conn| Effect::Throttle { conn, paused }));
     }
 
-    fn disk(&mut self, what: DiskOp) {
-        self.effects.push(Effect::Disk { op: OpId(self.next_op), what });
+    fn disk(&mut self, operation: DiskOp) {
+        self.effects.push(Effect::Disk { op: OpId(self.next_op), operation });
         self.next_op += 1;
     }
 
@@ -483,7 +483,7 @@ impl ConformanceClient {
                     return ClientAction::Reconnect;
                 }
                 Some(("over", "passed")) => return ClientAction::Finished(Ok(())),
-                Some(("over", why)) => return ClientAction::Finished(Err(why.to_owned())),
+                Some(("over", reason)) => return ClientAction::Finished(Err(reason.to_owned())),
                 _ => {}
             }
         }

@@ -157,7 +157,7 @@ mod tests {
         let (closed, peer) = (Event::Closed { conn: CONN }, PeerAddr::new("a:1"));
         let (up, down) = (Event::LinkUp { peer: peer.clone() }, Event::LinkDown { peer });
         let accepted = || Event::Accepted { conn: CONN, kind: ConnKind::Admin, remote: "".into() };
-        let inspect = || Event::Inspect { request: 1, what: crate::Inspect::Health };
+        let inspect = || Event::Inspect { request: 1, subject: crate::Inspect::Health };
         let done = Event::DiskDone { op: OpId(1), result: Ok(crate::DiskOk::Done) };
         let cases: Vec<Vec<Event<()>>> = vec![
             vec![Event::Boot],

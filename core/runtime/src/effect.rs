@@ -63,7 +63,7 @@ pub enum Effect<M> {
     Throttle { conn: ConnId, paused: bool },
     /// Submits a disk operation, which completes with `Event::DiskDone`. `op` must not have been
     /// used before.
-    Disk { op: OpId, what: DiskOp },
+    Disk { op: OpId, operation: DiskOp },
     /// Requests an `Event::Tick` at the given time, or immediately if that time has passed. Each
     /// `Wake` replaces the previous one, and the tick clears the request.
     Wake { at: Mono },

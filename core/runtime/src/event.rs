@@ -50,7 +50,7 @@ pub enum Inspect {
 /// The memory usage of the process, in bytes. If several instances share a process, each receives
 /// its share.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
-pub struct HeldMemory {
+pub struct AllocatorMemory {
     /// Bytes currently allocated from the allocator.
     pub allocated: u64,
     /// The resident set size, which includes fragmentation and freed pages not yet returned to the
@@ -111,10 +111,10 @@ pub enum Event<M> {
     DiskDone { op: OpId, result: DiskResult },
     /// A monitoring request with a unique `request` ID. The instance responds with
     /// `Effect::Inspected`, in this turn or a later one.
-    Inspect { request: u64, what: Inspect },
+    Inspect { request: u64, subject: Inspect },
     /// A memory usage sample, taken several times per second while the instance is active. Hosts
     /// that cannot measure memory never send it.
-    Memory(HeldMemory),
+    Memory(AllocatorMemory),
     /// A graceful shutdown request (SIGTERM). The instance transfers leadership, finishes
     /// acknowledged work, and then emits `Effect::Stop`. May arrive more than once.
     Shutdown,

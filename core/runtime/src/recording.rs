@@ -21,7 +21,7 @@ use bytes::{Buf, Bytes, BytesMut};
 
 use super::disk::{DiskError, DiskErrorKind, DiskOk, DiskResult};
 use super::effect::Effect;
-use super::event::{ConnKind, Event, HeldMemory, Inspect, PeerAddr};
+use super::event::{AllocatorMemory, ConnKind, Event, Inspect, PeerAddr};
 use super::time::{Mono, Now, Wall};
 use super::trace::{Trace, Traced};
 
@@ -158,11 +158,11 @@ fn append_record(body: &[u8], out: &mut Vec<u8>) -> Result<(), RecordTooLarge> {
 
 /// A decoding error in a recording, with its position.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("at byte {offset}: {why}")]
+#[error("at byte {offset}: {reason}")]
 pub struct BadRecording {
     /// The byte offset of the unreadable record.
     pub offset: u64,
-    pub why: CodecError,
+    pub reason: CodecError,
 }
 
 /// An incremental decoder for recordings. It buffers only the current record and the last chunk of
@@ -196,7 +196,7 @@ impl RecordingReader {
     /// Fails if the magic number, version or first record is invalid.
     pub fn header(&mut self) -> Result<Option<RecordingHeader>, BadRecording> {
         let offset = self.offset;
-        self.try_header().map_err(|why| BadRecording { offset, why })
+        self.try_header().map_err(|reason| BadRecording { offset, reason })
     }
 
     /// Reads the next record. Returns `None` if more bytes are needed, which includes the end of a
@@ -206,19 +206,19 @@ impl RecordingReader {
     /// Fails if the record is corrupt or this build cannot decode it.
     pub fn next_item<M: Recorded>(&mut self) -> Result<Option<RecordingItem<M>>, BadRecording> {
         let offset = self.offset;
-        let body = self.body_at(0).map_err(|why| BadRecording { offset, why })?;
-        body.map(read_item).transpose().map_err(|why| BadRecording { offset, why })
+        let body = self.body_at(0).map_err(|reason| BadRecording { offset, reason })?;
+        body.map(read_item).transpose().map_err(|reason| BadRecording { offset, reason })
     }
 
     fn try_header(&mut self) -> CodecResult<Option<RecordingHeader>> {
-        let what = "recording";
+        let subject = "recording";
         let known = self.buffer.len().min(MAGIC.len());
         if self.buffer[..known] != MAGIC[..known] {
-            return Err(CodecError::Invalid { what, why: "invalid magic number" });
+            return Err(CodecError::Invalid { subject, reason: "invalid magic number" });
         }
         let Some(&version) = self.buffer.get(MAGIC.len()) else { return Ok(None) };
         if version != VERSION {
-            return Err(CodecError::NewerVersion { what, version: version.into() });
+            return Err(CodecError::NewerVersion { subject, version: version.into() });
         }
         let Some(body) = self.body_at(PROLOGUE_BYTES)? else { return Ok(None) };
         let mut r = Reader::new(body, "recording header");
@@ -236,17 +236,17 @@ impl RecordingReader {
     /// Consumes `skip` bytes and the record after them, and returns the record's body. Consumes
     /// nothing and returns `None` if the record is incomplete.
     fn body_at(&mut self, skip: usize) -> CodecResult<Option<Bytes>> {
-        let what = "recording";
+        let subject = "recording";
         let begin = skip + FRAME_BYTES;
         let Some(frame) = self.buffer.get(skip..begin) else { return Ok(None) };
         let field = |k: usize| u32::from_le_bytes([0, 1, 2, 3].map(|byte| frame[4 * k + byte]));
         let (len, crc, check) = (field(0) as usize, field(1), field(2));
         if crc32fast::hash(&frame[..8]) != check || len > BODY_BYTES_MAX {
-            return Err(CodecError::Invalid { what, why: "corrupt record length" });
+            return Err(CodecError::Invalid { subject, reason: "corrupt record length" });
         }
         let Some(body) = self.buffer.get(begin..begin + len) else { return Ok(None) };
         if crc32fast::hash(body) != crc {
-            return Err(CodecError::Invalid { what, why: "record checksum mismatch" });
+            return Err(CodecError::Invalid { subject, reason: "record checksum mismatch" });
         }
         // Copy the body, because a slice retained by the instance would keep the whole buffer
         // alive.
@@ -322,10 +322,10 @@ fn write_event<M: Recorded>(w: &mut Writer, event: &Event<M>) {
             w.varint(op.0);
             write_result(w, result);
         }
-        Event::Inspect { request, what } => {
+        Event::Inspect { request, subject } => {
             w.u8(11);
             w.varint(*request);
-            w.u8(match what {
+            w.u8(match subject {
                 Inspect::Metrics => 0,
                 Inspect::Cluster => 1,
                 Inspect::Health => 2,
@@ -362,7 +362,7 @@ fn read_event<M: Recorded>(r: &mut Reader) -> CodecResult<Event<M>> {
         10 => Event::DiskDone { op: OpId(r.varint()?), result: read_result(r)? },
         11 => Event::Inspect {
             request: r.varint()?,
-            what: match r.u8()? {
+            subject: match r.u8()? {
                 0 => Inspect::Metrics,
                 1 => Inspect::Cluster,
                 2 => Inspect::Health,
@@ -370,7 +370,7 @@ fn read_event<M: Recorded>(r: &mut Reader) -> CodecResult<Event<M>> {
             },
         },
         12 => Event::Shutdown,
-        13 => Event::Memory(HeldMemory { allocated: r.varint()?, resident: r.varint()? }),
+        13 => Event::Memory(AllocatorMemory { allocated: r.varint()?, resident: r.varint()? }),
         tag => return r.unknown_tag(tag),
     })
 }
@@ -455,8 +455,8 @@ mod tests {
             Event::Peer { from: PeerAddr::new("a:1"), msg: Word(vec![1, 2]) },
             Event::DiskDone { op: OpId(9), result: Err(error) },
             Event::DiskDone { op: OpId(10), result: Ok(DiskOk::Names(vec!["x".into()])) },
-            Event::Inspect { request: 1, what: Inspect::Health },
-            Event::Memory(HeldMemory { allocated: 300, resident: 1 << 40 }),
+            Event::Inspect { request: 1, subject: Inspect::Health },
+            Event::Memory(AllocatorMemory { allocated: 300, resident: 1 << 40 }),
             Event::Shutdown,
         ]
     }

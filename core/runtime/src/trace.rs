@@ -146,10 +146,10 @@ impl Trace {
                 self.number(op.0);
                 self.disk_result(result);
             }
-            Event::Inspect { request, what } => {
+            Event::Inspect { request, subject } => {
                 self.number(11);
                 self.number(*request);
-                self.number(match what {
+                self.number(match subject {
                     Inspect::Metrics => 0,
                     Inspect::Cluster => 1,
                     Inspect::Health => 2,
@@ -180,10 +180,10 @@ impl Trace {
                 self.number(conn.0);
                 self.number(u64::from(*paused));
             }
-            Effect::Disk { op, what } => {
+            Effect::Disk { op, operation } => {
                 self.number(105);
                 self.number(op.0);
-                self.disk_op(what);
+                self.disk_op(operation);
             }
             Effect::Wake { at } => {
                 self.numbers([106, at.0]);

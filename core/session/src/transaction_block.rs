@@ -688,10 +688,10 @@ impl<E: Engine> Session<E> {
     fn find_savepoint(
         &mut self,
         name: &str,
-        what: &str,
+        command: &str,
     ) -> SqlResult<(&mut TransactionBlock, usize)> {
         let block = self.block.as_mut().filter(|block| block.state != BlockState::Implicit);
-        let Some(block) = block else { return Err(only_in_block(what)) };
+        let Some(block) = block else { return Err(only_in_block(command)) };
         let has_name = |savepoint: &Savepoint| savepoint.name == name;
         let found = if basalt_runtime::canary!(UseOldestSavepoint) {
             block.savepoints.iter().position(has_name)
@@ -774,8 +774,8 @@ fn in_failed_block() -> SqlError {
 }
 
 /// Returns the error (SQLSTATE 25P01) for a command that requires a transaction block.
-pub(super) fn only_in_block(what: &str) -> SqlError {
-    let message = format!("{what} can only be used in transaction blocks");
+pub(super) fn only_in_block(command: &str) -> SqlError {
+    let message = format!("{command} can only be used in transaction blocks");
     SqlError::new(SqlState::NoActiveSqlTransaction, message)
 }
 

@@ -112,7 +112,7 @@ struct OpenTransaction {
     term: Term,
     /// The attempt of the first statement that created this state. State created by a different
     /// attempt under the same id is a separate, possibly incomplete copy.
-    begun_by: u64,
+    started_by: u64,
     /// The number of the latest statement attempt.
     attempt: u64,
     /// The snapshot timestamp. All reads so far are valid as of this timestamp.
@@ -188,7 +188,7 @@ pub enum ReadValidity {
 impl OpenTransaction {
     /// Returns whether this state is the copy that the client knows and has all of its statements.
     fn is_complete(&self, progress: TransactionProgress) -> bool {
-        let is_acknowledged = progress.first_answered.is_none_or(|first| first == self.begun_by);
+        let is_acknowledged = progress.first_answered.is_none_or(|first| first == self.started_by);
         let is_complete = is_acknowledged && progress.last_statement <= self.last;
         if !is_complete {
             basalt_runtime::sometimes!(
@@ -386,8 +386,8 @@ impl Transactions {
 
     /// Returns the idle transactions of other instances that are due for a liveness probe, and
     /// restarts their idle timers.
-    pub fn due_for_probe(&mut self, me: InstanceId, now: Mono) -> Vec<TransactionId> {
-        let others = self.open.iter_mut().filter(|(id, _)| id.instance != me);
+    pub fn due_for_probe(&mut self, local: InstanceId, now: Mono) -> Vec<TransactionId> {
+        let others = self.open.iter_mut().filter(|(id, _)| id.instance != local);
         let blocking = self.locks.blocking();
         let interval =
             |id| if blocking.contains(id) { BLOCKER_PROBE_INTERVAL } else { IDLE_PROBE_INTERVAL };
@@ -590,7 +590,7 @@ impl Transactions {
                 let gc_pin = shard.store.pin(AsOf::ts(newest));
                 self.open.entry(id).or_insert(OpenTransaction {
                     term,
-                    begun_by: progress.attempt,
+                    started_by: progress.attempt,
                     attempt: progress.attempt,
                     snapshot_ts: newest,
                     is_invalidated: false,
@@ -620,7 +620,7 @@ impl Transactions {
             return Err(transaction_lost());
         }
         if progress.first_answered.is_none() {
-            open.begun_by = progress.attempt;
+            open.started_by = progress.attempt;
         }
         let (first_void, end_void) = progress.void_attempts;
         // A single attempt can also run twice, because it may buffer some writes and then have to
@@ -1015,10 +1015,10 @@ pub fn read_conflict() -> SqlError {
     conflict("data that it read was changed by another transaction")
 }
 
-fn conflict(why: &str) -> SqlError {
+fn conflict(reason: &str) -> SqlError {
     let message = "could not serialize access due to concurrent update";
     SqlError::new(SqlState::SerializationFailure, message)
-        .with_detail(format!("The transaction cannot commit: {why}."))
+        .with_detail(format!("The transaction cannot commit: {reason}."))
         .with_hint("The transaction might succeed if retried.")
 }
 

@@ -38,7 +38,7 @@ struct InstanceLease {
     released: BTreeSet<u64>,
     /// The highest sequence number of any report or release received.
     latest: u64,
-    last_heard: Mono,
+    last_contact: Mono,
     /// The lock key of each held or waiting claim, by sequence number.
     claims: BTreeMap<u64, AdvisoryKey>,
 }
@@ -121,10 +121,10 @@ impl AdvisoryTable {
             },
             released: BTreeSet::new(),
             latest: 0,
-            last_heard: now,
+            last_contact: now,
             claims: BTreeMap::new(),
         });
-        entry.last_heard = now;
+        entry.last_contact = now;
         if number < entry.latest {
             return Vec::new();
         }
@@ -171,7 +171,7 @@ impl AdvisoryTable {
         if entry.incarnation != owner.number {
             return None;
         }
-        entry.last_heard = now;
+        entry.last_contact = now;
         if entry.released.contains(&claim.number) {
             return None;
         }
@@ -218,7 +218,7 @@ impl AdvisoryTable {
     /// have already terminated their lock-holding sessions.
     pub fn expire(&mut self, now: Mono, lease: Duration) {
         let expired = |(id, entry): (&InstanceId, &InstanceLease)| {
-            (!entry.claims.is_empty() && entry.last_heard + lease <= now).then_some(*id)
+            (!entry.claims.is_empty() && entry.last_contact + lease <= now).then_some(*id)
         };
         let expired: Vec<InstanceId> = self.instances.iter().filter_map(expired).collect();
         for instance in expired {

@@ -210,7 +210,7 @@ async fn acquire(
         }
         (claim, state.incarnation(), until)
     };
-    let pending = PendingClaim { me: instance, claim: Some(claim) };
+    let pending = PendingClaim { instance, claim: Some(claim) };
     ensure_renewal_task(instance);
     let request = RequestKind::Advisory(AdvisoryRequest::Acquire { of: incarnation, claim, waits });
     let response = pin!(request_until_decided(instance, &request));
@@ -268,14 +268,14 @@ async fn request_until_decided(
 /// A guard for a claim that has been requested but not granted. Dropping it before
 /// [`PendingClaim::confirm`] withdraws the claim.
 struct PendingClaim<'a> {
-    me: &'a InstanceHandle,
+    instance: &'a InstanceHandle,
     claim: Option<Claim>,
 }
 
 impl PendingClaim<'_> {
     fn confirm(mut self, scope: LockScope) {
         if let Some(claim) = self.claim.take() {
-            let state = &mut *self.me.borrow_mut();
+            let state = &mut *self.instance.borrow_mut();
             state.advisory.claims.resolve(claim, Some(scope));
             state.monitor.wait_events.end(claim.pid);
         }
@@ -287,10 +287,10 @@ impl Drop for PendingClaim<'_> {
         let Some(claim) = self.claim else { return };
         // The borrow fails only while the whole instance is being dropped, when there is nothing to
         // release.
-        let Ok(mut state) = self.me.try_borrow_mut() else { return };
+        let Ok(mut state) = self.instance.try_borrow_mut() else { return };
         state.advisory.claims.resolve(claim, None);
         state.monitor.wait_events.end(claim.pid);
-        let instance = self.me.clone();
+        let instance = self.instance.clone();
         state.spawner.spawn(async move { release(&instance, vec![claim.number]).await });
     }
 }

@@ -253,7 +253,7 @@ async fn remote_lookup(
 ) -> Option<LookupResult> {
     let deadline = {
         let state = instance.borrow();
-        state.now.mono + state.config.times.statement_patience
+        state.now.mono + state.config.times.leader_wait_timeout
     };
     transaction.record_request(group);
     let request = ShardRequest::Read { transaction: transaction.progress(group), lookups };

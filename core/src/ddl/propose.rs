@@ -114,7 +114,7 @@ async fn dry_run(instance: &InstanceHandle, entries: &[RingEntry]) -> SqlResult<
 pub async fn execute_catalog_change(instance: &InstanceHandle, call: &Call<'_>) -> Outcome {
     let (entries, deadline) = {
         let state = &mut *instance.borrow_mut();
-        let deadline = state.now.mono + state.config.times.statement_patience;
+        let deadline = state.now.mono + state.config.times.leader_wait_timeout;
         let entries = match (&call.prepared.plan, &state.ring) {
             (Plan::AlterSystem(stmt), Some(ring)) => {
                 ring_entries::alter_system_entries(&ring.state, call.context.user, stmt)
@@ -160,7 +160,7 @@ pub async fn execute_schema_change(
 ) -> Outcome {
     let deadline = {
         let state = instance.borrow();
-        state.now.mono + options.timeout.unwrap_or(state.config.times.statement_patience)
+        state.now.mono + options.timeout.unwrap_or(state.config.times.leader_wait_timeout)
     };
     let skipped = ddl.notices.iter().cloned();
     let skipped = skipped.map(|text| SqlError::new(SqlState::SuccessfulCompletion, text));
@@ -169,7 +169,7 @@ pub async fn execute_schema_change(
         let mut request = request.clone();
         instance.borrow().evaluate_stable_defaults(call, &mut request);
         match propose_schema_change(instance, call, request, deadline).await {
-            Ok(told) => notices.extend(told.into_iter().map(notice)),
+            Ok(messages) => notices.extend(messages.into_iter().map(notice)),
             Err(error) => return failed(error),
         }
     }

@@ -43,19 +43,19 @@ impl FileFraming {
         bytes: Bytes,
         read: impl FnOnce(&mut Reader) -> CodecResult<T>,
     ) -> CodecResult<T> {
-        let what = self.description;
+        let subject = self.description;
         let Some(body) = bytes.len().checked_sub(4) else {
-            return Err(CodecError::Truncated { what, needed: 4, left: bytes.len() });
+            return Err(CodecError::Truncated { subject, needed: 4, left: bytes.len() });
         };
-        let mut r = Reader::new(bytes.slice(..body), what);
+        let mut r = Reader::new(bytes.slice(..body), subject);
         if r.raw(8)? != self.magic.as_slice() {
             return r.invalid("invalid magic number");
         }
         let version = r.u8()?;
         if version != self.version {
-            return Err(CodecError::NewerVersion { what, version: version.into() });
+            return Err(CodecError::NewerVersion { subject, version: version.into() });
         }
-        let crc = Reader::new(bytes.slice(body..), what).u32()?;
+        let crc = Reader::new(bytes.slice(body..), subject).u32()?;
         if crc != crc32fast::hash(&bytes[..body]) {
             return r.invalid("checksum mismatch");
         }

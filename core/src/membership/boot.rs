@@ -57,7 +57,7 @@ pub async fn boot(instance: InstanceHandle) {
         let reason = match failure {
             BootError::Disk(error) => StopReason::DiskFailed(error),
             BootError::Stop(reason) => reason,
-            BootError::Corrupt(why) => StopReason::Unusable(why),
+            BootError::Corrupt(detail) => StopReason::Unusable(detail),
         };
         instance.borrow_mut().stop(reason);
     }
@@ -88,8 +88,8 @@ async fn start(instance: &InstanceHandle) -> Result<(), BootError> {
             };
             initialize(instance, &disk, identity).await?;
         }
-        Err(BootError::Corrupt(why)) if !should_bootstrap(instance) => {
-            tracing::error!(%why, "local data is unusable: rejoining as a new instance");
+        Err(BootError::Corrupt(detail)) if !should_bootstrap(instance) => {
+            tracing::error!(why = %detail, "local data is unusable: rejoining as a new instance");
             basalt_runtime::sometimes!("boot: corrupt data quarantined");
             let old = instance.borrow_mut().membership.identity.take();
             let identity = match old {
@@ -101,12 +101,12 @@ async fn start(instance: &InstanceHandle) -> Result<(), BootError> {
             };
             initialize(instance, &disk, identity).await?;
         }
-        Err(BootError::Corrupt(why)) => {
+        Err(BootError::Corrupt(detail)) => {
             let hint = instance.borrow().membership.peer_file.rejoin_hint();
             if instance.borrow().membership.peer_file.needs_peer() {
-                return Err(BootError::Stop(StopReason::NeedsPeer(format!("{why}{hint}"))));
+                return Err(BootError::Stop(StopReason::NeedsPeer(format!("{detail}{hint}"))));
             }
-            return Err(BootError::Corrupt(format!("{why}{hint}")));
+            return Err(BootError::Corrupt(format!("{detail}{hint}")));
         }
         Err(failure) => return Err(failure),
     }
@@ -127,8 +127,8 @@ async fn resume(instance: &InstanceHandle, disk: &DiskHandle) -> Result<bool, Bo
     tracing::info!(name = identity.name, id = %identity.id, "resuming");
     instance.borrow_mut().membership.identity = Some(identity.clone());
     instance.borrow_mut().membership.peer_file.ignore_if_foreign(identity.cluster);
-    if let Some(why) = atomic_file::read(disk, identity::LOST_FILE, identity::MAX_BYTES).await? {
-        return Err(BootError::Corrupt(String::from_utf8_lossy(&why).into_owned()));
+    if let Some(detail) = atomic_file::read(disk, identity::LOST_FILE, identity::MAX_BYTES).await? {
+        return Err(BootError::Corrupt(String::from_utf8_lossy(&detail).into_owned()));
     }
     remove_joining_file(disk).await?;
     start_groups(instance, disk, &identity, true).await?;
@@ -176,29 +176,34 @@ async fn load_peer_file(instance: &InstanceHandle, disk: &DiskHandle) {
 /// Stops the instance if a Raft group has found that it lost acknowledged entries. The instance
 /// stops participating in Raft immediately.
 pub fn stop_if_entries_lost(instance: &InstanceHandle) {
-    let why = {
+    let detail = {
         let state = &mut *instance.borrow_mut();
         if !matches!(state.phase, Phase::Running | Phase::ShuttingDown) {
             return;
         }
         let groups =
             [state.ring.as_ref().map(|r| &r.group), state.shard.as_ref().map(|s| &s.group)];
-        let Some(why) = groups.into_iter().flatten().find_map(Group::lost_entries) else { return };
-        let why = why.to_owned();
+        let Some(detail) = groups.into_iter().flatten().find_map(Group::lost_entries) else {
+            return;
+        };
+        let detail = detail.to_owned();
         state.phase = Phase::Damaged;
-        why
+        detail
     };
-    let task = record_loss_and_stop(instance.clone(), why);
+    let task = record_loss_and_stop(instance.clone(), detail);
     instance.borrow().spawner.spawn(task);
 }
 
-async fn record_loss_and_stop(instance: InstanceHandle, why: String) {
-    tracing::error!(%why, "acknowledged log entries are missing: stopping, will rejoin as a new instance");
+async fn record_loss_and_stop(instance: InstanceHandle, detail: String) {
+    tracing::error!(
+        why = %detail,
+        "acknowledged log entries are missing: stopping, will rejoin as a new instance"
+    );
     basalt_runtime::sometimes!("boot: acknowledged entries found lost");
     let disk = instance.borrow().disk.clone();
-    let written = atomic_file::write(&disk, identity::LOST_FILE, why.clone().into()).await;
+    let written = atomic_file::write(&disk, identity::LOST_FILE, detail.clone().into()).await;
     let reason = match written {
-        Ok(()) => StopReason::LostEntries(why),
+        Ok(()) => StopReason::LostEntries(detail),
         Err(error) => StopReason::DiskFailed(error),
     };
     instance.borrow_mut().stop(reason);

@@ -190,7 +190,7 @@ impl State {
     }
 
     fn catch_up_deadline(&self) -> Mono {
-        self.now.mono + self.config.times.statement_patience / CATCH_UP_TIMEOUT_DIVISOR
+        self.now.mono + self.config.times.leader_wait_timeout / CATCH_UP_TIMEOUT_DIVISOR
     }
 
     /// Updates the catalog lag state. Returns `true` when the replica set's schema has been ahead

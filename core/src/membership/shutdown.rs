@@ -48,8 +48,8 @@ pub async fn shut_down(instance: InstanceHandle) {
             let state = &mut *instance.borrow_mut();
             state.report_if_due();
             let now = state.now.mono;
-            let leads_nothing = !state.transfer_all_leadership(now < followers_known_at);
-            let is_drained = leads_nothing
+            let leads_no_group = !state.transfer_all_leadership(now < followers_known_at);
+            let is_drained = leads_no_group
                 && state.shard.as_ref().is_none_or(|s| s.uncommitted_index().is_none());
             if is_drained {
                 // Close sessions last, when every committed write has been or is about to be
@@ -195,14 +195,14 @@ impl State {
     /// follower. Returns whether any such group still has a possible successor. An inactive voter
     /// counts as one only if `may_respond` is set.
     fn transfer_all_leadership(&mut self, may_respond: bool) -> bool {
-        let me = self.instance_id();
+        let own_id = self.instance_id();
         let mut leads = false;
         for group in
             [self.ring.as_mut().map(|r| &mut r.group), self.shard.as_mut().map(|s| &mut s.group)]
                 .into_iter()
                 .flatten()
         {
-            let has_others = group.membership().voters.iter().any(|id| *id != me);
+            let has_others = group.membership().voters.iter().any(|id| *id != own_id);
             leads |= may_respond && group.is_leader() && has_others;
             if let Some(successor) = group.successor() {
                 leads = true;

@@ -81,10 +81,10 @@ pub struct HeldResources {
     /// The number of rows with old versions that have not been collected.
     pub superseded: u64,
     /// The number of dropped tables, indexes and buckets that have not been freed.
-    pub doomed: u64,
+    pub pending_free: u64,
     /// 1 if the shard's schema differs from the catalog or a schema change is pending, and
     /// otherwise 0.
-    pub schema_behind: u64,
+    pub schema_lag: u64,
     /// The number of index builds in progress.
     pub indexes_under_way: u64,
     /// The number of snapshots being created or fetched.
@@ -99,7 +99,7 @@ pub struct HeldResources {
 
 /// Returns whether a schema change is pending or unapplied. A leaderless replica set is exempt,
 /// because it cannot apply one.
-fn schema_is_behind(state: &State) -> bool {
+fn schema_is_stale(state: &State) -> bool {
     let (Some(ring), Some(shard)) = (&state.ring, &state.shard) else { return false };
     let is_current =
         ring.state.ddl.pending.is_none() && shard.schema == ring.state.catalog.schema_version;
@@ -132,8 +132,8 @@ impl Instance {
             uncommitted_bytes: shard.map_or(0, ShardReplica::uncommitted_bytes),
             holds: of_store(Store::pins),
             superseded: of_store(Store::superseded),
-            doomed: of_store(Store::pending_free),
-            schema_behind: u64::from(schema_is_behind(&state)),
+            pending_free: of_store(Store::pending_free),
+            schema_lag: u64::from(schema_is_stale(&state)),
             indexes_under_way: shard.map_or(0, |s| u64::from(s.index_build().is_some())),
             snapshots_under_way: state.replication.snapshots.in_progress() as u64,
             snapshots_staged: state.replication.snapshots.staged() as u64,

@@ -42,18 +42,18 @@ use crate::wait::{self, unless_interrupted};
 
 /// The [`Engine`] through which this instance's sessions plan and execute statements.
 pub struct InstanceEngine {
-    me: InstanceHandle,
+    instance: InstanceHandle,
 }
 
 impl InstanceEngine {
     pub fn new(instance: InstanceHandle) -> InstanceEngine {
-        InstanceEngine { me: instance }
+        InstanceEngine { instance }
     }
 }
 
 impl Engine for InstanceEngine {
     fn login(&self, name: &str) -> Option<Credentials> {
-        let state = self.me.borrow();
+        let state = self.instance.borrow();
         let user = state.ring.as_ref()?.state.catalog.login(name).ok()?;
         Some(Credentials {
             id: user.id,
@@ -64,22 +64,22 @@ impl Engine for InstanceEngine {
     }
 
     fn role(&self, member: UserId, name: &str) -> SqlResult<Role> {
-        let state = self.me.borrow();
+        let state = self.instance.borrow();
         let Some(ring) = &state.ring else { return Err(starting()) };
         let role = ring.state.catalog.assumable_role(member, name)?;
         Ok(Role { id: role.id, superuser: role.superuser })
     }
 
     fn salt_secret(&self) -> [u8; 32] {
-        self.me.borrow().salt_secret()
+        self.instance.borrow().salt_secret()
     }
 
     fn login_notice(&self) -> Option<Notice> {
-        self.me.borrow().greeting()
+        self.instance.borrow().greeting()
     }
 
     fn catalog_version(&self) -> CatalogVersion {
-        self.me.borrow().catalog_version()
+        self.instance.borrow().catalog_version()
     }
 
     fn prepare(
@@ -88,7 +88,7 @@ impl Engine for InstanceEngine {
         sql: &str,
         types: &[SqlType],
     ) -> SqlResult<Arc<Prepared>> {
-        let state = &mut *self.me.borrow_mut();
+        let state = &mut *self.instance.borrow_mut();
         let prepared = state.prepare(context, sql, types);
         // With a stale catalog, any error other than a syntax error may be spurious.
         prepared.map_err(|error| match error.state {
@@ -103,11 +103,11 @@ impl Engine for InstanceEngine {
         doubt: &'a SqlError,
         interrupt: &'a Interrupt,
     ) -> impl Future<Output = SqlResult<()>> + 'a {
-        refresh_catalog(&self.me, doubt, interrupt)
+        refresh_catalog(&self.instance, doubt, interrupt)
     }
 
     fn try_execute(&self, call: &Call<'_>, rows: &mut RowWriter<'_>) -> FastPathResult {
-        let state = &mut *self.me.borrow_mut();
+        let state = &mut *self.instance.borrow_mut();
         if let Plan::Explain(plan) = &call.prepared.plan
             && state.bucket_map.sole_owner().is_none()
         {
@@ -146,17 +146,17 @@ impl Engine for InstanceEngine {
         call: &'a Call<'a>,
         rows: &'a mut RowWriter<'_>,
     ) -> impl Future<Output = Outcome> + 'a {
-        execute(&self.me, call, rows)
+        execute(&self.instance, call, rows)
     }
 
     fn begin(&self) -> Transaction {
-        let state = &mut *self.me.borrow_mut();
-        let me = state.instance_id();
-        Transaction::begin(state.transactions.begin(me), state.now.wall.since_2000())
+        let state = &mut *self.instance.borrow_mut();
+        let own_id = state.instance_id();
+        Transaction::begin(state.transactions.begin(own_id), state.now.wall.since_2000())
     }
 
     fn try_commit(&self, transaction: &Transaction) -> FastPathResult {
-        commit::try_commit(&self.me, transaction)
+        commit::try_commit(&self.instance, transaction)
     }
 
     fn commit<'a>(
@@ -164,24 +164,24 @@ impl Engine for InstanceEngine {
         transaction: &'a Transaction,
         interrupt: &'a Interrupt,
     ) -> impl Future<Output = Outcome> + 'a {
-        commit::commit(&self.me, transaction, interrupt)
+        commit::commit(&self.instance, transaction, interrupt)
     }
 
     fn roll_back(&self, transaction: &Transaction) {
-        commit::roll_back(&self.me, transaction);
+        commit::roll_back(&self.instance, transaction);
     }
 
     fn rollback_to_savepoint(&self, transaction: &Transaction) {
-        commit::rollback_to_savepoint(&self.me, transaction);
+        commit::rollback_to_savepoint(&self.instance, transaction);
     }
 
     fn definition(&self, table: TableId) -> Option<TableRef> {
-        let state = self.me.borrow();
+        let state = self.instance.borrow();
         state.ring.as_ref()?.state.catalog.by_id(table).cloned()
     }
 
     fn dry_run(&self, call: &Call<'_>) -> SqlResult<Option<SchemaOp>> {
-        self.me.borrow().dry_run_schema_change(call)
+        self.instance.borrow().dry_run_schema_change(call)
     }
 
     async fn expect_change(
@@ -189,7 +189,7 @@ impl Engine for InstanceEngine {
         transaction: &Transaction,
         tables: &[(TableId, CatalogVersion)],
     ) -> SqlResult<()> {
-        own_ddl::expect_change(&self.me, transaction, tables).await
+        own_ddl::expect_change(&self.instance, transaction, tables).await
     }
 
     async fn adopt(
@@ -197,35 +197,35 @@ impl Engine for InstanceEngine {
         transaction: &Transaction,
         tables: &[(TableId, CatalogVersion)],
     ) -> SqlResult<()> {
-        own_ddl::adopt(&self.me, transaction, tables).await
+        own_ddl::adopt(&self.instance, transaction, tables).await
     }
 
     fn admit_prepared(&self) -> SqlResult<()> {
-        self.me.borrow().admit_session()
+        self.instance.borrow().admit_session()
     }
 
     fn turn_is_full(&self) -> bool {
-        self.me.borrow().query.scheduler.is_turn_full()
+        self.instance.borrow().query.scheduler.is_turn_full()
     }
 
     fn timer(&self, at: Mono) -> Completion<()> {
-        self.me.borrow_mut().sleep_until(at)
+        self.instance.borrow_mut().sleep_until(at)
     }
 
     fn deadline(&self, at: Mono) -> Completion<()> {
-        self.me.borrow_mut().deadline(at)
+        self.instance.borrow_mut().deadline(at)
     }
 
     fn now(&self) -> Mono {
-        self.me.borrow().now.mono
+        self.instance.borrow().now.mono
     }
 
     fn wall(&self) -> i64 {
-        self.me.borrow().now.wall.since_2000()
+        self.instance.borrow().now.wall.since_2000()
     }
 
     fn locks_mark(&self) -> u64 {
-        self.me.borrow_mut().advisory.claims.mark()
+        self.instance.borrow_mut().advisory.claims.mark()
     }
 
     fn take_lock(
@@ -235,19 +235,19 @@ impl Engine for InstanceEngine {
         wait: LockWait,
         interrupt: &Interrupt,
     ) -> impl Future<Output = SqlResult<bool>> {
-        service::acquire_for_transaction(&self.me, pid, lock, wait, interrupt)
+        service::acquire_for_transaction(&self.instance, pid, lock, wait, interrupt)
     }
 
     fn release_locks(&self, pid: i32, end: LockReleaseScope) -> impl Future<Output = ()> {
-        service::release_on_end(&self.me, pid, end)
+        service::release_on_end(&self.instance, pid, end)
     }
 
     fn notify(&self, notifications: Vec<Notification>) -> impl Future<Output = ()> {
-        broadcast::notify(&self.me, notifications)
+        broadcast::notify(&self.instance, notifications)
     }
 
     fn forward_cancel(&self, key: CancelKey) -> impl Future<Output = ()> {
-        signals::forward_cancel(self.me.clone(), key)
+        signals::forward_cancel(self.instance.clone(), key)
     }
 }
 
@@ -385,7 +385,7 @@ async fn execute_on_leader(
     rows: &mut RowWriter<'_>,
 ) -> ExecutionResult {
     let failed = |error| ExecutionResult::Remote(failed(error));
-    let timeout = instance.borrow().config.times.statement_patience;
+    let timeout = instance.borrow().config.times.leader_wait_timeout;
     let mut deadline = instance.borrow().now.mono + timeout;
     let mut attempts = 0;
     let writes = !call.prepared.access.writes.is_empty();
@@ -417,17 +417,17 @@ async fn execute_on_leader(
             let result = done.map(|tag| CommandCompletion { tag: tag.into(), notices });
             return ExecutionResult::Remote(Outcome { result, barrier: None });
         };
-        let runs_here = {
+        let runs_locally = {
             let state = instance.borrow();
-            let runs_here = state.can_run_locally(call.prepared) && group == state.own_group();
-            if !runs_here && state.now.mono >= deadline {
+            let runs_locally = state.can_run_locally(call.prepared) && group == state.own_group();
+            if !runs_locally && state.now.mono >= deadline {
                 return failed(no_leader(group));
             }
-            runs_here
+            runs_locally
         };
         // Use a new attempt number, because an earlier unanswered request may still be delivered.
         call.context.transaction.iter().for_each(|transaction| transaction.next_attempt());
-        if runs_here {
+        if runs_locally {
             match local::run(instance, statement_of(&call, access), call.interrupt, rows).await {
                 Some((Err(error), _)) if error.is_rows_elsewhere() => {
                     is_distributed = true;

@@ -98,7 +98,7 @@ pub async fn run(
     interrupt: &Interrupt,
     sink: &mut dyn RowSink,
 ) -> Option<StatementResult> {
-    let timeout = instance.borrow().config.times.statement_patience;
+    let timeout = instance.borrow().config.times.leader_wait_timeout;
     let mut deadline = instance.borrow().now.mono + timeout;
     let mut exclusive = None;
     let (mut outdated, mut memory_retries, mut in_doubt_waits, mut deadlocks) = (0, 0, 0, 0);
@@ -215,7 +215,7 @@ pub async fn run(
 /// The owner of the row locks granted to a statement. The locks belong to its transaction, or are
 /// released on drop for an autocommit statement.
 struct StatementLocks<'a> {
-    me: &'a InstanceHandle,
+    instance: &'a InstanceHandle,
     locker: Locker,
     release_on_drop: bool,
 }
@@ -228,7 +228,7 @@ impl<'a> StatementLocks<'a> {
             Some(transaction) => {
                 let progress = transaction.progress(state.own_group());
                 StatementLocks {
-                    me: shared,
+                    instance: shared,
                     locker: Locker::for_statement(progress),
                     release_on_drop: false,
                 }
@@ -236,7 +236,7 @@ impl<'a> StatementLocks<'a> {
             None => {
                 let id = state.transactions.next_id(instance);
                 let locker = Locker { id, statement: 0, is_distributed: false, is_shared: false };
-                StatementLocks { me: shared, locker, release_on_drop: true }
+                StatementLocks { instance: shared, locker, release_on_drop: true }
             }
         }
     }
@@ -247,7 +247,7 @@ impl Drop for StatementLocks<'_> {
         // The borrow fails only while the whole instance is being dropped, when there is nothing to
         // release.
         if self.release_on_drop
-            && let Ok(mut state) = self.me.try_borrow_mut()
+            && let Ok(mut state) = self.instance.try_borrow_mut()
         {
             state.transactions.locks.release(self.locker.id);
         }

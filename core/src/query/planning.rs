@@ -170,7 +170,7 @@ pub async fn refresh_catalog(
         let state = instance.borrow();
         (
             state.catalog_version(),
-            state.now.mono + state.config.times.statement_patience / REFRESH_TIMEOUT_DIVISOR,
+            state.now.mono + state.config.times.leader_wait_timeout / REFRESH_TIMEOUT_DIVISOR,
         )
     };
     let reached = async {

@@ -535,8 +535,11 @@ pub async fn take_ownership(
     }
 }
 
-fn migration_error(why: &str) -> SqlError {
-    SqlError::new(SqlState::ObjectNotInPrerequisiteState, format!("cannot migrate buckets: {why}"))
+fn migration_error(reason: &str) -> SqlError {
+    SqlError::new(
+        SqlState::ObjectNotInPrerequisiteState,
+        format!("cannot migrate buckets: {reason}"),
+    )
 }
 
 /// Appends a bucket ownership change and waits until it is applied. Fails unless this instance is

@@ -44,12 +44,12 @@ pub async fn broadcast(
     deadline: Mono,
 ) -> BTreeMap<InstanceId, RpcOutcome> {
     let outcomes = RefCell::new(BTreeMap::new());
-    let ask = async |other| {
+    let call = async |other| {
         let outcome =
             call_instance(instance, other, GroupId::RING, request.clone(), deadline).await;
         outcomes.borrow_mut().insert(other, outcome);
     };
-    let mut pending: Vec<_> = others.iter().map(|other| Box::pin(ask(*other))).collect();
+    let mut pending: Vec<_> = others.iter().map(|other| Box::pin(call(*other))).collect();
     poll_fn(|context| {
         pending.retain_mut(|outcome| outcome.as_mut().poll(context).is_pending());
         if pending.is_empty() { Poll::Ready(()) } else { Poll::Pending }
@@ -153,12 +153,12 @@ pub async fn wait_applied_option(
         Some(WaitApplied::Locally) => return None,
         Some(WaitApplied::Globally) => confirm_propagation(instance, deadline),
     };
-    let why = match wait::unless_interrupted(interrupt, lagging).await {
+    let reason = match wait::unless_interrupted(interrupt, lagging).await {
         Some(lagging) if lagging.is_empty() => return None,
         Some(lagging) => format!("in time: {}", lagging.join(", ")),
         None => "before the statement was interrupted".to_owned(),
     };
-    Some(format!("the change is committed, but not every instance applied it {why}"))
+    Some(format!("the change is committed, but not every instance applied it {reason}"))
 }
 
 fn ring_applied(instance: &InstanceHandle) -> LogIndex {

@@ -215,12 +215,12 @@ fn start_request(
         state.rpc.requests.open(&state.spawner, to, group, kind, deadline);
     let id = request.id;
     state.send_to(to, Lane::Fast, Body::Request(request));
-    Some((RequestGuard { me: instance, to, id }, completion))
+    Some((RequestGuard { instance, to, id }, completion))
 }
 
 /// A guard for a request in flight. Dropping it before the request has ended cancels the request.
 struct RequestGuard<'a> {
-    me: &'a InstanceHandle,
+    instance: &'a InstanceHandle,
     to: InstanceId,
     id: u64,
 }
@@ -229,7 +229,7 @@ impl Drop for RequestGuard<'_> {
     fn drop(&mut self) {
         // The borrow fails only while the whole instance is being dropped, when no cancellation can
         // be sent.
-        let Ok(mut state) = self.me.try_borrow_mut() else { return };
+        let Ok(mut state) = self.instance.try_borrow_mut() else { return };
         if state.rpc.requests.cancel(self.id) {
             state.send_to(self.to, Lane::Fast, Body::CancelRequest { request: self.id });
         }

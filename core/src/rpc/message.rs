@@ -233,7 +233,10 @@ impl Msg {
         let mut r = Reader::new(bytes, "peer message");
         let version = r.u8()?;
         if version != VERSION {
-            return Err(CodecError::NewerVersion { what: "peer message", version: version.into() });
+            return Err(CodecError::NewerVersion {
+                subject: "peer message",
+                version: version.into(),
+            });
         }
         let cluster = r.u64()?;
         let body = match r.u8()? {

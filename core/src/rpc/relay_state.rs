@@ -11,7 +11,7 @@ use super::message::{Hello, HelloRow};
 #[derive(Debug, Default)]
 pub struct Reachability {
     /// When gossip was last received directly from each peer.
-    heard: BTreeMap<InstanceId, Mono>,
+    last_contact: BTreeMap<InstanceId, Mono>,
     rows: BTreeMap<InstanceId, GossipEntry>,
     /// The relay address for each peer address that does not receive this instance's messages
     /// directly.
@@ -31,7 +31,7 @@ impl Reachability {
 
     /// Returns whether gossip was recently received directly from the instance `id`.
     pub fn hears(&self, id: InstanceId) -> bool {
-        self.heard.contains_key(&id)
+        self.last_contact.contains_key(&id)
     }
 
     /// Merges gossip received directly from a peer. Returns the IDs and addresses of the instances
@@ -42,7 +42,7 @@ impl Reachability {
         now: Mono,
         hello: Hello,
     ) -> Vec<(InstanceId, PeerAddr)> {
-        self.heard.insert(hello.from, now);
+        self.last_contact.insert(hello.from, now);
         let mut updated = Vec::new();
         for row in hello.rows {
             let at = Mono(now.0.saturating_sub(row.age_ns));
@@ -59,13 +59,13 @@ impl Reachability {
 
     /// Discards all information older than `since`.
     pub fn expire_before(&mut self, since: Mono) {
-        self.heard.retain(|_, at| *at >= since);
+        self.last_contact.retain(|_, at| *at >= since);
         self.rows.retain(|_, row| row.at >= since);
     }
 
     /// Builds the gossip that this instance, at `address`, sends at `now`.
     pub fn hello(&self, own_id: InstanceId, address: &str, now: Mono) -> Hello {
-        let hears = self.heard.keys().copied().collect();
+        let hears = self.last_contact.keys().copied().collect();
         let own = HelloRow { instance: own_id, age_ns: 0, address: address.to_owned(), hears };
         let others = self.rows.iter().map(|(origin, row)| HelloRow {
             instance: *origin,
@@ -83,9 +83,9 @@ impl Reachability {
         if target.hears.contains(&own_id) && !basalt_runtime::buggify!("relay: unnecessary relay") {
             return None;
         }
-        let hears_me =
+        let receives_from_us =
             |id: &InstanceId| self.rows.get(id).is_some_and(|row| row.hears.contains(&own_id));
-        target.hears.iter().copied().find(hears_me)
+        target.hears.iter().copied().find(receives_from_us)
     }
 }
 

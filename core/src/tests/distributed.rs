@@ -542,8 +542,8 @@ fn sequence_values_stay_unique_when_its_bucket_migrates() {
     for to in [GroupId(3 - first.0), first, GroupId(3 - first.0), first] {
         for _ in 0..3 {
             assert!(world.returns(0, A, "select 'v' || nextval('s') || 'v'", "SELECT 1"));
-            let (said, _) = world.response(0, A).unwrap();
-            let value: i64 = said.split('v').rev().nth(1).unwrap().parse().unwrap();
+            let (response, _) = world.response(0, A).unwrap();
+            let value: i64 = response.split('v').rev().nth(1).unwrap().parse().unwrap();
             assert!(value > last, "{value} after {last}");
             last = value;
         }
@@ -635,9 +635,9 @@ fn large_transactions_span_replica_sets() {
         world.connect(1, A);
         world.connect(1, B);
         let count = "select 'n', count(*) from account where owner = 'late'";
-        let said = |world: &mut World, n: u32| world.returns(0, A, count, &format!("n{n}C"));
+        let response = |world: &mut World, n: u32| world.returns(0, A, count, &format!("n{n}C"));
         assert!(
-            said(&mut world, 0) || said(&mut world, 3000),
+            response(&mut world, 0) || response(&mut world, 3000),
             "{after}: {:?}",
             world.response(0, A)
         );
@@ -848,9 +848,9 @@ fn global_snapshot_cannot_read_an_excluded_replica_set() {
                 .unwrap();
                 for group in groups {
                     let progress = transaction.progress(group);
-                    let what = ShardRequest::Read { transaction: progress, lookups: Vec::new() };
+                    let request = ShardRequest::Read { transaction: progress, lookups: Vec::new() };
                     let answer =
-                        crate::rpc::client::call_shard(&shared, group, what, deadline).await;
+                        crate::rpc::client::call_shard(&shared, group, request, deadline).await;
                     answers.borrow_mut().push(answer);
                 }
             }

@@ -111,7 +111,7 @@ fn concurrent_index_builds_report_only_their_own_errors() {
     world.query(1, B, "create unique index both on p (email, id)");
     let is_pending = |world: &mut World| {
         world.run(Duration::from_millis(2));
-        world.usage(0).schema_behind == 1
+        world.usage(0).schema_lag == 1
     };
     assert!((0..1_000).filter(|_| is_pending(&mut world)).count() > 0);
     assert!(!is_pending(&mut world), "all schema changes should be complete");

@@ -13,7 +13,7 @@ fn ring_record(world: &World, node: usize) -> basalt_cluster::topology::Instance
     world.state(0, |s| s.ring.as_ref().unwrap().state.instances[&id].clone())
 }
 
-fn why_not_ready(world: &World, at: usize) -> Option<String> {
+fn not_ready_reason(world: &World, at: usize) -> Option<String> {
     world.state(at, State::not_ready_reason)
 }
 
@@ -24,7 +24,7 @@ fn instance_becomes_ready_after_catching_up_and_stays_ready() {
     let offline = (0..3).find(|at| *at != leader && world.leaders(GroupId::RING) != [*at]).unwrap();
     world.connect(leader, CONN);
     assert!(world.returns(leader, CONN, "create table t (id int primary key)", "CREATE TABLE"));
-    assert_eq!(why_not_ready(&world, offline), None);
+    assert_eq!(not_ready_reason(&world, offline), None);
     // The outage is too short for the ring to mark the instance offline.
     world.kill(offline);
     assert!(world.returns(leader, CONN, "insert into t values (1)", "INSERT 0 1"));
@@ -33,27 +33,27 @@ fn instance_becomes_ready_after_catching_up_and_stays_ready() {
     world.start(offline);
     world.run(Duration::from_secs(4));
     assert!(ring_record(&world, offline).is_online());
-    assert_eq!(why_not_ready(&world, offline).as_deref(), Some("the rows of its replica set"));
+    assert_eq!(not_ready_reason(&world, offline).as_deref(), Some("the rows of its replica set"));
     world.nodes[offline].drops_raft = |_, _| false;
     world.run(Duration::from_secs(1));
-    assert_eq!(why_not_ready(&world, offline), None);
+    assert_eq!(not_ready_reason(&world, offline), None);
     // Once ready, an instance stays ready even if it falls behind again.
     world.nodes[offline].drops_raft = drops_row_entries;
     assert!(world.returns(leader, CONN, "insert into t values (2)", "INSERT 0 1"));
-    assert_eq!(why_not_ready(&world, offline), None);
+    assert_eq!(not_ready_reason(&world, offline), None);
 }
 
 #[test]
 fn new_instance_is_ready_once_marked_online() {
     let mut world = World::new();
     world.add(2);
-    while why_not_ready(&world, 0).is_some() {
+    while not_ready_reason(&world, 0).is_some() {
         world.run(Duration::from_millis(1));
         assert!(world.now < 100 * MS, "a sole instance should be ready immediately");
     }
     world.run(Duration::from_secs(1));
     world.add(2);
-    while why_not_ready(&world, 1).is_some() {
+    while not_ready_reason(&world, 1).is_some() {
         world.run(Duration::from_millis(1));
         assert!(world.now < 60_000 * MS, "timed out");
     }
@@ -77,7 +77,7 @@ fn instance_older_than_cluster_format_stops_without_writing() {
     world.run(Duration::from_secs(1));
     let stopped = &world.nodes[2].stopped;
     assert!(
-        matches!(stopped, Some(StopReason::Rejected(why)) if why.contains("newer")),
+        matches!(stopped, Some(StopReason::Rejected(reason)) if reason.contains("newer")),
         "{stopped:?}"
     );
     assert!(applied(&world) < before + 10, "{before}, then {}", applied(&world));

@@ -113,8 +113,8 @@ struct Node {
 
 impl Node {
     /// Executes a disk operation, or fails it if the matching fault is enabled.
-    fn disk(&mut self, now: u64, what: DiskOp) -> DiskResult {
-        match &what {
+    fn disk(&mut self, now: u64, operation: DiskOp) -> DiskResult {
+        match &operation {
             DiskOp::Open { path, mode, .. }
                 if self.fail_snapshot_create
                     && *mode != OpenMode::Existing
@@ -134,7 +134,7 @@ impl Node {
             {
                 Err(DiskError { kind: DiskErrorKind::Io, message: "injected I/O error".into() })
             }
-            _ => self.disk.run(what).unwrap(),
+            _ => self.disk.run(operation).unwrap(),
         }
     }
 }
@@ -303,7 +303,7 @@ impl World {
                     self.push(at, MS, NodeInput::Event(Box::new(event)));
                 }
             }
-            Effect::Disk { op, what: kind } => {
+            Effect::Disk { op, operation: kind } => {
                 let slow = matches!(kind, DiskOp::WriteAt { .. } | DiskOp::Sync { .. });
                 let result = self.nodes[from].disk(self.now, kind);
                 let delay = if slow { self.nodes[from].write_time } else { MS / 50 };
@@ -797,13 +797,13 @@ fn ring_reached_request_times_out() {
     let mut world = three_instances();
     let instance = world.nodes[0].instance.as_ref().unwrap().state.clone();
     let before = world.usage(0);
-    let what = message::RequestKind::WaitRingApplied { index: LogIndex(1_000_000) };
+    let subject = message::RequestKind::WaitRingApplied { index: LogIndex(1_000_000) };
     let spawner = instance.borrow().spawner.clone();
     spawner.spawn(crate::rpc::dispatch::handle_request(
         instance.clone(),
         PeerAddr::new("i2:3301"),
         7,
-        what,
+        subject,
     ));
     world.run(Duration::from_secs(1));
     assert_eq!(world.usage(0).ring_waiters, before.ring_waiters + 1);

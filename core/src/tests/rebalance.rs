@@ -341,8 +341,8 @@ fn commit_decisions_are_processed_in_bounded_batches() {
     let mut before = 0;
     while before < 100_000 {
         world.run(Duration::from_millis(500));
-        let (now, asking) = known(&world);
-        assert!(now <= before + DECISIONS_PER_TURN && asking <= 1_000, "{before}, then {now}");
+        let (now, requesting) = known(&world);
+        assert!(now <= before + DECISIONS_PER_TURN && requesting <= 1_000, "{before}, then {now}");
         assert!(now > before, "no progress");
         before = now;
     }

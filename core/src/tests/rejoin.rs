@@ -99,7 +99,7 @@ fn bootstrap_instance_needed_for_replica_set_quorum_keeps_its_data() {
         restart_first_with_corrupt_wal(&mut world);
         let stopped = world.nodes[0].stopped.clone();
         assert!(
-            matches!(&stopped, Some(StopReason::Unusable(why)) if why.contains("left in place")),
+            matches!(&stopped, Some(StopReason::Unusable(text)) if text.contains("left in place")),
             "{stopped:?}"
         );
         let paths = world.nodes[0].disk.paths();
@@ -228,7 +228,7 @@ fn peer_file_of_another_cluster_provides_no_peers() {
 fn assert_stopped_for_missing_peer(world: &World) {
     let stopped = world.nodes[0].stopped.as_ref();
     assert!(
-        matches!(stopped, Some(StopReason::NeedsPeer(why)) if why.contains("--peer")),
+        matches!(stopped, Some(StopReason::NeedsPeer(reason)) if reason.contains("--peer")),
         "{stopped:?}"
     );
 }

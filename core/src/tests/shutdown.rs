@@ -181,8 +181,8 @@ fn every_instance_serves_the_ring_leaders_cluster_status() {
     let mut world = three_instances();
     let leader = world.leaders(GroupId::RING)[0];
     let page = |world: &mut World, at: usize| {
-        let what = basalt_runtime::Inspect::Cluster;
-        world.push(at, 0, NodeInput::Event(Box::new(Event::Inspect { request: 1, what })));
+        let subject = basalt_runtime::Inspect::Cluster;
+        world.push(at, 0, NodeInput::Event(Box::new(Event::Inspect { request: 1, subject })));
         world.run(Duration::from_secs(1));
         std::mem::take(&mut world.nodes[at].inspect_response)
     };

@@ -565,7 +565,7 @@ fn instance_with_two_corrupt_snapshots_stops_with_an_error() {
         restart(&mut world);
         let stopped = &world.nodes[0].stopped;
         let is_reported =
-            matches!(stopped, Some(StopReason::Unusable(why)) if why.contains("snapshot"));
+            matches!(stopped, Some(StopReason::Unusable(reason)) if reason.contains("snapshot"));
         assert!(is_reported, "{group}: {stopped:?}");
     }
 }

@@ -186,14 +186,14 @@ fn session_functions_agree_for_local_and_forwarded_statements() {
     fill(&mut world, leader);
     world.connect(other, SHORT);
     let mut run_query = |at, conn| {
-        let (mut output, asked) = (String::new(), [
+        let (mut output, requested) = (String::new(), [
             "set work_mem = '77MB'",
             "select current_schema(), version(), current_user, session_user, current_database(),
                  (select setting from pg_settings where name = 'work_mem'),
                  (select count(*) > 50 from pg_settings)
              from t where v = 1 and id = 7 or id < 0",
         ]);
-        for sql in asked {
+        for sql in requested {
             world.query(at, conn, sql);
             world.run(Duration::from_secs(1));
             output = world.response(at, conn).unwrap().0;
@@ -505,12 +505,12 @@ fn create_table_with_one_down(clause: &str) -> (Duration, String) {
     let killed = (0..3).find(|k| *k != at && world.leaders(GroupId(1)) != [*k]).unwrap();
     world.connect(at, SHORT);
     world.kill(killed);
-    let asked = world.now;
+    let requested = world.now;
     world.query(at, SHORT, &format!("create table w (id int primary key) {clause}"));
     world.run(Duration::from_secs(15));
     let (output, received_at) = world.response(at, SHORT).unwrap();
     assert!(output.contains("CREATE TABLE"), "{clause}: {output}");
-    (Duration::from_nanos(received_at - asked), output)
+    (Duration::from_nanos(received_at - requested), output)
 }
 
 #[test]

@@ -105,7 +105,7 @@ async fn route_commit(
     let progress = transaction.progress(group);
     let deadline = {
         let state = instance.borrow();
-        state.now.mono + state.config.times.statement_patience
+        state.now.mono + state.config.times.leader_wait_timeout
     };
     let abort = |error: SqlError| {
         roll_back(instance, transaction);

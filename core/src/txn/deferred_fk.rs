@@ -71,7 +71,7 @@ async fn check_named(
     basalt_runtime::sometimes!("transaction: distributed deferred foreign key check");
     let deadline = instance.borrow().leader_wait_deadline();
     let waiter = WaitingSession { pid: 0, timeout_ms: None };
-    let executor = RemoteExecutor { me: instance, transaction, waiter, interrupt };
+    let executor = RemoteExecutor { instance, transaction, waiter, interrupt };
     transaction.begin_statement();
     loop {
         transaction.next_attempt();
@@ -91,11 +91,11 @@ async fn check_named(
 
 impl RemoteExecutor<'_> {
     async fn check_deferred_keys(&self, checks: &[DeferredFkCheck]) -> SqlResult<()> {
-        let cache = RemoteRowCache::new(&self.me.borrow());
+        let cache = RemoteRowCache::new(&self.instance.borrow());
         for chunk in checks.chunks(ROWS_PER_TURN) {
             loop {
                 self.interrupt.check()?;
-                let result = self.me.borrow().check_against_cache(&cache, chunk);
+                let result = self.instance.borrow().check_against_cache(&cache, chunk);
                 if cache.has_misses() {
                     self.fetch_missing(&cache).await?;
                     continue;
@@ -108,7 +108,7 @@ impl RemoteExecutor<'_> {
                     Err(error) => return Err(self.confirm_error(&cache, error).await),
                 }
             }
-            next_turn(self.me).await;
+            next_turn(self.instance).await;
         }
         Ok(())
     }

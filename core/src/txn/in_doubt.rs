@@ -61,7 +61,7 @@ pub fn advance(instance: &InstanceHandle) {
         // Retain delivered decisions for a while, because the coordinator may still retry its
         // request.
         let mut forgotten =
-            decisions.take_expired(now.mono, 2 * state.config.times.statement_patience);
+            decisions.take_expired(now.mono, 2 * state.config.times.leader_wait_timeout);
         if basalt_runtime::canary!(ForgetDecisionEarly) {
             forgotten.extend(decisions.undelivered.drain(..).map(|(_, id)| id));
         }

@@ -81,7 +81,7 @@ pub enum LargeCommitOutcome {
 
 /// A large commit in progress, which holds exclusive write locks on its tables.
 pub struct LargeCommit<'a> {
-    me: &'a InstanceHandle,
+    instance: &'a InstanceHandle,
     tables: Rc<BTreeSet<TableId>>,
     /// The leader term in which the tables were locked.
     term: Term,
@@ -107,7 +107,7 @@ impl<'a> LargeCommit<'a> {
         loop {
             interrupt.check().map_err(LargeCommitOutcome::Failed)?;
             if instance.borrow_mut().try_lock_for_large_commit(term, &tables)? {
-                return Ok(LargeCommit { me: instance, tables, term, interrupt });
+                return Ok(LargeCommit { instance, tables, term, interrupt });
             }
             wait::pause(instance).await;
             if instance.borrow().now.mono >= since + LOCK_WAIT_MAX {
@@ -135,7 +135,7 @@ impl<'a> LargeCommit<'a> {
     ) -> Result<(), LargeCommitOutcome> {
         for batch in writes.chunks(ROWS_CHECKED_PER_TURN) {
             self.next_turn().await?;
-            let state = self.me.borrow();
+            let state = self.instance.borrow();
             let rows = batch.iter().flat_map(|write| state.lock_keys_of(write));
             if let Some(row) = state.transactions.locks.first_conflict(rows, lock_owner) {
                 return Err(LargeCommitOutcome::Blocked(row));
@@ -178,7 +178,7 @@ impl<'a> LargeCommit<'a> {
             self.next_turn().await?;
             wanted = wanted.plus(Store::memory_for(batch));
         }
-        wait_for_memory(self.me, wanted, self.interrupt)
+        wait_for_memory(self.instance, wanted, self.interrupt)
             .await
             .map_err(LargeCommitOutcome::Failed)?;
         basalt_runtime::sometimes!("transaction: committed in several entries");
@@ -197,22 +197,22 @@ impl<'a> LargeCommit<'a> {
             };
             in_flight.push_back(self.append(&entry)?);
             if basalt_runtime::buggify!("transaction: delay between intent entries") {
-                wait::pause(self.me).await;
+                wait::pause(self.instance).await;
             }
         }
         self.next_turn().await?;
-        while self.tables.iter().any(|table| self.me.borrow().is_frozen(*table)) {
-            write_admission::pause(self.me).await;
+        while self.tables.iter().any(|table| self.instance.borrow().is_frozen(*table)) {
+            write_admission::pause(self.instance).await;
             self.next_turn().await?;
         }
-        let state = &mut *self.me.borrow_mut();
+        let state = &mut *self.instance.borrow_mut();
         let now = state.now;
         let shard = state.shard.as_mut().ok_or(LargeCommitOutcome::LeadershipLost)?;
         end(shard, now).map_err(|_| LargeCommitOutcome::LeadershipLost)
     }
 
     fn append(&self, writes: &[RowWrite]) -> Result<Completion<EntryOutcome>, LargeCommitOutcome> {
-        let state = &mut *self.me.borrow_mut();
+        let state = &mut *self.instance.borrow_mut();
         let now = state.now;
         let shard = state.shard.as_mut().ok_or(LargeCommitOutcome::LeadershipLost)?;
         let index =
@@ -224,10 +224,10 @@ impl<'a> LargeCommit<'a> {
     /// interrupted or loses leadership.
     pub async fn next_turn(&self) -> Result<(), LargeCommitOutcome> {
         loop {
-            next_turn(self.me).await;
+            next_turn(self.instance).await;
             self.interrupt.check().map_err(LargeCommitOutcome::Failed)?;
             let (leads, may_write) = {
-                let state = self.me.borrow();
+                let state = self.instance.borrow();
                 let leads = |shard: &ShardReplica| shard.leader_term() == Some(self.term);
                 (
                     state.shard.as_ref().is_some_and(leads),
@@ -237,7 +237,7 @@ impl<'a> LargeCommit<'a> {
             match (leads, may_write) {
                 (false, _) => return Err(LargeCommitOutcome::LeadershipLost),
                 (true, true) => return Ok(()),
-                (true, false) => wait::pause(self.me).await,
+                (true, false) => wait::pause(self.instance).await,
             }
         }
     }

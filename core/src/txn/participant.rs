@@ -59,22 +59,21 @@ pub async fn handle_request(
             return fragment::run(instance, transaction, &batch_number, interrupt).await;
         }
         ShardRequest::BufferWrites { transaction, waiter, part: batch_number, is_last, writes } => {
-            let pending =
-                LockRequest { me: instance, transaction, waiter, shares: false, interrupt };
+            let pending = LockRequest { instance, transaction, waiter, shares: false, interrupt };
             let buffer = |state: &mut State| {
                 state.try_buffer_writes(transaction, batch_number, is_last, &writes)
             };
             pending.acquire_waiting(buffer).await.map(|()| None)
         }
         ShardRequest::Lock { transaction, waiter, shares, rows } => {
-            let pending = LockRequest { me: instance, transaction, waiter, shares, interrupt };
+            let pending = LockRequest { instance, transaction, waiter, shares, interrupt };
             let rows = lock_keys(&rows);
             let lock = |state: &mut State| state.try_lock(transaction, &rows, shares);
             pending.acquire_waiting(lock).await.map(|()| None)
         }
         ShardRequest::TryLock { transaction, shares, rows } => {
             let waiter = WaitingSession { pid: 0, timeout_ms: None };
-            let pending = LockRequest { me: instance, transaction, waiter, shares, interrupt };
+            let pending = LockRequest { instance, transaction, waiter, shares, interrupt };
             let (rows, mut locked) = (lock_keys(&rows), Vec::new());
             let lock = |state: &mut State| {
                 state.lock_available_rows(transaction, &rows, shares).map(|free| match free {
@@ -180,7 +179,7 @@ fn lock_keys(rows: &[(TableId, (BucketId, Bytes))]) -> Vec<LockKey> {
 
 /// A request that must lock rows on this replica set, and may wait for them.
 struct LockRequest<'a> {
-    me: &'a InstanceHandle,
+    instance: &'a InstanceHandle,
     transaction: TransactionProgress,
     waiter: WaitingSession,
     shares: bool,
@@ -193,24 +192,24 @@ impl LockRequest<'_> {
         &self,
         mut acquire: impl FnMut(&mut State) -> SqlResult<Option<LockConflict>>,
     ) -> SqlResult<()> {
-        let mut deadline = self.me.borrow().leader_wait_deadline();
+        let mut deadline = self.instance.borrow().leader_wait_deadline();
         loop {
-            yield_if_slice_spent(self.me).await;
+            yield_if_slice_spent(self.instance).await;
             self.interrupt.check()?;
-            let conflict = acquire(&mut self.me.borrow_mut())?;
+            let conflict = acquire(&mut self.instance.borrow_mut())?;
             match conflict {
                 None => return Ok(()),
                 Some(LockConflict::Row(row)) => {
                     let locker = Locker::for_statement(self.transaction).with_shared(self.shares);
-                    wait_for_row(self.me, row, locker, self.waiter, self.interrupt).await?;
-                    deadline = self.me.borrow().leader_wait_deadline();
+                    wait_for_row(self.instance, row, locker, self.waiter, self.interrupt).await?;
+                    deadline = self.instance.borrow().leader_wait_deadline();
                 }
                 Some(LockConflict::Prepared(id)) => {
-                    wait_for_resolution(self.me, id, deadline, self.interrupt).await?;
+                    wait_for_resolution(self.instance, id, deadline, self.interrupt).await?;
                 }
                 Some(LockConflict::Table) => {
-                    self.me.borrow().check_large_in_doubt(deadline)?;
-                    wait::pause_for(self.me, LOCK_POLL_INTERVAL).await;
+                    self.instance.borrow().check_large_in_doubt(deadline)?;
+                    wait::pause_for(self.instance, LOCK_POLL_INTERVAL).await;
                 }
             }
         }
@@ -502,7 +501,8 @@ impl State {
         // waiting for it.
         let holds_locks =
             progress.has_other_participants || self.transactions.locks.held_by(progress.id) > 0;
-        let delay = delay.filter(|why| *why != WriteDelay::ExclusiveStatement || !holds_locks);
+        let delay =
+            delay.filter(|reason| *reason != WriteDelay::ExclusiveStatement || !holds_locks);
         Ok(delay.map(|_| LockConflict::Table))
     }
 

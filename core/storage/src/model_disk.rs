@@ -79,8 +79,8 @@ impl ModelDisk {
             inode.content = survived.clone();
             inode.durable = survived;
         }
-        let kept = rng.range(0, self.unsynced_names.len() as u64) as usize;
-        let changes: Vec<NameChange> = self.unsynced_names.drain(..).take(kept).collect();
+        let retained = rng.range(0, self.unsynced_names.len() as u64) as usize;
+        let changes: Vec<NameChange> = self.unsynced_names.drain(..).take(retained).collect();
         for change in changes {
             apply_name(&mut self.durable_names, change);
         }

@@ -452,9 +452,9 @@ impl StoreAndModel {
         replica.create_table(table(2, false));
         let mut log: BTreeMap<LogIndex, Vec<(Timestamp, RowWrite)>> = BTreeMap::new();
         for ((table, bucket, key), versions) in &self.model {
-            let kept: Vec<_> = self.store.versions(*table, *bucket, key).collect();
+            let retained: Vec<_> = self.store.versions(*table, *bucket, key).collect();
             let live = usize::from(versions[0].2.is_some());
-            assert_eq!(kept.len(), live, "{kept:?} of {versions:?}");
+            assert_eq!(retained.len(), live, "{retained:?} of {versions:?}");
             for (ts, index, row) in versions.iter().rev() {
                 let (table, bucket, key) = (*table, *bucket, key.clone());
                 let write = RowWrite { table, bucket, key, row: row.clone() };

@@ -169,10 +169,10 @@ impl Table {
         self.layout = RowLayout::new(&def.columns, 0);
         let built = self.backfill.take_if(|b| matches!(b.progress, BackfillProgress::Complete));
         self.indexes.extend(built.map(|backfill| backfill.index));
-        let is_kept = |index: &SecondaryIndex| def.indexes.iter().any(|d| index.implements(d));
-        let (kept, mut removed): (Vec<_>, Vec<_>) =
-            std::mem::take(&mut self.indexes).into_iter().partition(is_kept);
-        self.indexes = kept;
+        let is_retained = |index: &SecondaryIndex| def.indexes.iter().any(|d| index.implements(d));
+        let (retained, mut removed): (Vec<_>, Vec<_>) =
+            std::mem::take(&mut self.indexes).into_iter().partition(is_retained);
+        self.indexes = retained;
         removed.extend(self.abandon_index());
         for wanted in &def.indexes {
             match self.indexes.iter_mut().find(|index| index.def().id == wanted.id) {

@@ -20,7 +20,8 @@ impl Store {
     /// count is accurate. Returns a description of the first inconsistency.
     pub fn check(&self) -> Result<(), String> {
         for table in self.each_table() {
-            self.check_table(table).map_err(|why| format!("table {}: {why}", table.def().name))?;
+            self.check_table(table)
+                .map_err(|reason| format!("table {}: {reason}", table.def().name))?;
         }
         let (counted, actual) = (self.bytes(), self.recount_bytes());
         if counted == actual {
@@ -83,7 +84,7 @@ impl Store {
         }
         for index in indexes(table) {
             self.check_index(table, index)
-                .map_err(|why| format!("index {}: {why}", index.def().name))?;
+                .map_err(|reason| format!("index {}: {reason}", index.def().name))?;
         }
         Ok(())
     }

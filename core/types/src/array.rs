@@ -346,9 +346,9 @@ impl Array {
         };
         if !fits {
             let same = a.len() == b.len();
-            let what = if same { "element dimensions" } else { "dimensions" };
+            let subject = if same { "element dimensions" } else { "dimensions" };
             let detail =
-                format!("Arrays with differing {what} are not compatible for concatenation.");
+                format!("Arrays with differing {subject} are not compatible for concatenation.");
             return Err(incompatible(detail));
         }
         let deeper = if a.len() >= b.len() { a } else { b };

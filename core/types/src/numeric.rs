@@ -515,8 +515,8 @@ impl Numeric {
 
     /// Rounds half away from zero to an `i64`. `type_name` names the target type in error messages.
     pub fn to_i64(&self, type_name: &str) -> SqlResult<i64> {
-        let unsupported = |what| {
-            let message = format!("cannot convert {what} to {type_name}");
+        let unsupported = |feature| {
+            let message = format!("cannot convert {feature} to {type_name}");
             Err(SqlError::new(SqlState::FeatureNotSupported, message))
         };
         let value = match self.decimal() {

@@ -16,7 +16,7 @@ pub(super) struct ActiveTransaction {
     /// The number of the last commit visible to this transaction.
     snapshot: u64,
     /// Whether the transaction failed to acquire a lock and must abort.
-    is_doomed: bool,
+    must_abort: bool,
 }
 
 #[derive(Clone, Copy)]
@@ -93,14 +93,14 @@ impl Database {
             _ => 0,
         };
         let snapshot = self.commits.saturating_sub(lag);
-        ActiveTransaction { steps, next_step: 0, snapshot, is_doomed: false }
+        ActiveTransaction { steps, next_step: 0, snapshot, must_abort: false }
     }
 
     /// Executes the transaction's next step. Returns false if no step is left or the transaction is
     /// doomed.
     pub fn step(&mut self, transaction: &mut ActiveTransaction) -> bool {
         let at = transaction.next_step;
-        if at == transaction.steps.len() || transaction.is_doomed {
+        if at == transaction.steps.len() || transaction.must_abort {
             return false;
         }
         transaction.next_step += 1;
@@ -160,7 +160,7 @@ impl Database {
         let is_own = transaction.steps[..at].iter().any(|step| step.key == key && is_write(step));
         let state = self.key(key);
         if state.locked && !is_own {
-            transaction.is_doomed = true;
+            transaction.must_abort = true;
             transaction.next_step = at;
             return false;
         }
@@ -188,7 +188,7 @@ impl Database {
             Engine::ReadUncommitted => self.end_in_place(&transaction, aborts, rng),
             Engine::ReadCommitted => {
                 self.unlock(&transaction);
-                !aborts && !transaction.is_doomed
+                !aborts && !transaction.must_abort
             }
             _ if aborts => false,
             Engine::Snapshot | Engine::NonRepeatable => self.is_first_committer(&transaction),
@@ -309,7 +309,7 @@ impl Database {
                 own.entry(step.key).or_default().push(value);
             }
         }
-        let fails = aborts || transaction.is_doomed || rng.chance(DIRTY_ABORT_PROBABILITY);
+        let fails = aborts || transaction.must_abort || rng.chance(DIRTY_ABORT_PROBABILITY);
         self.unlock(transaction);
         for (key, values) in own.into_iter().filter(|_| fails) {
             self.key(key).dirty.retain(|value| !values.contains(value));

@@ -158,8 +158,8 @@ fn unexpected_anomaly(
         Some(element) => {
             operations.push(element.added_by);
             explanation.push(history.describe(element.added_by));
-            let begun_later = element.possible_from.is_some();
-            explanation.push(match begun_later {
+            let started_later = element.possible_from.is_some();
+            explanation.push(match started_later {
                 true => format!("{name} was read before its add began"),
                 false => format!("the add of {name} failed"),
             });

@@ -120,9 +120,9 @@ async fn route<P: Platform, M>(inbox: &Inbox<P, M>, path: &str) -> HttpResponse 
     }
 }
 
-async fn inspect<P: Platform, M>(inbox: &Inbox<P, M>, what: Inspect) -> Option<String> {
+async fn inspect<P: Platform, M>(inbox: &Inbox<P, M>, subject: Inspect) -> Option<String> {
     let (reply, response) = oneshot::channel();
-    inbox.push(ReactorInput::Inspect { what, reply });
+    inbox.push(ReactorInput::Inspect { subject, reply });
     response.await.ok()
 }
 

@@ -14,7 +14,7 @@ pub enum Request {
     BufferWrite { key: Key },
     Validate,
     CommitOnePhase,
-    Prepare { anchor: SetId },
+    Prepare { primary: SetId },
     Decide,
     End { commit: bool },
 }

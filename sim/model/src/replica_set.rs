@@ -240,9 +240,10 @@ impl ReplicaSet {
         self.buckets.insert(key, state);
     }
 
-    /// Starts a new leader term. The log keeps its committed entries and the next `kept` entries.
-    pub fn elect(&mut self, kept: usize) {
-        let log: Vec<Entry> = self.log.drain(..).take(self.committed + kept).collect();
+    /// Starts a new leader term. The log keeps its committed entries and the next `retained`
+    /// entries.
+    pub fn elect(&mut self, retained: usize) {
+        let log: Vec<Entry> = self.log.drain(..).take(self.committed + retained).collect();
         self.rows.clear();
         self.prepared.clear();
         self.decided.clear();

@@ -42,7 +42,7 @@ enum Event {
     Elect(SetId),
     Move { key: Key, to: SetId },
     Poll(SetId),
-    AskOutcome { anchor: SetId, txn: TxnId, from: SetId },
+    QueryOutcome { primary: SetId, txn: TxnId, from: SetId },
     Outcome { set: SetId, txn: TxnId, commit: bool },
     Arrive { from: SetId, to: SetId, key: Key, epoch: u32, attempt: Attempt, row: Vec<TxnId> },
     Arrived { from: SetId, key: Key, attempt: Attempt },
@@ -195,8 +195,8 @@ impl World {
             Event::Elect(set) => {
                 self.stats.elections += 1;
                 let tail = self.sets[set].log.len() - self.sets[set].committed;
-                let kept = self.below(tail as u64 + 1) as usize;
-                self.sets[set].elect(kept);
+                let retained = self.below(tail as u64 + 1) as usize;
+                self.sets[set].elect(retained);
                 self.held_responses.retain(|(of, ..)| *of != set);
                 self.prepared_since.retain(|(of, _), _| *of != set);
                 self.sent.retain(|(of, _), _| *of != set);
@@ -219,7 +219,7 @@ impl World {
                 }
                 self.schedule(POLL_INTERVAL, Event::Poll(set));
             }
-            Event::AskOutcome { anchor: primary, txn, from } => {
+            Event::QueryOutcome { primary, txn, from } => {
                 if self.sets[primary].is_serving() {
                     let (commit, length) = self.sets[primary].outcome(txn);
                     self.replicate(primary);
@@ -302,7 +302,7 @@ impl World {
             Request::BufferWrite { key } => set.buffer_write(txn, term, *key).map(|()| done(0)),
             Request::Validate => set.validate(txn, of).map(|()| done(0)),
             Request::CommitOnePhase => set.commit_one_phase(txn, of).map(done),
-            Request::Prepare { anchor: primary } => set.prepare(txn, of, *primary).map(done),
+            Request::Prepare { primary } => set.prepare(txn, of, *primary).map(done),
             Request::Decide => set.decide(txn).map(done),
             Request::End { commit } => {
                 set.end(txn, *commit);
@@ -337,7 +337,7 @@ impl World {
                 continue;
             }
             if self.rules.is_enabled(Rule::AskPrimary) {
-                self.send(Event::AskOutcome { anchor: primary, txn, from: set });
+                self.send(Event::QueryOutcome { primary, txn, from: set });
             } else {
                 self.append(set, Entry::End { txn, commit: false });
             }
@@ -486,10 +486,8 @@ impl World {
             }
             TxnPhase::Writing(_) if !writers.is_empty() => {
                 let primary = writers[0];
-                let prepare = writers
-                    .iter()
-                    .map(|set| (*set, Request::Prepare { anchor: primary }))
-                    .collect();
+                let prepare =
+                    writers.iter().map(|set| (*set, Request::Prepare { primary })).collect();
                 if self.rules.is_enabled(Rule::ValidateAfterPrepare) {
                     (TxnPhase::Preparing, prepare)
                 } else {
@@ -524,10 +522,8 @@ impl World {
             TxnPhase::Validating if writers.is_empty() => return self.finish(txn, Outcome::Ok),
             TxnPhase::Validating if !self.rules.is_enabled(Rule::ValidateAfterPrepare) => {
                 let primary = writers[0];
-                let prepare = writers
-                    .iter()
-                    .map(|set| (*set, Request::Prepare { anchor: primary }))
-                    .collect();
+                let prepare =
+                    writers.iter().map(|set| (*set, Request::Prepare { primary })).collect();
                 (TxnPhase::Preparing, prepare)
             }
             TxnPhase::Preparing | TxnPhase::Validating => {
@@ -658,7 +654,7 @@ impl World {
                 return Err(format!("bucket {key} has no owner: {held:?}"));
             };
             let row = owner.read(txn, None, &BTreeSet::from([key])).map(|(rows, ..)| rows);
-            let rows = row.map_err(|why| format!("bucket {key} cannot be read: {why:?}"))?;
+            let rows = row.map_err(|reason| format!("bucket {key} cannot be read: {reason:?}"))?;
             self.clients.entry(txn).and_modify(|client| client.rows_read.extend(rows));
         }
         self.finish(txn, Outcome::Ok);

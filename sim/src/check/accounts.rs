@@ -28,7 +28,7 @@ pub fn check(history: &History) -> Result<(), String> {
                 let balances = parse_balances(rows)?;
                 let (base, pending) = expected_balances(&all_transfers, operation);
                 check_reachable(&balances, base, &pending)
-                    .map_err(|why| format!("the balances are {balances:?}, but {why}"))?;
+                    .map_err(|reason| format!("the balances are {balances:?}, but {reason}"))?;
             }
             Op::PairRead { pair } => check_pair(pair, rows)?,
             _ => {}

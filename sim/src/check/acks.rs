@@ -203,9 +203,9 @@ mod tests {
         assert_eq!(verify(FailsLast, ok(), &[]), Ok(()));
         assert!(verify(FailsLast, ok(), &[7]).is_err(), "insert before the error");
         assert!(verify(FailsBetween, Outcome::Info(String::new()), &[7, 8]).is_err());
-        assert_eq!(verify(FailsBehindCommit, ok(), &[7]), Ok(()));
-        assert!(verify(FailsBehindCommit, ok(), &[]).is_err(), "committed insert lost");
-        assert!(verify(FailsBehindCommit, ok(), &[7, 8]).is_err(), "uncommitted insert");
+        assert_eq!(verify(FailsAfterCommit, ok(), &[7]), Ok(()));
+        assert!(verify(FailsAfterCommit, ok(), &[]).is_err(), "committed insert lost");
+        assert!(verify(FailsAfterCommit, ok(), &[7, 8]).is_err(), "uncommitted insert");
     }
 
     #[test]

@@ -15,7 +15,7 @@ pub fn check(history: &History) -> Result<(), String> {
     let mut clients: BTreeMap<u16, Model> = BTreeMap::new();
     for operation in history.operations() {
         let (op, client) = (operation.invocation.op, operation.invocation.client);
-        let with_context = |why| format!("c{client} {op:?}: {why}");
+        let with_context = |reason| format!("c{client} {op:?}: {reason}");
         match (op, operation.outcome()) {
             (Op::BulkReadAll, Some(Outcome::Ok(rows))) => {
                 check_final_read(&mut clients, rows).map_err(with_context)?;
@@ -108,7 +108,7 @@ fn check_final_read(clients: &mut BTreeMap<u16, Model>, rows: &Rows) -> Result<(
     }
     for (client, model) in clients {
         expect_state(model, client_state(*client, rows))
-            .map_err(|why| format!("c{client}: {why}"))?;
+            .map_err(|reason| format!("c{client}: {reason}"))?;
     }
     Ok(())
 }

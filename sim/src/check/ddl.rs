@@ -50,7 +50,7 @@ pub fn timeline(operations: &[Operation<'_>]) -> Result<Timeline<Schema>, String
         let Op::Schema { change } = operation.invocation.op else { continue };
         let fits = match operation.outcome() {
             Some(Outcome::Ok(_)) => possible.apply(|schema| next(schema, change)),
-            Some(Outcome::Fail(why)) if why.starts_with(change.expected_sqlstate()) => {
+            Some(Outcome::Fail(reason)) if reason.starts_with(change.expected_sqlstate()) => {
                 possible.apply(|schema| next(schema, change).is_none().then_some(*schema))
             }
             Some(Outcome::Fail(_)) => Ok(()),
@@ -104,7 +104,7 @@ fn check_statements(
         let existed = match operation.outcome() {
             Some(Outcome::Ok(rows)) if op == Op::ScratchListed => *rows == [(1, None)],
             Some(Outcome::Ok(_)) => true,
-            Some(Outcome::Fail(why)) if why.starts_with("42P01") => false,
+            Some(Outcome::Fail(reason)) if reason.starts_with("42P01") => false,
             _ => continue,
         };
         let (from, until) = (operation.invoked_at, ended_at(operation));

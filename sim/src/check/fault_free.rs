@@ -60,8 +60,8 @@ impl FaultFreeCheck {
             }
             let began_ns = began_ns.get(&entry.process).copied().unwrap_or(entry.time_ns);
             has_ddl |= matches!(op, Op::Schema { .. });
-            let is_explained = |why: &str| {
-                let code = why.split(' ').next().unwrap_or_default();
+            let is_explained = |reason: &str| {
+                let code = reason.split(' ').next().unwrap_or_default();
                 let hit_limit = self.tight_limit.is_some_and(|tight| tight.explains(op, code));
                 let is_interrupted = self.is_interrupted && INTERRUPTIONS.contains(&code);
                 let is_expected =
@@ -69,9 +69,9 @@ impl FaultFreeCheck {
                 hit_limit || is_interrupted || is_expected || (has_ddl && code == "40001")
             };
             let problem = match &entry.outcome {
-                Outcome::Fail(why) if !is_explained(why) => format!("failed: {why}"),
-                Outcome::Info(why) if !is_explained(why) => {
-                    format!("had an unknown outcome: {why}")
+                Outcome::Fail(reason) if !is_explained(reason) => format!("failed: {reason}"),
+                Outcome::Info(reason) if !is_explained(reason) => {
+                    format!("had an unknown outcome: {reason}")
                 }
                 _ => continue,
             };

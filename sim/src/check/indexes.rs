@@ -24,14 +24,15 @@ pub fn check(history: &History) -> Result<(), String> {
     let timelines = timelines(&operations)?;
     let schema = ddl::timeline(&operations)?;
     for operation in &operations {
-        let with_context =
-            |why| format!("c{} {:?}: {why}", operation.invocation.client, operation.invocation.op);
+        let with_context = |reason| {
+            format!("c{} {:?}: {reason}", operation.invocation.client, operation.invocation.op)
+        };
         match (operation.invocation.op, operation.outcome()) {
             (Op::ItemRead { by }, Some(Outcome::Ok(rows))) => {
                 check_read(operation, by, rows, &timelines).map_err(with_context)?;
                 check_groups_unique(operation, rows, &schema).map_err(with_context)?;
             }
-            (op, Some(Outcome::Fail(why))) => match conflict(op, why) {
+            (op, Some(Outcome::Fail(reason))) => match conflict(op, reason) {
                 Some(Conflict::Unique) => {
                     check_unique_violation(operation, &timelines).map_err(with_context)?
                 }
@@ -102,7 +103,7 @@ fn observe(
             let count = rows.first().map_or(1, |(count, _)| *count);
             possible.apply(|state| apply(state, op).filter(|(_, c)| *c == count).map(|(s, _)| s))
         }
-        (_, Some(Outcome::Fail(why))) => match conflict(op, why) {
+        (_, Some(Outcome::Fail(reason))) => match conflict(op, reason) {
             Some(Conflict::PrimaryKey) => {
                 possible.apply(|state| own_row(state, op).is_some().then_some(*state))
             }
@@ -178,12 +179,12 @@ enum Conflict {
     Group,
 }
 
-fn conflict(op: Op, why: &str) -> Option<Conflict> {
-    if !touches_items(op) || !why.starts_with("23505") {
+fn conflict(op: Op, reason: &str) -> Option<Conflict> {
+    if !touches_items(op) || !reason.starts_with("23505") {
         return None;
     }
     let names = [("items_pkey", Conflict::PrimaryKey), ("items_g_once", Conflict::Group)];
-    let named = names.into_iter().find(|(name, _)| why.contains(name));
+    let named = names.into_iter().find(|(name, _)| reason.contains(name));
     Some(named.map_or(Conflict::Unique, |(_, conflict)| conflict))
 }
 
@@ -247,9 +248,9 @@ fn other_row_matched(
 
 /// Returns whether `operation` creates the unique index on `g` concurrently with `other`.
 fn creates_index_during(operation: &Operation<'_>, other: &Operation<'_>) -> bool {
-    let ((from, until), (begun_at, ended_at)) = (interval(operation), interval(other));
+    let ((from, until), (started_at, ended_at)) = (interval(operation), interval(other));
     let creates_index = operation.invocation.op == Op::Schema { change: SchemaChange::CreateOnce };
-    creates_index && from <= ended_at && begun_at <= until
+    creates_index && from <= ended_at && started_at <= until
 }
 
 /// Checks that a read has no duplicate `g` if the unique index on `g` existed throughout the read.

@@ -71,7 +71,7 @@ pub fn check(history: &History) -> Result<(), String> {
         entry.map_or(0, |entry| entry.time_ns)
     };
     let verdict = registers.iter().try_for_each(|((table, key), register)| {
-        register.check(&time).map_err(|why| format!("{table} {key}: {why}"))
+        register.check(&time).map_err(|reason| format!("{table} {key}: {reason}"))
     });
     cross_check::cross_check(history, &verdict)?;
     verdict
@@ -148,9 +148,9 @@ impl Register {
         clusters.insert(INITIAL_VALUE, Cluster::new(INITIAL_VALUE, 0, 0));
         for (value, start, end) in &self.reads {
             let Some(cluster) = clusters.get_mut(value) else {
-                let what = if self.failed.contains(value) { "failed" } else { "never ran" };
+                let label = if self.failed.contains(value) { "failed" } else { "never ran" };
                 let when = seconds(time(*end));
-                return Err(format!("{value} was read at {when}, but its write {what}"));
+                return Err(format!("{value} was read at {when}, but its write {label}"));
             };
             cluster.was_read = true;
             cluster.earliest_end = cluster.earliest_end.min(*end);
@@ -229,9 +229,9 @@ mod tests {
     /// `w5` or `r5`. An end of 0 means an unknown outcome.
     fn history(operations: &[(&str, u64, u64)]) -> History {
         let mut entries = Vec::new();
-        for (process, (what, start, end)) in (0..).zip(operations) {
-            let value: i64 = what[1..].parse().unwrap();
-            let is_read = what.starts_with('r');
+        for (process, (label, start, end)) in (0..).zip(operations) {
+            let value: i64 = label[1..].parse().unwrap();
+            let is_read = label.starts_with('r');
             let op = if is_read { Op::Read { key: 1 } } else { Op::Write { key: 1, value } };
             let rows = if is_read { vec![(1, Some(value))] } else { vec![] };
             let entry = |time_ns, outcome| Entry { time_ns, process, client: 0, op, outcome };
@@ -276,13 +276,13 @@ mod tests {
             }
             let first_end = left.iter().filter(|o| o.2 > 0).map(|o| o.2).min().unwrap_or(u64::MAX);
             (0..left.len()).any(|k| {
-                let (what, start, _) = left[k];
-                if start > first_end || (what.starts_with('r') && &what[1..] != value) {
+                let (label, start, _) = left[k];
+                if start > first_end || (label.starts_with('r') && &label[1..] != value) {
                     return false;
                 }
                 let mut rest = left.to_vec();
                 rest.remove(k);
-                go(&rest, what.strip_prefix('w').unwrap_or(value))
+                go(&rest, label.strip_prefix('w').unwrap_or(value))
             })
         }
         go(operations, "0")

@@ -191,8 +191,9 @@ mod tests {
     fn windows_overlap_during_an_operation() {
         let mut timeline = Timeline::new('a');
         timeline.push(10, 20, Some(BTreeSet::from(['b'])));
-        let had =
-            |from, until, what: char| timeline.any_during(from, until, |state| *state == what);
+        let had = |from, until, expected: char| {
+            timeline.any_during(from, until, |state| *state == expected)
+        };
         assert!(had(1, 5, 'a') && !had(1, 5, 'b'));
         assert!(had(12, 14, 'a') && had(12, 14, 'b'));
         assert!(!had(21, 30, 'a') && had(21, 30, 'b'));

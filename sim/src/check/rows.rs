@@ -23,7 +23,8 @@ pub fn check(history: &History) -> Result<(), String> {
         }
         let (Op::OwnUpdate { row, .. } | Op::OwnRead { row }) = op else { continue };
         let model = rows.entry((client, row)).or_insert_with(|| Row::new(0, next));
-        apply(model, op, operation.outcome()).map_err(|why| with_context(client, row, &why))?;
+        apply(model, op, operation.outcome())
+            .map_err(|reason| with_context(client, row, &reason))?;
     }
     Ok(())
 }
@@ -62,13 +63,13 @@ fn check_final_read(rows: &mut BTreeMap<(u16, u64), Row>, seen: &Rows) -> Result
         let (client, row) = ((key / KEYS_PER_CLIENT) as u16, (key % KEYS_PER_CLIENT) as u64);
         let value = value.ok_or_else(|| with_context(client, row, "NULL"))?;
         let model = rows.entry((client, row)).or_insert_with(|| Row::new(0, next));
-        read(model, value).map_err(|why| with_context(client, row, &why))?;
+        read(model, value).map_err(|reason| with_context(client, row, &reason))?;
     }
     Ok(())
 }
 
-fn with_context(client: u16, row: u64, why: &str) -> String {
-    format!("row {row} of client c{client}: {why}")
+fn with_context(client: u16, row: u64, reason: &str) -> String {
+    format!("row {row} of client c{client}: {reason}")
 }
 
 #[cfg(test)]

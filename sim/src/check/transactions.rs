@@ -73,8 +73,8 @@ fn uncommitted_reads(history: &History) -> Result<BTreeMap<usize, Vec<MicroOp>>,
             && let Some(reads) = history.block_reads.get(&index)
             && !matches!(operation.outcome(), Some(Outcome::Ok(_)))
         {
-            let facts = transaction.external_reads(reads.steps, &reads.rows).map_err(|why| {
-                format!("c{} {transaction:?}: {why}", operation.invocation.client)
+            let facts = transaction.external_reads(reads.steps, &reads.rows).map_err(|reason| {
+                format!("c{} {transaction:?}: {reason}", operation.invocation.client)
             })?;
             uncommitted.insert(index, facts);
         }
@@ -105,7 +105,7 @@ fn add(
             return Ok(());
         }
         Outcome::Ok(rows) => {
-            let with_context = |why| format!("c{} {transaction:?}: {why}", entry.client);
+            let with_context = |reason| format!("c{} {transaction:?}: {reason}", entry.client);
             transaction.check_own_writes(rows).map_err(with_context)?;
             history::Outcome::Ok
         }
@@ -171,8 +171,8 @@ mod tests {
     #[test]
     fn write_skew_is_detected_and_explained() {
         let (a, b) = (skewed(8, 0, 1), skewed(16, 1, 0));
-        let why = check_all(&[(a, 1, 9, saw(0, &[])), (b, 2, 8, saw(1, &[]))]).unwrap_err();
-        assert!(why.starts_with("G2-item: ") && why.contains("-rw->"), "{why}");
+        let reason = check_all(&[(a, 1, 9, saw(0, &[])), (b, 2, 8, saw(1, &[]))]).unwrap_err();
+        assert!(reason.starts_with("G2-item: ") && reason.contains("-rw->"), "{reason}");
         assert_eq!(check_all(&[(a, 1, 9, saw(0, &[])), (b, 2, 8, saw(1, &[9]))]), Ok(()));
     }
 
@@ -193,11 +193,11 @@ mod tests {
         let verify = |outcome: Outcome, list: &[i64]| {
             check_all(&[(append, 1, 2, outcome), (read, 3, 4, saw(0, list))])
         };
-        let why = || "because".to_owned();
-        assert_eq!(verify(Outcome::Info(why()), &[8]), Ok(()));
-        assert_eq!(verify(Outcome::Info(why()), &[]), Ok(()));
-        assert_eq!(verify(Outcome::Fail(why()), &[]), Ok(()));
-        assert!(verify(Outcome::Fail(why()), &[8]).unwrap_err().starts_with("G1a: "));
+        let reason = || "because".to_owned();
+        assert_eq!(verify(Outcome::Info(reason()), &[8]), Ok(()));
+        assert_eq!(verify(Outcome::Info(reason()), &[]), Ok(()));
+        assert_eq!(verify(Outcome::Fail(reason()), &[]), Ok(()));
+        assert!(verify(Outcome::Fail(reason()), &[8]).unwrap_err().starts_with("G1a: "));
         assert!(verify(Outcome::Ok(Vec::new()), &[]).is_err(), "lost");
         assert!(verify(Outcome::Ok(Vec::new()), &[8, 9]).is_err(), "never appended");
     }
@@ -212,7 +212,7 @@ mod tests {
         };
         let (writer, reader) = (block(8, [Append(0), Append(1)]), block(16, [Read(0), Read(1)]));
         for outcome in [Outcome::Fail(String::new()), Outcome::Info(String::new())] {
-            let judge_after = |steps| {
+            let check_after = |steps| {
                 let mut history = History::default();
                 let entry = |time_ns, process, op, outcome| Entry {
                     time_ns,
@@ -229,8 +229,8 @@ mod tests {
                 history.push(entry(4, 0, reader, outcome.clone()));
                 check(&history)
             };
-            assert_eq!(judge_after(1), Ok(()), "the second read returned no result");
-            assert!(judge_after(2).unwrap_err().starts_with("G-single"));
+            assert_eq!(check_after(1), Ok(()), "the second read returned no result");
+            assert!(check_after(2).unwrap_err().starts_with("G-single"));
         }
     }
 

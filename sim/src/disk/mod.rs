@@ -789,16 +789,16 @@ fn parent(path: &str) -> &str {
     path.rfind('/').map_or("", |slash| &path[..slash])
 }
 
-fn not_found(what: &str) -> DiskError {
-    DiskError { kind: DiskErrorKind::NotFound, message: format!("{what}: no such file") }
+fn not_found(detail: &str) -> DiskError {
+    DiskError { kind: DiskErrorKind::NotFound, message: format!("{detail}: no such file") }
 }
 
 fn no_space() -> DiskError {
     DiskError { kind: DiskErrorKind::NoSpace, message: "no space left on device".to_owned() }
 }
 
-fn io_error(what: &str) -> DiskError {
-    DiskError { kind: DiskErrorKind::Io, message: what.to_owned() }
+fn io_error(detail: &str) -> DiskError {
+    DiskError { kind: DiskErrorKind::Io, message: detail.to_owned() }
 }
 
 #[cfg(test)]

@@ -101,23 +101,23 @@ impl Disk {
 
 fn surviving_names(
     changes: Vec<(u64, NameChange)>,
-    fate: NameSurvival,
+    outcome: NameSurvival,
     rng: &mut Rng,
 ) -> Vec<NameChange> {
     let cut = rng.below(changes.len() as u64 + 1) as usize;
-    let survives = |k: usize, change: &NameChange, rng: &mut Rng| match fate {
+    let survives = |k: usize, change: &NameChange, rng: &mut Rng| match outcome {
         NameSurvival::KeepAll => true,
         NameSurvival::Prefix => k < cut,
         NameSurvival::LoseRenames => !matches!(change, NameChange::Rename { .. }),
         NameSurvival::LoseEntries => rng.below(2) == 0,
     };
-    let mut kept = Vec::new();
+    let mut retained = Vec::new();
     for (k, (_, change)) in changes.into_iter().enumerate() {
         if survives(k, &change, rng) {
-            kept.push(change);
+            retained.push(change);
         }
     }
-    kept
+    retained
 }
 
 fn lose_unsynced(inode: &mut Inode, loss: PowerLoss, rng: &mut Rng) {
@@ -125,19 +125,18 @@ fn lose_unsynced(inode: &mut Inode, loss: PowerLoss, rng: &mut Rng) {
     let pending = std::mem::take(&mut inode.pending);
     let cut = rng.below(pending.len() as u64 + 1) as usize;
     for (k, (_, change)) in pending.iter().enumerate() {
-        let fate = match loss.order {
-            WriteSurvival::KeepAll => WriteFate::Kept,
-            WriteSurvival::Prefix if k < cut => WriteFate::Kept,
-            WriteSurvival::Prefix if k == cut => WriteFate::Torn,
-            WriteSurvival::Prefix => WriteFate::Lost,
-            WriteSurvival::Any => {
-                [WriteFate::Kept, WriteFate::Torn, WriteFate::Lost][rng.below(3) as usize]
-            }
+        let outcome = match loss.order {
+            WriteSurvival::KeepAll => WriteOutcome::Retained,
+            WriteSurvival::Prefix if k < cut => WriteOutcome::Retained,
+            WriteSurvival::Prefix if k == cut => WriteOutcome::Torn,
+            WriteSurvival::Prefix => WriteOutcome::Lost,
+            WriteSurvival::Any => [WriteOutcome::Retained, WriteOutcome::Torn, WriteOutcome::Lost]
+                [rng.below(3) as usize],
         };
-        match fate {
-            WriteFate::Kept => change.apply(&mut inode.durable),
-            WriteFate::Torn => tear(change, loss.tear, &mut inode.durable, rng),
-            WriteFate::Lost => {}
+        match outcome {
+            WriteOutcome::Retained => change.apply(&mut inode.durable),
+            WriteOutcome::Torn => tear(change, loss.tear, &mut inode.durable, rng),
+            WriteOutcome::Lost => {}
         }
     }
     let grown_len = inode.durable.len();
@@ -154,8 +153,8 @@ fn lose_unsynced(inode: &mut Inode, loss: PowerLoss, rng: &mut Rng) {
 }
 
 #[derive(Clone, Copy)]
-enum WriteFate {
-    Kept,
+enum WriteOutcome {
+    Retained,
     Torn,
     Lost,
 }

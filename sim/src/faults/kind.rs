@@ -28,7 +28,7 @@ pub enum Damage {
 }
 
 macro_rules! kinds {
-    ($($id:literal $variant:ident $name:literal $area:ident $damage:ident $what:literal;)*) => {
+    ($($id:literal $variant:ident $name:literal $area:ident $damage:ident $text:literal;)*) => {
         /// A kind of fault. IDs and names are stable, because saved plans refer to them.
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
         pub enum FaultKind { $(#[serde(rename = $name)] $variant,)* }
@@ -54,7 +54,7 @@ macro_rules! kinds {
 
             /// Returns a one-line description of the fault.
             pub fn description(self) -> &'static str {
-                match self { $(FaultKind::$variant => $what,)* }
+                match self { $(FaultKind::$variant => $text,)* }
             }
         }
     };

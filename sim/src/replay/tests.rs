@@ -229,12 +229,13 @@ fn modified_events_are_detected() {
     };
     let is_disk = |event: &Event<Msg>| matches!(event, Event::DiskDone { .. });
 
-    let asked = turn_with(&bytes, half / 4, &is_statement);
-    let unasked = differs_at(asked, &|_, events| events.retain(|(_, event)| !is_statement(event)));
-    assert!(unasked >= asked, "turn {unasked} before {asked}");
+    let statement_turn = turn_with(&bytes, half / 4, &is_statement);
+    let divergent_turn =
+        differs_at(statement_turn, &|_, events| events.retain(|(_, event)| !is_statement(event)));
+    assert!(divergent_turn >= statement_turn, "turn {divergent_turn} before {statement_turn}");
 
     let inspected = differs_at(half, &|now, events| {
-        events.push((now, Event::Inspect { request: 1, what: Inspect::Health }));
+        events.push((now, Event::Inspect { request: 1, subject: Inspect::Health }));
     });
     assert_eq!(inspected, half);
 

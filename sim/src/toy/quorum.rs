@@ -246,7 +246,7 @@ impl Quorum {
     fn disk(&mut self, disk_op: DiskOp, effects: &mut Effects<Message>) -> OpId {
         let op = OpId(self.next_id);
         self.next_id += 1;
-        effects.push(Effect::Disk { op, what: disk_op });
+        effects.push(Effect::Disk { op, operation: disk_op });
         op
     }
 
@@ -285,8 +285,8 @@ impl Quorum {
                 self.recover(&bytes);
                 if self.is_restarted && self.has_bug("toy-stops-after-restart") {
                     let message = "planted: an old log".to_owned();
-                    let why = DiskError { kind: DiskErrorKind::Io, message };
-                    effects.push(Effect::Stop(StopReason::DiskFailed(why)));
+                    let reason = DiskError { kind: DiskErrorKind::Io, message };
+                    effects.push(Effect::Stop(StopReason::DiskFailed(reason)));
                 }
             }
             _ => self.appended(now, op, effects),

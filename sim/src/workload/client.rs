@@ -337,15 +337,15 @@ impl<W: ClientProtocol> Client<W> {
     ) -> Result<(), String> {
         let Some(wire) = &mut self.wire else { return Ok(()) };
         let mut out = Vec::new();
-        let said = wire.feed(bytes, &mut out)?;
+        let server_events = wire.feed(bytes, &mut out)?;
         if let (Some(reads), Some(request)) = (wire.block_reads(), self.in_flight.front()) {
             history.record_block_reads(request.process, reads);
         }
         if !out.is_empty() {
             actions.push(ClientAction::Send(out));
         }
-        for said in said {
-            match said {
+        for event in server_events {
+            match event {
                 ServerEvent::Ready { warned: true } if self.role == Role::Auditor => {
                     actions.push(ClientAction::Close);
                     self.on_disconnect(
@@ -371,19 +371,19 @@ impl<W: ClientProtocol> Client<W> {
                 ServerEvent::StatementDone { us } => {
                     self.pause_in_transaction(context, u64::from(us) * 1_000, actions)
                 }
-                ServerEvent::Closed { why, undone } => {
+                ServerEvent::Closed { reason, undone } => {
                     actions.push(ClientAction::Close);
                     // None of the pipelined requests was executed either.
                     while undone && let Some(in_flight) = self.in_flight.pop_front() {
                         self.record_outcome(
                             context.now_ns,
                             in_flight,
-                            Outcome::Fail(why.clone()),
+                            Outcome::Fail(reason.clone()),
                             history,
                         );
                         self.retry_or_skip();
                     }
-                    self.on_disconnect(context.now_ns, &why, history, actions);
+                    self.on_disconnect(context.now_ns, &reason, history, actions);
                     return Ok(());
                 }
             }
@@ -621,7 +621,7 @@ impl<W: ClientProtocol> Client<W> {
     fn on_disconnect(
         &mut self,
         now_ns: u64,
-        why: &str,
+        reason: &str,
         history: &mut History,
         actions: &mut Vec<ClientAction>,
     ) {
@@ -632,7 +632,7 @@ impl<W: ClientProtocol> Client<W> {
         let outcome = if leaves_nothing { Outcome::Fail } else { Outcome::Info };
         self.resume_ns = u64::MAX;
         while let Some(in_flight) = self.in_flight.pop_front() {
-            self.record_outcome(now_ns, in_flight, outcome(why.to_owned()), history);
+            self.record_outcome(now_ns, in_flight, outcome(reason.to_owned()), history);
             self.retry_or_skip();
         }
         if self.is_leaving {
@@ -713,6 +713,6 @@ fn outcome(op: Op, response: Response) -> Result<Outcome, String> {
 /// Returns whether `request` can leave the session in an aborted transaction block, in which later
 /// statements fail.
 fn may_leave_aborted_block(request: Request) -> bool {
-    let message = Message::FailsBehindCommit;
-    matches!(request, Request::Op(Op::Message { message: said, .. }) if said == message)
+    let message = Message::FailsAfterCommit;
+    matches!(request, Request::Op(Op::Message { message: sent, .. }) if sent == message)
 }

@@ -38,13 +38,13 @@ impl Outcome {
                     trace.number(value.unwrap_or_default().cast_unsigned());
                 }
             }
-            Outcome::Fail(why) => {
+            Outcome::Fail(reason) => {
                 trace.number(2);
-                trace.bytes(why.as_bytes());
+                trace.bytes(reason.as_bytes());
             }
-            Outcome::Info(why) => {
+            Outcome::Info(reason) => {
                 trace.number(3);
-                trace.bytes(why.as_bytes());
+                trace.bytes(reason.as_bytes());
             }
         }
     }
@@ -147,8 +147,8 @@ impl History {
             let (kind, rows, error) = match &entry.outcome {
                 Outcome::Invoked => ("invoke", None, None),
                 Outcome::Ok(rows) => ("ok", Some(rows), None),
-                Outcome::Fail(why) => ("fail", None, Some(why)),
-                Outcome::Info(why) => ("info", None, Some(why)),
+                Outcome::Fail(reason) => ("fail", None, Some(reason)),
+                Outcome::Info(reason) => ("info", None, Some(reason)),
             };
             let (function, value) = edn_operation(entry.op, rows.map(Vec::as_slice));
             let _ = write!(

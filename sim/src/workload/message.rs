@@ -22,7 +22,7 @@ pub enum Message {
     FailsBetween,
     /// Inserts a row in an explicit transaction and commits it, then inserts another row and runs a
     /// failing statement.
-    FailsBehindCommit,
+    FailsAfterCommit,
 }
 
 /// The number of consecutive row IDs reserved for one message.
@@ -32,7 +32,7 @@ const FAILING_STATEMENT: &str = "SELECT 1 / 0";
 
 impl Message {
     pub const ALL: [Message; 4] =
-        [Message::Whole, Message::FailsLast, Message::FailsBetween, Message::FailsBehindCommit];
+        [Message::Whole, Message::FailsLast, Message::FailsBetween, Message::FailsAfterCommit];
 
     /// Returns the row IDs that the message commits atomically if it is executed, given its first
     /// ID.
@@ -40,7 +40,7 @@ impl Message {
         match self {
             Message::Whole => (first..first + MESSAGE_IDS).collect(),
             Message::FailsLast | Message::FailsBetween => Vec::new(),
-            Message::FailsBehindCommit => vec![first],
+            Message::FailsAfterCommit => vec![first],
         }
     }
 
@@ -51,7 +51,7 @@ impl Message {
             Message::Whole => vec![insert(0), insert(1), insert(2)],
             Message::FailsLast => vec![insert(0), insert(1), fails()],
             Message::FailsBetween => vec![insert(0), fails(), insert(1)],
-            Message::FailsBehindCommit => {
+            Message::FailsAfterCommit => {
                 let [rollback, begin, commit] = ["ROLLBACK", "BEGIN", "COMMIT"].map(str::to_owned);
                 // Roll back first, because an earlier attempt may have left its transaction block
                 // open.

@@ -292,8 +292,8 @@ impl ClientProtocol for PgWire {
                 ClientEvent::Closed(error) => {
                     let too_long = error.code() == "08P01" && self.has_oversized_request();
                     let undone = error.code() == "40001" || too_long || self.aborts_on_disconnect();
-                    let why = format!("{} {}", error.code(), error.message());
-                    ServerEvent::Closed { why, undone }
+                    let reason = format!("{} {}", error.code(), error.message());
+                    ServerEvent::Closed { reason, undone }
                 }
                 ClientEvent::Reply(reply) => self.on_reply(&reply)?,
             });
@@ -322,7 +322,7 @@ impl PgWire {
             return match &reply.error {
                 None => Ok(ServerEvent::Ready { warned }),
                 Some(error) if error.code() == QUERY_CANCELED && self.options.may_be_canceled => {
-                    Ok(ServerEvent::Closed { why: error.to_string(), undone: true })
+                    Ok(ServerEvent::Closed { reason: error.to_string(), undone: true })
                 }
                 Some(error) => Err(format!("could not set the timeouts: {error}")),
             };
@@ -355,7 +355,7 @@ impl PgWire {
     /// neither that request nor any later one.
     fn has_oversized_request(&self) -> bool {
         let Some(TightLimit::Message { bytes }) = self.options.tight_limit else { return false };
-        self.in_flight.iter().any(|(_, asked)| *asked > bytes)
+        self.in_flight.iter().any(|(_, requested)| *requested > bytes)
     }
 }
 

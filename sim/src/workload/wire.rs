@@ -102,7 +102,7 @@ pub enum ServerEvent {
     /// The server is closing the connection. `undone` is whether the requests in flight are known
     /// to have had no effect.
     Closed {
-        why: String,
+        reason: String,
         undone: bool,
     },
 }

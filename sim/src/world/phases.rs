@@ -124,13 +124,13 @@ fn lock_queue_ns(plan: &Plan) -> u64 {
 impl<N: Node> World<'_, N> {
     /// Reports a liveness failure if a core instance stops itself well after healing, because it
     /// would keep doing so.
-    pub(super) fn stopped_after_healing(&mut self, host: u16, why: &str) {
+    pub(super) fn stopped_after_healing(&mut self, host: u16, reason: &str) {
         let healed = self.phase.is_after_chaos();
         let late = self.now_ns > self.recovery.healed_ns + STOP_GRACE_NS;
         let is_core = !self.lost_nodes().contains(&host);
         if healed && late && is_core && !self.plan.beyond_budget {
             let name = &self.hosts[usize::from(host)].config.name;
-            self.fail_liveness(&format!("{name} stopped after healing: {why}"));
+            self.fail_liveness(&format!("{name} stopped after healing: {reason}"));
         }
     }
 
@@ -368,8 +368,8 @@ impl<N: Node> World<'_, N> {
         for client in 0..self.clients.len() as u16 {
             let mut actions = Vec::new();
             self.clients[usize::from(client)].start(self.now_ns, &mut actions);
-            for what in actions {
-                self.perform_action(client, what);
+            for action in actions {
+                self.perform_action(client, action);
             }
         }
         self.check_phase();
@@ -492,13 +492,13 @@ impl<N: Node> World<'_, N> {
 
     /// Reports a liveness failure with a description of the cluster's state. A beyond-budget run
     /// ends without a failure instead.
-    fn fail_liveness(&mut self, what: &str) {
+    fn fail_liveness(&mut self, problem: &str) {
         if self.plan.beyond_budget {
-            self.log(format!("unavailable, which a beyond-budget run allows: {what}"));
+            self.log(format!("unavailable, which a beyond-budget run allows: {problem}"));
             self.phase = Phase::Over;
             return;
         }
-        let mut lines = vec![what.to_owned()];
+        let mut lines = vec![problem.to_owned()];
         let missing = self.missing_precondition();
         lines.push(format!("missing: {}", missing.as_deref().unwrap_or("no precondition")));
         lines.extend(self.clients.iter().filter(|c| !c.is_done()).map(Client::describe).take(4));
@@ -548,8 +548,8 @@ impl<N: Node> World<'_, N> {
         self.clients.push(client);
         self.client_wake_ns.push(u64::MAX);
         self.client_connection.push(None);
-        for what in actions {
-            self.perform_action(id, what);
+        for action in actions {
+            self.perform_action(id, action);
         }
     }
 }

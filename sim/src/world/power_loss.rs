@@ -57,8 +57,8 @@ pub enum IoPoint {
 
 impl TriggerCondition {
     /// Returns whether the trigger can fire before the given disk operation.
-    fn matches(self, what: &DiskOp) -> bool {
-        match (self, what) {
+    fn matches(self, operation: &DiskOp) -> bool {
+        match (self, operation) {
             (TriggerCondition::Any, _) | (TriggerCondition::Names, DiskOp::SyncDir { .. }) => true,
             (TriggerCondition::Names, DiskOp::Rename { .. } | DiskOp::Allocate { .. }) => true,
             (TriggerCondition::Names, DiskOp::Open { mode, .. }) => *mode == OpenMode::Create,
@@ -101,10 +101,10 @@ impl<N: Node> World<'_, N> {
     /// Checks the power trigger of `host` before `effect` is executed. If it fires, cuts the power
     /// and returns `true`.
     pub(super) fn power_fails_before(&mut self, host: u16, effect: &Effect<N::Msg>) -> bool {
-        let Effect::Disk { what, .. } = effect else { return false };
+        let Effect::Disk { operation, .. } = effect else { return false };
         let machine = &mut self.hosts[usize::from(host)];
         let Some(trigger) = &mut machine.power_trigger else { return false };
-        if !trigger.condition.matches(what) {
+        if !trigger.condition.matches(operation) {
             return false;
         }
         if trigger.effects_left > 0 {
@@ -154,15 +154,15 @@ impl<N: Node> World<'_, N> {
         if waits { start_ns + BATCHING_STALL_MS * 1_000_000 } else { 0 }
     }
 
-    /// Checks the deferred power failure of `host` at `moment`. If it fires, cuts the power and
+    /// Checks the deferred power failure of `host` at `point`. If it fires, cuts the power and
     /// returns `true`.
-    pub(super) fn power_fails_at(&mut self, host: u16, moment: IoPoint) -> bool {
+    pub(super) fn power_fails_at(&mut self, host: u16, point: IoPoint) -> bool {
         let machine = &mut self.hosts[usize::from(host)];
         let Some(trigger) = &mut machine.power_trigger else { return false };
         let TriggerCondition::Unsynced { when, anything_from_ns } = trigger.condition else {
             return false;
         };
-        if when != moment {
+        if when != point {
             return false;
         }
         let unsynced = machine.disk.unsynced();
@@ -287,7 +287,9 @@ mod tests {
         let rename = DiskOp::Rename { from: "a".into(), to: "b".into() };
         let sync_dir = DiskOp::SyncDir { dir: "".into() };
         let list = DiskOp::List { dir: "".into() };
-        let taken = |at: TriggerCondition| [&rename, &sync_dir, &list].map(|what| at.matches(what));
+        let taken = |at: TriggerCondition| {
+            [&rename, &sync_dir, &list].map(|operation| at.matches(operation))
+        };
         assert_eq!(taken(TriggerCondition::Any), [true, true, true]);
         assert_eq!(taken(TriggerCondition::Names), [true, true, false]);
         let unsynced = TriggerCondition::Unsynced { when: IoPoint::Issued, anything_from_ns: 0 };
@@ -357,8 +359,8 @@ mod tests {
             (&verdict.failure, verdict.coverage.count(FaultKind::DiskLoseUnsynced)),
             (&None, 0)
         );
-        let at_s = |what: &str| -> f64 {
-            let line = verdict.event_log.iter().find(|line| line.contains(what)).expect(what);
+        let at_s = |subject: &str| -> f64 {
+            let line = verdict.event_log.iter().find(|line| line.contains(subject)).expect(subject);
             line.trim_start().split(' ').next().and_then(|s| s.parse().ok()).expect("a time")
         };
         let (begins, fails) = (at_s("fault 0 begins"), at_s("n2 loses power"));

@@ -86,7 +86,7 @@ impl<N: Node> World<'_, N> {
         ];
         requested_stops
             .iter()
-            .for_each(|(why, kind)| self.coverage.record_if(reason == *why, *kind));
+            .for_each(|(expected, kind)| self.coverage.record_if(reason == *expected, *kind));
         let machine = &mut self.hosts[usize::from(host)];
         match &reason {
             _ if !is_explained => {

@@ -73,10 +73,10 @@ impl<N: Node> World<'_, N> {
                 self.monitor.check_shadow(host, durable, &views, &node);
                 self.take_failure();
             }
-            ShadowOutcome::Stopped(why) if must_recover => {
+            ShadowOutcome::Stopped(reason) if must_recover => {
                 self.fail(
                     Check::Replicas,
-                    format!("{name} would not survive a power failure: {why}"),
+                    format!("{name} would not survive a power failure: {reason}"),
                 );
             }
             ShadowOutcome::Waiting if must_recover => {
@@ -108,8 +108,8 @@ impl<N: Node> World<'_, N> {
             node.end_turn(now, &mut effects);
             for effect in effects.drain(..) {
                 match effect {
-                    Effect::Disk { op, what } => {
-                        let result = execute_now(&mut disk, what);
+                    Effect::Disk { op, operation } => {
+                        let result = execute_now(&mut disk, operation);
                         inbox.push(Event::DiskDone { op, result });
                     }
                     Effect::Wake { at } => wake = Some(at),
@@ -136,9 +136,9 @@ impl<N: Node> World<'_, N> {
 /// Executes an operation on a fault-free disk and returns its result immediately.
 fn execute_now(
     disk: &mut Disk,
-    what: basalt_core::runtime::DiskOp,
+    operation: basalt_core::runtime::DiskOp,
 ) -> basalt_core::runtime::DiskResult {
-    let issued = disk.issue(0, what);
+    let issued = disk.issue(0, operation);
     let done = disk.complete(issued.done_ns, issued.token);
     done.ok().flatten().expect("a fault-free disk completes every operation")
 }

@@ -177,9 +177,9 @@ impl<N: Node> World<'_, N> {
             Effect::Write { conn, bytes } => self.node_writes(host, at_ns, conn, bytes),
             Effect::Close { conn } => self.node_closes(host, at_ns, conn),
             Effect::Throttle { conn, paused } => self.throttle(host, conn, paused),
-            Effect::Disk { op, what } => {
+            Effect::Disk { op, operation } => {
                 let machine = &mut self.hosts[usize::from(host)];
-                let issued = machine.disk.issue(at_ns, what);
+                let issued = machine.disk.issue(at_ns, operation);
                 let incarnation = machine.incarnation;
                 let done = SimEvent::Disk { host, incarnation, op, token: issued.token };
                 self.queue.push(issued.done_ns, done);

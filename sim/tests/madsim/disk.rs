@@ -43,8 +43,8 @@ impl SimDisk {
 }
 
 impl Disk for SimDisk {
-    fn submit(&mut self, op: OpId, what: DiskOp) {
-        let issued = self.machine.disk().issue(elapsed_ns(), what);
+    fn submit(&mut self, op: OpId, operation: DiskOp) {
+        let issued = self.machine.disk().issue(elapsed_ns(), operation);
         // The send fails only while the process is being killed.
         let _ = self.in_flight.send((op, issued.token, issued.done_ns));
     }

@@ -107,12 +107,12 @@ impl World {
     }
 
     /// Sends an inspection request to the instance and returns the response body.
-    pub fn inspect(&mut self, what: Inspect) -> String {
+    pub fn inspect(&mut self, subject: Inspect) -> String {
         let mut effects = Effects::new();
-        self.instance.step(self.now(), Event::Inspect { request: 1, what }, &mut effects);
+        self.instance.step(self.now(), Event::Inspect { request: 1, subject }, &mut effects);
         match effects.pop() {
             Some(Effect::Inspected { body, .. }) => body,
-            other => panic!("unexpected response {other:?} to {what:?}"),
+            other => panic!("unexpected response {other:?} to {subject:?}"),
         }
     }
 
@@ -169,8 +169,8 @@ impl World {
                 self.output.extend_from_slice(&bytes);
                 self.events.push(Event::Flushed { conn, bytes: bytes.len() });
             }
-            Effect::Disk { op, what } => {
-                let result = self.disk.execute(what);
+            Effect::Disk { op, operation } => {
+                let result = self.disk.execute(operation);
                 self.events.push(Event::DiskDone { op, result });
             }
             Effect::Wake { at } => self.wake = at,

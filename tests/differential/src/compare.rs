@@ -350,11 +350,11 @@ fn without_last_digits(response: &QueryResponse) -> String {
         response.rows.iter().map(|row| QueryResponse::values(row)).collect();
     let text = format!("{rows:?}");
     let mut digits = 0;
-    let is_kept = |c: &char| {
+    let is_retained = |c: &char| {
         digits = if c.is_ascii_digit() { digits + 1 } else { 0 };
         digits <= 12
     };
-    text.chars().filter(is_kept).collect()
+    text.chars().filter(is_retained).collect()
 }
 
 /// Returns the rows sorted, with equal numbers normalized to the same text.

@@ -89,13 +89,13 @@ impl Resolver<'_> {
                     DropOptions { if_exists: *if_exists, cascade: *cascade },
                 );
             }
-            TableAlteration::DeferDropColumn { column, aside: hidden_name } => {
+            TableAlteration::DeferDropColumn { column, hidden_name } => {
                 self.defer_drop_column(builder, column, hidden_name)?;
             }
-            TableAlteration::UndoDropColumn { aside: hidden_name, column } => {
+            TableAlteration::UndoDropColumn { hidden_name, column } => {
                 self.undo_drop_column(table, hidden_name, column)?;
             }
-            TableAlteration::FinishDropColumn { aside: hidden_name } => {
+            TableAlteration::FinishDropColumn { hidden_name } => {
                 let Some(position) = table.column(hidden_name) else { return Ok(false) };
                 self.drop_column_and_sequences(builder, position);
             }

@@ -296,7 +296,7 @@ impl SchemaChange {
         let version = r.u8()?;
         if version > SCHEMA_CHANGE_FORMAT {
             return Err(CodecError::NewerVersion {
-                what: "schema change",
+                subject: "schema change",
                 version: version.into(),
             });
         }

@@ -377,21 +377,21 @@ pub enum TableAlteration {
         if_exists: bool,
         cascade: bool,
     },
-    /// `DROP COLUMN` inside a transaction block. The column is hidden under the name `aside` until
-    /// the transaction ends.
+    /// `DROP COLUMN` inside a transaction block. The column is hidden under the name `hidden_name`
+    /// until the transaction ends.
     DeferDropColumn {
         column: String,
-        aside: String,
+        hidden_name: String,
     },
-    /// Undoes a deferred `DROP COLUMN` on rollback by renaming the hidden column `aside` back to
-    /// `column`.
+    /// Undoes a deferred `DROP COLUMN` on rollback by renaming the hidden column `hidden_name` back
+    /// to `column`.
     UndoDropColumn {
-        aside: String,
+        hidden_name: String,
         column: String,
     },
-    /// Completes a deferred `DROP COLUMN` after commit by removing the hidden column `aside`.
+    /// Completes a deferred `DROP COLUMN` after commit by removing the hidden column `hidden_name`.
     FinishDropColumn {
-        aside: String,
+        hidden_name: String,
     },
     /// Sets the default for future inserts, or drops it if `default` is `None`.
     SetDefault {
@@ -809,9 +809,9 @@ wire_enum!(TableAlteration {
     14 = DropConstraint { name, if_exists, cascade },
     15 = ValidateConstraint(name),
     30 = SetPopulated(is_populated),
-    16 = DeferDropColumn { column, aside },
-    17 = UndoDropColumn { aside, column },
-    18 = FinishDropColumn { aside },
+    16 = DeferDropColumn { column, hidden_name },
+    17 = UndoDropColumn { hidden_name, column },
+    18 = FinishDropColumn { hidden_name },
     19 = AlterIdentity { column, identity, options },
 });
 wire_enum!(TypeAlteration {

@@ -264,9 +264,9 @@ impl Resolver<'_> {
         if let SqlType::Enum(ty) = def.ty()
             && let Some(domain) = self.domain_over(ty)
         {
-            let what =
+            let feature =
                 format!("altering an enum that is the base type of domain {}", domain.name());
-            return Err(SqlError::unsupported(what));
+            return Err(SqlError::unsupported(feature));
         }
         ops.insert(0, SchemaOp::PutType(def.into()));
         Ok(SchemaOp::batch(ops))

@@ -126,9 +126,9 @@ fn secret_is_appended_to_older_encodings() {
 #[test]
 fn unknown_version_and_tag_are_rejected() {
     let newer = RingEntry::decode(Bytes::from_static(&[2, 1]));
-    assert_eq!(newer, Err(CodecError::NewerVersion { what: "ring entry", version: 2 }));
+    assert_eq!(newer, Err(CodecError::NewerVersion { subject: "ring entry", version: 2 }));
     let tag = RingEntry::decode(Bytes::from_static(&[1, 200]));
-    assert_eq!(tag, Err(CodecError::UnknownTag { what: "ring entry", tag: 200 }));
+    assert_eq!(tag, Err(CodecError::UnknownTag { subject: "ring entry", tag: 200 }));
 }
 
 proptest! {

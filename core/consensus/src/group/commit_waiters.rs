@@ -77,10 +77,10 @@ impl CommitWaiters {
         }
     }
 
-    /// Handles the loss of leadership. Waiters up to `kept` are released as committed, and the rest
-    /// become in-doubt with the deadline `deadline`.
-    pub fn leadership_lost(&mut self, kept: LogIndex, deadline: Mono) {
-        self.committed(kept);
+    /// Handles the loss of leadership. Waiters up to `retained` are released as committed, and the
+    /// rest become in-doubt with the deadline `deadline`.
+    pub fn leadership_lost(&mut self, retained: LogIndex, deadline: Mono) {
+        self.committed(retained);
         if self.waiting.is_empty() {
             return;
         }

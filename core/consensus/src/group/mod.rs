@@ -434,14 +434,14 @@ impl Group {
     /// configuration, they must be a majority of both the old and the new voters.
     fn has_quorum_without_self(&self) -> bool {
         let Membership { voters, voters_outgoing, .. } = self.membership();
-        let heard: Vec<InstanceId> = self
+        let contacted: Vec<InstanceId> = self
             .progress()
             .into_iter()
             .filter(|p| p.recent_active && p.id != self.node.id())
             .map(|p| p.id)
             .collect();
         let is_majority = |voters: &[InstanceId]| {
-            2 * voters.iter().filter(|voter| heard.contains(voter)).count() > voters.len()
+            2 * voters.iter().filter(|voter| contacted.contains(voter)).count() > voters.len()
         };
         is_majority(voters) && (voters_outgoing.is_empty() || is_majority(voters_outgoing))
     }
@@ -960,14 +960,14 @@ mod tests {
     fn leader_message_restarts_the_full_election_timeout() {
         for seed in 0..20 {
             let (mut cluster, leader) = TestCluster::with_leader(seed);
-            let heard = cluster.now + Duration::from_millis(70);
+            let contacted = cluster.now + Duration::from_millis(70);
             let leader = cluster.members.get_mut(&leader).unwrap();
-            leader.advance(heard);
+            leader.advance(contacted);
             let heartbeat = leader.take_ready().unwrap().messages.remove(0);
             let follower = cluster.members.get_mut(&heartbeat.to()).unwrap();
-            follower.step(heard, heartbeat);
-            follower.advance(heard);
-            let promised = heard + GroupTiming::default().election_timeout();
+            follower.step(contacted, heartbeat);
+            follower.advance(contacted);
+            let promised = contacted + GroupTiming::default().election_timeout();
             assert!(follower.next_wake() >= promised, "seed {seed}: campaigns too early");
         }
     }
@@ -995,11 +995,11 @@ mod tests {
         let (mut cluster, leader) = TestCluster::with_leader(7);
         let isolated = *cluster.members.keys().find(|id| **id != leader).unwrap();
         cluster.partitioned = Some(isolated);
-        let heard = |cluster: &TestCluster| -> Vec<InstanceId> {
+        let contacted = |cluster: &TestCluster| -> Vec<InstanceId> {
             let all = cluster.members[&leader].progress().into_iter();
             all.filter(|p| p.id != leader && p.recent_active).map(|p| p.id).collect()
         };
-        assert_eq!(heard(&cluster).len(), 2, "not yet silent for an election timeout");
+        assert_eq!(contacted(&cluster).len(), 2, "not yet silent for an election timeout");
         cluster.run(30);
         // Run for several periods of Raft's own quorum check.
         for _ in 0..100 {
@@ -1010,7 +1010,7 @@ mod tests {
                 .filter(|id| **id != leader && **id != isolated)
                 .copied()
                 .collect();
-            assert_eq!(heard(&cluster), live);
+            assert_eq!(contacted(&cluster), live);
         }
     }
 

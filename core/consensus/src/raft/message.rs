@@ -128,7 +128,10 @@ impl Message {
     pub fn decode(r: &mut Reader) -> CodecResult<Message> {
         let version = r.u8()?;
         if version != VERSION {
-            return Err(CodecError::NewerVersion { what: "raft message", version: version.into() });
+            return Err(CodecError::NewerVersion {
+                subject: "raft message",
+                version: version.into(),
+            });
         }
         let mut m = eraftpb::Message::default();
         let tag = r.u8()?;

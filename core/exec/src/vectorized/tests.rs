@@ -116,8 +116,8 @@ proptest! {
             if expr.ty() == SqlType::Bool {
                 let holds = |row: &&Vec<Datum>| expr.eval_condition(*row, context).unwrap();
                 let expected: Vec<&Vec<Datum>> = rows.iter().filter(holds).collect();
-                let kept = select(&expr, batch, context).unwrap().to_rows(TYPES.len()).unwrap();
-                prop_assert_eq!(format!("{kept:?}"), format!("{expected:?}"));
+                let retained = select(&expr, batch, context).unwrap().to_rows(TYPES.len()).unwrap();
+                prop_assert_eq!(format!("{retained:?}"), format!("{expected:?}"));
             }
             Ok(())
         })?;

@@ -361,16 +361,16 @@ impl Vector {
 /// Returns the elements of `values` for which `keep` is true.
 pub fn filter_values<T: Copy>(values: &[T], keep: &[bool]) -> Vec<T> {
     // Avoid an unpredictable branch: write every value, and advance only past the kept ones.
-    let mut kept = Vec::with_capacity(values.len());
-    let Some(first) = values.first() else { return kept };
-    kept.resize(values.len(), *first);
+    let mut retained = Vec::with_capacity(values.len());
+    let Some(first) = values.first() else { return retained };
+    retained.resize(values.len(), *first);
     let mut count = 0;
     for (value, keep) in values.iter().zip(keep) {
-        kept[count] = *value;
+        retained[count] = *value;
         count += usize::from(*keep);
     }
-    kept.truncate(count);
-    kept
+    retained.truncate(count);
+    retained
 }
 
 /// Returns the string at index `row` of a [`Values::Texts`].

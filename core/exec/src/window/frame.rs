@@ -184,7 +184,7 @@ impl Partition {
         position: WindowPosition,
     ) -> FrameRows {
         let row = position.row..position.row + 1;
-        let (excluded, kept) = match exclusion {
+        let (excluded, retained) = match exclusion {
             Exclusion::Nothing => return FrameRows::from_range(frame),
             Exclusion::CurrentRow => (row, 0..0),
             Exclusion::Group => (self.group(position.group), 0..0),
@@ -194,7 +194,7 @@ impl Partition {
             let start = range.start.max(frame.start);
             start..range.end.min(frame.end).max(start)
         };
-        FrameRows([within(0..excluded.start), within(kept), within(excluded.end..usize::MAX)])
+        FrameRows([within(0..excluded.start), within(retained), within(excluded.end..usize::MAX)])
     }
 }
 

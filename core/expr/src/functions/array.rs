@@ -78,10 +78,10 @@ pub(super) static ROWS: &[Function] = &[
         if a[0].is_null() {
             return Ok(Datum::Null);
         }
-        let kept = one_dimensional_elements(a, "removing elements from")?
+        let retained = one_dimensional_elements(a, "removing elements from")?
             .iter()
             .filter(|one| !is_not_distinct(one, &a[1]));
-        Ok(Datum::Array(kept.cloned().collect()))
+        Ok(Datum::Array(retained.cloned().collect()))
     })
     .non_strict(),
     row(3168, "array_replace", &[ANY_ARRAY, ANY, ANY], SAME_ARRAY, |a, _| {
@@ -333,7 +333,7 @@ fn trim_array(args: &[Datum]) -> SqlResult<Datum> {
     let (all, n) = (array(args, 0)?, integer(args, 1)?);
     let length = all.lengths().first().copied().unwrap_or(0);
     match usize::try_from(n).ok().and_then(|n| length.checked_sub(n)) {
-        Some(kept) => Ok(Datum::Array(all.slice(&[(1, kept as i32)]))),
+        Some(retained) => Ok(Datum::Array(all.slice(&[(1, retained as i32)]))),
         None => {
             let message = format!("number of elements to trim must be between 0 and {length}");
             Err(SqlError::new(SqlState::ArraySubscriptError, message))

@@ -381,8 +381,8 @@ fn float_exp(args: &[Datum]) -> SqlResult<Datum> {
 
 fn float_log(args: &[Datum], log: fn(f64) -> f64) -> SqlResult<Datum> {
     let value = float(args, 0)?;
-    let domain_error = |what: &str| {
-        let message = format!("cannot take logarithm of {what}");
+    let domain_error = |problem: &str| {
+        let message = format!("cannot take logarithm of {problem}");
         Err(SqlError::new(SqlState::InvalidArgumentForLogarithm, message))
     };
     if value == 0.0 {

@@ -71,8 +71,8 @@ fn numeric_series(args: &[Datum], context: &EvalContext) -> SqlResult<Datum> {
     let step = if args.len() > 2 { numeric(args, 2)? } else { &one };
     let bounds = [("start value", &next), ("stop value", stop), ("step size", step)];
     if let Some((name, bound)) = bounds.into_iter().find(|(_, bound)| !bound.is_finite()) {
-        let what = if bound.to_string() == "NaN" { "NaN" } else { "infinity" };
-        return Err(invalid_parameter(format!("{name} cannot be {what}")));
+        let subject = if bound.to_string() == "NaN" { "NaN" } else { "infinity" };
+        return Err(invalid_parameter(format!("{name} cannot be {subject}")));
     }
     if *step == zero {
         return zero_step_error();

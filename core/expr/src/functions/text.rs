@@ -185,17 +185,17 @@ fn overlay_range(args: &[Datum], replacement: usize) -> SqlResult<(usize, usize)
 
 fn overlay(args: &[Datum]) -> SqlResult<Datum> {
     let (base, replacement) = (text(args, 0)?, text(args, 1)?);
-    let (kept, skipped) = overlay_range(args, replacement.chars().count())?;
-    let head: String = base.chars().take(kept).collect();
+    let (retained, skipped) = overlay_range(args, replacement.chars().count())?;
+    let head: String = base.chars().take(retained).collect();
     let tail: String = base.chars().skip(skipped).collect();
     join(&[&head, replacement, &tail])
 }
 
 fn overlay_bytes(args: &[Datum]) -> SqlResult<Datum> {
     let (base, replacement) = (bytes(args, 0)?, bytes(args, 1)?);
-    let (kept, skipped) = overlay_range(args, replacement.len())?;
+    let (retained, skipped) = overlay_range(args, replacement.len())?;
     check_length(base.len().saturating_mul(2).saturating_add(replacement.len()))?;
-    let (head, tail) = (&base[..kept.min(base.len())], &base[skipped.min(base.len())..]);
+    let (head, tail) = (&base[..retained.min(base.len())], &base[skipped.min(base.len())..]);
     Ok(Datum::Bytea([head, replacement, tail].concat().into()))
 }
 
@@ -203,12 +203,12 @@ fn trim_bytes(args: &[Datum], side: TrimSide) -> SqlResult<Datum> {
     let (mut rest, set) = (bytes(args, 0)?, bytes(args, 1)?);
     let mut table = [false; 256];
     set.iter().for_each(|byte| table[usize::from(*byte)] = true);
-    let is_kept = |byte: &u8| !table[usize::from(*byte)];
+    let is_retained = |byte: &u8| !table[usize::from(*byte)];
     if side != TrimSide::Trailing {
-        rest = &rest[rest.iter().position(is_kept).unwrap_or(rest.len())..];
+        rest = &rest[rest.iter().position(is_retained).unwrap_or(rest.len())..];
     }
     if side != TrimSide::Leading {
-        rest = &rest[..rest.iter().rposition(is_kept).map_or(0, |last| last + 1)];
+        rest = &rest[..rest.iter().rposition(is_retained).map_or(0, |last| last + 1)];
     }
     Ok(Datum::Bytea(rest.into()))
 }
@@ -231,15 +231,15 @@ fn trim(args: &[Datum], side: TrimSide) -> SqlResult<Datum> {
 
 /// Returns the number of characters that `left` and `right` keep: `n`, or all but `-n` if `n` is
 /// negative.
-fn kept_length(s: &str, n: i64) -> usize {
+fn retained_length(s: &str, n: i64) -> usize {
     let total = s.chars().count() as i64;
-    let kept = if n < 0 { (total + n).max(0) } else { n.min(total) };
-    kept as usize
+    let retained = if n < 0 { (total + n).max(0) } else { n.min(total) };
+    retained as usize
 }
 
 fn left(args: &[Datum]) -> SqlResult<Datum> {
     let s = text(args, 0)?;
-    let part: String = s.chars().take(kept_length(s, integer(args, 1)?)).collect();
+    let part: String = s.chars().take(retained_length(s, integer(args, 1)?)).collect();
     Ok(Datum::text(part))
 }
 
@@ -248,8 +248,8 @@ fn right(args: &[Datum]) -> SqlResult<Datum> {
     let total = s.chars().count();
     // The smallest integer cannot be negated, and PostgreSQL returns the whole string for it.
     let count = integer(args, 1)?;
-    let kept = if count == i64::from(i32::MIN) { total } else { kept_length(s, count) };
-    let part: String = s.chars().skip(total - kept).collect();
+    let retained = if count == i64::from(i32::MIN) { total } else { retained_length(s, count) };
+    let part: String = s.chars().skip(total - retained).collect();
     Ok(Datum::text(part))
 }
 

@@ -64,8 +64,8 @@ pub struct Flags {
 }
 
 /// Returns the 2201B error for an invalid regular expression.
-fn invalid(what: &str) -> SqlError {
-    let message = format!("invalid regular expression: {what}");
+fn invalid(problem: &str) -> SqlError {
+    let message = format!("invalid regular expression: {problem}");
     SqlError::new(SqlState::InvalidRegularExpression, message)
 }
 

@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use basalt_base::{SqlError, SqlResult};
-use regex_automata::util::look::Look as Place;
+use regex_automata::util::look::Look as AutomataLook;
 use regex_syntax::hir::{Class, ClassUnicode, Hir, Look, Repetition};
 
 use super::class::{char_range, fold_case, named};
@@ -70,13 +70,13 @@ pub struct LookaroundSpec {
 /// The assertions that stand in for lookarounds, which `regex-automata` does not support. No
 /// PostgreSQL syntax produces them, so they are free for this use. Each pair is the same assertion
 /// in `regex-syntax` and in `regex-automata`.
-pub const LOOKAROUND_PLACEHOLDERS: [(Look, Place); 6] = [
-    (Look::StartCRLF, Place::StartCRLF),
-    (Look::EndCRLF, Place::EndCRLF),
-    (Look::WordStartHalfAscii, Place::WordStartHalfAscii),
-    (Look::WordEndHalfAscii, Place::WordEndHalfAscii),
-    (Look::WordStartHalfUnicode, Place::WordStartHalfUnicode),
-    (Look::WordEndHalfUnicode, Place::WordEndHalfUnicode),
+pub const LOOKAROUND_PLACEHOLDERS: [(Look, AutomataLook); 6] = [
+    (Look::StartCRLF, AutomataLook::StartCRLF),
+    (Look::EndCRLF, AutomataLook::EndCRLF),
+    (Look::WordStartHalfAscii, AutomataLook::WordStartHalfAscii),
+    (Look::WordEndHalfAscii, AutomataLook::WordEndHalfAscii),
+    (Look::WordStartHalfUnicode, AutomataLook::WordStartHalfUnicode),
+    (Look::WordEndHalfUnicode, AutomataLook::WordEndHalfUnicode),
 ];
 
 /// The result of parsing a pattern.
@@ -433,11 +433,11 @@ impl Parser {
             return Err(invalid("parentheses () not balanced"));
         }
         if self.lookarounds.len() == LOOKAROUND_PLACEHOLDERS.len() {
-            let what = format!(
+            let message = format!(
                 "more than {} lookarounds in a regular expression",
                 LOOKAROUND_PLACEHOLDERS.len()
             );
-            return Err(SqlError::unsupported(what));
+            return Err(SqlError::unsupported(message));
         }
         self.lookarounds.push(LookaroundSpec { node, is_lookbehind, is_negated });
         Ok(Rc::new(Node::Lookaround(self.lookarounds.len() - 1)))
@@ -569,12 +569,12 @@ impl Parser {
             true => (None, false),
         };
         if !self.accept("}") {
-            let what = if self.peek().is_none() {
+            let message = if self.peek().is_none() {
                 "braces {} not balanced"
             } else {
                 "invalid repetition count(s)"
             };
-            return Err(invalid(what));
+            return Err(invalid(message));
         }
         if max.is_some_and(|max| max < min) {
             return Err(invalid("invalid repetition count(s)"));
@@ -675,12 +675,12 @@ impl Parser {
         }
         let name: String = self.chars[start..self.at].iter().collect();
         if !self.accept(":]") {
-            let what = if self.peek().is_none() {
+            let message = if self.peek().is_none() {
                 "brackets [] not balanced"
             } else {
                 "invalid character class"
             };
-            return Err(invalid(what));
+            return Err(invalid(message));
         }
         let cased = self.flags.case_insensitive && ["upper", "lower"].contains(&name.as_str());
         let class = named(if cased { "alpha" } else { &name });

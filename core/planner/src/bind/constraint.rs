@@ -186,22 +186,22 @@ pub(super) fn add_unique(
 /// Removes `UNIQUE` constraints that duplicate the primary key or an earlier `UNIQUE` constraint,
 /// as PostgreSQL does. An unnamed constraint takes the name of its removed duplicate.
 pub(super) fn dedup_unique_constraints(table: &mut CreateTableRequest) {
-    let mut kept: Vec<UniqueRequest> = Vec::with_capacity(table.uniques.len());
+    let mut retained: Vec<UniqueRequest> = Vec::with_capacity(table.uniques.len());
     for unique in std::mem::take(&mut table.uniques) {
-        let same = kept.iter_mut().find(|other| other.columns == unique.columns);
+        let same = retained.iter_mut().find(|other| other.columns == unique.columns);
         let surviving_name = if unique.columns == table.primary_key {
             &mut table.primary_key_name
         } else if let Some(other) = same {
             &mut other.name
         } else {
-            kept.push(unique);
+            retained.push(unique);
             continue;
         };
         if surviving_name.is_none() {
             *surviving_name = unique.name;
         }
     }
-    table.uniques = kept;
+    table.uniques = retained;
 }
 
 /// Returns whether a primary key or unique constraint is `DEFERRABLE`, in which case uniqueness is

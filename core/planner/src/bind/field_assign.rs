@@ -73,8 +73,8 @@ impl Binder<'_> {
     ) -> SqlResult<Expr> {
         let subscripts = subscripts::decode_target(part)?;
         if is_default(value) {
-            let what = if subscripts.is_some() { "an array element" } else { "a subfield" };
-            let message = format!("cannot set {what} to DEFAULT");
+            let subject = if subscripts.is_some() { "an array element" } else { "a subfield" };
+            let message = format!("cannot set {subject} to DEFAULT");
             return Err(self.error_at(SqlState::FeatureNotSupported, message, name.span));
         }
         let new_value = self.expr(value, at)?;

@@ -80,7 +80,7 @@ impl Binder<'_> {
             return self.grouping(&arguments, at);
         }
         if arguments.star || arguments.distinct || call.filter.is_some() {
-            let what = if arguments.star {
+            let message = if arguments.star {
                 format!(
                     "{}(*) specified, but {} is not an aggregate function",
                     name.name, name.name
@@ -91,7 +91,7 @@ impl Binder<'_> {
                     name.name
                 )
             };
-            return Err(SqlError::new(SqlState::WrongObjectType, what));
+            return Err(SqlError::new(SqlState::WrongObjectType, message));
         }
         let mut args = Vec::with_capacity(arguments.exprs.len());
         let first_mark = at.marks.len();
@@ -386,9 +386,10 @@ impl Binder<'_> {
                 self.substring(name, expr, substring_from.as_deref(), substring_for.as_deref(), at)
             }
             E::Trim { trim_where, trim_what, expr, trim_characters } => {
-                let what = trim_what.as_deref();
-                let what = what.or(trim_characters.as_ref().and_then(|list| list.first()));
-                self.trim(*trim_where, what, expr, at)
+                let characters = trim_what.as_deref();
+                let characters =
+                    characters.or(trim_characters.as_ref().and_then(|list| list.first()));
+                self.trim(*trim_where, characters, expr, at)
             }
             E::AtTimeZone { timestamp, time_zone } => {
                 let (timestamp, zone) = (self.expr(timestamp, at)?, self.expr(time_zone, at)?);
@@ -491,7 +492,7 @@ impl Binder<'_> {
     fn trim(
         &mut self,
         side: Option<TrimWhereField>,
-        what: Option<&ast::Expr>,
+        message: Option<&ast::Expr>,
         expr: &ast::Expr,
         at: &mut ExprBinder<'_>,
     ) -> SqlResult<Expr> {
@@ -501,8 +502,8 @@ impl Binder<'_> {
             Some(TrimWhereField::Trailing) => "rtrim",
         };
         let mut args = vec![self.expr(expr, at)?];
-        if let Some(what) = what {
-            args.push(self.expr(what, at)?);
+        if let Some(message) = message {
+            args.push(self.expr(message, at)?);
         }
         self.exprs.call(name, args)
     }

@@ -114,9 +114,11 @@ impl Binder<'_> {
     ) -> SqlResult<()> {
         let table_name = table.name.clone();
         let def = &mut table.columns[usize::from(column)];
-        let conflict = |what: &str| {
-            let message =
-                format!("{what} specified for column \"{}\" of table \"{table_name}\"", def.name);
+        let conflict = |subject: &str| {
+            let message = format!(
+                "{subject} specified for column \"{}\" of table \"{table_name}\"",
+                def.name
+            );
             Err(SqlError::new(SqlState::SyntaxError, message))
         };
         if def.identity.is_some() {

@@ -32,18 +32,18 @@ fn simplify(mut plan: Logical) -> Logical {
 }
 
 fn filter(input: Logical, conditions: Vec<Expr>) -> Logical {
-    let mut kept = Vec::with_capacity(conditions.len());
+    let mut retained = Vec::with_capacity(conditions.len());
     for condition in conditions.into_iter().flat_map(Expr::conjuncts).flat_map(factor_or) {
         match condition {
             Expr::Constant { value: Datum::Bool(true), .. } => {}
             Expr::Constant { .. } => {
                 return Logical::Values { width: input.width(), rows: Vec::new() };
             }
-            other => kept.push(other),
+            other => retained.push(other),
         }
     }
-    if kept.is_empty() {
+    if retained.is_empty() {
         return input;
     }
-    Logical::Filter { input: Box::new(input), conditions: kept }
+    Logical::Filter { input: Box::new(input), conditions: retained }
 }

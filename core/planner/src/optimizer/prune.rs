@@ -47,11 +47,12 @@ impl ColumnPruner<'_> {
             }
             Logical::Project { input, mut exprs } => {
                 // Keep volatile expressions such as `nextval` for their side effects.
-                let is_kept = exprs.iter().zip(needed).map(|(e, needed)| *needed || is_volatile(e));
-                let is_kept: Vec<bool> = is_kept.collect();
-                let moves = compact(&is_kept);
-                let mut kept = is_kept.iter();
-                exprs.retain(|_| kept.next() == Some(&true));
+                let is_retained =
+                    exprs.iter().zip(needed).map(|(e, needed)| *needed || is_volatile(e));
+                let is_retained: Vec<bool> = is_retained.collect();
+                let moves = compact(&is_retained);
+                let mut retained = is_retained.iter();
+                exprs.retain(|_| retained.next() == Some(&true));
                 let mut below = vec![false; input.width()];
                 exprs.iter().for_each(|e| mark_columns(e, &mut below));
                 let (input, moved) = self.prune_to(*input, &below);
@@ -163,11 +164,11 @@ impl ColumnPruner<'_> {
         let inputs = graph.inputs.into_iter().map(|(input, columns)| {
             let needed: Vec<bool> = columns.iter().map(|at| below[*at]).collect();
             let (input, moves) = self.prune_to(input, &needed);
-            let mut kept = vec![usize::MAX; input.width()];
+            let mut retained = vec![usize::MAX; input.width()];
             for (column, to) in columns.into_iter().zip(moves) {
-                to.into_iter().for_each(|to| kept[to] = column);
+                to.into_iter().for_each(|to| retained[to] = column);
             }
-            (input, kept)
+            (input, retained)
         });
         graph.inputs = inputs.collect();
         let (plan, columns) = graph.join(self.estimator);
@@ -211,13 +212,13 @@ impl ColumnPruner<'_> {
 
     fn prune_group(&self, group: LogicalAggregate, needed: &[bool]) -> (Logical, ColumnMap) {
         let LogicalAggregate { input, mut keys, calls, sets } = group;
-        let mut kept = vec![true; keys.len()];
-        kept.extend(&needed[keys.len()..keys.len() + calls.len()]);
-        kept.extend(sets.as_ref().map(|_| true));
-        let moves = compact(&kept);
+        let mut retained = vec![true; keys.len()];
+        retained.extend(&needed[keys.len()..keys.len() + calls.len()]);
+        retained.extend(sets.as_ref().map(|_| true));
+        let moves = compact(&retained);
         let mut calls: Vec<_> = calls
             .into_iter()
-            .zip(&kept[keys.len()..])
+            .zip(&retained[keys.len()..])
             .filter(|(_, n)| **n)
             .map(|(c, _)| c)
             .collect();
@@ -242,8 +243,8 @@ impl ColumnPruner<'_> {
         needed: &[bool],
     ) -> (Logical, ColumnMap) {
         let (mut below, calls) = (needed[..input.width()].to_vec(), &needed[input.width()..]);
-        let mut kept = calls.iter();
-        windows.calls.retain(|_| kept.next() == Some(&true));
+        let mut retained = calls.iter();
+        windows.calls.retain(|_| retained.next() == Some(&true));
         if windows.calls.is_empty() {
             let (input, mut moves) = self.prune_to(input, &below);
             moves.extend(calls.iter().map(|_| None));

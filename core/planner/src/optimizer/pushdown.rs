@@ -109,7 +109,7 @@ fn push_join(join: Join, conditions: Vec<Expr>) -> Logical {
     let Join { kind, left, right, on, arguments } = join;
     let left_width = left.width();
     let width = left_width + right.width();
-    let (mut to_left, mut to_right, mut kept, mut above) = (vec![], vec![], vec![], vec![]);
+    let (mut to_left, mut to_right, mut retained, mut above) = (vec![], vec![], vec![], vec![]);
     for condition in conditions {
         let side = side_of(&condition, left_width, width);
         match (kind, side) {
@@ -118,22 +118,22 @@ fn push_join(join: Join, conditions: Vec<Expr>) -> Logical {
             (JoinKind::Semi | JoinKind::Anti, _) => to_left.push(condition),
             (JoinKind::Inner, Side::Right) => to_right.push(condition),
             (JoinKind::Inner, Side::Neither) => to_left.push(condition),
-            (JoinKind::Inner, Side::Both) => kept.push(condition),
+            (JoinKind::Inner, Side::Both) => retained.push(condition),
             _ => above.push(condition),
         }
     }
     for condition in on {
         let side = side_of(&condition, left_width, width);
         match (kind, side) {
-            _ if is_volatile(&condition) => kept.push(condition),
+            _ if is_volatile(&condition) => retained.push(condition),
             (JoinKind::Inner | JoinKind::Semi, Side::Left) => to_left.push(condition),
-            (JoinKind::Full, _) => kept.push(condition),
+            (JoinKind::Full, _) => retained.push(condition),
             (_, Side::Right) => to_right.push(condition),
-            _ => kept.push(condition),
+            _ => retained.push(condition),
         }
     }
     if kind == JoinKind::Inner {
-        for condition in &kept {
+        for condition in &retained {
             let on = |side| move |part: &Expr| side_of(part, left_width, width) == side;
             to_left.extend(implied_restriction(condition, on(Side::Left)));
             to_right.extend(implied_restriction(condition, on(Side::Right)));
@@ -148,7 +148,7 @@ fn push_join(join: Join, conditions: Vec<Expr>) -> Logical {
     }
     let left = Box::new(push(*left, to_left));
     let right = Box::new(push(*right, to_right));
-    filter(Logical::Join(Join { kind, left, right, on: kept, arguments }), above)
+    filter(Logical::Join(Join { kind, left, right, on: retained, arguments }), above)
 }
 
 fn push_mark(mark: Mark, conditions: Vec<Expr>) -> Logical {

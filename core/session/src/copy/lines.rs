@@ -181,12 +181,12 @@ impl Lines {
             _ => Newline::Cr,
         };
         if *self.newline.get_or_insert(found) != found {
-            let (what, instead) = match found {
+            let (subject, instead) = match found {
                 Newline::Lf => ("newline", for_lf),
                 _ => ("carriage return", for_cr),
             };
-            return Err(corrupt(&format!("{kind} {what} found in data"))
-                .with_hint(format!("Use {instead} to represent {what}.")));
+            return Err(corrupt(&format!("{kind} {subject} found in data"))
+                .with_hint(format!("Use {instead} to represent {subject}.")));
         }
         self.start = at + if found == Newline::CrLf { 2 } else { 1 };
         self.scanned = self.start;

@@ -420,7 +420,7 @@ impl<E: Engine> Session<E> {
                 }
                 UndoStep::Altered { table, columns, undo_sql } => {
                     let action = |HiddenColumn { column, hidden_name }| {
-                        TableAlteration::UndoDropColumn { aside: hidden_name, column }
+                        TableAlteration::UndoDropColumn { hidden_name, column }
                     };
                     let done =
                         self.alter_internal(table, columns.into_iter().map(action).collect()).await;
@@ -448,7 +448,7 @@ impl<E: Engine> Session<E> {
                 }
                 UndoStep::DropColumns(table, columns) => {
                     let action = |HiddenColumn { hidden_name, .. }| {
-                        TableAlteration::FinishDropColumn { aside: hidden_name }
+                        TableAlteration::FinishDropColumn { hidden_name }
                     };
                     // If this fails, the columns stay hidden.
                     let _ =
@@ -720,7 +720,7 @@ fn hide_dropped_columns(prepared: &mut Arc<Prepared>, prefix: &str) -> Vec<Hidde
         let TableAlteration::DropColumn { column, .. } = alteration else { continue };
         let (column, hidden_name) = (column.clone(), format!("{prefix}_{}", columns.len()));
         columns.push(HiddenColumn { column: column.clone(), hidden_name: hidden_name.clone() });
-        *alteration = TableAlteration::DeferDropColumn { column, aside: hidden_name };
+        *alteration = TableAlteration::DeferDropColumn { column, hidden_name };
     }
     if !columns.is_empty() {
         *prepared = Arc::new(with_request(prepared, DdlRequest::AlterTable(request)));

@@ -20,12 +20,12 @@ impl ShardReplica {
 
     /// Returns whether the turn's budget ran out with entries left to apply, roll back or resolve.
     pub fn has_backlog(&self) -> bool {
-        let is_behind = self.leader_term.is_some() && self.speculated < self.group.last_index();
+        let is_lagging = self.leader_term.is_some() && self.speculated < self.group.last_index();
         self.budget.is_spent()
             && (self.rollback_target.is_some()
                 || !self.backlog.is_empty()
                 || self.store.can_resolve_intents()
-                || is_behind)
+                || is_lagging)
     }
 
     /// Applies queued entries within the turn's budget and releases the replies for committed

@@ -167,7 +167,10 @@ impl ShardEntry {
         let mut r = Reader::new(bytes, "shard entry");
         let version = r.u8()?;
         if version != VERSION {
-            return Err(CodecError::NewerVersion { what: "shard entry", version: version.into() });
+            return Err(CodecError::NewerVersion {
+                subject: "shard entry",
+                version: version.into(),
+            });
         }
         let entry = match r.u8()? {
             1 => {

@@ -813,7 +813,7 @@ mod tests {
         #[test]
         fn undo_and_codec_preserve_state(steps in prop::collection::vec((0..9u8, 0..4u8), 0..40), keep in 0..40u64) {
             let mut ledger = Ledger::new(GroupId(1));
-            let mut kept = ledger.digest();
+            let mut retained = ledger.digest();
             for (at, (operation, number)) in steps.into_iter().enumerate() {
                 let index = LogIndex(at as u64 + 1);
                 let (id, buckets) = (id(number.into()), vec![BucketId(number.into())]);
@@ -833,7 +833,7 @@ mod tests {
                     _ => {}
                 }
                 if index.0 == keep {
-                    kept = ledger.digest();
+                    retained = ledger.digest();
                 }
             }
             ledger.committed(LogIndex(0));
@@ -844,7 +844,7 @@ mod tests {
             prop_assert_eq!(read.not_owned, ledger.not_owned);
             prop_assert_eq!(&read.writers, &ledger.writers);
             if keep > 0 && keep <= ledger.undo.back().map_or(0, |(at, ..)| at.0) {
-                prop_assert_eq!(ledger.as_of(LogIndex(keep)).digest(), kept);
+                prop_assert_eq!(ledger.as_of(LogIndex(keep)).digest(), retained);
             }
         }
     }

@@ -274,7 +274,7 @@ async fn run_once(
 ) -> SqlResult<ExecOutcome> {
     transaction.next_attempt();
     let waiter = WaitingSession::from_context(statement.context);
-    let executor = RemoteExecutor { me: instance, transaction, waiter, interrupt };
+    let executor = RemoteExecutor { instance, transaction, waiter, interrupt };
     let async_calls = {
         let seed = instance.borrow_mut().random();
         statement.async_calls.for_distributed(Rng::from_seed(seed))

@@ -29,7 +29,7 @@ const LOOKUPS_MAX: usize = 1_000;
 
 /// The context in which a distributed statement sends requests to replica sets.
 pub struct RemoteExecutor<'a> {
-    pub me: &'a InstanceHandle,
+    pub instance: &'a InstanceHandle,
     pub transaction: &'a Transaction,
     pub waiter: WaitingSession,
     pub interrupt: &'a Interrupt,
@@ -38,8 +38,8 @@ pub struct RemoteExecutor<'a> {
 impl RemoteExecutor<'_> {
     async fn call(&self, group: GroupId, request: ShardRequest) -> SqlResult<ResponseKind> {
         self.transaction.record_request(group);
-        let deadline = self.me.borrow().leader_wait_deadline();
-        let pending = client::call_shard(self.me, group, request, deadline);
+        let deadline = self.instance.borrow().leader_wait_deadline();
+        let pending = client::call_shard(self.instance, group, request, deadline);
         let outcome = unless_interrupted(self.interrupt, pending).await;
         self.interrupt.check()?;
         match outcome {
@@ -189,7 +189,8 @@ impl RemoteExecutor<'_> {
         if touches.fails_if_locked {
             let tried = self.try_lock(cache, found, shares).await?;
             let taken = tried.into_iter().find(|(_, is_locked)| !is_locked);
-            return taken.map_or(Ok(()), |(row, _)| Err(self.me.borrow().row_locked_error(row.0)));
+            return taken
+                .map_or(Ok(()), |(row, _)| Err(self.instance.borrow().row_locked_error(row.0)));
         }
         self.wait_for_locks(cache, found, shares).await
     }
@@ -281,7 +282,7 @@ impl RemoteExecutor<'_> {
         let mut by_group: BTreeMap<GroupId, Vec<RowWrite>> = BTreeMap::new();
         for (count, write) in writes.into_iter().enumerate() {
             if count % ROWS_PER_TURN == ROWS_PER_TURN - 1 {
-                next_turn(self.me).await;
+                next_turn(self.instance).await;
             }
             by_group.entry(cache.owner(write.bucket)).or_default().push(write);
         }
@@ -310,13 +311,13 @@ impl RemoteExecutor<'_> {
         count: usize,
     ) -> SqlResult<Vec<i64>> {
         let next = |name: &str| format!("SELECT nextval({name}) FROM generate_series(1, {count})");
-        let deadline = self.me.borrow().leader_wait_deadline();
+        let deadline = self.instance.borrow().leader_wait_deadline();
         loop {
-            match query_sequence(self.me, sequence, &next, deadline, self.interrupt).await {
+            match query_sequence(self.instance, sequence, &next, deadline, self.interrupt).await {
                 // Retrying is safe, because sequences may have gaps.
                 Err(error) if error.state == SqlState::TransactionResolutionUnknown => {
                     basalt_runtime::sometimes!("statement: sequence fetch retried");
-                    wait::pause(self.me).await;
+                    wait::pause(self.instance).await;
                 }
                 values => return values,
             }

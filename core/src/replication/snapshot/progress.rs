@@ -39,8 +39,8 @@ impl SnapshotTransfer {
     }
 
     fn is_stalled(&self, now: Mono) -> bool {
-        let has_begun = self.next_chunk > 0;
-        now.since(self.progress) > if has_begun { PULL_TIMEOUT } else { OFFER_TIMEOUT }
+        let has_started = self.next_chunk > 0;
+        now.since(self.progress) > if has_started { PULL_TIMEOUT } else { OFFER_TIMEOUT }
     }
 }
 

@@ -132,7 +132,7 @@ pub(super) fn open(chunk: &Bytes) -> Result<(ChunkHeader, Bytes), SnapshotError>
         return Err(SnapshotError::Corrupt("chunk checksum mismatch".into()));
     }
     if version > CHUNK_VERSION {
-        let error = CodecError::NewerVersion { what: "snapshot chunk", version: version.into() };
+        let error = CodecError::NewerVersion { subject: "snapshot chunk", version: version.into() };
         return Err(error.into());
     }
     let kind = match kind {

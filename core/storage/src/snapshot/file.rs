@@ -270,14 +270,14 @@ fn read_footer(footer: Bytes, chunk_bytes: u64) -> Result<Footer, SnapshotError>
         return corrupt("the footer is damaged");
     }
     if version > FILE_VERSION {
-        let error = CodecError::NewerVersion { what: "snapshot", version: version.into() };
+        let error = CodecError::NewerVersion { subject: "snapshot", version: version.into() };
         return Err(error.into());
     }
     Ok(Footer { count, bytes, crc })
 }
 
-fn corrupt<T>(why: &str) -> Result<T, SnapshotError> {
-    Err(SnapshotError::Corrupt(why.into()))
+fn corrupt<T>(reason: &str) -> Result<T, SnapshotError> {
+    Err(SnapshotError::Corrupt(reason.into()))
 }
 
 /// Returns the log indexes of a group's finished snapshots, oldest first.

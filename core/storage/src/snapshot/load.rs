@@ -70,8 +70,8 @@ impl SnapshotLoad {
             let (table, bucket) = (rows[0].1.table, rows[0].1.bucket);
             let versions: Vec<(&[u8], VersionRef<'_>)> = rows.iter().map(version).collect();
             if !store.load(table, bucket, &versions) {
-                let why = format!("row belongs to unknown table {table}");
-                return Err(SnapshotError::Corrupt(why));
+                let reason = format!("row belongs to unknown table {table}");
+                return Err(SnapshotError::Corrupt(reason));
             }
         }
         self.rows += rows.len() as u64;
@@ -84,8 +84,8 @@ impl SnapshotLoad {
         while r.remaining() > 0 {
             let (at, write) = (LogIndex(r.varint()?), RowWrite::read(&mut r)?);
             if Some(at) < last || at > self.meta.index || store.table(write.table).is_none() {
-                let why = format!("unexpected intent at {at} in table {}", write.table);
-                return Err(SnapshotError::Corrupt(why));
+                let reason = format!("unexpected intent at {at} in table {}", write.table);
+                return Err(SnapshotError::Corrupt(reason));
             }
             last = Some(at);
             intents.push((at, write));
@@ -102,8 +102,8 @@ impl SnapshotLoad {
         for (_, RowWrite { table, bucket, key, .. }) in rows {
             let position = Some((*table, *bucket, &key[..]));
             if position <= last {
-                let why = format!("rows of table {table} are out of order");
-                return Err(SnapshotError::Corrupt(why));
+                let reason = format!("rows of table {table} are out of order");
+                return Err(SnapshotError::Corrupt(reason));
             }
             last = position;
         }

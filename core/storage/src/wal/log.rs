@@ -692,12 +692,12 @@ impl RetentionTracker {
     }
 
     fn truncate_from(&mut self, group: GroupId, from: LogIndex) {
-        let kept = LogIndex(from.0.saturating_sub(1));
+        let retained = LogIndex(from.0.saturating_sub(1));
         let track = self.groups.entry(group).or_default();
-        track.last = track.last.min(kept);
+        track.last = track.last.min(retained);
         for segment in self.sealed.iter_mut().chain(&mut self.current) {
             if let Some(highest) = segment.highest.get_mut(&group) {
-                *highest = kept.min(*highest);
+                *highest = retained.min(*highest);
             }
         }
     }

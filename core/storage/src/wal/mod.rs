@@ -126,8 +126,8 @@ impl std::fmt::Display for WalPosition {
 pub enum WalError {
     /// Data that precedes valid data is corrupt or missing. The instance may have acknowledged the
     /// lost records, so it must never vote again under its id.
-    #[error("the log is corrupt: {at}: {why}; the instance must rejoin under a new identity")]
-    Corrupt { at: WalPosition, why: String },
+    #[error("the log is corrupt: {at}: {reason}; the instance must rejoin under a new identity")]
+    Corrupt { at: WalPosition, reason: String },
     #[error("{at} belongs to another instance or cluster; was the data directory copied?")]
     Foreign { at: WalPosition, found: WalOwner },
     #[error("{at} was written by another version ({source}); run that one")]

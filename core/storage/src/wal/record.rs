@@ -157,7 +157,7 @@ pub(super) fn read_item(r: &mut Reader) -> CodecResult<BatchItem> {
     let kind = r.u8()?;
     let version = r.u8()?;
     if version > RECORD_VERSION {
-        return Err(CodecError::NewerVersion { what: "log record", version: version.into() });
+        return Err(CodecError::NewerVersion { subject: "log record", version: version.into() });
     }
     let group = GroupId(r.varint()?);
     let record = match kind {

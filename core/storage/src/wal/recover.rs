@@ -87,8 +87,8 @@ pub async fn entries_after(
     let mut found = replay.groups.remove(&group).unwrap_or_default();
     if found.missing_to() > mark {
         let at = WalPosition { segment_seq: replay.previous_seq.unwrap_or(1), offset: 0 };
-        let why = format!("entries of group {group} after {mark} are missing");
-        return Err(replay.read_error.map_or(WalError::Corrupt { at, why }, WalError::Disk));
+        let reason = format!("entries of group {group} after {mark} are missing");
+        return Err(replay.read_error.map_or(WalError::Corrupt { at, reason }, WalError::Disk));
     }
     found.drop_to(mark);
     Ok(found.recovered.entries)
@@ -146,8 +146,8 @@ struct Replay {
     read_error: Option<DiskError>,
 }
 
-fn corrupt<T>(at: WalPosition, why: impl Into<String>) -> Result<T, WalError> {
-    Err(WalError::Corrupt { at, why: why.into() })
+fn corrupt<T>(at: WalPosition, reason: impl Into<String>) -> Result<T, WalError> {
+    Err(WalError::Corrupt { at, reason: reason.into() })
 }
 
 impl Replay {
@@ -172,18 +172,22 @@ impl Replay {
     async fn read(
         disk: &DiskHandle,
         owner: WalOwner,
-        kept: EntryRetention,
+        retained: EntryRetention,
     ) -> Result<Replay, WalError> {
         let names = disk.list(WAL_DIR).await?;
         let mut seqs: Vec<u64> = names.iter().filter_map(|name| segment_seq(name)).collect();
         seqs.sort_unstable();
-        let mut replay = Replay::new(owner, kept);
+        let mut replay = Replay::new(owner, retained);
         match replay.segments(disk, &seqs).await {
             // The apparent corruption may be caused by the skipped segments, so report the disk
             // error.
-            Err(WalError::Corrupt { at, why }) if replay.read_error.is_some() => {
-                tracing::error!(%at, why, "WAL recovery failed: a required segment is unreadable");
-                Err(replay.read_error.map_or(WalError::Corrupt { at, why }, WalError::Disk))
+            Err(WalError::Corrupt { at, reason }) if replay.read_error.is_some() => {
+                tracing::error!(
+                    %at,
+                    why = reason,
+                    "WAL recovery failed: a required segment is unreadable"
+                );
+                Err(replay.read_error.map_or(WalError::Corrupt { at, reason }, WalError::Disk))
             }
             read => read.map(|()| replay),
         }
@@ -512,13 +516,13 @@ struct GroupReplay {
 impl GroupReplay {
     /// Appends an entry after truncating the log at its index. The first replayed entry may have
     /// any index. After that, a gap fails with the last index.
-    fn put(&mut self, entry: LogEntry, kept: EntryRetention) -> Result<(), LogIndex> {
+    fn put(&mut self, entry: LogEntry, retained: EntryRetention) -> Result<(), LogIndex> {
         self.truncate(entry.index);
         if self.read > 0 && self.last.0 + 1 != entry.index.0 {
             return Err(self.last);
         }
         (self.last, self.read) = (entry.index, self.read + 1);
-        if kept == EntryRetention::All || entry.index > self.covered() {
+        if retained == EntryRetention::All || entry.index > self.covered() {
             // Copy the data, so that the entry does not keep the whole read buffer alive.
             let data = Bytes::copy_from_slice(&entry.data);
             self.recovered.entries.push(LogEntry { data, ..entry });
@@ -527,7 +531,7 @@ impl GroupReplay {
     }
 
     /// Makes `mark` the latest snapshot mark. Repeating a mark has no effect.
-    fn add_mark(&mut self, mark: SnapshotMark, kept: EntryRetention) {
+    fn add_mark(&mut self, mark: SnapshotMark, retained: EntryRetention) {
         let recovered = &mut self.recovered;
         recovered.older_marks.retain(|older| older.index < mark.index);
         let index = mark.index;
@@ -536,7 +540,7 @@ impl GroupReplay {
         if self.last < index {
             (self.last, self.read) = (index, 0);
             recovered.entries.clear();
-        } else if kept == EntryRetention::Uncovered {
+        } else if retained == EntryRetention::Uncovered {
             self.drop_to(index);
         }
     }
@@ -565,8 +569,8 @@ impl GroupReplay {
             let last = LogIndex(from.0.saturating_sub(1));
             self.read = self.read.saturating_sub(self.last.0 - last.0);
             self.last = last;
-            let kept = self.recovered.entries.partition_point(|entry| entry.index < from);
-            self.recovered.entries.truncate(kept);
+            let retained = self.recovered.entries.partition_point(|entry| entry.index < from);
+            self.recovered.entries.truncate(retained);
         }
     }
 
@@ -587,11 +591,11 @@ impl GroupReplay {
 fn decode_error(at: WalPosition, error: CodecError) -> WalError {
     match error {
         CodecError::NewerVersion { .. } => WalError::OtherVersion { at, source: error },
-        other => WalError::Corrupt { at, why: other.to_string() },
+        other => WalError::Corrupt { at, reason: other.to_string() },
     }
 }
 
 fn newer(at: WalPosition, version: u16) -> WalError {
-    let source = CodecError::NewerVersion { what: "log batch", version: version.into() };
+    let source = CodecError::NewerVersion { subject: "log batch", version: version.into() };
     WalError::OtherVersion { at, source }
 }

@@ -240,11 +240,11 @@ fn long_statements_yield() {
     }
     // Buffered rows are charged when they are emitted, even if none reaches the root operator.
     let rows = "generate_series(1, 20000) g";
-    for kept in [
+    for retained in [
         format!("select count(*) from (select g from {rows} order by g offset 1) s where g < 0"),
         format!("select g from {rows} group by g having count(*) > 1"),
     ] {
-        assert_eq!(db.slices(&kept, 10_000), 4, "{kept}");
+        assert_eq!(db.slices(&retained, 10_000), 4, "{retained}");
     }
     // Left rows without join candidates are charged too.
     let none = "join (values (0)) v(x) on g = x";

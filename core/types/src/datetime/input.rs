@@ -41,7 +41,7 @@ pub(super) enum DateTimeParseError {
 
 impl DateTimeParseError {
     pub(super) fn into_sql_error(self, text: &str, type_name: &str) -> SqlError {
-        let error = |state, what: &str| SqlError::new(state, format!("{what}: \"{text}\""));
+        let error = |state, problem: &str| SqlError::new(state, format!("{problem}: \"{text}\""));
         let field = "date/time field value out of range";
         match self {
             DateTimeParseError::BadFormat => error(

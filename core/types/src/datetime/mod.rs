@@ -128,8 +128,8 @@ pub fn month_days(year: i64, month: i64) -> i64 {
 }
 
 /// Returns the error (22008) for an out-of-range value of the named type.
-pub fn out_of_range(what: &str) -> SqlError {
-    SqlError::new(SqlState::DatetimeFieldOverflow, format!("{what} out of range"))
+pub fn out_of_range(subject: &str) -> SqlError {
+    SqlError::new(SqlState::DatetimeFieldOverflow, format!("{subject} out of range"))
 }
 
 /// Returns whether a timestamp is infinite or within PostgreSQL's range.

@@ -101,7 +101,8 @@ impl MultiStatementOp for TransactionDriver {
         tight: Option<TightLimit>,
     ) -> Result<Option<Response>, String> {
         let (at, transaction) = (self.state, self.transaction);
-        self.process_reply(reply, tight).map_err(|why| format!("{at:?} of {transaction:?}: {why}"))
+        self.process_reply(reply, tight)
+            .map_err(|reason| format!("{at:?} of {transaction:?}: {reason}"))
     }
 }
 
@@ -428,7 +429,7 @@ pub(super) mod tests {
             match driver.on_reply(reply, None) {
                 Ok(None) => {}
                 Ok(Some(response)) => return (sent, Ok(response)),
-                Err(why) => return (sent, Err(why)),
+                Err(reason) => return (sent, Err(reason)),
             }
         }
         panic!("the transaction did not end after {sent:?}");

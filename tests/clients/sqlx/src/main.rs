@@ -126,10 +126,10 @@ async fn stream_and_copy(pool: &PgPool) -> Result {
 }
 
 async fn concurrent_queries(pool: &PgPool) -> Result {
-    let ask = |n: i32| async move {
+    let run_query = |n: i32| async move {
         sqlx::query_scalar::<_, i32>("SELECT $1 * 2").bind(n).fetch_one(pool).await
     };
-    let all = futures_util::future::try_join_all((0..50).map(ask)).await?;
+    let all = futures_util::future::try_join_all((0..50).map(run_query)).await?;
     equal(all, (0..50).map(|n| n * 2).collect::<Vec<i32>>())
 }
 

@@ -238,8 +238,8 @@ fn scientific_hashes(format: &NumberFormat) -> String {
 
 fn to_number(value: &str, pattern: &str) -> SqlResult<Datum> {
     let format = NumberFormat::parse(pattern)?;
-    let unsupported = |what: &str| {
-        let message = format!("\"{what}\" not supported for input");
+    let unsupported = |feature: &str| {
+        let message = format!("\"{feature}\" not supported for input");
         Err(SqlError::new(SqlState::FeatureNotSupported, message))
     };
     if pattern.is_empty() {

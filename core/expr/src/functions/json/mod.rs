@@ -167,8 +167,8 @@ fn object_keys(json: &str, name: &str) -> SqlResult<Datum> {
     match extract::fields(json)? {
         Some(fields) => array_of(fields, |(key, _)| Ok(Datum::text(unescape(key)?))),
         None => {
-            let what = if extract::kind(json) == "array" { "an array" } else { "a scalar" };
-            Err(super::invalid_parameter(format!("cannot call {name} on {what}")))
+            let subject = if extract::kind(json) == "array" { "an array" } else { "a scalar" };
+            Err(super::invalid_parameter(format!("cannot call {name} on {subject}")))
         }
     }
 }

@@ -113,8 +113,8 @@ fn delete_element(value: Json, at: i64) -> SqlResult<Datum> {
 fn strip_nulls(value: Json) -> Json {
     match value {
         Json::Object(fields) => {
-            let kept = fields.into_iter().filter(|(_, value)| *value != Json::Null);
-            Json::Object(kept.map(|(key, value)| (key, strip_nulls(value))).collect())
+            let retained = fields.into_iter().filter(|(_, value)| *value != Json::Null);
+            Json::Object(retained.map(|(key, value)| (key, strip_nulls(value))).collect())
         }
         Json::Array(elements) => Json::Array(elements.into_iter().map(strip_nulls).collect()),
         scalar => scalar,

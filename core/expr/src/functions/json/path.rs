@@ -520,8 +520,9 @@ impl<'v> PathEvaluator<'v> {
         results: ItemSink<'_, 'v>,
     ) -> SqlResult<bool> {
         let name = method.name();
-        let wrong_type = |what: &str| {
-            let message = format!("jsonpath item method .{name}() can only be applied to {what}");
+        let wrong_type = |subject: &str| {
+            let message =
+                format!("jsonpath item method .{name}() can only be applied to {subject}");
             SqlError::new(SqlState::NonNumericSqlJsonItem, message)
         };
         let result = match method {

@@ -30,8 +30,8 @@ fn record(json: &str) -> SqlResult<Datum> {
 
 fn records(json: &str, function: &str) -> SqlResult<Datum> {
     let Some(rows) = extract::elements(json)? else {
-        let what = if extract::kind(json) == "object" { "an object" } else { "a scalar" };
-        return Err(invalid_parameter(format!("cannot call {function} on {what}")));
+        let subject = if extract::kind(json) == "object" { "an object" } else { "a scalar" };
+        return Err(invalid_parameter(format!("cannot call {function} on {subject}")));
     };
     array_of(rows, |row| match extract::kind(row) {
         "object" => Ok(Datum::text(row)),

@@ -96,12 +96,12 @@ fn local_now(context: &EvalContext) -> SqlResult<i64> {
     sums::to_local(context.transaction_time, context.zone())
 }
 
-fn extract(args: &[Datum], moment: ExtractSource) -> SqlResult<Datum> {
-    Ok(fields::extract(text(args, 0)?, moment)?.map_or(Datum::Null, Datum::Numeric))
+fn extract(args: &[Datum], source: ExtractSource) -> SqlResult<Datum> {
+    Ok(fields::extract(text(args, 0)?, source)?.map_or(Datum::Null, Datum::Numeric))
 }
 
-fn date_part(args: &[Datum], moment: ExtractSource) -> SqlResult<Datum> {
-    match fields::extract(text(args, 0)?, moment)? {
+fn date_part(args: &[Datum], source: ExtractSource) -> SqlResult<Datum> {
+    match fields::extract(text(args, 0)?, source)? {
         Some(value) => Numeric::to_f64(&value).map(Datum::Float8),
         None => Ok(Datum::Null),
     }

@@ -194,8 +194,8 @@ impl<'t> Parser<'t> {
 
     /// Decodes the escape sequence after a backslash.
     fn escape(&mut self, out: &mut String) -> SqlResult<()> {
-        let invalid = |what: &str| {
-            syntax_error(format!("invalid {what} sequence at or near \"\\\" of jsonpath input"))
+        let invalid = |problem: &str| {
+            syntax_error(format!("invalid {problem} sequence at or near \"\\\" of jsonpath input"))
         };
         let Some(c) = self.rest().chars().next() else {
             return Err(syntax_error("unexpected end after backslash at end of jsonpath input"));
