@@ -10,27 +10,6 @@
 //!             → client output → next wakeup
 //!             if idle: → next wakeup
 //! ```
-//!
-//! # Modules
-//!
-//! A module may depend only on those listed above it, and a test enforces this layering, also
-//! within each folder.
-//!
-//! | module | responsibility |
-//! |---|---|
-//! | [`config`], [`errors`], [`step`], [`result_rows`] | startup configuration, client errors, peer messages |
-//! | [`state`] | the instance's state, including its two Raft replicas (ring and data); no tasks |
-//! | [`wait`], [`rpc`], [`everyone`] | async waits; RPCs to an instance or a leader; broadcasts |
-//! | [`rows`], [`memory`] | synchronous access to the local shard; memory admission control |
-//! | [`transfer`] | Raft snapshots and log compaction; bucket migration |
-//! | [`membership`] | startup, joining, peer discovery, status reports, shutdown |
-//! | [`transaction`] | write admission, large transactions, two-phase commit |
-//! | [`statement`] | planning, routing, and local, forwarded or distributed execution; `COMMIT` |
-//! | [`advisory_locks`] | cluster-wide `pg_advisory_lock` and `LOCK TABLE` |
-//! | [`ddl`] | catalog changes, table rewrites and constraint validation |
-//! | [`governor`] | execution of the governor's steps on the ring leader |
-//! | [`serve`], [`engine`], [`clients`] | entry points for peers, sessions and client connections |
-//! | [`turn`], [`inspect`], [`watch`], [`replay`] | the event loop; introspection for the host and the simulator; replay of recordings |
 
 use std::cell::RefCell;
 use std::rc::Rc;

@@ -1,4 +1,28 @@
-//! TBD
+//! Identifiers, errors, limits and binary encoding, shared by all other crates.
+//!
+//! # Modules
+//!
+//! | module | contents |
+//! |---|---|
+//! | [`ids`] | newtypes for instances, Raft groups, tables, buckets and transactions |
+//! | [`error`], [`sqlstate`] | errors reported to clients, and their SQLSTATE codes |
+//! | [`limits`] | size limits for statements and values |
+//! | [`codec`], [`encode`] | binary encoding of log entries, snapshots and messages |
+//! | `transaction_progress` | the marker that each request of a transaction carries |
+//! | [`histogram`] | a latency histogram |
+//! | `golden` | the golden script runner, for tests |
+//!
+//! # Invariants
+//!
+//! - Decoders return an error for truncated or malformed input, and never panic.
+//! - Encodings are stored on disk and sent between instances, so a change to one is a format
+//!   change.
+//! - Callers classify an error by its SQLSTATE or another typed field, never by its message.
+//!
+//! # Boundaries
+//!
+//! This crate depends on no other Basalt crate. It must not know about SQL values, tables, Raft or
+//! the host.
 
 pub mod codec;
 pub mod encode;

@@ -1,4 +1,26 @@
-//! TBD
+//! The catalog: definitions of schema objects, roles and privileges, and the rules for changing
+//! them.
+//!
+//! # Modules
+//!
+//! | module | contents |
+//! |---|---|
+//! | [`catalog`] | name lookup and privilege checks |
+//! | [`ddl`] | resolution of DDL requests into the schema changes that shards apply |
+//! | [`roles`] | users, roles and privileges |
+//! | [`tier`] | the classes of instances in which tables are placed |
+//! | [`index_deparse`] | index keys and generated columns as SQL text |
+//!
+//! # Invariants
+//!
+//! - Resolving a DDL request depends only on the request and the catalog, so every instance that
+//!   applies it gets the same IDs and definitions.
+//! - Each schema change names the schema version that it builds on.
+//!
+//! # Boundaries
+//!
+//! This crate must not know about SQL syntax, stored rows or how the catalog is replicated.
+//! `basalt-cluster` embeds the catalog in the state of the ring.
 
 pub mod catalog;
 pub mod ddl;

@@ -1,4 +1,4 @@
-//! Cluster metadata: the topology, the catalog, and the governor that reconciles them with the
+//! Cluster metadata: the topology, the replicated catalog, and the governor that reconciles them with the
 //! running cluster.
 //!
 //! The *ring* is the cluster-wide Raft group that every instance belongs to. Its log holds
@@ -11,18 +11,30 @@
 //!   RingEntry ──── ring log ───► RingState::apply ───► catalog, placement, system tables
 //! ```
 //!
-//! - [`model`]: the topology records for the cluster, tiers, replica sets, instances and buckets
-//! - [`entry`], [`ring`]: the log entries and the replicated state machine
-//! - [`ddl`]: two-phase schema changes and the entries that shards receive
-//! - [`users`], [`password`], [`config`], [`catalog`]: roles and privileges, the password policy,
-//!   configuration parameters and name lookup
-//! - [`placement`]: assigning joining instances to replica sets, and choosing the ring's voters
-//! - [`governor`]: the loop that moves the actual state toward the desired state
-//! - [`activity`]: sessions and lock waits across the cluster
-//! - [`virtual_table`], [`system_tables`], [`pg_catalog`]: all of this state as SQL tables
+//! # Modules
 //!
-//! This module is deterministic. It does no I/O and uses no clock or randomness: timestamps and
-//! UUIDs are carried in log entries.
+//! | module | contents |
+//! |---|---|
+//! | [`topology`] | records for the cluster, tiers, replica sets, instances and buckets |
+//! | [`entry`], [`ring`] | the log entries and the replicated state machine |
+//! | [`parameters`], [`password`] | cluster-wide parameters and the password policy |
+//! | [`placement`] | assignment of instances to replica sets, and the ring's voters |
+//! | [`governor`] | the planner that moves the actual state toward the desired state |
+//! | [`activity`] | sessions and lock waits across the cluster |
+//! | [`admin`] | the status report, the cluster as JSON, and Prometheus metrics |
+//! | `testing` | test fixtures |
+//!
+//! # Invariants
+//!
+//! - Applying an entry depends only on the entry and the previous state. Timestamps and UUIDs are
+//!   carried in the entries.
+//! - The governor's plan is a pure function of its view, and every step is idempotent.
+//! - At most one schema change is pending at a time.
+//!
+//! # Boundaries
+//!
+//! This crate must not know about Raft, RPCs or table rows. It returns entries and steps, which
+//! `basalt-core` proposes and executes.
 
 pub mod activity;
 pub mod admin;

@@ -14,6 +14,35 @@
 //! Uncorrelated subqueries and CTEs run before the main statement. As in PostgreSQL, a
 //! data-modifying CTE that is never referenced runs after it. All of them read the same snapshot
 //! and share one write set per table. Foreign keys are checked at the end.
+//!
+//! # Modules
+//!
+//! | module | contents |
+//! |---|---|
+//! | [`operator`], [`slice`], [`memory`] | the operator interface, time slices and memory limits |
+//! | [`reader`], [`sink`] | the source of stored rows and the destination of results |
+//! | `scan`, [`point`], `count`, [`key`] | scans, their fast paths and key encoding |
+//! | `join`, `apply`, `mark_join`, `hash_table` | joins |
+//! | `aggregate`, `distinct`, `set_op`, `window` | grouping, set operations and windows |
+//! | `sort`, `external_sort`, `spill_file` | sorting and spilling |
+//! | `subquery`, `recursive_cte`, `project_set` | subqueries, CTEs and set-returning functions |
+//! | `vectorized`, `batches` | column-at-a-time execution |
+//! | `exchange` | gathering the results of fragments |
+//! | `dml`, `merge`, `write_set`, `dml_finish` | data modification |
+//! | `foreign_key`, [`violation`], `lock_rows` | constraint enforcement and row locking |
+//! | [`table_rewrite`], [`validation`] | rewriting and validating rows for `ALTER TABLE` |
+//!
+//! # Invariants
+//!
+//! - Execution never modifies stored rows. A statement that fails returns no writes.
+//! - Operators yield when the slice is exhausted, and resume where they stopped.
+//! - Buffered rows count against the statement's memory limit. An operator that reaches the limit
+//!   spills to disk or fails.
+//!
+//! # Boundaries
+//!
+//! This crate must not know about Raft, commits or the wire protocol, or whether a [`Reader`] is
+//! local or remote.
 
 mod aggregate;
 mod apply;

@@ -15,24 +15,30 @@
 //!   └── Param 0 : numeric             $1 took the type of the other side
 //! ```
 //!
+//! # Modules
+//!
 //! | module | contents |
 //! |---|---|
 //! | [`tree`] | [`Expr`], its type, and tree traversal |
-//! | [`build`] | type checking with [`ExprBuilder`] |
-//! | [`resolve`] | overload resolution and common types |
-//! | [`function`], `functions`, [`operator`], [`cast`] | the equivalents of `pg_proc`, `pg_operator` and `pg_cast` |
+//! | [`typecheck`], [`overload`] | type checking with [`ExprBuilder`], and overload resolution |
+//! | [`function`], `functions`, [`operator`], [`cast`] | `pg_proc`, `pg_operator` and `pg_cast` |
+//! | [`aggregate`], `statistics`, [`enums`], [`window`] | aggregate and window functions |
 //! | [`like`], [`regex`] | pattern matching |
 //! | [`context`] | the inputs of evaluation: [`EvalContext`] and [`ColumnSource`] |
-//! | [`eval`] | evaluation and three-valued logic |
-//! | [`fold`] | constant folding |
-//! | [`aggregate`] | aggregate functions and accumulators |
-//! | [`window`] | window functions other than aggregates |
-//! | [`statistics`] | statistical and ordered-set aggregates |
-//! | [`codec`] | binary encoding of expressions |
-//! | [`deparse`] | conversion back to SQL text |
-//! | [`work`] | the step budget that bounds one evaluation |
+//! | [`eval`], [`budget`] | evaluation, and the step budget that bounds it |
+//! | [`fold`], `volatility` | constant folding and volatility analysis |
+//! | [`codec`], [`deparse`] | binary encoding, and conversion back to SQL text |
 //!
-//! Evaluation is deterministic: the time, the user and all randomness come from the context.
+//! # Invariants
+//!
+//! - Every expression is fully typed when it is built.
+//! - Evaluation is deterministic: the time, the user and all randomness come from the context.
+//! - The depth of an expression and the work of one evaluation are bounded.
+//!
+//! # Boundaries
+//!
+//! This crate must not know about syntax trees, plans or where a row comes from. Functions reach
+//! the catalog and the session only through the traits in [`context`].
 
 pub mod aggregate;
 pub mod budget;

@@ -2,20 +2,40 @@
 //!
 //! sqlparser does not support storage engines, distribution or tiers, and parses `SHOW` and `SET`
 //! as MySQL does. A statement is therefore parsed in up to three steps. Basalt's own small grammar
-//! ([`own`]) handles the statements that it recognizes by their leading keywords. sqlparser handles
-//! all others. Finally, [`tail`] parses Basalt's clauses at the end of a DDL statement:
+//! (`grammar`) handles the statements that it recognizes by their leading keywords. sqlparser handles
+//! all others. Finally, `ddl_options` parses Basalt's clauses at the end of a DDL statement:
 //!
 //! ```text
 //! CREATE TABLE w (id int PRIMARY KEY)  USING memtx DISTRIBUTED BY (id)
 //! └──────────── sqlparser ───────────┘ └──────── DDL options ────────┘
 //! ```
 //!
-//! Operators follow PostgreSQL's rules: [`tokens`] tokenizes them and [`dialect`] defines their
+//! Operators follow PostgreSQL's rules: `lexer` tokenizes them and `dialect` defines their
 //! precedence.
 //!
-//! A text with several statements is first split at semicolons, and each statement is parsed
-//! separately. No input can cause a panic or a stack overflow, because [`check_depth`] inspects the
-//! tokens first and sqlparser limits its own recursion.
+//! # Modules
+//!
+//! | module | contents |
+//! |---|---|
+//! | [`ast`] | the parsed statement |
+//! | [`split`], `lexer`, [`span`] | statement splitting, tokenization and source positions |
+//! | `grammar`, `cursor` | Basalt's own grammar and its token cursor |
+//! | `dialect`, `error` | the sqlparser dialect, and conversion of its errors |
+//! | `ddl_options` | Basalt's clauses at the end of a DDL statement |
+//! | `token_rewrite`, `table_query`, `select_into` | rewrites into syntax that sqlparser accepts |
+//! | [`conflict_target`], `like`, [`overriding`], [`subscripts`] | clauses that sqlparser lacks |
+//! | [`names`] | case folding, truncation and qualified names |
+//! | `parameterize`, `cache` | automatic parameterization and the parse cache |
+//!
+//! # Invariants
+//!
+//! - The result depends only on the text.
+//! - No input can cause a panic or a stack overflow, because [`check_depth`] inspects the tokens
+//!   first and sqlparser limits its own recursion.
+//!
+//! # Boundaries
+//!
+//! This crate must not know about the catalog or the session, so it resolves no names.
 
 pub mod ast;
 mod cache;

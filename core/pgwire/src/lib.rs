@@ -9,20 +9,31 @@
 //!                                 (replies)
 //! ```
 //!
-//! * `framing` splits the byte stream into frames and rejects invalid lengths.
-//! * [`connection`] is the connection state machine: negotiation, startup and authentication.
-//! * [`frontend`] parses a frame into a message whose fields borrow from the frame.
-//! * [`backend`] appends server messages to a buffer.
-//! * [`scram`] implements both sides of SCRAM-SHA-256 and the stored password verifier.
-//! * [`transcript`] formats server messages as readable text.
-//! * [`client`] is the client side of the protocol, used by the simulator and by tests.
-//!
-//! No other part of the server uses the third-party `pgwire` crate. The client uses its encoders,
-//! so the two ends of a connection are independent implementations. Its decoders are not used on
-//! client input, because they panic on truncated messages and copy every string. Our decoders check
-//! every length and borrow.
+//! The client uses the encoders of the third-party `pgwire` crate, so the two ends of a connection
+//! are independent implementations. That crate's decoders are not used on client input, because
+//! they panic on truncated messages and copy every string.
 //!
 //! Source: PostgreSQL 15 manual, chapter 55, and the PostgreSQL 18 manual for minor version 2.
+//!
+//! # Modules
+//!
+//! | module | contents |
+//! |---|---|
+//! | [`framing`] | splitting the byte stream into frames |
+//! | [`connection`] | the connection state machine: negotiation, startup and authentication |
+//! | [`frontend`], [`backend`] | parsing of client messages and encoding of server messages |
+//! | [`scram`] | both sides of SCRAM-SHA-256, and the stored password verifier |
+//! | `encoding` | client encodings |
+//! | [`client`], [`transcript`] | a client and readable transcripts, for the simulator and tests |
+//!
+//! # Invariants
+//!
+//! - Decoders check every length, so no client input causes a panic.
+//! - The result does not depend on how the byte stream is split into reads.
+//!
+//! # Boundaries
+//!
+//! This crate must not know about SQL, sockets or TLS.
 
 pub mod backend;
 pub mod client;

@@ -3,6 +3,29 @@
 //! A query is bound to a [`Logical`] tree, rewritten by the optimizer, and lowered to a
 //! [`Physical`] tree for the executor. A query that reads one row by primary key becomes a
 //! [`PointPlan`] instead, which runs without an operator tree.
+//!
+//! # Modules
+//!
+//! | module | contents |
+//! |---|---|
+//! | [`logical`], [`physical`], `lower` | logical and physical plans, and lowering between them |
+//! | [`access_path`], [`point`] | the choice of keys and indexes, and point queries |
+//! | `distribute`, [`fragment`] | the parts of a plan that each replica set executes |
+//! | [`window`], [`foreign_key`] | plans for window functions and foreign key enforcement |
+//! | [`ddl`], [`copy`] | plans for schema changes and `COPY` |
+//! | [`catalog`] | the planner's view of the schema |
+//! | [`explain`] | `EXPLAIN` output |
+//!
+//! # Invariants
+//!
+//! - Plans refer to columns by position, and all their expressions are typed.
+//! - A plan holds no execution state, so sessions can share it.
+//! - A plan does not name replica sets, so it stays valid when buckets move.
+//!
+//! # Boundaries
+//!
+//! This crate is the interface between the planner and the executor, and must not know about
+//! either.
 
 pub mod access_path;
 pub mod catalog;

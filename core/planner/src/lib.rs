@@ -7,6 +7,27 @@
 //!
 //! [`prepare()`] performs steps 2 to 4, and the plan cache stores its result. The executor runs the
 //! plan, and the `explain` module formats it.
+//!
+//! # Modules
+//!
+//! | module | contents |
+//! |---|---|
+//! | [`bind`], `system_relation` | name and type resolution |
+//! | `optimizer` | rewrites of logical plans, including join ordering |
+//! | `prepare` | the entry point, which binds, optimizes and lowers a statement |
+//! | [`cache`] | the per-instance plan cache |
+//!
+//! # Invariants
+//!
+//! - Planning is deterministic and changes neither rows nor the catalog.
+//! - Every optimizer rule preserves the result of the statement.
+//! - A plan records the tables that it accesses, so that privileges can be checked when a cached
+//!   plan is executed.
+//!
+//! # Boundaries
+//!
+//! This crate must not know about the executor, storage or which replica set owns a bucket. It sees
+//! the schema and table sizes only through [`basalt_plan::catalog`].
 
 pub mod bind;
 pub mod cache;

@@ -6,6 +6,30 @@
 //! executes the [`Effect`]s that it returns. Nothing else crosses the interface. The host's
 //! guarantees are documented on each event and effect, and [`contract`] and the conformance test
 //! check every host against them.
+//!
+//! # Modules
+//!
+//! | module | contents |
+//! |---|---|
+//! | [`event`], [`effect`], [`disk`] | the inputs and outputs of an instance |
+//! | [`time`], [`rng`] | time values and seeded random streams |
+//! | [`executor`] | a deterministic single-threaded executor |
+//! | [`memory`], [`cost_meter`] | accounting of memory and of the work done in a turn |
+//! | [`trace`], [`recording`] | the trace hash and the flight recorder's format |
+//! | [`contract`], [`conformance`] | checks that a host keeps its guarantees |
+//! | [`probe`] | planted bugs, coverage marks and injected rare behavior |
+//!
+//! # Invariants
+//!
+//! - Events and effects are plain data. This crate describes I/O but performs none.
+//! - The order in which tasks run depends only on the order of events.
+//! - All randomness derives from one seed.
+//! - Without the `canaries` feature, the probes are constants and compile to nothing.
+//!
+//! # Boundaries
+//!
+//! This crate must not know which host is running, or what the bytes and messages that it carries
+//! mean.
 
 pub mod conformance;
 pub mod contract;

@@ -15,28 +15,34 @@
 //! message, so pipelined writes share a commit. A statement that must run on another instance, or
 //! that runs for long, waits for the earlier commits first.
 //!
-//! | module | purpose |
+//! # Modules
+//!
+//! | module | contents |
 //! |---|---|
 //! | [`engine`] | the database interface that sessions use |
 //! | [`sessions`], [`handle`] | the instance's interface to its sessions |
-//! | `lifecycle` | the session task, from login to cleanup |
-//! | `message_loop` | session state and message dispatch |
-//! | [`simple_query`], [`extended_query`] | the simple and extended query protocols |
-//! | [`planning`] | planning, and replanning of stale plans |
-//! | `transaction_block` | transaction blocks and savepoints |
-//! | `listen_notify` | `LISTEN` and `NOTIFY` |
-//! | [`copy`] | `COPY` |
-//! | `prepare_cursor`, [`cursors`] | `PREPARE`, `EXECUTE` and cursors |
-//! | `utility`, [`settings`] | other utility statements and run-time parameters |
-//! | [`temporary`] | temporary tables |
-//! | `undo_log`, `undo_table`, `undo_object` | rollback of schema changes |
-//! | `own_ddl` | DDL on tables that the transaction has written to |
-//! | [`functions`] | SQL functions that access session state |
-//! | [`execution`], [`rows`] | statement execution and result row encoding |
-//! | `portal` | prepared statements and portals |
+//! | `lifecycle`, `message_loop`, `client_stream` | the session task and message dispatch |
+//! | `simple_query`, `extended_query`, `query_text` | the query protocols |
+//! | `portal`, `prepare_cursor`, `cursors` | prepared statements, portals and cursors |
+//! | `planning`, `execution`, [`rows`] | planning, execution and result encoding |
+//! | `transaction_block`, [`ddl`] | transaction blocks, savepoints and rollback of DDL |
+//! | `utility`, [`settings`] | utility statements and run-time parameters |
+//! | `copy`, [`listen_notify`], `temporary_tables` | `COPY`, notifications and temporary tables |
+//! | [`functions`], [`sequences`] | SQL functions that access session state |
 //! | `activity`, [`pid`] | `pg_stat_activity` state and process IDs |
-//! | `fairness` | limits on a session's work per turn |
-//! | [`output`] | the output queue and commit barriers |
+//! | [`output`], `fairness` | the output queue, and limits on a session's work per turn |
+//!
+//! # Invariants
+//!
+//! - Replies reach the client in request order.
+//! - A reply is released only after the log entries that it depends on have committed. If they do
+//!   not commit, or their outcome is unknown, the client gets an error instead.
+//! - A session does a bounded amount of work per turn.
+//!
+//! # Boundaries
+//!
+//! This crate must not know where rows are stored or how they are replicated. It reaches the
+//! database only through [`engine`].
 
 mod activity;
 mod client_stream;

@@ -10,11 +10,29 @@
 //!             ─ record ──────────> the transaction's write set, read set and row locks
 //!   commit    ─ validate ────────> write ─> Raft log ─> committed ─> replies released
 //! ```
-//! * [`ShardReplica`] applies the log. On the leader, it applies writes before they commit.
-//! * [`reader`] gives statements their view of the rows, and [`index_build`] builds indexes
-//!   incrementally.
-//! * [`transactions`], [`row_locks`] and the cached values of [`sequences`] exist only on the
-//!   leader and are lost when it steps down.
+//!
+//! # Modules
+//!
+//! | module | contents |
+//! |---|---|
+//! | [`replica`] | [`ShardReplica`], which applies the log to the store |
+//! | [`reader`] | a statement's view of the rows |
+//! | [`transactions`], [`row_locks`] | open transactions and their row locks |
+//! | [`txn`] | the clock, log entries, read sets, two-phase commit records and bucket ownership |
+//! | [`sequences`] | allocation of sequence values |
+//! | [`index_build`] | incremental index builds |
+//!
+//! # Invariants
+//!
+//! - Log entries contain row-level effects, never SQL, and applying one cannot fail.
+//! - Only the leader applies writes before they commit. It rolls them back when it steps down.
+//! - Open transactions, row locks and cached sequence values exist only on the leader, for one
+//!   term. Prepared transactions and bucket ownership are in the log.
+//! - The log of a replica set is authoritative for the buckets that it owns.
+//!
+//! # Boundaries
+//!
+//! This crate must not know about sessions, RPCs or routing.
 
 pub mod index_build;
 pub mod reader;

@@ -1,4 +1,9 @@
-//! TBD
+//! Cluster-wide advisory locks, which also implement `LOCK TABLE`.
+//!
+//! The ring leader grants locks from an in-memory table ([`lock_table`]). Each instance tracks the
+//! locks of its own sessions ([`held_locks`]) and renews a lease on them, so the locks survive a
+//! change of leader and expire if the instance fails. [`service`] describes the protocol, and
+//! [`functions`] implements the SQL interface.
 
 pub mod functions;
 pub mod held_locks;

@@ -1,4 +1,9 @@
-//! TBD
+//! Monitoring: cluster status, health, metrics and session activity.
+//!
+//! [`inspect`] and [`metrics`] serve the host's HTTP endpoints and `basalt status`. [`activity`]
+//! and [`wait_events`] supply `pg_stat_activity` and `pg_locks`, and [`signals`] cancels or
+//! terminates the sessions listed there. [`sim_view`] exposes internal state to the simulator's
+//! checks.
 
 pub mod activity;
 pub mod inspect;

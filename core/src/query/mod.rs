@@ -1,5 +1,15 @@
 //! Statement execution: planning, routing, and running in time slices on one replica set's leader
 //! or distributed over several.
+//!
+//! [`engine`] is the entry point for sessions. After [`planning`], [`route`] predicts the replica
+//! sets that a statement needs, which selects one of four paths:
+//!
+//! | path | used when |
+//! |---|---|
+//! | [`point`] | this instance is the leader, and the statement reads one row by primary key |
+//! | [`local`] | this instance is the leader of the only replica set involved |
+//! | [`forward`] | another instance is that leader |
+//! | [`distributed`] | the statement accesses several replica sets |
 
 pub mod async_calls;
 pub mod async_resolve;

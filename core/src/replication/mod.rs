@@ -1,4 +1,8 @@
-//! TBD
+//! The instance's two Raft replicas: one of the ring and one of its replica set.
+//!
+//! [`ring_replica`] holds the cluster's metadata, and [`local_shard`] gives access to the rows.
+//! Both groups write to one WAL ([`persist`]). [`log_compaction`] decides when a [`snapshot`]
+//! replaces a prefix of a log.
 
 pub mod local_shard;
 pub mod log_compaction;

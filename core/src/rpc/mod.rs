@@ -1,4 +1,12 @@
-//! TBD
+//! Communication between instances.
+//!
+//! The host delivers each [`message`] on a best-effort basis, so it may be lost, delayed or
+//! duplicated. On top of that, the [`client`] sends a [`request`] to an instance or to a group's
+//! leader, and [`dispatch`] passes it to its handler. Duplicate requests are detected
+//! ([`pending`]). A caller gets a response, learns that the request was not executed, or learns
+//! that its outcome is unknown.
+//!
+//! If the link between two instances is down, a third can [`relay`] their messages.
 
 pub mod broadcast;
 pub mod client;

@@ -1,5 +1,16 @@
 //! Transactions: their state on a replica set's leader, lock waits and write admission, and
 //! two-phase commit across replica sets.
+//!
+//! | role | modules |
+//! |---|---|
+//! | the session's instance | [`commit`], [`coordinator`], [`global_snapshot`], [`deferred_fk`] |
+//! | a replica set's leader | [`participant`], [`registry`], [`remote_read`], [`large_commit`] |
+//! | waiting | [`write_admission`], [`lock_wait`], [`deadlocks`] |
+//! | recovery | [`in_doubt`] |
+//!
+//! State that is valid for one leader term lives in [`leader_state`] and is dropped when the term
+//! ends. [`basalt_shard::transactions`] implements concurrency control within one replica set, and
+//! `docs/transactions.md` describes the guarantees.
 
 pub mod commit;
 pub mod coordinator;

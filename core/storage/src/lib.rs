@@ -1,4 +1,35 @@
 //! Storage: in-memory MVCC tables and indexes, snapshots, the write-ahead log and spill files.
+//!
+//! # Modules
+//!
+//! | module | contents |
+//! |---|---|
+//! | [`store`], [`table`] | the MVCC store of one Raft group, and its tables |
+//! | `mvcc_tree`, [`version`], `scan` | row versions and visibility within one bucket |
+//! | `btree`, [`key`] | the B+tree that holds the newest row versions |
+//! | `buckets`, `merge_iter` | the buckets of a table, and scans across them in key order |
+//! | [`secondary`] | secondary indexes |
+//! | `intents` | the provisional rows of large transactions |
+//! | [`wal`] | the write-ahead log and its recovery |
+//! | [`snapshot`], `dropped_buckets` | Raft snapshots, taken without blocking writes |
+//! | [`spill`] | temporary files for operators that exceed their memory budget |
+//! | [`disk`], `read_ahead` | submission of disk operations |
+//! | `deque`, [`ordered_map`], `sorted_runs` | supporting data structures |
+//! | `verify`, `model_disk` | consistency checks and a crash model, for tests |
+//!
+//! # Invariants
+//!
+//! - Stores that have applied the same log entries have the same contents, except for uncollected
+//!   garbage.
+//! - Every version records the index of its log entry, so uncommitted versions can be rolled back.
+//! - Garbage collection never frees a version that a pinned reader can see.
+//! - A WAL record is reported as durable only after its batch has been synced.
+//! - WAL batches, snapshot chunks and spill blocks are checksummed.
+//!
+//! # Boundaries
+//!
+//! This crate must not know about the Raft protocol, SQL statements or other instances. It accesses
+//! files only by submitting disk operations to the host.
 
 mod btree;
 mod buckets;

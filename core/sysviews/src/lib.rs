@@ -1,4 +1,22 @@
-//! TBD
+//! System catalogs and views, which present the state of the cluster as SQL tables.
+//!
+//! # Modules
+//!
+//! | module | contents |
+//! |---|---|
+//! | [`virtual_table`] | the definition and lookup of virtual tables |
+//! | [`pg_catalog`] | `pg_catalog`, `information_schema` and the system information functions |
+//! | [`system_tables`] | the `_pico_*` tables |
+//!
+//! # Invariants
+//!
+//! - Virtual tables are read-only and store nothing. Their rows are computed on each scan.
+//! - Rows depend only on the state that the caller passes in.
+//!
+//! # Boundaries
+//!
+//! This crate must not know about plans, the executor or storage. It contacts no other instance:
+//! the caller collects cluster-wide activity before the scan.
 
 pub mod pg_catalog;
 pub mod system_tables;

@@ -1,5 +1,33 @@
-//! Foundation types shared by all layers: identifiers, SQL types and values, row and key encodings,
-//! errors and limits.
+//! SQL types and values, with their text, binary, row and key formats, and the definitions of
+//! schema objects.
+//!
+//! # Modules
+//!
+//! | module | contents |
+//! |---|---|
+//! | [`types`], [`typmod`], [`datum`] | SQL types, type modifiers and in-memory values |
+//! | [`numeric`], [`float`], [`datetime`], [`inet`] | numbers, dates, times and addresses |
+//! | [`array`], [`array_text`], [`range`], [`json`] | arrays, ranges and JSON |
+//! | [`user_type`], [`enum_type`], [`composite`] | user-defined types |
+//! | [`text_format`], [`binary_format`], [`format_settings`] | input and output formats |
+//! | [`compare`], [`memcomparable`] | value ordering and order-preserving keys |
+//! | [`row`], [`row_write`], `datum_codec` | the encodings of rows, row writes and single values |
+//! | [`bucket`] | the hash that maps a row to its bucket |
+//! | [`schema`], `schema_codec` | table definitions and their encoding |
+//! | [`sequence`], [`function_def`], [`object_kind`] | other schema objects |
+//! | [`identifier`], [`lock_tag`] | SQL quoting, and the tags of advisory and table locks |
+//!
+//! # Invariants
+//!
+//! - Encoded keys sort bytewise in the same order as their values, and equal values have equal
+//!   keys.
+//! - The bucket hash determines where rows are stored, so it must never change.
+//! - Formats do not depend on the machine. The time zone database is compiled in, and session
+//!   settings are passed as arguments.
+//!
+//! # Boundaries
+//!
+//! This crate must not know about expression trees, the catalog, or where rows are stored.
 
 pub mod array;
 pub mod array_text;

@@ -1,4 +1,9 @@
-//! TBD
+//! Execution of statements that access several replica sets.
+//!
+//! The session's instance is the [`coordinator`]. It runs the ordinary executor over a
+//! [`row_cache`], which [`fetch`] fills from the leaders of the replica sets. Each leader reduces
+//! its own rows first if the plan has a [`fragment`]. [`explain`] reports the replica sets and
+//! round trips that a statement needs.
 
 pub mod coordinator;
 pub mod explain;
