@@ -4,7 +4,7 @@
 //!   accept task ──Accepted──▶ reactor: id, flow control, write buffer
 //!                                │ spawns
 //!                                ▼
-//!                             read task ──Bytes, Gone──▶ reactor
+//!                             read task ──Bytes, EOF───▶ reactor
 //! ```
 //!
 //! All read tasks share one buffer and copy out the bytes that they receive, so an idle connection

@@ -3,7 +3,7 @@
 //! ```text
 //!   arguments ─▶ settings (flag > -c > environment > file > default) ─▶ ServerOptions
 //!                                                                         │
-//!   instances: one instance::Config, data directory and thread per core ◀─┘
+//!   instances: one Config, data directory and thread per core ◀───────────┘
 //!   run: start the instances, wait for a signal or for one to stop, stop the rest
 //! ```
 //! Every fatal error during startup or operation is reported as one line on stderr and a nonzero

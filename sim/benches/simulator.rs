@@ -61,7 +61,8 @@ fn events_per_second(events: impl FnOnce() -> u64) -> f64 {
     events as f64 / started.elapsed().as_secs_f64()
 }
 
-/// Runs `PLANS` consecutive seeds, starting at `first`, and returns the total event count.
+/// Runs `PLANS_PER_ROUND` consecutive seeds, starting at `first`, and returns the total event
+/// count.
 fn run_database(first: u64) -> u64 {
     let net = Scenario::by_name("net").expect("the scenario exists");
     let events = (first..first + PLANS_PER_ROUND).map(|seed| {

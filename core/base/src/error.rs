@@ -82,8 +82,8 @@ impl SqlError {
             .with_retry_reason(RetryReason::PlanChanged)
     }
 
-    /// `40001`: the statement was planned with another definition of a table than the one in force; nothing
-    /// was done.
+    /// `40001`: the statement was planned with another definition of a table than the one in force;
+    /// nothing was done.
     pub fn table_changed() -> SqlError {
         SqlError::new(SqlState::SerializationFailure, TABLE_CHANGED)
             .with_retry_reason(RetryReason::TableChanged)
@@ -102,7 +102,8 @@ impl SqlError {
             .with_hint("Retry the statement.")
     }
 
-    /// Whether it is [`SqlError::rows_elsewhere`]: sent to whoever has the rows, the statement may do.
+    /// Whether it is [`SqlError::rows_elsewhere`]: sent to whoever has the rows, the statement may
+    /// do.
     pub fn is_rows_elsewhere(&self) -> bool {
         self.retry_reason == Some(RetryReason::RowsElsewhere)
     }
@@ -114,13 +115,14 @@ impl SqlError {
             .with_hint("Retry the statement.")
     }
 
-    /// Whether it is [`SqlError::statement_outdated`]: its transaction goes on if the statement is run again.
+    /// Whether it is [`SqlError::statement_outdated`]: its transaction goes on if the statement is
+    /// run again.
     pub fn is_statement_outdated(&self) -> bool {
         self.retry_reason == Some(RetryReason::StatementOutdated)
     }
 
-    /// The function of PostgreSQL that reports this, where drivers know the error by it: they prepare
-    /// the statement anew and run it again.
+    /// The function of PostgreSQL that reports this, where drivers know the error by it: they
+    /// prepare the statement anew and run it again.
     pub fn routine(&self) -> Option<&'static str> {
         let plan_changed = self.retry_reason == Some(RetryReason::PlanChanged);
         plan_changed.then_some("RevalidateCachedQuery")

@@ -37,8 +37,8 @@ pub const RELATIONS_MAX: usize = 500;
 pub const EXPR_DEPTH_MAX: usize = 256;
 /// The stack size, in bytes, of a thread that runs an instance.
 ///
-/// The depth limits prevent an overflow only on a stack of this size. Views and functions are parsed
-/// while a statement is bound, so the parser's deepest recursion can start at the binder's.
+/// The depth limits prevent an overflow only on a stack of this size. Views and functions are
+/// parsed while a statement is bound, so the parser's deepest recursion can start at the binder's.
 pub const STACK_BYTES: usize = 16 << 20;
 
 const _: () = assert!(TABLE_COLUMNS_MAX <= TARGETS_MAX && TARGETS_MAX <= u16::MAX as usize);

@@ -23,7 +23,7 @@ pub struct TransactionProgress {
     /// a delayed request.
     ///
     /// `None` means that there has been no response, so any leader may start the transaction.
-    /// [`NO_ATTEMPT`] means that no leader may, because the transaction reads a global snapshot
+    /// `Some(0)` means that no leader may, because the transaction reads a global snapshot
     /// that does not include this replica set.
     pub first_answered: Option<u64>,
     /// The half-open range of attempts whose reads must be ignored, because their statement was

@@ -89,8 +89,8 @@ pub struct Backend {
     pub started: i64,
     pub state: BackendState,
     pub state_changed: i64,
-    /// The event that the session is waiting for, if any. A [`StatementWait`] with the same `pid` may
-    /// give more detail.
+    /// The event that the session is waiting for, if any. A [`StatementWait`] with the same `pid`
+    /// may give more detail.
     pub wait_event: Option<WaitEvent>,
     /// The most recent query text, truncated to [`QUERY_BYTES_MAX`].
     pub query: String,

@@ -1,5 +1,5 @@
-//! Cluster metadata: the topology, the replicated catalog, and the governor that reconciles them with the
-//! running cluster.
+//! Cluster metadata: the topology, the replicated catalog, and the governor that reconciles them
+//! with the running cluster.
 //!
 //! The *ring* is the cluster-wide Raft group that every instance belongs to. Its log holds
 //! [`RingEntry`] values, and applying them yields the same [`RingState`] on every instance:

@@ -205,14 +205,14 @@ impl RingState {
     }
 
     /// Returns the cluster-wide value of an integer parameter. Panics unless `key` is an integer
-    /// parameter in [`config::PARAMETERS`].
+    /// parameter in [`crate::parameters::PARAMETERS`].
     pub fn config_number(&self, key: &str) -> u64 {
         let value = self.config_value(key, "").expect("the parameter is defined");
         value.parse().expect("values are checked when they are set")
     }
 
     /// Returns the cluster-wide value of a boolean parameter. Panics unless `key` is in
-    /// [`config::PARAMETERS`].
+    /// [`crate::parameters::PARAMETERS`].
     pub fn config_bool(&self, key: &str) -> bool {
         self.config_value(key, "").expect("the parameter is defined") == "true"
     }

@@ -344,8 +344,8 @@ impl<'p> FkEnforcer<'p> {
         Ok(())
     }
 
-    /// Records the referenced keys that a parent `row` has lost. `new_values` is its new version, or
-    /// `None` if it was deleted.
+    /// Records the referenced keys that a parent `row` has lost. `new_values` is its new version,
+    /// or `None` if it was deleted.
     fn check_as_parent(
         &mut self,
         table: usize,

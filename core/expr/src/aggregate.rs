@@ -383,7 +383,7 @@ pub fn by_oid(oid: u32) -> Option<&'static Aggregate> {
 /// Selects the overload of aggregate `name` for the argument types `args`, which is empty for
 /// `count(*)`.
 ///
-/// Errors: the same as [`resolve::resolve_function`].
+/// Errors: the same as [`overload::resolve_function`].
 pub fn resolve_aggregate(name: &str, args: &[SqlType]) -> SqlResult<&'static Aggregate> {
     if args.last() == Some(&SqlType::Unknown) {
         match name {

@@ -2,8 +2,9 @@
 //!
 //! sqlparser does not support storage engines, distribution or tiers, and parses `SHOW` and `SET`
 //! as MySQL does. A statement is therefore parsed in up to three steps. Basalt's own small grammar
-//! (`grammar`) handles the statements that it recognizes by their leading keywords. sqlparser handles
-//! all others. Finally, `ddl_options` parses Basalt's clauses at the end of a DDL statement:
+//! (`grammar`) handles the statements that it recognizes by their leading keywords. sqlparser
+//! handles all others. Finally, `ddl_options` parses Basalt's clauses at the end of a DDL
+//! statement:
 //!
 //! ```text
 //! CREATE TABLE w (id int PRIMARY KEY)  USING memtx DISTRIBUTED BY (id)

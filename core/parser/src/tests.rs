@@ -196,8 +196,8 @@ proptest! {
     }
 }
 
-/// The fast path for operands in [`dialect`] gives the same result as sqlparser, including for
-/// inputs that only look like simple operands.
+/// The fast path for operands in [`crate::dialect`] gives the same result as sqlparser, including
+/// for inputs that only look like simple operands.
 #[test]
 fn operand_fast_path_matches_sqlparser() {
     let operands = [

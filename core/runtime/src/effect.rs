@@ -29,8 +29,8 @@ pub enum StopReason {
     DiskFailed(DiskError),
     /// The data on disk is unusable. The text tells the operator what to do.
     Unusable(String),
-    /// The data on disk is unusable, but the instance can rejoin its cluster if it is restarted with
-    /// the address of a peer. The text is for the operator.
+    /// The data on disk is unusable, but the instance can rejoin its cluster if it is restarted
+    /// with the address of a peer. The text is for the operator.
     NeedsPeer(String),
     /// Acknowledged log entries are missing from the disk. The loss has been recorded on disk, so
     /// the instance rejoins under a new identity when it restarts.

@@ -37,8 +37,8 @@ impl MemoryDemand {
         }
     }
 
-    /// Returns the end of the detail of the 53200 error for this demand. The simulator's clients see
-    /// only protocol messages, and use it to tell which threshold was exceeded.
+    /// Returns the end of the detail of the 53200 error for this demand. The simulator's clients
+    /// see only protocol messages, and use it to tell which threshold was exceeded.
     pub fn detail_suffix(self) -> String {
         format!("more exceed {} %", self.percent())
     }

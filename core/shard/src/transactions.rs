@@ -896,8 +896,8 @@ impl Transactions {
         let Some(open) = self.open.get_mut(&progress.id) else { return };
         if progress.attempt >= open.attempt && open.is_complete(progress) {
             open.roll_back_to(progress.last_statement);
-            // Release by `done`, because a retained statement after `last_statement` may have locked
-            // rows on this leader without writing any.
+            // Release by `completed_statements`, because a retained statement after
+            // `last_statement` may have locked rows on this leader without writing any.
             self.locks.release_above(progress.id, progress.completed_statements);
         }
     }

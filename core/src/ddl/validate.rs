@@ -1,5 +1,5 @@
-//! Cluster-wide validation of new constraints that no replica set can check alone. A [`GlobalValidation`]
-//! lists the constraints, and each is validated by a distributed query.
+//! Cluster-wide validation of new constraints that no replica set can check alone. A
+//! [`GlobalValidation`] lists the constraints, and each is validated by a distributed query.
 //!
 //! Validation runs on the ring leader and keeps no durable state. After a failover, the new leader
 //! starts over.

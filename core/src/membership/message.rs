@@ -286,7 +286,7 @@ pub struct Envelope {
     pub from: String,
     pub to: String,
     pub lane: Lane,
-    /// The encoded [`Msg`](super::Msg).
+    /// The encoded [`Msg`](crate::Msg).
     pub message: Bytes,
 }
 

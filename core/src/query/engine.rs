@@ -345,8 +345,8 @@ impl ExecutionResult {
 }
 
 /// Runs a statement [on the leader](execute_on_leader). Afterward, an autocommit statement releases
-/// its transaction-level advisory locks, and a statement in a transaction [validates](coordinator::validate_reads)
-/// the transaction's reads.
+/// its transaction-level advisory locks, and a statement in a transaction
+/// [validates](coordinator::validate_reads) the transaction's reads.
 async fn run_and_finish(
     instance: &InstanceHandle,
     call: &Call<'_>,

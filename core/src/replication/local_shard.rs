@@ -178,8 +178,8 @@ impl State {
         matches!(record, Some(TwoPhaseRecord::Committed { .. }))
     }
 
-    /// Returns a [`CommitBarrier`] that opens when the log is committed up to `index`. Consecutive calls
-    /// with the same arguments share one.
+    /// Returns a [`CommitBarrier`] that opens when the log is committed up to `index`. Consecutive
+    /// calls with the same arguments share one.
     pub fn commit_barrier_at(&mut self, index: LogIndex, reason: WaitReason) -> CommitBarrier {
         if let Some((at, cached_reason, gate)) = &self.query.resources.last_barrier
             && (*at, *cached_reason) == (index, reason)

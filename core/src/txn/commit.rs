@@ -43,8 +43,8 @@ fn committing_group(transaction: &Transaction) -> Option<GroupId> {
     (has_written || transaction.has_locked()).then_some(group)
 }
 
-/// Commits a transaction synchronously if possible, and otherwise returns `FastPathResult::MustWait`
-/// without side effects.
+/// Commits a transaction synchronously if possible, and otherwise returns
+/// `FastPathResult::MustWait` without side effects.
 pub fn try_commit(instance: &InstanceHandle, transaction: &Transaction) -> FastPathResult {
     if transaction.participants().len() > 1 || transaction.has_deferred_checks() {
         return FastPathResult::MustWait;

@@ -235,7 +235,7 @@ pub struct ChainIter<'a> {
 }
 
 impl<'a> ChainIter<'a> {
-    /// Returns the next run of all-visible rows. See [`packed::Range::next_all_visible`].
+    /// Returns the next run of all-visible rows. See [`btree::Range::next_all_visible`].
     pub fn next_all_visible(&mut self, at: AsOf, max_rows: usize) -> Option<AllVisibleRows<'a>> {
         self.newest.next_all_visible(at, max_rows)
     }

@@ -255,7 +255,8 @@ impl Store {
             replaced.tables.into_values().map(|table| PendingFree::Replaced(Box::new(table)));
         let dropped =
             replaced.pending_free.into_iter().map(|pending_object| match pending_object {
-                // No scan continues on a replaced store, so its dropped tables need not be retained.
+                // No scan continues on a replaced store, so its dropped tables need not be
+                // retained.
                 PendingFree::Table(dropped) => PendingFree::Replaced(Box::new(dropped.table)),
                 PendingFree::Bucket { tree, .. } => PendingFree::Rows(tree),
                 other => other,

@@ -24,7 +24,7 @@ const SEED: u32 = 13;
 /// Returns the bucket, out of `count`, of a row whose distribution columns have the given types and
 /// values.
 ///
-/// Errors: as [`keycode::encode`].
+/// Errors: as [`memcomparable::encode`].
 #[inline]
 pub fn bucket_of(columns: &[(SqlType, &Datum)], count: u16) -> SqlResult<BucketId> {
     let mut key = Vec::with_capacity(32);

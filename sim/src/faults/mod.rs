@@ -5,9 +5,9 @@
 //! - [`swarm`]: picks a subset of the kinds for each seed, and an intensity and duration for each
 //!   occurrence. A run with every kind enabled can mask bugs that a run with two kinds exposes
 //!   (Groce et al., "Swarm Testing", 2012).
-//! - [`hand_overs`], [`sequences`]: scripted sequences for bugs that need one fault to follow
+//! - [`leader_transfer`], [`sequences`]: scripted sequences for bugs that need one fault to follow
 //!   another.
-//! - [`several_sets`]: faults for clusters with several replica sets.
+//! - [`cross_shard`]: faults for clusters with several replica sets.
 //! - [`atlas`]: the fault budget, which ensures that a survivable run never loses a majority of a
 //!   group's durable copies.
 //!

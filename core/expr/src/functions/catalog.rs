@@ -1,5 +1,5 @@
 //! Declarations of the functions that read the catalog or session settings. They are evaluated
-//! through [`crate::expr::CatalogFunctions`].
+//! through [`crate::context::CatalogFunctions`].
 //!
 //! Parameters of type `pg_node_tree` in PostgreSQL are `text` in Basalt. The input functions of
 //! `regclass` and the other object identifier types look up an object by name, and the output

@@ -45,7 +45,8 @@ impl PendingWindow {
         self.partition.iter_mut().chain(order).chain(self.call.exprs_mut()).collect()
     }
 
-    /// Returns whether two calls are identical, comparing their expressions with [`Expr::is_identical`].
+    /// Returns whether two calls are identical, comparing their expressions with
+    /// [`Expr::is_identical`].
     fn is_same(&mut self, other: &mut PendingWindow) -> bool {
         *self == *other
             && self.exprs_mut().iter().zip(other.exprs_mut()).all(|(a, b)| a.is_identical(b))

@@ -4,7 +4,7 @@
 //! [`RingFunctions`] implements the catalog functions that do not depend on session state.
 //! Functions for features that Basalt lacks, such as partitions and triggers, return NULL, as
 //! PostgreSQL does for an object that does not use the feature. [`names`] implements `regclass` and
-//! the other OID alias types, [`procedures`] the function descriptions, and [`rights`] the
+//! the other OID alias types, [`procedures`] the function descriptions, and [`privileges`] the
 //! privilege inquiry functions.
 
 mod names;

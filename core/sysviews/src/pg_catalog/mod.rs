@@ -15,9 +15,9 @@
 //! - [`sessions`]: sessions, locks, prepared statements and cursors
 //! - [`statistics`]: the cumulative statistics views
 //! - [`acl`]: privileges on tables, sequences and schemas, and default privileges
-//! - [`listed`]: stubs for all other relations, which are empty or partly populated
+//! - [`stubs`]: stubs for all other relations, which are empty or partly populated
 //! - [`information_schema`]: the views of the SQL standard
-//! - [`definition`]: the output of `pg_get_indexdef` and `pg_get_constraintdef`
+//! - [`deparse`]: the output of `pg_get_indexdef` and `pg_get_constraintdef`
 //! - [`functions`]: system information functions such as `pg_table_is_visible()`
 
 mod acl;

@@ -141,8 +141,8 @@ fn parse_with_units(
     style: IntervalStyle,
 ) -> DecodeResult<IntervalBuilder> {
     let tokens = scan(text, |letters| lookup_keyword(letters).is_some())?;
-    // In the `format_sql_standard` style, a leading minus applies to all fields unless another field has a
-    // sign.
+    // In the `format_sql_standard` style, a leading minus applies to all fields unless another
+    // field has a sign.
     let is_signed = |token: &Token| token.text.starts_with(['-', '+']);
     let all_negative = style == IntervalStyle::SqlStandard
         && tokens.first().is_some_and(|first| first.text.starts_with('-'))
@@ -411,8 +411,8 @@ fn format_verbose(interval: Interval) -> String {
     text
 }
 
-/// Formats the `format_sql_standard` style: `1-2`, `3 4:05:06`, or `+1-2 +3 +4:05:06` for a value that the
-/// SQL standard cannot express.
+/// Formats the `format_sql_standard` style: `1-2`, `3 4:05:06`, or `+1-2 +3 +4:05:06` for a value
+/// that the SQL standard cannot express.
 fn format_sql_standard(interval: Interval) -> String {
     let parts = parts(interval);
     let has_negative = parts.iter().any(|part| *part < 0);

@@ -136,8 +136,8 @@ fn is_blank(byte: u8) -> bool {
     byte.is_ascii_whitespace() || byte == 0x0b
 }
 
-/// Splits `text` into tokens. `is_keyword` returns whether a run of letters is a date keyword, which
-/// ends its token even if a digit follows.
+/// Splits `text` into tokens. `is_keyword` returns whether a run of letters is a date keyword,
+/// which ends its token even if a digit follows.
 pub(super) fn scan(
     text: &str,
     is_keyword: impl Fn(&str) -> bool,

@@ -9,7 +9,7 @@
 //!           element 8              element 10 [… 10]               3: [… 8], and no 10 anywhere
 //! ```
 //!
-//! - [`draw`] generates the transactions of a plan.
+//! - [`generate`] generates the transactions of a plan.
 //! - [`conversation`] chooses each statement and interprets its reply.
 //!
 //! The history stores the reads as [`Rows`](super::Rows), with one entry per element.

@@ -1,7 +1,7 @@
 //! Construction of JSON from SQL values: `to_json`, `json_build_object` and others.
 //!
 //! A datum does not carry its type, so a text datum could be a string or already JSON. The builder
-//! ([`crate::expr::build`]) therefore passes the type's OID after each polymorphic value, as a
+//! ([`crate::typecheck`]) therefore passes the type's OID after each polymorphic value, as a
 //! hidden argument:
 //!
 //! ```text

@@ -3,9 +3,9 @@
 //!
 //! | module | contents |
 //! |---|---|
-//! | [`scan`] | locating fields and elements in JSON text |
-//! | [`make`] | construction from SQL values: `to_json`, `jsonb_build_object`, … |
-//! | [`change`] | modification of `jsonb`: `jsonb_set`, `-`, `\|\|`, … |
+//! | [`extract`] | locating fields and elements in JSON text |
+//! | [`construct`] | construction from SQL values: `to_json`, `jsonb_build_object`, … |
+//! | [`modify`] | modification of `jsonb`: `jsonb_set`, `-`, `\|\|`, … |
 //! | [`contain`] | containment and existence in `jsonb`: `@>`, `?`, … |
 //! | [`path`] | evaluation of `jsonpath` |
 //! | [`record`] | support functions for `json_to_record` and `row_to_json` |
@@ -97,7 +97,7 @@ fn as_text(part: Option<&str>) -> SqlResult<Datum> {
     }
 }
 
-/// Like [`scan::element`], but treats a scalar as a one-element array, as `jsonb` does.
+/// Like [`extract::element`], but treats a scalar as a one-element array, as `jsonb` does.
 fn jsonb_element(json: &str, at: i64) -> SqlResult<Option<&str>> {
     match extract::kind(json) {
         "array" => extract::element(json, at),
