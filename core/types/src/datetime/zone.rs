@@ -103,9 +103,9 @@ impl TimeZone {
             ("-", digits) => (-1, digits),
             _ => return None,
         };
-        let mut parts = digits.split(':').map(str::parse::<i32>);
-        let mut part = || parts.next().unwrap_or(Ok(0)).ok();
-        let seconds = part()?.checked_mul(3600)? + part()? * 60 + part()?;
+        let mut parts = digits.split(':').map(str::parse::<u8>);
+        let mut part = || parts.next().unwrap_or(Ok(0)).ok().map(i32::from);
+        let seconds = part()? * 3600 + part()? * 60 + part()?;
         TimeZone::fixed(sign * seconds).filter(|zone| zone.name() == name)
     }
 
@@ -387,6 +387,7 @@ mod tests {
         assert_eq!(shown("utc").as_deref(), Some("UTC"));
         assert_eq!(shown("GMT+2").as_deref(), Some("GMT+2"));
         assert_eq!(shown("nowhere"), None);
+        assert_eq!(shown("<+1:2000000000>"), None);
         assert_eq!(TimeZone::from_name("GMT+2").unwrap().fixed_seconds(), Some(-7_200));
         assert_eq!(TimeZone::from_name("Europe/Prague").unwrap().fixed_seconds(), None);
         assert_eq!(TimeZone::fixed(19_800).unwrap().name(), "<+05:30>-05:30");
