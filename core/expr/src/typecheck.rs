@@ -308,7 +308,7 @@ impl ExprBuilder {
             let target = declared.get(k).or(declared.last()).copied();
             converted.push(match target {
                 Some(ANY) if function.name == COLUMN_SIZE => arg,
-                Some(ANY) => self.to_output_text(arg)?,
+                Some(ANY) => self.cast_to_output_text(arg)?,
                 Some(function::ANY_ARRAY) if function.name == ARRAY_TO_STRING => {
                     self.preserve_time_zones(arg)?
                 }
@@ -334,13 +334,13 @@ impl ExprBuilder {
 
     /// Builds an anonymous record value from `fields`.
     pub fn record(&mut self, fields: Vec<Expr>) -> SqlResult<Expr> {
-        let fields = fields.into_iter().map(|field| self.to_output_text(field));
+        let fields = fields.into_iter().map(|field| self.cast_to_output_text(field));
         let elements = fields.collect::<SqlResult<Vec<Expr>>>()?;
         self.call(RECORD_OF, vec![Expr::Array { elements, ty: SqlType::TextArray }])
     }
 
     /// Converts an expression of any type to the text that the type's output function produces.
-    fn to_output_text(&mut self, expr: Expr) -> SqlResult<Expr> {
+    fn cast_to_output_text(&mut self, expr: Expr) -> SqlResult<Expr> {
         // A `bpchar` is already text, and a cast would strip its trailing blanks.
         if expr.ty() == SqlType::Bpchar {
             return Ok(expr);
@@ -811,7 +811,8 @@ mod tests {
     fn golden_script() {
         let script = include_str!("golden/operators.txt");
         let mut mismatches = Vec::new();
-        for line in script.lines().filter(|l| !l.starts_with('#')) {
+        // A line that starts with `#` is a comment, unless it tests the XOR operator.
+        for line in script.lines().filter(|l| !l.starts_with('#') || l.starts_with("# | ")) {
             let (call, expected) = line.split_once(" => ").unwrap();
             let got = evaluate_line(call);
             if got != expected {

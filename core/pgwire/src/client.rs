@@ -293,7 +293,9 @@ impl Client {
             b'C' => self.reply.open_result().end = ResultEnd::Complete(body.str()?.to_owned()),
             b'G' => self.copy_in_requested = true,
             b'H' => self.reply.open_result().copy_out = Some(Vec::new()),
-            b'd' => self.reply.open_result().copy_out.get_or_insert_default().push(frame.body.clone()),
+            b'd' => {
+                self.reply.open_result().copy_out.get_or_insert_default().push(frame.body.clone())
+            }
             // CopyDone: CommandComplete follows and ends the result.
             b'c' => {}
             b's' => self.reply.open_result().end = ResultEnd::Suspended,

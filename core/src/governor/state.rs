@@ -73,7 +73,11 @@ impl GovernorState {
     /// Creates the state of a term that begins at `now`. The `expected` instances are presumed
     /// reachable.
     pub fn new(now: Mono, expected: impl Iterator<Item = InstanceId>) -> GovernorState {
-        let liveness = expected.map(|id| (id, InstanceLiveness::new(now, LivenessStatus { leaving: false, reachable: true }))).collect();
+        let liveness = expected
+            .map(|id| {
+                (id, InstanceLiveness::new(now, LivenessStatus { leaving: false, reachable: true }))
+            })
+            .collect();
         GovernorState { liveness, balanced_at: now, dirty: true, ..GovernorState::default() }
     }
 

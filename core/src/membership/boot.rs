@@ -89,7 +89,7 @@ async fn start(instance: &InstanceHandle) -> Result<(), BootError> {
             initialize(instance, &disk, identity).await?;
         }
         Err(BootError::Corrupt(detail)) if !should_bootstrap(instance) => {
-            tracing::error!(why = %detail, "local data is unusable: rejoining as a new instance");
+            tracing::error!(reason = %detail, "local data is unusable: rejoining as a new instance");
             basalt_runtime::sometimes!("boot: corrupt data quarantined");
             let old = instance.borrow_mut().membership.identity.take();
             let identity = match old {
@@ -196,7 +196,7 @@ pub fn stop_if_entries_lost(instance: &InstanceHandle) {
 
 async fn record_loss_and_stop(instance: InstanceHandle, detail: String) {
     tracing::error!(
-        why = %detail,
+        reason = %detail,
         "acknowledged log entries are missing: stopping, will rejoin as a new instance"
     );
     basalt_runtime::sometimes!("boot: acknowledged entries found lost");

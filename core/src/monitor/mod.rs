@@ -5,10 +5,10 @@
 //! terminates the sessions listed there. [`sim_view`] exposes internal state to the simulator's
 //! checks.
 
-pub mod activity;
-pub mod inspect;
-pub mod metrics;
-pub mod signals;
+pub(crate) mod activity;
+pub(crate) mod inspect;
+pub(crate) mod metrics;
+pub(crate) mod signals;
 pub mod sim_view;
 pub(crate) mod state;
-pub mod wait_events;
+pub(crate) mod wait_events;

@@ -123,12 +123,12 @@ impl Engine for InstanceEngine {
             return FastPathResult::MustWait;
         }
         let access = AsyncCallState::default();
-        if state.route(&statement_of(&call, &access)) != Route::One(state.own_group()) {
+        if state.route(&statement_of(call, &access)) != Route::One(state.own_group()) {
             return FastPathResult::MustWait;
         }
         let local_result = match state.try_point(call, rows) {
             Some(local_result) => local_result,
-            None => match local::try_run(state, statement_of(&call, &access), rows) {
+            None => match local::try_run(state, statement_of(call, &access), rows) {
                 Poll::Ready(local_result) => local_result,
                 Poll::Pending => return FastPathResult::MustWait,
             },
@@ -400,11 +400,11 @@ async fn execute_on_leader(
         }
         let route = match is_distributed {
             true => Route::Several,
-            false => instance.borrow().route(&statement_of(&call, access)),
+            false => instance.borrow().route(&statement_of(call, access)),
         };
         let Route::One(group) = route else {
             let done =
-                coordinator::run(instance, statement_of(&call, access), call.interrupt, rows).await;
+                coordinator::run(instance, statement_of(call, access), call.interrupt, rows).await;
             if matches!(&done, Err(error) if error.is_rows_elsewhere())
                 && instance.borrow().now.mono < deadline
             {
@@ -428,7 +428,7 @@ async fn execute_on_leader(
         // Use a new attempt number, because an earlier unanswered request may still be delivered.
         call.context.transaction.iter().for_each(|transaction| transaction.next_attempt());
         if runs_locally {
-            match local::run(instance, statement_of(&call, access), call.interrupt, rows).await {
+            match local::run(instance, statement_of(call, access), call.interrupt, rows).await {
                 Some((Err(error), _)) if error.is_rows_elsewhere() => {
                     is_distributed = true;
                     rows.restart();

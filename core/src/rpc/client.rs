@@ -211,8 +211,7 @@ fn start_request(
     {
         return None;
     }
-    let (request, completion) =
-        state.rpc.requests.open(&state.spawner, to, group, kind, deadline);
+    let (request, completion) = state.rpc.requests.open(&state.spawner, to, group, kind, deadline);
     let id = request.id;
     state.send_to(to, Lane::Fast, Body::Request(request));
     Some((RequestGuard { instance, to, id }, completion))

@@ -8,15 +8,15 @@
 //!
 //! If the link between two instances is down, a third can [`relay`] their messages.
 
-pub mod broadcast;
-pub mod client;
-pub mod dispatch;
-pub mod inflight;
-pub mod leader_hints;
+pub(crate) mod broadcast;
+pub(crate) mod client;
+pub(crate) mod dispatch;
+pub(crate) mod inflight;
+pub(crate) mod leader_hints;
 pub mod message;
-pub mod pending;
-pub mod relay;
-pub mod relay_state;
+pub(crate) mod pending;
+pub(crate) mod relay;
+pub(crate) mod relay_state;
 pub mod request;
 pub mod row_codec;
 pub mod signal;

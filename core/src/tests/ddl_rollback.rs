@@ -77,7 +77,7 @@ fn rollback_skips_a_different_table_with_the_same_name() {
          a: alter table t add column more int => ALTER TABLE
          b: alter table t rename to renamed => ALTER TABLE
          b: create table t (id int primary key, more int) => CREATE TABLE
-         a: rollback => another table has the name
+         a: rollback => now refers to a different table
          b: select count(more) from t => 0",
     );
 }

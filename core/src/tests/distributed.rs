@@ -919,7 +919,7 @@ fn global_snapshot_is_current_despite_earlier_reads() {
         assert!(world.returns(0, A, update, "UPDATE 1000"), "{:?}", world.response(0, A));
     }
     let answers = answers.take();
-    assert!(answers.iter().all(|answer| answer.contains("Found")), "{answers:?}");
+    assert!(answers.iter().all(|answer| answer.contains("LookupResults")), "{answers:?}");
     assert!(
         answers[0] != answers[2] && answers[1] != answers[3],
         "the snapshot returned stale rows"

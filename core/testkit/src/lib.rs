@@ -18,6 +18,8 @@
 //! This crate must not know about sessions, Raft or the instance. Tests that need them belong in
 //! `basalt-core`.
 
+#![allow(clippy::unwrap_used, reason = "a panic in a test helper should fail the test")]
+
 pub mod database;
 #[cfg(test)]
 mod tests;

@@ -92,7 +92,7 @@ pub fn instances(
             replication_factor,
             failure_domain: BTreeMap::new(),
             limits,
-            times: basalt_core::Times::of_servers(),
+            times: basalt_core::Times::production(),
         };
         InstanceOptions { data_dir, address: listen, core: None, record: None, reactor, instance }
     });

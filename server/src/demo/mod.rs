@@ -11,16 +11,16 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::{Context, Result, bail};
-use basalt_net::Bound;
+use basalt_net::BoundAddresses;
 use tokio::runtime::Runtime;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::spawn_blocking;
 
 use crate::arguments::DemoArguments;
-use crate::process::{Process, Signals, judge, runtime};
+use crate::process::{Process, Signals, check_outcome, runtime};
 use crate::settings::LogFormat;
 use crate::shell::{self, Connection, Shell, Target, TerminalGuard};
-use crate::{logging, say, secret};
+use crate::{logging, print_stdout, secret};
 use cluster::Directory;
 
 const DEFAULT_REPLICATION_FACTOR: u8 = 3;
@@ -84,18 +84,18 @@ pub fn run(arguments: &DemoArguments) -> Result<ExitCode> {
     let signals = Signals::listen(&runtime)?;
     let mut process = Process::start(cluster::instances(nodes, factor, &directory.path)?, None)?;
     if mode == Mode::Interactive {
-        say("Starting the cluster...\n");
+        print_stdout("Starting the cluster...\n");
     }
     let bound = process.bound.clone();
     let status = runtime.block_on(async {
         tokio::select! {
             biased;
-            outcome = process.ended() => outcome.map_or(Ok(()), judge).map(|()| ExitCode::SUCCESS),
+            outcome = process.wait_for_exit() => outcome.map_or(Ok(()), check_outcome).map(|()| ExitCode::SUCCESS),
             status = session(arguments, mode, bound, &directory, signals) => status,
         }
     });
     if mode != Mode::Commands {
-        say("\nStopping the cluster.\n");
+        print_stdout("\nStopping the cluster.\n");
     }
     let stopped = stop(process, &runtime);
     // Setup or the shell may still be blocked, so do not wait for their thread.
@@ -107,7 +107,7 @@ pub fn run(arguments: &DemoArguments) -> Result<ExitCode> {
 async fn session(
     arguments: &DemoArguments,
     mode: Mode,
-    bound: Vec<Bound>,
+    bound: Vec<BoundAddresses>,
     directory: &Directory,
     mut signals: Signals,
 ) -> Result<ExitCode> {
@@ -123,7 +123,7 @@ async fn session(
         setup = setup => setup??,
     };
     if mode != Mode::Commands {
-        say(&welcome(mode, &bound, directory, &setup)?);
+        print_stdout(&welcome(mode, &bound, directory, &setup)?);
     }
     let shell = Shell::new(setup.connection, &arguments.shell);
     let _terminal = (mode == Mode::Interactive).then(TerminalGuard::new);
@@ -196,7 +196,12 @@ fn set_up(http: &[String], socket: &Path, load_sample: bool) -> Result<Setup> {
     Ok(Setup { connection, password, has_sample })
 }
 
-fn welcome(mode: Mode, bound: &[Bound], directory: &Directory, setup: &Setup) -> Result<String> {
+fn welcome(
+    mode: Mode,
+    bound: &[BoundAddresses],
+    directory: &Directory,
+    setup: &Setup,
+) -> Result<String> {
     let (version, first) = (env!("CARGO_PKG_VERSION"), &bound[0]);
     let mut out = format!("\nWelcome to Basalt {version}. ");
     writeln!(out, "A {}-instance cluster is running on this machine.\n", bound.len())?;

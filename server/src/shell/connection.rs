@@ -11,7 +11,7 @@ use bytes::{Bytes, BytesMut};
 
 use super::target::Target;
 use super::transport::{self, CONNECT_TIMEOUT, Stream};
-use crate::complain;
+use crate::print_stderr;
 
 /// The size of the read buffer, and the size at which buffered COPY data is sent.
 const CHUNK_BYTES: usize = 64 << 10;
@@ -76,7 +76,7 @@ impl Connection {
 
     /// Returns the notices that the server sent during login.
     pub fn login_notices(&self) -> &[ServerError] {
-        self.client.greeting()
+        self.client.startup_notices()
     }
 
     /// Returns the transaction status: `I` (idle), `T` (in a transaction) or `E` (failed).
@@ -149,7 +149,7 @@ impl Connection {
         // The server closes the connection after handling the request. Waiting briefly for that
         // keeps a late request from canceling the next statement.
         let _ = stream.read(&mut [0]);
-        complain("\nCancel request sent\n");
+        print_stderr("\nCancel request sent\n");
         Ok(())
     }
 

@@ -5,12 +5,12 @@ use std::io::{BufRead, IsTerminal};
 use std::path::PathBuf;
 
 use anyhow::{Context, Result, ensure};
-use basalt_core::parser::Pieces;
+use basalt_core::parser::StatementSplitter;
 use rustix::termios::{self, OptionalActions, Termios};
 use rustyline::error::ReadlineError;
 use rustyline::{Config, DefaultEditor};
 
-use crate::say;
+use crate::print_stdout;
 
 const HISTORY_FILE: &str = ".basalt_history";
 const HISTORY_ENTRIES_MAX: usize = 1_000;
@@ -143,7 +143,7 @@ impl Drop for TerminalGuard {
             let _ = termios::tcsetattr(std::io::stdin(), OptionalActions::Now, settings);
         }
         if std::io::stdout().is_terminal() {
-            say(DISABLE_BRACKETED_PASTE);
+            print_stdout(DISABLE_BRACKETED_PASTE);
         }
     }
 }
@@ -178,7 +178,7 @@ impl Buffer {
         }
         let mut items = Vec::new();
         let mut consumed = 0;
-        for piece in Pieces::new(&self.text).take_while(|piece| piece.closed) {
+        for piece in StatementSplitter::new(&self.text).take_while(|piece| piece.has_semicolon) {
             items.push(Item::Statement(self.text[piece.range.start..piece.end].to_owned()));
             consumed = piece.end;
         }
@@ -191,18 +191,18 @@ impl Buffer {
 
     /// Returns whether the buffer holds only whitespace and comments.
     pub fn is_empty(&self) -> bool {
-        Pieces::new(&self.text).next().is_none()
+        StatementSplitter::new(&self.text).next().is_none()
     }
 
     /// Returns the last statement of a script if it has no semicolon.
     pub fn finish(self) -> Option<Item> {
-        let piece = Pieces::new(&self.text).next()?;
+        let piece = StatementSplitter::new(&self.text).next()?;
         Some(Item::Statement(self.text[piece.range].to_owned()))
     }
 
     /// Returns whether a semicolon at this point would fail to end the statement.
     fn is_in_quotes(&self) -> bool {
-        Pieces::new(&format!("{};", self.text)).any(|piece| !piece.closed)
+        StatementSplitter::new(&format!("{};", self.text)).any(|piece| !piece.has_semicolon)
     }
 }
 
@@ -232,8 +232,8 @@ mod tests {
     proptest! {
         #[test]
         fn splitting_by_line_matches_splitting_the_whole_script(script in "[a;'$/*\n\"üe -]{0,40}") {
-            let expected = Pieces::new(&script).map(|piece| {
-                let end = if piece.closed { piece.end } else { piece.range.end };
+            let expected = StatementSplitter::new(&script).map(|piece| {
+                let end = if piece.has_semicolon { piece.end } else { piece.range.end };
                 Item::Statement(script[piece.range.start..end].to_owned())
             });
             prop_assert_eq!(items(&script), expected.collect::<Vec<_>>());

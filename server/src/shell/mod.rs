@@ -27,7 +27,7 @@ use anyhow::{Context, Result, bail};
 use basalt_core::pgwire::client::Reply;
 
 use crate::arguments::{AdminArguments, ShellArguments, SqlArguments};
-use crate::{complain, put, say, with_causes};
+use crate::{format_error_chain, print_stderr, print_stdout, write_stdout};
 use connection::PasswordRequired;
 pub use connection::{Connection, random_token};
 use format::Format;
@@ -59,7 +59,7 @@ pub fn run_admin(arguments: &AdminArguments) -> Result<ExitCode> {
 
 fn run(connection: Connection, arguments: &ShellArguments) -> Result<ExitCode> {
     if arguments.command.is_empty() && std::io::stdin().is_terminal() {
-        say(&format!(
+        print_stdout(&format!(
             "Basalt {}. Type \\? for help, or \\q to quit.\n\n",
             env!("CARGO_PKG_VERSION")
         ));
@@ -105,7 +105,7 @@ impl Shell {
     /// status. Fails if the input is unreadable or the connection is lost for good.
     pub fn run(mut self) -> Result<ExitCode> {
         for notice in self.connection.login_notices() {
-            complain(&format::report(notice, ""));
+            print_stderr(&format::report(notice, ""));
         }
         if !self.commands.is_empty() {
             for command in self.commands.clone() {
@@ -166,7 +166,9 @@ impl Shell {
                     Ok(Meta::List(sql)) => self.run_statement(&sql, input)?,
                     meta => meta
                         .and_then(|meta| self.run_meta(meta))
-                        .inspect_err(|error| complain(&format!("{}\n", with_causes(error))))
+                        .inspect_err(|error| {
+                            print_stderr(&format!("{}\n", format_error_chain(error)))
+                        })
                         .is_ok(),
                 },
             };
@@ -203,7 +205,7 @@ impl Shell {
         let mut copy_source = std::iter::from_fn(|| {
             let is_first = !std::mem::replace(&mut copy_started, true);
             if is_first && matches!(input, Input::Terminal(_)) {
-                say("Enter the data, and end it with \\. on a line by itself.\n");
+                print_stdout("Enter the data, and end it with \\. on a line by itself.\n");
             }
             if is_inline { read_copy_line(input) } else { read_stdin_chunk() }.transpose()
         });
@@ -217,7 +219,7 @@ impl Shell {
         let elapsed_ms = start.elapsed().as_secs_f64() * 1e3;
         self.print(&reply, sql);
         if self.timing {
-            say(&format!("Time: {elapsed_ms:.3} ms\n"));
+            print_stdout(&format!("Time: {elapsed_ms:.3} ms\n"));
         }
         // If a script's COPY failed before reading its data, the data must not run as SQL.
         let continues_script = self.continue_on_error && matches!(input, Input::Script(_));
@@ -228,16 +230,16 @@ impl Shell {
     }
 
     fn reconnect(&mut self, error: &anyhow::Error) -> Result<()> {
-        complain(&format!("{}\n", with_causes(error)));
+        print_stderr(&format!("{}\n", format_error_chain(error)));
         let target = self.connection.target().clone();
         self.connection = Connection::open(target).context("cannot reconnect")?;
-        complain("Reconnected in a new session. The last statement may or may not have run.\n");
+        print_stderr("Reconnected in a new session. The last statement may or may not have run.\n");
         Ok(())
     }
 
     fn print(&self, reply: &Reply, sql: &str) {
         for notice in &reply.notices {
-            complain(&format::report(notice, sql));
+            print_stderr(&format::report(notice, sql));
         }
         let format = match self.format {
             Format::Table if self.expanded => Format::Expanded,
@@ -245,31 +247,33 @@ impl Shell {
         };
         for result in &reply.results {
             match &result.copy_out {
-                Some(chunks) => put(&chunks.concat()),
-                None => say(&format::result(result, format)),
+                Some(chunks) => write_stdout(&chunks.concat()),
+                None => print_stdout(&format::result(result, format)),
             }
         }
         if let Some(error) = &reply.error {
-            complain(&format::report(error, sql));
+            print_stderr(&format::report(error, sql));
         }
         for (channel, payload) in &reply.notifications {
-            complain(&format!("Notification on channel {channel:?} with payload {payload:?}.\n"));
+            print_stderr(&format!(
+                "Notification on channel {channel:?} with payload {payload:?}.\n"
+            ));
         }
     }
 
     fn run_meta(&mut self, meta: Meta) -> Result<()> {
         let set = |name: &str, setting: &mut bool, value: Option<bool>| {
             *setting = value.unwrap_or(!*setting);
-            say(&format!("{name} is {}.\n", if *setting { "on" } else { "off" }));
+            print_stdout(&format!("{name} is {}.\n", if *setting { "on" } else { "off" }));
         };
         match meta {
-            Meta::Help => say(meta::HELP),
+            Meta::Help => print_stdout(meta::HELP),
             Meta::Timing(value) => set("Timing", &mut self.timing, value),
             Meta::Expanded(_) if self.format != Format::Table => {
                 bail!("\\x cannot be used with --json or --csv")
             }
             Meta::Expanded(value) => set("Expanded display", &mut self.expanded, value),
-            Meta::Describe(name) => say(&meta::describe(&mut self.connection, &name)?),
+            Meta::Describe(name) => print_stdout(&meta::describe(&mut self.connection, &name)?),
             Meta::Quit | Meta::List(_) => unreachable!("handled by run_items"),
         }
         Ok(())

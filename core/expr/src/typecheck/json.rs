@@ -126,7 +126,7 @@ impl ExprBuilder {
                 let value = self.call_with_type_oid(TO_JSONB, key)?;
                 self.binary("#>>", value, empty_path)
             }
-            _ => self.to_output_text(key),
+            _ => self.cast_to_output_text(key),
         }
     }
 

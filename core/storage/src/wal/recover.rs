@@ -184,7 +184,7 @@ impl Replay {
             Err(WalError::Corrupt { at, reason }) if replay.read_error.is_some() => {
                 tracing::error!(
                     %at,
-                    why = reason,
+                    reason,
                     "WAL recovery failed: a required segment is unreadable"
                 );
                 Err(replay.read_error.map_or(WalError::Corrupt { at, reason }, WalError::Disk))

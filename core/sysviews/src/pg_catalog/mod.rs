@@ -7,10 +7,10 @@
 //! columns are `integer`.
 //!
 //! - [`relations`]: `pg_class`, `pg_attribute`, `pg_index` and the views over them
-//! - [`constraints`]: `pg_constraint`
+//! - [`constraints`]: the rows of `pg_constraint`
 //! - [`sequences`]: `pg_sequence`, `pg_rewrite`, `pg_depend`
 //! - [`types`]: `pg_type`, `pg_proc`, `pg_collation`
-//! - [`operator_classes`]: `pg_opclass`
+//! - [`operator_classes`]: the rows of `pg_opclass`
 //! - [`server`]: databases, schemas, roles, settings and access methods
 //! - [`sessions`]: sessions, locks, prepared statements and cursors
 //! - [`statistics`]: the cumulative statistics views
