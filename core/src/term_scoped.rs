@@ -21,6 +21,7 @@ impl<T> TermScoped<T> {
     pub fn set_term(&mut self, term: Option<Term>, create: impl FnOnce(Term) -> T) {
         if self.term() != term {
             assert!(term.is_none() || term > self.term(), "leader term decreased to {term:?}");
+            self.0 = None;
             self.0 = term.map(|term| (term, create(term)));
         }
     }
