@@ -657,7 +657,9 @@ impl Transactions {
         }
         let moves = shard.ledger.changes();
         if open.is_pinned {
-            if newest_table > open.table_changes && open.snapshot_ts < newest {
+            // It does not matter whether this replica set has had later writes, because another one
+            // may have had some that precede the table change and are not in the snapshot.
+            if newest_table > open.table_changes {
                 return Err(conflict(
                     "a table was created or rewritten after this transaction's snapshot",
                 ));

@@ -376,6 +376,20 @@ fn a_read_only_transaction_reads_one_snapshot_and_commits() {
 }
 
 #[test]
+fn global_snapshot_does_not_see_a_later_truncate() {
+    let mut world = replica_sets(2);
+    world.connect(0, B);
+    let [a, b] = one_account_per_set(&world, 2)[..] else { unreachable!() };
+    world.expect(0, B, &[("create table archive (id int primary key)", "CREATE TABLE")]);
+    let begin = ("begin isolation level repeatable read, read only", "BEGIN");
+    world.expect(0, A, &[begin, ("select 'n', count(*), 'n' from archive", "n0n")]);
+    // Only the replica set of `a` is written to, and only that of `b` is read afterward.
+    let insert = format!("insert into archive values ({a})");
+    world.expect(0, B, &[(&insert, "INSERT 0 1"), ("truncate account", "TRUNCATE TABLE")]);
+    world.expect(0, A, &[(&format!("select balance from account where id = {b}"), "40001")]);
+}
+
+#[test]
 fn a_plain_read_only_transaction_takes_a_snapshot_only_for_a_distributed_statement() {
     let mut world = replica_sets(2);
     world.connect(0, B);
