@@ -402,7 +402,11 @@ impl Resolver<'_> {
         let table = &mut builder.table;
         let position = table.column(column).ok_or_else(|| undefined_table_column(column, table))?;
         let def = &mut table.columns[usize::from(position)];
-        let is_wider = *typmod == -1 || (0..=*typmod).contains(&def.typmod);
+        // A numeric modifier packs the precision above the scale, so it can grow while the scale
+        // shrinks, which rounds the values.
+        let scale = |typmod| basalt_types::numeric::typmod_parts(typmod).map(|(_, scale)| scale);
+        let loses_scale = *ty == basalt_types::SqlType::Numeric && scale(*typmod) < scale(def.typmod);
+        let is_wider = *typmod == -1 || (0..=*typmod).contains(&def.typmod) && !loses_scale;
         let same_key_class = key_class(def.ty) == key_class(*ty) && is_wider;
         (def.ty, def.typmod, def.domain) = (*ty, *typmod, None);
         self.refresh_column_type(def)?;
