@@ -5,6 +5,7 @@
 //! objects can be created in them. `public` exists in every new cluster and is otherwise an
 //! ordinary namespace.
 
+use basalt_types::function_def::FunctionDef;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -147,7 +148,7 @@ impl Resolver<'_> {
         }
         catalog.check(self.requester, Access::OwnSchema(existing))?;
         let mut changed = existing.clone();
-        let (mut tables, mut types) = (Vec::new(), Vec::new());
+        let (mut tables, mut types, mut functions) = (Vec::new(), Vec::new(), Vec::new());
         match alteration {
             NamespaceAlteration::RenameTo(to) => {
                 catalog.namespaces.check_new_name(to)?;
@@ -164,13 +165,18 @@ impl Resolver<'_> {
                     let moved = TypeDef { schema: to.clone(), ..TypeDef::clone(def) };
                     SchemaOp::PutType(moved.into())
                 }));
+                functions.extend(catalog.functions.iter().filter(|f| f.schema == name).map(|def| {
+                    let def = FunctionDef::clone(def);
+                    let moved = FunctionDef { schema: to.clone(), version: self.version, ..def };
+                    SchemaOp::PutFunction(moved.into())
+                }));
             }
             NamespaceAlteration::OwnerTo(owner) => {
                 self.check_can_assign_owner(*owner)?;
                 changed.owner = *owner;
             }
         }
-        let ops = [vec![SchemaOp::PutNamespace(changed)], types, tables].concat();
+        let ops = [vec![SchemaOp::PutNamespace(changed)], types, functions, tables].concat();
         Ok(SchemaOp::batch(ops))
     }
 }
