@@ -212,6 +212,7 @@ impl Binder<'_> {
         &mut self,
         call: &TableFunction<'_>,
         left: Logical,
+        is_left_join: bool,
         at: &mut ExprBinder<'_>,
     ) -> SqlResult<(Logical, Vec<ResultColumn>)> {
         let (fields, json) = match call.args[..] {
@@ -240,7 +241,7 @@ impl Binder<'_> {
                 input,
                 sets,
                 with_ordinality: false,
-                keeps_empty: false,
+                keeps_empty: is_left_join,
             })
         } else {
             let mut exprs = identity_projection(&left);

@@ -245,7 +245,7 @@ impl Binder<'_> {
     ) -> SqlResult<(Logical, Scope)> {
         let mut at = ExprBinder::new(left_scope, "FROM");
         if is_json_record_function(&call.name) {
-            let (plan, columns) = self.record_in_from(call, left, &mut at)?;
+            let (plan, columns) = self.record_in_from(call, left, is_left_join, &mut at)?;
             return Ok((plan, function_scope(columns, call)?));
         }
         let mut args = Vec::with_capacity(call.args.len());
