@@ -125,7 +125,11 @@ impl Binder<'_> {
             match name.as_str() {
                 "analyze" => analyze = option_is_on(option)?,
                 "buckets" => buckets = option_is_on(option)?,
-                "format" => json = option_text(option) == "json",
+                "format" => match option_text(option).as_str() {
+                    "text" => json = false,
+                    "json" => json = true,
+                    other => return Err(SqlError::unsupported(format!("EXPLAIN format \"{other}\""))),
+                },
                 "summary" => summary = option_is_on(option)?,
                 "buffers" | "costs" | "verbose" | "timing" | "settings" | "wal" => {
                     option_is_on(option)?;
