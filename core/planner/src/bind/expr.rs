@@ -656,6 +656,11 @@ impl Binder<'_> {
         let input = self.expr(input, at)?;
         let low = self.expr(low, at)?;
         let high = self.expr(high, at)?;
+        // The input is copied, so nested uses of BETWEEN double the size at each level.
+        let nodes = input.node_count();
+        if nodes > super::sql_function::COPIED_NODES_MAX {
+            self.count_nodes(nodes)?;
+        }
         let (above, below) = if negated { ("<", ">") } else { (">=", "<=") };
         let above = self.exprs.binary(above, input.clone(), low)?;
         let below = self.exprs.binary(below, input, high)?;

@@ -197,6 +197,7 @@ impl Binder<'_> {
 
     fn count_relation(&mut self) -> SqlResult<()> {
         self.relation_count += 1;
+        self.expanded_relations += 1;
         if self.relation_count > RELATIONS_MAX {
             return Err(SqlError::new(SqlState::StatementTooComplex, "stack depth limit exceeded")
                 .with_hint(format!("A statement joins at most {RELATIONS_MAX} relations.")));

@@ -183,6 +183,8 @@ pub struct Binder<'a> {
     function_stack: Vec<u32>,
     /// The number of expression nodes that function inlining has added to the statement so far.
     inlined_nodes: usize,
+    /// An upper bound on the number of relations in the statement once its CTEs are inlined.
+    expanded_relations: usize,
     /// The edits to apply to the query text before it is stored as a view definition. `None` unless
     /// such a query is being bound.
     edits: Option<Vec<view::TextEdit>>,
@@ -205,6 +207,8 @@ struct BoundCte {
     /// The highest number of references at which the CTE is still inlined. With more, it is
     /// materialized once.
     max_inlined_uses: usize,
+    /// An upper bound on the number of relations that each inlined copy adds to the statement.
+    relations: usize,
     uses: usize,
 }
 
@@ -307,6 +311,7 @@ impl<'a> Binder<'a> {
             view_stack: Vec::new(),
             function_stack: Vec::new(),
             inlined_nodes: 0,
+            expanded_relations: 0,
             edits: None,
             renaming: None,
         }

@@ -22,6 +22,9 @@ use super::scope::{Scope, ScopeColumn, ScopeTable};
 use super::values::{ValuesRow, values_plan};
 use super::{Binder, BoundCte, BoundSubquery, ExprBinder, SUBQUERY_PARAM, SubqueryBody};
 
+/// The number of relations above which a `NOT MATERIALIZED` CTE is inlined at most once.
+const COPIED_RELATIONS_MAX: usize = 32;
+
 /// A bound query: its logical plan and its output columns.
 #[derive(Clone, Debug)]
 pub struct BoundQuery {
@@ -135,6 +138,7 @@ impl Binder<'_> {
         is_recursive: bool,
     ) -> SqlResult<BoundCte> {
         let saved = std::mem::replace(&mut self.outermost, usize::MAX);
+        let relations_before = self.expanded_relations;
         let recursive = if is_recursive { self.recursive_cte(cte, &name) } else { Ok(None) };
         let bound = match recursive {
             Ok(None) => self.cte(cte),
@@ -144,6 +148,7 @@ impl Binder<'_> {
         let outermost = self.outermost;
         self.outermost = outermost.min(saved);
         let mut bound = bound?;
+        let relations = std::mem::replace(&mut self.expanded_relations, relations_before) - relations_before;
         let is_volatile = bound.plan.is_volatile();
         let is_correlated = outermost < self.outer.len();
         let subquery = (!is_correlated).then(|| {
@@ -154,8 +159,9 @@ impl Binder<'_> {
         let max_inlined_uses = match cte.materialized {
             _ if is_volatile => 1,
             Some(CteAsMaterialized::Materialized) => 0,
-            Some(CteAsMaterialized::NotMaterialized) => usize::MAX,
-            None => 1,
+            // A chain of CTEs that each read the previous one twice would double at each level.
+            Some(CteAsMaterialized::NotMaterialized) if relations <= COPIED_RELATIONS_MAX => usize::MAX,
+            Some(CteAsMaterialized::NotMaterialized) | None => 1,
         };
         let bound = Rc::new(bound);
         Ok(BoundCte {
@@ -166,6 +172,7 @@ impl Binder<'_> {
             subquery,
             has_rows: true,
             max_inlined_uses,
+            relations,
             uses: 0,
         })
     }
@@ -178,6 +185,15 @@ impl Binder<'_> {
         let is_run_once = self.outer.is_empty() && !self.in_cte && self.view_owner.is_none();
         let table = &mut self.ctes[at];
         table.uses += 1;
+        // A correlated CTE cannot be materialized, so every reference copies it.
+        let is_correlated = table.subquery.is_none();
+        if is_correlated && table.uses > 1 && table.relations > basalt_base::limits::RELATIONS_MAX {
+            return Err(SqlError::new(SqlState::StatementTooComplex, "stack depth limit exceeded")
+                .with_hint("The statement is too large after its WITH queries are expanded."));
+        }
+        if is_correlated || table.uses <= table.max_inlined_uses {
+            self.expanded_relations += table.relations;
+        }
         self.outermost = self.outermost.min(table.outermost);
         let mut bound = BoundQuery::clone(&table.bound);
         match table.subquery {

@@ -46,7 +46,7 @@ const CALL_DEPTH_MAX: usize = 32;
 const INLINED_NODES_MAX: usize = 100_000;
 /// The maximum size, in expression nodes, of an argument that inlining may duplicate. A larger
 /// argument that is used more than once is not substituted into a scalar body.
-const COPIED_NODES_MAX: usize = 64;
+pub(super) const COPIED_NODES_MAX: usize = 64;
 
 /// A resolved call to a SQL function, with one coerced argument per parameter.
 pub(super) struct SqlCall {
@@ -216,11 +216,11 @@ impl Binder<'_> {
 
     /// Adds `count` to the number of inlined nodes, and returns `54001` if the total exceeds
     /// [`INLINED_NODES_MAX`].
-    fn count_nodes(&mut self, count: usize) -> SqlResult<()> {
+    pub(super) fn count_nodes(&mut self, count: usize) -> SqlResult<()> {
         self.inlined_nodes += count;
         if self.inlined_nodes > INLINED_NODES_MAX {
             return Err(SqlError::new(SqlState::StatementTooComplex, "stack depth limit exceeded")
-                .with_hint("The statement is too large after inlining its SQL functions."));
+                .with_hint("The statement is too large after its functions and operators are expanded."));
         }
         Ok(())
     }
