@@ -193,6 +193,8 @@ pub struct Client {
     cancel_key: Option<CancelKey>,
     startup_notices: Vec<ServerError>,
     copy_in_requested: bool,
+    /// Whether a SCRAM exchange has started and the server has not yet proved its identity.
+    awaits_server_proof: bool,
 }
 
 impl Client {
@@ -209,6 +211,7 @@ impl Client {
             cancel_key: None,
             startup_notices: Vec::new(),
             copy_in_requested: false,
+            awaits_server_proof: false,
         }
     }
 
@@ -330,6 +333,9 @@ impl Client {
     fn authentication(&mut self, body: &mut Cursor<'_>, out: &mut BytesMut) -> SqlResult<()> {
         let step = body.i32()?;
         if step == 0 {
+            if self.awaits_server_proof {
+                return Err(protocol_violation("the server did not complete SCRAM authentication"));
+            }
             return Ok(());
         }
         let Some(scram) = &mut self.scram else {
@@ -337,6 +343,7 @@ impl Client {
         };
         match step {
             10 => {
+                self.awaits_server_proof = true;
                 let first = Bytes::from(scram.client_first());
                 let method = scram::MECHANISM.to_owned();
                 append(out, &SASLInitialResponse::new(method, Some(first)));
@@ -345,7 +352,10 @@ impl Client {
                 let answer = scram.client_final(super::frontend::utf8(body.rest)?)?;
                 append(out, &SASLResponse::new(Bytes::from(answer)));
             }
-            12 => scram.verify_server_final(super::frontend::utf8(body.rest)?)?,
+            12 => {
+scram.verify_server_final(super::frontend::utf8(body.rest)?)?;
+self.awaits_server_proof = false;
+}
             _ => {
                 let message = format!("authentication method {step} is not supported");
                 return Err(SqlError::new(SqlState::FeatureNotSupported, message));
@@ -557,6 +567,15 @@ mod tests {
         assert_eq!(reply.tag(), Some("SELECT 1"));
         assert_eq!(reply.error.unwrap().to_string(), "ERROR 22012: division by zero");
         assert_eq!(client.event(), None);
+    }
+
+    #[test]
+    fn login_fails_if_the_server_abandons_scram() {
+        let login = Login { user: "bob", database: "basalt", password: Some("x"), nonce: "n" };
+        let mut replies = b"R\0\0\0\x17\0\0\0\x0aSCRAM-SHA-256\0\0".to_vec();
+        backend::authentication_ok(&mut replies);
+        let error = Client::new(login).receive(replies.into(), &mut BytesMut::new()).unwrap_err();
+        assert!(error.message.contains("did not complete SCRAM"), "{error}");
     }
 
     #[test]
