@@ -281,10 +281,13 @@ impl Arguments {
     }
 }
 
-/// Reduces a rendered clap error to one line, without the usage text and tips.
+/// Reduces a rendered clap error to one line, without the usage text and tips. A URL is hidden,
+/// because it may contain a password.
 fn usage_error_line(rendered: &str) -> String {
     let first_paragraph = rendered.split("\n\n").next().unwrap_or_default();
-    crate::one_line(first_paragraph.trim_start_matches("error: "))
+    let line = crate::one_line(first_paragraph.trim_start_matches("error: "));
+    let words = line.split(' ').map(|word| if word.contains("://") { "<URL>" } else { word });
+    words.collect::<Vec<_>>().join(" ")
 }
 
 #[cfg(test)]

@@ -77,13 +77,13 @@ fn execute(command: Command) -> anyhow::Result<ExitCode> {
 
 /// Writes `text` to stdout and flushes it. Errors such as a closed pipe are ignored.
 fn print_stdout(text: &str) {
-    write_stdout(text.as_bytes());
+    let _ = write_stdout(text.as_bytes());
 }
 
-/// Writes raw bytes to stdout and flushes them, ignoring errors.
-fn write_stdout(bytes: &[u8]) {
+/// Writes raw bytes to stdout and flushes them.
+fn write_stdout(bytes: &[u8]) -> std::io::Result<()> {
     let mut out = std::io::stdout().lock();
-    let _ = out.write_all(bytes).and_then(|()| out.flush());
+    out.write_all(bytes).and_then(|()| out.flush())
 }
 
 /// Writes `text` to stderr, ignoring errors.

@@ -135,7 +135,11 @@ async fn session(
     };
     let stop_requested = async {
         match mode {
-            Mode::Serve | Mode::Commands => signals.next().await,
+            Mode::Serve | Mode::Commands => tokio::select! {
+                biased;
+                () = signals.next() => {}
+                result = terminated() => result?,
+            },
             // SIGINT belongs to the shell, where it cancels the running statement.
             Mode::Interactive => terminated().await?,
         }

@@ -146,9 +146,17 @@ fn expanded(result: &ResultSet) -> String {
 
 /// Formats an array of objects. Values are strings or null, as the simple protocol sends them.
 fn json(result: &ResultSet) -> String {
+    // Keys must be unique, so a repeated column name gets the column's position as a suffix.
+    let mut keys: Vec<String> = Vec::new();
+    for column in &result.columns {
+        let mut key = column.name.clone();
+        while keys.contains(&key) {
+            key = format!("{key}_{}", keys.len() + 1);
+        }
+        keys.push(key);
+    }
     let object = |row: &Vec<Option<Bytes>>| -> serde_json::Value {
-        let pairs = result.columns.iter().zip(row);
-        pairs.map(|(column, value)| (column.name.clone(), text(value))).collect()
+        keys.iter().zip(row).map(|(key, value)| (key.clone(), text(value))).collect()
     };
     format!("{}\n", result.rows.iter().map(object).collect::<serde_json::Value>())
 }
@@ -181,7 +189,8 @@ pub fn report(report: &ServerError, statement: &str) -> String {
     if report.severity() == "ERROR" {
         let _ = writeln!(out, "SQLSTATE: {}", report.code());
     }
-    out
+    // A message can quote stored values, whose control characters must not reach the terminal.
+    display_lines(&out).join("\n")
 }
 
 /// Shows a line of `statement` with a caret under `position`, which counts characters from 1.

@@ -48,6 +48,17 @@ impl Input {
         ensure!(!has_zero, "the input contains a zero byte");
         Ok(line)
     }
+
+    /// Discards the lines of a script up to and including `\.`, whatever their encoding.
+    pub fn skip_copy_data(&mut self) -> Result<()> {
+        let Input::Script(script) = self else { return Ok(()) };
+        for line in script.split(b'\n') {
+            if matches!(&line.context("cannot read the script")?[..], b"\\." | b"\\.\r") {
+                break;
+            }
+        }
+        Ok(())
+    }
 }
 
 /// A line editor with a history that persists in the home directory.
@@ -93,7 +104,8 @@ impl Terminal {
 
     /// Adds an entry to the history, unless it may contain a password.
     pub fn add_history(&mut self, entry: &str) {
-        if entry.to_ascii_lowercase().contains("password") {
+        let lowercase = entry.to_ascii_lowercase();
+        if ["password", "postgres://", "postgresql://"].iter().any(|word| lowercase.contains(word)) {
             return;
         }
         let _ = self.editor.add_history_entry(entry);

@@ -35,6 +35,9 @@ FROM pg_catalog.pg_roles WHERE rolname !~ '^pg_' ORDER BY 1"#;
 pub enum Meta {
     Help,
     Quit,
+    /// `\restrict` or `\unrestrict`, with which pg_dump keeps a script from running programs. They
+    /// have no effect, because no meta-command of this shell runs a program or opens a file.
+    Restrict,
     /// Sets timing, or toggles it if `None`.
     Timing(Option<bool>),
     /// Sets expanded output, or toggles it if `None`.
@@ -61,6 +64,7 @@ impl Meta {
             "\\timing" => return Ok(Meta::Timing(switch()?)),
             "\\x" => return Ok(Meta::Expanded(switch()?)),
             "\\d" if !argument.is_empty() => return Ok(Meta::Describe(argument.to_owned())),
+            "\\restrict" | "\\unrestrict" => return Ok(Meta::Restrict),
             "\\?" => Meta::Help,
             "\\q" => Meta::Quit,
             "\\d" => Meta::List(list_relations("'r', 'p', 'v', 'm', 'S'")),

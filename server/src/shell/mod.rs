@@ -16,6 +16,7 @@ mod meta;
 mod target;
 mod transport;
 
+use basalt_core::base::SqlState;
 use std::io::{BufRead, Cursor, IsTerminal};
 use std::ops::ControlFlow;
 use std::process::ExitCode;
@@ -25,6 +26,9 @@ use std::time::Instant;
 
 use anyhow::{Context, Result, bail};
 use basalt_core::pgwire::client::Reply;
+use sqlparser::dialect::PostgreSqlDialect;
+use sqlparser::keywords::Keyword;
+use sqlparser::tokenizer::{Token, Tokenizer};
 
 use crate::arguments::{AdminArguments, ShellArguments, SqlArguments};
 use crate::{format_error_chain, print_stderr, print_stdout, write_stdout};
@@ -54,6 +58,10 @@ pub fn run_sql(arguments: &SqlArguments) -> Result<ExitCode> {
 
 /// Runs `basalt admin`.
 pub fn run_admin(arguments: &AdminArguments) -> Result<ExitCode> {
+    // A connection error would quote the URL, which may contain a password.
+    if arguments.socket.to_string_lossy().contains("://") {
+        bail!("expected the path of an admin socket; use `basalt sql` to connect to a URL");
+    }
     run(Connection::open(Target::admin(&arguments.socket))?, &arguments.shell)
 }
 
@@ -102,7 +110,7 @@ impl Shell {
     }
 
     /// Runs the commands, the script on stdin or an interactive session, and returns the exit
-    /// status. Fails if the input is unreadable or the connection is lost for good.
+    /// status. Fails if the input is unreadable or the connection cannot be restored.
     pub fn run(mut self) -> Result<ExitCode> {
         for notice in self.connection.login_notices() {
             print_stderr(&format::report(notice, ""));
@@ -201,13 +209,15 @@ impl Shell {
     /// Runs a statement, prints its outcome and returns whether it succeeded.
     fn run_statement(&mut self, sql: &str, input: &mut Input) -> Result<bool> {
         let is_inline = self.commands.is_empty();
-        let mut copy_started = false;
+        let (mut copy_started, mut copy_ended) = (false, false);
         let mut copy_source = std::iter::from_fn(|| {
             let is_first = !std::mem::replace(&mut copy_started, true);
             if is_first && matches!(input, Input::Terminal(_)) {
                 print_stdout("Enter the data, and end it with \\. on a line by itself.\n");
             }
-            if is_inline { read_copy_line(input) } else { read_stdin_chunk() }.transpose()
+            let data = if is_inline { read_copy_line(input) } else { read_stdin_chunk() };
+            copy_ended = matches!(data, Ok(None));
+            data.transpose()
         });
         self.interrupted.store(false, Ordering::Relaxed);
         let start = Instant::now();
@@ -217,14 +227,20 @@ impl Shell {
             Err(error) => return self.reconnect(&error).map(|()| false),
         };
         let elapsed_ms = start.elapsed().as_secs_f64() * 1e3;
-        self.print(&reply, sql);
+        self.print(&reply, sql).context("cannot write the result")?;
         if self.timing {
             print_stdout(&format!("Time: {elapsed_ms:.3} ms\n"));
         }
-        // If a script's COPY failed before reading its data, the data must not run as SQL.
+        // The data of a failed COPY must not run as SQL. If the end marker was read, it may have been
+        // a line of a quoted CSV field, so the position of the next statement is unknown.
         let continues_script = self.continue_on_error && matches!(input, Input::Script(_));
-        if continues_script && is_inline && !copy_started && is_copy_from_stdin(sql) {
-            while let Ok(Some(_)) = read_copy_line(input) {}
+        if let Some(error) = reply.error.as_ref().filter(|_| continues_script && is_inline) {
+            if copy_ended && error.code() == SqlState::BadCopyFileFormat.code() {
+                bail!("cannot continue after malformed COPY data");
+            }
+            if !copy_ended && (copy_started || is_copy_from_stdin(sql)) {
+                input.skip_copy_data()?;
+            }
         }
         Ok(reply.error.is_none())
     }
@@ -237,7 +253,7 @@ impl Shell {
         Ok(())
     }
 
-    fn print(&self, reply: &Reply, sql: &str) {
+    fn print(&self, reply: &Reply, sql: &str) -> std::io::Result<()> {
         for notice in &reply.notices {
             print_stderr(&format::report(notice, sql));
         }
@@ -247,8 +263,8 @@ impl Shell {
         };
         for result in &reply.results {
             match &result.copy_out {
-                Some(chunks) => write_stdout(&chunks.concat()),
-                None => print_stdout(&format::result(result, format)),
+                Some(chunks) => write_stdout(&chunks.concat())?,
+                None => write_stdout(format::result(result, format).as_bytes())?,
             }
         }
         if let Some(error) = &reply.error {
@@ -259,6 +275,7 @@ impl Shell {
                 "Notification on channel {channel:?} with payload {payload:?}.\n"
             ));
         }
+        Ok(())
     }
 
     fn run_meta(&mut self, meta: Meta) -> Result<()> {
@@ -268,6 +285,7 @@ impl Shell {
         };
         match meta {
             Meta::Help => print_stdout(meta::HELP),
+            Meta::Restrict => {}
             Meta::Timing(value) => set("Timing", &mut self.timing, value),
             Meta::Expanded(_) if self.format != Format::Table => {
                 bail!("\\x cannot be used with --json or --csv")
@@ -300,13 +318,22 @@ fn read_stdin_chunk() -> Result<Option<Vec<u8>>> {
     Ok(Some(chunk).filter(|chunk| !chunk.is_empty()))
 }
 
-/// Returns whether data follows a statement. It looks only at keywords, because the statement may
+
+
+/// Returns whether data follows a statement. It looks only at the tokens, because the statement may
 /// have failed to parse.
 fn is_copy_from_stdin(sql: &str) -> bool {
-    let sql = sql.to_ascii_lowercase();
-    let words = sql.split(|c: char| !c.is_alphanumeric() && c != '_');
-    let words: Vec<_> = words.filter(|word| !word.is_empty()).collect();
-    words.first() == Some(&"copy") && words.windows(2).any(|pair| pair == ["from", "stdin"])
+    let tokens = Tokenizer::new(&PostgreSqlDialect {}, sql).tokenize().unwrap_or_default();
+    let keywords: Vec<Keyword> = tokens
+        .iter()
+        .filter(|token| !matches!(token, Token::Whitespace(_)))
+        .map(|token| match token {
+            Token::Word(word) => word.keyword,
+            _ => Keyword::NoKeyword,
+        })
+        .collect();
+    keywords.first() == Some(&Keyword::COPY)
+        && keywords.windows(2).any(|pair| pair == [Keyword::FROM, Keyword::STDIN])
 }
 
 #[cfg(test)]
@@ -318,7 +345,9 @@ mod tests {
         for (sql, expected) in [
             ("COPY public.t (a) FROM stdin;", true),
             ("copy t from\n  stdin with (format csv)", true),
+            ("COPY t FROM /* comment */ stdin", true),
             ("COPY t TO STDOUT", false),
+            ("COPY (SELECT 'from stdin') TO STDOUT", false),
             ("INSERT INTO t VALUES ('copy from stdin')", false),
         ] {
             assert_eq!(is_copy_from_stdin(sql), expected, "{sql}");

@@ -121,6 +121,40 @@ fn scripts_and_commands_run_over_a_url() {
 }
 
 #[test]
+fn failures_lose_no_data_and_leak_no_password() {
+    let directory = tempfile::tempdir().unwrap();
+    let demo = Demo::start(directory.path());
+    let url = demo.urls()[0];
+    let sql = |flags: &[&str], stdin: &str| run(basalt(&["sql", url]).args(flags), stdin);
+    let setup = "\\restrict key\nCREATE TABLE t (v text); INSERT INTO t VALUES ('kept');\n\\unrestrict key\n";
+    sql(&[], setup).ok();
+
+    // The data of a failed COPY is never run as SQL.
+    for copy in [
+        "COPY t FROM stdin;\nbad\0\nDELETE FROM t;\n\\.\n",
+        "COPY missing FROM /* comment */ stdin;\nDELETE FROM t;\n\\.\n",
+        "COPY t FROM stdin (FORMAT csv);\n\"a\n\\.\nDELETE FROM t;\n\"\n\\.\n",
+    ] {
+        sql(&["--continue-on-error"], copy).assert_error("ERROR");
+        assert_eq!(sql(&["--csv", "-c", "SELECT v FROM t"], "").ok(), "v\nkept\n", "{copy}");
+    }
+
+    let full = std::fs::File::create("/dev/full").unwrap();
+    let export = basalt(&["sql", url, "-c", "COPY t TO STDOUT"]).stdout(full).output().unwrap();
+    assert!(!export.status.success(), "{export:?}");
+
+    let json = sql(&["--json", "-c", "SELECT 1 AS a, 2 AS a"], "").ok();
+    assert_eq!(json, "[{\"a\":\"1\",\"a_2\":\"2\"}]\n");
+    sql(&["-c", "SELECT chr(27)::int"], "").assert_error("\\u{1b}");
+
+    let password = url["postgres://admin:".len()..].split_once('@').unwrap().0;
+    for arguments in [&["admin", url][..], &["sql", url, url]] {
+        let output = run(&mut basalt(arguments), "");
+        assert!(!output.success && !output.stderr.contains(password), "{output:?}");
+    }
+}
+
+#[test]
 fn tls_certificates_are_verified_on_request() {
     let certificates = concat!(env!("CARGO_MANIFEST_DIR"), "/../net/tests/certificates");
     let directory = tempfile::tempdir().unwrap();
