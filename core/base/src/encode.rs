@@ -295,8 +295,8 @@ impl Wire for ErrorFields {
 
 wire_tags!(RetryReason { TableChanged = 0, RowsElsewhere = 1, StatementOutdated = 2, PlanChanged = 3 });
 
-/// Precedes the retry reason of an error that has one. Other errors start with the length of their
-/// SQLSTATE, which is never zero, and so keep the encoding that existing logs contain.
+/// The first byte of an encoded `SqlError` that has a retry reason. An error without one starts
+/// with the length of its SQLSTATE, which is never zero, so errors in existing logs still decode.
 const RETRY_REASON_MARKER: u8 = 0;
 
 impl Wire for SqlError {

@@ -75,54 +75,58 @@ impl SqlError {
             .with_hint("Insert the referenced rows first, or commit before the schema change.")
     }
 
-    /// `0A000`: a prepared statement would now have other parameters or columns than its client was
-    /// told.
+    /// Returns the error (0A000) for a prepared statement whose parameter or result types no longer
+    /// match the ones described to the client.
     pub fn plan_changed() -> SqlError {
         SqlError::new(SqlState::FeatureNotSupported, PLAN_CHANGED)
             .with_retry_reason(RetryReason::PlanChanged)
     }
 
-    /// `40001`: the statement was planned with another definition of a table than the one in force;
-    /// nothing was done.
+    /// Returns the retryable error (40001) for a statement that was planned against an outdated
+    /// table definition. The statement had no effect.
     pub fn table_changed() -> SqlError {
         SqlError::new(SqlState::SerializationFailure, TABLE_CHANGED)
             .with_retry_reason(RetryReason::TableChanged)
             .with_hint("Retry the statement.")
     }
 
-    /// Whether it is [`SqlError::table_changed`]: planned anew, the statement may do.
+    /// Returns whether this error is [`SqlError::table_changed`], so that the statement may succeed
+    /// if it is replanned.
     pub fn is_table_changed(&self) -> bool {
         self.retry_reason == Some(RetryReason::TableChanged)
     }
 
-    /// `40001`: the statement needs rows of buckets that are not here; nothing was done.
+    /// Returns the retryable error (40001) for a statement that needs a bucket that this replica
+    /// set does not own. The statement had no effect.
     pub fn rows_elsewhere() -> SqlError {
         SqlError::new(SqlState::SerializationFailure, ROWS_ELSEWHERE)
             .with_retry_reason(RetryReason::RowsElsewhere)
             .with_hint("Retry the statement.")
     }
 
-    /// Whether it is [`SqlError::rows_elsewhere`]: sent to whoever has the rows, the statement may
-    /// do.
+    /// Returns whether this error is [`SqlError::rows_elsewhere`], so that the statement may
+    /// succeed if it is rerouted to the owner of the buckets.
     pub fn is_rows_elsewhere(&self) -> bool {
         self.retry_reason == Some(RetryReason::RowsElsewhere)
     }
 
-    /// `40001`: others have changed what the statement has read; nothing was done.
+    /// Returns the retryable error (40001) for a statement that read rows that a concurrent
+    /// transaction has since changed. The statement had no effect.
     pub fn statement_outdated() -> SqlError {
         SqlError::new(SqlState::SerializationFailure, STATEMENT_OUTDATED)
             .with_retry_reason(RetryReason::StatementOutdated)
             .with_hint("Retry the statement.")
     }
 
-    /// Whether it is [`SqlError::statement_outdated`]: its transaction goes on if the statement is
-    /// run again.
+    /// Returns whether this error is [`SqlError::statement_outdated`], so that the statement can be
+    /// rerun without aborting its transaction.
     pub fn is_statement_outdated(&self) -> bool {
         self.retry_reason == Some(RetryReason::StatementOutdated)
     }
 
-    /// The function of PostgreSQL that reports this, where drivers know the error by it: they
-    /// prepare the statement anew and run it again.
+    /// Returns the routine (`R`) field of the `ErrorResponse`, which names the PostgreSQL source
+    /// function that raises this error. It is set only for [`SqlError::plan_changed`], because
+    /// drivers check it to decide whether to prepare the statement again and retry.
     pub fn routine(&self) -> Option<&'static str> {
         let plan_changed = self.retry_reason == Some(RetryReason::PlanChanged);
         plan_changed.then_some("RevalidateCachedQuery")

@@ -10,21 +10,21 @@ pub struct TransactionProgress {
     pub id: TransactionId,
     /// The start time of the transaction, in microseconds since 2000-01-01.
     pub began: i64,
-    /// The number of completed statements. Writes by later statements are undone before the next
-    /// one runs.
+    /// The number of the transaction's statements that have completed. The leader rolls back any
+    /// writes of higher-numbered statements before it runs the next statement.
     pub completed_statements: u64,
     /// The number of the last completed statement that this replica set executed, or 0 if none.
     pub last_statement: u64,
     /// The number of the latest attempt to run a statement. It is unique per request, and a later
     /// attempt supersedes an earlier one.
     pub attempt: u64,
-    /// The first attempt that this replica set responded to. Only the leader that executed it has
-    /// the complete transaction, because another leader may have started the transaction again from
-    /// a delayed request.
+    /// The number of the transaction's first request (attempt) that this replica set responded to.
+    /// A leader may continue the transaction only if it executed that request itself. Any other
+    /// leader has at most a partial copy of the transaction, started by a delayed request.
     ///
     /// `None` means that there has been no response, so any leader may start the transaction.
-    /// `Some(0)` means that no leader may, because the transaction reads a global snapshot
-    /// that does not include this replica set.
+    /// `Some(0)` means that no leader may, because the transaction reads a global snapshot that
+    /// does not include this replica set.
     pub first_answered: Option<u64>,
     /// The half-open range of attempts whose reads must be ignored, because their statement was
     /// restarted and the client never saw their results.

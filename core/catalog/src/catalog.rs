@@ -332,8 +332,8 @@ fn permission_denied_message(access: Access<'_>) -> String {
     }
 }
 
-/// The encoding omits types, functions and comments. The ring's snapshot appends them at its end if
-/// any exist.
+/// Encodes the catalog without its types, functions and comments. The ring's snapshot stores those
+/// separately, at its end, if any exist.
 impl Wire for Catalog {
     fn write(&self, w: &mut Writer) {
         self.version.write(w);

@@ -107,9 +107,9 @@ pub enum Privilege {
     Create,
     Alter,
     Drop,
-    /// On a role, membership in that role.
+    /// Membership in a role, which is represented as the `EXECUTE` privilege on that role.
     Execute,
-    /// On a schema, looking up its objects. On a sequence, taking its values.
+    /// The privilege to look up the objects in a schema, or to take values from a sequence.
     Usage,
 }
 

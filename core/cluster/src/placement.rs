@@ -253,9 +253,9 @@ fn named_replicaset(
     Ok(ReplicasetChoice::Existing(set.id))
 }
 
-/// Places an instance whose requested replica set has been retired. Prefers the replica set that it
-/// has been in since then, then an empty one that an earlier attempt may have added, and otherwise
-/// creates a new one.
+/// Chooses a replica set for a joining instance whose requested replica set no longer accepts
+/// members. Prefers the replica set of the instance that it replaces (`old`), then an empty one
+/// that an interrupted join may have added, and otherwise creates a new one.
 fn replace_retired_replicaset(
     state: &RingState,
     tier: &Tier,

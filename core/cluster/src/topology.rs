@@ -132,8 +132,9 @@ impl InstanceState {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct IncarnationState {
     pub state: InstanceState,
-    /// In the target state, the number of times that the target has become Online. In the current
-    /// state, the incarnation in which the instance was last Online, or 0 if it never was.
+    /// A counter that distinguishes the instance's periods of being Online. In an instance's target
+    /// state, it is the number of times that the target has been set to Online. In its current
+    /// state, it is the count at which the instance last reached Online, or 0 if it never did.
     pub incarnation: u64,
 }
 

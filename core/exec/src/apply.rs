@@ -24,7 +24,8 @@ pub struct ApplyExec<'p> {
     deferred_error: DeferredError,
 }
 
-/// The left row being joined, with its execution of the right side.
+/// The left row that a dependent join is currently processing, with the running right-side plan for
+/// that row.
 struct OuterRow<'p> {
     row: Row,
     /// The statement parameters, with the correlated ones set from `row`.

@@ -14,7 +14,8 @@ use super::scan::TableScanExec;
 use crate::join::vectorized::VectorizedHashJoin;
 use crate::vectorized::Batch;
 
-/// The result of one step of a vectorized input.
+/// The result of reading one batch with [`BatchInput::next_with`]: a value computed in vectorized
+/// form, or plain rows as a fallback.
 pub enum BatchOutput<T> {
     /// The value that the caller's closure computed from a whole batch.
     Batch(T),

@@ -26,7 +26,8 @@ pub struct SpillingDistinct {
     keys: BTreeSet<Vec<u8>>,
     /// The bytes reserved for `keys`.
     bytes: usize,
-    /// The spilled rows, whose keys are not in `keys`. `None` until memory runs short.
+    /// The external sort that deduplicates rows whose keys are not in the in-memory set. `None`
+    /// until memory runs short.
     spill: Option<Box<DistinctSpill>>,
     disk_bytes: u64,
 }
@@ -42,13 +43,16 @@ enum DistinctSpill {
     Emit(OrderRestorer),
 }
 
-/// The sequence number that marks a key whose row has already been emitted. It sorts before all
-/// real rows.
+/// The sequence number given to an already emitted key in the external sort. Spilled rows are
+/// numbered from 1, so this marker sorts first and causes the rows with the same key to be dropped
+/// as duplicates.
 const ALREADY_EMITTED: Datum = Datum::Int8(0);
 
 impl SpillingDistinct {
-    /// Returns whether the caller should emit the row with this key now. While spilling, a row that
-    /// may be the first is obtained from `row` and returned later by [`Self::poll_spilled`].
+    /// Records `key` and returns true if its row is the first with that key and should be emitted
+    /// now. Returns false for a duplicate. While spilling, it also returns false for an unknown
+    /// key: the row is built by calling `row` and, if it proves to be the first, is returned later
+    /// by [`Self::poll_spilled`].
     pub fn insert(
         &mut self,
         key: Vec<u8>,

@@ -27,9 +27,10 @@ pub struct DmlExec<'p> {
 
 enum DmlKind<'p> {
     Insert(&'p Insert),
-    /// An UPDATE. If it can change a unique key, `updates` holds the removed rows, of which the
-    /// first `reinserted` have been written back and the first `sent` have produced their RETURNING
-    /// rows. Otherwise `updates` is empty.
+    /// An UPDATE. If it can change a unique key, it first removes all affected rows and then
+    /// reinserts them, so that they do not conflict with each other's old keys. `updates` holds the
+    /// removed rows, `reinserted` counts those written back, and `sent` counts those whose
+    /// RETURNING row was emitted. Otherwise, rows are updated in place and `updates` is empty.
     Update {
         plan: &'p Update,
         keeps_keys: bool,

@@ -126,7 +126,8 @@ pub struct Sorter {
     rows: Vec<KeyedRow>,
     /// The bytes reserved for the rows in memory.
     bytes: usize,
-    /// The runs on disk, in input order. Their levels never increase.
+    /// The sorted runs on disk, in input order. Earlier runs have been through at least as many
+    /// merge passes as later ones.
     runs: Vec<Run>,
     writer: Option<Box<RunWriter>>,
     disk_bytes: u64,
@@ -196,8 +197,9 @@ impl Sorter {
         Ok(())
     }
 
-    /// Spills a run under memory pressure and merges full levels. Ready when more rows can be
-    /// added.
+    /// Writes the in-memory rows to disk as a sorted run under memory pressure, and merges runs
+    /// when enough of them have been through the same number of merge passes. Ready when more rows
+    /// can be added.
     pub fn poll_ready(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<()>> {
         if self.writer.is_none() && context.memory.should_spill(self.bytes) {
             match self.truncation_limit() {
@@ -408,7 +410,8 @@ struct RunMerger {
     spec: Rc<SortSpec>,
     /// The runs. An exhausted run is closed and set to `None`.
     runs: Vec<Option<RowSpillFile>>,
-    /// The next row of each run, with the run's index, in descending order.
+    /// The merge candidates: the next row of each run, paired with the run's index. They are sorted
+    /// in descending order, so that the next output row is last.
     heads: Vec<(KeyedRow, usize)>,
     /// The indexes of the runs whose next row must be read into `heads`.
     unread: Vec<usize>,

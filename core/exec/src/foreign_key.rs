@@ -124,16 +124,18 @@ pub struct FkEnforcer<'p> {
     deferred_checks: Vec<DeferredFkCheck>,
     /// The write set of each table in the plan, by position.
     changes: Vec<WriteSet<'p>>,
-    /// The tables that the statement changed directly and that remain to be checked. `after` is the
-    /// last location checked in the last of them.
+    /// The tables that the statement itself modified and whose changed rows remain to be checked,
+    /// as positions in the foreign key plan. The last table is checked first, resuming after the
+    /// row location `after`.
     direct_tables: Vec<usize>,
     after: Option<RowLocation>,
-    /// The (table, location) pairs changed by referential actions and not yet checked.
+    /// The rows that a referential action such as CASCADE has changed and that must be checked in
+    /// turn, as (table position in the plan, row location).
     cascaded: VecDeque<(usize, RowLocation)>,
     keys: Vec<KeyState>,
     search: Option<ChildSearch<'p>>,
-    /// The (foreign key, location) pairs of children that must have a parent at the end of the
-    /// statement.
+    /// The child rows to recheck for a parent at the end of the statement, as `NO ACTION` requires.
+    /// Each is a (foreign key position in the plan, row location) pair.
     no_action_checks: VecDeque<(usize, RowLocation)>,
     writes: Vec<RowWrite>,
 }
@@ -168,7 +170,8 @@ struct RemovedKey {
 struct ChildSearch<'p> {
     key: usize,
     removed: BTreeMap<Vec<u8>, RemovedKey>,
-    /// The keys still to look up, if the children are found by key rather than by one scan.
+    /// The removed parent keys whose children have not been looked up yet. Used only if the
+    /// children are found by one lookup per key rather than by a single table scan.
     remaining: VecDeque<Vec<u8>>,
     operator: Option<ExecNode<'p>>,
 }

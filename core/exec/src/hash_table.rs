@@ -22,7 +22,8 @@ pub struct KeyTable {
 /// Like [`KeyTable`], for 64-bit keys.
 #[derive(Default)]
 pub struct CodeTable {
-    /// The entries store no key, because the hash function is injective.
+    /// The hash table entries. They do not store the 64-bit keys, because the hash function is
+    /// injective and so equal hashes imply equal keys.
     entries: Entries<()>,
 }
 
@@ -169,8 +170,8 @@ impl<T> Entries<T> {
         number
     }
 
-    /// Returns the slot for `hash`. It uses enough low bits to address all slots, or one bit fewer
-    /// if that slot has not been split off yet.
+    /// Returns the slot (hash bucket) for `hash` under linear hashing. It uses enough low bits of
+    /// the hash to address all slots, or one bit fewer if the resulting slot does not exist yet.
     #[inline]
     fn slot(&self, hash: u64) -> usize {
         let size = self.slots.len().next_power_of_two();
@@ -178,7 +179,8 @@ impl<T> Entries<T> {
         if slot < self.slots.len() { slot } else { slot & (size / 2).saturating_sub(1) }
     }
 
-    /// Adds a slot and redistributes the entries of the slot that it splits.
+    /// Grows the table by one slot, as in linear hashing, and moves to it the entries of one
+    /// existing slot that now hash to the new one.
     fn split_slot(&mut self) {
         let new = self.slots.len();
         self.slots.push(NONE);

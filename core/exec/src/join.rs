@@ -88,10 +88,12 @@ pub struct HashJoinExec<'p> {
     table: KeyTable,
     /// The build rows for each key id in `table`.
     rows: Vec<BuildRows>,
-    /// The key id of the current left row, or `None` if it has no match. The key is evaluated only
-    /// once, because it may be expensive or volatile.
+    /// The hash table id of the current left row's join key, which locates the matching build rows,
+    /// or `None` if there are none. It is cached because the key may be expensive or volatile and
+    /// must be evaluated only once.
     key_id: Option<usize>,
-    /// The key ids looked up in advance for the following left rows.
+    /// The results of hash table lookups done in advance for the following left rows, in row order.
+    /// `None` means that the row has no match.
     next_key_ids: VecDeque<Option<usize>>,
     /// A scratch buffer for encoding keys.
     key: Vec<u8>,

@@ -149,8 +149,10 @@ pub fn bounded_range(
     Ok(range.filter(|range| !range.is_empty()))
 }
 
-/// Coerces a bound to the column type. Returns `Some(None)` if it excludes no value and `None` if
-/// it excludes all. `unbounded` is the out-of-range direction in which it excludes none.
+/// Coerces one bound of a range scan to the key column's type `ty`. Returns `Some(None)` if the
+/// bound excludes no value, and `None` if it excludes all values. `unbounded` is `Below` for a
+/// lower bound and `Above` for an upper bound: a bound that overflows the type in that direction
+/// excludes nothing.
 fn coerce_bound(
     end: Option<ValueBound>,
     ty: SqlType,

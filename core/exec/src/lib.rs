@@ -213,7 +213,7 @@ pub struct Execution<'p> {
     /// correlated parameters.
     params: Vec<Datum>,
     memory: Memory,
-    /// The index of the next subquery to consider.
+    /// The index in [`Prepared::subqueries`] at which the execution of subqueries and CTEs resumes.
     next_subquery: usize,
     /// The errors of failed subqueries, which are raised only if the result is used.
     failures: Vec<ParamFailure>,
@@ -564,8 +564,9 @@ fn is_query(subquery: &Subquery) -> bool {
     matches!(subquery.plan, Plan::Query(_))
 }
 
-/// Returns whether an error is in SQLSTATE class 21, 22 or 42, and so matters only if the
-/// subquery's result is used. Errors such as out of memory, a timeout or a stale plan are not.
+/// Returns whether a subquery's error can be deferred until its result is used, which holds for
+/// SQLSTATE classes 21, 22 and 42. Other errors, such as out of memory, a timeout or a stale plan,
+/// fail the statement immediately.
 fn is_deferrable_error(error: &SqlError) -> bool {
     matches!(&error.state.code()[..2], "21" | "22" | "42")
 }

@@ -22,10 +22,9 @@ pub struct MarkJoinExec<'p> {
     input: ExecNode<'p>,
     /// The cached result of an uncorrelated subquery, once a row has needed it.
     cached: Option<MarkResult>,
-    /// The input rows of the current batch that have not been marked yet.
+    /// The input rows of the current batch whose subquery result has not been computed yet.
     pending: std::vec::IntoIter<Row>,
-    /// The marked rows that have not been returned yet. `marked_bytes` is the size of their mark
-    /// values.
+    /// The output rows, each with its subquery result appended, that have not been returned yet.
     marked: Vec<Row>,
     marked_bytes: usize,
     /// The subquery execution in progress, if any.
@@ -47,7 +46,8 @@ struct SubqueryRun<'p> {
     subquery: MarkSubquery<'p>,
     /// The parameters with the outer row's values bound, or `None` if the subquery is uncorrelated.
     params: Option<Vec<Datum>>,
-    /// The statement's reserved memory in bytes before this execution started.
+    /// The statement's reserved memory in bytes before the subquery started, so that the subquery's
+    /// reservations can be released afterward.
     memory_before: usize,
 }
 
@@ -97,7 +97,7 @@ impl<'p> MarkJoinExec<'p> {
         }
     }
 
-    /// Computes the mark value for the next input row.
+    /// Computes the subquery's result (the mark) for the next input row.
     fn value(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Datum>> {
         if !self.passes_guard(context) {
             return Poll::Ready(Ok(Datum::Null));
@@ -146,8 +146,9 @@ impl<'p> MarkJoinExec<'p> {
         Poll::Ready(result)
     }
 
-    /// Returns whether the plan's guard requires the subquery's value for the next row. A guard
-    /// that raises an error counts as false, because the enclosing expression evaluates the same
+    /// Returns whether the subquery must run for the next input row, according to the plan's guard:
+    /// the condition under which the enclosing expression uses the subquery's value. A guard that
+    /// raises an error counts as false, because the enclosing expression evaluates the same
     /// condition first and reports the error.
     fn passes_guard(&self, context: &ExecContext<'_>) -> bool {
         let guard = self.plan.guard.as_ref().filter(|_| self.running.is_none());

@@ -9,8 +9,9 @@ use basalt_types::Datum;
 
 /// The estimated overhead in bytes of a buffered row: its `Vec` and its entry in a list or tree.
 const ROW_BYTES: usize = 48;
-/// An operator spills only if it holds more than one part in this many of the spill threshold,
-/// regardless of the memory that other operators hold.
+/// Prevents small operators from spilling. An operator spills only if it holds more than
+/// `1 / MIN_SPILL_DIVISOR` of the spill threshold, regardless of the memory that other operators
+/// hold.
 const MIN_SPILL_DIVISOR: usize = 16;
 
 /// The memory account of one statement. It tracks the bytes held by sorts, aggregations, joins and

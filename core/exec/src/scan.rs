@@ -26,7 +26,8 @@ use crate::vectorized::{self, Batch, RowCopies, ScannedRows};
 pub struct TableScanExec<'p> {
     plan: &'p TableScan,
     state: ScanState<'p>,
-    /// The fetched rows that must be processed one at a time.
+    /// Copies of the encoded rows of a batch that is being processed row by row rather than in
+    /// vectorized form.
     stored: RowCopies,
     /// The number of rows in `stored` that have been processed.
     processed: usize,
@@ -47,7 +48,8 @@ enum ScanState<'p> {
     },
     Range {
         request: ScanRequest<'p>,
-        /// The equality prefix shared by all keys in the range.
+        /// The encoded values of the leading key columns that are fixed by equality conditions.
+        /// Every key in the range starts with them.
         prefix: Vec<u8>,
         position: ScanPosition,
         /// The ranges to scan after this one.
@@ -55,11 +57,13 @@ enum ScanState<'p> {
     },
 }
 
-/// The equality prefix of a key range, and the range.
+/// A key range to scan, preceded by the encoded values of the leading key columns that equality
+/// conditions fix for it.
 type PrefixedRange = (Vec<u8>, KeyRange);
 
-/// The state of a scan below a top-N sort whose columns follow the key's equality prefix. The sort
-/// keeps the best N rows and uses the last of them to narrow the key range:
+/// The state of a scan that feeds a top-N sort (`ORDER BY … LIMIT`) on the key columns that follow
+/// those fixed by equality conditions. The sort keeps the best N rows and uses the last of them to
+/// narrow the key range:
 ///
 /// ```text
 ///   ORDER BY id LIMIT 2       bucket 0: 3 8 9       the best two are 3 and 8

@@ -138,8 +138,9 @@ impl<'p> SetOpExec<'p> {
         Poll::Ready(Ok(()))
     }
 
-    /// Returns whether to emit a left row now. If duplicate elimination is spilling, the row is
-    /// obtained from `row` and may be emitted later.
+    /// Returns whether the left row with this `key` belongs in the INTERSECT or EXCEPT result and
+    /// should be emitted now. If duplicate elimination is spilling, the row is built by calling
+    /// `row` and may be emitted later instead.
     fn should_emit(
         &mut self,
         key: Vec<u8>,
@@ -210,8 +211,9 @@ impl Operator for SetOpExec<'_> {
     }
 }
 
-/// The sort-based fallback of a set operation. For each key, the counts of right rows sort before
-/// the left rows.
+/// The fallback for an INTERSECT or EXCEPT that exceeds its memory budget. It sorts both inputs
+/// together by key, so that the number of right rows with a key is known before the left rows with
+/// that key are read.
 struct SortedSetOp {
     by_key: Sorter,
     left_rows: i64,

@@ -69,8 +69,9 @@ impl Slice {
         self.remaining.set(self.remaining.get().saturating_sub(rows));
     }
 
-    /// Charges the extra cost of modifying a row that was already counted as read. Slices smaller
-    /// than [`SLICE_ROWS`] only simulate long statements and are not charged.
+    /// Charges the extra cost of modifying a row that was already counted as read. Does nothing if
+    /// the budget is below [`SLICE_ROWS`], because such small slices exist only to simulate long
+    /// statements.
     pub fn charge_write(&self) {
         if self.rows >= SLICE_ROWS {
             self.charge_rows(ROWS_PER_WRITE);

@@ -32,17 +32,20 @@ struct SortInput {
     sorter: Sorter,
     /// LIMIT plus OFFSET for a top-N sort, or `None` for a full sort.
     limit: Option<usize>,
-    /// The number of leading sort keys that the input can use to skip rows, or 0 if it cannot.
+    /// For a top-N sort, the number of leading sort keys by which the input operator can skip rows
+    /// that cannot be in the top N, or 0 if it cannot skip any.
     bound_columns: usize,
-    /// Whether a bound has been passed to the input.
+    /// Whether a top-N cutoff has already been passed to the input operator, so that it can skip
+    /// rows that sort after the cutoff.
     is_narrowed: bool,
     /// Whether the input is exhausted.
     input_done: bool,
 }
 
 impl SortInput {
-    /// Returns a new bound for the input: the leading keys of the current N-th row. Returns `None`
-    /// if too few rows have arrived since the last bound, or if the input cannot use one.
+    /// Returns a new cutoff for a top-N sort: the leading sort keys of the N-th best row so far,
+    /// after which the input operator may skip rows. Returns `None` if too few rows have arrived
+    /// since the last cutoff, or if the input cannot use one.
     fn next_bound(&mut self, memory: &Memory) -> Option<&[Datum]> {
         let wanted = self.limit.filter(|wanted| *wanted > 0 && self.bound_columns > 0)?;
         // Computing a bound requires a sort, so wait for N / 2 more rows before the next one.

@@ -24,7 +24,8 @@ use super::{CommandTag, ExecContext, ExecOutcome, Slice, violation};
 /// The location of a row: its bucket and encoded primary key.
 pub type RowLocation = (BucketId, Vec<u8>);
 
-/// The number of changes that are converted to writes per row of the slice's budget.
+/// The number of buffered changes that can be converted to writes for the time slice cost of
+/// reading one row.
 const CHANGES_PER_STEP: usize = 2;
 
 /// The number of rows fetched per call when probing a unique index.
@@ -90,7 +91,8 @@ impl<'a> WriteSet<'a> {
         }
     }
 
-    /// Returns this write set with the row checks of `other`, which apply to subsequent changes.
+    /// Returns this write set with its row constraint checks replaced by those of `other`, so that
+    /// another part of the statement can continue writing to the same table.
     pub fn with_checks_of(self, other: WriteSet<'a>) -> WriteSet<'a> {
         WriteSet { checks: other.checks, ..self }
     }
@@ -387,7 +389,9 @@ impl<'a> WriteSet<'a> {
         Poll::Ready(ExecOutcome { tag, writes: std::mem::take(&mut self.writes) })
     }
 
-    /// Drains a few entries, about one row's worth of work. Returns false once all maps are empty.
+    /// Converts a few buffered row changes to writes or, once none remain, frees a few entries of
+    /// the auxiliary maps. One call costs about as much as reading a row. Returns false once
+    /// everything is drained.
     fn drain_step(&mut self) -> bool {
         let table = self.table.id;
         for _ in 0..CHANGES_PER_STEP {

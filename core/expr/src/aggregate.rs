@@ -1090,7 +1090,8 @@ mod tests {
         }
     }
 
-    /// The expected results are from PostgreSQL 15 and must hold for every split of the rows.
+    /// Checks that aggregates return the same results as PostgreSQL 15, for every way of splitting
+    /// the input rows between two shards and merging the partial states.
     #[test]
     fn results_match_postgres_for_every_split() {
         for (name, ty, rows, expected) in [

@@ -459,8 +459,8 @@ mod tests {
     use super::*;
     use basalt_types::FormatSettings;
 
-    /// Each case is a source type, its input text, a target type, and the result of
-    /// `(source 'text')::target`.
+    /// Checks that casts give the same results as PostgreSQL. Each case is a source type, its input
+    /// text, a target type, and the result of `(source 'text')::target`.
     #[test]
     fn values_convert_as_in_postgresql() {
         use SqlType::*;

@@ -36,7 +36,7 @@ const LIKE: u8 = 18;
 const ANY_ARRAY: u8 = 19;
 const ARRAY: u8 = 20;
 const SUBSCRIPT: u8 = 21;
-/// A simple CASE, whose operand is encoded before its arms.
+/// The encoding tag of a simple CASE (`CASE x WHEN …`), whose operand is encoded before its arms.
 const SIMPLE_CASE: u8 = 22;
 const CASE_OPERAND: u8 = 23;
 
@@ -206,7 +206,8 @@ fn compare_op(tag: u8) -> Option<CompareOp> {
     CompareOp::ALL.get(usize::from(tag)).copied()
 }
 
-/// The first of the four LIKE tags, which follow the tags of [`CompareOp`].
+/// The first of the four tags that encode the forms of LIKE as an [`OperatorAction`]. Lower tags
+/// encode a [`CompareOp`].
 const ACTION_LIKE: u8 = 16;
 const ACTION_CALL: u8 = 20;
 

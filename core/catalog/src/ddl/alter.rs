@@ -434,9 +434,10 @@ impl Resolver<'_> {
         Ok(())
     }
 
-    /// Rejects converting a column's values if its constraints could be validated only after the
-    /// old values are discarded. This applies to a column referenced by a foreign key and, with
-    /// multiple replica sets, to a column in a foreign key or a cross-shard unique index.
+    /// Fails with 0A000 if `ALTER COLUMN … TYPE` cannot safely convert the values of the column at
+    /// `position`, because a constraint on it could be rechecked only after the old values are
+    /// discarded. This applies to a column referenced by a foreign key and, with multiple replica
+    /// sets, to a column in a foreign key or a cross-shard unique index.
     fn check_conversion_supported(&self, table: &TableDef, position: ColumnIndex) -> SqlResult<()> {
         let mut children = table.constraints.referenced_by.iter();
         let is_referenced = children.any(|child| {

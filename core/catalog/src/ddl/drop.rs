@@ -235,9 +235,11 @@ impl<'a> Resolver<'a> {
         (dependent_types, dependent_functions)
     }
 
-    /// Removes the defaults, `CHECK` constraints and indexes that call a dropped function from a
-    /// table's definition, starting from `changed` if it is set. Returns `None` if the table is
-    /// unmodified. Dependent generated columns are not removed but are appended to `columns`.
+    /// Returns the definition of `table` without the defaults, `CHECK` constraints and indexes that
+    /// call one of the dropped `functions`, and lists those objects in `dependents`. `changed` is
+    /// the definition as already modified by this statement, if any, and is the starting point.
+    /// Returns `None` if the table is unmodified. Generated columns that call the functions are
+    /// kept, and their descriptions are appended to `columns`.
     fn without_calls(
         &self,
         table: &TableDef,
@@ -339,9 +341,10 @@ impl<'a> Resolver<'a> {
         Ok(dropped.into_iter().map(SchemaOp::DropTable).collect())
     }
 
-    /// Removes the foreign keys to dropped tables, and the back-references from dropped tables,
-    /// from a table's definition, starting from `changed` if it is set. Returns `None` if the table
-    /// is unmodified.
+    /// Returns the definition of `table` without its foreign key links to and from the `dropped`
+    /// tables, and lists the removed foreign keys in `dependents`. `changed` is the definition as
+    /// already modified by this statement, if any, and is the starting point. Returns `None` if the
+    /// table is unmodified.
     fn without_foreign_keys(
         &self,
         table: &TableRef,

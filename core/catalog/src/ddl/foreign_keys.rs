@@ -176,8 +176,9 @@ impl Resolver<'_> {
         });
     }
 
-    /// Returns new definitions, without the back-reference to `child`, for the tables that the keys
-    /// in `before` reference but the keys in `now` do not.
+    /// Returns updated definitions of the parent tables that `child` stops referencing when its
+    /// foreign keys change from `before` to `now`. Each definition has `child` removed from its
+    /// `referenced_by` list.
     pub(super) fn parents_without_back_reference(
         &self,
         child: TableId,

@@ -143,13 +143,15 @@ pub enum SchemaOp {
     DropFunction(u32),
     /// Sets or removes a comment. Affects only the catalog.
     PutComment(Comment),
-    /// Creates the shadow copy and the sequences that a following backfill uses. They exist only on
-    /// the shards and not yet in the catalog.
+    /// Creates the shadow copy (an empty table that will receive a table's rewritten rows) and the
+    /// sequences for a following [`SchemaOp::Backfill`]. They exist only on the shards and not yet
+    /// in the catalog.
     PrepareCopy(Vec<TableRef>),
     /// Blocks writes to the table until [`SchemaOp::SwapInCopy`] is applied or the schema change is
     /// aborted.
     BlockWrites(TableId),
-    /// Gives the table this definition and replaces its rows with those of the shadow copy.
+    /// Completes a table rewrite: installs the new definition and replaces the table's rows with
+    /// the rewritten rows in its shadow copy.
     SwapInCopy {
         table: TableRef,
         copy: TableId,
@@ -183,12 +185,12 @@ pub struct BackfillSpec {
     pub sequences: Vec<(ColumnIndex, TableId)>,
     /// The foreign keys to validate, because existing rows have not been checked against them.
     pub foreign_keys: Vec<ConstraintId>,
-    /// Whether this change only fills the copy, leaving the swap to a separate
-    /// [`SchemaOp::SwapInCopy`]. If one replica set then rejects the backfill, all the others still
-    /// have their original rows.
+    /// Whether the backfill only fills the shadow copy, and a separate [`SchemaOp::SwapInCopy`]
+    /// later replaces the table with it. If one replica set then rejects the backfill, all the
+    /// others still have their original rows.
     pub is_staged: bool,
-    /// Whether rows may move to other replica sets. If so, each replica set fills its copy from all
-    /// of them.
+    /// Whether the rewrite may move rows to other replica sets. If so, each replica set scans the
+    /// rows of all replica sets to fill its shadow copy of the table.
     pub redistributes: bool,
 }
 
@@ -350,8 +352,8 @@ pub enum DdlStatus {
     Waiting,
     InProgress,
     Finished(DdlResult),
-    /// The entry did not start an asynchronous schema change; its outcome was decided when it was
-    /// applied.
+    /// No schema change is tracked for the requested ring entry, because the entry succeeded or
+    /// failed immediately when it was applied.
     Decided,
     /// The result is unknown because it may have been evicted from the bounded list of finished
     /// changes.

@@ -28,7 +28,8 @@ use super::tables::names;
 use super::{DropRequest, Resolver, SchemaOp, sequences};
 use crate::roles::ADMIN;
 
-/// The name prefix of pending-drop schemas and columns.
+/// The name prefix of the schemas and hidden columns that hold objects dropped by an open
+/// transaction, so that a rollback can restore them.
 pub const DROPPED_PREFIX: &str = "pg_dropped_";
 
 impl Resolver<'_> {
@@ -85,10 +86,13 @@ impl Resolver<'_> {
         })
     }
 
-    /// Moves pending-drop objects from `schema` back to their original schemas. If `schema` does
-    /// not exist, this is a no-op when all objects exist and fails when one was dropped
-    /// permanently. Foreign keys that reference tables outside `schema` become `NOT VALID`, because
-    /// those tables may have changed in the meantime.
+    /// Rolls back a deferred `DROP` by moving the objects in the pending-drop schema `schema` back
+    /// to their original schemas, which `origins` lists by object ID. Foreign keys that reference
+    /// tables outside `schema` become `NOT VALID`, because those tables may have changed in the
+    /// meantime.
+    ///
+    /// If `schema` does not exist, this is a no-op when all the objects still exist, and fails when
+    /// one was dropped permanently.
     pub(super) fn undo_drop(
         &self,
         schema: &str,
@@ -220,8 +224,10 @@ impl Resolver<'_> {
     }
 }
 
-/// Returns whether dropping a column can be deferred, which requires that the drop removes nothing
-/// that the table's definition alone could not restore.
+/// Returns whether `DROP COLUMN` in a transaction block can be made reversible by hiding the column
+/// until commit. It cannot if the column is hidden, generated, of a domain type, filled from a
+/// sequence, part of the primary key or of a unique key that may be referenced, or an input of a
+/// generated column.
 pub fn can_defer_drop_column(table: &TableDef, position: ColumnIndex) -> bool {
     let column = &table.columns[usize::from(position)];
     let has_sequence =
@@ -244,8 +250,8 @@ pub(super) fn is_column_pending_drop(column: &ColumnDef) -> bool {
     column.hidden && column.name.starts_with(DROPPED_PREFIX)
 }
 
-/// Returns `false` if `relation` is a sequence whose owning table is not among `dropped`, and
-/// `true` otherwise.
+/// Returns whether dropping `relation` leaves no surviving table without a sequence that it owns:
+/// either `relation` is not an owned sequence, or its owning table is also in `dropped`.
 fn is_dropped_with_owner(relation: &TableDef, dropped: &[&TableRef]) -> bool {
     let owner = relation.sequence().and_then(|sequence| sequence.owner);
     owner.is_none_or(|owner| dropped.iter().any(|table| table.id == owner.table))

@@ -97,7 +97,8 @@ pub(super) struct TableBuilder {
     pub discards_values: bool,
     /// The sequences that must exist before the new columns can be backfilled.
     pub new_sequences: Vec<TableDef>,
-    /// Changes to other relations that commit atomically with this table's change.
+    /// The changes to other relations that must commit atomically with the new definition of the
+    /// altered table.
     pub related_ops: Vec<SchemaOp>,
     /// Changes that destroy data and therefore run only after the table's change can no longer
     /// fail.
@@ -429,8 +430,8 @@ pub(super) fn is_cross_shard_unique(table: &TableDef, index: &IndexDef) -> bool 
     index.unique && !table.distribution_columns().iter().all(has)
 }
 
-/// Combines `stages`, then the `last` changes, then the validation stages in `check` into one
-/// sequential schema change.
+/// Builds one multi-stage schema change that runs `stages`, then the changes in `last` as one
+/// atomic batch, then the constraint validation stages in `check`.
 fn stages(mut stages: Vec<SchemaOp>, last: Vec<SchemaOp>, check: Vec<SchemaOp>) -> SchemaOp {
     stages.extend(SchemaOp::batch(last));
     stages.extend(check);

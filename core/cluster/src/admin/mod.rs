@@ -55,7 +55,7 @@ impl GroupRole {
 }
 
 impl ClusterView<'_> {
-    /// Returns the instance's role in a Raft group, or `NonMember` if the group's membership is not
+    /// Returns the instance's role in a Raft group, or `None` if the group's membership is not
     /// known locally.
     fn role(&self, group: GroupId, id: InstanceId) -> Option<GroupRole> {
         let facts = self.groups.get(&group)?;
@@ -71,7 +71,7 @@ impl ClusterView<'_> {
     }
 
     /// Returns the number of log entries by which the instance lags the group's leader: 0 for the
-    /// leader itself, and `NonMember` if the lag is unknown.
+    /// leader itself, and `None` if the lag is unknown.
     fn lag(&self, group: GroupId, id: InstanceId) -> Option<u64> {
         let facts = self.groups.get(&group)?;
         if facts.leader == Some(id) { Some(0) } else { facts.lag.get(&id).copied() }

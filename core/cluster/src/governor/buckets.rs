@@ -22,8 +22,8 @@ use super::view::GovernorView;
 use crate::parameters;
 use crate::topology::ReplicasetState;
 
-/// The target number of bytes moved per step, exceeded only if a single bucket is larger. It is
-/// small because the moving rows cannot be read or written during the step.
+/// The target number of bytes moved per rebalancing step, exceeded only if a single bucket is
+/// larger. It is small because the moving rows cannot be read or written during the step.
 const STEP_BYTES: u64 = 1 << 20;
 
 pub(super) fn plan(view: &GovernorView<'_>, steps: &mut Vec<Step>) {
@@ -109,8 +109,8 @@ fn total_weight(counts: &BucketCounts) -> u32 {
     counts.values().filter_map(|(weight, _)| *weight).sum()
 }
 
-/// Returns the number of buckets, rounded up, that a replica set with `weight` should own out of
-/// `all`.
+/// Returns how many of `all` buckets a replica set with `weight` should own, rounded up. `weights`
+/// is the total weight of the replica sets that share the buckets.
 fn share(all: u32, weight: u32, weights: u32) -> u32 {
     (all * weight).div_ceil(weights)
 }

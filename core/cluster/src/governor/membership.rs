@@ -91,9 +91,10 @@ fn must_transfer_leadership(view: &GovernorView<'_>, instance: &Instance) -> boo
         && view.ring.members(set).next().is_some()
 }
 
-/// Returns whether an instance that is being expelled is among the last members of a replica set
-/// that is still retiring. It must stay in the ring, because after a restart it serves its commit
-/// decisions only once it has caught up with the ring.
+/// Returns whether an instance is not yet Expelled and belongs to a replica set whose last members
+/// are being expelled. Such an instance must stay in the ring: in-doubt participants may still ask
+/// it for two-phase commit decisions, and after a restart it answers only once it has caught up
+/// with the ring.
 fn is_in_retiring_replicaset(view: &GovernorView<'_>, instance: &Instance) -> bool {
     instance.current.state != InstanceState::Expelled && view.ring.is_retiring(instance.replicaset)
 }

@@ -24,9 +24,10 @@ pub struct GovernorView<'a> {
     pub groups: BTreeMap<GroupId, ObservedGroup>,
 }
 
-/// How long the last instances of a retiring replica set may be unreachable before it is expelled
-/// and its commit decisions are lost. The period restarts whenever one of them becomes reachable or
-/// unreachable, and when the ring leader changes.
+/// How long the governor waits for the unreachable last instances of a replica set that is being
+/// removed. After that, the replica set is expelled and the two-phase commit decisions in its log
+/// are lost. The period restarts whenever one of the instances becomes reachable or unreachable,
+/// and when the ring leader changes.
 pub const RESTART_GRACE: Duration = Duration::from_secs(30);
 
 /// The status of an instance, as observed by the ring leader.

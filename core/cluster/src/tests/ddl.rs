@@ -126,8 +126,8 @@ fn table_becomes_operable_on_commit() {
     assert_eq!(state.catalog.schema_version.0, 1);
 }
 
-/// Adding a column with a constant default stores the value in the definition and does not rewrite
-/// rows.
+/// Checks that adding a column with a constant default stores the value in the table definition and
+/// does not rewrite rows.
 #[test]
 fn constant_default_does_not_rewrite_rows() {
     let mut state = cluster(1, "");
@@ -379,9 +379,9 @@ fn index_changes_send_full_table_definition() {
     assert!(state.catalog.table(None, "t").unwrap().indexes.is_empty());
 }
 
-/// With multiple replica sets, a new unique index or foreign key needs global validation. The ring
-/// must finish or roll back the change on its own, because the requesting session may be gone by
-/// then.
+/// Checks that, with multiple replica sets, a new unique index or foreign key is validated
+/// globally, and that the ring finishes or rolls back the change on its own, because the requesting
+/// session may be gone by then.
 #[test]
 fn cross_shard_constraint_is_validated_or_rolled_back() {
     let mut state = cluster(1, "");
@@ -435,8 +435,8 @@ fn cross_shard_constraint_is_validated_or_rolled_back() {
     }
 }
 
-/// A table with a primary key may declare 1,600 columns. Without one, the hidden key counts toward
-/// the limit. Every accepted table must have a valid row layout.
+/// Checks that a table may declare 1,600 columns only if it has a primary key, because the hidden
+/// key counts toward the limit, and that every accepted table has a valid row layout.
 #[test]
 fn column_limit_includes_hidden_key() {
     for (declared, has_key, accepted) in [

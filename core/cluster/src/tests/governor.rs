@@ -407,8 +407,8 @@ fn apply_event(world: &mut ModelCluster, event: &ClusterEvent) {
 }
 
 proptest! {
-    /// After any sequence of events, the cluster converges to the expected state once all instances
-    /// are up.
+    /// Checks that, after any sequence of events, the cluster converges to the expected state once
+    /// all instances are up.
     #[test]
     fn healed_cluster_converges(all in events()) {
         let mut world = ModelCluster::new(3);
@@ -502,7 +502,8 @@ fn full_replica_set_does_not_block_rebalancing() {
     assert_eq!(rebalance(&mut world), [(1, 1500), (3, 1500)]);
 }
 
-/// Excluding a full replica set raises the share of another, which may be full too.
+/// Checks that rebalancing sends no buckets to a replica set that is low on memory, even when
+/// excluding another full replica set raises its target share.
 #[test]
 fn full_replica_set_receives_no_buckets_when_its_share_grows() {
     let mut world = three_sets();
@@ -513,7 +514,8 @@ fn full_replica_set_receives_no_buckets_when_its_share_grows() {
     assert_eq!(rebalance(&mut world), [(1, 1700), (2, 1000), (3, 300)]);
 }
 
-/// The expelled founder can learn its successor's address only from the ring.
+/// Checks that a replica set's first instance, while it is being expelled, stays in the ring until
+/// another member takes over leadership. It can learn that member's address only from the ring.
 #[test]
 fn an_expelled_founder_follows_the_ring_until_its_successor_leads() {
     let mut world = ModelCluster::new(2);
@@ -535,7 +537,9 @@ fn an_expelled_founder_follows_the_ring_until_its_successor_leads() {
     assert_eq!(world.ring.instances[&founder].current.state, InstanceState::Expelled);
 }
 
-/// Otherwise, in-doubt participants would abort a transaction that this replica set has committed.
+/// Checks that a replica set that holds two-phase commit decisions is not expelled while its last
+/// instance is briefly down, but only after a grace period. Otherwise, in-doubt participants would
+/// abort a transaction that it has committed.
 #[test]
 fn replica_set_with_commit_decisions_survives_restart_of_last_instance() {
     let (last, set) = (InstanceId(2), GroupId(2));

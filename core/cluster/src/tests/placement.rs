@@ -220,18 +220,19 @@ fn sole_instance_without_buckets_can_be_replaced() {
     }
 }
 
-/// A join scenario, in which the joining instance is either the replacement of instance 2 or an
-/// unrelated instance.
+/// A test case for placing a joining instance. The cluster has an existing instance with ID 2, and
+/// the joining instance either replaces it or is unrelated to it.
 struct RejoinScenario {
     factor: u8,
-    /// The replica set that instance 2 founded or joined.
+    /// The name of the replica set of instance 2, the existing instance that may be replaced.
     first: &'static str,
-    /// The number of other instances in that replica set.
+    /// The number of other instances in the replica set of instance 2, the instance that may be
+    /// replaced.
     peers: u64,
     /// The replica set that the joining instance requests.
     set: Option<&'static str>,
-    /// Whether the joining instance has the address of instance 2. `replaces` says whether it names
-    /// instance 2 explicitly.
+    /// Whether the joining instance reuses the peer address of instance 2, which implicitly makes
+    /// it that instance's replacement.
     has_address: bool,
     replaces: bool,
     /// The expected replica set if the join is not interrupted.

@@ -77,8 +77,9 @@ impl CommitWaiters {
         }
     }
 
-    /// Handles the loss of leadership. Waiters up to `retained` are released as committed, and the
-    /// rest become in-doubt with the deadline `deadline`.
+    /// Handles the loss of leadership. `retained` is the highest log index known to be committed:
+    /// waiters up to it are released as committed. The rest become in-doubt, and wait for their
+    /// outcome until `deadline`.
     pub fn leadership_lost(&mut self, retained: LogIndex, deadline: Mono) {
         self.committed(retained);
         if self.waiting.is_empty() {
@@ -161,7 +162,8 @@ mod tests {
         }
     }
 
-    /// Returns waiters for entries of term 2 at the given indexes, and a record of their outcomes.
+    /// Returns waiters for entries of term 2 at the given log indexes, and a shared record of the
+    /// outcomes that they receive.
     fn gates(positions: &[u64]) -> (CommitWaiters, Outcomes) {
         let (mut gates, outcomes) = (CommitWaiters::default(), Outcomes::default());
         for index in positions {

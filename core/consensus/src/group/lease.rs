@@ -95,7 +95,8 @@ impl Lease {
 #[derive(Debug, Default)]
 pub struct LeaseGaps {
     thirds_of_ticks: u64,
-    /// Elapsed ticks that are not yet reflected in the level.
+    /// The ticks that have elapsed since the last [`LeaseGaps::update`], which will classify them
+    /// as spent with or without a lease.
     pending_ticks: u64,
 }
 
@@ -104,8 +105,9 @@ impl LeaseGaps {
         self.pending_ticks += ticks;
     }
 
-    /// Accounts for the ticks counted since the last call, given that the lease expired
-    /// `lapsed_ticks` ago (0 if it is valid). Returns the level of the bucket in ticks.
+    /// Adds the ticks elapsed since the last call to the measure of time spent without a lease,
+    /// given that the lease expired `lapsed_ticks` ago (0 if it is valid). Ticks with a lease
+    /// reduce the measure. Returns the new measure in ticks.
     pub fn update(&mut self, lapsed_ticks: u64) -> u64 {
         let ticks = std::mem::take(&mut self.pending_ticks);
         let without = ticks.min(lapsed_ticks);

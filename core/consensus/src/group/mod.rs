@@ -97,8 +97,9 @@ pub struct Group {
     /// The target and deadline of a leadership transfer that is waiting for the log to commit.
     lead_transferee: Option<(InstanceId, Mono)>,
     lease_gaps: LeaseGaps,
-    /// The leader's last observed appliable index, and the ticks for which that index has not
-    /// advanced although later entries exist.
+    /// The state for detecting a stalled leader: the highest log index last seen to be both
+    /// committed and locally durable, and the number of ticks for which that index has not advanced
+    /// although later entries exist.
     apply_stall: (LogIndex, u64),
 }
 
@@ -108,7 +109,8 @@ const APPEND_BYTES_MAX: u64 = 64 << 10;
 /// all of them in one turn, so their total size must stay well below a link's send queue limit.
 const INFLIGHT_APPENDS_MAX: usize = 256;
 
-/// A leader steps down when its [`LeaseGaps`] exceed this many election timeouts.
+/// A leader steps down when its accumulated time without a lease ([`LeaseGaps`]) exceeds this many
+/// election timeouts.
 const LEASELESS_TIMEOUTS: u64 = 8;
 
 /// A leader is stalled if its pending entries cannot be applied for this many election timeouts.
@@ -399,8 +401,8 @@ impl Group {
         }
     }
 
-    /// Updates the [`LeaseGaps`] and returns their level in ticks. Must run before each renewal,
-    /// because the lease may have lapsed between two wake-ups.
+    /// Updates and returns the leader's accumulated time without a lease ([`LeaseGaps`]), in ticks.
+    /// Must run before each renewal, because the lease may have lapsed between two wake-ups.
     fn update_lease_gaps(&mut self, now: Mono) -> u64 {
         let lapsed =
             if self.has_lease(now) { Duration::ZERO } else { now.since(self.lease.until()) };
@@ -1111,7 +1113,8 @@ mod tests {
         assert!(alone.members[&FIRST].may_serve(alone.now));
     }
 
-    /// Simulates an overloaded machine.
+    /// Checks that a sole voter may still serve requests after a long pause without lease renewal,
+    /// as happens on an overloaded machine.
     #[test]
     fn sole_voter_lease_never_expires() {
         let mut alone = TestCluster::with_voters(&[FIRST], 7);

@@ -40,12 +40,13 @@ pub(super) struct Log {
     /// The index and term of the last discarded entry, which precedes the first of `entries`.
     truncated: (u64, u64),
     entries: VecDeque<Entry>,
-    /// The newest durable snapshot. It can only be sent if its index is at least `truncated`.
+    /// The metadata of the newest durable snapshot. The snapshot can be sent to a follower only if
+    /// it covers all discarded entries.
     snapshot: SnapshotMeta,
     hard_state: HardState,
     /// The memory footprint of `entries` in bytes.
     bytes: usize,
-    /// The part of `bytes` that belongs to entries covered by `snapshot`.
+    /// The bytes of memory used by the entries that the newest snapshot already covers.
     covered_bytes: usize,
     /// Discarded entries after `snapshot`, which exist only in the WAL, as (last index, bytes) for
     /// each chunk of about [`CHUNK_BYTES`].
@@ -318,7 +319,9 @@ mod tests {
     use crate::raft::Membership;
     use basalt_base::Term;
 
-    /// The log keeps advancing while a snapshot is being written.
+    /// Checks that entries can be discarded from memory before a snapshot covers them, as happens
+    /// while one is being written, and that a snapshot that ends before the log begins is not sent
+    /// to followers.
     #[test]
     fn entries_can_be_discarded_before_a_snapshot_covers_them() {
         let membership = Membership::single(InstanceId(1));

@@ -90,7 +90,8 @@ pub struct Ready {
     pub read_contexts: Vec<Bytes>,
 }
 
-/// A cached election timeout, with the term and attempt from which it was derived.
+/// A cached randomized election timeout, with the term and the election count (`attempt`) from
+/// which it was derived.
 #[derive(Clone, Copy)]
 struct ElectionTimeout {
     term: u64,
@@ -102,7 +103,8 @@ struct ElectionTimeout {
 pub struct Node {
     raw: RawNode<Log>,
     config: NodeConfig,
-    /// The number of elections this member has called since startup. An input to the timeout hash.
+    /// The number of elections that this member has started since startup. It is hashed into the
+    /// randomized election timeout, so that the timeout varies between elections.
     attempt: u64,
     /// The most recently computed election timeout.
     timeout: Option<ElectionTimeout>,
@@ -807,7 +809,8 @@ mod tests {
         }
     }
 
-    /// A compacted entry is checked against the term of the last compacted entry.
+    /// Checks that a follower reports data loss if an append refers to an already compacted entry
+    /// with a term higher than that of the follower's last compacted entry, and not otherwise.
     #[test]
     fn compacted_entries_are_checked_against_the_compaction_term() {
         for (input, lost) in [("2 append 5/2 commit 9", false), ("3 append 5/2 commit 9", true)] {

@@ -29,10 +29,12 @@ const UNKNOWN: u32 = u32::MAX;
 #[derive(Default)]
 pub struct GroupIdCache {
     keys: Vec<ValueDictionary>,
-    /// One dictionary per key column after the first. It encodes the pair of the preceding columns'
-    /// combined id and this column's value id.
+    /// The dictionaries that reduce a multi-column group key to one integer, one column at a time.
+    /// Dictionary `i` assigns an id to each pair of (id of key columns `0..=i`, id of the value in
+    /// column `i + 1`).
     pairs: Vec<CodeTable>,
-    /// The group id for each combined id of all key columns.
+    /// The group id of each distinct key, indexed by the key's dictionary id. [`UNKNOWN`] marks a
+    /// key whose group has not been looked up yet.
     groups: Vec<u32>,
     /// The bytes reserved for the dictionaries.
     reserved_bytes: usize,

@@ -229,12 +229,15 @@ impl AggregateState {
     }
 }
 
-/// The tag of a spilled group's first chunk, which holds the keys and accumulator states.
+/// The tag of the first row of a spilled group, which holds the group's keys and accumulator
+/// states.
 ///
-/// Each chunk is a row whose last value is its tag. For aggregate call `i`, tag `2 * i` marks
-/// DISTINCT keys already seen, and tag `2 * i + 1` marks buffered input of an ordered aggregate.
+/// A group is spilled as a sequence of rows (chunks), each of which ends with a tag that identifies
+/// its contents. For aggregate call `i`, tag `2 * i` marks DISTINCT keys already seen, and tag
+/// `2 * i + 1` marks buffered input of an ordered aggregate.
 pub const HEAD_TAG: i32 = -1;
-/// The maximum number of DISTINCT keys or buffered rows per chunk.
+/// The maximum number of DISTINCT keys or buffered input rows that are packed into one row (chunk)
+/// of a spilled group.
 const CHUNK_LEN: usize = 256;
 
 /// A group serialized as a sequence of tagged rows. [`Group::from_head`] and [`Group::add_chunk`]

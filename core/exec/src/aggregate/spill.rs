@@ -28,7 +28,8 @@ use crate::external_sort::{KeyedRow, SortedRows, Sorter};
 use crate::memory::{OutputReservation, row_bytes};
 use crate::operator::{BATCH_BYTES, BATCH_ROWS, Row};
 
-/// The in-memory groups may grow by one part in this many before they are spilled too.
+/// Limits the growth of the groups that stay in memory after spilling starts. They are spilled too
+/// once their size has grown by more than `1 / GROWTH_DIVISOR`.
 const GROWTH_DIVISOR: usize = 8;
 
 /// The spilled state of a hash aggregation: rows whose group is not in memory, and evicted groups.
@@ -38,7 +39,8 @@ pub struct AggregateSpill {
     bytes_max: usize,
     /// Whether the in-memory groups are being evicted into the sorter.
     is_evicting: bool,
-    /// The key and remaining chunks of the group being evicted.
+    /// The group that is being moved from memory to the external sort: its encoded key and its
+    /// serialized rows that have not been moved yet.
     evicting: Option<(Datum, GroupChunks)>,
 }
 

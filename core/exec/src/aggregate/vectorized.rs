@@ -192,8 +192,9 @@ impl<'a> GroupedRows<'a> {
     }
 }
 
-/// Reduces the batch to one partial result per group and adds it to the group's accumulator for
-/// call `at`. Returns false, having changed nothing, if the aggregate must see each value.
+/// Pre-aggregates the batch into one partial result per group, and adds each result to that group's
+/// accumulator for the aggregate call at index `at`. Returns false, having changed nothing, if the
+/// aggregate must be fed each value individually.
 fn add_per_group(
     aggregate: &Aggregate,
     at: usize,

@@ -34,18 +34,22 @@ pub type RowPairs = (Vec<u32>, Vec<u32>);
 pub struct BuildTable {
     columns: Vec<Vector>,
     longest_bytes: usize,
-    /// The integer key of each row.
+    /// The join key of each build row as an integer: the value itself for a single integer column,
+    /// and otherwise the id of the encoded key.
     keys: Vec<i64>,
     /// Whether each row's key is non-NULL. Rows with a NULL key match nothing.
     has_key: Vec<bool>,
-    /// The ids of the encoded keys, or `None` if the key is a single integer column.
+    /// The dictionary that maps encoded join keys to integer ids, or `None` if the key is a single
+    /// integer column and needs no mapping.
     key_ids: Option<KeyTable>,
     /// The minimum and maximum key, or `None` if there is no non-NULL key.
     range: Option<(i64, i64)>,
     slots: Slots,
-    /// For each row, the link to the next row in the same slot.
+    /// The hash chains: for each build row, the index plus one of the next row in the same slot, or
+    /// [`NO_LINK`] at the end of a chain.
     next: Vec<u32>,
-    /// The index of the first linked row. Rows are linked from last to first.
+    /// The progress of building the hash chains. Rows are inserted from last to first, and those
+    /// from this index onward are already in their chains.
     linked: usize,
     /// Whether any slot has more than one row.
     has_chains: bool,
@@ -67,7 +71,8 @@ enum Slots {
 #[derive(Default)]
 pub struct Probe {
     keys: Vec<i64>,
-    /// For each left row, the link to the next right row to test.
+    /// For each left row, the position in its hash chain: the index plus one of the next right row
+    /// to test, or [`NO_LINK`] if none remains.
     next: Vec<u32>,
     /// The index of the current left row. Earlier rows are finished.
     row: usize,
@@ -212,7 +217,8 @@ impl BuildTable {
         Ok(Probe { keys, next, row: 0, has_match: false })
     }
 
-    /// Tests up to `limit` candidates and returns the pairs with equal keys. With `keeps_left`, an
+    /// Continues `probe` by testing up to `limit` candidate right rows, and returns the (left,
+    /// right) row indexes of those with equal keys. With `keeps_left`, as in a left outer join, an
     /// unmatched left row is paired with [`NO_ROW`].
     pub fn next_pairs(&self, probe: &mut Probe, keeps_left: bool, limit: usize) -> RowPairs {
         let (mut left, mut right) = (Vec::with_capacity(limit), Vec::with_capacity(limit));

@@ -25,8 +25,8 @@ pub struct JoinMatcher<'p> {
     matched: Vec<bool>,
     /// The joined rows that have not been returned yet.
     pub ready: VecDeque<Row>,
-    /// The size in bytes of the left rows in `ready`. Right rows are not counted, because they stay
-    /// in memory anyway.
+    /// The size in bytes of the left-side values in the buffered output rows. Right-side values are
+    /// not counted, because they stay in memory anyway.
     ready_bytes: usize,
     deferred_error: DeferredError,
     /// Whether the unmatched right rows have been emitted.
@@ -78,8 +78,9 @@ impl<'p> JoinMatcher<'p> {
         self.current = Some(ProbeRow { row, next: 0, has_match: false });
     }
 
-    /// Joins the current left row with up to one batch of its `count` candidates. `candidate` maps
-    /// a candidate number to an index into `right`.
+    /// Tests the current left row against up to one batch of its `count` candidate right rows, and
+    /// buffers the joined rows. `candidate` maps a number in `0..count` to the index of a right
+    /// row.
     pub fn join(
         &mut self,
         count: usize,

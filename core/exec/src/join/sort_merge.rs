@@ -26,8 +26,7 @@ use crate::external_sort::{SortedRows, Sorter};
 use crate::memory::row_bytes;
 use crate::operator::{BATCH_ROWS, Row};
 
-/// The first byte of a sort key. A join key that contains a NULL is encoded as this byte alone, and
-/// matches nothing.
+/// The one-byte sort key of a row whose join key contains a NULL. Such a row matches nothing.
 const NULL: u8 = 0;
 const NOT_NULL: u8 = 1;
 
@@ -41,7 +40,7 @@ pub struct SortMergeJoin<'p> {
     matcher: JoinMatcher<'p>,
     /// The bytes reserved for the right rows in `matcher`.
     bytes: usize,
-    /// The current key.
+    /// The encoded join key whose rows are currently being merged.
     key: Datum,
     /// A scratch buffer for encoding keys.
     key_buffer: Vec<u8>,

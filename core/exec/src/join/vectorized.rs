@@ -38,11 +38,12 @@ pub struct VectorizedHashJoin<'p> {
     table: BuildTable,
     /// The columns of the current left batch.
     batch: Vec<Rc<Vector>>,
-    /// The maximum number of pairs per output batch. It is lower for wide rows, because their
-    /// values are copied for each pair.
+    /// The maximum number of joined rows per output batch. It is lower for wide rows, because their
+    /// values are copied into each joined row.
     pairs_max: usize,
     probe: Probe,
-    /// The pairs that must be processed one at a time, and the number processed so far.
+    /// The matched (left, right) row indexes of a batch that fell back to row-at-a-time processing,
+    /// and the number of those pairs processed so far.
     pending_pairs: Option<(RowPairs, usize)>,
     /// The bytes reserved for the build table.
     bytes: usize,
@@ -66,8 +67,8 @@ enum FallbackSource {
     Done,
 }
 
-/// The number of rows that are linked into hash chains per row of the slice's budget, because
-/// linking is cheaper than reading.
+/// The number of build rows that can be inserted into hash chains for the time slice cost of
+/// reading one row.
 const LINKS_PER_ROW: usize = 8;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -317,7 +318,8 @@ impl<'p> VectorizedHashJoin<'p> {
         Batch::joined(JoinedRows { left, right, pairs })
     }
 
-    /// Filters and materializes the pending pairs one at a time, until the slice runs out.
+    /// Applies the join filter to the matched row pairs of a batch that fell back to row-at-a-time
+    /// processing, and builds their output rows, until the time slice runs out.
     fn process_pairs(
         &mut self,
         columns: &[ColumnIndex],

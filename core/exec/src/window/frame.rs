@@ -155,8 +155,9 @@ impl Partition {
         Ok(self.apply_exclusion(start..end, frame.exclusion, position))
     }
 
-    /// Returns the row or peer group that is `distance` before or after `position`. If that is
-    /// outside the partition, returns an empty range at the corresponding end.
+    /// Returns the row indexes of the row or peer group, depending on `unit`, that is `distance`
+    /// after `position` if `follows` is set, and before it otherwise. If that is outside the
+    /// partition, returns an empty range at the corresponding end.
     fn at_offset(
         &self,
         position: WindowPosition,
