@@ -8,8 +8,10 @@ use super::tree::Expr;
 /// The aggregates whose result is one of their input values.
 const SELECTING_AGGREGATES: [&str; 4] = ["min", "max", "mode", "percentile_disc"];
 
-/// Replaces the last argument with its ordinal if it is an enum and aggregate `name` returns enum
-/// values. Returns the aggregate's result type in that case, and otherwise `None`.
+/// Prepares a call of the aggregate `name` over an enum by replacing its last argument with the
+/// value's integer ordinal. Returns the enum or enum array type to which the aggregate's result
+/// must be cast back. Returns `None`, changing nothing, if the argument is not an enum or the
+/// aggregate does not return enum values.
 pub fn rewrite_aggregate_args(name: &str, args: &mut [Expr]) -> Option<SqlType> {
     let has_fraction_array = args.len() > 1 && args[0].ty().element().is_some();
     let last = args.last_mut()?;

@@ -88,8 +88,9 @@ fn fold_node(expr: &mut Expr) -> SqlResult<()> {
     Ok(())
 }
 
-/// Returns whether PostgreSQL would raise `error` during planning. It checks domain constraints
-/// later, and it does not have Basalt's limits.
+/// Returns whether PostgreSQL would also raise `error` while folding constants. That excludes
+/// domain constraint violations, which PostgreSQL detects at execution time, and errors from
+/// Basalt's own resource limits.
 fn is_planning_error(error: &SqlError) -> bool {
     !matches!(
         error.state,
@@ -143,8 +144,9 @@ fn may_replace(value: &Datum, expr: &Expr) -> bool {
     value.memory_bytes() <= GROWTH_BYTES_MAX + constants.map(Datum::memory_bytes).sum::<usize>()
 }
 
-/// Simplifies an AND or OR by dropping neutral constants. A constant equal to `decisive` replaces
-/// all operands.
+/// Simplifies the operands of an AND (`decisive` is false) or an OR (`decisive` is true). A boolean
+/// constant equal to `decisive` determines the result and replaces all operands. The opposite
+/// constant has no effect and is dropped.
 fn fold_junction(operands: &mut Vec<Expr>, decisive: bool) {
     let is = |e: &Expr, wanted: bool| e.as_constant() == Some(&Datum::Bool(wanted));
     if operands.iter().any(|e| is(e, decisive)) {
@@ -179,8 +181,8 @@ mod tests {
         assert_eq!(now.clone().fold(), now);
     }
 
-    /// A value that would make the plan much larger than the query text is computed at execution
-    /// time.
+    /// Checks that constant folding skips a call whose result would make the plan much larger than
+    /// the query text.
     #[test]
     fn long_values_are_not_folded() {
         let mut b = ExprBuilder::default();

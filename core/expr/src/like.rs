@@ -181,7 +181,8 @@ mod tests {
         assert_eq!(escape_character("ab").unwrap_err().message, "invalid escape string");
     }
 
-    /// The text has the maximum value size, and the segment nearly matches at every position.
+    /// Checks that matching stays fast in the worst case: a text of the maximum value size and a
+    /// long pattern that nearly matches at every position.
     #[test]
     fn long_patterns_take_linear_time() {
         let text = "a".repeat(basalt_base::limits::VALUE_BYTES_MAX);

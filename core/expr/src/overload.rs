@@ -168,9 +168,10 @@ pub enum OverloadChoice<T> {
     Ambiguous,
 }
 
-/// Selects among `candidates`, each paired with its parameter types, by the rules in the module
-/// documentation. `given` has the actual argument types, and `assumed` has the types to use for the
-/// exact match of rule 1.
+/// Selects the overload that best matches the `given` argument types, by PostgreSQL's type
+/// resolution rules. Each candidate is paired with its parameter types. `assumed` replaces `given`
+/// in the initial search for an exact match, where an untyped operand of an operator is assumed to
+/// have the other operand's type.
 pub fn choose_overload<T>(
     candidates: Vec<(T, Vec<SqlType>)>,
     given: &[SqlType],
@@ -226,7 +227,9 @@ fn keep_best<T>(remaining: &mut Vec<(T, Vec<SqlType>)>, score: impl Fn(&[SqlType
     remaining.retain(|(_, wanted)| Some(score(wanted)) == best);
 }
 
-/// Applies rule 4. Keeps all candidates if the type categories do not decide.
+/// Narrows the `remaining` overloads by choosing a type category for each untyped argument: the
+/// string category if any overload accepts it, and otherwise the one category that all of them
+/// accept. Keeps all overloads if no category can be chosen.
 fn keep_by_category<T>(remaining: &mut Vec<(T, Vec<SqlType>)>, given: &[SqlType]) {
     let unknown = (0..given.len()).filter(|k| given[*k] == SqlType::Unknown);
     let mut wanted_categories = Vec::new();
@@ -256,7 +259,9 @@ fn keep_by_category<T>(remaining: &mut Vec<(T, Vec<SqlType>)>, given: &[SqlType]
     }
 }
 
-/// Applies rule 5, but only if it leaves exactly one candidate.
+/// Breaks a tie between the `remaining` overloads by assuming that untyped arguments have the same
+/// type as all the typed ones. Has no effect unless exactly one overload accepts that type in every
+/// position.
 fn keep_by_assumption<T>(remaining: &mut Vec<(T, Vec<SqlType>)>, given: &[SqlType]) {
     let mut known = given.iter().copied().filter(|t| *t != SqlType::Unknown);
     let Some(first) = known.next() else { return };
@@ -311,7 +316,7 @@ mod tests {
         }
     }
 
-    /// The expected overloads are the ones that PostgreSQL 15 selects.
+    /// Checks that operator resolution selects the same overloads as PostgreSQL 15.
     #[test]
     fn operators() {
         for (name, left, right, expected) in [

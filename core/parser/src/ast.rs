@@ -235,8 +235,8 @@ pub enum TypeChange {
     AddValue {
         label: String,
         if_not_exists: bool,
-        /// The neighboring label, with true for `BEFORE` and false for `AFTER`. `None` appends the
-        /// new label.
+        /// The existing enum label next to which the new one is inserted, with true for `BEFORE`
+        /// and false for `AFTER`. `None` appends the new label.
         next_to: Option<(bool, String)>,
     },
     RenameValue {
@@ -442,8 +442,8 @@ pub enum SessionStmt {
     Close {
         name: Option<String>,
     },
-    /// `PREPARE`. The ranges in this and the following variants are byte ranges in the statement
-    /// text.
+    /// `PREPARE`, which creates a named prepared statement. Its query is given as a byte range in
+    /// the statement text.
     Prepare {
         name: String,
         types: Vec<ast::DataType>,

@@ -482,8 +482,9 @@ fn parse_between_symmetry(parser: &mut Parser, left: &Expr) -> Option<Result<Exp
     }))
 }
 
-/// Returns the nonassociative level of the top operator of `expr` if `expr` ends with an operand of
-/// that operator. Another operator of the same level must not follow.
+/// Returns the precedence level of the top operator of `expr` if that operator is nonassociative
+/// and `expr` ends with its right operand, and `None` otherwise. Used to reject chains such as
+/// `a < b < c`.
 fn trailing_level(expr: &Expr) -> Option<NonAssocLevel> {
     use BinaryOperator as B;
     match expr {
@@ -544,8 +545,9 @@ fn plain_operand(parser: &mut Parser) -> Option<Result<Expr, ParserError>> {
     }
 }
 
-/// Returns whether `token` shows that the preceding word is a simple identifier, rather than a
-/// function name or the type of a typed literal. A period does not, because of `s.t[] '{}'`.
+/// Returns whether a word followed by `token` must be a simple identifier, rather than a function
+/// name or the type of a typed literal. This is false for a period, which can continue a qualified
+/// type name, as in `s.t[] '{}'`.
 fn ends_name(token: &Token) -> bool {
     matches!(
         token,

@@ -91,8 +91,8 @@ const RECURSION_MAX: usize = 104;
 /// without parsing it.
 const NESTING_MAX: usize = 2 * RECURSION_MAX;
 
-/// The maximum number of tokens in a statement, assuming that each `BETWEEN SYMMETRIC` doubles
-/// them.
+/// The maximum estimated number of tokens after expanding `BETWEEN SYMMETRIC`. Each expansion
+/// duplicates its operands, so nested uses would otherwise grow the AST exponentially.
 const SYMMETRIC_TOKENS_MAX: u128 = 1 << 22;
 /// The maximum number of joins in a statement for which unparenthesized nested joins
 /// (`a JOIN b JOIN c ON … ON …`) are accepted.
@@ -293,7 +293,8 @@ struct NestingLevel {
     operators: usize,
     /// The depth of the deepest parenthesized group since the last comma.
     deepest: usize,
-    /// The greatest depth of the list items before the last comma, excluding set operations.
+    /// The greatest expression depth among the completed items of the current comma-separated list.
+    /// Set operations are counted separately.
     previous_depth: usize,
 }
 

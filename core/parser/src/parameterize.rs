@@ -39,8 +39,8 @@ pub struct Parameterized {
 const TEXT_BYTES_MAX: usize = 2_048;
 const CONSTANTS_MAX: usize = 64;
 
-/// Keywords that disable parameterization, because their statements match expressions against each
-/// other or use numbers as type modifiers.
+/// Keywords whose presence prevents replacing a statement's literals with parameters. Such
+/// statements either need repeated expressions to stay identical, or use numbers as type modifiers.
 const DISABLING_KEYWORDS: &[&str] = &[
     "ARRAY",
     "CAST",
@@ -64,7 +64,8 @@ const DISABLING_KEYWORDS: &[&str] = &[
 /// Keywords after which no literal is replaced, because numbers may be output positions or row
 /// counts.
 const STOP_KEYWORDS: &[&str] = &["FETCH", "FOR", "LIMIT", "OFFSET", "ORDER"];
-/// Keywords that are not column names and may be followed by one.
+/// Keywords after which an operand is expected, so that the scanner takes the next word for a
+/// column name rather than an alias.
 const OPERAND_PREFIX_KEYWORDS: &[&str] = &[
     "ALL",
     "AND",
@@ -580,7 +581,8 @@ mod tests {
     ];
 
     proptest! {
-        /// For any input, substituting the literals back reproduces the original tokens.
+        /// Checks that, for any input, substituting the extracted literals for the parameters
+        /// reproduces the original tokens.
         #[test]
         fn parameterization_preserves_tokens(
             start in prop::sample::select(&["SELECT", "INSERT INTO t VALUES (", "UPDATE t SET a ="][..]),

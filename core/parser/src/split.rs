@@ -264,9 +264,9 @@ mod tests {
     }
 
     proptest! {
-        /// The splitter agrees with sqlparser on texts built from constructs that can hide a
-        /// semicolon. Operators are excluded, because sqlparser treats a comment opener as part of
-        /// a preceding operator.
+        /// Checks that the splitter finds as many statements as sqlparser's tokenizer, on texts
+        /// built from constructs that can hide a semicolon. Operators are excluded, because
+        /// sqlparser treats a comment opener as part of a preceding operator.
         #[test]
         fn splitter_agrees_with_tokenizer(
             parts in prop::collection::vec(

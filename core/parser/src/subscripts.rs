@@ -21,7 +21,8 @@ use crate::span::Source;
 
 const SENTINEL_PREFIX: char = '$';
 
-/// Rewrites the subscripts of each assignment target in a `SET` clause to an encoded name part.
+/// Rewrites each subscripted target in a `SET` clause, which sqlparser cannot parse, to a qualified
+/// name: `a[2] = 7` becomes `a."$[2]" = 7`. [`decode_target`] recovers the subscripts.
 pub fn encode_targets(tokens: Vec<TokenWithSpan>, source: &Source<'_>) -> Vec<TokenWithSpan> {
     let has = |wanted: &dyn Fn(&TokenWithSpan) -> bool| tokens.iter().any(wanted);
     if !has(&|token| token.token == Token::LBracket) || !has(&|token| is_word(token, "SET")) {

@@ -98,7 +98,8 @@ fn precedence_script() {
     });
 }
 
-/// Printing must round-trip, because column defaults are stored as printed text.
+/// Checks that a printed expression parses back to the same expression, because column defaults are
+/// stored as printed text.
 #[test]
 fn printed_expressions_round_trip() {
     let script = include_str!("golden/precedence.txt");
@@ -196,8 +197,8 @@ proptest! {
     }
 }
 
-/// The fast path for operands in [`crate::dialect`] gives the same result as sqlparser, including
-/// for inputs that only look like simple operands.
+/// Checks that the dialect's fast path for literals and identifiers gives the same result as
+/// sqlparser, including for inputs that only look like simple operands.
 #[test]
 fn operand_fast_path_matches_sqlparser() {
     let operands = [

@@ -14,7 +14,7 @@ use bytes::BufMut;
 
 use super::{Format, Severity};
 
-/// The tag of `ParameterStatus`. This tag and the next are public so that callers can find these
+/// The type byte of a `ParameterStatus` message. It is public so that callers can find such
 /// messages in encoded output.
 pub const PARAMETER_STATUS: u8 = b'S';
 pub const READY_FOR_QUERY: u8 = b'Z';
@@ -551,7 +551,8 @@ mod tests {
         assert_same_encoding(|out| error_response(out, Severity::Error, &error), &theirs);
     }
 
-    /// Drivers check for this routine name to decide whether to prepare the statement again.
+    /// Checks that the error for a changed cached plan includes PostgreSQL's routine name, which
+    /// drivers use to decide whether to prepare the statement again.
     #[test]
     fn plan_changed_error_includes_routine_name() {
         let theirs = response::ErrorResponse::new(vec![
@@ -581,7 +582,8 @@ mod tests {
         assert_eq!(&out[..], b"before");
     }
 
-    /// Counts that do not fit in 16 bits are rejected before anything is written.
+    /// Checks that a column or parameter count that does not fit in 16 bits is rejected before
+    /// anything is written.
     #[test]
     fn oversized_counts_are_rejected() {
         let mut out = Vec::new();

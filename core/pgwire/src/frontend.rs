@@ -82,7 +82,8 @@ impl Formats<'_> {
         self.0.len() / 2
     }
 
-    /// Returns whether the number of codes is valid for `values` values.
+    /// Returns whether this list of format codes can describe `values` values: it must have no
+    /// codes, one code, or one code per value.
     #[inline]
     pub fn is_valid_for(self, values: usize) -> bool {
         self.count() <= 1 || self.count() == values

@@ -24,14 +24,16 @@ use super::physical::{Access, BoundExpr, Buckets, RangeExprs};
 /// An access path and the conditions that it enforces.
 pub struct AccessPath {
     pub access: Access,
-    /// The positions of the conditions that the path enforces, which need no filter.
+    /// The indexes, in the scan's list of conditions, of the conditions that every row found by
+    /// this path satisfies. They need not be rechecked by a filter.
     pub enforced: Vec<usize>,
 }
 
 /// The maximum length of an IN list that can be used for key lookups.
 const KEYS_MAX: usize = 1_000;
 
-/// The maximum length of an IN list for which every bucket is searched once per value.
+/// The maximum length of an IN list for a primary key scan that is not confined to one bucket. The
+/// limit is low because such a scan searches every bucket once per value.
 const VALUES_IN_ALL_BUCKETS_MAX: usize = 16;
 
 /// The sargable conditions of a scan, that is, the conditions that can bound a key.
@@ -42,7 +44,7 @@ struct SargableConditions<'c> {
 
 /// A condition that restricts a column to a list of values.
 struct ListCondition<'c> {
-    /// The position of the condition in the scan's list.
+    /// The index of this condition in the scan's list of `WHERE` conjuncts.
     at: usize,
     column: ColumnIndex,
     /// The allowed values. An array stands for its elements.
@@ -51,7 +53,7 @@ struct ListCondition<'c> {
 
 /// A condition that compares a column with a row-independent value.
 struct ColumnBound<'c> {
-    /// The position of the condition in the scan's list.
+    /// The index of this condition in the scan's list of `WHERE` conjuncts.
     at: usize,
     column: ColumnIndex,
     op: CompareOp,
@@ -62,7 +64,8 @@ struct ColumnBound<'c> {
 const ALL_BUCKETS_COST: f64 = 1_000.0;
 
 /// Returns the cost of finding the rows that satisfy `conditions`, in units of one point lookup.
-/// Returns `None` if no access path has an equality prefix.
+/// Returns `None` if the chosen access path is a full scan or has no equality on its first key
+/// column.
 pub fn lookup_cost(table: &TableDef, conditions: &[Expr]) -> Option<f64> {
     let (range, cost) = match choose(table, conditions).access {
         Access::Get { .. } => return Some(1.0),
@@ -341,8 +344,8 @@ fn one_bucket(table: &TableDef, bounds: &[ColumnBound<'_>]) -> Option<Buckets> {
     values.map(Buckets::One)
 }
 
-/// Returns whether the range's value list, if any, is known to be short enough to search every
-/// bucket once per value.
+/// Returns whether the IN list of a primary key range, if it has one, is known to be short enough
+/// for a scan of all buckets, which searches each bucket once per value.
 fn fits_all_buckets(table: &TableDef, range: &RangeExprs) -> bool {
     let Some(column) = table.primary_key.get(range.equal.len()) else { return true };
     let ty = table.columns[usize::from(*column)].ty;

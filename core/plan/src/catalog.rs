@@ -72,7 +72,8 @@ impl Relation {
 /// Read access to one version of the schema. Names must already be case-folded and unquoted.
 pub trait Catalog {
     fn version(&self) -> CatalogVersion;
-    /// Returns the operable table or the virtual table with this name.
+    /// Returns the stored or virtual table with this name, or `None` if no such table is available
+    /// to statements.
     fn relation(&self, schema: &str, name: &str) -> Option<Relation>;
     /// Returns the user-defined type with this name.
     fn user_type(&self, schema: &str, name: &str) -> Option<Arc<TypeDef>>;

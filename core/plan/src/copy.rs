@@ -98,8 +98,9 @@ pub enum CopyHeader {
 }
 
 impl CopyPages {
-    /// Returns the query for the next `rows` rows. Except on the first page, the parameters hold
-    /// the last key sent, and `end` optionally bounds the first key column.
+    /// Returns the `SELECT` that reads the next page of at most `rows` rows in primary key order.
+    /// If `is_continuation` is set, the query resumes after the key passed in its parameters, and
+    /// `end` is an optional inclusive upper bound on the first key column.
     pub fn statement(&self, is_continuation: bool, end: Option<i64>, rows: u64) -> String {
         let CopyPages { select, key } = self;
         let order = key.join(", ");

@@ -39,8 +39,8 @@ impl Prepared {
 }
 
 struct FragmentPlanner {
-    /// The number of parameters whose values are known before the plan runs. Higher ones are
-    /// correlated.
+    /// The number of parameters whose values are known before the plan runs and can therefore be
+    /// sent with a fragment. Parameters with higher indexes take their values from an outer row.
     known_params: usize,
     fragments: usize,
 }

@@ -73,9 +73,9 @@ pub struct Prepared {
     pub plan: Plan,
     /// The resolved types of `$1`, `$2` and so on.
     pub params: Vec<SqlType>,
-    /// Whether the plan could be worse than one for literal constants, because a parameter is cast
-    /// or an index is defined with a constant. A literal would be converted once and might match an
-    /// index.
+    /// Whether this plan may be slower than a plan for the same statement with literals in place of
+    /// its parameters. That is the case if a parameter must be cast at run time, or if an index
+    /// definition contains a constant, which only a literal can match.
     pub converts_params: bool,
     /// The result columns, or `None` if the statement returns no rows.
     pub columns: Option<Vec<ResultColumn>>,
@@ -349,8 +349,9 @@ pub struct Insert {
 /// constraint.
 #[derive(Clone, Debug)]
 pub struct RowCheckStep {
-    /// The generated column that receives the value of `condition`, or `None` for a constraint.
-    /// Generated columns come first in a list and have no name.
+    /// The generated column that this step computes by evaluating `condition`, or `None` if the
+    /// step checks a constraint. Steps for generated columns run before constraints and have an
+    /// empty `name`.
     pub generates: Option<ColumnIndex>,
     /// The constraint name. Empty for a domain's NOT NULL.
     pub name: String,

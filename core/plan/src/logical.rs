@@ -106,15 +106,16 @@ pub struct Series {
     pub ty: SqlType,
 }
 
-/// The first parameter number that identifies the working table of a recursive CTE. It is above all
-/// value parameters.
+/// The first of the parameter numbers reserved for the working tables of recursive CTEs, which hold
+/// the rows of the previous iteration. It is higher than the number of any parameter that holds a
+/// value.
 pub const WORKING_TABLE: usize = 1 << 22;
 
 /// A reference to a CTE that is evaluated once, however often it is referenced.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CteScan {
-    /// The parameter number that identifies the CTE, assigned like that of any uncorrelated
-    /// subquery.
+    /// The number of the parameter under which the CTE's materialized rows are stored. CTEs and
+    /// uncorrelated subqueries share one numbering.
     pub param: usize,
     pub name: String,
     pub columns: Vec<(String, SqlType)>,
@@ -174,10 +175,11 @@ pub struct Mark {
     /// The correlated parameters, bound from each input row. If there are none, the subquery runs
     /// once.
     pub arguments: Vec<CorrelatedParam>,
-    /// A condition over the input row. If it is false, the mark column is unused and the subquery
-    /// need not run.
+    /// The condition, over the input row, under which the subquery's result is needed, as for a
+    /// subquery in a CASE branch. The subquery need not run for rows where it is false. `None`
+    /// means that the result is always needed.
     pub guard: Option<Expr>,
-    /// The type of the mark column.
+    /// The type of the appended column that holds the subquery's result.
     pub ty: SqlType,
 }
 

@@ -181,8 +181,9 @@ fn lower_limit(input: Logical, limit: Option<Expr>, offset: Option<Expr>) -> Phy
     Physical::Limit { input, limit, offset }
 }
 
-/// Returns the top-N slot of the sort below a LIMIT, if the nodes between them preserve the number
-/// and order of rows.
+/// Finds the sort that feeds a LIMIT and returns its `top` field, so that the caller can make it a
+/// top-N sort. Returns `None` unless `plan` is a sort, possibly below nodes that preserve the
+/// number and order of rows.
 fn top_of_sort(plan: &mut Physical) -> Option<&mut Option<TopN>> {
     match plan {
         Physical::Sort { top, .. } => Some(top),

@@ -140,12 +140,13 @@ pub enum Buckets {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct RangeExprs {
     pub equal: Vec<Expr>,
-    /// The allowed values of the next column, where an array stands for its elements. If this is
-    /// not empty, there are no bounds.
+    /// The IN list for the first key column after the equality prefix. An array stands for its
+    /// elements. If the list is not empty, the range has no lower or upper bound.
     pub in_list: Vec<Expr>,
     pub lower: Option<BoundExpr>,
     pub upper: Option<BoundExpr>,
-    /// Whether NULLs in the next column are excluded, as they also are by any bound.
+    /// Whether the range excludes keys that have NULL in the first column after the equality
+    /// prefix. A lower or upper bound excludes such keys too.
     pub is_not_null: bool,
 }
 
@@ -238,7 +239,7 @@ pub struct MarkJoin {
     pub kind: MarkKind,
     pub arguments: Vec<CorrelatedParam>,
     pub guard: Option<Expr>,
-    /// The position of the appended column.
+    /// The position in the output row of the appended column that holds the subquery's result.
     pub column: usize,
     /// Whether the subquery is volatile, so that the number of executions is observable.
     pub is_volatile: bool,

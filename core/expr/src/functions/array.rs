@@ -376,7 +376,9 @@ fn contains_all(args: &[Datum], container: usize, contained: usize) -> SqlResult
     Ok(Datum::Bool(wanted.iter().all(is_contained)))
 }
 
-/// Maps each option, written as `name=value` or just `name`, to the part that `part` selects.
+/// Converts an array of options, each written as `name=value` or just `name`, to an array of their
+/// names or values. `part` receives an option's name and value and returns the text to output, or
+/// `None` for NULL.
 fn options(
     args: &[Datum],
     part: for<'a> fn(&'a str, Option<&'a str>) -> Option<&'a str>,
@@ -426,8 +428,9 @@ fn dimension_length(args: &[Datum]) -> SqlResult<Option<usize>> {
     Ok(dimension.and_then(|dimension| lengths.get(dimension).copied()))
 }
 
-/// Returns a bound computed from the length of the requested dimension, or NULL if the dimension
-/// does not exist.
+/// Returns the lower or upper bound of an array dimension, which `from_length` computes from the
+/// dimension's length. `args` holds the array and the dimension number. The result is NULL if the
+/// dimension does not exist.
 fn bound(args: &[Datum], from_length: fn(usize) -> usize) -> SqlResult<Datum> {
     dimension_length(args)?.map_or(Ok(Datum::Null), |length| count(from_length(length)))
 }

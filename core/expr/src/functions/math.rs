@@ -360,7 +360,9 @@ fn float_power(args: &[Datum]) -> SqlResult<Datum> {
     Ok(Datum::Float8(result))
 }
 
-/// Checks `result` for overflow and underflow, provided that all `arguments` were finite.
+/// Fails with an overflow error if `result` is infinite, or with an underflow error if it is zero
+/// and `may_be_zero` is false. Any result is accepted if one of the operation's `arguments` was
+/// infinite or NaN.
 fn check_finite(result: f64, arguments: &[f64], may_be_zero: bool) -> SqlResult<()> {
     let finite = arguments.iter().all(|argument| argument.is_finite());
     if finite && result.is_infinite() {

@@ -69,8 +69,8 @@ struct SubexprProps {
 }
 
 impl SubexprProps {
-    /// Combines the properties of two subexpressions. The first one that has a preference
-    /// determines the greediness.
+    /// Returns the properties of this subexpression combined with `other`. The result is greedy or
+    /// non-greedy like the first of the two that specifies either.
     fn and(self, other: SubexprProps) -> SubexprProps {
         let differ = self.prefers.zip(other.prefers).is_some_and(|(a, b)| a != b);
         SubexprProps {
@@ -223,7 +223,8 @@ impl Subexpr {
         self.automata.get(Direction::Forward)?.reach(text, span, &from, budget)
     }
 
-    /// Returns the preferred (longest or shortest) position among the `ends` that are `allowed`.
+    /// Chooses where this subexpression's match ends, among the positions in both `ends` and
+    /// `allowed`: the last one if it is greedy, and the first one otherwise.
     fn choose(&self, ends: &Positions, allowed: &Positions) -> SqlResult<usize> {
         let mut ends = ends.iter().filter(|at| allowed.contains(*at));
         let chosen = if self.prefers_short() { ends.next() } else { ends.next_back() };

@@ -167,9 +167,11 @@ pub struct Matches<'r> {
     regex: &'r Regex,
     matcher: &'r Matcher,
     text: &'r str,
-    /// The cached result of [`Matcher::evaluate_lookarounds`].
+    /// For each lookahead or lookbehind constraint of the pattern, the positions in the text at
+    /// which it holds. Computed on first use.
     lookarounds: OnceCell<Vec<Positions>>,
-    /// The start positions of all matches, computed once if the DFA gives up.
+    /// The start positions of all matches in the text. They are computed once, and only if the
+    /// faster DFA search cannot handle the pattern or text.
     starts: OnceCell<Positions>,
 }
 

@@ -13,7 +13,8 @@ use basalt_base::{SqlError, SqlResult, SqlState};
 /// Translates a `SIMILAR TO` pattern to an anchored regular expression. An empty `escape` disables
 /// escaping.
 ///
-/// Errors: 22025 if `escape` has more than one character; 2200C for more than two separators.
+/// Errors: 22025 if `escape` has more than one character; 2200C if the pattern has more than two
+/// escaped double quotes, which delimit the part that `substring` returns.
 pub fn similar_to_regex(pattern: &str, escape: &str) -> SqlResult<String> {
     let mut escape = escape.chars();
     let (escape, None) = (escape.next(), escape.next()) else {
@@ -66,7 +67,7 @@ fn too_many_separators() -> SqlError {
 mod tests {
     use super::*;
 
-    /// The expected results are from PostgreSQL 15's `similar_to_escape`.
+    /// Checks that patterns are translated as by PostgreSQL 15's `similar_to_escape`.
     #[test]
     fn patterns_become_regular_expressions() {
         for (pattern, escape, expected) in [

@@ -18,7 +18,7 @@ fn match_result(text: &str, pattern: &str) -> String {
     }
 }
 
-/// The expected results are PostgreSQL 15's for `text ~ pattern`.
+/// Checks that `text ~ pattern` gives the same results as in PostgreSQL 15.
 #[test]
 fn patterns() {
     for (text, pattern, expected) in [
@@ -119,8 +119,8 @@ fn describe_first_match(text: &str, pattern: &str) -> String {
     format!("{} {} {shown}", span.start + 1, span.end + 1)
 }
 
-/// The golden file has randomly generated patterns with PostgreSQL 15's results: the start and end
-/// from `regexp_instr`, and the captures from `regexp_match`.
+/// Checks match positions and captures against a golden file of randomly generated patterns, whose
+/// expected results come from PostgreSQL 15's `regexp_instr` and `regexp_match`.
 #[test]
 fn matches_and_captures_agree_with_postgresql() {
     let script = include_str!("../golden/regex.txt");
@@ -196,7 +196,8 @@ fn a_statement_compiles_a_pattern_once() {
 }
 
 proptest! {
-    /// Replacing `a` with `é` switches from the ASCII matcher to the Unicode one, which must agree.
+    /// Checks that the ASCII and Unicode matchers give the same results. The test replaces `a` with
+    /// `é` to select the Unicode matcher.
     #[test]
     fn ascii_and_unicode_matchers_agree(
         text in "[ab ]{0,8}",

@@ -7,8 +7,8 @@ use basalt_types::{Datum, SqlType};
 
 use crate::Expr;
 
-/// Evaluates an enum support function whose first argument has type `ty` to a constant. Returns
-/// `None` for any other function.
+/// Evaluates a call of `enum_first`, `enum_last` or `enum_range` for the enum type `ty`, and
+/// returns the result as a constant. Returns `None` for any other function.
 pub(super) fn call(name: &str, ty: EnumType, args: &[Expr]) -> SqlResult<Option<Expr>> {
     let constant =
         |value: Option<Datum>| Expr::constant(value.unwrap_or(Datum::Null), SqlType::Enum(ty));

@@ -13,7 +13,7 @@ use crate::functions::json::{PAIR, RECORD, RECORD_TYPE, TO_ELEMENT, TO_JSON, TO_
 use crate::tree::Expr;
 
 const ARRAY_TO_JSON: u32 = 3153;
-/// The two-argument `array_to_json`, which can put each element on its own line.
+/// The OID of `array_to_json(array, pretty)`, which can put each element on its own line.
 const ARRAY_TO_LINES: u32 = 3154;
 const BUILD_ARRAY: [u32; 2] = [3198, 3271];
 const BUILD_OBJECT: [u32; 2] = [3200, 3273];
@@ -130,7 +130,8 @@ impl ExprBuilder {
         }
     }
 
-    /// Builds a row in the form that the JSON functions expect, from column names and values.
+    /// Builds an expression that renders `columns`, given as (name, value) pairs, as a JSON object,
+    /// like `row_to_json`.
     pub fn json_record(&mut self, columns: Vec<(String, Expr)>) -> SqlResult<Expr> {
         let mut args = Vec::with_capacity(columns.len() * 2);
         for (name, value) in columns {

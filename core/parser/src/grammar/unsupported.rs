@@ -64,8 +64,9 @@ const OBJECTS: &[&str] = &[
     "USER MAPPING IF",
 ];
 
-/// Unsupported clauses, as (leading keywords of the statement, tokens among which the syntax error
-/// occurs, feature name). `_` matches any token.
+/// The clauses for which a syntax error is reported as an unsupported feature instead. Each entry
+/// holds the statement's leading keywords, the token sequence within which the syntax error must
+/// occur, and the feature name for the message. `_` matches any token.
 const CLAUSES: &[(&str, &str, &str)] = &[
     ("ALTER TABLE", "COLLATE _", "ALTER COLUMN … COLLATE"),
     ("ALTER TABLE", "SET STATISTICS", "SET STATISTICS"),
@@ -178,8 +179,9 @@ const CLAUSES: &[(&str, &str, &str)] = &[
     ("", "OPERATOR ( _ . _ )", "prefix OPERATOR(…)"),
 ];
 
-/// Like [`CLAUSES`], for constructs with their own grammar, where the syntax error may occur
-/// anywhere after the listed tokens.
+/// The unsupported constructs that have their own grammar, such as `XMLTABLE (…)`. A syntax error
+/// anywhere after the opening tokens is reported as an unsupported feature. Each entry holds the
+/// statement's leading keywords, the opening tokens and the feature name.
 const OPENINGS: &[(&str, &str, &str)] = &[
     ("CREATE", "PARTITION OF", "partitioning"),
     ("CREATE", ") PARTITION BY", "partitioning"),

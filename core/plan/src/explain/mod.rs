@@ -124,10 +124,11 @@ pub fn analyze_lines(prepared: &Prepared, actual: &Instrumentation, rows: u64) -
     lines
 }
 
-/// The origin of a node's rows, which determines whether it shows a motion.
+/// The source of an EXPLAIN node's rows. It determines whether the node shows a `Motion` line,
+/// which marks rows sent from the replica sets to the coordinator.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum RowOrigin {
-    /// The node's children.
+    /// The rows are computed from the node's children on the same instance.
     Children,
     /// A table scan, whose rows are gathered if several replica sets participate.
     Table,

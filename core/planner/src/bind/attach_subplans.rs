@@ -27,7 +27,9 @@ use super::subquery::PendingMark;
 use super::window::PendingWindow;
 use super::{AGGREGATE_COLUMN, ExprBinder, MARK_COLUMN, SET_COLUMN, WINDOW_COLUMN};
 
-/// The mapping from placeholder columns to their final column indexes.
+/// The final column indexes of the results of subqueries, window functions and set-returning
+/// functions. Expressions refer to these results by placeholder indexes until the nodes that
+/// compute them are added to the plan.
 struct PlaceholderMap {
     marks: Vec<usize>,
     windows: Vec<usize>,
@@ -241,11 +243,12 @@ impl ExprBinder<'_> {
     }
 }
 
-/// Removes from `pending` the entries that must be evaluated below the aggregation, and returns
-/// them along with the new column index of every original entry.
+/// Removes from `pending` the subqueries or function calls that must be evaluated before
+/// aggregation, as selected by `is_below`. Returns the removed entries, and the new result column
+/// index of every original entry.
 ///
-/// Entries were numbered from `first`. The removed ones are renumbered from `first_below`, and the
-/// remaining ones from `first`.
+/// The result columns were numbered from `first`. Those of the removed entries are renumbered from
+/// `first_below`, and the remaining ones from `first`.
 fn split_below_aggregate<T>(
     pending: &mut Vec<T>,
     first: usize,
@@ -268,8 +271,9 @@ fn add_mark_node(input: Logical, mark: PendingMark) -> Logical {
     Logical::Mark(Mark { input, subquery, kind, arguments, guard, ty })
 }
 
-/// Returns whether a subquery depends on a window function, directly or through an earlier subquery
-/// flagged in `is_late`.
+/// Returns whether the subquery `mark` uses the result of a window function, directly or through
+/// another subquery, and must therefore be evaluated after the window functions. `is_late` holds
+/// the answer for each earlier subquery.
 fn depends_on_window(mark: &mut PendingMark, is_late: &[bool]) -> bool {
     let is_late_column = |at: usize| match at {
         WINDOW_COLUMN..SET_COLUMN => true,

@@ -603,8 +603,9 @@ impl Binder<'_> {
         self.coerce_using_columns(plan, scope, left_width, &pairs)
     }
 
-    /// Casts each `USING` column to the common type of both sides, if the side that represents it
-    /// has a different type. The cast value is appended as a new column.
+    /// Gives each merged `USING` column the common type of its left and right columns. If the
+    /// column that supplies its value has a different type, a cast of that column is appended to
+    /// the row and used instead.
     fn coerce_using_columns(
         &mut self,
         plan: Logical,

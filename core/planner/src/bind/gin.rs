@@ -19,8 +19,8 @@ pub fn reject_unsupported_clauses(create: &CreateIndex) -> SqlResult<()> {
     if create.include.is_empty() { Ok(()) } else { Err(gin_unsupported("included columns")) }
 }
 
-/// Returns the index method for a GIN key of type `ty` with operator class `class`. Returns `None`
-/// for an array, which is compatible with both GIN methods.
+/// Returns the index method for a GIN key of type `ty` with operator class `class`. Each `jsonb`
+/// operator class has its own method. Returns `None` for an array key, which works with either one.
 ///
 /// # Errors
 /// `42704` if GIN has no such operator class or no default one for the type, `42804` if the class

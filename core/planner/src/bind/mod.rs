@@ -151,14 +151,14 @@ pub struct Binder<'a> {
     /// The scopes of the `FROM` items that precede the one being bound. They are visible only to
     /// `LATERAL` items and functions.
     siblings: Vec<OuterScope>,
-    /// The index of the first entry of `siblings` that belongs to the current query. Earlier
-    /// entries are not visible to it.
+    /// The index in `siblings` at which the current query's `FROM` items start. Earlier items
+    /// belong to enclosing queries, and `LATERAL` in the current query does not expose them.
     first_sibling: usize,
     /// The number of correlated parameters allocated so far.
     pub outer_params: usize,
-    /// The lowest index in `outer` from which a column has been referenced, or `usize::MAX` if
-    /// there is none. It is reset before a subquery is bound, to detect whether the subquery is
-    /// correlated.
+    /// The nesting level (an index into `outer`) of the outermost enclosing query whose columns
+    /// have been referenced, or `usize::MAX` if there is none. It is reset before a subquery is
+    /// bound, to detect whether the subquery is correlated.
     outermost: usize,
     depth: usize,
     /// The number of recursive CTEs bound so far.
@@ -196,7 +196,8 @@ pub struct Binder<'a> {
 struct BoundCte {
     name: String,
     bound: Rc<BoundQuery>,
-    /// The outermost enclosing scope that the CTE references. See [`Binder::outermost`].
+    /// The nesting level of the outermost enclosing query whose columns the CTE references, or
+    /// `usize::MAX` if the CTE is uncorrelated.
     outermost: usize,
     is_volatile: bool,
     /// The CTE's index in the statement's subqueries. `None` for a correlated CTE or a recursive
@@ -242,10 +243,12 @@ pub struct ExprBinder<'s> {
     aggregates: Option<Vec<AggregateCall>>,
     /// The argument lists of the `GROUPING(…)` calls collected so far.
     groupings: Vec<Vec<Expr>>,
-    /// The subqueries that need a `Mark` node. Entry `i` is the placeholder column
-    /// [`MARK_COLUMN`] + `i`.
+    /// The subqueries collected so far that a mark join must evaluate for each input row.
+    /// Expressions refer to the result of entry `i` by the placeholder column [`MARK_COLUMN`] +
+    /// `i`.
     marks: Vec<PendingMark>,
-    /// Whether `Mark` nodes can be added to the clause's input.
+    /// Whether the clause may contain subqueries that are evaluated per row, which requires adding
+    /// a mark join to its input.
     allows_marks: bool,
     /// The window function calls collected so far. Entry `i` is the placeholder column
     /// [`WINDOW_COLUMN`] + `i`.

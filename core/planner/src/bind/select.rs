@@ -725,9 +725,9 @@ fn output_column(exprs: &[Expr], index: usize) -> Expr {
     Expr::Column { index, ty: exprs[index].ty(), typmod: exprs[index].typmod() }
 }
 
-/// Flags the scan with alias `name` as feeding [`Logical::LockRows`]. If several scans have that
-/// alias, as can happen with subqueries, none is flagged and their reads are validated at commit as
-/// usual.
+/// Marks the scan with alias `name` as subject to `SKIP LOCKED`. If several scans have that alias,
+/// as can happen with subqueries, none is marked, and their reads are validated at commit like any
+/// other read.
 fn skip_locked(plan: &mut Logical, name: &str) {
     fn find<'p>(plan: &'p mut Logical, name: &str, found: &mut Vec<&'p mut Scan>) {
         match plan {

@@ -699,8 +699,9 @@ fn single_value(plan: &Logical) -> Option<Expr> {
     }
 }
 
-/// Returns the position of the function argument that `part` represents, or `None` if it is not one
-/// of the parameters in `arguments`.
+/// Returns the position of the SQL function argument that `part`, a node of the function's body,
+/// refers to. `arguments` holds the parameters that stand for the arguments in the body. Returns
+/// `None` if `part` is not one of them.
 fn argument_position(part: &Expr, arguments: &[CorrelatedParam]) -> Option<usize> {
     match arguments.iter().find(|argument| argument.param == *part)?.value {
         Expr::Column { index, .. } => Some(index),

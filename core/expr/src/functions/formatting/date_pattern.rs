@@ -71,8 +71,9 @@ pub enum LetterCase {
 pub struct Keyword {
     pub name: &'static str,
     pub field: Field,
-    /// Whether the field consists of digits only. A number directly before such a field must have
-    /// its full width.
+    /// Whether the field is written as digits only. When parsing, a number directly before such a
+    /// field is read at a fixed width, as the year is in `YYYYMM`, because nothing else marks its
+    /// end.
     pub is_digits: bool,
     pub calendar: Option<Calendar>,
 }

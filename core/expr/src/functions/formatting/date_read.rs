@@ -125,7 +125,9 @@ fn skip_blanks(rest: &mut &str) -> i64 {
     skipped as i64
 }
 
-/// Returns whether the number for `part` may have any width, because no digit can follow it.
+/// Returns whether the numeric field `part` can be read up to the first non-digit instead of at a
+/// fixed width. That is the case if it has an ordinal suffix or the `next` template token cannot
+/// start with a digit.
 fn ends_number(part: &FieldToken, next: Option<&DateToken>) -> bool {
     part.ordinal.is_some()
         || match next {

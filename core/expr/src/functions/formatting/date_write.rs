@@ -79,9 +79,9 @@ impl<'z> DateTimeFields<'z> {
         if self.date.is_some() { display_year(year).abs() } else { year }
     }
 
-    /// Returns the days since 2000-01-01. As in PostgreSQL, an interval's fields are treated as a
-    /// date: month 0 is the previous December, and the two months before the previous March have 31
-    /// and 30 days.
+    /// Returns the date in days since 2000-01-01. An interval has no date, so its year, month and
+    /// day fields are interpreted as one, with months below 1 counting back into the previous year
+    /// as in PostgreSQL.
     fn days(&self) -> i64 {
         let DateTimeFields { year, month, day, .. } = *self;
         let from = |year, month| days_from_civil(CivilDate { year, month, day });

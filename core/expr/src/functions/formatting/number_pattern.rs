@@ -9,25 +9,26 @@ use basalt_base::{SqlError, SqlResult, SqlState};
 /// One element of a parsed numeric template.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NumberToken {
-    /// `9`
+    /// `9`: a digit position that is left blank for a leading zero.
     Digit,
-    /// `0`
+    /// `0`: a digit position that also shows leading zeros.
     Zero,
-    /// `.` and `D`
+    /// `.` or `D`: the decimal point.
     Point,
-    /// `,`
+    /// `,`: a comma as the thousands separator.
     Comma,
-    /// `G`
+    /// `G`: the locale's thousands separator.
     Group,
-    /// `L`
+    /// `L`: the currency symbol.
     Currency,
     Minus,
     Plus,
-    /// `SG`
+    /// `SG`: a plus or minus sign at this position.
     Sign,
-    /// `TH` (true) or `th` (false).
+    /// An ordinal suffix such as `st`, in upper case for `TH` (true) or lower case for `th`
+    /// (false).
     Ordinal(bool),
-    /// `RN` (true) or `rn` (false).
+    /// A Roman numeral, in upper case for `RN` (true) or lower case for `rn` (false).
     Roman(bool),
     /// A modifier of the whole template (`FM`, `S`, `PR`, `V`, `B`, `EEEE`), or `C`, which has no
     /// effect.
@@ -51,7 +52,8 @@ pub struct NumberFormat {
     /// The number of digit positions before the decimal point. `fraction` is the number after it.
     pub integer_digits: usize,
     pub fraction: usize,
-    /// The number of digit positions after `V`.
+    /// The number of digit positions after `V`, which is the power of ten by which the value is
+    /// multiplied.
     pub shift: usize,
     /// The digit position of the first `0` before the decimal point, counting from 1. `zero_end` is
     /// the position of the last `0`.

@@ -67,8 +67,8 @@ pub(super) static ROWS: &[Function] = &[
     row(3264, "jsonb_object", &[TEXTS, TEXTS], JSONB, |a, _| canonical(&render_string_object(pairs_from_two_arrays(a)?)?).map(Datum::text)),
 ];
 
-/// The OID of PostgreSQL's `record` type. As a type argument, it marks a value that is already
-/// JSON.
+/// The OID of PostgreSQL's `record` type. The JSON conversion functions take a value and its type
+/// OID, and this OID tells them that the value is a row that has already been rendered as JSON.
 pub const RECORD_TYPE: u32 = 2249;
 
 fn type_of(args: &[Datum]) -> SqlResult<SqlType> {

@@ -143,8 +143,9 @@ fn array_of<T>(
     Ok(Datum::Array(parts.into_iter().map(convert).collect::<SqlResult<_>>()?))
 }
 
-/// Returns the elements of a JSON array as the rows of a set. `name` is the function to mention in
-/// errors, or empty if PostgreSQL's message names none.
+/// Implements `json_array_elements` and its variants: returns a SQL array with one entry per
+/// element of the JSON array argument, computed by `convert`. `name` is the function name for the
+/// error if the argument is not an array, or empty to omit the name.
 fn array_rows(
     args: &[Datum],
     name: &str,

@@ -174,17 +174,20 @@ fn fields_of<'v>(value: &Cow<'v, Json>) -> Option<&'v [(String, Json)]> {
     }
 }
 
-/// The evaluation state for one part of a path.
+/// The context in which a jsonpath expression is evaluated: the root document, the current item,
+/// the variables and the lax or strict mode.
 #[derive(Clone, Copy)]
 struct PathEvaluator<'v> {
     root: &'v Json,
     /// The current item, `@`.
     current: &'v Json,
     vars: &'v Json,
-    /// The length of the array being subscripted, which defines `last`.
+    /// The length of the array being subscripted, from which the jsonpath keyword `last` is
+    /// computed.
     array_length: usize,
     is_lax: bool,
-    /// Whether a structural error yields no items instead of failing.
+    /// Whether an accessor that does not fit the document's structure, such as a missing key,
+    /// yields no items instead of an error.
     ignores_structural_errors: bool,
     context: &'v EvalContext<'v>,
 }
@@ -336,7 +339,9 @@ impl<'v> PathEvaluator<'v> {
         Ok(is_any)
     }
 
-    /// Handles a structural error: yields no items if such errors are ignored, and fails otherwise.
+    /// Handles an accessor that does not fit the document's structure, such as a missing key.
+    /// Returns false (no items) if such errors are ignored, and otherwise fails with `state` and
+    /// `message`.
     fn structural_error(self, state: SqlState, message: impl Into<String>) -> SqlResult<bool> {
         if self.ignores_structural_errors { Ok(false) } else { Err(SqlError::new(state, message)) }
     }

@@ -18,8 +18,8 @@ use crate::budget::StepBudget;
 use crate::regex::Span;
 use crate::regex::nfa::{Positions, Subject};
 
-/// The steps charged per attempt, in addition to those of its automata. This also bounds the memory
-/// that the backtracking stack holds.
+/// The cost charged to the step budget for each backtracking attempt, in addition to the cost of
+/// running its automata. The charge also bounds the size of the backtracking stack.
 const ATTEMPT_STEPS: u64 = 256;
 
 type Groups = [Option<Span>];
@@ -47,8 +47,9 @@ impl Subexpr {
         self.props.has_back_references
     }
 
-    /// Returns the preferred verified match that starts at `start`, if any. `groups` is the number
-    /// of capture groups in the pattern.
+    /// Returns the longest match that starts at byte offset `start` and satisfies all back
+    /// references, or the shortest for a non-greedy pattern. Returns `None` if there is none.
+    /// `groups` is the number of capture groups in the pattern.
     ///
     /// Errors: 54000 if the step budget is exhausted.
     pub fn find_verified_at(
@@ -69,8 +70,9 @@ impl Subexpr {
         Ok(None)
     }
 
-    /// Returns whether the subexpression really matches `span`, which its automaton must have
-    /// accepted. On success, `groups` holds the captures.
+    /// Returns whether the subexpression matches `span` with its back references enforced. The
+    /// automaton, which only approximates back references, must already have accepted `span`. On
+    /// success, `groups` holds the captures.
     pub fn verify(
         &self,
         text: Subject<'_>,
