@@ -117,7 +117,8 @@ struct Planner<'a> {
     first_outer_param: usize,
     /// The next unused parameter number.
     next_param: Cell<usize>,
-    /// See [`Prepared::converts_params`].
+    /// Whether planning has found that parameters could give a worse plan than literal constants.
+    /// Becomes [`Prepared::converts_params`].
     converts_params: Cell<bool>,
 }
 

@@ -55,7 +55,8 @@ struct Case<M> {
     name: &'static str,
     start: fn(&mut CaseContext<M>),
     holds: fn(&CaseContext<M>) -> bool,
-    /// The minimum duration of the case. Except in timer cases, the condition must hold throughout.
+    /// The time that must elapse before the case can pass. Except in timer cases, the case's pass
+    /// condition must hold for all of that time.
     min_duration: Duration,
     /// Whether the case tests timers, in which case the periodic tick is disabled.
     tests_timers: bool,
@@ -225,9 +226,9 @@ struct CaseContext<M> {
     contract: Contract,
     now: Mono,
     conn: Option<ConnId>,
-    /// The bytes written to the client's current connection. `written_before` is the same for its
-    /// previous connection.
+    /// The number of bytes written to the test client's current connection.
     written: usize,
+    /// The number of bytes written to the test client's previous connection.
     written_before: usize,
     next_op: u64,
     observed: Vec<Observation>,

@@ -148,7 +148,8 @@ mod tests {
         contract
     }
 
-    /// In each sequence, the last event is a violation and the earlier ones are valid.
+    /// Checks that the checker accepts valid event sequences and reports the final event that
+    /// violates a host guarantee.
     #[test]
     fn every_violation_is_reported() {
         let flushed = |bytes| Event::<()>::Flushed { conn: CONN, bytes };

@@ -37,8 +37,9 @@ impl MemoryDemand {
         }
     }
 
-    /// Returns the end of the detail of the 53200 error for this demand. The simulator's clients
-    /// see only protocol messages, and use it to tell which threshold was exceeded.
+    /// Returns the text that ends the detail of an out-of-memory error (53200) and names this
+    /// demand's admission threshold. The simulator's clients see only protocol messages, and match
+    /// this text to tell which threshold was exceeded.
     pub fn detail_suffix(self) -> String {
         format!("more exceed {} %", self.percent())
     }
@@ -70,7 +71,8 @@ pub struct MemoryUse {
     pub limit: u64,
     /// The memory that the instance accounts for: rows, logs and statements.
     pub counted: u64,
-    /// The allocated memory. At least `counted`.
+    /// The bytes allocated, including memory that the instance does not account for. Never less
+    /// than `counted`.
     pub held: u64,
     /// The resident set size, or 0 if it is not measured.
     pub resident: u64,

@@ -17,7 +17,7 @@ pub trait Traced {
     fn with_wire(&self, visit: &mut dyn FnMut(&[u8]));
 }
 
-/// The trace tag of `Event::Peer`.
+/// The tag that identifies a received peer message (`Event::Peer`) in the trace hash.
 const RECEIVED: u64 = 7;
 
 /// A running hash of events and effects.

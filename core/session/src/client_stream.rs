@@ -253,19 +253,21 @@ impl ClientStream {
         self.shared.output.borrow().failure().is_some()
     }
 
-    /// Returns whether no reply written so far can still be retracted.
+    /// Returns whether all replies written so far are final: none depends on a commit that could
+    /// still fail and replace the reply with an error.
     pub fn is_confirmed(&self) -> bool {
         self.out.is_confirmed() && self.shared.output.borrow().is_confirmed()
     }
 
-    /// Returns and clears the flag indicating that the open block must wait for an earlier commit
-    /// barrier before it does any more work.
+    /// Returns whether an earlier response in the open transaction block depended on a commit
+    /// barrier, and resets that flag. If so, the caller must wait for the barrier before the block
+    /// does more work.
     pub fn take_block_barrier(&mut self) -> bool {
         std::mem::take(&mut self.block_has_barrier)
     }
 
-    /// Returns and clears the flag indicating that a retracted reply has aborted the transaction
-    /// block.
+    /// Returns whether a failed commit barrier replaced an earlier reply with an error, so that the
+    /// caller must abort the transaction block. Resets that flag.
     pub fn take_failed_block(&mut self) -> bool {
         self.shared.output.borrow_mut().take_failed_block()
     }

@@ -406,7 +406,8 @@ mod tests {
         }
     }
 
-    /// The expected rows are those that PostgreSQL 15 returns for `generate_series(1, 5)`.
+    /// Checks that a scroll cursor returns the same rows as PostgreSQL 15 when it moves forward and
+    /// backward over `generate_series(1, 5)`.
     #[test]
     fn scroll_cursor_moves_in_both_directions() {
         let all = i64::MAX;

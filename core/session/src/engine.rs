@@ -196,8 +196,8 @@ pub trait Engine: 'static {
     /// Returns the wall-clock time of the current turn, in microseconds since 2000-01-01 UTC.
     fn wall(&self) -> i64;
 
-    /// Returns a nonzero mark that separates the advisory locks acquired so far from those acquired
-    /// later.
+    /// Returns a nonzero position in the order of advisory lock acquisitions. A savepoint stores
+    /// it, so that `ROLLBACK TO` can release the locks acquired later.
     fn locks_mark(&self) -> u64 {
         1
     }
@@ -299,12 +299,14 @@ pub struct Transaction {
     attempt: Cell<u64>,
     /// The number of the first attempt of the current statement.
     statement_first_attempt: Cell<u64>,
-    /// See [`TransactionProgress::void_attempts`].
+    /// The half-open range of attempt numbers whose reads must be ignored, because their statement
+    /// was restarted before the client saw any result.
     void_attempts: Cell<(u64, u64)>,
     reads: Cell<ReadConsistency>,
     /// Upper estimates of the rows and bytes written through other instances.
     written: Cell<(usize, usize)>,
-    /// Whether the request that this copy was built from reported other participants.
+    /// Whether the transaction also involves other replica sets. Set only when it is reconstructed
+    /// from a request by [`Transaction::from_progress`], which knows just one participant.
     has_other_participants: Cell<bool>,
     /// The transaction's state on each participant.
     participants: RefCell<BTreeMap<GroupId, ParticipantState>>,
@@ -336,7 +338,8 @@ enum ReadConsistency {
 /// A transaction's state on one participating replica set.
 #[derive(Clone, Debug, Default)]
 struct ParticipantState {
-    /// The first attempt that the participant responded to.
+    /// The number of the first statement attempt that the participant responded to. Its leader uses
+    /// this to detect transaction state that was lost and recreated by a later request.
     first_answered: Option<u64>,
     /// The numbers of the statements that the participant executed, each with whether it may have
     /// written.
@@ -404,7 +407,9 @@ impl Transaction {
         self.completed_statements.get()
     }
 
-    /// Returns the progress to include in a request to replica set `group`.
+    /// Returns the summary of the transaction's statements and attempts that accompanies each
+    /// request to replica set `group`, whose leader uses it to detect stale requests, rollbacks and
+    /// lost state.
     pub fn progress(&self, group: GroupId) -> TransactionProgress {
         let parts = self.participants.borrow();
         let part = parts.get(&group);

@@ -131,7 +131,8 @@ pub(super) async fn commit<E: Engine>(
     apply_outcome(client, outcome, mark)
 }
 
-/// Waits until no reply written so far can be retracted.
+/// Waits until all commits that earlier replies depend on are resolved, so that none of those
+/// replies can still be replaced by an error.
 ///
 /// # Errors
 /// Returns the error sent to the client if the current response has failed. Also fails on an

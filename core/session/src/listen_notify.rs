@@ -17,8 +17,10 @@ use basalt_base::{SqlError, SqlResult, SqlState, wire_struct};
 use super::engine::Engine;
 use crate::message_loop::Session;
 
-/// PostgreSQL's size limits for channel names and payloads. Values must be strictly shorter.
+/// PostgreSQL's size limit for a channel name, in bytes. A name must be strictly shorter.
 const CHANNEL_BYTES: usize = 64;
+/// PostgreSQL's size limit for a notification payload, in bytes. A payload must be strictly
+/// shorter.
 const PAYLOAD_BYTES: usize = 8_000;
 /// The maximum total size of the notifications queued for one client.
 const QUEUED_BYTES_MAX: usize = 8 << 20;

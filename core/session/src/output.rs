@@ -412,7 +412,8 @@ impl OutputQueue {
             || self.barriers.back().is_some_and(|(_, barrier)| barrier.is_in_doubt())
     }
 
-    /// Returns whether no queued reply can still be retracted.
+    /// Returns whether all queued replies are final: none depends on a commit that could still fail
+    /// and replace the reply with an error.
     pub fn is_confirmed(&self) -> bool {
         self.failure.is_none() && are_open(&self.barriers)
     }
@@ -422,8 +423,8 @@ impl OutputQueue {
         self.failure.as_ref()
     }
 
-    /// Returns and clears the flag indicating that the client was told that its transaction block
-    /// failed, which the session has yet to handle.
+    /// Returns whether a failed commit barrier has replaced a response inside a transaction block
+    /// with an error, so that the session must abort the block. Resets that flag.
     pub fn take_failed_block(&mut self) -> bool {
         std::mem::take(&mut self.has_failed_block)
     }
@@ -593,8 +594,8 @@ mod tests {
         assert_eq!(drained(&mut output), "bcd");
     }
 
-    /// `buggify!` sometimes holds back part of the releasable output, and puts the connection on
-    /// the flush list again for a later turn.
+    /// Checks that all releasable output is sent in order when fault injection (`buggify!`) defers
+    /// part of it to a later turn.
     #[test]
     fn partial_drains_send_everything_in_order() {
         use basalt_runtime::{Rng, probe};

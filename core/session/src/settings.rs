@@ -78,7 +78,8 @@ pub struct SettingOverrides {
 }
 
 impl SettingOverrides {
-    /// Returns whether both share the same allocation for their current values.
+    /// Returns whether `self` and `other` point to the same allocation for their current `SET`
+    /// values, so that keeping both does not duplicate them.
     pub fn shares(&self, other: &SettingOverrides) -> bool {
         Rc::ptr_eq(&self.current, &other.current)
     }

@@ -122,8 +122,9 @@ impl TransactionBlock {
         self.creation_step(table).is_some_and(|at| at >= since_savepoint)
     }
 
-    /// Returns whether the writes so far can be committed early. This holds if every possible
-    /// rollback either drops a written table or keeps all writes to it.
+    /// Returns whether the block's writes so far can be committed before the block ends without
+    /// breaking `ROLLBACK`. This holds if the block created every written table, and every possible
+    /// rollback either drops that table or keeps all writes to it.
     fn may_commit_early(&self) -> bool {
         self.written.iter().all(|(table, done)| {
             self.creation_step(*table).is_some_and(|at| {

@@ -519,8 +519,9 @@ impl<'s> ScanBatch<'s, '_> {
         }
     }
 
-    /// Returns the next run of rows in a leaf, if both the leaf and the consumer allow bulk
-    /// transfer.
+    /// Returns the next consecutive rows of a B+tree leaf that are all visible and can be added to
+    /// the batch in bulk. Returns `None` if there are none, or if the batch must receive rows one
+    /// at a time.
     fn next_run(&mut self, rows: &mut BucketScan<'s>) -> Option<AllVisibleRows<'s>> {
         let max_rows = match self.rows.counter() {
             Some(_) => usize::MAX,
@@ -529,8 +530,8 @@ impl<'s> ScanBatch<'s, '_> {
         rows.next_all_visible(max_rows)
     }
 
-    /// Adds a run of rows and returns its cost against the batch limit: one per row, or one in
-    /// total if the rows are only counted.
+    /// Adds consecutive visible rows in bulk and returns their cost against the batch limit: one
+    /// per row, or one in total if the rows are only counted.
     fn add_run(&mut self, run: &AllVisibleRows<'s>) -> usize {
         if let Some(count) = self.rows.counter() {
             *count += run.count();

@@ -131,7 +131,8 @@ impl Lock {
 #[derive(Debug)]
 struct LockWaiter {
     locker: Locker,
-    /// The sequence number of the wait. See [`RowWait::number`].
+    /// The sequence number that distinguishes this wait from other waits of the same transaction,
+    /// so that deadlock detection aborts only the wait that it observed.
     number: u64,
     resolver: Resolver<LockWaitOutcome>,
 }
@@ -156,9 +157,11 @@ pub struct RowLocks {
     held: BTreeMap<TransactionId, Vec<(u64, LockKey)>>,
     /// The row that each waiting transaction waits for.
     wanted_locks: BTreeMap<TransactionId, LockKey>,
-    /// The sequence number of the latest wait. `latest_distributed_wait` is that of the latest wait
-    /// by a transaction that may hold locks on other replica sets.
+    /// The number of lock waits started so far, which is also the sequence number of the latest
+    /// one.
     waits: u64,
+    /// The sequence number of the latest wait by a transaction that may hold locks on other replica
+    /// sets.
     latest_distributed_wait: u64,
     work: WorkMeter,
 }

@@ -65,14 +65,18 @@ struct CachedSequence {
     bucket: BucketId,
     /// The ownership epoch of the bucket. If it changes, another owner may have allocated values.
     epoch: Option<u32>,
-    /// The `Store::generation` of the sequence's table when the state was cached.
+    /// The `Store::generation` of the sequence's table when the state was cached. A different value
+    /// now means that the stored row was replaced and the cache is stale.
     generation: u64,
-    /// The version of the sequence definition from which `left` was computed.
+    /// The version of the sequence definition under which the remaining reserved values (`left`)
+    /// were counted.
     version: CatalogVersion,
     value: SequenceValue,
-    /// The number of further values that the log already covers.
+    /// The number of reserved values that `nextval` can still return without writing a new log
+    /// entry.
     left: u64,
-    /// The index of the log entry that covers these values.
+    /// The index of the log entry that reserved the current block of values. It must commit before
+    /// any of them reaches a client.
     logged: LogIndex,
 }
 

@@ -68,7 +68,8 @@ use crate::txn::ReadSet;
 /// A transaction is aborted if more than this many row writes follow its snapshot.
 const SNAPSHOT_LAG_MAX: usize = 1_000_000;
 
-/// The value that replaces [`SNAPSHOT_LAG_MAX`] under memory pressure.
+/// The number of row writes after a transaction's snapshot beyond which the transaction is aborted
+/// when memory is low. Replaces [`SNAPSHOT_LAG_MAX`].
 const SNAPSHOT_LAG_LOW_MEMORY_MAX: usize = 10_000;
 
 /// The maximum number of buffered rows that one turn checks or indexes for a new table definition.
@@ -77,11 +78,12 @@ const REDEFINED_ROWS_MAX: u64 = 5_000;
 /// The approximate memory cost of one row lock in bytes.
 const LOCK_BYTES: usize = 160;
 
-/// The number of low bits of a position in [`OpenTransaction::writes`] that identify the batch
-/// within a statement.
+/// The number of low bits of a buffered write's pseudo log index that hold its batch number within
+/// the statement. The high bits hold the statement number.
 const BATCH_BITS: u32 = 20;
 
-/// The value that replaces [`IDLE_PROBE_INTERVAL`] for a transaction that blocks others.
+/// The idle time after which the leader asks whether a transaction that blocks others is still
+/// open. Replaces the longer [`IDLE_PROBE_INTERVAL`].
 const BLOCKER_PROBE_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The idle time after which the leader asks a transaction's instance whether the transaction is
@@ -110,8 +112,9 @@ pub struct Transactions {
 struct OpenTransaction {
     /// The leader term in which the transaction started.
     term: Term,
-    /// The attempt of the first statement that created this state. State created by a different
-    /// attempt under the same id is a separate, possibly incomplete copy.
+    /// The number of the statement attempt that opened the transaction on this leader. If the
+    /// client reports a different first attempt, the original state was lost and this one may lack
+    /// statements.
     started_by: u64,
     /// The number of the latest statement attempt.
     attempt: u64,
@@ -133,10 +136,11 @@ struct OpenTransaction {
     /// The read set, excluding the latest attempt's reads while that attempt may still be retried.
     reads: ReadSet,
     latest: LatestReads,
-    /// The ledger's counter of bucket ownership changes at the snapshot.
+    /// The number of bucket ownership changes on this replica set when the snapshot was taken.
+    /// Validation uses it to find buckets that have migrated since.
     bucket_changes: u64,
-    /// The buffered writes. Their log index encodes the statement and batch number
-    /// ([`write_position`]).
+    /// The transaction's uncommitted writes. In place of a log index, each carries its statement
+    /// and batch number ([`write_position`]), so that statements can be rolled back.
     writes: Store,
     /// The bytes of the keys and rows that would be committed.
     write_bytes: usize,
@@ -148,7 +152,8 @@ struct OpenTransaction {
     constraint_modes: Vec<(u64, ConstraintModes)>,
     /// The number of the last statement that completed successfully.
     last: u64,
-    /// Whether `writes` contains batches of an incomplete statement after `last`.
+    /// Whether the buffered writes include batches of a statement that has not completed. They are
+    /// rolled back unless that statement completes.
     has_partial_statement: bool,
     /// The [`Store::incompatible_since`] value of each table at its first use. A different value
     /// now means that the table was changed incompatibly.
@@ -186,7 +191,9 @@ pub enum ReadValidity {
 }
 
 impl OpenTransaction {
-    /// Returns whether this state is the copy that the client knows and has all of its statements.
+    /// Returns whether this leader has every statement that the client, according to `progress`,
+    /// has run on this replica set. This is false if the state was lost and then recreated by a
+    /// delayed request.
     fn is_complete(&self, progress: TransactionProgress) -> bool {
         let is_acknowledged = progress.first_answered.is_none_or(|first| first == self.started_by);
         let is_complete = is_acknowledged && progress.last_statement <= self.last;

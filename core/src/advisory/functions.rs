@@ -33,7 +33,8 @@ pub struct AdvisoryCalls(RefCell<BTreeMap<LockCall, CallResults>>);
 #[derive(Debug, Default)]
 struct CallResults {
     results: Vec<bool>,
-    /// The number of results consumed by the current attempt.
+    /// The number of cached results that the statement's current attempt has reused, which is also
+    /// the index of the next one.
     consumed: usize,
 }
 
@@ -113,8 +114,8 @@ impl AdvisoryCalls {
 }
 
 impl CallResults {
-    /// Returns the lock of `call` if it was acquired more often than the current attempt has
-    /// requested it.
+    /// Returns the lock and scope to release if earlier attempts of a restarted statement acquired
+    /// the lock of `call` more often than the current attempt has requested it.
     fn surplus_lock(&self, call: &LockCall) -> Option<(AdvisoryLock, LockScope)> {
         match call {
             LockCall::Acquire { lock, scope, .. }

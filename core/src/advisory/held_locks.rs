@@ -19,16 +19,18 @@ const LOCKS_MAX_IN_ALL: usize = 100_000;
 /// The held and pending advisory locks of this instance's sessions, and the state of their lease.
 #[derive(Debug, Default)]
 pub struct AdvisoryClaims {
-    /// This process's [`Incarnation::number`], or 0 until it is first needed.
+    /// The random number that distinguishes this run of the instance from earlier ones
+    /// ([`Incarnation::number`]), or 0 until it is first needed.
     pub incarnation: u64,
-    /// The last sequence number assigned to a claim or report.
+    /// The last sequence number assigned to a lock claim or report, by which the ring leader orders
+    /// this instance's messages.
     last_number: u64,
     sessions: BTreeMap<i32, BTreeMap<AdvisoryLock, HeldLock>>,
     /// The sequence numbers of the claims that are awaiting the leader's decision.
     pending: BTreeSet<u64>,
     /// The number of distinct locks held, summed over all sessions.
     count: usize,
-    /// The latest known registration with the ring leader.
+    /// The latest known epoch under which the ring leader tracks this instance's advisory locks.
     pub registration: Registration,
     /// When the last request that a ring leader acknowledged was sent. The lease is measured from
     /// this time.
@@ -146,7 +148,8 @@ impl AdvisoryClaims {
         self.release_with(pid, |_, held| held.session_holds = 0)
     }
 
-    /// Returns a mark for a savepoint, to be passed to [`AdvisoryClaims::rollback_to_mark`].
+    /// Returns the current position in the order of lock acquisitions. A savepoint stores it and
+    /// passes it to [`AdvisoryClaims::rollback_to_mark`] to release the locks acquired later.
     pub fn mark(&mut self) -> u64 {
         self.next_number()
     }

@@ -17,9 +17,11 @@ use super::message::{Claim, ClaimReport, Incarnation, Registration};
 /// The cluster-wide advisory lock table, valid for one term of the ring leader.
 #[derive(Debug, Default)]
 pub struct AdvisoryTable {
-    /// The leader term, which is part of every registration.
+    /// The Raft term of the ring leader that owns this table. It is part of every [`Registration`],
+    /// so that instances notice a leader change.
     term: Term,
-    /// The number of registrations issued in this term.
+    /// The number of times that an instance has registered with this leader, used to give each
+    /// [`Registration`] a unique number.
     registrations: u64,
     instances: BTreeMap<InstanceId, InstanceLease>,
     /// Superseded incarnations, whose delayed messages must be ignored.
@@ -36,7 +38,8 @@ struct InstanceLease {
     registration: u64,
     /// The claims whose release arrived before their acquire request.
     released: BTreeSet<u64>,
-    /// The highest sequence number of any report or release received.
+    /// The highest sequence number of any claim report or release received from the instance, used
+    /// to recognize delayed messages.
     latest: u64,
     last_contact: Mono,
     /// The lock key of each held or waiting claim, by sequence number.
@@ -75,7 +78,8 @@ impl AdvisoryTable {
         AdvisoryTable { term, ..AdvisoryTable::default() }
     }
 
-    /// Returns the registration of `instance`. Its number is 0 if the instance is not registered.
+    /// Returns the epoch under which this leader tracks the locks of `instance`. Its number is 0 if
+    /// the instance is not registered.
     pub fn registration(&self, instance: InstanceId) -> Registration {
         let number = self.instances.get(&instance).map_or(0, |entry| entry.registration);
         Registration { term: self.term.0, number }

@@ -24,7 +24,8 @@ pub struct Registration {
 /// A session's request for, or hold on, an advisory lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Claim {
-    /// A sequence number, shared by the claims and reports of one [`Incarnation`].
+    /// The sequence number that identifies the claim. Claims and reports of one [`Incarnation`]
+    /// draw from the same counter, so that the leader can tell which is newer.
     pub number: u64,
     pub pid: i32,
     pub lock: AdvisoryLock,

@@ -173,9 +173,9 @@ async fn try_backfill(
     Ok(())
 }
 
-/// Scans the other replica sets and writes the rows that belong to this one under the new
-/// distribution. Returns the number of remote buckets that were scanned completely. The rows are
-/// not modified and no bucket moves away during the scan.
+/// Copies from the other replica sets the rows that belong to this one under a table's new
+/// distribution key. Returns the number of remote buckets that were scanned completely. The rows
+/// are not modified and no bucket moves away during the scan.
 async fn pull_remote_rows(
     shared: &InstanceHandle,
     rows: &BackfillSpec,

@@ -60,7 +60,8 @@ impl OuterScope {
     }
 }
 
-/// A bound subquery whose `Mark` node has not been added to the plan yet.
+/// A bound subquery that is waiting to be added to the plan as a `Mark` node, which appends the
+/// subquery's result to each input row as an extra column.
 pub(super) struct PendingMark {
     pub subquery: Logical,
     pub kind: MarkKind,
@@ -399,7 +400,9 @@ fn one_column() -> SqlError {
 }
 
 impl ExprBinder<'_> {
-    /// Registers a subquery that needs a `Mark` node and returns its placeholder column.
+    /// Registers a subquery whose result will be appended to each input row by a `Mark` node.
+    /// Returns a placeholder column that stands for the result until that node is added to the
+    /// plan.
     fn add_mark(&mut self, mark: PendingMark) -> Expr {
         let ty = mark.ty;
         self.marks.push(mark);
@@ -428,8 +431,9 @@ impl ExprBinder<'_> {
         pending_exprs.for_each(|expr| renumber_marks(expr, &new_indexes));
     }
 
-    /// Adds `condition` to the guard of every subquery from index `before` on, so that it runs only
-    /// for rows where the condition holds. A volatile condition is not used as a guard.
+    /// Restricts the pending subqueries from index `before` on to run only for rows where
+    /// `condition` holds, as a `CASE` branch requires. Does nothing if the condition is volatile or
+    /// reads the result of a window or set-returning function.
     pub(super) fn guard_marks(&mut self, before: usize, condition: impl FnOnce() -> Expr) {
         if self.marks.len() == before {
             return;
@@ -447,14 +451,15 @@ impl ExprBinder<'_> {
         }
     }
 
-    /// Flags every subquery from index `before` on as a [function
-    /// argument](PendingMark::is_call_argument).
+    /// Flags the pending subqueries from index `before` on as
+    /// [arguments](PendingMark::is_call_argument) of an aggregate, window or set-returning
+    /// function, so that an enclosing `CASE` does not skip them.
     pub(super) fn flag_call_arguments(&mut self, before: usize) {
         self.marks[before..].iter_mut().for_each(|mark| mark.is_call_argument = true);
     }
 
-    /// Returns `0A000` if any subquery needs a `Mark` node. Used for clauses whose input cannot be
-    /// extended with more columns.
+    /// Fails with `0A000` if any bound subquery needs its result appended to the input row by a
+    /// `Mark` node. Used for clauses whose input cannot be extended with more columns.
     pub(super) fn reject_marks(&self) -> SqlResult<()> {
         let construct = match self.marks.first().map(|mark| &mark.kind) {
             None => return Ok(()),

@@ -256,8 +256,9 @@ fn plain_select(query: &Query) -> Result<&Select, &'static str> {
     }
 }
 
-/// Returns the definition of `inner` with the id, name and column names of `view`, and the indexes
-/// of the view's columns in it. Columns that the view omits are hidden.
+/// Maps an updatable view onto `inner`, the relation that its query `select` reads. Returns a copy
+/// of `inner`'s definition with the view's id, name and column names, and the index in that copy of
+/// each view column. Columns that the view omits are hidden.
 ///
 /// # Errors
 /// `0A000` if a view column is computed or repeats another.

@@ -21,8 +21,8 @@ use super::ExprBinder;
 /// One bound row of a `VALUES` list.
 pub(super) struct ValuesRow {
     pub exprs: Vec<Expr>,
-    /// The single-row plan that computes the subquery results read by `exprs`, or `None` if no
-    /// `Mark` node is needed.
+    /// A single-row plan that computes the results of the subqueries in this row's expressions, or
+    /// `None` if no subquery needs a plan node of its own.
     marks: Option<Box<Logical>>,
 }
 

@@ -215,8 +215,9 @@ impl Binder<'_> {
         }
     }
 
-    /// Returns the byte range `part` of the statement text with the recorded edits applied, and
-    /// stops recording edits.
+    /// Returns the text to store as a view definition: the byte range `part` of the statement, with
+    /// the replacements recorded during binding, such as qualified names and expanded `*`. Stops
+    /// recording replacements.
     pub(super) fn apply_edits(&mut self, part: Range<usize>) -> String {
         let mut edits = self.edits.take().unwrap_or_default();
         edits.sort_by_key(|edit| edit.range.start);

@@ -115,7 +115,8 @@ struct ViewPlans {
 struct BoundText {
     plans: ViewPlans,
     columns: Vec<String>,
-    /// The text with the recorded edits applied.
+    /// The view's query text with the replacements recorded during binding, such as renamed
+    /// columns.
     text: String,
 }
 

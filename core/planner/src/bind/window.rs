@@ -136,9 +136,10 @@ impl Binder<'_> {
         })
     }
 
-    /// Binds the function and arguments of a window call, with a provisional frame. If an aggregate
-    /// processes an enum as its sort position, also returns the type to which the result must be
-    /// converted.
+    /// Binds the function and arguments of a window call, with a placeholder frame that the caller
+    /// replaces. The second result is set if an aggregate works on the sort positions of enum
+    /// values instead of the values: it is the type to which the aggregate's result must be
+    /// converted back.
     fn windowed_function(
         &mut self,
         call: &ast::Function,

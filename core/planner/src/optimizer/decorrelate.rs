@@ -63,8 +63,9 @@ fn decorrelate_limited(plan: Logical, wanted: f64, estimator: CardinalityEstimat
     }
 }
 
-/// Decorrelates the chain of mark joins at the top of `plan`, which is filtered by `conditions`.
-/// Returns the new plan and the conditions that the joins do not enforce.
+/// Converts the chain of per-row subqueries (`Mark` nodes) at the top of `plan` to joins where
+/// possible. `conditions` filter the plan's output, of which only `wanted` rows are needed. Returns
+/// the new plan and the conditions that the caller must still apply.
 fn decorrelate_marks(
     mut plan: Logical,
     mut conditions: Vec<Expr>,
@@ -170,8 +171,9 @@ fn over_joined_row(mut expr: Expr, shift: usize, arguments: &[CorrelatedParam]) 
     expr
 }
 
-/// Converts an EXISTS or IN mark to a semi or anti join if one of `conditions` is just the mark or
-/// its negation. Returns the join and the position of that condition.
+/// Converts an `EXISTS` or `IN` subquery to a semi or anti join if one of the filter `conditions`
+/// is just the subquery's result or its negation. Returns the join and the index of the condition
+/// that it replaces.
 fn as_semi_join(mark: &Mark, conditions: &[Expr]) -> Option<(Logical, usize)> {
     let width = mark.input.width();
     let is_mark = |expr: &Expr| matches!(expr, Expr::Column { index, .. } if *index == width);

@@ -92,8 +92,9 @@ impl JoinGraph {
         inputs.pop().unwrap_or((Logical::one_row(), Vec::new()))
     }
 
-    /// Returns the estimated number of distinct values of each non-key column that is equated with
-    /// a unique key.
+    /// Estimates the number of distinct values of columns that act as foreign keys, meaning non-key
+    /// columns that the join conditions equate with a unique key. The result is keyed by column
+    /// position.
     fn reference_cardinalities(&self, estimator: CardinalityEstimator<'_>) -> BTreeMap<usize, f64> {
         let mut classes: Vec<BTreeSet<usize>> = Vec::new();
         for condition in &self.conditions {

@@ -23,18 +23,20 @@ use super::cardinality::{CardinalityEstimator, limit_rows};
 use super::decorrelate::as_left_join;
 use super::mark_columns;
 
-/// The late half of a split projection. It is applied to the output of the early half, typically
-/// after a sort.
+/// The expressions and subqueries of a projection that are postponed, typically until after a sort,
+/// so that they are computed only for the rows that are returned.
 pub struct LateProjection {
     marks: Vec<Mark>,
     exprs: Vec<Expr>,
 }
 
 impl LateProjection {
-    /// Splits a projection over input columns of `types` into early expressions and a late half.
-    /// The early half keeps every output position, with NULL for the late ones, and appends the
-    /// inputs that the late half needs. The columns of `marks` follow the input columns, and only
-    /// late expressions may read them.
+    /// Splits a projection into the expressions to compute before a sort and the ones to postpone,
+    /// which `is_late` selects. `types` are the input column types.
+    ///
+    /// The early expressions keep every output position, with NULL for the postponed ones, and
+    /// append the inputs that the postponed ones need. The result columns of the subqueries in
+    /// `marks` follow the input columns, and only postponed expressions may read them.
     pub fn split(
         exprs: Vec<Expr>,
         is_late: &[bool],
@@ -75,7 +77,8 @@ impl LateProjection {
         (first, LateProjection { marks, exprs: second })
     }
 
-    /// Applies the late half to `plan`, which must output the columns of the early half.
+    /// Adds the postponed subqueries and expressions on top of `plan`, which must output the early
+    /// expressions returned by [`LateProjection::split`].
     pub fn apply(self, plan: Logical) -> Logical {
         let input = Box::new(self.marks.into_iter().fold(plan, with_mark));
         Logical::Project { input, exprs: self.exprs }
@@ -94,7 +97,8 @@ fn renumber(expr: &mut Expr, positions: &[usize]) {
     });
 }
 
-/// Applies late projection to the subqueries under each LIMIT in a plan.
+/// Moves select list subqueries above the sort under each LIMIT in a plan, so that they run only
+/// for the rows that are returned.
 pub fn postpone_subqueries(mut plan: Logical, estimator: CardinalityEstimator<'_>) -> Logical {
     for input in plan.inputs_mut() {
         let taken = std::mem::replace(input, Logical::one_row());
@@ -108,7 +112,8 @@ pub fn postpone_subqueries(mut plan: Logical, estimator: CardinalityEstimator<'_
     plan
 }
 
-/// Applies late projection to a plan of which only the first `wanted` rows are needed.
+/// Moves select list subqueries above the sort in a plan of which only the first `wanted` rows are
+/// needed.
 fn below_limit(plan: Logical, wanted: f64, estimator: CardinalityEstimator<'_>) -> Logical {
     match plan {
         Logical::Project { input, exprs } => {

@@ -75,7 +75,7 @@ fn column_of(key: &SortKey) -> Option<OrderedColumn> {
 /// The estimates for pushing one top-N down into its input.
 struct TopNPushdown<'a> {
     limit: f64,
-    /// `limit` as a fraction of the plan's estimated rows.
+    /// The fraction of the plan's estimated rows that the top-N needs.
     fraction: f64,
     estimator: CardinalityEstimator<'a>,
 }

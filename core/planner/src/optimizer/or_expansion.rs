@@ -16,7 +16,8 @@ use basalt_plan::{Logical, lookup_cost};
 /// The maximum number of OR branches to expand.
 const BRANCHES_MAX: usize = 8;
 
-/// Applies OR expansion to every scan in the plan that benefits from it.
+/// Rewrites each scan that is filtered by an `OR` as a union of key lookups, if every branch of the
+/// `OR` can use a key.
 pub fn expand_ors(mut plan: Logical) -> Logical {
     for input in plan.inputs_mut() {
         let taken = std::mem::replace(input, Logical::one_row());

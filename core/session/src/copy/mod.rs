@@ -59,8 +59,8 @@ const VALUES_MAX: usize = 4_096;
 const BATCH_BYTES: usize = 1 << 20;
 /// The number of result bytes written before yielding to other sessions.
 const CHUNK_BYTES: usize = 32 << 10;
-/// The approximate cost of parsing a row relative to writing one, used to scale the fairness charge
-/// for output.
+/// The approximate cost of parsing input relative to writing output. `COPY TO` divides its output
+/// bytes by this ratio before charging them to the session's per-turn parsing quota.
 const READ_TO_WRITE_COST_RATIO: usize = 8;
 
 impl<E: Engine> Session<E> {

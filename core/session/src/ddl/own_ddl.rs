@@ -50,14 +50,18 @@ use crate::transaction_block::BlockState;
 /// Table definitions, keyed by table ID.
 pub(crate) type Definitions = BTreeMap<TableId, TableRef>;
 
-/// State captured before a statement runs, for use by [`Session::after_statement`].
+/// The undo information and expected table definitions that are captured before a DDL statement
+/// runs. [`Session::after_statement`] uses them to log the change and to switch the transaction to
+/// the new definitions.
 #[derive(Default)]
 pub(crate) struct StatementDdlState {
     before: Option<UndoInfo>,
     adoption: Option<Adoption>,
 }
 
-/// A schema change that the transaction must adopt after it has executed.
+/// A schema change to tables that the open transaction has used. After the change has executed, the
+/// transaction adopts it: it continues under the new definitions with its existing reads and
+/// writes.
 struct Adoption {
     /// The table definitions that the change is expected to produce.
     expected: Vec<TableRef>,
@@ -117,7 +121,8 @@ impl<E: Engine> Session<E> {
         written.filter(is_parent).map(|table| table.id).collect()
     }
 
-    /// Extends `DROP NOT NULL` to also drop the temporary `CHECK` that represents the constraint.
+    /// Extends `DROP NOT NULL` to also drop the temporary `CHECK` that stands in for a `NOT NULL`
+    /// constraint that has not been validated yet.
     fn drop_not_null_checks(&self, prepared: &mut Arc<Prepared>) {
         let Some((request, table)) = self.alteration_of(prepared) else { return };
         let drops = request.alterations.iter().filter_map(|alteration| {
@@ -142,8 +147,8 @@ impl<E: Engine> Session<E> {
         Some((request, self.engine.definition(*prepared.access.alters.first()?)?))
     }
 
-    /// Prepares the transaction to adopt a schema change. Returns `None` if the change needs no
-    /// adoption.
+    /// Prepares the open transaction to continue under the table definitions that the DDL statement
+    /// will produce. Returns `None` if the transaction does not need to switch definitions.
     async fn begin_adoption(
         &mut self,
         prepared: &mut Arc<Prepared>,
@@ -177,8 +182,8 @@ impl<E: Engine> Session<E> {
         Ok(Some(adoption))
     }
 
-    /// Rewrites the statement into a form that the transaction can adopt, and predicts the
-    /// resulting definitions.
+    /// Rewrites a DDL statement into a form under which the open transaction can keep its reads and
+    /// writes. Returns the new statement and the table definitions that it is expected to produce.
     fn plan_adoption(&self, prepared: &Arc<Prepared>) -> SqlResult<(Arc<Prepared>, Adoption)> {
         let (mut adoptable, mut validates) = (prepared.clone(), Vec::new());
         if let Some((request, table)) = self.alteration_of(prepared) {
@@ -572,7 +577,8 @@ fn concurrent_ddl_error() -> SqlError {
         .with_hint("The transaction might succeed if retried.")
 }
 
-/// The reason that a transaction cannot adopt a schema change.
+/// The reason that a schema change is rejected in a transaction that has already used the affected
+/// tables.
 #[derive(Clone, Copy)]
 pub(crate) enum DdlRejection {
     Rewrites,
@@ -581,7 +587,8 @@ pub(crate) enum DdlRejection {
     Duplicates,
 }
 
-/// Returns the error (SQLSTATE 0A000) for a schema change that the transaction cannot adopt.
+/// Returns the error (SQLSTATE 0A000) for a schema change that is rejected because the transaction
+/// has already used the affected tables.
 pub(crate) fn ddl_rejection_error(prepared: &Prepared, reason: DdlRejection) -> SqlError {
     const DEFAULT_HINT: &str =
         "Run it before the transaction writes, or in a transaction of its own.";

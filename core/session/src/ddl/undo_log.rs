@@ -138,12 +138,14 @@ pub(crate) enum UndoObjectKind {
 pub(crate) enum UndoInfo {
     Alter {
         table: TableRef,
-        /// Whether the last entry of the undo log holds this statement's hidden columns.
+        /// Whether the statement hides dropped columns until the block ends. If so, the last undo
+        /// log entry already lists them and belongs to this statement.
         hides_columns: bool,
         undo_sql: Vec<String>,
         drops_new_parts: bool,
     },
-    /// The dropped objects will be hidden in this schema.
+    /// A `DROP` whose objects are moved to the hidden `schema` until the block ends, so that a
+    /// rollback can restore them.
     Drop {
         schema: String,
     },

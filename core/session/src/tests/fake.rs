@@ -35,7 +35,8 @@ pub struct FakeEngine {
     before: RefCell<Option<TestDb>>,
     /// The commit barrier that holds the replies to writes, if set.
     pub barrier: RefCell<Option<CommitBarrier>>,
-    /// The blocked statements that read the table `slow`.
+    /// The resolvers that let a test resume blocked statements. The fake engine blocks statements
+    /// that read the table `slow`.
     pub waiting: RefCell<Vec<Resolver<()>>>,
     timers: RefCell<Vec<(Mono, Resolver<()>)>>,
     now: Cell<Mono>,

@@ -170,7 +170,8 @@ fn act(world: &mut World, word: &str, rest: &str) {
     }
 }
 
-/// Appends the protocol message for a step part. Returns `false` if `word` does not name a message.
+/// Appends to `out` the client protocol message that the script keyword `word` names, with the
+/// `|`-separated arguments in `rest`. Returns `false` if `word` does not name a message.
 fn message(out: &mut BytesMut, word: &str, rest: &str) -> bool {
     let mut fields = rest.split('|');
     let mut field = || fields.next().unwrap_or("");

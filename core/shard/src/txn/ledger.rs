@@ -82,8 +82,8 @@ pub enum OwnershipState {
     Owned,
     /// The rows are being migrated to `to`, and can be neither read nor written.
     Leaving { to: GroupId },
-    /// The rows were transferred to `to` by the given attempt and dropped. `to` may have passed
-    /// them on.
+    /// The bucket was handed over to replica set `to` in transfer attempt `attempt`, and its local
+    /// rows were dropped. The bucket may have migrated again since.
     Given { to: GroupId, attempt: u64 },
     /// The rows are being received from `from` in the given attempt. `next` is the next expected
     /// part, and `is_complete` means that the last part has arrived.
@@ -128,8 +128,8 @@ type PreparedKey = (TableId, BucketId, Key);
 #[derive(Clone, Debug, Default)]
 pub struct Ledger {
     transactions: BTreeMap<TransactionId, TwoPhaseRecord>,
-    /// The prepared subset of `transactions`. It is indexed separately because decision records are
-    /// long-lived.
+    /// The transactions that are prepared and await a decision. They are also in `transactions`,
+    /// but are indexed separately to avoid scanning its long-lived decision records.
     prepared: BTreeMap<TransactionId, Rc<PreparedTransaction>>,
     /// The keys written by prepared transactions.
     writers: BTreeMap<PreparedKey, TransactionId>,
@@ -139,14 +139,16 @@ pub struct Ledger {
     group: GroupId,
     /// The buckets whose state has changed since the replica set was created.
     buckets: BTreeMap<BucketId, BucketOwnership>,
-    /// The number of entries in `buckets` that are not owned.
+    /// The number of buckets in the `buckets` map that this replica set does not serve, because
+    /// they are leaving, given away or still arriving.
     not_owned: usize,
     /// The previous transaction records replaced by entries that may still be rolled back, in log
     /// order.
     undo: VecDeque<(LogIndex, TransactionId, Option<TwoPhaseRecord>)>,
-    /// The number of ownership changes since the instance started. `changed` has the buckets of the
-    /// latest ones.
+    /// The number of bucket ownership changes since the instance started. Read validation compares
+    /// it with the value at a transaction's snapshot.
     changes: u64,
+    /// The bucket of each recent ownership change, oldest first.
     changed: VecDeque<BucketId>,
     /// The number of ownership changes in which a bucket was lost.
     departures: u64,
@@ -276,8 +278,8 @@ impl Ledger {
         self.large.is_some()
     }
 
-    /// Like [`Ledger::has_prepared_intents`], but also requires that no uncommitted entry prepares
-    /// or ends that transaction.
+    /// Returns whether the store's intents belong to a prepared transaction whose prepare entry has
+    /// committed, and that no uncommitted log entry ends.
     pub fn has_committed_intent_prepare(&self) -> bool {
         let is_committed = |id| self.undo.iter().all(|(_, changed, _)| *changed != id);
         self.large.as_ref().is_some_and(|(id, _)| is_committed(*id))
@@ -574,8 +576,8 @@ impl MigrationPart {
         self.part == 0 && !self.is_last && self.rows.is_empty()
     }
 
-    /// Returns whether this attempt supersedes `ownership`, which must stem from an earlier attempt
-    /// of the same source in the same epoch.
+    /// Returns whether this part replaces an earlier transfer of a bucket: `ownership` shows the
+    /// bucket arriving in `epoch` from the same source, but in an earlier attempt.
     pub fn supersedes(&self, ownership: BucketOwnership, epoch: u32) -> bool {
         let is_earlier = matches!(ownership.state, OwnershipState::Arriving { from, attempt, .. }
             if from == self.from && attempt < self.attempt);
@@ -809,7 +811,8 @@ mod tests {
     }
 
     proptest! {
-        /// Rolling back to an entry restores the ledger as of that entry, and encoding round-trips.
+        /// Checks that rolling back to a log entry restores the ledger as of that entry, and that
+        /// the ledger survives encoding and decoding.
         #[test]
         fn undo_and_codec_preserve_state(steps in prop::collection::vec((0..9u8, 0..4u8), 0..40), keep in 0..40u64) {
             let mut ledger = Ledger::new(GroupId(1));

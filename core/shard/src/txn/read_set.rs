@@ -73,8 +73,9 @@ impl ReadSet {
         self.presences.insert((table, bucket, Key::new(key)));
     }
 
-    /// Returns whether the existence of this key was read, and `exists` differs from its existence
-    /// at `at`.
+    /// Returns whether a write invalidates a recorded existence check of `key`, by inserting or
+    /// deleting the row relative to the snapshot `at`. `exists` returns whether the row exists
+    /// after the write.
     fn presence_changed(
         &self,
         store: &Store,
