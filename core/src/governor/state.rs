@@ -14,15 +14,15 @@ use crate::rpc::message::{GroupReport, Report};
 #[derive(Debug, Default)]
 pub struct GovernorState {
     liveness: BTreeMap<InstanceId, InstanceLiveness>,
-    /// The latest facts reported by each group's leader, with its term. After that leader has
-    /// stepped down or stalled, `leader` is `None` and the schema version follows the reports of
-    /// any member.
+    /// The latest status of each Raft group as reported by its leader, with that leader's term. The
+    /// governor plans from these. After the leader has stepped down or stalled, the status names no
+    /// leader, and its schema version follows the reports of any member.
     groups: BTreeMap<GroupId, (Term, ObservedGroup)>,
     /// Recent samples of each group's commit index, for measuring lag.
     commit_samples: BTreeMap<GroupId, CommitSamples>,
     pub in_flight: Vec<Step>,
-    /// Whether planning is needed, because a fact changed, a step ended or this instance became the
-    /// leader.
+    /// Whether the governor must plan again, because the reported cluster state changed, a step
+    /// ended or this instance became the ring leader.
     pub dirty: bool,
     pub planned_at: LogIndex,
     /// When leader balance across failure domains was last checked.
@@ -35,7 +35,8 @@ pub struct GovernorState {
 /// the newest entries are always in flight to a distant member.
 #[derive(Clone, Copy, Debug)]
 struct CommitSamples {
-    /// A commit index that is at least [`LAG_GRACE`] old, except just after the first sample.
+    /// The commit index against which follower lag is measured. It is at least [`LAG_GRACE`] old,
+    /// except just after the first sample.
     old: LogIndex,
     new: (Mono, LogIndex),
 }
@@ -88,7 +89,8 @@ impl GovernorState {
         self.liveness.entry(id).or_insert_with(|| InstanceLiveness::new(now, status));
     }
 
-    /// Updates the facts from an instance's status report.
+    /// Updates the governor's view of an instance and its Raft groups from the instance's status
+    /// report.
     pub fn record_report(&mut self, now: Mono, report: Report) {
         let fresh = || {
             InstanceLiveness::new(now, LivenessStatus { leaving: report.leaving, reachable: false })
@@ -181,8 +183,8 @@ impl GovernorState {
         self.liveness.iter().map(|(id, liveness)| (*id, facts(liveness))).collect()
     }
 
-    /// Returns the facts about each group. A silent leader is omitted, because it may have been
-    /// deposed.
+    /// Returns the last reported status of each Raft group. A leader that has stopped reporting is
+    /// not named as the leader, because it may have been deposed.
     pub fn group_facts(&self) -> BTreeMap<GroupId, ObservedGroup> {
         let is_reporting =
             |id: &InstanceId| self.liveness.get(id).is_some_and(|liveness| !liveness.silent);
@@ -206,7 +208,8 @@ struct InstanceLiveness {
     since: Mono,
     /// Whether the instance has been unreachable for longer than the cluster tolerates.
     lost: bool,
-    /// Whether `reachable` has been unchanged for [`RESTART_GRACE`].
+    /// Whether the instance has been continuously reachable, or continuously unreachable, for
+    /// [`RESTART_GRACE`].
     is_past_grace: bool,
     /// The memory use in the latest report.
     memory: MemoryUse,
@@ -230,8 +233,8 @@ impl InstanceLiveness {
     }
 }
 
-/// Updates the schema facts of a leaderless group from any member's report. Returns whether they
-/// changed.
+/// Updates the known schema version of a leaderless Raft group from any member's report. Returns
+/// whether `facts` changed.
 fn merge_schema_facts(facts: &mut ObservedGroup, report: &GroupReport) -> bool {
     let is_newer = report.schema > facts.schema_version;
     facts.schema_version = facts.schema_version.max(report.schema);
@@ -244,7 +247,8 @@ fn merge_schema_facts(facts: &mut ObservedGroup, report: &GroupReport) -> bool {
     is_newer || is_refused
 }
 
-/// Derives a group's facts from its leader's report. Lag is measured against `committed`.
+/// Converts a leader's report into the governor's view of its Raft group. Follower lag is measured
+/// against the log index `committed`.
 fn facts_of(leader: InstanceId, report: &GroupReport, committed: LogIndex) -> ObservedGroup {
     let membership = report.membership.clone().unwrap_or_default();
     let lag = |matched: &LogIndex| committed.0.saturating_sub(matched.0);

@@ -74,8 +74,9 @@ pub struct PeerFile {
     /// The addresses from the file that may be contacted to rejoin.
     pub addresses: Vec<String>,
     file: FileState,
-    /// The inputs of the last comparison with the ring: its applied index, and whether the replica
-    /// set has a quorum without this instance.
+    /// The ring's applied index, and whether the replica set had a quorum without this instance,
+    /// when the `members` file was last checked for being up to date. The check is skipped until
+    /// either changes.
     pub last_checked: Option<(LogIndex, bool)>,
     pub writing: bool,
 }

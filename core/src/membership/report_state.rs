@@ -14,6 +14,7 @@ pub struct ReportState {
     pub reported_to: Option<InstanceId>,
     pub is_bootstrapping: bool,
     pub is_registering: bool,
-    /// The ring index at which this instance's registration was last found to be current.
+    /// The ring log index at which the ring's record of this instance (addresses, failure domain
+    /// and version) was last found to be up to date.
     pub registered_at: LogIndex,
 }

@@ -165,7 +165,8 @@ impl Instance {
         format!("{}; tasks: {}", surplus.unwrap_or_default(), tasks.join(", "))
     }
 
-    /// Returns the number of tasks minus the `asleep` ones.
+    /// Returns the number of this instance's async tasks that are not merely sleeping, given that
+    /// `asleep` of them are.
     fn tasks_awake(&self, asleep: usize) -> u64 {
         let all = self.executor.len();
         assert!(asleep <= all, "{asleep} of {all} tasks are asleep");

@@ -175,10 +175,12 @@ impl AsyncCallState {
         )
     }
 
-    /// Executes `setval` for a distributed statement.
+    /// Handles a `setval` call in a distributed statement. Succeeds if an earlier attempt of the
+    /// statement has already set `sequence` to `at`.
     ///
     /// # Errors
-    /// The first call suspends the attempt, so that the sequence's owner can execute it.
+    /// Otherwise returns the error that suspends the statement, so that the replica set that owns
+    /// the sequence can execute the call before the statement restarts.
     pub fn set_sequence(&self, sequence: TableId, at: SequenceValue) -> SqlResult<()> {
         if self.set_sequences.borrow().contains(&(sequence, at)) {
             return Ok(());

@@ -334,7 +334,8 @@ enum ExecutionResult {
 }
 
 impl ExecutionResult {
-    /// Returns whether the result may depend on stored rows, as a data error does.
+    /// Returns whether the result may reveal the contents of stored rows to the client. This is
+    /// true of a success and of an error caused by the data, such as a constraint violation.
     fn reveals_rows(&self) -> bool {
         let error = match self {
             ExecutionResult::Local((result, _)) => result.as_ref().err(),
@@ -532,7 +533,8 @@ fn process_response(
     done
 }
 
-/// Returns the statement that `call` runs, with `async_calls` as its view of the cluster.
+/// Combines the plan, parameters and session context of `call` with the async call state
+/// `async_calls` into an executable [`Statement`].
 fn statement_of<'a>(call: &Call<'a>, async_calls: &'a AsyncCallState) -> Statement<'a> {
     Statement { prepared: call.prepared, params: call.params, context: call.context, async_calls }
 }

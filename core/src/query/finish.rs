@@ -127,8 +127,9 @@ impl State {
         Ok(outcome)
     }
 
-    /// Validates a statement's writes, and then commits them or buffers them in its transaction.
-    /// Any other outcome tells the caller to wait, restart or take the large-write path.
+    /// Validates a statement's writes, and then commits them or buffers them in its transaction. If
+    /// that is not possible yet, the returned outcome tells the caller to wait, to restart the
+    /// statement, or to write the rows in several log entries.
     pub fn finish_writes(
         &mut self,
         attempt: &mut StatementAttempt<'_>,

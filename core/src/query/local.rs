@@ -257,9 +257,10 @@ impl Drop for StatementLocks<'_> {
 /// The next action of an attempt after a time slice that did not finish it.
 enum NextAction {
     Slice,
-    /// Waits for spill I/O.
+    /// Wait for I/O on the statement's spill files.
     Disk,
-    /// Performs the deferred work of async functions.
+    /// Perform the work that the statement postponed: sleep for `pg_sleep` and release surplus
+    /// advisory locks.
     DeferredWork,
     /// Commits or buffers large writes in batches.
     Commit(ExecOutcome),

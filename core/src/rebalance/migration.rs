@@ -169,8 +169,9 @@ struct Cleanup {
     schema: CatalogVersion,
     /// The replica sets that may hold rows of failed migrations.
     destinations: Vec<GroupId>,
-    /// The buckets that this replica set owns, each with the epoch that it would have had at a
-    /// destination.
+    /// The buckets that the source replica set still owns, whose leftover rows the destinations
+    /// must drop. Each is paired with its current epoch plus one, which is the epoch that a failed
+    /// migration would have used.
     buckets: Vec<(BucketId, u32)>,
 }
 
@@ -286,8 +287,9 @@ impl State {
             .is_some_and(|ring| !ring.state.migration_destinations_of(source).is_empty())
     }
 
-    /// Starts a cleanup if one is due and any destinations are registered or uncleaned, and returns
-    /// its parameters. No migration may be in progress.
+    /// Starts the cleanup that makes destinations drop the rows of failed migrations, and returns
+    /// its parameters. Returns `None` if no cleanup is due or no destination needs one. No
+    /// migration may be in progress.
     fn begin_cleanup(&mut self, term: Term) -> Option<Cleanup> {
         let MigrationState { is_starting, is_cleaning_up, clean_up_at, .. } =
             *self.migration_in(term)?;
@@ -327,7 +329,8 @@ impl State {
         })
     }
 
-    /// Returns the next batch number that this destination expects for the attempt of `arrival`.
+    /// Returns the number of the next row batch that this replica set, as a migration destination,
+    /// expects from the migration attempt that sent `arrival`.
     fn next_batch(&self, arrival: &MigrationPart) -> u32 {
         let leader = self.current_leader_state();
         let appended =

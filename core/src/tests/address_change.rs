@@ -66,8 +66,8 @@ fn two_of_three_moved_at_once_find_each_other_and_the_third() {
     }
 }
 
-/// The instance with the newest log must reach a quorum, although the only configured peer of every
-/// instance is one that cannot become leader.
+/// Checks that all instances learn each other's new addresses after a restart, although their only
+/// configured peer is an instance that cannot become leader.
 #[test]
 fn new_addresses_propagate_through_one_common_peer() {
     let mut world = one_replica_set_of(5);

@@ -150,8 +150,8 @@ fn deadlock_between_advisory_and_row_locks_is_detected() {
     );
 }
 
-/// The ring leader is killed while one session holds a lock and another waits for it. Both sessions
-/// are on surviving instances.
+/// Checks that an advisory lock stays held when the ring leader is killed while one session holds
+/// the lock and another waits for it. Both sessions are on surviving instances.
 #[test]
 fn lock_survives_ring_leader_failure() {
     let mut world = three_instances();

@@ -81,8 +81,8 @@ fn a_statement_makes_a_bounded_number_of_changes() {
     assert_eq!(grant_count(&world, at), before);
 }
 
-/// A grantee is dropped after the dry run but before the `GRANT` finishes. The error reports how
-/// many changes were already applied.
+/// Checks that a `GRANT` reports how many changes it had already applied if a grantee is dropped
+/// after its dry run but before it finishes.
 #[test]
 fn concurrent_change_reports_partial_application() {
     let (mut world, at) = with_users(60);

@@ -94,7 +94,9 @@ fn frame(tag: u8, body: &[u8]) -> Vec<u8> {
     [&[tag][..], &(body.len() as u32 + 4).to_be_bytes(), body].concat()
 }
 
-/// In PostgreSQL the portal also stays valid, because its lock would make the DDL wait.
+/// Checks that a bound portal can still be executed after concurrent DDL adds a column to its
+/// table, and fails if the table is dropped or recreated. In PostgreSQL the portal's lock would
+/// make the DDL wait.
 #[test]
 fn portal_survives_ddl_that_keeps_its_result_columns() {
     let (mut world, leader, _) = three_with_a_table();

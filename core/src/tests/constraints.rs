@@ -67,8 +67,8 @@ fn one_of_two_concurrent_duplicate_inserts_fails() {
     world.check_stores();
 }
 
-/// At least one of the two statements fails, whether they run in autocommit mode or in transaction
-/// blocks.
+/// Checks that when a child row is inserted while its parent is deleted, at least one of the two
+/// statements fails, both in autocommit mode and in transaction blocks.
 #[test]
 fn concurrent_child_insert_and_parent_delete_leave_no_orphan() {
     let (mut world, clients) = two_clients(

@@ -174,7 +174,8 @@ fn cross_shard_transaction_is_atomic() {
     world.check_stores();
 }
 
-/// Covers sequences, tables without a primary key, global tables, catalog queries and DDL.
+/// Checks that sequences, tables without a primary key, global tables, catalog queries and DDL work
+/// in a cluster with several replica sets.
 #[test]
 fn all_statement_kinds_work_across_replica_sets() {
     let mut world = replica_sets(2);
@@ -202,7 +203,8 @@ fn all_statement_kinds_work_across_replica_sets() {
     world.check_stores();
 }
 
-/// Unique and foreign key constraints need rows that no single replica set has.
+/// Checks that unique and foreign key constraints are enforced when the rows involved are in
+/// different replica sets.
 #[test]
 fn constraints_hold_over_all_replica_sets() {
     let mut world = replica_sets(2);
@@ -260,7 +262,8 @@ fn constraints_hold_over_all_replica_sets() {
     world.check_stores();
 }
 
-/// Every child references a different parent, and many parents are in the other replica set.
+/// Checks that foreign key checks fetch remote parent rows in batches. Every child references a
+/// different parent, and many parents are in the other replica set.
 #[test]
 fn foreign_key_lookups_are_batched() {
     let mut world = replica_sets(2);
@@ -301,8 +304,8 @@ fn no_replica_set_freezes_while_another_defers_the_global_snapshot() {
     assert!(world.received(0, A, "n1000"), "{:?}", world.response(0, A));
 }
 
-/// The transaction reads one replica set at a later snapshot than the other, so its commit must
-/// validate the earlier reads even though it wrote nothing.
+/// Checks that a read-only transaction's earlier reads are validated at commit if it has read
+/// another replica set at a later snapshot.
 #[test]
 fn read_only_transaction_is_revalidated_after_a_later_read() {
     let mut world = replica_sets(2);
@@ -330,7 +333,9 @@ fn transfer(from: u32, to: u32) -> String {
     )
 }
 
-/// The second statement would reveal half of the transfer through its rows, count or error.
+/// Checks that a transaction that read one account before a concurrent transfer fails with `40001`
+/// when it accesses the other account afterward. Its rows, row count or error would otherwise
+/// reveal half of the transfer.
 #[test]
 fn no_statement_sees_part_of_a_commit() {
     let mut world = replica_sets(2);
@@ -403,8 +408,8 @@ fn a_plain_read_only_transaction_takes_a_snapshot_only_for_a_distributed_stateme
     world.expect(0, A, &[(&balance(b), "n100n"), total, ("commit", "COMMIT")]);
 }
 
-/// Each replica set is read at its own snapshot, so the combined rows may form a state that never
-/// existed. An error caused by such a state must not reach the client.
+/// Checks that a client never sees an error caused by a state that never existed. Such a state can
+/// be observed because each replica set is read at its own snapshot.
 #[test]
 fn inconsistent_reads_cause_no_spurious_error() {
     let mut world = replica_sets(2);
@@ -460,8 +465,8 @@ pub fn move_bucket(world: &mut World, bucket: BucketId, to: GroupId) {
     panic!("{bucket} did not migrate");
 }
 
-/// The transaction's buffered writes stay on the old owner, so the new owner would return the row
-/// unchanged.
+/// Checks that a transaction's read fails after a bucket that it wrote to has migrated. Its
+/// buffered writes stay on the old owner, so the new owner would return the row unchanged.
 #[test]
 fn read_fails_after_bucket_with_own_writes_migrates() {
     let mut world = replica_sets(2);
@@ -472,8 +477,9 @@ fn read_fails_after_bucket_with_own_writes_migrates() {
     world.expect(0, A, &[(&format!("select owner from account where id = {id}"), "40001")]);
 }
 
-/// Two replica sets swap a bucket between their parts of one scan. Their bucket counts still add up
-/// and the coordinator's map is unchanged, so only validation can reveal the move.
+/// Checks that a scan does not return a deleted row when two replica sets swap buckets during the
+/// scan. Their bucket counts still add up and the coordinator's map is unchanged, so only
+/// validation can reveal the move.
 #[test]
 fn a_deleted_row_is_not_found_after_a_bucket_move_that_the_coordinator_has_missed() {
     let mut world = replica_sets(3);
@@ -513,8 +519,8 @@ fn a_deleted_row_is_not_found_after_a_bucket_move_that_the_coordinator_has_misse
     assert!(world.received(0, A, "40001"), "{:?}", world.response(0, A));
 }
 
-/// The first replica set has already buffered its writes when the second rejects a row that was
-/// routed by a stale bucket map.
+/// Checks that a statement that is retried because of a stale bucket map writes each row once. The
+/// first replica set has already buffered its writes when the second rejects a misrouted row.
 #[test]
 fn statement_retried_for_migrated_bucket_writes_once() {
     let mut world = replica_sets(2);
@@ -540,7 +546,8 @@ fn statement_retried_for_migrated_bucket_writes_once() {
     );
 }
 
-/// Includes the case in which the bucket returns to a leader that served the sequence earlier.
+/// Checks that a sequence returns no duplicates when its bucket migrates, even back to a leader
+/// that served the sequence earlier.
 #[test]
 fn sequence_values_stay_unique_when_its_bucket_migrates() {
     let mut world = replica_sets(2);
@@ -565,7 +572,8 @@ fn sequence_values_stay_unique_when_its_bucket_migrates() {
     }
 }
 
-/// The bucket migrates after the statement has read the row and while it sleeps before writing.
+/// Checks that an `UPDATE` restarts if a row's bucket migrates after the statement has read the row
+/// and before it writes.
 #[test]
 fn long_update_restarts_when_rows_it_read_migrate() {
     let mut world = replica_sets(2);
@@ -594,7 +602,8 @@ fn long_update_restarts_when_rows_it_read_migrate() {
     assert!(world.returns(0, A, "select 'n', n from total", "n7"), "{:?}", world.response(0, A));
 }
 
-/// Each replica set receives more rows than fit in one log entry.
+/// Checks transactions that write more rows to each of several replica sets than fit in one log
+/// entry.
 #[test]
 fn large_transactions_span_replica_sets() {
     let mut world = replica_sets(2);
@@ -757,8 +766,9 @@ fn begin_on_pinned_snapshot(world: &mut World) {
     assert!(world.state(0, |s| s.transactions.has_pinned_buckets(s.now.mono)));
 }
 
-/// A retry on a pinned snapshot would see the same stale rows forever, while blocking all other
-/// writers of the table.
+/// Checks that a long `UPDATE` terminates in a transaction that has pinned a global snapshot.
+/// Retrying it would see the same stale rows forever, while blocking all other writers of the
+/// table.
 #[test]
 fn long_update_on_pinned_snapshot_terminates() {
     let mut world = replica_sets(2);
@@ -779,7 +789,8 @@ fn long_update_on_pinned_snapshot_terminates() {
     world.expect(0, A, &[("select id from g where k = 1 and v = 1 for update", "40001")]);
 }
 
-/// Local rows are available without waiting, but the statement must still yield to other work.
+/// Checks that a long distributed statement yields to other work, even while it reads local rows,
+/// which never make it wait.
 #[test]
 fn a_long_statement_over_replica_sets_takes_many_turns() {
     let mut world = replica_sets(2);
@@ -807,8 +818,8 @@ fn a_long_statement_over_replica_sets_takes_many_turns() {
     }
 }
 
-/// Each new key is looked up first, and a lookup result may restart the statement. The cost stays
-/// linear only if that does not happen once per time slice.
+/// Checks that the cost of a distributed `INSERT` is linear in its row count. Each new key is
+/// looked up first, and the lookups must not restart the statement once per time slice.
 #[test]
 fn cross_shard_insert_takes_linear_time() {
     let mut world = replica_sets(2);
@@ -832,8 +843,8 @@ fn cross_shard_insert_takes_linear_time() {
     assert!(many < few * 16, "8 times as many rows: {few:?}, then {many:?}");
 }
 
-/// A replica set may receive buckets just after a global snapshot was taken without it. Reading it
-/// under that snapshot would be inconsistent.
+/// Checks that a global snapshot cannot be used to read a replica set that it did not include, such
+/// as one that received its first buckets just afterward. The result would be inconsistent.
 #[test]
 fn global_snapshot_cannot_read_an_excluded_replica_set() {
     let mut world = replica_sets(2);
@@ -885,8 +896,8 @@ fn global_snapshot_cannot_read_an_excluded_replica_set() {
     );
 }
 
-/// An abandoned attempt has read rows that were changed later. A global snapshot taken afterward
-/// must see the changes.
+/// Checks that a global snapshot sees all earlier commits, even to rows that an abandoned attempt
+/// of the statement had read before they changed.
 #[test]
 fn global_snapshot_is_current_despite_earlier_reads() {
     let mut world = replica_sets(2);
@@ -978,8 +989,8 @@ fn pushed_down_fragments_give_correct_results() {
     }
 }
 
-/// All rows of the rewritten table are newer than the snapshot, so the read must fail instead of
-/// returning no rows.
+/// Checks that reading a rewritten table at a snapshot from before the rewrite fails instead of
+/// returning no rows. All of the table's rows are newer than the snapshot.
 #[test]
 fn old_snapshot_does_not_see_rewritten_table_as_empty() {
     let mut world = replica_sets(2);

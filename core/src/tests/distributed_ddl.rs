@@ -56,8 +56,8 @@ fn new_constraints_are_validated_across_replica_sets() {
     world.check_stores();
 }
 
-/// The instance that runs the DDL may crash before global validation finishes. A violated
-/// constraint must still be removed.
+/// Checks that a new constraint that existing rows violate is removed even if the instance that ran
+/// the DDL crashes before cluster-wide validation finishes.
 #[test]
 fn constraint_is_validated_after_its_coordinator_crashes() {
     let mut world = replica_sets(2);
@@ -142,7 +142,8 @@ fn ddl_rejected_by_one_replica_set_changes_no_other() {
     world.check_stores();
 }
 
-/// Most rows move to a different replica set under the new key. Concurrent writers wait.
+/// Checks that changing a table's primary key moves its rows to the replica sets that own them
+/// under the new key, while concurrent writers wait.
 #[test]
 fn new_primary_key_redistributes_rows() {
     let mut world = replica_sets(3);
@@ -201,8 +202,8 @@ fn new_primary_key_redistributes_rows() {
     world.check_stores();
 }
 
-/// Global validation runs after the change has taken effect, so a change that needs it must not
-/// also destroy data.
+/// Checks that DDL loses no data when its cluster-wide constraint validation fails. Validation runs
+/// after the change has taken effect, so a change that needs it must not also destroy data.
 #[test]
 fn failed_global_validation_loses_no_data() {
     let mut world = replica_sets(2);

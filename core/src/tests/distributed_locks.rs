@@ -11,8 +11,9 @@ use crate::rpc::message::ShardRequest;
 const A: ConnId = ConnId(1);
 const B: ConnId = ConnId(2);
 
-/// An exclusive statement may itself be waiting for a row that a transaction has locked in another
-/// replica set, so blocking that transaction could deadlock.
+/// Checks that a transaction with row locks in another replica set may write to a table that a long
+/// statement has locked exclusively. That statement may itself be waiting for those rows, so
+/// blocking the transaction could deadlock.
 #[test]
 fn holder_of_remote_locks_does_not_wait_for_an_exclusive_statement() {
     let mut world = replica_sets(2);
@@ -90,8 +91,8 @@ fn row_lock_waits_and_deadlock_detection_span_replica_sets() {
     }
 }
 
-/// Each waiter must reread the row when it gets the lock, and no later waiter may overtake it in
-/// the meantime.
+/// Checks that a row lock is granted in arrival order. Each waiter must reread the row when it gets
+/// the lock, and no later waiter may overtake it in the meantime.
 #[test]
 fn row_lock_is_granted_in_fifo_order() {
     let mut world = replica_sets(2);
@@ -154,8 +155,8 @@ fn for_update_locks_rows_in_all_replica_sets() {
     }
 }
 
-/// As within one replica set, the outcome depends on whether the transaction that locked the
-/// conflicting row commits.
+/// Checks that an `INSERT` waits for the transaction that has locked a conflicting row in any
+/// replica set, and succeeds or fails depending on whether that transaction commits.
 #[test]
 fn insert_waits_for_conflicting_row_in_any_replica_set() {
     let mut world = replica_sets(2);
@@ -198,8 +199,9 @@ fn insert_waits_for_conflicting_row_in_any_replica_set() {
     }
 }
 
-/// Only another replica set can resolve the in-doubt transaction, so the client could otherwise
-/// wait indefinitely.
+/// Checks that a statement times out while waiting for a row of an in-doubt transaction. Only
+/// another replica set can resolve that transaction, so the client could otherwise wait
+/// indefinitely.
 #[test]
 fn wait_for_in_doubt_row_times_out() {
     let mut world = replica_sets(2);
@@ -262,7 +264,8 @@ fn commit_fails_if_locked_rows_have_migrated() {
     }
 }
 
-/// Workers take jobs from a sharded queue table. None of them waits or has to retry.
+/// Checks that with `SKIP LOCKED`, workers take jobs from a sharded queue table without waiting or
+/// retrying.
 #[test]
 fn locked_rows_are_skipped_in_all_replica_sets() {
     let mut world = replica_sets(2);

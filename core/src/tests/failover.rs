@@ -147,8 +147,9 @@ fn isolate_and_read_uncommitted_write() -> (World, usize) {
     (world, old)
 }
 
-/// The transaction's own writes are lost with the leadership, so it has certainly failed, whatever
-/// the outcome of the write that it read.
+/// Checks that a transaction gets a definite failure, not an unknown outcome, when it has read
+/// another session's uncommitted write and the leader is then deposed. Its own writes are lost with
+/// the leadership, whatever happens to that write.
 #[test]
 fn transaction_that_read_a_write_of_unknown_outcome_fails_definitely() {
     let (mut world, old) = isolate_and_read_uncommitted_write();
@@ -366,7 +367,8 @@ fn forwarded_ddl_outcome_is_unknown_when_ring_leader_dies() {
     assert!(world.returns(contacted, CONN, CREATE, "42P07"), "the table should exist");
 }
 
-/// The interim leader did not freeze writes, so the global snapshot may be inconsistent.
+/// Checks that the write freeze for a global snapshot is invalid if leadership moved away and back
+/// during it. The interim leader did not freeze writes, so the snapshot may be inconsistent.
 #[test]
 fn write_freeze_is_invalidated_by_an_interim_leader() {
     for is_interrupted in [false, true] {

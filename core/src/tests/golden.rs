@@ -143,7 +143,8 @@ fn short_slices_do_not_change_dml_results() {
     check_in_slices("with_change.txt", include_str!("../../testkit/golden/with_change.txt"));
 }
 
-/// The scripts give the same results when the rows are sharded over two replica sets.
+/// Checks that the golden query scripts give the same results when the rows are sharded over two
+/// replica sets.
 #[test]
 fn queries_over_replica_sets_script() {
     let mut session = Session::in_world(distributed::replica_sets(2));
@@ -316,7 +317,8 @@ fn recursive_queries_match_postgresql() {
     check_one_line_results(include_str!("../../testkit/golden/recursion.txt"));
 }
 
-/// The expected output of these scripts comes from PostgreSQL.
+/// Runs the golden script for SQL schemas. Its expected output, like that of the following scripts,
+/// comes from PostgreSQL.
 #[test]
 fn schemas_script() {
     check("schemas.txt", include_str!("scripts/schemas.txt"));

@@ -141,7 +141,8 @@ fn large_commit_aborts_when_client_disconnects() {
     world.check_stores();
 }
 
-/// Each transaction logs more bytes than the snapshot threshold.
+/// Checks that a Raft snapshot waits for a large commit in progress, and that a restart recovers
+/// the transaction. Each transaction logs more bytes than the snapshot threshold.
 #[test]
 fn snapshot_waits_for_large_commit_and_restart_recovers_it() {
     let mut world = three_with_rows();
@@ -190,8 +191,8 @@ fn a_restart_replays_large_transactions_before_it_takes_the_snapshot_that_is_due
     world.check_stores();
 }
 
-/// Every write statement is large, and one is rolled back to a savepoint. The transaction runs once
-/// on the leader and once through a follower.
+/// Checks a transaction in which every write statement exceeds one log entry and one is rolled back
+/// to a savepoint. It runs once on the leader and once through a follower.
 #[test]
 fn a_transaction_of_several_statements_may_be_large() {
     let mut world = three_with_rows();
@@ -240,8 +241,8 @@ fn large_transaction_fails_if_rows_it_read_have_changed() {
     world.check_stores();
 }
 
-/// Another session locks a row after the large update has started locking its rows. The update gets
-/// the row next, ahead of a later waiter.
+/// Checks that a large `UPDATE` that has to wait for a row locked by another session gets that row
+/// next, ahead of a later waiter.
 #[test]
 fn large_update_keeps_the_row_lock_it_waited_for() {
     let mut world = three_with_rows();
@@ -281,7 +282,8 @@ fn large_update_keeps_the_row_lock_it_waited_for() {
     assert!(world.returns(leader, SHORT, &one, "v22"), "{:?}", world.response(leader, SHORT));
 }
 
-/// The followers form the commit quorum, so the leader resolves the intents while its own WAL holds
+/// Checks that a leader with a slow disk takes no snapshot in the middle of a large commit. The
+/// followers form the commit quorum, so the leader resolves the intents while its own WAL holds
 /// only some of the transaction's entries.
 #[test]
 fn leader_with_slow_disk_does_not_snapshot_in_the_middle_of_a_large_commit() {

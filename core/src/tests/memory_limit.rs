@@ -76,7 +76,9 @@ fn followers_apply_entries_beyond_their_memory_limit() {
     assert!((0..3).all(|at| applied(at) == applied(leader)));
 }
 
-/// The leader cannot free the memory of its Raft log, because it cannot write a snapshot.
+/// Checks that a leader that is out of both memory and disk space rejects writes promptly and
+/// transfers leadership. It cannot free the memory of its Raft log, because it cannot write a
+/// snapshot.
 #[test]
 fn leader_with_full_memory_and_disk_fails_fast_and_transfers_leadership() {
     let (mut world, leader) = three_near_memory_limit();

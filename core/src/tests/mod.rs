@@ -80,7 +80,8 @@ struct Node {
     stopped: Option<StopReason>,
     /// The nodes that this node cannot reach: messages from this node to them are dropped.
     unreachable: Vec<usize>,
-    /// The node whose requests from this node are held until [`World::deliver_delayed`].
+    /// The destination node, if any, to which this node's requests are held back until
+    /// [`World::deliver_delayed`] is called.
     delay_requests_to: Option<usize>,
     /// Selects the incoming Raft messages to drop.
     drops_raft: fn(GroupId, &Message) -> bool,
@@ -576,8 +577,9 @@ fn sole_instance_with_corrupt_wal_stops() {
     assert_eq!(world.nodes[0].disk.paths(), before, "no file should be moved");
 }
 
-/// Two of three instances are restored from old copies of their disks and accept new writes. The
-/// third still holds the entries that they lost, so its log has diverged.
+/// Checks that an instance whose log has diverged rejoins under a new id. The other two instances
+/// are restored from old copies of their disks and accept new writes, while this one still holds
+/// the entries that they lost.
 #[test]
 fn instance_with_diverged_log_rejoins_with_new_id() {
     for written_since in [1, 40] {

@@ -36,8 +36,9 @@ fn new_constraint_is_enforced_on_other_sessions_before_validation() {
     );
 }
 
-/// The other session's write passes its own check, because it cannot see the uncommitted row that
-/// it duplicates, or the uncommitted deletion of the row that it references.
+/// Checks that a transaction with DDL fails if its writes and another session's together violate a
+/// constraint. The other session's write passes its own check, because it cannot see the
+/// uncommitted row that it duplicates, or the uncommitted deletion of the row that it references.
 #[test]
 fn ddl_transaction_fails_if_concurrent_writes_and_its_own_violate_a_constraint() {
     run_local_and_forwarded(

@@ -167,8 +167,9 @@ fn creator_of_a_user_may_alter_and_drop_it() {
     );
 }
 
-/// Changing an owner could escalate privileges, because a view reads tables with its owner's
-/// privileges.
+/// Checks that changing an object's owner requires owning the object and being a member of the new
+/// owner's role. It could otherwise escalate privileges, because a view reads tables with its
+/// owner's privileges.
 #[test]
 fn changing_owner_requires_ownership_and_role_membership() {
     let mut world = with_ann(&[

@@ -53,8 +53,8 @@ fn has_prepared(world: &World, at: usize) -> bool {
     world.state(at, |s| s.shard.as_ref().unwrap().ledger.has_prepared())
 }
 
-/// A two-phase commit decision is recorded only in the primary participant's log, so that replica
-/// set must outlive every in-doubt participant.
+/// Checks that a transaction's primary participant is not removed from the cluster while other
+/// participants are in doubt, because only its log records the commit decision.
 #[test]
 fn replica_set_is_not_removed_while_participants_are_in_doubt() {
     let mut world = replica_sets(2);
@@ -122,8 +122,8 @@ fn replica_set_is_not_removed_while_participants_are_in_doubt() {
     assert!(!has_prepared(&world, 0));
 }
 
-/// A new replica set can hold the only copy of some rows before the ring's bucket map lists it as
-/// an owner. Expulsion and `TRUNCATE` must still take it into account.
+/// Checks that expulsion and `TRUNCATE` take a migration's destination into account before the
+/// bucket map lists it as an owner, because it may already hold the only copy of some rows.
 #[test]
 fn migration_destination_counts_as_owner_before_bucket_map_is_updated() {
     let mut world = World::new();
@@ -178,7 +178,8 @@ fn migration_destination_counts_as_owner_before_bucket_map_is_updated() {
     }));
 }
 
-/// The coordinator's bucket map is stale and still routes to the emptied replica set.
+/// Checks that a replica set that has given away all its buckets immediately rejects requests that
+/// a stale bucket map still routes to it.
 #[test]
 fn emptied_replica_set_rejects_stale_routes_immediately() {
     let mut world = replica_sets(3);
@@ -272,8 +273,8 @@ fn aborted_migration_leaves_no_rows_at_destination() {
     world.check_stores();
 }
 
-/// The statement restarts whenever a bucket that it may have read migrates. After a few restarts it
-/// blocks migrations, so that it can finish.
+/// Checks that a long `UPDATE` finishes during continuous migrations. It restarts whenever a bucket
+/// that it may have read migrates, and blocks migrations after a few restarts.
 #[test]
 fn long_update_completes_during_migrations() {
     let mut world = replica_sets(2);
@@ -306,8 +307,9 @@ fn long_update_completes_during_migrations() {
     assert!(world.received(at, A, "UPDATE 2000"), "{:?}", world.response(at, A));
 }
 
-/// A busy primary participant accumulates many commit decisions, because it retains each for as
-/// long as its coordinator may ask for it.
+/// Checks that a primary participant processes its commit decisions in batches of bounded size. A
+/// busy one accumulates many, because it retains each for as long as the coordinator may ask for
+/// it.
 #[test]
 fn commit_decisions_are_processed_in_bounded_batches() {
     let mut world = World::new();
@@ -351,8 +353,8 @@ fn commit_decisions_are_processed_in_bounded_batches() {
     assert_eq!(known(&world), (0, 0));
 }
 
-/// Retrying is safe, because the statement has written nothing yet and a lost sequence value only
-/// leaves a gap.
+/// Checks that a lost request for sequence values is retried. This is safe, because the statement
+/// has written nothing yet and a lost value only leaves a gap.
 #[test]
 fn lost_sequence_request_is_retried() {
     let mut world = replica_sets(2);
@@ -372,7 +374,8 @@ fn lost_sequence_request_is_retried() {
     }
 }
 
-/// Each transaction is large enough to lock the table in every replica set when it commits.
+/// Checks that two concurrent transactions both commit although each is large enough to lock the
+/// same table in every replica set.
 #[test]
 fn two_large_transactions_on_one_table_both_commit() {
     let mut world = replica_sets(2);
@@ -396,7 +399,8 @@ fn two_large_transactions_on_one_table_both_commit() {
     assert!(world.returns(0, A, all, "n7200"), "{:?}", world.response(0, A));
 }
 
-/// The future that drives a migration may be dropped at any await point.
+/// Checks that buckets can still migrate after earlier migrations were canceled. The future that
+/// drives a migration may be dropped at any await point.
 #[test]
 fn migration_works_after_earlier_ones_were_canceled() {
     let mut world = replica_sets(2);
@@ -424,8 +428,9 @@ fn migration_works_after_earlier_ones_were_canceled() {
     assert!(owned_by(&world, 0, GroupId(2)).contains(&buckets[20]));
 }
 
-/// The rows that the first leader sent arrive first, and are then replaced by the rows that the
-/// interim leader sent.
+/// Checks that no bucket is left without an owner when the source's leadership moves away and back
+/// during a migration. The original leader's rows reach the destination first, followed by the
+/// delayed rows of the interim leader.
 #[test]
 fn buckets_keep_an_owner_when_source_loses_and_regains_leadership() {
     let mut world = two_sets_of_three();
@@ -492,8 +497,8 @@ fn expelled_replica_set_keeps_all_replicas_until_drained() {
     assert!(refused.message.ends_with("no other replica set can receive its buckets"), "{refused}");
 }
 
-/// The departing bucket's rows must be checked for duplicates. Otherwise the result would depend on
-/// how far each replica's index build had progressed.
+/// Checks that a unique index build finds duplicates in a bucket that migrates away during the
+/// build. Otherwise the result would depend on how far each replica's build had progressed.
 #[test]
 fn bucket_migrating_during_unique_index_build_is_checked() {
     let mut world = replica_sets(2);

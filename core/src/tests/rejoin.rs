@@ -15,8 +15,8 @@ fn restart_first_with_corrupt_wal(world: &mut World) {
     world.run(Duration::from_secs(8));
 }
 
-/// The instance must keep its id, because no other instance can bootstrap the replica set that was
-/// assigned to it.
+/// Checks that an instance that is killed before it receives its join reply gets the same id after
+/// a restart. No other instance can bootstrap the replica set that was assigned to it.
 #[test]
 fn instance_killed_while_joining_keeps_its_id() {
     let mut world = three_instances();

@@ -87,8 +87,9 @@ fn client_of_expelled_instance_gets_shutdown_error() {
     assert!(output.contains("57P01"), "{output}");
 }
 
-/// If the leader is reachable, it confirms that the statement had no effect (57P01). Otherwise the
-/// outcome is unknown (08007).
+/// Checks the error for a forwarded write that a shutdown interrupts: `57P01` if the leader
+/// confirms that the statement had no effect, and `08007` (outcome unknown) if the leader is
+/// unreachable.
 #[test]
 fn interrupted_write_reports_whether_its_outcome_is_known() {
     for leader_reachable in [true, false] {
@@ -143,7 +144,8 @@ fn new_connections_are_rejected_during_shutdown() {
     assert!(world.received(other, tls_conn, "57P03"), "{:?}", world.response(other, tls_conn));
 }
 
-/// Only the leader sees the link go down. The forwarding instance stays up and notices nothing.
+/// Checks that a forwarded statement completes when the leader sees its link to the forwarding
+/// instance go down, while that instance stays up and notices nothing.
 #[test]
 fn a_forwarded_statement_survives_a_broken_link() {
     let mut world = World::new();

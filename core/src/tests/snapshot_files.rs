@@ -181,8 +181,8 @@ fn is_fetching(world: &World, at: usize) -> bool {
     world.state(at, |s| s.replication.snapshots.fetching.contains_key(&GroupId(1)))
 }
 
-/// The rows arrive quickly, but building their indexes takes longer than the leader's timeout for
-/// an idle snapshot receiver.
+/// Checks that the leader retains its log for a follower that has fetched a snapshot and then
+/// builds indexes for longer than the timeout for an idle snapshot receiver.
 #[test]
 fn leader_retains_log_while_follower_builds_indexes() {
     let (mut world, leader, follower) = three_with_lagging_follower();
@@ -688,8 +688,9 @@ fn restart_retains_wal_after_fallback_snapshot() {
     }
 }
 
-/// The instance crashes after the replacement for a corrupt snapshot is durable, but before the
-/// corrupt file is deleted.
+/// Checks that recovery keeps an intact snapshot as the fallback, not a corrupt one that is still
+/// on disk. The instance crashes after the corrupt snapshot's replacement is durable, but before
+/// the corrupt file is deleted.
 #[test]
 fn restart_skips_corrupt_snapshot_when_choosing_the_fallback() {
     let mut world = one_with_long_wal_and_two_snapshots();
@@ -797,8 +798,8 @@ fn lost_snapshot_offer_is_repeated() {
     assert!(lost > 0, "no offer was lost");
 }
 
-/// The next WAL segment is preallocated long before it is needed, so a failed allocation can be
-/// retried.
+/// Checks that an instance keeps running when preallocating a WAL segment fails. The segment is
+/// allocated long before it is needed, so the allocation can be retried.
 #[test]
 fn failed_wal_preallocation_does_not_stop_the_instance() {
     let mut world = World::new();

@@ -111,8 +111,8 @@ fn long_update_restarts_on_conflict() {
     assert!(world.response(0, LONG).unwrap().0.contains("40018"), "19,999 twos and a twenty");
 }
 
-/// Another client writes to the table continuously. Eventually it must be made to wait, so that the
-/// long update can finish.
+/// Checks that a long `UPDATE` finishes although another client writes to the table continuously.
+/// That client must eventually be made to wait.
 #[test]
 fn long_update_is_not_starved() {
     let mut world = one_with_rows();
@@ -287,8 +287,9 @@ fn race(change: &str, statement: &str, check: impl Fn(&mut World, &str, &str)) {
     }
 }
 
-/// The statement's snapshot may fall far behind concurrent writes. It is not restarted to free old
-/// versions, because a second attempt would be no faster.
+/// Checks that a transaction's first statement completes under memory pressure, even if its
+/// snapshot falls far behind concurrent writes. It is not restarted to free old versions, because a
+/// second attempt would be no faster.
 #[test]
 fn first_statement_of_a_transaction_completes_under_memory_pressure() {
     let mut world = one_with_rows();
@@ -562,8 +563,9 @@ fn wait_applied_globally_waits_for_lagging_instance() {
     assert!(world.returns(lagging, LONG, "select count(*) from w", "SELECT 1"));
 }
 
-/// One of four instances can send messages but cannot receive them. Another has applied the first
-/// change but misses a later one, and must not be named in the warning about the first.
+/// Checks that DDL with `WAIT APPLIED GLOBALLY` polls an instance that has applied the change only
+/// once and omits it from the timeout warning, even if it misses a later change. Another instance,
+/// which cannot receive messages, causes the timeout.
 #[test]
 fn up_to_date_instance_is_polled_once_and_not_named_in_warning() {
     let mut world = four_instances();

@@ -112,7 +112,8 @@ fn rollback_to_savepoint_undoes_later_writes() {
     );
 }
 
-/// Neither transaction sees the other's write, so one of them must fail with a serialization error.
+/// Checks that when two transactions each read a row that the other writes, one of them fails with
+/// a serialization error.
 #[test]
 fn write_skew_is_prevented() {
     run_local_and_forwarded(
@@ -245,8 +246,8 @@ fn rollback_to_savepoint_unblocks_waiter_after_deadlock() {
     );
 }
 
-/// The transaction is aborted because the old versions that its snapshot retains would exhaust
-/// memory.
+/// Checks that a transaction is aborted when the old row versions that its snapshot retains would
+/// exhaust memory.
 #[test]
 fn old_transaction_is_aborted_under_memory_pressure() {
     let (mut world, at) = three_clients(false);
@@ -339,7 +340,8 @@ fn commit_fails_after_row_locks_are_lost() {
     }
 }
 
-/// The commit is blocked on the leader before anything is logged, so it can be canceled safely.
+/// Checks that a `COMMIT` that is blocked on the leader can be canceled, which is safe because
+/// nothing has been logged yet.
 #[test]
 fn blocked_commit_can_be_canceled() {
     let (mut world, at) = three_clients(true);
@@ -377,7 +379,8 @@ fn txid_is_stable_and_unique() {
     }
 }
 
-/// Workers take jobs from a queue table. None of them waits or has to retry.
+/// Checks that with `SKIP LOCKED`, workers take jobs from a queue table without waiting or
+/// retrying.
 #[test]
 fn locked_rows_are_skipped() {
     run_local_and_forwarded(
@@ -466,7 +469,8 @@ fn rolling_back_to_a_savepoint_releases_rows() {
     );
 }
 
-/// The outcome depends on whether the transaction that locked the conflicting row commits.
+/// Checks that an `INSERT` waits for the transaction that has locked a conflicting row, and
+/// succeeds or fails depending on whether that transaction commits.
 #[test]
 fn insert_waits_for_locked_conflicting_row() {
     run_local_and_forwarded(
@@ -577,7 +581,8 @@ fn the_statements_of_one_query_are_one_transaction() {
     );
 }
 
-/// The transaction's buffered writes are lost with the leader.
+/// Checks that an open transaction aborts when the leader fails, because its buffered writes are
+/// lost with the leader.
 #[test]
 fn transaction_aborts_on_leader_failure() {
     let (mut world, at) = three_clients(true);
@@ -599,9 +604,9 @@ fn transaction_aborts_on_leader_failure() {
     );
 }
 
-/// The first statement is delayed on its way to the original leader, and arrives after that
-/// instance has regained the leadership. The leader then has only part of the transaction, and must
-/// not commit it.
+/// Checks that a leader that has received only some of a transaction's statements does not commit
+/// it. The first statement is delayed on its way to the original leader, and arrives after that
+/// instance has regained the leadership.
 #[test]
 fn delayed_statement_does_not_commit_a_partial_transaction() {
     for (more, answer) in [("update t set v = 2 where id = 2", "UPDATE 1"), ("select 1", "1")] {
@@ -722,8 +727,9 @@ fn alter_table_waits_for_open_writers() {
     );
 }
 
-/// A transaction may write to a table and then create a foreign key to it, as migrations do. A
-/// deletion fails if another session has concurrently referenced the row.
+/// Checks that a transaction can write to a table and then create a foreign key to it, and that an
+/// uncommitted deletion fails at commit if another session has meanwhile referenced the row through
+/// a new foreign key.
 #[test]
 fn new_foreign_key_conflicts_only_with_pending_parent_deletes() {
     run_local_and_forwarded(

@@ -53,8 +53,8 @@ pub struct CommitDecisions {
     pub undelivered: VecDeque<(Mono, TransactionId)>,
     /// The decisions that all participants have applied.
     pub delivered: BTreeSet<TransactionId>,
-    /// The decisions in `delivered`, with the time of delivery, oldest first. They are forgotten in
-    /// this order.
+    /// The commit decisions that all participants have applied, with the time of delivery, oldest
+    /// first. Each is retained for a while in case its coordinator asks again, and is then deleted.
     pub retained: VecDeque<(Mono, TransactionId)>,
 }
 

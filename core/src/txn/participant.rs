@@ -546,8 +546,9 @@ impl State {
         }
     }
 
-    /// Returns whether the transaction `id` is already in the ledger, and if so resets its in-doubt
-    /// timer. A coordinator repeats a prepare after a lost response, or as a keepalive.
+    /// Returns whether this replica set already has a two-phase commit record for the transaction
+    /// `id`, and if so resets its in-doubt timer. A coordinator repeats a prepare after a lost
+    /// response, or as a keepalive.
     fn touch_prepared(&mut self, id: TransactionId) -> bool {
         let is_known =
             self.shard.as_ref().is_some_and(|shard| shard.ledger.transaction(id).is_some());

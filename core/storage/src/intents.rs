@@ -165,7 +165,8 @@ impl Store {
         decision.is_some_and(|decision| decision.at <= self.committed)
     }
 
-    /// Returns the log index of the latest decision for which intent resolution has started.
+    /// Returns the log index of the latest commit or abort decision of a large transaction whose
+    /// intents the store has started to resolve.
     pub fn last_resolved_decision(&self) -> LogIndex {
         self.last_resolved_decision
     }

@@ -271,7 +271,7 @@ impl DoubleEndedIterator for ChainIter<'_> {
 /// The superseded versions of each key, oldest first.
 #[derive(Clone, Debug, Default)]
 struct OlderVersions {
-    /// No list is empty.
+    /// The superseded versions of each key that has any, oldest first. No list is empty.
     versions: BTreeMap<Key, Vec<Version>>,
     bytes: u64,
 }

@@ -144,12 +144,15 @@ impl GcPin {
 #[derive(Debug, Default)]
 pub struct Store {
     tables: BTreeMap<TableId, Table>,
-    /// The value of `table_changes` when each table was last created, truncated or altered.
+    /// For each table, the store's table change count when it was last created, truncated or
+    /// altered. A running statement compares it to detect such a change.
     definition_epochs: BTreeMap<TableId, u64>,
     table_changes: u64,
-    /// Like `definition_epochs`, but not updated by compatible definition changes.
+    /// For each table, the store's table change count when it was last created, truncated, or
+    /// altered in a way that is incompatible with its previous definition.
     incompatible_since: BTreeMap<TableId, u64>,
-    /// The value of `table_changes` when each table was last created, truncated or rewritten.
+    /// For each table, the store's table change count when it was last created, truncated or
+    /// rewritten. It changes whenever all of the table's rows are replaced.
     generation: BTreeMap<TableId, u64>,
     /// The index of the last applied entry.
     applied: LogIndex,
@@ -159,24 +162,26 @@ pub struct Store {
     undo: SegmentedQueue<WrittenKey>,
     /// The written keys that garbage collection or read validation still needs, in log order.
     superseded: SegmentedQueue<WrittenKey>,
-    /// Maps the id of a table whose rows were moved by a rewrite to the table that now has them,
-    /// for as long as `superseded` may refer to the old id.
+    /// Maps the id of a table whose rows were moved by a rewrite to the table that now has them, so
+    /// that garbage collection can find the keys that were queued under the old id.
     replaced: BTreeMap<TableId, TableId>,
     /// The unresolved intents of a large transaction, if any.
     pub(super) intents: Option<Intents>,
-    /// The log index of the latest decision for which intent resolution has started. Never above
-    /// `committed`.
+    /// The log index of the latest commit or abort decision of a large transaction whose intents
+    /// the store has started to resolve. Never above the commit index.
     pub(super) last_resolved_decision: LogIndex,
     /// The resolved large transactions that garbage collection has not finished, in log order.
     pub(super) large_writes: VecDeque<LargeWrite>,
-    /// The bytes of the keys in all queues.
+    /// The memory, in bytes, used by the keys queued for rollback, intent resolution and garbage
+    /// collection.
     pub(super) queued_bytes: u64,
-    /// The bytes of `tables` and `pending_free`.
+    /// The memory, in bytes, used by all tables and by dropped objects that are not yet freed.
     held_bytes: u64,
     pending_free: VecDeque<PendingFree>,
     pins: Vec<Weak<AsOf>>,
-    /// The pins that also protect dropped tables, each with the value of `table_changes` at its
-    /// creation.
+    /// The garbage collection pins of snapshot scans, which also keep dropped tables from being
+    /// freed. Each is paired with the table change count at its creation, which determines the
+    /// tables that it needs.
     scans: Vec<(u64, Weak<AsOf>)>,
     /// The containers into which dropped buckets are copied, one for each snapshot scan.
     dropped_buckets: Vec<Weak<RefCell<DroppedBuckets>>>,
@@ -859,8 +864,9 @@ impl Store {
         self.pins.iter().filter(|pin| pin.strong_count() > 0).count()
     }
 
-    /// Returns whether a reader may call [`Store::written_after`], that is, whether any pin does
-    /// not belong to a snapshot scan.
+    /// Returns whether the history of written keys must be kept for read validation
+    /// ([`Store::written_after`]). This is the case while any pin other than a snapshot scan's
+    /// exists.
     pub(super) fn tracks_write_history(&self) -> bool {
         self.pins.len() > self.scans.len()
     }

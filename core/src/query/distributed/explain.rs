@@ -121,7 +121,8 @@ impl BucketAccess {
 enum CommitMode {
     Autocommit,
     InTransaction,
-    /// The statement is the first of its transaction, so a query's reads are validated immediately.
+    /// The statement is the first of a transaction block, so if it is a query, its reads are
+    /// validated immediately.
     FirstInTransaction,
 }
 

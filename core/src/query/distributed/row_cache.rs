@@ -28,7 +28,8 @@ pub struct RemoteRowCache {
     pub groups: Vec<GroupId>,
     owners: Rc<BucketMap>,
     pub rows: FetchCache<RowKey, Option<Bytes>, CatalogVersion>,
-    /// The rows fetched outside the read set, which are valid only once they are
+    /// The rows that were fetched without being added to the transaction's read set. Nothing
+    /// detects concurrent changes to them, so they are valid only once they are
     /// [locked](RemoteRowCache::locks).
     pub unchecked_rows: FetchCache<RowKey, Option<Bytes>, CatalogVersion>,
     /// Whether the statement locks the rows that it returns. If so, they are collected in
@@ -43,15 +44,16 @@ pub struct RemoteRowCache {
     pub ranges: FetchCache<PageKey, Vec<Bytes>>,
     /// The results of each encoded plan fragment, one per replica set.
     pub fragment_results: RefCell<BTreeMap<Bytes, Rc<[ResultRows]>>>,
-    /// The fragment that execution is suspended on, if any.
+    /// The encoded plan fragment whose results must be fetched before the statement can continue,
+    /// if any.
     pub pending_fragment: Cell<Option<Bytes>>,
     /// The fetched pages that their scans have not consumed yet.
     pages: RefCell<BTreeMap<PageKey, Page>>,
-    /// The page that execution is suspended on, if any.
+    /// The page of scan results that must be fetched before the statement can continue, if any.
     pub pending_page: Cell<Option<PageKey>>,
     versions: RefCell<BTreeMap<TableId, CatalogVersion>>,
-    /// The total number of buckets. A full scan is complete only if the counts in `served` add up
-    /// to it.
+    /// The number of buckets in the cluster. A full scan is complete only if the bucket counts that
+    /// the replica sets report add up to this number.
     total_buckets: u16,
     /// The bucket count and schema version that each replica set last reported in a full scan.
     served: RefCell<BTreeMap<GroupId, (u16, CatalogVersion)>>,
@@ -137,8 +139,9 @@ impl RemoteRowCache {
         Ok((group, Lookup { table: page.table, version, kind }))
     }
 
-    /// Returns the scan position after `found`, or `None` at the end. At the end of a full scan,
-    /// also checks that it covered all buckets.
+    /// Returns the position at which a scan continues after `group` has returned `found` for
+    /// `page`, or `None` if the scan is finished. If a finished full scan did not cover all
+    /// buckets, sets `is_incomplete`.
     pub fn advance_scan(
         &self,
         page: &PageKey,
@@ -174,7 +177,8 @@ impl RemoteRowCache {
             && has_one_schema
     }
 
-    /// Returns the scan position after `found`, or `None` at the end of the scan.
+    /// Returns the position at which a scan continues after the fetched page `found`, in the same
+    /// replica set or the next one. Returns `None` at the end of the scan.
     fn next_position(
         &self,
         page: &PageKey,
@@ -215,9 +219,11 @@ pub struct PageKey {
 /// The position of a scan over several replica sets.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct DistributedScanPosition {
-    /// The index of the current replica set in the scan order.
+    /// The replica set that the scan is currently reading, as an index into the ordered list of
+    /// replica sets to scan.
     set: usize,
-    /// The bucket and key of the last row examined in that replica set, or `None` at its start.
+    /// The bucket and key of the last row examined in the replica set being scanned, or `None` if
+    /// its scan has not started.
     after: Option<(BucketId, Vec<u8>)>,
 }
 

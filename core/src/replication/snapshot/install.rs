@@ -141,8 +141,9 @@ async fn fetch_rest(
     }
 }
 
-/// Fetches, loads and writes all row chunks. Returns a keepalive pull for the position of the end
-/// of the file.
+/// Fetches all row chunks of a snapshot from the leader at `from`, loads them into `store` and
+/// appends them to the local snapshot file. Returns a request for zero chunks, which the caller
+/// sends as a keepalive while it builds the indexes.
 async fn fetch_rows(
     instance: &InstanceHandle,
     writer: &mut SnapshotWriter,

@@ -27,7 +27,8 @@ struct SnapshotTransfer {
     offered: LogIndex,
     /// When the snapshot was offered, or when a pull last showed progress.
     progress: Mono,
-    /// One past the highest chunk number at which a pull has started.
+    /// The lowest chunk number that the follower's next request must start at to count as progress,
+    /// so that repeated requests do not keep a stalled transfer alive.
     next_chunk: u32,
     /// Whether the follower has installed the snapshot, so that Raft sends it log entries again.
     is_installed: bool,
@@ -65,8 +66,9 @@ impl SnapshotTransfers {
         self.all.range(range).map(|((_, id), receiver)| (*id, receiver))
     }
 
-    /// Records a follower's pull of `chunk`. The request is untrusted, so it counts only if it
-    /// matches the offered snapshot and advances.
+    /// Records that the follower `id` has requested `chunk` of the snapshot at `index`. The request
+    /// is untrusted, so it counts as progress only if it is for the offered snapshot and for a
+    /// later chunk than before.
     pub fn record_pull(
         &mut self,
         group: GroupId,

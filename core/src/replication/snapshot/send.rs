@@ -83,8 +83,9 @@ pub async fn send_chunks(instance: InstanceHandle, to: PeerAddr, pull: SnapshotP
 /// began, and the data. `None` at the end of the file.
 type ChunkRead = Result<Option<(SnapshotReader, ChunkPosition, Bytes)>, SnapshotError>;
 
-/// Sends the chunks of a pull, one per turn, except the last. Returns the number and read result of
-/// the last chunk, or of the first that could not be read.
+/// Sends a follower the snapshot chunks that `pull` requests, one per turn, leaving the last for
+/// the caller to send. Returns the number and read result of that last chunk, or of the first chunk
+/// that could not be read.
 async fn send_all_but_last(
     instance: &InstanceHandle,
     key: &ReaderKey,

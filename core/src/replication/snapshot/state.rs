@@ -34,9 +34,11 @@ pub struct SnapshotState {
     pub waiting: BTreeMap<GroupId, (LogIndex, u32, Resolver<SnapshotChunk>)>,
     /// The snapshot files that are open for pulling followers.
     pub readers: BTreeMap<ReaderKey, OpenReader>,
-    /// The pulls that are being served.
+    /// The snapshot files from which a follower's chunk request is currently being served, each
+    /// with that follower's address.
     pub active_pulls: BTreeSet<ReaderKey>,
-    /// A bounded cache of the read positions of closed readers.
+    /// The file positions of closed snapshot readers, so that a follower's next request can resume
+    /// there. The number of entries is bounded.
     pub saved_positions: BTreeMap<ReaderKey, ChunkPosition>,
     pub transfers: SnapshotTransfers,
     /// The groups that may have obsolete snapshot files.

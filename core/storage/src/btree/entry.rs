@@ -21,7 +21,8 @@ use super::record::Record;
 use crate::key::KeyRef;
 use crate::version::{AsOf, VersionRef};
 
-/// The exclusive upper bound of stamp numbers, which occupy the low bits of the flags byte.
+/// The exclusive upper bound of stamp numbers. A stamp number, stored in the low bits of an entry's
+/// flags byte, selects a commit timestamp and log index from the leaf's table of shared ones.
 pub const STAMPS: usize = 8;
 /// Flag: the entry has a row and is not a tombstone.
 pub const HAS_ROW: u8 = 8;
@@ -29,7 +30,8 @@ pub const HAS_ROW: u8 = 8;
 pub const HAS_OLDER: u8 = 16;
 /// Flag: the entry is an intent and has no commit timestamp yet.
 pub const IS_INTENT: u8 = 32;
-/// Flag: the key suffix is stored within the row, at the leaf's key offset.
+/// Flag: the entry's header omits the key suffix, because the row itself contains it at an offset
+/// recorded in the leaf header.
 pub const HAS_KEY: u8 = 64;
 
 /// The number of low timestamp bits that form the logical counter within a microsecond.
@@ -46,7 +48,8 @@ impl Record<'_> {
 
 /// The encoded header of a leaf entry, that is, everything except the row.
 pub struct EntryHeader {
-    /// The stamp number if the entry is a bare row without a header, otherwise 0.
+    /// For an entry that is stored as a bare row without a header, the 1-based position of its
+    /// commit timestamp and log index in the leaf's stamp table. Otherwise 0.
     pub plain: u8,
     head: Varints,
     /// The length of the key suffix in the header, or 0 if the row contains the suffix.
@@ -55,8 +58,10 @@ pub struct EntryHeader {
 }
 
 impl EntryHeader {
-    /// Encodes an entry header. `number` is the entry's stamp number (0 if the leaf lacks its
-    /// stamp), and `first` is the leaf's first stamp.
+    /// Encodes the header of a leaf entry with the key suffix `rest`, which the row contains if
+    /// `has_key`. `number` is the 1-based position of the record's stamp (commit timestamp and log
+    /// index) in the leaf's stamp table, or 0 if it is absent, in which case it is encoded as a
+    /// delta from `first`, the leaf's first stamp.
     pub fn new(
         rest: KeyRef<'_>,
         has_key: bool,

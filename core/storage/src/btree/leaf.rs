@@ -56,9 +56,11 @@ const HEADER: usize = 21;
 const STAMP: usize = 16;
 const SLOT: usize = 4;
 const PREFIX_MAX: usize = u8::MAX as usize;
-/// The minimum number of entries that must share a stamp for it to enter the stamp table.
+/// The minimum number of entries that must share a commit timestamp and log index for that pair to
+/// be stored once, in the leaf's stamp table.
 const SHARERS_MIN: usize = 4;
-/// The number of leading row offsets at which the key suffix is searched for.
+/// How many bytes into a row to search for a copy of its key suffix. If the row contains the
+/// suffix, the leaf need not store it separately.
 const KEY_SEARCH_BYTES: usize = 64;
 
 /// The width of the offset field of a slot in bits.
@@ -392,7 +394,9 @@ impl Leaf {
         Leaf::layout_for_bounds(ends(parts), written.collect(), prefix_max)
     }
 
-    /// Returns an empty leaf optimized for entries with the given first and last entry and stamps.
+    /// Returns an empty leaf whose key prefix (at most `prefix_max` bytes) and stamp table are
+    /// chosen to compress a run of entries. `ends` are the run's first and last entries, and
+    /// `written` are its commit timestamps and log indexes.
     fn layout_for_bounds(
         ends: [(KeyRef<'_>, Record<'_>); 2],
         written: Vec<AsOf>,
@@ -471,7 +475,8 @@ impl Leaf {
         (self.prefix_len() + more).min(PREFIX_MAX)
     }
 
-    /// Updates the header and the stamp table for a version that is about to be stored.
+    /// Updates the leaf's upper bounds on commit timestamps and log indexes for a version that is
+    /// about to be stored, and adds the version's pair to the stamp table if it repeats.
     fn track_stamp(&mut self, version: VersionRef<'_>) {
         if version.is_intent() {
             return;
@@ -489,7 +494,8 @@ impl Leaf {
         self.bytes[NEWEST..NEWEST + STAMP].copy_from_slice(&stamp_bytes(newest));
     }
 
-    /// Adds a stamp to the stamp table, unless it is already present or does not fit.
+    /// Adds a commit timestamp and log index to the leaf's table of shared stamps, unless the pair
+    /// is already present or does not fit.
     fn add_stamp(&mut self, stamp: AsOf) {
         let AsOf { ts, log_index } = stamp;
         let (count, end) = (usize::from(self.bytes[STAMP_COUNT]), self.prefix_start());
@@ -552,7 +558,8 @@ impl Leaf {
         EntryHeader::new(rest, has_key, record, self.find_stamp(record.version), self.stamp(1))
     }
 
-    /// Returns the number of a version's stamp in the stamp table, or 0 if it is absent.
+    /// Returns the 1-based position of a version's commit timestamp and log index in the leaf's
+    /// stamp table, or 0 if they are absent.
     fn find_stamp(&self, version: VersionRef<'_>) -> u8 {
         let is_match = |number: &u8| {
             let AsOf { ts, log_index } = self.stamp(*number);
@@ -561,7 +568,8 @@ impl Leaf {
         (1..=self.bytes[STAMP_COUNT]).find(is_match).unwrap_or(0)
     }
 
-    /// Returns the stamp with the given 1-based number.
+    /// Returns the commit timestamp and log index at the 1-based position `number` of the leaf's
+    /// stamp table.
     fn stamp(&self, number: u8) -> AsOf {
         self.stamp_at(HEADER + STAMP * (usize::from(number) - 1))
     }
@@ -633,7 +641,8 @@ impl Leaf {
         if at + 1 == self.len() { self.used() } else { self.start(at + 1) }
     }
 
-    /// Returns the stamp number of the entry at `at` if it is a bare row, otherwise 0.
+    /// Returns the 1-based position in the stamp table of the commit timestamp and log index of the
+    /// entry at `at`, if the entry is stored as a bare row without a header. Otherwise returns 0.
     fn plain(&self, at: usize) -> u8 {
         stamp_number(self.slot(at))
     }
@@ -706,7 +715,8 @@ fn size_of_parts(leaf: &Leaf, parts: &[LeafSlice<'_>]) -> usize {
     leaf.used() + entries(parts).map(entry).sum::<usize>()
 }
 
-/// Returns a record's stamp. For an intent, only the log index is meaningful.
+/// Returns a record's commit timestamp and log index. For an intent, only the log index is
+/// meaningful.
 fn stamp_of(record: &Record<'_>) -> AsOf {
     let VersionRef { ts, log_index, .. } = record.version;
     AsOf { ts, log_index }
@@ -731,7 +741,8 @@ fn find_key_position(ends: [(KeyRef<'_>, Record<'_>); 2], prefix: usize) -> Rang
     key_position.filter(|at| at + len <= PREFIX_MAX).map_or(0..0, |at| at..at + len)
 }
 
-/// Chooses a stamp table: the most frequent stamps, or the oldest one if none is frequent enough.
+/// Chooses the stamps (commit timestamp and log index pairs) that a leaf stores once for its
+/// entries to share: the most frequent in `written`, or the oldest if none is frequent enough.
 fn shared_stamps(mut written: Vec<AsOf>) -> Vec<AsOf> {
     written.sort_unstable_by_key(|at| (at.ts, at.log_index));
     let mut shared: Vec<&[AsOf]> = written.chunk_by(|a, b| a == b).collect();
@@ -743,7 +754,8 @@ fn shared_stamps(mut written: Vec<AsOf>) -> Vec<AsOf> {
     if shared.is_empty() { vec![first] } else { shared }
 }
 
-/// Returns the componentwise maximum of `newest` and the version's stamp. Intents are ignored.
+/// Returns `newest` with its timestamp and its log index each raised to at least the version's.
+/// Intents are ignored.
 fn max_stamp(newest: AsOf, version: VersionRef<'_>) -> AsOf {
     if version.is_intent() {
         return newest;
@@ -788,7 +800,8 @@ fn slot(rest: KeyRef<'_>, header: &EntryHeader, start: usize) -> u32 {
         | start as u32 & OFFSET_MASK
 }
 
-/// Returns a slot's stamp number if its entry is a bare row, otherwise 0.
+/// Extracts from a slot the 1-based position of its entry's commit timestamp and log index in the
+/// stamp table. Returns 0 if the entry has its own header.
 fn stamp_number(slot: u32) -> u8 {
     (slot >> OFFSET_BITS) as u8 % STAMPS as u8
 }

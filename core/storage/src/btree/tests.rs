@@ -304,7 +304,8 @@ proptest! {
     }
 }
 
-/// Merging leaves of different tenants loses their prefixes, which must not overfill the result.
+/// Checks that leaves stay within the size limit when they are merged, although keys of different
+/// tenants share no prefix and so take more space after a merge.
 #[test]
 fn leaves_of_many_tenants_stay_small() {
     const ROWS: u16 = 500;
@@ -402,7 +403,8 @@ fn bulk_loaded_leaves_are_full() {
     assert!(bytes <= 125, "{bytes} bytes per row");
 }
 
-/// Rows contain their 254-byte keys, so the key position within rows moves when the prefix grows.
+/// Checks the tree with rows that contain their 254-byte keys, for which the offset of the key
+/// suffix within a row moves when a leaf's prefix grows.
 #[test]
 fn rows_may_contain_long_keys() {
     let mut pair = TreeAndModel::default();

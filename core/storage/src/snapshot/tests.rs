@@ -145,7 +145,8 @@ enum TableChange {
     DropBucket(u16),
 }
 
-/// Covers drops, truncations and rewrites between any two slices, followed by further writes.
+/// Checks that a snapshot has the rows as of its start, even if tables are dropped, truncated or
+/// rewritten between any two slices of its scan and then written again.
 #[test]
 fn snapshot_ignores_table_changes_during_the_scan() {
     let one = SliceLimits { bytes: 1, keys: 1 };
@@ -349,7 +350,7 @@ fn the_snapshots_that_are_needed_are_kept() {
     assert_eq!(left_by(&mut disk, &[70]), [70].map(LogIndex));
 }
 
-/// Later releases must remain able to read these bytes.
+/// Checks the snapshot format against fixed bytes, which later releases must remain able to read.
 #[test]
 fn golden_bytes() {
     let mut w = chunk::begin();
