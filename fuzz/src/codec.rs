@@ -28,7 +28,8 @@ use crate::schema::Schema;
 
 const REPAIR: u8 = 0x80;
 
-/// Runs the target on one input, in the format given in the module documentation.
+/// Fuzzes a decoder for messages, log entries or files, and checks that any decoded value
+/// round-trips. The first byte of `data` selects the decoder, and the rest is its input.
 pub fn run(data: &[u8]) {
     let Some((kind, bytes)) = data.split_first() else { return };
     let mut bytes = bytes.to_vec();

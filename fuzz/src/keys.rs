@@ -15,7 +15,8 @@ use basalt_core::types::{
 
 use crate::Seeds;
 
-/// Runs the target on one input, in the format given in the module documentation.
+/// Fuzzes the key and row encodings. The first byte of `data` selects whether to check key order,
+/// decode arbitrary bytes as a key or as a row, or round-trip a generated row.
 pub fn run(data: &[u8]) {
     let Some((mode, rest)) = data.split_first() else { return };
     let mut u = Unstructured::new(rest);
@@ -156,7 +157,8 @@ fn check_row(layout: &RowLayout, values: &[Datum]) {
     }
 }
 
-/// Returns one seed per type, cycling through the modes, plus a valid one-column row.
+/// Returns the initial fuzzing corpus: one input per SQL type, cycling through the checks that
+/// [`run`] offers, plus a valid one-column row.
 pub fn seeds() -> Seeds {
     let mut seeds = Vec::new();
     for (number, ty) in (0u8..).zip(SqlType::ALL) {

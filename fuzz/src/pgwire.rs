@@ -19,7 +19,9 @@ const LOGGED_IN: u8 = 2;
 const FRAMED: u8 = 4;
 const MESSAGE_LIMIT: usize = 1 << 16;
 
-/// Runs the target on one input, in the format given in the module documentation.
+/// Fuzzes the PostgreSQL protocol decoder, and checks that the result is the same whether the input
+/// arrives at once or in chunks. `data` is a flags byte, a byte that determines the chunk sizes,
+/// and the client's input.
 pub fn run(data: &[u8]) {
     let [flags, step, bytes @ ..] = data else { return };
     let framed = if flags & FRAMED != 0 { frames(bytes) } else { bytes.to_vec() };

@@ -20,7 +20,7 @@ pub struct Schema {
 }
 
 impl Schema {
-    /// Returns the shared instance.
+    /// Returns the fixed schema that the fuzz targets share.
     pub fn get() -> &'static Schema {
         static SCHEMA: OnceLock<Schema> = OnceLock::new();
         SCHEMA.get_or_init(|| Schema {

@@ -10,7 +10,7 @@ use basalt_core::planner::prepare;
 use crate::Seeds;
 use crate::schema::Schema;
 
-/// Runs the target on one input, interpreted as UTF-8 text.
+/// Fuzzes the SQL parser and planner with `data`, interpreted as UTF-8 text.
 pub fn run(data: &[u8]) {
     plan_all(&String::from_utf8_lossy(data));
 }

@@ -9,7 +9,8 @@ use basalt_core::types::{Datum, SqlType, binary_format, compare, text_format};
 
 use crate::Seeds;
 
-/// Runs the target on one input, in the format given in the module documentation.
+/// Fuzzes the text and binary input functions of one type, and checks that accepted values
+/// round-trip. `data` is a type byte, a little-endian 32-bit type modifier, and the input to parse.
 pub fn run(data: &[u8]) {
     let [tag, typmod @ ..] = data else { return };
     let Some((typmod, text)) = typmod.split_first_chunk() else { return };
@@ -62,7 +63,7 @@ fn same(ty: SqlType, a: &Datum, b: &Datum) -> bool {
     compare::compare(ty, a, b).is_eq()
 }
 
-/// Returns one seed per type.
+/// Returns the initial fuzzing corpus, with one input per SQL type.
 pub fn seeds() -> Seeds {
     let text = |ty: SqlType| match ty {
         SqlType::Bool => "true",

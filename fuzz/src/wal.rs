@@ -33,7 +33,8 @@ const GROUP: GroupId = GroupId(77);
 
 type Outcome = Result<(Wal, RecoveredWal), WalError>;
 
-/// Runs the target on one input, in the format given in the module documentation.
+/// Fuzzes WAL recovery. `data` is a flags byte followed by either raw segment contents or input for
+/// the segment generator in `log_builder`.
 pub fn run(data: &[u8]) {
     let Some((flags, segments)) = data.split_first() else { return };
     let is_generated = flags & GENERATED != 0;

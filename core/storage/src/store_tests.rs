@@ -103,7 +103,8 @@ type ModelVersions = Vec<(Timestamp, LogIndex, Option<Bytes>)>;
 struct StoreAndModel {
     rng: Rng,
     store: Store,
-    /// The versions of each key, newest first. The model is never garbage collected.
+    /// The reference model that the store is compared with: the versions of each key, newest first.
+    /// Unlike the store, it is never garbage collected.
     model: BTreeMap<ModelKey, ModelVersions>,
     applied: u64,
     committed: u64,
@@ -115,12 +116,15 @@ struct StoreAndModel {
     large: Option<LargeTransaction>,
 }
 
-/// A large transaction, which is written as intents.
+/// The test's record of a transaction that is too large for one log entry, and so writes its rows
+/// as intents (provisional rows).
 #[derive(Default)]
 struct LargeTransaction {
-    /// The intents with their log indexes, kept after the decision too.
+    /// The intents that the transaction wrote, each with its log index. They are kept after it
+    /// commits or aborts.
     writes: Vec<(u64, RowWrite)>,
-    /// The log index of the decision and the commit timestamp, which is `None` for an abort.
+    /// The log index at which the transaction ended and its commit timestamp, which is `None` for
+    /// an abort. The whole field is `None` while the transaction is open.
     decision: Option<(u64, Option<Timestamp>)>,
 }
 
@@ -484,7 +488,8 @@ fn collect_with_fast_path(mut scan: BucketScan<'_>) -> Vec<&[u8]> {
     }
 }
 
-/// Uncommitted rows must not use the fast path, because a reply that contains them has to wait.
+/// Checks that a scan's all-visible fast path returns no rows while some of them are uncommitted,
+/// because a reply that contains such rows must wait for their commit.
 #[test]
 fn fast_path_requires_committed_rows() {
     let mut store = Store::new();

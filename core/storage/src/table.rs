@@ -34,7 +34,8 @@ pub struct IndexHit<'a> {
     pub index_key: &'a [u8],
     pub bucket: BucketId,
     pub primary_key: &'a [u8],
-    /// The visible version. Its `row` is also `None` if that version has different indexed values.
+    /// The version of the indexed row that is visible to the scan. Its `row` is `None` if the row
+    /// is deleted, or if this index entry belongs to another version with different indexed values.
     pub seen: VisibleVersion<'a>,
 }
 
@@ -91,7 +92,8 @@ pub struct Table {
 /// The cached per-bucket digests of a table. It stays empty until a digest is first requested.
 #[derive(Debug, Default)]
 struct DigestCache {
-    /// The buckets written since the last request, or `None` before the first request.
+    /// The buckets whose cached digests are stale because they were written since the table's
+    /// digest was last computed, or `None` if it has never been computed.
     changed: Option<BTreeSet<BucketId>>,
     /// The digest of each nonempty bucket.
     by_bucket: BTreeMap<BucketId, u64>,
@@ -286,9 +288,12 @@ impl Table {
         self.indexes.iter().find(|index| index.def().id == id)
     }
 
-    /// Scans `range` of an index and looks up the rows as of `at`. `commit` is the commit position
-    /// of unresolved intents, if any. `rows_pending_sweep` means that the index may have entries of
-    /// dropped buckets.
+    /// Scans `range` of `index` and returns each entry with the row version that is visible at
+    /// `at`.
+    ///
+    /// `commit` is the timestamp and log index at which the table's intents (provisional rows)
+    /// committed, or `None` if they have not. Set `rows_pending_sweep` if the index may still have
+    /// entries of dropped buckets, so that every entry is rechecked against its row.
     pub fn index_scan<'a>(
         &'a self,
         index: &'a SecondaryIndex,
@@ -455,8 +460,10 @@ impl Table {
         }
     }
 
-    /// Returns a digest of the definition and all current rows. `intents` is `Some` if the table
-    /// has intents, and then contains their commit position, if any.
+    /// Returns a hash of the table's definition and current rows, for comparing replicas.
+    ///
+    /// `intents` is `None` if the table has no intents (provisional rows), `Some(None)` if they are
+    /// uncommitted and thus excluded, and `Some(Some(position))` if they committed at `position`.
     pub fn digest(&self, intents: Option<Option<AsOf>>) -> u64 {
         if let Some(commit) = intents {
             let mut buffer = Vec::new();
@@ -493,8 +500,8 @@ fn digest_of(def: &TableRef) -> u64 {
 /// replica may already have freed it.
 const NO_ROWS: u64 = 0;
 
-/// Returns the sum of the digests of a bucket's live rows. `commit` is the commit position of
-/// unresolved intents, if any, and `buffer` is scratch space.
+/// Returns the sum of the hashes of a bucket's live rows. Intents (provisional rows) count only if
+/// `commit` gives the position at which they committed. `buffer` is scratch space.
 fn digest_of_rows(
     bucket: BucketId,
     tree: &MvccTree,
@@ -519,8 +526,8 @@ fn digest_of_rows(
     sum
 }
 
-/// Returns the version in `chain` that is visible at `at`. `commit` is the commit position of
-/// unresolved intents, if any.
+/// Returns the version in `chain` that is visible at `at`. An intent (provisional row) counts as
+/// written at `commit`, and is invisible if `commit` is `None`.
 #[inline]
 pub fn visible_version(
     chain: VersionChain<'_>,
@@ -536,7 +543,8 @@ pub fn visible_version(
 }
 
 impl VisibleVersion<'_> {
-    /// Returns the row as the transaction that wrote it sees it: without a log position yet.
+    /// Returns this version with its log index set to zero, which is how a transaction sees its own
+    /// buffered write, because that write is not in the log yet.
     pub fn into_overlay(self) -> Self {
         VisibleVersion { log_index: LogIndex(0), ..self }
     }

@@ -34,8 +34,9 @@ impl<'a> VersionRef<'a> {
         self.ts == Timestamp::MAX
     }
 
-    /// Returns the version's commit position. For an intent, this is `commit`, which is `None`
-    /// unless its transaction has committed.
+    /// Returns the timestamp and log index at which this version committed. An intent (provisional
+    /// row) stores no commit position, so for an intent this returns `commit`: the position of its
+    /// transaction's commit, or `None` if it has not committed.
     #[inline]
     pub fn commit_position(self, commit: Option<AsOf>) -> Option<AsOf> {
         if self.is_intent() {

@@ -158,28 +158,29 @@ pub(super) fn no_rows(_: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     Vec::new()
 }
 
-/// Returns the operable user-defined relations: tables, sequences and views.
+/// Returns the user-defined tables, sequences and views, excluding those being created or dropped.
 pub(super) fn user_relations<'a>(
     view: &VirtualTableContext<'a>,
 ) -> impl Iterator<Item = &'a TableDef> {
     view.ring.catalog.tables.iter().map(|t| &**t).filter(|t| t.operable)
 }
 
-/// Returns the operable user-defined tables.
+/// Returns the user-defined tables, excluding those being created or dropped.
 pub(super) fn user_tables<'a>(
     view: &VirtualTableContext<'a>,
 ) -> impl Iterator<Item = &'a TableDef> {
     user_relations(view).filter(|t| t.kind == RelationKind::Table)
 }
 
-/// Returns the operable user-defined views, each with its query.
+/// Returns the user-defined views with their queries, excluding those being created or dropped.
 pub(super) fn user_views<'a>(
     view: &VirtualTableContext<'a>,
 ) -> impl Iterator<Item = (&'a TableDef, &'a ViewDef)> {
     user_relations(view).filter_map(|t| Some((t, t.view()?)))
 }
 
-/// Returns the operable user-defined sequences, each with its parameters.
+/// Returns the user-defined sequences with their parameters, excluding those being created or
+/// dropped.
 pub(super) fn user_sequences<'a>(
     view: &VirtualTableContext<'a>,
 ) -> impl Iterator<Item = (&'a TableDef, &'a SequenceDef)> {

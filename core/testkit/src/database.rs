@@ -228,7 +228,8 @@ impl TestDb {
         assert_eq!(run(&parameterized, &constants), run(prepared, &[]), "{text}");
     }
 
-    /// Runs a point plan as an instance does, with only the statement's own parameters.
+    /// Executes a single-row (point) plan as an instance does, with only the statement's own
+    /// parameters.
     fn run_point(
         &self,
         plan: &PointPlan,
@@ -240,7 +241,8 @@ impl TestDb {
         Ok((rows, ExecOutcome { tag: CommandTag::Select(sent), writes: Vec::new() }))
     }
 
-    /// Returns the number of slices of `rows` rows that a statement takes.
+    /// Returns the number of time slices that the statement `text` takes when each slice may
+    /// process `rows` rows.
     pub fn slices(&self, text: &str, rows: usize) -> usize {
         let mut slices = 0;
         let slice = || {

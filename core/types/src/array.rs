@@ -436,7 +436,8 @@ mod tests {
     }
 
     proptest! {
-        /// `subarrays`, `slice` and `concat` are consistent with `stack`.
+        /// Checks that stacking arrays along a new dimension is consistent with `subarrays`,
+        /// `slice` and `concat`.
         #[test]
         fn stack_round_trips_through_subarrays(lengths in prop::collection::vec(1..4usize, 1..5), count in 1..4usize) {
             let part = numbered(&lengths);

@@ -262,7 +262,7 @@ mod tests {
         text_format::to_string(SqlType::TextArray, &array)
     }
 
-    /// The expected values are PostgreSQL 15's results for `select 'input'::text[]`.
+    /// Checks that array literals parse as in PostgreSQL 15's `select 'input'::text[]`.
     #[test]
     fn literals_match_postgres() {
         for (input, expected) in [

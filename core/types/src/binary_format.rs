@@ -344,7 +344,9 @@ fn encode_numeric(value: &Numeric, out: &mut Vec<u8>) {
     }
 }
 
-/// A fast path of [`numeric_groups`] for an unscaled value that fits in 64 bits.
+/// Converts the value `digits × 10^-scale` to the base-10,000 digits of the binary `numeric`
+/// format, and also returns the weight of the first digit. This is the fast path of
+/// [`numeric_groups`] for values that fit in 64 bits.
 fn small_groups(digits: u64, scale: u16) -> (Vec<u16>, i16) {
     let fraction_groups = scale.div_ceil(4);
     let mut rest = u128::from(digits) * 10u128.pow(u32::from(fraction_groups * 4 - scale));
@@ -600,7 +602,7 @@ mod tests {
         assert_eq!(state(SqlType::NameArray, &names), SqlState::NameTooLong);
     }
 
-    /// The expected bytes come from PostgreSQL 15's send functions.
+    /// Checks that values encode to the same bytes as PostgreSQL 15's send functions produce.
     #[test]
     fn golden_bytes() {
         for (ty, text, expected) in [

@@ -69,7 +69,7 @@ mod tests {
     use crate::Numeric;
     use std::collections::BTreeMap;
 
-    /// Test vectors published with other implementations of the algorithm.
+    /// Checks the hash function against published MurmurHash3 test vectors.
     #[test]
     fn published_vectors() {
         for (text, seed, expected) in [
@@ -87,7 +87,8 @@ mod tests {
         }
     }
 
-    /// Bucket assignments determine where rows are stored, so these values must never change.
+    /// Checks that fixed keys map to fixed buckets. The mapping determines where rows are stored,
+    /// so it must never change.
     #[test]
     fn golden_buckets() {
         let bucket = |ty, value: Datum| bucket_of(&[(ty, &value)], 3000).unwrap().0;

@@ -240,7 +240,7 @@ mod tests {
         String::from_utf8(out).unwrap()
     }
 
-    /// The expected strings are PostgreSQL 15's output.
+    /// Checks that `double precision` values are formatted as in PostgreSQL 15.
     #[test]
     fn float8_output_matches_postgres() {
         let cases = [

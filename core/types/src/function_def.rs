@@ -60,11 +60,11 @@ pub enum FunctionVolatility {
 /// The syntax in which the function body was written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FunctionBody {
-    /// `AS '…'`
+    /// A string literal: `AS '…'`.
     Text,
-    /// `RETURN …`
+    /// A single SQL-standard expression: `RETURN …`.
     Return,
-    /// `BEGIN ATOMIC … END`
+    /// An SQL-standard block: `BEGIN ATOMIC … END`.
     Atomic,
 }
 

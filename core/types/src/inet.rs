@@ -50,7 +50,8 @@ impl Inet {
         }
     }
 
-    /// Returns the stored encoding described in the module documentation.
+    /// Returns the stored encoding, which sorts bytewise in PostgreSQL's order: the address family,
+    /// the network address, the prefix length and the full address.
     pub fn to_bytes(self) -> Vec<u8> {
         let mut bytes = vec![if self.address.is_ipv4() { IPV4 } else { IPV6 }];
         push(self.network(), &mut bytes);

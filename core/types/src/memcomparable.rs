@@ -61,8 +61,9 @@ const ESCAPED_ZERO: u8 = 0xFF;
 const TEXT_END: u8 = 0x01;
 
 const ARRAY_END: u8 = 0x00;
-/// Introduces the dimensions after a multidimensional array. It is greater than every byte that can
-/// start the next column.
+/// The marker byte that precedes the dimension lengths at the end of an encoded multidimensional
+/// array. It is greater than every byte that can start the next key column, so the two cannot be
+/// confused.
 const DIMENSIONS: u8 = 0x03;
 
 /// Returns whether the type has a sort order and can therefore be used in keys.
@@ -394,8 +395,10 @@ fn decode_body(ty: SqlType, input: &mut KeyReader) -> SqlResult<Datum> {
     })
 }
 
-/// A range is encoded as `EMPTY_RANGE`, or as `RANGE` followed by its two bounds. An infinite bound
-/// is `NO_LOWER` or `NO_UPPER`. A finite bound is `BOUND`, the value, and one of `BEFORE`, `AT` or
+/// The byte that encodes an empty range in a key.
+///
+/// Any other range is encoded as `RANGE` followed by its two bounds. An infinite bound is
+/// `NO_LOWER` or `NO_UPPER`. A finite bound is `BOUND`, the value, and one of `BEFORE`, `AT` or
 /// `AFTER` to place the bound relative to the value.
 const EMPTY_RANGE: u8 = 0;
 const RANGE: u8 = 1;
@@ -669,7 +672,8 @@ mod tests {
         }
     }
 
-    /// Keys are persisted in snapshots and logs, so these encodings must never change.
+    /// Checks the exact bytes of encoded keys. Keys are persisted in snapshots and logs, so these
+    /// encodings must never change.
     #[test]
     fn golden_bytes() {
         for (ty, text, expected) in [

@@ -820,7 +820,7 @@ mod tests {
         Numeric::parse(text).unwrap()
     }
 
-    /// The expected values are PostgreSQL 15's results.
+    /// Checks that arithmetic results have the same values and scales as in PostgreSQL 15.
     #[test]
     fn arithmetic_keeps_postgresql_scales() {
         let cases = [

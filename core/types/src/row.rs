@@ -31,13 +31,15 @@ use super::{Datum, SqlType, binary_format, datetime};
 
 /// The size in bytes of the header, which precedes the null bitmap.
 const HEADER_BYTES: usize = 4;
-/// The size in bytes of an end offset during encoding, before the offsets are narrowed.
+/// The size in bytes of the offset at which a variable-width column ends, while a row is being
+/// encoded. The finished row uses the smallest sufficient size.
 const END_BYTES: usize = 4;
 /// The header flag that indicates a null bitmap.
 const HAS_NULLS: usize = 4;
-/// The mask of the header bits that hold log2 of the end offset size.
+/// The mask of the row header bits that give the size of the row's variable-width column offsets,
+/// as log2 of the size in bytes.
 const END_WIDTH: usize = 3;
-/// The log2 of the largest end offset size, 4 bytes.
+/// The log2 of the largest size of a variable-width column's end offset, which is 4 bytes.
 const END_WIDTH_MAX: usize = 2;
 /// The number of flag bits below the column count in the header.
 const FLAG_BITS: u32 = 3;
@@ -197,8 +199,9 @@ impl RowLayout {
     }
 }
 
-/// Drops the last end offset and rewrites the others at the smallest sufficient width. Returns log2
-/// of that width in bytes.
+/// Compacts the array of variable-width column end offsets at `out[ends..variable]`. Drops the last
+/// offset, which the row's length implies, and rewrites the others at the smallest sufficient
+/// width. Returns log2 of that width in bytes.
 fn narrow_ends(out: &mut Vec<u8>, ends: usize, variable: usize) -> usize {
     let count = ((variable - ends) / END_BYTES).saturating_sub(1);
     let end = |out: &[u8], index: usize| read_end(&out[ends + index * END_BYTES..], END_WIDTH_MAX);
@@ -280,13 +283,13 @@ pub struct RowRef<'a> {
     bytes: &'a [u8],
     /// The number of columns stored in the row, which may be fewer than the layout has.
     present: usize,
-    /// The log2 of the end offset size. A `usize` like the other fields, because `RowRef`s are
-    /// created and copied in hot loops.
+    /// The log2 of the size in bytes of each variable-width column's end offset. A `usize` like the
+    /// other fields, because `RowRef`s are created and copied in hot loops.
     end_width: usize,
     /// The offset of the fixed-width section. It exceeds `HEADER_BYTES` exactly when the row has a
     /// null bitmap.
     fixed: usize,
-    /// The offset of the end offset array.
+    /// The position in the row of the array that stores where each variable-width column ends.
     ends: usize,
     /// The offset of the variable-width data.
     variable: usize,
@@ -411,8 +414,9 @@ enum ColumnLocation {
         start: usize,
         end: usize,
     },
-    /// `start_at` and `end_at` locate the end offsets of the previous column and of this column.
-    /// They are `None` for the first and the last variable-width column, respectively.
+    /// A variable-width column. `start_at` and `end_at` are the positions in the row of the stored
+    /// offsets at which its data starts and ends. They are `None` for the first and the last
+    /// variable-width column, respectively.
     Variable {
         start_at: Option<usize>,
         end_at: Option<usize>,
@@ -507,7 +511,8 @@ mod tests {
         out
     }
 
-    /// Rows are persisted, so these encodings must never change.
+    /// Checks the exact bytes of encoded rows. Rows are persisted, so these encodings must never
+    /// change.
     #[test]
     fn golden_bytes() {
         let hex = |types: &[SqlType], values: &[Datum]| -> String {

@@ -138,7 +138,8 @@ impl ViewDef {
 /// The placement of a table's rows across replica sets.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Distribution {
-    /// Every replica set has a full copy.
+    /// The table is unsharded: all of its rows are in the bucket `BucketId::GLOBAL`, which one
+    /// replica set stores.
     Global,
     /// Each row is assigned to a bucket of `tier` by hashing `columns`, which must be part of the
     /// primary key.
@@ -331,8 +332,8 @@ pub struct TableDef {
     pub constraints: Constraints,
     /// The catalog version in which the table was last modified.
     pub version: CatalogVersion,
-    /// Whether the table is ready for use. False from when the ring commits its creation until
-    /// every shard has acknowledged it.
+    /// Whether statements may use the table. False while the ring has committed its creation or
+    /// removal but not every shard has acknowledged that change.
     pub operable: bool,
 }
 

@@ -30,8 +30,8 @@ const CALLS: u8 = 16;
 /// Column flag: the value for rows written before the column was added follows.
 const MISSING_VALUE: u8 = 32;
 
-/// Encodes the first six fields in order, then a flags byte, then the optional fields in the order
-/// of their flags.
+/// Encodes the name, type, type modifier, nullability, default and identity kind, then a flags
+/// byte, then the optional fields that the flags mark as present.
 impl Wire for ColumnDef {
     fn write(&self, w: &mut Writer) {
         self.name.write(w);

@@ -10,7 +10,8 @@ pub(super) type StartEdge = (u32, u32, EdgeReason);
 /// Per-state buffers that are reused across breadth-first searches. A state is `2 * node`, plus 1
 /// if the node was entered through an anti-dependency and the rule forbids adjacent ones.
 pub(super) struct BfsScratch {
-    /// For each state, the epoch of the last search that visited it.
+    /// The visited marks: for each search state, the sequence number of the last search that
+    /// visited it. Using numbers avoids clearing the vector between searches.
     seen: Vec<u32>,
     parents: Vec<(u32, EdgeReason)>,
     epoch: u32,
@@ -46,8 +47,9 @@ const STEPS_AFTER_FOUND: u64 = 20_000_000;
 const STEPS_BEFORE_FOUND: u64 = 200_000_000;
 
 impl<'a> CycleBfs<'a> {
-    /// Creates a search for cycles that satisfy `rule`, limited to the states whose entry in
-    /// `part_of` equals `part`.
+    /// Creates a search for cycles that satisfy `rule` within one strongly connected subcomponent.
+    /// `part_of` maps each search state to its subcomponent ID, and `part` is the ID of the one to
+    /// search.
     pub fn new(
         graph: &'a Graph,
         rule: CycleRule,

@@ -48,8 +48,8 @@ fn order_edges(family: CycleFamily) -> EdgeMask {
 /// followed by the auxiliary nodes (instants) that encode real-time order.
 pub(crate) struct Component {
     pub graph: Graph,
-    /// For each operation, the event indexes of its invocation and its deadline (`NEVER` unless it
-    /// committed).
+    /// For each operation, the positions in the history of its invocation and its successful
+    /// completion. The latter is `NEVER` unless the operation is known to have committed.
     pub times: Vec<(u32, u32)>,
     /// For each operation, the index of its process.
     pub processes: Vec<u32>,
@@ -79,7 +79,8 @@ pub(crate) struct FoundCycle {
     pub edges: Vec<(u32, EdgeReason)>,
 }
 
-/// The constraints that a cycle of one class and family must satisfy.
+/// The constraints on the edges of a cycle that make it a particular anomaly, such as G-single with
+/// real-time order.
 #[derive(Clone, Copy)]
 pub(super) struct CycleRule {
     family: CycleFamily,
@@ -114,8 +115,9 @@ impl CycleRule {
         matches!(self.class, CycleClass::GSingle | CycleClass::GSinglePredicate)
     }
 
-    /// Returns whether the search must also start from forward edges. These classes start at a
-    /// predicate anti-dependency, but the cycle's only back edges may be item anti-dependencies.
+    /// Returns whether the cycle search must also start from edges that point forward in the node
+    /// order, rather than only from back edges. This is needed for classes whose cycles start at a
+    /// predicate anti-dependency, because their only back edges may be item anti-dependencies.
     fn can_begin_forward(&self) -> bool {
         matches!(self.class, CycleClass::GNonadjacentPredicate | CycleClass::G2)
     }
@@ -147,8 +149,9 @@ fn worst_rank(found: &[FoundCycle]) -> u32 {
     found.iter().map(|cycle| cycle.class.rank()).min().unwrap_or(u32::MAX)
 }
 
-/// Adds to `found` the cycles without predicate anti-dependencies that are more severe than any
-/// found with fewer edge types.
+/// Searches `component` for cycles without predicate anti-dependencies, using the ordering edges
+/// that `family` allows. Adds to `found` only those of a more severe class than any that it already
+/// contains.
 fn find_item_cycles(component: &Component, family: CycleFamily, found: &mut Vec<FoundCycle>) {
     let worst = worst_rank(found);
     let wanted = |class: CycleClass| class.rank() < worst;
@@ -184,7 +187,9 @@ struct ComponentSearch<'a> {
     component: &'a Component,
     /// For each node, whether its subcomponent already has a reported cycle in this search.
     covered: Vec<bool>,
-    /// For each state (two per node), the ID of the last subcomponent that contained it.
+    /// For each search state, the ID of the last strongly connected subcomponent that contained it,
+    /// which confines a search to one subcomponent. Each node has two states, according to whether
+    /// it was entered through an anti-dependency.
     part_of: Vec<u32>,
     part: u32,
     order: NodeOrder,
@@ -204,7 +209,8 @@ impl<'a> ComponentSearch<'a> {
         }
     }
 
-    /// Restricts subsequent searches to `states`.
+    /// Restricts subsequent cycle searches to `states`, which form one strongly connected
+    /// subcomponent.
     fn restrict_to(&mut self, states: impl Iterator<Item = u32>) {
         self.part += 1;
         assert!(self.part > 0, "subcomponent ID overflow");
@@ -251,9 +257,10 @@ impl<'a> ComponentSearch<'a> {
         }
     }
 
-    /// Searches each component of the product graph for a cycle of class `single`, which has one
-    /// anti-dependency. If there is none and `wants_fork` is set, searches for a cycle with several
-    /// nonadjacent anti-dependencies.
+    /// Searches for cycles in which no two anti-dependencies are adjacent, and adds them to
+    /// `found`. Each subcomponent is first searched for a cycle of class `single`, which has one
+    /// anti-dependency. If there is none and `wants_fork` is set, it is searched for a cycle with
+    /// several.
     fn find_without_adjacent(
         &mut self,
         family: CycleFamily,
@@ -297,8 +304,9 @@ impl<'a> ComponentSearch<'a> {
         }
     }
 
-    /// Builds the product graph. Node `n` becomes state `2n + 1` when entered through an
-    /// anti-dependency and state `2n` otherwise.
+    /// Builds a graph whose cycles are exactly those without adjacent anti-dependencies. Node `n`
+    /// becomes state `2n + 1` when entered through an anti-dependency and state `2n` otherwise, and
+    /// anti-dependencies leave only from the latter.
     fn product(&self, rule: &CycleRule) -> Graph {
         let graph = &self.component.graph;
         let mut edges = EdgeList::default();

@@ -22,7 +22,8 @@ use crate::verdict::EdgeReason;
 
 type Cycle = Vec<(u32, EdgeReason)>;
 
-/// Maximum cycle length for the second pass, which is quadratic in the number of operations.
+/// The maximum number of operations in a cycle that is searched for a shorter cycle among the same
+/// operations. That search takes quadratic time.
 const OPERATIONS_MAX: usize = 64;
 
 /// Returns a cycle that satisfies `rule` and uses a subset of the operations of `cycle`, without

@@ -47,7 +47,8 @@ impl Atom {
         self.0 == i64::MIN
     }
 
-    /// Encodes a collection header as an atom. `number` must be below 2^40.
+    /// Returns the reserved atom that marks the start of a collection in a flattened value.
+    /// `number` encodes the collection's kind and size, and must be below 2^40.
     pub(crate) const fn head(number: u64) -> Atom {
         Atom(i64::MIN + 1 + number as i64)
     }
@@ -220,8 +221,8 @@ pub(crate) struct DenseIndex {
     small: Vec<u32>,
 }
 
-/// Limits the direct table to about this many slots per atom, so that a few large integers do not
-/// waste memory.
+/// The approximate maximum number of slots per indexed atom in the vector that [`DenseIndex`] uses
+/// for small integers, so that a few large integers do not waste memory.
 const SLOTS_PER_ATOM: usize = 8;
 const SLOTS_MIN: usize = 256;
 const ABSENT: u32 = u32::MAX;
@@ -251,8 +252,8 @@ impl DenseIndex {
         SLOTS_MIN + SLOTS_PER_ATOM * self.atoms.len()
     }
 
-    /// Grows the direct table to at least `slots` entries and moves the atoms that now fit out of
-    /// the hash map.
+    /// Grows the vector that indexes small integers to at least `slots` entries, and moves the
+    /// atoms that now fit into it from the hash map.
     fn grow(&mut self, slots: usize) {
         let before = self.small.len();
         self.small.resize(slots.next_power_of_two(), ABSENT);
@@ -282,7 +283,7 @@ impl DenseIndex {
     }
 }
 
-/// Returns the atom's slot in an unbounded direct table, or `None` unless it is a nonnegative
+/// Returns the atom's integer value for use as a vector index, or `None` unless it is a nonnegative
 /// integer.
 fn small_slot(atom: Atom) -> Option<usize> {
     atom.as_integer().and_then(|n| usize::try_from(n).ok())

@@ -127,11 +127,11 @@ pub(crate) struct KeyId(pub u32);
 pub(crate) enum StepKind {
     ReadUnknown,
     Read,
-    /// A list read whose result is a prefix of the key's longest list. The value is the prefix
-    /// length.
+    /// A list read whose result is a prefix of the longest list ever read from the key. Only the
+    /// prefix length is stored, in the step's `value`.
     ReadPrefix,
-    /// A list read that diverges from the key's longest list. The value is an index into
-    /// `History::stray_lists`.
+    /// A list read whose result diverges from the longest list ever read from the key. The step's
+    /// `value` is the index of the result in `History::stray_lists`.
     ReadStray,
     Write,
     Append,

@@ -27,7 +27,8 @@ use crate::verdict::CheckError;
 
 use super::{Action, Counterexample, NIL_VALUE, RegisterOp, RegisterResult};
 
-/// A bit set of up to `64 * W` pending operations, indexed by slot.
+/// A bit set of up to `64 * W` pending (invoked but not completed) operations. Each pending
+/// operation is assigned a bit position, called its slot.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 struct SlotSet<const W: usize>([u64; W]);
 
@@ -80,8 +81,9 @@ impl<const W: usize> SlotSet<W> {
 struct Configuration<const W: usize> {
     value: u32,
     linearized: SlotSet<W>,
-    /// Pending writes that can be linearized, unobserved, just before a write that took effect
-    /// after their invocation.
+    /// The pending writes that may be treated as already linearized and immediately overwritten,
+    /// because another write took effect after their invocation. Tracking them avoids trying every
+    /// subset of the writes that no read observes.
     covered: SlotSet<W>,
 }
 
@@ -193,8 +195,9 @@ struct LinearizationSearch<'a, const W: usize> {
     writes: SlotSet<W>,
     /// The pending writes that are known to succeed.
     certain_writes: SlotSet<W>,
-    /// For each pending operation with an unknown outcome, the identical such operations that were
-    /// invoked earlier.
+    /// For each pending operation with an unknown outcome, the identical pending operations that
+    /// were invoked earlier. The search linearizes these first, so that it does not try equivalent
+    /// orders.
     earlier_duplicates: Vec<SlotSet<W>>,
     explored: u64,
     explored_max: u64,
@@ -409,7 +412,8 @@ impl<'a, const W: usize> LinearizationSearch<'a, W> {
         Some(after)
     }
 
-    /// Removes `slot` from `configuration` and adds the result to the next set of configurations.
+    /// Records `configuration` (a register value and the operations linearized so far) as still
+    /// possible after the operation in `slot` completes, and clears that slot in it.
     fn keep(&mut self, mut configuration: Configuration<W>, slot: usize) {
         configuration.linearized.remove(slot);
         configuration.covered.remove(slot);

@@ -92,7 +92,8 @@ fn the_zones_agree_with_the_search() {
     assert!(decided > 30_000, "{decided}");
 }
 
-/// The operations need more than one word of slots, and have too many subsets to enumerate.
+/// Checks that the search handles a hundred concurrent writes, which need a multiword bit set and
+/// have too many subsets to enumerate.
 #[test]
 fn hundred_concurrent_writes_are_checked_quickly() {
     let call = |id: u32, action, invoked, deadline| RegisterOp {
@@ -111,7 +112,8 @@ fn hundred_concurrent_writes_are_checked_quickly() {
     assert_eq!(counterexample.operations[0], OperationId(101));
 }
 
-/// Only pending operations occupy slots, so the length of a history is not limited.
+/// Checks that the search accepts a long history of sequential operations, because it limits only
+/// the number of concurrently pending operations.
 #[test]
 fn sequential_operations_reuse_slots() {
     let calls: Vec<RegisterOp> = (0..5000)

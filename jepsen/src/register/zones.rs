@@ -20,7 +20,8 @@ use crate::history::{NEVER, OperationId};
 
 use super::{Action, Counterexample, NIL_VALUE, RegisterOp};
 
-/// The time bounds of the operations on one value. `first_end` and `last_start` are event indexes
+/// The earliest completion and the latest invocation among the write and the reads of one value,
+/// which bound when the register held that value. `first_end` and `last_start` are event indexes
 /// plus 1, so that 0 precedes all events.
 #[derive(Clone, Copy)]
 struct Zone {

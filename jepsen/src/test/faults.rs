@@ -11,8 +11,8 @@ use super::clients::Run;
 use super::cluster::{Cluster, set_rebalancing as set_moving};
 use super::disks;
 
-/// How long rebalancing stays enabled in each of the run's periods. The bursts are short so that
-/// buckets are still migrating during later faults.
+/// How long bucket rebalancing stays enabled each time that the test turns it on. The bursts are
+/// short so that buckets are still migrating during later faults.
 const REBALANCE_BURST: Duration = Duration::from_millis(150);
 const REBALANCE_PERIODS: u32 = 30;
 

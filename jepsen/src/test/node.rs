@@ -34,7 +34,8 @@ enum State {
     Running,
     MayExit,
     Killed,
-    /// Recovery deletes the data directory, so the next process joins as a replacement node.
+    /// The node is to be replaced: healing the fault deletes its data directory, so that its next
+    /// process joins the cluster as a new node.
     Replacing,
 }
 

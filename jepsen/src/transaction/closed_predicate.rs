@@ -64,12 +64,13 @@ pub fn check_closed_predicate(
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct Version {
     value: Atom,
-    /// The operation that wrote this version, or `None` for the unborn version.
+    /// The operation that wrote this version, or `None` for the version that represents the key's
+    /// absence before any write.
     writer: Option<OperationId>,
 }
 
-/// The versions of one key in order: unborn, the initial value if any, and the result of the key's
-/// one change if any.
+/// The versions of one key in order: its absence before any write, its initial value if any, and
+/// the result of its single write or delete if any.
 struct KeyVersions {
     all: Vec<Version>,
     /// The index of the first version visible to reads: 1 if `:init` wrote the key, otherwise 0.

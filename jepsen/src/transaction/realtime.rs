@@ -14,8 +14,9 @@ use crate::graph::EdgeList;
 use crate::history::{History, NEVER, Outcome};
 use crate::verdict::EdgeReason;
 
-/// Returns the real-time edges and, for each instant, the index of the event just before it.
-/// Instants are numbered after the operation nodes.
+/// Returns the edges that encode real-time order. To keep their number linear, they pass through
+/// auxiliary nodes that represent points in time and are numbered after the operation nodes. Also
+/// returns, for each auxiliary node, the index of the event just before it.
 pub(super) fn realtime_edges(history: &History) -> (EdgeList, Vec<u32>) {
     let mut edges = EdgeList::default();
     let mut instant_events: Vec<u32> = Vec::new();

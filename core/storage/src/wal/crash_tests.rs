@@ -24,7 +24,8 @@ const SALT: u64 = 0x5a17_5a17_5a17_5a17;
 const SMALL: WalConfig =
     WalConfig { segment_bytes: 4096, spare_segments: 1, allocation_step_bytes: 1536 };
 
-/// The expected state of a group. Its entries are never compacted.
+/// The state that recovery is expected to return for one Raft group. Unlike the WAL, this model
+/// never discards entries that a snapshot covers.
 #[derive(Clone, Debug, Default, PartialEq)]
 struct ModelGroup {
     state: RecoveredGroup,
@@ -75,8 +76,8 @@ impl ModelGroup {
 }
 
 impl ModelGroup {
-    /// Returns whether every recovered older mark was really written, and every older mark whose
-    /// following entries are all unreleased was recovered.
+    /// Returns whether recovery returned the right superseded snapshot marks in `got`. Each must
+    /// have been written, and none may be missing if the WAL must still have all entries after it.
     fn older_marks_match(&self, got: &RecoveredGroup) -> bool {
         let own = &self.state;
         let covered = own.mark.as_ref().map_or(LogIndex(0), |mark| mark.index);
@@ -99,7 +100,8 @@ fn matches(model: &Model, got: &RecoveredWal) -> bool {
         && expected.zip(found).all(|((a, m), (b, g))| a == b && m.matches(g))
 }
 
-/// Successive incarnations of one instance on the same disk.
+/// The state of a randomized crash test, in which one instance repeatedly writes to its WAL,
+/// crashes and recovers from the same simulated disk.
 struct World {
     rng: Rng,
     disk: ModelDisk,
@@ -711,7 +713,8 @@ fn entries_that_the_newest_snapshot_covers_are_not_kept_in_memory() {
     assert_eq!(indexes(&recovered), (26..=35).collect::<Vec<u64>>());
 }
 
-/// A client can craft row data that looks like the next batch at any position in a recycled file.
+/// Checks that recovery does not mistake client data left in a recycled segment for the next batch,
+/// unless that data contains the log's secret salt.
 #[test]
 fn client_data_cannot_forge_a_batch() {
     let forged = |salt, lsn| {
@@ -801,7 +804,8 @@ fn needed_unreadable_segment_is_a_disk_error() {
     }
 }
 
-/// Recovery reads 4 MiB blocks, and the second batch spans two of them.
+/// Checks that recovery returns every batch despite one transient read error, including a batch
+/// that spans two of the 4 MiB blocks that recovery reads.
 #[test]
 fn transient_read_error_loses_no_batch() {
     let config =
@@ -823,7 +827,8 @@ fn transient_read_error_loses_no_batch() {
     assert_eq!([None, Some(0), Some(1)].map(durable), [Ok(Lsn(4)), Ok(Lsn(4)), Ok(Lsn(4))]);
 }
 
-/// Disk space becomes available again before the instance gives up.
+/// Checks that batches wait while the disk is too full to allocate a segment, and become durable
+/// once space is available again.
 #[test]
 fn batches_wait_for_disk_space() {
     let mut disk = ModelDisk::default();
@@ -872,7 +877,7 @@ fn batches_wait_for_disk_space() {
     assert_eq!((recovered.durable, recovered.groups[&GroupId(1)].entries.len()), (written, 40));
 }
 
-/// The exact bytes of a log's first batch, which later releases must remain able to read.
+/// Checks the exact bytes of a log's first batch, which later releases must remain able to read.
 #[test]
 fn golden_bytes() {
     let mut disk = ModelDisk::default();

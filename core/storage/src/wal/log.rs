@@ -62,7 +62,8 @@ pub struct Wal {
     to_close: Vec<FileId>,
     /// Whether a batch is waiting for the next segment.
     needs_next: bool,
-    /// The batch count at the time that preallocating the next segment failed for lack of space.
+    /// The number of batches that had been written when preallocating the next segment failed on a
+    /// full disk, which determines when to retry. `None` if no such failure is outstanding.
     disk_full_at: Option<u64>,
     /// Whether batches are blocked on a full disk until [`Wal::retry_allocation`] is called.
     waits_for_space: bool,
@@ -141,13 +142,14 @@ struct Job {
     then: JobResult,
 }
 
-/// The disk space that a step needs, and for lack of which it may fail.
+/// The kind of disk space that a file maintenance operation allocates, which determines how a
+/// disk-full error from it is handled.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum SpaceDemand {
     Nothing,
-    /// A directory entry.
+    /// The operation may create a file, which needs a directory entry.
     DirectoryEntry,
-    /// Data blocks of an open file.
+    /// The operation extends an open file, which needs data blocks.
     Bytes,
 }
 

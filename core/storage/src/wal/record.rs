@@ -136,7 +136,8 @@ impl Record {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum BatchItem {
     Record(Record),
-    /// The segment's owner. The next `carried` records are copies of state from earlier segments.
+    /// The first item of a segment, which names the cluster and instance that own it. The next
+    /// `carried` records repeat group state from earlier segments, so that those can be removed.
     Segment {
         owner: WalOwner,
         carried: u64,

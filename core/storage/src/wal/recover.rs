@@ -136,8 +136,9 @@ struct Replay {
     previous_seq: Option<u64>,
     /// The position and bytes of the last valid batch.
     last_batch: Option<Patch>,
-    /// The end positions of the last nonempty segment and of an empty one after it, each with the
-    /// sector found there.
+    /// The positions at which the log appears to end, each with the sector found there: the end of
+    /// the last nonempty segment, and the start of an empty segment after it, if any. Recovery
+    /// checks that no valid batch follows them.
     ends: Vec<Patch>,
     /// The start of the last segment read, if it has no batch.
     empty_segment: Option<WalPosition>,
@@ -279,7 +280,8 @@ impl Replay {
         Ok(())
     }
 
-    /// Records that a segment's last valid batch ends at `end`, where the sector `rest` follows.
+    /// Records that the valid batches of segment `seq` end at offset `end`. `rest` is the sector at
+    /// that offset, in which a batch header indicates a torn write.
     fn end_segment(&mut self, seq: u64, end: u64, rest: Bytes) {
         let at = WalPosition { segment_seq: seq, offset: end };
         if end == 0 {
@@ -509,7 +511,8 @@ struct GroupReplay {
     recovered: RecoveredGroup,
     /// The last index of the group's log, which is at least that of its snapshot mark.
     last: LogIndex,
-    /// The number of consecutive entries replayed that end at `last`.
+    /// The number of consecutive entries at the end of the group's log that replay has read.
+    /// Earlier entries are unavailable, for example because their segments were removed.
     read: u64,
 }
 

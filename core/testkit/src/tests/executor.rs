@@ -119,8 +119,8 @@ fn error_script() {
     check_in(TestDb::new(), "errors.txt", include_str!("../../golden/errors.txt"));
 }
 
-/// Each query exceeds the memory limit. It must fail without temporary files, and with them return
-/// the same result as with enough memory.
+/// Checks that queries that exceed the memory limit fail when they cannot use temporary files, and
+/// otherwise spill and return the same result as with enough memory.
 #[test]
 fn operators_spill_when_memory_is_exceeded() {
     let mut db = TestDb::new();
@@ -166,7 +166,8 @@ fn operators_spill_when_memory_is_exceeded() {
     }
 }
 
-/// Some state cannot spill, such as a single group or the build rows of a single join key.
+/// Checks that a query fails with an out-of-memory error when state that cannot spill, such as a
+/// single group or the build rows of a single join key, exceeds the memory limit.
 #[test]
 fn unspillable_state_fails_with_out_of_memory() {
     let mut db = TestDb::new();
@@ -216,7 +217,7 @@ fn memory_is_bounded() {
     assert_eq!(db.run(longest), "length\n10000\nSELECT 1");
 }
 
-/// Every kind of operator yields when its slice runs out.
+/// Checks that every kind of operator yields when its time slice runs out.
 #[test]
 fn long_statements_yield() {
     let mut db = TestDb::new();
@@ -262,7 +263,8 @@ fn long_statements_yield() {
     }
 }
 
-/// A volatile join key is evaluated once per row, regardless of where the slices end.
+/// Checks that a volatile join key is evaluated once per row, regardless of where the time slices
+/// end.
 #[test]
 fn volatile_join_key_is_evaluated_once() {
     let mut db = TestDb::new();
@@ -272,8 +274,8 @@ fn volatile_join_key_is_evaluated_once() {
     assert!(result.ends_with("SELECT 40"), "{result}");
 }
 
-/// An expensive row ends the slice in every operator, and the work done for earlier rows is not
-/// repeated.
+/// Checks that every operator yields after a row whose expressions are expensive to evaluate, and
+/// does not repeat the work for earlier rows when it resumes.
 #[test]
 fn expensive_expressions_yield() {
     let mut db = TestDb::new();
@@ -326,8 +328,8 @@ fn expensive_expressions_yield() {
     assert!((100..=105).contains(&db.slices(sum, 1_000)));
 }
 
-/// Expressions that would take minutes or gigabytes either run efficiently or fail at a limit. Each
-/// limit is tested from both sides.
+/// Checks that expressions that could take minutes or gigabytes either run efficiently or fail at a
+/// limit. Each limit is tested from both sides.
 #[test]
 fn expression_cost_is_bounded() {
     let mut db = TestDb::new();
@@ -379,7 +381,8 @@ fn multi_row_statement_is_atomic() {
     assert_eq!(db.run("select min(id), max(id) from t"), "min | max\n2 | 10001\nSELECT 1");
 }
 
-/// The expected types and type modifiers are those that PostgreSQL reports.
+/// Checks that conditional expressions such as `CASE` have the result type and type modifier that
+/// PostgreSQL reports.
 #[test]
 fn conditional_expressions_keep_common_typmod() {
     use basalt_types::SqlType::{Numeric, Text, Varchar};
@@ -422,8 +425,8 @@ fn point_path_matches_general_path() {
     assert!(nothing.0.is_empty());
 }
 
-/// A condition on a key returns the same rows as an equivalent one that the planner cannot use for
-/// an index.
+/// Checks that a condition on a key returns the same rows as an equivalent condition for which the
+/// planner cannot use an index.
 #[test]
 fn access_paths_match_full_scans() {
     let mut db = TestDb::new();
@@ -541,8 +544,8 @@ mod random {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(5000))]
 
-        /// Any token sequence produces a result or a user error, never a panic or an internal
-        /// error.
+        /// Checks that a random sequence of SQL tokens produces a result or a user error, never a
+        /// panic or an internal error.
         #[test]
         fn random_statements_never_panic(words in prop::collection::vec(prop::sample::select(WORDS), 1..14)) {
             let mut db = TestDb::new();
@@ -582,8 +585,8 @@ mod random {
     }
 }
 
-/// Large values end a batch early, so that a thousand of them are never in memory at once. Such a
-/// batch is charged to the slice as a full one.
+/// Checks that large values end a row batch early, so that a thousand of them are never in memory
+/// at once, and that such a batch counts as a full one against the time slice.
 #[test]
 fn large_values_shorten_batches() {
     let db = TestDb::new();

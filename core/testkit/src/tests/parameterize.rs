@@ -77,8 +77,8 @@ fn db() -> TestDb {
 }
 
 proptest! {
-    /// [`TestDb`] runs each statement both with literals and with parameters, and compares the
-    /// results.
+    /// Checks that replacing the literals of a random condition with parameters does not change a
+    /// query's result. [`TestDb`] runs both forms and compares them.
     #[test]
     fn parameterization_preserves_results(condition in condition()) {
         let mut db = db();

@@ -61,7 +61,8 @@ fn check(db: &mut TestDb, query: &str) {
     assert_eq!(db.run(query), by_rows, "{query}");
 }
 
-/// A scan of an empty key range produces no batch at all, not even an empty one.
+/// Checks a vectorized join in which one side scans an empty key range and so produces no batch at
+/// all, not even an empty one.
 #[test]
 fn join_with_empty_side() {
     let mut db = database(&["1, 1, 1, 1, 'a', 'a', true, null".into()], &[]);

@@ -661,7 +661,8 @@ impl<'c, 'a> Decoder<'c, 'a> {
         self.micros = micros % SECOND_MICROS;
     }
 
-    /// Resolves BC and two-digit years, then validates the month and day.
+    /// Converts a BC or two-digit year to a full astronomical year (0 is 1 BC), then validates the
+    /// month and day.
     fn check_date(&mut self) -> DecodeResult<()> {
         if self.filled.contains(FieldMask::YEAR) && !self.is_julian {
             if self.is_bc {

@@ -194,8 +194,8 @@ impl Interval {
     }
 }
 
-/// Adjusts two fields to have the same sign without changing their total. One `large` equals `unit`
-/// times one `small`.
+/// Adjusts two interval fields, such as months and days, to have the same sign without changing
+/// their total. `unit` is the number of `small` units in one `large` unit.
 fn align_signs(large: i64, small: i64, unit: i64) -> (i64, i64) {
     if large > 0 && small < 0 {
         (large - 1, small + unit)

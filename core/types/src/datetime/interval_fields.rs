@@ -111,7 +111,8 @@ pub fn apply_typmod(interval: Interval, typmod: i32) -> Interval {
 mod tests {
     use super::*;
 
-    /// The expected values are PostgreSQL 15's `atttypmod`.
+    /// Checks that interval field restrictions and precisions encode to PostgreSQL 15's `atttypmod`
+    /// values.
     #[test]
     fn type_modifiers() {
         for (name, precision, typmod, shown) in [

@@ -411,8 +411,8 @@ fn format_verbose(interval: Interval) -> String {
     text
 }
 
-/// Formats the `format_sql_standard` style: `1-2`, `3 4:05:06`, or `+1-2 +3 +4:05:06` for a value
-/// that the SQL standard cannot express.
+/// Formats the `sql_standard` style: `1-2`, `3 4:05:06`, or `+1-2 +3 +4:05:06` for a value that the
+/// SQL standard cannot express.
 fn format_sql_standard(interval: Interval) -> String {
     let parts = parts(interval);
     let has_negative = parts.iter().any(|part| *part < 0);

@@ -28,7 +28,8 @@ use super::{DAY_MICROS, EPOCH_DAYS, SECOND_MICROS};
 
 /// The length of the 400-year Gregorian cycle, in seconds.
 const CYCLE_SECONDS: i64 = 146_097 * 86_400;
-/// The latest Unix time that is looked up without shifting, around the year 9900.
+/// The latest Unix time, around the year 9900, whose UTC offset is looked up directly. Later times
+/// are first shifted back by whole 400-year calendar cycles to stay within the range of `jiff`.
 const LAST_SECOND: i64 = 250_000_000_000;
 /// The transition dates for a POSIX rule that has daylight-saving time but gives no dates.
 const DEFAULT_TRANSITIONS: &str = ",M3.2.0,M11.1.0";
@@ -162,7 +163,8 @@ impl TimeZone {
     }
 
     /// Returns the offset, in seconds east of UTC, at a local timestamp (microseconds since
-    /// 2000-01-01). See the module documentation for skipped and repeated times.
+    /// 2000-01-01). A local time that a clock change skips uses the offset before the change, and
+    /// one that it repeats uses the offset after the change.
     pub fn seconds_at_local(&self, local_micros: i64) -> i32 {
         let zone = match &self.0.rules {
             Rules::Fixed(seconds) => return *seconds,
@@ -362,7 +364,8 @@ mod tests {
         days * DAY_MICROS + (hour * 60 + minute) * 60 * SECOND_MICROS
     }
 
-    /// The expected offsets are PostgreSQL 15's for Europe/Prague.
+    /// Checks that local times that a daylight-saving transition skips or repeats get the same
+    /// offsets as in PostgreSQL 15, using Europe/Prague.
     #[test]
     fn skipped_and_repeated_local_times() {
         let prague = TimeZone::from_name("europe/prague").unwrap();

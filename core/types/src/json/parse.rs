@@ -364,7 +364,7 @@ fn number(digits: &str) -> SqlResult<String> {
 mod tests {
     use super::*;
 
-    /// The expected details are PostgreSQL 15's.
+    /// Checks that invalid JSON produces the same error details as in PostgreSQL 15.
     #[test]
     fn error_details_match_postgres() {
         for (text, detail) in [

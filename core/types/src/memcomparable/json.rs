@@ -27,7 +27,8 @@ const BOOL: u8 = 4;
 const ARRAY: u8 = 5;
 const OBJECT: u8 = 6;
 
-/// Appends the key body for the `jsonb` value `text`.
+/// Appends an encoding of the `jsonb` value `text` whose byte order matches the sort order of
+/// `jsonb`.
 pub(crate) fn encode(text: &str, out: &mut Vec<u8>) -> SqlResult<()> {
     match json::parse_canonical(text)? {
         Json::Array(elements) if elements.is_empty() => {
@@ -123,7 +124,8 @@ mod tests {
     use super::super::{KeyOrder, decode as decode_column, encode as encode_column};
     use crate::{Datum, SqlType};
 
-    /// The values are listed in PostgreSQL 15's sort order.
+    /// Checks that encoded `jsonb` values sort bytewise in the order in which PostgreSQL 15 sorts
+    /// the values.
     #[test]
     fn encoding_follows_postgres_order() {
         let values = [

@@ -138,7 +138,7 @@ mod tests {
         Numeric::parse(text).unwrap()
     }
 
-    /// The expected values are PostgreSQL 15's results.
+    /// Checks that `gcd` and `lcm` return the same results as in PostgreSQL 15.
     #[test]
     fn divisors_and_multiples() {
         for (a, b, gcd, lcm) in [

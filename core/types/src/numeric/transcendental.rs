@@ -128,7 +128,8 @@ fn times(a: &Decimal, b: &Decimal) -> Decimal {
     Decimal { digits: &a.digits * &b.digits, scale: a.scale + b.scale }
 }
 
-/// Returns the scale for a result of approximately `10^weight`.
+/// Returns the number of fractional digits for a result of approximately `10^weight`: enough for 16
+/// significant digits and at least the scale of each argument, up to `RESULT_SCALE_MAX`.
 fn result_scale(weight: f64, arguments: &[&Decimal]) -> i64 {
     let limit = 2 * RESULT_SCALE_MAX as i32;
     let weight = weight.clamp(f64::from(-limit), f64::from(limit)) as i64;
@@ -309,7 +310,7 @@ mod tests {
         result.map_or_else(|error| error.message, |value| value.to_string())
     }
 
-    /// The expected values are PostgreSQL 15's results.
+    /// Checks that `exp` and `ln` return the same results as in PostgreSQL 15.
     #[test]
     fn exp_and_ln_match_postgres() {
         for (input, exp, ln) in [

@@ -19,8 +19,8 @@ use super::procedures::{argument_name, function_name};
 use crate::pg_catalog::{DATABASE_OWNER, DATABASE_OWNER_NAME, schema_oid, schemas, types};
 
 impl RingFunctions<'_> {
-    /// Evaluates a `to_reg…`, `reg…in` or `reg…out` function. Returns `None` for any other
-    /// function.
+    /// Evaluates a function that converts between an object name and an OID alias type, such as
+    /// `to_regclass`, `regclassin` or `regclassout`. Returns `None` for any other function.
     pub(super) fn evaluate_oid_alias(
         &self,
         function: &str,

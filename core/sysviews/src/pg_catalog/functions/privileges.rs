@@ -22,7 +22,8 @@ const SCHEMA_PRIVILEGES: [&str; 2] = ["CREATE", "USAGE"];
 const DATABASE_PRIVILEGES: [&str; 4] = ["CREATE", "CONNECT", "TEMPORARY", "TEMP"];
 const ROLE_PRIVILEGES: [&str; 3] = ["USAGE", "MEMBER", "SET"];
 
-/// One item in the privilege list of an inquiry function.
+/// One privilege in the comma-separated list that is passed to a function such as
+/// `has_table_privilege`.
 struct RequestedPrivilege {
     name: &'static str,
     with_grant_option: bool,

@@ -637,7 +637,8 @@ mod tests {
     use super::super::canonical;
 
     proptest! {
-        /// Parsing never panics, and canonical text is a fixed point.
+        /// Checks that parsing never panics, and that the canonical text of a path parses back to
+        /// the same canonical text.
         #[test]
         fn canonical_text_round_trips(
             parts in prop::collection::vec(prop::sample::select(vec![

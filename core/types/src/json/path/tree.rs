@@ -25,11 +25,11 @@ pub enum Item {
     /// A scalar literal.
     Literal(Json),
     Variable(String),
-    /// `$`
+    /// `$`, the JSON document being queried.
     Root,
-    /// `@`
+    /// `@`, the value that the enclosing filter is testing.
     Current,
-    /// `last`
+    /// `last`, the last index of the array being subscripted.
     Last,
     Arithmetic(Arithmetic, Box<Node>, Box<Node>),
     Signed {
@@ -78,11 +78,11 @@ pub struct Pattern {
 #[derive(Clone, Debug, PartialEq)]
 pub enum Step {
     Key(String),
-    /// `.*`
+    /// `.*`, which selects the values of all members of an object.
     AnyKey,
-    /// `[1, 3 to 5]`
+    /// Selects array elements by index or inclusive index range, as in `[1, 3 to 5]`.
     Elements(Vec<(Node, Option<Node>)>),
-    /// `[*]`
+    /// `[*]`, which selects all elements of an array.
     AnyElement,
     /// `.**{1 to 2}`: recursive descent over an inclusive range of levels. [`LAST_LEVEL`] stands
     /// for `last`.
@@ -91,8 +91,9 @@ pub enum Step {
     Method(Method),
 }
 
-/// The level written as `last`. As an upper bound it means no limit, and as both bounds it selects
-/// only leaf values.
+/// The value that represents the keyword `last` in the nesting levels of a recursive descent, such
+/// as `.**{1 to last}`. As an upper bound it means no limit, and as both bounds it selects only
+/// leaf values.
 pub const LAST_LEVEL: u32 = u32::MAX;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
