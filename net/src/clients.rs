@@ -77,7 +77,8 @@ pub struct Clients<P: Platform, M> {
     slots: ConnSlab<Client<P::Writer>>,
     /// The connections that need a flush at the end of this turn.
     dirty: Vec<ConnId>,
-    /// The connections with unreported bytes, without duplicates. Entries may be stale.
+    /// The connections that have written bytes not yet reported in an `Event::Flushed`, without
+    /// duplicates. An entry may refer to a connection that has since been reported or closed.
     report_pending: Vec<ConnId>,
     /// The connections closed by the client. They get one last flush at the end of the turn and are
     /// then removed.
@@ -206,7 +207,8 @@ impl<P: Platform, M: 'static> Clients<P, M> {
         Some(Event::Closed { conn })
     }
 
-    /// Takes back the writer of a blocked connection after its draining task has written `bytes`.
+    /// Returns the socket's write half to connection `conn`, after a background task has written
+    /// the `bytes` bytes of output that did not fit in the socket at first.
     pub fn on_drained(
         &mut self,
         conn: ConnId,

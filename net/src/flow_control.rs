@@ -8,12 +8,12 @@ enum FlowState {
     Open,
     /// Reading is paused, but writing continues.
     Paused,
-    /// Both tasks must exit.
+    /// The connection is shut down, so the tasks that read from it and write to it must exit.
     ShutDown,
 }
 
-/// The state that the reactor shares with a connection's read task and draining task, with their
-/// wakers.
+/// The signal with which the reactor pauses or shuts down a connection's background tasks: the one
+/// that reads input and the one that writes blocked output.
 #[derive(Debug)]
 pub struct FlowControl {
     state: Cell<FlowState>,

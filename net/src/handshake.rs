@@ -398,8 +398,8 @@ mod tests {
         assert_eq!(other, refused(PeerRefusal::Cluster));
     }
 
-    /// The attacker knows the names of the secrets, which are sent in the clear, and has recorded
-    /// old proofs.
+    /// Checks that an attacker cannot authenticate by replaying a recorded proof or by reflecting a
+    /// proof to its sender, even though the names of the secrets are sent in the clear.
     #[test]
     fn proofs_cannot_be_replayed_or_reflected() {
         let known = secrets(&[OLD]);

@@ -31,7 +31,8 @@ impl ProcessMemory {
 #[derive(Debug)]
 pub struct MemoryShare {
     process: Arc<ProcessMemory>,
-    /// This instance's contribution to `process.counted`.
+    /// The bytes that this instance accounted for at its last measurement, which are included in
+    /// the process-wide total.
     counted: u64,
     next: Mono,
 }

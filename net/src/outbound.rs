@@ -217,8 +217,9 @@ impl<P: Platform, M: Wire> OutboundLinks<P, M> {
         dialing.for_each(|link| link.wakeup.signal());
     }
 
-    /// Handles the close of connection `dial`: drops its queue and, for the fast lane, returns
-    /// `LinkDown`. The dialer reconnects by itself.
+    /// Handles the close of the connection to `peer` with the ID `dial`, and drops its queued
+    /// messages. Returns a `LinkDown` event if the connection carried the fast lane. Reconnection
+    /// is automatic.
     pub fn on_closed(&mut self, peer: PeerAddr, lane: Lane, dial: u64) -> Option<Event<M>> {
         let link = self.links.get_mut(&(peer.clone(), lane))?;
         if link.dial != dial || link.state != LinkState::Up {

@@ -38,7 +38,8 @@ use crate::{http, inbound};
 /// The default limit on inbound peer connections, enough for two lanes from every instance of the
 /// largest cluster.
 pub const PEER_CONNECTIONS_MAX: usize = 8192;
-/// The maximum number of inputs in a turn after which the reactor spins before sleeping.
+/// The reactor busy-polls before sleeping only if its last turn had between one and this many
+/// inputs.
 const SPIN_CALLERS_MAX: usize = 2;
 
 /// The listen addresses, limits and settings of a reactor.
@@ -445,8 +446,8 @@ impl<P: Platform, M: Machine> Reactor<P, M> {
 /// The reactor's only timer: the machine's next tick deadline and the sleep in progress.
 struct Timer {
     at: Mono,
-    /// The sleep in progress and its deadline, which is at or before `at`. Waking early is
-    /// harmless, because the reactor rechecks the time.
+    /// The sleep in progress and its end time, which is no later than the next tick. Waking early
+    /// is harmless, because the reactor rechecks the time.
     armed: Option<(Mono, Sleep)>,
 }
 
@@ -475,11 +476,13 @@ impl Timer {
 /// The adaptive policy for polling briefly before sleeping.
 struct SpinPolicy {
     limit: Duration,
-    /// The number of inputs and disk completions in the last turn.
+    /// The number of inputs and disk completions in the last turn. The reactor busy-polls only if
+    /// it is small but not zero.
     callers: usize,
     /// The number of consecutive spins that found no work.
     misses: u32,
-    /// The number of upcoming opportunities to spin that will be skipped.
+    /// The number of upcoming idle periods in which the reactor sleeps without busy-polling, as a
+    /// backoff after polls that found no work.
     skip: u32,
 }
 

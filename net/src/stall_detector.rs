@@ -23,8 +23,9 @@ use basalt_core::runtime::{Mono, TurnWork, WorkKind};
 pub const STALL_THRESHOLD: Duration = Duration::from_millis(50);
 /// The minimum interval between stall warnings for the same kind of work.
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
-/// A turn is attributed to its counted work only if that work's estimated cost is at least the
-/// turn's duration divided by this.
+/// The threshold for blaming a slow turn on the work that the instance metered: the work's
+/// estimated cost must be at least the turn's duration divided by this value. Otherwise the cause
+/// is reported as "other".
 const ATTRIBUTION_DIVISOR: u32 = 8;
 
 /// The cumulative turn duration statistics of one reactor.

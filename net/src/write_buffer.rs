@@ -28,8 +28,8 @@ const CHUNKS_PER_WRITE: usize = 64;
 /// The queued output of one connection.
 #[derive(Debug)]
 pub struct WriteBuffer<W> {
-    /// The socket's write half. `None` while a draining task has it, and before a link is
-    /// connected.
+    /// The socket's write half. `None` before the socket is connected, and while a background task
+    /// uses it to write output that did not fit in the socket.
     writer: Option<W>,
     queue: VecDeque<Bytes>,
     queued_bytes: usize,
@@ -56,7 +56,8 @@ impl<W: Writer> WriteBuffer<W> {
         }
     }
 
-    /// Returns the bytes queued in the buffer, excluding any that a draining task holds.
+    /// Returns the number of bytes queued in the buffer, excluding those already handed to the
+    /// background task that writes to a full socket.
     pub fn queued_bytes(&self) -> usize {
         self.queued_bytes
     }

@@ -265,8 +265,8 @@ fn try_start(
     start_machine(data_dir, reactor, None, neighbors, |_| Toy::default())
 }
 
-/// Starts a toy with the certificate signed by `authority` in `certificates/`. It uses TLS for
-/// outbound connections.
+/// Starts a reactor that runs the test state machine with TLS, also for outbound connections. It
+/// uses the certificate in `certificates/` that `authority` signed.
 fn start_encrypted(data_dir: &Path, authority: &str) -> RunningToy {
     let file = |end: &str| {
         let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/certificates");

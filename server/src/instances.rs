@@ -12,7 +12,8 @@ use crate::settings::{HostPort, ServerOptions};
 /// How long a reactor busy-polls before it sleeps. Used only if the machine has a spare core.
 const SPIN: Duration = Duration::from_micros(20);
 
-/// Number of numbered subdirectories to check for the data of a multi-core server.
+/// The number of subdirectories (`DIR/0`, `DIR/1`, ...) that are probed to detect a data directory
+/// that was created with one instance per core.
 const INSTANCE_DIRS_MAX: usize = 256;
 
 /// The configuration of one instance in this process.

@@ -44,7 +44,8 @@ impl<W> Basalt<W> {
     }
 }
 
-/// A client protocol that determines the subject name under which [`Basalt`] appears in plans.
+/// A client protocol with which [`Basalt`] can be simulated. `SUBJECT` is the name by which a plan
+/// selects that combination as the system under test.
 pub trait SubjectProtocol: ClientProtocol {
     const SUBJECT: &'static str;
 }
@@ -62,7 +63,7 @@ impl<W: SubjectProtocol> Node for Basalt<W> {
     type Msg = Msg;
     type Protocol = W;
     const SUBJECT: &'static str = W::SUBJECT;
-    /// The current WAL segment and the next one.
+    /// An idle instance keeps two files open: the current WAL segment and the next one.
     const OPEN_FILES: u64 = 2;
     const LOG_DIR: &str = WAL_DIR;
     const PEER_RESOURCES: &[&str] = &["inbound requests in progress", SNAPSHOTS_READ];

@@ -133,8 +133,8 @@ impl Clock {
             self.wall.anchor_shown_ns.saturating_add_signed(by_us.saturating_mul(1_000));
     }
 
-    /// Steps the monotonic clock forward. This violates the fault model, so only beyond-budget runs
-    /// do it.
+    /// Steps the monotonic clock forward. This violates the assumption that leases rely on, so it
+    /// happens only in runs whose faults may exceed what the cluster tolerates.
     pub fn step_mono(&mut self, true_ns: u64, by_us: u64) {
         self.mono.set_rate(true_ns, self.mono.rate_ppm);
         self.mono.anchor_shown_ns += by_us * 1_000;

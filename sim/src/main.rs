@@ -645,8 +645,8 @@ fn run_mutants(
     Ok(u8::from(fitting < results.len()))
 }
 
-/// Prints the result for one mutant: the failure of an expected check, preceded by any earlier
-/// failure of another check.
+/// Prints whether a planted bug was detected: the failure of a check that is expected to detect it,
+/// preceded by any earlier failure of another check.
 fn print_mutant_result(caught: &MutantResult) {
     let Mutant { name, expected_checks, .. } = caught.mutant;
     let line = |catch: &Detection, note: &str| {

@@ -276,8 +276,8 @@ impl Network {
         linked
     }
 
-    /// Recomputes the fault effects on every link. Each active fault is paired with the leader that
-    /// `net.isolate-leader` targets.
+    /// Recomputes the effects of the `active` faults on every link. Each fault is paired with the
+    /// leader that it targets, if any, which a `net.isolate-leader` fault cuts off.
     pub fn apply(
         &mut self,
         now_ns: u64,

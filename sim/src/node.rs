@@ -62,7 +62,9 @@ pub trait Node: Inspectable + Sized {
     const OPEN_FILES: u64;
     /// The directory that holds the node's WAL.
     const LOG_DIR: &str = "";
-    /// The names of resources that a peer can hold on this node, at most one per shared Raft group.
+    /// The names of the [`Inspectable::resources`] that this node keeps on behalf of a peer, such
+    /// as a snapshot that the peer is reading. Each peer holds at most one per Raft group shared
+    /// with this node.
     const PEER_RESOURCES: &[&str] = &[];
 
     /// Creates the state machine for a new process. Its first event is `Event::Boot`.

@@ -232,8 +232,8 @@ const FILL_EVERY: u64 = 100;
 const FILL_AT: u64 = 77;
 const FILL_CLIENTS: u16 = 4;
 
-/// One in this many `calm-big` runs uses the largest workload. These are rare because smaller runs
-/// find the same bugs sooner.
+/// One in this many runs of the `calm-big` scenario uses the largest workload. These are rare
+/// because smaller runs find the same bugs sooner.
 const BIGGEST_EVERY: u64 = 12;
 
 /// In one in this many runs, killed instances restart at new addresses.
@@ -717,8 +717,9 @@ fn large_files() -> [(String, u64); 2] {
         .map(|(name, bytes)| (name.to_owned(), bytes))
 }
 
-/// The maximum number of slices for a statement over the largest table. `CHUNKS_MAX` likewise
-/// bounds the chunks in a snapshot of typical rows. Each slice costs a pause and each chunk a round
+/// The maximum number of time slices that a statement over the largest table may need, which puts a
+/// lower bound on the generated slice size. `CHUNKS_MAX` likewise bounds the number of chunks in a
+/// snapshot. Runs would otherwise be slow, because each slice costs a pause and each chunk a round
 /// trip.
 const SLICES_MAX: u64 = 128;
 const CHUNKS_MAX: u64 = 64;
@@ -800,7 +801,8 @@ const FOUNDER_ALONE_EVERY: u64 = 2;
 const BULK_EVERY: u64 = 8;
 /// The maximum number of rows per bulk insert, which is several turns of work.
 const BULK_ROWS: u64 = 6_000;
-/// One in this many `bulk` seeds uses `HUGE_ROWS`, which is more than a single turn may process.
+/// One in this many seeds of the `bulk` scenario uses statements of up to `HUGE_ROWS` rows, which
+/// is more than a single turn may process.
 const HUGE_EVERY: u64 = 16;
 const HUGE_ROWS: u64 = 24_000;
 

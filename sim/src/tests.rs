@@ -66,7 +66,8 @@ fn each_toy_bug_is_detected_by_an_expected_check() {
 
 const SEEDS_MAX: u64 = 100;
 
-/// Each bug is planted in the scenario that exposes it soonest.
+/// Checks that each planted bug is detected by a check that is expected to find it, using the
+/// scenario that exposes the bug soonest.
 #[test]
 fn each_database_bug_is_detected_by_an_expected_check() {
     let capabilities = subject("basalt").expect("the database");
@@ -164,8 +165,8 @@ fn regression_seeds_pass() {
     }
 }
 
-/// At the memory limit, only writes that need more memory are rejected, and deletes free memory for
-/// new writes.
+/// Checks that at the memory limit only writes that need more memory are rejected, and that deletes
+/// free memory for new writes.
 #[test]
 fn database_rejects_writes_at_the_memory_limit_and_recovers() {
     let capabilities = subject("basalt").expect("the database");
@@ -240,8 +241,9 @@ fn leader_with_a_stalled_disk_transfers_leadership_and_recovers() {
     assert!(transfers > 3, "{transfers} of 18");
 }
 
-/// If its WAL is corrupt, the bootstrap instance contacts the peers in its saved member list. If
-/// its disk is wiped, it contacts the peers that it is then configured with.
+/// Checks that the instance that bootstrapped the cluster rejoins it after losing its data. If its
+/// WAL is corrupt, it contacts the peers in its saved member list. If its disk is wiped, it
+/// contacts the peers that it is then configured with.
 #[test]
 fn bootstrap_instance_without_a_peer_list_rejoins() {
     const MEMBER_LIST_MARK: &str = "boot: peers known only from the members file";

@@ -109,7 +109,8 @@ mod tests {
         }
     }
 
-    /// Run `WRITE_SEEDS=1 cargo test -p basalt-tests seeds` to regenerate the seed files.
+    /// Checks that the checked-in fuzzing seeds match the generated ones. Run
+    /// `WRITE_SEEDS=1 cargo test -p basalt-tests seeds` to regenerate the files.
     #[test]
     fn checked_in_seeds_are_up_to_date() {
         for target in basalt_fuzz::TARGETS {

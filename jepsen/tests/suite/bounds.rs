@@ -37,14 +37,16 @@ fn anti_dependencies_per_version_are_bounded() {
     assert_bounded(&verdict);
 }
 
-/// Asserts that the graph stayed small and that the verdict reports the omitted edges.
+/// Asserts that the checker's dependency graph stayed below `EDGES_MAX` edges, and that the verdict
+/// reports the edges that were omitted to keep it there.
 fn assert_bounded(verdict: &Verdict) {
     assert!((1000..EDGES_MAX).contains(&verdict.statistics.edges), "{:?}", verdict.statistics);
     assert!(verdict.edges_omitted > 900_000, "{}", verdict.edges_omitted);
     assert!(verdict.to_string().contains("omitted: "), "{verdict}");
 }
 
-/// Every transaction reads the first version and overwrites it.
+/// Checks that the report is truncated for a huge lost update anomaly, in which every transaction
+/// reads the first version and overwrites it.
 #[test]
 fn large_lost_update_report_is_truncated() {
     let key = Atom::from(7);
@@ -69,7 +71,8 @@ fn large_lost_update_report_is_truncated() {
     assert!(lost.explanation.iter().any(|line| line == "… and 1959 more"), "{verdict}");
 }
 
-/// A process's last operation misses its first write, with thousands of operations in between.
+/// Checks that a long dependency cycle is shortened in the report. The cycle arises because a
+/// process's last operation misses its first write, thousands of operations earlier.
 #[test]
 fn long_cycle_is_shortened() {
     let mut spec = Vec::new();
@@ -91,8 +94,9 @@ fn long_cycle_is_shortened() {
     assert_eq!(verdict.anomalies[0].cycle.len(), 2, "{verdict}");
 }
 
-/// The last read misses the very first append. This makes the whole history one strongly connected
-/// component, in which almost every read has an anti-dependency.
+/// Checks that the checker quickly finds a final read that misses the very first append. This is a
+/// worst case, because the whole history becomes one strongly connected component, in which almost
+/// every read has an anti-dependency.
 #[test]
 fn very_stale_read_is_found_quickly() {
     let spec = |process, begin, step| OperationSpec {

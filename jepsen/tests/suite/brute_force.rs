@@ -198,7 +198,8 @@ fn history_count() -> u64 {
     requested.unwrap_or(100_000)
 }
 
-/// The final read reveals the full version order, so the checker must be both sound and complete.
+/// Checks that the list-append checker agrees with an exhaustive search for a serial order. The
+/// final read reveals the full version order, so the checker must be both sound and complete.
 #[test]
 fn list_append_agrees_with_every_serial_order() {
     let mut serializable = [0u64; 2];
@@ -255,7 +256,8 @@ fn assert_no_false_positives(check: Check, histories: impl Iterator<Item = Vec<O
     assert!(clean > count / 20 && found > count / 20, "{clean} clean, {found} found");
 }
 
-/// Unread appends hide part of the version order, so this tests only for false positives.
+/// Checks that the list-append checker reports no false anomalies in histories with unknown
+/// outcomes and unread appends. It may miss real ones, because part of the version order is hidden.
 #[test]
 fn unknown_outcomes_and_unread_appends_cause_no_false_positives() {
     let count = history_count() / 2;
@@ -263,7 +265,8 @@ fn unknown_outcomes_and_unread_appends_cause_no_false_positives() {
     assert_no_false_positives(check_list_append, all);
 }
 
-/// Registers reveal only part of the version order, so this tests only for false positives.
+/// Checks that the register checker reports no false anomalies. It may miss real ones, because
+/// registers reveal only part of the version order.
 #[test]
 fn rw_register_has_no_false_positives() {
     let count = history_count() / 4;
@@ -335,8 +338,9 @@ fn has_snapshot_order(specs: &[OperationSpec], log: &mut Vec<usize>) -> bool {
     false
 }
 
-/// A history satisfies snapshot isolation exactly if every cycle has two adjacent
-/// anti-dependencies.
+/// Checks that the list-append checker agrees with an exhaustive search on whether a history
+/// satisfies snapshot isolation. That is the case exactly if every dependency cycle has two
+/// adjacent anti-dependencies.
 #[test]
 fn list_append_agrees_with_every_order_of_snapshots() {
     let mut agreed = [0u64; 2];
@@ -465,8 +469,8 @@ fn has_predicate_order(specs: &[OperationSpec], state: &Rows, left: u32, realtim
         })
 }
 
-/// The versions that a predicate read did not return are only partly known, so the checker may miss
-/// anomalies but must report no false positives.
+/// Checks that the predicate checker reports no false anomalies. It may miss real ones, because the
+/// versions that a predicate read did not return are only partly known.
 #[test]
 fn closed_predicate_has_no_false_positives() {
     let (mut clean, mut found, mut missed) = (0u64, 0u64, 0u64);

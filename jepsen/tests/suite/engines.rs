@@ -30,8 +30,8 @@ fn verdict(
     check(&history, &CheckOptions::default()).unwrap()
 }
 
-/// Each engine satisfies the model that it implements and, with list-append, violates a stronger
-/// one.
+/// Checks that the histories of each test engine satisfy the consistency model that it implements
+/// and, with the list-append workload, violate a stronger one.
 #[test]
 fn each_engine_gets_its_verdict() {
     use Model as M;
@@ -59,8 +59,8 @@ fn each_engine_gets_its_verdict() {
     }
 }
 
-/// Most kinds occur more often than the example limit, and every example that is kept has a full
-/// explanation.
+/// Checks that a verdict keeps at most four examples of each kind of anomaly, and that each example
+/// explains all of its operations and dependency edges.
 #[test]
 fn every_example_is_explained() {
     for engine in Engine::ALL {

@@ -78,7 +78,7 @@ fn threads_and_the_format_change_nothing() {
     });
 }
 
-/// Concatenating two histories on disjoint keys gives the sum of their anomaly counts.
+/// Checks that concatenating two histories on disjoint keys gives the sum of their anomaly counts.
 #[test]
 fn joining_two_histories_adds_up() {
     for engine in Engine::ALL {
@@ -104,8 +104,8 @@ fn joining_two_histories_adds_up() {
     }
 }
 
-/// Interleaving two histories on disjoint keys gives the sum of their anomaly counts. Real-time
-/// cycles are excluded, because they can span both histories.
+/// Checks that interleaving two histories on disjoint keys gives the sum of their anomaly counts.
+/// Real-time cycles are excluded, because they can span both histories.
 #[test]
 fn splitting_by_keys_adds_up() {
     for engine in Engine::ALL {

@@ -33,7 +33,8 @@ const SSL_REQUEST: [u8; 8] = [0, 0, 0, 8, 4, 210, 22, 47];
 const GSS_REQUEST: [u8; 8] = [0, 0, 0, 8, 4, 210, 22, 48];
 /// The initial delay between peeks at a partially received request. It doubles on each retry.
 const PEEK_DELAY: Duration = Duration::from_millis(2);
-/// The longest such delay, after which the connection is treated as plaintext.
+/// The maximum delay between peeks at a partially received request, after which the connection is
+/// treated as plaintext.
 const PEEK_DELAY_MAX: Duration = Duration::from_secs(1);
 
 /// A TLS configuration: the certificate chain, private key and trusted CAs. It is cheap to clone.

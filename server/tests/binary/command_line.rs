@@ -106,8 +106,8 @@ fn locked_data_directory_is_rejected() {
     assert!(server.stop("-TERM"));
 }
 
-/// A workspace build includes the simulator's planted bugs and must warn. A server-only build must
-/// not.
+/// Checks that the server logs a warning if it was built with the simulator's planted bugs, as in a
+/// workspace build, and not otherwise.
 #[test]
 fn build_with_planted_bugs_logs_warning() {
     let directory = tempfile::tempdir().unwrap();

@@ -7,8 +7,9 @@ use std::fmt::Write;
 use crate::command_line::wait_until_ready;
 use crate::process::{self, Process, on_free_ports};
 
-/// Runs `setup`, then `link(level)` for each level from 1 to `levels`, then `queries`. Asserts that
-/// the chain reaches a limit, and returns the standard output.
+/// Builds a chain of dependent objects by running `setup` and then `link(level)` for each level
+/// from 1 to `levels`, and asserts that this exceeds the stack depth limit. Then runs `queries`,
+/// which must succeed, and returns their output.
 fn run_chain(setup: &str, levels: usize, link: impl Fn(usize) -> String, queries: &str) -> String {
     let directory = tempfile::tempdir().unwrap();
     let (server, _) = Process::listening(&on_free_ports(directory.path()));

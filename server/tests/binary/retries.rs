@@ -12,8 +12,8 @@ use tokio_postgres::{Client, Config, NoTls};
 use crate::process::{self, Process, on_free_ports};
 
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
-/// Longer than any lease, so that another instance has become leader by the time a paused process
-/// resumes.
+/// How long the test suspends a process. It exceeds any lease, so that another instance has become
+/// leader by the time the process resumes.
 const PAUSE: Duration = Duration::from_millis(1_500);
 
 struct Instance {

@@ -418,9 +418,10 @@ impl ReplicaSet {
 
     // Buckets
 
-    /// Returns the destination, new epoch and row of a bucket that is ready to migrate, or `None`
-    /// if it is not ready. The row may include uncommitted writes, which is safe because they
-    /// precede the entry that releases the bucket.
+    /// Returns the data needed to migrate bucket `key`: its destination, its new epoch, and its
+    /// only row, modeled as the list of transactions that wrote it. Returns `None` if the bucket is
+    /// not leaving or a prepared transaction writes to it. The row may include uncommitted writes,
+    /// which is safe because they precede the entry that releases the bucket.
     pub fn outgoing_bucket(&self, key: Key) -> Option<(SetId, u32, Vec<TxnId>)> {
         let Some(BucketState::Leaving { epoch, to }) = self.buckets.get(&key).copied() else {
             return None;

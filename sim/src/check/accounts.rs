@@ -10,8 +10,9 @@ use std::collections::BTreeSet;
 
 use crate::workload::{ACCOUNT_START, ACCOUNTS, History, Op, Operation, Outcome, Rows};
 
-/// The maximum number of indeterminate transfers for which all accounts are checked together. Above
-/// it, each account is checked separately, because the number of subsets is exponential.
+/// The maximum number of transfers with an unknown outcome for which all balances are checked
+/// together. Above it, each account is checked separately, because the number of subsets of
+/// transfers that may have committed is exponential.
 const JOINT_CHECK_MAX: usize = 10;
 
 type Balances = [i64; ACCOUNTS as usize];

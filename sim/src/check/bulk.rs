@@ -35,7 +35,8 @@ fn model() -> Model {
     PossibleStates::new((0, 0), |state, op| Some(next_state(*state, *op).0))
 }
 
-/// Returns the state after `op` and the number of rows that `op` writes.
+/// Returns a client's expected row count and counter sum after the bulk operation `op`, and the
+/// number of rows that `op` writes.
 fn next_state((count, sum): State, op: Op) -> (State, i64) {
     match op {
         Op::BulkInsert { rows, .. } => ((count + rows as i64, sum), rows as i64),

@@ -92,8 +92,8 @@ fn ended_at(operation: &Operation<'_>) -> u64 {
     operation.completion.map_or(u64::MAX, |(_, at)| at)
 }
 
-/// Checks that each selected statement found the table present or absent in agreement with
-/// `timeline`.
+/// Checks that each statement accepted by `is_selected` found the `scratch` table present or absent
+/// only if `timeline` allows that schema while the statement ran.
 fn check_statements(
     operations: &[Operation<'_>],
     timeline: &Timeline<Schema>,

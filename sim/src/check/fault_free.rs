@@ -14,7 +14,8 @@ pub struct FaultFreeCheck {
     is_interrupted: bool,
     /// Whether `buggify!` is enabled, which can abort transactions early, among other things.
     buggify: bool,
-    /// Whether data spans several replica sets, in which case read validation can fail.
+    /// Whether data spans several replica sets, which makes serialization failures from read
+    /// validation legitimate.
     has_several_sets: bool,
     /// The time of the last bucket migration. A transaction that began earlier may be aborted by a
     /// migration regardless of its locks.

@@ -15,7 +15,8 @@ use crate::workload::{
     SchemaChange,
 };
 
-/// The rows of one client.
+/// The modeled contents of one client's rows in the `items` table, with `None` for a row that does
+/// not exist.
 type State = [Option<Item>; ITEM_ROWS];
 
 /// Checks all reads of `items` and all its unique violations, and returns the first mismatch.
@@ -188,8 +189,8 @@ fn conflict(op: Op, reason: &str) -> Option<Conflict> {
     Some(named.map_or(Conflict::Unique, |(_, conflict)| conflict))
 }
 
-/// Checks that a unique violation on `u` is justified, that is, that another row may have held the
-/// value.
+/// Checks that a unique violation on `items.u` is justified, that is, that another row may have
+/// held the value.
 fn check_unique_violation(
     operation: &Operation<'_>,
     timelines: &BTreeMap<u16, Timeline<State>>,
@@ -206,8 +207,8 @@ fn check_unique_violation(
     Err(format!("unique violation on u = {u}, which no other row can have held"))
 }
 
-/// Checks that a unique violation on `g` is justified: the index may have existed or was being
-/// created, and another row may have held the value.
+/// Checks that a unique violation on `items.g` is justified: the unique index may have existed or
+/// was being created, and another row may have held the value.
 fn check_group_violation(
     operation: &Operation<'_>,
     timelines: &BTreeMap<u16, Timeline<State>>,

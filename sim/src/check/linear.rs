@@ -22,7 +22,8 @@ use crate::workload::{History, Op, Operation, Outcome, Rows};
 /// The initial value of every register, modeled as a write that ended before the history began.
 const INITIAL_VALUE: i64 = 0;
 
-/// A write and the reads that returned its value. All times are history positions.
+/// A write to a register and the reads that returned its value, which must be adjacent in any
+/// linearization. All times are positions in the history.
 #[derive(Clone, Copy, Debug)]
 struct Cluster {
     value: i64,
@@ -51,14 +52,16 @@ impl Cluster {
         self.earliest_end < self.latest_start
     }
 
-    /// Returns the lower and upper bounds of the cluster's zone, as history positions.
+    /// Returns the interval between the earliest end and the latest start of the write and its
+    /// reads (their *zone*), as history positions in ascending order.
     fn zone(&self) -> (u64, u64) {
         let (a, b) = (self.earliest_end, self.latest_start);
         (a.min(b), a.max(b))
     }
 }
 
-/// Checks every register and pair, and cross-checks the verdict with an independent checker.
+/// Checks that the history of every register and row pair is linearizable, and cross-checks the
+/// verdict with an independent checker.
 pub fn check(history: &History) -> Result<(), String> {
     let mut registers: BTreeMap<RegisterId, Register> = BTreeMap::new();
     for operation in history.operations() {
@@ -183,7 +186,10 @@ fn check_reads_follow_writes(
     Ok(())
 }
 
-/// Checks the zone conditions, and returns two conflicting clusters if they are violated.
+/// Checks that the writes of a register, each grouped with its reads, can be linearized (Gibbons
+/// and Korach). The intervals during which the register must hold a value may not overlap, nor
+/// contain the whole interval in which another write must take effect. Returns two conflicting
+/// groups as the error.
 fn check_zones(mut clusters: Vec<Cluster>) -> Result<(), (Cluster, Cluster)> {
     clusters.sort_by_key(|cluster| (cluster.zone(), cluster.value));
     let forward: Vec<&Cluster> = clusters.iter().filter(|c| c.is_forward()).collect();

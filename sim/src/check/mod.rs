@@ -199,10 +199,11 @@ impl Monitor {
         self.record(Check::Invariants, result);
     }
 
-    /// Checks the result of a shadow recovery: `node` and `views` are the state that `host` would
-    /// recover after a power failure.
+    /// Checks that `host` would recover correctly if it lost power now. `node` is an instance
+    /// booted from a copy of its disk (a shadow recovery), and `views` are that instance's Raft
+    /// states.
     ///
-    /// `durable` holds the live host's views if all of its state is on disk, and is empty
+    /// `durable` holds the live host's Raft states if all of its state is on disk, and is empty
     /// otherwise.
     pub fn check_shadow(
         &mut self,

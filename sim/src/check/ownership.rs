@@ -13,7 +13,8 @@ use crate::node::{Inspectable, Ownership};
 
 /// The state of the bucket ownership check.
 pub struct OwnershipCheck {
-    /// The last ownership version observed on each host.
+    /// The last `ownership_version` observed on each host, used to skip the check while the host's
+    /// buckets are unchanged.
     versions: Vec<Option<u64>>,
     /// The buckets of each replica set, according to its replica with the highest applied index.
     newest: BTreeMap<GroupId, Ownership>,
@@ -26,8 +27,8 @@ impl OwnershipCheck {
         OwnershipCheck { versions: vec![None; hosts], newest: BTreeMap::new(), changed_ns: 0 }
     }
 
-    /// Checks the buckets of `host` against those of all other replica sets, if they changed in its
-    /// last turn.
+    /// Checks that the replica set of `host` owns no bucket that another replica set also owns.
+    /// Does nothing if the host's buckets did not change in its last turn.
     pub fn observe(
         &mut self,
         now_ns: u64,

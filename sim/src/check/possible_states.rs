@@ -13,8 +13,8 @@
 
 use std::collections::BTreeSet;
 
-/// The maximum number of indeterminate writes. Beyond this, or beyond `STATES_MAX` states, the
-/// model stops checking and accepts any result.
+/// The maximum number of writes with an unknown outcome that a model tracks. Beyond this, or beyond
+/// `STATES_MAX` possible states, the model stops checking and accepts any result.
 const PENDING_MAX: usize = 6;
 const STATES_MAX: usize = 5_000;
 

@@ -31,8 +31,9 @@ impl ReplicaCheck {
         self.compare_digests(host)
     }
 
-    /// Checks the state that `host` recovered in a shadow recovery. Groups that have applied past
-    /// `committed` are skipped, because a sole voter commits new entries by itself.
+    /// Checks that `node`, which was recovered from a copy of the disk of `host`, has the same
+    /// state as other replicas at the same applied index. Groups that have applied past `committed`
+    /// are skipped, because a sole voter commits new entries by itself.
     pub fn check_shadow(
         &mut self,
         host: u16,
@@ -44,7 +45,8 @@ impl ReplicaCheck {
         self.compare_digests(host)
     }
 
-    /// Checks each digest in `scratch` against the first digest observed at the same applied index.
+    /// Compares each state digest just collected from `host` with the first digest that any replica
+    /// reported at the same applied index, and fails if they differ.
     fn compare_digests(&mut self, host: u16) -> Result<(), String> {
         for (group, applied, digest) in &self.scratch {
             let digests = self.seen.entry(*group).or_default();
@@ -63,8 +65,8 @@ impl ReplicaCheck {
         Ok(())
     }
 
-    /// Makes the next sample digest the recovered state of `host`, even at an index that its
-    /// previous process already reported.
+    /// Forgets the indexes at which `host` was last sampled, so that its state is compared with
+    /// other replicas again after a restart, even if its applied index is unchanged.
     pub fn process_started(&mut self, host: u16) {
         self.digested.retain(|(of, _), _| *of != host);
     }

@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use super::possible_states::PossibleStates;
 use crate::workload::{History, KEYS_PER_CLIENT, Op, Outcome, Rows, own_keys, own_row_next};
 
-/// The factor and the addend of an update.
+/// The parameters `(factor, add)` of an update that sets a row to
+/// `(v * factor + add) % OWN_MODULUS`.
 type Update = (i64, i64);
 type Row = PossibleStates<i64, Update>;
 

@@ -230,8 +230,9 @@ pub struct Disk {
     next_inode: u64,
     next_sequence: u64,
     next_token: u64,
-    /// The file and byte range of the most recent durable write in each directory. Bit rot avoids
-    /// the end of the WAL, where it would be indistinguishable from a torn write.
+    /// The file and byte range of the most recent durable write in each directory. Injected bit
+    /// flips use it to avoid the end of the WAL, where they would be indistinguishable from a torn
+    /// write.
     last_durable_write: BTreeMap<Arc<str>, (InodeId, Range<u64>)>,
     rng: Rng,
     latency: Latency,

@@ -19,7 +19,8 @@ pub struct FaultBudget {
 }
 
 impl FaultBudget {
-    /// Picks the victims of a run. In a beyond-budget run, every instance is a victim.
+    /// Picks the instances that may lose their data in a run. If `is_beyond_budget` is set, the
+    /// faults may exceed what the cluster tolerates, and all instances are picked.
     pub fn generate(topology: &Topology, is_beyond_budget: bool, rng: &mut Rng) -> FaultBudget {
         let count = topology.nodes.len();
         let allowed = if is_beyond_budget { count } else { topology.tolerated_failures() };
@@ -50,8 +51,8 @@ impl FaultBudget {
         }
     }
 
-    /// Returns whether `faults` stay within the budget. This also applies to edited or shrunk
-    /// plans.
+    /// Returns whether the cluster is expected to survive `faults`, given how many instances they
+    /// damage or remove permanently. This also works for edited or shrunk plans.
     pub fn is_survivable(topology: &Topology, faults: &[Fault]) -> bool {
         let mut affected: Vec<u16> = Vec::new();
         let covers_whole_set = |kind: FaultKind| {

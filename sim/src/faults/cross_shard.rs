@@ -24,7 +24,8 @@ const CRASH_DELAY_MS: u64 = 50;
 /// The duration of the disk stall that accompanies a delayed crash, long enough for a busy instance
 /// to reach its crash point.
 const STALL_MS: u64 = 400;
-/// The `amount` of an expulsion fault that expels the whole replica set by name.
+/// The value of `Fault::amount` that makes an expulsion fault expel the whole replica set by name,
+/// instead of one instance at a time.
 pub const WHOLE_SET: u64 = 2;
 
 /// Generates bucket migrations between random replica sets, at most `gap_ms` apart.

@@ -23,7 +23,7 @@ pub enum Damage {
     None,
     /// One replica loses data in a detectable way, such as a checksum mismatch or an empty disk.
     OneCopy,
-    /// The damage may be undetectable. Only beyond-budget runs include such faults.
+    /// The damage may be undetectable, so the fault occurs only in plans that set `beyond_budget`.
     BeyondBudget,
 }
 

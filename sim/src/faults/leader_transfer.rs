@@ -22,8 +22,9 @@ use crate::plan::{Fault, Topology};
 /// leader. The maximum is twice this.
 const PROGRESS_MS: u64 = 120;
 
-/// Generates the sequence, which lasts until the end of the fault phase. Returns the instance
-/// behind the slow link and the faults, or `None` if a replica set has fewer than three members.
+/// Generates faults that keep one link slow while leadership alternates between two instances,
+/// until the end of the fault phase. Returns the instance that sends over the slow link and the
+/// faults, or `None` if a replica set has fewer than three members.
 pub fn generate(
     topology: &Topology,
     election_ms: u64,

@@ -66,7 +66,7 @@ pub fn long_outage(topology: &Topology, chaos_ms: u64, rng: &mut Rng) -> Vec<Fau
     ]
 }
 
-/// The interval between leader isolations in a storm.
+/// The interval at which [`storm`] cuts the current leader off from the network, in milliseconds.
 const STORM_EVERY_MS: u64 = 500;
 
 /// Generates a brief isolation of the current replica set leader every `STORM_EVERY_MS`.

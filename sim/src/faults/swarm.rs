@@ -232,7 +232,8 @@ fn choose_links(fault: &mut Fault, mut nodes: Vec<u16>, rng: &mut Rng) {
     }
 }
 
-/// Expands a swizzle fault into one fault per instance, with staggered starts and shuffled ends.
+/// Splits a fault on several instances into one fault per instance. They start one after another
+/// and end in random order, as in FoundationDB's "swizzle" test.
 fn swizzle(fault: Fault, rng: &mut Rng, out: &mut Vec<Fault>) {
     let length = fault.for_ms.unwrap_or(1_000).max(10);
     let count = fault.nodes.len() as u64;

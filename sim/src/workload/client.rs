@@ -128,9 +128,11 @@ pub struct Client<W> {
     /// unique.
     connections: u32,
     options: SessionOptions,
-    /// The write that was most recently started, until [`Client::take_started_write`] takes it.
+    /// The write that this client started most recently, kept until the simulator passes it to the
+    /// clients that try to read it before it commits.
     started_write: Option<Op>,
-    /// Whether this follower client should disconnect once its pending response arrives.
+    /// Whether this client, which reads another client's writes, should disconnect once its pending
+    /// response arrives.
     is_leaving: bool,
     rng: Rng,
 }

@@ -427,12 +427,14 @@ fn value_or_null(count: i64, rng: &mut Rng) -> Option<i64> {
     (rng.below(6) != 0).then(|| rng.below(count as u64) as i64)
 }
 
-/// Returns the ID of a short text, or occasionally NULL.
+/// Returns a random value for the text column of `items`: the number from which a short string is
+/// generated, or occasionally NULL.
 fn text(client: u16, k: u64, rng: &mut Rng) -> Option<i64> {
     (rng.below(12) != 0).then(|| text_number(rng.below(60), text_mark(client, k)))
 }
 
-/// Returns a tag that distinguishes this operation's text from the others in the run.
+/// Returns a number that makes the string written by operation `k` of `client` differ from the
+/// other strings in the run.
 fn text_mark(client: u16, k: u64) -> u64 {
     (u64::from(client) << 12) | k
 }

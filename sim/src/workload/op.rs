@@ -28,8 +28,8 @@ pub const GROUPS: i64 = 4;
 /// The maximum length of a text value. Texts are identified by a number; see [`text`].
 pub const TEXT_BYTES_MAX: u64 = 200_000;
 const TEXT_LENGTH_SHIFT: u32 = 24;
-/// A retried write uses `value + (attempt << ATTEMPT_SHIFT)`, so that each attempt writes a
-/// distinct value.
+/// The bit position of the attempt number in a written value. A retried write uses
+/// `value + (attempt << ATTEMPT_SHIFT)`, so that each attempt writes a distinct value.
 pub const ATTEMPT_SHIFT: u32 = 40;
 
 /// A client operation: a single statement or a whole transaction.
@@ -182,7 +182,8 @@ pub struct Item {
     pub u: Option<i64>,
     /// The column with a secondary index.
     pub g: Option<i64>,
-    /// The ID of the text column's value; see [`text`].
+    /// The value of the text column, represented by the number from which [`text`] generates the
+    /// string.
     pub t: Option<i64>,
 }
 
@@ -259,8 +260,8 @@ pub enum ForeignKeyChange {
     RemoveChildren(i64),
 }
 
-/// Returns the text with the ID `number`. It starts with the ID and is padded to the length in the
-/// ID's upper bits.
+/// Generates the test string that `number` stands for, so that a history can record a long string
+/// as one integer. The string starts with `number` and is padded to the length in its upper bits.
 pub fn text(number: i64) -> String {
     let length = (number >> TEXT_LENGTH_SHIFT) as usize;
     let mut text = format!("{number}:");
@@ -273,7 +274,8 @@ pub fn text(number: i64) -> String {
     text
 }
 
-/// Returns the ID of a text of about `bytes` bytes, with `mark` in the lower bits.
+/// Returns the number from which [`text`] generates a string of about `bytes` bytes. `mark`
+/// distinguishes strings of equal length.
 pub fn text_number(bytes: u64, mark: u64) -> i64 {
     let length = bytes.min(TEXT_BYTES_MAX) << TEXT_LENGTH_SHIFT;
     let mark = mark % (1 << TEXT_LENGTH_SHIFT);

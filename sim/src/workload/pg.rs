@@ -56,8 +56,9 @@ pub const KEYS_PER_CLIENT: i64 = 1_000;
 /// reach several instances.
 const CATALOG_READS: usize = 4;
 
-/// The first list element of the final writes, which is above all elements in any plan. Each client
-/// reserves `ELEMENTS_PER_CLIENT` elements for its retries.
+/// The first value that the writes at the end of a run append to lists. It exceeds every value in
+/// any plan, so that elements stay unique. Each client reserves `ELEMENTS_PER_CLIENT` values for
+/// its retries.
 const FIRST_FINAL_ELEMENT: u32 = 1_000_000;
 const ELEMENTS_PER_CLIENT: u32 = 40_000;
 
@@ -71,8 +72,9 @@ pub struct PgWire {
     /// The client ID and the multi-statement operation in progress, which is never pipelined.
     multi_statement: Option<(u16, Box<dyn MultiStatementOp>)>,
     options: SessionOptions,
-    /// `Some` while the session's timeouts are being set after the handshake. Holds whether the
-    /// handshake included a warning.
+    /// Whether the server warned during the handshake that its view of the cluster may be stale. It
+    /// is `Some` only while the session's timeouts are being set, after which the connection is
+    /// reported as ready.
     handshake_warned: Option<bool>,
 }
 
@@ -303,7 +305,8 @@ impl ClientProtocol for PgWire {
 }
 
 impl PgWire {
-    /// Encodes a statement in the protocol variant that belongs to this client ID.
+    /// Encodes a statement as a simple query, an unnamed extended query or a named prepared
+    /// statement. The choice depends on the client ID, so that a run exercises all three.
     fn encode_statement(&mut self, client: u16, statement: Statement, out: &mut BytesMut) {
         let Statement { sql, parameters, is_read } = statement;
         match client % 4 {

@@ -447,7 +447,8 @@ impl<N: Node> World<'_, N> {
             })
     }
 
-    /// Returns the total amount of the active faults of `kind` on the connection's instance.
+    /// Returns the combined intensity (`Fault::amount`) of the active faults of `kind` on the
+    /// instance that serves `connection`, or 0 if there are none.
     fn client_fault(&self, connection: u32, kind: FaultKind) -> u32 {
         let node = self.connections[connection as usize].node;
         let amounts = self

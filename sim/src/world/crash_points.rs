@@ -13,11 +13,13 @@ use crate::faults::cross_shard::SKIPPED_STEPS_BOUND;
 use crate::node::Node;
 use crate::plan::Fault;
 
-/// An armed crash point on one instance.
+/// A pending fault that pauses, crashes or partitions an instance just after it sends a message of
+/// a distributed commit or a bucket migration.
 #[derive(Clone, Copy, Debug)]
 pub struct CrashPoint {
     fault: u32,
-    /// The number of steps still to skip before triggering.
+    /// The number of commit or migration messages that the instance may still send before the one
+    /// that triggers the fault.
     steps_to_skip: u64,
     /// Whether the triggering step has been sent. The fault takes effect after a short delay.
     is_triggered: bool,

@@ -110,9 +110,9 @@ impl<N: Node> World<'_, N> {
         }
     }
 
-    /// Returns the part of `fault` that remains after partial healing, if any. Link faults remain
-    /// unchanged, because the network exempts the core's links. Latency jumps always end, because
-    /// they affect all data centers.
+    /// Returns the part of `fault` that stays active when only a subset of the instances is healed,
+    /// if any. Link faults remain unchanged, because the network itself exempts the links between
+    /// healed instances. Latency jumps always end, because they affect all data centers.
     pub(super) fn remaining_fault(&self, fault: &Fault) -> Option<Fault> {
         if affects_links(fault.kind) {
             return Some(fault.clone());

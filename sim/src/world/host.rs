@@ -31,9 +31,11 @@ pub struct Host<N: Node> {
     /// The CPU slowdown factor for the whole run, or 1.
     pub base_cpu_factor: u64,
     pub power_trigger: Option<PowerTrigger>,
-    /// The plan indexes of the deferred power failures that have not yet happened.
+    /// The power failures that have started but are still waiting for a suitable disk operation, as
+    /// indexes into the plan's faults.
     pub pending_power_failures: Vec<u32>,
-    /// The armed crash points that have not yet stopped the instance.
+    /// The faults that are waiting for this instance to send a commit or migration message, and
+    /// have not yet taken effect.
     pub crash_points: Vec<CrashPoint>,
     /// The reason why the last process stopped itself, if it did.
     pub stopped: Option<StopReason>,
@@ -69,7 +71,8 @@ pub struct Process<N: Node> {
     pub busy_until_ns: u64,
     /// The wakeup time that the process requested, on its monotonic clock.
     pub wake: Option<Mono>,
-    /// The simulated time at which `wake` is next checked, or `u64::MAX` if no check is scheduled.
+    /// The simulated time of the queued event that checks whether the process's requested wakeup is
+    /// due, or `u64::MAX` if none is queued.
     pub wake_check_ns: u64,
     /// Whether the wakeup time has passed, so that a turn runs even if the inbox is empty.
     pub is_woken: bool,

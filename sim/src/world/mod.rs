@@ -95,12 +95,13 @@ pub enum SimEvent {
     FaultEnd {
         fault: u32,
     },
-    /// A deferred power failure times out without having found unsynced changes.
+    /// A power failure that was waiting for the disk to have unsynced changes stops waiting and
+    /// happens now.
     PowerFailureTimeout {
         host: u16,
         fault: u32,
     },
-    /// A triggered crash point takes effect.
+    /// A fault that was triggered by a commit or migration message takes effect, after its delay.
     CrashPoint {
         host: u16,
         fault: u32,

@@ -44,7 +44,8 @@ pub(super) enum Phase {
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Recovery {
     healed_ns: u64,
-    /// The time at which the core was first seen fully recovered.
+    /// The time at which all instances that must be live after healing were first seen fully
+    /// recovered.
     recovered_ns: Option<u64>,
     /// Whether the clients' remaining operations were cut short, so that clients on slow links
     /// finish in time.
@@ -72,11 +73,12 @@ const DRAIN_MS: u64 = 20_000;
 /// The grace period after healing during which an instance may still stop because of an earlier
 /// fault.
 const STOP_GRACE_NS: u64 = 2_000_000_000;
-/// The number of remaining requests per client after partial healing, or once half of the healing
-/// time has passed. `READS_PER_AUDITOR` is the equivalent for the final reads.
+/// The number of requests that each client still sends once its workload is cut short, which
+/// happens if only some instances heal or half of the healing time has passed. `READS_PER_AUDITOR`
+/// is the equivalent for the final reads.
 ///
-/// The counts are low because each response may take several timeouts if the leader is outside the
-/// core and most of its messages are lost.
+/// The counts are low because each response may take several timeouts if the leader has not healed
+/// and most of its messages are lost.
 const REQUESTS_AFTER_CUT: usize = 6;
 const READS_PER_AUDITOR: usize = 3;
 const CORE_AUDIT_NS: u64 = 600_000_000_000;
@@ -122,8 +124,8 @@ fn lock_queue_ns(plan: &Plan) -> u64 {
 }
 
 impl<N: Node> World<'_, N> {
-    /// Reports a liveness failure if a core instance stops itself well after healing, because it
-    /// would keep doing so.
+    /// Reports a liveness failure if an instance that must be live stops itself well after the
+    /// faults have healed, because it would keep doing so.
     pub(super) fn stopped_after_healing(&mut self, host: u16, reason: &str) {
         let healed = self.phase.is_after_chaos();
         let late = self.now_ns > self.recovery.healed_ns + STOP_GRACE_NS;
@@ -254,8 +256,9 @@ impl<N: Node> World<'_, N> {
         expelled.flat_map(|fault| &fault.nodes).all(|node| self.is_expelled(*node))
     }
 
-    /// Records the time at which the core recovers, or reports a liveness failure if it takes too
-    /// long. This is independent of the clients' progress.
+    /// Records the time at which the instances that must be live after healing have recovered, or
+    /// reports a liveness failure if that takes too long. This is independent of the clients'
+    /// progress.
     fn check_recovery(&mut self) {
         if self.recovery.recovered_ns.is_some() || self.phase != Phase::Heal {
             return;
@@ -296,8 +299,8 @@ impl<N: Node> World<'_, N> {
         }
     }
 
-    /// Describes a core member whose commit or applied index differs from its group's, or returns
-    /// `None` if all have converged.
+    /// Describes a healed replica whose commit or applied index differs from its Raft group's, or
+    /// returns `None` if all have converged.
     fn straggler(&self) -> Option<String> {
         if self.plan.beyond_budget {
             return None;
@@ -384,8 +387,9 @@ impl<N: Node> World<'_, N> {
         }
     }
 
-    /// Starts the final writes. A client on each core instance writes to every kind of table, and
-    /// one also changes the schema. All of these operations must succeed.
+    /// Starts the final writes, which verify that the cluster is writable after healing. A client
+    /// on each healed instance writes to every kind of table, and one also changes the schema. All
+    /// of these operations must succeed.
     fn begin_final_writes(&mut self) {
         self.phase = Phase::FinalWrites;
         self.log("clients are done; starting the final writes".to_owned());

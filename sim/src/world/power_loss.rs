@@ -41,8 +41,9 @@ enum TriggerCondition {
     /// Before an operation that creates, preallocates or renames a file, or syncs a directory.
     /// These are rare and brief, so a random trigger would miss them.
     Names,
-    /// At the point `when`, if the unsynced changes meet the fault's precondition or, from
-    /// `anything_from_ns` on, if there are any.
+    /// At the point `when` of a disk operation, if the disk has the kind of unsynced changes that
+    /// the fault is meant to damage. From the time `anything_from_ns` on, any unsynced change is
+    /// enough.
     Unsynced { when: IoPoint, anything_from_ns: u64 },
 }
 
@@ -145,8 +146,9 @@ impl<N: Node> World<'_, N> {
         self.queue.push(at_ns, SimEvent::PowerFailureTimeout { host: node, fault: index });
     }
 
-    /// Returns the time until which the disk of `host` stalls to build up a write that fault
-    /// `index` can tear, or 0 if the power has already failed.
+    /// Returns the simulated time until which the disk of `host` stalls, so that writes accumulate
+    /// into one that is large enough for power failure `index` to tear. Returns 0 if the power has
+    /// already failed.
     pub(super) fn batching_stall_end_ns(&self, host: u16, index: u32) -> u64 {
         let fault = &self.plan.faults[index as usize];
         let waits = self.hosts[usize::from(host)].pending_power_failures.contains(&index);

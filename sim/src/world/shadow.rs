@@ -14,7 +14,8 @@ use crate::check::Check;
 use crate::disk::{Disk, PowerLoss};
 use crate::node::Node;
 
-/// The number of samples between shadow recoveries, which rotate through the machines.
+/// The number of periodic state checks between two shadow recoveries, each of which boots a copy of
+/// one machine's disk to test crash recovery.
 const SAMPLES_PER_SHADOW: u64 = 24;
 /// The maximum number of turns for a recovery, enough for a million rows in small slices.
 const TURNS_MAX: u32 = 200_000;
@@ -22,7 +23,7 @@ const TURNS_MAX: u32 = 200_000;
 /// committed.
 const CATCH_UP_TURNS: u32 = 8;
 
-/// The result of a shadow recovery.
+/// The result of booting a process from a copy of a machine's disk after a simulated power failure.
 enum ShadowOutcome<N> {
     Running(N),
     /// The process is still recovering, or is waiting for peers to admit it.
@@ -31,8 +32,8 @@ enum ShadowOutcome<N> {
 }
 
 impl<N: Node> World<'_, N> {
-    /// Counts a sample, and runs the store check and a shadow recovery on the next machine if they
-    /// are due.
+    /// Counts one periodic state check. Every `SAMPLES_PER_SHADOW` calls, verifies the next
+    /// machine's store and its recovery from a copy of its disk.
     pub(super) fn shadow_when_due(&mut self) {
         self.samples += 1;
         if self.samples.is_multiple_of(SAMPLES_PER_SHADOW) {
@@ -41,7 +42,8 @@ impl<N: Node> World<'_, N> {
         }
     }
 
-    /// Checks the consistency of the store on `host`, and then runs a shadow recovery.
+    /// Checks the consistency of the store on `host`, and then checks that a copy of its disk
+    /// recovers correctly from a power failure.
     pub(super) fn check_store_and_recovery(&mut self, host: u16) {
         if let Some(process) = &self.hosts[usize::from(host)].process {
             self.monitor.check_stores(host, &process.node);

@@ -17,7 +17,8 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
 use crate::platform::{Machine, elapsed_ns};
 
-/// An operation in flight: its ID, its token, and its completion time unless the disk stalls.
+/// A disk operation in flight: the instance's ID for it, the simulated disk's token for completing
+/// it, and its completion time unless the disk stalls.
 type InFlightOp = (OpId, u64, u64);
 type Completions = Rc<RefCell<Vec<(OpId, DiskResult)>>>;
 

@@ -33,7 +33,7 @@ const PARTIAL_WRITE_PROBABILITY: f64 = 0.05;
 
 type SharedStream = Rc<RefCell<TcpStream>>;
 
-/// The receiving half.
+/// The receiving half of a simulated TCP connection.
 pub struct SimReader {
     stream: SharedStream,
     header: Vec<u8>,
@@ -42,7 +42,7 @@ pub struct SimReader {
     ended: bool,
 }
 
-/// The sending half.
+/// The sending half of a simulated TCP connection.
 pub struct SimWriter {
     stream: SharedStream,
     stalled: Option<Pin<Box<Sleep>>>,

@@ -48,7 +48,8 @@ fn cluster_stays_consistent_under_partitions_and_restarts() {
     assert!(count < SEEDS.end || sum.unknown > 0, "no operation had an unknown outcome");
 }
 
-/// Socket stalls and partial writes still occur in this test, and must not make any request fail.
+/// Checks that every request succeeds in a cluster without injected faults, although sockets still
+/// stall and accept partial writes.
 #[test]
 fn fault_free_cluster_answers_every_request() {
     let sum = sweep(FAULT_FREE_SEEDS, false);

@@ -9,7 +9,8 @@ use criterion::{BatchSize, BenchmarkId, Criterion, Throughput};
 use crate::statements::{BenchStatement, Exchange, PIPELINE, empty_world, populated_world};
 
 const ROWS: i64 = 100_000;
-/// Coprime with [`ROWS`], so that stepping by it visits every row without locality.
+/// The step between the IDs of consecutively accessed rows. It is coprime with [`ROWS`], so that
+/// every row is visited, without locality.
 const STRIDE: i64 = 61_803;
 
 /// Benchmarks primary key lookups in a table with [`ROWS`] rows.

@@ -12,7 +12,8 @@ use criterion::{BatchSize, BenchmarkGroup, Criterion};
 use crate::accounts::Accounts;
 
 const ROWS: i64 = 1_000_000;
-/// Coprime with [`ROWS`], so that stepping by it visits every row.
+/// The step between the IDs of consecutively accessed rows. It is coprime with [`ROWS`], so that
+/// every row is visited.
 const STRIDE: i64 = 618_033;
 
 pub fn storage(criterion: &mut Criterion) {

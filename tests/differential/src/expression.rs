@@ -61,7 +61,8 @@ impl Scope {
         }
     }
 
-    /// Returns an `ORDER BY` list under which tied rows are indistinguishable.
+    /// Returns an `ORDER BY` list that makes the row order deterministic: rows that tie on all of
+    /// its columns are indistinguishable.
     pub fn total_order(&self) -> String {
         let of_sources = |source: &Source| {
             let columns = source.columns.iter().filter(|column| types::is_ordered(column.ty));

@@ -9,7 +9,8 @@ use crate::tree;
 use crate::tree::{Role, Tree};
 use crate::types::{self, Type};
 
-/// The distribution of the subquery nesting depth in `FROM`.
+/// The nesting depths of subqueries in `FROM` that the generator picks from, repeated according to
+/// their relative frequency.
 const DEPTHS: [usize; 8] = [0, 0, 1, 1, 1, 1, 2, 2];
 
 impl Generator<'_> {

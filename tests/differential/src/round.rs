@@ -305,9 +305,10 @@ impl<'a> SingleExpressionQuery<'a> {
     }
 }
 
-/// Returns whether a difference in errors is explained by evaluation order, because each error is
-/// raised by a subexpression on which the servers agree. If both servers fail, one error may
-/// instead come from the whole expression once the other failing subexpressions are removed.
+/// Returns whether PostgreSQL and Basalt report different errors only because they evaluate
+/// subexpressions in a different order. That is the case if each error is also raised by a
+/// subexpression that fails on both servers. If both servers fail, one error may instead come from
+/// the whole expression once the other failing subexpressions are removed.
 fn is_error_order_difference(
     servers: &mut Servers,
     case: &Case,

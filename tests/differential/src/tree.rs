@@ -120,9 +120,9 @@ impl Tree {
         Tree::Node(*role, parts.iter().map(|part| part.replaced(texts)).collect())
     }
 
-    /// Returns the shrink candidate with index `number`. Each candidate changes one node, and outer
-    /// nodes come first. If there are too few candidates, subtracts their count from `number` and
-    /// returns `None`.
+    /// Returns simplification number `number` of this statement, for minimizing a failing test
+    /// case. Each simplification changes one node, and outer nodes come first. If there are too
+    /// few, subtracts their count from `number` and returns `None`.
     pub fn shrink_candidate(&self, number: &mut usize) -> Option<Tree> {
         let Tree::Node(role, parts) = self else { return None };
         let count = self.replacement_count();
@@ -139,7 +139,8 @@ impl Tree {
         Some(Tree::Node(*role, parts))
     }
 
-    /// Returns the number of candidates that replace this node as a whole.
+    /// Returns the number of ways to simplify this node by replacing it as a whole, not counting
+    /// changes inside its children.
     fn replacement_count(&self) -> usize {
         let Tree::Node(role, parts) = self else { return 0 };
         match role {

@@ -20,8 +20,9 @@ type Module = Vec<String>;
 /// A directed graph, as the successors of each node.
 type Graph = BTreeMap<String, BTreeSet<String>>;
 
-/// Returns the nodes that are on a cycle, by folder. `files` maps each path, relative to the
-/// crate's source directory, to its text.
+/// Returns, for each folder with a dependency cycle among its direct children, the names of the
+/// modules on a cycle. `files` maps each path, relative to the crate's source directory, to its
+/// text.
 pub fn folder_cycles(files: &BTreeMap<String, String>) -> BTreeMap<String, Vec<String>> {
     let mut folders: BTreeMap<String, Graph> = BTreeMap::new();
     for (user, used) in dependencies(files) {

@@ -351,7 +351,8 @@ mod tests {
         assert_eq!(found.keys().collect::<Vec<_>>(), FOLDERS_WITH_CYCLES, "{found:#?}");
     }
 
-    /// The subsystem folders depend on each other through `State`, so the rule applies per file.
+    /// Checks that the files of the instance crate have no dependency cycles. The rule applies per
+    /// file, because the subsystem folders depend on each other through `State`.
     #[test]
     fn files_of_the_instance_have_no_cycles() {
         assert_eq!(cycles::file_cycles(&read_sources("core/src")), [""; 0]);

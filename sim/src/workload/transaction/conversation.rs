@@ -31,7 +31,8 @@ enum DriverState {
     Step(usize, Step),
     /// Inserts the row for a list, because the append at this index found none.
     Insert(usize, u8),
-    /// Reads the group of a list whose row was just deleted, to check that the index omits it.
+    /// Reads through the secondary index after a list's row was deleted, to check that the index
+    /// omits the row. Holds the step index and the list key.
     ReadGroup(usize, u8),
     /// Reinserts the deleted list with one more element.
     Reinsert(usize, u8),
@@ -47,7 +48,8 @@ pub struct TransactionDriver {
     /// The statement that is in flight or will be sent next.
     state: DriverState,
     seen: Rows,
-    /// The number of steps whose results are all in `seen`.
+    /// The number of the transaction's steps that have finished and whose read results have been
+    /// recorded.
     completed_steps: usize,
     /// The stored elements of the list that was just deleted, or `None` if it had no row.
     deleted: Option<String>,
@@ -284,7 +286,8 @@ impl TransactionDriver {
         is_transient.then_some(Response::Failed { code, message, retry: true })
     }
 
-    /// Returns whether to send an extra statement after an error, which every second attempt does.
+    /// Returns whether to send one more statement after an error, to check that the server rejects
+    /// it in the aborted transaction block. Every second attempt does so.
     fn probes_aborted_block(&self) -> bool {
         (self.transaction.first / STEPS_MAX as u32).is_multiple_of(2)
     }

@@ -72,18 +72,21 @@ pub fn add_slow_transactions(clients: &mut [ClientPlan], rng: &mut Rng) {
 struct KeyWindow {
     /// The number of hot keys, which start at 0 and are used throughout the run.
     hot: u8,
-    /// The first of the `NEXT_KEYS` keys whose rows are being created at this point.
+    /// The first of `NEXT_KEYS` consecutive list keys that setup did not create, and that
+    /// transactions at this point in the run race to insert and read.
     next: u8,
 }
 
-/// Returns the first new key for transaction `k` of a client's `count`. All clients advance through
-/// the keys together, so that one often inserts a row while another searches for it.
+/// Returns the lowest of the list keys without an initial row that a client uses in transaction `k`
+/// out of `count`. All clients advance through these keys together, so that one often inserts a row
+/// while another searches for it.
 fn next_key(k: u64, count: u64) -> u8 {
     let fresh = u64::from(LISTS - SETUP_LISTS - (NEXT_KEYS - 1));
     SETUP_LISTS + (k * fresh / count) as u8
 }
 
-/// The width of the window of new keys, which lets clients collide even if their progress differs.
+/// The number of list keys without an initial row that a transaction chooses from. Using several
+/// lets clients collide even if their progress differs.
 const NEXT_KEYS: u8 = 3;
 
 impl KeyWindow {

@@ -27,7 +27,8 @@ pub(super) use conversation::TransactionDriver;
 pub use engine::{EngineBug, run_in_memory};
 pub use generate::{add_slow_transactions, generate_transactions};
 
-/// One element that was read, as (step index × `LISTS` + key, element). `None` marks a missing row.
+/// The history's record of one list element that a transaction read, as (step index × `LISTS` +
+/// list key, element). An element of `None` means that the list had no row.
 type Row = (i64, Option<i64>);
 
 /// The maximum number of steps in a transaction.
@@ -44,7 +45,8 @@ pub const ATTEMPTS_MAX: u32 = 16;
 /// A list-append transaction, or a single autocommit statement of that workload.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Transaction {
-    /// The first element. The step at index `k` appends `first + k`, which is unique in the run.
+    /// The base of the values that this transaction appends to lists. The step at index `k` appends
+    /// `first + k`, which is unique in the run.
     pub first: u32,
     /// The steps in order, padded with `None`.
     pub steps: [Option<Step>; STEPS_MAX],
