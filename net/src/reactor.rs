@@ -40,7 +40,7 @@ use crate::{http, inbound};
 pub const PEER_CONNECTIONS_MAX: usize = 8192;
 /// The reactor busy-polls before sleeping only if its last turn had between one and this many
 /// inputs.
-const SPIN_CALLERS_MAX: usize = 2;
+const SPIN_INPUTS_MAX: usize = 2;
 
 /// The listen addresses, limits and settings of a reactor.
 #[derive(Clone, Debug)]
@@ -224,7 +224,7 @@ impl<P: Platform, M: Machine> Reactor<P, M> {
             inspections: BTreeMap::new(),
             next_inspection: 1,
             timer: Timer { at: Mono::NEVER, armed: None },
-            spin: SpinPolicy { limit: config.spin, callers: 0, misses: 0, skip: 0 },
+            spin: SpinPolicy { limit: config.spin, last_turn_inputs: 0, misses: 0, skip: 0 },
             memory: config.memory.clone().map(MemoryShare::new),
             events,
             inputs: Vec::new(),
@@ -319,7 +319,7 @@ impl<P: Platform, M: Machine> Reactor<P, M> {
     fn gather(&mut self) {
         let mut inputs = std::mem::take(&mut self.inputs);
         self.inbox.take(&mut inputs);
-        self.spin.callers = inputs.len();
+        self.spin.last_turn_inputs = inputs.len();
         for input in inputs.drain(..) {
             let event = self.input_to_event(input);
             self.events.extend(event);
@@ -336,7 +336,7 @@ impl<P: Platform, M: Machine> Reactor<P, M> {
         );
         events.append(&mut link_down_events);
         self.disk.take_completions(&mut self.completions);
-        self.spin.callers += self.completions.len();
+        self.spin.last_turn_inputs += self.completions.len();
         let done = self.completions.drain(..);
         self.events.extend(done.map(|(op, result)| Event::DiskDone { op, result }));
         if self.doorbell.take_shutdown() {
@@ -478,7 +478,7 @@ struct SpinPolicy {
     limit: Duration,
     /// The number of inputs and disk completions in the last turn. The reactor busy-polls only if
     /// it is small but not zero.
-    callers: usize,
+    last_turn_inputs: usize,
     /// The number of consecutive spins that found no work.
     misses: u32,
     /// The number of upcoming idle periods in which the reactor sleeps without busy-polling, as a
@@ -490,7 +490,7 @@ impl SpinPolicy {
     const MISSES_MIN: u32 = 4;
 
     fn should_spin(&mut self) -> bool {
-        if self.limit.is_zero() || !(1..=SPIN_CALLERS_MAX).contains(&self.callers) {
+        if self.limit.is_zero() || !(1..=SPIN_INPUTS_MAX).contains(&self.last_turn_inputs) {
             return false;
         }
         if self.skip > 0 {

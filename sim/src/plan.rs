@@ -67,7 +67,7 @@ pub struct Plan {
     /// Whether the first instance keeps itself as its only configured peer until its disk is wiped,
     /// as in the README. Otherwise it is given the full peer list once the cluster is set up.
     #[serde(default)]
-    pub founder_is_told_of_nobody: bool,
+    pub founder_has_no_peers: bool,
     /// If not empty, only a subset of the instances (the *core*) is healed after the fault phase:
     /// the shortest prefix of this list that holds a quorum of every group.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

@@ -291,8 +291,8 @@ pub fn plan(scenario: &Scenario, seed: u64, capabilities: Capabilities) -> Plan 
         }
         _ => Vec::new(),
     };
-    let founder_is_told_of_nobody =
-        capabilities.has_membership && root.fork("founder").below(FOUNDER_ALONE_EVERY) == 0;
+    let founder_has_no_peers =
+        capabilities.has_membership && root.fork("founder").below(BOOTSTRAP_WITHOUT_PEERS_EVERY) == 0;
     let mut knobs = root.fork("knobs");
     // Enable `buggify!` in most storm runs, which look for partly logged transactions, because
     // small transactions are split only at `buggify!` sites.
@@ -319,7 +319,7 @@ pub fn plan(scenario: &Scenario, seed: u64, capabilities: Capabilities) -> Plan 
         faults,
         buggify,
         passwords: knobs.below(8) == 0,
-        founder_is_told_of_nobody,
+        founder_has_no_peers,
         core,
         canaries: Vec::new(),
         beyond_budget: scenario.shape == Shape::BeyondBudget,
@@ -795,7 +795,7 @@ fn generate_tight_limit(clients: &[ClientPlan], rng: &mut Rng) -> Option<(String
 }
 
 /// In one in this many seeds, the bootstrap instance is never given a peer list.
-const FOUNDER_ALONE_EVERY: u64 = 2;
+const BOOTSTRAP_WITHOUT_PEERS_EVERY: u64 = 2;
 
 /// One in this many seeds of any scenario has bulk clients.
 const BULK_EVERY: u64 = 8;
@@ -894,7 +894,7 @@ mod tests {
     fn bootstrap_instance_has_no_peer_list_in_about_half_of_the_seeds() {
         for scenario in SCENARIOS {
             let has_no_peers =
-                |seed: &u64| plan(scenario, *seed, CAPABILITIES).founder_is_told_of_nobody;
+                |seed: &u64| plan(scenario, *seed, CAPABILITIES).founder_has_no_peers;
             let count = (0..100).filter(has_no_peers).count();
             assert!((30..70).contains(&count), "{}: {count} of 100", scenario.name);
         }

@@ -167,7 +167,7 @@ impl Shrinker<'_> {
         candidate.core.clear();
         self.attempt(candidate);
         let mut candidate = self.best.clone();
-        candidate.founder_is_told_of_nobody = false;
+        candidate.founder_has_no_peers = false;
         self.attempt(candidate);
         for k in 0..self.best.clients.len() {
             let mut candidate = self.best.clone();

@@ -258,7 +258,7 @@ fn bootstrap_instance_without_a_peer_list_rejoins() {
     for mut plan in plans_of_three().take(12) {
         let cases = [(true, rots.to_vec()), (false, rots.to_vec()), (true, is_wiped.to_vec())];
         for ((has_no_peers, faults), requested) in cases.into_iter().zip(&mut requested) {
-            plan.founder_is_told_of_nobody = has_no_peers;
+            plan.founder_has_no_peers = has_no_peers;
             plan.faults = faults;
             let verdict = run(&plan);
             assert_eq!(

@@ -293,7 +293,7 @@ impl Wire for ErrorFields {
     }
 }
 
-wire_tags!(RetryReason { TableChanged = 0, RowsElsewhere = 1, StatementOutdated = 2, PlanChanged = 3 });
+wire_tags!(RetryReason { TableChanged = 0, BucketNotOwned = 1, StatementOutdated = 2, PlanChanged = 3 });
 
 /// The first byte of an encoded `SqlError` that has a retry reason. An error without one starts
 /// with the length of its SQLSTATE, which is never zero, so errors in existing logs still decode.
@@ -344,14 +344,14 @@ mod tests {
         let classify = |error: &SqlError| {
             [
                 error.is_table_changed(),
-                error.is_rows_elsewhere(),
+                error.is_bucket_not_owned(),
                 error.is_statement_outdated(),
                 error.routine().is_some(),
             ]
         };
         let errors = [
             SqlError::table_changed(),
-            SqlError::rows_elsewhere(),
+            SqlError::bucket_not_owned(),
             SqlError::statement_outdated(),
             SqlError::plan_changed(),
         ];

@@ -29,7 +29,7 @@ pub enum RetryReason {
     /// A table's definition changed after planning. The statement must be replanned.
     TableChanged,
     /// The replica set does not own a required bucket. The statement must be rerouted.
-    RowsElsewhere,
+    BucketNotOwned,
     /// Rows that the statement read have changed. It can be rerun in the same transaction.
     StatementOutdated,
     /// A prepared statement's parameter or result types changed. The client must prepare it again.
@@ -38,7 +38,7 @@ pub enum RetryReason {
 
 /// PostgreSQL's message when a prepared statement's table has changed.
 const PLAN_CHANGED: &str = "cached plan must not change result type";
-const ROWS_ELSEWHERE: &str = "the rows are moving to another replica set";
+const BUCKET_NOT_OWNED: &str = "the rows are moving to another replica set";
 const STATEMENT_OUTDATED: &str = "could not serialize access: rows changed while the statement ran";
 const TABLE_CHANGED: &str = "the definition of a table has changed";
 
@@ -98,16 +98,16 @@ impl SqlError {
 
     /// Returns the retryable error (40001) for a statement that needs a bucket that this replica
     /// set does not own. The statement had no effect.
-    pub fn rows_elsewhere() -> SqlError {
-        SqlError::new(SqlState::SerializationFailure, ROWS_ELSEWHERE)
-            .with_retry_reason(RetryReason::RowsElsewhere)
+    pub fn bucket_not_owned() -> SqlError {
+        SqlError::new(SqlState::SerializationFailure, BUCKET_NOT_OWNED)
+            .with_retry_reason(RetryReason::BucketNotOwned)
             .with_hint("Retry the statement.")
     }
 
-    /// Returns whether this error is [`SqlError::rows_elsewhere`], so that the statement may
+    /// Returns whether this error is [`SqlError::bucket_not_owned`], so that the statement may
     /// succeed if it is rerouted to the owner of the buckets.
-    pub fn is_rows_elsewhere(&self) -> bool {
-        self.retry_reason == Some(RetryReason::RowsElsewhere)
+    pub fn is_bucket_not_owned(&self) -> bool {
+        self.retry_reason == Some(RetryReason::BucketNotOwned)
     }
 
     /// Returns the retryable error (40001) for a statement that read rows that a concurrent

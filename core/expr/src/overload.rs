@@ -201,7 +201,7 @@ pub fn choose_overload<T>(
         keep_by_category(&mut remaining, given);
     }
     if remaining.len() > 1 {
-        keep_by_assumption(&mut remaining, given);
+        keep_by_known_type(&mut remaining, given);
     }
     match remaining.len() {
         0 => OverloadChoice::None,
@@ -262,7 +262,7 @@ fn keep_by_category<T>(remaining: &mut Vec<(T, Vec<SqlType>)>, given: &[SqlType]
 /// Breaks a tie between the `remaining` overloads by assuming that untyped arguments have the same
 /// type as all the typed ones. Has no effect unless exactly one overload accepts that type in every
 /// position.
-fn keep_by_assumption<T>(remaining: &mut Vec<(T, Vec<SqlType>)>, given: &[SqlType]) {
+fn keep_by_known_type<T>(remaining: &mut Vec<(T, Vec<SqlType>)>, given: &[SqlType]) {
     let mut known = given.iter().copied().filter(|t| *t != SqlType::Unknown);
     let Some(first) = known.next() else { return };
     if !given.contains(&SqlType::Unknown) || !known.all(|t| t == first) {

@@ -124,7 +124,7 @@ pub struct Server {
     verifier: Verifier,
     /// Whether the user has no password, in which case authentication fails regardless of the
     /// proof.
-    doomed: bool,
+    uses_mock_verifier: bool,
     nonce: String,
     state: ServerState,
 }
@@ -153,7 +153,7 @@ impl Server {
         rng.fill(&mut nonce);
         Server {
             user: user.to_owned(),
-            doomed: verifier.is_none(),
+            uses_mock_verifier: verifier.is_none(),
             verifier: verifier.unwrap_or_else(|| Verifier::mock(user, secret)),
             nonce: BASE64.encode(nonce),
             state: ServerState::First,
@@ -230,7 +230,7 @@ impl Server {
         let client_key = xor(&proof, &hmac(&self.verifier.stored_key, &signed));
         let proof_matches =
             constant_time_eq(&Sha256::digest(client_key).into(), &self.verifier.stored_key);
-        if self.doomed || !proof_matches {
+        if self.uses_mock_verifier || !proof_matches {
             return Err(authentication_failed(&self.user));
         }
         let signature = hmac(&self.verifier.server_key, &signed);

@@ -175,7 +175,7 @@ pub fn plain_columns(exprs: &[Expr]) -> Option<Vec<usize>> {
 
 fn lower_limit(input: Logical, limit: Option<Expr>, offset: Option<Expr>) -> Physical {
     let mut input = Box::new(lower(input));
-    if let (Some(top), Some(limit)) = (top_of_sort(&mut input), &limit) {
+    if let (Some(top), Some(limit)) = (sort_limit_mut(&mut input), &limit) {
         *top = Some(TopN { limit: limit.clone(), offset: offset.clone() });
     }
     Physical::Limit { input, limit, offset }
@@ -184,11 +184,11 @@ fn lower_limit(input: Logical, limit: Option<Expr>, offset: Option<Expr>) -> Phy
 /// Finds the sort that feeds a LIMIT and returns its `top` field, so that the caller can make it a
 /// top-N sort. Returns `None` unless `plan` is a sort, possibly below nodes that preserve the
 /// number and order of rows.
-fn top_of_sort(plan: &mut Physical) -> Option<&mut Option<TopN>> {
+fn sort_limit_mut(plan: &mut Physical) -> Option<&mut Option<TopN>> {
     match plan {
         Physical::Sort { top, .. } => Some(top),
-        Physical::Project { input, .. } => top_of_sort(input),
-        Physical::Mark(mark) => top_of_sort(&mut mark.input),
+        Physical::Project { input, .. } => sort_limit_mut(input),
+        Physical::Mark(mark) => sort_limit_mut(&mut mark.input),
         _ => None,
     }
 }

@@ -201,7 +201,7 @@ impl<'a> StoreReader<'a> {
         let shard = self.shard(table)?;
         let is_local =
             self.covers(&shard.ledger, bucket) || basalt_runtime::canary!(ServeForeignBucket);
-        if is_local { Ok(shard) } else { Err(SqlError::rows_elsewhere()) }
+        if is_local { Ok(shard) } else { Err(SqlError::bucket_not_owned()) }
     }
 
     /// Returns the local replica, or a retryable error if its version of `table` differs, because
@@ -278,7 +278,7 @@ impl Reader for StoreReader<'_> {
         let has_all = bucket.map_or_else(|| ledger.owns_all(), |bucket| ledger.owns(bucket));
         let is_covered = has_all || self.coverage != BucketCoverage::All && bucket.is_none();
         if !is_covered {
-            return Err(SqlError::rows_elsewhere());
+            return Err(SqlError::bucket_not_owned());
         }
         if let Some(own) = self.overlay.filter(|_| !request.skips_validation) {
             own.reads.borrow_mut().add_buckets(bucket);

@@ -111,7 +111,7 @@ async fn try_backfill(
         let writes = writes.map_err(LargeCommitOutcome::Failed)?;
         if !rows.redistributes && rewrite.redistributes && !state.owns_all_buckets() {
             // The change was planned for a single replica set, but buckets have moved away since.
-            return Err(LargeCommitOutcome::Failed(SqlError::rows_elsewhere()));
+            return Err(LargeCommitOutcome::Failed(SqlError::bucket_not_owned()));
         }
         state.write_backfill_rows(&writes)?;
     }

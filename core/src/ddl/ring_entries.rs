@@ -289,8 +289,8 @@ fn privilege_entries(
             }
         }
         GrantSubject::Privileges { privileges, on: GrantObjects::Public(common) } => {
-            check_common(ring, context, common, privileges)?;
-            check_common_grant(users, context, grant, revoke)?;
+            check_public_objects(ring, context, common, privileges)?;
+            check_public_object_grantees(users, context, grant, revoke)?;
         }
         GrantSubject::Privileges { privileges, on } => {
             for object in resolve_objects(ring, on, &context.search_path)? {
@@ -371,7 +371,7 @@ fn check_may_grant_on(ring: &RingState, by: UserId, object: Object) -> SqlResult
 
 /// Checks that the functions or types named in a `GRANT` or `REVOKE` exist, and that the privileges
 /// apply to them.
-fn check_common(
+fn check_public_objects(
     ring: &RingState,
     context: &SessionContext,
     common: &PublicObjects,
@@ -421,7 +421,7 @@ fn check_common(
 
 /// Checks the grantees of a privilege on functions or types. These are always usable by `PUBLIC`,
 /// so a grant is a no-op and revoking from `PUBLIC` is unsupported.
-fn check_common_grant(
+fn check_public_object_grantees(
     users: &Users,
     context: &SessionContext,
     grant: &Grant,
@@ -484,8 +484,8 @@ fn default_privilege_entries(
             }
         }
         GrantSubject::Privileges { privileges, on: GrantObjects::Public(common) } => {
-            check_common(ring, context, common, privileges)?;
-            check_common_grant(&catalog.users, context, &stmt.grant, stmt.revoke)?;
+            check_public_objects(ring, context, common, privileges)?;
+            check_public_object_grantees(&catalog.users, context, &stmt.grant, stmt.revoke)?;
         }
         _ => return Err(SqlError::internal("default privileges on an existing object")),
     }

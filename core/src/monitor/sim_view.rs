@@ -52,7 +52,7 @@ pub struct HeldResources {
     /// The number of tasks, excluding those that are only sleeping.
     pub tasks: u64,
     /// The number of responses and schema changes waiting for a commit in the replica set.
-    pub gates: u64,
+    pub commit_waiters: u64,
     /// The number of tasks waiting for the ring to apply an entry.
     pub ring_waiters: u64,
     /// The number of outgoing requests awaiting a response.
@@ -62,7 +62,7 @@ pub struct HeldResources {
     /// The number of governor steps in flight.
     pub steps: u64,
     /// The number of exclusive table locks held by statements.
-    pub alone: u64,
+    pub exclusive_locks: u64,
     /// The number of open transactions, both those held as a leader and those begun by local
     /// sessions.
     pub transactions: u64,
@@ -77,7 +77,7 @@ pub struct HeldResources {
     /// The size of the writes that are not known to be committed, in bytes.
     pub uncommitted_bytes: u64,
     /// The number of pins that block MVCC garbage collection.
-    pub holds: u64,
+    pub gc_pins: u64,
     /// The number of rows with old versions that have not been collected.
     pub superseded: u64,
     /// The number of dropped tables, indexes and buckets that have not been freed.
@@ -114,13 +114,13 @@ impl Instance {
         let of_store = |count: fn(&Store) -> usize| shard.map_or(0, |s| count(&s.store) as u64);
         HeldResources {
             sessions: state.clients.count() as u64,
-            tasks: self.tasks_awake(state.timers.sleeping_tasks()),
-            gates: shard.map_or(0, |s| s.commit_waiters() as u64),
+            tasks: self.awake_task_count(state.timers.sleeping_tasks()),
+            commit_waiters: shard.map_or(0, |s| s.commit_waiters() as u64),
             ring_waiters: state.ring.as_ref().map_or(0, |r| r.waiter_count() as u64),
             requests: state.rpc.requests.len() as u64,
             serving: state.rpc.inflight.len() as u64,
             steps: state.current_governor().map_or(0, |governor| governor.steps_in_flight() as u64),
-            alone: state.query.scheduler.exclusive_locks() as u64,
+            exclusive_locks: state.query.scheduler.exclusive_locks() as u64,
             transactions: (state.transactions.count() + state.transactions.begun()) as u64,
             prepared: shard.map_or(0, |s| s.ledger.prepared().count() as u64),
             buckets_leaving: shard.map_or(0, |s| s.ledger.leaving().count() as u64),
@@ -130,7 +130,7 @@ impl Instance {
                 (workbench.memory.used() + workbench.results.used()) as u64
             },
             uncommitted_bytes: shard.map_or(0, ShardReplica::uncommitted_bytes),
-            holds: of_store(Store::pins),
+            gc_pins: of_store(Store::pins),
             superseded: of_store(Store::superseded),
             pending_free: of_store(Store::pending_free),
             schema_lag: u64::from(schema_is_stale(&state)),
@@ -167,7 +167,7 @@ impl Instance {
 
     /// Returns the number of this instance's async tasks that are not merely sleeping, given that
     /// `asleep` of them are.
-    fn tasks_awake(&self, asleep: usize) -> u64 {
+    fn awake_task_count(&self, asleep: usize) -> u64 {
         let all = self.executor.len();
         assert!(asleep <= all, "{asleep} of {all} tasks are asleep");
         (all - asleep) as u64

@@ -133,7 +133,7 @@ impl Engine for InstanceEngine {
                 Poll::Pending => return FastPathResult::MustWait,
             },
         };
-        if matches!(&local_result.0, Err(error) if error.is_rows_elsewhere()) {
+        if matches!(&local_result.0, Err(error) if error.is_bucket_not_owned()) {
             rows.restart();
             return FastPathResult::MustWait;
         }
@@ -406,7 +406,7 @@ async fn execute_on_leader(
         let Route::One(group) = route else {
             let done =
                 coordinator::run(instance, statement_of(call, access), call.interrupt, rows).await;
-            if matches!(&done, Err(error) if error.is_rows_elsewhere())
+            if matches!(&done, Err(error) if error.is_bucket_not_owned())
                 && instance.borrow().now.mono < deadline
             {
                 // A bucket is migrating. Retry after a short delay.
@@ -430,7 +430,7 @@ async fn execute_on_leader(
         call.context.transaction.iter().for_each(|transaction| transaction.next_attempt());
         if runs_locally {
             match local::run(instance, statement_of(call, access), call.interrupt, rows).await {
-                Some((Err(error), _)) if error.is_rows_elsewhere() => {
+                Some((Err(error), _)) if error.is_bucket_not_owned() => {
                     is_distributed = true;
                     rows.restart();
                     continue;
@@ -469,7 +469,7 @@ async fn execute_on_leader(
                 let result = process_response(call, group, response, rows);
                 return ExecutionResult::Remote(Outcome { result, barrier: None });
             }
-            RpcOutcome::Response(ResponseKind::Failed(error)) if error.is_rows_elsewhere() => {
+            RpcOutcome::Response(ResponseKind::Failed(error)) if error.is_bucket_not_owned() => {
                 is_distributed = true;
             }
             RpcOutcome::Response(ResponseKind::Failed(error)) => {

@@ -174,7 +174,7 @@ impl State {
             return AttemptOutcome::Blocked(row);
         }
         if !self.owns_all_of(&outcome.writes) {
-            return AttemptOutcome::Finished((Err(SqlError::rows_elsewhere()), wait));
+            return AttemptOutcome::Finished((Err(SqlError::bucket_not_owned()), wait));
         }
         if let Some(end) = self.lock_result_rows(attempt, wait) {
             return end;
@@ -258,7 +258,7 @@ pub async fn commit_large(
         Ok(_) if instance.borrow().is_outdated(&attempt) => return AttemptOutcome::Outdated,
         // One check suffices, because no bucket migrates while the tables are locked.
         Ok(_) if !instance.borrow().owns_all_of(&outcome.writes) => {
-            return AttemptOutcome::Finished((Err(SqlError::rows_elsewhere()), None));
+            return AttemptOutcome::Finished((Err(SqlError::bucket_not_owned()), None));
         }
         Ok(commit) => {
             let (locker, observed) = (attempt.lock_owner, attempt.observed);

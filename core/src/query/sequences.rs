@@ -102,7 +102,7 @@ impl SequenceFunctions<'_> {
             .ok_or_else(|| SqlError::internal("no local store is available to this statement"))?;
         let (bucket, _) = row_location(table, self.ring.bucket_count(table))?;
         if !shard.ledger.owns(bucket) {
-            return Err(SqlError::rows_elsewhere());
+            return Err(SqlError::bucket_not_owned());
         }
         let known = shard.store.table(table.id).filter(|known| known.version == table.version);
         let Some((known, def)) = known.and_then(|known| Some((known, known.sequence()?))) else {

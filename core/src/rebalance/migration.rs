@@ -586,7 +586,7 @@ pub fn advance(instance: &InstanceHandle) {
     let (Some(term), Some(leader)) = (shard.leader_term(), state.current_leader_state()) else {
         return;
     };
-    let is_due = !leader.migration.is_busy && now.mono >= leader.migration.next_attempt_at;
+    let is_due = !leader.migration.is_driver_running && now.mono >= leader.migration.next_attempt_at;
     if !is_due || !shard.may_serve(now) {
         return;
     }
@@ -600,15 +600,15 @@ pub fn advance(instance: &InstanceHandle) {
         }
         return;
     }
-    migration.is_busy = true;
+    migration.is_driver_running = true;
     let instance = instance.clone();
     state.spawner.spawn(async move {
         let moved = advance_migrations(&instance, term).await;
         let state = &mut *instance.borrow_mut();
         let now = state.now.mono;
         let Some(migration) = state.migration_in(term) else { return };
-        assert!(migration.is_busy, "two tasks drive the migrations of term {term}");
-        migration.is_busy = false;
+        assert!(migration.is_driver_running, "two tasks drive the migrations of term {term}");
+        migration.is_driver_running = false;
         migration.clean_up_at = now + CLEANUP_DELAY;
         if let Err(error) = moved {
             tracing::debug!(%error, "bucket migration failed: will retry");

@@ -47,7 +47,7 @@ fn failed_snapshot_is_retried_after_a_delay_and_does_not_block_gc() {
     assert!((0..failures.len() - 2).all(second), "{failures:?}");
     assert_eq!(written(&world), before);
     let usage = world.usage(0);
-    assert_eq!((usage.holds, usage.superseded, usage.snapshots_under_way), (0, 0, 0));
+    assert_eq!((usage.gc_pins, usage.superseded, usage.snapshots_under_way), (0, 0, 0));
     snapshot_after_every_write(&mut world, false);
     world.run(Duration::from_secs(2));
     assert!(written(&world) > before, "a snapshot should succeed once space is free");

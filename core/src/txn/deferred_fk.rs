@@ -78,7 +78,7 @@ async fn check_named(
         match executor.check_deferred_keys(&checks).await {
             // A bucket is migrating, or a parent row was concurrently inserted or deleted.
             Err(error)
-                if (error.is_rows_elsewhere() || error.is_statement_outdated())
+                if (error.is_bucket_not_owned() || error.is_statement_outdated())
                     && instance.borrow().now.mono < deadline =>
             {
                 transaction.restart_statement();
@@ -101,7 +101,7 @@ impl RemoteExecutor<'_> {
                     continue;
                 }
                 if cache.is_incomplete.get() {
-                    return Err(SqlError::rows_elsewhere());
+                    return Err(SqlError::bucket_not_owned());
                 }
                 match result {
                     Ok(()) => break,

@@ -149,7 +149,7 @@ impl LockedTables {
 /// A leader's volatile state for bucket migrations.
 #[derive(Debug, Default)]
 pub struct MigrationState {
-    pub is_busy: bool,
+    pub is_driver_running: bool,
     /// The earliest time for a new migration after a destination has refused one.
     pub not_before: Mono,
     /// The time since which migrations have been postponed for large transactions or long

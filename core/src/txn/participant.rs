@@ -437,7 +437,7 @@ impl State {
         self.begin_statement(progress, tables.iter().copied())?;
         let shard = self.shard.as_ref().ok_or_else(transaction_lost)?;
         if !rows.iter().all(|(_, bucket, _)| shard.ledger.owns(*bucket)) {
-            return Err(SqlError::rows_elsewhere());
+            return Err(SqlError::bucket_not_owned());
         }
         if let Some(conflict) = self.find_conflict(progress, &tables, &[], shares)? {
             return Ok(Err(conflict));
@@ -488,7 +488,7 @@ impl State {
     ) -> SqlResult<Option<LockConflict>> {
         let shard = self.shard.as_ref().ok_or_else(transaction_lost)?;
         if !rows.iter().filter_map(bucket_of).all(|bucket| shard.ledger.owns(bucket)) {
-            return Err(SqlError::rows_elsewhere());
+            return Err(SqlError::bucket_not_owned());
         }
         let (locks, locker) = (&self.transactions.locks, Some(progress.id));
         let row = locks.first_conflict_in_mode(rows.iter().cloned(), locker, shares);

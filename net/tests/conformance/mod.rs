@@ -43,16 +43,16 @@ fn start_conformance_instance(data_dir: &Path, listen: &str, other: &str) -> Run
 
 /// Acts as the scripted client of the conformance machine until the suite reports its result.
 fn run_scripted_client(address: &str) -> Result<(), String> {
-    let mut puppet = ConformanceClient::default();
+    let mut client = ConformanceClient::default();
     let mut buffer = vec![0; 64 << 10];
     loop {
         let mut stream = TcpStream::connect(address).unwrap();
         stream.set_read_timeout(Some(TIMEOUT)).unwrap();
-        stream.write_all(&puppet.greeting()).unwrap();
+        stream.write_all(&client.greeting()).unwrap();
         loop {
             let read = stream.read(&mut buffer).unwrap();
             let mut response = Vec::new();
-            let next = puppet.receive(&buffer[..read], &mut response);
+            let next = client.receive(&buffer[..read], &mut response);
             stream.write_all(&response).unwrap();
             match next {
                 ClientAction::Finished(verdict) => return verdict,
@@ -68,7 +68,7 @@ fn tokio_host_passes_the_conformance_suite() {
     let dirs = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
     let address = free_port();
     let other = start_conformance_instance(dirs[1].path(), &address, "");
-    let examiner = start_conformance_instance(dirs[0].path(), "127.0.0.1:0", &address);
+    let driver = start_conformance_instance(dirs[0].path(), "127.0.0.1:0", &address);
     let restarted = dirs[1].path().to_owned();
     let restarted = thread::spawn(move || {
         // The suite tells this instance to stop, and this thread restarts it.
@@ -76,7 +76,7 @@ fn tokio_host_passes_the_conformance_suite() {
         other.thread.join();
         start_conformance_instance(&restarted, &address, "")
     });
-    assert_eq!(run_scripted_client(examiner.bound.pg.as_ref().unwrap()), Ok(()));
+    assert_eq!(run_scripted_client(driver.bound.pg.as_ref().unwrap()), Ok(()));
     restarted.join().unwrap().stop();
-    examiner.stop();
+    driver.stop();
 }

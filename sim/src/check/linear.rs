@@ -25,7 +25,7 @@ const INITIAL_VALUE: i64 = 0;
 /// A write to a register and the reads that returned its value, which must be adjacent in any
 /// linearization. All times are positions in the history.
 #[derive(Clone, Copy, Debug)]
-struct Cluster {
+struct ValueCluster {
     value: i64,
     write_start: u64,
     write_end: u64,
@@ -35,9 +35,9 @@ struct Cluster {
     was_read: bool,
 }
 
-impl Cluster {
-    fn new(value: i64, start: u64, end: u64) -> Cluster {
-        Cluster {
+impl ValueCluster {
+    fn new(value: i64, start: u64, end: u64) -> ValueCluster {
+        ValueCluster {
             value,
             write_start: start,
             write_end: end,
@@ -118,7 +118,7 @@ fn register_op(operation: &Operation<'_>) -> Result<Option<(RegisterId, Register
 /// The operations on one register.
 #[derive(Default)]
 struct Register {
-    writes: BTreeMap<i64, Cluster>,
+    writes: BTreeMap<i64, ValueCluster>,
     /// The values of writes that definitely failed.
     failed: BTreeSet<i64>,
     /// The successful reads, as (value, start position, end position).
@@ -131,13 +131,13 @@ impl Register {
         let ended = operation.completion.map(|(entry, at)| (&entry.outcome, at));
         match (call, ended) {
             (RegisterOp::Write(value), Some((Outcome::Ok(_), end))) => {
-                self.writes.insert(value, Cluster::new(value, began, end));
+                self.writes.insert(value, ValueCluster::new(value, began, end));
             }
             (RegisterOp::Write(value), Some((Outcome::Fail(_), _))) => {
                 self.failed.insert(value);
             }
             (RegisterOp::Write(value), _) => {
-                self.writes.insert(value, Cluster::new(value, began, u64::MAX));
+                self.writes.insert(value, ValueCluster::new(value, began, u64::MAX));
             }
             (RegisterOp::Read(Some(value)), Some((_, end))) => self.reads.push((value, began, end)),
             (RegisterOp::Read(_), _) => {}
@@ -148,7 +148,7 @@ impl Register {
     /// messages.
     fn check(&self, time: &dyn Fn(u64) -> u64) -> Result<(), String> {
         let mut clusters = self.writes.clone();
-        clusters.insert(INITIAL_VALUE, Cluster::new(INITIAL_VALUE, 0, 0));
+        clusters.insert(INITIAL_VALUE, ValueCluster::new(INITIAL_VALUE, 0, 0));
         for (value, start, end) in &self.reads {
             let Some(cluster) = clusters.get_mut(value) else {
                 let label = if self.failed.contains(value) { "failed" } else { "never ran" };
@@ -160,7 +160,7 @@ impl Register {
             cluster.latest_start = cluster.latest_start.max(*start);
             cluster.earliest_read_end = cluster.earliest_read_end.min(*end);
         }
-        let seen: Vec<Cluster> = clusters
+        let seen: Vec<ValueCluster> = clusters
             .into_values()
             .filter(|cluster| cluster.was_read || cluster.write_end != u64::MAX)
             .collect();
@@ -170,7 +170,7 @@ impl Register {
 }
 
 fn check_reads_follow_writes(
-    clusters: &[Cluster],
+    clusters: &[ValueCluster],
     time: &dyn Fn(u64) -> u64,
 ) -> Result<(), String> {
     for cluster in clusters {
@@ -190,9 +190,9 @@ fn check_reads_follow_writes(
 /// and Korach). The intervals during which the register must hold a value may not overlap, nor
 /// contain the whole interval in which another write must take effect. Returns two conflicting
 /// groups as the error.
-fn check_zones(mut clusters: Vec<Cluster>) -> Result<(), (Cluster, Cluster)> {
+fn check_zones(mut clusters: Vec<ValueCluster>) -> Result<(), (ValueCluster, ValueCluster)> {
     clusters.sort_by_key(|cluster| (cluster.zone(), cluster.value));
-    let forward: Vec<&Cluster> = clusters.iter().filter(|c| c.is_forward()).collect();
+    let forward: Vec<&ValueCluster> = clusters.iter().filter(|c| c.is_forward()).collect();
     for pair in forward.windows(2) {
         if pair[1].zone().0 < pair[0].zone().1 {
             return Err((*pair[0], *pair[1]));
@@ -212,8 +212,8 @@ fn check_zones(mut clusters: Vec<Cluster>) -> Result<(), (Cluster, Cluster)> {
     Ok(())
 }
 
-fn describe_conflict(a: &Cluster, b: &Cluster, time: &dyn Fn(u64) -> u64) -> String {
-    let describe = |c: &Cluster| {
+fn describe_conflict(a: &ValueCluster, b: &ValueCluster, time: &dyn Fn(u64) -> u64) -> String {
+    let describe = |c: &ValueCluster| {
         let (low, high) = c.zone();
         let kind = if c.is_forward() { "must hold from" } else { "must be set between" };
         format!("{} {kind} {} to {}", c.value, seconds(time(low)), seconds(time(high)))

@@ -430,18 +430,18 @@ fn value_or_null(count: i64, rng: &mut Rng) -> Option<i64> {
 /// Returns a random value for the text column of `items`: the number from which a short string is
 /// generated, or occasionally NULL.
 fn text(client: u16, k: u64, rng: &mut Rng) -> Option<i64> {
-    (rng.below(12) != 0).then(|| text_number(rng.below(60), text_mark(client, k)))
+    (rng.below(12) != 0).then(|| text_number(rng.below(60), text_tag(client, k)))
 }
 
 /// Returns a number that makes the string written by operation `k` of `client` differ from the
 /// other strings in the run.
-fn text_mark(client: u16, k: u64) -> u64 {
+fn text_tag(client: u16, k: u64) -> u64 {
     (u64::from(client) << 12) | k
 }
 
 fn item_long_text(client: u16, k: u64, _: u64, rng: &mut Rng) -> Op {
     let max = *rng.choose(&[10_000, 10_000, TEXT_BYTES_MAX]).expect("not empty");
-    let text = text_number(rng.range(1_000, max), text_mark(client, k));
+    let text = text_number(rng.range(1_000, max), text_tag(client, k));
     let row = rng.below(ITEM_ROWS as u64) as usize;
     let item = Item { u: None, g: value_or_null(GROUPS, rng), t: Some(text) };
     match rng.below(2) {

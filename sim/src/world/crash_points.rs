@@ -6,7 +6,7 @@
 
 use basalt_core::base::GroupId;
 
-use super::power_loss::loss_of;
+use super::power_loss::power_loss_for;
 use super::{SimEvent, World};
 use crate::faults::FaultKind;
 use crate::faults::cross_shard::SKIPPED_STEPS_BOUND;
@@ -75,7 +75,7 @@ impl<N: Node> World<'_, N> {
             _ => {
                 machine.held_down += 1;
                 // Cut the power, to check that the state behind the sent step was already durable.
-                self.kill(host, Some(loss_of(&fault)));
+                self.kill(host, Some(power_loss_for(&fault)));
             }
         }
         self.coverage.record_if(was_running, fault.kind);

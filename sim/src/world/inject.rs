@@ -7,7 +7,7 @@ use basalt_core::base::{BucketId, GroupId, Term};
 use basalt_core::runtime::{Event, PeerAddr, StopReason};
 use bytes::Bytes;
 
-use super::power_loss::{is_deferred_power_failure, loss_of};
+use super::power_loss::{is_deferred_power_failure, power_loss_for};
 use super::{SimEvent, World};
 use crate::disk::DiskFaults;
 use crate::faults::cross_shard::WHOLE_SET;
@@ -231,7 +231,7 @@ impl<N: Node> World<'_, N> {
                 self.power_on(node);
             }
             FaultKind::ProcessKillRecovery => {
-                self.kill(node, Some(loss_of(fault)));
+                self.kill(node, Some(power_loss_for(fault)));
                 self.boot(node);
                 self.arm_power_trigger(node, index, fault);
             }
@@ -277,7 +277,7 @@ impl<N: Node> World<'_, N> {
                 self.boot(node);
             }
             FaultKind::DiskLyingSync => {
-                self.kill(node, Some(loss_of(fault)));
+                self.kill(node, Some(power_loss_for(fault)));
                 self.boot(node);
             }
             FaultKind::ProcessOldImage => {

@@ -49,7 +49,7 @@ pub(super) struct Recovery {
     recovered_ns: Option<u64>,
     /// Whether the clients' remaining operations were cut short, so that clients on slow links
     /// finish in time.
-    is_workload_cut: bool,
+    is_workload_shortened: bool,
 }
 
 impl Phase {
@@ -171,9 +171,9 @@ impl<N: Node> World<'_, N> {
                 self.fail_liveness("clients or instances did not finish after healing");
             }
             Phase::Heal
-                if chaos_for_ns >= (chaos_ns + heal_ns) / 2 && !self.recovery.is_workload_cut =>
+                if chaos_for_ns >= (chaos_ns + heal_ns) / 2 && !self.recovery.is_workload_shortened =>
             {
-                self.recovery.is_workload_cut = true;
+                self.recovery.is_workload_shortened = true;
                 self.clients
                     .iter_mut()
                     .for_each(|client| client.limit_remaining(REQUESTS_AFTER_CUT));
@@ -322,7 +322,7 @@ impl<N: Node> World<'_, N> {
         if self.plan.faults.is_empty() {
             self.monitor.expect_no_faults();
         }
-        if !self.plan.founder_is_told_of_nobody {
+        if !self.plan.founder_has_no_peers {
             // From now on, the bootstrap instance also restarts with the full peer list.
             for host in &mut self.hosts {
                 host.config.may_bootstrap = host.config.peers.len() == 1;

@@ -216,7 +216,7 @@ impl<N: Node> World<'_, N> {
             self.coverage
                 .record_if(is_dc_outage || precondition_holds(fault.kind, unsynced), fault.kind);
             self.log(format!("n{} loses power with {unsynced:?}", node + 1));
-            self.kill(node, Some(loss_of(&fault)));
+            self.kill(node, Some(power_loss_for(&fault)));
         }
         if self.hosts.iter().all(|host| !host.pending_power_failures.contains(&index)) {
             self.schedule_fault_end(index, &fault);
@@ -249,7 +249,7 @@ fn precondition_holds(kind: FaultKind, unsynced: Unsynced) -> bool {
 }
 
 /// Returns the effect of this fault's power failure on unsynced data and directory entries.
-pub(super) fn loss_of(fault: &Fault) -> PowerLoss {
+pub(super) fn power_loss_for(fault: &Fault) -> PowerLoss {
     let prefix = PowerLoss {
         order: WriteSurvival::Prefix,
         tear: TornWrite::Whole,

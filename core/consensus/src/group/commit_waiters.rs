@@ -164,7 +164,7 @@ mod tests {
 
     /// Returns waiters for entries of term 2 at the given log indexes, and a shared record of the
     /// outcomes that they receive.
-    fn gates(positions: &[u64]) -> (CommitWaiters, Outcomes) {
+    fn waiters_at(positions: &[u64]) -> (CommitWaiters, Outcomes) {
         let (mut gates, outcomes) = (CommitWaiters::default(), Outcomes::default());
         for index in positions {
             let waiter = Box::new(Waiter(*index, outcomes.clone()));
@@ -175,7 +175,7 @@ mod tests {
 
     #[test]
     fn committed_entries_are_released_on_step_down() {
-        let (mut gates, outcomes) = gates(&[7, 5, 6]);
+        let (mut gates, outcomes) = waiters_at(&[7, 5, 6]);
         gates.committed(LogIndex(5));
         assert_eq!(outcomes.0.take(), [(5, EntryOutcome::Committed)]);
         gates.leadership_lost(LogIndex(6), Mono(90));
@@ -185,7 +185,7 @@ mod tests {
 
     #[test]
     fn next_leaders_log_resolves_in_doubt_waiters() {
-        let (mut gates, outcomes) = gates(&[5, 6, 7]);
+        let (mut gates, outcomes) = waiters_at(&[5, 6, 7]);
         gates.leadership_lost(LogIndex(4), Mono(90));
         gates.applied(LogIndex(5), Term(2));
         gates.applied(LogIndex(6), Term(3));
@@ -200,7 +200,7 @@ mod tests {
 
     #[test]
     fn reelected_leader_resolves_waiters_of_both_terms() {
-        let (mut gates, outcomes) = gates(&[5, 6]);
+        let (mut gates, outcomes) = waiters_at(&[5, 6]);
         gates.leadership_lost(LogIndex(4), Mono(90));
         gates.add(LogIndex(6), Term(4), Box::new(Waiter(60, outcomes.clone())));
         gates.leadership_lost(LogIndex(4), Mono(95));
@@ -218,7 +218,7 @@ mod tests {
 
     #[test]
     fn outcome_is_unknown_after_snapshot_or_timeout() {
-        let (mut gates, outcomes) = gates(&[5, 6, 7]);
+        let (mut gates, outcomes) = waiters_at(&[5, 6, 7]);
         gates.leadership_lost(LogIndex(4), Mono(90));
         gates.snapshot_installed(LogIndex(6));
         assert_eq!(outcomes.0.take(), [(5, EntryOutcome::Unknown), (6, EntryOutcome::Unknown)]);

@@ -659,7 +659,7 @@ impl Binder<'_> {
         // The input is copied, so nested uses of BETWEEN double the size at each level.
         let nodes = input.node_count();
         if nodes > super::sql_function::COPIED_NODES_MAX {
-            self.count_nodes(nodes)?;
+            self.charge_inlined_nodes(nodes)?;
         }
         let (above, below) = if negated { ("<", ">") } else { (">=", "<=") };
         let above = self.exprs.binary(above, input.clone(), low)?;

@@ -217,7 +217,7 @@ impl Binder<'_> {
     ) -> SqlResult<(Logical, Vec<ResultColumn>)> {
         let (fields, json) = match call.args[..] {
             [json] if !call.name.contains("populate") => (defined_fields(call.alias)?, json),
-            [base, json] if call.name.contains("populate") => (self.fields_of_type(base)?, json),
+            [base, json] if call.name.contains("populate") => (self.fields_of_table_type(base)?, json),
             _ => return Err(overload::no_function(&call.name, &[])),
         };
         if call.with_ordinality {
@@ -278,7 +278,7 @@ impl Binder<'_> {
 
     /// Returns the output columns of `json_populate_record` from its first argument, which must
     /// have the form `NULL::t` for a table `t`.
-    fn fields_of_type(&mut self, base: &ast::Expr) -> SqlResult<Vec<RecordField>> {
+    fn fields_of_table_type(&mut self, base: &ast::Expr) -> SqlResult<Vec<RecordField>> {
         let unsupported = || SqlError::unsupported("a base row other than NULL of a table's type");
         let ast::Expr::Cast { expr, data_type: ast::DataType::Custom(name, _), .. } = base else {
             return Err(unsupported());

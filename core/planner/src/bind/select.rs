@@ -189,7 +189,7 @@ impl Binder<'_> {
                 };
                 let key = place.key.iter().map(|at| Expr::column(*at, scope.columns[*at].ty));
                 locked.push((table, key.collect()));
-                skip_locked(plan, &place.name);
+                mark_skip_locked_scan(plan, &place.name);
             }
             if let (Some(of), true) = (of, locked.len() == before) {
                 let message = format!(
@@ -728,7 +728,7 @@ fn output_column(exprs: &[Expr], index: usize) -> Expr {
 /// Marks the scan with alias `name` as subject to `SKIP LOCKED`. If several scans have that alias,
 /// as can happen with subqueries, none is marked, and their reads are validated at commit like any
 /// other read.
-fn skip_locked(plan: &mut Logical, name: &str) {
+fn mark_skip_locked_scan(plan: &mut Logical, name: &str) {
     fn find<'p>(plan: &'p mut Logical, name: &str, found: &mut Vec<&'p mut Scan>) {
         match plan {
             Logical::Scan(scan) => found.extend((scan.alias == name).then_some(scan)),

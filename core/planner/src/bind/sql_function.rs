@@ -167,12 +167,12 @@ impl Binder<'_> {
         let (mut bound, arguments) = self.function_query(&def)?;
         let value = single_value(&bound.plan).filter(|_| !def.returns.is_set);
         if let Some(mut value) = value.filter(|value| can_substitute(value, &arguments, &args)) {
-            self.count_copies(&value, &arguments, &args)?;
+            self.charge_substituted_size(&value, &arguments, &args)?;
             value.rewrite(&mut |part| substitute_argument(part, &arguments, &args));
             if !def.is_strict {
                 return check_depth(value);
             }
-            self.count_nodes(args.iter().map(Expr::node_count).sum())?;
+            self.charge_inlined_nodes(args.iter().map(Expr::node_count).sum())?;
             return check_depth(strict(value, &args, ty));
         }
         if def.is_strict {
@@ -200,7 +200,7 @@ impl Binder<'_> {
 
     /// Charges the size that `expr` will have after argument substitution against the inlining
     /// limit. Call this before substituting, so that an oversized expression is never built.
-    fn count_copies(
+    fn charge_substituted_size(
         &mut self,
         expr: &Expr,
         arguments: &[CorrelatedParam],
@@ -211,12 +211,12 @@ impl Binder<'_> {
         expr.walk(&mut |part| {
             count += argument_position(part, arguments).map_or(1, |at| sizes[at])
         });
-        self.count_nodes(count)
+        self.charge_inlined_nodes(count)
     }
 
     /// Adds `count` to the number of inlined nodes, and returns `54001` if the total exceeds
     /// [`INLINED_NODES_MAX`].
-    pub(super) fn count_nodes(&mut self, count: usize) -> SqlResult<()> {
+    pub(super) fn charge_inlined_nodes(&mut self, count: usize) -> SqlResult<()> {
         self.inlined_nodes += count;
         if self.inlined_nodes > INLINED_NODES_MAX {
             return Err(SqlError::new(SqlState::StatementTooComplex, "stack depth limit exceeded")
@@ -249,7 +249,7 @@ impl Binder<'_> {
         let mut done = Ok(());
         plan.rewrite_exprs(&mut |expr| {
             if done.is_ok() {
-                done = self.count_copies(expr, &arguments, args);
+                done = self.charge_substituted_size(expr, &arguments, args);
             }
             if done.is_ok() {
                 expr.rewrite(&mut |part| substitute_argument(part, &arguments, args));
@@ -314,7 +314,7 @@ impl Binder<'_> {
             return Err(SqlError::new(SqlState::StatementTooComplex, "stack depth limit exceeded"));
         }
         // Calls that copy no arguments count too, because their number can double at each level.
-        self.count_nodes(1)?;
+        self.charge_inlined_nodes(1)?;
         let parsed = parse_cached(&def.query)?;
         let query = match parsed.as_deref().map(|parsed| &parsed.stmt) {
             Some(Stmt::Sql(statement)) => match &**statement {

@@ -161,7 +161,7 @@ impl Ledger {
         Ledger { group, ..Ledger::default() }
     }
 
-    fn began_with_all(&self) -> bool {
+    fn is_initial_owner(&self) -> bool {
         self.group == GroupId::FIRST
     }
 
@@ -329,7 +329,7 @@ impl Ledger {
                 basalt_runtime::canary!(ServeLeavingBucket)
             }
             Some(ownership) => ownership.state == OwnershipState::Owned,
-            None => self.began_with_all(),
+            None => self.is_initial_owner(),
         }
     }
 
@@ -345,7 +345,7 @@ impl Ledger {
 
     /// Returns whether this replica set owns every bucket.
     pub fn owns_all(&self) -> bool {
-        self.began_with_all() && self.not_owned == 0
+        self.is_initial_owner() && self.not_owned == 0
     }
 
     /// Returns how many of the cluster's `all` buckets this replica set owns, excluding the bucket
@@ -358,14 +358,14 @@ impl Ledger {
                 Some(true) => (self.buckets.len() - 1, self.not_owned),
                 Some(false) => (self.buckets.len() - 1, self.not_owned - 1),
             };
-        let began_with = if self.began_with_all() { usize::from(all) } else { known };
+        let began_with = if self.is_initial_owner() { usize::from(all) } else { known };
         // Saturate, because `all` is 0 until the ring's state is known.
         began_with.saturating_sub(not_owned)
     }
 
     pub fn ownership(&self, bucket: BucketId) -> Option<BucketOwnership> {
         let first = BucketOwnership { epoch: 1, state: OwnershipState::Owned };
-        self.buckets.get(&bucket).copied().or(self.began_with_all().then_some(first))
+        self.buckets.get(&bucket).copied().or(self.is_initial_owner().then_some(first))
     }
 
     /// Returns the buckets that have taken part in a migration, with their ownership state.

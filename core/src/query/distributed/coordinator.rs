@@ -73,7 +73,7 @@ pub async fn run(
         transaction.begin_statement();
         let had_snapshot = transaction.has_global_snapshot();
         let result = run_in_transaction(instance, statement, transaction, interrupt, rows).await;
-        if result.as_ref().is_err_and(SqlError::is_rows_elsewhere) {
+        if result.as_ref().is_err_and(SqlError::is_bucket_not_owned) {
             // Discard its writes, which some replica sets may have buffered already, because it is
             // retried after the migration.
             transaction.restart_statement();
@@ -358,13 +358,13 @@ async fn run_once(
             match advanced {
                 // A scan missed a migrating bucket, which no replica set serves.
                 Poll::Ready(_) if cache.is_incomplete.get() => {
-                    return Err(SqlError::rows_elsewhere());
+                    return Err(SqlError::bucket_not_owned());
                 }
                 Poll::Ready(_)
                     if cache.is_invalidated_by_migration(&instance.borrow().bucket_map) =>
                 {
                     basalt_runtime::sometimes!("statement: buckets moved during a full scan");
-                    return Err(SqlError::rows_elsewhere());
+                    return Err(SqlError::bucket_not_owned());
                 }
                 Poll::Ready(Err(error)) => {
                     let error = executor.confirm_error(&cache, error).await;

@@ -112,7 +112,7 @@ impl RemoteExecutor<'_> {
             all.push(rows);
         }
         if !cache.covers_all_buckets(served.iter()) {
-            return Err(SqlError::rows_elsewhere());
+            return Err(SqlError::bucket_not_owned());
         }
         basalt_runtime::sometimes!("statement: fragment executed on every replica set");
         cache.fragment_results.borrow_mut().insert(part, all.into());

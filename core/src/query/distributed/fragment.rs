@@ -170,7 +170,7 @@ impl State {
             return Err(SqlError::table_changed());
         }
         if shard.ledger.changes() != snapshot.ownership_changes {
-            return Err(SqlError::rows_elsewhere());
+            return Err(SqlError::bucket_not_owned());
         }
         Ok(shard)
     }

@@ -50,7 +50,7 @@ impl Record<'_> {
 pub struct EntryHeader {
     /// For an entry that is stored as a bare row without a header, the 1-based position of its
     /// commit timestamp and log index in the leaf's stamp table. Otherwise 0.
-    pub plain: u8,
+    pub bare_stamp_number: u8,
     head: Varints,
     /// The length of the key suffix in the header, or 0 if the row contains the suffix.
     key_bytes: usize,
@@ -71,7 +71,7 @@ impl EntryHeader {
     ) -> EntryHeader {
         let empty = Varints::default();
         if number > 0 && has_key && record.is_all_visible() {
-            return EntryHeader { plain: number, head: empty, key_bytes: 0, written: empty };
+            return EntryHeader { bare_stamp_number: number, head: empty, key_bytes: 0, written: empty };
         }
         let flag = |is_set, flag| if is_set { flag } else { 0 };
         let flags = flag(record.version.row.is_some(), HAS_ROW)
@@ -80,7 +80,7 @@ impl EntryHeader {
             | flag(has_key, HAS_KEY);
         let head = empty.byte(flags | number);
         EntryHeader {
-            plain: 0,
+            bare_stamp_number: 0,
             head: if has_key { head } else { head.varint(rest.len() as u64) },
             key_bytes: if has_key { 0 } else { rest.len() },
             written: if number > 0 { empty } else { encode_deltas(record.version, first) },

@@ -346,7 +346,7 @@ impl Leaf {
     /// space.
     pub fn repack(&mut self) -> bool {
         let before = self.size();
-        let plain = (0..self.len()).filter(|at| self.plain(*at) != 0);
+        let plain = (0..self.len()).filter(|at| self.bare_stamp_number(*at) != 0);
         // Estimate a saving of 8 bytes for each entry that is not a bare row.
         if (self.len() - plain.count()) * 8 < LEAF_BYTES / 32 {
             return false;
@@ -606,7 +606,7 @@ impl Leaf {
 
     fn entry(&self, at: usize) -> Entry<'_> {
         let bytes = &self.bytes[self.start(at)..self.end(at)];
-        let (plain, mut at) = (self.plain(at), 0);
+        let (plain, mut at) = (self.bare_stamp_number(at), 0);
         if plain != 0 {
             let flags = HAS_ROW | HAS_KEY;
             return Entry {
@@ -643,7 +643,7 @@ impl Leaf {
 
     /// Returns the 1-based position in the stamp table of the commit timestamp and log index of the
     /// entry at `at`, if the entry is stored as a bare row without a header. Otherwise returns 0.
-    fn plain(&self, at: usize) -> u8 {
+    fn bare_stamp_number(&self, at: usize) -> u8 {
         stamp_number(self.slot(at))
     }
 
@@ -796,7 +796,7 @@ fn block(front: &[u8], back: &[u8], size: usize) -> Box<[u8]> {
 /// Encodes the slot of an entry at offset `start`.
 fn slot(rest: KeyRef<'_>, header: &EntryHeader, start: usize) -> u32 {
     abbreviated_key(rest) << HEAD_BITS
-        | u32::from(header.plain) << OFFSET_BITS
+        | u32::from(header.bare_stamp_number) << OFFSET_BITS
         | start as u32 & OFFSET_MASK
 }
 
