@@ -8,7 +8,7 @@
 //! 3. [`check`] monitors the run and then verifies its history.
 //! 4. [`run`] combines these into a verdict and a trace hash, which are the same on any machine.
 //! 5. [`sweep`] runs many seeds in parallel, [`shrink`] minimizes a failing plan, [`mutants`]
-//!    plants bugs to verify that the checks detect them, and [`report`] writes a failure bundle.
+//!    plants bugs to verify that the checks detect them, and [`failure_report`] describes a failure.
 //!
 //! [`replay`] needs no seed: it replays the recorded inputs of a real instance.
 //!
@@ -19,6 +19,7 @@ pub mod check;
 pub mod clock;
 pub mod determinism;
 pub mod disk;
+pub mod failure_report;
 pub mod faults;
 pub mod mutants;
 pub mod network;
@@ -26,7 +27,6 @@ pub mod node;
 pub mod plan;
 pub mod queue;
 pub mod replay;
-pub mod report;
 pub mod run;
 pub mod scenario;
 pub mod shrink;

@@ -8,12 +8,12 @@ use std::time::{Duration, Instant};
 
 use basalt_sim::check::Check;
 use basalt_sim::determinism::{ECHO_PREFIX, EventWindow, compare, run_digest};
+use basalt_sim::failure_report::{self, Bundle};
 use basalt_sim::faults;
 use basalt_sim::faults::FaultKind;
 use basalt_sim::mutants::{Detection, Mutant, MutantResult, mutants, test_mutant};
 use basalt_sim::plan::Plan;
 use basalt_sim::replay::{ReplayReport, recordings};
-use basalt_sim::report::{self, Bundle};
 use basalt_sim::run::{MARKS, SUBJECTS, Verdict, run, run_recorded, subject};
 use basalt_sim::scenario::{SCENARIOS, Scenario, plan};
 use basalt_sim::shrink::ShrinkLimits;
@@ -287,7 +287,7 @@ fn run_one(
         Some(path) => run_traced(&plan, path)?,
     };
     if let Some(path) = diagram {
-        write(path, &report::space_time(&plan))?;
+        write(path, &failure_report::space_time(&plan))?;
     }
     Ok(finish_one(&plan, &verdict, bundle_options))
 }
@@ -311,8 +311,11 @@ fn run_traced(plan: &Plan, path: &Path) -> Result<Verdict, String> {
 }
 
 fn finish_one(plan: &Plan, verdict: &Verdict, bundle_options: &BundleOptions) -> u8 {
-    let dir = report::bundle_dir(&bundle_options.bundles, plan);
-    print_line!("{}", report::describe(plan, verdict, &report::plan_file(&dir)).trim_end());
+    let dir = failure_report::bundle_dir(&bundle_options.bundles, plan);
+    print_line!(
+        "{}",
+        failure_report::describe(plan, verdict, &failure_report::plan_file(&dir)).trim_end()
+    );
     print_line!(
         "simulated {:.1} s, events {}, operations acknowledged {}",
         verdict.simulated_ns as f64 / 1e9,
@@ -321,7 +324,13 @@ fn finish_one(plan: &Plan, verdict: &Verdict, bundle_options: &BundleOptions) ->
     );
     let Some(failure) = &verdict.failure else { return 0 };
     let bounds = shrink_limits(bundle_options);
-    match report::write_bundle(&bundle_options.bundles, plan, verdict, bounds, &mut |_, _| {}) {
+    match failure_report::write_bundle(
+        &bundle_options.bundles,
+        plan,
+        verdict,
+        bounds,
+        &mut |_, _| {},
+    ) {
         Ok(bundle) => print_line!("{}", describe_bundle(plan, &bundle)),
         Err(error) => report_bundle_error(bundle_options, &error),
     }
@@ -356,7 +365,7 @@ fn describe_bundle(plan: &Plan, bundle: &Bundle) -> String {
 }
 
 fn replay(dir: &Path) -> Result<u8, String> {
-    if report::plan_file(dir).exists() {
+    if failure_report::plan_file(dir).exists() {
         return replay_bundle(dir);
     }
     let found = recordings(dir)?;
@@ -387,10 +396,10 @@ fn replay_recording(name: &str, path: &Path) -> Result<ReplayReport, String> {
 }
 
 fn replay_bundle(dir: &Path) -> Result<u8, String> {
-    let file = report::plan_file(dir);
+    let file = failure_report::plan_file(dir);
     let plan = read_plan(&file)?;
     let verdict = run(&plan);
-    print_line!("{}", report::describe(&plan, &verdict, &file).trim_end());
+    print_line!("{}", failure_report::describe(&plan, &verdict, &file).trim_end());
     if let Err(message) = compare(&plan, &verdict, &echo_command) {
         print_line!("check determinism failed: {message}");
         return Ok(Check::Determinism.exit_status());
@@ -447,12 +456,15 @@ fn run_sweep(
                 *failed += 1;
                 *failed - 1
             };
-            let file = report::plan_file(&report::bundle_dir(&bundle_options.bundles, plan));
-            let text = report::describe(plan, verdict, &file);
+            let file = failure_report::plan_file(&failure_report::bundle_dir(
+                &bundle_options.bundles,
+                plan,
+            ));
+            let text = failure_report::describe(plan, verdict, &file);
             progress.suspend(|| print_line!("{}", text.trim_end()));
             let mut bounds = shrink_limits(bundle_options);
             bounds.runs *= u32::from(earlier < SHRUNK_PER_SWEEP);
-            let bundle = report::write_bundle(
+            let bundle = failure_report::write_bundle(
                 &bundle_options.bundles,
                 plan,
                 verdict,
@@ -569,7 +581,8 @@ fn run_shrink(
     let until =
         bundle_options.shrink_seconds.map(|seconds| Instant::now() + Duration::from_secs(seconds));
     let bounds = ShrinkLimits { runs, until };
-    let bundle = report::write_bundle(&bundle_options.bundles, &plan, &verdict, bounds, &mut show);
+    let bundle =
+        failure_report::write_bundle(&bundle_options.bundles, &plan, &verdict, bounds, &mut show);
     progress.finish_and_clear();
     let bundle = match bundle {
         Ok(bundle) => bundle,
@@ -581,11 +594,14 @@ fn run_shrink(
     match &bundle.shrunk {
         Some(shrunk) => {
             let minimal = bundle.dir.join("minimal.json");
-            print_line!("{}", report::describe(&shrunk.plan, &shrunk.verdict, &minimal).trim_end());
+            print_line!(
+                "{}",
+                failure_report::describe(&shrunk.plan, &shrunk.verdict, &minimal).trim_end()
+            );
         }
         None => {
-            let file = report::plan_file(&bundle.dir);
-            print_line!("{}", report::describe(&plan, &verdict, &file).trim_end());
+            let file = failure_report::plan_file(&bundle.dir);
+            print_line!("{}", failure_report::describe(&plan, &verdict, &file).trim_end());
             print_line!("no smaller plan found");
         }
     }

@@ -97,7 +97,7 @@ fn run_node<'a, N: Node>(plan: &'a Plan, recorder: Option<Recorder<'a>>) -> Verd
     capture_panics();
     // The replay command is needed only if a panic aborts the process.
     if cfg!(panic = "abort") {
-        let by_seed = crate::report::seed_command(plan);
+        let by_seed = crate::failure_report::seed_command(plan);
         REPLAY_COMMAND
             .set(by_seed.unwrap_or_else(|| "the same command (this plan has no seed)".to_owned()));
     }

@@ -291,8 +291,8 @@ pub fn plan(scenario: &Scenario, seed: u64, capabilities: Capabilities) -> Plan 
         }
         _ => Vec::new(),
     };
-    let founder_has_no_peers =
-        capabilities.has_membership && root.fork("founder").below(BOOTSTRAP_WITHOUT_PEERS_EVERY) == 0;
+    let founder_has_no_peers = capabilities.has_membership
+        && root.fork("founder").below(BOOTSTRAP_WITHOUT_PEERS_EVERY) == 0;
     let mut knobs = root.fork("knobs");
     // Enable `buggify!` in most storm runs, which look for partly logged transactions, because
     // small transactions are split only at `buggify!` sites.

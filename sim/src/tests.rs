@@ -97,7 +97,7 @@ fn the_database_passes_every_scenario() {
     let on_result = |plan: &crate::plan::Plan, verdict: &crate::run::Verdict| {
         if verdict.failure.is_some() {
             let nowhere = std::path::Path::new("no bundle is written");
-            failures.lock().unwrap().push(crate::report::describe(plan, verdict, nowhere));
+            failures.lock().unwrap().push(crate::failure_report::describe(plan, verdict, nowhere));
         }
     };
     let summary = crate::sweep::sweep(&plans, &make, 2, Some(&child_command), &on_result);

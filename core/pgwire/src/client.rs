@@ -353,9 +353,9 @@ impl Client {
                 append(out, &SASLResponse::new(Bytes::from(answer)));
             }
             12 => {
-scram.verify_server_final(super::frontend::utf8(body.rest)?)?;
-self.awaits_server_proof = false;
-}
+                scram.verify_server_final(super::frontend::utf8(body.rest)?)?;
+                self.awaits_server_proof = false;
+            }
             _ => {
                 let message = format!("authentication method {step} is not supported");
                 return Err(SqlError::new(SqlState::FeatureNotSupported, message));

@@ -586,7 +586,8 @@ pub fn advance(instance: &InstanceHandle) {
     let (Some(term), Some(leader)) = (shard.leader_term(), state.current_leader_state()) else {
         return;
     };
-    let is_due = !leader.migration.is_driver_running && now.mono >= leader.migration.next_attempt_at;
+    let is_due =
+        !leader.migration.is_driver_running && now.mono >= leader.migration.next_attempt_at;
     if !is_due || !shard.may_serve(now) {
         return;
     }

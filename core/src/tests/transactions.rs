@@ -59,7 +59,11 @@ pub(super) fn run_local_and_forwarded(script: &str) {
         world.run(Duration::from_secs(1));
         for at in 0..3 {
             let usage = world.usage(at);
-            assert_eq!((usage.transactions, usage.locked_rows, usage.gc_pins), (0, 0, 0), "at {at}");
+            assert_eq!(
+                (usage.transactions, usage.locked_rows, usage.gc_pins),
+                (0, 0, 0),
+                "at {at}"
+            );
             assert_eq!(usage.statement_bytes, 0, "at {at}");
             assert!(world.state(at, |state| state.advisory.claims.is_empty()), "at {at}");
         }

@@ -105,7 +105,8 @@ impl Terminal {
     /// Adds an entry to the history, unless it may contain a password.
     pub fn add_history(&mut self, entry: &str) {
         let lowercase = entry.to_ascii_lowercase();
-        if ["password", "postgres://", "postgresql://"].iter().any(|word| lowercase.contains(word)) {
+        if ["password", "postgres://", "postgresql://"].iter().any(|word| lowercase.contains(word))
+        {
             return;
         }
         let _ = self.editor.add_history_entry(entry);

@@ -318,8 +318,6 @@ fn read_stdin_chunk() -> Result<Option<Vec<u8>>> {
     Ok(Some(chunk).filter(|chunk| !chunk.is_empty()))
 }
 
-
-
 /// Returns whether data follows a statement. It looks only at the tokens, because the statement may
 /// have failed to parse.
 fn is_copy_from_stdin(sql: &str) -> bool {

@@ -5,19 +5,19 @@
 //! ([`check_history`]). The first failure ends a run.
 
 mod accounts;
-mod acks;
+mod acknowledged_writes;
 mod bulk;
 mod cross_check;
 mod ddl;
 mod fault_free;
 mod indexes;
 mod leases;
-mod linear;
+mod linearizability;
 mod ownership;
 mod possible_states;
+mod private_rows;
 mod raft;
 mod replicas;
-mod rows;
 mod sequences_fk;
 mod transactions;
 mod turns;
@@ -258,11 +258,11 @@ pub fn check_history(
     fault_free: Option<FaultFreeCheck>,
 ) -> Option<Failure> {
     let checkers: [(Check, HistoryChecker); 9] = [
-        (Check::Acks, acks::check),
-        (Check::Linearizability, linear::check),
+        (Check::Acks, acknowledged_writes::check),
+        (Check::Linearizability, linearizability::check),
         (Check::Invariants, accounts::check),
         (Check::Invariants, sequences_fk::check),
-        (Check::Sql, rows::check),
+        (Check::Sql, private_rows::check),
         (Check::Sql, bulk::check),
         (Check::Sql, indexes::check),
         (Check::Sql, ddl::check),

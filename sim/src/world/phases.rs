@@ -171,7 +171,8 @@ impl<N: Node> World<'_, N> {
                 self.fail_liveness("clients or instances did not finish after healing");
             }
             Phase::Heal
-                if chaos_for_ns >= (chaos_ns + heal_ns) / 2 && !self.recovery.is_workload_shortened =>
+                if chaos_for_ns >= (chaos_ns + heal_ns) / 2
+                    && !self.recovery.is_workload_shortened =>
             {
                 self.recovery.is_workload_shortened = true;
                 self.clients

@@ -30,9 +30,9 @@ mod clients;
 #[cfg(madsim)]
 mod cluster;
 #[cfg(madsim)]
-mod disk;
+mod conformance;
 #[cfg(madsim)]
-mod exam;
+mod disk;
 #[cfg(madsim)]
 mod faults;
 #[cfg(madsim)]

@@ -99,7 +99,7 @@ const LAYERED_CRATES: [LayeredCrate; 4] = [
             "scenario",
             "run",
             "shrink",
-            "report",
+            "failure_report",
             "mutants",
             "determinism",
             "replay",
@@ -110,7 +110,7 @@ const LAYERED_CRATES: [LayeredCrate; 4] = [
             ("plan", "faults"),
             ("plan", "workload"),
             ("network", "world"),
-            ("run", "report"),
+            ("run", "failure_report"),
         ],
     },
     LayeredCrate {

@@ -405,7 +405,8 @@ impl Resolver<'_> {
         // A numeric modifier packs the precision above the scale, so it can grow while the scale
         // shrinks, which rounds the values.
         let scale = |typmod| basalt_types::numeric::typmod_parts(typmod).map(|(_, scale)| scale);
-        let loses_scale = *ty == basalt_types::SqlType::Numeric && scale(*typmod) < scale(def.typmod);
+        let loses_scale =
+            *ty == basalt_types::SqlType::Numeric && scale(*typmod) < scale(def.typmod);
         let is_wider = *typmod == -1 || (0..=*typmod).contains(&def.typmod) && !loses_scale;
         let same_key_class = key_class(def.ty) == key_class(*ty) && is_wider;
         (def.ty, def.typmod, def.domain) = (*ty, *typmod, None);

@@ -165,11 +165,14 @@ impl Resolver<'_> {
                     let moved = TypeDef { schema: to.clone(), ..TypeDef::clone(def) };
                     SchemaOp::PutType(moved.into())
                 }));
-                functions.extend(catalog.functions.iter().filter(|f| f.schema == name).map(|def| {
-                    let def = FunctionDef::clone(def);
-                    let moved = FunctionDef { schema: to.clone(), version: self.version, ..def };
-                    SchemaOp::PutFunction(moved.into())
-                }));
+                functions.extend(catalog.functions.iter().filter(|f| f.schema == name).map(
+                    |def| {
+                        let def = FunctionDef::clone(def);
+                        let moved =
+                            FunctionDef { schema: to.clone(), version: self.version, ..def };
+                        SchemaOp::PutFunction(moved.into())
+                    },
+                ));
             }
             NamespaceAlteration::OwnerTo(owner) => {
                 self.check_can_assign_owner(*owner)?;

@@ -72,7 +72,7 @@ impl Binder<'_> {
             subquery: Some(self.subqueries.len() - 1),
             has_rows,
             max_inlined_uses: 0,
-relations: 0,
+            relations: 0,
             uses: 0,
         })
     }

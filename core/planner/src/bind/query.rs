@@ -148,7 +148,8 @@ impl Binder<'_> {
         let outermost = self.outermost;
         self.outermost = outermost.min(saved);
         let mut bound = bound?;
-        let relations = std::mem::replace(&mut self.expanded_relations, relations_before) - relations_before;
+        let relations =
+            std::mem::replace(&mut self.expanded_relations, relations_before) - relations_before;
         let is_volatile = bound.plan.is_volatile();
         let is_correlated = outermost < self.outer.len();
         let subquery = (!is_correlated).then(|| {
@@ -160,7 +161,9 @@ impl Binder<'_> {
             _ if is_volatile => 1,
             Some(CteAsMaterialized::Materialized) => 0,
             // A chain of CTEs that each read the previous one twice would double at each level.
-            Some(CteAsMaterialized::NotMaterialized) if relations <= COPIED_RELATIONS_MAX => usize::MAX,
+            Some(CteAsMaterialized::NotMaterialized) if relations <= COPIED_RELATIONS_MAX => {
+                usize::MAX
+            }
             Some(CteAsMaterialized::NotMaterialized) | None => 1,
         };
         let bound = Rc::new(bound);

@@ -217,7 +217,9 @@ impl Binder<'_> {
     ) -> SqlResult<(Logical, Vec<ResultColumn>)> {
         let (fields, json) = match call.args[..] {
             [json] if !call.name.contains("populate") => (defined_fields(call.alias)?, json),
-            [base, json] if call.name.contains("populate") => (self.fields_of_table_type(base)?, json),
+            [base, json] if call.name.contains("populate") => {
+                (self.fields_of_table_type(base)?, json)
+            }
             _ => return Err(overload::no_function(&call.name, &[])),
         };
         if call.with_ordinality {

@@ -74,7 +74,7 @@ impl Binder<'_> {
             subquery: None,
             has_rows: true,
             max_inlined_uses: usize::MAX,
-relations: 0,
+            relations: 0,
             uses: 0,
         });
         let next = self.with_depth_check(|binder| binder.body(term, QueryModifiers::default()));

@@ -220,7 +220,9 @@ impl Binder<'_> {
         self.inlined_nodes += count;
         if self.inlined_nodes > INLINED_NODES_MAX {
             return Err(SqlError::new(SqlState::StatementTooComplex, "stack depth limit exceeded")
-                .with_hint("The statement is too large after its functions and operators are expanded."));
+                .with_hint(
+                    "The statement is too large after its functions and operators are expanded.",
+                ));
         }
         Ok(())
     }

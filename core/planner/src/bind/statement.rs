@@ -128,7 +128,9 @@ impl Binder<'_> {
                 "format" => match option_text(option).as_str() {
                     "text" => json = false,
                     "json" => json = true,
-                    other => return Err(SqlError::unsupported(format!("EXPLAIN format \"{other}\""))),
+                    other => {
+                        return Err(SqlError::unsupported(format!("EXPLAIN format \"{other}\"")));
+                    }
                 },
                 "summary" => summary = option_is_on(option)?,
                 "buffers" | "costs" | "verbose" | "timing" | "settings" | "wal" => {

@@ -71,7 +71,12 @@ impl EntryHeader {
     ) -> EntryHeader {
         let empty = Varints::default();
         if number > 0 && has_key && record.is_all_visible() {
-            return EntryHeader { bare_stamp_number: number, head: empty, key_bytes: 0, written: empty };
+            return EntryHeader {
+                bare_stamp_number: number,
+                head: empty,
+                key_bytes: 0,
+                written: empty,
+            };
         }
         let flag = |is_set, flag| if is_set { flag } else { 0 };
         let flags = flag(record.version.row.is_some(), HAS_ROW)

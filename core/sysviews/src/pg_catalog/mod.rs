@@ -13,7 +13,7 @@
 //! - [`operator_classes`]: the rows of `pg_opclass`
 //! - [`server`]: databases, schemas, roles, settings and access methods
 //! - [`sessions`]: sessions, locks, prepared statements and cursors
-//! - [`statistics`]: the cumulative statistics views
+//! - [`cumulative_stats`]: the cumulative statistics views
 //! - [`acl`]: privileges on tables, sequences and schemas, and default privileges
 //! - [`stubs`]: stubs for all other relations, which are empty or partly populated
 //! - [`information_schema`]: the views of the SQL standard
@@ -22,6 +22,7 @@
 
 mod acl;
 mod constraints;
+mod cumulative_stats;
 pub mod deparse;
 pub mod functions;
 mod information_schema;
@@ -30,7 +31,6 @@ mod relations;
 mod sequences;
 mod server;
 mod sessions;
-mod statistics;
 mod stubs;
 mod types;
 
@@ -65,7 +65,7 @@ pub(super) fn tables() -> impl Iterator<Item = &'static VirtualTable> {
         .chain([&operator_classes::TABLE])
         .chain(&server::TABLES)
         .chain(&sessions::TABLES)
-        .chain(&statistics::TABLES)
+        .chain(&cumulative_stats::TABLES)
         .chain(&sequences::TABLES)
         .chain(stubs::tables())
         .chain(&information_schema::TABLES)

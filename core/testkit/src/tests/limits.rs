@@ -34,7 +34,9 @@ fn results_have_a_bounded_number_of_columns() {
 fn nested_between_does_not_grow_exponentially() {
     let db = TestDb::new();
     let nest = |inner: String, _| format!("({inner} BETWEEN 0 AND 1)::int");
-    let query = |levels| format!("SELECT {} FROM (VALUES (1)) v(x)", (0..levels).fold("x".to_owned(), nest));
+    let query = |levels| {
+        format!("SELECT {} FROM (VALUES (1)) v(x)", (0..levels).fold("x".to_owned(), nest))
+    };
     assert!(db.prepare(&query(5)).is_ok());
     let state = db.prepare(&query(18)).map(|_| ()).map_err(|error| error.state);
     assert_eq!(state, Err(SqlState::StatementTooComplex));
@@ -43,9 +45,9 @@ fn nested_between_does_not_grow_exponentially() {
 #[test]
 fn chain_of_inlined_ctes_does_not_grow_exponentially() {
     let mut db = TestDb::new();
-    let link = |n: usize| format!(", c{n} AS NOT MATERIALIZED (SELECT x.a FROM c{0} x, c{0} y)", n - 1);
+    let link =
+        |n: usize| format!(", c{n} AS NOT MATERIALIZED (SELECT x.a FROM c{0} x, c{0} y)", n - 1);
     let chain: String = (1..=12).map(link).collect();
     let plan = db.run(&format!("EXPLAIN WITH c0 AS (SELECT 1 AS a){chain} SELECT a FROM c12"));
     assert!(plan.contains("CTE") && plan.lines().count() < 1_000, "{plan}");
 }
-

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use basalt_core::pgwire::client::{Reply, ResultEnd};
 use basalt_core::runtime::Rng;
 
-use super::conversation::tests::{done, failed, rows};
+use super::driver::tests::{done, failed, rows};
 use super::*;
 use crate::plan::{ClientPlan, Topology};
 use crate::workload::multi_statement::{MultiStatementOp, Statement};

@@ -10,19 +10,19 @@
 //! ```
 //!
 //! - [`generate`] generates the transactions of a plan.
-//! - [`conversation`] chooses each statement and interprets its reply.
+//! - [`driver`] chooses each statement and interprets its reply.
 //!
 //! The history stores the reads as [`Rows`](super::Rows), with one entry per element.
 //! [`Transaction::micro_ops`] reassembles them into lists.
 
-mod conversation;
+mod driver;
 #[cfg(test)]
 mod engine;
 mod generate;
 
 use serde::{Deserialize, Serialize};
 
-pub(super) use conversation::TransactionDriver;
+pub(super) use driver::TransactionDriver;
 #[cfg(test)]
 pub use engine::{EngineBug, run_in_memory};
 pub use generate::{add_slow_transactions, generate_transactions};
