@@ -1,7 +1,8 @@
 //! The progress marker that every request of an interactive transaction carries.
 
 use crate::codec::{CodecResult, Reader, Writer};
-use crate::{TransactionId, Wire};
+use crate::encode::Wire;
+use crate::ids::TransactionId;
 
 /// A transaction's progress on one replica set. Every request carries it, so that the leader
 /// continues only from a state that matches the results that the client has seen.

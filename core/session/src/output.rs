@@ -773,8 +773,8 @@ mod tests {
             prop_assert_eq!(sent, expected);
         }
 
-        /// In any order of writing, opening and draining, the bytes sent are the prefix of the
-        /// written bytes up to the first pending barrier.
+        /// Checks that the bytes sent are the prefix of the written bytes up to the first pending
+        /// barrier, in any order of writing, releasing and draining.
         #[test]
         fn sent_bytes_are_the_longest_released_prefix(
             steps in prop::collection::vec((0u8..3, 0usize..6), 1..60),

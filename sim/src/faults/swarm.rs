@@ -73,7 +73,7 @@ pub fn generate(
     faults
 }
 
-/// With probability 1/2, replaces the shutdown at `faults[first]` with a rolling restart of all
+/// Replaces the shutdown at `faults[first]`, with probability 1/2, by a rolling restart of all
 /// instances in random order.
 fn maybe_rolling_restart(
     faults: &mut Vec<Fault>,

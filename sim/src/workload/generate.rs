@@ -247,8 +247,8 @@ pub fn add_bulk_transactions(clients: &mut [ClientPlan], rng: &mut Rng) {
     }
 }
 
-/// In half of the seeds with schema changes, adds frequent truncations and reads of the `scratch`
-/// table. This tests that `TRUNCATE` is atomic across replica sets.
+/// Adds frequent truncations and reads of the `scratch` table to half of the seeds with schema
+/// changes. This tests that `TRUNCATE` is atomic across replica sets.
 pub fn add_truncations(clients: &mut [ClientPlan], rng: &mut Rng) {
     let mut ops = clients.iter().flat_map(|client| &client.ops);
     if !ops.any(|op| matches!(op, Op::Schema { .. })) || rng.below(2) != 0 {
@@ -291,7 +291,7 @@ pub fn generate_sequence_fk_clients(
     (first..first + 2).map(&mut draw).collect()
 }
 
-/// In half of the seeds, gives each client one or two follower clients.
+/// Gives each client one or two follower clients, in half of the seeds.
 pub fn add_followers(clients: &mut [ClientPlan], rng: &mut Rng) {
     if rng.below(2) == 0 {
         for client in clients {
