@@ -42,7 +42,7 @@ use crate::plan::{
     TIMEOUT_MS, TIMES_SLOWER, Topology,
 };
 use crate::workload::{
-    Op, SETUP_ROWS, WorkloadMix, add_bulk_transactions, add_followers, add_slow_transactions,
+    Op, SETUP_ROWS, WorkloadMix, add_bulk_transactions, add_followers, add_long_updates, add_slow_transactions,
     add_truncations, generate_bank, generate_bulk, generate_clients, generate_fill, generate_hot,
     generate_sequence_fk_clients, generate_transactions,
 };
@@ -540,6 +540,9 @@ fn generate_extra_clients(
     let mut others = generate_transactions(slow.is_some(), chaos_ms, topology, &mut rng);
     if slow.is_some() || context.scenario.shape == Shape::Transactions {
         add_slow_transactions(&mut others, &mut root.fork("slow transactions"));
+    }
+    if context.scenario.shape == Shape::Rebalance {
+        add_long_updates(&mut others, chaos_ms);
     }
     if slow.is_some() {
         // Keep these clients busy, so that they have open transactions when leadership changes.

@@ -34,7 +34,7 @@ pub use op::{
 };
 pub use pg::{KEYS_PER_CLIENT, PASSWORD, PgWire, SETUP_ROWS, own_keys};
 pub use transaction::{
-    Ending, MicroOp, Step, Transaction, add_slow_transactions, generate_transactions,
+    Ending, MicroOp, Step, Transaction, add_long_updates, add_slow_transactions, generate_transactions,
 };
 #[cfg(test)]
 pub use transaction::{EngineBug, run_in_memory};

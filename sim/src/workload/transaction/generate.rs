@@ -19,6 +19,11 @@ const ACCESSES_MAX: u64 = 5;
 const PAUSE_US_MAX: u64 = 40_000;
 /// The average pause between the statements of a slow transaction, in microseconds.
 const SLOW_PAUSE_US: u32 = 70_000;
+/// The average pause between the statements of a long update, in microseconds. It is long enough for
+/// a bucket migration followed by another client's commit.
+const LONG_PAUSE_US: u32 = 200_000;
+/// The number of clients that run long updates.
+const LONG_UPDATE_CLIENTS: usize = 3;
 
 /// Generates clients that contend on a few lists: `MANY_CLIENTS` if `has_many` is set, and
 /// otherwise two to five.
@@ -64,6 +69,26 @@ pub fn add_slow_transactions(clients: &mut [ClientPlan], rng: &mut Rng) {
         (steps[0], steps[1]) = (Some(Step::Read(read)), Some(then));
         let (ending, pause_us) = (Ending::Commit, SLOW_PAUSE_US);
         *transaction = Transaction { first: transaction.first, steps, ending, pause_us };
+    }
+}
+
+/// Adds clients that repeatedly read one list, pause without holding a lock, and append to it.
+///
+/// If the list migrates during the pause, its old owner never sees later appends, so only the
+/// migration itself can invalidate the read. The list is the one that other clients use least,
+/// because an append before the migration would invalidate the read anyway.
+pub fn add_long_updates(clients: &mut Vec<ClientPlan>, chaos_ms: u64) {
+    let transactions = clients.iter().map(|client| client.ops.len() as u32).sum::<u32>();
+    let mut firsts = (transactions + 1..).map(|number| number * ELEMENTS);
+    let mut steps = [None; STEPS_MAX];
+    (steps[0], steps[1]) = (Some(Step::Read(SETUP_LISTS - 1)), Some(Step::Append(SETUP_LISTS - 1)));
+    let (ending, pause_us) = (Ending::Commit, LONG_PAUSE_US);
+    // A transaction pauses three times.
+    let count = (chaos_ms * 1_000).div_ceil(3 * u64::from(pause_us)) as usize;
+    for _ in 0..LONG_UPDATE_CLIENTS {
+        let transaction = |first| Op::Transaction(Transaction { first, steps, ending, pause_us });
+        let ops = firsts.by_ref().take(count).map(transaction).collect();
+        clients.push(ClientPlan { dc: 0, think_us: 0, ops, followers: 0, stays_on: None });
     }
 }
 

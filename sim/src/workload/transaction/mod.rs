@@ -25,7 +25,7 @@ use serde::{Deserialize, Serialize};
 pub(super) use driver::TransactionDriver;
 #[cfg(test)]
 pub use engine::{EngineBug, run_in_memory};
-pub use generate::{add_slow_transactions, generate_transactions};
+pub use generate::{add_long_updates, add_slow_transactions, generate_transactions};
 
 /// The history's record of one list element that a transaction read, as (step index × `LISTS` +
 /// list key, element). An element of `None` means that the list had no row.
