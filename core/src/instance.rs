@@ -357,8 +357,9 @@ impl State {
         }
     }
 
-    /// Passes the completion of a disk operation that no task awaits to the WAL, which ignores
-    /// operations that it did not start.
+    /// Passes the `result` of the disk operation `op`, which no task awaits, to the WAL. The WAL
+    /// ignores operations that it did not start. A failed WAL write stops the instance, unless the
+    /// disk is full, in which case the write is retried.
     fn on_wal_io_done(
         &mut self,
         shared: &InstanceHandle,

@@ -66,8 +66,9 @@ impl State {
         MemoryUse { limit, counted, held: counted + uncounted, resident }
     }
 
-    /// Records a memory measurement from the host and resizes the statement memory pools to the
-    /// remaining capacity. Clears the plan cache if no capacity remains.
+    /// Records `held`, the host's measurement of allocated and resident memory, and resizes the
+    /// statement memory pools to the remaining capacity. Clears the plan cache if no capacity
+    /// remains.
     pub fn record_memory_sample(&mut self, held: AllocatorMemory) {
         let uncounted = held.allocated.saturating_sub(self.counted_bytes());
         self.memory_sample =

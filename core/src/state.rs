@@ -320,8 +320,9 @@ impl State {
         self.timers.sleep_until(&self.spawner, at)
     }
 
-    /// Like [`State::sleep_until`], but for use as a timeout by a task that is also waiting for
-    /// something else.
+    /// Returns a completion that resolves at `at`, for use as the timeout of another wait. Unlike
+    /// with [`State::sleep_until`], the awaiting task does not count as asleep, so the simulator's
+    /// leak check still reports it.
     pub fn deadline(&mut self, at: Mono) -> Completion<()> {
         self.timers.deadline(&self.spawner, at)
     }

@@ -40,8 +40,8 @@ impl Timers {
         self.add(spawner, at, TimerKind::Sleep)
     }
 
-    /// Like [`Timers::sleep_until`], but for use as a timeout. The awaiting task does not count as
-    /// asleep.
+    /// Returns a completion that resolves at `at`, for use as the timeout of another wait. The
+    /// awaiting task is not counted by [`Timers::sleeping_tasks`].
     pub fn deadline(&mut self, spawner: &Spawner, at: Mono) -> Completion<()> {
         self.add(spawner, at, TimerKind::Deadline)
     }

@@ -76,8 +76,9 @@ impl State {
         is_due
     }
 
-    /// Returns whether housekeeping should run in this turn: when timed work is due, at least once
-    /// per Raft tick, and whenever its inputs have changed.
+    /// Returns whether periodic maintenance should run in this turn, and if so schedules its next
+    /// run. It runs when `is_due` reports that timed work is due, at least once per Raft tick, and
+    /// whenever the state that it depends on has changed.
     pub fn housekeeping_due(&mut self, is_due: bool) -> bool {
         let now = self.now.mono;
         let view = self.housekeeping_view();

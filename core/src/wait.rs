@@ -81,8 +81,8 @@ pub async fn next_turn(instance: &InstanceHandle) {
     turn.await;
 }
 
-/// Yields like [`next_turn`], but only if a time slice's worth of work has been done in this turn.
-/// Call it before each small unit of work.
+/// Yields to other tasks until a later turn of the event loop if this turn's time slice is used up,
+/// and otherwise returns immediately. Call it before each small unit of work.
 pub async fn yield_if_slice_spent(instance: &InstanceHandle) {
     let is_spent = instance.borrow().query.scheduler.is_slice_spent();
     if is_spent {

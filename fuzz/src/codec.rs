@@ -61,7 +61,8 @@ pub fn run(data: &[u8]) {
     }
 }
 
-/// Checks that a decodable input round-trips to an equal value and has a stable encoding.
+/// Decodes `bytes` and asserts that encoding and decoding the value again gives an equal value and
+/// the same encoding. Does nothing if `bytes` does not decode.
 fn check_round_trip<T: PartialEq + std::fmt::Debug>(
     bytes: Bytes,
     decode: impl Fn(Bytes) -> CodecResult<T>,
@@ -73,8 +74,9 @@ fn check_round_trip<T: PartialEq + std::fmt::Debug>(
     check_stable_encoding(bytes, decode, encode);
 }
 
-/// Checks only that the encoding is stable, for values that cannot be compared because they may
-/// contain NaN.
+/// Decodes `bytes` and asserts that the value's encoding is unchanged by a further round trip. It
+/// compares bytes, so it also works for values that contain NaN. Does nothing if `bytes` does not
+/// decode.
 fn check_stable_encoding<T>(
     bytes: Bytes,
     decode: impl Fn(Bytes) -> CodecResult<T>,
@@ -101,7 +103,8 @@ fn encode_expr(expr: &Expr) -> Bytes {
 
 const CHUNK_HEADER: usize = 24;
 
-/// Returns the byte range of each chunk, according to the length in its header.
+/// Splits the serialized snapshot `bytes` into chunks, using the length in each chunk header, and
+/// returns their byte ranges.
 fn split_chunks(bytes: &[u8]) -> Vec<std::ops::Range<usize>> {
     let (mut ranges, mut start) = (Vec::new(), 0);
     while let Some(len) = bytes.get(start + 16..start + 20) {
@@ -126,7 +129,8 @@ fn repair_chunks(bytes: &mut [u8]) {
     }
 }
 
-/// Loads a snapshot from its metadata chunk and row chunks.
+/// Fuzzes snapshot loading with `bytes`, read as a metadata chunk followed by row chunks. Invalid
+/// input may be rejected but must not cause a panic.
 fn chunks(bytes: &Bytes) {
     let mut chunks = split_chunks(bytes).into_iter().map(|range| bytes.slice(range));
     let Some(meta) = chunks.next() else { return };
@@ -163,7 +167,8 @@ fn repair_recording(bytes: &mut [u8]) {
     }
 }
 
-/// Checks that rewriting a recording is idempotent.
+/// Decodes `bytes` as a recording of an instance's events and re-encodes it, then asserts that
+/// doing so again gives the same bytes. Ignores input with an invalid header.
 fn recording(bytes: &[u8]) {
     let Some(first) = rewrite_recording(bytes) else { return };
     let second = rewrite_recording(&first).expect("a rewritten recording must be readable");

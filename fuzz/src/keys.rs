@@ -140,7 +140,8 @@ fn fuzz_row_round_trip(u: &mut Unstructured<'_>) -> Result<()> {
     Ok(())
 }
 
-/// Checks that `values` round-trip through a row, both as values and as text.
+/// Encodes `values` as a row with `layout`, decodes the row, and asserts that each column compares
+/// equal to the original and has the same text output.
 fn check_row(layout: &RowLayout, values: &[Datum]) {
     let mut bytes = Vec::new();
     layout.encode(values, &mut bytes).expect("values match the column types");

@@ -8,8 +8,9 @@ use basalt_core::storage::wal::WalOwner;
 
 use crate::wal::{HEADER, SECTOR};
 
-/// Generates segments from fuzzer input, as `(sequence number, contents)` pairs. The caller must
-/// fill in the checksums.
+/// Generates WAL segments that belong to `owner`, using the fuzzer input `choices` as the source of
+/// randomness. Returns `(sequence number, contents)` pairs, in which the caller must fill in the
+/// checksums.
 pub fn segments(choices: &[u8], owner: WalOwner) -> Vec<(u64, Vec<u8>)> {
     let mut builder = Builder { u: Unstructured::new(choices), owner, lsn: 1, last: [0; 3] };
     let mut segments = Vec::new();
@@ -112,7 +113,8 @@ impl Builder<'_> {
         Ok(())
     }
 
-    /// Generates an index that is usually within the group's log.
+    /// Generates a Raft log index that is usually no greater than the last index written for
+    /// `group`, and otherwise arbitrary.
     fn index_in_log(&mut self, group: u8) -> Result<u64> {
         let last = self.last[usize::from(group)];
         if self.u.ratio(1, 4)? { self.number() } else { self.u.int_in_range(0..=last) }

@@ -31,8 +31,8 @@ impl MemoryDisk {
         self.names.iter().map(|(path, inode)| (path.as_str(), self.inodes[*inode].as_slice()))
     }
 
-    /// Runs `task` to completion, executing its disk operations. Panics if it waits for anything
-    /// else.
+    /// Calls `task` with a handle to this disk, runs the resulting future to completion and returns
+    /// its output. Panics if the future waits for anything other than a disk operation.
     pub fn block_on<T, F>(&mut self, task: impl FnOnce(DiskHandle) -> F) -> T
     where
         T: 'static,

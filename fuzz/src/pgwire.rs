@@ -31,7 +31,8 @@ pub fn run(data: &[u8]) {
     assert_eq!(whole, chunked, "result depends on how the input is split");
 }
 
-/// Converts `tag, length, body` messages with one-byte lengths to protocol framing.
+/// Converts compact fuzzer input to PostgreSQL protocol messages. Each message in `rest` is a tag
+/// byte, a one-byte length and a body, and gets a four-byte length in the result.
 fn frames(mut rest: &[u8]) -> Vec<u8> {
     let mut out = Vec::new();
     while let [tag, len, after @ ..] = rest {
@@ -44,7 +45,8 @@ fn frames(mut rest: &[u8]) -> Vec<u8> {
     out
 }
 
-/// Converts protocol messages to the compact input format. The inverse of [`frames`].
+/// Converts the PostgreSQL protocol messages in `rest` to compact fuzzer input, by replacing each
+/// four-byte length with a one-byte length. Panics if a body exceeds 255 bytes.
 fn unframed(mut rest: &[u8]) -> Vec<u8> {
     let mut out = Vec::new();
     while let [tag, a, b, c, d, after @ ..] = rest {
@@ -57,7 +59,8 @@ fn unframed(mut rest: &[u8]) -> Vec<u8> {
     out
 }
 
-/// Splits `bytes` into chunks of varying length.
+/// Splits `bytes` into chunks of 1 to 61 bytes, to imitate partial socket reads. Each chunk is
+/// `step` bytes longer than the previous one, modulo 61.
 fn split_chunks(bytes: &[u8], step: usize) -> impl Iterator<Item = &[u8]> {
     let (mut rest, mut size) = (bytes, 0);
     std::iter::from_fn(move || {
@@ -68,8 +71,9 @@ fn split_chunks(bytes: &[u8], step: usize) -> impl Iterator<Item = &[u8]> {
     })
 }
 
-/// Feeds the chunks to a new connection, and returns the items that it decoded and the bytes that
-/// it sent.
+/// Feeds `chunks` of client input to a new server-side connection. `flags` selects options such as
+/// starting logged in or requiring a password. Returns the decoded items as text, and the bytes
+/// sent to the client.
 fn run_connection<'a>(flags: u8, chunks: impl Iterator<Item = &'a [u8]>) -> (Vec<String>, Vec<u8>) {
     let mut rng = Rng::from_u64(1);
     let mut connection = Connection::new(MESSAGE_LIMIT);
@@ -118,7 +122,8 @@ fn take_items(
     }
 }
 
-/// Formats a message, exhausting its lazy iterators to exercise them.
+/// Returns a debug description of a client `message`. It iterates over the lazily decoded fields of
+/// `Parse` and `Bind`, so that their decoders are fuzzed too.
 fn read_all(message: &Message<'_>) -> String {
     match message {
         Message::Parse { types, .. } => format!("{:?}", types.iter().collect::<Vec<_>>()),

@@ -148,7 +148,8 @@ impl Catalog for Schema {
         (name == "admin").then_some(UserId(1))
     }
 
-    /// Reports widely different sizes, so that the planner uses different join strategies.
+    /// Returns a made-up size in bytes for table `id`. The sizes differ widely, so that the planner
+    /// uses different join strategies.
     fn table_bytes(&self, id: TableId) -> Option<u64> {
         Some(1 << (id.0 % 3 * 15))
     }

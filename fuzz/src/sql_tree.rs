@@ -7,7 +7,8 @@ use arbitrary::{Arbitrary, Result, Unstructured};
 
 use crate::{Seeds, sql_text};
 
-/// Generates a statement from `data` and plans it.
+/// Fuzzes the SQL planner with a statement that is generated using `data` as the source of
+/// randomness.
 pub fn run(data: &[u8]) {
     if let Ok(statement) = Statement::arbitrary(&mut Unstructured::new(data)) {
         sql_text::plan_all(&statement.to_string());
@@ -348,7 +349,8 @@ fn expression(u: &mut Unstructured<'_>, depth: usize) -> Result<String> {
     })
 }
 
-/// Returns byte patterns that generate complex statements.
+/// Returns the seed corpus: named byte patterns from which the generator builds complex SQL
+/// statements.
 pub fn seeds() -> Seeds {
     let pattern =
         |step: u8| (format!("steps-of-{step}"), (0..200u8).map(|k| k.wrapping_mul(step)).collect());

@@ -26,7 +26,8 @@ pub fn run(data: &[u8]) {
     }
 }
 
-/// Maps `raw` to a valid modifier for `ty`. String lengths are kept short for speed.
+/// Maps the arbitrary integer `raw` to a valid type modifier for `ty`, or to -1 for no modifier.
+/// String lengths are kept short for speed.
 fn valid_typmod(ty: SqlType, raw: i32) -> i32 {
     let within = |low: i32, high: i32| low + raw.rem_euclid(high - low + 1);
     match ty {

@@ -78,7 +78,8 @@ fn split(mut rest: &[u8]) -> Vec<(u64, Vec<u8>)> {
     segments
 }
 
-/// Fills in the segment sequence number, salt and checksum of each batch.
+/// Writes the sequence number `seq`, the salt and a valid checksum into each batch of the WAL
+/// `segment`, so that recovery does not reject fuzzed contents at the checksum.
 fn repair(seq: u64, segment: &mut [u8]) {
     for start in (0..segment.len()).step_by(SECTOR) {
         let batch = &mut segment[start..];
@@ -116,8 +117,9 @@ fn check_contiguous(recovered: &RecoveredWal) {
     }
 }
 
-/// Drops the older snapshot marks before a comparison. They may or may not survive, because only
-/// logs written by the real WAL repeat them in each segment header.
+/// Returns `group` without its records of older snapshots, so that the results of two recoveries
+/// can be compared. Those records may be lost in between, because only logs written by the real WAL
+/// repeat them in each segment header.
 fn without_older_marks(mut group: RecoveredGroup) -> RecoveredGroup {
     group.older_marks.clear();
     group
@@ -128,7 +130,8 @@ fn appended_record() -> (Record, HardState) {
     (Record::HardState(GROUP, state), state)
 }
 
-/// Appends a record and executes the WAL's disk operations until it is durable.
+/// Appends a fixed test record to `wal`, executes the resulting operations on `disk`, and asserts
+/// that the record becomes durable.
 fn append_record(mut wal: Wal, disk: &mut MemoryDisk) {
     let executor = basalt_core::runtime::Executor::new();
     let handle = DiskHandle::new(executor.spawner());
@@ -176,14 +179,16 @@ pub fn seeds() -> Seeds {
     seeds
 }
 
-/// Simulates a torn write by removing the last sector, and disables checksum repair.
+/// Returns a copy of the fuzzer input `whole` that simulates a torn write: the last sector is
+/// removed, and the flags byte is cleared so that checksums are not recomputed.
 fn torn(whole: &[u8]) -> Vec<u8> {
     let mut torn = whole[..whole.len() - SECTOR].to_vec();
     torn[0] = 0;
     torn
 }
 
-/// Returns the records for the one-based batch `number` of a seed.
+/// Returns the WAL records, such as a Raft entry and hard state, to write as batch `number`
+/// (from 1) of a log in the seed corpus.
 fn seed_batch(number: u64) -> Vec<Record> {
     let (group, index) = (GroupId(1 + number % 2), LogIndex(1 + (number - 1) / 2));
     let data = Bytes::from(vec![number as u8; 300]);

@@ -289,8 +289,9 @@ fn write_reports(
     write(&arguments.html, &|| render::html(history, verdict, &title))
 }
 
-/// Prints the verdict to stdout, followed by a `valid` or `invalid` line. An `invalid` line lists
-/// the anomalies that `expected_model` forbids, or all anomalies if it is `None`.
+/// Prints the verdict to stdout, followed by a `valid` or `invalid` line according to `is_valid`.
+/// An `invalid` line lists the anomalies that `expected_model` forbids, or all anomalies if it is
+/// `None`. Fails on a write error other than a broken pipe.
 pub fn print(
     verdict: &Verdict,
     expected_model: Option<Model>,

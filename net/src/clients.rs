@@ -101,8 +101,9 @@ impl<P: Platform, M: 'static> Clients<P, M> {
         }
     }
 
-    /// Registers a new connection and starts its read task. Returns `None` if it is rejected
-    /// because of the connection limit, which does not apply to the admin socket.
+    /// Registers a client connection from the address `remote` and starts its read task. Returns
+    /// the event that announces it to the instance, or `None` if it is rejected because of the
+    /// connection limit, which does not apply to the admin socket.
     pub fn accept(
         &mut self,
         kind: ConnKind,
@@ -190,14 +191,15 @@ impl<P: Platform, M: 'static> Clients<P, M> {
         }
     }
 
-    /// Converts bytes read from a client into an event, unless the connection has been closed
-    /// since.
+    /// Returns the event that delivers `bytes`, read from connection `conn`, to the instance.
+    /// Returns `None` if the connection has been closed since the read.
     pub fn on_bytes(&mut self, conn: ConnId, bytes: Bytes) -> Option<Event<M>> {
         self.slots.get_mut(conn).filter(|client| client.close_state != CloseState::Reported)?;
         Some(Event::Bytes { conn, bytes })
     }
 
-    /// Handles a disconnect by the client. Output produced in this turn still gets one write
+    /// Handles the client's disconnect from `conn`. Returns the `Closed` event for the instance, or
+    /// `None` if the close was already reported. Output produced in this turn still gets one write
     /// attempt.
     pub fn on_disconnect(&mut self, conn: ConnId) -> Option<Event<M>> {
         let client =
@@ -207,8 +209,9 @@ impl<P: Platform, M: 'static> Clients<P, M> {
         Some(Event::Closed { conn })
     }
 
-    /// Returns the socket's write half to connection `conn`, after a background task has written
-    /// the `bytes` bytes of output that did not fit in the socket at first.
+    /// Takes back the socket's `writer` for connection `conn`, after a background task has written
+    /// the `bytes` bytes that did not fit in the socket at first. Returns the `Flushed` event for
+    /// the instance, or `None` if the connection is closed.
     pub fn on_drained(
         &mut self,
         conn: ConnId,
@@ -227,8 +230,9 @@ impl<P: Platform, M: 'static> Clients<P, M> {
         Some(Event::Flushed { conn, bytes })
     }
 
-    /// Emits `Event::Flushed` for all unreported bytes. Called before a tick, when the state
-    /// machine checks timeouts.
+    /// Appends an `Event::Flushed` to `events` for each open connection with written bytes that the
+    /// instance has not been told about. It runs before a tick, so that the instance's timeout
+    /// checks see that progress.
     pub fn report_flushed(&mut self, events: &mut Vec<Event<M>>) {
         for conn in self.report_pending.drain(..) {
             let Some(client) = self.slots.get_mut(conn) else { continue };
@@ -291,8 +295,9 @@ impl<P: Platform, M: 'static> Clients<P, M> {
     }
 }
 
-/// Accepts connections on `listener` until the runtime stops. At most `handshakes_max` connections
-/// can be negotiating encryption at once, and further ones are dropped.
+/// Accepts client connections of type `kind` on `listener` and passes them to the reactor through
+/// `inbox`, until the runtime stops. At most `handshakes_max` connections can be negotiating
+/// encryption at once, and further ones are dropped.
 pub async fn accept<P: Platform, M: 'static>(
     platform: P,
     inbox: Rc<Inbox<P, M>>,
@@ -326,7 +331,8 @@ pub async fn accept<P: Platform, M: 'static>(
     .await;
 }
 
-/// Calls `take` for every accepted connection, backing off when accept fails.
+/// Accepts connections on `listener` forever, and calls `take` with each one's read half, write
+/// half and remote address. Waits before retrying a failed accept.
 pub async fn accept_each<P: Platform>(
     platform: &P,
     listener: &P::Listener,
@@ -396,8 +402,9 @@ async fn read<P: Platform, M: 'static>(
     }
 }
 
-/// Discards input until the client closes or `LINGER` expires. Closing a socket with unread data
-/// would reset the connection and could destroy the final output, which is often an error message.
+/// Reads and discards a closing connection's input from `reader` until the client closes or
+/// `LINGER` expires. Closing a socket with unread data would reset the connection and could destroy
+/// the final output, which is often an error message. `inbox` supplies the read buffer.
 async fn linger<P: Platform, M: 'static>(
     platform: &P,
     inbox: &Inbox<P, M>,

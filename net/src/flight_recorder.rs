@@ -95,8 +95,8 @@ impl<M: Machine> FlightRecorder<M> {
         FlightRecorder { machine, recording: None }
     }
 
-    /// Wraps `machine` and records it from its first event. `writer` must already contain the
-    /// recording's header.
+    /// Wraps `machine` and records all of its events to `file`. `writer` encodes the events and
+    /// must already contain the recording's header.
     pub fn on(machine: M, file: RecordingFile, writer: RecordingWriter) -> FlightRecorder<M> {
         FlightRecorder {
             machine,
@@ -245,7 +245,8 @@ mod tests {
         RecordingWriter::new(&header).unwrap()
     }
 
-    /// Runs one turn with two events and returns the effects.
+    /// Runs one turn of `machine` at time `at`, in which two connections each send some bytes.
+    /// Returns the effects, starting with a placeholder from an earlier turn.
     fn turn(machine: &mut impl Machine<Msg = EmptyMessage>, at: u64) -> Effects<EmptyMessage> {
         let now = Now { mono: Mono(at), wall: Wall(at) };
         // An effect left over from an earlier turn must not be recorded as part of this one.

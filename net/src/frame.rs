@@ -79,8 +79,8 @@ impl FrameKind {
     }
 }
 
-/// Appends one frame to `out`, calling `write` to append the payload. If the frame is too large,
-/// `out` is left unchanged.
+/// Appends one frame of type `kind` to `out`, calling `write` to append the payload. Fails and
+/// leaves `out` unchanged if the frame exceeds [`FRAME_BYTES_MAX`].
 pub fn append(
     out: &mut Vec<u8>,
     kind: FrameKind,

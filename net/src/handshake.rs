@@ -144,8 +144,9 @@ impl Initiator {
         frame(FrameKind::Hello, &self.hello)
     }
 
-    /// Verifies the responder's challenge, or reports its refusal. Returns the proof frame that
-    /// completes the handshake, and the authenticated peer.
+    /// Processes the accepting side's answer to the hello, a frame of type `kind` with `payload`.
+    /// For a valid challenge, returns the proof frame that completes the handshake, and the
+    /// authenticated peer. Fails on a refusal or any other frame.
     pub fn on_response(
         self,
         kind: FrameKind,
@@ -184,8 +185,9 @@ pub struct Responder {
 }
 
 impl Responder {
-    /// Processes a hello, and returns the new state and the challenge frame to send. Fails if the
-    /// versions, secrets or clusters do not match.
+    /// Answers the connecting peer's `hello` with this side's identity `local`, a fresh `nonce` and
+    /// proof of a secret that both sides have. Returns the state that awaits the peer's proof, and
+    /// the challenge frame to send. Fails if the versions, secrets or clusters do not match.
     pub fn on_hello(
         local: &PeerIdentity,
         secrets: &Secrets,
@@ -206,7 +208,8 @@ impl Responder {
         Ok((Responder { secret: secret.clone(), initiator, hello, challenge }, out))
     }
 
-    /// Verifies the initiator's proof and returns the authenticated peer.
+    /// Verifies the connecting side's final handshake frame and returns the authenticated peer.
+    /// Fails unless `kind` is `Proof` and `payload` proves knowledge of the cluster secret.
     pub fn on_proof(
         self,
         kind: FrameKind,
@@ -239,7 +242,8 @@ fn signature(secret: &Secret, label: &[u8], hello: &[u8], challenge: &[u8]) -> H
     parts.into_iter().fold(secret.mac(), |mac, part| mac.chain_update(part))
 }
 
-/// Verifies `proof` in constant time.
+/// Verifies in constant time that `proof` is the HMAC under `secret` of the sender's role `label`
+/// and the handshake's `hello` and `challenge` messages.
 fn verify_proof(
     secret: &Secret,
     label: &[u8],
@@ -336,7 +340,8 @@ mod tests {
         decoder.next_frame().unwrap().unwrap()
     }
 
-    /// Runs a handshake and returns the initiator's result and the responder's.
+    /// Runs a handshake in memory between two sides, each given as its identity and its secrets.
+    /// Returns the initiator's result and the responder's.
     fn run_handshake(
         initiator: (PeerIdentity, &[&str]),
         responder: (PeerIdentity, &[&str]),

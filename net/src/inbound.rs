@@ -33,7 +33,7 @@ enum InboundError {
 }
 
 /// Accepts connections on the peer port until the runtime stops, keeping at most `connections_max`
-/// open.
+/// open. Each is checked by `authenticator` and then delivers its messages to `inbox`.
 pub async fn accept<P: Platform, M: Wire>(
     platform: P,
     inbox: Rc<Inbox<P, M>>,
@@ -73,7 +73,8 @@ pub async fn accept<P: Platform, M: Wire>(
     .await;
 }
 
-/// Authenticates one inbound connection and reads its messages until it closes.
+/// Serves one inbound peer connection: negotiates TLS, authenticates the peer, and delivers its
+/// messages to `inbox` until it closes. An error gives the reason for dropping the connection.
 async fn serve<P: Platform, M: Wire>(
     platform: &P,
     inbox: &Rc<Inbox<P, M>>,

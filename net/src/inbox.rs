@@ -140,8 +140,8 @@ impl<P: Platform, M> Inbox<P, M> {
         PeerAddr::new(format!("client:{number}"))
     }
 
-    /// Reads once into the shared buffer and passes the bytes to `take`. Returns its result, or
-    /// `None` at the end of the stream.
+    /// Reads once from `reader` into the buffer that all connections share, and passes the bytes to
+    /// `take`. Returns the result of `take`, or `None` at the end of the stream.
     pub fn poll_read<T>(
         &self,
         reader: &mut P::Reader,

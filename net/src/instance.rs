@@ -36,8 +36,9 @@ pub struct InstanceThread {
 }
 
 impl InstanceThread {
-    /// Starts an instance on a new thread. On that thread, `make` builds the state machine once the
-    /// sockets are bound, and `on_exit` receives the outcome.
+    /// Starts an instance on a new thread, with `neighbors` as its mailboxes to the other instances
+    /// of the process. On that thread, `make` builds the state machine from the bound addresses and
+    /// a random seed, and `on_exit` receives the stop reason or startup error.
     pub fn spawn<M: Machine>(
         config: ThreadConfig,
         neighbors: Neighbors<M::Msg>,

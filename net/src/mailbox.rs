@@ -89,8 +89,9 @@ impl<M> Neighbors<M> {
         })
     }
 
-    /// Passes every waiting message to `take`, and reports each neighbor that has exited to
-    /// `on_exit` once.
+    /// Calls `take` with the sender's address and each waiting message from the other instances in
+    /// this process. Calls `on_exit` once for each instance that has exited, after its last
+    /// message.
     pub fn receive(
         &mut self,
         mut take: impl FnMut(&PeerAddr, M),

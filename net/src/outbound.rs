@@ -107,8 +107,9 @@ impl<P: Platform, M: Wire> OutboundLinks<P, M> {
         }
     }
 
-    /// Queues a message to be written at the end of the turn, dialing the peer if necessary. The
-    /// message is dropped if the queue is full.
+    /// Queues `msg` for the peer `to` on the connection for `lane`, connecting if necessary. It is
+    /// written at the end of the turn, or dropped if the queue is full. `now` is recorded as the
+    /// link's last use.
     pub fn send(&mut self, to: PeerAddr, lane: Lane, msg: &M, now: Mono) {
         if to.is_reply_only() {
             return self.send_to_requester(to, lane, msg);
@@ -145,7 +146,8 @@ impl<P: Platform, M: Wire> OutboundLinks<P, M> {
         }
     }
 
-    /// Creates the link for a peer and lane, and spawns the task that dials it.
+    /// Creates the outbound link for the peer and lane in `key`, marked as last used at `now`, and
+    /// spawns the task that connects it.
     fn open(&mut self, key: (PeerAddr, Lane), now: Mono) {
         let flow_control = Rc::new(FlowControl::default());
         let buffer = WriteBuffer::new(None, flow_control.clone());
@@ -195,8 +197,9 @@ impl<P: Platform, M: Wire> OutboundLinks<P, M> {
         (lane == Lane::Fast).then_some(Event::LinkUp { peer })
     }
 
-    /// Drops queued messages after a failed dial, because they would be stale on reconnect. Removes
-    /// the link if it has been idle for too long.
+    /// Drops the messages queued for `peer` on `lane` after a failed connection attempt, because
+    /// they would be stale on reconnect. Stops redialing if the link has been unused for
+    /// `IDLE_TIMEOUT`.
     pub fn on_dial_failed(&mut self, peer: PeerAddr, lane: Lane, now: Mono) {
         add(&self.inbox.counters.peer_dials_failed, 1);
         let key = (peer, lane);
@@ -232,7 +235,9 @@ impl<P: Platform, M: Wire> OutboundLinks<P, M> {
         (lane == Lane::Fast).then_some(Event::LinkDown { peer })
     }
 
-    /// Takes back the writer of a blocked connection after its buffer has drained.
+    /// Takes back the socket's `writer` for `peer` and `lane` after a background task has written
+    /// the blocked output, and schedules a flush. Does nothing if `dial` is not the ID of the
+    /// current connection.
     pub fn on_drained(&mut self, peer: PeerAddr, lane: Lane, dial: u64, writer: P::Writer) {
         let Some(link) = self.links.get_mut(&(peer.clone(), lane)) else { return };
         if link.dial == dial && link.state == LinkState::Up {
@@ -299,7 +304,8 @@ impl<P: Platform, M: Wire> OutboundLinks<P, M> {
     }
 }
 
-/// Appends the frame for `msg`. Returns false if the queue is full or the message is too large.
+/// Appends `msg` to `frames` as a frame for `lane`. Returns false and drops the message if it is
+/// too large or if `queued_bytes`, the connection's backlog, has reached [`QUEUE_BYTES_MAX`].
 fn queue<M: Wire>(frames: &mut Vec<u8>, queued_bytes: usize, lane: Lane, msg: &M) -> bool {
     if queued_bytes >= QUEUE_BYTES_MAX {
         return false;
@@ -426,8 +432,9 @@ impl<P: Platform, M: Wire> Dialer<P, M> {
         }
     }
 
-    /// Waits until the connection closes or its secret is revoked. Returns whether it lasted long
-    /// enough to reset the backoff.
+    /// Waits until the connection that `reader` belongs to closes, or the secret with which the
+    /// peer `authenticated` is revoked. Returns whether the connection lasted long enough to reset
+    /// the reconnect backoff.
     async fn wait_until_closed(
         &self,
         reader: &mut P::Reader,

@@ -78,7 +78,8 @@ impl PeerAuthenticator {
         &self.advertised
     }
 
-    /// Sets the cluster ID from `lookup`, unless it is already known.
+    /// Sets the cluster ID that this instance presents in handshakes to the result of `lookup`,
+    /// which is `None` until the instance has joined a cluster. Does nothing once the ID is known.
     pub fn learn_cluster(&self, lookup: impl FnOnce() -> Option<Uuid>) {
         if self.cluster.get().is_none() {
             self.cluster.set(lookup());
@@ -89,7 +90,8 @@ impl PeerAuthenticator {
         PeerIdentity { cluster: self.cluster.get(), address: Some(self.advertised.clone()) }
     }
 
-    /// Runs the initiator's side of the handshake on an outbound connection.
+    /// Performs mutual authentication on the outbound connection `reader` and `writer`, and returns
+    /// the authenticated peer. `inbox` supplies the read buffer.
     pub async fn initiate<P: Platform, M>(
         &self,
         platform: &P,
@@ -110,8 +112,9 @@ impl PeerAuthenticator {
         with_timeout(platform, HANDSHAKE_TIMEOUT, exchange).await.unwrap_or_else(timed_out)
     }
 
-    /// Runs the responder's side of the handshake on an inbound connection. Any bytes received
-    /// after the handshake remain in `decoder`.
+    /// Performs mutual authentication on the inbound connection `reader` and `writer`, and returns
+    /// the authenticated peer. `inbox` supplies the read buffer. Any bytes received after the
+    /// handshake remain in `decoder`.
     pub async fn respond<P: Platform, M>(
         &self,
         platform: &P,

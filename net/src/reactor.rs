@@ -92,7 +92,9 @@ struct Listeners<P: Platform> {
     admin: Option<P::Listener>,
 }
 
-/// Opens the listeners, builds the state machine with `make`, and runs it until it stops.
+/// Runs one instance: opens the listeners in `config`, builds the state machine with `make`, and
+/// drives it until it stops. Returns the reason that it stopped. `neighbors` holds the mailboxes to
+/// the other instances of the process.
 ///
 /// `make` receives the bound addresses and a random seed, and runs before the first event.
 pub async fn run<P: Platform, M: Machine>(

@@ -47,7 +47,9 @@ struct StallStats {
 }
 
 impl StallDetector {
-    /// Records a turn that ended at `now`, and logs a warning if it was a stall.
+    /// Records an event loop turn that ended at `now` and lasted `took`, and logs a rate-limited
+    /// warning if it was a stall. `work`, the work metered during the turn, is used to name the
+    /// likely cause.
     pub fn observe(&mut self, now: Mono, took: Duration, work: &TurnWork) {
         self.all.observe(took);
         let explains = Duration::from_nanos(work.cost_ns()) >= took / ATTRIBUTION_DIVISOR;

@@ -85,8 +85,9 @@ impl<W: Writer> WriteBuffer<W> {
         }
     }
 
-    /// Writes the queued output and returns the number of bytes written. If the socket is full,
-    /// spawns a task that writes the rest and reports to `inbox` under `id`.
+    /// Writes as much queued output as the socket accepts without blocking, and returns the number
+    /// of bytes written. If the socket is full, spawns a task that writes the rest and then
+    /// notifies `inbox`, identifying this buffer by the result of `id`.
     pub fn flush<P, M>(
         &mut self,
         platform: &P,
@@ -120,8 +121,9 @@ impl<W: Writer> WriteBuffer<W> {
     }
 }
 
-/// Writes all of `queue` and returns the writer through the inbox. On a write error or shutdown,
-/// the remaining output is discarded and the connection is reported as failed.
+/// Writes all of `queue` to `writer`, then returns the writer to the reactor through `inbox` under
+/// the ID `buffer`. On a write error, or a shutdown signaled by `flow_control`, the remaining
+/// output is discarded and the connection is reported as failed.
 async fn drain<P: Platform, M>(
     mut writer: P::Writer,
     mut queue: VecDeque<Bytes>,
@@ -150,7 +152,8 @@ async fn drain<P: Platform, M>(
     });
 }
 
-/// Makes one vectored write from the front of `queue`, and removes the written bytes from it.
+/// Makes one vectored write from the front of `queue` to `writer`, removes the written bytes from
+/// `queue`, and returns their number.
 fn poll_write_front<W: Writer>(
     writer: &mut W,
     queue: &mut VecDeque<Bytes>,

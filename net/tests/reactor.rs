@@ -330,7 +330,8 @@ impl<S: Read + Write> Client<S> {
         self.line()
     }
 
-    /// Repeats the request until `predicate` accepts the response.
+    /// Sends the request `text` repeatedly and returns the first response that `predicate` accepts.
+    /// Panics after `TIMEOUT`.
     fn request_until(&mut self, text: &str, predicate: impl Fn(&str) -> bool) -> String {
         let start = Instant::now();
         loop {

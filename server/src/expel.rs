@@ -14,8 +14,9 @@ use crate::{peers, print_stdout, secret};
 /// ring leader.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Sends the expel request to the first peer that accepts a connection and prints the response.
-/// Once sent, the request is not retried on another peer.
+/// Runs `basalt expel`: asks the first peer that accepts a connection to remove an instance or
+/// replica set, prints the response and returns the process's exit status. Once sent, the request
+/// is not retried on another peer.
 pub fn run(arguments: &ExpelArguments) -> Result<ExitCode> {
     let body = match (arguments.replicaset.clone(), arguments.uuid.or(arguments.instance_uuid)) {
         (Some(name), _) => Body::ExpelReplicaset { request: 1, name },

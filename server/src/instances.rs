@@ -134,9 +134,9 @@ fn instance_options(
     })
 }
 
-/// Returns the advertised address of the local instance that `peer` refers to, or `None` if `peer`
-/// is remote. An instance must recognize its own address, or it would wait forever to join through
-/// itself.
+/// Returns the advertised address of the instance that `peer` refers to among this server's `count`
+/// instances, or `None` if `peer` is remote. An instance must recognize its own address, or it
+/// would wait forever to join through itself.
 fn own_address(options: &ServerOptions, count: usize, peer: &HostPort) -> Result<Option<HostPort>> {
     let advertised = options.advertise.as_ref().unwrap_or(&options.listen);
     for k in 0..count {

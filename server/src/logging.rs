@@ -9,7 +9,8 @@ use tracing_subscriber::filter::LevelFilter;
 
 use crate::settings::LogFormat;
 
-/// Installs the global log subscriber. Fails if `level` is neither a log level nor a valid filter.
+/// Starts logging to stderr in `format`, for the whole process. Fails if `level` is neither a log
+/// level nor a valid filter.
 pub fn start(level: &str, format: LogFormat) -> Result<()> {
     let builder = tracing_subscriber::fmt()
         .with_env_filter(filter(level)?)
@@ -24,7 +25,8 @@ pub fn start(level: &str, format: LogFormat) -> Result<()> {
     Ok(())
 }
 
-/// Starts logging to a file instead of stderr, appending if the file exists.
+/// Starts logging to the file at `path`, appending if it exists. Fails if the file cannot be
+/// opened, or if `level` is neither a log level nor a valid filter.
 pub fn start_in_file(level: &str, path: &std::path::Path) -> Result<()> {
     let builder = tracing_subscriber::fmt().with_env_filter(filter(level)?);
     let file = std::fs::File::options().create(true).append(true).open(path);

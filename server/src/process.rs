@@ -35,8 +35,9 @@ pub struct Process {
 }
 
 impl Process {
-    /// Locks the data directories, starts one thread per instance, and returns once all instances
-    /// are listening.
+    /// Starts one thread for each instance in `all` after locking its data directory, and returns
+    /// once all instances are listening. `tls` is their reloadable TLS configuration, or `None` to
+    /// disable TLS.
     pub fn start(all: Vec<InstanceOptions>, tls: Option<&watch::Receiver<Tls>>) -> Result<Process> {
         raise_open_files_limit();
         let addresses: Vec<_> =

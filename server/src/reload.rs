@@ -26,8 +26,8 @@ pub struct Reloadable<T> {
 }
 
 impl<T> Reloadable<T> {
-    /// Loads the initial value with `read` and returns its error if that fails. `description` names
-    /// the value in log messages.
+    /// Loads the initial value with `read` and returns its error if that fails. `files` are the
+    /// paths to watch for changes, and `description` names the value in log messages.
     pub fn new(
         description: &'static str,
         files: Vec<PathBuf>,

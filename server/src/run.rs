@@ -14,8 +14,8 @@ use crate::{instances, logging, tls};
 /// The exit status when a second signal interrupts shutdown: 128 + SIGINT, by shell convention.
 const INTERRUPTED: i32 = 130;
 
-/// Runs the server's instances until SIGINT or SIGTERM arrives or an instance stops, and then shuts
-/// down the rest.
+/// Runs `basalt run`: starts the server's instances, waits until SIGINT or SIGTERM arrives or an
+/// instance stops, and then shuts down the rest. Returns the process's exit status.
 pub fn run(options: &ServerOptions) -> Result<ExitCode> {
     logging::start(&options.log_level, options.log_format)?;
     let runtime = runtime()?;

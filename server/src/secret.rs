@@ -88,7 +88,8 @@ impl SecretFile {
     }
 }
 
-/// Reads the secret for a client command such as `basalt status`.
+/// Reads the cluster secrets from the file at `path` for a client command such as `basalt status`.
+/// An error includes a hint about `--cluster-secret-file`.
 pub fn read_for_command(path: &Path) -> Result<Secrets> {
     let read =
         read(path).with_context(|| format!("--cluster-secret-file must point to {SECRET_HINT}"));

@@ -27,7 +27,8 @@ pub struct Basalt<W> {
     wire: PhantomData<W>,
 }
 
-/// Encodes a message from an operator, which carries no cluster tag.
+/// Encodes `body` as a message from an administrator's command, which carries 0 in place of the tag
+/// that identifies the sender's cluster.
 fn operator_message(body: Body) -> Bytes {
     let mut bytes = Vec::new();
     Msg { cluster: 0, body }.encode(&mut bytes);
@@ -35,7 +36,8 @@ fn operator_message(body: Body) -> Bytes {
 }
 
 impl<W> Basalt<W> {
-    /// Encodes a request to this instance as if another member of the cluster had sent it.
+    /// Encodes a request of the given `kind` and request `id`, addressed to this instance as if
+    /// another member of the cluster had sent it.
     fn request(&self, id: u64, kind: RequestKind) -> Bytes {
         let body = Body::Request(Request { id, boot: Some(self.instance.boot_id()), kind });
         let mut bytes = Vec::new();
@@ -63,7 +65,8 @@ impl<W: SubjectProtocol> Node for Basalt<W> {
     type Msg = Msg;
     type Protocol = W;
     const SUBJECT: &'static str = W::SUBJECT;
-    /// An idle instance keeps two files open: the current WAL segment and the next one.
+    /// The number of files that an idle instance keeps open: the current WAL segment and the next
+    /// one.
     const OPEN_FILES: u64 = 2;
     const LOG_DIR: &str = WAL_DIR;
     const PEER_RESOURCES: &[&str] = &["inbound requests in progress", SNAPSHOTS_READ];

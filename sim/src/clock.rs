@@ -115,18 +115,21 @@ impl Clock {
         self.mono.true_time_of(mono.0)
     }
 
-    /// Sets the drift of both clocks from `true_ns` on, as if they shared one oscillator.
+    /// Makes the monotonic and wall clocks drift by `rate_ppm` parts per million from the simulated
+    /// time `true_ns` on, as if they shared one oscillator.
     pub fn set_rate(&mut self, true_ns: u64, rate_ppm: i64) {
         self.mono.set_rate(true_ns, rate_ppm);
         self.wall.set_rate(true_ns, rate_ppm);
     }
 
-    /// Sets the drift of the wall clock only, as a leap second smear does.
+    /// Makes only the wall clock drift by `rate_ppm` parts per million from the simulated time
+    /// `true_ns` on, as a leap second smear does.
     pub fn set_wall_rate(&mut self, true_ns: u64, rate_ppm: i64) {
         self.wall.set_rate(true_ns, rate_ppm);
     }
 
-    /// Steps the wall clock forward, or backward if `by_us` is negative.
+    /// Steps the wall clock by `by_us` microseconds at the simulated time `true_ns`. A negative
+    /// value steps it backward.
     pub fn step_wall(&mut self, true_ns: u64, by_us: i64) {
         self.wall.set_rate(true_ns, self.wall.rate_ppm);
         self.wall.anchor_shown_ns =
@@ -150,7 +153,8 @@ impl Clock {
         self.strobe = (amplitude_us > 0).then_some(Strobe { amplitude_us, period_ns });
     }
 
-    /// Resets the wall clock to true time, as NTP would, and removes the drift of both clocks.
+    /// Resets the wall clock to the correct simulated time `true_ns`, as NTP would, and removes the
+    /// drift of both the wall and monotonic clocks.
     pub fn heal(&mut self, true_ns: u64) {
         self.strobe = None;
         self.mono.set_rate(true_ns, 0);

@@ -58,7 +58,8 @@ pub fn run_digest(plan: &Plan, window: Option<EventWindow>) -> RunDigest {
     }
 }
 
-/// Reruns `plan` in a child process and compares the result with `verdict`.
+/// Checks determinism by rerunning `plan` in a process built by `child_command` and comparing its
+/// trace hash and failure with `verdict`, the result of the first run.
 ///
 /// # Errors
 ///

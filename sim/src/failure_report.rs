@@ -134,7 +134,7 @@ fn matches_seed(plan: &Plan) -> bool {
         .is_some_and(|generated| Plan { canaries: plan.canaries.clone(), ..generated } == *plan)
 }
 
-/// Returns the last `lines` lines of the run's event log.
+/// Returns the end of the event log in `verdict` as text of at most `lines` lines.
 pub fn event_log_tail(verdict: &Verdict, lines: usize) -> String {
     let skip = verdict.event_log.len().saturating_sub(lines);
     let mut out = String::new();

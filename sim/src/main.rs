@@ -256,7 +256,7 @@ fn write(path: &Path, text: &str) -> Result<(), String> {
 }
 
 /// Builds the command that reruns a plan for the determinism check: this executable's `echo`
-/// subcommand, in a different environment.
+/// subcommand, in a different environment. The child also lists the events in `window`, if given.
 fn echo_command(window: Option<EventWindow>) -> Command {
     let mut command = Command::new(std::env::current_exe().expect("the executable has a path"));
     command.arg("echo").env_clear().env("PADDING", "x".repeat(777));

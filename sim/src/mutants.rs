@@ -118,8 +118,9 @@ pub fn mutants(subject: &str) -> Vec<Mutant> {
     Canary::ALL.iter().map(|(canary, expected_checks)| of(canary.name(), expected_checks)).collect()
 }
 
-/// Runs plans with the mutant planted until an expected check fails. It tries `seeds` seeds of the
-/// mutant's best scenario, then `seeds` more that cycle through the other scenarios.
+/// Plants the bug `mutant` and runs plans until a check that should detect it fails. Tries `seeds`
+/// seeds of its best scenario, then `seeds` more across the other scenarios. `make` builds the plan
+/// for a seed and scenario name.
 pub fn test_mutant(mutant: Mutant, seeds: u64, make: &dyn Fn(u64, &str) -> Plan) -> MutantResult {
     let mut result = MutantResult { mutant, unexpected: None, expected: None };
     let others = SCENARIOS.iter().map(|s| s.name).filter(|name| *name != mutant.best_scenario);

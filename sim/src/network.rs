@@ -164,7 +164,9 @@ impl Network {
         self.links[self.index(from, to)].faults.cut.is_some()
     }
 
-    /// Sends a message. If the link is not up, queues the message and dials the link if necessary.
+    /// Sends `bytes` on `lane` from instance `from` to instance `to`, scheduling the resulting
+    /// events in `queue`. If the link is not up, buffers the message and dials the link if
+    /// necessary.
     pub fn send(
         &mut self,
         now_ns: u64,
@@ -190,8 +192,9 @@ impl Network {
         }
     }
 
-    /// Handles an event that is due on `link`, ignoring it if `epoch` is stale. `receiver_alive` is
-    /// whether the destination's process is running.
+    /// Handles an event that is due on `link`, schedules any further events in `queue`, and returns
+    /// the outcome to report to the instance. The event is ignored if `epoch` belongs to an earlier
+    /// connection. `receiver_alive` is whether the destination's process is running.
     pub fn handle_event(
         &mut self,
         now_ns: u64,
@@ -246,8 +249,8 @@ impl Network {
         }
     }
 
-    /// Handles the start of a process on `node` by resetting the connections that its peers still
-    /// hold from before a power failure.
+    /// Handles the start of a process on `node` at `now_ns` by scheduling, in `queue`, a reset of
+    /// each connection that its peers still hold from before a power failure.
     pub fn process_started(&mut self, now_ns: u64, node: u16, queue: &mut Queue<SimEvent>) {
         for other in 0..self.nodes as u16 {
             let towards = self.index(other, node);
@@ -312,7 +315,8 @@ impl Network {
         self.healed = nodes.to_vec();
     }
 
-    /// Returns whether `fault` affects any link to or from one of `nodes`.
+    /// Returns whether `fault` affects any link to or from one of `nodes`. `leader` is the instance
+    /// to cut off if the fault isolates a leader.
     pub fn affects(&self, fault: &Fault, leader: Option<u16>, nodes: &[u16]) -> bool {
         (0..self.links.len()).map(|k| self.endpoints(k as u32)).any(|(from, to)| {
             let mut rules = LinkFaults::default();
@@ -494,7 +498,8 @@ impl Network {
     }
 }
 
-/// Returns a copy of a frame with one bit flipped or its end truncated.
+/// Returns a copy of the frame `bytes` that, depending on `damage`, has a random bit flipped or is
+/// truncated at a random position.
 fn damaged(bytes: &Bytes, damage: FrameDamage, rng: &mut Rng) -> Bytes {
     let mut copy = bytes.to_vec();
     if !copy.is_empty() {
@@ -540,7 +545,8 @@ fn add_fault_effect(
     }
 }
 
-/// Returns whether `fault` is a partition that blocks messages from `from` to `to`.
+/// Returns whether `fault` is a partition that blocks messages from `from` to `to` in a cluster of
+/// `nodes` instances. `leader` is the instance to cut off if the fault isolates a leader.
 fn cuts(fault: &Fault, leader: Option<u16>, from: u16, to: u16, nodes: u16) -> bool {
     let position = |node: u16| fault.nodes.iter().position(|n| *n == node);
     match fault.kind {
@@ -585,7 +591,8 @@ mod tests {
         }
     }
 
-    /// Renders the connectivity matrix with one row per sender, where `x` means reachable.
+    /// Renders which of `nodes` instances can reach each other under `fault`, with one word per
+    /// sender and `x` for each reachable receiver. `leader` is the target of a leader isolation.
     fn connectivity(fault: &Fault, leader: Option<u16>, nodes: u16) -> String {
         let row = |from: u16| -> String {
             (0..nodes)

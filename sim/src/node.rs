@@ -67,10 +67,12 @@ pub trait Node: Inspectable + Sized {
     /// with this node.
     const PEER_RESOURCES: &[&str] = &[];
 
-    /// Creates the state machine for a new process. Its first event is `Event::Boot`.
+    /// Creates the state machine for a new process, configured by `identity` and with `seed` as its
+    /// source of randomness. Its first event is `Event::Boot`.
     fn boot(identity: &NodeConfig, seed: [u8; 32]) -> Self;
     fn step(&mut self, now: Now, event: Event<Self::Msg>, effects: &mut Effects<Self::Msg>);
-    /// Finishes a turn, after all of its events have been passed to `step`.
+    /// Finishes a turn after all of its events have been passed to `step`, appending any resulting
+    /// actions to `effects`.
     fn end_turn(&mut self, now: Now, effects: &mut Effects<Self::Msg>);
     /// Returns the work done since the last call, which determines the simulated duration of the
     /// turn.
@@ -195,7 +197,8 @@ pub trait Inspectable {
     /// acknowledged.
     fn acknowledged(&self, _group: GroupId, _visit: &mut dyn FnMut(InstanceId, LogIndex)) {}
 
-    /// Appends (group, applied index, state digest) for each group that `wanted` accepts.
+    /// Appends (group, applied index, state digest) to `out` for each Raft group for which
+    /// `wanted(group, applied index)` is true, so that replicas can be compared.
     fn state_digests(
         &self,
         _wanted: &dyn Fn(GroupId, LogIndex) -> bool,
@@ -223,8 +226,8 @@ pub trait Inspectable {
         Ok(())
     }
 
-    /// Appends (name, value, bound) for each queue length or size that must return to its bound
-    /// once the cluster is idle.
+    /// Appends (name, current value, maximum when idle) to `out` for each queue length or size, so
+    /// that the simulator can detect leaks once the cluster is idle.
     fn resources(&self, _out: &mut Vec<(&'static str, u64, u64)>) {}
 
     /// Describes the node's work in progress, to help diagnose a resource that exceeds its bound.

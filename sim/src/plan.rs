@@ -145,8 +145,8 @@ pub struct ClientPlan {
 }
 
 impl ClientPlan {
-    /// Returns whether this client is started after all others, so that it does not shift their
-    /// IDs.
+    /// Returns whether this client uses list-append transactions, sequences or foreign keys. Such
+    /// clients start last, so that they do not shift the IDs of the others.
     pub fn starts_last(&self) -> bool {
         self.ops.iter().any(|op| matches!(op, Op::Transaction(_)) || op.uses_sequence_or_fk())
     }

@@ -79,7 +79,8 @@ pub fn run(plan: &Plan) -> Verdict {
     run_recorded(plan, None)
 }
 
-/// Runs a plan and passes every event and effect to `recorder`.
+/// Runs `plan` and returns its verdict, passing every event and effect to `recorder` if one is
+/// given. Panics if the plan names an unknown system under test.
 pub fn run_recorded<'a>(plan: &'a Plan, recorder: Option<Recorder<'a>>) -> Verdict {
     match plan.subject.as_str() {
         <PgWire as SubjectProtocol>::SUBJECT => run_node::<Basalt<PgWire>>(plan, recorder),

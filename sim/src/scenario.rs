@@ -488,8 +488,9 @@ fn generate_limits(
     limits
 }
 
-/// Adds a scripted fault sequence in some seeds. Returns the instance that the sequence puts behind
-/// a slow link, if any.
+/// Adds a scripted fault sequence to `faults` in some seeds, if the `allowed` kinds include network
+/// delays. The sequence may replace the other faults and lower the file sizes in `limits`. Returns
+/// the instance that it puts behind a slow link, if any.
 fn generate_sequences(
     context: &PlanContext<'_>,
     allowed: &[FaultKind],
@@ -713,8 +714,8 @@ fn small_files() -> [(String, u64); 2] {
 const SIZE_LIMITS: &[&str] =
     &["wal_segment_bytes", "log_before_snapshot_bytes", "snapshot_chunk_bytes"];
 
-/// Returns the WAL limits for runs that load a million rows. With the default of 128 MiB, such a
-/// run would never take a snapshot.
+/// Returns the WAL size limits, as (name, bytes), for runs that load a million rows. With the
+/// default of 128 MiB, such a run would never take a snapshot.
 fn large_files() -> [(String, u64); 2] {
     [("wal_segment_bytes", 8 << 20), ("log_before_snapshot_bytes", 24 << 20)]
         .map(|(name, bytes)| (name.to_owned(), bytes))
@@ -747,8 +748,9 @@ fn scale_snapshot_limits(limits: &mut BTreeMap<String, u64>, rows: u64) {
     }
 }
 
-/// Generates a small `slice_rows` limit, so that statements and index builds yield every few rows.
-/// This applies to a third of the seeds, or half of those with schema changes.
+/// Generates a small `slice_rows` limit as (name, value), so that statements and index builds yield
+/// every few rows. Returns `None` in two thirds of the seeds, or in half if `clients` change the
+/// schema.
 fn generate_slice_limit(clients: &[ClientPlan], rng: &mut Rng) -> Option<(String, u64)> {
     let mut ops = clients.iter().flat_map(|client| &client.ops);
     let has_changes = ops.any(|op| matches!(op, Op::Schema { .. }));
@@ -759,8 +761,9 @@ fn generate_slice_limit(clients: &[ClientPlan], rng: &mut Rng) -> Option<(String
     selected.then(|| ("slice_rows".to_owned(), rng.range(min, min * 8).max(2)))
 }
 
-/// Generates a connection limit that may be below the number of clients, in half of the seeds. Any
-/// two instances can accept all clients, so a rejected client can always connect elsewhere.
+/// Generates a per-instance connection limit as (name, value), which may be below the number of
+/// clients. Any two instances can accept all clients, so a rejected client can connect elsewhere.
+/// Returns `None` in half of the seeds, and for fewer than three instances.
 fn generate_connection_limit(
     topology: &Topology,
     clients: &[ClientPlan],
@@ -776,8 +779,9 @@ fn generate_connection_limit(
 const SETUP_MEMORY: u64 = 96 << 10;
 const ROW_MEMORY: u64 = 230;
 
-/// Generates one low resource limit in an eighth of the seeds: for row memory, unreplicated writes,
-/// message size or statement memory. The limit is always high enough for setup to succeed.
+/// Generates one low resource limit as (name, bytes): for row memory, unreplicated writes, message
+/// size or statement memory. The limit is always high enough for setup to succeed. Returns `None`
+/// in seven of eight seeds.
 fn generate_tight_limit(clients: &[ClientPlan], rng: &mut Rng) -> Option<(String, u64)> {
     if rng.below(8) != 0 {
         return None;

@@ -43,7 +43,8 @@ struct Shrinker<'a> {
     progress: &'a mut dyn FnMut(u32, &Plan),
 }
 
-/// Shrinks a plan whose run produced `verdict`. Returns `None` if the run passed or failed the
+/// Searches within `bounds` for a smaller plan that fails the same check as `plan` did in
+/// `verdict`, reporting to `progress` as it goes. Returns `None` if the run passed or failed the
 /// determinism check, which a single run cannot reproduce.
 pub fn shrink(
     plan: &Plan,

@@ -88,7 +88,8 @@ mod tests {
         found.expect("a target of this name")
     }
 
-    /// Generates mostly mutated corpus entries, and some fully random inputs.
+    /// Returns a strategy that generates inputs for the fuzz target `name`: mostly mutated corpus
+    /// entries, and some random bytes.
     fn inputs(name: &str) -> impl Strategy<Value = Vec<u8>> + use<> {
         let corpus: Vec<Vec<u8>> = corpus(&target(name)).into_iter().map(|(_, b)| b).collect();
         let changed = (select(corpus), prop::collection::vec(mutation(), 1..6));

@@ -128,7 +128,7 @@ impl Writer {
         self.buffer.extend_from_slice(v);
     }
 
-    /// Writes a presence byte, followed by the value if there is one.
+    /// Writes a byte that tells whether `v` is `Some`, and if so calls `write` to encode the value.
     pub fn option<T>(&mut self, v: Option<T>, write: impl FnOnce(&mut Writer, T)) {
         self.bool(v.is_some());
         if let Some(v) = v {
@@ -136,7 +136,7 @@ impl Writer {
         }
     }
 
-    /// Writes the number of items as a varint, followed by each item.
+    /// Writes the number of items as a varint, then calls `write` to encode each item.
     pub fn list<T>(&mut self, items: &[T], mut write: impl FnMut(&mut Writer, &T)) {
         self.varint(items.len() as u64);
         for item in items {
@@ -314,8 +314,8 @@ impl Reader {
         if self.bool()? { Ok(Some(read(self)?)) } else { Ok(None) }
     }
 
-    /// Reads a list written by [`Writer::list`]. Each item must occupy at least one byte, so a
-    /// count above the remaining length is rejected before allocating.
+    /// Reads a varint item count, then calls `read` to decode each item. Each item must occupy at
+    /// least one byte, so a count above the remaining length is rejected before allocating.
     pub fn list<T>(
         &mut self,
         mut read: impl FnMut(&mut Reader) -> CodecResult<T>,

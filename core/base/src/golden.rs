@@ -6,18 +6,23 @@
 
 use std::fmt::Write as _;
 
-/// Calls `run` on each statement of `script` and panics if the output differs. `name` is the file
-/// name for the failure message.
+/// Runs a golden script, which pairs statements with their expected output. Calls `run` on each
+/// statement and panics unless it returns exactly that output. `name` is the file name for the
+/// failure message.
 pub fn check(name: &str, script: &str, run: impl FnMut(&str) -> String) {
     compare(name, script, run, |_, expected, got| expected == got);
 }
 
-/// Like [`check`], but ignores row order unless the statement has an ORDER BY.
+/// Calls `run` on each statement of a golden script and panics if the output differs from the
+/// expected one. Row order is ignored unless the statement has an ORDER BY. `name` is the file name
+/// for the failure message.
 pub fn check_rows(name: &str, script: &str, run: impl FnMut(&str) -> String) {
     compare(name, script, run, is_same_result);
 }
 
-/// Like [`check_rows`], but also ignores EXPLAIN output, which depends on data placement.
+/// Calls `run` on each statement of a golden script and panics if the output differs from the
+/// expected one. Ignores EXPLAIN output, which depends on data placement, and row order unless the
+/// statement has an ORDER BY. `name` is the file name for the failure message.
 pub fn check_results(name: &str, script: &str, run: impl FnMut(&str) -> String) {
     compare(name, script, run, |statement, expected, got| {
         statement.starts_with("explain ") || is_same_result(statement, expected, got)

@@ -8,7 +8,7 @@ use basalt_types::schema::{ColumnIndex, TableDef};
 
 use crate::ddl::generation_expr;
 
-/// Deparses an expression over a table's columns, using their current names.
+/// Returns the SQL text of an expression over the columns of `table`, using their current names.
 pub fn deparse_expr(table: &TableDef, expr: &Expr, style: DeparseStyle) -> String {
     let column = |position: usize| match table.columns.get(position) {
         Some(column) => quote_identifier(&column.name),
@@ -29,7 +29,8 @@ pub fn deparse_generation_expr(
     }
 }
 
-/// Deparses an index key, such as `a`, `lower(a)` or `((a + b))`.
+/// Returns the SQL text of the index key stored in `column`, as written in `CREATE INDEX`: a column
+/// name such as `a`, or an expression such as `lower(a)` or `((a + b))`.
 pub fn deparse_key(table: &TableDef, column: ColumnIndex, style: DeparseStyle) -> String {
     let expression =
         deparse_generation_expr(table, column, style).filter(|_| table.is_expression(column));
@@ -40,8 +41,9 @@ pub fn deparse_key(table: &TableDef, column: ColumnIndex, style: DeparseStyle) -
     }
 }
 
-/// Returns the names of an index's own columns in `pg_attribute`. A function call is named after
-/// the function, and any other expression is named `expr`.
+/// Returns the names that `pg_attribute` shows for the columns of an index, given as positions in
+/// `table`. A plain column keeps its name, a function call is named after the function, and any
+/// other expression is named `expr`. Repeated names get a numeric suffix.
 pub fn column_names(table: &TableDef, columns: impl Iterator<Item = ColumnIndex>) -> Vec<String> {
     deduplicate_names(columns.map(|column| match table.is_expression(column) {
         false => table.columns[usize::from(column)].name.clone(),
@@ -60,7 +62,9 @@ pub fn deduplicate_names(all: impl Iterator<Item = String>) -> Vec<String> {
     names
 }
 
-/// Returns the function name if a column's generation expression deparses to a function call.
+/// Returns the name of the function that computes a generated column, such as `lower` for
+/// `lower(a)`. Returns `None` if the column is not generated or its expression is not a function
+/// call.
 fn called_function(table: &TableDef, column: ColumnIndex) -> Option<String> {
     let text = deparse_generation_expr(table, column, DeparseStyle::Definition)?;
     let (name, _) = text.split_once('(')?;

@@ -463,7 +463,9 @@ impl Users {
         Ok(())
     }
 
-    /// Validates and adds a grant. Returns `false` if the grant already existed.
+    /// Adds a grant and records its grantor and catalog version from `by`. Returns `false` if the
+    /// grant already existed. Fails if the grantee does not exist or the privilege does not apply
+    /// to the object.
     pub fn grant(&mut self, grant: Grant, by: GrantedBy) -> SqlResult<bool> {
         if self.get(grant.grantee).is_none() {
             return Err(undefined_id(grant.grantee));
@@ -519,7 +521,8 @@ impl Users {
         });
     }
 
-    /// Grants the default privileges that match `scope` on a newly created object.
+    /// Grants the privileges that `ALTER DEFAULT PRIVILEGES` configured for `scope` on the newly
+    /// created `object`. `schema_version` is the catalog version to record in the grants.
     pub(super) fn apply_default_acls(
         &mut self,
         scope: DefaultAcl,

@@ -70,8 +70,9 @@ pub enum JoinPlan {
     Propose(Vec<RingEntry>),
 }
 
-/// Plans the join of one instance. Errors are permanent and should be returned to the joining
-/// instance.
+/// Returns the ring entries that add a joining instance to the cluster, or its ID if it is already
+/// a member. `at` is the current wall-clock time. Errors are permanent and should be returned to
+/// the joining instance.
 pub fn plan_join(state: &RingState, request: &JoinRequest, at: Wall) -> SqlResult<JoinPlan> {
     if let Some(existing) = state.instances.values().find(|i| i.uuid == request.uuid) {
         if existing.is_member() {
@@ -271,7 +272,9 @@ fn replace_retired_replicaset(
     }
 }
 
-/// Returns the replica set of the replaced instance if it has another member and is in `tier`.
+/// Returns the replica set of `old`, the instance being replaced, so that its replacement can join
+/// the same one. Returns `None` if no instance is replaced, or if that replica set has no other
+/// member or is not in `tier`.
 fn surviving_replicaset<'a>(
     state: &'a RingState,
     tier: &Tier,
@@ -321,8 +324,9 @@ fn new_replicaset_name(state: &RingState, tier: &Tier) -> String {
     first_unused_name(&tier.name, &taken)
 }
 
-/// Returns the requested instance name, or fails if a remaining member already has it. Without a
-/// request, returns `<replica set>_<n>` with the lowest unused `n`.
+/// Chooses the name of a joining instance. Returns `requested`, or fails if a member other than
+/// `old`, the instance being replaced, has that name. If no name is requested, returns
+/// `<replicaset>_<n>` with the lowest unused `n`.
 fn instance_name(
     state: &RingState,
     requested: Option<&str>,

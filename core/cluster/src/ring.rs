@@ -312,8 +312,9 @@ impl RingState {
         Ok(Applied::Done)
     }
 
-    /// Assigns the buckets `first..=last` to `owner`, and merges adjacent ranges that have the same
-    /// owner.
+    /// Records in the bucket map that the replica set `owner` owns the default tier's buckets
+    /// `first..=last`, and merges adjacent ranges that have the same owner. The range `0..=0`
+    /// denotes the bucket of the global tables. Fails with 40001 if the range is invalid.
     fn set_bucket_owner(&mut self, first: u16, last: u16, owner: GroupId) -> ApplyOutcome {
         self.replicaset_mut(owner)?;
         if (first, last) == (BucketId::GLOBAL.0, BucketId::GLOBAL.0) {
@@ -604,8 +605,9 @@ impl RingState {
         Ok(Applied::Ddl(ticket))
     }
 
-    /// Resolves a request and makes it the pending schema change. The change finishes immediately
-    /// if it is a no-op or affects only the catalog.
+    /// Resolves a DDL request with the privileges of `requester` and makes it the pending schema
+    /// change. `ticket` is the request's log index, under which the result is recorded. The change
+    /// finishes immediately if it is a no-op or affects only the catalog.
     fn start_ddl(
         &mut self,
         ticket: LogIndex,
@@ -690,8 +692,10 @@ impl RingState {
         Ok(Applied::Done)
     }
 
-    /// Aborts the pending schema change. The schema version advances, so that shards that already
-    /// applied the change are resynchronized with the full schema.
+    /// Aborts the pending schema change, which must have this `version`, and records `error` as its
+    /// result. The schema version advances, so that shards that already applied the change are
+    /// resynchronized with the full schema. Fails with 40001 if the change may already have deleted
+    /// rows.
     fn ddl_abort(&mut self, version: CatalogVersion, error: &SqlError) -> ApplyOutcome {
         let can_abort = self.ddl.pending.as_ref().is_none_or(PendingDdl::can_abort);
         if !can_abort {

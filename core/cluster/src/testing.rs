@@ -51,7 +51,8 @@ pub fn endpoints(k: u64) -> Endpoints {
     Endpoints { peer: format!("h{k}:3301"), pg: format!("h{k}:4327"), http: format!("h{k}:5327") }
 }
 
-/// Returns the state of a newly bootstrapped cluster with one instance.
+/// Returns the state of a newly bootstrapped cluster with replication factor `factor` and one
+/// instance, whose failure domain is `domain`.
 pub fn cluster(factor: u8, domain: &str) -> RingState {
     let mut state = RingState::new();
     apply(&mut state, bootstrap(factor, domain)).expect("the fixture is valid");
@@ -105,7 +106,8 @@ pub fn set_online(state: &mut RingState, id: InstanceId) {
     apply(state, entry).expect("the fixture is valid");
 }
 
-/// Prepares a schema change and commits it if it is left pending.
+/// Runs a DDL request to completion: applies its ring entry and, if the change then waits for the
+/// shards, commits it.
 pub fn run(state: &mut RingState, request: DdlRequest) -> SqlResult<()> {
     prepare(state, request)?;
     if state.ddl.pending.is_some() {

@@ -36,7 +36,8 @@ struct OuterRow<'p> {
     reserved_bytes: usize,
 }
 
-/// Returns the longest prefix of the sort columns that comes from the left side of a join.
+/// Returns the leading sort `columns` that belong to the left input of a join, which supplies the
+/// first `left_width` columns of a joined row.
 pub fn leading_left_columns(
     columns: &[(usize, KeyOrder)],
     left_width: usize,
@@ -45,7 +46,8 @@ pub fn leading_left_columns(
     &columns[..end.unwrap_or(columns.len())]
 }
 
-/// Returns the statement parameters with the correlated `arguments` evaluated over the outer `row`.
+/// Returns the parameter values for one run of a correlated subplan: a copy of the statement's
+/// parameters in which each of the `arguments` is set to its value for the outer `row`.
 pub fn bind_arguments(
     arguments: &[CorrelatedParam],
     row: &Row,

@@ -170,8 +170,9 @@ impl Default for OrderRestorer {
 }
 
 impl OrderRestorer {
-    /// Adds the rows from `from` that `pick` accepts. `pick` must return each row's sequence number
-    /// as its key.
+    /// Drains the output of another sort, `from`, into this one. `pick` returns each row with its
+    /// input sequence number as the sort key, or `None` to drop the row. Ready once `from` is
+    /// exhausted.
     pub fn poll_extend(
         &mut self,
         from: &mut SortedRows,

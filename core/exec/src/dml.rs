@@ -108,7 +108,8 @@ impl<'p> DmlExec<'p> {
         }))
     }
 
-    /// Consumes the source and applies the per-row part of the statement.
+    /// Reads the statement's input rows and records the insert, update or delete for each in the
+    /// write set. RETURNING rows go to `sink`. Ready once the input is exhausted.
     fn consume_source(
         &mut self,
         context: &ExecContext<'_>,
@@ -145,8 +146,9 @@ impl<'p> DmlExec<'p> {
     }
 }
 
-/// Inserts a row and emits its RETURNING row. Returns whether a row was inserted, or updated by ON
-/// CONFLICT.
+/// Inserts `row` into the write set `changes`, or applies the ON CONFLICT action, and sends the
+/// RETURNING row to `sink`. Returns whether a row was inserted or updated, and so counts as
+/// affected.
 fn insert_row(
     plan: &Insert,
     row: Row,
@@ -191,8 +193,9 @@ fn insert_or_resolve(
     }
 }
 
-/// Returns the row that conflicts with a new row. The ON CONFLICT arbiter is checked before the
-/// other unique keys.
+/// Returns the existing row that has the same primary or unique key as `row`, which is about to be
+/// inserted at `location`, or `None` if there is none. The index that ON CONFLICT names is checked
+/// before the other unique keys.
 fn conflict(
     plan: &Insert,
     location: &RowLocation,
@@ -249,7 +252,8 @@ fn update_conflicting(
     Ok(Some(new))
 }
 
-/// Returns the first `width` columns of `row` with the SET assignments applied.
+/// Returns the new version of a table row after an UPDATE's SET `assignments`. `row` is the input
+/// that they are evaluated over, whose first `width` columns are the old table row.
 fn apply_assignments(
     row: &Row,
     width: usize,
@@ -286,8 +290,8 @@ fn preserves_keys(plan: &Update) -> bool {
     !table.primary_key.iter().any(|key| is_assigned(*key)) && !keys.any(is_assigned)
 }
 
-/// Updates a row in place, for an UPDATE that preserves all keys. Returns false if the statement
-/// has already changed the row.
+/// Applies an UPDATE that changes no primary or unique key to one row, and sends its RETURNING row
+/// to `sink`. Returns false, without updating, if the statement has already changed the row.
 fn update_in_place(
     plan: &Update,
     row: Row,
@@ -312,8 +316,9 @@ fn update_in_place(
     Ok(true)
 }
 
-/// Removes a row and queues its new version for reinsertion. Returns false if the statement has
-/// already changed the row, so that a row that FROM matches several times is updated once.
+/// Deletes a row that an UPDATE affects, and queues its new version in `updates` for reinsertion.
+/// Returns false if the statement has already changed the row, so that a row that FROM matches
+/// several times is updated once.
 fn remove_for_update(
     plan: &Update,
     row: Row,
@@ -355,8 +360,8 @@ fn reinsert_all(
     Poll::Ready(Ok(()))
 }
 
-/// Emits the RETURNING rows after all updated rows have been reinserted. `done` counts the rows
-/// emitted so far.
+/// Sends the RETURNING row of each of the `updates` to `sink`, once all updated rows have been
+/// reinserted. `done` counts the rows sent so far, so that the call can resume after `Pending`.
 fn send_all_returning(
     plan: &Update,
     updates: &[PendingUpdate],
@@ -379,8 +384,9 @@ fn send_all_returning(
     Poll::Ready(Ok(()))
 }
 
-/// Returns the source row with the table's columns replaced by `new`, or an empty row if RETURNING
-/// does not need it.
+/// Returns the row over which an UPDATE evaluates RETURNING: the updated table row `new`, followed
+/// by the remaining columns of the input `row`, such as those of FROM. Returns an empty row unless
+/// `needed` is set.
 fn returning_input(needed: bool, row: &Row, new: &Row) -> Row {
     if !needed {
         return Row::new();
@@ -409,8 +415,8 @@ fn reinsert(
     changes.put(location.clone(), new, context)
 }
 
-/// Deletes a row and emits its RETURNING row. Returns false if the statement has already changed
-/// the row.
+/// Records the deletion of a row in `changes` and sends its RETURNING row to `sink`. Returns
+/// whether the row counts as deleted, which is false if the statement has already changed it.
 fn delete_row(
     plan: &Delete,
     row: Row,

@@ -23,7 +23,9 @@ pub struct DmlFinisher<'p> {
 }
 
 impl<'p> DmlFinisher<'p> {
-    /// Starts the final phase. `changes` holds the statement's write sets, one per table.
+    /// Prepares to check a statement's foreign keys and collect its writes. `references` holds the
+    /// foreign keys to enforce, if any, `changes` holds one write set per modified table, and
+    /// `modes` determines which checks are deferred until commit.
     pub fn new(
         references: Option<&'p Arc<ForeignKeyPlan>>,
         mut changes: Vec<WriteSet<'p>>,
@@ -33,7 +35,8 @@ impl<'p> DmlFinisher<'p> {
         DmlFinisher { enforcer, deferred_checks: Vec::new(), changes, writes: Vec::new() }
     }
 
-    /// Frees up to `count` buffered rows. Returns false once none are left.
+    /// Frees about `count` buffered row changes, so that an ended statement can be dropped
+    /// gradually without stalling the event loop. Returns false once none are left.
     pub fn free(&mut self, count: usize) -> bool {
         let has_writes = !self.writes.is_empty();
         self.writes.truncate(self.writes.len().saturating_sub(count));
@@ -47,8 +50,8 @@ impl<'p> DmlFinisher<'p> {
         std::mem::take(&mut self.deferred_checks)
     }
 
-    /// Runs the final phase and returns the statement's outcome, or `Pending` if the slice runs out
-    /// first.
+    /// Enforces the statement's foreign keys, then returns the writes to commit together with the
+    /// command `tag`. Returns `Pending` if the time slice runs out first.
     pub fn advance(
         &mut self,
         tag: CommandTag,

@@ -52,7 +52,8 @@ impl KeyComparator {
         KeyComparator { columns: keys.iter().map(|key| (key.expr.ty(), key.order())).collect() }
     }
 
-    /// Appends ascending keys of the given types.
+    /// Returns the comparator extended with one ascending sort key for each of `types`, which break
+    /// ties among the existing keys.
     #[must_use]
     pub fn then(mut self, types: impl Iterator<Item = SqlType>) -> KeyComparator {
         self.columns.extend(types.map(|ty| (ty, KeyOrder::ASCENDING)));
@@ -103,7 +104,8 @@ impl SortSpec {
         keys.map(|(key, _)| key)
     }
 
-    /// Reconstructs the keys and row from the values that [`SortSpec::write_row`] wrote.
+    /// Splits `values`, a record read back from a run on disk, into the sort keys and the original
+    /// row. The record holds the row followed by the keys that are not among its columns.
     fn restore_row(&self, mut values: Row) -> KeyedRow {
         let others = self.columns.iter().filter(|column| column.is_none()).count();
         let mut others = values.split_off(values.len().saturating_sub(others)).into_iter();
@@ -257,8 +259,8 @@ impl Sorter {
         }))
     }
 
-    /// Adds the rows from another sort. `pick` returns each row with its new keys, or `None` to
-    /// drop it.
+    /// Drains the output of another sort, `from`, into this sorter. `pick` returns each row with
+    /// its new sort keys, or `None` to drop the row. Ready once `from` is exhausted.
     pub fn poll_extend(
         &mut self,
         from: &mut SortedRows,
@@ -285,7 +287,8 @@ impl Sorter {
         }
     }
 
-    /// Spills the remaining rows and merges runs until at most `fan_in` are left.
+    /// Writes the rows still in memory to disk as a sorted run, then merges runs until at most
+    /// `fan_in` remain, so that the final merge can read all of them at once.
     fn poll_reduce_runs(
         &mut self,
         fan_in: usize,

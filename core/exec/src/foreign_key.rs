@@ -141,7 +141,8 @@ pub struct FkEnforcer<'p> {
 }
 
 impl FkEnforcer<'_> {
-    /// Frees up to `count` buffered rows. Returns false once none are left.
+    /// Frees about `count` buffered row changes, so that an ended statement can be dropped
+    /// gradually without stalling the event loop. Returns false once none are left.
     pub fn free(&mut self, count: usize) -> bool {
         let has_writes = !self.writes.is_empty();
         self.writes.truncate(self.writes.len().saturating_sub(count));
@@ -177,8 +178,9 @@ struct ChildSearch<'p> {
 }
 
 impl<'p> FkEnforcer<'p> {
-    /// Starts enforcement. Takes ownership of the write sets in `all` whose tables appear in
-    /// `plan`.
+    /// Prepares to enforce the foreign keys in `plan` on a statement's changes. `all` holds the
+    /// statement's write sets, and those whose tables appear in `plan` are moved out of it. `modes`
+    /// determines which checks are deferred until commit.
     pub fn new(
         plan: &'p Arc<ForeignKeyPlan>,
         all: &mut Vec<WriteSet<'p>>,
@@ -239,8 +241,10 @@ impl<'p> FkEnforcer<'p> {
         std::mem::take(&mut self.deferred_checks)
     }
 
-    /// Handles a violation of foreign key `at`. Returns `error`, unless the check is deferred until
-    /// commit or the statement will be restarted with missing remote rows.
+    /// Handles the child row at `location` violating the foreign key at index `at` in the plan.
+    /// Fails with `error`, unless the check is deferred until commit or the statement will be
+    /// restarted after fetching remote rows. `lost_parent` is true if the parent was removed, and
+    /// false if the child was written without one.
     fn fail_or_defer(
         &mut self,
         at: usize,
@@ -266,8 +270,9 @@ impl<'p> FkEnforcer<'p> {
         Ok(())
     }
 
-    /// Returns the statement's outcome with the writes to all involved tables, or `Pending` if the
-    /// slice runs out first.
+    /// Returns the writes to commit for all tables in the foreign key plan, including those of
+    /// referential actions, together with the command `tag`. Returns `Pending` if the time slice
+    /// runs out first.
     pub fn finish(&mut self, tag: CommandTag, context: &ExecContext<'_>) -> Poll<ExecOutcome> {
         while let Some(changes) = self.changes.last_mut() {
             let outcome = ready!(changes.finish(tag, context.slice));
@@ -316,8 +321,9 @@ impl<'p> FkEnforcer<'p> {
         self.check_as_parent(table, &stored, successor.as_ref())
     }
 
-    /// Checks that a written row has a parent for each foreign key whose value is new. `before` is
-    /// the row's previous version.
+    /// Checks that `row`, written at `location` in the table at index `table` in the plan, has a
+    /// parent for each foreign key whose value is new. `before` is the row's previous version, or
+    /// `None` for an inserted row.
     fn check_as_child(
         &mut self,
         table: usize,
@@ -347,8 +353,9 @@ impl<'p> FkEnforcer<'p> {
         Ok(())
     }
 
-    /// Records the referenced keys that a parent `row` has lost. `new_values` is its new version,
-    /// or `None` if it was deleted.
+    /// Records the referenced key values that an update or delete of the parent `row` removes, so
+    /// that its children are searched for later. `table` is the index of the parent table in the
+    /// plan, and `new_values` is the row's new version, or `None` if it was deleted.
     fn check_as_parent(
         &mut self,
         table: usize,
@@ -370,7 +377,8 @@ impl<'p> FkEnforcer<'p> {
         Ok(())
     }
 
-    /// Returns whether a child with these key values satisfies the foreign key.
+    /// Returns whether a child row whose referencing columns hold `values` satisfies the foreign
+    /// key `key`, taking the statement's own writes to the parent table into account.
     fn has_parent(
         &self,
         key: &FkConstraint,
@@ -392,8 +400,9 @@ impl<'p> FkEnforcer<'p> {
         violation::no_parent(child, parent, &key.name, &key.columns, row)
     }
 
-    /// Applies the referential action to children in the write set whose parent key was removed,
-    /// then starts searching the snapshot for other children.
+    /// Starts searching the snapshot for the children of removed parent keys, for the foreign key
+    /// at index `at` in the plan. Children that the statement itself wrote get their ON DELETE or
+    /// ON UPDATE action immediately.
     fn begin_search(&mut self, at: usize, context: &ExecContext<'_>) -> SqlResult<()> {
         let key = &self.plan.keys[at];
         let removed = std::mem::take(&mut self.keys[at].removed);
@@ -416,7 +425,8 @@ impl<'p> FkEnforcer<'p> {
         Ok(())
     }
 
-    /// Returns whether the child `row` references the key whose encoding is `bytes`.
+    /// Returns whether the child `row` references, through the foreign key `key`, the parent key
+    /// whose encoding is `bytes`.
     fn refers(&self, key: &FkConstraint, row: &Row, bytes: &[u8]) -> SqlResult<bool> {
         let values = key_values(row, &key.columns);
         let own = encode_key(&self.changes[key.child], &key.columns, &values)?;
@@ -477,8 +487,8 @@ impl<'p> FkEnforcer<'p> {
         Ok(Poll::Ready(()))
     }
 
-    /// Applies the ON DELETE or ON UPDATE action of foreign key `at` to a child whose parent key
-    /// was removed.
+    /// Applies the ON DELETE or ON UPDATE action of the foreign key at index `at` in the plan to
+    /// the child `row` at `location`. `removed` is the parent key that was deleted or changed.
     fn apply_action(
         &mut self,
         at: usize,
@@ -536,7 +546,9 @@ impl<'p> FkEnforcer<'p> {
         Ok(())
     }
 
-    /// Reports a violation if the child at `location` still exists and has no parent.
+    /// Rechecks the child row at `location` against the foreign key at index `at` in the plan. If
+    /// the row still exists and has no parent, fails with 23503 or defers the check until commit.
+    /// `lost_parent` selects the error message for a removed parent.
     fn check_child(
         &mut self,
         at: usize,
@@ -595,8 +607,8 @@ fn key_values(row: &Row, columns: &[ColumnIndex]) -> Vec<Datum> {
     columns.iter().map(|column| row[usize::from(*column)].clone()).collect()
 }
 
-/// Encodes key values so that equal parent and child keys have equal bytes. Returns `None` if any
-/// value is NULL.
+/// Encodes `values`, which belong to `columns` of the table that `changes` writes to, so that equal
+/// parent and child keys have equal bytes. Returns `None` if any value is NULL.
 fn encode_key(
     changes: &WriteSet<'_>,
     columns: &[ColumnIndex],
@@ -611,8 +623,9 @@ fn encode_key(
     Ok(Some(bytes))
 }
 
-/// Coerces parent key values to the types of the child's columns. Returns `Err` if no child can
-/// hold them.
+/// Coerces the key `values` of a parent row to the types of the referencing `columns` of `child`.
+/// Returns `Err` if a value is NULL or out of range for its column, so that no child row can
+/// reference the key.
 fn coerce_to_child(
     values: &[Datum],
     columns: &[ColumnIndex],

@@ -19,7 +19,7 @@ pub struct KeyTable {
     entries: Entries<usize>,
 }
 
-/// Like [`KeyTable`], for 64-bit keys.
+/// A hash table that assigns the ids 0, 1, 2, … to 64-bit keys (codes) in insertion order.
 #[derive(Default)]
 pub struct CodeTable {
     /// The hash table entries. They do not store the 64-bit keys, because the hash function is
@@ -121,7 +121,7 @@ impl CodeTable {
         self.entries.memory_bytes()
     }
 
-    /// Returns the id of a code, assigning the next id if the code is new.
+    /// Returns the id of the 64-bit key `code`, assigning the next id if the key is new.
     #[inline]
     pub fn insert(&mut self, code: u64) -> usize {
         // Both steps are invertible, so distinct codes have distinct hashes.
@@ -142,7 +142,8 @@ impl<T> Entries<T> {
         self.all.len() * (size_of::<Entry<T>>() + size_of::<u32>())
     }
 
-    /// Returns the first entry in the slot for `hash`.
+    /// Returns the id of the first entry in the hash chain for `hash`, or [`NONE`] if the chain is
+    /// empty.
     #[inline]
     fn first(&self, hash: u64) -> u32 {
         self.slots.get(self.slot(hash)).copied().unwrap_or(NONE)
@@ -196,7 +197,7 @@ impl<T> Entries<T> {
         }
     }
 
-    /// Prepends an entry to the chain of its slot.
+    /// Inserts the entry with id `number` at the head of the hash chain that its hash selects.
     fn link(&mut self, number: u32) {
         let slot = self.slot(self.all[number as usize].hash);
         self.all[number as usize].next = std::mem::replace(&mut self.slots[slot], number);

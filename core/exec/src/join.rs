@@ -36,7 +36,8 @@ impl<'p> ProbeInput<'p> {
         ProbeInput { operator: open(plan), pending: VecDeque::new() }
     }
 
-    /// Ensures that `matcher` has a current left row. Returns false if the left input is exhausted.
+    /// Passes the next left input row to `matcher`, unless it is still joining the previous one.
+    /// Returns true if `matcher` has a row to join, and false if the left input is exhausted.
     fn feed(
         &mut self,
         matcher: &mut JoinMatcher<'_>,
@@ -54,8 +55,9 @@ impl<'p> ProbeInput<'p> {
         Poll::Ready(Ok(true))
     }
 
-    /// Forwards [`Operator::push_top_n`] for the leading sort columns that come from the left
-    /// input.
+    /// Tells the left input that only the first `wanted` joined rows in the order of `columns` are
+    /// needed, passing on the leading sort columns that it supplies. Returns how many of them the
+    /// input can use to skip rows. None are passed on for a full join, whose result would change.
     fn push_top_n(
         &mut self,
         matcher: &JoinMatcher<'_>,
@@ -192,7 +194,9 @@ impl<'p> HashJoinExec<'p> {
         Poll::Ready(Ok(()))
     }
 
-    /// Feeds the remaining left rows to the sort-merge fallback and returns its next batch.
+    /// Returns the next batch of a hash join that has fallen back to sort-merge, or `None` at the
+    /// end. First feeds all remaining rows of `left` to `sort_merge`, and sets `left_done` once
+    /// that is complete.
     fn next_sort_merge(
         sort_merge: &mut SortMergeJoin<'_>,
         left: &mut ProbeInput<'_>,
@@ -211,8 +215,9 @@ impl<'p> HashJoinExec<'p> {
 }
 
 impl HashJoinExec<'_> {
-    /// Looks up the key of the current left row. If the keys are plain columns, also looks up the
-    /// rest of the left batch, because batched probes are faster.
+    /// Looks up the current left row's join key in the hash table and queues the result in
+    /// `next_key_ids`. If the keys are plain columns, does the same for the rest of the left batch,
+    /// because batched probes are faster.
     fn probe_keys(&mut self, context: &ExecContext<'_>) -> SqlResult<()> {
         let exprs = &self.plan.left_keys;
         let are_columns = exprs.iter().all(|expr| matches!(expr, Expr::Column { .. }));

@@ -24,8 +24,9 @@ pub enum KeyCoercion {
     Null,
 }
 
-/// Coerces a value to key type `ty`. Integers are converted between widths, and other values are
-/// unchanged.
+/// Converts `value` to the type `ty` of the key column that it is compared with, or reports that it
+/// is NULL or outside the type's range. Only integers are converted, between widths. Other values
+/// are returned unchanged.
 pub fn coerce_key(value: Datum, ty: SqlType) -> KeyCoercion {
     let number = match value {
         Datum::Null => return KeyCoercion::Null,
@@ -65,8 +66,9 @@ pub fn check_length(key: &[u8]) -> SqlResult<()> {
     Err(SqlError::new(SqlState::ProgramLimitExceeded, message))
 }
 
-/// Returns the bucket of a row. `value` supplies its distribution columns, and `count` the tier's
-/// number of buckets.
+/// Returns the bucket that stores a row of `table`. `value` returns the row's value for a given
+/// column, and `count` returns the number of buckets in the table's tier. Neither is called for a
+/// global table.
 pub fn bucket<'v>(
     table: &TableDef,
     count: impl FnOnce() -> u16,
@@ -116,8 +118,9 @@ pub struct ValueBound {
     pub inclusive: bool,
 }
 
-/// Returns the range of keys that start with `prefix` and whose next column, of type `ty`, is
-/// non-NULL and within the bounds. Returns `None` if the range is empty.
+/// Returns the range of encoded keys that start with `prefix` and whose next column is non-NULL and
+/// between `lower` and `upper`. That column has type `ty` and is sorted in `order`. A bound of
+/// `None` is unlimited. Returns `None` if the range is empty.
 pub fn bounded_range(
     prefix: &[u8],
     ty: SqlType,
@@ -184,7 +187,8 @@ pub fn hash_key(ty: SqlType, value: &Datum, out: &mut Vec<u8>) -> SqlResult<bool
     Ok(true)
 }
 
-/// Appends the grouping key of a value to `out`. Like [`hash_key`], except that NULL equals NULL.
+/// Appends an encoding of `value`, which has type `ty`, to `out` for GROUP BY or DISTINCT. Equal
+/// values have equal encodings, across integer widths and across text types, and NULL equals NULL.
 pub fn group_key(ty: SqlType, value: &Datum, out: &mut Vec<u8>) -> SqlResult<()> {
     if !hash_key(ty, value, out)? {
         memcomparable::encode(ty, &Datum::Null, KeyOrder::ASCENDING, out)?;
@@ -198,7 +202,8 @@ mod tests {
     use proptest::prelude::*;
 
     proptest! {
-        /// A range contains exactly the keys of the values within its bounds.
+        /// Checks that the key range built from a pair of bounds contains exactly the keys of the
+        /// values within those bounds.
         #[test]
         fn range_contains_exactly_the_bounded_values(
             value in any::<i8>(), low in prop::option::of((any::<i64>(), any::<bool>())),

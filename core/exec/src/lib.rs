@@ -412,7 +412,9 @@ impl<'p> Execution<'p> {
         finisher.advance(tag, &context)
     }
 
-    /// Runs the main statement, excluding the final phase that [`DmlFinisher`] performs.
+    /// Runs the main query or DML statement, sending its result rows to `sink`, and returns its
+    /// command tag, or `Pending` if it must yield. Foreign keys are checked afterward, by
+    /// [`DmlFinisher`].
     fn work(
         &mut self,
         reader: &dyn Reader,
@@ -479,8 +481,9 @@ impl<'p> Execution<'p> {
         Poll::Ready(Ok(tag))
     }
 
-    /// Runs the subqueries that precede the main statement, or those that follow it if `after_main`
-    /// is set.
+    /// Runs the statement's subqueries and CTEs and stores their results: the ones that must run
+    /// after the main statement if `after_main` is set, and otherwise the ones that run before it.
+    /// Returns `Pending` if it must yield.
     fn run_subqueries(
         &mut self,
         after_main: bool,
@@ -586,8 +589,9 @@ fn send_rows(
     Poll::Ready(Ok(()))
 }
 
-/// Returns the next batch from the root operator and counts it against the slice, because rows that
-/// an operator buffered are returned without any scan work.
+/// Returns the next batch of rows from the root operator of a plan, or `None` at the end. The rows
+/// are charged to the time slice, because an operator returns buffered rows without doing any scan
+/// work that would be charged.
 fn next_batch(
     operator: &mut ExecNode<'_>,
     context: &ExecContext<'_>,
@@ -600,7 +604,8 @@ fn next_batch(
     Poll::Ready(Ok(batch))
 }
 
-/// Runs a statement to completion without yielding.
+/// Runs a statement to completion without yielding. Sends its result rows to `sink`, and returns
+/// its command tag and the writes to commit.
 ///
 /// # Errors
 /// Any error from [`Execution::new`] or [`Execution::advance`].

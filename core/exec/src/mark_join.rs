@@ -122,7 +122,8 @@ impl<'p> MarkJoinExec<'p> {
             .ok_or_else(|| SqlError::internal("mark join has no current row"))
     }
 
-    /// Runs the subquery, binding any correlated parameters from the next input row.
+    /// Runs the subquery for the next input row, from which any correlated parameters are bound,
+    /// and returns its result. After `Pending`, the next call resumes the same execution.
     fn run_subquery(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<MarkResult>> {
         if self.running.is_none() {
             let arguments = &self.plan.arguments;
@@ -251,8 +252,9 @@ impl MatchSet {
         Ok(())
     }
 
-    /// Evaluates `IN` with three-valued logic. Returns true if a row equals the keys, NULL if a row
-    /// could equal them depending on NULLs on either side, and false otherwise.
+    /// Evaluates `(keys) IN (subquery)` for the outer `row` against this set of subquery rows.
+    /// Returns true if a subquery row equals the values of `keys`, NULL if one could equal them
+    /// depending on NULLs on either side, and false otherwise.
     fn find(&self, keys: &[Expr], row: &Row, context: &ExecContext<'_>) -> SqlResult<Datum> {
         let (values, key) = eval_keys(keys, row, context)?;
         let maybe = match key {
@@ -274,7 +276,8 @@ impl MatchSet {
         Ok(if maybe { Datum::Null } else { Datum::Bool(false) })
     }
 
-    /// Returns whether the rows are equal in every column where neither is NULL.
+    /// Returns whether rows `a` and `b` are equal in every column where neither is NULL, so that
+    /// comparing them yields true or NULL rather than false.
     fn may_equal(&self, a: &Row, b: &Row) -> bool {
         let mut columns = self.types.iter().zip(a.iter().zip(b));
         columns.all(|(ty, (a, b))| a.is_null() || b.is_null() || compare::equal(*ty, a, b))

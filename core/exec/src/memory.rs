@@ -90,7 +90,8 @@ impl OutputReservation {
         self.count += count;
     }
 
-    /// Releases the memory of `count` items, assuming that they are of average size.
+    /// Returns the share of `count` emitted rows or groups to the statement's `memory` account,
+    /// assuming that they are of average size.
     pub fn release(&mut self, count: usize, memory: &Memory) {
         let bytes = if count < self.count { self.bytes / self.count * count } else { self.bytes };
         self.bytes -= bytes;
@@ -142,9 +143,9 @@ impl Memory {
             || (held > 0 && basalt_runtime::buggify!("exec: memory is short"))
     }
 
-    /// Runs `reserve` with the limits lifted if spilling is enabled. The caller must check
-    /// [`Memory::should_spill`] soon afterward and spill if necessary. Without spilling, the limits
-    /// still apply.
+    /// Runs `reserve` and returns its result. If spilling is enabled, its reservations may exceed
+    /// the memory limits, so the caller must check [`Memory::should_spill`] soon afterward and
+    /// spill if necessary.
     pub fn overcommit<T>(&self, reserve: impl FnOnce() -> T) -> T {
         let before = self.overcommits.replace(self.spill.is_some());
         let held = reserve();
@@ -152,7 +153,8 @@ impl Memory {
         held
     }
 
-    /// Runs `work` and adjusts `held` by the net number of bytes that it reserved.
+    /// Runs `work` and returns its result. Adjusts `held`, an operator's count of its own reserved
+    /// bytes, by the net number of bytes that `work` reserved.
     pub fn track<T>(&self, held: &mut usize, work: impl FnOnce() -> T) -> T {
         let before = self.used();
         let done = work();
@@ -166,7 +168,8 @@ impl Memory {
         self.waits_for_disk.set(true);
     }
 
-    /// Returns and clears the flag set by [`Memory::wait_for_disk`].
+    /// Returns whether the statement has blocked on temporary file I/O since the last call, and
+    /// resets that flag.
     pub fn take_disk_wait(&self) -> bool {
         self.waits_for_disk.take()
     }
@@ -195,7 +198,8 @@ impl Memory {
         self.reserve(row_bytes(row))
     }
 
-    /// Reserves memory for a map entry with this key.
+    /// Reserves memory for a map entry: the length of its encoded `key` plus a fixed overhead.
+    /// Fails with 53200 if that exceeds a memory limit.
     pub fn reserve_key(&self, key: &[u8]) -> SqlResult<()> {
         self.reserve(ROW_BYTES + key.len())
     }

@@ -7,8 +7,9 @@ use super::ExecContext;
 use super::operator::{Row, eval_exprs};
 use crate::write_set::{RowLocation, WriteSet};
 
-/// Applies the first matching WHEN clause to a source row. Returns whether a row was inserted,
-/// updated or deleted.
+/// Applies the first matching WHEN clause of a MERGE to `row`, a source row joined with its target
+/// row, and buffers the modification in `changes`. Returns whether a row was inserted, updated or
+/// deleted.
 pub(super) fn merge_row(
     plan: &Merge,
     row: &Row,
@@ -52,8 +53,9 @@ pub(super) fn merge_row(
     Ok(false)
 }
 
-/// Returns the location and values of the matched target row. Fails with 21000 if the statement has
-/// already changed it.
+/// Extracts the target table's row from the joined MERGE `row`, and returns its location and
+/// values. Fails with 21000 if `changes` shows that the statement has already modified that target
+/// row.
 fn target_row(
     plan: &Merge,
     row: &Row,

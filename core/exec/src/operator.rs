@@ -77,7 +77,9 @@ impl DeferredError {
         self.0.is_some()
     }
 
-    /// Defers `error` if `rows_before` is nonzero, and returns it immediately otherwise.
+    /// Saves `error` for later if `rows_before`, the number of rows already in the current batch,
+    /// is nonzero, so that the batch can be returned first. Otherwise returns the error
+    /// immediately.
     pub fn defer(&mut self, error: SqlError, rows_before: usize) -> SqlResult<()> {
         if rows_before == 0 {
             return Err(error);
@@ -95,17 +97,21 @@ pub struct ExecNode<'p> {
 }
 
 impl ExecNode<'_> {
-    /// Forwards to [`Operator::push_top_n`].
+    /// Tells the operator that its consumer needs only the first `wanted` rows in the sort order
+    /// given by `columns`. Returns the number of leading sort columns by which the operator can
+    /// skip rows, or 0 if it cannot skip any.
     pub fn push_top_n(&mut self, columns: &[(usize, KeyOrder)], wanted: usize) -> usize {
         self.operator.push_top_n(columns, wanted)
     }
 
-    /// Forwards to [`Operator::narrow_range`].
+    /// Allows the operator to skip rows that sort after the top-N cutoff `values`, and also rows
+    /// equal to the cutoff if `excludes_equal` is set.
     pub fn narrow_range(&mut self, values: &[Datum], excludes_equal: bool) {
         self.operator.narrow_range(values, excludes_equal);
     }
 
-    /// Forwards to [`Operator::next`], recording the row count if the statement is instrumented.
+    /// Returns the operator's next batch of rows, `None` at the end, or `Pending` if the statement
+    /// must yield. Under `EXPLAIN ANALYZE`, also records the row count and spilled bytes.
     pub fn next(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<Vec<Row>>>> {
         let Some(instrumentation) = context.instrumentation else {
             return self.operator.next(context);
@@ -401,9 +407,12 @@ impl Operator for ProjectExec<'_> {
     }
 }
 
-/// Collects a batch from `next` until it is exhausted, the batch reaches [`BATCH_BYTES`], or the
-/// slice's step budget runs out. A batch that reaches the byte limit is charged as a full batch,
-/// because large values cost as much as many rows.
+/// Collects a batch of rows from `next` until there are no more, the batch reaches [`BATCH_BYTES`],
+/// or the slice's step budget runs out. An error after the first row ends the batch and is saved in
+/// `deferred_error`.
+///
+/// A batch that reaches the byte limit is charged as a full batch, because large values cost as
+/// much as many rows.
 fn collect_batch(
     context: &ExecContext<'_>,
     deferred_error: &mut DeferredError,

@@ -21,14 +21,15 @@ pub struct KeyBuffer {
 }
 
 impl KeyBuffer {
-    /// Returns the key that [`locate`] wrote last.
+    /// Returns the encoded primary key of the most recent point lookup that used this buffer.
     pub fn key(&self) -> &[u8] {
         &self.bytes
     }
 }
 
-/// Encodes the key of a point plan into `buffer` and returns its bucket. Returns `None` if no row
-/// can match, because a key value is NULL or out of range for its column.
+/// Encodes the primary key of a point lookup into `buffer`, using the statement's `params`, and
+/// returns the row's bucket. `bucket_count` supplies the number of buckets in the table's tier.
+/// Returns `None` if no row can match, because a key value is NULL or out of range for its column.
 pub fn locate(
     plan: &PointPlan,
     params: &[Datum],
@@ -54,7 +55,8 @@ pub fn locate(
     Ok(Some(bucket))
 }
 
-/// Fetches the encoded row of a point plan, or `None` if there is no such row.
+/// Looks up one row by the primary key that `plan` and the statement's `params` specify. Returns
+/// the encoded row, or `None` if there is no such row. `buffer` is scratch space for the key.
 pub fn execute(
     plan: &PointPlan,
     params: &[Datum],
@@ -68,7 +70,8 @@ pub fn execute(
     }
 }
 
-/// Sends the plan's columns of `row` to the sink. Returns the number of rows sent, 0 or 1.
+/// Sends the output columns of the encoded `row` that a point lookup found to `sink`. Returns the
+/// number of rows sent: 1, or 0 if `row` is `None`.
 pub fn send(plan: &PointPlan, row: Option<&[u8]>, sink: &mut dyn RowSink) -> SqlResult<u64> {
     let Some(row) = row else { return Ok(0) };
     sink.stored(RowRef::new(&plan.layout, row)?, &plan.columns)?;
@@ -86,7 +89,9 @@ fn slot_value(slot: &KeySlot, params: &[Datum]) -> SqlResult<KeyCoercion> {
     Ok(coerce_key(value.clone(), slot.ty))
 }
 
-/// Computes the bucket when the distribution columns are not a prefix of the primary key.
+/// Computes the bucket of a point lookup's row when the distribution columns are not a prefix of
+/// the primary key. `params` holds the statement's parameters, and `bucket_count` supplies the
+/// number of buckets in the table's tier.
 fn non_prefix_bucket(
     plan: &PointPlan,
     params: &[Datum],

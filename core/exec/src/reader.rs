@@ -82,7 +82,8 @@ pub trait Reader {
         Ok(self.get(table, bucket, key)?.is_some())
     }
 
-    /// Like [`Reader::get`], but the read is not validated at commit.
+    /// Returns the encoded row with this primary key, or `None` if there is none. The read is not
+    /// validated at commit, so a concurrent write to the row causes no serialization failure.
     fn get_unvalidated(
         &self,
         table: &TableDef,
@@ -131,7 +132,8 @@ pub trait Reader {
     /// concurrent transaction is about to delete or update that row.
     fn note_conflict(&self, _table: &TableDef, _bucket: BucketId, _key: &[u8]) {}
 
-    /// Returns whether passing [`ScanRequest::filter`] saves work.
+    /// Returns whether the reader can use a filter condition in a scan request to omit rows early,
+    /// so that serializing the condition is worthwhile.
     fn supports_filters(&self) -> bool {
         false
     }
@@ -141,8 +143,9 @@ pub trait Reader {
         !self.supports_filters()
     }
 
-    /// Returns the rows that all replica sets produce for a serialized query fragment. Returns
-    /// `None` if they have been requested and the query must yield until they arrive.
+    /// Returns the rows that all replica sets produce for the serialized query `fragment`, whose
+    /// output columns have the given `types`. Returns `None` if the rows have been requested and
+    /// the query must yield until they arrive.
     fn gather(&self, _fragment: &Bytes, _types: &[SqlType]) -> SqlResult<Option<GatheredRows>> {
         Err(SqlError::internal("this reader does not support query fragments"))
     }

@@ -100,9 +100,10 @@ impl<'p> TableScanExec<'p> {
         }
     }
 
-    /// Reads, filters and projects the next batch and returns the result of `consume` on it, or
-    /// `None` at the end. If the filter or `consume` fails, the batch is processed one row at a
-    /// time instead, so that the error is raised only when execution reaches the offending row.
+    /// Reads, filters and projects the next batch and returns the result of calling `consume` on
+    /// it, or `None` at the end of the scan. If the batch cannot be vectorized, or the filter or
+    /// `consume` fails, plain rows are returned instead. These are processed one at a time, so that
+    /// an error is raised only when execution reaches the offending row.
     pub fn next_with<T>(
         &mut self,
         context: &ExecContext<'_>,
@@ -149,8 +150,8 @@ impl<'p> TableScanExec<'p> {
         Poll::Ready(Ok(has_more.then_some(counter.0)))
     }
 
-    /// Fetches the next batch of encoded rows into `found`, without filtering. Returns false at the
-    /// end.
+    /// Passes the next batch of encoded rows from storage to the sink `found`, without applying the
+    /// filter. Returns false at the end of the scan.
     fn fetch<'s>(
         &mut self,
         found: &mut dyn ScanSink<'s>,
@@ -208,7 +209,8 @@ impl<'p> TableScanExec<'p> {
         }
     }
 
-    /// Filters and projects the fetched rows one at a time, until the slice runs out.
+    /// Filters and projects the fetched rows one at a time, and returns the rows that pass the
+    /// filter. Stops early if the time slice runs out.
     fn process_rows(&mut self, context: &ExecContext<'_>) -> SqlResult<Vec<Row>> {
         let locks = context.reader.locks_rows();
         // Lock only the rows that the consumer asks for, because a LIMIT may stop early.
@@ -354,8 +356,9 @@ fn value(expr: &Expr, context: &ExecContext<'_>) -> SqlResult<Datum> {
     expr.eval(&NoRow, &context.eval)
 }
 
-/// Evaluates the keys of an `Access::Get`. An array in place of a scalar column expands to one key
-/// per element.
+/// Evaluates the expressions in `keys` to the primary key values to look up in `table`, with one
+/// list of column values per key. An array in place of a scalar column expands to one key per
+/// element.
 fn key_values(
     table: &TableDef,
     keys: &[Vec<Expr>],
@@ -426,8 +429,9 @@ fn bucket_of(
     key::bucket(table, || context.reader.bucket_count(table), of).map(Some)
 }
 
-/// Evaluates `range` into sorted key ranges over key columns with the given types and orders. The
-/// result is empty if no key can match.
+/// Evaluates the bound expressions in `range` to sorted ranges of encoded keys, each paired with
+/// the key prefix that equality conditions fix. `columns` gives the type and sort order of each key
+/// column. The result is empty if no key can match.
 fn key_ranges(
     columns: &[(SqlType, KeyOrder)],
     range: &RangeExprs,
@@ -598,7 +602,7 @@ impl<'p> SeriesScanExec<'p> {
         Ok(Some((start, stop, step)))
     }
 
-    /// Returns the value after `last`, or `None` on integer overflow.
+    /// Returns the series value that follows `last` by one `step`, or `None` on integer overflow.
     fn after(
         &self,
         last: i64,

@@ -234,8 +234,9 @@ struct KeyMatchState {
 }
 
 impl KeyMatchState {
-    /// Consumes the next sorted row and returns whether it belongs to the result. Right rows never
-    /// do.
+    /// Consumes the next `row` in `key` order, and returns whether it belongs to the result of the
+    /// INTERSECT or EXCEPT given by `kind`. `is_left` identifies the row's input; rows of the right
+    /// input are only counted and never emitted. `all` keeps duplicates.
     fn should_emit(
         &mut self,
         key: Datum,
@@ -274,7 +275,8 @@ impl SortedSetOp {
         }
     }
 
-    /// Drains the in-memory counts into the sort. Ready when more right rows can be added.
+    /// Moves `counts`, the number of right input rows per key, into the sort. Returns `Ready` once
+    /// the map is empty and more right rows can be added.
     fn drain_counts(
         &mut self,
         counts: &mut BTreeMap<Vec<u8>, u64>,

@@ -42,7 +42,7 @@ impl RowSpillFile {
         self.file.bytes()
     }
 
-    /// Flushes the write buffer if it is full. Ready when another row can be added.
+    /// Flushes the write buffer if it is full. Returns `Ready` once another row can be added.
     pub fn poll_ready(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<()>> {
         if self.block.len() < self.block_bytes {
             return Poll::Ready(Ok(()));
@@ -56,7 +56,8 @@ impl RowSpillFile {
         values.for_each(|value| value.write(&mut self.block));
     }
 
-    /// Flushes the write buffer. Ready when all writes have completed and reading can start.
+    /// Flushes the write buffer. Returns `Ready` once all writes have completed and reading can
+    /// start.
     pub fn poll_finish(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<()>> {
         ready!(self.poll_write(context))?;
         track_disk_wait(self.file.poll_written(), context)
@@ -86,7 +87,8 @@ impl RowSpillFile {
     }
 }
 
-/// Converts the result of a disk poll, marking the statement as blocked on I/O if it is pending.
+/// Returns `polled` with any disk error converted to a SQL error. If the operation is still
+/// pending, marks the statement as blocked on I/O.
 fn track_disk_wait<T>(
     polled: Poll<Result<T, DiskError>>,
     context: &ExecContext<'_>,

@@ -160,7 +160,9 @@ impl FkValidator {
         FkValidator { stored, child, child_layout, parent, parent_layout, key }
     }
 
-    /// Validates up to `limit` more rows. Fails with 23503 if one has no parent.
+    /// Checks up to `limit` more rows of the referencing table against the foreign key, starting at
+    /// the scan `position` and advancing it. Fails with 23503 if a row references a missing parent
+    /// row.
     pub fn next(
         &self,
         position: &mut ScanPosition,

@@ -34,7 +34,8 @@ pub fn check(table: &TableDef, constraint: &str, row: &[Datum]) -> SqlError {
         .with_constraint(constraint)
 }
 
-/// Returns the error (23505) for a new row that duplicates an existing row in `columns`.
+/// Returns the error (23505) for a new `row` that violates the unique `constraint` of `table`. The
+/// detail shows the row's values in the key `columns`.
 pub fn unique(
     table: &TableDef,
     constraint: &str,
@@ -48,7 +49,8 @@ pub fn unique(
         .with_constraint(constraint)
 }
 
-/// Returns the error (23505) for existing duplicates that prevent the creation of a unique index.
+/// Returns the error (23505) for existing duplicates that prevent the creation of the unique
+/// `index`. The detail shows the values of `row`, one of the duplicates, in the key `columns`.
 pub fn duplicated(
     table: &TableDef,
     index: &str,
@@ -62,7 +64,8 @@ pub fn duplicated(
         .with_constraint(index)
 }
 
-/// Returns the error (23503) for a child row that references a missing parent.
+/// Returns the error (23503) for a `row` of table `child` whose foreign key `columns` match no row
+/// of table `parent`. `constraint` is the foreign key's name.
 pub fn no_parent(
     child: &TableDef,
     parent: &TableDef,
@@ -114,7 +117,8 @@ pub fn still_referenced(
         .with_constraint(constraint)
 }
 
-/// Returns the error (22003) for a cascaded key that is out of range for the referencing column.
+/// Returns the error (22003) for a cascaded foreign key value that is out of range for the
+/// referencing column, which is at index `column` in `table`.
 pub fn out_of_range(table: &TableDef, column: usize) -> SqlError {
     let ty = table.columns[column].ty.info().sql_name;
     SqlError::new(SqlState::NumericValueOutOfRange, format!("{ty} out of range"))

@@ -108,7 +108,9 @@ impl<'a> WriteSet<'a> {
         self.table
     }
 
-    /// Returns the first changed location after `after`, or the first of all for `None`.
+    /// Returns the location of the next row that the statement has changed, in bucket and key
+    /// order, starting past `after` or from the beginning for `None`. Returns `None` if there are
+    /// no more.
     pub fn next_location(&self, after: Option<&RowLocation>) -> Option<RowLocation> {
         let start = after.map_or(Bound::Unbounded, Bound::Excluded);
         self.rows.range((start, Bound::Unbounded)).next().map(|(location, _)| location.clone())
@@ -253,7 +255,8 @@ impl<'a> WriteSet<'a> {
         self.unique_conflict(location, row, None, context)
     }
 
-    /// Returns the row that conflicts with inserting `row` at `location` on the `arbiter` key only.
+    /// Returns the existing row, if any, that conflicts with inserting `row` at `location`. Only
+    /// `arbiter`, which is the primary key or one unique index, is checked.
     pub fn conflict_in(
         &self,
         arbiter: Arbiter,
@@ -286,8 +289,10 @@ impl<'a> WriteSet<'a> {
         Ok(None)
     }
 
-    /// Like [`WriteSet::unique_conflict`], for the index at position `at` only. A non-unique index
-    /// never conflicts. `except` is the location of the row that `row` replaces.
+    /// Returns an existing row that has the same key as `row` in the table's index at position
+    /// `at`, or `None` if there is none or the index is not unique. For an update, `except` is the
+    /// location of the replaced row, which is ignored, and `before` holds its old values, so that
+    /// the snapshot is not searched for an unchanged key.
     fn conflict_in_index(
         &self,
         at: usize,
@@ -338,8 +343,9 @@ impl<'a> WriteSet<'a> {
         }))
     }
 
-    /// Searches the snapshot for a row with this key in a unique index. Rows that the statement has
-    /// changed are skipped, because their new keys are in `uniques`.
+    /// Searches the snapshot for a row with the encoded `key` in the unique `index`, which is at
+    /// position `at` among the table's indexes. Ignores the row at `except`, and rows that the
+    /// statement has changed, whose new keys are checked separately.
     fn probe(
         &self,
         at: usize,
@@ -372,8 +378,9 @@ impl<'a> WriteSet<'a> {
         Ok(None)
     }
 
-    /// Converts the changes to writes and returns the statement's outcome, or `Pending` if the
-    /// slice runs out first. The write set must not be modified after the first call.
+    /// Converts the buffered changes to storage writes and returns them with the command `tag` as
+    /// the statement's outcome. Returns `Pending` if the time `slice` runs out first. The write set
+    /// must not be modified after the first call.
     pub fn finish(&mut self, tag: CommandTag, slice: &Slice) -> Poll<ExecOutcome> {
         if self.writes.is_empty() {
             self.writes.reserve_exact(self.rows.len());
@@ -440,8 +447,9 @@ impl<'a> WriteSet<'a> {
         Ok(())
     }
 
-    /// Returns the unique violation (23505) for a conflict of `row`, and reports the conflicting
-    /// row to the reader.
+    /// Returns the unique violation (23505) for a new `row` that collides with the existing row in
+    /// `conflict`. Also reports the existing row to the reader, because the failure is not final if
+    /// a concurrent transaction is about to change that row.
     pub fn unique_violation(
         &self,
         conflict: &Conflict,

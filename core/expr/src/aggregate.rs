@@ -863,7 +863,7 @@ impl Accumulator {
         Ok(())
     }
 
-    /// Folds `value` into the running value.
+    /// Updates the aggregate's running result, such as a sum or minimum, with one more `value`.
     fn combine(&mut self, value: &Datum) -> SqlResult<()> {
         // A floating-point average is summed in double precision, even for `float4` input.
         let value = match (self.aggregate.kind, value) {
@@ -922,7 +922,8 @@ impl Accumulator {
         Ok(())
     }
 
-    /// Appends a string, preceded by `delimiter` unless it is the first.
+    /// Appends `value` to the running result of `string_agg`, preceded by `delimiter` unless it is
+    /// the first value.
     fn add_string(&mut self, value: &Datum, delimiter: &Datum) -> SqlResult<()> {
         let bytes = |datum: &Datum| match datum {
             Datum::Text(text) => Ok(text.as_bytes().to_vec()),
@@ -953,7 +954,8 @@ impl Accumulator {
             .map_err(|_| SqlError::internal("aggregated text is not valid UTF-8"))
     }
 
-    /// Appends already rendered elements of a JSON array, or fields of a JSON object.
+    /// Appends `parts`, the already rendered text of array elements or object fields, to the
+    /// running result of a JSON aggregate. Fails if `parts` is missing or is not text.
     fn add_json(&mut self, parts: Option<&Datum>) -> SqlResult<()> {
         let Some(Datum::Text(parts)) = parts else {
             return Err(self.unexpected_value(parts.unwrap_or(&Datum::Null)));

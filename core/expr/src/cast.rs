@@ -398,7 +398,8 @@ fn convert_integer(value: i64, to: SqlType) -> SqlResult<Option<Datum>> {
     }))
 }
 
-/// Rounds to the nearest integer with ties to even, like PostgreSQL's use of `rint`.
+/// Rounds `value` to the nearest integer with ties to even, like PostgreSQL's use of `rint`. Fails
+/// with 22003, naming the target type `ty`, if the result does not fit in 64 bits.
 fn float_to_integer(value: f64, ty: SqlType) -> SqlResult<i64> {
     let rounded = value.round_ties_even();
     // -2^63 is exact as a double, 2^63 is the first double out of range.

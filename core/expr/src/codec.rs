@@ -44,12 +44,12 @@ fn invalid<T>(reason: &'static str) -> CodecResult<T> {
     Err(CodecError::Invalid { subject: "expression", reason })
 }
 
-/// Writes a type.
+/// Appends the binary encoding of the SQL type `ty` to `w`.
 pub fn write_type(w: &mut Writer, ty: SqlType) {
     ty.write(w);
 }
 
-/// Reads a type.
+/// Decodes one SQL type from its binary encoding in `r`.
 pub fn read_type(r: &mut Reader) -> CodecResult<SqlType> {
     SqlType::read(r)
 }
@@ -252,7 +252,8 @@ fn read_truth(r: &mut Reader) -> CodecResult<Truth> {
     }
 }
 
-/// Decodes `count` operands. Each takes at least one byte, so the remaining input bounds `count`.
+/// Decodes `count` operand expressions at nesting level `depth`. Each takes at least one byte, so a
+/// `count` that exceeds the remaining input is rejected immediately.
 fn decode_operands(r: &mut Reader, count: usize, depth: usize) -> CodecResult<Vec<Expr>> {
     if count > r.remaining() {
         return Err(CodecError::Truncated {

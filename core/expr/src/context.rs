@@ -150,7 +150,8 @@ pub fn with_detached_context<T>(steps: u64, body: impl FnOnce(&EvalContext) -> T
     })
 }
 
-/// Runs `body` with a context of fixed test values.
+/// Runs `body` with an evaluation context for tests, and returns its result. The context has the
+/// statement parameters `params` and a fixed session, clock and random seed.
 #[cfg(test)]
 pub(super) fn test_context<T>(params: &[Datum], body: impl FnOnce(&EvalContext) -> T) -> T {
     let session = SessionValues {

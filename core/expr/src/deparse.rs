@@ -29,7 +29,8 @@ pub enum DeparseStyle {
     Plan,
     /// The layout for catalog definitions, which puts each arm of a CASE on its own line.
     Definition,
-    /// Like `Definition`, but without redundant parentheses.
+    /// The layout for pretty-printed catalog definitions, which puts each arm of a CASE on its own
+    /// line and omits redundant parentheses.
     Pretty,
 }
 
@@ -191,7 +192,9 @@ impl Deparser<'_> {
         text + end + "END"
     }
 
-    /// Deparses `IN` as a comparison with an array, or as a plain comparison for a single element.
+    /// Returns the SQL text of `input [NOT] IN (list)` as an ANY or ALL comparison with an array,
+    /// or as a plain comparison for a single element. `input` is the already deparsed left operand,
+    /// and `expr` is the whole IN expression.
     fn in_list(&self, input: &str, expr: &Expr, list: &[Expr], negated: bool) -> String {
         let op = if negated { CompareOp::Ne } else { CompareOp::Eq }.name();
         if let [one] = list {

@@ -182,7 +182,8 @@ impl Expr {
     }
 }
 
-/// Evaluates `text LIKE pattern` or one of its variants. Returns NULL if either operand is NULL.
+/// Evaluates `text LIKE pattern` with the optional `escape` character. `form` selects negation and
+/// case insensitivity. Returns NULL if either operand is NULL.
 fn matches_pattern(
     text: &Datum,
     pattern: &Datum,
@@ -215,7 +216,8 @@ fn param(index: usize, context: &EvalContext) -> SqlResult<Datum> {
     }
 }
 
-/// Compares two non-NULL values of comparable types.
+/// Compares the non-NULL values `a`, of type `left`, and `b`, of type `right`, by the ordering of
+/// their common type.
 fn order(left: SqlType, right: SqlType, a: &Datum, b: &Datum) -> Ordering {
     compare::compare(compare::common_type(left, right), a, b)
 }
@@ -340,7 +342,8 @@ fn in_list(
 }
 
 /// Evaluates ANY, or ALL if `all` is set, by applying the three-valued predicate `holds` to the
-/// elements of `array`.
+/// elements of `array`. Returns NULL if the array is NULL, or if no element decides the result and
+/// the predicate yielded NULL for one.
 fn any_array(
     array: &Datum,
     all: bool,

@@ -59,7 +59,8 @@ pub struct Function {
     pub body: Body,
 }
 
-/// Declares a strict, immutable function for a function table.
+/// Declares a strict, immutable built-in function with the given OID, name, argument types and
+/// result type, which the Rust function `body` implements.
 pub(super) const fn row(
     oid: u32,
     name: &'static str,
@@ -80,7 +81,9 @@ pub(super) const fn row(
 }
 
 impl Function {
-    /// Declares a strict, stable function that is evaluated by the catalog layer.
+    /// Declares a strict, stable built-in function with the given OID, name, argument types and
+    /// result type. It has no body in this crate, because its calls are delegated to the catalog
+    /// layer.
     pub(super) const fn catalog(
         oid: u32,
         name: &'static str,

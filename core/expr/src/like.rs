@@ -66,8 +66,9 @@ struct Segment {
 }
 
 impl Segment {
-    /// Splits off the first segment of `pattern`. Also returns the rest of the pattern after the
-    /// `%`, if there is one.
+    /// Splits a LIKE `pattern` at its first `%` that is not preceded by the `escape` character.
+    /// Returns the parsed segment before the `%` and the rest of the pattern, which is `None` if
+    /// there is no such `%`.
     fn split_first(pattern: &str, escape: Option<char>) -> (Segment, Option<&str>) {
         let mut segment = Segment::default();
         let mut chars = pattern.chars();

@@ -210,7 +210,8 @@ pub fn choose_overload<T>(
     }
 }
 
-/// Pairs the actual and declared type of each argument, skipping untyped ones.
+/// Pairs each argument's actual type in `given` with its declared type in `wanted`, skipping
+/// untyped arguments.
 fn pairs<'a>(
     given: &'a [SqlType],
     wanted: &'a [SqlType],

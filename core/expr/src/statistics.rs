@@ -81,7 +81,8 @@ impl Moments {
         [self.count, self.x, self.y, self.xx, self.yy, self.xy].map(Datum::Float8).to_vec()
     }
 
-    /// Merges a partial state. Returns `None` if `state` is malformed.
+    /// Merges an exported partial `state` of six `float8` values into the running sums. Returns
+    /// `Some(())` on success, and `None`, changing nothing, if `state` is malformed.
     pub fn merge(&mut self, state: &[Datum]) -> Option<()> {
         let part = |at: usize| match state.get(at) {
             Some(Datum::Float8(value)) => Some(*value),
@@ -140,8 +141,9 @@ impl Moments {
     }
 }
 
-/// Computes a variance or standard deviation of `count` numeric values from their sum and sum of
-/// squares.
+/// Computes the variance or standard deviation that `statistic` selects for `count` numeric values,
+/// from their `sum` and their sum of `squares`. A sample statistic of fewer than two values is
+/// NULL.
 pub fn numeric_variance(
     statistic: Statistic,
     count: i64,

@@ -275,8 +275,8 @@ impl ExprBuilder {
         Ok(call)
     }
 
-    /// Builds the function-style cast `typename(x)` after function lookup has failed. Returns
-    /// `error` if the call is not such a cast.
+    /// Interprets the call `name(args)` as a cast of its only argument to the type `name`. Fails
+    /// with `error`, the error from the preceding function lookup, if the call is not such a cast.
     fn function_style_cast(
         &mut self,
         name: &str,
@@ -401,8 +401,10 @@ impl ExprBuilder {
         Ok(self.cast_node(typed, ty, typmod, explicit))
     }
 
-    /// Builds a cast. A cast of a constant is folded immediately, unless it fails, in which case
-    /// the error is deferred until the cast is evaluated.
+    /// Builds a cast of `input` to `ty` with `typmod` (-1 for none). `explicit` marks a cast
+    /// written with `CAST` or `::`. A constant is converted immediately, unless there is a type
+    /// modifier, the result depends on the current time, or the conversion fails, in which case the
+    /// error is deferred until the cast is evaluated.
     fn cast_node(&self, input: Expr, ty: SqlType, typmod: i32, explicit: bool) -> Expr {
         if let Expr::Constant { value, ty: from } = &input {
             let context = TextContext::new(&self.style, 0);
@@ -507,7 +509,8 @@ impl ExprBuilder {
         Ok(Expr::IsTruth { input, truth, negated })
     }
 
-    /// Coerces both operands as the `=` operator between them requires.
+    /// Resolves the `=` operator for `left` and `right`, and returns both expressions coerced to
+    /// its operand types.
     fn equal_operands(&mut self, left: Expr, right: Expr) -> SqlResult<(Expr, Expr)> {
         let operator = overload::resolve_operator("=", Some(left.ty()), right.ty())?;
         self.coerce_operands(&operator, left, right)
@@ -611,7 +614,8 @@ impl ExprBuilder {
         Ok(Expr::InList { input: Box::new(input), list, negated })
     }
 
-    /// Builds `IN` as an OR of equalities, resolving the operator separately for each element.
+    /// Builds `input IN (list)` as an OR of equalities, resolving the `=` operator separately for
+    /// each element. With `negated`, builds the negation, which is `NOT IN`.
     fn in_disjunction(&mut self, input: Expr, list: Vec<Expr>, negated: bool) -> SqlResult<Expr> {
         let equal = list
             .into_iter()

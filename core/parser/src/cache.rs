@@ -44,7 +44,8 @@ thread_local! {
     static PARSE_CACHE: RefCell<ParseCache> = RefCell::default();
 }
 
-/// Like [`parse_only`], but returns the cached result if the text was parsed recently.
+/// Parses a `text` of at most one statement, reusing the cached result if the same text was parsed
+/// recently. Returns `None` if there is no statement, and fails with `42601` if there are several.
 pub fn parse_cached(text: &str) -> SqlResult<Option<Rc<ParsedStatement>>> {
     if let Some(parsed) = PARSE_CACHE.with_borrow(|cache| cache.texts.get(text).cloned()) {
         return Ok(Some(parsed));

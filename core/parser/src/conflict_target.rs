@@ -115,8 +115,8 @@ fn find_target(tokens: &[TokenWithSpan]) -> Option<(Range<usize>, Range<usize>)>
     None
 }
 
-/// Stores the target in the AST of an `INSERT`. Returns `0A000` if `statement` is not a top-level
-/// `INSERT`.
+/// Stores the `ON CONFLICT` target `inference` in the settings list of an `INSERT`, because
+/// sqlparser's AST has no field for it. Returns `0A000` if `statement` is not a top-level `INSERT`.
 pub fn attach(statement: &mut Statement, inference: ConflictInference) -> SqlResult<()> {
     let Statement::Insert(insert) = statement else {
         let parse = "ON CONFLICT with an expression or a condition in anything but a plain INSERT";
@@ -129,7 +129,9 @@ pub fn attach(statement: &mut Statement, inference: ConflictInference) -> SqlRes
     Ok(())
 }
 
-/// Returns the target that [`attach`] stored in `insert`, if any.
+/// Returns the key expressions and optional predicate of the `ON CONFLICT` target of `insert`.
+/// Returns `None` if there is no target or sqlparser parsed it itself, as it does a plain column
+/// list.
 pub fn get(insert: &Insert) -> Option<ConflictInference> {
     let settings = insert.settings.as_ref()?;
     let value = |key: &str| settings.iter().find(|s| s.key.value == key).map(|s| &s.value);

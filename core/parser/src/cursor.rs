@@ -75,7 +75,8 @@ impl<'a> Cursor<'a> {
         self.peek_keywords_at(0, words)
     }
 
-    /// Like [`Cursor::peek_keywords`], but skips `count` tokens first.
+    /// Returns whether the unquoted keywords `words` start `count` tokens ahead, ignoring case.
+    /// Consumes nothing.
     pub fn peek_keywords_at(&self, count: usize, words: &[&str]) -> bool {
         words.iter().enumerate().all(|(n, word)| {
             matches!(&self.parser.peek_nth_token_ref(count + n).token, Token::Word(w)

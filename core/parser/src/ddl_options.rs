@@ -24,7 +24,8 @@ pub fn is_ddl(statement: &Statement) -> bool {
     )
 }
 
-/// Parses the Basalt-specific clauses that follow the DDL statement `base`.
+/// Parses the Basalt-specific clauses, such as `DISTRIBUTED BY` and `WAIT APPLIED`, that follow the
+/// already parsed DDL statement `base`. Returns the statement combined with these clauses.
 pub fn parse(cursor: &mut Cursor<'_>, base: Statement) -> SqlResult<DdlStmt> {
     let mut ddl = DdlStmt {
         base,

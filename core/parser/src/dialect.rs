@@ -336,7 +336,8 @@ impl Dialect for BasaltDialect {
 }
 
 impl BasaltDialect {
-    /// Returns the precedence of a keyword in operator position, or `None` to use sqlparser's.
+    /// Returns the precedence of the keyword `word` where an infix operator could appear, or `None`
+    /// to use sqlparser's default. `parser` is used only to look ahead.
     fn precedence_of_word(&self, word: &Word, parser: &Parser) -> Option<u8> {
         match word.keyword {
             Keyword::OPERATOR => Some(self.prec_value(Precedence::PgOther)),
@@ -427,7 +428,9 @@ fn quantified_operator(parser: &Parser) -> Option<(usize, QuantifiedOperator)> {
 }
 
 impl QuantifiedOperator {
-    /// Parses the right operand and returns the complete `ANY` or `ALL` expression.
+    /// Parses the right operand of this quantified operator, and returns the complete
+    /// `left op ANY (…)` or `left op ALL (…)` expression. `precedence` is the operator's
+    /// precedence, which determines where a subquery operand ends.
     fn parse_right(
         self,
         parser: &mut Parser,

@@ -34,7 +34,8 @@ pub fn offset_error_position(mut error: SqlError, text: &str, start: usize) -> S
     error
 }
 
-/// Returns the `54001` error for a statement that is too long or too deeply nested.
+/// Returns the `54001` error for a statement that is too long or too deeply nested, with `hint` as
+/// the advice shown to the user.
 pub fn too_complex(hint: &str) -> SqlError {
     SqlError::new(SqlState::StatementTooComplex, "stack depth limit exceeded").with_hint(hint)
 }
@@ -58,7 +59,8 @@ pub fn from_parser(
     unexpected(source, found.unwrap_or(next))
 }
 
-/// Converts a sqlparser tokenizer error to PostgreSQL's wording and position.
+/// Converts a sqlparser tokenizer `error` to a syntax error with PostgreSQL's wording. `source` is
+/// the query text, which supplies the quoted excerpt and the error position.
 pub fn from_tokenizer(source: &Source<'_>, error: &TokenizerError) -> SqlError {
     let problem = tokenizer_message(&error.message);
     let near = source.text().get(source.byte(error.location)..).unwrap_or("");

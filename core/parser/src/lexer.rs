@@ -40,7 +40,8 @@ pub fn tokens(source: &Source<'_>) -> SqlResult<Vec<TokenWithSpan>> {
 const BYTES_PER_TOKEN: usize = 2;
 const PREALLOCATED_BYTES_MAX: usize = 4 << 10;
 
-/// Splits each run of adjacent operator tokens again according to PostgreSQL's rules.
+/// Returns `tokens` with each run of adjacent operator tokens divided into operators by
+/// PostgreSQL's lexical rules, which differ from sqlparser's. `source` is the tokenized text.
 fn normalize_operators(tokens: Vec<TokenWithSpan>, source: &Source<'_>) -> Vec<TokenWithSpan> {
     let are_adjacent = |pair: &[TokenWithSpan]| {
         pair[0].span.end == pair[1].span.start
@@ -115,7 +116,9 @@ fn isnull_indexes(tokens: &[TokenWithSpan]) -> Vec<usize> {
     indexes
 }
 
-/// Replaces a token that sqlparser would parse or print incorrectly.
+/// Replaces `token` in place if sqlparser would mishandle it: `==` becomes an unknown operator
+/// rather than `=`, and a string that contains a single quote becomes an escape string, which
+/// sqlparser prints correctly.
 fn replace(token: &mut Token) {
     match token {
         Token::DoubleEq => *token = unknown("=="),

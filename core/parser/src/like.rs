@@ -103,8 +103,9 @@ fn is_blank(token: &TokenWithSpan) -> bool {
     matches!(token.token, Token::Whitespace(_))
 }
 
-/// Parses a `LIKE` element after its keyword. `tokens` must end with one extra token after the
-/// element.
+/// Parses the table name and options that follow `LIKE` in a `CREATE TABLE`. `tokens` must end with
+/// one extra token after the element. `position` is the number of column definitions that precede
+/// the element.
 fn clause<'t>(
     tokens: &mut std::iter::Peekable<impl Iterator<Item = &'t TokenWithSpan>>,
     position: usize,

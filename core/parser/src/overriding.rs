@@ -41,8 +41,8 @@ pub fn extract(mut tokens: Vec<TokenWithSpan>) -> (Vec<TokenWithSpan>, Option<Ov
     (tokens, Some(overriding))
 }
 
-/// Stores the clause in the AST of an `INSERT`. Returns `0A000` if `statement` is not a top-level
-/// `INSERT`.
+/// Stores the `OVERRIDING` clause in the settings list of an `INSERT`, because sqlparser's AST has
+/// no field for it. Returns `0A000` if `statement` is not a top-level `INSERT`.
 pub fn attach(statement: &mut Statement, overriding: Overriding) -> SqlResult<()> {
     let Statement::Insert(insert) = statement else {
         return Err(SqlError::unsupported("OVERRIDING in anything but a plain INSERT"));
@@ -52,7 +52,8 @@ pub fn attach(statement: &mut Statement, overriding: Overriding) -> SqlResult<()
     Ok(())
 }
 
-/// Returns the clause that [`attach`] stored in `insert`, if any.
+/// Returns the `OVERRIDING SYSTEM VALUE` or `OVERRIDING USER VALUE` clause of `insert`, or `None`
+/// if it has neither.
 pub fn get(insert: &Insert) -> Option<Overriding> {
     let setting = insert.settings.as_ref()?.iter().find(|setting| setting.key.value == KEY)?;
     let is_system = setting.value == Expr::Value(Value::Boolean(true).into());

@@ -323,8 +323,9 @@ impl<'a> LiteralScanner<'a> {
         ScanState::Other
     }
 
-    /// Scans the longest possible operator, except that a minus after a comparison is a sign, as in
-    /// `a=-1`. Returns `None` for an operator that disables parameterization.
+    /// Scans the longest possible operator at byte offset `start`, and returns the scanner's next
+    /// state. A minus after a comparison is a sign, as in `a=-1`. Returns `None` for an operator
+    /// that disables parameterization.
     fn operator(&mut self, start: usize) -> Option<ScanState> {
         let rest = &self.text.as_bytes()[start..];
         let length = rest.iter().take_while(|byte| OPERATOR_BYTES.contains(byte)).count();
@@ -401,8 +402,8 @@ impl Parameterized {
     }
 }
 
-/// Parses a signed integer as `int4` if it fits and otherwise as `int8`, as PostgreSQL does.
-/// Returns `None` if it is neither.
+/// Parses the concatenation of `sign` and `digits` as an `int4` if it fits and otherwise as an
+/// `int8`, as PostgreSQL does. Returns `None` if it is not an integer in the range of `int8`.
 fn integer(sign: &str, digits: &str) -> Option<Datum> {
     let number = format!("{sign}{digits}");
     number.parse().map(Datum::Int4).or_else(|_| number.parse().map(Datum::Int8)).ok()

@@ -148,8 +148,9 @@ fn comment_end(bytes: &[u8], mut offset: usize) -> Option<usize> {
     Some(offset)
 }
 
-/// Returns the offset after the closing `quote`, or the end of the input. Doubled quotes are
-/// skipped, as are backslash escapes if `escapes` is set.
+/// Returns the byte offset after the closing `quote` of a string or identifier whose contents start
+/// at `offset`, or the end of the input if it is unterminated. Doubled quotes are skipped, as are
+/// backslash escapes if `escapes` is set.
 fn quoted_end(bytes: &[u8], mut offset: usize, quote: u8, escapes: bool) -> usize {
     while let Some(byte) = bytes.get(offset).copied() {
         let doubled = byte == quote && bytes.get(offset + 1) == Some(&quote);
@@ -165,7 +166,8 @@ fn quoted_end(bytes: &[u8], mut offset: usize, quote: u8, escapes: bool) -> usiz
     bytes.len()
 }
 
-/// Returns the offset after a parameter (`$1`) or a dollar-quoted string (`$$…$$`, `$tag$…$tag$`).
+/// Returns the byte offset after the parameter (`$1`) or dollar-quoted string (`$$…$$`,
+/// `$tag$…$tag$`) whose first `$` is at `offset`.
 fn dollar_end(text: &str, offset: usize) -> usize {
     let rest = &text[offset + 1..];
     let tag = rest.find(|c: char| !c.is_alphanumeric() && c != '_').unwrap_or(rest.len());

@@ -69,7 +69,7 @@ fn find_table_queries(tokens: &[TokenWithSpan]) -> Result<Vec<usize>, usize> {
 }
 
 /// Returns the index of the first token after a leading `EXPLAIN` and its options, or 0 if there is
-/// no `EXPLAIN`.
+/// no `EXPLAIN`. `token` looks up the statement's tokens by index.
 fn query_start<'a>(token: &impl Fn(usize) -> Option<&'a Token>) -> usize {
     let keyword = |nth| token(nth).map_or(Keyword::NoKeyword, keyword_of);
     if keyword(0) != Keyword::EXPLAIN {
@@ -82,7 +82,8 @@ fn query_start<'a>(token: &impl Fn(usize) -> Option<&'a Token>) -> usize {
     1 + (1..).take_while(is_option).count()
 }
 
-/// Returns the index after the `[ONLY] name [*]` that starts at `begin`.
+/// Returns the token index after the `[ONLY] name [*]` that starts at index `begin`. `token` looks
+/// up the statement's tokens by index.
 fn end_of_name<'a>(begin: usize, token: &impl Fn(usize) -> Option<&'a Token>) -> usize {
     let is_only = token(begin).is_some_and(|token| keyword_of(token) == Keyword::ONLY);
     let mut end = begin + 1;

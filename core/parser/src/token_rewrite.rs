@@ -81,7 +81,9 @@ pub fn rewrite_tokens(mut tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
     tokens
 }
 
-/// Runs one rewrite pass. The returned flag is false if tokens were moved and need another pass.
+/// Rewrites the constructs in `tokens` that sqlparser cannot parse, in one pass. Returns the new
+/// tokens and whether rewriting is complete, which is false if tokens were moved and need another
+/// pass.
 fn pass(tokens: Vec<TokenWithSpan>) -> (Vec<TokenWithSpan>, bool) {
     let is_blank = |at: &usize| matches!(tokens[*at].token, Token::Whitespace(_));
     let visible: Vec<usize> = (0..tokens.len()).filter(|at| !is_blank(at)).collect();
@@ -345,8 +347,8 @@ impl<'a> TokenRewriter<'a> {
         }
     }
 
-    /// Removes `COLLATE` from `ALTER COLUMN … TYPE` for the supported collations, which all compare
-    /// bytewise.
+    /// Removes the `COLLATE` clause at token index `at` from `ALTER COLUMN … TYPE` if it names a
+    /// supported collation, because all of these compare bytewise.
     fn collation(&mut self, at: usize) {
         let is_type =
             (0..at).rev().map(|before| self.tokens[before]).find_map(|token| match token {
@@ -360,8 +362,9 @@ impl<'a> TokenRewriter<'a> {
         }
     }
 
-    /// Rewrites `ALTER COLUMN … DROP IDENTITY` and `DROP EXPRESSION IF EXISTS` to `SET DEFAULT`
-    /// with a sentinel, because sqlparser can drop only defaults and `NOT NULL`.
+    /// Rewrites the `DROP IDENTITY` or `DROP EXPRESSION IF EXISTS` action of `ALTER COLUMN` at
+    /// token index `at` to `SET DEFAULT` with a sentinel, because sqlparser can drop only defaults
+    /// and `NOT NULL`.
     fn drop_column_property(&mut self, at: usize) {
         let before = |count| at.checked_sub(count).map(|at| self.keyword(at));
         let is_column_action = before(2) == Some(Keyword::ALTER)
@@ -420,8 +423,9 @@ impl<'a> TokenRewriter<'a> {
             && !is_called
     }
 
-    /// Inserts a sentinel into an `IN` list that begins with a subquery, because sqlparser would
-    /// parse that subquery as the whole right operand.
+    /// Inserts a sentinel element into the list after the `IN` at token index `at` if the list
+    /// begins with a subquery, because sqlparser would parse that subquery as the whole right
+    /// operand.
     fn in_list(&mut self, at: usize) {
         let open = at + 1;
         let first = (open..).find(|at| !self.is(*at, &Token::LParen)).unwrap_or(open);
@@ -449,8 +453,8 @@ impl<'a> TokenRewriter<'a> {
         self.insert(open + 1, vec![name(LIST_SENTINEL), Token::Comma]);
     }
 
-    /// Parenthesizes the lower bound of `BETWEEN` if it contains a comparison, because sqlparser
-    /// would end the bound at the operator.
+    /// Parenthesizes the lower bound of the `BETWEEN` at token index `at` if the bound contains a
+    /// comparison, because sqlparser would end the bound at the operator.
     fn between(&mut self, at: usize) {
         /// The maximum number of operands and operators to examine in the bound.
         const PARTS_MAX: usize = 32;
@@ -548,8 +552,8 @@ impl<'a> TokenRewriter<'a> {
         (close + 1..close + 3 + usize::from(has_ties)).for_each(|at| self.remove(at));
     }
 
-    /// Reorders the sequence options of an identity column into the only order that sqlparser
-    /// accepts.
+    /// Reorders the parenthesized sequence options after the `IDENTITY` keyword at token index `at`
+    /// into the only order that sqlparser accepts.
     fn identity(&mut self, at: usize) {
         const ORDER: [Keyword; 6] = [
             Keyword::INCREMENT,
@@ -581,8 +585,8 @@ impl<'a> TokenRewriter<'a> {
         }
     }
 
-    /// Rewrites a parenthesized `VALUES` list: unwraps the source of an `INSERT`, and turns one in
-    /// an expression into a subquery.
+    /// Rewrites the `(VALUES …)` whose opening parenthesis is at token index `open`. The source of
+    /// an `INSERT` loses its parentheses, and a list in an expression becomes a subquery.
     fn values(&mut self, open: usize) {
         let Some(close) = self.closing(open) else { return };
         if self.insert_source == Some(open) {
@@ -614,7 +618,8 @@ impl<'a> TokenRewriter<'a> {
         )
     }
 
-    /// Rewrites the parenthesized `(query)` to `(SELECT * FROM (query) AS alias)`.
+    /// Rewrites the `(query)` whose parentheses are at token indexes `open` and `close` to
+    /// `(SELECT * FROM (query) AS alias)`.
     fn wrap_in_select(&mut self, open: usize, close: usize, alias: &str) {
         let begin = [word("SELECT"), Token::Mul, word("FROM"), Token::LParen];
         self.insert(open + 1, begin.to_vec());
@@ -744,7 +749,8 @@ impl<'a> TokenRewriter<'a> {
         }
     }
 
-    /// Removes the keyword `ROW` from a row constructor with several fields, where it is optional.
+    /// Removes the keyword `ROW` at token index `at` if its row constructor has several fields, in
+    /// which case the keyword is optional.
     fn row(&mut self, at: usize) {
         let Some(close) = self.closing(at + 1) else { return };
         let mut depth = 0usize;
@@ -761,8 +767,8 @@ impl<'a> TokenRewriter<'a> {
         }
     }
 
-    /// Rewrites the `EXCLUDE` clause of a window frame to a sentinel key at the end of the window's
-    /// `ORDER BY`.
+    /// Rewrites the window frame's `EXCLUDE` clause at token index `at`, which sqlparser cannot
+    /// parse, to a sentinel key at the end of the window's `ORDER BY`.
     fn exclude(&mut self, at: usize) {
         let rest: String =
             self.tokens[at..].iter().take(4).map(|token| format!("{token} ")).collect();

@@ -269,8 +269,8 @@ impl DataRow {
         Ok(())
     }
 
-    /// Appends the value that `write` encodes. On error, the partial value is removed from the
-    /// buffer.
+    /// Appends one column value, which `write` encodes into `out`, and fills in its length prefix.
+    /// If `write` fails or the value is too long, removes the partial value and returns the error.
     pub fn value(
         &mut self,
         out: &mut Vec<u8>,
@@ -313,8 +313,9 @@ pub enum CopyDirection {
     Out,
 }
 
-/// Appends `CopyInResponse` or `CopyOutResponse`. Fails with SQLSTATE 54011, appending nothing, if
-/// there are more than 65,535 columns.
+/// Appends the `CopyInResponse` or `CopyOutResponse` that starts a COPY of `columns` columns, all
+/// in `format`. Fails with SQLSTATE 54011, appending nothing, if there are more than 65,535
+/// columns.
 pub fn copy_response(
     out: &mut Vec<u8>,
     direction: CopyDirection,
@@ -352,8 +353,9 @@ pub fn data_row_values(body: &[u8]) -> impl Iterator<Item = Option<&[u8]>> {
     })
 }
 
-/// Returns the total size in bytes and the number of the first `wanted` messages in `encoded`. The
-/// buffer must hold only complete messages, but may hold fewer than `wanted`.
+/// Measures the first `wanted` messages in `encoded`, and returns their total size in bytes and
+/// their count. The buffer must hold only complete messages. If it holds fewer than `wanted`, all
+/// of them are measured.
 pub fn leading_messages(encoded: &[u8], wanted: usize) -> (usize, usize) {
     let (mut offset, mut count) = (0, 0);
     while count < wanted {

@@ -215,7 +215,8 @@ impl Client {
         }
     }
 
-    /// Appends the startup packet.
+    /// Appends to `out` the `StartupMessage` with this client's user and database, which must be
+    /// the first message sent on the connection.
     pub fn startup(&self, out: &mut BytesMut) {
         let settings = [("user", self.user.as_str()), ("database", self.database.as_str())];
         startup_packet(out, 0, &settings);
@@ -406,7 +407,8 @@ fn append(out: &mut BytesMut, message: &impl Message) {
     message.encode(out).expect("the request is within protocol limits");
 }
 
-/// Appends a `StartupMessage` for protocol version 3.`minor`.
+/// Appends a `StartupMessage` for protocol version 3.`minor`. `parameters` are the name-value pairs
+/// to send, such as `user` and `database`.
 pub fn startup_packet(out: &mut BytesMut, minor: u16, parameters: &[(&str, &str)]) {
     let mut packet = startup::Startup::new();
     packet.protocol_number_minor = minor;
@@ -433,7 +435,8 @@ pub fn query(out: &mut BytesMut, sql: &str) {
     append(out, &simplequery::Query::new(sql.to_owned()));
 }
 
-/// Appends a `Parse` message. `types` holds the type OIDs of the leading parameters.
+/// Appends a `Parse` message that prepares `sql` as the statement `name`, or as the unnamed
+/// statement if `name` is empty. `types` holds the type OIDs of the leading parameters.
 pub fn parse(out: &mut BytesMut, name: &str, sql: &str, types: &[u32]) {
     append(out, &extendedquery::Parse::new(optional_name(name), sql.to_owned(), types.to_vec()));
 }

@@ -140,7 +140,8 @@ impl Connection {
         })
     }
 
-    /// Accepts the client without a password (trust authentication).
+    /// Accepts the client without a password (trust authentication). Appends `AuthenticationOk` to
+    /// `out` and returns [`ConnectionEvent::Authenticated`] for the session to handle.
     pub fn trust(&mut self, out: &mut Vec<u8>) -> ConnectionEvent {
         assert!(
             matches!(self.state, State::ChoosingAuth),
@@ -152,7 +153,8 @@ impl Connection {
         ConnectionEvent::Authenticated
     }
 
-    /// Starts SCRAM authentication.
+    /// Starts password authentication by appending `AuthenticationSASL` to `out`. The SCRAM
+    /// exchange `server` then checks the client's responses.
     pub fn challenge(&mut self, server: scram::Server, out: &mut Vec<u8>) {
         assert!(
             matches!(self.state, State::ChoosingAuth),
@@ -267,7 +269,9 @@ fn sasl_initial_response(body: &[u8]) -> SqlResult<&[u8]> {
     }
 }
 
-/// Parses a `StartupMessage`, and negotiates a lower protocol version than requested if necessary.
+/// Parses the `body` of a `StartupMessage` that requests protocol `version` (major number in the
+/// high 16 bits). Appends `NegotiateProtocolVersion` to `out` if the client asks for a newer minor
+/// version or for unknown protocol options.
 fn startup(version: i32, body: &[u8], out: &mut Vec<u8>) -> SqlResult<Startup> {
     let (major, minor) = (version >> 16, version & 0xffff);
     if major != 3 {

@@ -94,8 +94,9 @@ impl Verifier {
         )
     }
 
-    /// Returns a verifier that no password matches. Its salt is derived from the user name, so
-    /// repeated attempts see the same salt.
+    /// Returns a verifier that no password matches. Its salt is derived from `user` and the
+    /// server's `secret`, so that repeated attempts see the same salt, as they would for a real
+    /// user.
     fn mock(user: &str, secret: &[u8; 32]) -> Verifier {
         let salt = Sha256::new().chain_update(secret).chain_update(user).finalize();
         Verifier {
@@ -146,8 +147,10 @@ pub enum ScramStep {
 }
 
 impl Server {
-    /// Starts an exchange for `user`. If `verifier` is `None`, a mock salt is derived from
-    /// `secret`, which must be stable and known only to the server.
+    /// Starts an exchange that checks a password against the stored `verifier` of `user`, drawing
+    /// the nonce from `rng`. If `verifier` is `None`, the exchange runs with a mock salt and then
+    /// fails. That salt is derived from `secret`, which must be stable and known only to the
+    /// server.
     pub fn new(user: &str, verifier: Option<Verifier>, secret: &[u8; 32], rng: &mut Rng) -> Server {
         let mut nonce = [0; NONCE_BYTES];
         rng.fill(&mut nonce);
@@ -251,7 +254,8 @@ fn split_gs2_header(message: &str) -> SqlResult<(&str, &str)> {
     }
 }
 
-/// Returns the value of an attribute of the form `<letter>=value`.
+/// Returns the value of the SCRAM attribute `text`, which must have the form `<letter>=value`.
+/// Fails if the attribute is missing (`None`) or has another name.
 fn attribute(text: Option<&str>, letter: char) -> SqlResult<&str> {
     let value = text.and_then(|t| t.strip_prefix(letter)).and_then(|t| t.strip_prefix('='));
     value.ok_or_else(|| malformed(&format!("Expected attribute \"{letter}\".")))
@@ -367,8 +371,9 @@ mod tests {
         Rng::from_u64(1)
     }
 
-    /// Runs a full exchange. Succeeds if the server accepts the client and the client accepts the
-    /// server's signature.
+    /// Runs a full exchange in which the client offers the password `offered` and the user's real
+    /// password is `stored` (`None` if there is none). Succeeds if each side accepts the other's
+    /// proof.
     fn exchange(stored: Option<&str>, offered: &str) -> SqlResult<()> {
         let verifier = stored.map(|p| Verifier::from_password(p, 8, &mut rng()));
         let mut server = Server::new("alice", verifier, &SECRET, &mut rng());

@@ -174,8 +174,10 @@ fn choose_by(table: &TableDef, conditions: &[Expr]) -> AccessPath {
     }
 }
 
-/// Returns a path that scans a non-partial index for its sort order. If the first column after the
-/// equality prefix has no other bound, an `IS NOT NULL` condition on it becomes one.
+/// Returns a path that scans the non-partial index at position `index` of `table`, for a query that
+/// needs the index's sort order. `conditions` narrow the key range where possible. If the first
+/// column after the equality prefix has no other bound, an `IS NOT NULL` condition on that column
+/// becomes one.
 pub fn ordered_index_path(table: &TableDef, index: usize, conditions: &[Expr]) -> AccessPath {
     let columns = indexed_columns(table, &table.indexes[index]);
     let (mut range, mut enforced) = range(&SargableConditions::new(table, conditions), &columns);
@@ -201,9 +203,9 @@ fn score(range: &RangeExprs) -> usize {
     2 * range.equal.len() + usize::from(is_bounded)
 }
 
-/// Compares the `wanted` sort order with the key order of an access path after its equality prefix.
-/// Returns the type and key order of each leading column that matches, and whether the keys must be
-/// read backward. Returns `None` if no column matches.
+/// Determines how much of the `wanted` sort order `access` provides. Returns the type and key order
+/// of each leading `wanted` column that it provides, and whether the keys must be read backward.
+/// Key columns fixed by equalities are skipped. Returns `None` if no column matches.
 pub fn matching_key_order(
     table: &TableDef,
     access: &Access,
@@ -247,7 +249,9 @@ impl<'c> SargableConditions<'c> {
     }
 }
 
-/// Parses `column IN (…)` or `column = ANY (array)` if its values can be used as keys.
+/// Recognizes `condition` as `column IN (…)` or `column = ANY (array)` with values that can be used
+/// as keys, or returns `None`. `at` is the condition's index in the scan's list, and is stored in
+/// the result.
 fn as_list_condition<'c>(
     table: &TableDef,
     at: usize,
@@ -275,7 +279,9 @@ fn as_list_condition<'c>(
     })
 }
 
-/// Parses a condition as a bound on a column, if a key range can express it.
+/// Recognizes `condition` as a comparison of a column with a row-independent value that can bound a
+/// key range, or returns `None`. `at` is the condition's index in the scan's list, and is stored in
+/// the result.
 fn as_column_bound<'c>(
     table: &TableDef,
     at: usize,
@@ -315,8 +321,8 @@ fn equal_to<'c, 'b>(
     bounds.iter().find(|bound| bound.column == column && bound.op == CompareOp::Eq)
 }
 
-/// Returns a point lookup path if every primary key column has an equality, or all but one do and
-/// that one has a list of values.
+/// Returns a path that fetches rows by their full primary key. Returns `None` unless `sargable` has
+/// an equality for every key column, except that one column may have a list of values instead.
 fn point_lookup_path(table: &TableDef, sargable: &SargableConditions<'_>) -> Option<AccessPath> {
     let (mut keys, mut enforced) = (vec![Vec::new()], Vec::new());
     for column in &table.primary_key {
@@ -334,7 +340,8 @@ fn point_lookup_path(table: &TableDef, sargable: &SargableConditions<'_>) -> Opt
     Some(AccessPath { access: Access::Get { keys }, enforced })
 }
 
-/// Returns the single bucket to scan if every distribution column has an equality.
+/// Returns the one bucket that can hold matching rows if `bounds` has an equality for every
+/// distribution column of `table`, and `None` otherwise.
 fn one_bucket(table: &TableDef, bounds: &[ColumnBound<'_>]) -> Option<Buckets> {
     let values: Option<Vec<Expr>> = table
         .distribution_columns()
@@ -353,8 +360,9 @@ fn fits_all_buckets(table: &TableDef, range: &RangeExprs) -> bool {
         && range.in_list.iter().all(|value| is_key_compatible(ty, value.ty()))
 }
 
-/// Builds the range for a key with these columns: an equality prefix, then a list or bounds on the
-/// next column. Also returns the positions of the conditions that it enforces.
+/// Builds the key range that the `sargable` conditions select in an index on `columns`: equalities
+/// on the leading columns, then a list or bounds on the next one. Also returns the indexes of the
+/// conditions that the range enforces.
 fn range(sargable: &SargableConditions<'_>, columns: &[ColumnIndex]) -> (RangeExprs, Vec<usize>) {
     let SargableConditions { bounds, lists } = sargable;
     let mut range = RangeExprs::default();
@@ -389,8 +397,9 @@ fn range(sargable: &SargableConditions<'_>, columns: &[ColumnIndex]) -> (RangeEx
     (range, enforced)
 }
 
-/// Checks whether `conditions` imply the predicate of a partial index. Returns the positions of the
-/// conditions that the index then enforces, or `None` if the implication cannot be proved.
+/// Checks whether `conditions` imply the predicate of a partial index, which is stored as the
+/// generated column `predicate` of `table`. Returns the indexes of the conditions that a scan of
+/// the index makes redundant, or `None` if the implication cannot be proved.
 pub fn implied_by(
     table: &TableDef,
     predicate: ColumnIndex,
@@ -437,7 +446,8 @@ fn indexed_columns(table: &TableDef, index: &IndexDef) -> Vec<ColumnIndex> {
     index.declared_columns().iter().take_while(is_ordered).map(|c| c.column).collect()
 }
 
-/// Returns the path and [`score`] of the best secondary index, or `None` if no index is usable.
+/// Chooses the secondary index that `conditions` restrict the most. Returns its access path and its
+/// selectivity [`score`] (higher is better), or `None` if no index is usable.
 fn best_index(table: &TableDef, conditions: &[Expr]) -> Option<(AccessPath, usize)> {
     let sargable = SargableConditions::new(table, conditions);
     let mut best: Option<(AccessPath, usize)> = None;

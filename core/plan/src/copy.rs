@@ -98,9 +98,10 @@ pub enum CopyHeader {
 }
 
 impl CopyPages {
-    /// Returns the `SELECT` that reads the next page of at most `rows` rows in primary key order.
-    /// If `is_continuation` is set, the query resumes after the key passed in its parameters, and
-    /// `end` is an optional inclusive upper bound on the first key column.
+    /// Returns the `SELECT` that reads one page of at most `rows` rows in primary key order.
+    /// Without `is_continuation`, it reads the first page and ignores `end`. Otherwise it resumes
+    /// after the key passed in its parameters, and `end` is an optional inclusive upper bound on
+    /// the first key column.
     pub fn statement(&self, is_continuation: bool, end: Option<i64>, rows: u64) -> String {
         let CopyPages { select, key } = self;
         let order = key.join(", ");
@@ -117,7 +118,9 @@ impl CopyPages {
         format!("{select}{condition}{end} ORDER BY {order} LIMIT {rows}")
     }
 
-    /// Returns a condition equivalent to `(a, b) > ($1, $2)` for the key columns starting at `at`.
+    /// Returns the SQL text of a condition that selects the rows after the key passed as
+    /// parameters, equivalent to `(a, b) > ($1, $2)`. Only the key columns from position `at` on
+    /// are compared.
     fn after_key_condition(&self, at: usize) -> String {
         let (column, number) = (&self.key[at], at + 1);
         if number == self.key.len() {

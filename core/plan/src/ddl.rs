@@ -45,7 +45,8 @@ impl Ddl {
         Ddl { request: Some(request), ..Ddl::no_op(tag, Vec::new()) }
     }
 
-    /// Creates a no-op plan with one notice, for a statement skipped by `IF [NOT] EXISTS`.
+    /// Creates the plan of a statement that `IF [NOT] EXISTS` skips: it only sends `notice` and the
+    /// command tag `tag` to the client.
     pub fn skipped(tag: &'static str, notice: String) -> Ddl {
         Ddl::no_op(tag, vec![notice])
     }

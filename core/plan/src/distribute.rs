@@ -46,8 +46,8 @@ struct FragmentPlanner {
 }
 
 impl FragmentPlanner {
-    /// Distributes a query or the source of an INSERT. Other DML is unchanged, because it needs the
-    /// complete target rows.
+    /// Rewrites a query, or the source of an INSERT, so that the replica sets execute parts of it
+    /// as fragments. Other DML is unchanged, because it needs the complete target rows.
     fn distribute_source(&mut self, plan: &mut Plan) {
         match plan {
             Plan::Query(plan) => self.distribute(plan),

@@ -407,7 +407,8 @@ impl RowCheckStep {
         Ok(checks)
     }
 
-    /// Returns the constraints of a domain, applied to the expression `value`.
+    /// Returns one check step for each constraint of `domain`, including NOT NULL, with the
+    /// expression `value` substituted for the keyword `VALUE`.
     pub fn for_domain(domain: &DomainDef, value: &Expr) -> SqlResult<Vec<RowCheckStep>> {
         let name = Some(quote_identifier(&domain.name));
         let mut checks = Vec::with_capacity(domain.checks.len() + 1);

@@ -139,7 +139,8 @@ fn conjunction(conditions: Vec<Expr>) -> Option<Expr> {
     (!conditions.is_empty()).then(|| Expr::and(conditions))
 }
 
-/// Lowers a projection, omitting it if it is the identity.
+/// Returns the physical plan that computes `exprs` over the rows of `input`. No projection node is
+/// added if `exprs` repeats the input columns or only selects columns of a table scan.
 fn lower_project(input: Logical, exprs: Vec<Expr>) -> Physical {
     let width = input.width();
     let is_identity = exprs.len() == width
@@ -241,8 +242,9 @@ fn lower_join(join: Join) -> Physical {
     })
 }
 
-/// Splits a hashable equality into a left key and a right key, each over its own side's row.
-/// Returns any other condition unchanged as `Err`.
+/// Splits a join condition into the left and right keys of a hash join, each an expression over its
+/// own side's row. The first `left_width` columns belong to the left side. Returns the condition
+/// unchanged as `Err` unless it is a hashable equality between the two sides.
 fn split_equi_join_keys(condition: Expr, left_width: usize) -> Result<(Expr, Expr), Expr> {
     let Expr::Compare { op: CompareOp::Eq, left, right } = condition else {
         return Err(condition);
@@ -264,8 +266,9 @@ fn split_equi_join_keys(condition: Expr, left_width: usize) -> Result<(Expr, Exp
     Ok((left, right))
 }
 
-/// Returns `Some(true)` if an expression reads only left columns, `Some(false)` if it reads only
-/// right columns, and `None` if it reads both or neither.
+/// Determines which side of a join `expr` reads, given that the first `left_width` columns belong
+/// to the left side. Returns `Some(true)` for left only, `Some(false)` for right only, and `None`
+/// for both or neither.
 fn side(expr: &Expr, left_width: usize) -> Option<bool> {
     let (mut left, mut right) = (false, false);
     expr.walk(&mut |e| {

@@ -230,8 +230,8 @@ pub struct DependentJoin {
     pub condition: Option<Expr>,
 }
 
-/// A mark join, which appends the result of a subquery to each input row. The fields are as in the
-/// logical plan.
+/// A mark join, which outputs each input row with one extra column that holds the result of a
+/// scalar, `EXISTS` or `IN` subquery for that row.
 #[derive(Clone, Debug, PartialEq)]
 pub struct MarkJoin {
     pub input: Box<Physical>,
@@ -245,8 +245,8 @@ pub struct MarkJoin {
     pub is_volatile: bool,
 }
 
-/// A ProjectSet node, which outputs one row per array element for each input row. The fields are as
-/// in the logical plan.
+/// A node that expands set-returning functions. For each input row, it evaluates the functions to
+/// arrays and outputs one row per element.
 #[derive(Clone, Debug, PartialEq)]
 pub struct PhysicalProjectSet {
     pub input: Box<Physical>,
@@ -255,7 +255,8 @@ pub struct PhysicalProjectSet {
     pub keeps_empty: bool,
 }
 
-/// A recursive CTE. The fields are as in the logical plan.
+/// A recursive CTE. It outputs the rows of the non-recursive term, then repeatedly runs the
+/// recursive term on the previous iteration's rows until there are none.
 #[derive(Clone, Debug, PartialEq)]
 pub struct RecursiveUnion {
     pub first: Box<Physical>,
@@ -273,7 +274,8 @@ pub struct HashAggregate {
     pub keys: Vec<Expr>,
     pub calls: Vec<AggregateCall>,
     pub phase: AggregatePhase,
-    /// The grouping sets, as in the logical plan. Only used in single-phase aggregation.
+    /// The `GROUPING SETS`, each a list of positions in the grouping keys, or `None` for a plain
+    /// `GROUP BY`. Only used in single-phase aggregation.
     pub sets: Option<Vec<Vec<usize>>>,
 }
 

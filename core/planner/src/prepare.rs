@@ -328,7 +328,8 @@ impl<'a> Planner<'a> {
         expr.fold()
     }
 
-    /// Renumbers subquery results and correlated parameters to follow the statement's own
+    /// Replaces the temporary parameter numbers that the binder gave to subquery results and
+    /// correlated parameters in `expr` with final numbers, which follow the statement's own
     /// parameters.
     fn renumber(&self, expr: &mut Expr) {
         expr.rewrite(&mut |e| {

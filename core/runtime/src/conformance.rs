@@ -63,7 +63,8 @@ struct Case<M> {
 }
 
 impl<M> Case<M> {
-    /// Creates a case that passes as soon as `holds` returns true.
+    /// Creates a test case that begins by calling `start` and passes as soon as `holds` returns
+    /// true.
     fn new(
         name: &'static str,
         start: fn(&mut CaseContext<M>),
@@ -249,8 +250,8 @@ pub struct ConformanceTest<M> {
 }
 
 impl<M: ConformanceMessage> ConformanceTest<M> {
-    /// Creates the test for the instance at `own`. The instance that the client connects to runs
-    /// the cases, and the other instance only responds.
+    /// Creates the test for the instance at address `own`, whose peer is at `other`. The instance
+    /// that the client connects to runs the cases, and its peer only responds.
     pub fn new(own: PeerAddr, other: PeerAddr) -> ConformanceTest<M> {
         let context = CaseContext {
             own,
@@ -457,7 +458,8 @@ impl ConformanceClient {
         format!("here {}\n", last.read).into_bytes()
     }
 
-    /// Processes bytes from the server and appends the response to `out`.
+    /// Processes bytes from the server and appends the response to `out`. Returns whether the
+    /// caller should keep reading, reconnect or finish.
     pub fn receive(&mut self, bytes: &[u8], out: &mut Vec<u8>) -> ClientAction {
         self.read += bytes.len();
         self.buffer.extend_from_slice(bytes);

@@ -41,7 +41,8 @@ impl Contract {
         self.links.contains(peer)
     }
 
-    /// Checks and records the next event.
+    /// Checks that `event`, delivered at time `now`, respects the host's guarantees, and records it
+    /// for checking later events.
     ///
     /// # Errors
     /// Returns a description of the guarantee that the event violates.
@@ -99,7 +100,8 @@ impl Contract {
         }
     }
 
-    /// Records the next effect of the current turn.
+    /// Records an effect that the instance emitted, so that later events, such as flush reports and
+    /// disk completions, can be checked against it.
     pub fn effect<M>(&mut self, effect: &Effect<M>) {
         match effect {
             Effect::Write { conn, bytes } => {
@@ -115,7 +117,8 @@ impl Contract {
         }
     }
 
-    /// Records the end of the current turn.
+    /// Records the end of the current turn. If the turn emitted `Effect::Stop`, any further event
+    /// is a violation.
     pub fn end_turn(&mut self) {
         self.has_stopped = self.is_stopping;
     }

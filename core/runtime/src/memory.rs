@@ -56,7 +56,8 @@ pub struct MemoryRequest {
 }
 
 impl MemoryRequest {
-    /// Returns the sum of two requests, which counts as growth if either does.
+    /// Combines two memory requests by adding their bytes. The result's demand is
+    /// [`MemoryDemand::Growth`] if that of either request is.
     #[inline]
     pub fn plus(self, other: MemoryRequest) -> MemoryRequest {
         let grows = self.demand == MemoryDemand::Growth || other.demand == MemoryDemand::Growth;

@@ -476,7 +476,8 @@ mod tests {
         (header, bytes)
     }
 
-    /// Decodes a whole recording, feeding it in chunks of the given size.
+    /// Decodes the recording `bytes`, feeding the reader `chunk` bytes at a time. Returns the
+    /// header (`None` if it is incomplete) and all complete records.
     fn read(
         bytes: &[u8],
         chunk: usize,

@@ -29,8 +29,8 @@ impl Rng {
         Rng::from_seed(bytes)
     }
 
-    /// Returns an independent stream for `name`. It depends only on the seed and the name, not on
-    /// earlier draws.
+    /// Returns a new generator for the purpose labeled `name`. Its output depends only on this
+    /// generator's seed and on `name`, not on how many values have been drawn.
     pub fn fork(&self, name: &str) -> Rng {
         let mut bytes = [0; 32];
         let mut input = Vec::with_capacity(32 + name.len());

@@ -58,7 +58,7 @@ impl Trace {
         self.hash.update(&value.to_le_bytes());
     }
 
-    /// Hashes several values. Equivalent to calling [`Trace::number`] on each.
+    /// Adds each of `values` to the trace hash, in order.
     fn numbers<const N: usize>(&mut self, values: [u64; N]) {
         self.hash.update(values.map(u64::to_le_bytes).as_flattened());
     }
@@ -70,7 +70,9 @@ impl Trace {
         self.hash.update(bytes);
     }
 
-    /// Hashes an `Event::Peer` like [`Trace::event`], given the already encoded message.
+    /// Adds to the trace hash the receipt of a message from the peer `from` at time `now`. `wire`
+    /// is the encoded message. The hash is the same as from [`Trace::event`], without encoding the
+    /// message again.
     pub fn peer_event(&mut self, now: Now, from: &PeerAddr, wire: &[u8]) {
         self.count += 1;
         self.numbers([now.mono.0, now.wall.0, RECEIVED, from.0.len() as u64]);
@@ -78,7 +80,9 @@ impl Trace {
         self.bytes(wire);
     }
 
-    /// Hashes an `Effect::Send` like [`Trace::effect`], given the already encoded message.
+    /// Adds to the trace hash the sending of a message to the peer `to` on `lane`. `wire` is the
+    /// encoded message. The hash is the same as from [`Trace::effect`], without encoding the
+    /// message again.
     pub fn send_effect(&mut self, to: &PeerAddr, lane: Lane, wire: &[u8]) {
         self.count += 1;
         self.sent(to, lane, wire);

@@ -54,7 +54,8 @@ impl SessionActivity {
         }
     }
 
-    /// Records a successful login.
+    /// Records the session's process ID, user and settings after a successful login. Panics if
+    /// called twice.
     pub fn logged_in(&self, pid: u32, user: UserId, settings: Rc<RefCell<Settings>>) {
         let first = self.login.set(Login { pid, user, settings });
         assert!(first.is_ok(), "a session logs in once");
@@ -89,7 +90,8 @@ impl SessionActivity {
         self.copy.set(progress);
     }
 
-    /// Updates the progress counters of the running `COPY`, if any.
+    /// Calls `count` to update the progress counters of the running `COPY`. Does nothing if no
+    /// `COPY` is running.
     pub fn count_copied(&self, count: impl FnOnce(&mut CopyProgress)) {
         let Some(mut progress) = self.copy.get() else { return };
         count(&mut progress);

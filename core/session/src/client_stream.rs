@@ -217,7 +217,8 @@ impl ClientStream {
         self.submit_output();
     }
 
-    /// Marks the following messages as the preamble of an upcoming reply.
+    /// Marks the messages written from now on, such as `ParseComplete`, as the preamble of an
+    /// upcoming reply. They are held back and sent together with that reply.
     pub fn begin_preamble(&mut self) {
         self.preamble_start.get_or_insert(self.out.bytes.len());
     }
@@ -272,7 +273,9 @@ impl ClientStream {
         self.shared.output.borrow_mut().take_failed_block()
     }
 
-    /// Ends the current response with `ReadyForQuery`.
+    /// Ends the current response with `ReadyForQuery`. `status` is the transaction status byte: `I`
+    /// (idle), `T` (in a block) or `E` (in a failed block). Outside a block, queued notifications
+    /// are written first.
     pub fn ready(&mut self, status: u8) {
         self.in_block = status != b'I';
         if !self.in_block {
@@ -329,7 +332,8 @@ impl ClientStream {
         self.message(|out| backend::notice_response(out, notice.severity, &notice.message));
     }
 
-    /// Writes one message whose body consists of strings, and converts them to the client encoding.
+    /// Calls `write` to append one message whose body consists of strings to the reply buffer, then
+    /// converts the strings to the client encoding. Returns the result of `write`.
     pub fn message<T>(&mut self, write: impl FnOnce(&mut Vec<u8>) -> T) -> T {
         let start = self.out.bytes.len();
         let result = write(&mut self.out.bytes);
@@ -346,8 +350,9 @@ impl ClientStream {
         let _ = self.shared.next_change(&self.sessions.spawner).await;
     }
 
-    /// Waits like [`ClientStream::wait_for_change`], but ends the session if the idle timeout
-    /// expires. A client that is still reading a response does not count as idle.
+    /// Submits the buffered replies, then waits until the instance signals a change in the
+    /// connection's state. Ends the session if the idle timeout in `limit` expires first. A client
+    /// that is still reading a response does not count as idle.
     async fn wait_for_change_or_idle_timeout(&mut self, limit: IdleLimit, engine: &impl Engine) {
         self.submit_output();
         let mut change = self.shared.next_change(&self.sessions.spawner);
@@ -368,8 +373,9 @@ impl ClientStream {
         .await;
     }
 
-    /// Waits like [`ClientStream::wait_for_change`] while the output queue is full and the client
-    /// must read first.
+    /// Submits the buffered replies, then waits for a change in the connection's state, such as the
+    /// client reading from a full output queue. Meanwhile, the session is marked as waiting for the
+    /// client.
     async fn wait_for_capacity(&mut self) {
         self.shared.waits_for_capacity.set(true);
         self.wait_for_change().await;

@@ -83,7 +83,8 @@ impl MaterializedRows {
         }
     }
 
-    /// Decodes the row with the given 1-based number. The rows must be in binary format.
+    /// Decodes the row with the 1-based `number`, using the types in `columns`. The rows must be in
+    /// binary format, and [`MaterializedRows::index`] must have been called.
     pub fn row(&self, number: usize, columns: &[ResultColumn]) -> SqlResult<Vec<Datum>> {
         let start = if number == 1 { 0 } else { self.ends[number - 2] };
         let values = backend::data_row_values(&self.bytes[start + 5..self.ends[number - 1]]);
@@ -206,8 +207,8 @@ impl Cursor {
 }
 
 impl<E: Engine> Session<E> {
-    /// Runs a statement and materializes its rows in the given format and encoding. Fails if they
-    /// exceed `limit` bytes.
+    /// Runs a statement with `params` and returns all its rows in a buffer, encoded as `wire`
+    /// specifies, instead of sending them to the client. Fails if they exceed `limit` bytes.
     pub(super) async fn materialize(
         &mut self,
         prepared: &Arc<Prepared>,
@@ -228,8 +229,8 @@ impl<E: Engine> Session<E> {
         Ok(MaterializedRows { bytes, memory, count: run?.rows.unwrap_or(0), ends: Vec::new() })
     }
 
-    /// Executes `DECLARE`. `declared` is the `DECLARE` statement itself, which supplies the
-    /// parameter types.
+    /// Executes `DECLARE`, creating the cursor `name` for the SQL text `query`. `declared` is the
+    /// `DECLARE` statement itself, which supplies the types of the parameter values `params`.
     pub(super) async fn declare(
         &mut self,
         name: &str,
@@ -277,7 +278,9 @@ impl<E: Engine> Session<E> {
         Ok(Tag { command: "DECLARE CURSOR", rows: None })
     }
 
-    /// Executes `FETCH`, or `MOVE` if `moves` is set. `MOVE` returns no rows.
+    /// Moves the cursor `name` by the direction and count in `fetch`, and sends the rows in
+    /// `formats` (`FETCH`), or only counts them if `moves` is set (`MOVE`). Returns the command tag
+    /// with the row count.
     pub(super) async fn fetch(
         &mut self,
         name: &str,
@@ -305,8 +308,8 @@ impl<E: Engine> Session<E> {
         Ok(Tag { command: if moves { "MOVE" } else { "FETCH" }, rows: Some(count as u64) })
     }
 
-    /// Executes `MOVE` on a portal created by `Bind`, so that its next `Execute` starts after the
-    /// skipped rows.
+    /// Executes `MOVE` on a portal created by `Bind`: skips up to `count` rows, so that the next
+    /// `Execute` starts after them. Returns the command tag with the number of rows skipped.
     async fn move_portal(&mut self, name: &str, count: usize) -> SqlResult<Tag> {
         let portal = self.portals.get_mut(name)?;
         if let (PortalState::Fresh, Some(prepared)) = (&portal.state, portal.prepared.clone()) {

@@ -184,8 +184,8 @@ pub trait Engine: 'static {
     /// Returns a completion that resolves at time `at` or soon after.
     fn timer(&self, at: Mono) -> Completion<()>;
 
-    /// Returns a timer like [`Engine::timer`], for use as a timeout that is usually dropped before
-    /// it expires.
+    /// Returns a completion that resolves at time `at`, for use as the timeout of another wait.
+    /// Unlike with [`Engine::timer`], the awaiting task does not count as asleep.
     fn deadline(&self, at: Mono) -> Completion<()> {
         self.timer(at)
     }
@@ -295,7 +295,8 @@ pub struct Transaction {
     began: i64,
     /// The number of statements that have completed and were not rolled back.
     completed_statements: Cell<u64>,
-    /// The number of the latest attempt to run a statement.
+    /// The sequence number of the latest attempt to run a statement. It increases with every
+    /// execution or retry, so that leaders can recognize stale requests.
     attempt: Cell<u64>,
     /// The number of the first attempt of the current statement.
     statement_first_attempt: Cell<u64>,
@@ -376,7 +377,9 @@ impl Transaction {
         }
     }
 
-    /// Reconstructs a transaction on replica set `group` from the progress carried by a request.
+    /// Reconstructs a transaction on replica set `group` from `progress`, the summary of its
+    /// statements and attempts that the client's instance sends with each request. The result has
+    /// `group` as its only known participant.
     pub fn from_progress(group: GroupId, progress: TransactionProgress) -> Transaction {
         let transaction = Transaction::begin(progress.id, progress.began);
         transaction.completed_statements.set(progress.completed_statements);
@@ -465,8 +468,8 @@ impl Transaction {
         self.next_statement();
     }
 
-    /// Records that the current statement executed on `group`. It may also execute on other replica
-    /// sets.
+    /// Records that the current statement executed on replica set `group`, and possibly modified
+    /// rows there if `wrote` is set. The statement may also execute on other replica sets.
     pub fn record_execution(&self, group: GroupId, wrote: bool) {
         self.record_response(group);
         let number = self.completed_statements.get() + 1;

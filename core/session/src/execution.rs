@@ -38,8 +38,9 @@ pub(super) enum RowDestination<'a> {
     Portal(&'a mut Vec<u8>, &'a Memory),
 }
 
-/// Runs a statement and returns its command tag, which the caller must still write. Its rows,
-/// notices or error, and all later output, are held until its commit barrier opens.
+/// Runs a statement, writing its result rows to `rows_to`, and returns its command tag, which the
+/// caller must still write. Its rows, notices or error, and all later output, are held until its
+/// commit barrier opens.
 pub(super) async fn run<E: Engine>(
     client: &mut ClientStream,
     engine: &E,
@@ -95,7 +96,8 @@ pub(super) async fn run<E: Engine>(
     apply_outcome(client, outcome, mark)
 }
 
-/// Appends the final `Execution Time` line of `EXPLAIN ANALYZE`.
+/// Appends the final line of `EXPLAIN ANALYZE`, which reports the execution `time`, to `rows`.
+/// Returns `outcome`, with its result replaced by an error if the line cannot be written.
 fn append_execution_time(outcome: Outcome, time: Duration, rows: &mut RowWriter<'_>) -> Outcome {
     let line = format!("Execution Time: {:.3} ms", time.as_secs_f64() * 1_000.0);
     match rows.row(&[Datum::text(line)]) {
@@ -173,8 +175,9 @@ async fn wait<E: Engine>(
     outcome
 }
 
-/// Places the outcome's commit barrier before the reply that starts at `mark`. Writes the notices
-/// on success, and discards the reply's rows on error.
+/// Applies a statement's outcome to its reply, which starts at offset `mark` of the reply buffer
+/// and is held until the outcome's commit barrier opens. On success, writes the notices and returns
+/// the command tag. On failure, discards the reply's rows and returns the error.
 fn apply_outcome(client: &mut ClientStream, outcome: Outcome, mark: usize) -> SqlResult<Tag> {
     if let Some(barrier) = &outcome.barrier {
         client.add_barrier(mark, barrier);

@@ -233,7 +233,8 @@ impl<E: Engine> Session<E> {
         Ok(())
     }
 
-    /// Runs a portal's query and buffers all its rows in the portal.
+    /// Runs `prepared`, the query of the portal `name`, and buffers all its rows in the portal,
+    /// from which later `Execute` messages fetch them.
     pub(super) async fn suspend_portal(
         &mut self,
         name: &str,
@@ -285,8 +286,9 @@ fn send_rows(client: &mut ClientStream, portal: &mut Portal, max_rows: u32) {
     complete(client, tag);
 }
 
-/// Frees the sent prefix of `rows` once it is at least as large as the remainder. Sent bytes are no
-/// longer accounted for, so this bounds the unaccounted memory while keeping the copying amortized.
+/// Frees the first `sent` bytes of `rows`, which the client was already sent, once they make up at
+/// least half of the buffer, and then resets `sent` to 0. Sent bytes are no longer accounted for,
+/// so this bounds the unaccounted memory while keeping the copying amortized.
 pub(super) fn discard_sent(rows: &mut Vec<u8>, sent: &mut usize) {
     if *sent >= rows.len() - *sent {
         rows.drain(..*sent);

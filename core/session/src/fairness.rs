@@ -76,8 +76,9 @@ pub(super) struct TurnQuota {
 }
 
 impl TurnQuota {
-    /// Charges one statement of `text_bytes` bytes to the quota. Returns `false` if the quota was
-    /// already used up. The last statement may exceed the remaining bytes.
+    /// Charges one statement of `text_bytes` bytes to the quota, after refilling it if `turns`
+    /// shows that a new turn has begun. Returns `false` if the quota was already used up. The last
+    /// statement may exceed the remaining bytes.
     pub fn take(&mut self, turns: &TurnQueue, text_bytes: usize) -> bool {
         let turn = turns.number.get();
         if self.turn != turn {

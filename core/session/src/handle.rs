@@ -89,8 +89,8 @@ impl SessionHandle {
         self.shared.end(InterruptReason::Terminated);
     }
 
-    /// Terminates the session like [`SessionHandle::terminate`], because other sessions may now
-    /// hold its advisory locks.
+    /// Interrupts any running statement, sends a fatal error and closes the connection, because the
+    /// session's advisory locks were lost and other sessions may now hold them.
     pub fn lose_locks(&self) {
         self.shared.end(InterruptReason::LocksLost);
     }

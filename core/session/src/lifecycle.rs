@@ -130,7 +130,8 @@ fn challenge<E: Engine>(
     client.connection.challenge(server, &mut client.out.bytes);
 }
 
-/// Reports a connection event that is impossible during login as a fatal internal error.
+/// Sends a fatal internal error for `item`, a connection event that is impossible during login.
+/// Always returns `None`, which the caller can return to signal a failed login.
 fn unexpected_event<T>(client: &mut ClientStream, item: &ConnectionEvent) -> Option<T> {
     client.fatal(&SqlError::internal(format!("unexpected event during login: {item:?}")));
     None

@@ -177,8 +177,9 @@ pub fn notify(channel: &str, payload: &str) -> SqlResult<ChannelAction> {
 }
 
 impl<E: Engine> Session<E> {
-    /// Adds the channel actions of a successful statement to its transaction block. Outside a
-    /// block, applies them as soon as the commit is durable.
+    /// Adds the channel actions of a successful statement to its transaction block: first the ones
+    /// from its `pg_notify` calls, then `action` if the statement is itself a `LISTEN`, `UNLISTEN`
+    /// or `NOTIFY`. Outside a block, applies them as soon as the commit is durable.
     pub(super) async fn queue_channel_actions(
         &mut self,
         action: Option<ChannelAction>,

@@ -112,8 +112,8 @@ impl<E: Engine> Session<E> {
         }
     }
 
-    /// Applies the startup settings and sends the first `ReadyForQuery`. Returns `false` after
-    /// sending a fatal error if a setting is invalid.
+    /// Applies the startup settings, then sends the client its cancel `key` and the first
+    /// `ReadyForQuery`. Returns `false` after sending a fatal error if a setting is invalid.
     pub fn finish_startup(&mut self, key: &CancelKey) -> bool {
         for (name, value) in std::mem::take(&mut self.startup_settings) {
             let is_role = name.eq_ignore_ascii_case("role");
@@ -209,8 +209,9 @@ impl<E: Engine> Session<E> {
         }
     }
 
-    /// Reports an error for a message that was not executed, and resynchronizes the protocol as its
-    /// tag requires.
+    /// Reports `error` for a message of type `tag` that was not executed, and aborts the
+    /// transaction block. A `Query`, `FunctionCall` or `Sync` is followed by `ReadyForQuery`. After
+    /// any other message, input is skipped until the next `Sync`.
     async fn reject_message(&mut self, tag: u8, error: &SqlError) {
         self.abort_block();
         self.client.error(error);
@@ -335,8 +336,9 @@ impl<E: Engine> Session<E> {
         TextContext::new(&self.context.values.style, now)
     }
 
-    /// Yields before a statement if the session has used up its share of this turn, the turn is
-    /// full, or the output queue is full. Fails if the session is interrupted while it waits.
+    /// Charges the next statement, whose SQL text is `text_bytes` long, to the session's quota for
+    /// this turn. Yields first if that quota is used up, the turn is full, or the output queue is
+    /// full. Fails if the session is interrupted while it waits.
     pub(super) async fn yield_if_needed(&mut self, text_bytes: usize) -> SqlResult<()> {
         if self.share.take(&self.client.sessions.turns, text_bytes)
             && !self.engine.turn_is_full()
@@ -349,8 +351,9 @@ impl<E: Engine> Session<E> {
         Ok(())
     }
 
-    /// Runs [`Session::check_writable`], and also fails with SQLSTATE 42809 if the statement
-    /// modifies a materialized view.
+    /// Checks that a statement may run now, and records the tables that it uses in the transaction
+    /// block. Fails with SQLSTATE 42809 if it modifies a materialized view, or with any error of
+    /// [`Session::check_writable`], such as a write in a read-only transaction.
     pub(super) fn check_may_run(&mut self, prepared: &Prepared) -> SqlResult<()> {
         if let Some(view) = &prepared.access.changes_view {
             let message = format!("cannot change materialized view \"{view}\"");
@@ -359,8 +362,9 @@ impl<E: Engine> Session<E> {
         self.check_writable(prepared)
     }
 
-    /// Runs [`Session::check_block`] and [`check_populated`], and also fails with SQLSTATE
-    /// 25006 if the statement writes or locks rows in a read-only transaction.
+    /// Checks that a statement is allowed in the current transaction block and reads no unpopulated
+    /// materialized view, and records the tables that it uses. Also fails with SQLSTATE 25006 if it
+    /// writes or locks rows in a read-only transaction.
     pub(super) fn check_writable(&mut self, prepared: &Prepared) -> SqlResult<()> {
         self.check_block(prepared)?;
         check_populated(prepared)?;

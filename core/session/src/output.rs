@@ -650,7 +650,8 @@ mod tests {
         assert!(list.is_empty());
     }
 
-    /// Writes one empty message per character of `tags`. `Z` ends a response.
+    /// Writes one empty protocol message to `output` per character of `tags`, held by `barrier` if
+    /// one is given. The tag `Z` (`ReadyForQuery`) ends a response.
     fn write_messages(output: &mut OutputQueue, tags: &str, barrier: Option<&CommitBarrier>) {
         let text: String = tags.chars().map(|tag| format!("{tag}\0\0\0\u{4}")).collect();
         write(output, &text, barrier);
@@ -740,8 +741,8 @@ mod tests {
     }
 
     proptest! {
-        /// Regardless of when barriers are resolved and replies are submitted, responses are sent
-        /// in order and each is complete or ends with its error.
+        /// Checks that responses are sent in order and that each is complete or ends with its
+        /// error, regardless of when barriers are resolved and replies are submitted.
         #[test]
         fn each_response_is_complete_or_ends_with_an_error(
             responses in prop::collection::vec((1usize..4, 0usize..5, 0u8..3), 1..12),

@@ -27,8 +27,8 @@ impl<E: Engine> Session<E> {
         Some((prepared, constants))
     }
 
-    /// Plans a statement like [`Session::plan`], and creates the session's temporary schema
-    /// first if the statement needs it.
+    /// Plans a statement from the client, with the declared parameter `types`. If it creates the
+    /// session's first temporary table, sets up the temporary schema and plans the statement again.
     pub(super) async fn plan_client_statement(
         &mut self,
         sql: &str,
@@ -44,8 +44,8 @@ impl<E: Engine> Session<E> {
         self.plan(sql, types).await
     }
 
-    /// Plans one statement. If planning fails with an error that a stale catalog could explain,
-    /// refreshes the catalog and tries again.
+    /// Plans one statement, given the declared `types` of its leading parameters. If planning fails
+    /// with an error that a stale catalog could explain, refreshes the catalog and tries again.
     pub(super) async fn plan(&mut self, sql: &str, types: &[SqlType]) -> SqlResult<Arc<Prepared>> {
         match self.plan_now(sql, types) {
             Err(error) if depends_on_schema(&error) => {
@@ -135,8 +135,9 @@ pub(super) struct ReplanDeadline {
 }
 
 impl ReplanDeadline {
-    /// Returns whether a statement that failed with `error` should be replanned and retried.
-    /// `timeout` is the statement timeout, which also limits the retries.
+    /// Returns whether a statement that failed with `error` should be replanned and retried: one of
+    /// its tables has changed, and the retry deadline has not passed at `now`. The first such
+    /// failure sets the deadline, which the statement timeout `timeout` may shorten.
     pub(super) fn should_retry(
         &mut self,
         error: &SqlError,

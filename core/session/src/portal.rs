@@ -30,8 +30,9 @@ struct NamedStatement {
 }
 
 impl Statements {
-    /// Stores a statement prepared at `now` (microseconds since 2000-01-01). Fails if a named
-    /// statement already exists or there are `limit` of them. The unnamed statement is replaced.
+    /// Stores `statement` under `name`, as prepared at `now` (microseconds since 2000-01-01). An
+    /// empty name replaces the unnamed statement. Otherwise, fails if the name is in use or `limit`
+    /// named statements already exist.
     pub fn insert(
         &mut self,
         name: &str,
@@ -150,8 +151,9 @@ pub(super) struct Portals {
 }
 
 impl Portals {
-    /// Creates a portal at time `now` for the caller to fill in. Fails if a named portal already
-    /// exists or there are `limit` of them. The unnamed portal is replaced.
+    /// Creates the portal `name` at `now` (microseconds since 2000-01-01) and returns it for the
+    /// caller to fill in. An empty name replaces the unnamed portal. Otherwise, fails if the name
+    /// is in use or `limit` named portals already exist.
     pub fn create(&mut self, name: &str, limit: usize, now: i64) -> SqlResult<&mut Portal> {
         if name.is_empty() {
             self.unnamed_exists = true;

@@ -22,7 +22,8 @@ use crate::message_loop::{Session, execution};
 use crate::{transaction_block, utility};
 
 impl<E: Engine> Session<E> {
-    /// Returns the result columns and parameter types of a utility statement.
+    /// Returns the result columns (`None` if it returns no rows) and the parameter types of the
+    /// utility statement `stmt`. `prepared` supplies its SQL text and declared parameter types.
     pub(super) fn describe_utility(
         &self,
         stmt: &SessionStmt,
@@ -104,10 +105,12 @@ impl<E: Engine> Session<E> {
         }
     }
 
-    /// Executes `LOCK TABLE`. The weaker modes conflict only with DDL, as any use of the table
-    /// does. The stronger modes take an advisory lock: it blocks other transactions that also lock
-    /// the table, such as a concurrent migration, but not plain reads and writes. Transactions are
-    /// serializable with or without the lock.
+    /// Executes `LOCK TABLE` in the lock `mode` as spelled in SQL. `waits` is `false` for `NOWAIT`.
+    ///
+    /// The weaker modes conflict only with DDL, as any use of the table does. The stronger modes
+    /// take an advisory lock: it blocks other transactions that also lock the table, such as a
+    /// concurrent migration, but not plain reads and writes. Transactions are serializable with or
+    /// without the lock.
     async fn lock(&mut self, tables: &[QualifiedName], mode: &str, waits: bool) -> SqlResult<Tag> {
         if self.block.is_none() {
             return Err(transaction_block::only_in_block("LOCK TABLE"));

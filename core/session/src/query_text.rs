@@ -33,7 +33,8 @@ pub(super) fn only_statement(sql: &str) -> SqlResult<Option<Range<usize>>> {
     Ok(basalt_parser::parse_only(sql)?.map(|parsed| parsed.range))
 }
 
-/// Parses one statement only to check its syntax.
+/// Checks the syntax of the statement that `piece` locates in the query string `sql`, and discards
+/// the parse tree.
 pub(super) fn check(sql: &str, piece: StatementSpan) -> SqlResult<()> {
     basalt_parser::parse_statement_at(sql, piece).map(drop)
 }
@@ -51,8 +52,8 @@ fn single_statement_range(sql: &str) -> Option<Range<usize>> {
     (!hidden && !cut_open && !ends_inside_quotes(body)).then_some(start..text.len())
 }
 
-/// Returns whether the quotes in `body` may be unbalanced, so that the trimmed suffix could belong
-/// to a string.
+/// Returns whether the SQL text `body` may end inside a quoted string or identifier, because it has
+/// an odd number of single or double quotes or contains `$$`.
 fn ends_inside_quotes(body: &str) -> bool {
     let odd = |quote: u8| body.bytes().filter(|b| *b == quote).count() % 2 == 1;
     odd(b'\'') || odd(b'"') || body.contains('$') && body.contains("$$")

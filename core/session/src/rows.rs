@@ -108,8 +108,9 @@ impl<'a> RowWriter<'a> {
         Ok(())
     }
 
-    /// Writes the values of one row. The limit is checked after each value, so the buffer exceeds
-    /// it by at most one value.
+    /// Writes the values of the `DataRow` message `data` by calling `column` with each column
+    /// index, then ends the message. The size limit is checked after each value, so the buffer
+    /// exceeds it by at most one value.
     fn values(
         &mut self,
         mut column: impl FnMut(&mut Self, usize, &mut DataRow) -> SqlResult<()>,
@@ -154,7 +155,8 @@ impl<'a> RowWriter<'a> {
         }
     }
 
-    /// Writes a value whose text must be converted to the client encoding.
+    /// Appends `value`, from the column at index `k`, to the message `data`, converting its text to
+    /// the client encoding. Fails for a binary-format array that contains non-ASCII text.
     fn write_converted(&mut self, k: usize, value: &Datum, data: &mut DataRow) -> SqlResult<()> {
         let ty = self.columns[k].ty;
         let is_binary = self.presentation.formats.get(k) == Format::Binary;
@@ -282,7 +284,8 @@ mod tests {
         ]
     }
 
-    /// A row encodes to the same bytes from stored bytes as from datums, in both formats.
+    /// Checks that a row encodes to the same `DataRow` message from its stored bytes as from
+    /// datums, in both text and binary format.
     #[test]
     fn stored_rows_and_value_rows_agree() {
         let columns: Vec<ResultColumn> = values().iter().map(|(ty, _)| column(*ty)).collect();
@@ -343,8 +346,8 @@ mod tests {
         assert_eq!(pool.used(), 0);
     }
 
-    /// A row that repeats one long value fails as soon as it reaches the limit, not at the end of
-    /// the row. This holds for datums and stored bytes, in text and binary format.
+    /// Checks that a row that repeats one long value fails as soon as it reaches the size limit,
+    /// not at the end of the row. Covers datums and stored bytes, in text and binary format.
     #[test]
     fn one_row_is_bounded() {
         let columns: Vec<ResultColumn> = (0..1_000).map(|_| column(SqlType::Text)).collect();

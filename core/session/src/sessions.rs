@@ -140,8 +140,9 @@ impl Sessions {
         self.counters.borrow().clone()
     }
 
-    /// Spawns the session for a new connection from the client address `remote`. `now` is in
-    /// microseconds since 2000-01-01.
+    /// Spawns the session task for the new connection `conn` and returns its handle. `kind`
+    /// distinguishes the admin socket from PostgreSQL clients, `remote` is the client's address,
+    /// and `now` is in microseconds since 2000-01-01.
     pub fn open<E: Engine>(
         self: &Rc<Sessions>,
         engine: &Rc<E>,

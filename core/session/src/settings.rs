@@ -156,7 +156,8 @@ impl Settings {
         self.set_for(SetScope::Session, name, values)
     }
 
-    /// Executes `SET` or `SET LOCAL`, depending on `scope`.
+    /// Assigns the argument list `values` to the setting `name`, for the session (`SET`) or only
+    /// for the current transaction (`SET LOCAL`), depending on `scope`.
     pub fn set_for(&mut self, scope: SetScope, name: &str, values: &[String]) -> SqlResult<()> {
         if is_custom(name) {
             let value = values.join(", ");
@@ -179,7 +180,8 @@ impl Settings {
         Ok(())
     }
 
-    /// Validates new values for the setting at index `at` and returns their canonical form.
+    /// Validates the `SET` arguments `values` for the setting at index `at` of the settings table,
+    /// and returns the canonical value to store.
     fn check(&self, at: usize, values: &[String]) -> SqlResult<String> {
         let value = value::check(&SETTINGS[at], values, &self.raw(at))?;
         let is_allowed =
@@ -262,7 +264,8 @@ impl Settings {
         }
     }
 
-    /// Sets a value given as a single string, as in `set_config` and the startup packet.
+    /// Assigns `text` to the setting `name` for the session or transaction `scope`. The value is a
+    /// single string, as in `set_config`, and is split into elements if the setting is a list.
     pub fn set_text(&mut self, scope: SetScope, name: &str, text: &str) -> SqlResult<()> {
         let values = if is_custom(name) {
             vec![text.to_owned()]
@@ -272,7 +275,8 @@ impl Settings {
         self.set_for(scope, name, &values)
     }
 
-    /// Executes `RESET name` or `SET name = DEFAULT`.
+    /// Restores the default of the setting `name` for the session or transaction `scope`, as
+    /// `RESET name` and `SET name = DEFAULT` do.
     pub fn reset(&mut self, scope: SetScope, name: &str) -> SqlResult<()> {
         if is_custom(name) {
             self.change(scope, |overrides| {
@@ -417,7 +421,8 @@ impl Settings {
         value::split_list(&self.raw(table::position("search_path")))
     }
 
-    /// Returns the effective value of the setting at index `at`, in its base unit.
+    /// Returns the effective value of the setting at index `at` of the settings table. A number is
+    /// in the setting's base unit, without the suffix that `SHOW` adds.
     fn raw(&self, at: usize) -> Cow<'_, str> {
         let setting = &SETTINGS[at];
         match setting.name {

@@ -61,8 +61,9 @@ impl<E: Engine> Session<E> {
         Ok(())
     }
 
-    /// Executes one statement of a query string. After the last one, the implicit transaction is
-    /// committed before `CommandComplete` is written.
+    /// Executes the statement at the byte `range` of the query string `sql`. If `is_last` marks it
+    /// as the final statement, the implicit transaction is committed before `CommandComplete` is
+    /// written.
     async fn run_simple_statement(
         &mut self,
         sql: &str,
@@ -144,8 +145,11 @@ impl<E: Engine> Session<E> {
     }
 
     /// Records a completed statement's side effects, then populates the table of `CREATE TABLE AS`
-    /// or a materialized view. If populating a new table fails, the table is dropped, either
-    /// immediately or when the transaction block rolls back.
+    /// or a materialized view. `before` is the undo information captured before the statement ran.
+    /// Returns `tag`, or `SELECT` with the row count if a new table was populated.
+    ///
+    /// If populating a new table fails, the table is dropped, either immediately or when the
+    /// transaction block rolls back.
     pub(super) async fn finish_statement(
         &mut self,
         prepared: &Prepared,
@@ -190,8 +194,8 @@ impl<E: Engine> Session<E> {
         self.queue_channel_actions(None).await.map(|()| tag)
     }
 
-    /// Executes `TRUNCATE` transactionally by deleting all rows, and restarts the tables' sequences
-    /// if requested.
+    /// Executes `TRUNCATE` transactionally by deleting all rows of `tables`. If `restarts` is set
+    /// (`RESTART IDENTITY`), also restarts the sequences that they own.
     pub(super) async fn truncate_by_delete(
         &mut self,
         tables: &[ObjectName],

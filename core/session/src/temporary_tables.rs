@@ -50,8 +50,9 @@ impl TempTables {
         self.schema.as_deref()
     }
 
-    /// Queues the `ON COMMIT` actions and drops that are due at the end of a transaction, including
-    /// a single-statement one.
+    /// Queues the statements that drop or empty temporary tables at the end of a transaction,
+    /// including a single-statement one. They follow each table's `ON COMMIT` action and, unless
+    /// `is_committed`, also drop the tables that the transaction created.
     pub fn end_transaction(&mut self, is_committed: bool) {
         let pending = &mut self.pending_statements;
         self.tables.retain_mut(|table| {
@@ -187,7 +188,8 @@ impl<E: Engine> Session<E> {
 /// The size of the tag and length fields of a `DataRow` message.
 const DATA_ROW_HEADER: usize = 5;
 
-/// Iterates over the values of an encoded result that has at most one row.
+/// Iterates over the column values in `rows`, which holds at most one `DataRow` message. NULL is
+/// returned as `None`.
 pub(super) fn first_row(rows: &[u8]) -> impl Iterator<Item = Option<&[u8]>> {
     backend::data_row_values(rows.get(DATA_ROW_HEADER..).unwrap_or_default())
 }

@@ -101,7 +101,8 @@ struct Savepoint {
     undo_log_len: usize,
     /// The number of [channel actions](TransactionBlock::channel_actions) at the savepoint.
     channel_actions_len: usize,
-    /// The advisory lock position at the savepoint. See [`Engine::locks_mark`].
+    /// The position in the order of advisory lock acquisitions at the savepoint, from
+    /// [`Engine::locks_mark`]. `ROLLBACK TO` releases the locks acquired after it.
     locks: u64,
 }
 
@@ -110,8 +111,8 @@ impl TransactionBlock {
         &self.transaction
     }
 
-    /// Returns the position of the undo step for the creation of `table`, or `None` if this block
-    /// did not create it.
+    /// Returns the index in the undo log of the entry that records the creation of `table`, or
+    /// `None` if this block did not create the table.
     fn creation_step(&self, table: TableId) -> Option<usize> {
         self.undo_log.iter().position(|step| step.creates_table(table))
     }
@@ -197,8 +198,8 @@ impl<E: Engine> Session<E> {
         }
     }
 
-    /// Commits an implicit block like [`Session::commit_implicit`], but keeps the portals,
-    /// because the running statement owns one of them.
+    /// Commits the current block if it is implicit, but leaves the portals open, because the
+    /// running statement owns one of them.
     pub(super) async fn commit_implicit_keeping_portals(&mut self) -> SqlResult<()> {
         let portals = std::mem::take(&mut self.portals);
         let ended = self.commit_implicit().await;
@@ -394,7 +395,8 @@ impl<E: Engine> Session<E> {
         Ok(())
     }
 
-    /// Warns the client, once per block, that `ROLLBACK` will not undo the given command.
+    /// Warns the client, once per block, that `ROLLBACK` will not undo the command whose name is
+    /// `words`.
     pub(super) fn warn_irreversible(&mut self, words: &str) {
         let Some(block) = &mut self.block else { return };
         if !std::mem::replace(&mut block.has_warned, true) {
@@ -402,9 +404,9 @@ impl<E: Engine> Session<E> {
         }
     }
 
-    /// Sets up the transaction for the next statement. Starts an implicit block if there is no
-    /// block and more statements follow. Commits an implicit block before a non-transactional
-    /// statement.
+    /// Sets up the transaction for the statement `prepared`. Starts an implicit block if there is
+    /// no block and more statements follow (`is_last` is `false`). Commits an implicit block before
+    /// a non-transactional statement.
     pub(super) async fn enter_transaction(
         &mut self,
         prepared: &Prepared,
@@ -636,7 +638,9 @@ impl<E: Engine> Session<E> {
         Ok(())
     }
 
-    /// Executes `COMMIT` or `ROLLBACK`, with `AND CHAIN` if `chain` is set.
+    /// Ends the transaction block with the command `words`, which is `COMMIT` or `ROLLBACK`, and
+    /// starts a new block if `chain` is set (`AND CHAIN`). Returns the command tag, which is
+    /// `ROLLBACK` if the block had failed.
     async fn end_block(&mut self, words: &'static str, chain: bool) -> SqlResult<Tag> {
         let state = self.block.as_ref().map(|block| block.state);
         if chain && !matches!(state, Some(BlockState::Open | BlockState::Failed)) {
@@ -681,7 +685,8 @@ impl<E: Engine> Session<E> {
         self.block.as_ref().map_or(0, |block| block.savepoints.len())
     }
 
-    /// Returns the block and the index of the newest savepoint called `name`.
+    /// Returns the current block and the index of its newest savepoint called `name`. `command`
+    /// names the calling SQL command in the error message.
     ///
     /// # Errors
     /// Fails with SQLSTATE 25P01 outside a transaction block, or 3B001 if the savepoint does not
@@ -753,7 +758,8 @@ fn transactionality(plan: &Plan) -> Transactionality {
     }
 }
 
-/// Returns the warning (SQLSTATE 01000) that `ROLLBACK` will not undo a command.
+/// Returns the warning (SQLSTATE 01000) that `ROLLBACK` will not undo the command whose name is
+/// `words`.
 fn irreversible_warning(words: &str) -> SqlError {
     let message = format!("{words} takes effect immediately and cannot be rolled back");
     SqlError::new(SqlState::Warning, message).with_detail(

@@ -226,8 +226,9 @@ fn set<E: Engine>(
     Ok(())
 }
 
-/// Executes `SET SESSION CHARACTERISTICS`, which changes the session defaults, or `SET TRANSACTION`
-/// outside a block, which only warns.
+/// Makes `modes` the session's default transaction modes if `whole_session` is set
+/// (`SET SESSION CHARACTERISTICS`). Otherwise, the statement is a `SET TRANSACTION` outside a
+/// block, which only warns.
 fn set_transaction<E: Engine>(
     session: &mut Session<E>,
     modes: TransactionModes,

@@ -113,7 +113,9 @@ impl IndexBuild {
         self.check_uniqueness(store, rows).transpose()
     }
 
-    /// Checks up to `rows` more index entries for duplicates. Returns `None` if entries may remain.
+    /// Checks up to `rows` more entries of the new index for duplicate keys. Returns `Some(())`
+    /// when the scan is complete, or `None` if entries may remain. Fails with SQLSTATE `23505` on a
+    /// duplicate.
     fn check_uniqueness(&mut self, store: &Store, rows: usize) -> SqlResult<Option<()>> {
         let layout = RowLayout::new(&self.table.columns, 0);
         let after = self.uniqueness.after.take();

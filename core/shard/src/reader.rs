@@ -164,8 +164,9 @@ impl<'a> StoreReader<'a> {
         self.observed.get()
     }
 
-    /// Executes a point lookup, passing the stored row directly to `sink`. Returns the number of
-    /// rows sent (0 or 1).
+    /// Executes a primary key lookup with the statement's `params`, passing the stored row directly
+    /// to `sink`. `buffer` is scratch space for the encoded key. Returns the number of rows sent (0
+    /// or 1).
     pub fn point(
         &self,
         plan: &PointPlan,
@@ -196,7 +197,9 @@ impl<'a> StoreReader<'a> {
         self.observed.set(self.observed.get().max(log_index));
     }
 
-    /// Returns the local replica like [`StoreReader::shard`], but fails if `bucket` is not covered.
+    /// Returns the local replica for reading `bucket` of `table`. Fails if the replica has a
+    /// different version of the table, or if the bucket is outside this reader's
+    /// [`BucketCoverage`].
     fn owner_of(&self, table: &TableDef, bucket: BucketId) -> SqlResult<&'a ShardReplica> {
         let shard = self.shard(table)?;
         let is_local =
@@ -390,7 +393,8 @@ impl Reader for StoreReader<'_> {
 }
 
 impl StoreReader<'_> {
-    /// Returns the nonempty buckets of the store and the overlay in ascending order, from `first`.
+    /// Returns the buckets from `first` on, in ascending order, in which `table` has rows in
+    /// `store` or in the transaction's uncommitted writes.
     fn buckets_from<'s>(
         &'s self,
         store: &'s Store,
@@ -444,7 +448,8 @@ impl StoreReader<'_> {
     }
 }
 
-/// Returns the part of `range` that remains to be scanned after the key `after`.
+/// Returns the part of `range` that a scan has yet to visit, given the last key that it visited,
+/// `after` (`None` at the start). If `backwards` is set, this is the part below that key.
 fn remaining_range<'k>(
     range: &'k KeyRange,
     after: Option<&'k [u8]>,
@@ -478,8 +483,9 @@ struct ScanBatch<'s, 'r> {
 }
 
 impl<'s> ScanBatch<'s, '_> {
-    /// Adds the rows of a bucket. Returns `true` if the batch is full, with the scan position set
-    /// to resume after the last key.
+    /// Adds the rows of `table` in one bucket and key range to the batch, merged with the
+    /// transaction's uncommitted writes. Returns `true` if the batch is full, with the scan
+    /// position set to resume after the last key.
     fn add_bucket(
         &mut self,
         store: &'s Store,
@@ -501,8 +507,9 @@ impl<'s> ScanBatch<'s, '_> {
         self.add_all(OverlayMerge::new(rows, own, backwards))
     }
 
-    /// Like [`ScanBatch::add_bucket`], for a forward scan of a range without overlay writes. Adds
-    /// the rows of a B+tree leaf in bulk where possible.
+    /// Adds the `rows` of a forward scan of `bucket` to the batch, a B+tree leaf at a time where
+    /// possible. The transaction must have no uncommitted writes in the scanned range. Returns
+    /// `true` if the batch is full.
     fn add_stored(&mut self, bucket: BucketId, mut rows: BucketScan<'s>) -> bool {
         loop {
             let is_full = if let Some(run) = self.next_run(&mut rows) {
@@ -548,8 +555,8 @@ impl<'s> ScanBatch<'s, '_> {
         entries.any(|(bucket, key, seen)| self.add(bucket, key, &seen))
     }
 
-    /// Adds the row at `key` unless it is deleted. Returns `true` if the batch is full, with the
-    /// scan position set to resume after `key`.
+    /// Adds `seen`, the visible version of the row at `key`, to the batch unless it is a deletion.
+    /// Returns `true` if the batch is full, with the scan position set to resume after `key`.
     fn add(&mut self, bucket: BucketId, key: KeyRef<'_>, seen: &VisibleVersion<'s>) -> bool {
         if let Some(row) = self.reader.observe_row(seen) {
             self.rows.add(row);
@@ -557,8 +564,8 @@ impl<'s> ScanBatch<'s, '_> {
         self.advance_past(bucket, key, 1)
     }
 
-    /// Charges `cost` against the batch limit. If the batch is then full, saves `key` as the scan
-    /// position and returns `true`.
+    /// Counts `cost` more entries against the batch limit. If the batch is then full, saves
+    /// `bucket` and `key` as the position after which the scan resumes, and returns `true`.
     fn advance_past(&mut self, bucket: BucketId, key: KeyRef<'_>, cost: usize) -> bool {
         self.scanned += cost;
         let full = self.scanned == self.limit;

@@ -246,8 +246,11 @@ impl ShardReplica {
     }
 
     /// Proposes one batch of a large transaction's writes as intents, to be committed or aborted by
-    /// a later entry. The store must not hold intents of another transaction. Fails like
-    /// [`ShardReplica::write`].
+    /// a later entry, and returns the batch's log index. The store must not hold intents of another
+    /// transaction.
+    ///
+    /// # Errors
+    /// Fails without any effect if this replica is not the leader.
     pub fn write_intents(
         &mut self,
         now: Now,
@@ -259,7 +262,8 @@ impl ShardReplica {
         Ok(index)
     }
 
-    /// Proposes the entry that commits or aborts all intents in the store.
+    /// Proposes the entry that commits all intents in the store, or aborts them if `commit` is
+    /// `false`, and applies it speculatively. Returns the entry's log index.
     ///
     /// # Errors
     /// Fails without any effect if this replica is not the leader.
@@ -270,8 +274,9 @@ impl ShardReplica {
         Ok(index)
     }
 
-    /// Proposes the prepare record of a distributed transaction. Its `writes` stay invisible until
-    /// the primary participant, `primary`, decides the outcome.
+    /// Proposes the prepare record of a distributed transaction and returns its log index. The
+    /// transaction's `writes` stay invisible until the primary participant, `primary`, decides the
+    /// outcome.
     ///
     /// # Errors
     /// Fails without any effect if this replica is not the leader.
@@ -291,7 +296,10 @@ impl ShardReplica {
     }
 
     /// Proposes the prepare record of a distributed transaction whose writes are the intents in the
-    /// store. Fails like [`ShardReplica::prepare`].
+    /// store, and returns its log index. The participant `primary` decides the outcome.
+    ///
+    /// # Errors
+    /// Fails without any effect if this replica is not the leader.
     pub fn prepare_intents(
         &mut self,
         now: Now,
@@ -313,9 +321,9 @@ impl ShardReplica {
         );
     }
 
-    /// Proposes the commit or abort of a prepared transaction. On the primary participant, this
-    /// entry is the two-phase commit decision, and `others` lists the participants that must be
-    /// notified.
+    /// Proposes the commit of a prepared transaction, or its abort if `commit` is `false`, and
+    /// returns the entry's log index. On the primary participant, this entry is the two-phase
+    /// commit decision, and `others` lists the participants that must be notified.
     ///
     /// # Errors
     /// Fails without any effect if this replica is not the leader.
@@ -334,8 +342,9 @@ impl ShardReplica {
         Ok(index)
     }
 
-    /// Commits a prepared transaction's writes at the timestamp `commit`, or discards them if it is
-    /// `None`. Returns the number of buffered row writes, which excludes intents.
+    /// Applies the log entry at `index` that ends a prepared transaction: commits its writes at the
+    /// timestamp `commit`, or discards them if that is `None`. `others` lists the participants that
+    /// the primary must notify. Returns the number of buffered row writes, which excludes intents.
     fn end_transaction(
         &mut self,
         index: LogIndex,
@@ -353,7 +362,8 @@ impl ShardReplica {
         prepared.writes.len()
     }
 
-    /// Proposes deleting the decision records of transactions that all participants have completed.
+    /// Proposes deleting the two-phase commit decision records of `transactions`, which all
+    /// participants have completed. Returns the entry's log index.
     ///
     /// # Errors
     /// Fails without any effect if this replica is not the leader.
@@ -369,7 +379,8 @@ impl ShardReplica {
         Ok(index)
     }
 
-    /// Proposes a change of bucket ownership, which takes effect when it commits.
+    /// Proposes one step of a bucket migration and returns the log index that must commit for the
+    /// step to take effect.
     ///
     /// # Errors
     /// Fails without any effect if this replica is not the leader.
@@ -381,8 +392,9 @@ impl ShardReplica {
         self.append(now, ShardEntry::Buckets(change).encode())
     }
 
-    /// Returns a prepared transaction, other than `reader`, whose writes may invalidate one of the
-    /// read sets. Each read set is paired with its snapshot timestamp.
+    /// Returns a prepared transaction whose writes may invalidate one of the read sets in `reads`,
+    /// each paired with its snapshot timestamp. `reader` is the transaction that made the reads, if
+    /// any, and is never returned.
     pub fn conflicting_prepared<'r>(
         &self,
         reader: Option<TransactionId>,
@@ -401,8 +413,9 @@ impl ShardReplica {
         found.filter(|_| !basalt_runtime::canary!(ReadPastPrepared))
     }
 
-    /// Proposes an entry and marks it as speculatively applied. The caller must apply it
-    /// immediately.
+    /// Proposes the encoded `entry` to Raft and returns its log index. The entry is marked as
+    /// speculatively applied, so the caller must apply it immediately. Panics if the replica may
+    /// not serve at `now`.
     fn append(&mut self, now: Now, entry: Bytes) -> Result<LogIndex, ProposeError> {
         assert!(self.may_serve(now), "write proposed while the replica may not serve");
         let bytes = entry.len();
@@ -550,7 +563,9 @@ impl ShardReplica {
         self.has_garbage || is_build_urgent
     }
 
-    /// Replaces the replica's state with a snapshot taken at `index` and `term`.
+    /// Replaces the replica's state with a snapshot taken at log `index` and `term`. `store` holds
+    /// the snapshot's rows, and `position` its remaining state, such as the ledger and schema
+    /// version. Panics unless `index` is after the applied index.
     pub fn restore(
         &mut self,
         store: Store,

@@ -90,8 +90,9 @@ impl Lock {
         self.holder.into_iter().chain(self.sharers.iter().copied())
     }
 
-    /// Returns whether a request by `transaction` in the given mode is compatible with the current
-    /// holders.
+    /// Returns whether `transaction` can take this lock without waiting for its holders, in shared
+    /// mode if `shares` is set and exclusively otherwise. `None` stands for a requester that holds
+    /// no locks.
     fn is_compatible(&self, transaction: Option<TransactionId>, shares: bool) -> bool {
         self.is_shared && shares || self.holders().all(|holder| Some(holder) == transaction)
     }
@@ -194,7 +195,8 @@ impl RowLocks {
         RowLocks { work: work.clone(), ..RowLocks::default() }
     }
 
-    /// Returns the first of `rows` that `transaction` cannot lock exclusively without waiting.
+    /// Returns the first of `rows` that `transaction` cannot lock exclusively without waiting, if
+    /// any. A `transaction` of `None` conflicts with every holder.
     pub fn first_conflict(
         &self,
         rows: impl Iterator<Item = LockKey>,
@@ -203,8 +205,9 @@ impl RowLocks {
         self.first_conflict_in_mode(rows, transaction, false)
     }
 
-    /// Returns the first of `rows` that `transaction` cannot lock in the given mode without
-    /// waiting.
+    /// Returns the first of `rows` that `transaction` cannot lock without waiting, in shared mode
+    /// if `shares` is set and exclusively otherwise. `None` stands for a requester that holds no
+    /// locks.
     pub fn first_conflict_in_mode(
         &self,
         mut rows: impl Iterator<Item = LockKey>,

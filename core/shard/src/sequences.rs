@@ -93,14 +93,16 @@ enum PendingRecord {
     Value,
 }
 
-/// Returns the bucket and primary key of a sequence's single row.
+/// Returns the bucket and encoded primary key of the single row of the sequence `table`. `buckets`
+/// is the number of buckets that the row is hashed into.
 pub fn row_location(table: &TableDef, buckets: u16) -> SqlResult<(BucketId, Vec<u8>)> {
     let row = row_of(table, SequenceValue { last: 0, is_called: false }, 0);
     let bucket = key::bucket(table, || buckets, |column| &row[usize::from(column)])?;
     Ok((bucket, key::primary_key(table, &row)?))
 }
 
-/// Returns a sequence's row: the columns of `SELECT * FROM s`, followed by the hidden key.
+/// Builds the row of the sequence `table` from its value `at` and the number of reserved values
+/// `left`. The row has the columns of `SELECT * FROM s`, followed by the hidden key.
 fn row_of(table: &TableDef, at: SequenceValue, left: u64) -> [Datum; 4] {
     let left = i64::try_from(left).unwrap_or(i64::MAX);
     [Datum::Int8(at.last), Datum::Int8(left), Datum::Bool(at.is_called), Datum::Oid(table.id.0)]
@@ -264,7 +266,8 @@ impl Sequences {
     }
 }
 
-/// Returns the row write that stores a sequence's state.
+/// Returns the row write that sets the sequence `table` to the value `at`, with no values reserved.
+/// `buckets` is the bucket count that determines the row's location.
 pub fn write_of(table: &TableDef, at: SequenceValue, buckets: u16) -> SqlResult<RowWrite> {
     let (bucket, key) = row_location(table, buckets)?;
     let mut row = Vec::new();

@@ -347,7 +347,8 @@ impl OpenTransaction {
     }
 }
 
-/// Returns the pseudo log index of a statement's write batch in [`OpenTransaction::writes`].
+/// Returns the pseudo log index for write batch number `part` of statement number `statement`. It
+/// orders a transaction's buffered writes, so that they can be rolled back by statement.
 fn write_position(statement: u64, part: u64) -> LogIndex {
     assert!(part >> BATCH_BITS == 0, "statement batch number {part} is out of range");
     LogIndex(statement << BATCH_BITS | part)
@@ -359,8 +360,8 @@ pub fn size_of_write(write: &RowWrite) -> usize {
 }
 
 impl Transactions {
-    /// Creates an empty registry. `first` must be random, so that transaction numbers are not
-    /// reused after a restart.
+    /// Creates an empty registry whose locking work is charged to `work`. `first` seeds the
+    /// transaction numbers and must be random, so that they are not reused after a restart.
     pub fn new(first: u64, work: &WorkMeter) -> Transactions {
         let locks = RowLocks::with_work(work);
         Transactions { next: first >> 1, locks, ..Transactions::default() }
@@ -391,8 +392,8 @@ impl Transactions {
         self.begun.contains(&id.number)
     }
 
-    /// Returns the idle transactions of other instances that are due for a liveness probe, and
-    /// restarts their idle timers.
+    /// Returns the idle transactions that are due for a liveness probe at `now`, and restarts their
+    /// idle timers. Transactions started by this instance, `local`, are never probed.
     pub fn due_for_probe(&mut self, local: InstanceId, now: Mono) -> Vec<TransactionId> {
         let others = self.open.iter_mut().filter(|(id, _)| id.instance != local);
         let blocking = self.locks.blocking();
@@ -494,8 +495,8 @@ impl Transactions {
     }
 
     /// Aborts the transaction with the oldest snapshot if too many writes follow that snapshot. A
-    /// transaction that is still in its first statement is exempt, like an autocommit statement,
-    /// because a retry would be no faster.
+    /// lower limit applies if `is_short_of_memory` is set. A transaction that is still in its first
+    /// statement is exempt, like an autocommit statement, because a retry would be no faster.
     pub fn abort_oldest_if_lagging(&mut self, shard: &ShardReplica, is_short_of_memory: bool) {
         let open = self.open.iter().filter(|(_, open)| !open.is_new());
         let last = open.min_by_key(|(_, open)| open.snapshot_ts);
@@ -570,9 +571,10 @@ impl Transactions {
         self.begun.len()
     }
 
-    /// Starts a statement, opening its transaction if necessary, and returns the snapshot
-    /// timestamp. The snapshot is refreshed if possible. `memory` creates the reservation of a new
-    /// transaction.
+    /// Starts a statement that uses `tables` in the transaction that `progress` identifies, and
+    /// returns the snapshot timestamp to read at. The snapshot is refreshed if possible. If the
+    /// transaction is not yet open on this leader, opens it with the reservation that `memory`
+    /// creates.
     ///
     /// # Errors
     /// SQLSTATE `40001` if the transaction cannot continue.
@@ -699,10 +701,12 @@ impl Transactions {
         Ok(open.snapshot_ts)
     }
 
-    /// Refreshes the transaction's snapshot to the latest timestamp and pins it there.
+    /// Refreshes the transaction's snapshot to the latest timestamp and pins it there, as part of a
+    /// global snapshot. If the transaction is not yet open on this leader, opens it with the
+    /// reservation that `memory` creates.
     ///
     /// # Errors
-    /// The same as [`Transactions::begin_statement`].
+    /// SQLSTATE `40001` if the transaction cannot continue or its snapshot cannot be refreshed.
     pub fn pin_snapshot(
         &mut self,
         shard: &mut ShardReplica,
@@ -727,7 +731,9 @@ impl Transactions {
         Ok(())
     }
 
-    /// Returns whether `progress` belongs to the transaction's latest statement attempt.
+    /// Returns whether a request that carries `progress` belongs to the latest statement attempt
+    /// that this leader has seen for the transaction. Returns `false` if the transaction is not
+    /// open.
     pub fn is_latest_attempt(&self, progress: TransactionProgress) -> bool {
         let open = self.open.get(&progress.id);
         open.is_some_and(|open| open.attempt == progress.attempt)
@@ -769,10 +775,11 @@ impl Transactions {
         })
     }
 
-    /// Records the reads of a statement that another instance coordinates.
+    /// Records the reads of a statement that another instance coordinates. They are kept apart from
+    /// the read set, so that they can be discarded if the attempt is retried.
     ///
     /// # Errors
-    /// The same as [`Transactions::record_batch`].
+    /// SQLSTATE `53200` if memory is exhausted, or `40001` if the transaction is no longer open.
     pub fn record_reads(
         &mut self,
         shard: &ShardReplica,
@@ -784,12 +791,12 @@ impl Transactions {
         self.record_batch(shard, progress, 0, &[])
     }
 
-    /// Records a statement's reads, writes and deferred foreign key checks. `writes` is `None` if
-    /// the statement failed.
+    /// Records a statement's reads, writes and deferred foreign key checks in the transaction that
+    /// `progress` identifies. `writes` is `None` if the statement failed.
     ///
     /// # Errors
-    /// The same as [`Transactions::record_batch`], or SQLSTATE `54000` for too many deferred
-    /// checks.
+    /// SQLSTATE `53200` if memory is exhausted, `40001` if the transaction is no longer open, or
+    /// `54000` for too many deferred checks.
     pub fn record(
         &mut self,
         shard: &ShardReplica,
@@ -814,9 +821,9 @@ impl Transactions {
         Ok(())
     }
 
-    /// Buffers one batch of a statement's writes and locks their rows. With an empty batch, only
-    /// updates the memory reservation. [`Transactions::end_statement`] must follow the last batch,
-    /// or the next statement rolls the batches back.
+    /// Buffers batch number `part` of a statement's writes and locks their rows. With an empty
+    /// batch, only updates the memory reservation. [`Transactions::end_statement`] must follow the
+    /// last batch, or the next statement rolls the batches back.
     ///
     /// # Errors
     /// SQLSTATE `53200` if memory is exhausted, or `40001` if the transaction is no longer open.
@@ -984,11 +991,8 @@ impl Transactions {
 }
 
 impl ShardReplica {
-    /// Checks that this replica set owns the written buckets and that no other prepared transaction
-    /// writes the same keys.
-    ///
-    /// # Errors
-    /// SQLSTATE `40001` otherwise.
+    /// Checks that this replica set owns the buckets of `writes` and that no prepared transaction
+    /// other than `id` writes the same keys. Fails with SQLSTATE `40001` otherwise.
     pub fn check_writes(&self, writes: &[RowWrite], id: TransactionId) -> SqlResult<()> {
         let is_owned = writes.iter().all(|write| self.ledger.owns(write.bucket));
         match self.ledger.conflicting_writer(writes, Some(id)) {

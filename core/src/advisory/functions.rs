@@ -67,11 +67,12 @@ impl AdvisoryCalls {
         Some(surplus)
     }
 
-    /// Executes `call` on the session's home instance and caches the result. Returns a warning for
-    /// an attempt to unlock a lock that is not held.
+    /// Executes `call` on the instance that hosts the session `waiter`, and caches the result.
+    /// Returns a warning for an attempt to unlock a lock that is not held, and `None` otherwise.
     ///
     /// # Errors
-    /// `40P01`, `55P03`, `53200`, or the error of `interrupt`.
+    /// SQLSTATE `40P01` (deadlock), `55P03` (lock timeout), `53200` (too many locks), `08006` if
+    /// that instance does not respond, or the error of `interrupt`.
     pub async fn execute(
         &self,
         instance: &InstanceHandle,
@@ -173,7 +174,9 @@ pub fn parse_lock_call(name: &str, args: &[Datum]) -> Option<LockCall> {
     }
 }
 
-/// Converts the result of `call` to the SQL function's return value.
+/// Returns the SQL value of an advisory lock function: `void` (an empty string) for a blocking
+/// acquisition or `pg_advisory_unlock_all`, and otherwise `result`, which is whether the call
+/// succeeded.
 pub fn lock_call_result(call: LockCall, result: bool) -> Datum {
     match call {
         LockCall::Acquire { waits: true, .. } | LockCall::ReleaseAll => Datum::text(""),

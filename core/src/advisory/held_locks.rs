@@ -71,18 +71,20 @@ impl AdvisoryClaims {
         self.last_number
     }
 
-    /// Increments the hold count of a lock that the session already holds. Returns `false` if it
-    /// does not hold the lock.
+    /// Adds another hold with the lifetime `scope` to a lock that session `pid` already holds.
+    /// Returns `false` if the session does not hold the lock.
     pub fn reacquire(&mut self, pid: i32, lock: AdvisoryLock, scope: LockScope) -> bool {
         let at = self.next_number();
         let held = self.sessions.get_mut(&pid).and_then(|locks| locks.get_mut(&lock));
         held.map(|held| held.add(scope, at)).is_some()
     }
 
-    /// Registers a pending claim for a lock that the session does not hold.
+    /// Registers and returns a pending claim, to be sent to the ring leader, for a lock that
+    /// session `pid` does not hold. If the instance has no other claims, a new lease starts at
+    /// `now`.
     ///
     /// # Errors
-    /// `53200` if the session or the instance has reached its lock limit.
+    /// SQLSTATE `53200` if the session or the instance has reached its lock limit.
     pub fn request(&mut self, pid: i32, lock: AdvisoryLock, now: Mono) -> SqlResult<Claim> {
         let own = self.sessions.get(&pid).map_or(0, BTreeMap::len);
         if own >= LOCKS_MAX || self.count >= LOCKS_MAX_IN_ALL {
@@ -113,8 +115,9 @@ impl AdvisoryClaims {
         self.count += usize::from(before.is_none());
     }
 
-    /// Applies `decrement` to each of a session's locks, removes the locks that are no longer held,
-    /// and returns their claim numbers.
+    /// Calls `decrement` to reduce the hold counts of each lock of session `pid`, then removes the
+    /// locks that have no holds left. Returns their claim numbers, which the ring leader must
+    /// release.
     fn release_with(
         &mut self,
         pid: i32,
@@ -133,8 +136,9 @@ impl AdvisoryClaims {
         released
     }
 
-    /// Releases one session-level hold, for `pg_advisory_unlock`. Returns the claims that ended, or
-    /// `None` if the session has no session-level hold on the lock.
+    /// Releases one session-level hold on `lock`, for `pg_advisory_unlock`. Returns the claim
+    /// numbers of the locks that are no longer held at all, which the ring leader must release, or
+    /// `None` if session `pid` has no such hold.
     pub fn release(&mut self, pid: i32, lock: AdvisoryLock) -> Option<Vec<u64>> {
         let held =
             self.sessions.get_mut(&pid)?.get_mut(&lock).filter(|held| held.session_holds > 0)?;
@@ -142,8 +146,9 @@ impl AdvisoryClaims {
         Some(self.release_with(pid, |_, _| ()))
     }
 
-    /// Releases all session-level holds, for `pg_advisory_unlock_all`. Returns the claims that
-    /// ended.
+    /// Releases all session-level holds of session `pid`, for `pg_advisory_unlock_all`. Returns the
+    /// claim numbers of the locks that are no longer held at all, which the ring leader must
+    /// release.
     pub fn release_all(&mut self, pid: i32) -> Vec<u64> {
         self.release_with(pid, |_, held| held.session_holds = 0)
     }
@@ -154,14 +159,15 @@ impl AdvisoryClaims {
         self.next_number()
     }
 
-    /// Releases the transaction-level holds acquired after `mark`, or all of them if `mark` is 0.
-    /// Returns the claims that ended.
+    /// Releases the transaction-level holds that session `pid` acquired after `mark`, or all of
+    /// them if `mark` is 0. Returns the claim numbers of the locks that are no longer held at all,
+    /// which the ring leader must release.
     pub fn rollback_to_mark(&mut self, pid: i32, mark: u64) -> Vec<u64> {
         self.release_with(pid, |_, held| held.transaction_holds.retain(|at| *at <= mark))
     }
 
-    /// Undoes one acquisition that a restarted statement did not need. Returns the claims that
-    /// ended.
+    /// Undoes one acquisition of `lock` that a restarted statement did not need. Returns the claim
+    /// numbers of the locks that are no longer held at all, which the ring leader must release.
     pub fn undo_acquire(&mut self, pid: i32, lock: AdvisoryLock, scope: LockScope) -> Vec<u64> {
         self.release_with(pid, |of, held| match scope {
             _ if *of != lock => {}
@@ -198,7 +204,8 @@ impl AdvisoryClaims {
         self.sessions.keys().copied().collect()
     }
 
-    /// Returns a report of all held and pending claims, for the ring leader.
+    /// Builds the report for the ring leader that lists all held and pending claims of this
+    /// instance, whose ID is `instance`. Each report gets a new sequence number.
     pub fn report(&mut self, instance: InstanceId) -> ClaimReport {
         let number = self.next_number();
         let claims = self.sessions.iter().flat_map(|(pid, locks)| {

@@ -89,7 +89,8 @@ impl AdvisoryTable {
         self.instances.contains_key(&instance)
     }
 
-    /// Registers an incarnation with no locks, unless it is already registered.
+    /// Starts tracking `owner`, one run of an instance, with no locks and a lease that begins at
+    /// `now`. Does nothing if that run is already registered.
     pub fn register(&mut self, owner: Incarnation, now: Mono) {
         if self.instances.get(&owner.instance).is_none_or(|entry| entry.incarnation != owner.number)
         {
@@ -160,8 +161,10 @@ impl AdvisoryTable {
         entry.claims.insert(claim.number, claim.lock.key);
     }
 
-    /// Grants, refuses or queues a claim. Returns `None` if the request is stale: its incarnation
-    /// is not registered or the claim has already been released.
+    /// Grants `claim` if nothing conflicts with it. Otherwise, queues it if `waits` is set and
+    /// refuses it if not. `since` is the start of the wait, in microseconds since 2000-01-01 UTC.
+    /// Returns `None` if the request is stale: `owner` is not registered or the claim has already
+    /// been released.
     pub fn acquire(
         &mut self,
         spawner: &Spawner,
@@ -206,7 +209,9 @@ impl AdvisoryTable {
         Some(AcquireResult::Queued(completion))
     }
 
-    /// Releases `claims` of an instance. Returns `false` if the instance is not registered yet.
+    /// Releases the claims of `owner` whose sequence numbers are in `claims`. `number` is the
+    /// sequence number of the release message itself, used to recognize delayed messages. Returns
+    /// `false` if the instance is not registered yet.
     pub fn release(&mut self, owner: Incarnation, number: u64, claims: &[u64]) -> bool {
         let Some(entry) = self.instances.get_mut(&owner.instance) else { return false };
         if entry.incarnation == owner.number {
@@ -289,7 +294,7 @@ impl LockEntry {
     }
 
     /// Returns whether `claim` conflicts with a holder, or with a waiter ahead of the queue
-    /// position `at`.
+    /// position `at`. If `at` is `None`, only holders are considered.
     fn is_blocked(&self, claim: Claim, at: Option<usize>) -> bool {
         let before = self.waiting.iter().take(at.unwrap_or(0)).map(|waiting| waiting.claim);
         self.held

@@ -155,8 +155,8 @@ async fn execute_call(
     Ok(was_held)
 }
 
-/// Acquires a transaction-level lock for `LOCK TABLE`. Returns `false` if the lock is not available
-/// and `wait` is `NoWait`.
+/// Acquires a transaction-level advisory lock for session `pid`, to implement `LOCK TABLE`. Returns
+/// `true` once it is held, or `false` if it is not available and `wait` is `NoWait`.
 pub async fn acquire_for_transaction(
     instance: &InstanceHandle,
     pid: i32,
@@ -236,8 +236,9 @@ async fn acquire(
 }
 
 /// Sends an acquire request to the ring leader, retrying across leader changes, until it is refused
-/// or granted with a lease that is still valid. A grant can arrive so late that another session
-/// holds the lock by then. Retries are idempotent because they carry the same claim number.
+/// (`false`) or granted with a lease that is still valid (`true`). A grant can arrive so late that
+/// another session holds the lock by then. Retries are idempotent because they carry the same claim
+/// number.
 async fn request_until_decided(
     instance: &InstanceHandle,
     request: &RequestKind,
@@ -295,8 +296,8 @@ impl Drop for PendingClaim<'_> {
     }
 }
 
-/// Notifies the ring leader that `claims` are released. This is best effort, because the next
-/// renewal also releases them.
+/// Notifies the ring leader that the claims with the sequence numbers in `claims` are released.
+/// This is best effort, because the next lease renewal also releases them.
 async fn release(instance: &InstanceHandle, claims: Vec<u64>) {
     if claims.is_empty() {
         return;
@@ -493,8 +494,9 @@ async fn rebuild_lock_table(instance: &InstanceHandle) -> Result<(), GrantError>
     }
 }
 
-/// Grants a lock to a session, queueing behind conflicting claims if `waits` is set. Returns `None`
-/// if the lock is not available and `waits` is not set.
+/// Grants `claim` on the ring leader, queueing it behind conflicting claims if `waits` is set.
+/// Returns the registration (epoch) under which `owner` holds the lock, or `None` if the lock is
+/// not available and `waits` is not set.
 async fn grant(
     instance: &InstanceHandle,
     owner: Incarnation,

@@ -75,7 +75,8 @@ pub fn on_accept(
     state.clients.open.insert(conn, handle);
 }
 
-/// Rejects a connection with `error`, which is sent after the client's startup message.
+/// Rejects the connection `conn` with `error`. The error is sent after the client's startup
+/// message, or immediately if too many rejected connections are already waiting.
 fn reject(shared: &InstanceHandle, state: &mut State, conn: ConnId, error: SqlError) {
     let clients = &mut state.clients;
     if clients.rejected.len() >= REJECTED_CLIENTS_MAX {

@@ -46,8 +46,9 @@ const PREPARED_POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// How long a schema change keeps its table locked while waiting for prepared transactions to end.
 const PREPARED_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Starts the backfill for `change` unless it is already running. The task appends the change to
-/// the log when it is done.
+/// Spawns the task that backfills rows for the schema change `change` and then appends the change
+/// to the log. Does nothing if that task was already started or this instance is not its replica
+/// set's leader.
 pub fn begin(instance: &InstanceHandle, state: &mut State, change: SchemaChange) {
     let Ok(term) = state.leading_term() else { return };
     let Some(leader) = state.leader_state_in(term) else { return };
@@ -243,8 +244,8 @@ async fn pull_from_groups(
     Ok(buckets)
 }
 
-/// Sends one lookup to the leader of `group`. Returns `None` on any failure, after which the caller
-/// must restart the backfill.
+/// Sends `lookups` to the leader of `group` as a read of `transaction`, and returns the result of
+/// the last one. Returns `None` on any failure, after which the caller must restart the backfill.
 async fn remote_lookup(
     instance: &InstanceHandle,
     group: GroupId,
@@ -290,7 +291,8 @@ async fn wait_for_buckets(instance: &InstanceHandle) -> Result<(), LargeCommitOu
     }
 }
 
-/// Deletes the rows that a previous leader's interrupted backfill left in the table `copy`.
+/// Deletes the rows that a previous leader's interrupted backfill left in the table `copy`, one
+/// batch per turn. `lock` is the backfill's table lock. Fails if leadership is lost.
 async fn clear_copy(
     instance: &InstanceHandle,
     copy: TableId,

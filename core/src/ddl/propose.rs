@@ -24,11 +24,11 @@ use crate::state::{InstanceHandle, State};
 use crate::wait::{self, unless_interrupted};
 
 /// Proposes `entry` to the ring, waits until this instance has applied it, and returns its log
-/// index.
+/// index. `deadline` limits the wait for the ring leader.
 ///
 /// # Errors
-/// `08007` if the entry may have been committed, including when the statement is interrupted after
-/// the proposal was sent. After any other error the entry had no effect.
+/// SQLSTATE `08007` if the entry may have been committed, including when the statement is
+/// interrupted after the proposal was sent. After any other error the entry had no effect.
 async fn propose(
     instance: &InstanceHandle,
     interrupt: &Interrupt,
@@ -202,8 +202,8 @@ impl State {
         ring.state.resolver(call.context.user).resolve(&request)
     }
 
-    /// Folds non-volatile defaults of added columns, such as `now()`, into constants, so that
-    /// existing rows need not be rewritten.
+    /// Replaces the non-volatile defaults, such as `now()`, of the columns that `request` adds with
+    /// constants evaluated in the session of `call`, so that existing rows need not be rewritten.
     fn evaluate_stable_defaults(&self, call: &Call<'_>, request: &mut DdlRequest) {
         let DdlRequest::AlterTable(request) = request else { return };
         let Some(ring) = &self.ring else { return };
@@ -233,7 +233,8 @@ impl State {
     }
 }
 
-/// Proposes a schema change to the ring and waits for its outcome. Returns its notices.
+/// Proposes the schema change `request` to the ring on behalf of the user of `call`, and waits for
+/// its outcome. Returns the notices for the client. `deadline` limits the wait for a ring leader.
 async fn propose_schema_change(
     instance: &InstanceHandle,
     call: &Call<'_>,

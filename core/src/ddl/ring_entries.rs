@@ -115,8 +115,8 @@ fn denied(message: impl Into<String>) -> SqlError {
     SqlError::new(SqlState::InsufficientPrivilege, message)
 }
 
-/// Returns the entry that creates a user or role, together with its initial attributes and role
-/// memberships.
+/// Returns the ring entry that creates the user or role in `create`, with the attributes and role
+/// memberships in `options`. Fails if the creating user may not grant them.
 fn create_user_entry(
     ring: &RingState,
     create: CreateUser,
@@ -153,7 +153,8 @@ const CREATEROLE_PRIVILEGES: [(Object, Privilege); 6] = [
     (Object::Role(None), Privilege::Drop),
 ];
 
-/// Checks that `by` may grant or revoke `CREATEROLE`, which requires holding it.
+/// Checks that the user `by` may grant or revoke `CREATEROLE`, which requires having that
+/// attribute.
 fn check_may_grant_createrole(ring: &RingState, by: UserId) -> SqlResult<()> {
     let users = &ring.catalog.users;
     let has_all = CREATEROLE_PRIVILEGES
@@ -162,8 +163,8 @@ fn check_may_grant_createrole(ring: &RingState, by: UserId) -> SqlResult<()> {
     if has_all { Ok(()) } else { Err(denied("permission denied")) }
 }
 
-/// Returns the entries for `ALTER ROLE … CREATEROLE` or `NOCREATEROLE`, omitting privileges that
-/// are already in the requested state.
+/// Returns the ring entries with which the user `by` gives `grantee` the `CREATEROLE` attribute, or
+/// revokes it if `creates` is `false`. Omits privileges that are already in the requested state.
 fn createrole_entries(
     ring: &RingState,
     by: UserId,
@@ -260,8 +261,8 @@ fn user_changes(
     Ok(changes)
 }
 
-/// Validates `ALTER ROLE … SET` by applying it to a scratch session of the role, and returns the
-/// change with the value normalized.
+/// Validates `ALTER ROLE user SET name = value` by applying it to scratch session settings. Returns
+/// the change to store for the role, with the value normalized.
 fn setting(user: &User, name: &str, value: &SetValue) -> SqlResult<UserChange> {
     let mut session = Settings::new(&LoginInfo { user: &user.name, superuser: user.superuser });
     let name = name.to_owned();
@@ -309,7 +310,8 @@ fn privilege_entries(
     grant_entries(ring, context, grant, &pairs, revoke)
 }
 
-/// Returns one grant or revoke entry for each combination of grantee and privilege.
+/// Returns one ring entry for each combination of a grantee of `grant` and an (object, privilege)
+/// pair in `pairs`. The entries grant the privileges, or revoke them if `revoke` is set.
 fn grant_entries(
     ring: &RingState,
     context: &SessionContext,
@@ -356,8 +358,8 @@ fn grantor(ring: &RingState, context: &SessionContext, grant: &Grant) -> SqlResu
     Ok(grantor)
 }
 
-/// Checks that `by` may grant privileges on `object`, which requires owning it or being a
-/// superuser.
+/// Checks that the user `by` may grant privileges on `object`, which requires owning the object or
+/// being a superuser.
 fn check_may_grant_on(ring: &RingState, by: UserId, object: Object) -> SqlResult<()> {
     let is_owner = match object {
         Object::Table(Some(id)) => ring.catalog.by_id(id).is_some_and(|t| t.owner == by),
@@ -419,8 +421,9 @@ fn check_public_objects(
     Ok(())
 }
 
-/// Checks the grantees of a privilege on functions or types. These are always usable by `PUBLIC`,
-/// so a grant is a no-op and revoking from `PUBLIC` is unsupported.
+/// Checks that the grantees of a `GRANT` on functions or types exist, or of a `REVOKE` if `revoke`
+/// is set. Such objects are always usable by `PUBLIC`, so a grant is a no-op and revoking from
+/// `PUBLIC` is unsupported.
 fn check_public_object_grantees(
     users: &Users,
     context: &SessionContext,
@@ -535,7 +538,8 @@ fn resolve_objects(ring: &RingState, on: &GrantObjects, path: &[String]) -> SqlR
     }
 }
 
-/// Returns all tables in `schemas`, or all sequences if `sequences` is set.
+/// Returns the relations in `schemas` as objects for `GRANT` or `REVOKE`: only the sequences if
+/// `sequences` is set, and all other relations otherwise. Fails if a schema does not exist.
 fn relations_in(ring: &RingState, schemas: &[String], sequences: bool) -> SqlResult<Vec<Object>> {
     let mut found = Vec::new();
     for schema in schemas {
@@ -591,7 +595,8 @@ fn expand_privilege(word: Word, object: Object) -> SqlResult<Vec<Privilege>> {
     })
 }
 
-/// Returns the ring entries for `ALTER SYSTEM`, after checking that `by` may run it.
+/// Returns the ring entries that set or reset the parameters of an `ALTER SYSTEM` statement. Fails
+/// unless the user `by` has the privilege to run it.
 pub fn alter_system_entries(
     ring: &RingState,
     by: UserId,

@@ -78,7 +78,8 @@ pub fn advance(instance: &InstanceHandle) {
     }
 }
 
-/// Returns the governor steps to start now, and marks them as in flight.
+/// Returns the governor steps to start now, and marks them as in flight. Returns no steps unless
+/// this instance is the ring leader of `term` and holds its lease.
 fn plan(state: &mut State, term: Term) -> Vec<Step> {
     let now = state.now;
     let (Some(ring), Some(driver)) = (&state.ring, state.governor.get_mut(term)) else {

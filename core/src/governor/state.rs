@@ -273,7 +273,8 @@ mod tests {
     use super::*;
     use basalt_base::SqlState;
 
-    /// Runs one turn every 10 ms, and returns the turns after which planning is needed.
+    /// Updates the governor's reachability state once for each turn number in `turns`, with turns
+    /// 10 ms apart. Returns the numbers of the turns after which planning is needed.
     fn turns(governor: &mut GovernorState, turns: std::ops::Range<u64>) -> Vec<u64> {
         let plans = |at: &u64| {
             governor.dirty = false;
@@ -327,7 +328,8 @@ mod tests {
         }
     }
 
-    /// Returns a report about group 1 from its leader or a follower.
+    /// Builds a status report about Raft group 1 in `term` from the instance `from`, which reports
+    /// itself as the leader if `is_leader` is set.
     fn member_report(from: u64, term: u64, is_leader: bool) -> Report {
         let group = GroupReport { is_leader, ..group_report(term, 5) };
         report_of(from, vec![group])

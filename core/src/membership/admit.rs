@@ -10,8 +10,8 @@ use crate::replication::ring_replica::ProposalOutcome;
 use crate::rpc::message::{Body, Join, JoinReply};
 use crate::state::{InstanceHandle, State};
 
-/// Handles a join request and sends the reply, if there is one. The joining instance retries
-/// otherwise.
+/// Handles a request to join the cluster, and sends the reply to the address `from`. Some requests
+/// get no reply, in which case the joining instance retries.
 pub async fn handle_join(instance: InstanceHandle, from: PeerAddr, join: Join) {
     if let Some(reply) = join_reply(&instance, join).await {
         instance.borrow_mut().send(from, Lane::Fast, Body::JoinReply(reply));

@@ -138,8 +138,9 @@ impl State {
         }
     }
 
-    /// Handles a message from a different cluster, or one that arrives before this instance has
-    /// joined a cluster. The sender of a report is told that it has the wrong address.
+    /// Handles a message that does not belong to this instance's cluster, or that arrives before it
+    /// has joined one. `cluster` is the cluster tag in the message, or 0 if the sender has none. If
+    /// the message is a status report, tells the sender that it has the wrong address.
     pub fn handle_foreign_message(&mut self, from: PeerAddr, cluster: u64, body: &Body) {
         let is_member = self.membership.identity.is_some();
         if is_member

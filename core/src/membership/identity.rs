@@ -39,7 +39,7 @@ pub const FILE: &str = "identity";
 pub const LOST_FILE: &str = "lost";
 /// The name of the file that holds the 16-byte UUID of a join in progress.
 pub const JOINING_FILE: &str = "joining";
-/// The maximum number of bytes read from any of these files.
+/// The maximum number of bytes read from the `identity`, `lost` or `joining` file.
 pub const MAX_BYTES: u64 = 4096;
 
 /// The persistent identity of an instance within its cluster.

@@ -138,7 +138,8 @@ fn join_request(config: &Config, uuid: uuid::Uuid, replaces: Option<uuid::Uuid>)
 }
 
 impl State {
-    /// Returns the reason to give a joining instance while this instance has no identity itself.
+    /// Returns the reason that the request `join` must be retried later, for use while this
+    /// instance is not yet a cluster member itself and so cannot admit others.
     pub fn join_deferral_reason(&self, join: &Join) -> &'static str {
         if join.address == self.config.address {
             "the peer address is the joining instance's own"

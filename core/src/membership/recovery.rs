@@ -141,8 +141,9 @@ async fn start_recovered(
     Ok(())
 }
 
-/// Builds a group's in-memory log from the entries after its loaded snapshot. `recovered` holds the
-/// entries after the newest snapshot, so falling back to an older snapshot rereads the WAL.
+/// Builds a Raft group's in-memory log from the entries after the snapshot that `start` describes.
+/// `recovered` holds only the entries after the newest snapshot, so if an older one was loaded, the
+/// entries are reread from the WAL, which must belong to `owner`.
 async fn build_log(
     instance: &InstanceHandle,
     owner: WalOwner,
@@ -181,7 +182,9 @@ async fn build_log(
     }
 }
 
-/// Loads the newest readable snapshot of a group, among those from which the WAL can be replayed.
+/// Loads the newest readable snapshot of `group` from which the WAL can be replayed, calling `read`
+/// with the index of each candidate. Returns the Raft state to start from and the snapshot's
+/// contents. `founder` is the sole voter if the group has no snapshot yet.
 async fn load_snapshot<T>(
     disk: &DiskHandle,
     group: GroupId,
@@ -251,8 +254,9 @@ struct GroupStart {
 }
 
 impl GroupStart {
-    /// Returns the start state at the snapshot `older` if given, and otherwise at the newest
-    /// snapshot.
+    /// Returns the Raft state with which `group` starts from the snapshot `older`, if given, and
+    /// otherwise from the newest snapshot in `recovered`. A group without a snapshot starts with
+    /// `founder` as its only voter.
     fn new(
         group: GroupId,
         recovered: &RecoveredGroup,

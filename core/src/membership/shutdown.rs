@@ -84,7 +84,8 @@ pub async fn stop_expelled(instance: InstanceHandle) {
     instance.borrow_mut().stop(StopReason::Expelled);
 }
 
-/// Handles an operator's request to expel an instance, and replies with the outcome.
+/// Handles an operator's request to expel the instance `uuid`, and sends the outcome to `from`
+/// under the request ID `request`. With `force`, the instance is expelled even if it is online.
 pub async fn expel(
     instance: InstanceHandle,
     from: PeerAddr,
@@ -97,8 +98,8 @@ pub async fn expel(
     instance.borrow_mut().send(from, Lane::Fast, body);
 }
 
-/// Handles an operator's request to drain and expel a replica set, and replies once draining has
-/// started.
+/// Handles an operator's request to drain and expel the replica set `name`. Replies to `from`,
+/// under the request ID `request`, once draining has started or has been refused.
 pub async fn expel_replicaset(
     instance: InstanceHandle,
     from: PeerAddr,
@@ -192,8 +193,9 @@ impl State {
     }
 
     /// Starts transferring leadership of each group led by this instance to its most up-to-date
-    /// follower. Returns whether any such group still has a possible successor. An inactive voter
-    /// counts as one only if `may_respond` is set.
+    /// follower. Returns whether any such group still has a possible successor, so that the
+    /// shutdown should keep waiting. With `may_respond`, a voter that has not been active recently
+    /// also counts as a possible successor.
     fn transfer_all_leadership(&mut self, may_respond: bool) -> bool {
         let own_id = self.instance_id();
         let mut leads = false;

@@ -27,14 +27,15 @@ const DESCRIBE_TIMEOUT: Duration = Duration::from_millis(500);
 /// The first cluster format version in which all instances support `RequestKind::Describe`.
 const DESCRIBE_MIN_FORMAT: u32 = 2;
 
-/// Responds to a `basalt status` request.
+/// Sends the cluster description that `basalt status` prints to the address `from`, under the
+/// request ID `request`.
 pub async fn handle_status_request(instance: InstanceHandle, from: PeerAddr, request: u64) {
     let text = describe_cluster(&instance, DescribeFormat::Status).await;
     instance.borrow_mut().send(from, Lane::Fast, Body::StatusReply { request, text });
 }
 
-/// Responds to the host's request for the cluster page with JSON that describes the topology and
-/// the session activity.
+/// Responds to the host's request for the cluster web page with JSON that describes the topology
+/// and the session activity. `request` is the ID by which the host matches the response.
 pub async fn handle_cluster_page(instance: InstanceHandle, request: u64) {
     let mut body = describe_cluster(&instance, DescribeFormat::Cluster).await;
     let is_member = instance.borrow().ring.is_some();
@@ -66,7 +67,9 @@ async fn describe_cluster(instance: &InstanceHandle, page: DescribeFormat) -> St
     instance.borrow().render_description(page)
 }
 
-/// Returns the local replica's view of a Raft group. Follower lag is available only on the leader.
+/// Returns the leader, members and follower lag of a Raft group as the local replica sees them,
+/// together with `schema_version`, for a cluster description. Follower lag is available only on the
+/// leader.
 fn local_group_facts(group: &Group, schema_version: CatalogVersion) -> ObservedGroup {
     let membership = group.membership();
     let committed = group.committed().0;

@@ -63,8 +63,9 @@ impl MetricsCollector {
         self.terms_led.get(&group).map_or(0, |(_, times)| *times)
     }
 
-    /// Records the latency of a statement that started at `began`. If `position` is given, the
-    /// measurement ends when that log index commits.
+    /// Records the latency of a statement that started at `began`. The measurement ends at `now`,
+    /// or, if `position` is given, when that log index commits. `writes` is whether the statement
+    /// modified data.
     pub fn record_statement(
         &mut self,
         now: Mono,

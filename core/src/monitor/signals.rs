@@ -83,8 +83,9 @@ pub async fn forward_cancel(instance: InstanceHandle, key: CancelKey) {
     client::call_instance(&instance, home, GroupId::RING, request, deadline).await;
 }
 
-/// Delivers `signal` to a local session, and waits for the session to end if the signal requests
-/// that.
+/// Delivers a cancel or terminate `signal` to the local session `pid`, and returns the outcome as
+/// an RPC response. If the signal has a wait time, first waits for the session to end, until that
+/// time has passed or `interrupt` is raised.
 pub async fn receive(
     instance: &InstanceHandle,
     pid: u32,
@@ -158,8 +159,9 @@ impl State {
         Ok(SignalOutcome::Sent)
     }
 
-    /// Checks that the user `by` may signal a session of the user `target`. `words` are the verb,
-    /// object and past participle for the error message.
+    /// Checks that the user `by` may cancel or terminate a session of the user `target`. If
+    /// `target` is `None`, only a superuser may. `words` are the verb, object and past participle
+    /// for the `42501` error message.
     fn check_may_signal(
         &self,
         by: UserId,

@@ -165,8 +165,8 @@ impl Instance {
         format!("{}; tasks: {}", surplus.unwrap_or_default(), tasks.join(", "))
     }
 
-    /// Returns the number of this instance's async tasks that are not merely sleeping, given that
-    /// `asleep` of them are.
+    /// Returns the number of this instance's async tasks, excluding the `asleep` tasks that are
+    /// waiting only for a sleep timer.
     fn awake_task_count(&self, asleep: usize) -> u64 {
         let all = self.executor.len();
         assert!(asleep <= all, "{asleep} of {all} tasks are asleep");

@@ -123,8 +123,9 @@ impl CatalogFunctions for AsyncFunctions<'_> {
 }
 
 impl AsyncCallState {
-    /// Resets the per-attempt state. Returns a call that must be resolved before the attempt can
-    /// start, if there is one.
+    /// Resets the state that is tracked per execution attempt. Returns a call to fetch the
+    /// cluster's session activity if `prepared` reads an activity view and has not fetched it yet.
+    /// The caller must resolve that call before the attempt starts.
     pub fn begin_attempt(&self, prepared: &Prepared) -> Option<AsyncCall> {
         self.sleep.set(Duration::ZERO);
         self.advisory.begin_attempt();
@@ -220,8 +221,9 @@ impl AsyncCallState {
         self.activity_snapshot.borrow().as_ref().map(|snapshot| snapshot.activity.clone())
     }
 
-    /// Evaluates the function `name` if it is an async or cluster-wide function, and returns `None`
-    /// otherwise.
+    /// Evaluates the SQL function `name` on `args` if it may have to wait, as `pg_sleep` and the
+    /// advisory lock functions do, or needs cluster-wide state. Returns `None` for any other
+    /// function. `functions` supplies the session context and the current time.
     fn call(
         &self,
         name: &str,
@@ -294,8 +296,9 @@ impl AsyncCallState {
         Ok(Datum::Array(pids.map(|pid| Datum::Int4(*pid)).collect()))
     }
 
-    /// Adds `seconds` to the statement's deferred sleep. Later `clock_timestamp()` calls in the
-    /// statement do not reflect it.
+    /// Implements `pg_sleep`: adds `seconds` to the time that the statement sleeps before it writes
+    /// or responds, and returns an empty string as the `void` result. Later `clock_timestamp()`
+    /// calls in the statement do not reflect the sleep.
     fn sleep_for(&self, seconds: f64) -> SqlResult<Datum> {
         /// The longest sleep, in seconds (about 30 years).
         const MAX_SECONDS: f64 = 1e9;

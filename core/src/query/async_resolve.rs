@@ -136,8 +136,9 @@ pub async fn query_sequence(
 }
 
 impl State {
-    /// Builds a query on the sequence `id`, and returns it with the replica set that must execute
-    /// it.
+    /// Builds an internal statement on the sequence `id`, and returns it with the replica set that
+    /// owns the sequence. `query` produces the SQL text from the sequence's name as a quoted
+    /// literal.
     fn build_sequence_query(
         &mut self,
         id: TableId,

@@ -138,7 +138,8 @@ impl<'a> StatementAttempt<'a> {
 }
 
 impl State {
-    /// Executes one time slice of `attempt`, and sends its result rows to `sink`.
+    /// Executes one time slice of `attempt`, and sends its result rows to `sink`. Returns the
+    /// command tag and the unapplied writes once execution is complete, and `Pending` until then.
     pub fn advance_attempt(
         &self,
         attempt: &mut StatementAttempt<'_>,
@@ -186,15 +187,17 @@ impl State {
         result
     }
 
-    /// Pins the attempt's snapshot so that later time slices can read it.
+    /// Protects the row versions that `attempt` reads from garbage collection until the returned
+    /// pin is dropped, so that later time slices see the same snapshot. Returns `None` if there is
+    /// no local shard.
     pub fn pin_snapshot(&mut self, attempt: &StatementAttempt<'_>) -> Option<SnapshotPin> {
         let table_versions = self.table_versions(attempt);
         let shard = self.shard.as_mut()?;
         Some(SnapshotPin { _hold: shard.store.pin(AsOf::ts(attempt.read_ts)), table_versions })
     }
 
-    /// Returns the version of each table that the statement reads or writes. A version changes when
-    /// the table is truncated or redefined.
+    /// Returns the version of each table that the statement reads or writes, or `None` for a table
+    /// that is not in the local store. A version changes when the table is truncated or redefined.
     pub fn table_versions(&self, attempt: &StatementAttempt<'_>) -> Vec<Option<u64>> {
         let store = self.shard.as_ref().map(|shard| &shard.store);
         let touches = &attempt.statement.prepared.access;

@@ -345,9 +345,11 @@ impl ExecutionResult {
     }
 }
 
-/// Runs a statement [on the leader](execute_on_leader). Afterward, an autocommit statement releases
-/// its transaction-level advisory locks, and a statement in a transaction
-/// [validates](coordinator::validate_reads) the transaction's reads.
+/// Runs the statement of `call` [on the leader](execute_on_leader), with the async call state
+/// `access`, and sends its result to `rows`. Afterward, an autocommit statement releases its
+/// transaction-level advisory locks. A statement in a transaction
+/// [validates](coordinator::validate_reads) the transaction's reads, and returns an error instead
+/// of its rows if that fails.
 async fn run_and_finish(
     instance: &InstanceHandle,
     call: &Call<'_>,

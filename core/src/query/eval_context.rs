@@ -15,9 +15,10 @@ use super::sequences::SequenceFunctions;
 use crate::state::State;
 
 impl State {
-    /// Calls `advance` with the statement's evaluation context, and charges `slice` to the turn.
-    /// Returns the result and the log index that must commit before the sequence values used may be
-    /// shown to the client.
+    /// Calls `advance` with the context for evaluating the expressions of `statement`, whose
+    /// timestamp is `time` (microseconds since 2000-01-01 UTC), and charges the work done in
+    /// `slice` to the turn. Returns the result of `advance`, and the log index that must commit
+    /// before any sequence values that it used may be shown to the client.
     pub fn with_eval_context<T>(
         &self,
         ring: &RingState,

@@ -97,8 +97,9 @@ impl State {
         None
     }
 
-    /// Records the statement's reads and writes in its explicit transaction, if it has one, and
-    /// passes `result` through.
+    /// Records the reads of `attempt` and the writes in `result` in the statement's explicit
+    /// transaction, if it has one. Returns the statement's result, or an error if they could not be
+    /// recorded.
     pub fn record_in_transaction(
         &mut self,
         attempt: &mut StatementAttempt<'_>,
@@ -196,7 +197,9 @@ impl State {
     }
 }
 
-/// Buffers a large statement's writes in its transaction, one batch per turn.
+/// Buffers the writes in `outcome`, which are too many for one turn, in the transaction that
+/// `progress` identifies, one batch per turn. Returns the statement's result, or the reason that
+/// the attempt ended early, such as a loss of leadership.
 pub async fn buffer_large_writes(
     instance: &InstanceHandle,
     mut attempt: StatementAttempt<'_>,
@@ -245,7 +248,9 @@ pub async fn buffer_large_writes(
     AttemptOutcome::Finished((recorded.map(|()| tag), wait))
 }
 
-/// Commits the writes of a large autocommit statement in several log entries.
+/// Commits the writes in `outcome`, which an autocommit statement has produced, in several log
+/// entries while its tables are locked. Returns the statement's result, or the reason that it must
+/// wait or restart.
 pub async fn commit_large(
     instance: &InstanceHandle,
     attempt: StatementAttempt<'_>,

@@ -76,7 +76,8 @@ pub fn build_request(group: GroupId, call: &Call<'_>) -> SqlResult<RequestKind> 
     Ok(RequestKind::Statement { group, statement })
 }
 
-/// Decodes the rows of a response and writes them to the client's output.
+/// Decodes the result `rows` of a forwarded statement, whose column types are `types`, and writes
+/// them to the client through `sink`.
 pub fn write_rows_to_client(
     sink: &mut RowWriter<'_>,
     types: &[SqlType],

@@ -337,7 +337,9 @@ async fn run_once(
 }
 
 impl State {
-    /// Runs one time slice of an attempt, and finishes the attempt if execution is complete.
+    /// Runs one time slice of `attempt`, and sends its result rows to `sink`. Returns the outcome
+    /// if the attempt has completed or cannot continue, for example after a loss of leadership, and
+    /// `Pending` otherwise.
     fn run_slice(
         &mut self,
         attempt: &mut StatementAttempt<'_>,

@@ -19,8 +19,10 @@ use crate::errors::starting;
 use crate::state::State;
 
 impl State {
-    /// Executes a statement on the fast path. [`State::can_run_locally`] must hold. Returns `None`,
-    /// without side effects, if the statement needs the general path.
+    /// Executes a primary key lookup without the general executor, and sends the row to `sink`.
+    /// [`State::can_run_locally`] must hold. Returns `None`, without side effects, if `call` is
+    /// another kind of statement or needs the general path, for example because the shard has
+    /// prepared transactions.
     pub fn try_point(
         &mut self,
         call: &Call<'_>,
@@ -53,7 +55,9 @@ impl State {
         (sent.map(CommandTag::Select), self.uncommitted_index(observed))
     }
 
-    /// Executes a point lookup at the transaction's snapshot, overlaid with its own writes.
+    /// Executes the primary key lookup `plan`, with the parameters of `call`, and sends the row to
+    /// `sink`. The lookup sees the snapshot of `transaction`, overlaid with the transaction's own
+    /// writes.
     fn point_in_transaction(
         &mut self,
         transaction: &Transaction,

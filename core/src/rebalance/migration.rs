@@ -219,7 +219,8 @@ impl State {
         self.leader_state_in(term).map(|leader| &mut leader.migration)
     }
 
-    /// Returns whether a migration's `Leave` entry is or will soon be in the log.
+    /// Returns whether this leader is starting an outbound migration, so that the entry that marks
+    /// the buckets as leaving is or will soon be in the log.
     fn is_migration_starting(&self) -> bool {
         self.current_leader_state().is_some_and(|leader| leader.migration.is_starting)
     }
@@ -350,8 +351,9 @@ impl State {
         appended.map(|(_, next)| *next).max(committed).unwrap_or(0)
     }
 
-    /// Returns whether migrations are postponed for work that would be expensive to retry: a large
-    /// transaction, such as a bulk load, or a long statement with an exclusive lock.
+    /// Returns whether the leader of `term` should postpone migrations for work that would be
+    /// expensive to retry: a large transaction, such as a bulk load, or a long statement with an
+    /// exclusive lock. Migrations are postponed for at most [`POSTPONED_MAX`].
     fn postpones_migrations(&mut self, term: Term) -> bool {
         let now = self.now.mono;
         let has_long_work =
@@ -503,8 +505,10 @@ pub async fn ingest(
     }
 }
 
-/// Takes ownership of buckets whose rows have been ingested and which the source has relinquished.
-/// This is idempotent.
+/// Takes ownership of `buckets`, which the replica set `from` has sent in the migration attempt
+/// numbered `attempt` and then relinquished. This is idempotent, and fails if the rows have not all
+/// arrived. The change is already applied on success, so the returned log index to wait for is
+/// always `None`.
 pub async fn take_ownership(
     instance: &InstanceHandle,
     buckets: Vec<BucketId>,
@@ -764,8 +768,9 @@ async fn send_rows(
     Ok(attempt)
 }
 
-/// Returns the next batch of rows in `buckets` after the row `last`, sized for one log entry, and
-/// whether it is the final batch.
+/// Returns the next batch of rows to migrate, sized for one log entry, and whether it is the final
+/// batch. `buckets` are the leaving buckets, whose epochs are ignored. The batch starts after the
+/// row `last`, or at the beginning if that is `None`.
 fn rows_after(
     shard: &ShardReplica,
     buckets: &[(BucketId, u32)],
@@ -799,8 +804,8 @@ fn rows_after(
     (rows, true)
 }
 
-/// Tells the destination to take ownership of `buckets`, and then records the new owner in the
-/// ring.
+/// Tells the replica set `to` to take ownership of `buckets`, which `from` has sent in the
+/// migration attempt numbered `attempt`, and then records the new owner in the ring.
 async fn finish_migration(
     instance: &InstanceHandle,
     from: GroupId,
@@ -858,8 +863,9 @@ impl State {
         self.shard.as_ref().is_some_and(|shard| shard.schema == schema)
     }
 
-    /// Returns whether writes to `buckets` may still be applied: by entries up to `last`, a large
-    /// commit, or a prepared transaction.
+    /// Returns whether writes to `buckets` may still be applied, by log entries up to the index
+    /// `last`, a large commit, or a prepared transaction. The epoch paired with each bucket is
+    /// ignored.
     fn has_pending_writes(&self, buckets: &[(BucketId, u32)], last: LogIndex) -> bool {
         let Some(shard) = &self.shard else { return false };
         let is_included = |bucket: BucketId| buckets.iter().any(|(one, _)| *one == bucket);

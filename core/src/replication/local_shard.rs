@@ -195,21 +195,23 @@ impl State {
         gate
     }
 
-    /// Appends pending sequence advances to the log. See `Sequences::log`.
+    /// Appends the sequence advances that have not been logged yet to the replica set's log.
+    /// Returns the index of the new entry, or `None` if no entry was appended.
     pub fn log_sequences(&mut self) -> Result<Option<LogIndex>, LeadershipLost> {
         let (Some(shard), Some(ring)) = (&mut self.shard, &self.ring) else { return Ok(None) };
         self.query.sequences.get_mut().log(shard, &ring.state, self.now)
     }
 
-    /// Makes the current values of the sequences among `tables` visible to reads. See
-    /// `Sequences::log_exact_values`.
+    /// Logs the exact current value of each sequence among `tables`, so that a query that reads the
+    /// sequence as a table sees that value.
     pub fn show_sequences(&mut self, tables: &[TableId]) -> SqlResult<()> {
         let (Some(shard), Some(ring)) = (&mut self.shard, &self.ring) else { return Ok(()) };
         self.query.sequences.get_mut().log_exact_values(shard, &ring.state, self.now, tables)
     }
 
-    /// Runs `body` for an internal statement, with a reader over the latest row versions overlaid
-    /// with a transaction's own writes, if given.
+    /// Runs `body` for an internal statement, with an execution context that reads the latest local
+    /// row versions, overlaid with a transaction's buffered writes `own`, if given. `coverage`
+    /// tells the reader which buckets its scans must cover.
     pub fn with_latest_rows<T>(
         &self,
         own: Option<TxnOverlay<'_>>,

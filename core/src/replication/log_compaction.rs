@@ -126,8 +126,9 @@ impl State {
         }
     }
 
-    /// Compacts in-memory entries that a snapshot covers and that were retained for followers that
-    /// no longer need them. Without this, an idle group would keep them until its next write.
+    /// Discards in-memory log entries that a snapshot covers and that followers no longer need.
+    /// Applies to groups whose log exceeds its limit, and to the `pinned` groups, which prevent
+    /// truncating the WAL. Without this, an idle group would keep the entries until its next write.
     fn compact_covered_entries(&mut self, pinned: &[GroupId]) {
         let limit = self.log_limit();
         let groups: Vec<GroupId> = self.applied_positions().map(|(group, _)| group).collect();
@@ -154,7 +155,8 @@ impl State {
         }
     }
 
-    /// Returns the groups that need a new snapshot and can start one now.
+    /// Returns the groups that need a new snapshot and can start one now. The `pinned` groups,
+    /// whose old entries prevent truncating the WAL, need one regardless of their log size.
     fn snapshots_due(&mut self, pinned: &[GroupId]) -> Vec<GroupId> {
         let limit = self.log_limit();
         let mut due = Vec::new();
@@ -200,8 +202,9 @@ impl State {
         ready
     }
 
-    /// Appends an empty entry to each idle group that must replace an unreadable snapshot or unpin
-    /// the WAL, because a new snapshot needs a higher index than the last.
+    /// Appends an empty entry to each idle group whose snapshot is unreadable, or that is in
+    /// `pinned` because it prevents truncating the WAL. Such a group needs a new snapshot, which
+    /// must have a higher index than the last.
     fn bump_idle_groups(&mut self, pinned: &[GroupId]) {
         if pinned.is_empty() && self.replication.snapshots.unreadable.is_empty() {
             return;

@@ -113,8 +113,9 @@ pub async fn wait_for_propagation(instance: &InstanceHandle, deadline: Mono) {
     lagging_instances(instance, index, &others, deadline).await;
 }
 
-/// Like [`wait_for_propagation`], but retries each instance until it confirms or `deadline` passes.
-/// Returns the names of the online instances that did not confirm.
+/// Polls every online instance until it confirms that it has applied the ring log as far as this
+/// instance has, or until `deadline` passes. Returns the names of the online instances that did not
+/// confirm.
 pub async fn confirm_propagation(instance: &InstanceHandle, deadline: Mono) -> Vec<String> {
     let index = ring_applied(instance);
     let mut reached = BTreeSet::new();

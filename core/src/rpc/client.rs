@@ -37,8 +37,9 @@ pub async fn call_leader(
     call_leader_tracking(instance, group, kind, deadline, &Cell::new(false)).await
 }
 
-/// Like [`call_leader`], but sets `sent` whenever a leader may be executing the request, so that a
-/// caller that drops the future knows whether the outcome is ambiguous.
+/// Sends a request to the leader of `group`, following redirects and retrying until `deadline`
+/// whenever the request was definitely not executed. Sets `sent` whenever a leader may be executing
+/// the request, so that a caller that drops the future knows whether the outcome is ambiguous.
 pub async fn call_leader_tracking(
     instance: &InstanceHandle,
     group: GroupId,
@@ -86,8 +87,9 @@ pub async fn call_leader_tracking(
     }
 }
 
-/// Sends a [`ShardRequest`] to the leader of the replica set `group`, retrying like
-/// [`call_leader`].
+/// Sends a transaction or bucket migration request to the leader of the replica set `group`.
+/// Follows redirects, and retries until `deadline` whenever the request was definitely not
+/// executed.
 pub async fn call_shard(
     instance: &InstanceHandle,
     group: GroupId,
@@ -124,9 +126,9 @@ pub async fn call_leader_once(
     }
 }
 
-/// Like [`call_leader_once`], but cancels the request when `interrupt` is raised. It then waits
-/// briefly for the response, which usually settles whether the request was executed. Returns `None`
-/// if the outcome remains unknown.
+/// Sends a request to the presumed leader of `group` without retrying, and cancels it if
+/// `interrupt` is raised. After canceling, waits briefly for the response, which usually settles
+/// whether the request was executed. Returns `None` if the outcome remains unknown.
 pub async fn call_leader_interruptible(
     instance: &InstanceHandle,
     group: GroupId,
@@ -194,8 +196,9 @@ fn note_redirect(
     outcome
 }
 
-/// Sends a request and returns its guard and completion, or `None` if the recipient's address is
-/// unknown or its link is down.
+/// Sends a request about `group` to the instance `to`. Returns a guard that cancels the request
+/// when dropped, and a completion for its outcome. Returns `None` if the recipient's address is
+/// unknown, or its link is down and there is no relay.
 fn start_request(
     instance: &InstanceHandle,
     to: InstanceId,

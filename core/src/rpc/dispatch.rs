@@ -288,7 +288,9 @@ async fn wait_ring_applied(instance: &InstanceHandle, index: LogIndex) -> Respon
     ResponseKind::NotLeader(None)
 }
 
-/// Executes a request that this instance addresses to itself. This is the instance's `Handler`.
+/// Executes a request that this instance addresses to itself, bypassing the network, and returns a
+/// future for the response. The future is boxed so that the RPC client can call this function
+/// through a function pointer.
 pub fn dispatch_local(
     instance: &InstanceHandle,
     kind: RequestKind,

@@ -33,7 +33,8 @@ pub struct InflightRequests {
 }
 
 impl InflightRequests {
-    /// Registers a request, and returns the interrupt that is raised to cancel it.
+    /// Registers that the request `id` from the peer `from` starts executing at `now`. Returns the
+    /// interrupt that is raised to cancel the request.
     pub fn begin(&mut self, from: &PeerAddr, id: u64, now: Mono) -> Rc<Interrupt> {
         let interrupt = Rc::new(Interrupt::default());
         if self.running.is_empty() {
@@ -71,7 +72,8 @@ impl InflightRequests {
         of_peer.for_each(|(_, running)| running.interrupt.raise(InterruptReason::Disconnected));
     }
 
-    /// Returns the long-running requests for which a keepalive is due at `now`.
+    /// Returns the caller address and request ID of each long-running request for which a keepalive
+    /// is due at `now`, and schedules the next round of keepalives.
     pub fn due_keepalives(&mut self, now: Mono) -> Vec<(PeerAddr, u64)> {
         if now < self.next_wake() {
             return Vec::new();

@@ -103,14 +103,15 @@ impl RequestDedup {
 }
 
 impl PendingRequests {
-    /// Creates an empty table. `first` must be random, so that a restarted sender does not reuse
-    /// request IDs.
+    /// Creates an empty set of pending requests, whose IDs count up from a value derived from
+    /// `first`. That argument must be random, so that a restarted sender does not reuse request
+    /// IDs.
     pub fn new(first: u64) -> PendingRequests {
         PendingRequests { waiting: BTreeMap::new(), next: first >> 1, boots: BTreeMap::new() }
     }
 
-    /// Registers a request to the instance `to` about `group`. Returns the message to send and the
-    /// completion for its outcome.
+    /// Registers a request of `kind` to the instance `to` about the Raft group `group`, which times
+    /// out at `deadline`. Returns the message to send and the completion for its outcome.
     pub fn open(
         &mut self,
         spawner: &Spawner,

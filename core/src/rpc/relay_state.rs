@@ -34,8 +34,9 @@ impl Reachability {
         self.last_contact.contains_key(&id)
     }
 
-    /// Merges gossip received directly from a peer. Returns the IDs and addresses of the instances
-    /// for which it had newer information.
+    /// Merges the reachability gossip `hello`, received directly from a peer at `now`, ignoring the
+    /// entry about this instance (`own_id`). Returns the ID and address of each instance whose
+    /// entry was newer than the stored one.
     pub fn merge_gossip(
         &mut self,
         own_id: InstanceId,

@@ -175,8 +175,8 @@ fn lock_survives_ring_leader_failure() {
     );
 }
 
-/// Mutual exclusion holds during a partition: the isolated instance terminates the session that
-/// holds the lock before the lock is granted to another session.
+/// Checks that an advisory lock stays exclusive during a partition: the isolated instance
+/// terminates the session that holds the lock before the lock is granted to another session.
 #[test]
 fn partitioned_holder_is_terminated_before_lock_is_regranted() {
     let mut world = three_instances();

@@ -23,8 +23,8 @@ fn three_with_a_table() -> (World, usize, usize) {
     (world, leader, follower)
 }
 
-/// A string literal takes its type from the table definition on the executing instance, not from
-/// the stale catalog of the instance that the client is connected to.
+/// Checks that a string literal takes its type from the table definition on the executing instance,
+/// not from the stale catalog of the instance that the client is connected to.
 #[test]
 fn string_literal_gets_the_current_column_type() {
     let (mut world, leader, follower) = three_with_a_table();
@@ -45,7 +45,8 @@ fn string_literal_gets_the_current_column_type() {
     assert!(answer.contains("INSERT 0 1") && answer.contains("007CSELECT 1"), "{answer}");
 }
 
-/// DDL that takes effect between two transactions causes no error or extra message for the client.
+/// Checks that DDL that takes effect between two transactions causes no error or extra message for
+/// the client.
 #[test]
 fn statements_succeed_during_concurrent_add_column() {
     let (mut world, leader, follower) = three_with_a_table();
@@ -126,7 +127,8 @@ fn portal_survives_ddl_that_keeps_its_result_columns() {
     }
 }
 
-/// A prepared statement resolves its table names with the `search_path` in effect at execution.
+/// Checks that a prepared statement resolves its table names with the `search_path` in effect at
+/// execution.
 #[test]
 fn a_prepared_statement_follows_the_search_path() {
     let (mut world, leader, follower) = three_with_a_table();

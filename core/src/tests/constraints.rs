@@ -205,7 +205,8 @@ fn constraint_added_under_concurrent_writes_holds_across_replica_sets() {
     check_constraints_added_under_writes(&mut world, clients);
 }
 
-/// The table rewrite runs concurrently with a write and completes after a leader failure.
+/// Checks that an `ALTER TABLE` that rewrites a table completes despite a concurrent insert and a
+/// leader failure.
 #[test]
 fn table_rewrite_survives_concurrent_writes_and_failover() {
     let (mut world, clients) = two_clients("create table t (id int primary key, a int)");

@@ -671,8 +671,8 @@ fn large_transactions_span_replica_sets() {
     world.check_stores();
 }
 
-/// A participant that is in doubt about a large prepared transaction can still snapshot and compact
-/// its log, however long the outcome takes to arrive.
+/// Checks that a participant that is in doubt about a large prepared transaction can still snapshot
+/// and compact its log, however long the outcome takes to arrive.
 #[test]
 fn log_is_compacted_past_a_prepared_transaction() {
     let mut world = replica_sets(2);
@@ -714,7 +714,8 @@ fn log_is_compacted_past_a_prepared_transaction() {
     world.check_stores();
 }
 
-/// A full scan of a table under constant writes completes and sees a consistent snapshot.
+/// Checks that a full scan of a sharded table under constant writes completes and sees a consistent
+/// snapshot.
 #[test]
 fn busy_table_is_read_at_a_consistent_snapshot() {
     let mut world = replica_sets(2);
@@ -951,8 +952,8 @@ fn global_snapshot_is_current_despite_earlier_reads() {
     );
 }
 
-/// Filters, aggregates and top-N sorts are pushed down to the replica sets. The results must equal
-/// those of a single node.
+/// Checks that queries give correct results when their filters, aggregates and top-N sorts are
+/// pushed down to the replica sets.
 #[test]
 fn pushed_down_fragments_give_correct_results() {
     let mut world = replica_sets(3);
@@ -1009,8 +1010,8 @@ fn old_snapshot_does_not_see_rewritten_table_as_empty() {
     check(&mut world, 0, A, "select 'n', count(*) from loaded", "n100");
 }
 
-/// The last instance of a replica set migrates its buckets away before it stops. The first replica
-/// set also hands over its global tables.
+/// Checks that expelling the last instance of a replica set first migrates its buckets, and any
+/// global tables, to the remaining replica sets.
 #[test]
 fn replica_set_is_drained_before_removal() {
     let mut world = replica_sets(3);

@@ -6,7 +6,8 @@ use super::*;
 const A: ConnId = ConnId(1);
 const B: ConnId = ConnId(2);
 
-/// Adds constraints to tables that already have rows in several replica sets.
+/// Checks that new unique and foreign key constraints are validated against the existing rows of
+/// all replica sets.
 #[test]
 fn new_constraints_are_validated_across_replica_sets() {
     let mut world = replica_sets(2);
@@ -122,7 +123,8 @@ fn concurrent_index_builds_report_only_their_own_errors() {
     assert!(world.returns(0, A, remaining, "nbothCSELECT 1"), "{:?}", world.response(0, A));
 }
 
-/// If a row in any one replica set cannot be converted, the table is left unchanged in all of them.
+/// Checks that DDL leaves a table unchanged in all replica sets if a row in any one of them cannot
+/// be converted.
 #[test]
 fn ddl_rejected_by_one_replica_set_changes_no_other() {
     let mut world = replica_sets(2);

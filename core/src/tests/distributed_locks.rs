@@ -38,8 +38,8 @@ fn holder_of_remote_locks_does_not_wait_for_an_exclusive_statement() {
     assert!(world.received(0, B, "UPDATE 1"), "{:?}", world.response(0, B));
 }
 
-/// A wait for locked rows in either replica set has no time limit. Only deadlock detection ends it
-/// early.
+/// Checks that a wait for a locked row in any replica set has no time limit, and that a deadlock
+/// across replica sets is detected.
 #[test]
 fn row_lock_waits_and_deadlock_detection_span_replica_sets() {
     let mut world = replica_sets(2);
@@ -319,7 +319,8 @@ fn locked_rows_are_skipped_in_all_replica_sets() {
     world.check_stores();
 }
 
-/// Several transactions can hold `FOR SHARE` locks on a row, and a writer waits for all of them.
+/// Checks that several transactions can hold `FOR SHARE` locks on a row of a sharded table, and
+/// that a writer waits for all of them.
 #[test]
 fn share_locks_span_replica_sets() {
     let mut world = replica_sets(2);

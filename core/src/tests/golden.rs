@@ -118,7 +118,8 @@ fn check(name: &str, script: &str) {
     golden::check_rows(name, script, |statement| session.run(statement));
 }
 
-/// Like [`check`], with a time slice of one row, so that statements yield after every row.
+/// Runs the golden script `script`, from the file `name`, and asserts that it gives the expected
+/// results when statements yield after every row.
 fn check_in_slices(name: &str, script: &str) {
     let mut session = Session::new();
     let state = session.world.nodes[0].instance.as_ref().unwrap().state.clone();
@@ -126,9 +127,9 @@ fn check_in_slices(name: &str, script: &str) {
     golden::check_rows(name, script, |statement| session.run(statement));
 }
 
-/// Every stage of a statement must make progress with the shortest possible time slice. Scripts
-/// that show sequence values are excluded, because a statement that restarts to fetch more values
-/// leaves gaps.
+/// Checks that the constraint scripts give the same results with a time slice of one row, so that
+/// every stage of a statement makes progress. Scripts that show sequence values are excluded,
+/// because a statement that restarts to fetch more values leaves gaps.
 #[test]
 fn short_slices_do_not_change_constraint_results() {
     check_in_slices("foreign_keys.txt", include_str!("scripts/foreign_keys.txt"));

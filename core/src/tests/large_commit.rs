@@ -80,8 +80,8 @@ fn large_commit_is_atomic_and_does_not_block_other_tables() {
     world.check_stores();
 }
 
-/// Kills the leader at a range of points during the commit. The transaction must be atomic, and the
-/// table must be writable afterward.
+/// Checks that a large commit is atomic, and leaves the table writable, when the leader is killed
+/// at any of several points during the commit.
 #[test]
 fn leader_crash_during_large_commit_leaves_no_partial_writes() {
     let (mut written, mut lost) = (0, 0);
@@ -168,8 +168,8 @@ fn snapshot_waits_for_large_commit_and_restart_recovers_it() {
     world.check_stores();
 }
 
-/// At restart the log already exceeds the snapshot threshold. The snapshot must wait for the replay
-/// to finish, and the replay must not wait for the snapshot.
+/// Checks that instances whose logs already exceed the snapshot threshold at restart replay their
+/// large transactions and then take a snapshot, without either step blocking the other forever.
 #[test]
 fn a_restart_replays_large_transactions_before_it_takes_the_snapshot_that_is_due() {
     let mut world = three_with_rows();
@@ -222,8 +222,8 @@ fn a_transaction_of_several_statements_may_be_large() {
     world.check_stores();
 }
 
-/// A large transaction's reads are validated at commit: it fails if another transaction has changed
-/// a row that it read.
+/// Checks that a large transaction fails at commit if another transaction has changed a row that it
+/// read.
 #[test]
 fn large_transaction_fails_if_rows_it_read_have_changed() {
     let mut world = three_with_rows();

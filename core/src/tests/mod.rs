@@ -981,8 +981,8 @@ fn admin_connection_bypasses_connection_limit() {
     assert_eq!(world.state(0, |s| s.monitor.collector.metrics.connections_refused), 1);
 }
 
-/// The instance waits for the startup message before it rejects a client, because many clients do
-/// not display an error that is sent in response to their initial `SSLRequest`.
+/// Checks that the instance waits for the startup message before it rejects a client, because many
+/// clients do not display an error that is sent in response to their initial `SSLRequest`.
 #[test]
 fn rejected_clients_get_an_error_after_their_startup_message() {
     let mut world = World::new();

@@ -36,8 +36,8 @@ fn log_in(world: &mut World, login: Login<'_>) {
     assert_eq!(client.event(), Some(ClientEvent::Ready));
 }
 
-/// A user with only `INSERT` cannot read rows through `RETURNING`, and a user with only `SELECT`
-/// cannot block others by locking rows.
+/// Checks that a user with only `INSERT` cannot read rows through `RETURNING`, and that a user with
+/// only `SELECT` cannot block others by locking rows.
 #[test]
 fn returning_and_row_locks_require_privileges() {
     let mut world = with_ann(&[
@@ -276,8 +276,8 @@ fn role_can_be_set_in_startup_message() {
     assert!(world.returns(0, conn, "reset role; select current_user", "ann"));
 }
 
-/// The implicit statements of a session, such as `ON COMMIT DELETE ROWS`, are forwarded to the
-/// replica set leader like the client's own.
+/// Checks that a session's implicit statements, such as the deletion for `ON COMMIT DELETE ROWS`,
+/// are forwarded from a follower to the replica set leader and work after `SET ROLE`.
 #[test]
 fn on_commit_delete_rows_works_with_set_role_on_a_follower() {
     let mut world = three_instances();

@@ -211,8 +211,8 @@ fn emptied_replica_set_rejects_stale_routes_immediately() {
     assert!(world.received(1, A, "n2"), "{:?}", world.response(1, A));
 }
 
-/// Rows that reached the destination of an aborted migration must be removed, or they would use
-/// memory and fail later schema changes.
+/// Checks that rows that reached the destination of an aborted migration are removed, because they
+/// would otherwise use memory and fail later schema changes.
 #[test]
 fn aborted_migration_leaves_no_rows_at_destination() {
     let mut world = replica_sets(2);

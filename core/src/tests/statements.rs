@@ -57,8 +57,8 @@ fn long_query_reads_a_snapshot_and_does_not_block_writers() {
     assert!(world.response(0, LONG).unwrap().0.contains("519999"));
 }
 
-/// MVCC garbage collection retains the versions that a running query can see, and frees them when
-/// it ends.
+/// Checks that MVCC garbage collection retains the versions that a running query can see, and frees
+/// them when the query ends.
 #[test]
 fn long_query_pins_its_versions_against_gc() {
     let mut world = one_with_rows();
@@ -77,7 +77,8 @@ fn long_query_pins_its_versions_against_gc() {
     assert_eq!(superseded(&world), 0);
 }
 
-/// A query's accounted memory returns to zero when it finishes or its client disconnects.
+/// Checks that a query's accounted memory returns to zero when it finishes or its client
+/// disconnects.
 #[test]
 fn long_query_releases_its_memory() {
     let mut world = one_with_rows();
@@ -153,8 +154,8 @@ fn forwarded_statement_outlasts_rpc_timeout_and_is_canceled_on_disconnect() {
     assert!(!running(&world));
 }
 
-/// While a leader runs a query string of many statements, it keeps its leadership and sends results
-/// as the statements commit.
+/// Checks that a leader that runs a query string of many statements keeps its leadership and sends
+/// results as the statements commit.
 #[test]
 fn multi_statement_query_yields_between_statements() {
     let mut world = three_instances();
@@ -206,8 +207,8 @@ fn session_functions_agree_for_local_and_forwarded_statements() {
     assert!(local.contains("77MB") && local.contains("t"), "{local}");
 }
 
-/// DDL that could not be proposed has certainly failed (57014). DDL that was proposed has an
-/// unknown outcome (08007).
+/// Checks that DDL that times out reports a definite failure (`57014`) if it was never proposed to
+/// the ring, and an unknown outcome (`08007`) if it was.
 #[test]
 fn ddl_timeout_distinguishes_failure_from_unknown_outcome() {
     for (is_leader, expected) in [(false, "57014"), (true, "08007")] {
@@ -420,8 +421,8 @@ fn garbage_collection_is_incremental_and_keeps_up() {
     world.check_stores();
 }
 
-/// A client pipelines writes without waiting for responses. Backpressure must bound the uncommitted
-/// bytes.
+/// Checks that backpressure bounds the size of uncommitted writes when a client pipelines inserts
+/// without waiting for responses.
 #[test]
 fn uncommitted_bytes_limit_applies_backpressure() {
     let mut world = one_with_rows();

@@ -133,7 +133,8 @@ fn write_skew_is_prevented() {
     );
 }
 
-/// Primary key lookups use a separate fast path, which must follow the same isolation rules.
+/// Checks that primary key lookups, which use a separate fast path, follow the same isolation rules
+/// as other reads.
 #[test]
 fn point_reads_are_part_of_their_transaction() {
     run_local_and_forwarded(
@@ -152,8 +153,8 @@ fn point_reads_are_part_of_their_transaction() {
     );
 }
 
-/// A concurrent insert or delete in a primary key or index range that a transaction has read is a
-/// conflict.
+/// Checks that a concurrent insert or delete in a primary key or index range that a transaction has
+/// read causes a conflict.
 #[test]
 fn phantoms_are_detected() {
     for (query, row) in [
@@ -183,7 +184,8 @@ fn phantoms_are_detected() {
     );
 }
 
-/// A writer waits for an uncommitted write to the same row, and then updates the latest version.
+/// Checks that a writer waits for an uncommitted write to the same row, and then updates the latest
+/// version.
 #[test]
 fn writers_wait_for_uncommitted_writes() {
     run_local_and_forwarded(
@@ -211,7 +213,8 @@ fn writers_wait_for_uncommitted_writes() {
     );
 }
 
-/// A waiter that is granted a row lock holds it until its transaction ends.
+/// Checks that transactions that wait for the same row get its lock in turn, and that each holds
+/// the lock until it ends.
 #[test]
 fn several_transactions_wait_for_a_row() {
     run_local_and_forwarded(
@@ -230,7 +233,8 @@ fn several_transactions_wait_for_a_row() {
     );
 }
 
-/// Rolling back to a savepoint releases the row locks acquired after it.
+/// Checks that rolling back to a savepoint releases the row locks acquired after it, which unblocks
+/// a waiting transaction.
 #[test]
 fn rollback_to_savepoint_unblocks_waiter_after_deadlock() {
     run_local_and_forwarded(
@@ -273,7 +277,7 @@ fn old_transaction_is_aborted_under_memory_pressure() {
     run_script(&mut world, at, "a: select 1 from t => 40001\n a: rollback => ROLLBACK");
 }
 
-/// A transaction block can write as many rows as an autocommit statement.
+/// Checks that a transaction block can write as many rows as an autocommit statement.
 #[test]
 fn a_transaction_writes_many_rows() {
     run_local_and_forwarded(
@@ -301,7 +305,8 @@ fn deadlock_is_detected() {
     );
 }
 
-/// Transactions that lock rows with `FOR UPDATE` before writing them wait instead of failing.
+/// Checks that conflicting transactions wait instead of failing if they lock rows with `FOR UPDATE`
+/// before writing them.
 #[test]
 fn rows_are_locked_for_update() {
     run_local_and_forwarded(
@@ -324,8 +329,8 @@ fn rows_are_locked_for_update() {
     );
 }
 
-/// Row locks are lost when the leadership changes. The commit must fail, because the transaction
-/// relied on exclusive access.
+/// Checks that a commit fails if a leader change has discarded the transaction's row locks, because
+/// the transaction relied on exclusive access.
 #[test]
 fn commit_fails_after_row_locks_are_lost() {
     for on_followers in [false, true] {
@@ -445,8 +450,8 @@ fn share_locks_are_compatible_and_block_writers() {
     );
 }
 
-/// The locks of rolled-back statements are released, including that of a statement that waited for
-/// its row and then failed.
+/// Checks that rolling back to a savepoint releases the row locks of the undone statements,
+/// including one that waited for its row and then failed.
 #[test]
 fn rolling_back_to_a_savepoint_releases_rows() {
     run_local_and_forwarded(
@@ -498,7 +503,7 @@ fn insert_waits_for_locked_conflicting_row() {
     );
 }
 
-/// A write of a unique value waits for the transaction that wrote the same value first.
+/// Checks that a write of a unique value waits for the transaction that wrote the same value first.
 #[test]
 fn first_writer_of_a_unique_value_wins() {
     run_local_and_forwarded(
@@ -530,8 +535,8 @@ fn first_writer_of_a_unique_value_wins() {
     );
 }
 
-/// Inserting a child conflicts with a concurrent deletion of its parent, but not with an update of
-/// the parent's other columns.
+/// Checks that inserting a child row conflicts with a concurrent deletion of its parent, but not
+/// with an update of the parent's non-key columns.
 #[test]
 fn child_insert_tolerates_non_key_parent_update() {
     run_local_and_forwarded(
@@ -555,8 +560,8 @@ fn child_insert_tolerates_non_key_parent_update() {
     );
 }
 
-/// A read-only transaction advances its snapshot while its earlier reads remain valid and keeps it
-/// otherwise, so it never fails.
+/// Checks that a read-only transaction never fails, because it advances its snapshot only while its
+/// earlier reads remain valid.
 #[test]
 fn read_only_transaction_never_fails() {
     run_local_and_forwarded(
@@ -633,8 +638,8 @@ fn delayed_statement_does_not_commit_a_partial_transaction() {
     }
 }
 
-/// The leader must abort the transactions of a failed instance, because their clients no longer
-/// can.
+/// Checks that the leader aborts the transactions of a failed instance, because their clients can
+/// no longer end them.
 #[test]
 fn transaction_aborts_when_its_coordinator_fails() {
     let (mut world, at) = three_clients(true);
@@ -650,8 +655,8 @@ fn transaction_aborts_when_its_coordinator_fails() {
     run_script(&mut world, at, "c => UPDATE 1");
 }
 
-/// One transaction holds a row and another from the same instance waits for it. Both are aborted
-/// together, not after one timeout each.
+/// Checks that all transactions of a failed instance are aborted together, not after one timeout
+/// each, when one holds a row lock and another waits for it.
 #[test]
 fn all_transactions_of_a_failed_instance_abort_together() {
     let (mut world, mut at) = three_clients(true);
@@ -671,8 +676,8 @@ fn all_transactions_of_a_failed_instance_abort_together() {
     run_script(&mut world, at, "c => UPDATE 1");
 }
 
-/// The transaction's uncommitted rows appear in indexes created later and get the columns added
-/// later.
+/// Checks that an open transaction's uncommitted rows appear in the indexes, and get the columns,
+/// that another session adds.
 #[test]
 fn transaction_survives_concurrent_create_index_and_add_column() {
     run_local_and_forwarded(
@@ -700,9 +705,9 @@ fn transaction_survives_concurrent_create_index_and_add_column() {
     );
 }
 
-/// Earlier uncommitted writes were not checked against the new constraint, so the DDL waits for
-/// their transactions, and new writers queue after the DDL. After a timeout, the DDL proceeds and
-/// the open transaction fails.
+/// Checks that adding a constraint waits for open transactions that have written to the table,
+/// because their writes were not checked against it, and that new writers queue after the DDL.
+/// After a timeout, the DDL proceeds and the open transaction fails.
 #[test]
 fn alter_table_waits_for_open_writers() {
     run_local_and_forwarded(

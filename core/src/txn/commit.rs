@@ -293,8 +293,9 @@ pub fn is_open(instance: &InstanceHandle, transaction: TransactionId) -> Respons
     ResponseKind::Failed(SqlError::new(SqlState::NoActiveSqlTransaction, message))
 }
 
-/// Commits or rolls back a transaction held by this leader, on behalf of the instance that hosts
-/// its session.
+/// Commits the transaction that `progress` identifies, or rolls it back if `commit` is `false`, as
+/// the leader of `group`. Returns the response for the instance that hosts the transaction's
+/// session. `interrupt` can cancel a commit while it is delayed.
 pub async fn handle_end_transaction(
     instance: &InstanceHandle,
     group: GroupId,

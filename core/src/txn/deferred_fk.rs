@@ -56,7 +56,9 @@ pub async fn check(
     check_named(instance, transaction, &[], interrupt).await
 }
 
-/// Like [`check`], but only for the foreign keys in `names`, or for all if it is empty.
+/// Runs the deferred checks of `transaction` for the foreign keys in `names`, or for all foreign
+/// keys if it is empty, reading the parent rows from the replica sets that own them. Fails with
+/// `23503` on a violation. The checks remain pending afterward.
 async fn check_named(
     instance: &InstanceHandle,
     transaction: &Transaction,
@@ -115,7 +117,9 @@ impl RemoteExecutor<'_> {
 }
 
 impl State {
-    /// Runs the given checks against the cached rows, and returns the first violation.
+    /// Runs the deferred foreign key `checks` against the remote rows in `cache`, and fails with
+    /// the first error. Rows that are not cached are recorded as misses, for the caller to fetch
+    /// before it tries again.
     fn check_against_cache(
         &self,
         cache: &RemoteRowCache,

@@ -174,8 +174,9 @@ async fn query_primary(
     }
 }
 
-/// Redelivers a commit decision to the participants `others`, and requeues it unless all
-/// acknowledge it.
+/// Resends the commit decision of `transaction` to `others`, its participants other than this
+/// primary. Unless all acknowledge it, queues it for another attempt, provided that this instance
+/// is still the leader in `term`.
 async fn redeliver_decision(
     instance: InstanceHandle,
     term: Term,

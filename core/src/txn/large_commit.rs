@@ -297,7 +297,9 @@ pub async fn lock_and_collect_writes<'a>(
 }
 
 impl State {
-    /// Tries to lock `tables` in `term`. Returns `false` if the caller must retry.
+    /// Tries to lock `tables` against other writers, as the leader in `term`. Returns `false` if
+    /// the caller must retry, because another large commit or a due snapshot comes first, or a
+    /// prepared transaction has written to the tables. Fails if leadership was lost.
     fn try_lock_for_large_commit(
         &mut self,
         term: Term,

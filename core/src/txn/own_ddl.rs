@@ -10,8 +10,9 @@ use crate::rpc::pending::RpcOutcome;
 use crate::state::InstanceHandle;
 use crate::wait;
 
-/// Tells every participant that `transaction` is about to run DDL on `tables`. Implements
-/// `Engine::expect_change`.
+/// Tells every participant that `transaction` is about to run DDL on some of `tables`, which are
+/// given with their current versions. Fails if the transaction has pending deferred foreign key
+/// checks.
 pub async fn expect_change(
     instance: &InstanceHandle,
     transaction: &Transaction,
@@ -24,8 +25,8 @@ pub async fn expect_change(
     call_participants(instance, transaction, request).await
 }
 
-/// Switches `transaction` on every participant to the table versions that its own DDL created.
-/// Implements `Engine::adopt`.
+/// Switches `transaction`, on every participant, to the new versions of `tables` that its own DDL
+/// has created, so that it can continue to use those tables.
 pub async fn adopt(
     instance: &InstanceHandle,
     transaction: &Transaction,
@@ -35,8 +36,9 @@ pub async fn adopt(
     call_participants(instance, transaction, request).await
 }
 
-/// Sends a request to each participant of `transaction` in turn, repeating it for as long as the
-/// participant reports partial progress.
+/// Sends each participant of `transaction` in turn the message that `request` builds from the
+/// transaction's progress on that participant. Repeats the message for as long as the participant
+/// reports that it has not finished, and stops at the first error.
 async fn call_participants(
     instance: &InstanceHandle,
     transaction: &Transaction,

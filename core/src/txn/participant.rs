@@ -187,7 +187,8 @@ struct LockRequest<'a> {
 }
 
 impl LockRequest<'_> {
-    /// Calls `acquire` until it reports no conflict, waiting for each conflict to clear in between.
+    /// Acquires row locks by calling `acquire`, which either takes them or returns the conflict
+    /// that prevents it. Waits for each conflict to clear and then calls `acquire` again.
     async fn acquire_waiting(
         &self,
         mut acquire: impl FnMut(&mut State) -> SqlResult<Option<LockConflict>>,
@@ -401,7 +402,8 @@ impl State {
         Ok(None)
     }
 
-    /// Locks `rows` for a transaction, or returns the conflict if it must wait. With no rows, only
+    /// Locks `rows` for the transaction that `progress` identifies, in shared mode if `shares` is
+    /// set. Returns `None` on success, and otherwise the conflict to wait for. With no rows, only
     /// releases the locks of rolled-back statements.
     fn try_lock(
         &mut self,
@@ -616,8 +618,10 @@ impl State {
         Ok((Some(index), has_read))
     }
 
-    /// Appends the commit or abort entry of a prepared transaction, wakes its waiters, and returns
-    /// the index to wait for.
+    /// Appends the entry that commits the transaction `id`, or aborts it if `commit` is `false`,
+    /// and wakes its waiters. When the primary participant commits, `others` are the other
+    /// participants, which must learn the decision. Returns the log index that must commit before
+    /// the response is sent.
     fn end_transaction(
         &mut self,
         id: TransactionId,

@@ -33,7 +33,8 @@ impl State {
         Ok((&mut self.transactions, shard))
     }
 
-    /// Starts a statement in its transaction, and returns the MVCC timestamp at which it reads.
+    /// Starts a statement that accesses `tables` in the transaction that `progress` identifies, and
+    /// returns the MVCC timestamp at which the statement reads.
     ///
     /// # Errors
     /// `40001` if the transaction cannot continue.
@@ -150,7 +151,8 @@ impl State {
         self.transactions.set_constraint_modes(progress, selected)
     }
 
-    /// Resolves the constraint names of a `SET CONSTRAINTS` statement.
+    /// Resolves the constraint `names` of a `SET CONSTRAINTS` statement. `is_deferred` is `true`
+    /// for `DEFERRED` and `false` for `IMMEDIATE`.
     ///
     /// # Errors
     /// `42704` or `42809` for a name that is not a deferrable constraint, and `0A000` for an

@@ -44,8 +44,12 @@ pub enum ReadMode {
     Unchecked,
 }
 
-/// Executes `lookups` in a transaction, waiting for conflicting prepared transactions to be
-/// resolved.
+/// Executes `lookups` on this replica set for the transaction that `progress` describes, and
+/// returns the response for its coordinator. Waits for conflicting prepared transactions to be
+/// resolved. `mode` selects how the rows are protected from concurrent changes.
+///
+/// The response is `NotLeader` if this instance is not the leader, and `Failed` if `interrupt` is
+/// raised.
 pub async fn read(
     instance: &InstanceHandle,
     progress: TransactionProgress,
@@ -170,8 +174,8 @@ impl State {
 }
 
 impl State {
-    /// Removes the rows that `locker` could not lock, to spare the coordinator a failed lock
-    /// request.
+    /// Removes from `rows`, which are encoded rows of `table`, the ones that `locker` could not
+    /// lock. This spares the coordinator a failed lock request.
     fn remove_locked_rows(
         &self,
         rows: &mut Vec<Bytes>,
@@ -195,8 +199,9 @@ impl State {
     }
 }
 
-/// Scans one page of a range, applying its filter. Returns the page and the number of rows
-/// examined.
+/// Scans one page of the range in `request` and applies its filter. The scan resumes after the
+/// bucket and key `after`, or starts at the beginning if that is `None`. Returns the page and the
+/// number of rows examined.
 fn scan_page(
     reader: &StoreReader<'_>,
     request: &ScanRequest<'_>,

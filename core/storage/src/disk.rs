@@ -65,8 +65,8 @@ impl DiskHandle {
         result_or_canceled(self.start(op).await)
     }
 
-    /// Queues an operation to be awaited later. Pass the completion's output to
-    /// [`result_or_canceled`].
+    /// Queues a disk operation without waiting for it, and returns a future for its result. Pass
+    /// the future's output to [`result_or_canceled`].
     pub(super) fn start(&self, op: DiskOp) -> Completion<DiskResult> {
         let id = self.submit(op);
         let (completion, resolver) = self.shared.spawner.completion();
@@ -86,7 +86,9 @@ impl DiskHandle {
         self.shared.queued.take()
     }
 
-    /// Delivers a result to the task that awaits it, or returns the result if no task does.
+    /// Delivers the result of the operation `op` to the task that awaits it, and returns `None`. If
+    /// the operation was submitted without a waiting task, returns the result for the caller to
+    /// handle.
     pub fn complete(&self, op: OpId, result: DiskResult) -> Option<DiskResult> {
         match self.shared.awaited.borrow_mut().remove(&op) {
             Some(resolver) => {

@@ -36,8 +36,9 @@ impl DroppedBuckets {
         self.bytes
     }
 
-    /// Copies a bucket that is being dropped. If the bucket returns and is dropped again, the first
-    /// copy is kept, because it has the rows as of the snapshot.
+    /// Saves a copy of `tree`, the rows of a bucket that is being dropped, if the snapshot scan
+    /// still needs the table whose storage id is `table`. If the bucket migrates back and is
+    /// dropped again, the first copy is kept, because it has the rows as of the snapshot.
     pub fn copy_bucket(&mut self, table: u64, bucket: BucketId, tree: &MvccTree) {
         if let Some(buckets) = self.for_tables.get_mut(&table) {
             basalt_runtime::sometimes!("snapshots: a bucket is dropped during the scan");
@@ -47,7 +48,8 @@ impl DroppedBuckets {
         }
     }
 
-    /// Frees the copies of a table's buckets below `bucket`, which the scan has passed.
+    /// Frees the copied buckets below `bucket` of the table whose storage id is `table`, once the
+    /// snapshot scan has passed them.
     pub fn release_below(&mut self, table: u64, bucket: BucketId) {
         if let Some(buckets) = self.for_tables.get_mut(&table) {
             let needed = buckets.split_off(&bucket);
@@ -56,13 +58,15 @@ impl DroppedBuckets {
         }
     }
 
-    /// Frees the copies of a table that the scan has finished, and stops copying its buckets.
+    /// Frees all copied buckets of the table whose storage id is `table`, once the snapshot scan
+    /// has finished that table, and stops copying its buckets.
     pub fn release(&mut self, table: u64) {
         let passed = self.for_tables.remove(&table).unwrap_or_default();
         self.bytes -= passed.values().map(MvccTree::bytes).sum::<u64>();
     }
 
-    /// Returns the keys of a table's copies after the position `from`, in bucket and key order.
+    /// Returns the keys and version chains in the copied buckets of the table whose storage id is
+    /// `table`, in bucket and key order, starting after the position `from`.
     pub fn keys_of(
         &self,
         table: u64,
@@ -87,7 +91,8 @@ impl KeyPosition<'_> {
     pub const START: Self = KeyPosition { bucket: BucketId(0), after: None };
 }
 
-/// Returns the keys of `buckets` in order. Skips the keys of `from.bucket` up to `from.after`.
+/// Returns each key of `buckets` with its bucket and version chain, in order. To resume a scan, the
+/// keys of `from.bucket` up to and including `from.after` are skipped.
 pub fn keys_after<'a>(
     buckets: impl Iterator<Item = (BucketId, &'a MvccTree)>,
     from: KeyPosition<'_>,

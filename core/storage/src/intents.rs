@@ -63,7 +63,9 @@ pub(super) struct LargeWrite {
 }
 
 impl Store {
-    /// Applies a log entry of intents. Returns `false` and does nothing if it was already applied.
+    /// Applies the log entry at `log_index` by storing `writes` as intents: provisional rows that
+    /// are invisible until their transaction commits. Returns `false` and does nothing if the entry
+    /// was already applied.
     pub fn put_intents(&mut self, log_index: LogIndex, writes: &[RowWrite]) -> bool {
         if !self.advance_applied(log_index) {
             return false;
@@ -104,7 +106,8 @@ impl Store {
         intents.keys.front().map(|first| first.log_index)
     }
 
-    /// Returns the intents in log order, skipping the first `done`.
+    /// Returns the unresolved intents (provisional rows) in log order, each as a write with the
+    /// index of its log entry. Skips the first `done` intents, so that a caller can resume.
     pub(super) fn intents_after(&self, done: usize) -> impl Iterator<Item = (LogIndex, RowWrite)> {
         let keys = self.intents.iter().flat_map(|intents| intents.keys.iter());
         keys.skip(done).filter_map(|touched| {

@@ -125,8 +125,9 @@ impl ModelDisk {
         self.names.keys().cloned().collect()
     }
 
-    /// Runs `task` and its disk operations to completion. Returns `None` if the crash point is
-    /// reached first.
+    /// Runs `task` to completion on `executor`, executing on this simulated disk the operations
+    /// that the task queues on `disk`. Returns the task's output, or `None` if the simulated crash
+    /// occurs first.
     pub fn block_on<T: 'static>(
         &mut self,
         executor: &mut Executor,

@@ -39,8 +39,9 @@ impl<'a> VersionChain<'a> {
         self.older.is_empty()
     }
 
-    /// Returns the version visible at `at` and its commit position. An intent counts as committed
-    /// at `commit`, or is invisible if that is `None`.
+    /// Returns the newest version visible at `at` with its commit timestamp and log index, or
+    /// `None` if no version is visible. An intent (provisional row) counts as committed at
+    /// `commit`, and is invisible if `commit` is `None`.
     #[inline]
     pub fn as_of(self, at: AsOf, commit: Option<AsOf>) -> Option<(VersionRef<'a>, AsOf)> {
         let seen = |version: VersionRef<'a>| {
@@ -129,8 +130,9 @@ impl MvccTree {
         self.newest.append(&rows.iter().map(entry).collect::<Vec<_>>());
     }
 
-    /// Commits the intent that is the key's newest version at `commit`, and returns the version
-    /// chain.
+    /// Converts the newest version of `key`, which must be an intent (provisional row), to a
+    /// version committed at `commit`. Returns the key's updated version chain, or `None` if the key
+    /// does not exist.
     pub fn resolve(&mut self, key: &[u8], commit: AsOf) -> Option<VersionChain<'_>> {
         self.newest.resolve(key, commit);
         let chain = self.get(key)?;
@@ -235,7 +237,9 @@ pub struct ChainIter<'a> {
 }
 
 impl<'a> ChainIter<'a> {
-    /// Returns the next run of all-visible rows. See [`btree::Range::next_all_visible`].
+    /// Consumes and returns up to `max_rows` adjacent rows of one leaf without checking the
+    /// visibility of each. Returns `None`, so that the caller iterates row by row, unless the whole
+    /// leaf is known to be visible at `at`.
     pub fn next_all_visible(&mut self, at: AsOf, max_rows: usize) -> Option<AllVisibleRows<'a>> {
         self.newest.next_all_visible(at, max_rows)
     }

@@ -32,12 +32,14 @@ pub struct ReadAhead {
 }
 
 impl ReadAhead {
-    /// Creates a reader for the first `end` bytes of a file.
+    /// Creates a reader for the first `end` bytes of `file`, which reads `block_bytes` bytes at a
+    /// time.
     pub fn new(disk: &DiskHandle, file: FileId, end: u64, block_bytes: usize) -> ReadAhead {
         ReadAhead::for_range(disk, file, 0..end, block_bytes)
     }
 
-    /// Creates a reader for a byte range of a file.
+    /// Creates a reader for the byte range `part` of `file`, which reads `block_bytes` bytes at a
+    /// time.
     pub fn for_range(
         disk: &DiskHandle,
         file: FileId,

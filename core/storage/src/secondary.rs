@@ -111,7 +111,9 @@ impl SecondaryIndex {
         Some(key)
     }
 
-    /// Like [`SecondaryIndex::key_of`], but writes the key into the empty buffer `key`.
+    /// Writes the index key of `row` into the empty buffer `key`: the encoded values of the indexed
+    /// columns, followed by `primary_key`. Returns `None` if a partial index excludes the row, the
+    /// index is not a tree, or the row cannot be decoded.
     fn write_key(
         &self,
         layout: &RowLayout,
@@ -134,7 +136,8 @@ impl SecondaryIndex {
         Some(())
     }
 
-    /// Queues the entries for rows loaded from a snapshot, which have one version each.
+    /// Queues index entries for `rows`, the primary keys and versions that were loaded into
+    /// `bucket` from a snapshot. The entries are not searchable until
     /// [`SecondaryIndex::fill_loaded`] inserts them.
     pub fn load(&mut self, layout: &RowLayout, bucket: BucketId, rows: &[(&[u8], VersionRef<'_>)]) {
         let mut key = Vec::new();
@@ -183,7 +186,8 @@ impl SecondaryIndex {
         Some(key)
     }
 
-    /// Adds a reference from a new row version to the entry `key`, creating the entry if necessary.
+    /// Increments the reference count of the index entry `key` for a new row version, creating the
+    /// entry if necessary. `bucket` and `primary_key` locate the row.
     pub fn add(&mut self, key: &[u8], bucket: BucketId, primary_key: &[u8]) {
         let Ok(primary_key_bytes) = u16::try_from(primary_key.len()) else { return };
         self.insert(Key::new(key), IndexEntry { bucket, primary_key_bytes, versions: 1 });

@@ -324,8 +324,9 @@ impl Store {
         self.definition_epochs.get(&table).copied()
     }
 
-    /// Like [`Store::definition_epoch`], but does not change for a definition that is compatible
-    /// with the previous one (`TableDef::is_compatible_with`).
+    /// Returns a value that changes whenever the table is truncated or gets a definition that is
+    /// incompatible with the previous one (`TableDef::is_compatible_with`). Returns `None` if the
+    /// table does not exist.
     pub fn incompatible_since(&self, table: TableId) -> Option<u64> {
         self.incompatible_since.get(&table).copied()
     }
@@ -353,8 +354,8 @@ impl Store {
         self.incompatible_since.insert(table, self.table_changes);
     }
 
-    /// Runs `change` on a table and updates the byte count. Returns `None` if the table does not
-    /// exist.
+    /// Calls `change` on the table `id`, updates the store's memory accounting, and returns the
+    /// closure's result. Returns `None` if the table does not exist.
     pub(super) fn change<T>(
         &mut self,
         id: TableId,
@@ -392,8 +393,9 @@ impl Store {
         filled
     }
 
-    /// Scans a completely backfilled index that is not yet in effect, like [`Store::index_scan`]
-    /// but with the rows as of the log index `at`.
+    /// Scans `range` of the table's index that has been backfilled but is not yet visible to
+    /// queries. Returns the entries in key order, each with its row as of the log index `at`.
+    /// Returns nothing if no index is being built.
     pub fn scan_backfilled_index(
         &self,
         table: TableId,
@@ -438,7 +440,9 @@ impl Store {
 
     // Reads
 
-    /// Returns the version of a key that is visible at `at`, or `None` if the key has no versions.
+    /// Looks up the row with the primary key `key` and returns the version that is visible at the
+    /// timestamp `at`. The result has no row if the key was deleted or written only later, and is
+    /// `None` if the key has no versions at all.
     pub fn get(
         &self,
         table: TableId,
@@ -486,8 +490,9 @@ impl Store {
         all.map(|written_key| (written_key.table, written_key.bucket, written_key.key.as_slice()))
     }
 
-    /// Returns a row's index keys for the version visible at `at` and for all later committed
-    /// versions. Empty if the index does not exist.
+    /// Returns the keys under which `index` lists the row with the primary key `key`, for the
+    /// version visible at `at` and for all later committed versions. Returns nothing if the index
+    /// does not exist.
     pub fn index_keys_since(
         &self,
         table: TableId,
@@ -542,7 +547,8 @@ impl Store {
         unique.filter_map(new).collect()
     }
 
-    /// Returns the approximate number of keys that [`Store::written_after`] would return.
+    /// Returns the approximate number of row writes after the timestamp `at` that the store still
+    /// tracks, which is the size of the result of [`Store::written_after`].
     pub fn writes_after(&self, at: Timestamp) -> usize {
         let large = self.large_writes.iter().filter(|write| write.commit.ts > at);
         let large: usize = large.map(|write| write.keys.len()).sum();
@@ -555,8 +561,9 @@ impl Store {
         self.writes_from(TableId(0), KeyPosition::START)
     }
 
-    /// Returns the next `limit` of [`Store::writes`] after the write `after`, or the first ones if
-    /// it is `None`.
+    /// Returns one page of the store's contents as writes: the newest versions of up to `limit`
+    /// keys, including deletes. `after` is the last write of the previous page, or `None` for the
+    /// first page.
     pub fn next_writes(&self, after: Option<&RowWrite>, limit: usize) -> Vec<RowWrite> {
         let start = (TableId(0), KeyPosition::START);
         let (table, from) = after.map_or(start, |write| {
@@ -598,7 +605,9 @@ impl Store {
         table.flat_map(move |table| table.buckets_from(first)).map(|(bucket, _)| bucket)
     }
 
-    /// Like [`Store::scan`], for each bucket in turn. Keys are ordered only within a bucket.
+    /// Scans the primary key range `range` in each bucket of `table` in turn, and returns each key
+    /// with its bucket and the version visible at `at`. Keys are ordered only within a bucket. Keys
+    /// that are deleted or only written later have `row` set to `None`.
     pub fn scan_buckets<'a>(
         &'a self,
         table: TableId,
@@ -614,7 +623,9 @@ impl Store {
         })
     }
 
-    /// Like [`Store::scan`], for all buckets merged in key order.
+    /// Scans the primary key range `range` of `table`, merging all buckets in key order, and
+    /// returns each key with its bucket and the version visible at `at`. Keys that are deleted or
+    /// only written later have `row` set to `None`.
     pub fn scan_ordered<'a>(
         &'a self,
         table: TableId,
@@ -668,7 +679,9 @@ impl Store {
         self.apply_each(log_index, writes.iter().map(|write| (ts, write)))
     }
 
-    /// Like [`Store::apply`], but with a timestamp per row, so that migrated rows keep theirs.
+    /// Applies the log entry at `log_index`, which contains rows migrated from another replica set.
+    /// Each row is written with its own original commit timestamp. Returns `false` and does nothing
+    /// if the entry was already applied.
     pub fn apply_moved(&mut self, log_index: LogIndex, rows: &[(Timestamp, RowWrite)]) -> bool {
         self.apply_each(log_index, rows.iter().map(|(ts, write)| (*ts, write)))
     }
@@ -719,8 +732,9 @@ impl Store {
         }
     }
 
-    /// Inserts the migrated rows of a committed entry. They get timestamp 0 and no history, because
-    /// their bucket is not served yet and so has no readers.
+    /// Inserts `writes`, the rows that the committed log entry at `log_index` migrates into this
+    /// store. They get timestamp 0 and no history, because their bucket is not served yet and so
+    /// has no readers.
     pub fn ingest_rows(&mut self, log_index: LogIndex, writes: &[RowWrite]) {
         for write in writes {
             let version = VersionRef { ts: Timestamp(0), log_index, row: write.row.as_deref() };
@@ -807,7 +821,8 @@ impl Store {
         false
     }
 
-    /// Removes the versions of a key for which `keep` returns `false`.
+    /// Rolls back the versions of the row `written_key` for which `keep` returns `false`. If that
+    /// leaves a tombstone as the newest version, queues it for garbage collection.
     pub(super) fn remove_versions(
         &mut self,
         written_key: WrittenKey,
@@ -837,7 +852,8 @@ impl Store {
         GcPin(at)
     }
 
-    /// Like [`Store::pin`], but also retains all current tables, even if they are dropped later.
+    /// Protects the versions visible at `at` from garbage collection while the returned pin lives,
+    /// and also keeps all current tables from being freed if they are dropped in that time.
     pub fn pin_tables(&mut self, at: AsOf) -> GcPin {
         let pin = self.pin(at);
         self.scans.retain(|(_, scan)| scan.strong_count() > 0);
@@ -845,7 +861,9 @@ impl Store {
         pin
     }
 
-    /// Returns a container into which dropped buckets are copied for as long as it lives.
+    /// Registers and returns a container that receives a copy of each bucket dropped from the
+    /// current tables, so that a snapshot scan can still read those rows. Copying stops when the
+    /// container is dropped.
     pub(super) fn copy_dropped_buckets(&mut self) -> Rc<RefCell<DroppedBuckets>> {
         let numbers = self.tables.values().map(Table::storage_id);
         let copies = Rc::new(RefCell::new(DroppedBuckets::for_tables(numbers)));
@@ -907,7 +925,9 @@ impl Store {
         left == 0
     }
 
-    /// Prunes the oldest queued key. Returns `false` if no queued write precedes `horizon`.
+    /// Takes one key from the garbage collection queues and frees the versions that no reader at or
+    /// after `horizon` can see. Returns `false` if no queued key was written at or before
+    /// `horizon`.
     fn collect_one(&mut self, horizon: AsOf) -> bool {
         let is_collectable =
             |t: &WrittenKey| t.ts <= horizon.ts && t.log_index <= horizon.log_index;
@@ -1023,7 +1043,8 @@ impl Store {
         allocation_bytes(write.key.len() + row + ENTRY_BYTES) + 2 * size_of::<WrittenKey>() as u64
     }
 
-    /// Returns the memory needed to apply `writes` together.
+    /// Returns the admission control request for applying `writes` together: their estimated size
+    /// in bytes, and whether they add rows or only delete them.
     pub fn memory_for(writes: &[RowWrite]) -> MemoryRequest {
         let grows = writes.iter().any(|write| write.row.is_some());
         let demand = if grows { MemoryDemand::Growth } else { MemoryDemand::Delete };
@@ -1042,7 +1063,8 @@ impl Store {
         hash.digest()
     }
 
-    /// Returns the keys after a position, in table, bucket and key order.
+    /// Returns the store's keys with their version chains in table, bucket and key order, starting
+    /// after the position `from` in `table` and continuing through all later tables.
     fn rows_from(
         &self,
         table: TableId,

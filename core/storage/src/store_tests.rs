@@ -91,7 +91,8 @@ pub fn write(table: u32, bucket: u16, id: i64, row: Option<Bytes>) -> RowWrite {
     RowWrite { table: TableId(table), bucket: BucketId(bucket), key: key(id), row }
 }
 
-/// Returns a write of a row with the given indexed value.
+/// Returns a write that stores the row with the primary key `id` in `bucket` of `table`, with its
+/// indexed column set to `value`.
 pub fn put(table: u32, bucket: u16, id: i64, value: i32) -> RowWrite {
     write(table, bucket, id, Some(row(id, Some(value), "pad")))
 }

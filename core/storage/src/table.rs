@@ -263,7 +263,8 @@ impl Table {
         self.buckets_from(BucketId(0))
     }
 
-    /// Like [`Table::buckets`], starting at `first`.
+    /// Returns the buckets that have been written to, each with its rows, in ascending order
+    /// starting at the bucket `first`.
     pub fn buckets_from(&self, first: BucketId) -> impl Iterator<Item = (BucketId, &MvccTree)> {
         self.buckets.iter_from(first)
     }
@@ -358,7 +359,8 @@ impl Table {
         self.indexes.iter_mut().fold(0, fill)
     }
 
-    /// Records that the table's intents committed at `commit`.
+    /// Advances the table's newest write timestamp to that of `commit`, at which its intents
+    /// (provisional rows) committed. Does not resolve the intents.
     pub fn intents_committed(&mut self, commit: AsOf) {
         self.newest_write = self.newest_write.max(commit.ts);
     }
@@ -374,7 +376,8 @@ impl Table {
         collect
     }
 
-    /// Calls `take` to remove versions of a key, then updates the byte count and the indexes.
+    /// Calls `take` with the tree of `bucket` and with `key` to remove some of the row's versions,
+    /// then updates the byte count and unindexes the versions that `take` returns.
     pub fn take_versions(
         &mut self,
         bucket: BucketId,

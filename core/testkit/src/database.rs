@@ -208,8 +208,9 @@ impl TestDb {
         Some((parameterized, constants))
     }
 
-    /// Asserts that auto-parameterization changes neither the result of a statement nor whether it
-    /// is rejected.
+    /// Asserts that replacing the literals of the statement `text` with parameters changes neither
+    /// its result nor whether it is rejected. `prepared` is the outcome of preparing the statement
+    /// with its literals intact.
     fn check_parameterized(&self, text: &str, prepared: &SqlResult<Prepared>) {
         let Some((parameterized, constants)) = self.parameterize(text) else { return };
         let Ok(prepared) = prepared else {
@@ -228,8 +229,8 @@ impl TestDb {
         assert_eq!(run(&parameterized, &constants), run(prepared, &[]), "{text}");
     }
 
-    /// Executes a single-row (point) plan as an instance does, with only the statement's own
-    /// parameters.
+    /// Executes a single-row lookup plan with the parameter values `params`, using the same fast
+    /// path as an instance. Returns the result rows and the command tag.
     fn run_point(
         &self,
         plan: &PointPlan,
@@ -291,8 +292,8 @@ impl TestDb {
         self.run_with(memory, prepared, params, rng, slice, || {})
     }
 
-    /// Runs a statement with a spill threshold of `threshold` bytes, and asserts that it leaves no
-    /// temporary files.
+    /// Runs a prepared statement whose operators spill to a simulated disk above `threshold` bytes,
+    /// and returns its rows and outcome. Asserts that it leaves no temporary files.
     pub fn run_spilling(
         &self,
         prepared: &Prepared,
@@ -316,7 +317,9 @@ impl TestDb {
         ran
     }
 
-    /// Runs a statement in slices, calling `pause` between them.
+    /// Runs a prepared statement to completion within the budget `memory`, and returns its rows and
+    /// outcome. `slice` supplies each time slice, and `pause` is called whenever the statement
+    /// yields.
     fn run_with(
         &self,
         memory: Memory,

@@ -39,7 +39,8 @@ pub fn split(text: &str) -> SqlResult<(ArrayDims, Vec<Option<String>>)> {
     Ok((lengths, parser.elements))
 }
 
-/// Parses the explicit bounds in `[1:2][3]=...`. Returns the dimensions and the text after the `=`.
+/// Parses the explicit bounds, such as `[1:2][3]=`, at the start of `body`. Returns the dimensions
+/// and the text after the `=`. `text` is the whole array literal, for error messages.
 fn bounds<'t>(text: &str, body: &'t str) -> SqlResult<(ArrayDims, &'t str)> {
     let detail = "\"[\" must introduce explicitly-specified array dimensions.";
     let invalid_bounds = || malformed(text, detail);
@@ -65,7 +66,8 @@ fn bounds<'t>(text: &str, body: &'t str) -> SqlResult<(ArrayDims, &'t str)> {
     Ok((ArrayDims::new(&lengths)?, contents.trim_start_matches(is_blank)))
 }
 
-/// Appends the text of one element, quoted if necessary. `None` is NULL.
+/// Appends the already formatted text of an array element to `out`, quoted if necessary. Appends
+/// `NULL` if `element` is `None`.
 pub fn write_element(element: Option<&Vec<u8>>, out: &mut Vec<u8>) {
     match element {
         None => out.extend_from_slice(b"NULL"),

@@ -100,7 +100,9 @@ pub fn send(ty: SqlType, value: &Datum, out: &mut Vec<u8>) -> SqlResult<()> {
     Ok(())
 }
 
-/// Applies the checks and canonicalization that [`decode`] skips because it trusts its input.
+/// Validates a value of type `ty` that was decoded from a client's binary input, and returns it in
+/// canonical form. Checks the syntax of JSON and `jsonpath` values and the length of a `name`,
+/// which [`decode`] does not.
 fn validate(ty: SqlType, value: Datum) -> SqlResult<Datum> {
     match (ty, &value) {
         (SqlType::Json, Datum::Text(text)) => json::check(text)?,
@@ -438,8 +440,9 @@ pub fn decode_small_numeric(bytes: &[u8]) -> Option<(i64, u16)> {
     Some((small_digits(groups, weight, sign == NUMERIC_NEGATIVE, scale)?, scale))
 }
 
-/// Converts base-10,000 digits to the unscaled value at `scale`. Returns `None` if the value does
-/// not fit in 64 bits or a digit is out of range.
+/// Converts the digits of a binary `numeric` to the integer `value × 10^scale`. `groups` holds
+/// big-endian base-10,000 digits, the first of which is multiplied by `10000^weight`. Returns
+/// `None` if the result does not fit in 64 bits or a digit is out of range.
 fn small_digits(groups: &[u8], weight: i16, negative: bool, scale: u16) -> Option<i64> {
     const GROUPS_MAX: usize = 5;
     const TENS: [u64; 5] = [1, 10, 100, 1_000, 10_000];
@@ -473,8 +476,9 @@ fn small_digits(groups: &[u8], weight: i16, negative: bool, scale: u16) -> Optio
     i64::try_from(if negative { -digits } else { digits }).ok()
 }
 
-/// Appends an array, using `element_codec` for each non-NULL element. `first` is the lower bound
-/// of every dimension.
+/// Appends `array`, whose elements have the type `element`, to `out` in PostgreSQL's binary format.
+/// `element_codec` encodes each non-NULL element, and `first` is the lower bound to write for every
+/// dimension.
 fn encode_array(
     element: SqlType,
     element_codec: fn(SqlType, &Datum, &mut Vec<u8>) -> SqlResult<()>,
@@ -526,8 +530,8 @@ impl<'a> WordReader<'a> {
     }
 }
 
-/// Decodes an array, using `element_codec` for each non-NULL element. Every dimension must have
-/// the lower bound `first`.
+/// Decodes an array of the element type `element` from PostgreSQL's binary format. `element_codec`
+/// decodes each non-NULL element. Every dimension must have the lower bound `first`.
 fn decode_array(
     element: SqlType,
     element_codec: fn(SqlType, &[u8]) -> SqlResult<Datum>,

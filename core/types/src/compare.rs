@@ -53,7 +53,7 @@ pub fn common_type(left: SqlType, right: SqlType) -> SqlType {
     if right == SqlType::Bpchar { right } else { left }
 }
 
-/// Returns whether two non-NULL values are equal.
+/// Returns whether two non-NULL values are equal under the comparison rules of the type `ty`.
 #[inline]
 pub fn equal(ty: SqlType, a: &Datum, b: &Datum) -> bool {
     compare(ty, a, b).is_eq()

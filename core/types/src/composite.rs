@@ -102,7 +102,8 @@ impl CompositeType {
         Ok(Datum::text(value))
     }
 
-    /// Formats a stored value using the session's format settings.
+    /// Converts `value`, the stored canonical text of a record of this type, to output text in the
+    /// session's format settings `style`.
     pub fn format(self, value: &str, style: &FormatSettings) -> String {
         let is_plain = |field: &CompositeField| !depends_on_style(field.ty);
         let fields = &self.def().fields;

@@ -84,7 +84,8 @@ thread_local! {
 }
 
 impl EnumType {
-    /// Interns `def` for the current thread and returns its handle.
+    /// Returns a copyable handle to the enum type `def`. Each distinct definition is allocated once
+    /// per thread and never freed.
     pub fn intern(def: EnumDef) -> EnumType {
         if let Some(known) = INTERNED.with_borrow(|all| all.get(&def).copied()) {
             return known;

@@ -109,8 +109,8 @@ fn write<F: Float>(value: F, extra_digits: i8, out: &mut Vec<u8>) {
     layout(&digits, exponent, F::EXPONENT_FROM, out);
 }
 
-/// Returns the shortest significant digits, without a sign, and the decimal exponent of the first
-/// digit.
+/// Returns the shortest decimal digit string that parses back to `value`, without a sign, together
+/// with the decimal exponent of its first digit.
 fn shortest_digits<F: Float>(value: F) -> (String, i32) {
     let mut text = format!("{value:e}");
     if may_be_midpoint(value) {

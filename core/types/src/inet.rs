@@ -105,8 +105,8 @@ impl Inet {
         Ok(inet)
     }
 
-    /// Appends PostgreSQL's binary format: family, prefix length, `cidr` flag, address length and
-    /// address.
+    /// Appends the value to `out` in PostgreSQL's binary format: family, prefix length, a flag that
+    /// is set if `ty` is `cidr`, address length and address.
     pub fn send(self, ty: SqlType, out: &mut Vec<u8>) {
         let family = if self.address.is_ipv4() { IPV4 } else { IPV6 };
         let length = (width(self.address) / 8) as u8;

@@ -121,8 +121,8 @@ pub fn decode(ty: SqlType, order: KeyOrder, input: &mut &[u8]) -> SqlResult<Datu
     }
 }
 
-/// Appends the same bytes as [`encode`] does for an ascending text column, without requiring a
-/// `Datum`.
+/// Appends the order-preserving key encoding of `text`, as an ascending column of the string type
+/// `ty`, to `out`. Produces the same bytes as [`encode`] without requiring a `Datum`.
 #[inline]
 pub fn encode_text(ty: SqlType, text: &str, out: &mut Vec<u8>) {
     let text = if ty == SqlType::Bpchar { compare::trim_padding(text) } else { text };
@@ -445,7 +445,8 @@ fn decode_range(subtype: SqlType, input: &mut KeyReader) -> SqlResult<Datum> {
     Ok(Datum::text(range.to_text(subtype, FormatSettings::defaults())))
 }
 
-/// Decodes the dimensions that follow the end marker of an array with `elements` elements.
+/// Decodes the dimension lengths that follow the elements of an array in a key, and checks them
+/// against the element count `elements`. If the key stores none, the array is one-dimensional.
 fn decode_lengths(elements: usize, input: &mut KeyReader) -> SqlResult<ArrayDims> {
     if !input.accept(DIMENSIONS) {
         return ArrayDims::new(&[elements]);

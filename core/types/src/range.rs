@@ -180,7 +180,8 @@ impl Range {
         Range::new(subtype, bound(lower, is_lower_inclusive)?, bound(upper, is_upper_inclusive)?)
     }
 
-    /// Parses the stored canonical text of a range.
+    /// Parses the stored canonical text of a range whose bounds have the type `subtype`, using the
+    /// default format settings.
     pub fn from_canonical(subtype: SqlType, text: &str) -> SqlResult<Range> {
         Range::parse(subtype, text, &TextContext::new(FormatSettings::defaults(), 0))
     }
@@ -229,8 +230,8 @@ impl Range {
         }
     }
 
-    /// Returns whether `relation` holds between this range and `other`. Returns false if either is
-    /// empty.
+    /// Returns whether `relation`, such as overlap, holds between this range and `other`, whose
+    /// bounds have the type `subtype`. Returns false if either range is empty.
     pub fn has_relation(&self, other: &Range, relation: RangeRelation, subtype: SqlType) -> bool {
         let (Some(a), Some(b)) = (&self.0, &other.0) else { return false };
         let order = |a: BoundPoint<'_>, b: BoundPoint<'_>| a.compare(&b, subtype);
@@ -370,7 +371,8 @@ pub enum RangeRelation {
     Adjacent,
 }
 
-/// Formats a stored range value using the session's format settings.
+/// Converts `value`, the stored canonical text of a range of type `ty`, to output text in the
+/// session's format settings `style`.
 pub fn format(ty: SqlType, value: &str, style: &FormatSettings) -> String {
     let subtype = ty.subtype().unwrap_or(ty);
     if style == FormatSettings::defaults() || !composite::depends_on_style(subtype) {

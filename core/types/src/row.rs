@@ -180,7 +180,8 @@ impl RowLayout {
         Ok(())
     }
 
-    /// Encodes a fixed-width value at the end of `out`, then moves it to its slot in the row.
+    /// Encodes `value` as the type of `column` into the `width` bytes reserved at `out[slot..]`.
+    /// The end of `out` serves as scratch space.
     fn encode_fixed(
         &self,
         column: usize,
@@ -253,8 +254,8 @@ fn check_readable(value: &Datum) -> SqlResult<()> {
     }
 }
 
-/// Converts a length within a row to `u32`. Errors: 54000 if it exceeds
-/// [`limits::VALUE_BYTES_MAX`].
+/// Converts `bytes`, a length within a row, to the `u32` that is stored as an end offset. Errors:
+/// 54000 if it exceeds [`limits::VALUE_BYTES_MAX`].
 fn row_end(bytes: usize) -> SqlResult<u32> {
     match u32::try_from(bytes) {
         Ok(end) if bytes <= limits::VALUE_BYTES_MAX => Ok(end),
@@ -363,7 +364,8 @@ impl<'a> RowRef<'a> {
         }
     }
 
-    /// Decodes one column.
+    /// Decodes the value at the zero-based position `column`. Returns `Datum::Null` for NULL, and
+    /// fails if the stored bytes are corrupt.
     #[inline]
     pub fn datum(&self, column: usize) -> SqlResult<Datum> {
         match self.raw(column)? {
@@ -372,7 +374,8 @@ impl<'a> RowRef<'a> {
         }
     }
 
-    /// Decodes all columns.
+    /// Decodes the value of every column in the layout, in column order. Fails if the stored bytes
+    /// are corrupt.
     #[inline]
     pub fn datums(&self) -> SqlResult<Vec<Datum>> {
         (0..self.len()).map(|column| self.datum(column)).collect()
@@ -383,8 +386,8 @@ impl<'a> RowRef<'a> {
             && self.bytes[HEADER_BYTES + column / 8] & (1 << (column % 8)) != 0
     }
 
-    /// Returns the end offset of a variable-width column. The last column has no stored offset and
-    /// ends with the row.
+    /// Returns the offset at which the `index`th variable-width column ends, relative to the start
+    /// of the variable-width data. The last column has no stored offset and ends with the row.
     fn end(&self, index: usize) -> usize {
         let at = self.ends + (index << self.end_width);
         if at == self.variable {
@@ -432,7 +435,8 @@ impl<'a> ColumnReader<'a> {
         ColumnReader { layout, column, header: None, location: None, has_nulls: false }
     }
 
-    /// Returns the column's bytes in `row`, or `None` for NULL, like [`RowRef::raw`].
+    /// Returns this reader's column of the encoded `row` in PostgreSQL's binary format, or `None`
+    /// for NULL. Fails if the row is corrupt.
     #[inline(always)]
     pub fn raw<'r>(&mut self, row: &'r [u8]) -> SqlResult<Option<&'r [u8]>>
     where

@@ -100,7 +100,8 @@ impl SequenceDef {
         (left as u64, i64::try_from(last).expect("within the bounds of the sequence"))
     }
 
-    /// Checks that `value` is within bounds for `setval`. Errors: 22003.
+    /// Checks that the `setval` argument `value` is between the sequence's minimum and maximum.
+    /// Errors: 22003, naming the sequence `name`, if it is not.
     pub fn check_value(&self, name: &str, value: i64) -> SqlResult<()> {
         if (self.min..=self.max).contains(&value) {
             return Ok(());

@@ -22,7 +22,9 @@ pub fn parse(ty: SqlType, typmod: i32, text: &str) -> SqlResult<Datum> {
     parse_in(ty, typmod, text, &TextContext::new(FormatSettings::defaults(), 0))
 }
 
-/// Like [`parse`], but uses the session's format settings and transaction time.
+/// Parses `text` as type `ty` and applies `typmod` (-1 for none) as an assignment cast would.
+/// `context` supplies the session's format settings and transaction time. Fails if the text is
+/// malformed or the value does not fit the type.
 pub fn parse_in(
     ty: SqlType,
     typmod: i32,
@@ -103,7 +105,8 @@ pub fn write(ty: SqlType, value: &Datum, out: &mut Vec<u8>) {
     write_in(ty, value, FormatSettings::defaults(), out);
 }
 
-/// Like [`write`], but uses the session's format settings.
+/// Appends `value` of type `ty` to `out` in PostgreSQL's text format, using the session's format
+/// settings `style`. Appends nothing for NULL.
 pub fn write_in(ty: SqlType, value: &Datum, style: &FormatSettings, out: &mut Vec<u8>) {
     match value {
         Datum::Null => {}
@@ -246,7 +249,8 @@ fn parse_bool(text: &str) -> SqlResult<bool> {
     Err(invalid_syntax("boolean", text))
 }
 
-/// Checks that `text` has no NUL bytes, which PostgreSQL strings cannot contain. Errors: 22021.
+/// Copies `text` into a shared string. Errors: 22021 if it contains a NUL byte, which PostgreSQL
+/// strings cannot hold.
 fn checked_text(text: &str) -> SqlResult<Arc<str>> {
     if text.contains('\0') {
         return Err(SqlError::new(

@@ -17,9 +17,9 @@ use basalt_base::{SqlError, SqlResult, SqlState};
 use super::datetime::{self, interval_fields};
 use super::{Datum, SqlType, numeric};
 
-/// Coerces `value` to `typmod` by rounding, padding or truncating it. An `explicit` cast truncates
-/// strings silently. Otherwise only trailing spaces may be removed, and a longer string fails with
-/// 22001.
+/// Coerces `value` of type `ty` to the type modifier `typmod`, such as the length in `varchar(3)`,
+/// by rounding, padding or truncating it. An `explicit` cast truncates strings silently. Otherwise
+/// only trailing spaces may be removed, and a longer string fails with 22001.
 pub fn apply(ty: SqlType, typmod: i32, value: Datum, explicit: bool) -> SqlResult<Datum> {
     match value {
         Datum::Text(text) if ty == SqlType::Varchar || ty == SqlType::Bpchar => {

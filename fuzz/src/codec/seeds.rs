@@ -208,7 +208,8 @@ fn group_report(error: SqlError) -> GroupReport {
     }
 }
 
-/// Encodes Raft messages field by field, because only the Raft module can construct them.
+/// Returns Raft messages as `(name, encoding)` pairs for the seed corpus. They are encoded field by
+/// field, because only the Raft module can construct them.
 fn raft_messages() -> Vec<(&'static str, Vec<u8>)> {
     const APPEND: u8 = 3;
     const APPEND_RESPONSE: u8 = 4;
@@ -355,8 +356,8 @@ fn schema_changes() -> Vec<(&'static str, SchemaChange)> {
     ]
 }
 
-/// Builds a snapshot with one row. The target's checksum repair fills in the checksum of the row
-/// chunk.
+/// Returns a serialized snapshot with one row, for the seed corpus. The row chunk's checksum is
+/// left zero, because the fuzz target recomputes it.
 fn snapshot() -> Vec<u8> {
     let meta = SnapshotMeta {
         group: GroupId(1),

@@ -123,8 +123,9 @@ impl Database {
         true
     }
 
-    /// Executes step `at` if it is a read. The result is the key's versions as of `commit`,
-    /// followed by the transaction's own earlier writes.
+    /// Executes step `at` of the transaction if it is a read of `key`, and stores the result in
+    /// that step: the key's versions as of commit number `commit`, followed by the transaction's
+    /// own earlier writes.
     fn read_at(&mut self, transaction: &mut ActiveTransaction, at: usize, key: u32, commit: u64) {
         if !matches!(transaction.steps[at].action, PlannedAction::Read(_)) {
             return;
@@ -149,8 +150,8 @@ impl Database {
         }
     }
 
-    /// Locks the key until the end of the transaction if step `at` is a write. Returns false and
-    /// dooms the transaction if another transaction holds the lock.
+    /// Locks the key of step `at` until the end of the transaction, if that step is a write.
+    /// Returns false and marks the transaction for abort if another transaction holds the lock.
     fn try_lock(&mut self, transaction: &mut ActiveTransaction, at: usize) -> bool {
         let is_write = |step: &PlannedStep| matches!(step.action, PlannedAction::Write(_));
         if !is_write(&transaction.steps[at]) {
@@ -176,8 +177,9 @@ impl Database {
         }
     }
 
-    /// Commits or aborts the transaction; `aborts` forces an abort. Returns whether it committed,
-    /// and its steps with their read results.
+    /// Commits the transaction if the engine's concurrency control allows it and `aborts` is not
+    /// set, and otherwise aborts it. Returns whether it committed, and its steps with their read
+    /// results. `rng` drives the engine's random behavior.
     pub fn end(
         &mut self,
         mut transaction: ActiveTransaction,

@@ -256,7 +256,8 @@ impl Generator<'_> {
         PlannedStep { key, action }
     }
 
-    /// Executes the transaction's next step, or ends the transaction if no step is left.
+    /// Executes the next step of `transaction`, which is operation `id` of the history, or commits
+    /// or aborts it if no step is left. Returns the client's new state.
     fn advance(&mut self, id: OperationId, mut transaction: ActiveTransaction) -> Phase {
         if self.database.step(&mut transaction) {
             return Phase::Running { id, transaction };

@@ -103,7 +103,9 @@ impl<'a> CycleBfs<'a> {
         }
     }
 
-    /// Returns a cycle that consists of `start` and at most `depth` further edges, if there is one.
+    /// Searches breadth-first for a cycle that consists of the edge `start` and at most `depth`
+    /// further edges. Returns each node of the cycle with the type of its outgoing edge, or `None`
+    /// if there is no such cycle.
     fn close_cycle(&mut self, start: StartEdge, depth: usize) -> Option<Vec<(u32, EdgeReason)>> {
         let (origin, first, reason) = start;
         self.scratch.epoch += 1;

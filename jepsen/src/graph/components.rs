@@ -70,8 +70,9 @@ fn visit(
     frames.push(Frame { node, next_edge: graph.starts[node as usize], index: *seen });
 }
 
-/// Pops the component rooted at `root` off the stack, and adds it to `found` if it has more than
-/// one node.
+/// Pops the strongly connected component rooted at `root` off the search's `stack`, and marks its
+/// nodes as done in the low-link table `low`. Adds the component to `found` if it has more than one
+/// node.
 fn pop_component(root: u32, low: &mut [u32], stack: &mut Vec<u32>, found: &mut Vec<Vec<u32>>) {
     let position = stack.iter().rposition(|&node| node == root).expect("the root is on the stack");
     for &node in &stack[position..] {

@@ -30,7 +30,8 @@ impl NodeOrder {
         NodeOrder { positions: vec![0; node_count], in_degrees: vec![0; node_count] }
     }
 
-    /// Orders `nodes` by start time.
+    /// Assigns each of `nodes` its position in the order of their start times in `component`,
+    /// breaking ties by node number.
     pub fn sort_by_time(&mut self, component: &Component, nodes: &[u32]) {
         let mut sorted = nodes.to_vec();
         sorted.sort_unstable_by_key(|&node| (component.start_events[node as usize], node));

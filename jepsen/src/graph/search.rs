@@ -239,7 +239,9 @@ impl<'a> ComponentSearch<'a> {
         }
     }
 
-    /// Orders the nodes of the current subcomponent so that few edges are back edges.
+    /// Orders `nodes` so that few edges point backward, because cycle searches start from such
+    /// edges. The order is by start time if `rule` describes G0 or G1c, and otherwise topological
+    /// with anti-dependencies ignored.
     fn order(&mut self, nodes: &[u32], rule: &CycleRule) {
         if matches!(rule.class, CycleClass::G0 | CycleClass::G1c) {
             self.order.sort_by_time(self.component, nodes);
@@ -323,8 +325,8 @@ impl<'a> ComponentSearch<'a> {
         Graph::new(graph.node_count() * 2, &[edges])
     }
 
-    /// Returns a shortest cycle that satisfies `rule` and begins with one of `starts`, if there is
-    /// one.
+    /// Returns a shortest cycle in the current subcomponent that satisfies `rule`, searching from
+    /// the candidate first edges `starts`. Returns `None` if none of them lies on such a cycle.
     fn shortest(&mut self, starts: &[StartEdge], rule: &CycleRule) -> Option<FoundCycle> {
         let graph = &self.component.graph;
         let mut walk =

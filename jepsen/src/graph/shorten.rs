@@ -114,7 +114,8 @@ impl ShortcutFrontier {
     }
 }
 
-/// Returns the shortest cycle that uses only the operations of `cycle`.
+/// Returns the shortest cycle in `component` that satisfies `rule` and uses only operations of
+/// `cycle`.
 fn shortest_among(component: &Component, cycle: &[(u32, EdgeReason)], rule: CycleRule) -> Cycle {
     let mut operations: Vec<u32> = cycle.iter().map(|(node, _)| *node).collect();
     operations.sort_unstable();

@@ -223,8 +223,9 @@ impl History {
         self.names.intern(text)
     }
 
-    /// Records the invocation of an operation. Read results in `steps` are ignored, and the outcome
-    /// is unknown until [`History::complete`] is called.
+    /// Records that `process` invoked an operation at `time_ns`, and returns the ID to pass to
+    /// [`History::complete`]. The outcome is unknown until then. Read results in `steps` are
+    /// ignored.
     pub fn invoke(
         &mut self,
         process: Atom,

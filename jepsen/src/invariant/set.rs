@@ -128,7 +128,8 @@ impl Element {
     }
 }
 
-/// Sorts `elements` in place and reports each duplicate.
+/// Sorts `elements`, the result of the set read `id`, and adds an anomaly to `found` for each
+/// duplicate.
 fn find_duplicates(
     history: &History,
     id: OperationId,

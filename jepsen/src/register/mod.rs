@@ -107,8 +107,9 @@ fn split_by_key(history: &History) -> Result<Vec<Register>, CheckError> {
     Ok(registers.into_iter().flatten().collect())
 }
 
-/// Converts an operation's steps to a register action. Returns `None` if they are not a register
-/// operation, and `Some(None)` for a read with an unknown result.
+/// Converts an operation's steps to a read, write or compare-and-set, with each value replaced by
+/// its index in `values`. Returns `None` if the steps are none of these, and `Some(None)` for a
+/// read with an unknown result.
 fn action(steps: &[PackedStep], values: &mut DenseIndex) -> Option<Option<Action>> {
     Some(match steps {
         [step] => match step.kind {

@@ -98,7 +98,9 @@ enum EventKind {
     Forget,
 }
 
-/// Checks one register. Returns a counterexample, or `None` if the register is linearizable.
+/// Searches for a linearization of `calls`, the operations on one register, whose values are
+/// indexes below `value_count`. Returns a counterexample, or `None` if the register is
+/// linearizable.
 ///
 /// # Errors
 /// Fails if more than 2,048 operations are pending at once, or if the search exceeds its step or
@@ -116,7 +118,9 @@ pub(super) fn check(calls: &[RegisterOp], value_count: usize) -> RegisterResult 
     }
 }
 
-/// Returns the search events as `(event index, kind, index into calls)`, sorted by time.
+/// Returns the points at which each of `calls` enters and leaves the linearizability search, as
+/// `(event index, kind, index into calls)` sorted by time. `value_count` is the number of distinct
+/// register values.
 fn events(calls: &[RegisterOp], value_count: usize) -> Vec<(u32, EventKind, u32)> {
     let needed_until = needed_until(calls, value_count);
     let mut events = Vec::with_capacity(calls.len() * 2);
@@ -139,8 +143,8 @@ fn events(calls: &[RegisterOp], value_count: usize) -> Vec<(u32, EventKind, u32)
     events
 }
 
-/// Returns, for each value, the last completion event of an operation that requires the register to
-/// hold that value.
+/// Returns, for each of the `value_count` register values, the event index of the last completion
+/// of a read or compare-and-set in `calls` that requires that value, or 0 if there is none.
 fn needed_until(calls: &[RegisterOp], value_count: usize) -> Vec<u32> {
     let mut until = vec![0; value_count];
     for call in calls.iter().filter(|call| call.deadline != NEVER) {
@@ -373,7 +377,8 @@ impl<'a, const W: usize> LinearizationSearch<'a, W> {
         }
     }
 
-    /// Returns whether `slot` holds a write whose value no pending read or compare-and-set needs.
+    /// Returns whether the pending operation in `slot` is a write whose value is needed by no
+    /// pending read or compare-and-set that the search state `from` has yet to linearize.
     fn is_silent(&self, from: &Configuration<W>, slot: usize) -> bool {
         let Action::Write(value) = self.action(slot) else { return false };
         !self.occupied.and_not(&self.writes).and_not(&from.linearized).iter().any(
@@ -388,8 +393,9 @@ impl<'a, const W: usize> LinearizationSearch<'a, W> {
         self.calls[self.open[slot] as usize].action
     }
 
-    /// Returns the configuration after linearizing the operation in `slot`, or `None` if the
-    /// register's value does not allow it.
+    /// Returns the search state that results from linearizing the pending operation in `slot` next
+    /// after the state `from`, or `None` if the register's value does not allow it. Pending reads
+    /// of the resulting value are linearized too.
     fn apply(&self, from: &Configuration<W>, slot: usize) -> Option<Configuration<W>> {
         let mut after = *from;
         match self.action(slot) {
@@ -422,8 +428,9 @@ impl<'a, const W: usize> LinearizationSearch<'a, W> {
         }
     }
 
-    /// Builds a counterexample for an operation that cannot be linearized. It lists that operation
-    /// first, then the writers of the possible current values and the other pending operations.
+    /// Builds a counterexample for the operation at index `call`, which cannot be linearized. It
+    /// lists that operation first, then the writers of the register's possible current values and
+    /// the other pending operations.
     fn counterexample(&self, call: u32) -> Counterexample {
         let culprit = &self.calls[call as usize];
         let mut values: Vec<u32> = self.configurations.iter().map(|c| c.value).collect();

@@ -13,8 +13,8 @@ impl TestRng {
     }
 }
 
-/// Returns whether the operations in the bit set `left` are linearizable from `value`, by trying
-/// every order.
+/// Returns whether the `calls` selected by the bit set `left` are linearizable on a register that
+/// initially holds `value`, by trying every order.
 fn brute_force(calls: &[RegisterOp], value: u32, left: u32) -> bool {
     let certain = |index: usize| calls[index].deadline != NEVER;
     let remaining: Vec<usize> = (0..calls.len()).filter(|index| left >> index & 1 == 1).collect();

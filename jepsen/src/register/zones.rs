@@ -74,9 +74,10 @@ impl Zone {
     }
 }
 
-/// Checks one register. Returns `None` if the algorithm does not apply because of a compare-and-set
-/// or a repeated value, `Some(None)` if the register is linearizable, and a counterexample
-/// otherwise.
+/// Checks `calls`, the operations on one register, for linearizability without a search. Their
+/// values are indexes below `value_count`. Returns `None` if the algorithm does not apply because
+/// of a compare-and-set or a repeated value, `Some(None)` if the register is linearizable, and a
+/// counterexample otherwise.
 pub(super) fn check(calls: &[RegisterOp], value_count: usize) -> Option<Option<Counterexample>> {
     let mut zones = vec![Zone::EMPTY; value_count];
     for call in calls {
@@ -99,8 +100,9 @@ pub(super) fn check(calls: &[RegisterOp], value_count: usize) -> Option<Option<C
     Some(find_early_read(calls, &zones).or_else(|| find_conflict(zones)))
 }
 
-/// Finds a read of a value that was never written, or whose write was invoked only after the read
-/// completed.
+/// Returns a counterexample if one of `calls` read a value that was never written, or whose write
+/// was invoked only after the read completed. `zones` is indexed by value and records each value's
+/// write.
 fn find_early_read(calls: &[RegisterOp], zones: &[Zone]) -> Option<Counterexample> {
     for call in calls {
         let Action::Read(value) = call.action else { continue };

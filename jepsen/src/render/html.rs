@@ -23,8 +23,8 @@ pub fn html(history: &History, verdict: &Verdict, title: &str) -> String {
     page(history, verdict, title, "")
 }
 
-/// Returns the HTML report of a cluster test that ran for `length_ns`. It starts with charts of
-/// throughput and latency over time, with the fault intervals shaded.
+/// Returns the HTML report of a cluster test that ran for `length_ns`. Charts of throughput and
+/// latency over time, with the intervals in `faults` shaded, precede the `verdict` on `history`.
 pub fn run_html(
     history: &History,
     verdict: &Verdict,

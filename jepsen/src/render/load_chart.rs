@@ -67,7 +67,8 @@ fn describe_fault(fault: &FaultInterval) -> String {
     format!("{begins:.1} s to {ends:.1} s: {}", escape_xml(&fault.description))
 }
 
-/// Returns the SVG labels of the time axis, in seconds.
+/// Returns the SVG labels, in seconds, of a time axis that spans `length_ns`. They are placed below
+/// the y coordinate `bottom`, and `x` maps a time in nanoseconds to an x coordinate.
 fn time_axis(length_ns: f64, bottom: f64, x: &dyn Fn(f64) -> f64) -> String {
     let length_s = length_ns / SECOND_NS;
     let step = round_up(length_s / 12.0).max(1.0);
@@ -146,8 +147,9 @@ fn grid(label: &str, y: f64) -> String {
     )
 }
 
-/// Returns an SVG path with one point per window. The path has a gap at each window for which
-/// `position` returns `None`.
+/// Returns an SVG path of CSS class `class` with one point per time window. `middle` maps a
+/// window's index to its x coordinate, and `position` gives its y coordinate, or `None` to leave a
+/// gap.
 fn line(
     class: &str,
     windows: &[WindowStats],

@@ -27,8 +27,8 @@ pub fn svg(history: &History, verdict: &Verdict) -> String {
     )
 }
 
-/// Appends the SVG elements of one cycle to `body`, starting at y coordinate `top`. Returns the
-/// height used.
+/// Appends an SVG drawing of the dependency cycle of `anomaly` to `body`, starting at y coordinate
+/// `top`. Returns the height of the drawing.
 fn render_cycle(history: &History, anomaly: &Anomaly, top: f64, body: &mut String) -> f64 {
     let count = anomaly.cycle.len();
     let radius = 60.0 + 30.0 * count as f64;
@@ -84,8 +84,8 @@ fn render_cycle(history: &History, anomaly: &Anomaly, top: f64, body: &mut Strin
     2.0 * radius + 100.0
 }
 
-/// Returns the point at which the line from the center of a box to `towards` crosses the box's
-/// border.
+/// Returns the point at which the line from `middle`, the center of an operation's box, to
+/// `towards` crosses the box's border. All points are `(x, y)`.
 fn edge_of_box(middle: (f64, f64), towards: (f64, f64)) -> (f64, f64) {
     let (x, y) = (towards.0 - middle.0, towards.1 - middle.1);
     let by_width = (BOX_WIDTH / 2.0) / x.abs().max(0.001);

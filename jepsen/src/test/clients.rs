@@ -97,8 +97,8 @@ impl Run {
         self.next_process.replace(self.next_process.get() + 1)
     }
 
-    /// Executes a request, records its invocation and completion in the history, and returns its
-    /// outcome.
+    /// Executes `request` on `session`, records its invocation and completion in the history under
+    /// the client ID `process`, and returns its outcome.
     async fn perform(&self, session: &Session, process: i64, request: &Request) -> Outcome {
         let id = request.invoke(&mut self.history.borrow_mut(), process, self.now_ns());
         let (outcome, reply) = match session.request(request).await {
@@ -112,8 +112,9 @@ impl Run {
         outcome
     }
 
-    /// Counts an error and returns the outcome that it implies: `Fail` if the operation definitely
-    /// had no effect, otherwise `Info`.
+    /// Counts `failure` for the report and returns the outcome that it implies: `Fail` if the
+    /// operation definitely had no effect, otherwise `Info` (unknown). `may_have_committed` is
+    /// whether the failed statement could commit a change.
     fn record_failure(&self, failure: &Failure, may_have_committed: bool) -> Outcome {
         let (state, label) = match failure {
             Failure::PreconditionFailed => return Outcome::Fail,

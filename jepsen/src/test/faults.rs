@@ -16,8 +16,9 @@ use super::disks;
 const REBALANCE_BURST: Duration = Duration::from_millis(150);
 const REBALANCE_PERIODS: u32 = 30;
 
-/// Injects and heals each fault at its scheduled time, and returns once `length` has elapsed. If a
-/// fault cannot be injected, the reason is appended to its episode's description.
+/// Injects and heals each fault in `episodes` on `cluster` at its scheduled time, and returns once
+/// the clock of `run` reaches `length`. If a fault cannot be injected, the reason is appended to
+/// its episode's description.
 pub async fn run_schedule(
     episodes: &mut [Episode],
     cluster: &mut Cluster,
@@ -81,8 +82,9 @@ async fn wait_for_all_online(cluster: &Cluster, until: Instant) -> Result<(), St
     result.map_err(|_| "not all nodes are online".to_owned())
 }
 
-/// Repeatedly enables rebalancing for a short burst, and never returns. `node_dirs` are the node
-/// directories, which contain the admin sockets.
+/// Enables bucket rebalancing in short bursts, pausing for `length / REBALANCE_PERIODS` after each,
+/// where `length` is the duration of the run. Never returns. The admin sockets in the node
+/// directories `node_dirs` are used in rotation.
 pub async fn rebalance_in_bursts(node_dirs: Vec<PathBuf>, length: Duration) -> Infallible {
     for folder in node_dirs.iter().cycle() {
         for enabled in [true, false] {

@@ -170,8 +170,9 @@ fn find_basalt(arguments: &Arguments) -> Result<PathBuf, String> {
     }
 }
 
-/// Performs one run: starts a cluster, runs the workload and the faults, does the final reads and
-/// stops the cluster. The returned report has not been checked yet.
+/// Performs one test run with the random `seed`: starts a cluster, runs the workload and the
+/// faults, does the final reads and stops the cluster. Returns a report whose history has not yet
+/// been checked for anomalies.
 async fn run_once(
     arguments: &Arguments,
     cluster: ClusterConfig,
@@ -233,7 +234,8 @@ async fn run_once(
     })
 }
 
-/// Starts a cluster and creates the workload's tables.
+/// Starts a cluster with the configuration `plan`, creates the tables that `workload` uses, and
+/// returns the running cluster.
 async fn prepare(plan: ClusterConfig, workload: Workload) -> Result<Cluster, String> {
     let cluster = Cluster::start(plan).await?;
     session::create_tables(&cluster, workload).await?;

@@ -85,7 +85,8 @@ impl Drop for Network {
 
 type Cuts = watch::Receiver<BTreeSet<Link>>;
 
-/// Serves all proxy ports until the sender of `cuts` is dropped.
+/// Accepts connections on `listeners`, one per node, and proxies each to that node's real address
+/// in `routes`. `cuts` publishes the set of blocked links. Returns when its sender is dropped.
 async fn serve(listeners: Vec<StdListener>, routes: Rc<Routes>, mut cuts: Cuts) {
     for (node, listener) in listeners.into_iter().enumerate() {
         let listener = TcpListener::from_std(listener).expect("the listener is nonblocking");
@@ -111,7 +112,8 @@ async fn serve(listeners: Vec<StdListener>, routes: Rc<Routes>, mut cuts: Cuts) 
     while cuts.changed().await.is_ok() {}
 }
 
-/// Proxies a connection to node `callee` in both directions until either side closes it.
+/// Proxies the connection `caller` to node `callee` until either side closes it. Data is held back
+/// in each direction while `cuts` lists that link as blocked.
 async fn proxy_connection(
     mut caller: TcpStream,
     callee: usize,
@@ -140,8 +142,8 @@ async fn proxy_connection(
     }
 }
 
-/// Returns the node that sent the first frame `hello`, or `None` for another client such as
-/// `basalt status`.
+/// Returns the index of the node whose `advertised` address appears in `hello`, the first frame of
+/// a connection. Returns `None` for another client, such as `basalt status`.
 fn identify_caller(hello: &[u8], advertised: &[String]) -> Option<usize> {
     let is_from =
         |address: &String| hello.windows(address.len()).any(|part| part == address.as_bytes());

@@ -48,8 +48,9 @@ pub const SECRET: &str = "cluster.secret";
 const DATA: &str = "data";
 
 impl Node {
-    /// Creates a node without starting it. `cluster` is the cluster's directory, and `flags` are
-    /// additional options for `basalt run`.
+    /// Creates a node without starting it. `basalt` is the executable, `cluster` is the cluster's
+    /// directory, and `flags` are additional options for `basalt run`. The three addresses are for
+    /// peers, PostgreSQL clients and HTTP.
     pub fn new(
         name: String,
         basalt: &Path,

@@ -46,8 +46,9 @@ pub struct Report {
 }
 
 impl Report {
-    /// Checks the history, writes the requested files and prints the report. Returns whether the
-    /// run passed. The logs, data and history are kept if the run failed or `keep_files` is set.
+    /// Checks the history, prints the report and returns whether the run passed. The history and
+    /// the HTML report are written to the paths `history` and `html`, if given. The run's logs,
+    /// data and history are kept if it failed or `keep_files` is set.
     pub fn finish(
         self,
         history: Option<&Path>,

@@ -146,7 +146,8 @@ impl Session {
         }
     }
 
-    /// Runs `work` between BEGIN and COMMIT, and rolls back if it fails.
+    /// Runs `work` between BEGIN and COMMIT and returns its reply. If `work` fails, rolls back and
+    /// returns that failure.
     async fn transaction(
         &self,
         work: impl Future<Output = Result<Reply, Failure>>,
@@ -201,7 +202,8 @@ impl Session {
         Ok(Reply::Done)
     }
 
-    /// Runs a statement, preparing it on its first use in this connection.
+    /// Executes `sql` with `parameters` and returns its rows. The statement is prepared on its
+    /// first use in this connection.
     async fn query(
         &self,
         sql: &'static str,

@@ -8,8 +8,8 @@ use crate::verdict::EdgeReason;
 /// get edges, because a stale read is most likely to violate real-time order against them.
 const EDGES_MAX: usize = 1 << 16;
 
-/// Adds an rw edge from each reader of a version to each of the `writers` that overwrote it.
-/// Returns the number of edges omitted because of `EDGES_MAX`.
+/// Adds to `edges` an anti-dependency (rw edge) from each of the `readers` of a version to each of
+/// the `writers` that overwrote it. Returns the number of edges omitted to stay within `EDGES_MAX`.
 pub(super) fn add_anti_dependencies(
     history: &History,
     readers: &[OperationId],

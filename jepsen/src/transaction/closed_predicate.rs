@@ -288,8 +288,8 @@ impl Checker<'_> {
         }
     }
 
-    /// Records the dependencies or anomalies implied by reading `value` from `key`, either directly
-    /// or as a row of a predicate read.
+    /// Records the dependencies or anomalies implied by the read step `context` returning `value`
+    /// for `key`. `predicate` is the condition of a predicate read, or `None` for a read by key.
     fn check_value(
         &mut self,
         context: ReadContext<'_>,
@@ -336,7 +336,8 @@ impl Checker<'_> {
         }
     }
 
-    /// Records the dependencies or anomalies implied by a predicate read that did not return `key`.
+    /// Records the dependencies or anomalies implied by the read step `context` not returning `key`
+    /// among the rows that match `predicate`.
     fn check_absence(&mut self, context: ReadContext<'_>, key: KeyId, predicate: Predicate) {
         let id = context.id;
         if let Some(own) = context.own_write(key) {
@@ -378,7 +379,9 @@ impl Checker<'_> {
         }
     }
 
-    /// Adds a wr edge from the writer of version `position` of `key` to the reader `to`.
+    /// Adds a read dependency (wr edge) from the writer of version `position` of `key`, if it has
+    /// one, to the reader `to`. `predicate` is the condition of a predicate read, kept to explain
+    /// the edge.
     fn add_read_edge(
         &mut self,
         to: OperationId,

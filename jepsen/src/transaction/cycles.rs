@@ -15,8 +15,9 @@ const ALL: EdgeMask = EdgeMask::new(&[
     EdgeReason::Realtime,
 ]);
 
-/// Adds real-time edges to the data dependencies in `edges`, and returns the cyclic anomalies with
-/// the graph's statistics. The anomalies have no explanation text yet.
+/// Finds the dependency cycles in the graph formed by the data dependencies in `edges` and the
+/// real-time order of `history`. Returns them as anomalies that have no explanation text yet, with
+/// the graph's size statistics.
 pub(super) fn cyclic_anomalies(
     history: &History,
     mut edges: Vec<EdgeList>,
@@ -40,8 +41,9 @@ pub(super) fn cyclic_anomalies(
     (found, statistics)
 }
 
-/// Extracts the strongly connected component `part` as a separate graph and adds process-order
-/// edges. The full graph omits them, because real-time order implies process order.
+/// Copies the strongly connected component with the sorted nodes `part` out of `graph`, and adds
+/// process-order edges. The full graph omits them, because real-time order implies process order.
+/// `instants` gives the event index of each auxiliary node that represents a point in time.
 fn extract_component(
     history: &History,
     graph: &Graph,

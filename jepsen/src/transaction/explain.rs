@@ -19,8 +19,9 @@ pub(super) fn anomaly(kind: AnomalyKind, operations: Vec<OperationId>, reason: S
     Anomaly { kind, operations, explanation: vec![reason], cycle: Vec::new() }
 }
 
-/// Builds the verdict for a transactional history and adds descriptions of the operations and cycle
-/// edges to each example anomaly.
+/// Builds the verdict for a transactional history from the anomalies in `found`. Each anomaly that
+/// is kept as an example gets descriptions of its operations and cycle edges, with `explain`
+/// describing the data dependencies.
 pub(super) fn build_verdict(
     history: &History,
     found: Vec<Anomaly>,

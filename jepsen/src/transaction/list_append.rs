@@ -106,8 +106,9 @@ impl Checker<'_> {
         })
     }
 
-    /// Returns all data dependencies, and the number of anti-dependencies omitted because of the
-    /// per-version limit.
+    /// Computes the ww, wr and rw dependency edges on up to `threads` threads. Returns them in
+    /// several lists, with the number of anti-dependencies omitted because of the per-version
+    /// limit.
     fn edges(&self, threads: usize) -> (Vec<EdgeList>, usize) {
         let reads = ranges(self.history.operation_count() as u32, threads);
         let mut lists = map_parts(reads, |range| self.read_edges(range));
@@ -156,8 +157,9 @@ impl Checker<'_> {
         edges
     }
 
-    /// Returns the writer of the last element that a read observed, skipping elements with an
-    /// aborted or unknown writer.
+    /// Returns the operation that appended the last element of `read`, a list read from `key`, or
+    /// `None` if there is none. If the list is a prefix of the key's longest list, elements with an
+    /// aborted or unknown writer are skipped.
     fn writer_of_version(&self, key: KeyId, read: ExternalRead) -> Option<OperationId> {
         match read {
             ExternalRead::Prefix(length) => {
@@ -168,8 +170,9 @@ impl Checker<'_> {
         }
     }
 
-    /// Returns the operation that appended next after the version that was read, skipping further
-    /// appends by that version's own writer. Returns `None` if it is unknown or is `reader` itself.
+    /// Returns the operation that next appended to `key` after the list `read`, skipping further
+    /// appends by that list's last writer. Returns `None` if the operation is unknown or is
+    /// `reader`, the operation that performed the read.
     fn next_writer(
         &self,
         key: KeyId,
@@ -255,8 +258,9 @@ impl Checker<'_> {
         (found, updates)
     }
 
-    /// Reports duplicate elements, elements that were never appended, and elements of failed
-    /// operations (G1a) in one list read.
+    /// Checks the list that operation `id` read in `step`, and adds anomalies to `found` for
+    /// duplicate elements, elements that were never appended, and elements of failed operations
+    /// (G1a).
     fn check_elements(&self, id: OperationId, step: &PackedStep, found: &mut Vec<Anomaly>) {
         let key = step.key;
         let elements = self.history.elements(step).unwrap_or_default();
@@ -294,8 +298,9 @@ impl Checker<'_> {
         }
     }
 
-    /// Returns one duplicate, one unwritten and one aborted element of a list, in that order, where
-    /// they exist.
+    /// Checks `elements`, a list read from `key`, and returns a duplicate element, an element that
+    /// was never appended, and an element of a failed operation, in that order. Each is `None` if
+    /// there is no such element.
     fn invalid_elements(&self, key: KeyId, elements: &[Atom]) -> [Option<Atom>; 3] {
         let mut sorted = elements.to_vec();
         sorted.sort_unstable();
@@ -306,8 +311,9 @@ impl Checker<'_> {
         [duplicate, by(Writer::UNWRITTEN), by(Writer::ABORTED)]
     }
 
-    /// Reports a read that observes its transaction's later append, or that contradicts the
-    /// transaction's earlier reads and appends.
+    /// Checks the read `steps[index]` of transaction `id` against that transaction's other steps.
+    /// Adds an anomaly to `found` if the read observes a later append, or contradicts earlier reads
+    /// and appends.
     fn find_internal(
         &self,
         id: OperationId,
@@ -363,8 +369,8 @@ impl Checker<'_> {
         }
     }
 
-    /// Reports G1b if the last element read is not the final one that its writer appended to the
-    /// key.
+    /// Adds an intermediate read (G1b) to `found` if `read`, the list that operation `id` read from
+    /// `key`, ends with an element after which its writer appended to the key again.
     fn find_intermediate(
         &self,
         id: OperationId,
@@ -391,8 +397,8 @@ impl Checker<'_> {
         }
     }
 
-    /// Reports an element that appears without the element that its transaction appended to the key
-    /// just before it.
+    /// Adds an anomaly to `found` when a list contains an element that does not directly follow the
+    /// previous element that the same transaction appended to that key.
     fn find_reordered_appends(&self, found: &mut Vec<Anomaly>) {
         for key in self.keys() {
             let longest = self.history.longest(key);

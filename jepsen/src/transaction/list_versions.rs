@@ -39,10 +39,11 @@ pub(super) struct ListVersions {
 }
 
 impl ListVersions {
-    /// Infers the version order of every key.
+    /// Infers the version order of every key from the lists that were read in `history`.
     ///
     /// # Errors
-    /// See [`Writers::new`].
+    /// Fails if two appends that did not fail add the same element to one key, because a read of
+    /// that element would be ambiguous.
     pub fn new(history: &History) -> Result<ListVersions, CheckError> {
         let appends = Writers::new(history, StepKind::Append)?;
         let keys = history.key_count();
@@ -126,8 +127,10 @@ fn agreed(history: &History) -> Vec<u32> {
     agreed
 }
 
-/// Pushes the writer of each element of `longest` onto `writers`, marks the observed appends in
-/// `is_read`, and returns the positions of the first invalid elements.
+/// Pushes onto `writers` the writer of each element of `longest`, the longest list read from a key.
+/// `key_entries` holds the key's appends sorted by value, and the parallel `is_read` is set for
+/// each one that the list contains. Returns the positions of the list's first aborted, unwritten
+/// and duplicate elements.
 fn resolve_writers(
     longest: &[Atom],
     key_entries: &[Write],
@@ -163,8 +166,9 @@ fn resolve_writers(
     invalid_positions
 }
 
-/// Returns the committed operations whose last append to the key was never read, sorted and without
-/// duplicates.
+/// Returns the committed operations whose last append to a key was never read, sorted and without
+/// duplicates. `key_entries` holds the key's appends, and the parallel `is_read` says which of them
+/// a read observed.
 fn unread(history: &History, key_entries: &[Write], is_read: &[bool]) -> Vec<OperationId> {
     let mut unread: Vec<OperationId> = Vec::new();
     for (index, append) in key_entries.iter().enumerate() {

@@ -95,8 +95,9 @@ fn find_forks(history: &History, written: &[Option<KeyWrite>]) -> Vec<Anomaly> {
     found
 }
 
-/// Returns a garbage-read or G1a anomaly if `step` read a value that was never written or whose
-/// write failed.
+/// Returns an anomaly if the read `step` of operation `id` saw a value that was never written
+/// (garbage read) or whose write failed (G1a). `written` holds the single write to each key,
+/// indexed by key.
 fn check_read_value(
     history: &History,
     id: OperationId,
@@ -116,8 +117,9 @@ fn check_read_value(
     }
 }
 
-/// Builds the long-fork anomaly in which `second` observed `one` without `other`, and `first`
-/// observed the opposite.
+/// Builds the long-fork anomaly in which the read `second` observed the write to key `one` but not
+/// the write to `other`, and the read `first` observed the opposite. `written` holds each key's
+/// write, so that both writers can be listed.
 fn fork_anomaly(
     history: &History,
     (one, other): KeyPair,

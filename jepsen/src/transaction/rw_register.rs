@@ -160,8 +160,9 @@ impl<'a> Checker<'a> {
         cycles
     }
 
-    /// Orders nil before every version that has no other predecessor. The remaining versions follow
-    /// nil transitively.
+    /// Adds version-order edges from nil, the initial value of each key, to every version that has
+    /// no other predecessor. Skips keys that were never read as nil, and the keys in `cyclic`,
+    /// whose version order has a cycle.
     fn add_successors_of_nil(&mut self, cyclic: &BTreeSet<KeyId>) {
         let follows: BTreeSet<(KeyId, Atom)> =
             self.successors.iter().map(|s| (s.key, s.next_value)).collect();

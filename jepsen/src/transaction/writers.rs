@@ -96,7 +96,9 @@ impl Writers {
     }
 }
 
-/// Returns the start offset of each key's group, and all writes grouped by key in operation order.
+/// Collects the steps of type `kind` (writes or appends), grouped by key and in operation order
+/// within each key. Returns the offset at which each key's group starts, followed by the total
+/// count, and the writes themselves.
 fn writes_by_key(history: &History, kind: StepKind) -> (Vec<u32>, Vec<Write>) {
     let mut starts = vec![0u32; history.key_count() + 1];
     for (_, operation) in history.operations() {
@@ -136,8 +138,9 @@ fn writes_by_key(history: &History, kind: StepKind) -> (Vec<u32>, Vec<Write>) {
     (starts, writes)
 }
 
-/// Resolves values that were retried after a failure by replacing all of their entries with the
-/// write that did not fail. Returns an error if more than one did not fail.
+/// Makes all entries with the same value in `key_writes`, the writes to `key` sorted by value,
+/// refer to the write that did not fail. Such duplicates arise when a failed write is retried.
+/// Returns an error if more than one did not fail.
 fn resolve_duplicates(
     history: &History,
     key: KeyId,

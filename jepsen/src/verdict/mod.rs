@@ -58,8 +58,9 @@ pub struct Verdict {
 }
 
 impl Verdict {
-    /// Sorts and counts the anomalies, and determines which models they rule out. `candidates` are
-    /// the consistency models that the checker can decide.
+    /// Builds a verdict from the anomalies in `found`: counts them by kind, keeps as many examples
+    /// as `options` allows, and determines which of the consistency models in `candidates` they
+    /// rule out.
     pub(crate) fn new(
         found: Vec<Anomaly>,
         options: &CheckOptions,

@@ -4,12 +4,14 @@ use super::{ListStep, Reply, Request};
 use crate::history::{Atom, Function, History, OperationId, Outcome, Step};
 
 impl Request {
-    /// Records that `process` invoked this request at `time_ns`.
+    /// Records in `history` that the client `process` invoked this request at `time_ns`. Returns
+    /// the operation ID with which to record the completion.
     pub fn invoke(&self, history: &mut History, process: i64, time_ns: i64) -> OperationId {
         history.invoke(Atom::from(process), time_ns, self.function(), &self.steps())
     }
 
-    /// Records the completion of this request. `reply` must match the request, and is ignored
+    /// Records in `history` that this request, invoked as operation `id`, completed at `time_ns`
+    /// with `outcome`. `reply` supplies the read results. It must match the request, and is ignored
     /// unless `outcome` is `Ok`.
     pub fn complete(
         &self,

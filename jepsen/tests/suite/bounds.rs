@@ -5,7 +5,8 @@ use basalt_jepsen::{AnomalyKind, CheckOptions, Verdict, check_list_append, check
 
 use crate::handwritten::{OperationSpec, OwnedStep, record};
 
-/// Returns 1,000 writes to one key and 1,000 copies of `read`, all concurrent.
+/// Returns 2,000 concurrent operations: 1,000 that write distinct values to key 7, each built by
+/// `write(key, value)`, and 1,000 that perform `read`.
 fn concurrent_operations(
     read: &OwnedStep,
     write: fn(Atom, Atom) -> OwnedStep,

@@ -43,7 +43,8 @@ fn random_lists(rng: &mut TestRng) -> Vec<OperationSpec> {
     specs
 }
 
-/// Like [`random_lists`], but usually with failed and unknown outcomes and without the final read.
+/// Returns random list-append transactions. Three in four histories may include failed and unknown
+/// outcomes and have no final read of all keys, so part of their version order is hidden.
 fn random_unknown_lists(rng: &mut TestRng) -> Vec<OperationSpec> {
     if rng.below(4) == 0 {
         return random_lists(rng);
@@ -63,7 +64,8 @@ fn random_unknown_lists(rng: &mut TestRng) -> Vec<OperationSpec> {
     specs
 }
 
-/// Assigns elements to the appends and results to the reads. Also returns each key's version order.
+/// Returns the transactions `specs` with a unique element assigned to each append and a random
+/// result to each read. Also returns the order of the elements in each key's list.
 fn with_lists(
     mut specs: Vec<OperationSpec>,
     rng: &mut TestRng,
@@ -137,9 +139,9 @@ fn random_shape(rng: &mut TestRng) -> Vec<OperationSpec> {
         .collect()
 }
 
-/// Returns whether some serial order of the operations in the bit set `left` explains every read,
-/// respecting real time if `realtime` is set. Failed operations are excluded, and those with
-/// unknown outcomes are optional.
+/// Returns whether some serial order of the `specs` in the bit set `left`, starting from the
+/// per-key lists `state`, explains every read. The order must respect real time if `realtime` is
+/// set. Failed operations are excluded, and those with unknown outcomes are optional.
 fn has_serial_order(
     specs: &[OperationSpec],
     state: &mut [Vec<Atom>],
@@ -291,8 +293,9 @@ fn rw_register_has_no_false_positives() {
     assert_no_false_positives(check_rw_register, all);
 }
 
-/// Returns whether some commit order explains every read under snapshot isolation: each transaction
-/// reads from a snapshot, and transactions that write the same key do not overlap.
+/// Returns whether `log`, a partial commit order of indexes into `specs`, can be completed so that
+/// it explains every read under snapshot isolation: each transaction reads from a snapshot, and
+/// transactions that write the same key do not overlap.
 fn has_snapshot_order(specs: &[OperationSpec], log: &mut Vec<usize>) -> bool {
     let position = |key: &Atom| key.as_integer().unwrap() as usize;
     let writes = |index: usize| -> Vec<usize> {

@@ -13,7 +13,8 @@ fn spawn(arguments: &[&str]) -> Child {
         .unwrap()
 }
 
-/// Runs `check` with `text` on stdin. Returns the exit status, stdout and stderr.
+/// Runs `basalt-jepsen check` with `arguments` and the history `text` on stdin. Returns the exit
+/// status, stdout and stderr.
 fn check(arguments: &[&str], text: &[u8]) -> (i32, String, String) {
     let mut child = spawn(&[&["check"], arguments, &["-"]].concat());
     child.stdin.take().unwrap().write_all(text).unwrap();

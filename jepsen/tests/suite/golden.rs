@@ -42,8 +42,9 @@ fn cases(text: &str) -> Vec<Case> {
     cases
 }
 
-/// Runs all cases in one golden file. Returns the number of cases and the names of the anomalies
-/// that they expect.
+/// Runs the checker `check` on each case in `golden/<name>.txt`, and compares the reports with
+/// `golden/<name>.verdicts`. Returns the number of cases and the names of the anomalies that they
+/// expect.
 fn run(name: &str, check: Check) -> (usize, BTreeSet<String>) {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("golden");
     let cases = cases(&read_to_string(folder.join(format!("{name}.txt"))).unwrap());
@@ -92,8 +93,8 @@ fn run_case(case: &Case, check: Check) -> Verdict {
     verdict
 }
 
-/// Compares the reports of all cases with the golden file. With `GOLDEN_UPDATE=1`, rewrites the
-/// file first.
+/// Asserts that the reports in `actual` equal the golden file at `path`. With `GOLDEN_UPDATE=1`,
+/// rewrites the file first.
 fn compare(path: &Path, actual: &str) {
     if std::env::var_os("GOLDEN_UPDATE").is_some() {
         std::fs::write(path, actual).unwrap();

@@ -90,7 +90,8 @@ pub fn record(specs: &[OperationSpec]) -> History {
     history
 }
 
-/// Parses one operation. Keys are single letters.
+/// Parses an operation written as `process begin-end outcome step, step, ...`, where the outcome is
+/// `ok`, `fail` or `info` and keys are single letters. Panics if `line` is malformed.
 pub fn parse(line: &str) -> OperationSpec {
     let mut words = line.trim().splitn(4, ' ');
     let mut next = || words.next().unwrap_or_else(|| panic!("a word is missing: {line}"));

@@ -164,7 +164,8 @@ fn interleaved(parts: [&History; 2]) -> History {
     whole
 }
 
-/// Extracts the second history from an interleaving if `is_moved` is set, and otherwise the first.
+/// Returns one of the two histories that were interleaved to form `whole`: the one whose process
+/// IDs were shifted by `ID_OFFSET` if `is_moved` is set, and otherwise the other.
 fn extract_part(whole: &History, is_moved: bool) -> History {
     let mut part = History::new();
     let mut copied = BTreeMap::new();

@@ -142,9 +142,9 @@ impl Files {
         Ok(DiskOk::Read(Bytes::from(buffer)))
     }
 
-    /// Reserves `reserve` bytes of disk space, extends the file to `len` with zeros, and syncs it.
-    /// The zeros are needed because writing to space that is only reserved makes a later sync
-    /// update metadata too.
+    /// Reserves disk space for the first `reserve` bytes of the open file `id`, extends the file to
+    /// `len` bytes with zeros, and syncs it. The zeros are needed because writing to space that is
+    /// only reserved makes a later sync update metadata too.
     fn allocate(&self, id: FileId, len: u64, reserve: u64) -> DiskResult {
         let open = self.open_file(id)?;
         let file = &open.file;

@@ -31,7 +31,9 @@ pub struct DiskThreads {
 }
 
 impl DiskThreads {
-    /// Starts the main disk thread. The arguments are the same as for [`DiskThread::start`].
+    /// Starts the main disk thread for the data directory `root`. The thread for temporary files
+    /// starts later, on demand. Both wake the reactor through `doorbell` when operations complete,
+    /// and run on `cores` if it is given.
     pub fn start(
         root: &Path,
         doorbell: Arc<Doorbell>,

@@ -47,8 +47,9 @@ pub struct DiskThread {
 }
 
 impl DiskThread {
-    /// Starts a thread for the directory `root` that rings `doorbell` when operations complete.
-    /// With `cores`, the thread uses that affinity instead of inheriting the caller's.
+    /// Starts a thread that executes file operations in the data directory `root`, and wakes the
+    /// reactor through `doorbell` when they complete. The thread is pinned to `cores` if given, and
+    /// otherwise inherits the caller's CPU affinity.
     pub fn start(
         root: &Path,
         doorbell: Arc<Doorbell>,
@@ -116,8 +117,8 @@ fn serve(mut files: Files, requests: &Receiver<Request>, done: &Completions) {
     }
 }
 
-/// Executes a batch of writes, then syncs each file with a durable write once. A failed sync fails
-/// all durable writes to that file.
+/// Executes a batch of `writes`, then syncs once each file for which a write requested durability.
+/// Returns each write's ID and result. A failed sync fails all writes that requested it.
 fn write_all(files: &Files, writes: Vec<Request>) -> Vec<(OpId, DiskResult)> {
     let mut results = Vec::with_capacity(writes.len());
     let mut unsynced = BTreeSet::new();

@@ -22,7 +22,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 const PAGE: &str = include_str!("page.html");
 
-/// Accepts and serves HTTP connections until the runtime stops.
+/// Accepts HTTP connections on `listener` until the runtime stops, and serves each in its own task,
+/// which reaches the reactor through `inbox`.
 pub async fn accept<P: Platform, M: 'static>(
     platform: P,
     inbox: Rc<Inbox<P, M>>,

@@ -37,7 +37,9 @@ pub struct TokioPlatform {
 }
 
 impl TokioPlatform {
-    /// Creates a platform. The caller must hold the lock on `data_dir` for as long as it is used.
+    /// Creates a platform that stores its files in `data_dir`, which the caller must keep locked
+    /// while it is in use. Disk threads run on `disk_cores` if given, and TLS is disabled if `tls`
+    /// is `None`.
     pub(crate) fn new(
         data_dir: PathBuf,
         disk_cores: Option<CpuAffinity>,

@@ -98,8 +98,8 @@ impl Tls {
         Ok(Tls { acceptor: TlsAcceptor::from(Arc::new(server)), connector: connector.transpose()? })
     }
 
-    /// Performs the server side of a TLS handshake if the client requests one, and otherwise
-    /// returns the plain stream.
+    /// Performs the server side of a TLS handshake if the client requests one in the way given by
+    /// `negotiation`. Returns the encrypted stream, or the plain one if there was no request.
     pub async fn negotiate(
         &self,
         mut stream: TcpStream,
@@ -144,8 +144,8 @@ fn roots(authorities: &[u8]) -> Result<RootCertStore, TlsError> {
     Ok(roots)
 }
 
-/// Returns whether the stream starts with one of `prefixes`, which must have equal lengths.
-/// Consumes nothing.
+/// Waits for the first bytes of `stream` and returns whether they match one of `prefixes`, which
+/// must have equal lengths. The bytes remain unread.
 async fn begins_with(stream: &TcpStream, prefixes: &[&[u8]]) -> io::Result<bool> {
     let mut head = vec![0; prefixes.first().map_or(0, |prefix| prefix.len())];
     let (mut before, mut delay) = (0, PEEK_DELAY);

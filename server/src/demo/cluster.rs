@@ -52,7 +52,9 @@ impl Directory {
     }
 }
 
-/// Returns the options of `count` instances whose data directories are inside `directory`.
+/// Returns the configurations of `count` instances that form one local cluster with the given
+/// replication factor. Their data directories, cluster secret and list of ports are kept in
+/// `directory`.
 pub fn instances(
     count: u8,
     replication_factor: u8,
@@ -99,8 +101,9 @@ pub fn instances(
     Ok(instances.collect())
 }
 
-/// Returns the ports recorded in `file`, or picks free ports and records them. Addresses are part
-/// of the cluster's state, so a restarted cluster must listen on the same ports.
+/// Returns the `count` ports recorded in `file`, or picks free ports and records them. Addresses
+/// are part of the cluster's state, so a restarted cluster must listen on the same ports. Fails if
+/// the file lists a different number.
 fn ports(count: usize, file: &Path) -> Result<Vec<u16>> {
     if let Ok(text) = std::fs::read_to_string(file) {
         let ports: Result<Vec<u16>, _> = text.split_whitespace().map(str::parse).collect();

@@ -65,7 +65,8 @@ impl Mode {
     }
 }
 
-/// Starts the cluster, runs the shell or waits for a signal, and stops the cluster.
+/// Runs `basalt demo`: starts a local cluster, runs the shell or waits for a signal, and stops the
+/// cluster. Returns the process's exit status.
 pub fn run(arguments: &DemoArguments) -> Result<ExitCode> {
     let nodes = arguments.nodes;
     let factor = arguments.replication_factor.unwrap_or(nodes.min(DEFAULT_REPLICATION_FACTOR));
@@ -103,7 +104,9 @@ pub fn run(arguments: &DemoArguments) -> Result<ExitCode> {
     status.and_then(|status| stopped.map(|()| status))
 }
 
-/// Sets up the cluster and uses it. Returns when the cluster should stop.
+/// Waits for the instances listening on `bound` to be ready, loads the sample data if needed, and
+/// then runs the shell or serves clients according to `mode`. Returns the exit status once that
+/// ends or a signal arrives.
 async fn session(
     arguments: &DemoArguments,
     mode: Mode,
@@ -163,7 +166,8 @@ async fn terminated() -> Result<()> {
     }
 }
 
-/// Stops the instances gracefully, unless another signal cuts the wait short.
+/// Stops the instances of `process` gracefully and blocks on `runtime` until they exit. A SIGINT or
+/// SIGTERM ends the wait early without an error.
 fn stop(process: Process, runtime: &Runtime) -> Result<()> {
     let mut signals = Signals::listen(runtime)?;
     runtime.block_on(async {

@@ -17,7 +17,8 @@ pub fn values(name: &str, text: &str) -> Result<Values> {
     Ok(values)
 }
 
-/// Parses one `-c PATH=VALUE` override, in which the value is YAML.
+/// Parses `text`, the `PATH=VALUE` argument of one `-c` flag, and returns the settings that it
+/// assigns. The value is YAML, so it can also set a whole section.
 pub fn override_values(text: &str) -> Result<Values> {
     let Some((path, value)) = text.split_once('=') else {
         bail!("-c {text}: expected PATH=VALUE, for example instance.memory=2G");
@@ -31,8 +32,8 @@ pub fn override_values(text: &str) -> Result<Values> {
     Ok(values)
 }
 
-/// Calls `visit` with the path, definition and text of each setting at or below `path`. Fails on an
-/// unknown key.
+/// Walks the YAML `value`, which is at the dotted key `path` of the configuration file, and calls
+/// `visit` with the key, definition and text of each setting in it. Fails on an unknown key.
 fn flatten(
     path: &str,
     value: &Value,
@@ -63,7 +64,8 @@ fn flatten(
 }
 
 /// Converts a YAML value to command-line syntax: lists become comma-separated items and maps become
-/// `key=value` pairs. Returns `None` for `null`.
+/// `key=value` pairs. Returns `None` for `null`. Nested collections fail with an error that names
+/// the key `path`.
 fn flat_text(path: &str, value: &Value) -> Result<Option<String>> {
     match value {
         Value::Sequence(items) => {
@@ -83,7 +85,8 @@ fn flat_text(path: &str, value: &Value) -> Result<Option<String>> {
     }
 }
 
-/// Returns the text of a YAML scalar, or `None` for `null`. Fails for any other value.
+/// Returns the text of a YAML scalar, or `None` for `null`. Any other value fails with an error
+/// that names the key `path`.
 fn scalar(path: &str, value: &Value) -> Result<Option<String>> {
     match value {
         Value::Null => Ok(None),

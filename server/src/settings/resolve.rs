@@ -101,8 +101,8 @@ pub fn options(values: &Values) -> Result<ServerOptions> {
     Ok(options)
 }
 
-/// Parses the setting `name`, or returns `None` if it is not set. An error names the value's
-/// source.
+/// Looks up the setting `name` in `values` and converts its text with `parse`. Returns `None` if it
+/// is not set. An error names the flag, variable or file that supplied the value.
 fn read<T>(
     values: &Values,
     name: &str,

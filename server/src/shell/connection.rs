@@ -88,14 +88,16 @@ impl Connection {
         self.client.parameters().get("is_superuser").is_some_and(|value| value == "on")
     }
 
-    /// Runs statements that take no COPY data, and treats an SQL error as an error.
+    /// Runs the statements in `sql`, which must not need COPY data, and returns the server's reply.
+    /// An SQL error is returned as `Err`.
     pub fn execute(&mut self, sql: &str) -> Result<Reply> {
         let reply = self.query(sql, &mut std::iter::empty(), &AtomicBool::new(false))?;
         reply.error.as_ref().map(to_error).map_or(Ok(reply), Err)
     }
 
-    /// Runs statements, and cancels them if `interrupted` becomes true. SQL errors are part of the
-    /// reply; `Err` means that the connection is lost.
+    /// Runs the statements in `sql` and returns the server's reply. `copy_source` supplies the data
+    /// for any `COPY FROM STDIN`, and the query is canceled if `interrupted` becomes true. SQL
+    /// errors are part of the reply; `Err` means that the connection is lost.
     pub fn query(
         &mut self,
         sql: &str,
@@ -158,7 +160,8 @@ impl Connection {
         sent.context("the connection to the server was lost")
     }
 
-    /// Feeds the client the bytes that arrive within the stream's read timeout, if any.
+    /// Reads from the socket once, passes the bytes to the protocol state machine, and sends any
+    /// response that it produces. Reaching the read timeout is not an error.
     fn receive(&mut self) -> Result<()> {
         let mut buffer = [0; CHUNK_BYTES];
         let bytes = match self.stream.read(&mut buffer) {

@@ -22,7 +22,8 @@ pub enum Format {
     Csv,
 }
 
-/// Formats a result. Returns an empty string if an error cut the result short.
+/// Renders the rows or the command tag of one statement's `result` in the output `format`. Returns
+/// an empty string if an error cut the result short.
 pub fn result(result: &ResultSet, format: Format) -> String {
     let ResultEnd::Complete(tag) = &result.end else { return String::new() };
     let has_rows = !result.columns.is_empty();
@@ -93,8 +94,9 @@ pub fn table(result: &ResultSet) -> String {
     out
 }
 
-/// Writes a row, with `+` after each line of a value that continues. `indent` takes a column index
-/// and a cell's total padding, and returns the padding to put on the left.
+/// Appends one table row to `out`, padding each cell to its entry in `widths` and putting `+` after
+/// each line of a value that continues. `indent` takes a column index and a cell's total padding,
+/// and returns the padding to put on the left.
 fn write_row(
     out: &mut String,
     row: &Cells,
@@ -176,7 +178,8 @@ fn csv(result: &ResultSet) -> String {
     out
 }
 
-/// Formats an error or a notice that the server sent for `statement`.
+/// Formats `report`, an error or notice from the server, with its detail, hint and context. If it
+/// has an error position, the offending line of `statement` is shown with a caret.
 pub fn report(report: &ServerError, statement: &str) -> String {
     let mut out = format!("{}:  {}\n", report.severity(), report.message());
     let position = report.fields.get(&b'P').and_then(|position| position.parse().ok());

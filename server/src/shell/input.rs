@@ -31,7 +31,8 @@ pub enum Input {
 }
 
 impl Input {
-    /// Reads a line. Only a terminal shows the prompt.
+    /// Reads the next line of input, or reports Ctrl-C or the end of the input. `prompt` is shown
+    /// only on a terminal.
     pub fn read_line(&mut self, prompt: &str) -> Result<Line> {
         let line = match self {
             Input::Terminal(terminal) => terminal.read_line(prompt)?,
@@ -178,7 +179,8 @@ pub struct Buffer {
 }
 
 impl Buffer {
-    /// Appends a line and returns the items that it completes.
+    /// Appends an input `line` and returns the SQL statements or the meta-command that it
+    /// completes, if any.
     pub fn push(&mut self, line: &str) -> Vec<Item> {
         // A meta-command may interrupt a statement, but not a quoted string or a comment.
         if line.trim_start().starts_with('\\') && !self.is_in_quotes() {
@@ -207,7 +209,8 @@ impl Buffer {
         StatementSplitter::new(&self.text).next().is_none()
     }
 
-    /// Returns the last statement of a script if it has no semicolon.
+    /// Ends the input and returns the buffered final statement, which lacks a semicolon, or `None`
+    /// if no statement is left.
     pub fn finish(self) -> Option<Item> {
         let piece = StatementSplitter::new(&self.text).next()?;
         Some(Item::Statement(self.text[piece.range].to_owned()))

@@ -96,7 +96,8 @@ fn list_relations(kinds: &str) -> String {
     )
 }
 
-/// Returns the columns, indexes, constraints and distribution of a relation as text.
+/// Implements `\d name`: queries the catalog over `connection` and returns the relation's columns,
+/// indexes, constraints and distribution as text. Fails if the relation does not exist.
 pub fn describe(connection: &mut Connection, name: &str) -> Result<String> {
     let literal = name.replace('\\', "\\\\").replace('\'', "''");
     let relation = connection.execute(&format!(
@@ -144,7 +145,8 @@ pub fn describe(connection: &mut Connection, name: &str) -> Result<String> {
     Ok(out + "\n")
 }
 
-/// Describes a value of `_pico_table.distribution`.
+/// Converts `json`, a value of `_pico_table.distribution`, to the text `Distributed by (columns)`
+/// or `Distributed globally`.
 fn distribution(json: &serde_json::Value) -> String {
     match json["ShardedImplicitly"][0].as_array() {
         Some(key) => {

@@ -40,7 +40,8 @@ pub use input::{TerminalGuard, is_foreground_terminal};
 use meta::Meta;
 pub use target::Target;
 
-/// Runs `basalt sql`.
+/// Runs `basalt sql`: connects to the given URL, prompting for a password if necessary, and runs
+/// the SQL shell. Returns the process's exit status.
 pub fn run_sql(arguments: &SqlArguments) -> Result<ExitCode> {
     let env = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
     let mut target = Target::from_url(&arguments.url, env)?;
@@ -56,7 +57,8 @@ pub fn run_sql(arguments: &SqlArguments) -> Result<ExitCode> {
     run(connection, &arguments.shell)
 }
 
-/// Runs `basalt admin`.
+/// Runs `basalt admin`: connects to an instance's admin socket as the superuser and runs the SQL
+/// shell. Returns the process's exit status.
 pub fn run_admin(arguments: &AdminArguments) -> Result<ExitCode> {
     // A connection error would quote the URL, which may contain a password.
     if arguments.socket.to_string_lossy().contains("://") {
@@ -131,7 +133,8 @@ impl Shell {
         Ok(if self.failed { ExitCode::FAILURE } else { ExitCode::SUCCESS })
     }
 
-    /// Runs `input` to its end. Returns `Break` if the shell should exit early.
+    /// Reads statements and meta-commands from `input` and runs them until the input ends. Returns
+    /// `Break` if the shell should exit without running further input.
     fn run_input(&mut self, mut input: Input) -> Result<ControlFlow<()>> {
         let is_interactive = matches!(input, Input::Terminal(_));
         let mut buffer = Buffer::default();
@@ -194,7 +197,8 @@ impl Shell {
         Ok(ControlFlow::Continue(()))
     }
 
-    /// Returns psql's default prompt, such as `basalt=*#`.
+    /// Returns a prompt in psql's default format, such as `basalt=*#`. Unless `is_first_line` is
+    /// set, `-` replaces `=` to show that a statement is being continued.
     fn prompt(&self, is_first_line: bool) -> String {
         let line = if is_first_line { '=' } else { '-' };
         let transaction = match self.connection.status() {
@@ -206,7 +210,8 @@ impl Shell {
         format!("{}{line}{transaction}{role} ", self.connection.target().database)
     }
 
-    /// Runs a statement, prints its outcome and returns whether it succeeded.
+    /// Runs the statement `sql`, prints its outcome and returns whether it succeeded. Data for
+    /// `COPY FROM STDIN` comes from `input`, or directly from stdin under `--command`.
     fn run_statement(&mut self, sql: &str, input: &mut Input) -> Result<bool> {
         let is_inline = self.commands.is_empty();
         let (mut copy_started, mut copy_ended) = (false, false);
@@ -318,8 +323,8 @@ fn read_stdin_chunk() -> Result<Option<Vec<u8>>> {
     Ok(Some(chunk).filter(|chunk| !chunk.is_empty()))
 }
 
-/// Returns whether data follows a statement. It looks only at the tokens, because the statement may
-/// have failed to parse.
+/// Returns whether `sql` is a `COPY ... FROM STDIN` statement, which is followed by data. It looks
+/// only at the tokens, because the statement may have failed to parse.
 fn is_copy_from_stdin(sql: &str) -> bool {
     let tokens = Tokenizer::new(&PostgreSqlDialect {}, sql).tokenize().unwrap_or_default();
     let keywords: Vec<Keyword> = tokens

@@ -108,7 +108,8 @@ impl SslMode {
     }
 }
 
-/// Splits `host`, `host:port`, `[ipv6]` or `[ipv6]:port`.
+/// Parses `host`, `host:port`, `[ipv6]` or `[ipv6]:port` into a host and a port, which default to
+/// `localhost` and `DEFAULT_PORT`. Fails on an invalid port, a list of hosts or a Unix socket path.
 fn host_and_port(text: &str) -> Result<(String, u16)> {
     ensure!(!text.contains(','), "URLs with multiple hosts are not supported");
     let (host, port) = match text.rsplit_once(':').filter(|_| !text.ends_with(']')) {

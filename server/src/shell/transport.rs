@@ -30,7 +30,8 @@ pub trait Stream: Read + Write + Send {}
 
 impl<T: Read + Write + Send> Stream for T {}
 
-/// Opens a stream that is ready for a startup packet or a cancel request.
+/// Connects to the server at `address`, negotiating TLS if its SSL mode asks for it. The returned
+/// stream is ready for a startup packet or a cancel request.
 pub fn connect(address: &Address) -> Result<Box<dyn Stream>> {
     match address {
         Address::AdminSocket(path) => {

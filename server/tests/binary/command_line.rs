@@ -165,8 +165,8 @@ fn server_survives_closed_log_pipe() {
     assert!(server.stop("-TERM"), "the server exits cleanly");
 }
 
-/// Retries a script until it succeeds or 30 seconds pass, because a new cluster starts listening
-/// shortly before it is ready. Returns the last result.
+/// Retries creating a table through the admin `socket` for up to 30 seconds, because a new cluster
+/// listens shortly before it is ready. Returns the last attempt's success, stdout and stderr.
 pub fn wait_until_ready(socket: &Path) -> (bool, String, String) {
     let end = Instant::now() + Duration::from_secs(30);
     loop {

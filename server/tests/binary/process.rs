@@ -28,13 +28,15 @@ impl Process {
         Process(command.spawn().unwrap())
     }
 
-    /// Starts a server and waits until it is listening. Also returns the "listening" log line.
+    /// Starts a server with `flags` and waits until it is listening. Returns the process and its
+    /// "listening" log line.
     pub fn listening(flags: &[String]) -> (Process, String) {
         let (process, log) = Process::listening_with_log(flags);
         (process, log.lines().last().unwrap().to_owned())
     }
 
-    /// Like [`Process::listening`], but returns the whole log up to that line.
+    /// Starts a server with `flags` and waits until it is listening. Returns the process and its
+    /// log through the "listening" line.
     pub fn listening_with_log(flags: &[String]) -> (Process, String) {
         let mut process = Process::start(basalt(flags).stderr(Stdio::piped()));
         let log = process.0.stderr.take().unwrap();
@@ -42,8 +44,8 @@ impl Process {
         (process, output)
     }
 
-    /// Like [`Process::listening`], but then closes the log pipe so that the server's log writes
-    /// fail.
+    /// Starts a server with `flags`, waits until it is listening, and then closes its stderr pipe
+    /// so that its log writes fail.
     pub fn listening_with_closed_log(flags: &[String]) -> Process {
         let mut process = Process::start(basalt(flags).stderr(Stdio::piped()));
         let mut log = BufReader::new(process.0.stderr.take().unwrap());

@@ -17,7 +17,8 @@ struct Server {
 }
 
 impl Server {
-    /// Starts a server on free ports and waits until it is online.
+    /// Starts a server on free ports, with its data and recordings under `directory`, and waits
+    /// until it is online.
     fn start(directory: &Path) -> Server {
         let recordings = directory.join("recordings").display().to_string();
         let mut flags = on_free_ports(directory);
@@ -45,14 +46,15 @@ impl Server {
         (succeeded, printed)
     }
 
-    /// Sends `signal` and returns whether the server exited successfully.
+    /// Sends `signal`, given as an option of `kill` such as `-TERM`, waits for the server to exit,
+    /// and returns whether it exited successfully.
     fn stop(self, signal: &str) -> bool {
         self.process.stop(signal)
     }
 }
 
-/// Replays a recording and asserts that every turn reproduces its effects. Returns the number of
-/// turns and whether the instance stopped by itself.
+/// Replays the file `name` in `directory/recordings` and asserts that every turn reproduces its
+/// effects. Returns the number of turns and whether the instance stopped by itself.
 fn replay(directory: &Path, name: &str) -> (u64, bool) {
     let mut replay = Replay::new();
     replay.feed(&std::fs::read(directory.join("recordings").join(name)).unwrap());

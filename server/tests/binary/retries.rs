@@ -21,7 +21,8 @@ struct Instance {
     directory: PathBuf,
 }
 
-/// Starts a cluster of three instances. The first one bootstraps it.
+/// Starts a replica set of three instances, each in its own subdirectory of `directory`. The first
+/// instance bootstraps the cluster.
 fn cluster(directory: &Path) -> Vec<Instance> {
     let mut instances: Vec<Instance> = Vec::new();
     let mut first_address = None;
@@ -72,7 +73,8 @@ struct TransferCounts {
     unknown: Cell<i64>,
 }
 
-/// Repeatedly transfers 1 between two accounts on the same connection until `stop_flag` is set.
+/// Repeatedly transfers 1 between two accounts until `stop_flag` is set, tallying the outcomes in
+/// `count`. Panics if the connection is lost.
 async fn transfer(client: &Client, stop_flag: &Cell<bool>, count: &TransferCounts) {
     let add = |to: &Cell<i64>| to.set(to.get() + 1);
     while !stop_flag.get() {

@@ -30,7 +30,8 @@ struct Terminal {
 }
 
 impl Terminal {
-    /// Starts the process with `home` as its home and temporary directory.
+    /// Starts `basalt` with `arguments` on a new pseudo-terminal, with `home` as its home and
+    /// temporary directory.
     fn start(arguments: &[&str], home: &Path) -> Terminal {
         let flags = OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC;
         let master = File::from(pty::openpt(flags).unwrap());

@@ -111,7 +111,8 @@ const INFINITY: u16 = 0xd000;
 const MINUS_INFINITY: u16 = 0xf000;
 
 /// Encodes a `numeric` in binary format. `digits` are in base 10,000, and the first is multiplied
-/// by 10,000 to the power of `weight`.
+/// by 10,000 to the power of `weight`. `sign` is PostgreSQL's sign word, and `scale` is the number
+/// of decimal places to display.
 fn numeric(weight: i16, sign: u16, scale: u16, digits: &[i16]) -> Vec<u8> {
     let count = i16::try_from(digits.len()).unwrap();
     let mut bytes =
@@ -198,11 +199,13 @@ fn strings() -> Vec<WireType> {
 }
 
 fn times() -> Vec<WireType> {
-    /// Returns a date that is encoded as days since 2000-01-01.
+    /// Returns a sample date whose text format is `text` and whose binary format is `days` since
+    /// 2000-01-01.
     fn days(text: &str, days: i32) -> WireValue {
         value(text, days.to_be_bytes())
     }
-    /// Returns a timestamp that is encoded as microseconds since 2000-01-01 00:00:00.
+    /// Returns a sample timestamp whose text format is `text` and whose binary format is `micros`
+    /// microseconds since 2000-01-01 00:00:00.
     fn micros(text: String, micros: i64) -> WireValue {
         value(text, micros.to_be_bytes())
     }
@@ -244,8 +247,8 @@ fn times() -> Vec<WireType> {
     ]
 }
 
-/// Encodes a one-dimensional array with lower bound 1 in binary format. An empty array has zero
-/// dimensions.
+/// Encodes a one-dimensional array of type `element` in binary format, from encoded `elements` with
+/// `None` for NULL. The lower bound is 1, and an empty array has zero dimensions.
 fn array(element: &Type, elements: &[Option<&[u8]>]) -> Vec<u8> {
     let word = |n: usize| u32::try_from(n).unwrap().to_be_bytes();
     let nulls = usize::from(elements.contains(&None));

@@ -152,7 +152,8 @@ impl ReplicaSet {
         self.log.len()
     }
 
-    /// Applies the effects that an entry has as soon as it is appended, before it commits.
+    /// Applies the changes to rows and prepared transactions that the log entry at `index` makes as
+    /// soon as it is appended, before it commits.
     fn apply_appended(&mut self, index: usize, entry: &Entry) {
         match entry {
             Entry::Write { txn, keys } => self.write(index, *txn, keys),
@@ -275,7 +276,8 @@ impl ReplicaSet {
     }
 
     /// Returns the state of transaction `txn`, opening it if necessary. `term` is the term in which
-    /// the transaction first contacted this replica set. Fails if the state has been lost since.
+    /// the transaction first contacted this replica set, or `None` on first contact. Fails if the
+    /// state has been lost since.
     fn open(&mut self, txn: TxnId, term: Option<u32>) -> RequestResult<&mut OpenTxn> {
         let is_lost = term.is_some_and(|term| term != self.term || !self.open.contains_key(&txn));
         if is_lost && self.rules.is_enabled(Rule::CheckTerm) {
@@ -320,12 +322,15 @@ impl ReplicaSet {
         Ok((rows, snapshot, needs_validation))
     }
 
-    /// Returns whether this replica set has owned bucket `key` since before the snapshot `at`.
+    /// Returns whether this replica set owns bucket `key` and acquired it before log index `at`, so
+    /// that a snapshot at that index includes the bucket's rows.
     fn owned_since(&self, key: Key, at: usize) -> bool {
         matches!(self.buckets.get(&key), Some(BucketState::Owned { since, .. }) if *since < at)
     }
 
-    /// Buffers a write until its transaction commits.
+    /// Buffers a write to `key` until `txn` commits. `term` is the term in which the transaction
+    /// first contacted this replica set, if it has. Fails if the key is not owned or the
+    /// transaction's state was lost.
     pub fn buffer_write(&mut self, txn: TxnId, term: Option<u32>, key: Key) -> RequestResult<()> {
         if !self.owns(key) {
             return Err(Rejection::Abort);
@@ -334,8 +339,9 @@ impl ReplicaSet {
         Ok(())
     }
 
-    /// Validates the transaction's reads. Fails if a key that it read has since been written or
-    /// migrated, or is written by another prepared transaction.
+    /// Validates the reads of `txn`, which was opened in leader term `term`. Fails if its state was
+    /// lost, or if a key that it read has since been written or migrated, or is written by another
+    /// prepared transaction.
     pub fn validate(&self, txn: TxnId, term: u32) -> RequestResult<()> {
         let open = self
             .open
@@ -361,8 +367,8 @@ impl ReplicaSet {
         if is_valid { Ok(()) } else { Err(Rejection::Abort) }
     }
 
-    /// Commits a transaction whose only participant is this replica set. Returns the log length
-    /// that must be committed before responding.
+    /// Validates and commits `txn`, which was opened in leader term `term` and has no other
+    /// participant. Returns the log length that must be committed before responding.
     pub fn commit_one_phase(&mut self, txn: TxnId, term: u32) -> RequestResult<usize> {
         let writes = self.open(txn, Some(term))?.writes.clone();
         self.validate(txn, term)?;
@@ -378,8 +384,9 @@ impl ReplicaSet {
         if self.has_prepared_conflict(txn, keys) { Err(Rejection::Wait) } else { Ok(()) }
     }
 
-    /// Logs the transaction's buffered writes as prepared. Returns the log length that must be
-    /// committed before responding.
+    /// Logs the buffered writes of `txn`, opened in leader term `term`, as prepared. `primary` is
+    /// the participant that will hold the decision. Returns the log length that must be committed
+    /// before responding.
     pub fn prepare(&mut self, txn: TxnId, term: u32, primary: SetId) -> RequestResult<usize> {
         let keys = self.open(txn, Some(term))?.writes.clone();
         self.may_write(txn, &keys)?;
@@ -395,7 +402,8 @@ impl ReplicaSet {
         if self.decided.contains(&txn) { Ok(self.log.len()) } else { Err(Rejection::Abort) }
     }
 
-    /// Discards the transaction's volatile state and, if it is prepared, logs its outcome.
+    /// Discards the leader's volatile state for `txn`. If the transaction is prepared, logs it as
+    /// committed if `commit` is set and as aborted otherwise.
     pub fn end(&mut self, txn: TxnId, commit: bool) {
         self.open.remove(&txn);
         if self.prepared.contains_key(&txn) {
@@ -434,7 +442,8 @@ impl ReplicaSet {
         Some((to, epoch + 1, row))
     }
 
-    /// Returns whether a migration attempt has been superseded by a later attempt or epoch.
+    /// Returns whether `attempt` to migrate bucket `key` here at `epoch` is obsolete, because this
+    /// replica set knows of a later attempt or has already reached that epoch.
     fn is_superseded(&self, key: Key, epoch: u32, attempt: Attempt) -> bool {
         self.buckets.get(&key).is_some_and(|held| match held {
             BucketState::Arriving { epoch: known, attempt: newest } => {

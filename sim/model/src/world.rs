@@ -154,7 +154,8 @@ impl World {
         }
     }
 
-    /// Sends a leader's response once its log is committed up to `length`.
+    /// Sends the response `event` from the leader of `set` once the first `length` entries of its
+    /// log are committed.
     fn respond(&mut self, set: SetId, length: usize, event: Event) {
         if self.sets[set].committed >= length || !self.rules.is_enabled(Rule::RespondAfterCommit) {
             return self.send(event);

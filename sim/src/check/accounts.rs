@@ -52,8 +52,9 @@ fn parse_balances(rows: &Rows) -> Result<Balances, String> {
     }
 }
 
-/// Returns the balances after all transfers acknowledged before `read` began, and the balance
-/// changes of the indeterminate transfers that `read` may also reflect.
+/// Returns the balances after the transfers that were acknowledged before `read` began, and the
+/// balance changes of each transfer that `read` may or may not reflect. `all_transfers` must be in
+/// invocation order.
 fn expected_balances(
     all_transfers: &[&Operation<'_>],
     read: &Operation<'_>,
@@ -80,7 +81,8 @@ fn sum(a: Balances, b: Balances) -> Balances {
     std::array::from_fn(|k| a[k] + b[k])
 }
 
-/// Checks that applying some subset of the indeterminate transfers to `base` yields `seen`.
+/// Checks that the balances `seen` equal `base` plus some subset of `pending`, the changes of the
+/// transfers that may or may not have committed.
 fn check_reachable(seen: &Balances, base: Balances, pending: &[Balances]) -> Result<(), String> {
     if pending.len() <= JOINT_CHECK_MAX {
         return match subset_sums(base, pending, sum).contains(seen) {
@@ -99,7 +101,8 @@ fn check_reachable(seen: &Balances, base: Balances, pending: &[Balances]) -> Res
     Ok(())
 }
 
-/// Returns every value that results from adding a subset of the indeterminate changes to `base`.
+/// Returns every value that results from adding a subset of `pending` to `base`, using `sum` for
+/// addition.
 fn subset_sums<T: Copy + Ord>(base: T, pending: &[T], sum: impl Fn(T, T) -> T) -> BTreeSet<T> {
     let mut reached = BTreeSet::from([base]);
     for change in pending {

@@ -47,7 +47,8 @@ fn next_state((count, sum): State, op: Op) -> (State, i64) {
     }
 }
 
-/// Updates the model with an operation's outcome. Fails if no possible state explains it.
+/// Updates `model`, the possible states of the rows of `client`, with the outcome of `op`, which is
+/// `None` if it never completed. Fails if no possible state explains the outcome.
 fn observe(
     model: &mut Model,
     client: u16,
@@ -91,8 +92,8 @@ fn expect_state(model: &mut Model, seen: State) -> Result<(), String> {
         .map_err(|before| format!("{seen:?} rows and updates, the model allows {before:?}"))
 }
 
-/// Extracts a client's state from a read, which has two entries per client: the row count, then the
-/// sum.
+/// Extracts the row count and counter sum of `client` from the read result `rows`, which has those
+/// two entries per client. Missing values count as 0.
 fn client_state(client: u16, rows: &Rows) -> State {
     let mut values =
         rows.iter().filter(|(owner, _)| *owner == i64::from(client)).map(|(_, value)| *value);
@@ -100,7 +101,8 @@ fn client_state(client: u16, rows: &Rows) -> State {
     (value(), value())
 }
 
-/// Checks the final read of all clients' rows against their models.
+/// Checks that `rows`, the final read of the `bulk` table, matches a possible state of each of the
+/// `clients` and has no rows of any other client.
 fn check_final_read(clients: &mut BTreeMap<u16, Model>, rows: &Rows) -> Result<(), String> {
     let is_known =
         |owner: i64| u16::try_from(owner).is_ok_and(|client| clients.contains_key(&client));

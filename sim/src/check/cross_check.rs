@@ -6,7 +6,8 @@ use basalt_jepsen::{CheckOptions, check_register};
 
 use crate::workload::{History, Op, Outcome};
 
-/// Runs the `basalt-jepsen` register checker, and fails if its result differs from `verdict`.
+/// Runs the independent `basalt-jepsen` linearizability checker on the history `ours`, and fails if
+/// it disagrees with `verdict`, the result of the simulator's own checker.
 pub fn cross_check(ours: &History, verdict: &Result<(), String>) -> Result<(), String> {
     let theirs = check_register(&to_jepsen_history(ours), &CheckOptions::default())
         .map_err(|error| format!("the second checker cannot read the history: {error}"))?;

@@ -68,7 +68,8 @@ pub fn timeline(operations: &[Operation<'_>]) -> Result<Timeline<Schema>, String
     Ok(timeline)
 }
 
-/// Returns the schema after `change`, or `None` if the change must fail.
+/// Returns the result of applying the DDL statement `change` to `schema`, or `None` if the
+/// statement must fail, such as when it creates an existing object.
 fn next(schema: &Schema, change: SchemaChange) -> Option<Schema> {
     let now = *schema;
     match change {
@@ -197,8 +198,8 @@ impl Contents {
         Ok(())
     }
 
-    /// Checks that every row returned by `read` could exist at that time. `gone` holds the position
-    /// from which each row was known to be removed.
+    /// Checks that each of the `rows` returned by `read` had been inserted and not yet removed.
+    /// `gone` maps row IDs to the history position from which the row is known to be absent.
     fn check_visible_rows(
         &self,
         read: &Operation<'_>,

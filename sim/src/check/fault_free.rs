@@ -34,8 +34,9 @@ impl FaultFreeCheck {
         }
     }
 
-    /// Returns whether `code` reports a conflict that `op` cannot have had, because it locked its
-    /// only row, is read-only, or changes only its own client's rows.
+    /// Returns whether SQLSTATE `code` reports a conflict that `op`, started at `began_ns`, cannot
+    /// have had, because it locked its only row, is read-only, or changes only its own client's
+    /// rows.
     fn cannot_conflict(self, op: Op, began_ns: u64, code: &str) -> bool {
         let is_conflict_free = match op {
             Op::Transaction(transaction) => {

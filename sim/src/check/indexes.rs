@@ -127,8 +127,8 @@ fn next_state(state: &State, op: &Op) -> Option<State> {
     apply(state, *op).map(|(state, _)| state)
 }
 
-/// Returns the state after a write and the number of affected rows, or `None` if the write must
-/// fail.
+/// Applies the write `op` to `state`, one client's modeled rows. Returns the new rows and the
+/// number of affected rows, or `None` if the write must fail.
 fn apply(state: &State, op: Op) -> Option<(State, i64)> {
     let mut after = *state;
     let count = match op {
@@ -189,8 +189,8 @@ fn conflict(op: Op, reason: &str) -> Option<Conflict> {
     Some(named.map_or(Conflict::Unique, |(_, conflict)| conflict))
 }
 
-/// Checks that a unique violation on `items.u` is justified, that is, that another row may have
-/// held the value.
+/// Checks that the unique violation on `items.u` that `operation` received is justified: according
+/// to `timelines`, each client's possible rows over time, another row may have held the value.
 fn check_unique_violation(
     operation: &Operation<'_>,
     timelines: &BTreeMap<u16, Timeline<State>>,
@@ -207,8 +207,9 @@ fn check_unique_violation(
     Err(format!("unique violation on u = {u}, which no other row can have held"))
 }
 
-/// Checks that a unique violation on `items.g` is justified: the unique index may have existed or
-/// was being created, and another row may have held the value.
+/// Checks that the unique violation on `items.g` that `operation` received is justified. The unique
+/// index must have been possible in `schema` or under construction (`is_building`), and another row
+/// in the clients' `timelines` must possibly have held the value.
 fn check_group_violation(
     operation: &Operation<'_>,
     timelines: &BTreeMap<u16, Timeline<State>>,
@@ -230,8 +231,9 @@ fn check_group_violation(
     Err(format!("unique violation on g = {g:?}, which no other row can have held"))
 }
 
-/// Returns whether any row other than the one being written may have satisfied the predicate while
-/// `operation` ran.
+/// Returns whether any row in the clients' `timelines` may have satisfied `predicate` while
+/// `operation` ran, ignoring the row that the operation writes, which is its client's row number
+/// `row`.
 fn other_row_matched(
     operation: &Operation<'_>,
     row: usize,
@@ -247,14 +249,16 @@ fn other_row_matched(
     })
 }
 
-/// Returns whether `operation` creates the unique index on `g` concurrently with `other`.
+/// Returns whether `operation` creates the unique index on `items (g)` and overlaps `other` in
+/// time.
 fn creates_index_during(operation: &Operation<'_>, other: &Operation<'_>) -> bool {
     let ((from, until), (started_at, ended_at)) = (interval(operation), interval(other));
     let creates_index = operation.invocation.op == Op::Schema { change: SchemaChange::CreateOnce };
     creates_index && from <= ended_at && started_at <= until
 }
 
-/// Checks that a read has no duplicate `g` if the unique index on `g` existed throughout the read.
+/// Checks that the `rows` read by `operation` have no duplicates in column `g`, if `schema` shows
+/// that the unique index on `g` existed throughout the read.
 fn check_groups_unique(
     operation: &Operation<'_>,
     rows: &Rows,
@@ -272,7 +276,8 @@ fn check_groups_unique(
     Err(format!("two rows have the same g, which a unique index forbids: {rows:?}"))
 }
 
-/// Checks that each client's rows in a read match a state that was possible during the read.
+/// Checks that the `rows` that `operation` read with the predicate `by` match, for each client, a
+/// state that its timeline allows during the read.
 fn check_read(
     operation: &Operation<'_>,
     by: ItemKey,

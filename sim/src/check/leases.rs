@@ -34,7 +34,8 @@ impl LeaseCheck {
         self.held.retain(|lease| lease.host != host);
     }
 
-    /// Records the leases that `host` reports. Fails if one has expired or overlaps a lease on
+    /// Records the leader leases in `views`, the Raft states of `host`, whose `clock` relates their
+    /// expiry to the simulated time `now_ns`. Fails if a lease has expired or overlaps one on
     /// another host.
     pub fn observe(
         &mut self,

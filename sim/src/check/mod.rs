@@ -151,7 +151,9 @@ impl Monitor {
         self.record(Check::Turns, turns::TurnCheck::check_cost(host, work));
     }
 
-    /// Runs the Raft, leadership, lease and bucket ownership checks after a turn of `host`.
+    /// Runs the Raft, leadership, lease and bucket ownership checks after a turn of `host`, and
+    /// records the first failure. `node` is the host's instance, `views` are its Raft states, and
+    /// `clock` is its machine's clock.
     pub fn observe(
         &mut self,
         now_ns: u64,
@@ -181,8 +183,9 @@ impl Monitor {
         self.ownership.changed_ns
     }
 
-    /// Compares the state digests of `host` with those of other replicas. This runs periodically,
-    /// because it is too expensive for every turn.
+    /// Compares the state digests of `node`, the instance on `host`, with those of other replicas,
+    /// and records a mismatch as a failure. This runs periodically, because it is too expensive for
+    /// every turn.
     pub fn sample(&mut self, host: u16, node: &impl Inspectable) {
         if self.waivers.covers(Check::Replicas) {
             return;

@@ -27,8 +27,9 @@ impl OwnershipCheck {
         OwnershipCheck { versions: vec![None; hosts], newest: BTreeMap::new(), changed_ns: 0 }
     }
 
-    /// Checks that the replica set of `host` owns no bucket that another replica set also owns.
-    /// Does nothing if the host's buckets did not change in its last turn.
+    /// Checks that the replica set of `node`, the instance on `host`, owns no bucket that another
+    /// replica set also owns. If its buckets have changed, records `now_ns` as the time of the last
+    /// change.
     pub fn observe(
         &mut self,
         now_ns: u64,

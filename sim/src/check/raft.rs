@@ -93,8 +93,8 @@ impl RaftCheck {
         known.map_or(LogIndex(0), |(index, _)| *index)
     }
 
-    /// Checks that a member that has just recovered still has the committed entries that it
-    /// acknowledged.
+    /// Checks that `node`, which has just recovered with the Raft states `views`, still has the
+    /// committed entries that it acknowledged.
     pub fn check_acknowledged(
         &self,
         views: &[GroupView],

@@ -19,8 +19,8 @@ pub struct ReplicaCheck {
 const DIGESTS_MAX: usize = 4_096;
 
 impl ReplicaCheck {
-    /// Digests the groups of `host` whose applied index has changed, and compares the digests with
-    /// those of other replicas.
+    /// Digests each Raft group's state on `node`, the instance on `host`, if its applied index has
+    /// changed. Fails if another replica had a different digest at the same index.
     pub fn sample(&mut self, host: u16, node: &impl Inspectable) -> Result<(), String> {
         self.scratch.clear();
         let moved = |group, applied| self.digested.get(&(host, group)) != Some(&applied);
@@ -72,8 +72,9 @@ impl ReplicaCheck {
     }
 }
 
-/// Checks that each recovered member remembers its term and vote. A member that forgot its vote
-/// could vote twice in one term.
+/// Checks that an instance remembers its Raft terms and votes, by comparing its states before a
+/// crash (`durable`) and after it (`recovered`). A member that forgot its vote could vote twice in
+/// one term.
 pub fn check_vote(durable: &[GroupView], recovered: &[GroupView]) -> Result<(), String> {
     for (before, after) in
         durable.iter().flat_map(|before| recovered.iter().map(move |after| (before, after)))

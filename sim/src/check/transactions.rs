@@ -141,7 +141,8 @@ mod tests {
     use super::*;
     use crate::workload::{BlockReads, Ending, EngineBug, Rows, run_in_memory};
 
-    /// Returns a transaction that reads the list `reads` and appends to the list `appends`.
+    /// Returns a transaction for building write skew: it reads the list with key `reads` and
+    /// appends to the list with key `appends`. Its appended values are numbered from `first`.
     fn skewed(first: u32, reads: u8, appends: u8) -> Transaction {
         use crate::workload::Step::{Append, Read};
         let mut transaction = Transaction::autocommit(first, Read(reads));

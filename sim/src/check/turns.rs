@@ -36,7 +36,8 @@ impl TurnCheck {
         Err(format!("a turn of n{} took {ms} ms, mostly for {units} units of {kind}", host + 1))
     }
 
-    /// Checks that `host` does not lead any group in a new term, if leader changes are forbidden.
+    /// Fails if leader changes are forbidden and `views`, the Raft states of `host`, show it
+    /// leading a group in a term other than the first one observed.
     pub fn observe(&mut self, host: u16, views: &[GroupView]) -> Result<(), String> {
         let Some(leader_terms) = &mut self.leader_terms else { return Ok(()) };
         for GroupView { group, term, .. } in views.iter().filter(|view| view.is_leader) {

@@ -70,7 +70,8 @@ impl FileContent {
         self.len = self.len.max(len);
     }
 
-    /// Sets the file length to exactly `len` bytes.
+    /// Sets the file length to `len` bytes, discarding any data after that or padding the file with
+    /// zeros.
     pub fn truncate(&mut self, len: u64) {
         self.zero(len, self.len);
         self.len = len;
@@ -106,8 +107,8 @@ impl FileContent {
     }
 }
 
-/// Returns the block number, the offset within the block and the length of the first block-sized
-/// piece of a byte range.
+/// Locates the part of the `len` bytes at file `offset` that lies in the first block that they
+/// touch. Returns its block number, offset within the block, and length.
 fn first_piece(offset: u64, len: usize) -> (u64, usize, usize) {
     let start = (offset % BLOCK_BYTES) as usize;
     (offset / BLOCK_BYTES, start, len.min(BLOCK_BYTES as usize - start))

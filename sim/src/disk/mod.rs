@@ -316,7 +316,8 @@ impl Disk {
         }
     }
 
-    /// Returns a fault-free disk with the same durable and unsynced contents, and no open files.
+    /// Returns a fault-free disk with the same durable and unsynced contents and no open files. The
+    /// copy makes its random choices with `rng`.
     pub fn copy(&self, rng: Rng) -> Disk {
         Disk {
             inodes: self.inodes.clone(),
@@ -564,8 +565,8 @@ impl Disk {
         self.change(inode, Change::Write { offset, data });
     }
 
-    /// Picks the offset for a misdirected write: a random sector of the same file, at the same
-    /// offset within the sector.
+    /// Picks the wrong offset at which a write meant for `offset` in file `inode` lands: a random
+    /// sector of that file, at the same position within the sector.
     fn misdirected_offset(&mut self, inode: InodeId, offset: u64) -> u64 {
         let sectors = (self.inodes[&inode].cached.len() / SECTOR_BYTES).max(1);
         self.rng.below(sectors) * SECTOR_BYTES + offset % SECTOR_BYTES

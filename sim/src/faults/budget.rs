@@ -31,7 +31,8 @@ impl FaultBudget {
         FaultBudget { victims: nodes, is_beyond_budget }
     }
 
-    /// Returns the instances that a fault of this kind may target.
+    /// Returns the indexes of the instances in `topology` that a fault of `kind` may target. Faults
+    /// that lose data or remove an instance are limited to the run's chosen victims.
     pub fn candidates(&self, kind: FaultKind, topology: &Topology) -> Vec<u16> {
         match kind.damage() {
             Damage::None if matches!(kind, FaultKind::PermanentLoss | FaultKind::Expel) => {

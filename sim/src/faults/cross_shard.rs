@@ -28,7 +28,8 @@ const STALL_MS: u64 = 400;
 /// instead of one instance at a time.
 pub const WHOLE_SET: u64 = 2;
 
-/// Generates bucket migrations between random replica sets, at most `gap_ms` apart.
+/// Generates bucket migrations between random replica sets, at most `gap_ms` apart, over a fault
+/// phase of `chaos_ms`.
 pub fn migrations(gap_ms: u64, chaos_ms: u64, rng: &mut Rng) -> Vec<Fault> {
     let mut faults = Vec::new();
     let mut at_ms = rng.below(1_000);
@@ -42,8 +43,8 @@ pub fn migrations(gap_ms: u64, chaos_ms: u64, rng: &mut Rng) -> Vec<Fault> {
 }
 
 /// Generates faults that make the last replica set's worth of instances join late, be expelled, or
-/// both. The replica set receives its share of the buckets when it joins, and is drained before it
-/// leaves.
+/// both, during a fault phase of `chaos_ms`. Expulsion requires `may_leave`. The replica set
+/// receives its share of the buckets when it joins, and is drained before it leaves.
 pub fn joins_or_leaves(
     topology: &Topology,
     may_leave: bool,
@@ -83,8 +84,8 @@ pub fn joins_or_leaves(
     faults
 }
 
-/// Generates pauses and crashes at steps of distributed commits and bucket migrations, at most
-/// `gap_ms` apart.
+/// Generates faults that pause or kill a random instance at a step of a distributed commit or
+/// bucket migration, at most `gap_ms` apart, over a fault phase of `chaos_ms`.
 pub fn crash_points(topology: &Topology, gap_ms: u64, chaos_ms: u64, rng: &mut Rng) -> Vec<Fault> {
     let mut faults = Vec::new();
     let mut at_ms = rng.below(1_000);
@@ -114,8 +115,9 @@ pub fn crash_points(topology: &Topology, gap_ms: u64, chaos_ms: u64, rng: &mut R
     faults
 }
 
-/// Generates consecutive partitions that isolate a replica set at a protocol step, each for longer
-/// than a participant waits for the primary participant.
+/// Generates consecutive partitions over a fault phase of `chaos_ms`. Each isolates a replica set
+/// at a step of a distributed commit or bucket migration, for longer than a participant waits for
+/// the primary participant.
 pub fn partitions(topology: &Topology, chaos_ms: u64, rng: &mut Rng) -> Vec<Fault> {
     let mut faults = Vec::new();
     let mut at_ms = rng.below(1_000);

@@ -54,8 +54,8 @@ pub fn stale_lease(
     faults
 }
 
-/// Generates a partition that isolates a leader for most of the run, so that it needs a snapshot to
-/// catch up.
+/// Generates faults that make an instance leader and then isolate it for much of a fault phase of
+/// `chaos_ms`, so that it needs a snapshot to catch up.
 pub fn long_outage(topology: &Topology, chaos_ms: u64, rng: &mut Rng) -> Vec<Fault> {
     let (leader, others) = leader_and_others(topology, rng);
     let at_ms = rng.below(chaos_ms / 4 + 1);
@@ -69,7 +69,8 @@ pub fn long_outage(topology: &Topology, chaos_ms: u64, rng: &mut Rng) -> Vec<Fau
 /// The interval at which [`storm`] cuts the current leader off from the network, in milliseconds.
 const STORM_EVERY_MS: u64 = 500;
 
-/// Generates a brief isolation of the current replica set leader every `STORM_EVERY_MS`.
+/// Generates an election storm: a brief isolation of the current leader every `STORM_EVERY_MS`,
+/// over a fault phase of `chaos_ms`.
 pub fn storm(chaos_ms: u64, rng: &mut Rng) -> Vec<Fault> {
     let start_times = (1..).map(|k| k * STORM_EVERY_MS).take_while(|at_ms| *at_ms < chaos_ms);
     let isolation = |at_ms| {

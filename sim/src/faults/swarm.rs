@@ -205,7 +205,9 @@ fn add_occurrence(
     }
 }
 
-/// Chooses the links that a network fault affects, which lead from `fault.nodes` to `fault.peers`.
+/// Chooses the links among the instances `nodes` that a network fault affects, and stores their
+/// endpoints in `fault.nodes` (senders) and `fault.peers` (receivers). Kinds that partition by
+/// position use only `fault.nodes`.
 fn choose_links(fault: &mut Fault, mut nodes: Vec<u16>, rng: &mut Rng) {
     let count = nodes.len() as u64;
     match fault.kind {
@@ -232,8 +234,8 @@ fn choose_links(fault: &mut Fault, mut nodes: Vec<u16>, rng: &mut Rng) {
     }
 }
 
-/// Splits a fault on several instances into one fault per instance. They start one after another
-/// and end in random order, as in FoundationDB's "swizzle" test.
+/// Splits a fault on several instances into one fault per instance, appended to `out`. They start
+/// one after another and end in random order, as in FoundationDB's "swizzle" test.
 fn swizzle(fault: Fault, rng: &mut Rng, out: &mut Vec<Fault>) {
     let length = fault.for_ms.unwrap_or(1_000).max(10);
     let count = fault.nodes.len() as u64;
@@ -250,8 +252,8 @@ fn swizzle(fault: Fault, rng: &mut Rng, out: &mut Vec<Fault>) {
     }
 }
 
-/// Emits a data center fault, either as is or, for staggered outages and restarts, as one fault per
-/// instance.
+/// Appends a data center fault to `out`. If its instances are to fail or return at different times,
+/// appends one fault per instance instead.
 fn expand_dc_fault(fault: Fault, rng: &mut Rng, out: &mut Vec<Fault>) {
     let length = fault.for_ms.unwrap_or(1_000);
     let staggered = fault.kind == FaultKind::DcStaggered;
@@ -287,8 +289,13 @@ fn duration_ms(kind: FaultKind, rng: &mut Rng) -> u64 {
     if rng.below(3) == 0 { rng.range(low, high) } else { rng.range(low, low + (high - low) / 4) }
 }
 
-/// Picks a fault intensity. The unit depends on the kind: parts per million for probabilities,
-/// microseconds for times, a factor for slowdowns, and otherwise a count.
+/// Picks a random [`Fault::amount`], whose meaning depends on `kind`:
+///
+/// - parts per million for probabilities, microseconds for times, and a factor for slowdowns;
+/// - bytes per second for `NetBandwidth`;
+/// - parts per million offset by 500 for `ClockDrift`, so that 500 means no drift;
+/// - a count for `DiskBitRot`, `ProcessKillIo` and `ProcessKillRecovery`;
+/// - otherwise an arbitrary number, from which the fault may derive its parameters.
 fn amount(kind: FaultKind, rng: &mut Rng) -> u64 {
     use FaultKind::*;
     let (low, high) = match kind {

@@ -293,7 +293,8 @@ impl Quorum {
         }
     }
 
-    /// Replays the log up to the first invalid record. Later records were never acknowledged.
+    /// Rebuilds the registers from `bytes`, the contents of the log file. Stops at the first
+    /// invalid record, because later records were never acknowledged.
     fn recover(&mut self, bytes: &[u8]) {
         let mut len = 0;
         for record in bytes.chunks_exact(RECORD_BYTES) {
@@ -315,7 +316,8 @@ impl Quorum {
         }
     }
 
-    /// Appends a record to the log, and notifies the waiter once it is durable.
+    /// Stores `value` in register `key` if `stamp` is newer than the register's timestamp, and logs
+    /// the write. `waiter` is notified once the record is durable.
     fn append(
         &mut self,
         now: Now,
@@ -437,7 +439,8 @@ impl Quorum {
         self.on_found(now, usize::from(self.identity.node), request, newest, effects);
     }
 
-    /// Sends the current phase's request to every peer that has not yet responded.
+    /// Sends the query or store message of the pending client request with ID `request` to every
+    /// peer that has not yet responded to it.
     fn broadcast(&mut self, request: u64, effects: &mut Effects<Message>) {
         let Some(pending) = self.pending.get(&request) else { return };
         let key = pending.key;

@@ -241,14 +241,16 @@ impl<W: ClientProtocol> Client<W> {
         }
     }
 
-    /// Limits a worker to `more` requests beyond those in flight.
+    /// Shortens the workload to at most `more` requests beyond those in flight. Does nothing unless
+    /// the client's role is `Worker`.
     pub fn limit_remaining(&mut self, more: usize) {
         if self.role == Role::Worker {
             self.requests.truncate(self.position + self.in_flight.len() + more);
         }
     }
 
-    /// Tells a follower client to disconnect, because the client that it follows has finished.
+    /// Makes a client that reads another client's writes disconnect, because the writer has
+    /// finished. The disconnect is added to `actions` unless a response is still pending.
     pub fn leave(&mut self, actions: &mut Vec<ClientAction>) {
         self.is_leaving = true;
         if self.state != ClientState::Waiting {
@@ -268,8 +270,8 @@ impl<W: ClientProtocol> Client<W> {
         format!("client c{} ({:?}) is {:?} at {request:?}", self.id, self.role, self.state)
     }
 
-    /// Schedules a wakeup in 1 ms if the client is disconnected or idle. Called at startup and when
-    /// the fault phase ends.
+    /// Adds a wakeup 1 ms after `now_ns` to `actions` if the client is disconnected or idle, so
+    /// that it starts or resumes its work promptly.
     pub fn start(&mut self, now_ns: u64, actions: &mut Vec<ClientAction>) {
         if matches!(self.state, ClientState::Disconnected | ClientState::Idle) {
             self.set_timer(now_ns, 1_000_000, actions);
@@ -432,7 +434,9 @@ impl<W: ClientProtocol> Client<W> {
         self.wait(context.now_ns, actions);
     }
 
-    /// Starts the response timeout at `at_ns`.
+    /// Starts waiting for a response at `at_ns` and sets the deadline. If `context` reports a
+    /// healthy cluster, the deadline is late enough for a slow response to fail the response time
+    /// check.
     fn start_timeout(&mut self, at_ns: u64, context: ClientContext<'_>) {
         // Follower clients keep the short timeout, because their connection may have died unnoticed
         // while it was idle.
@@ -490,8 +494,8 @@ impl<W: ClientProtocol> Client<W> {
         self.in_flight.push_back(InFlight { request, process: self.process });
     }
 
-    /// Randomly decides whether to pipeline further requests after the current one, how many, and
-    /// when.
+    /// Randomly decides whether to pipeline further requests after the current one. They are either
+    /// scheduled for later or encoded into `bytes` now and recorded in `history`.
     fn maybe_pipeline(&mut self, now_ns: u64, history: &mut History, bytes: &mut Vec<u8>) {
         if self.rng.below(PIPELINES_EVERY) != 0 {
             return;
@@ -506,7 +510,8 @@ impl<W: ClientProtocol> Client<W> {
         }
     }
 
-    /// Sends the next pipelined request, or ends the pipeline if that request cannot be pipelined.
+    /// Encodes the next pipelined request into `bytes` and records it in `history`, or ends the
+    /// pipeline if that request cannot be pipelined.
     fn send_pipelined(&mut self, now_ns: u64, history: &mut History, bytes: &mut Vec<u8>) {
         let next = self.requests.get(self.position + self.in_flight.len()).copied();
         let is_one_request =
@@ -526,8 +531,9 @@ impl<W: ClientProtocol> Client<W> {
         self.send(now_ns, next, history, bytes);
     }
 
-    /// Records the outcome of a request. After an unknown outcome, the client switches to a new
-    /// process ID.
+    /// Records the `outcome` of the request `in_flight` in `history`, unless it is a setup step.
+    /// After an unknown outcome the client takes a new logical process ID, because the request may
+    /// still be running.
     fn record_outcome(
         &mut self,
         now_ns: u64,

@@ -60,8 +60,9 @@ impl Message {
         }
     }
 
-    /// Encodes the statements, either as one simple query or as extended protocol messages followed
-    /// by a single `Sync`.
+    /// Appends the statements to `out`, with row IDs starting at `first`. They form one simple
+    /// query if `is_simple_query` is set, and otherwise extended protocol messages followed by a
+    /// single `Sync`.
     pub fn encode(self, first: i64, is_simple_query: bool, out: &mut BytesMut) {
         let texts = self.statements(first);
         if is_simple_query {
@@ -75,7 +76,9 @@ impl Message {
         client::sync(out);
     }
 
-    /// Interprets the server's reply to this message.
+    /// Classifies the server's reply to this message as a success, a failure or an unknown outcome.
+    /// An error that the message provokes on purpose counts as success. `tight_limit` is the
+    /// resource limit that the plan sets low, if any.
     ///
     /// # Errors
     ///

@@ -210,7 +210,8 @@ pub enum ItemKey {
 }
 
 impl ItemKey {
-    /// Returns whether a row matches the predicate, regardless of which client owns it.
+    /// Returns whether a row with the column values `item` matches the predicate. `row` is its
+    /// index among its owner's rows, and the owner is ignored.
     pub fn matches(self, row: usize, item: Item) -> bool {
         match self {
             ItemKey::Row(wanted) => row == wanted,
@@ -283,8 +284,9 @@ pub fn text_number(bytes: u64, mark: u64) -> i64 {
 }
 
 impl Op {
-    /// Returns the operation to send for retry number `attempt`, with values unique to that
-    /// attempt.
+    /// Returns the operation to send for retry number `attempt`, where 0 is the first try. Its
+    /// written values and row IDs are unique to the attempt, so that the checks can tell which
+    /// attempt took effect.
     pub fn attempt(self, attempt: u32) -> Op {
         let mark = i64::from(attempt) << ATTEMPT_SHIFT;
         match self {
@@ -499,7 +501,8 @@ impl SchemaChange {
     }
 }
 
-/// Returns the value of a private row after an [`Op::OwnUpdate`].
+/// Returns `(value * factor + add) % OWN_MODULUS`, the new value of a client's private row after an
+/// [`Op::OwnUpdate`].
 pub fn own_row_next(value: i64, factor: i64, add: i64) -> i64 {
     (value * factor + add) % OWN_MODULUS
 }

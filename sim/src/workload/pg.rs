@@ -372,7 +372,8 @@ fn set_timeouts(ms: u64) -> String {
     )
 }
 
-/// Creates the state machine for a multi-statement operation.
+/// Creates the state machine that sends the statements of `op` for the client with ID `client`.
+/// Panics if `op` is a single request.
 fn start_multi_statement(client: u16, op: Op) -> Box<dyn MultiStatementOp> {
     match op {
         Op::Transaction(transaction) => Box::new(TransactionDriver::new(transaction)),
@@ -459,8 +460,8 @@ fn setup() -> Vec<(Option<SetupOption>, String)> {
     overrides.chain(always).chain(some).collect()
 }
 
-/// Returns the SQL text of a single-statement operation, with `$n` placeholders, and its
-/// parameters.
+/// Returns the SQL text of the single-statement operation `op`, with `$n` placeholders, and its
+/// parameters. `client` selects the key range for operations on a client's own rows.
 fn statement(client: u16, op: Op) -> (&'static str, Vec<Value>) {
     let first_key = i64::from(client) * KEYS_PER_CLIENT;
     let own = |row: u64| first_key + row as i64;
@@ -666,7 +667,8 @@ pub fn rows(reply: &Reply) -> Result<super::Rows, String> {
     Ok(rows)
 }
 
-/// Parses a column as an integer. For a generated text, verifies its contents and returns its ID.
+/// Parses a result column as an integer, with `None` for NULL. For a generated test string, returns
+/// the number that it was generated from, and fails if the string is corrupted.
 fn number(value: &Option<Bytes>) -> Result<Option<i64>, String> {
     let Some(bytes) = value else { return Ok(None) };
     let read = std::str::from_utf8(bytes).map_err(|_| format!("not text: {bytes:?}"))?;
@@ -678,7 +680,8 @@ fn number(value: &Option<Bytes>) -> Result<Option<i64>, String> {
     Ok(Some(number))
 }
 
-/// Returns whether the plan's low resource limit explains `error`.
+/// Returns whether `tight`, the resource limit that the plan sets low, can make `request` fail with
+/// `error`.
 fn is_limit_error(request: Request, error: &ServerError, tight: TightLimit) -> bool {
     match request {
         // Every setup statement fits within the limits, but it may arrive while an earlier one is
@@ -692,8 +695,9 @@ fn is_limit_error(request: Request, error: &ServerError, tight: TightLimit) -> b
     }
 }
 
-/// Classifies an error as a definite failure or an unknown outcome. Returns `Err` if the request
-/// cannot legitimately cause this error.
+/// Converts the server's `error` for `request` into a definite failure, an unknown outcome, or a
+/// success if an earlier attempt already did the work. `tight` is the resource limit that the plan
+/// sets low, if any. Fails if the request cannot legitimately cause this error.
 fn classify_error(
     request: Request,
     error: &ServerError,

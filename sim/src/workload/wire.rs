@@ -157,8 +157,9 @@ pub trait ClientProtocol {
     fn setup_steps(extras: &[SetupOption]) -> Vec<usize>;
     /// Returns the final reads, which cover all data that clients may have written.
     fn final_reads(extras: &[SetupOption]) -> Vec<Op>;
-    /// Returns the operations that must succeed through each instance after healing. `value` must
-    /// be unique in the run, and exactly one of the clients sets `changes_schema`.
+    /// Returns the operations with which a client verifies that an instance is writable after
+    /// healing, including a write of `value` to register `key`. `value` must be unique in the run,
+    /// and exactly one of the clients sets `changes_schema`.
     fn final_writes(_client: u32, key: u64, value: i64, _changes_schema: bool) -> Vec<Op> {
         vec![Op::Write { key, value }, Op::Read { key }]
     }
@@ -183,8 +184,8 @@ pub trait ClientProtocol {
     fn aborts_on_disconnect(&self) -> bool {
         false
     }
-    /// Decodes bytes from the server, which may be split anywhere, and appends any protocol replies
-    /// to `out`.
+    /// Decodes `bytes` from the server, which may be split anywhere, and returns the events that
+    /// they complete. Appends any protocol replies to `out`.
     ///
     /// # Errors
     ///

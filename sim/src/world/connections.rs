@@ -77,7 +77,8 @@ impl<N: Node> World<'_, N> {
         });
     }
 
-    /// Calls `act` on a client, and then performs the actions that the client requested.
+    /// Calls `act` with the client whose ID is `client`, its view of the simulator, the history and
+    /// a list for its actions. Then performs the actions that `act` added to the list.
     fn with_client(
         &mut self,
         client: u16,
@@ -314,8 +315,9 @@ impl<N: Node> World<'_, N> {
         }
     }
 
-    /// Records that `bytes` bytes were flushed. The instance is notified immediately above a
-    /// threshold, and otherwise at its next tick.
+    /// Records that `bytes` more bytes of an instance's output on `connection` were flushed. The
+    /// instance is notified immediately once `FLUSHED_BYTES_MIN` have accumulated, and otherwise at
+    /// its next tick.
     fn record_flushed(&mut self, connection: u32, bytes: usize) {
         let state = &mut self.connections[connection as usize];
         let is_queued = state.unreported_bytes > 0;
@@ -330,7 +332,8 @@ impl<N: Node> World<'_, N> {
         }
     }
 
-    /// Closes a connection from the instance's side, after all written bytes have been delivered.
+    /// Handles the instance on `host` closing the client connection `conn` at `at_ns`. Both ends
+    /// are notified once all written bytes have been delivered.
     pub(super) fn node_closes(&mut self, host: u16, at_ns: u64, conn: ConnId) {
         let Some(connection) = self.own_connection(host, conn) else { return };
         let latency_ns = self.connection_latency_ns(connection);
@@ -460,8 +463,8 @@ impl<N: Node> World<'_, N> {
     }
 }
 
-/// Adds bytes to a stream, splitting them at random with probability `split_ppm`. Returns the
-/// arrival time of each chunk.
+/// Queues `bytes` on `stream` to arrive no earlier than `at_ns`, repeatedly splitting off a chunk
+/// with probability `split_ppm` in parts per million. Returns the arrival time of each chunk.
 fn push_pieces(
     stream: &mut Stream,
     at_ns: u64,

@@ -32,15 +32,16 @@ impl<N: Node> World<'_, N> {
         self.hosts[usize::from(node)].crash_points.push(crash_point);
     }
 
-    /// Disarms crash point `index` on `node`. Returns `false` if it has already taken effect.
+    /// Cancels the fault at `index` in the plan, which is waiting for `node` to send a commit or
+    /// migration message. Returns `false` if it has already taken effect.
     pub(super) fn disarm_crash_point(&mut self, node: u16, index: u32) -> bool {
         let crash_points = &mut self.hosts[usize::from(node)].crash_points;
         let at = crash_points.iter().position(|crash_point| crash_point.fault == index);
         at.map(|at| crash_points.remove(at)).is_some()
     }
 
-    /// Handles a protocol step sent by `host` at `at_ns`, which may trigger its first armed crash
-    /// point.
+    /// Counts a commit or migration message that `host` sent at `at_ns` toward the first fault that
+    /// is waiting for one, and schedules that fault if it has no more messages to skip.
     pub(super) fn on_protocol_step(&mut self, host: u16, at_ns: u64) {
         if self.phase.is_after_chaos() {
             return;

@@ -61,7 +61,9 @@ impl<N: Node> World<'_, N> {
         nodes.iter().any(is_down) || self.active_faults.iter().any(is_affected)
     }
 
-    /// Returns whether the instances in `core` can make progress without any of the others.
+    /// Returns whether healing only the instances in `core` lets the cluster make progress: all of
+    /// them have joined, they are a majority of the cluster, and the undamaged ones form a quorum
+    /// of every required Raft group.
     fn is_sufficient_core(&self, core: &[u16]) -> bool {
         let is_undamaged = |node: &&u16| !self.hosts[usize::from(**node)].is_damaged;
         let names = |node: &u16| self.member_ids(*node);
@@ -86,8 +88,8 @@ impl<N: Node> World<'_, N> {
             || processes.all(|process| process.node.is_required(group))
     }
 
-    /// Returns the member IDs of `node` in its groups, or those of its last process if it has none
-    /// now.
+    /// Returns the Raft member IDs of the instance `node`, one per group. Falls back to the IDs of
+    /// its previous process if it currently reports no groups.
     fn member_ids(&self, node: u16) -> Vec<InstanceId> {
         let host = &self.hosts[usize::from(node)];
         let now: Vec<InstanceId> = host.views.iter().map(|view| view.member).collect();

@@ -48,7 +48,8 @@ impl<N: Node> World<'_, N> {
         }
     }
 
-    /// Schedules the end of fault `index` after its planned duration, unless it is permanent.
+    /// Schedules the end of `fault`, which is at `index` in the plan, for its planned duration from
+    /// now. Does nothing for a permanent fault.
     pub(super) fn schedule_fault_end(&mut self, index: u32, fault: &Fault) {
         if let Some(for_ms) = fault.for_ms {
             let at_ns = self.now_ns + for_ms * 1_000_000;
@@ -63,7 +64,8 @@ impl<N: Node> World<'_, N> {
         }
     }
 
-    /// Ends fault `index` on the instances that heal, and leaves it active on any others.
+    /// Ends the fault at `index` in the plan, if it is active. If only some instances are being
+    /// healed, the part of the fault that affects the others becomes permanent.
     fn heal(&mut self, index: u32) {
         let Some(at) = self.active_faults.iter().position(|(active, _, _)| *active == index) else {
             return;
@@ -387,7 +389,7 @@ impl<N: Node> World<'_, N> {
     }
 
     /// Asks the leader of a replica set to migrate a third of its buckets to another replica set,
-    /// as the governor would.
+    /// as the governor would. `fault.amount` selects the source, the destination and the buckets.
     fn move_buckets(&mut self, fault: &Fault) {
         let mut leaders: BTreeMap<GroupId, (Term, u16)> = BTreeMap::new();
         for host in &self.hosts {

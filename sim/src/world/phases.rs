@@ -92,7 +92,8 @@ const QUIESCE_MAX_NS: u64 = 20_000_000_000;
 /// The maximum number of Raft groups that two instances share: the ring and one replica set.
 const GROUPS_SHARED: u64 = 2;
 
-/// Returns the time that the core has to recover after healing, in nanoseconds.
+/// Returns the time allowed for the healed instances to recover after the fault phase, in
+/// nanoseconds.
 ///
 /// It covers several elections plus fixed delays: a dead connection is detected after
 /// [`network::CUT_TIMEOUT_NS`], the governor retries a lost step after five seconds, and an
@@ -124,8 +125,9 @@ fn lock_queue_ns(plan: &Plan) -> u64 {
 }
 
 impl<N: Node> World<'_, N> {
-    /// Reports a liveness failure if an instance that must be live stops itself well after the
-    /// faults have healed, because it would keep doing so.
+    /// Handles the instance on `host` stopping itself for `reason`. Reports a liveness failure if
+    /// it must be live and the faults healed more than `STOP_GRACE_NS` ago, because it would keep
+    /// stopping.
     pub(super) fn stopped_after_healing(&mut self, host: u16, reason: &str) {
         let healed = self.phase.is_after_chaos();
         let late = self.now_ns > self.recovery.healed_ns + STOP_GRACE_NS;
@@ -423,7 +425,8 @@ impl<N: Node> World<'_, N> {
         if self.chosen_core.is_some() { CORE_AUDIT_NS } else { AUDIT_NS }
     }
 
-    /// Adds a client that performs the final writes through `node` only.
+    /// Adds a client that connects only to `node` and verifies that it accepts writes after
+    /// healing. If `changes_schema` is set, the client also runs DDL.
     fn add_final_writer(&mut self, node: u16, changes_schema: bool) {
         let key = u64::from(node) % REGISTERS;
         let number = self.clients.len() as u32;
@@ -441,7 +444,8 @@ impl<N: Node> World<'_, N> {
     }
 
     /// Ends the run once all instances have released their resources and all replicas have
-    /// converged. Fails it if that takes longer than `QUIESCE_MAX_NS`.
+    /// converged. Fails it if that has not happened within `QUIESCE_MAX_NS` of `since_ns`, when the
+    /// wait began.
     fn check_quiesced(&mut self, since_ns: u64) {
         let mut resources = Vec::new();
         let mut excess = None;

@@ -121,7 +121,8 @@ impl<N: Node> World<'_, N> {
         true
     }
 
-    /// Starts a power failure on `node`, either immediately or deferred. Power returns when the
+    /// Starts the power failure `fault`, which is at `index` in the plan, on `node`. Depending on
+    /// `fault.amount`, power is cut now or once the disk has unsynced changes. It returns when the
     /// fault ends.
     pub(super) fn start_power_failure(&mut self, node: u16, index: u32, fault: &Fault) {
         self.hosts[usize::from(node)].pending_power_failures.push(index);
@@ -181,8 +182,8 @@ impl<N: Node> World<'_, N> {
         true
     }
 
-    /// Cuts the power of `host` when a deferred power failure times out, unless it has already
-    /// happened.
+    /// Cuts the power of `host` if the power failure at index `fault` in the plan is still waiting
+    /// for unsynced changes when its timeout expires.
     pub(super) fn on_power_failure_timeout(&mut self, host: u16, fault: u32) {
         if self.hosts[usize::from(host)].pending_power_failures.contains(&fault) {
             self.cut_power(host, fault);
@@ -199,8 +200,8 @@ impl<N: Node> World<'_, N> {
         }
     }
 
-    /// Cuts the power of `node` for fault `index`. A data center outage cuts all of its machines at
-    /// once.
+    /// Cuts the power of `node` for the fault at `index` in the plan, unless that has already
+    /// happened. A data center power loss cuts all of its machines at once.
     fn cut_power(&mut self, node: u16, index: u32) {
         let fault = self.plan.faults[index as usize].clone();
         let together = fault.kind == FaultKind::DcPowerLoss;
@@ -223,8 +224,8 @@ impl<N: Node> World<'_, N> {
         }
     }
 
-    /// Disarms the pending power failure `index` on `node`. Returns `false` if it has already
-    /// happened.
+    /// Cancels the pending power failure of `node` for the fault at `index` in the plan. Returns
+    /// `false` if it is no longer pending.
     pub(super) fn disarm_power_failure(&mut self, node: u16, index: u32) -> bool {
         let machine = &mut self.hosts[usize::from(node)];
         let at = machine.pending_power_failures.iter().position(|fault| *fault == index);
@@ -234,8 +235,8 @@ impl<N: Node> World<'_, N> {
     }
 }
 
-/// Returns whether the unsynced changes meet the precondition for this kind of power failure to
-/// have its intended effect.
+/// Returns whether the disk has the `unsynced` changes that a power failure of this `kind` is meant
+/// to damage, such as a multi-sector write for a torn write.
 fn precondition_holds(kind: FaultKind, unsynced: Unsynced) -> bool {
     match kind {
         FaultKind::DiskTornSector => unsynced.sectors > 1,

@@ -135,7 +135,8 @@ impl<N: Node> World<'_, N> {
     }
 }
 
-/// Executes an operation on a fault-free disk and returns its result immediately.
+/// Executes `operation` on `disk` and returns its result without waiting for simulated time to
+/// pass. The disk must be fault-free.
 fn execute_now(
     disk: &mut Disk,
     operation: basalt_core::runtime::DiskOp,

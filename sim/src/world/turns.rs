@@ -161,7 +161,8 @@ impl<N: Node> World<'_, N> {
         }
     }
 
-    /// Sends a peer message, encoding it only once for both the trace and the network.
+    /// Sends `msg` from `host` to the peer address `to` at `at_ns`, and adds it to the trace. The
+    /// message is dropped if no machine has that address.
     fn send(&mut self, host: u16, at_ns: u64, to: &PeerAddr, lane: Lane, msg: &N::Msg) {
         self.encoded.clear();
         N::encode(msg, &mut self.encoded);
@@ -195,7 +196,8 @@ impl<N: Node> World<'_, N> {
         }
     }
 
-    /// Ensures that a wakeup check is queued for no later than the process's requested wakeup time.
+    /// Ensures that an event is queued to wake the process on `host` by the time that it requested.
+    /// The event is not scheduled earlier than `not_before_ns`.
     pub(super) fn schedule_wake(&mut self, host: u16, not_before_ns: u64) {
         let machine = &mut self.hosts[usize::from(host)];
         let Some(process) = &mut machine.process else { return };

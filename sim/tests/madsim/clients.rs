@@ -49,7 +49,8 @@ impl ClientPool {
         })
     }
 
-    /// Spawns a task for a new client.
+    /// Spawns a client that sends `requests`, with an average think time of `think_us` microseconds
+    /// and its own fork of `rng`.
     pub fn spawn(
         self: &Rc<ClientPool>,
         role: Role,

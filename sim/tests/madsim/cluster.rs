@@ -68,7 +68,8 @@ impl Cluster {
         Handle::current().restart(self.nodes[node]);
     }
 
-    /// Blocks a machine's outgoing traffic, incoming traffic, or both.
+    /// Blocks the traffic from machine `node` if `outgoing` is set, and the traffic to it if
+    /// `incoming` is set.
     pub fn isolate(&self, node: usize, outgoing: bool, incoming: bool) {
         let network = NetSim::current();
         if outgoing {

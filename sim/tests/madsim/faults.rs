@@ -139,7 +139,8 @@ pub async fn inject(cluster: &Cluster, faults: &[Fault]) -> usize {
     killed
 }
 
-/// Starts a fault, and returns whether it killed a process.
+/// Starts a fault and returns whether it killed a process. `down` tracks which instances have been
+/// killed, so that none is killed twice.
 fn begin(cluster: &Cluster, kind: MadsimFaultKind, down: &mut [bool; NODES]) -> bool {
     match kind {
         MadsimFaultKind::Kill { node } | MadsimFaultKind::PowerLoss { node, .. } if down[node] => {}

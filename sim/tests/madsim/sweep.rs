@@ -57,7 +57,8 @@ fn fault_free_cluster_answers_every_request() {
     assert_eq!(sum.killed, 0, "processes died");
 }
 
-/// Runs the seeds on up to four threads and returns the totals. Panics if any seed fails.
+/// Runs `seeds` on up to four threads, injecting faults if `with_faults` is set, and returns the
+/// summed counters. Panics if any seed fails.
 fn sweep(seeds: Range<u64>, with_faults: bool) -> Verdict {
     let queue = Mutex::new(seeds);
     let total = Mutex::new((Verdict::default(), Vec::new()));
@@ -94,7 +95,8 @@ fn seeds() -> Range<u64> {
         ..end.unwrap_or_else(|| panic!("invalid seed range: {text}"))
 }
 
-/// Runs a seed twice to check determinism, and prints the result.
+/// Runs `seed` twice, injecting faults if `with_faults` is set. Prints and returns the first run's
+/// verdict, which is marked as failed if the two runs differ.
 fn check_seed(seed: u64, with_faults: bool) -> Verdict {
     let mut verdict = run_isolated(seed, with_faults);
     let again = run_isolated(seed, with_faults);
@@ -120,8 +122,9 @@ fn check_seed(seed: u64, with_faults: bool) -> Verdict {
     verdict
 }
 
-/// Runs a seed on a new thread, because thread-local state, especially hash keys, would otherwise
-/// leak from one run into the next.
+/// Runs `seed`, injecting faults if `with_faults` is set, and checks its history. Uses a new
+/// thread, because thread-local state, especially hash keys, would otherwise leak from one run into
+/// the next.
 fn run_isolated(seed: u64, with_faults: bool) -> Verdict {
     let run = move || {
         let mut runtime = Runtime::with_seed_and_config(seed, madsim::Config::default());
@@ -173,7 +176,8 @@ async fn run(seed: u64, with_faults: bool) -> (Verdict, History) {
     (verdict, history)
 }
 
-/// Runs the phases of a seed: setup, workload with faults, healing and final reads.
+/// Runs setup, the workload under `faults`, healing and the final reads. `root` seeds the clients,
+/// and `killed` receives the number of processes killed.
 async fn run_phases(
     cluster: &Cluster,
     pool: &std::rc::Rc<ClientPool>,
@@ -205,8 +209,8 @@ async fn run_phases(
     wait_until_ready(cluster).await
 }
 
-/// Waits until all clients have finished. Fails on a timeout, a protocol violation or a process
-/// exit.
+/// Waits until all clients in `pool` have finished. Fails on a protocol violation or a process
+/// exit, or after `timeout` with a message that starts with `context`.
 async fn wait(
     cluster: &Cluster,
     pool: &ClientPool,

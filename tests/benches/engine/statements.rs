@@ -32,7 +32,8 @@ pub enum BenchStatement {
 }
 
 impl Exchange {
-    /// Builds a pipeline that executes the statement once per id, each followed by `Sync`.
+    /// Builds a pipelined request that executes the statement `kind` once for each of `ids`, each
+    /// followed by `Sync`, together with the expected response.
     pub fn new(kind: BenchStatement, ids: impl IntoIterator<Item = i64>) -> Exchange {
         let (mut request, mut reply) = (BytesMut::new(), Vec::new());
         for id in ids {
@@ -74,7 +75,8 @@ pub fn empty_world() -> World {
     world
 }
 
-/// Like [`empty_world`], then inserts the rows with ids `0..rows`, one per statement.
+/// Starts an instance with a connected client and fills its `item` table with the IDs `0..rows`,
+/// one row per statement.
 pub fn populated_world(rows: i64) -> World {
     let mut world = empty_world();
     for first in (0..rows).step_by(PIPELINE as usize) {

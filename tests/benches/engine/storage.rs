@@ -36,7 +36,8 @@ pub fn storage(criterion: &mut Criterion) {
     group.finish();
 }
 
-/// Benchmarks inserting new rows, one per log entry.
+/// Adds the benchmark `name` to `group`, which inserts new `accounts` rows into `store`, one per
+/// log entry.
 fn apply_each(
     group: &mut BenchmarkGroup<'_, WallTime>,
     name: &str,

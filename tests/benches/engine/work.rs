@@ -73,7 +73,9 @@ fn bench_store_operation(
     });
 }
 
-/// Benchmarks a statement over all rows, from request bytes to response bytes.
+/// Adds the benchmark `name` to `group`, which times `sql` on a freshly populated instance. The
+/// throughput counts the statement's metered cost in nanoseconds, for comparison with the real
+/// time.
 fn statement(group: &mut BenchmarkGroup<'_, WallTime>, name: &str, sql: &str) {
     let once = || {
         let mut world = populated_world(ROWS);

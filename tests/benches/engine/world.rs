@@ -36,8 +36,8 @@ pub struct World {
 }
 
 impl World {
-    /// Starts an instance on `disk`, which is empty or from a previous incarnation, and runs it
-    /// until it is ready.
+    /// Starts an instance with its clock at `now_ns`, and runs it until it is ready. `disk` is
+    /// empty or from a previous incarnation.
     pub fn start(disk: MemoryDisk, now_ns: u64) -> World {
         let mut world = World {
             instance: Instance::new(config(), [7; 32]),

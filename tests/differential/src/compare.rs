@@ -305,7 +305,8 @@ pub fn nearby_float([postgres, basalt]: &[QueryResponse; 2]) -> Option<String> {
     (value.trim_start_matches('-') != "0").then(|| format!("'{value}'::{ty}"))
 }
 
-/// Returns the reason why `difference` is acceptable, or `None` if it is unexplained.
+/// Returns the reason why `difference` between PostgreSQL's and Basalt's responses to `statement`
+/// is acceptable, or `None` if no known reason applies.
 pub fn explanation(
     statement: &str,
     [postgres, basalt]: [&QueryResponse; 2],
@@ -344,7 +345,8 @@ fn overflows_last_bucket(statement: &str, postgres: &QueryResponse) -> bool {
         && parts.iter().all(|part| statement.contains(part))
 }
 
-/// Formats all values as one string, truncating each run of digits to twelve.
+/// Formats the rows of `response` as one string with each run of digits cut to twelve, so that
+/// results can be compared while ignoring rounding differences.
 fn without_last_digits(response: &QueryResponse) -> String {
     let rows: Vec<Vec<Option<String>>> =
         response.rows.iter().map(|row| QueryResponse::values(row)).collect();

@@ -153,7 +153,8 @@ impl<'a> Generator<'a> {
         if self.is_edge && self.rng.percent(10) { parts } else { tree!["(", parts, ")"] }
     }
 
-    /// Expands `rule` by generating an expression for each placeholder.
+    /// Generates SQL from the template `rule`, replacing each value placeholder with a random
+    /// expression nested at most `depth` rules deep.
     pub fn fill(&mut self, rule: &Rule, depth: usize) -> Tree {
         let part = |piece: &Piece| match piece {
             Piece::Text(text) => text.clone().into(),
@@ -221,7 +222,8 @@ impl<'a> Generator<'a> {
         written
     }
 
-    /// Generates a window function or aggregate call with an `OVER` clause.
+    /// Generates a call of type `ty` with an `OVER` clause, whose arguments are nested at most
+    /// `depth` rules deep. Falls back to a simple expression if no function fits.
     fn window_call(&mut self, ty: Type, depth: usize) -> Tree {
         let grammars = self.grammars;
         let is_aggregate = self.rng.percent(50);

@@ -131,7 +131,9 @@ impl Grammar {
         grammar
     }
 
-    /// Adds a rule, instantiating a generic placeholder such as `{t}` for each matching type.
+    /// Adds the expression template `text` with the result type `result`. A template with a generic
+    /// placeholder such as `{t}` is added once per matching type, and a `result` of `t` stands for
+    /// that type.
     fn add_for_each_type(&mut self, result: &str, text: &str) {
         let placeholder = ["{t}", "{e}", "{m}"].into_iter().find(|name| text.contains(name));
         if result != "t" && placeholder.is_none() {
@@ -182,7 +184,8 @@ impl Grammar {
         Ok(grammar)
     }
 
-    /// Adds a rule if the generator supports all of its types.
+    /// Adds the expression template `text` with the result type `result`, unless it uses a type
+    /// that the generator does not support.
     fn add_if_supported(&mut self, result: &str, text: &str) {
         let is_unknown = |piece: &Piece| matches!(piece, Piece::Text(text) if text.contains('{'));
         if !parse(text).iter().any(is_unknown) {
@@ -190,8 +193,8 @@ impl Grammar {
         }
     }
 
-    /// Adds a catalog rule, instantiating polymorphic types such as `anyelement` with a few
-    /// concrete types.
+    /// Adds the expression template `text` with the result type `result`, instantiating polymorphic
+    /// types such as `anyelement` with a few concrete types.
     fn add_polymorphic(&mut self, result: &str, text: &str) {
         const ELEMENTS: [&str; 4] = ["int4", "text", "numeric", "timestamp"];
         const NAMES: [&str; 4] = ["anycompatible", "anyelement", "anynonarray", "any"];

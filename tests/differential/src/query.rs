@@ -30,8 +30,8 @@ impl Generator<'_> {
         tree![query, order]
     }
 
-    /// Generates an `ORDER BY` on all columns, starting at a random one, with an optional `LIMIT`
-    /// or `OFFSET`.
+    /// Generates an `ORDER BY` on all output columns, of which there are `columns`, starting at a
+    /// random one. It may be followed by `LIMIT`, `OFFSET` or `FETCH`.
     fn order(&mut self, columns: usize) -> Tree {
         let first = self.rng.below(columns);
         let positions = (first..columns).chain(0..first);
@@ -109,8 +109,9 @@ impl Generator<'_> {
             .with_role(Role::Query)
     }
 
-    /// Generates an optional `DISTINCT` or `DISTINCT ON` clause and an `ORDER BY` to go with it.
-    /// The outermost `SELECT` gets its `ORDER BY` from the caller.
+    /// Generates the `DISTINCT` and `ORDER BY` clauses, in that order, for a `SELECT` with
+    /// `columns` output columns. Either may be empty. If `is_outermost` is set, the `ORDER BY` is
+    /// left to the caller.
     fn distinct(&mut self, columns: usize, is_outermost: bool) -> (Tree, Tree) {
         match self.rng.below(20) {
             0 | 1 => (tree!["distinct "].optional(), Tree::empty()),
@@ -126,7 +127,8 @@ impl Generator<'_> {
         }
     }
 
-    /// Generates `keyword condition` with a probability of `chance` percent.
+    /// Generates `keyword`, such as `WHERE`, followed by a random condition, with a probability of
+    /// `chance` percent. Otherwise returns an empty tree.
     fn clause(&mut self, keyword: &'static str, chance: usize) -> Tree {
         if !self.rng.percent(chance) {
             return Tree::empty();
@@ -204,8 +206,9 @@ impl Generator<'_> {
         tree![if kind == "," { "" } else { " " }, kind, " ", source, condition]
     }
 
-    /// Generates a join condition, usually an equality between a column of the last `FROM` item and
-    /// a column of an earlier one.
+    /// Generates a condition that joins the first `before` items of the `FROM` clause with the
+    /// remaining ones. It is usually a column equality, and never more than that if `only_equality`
+    /// is set.
     fn join_condition(&mut self, before: usize, only_equality: bool) -> Tree {
         let Some(scope) = self.scopes.last() else { return "true".into() };
         let (earlier, last) = scope.sources.split_at(before);
@@ -226,8 +229,8 @@ impl Generator<'_> {
         }
     }
 
-    /// Generates a `FROM` item and adds its columns to the scope. A lateral item can reference the
-    /// preceding items.
+    /// Generates a `FROM` item with subqueries nested at most `depth` deep, and adds its columns to
+    /// the scope. If `may_be_lateral` is set, it sometimes may reference the preceding items.
     fn add_source(&mut self, depth: usize, may_be_lateral: bool) -> Tree {
         let is_lateral = may_be_lateral && self.rng.percent(30);
         let siblings = match self.scopes.last_mut() {
@@ -354,8 +357,8 @@ impl Generator<'_> {
         }
     }
 
-    /// Generates a scalar subquery: either an ungrouped aggregate or the first row of an ordered
-    /// query.
+    /// Generates a scalar subquery of type `ty`: either an ungrouped aggregate or the first row of
+    /// an ordered query, whose nesting is limited by `depth`.
     fn subquery_scalar(&mut self, ty: Type, depth: usize) -> Tree {
         if self.rng.percent(30) && types::is_ordered(ty) {
             return tree![
@@ -379,7 +382,8 @@ impl Generator<'_> {
     }
 }
 
-/// Returns a `FROM` item whose columns `c1`, `c2` and so on have the given types.
+/// Describes a `FROM` item named `alias` whose columns `c1`, `c2` and so on have the given `types`.
+/// `has_key` is whether `c1` is unique.
 pub fn source(alias: &str, types: &[Type], has_key: bool) -> Source {
     let column = |(at, ty): (usize, &Type)| Column { text: format!("{alias}.c{}", at + 1), ty };
     Source { alias: alias.into(), columns: types.iter().enumerate().map(column).collect(), has_key }

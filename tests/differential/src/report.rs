@@ -59,8 +59,9 @@ impl Report {
         *self.explained.entry((reason, message)).or_default() += 1;
     }
 
-    /// If an error difference with the same message was already reported, counts this one in its
-    /// group and returns true.
+    /// Returns whether `difference` involves an error whose normalized message, taken from the
+    /// PostgreSQL and Basalt `responses`, was already reported. If so, increments that finding's
+    /// count.
     pub fn count_if_duplicate(
         &mut self,
         difference: &Difference,

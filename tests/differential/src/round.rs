@@ -110,7 +110,9 @@ impl Case {
         ["begin".to_string()].into_iter().chain(texts).chain(["rollback".to_string()]).collect()
     }
 
-    /// Compares the responses statement by statement and classifies the first difference.
+    /// Compares PostgreSQL's and Basalt's responses to each statement, and classifies the first
+    /// difference. If `is_transaction` is set, the first pair of responses belongs to `BEGIN` and
+    /// is skipped.
     fn compare(&self, responses: &[[QueryResponse; 2]], is_transaction: bool) -> Verdict {
         let responses = if is_transaction { &responses[1..] } else { responses };
         for (statement, [postgres, basalt]) in self.statements().iter().zip(responses) {
@@ -136,7 +138,8 @@ enum Verdict {
     Different(Difference, Box<[QueryResponse; 2]>),
 }
 
-/// Creates the tables for `seed`, then runs and compares `cases` test cases.
+/// Creates the tables for `seed` on both servers, runs `cases` random test cases of the given
+/// `kinds`, and records the differences in `report`.
 pub fn run(
     servers: &mut Servers,
     grammars: &Grammars,
@@ -222,8 +225,9 @@ fn check(
     record_verdict(servers, case, is_transaction, verdict, tables, report)
 }
 
-/// Records the verdict for a case. An unexplained difference is shrunk first, unless it duplicates
-/// a known one.
+/// Records the `verdict` of `case` in `report`. A new, unexplained difference is first shrunk by
+/// rerunning the case on `servers`, in a transaction if `is_transaction` is set. `tables` are the
+/// tables that the case may use, and are empty for a setup script, which is not shrunk.
 fn record_verdict(
     servers: &mut Servers,
     case: &Case,
@@ -294,7 +298,8 @@ impl<'a> SingleExpressionQuery<'a> {
         format!("{}{value}{}", self.select, self.suffix)
     }
 
-    /// Evaluates each subexpression on both servers and returns it with the responses.
+    /// Evaluates each proper subexpression of the selected expression on both servers, and returns
+    /// it paired with PostgreSQL's and Basalt's responses.
     fn evaluate_subexpressions(
         &self,
         servers: &mut Servers,
@@ -373,8 +378,9 @@ fn mentions(text: &str, word: &str) -> bool {
     text.split(|c: char| !c.is_alphanumeric() && c != '_').any(|part| part == word)
 }
 
-/// Greedily shrinks `case` while it shows the same difference, and returns the result with its
-/// responses.
+/// Greedily simplifies `case` while it still shows `difference`, running candidates in a
+/// transaction if `is_transaction` is set. Returns the smallest case and its responses, or the
+/// original case and `responses` if none is smaller.
 fn shrink(
     servers: &mut Servers,
     case: &Case,

@@ -47,7 +47,8 @@ impl Table {
         }
     }
 
-    /// Generates a `VALUES` row for `columns`.
+    /// Generates a parenthesized `VALUES` row with a random constant, `NULL` or `DEFAULT` for each
+    /// of `columns`.
     pub fn row(&self, columns: &[TableColumn], generator: &mut Generator<'_>) -> String {
         let value = |column: &TableColumn| match generator.rng.below(20) {
             0 if column.name != "id" => "default".into(),
@@ -153,7 +154,8 @@ fn column_definition(
     text
 }
 
-/// Generates a `CHECK` constraint over the table's columns.
+/// Generates the SQL text of a `CHECK` constraint with a random condition over the columns of
+/// `table`.
 fn check(table: &Table, generator: &mut Generator<'_>) -> String {
     let columns = table
         .columns

@@ -111,7 +111,8 @@ impl Tree {
         Some(format!("null::{ty}"))
     }
 
-    /// Returns a copy in which the given nodes, identified by address, are replaced by text.
+    /// Returns a copy of this tree in which each node listed in `texts` is replaced by the SQL text
+    /// paired with it. Nodes are compared by address.
     pub fn replaced(&self, texts: &[(&Tree, String)]) -> Tree {
         if let Some((_, text)) = texts.iter().find(|(part, _)| std::ptr::eq(*part, self)) {
             return text.clone().into();

@@ -60,7 +60,9 @@ fn dependencies(files: &BTreeMap<String, String>) -> BTreeSet<(Module, Module)> 
     pairs
 }
 
-/// Returns the module that contains the item that `path` names, or `None` for another crate's item.
+/// Returns which of the crate's `modules` contains the item that `path` names when written in the
+/// module `user`. Returns `None` for another crate's item, or a local name outside the child
+/// modules of `user`.
 fn defining_module(path: &NamedPath, user: &Module, modules: &BTreeSet<Module>) -> Option<Module> {
     let (full_path, depth_min) = match path.origin {
         Origin::Crate => (path.segments.clone(), 0),

@@ -265,7 +265,8 @@ fn module_of(name: &str) -> Vec<String> {
     module
 }
 
-/// Returns whether a file is compiled only for tests, which exempts it from the dependency rules.
+/// Returns whether the file path `name` denotes test-only code by naming convention, which exempts
+/// it from the dependency rules.
 fn is_test_code(name: &str) -> bool {
     let file = name.rsplit('/').next().unwrap_or(name);
     name.split('/').any(|folder| folder == "tests")
@@ -273,7 +274,8 @@ fn is_test_code(name: &str) -> bool {
         || file.ends_with("_tests.rs")
 }
 
-/// Applies `rule` to every path in a file. The rule returns a message for each violation.
+/// Applies `rule` to every Rust path in `text`, the source of the file `name`, and returns a
+/// violation for each message that the rule returns.
 fn violations(
     name: &str,
     text: &str,
@@ -286,7 +288,8 @@ fn violations(
     paths.iter().filter_map(check).collect()
 }
 
-/// Returns the references in a file to higher layers of its crate.
+/// Returns the references in `text`, the source of the file `name`, to modules that are above the
+/// file in the layer order of the crate `layered`.
 fn layer_violations(layered: &LayeredCrate, name: &str, text: &str) -> Vec<Violation> {
     let module = module_of(name);
     let layer = module.first().and_then(|top| layered.layers.iter().position(|l| l == top));
@@ -305,7 +308,8 @@ fn layer_violations(layered: &LayeredCrate, name: &str, text: &str) -> Vec<Viola
     })
 }
 
-/// Returns the uses of banned paths in a file of `core`.
+/// Returns the uses of paths that are banned in `core`, such as nondeterministic APIs, in `text`,
+/// the source of the file `name`.
 fn ban_violations(name: &str, text: &str) -> Vec<Violation> {
     violations(name, text, |path| {
         let full_path = path.segments.join("::");

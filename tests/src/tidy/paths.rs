@@ -66,7 +66,8 @@ impl Walk {
         }
     }
 
-    /// Consumes the construct that starts at token `at`, and returns the position after it.
+    /// Records the paths in the construct that starts at `tokens[at]`, inside the module `module`.
+    /// Returns the index of the token after the construct.
     fn item(&mut self, tokens: &[TokenTree], at: usize, module: &[String]) -> usize {
         match &tokens[at] {
             TokenTree::Group(group) => {
@@ -95,7 +96,8 @@ impl Walk {
         }
     }
 
-    /// Consumes a `#[cfg(test)]` item up to its semicolon or the end of its body.
+    /// Records the paths in the `#[cfg(test)]` item that starts at `tokens[at]`, inside the module
+    /// `module`, as test-only. Returns the index of the token after the item.
     fn item_of_tests(&mut self, tokens: &[TokenTree], mut at: usize, module: &[String]) -> usize {
         let outer = std::mem::replace(&mut self.in_tests, true);
         while at < tokens.len() {
@@ -128,7 +130,8 @@ impl Walk {
         at + 3
     }
 
-    /// Consumes the `use` tree that follows `prefix`, and returns the position after it.
+    /// Records the imports into `module` of the `use` tree at `tokens[at]`, whose leading path
+    /// segments are `prefix`. Returns the index of the token after the tree.
     fn use_tree(
         &mut self,
         tokens: &[TokenTree],

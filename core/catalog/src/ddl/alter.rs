@@ -191,8 +191,8 @@ impl Resolver<'_> {
         Ok(true)
     }
 
-    /// Creates the sequence for a column of an existing table and sets the column's default to use
-    /// it.
+    /// Returns the definition of a new sequence for a `SERIAL` or identity column of an existing
+    /// table, and sets the column's default to use the sequence.
     fn create_column_sequence(
         &mut self,
         table: &mut TableDef,
@@ -237,9 +237,9 @@ impl Resolver<'_> {
         builder.drop_column(position);
     }
 
-    /// Drops the views, generated columns, constraints and indexes that depend on a column. Without
-    /// `cascade`, fails with 2BP01 if a view, a generated column or another table's foreign key
-    /// depends on it.
+    /// Drops the views, generated columns, constraints and indexes that depend on the column at
+    /// `position`, in preparation for dropping that column. Without `cascade`, fails with 2BP01 if
+    /// a view, a generated column or another table's foreign key depends on it.
     pub(super) fn drop_dependents(
         &mut self,
         builder: &mut TableBuilder,
@@ -596,7 +596,8 @@ fn check_relation_kind(table: &TableDef, alteration: &TableAlteration) -> SqlRes
     Err(SqlError::new(SqlState::WrongObjectType, message))
 }
 
-/// Marks a materialized view as populated or unpopulated. Returns whether the flag changed.
+/// Marks a materialized view as populated if `to` is true, and otherwise as unpopulated. Returns
+/// whether the flag changed, and fails with 42809 for any other kind of relation.
 fn set_populated(table: &mut TableDef, to: bool) -> SqlResult<bool> {
     let RelationKind::MaterializedView { is_populated, .. } = &mut table.kind else {
         let message = format!("\"{}\" is not a materialized view", table.name);
@@ -661,8 +662,9 @@ fn drop_not_null(table: &mut TableDef, column: &str) -> SqlResult<()> {
     Ok(())
 }
 
-/// Schedules the validation of existing rows against a `NOT VALID` constraint. Returns `false` if
-/// the constraint is already valid.
+/// Implements `VALIDATE CONSTRAINT` by scheduling a check of the existing rows against the
+/// constraint `name`. If the cluster has several replica sets (`has_several_sets`), a foreign key
+/// is validated across all of them. Returns `false` if the constraint is already valid.
 fn validate(builder: &mut TableBuilder, name: &str, has_several_sets: bool) -> SqlResult<bool> {
     let table = &mut builder.table;
     let checks = &mut table.constraints.checks;

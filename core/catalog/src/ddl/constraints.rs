@@ -124,8 +124,8 @@ impl Resolver<'_> {
         }
     }
 
-    /// Replaces the index at `position` with a primary key on the same columns, and returns the
-    /// primary key's index ID.
+    /// Replaces the table's secondary index at `position` with a primary key called `name` on the
+    /// same columns, and returns the primary key's index ID.
     fn make_primary(
         &mut self,
         builder: &mut TableBuilder,
@@ -262,8 +262,8 @@ pub fn not_null_column(table: &TableDef, name: &str) -> Option<ColumnIndex> {
     }
 }
 
-/// Returns the position of the index `name` for `ADD CONSTRAINT … USING INDEX`. Fails if the index
-/// cannot back a primary key or unique constraint.
+/// Returns the position in `table.indexes` of the index that `ADD CONSTRAINT … USING INDEX name`
+/// adopts. Fails if the index does not exist or cannot back a primary key or unique constraint.
 fn index_for_key(table: &TableDef, name: &str) -> SqlResult<usize> {
     let Some(position) = table.indexes.iter().position(|index| index.name == name) else {
         let message = format!("index \"{name}\" does not exist");

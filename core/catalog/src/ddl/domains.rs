@@ -75,7 +75,8 @@ impl Resolver<'_> {
         Ok(false)
     }
 
-    /// Adds a `CHECK` constraint to a domain, keeping its constraints sorted by name.
+    /// Adds a `CHECK` constraint to `checks`, the constraints of the domain named `domain`, keeping
+    /// them sorted by name. Fails with 42710 if the requested name is taken.
     pub(super) fn add_domain_check(
         &mut self,
         domain: &str,

@@ -292,8 +292,8 @@ impl<'a> Resolver<'a> {
         changed
     }
 
-    /// Adds the views that depend on a dropped object, directly or transitively, to `dropped` and
-    /// `dependents`.
+    /// Finds the views that depend, directly or transitively, on an object in `dropped`. Adds their
+    /// IDs to `dropped`, and their descriptions for the error or `CASCADE` notice to `dependents`.
     fn add_views(&self, dropped: &mut BTreeSet<TableId>, dependents: &mut Vec<Dependent>) {
         let mut pending: Vec<TableId> = dropped.iter().copied().collect();
         while let Some(id) = pending.pop() {
@@ -372,9 +372,9 @@ impl<'a> Resolver<'a> {
         Some(changed)
     }
 
-    /// Returns a table's definition without the defaults that reference a dropped sequence, or
-    /// `None` if it has no such defaults. Fails with 2BP01 if an identity column needs the
-    /// sequence.
+    /// Returns a table's definition without the column defaults that reference a sequence in
+    /// `dropped`, and lists those defaults in `dependents`. Returns `None` if the table has no such
+    /// defaults. Fails with 2BP01 if an identity column needs the sequence.
     fn without_defaults(
         &self,
         table: &TableRef,
@@ -508,7 +508,8 @@ impl<'a> Resolver<'a> {
         self.drop_with_dependents(gone, &description, request.cascade, Vec::new())
     }
 
-    /// Returns the columns that use one of `types` as dependents, skipping the tables in `dropped`.
+    /// Describes each table column that uses one of `types`, for the error or `CASCADE` notice of a
+    /// statement that drops those types. Skips the tables in `dropped`.
     fn columns_of_types(
         &self,
         types: &[&Arc<TypeDef>],
@@ -546,7 +547,8 @@ impl<'a> Resolver<'a> {
         })
     }
 
-    /// Handles a missing object: emits a notice with `IF EXISTS`, and fails otherwise.
+    /// Reports that `object`, a target of a `DROP`, does not exist: as a notice if the request has
+    /// `IF EXISTS`, and as an error otherwise.
     fn handle_missing_object(
         &mut self,
         request: &DropRequest,
@@ -607,7 +609,8 @@ pub(super) fn describe_relation(table: &TableDef) -> String {
     }
 }
 
-/// Returns the 2BP01 error that lists the dependent objects that block a drop.
+/// Returns the 2BP01 error for a drop that `dependents` block. `description` names the object being
+/// dropped, such as `table t`.
 fn dependent_objects_error(description: &str, dependents: &[Dependent]) -> SqlError {
     let pronoun = if description == SEVERAL_OBJECTS { "them" } else { "it" };
     let message = format!("cannot drop {description} because other objects depend on {pronoun}");

@@ -159,8 +159,9 @@ impl Resolver<'_> {
         Ok(())
     }
 
-    /// Removes the table from the `referenced_by` list of every table that it no longer references.
-    /// `before` holds its previous foreign keys.
+    /// Removes the table being altered from the `referenced_by` list of every table that its
+    /// foreign keys no longer reference. `before` holds its foreign keys from before the
+    /// alteration.
     pub(super) fn remove_back_references(
         &self,
         builder: &mut TableBuilder,
@@ -256,7 +257,8 @@ pub(super) fn key_class(ty: SqlType) -> SqlType {
     }
 }
 
-/// Fails with 42804 unless the referencing and referenced columns have the same key encoding.
+/// Fails with 42804 unless the referencing column `own` and the referenced `parent_column` encode
+/// equal values as identical keys. `key` is the foreign key's name, for the error message.
 fn check_types(key: &str, own: &ColumnDef, parent_column: &ColumnDef) -> SqlResult<()> {
     if key_class(own.ty) == key_class(parent_column.ty) {
         return Ok(());
@@ -271,7 +273,8 @@ fn check_types(key: &str, own: &ColumnDef, parent_column: &ColumnDef) -> SqlResu
     )))
 }
 
-/// Fails with 0A000 if `table` is referenced by a table that is not among the truncated `tables`.
+/// Checks that `TRUNCATE` of `table` leaves no dangling references. Fails with 0A000 if a table
+/// that is not among the truncated `tables` has a foreign key to it. `find` looks up a table by ID.
 pub fn check_truncated(
     table: &TableDef,
     tables: &[ObjectName],

@@ -57,8 +57,8 @@ impl Wire for Functions {
 }
 
 impl Resolver<'_> {
-    /// Resolves `CREATE [OR REPLACE] FUNCTION`. `def` has no OID yet: a new function is assigned
-    /// one, and a replaced function keeps its OID and owner.
+    /// Returns the schema change that implements `CREATE [OR REPLACE] FUNCTION`. `def` has no OID
+    /// yet: a new function is assigned one, and a replaced function keeps its OID and owner.
     pub(super) fn create_function(
         &mut self,
         def: &FunctionDef,

@@ -46,8 +46,9 @@ impl GlobalValidation {
         self.new_foreign_keys.contains(&key.id) || self.existing_foreign_keys.contains(&key.id)
     }
 
-    /// Returns the validation stage, followed by a stage that marks any covered foreign keys as
-    /// valid. Returns no stages if there is nothing to validate.
+    /// Returns the schema changes that, run in order, validate these constraints of `table` across
+    /// all replica sets and then mark the foreign keys among them as valid. The list is empty if
+    /// there is nothing to validate.
     pub(super) fn stages(self, table: &TableRef) -> Vec<SchemaOp> {
         if !self.has_new_constraints() && self.existing_foreign_keys.is_empty() {
             return Vec::new();

@@ -571,8 +571,8 @@ const BATCH_TAG: u8 = 6;
 const STAGES_TAG: u8 = 11;
 
 impl SchemaOp {
-    /// Decodes a single change with the given tag. Rejects a batch, because batches are never
-    /// nested.
+    /// Decodes a schema change whose variant `tag` has already been read from `r`. Rejects a batch,
+    /// because batches are never nested.
     fn read_one(tag: u8, r: &mut Reader) -> CodecResult<Self> {
         Ok(match tag {
             0 => SchemaOp::CreateTable(Wire::read(r)?),

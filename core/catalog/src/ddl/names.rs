@@ -44,8 +44,8 @@ impl<'a> NameAllocator<'a> {
         self.reserved.insert(name.to_owned());
     }
 
-    /// Reserves and returns the first unused name among `table_columns_label`, `…_label1`,
-    /// `…_label2`, …
+    /// Generates and reserves an unused relation name of the form `<table>_<columns>_<label>`, such
+    /// as `t_a_key`. If that name is taken, appends the lowest number that makes it unique.
     pub fn choose(&mut self, table: &str, columns: &str, label: &str) -> String {
         let name = choose_name(table, columns, label, |name| self.is_free(name));
         self.reserved.insert(name.clone());
@@ -53,8 +53,8 @@ impl<'a> NameAllocator<'a> {
     }
 }
 
-/// Returns the first name among `table_columns_label`, `…_label1`, `…_label2`, … that satisfies
-/// `is_free`.
+/// Generates a name of the form `<table>_<columns>_<label>`, such as `t_a_key`. If `is_free`
+/// rejects that name, appends the lowest number that it accepts.
 pub(super) fn choose_name(
     table: &str,
     columns: &str,

@@ -103,8 +103,9 @@ impl Namespaces {
 }
 
 impl Resolver<'_> {
-    /// Returns a new schema for a session's first temporary table or view. Returns `None` if `name`
-    /// is not a temporary schema or already exists.
+    /// Returns the definition of the temporary schema `name`, which is created along with a
+    /// session's first temporary table or view. Returns `None` if `name` lacks the `pg_temp_`
+    /// prefix or the schema already exists.
     pub(super) fn new_temporary_schema(&mut self, name: &str, owner: UserId) -> Option<Namespace> {
         let is_missing = self.catalog.namespaces.get(name).is_none();
         (is_missing && name.starts_with(TEMPORARY_PREFIX)).then(|| {
@@ -132,7 +133,8 @@ impl Resolver<'_> {
         Ok(Some(SchemaOp::PutNamespace(Namespace { id, name: name.into(), owner })))
     }
 
-    /// Resolves `ALTER SCHEMA`. A rename also updates the schema's tables and types, because their
+    /// Returns the schema change that implements `ALTER SCHEMA name`, or `None` if the statement
+    /// changes nothing. A rename also updates the schema's tables and types, because their
     /// definitions contain the schema name.
     pub(super) fn alter_namespace(
         &self,

@@ -33,9 +33,10 @@ use crate::roles::ADMIN;
 pub const DROPPED_PREFIX: &str = "pg_dropped_";
 
 impl Resolver<'_> {
-    /// Resolves a `DROP` by moving the objects to the pending-drop schema `schema`, from which
-    /// [`Resolver::undo_drop`] can restore them. Falls back to a permanent drop if they could not
-    /// be restored.
+    /// Returns the schema change for a `DROP` in a transaction block, or `None` if there is nothing
+    /// to drop. The change moves the objects to the holding schema `schema`, from which
+    /// [`Resolver::undo_drop`] can restore them on rollback. Falls back to a permanent drop if they
+    /// could not be restored.
     pub(super) fn defer_drop(
         &mut self,
         request: &DropRequest,
@@ -155,8 +156,9 @@ impl Resolver<'_> {
         Ok(SchemaOp::batch(restored.chain(others).collect()))
     }
 
-    /// Returns the views in a pending-drop schema that cannot be restored, because they have no
-    /// original schema or a dependency no longer exists.
+    /// Returns the views that a rollback cannot restore from `schema`, which holds the objects that
+    /// a transaction dropped. A view cannot be restored if a dependency no longer exists, or if
+    /// `has_origin` reports that it has no original schema to return to.
     fn unrestorable_views(
         &self,
         schema: &str,
@@ -182,7 +184,8 @@ impl Resolver<'_> {
         }
     }
 
-    /// Defers a column drop: drops the column's dependents and hides it under `hidden_name`. New
+    /// Implements `DROP COLUMN` in a transaction block: drops the objects that depend on `column`,
+    /// but only hides the column itself under `hidden_name`, so that a rollback can restore it. New
     /// rows have NULL in the column.
     pub(super) fn defer_drop_column(
         &mut self,
@@ -206,7 +209,9 @@ impl Resolver<'_> {
         Ok(())
     }
 
-    /// Restores the name and visibility of a pending-drop column.
+    /// Rolls back a `DROP COLUMN` that ran in a transaction block: makes the column hidden as
+    /// `hidden_name` visible again under its original name, `column`. Fails if that name is now
+    /// taken.
     pub(super) fn undo_drop_column(
         &self,
         table: &mut TableDef,

@@ -232,8 +232,8 @@ impl Resolver<'_> {
         Ok((primary_key, Distribution::Sharded { columns: distribution_key, tier }))
     }
 
-    /// Resolves the tier of a sharded table, using the default tier if `name` is `None`. Fails if
-    /// the tier does not exist or has no buckets.
+    /// Returns the name of the tier that will store a sharded table: `name`, or the default tier
+    /// for `None`. Fails if the tier does not exist or has no buckets.
     pub(super) fn tier(&self, name: Option<&str>) -> SqlResult<String> {
         let found = match name {
             Some(name) => self.tiers.get(name).ok_or_else(|| {
@@ -398,7 +398,8 @@ impl Resolver<'_> {
         Ok(SchemaOp::batch(ops))
     }
 
-    /// Adds a "…, skipping" notice for a statement that `IF [NOT] EXISTS` made a no-op.
+    /// Queues the client notice "`reason`, skipping" with the SQLSTATE `state`, for a statement
+    /// that `IF [NOT] EXISTS` made a no-op.
     pub(super) fn skip(&mut self, state: SqlState, reason: impl std::fmt::Display) {
         self.notices.push(SqlError::new(state, format!("{reason}, skipping")));
     }
@@ -428,16 +429,19 @@ impl Resolver<'_> {
         }
     }
 
-    /// Checks that the user may alter a table, and returns a copy of its definition with the new
-    /// version.
+    /// Returns an editable copy of the definition of the table `schema.name`, stamped with the
+    /// catalog version of this schema change. Fails if the table does not exist or the user may not
+    /// alter it.
     pub(super) fn table_to_alter(&self, schema: &str, name: &str) -> SqlResult<TableDef> {
         let table = self.table(schema, name)?;
         self.catalog.check(self.requester, Access::AlterTable(table))?;
         Ok(TableDef { version: self.version, ..TableDef::clone(table) })
     }
 
-    /// Returns the ID of the index `relation` and a copy of its table's definition with the new
-    /// version. Fails if `relation` is not an index or the user may not alter the table.
+    /// Prepares to alter the index that `relation` identifies. Returns an editable copy of its
+    /// table's definition, stamped with the catalog version of this schema change, and the index
+    /// ID. Fails if `relation` is not an index or the user may not alter the table. `name` is used
+    /// in error messages.
     pub(super) fn index(&self, name: &str, relation: Relation) -> SqlResult<(TableDef, IndexId)> {
         let Relation::Index(table, index) = relation else {
             let message = format!("\"{name}\" is not an index");
@@ -480,8 +484,9 @@ impl Resolver<'_> {
     }
 }
 
-/// Returns the position of the hidden column that stores an index expression. Reuses a matching
-/// column, or appends one to `new`, whose positions follow the table's columns.
+/// Returns the position of the hidden column that stores the values of an index expression. Reuses
+/// a matching column if there is one. Otherwise appends a column to `new`, the list of columns to
+/// be added after those of `table`.
 fn expression_column(
     table: &TableDef,
     new: &mut Vec<ColumnDef>,
@@ -502,8 +507,8 @@ fn expression_column(
     position as ColumnIndex
 }
 
-/// Joins an index's column names for its generated name. As in PostgreSQL, repeated names get a
-/// numeric suffix.
+/// Returns the column part of a generated index name, such as `a_b` in `t_a_b_idx`. As in
+/// PostgreSQL, repeated column names get a numeric suffix.
 fn index_columns_name(request: &CreateIndexRequest) -> String {
     let keys = request.columns.iter().map(|key| &key.column);
     deduplicate_names(keys.chain(&request.include).cloned()).join("_")

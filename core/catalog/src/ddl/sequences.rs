@@ -29,8 +29,9 @@ const COLUMNS: [(&str, SqlType); 4] = [
     ("_sequence", SqlType::Oid),
 ];
 
-/// Returns the default expression of a column that takes its values from a sequence. The expression
-/// refers to the sequence by OID.
+/// Returns the SQL text of a column default that takes the next value of `sequence`, which it
+/// refers to by OID. For an `identity` column, the expression requires no privilege on the
+/// sequence.
 pub fn nextval_default(sequence: TableId, identity: bool) -> String {
     // An identity column needs only the privilege to insert into its table, and none on the
     // sequence.
@@ -47,8 +48,8 @@ pub fn referenced_sequences(default: &str) -> impl Iterator<Item = TableId> {
 }
 
 impl Resolver<'_> {
-    /// Returns the changes that create the sequences of a new table's columns, and sets those
-    /// columns' defaults.
+    /// Returns the changes that create the sequences of a new table's `SERIAL` and identity
+    /// columns, and sets those columns' defaults. The sequence names are reserved in `names`.
     pub(super) fn column_sequences(
         &mut self,
         table: &mut TableDef,
@@ -63,8 +64,8 @@ impl Resolver<'_> {
         Ok(ops)
     }
 
-    /// Returns the definition of a new sequence owned by a column, and sets the column's default to
-    /// use it.
+    /// Returns the definition of a new sequence owned by a column of `table`, and sets the column's
+    /// default to use it. The sequence's name is reserved in `names`.
     pub(super) fn column_sequence(
         &mut self,
         table: &mut TableDef,

@@ -147,8 +147,8 @@ impl TableBuilder {
         self.values[usize::from(column)] = values;
     }
 
-    /// Schedules the valid foreign keys that contain `column` for validation against its new
-    /// values.
+    /// Schedules a recheck of the existing rows against the validated foreign keys that contain
+    /// `column`, for use when the statement changes that column's values.
     pub fn revalidate_foreign_keys(&mut self, column: ColumnIndex) {
         let keys = self.table.constraints.foreign_keys.iter();
         let affected = keys.filter(|key| key.is_validated && key.columns.contains(&column));
@@ -206,8 +206,8 @@ impl TableBuilder {
         self.table.indexes.iter().filter(is_cross_shard).map(|index| index.id).collect()
     }
 
-    /// Returns the schema change, possibly with several stages, that implements the accumulated
-    /// actions.
+    /// Returns the schema change, possibly with several stages, that installs the new table
+    /// definition and validates or rewrites the existing rows as needed.
     pub fn finish(mut self, resolver: &mut Resolver<'_>) -> SqlResult<SchemaOp> {
         if resolver.has_multiple_replicasets {
             self.global_validation.indexes = self.cross_shard_unique_indexes();

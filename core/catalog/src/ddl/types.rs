@@ -157,8 +157,9 @@ impl Resolver<'_> {
         Ok(Some(SchemaOp::PutType(def.into())))
     }
 
-    /// Inserts an enum label at the given position, or at the end for `None`. Fails with 0A000 if
-    /// no sort key is left between its neighbors.
+    /// Inserts the label `name` into an enum at `index`, or at the end for `None`. Labels are
+    /// ordered by fixed sort keys, so this fails with 0A000 if no unused key is left between the
+    /// two neighboring labels.
     fn add_label(&mut self, def: &mut EnumDef, name: &str, index: Option<usize>) -> SqlResult<()> {
         let index = index.unwrap_or(def.labels.len());
         let Some(sort_key) = def.position_for_insert(index) else {
@@ -277,8 +278,9 @@ impl Resolver<'_> {
         self.catalog.types.iter().find(is_over)
     }
 
-    /// Adds an enum label, before (`true`) or after (`false`) the label in `next_to`. Returns
-    /// `false` if the label exists and `if_not_exists` is set.
+    /// Implements `ALTER TYPE … ADD VALUE` by adding `label` to the enum `def`. `next_to` places it
+    /// before (`true`) or after (`false`) an existing label, and `None` places it last. Returns
+    /// whether the label was added, which is `false` if it exists and `if_not_exists` is set.
     fn add_value(
         &mut self,
         def: &mut TypeDef,
@@ -394,7 +396,8 @@ pub(super) fn with_altered_type(table: &TableDef, def: &TypeDef) -> Option<Table
     Some(table)
 }
 
-/// Rewrites an expression to use the current definition of an enum type.
+/// Returns `expr` with every reference to an altered enum type updated to `now`, the type's new
+/// definition.
 fn with_altered_enum(mut expr: Expr, now: EnumType) -> Expr {
     let refresh = |ty: &mut SqlType| match ty {
         SqlType::Enum(existing) | SqlType::EnumArray(existing)
@@ -419,8 +422,9 @@ fn with_altered_enum(mut expr: Expr, now: EnumType) -> Expr {
     expr
 }
 
-/// Rewrites the text of a default that is a constant of an altered type, because the type's name or
-/// the enum label may have changed.
+/// Returns the SQL `text` of a column default, updated for a change of the column's type from
+/// `before` to `now`. A constant such as `'label'::type` gets the new label and type name. Any
+/// other default is returned unchanged.
 fn renamed_default(text: String, before: SqlType, now: SqlType) -> String {
     if let (SqlType::Composite(before), SqlType::Composite(now)) = (before, now) {
         let literal = text.strip_suffix(before.info().sql_name).filter(|text| text.ends_with("::"));

@@ -70,8 +70,9 @@ impl Resolver<'_> {
         Ok(SchemaOp::batch(temp_schema.chain([SchemaOp::CreateTable(Arc::new(view))]).collect()))
     }
 
-    /// Resolves `CREATE MATERIALIZED VIEW`. The view is an ordinary table whose `kind` holds the
-    /// query.
+    /// Returns the schema change that implements `CREATE MATERIALIZED VIEW`: it creates `table` as
+    /// an ordinary table that also records the query of `view`. `is_populated` tells whether the
+    /// view starts out readable.
     pub(super) fn create_materialized_view(
         &mut self,
         table: &CreateTableRequest,
@@ -135,8 +136,9 @@ impl Resolver<'_> {
     }
 }
 
-/// Checks that `CREATE OR REPLACE VIEW` targets a view and keeps its existing columns. New columns
-/// may only be appended.
+/// Checks that `CREATE OR REPLACE VIEW` may replace the existing relation `planned` with a view
+/// that has `columns`. The relation must be a view, and new columns may only be appended to its
+/// existing ones.
 fn check_replaceable(planned: &TableDef, columns: &[ColumnDef]) -> SqlResult<()> {
     if planned.view().is_none() {
         let message = format!("\"{}\" is not a view", planned.name);

@@ -123,8 +123,9 @@ fn add_replicaset_alerts(view: &ClusterView<'_>, set: &Replicaset, alerts: &mut 
     }
 }
 
-/// Returns the alert text for an incomplete replica set: how many more instances must join before
-/// it receives buckets, and which failure domains its members already occupy.
+/// Returns the alert text for the replica set `name`, which needs `missing` more instances before
+/// it receives buckets. The text lists the failure domains of the `present` members, which new
+/// instances must avoid.
 fn incomplete_replicaset_text(name: &str, missing: usize, present: &[&Instance]) -> String {
     let instances = if missing == 1 { "instance" } else { "instances" };
     let domains = present.iter().flat_map(|instance| &instance.failure_domain.0);

@@ -190,8 +190,8 @@ fn seconds(us: u64) -> String {
     text.trim_end_matches('0').trim_end_matches('.').to_owned()
 }
 
-/// Appends a gauge in seconds with one sample per entry of `times`. `label_name` names the label
-/// that distinguishes the samples.
+/// Appends the Prometheus gauge `basalt_<name>` to `out`, with one sample in seconds per (label
+/// value, duration) pair in `times`. `label_name` names the label that distinguishes the samples.
 pub fn seconds_by_label<'a>(
     out: &mut String,
     name: &str,
@@ -206,7 +206,8 @@ pub fn seconds_by_label<'a>(
     }
 }
 
-/// Appends a latency histogram in seconds, with cumulative buckets.
+/// Appends `histogram` to `out` as the Prometheus histogram `basalt_<name>`, with cumulative
+/// buckets in seconds and the description `help`.
 pub fn histogram(out: &mut String, name: &str, help: &str, histogram: &Histogram) {
     header(out, name, help, "histogram");
     let bucket = format!("{name}_bucket");

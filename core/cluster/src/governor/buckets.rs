@@ -123,8 +123,9 @@ fn is_nearly_full(view: &GovernorView<'_>, set: GroupId) -> bool {
         .is_some_and(|status| status.memory.is_nearly_full())
 }
 
-/// Returns how many buckets to move out of `from` in one step, based on their average size and
-/// capped by `governor_buckets_at_once`.
+/// Returns how many buckets one rebalancing step should move out of the replica set `from`, which
+/// has `owned` buckets. The count targets [`STEP_BYTES`] at the average bucket size, and is between
+/// 1 and `governor_buckets_at_once`.
 fn step_buckets(view: &GovernorView<'_>, from: GroupId, owned: u32) -> u32 {
     let leader = view.groups.get(&from).and_then(|status| status.leader);
     let bytes =

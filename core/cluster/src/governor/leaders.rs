@@ -58,9 +58,9 @@ pub fn balance_leaders(view: &GovernorView<'_>, last: Option<&Step>) -> Option<S
     transfers.filter(|transfer| Some(&step(transfer)) != last).max().as_ref().map(step)
 }
 
-/// Returns whether a voter can become leader: it is Online, is not being expelled, has been
-/// reachable for a full `period` and has caught up, and its group has no membership change in
-/// progress.
+/// Returns whether leader balancing may transfer the leadership of `group` to the voter `id`. The
+/// instance must be Online, not being expelled, caught up, and reachable for at least `period`, and
+/// the group must have no membership change in progress.
 fn is_leader_candidate(
     view: &GovernorView<'_>,
     group: &ObservedGroup,

@@ -123,8 +123,8 @@ fn plan_group(
     }
 }
 
-/// Returns the next membership change toward `target`. The change is empty if none is needed or
-/// possible now.
+/// Returns the next change that brings a Raft group from its observed membership, `status`, closer
+/// to `target`. The change is empty if none is needed or possible now.
 fn choose_change(
     view: &GovernorView<'_>,
     status: &ObservedGroup,
@@ -154,7 +154,8 @@ fn choose_change(
     change
 }
 
-/// Returns whether the voter sets before and after the change both have a reachable quorum.
+/// Returns whether a membership change can commit in the Raft group that reported `status`. Joint
+/// consensus requires a reachable majority of both the old and the new voters.
 fn can_commit(view: &GovernorView<'_>, status: &ObservedGroup, change: &MembershipChange) -> bool {
     let after: BTreeSet<InstanceId> = status
         .voters

@@ -71,8 +71,9 @@ fn rejection(
     (*rejected == version).then(|| error.clone())
 }
 
-/// Returns the change to push to a shard: the pending change if the shard is at its base version,
-/// and otherwise the full schema. Returns `None` if the shard is up to date.
+/// Returns the schema change to send to the replica set that reported `status`, or `None` if it is
+/// up to date. A replica set at the version just before the pending change gets that change, and
+/// any other gets all committed table definitions.
 fn next_change(view: &GovernorView<'_>, status: &ObservedGroup) -> Option<SchemaChange> {
     let version = view.ring.catalog.schema_version;
     match &view.ring.ddl.pending {

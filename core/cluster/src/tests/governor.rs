@@ -296,7 +296,8 @@ impl ModelCluster {
     }
 }
 
-/// Runs a script and returns each command followed by its indented output.
+/// Runs a script against a model cluster with replication factor `factor`, and returns each command
+/// followed by its indented output.
 fn run(factor: u8, script: &str) -> String {
     let mut world = ModelCluster::new(factor);
     let mut out = String::new();
@@ -475,7 +476,8 @@ fn bucket_counts(world: &ModelCluster) -> Vec<(u64, usize)> {
     counts.into_iter().collect()
 }
 
-/// Rebalances until no steps remain, and returns the bucket count of each replica set.
+/// Runs the governor until rebalancing is complete, and returns (replica set ID, bucket count)
+/// pairs.
 fn rebalance(world: &mut ModelCluster) -> Vec<(u64, usize)> {
     world.move_buckets(true);
     for _ in 0..100 {

@@ -10,7 +10,8 @@ use crate::placement::{VoterCandidate, check_tiers, choose_ring_voters, voter_co
 use crate::topology::Instance;
 
 /// Runs a script of `join [tier=T] [domain=D] [name=N] [set=S]` and `expel NAME` commands, and
-/// returns one line of output per command.
+/// returns one line of output per command. The cluster has replication factor `factor` and starts
+/// with one instance in the failure domain `first_domain`.
 fn run(factor: u8, first_domain: &str, script: &str) -> String {
     let mut state = cluster(factor, first_domain);
     let mut out = String::new();
@@ -506,8 +507,8 @@ fn crossed_candidates() -> impl Strategy<Value = Vec<VoterCandidate>> {
     })
 }
 
-/// Returns the number of offline voters and of voter pairs that share a failure domain. Lower is
-/// better, compared in that order.
+/// Scores `set`, a choice of ring voters among `candidates`, as (offline voters, voter pairs that
+/// share a failure domain). Lower is better, compared in that order.
 fn cost(
     candidates: &[VoterCandidate],
     set: &std::collections::BTreeSet<InstanceId>,

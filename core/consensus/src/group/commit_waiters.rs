@@ -69,7 +69,9 @@ impl CommitWaiters {
         self.waiting.insert(at, PendingWaiter { index, term, waiter, deadline: Mono::NEVER });
     }
 
-    /// Releases the waiters up to `index` as committed. Only valid while this member is the leader.
+    /// Notifies and removes the waiters for the entries up to `index`, which the caller has seen
+    /// commit. Only valid while this member is the leader, because its entries may otherwise have
+    /// been overwritten.
     pub fn committed(&mut self, index: LogIndex) {
         while self.waiting.front().is_some_and(|first| first.index <= index) {
             let Some(first) = self.waiting.pop_front() else { break };

@@ -49,7 +49,8 @@ const LEASE_FRACTION: (u32, u32) = (8, 10);
 
 impl Lease {
     /// Extends the lease after a quorum acknowledged the read-index round sent at `sent_at` in
-    /// `term`. Does nothing if the lease was revoked in that term.
+    /// `term`. The lease then lasts for [`LEASE_FRACTION`] of `election_timeout` from `sent_at`.
+    /// Does nothing if the lease was revoked in that term.
     pub fn renew(&mut self, term: Term, sent_at: Mono, election_timeout: Duration) {
         if self.revoked_term == Some(term) || basalt_runtime::buggify!("lease: skip a renewal") {
             return;

@@ -123,8 +123,10 @@ const SILENT_TIMEOUTS: usize = 3;
 const LATE_TICKS: u64 = 3;
 
 impl Group {
-    /// Creates a member from its recovered log. `restarted` means that a previous incarnation may
-    /// have voted or responded to a leader, so the member refuses votes for one election timeout.
+    /// Creates instance `id`'s member of the Raft group `group` from its recovered log. `seed`
+    /// determines its randomized election timeouts. `restarted` means that a previous incarnation
+    /// may have voted or responded to a leader, so the member refuses votes for one election
+    /// timeout.
     pub fn new(
         group: GroupId,
         id: InstanceId,
@@ -254,7 +256,8 @@ impl Group {
         self.node.lost_entries()
     }
 
-    /// Returns whether the log may contain a membership change after `applied`. Leader only.
+    /// Returns whether the log may contain a membership change after the index `applied`, in which
+    /// case no other change may be proposed yet. Meaningful only on the leader.
     pub fn change_pending(&self, applied: LogIndex) -> bool {
         self.node.change_pending(applied)
     }
@@ -335,7 +338,8 @@ impl Group {
         self.node.ticks_to_event().map(|ticks| ticks as u64)
     }
 
-    /// Delivers `count` ticks to the Raft node and advances the tick clock by `passed` ticks.
+    /// Ticks the Raft node `count` times and marks `passed` tick intervals of elapsed time as
+    /// accounted for. The two differ when ticks are skipped, such as after a process pause.
     fn deliver_ticks(&mut self, count: u64, passed: u64) {
         self.ticked_until = Mono(self.ticked_until.0 + passed * self.times.tick.as_nanos() as u64);
         self.lease_gaps.add_ticks(count);
@@ -574,8 +578,8 @@ impl Group {
         self.node.compact(index);
     }
 
-    /// Discards applied entries from memory if the group has no other members. See
-    /// [`Node::discard_applied`].
+    /// Discards the log entries up to `applied` from memory if the group has no other member that
+    /// could need them. They remain in the WAL.
     pub fn discard_applied(&mut self, applied: LogIndex) {
         self.node.discard_applied(applied);
     }
@@ -613,7 +617,8 @@ impl Group {
         self.is_leader() && self.node.committed_in_term() && self.membership().voters.len() > 1
     }
 
-    /// Withholds the responses of `Ready` `number` until the WAL is durable up to `ticket`.
+    /// Withholds `messages`, the responses of the Raft `Ready` with this `number`, until
+    /// [`Group::durable`] reports that the WAL is synced up to the position `ticket`.
     pub fn hold(&mut self, number: u64, ticket: u64, messages: Vec<Message>) {
         if let Some(last) = self.held.back() {
             assert!(
@@ -1020,7 +1025,8 @@ mod tests {
     const SECOND: InstanceId = InstanceId(2);
     const THIRD: InstanceId = InstanceId(3);
 
-    /// Returns a three-member cluster and its leader. The third member believes it is a learner.
+    /// Returns a three-member cluster and its leader. The third member starts with a membership in
+    /// which it is a learner, whereas the other two count it as a voter.
     fn with_a_learner() -> (TestCluster, InstanceId) {
         let mut cluster = TestCluster::new(7);
         let voters = vec![FIRST, SECOND];

@@ -224,7 +224,8 @@ impl Log {
 pub struct RecoveredLog(Log);
 
 impl RecoveredLog {
-    /// Creates an empty log for a state machine that was restored from `snapshot`.
+    /// Starts an empty log that continues after `snapshot`, from which the state machine was
+    /// restored. `hard_state` holds the recovered term, vote and commit index.
     pub fn new(snapshot: SnapshotMeta, hard_state: HardState) -> RecoveredLog {
         RecoveredLog(Log::new(snapshot, hard_state))
     }
@@ -300,9 +301,10 @@ impl Storage for Log {
         Ok(self.last())
     }
 
-    /// Returns the newest snapshot, or `SnapshotTemporarilyUnavailable` if a newer one must be
-    /// taken first. A member rejects a snapshot whose membership does not include it, and cannot
-    /// catch up from a snapshot that ends before the log begins.
+    /// Returns the newest snapshot for sending to the member `to`, or
+    /// `SnapshotTemporarilyUnavailable` if a newer one must be taken first. The snapshot must reach
+    /// `request_index` and the start of the log, so that the member can catch up from it. Its
+    /// membership must include the member, which would otherwise reject it.
     fn snapshot(&self, request_index: u64, to: u64) -> raft::Result<eraftpb::Snapshot> {
         let is_member = self.snapshot.membership.contains(InstanceId(to));
         let index = self.snapshot.index.0;

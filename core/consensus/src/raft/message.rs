@@ -174,7 +174,8 @@ impl Message {
         Ok(Message(m))
     }
 
-    /// Decodes the entries that follow index `after`. Rejects gaps, on which raft-rs would panic.
+    /// Decodes the log entries of a message, whose indexes must be consecutive starting at
+    /// `after + 1`. Rejects gaps, on which raft-rs would panic.
     fn decode_entries(r: &mut Reader, after: u64) -> CodecResult<Vec<eraftpb::Entry>> {
         let mut next = after.checked_add(1);
         r.list(|r| {

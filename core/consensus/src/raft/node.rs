@@ -256,7 +256,8 @@ impl Node {
         self.raw.raft.commit_to_current_term()
     }
 
-    /// Returns whether the log may contain a membership change after `applied`. Leader only.
+    /// Returns whether the log may contain a membership change after the index `applied`, in which
+    /// case no other change may be proposed yet. Meaningful only on the leader.
     pub fn change_pending(&self, applied: LogIndex) -> bool {
         self.raw.raft.pending_conf_index > applied.0
     }
@@ -511,7 +512,9 @@ impl Node {
         Ok(self.last_index())
     }
 
-    /// Proposes a membership change. It always uses joint consensus with an automatic transition.
+    /// Proposes `changes` as one membership change and returns the index of its log entry. The
+    /// change always goes through a joint configuration, which the leader leaves automatically.
+    /// Panics if `changes` is empty.
     pub fn propose_change(&mut self, changes: &[MemberChange]) -> Result<LogIndex, ProposeError> {
         assert!(!changes.is_empty(), "an empty change means leaving a joint configuration");
         let mut change = ConfChangeV2::default();
@@ -521,8 +524,8 @@ impl Node {
         self.propose_conf(&change)
     }
 
-    /// Proposes leaving a joint configuration whose automatic transition was lost in a leader
-    /// change.
+    /// Proposes leaving the current joint configuration and returns the index of the log entry.
+    /// This is needed when the automatic transition was lost in a leader change.
     pub fn leave_joint(&mut self) -> Result<LogIndex, ProposeError> {
         self.propose_conf(&ConfChangeV2::default())
     }
@@ -739,7 +742,8 @@ mod tests {
         1 append 2/1 commit 9 -> last 4 committed 2
     ";
 
-    /// Returns a follower whose log is compacted up to the given (index, term).
+    /// Returns a follower whose log is compacted up to the given (index, term), followed by three
+    /// entries of term 2, of which the first is committed.
     fn follower(compacted: (u64, u64)) -> Node {
         let membership =
             Membership { voters: [1, 2, 3].map(InstanceId).to_vec(), ..Membership::default() };

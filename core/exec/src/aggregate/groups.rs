@@ -90,7 +90,9 @@ pub struct AggregateState {
     reserved_bytes: usize,
 }
 
-/// Creates a group and reserves memory for it. Fails with 53200 if the limit is exceeded.
+/// Creates an empty group in the grouping set at index `set` and reserves memory for it. `key` is
+/// the encoded group key and `values` are the GROUP BY values. Fails with 53200 if the memory limit
+/// is exceeded.
 pub fn allocate_group(
     plan: &HashAggregate,
     set: usize,
@@ -141,7 +143,8 @@ impl AggregateState {
         Ok(())
     }
 
-    /// Adds an input row, applying FILTER and DISTINCT. `args` is a reusable scratch buffer.
+    /// Evaluates the arguments of the aggregate `call` over an input `row` and accumulates them,
+    /// unless FILTER or DISTINCT excludes the row. `args` is a reusable scratch buffer.
     fn add(
         &mut self,
         call: &AggregateCall,
@@ -175,8 +178,9 @@ impl AggregateState {
         self.accumulate(call, args, keys, context)
     }
 
-    /// Accumulates arguments that passed FILTER and DISTINCT. An ordered aggregate buffers them
-    /// with their sort `keys` instead.
+    /// Feeds one row's `args`, which have passed FILTER and DISTINCT, to the accumulator. An
+    /// aggregate with ORDER BY instead buffers them with their sort `keys`, to be sorted once the
+    /// group is complete.
     fn accumulate(
         &mut self,
         call: &AggregateCall,
@@ -197,7 +201,8 @@ impl AggregateState {
         Ok(())
     }
 
-    /// Accumulates the distinct arguments that were spilled and deduplicated on disk.
+    /// Feeds the accumulator the arguments of a DISTINCT aggregate that were spilled to disk for
+    /// deduplication. Ready once all of them have been accumulated.
     fn poll_spilled(
         &mut self,
         call: &AggregateCall,
@@ -287,8 +292,9 @@ impl Group {
         Ok(Box::new(std::iter::once(head).chain(rest.into_iter().flatten())))
     }
 
-    /// Restores a spilled group from its first chunk, `head`, whose tag has been removed, and
-    /// reserves memory for it.
+    /// Restores a spilled group's key values and accumulator states from `head`, the first row
+    /// written for it, without its trailing tag. `set` is the index of the group's grouping set and
+    /// `key` is its encoded key. Reserves memory for the group.
     pub fn from_head(
         plan: &HashAggregate,
         set: usize,
@@ -338,7 +344,8 @@ impl Group {
         Ok(())
     }
 
-    /// Spills the DISTINCT sets under memory pressure. Ready when the group can accept more rows.
+    /// Lets the group's DISTINCT aggregates spill their sets of seen values to disk under memory
+    /// pressure. Ready when the group can accept more rows.
     pub fn poll_ready(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<()>> {
         for seen in self.states.iter_mut().filter_map(|state| state.seen.as_mut()) {
             ready!(seen.poll_ready(context))?;

@@ -110,7 +110,8 @@ fn has_key(plan: &HashAggregate, set: usize, key: usize) -> bool {
     plan.sets.as_ref().is_none_or(|sets| sets[set].contains(&key))
 }
 
-/// Returns the prefix of the encoded group keys of grouping set `set`.
+/// Returns the bytes that start every encoded group key of the grouping set at index `set`, and so
+/// keep the groups of different sets apart. The prefix is empty without GROUPING SETS.
 fn set_prefix(plan: &HashAggregate, set: usize) -> Vec<u8> {
     match &plan.sets {
         None => Vec::new(),
@@ -181,8 +182,8 @@ impl GroupBuilder {
         Poll::Ready(Ok(()))
     }
 
-    /// Runs `poll` on the single group of an aggregation without keys, and records the change in
-    /// its reserved memory.
+    /// Calls `poll` on the only group of an aggregation without GROUP BY and returns its result.
+    /// Memory that the call reserves or releases is counted in `self.bytes`.
     fn poll_group(
         &mut self,
         context: &ExecContext<'_>,

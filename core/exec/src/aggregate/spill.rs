@@ -235,8 +235,9 @@ impl GroupMerger {
         }
     }
 
-    /// Adds a sorted input row or group chunk to the current group, starting a group if there is
-    /// none.
+    /// Adds one row from the external sort to the group being aggregated, starting a group if there
+    /// is none. `keys` holds the encoded group key, and `values` is either a spilled input row or a
+    /// piece of an evicted group's state.
     fn add(
         &mut self,
         plan: &HashAggregate,
@@ -279,7 +280,8 @@ impl GroupMerger {
 }
 
 impl CurrentGroup {
-    /// Runs `poll` on the group and records the change in its reserved memory.
+    /// Calls `poll` on the group and returns its result. Memory that the call reserves or releases
+    /// is counted in `self.bytes`.
     fn poll<T>(&mut self, context: &ExecContext<'_>, poll: impl FnOnce(&mut Group) -> T) -> T {
         context.memory.track(&mut self.bytes, || poll(&mut self.group))
     }

@@ -95,7 +95,8 @@ impl BatchValues {
         Ok(())
     }
 
-    /// Returns the group id of each row, creating groups for new keys.
+    /// Returns the id in `groups` of the group that each row of the batch belongs to, creating
+    /// groups for new keys.
     fn find_groups(
         &self,
         plan: &HashAggregate,
@@ -148,8 +149,9 @@ impl<'a> GroupedRows<'a> {
         GroupedRows { groups, group_count, arguments, filter_mask, selected }
     }
 
-    /// Folds the value of each selected row into the state of its group, and returns the states by
-    /// group id. Every state begins as `start`.
+    /// Folds `values`, one per row, into one state per group, and returns the states indexed by
+    /// group id. Every state begins as `start`, and `change` combines it with the next value. Rows
+    /// excluded by FILTER or by a NULL argument are skipped.
     fn fold<S: Copy, T>(
         &self,
         start: S,
@@ -249,8 +251,9 @@ fn sums(aggregate: &Aggregate, rows: &GroupedRows<'_>) -> Option<(Vec<i128>, u16
     }
 }
 
-/// Returns the index of the row with the minimum or maximum value in each group, or [`NO_ROW`] for
-/// a group without values. Returns `None` if the values are not numbers.
+/// Returns, for each group, the index of the row with the maximum value if `extreme` is `Greater`,
+/// or the minimum if it is `Less`. A group without values gets [`NO_ROW`]. Returns `None` if the
+/// values are not numbers.
 fn extremes(extreme: Ordering, values: &Vector, rows: &GroupedRows<'_>) -> Option<Vec<u32>> {
     fn of<T>(values: &[T], rows: &GroupedRows<'_>, replaces: impl Fn(&T, &T) -> bool) -> Vec<u32> {
         rows.fold(NO_ROW, (0..).zip(values), |best, (row, value)| {
@@ -273,8 +276,9 @@ fn extremes(extreme: Ordering, values: &Vector, rows: &GroupedRows<'_>) -> Optio
     }
 }
 
-/// Adds floats to the group sums in row order. Returns false, having changed nothing, if a sum is
-/// not finite, because the row-at-a-time path must then decide whether to report an overflow.
+/// Adds `floats`, one per row and in row order, to each group's sum for the aggregate call at index
+/// `at`. Returns false, having changed nothing, if a sum is not finite, because the row-at-a-time
+/// path must then decide whether to report an overflow.
 fn add_floats(
     at: usize,
     floats: &[f64],
@@ -297,8 +301,9 @@ fn add_floats(
     Ok(true)
 }
 
-/// Adds each row's value directly to its group's sum, without building a `Datum`. Returns false,
-/// having changed nothing, if the values are neither integers nor fixed-scale decimals.
+/// Adds each row's value directly to its group's sum for the aggregate call at index `at`, without
+/// building a `Datum`. Returns false, having changed nothing, if the values are neither integers
+/// nor fixed-scale decimals.
 fn add_to_sums(
     aggregate: &Aggregate,
     at: usize,
@@ -322,7 +327,8 @@ fn add_to_sums(
     Ok(true)
 }
 
-/// Feeds the rows to their accumulators one at a time. This works for every aggregate.
+/// Feeds each row to its group's accumulator for the aggregate call at index `at`, one row at a
+/// time. This is the fallback that works for every aggregate function.
 fn add_per_row(
     at: usize,
     rows: &GroupedRows<'_>,

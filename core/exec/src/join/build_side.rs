@@ -175,7 +175,8 @@ impl BuildTable {
         Ok(())
     }
 
-    /// Links up to `count` more rows into their chains. Returns false when all rows are linked.
+    /// Inserts up to `count` more build rows into their hash chains, so that the table can be built
+    /// over several time slices. Returns false once all rows are inserted.
     pub fn link(&mut self, count: usize) -> bool {
         // Prepend rows from last to first, so that each chain ends up in input order.
         let end = self.linked;
@@ -193,7 +194,8 @@ impl BuildTable {
         self.linked > 0
     }
 
-    /// Starts probing the table with the join keys of a left batch.
+    /// Looks up the hash chain of each row of a left batch, whose join key columns are `keys`.
+    /// Returns the cursor from which [`BuildTable::next_pairs`] produces the matches.
     pub fn probe(&self, keys: &[Rc<Vector>]) -> SqlResult<Probe> {
         let (keys, has_key) = match &self.key_ids {
             None => integer_keys(keys)?,
@@ -275,7 +277,8 @@ fn integer_keys(keys: &[Rc<Vector>]) -> SqlResult<(Vec<i64>, Vec<bool>)> {
     Ok((values.clone(), (0..values.len()).map(|row| !key.is_null(row)).collect()))
 }
 
-/// Encodes each row's key. A key that contains a NULL is left empty.
+/// Encodes the join key columns `keys` into one byte string per row. A row with a NULL in any
+/// column gets an empty string, which matches nothing.
 fn key_bytes(keys: &[Rc<Vector>]) -> SqlResult<KeyBatch> {
     let count = keys.first().map_or(0, |key| key.len());
     let (mut all, mut bytes) = (KeyBatch::default(), Vec::new());

@@ -183,8 +183,9 @@ impl<'p> JoinMatcher<'p> {
             && self.ready_bytes < BATCH_BYTES
     }
 
-    /// Returns the next batch of joined rows, or `None` at the end. An error in `joined` is
-    /// deferred until the preceding rows have been returned.
+    /// Returns the next batch of buffered output rows, or `None` at the end. `joined` is the result
+    /// of the join step that produced them. If it is an error, the error is raised only after the
+    /// buffered rows have been returned.
     pub fn take_batch(&mut self, joined: SqlResult<()>) -> SqlResult<Option<Vec<Row>>> {
         if let Err(error) = joined {
             self.deferred_error.defer(error, self.ready.len())?;
@@ -204,7 +205,8 @@ pub fn add_unmatched(left_width: usize, right: &Row, ready: &mut VecDeque<Row>) 
     ready.push_back(row);
 }
 
-/// Encodes the join key of `row` into `key`. Returns false if any key column is NULL.
+/// Evaluates the join key expressions `exprs` over `row` and replaces the contents of `key` with
+/// their encoding. Returns false if any value is NULL, in which case the row matches nothing.
 pub fn join_key(
     exprs: &[Expr],
     row: &Row,

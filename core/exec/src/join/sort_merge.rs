@@ -61,7 +61,8 @@ impl<'p> SortMergeJoin<'p> {
         }
     }
 
-    /// Adds a left or right row to the sort.
+    /// Adds `row` to the external sort that orders both inputs by join key. `is_left` tells which
+    /// input the row came from.
     pub fn add(&mut self, is_left: bool, row: Row, context: &ExecContext<'_>) -> SqlResult<()> {
         let exprs = if is_left { &self.plan.left_keys } else { &self.plan.right_keys };
         let has_key = join_key(exprs, &row, &mut self.key_buffer, context)?;
@@ -73,7 +74,8 @@ impl<'p> SortMergeJoin<'p> {
         self.sorter.add(keys, row, context.memory)
     }
 
-    /// Drains `rows` into the sort. Ready when `rows` is empty and more can be added.
+    /// Moves `rows`, which come from the left input if `is_left` is set and otherwise from the
+    /// right, into the external sort by join key. Ready when `rows` is empty and more can be added.
     pub fn poll_add(
         &mut self,
         is_left: bool,

@@ -169,7 +169,9 @@ impl<'p> VectorizedHashJoin<'p> {
         [self.left.types(), self.right.types()].concat()
     }
 
-    /// Like [`BatchInput::next_with`], projecting the joined rows to `columns`.
+    /// Joins the next batch of rows, projects it to `columns` and returns the result of `consume`
+    /// on it, or `None` at the end. Returns plain rows instead if vectorized evaluation fails or
+    /// the join has fallen back to sort-merge.
     pub fn next_with<T>(
         &mut self,
         columns: &[ColumnIndex],
@@ -284,7 +286,9 @@ impl<'p> VectorizedHashJoin<'p> {
         self.fallback.as_ref().map_or(0, |fallback| fallback.join.disk_bytes())
     }
 
-    /// Returns the next pairs of rows with equal keys, or `None` at the end.
+    /// Probes the hash table with the left input and returns the next (left, right) indexes of rows
+    /// with equal join keys, or `None` at the end. A left join also pairs each unmatched left row
+    /// with `NO_ROW`.
     fn next_pairs(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<RowPairs>>> {
         let keeps_left = self.plan.kind == JoinKind::Left;
         loop {
@@ -318,8 +322,9 @@ impl<'p> VectorizedHashJoin<'p> {
         Batch::joined(JoinedRows { left, right, pairs })
     }
 
-    /// Applies the join filter to the matched row pairs of a batch that fell back to row-at-a-time
-    /// processing, and builds their output rows, until the time slice runs out.
+    /// Returns the next joined rows, projected to `columns`, of a batch that fell back to
+    /// row-at-a-time processing. Applies the join filter to the pending row pairs until none remain
+    /// or the time slice runs out.
     fn process_pairs(
         &mut self,
         columns: &[ColumnIndex],

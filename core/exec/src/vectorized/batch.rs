@@ -170,7 +170,8 @@ impl<'a> Batch<'a> {
         Ok(rows)
     }
 
-    /// Returns the values of column `number`, decoding them on first use.
+    /// Returns the values of the 0-based column `number`, whose type is `ty`, for all rows of the
+    /// batch. The values are decoded on first use and then cached.
     pub fn column(&self, number: usize, ty: SqlType) -> SqlResult<Rc<Vector>> {
         let column = self.column_position(number);
         if let Some(decoded) = self.decoded.borrow().get(&column) {
@@ -212,7 +213,8 @@ impl<'a> Batch<'a> {
 }
 
 impl JoinedRows<'_> {
-    /// Returns the source vector of a joined column and each pair's row index into it.
+    /// Returns the input vector, from the left or right side of the join, that supplies the output
+    /// `column`, together with the index into that vector for each output row.
     fn side(&self, column: usize) -> SqlResult<(&Vector, &[u32])> {
         if let Some(values) = self.left.get(column) {
             return Ok((values, &self.pairs.0));

@@ -115,7 +115,9 @@ fn eval_vectorized(
     Ok(whole.map(Rc::new))
 }
 
-/// Evaluates AND (`decisive` is false) or OR (`decisive` is true) with three-valued logic.
+/// Evaluates the AND (`decisive` is false) or OR (`decisive` is true) of `operands` for each row of
+/// `batch`, with three-valued logic. Returns `None` if an operand is not a plain boolean vector, in
+/// which case evaluation must proceed row by row.
 fn eval_and_or(
     operands: &[Expr],
     decisive: bool,
@@ -251,12 +253,14 @@ fn eval_arithmetic(
     Some(Vector::new(ty, values, either_null(left, right)))
 }
 
-/// Like `Iterator::all`, but branch-free, for predicates that almost always hold.
+/// Returns whether `holds` is true for all `values`. There is no early exit, which avoids a branch
+/// per value for predicates that almost always hold.
 fn all<T>(values: &[T], holds: impl Fn(&T) -> bool) -> bool {
     values.iter().fold(true, |all, value| all & holds(value))
 }
 
-/// Applies an overflowing operation elementwise. Returns `None` if any element overflows.
+/// Applies the operation `of`, which returns a result and an overflow flag, to each pair of
+/// elements of `a` and `b`. Returns the results, or `None` if any of them overflows.
 fn checked<T: Copy>(a: &[T], b: &[T], of: impl Fn(T, T) -> (T, bool)) -> Option<Vec<T>> {
     let mut any_overflows = false;
     let values = a.iter().zip(b).map(|(a, b)| {
@@ -268,8 +272,9 @@ fn checked<T: Copy>(a: &[T], b: &[T], of: impl Fn(T, T) -> (T, bool)) -> Option<
     (!any_overflows).then_some(values)
 }
 
-/// Applies decimal arithmetic with the scale rules of `Numeric`: a sum or difference has the larger
-/// scale, and a product has the sum of the scales. Returns `None` on overflow.
+/// Applies `operation` elementwise to two columns of unscaled decimal values: `a` with the scale
+/// `scale`, and `b` with the scale `other`. A sum or difference has the larger scale, and a product
+/// has the sum of the scales. Returns `None` on overflow.
 fn decimal(
     operation: Arithmetic,
     a: &[i128],
@@ -277,7 +282,8 @@ fn decimal(
     b: &[i128],
     other: u16,
 ) -> Option<Values> {
-    /// Larger scales are left to the row-at-a-time path.
+    /// The maximum scale of a vectorized product. Products with a larger scale are computed row by
+    /// row.
     const SCALE_MAX: u16 = 1_000;
     if operation == Arithmetic::Multiply {
         let scale = scale.checked_add(other).filter(|scale| *scale <= SCALE_MAX)?;
@@ -325,8 +331,8 @@ fn fits_decimal(digits: &i128) -> bool {
     digits.unsigned_abs() < DIGITS_LIMIT
 }
 
-/// Returns the factors that convert values of scales `a` and `b` to the larger scale, and that
-/// scale.
+/// Returns the powers of ten that convert decimals of scale `a` and of scale `b` to the larger of
+/// the two scales, followed by that scale. Returns `None` if a factor overflows.
 fn scale_factors(a: u16, b: u16) -> Option<(i128, i128, u16)> {
     let scale = a.max(b);
     let factor = |own: u16| 10i128.checked_pow(u32::from(scale - own));

@@ -373,13 +373,15 @@ pub fn filter_values<T: Copy>(values: &[T], keep: &[bool]) -> Vec<T> {
     retained
 }
 
-/// Returns the string at index `row` of a [`Values::Texts`].
+/// Returns the string at index `row` of a string column, where `text` is the concatenation of all
+/// strings and `ends` holds the end offset of each.
 pub fn text_at<'a>(text: &'a str, ends: &[usize], row: usize) -> &'a str {
     let start = row.checked_sub(1).map_or(0, |before| ends[before]);
     &text[start..ends[row]]
 }
 
-/// Converts a fixed-width value to an array. The empty slice of a NULL yields zeros.
+/// Copies the `bytes` of an encoded fixed-width value into an `N`-byte array. The empty slice of a
+/// NULL yields zeros.
 fn fixed<const N: usize>(bytes: &[u8]) -> [u8; N] {
     bytes.try_into().unwrap_or([0; N])
 }
@@ -444,8 +446,8 @@ fn texts(source: EncodedColumn<'_>) -> SqlResult<(Values, Vec<bool>)> {
     Ok((Values::Texts { text, ends }, nulls))
 }
 
-/// Decodes a numeric column as [`Values::Decimals`]. Returns `None` unless all values have the same
-/// scale and their digits fit in 64 bits.
+/// Decodes a `numeric` column into unscaled integers with a common scale, and returns them with the
+/// null mask. Returns `None` unless all values have the same scale and their digits fit in 64 bits.
 fn numerics(source: EncodedColumn<'_>) -> SqlResult<Option<(Values, Vec<bool>)>> {
     let (mut common, mut is_uniform) = (None, true);
     let (digits, nulls) = read(source, |bytes| {

@@ -111,13 +111,15 @@ impl FrameRows {
 }
 
 impl Partition {
-    /// Returns the row indexes of a peer group.
+    /// Returns the range of partition row indexes in the 0-based peer `group`, a run of rows with
+    /// equal ORDER BY keys. The range is empty if the group is past the end.
     pub fn group(&self, group: usize) -> Range<usize> {
         let bound = |group: usize| self.groups.get(group).copied().unwrap_or(self.rows.len());
         bound(group)..bound(group.saturating_add(1))
     }
 
-    /// Returns the position of the row after `position`.
+    /// Returns the row index and peer group index of the row that follows `position` in the
+    /// partition.
     pub fn next_position(&self, position: WindowPosition) -> WindowPosition {
         let row = position.row + 1;
         let is_peer = self.group(position.group).contains(&row);
@@ -208,7 +210,8 @@ struct RangeSearch<'a> {
 }
 
 impl RangeSearch<'_> {
-    /// Returns the index at which the frame starts, or the exclusive end if `is_end`. If the
+    /// Returns the partition row index at which a RANGE frame with the bound `offset`
+    /// (`n PRECEDING` or `n FOLLOWING`) starts, or its exclusive end if `is_end` is set. If the
     /// current row's sort key is NULL, the bound is that of its peer group.
     fn find_bound(&self, offset: &FrameOffset, is_end: bool) -> SqlResult<usize> {
         let ([key], Some(limit)) = (self.order, &offset.limit) else {

@@ -123,7 +123,8 @@ impl<'p> WindowExec<'p> {
         }
     }
 
-    /// Computes every call for all rows of the partition.
+    /// Evaluates every window function for all rows of the buffered partition. Returns `Pending` if
+    /// the time slice runs out, and resumes from the same row when called again.
     fn compute(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<()>> {
         let windows = self.windows;
         let progress = self.progress.get_or_insert_default();
@@ -253,7 +254,8 @@ impl CallContext<'_> {
         })
     }
 
-    /// Evaluates the 1-based integer `argument` at `row`. Returns `None` for NULL.
+    /// Evaluates an integer argument of the window function for the partition row at index `row`.
+    /// `argument` is the argument's position, counting from 1. Returns `None` for NULL.
     fn integer(
         &self,
         argument: usize,
@@ -269,7 +271,8 @@ impl CallContext<'_> {
         }
     }
 
-    /// Evaluates the first argument at `row`, or returns NULL if there is no row.
+    /// Evaluates the window function's first argument for the partition row at index `row`. Returns
+    /// NULL if `row` is `None`.
     fn value_at(&self, row: Option<usize>, context: &ExecContext<'_>) -> SqlResult<Datum> {
         match row {
             Some(row) => self.call.args[0].eval(&self.partition.rows[row], &context.eval),

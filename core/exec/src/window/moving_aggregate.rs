@@ -41,8 +41,9 @@ impl MovingAggregate {
         }
     }
 
-    /// Returns the aggregate over the rows of `frame`, reusing the previous frame's state where
-    /// possible.
+    /// Returns the value of the window aggregate `call` over `frame`, which selects from the
+    /// partition's `rows`. The previous frame's state is reused where possible. Returns `Pending`
+    /// if the time slice runs out.
     pub fn value(
         &mut self,
         call: &WindowCall,
@@ -80,8 +81,9 @@ impl MovingAggregate {
         Poll::Ready(Ok(value))
     }
 
-    /// Moves to a new frame by removing the rows that left it. Returns false if the state cannot be
-    /// reused or recomputing is cheaper.
+    /// Advances the aggregate to the start of the new `frame` by removing the partition `rows` that
+    /// have left the frame from its accumulator. Returns false if the caller must recompute the
+    /// aggregate instead, because the state cannot be reused or recomputing is cheaper.
     fn slide_to(
         &mut self,
         call: &WindowCall,

@@ -164,7 +164,8 @@ pub(super) static ROWS: &[Function] = &[
         .non_strict(),
 ];
 
-/// Returns the array being assigned to, treating NULL as an empty array.
+/// Returns the first argument as the array to be modified by a subscripted assignment. NULL counts
+/// as an empty array.
 fn assignment_target(args: &[Datum]) -> SqlResult<Array> {
     if args[0].is_null() { Ok(Array::from([])) } else { array(args, 0).cloned() }
 }
@@ -257,7 +258,8 @@ fn width_bucket(args: &[Datum]) -> SqlResult<Datum> {
     count(bounds.partition_point(is_reached))
 }
 
-/// Prepends or appends one element to a one-dimensional array. A NULL array counts as empty.
+/// Returns the one-dimensional array `list` with `element` appended, or prepended if `in_front` is
+/// set. A NULL array counts as empty.
 fn push_element(list: &Datum, element: &Datum, in_front: bool) -> SqlResult<Datum> {
     let list: &[Datum] = match list {
         Datum::Array(list) if list.is_multidimensional() => {
@@ -300,7 +302,8 @@ fn one_dimensional_elements<'a>(args: &'a [Datum], operation: &str) -> SqlResult
     Ok(array)
 }
 
-/// Returns the subscripts at which the first argument contains the second.
+/// Returns the 1-based subscripts at which the array `args[0]` holds the value `args[1]`. NULL
+/// matches NULL.
 fn matching_subscripts(args: &[Datum]) -> SqlResult<impl Iterator<Item = SqlResult<Datum>>> {
     let all = one_dimensional_elements(args, "searching for elements in")?;
     let found = all.iter().enumerate().filter(|(_, one)| is_not_distinct(one, &args[1]));
@@ -420,8 +423,8 @@ fn subscripts(args: &[Datum], _: &EvalContext) -> SqlResult<Datum> {
     Ok(Datum::Array(numbers.into()))
 }
 
-/// Returns the length of the dimension given by the second argument, or `None` if it does not
-/// exist.
+/// Returns the length of the array `args[0]` in dimension `args[1]`, counting from 1, or `None` if
+/// there is no such dimension.
 fn dimension_length(args: &[Datum]) -> SqlResult<Option<usize>> {
     let dimension = usize::try_from(integer(args, 1)? - 1).ok();
     let lengths = array(args, 0)?.lengths();

@@ -94,7 +94,7 @@ fn digest<D: Digest>(bytes: &[u8]) -> Datum {
     Datum::Bytea(D::digest(bytes).to_vec().into())
 }
 
-/// Converts index `at` to an offset. Fails with 2202E unless it is in `0..length`.
+/// Returns the 0-based index `at` as a `usize`. Fails with 2202E unless it is in `0..length`.
 fn checked_index(at: i64, length: usize) -> SqlResult<usize> {
     usize::try_from(at).ok().filter(|at| *at < length).ok_or_else(|| {
         let message = format!("index {at} out of valid range, 0..{}", length as i64 - 1);

@@ -60,7 +60,8 @@ impl<'a> FormatArgs<'a> {
     }
 }
 
-/// Parses the format specifier after a `%` and appends the formatted argument to `result`.
+/// Parses one specifier of `format()` from `rest`, the format string after a `%`. Takes the
+/// referenced arguments from `values` and appends the formatted text to `result`.
 fn format_specifier(
     rest: &mut Peekable<Chars<'_>>,
     values: &mut FormatArgs<'_>,
@@ -136,8 +137,8 @@ fn numbered_from_one(position: Option<usize>) -> SqlResult<usize> {
     })
 }
 
-/// Parses a width given as an argument. NULL means 0, and a negative width means left
-/// justification.
+/// Parses the text of a `format()` argument that supplies a `*` field width. `None` (NULL) means 0,
+/// and a negative width means left justification. Fails with 22P02 if the text is not an integer.
 fn parse_width(value: Option<&str>) -> SqlResult<i64> {
     let Some(value) = value else { return Ok(0) };
     value.parse::<i32>().map(i64::from).map_err(|_| {

@@ -266,13 +266,14 @@ fn lcm<W: SqlInteger>(args: &[Datum]) -> SqlResult<Datum> {
     to_integer_datum::<W>(i64::try_from(multiple).ok())
 }
 
-/// Returns the shift count. Large counts are later masked to the operand's width, matching the
-/// hardware behavior that PostgreSQL exposes.
+/// Returns the second argument as the bit count of a shift operator. Large counts are later masked
+/// to the operand's width, matching the hardware behavior that PostgreSQL exposes.
 fn shift_count(args: &[Datum]) -> SqlResult<u32> {
     Ok(integer(args, 1)? as u32)
 }
 
-/// Shifts a `smallint` in 32 bits, following C's integer promotion, and truncates the result.
+/// Applies the shift `op` to the `smallint` `args[0]` with the bit count `args[1]`. The shift is
+/// done in 32 bits, following C's integer promotion, and the result is truncated to 16 bits.
 fn shift2(args: &[Datum], op: fn(i32, u32) -> i32) -> SqlResult<Datum> {
     Ok(Datum::Int2(op(integer(args, 0)? as i32, shift_count(args)?) as i16))
 }
@@ -285,7 +286,8 @@ fn shift8(args: &[Datum], op: fn(i64, u32) -> i64) -> SqlResult<Datum> {
     Ok(Datum::Int8(op(integer(args, 0)?, shift_count(args)?)))
 }
 
-/// Fails on division by zero, except that NaN divided by zero is NaN.
+/// Fails with a division-by-zero error if the floating-point divisor `args[1]` is zero, unless the
+/// dividend `args[0]` is NaN.
 fn check_divisor(args: &[Datum]) -> SqlResult<()> {
     if float(args, 1)? == 0.0 && !float(args, 0)?.is_nan() {
         return Err(division_by_zero());

@@ -158,8 +158,8 @@ fn construct_range(subtype: SqlType, args: &[Datum]) -> SqlResult<Datum> {
     Ok(range_datum(subtype, &Range::new(subtype, lower, upper)?))
 }
 
-/// Returns the bound value that `select` picks from the lower and upper bounds, or NULL if the
-/// range is empty or unbounded on that side.
+/// Returns the value that `select` picks from the lower and upper bounds of the range `args[0]`,
+/// whose element type is `subtype`. Returns NULL if the range is empty or unbounded on that side.
 fn bound(
     subtype: SqlType,
     args: &[Datum],
@@ -169,7 +169,8 @@ fn bound(
     Ok(bounds.and_then(|bounds| select((bounds.lower, bounds.upper))).unwrap_or(Datum::Null))
 }
 
-/// Applies `predicate` to the lower and upper bounds. The result is false for an empty range.
+/// Returns whether `predicate` holds for the lower and upper bounds of the range `args[0]`, whose
+/// element type is `subtype`. The result is false for an empty range.
 fn test_bounds(
     subtype: SqlType,
     args: &[Datum],

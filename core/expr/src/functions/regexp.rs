@@ -111,7 +111,8 @@ fn parse_flags(letters: &str) -> SqlResult<(Flags, bool)> {
     Ok((flags, is_global))
 }
 
-/// Parses the optional flags argument at index `at` of a function that does not allow `g`.
+/// Parses the regular expression flags in the argument at index `at`, or returns the default flags
+/// if it is omitted. Fails with 22023, naming `function`, if the flags include `g` (global).
 fn optional_flags_arg(args: &[Datum], at: usize, function: &str) -> SqlResult<Flags> {
     if args.len() <= at {
         return Ok(Flags::default());
@@ -130,7 +131,7 @@ fn optional_flags_arg(args: &[Datum], at: usize, function: &str) -> SqlResult<Fl
 }
 
 /// Returns the optional integer argument at index `at`, or `default` if it is omitted. Fails with
-/// 22023 if it is less than `min`.
+/// 22023, naming the parameter `name`, if the value is less than `min`.
 fn optional_integer_arg(
     args: &[Datum],
     at: usize,
@@ -152,7 +153,8 @@ fn byte_offset(s: &str, position: usize) -> Option<usize> {
     s.char_indices().map(|(at, _)| at).chain(ends).nth(position - 1)
 }
 
-/// Calls `visit` for each match from byte offset `from` until it returns `Break`.
+/// Calls `visit` with the search state and the span of each successive match of `regex` in `s`,
+/// starting at byte offset `from`. Stops early if `visit` returns `Break`.
 fn each_match<'r>(
     regex: &'r Regex,
     s: &'r str,
@@ -205,8 +207,9 @@ fn span_text(s: &str, span: Option<Span>) -> Datum {
     span.map_or(Datum::Null, |span| Datum::text(&s[span]))
 }
 
-/// Returns the captured substrings as an array, or the whole match if the pattern has no capture
-/// groups.
+/// Returns a text array of the substrings of `s` that the groups of `regex` captured in the match
+/// `found`, which the search `matches` produced. If the pattern has no capture groups, the array
+/// holds the whole match.
 fn captures_array(
     regex: &Regex,
     matches: &Matches<'_>,
@@ -287,7 +290,9 @@ fn regexp_replace_from(args: &[Datum], context: &EvalContext) -> SqlResult<Datum
     replace(args, start, n, flags, context)
 }
 
-/// Replaces the `n`th match, or every match if `n` is 0, searching from character `start`.
+/// Implements `regexp_replace`, where `args` holds the text, the pattern and the replacement.
+/// Returns the text with the `n`th match replaced, or every match if `n` is 0, searching from the
+/// 1-based character position `start`.
 fn replace(
     args: &[Datum],
     start: usize,
@@ -317,8 +322,9 @@ fn replace(
     Ok(Datum::text(result))
 }
 
-/// Appends the expanded replacement: `\1` is a capture group, `\&` the whole match and `\\` a
-/// backslash.
+/// Appends the replacement `template` to `result`, expanding `\1` to `\9` to the captures in
+/// `groups`, `\&` to the whole match `found`, and `\\` to a backslash. All spans refer to the
+/// searched text `s`.
 fn expand_replacement(
     template: &str,
     s: &str,
@@ -367,8 +373,9 @@ fn regexp_count(args: &[Datum], context: &EvalContext) -> SqlResult<Datum> {
     count(found)
 }
 
-/// Returns the span of the `n`th match, or of the requested capture group in it, for `regexp_instr`
-/// and `regexp_substr`.
+/// Returns the byte range of the match or capture group that the arguments of `regexp_instr` or
+/// `regexp_substr` select, or `None` if there is none. `flags_index` is the index of the flags
+/// argument, which the group number follows. `function` is the name to use in errors.
 fn nth_match_span(
     args: &[Datum],
     function: &str,

@@ -166,8 +166,9 @@ fn substring_bytes(args: &[Datum]) -> SqlResult<Datum> {
     Ok(Datum::Bytea(part.into()))
 }
 
-/// Returns the length of the prefix that `overlay` keeps and the offset at which the original
-/// string resumes.
+/// Returns the length of the prefix that `overlay` keeps, and the 0-based offset at which the
+/// original string resumes. `replacement` is the length of the inserted string, which is the
+/// default for an omitted `FOR` length in `args`.
 fn overlay_range(args: &[Datum], replacement: usize) -> SqlResult<(usize, usize)> {
     let start = integer(args, 2)?;
     if start <= 0 {

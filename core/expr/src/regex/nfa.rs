@@ -248,7 +248,8 @@ impl Automaton {
         Ok(())
     }
 
-    /// Adds `state` and its epsilon closure at position `at` to `states`.
+    /// Adds `state` to `states`, together with every NFA state reachable from it without consuming
+    /// input. Assertions along the way are tested at byte offset `at` of `text`.
     fn add_closure(&self, state: StateID, text: Subject<'_>, at: usize, states: &mut StateSet) {
         states.stack.push(state);
         while let Some(id) = states.stack.pop() {

@@ -537,7 +537,8 @@ impl Parser {
         Ok(char::from_u32(value).unwrap_or(char::MAX))
     }
 
-    /// Parses the optional quantifier after the atom `node`.
+    /// Parses the optional quantifier after the atom `node`. Returns the resulting repetition, or
+    /// `node` unchanged if no quantifier follows.
     fn quantified(&mut self, node: Rc<Node>) -> SqlResult<Rc<Node>> {
         let (min, max, is_fixed) = match self.peek() {
             Some('*') => (0, None, false),
@@ -658,8 +659,9 @@ impl Parser {
         }
     }
 
-    /// Parses a collating element or equivalence class. Only a single character is supported, and
-    /// it is equivalent only to itself.
+    /// Parses a collating element (`[.x.]`) or equivalence class (`[=x=]`) up to its closing
+    /// delimiter `end`, and returns the character. Only a single character is supported, and it is
+    /// equivalent only to itself.
     fn collating(&mut self, end: &str) -> SqlResult<char> {
         match self.next() {
             Some(c) if self.accept(end) => Ok(c),

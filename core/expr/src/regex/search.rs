@@ -172,7 +172,8 @@ impl ScanProgress {
         ScanProgress { bytes: cache.search_total_len(), clears: cache.clear_count() }
     }
 
-    /// Returns the steps to charge for the bytes scanned since the snapshot, at 8 bytes per step.
+    /// Returns the evaluation steps to charge for the bytes that the DFA has scanned with `cache`
+    /// since these counters were recorded, at 8 bytes per step.
     fn steps_since(&self, cache: &Cache) -> u64 {
         // Clearing the cache resets its byte counter.
         let known = if self.clears == cache.clear_count() { self.bytes } else { 0 };

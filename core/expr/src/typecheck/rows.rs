@@ -14,13 +14,15 @@ use crate::tree::{CaseArm, Expr};
 const COPIED_NODES_MAX: usize = 100_000;
 
 impl ExprBuilder {
-    /// Builds the selection of the field at index `at` from a value of composite type `ty`.
+    /// Builds an expression that extracts the field at the 0-based index `at` from `row`, a value
+    /// of the composite type `ty`.
     fn field_at(&mut self, row: &Expr, ty: CompositeType, at: usize) -> SqlResult<Expr> {
         let field = &ty.def().fields[at];
         self.field_of_record(row, at, field.ty, field.typmod)
     }
 
-    /// Builds the selection of the field at index `at` (from 0) from any row, cast to `ty`.
+    /// Builds an expression that extracts the field at the 0-based index `at` from `row`, a record
+    /// or composite value, and casts the field to `ty` with `typmod` (-1 for none).
     pub fn field_of_record(
         &mut self,
         row: &Expr,
@@ -71,7 +73,8 @@ impl ExprBuilder {
         names.map(|(at, name)| Ok((name, self.field_at(row, ty, at)?))).collect()
     }
 
-    /// Converts a composite value to a JSON object, or to NULL if the row is NULL.
+    /// Builds an expression that renders the composite value `row` as a JSON object, or yields NULL
+    /// if the row is NULL.
     pub fn row_as_json(&mut self, row: Expr) -> SqlResult<Expr> {
         let fields = self.fields(&row)?;
         let then = self.json_record(fields)?;

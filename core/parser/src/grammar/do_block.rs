@@ -40,8 +40,8 @@ pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<Definition>> {
     }
 }
 
-/// Returns the `CREATE TYPE` statement of a block that only runs it and ignores `duplicate_object`,
-/// or `None` for any other block.
+/// Returns the text of the `CREATE TYPE` statement if the `body` of a `DO` block only runs that
+/// statement and ignores `duplicate_object` errors. Returns `None` for any other block.
 fn guarded_create_type(body: &str) -> Option<&str> {
     // ASCII case conversion preserves byte offsets.
     let words = body.to_ascii_uppercase();

@@ -46,8 +46,8 @@ fn prepare(cursor: &mut Cursor<'_>) -> SqlResult<SessionStmt> {
     Ok(SessionStmt::Prepare { name, types, statement })
 }
 
-/// Returns the number of tokens before the keyword in `[EXPLAIN [options]] EXECUTE`, or `None` for
-/// any other statement.
+/// Returns the number of tokens before `EXECUTE` if the upcoming statement is
+/// `[EXPLAIN [options]] EXECUTE`, or `None` for any other statement.
 fn tokens_before_execute(cursor: &Cursor<'_>) -> Option<usize> {
     /// A lookahead limit that exceeds the length of any valid `EXPLAIN` option list.
     const OPTION_TOKENS_MAX: usize = 64;

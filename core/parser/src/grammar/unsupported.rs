@@ -217,8 +217,9 @@ pub fn statement(cursor: &Cursor<'_>) -> Option<String> {
     Some(format!("{} {object}", verb.trim_end_matches(" OR REPLACE")))
 }
 
-/// Replaces a syntax error with `0A000` if it occurred within a known unsupported clause. Other
-/// errors are returned unchanged.
+/// Returns a `0A000` (feature not supported) error in place of `error` if that is a syntax error
+/// within a known unsupported clause, and otherwise returns `error` unchanged. `tokens` and
+/// `source` are the statement's tokens and text.
 pub fn clause(error: SqlError, tokens: &[TokenWithSpan], source: &Source<'_>) -> SqlError {
     if error.state != SqlState::SyntaxError || error.fields.position.is_none() {
         return error;

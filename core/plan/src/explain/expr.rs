@@ -16,7 +16,7 @@ pub fn format_exprs(exprs: &[Expr], columns: &[String]) -> Vec<String> {
     exprs.iter().map(|e| format_expr(e, columns)).collect()
 }
 
-/// Formats the parameter or constant for one key column of a point plan.
+/// Formats the value that a primary key lookup uses for one key column, as `$n` or as a constant.
 pub fn format_slot(slot: &KeySlot) -> String {
     match &slot.source {
         SlotSource::Param(index) => format!("${}", index + 1),

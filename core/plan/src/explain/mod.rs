@@ -103,8 +103,9 @@ pub fn lines(explain: &Explain, placement: Option<&Placement>) -> Vec<String> {
     lines
 }
 
-/// Returns the output lines of `EXPLAIN ANALYZE` for an executed statement. `rows` is the result
-/// row count, which is needed for point plans because they have no operators.
+/// Returns the output lines of `EXPLAIN ANALYZE` for `prepared`, with the per-node statistics
+/// `actual` that its execution collected. `rows` is the result row count, which is needed for point
+/// plans because they have no operators.
 pub fn analyze_lines(prepared: &Prepared, actual: &Instrumentation, rows: u64) -> Vec<String> {
     let mut root = statement(prepared);
     root.add_actual(&|part| actual.stats(part));
@@ -172,8 +173,8 @@ impl<'p> Node<'p> {
         }
     }
 
-    /// Detaches the subtree from its plan nodes and statistics, for a fragment that executes
-    /// remotely.
+    /// Returns this EXPLAIN subtree without its references to plan nodes and without statistics, so
+    /// that a fragment that executes remotely is shown without row counts.
     fn without_counts<'q>(self) -> Node<'q> {
         let children = self.children.into_iter().map(Node::without_counts).collect();
         let Node { title, origin, notes, columns, .. } = self;
@@ -232,8 +233,9 @@ impl<'p> Node<'p> {
         self
     }
 
-    /// Appends the subtree as text. As in PostgreSQL, each level is indented by six spaces, and a
-    /// node's details by two more.
+    /// Appends this node and its descendants to `lines` as text. `depth` is the node's level, 0 for
+    /// the root. As in PostgreSQL, each level is indented by six spaces, and a node's details by
+    /// two more.
     fn write(&self, depth: usize, lines: &mut Vec<String>) {
         let (title, notes) = if depth == 0 {
             (String::new(), 2)
@@ -478,7 +480,8 @@ fn columns_of_sides<'c>(children: &'c [Node<'_>]) -> [&'c [String]; 2] {
     [0, 1].map(|side| children.get(side).map_or(&[][..], |child| &child.columns))
 }
 
-/// Returns the output column names of a join and its formatted condition.
+/// Returns the output column names of a join whose two inputs are `children`, and the text of its
+/// `condition`, if any.
 fn join_output(
     kind: JoinKind,
     condition: Option<&Expr>,
@@ -490,7 +493,8 @@ fn join_output(
     (if kind.is_left_only() { left.to_vec() } else { both }, filter)
 }
 
-/// Formats the correlated parameters of a subquery or dependent join as `$n = value`.
+/// Formats the correlated parameters of a subquery or dependent join as a list of `$n = value`.
+/// `below` holds the column names of the outer row from which the values are computed.
 fn format_arguments(arguments: &[CorrelatedParam], below: &[String]) -> String {
     let shown = arguments.iter().map(|a| {
         format!("{} = {}", expr::format_expr(&a.param, below), expr::format_expr(&a.value, below))

@@ -137,7 +137,8 @@ impl Grouping<'_> {
         Ok(Expr::Subscript { array: Box::new(array), subscript: Box::new(set), ty: SqlType::Int4 })
     }
 
-    /// Returns the `42803` error for an ungrouped input column that a subquery references.
+    /// Returns the `42803` error for a subquery that references the outer query's input column
+    /// `index`, which is not in `GROUP BY`.
     pub fn ungrouped_in_subquery(&self, index: usize) -> SqlError {
         let column = self.scope.display(index);
         let message = format!("subquery uses ungrouped column \"{column}\" from outer query");

@@ -335,8 +335,9 @@ impl Binder<'_> {
         }))
     }
 
-    /// Binds `ALTER COLUMN … TYPE`: the expression that converts stored values, the converted
-    /// default, and the `CHECK` conditions rebound for the new type.
+    /// Binds `ALTER COLUMN … TYPE data_type [USING using]` for the column at index `at`. The
+    /// returned alteration holds the expression that converts stored values, the converted default,
+    /// and the `CHECK` conditions rebound for the new type.
     fn alter_column_type(
         &mut self,
         state: &mut AlterTableState,
@@ -381,7 +382,8 @@ impl Binder<'_> {
         }))
     }
 
-    /// Returns the text of a column's default, converted to the column's new type.
+    /// Returns the SQL text to store as a column's default after its type changes to `ty` and
+    /// `typmod`. `old` is the column before the change, and `text` is its current default.
     ///
     /// # Errors
     /// `42804` if there is no assignment cast from the old type to the new one.
@@ -408,8 +410,9 @@ impl Binder<'_> {
         as_is.or_else(|_| self.default_text(&parse_expression(&with_type)?, &new))
     }
 
-    /// Rebinds the `CHECK` constraints that read `column` against the draft's column types. Returns
-    /// the id and the encoded condition of each.
+    /// Rebinds the `CHECK` constraints that read the column at index `column`, using the new column
+    /// types in `state`. Returns each such constraint's id and its condition encoded for the
+    /// catalog.
     fn rebind_checks(
         &mut self,
         state: &AlterTableState,
@@ -548,8 +551,8 @@ fn is_binary_compatible(old: &ColumnDef, ty: SqlType, typmod: i32) -> bool {
     (is_text(old.ty) && is_text(ty) && is_wider) || (old.ty == ty && old.typmod == typmod)
 }
 
-/// Rejects a type change (`0A000`) if the column is generated, or is used by a generated column, an
-/// index expression or an index predicate.
+/// Rejects (`0A000`) a type change of the column at index `at` if the column is generated, or is
+/// used by a generated column, an index expression or an index predicate.
 fn check_no_generated_dependency(table: &TableRef, at: usize) -> SqlResult<()> {
     let Some(column) = table.columns.get(at) else { return Ok(()) };
     if column.generated.is_some() {
@@ -585,8 +588,9 @@ fn reject_generated_or_identity(table: &str, column: &ColumnDef) -> SqlResult<()
     Err(error.with_hint("Use ALTER TABLE ... ALTER COLUMN ... DROP IDENTITY instead."))
 }
 
-/// Replaces a coercion error from `ALTER COLUMN … TYPE` with PostgreSQL's `42804` "cannot be cast
-/// automatically". Other errors are returned unchanged.
+/// Replaces a failure to coerce `column` to its new type `ty` in `ALTER COLUMN … TYPE` with
+/// PostgreSQL's `42804` "cannot be cast automatically". `has_using` selects the wording for a
+/// statement with a `USING` clause. Other errors are returned unchanged.
 fn cannot_convert(error: SqlError, column: &str, ty: SqlType, has_using: bool) -> SqlError {
     if error.state != SqlState::CannotCoerce {
         return error;

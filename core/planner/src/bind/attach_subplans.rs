@@ -184,8 +184,9 @@ impl ExprBinder<'_> {
         self.attach_subplans_with_having(input, None, exprs)
     }
 
-    /// Like [`ExprBinder::attach_subplans`], but also applies the `having` filter, below the window
-    /// functions.
+    /// Returns `input` extended with the nodes that compute all collected subqueries, window
+    /// functions and set-returning functions, and replaces their placeholders in `exprs` with the
+    /// resulting columns. The `having` filter, if any, is applied before the window functions.
     pub(super) fn attach_subplans_with_having<'e>(
         &mut self,
         mut input: Logical,
@@ -316,7 +317,8 @@ fn keys_as_columns(windows: &mut [PendingWindow], first: usize) -> Vec<Expr> {
     computed
 }
 
-/// Returns `input` with the computed window `keys` appended as columns.
+/// Returns `input` with one column appended for each window partition or sort expression in `keys`.
+/// `columns_map` resolves the placeholder columns in these expressions.
 fn with_keys(input: Logical, mut keys: Vec<Expr>, columns_map: &PlaceholderMap) -> Logical {
     if keys.is_empty() {
         return input;

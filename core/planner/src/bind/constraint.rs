@@ -167,7 +167,9 @@ pub(super) fn multiple_keys(table: &str) -> SqlError {
     SqlError::new(SqlState::InvalidTableDefinition, message)
 }
 
-/// Adds a `UNIQUE` constraint on `columns` to `table`.
+/// Adds the parsed constraint `unique` to the table being defined, on the already resolved
+/// `columns`. `name` is the constraint's explicit name, if any. Rejects `INCLUDE` and
+/// `NULLS NOT DISTINCT`.
 pub(super) fn add_unique(
     table: &mut CreateTableRequest,
     unique: &ast::UniqueConstraint,

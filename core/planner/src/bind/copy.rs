@@ -135,7 +135,8 @@ impl Binder<'_> {
     }
 
     /// Validates the `WHERE` condition of `COPY FROM` and returns its source text, or `None` if
-    /// there is no condition. The condition may use only the copied columns and no subqueries.
+    /// there is no condition. The condition may use no subqueries, and only the copied columns,
+    /// which `names` lists.
     fn copy_condition(
         &mut self,
         table: &TableRef,
@@ -219,10 +220,11 @@ fn check_copyable(table: &TableRef, direction: &str) -> SqlResult<()> {
     Ok(())
 }
 
-/// Returns the names of the table's visible, non-generated columns.
+/// Returns the names of the columns that `COPY` can transfer: the visible, non-generated columns of
+/// `table`.
 ///
 /// # Errors
-/// `42P10` if `listed` contains a generated column.
+/// `42P10` if the statement's column list, `listed`, contains a generated column.
 fn copyable_columns(table: &TableRef, listed: &[String]) -> SqlResult<Vec<String>> {
     let declared = || table.columns.iter().filter(|column| !column.hidden);
     let generated = declared().find(|c| c.generated.is_some() && listed.contains(&c.name));
@@ -235,8 +237,9 @@ fn copyable_columns(table: &TableRef, listed: &[String]) -> SqlResult<Vec<String
     Ok(available.map(|column| column.name.clone()).collect())
 }
 
-/// Returns the columns to copy: `listed` after validation, or all of `available` if the statement
-/// has no column list.
+/// Returns the columns to copy: the statement's column list `listed`, or all of `available` if that
+/// list is empty. Fails if a listed column is repeated or not available. `relation` is the table
+/// name for error messages.
 fn copied_columns(
     relation: &str,
     available: &[String],

@@ -17,8 +17,8 @@ use super::Binder;
 use super::constraint::multiple_keys;
 
 impl Binder<'_> {
-    /// Appends the source relation's columns to `table`, along with the defaults, constraints and
-    /// indexes that the clause includes.
+    /// Binds the `LIKE source` clause of `CREATE TABLE`: appends the source's columns to `table`,
+    /// along with the defaults, constraints and indexes that its `INCLUDING` options select.
     pub(super) fn copy_like(
         &mut self,
         like: &LikeClause,

@@ -53,8 +53,8 @@ impl Binder<'_> {
         }
     }
 
-    /// Builds an `ALTER TABLE` request with a single alteration. With `if_exists`, a missing table
-    /// yields only a notice.
+    /// Plans an `ALTER TABLE` that applies one `alteration` to the table `name`. With `if_exists`,
+    /// a missing table yields a no-op plan with a notice instead of an error.
     fn single_alteration(
         &mut self,
         name: &QualifiedName,

@@ -69,7 +69,8 @@ impl Binder<'_> {
         }
     }
 
-    /// Binds a `SET` list and returns one new value per assigned column.
+    /// Binds the `SET` list of an update of `table`, resolving names in the scope of `at`. Returns
+    /// the index of each assigned column with the expression for its new value.
     ///
     /// A column may appear only once, unless each assignment is to an element or field of it. Such
     /// assignments are combined into one expression.

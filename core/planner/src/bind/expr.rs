@@ -240,8 +240,9 @@ impl Binder<'_> {
         }
     }
 
-    /// Returns the `42P01` error for a table qualifier that is not in scope, with a hint if the
-    /// table is in `FROM` but is not visible without `LATERAL`.
+    /// Returns the `42P01` error, positioned at `span`, for a reference to a table `name` (in
+    /// `schema`, if given) that is not in scope. Adds a hint if the table is in `FROM` but is not
+    /// visible without `LATERAL`.
     pub(super) fn missing_from_entry(
         &self,
         schema: Option<&str>,
@@ -281,8 +282,8 @@ impl Binder<'_> {
         Ok(Expr::literal(text))
     }
 
-    /// Binds a numeric literal as the first of `int4`, `int8` and `numeric` that can represent it,
-    /// as PostgreSQL does.
+    /// Binds the numeric literal `digits` as the first of `int4`, `int8` and `numeric` that can
+    /// represent it, as PostgreSQL does. `span` locates the literal for errors.
     pub(super) fn number(&mut self, digits: &str, span: Span) -> SqlResult<Expr> {
         if let Ok(value) = digits.parse::<i32>() {
             return Ok(Expr::constant(Datum::Int4(value), SqlType::Int4));
@@ -398,9 +399,9 @@ impl Binder<'_> {
         }
     }
 
-    /// Sets an error's position to the operator between two operands, unless it already has a
-    /// position. The operator is taken to be the first character after the left operand that is not
-    /// whitespace or a parenthesis.
+    /// Returns `error` positioned at the operator between the operands whose source spans are
+    /// `left` and `right`, unless it already has a position. The operator is taken to be the first
+    /// character after the left operand that is not whitespace or a parenthesis.
     fn with_operator_position(&self, error: SqlError, left: Span, right: Span) -> SqlError {
         let between = self.source.slice(Span { start: left.end, end: right.start });
         let skipped =
@@ -412,7 +413,9 @@ impl Binder<'_> {
         }
     }
 
-    /// Binds a comparison of two row constructors, such as `(a, b) = (c, d)`, or `OVERLAPS`.
+    /// Binds `left op right` for two row constructors, given as their lists of fields, and returns
+    /// an equivalent boolean expression over the fields. `op` is a comparison, as in
+    /// `(a, b) = (c, d)`, or `OVERLAPS`.
     fn compare_rows(
         &mut self,
         left: &[ast::Expr],
@@ -543,8 +546,10 @@ impl Binder<'_> {
         self.exprs.case(operand, bound, otherwise)
     }
 
-    /// Returns the condition under which `CASE` evaluates its next subexpression: no condition in
-    /// `arms` was true, and `last`, if given, was true.
+    /// Returns the condition under which `CASE` evaluates its next subexpression: none of the
+    /// earlier (`WHEN`, `THEN`) pairs in `arms` matched, and the `WHEN` expression `last`, if
+    /// given, did. For a simple `CASE x WHEN …`, `operand` is `x`, and matching means being equal
+    /// to it.
     fn reach_condition(
         &mut self,
         operand: Option<&Expr>,
@@ -768,8 +773,8 @@ impl Binder<'_> {
         self.exprs.call(SLICE, vec![array, first, last])
     }
 
-    /// Binds `left op ANY (right)` or `left op ALL (right)`, where `right` is an array or a
-    /// subquery.
+    /// Binds `left op ALL (right)` if `all` is set, and `left op ANY (right)` otherwise. `right` is
+    /// an array or a subquery.
     fn quantified(
         &mut self,
         left: &ast::Expr,
@@ -867,11 +872,12 @@ fn system_column(name: &str) -> SqlError {
     SqlError::unsupported(format_args!("the system column {name}"))
 }
 
-/// Binds a system column that is constant for a table: `tableoid`, or `xmin` of a `pg_catalog`
-/// table. Returns `None` for any other name.
+/// Binds a reference to the system column `name` if it is constant for a table: `tableoid`, or
+/// `xmin` of a `pg_catalog` table. Returns `None` for any other name.
 ///
-/// `first` is the scope index of the table's first column. Like the table's other columns, the
-/// value is NULL in a row that an outer join has null-extended.
+/// `first` is the index of the table's first column in the scope of `at`, and `span` locates the
+/// reference for errors. Like the table's other columns, the value is NULL in a row that an outer
+/// join has null-extended.
 fn constant_system_column(
     at: &mut ExprBinder<'_>,
     name: &str,

@@ -17,7 +17,9 @@ use super::dml::is_default;
 use super::expr::column_ref;
 use super::{Binder, ExprBinder};
 
-/// Returns a reference to the old value of a column in the row being updated.
+/// Returns an expression that reads the value that `column` of the target `table` has before the
+/// update. The column is looked up in the scope of `at`, and `span` locates the assignment for
+/// errors.
 pub(super) fn old_column_value(
     table: &TableRef,
     column: ColumnIndex,
@@ -59,9 +61,10 @@ impl DimensionBounds {
 }
 
 impl Binder<'_> {
-    /// Returns an expression for the column value `current` with one element, slice or field
-    /// replaced. `target` holds the column name, the field name or encoded subscripts, and the new
-    /// value.
+    /// Binds an assignment to part of `column`, such as `a[1] = value` or `a.f = value`. Returns an
+    /// expression for the whole column: its `current` value with that element, slice or field
+    /// replaced. `name` is the column name as written, and `part` is the field name or the encoded
+    /// subscripts.
     pub(super) fn assign_part(
         &mut self,
         current: Expr,

@@ -52,7 +52,9 @@ impl DmlKind {
 }
 
 impl Binder<'_> {
-    /// Adds a `REFERENCES` or `FOREIGN KEY` constraint on `columns` to the table being defined.
+    /// Adds the parsed `REFERENCES` or `FOREIGN KEY` constraint `key` to `table`, which is being
+    /// defined. `columns` are the referencing columns, and `name` is the constraint's explicit
+    /// name, if any.
     pub(super) fn foreign_key(
         &mut self,
         key: &ForeignKeyConstraint,
@@ -170,8 +172,8 @@ impl Binder<'_> {
             .ok_or_else(|| SqlError::internal(format!("foreign key references missing table {id}")))
     }
 
-    /// Returns the index of `table` in the foreign key plan. On first use, adds the table and
-    /// records the statement's dependency on it.
+    /// Returns the index of `table` among the tables of `found`, the foreign key plan being built.
+    /// On first use, adds the table and records the statement's dependency on it.
     fn add_fk_table(&mut self, table: &TableRef, found: &mut ForeignKeyPlan) -> SqlResult<usize> {
         if let Some(at) = found.tables.iter().position(|existing| existing.table.id == table.id) {
             return Ok(at);

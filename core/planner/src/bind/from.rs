@@ -261,8 +261,8 @@ impl Binder<'_> {
         }
     }
 
-    /// Binds a catalog function that is defined by a SQL query (see [`QUERY_FUNCTIONS`]) as a
-    /// subquery in `FROM`.
+    /// Binds a call in `FROM` to the catalog function `name` by treating `query`, the SQL text that
+    /// defines it, as a subquery. Returns the subquery's plan and its scope, with `alias` applied.
     fn query_function(
         &mut self,
         name: &str,
@@ -284,7 +284,8 @@ impl Binder<'_> {
         self.aliased(bound?, name, alias)
     }
 
-    /// Applies a table's `TABLESAMPLE` clause, if any, as a random filter. Rows are sampled
+    /// Applies the `TABLESAMPLE` clause of the `FROM` item `factor` as a random filter on its
+    /// `plan`. Returns `plan` and `scope` unchanged if there is no such clause. Rows are sampled
     /// independently for both `BERNOULLI` and `SYSTEM`.
     fn table_sample(
         &mut self,
@@ -478,7 +479,8 @@ impl Binder<'_> {
         Ok(Logical::Series(Series { start, stop, step, ty }))
     }
 
-    /// Binds `generate_series(start, stop, step)` over timestamps, where `step` is an interval.
+    /// Returns the plan of `generate_series` over timestamps. `bounds` holds the three bound
+    /// arguments: start, stop and an interval step.
     fn timestamp_series(&mut self, bounds: Vec<Expr>) -> SqlResult<Logical> {
         let types: Vec<SqlType> = bounds.iter().map(Expr::ty).collect();
         let arguments = |ty| vec![ty, ty, SqlType::Interval];
@@ -603,9 +605,10 @@ impl Binder<'_> {
         self.coerce_using_columns(plan, scope, left_width, &pairs)
     }
 
-    /// Gives each merged `USING` column the common type of its left and right columns. If the
-    /// column that supplies its value has a different type, a cast of that column is appended to
-    /// the row and used instead.
+    /// Gives each merged `USING` column of the join `plan` the common type of its two source
+    /// columns, appending a cast to the row where necessary. Returns the updated plan and scope.
+    /// `pairs` holds each column's index in the left and right input, and the left input has
+    /// `left_width` columns.
     fn coerce_using_columns(
         &mut self,
         plan: Logical,
@@ -636,8 +639,10 @@ impl Binder<'_> {
         Ok((Logical::Project { input: Box::new(plan), exprs }, scope))
     }
 
-    /// Appends the `USING` columns of a full join as `COALESCE(left, right)`, because either side
-    /// may be NULL, and hides the original columns from unqualified names.
+    /// Appends each `USING` column of a full join as `COALESCE(left, right)`, because either side
+    /// may be NULL. Returns the extended plan, and a scope that hides the original columns from
+    /// unqualified names. `pairs` holds each column's index in the left and right input, and the
+    /// left input has `left_width` columns.
     fn merge_full_join_columns(
         &mut self,
         join: Logical,
@@ -738,8 +743,9 @@ fn is_true(expr: &ast::Expr) -> bool {
     matches!(expr, ast::Expr::Value(value) if value.value == ast::Value::Boolean(true))
 }
 
-/// Builds a right join as a left join with swapped inputs, followed by a projection of `columns`
-/// that restores the original column order.
+/// Builds `left RIGHT JOIN right` as a left join with swapped inputs, followed by a projection of
+/// `columns`. Both `columns` and the join conditions `on` refer to the original order: left
+/// columns, then right columns.
 fn right_join(left: Logical, right: Logical, mut on: Vec<Expr>, mut columns: Vec<Expr>) -> Logical {
     let (left_width, right_width) = (left.width(), right.width());
     for expr in on.iter_mut().chain(&mut columns) {
@@ -784,9 +790,12 @@ fn using_pairs(left: &Scope, right: &Scope, names: &[String]) -> SqlResult<Vec<(
     names.iter().map(|name| Ok((find(left, "left", name)?, find(right, "right", name)?))).collect()
 }
 
-/// Updates `scope` for `USING`: hides one column of each pair and moves the other to the front of
-/// `*`. The visible column is the one from the preserved side of an outer join. In an inner join it
-/// is the left one, unless only the right one has the common type.
+/// Updates a join's `scope` for `USING`: hides one column of each pair and moves the other to the
+/// front of `*`. `pairs` holds each column's index in the left and right input, and the left input
+/// has `left_width` columns.
+///
+/// The visible column is the one from the preserved side of an outer join. In an inner join it is
+/// the left one, unless only the right one has the common type.
 fn merge_using_columns(
     scope: &mut Scope,
     left_width: usize,

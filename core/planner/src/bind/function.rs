@@ -317,8 +317,10 @@ impl Binder<'_> {
         self.exprs.condition("FILTER", filter).map(Some)
     }
 
-    /// Binds `count(DISTINCT (a, b))`. A row constructor is never NULL, so the call counts a
-    /// constant and passes the fields as extra arguments that only determine distinctness.
+    /// Binds `count(DISTINCT (a, b))`, given the row's bound `fields`. A row constructor is never
+    /// NULL, so the call counts a constant and passes the fields as extra arguments that only
+    /// determine distinctness. The second result, an enum type to convert the aggregate's value to,
+    /// is always `None` because a count needs no conversion.
     fn count_distinct_rows(
         &mut self,
         call: &ast::Function,

@@ -103,9 +103,10 @@ impl Binder<'_> {
         }))
     }
 
-    /// Binds one `GROUP BY` expression. It is interpreted, in order of preference, as an output
-    /// position, an input column, an output column name or an expression. An output that is a row
-    /// constructor yields one key per field.
+    /// Binds one `GROUP BY` item and returns its grouping keys. The item is interpreted, in order
+    /// of preference, as a position in the select list `outputs`, an input column, an output column
+    /// name or an expression. It yields one key, or one per field if it names an output that is a
+    /// row constructor.
     fn group_keys(
         &mut self,
         item: &ast::Expr,

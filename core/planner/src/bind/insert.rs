@@ -126,7 +126,8 @@ impl Binder<'_> {
         Ok(values_plan(table.columns.len(), rows))
     }
 
-    /// Binds one row of `VALUES` and returns a value for every column of the table.
+    /// Binds one row of `INSERT … VALUES`, whose `values` correspond to the `targets` columns.
+    /// Returns an expression for every column of `table`, with defaults for the omitted ones.
     fn values_row(
         &mut self,
         table: &TableRef,
@@ -148,7 +149,9 @@ impl Binder<'_> {
         self.full_row(table, &targets.columns, supplied)
     }
 
-    /// Binds the `INSERT` action of a `MERGE` and returns a value for every column of the table.
+    /// Binds the `INSERT (columns) VALUES (values)` action of a `MERGE`, resolving names in the
+    /// scope of `at`. Returns an expression for every column of `table`, with defaults for the
+    /// omitted ones.
     pub(super) fn merge_insert_row(
         &mut self,
         table: &TableRef,
@@ -294,8 +297,9 @@ impl Binder<'_> {
         }
     }
 
-    /// Infers the arbiter for an `ON CONFLICT` target that has expressions or a `WHERE` clause: a
-    /// unique index on exactly those keys whose predicate, if any, the clause implies.
+    /// Finds the unique index that an `ON CONFLICT` target with expressions or a `WHERE` clause
+    /// refers to. The index must have exactly the target's keys, and its predicate, if any, must
+    /// follow from the `WHERE` clause.
     fn inferred_arbiter(
         &mut self,
         table: &TableRef,

@@ -266,7 +266,8 @@ pub struct ExprBinder<'s> {
 }
 
 impl<'s> ExprBinder<'s> {
-    /// Creates the state for a clause that reads rows of `scope` and does not allow aggregates.
+    /// Creates the state for binding a clause that reads rows of `scope` and does not allow
+    /// aggregates. `clause` is its name in error messages, such as `WHERE`.
     pub fn new(scope: &'s Scope, clause: &'static str) -> ExprBinder<'s> {
         ExprBinder {
             scope,

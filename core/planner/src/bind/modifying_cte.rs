@@ -21,7 +21,8 @@ pub(super) struct WithClauseInfo {
 }
 
 impl Binder<'_> {
-    /// Binds a data-modifying CTE and registers it as a subquery of the statement.
+    /// Binds the CTE `name`, whose body is the `INSERT`, `UPDATE` or `DELETE` statement `change`,
+    /// and registers it as a subquery of the statement. `clause` describes the enclosing `WITH`.
     ///
     /// # Errors
     /// `0A000` if the `WITH` clause is not at the top level, `42P19` if the CTE is recursive.

@@ -129,8 +129,9 @@ impl Binder<'_> {
         Ok(())
     }
 
-    /// Binds a read-only CTE. An uncorrelated one is also registered as a subquery of the
-    /// statement, so that it can be materialized.
+    /// Binds the read-only CTE called `name`. `is_recursive` allows it to reference itself. An
+    /// uncorrelated CTE is also registered as a subquery of the statement, so that it can be
+    /// materialized.
     fn read_only_cte(
         &mut self,
         cte: &Cte,
@@ -180,8 +181,9 @@ impl Binder<'_> {
         })
     }
 
-    /// Returns the plan and columns for a reference to the CTE at index `at`. Marks the CTE as
-    /// materialized if the number of references or its volatility requires that.
+    /// Returns the plan and columns for one reference to a CTE, given its index `at` among the CTEs
+    /// in scope. Marks the CTE as materialized if the number of references or its volatility
+    /// requires that.
     pub(super) fn reference_cte(&mut self, at: usize) -> SqlResult<BoundQuery> {
         // A reference from the top-level query is executed only once, so even a volatile CTE can be
         // inlined there. It then produces only as many rows as are consumed.
@@ -234,7 +236,8 @@ impl Binder<'_> {
         Ok(bound)
     }
 
-    /// Renames the output columns of a CTE according to its column alias list.
+    /// Renames the output columns of `bound`, the query of `cte`, to the names listed in
+    /// `WITH name (a, b)`.
     pub(super) fn alias_cte_columns(&self, cte: &Cte, bound: &mut BoundQuery) -> SqlResult<()> {
         let names: Vec<String> = cte.alias.columns.iter().map(|c| fold(&c.name)).collect();
         let name = fold(&cte.alias.name);
@@ -434,8 +437,9 @@ impl Binder<'_> {
         Ok(BoundLimit { limit, offset, max_rank })
     }
 
-    /// Binds a row count such as the argument of `LIMIT` and coerces it to `bigint`. Returns `None`
-    /// if `expr` is `None`, and `42P10` if it references a column of `scope`.
+    /// Binds a row count and coerces it to `bigint`. `clause` names the clause, such as `LIMIT`, in
+    /// error messages. Returns `None` if `expr` is `None`, and `42P10` if it references a column of
+    /// `scope`.
     pub(super) fn row_count(
         &mut self,
         expr: Option<&ast::Expr>,
@@ -540,8 +544,9 @@ impl Binder<'_> {
         Ok(())
     }
 
-    /// Coerces an `unknown` output column in the plan node that produces it, so that its literal or
-    /// parameter takes the type `ty` directly. Returns false if that node cannot be found.
+    /// Coerces output column `index` of `plan` from `unknown` to `ty` by changing the projection or
+    /// `VALUES` list that produces it, so that its literal or parameter takes the type directly.
+    /// Returns false if there is no such node.
     fn coerce_in_place(
         &mut self,
         plan: &mut Logical,

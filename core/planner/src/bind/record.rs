@@ -73,8 +73,9 @@ struct RecordField {
 }
 
 impl Binder<'_> {
-    /// Binds an argument of `function`. If the function is one of [`ROW_ARGUMENT_FUNCTIONS`], a row
-    /// argument is converted to a JSON object that keeps its column names.
+    /// Binds `arg`, an argument of the function named `function`. For functions that take rows as
+    /// JSON ([`ROW_ARGUMENT_FUNCTIONS`]), a row argument is converted to a JSON object that keeps
+    /// its column names.
     pub(super) fn argument(
         &mut self,
         function: &str,
@@ -153,8 +154,8 @@ impl Binder<'_> {
         Ok(Some(fields))
     }
 
-    /// Binds a whole-row reference as a JSON object. The value is NULL in rows that an outer join
-    /// has null-extended.
+    /// Binds `source_expr`, a whole-row reference to `table`, as a JSON object keyed by column
+    /// name. The value is NULL in rows that an outer join has null-extended.
     fn whole_row_json(
         &mut self,
         table: &ScopeTable,
@@ -182,8 +183,8 @@ impl Binder<'_> {
         Ok(Expr::Case { operand: None, arms: vec![arm], otherwise: None, ty: SqlType::Json })
     }
 
-    /// Binds a whole-row reference as a `record`. The value is NULL in rows that an outer join has
-    /// null-extended.
+    /// Binds a whole-row reference to `table`, located at `span`, as a `record` of the table's
+    /// columns. The value is NULL in rows that an outer join has null-extended.
     pub(super) fn whole_row_record(
         &mut self,
         table: &ScopeTable,

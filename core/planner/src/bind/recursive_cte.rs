@@ -99,8 +99,9 @@ impl Binder<'_> {
         Ok((next, param, uses))
     }
 
-    /// Coerces the columns of the recursive term to the types of the non-recursive term. Returns
-    /// `42804` if the common type of a column differs from its non-recursive type.
+    /// Coerces the columns of the recursive term `next` to the types of the non-recursive term
+    /// `first`. Returns `42804`, naming the CTE as `name`, if the common type of a column differs
+    /// from its non-recursive type.
     fn coerce_recursive_term(
         &mut self,
         first: &BoundQuery,

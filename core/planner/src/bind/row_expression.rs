@@ -20,8 +20,8 @@ pub(super) struct ExpressionLabel {
 }
 
 impl Binder<'_> {
-    /// Binds an expression against the columns of `table`, rejecting subqueries and parameters.
-    /// `kind` holds the singular and plural name of the construct, for error messages.
+    /// Binds an expression against the columns of `table`, a table being defined, and rejects
+    /// subqueries and parameters. `label` names the kind of expression in error messages.
     pub(super) fn row_expression(
         &mut self,
         expr: &ast::Expr,
@@ -182,7 +182,8 @@ fn generation(option: &ColumnOption) -> Option<&ast::Expr> {
     }
 }
 
-/// Checks that a generated column is declared `ALWAYS` and `STORED`, and has no default.
+/// Checks the declaration of the generated column at index `at` of `table`: `generated_as` must be
+/// `ALWAYS`, `mode` must be `STORED`, and the column must have no default.
 pub(super) fn check_generated(
     table: &CreateTableRequest,
     at: ColumnIndex,

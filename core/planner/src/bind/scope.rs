@@ -175,7 +175,8 @@ impl Scope {
     }
 }
 
-/// Returns the `42703` error for an undefined column, and the span to report it at.
+/// Returns the `42703` error for the undefined column `ident`, and the source span to report it at.
+/// `qualifier` is the table name written before the column, if any.
 pub fn no_column(qualifier: Option<&str>, ident: &Ident) -> (SqlError, Span) {
     let name = fold(ident);
     let message = match qualifier {

@@ -157,9 +157,9 @@ impl Binder<'_> {
         self.project(plan, outputs, order, distinct, locked, limit)
     }
 
-    /// Returns the tables that `SKIP LOCKED` applies to, each with its primary key columns, and
-    /// flags their scans in `plan`. These are the tables named after `OF`, or else all tables in
-    /// `FROM`.
+    /// Returns the tables that the `SKIP LOCKED` clauses in `modifiers` apply to, each with
+    /// expressions for its primary key columns, and flags their scans in `plan`. These are the
+    /// tables named after `OF`, or else all tables in `scope`.
     fn locked_tables(
         &mut self,
         plan: &mut Logical,
@@ -202,8 +202,9 @@ impl Binder<'_> {
         Ok(locked)
     }
 
-    /// Binds a condition and returns `plan` filtered by it, with `Mark` nodes added for the
-    /// subqueries that need them.
+    /// Binds `condition` against `scope` and returns `plan` filtered by it. Subqueries that must
+    /// run per row are added below the filter as mark joins. `clause` names the clause, such as
+    /// `WHERE`, in error messages.
     pub(super) fn filter(
         &mut self,
         plan: Logical,
@@ -320,7 +321,8 @@ impl Binder<'_> {
         Ok(BoundQuery { plan, columns })
     }
 
-    /// Returns the column indexes of the `DISTINCT ON` keys, and appends to the sort `keys` any
+    /// Resolves the `DISTINCT ON` keys `items` to indexes in the projection `exprs`, adding
+    /// expressions to it as needed, and returns these indexes. Also appends to the sort `keys` any
     /// that `ORDER BY` does not include.
     ///
     /// # Errors
@@ -508,8 +510,8 @@ impl Binder<'_> {
         Ok(())
     }
 
-    /// Expands `(column).*` into the fields of a composite column. Returns false if `name` is not a
-    /// column of a composite type.
+    /// Expands `(name).*` by appending the fields of the composite column `name` to the select list
+    /// `outputs`. Returns false, appending nothing, if `name` is not a column of a composite type.
     fn expand_composite_star(
         &mut self,
         name: &QualifiedName,
@@ -560,8 +562,8 @@ impl Binder<'_> {
         Ok(bound)
     }
 
-    /// Returns the keys by which an output column is compared: the column itself, or its fields if
-    /// it is a row constructor.
+    /// Returns the keys by which column `index` of the select list `outputs` is compared: the
+    /// column itself, or its fields if it is a row constructor.
     fn output_sort_items(
         &mut self,
         index: usize,
@@ -577,8 +579,9 @@ impl Binder<'_> {
         fields.collect()
     }
 
-    /// Binds an `ORDER BY` or `DISTINCT ON` item. It is interpreted, in order of preference, as an
-    /// output position, an output column name or an expression over the input.
+    /// Binds an `ORDER BY` or `DISTINCT ON` item. It is interpreted, in order of preference, as a
+    /// position in the select list `outputs`, a column name in that list, or an expression over the
+    /// input scope of `at`.
     fn order_item(
         &mut self,
         item: &ast::Expr,
@@ -641,9 +644,10 @@ impl SelectList {
     }
 }
 
-/// Adds the `Aggregate` node to `plan`, and rewrites `exprs` and the pending subqueries, window
-/// functions and set-returning functions to read its output. An error carries the index of the
-/// ungrouped column, if any.
+/// Returns `plan` under an `Aggregate` node that groups by `grouping` and computes `calls`.
+/// Rewrites `exprs`, and the subqueries, window functions and set-returning functions pending in
+/// `at`, to read that node's output. An error carries the index of the ungrouped input column that
+/// caused it, if any.
 fn group(
     plan: Logical,
     mut grouping: Grouping<'_>,

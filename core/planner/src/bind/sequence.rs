@@ -92,7 +92,8 @@ impl Binder<'_> {
         Ok(Some(OwnedBy::Column { table, column: column.clone() }))
     }
 
-    /// Makes a new column `serial`: `NOT NULL`, with a default from a new sequence that it owns.
+    /// Makes `column` of the table being defined a `serial` column: `NOT NULL`, with a default from
+    /// a new sequence of integer type `ty` that the column owns.
     pub(super) fn add_serial(
         &self,
         table: &mut CreateTableRequest,
@@ -104,7 +105,9 @@ impl Binder<'_> {
         table.sequences.push(ColumnSequence { column, name: None, options });
     }
 
-    /// Makes a new column an identity column (`GENERATED … AS IDENTITY`) backed by a new sequence.
+    /// Makes `column` of the table being defined an identity column, backed by a new sequence with
+    /// the given `options`. `identity` selects `GENERATED ALWAYS` or `BY DEFAULT`. Fails if the
+    /// column is not an integer, or already has a default or identity.
     pub(super) fn add_identity(
         &self,
         table: &mut CreateTableRequest,

@@ -133,8 +133,9 @@ pub(super) fn plain_arguments(args: &[FunctionArg]) -> SqlResult<Vec<&ast::Expr>
 }
 
 impl Binder<'_> {
-    /// Binds a set-returning function call in an expression and returns its placeholder column.
-    /// Such calls are allowed only in the select list, `ORDER BY` and `GROUP BY`.
+    /// Binds a call to the set-returning function `name` in an expression and records it in `at`.
+    /// Returns a placeholder column that stands for the result until the node that expands the call
+    /// is planned. Such calls are allowed only in the select list, `ORDER BY` and `GROUP BY`.
     pub(super) fn srf_in_expr(
         &mut self,
         name: &str,
@@ -177,8 +178,9 @@ impl Binder<'_> {
         Ok(Expr::column(SET_COLUMN + place, ty))
     }
 
-    /// Binds a field selection from a record-returning function in a select list, such as
-    /// `(jsonb_each(x)).key`, and returns its placeholder column.
+    /// Binds the selection of `field` from a `call` to the record-returning function `name`, such
+    /// as `(jsonb_each(x)).key`. Records the call in `at`, and returns a placeholder column that
+    /// stands for the field until the node that expands the call is planned.
     pub(super) fn srf_field(
         &mut self,
         name: &str,
@@ -203,7 +205,8 @@ impl Binder<'_> {
         Ok(Expr::column(SET_COLUMN + at.set_calls.len() - 1, ty))
     }
 
-    /// Binds a set-returning function call as an array of its rows, together with the row type.
+    /// Binds a call to the set-returning function `name`. The result holds an expression that
+    /// yields an array with one element per output row, and the type of those elements.
     fn srf_array(&mut self, name: &str, mut args: Vec<Expr>) -> SqlResult<SetExpansion> {
         let array = match name {
             "unnest" if args.len() == 1 => args.swap_remove(0),
@@ -296,8 +299,8 @@ impl Binder<'_> {
         Ok((Logical::ProjectSet(expand), function_scope(columns, call)?))
     }
 
-    /// Binds one output column of a record-returning function. Each column is implemented as a
-    /// separate set-returning function.
+    /// Binds the output column `field` of the record-returning function `name`, called with the
+    /// argument `arg`. Each such column is implemented as a separate set-returning function.
     fn srf_column(&mut self, name: &str, arg: Expr, field: &str) -> SqlResult<SetExpansion> {
         match (name, field) {
             ("_pg_expandarray", "x") => self.srf_array("unnest", vec![arg]),
@@ -324,8 +327,9 @@ impl Binder<'_> {
     }
 }
 
-/// Returns the scope for a function's output columns, with aliases applied. A single unnamed column
-/// takes the function's alias as its name.
+/// Returns the scope that exposes the output `columns` of a function `call` in `FROM`, with the
+/// call's table and column aliases applied. A single unnamed column takes the table alias as its
+/// name.
 fn function_scope(mut columns: Vec<ResultColumn>, call: &TableFunction<'_>) -> SqlResult<Scope> {
     let name = call.alias.map_or_else(|| call.name.clone(), |alias| fold(&alias.name));
     let value_columns = columns.len() - usize::from(call.with_ordinality);

@@ -153,8 +153,9 @@ impl Binder<'_> {
         Ok(value)
     }
 
-    /// Inlines a SQL function call in an expression. A simple body becomes an expression, and any
-    /// other body becomes a subquery.
+    /// Inlines a call to a SQL function within the clause `at`, and returns an expression for its
+    /// result. A body of the form `SELECT expr` is substituted directly if possible, and any other
+    /// body becomes a subquery.
     pub(super) fn sql_call_value(
         &mut self,
         call: SqlCall,
@@ -198,8 +199,9 @@ impl Binder<'_> {
         self.bound_scalar_subquery(bound, correlation, at)
     }
 
-    /// Charges the size that `expr` will have after argument substitution against the inlining
-    /// limit. Call this before substituting, so that an oversized expression is never built.
+    /// Charges against the statement's inlining limit the number of nodes that `expr`, part of a
+    /// SQL function's body, will have once the parameters in `arguments` are replaced by the call's
+    /// `args`. Call this before substituting, so that an oversized expression is never built.
     fn charge_substituted_size(
         &mut self,
         expr: &Expr,
@@ -268,8 +270,9 @@ impl Binder<'_> {
         Ok(Correlation { arguments: Vec::new(), is_correlated })
     }
 
-    /// Inlines a SQL function call in `FROM`. Any lateral references in the arguments have already
-    /// been bound as correlated parameters.
+    /// Inlines a call to a SQL function in `FROM`. Returns the plan of its rows and a scope with
+    /// its columns, with `alias` applied. Any lateral references in the arguments must already be
+    /// bound as correlated parameters.
     pub(super) fn sql_call_rows(
         &mut self,
         call: SqlCall,
@@ -419,7 +422,9 @@ impl Binder<'_> {
         Ok(BoundQuery { plan, columns })
     }
 
-    /// Records an edit that schema-qualifies a function name in the view being defined.
+    /// Records a text edit that adds the schema of `def` to the unqualified function `name`, so
+    /// that a stored view does not depend on the search path. Does nothing unless a view definition
+    /// is being bound.
     fn qualify_function_name(&mut self, name: &QualifiedName, def: &FunctionDef) {
         if self.edits.is_some() && name.schema.is_none() && name.span != Span::empty() {
             let schema = quote_identifier(&def.schema);
@@ -606,8 +611,9 @@ impl Binder<'_> {
         }
     }
 
-    /// Resolves function signatures to OIDs. With `if_exists`, a missing function adds a notice to
-    /// the second result instead of failing.
+    /// Resolves function signatures, as in `DROP FUNCTION`. Returns the OIDs of the functions and
+    /// the notices for the client. With `if_exists`, a missing function yields a notice instead of
+    /// an error.
     pub(super) fn functions_named(
         &mut self,
         functions: &[FunctionName],
@@ -711,15 +717,16 @@ fn argument_position(part: &Expr, arguments: &[CorrelatedParam]) -> Option<usize
     }
 }
 
-/// Replaces `part` with the corresponding entry of `args` if it represents a function argument.
+/// Replaces `part`, a node of a SQL function's body, with the call's argument `args[i]` if it is
+/// the parameter `arguments[i]`. Other nodes are left unchanged.
 fn substitute_argument(part: &mut Expr, arguments: &[CorrelatedParam], args: &[Expr]) {
     if let Some(at) = argument_position(part, arguments) {
         *part = args[at].clone();
     }
 }
 
-/// Returns whether `args` can be substituted into the body `value`: no argument is volatile, and no
-/// large argument is used more than once.
+/// Returns whether a call's `args` can replace the parameters in `arguments` within the function
+/// body `value`: no argument is volatile, and no large argument is used more than once.
 fn can_substitute(value: &Expr, arguments: &[CorrelatedParam], args: &[Expr]) -> bool {
     let mut uses = vec![0; args.len()];
     value.walk(&mut |part| {
@@ -739,7 +746,9 @@ pub(super) fn check_depth(value: Expr) -> SqlResult<Expr> {
     if value.depth() > EXPR_DEPTH_MAX { Err(too_deep()) } else { Ok(value) }
 }
 
-/// Wraps the body of a strict function so that it yields NULL, or no rows, if any argument is NULL.
+/// Wraps `plan`, the body of a `STRICT` function, so that it yields NULL or no rows if any of the
+/// parameters in `arguments` is NULL. `is_set` is true for a set-returning function, which always
+/// yields no rows in that case.
 fn strict_query(plan: Logical, arguments: &[CorrelatedParam], is_set: bool) -> Logical {
     let params: Vec<Expr> = arguments.iter().map(|argument| argument.param.clone()).collect();
     match plan {
@@ -766,7 +775,8 @@ fn first_row(plan: Logical) -> Logical {
     Logical::Limit { input: Box::new(plan), limit: one, offset: None }
 }
 
-/// Wraps `value` in a `CASE` that yields NULL if any of `args` is NULL.
+/// Wraps `value`, of type `ty`, in a `CASE` that yields NULL if any of `args` is NULL, as a
+/// `STRICT` function requires. Returns `value` itself if all `args` are non-NULL constants.
 fn strict(value: Expr, args: &[Expr], ty: SqlType) -> Expr {
     let may_be_null = |arg: &&Expr| arg.as_constant().is_none_or(|value| value.is_null());
     let is_null = |arg: &Expr| Expr::IsNull { input: Box::new(arg.clone()), negated: false };

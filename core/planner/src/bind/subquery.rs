@@ -219,7 +219,9 @@ impl Binder<'_> {
         self.collect_into_array(inner, at)
     }
 
-    /// Like [`Binder::array_subquery`], for an already bound query and its correlated parameters.
+    /// Returns an expression that collects the rows of the single-column query `bound` into an
+    /// array, as `ARRAY(SELECT …)` does. `correlation` describes the query's references to
+    /// enclosing queries, and `at` is the clause that contains it.
     pub(super) fn bound_array_subquery(
         &mut self,
         bound: BoundQuery,
@@ -230,8 +232,9 @@ impl Binder<'_> {
         self.collect_into_array(SubqueryBinding { bound, arguments, is_correlated }, at)
     }
 
-    /// Returns a scalar subquery expression for an already bound query and its correlated
-    /// parameters.
+    /// Returns an expression for the value of the query `bound` as a scalar subquery in the clause
+    /// `at`. `correlation` describes the query's references to enclosing queries. Fails unless the
+    /// query has exactly one column.
     pub(super) fn bound_scalar_subquery(
         &mut self,
         bound: BoundQuery,
@@ -328,7 +331,8 @@ impl Binder<'_> {
         })
     }
 
-    /// Binds `key [NOT] IN (SELECT …)`, where `key` may be a row constructor.
+    /// Binds `key IN (query)`, or `key NOT IN (query)` if `negated` is set, and returns a boolean
+    /// expression. `key` may be a row constructor.
     pub(super) fn in_subquery(
         &mut self,
         key: &ast::Expr,

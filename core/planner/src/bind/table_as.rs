@@ -73,7 +73,8 @@ impl Binder<'_> {
     }
 
     /// Binds `REFRESH MATERIALIZED VIEW` as a `DELETE` and an `INSERT`, plus a catalog change if
-    /// the view's populated state changes.
+    /// the view's populated state changes. `with_data` is false for `WITH NO DATA`, which leaves
+    /// the view empty and unpopulated.
     pub(super) fn refresh_view(&mut self, name: &QualifiedName, with_data: bool) -> SqlResult<Ddl> {
         let relation = self.relation(name)?;
         let table = match &relation {

@@ -36,8 +36,9 @@ impl<'a> Binder<'a> {
         if schema == TEMPORARY_SCHEMA { self.temporary_schema() } else { schema }
     }
 
-    /// Returns the schema in which to create a table, and its `ON COMMIT` action if it is
-    /// temporary. Naming the schema `pg_temp` also makes the table temporary.
+    /// Returns the schema in which to create the table `name`, and its `ON COMMIT` action (`None`
+    /// for a permanent table). `temporary` is set if the statement says `TEMPORARY`. Naming the
+    /// schema `pg_temp` also makes the table temporary.
     pub(super) fn new_table_schema(
         &self,
         name: &QualifiedName,

@@ -167,8 +167,9 @@ impl Binder<'_> {
         (keeps_names && is_plain).then_some(base.id)
     }
 
-    /// Returns a scan of the base table, filtered by the conditions of all views in `target`, and a
-    /// scope with the target's column names.
+    /// Returns a plan of the rows that a DML statement on `target` can modify: a scan of the base
+    /// table, filtered by the conditions of any views in between. Also returns a scope with the
+    /// target's column names, under `alias` if given.
     pub(super) fn target_rows(
         &mut self,
         target: &DmlTarget,

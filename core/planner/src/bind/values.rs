@@ -40,7 +40,8 @@ impl ValuesRow {
     }
 }
 
-/// Returns a plan that produces `rows` in order.
+/// Returns a plan that produces the `rows` of a `VALUES` list in order. Each row has `width`
+/// columns.
 pub(super) fn values_plan(width: usize, rows: Vec<ValuesRow>) -> Logical {
     let mut parts = Vec::new();
     for ValuesRow { exprs, marks } in rows {
@@ -53,8 +54,8 @@ pub(super) fn values_plan(width: usize, rows: Vec<ValuesRow>) -> Logical {
     union_all(width, parts)
 }
 
-/// Combines `parts` with `UNION ALL` as a balanced tree, so that a long list does not produce a
-/// deep plan.
+/// Combines `parts`, which each have `width` columns, with `UNION ALL`. The tree is balanced, so
+/// that a long list does not produce a deep plan.
 fn union_all(width: usize, mut parts: Vec<Logical>) -> Logical {
     if parts.len() < 2 {
         return parts.pop().unwrap_or(Logical::Values { width, rows: Vec::new() });

@@ -46,8 +46,8 @@ pub(super) struct AlterViewTarget<'a> {
 }
 
 impl Binder<'_> {
-    /// Expands a reference to a view: parses and binds its stored query, and applies the view's
-    /// column names.
+    /// Expands a reference to the view `relation`: parses and binds the query stored in its
+    /// definition `view`, and gives the output columns the view's column names.
     pub(super) fn view_query(
         &mut self,
         relation: &TableRef,
@@ -178,7 +178,9 @@ impl Binder<'_> {
         self.access.direct_reads.iter().filter(is_user_relation).copied().chain(functions).collect()
     }
 
-    /// Records an edit that schema-qualifies a relation name in the view being defined.
+    /// Records a text edit that adds the schema of `relation` to its unqualified `name`, so that a
+    /// stored view does not depend on the search path. Does nothing unless a view definition is
+    /// being bound.
     pub(super) fn qualify_relation_name(&mut self, name: &QualifiedName, relation: &Relation) {
         if self.edits.is_none() || name.schema.is_some() || name.span == Span::empty() {
             return;
@@ -191,7 +193,8 @@ impl Binder<'_> {
         self.record_edit(name.span, text);
     }
 
-    /// Records an edit that replaces a `*` in the view being defined with an explicit column list.
+    /// Records a text edit that replaces the `*` at `star` with the names of `columns`, which are
+    /// indexes into `scope`. Does nothing unless a view definition is being bound.
     pub(super) fn record_star_expansion(&mut self, star: Span, scope: &Scope, columns: &[usize]) {
         if self.edits.is_none() {
             return;
@@ -264,8 +267,8 @@ pub(super) fn named_query(query: String, found: &[ResultColumn], columns: &[Colu
     ViewDef::rename_columns(query, &found, &columns)
 }
 
-/// Extracts the query from the parsed text of a view, or returns an internal error if the text is
-/// not a query.
+/// Returns the query in `parsed`, the result of parsing the stored text of the view `relation`.
+/// Returns an internal error if the text is not a query.
 pub(super) fn parsed_view_query<'p>(
     relation: &TableRef,
     parsed: Option<&'p ParsedStatement>,

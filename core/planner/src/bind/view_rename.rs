@@ -121,8 +121,9 @@ struct BoundText {
 }
 
 impl Binder<'_> {
-    /// Builds an `ALTER TABLE` request, including the rewritten text and the column dependencies of
-    /// each affected view.
+    /// Builds the catalog request that applies `alterations` to `table`. The request includes the
+    /// rewritten text and the column dependencies of each affected view. `if_exists` is the
+    /// statement's `IF EXISTS` flag.
     pub(super) fn alter_request(
         &self,
         table: &TableRef,
@@ -250,8 +251,9 @@ impl Binder<'_> {
         Ok(BoundText { plans, columns, text })
     }
 
-    /// Records an edit that rewrites a column reference in a view as `table.column`, using the new
-    /// name if the column is being renamed. The qualifier keeps the reference unambiguous if
+    /// Records an edit that rewrites a column reference in a view's text as `table.column`, using
+    /// the new name if the column is being renamed. `parts` is the reference as written, and
+    /// resolves to column `index` of `scope`. The qualifier keeps the reference unambiguous if
     /// another table later gains a column of the same name.
     pub(super) fn qualify_column_name(&mut self, parts: &[Ident], scope: &Scope, index: usize) {
         let (Some(first), Some(last)) = (parts.first(), parts.last()) else { return };
@@ -270,8 +272,8 @@ impl Binder<'_> {
         }
     }
 
-    /// Records an edit that adds `AS old_name` to a select list item whose column is being renamed,
-    /// so that the output name does not change.
+    /// Records an edit that adds `AS old_name` after the select list item `expr` if the column that
+    /// it reads, `index` in `scope`, is being renamed. This keeps the view's output name unchanged.
     pub(super) fn keep_output_name(&mut self, expr: &ast::Expr, scope: &Scope, index: usize) {
         let Some(renaming) = &self.renaming else { return };
         let last = match expr {
@@ -287,8 +289,9 @@ impl Binder<'_> {
         }
     }
 
-    /// Records an edit that replaces a renamed relation in `FROM` with its new name. The old name
-    /// becomes the alias unless there already is one.
+    /// Records an edit to a view's text that replaces the `FROM` item `name` with the relation's
+    /// new name, if `name` is schema-qualified and refers to the relation being renamed. The old
+    /// name becomes the alias unless the item already has an `alias`.
     pub(super) fn rename_in_from(
         &mut self,
         name: &ast::ObjectName,

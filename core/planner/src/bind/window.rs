@@ -190,8 +190,9 @@ impl Binder<'_> {
         Ok((WindowCall { kind, args, filter: None, frame, ty }, None))
     }
 
-    /// Coerces the arguments of a window function: offsets and counts to `int4`, and the value and
-    /// default of `lag` or `lead` to a common type.
+    /// Coerces, in place, the `args` of a window `function`: offsets and counts to `int4`, and the
+    /// value and default of `lag` or `lead` to a common type. `name` is the function's name for
+    /// error messages.
     fn convert_arguments(
         &mut self,
         function: WindowFunction,
@@ -269,7 +270,8 @@ impl Binder<'_> {
         Ok(WindowClauses { partition: base.partition, order, ..own })
     }
 
-    /// Binds the `PARTITION BY` and `ORDER BY` keys of a window.
+    /// Binds the keys of a window definition in the scope of `at`. Returns the distinct
+    /// `PARTITION BY` expressions and the `ORDER BY` sort keys.
     fn window_keys(
         &mut self,
         clauses: WindowClauses<'_>,
@@ -352,8 +354,9 @@ impl Binder<'_> {
         Ok(FrameBound::Offset(FrameOffset { distance, follows, limit: None }))
     }
 
-    /// Binds a `RANGE` frame bound with an offset, such as `RANGE 5 PRECEDING`. The boundary value
-    /// is the sort key plus or minus the offset.
+    /// Binds the window frame bound `RANGE distance PRECEDING`, or `FOLLOWING` if `follows` is set.
+    /// The boundary value is the sort key plus or minus `distance`, so the window's `order` must
+    /// have exactly one key.
     fn range_offset_bound(
         &mut self,
         distance: &ast::Expr,

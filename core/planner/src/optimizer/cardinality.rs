@@ -133,7 +133,9 @@ impl CardinalityEstimator<'_> {
         left * right * self.join_selectivity(&on, &distinct, sides)
     }
 
-    /// Returns the estimated fraction of row pairs that satisfy all join conditions.
+    /// Returns the estimated fraction of row pairs from the two inputs `sides` that satisfy all
+    /// join conditions `on`. `distinct` returns the number of distinct values of a column of the
+    /// joined row.
     ///
     /// Conditions are assumed to be independent, except for equalities that cover a primary key.
     /// Together those match one row, regardless of the number of distinct values in each column.

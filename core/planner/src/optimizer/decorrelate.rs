@@ -32,7 +32,8 @@ pub fn decorrelate(plan: Logical, estimator: CardinalityEstimator<'_>) -> Logica
     decorrelate_limited(plan, f64::INFINITY, estimator)
 }
 
-/// Like [`decorrelate`], for a plan of which only the first `wanted` rows are needed.
+/// Converts the subqueries in `plan` to joins where possible, given that only its first `wanted`
+/// rows are needed. A small `wanted` can make it cheaper to keep running a subquery per row.
 fn decorrelate_limited(plan: Logical, wanted: f64, estimator: CardinalityEstimator<'_>) -> Logical {
     match plan {
         Logical::Limit { input, limit: Some(limit), offset } => {
@@ -112,8 +113,9 @@ fn depends_on(expr: &Expr, arguments: &[CorrelatedParam]) -> bool {
     depends
 }
 
-/// Extracts the correlated conditions from a subquery whose row order and duplicates do not matter.
-/// Returns `None` if the rest of it is correlated or volatile.
+/// Separates a subquery's `plan` into an uncorrelated plan and the filter conditions that use its
+/// correlated parameters, `arguments`. The subquery's row order and duplicates must not matter.
+/// Returns `None` if the rest of the plan is correlated or volatile.
 fn split_subquery(mut plan: Logical, arguments: &[CorrelatedParam]) -> Option<SplitSubquery> {
     let columns = plan.types().into_iter().enumerate();
     let mut outputs: Vec<Expr> = columns.map(|(at, ty)| Expr::column(at, ty)).collect();
@@ -158,8 +160,9 @@ fn split_subquery(mut plan: Logical, arguments: &[CorrelatedParam]) -> Option<Sp
     (!depends).then_some(SplitSubquery { plan, conditions, outputs })
 }
 
-/// Rewrites an expression over the subquery's row as one over the joined row, shifting columns and
-/// replacing correlated parameters.
+/// Rewrites an expression over a subquery's row as one over the row of the join that replaces the
+/// subquery. Adds `shift` to each column index, and replaces each correlated parameter in
+/// `arguments` with its value over the outer row.
 fn over_joined_row(mut expr: Expr, shift: usize, arguments: &[CorrelatedParam]) -> Expr {
     expr.rewrite(&mut |part| {
         if let Expr::Column { index, .. } = part {
@@ -211,16 +214,17 @@ fn as_semi_join(mark: &Mark, conditions: &[Expr]) -> Option<(Logical, usize)> {
     Some((with_column(join, width, Expr::bool(kind == JoinKind::Semi)), at))
 }
 
-/// Projects the first `width` columns of a plan, followed by `column`.
+/// Returns a projection that outputs the first `width` columns of `plan`, followed by the value of
+/// the expression `column`.
 fn with_column(plan: Logical, width: usize, column: Expr) -> Logical {
     let columns = plan.types().into_iter().take(width).enumerate();
     let exprs = columns.map(|(at, ty)| Expr::column(at, ty)).chain([column]).collect();
     Logical::Project { input: Box::new(plan), exprs }
 }
 
-/// Converts a scalar aggregate subquery that is correlated by equalities to a left join with a
-/// grouped aggregation. Returns `None` if that is impossible, or if running it for each of the
-/// `wanted` rows is cheaper.
+/// Converts `mark`, a scalar aggregate subquery that is correlated by equalities, to a left join
+/// with a grouped aggregation. Returns `None` if that is impossible, or if it is cheaper to run the
+/// subquery once for each of the `wanted` outer rows that the query needs.
 pub fn as_left_join(
     mark: &Mark,
     wanted: f64,
@@ -328,8 +332,9 @@ fn can_fail(expr: &Expr) -> bool {
     itself || expr.children().into_iter().any(can_fail)
 }
 
-/// Splits conditions of the form `inner = outer` into the inner keys and the outer values. Returns
-/// `None` if any condition has another form.
+/// Splits a subquery's `conditions` of the form `inner = outer` into join keys, where `outer`
+/// depends on the correlated parameters `arguments`. Returns the keys over the subquery's row and
+/// the keys over the outer row, or `None` if any condition has another form.
 fn equal_keys(
     conditions: &[Expr],
     arguments: &[CorrelatedParam],

@@ -110,8 +110,9 @@ pub fn prefers_index_join(join: &Join, estimator: CardinalityEstimator<'_>) -> b
             .is_some_and(|cost| probe_cost * cost < estimator.table_rows(table))
 }
 
-/// Returns the [`lookup_cost`] of finding the matches of one left row, or `None` if the right side
-/// has no usable key.
+/// Returns the cost, in point lookups, of finding the right rows that match one left row of `join`.
+/// Returns `None` unless the right side is a table scan with a key that the join's equalities can
+/// use.
 pub fn join_lookup_cost(join: &Join) -> Option<f64> {
     let Logical::Scan(scan) = &*join.right else { return None };
     let width = join.left.width();
@@ -119,8 +120,9 @@ pub fn join_lookup_cost(join: &Join) -> Option<f64> {
     scan_lookup_cost(scan, keys.map(|(column, value)| (column, value.ty())))
 }
 
-/// Matches an equality between a right column and an expression over the left row. Returns the
-/// column, renumbered for the right row, and the expression.
+/// Recognizes the join condition `on` as an equality between a right column and an expression over
+/// the left row, which has `width` columns. Returns the column, renumbered for the right row, and
+/// the expression, or `None` for any other condition.
 fn equal_column(on: &Expr, width: usize) -> Option<(Expr, &Expr)> {
     let Expr::Compare { op: CompareOp::Eq, left, right } = on else { return None };
     let sides = [(left, right), (right, left)];
@@ -134,8 +136,9 @@ fn equal_column(on: &Expr, width: usize) -> Option<(Expr, &Expr)> {
     })
 }
 
-/// Returns the [`lookup_cost`] of a scan with added equalities between the given columns and values
-/// of the given types, or `None` if no key is usable.
+/// Returns the cost, in point lookups, of `scan` if it also had an equality condition on each of
+/// `columns`. Each item is an output column of the scan and the type of the value that it is
+/// compared with. Returns `None` if no key is usable.
 fn scan_lookup_cost(scan: &Scan, columns: impl Iterator<Item = (Expr, SqlType)>) -> Option<f64> {
     let Relation::Table(table) = &scan.relation else { return None };
     let mut conditions = scan.conditions.clone();
@@ -149,8 +152,9 @@ fn scan_lookup_cost(scan: &Scan, columns: impl Iterator<Item = (Expr, SqlType)>)
     if conditions.len() > before { lookup_cost(table, &conditions) } else { None }
 }
 
-/// Returns the [`lookup_cost`] of finding the rows of `plan` by equality on `keys`, or `None`
-/// unless it is a scan with a usable key.
+/// Returns the cost, in point lookups, of finding the rows of `plan` that have given values in the
+/// columns `keys`. Returns `None` unless `plan` is a table scan, possibly filtered, with a usable
+/// key.
 pub fn plan_lookup_cost(plan: &Logical, keys: &[Expr]) -> Option<f64> {
     match plan {
         Logical::Filter { input, .. } => plan_lookup_cost(input, keys),

@@ -135,8 +135,10 @@ fn reads_only(condition: &Expr, columns: [&[usize]; 2]) -> bool {
     condition.columns().all(|at| columns.iter().any(|known| known.contains(&at)))
 }
 
-/// Chooses the next two inputs to join. Returns the left index, the right index and the estimated
-/// result size. `rows` holds the estimated size of each input.
+/// Chooses the two `inputs` to join next, preferring the smallest estimated result under
+/// `conditions`. Returns the left index, the right index and the estimated row count. `rows` holds
+/// the estimated size of each input, and `values` overrides the estimated number of distinct values
+/// of some columns.
 fn smallest_pair(
     inputs: &[(Logical, Vec<usize>)],
     rows: &[f64],
@@ -176,7 +178,9 @@ fn smallest_pair(
     (left, right, result)
 }
 
-/// Joins two inputs, removing from `conditions` all that the join can evaluate.
+/// Builds an inner join of two inputs, and moves into it all `conditions` that it can evaluate.
+/// Each input, and the result, is a plan paired with the positions by which `conditions` refer to
+/// its output columns.
 fn join_pair(
     (left, mut columns): (Logical, Vec<usize>),
     (right, right_columns): (Logical, Vec<usize>),
@@ -203,7 +207,8 @@ fn join_pair(
     (Logical::Join(join), columns)
 }
 
-/// Swaps the sides of a join and renumbers its conditions.
+/// Swaps the sides of `join` and renumbers its conditions. `columns`, which has one entry per
+/// output column of the join, is reordered to match.
 fn swap_sides(join: &mut Join, columns: &mut [usize]) {
     let (left_width, right_width) = (join.left.width(), join.right.width());
     std::mem::swap(&mut join.left, &mut join.right);

@@ -129,9 +129,10 @@ fn below_limit(plan: Logical, wanted: f64, estimator: CardinalityEstimator<'_>) 
     }
 }
 
-/// Builds a sorted projection over `plan`, moving its topmost mark joins above the sort. A mark
-/// join stays below if a sort key depends on it, or if it is cheaper as a join even for `wanted`
-/// rows.
+/// Builds a plan that projects `exprs` from `plan` and sorts by `keys`, with the per-row subqueries
+/// (mark joins) at the top of `plan` postponed until after the sort. A subquery stays below the
+/// sort if a key depends on it, or if it is cheaper as a join even when only `wanted` rows are
+/// returned.
 fn move_above_sort(
     mut plan: Logical,
     mut exprs: Vec<Expr>,

@@ -85,9 +85,10 @@ impl<'a> TopNPushdown<'a> {
         TopNPushdown { limit, fraction: (limit / estimator.rows(plan)).min(1.0), estimator }
     }
 
-    /// Makes the plan read its table in the order of `column`, if a key provides that order.
-    /// Returns the estimated number of rows read, or `None`, leaving the plan unchanged, if there
-    /// is no such key.
+    /// Makes `plan` read its table in the order of `column`, if a key provides that order. Returns
+    /// the estimated number of rows read, or `None`, leaving the plan unchanged, if there is no
+    /// such key. `params` is the next unused parameter number, for index joins that this
+    /// introduces.
     fn push(&self, plan: &mut Logical, column: OrderedColumn, params: &Cell<usize>) -> Option<f64> {
         match plan {
             Logical::Scan(scan) => self.push_into_scan(scan, column),
@@ -159,8 +160,9 @@ impl<'a> TopNPushdown<'a> {
     }
 }
 
-/// Rewrites an aggregation of only `min` and `max` calls to read one row per call, if keys provide
-/// all the orders.
+/// Rewrites an ungrouped aggregation of only `min` and `max` calls so that each call reads one row
+/// from an index or the primary key. Returns the aggregation unchanged if any call cannot do so.
+/// `params` is the next unused parameter number.
 fn rewrite_min_max(
     group: LogicalAggregate,
     estimator: CardinalityEstimator<'_>,
@@ -176,8 +178,10 @@ fn rewrite_min_max(
     joined.unwrap_or(Logical::Aggregate(group))
 }
 
-/// Rewrites one call as `SELECT min(a) FROM (… WHERE a IS NOT NULL ORDER BY a LIMIT
-/// 1)`. Returns `None` if the call is not a plain `min` or `max`, or no key provides the order.
+/// Plans the aggregate `call` over `input` as `SELECT min(a) FROM (… WHERE a IS NOT NULL ORDER BY a
+/// LIMIT
+/// 1)`. Returns `None` if the call is not a plain `min` or `max`, or no key provides the order. `params`
+/// is the next unused parameter number.
 fn min_max_plan(
     input: &Logical,
     call: &AggregateCall,
@@ -206,7 +210,9 @@ fn min_max_plan(
     Some(Logical::Aggregate(LogicalAggregate { input, keys: Vec::new(), calls, sets: None }))
 }
 
-/// Adds `IS NOT NULL` for `column` to the scan of a plan that [`TopNPushdown::push`] has accepted.
+/// Adds an `IS NOT NULL` condition for output column `column` of `plan` to the table scan that
+/// produces the column. The plan must already have been rewritten by [`TopNPushdown::push`] to read
+/// in that column's order.
 fn exclude_nulls(plan: &mut Logical, column: usize) {
     match plan {
         Logical::Scan(scan) => {

@@ -155,7 +155,9 @@ impl ColumnPruner<'_> {
         (Logical::Join(Join { kind, left, right, on, arguments }), moves)
     }
 
-    /// Prunes the inputs of a tree of inner joins and then reorders the joins.
+    /// Drops unused columns from the inputs of a tree of inner joins, then reorders the joins.
+    /// `needed` flags the output columns that the parent uses. Returns the new plan and the new
+    /// position of each old output column.
     fn prune_inner_joins(&self, join: Join, needed: &[bool]) -> (Logical, ColumnMap) {
         let mut graph = JoinGraph::default();
         graph.flatten(Logical::Join(join), 0);
@@ -176,7 +178,9 @@ impl ColumnPruner<'_> {
         (plan, (0..needed.len()).map(position).collect())
     }
 
-    /// Prunes a mark join, removing it if its column is unused and its subquery is not volatile.
+    /// Drops unused columns below a mark join, and the join itself if its subquery is unused and
+    /// not volatile. `needed` flags the output columns that the parent uses. Returns the new plan
+    /// and the new position of each old output column.
     fn prune_mark(&self, mut mark: Mark, needed: &[bool]) -> (Logical, ColumnMap) {
         let column = mark.input.width();
         let mut below = needed[..column].to_vec();
@@ -235,7 +239,9 @@ impl ColumnPruner<'_> {
         (Logical::Aggregate(LogicalAggregate { input: Box::new(input), keys, calls, sets }), moves)
     }
 
-    /// Prunes a window node, removing it if none of its calls are needed.
+    /// Drops the unused calls of a window node over `input`, and the node itself if none remain.
+    /// `needed` flags the output columns that the parent uses. Returns the new plan and the new
+    /// position of each old output column.
     fn prune_windows(
         &self,
         input: Logical,

@@ -217,7 +217,8 @@ fn can_substitute(condition: &Expr, exprs: &[Expr]) -> bool {
     !volatile && inlines_within_limits(condition, exprs)
 }
 
-/// Rewrites a condition over a projection's output as one over its input.
+/// Rewrites a condition over a projection's output as one over its input, by replacing each column
+/// with the corresponding expression of the projection, `exprs`.
 fn substitute(mut condition: Expr, exprs: &[Expr]) -> Expr {
     condition.rewrite(&mut |e| {
         if let Expr::Column { index, .. } = e {

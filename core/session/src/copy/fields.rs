@@ -46,8 +46,8 @@ impl Fields {
         Ok(())
     }
 
-    /// Parses one text-format field and returns the number of input bytes consumed, excluding the
-    /// delimiter.
+    /// Unescapes the text-format field at the start of `line` and appends it to the value buffer.
+    /// Returns the number of input bytes consumed, excluding the delimiter.
     fn parse_text(&mut self, line: &[u8], delimiter: u8) -> SqlResult<usize> {
         let mut at = 0;
         while let Some(next) = memchr2(delimiter, b'\\', &line[at..]) {
@@ -62,7 +62,8 @@ impl Fields {
         Ok(line.len())
     }
 
-    /// Decodes the escape sequence after a backslash and returns the number of bytes consumed.
+    /// Decodes the escape sequence at the start of `rest`, the input after a backslash, and appends
+    /// the byte to the current field. Returns the number of input bytes consumed.
     fn parse_escape(&mut self, rest: &[u8]) -> SqlResult<usize> {
         let Some(first) = rest.first().copied() else { return Ok(0) };
         let number = |from: usize, max_digits: usize, radix: u32| {
@@ -95,8 +96,8 @@ impl Fields {
         Ok(length)
     }
 
-    /// Parses one CSV field. Returns the number of input bytes consumed and whether any part of the
-    /// field was quoted.
+    /// Unquotes the CSV field at the start of `line` and appends it to the value buffer. Returns
+    /// the number of input bytes consumed and whether any part of the field was quoted.
     fn parse_csv(&mut self, line: &[u8], format: &CopyFormat) -> SqlResult<(usize, bool)> {
         let (mut at, mut was_quoted) = (0, false);
         while let Some(next) = memchr2(format.delimiter, format.quote, &line[at..]) {
@@ -112,8 +113,8 @@ impl Fields {
         Ok((line.len(), was_quoted))
     }
 
-    /// Parses the text after an opening quote and returns the number of bytes consumed, including
-    /// the closing quote.
+    /// Appends the quoted text at the start of `rest`, the input after an opening quote, to the
+    /// current field. Returns the number of input bytes consumed, including the closing quote.
     fn parse_quoted(&mut self, rest: &[u8], format: &CopyFormat) -> SqlResult<usize> {
         let CopyFormat { quote, escape, .. } = *format;
         let mut at = 0;

@@ -46,7 +46,8 @@ pub struct RowPosition {
 }
 
 impl RowPosition {
-    /// Adds this row's position to `error` as its context.
+    /// Returns `error` with a context line that names the target table `relation` and this row's
+    /// input line.
     pub fn add_context(&self, relation: &str, error: SqlError) -> SqlError {
         // PostgreSQL omits the line's text for unique violations, because it checks them after
         // discarding the line.
@@ -131,8 +132,9 @@ impl CopyParser {
         error.with_context(format!("COPY {}, line {line}", self.relation))
     }
 
-    /// Parses the next row into `batch`. Returns `false` if no complete row is buffered or the data
-    /// has ended.
+    /// Parses the next buffered row into `batch`, using the format and columns of the statement
+    /// `copy` and the text input settings in `context`. Returns `false` if no complete row is
+    /// buffered or the data has ended.
     ///
     /// # Errors
     /// Fails on malformed data, with the line and column in the error context.
@@ -258,7 +260,8 @@ impl Line<'_> {
 }
 
 impl BinaryParser {
-    /// Consumes `length` bytes, or returns `None` and records the shortfall if fewer are buffered.
+    /// Consumes and returns the next `length` bytes of input. If fewer are buffered, records how
+    /// many are missing and returns `None`.
     fn take(&mut self, length: usize) -> Option<Vec<u8>> {
         let end = self.at.checked_add(length)?;
         self.missing_bytes = end.saturating_sub(self.buffer.len());
@@ -361,8 +364,8 @@ impl BinaryParser {
         }
     }
 
-    /// Reads one row. Returns `Some(true)` for a row, `Some(false)` for the end-of-data marker, and
-    /// `None` if the row is incomplete.
+    /// Parses one binary-format row into `batch`. Returns `Some(true)` for a row, `Some(false)` for
+    /// the end-of-data marker, and `None` if the row is incomplete.
     fn row(
         &mut self,
         copy: &CopyIn,

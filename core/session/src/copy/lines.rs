@@ -79,7 +79,7 @@ impl Lines {
         self.is_complete = true;
     }
 
-    /// Returns the bytes of the line that [`Lines::next`] returned last.
+    /// Returns the text of a line, given its buffer range `line` as returned by [`Lines::next`].
     pub fn bytes(&self, line: Range<usize>) -> &[u8] {
         &self.buffer[line]
     }
@@ -161,8 +161,12 @@ impl Lines {
         Ok(None)
     }
 
-    /// Ends the line at offset `at`, after checking that the terminator matches earlier lines.
-    /// `kind`, `for_lf` and `for_cr` supply the wording of the error and its hint.
+    /// Handles the line terminator at buffer offset `at` and returns the offset at which the line
+    /// ends. Returns `None` if more input is needed to distinguish CR from CRLF.
+    ///
+    /// Fails if the terminator differs from that of earlier lines. `kind` is the first word of the
+    /// error message, and `for_lf` and `for_cr` are the notations that its hint suggests for a
+    /// newline and a carriage return.
     fn newline_at(
         &mut self,
         at: usize,

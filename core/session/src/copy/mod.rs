@@ -200,9 +200,10 @@ impl<E: Engine> Session<E> {
         Ok(run.map_err(without_replan)?.rows.unwrap_or(0))
     }
 
-    /// Bisects a failed batch to find the row that violates a constraint, and returns the error
-    /// with that row's line as context. Other errors are returned unchanged. The transaction is
-    /// about to abort, so rows inserted by these attempts do not matter.
+    /// Bisects the range `rows` of `batch`, whose insertion failed with `error`, to find the row
+    /// that violates a constraint. Returns the violation with that row's line as context, or any
+    /// other `error` unchanged. The transaction is about to abort, so rows inserted by these
+    /// attempts do not matter.
     async fn locate_failed_row(
         &mut self,
         loader: &mut CopyLoader<'_>,
@@ -290,8 +291,8 @@ impl<E: Engine> Session<E> {
         Ok(count)
     }
 
-    /// Writes rows to the client with [`CopyWriter::rows`] and updates the progress counters.
-    /// Returns the number of bytes of `rows` consumed.
+    /// Sends about `limit` bytes of the `DataRow` messages in `rows` to the client as `CopyData`
+    /// messages, and updates the progress counters. Returns the number of bytes of `rows` consumed.
     fn write_copied(&mut self, output: &CopyWriter<'_>, rows: &[u8], limit: usize) -> usize {
         /// The size of the tag and length fields of a `CopyData` message.
         const HEADER_BYTES: u64 = 5;
@@ -325,7 +326,8 @@ impl CopyLoader<'_> {
         batch.positions.len() >= self.rows_max || batch.text_bytes >= BATCH_BYTES
     }
 
-    /// Returns how many of the `left` remaining rows the next statement inserts.
+    /// Returns the row count for the next `INSERT` when `left` rows remain: the largest power of
+    /// two that fits, capped at the per-statement limit.
     fn next_count(&self, left: usize) -> usize {
         (1 << left.ilog2()).min(self.rows_max)
     }

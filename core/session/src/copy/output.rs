@@ -40,7 +40,8 @@ impl CopyWriter<'_> {
         })
     }
 
-    /// Appends the header line, if the format has one.
+    /// Appends a header line with the column `names` to `out`, if `HEADER` was requested for text
+    /// or CSV output.
     pub fn begin(&self, names: &[&str], out: &mut Vec<u8>) {
         if self.format.kind != CopyKind::Binary && self.format.header != CopyHeader::None {
             backend::copy_data(out, |out| {
@@ -151,7 +152,7 @@ mod tests {
     use proptest::prelude::*;
 
     proptest! {
-        /// COPY output parses back to the same rows, including special characters.
+        /// Checks that COPY output parses back to the same rows, including special characters.
         #[test]
         fn rows_round_trip(
             rows in prop::collection::vec(

@@ -45,7 +45,8 @@ fn leading_integer(key: &[Datum]) -> Option<i64> {
 }
 
 impl<E: Engine> Session<E> {
-    /// Sends a table page by page and returns the row count.
+    /// Executes `COPY TO` for a table by running one query per page of rows, all in one
+    /// transaction, so that the whole table is never buffered. Returns the number of rows sent.
     pub(super) async fn copy_pages(
         &mut self,
         pages: &CopyPages,
@@ -96,7 +97,8 @@ impl<E: Engine> Session<E> {
         }
     }
 
-    /// Sends the first `width` columns of one page of rows.
+    /// Sends one page of `rows` to the client as COPY data, in the format and encoding `wire`.
+    /// `columns` describes the rows, and only the first `width` columns are sent.
     async fn send_page(
         &mut self,
         rows: &MaterializedRows,

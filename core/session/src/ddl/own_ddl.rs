@@ -70,12 +70,14 @@ struct Adoption {
 }
 
 impl<E: Engine> Session<E> {
-    /// Prepares the transaction for a statement. DDL inside a transaction block may be replaced in
-    /// `prepared` by a form that can be adopted and rolled back.
+    /// Prepares the transaction for a statement, and returns the state to pass to
+    /// [`Session::after_statement`]. DDL inside a transaction block may be replaced in `prepared`
+    /// by a form that can be rolled back and that lets the transaction continue under the new table
+    /// definitions.
     ///
     /// # Errors
-    /// Fails with SQLSTATE 0A000 if the transaction cannot adopt the change, or 40001 on a
-    /// serialization failure.
+    /// Fails with SQLSTATE 0A000 if the transaction cannot continue under the new definitions, or
+    /// 40001 on a serialization failure.
     pub(crate) async fn before_statement(
         &mut self,
         prepared: &mut Arc<Prepared>,
@@ -89,7 +91,8 @@ impl<E: Engine> Session<E> {
     }
 
     /// Finishes a statement that returned `result`: records how to undo its schema change, if any,
-    /// and adopts the new definitions.
+    /// and switches the transaction to the new table definitions, using the state from
+    /// [`Session::before_statement`]. Returns the command tag or error to report to the client.
     pub(crate) async fn after_statement(
         &mut self,
         prepared: &Prepared,
@@ -148,7 +151,9 @@ impl<E: Engine> Session<E> {
     }
 
     /// Prepares the open transaction to continue under the table definitions that the DDL statement
-    /// will produce. Returns `None` if the transaction does not need to switch definitions.
+    /// in `prepared` will produce, and may rewrite that statement. Returns the expected change, to
+    /// be completed after the statement runs, or `None` if the transaction does not need to switch
+    /// definitions.
     async fn begin_adoption(
         &mut self,
         prepared: &mut Arc<Prepared>,
@@ -203,7 +208,9 @@ impl<E: Engine> Session<E> {
     }
 
     /// Dry-runs a schema change and returns the resulting definitions of the tables that it alters
-    /// or that the transaction has used. Returns `None` if the transaction could not adopt them.
+    /// or that the transaction has used. Returns `None` if the change would replace their rows or
+    /// require stored values to be recomputed or rechecked, so that the transaction could not
+    /// continue.
     pub(crate) fn dry_run(
         &self,
         context: &SessionContext,
@@ -314,8 +321,8 @@ impl<E: Engine> Session<E> {
         }
     }
 
-    /// Returns the constraints of `table` that the transaction's rows have not been checked
-    /// against.
+    /// Returns the constraints of `table` that the transaction's rows must be checked against: the
+    /// ones added since the definitions `before`, and the ones whose name `needs_check` selects.
     async fn new_constraints(
         &self,
         before: &Definitions,

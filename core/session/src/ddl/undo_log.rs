@@ -253,7 +253,9 @@ impl<E: Engine> Session<E> {
         Some(UndoInfo::Alter { table, hides_columns, undo_sql, drops_new_parts })
     }
 
-    /// Rewrites a `DROP` to hide its objects in `schema`, and logs the undo step.
+    /// Replaces the `DROP` in `prepared` with a statement that moves its objects to the hidden
+    /// `schema`, and logs the undo step. Returns the undo information for the statement, or `None`
+    /// outside a transaction block.
     async fn before_drop(
         &mut self,
         prepared: &mut Arc<Prepared>,
@@ -279,8 +281,9 @@ impl<E: Engine> Session<E> {
         Some(UndoInfo::Drop { schema })
     }
 
-    /// Adds the undo step for a successful DDL statement to the block's log, or warns that it is
-    /// irreversible.
+    /// Adds the undo step for a successful DDL statement to the block's undo log, or warns that the
+    /// statement is irreversible. `before` is the undo information captured before the statement
+    /// ran.
     pub(crate) async fn log_change(&mut self, prepared: &Prepared, before: Option<UndoInfo>) {
         let hides_columns = matches!(before, Some(UndoInfo::Alter { hides_columns: true, .. }));
         if self.block.is_none() || self.client.has_skipped && !hides_columns {
@@ -547,7 +550,9 @@ impl<E: Engine> Session<E> {
         }
     }
 
-    /// Undoes a step immediately. Always returns `None`, because nothing is deferred.
+    /// Undoes all of `step` immediately, along with any other pending undo steps. The result is the
+    /// part of the step that remains to be undone, as for [`Session::undo_keeping_rows`], and is
+    /// therefore always `None`.
     async fn undo_now(&mut self, step: UndoStep) -> Option<UndoStep> {
         self.pending_undo.push(step);
         self.run_pending_undo().await;
@@ -649,8 +654,9 @@ impl<E: Engine> Session<E> {
         self.run_internal_ddl(inverse.request).await
     }
 
-    /// Revalidates the foreign keys of a restored table, because referenced rows may have been
-    /// deleted while it was hidden.
+    /// Revalidates the foreign keys of a table whose `DROP` was rolled back, because referenced
+    /// rows may have been deleted while the table was hidden. `before` is its definition before the
+    /// drop. Failures are sent to the client as warnings.
     async fn check_foreign_keys(&mut self, before: &TableDef) {
         let Some(now) = self.engine.definition(before.id) else { return };
         for key in before.constraints.foreign_keys.iter().filter(|key| key.is_validated) {
@@ -802,7 +808,8 @@ fn drop_new_primary_key(before: &TableDef, now: &TableDef) -> Vec<String> {
     [drop].into_iter().chain(nullable).collect()
 }
 
-/// Returns a query for the object's kind and current name, in the form that follows `DROP`.
+/// Returns an SQL query that looks up an object by OID and yields its kind and current name as
+/// `DROP` expects them, such as `TABLE public.t`.
 fn drop_target_query(CreatedObject { kind, oid }: CreatedObject) -> String {
     match kind {
         UndoObjectKind::Relation => format!(

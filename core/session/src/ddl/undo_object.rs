@@ -90,8 +90,8 @@ fn commented_relation(on: &CommentTarget) -> Option<&ObjectName> {
     }
 }
 
-/// Returns the request that restores a view's old query. Returns `None` if the new query adds
-/// columns, because view columns cannot be dropped.
+/// Returns the request that undoes `new`, a `CREATE OR REPLACE VIEW`, by restoring the definition
+/// `old`. Returns `None` if the new query adds columns, because view columns cannot be dropped.
 fn restore_view_request(old: &TableRef, new: &CreateViewRequest) -> Option<DdlRequest> {
     let columns: Vec<_> = old.columns.iter().filter(|column| !column.hidden).cloned().collect();
     let view = old.view().filter(|_| columns.len() == new.columns.len())?.clone();

@@ -30,7 +30,9 @@ pub(crate) enum TableUndo {
     DropNewConstraintsAndIndexes,
 }
 
-/// Returns the steps that undo `request`, in execution order, or `None` if it cannot be undone.
+/// Returns the steps that undo the table or index change `request`, in execution order, or `None`
+/// if it cannot be undone. `table` is the definition before the change, which only `ALTER TABLE`
+/// needs.
 pub(crate) fn undo_steps(request: &DdlRequest, table: Option<&TableDef>) -> Option<Vec<TableUndo>> {
     match request {
         DdlRequest::AlterTable(request) => {
@@ -192,7 +194,8 @@ fn restore_default(column: &ColumnDef) -> String {
     }
 }
 
-/// Returns whether a column's values can be converted back from the new type without loss.
+/// Returns whether the type change `new` to the column `old` of `table` is reversible: casting the
+/// values back to the old type restores them exactly.
 fn converts_back(table: &TableDef, old: &ColumnDef, new: &ColumnTypeChange) -> bool {
     if old.domain.is_some() || old.identity.is_some() {
         return false;

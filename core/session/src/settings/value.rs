@@ -47,8 +47,8 @@ pub fn check(setting: &Setting, values: &[String], current: &str) -> SqlResult<S
     }
 }
 
-/// Returns the canonical name of a time zone: its tz database name, or a POSIX rule for an offset
-/// in hours or an interval.
+/// Parses `text` as a time zone and returns its canonical name: the tz database name, or a POSIX
+/// rule for an offset in hours or an interval. `setting` is named in errors.
 fn time_zone(setting: &Setting, text: &str) -> SqlResult<String> {
     let fixed = |seconds: f64| TimeZone::fixed(seconds as i32);
     let start = text.get(..8).unwrap_or_default();
@@ -135,7 +135,8 @@ fn lookup_choice<T: Copy + Default>(choices: &[(&str, T)], name: &str) -> T {
     choices.iter().find(|(known, _)| *known == name).map_or_else(T::default, |(_, value)| *value)
 }
 
-/// Returns the canonical name of a client encoding.
+/// Returns the canonical name of the client encoding `text`. Fails with an error that names
+/// `setting` if the encoding is unknown or unsupported.
 fn encoding(setting: &Setting, text: &str) -> SqlResult<String> {
     /// The PostgreSQL encodings that Basalt cannot convert, reduced to lowercase letters and
     /// digits.
@@ -159,8 +160,8 @@ fn encoding(setting: &Setting, text: &str) -> SqlResult<String> {
     Err(invalid(setting, text.trim()))
 }
 
-/// Formats a value as `SHOW` prints it, with integers in the largest unit that divides them
-/// exactly.
+/// Formats `raw`, the stored value of `setting`, as `SHOW` prints it. An integer is shown in the
+/// largest unit that divides it exactly.
 pub fn display<'a>(setting: &Setting, raw: Cow<'a, str>) -> Cow<'a, str> {
     let SettingKind::Int { unit, .. } = setting.kind else { return raw };
     let Some(number) = raw.parse::<i64>().ok().filter(|n| *n > 0) else { return raw };
@@ -216,8 +217,8 @@ fn invalid(setting: &Setting, text: &str) -> SqlError {
     SqlError::new(SqlState::InvalidParameterValue, message)
 }
 
-/// Parses a Boolean. As in PostgreSQL, any unambiguous prefix of true, false, yes, no, on or off is
-/// accepted.
+/// Parses `text` as the Boolean value of `setting` and returns `on` or `off`. As in PostgreSQL,
+/// `1`, `0` and any unambiguous prefix of true, false, yes, no, on or off are accepted.
 fn boolean(setting: &Setting, text: &str) -> SqlResult<String> {
     let text = text.trim().to_ascii_lowercase();
     let begins = |word: &str, min_len: usize| text.len() >= min_len && word.starts_with(&text);

@@ -16,7 +16,7 @@ fn script_output_matches() {
     check("conversations.txt", SCRIPT, usize::MAX);
 }
 
-/// Replies do not depend on how TCP segments the requests.
+/// Checks that replies do not depend on how TCP segments the requests.
 #[test]
 fn script_output_does_not_depend_on_chunking() {
     for chunk in [1, 2, 7, 30] {
@@ -85,7 +85,8 @@ fn a_cancel_request_on_another_connection_reaches_the_statement() {
     assert!(other.drain().close);
 }
 
-/// A client that does not read applies backpressure to its own session, not to the server.
+/// Checks that a client that does not read its replies applies backpressure to its own session, not
+/// to the server.
 #[test]
 fn a_full_output_stops_reading() {
     let limits = SessionLimits { output_bytes: 2000, input_bytes: 1000, ..Default::default() };
@@ -143,8 +144,8 @@ fn one_turn(world: &mut World) -> (usize, String) {
     (done, replies)
 }
 
-/// A query string with many statements runs over many turns, with results sent along the way. A
-/// cancel request rolls all of it back.
+/// Checks that a query string with many statements runs over many turns, with results sent along
+/// the way, and that a cancel request rolls all of it back.
 #[test]
 fn a_query_of_many_statements_takes_many_turns() {
     let mut world = World::new(ConnKind::Admin, SessionLimits::default());
@@ -175,7 +176,7 @@ fn a_query_of_many_statements_takes_many_turns() {
     assert!(counted.contains("DataRow 0\n"), "they are one transaction: {counted}");
 }
 
-/// A long pipeline also runs over many turns, and stops when the client disconnects.
+/// Checks that a long pipeline runs over many turns and stops when the client disconnects.
 #[test]
 fn a_long_pipeline_takes_many_turns() {
     let mut world = World::new(ConnKind::Admin, SessionLimits::default());
@@ -199,8 +200,8 @@ fn a_long_pipeline_takes_many_turns() {
     assert!(world.handle.is_finished());
 }
 
-/// A table that exceeds the result size limit is copied in pages, with no row missing or
-/// duplicated.
+/// Checks that `COPY TO` sends a table that exceeds the result size limit in pages, with no row
+/// missing or duplicated.
 #[test]
 fn a_table_of_any_size_is_copied() {
     let limits = SessionLimits { result_bytes: 4_000, ..Default::default() };
@@ -243,8 +244,8 @@ fn statement_and_portal_counts_are_bounded() {
 }
 
 proptest! {
-    /// After login, arbitrary bytes produce replies or end the connection, but never panic. The
-    /// replies do not depend on how the input is chunked.
+    /// Checks that arbitrary bytes sent after login produce replies or end the connection without a
+    /// panic, and that the replies do not depend on how the input is chunked.
     #[test]
     fn garbage_gets_the_same_replies_with_any_chunking(
         messages in prop::collection::vec(

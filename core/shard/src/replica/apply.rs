@@ -243,8 +243,8 @@ impl ShardReplica {
         self.leader_term = leads;
     }
 
-    /// Starts rolling back the entries not known to be committed and marks their replies as
-    /// in-doubt.
+    /// Handles a loss of leadership: starts rolling back the entries not known to be committed, and
+    /// marks their replies as in-doubt. The replies wait for their outcome until the time `until`.
     fn step_down(&mut self, until: Mono) {
         self.uncommitted = UncommittedEntries::default();
         let keep = self.rollback_target.unwrap_or(self.committed_as_leader.max(self.applied));

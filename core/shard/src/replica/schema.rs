@@ -14,8 +14,9 @@ use crate::index_build::IndexBuild;
 use crate::txn::ShardEntry;
 
 impl ShardReplica {
-    /// Rejects an index build that would exceed the memory limit, before any replica starts it. The
-    /// rejection is recorded for the governor like any other.
+    /// Checks that the index that `change` creates, if any, fits within the limit given the current
+    /// `memory` use, before any replica starts the build. A rejection is also recorded, so that the
+    /// governor learns of it.
     ///
     /// # Errors
     /// SQLSTATE `53200` (out of memory).
@@ -47,7 +48,8 @@ impl ShardReplica {
         op.ops().iter().filter_map(redefined).collect()
     }
 
-    /// Proposes a schema change.
+    /// Proposes the log entry that applies `change` as schema version `version`, and returns its
+    /// log index.
     ///
     /// # Errors
     /// `NotLeader` if this replica is not the leader, or `Busy` while intents or prepared
@@ -64,8 +66,9 @@ impl ShardReplica {
         self.group.propose(ShardEntry::Schema { version, change: change.encode().into() }.encode())
     }
 
-    /// Applies a committed schema change or starts its index build. Ignores a change that was
-    /// already applied or that does not follow the current schema version.
+    /// Applies `change`, committed at log index `at` as schema version `version`, or starts its
+    /// index build. Ignores a change that was already applied or that does not follow the current
+    /// schema version.
     pub(super) fn apply_schema(
         &mut self,
         at: LogIndex,

@@ -57,7 +57,8 @@ pub enum ShardEntry {
     Forget { transactions: Vec<TransactionId> },
     /// A step of a bucket migration.
     Buckets(BucketChange),
-    /// Like [`ShardEntry::Prepare`], for a transaction whose writes are the preceding intents.
+    /// Prepares a distributed transaction whose writes on this replica set are the preceding
+    /// intents. The participant `primary` decides the outcome.
     PrepareIntents { transaction: TransactionId, primary: GroupId },
 }
 

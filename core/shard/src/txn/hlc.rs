@@ -17,7 +17,8 @@ pub struct HybridClock {
 }
 
 impl HybridClock {
-    /// Returns a timestamp greater than every timestamp issued or observed so far.
+    /// Issues a timestamp that is at least the wall-clock time `wall` and greater than every
+    /// timestamp issued or observed so far.
     pub fn tick(&mut self, wall: Wall) -> Timestamp {
         let from_wall = Timestamp::from_micros(wall.0);
         self.last = from_wall.max(Timestamp(self.last.0 + 1));

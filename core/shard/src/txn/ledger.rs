@@ -307,7 +307,8 @@ impl Ledger {
         first.filter(|((written, ..), _)| *written == table).map(|(_, id)| *id)
     }
 
-    /// Returns a prepared transaction other than `transaction` that conflicts with one of `writes`.
+    /// Returns a prepared transaction that writes the same key as one of `writes`, or has intents
+    /// in the same table. `transaction` is the owner of `writes`, if any, and is never returned.
     pub fn conflicting_writer(
         &self,
         writes: &[RowWrite],
@@ -562,8 +563,9 @@ impl BucketOwnership {
 }
 
 impl MigrationPart {
-    /// Creates a cancellation: an attempt without rows. It supersedes earlier attempts, whose rows
-    /// the destination then drops.
+    /// Creates the part that cancels a migration of `buckets` (each with its new epoch) from the
+    /// replica set `from`. It starts transfer attempt `attempt` without any rows, so the
+    /// destination drops the rows of earlier attempts.
     pub fn cancellation(
         from: GroupId,
         attempt: u64,
@@ -584,7 +586,9 @@ impl MigrationPart {
         is_earlier && ownership.epoch == epoch
     }
 
-    /// Returns whether this part is the one that a bucket in the state `ownership` expects next.
+    /// Returns whether the destination should accept this part for a bucket that is in the state
+    /// `ownership` and is to be owned in `epoch`. The part must be the next one of the current
+    /// transfer attempt, or the first one of a newer attempt or epoch.
     fn is_next_part(&self, ownership: BucketOwnership, epoch: u32) -> bool {
         let MigrationPart { from, attempt, part, .. } = *self;
         match ownership.state {

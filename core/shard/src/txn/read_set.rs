@@ -170,8 +170,9 @@ impl ReadSet {
             + self.buckets.len() * size_of::<BucketId>()
     }
 
-    /// Returns whether a write that is not yet visible would invalidate the reads made at `at`. The
-    /// caller must have kept `at` pinned.
+    /// Returns whether `write`, which is not yet visible in `store`, would invalidate these reads,
+    /// made at the snapshot timestamp `at`. The caller must have kept that snapshot pinned against
+    /// garbage collection.
     pub fn conflicts_with(&self, store: &Store, write: &RowWrite, at: Timestamp) -> bool {
         self.presence_changed(store, write.table, write.bucket, &write.key, at, || {
             write.row.is_some()
@@ -189,7 +190,8 @@ impl ReadSet {
         })
     }
 
-    /// Returns whether all reads are primary key lookups that satisfy `is_written`.
+    /// Returns whether every read is a lookup of a single primary key for which `is_written`
+    /// returns `true`, meaning that the transaction also writes that key.
     pub fn reads_only_keys(&self, is_written: impl Fn(TableId, &[u8]) -> bool) -> bool {
         self.ranges.iter().all(|((table, index), ranges)| {
             let is_one = |(key, end): (&Key, &RangeEnd)| {
@@ -199,8 +201,9 @@ impl ReadSet {
         }) && self.presences.iter().all(|(table, _, key)| is_written(*table, key.as_slice()))
     }
 
-    /// Returns whether no write since `at` invalidates the reads. Conservatively returns `false` if
-    /// there are too many writes to check. The caller must have kept `at` pinned.
+    /// Returns whether no write to `store` after the snapshot timestamp `at` invalidates these
+    /// reads. Conservatively returns `false` if there are too many writes to check. The caller must
+    /// have kept that snapshot pinned against garbage collection.
     pub fn is_valid_since(&self, store: &Store, at: Timestamp) -> bool {
         let mut written = store.written_after(at, |table| self.has_read(table));
         let has_conflict = written.by_ref().take(WRITES_MAX).any(|(table, bucket, key)| {
@@ -323,7 +326,8 @@ mod tests {
     }
 
     proptest! {
-        /// The ranges cover the same keys as a plain list of the reads, in any insertion order.
+        /// Checks that the merged ranges cover the same keys as a plain list of the reads, in any
+        /// insertion order.
         #[test]
         fn ranges_cover_exactly_the_added_keys(added in prop::collection::vec((range(), any::<bool>()), 0..12)) {
             let mut reads = ReadSet::default();

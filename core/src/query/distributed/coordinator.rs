@@ -133,8 +133,8 @@ fn is_read_only(prepared: &Prepared) -> bool {
     prepared.access.writes.is_empty() && !prepared.access.locks_any_rows()
 }
 
-/// Returns whether a statement may move its transaction to a global snapshot, which requires that
-/// neither of them writes or locks rows.
+/// Returns whether `statement` may switch its transaction to a global snapshot. The transaction
+/// must not have one yet, and neither it nor the statement may write or lock rows.
 pub fn may_take_snapshot(statement: &Statement<'_>) -> bool {
     is_read_only(statement.prepared)
         && statement.context.transaction.as_ref().is_some_and(|transaction| {
@@ -241,8 +241,9 @@ fn is_retryable_conflict(error: &SqlError) -> bool {
     may_succeed && !error.is_table_changed()
 }
 
-/// Executes a statement in `transaction`, and restarts it if only its own reads were invalidated,
-/// for example after it waited for a row lock.
+/// Executes `statement` in `transaction` and sends its result to `rows`. Restarts the statement, up
+/// to [`RETRIES_MAX`] times, if its own reads were invalidated but those of earlier statements were
+/// not, for example after it waited for a row lock.
 async fn run_until_valid(
     instance: &InstanceHandle,
     statement: Statement<'_>,

@@ -17,7 +17,8 @@ use crate::state::State;
 const LISTED_BUCKETS_MAX: usize = 4;
 
 impl State {
-    /// Executes `EXPLAIN` locally, without reading any rows.
+    /// Executes `EXPLAIN` locally, without reading table data, and sends each line of the rendered
+    /// `plan` to `rows`.
     pub fn explain(&self, call: &Call<'_>, plan: &Explain, rows: &mut dyn RowSink) -> Outcome {
         let result = self.placement(call, &plan.statement).and_then(|placement| {
             let lines = explain::lines(plan, Some(&placement));
@@ -126,8 +127,9 @@ enum CommitMode {
     FirstInTransaction,
 }
 
-/// Returns the sequential round trips that the coordinator makes to execute a statement on `sets`
-/// replica sets.
+/// Returns a label, such as `read` or `validate`, for each sequential round trip that the
+/// coordinator makes to execute the statement `of` on `sets` replica sets. `commit` determines
+/// which validation and commit round trips are included.
 fn round_trips(of: &Prepared, sets: usize, commit: CommitMode) -> Vec<&'static str> {
     let distributed = of.distributed().filter(|_| !of.access.locks_any_rows());
     let of = distributed.as_ref().unwrap_or(of);
@@ -154,8 +156,8 @@ fn round_trips(of: &Prepared, sets: usize, commit: CommitMode) -> Vec<&'static s
     trips
 }
 
-/// Adds one `gather` round trip per plan fragment, and a single `read` for all scans that fetch raw
-/// rows.
+/// Appends to `trips` the labels of the round trips that read the input of `plan`: one `gather` per
+/// plan fragment, and a single `read` for all scans that fetch raw rows.
 fn add_reads(plan: &Physical, trips: &mut Vec<&'static str>) {
     match plan {
         Physical::Gather(_) => trips.push("gather"),

@@ -52,8 +52,8 @@ impl RemoteExecutor<'_> {
         }
     }
 
-    /// Executes `lookups` on `group`. With `is_unchecked`, the rows are not added to the read set,
-    /// because they will be locked instead.
+    /// Executes `lookups` on the leader of `group`, and returns one result per lookup. With
+    /// `is_unchecked`, the rows are not added to the read set, because they will be locked instead.
     async fn read(
         &self,
         group: GroupId,
@@ -92,8 +92,8 @@ impl RemoteExecutor<'_> {
         Ok(())
     }
 
-    /// Executes the encoded plan fragment `fragment` on every replica set and caches the results.
-    /// Fails with a retryable error if the responses do not cover all buckets.
+    /// Executes the encoded plan fragment `part` on every replica set and stores the results in
+    /// `cache`. Fails with a retryable error if the responses do not cover all buckets.
     pub async fn run_fragment(&self, cache: &RemoteRowCache, part: Bytes) -> SqlResult<()> {
         let run = async |group: GroupId| {
             let transaction = self.transaction.progress(group);
@@ -152,7 +152,9 @@ impl RemoteExecutor<'_> {
         Ok(())
     }
 
-    /// Fetches the keys that the last attempt missed, from all replica sets concurrently.
+    /// Fetches into `cache` the rows whose keys the last attempt missed, from all replica sets
+    /// concurrently. `is_unchecked` selects the misses for rows that will be locked instead of
+    /// being added to the read set.
     async fn fetch_keys(&self, cache: &RemoteRowCache, is_unchecked: bool) -> SqlResult<()> {
         let rows = if is_unchecked { &cache.unchecked_rows } else { &cache.rows };
         let mut by_group: BTreeMap<GroupId, Vec<(RowKey, CatalogVersion)>> = BTreeMap::new();
@@ -179,8 +181,8 @@ impl RemoteExecutor<'_> {
         wait::join(reads).await.into_iter().collect()
     }
 
-    /// Locks the rows that a `SELECT … FOR UPDATE` or `FOR SHARE` has returned, one replica set at
-    /// a time.
+    /// Locks the rows that a `SELECT … FOR UPDATE` or `FOR SHARE` has collected in `cache`, one
+    /// replica set at a time. `touches` gives the lock mode and whether to wait.
     ///
     /// # Errors
     /// `55P03` if a row is locked and the statement specifies `NOWAIT`.
@@ -272,8 +274,8 @@ impl RemoteExecutor<'_> {
         Ok(tried)
     }
 
-    /// Sends the statement's writes to the replica sets that own the rows, one at a time, to be
-    /// buffered in the transaction.
+    /// Sends `writes` to the replica sets that own the rows, one replica set at a time, to be
+    /// buffered in the transaction. `cache` supplies the owner of each bucket.
     pub async fn buffer_writes(
         &self,
         cache: &RemoteRowCache,

@@ -165,8 +165,8 @@ impl RemoteRowCache {
         next
     }
 
-    /// Returns whether the given replica sets' bucket counts and schema versions show that they
-    /// together hold all rows at one schema version.
+    /// Returns whether a scan has covered every bucket at a single schema version. `served` has the
+    /// bucket count and schema version that each replica set reported.
     pub fn covers_all_buckets<'s>(
         &self,
         served: impl Iterator<Item = &'s (u16, CatalogVersion)> + Clone,
@@ -264,7 +264,8 @@ impl<K, V, M> Default for FetchCache<K, V, M> {
 }
 
 impl<K: Ord, V: Clone, M> FetchCache<K, V, M> {
-    /// Returns the cached value of `key`, or records a miss and returns `None`.
+    /// Returns the cached value of `key`. On a miss, records `key` and `metadata` so that the value
+    /// can be fetched before the next attempt, and returns `None`.
     fn get(&self, key: K, metadata: M) -> Option<V> {
         let cached = self.values.borrow().get(&key).cloned();
         if cached.is_none() {

@@ -66,8 +66,9 @@ async fn write_snapshot(instance: &InstanceHandle, group: GroupId) -> Result<(),
     Ok(())
 }
 
-/// Writes all chunks of `scan`. Returns `false` if the snapshot was superseded by the leader's, or
-/// became outdated.
+/// Appends all row chunks of `scan` to `writer`, one time slice at a time. `scan` is `None` for the
+/// ring, which has no rows. Returns `true` on completion, and `false` if the snapshot must be
+/// abandoned because it became outdated or the leader's snapshot superseded it.
 async fn write_chunks(
     instance: &InstanceHandle,
     writer: &mut SnapshotWriter,
@@ -93,7 +94,8 @@ async fn write_chunks(
     Ok(true)
 }
 
-/// Scans the next time slice. Returns `None` if the shard's state has been or is about to be
+/// Advances the snapshot's row `scan` by one time slice, bounded by `limits`, and returns the next
+/// chunk or the scan's status. Returns `None` if the shard's state has been or is about to be
 /// replaced by the leader's snapshot.
 fn next_slice(
     instance: &InstanceHandle,

@@ -28,7 +28,8 @@ pub async fn load_ring(disk: &DiskHandle, index: LogIndex) -> Result<RingState, 
     Ok(state)
 }
 
-/// Loads a replica set's snapshot at `index`, which a mark in the WAL refers to.
+/// Loads the snapshot file of the replica set `group` at the log index `index`. Returns a store
+/// with its rows, and the rest of the shard's state.
 pub async fn load_shard(
     instance: &InstanceHandle,
     group: GroupId,
@@ -60,8 +61,8 @@ async fn read_shard(
     Ok((store, position))
 }
 
-/// Builds indexes for one time slice's worth of loaded rows. Returns `true` when the indexes are
-/// complete.
+/// Builds one time slice's worth of index entries for the rows that `load` has read from a snapshot
+/// into `store`. Returns `true` when the indexes are complete.
 pub fn build_indexes_slice(
     instance: &InstanceHandle,
     load: &mut SnapshotLoad,

@@ -162,8 +162,10 @@ async fn fetch_rows(
     Ok(SnapshotPull { group, index, chunk, count: 0 })
 }
 
-/// Builds the indexes of the loaded rows. This can take long, so it sends keepalive pulls with
-/// increasing chunk numbers, without which the leader would consider the transfer stalled.
+/// Builds the indexes of the rows that `load` has read into `store`. This can take long, so it
+/// periodically sends `end`, a request for zero chunks, to the leader at `from` as a keepalive.
+/// Each has a higher chunk number, because the leader would otherwise consider the transfer
+/// stalled.
 async fn fill_indexes(
     instance: &InstanceHandle,
     load: &mut SnapshotLoad,
@@ -188,8 +190,8 @@ async fn fill_indexes(
     Ok(())
 }
 
-/// Returns the chunk numbered `chunk`, requesting it and retrying as necessary, or `None` at the
-/// end of the file.
+/// Fetches the chunk numbered `chunk` of `group`'s snapshot at `index` from the leader at `from`,
+/// retrying as necessary. Returns `None` at the end of the file.
 async fn pull(
     instance: &InstanceHandle,
     group: GroupId,
@@ -242,8 +244,9 @@ fn wait_for_chunk(instance: &InstanceHandle, pull: SnapshotPull) -> Completion<S
 }
 
 impl State {
-    /// Returns the first chunk of `pull` if it is buffered. Otherwise sends the pull, unless the
-    /// chunk has already been requested and `is_lost` is not set.
+    /// Returns the first chunk that `pull` requests if it has already arrived. Otherwise returns
+    /// `None` and sends `pull` to the leader at `from`. A chunk that was requested earlier is
+    /// requested again only if `is_lost` reports that the wait for it timed out.
     fn take_or_request_chunk(
         &mut self,
         pull: SnapshotPull,

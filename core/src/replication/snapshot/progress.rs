@@ -84,7 +84,9 @@ impl SnapshotTransfers {
         }
     }
 
-    /// Resets a follower's progress after a requested chunk could not be sent.
+    /// Resets the transfer progress of the follower `id` after a chunk of `group`'s snapshot at
+    /// `index` could not be sent. Does nothing if the follower has since been offered another
+    /// snapshot.
     pub fn record_send_failure(
         &mut self,
         group: GroupId,
@@ -99,8 +101,9 @@ impl SnapshotTransfers {
         }
     }
 
-    /// Synchronizes the tracked transfers with Raft's view of `group`, and detects completed and
-    /// stalled ones.
+    /// Synchronizes the tracked snapshot transfers of `group` with `member`, its local Raft
+    /// replica, and returns the completed and stalled ones. Drops the group's transfers if `member`
+    /// is `None` or is not the leader.
     pub fn poll(&mut self, group: GroupId, member: Option<&Group>, now: Mono) -> TransferPoll {
         let mut result = TransferPoll::default();
         let Some(member) = member.filter(|member| member.is_leader()) else {
@@ -130,8 +133,9 @@ impl SnapshotTransfers {
         result
     }
 
-    /// Stops tracking followers that have stalled, become inactive, or caught up with the newest
-    /// snapshot, so that the log is no longer retained for them.
+    /// Stops tracking followers of `group` that have stalled, become inactive, or caught up with
+    /// the newest snapshot, so that the leader `member` no longer retains its log for them. Notes
+    /// in `result` whether any were removed.
     fn remove_finished(&mut self, group: GroupId, member: &Group, result: &mut TransferPoll) {
         let covered = member.node().snapshot().index;
         let receiving: BTreeMap<InstanceId, bool> = (member.node().snapshot_receivers())

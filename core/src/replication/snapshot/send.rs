@@ -112,8 +112,10 @@ async fn send_all_but_last(
     }
 }
 
-/// Returns a reader positioned at the first requested chunk, reusing the open one if possible, or
-/// `None` if that chunk is past the end. Readers that must be closed are added to `to_close`.
+/// Returns a reader positioned at the first chunk that `pull` requests, or `None` if that chunk is
+/// past the end of the file. Reuses the cached reader `open` if it is at that chunk. Otherwise
+/// reopens the file, resuming if possible from the rewind point of `open` or from the saved
+/// `position`. The caller must close the readers added to `to_close`.
 async fn seek(
     disk: &DiskHandle,
     pull: &SnapshotPull,

@@ -117,7 +117,9 @@ impl EntryHeader {
     }
 }
 
-/// Encodes a version's timestamp and log index as deltas from the leaf's first stamp.
+/// Encodes a version's timestamp and log index as varint deltas from `first`, the leaf's base
+/// timestamp and log index. An intent (provisional row) has no timestamp, so only its log index is
+/// encoded.
 fn encode_deltas(version: VersionRef<'_>, first: AsOf) -> Varints {
     let mut written = Varints::default();
     if !version.is_intent() {
@@ -132,7 +134,9 @@ fn encode_deltas(version: VersionRef<'_>, first: AsOf) -> Varints {
     written.varint(zigzag(version.log_index.0.wrapping_sub(first.log_index.0).cast_signed()))
 }
 
-/// Decodes the output of [`encode_deltas`] at offset `at`, and advances `at`.
+/// Decodes an entry's commit timestamp and log index, which are stored at offset `at` as deltas
+/// from the leaf's base pair `first`, and advances `at`. If `is_intent` is set, no timestamp is
+/// stored and the result has `Timestamp::MAX`.
 #[inline]
 pub fn decode_deltas(bytes: &[u8], at: &mut usize, is_intent: bool, first: AsOf) -> AsOf {
     let mut ts = Timestamp::MAX;

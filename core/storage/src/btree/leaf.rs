@@ -116,8 +116,9 @@ impl Leaf {
         (leaf, taken)
     }
 
-    /// Creates a leaf without entries from its key prefix, key position within rows, and stamp
-    /// table.
+    /// Creates a leaf without entries. `prefix` is the key prefix that all entries will share,
+    /// `key_position` is the byte range in which rows contain their key suffix, and `stamps` are
+    /// the commit timestamp and log index pairs to store once for the entries to share.
     fn empty(prefix: KeyRef<'_>, key_position: Range<usize>, stamps: &[AsOf]) -> Leaf {
         let mut bytes = vec![0; HEADER];
         bytes[STAMP_COUNT] = stamps.len() as u8;
@@ -153,7 +154,8 @@ impl Leaf {
         allocation_bytes(self.bytes.len())
     }
 
-    /// Returns an upper bound on the bytes in use after inserting the given entry.
+    /// Returns an upper bound on the bytes that the leaf would use after inserting `record` at
+    /// `key`, including the growth caused by shortening the shared key prefix.
     pub fn size_with(&self, key: &[u8], record: Record<'_>) -> usize {
         let shared = common_prefix_len(self.prefix(), key);
         if shared < self.prefix_len() {
@@ -163,7 +165,9 @@ impl Leaf {
         self.size() + self.entry_bytes(key, record)
     }
 
-    /// Returns the bytes needed for an entry and its slot. `key` must start with the leaf's prefix.
+    /// Returns the bytes that storing `record` at `key` needs, including its element in the slot
+    /// array and, for an intent, space for its future commit timestamp. `key` must start with the
+    /// leaf's prefix.
     fn entry_bytes(&self, key: &[u8], record: Record<'_>) -> usize {
         let row = record.version.row.map_or(0, <[u8]>::len);
         // Reserve space for the stamp that resolving the intent will add.
@@ -171,7 +175,8 @@ impl Leaf {
         self.entry_header(key[self.prefix_len()..].into(), record).len() + row + SLOT + later
     }
 
-    /// Returns the bytes in use after replacing the entry at `at` with `record`.
+    /// Returns the bytes that the leaf would use if the entry at position `at`, whose key is `key`,
+    /// were replaced with `record`.
     pub fn size_replacing(&self, at: usize, key: &[u8], record: Record<'_>) -> usize {
         let old = self.end(at) - self.start(at);
         self.size() + self.entry_bytes(key, record) - old - SLOT
@@ -286,7 +291,8 @@ impl Leaf {
         self.shrink();
     }
 
-    /// Converts the intent at `at` to a version committed at `commit`.
+    /// Converts the intent (provisional row) at position `at` to a committed version with the
+    /// timestamp and log index `commit`. Panics if the entry is not an intent.
     pub fn resolve(&mut self, at: usize, commit: AsOf) {
         let Record { version, has_older } = self.record(at);
         assert!(version.is_intent(), "version at {} is already resolved", version.ts);
@@ -308,7 +314,9 @@ impl Leaf {
         }
     }
 
-    /// Re-encodes the header of the entry at `at`, keeping its key and row.
+    /// Re-encodes the header of the entry at position `at` with the timestamp and log index
+    /// `written`, keeping its key and row. `has_older` records whether the row has older versions
+    /// outside the tree.
     fn rewrite(&mut self, at: usize, written: AsOf, has_older: bool) {
         let Entry { rest, row, .. } = self.entry(at);
         let before = self.record(at);
@@ -374,7 +382,8 @@ impl Leaf {
         low.min(self.len() - 1)
     }
 
-    /// Builds a leaf from a nonempty range of entries, which take no more space than in this leaf.
+    /// Builds a new leaf from the nonempty range of entries `at`, with a shared key prefix of at
+    /// most `prefix_max` bytes. The entries take no more space than in this leaf.
     fn rebuild_range(&self, at: Range<usize>, prefix_max: usize) -> Leaf {
         let bytes = self.end(at.end - 1) - self.start(at.start) + SLOT * at.len();
         let parts = [(self, at.clone())];
@@ -387,8 +396,9 @@ impl Leaf {
         self.same_layout(at, leaf.prefix_len()).filled(&parts)
     }
 
-    /// Returns an empty leaf whose prefix (at most `prefix_max` bytes), key position and stamp
-    /// table are optimized for the given nonempty entries.
+    /// Returns an empty leaf whose compression parameters, such as the shared key prefix and shared
+    /// commit timestamps, are optimized for the entries in `parts`, which must not be empty. The
+    /// prefix has at most `prefix_max` bytes.
     fn layout_for(parts: &[LeafSlice<'_>], prefix_max: usize) -> Leaf {
         let written = entries(parts).map(|(_, record)| stamp_of(&record));
         Leaf::layout_for_bounds(ends(parts), written.collect(), prefix_max)
@@ -408,8 +418,8 @@ impl Leaf {
         Leaf::empty(first.truncated(prefix), key_position, &shared_stamps(written))
     }
 
-    /// Returns an empty leaf for the entries in `at`, with this leaf's stamp table and a prefix of
-    /// `prefix` bytes.
+    /// Returns an empty leaf into which the entries in the range `at` can be copied. It has the
+    /// same shared commit timestamps as this leaf, and a shared key prefix of `prefix` bytes.
     fn same_layout(&self, at: Range<usize>, prefix: usize) -> Leaf {
         let stamps: Vec<AsOf> =
             (1..=self.bytes[STAMP_COUNT]).map(|number| self.stamp(number)).collect();
@@ -465,7 +475,8 @@ impl Leaf {
         Leaf { bytes, used, len, prefix: self.prefix }
     }
 
-    /// Returns the length of the prefix common to all keys and to a new key with the suffix `rest`.
+    /// Returns the length that the leaf's shared key prefix could have after inserting a key that
+    /// consists of the current prefix followed by `rest`. Returns 0 for an empty leaf.
     fn longest_prefix(&self, rest: &[u8]) -> usize {
         if self.is_empty() {
             return 0;
@@ -535,8 +546,8 @@ impl Leaf {
         self.bytes = block(&self.bytes[..self.used()], &self.bytes[slots..], size);
     }
 
-    /// Resizes the byte range `old` to `bytes` bytes, shifting the following data and the offsets
-    /// of the entries from `next` on.
+    /// Grows or shrinks the byte range `old` of the leaf to a length of `bytes`, moving the data
+    /// after it. `next` is the position of the first entry whose offset must be adjusted.
     fn resize(&mut self, next: usize, old: Range<usize>, bytes: usize) {
         if old.len() == bytes {
             return;
@@ -728,7 +739,9 @@ fn ends<'a>(parts: &[LeafSlice<'a>]) -> [(KeyRef<'a>, Record<'a>); 2] {
     [first.0.get(first.1.start), last.0.get(last.1.end - 1)]
 }
 
-/// Returns the byte range in which both rows contain their key suffix, or `0..0` if there is none.
+/// Finds the byte range at which a leaf's rows contain a copy of their key suffix (the key without
+/// its first `prefix` bytes), so that the suffix need not be stored twice. Examines only `ends`,
+/// the first and last entries. Returns `0..0` if they have no such range in common.
 fn find_key_position(ends: [(KeyRef<'_>, Record<'_>); 2], prefix: usize) -> Range<usize> {
     let [first, last] =
         ends.map(|(key, record)| (key.skip(prefix), record.version.row.unwrap_or_default()));
@@ -793,7 +806,9 @@ fn block(front: &[u8], back: &[u8], size: usize) -> Box<[u8]> {
     bytes.into_boxed_slice()
 }
 
-/// Encodes the slot of an entry at offset `start`.
+/// Encodes an entry's element of the leaf's slot array. It packs the first bits of the key suffix
+/// `rest`, the reference to a shared commit timestamp from `header`, and the entry's byte offset
+/// `start`.
 fn slot(rest: KeyRef<'_>, header: &EntryHeader, start: usize) -> u32 {
     abbreviated_key(rest) << HEAD_BITS
         | u32::from(header.bare_stamp_number) << OFFSET_BITS

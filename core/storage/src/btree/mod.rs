@@ -61,8 +61,8 @@ impl PackedTree {
         Some(leaf.record(leaf.find(key).ok()?))
     }
 
-    /// Inserts a version at `key`. If the key exists, `merge` receives its record and decides
-    /// whether to replace it.
+    /// Inserts `version` at `key`. If the key exists, calls `merge` with the existing record to
+    /// decide whether to keep or replace it.
     pub fn put(
         &mut self,
         key: &[u8],
@@ -165,7 +165,8 @@ impl PackedTree {
         self.len += entries.len();
     }
 
-    /// Converts the intent at `key` to a version committed at `commit`.
+    /// Converts the intent (provisional row) at `key` to a committed version with the timestamp and
+    /// log index `commit`.
     pub fn resolve(&mut self, key: &[u8], commit: AsOf) {
         self.change(key, |leaf, at| leaf.resolve(at, commit));
     }
@@ -243,8 +244,8 @@ impl PackedTree {
         Range { leaves, front, back }
     }
 
-    /// Returns the leaf for `key` and the result of [`Leaf::find`] in it, or `None` if the tree is
-    /// empty.
+    /// Returns the leaf whose range contains `key`, together with `Ok` and the key's position in
+    /// that leaf, or `Err` and its insertion point. Returns `None` if the tree is empty.
     fn find_mut(&mut self, key: &[u8]) -> Option<(&mut Leaf, Result<usize, usize>)> {
         let leaf = self.leaves.leaf_of_mut(key)?;
         let found = leaf.find(key);

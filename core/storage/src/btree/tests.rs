@@ -194,8 +194,8 @@ impl TreeAndModel {
         }
     }
 
-    /// Compares a range scan with the model, consuming from the end that each bit of `ends`
-    /// selects.
+    /// Asserts that scanning from `start` to `end` returns the same entries as the model. Each bit
+    /// of `ends` selects whether the next entry is taken from the front or the back.
     fn check_range(&self, start: &Bound<Vec<u8>>, end: &Bound<Vec<u8>>, ends: u64) {
         let range = (start.as_ref().map(Vec::as_slice), end.as_ref().map(Vec::as_slice));
         let mut found = self.tree.range(range);
@@ -223,8 +223,8 @@ impl TreeAndModel {
         }
     }
 
-    /// Compares a full scan at `at` with the model, taking runs of up to `max_rows` rows where
-    /// possible.
+    /// Asserts that a full scan at `at` returns the same rows as the model when it uses the fast
+    /// path that skips visibility checks, in runs of up to `max_rows` rows, wherever possible.
     fn check_all_visible(&self, at: AsOf, max_rows: usize) {
         let (mut found, mut expected) = (self.tree.range(ALL_KEYS), self.model.iter());
         loop {

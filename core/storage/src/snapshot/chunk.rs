@@ -100,7 +100,8 @@ pub(super) fn begin() -> Writer {
     w
 }
 
-/// Completes a chunk by filling in its header and checksum.
+/// Fills in the header and checksum of the snapshot chunk whose payload is in `w`, and returns the
+/// encoded chunk. `number` is the chunk's sequence number within the snapshot.
 pub(super) fn seal(w: Writer, kind: ChunkKind, number: u64) -> Bytes {
     let mut bytes = w.into_vec();
     let len = u32::try_from(bytes.len() - HEADER).expect("a chunk is far below 4 GiB");

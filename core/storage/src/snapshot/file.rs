@@ -55,7 +55,7 @@ pub struct SnapshotWriter {
 }
 
 impl SnapshotWriter {
-    /// Creates the temporary file and writes the meta chunk.
+    /// Starts writing a snapshot: creates its temporary file and writes `meta` as the first chunk.
     pub async fn create(
         disk: DiskHandle,
         meta: &SnapshotMeta,
@@ -177,8 +177,8 @@ struct Footer {
 }
 
 impl SnapshotReader {
-    /// Opens a finished snapshot and validates its footer. The file is read in blocks of
-    /// `block_bytes`.
+    /// Opens the finished snapshot of `group` at the log index `index`, and validates its footer.
+    /// The file is read in blocks of `block_bytes`.
     pub async fn open(
         disk: DiskHandle,
         group: GroupId,
@@ -188,8 +188,9 @@ impl SnapshotReader {
         SnapshotReader::open_at(disk, group, index, block_bytes, ChunkPosition::default()).await
     }
 
-    /// Like [`SnapshotReader::open`], but resumes at `position`. Starts from the beginning if that
-    /// position belongs to a file with a different footer.
+    /// Opens the finished snapshot of `group` at the log index `index`, validates its footer, and
+    /// resumes reading at `position`, in blocks of `block_bytes`. Starts from the beginning if
+    /// `position` belongs to a file with a different footer.
     pub async fn open_at(
         disk: DiskHandle,
         group: GroupId,

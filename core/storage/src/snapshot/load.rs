@@ -32,7 +32,8 @@ fn version((as_of, write): &(AsOf, RowWrite)) -> (&[u8], VersionRef<'_>) {
 }
 
 impl SnapshotLoad {
-    /// Starts a restore from the meta chunk.
+    /// Starts restoring a snapshot from `chunk`, which must be its first chunk and contain its
+    /// metadata.
     pub fn start(chunk: &Bytes) -> Result<SnapshotLoad, SnapshotError> {
         let (meta, intents) = (SnapshotMeta::from_chunk(chunk)?, VecDeque::new());
         Ok(SnapshotLoad { meta, next: 1, rows: 0, last: None, intents })

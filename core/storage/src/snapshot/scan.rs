@@ -95,7 +95,8 @@ impl SnapshotScan {
         store.owns_pin(&self.gc_pin)
     }
 
-    /// Scans the next slice.
+    /// Advances the scan of `store` by as much work as `limits` allows. Returns the next snapshot
+    /// chunk, or the reason that there is none. Rows are emitted before intents (provisional rows).
     pub fn next_chunk(&mut self, store: &Store, limits: SliceLimits) -> ScanStep {
         if let Some((first, _)) = self.intents
             && store.first_undecided_intent() != Some(first)
@@ -128,7 +129,8 @@ impl SnapshotScan {
         slice(self.at, keys, limits, self.number)
     }
 
-    /// Advances the scan position and frees the bucket copies that it has passed.
+    /// Records the given key as the last one scanned, and frees the copies of dropped buckets that
+    /// precede it, which the scan no longer needs.
     fn move_to(&mut self, (table, bucket, key): ScannedKey) {
         let dropped = &mut *self.dropped.borrow_mut();
         while let Some(rows) = self.tables.front() {
@@ -163,8 +165,9 @@ impl SnapshotScan {
     }
 }
 
-/// Encodes one slice of `keys`, as of `at`, into the chunk `number`. Returns the chunk, unless no
-/// row was visible, and the last key examined.
+/// Encodes the rows of `keys` that are visible at `at` into a snapshot chunk with the sequence
+/// number `number`, stopping at `limits`. Returns the chunk (`None` if no row was visible) and the
+/// last key examined (`None` if `keys` was empty).
 fn slice<'a>(
     at: AsOf,
     keys: impl Iterator<Item = (TableId, BucketId, KeyRef<'a>, VersionChain<'a>)>,

@@ -55,7 +55,8 @@ impl RandomWriter {
     }
 }
 
-/// Scans in slices of random size, interleaved with writes, commits and garbage collection.
+/// Takes the snapshot that `meta` describes and returns its chunks. The scan runs in slices of
+/// random size, between which `writes` applies writes, commits and garbage collection.
 fn scan_under_load(writes: &mut RandomWriter, meta: &SnapshotMeta) -> Vec<Bytes> {
     let mut scan = SnapshotScan::start(&mut writes.store, meta);
     let mut chunks = vec![meta.to_chunk()];

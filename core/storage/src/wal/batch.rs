@@ -76,8 +76,9 @@ pub(super) fn size_on_disk(payload: usize) -> usize {
     (HEADER + payload).next_multiple_of(SECTOR)
 }
 
-/// Fills in the header of `bytes`, whose payload starts at `HEADER`, and pads it to a sector
-/// boundary.
+/// Fills in the header of the WAL batch in `bytes`, whose payload starts at offset `HEADER`, and
+/// pads the batch to a sector boundary. The header stores the segment's sequence number, the log's
+/// random `salt`, the batch's `lsn`, the number of `records` and a checksum.
 pub(super) fn seal(bytes: &mut Vec<u8>, segment_seq: u64, salt: u64, lsn: Lsn, records: u32) {
     let payload = bytes.len() - HEADER;
     let len = u32::try_from(payload).expect("a batch is far below 4 GiB");
@@ -94,7 +95,8 @@ pub(super) fn seal(bytes: &mut Vec<u8>, segment_seq: u64, salt: u64, lsn: Lsn, r
     bytes.resize(size_on_disk(payload), 0);
 }
 
-/// Reads and validates the batch at `offset` of a segment.
+/// Decodes the batch at `offset` of `segment` and verifies its checksum and version. A batch whose
+/// segment number or salt differs from `origin` is reported as invalid.
 pub(super) fn read_at(segment: &Bytes, offset: usize, origin: SegmentIdentity) -> BatchRead {
     let rest = segment.get(offset..).unwrap_or_default();
     let Some(header) = header_of(rest, origin) else { return BatchRead::Invalid };
@@ -125,13 +127,15 @@ pub(super) fn read_at(segment: &Bytes, offset: usize, origin: SegmentIdentity) -
     })
 }
 
-/// Returns the unpadded size that the batch header at the start of `bytes` declares, without
-/// verifying the checksum. Returns `None` if there is no header of this segment.
+/// Returns the unpadded size in bytes that the batch header at the start of `bytes` declares,
+/// without verifying the checksum. Returns `None` if there is no header with the segment number and
+/// salt in `origin`.
 pub(super) fn claimed_size(bytes: &[u8], origin: SegmentIdentity) -> Option<usize> {
     header_of(bytes, origin).map(|header| HEADER + field_u32(header, 28) as usize)
 }
 
-/// Returns the header at the start of `bytes` if its magic number, segment and salt match.
+/// Returns the batch header at the start of `bytes`, or `None` if it is incomplete, lacks the magic
+/// number, or has a different segment number or salt than `origin`.
 fn header_of(bytes: &[u8], origin: SegmentIdentity) -> Option<&[u8]> {
     let header = bytes.get(..HEADER).filter(|header| header[0..4] == MAGIC)?;
     let matches_segment = field_u64(header, 8) == origin.segment_seq

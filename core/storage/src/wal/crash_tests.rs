@@ -90,8 +90,8 @@ impl ModelGroup {
     }
 }
 
-/// Compares all groups. A group with no state (an empty log was truncated) may or may not be
-/// recovered.
+/// Returns whether the recovered WAL `got` has the state that `model` expects for every Raft group.
+/// Groups without state are ignored, because recovery may or may not report them.
 fn matches(model: &Model, got: &RecoveredWal) -> bool {
     let has_state = |state: &RecoveredGroup| *state != RecoveredGroup::default();
     let expected = model.iter().filter(|(_, m)| has_state(&m.state));
@@ -286,7 +286,8 @@ fn recover_with(
     disk.block_on(&mut executor, &handle, task).expect("no crash point is set")
 }
 
-/// Returns the indexes of group 1's entries after `mark`.
+/// Rereads the WAL on `disk` and returns the log indexes of Raft group 1's entries after the index
+/// `mark`.
 fn entries_after_on(disk: &mut ModelDisk, mark: LogIndex) -> Result<Vec<u64>, WalError> {
     disk.close_all();
     let mut executor = Executor::new();
@@ -547,7 +548,8 @@ fn torn_last_batch_is_truncated_permanently() {
     assert_eq!(recover_on(&mut disk, OWNER).unwrap().1.durable, Lsn(1));
 }
 
-/// Recovers a single-segment log whose only batch has the two given records and a valid checksum.
+/// Runs recovery on a handcrafted WAL that consists of one batch with the LSN `lsn` and a valid
+/// checksum. `write` must encode the batch's two records.
 fn recover_crafted(lsn: u64, write: impl Fn(&mut Writer)) -> Result<(Wal, RecoveredWal), WalError> {
     let mut w = Writer::new();
     w.raw(&[0; batch::HEADER]);
@@ -741,8 +743,9 @@ fn client_data_cannot_forge_a_batch() {
     }
 }
 
-/// Returns a multi-segment log whose second segment is unreadable. Group 1 has a snapshot at
-/// `covered`, and group 2 has been idle since it wrote two early entries.
+/// Returns a disk with a multi-segment WAL whose second segment has an unreadable sector. Group 1
+/// has 20 entries and a snapshot at the index `covered`. Group 2 has only two early entries, and
+/// its snapshot covers both if `is_quiet_group_covered` is set, otherwise only the first.
 fn log_with_a_bad_sector(covered: u64, is_quiet_group_covered: bool) -> ModelDisk {
     let mut disk = ModelDisk::default();
     let (mut wal, _) = recover_on(&mut disk, OWNER).unwrap();

@@ -268,7 +268,8 @@ impl Wal {
         self.housekeep(disk);
     }
 
-    /// Handles the result of a disk operation.
+    /// Handles the completion of the disk operation `op` and returns its effect on the WAL, such as
+    /// a new durable LSN or a disk failure. Returns `Unrelated` if the WAL did not submit `op`.
     pub fn disk_done(&mut self, op: OpId, result: &DiskResult, disk: &DiskHandle) -> WalEvent {
         let is_write = self.writing.as_ref().is_some_and(|w| w.op == op);
         let is_job = self.job.as_ref().is_some_and(|j| j.op == op);
@@ -634,7 +635,8 @@ struct SegmentPreamble {
     records: u32,
 }
 
-/// Appends the retention change of `record`, coalescing consecutive entries of a group.
+/// Appends to `changes` the effect that `record` has on which WAL segments must be retained.
+/// Consecutive log entries of one Raft group are merged into a single change.
 fn push_change(changes: &mut Vec<RetentionChange>, record: &Record) {
     let change = change_of(record);
     if let RetentionChange::Entries { group, first, .. } = change

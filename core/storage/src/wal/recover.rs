@@ -169,7 +169,8 @@ impl Replay {
         }
     }
 
-    /// Reads and validates all segments.
+    /// Replays all WAL segments in order, validating them and checking that they belong to `owner`,
+    /// and returns the resulting state. `retained` selects the log entries to keep in memory.
     async fn read(
         disk: &DiskHandle,
         owner: WalOwner,
@@ -236,7 +237,8 @@ impl Replay {
         SegmentIdentity { segment_seq, salt: self.salt }
     }
 
-    /// Replays the batches of the next segment, whose file has `len` bytes.
+    /// Replays the valid batches of the segment with the sequence number `seq`, reading its file of
+    /// `len` bytes from `content`.
     async fn segment(
         &mut self,
         seq: u64,
@@ -264,8 +266,8 @@ impl Replay {
         }
     }
 
-    /// Starts the next segment, whose file has `len` bytes, and checks that it follows the previous
-    /// one.
+    /// Starts replaying the segment with the sequence number `seq`, whose file has `len` bytes.
+    /// Reports corruption if the preceding segment was empty or the sequence numbers have a gap.
     fn begin_segment(&mut self, seq: u64, len: u64) -> Result<(), WalError> {
         let start = WalPosition { segment_seq: seq, offset: 0 };
         check_number(start, seq)?;
@@ -297,8 +299,9 @@ impl Replay {
         self.ends.push(Patch { at, data: rest });
     }
 
-    /// Replays the complete batches in `block`, which is at offset `start` of its segment. Returns
-    /// the bytes consumed.
+    /// Replays the complete batches in `block`, which was read at offset `start` of the segment
+    /// `seq`, and stops at the first invalid or incomplete one. Returns the number of bytes
+    /// consumed.
     fn batches(&mut self, seq: u64, start: u64, block: &Bytes) -> Result<usize, WalError> {
         let mut taken = 0;
         loop {
@@ -371,7 +374,9 @@ impl Replay {
         Ok(())
     }
 
-    /// Replays one record. `is_carried` marks a copy in a segment preamble.
+    /// Applies a WAL record to the recovered state of its Raft group. `at` is the position to
+    /// report if the record is corrupt. `is_carried` is set if the record is at the start of a
+    /// segment and only repeats state from earlier segments.
     fn record(
         &mut self,
         at: WalPosition,
@@ -454,7 +459,9 @@ impl Replay {
     }
 }
 
-/// Returns the offset of the first valid batch in a sector-aligned byte range of a segment.
+/// Searches the sector-aligned byte range `part` of a segment file for a batch that has a valid
+/// checksum and matches `identity`. Returns the file offset of the first one, or `None` if there is
+/// none.
 async fn find_batch(
     disk: &DiskHandle,
     file: FileId,
@@ -517,8 +524,11 @@ struct GroupReplay {
 }
 
 impl GroupReplay {
-    /// Appends an entry after truncating the log at its index. The first replayed entry may have
-    /// any index. After that, a gap fails with the last index.
+    /// Appends a replayed entry after truncating the group's log at the entry's index. `retained`
+    /// determines whether the entry is kept in memory if a snapshot covers it.
+    ///
+    /// The first replayed entry may have any index. After that, an entry that would leave a gap is
+    /// rejected, and the error holds the last index of the log.
     fn put(&mut self, entry: LogEntry, retained: EntryRetention) -> Result<(), LogIndex> {
         self.truncate(entry.index);
         if self.read > 0 && self.last.0 + 1 != entry.index.0 {
@@ -533,7 +543,9 @@ impl GroupReplay {
         Ok(())
     }
 
-    /// Makes `mark` the latest snapshot mark. Repeating a mark has no effect.
+    /// Records `mark` as the group's latest snapshot, and discards the entries that it covers
+    /// unless `retained` asks to keep them. A log that ends before the mark is emptied. Repeating a
+    /// mark has no effect.
     fn add_mark(&mut self, mark: SnapshotMark, retained: EntryRetention) {
         let recovered = &mut self.recovered;
         recovered.older_marks.retain(|older| older.index < mark.index);

@@ -73,7 +73,8 @@ impl AclObjectKind {
     }
 }
 
-/// Returns the privileges granted on an object as `grantee=letters/grantor` items.
+/// Returns the privileges granted on `object` as ACL items of the form `grantee=letters/grantor`.
+/// `kind` determines the letters that represent each privilege.
 fn granted_items(users: &Users, object: Object, kind: AclObjectKind) -> Vec<Datum> {
     let mut granted: BTreeMap<(UserId, UserId), BTreeSet<Privilege>> = BTreeMap::new();
     for (grant, by) in users.grants().filter(|(grant, _)| grant.object == object) {
@@ -87,8 +88,8 @@ fn granted_items(users: &Users, object: Object, kind: AclObjectKind) -> Vec<Datu
         .collect()
 }
 
-/// Returns an object's ACL: the owner's privileges followed by all grants. Returns NULL if there
-/// are no grants.
+/// Returns the ACL of `object` as an array: the privileges of `owner`, followed by all grants.
+/// `kind` determines the privilege letters. Returns NULL if there are no grants.
 fn acl(users: &Users, owner: UserId, object: Object, kind: AclObjectKind) -> Datum {
     let others = granted_items(users, object, kind);
     if others.is_empty() {

@@ -110,7 +110,9 @@ fn index_key(table: &TableDef, key: &IndexColumn, style: DeparseStyle) -> String
     index_deparse::deparse_key(table, key.column, style) + order
 }
 
-/// Deparses a foreign key, such as `FOREIGN KEY (a) REFERENCES p(id) ON DELETE CASCADE`.
+/// Formats the foreign key `key` of `table` as SQL, such as
+/// `FOREIGN KEY (a) REFERENCES p(id) ON DELETE CASCADE`. `parent` is the referenced table, and
+/// `name` is the name to print for it.
 fn foreign_key(table: &TableDef, key: &ForeignKeyDef, parent: &TableDef, name: &str) -> String {
     let names = |table: &TableDef, columns: &[ColumnIndex]| {
         let name =
@@ -142,7 +144,8 @@ fn foreign_key(table: &TableDef, key: &ForeignKeyDef, parent: &TableDef, name: &
     text
 }
 
-/// Deparses a check constraint, such as `CHECK ((a > 0))`.
+/// Formats a check constraint of `table` as SQL, such as `CHECK ((a > 0))`. `pretty` is the
+/// pretty-printing flag of `pg_get_constraintdef`.
 fn check_constraint(table: &TableDef, check: &CheckDef, pretty: bool) -> String {
     let style = if pretty { DeparseStyle::Pretty } else { DeparseStyle::Definition };
     let condition = condition(table, check, style);
@@ -166,7 +169,8 @@ pub(super) fn condition(table: &TableDef, check: &CheckDef, style: DeparseStyle)
     }
 }
 
-/// Deparses a key constraint, such as `PRIMARY KEY (a, b)` or `UNIQUE (a)`.
+/// Formats the constraint that `index` enforces on `table` as SQL, such as `PRIMARY KEY (a, b)` or
+/// `UNIQUE (a)`.
 fn key_constraint(table: &TableDef, index: &IndexInfo<'_>) -> String {
     let kind = if index.primary { "PRIMARY KEY" } else { "UNIQUE" };
     let columns: Vec<String> = index

@@ -545,7 +545,8 @@ pub(super) fn key_constraints<'a>(
         .collect()
 }
 
-/// Returns the catalog, schema and name columns for an object in the table's schema.
+/// Returns the three `information_schema` columns (catalog, schema and name) that identify the
+/// object `name` in the schema of `table`.
 fn full_name(table: &TableDef, name: &str) -> [Datum; 3] {
     [text(DATABASE), text(table.schema.as_str()), text(name)]
 }
@@ -585,7 +586,8 @@ pub(super) fn foreign_keys<'a>(
     user_tables(view).flat_map(of).collect()
 }
 
-/// Returns the table and the unique index that a foreign key references.
+/// Returns the table and the unique index that the foreign key `key` references, or `None` if
+/// either is not in the catalog.
 fn referenced<'a>(
     view: &VirtualTableContext<'a>,
     key: &ForeignKeyDef,

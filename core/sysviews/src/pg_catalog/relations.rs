@@ -579,8 +579,8 @@ pub(super) fn default_oid(table: &TableDef, k: usize) -> u32 {
     table.id.0.wrapping_add(number << 21)
 }
 
-/// Schema-qualifies the trailing cast of a default if its type is user-defined, as in
-/// `'sad'::public.mood`.
+/// Returns the default expression `default` with its trailing cast to `ty` schema-qualified, as in
+/// `'sad'::public.mood`. Returns it unchanged if `ty` is built in or there is no such cast.
 fn with_schema(view: &VirtualTableContext<'_>, ty: SqlType, default: &str) -> String {
     let name = ty.info().sql_name;
     let def = view.ring.catalog.types.by_oid(ty.info().oid);

@@ -149,8 +149,9 @@ fn rule_oid(view: &TableDef) -> u32 {
     default_oid(view, 0)
 }
 
-/// Returns the OIDs of the primary keys that a view may depend on. A query that groups by a primary
-/// key may select the table's other columns.
+/// Returns the OIDs of the primary keys that the view defined by `query` may depend on: those of
+/// its source tables if it contains `GROUP BY`, and otherwise none. The dependency exists because a
+/// query that groups by a primary key may select the table's other columns.
 fn primary_key_dependencies<'a>(
     view: &'a VirtualTableContext<'_>,
     query: &'a ViewDef,

@@ -42,7 +42,8 @@ pub(super) fn tables() -> impl Iterator<Item = &'static VirtualTable> {
     TABLES.iter()
 }
 
-/// Parses one paragraph of `listed.txt`, in the form `schema.name oid: column type, …`.
+/// Builds the definition of a stub system table from one paragraph of `listed.txt`, which has the
+/// form `schema.name oid: column type, …`. Panics if the paragraph is malformed.
 fn relation(paragraph: &'static str) -> VirtualTable {
     let split_pair = |text: &'static str, sign: char| {
         text.split_once(sign).unwrap_or_else(|| panic!("listed.txt: {text:?} in {paragraph}"))
@@ -296,7 +297,9 @@ fn collations(_: &VirtualTableContext<'_>) -> Vec<SparseRow> {
     ["default", "C", "POSIX"].into_iter().map(row).collect()
 }
 
-/// Expands the table privileges that also apply to columns into one row per column.
+/// Returns one `information_schema` row per column for each table privilege that also applies to
+/// columns (`SELECT`, `INSERT`, `UPDATE` and `REFERENCES`). Grants to `PUBLIC` are included only if
+/// `include_public` is set.
 fn column_privileges(view: &VirtualTableContext<'_>, include_public: bool) -> Vec<SparseRow> {
     let mut rows = Vec::new();
     for given in privileges(view, include_public) {

@@ -7,8 +7,8 @@ use basalt_types::Datum;
 
 use crate::database::{TestDb, format_error};
 
-/// Runs a golden script against one database, repeating each statement with spilling enabled.
-/// `\bind a, b` after a statement supplies its parameters.
+/// Runs the golden script `script`, identified by `name`, against a new database, repeating each
+/// statement with spilling enabled. `\bind a, b` after a statement supplies its parameters.
 fn check(name: &str, script: &str) {
     let mut db = TestDb::new();
     db.spill_threshold = Some(300);

@@ -20,12 +20,14 @@ fn check_range(micros: Option<i64>) -> SqlResult<i64> {
     valid.ok_or_else(|| out_of_range("timestamp"))
 }
 
-/// Converts a UTC timestamp to local time in `zone`. Infinities are unchanged.
+/// Converts a UTC timestamp to local time in `zone`. Both are in microseconds since 2000-01-01.
+/// Infinities are unchanged.
 pub fn to_local(micros: i64, zone: &TimeZone) -> SqlResult<i64> {
     shift(micros, i64::from(zone.seconds_at(micros)))
 }
 
-/// Converts a local timestamp in `zone` to UTC. Infinities are unchanged.
+/// Converts a local timestamp in `zone` to UTC. Both are in microseconds since 2000-01-01.
+/// Infinities are unchanged.
 pub fn from_local(micros: i64, zone: &TimeZone) -> SqlResult<i64> {
     shift(micros, -i64::from(zone.seconds_at_local(micros)))
 }
@@ -39,7 +41,8 @@ pub fn shift(micros: i64, seconds: i64) -> SqlResult<i64> {
     check_range(micros.checked_add(seconds * SECOND_MICROS))
 }
 
-/// Implements `timestamp + interval`.
+/// Implements `timestamp + interval`. The timestamp `micros` and the result are in microseconds
+/// since 2000-01-01. Infinities are unchanged.
 pub fn add(micros: i64, interval: Interval) -> SqlResult<i64> {
     if is_infinite(micros) {
         return Ok(micros);
@@ -87,7 +90,8 @@ pub fn difference(left: i64, right: i64) -> SqlResult<Interval> {
     Interval::new(0, 0, micros).justify_hours()
 }
 
-/// Implements `age(left, right)`: the difference in calendar years, months, days and time.
+/// Implements `age(left, right)`: returns `left - right` in calendar years, months, days and time.
+/// Both timestamps are in microseconds since 2000-01-01.
 pub fn age(left: i64, right: i64) -> SqlResult<Interval> {
     // PostgreSQL treats `infinity` as the latest representable timestamp, but rejects `-infinity`.
     if left.min(right) == TIMESTAMP_NEG_INFINITY {
@@ -140,7 +144,8 @@ pub fn bin(stride: Interval, micros: i64, origin: i64) -> SqlResult<i64> {
     check_range(origin.checked_add(distance.div_euclid(length).saturating_mul(length)))
 }
 
-/// Implements `time + interval`, wrapping at midnight. The interval's months and days are ignored.
+/// Implements `time + interval`, wrapping at midnight. `micros` and the result are in microseconds
+/// since midnight. The interval's months and days are ignored.
 pub fn add_to_time(micros: i64, interval: Interval) -> i64 {
     (micros + interval.micros % DAY_MICROS).rem_euclid(DAY_MICROS)
 }

@@ -177,7 +177,8 @@ pub fn extract(name: &str, source: ExtractSource<'_>) -> SqlResult<Option<Numeri
     }))
 }
 
-/// Extracts a field from the `local` timestamp, except for `epoch`, which uses `utc`.
+/// Returns the value of `field` for a timestamp that is given both in `local` time and in `utc`, as
+/// microseconds since 2000-01-01. Only the `epoch` field uses `utc`.
 fn timestamp_field(field: ExtractField, local: i64, utc: i64) -> Numeric {
     let (days, time) = (local.div_euclid(DAY_MICROS), local.rem_euclid(DAY_MICROS));
     match field {
@@ -296,7 +297,8 @@ fn millennium(year: i64) -> i64 {
     if year > 0 { (year + 999) / 1000 } else { -((999 - (year - 1)) / 1000) }
 }
 
-/// Implements `date_trunc(field, timestamp)`.
+/// Implements `date_trunc` for `timestamp`: truncates `micros` (microseconds since 2000-01-01) to
+/// the unit `name`, such as `hour`. Infinities are unchanged.
 pub fn truncate(name: &str, micros: i64) -> SqlResult<i64> {
     // PostgreSQL does not validate the unit for infinite timestamps.
     if is_infinite(micros) {
@@ -305,7 +307,8 @@ pub fn truncate(name: &str, micros: i64) -> SqlResult<i64> {
     truncate_local(parse_unit(name, ExtractSource::Timestamp(micros))?, micros)
 }
 
-/// Implements `date_trunc(field, timestamptz)`, truncating in the local time of `zone`.
+/// Implements `date_trunc` for `timestamptz`: truncates `micros` (microseconds since 2000-01-01
+/// UTC) to the unit `name`, such as `day`, in the local time of `zone`. Infinities are unchanged.
 pub fn truncate_in_zone(name: &str, micros: i64, zone: &TimeZone) -> SqlResult<i64> {
     if is_infinite(micros) {
         return Ok(micros);
@@ -358,7 +361,8 @@ fn truncate_local(unit: Unit, micros: i64) -> SqlResult<i64> {
     }
 }
 
-/// Implements `date_trunc(field, interval)`.
+/// Implements `date_trunc` for `interval`: sets the parts smaller than the unit `name`, such as
+/// `hour`, to zero. The unit `week` is rejected.
 pub fn truncate_interval(name: &str, interval: Interval) -> SqlResult<Interval> {
     let unit = parse_unit(name, ExtractSource::Interval(interval))?;
     let months = |unit: i32| Interval::new(interval.months / unit * unit, 0, 0);

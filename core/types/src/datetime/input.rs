@@ -165,7 +165,7 @@ pub(super) fn fraction_micros(text: &str) -> DecodeResult<i64> {
     Ok((fraction(text)? * SECOND_MICROS as f64).round_ties_even() as i64)
 }
 
-/// Parses a fraction of the form `.ffffff`.
+/// Parses a decimal point followed by digits, such as `.25`, into a fraction of one.
 pub(super) fn fraction(text: &str) -> DecodeResult<f64> {
     let digits = text.strip_prefix('.').ok_or(DateTimeParseError::BadFormat)?;
     if !digits.bytes().all(|b| b.is_ascii_digit()) {
@@ -270,7 +270,7 @@ impl<'c, 'a> Decoder<'c, 'a> {
         Ok(self)
     }
 
-    /// Decodes a token with embedded punctuation: a date (`2024-02-29`), a zone name
+    /// Decodes `tokens[at]`, a token with embedded punctuation: a date (`2024-02-29`), a zone name
     /// (`America/New_York`) or a time with an offset (`131415-08`). Returns the fields that it set.
     fn date_token(&mut self, tokens: &[Token], at: usize) -> DecodeResult<FieldMask> {
         let text = tokens[at].text.as_str();
@@ -308,7 +308,8 @@ impl<'c, 'a> Decoder<'c, 'a> {
         Ok(self.concatenated_fields(time, known)?.union(FieldMask::ZONE))
     }
 
-    /// Decodes a date made of delimited numbers and an optional month name, such as `2024-Feb-29`.
+    /// Decodes a date made of delimited numbers and an optional month name, such as `2024-Feb-29`,
+    /// into the decoder's fields. Returns the fields that it set.
     fn delimited_date(&mut self, text: &str) -> DecodeResult<FieldMask> {
         // At most one trailing delimiter is allowed.
         let is_delimiter = |byte: &u8| !byte.is_ascii_alphanumeric();
@@ -355,7 +356,8 @@ impl<'c, 'a> Decoder<'c, 'a> {
         Ok(filled)
     }
 
-    /// Decodes a time of the form `hh:mm[:ss[.ffffff]]`.
+    /// Decodes a time of the form `hh:mm[:ss[.ffffff]]` into the decoder's fields. Returns the
+    /// fields that it set.
     fn time_token(&mut self, text: &str) -> DecodeResult<FieldMask> {
         if self.label.take().is_some_and(|label| label != Label::Time) {
             return Err(DateTimeParseError::BadFormat);
@@ -405,7 +407,8 @@ impl<'c, 'a> Decoder<'c, 'a> {
         }
     }
 
-    /// Decodes a number whose field is given by the preceding keyword, as in `y2001m02d04`.
+    /// Decodes the number `text` into the field `label`, which the preceding keyword named, as in
+    /// `y2001m02d04`. Returns the fields that it set.
     fn labeled_number(&mut self, text: &str, label: Label) -> DecodeResult<FieldMask> {
         let (value, rest) = leading_number(text)?;
         let may_have_fraction = matches!(label, Label::Julian | Label::Time | Label::Second);
@@ -458,8 +461,9 @@ impl<'c, 'a> Decoder<'c, 'a> {
         })
     }
 
-    /// Decodes concatenated fields: a date (`20240229`, `240229`), or a time (`131415`, `1314`) if
-    /// `known` already contains the date.
+    /// Decodes digits without delimiters as a date (`20240229`, `240229`), or as a time (`131415`,
+    /// `1314`) if the already decoded fields `known` include the date. Returns the fields that it
+    /// set.
     fn concatenated_fields(&mut self, text: &str, known: FieldMask) -> DecodeResult<FieldMask> {
         let (digits, after) = text.split_at(text.find('.').unwrap_or(text.len()));
         let part = |from: usize, to: usize| -> DecodeResult<i64> {
@@ -490,8 +494,9 @@ impl<'c, 'a> Decoder<'c, 'a> {
         Err(DateTimeParseError::BadFormat)
     }
 
-    /// Decodes a bare number as the next date field, inferred from the `known` fields and the date
-    /// order. If the date is already complete, decodes it as a time.
+    /// Decodes a bare number as the year, month or day, inferred from the already decoded fields
+    /// `known` and the `DateStyle` order. If the date is complete, decodes the number as a time.
+    /// Returns the fields that it set.
     fn date_number(&mut self, text: &str, known: FieldMask) -> DecodeResult<FieldMask> {
         let (value, rest) = leading_number(text)?;
         let width = text.len();
@@ -609,8 +614,9 @@ impl<'c, 'a> Decoder<'c, 'a> {
         FieldMask::SPECIAL
     }
 
-    /// Sets the month from its name. If an earlier number was assumed to be the month, as in
-    /// `5 Jan`, it becomes the day.
+    /// Records that the input names the month with the one-based number `month`. If an earlier
+    /// number was assumed to be the month, as in `5 Jan`, that number becomes the day. Returns the
+    /// newly filled field: the day in that case, and otherwise the month.
     fn month_name(&mut self, month: i64) -> FieldMask {
         let had_number = self.filled.contains(FieldMask::MONTH)
             && !self.has_month_name
@@ -865,7 +871,8 @@ fn read_time<'c, 'a>(
 }
 
 impl Decoder<'_, '_> {
-    /// Returns the UTC offset, in seconds east, for a `timetz` input with the time of day `time`.
+    /// Returns the UTC offset, in seconds east, of the `timetz` input that has been decoded. `time`
+    /// is its time of day in microseconds, which is needed for zones whose offset varies.
     fn time_offset(&self, time: i64) -> DecodeResult<i64> {
         if self.zone.is_none() && self.filled.contains(FieldMask::ZONE) {
             return Ok(self.offset);

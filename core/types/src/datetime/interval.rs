@@ -56,7 +56,8 @@ impl Interval {
         days * i128::from(DAY_MICROS) + i128::from(self.micros)
     }
 
-    /// Returns the interval with the given [`Interval::span`], using the largest possible units.
+    /// Returns the interval whose total length is `span` microseconds, using as many 30-day months
+    /// and then 24-hour days as possible.
     pub fn from_span(span: i128) -> Interval {
         let part = |span: i128, unit: i128, min: i64, max: i64| {
             (span / unit).clamp(i128::from(min), i128::from(max))
@@ -131,8 +132,9 @@ impl Interval {
         )
     }
 
-    /// Builds an interval, cascading the fractional month and the fractional day into smaller
-    /// units.
+    /// Builds an interval from `months`, `days` and `micros`, plus a fraction of a month and a
+    /// fraction of a day. The fractions are converted to smaller units, assuming 30-day months and
+    /// 24-hour days. Errors: 22008 on overflow.
     fn cascade_fractions(
         months: i32,
         days: i32,

@@ -76,7 +76,8 @@ impl IntervalFields {
     }
 }
 
-/// Returns the number of fractional second digits, or `None` if unspecified.
+/// Returns the number of fractional second digits that the interval type modifier `typmod`
+/// specifies, or `None` if it specifies none.
 fn precision(typmod: i32) -> Option<i32> {
     Some(typmod & 0xFFFF).filter(|precision| typmod >= 0 && *precision != NO_PRECISION)
 }

@@ -40,7 +40,8 @@ impl IntervalBuilder {
         self.add_fraction(fraction, scale)
     }
 
-    /// Adds `fraction` of a unit that is `scale` microseconds long.
+    /// Adds `fraction × scale` microseconds to the interval, rounded to a whole microsecond.
+    /// `scale` is the length of the input's unit in microseconds. Fails on overflow.
     fn add_fraction(&mut self, fraction: f64, scale: i64) -> DecodeResult<()> {
         let exact = fraction * scale as f64;
         let mut micros = exact as i64;
@@ -56,7 +57,8 @@ impl IntervalBuilder {
         add(&mut self.days, whole, scale)
     }
 
-    /// Adds `fraction` of a unit that is `scale` days long.
+    /// Adds `fraction × scale` days to the interval, carrying any partial day into its time.
+    /// `scale` is the length of the input's unit in days. Fails on overflow.
     fn add_fraction_of_days(&mut self, fraction: f64, scale: i32) -> DecodeResult<()> {
         let exact = fraction * f64::from(scale);
         self.add_days(exact as i64, 1)?;
@@ -119,7 +121,8 @@ fn add(sum: &mut i32, value: i64, scale: i32) -> DecodeResult<()> {
     Ok(())
 }
 
-/// Parses an `interval`. The type modifier determines the unit of a number that has none.
+/// Parses the text of an `interval`. The type modifier `modifier` determines the unit of a number
+/// that has none, and `style` determines whether a leading minus applies to all fields.
 pub fn parse_interval(text: &str, modifier: i32, style: IntervalStyle) -> SqlResult<Interval> {
     let fields = IntervalFields::from_typmod(modifier);
     let read = match parse_with_units(text, fields, style) {
@@ -133,8 +136,10 @@ pub fn parse_interval(text: &str, modifier: i32, style: IntervalStyle) -> SqlRes
     sum.build()
 }
 
-/// Parses the PostgreSQL and SQL-standard formats. Tokens are processed from right to left so that
-/// each unit is seen before its number.
+/// Parses an interval in the PostgreSQL or SQL-standard format, such as `1 day 2 hours` or `1-2`.
+/// `fields` is the type's field restriction, and `style` determines whether a leading minus applies
+/// to all fields. Tokens are processed from right to left so that each unit is seen before its
+/// number.
 fn parse_with_units(
     text: &str,
     fields: IntervalFields,
@@ -203,7 +208,8 @@ fn mark_seen(seen: &mut Vec<Unit>, units: &[Unit]) -> DecodeResult<()> {
     Ok(())
 }
 
-/// Parses `[-]hh:mm[:ss[.ffffff]]` into microseconds.
+/// Parses the time part of an interval, `[-]hh:mm[:ss[.ffffff]]`, into microseconds. If `fields` is
+/// `MINUTE TO SECOND`, two numbers are read as `mm:ss`.
 fn time(text: &str, fields: IntervalFields) -> DecodeResult<i64> {
     let unsigned = text.trim_start_matches(['-', '+']);
     let [hour, minute, second, micros] =

@@ -72,7 +72,8 @@ impl Scanner<'_> {
         self.take_while(|b| b.is_ascii_digit());
     }
 
-    /// Scans a token that starts with a digit.
+    /// Consumes a token that starts with a digit, and returns whether it is a number, a date or a
+    /// time.
     fn numeric(&mut self) -> TokenKind {
         self.digits();
         let delimiter = self.peek();
@@ -99,7 +100,9 @@ impl Scanner<'_> {
         }
     }
 
-    /// Scans a token that starts with a letter.
+    /// Consumes a token that starts with a letter. Returns `Word` for plain letters, and `Date` if
+    /// punctuation or digits follow, as in `jan-5` or `GMT+3`. Letters that satisfy `is_keyword`
+    /// end the token before a digit or `+`.
     fn word(&mut self, is_keyword: impl Fn(&str) -> bool) -> TokenKind {
         self.take_while(|b| b.is_ascii_alphabetic());
         let continues = match self.peek() {
@@ -115,7 +118,8 @@ impl Scanner<'_> {
         TokenKind::Date
     }
 
-    /// Scans the remainder of a token after its sign.
+    /// Consumes the remainder of a token after its `+` or `-`. Returns `Signed` if digits follow
+    /// and `SignedWord` if letters follow, and fails otherwise.
     fn signed(&mut self) -> Result<TokenKind, DateTimeParseError> {
         self.skip_blanks();
         match self.peek() {

@@ -146,8 +146,8 @@ pub fn date_is_valid(days: i32) -> bool {
         || (DATE_MIN..=DATE_MAX).contains(&i64::from(days))
 }
 
-/// Converts a date to the timestamp at its midnight. Errors: 22008 if the date is outside the
-/// timestamp range.
+/// Converts a date (days since 2000-01-01) to the timestamp at its midnight (microseconds since
+/// 2000-01-01). Infinities are preserved. Errors: 22008 if the date is outside the timestamp range.
 pub fn date_to_timestamp(days: i32) -> SqlResult<i64> {
     match days {
         DATE_INFINITY => Ok(TIMESTAMP_INFINITY),
@@ -159,7 +159,8 @@ pub fn date_to_timestamp(days: i32) -> SqlResult<i64> {
     }
 }
 
-/// Returns the date part of a timestamp. Infinities are preserved.
+/// Converts a timestamp (microseconds since 2000-01-01) to its date (days since 2000-01-01).
+/// Infinities are preserved.
 pub fn timestamp_to_date(micros: i64) -> i32 {
     match micros {
         TIMESTAMP_INFINITY => DATE_INFINITY,

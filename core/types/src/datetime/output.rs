@@ -41,7 +41,8 @@ fn write_era(civil: CivilDate, out: &mut Vec<u8>) {
     }
 }
 
-/// Appends a date.
+/// Appends the text of a `date`, given as `days` since 2000-01-01, to `out` in the session's
+/// `DateStyle`.
 pub fn write_date(days: i32, style: &FormatSettings, out: &mut Vec<u8>) {
     match days {
         DATE_INFINITY => return out.extend_from_slice(b"infinity"),
@@ -56,7 +57,8 @@ pub fn write_date(days: i32, style: &FormatSettings, out: &mut Vec<u8>) {
     write_era(civil, out);
 }
 
-/// Appends a date in one of the numeric styles: ISO, SQL or German.
+/// Appends the date `civil` to `out` in the ISO, SQL or German `style`, without a `BC` suffix.
+/// `order` selects the order of day and month in the SQL style.
 fn write_day(civil: CivilDate, style: DateStyle, order: DateOrder, out: &mut Vec<u8>) {
     let (year, month, day) = (display_year(civil), civil.month, civil.day);
     match style {
@@ -74,7 +76,7 @@ fn write_numbers(civil: CivilDate, delimiter: char, order: DateOrder, out: &mut 
     put!(out, "{first:02}{delimiter}{second:02}{delimiter}{:04}", display_year(civil));
 }
 
-/// Appends a time of day.
+/// Appends a time of day, given in microseconds since midnight, to `out` as `hh:mm:ss[.ffffff]`.
 pub fn write_time(micros: i64, out: &mut Vec<u8>) {
     let (hour, minute) = (micros / HOUR_MICROS, micros / MINUTE_MICROS % 60);
     let (second, fraction) = (micros / SECOND_MICROS % 60, micros % SECOND_MICROS);
@@ -92,7 +94,8 @@ pub fn write_timetz(time: TimeTz, out: &mut Vec<u8>) {
     write_offset(-time.west, out);
 }
 
-/// Appends a UTC offset as `+hh[:mm[:ss]]`, omitting trailing zero fields.
+/// Appends a UTC offset, given in `seconds` east, to `out` as `+hh[:mm[:ss]]`, omitting trailing
+/// zero fields.
 fn write_offset(seconds: i32, out: &mut Vec<u8>) {
     let sign = if seconds < 0 { '-' } else { '+' };
     let seconds = seconds.abs();
@@ -105,12 +108,14 @@ fn write_offset(seconds: i32, out: &mut Vec<u8>) {
     }
 }
 
-/// Appends a timestamp.
+/// Appends the text of a `timestamp`, given in microseconds since 2000-01-01, to `out` in the
+/// session's `DateStyle`.
 pub fn write_timestamp(micros: i64, style: &FormatSettings, out: &mut Vec<u8>) {
     write_local_timestamp(micros, None, style, out);
 }
 
-/// Appends a `timestamptz` in the session's time zone.
+/// Appends the text of a `timestamptz`, given in microseconds since 2000-01-01 UTC, to `out` in the
+/// session's time zone and `DateStyle`.
 pub fn write_timestamptz(micros: i64, style: &FormatSettings, out: &mut Vec<u8>) {
     if super::is_infinite(micros) {
         return write_local_timestamp(micros, None, style, out);

@@ -87,7 +87,8 @@ impl TimeZone {
         Some(TimeZone(Arc::new(Zone { name, rules: Rules::Fixed(seconds) })))
     }
 
-    /// Looks up a zone by its case-insensitive name, or parses a POSIX rule.
+    /// Looks up a time zone by its case-insensitive IANA name, or else parses `name` as a fixed
+    /// offset or a POSIX rule. Returns `None` if it is none of these.
     pub fn from_name(name: &str) -> Option<TimeZone> {
         let found = DATABASE.get(name.to_ascii_lowercase().as_str());
         found.map_or_else(
@@ -193,8 +194,9 @@ impl TimeZone {
         }
     }
 
-    /// Returns the offset that `abbreviation` most recently denoted in this zone as of the Unix
-    /// time `seconds`, or else at its first later use.
+    /// Returns the UTC offset, in seconds east, that `abbreviation` most recently denoted in this
+    /// zone as of the Unix time `seconds`, or else at its first later use. Returns `None` if no use
+    /// is found.
     fn abbreviation_offset(&self, abbreviation: &str, seconds: i64) -> Option<i32> {
         let Rules::Variable(zone) = &self.0.rules else { return None };
         let at = timestamp(seconds);

@@ -8,12 +8,14 @@ use std::cmp::Ordering;
 
 use super::{Numeric, SCALE_MAX};
 
-/// Rescales `digits` from `scale` to the scale `larger`.
+/// Converts the unscaled value `digits` from `scale` fractional digits to `larger` fractional
+/// digits. Returns `None` if the result overflows.
 fn at_scale(digits: i64, scale: u16, larger: u16) -> Option<i128> {
     10i128.checked_pow(u32::from(larger - scale))?.checked_mul(digits.into())
 }
 
-/// Rescales both operands to the larger of their scales, and returns their digits and that scale.
+/// Rescales both operands to the larger of their scales, and returns their unscaled values and that
+/// scale. Returns `None` if an operand is not `Numeric::Small` or rescaling overflows.
 fn aligned(a: &Numeric, b: &Numeric) -> Option<(i128, i128, u16)> {
     match (a, b) {
         (Numeric::Small { digits: a, scale }, Numeric::Small { digits: b, scale: other }) => {

@@ -29,7 +29,8 @@ const EXPONENT_MAX: f64 = 6_000.0;
 /// The number of extra digits computed beyond the result scale.
 const GUARD_DIGITS: i64 = 10;
 
-/// Returns an `invalid_argument_for_logarithm` error (2201E).
+/// Returns the error "cannot take logarithm of ..." (2201E), where `of` describes the invalid
+/// argument.
 fn logarithm_error(of: &str) -> SqlError {
     let message = format!("cannot take logarithm of {of}");
     SqlError::new(SqlState::InvalidArgumentForLogarithm, message)
@@ -262,7 +263,8 @@ fn ln(value: &Decimal, scale: i64) -> Decimal {
     from_fixed(&logarithm, bits, scale + GUARD_DIGITS)
 }
 
-/// Evaluates the series `x + x³/3 + x⁵/5 + …` in fixed point.
+/// Computes the inverse hyperbolic tangent from the series `x + x³/3 + x⁵/5 + …`. `x` and the
+/// result are binary fixed-point numbers with `bits` fractional bits.
 fn atanh(x: &BigInt, bits: u64) -> BigInt {
     let square: BigInt = (x * x) >> bits;
     let (mut sum, mut power, mut at) = (x.clone(), x.clone(), 3u32);

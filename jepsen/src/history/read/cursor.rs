@@ -39,8 +39,9 @@ pub(super) trait Syntax: Sized {
     fn word(cursor: &mut Cursor<'_, Self>) -> Result<(), ParseError>;
 }
 
-/// Parses the event that starts at offset `at`, appends its value to `nodes`, and returns its end
-/// offset.
+/// Parses the history event at offset `at` of `text` into `event`, and returns the offset at which
+/// it ends. The event's value is appended to `nodes` in flattened form, and its symbols are
+/// interned in `names`.
 pub(super) fn event<S: Syntax>(
     text: &[u8],
     at: usize,
@@ -54,7 +55,8 @@ pub(super) fn event<S: Syntax>(
     Ok(cursor.at)
 }
 
-/// Returns the end offset of the value that starts at offset `at`, discarding the value.
+/// Skips the value at offset `at` of `text` and returns the offset at which it ends. `depth` is the
+/// current nesting depth, which is limited.
 pub(super) fn value_end<S: Syntax>(
     text: &[u8],
     at: usize,
@@ -132,8 +134,8 @@ impl<'a, S: Syntax> Cursor<'a, S> {
         Ok(())
     }
 
-    /// Parses a collection: consumes the opening bracket, calls `items` to parse up to the closing
-    /// bracket, and consumes that too.
+    /// Parses a bracketed collection of type `kind`, calling `items` to parse everything between
+    /// the brackets. Fails if the nesting `depth` has reached `DEPTH_MAX`.
     #[inline(always)]
     pub fn collection(
         &mut self,

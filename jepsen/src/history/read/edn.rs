@@ -15,8 +15,9 @@ impl Syntax for Edn {
     const SEPARATOR: u8 = b' ';
     const NAME_BEGIN: u8 = b':';
 
-    /// Skips whitespace, commas, comments and `#_` discards. A discard counts toward the depth
-    /// limit, because discards can nest.
+    /// Returns the first offset at or after `at` that is not whitespace, a comma, a comment or a
+    /// value discarded with `#_`. Discards can nest, so they count toward the limit on the nesting
+    /// `depth`.
     #[inline]
     fn skip_whitespace(text: &[u8], mut at: usize, depth: u32) -> Result<usize, ParseError> {
         while let Some(b' ' | b'\n' | b',') = text.get(at) {
@@ -135,8 +136,8 @@ impl Cursor<'_, Edn> {
         }
     }
 
-    /// Skips tags such as `#some.Tag`, leaving the cursor at the tagged value. `#{` opens a set and
-    /// is not skipped.
+    /// Skips EDN tags such as `#some.Tag`, leaving the cursor at the tagged value. `#{` opens a set
+    /// and is not skipped. `depth` is the current nesting depth.
     fn skip_tag(&mut self, depth: u32) -> Result<(), ParseError> {
         while self.peek()? == b'#' {
             match self.text.get(self.at + 1) {

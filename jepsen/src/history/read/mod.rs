@@ -143,8 +143,8 @@ impl Batch {
         self.failure = None;
     }
 
-    /// Returns an error for the line that contains byte offset `at`. An offset at the end of the
-    /// text maps to the last line.
+    /// Returns a parse error with `message` and the file line number of byte offset `at` in this
+    /// batch's text. An offset at the end of the text maps to the last line.
     fn malformed(&self, at: usize, message: String) -> ReadError {
         let last = self.text.len().saturating_sub(1);
         let line = self.first_line + count_lines(&self.text[..at.min(last)]);
@@ -216,11 +216,12 @@ pub fn read_history(source: impl Read, format: Format) -> Result<History, ReadEr
     }
 }
 
-/// Reads a complete history, parsing on a second thread while the calling thread assembles. The
-/// result is the same as that of [`read_history`].
+/// Reads a complete history in `format` from `source`, parsing on a second thread while the calling
+/// thread assembles the operations.
 ///
 /// # Errors
-/// See [`read_history`].
+/// Fails on an I/O error, on malformed input (with its line number), or if all events belong to
+/// non-client processes.
 pub fn read_history_on_two_threads(
     source: impl Read + Send,
     format: Format,

@@ -131,8 +131,9 @@ impl<R: Read> Parser<R> {
         }
     }
 
-    /// Parses the next event at or after offset `from`. Returns its start offset and its end
-    /// offset, which is `None` if the text contains no further event.
+    /// Parses the next event at or after offset `from` of the batch's text into `event`. Returns
+    /// its start offset together with its end offset or the parse error. The end offset is `None`
+    /// if the text contains no further event.
     fn next<S: Syntax>(
         &mut self,
         batch: &mut Batch,
@@ -159,8 +160,8 @@ impl<R: Read> Parser<R> {
         (at, parsed.map(Some))
     }
 
-    /// Handles the end of the buffered text. Fails if the input has ended while the top-level
-    /// vector is still open.
+    /// Returns the parse result for reaching the end of the buffered text: `Ok(None)`, meaning no
+    /// further event, or `Incomplete` if the input has ended with the top-level vector still open.
     fn end_of_text(&self) -> Result<Option<usize>, ParseError> {
         if self.at_end && self.depth > 0 { Err(ParseError::Incomplete) } else { Ok(None) }
     }

@@ -59,8 +59,10 @@ impl StepDecoder {
         self.decoded.clear();
     }
 
-    /// Decodes the steps of `event` and returns its function. For a completion, `invoked` is the
-    /// function of the matching invocation.
+    /// Decodes `value`, the flattened value of `event`, into this decoder's list of steps, and
+    /// returns the operation's type. For a completion, `invoked` is the type of the matching
+    /// invocation, which is used if the event names none. Returns a message if the event is
+    /// malformed.
     pub fn decode(
         &mut self,
         event: &Event,
@@ -112,7 +114,8 @@ impl StepDecoder {
         self.decoded.push(DecodedStep::Whole(step));
     }
 
-    /// Adds a list read whose elements are `value[list]`. Fails if an element is not a scalar.
+    /// Adds a decoded step that reads the list stored at `key`, with the elements `value[list]` as
+    /// its result. Fails if an element is not a scalar.
     fn push_list(&mut self, key: Atom, value: &[Atom], list: Range<usize>) -> Result<(), String> {
         if value[list.clone()].iter().any(|atom| atom.as_head().is_some()) {
             return Err(NOT_SCALAR.into());
@@ -147,7 +150,9 @@ impl StepDecoder {
         Ok(())
     }
 
-    /// Decodes the micro-operation whose nodes are `value[step]`.
+    /// Decodes one transaction step, such as `[:append key value]`, from the flattened nodes
+    /// `value[step]` and adds it to the decoded steps. `is_ok` is whether the event is a
+    /// completion, which can carry read results.
     fn transaction_step(
         &mut self,
         value: &[Atom],
@@ -192,7 +197,8 @@ impl StepDecoder {
         Ok(())
     }
 
-    /// Decodes the predicate read whose nodes are `value[step]`.
+    /// Decodes a predicate read and its optional result map from the flattened nodes `value[step]`,
+    /// and adds it to the decoded steps. Returns a message if either is malformed.
     fn predicate_read(
         &mut self,
         value: &[Atom],

@@ -263,8 +263,9 @@ impl TransactionDriver {
         Ok(None)
     }
 
-    /// Classifies an error as a definite failure or an unknown outcome. Returns `None` if the error
-    /// is not legitimate at this point.
+    /// Classifies `error` as a retryable failure or an unknown outcome, or returns `None` if it is
+    /// not legitimate for the current statement. `tight` is the resource limit that the plan sets
+    /// low, if any.
     fn classify_error(&self, error: &ServerError, tight: Option<TightLimit>) -> Option<Response> {
         let (code, message) = (error.code().to_owned(), error.message().to_owned());
         if self.state == DriverState::End && self.aborts_on_disconnect() {
@@ -307,7 +308,8 @@ fn is_autocommit(transaction: &Transaction) -> bool {
     transaction.ending == Ending::Alone
 }
 
-/// Returns the state for the step at `index`, or the end state if there is no such step.
+/// Returns the driver state that runs the step of `transaction` at `index`, or `DriverState::End`
+/// if there is no such step.
 fn step_at(transaction: &Transaction, index: usize) -> DriverState {
     let step = transaction.steps.get(index).copied().flatten();
     step.map_or(DriverState::End, |step| DriverState::Step(index, step))
@@ -346,7 +348,8 @@ fn step_statement(step: Step, element: i64) -> Statement {
     Statement { sql, parameters, is_read }
 }
 
-/// Returns the statement that inserts list `key` with the stored `items` followed by `element`.
+/// Returns the `INSERT` that creates the row for list `key`, containing the comma-separated `items`
+/// followed by `element`.
 fn insert(key: u8, items: &str, element: i64) -> Statement {
     let numbers = [key, group_of(key)].map(|number| Value::Number(i64::from(number)));
     let items = Value::Text(format!("{items},{element}"));
@@ -357,20 +360,22 @@ fn insert(key: u8, items: &str, element: i64) -> Statement {
     }
 }
 
-/// Returns the second column of a row, which holds the list's elements.
+/// Returns the comma-separated list elements in the second column of `row`, or `None` if that
+/// column is missing, NULL or not UTF-8.
 fn items_of(row: &[Option<bytes::Bytes>]) -> Option<String> {
     String::from_utf8(row.get(1)?.as_ref()?.to_vec()).ok()
 }
 
-/// Parses a stored list into one history entry per element.
+/// Parses `items`, the comma-separated contents of list `key` as read by the step at `index`, into
+/// one history entry per element. Fails if an element is not a number.
 fn elements(items: &str, index: usize, key: u8) -> Result<Rows, String> {
     let number = |element: &str| element.parse().map_err(|_| format!("list {items:?}"));
     let all = items.split(',').skip(1);
     all.map(|element| Ok(element_seen(index, key, number(element)?))).collect()
 }
 
-/// Parses the lists in a reply into one history entry per element. Fails if a row was not
-/// requested, is duplicated or is out of order.
+/// Parses the lists in the reply to the step at `index` into one history entry per element. Fails
+/// if a row is duplicated, is out of order, or has a key that `is_requested` rejects.
 fn lists(reply: &Reply, index: usize, is_requested: impl Fn(u8) -> bool) -> Result<Rows, String> {
     let mut seen = Rows::new();
     let mut requested = (0..LISTS).filter(|key| is_requested(*key));

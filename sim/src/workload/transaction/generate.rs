@@ -156,7 +156,8 @@ fn transaction(first: u32, keys: KeyWindow, think_us: u64, rng: &mut Rng) -> Tra
     Transaction { first, steps, ending, pause_us }
 }
 
-/// Returns the steps to choose from for a transaction that accesses only `key`.
+/// Returns the steps to choose from for a transaction that accesses only the list `key`. The append
+/// is listed twice to make it twice as likely as the read.
 fn single_row_steps(key: u8) -> [Step; 3] {
     [Step::Append(key), Step::Append(key), Step::Read(key)]
 }
@@ -176,7 +177,8 @@ fn access(keys: KeyWindow, rng: &mut Rng) -> Step {
     }
 }
 
-/// Inserts a savepoint at a random position in `steps`, and usually a later rollback to it.
+/// Returns `steps` with a savepoint at a random position, and usually a later rollback to it. The
+/// rollback may follow a failing statement, which may read one of the lists in `keys`.
 fn add_savepoint(steps: &[Step], keys: KeyWindow, rng: &mut Rng) -> Vec<Step> {
     let from = rng.below(steps.len() as u64 + 1) as usize;
     let to = rng.range(from as u64, steps.len() as u64) as usize;

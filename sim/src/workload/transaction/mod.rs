@@ -138,7 +138,8 @@ pub fn group_of(key: u8) -> u8 {
 }
 
 impl Transaction {
-    /// Creates a transaction that runs `step` as a single autocommit statement.
+    /// Creates a transaction that runs `step` as a single autocommit statement. `first` is the
+    /// value to append, if the step appends.
     pub fn autocommit(first: u32, step: Step) -> Transaction {
         let mut steps = [None; STEPS_MAX];
         steps[0] = Some(step);
@@ -219,11 +220,13 @@ impl Transaction {
         micro_ops
     }
 
-    /// Returns the reads of the first `steps` steps as those of a read-only transaction, that is,
-    /// without the transaction's own elements.
+    /// Returns the reads of the first `steps` steps, whose recorded results are `rows`, with the
+    /// transaction's own appended elements removed. They can then be checked as a read-only
+    /// transaction.
     ///
     /// # Errors
-    /// As [`Transaction::check_own_writes`].
+    ///
+    /// Fails if a list that was read does not end with the transaction's earlier appends to it.
     pub fn external_reads(mut self, steps: usize, rows: &[Row]) -> Result<Vec<MicroOp>, String> {
         self.steps[steps..].fill(None);
         self.check_own_writes(rows)?;
@@ -236,8 +239,8 @@ impl Transaction {
         Ok(micro_ops)
     }
 
-    /// Checks that the transaction read its own writes: each list that it read must end with its
-    /// earlier appends to that list.
+    /// Checks that the transaction read its own writes: in its recorded results `rows`, each list
+    /// must end with the transaction's earlier appends to that list.
     pub fn check_own_writes(&self, rows: &[Row]) -> Result<(), String> {
         for (index, step) in self.steps() {
             for key in (0..LISTS).filter(|key| step.reads(*key)) {
@@ -286,12 +289,13 @@ impl Transaction {
 /// The placeholder SQLSTATE for an intentional rollback.
 const INTENTIONAL_ROLLBACK: &str = "ROLLBACK";
 
-/// Returns the history entry for one element of list `key`, read by the step at `index`.
+/// Returns the history entry that records that the step at `index` saw `element` in list `key`.
 fn element_seen(index: usize, key: u8, element: i64) -> Row {
     (index as i64 * i64::from(LISTS) + i64::from(key), Some(element))
 }
 
-/// Returns the history entry that records that the append at `index` found no row.
+/// Returns the history entry that records that the append step at `index` found no row for list
+/// `key`.
 fn missing(index: usize, key: u8) -> Row {
     (element_seen(index, key, 0).0, None)
 }

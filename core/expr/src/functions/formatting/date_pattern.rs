@@ -157,7 +157,8 @@ static KEYWORDS: &[Keyword] = &[
 ];
 
 impl Keyword {
-    /// Returns the case of the keyword if `text` starts with it.
+    /// Returns the letter case in which this keyword is written at the start of `text`, or `None`
+    /// if `text` does not start with the keyword.
     fn matches(&self, text: &str) -> Option<LetterCase> {
         let start = text.get(..self.name.len())?;
         if start == self.name {
@@ -241,7 +242,8 @@ pub fn parse(pattern: &str) -> Vec<DateToken> {
     parts
 }
 
-/// Parses a quoted string or one literal character, and returns the remaining text.
+/// Parses a quoted string or one literal character at the start of the template `text`, appends one
+/// token per character to `parts`, and returns the remaining text.
 fn literal<'t>(text: &'t str, parts: &mut Vec<DateToken>) -> &'t str {
     let mut characters = text.chars();
     let Some(first) = characters.next() else { return "" };

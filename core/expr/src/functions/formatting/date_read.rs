@@ -272,7 +272,8 @@ impl FieldParser<'_, '_> {
         self.part.keyword.name.contains('.')
     }
 
-    /// Sets a field. Fails if it already has a different value.
+    /// Stores the parsed `value` in the date or time `field`, where 0 means unset. Fails if an
+    /// earlier template keyword gave the field a different value.
     fn set(&self, field: &mut i64, value: i64) -> SqlResult<()> {
         if *field != 0 && *field != value {
             let name = self.part.name();

@@ -126,13 +126,15 @@ fn cased(text: &str, case: LetterCase) -> String {
     }
 }
 
-/// Zero-pads `value` to `width` characters, unless `FM` suppresses padding.
+/// Formats `value` zero-padded to `width` characters, unless the template keyword `part` has the
+/// `FM` prefix, which suppresses padding.
 fn padded(value: i64, width: usize, part: &FieldToken) -> String {
     let width = if part.fill_mode { 0 } else { width };
     format!("{value:0width$}")
 }
 
-/// Zero-pads `value` to `width` digits, not counting the sign.
+/// Formats `value` zero-padded to `width` digits, not counting a minus sign, unless the template
+/// keyword `part` has the `FM` prefix, which suppresses padding.
 fn signed(value: i64, width: usize, part: &FieldToken) -> String {
     padded(value, width + usize::from(value < 0), part)
 }
@@ -173,7 +175,8 @@ fn write_field(part: &FieldToken, fields: &DateTimeFields<'_>, out: &mut String)
     Ok(())
 }
 
-/// Formats a numeric field, which may take an ordinal suffix. Returns `None` for other fields.
+/// Formats the numeric date or time field that the template keyword `part` selects from `fields`.
+/// The caller may append an ordinal suffix. Returns `None` if the keyword is not numeric.
 fn number(part: &FieldToken, fields: &DateTimeFields<'_>) -> Option<String> {
     let (hour, minute) = (fields.time / HOUR_MICROS, fields.time / MINUTE_MICROS % 60);
     let (second, micros) = (fields.time / SECOND_MICROS % 60, fields.time % SECOND_MICROS);

@@ -57,8 +57,9 @@ fn template(args: &[Datum]) -> SqlResult<&str> {
     Ok(template)
 }
 
-/// Returns the ordinal suffix (`st`, `nd`, `rd` or `th`) for the digits in `number`. Fails with
-/// 22P02 if it does not end in a digit.
+/// Returns the ordinal suffix (`st`, `nd`, `rd` or `th`) for the digits in `number`, in upper case
+/// if `case` is upper and in lower case otherwise. Fails with 22P02 if `number` does not end in a
+/// digit.
 fn ordinal_suffix(number: &str, case: LetterCase) -> SqlResult<&'static str> {
     let bytes = number.as_bytes();
     let is_teen = bytes.len() > 1 && bytes[bytes.len() - 2] == b'1';
@@ -75,7 +76,8 @@ fn ordinal_suffix(number: &str, case: LetterCase) -> SqlResult<&'static str> {
     Ok(suffixes[usize::from(case != LetterCase::Upper)])
 }
 
-/// Formats a timestamp or interval. An empty template yields NULL.
+/// Formats the timestamp or interval fields in `shown` with the `to_char` template `pattern`. An
+/// empty template yields NULL.
 fn format_datetime(pattern: &str, shown: &DateTimeFields<'_>) -> SqlResult<Datum> {
     if pattern.is_empty() {
         return Ok(Datum::Null);
@@ -162,8 +164,8 @@ fn numeric_to_char(number: &Numeric, pattern: &str) -> SqlResult<Datum> {
     number_write::write(&format, &number).map(Datum::text)
 }
 
-/// Formats an `integer`. Scientific notation goes through `float8`, and all other formats through
-/// `numeric`.
+/// Formats an `integer` with the `to_char` template `pattern`. The number is converted to `float8`
+/// for scientific notation, and to `numeric` for all other formats.
 fn integer_to_char(number: i64, pattern: &str) -> SqlResult<Datum> {
     if NumberFormat::parse(pattern)?.scientific {
         return float_to_char(number as f64, 15, pattern);
@@ -181,7 +183,8 @@ fn power_of_ten(format: &NumberFormat) -> Numeric {
     Numeric::from_i128(10i128.pow(format.shift.min(38) as u32))
 }
 
-/// Formats a float. `precision` is the number of decimal digits that its type always preserves.
+/// Formats a floating-point `value` with the `to_char` template `pattern`. `precision` is the
+/// number of decimal digits that the value's SQL type always preserves.
 fn float_to_char(value: f64, precision: usize, pattern: &str) -> SqlResult<Datum> {
     let mut format = NumberFormat::parse(pattern)?;
     if format.scientific {
@@ -208,8 +211,9 @@ fn float_to_char(value: f64, precision: usize, pattern: &str) -> SqlResult<Datum
     number_write::write(&format, &number).map(Datum::text)
 }
 
-/// Formats `value` like `-1.23e+04`, with a blank instead of a plus sign. As in PostgreSQL, the
-/// exponent is chosen before rounding, so 99.9 with no decimal places is `10e+01`.
+/// Formats `value` in scientific notation with `fraction` decimal places, like `-1.23e+04`, with a
+/// blank instead of a plus sign. As in PostgreSQL, the exponent is chosen before rounding, so 99.9
+/// with no decimal places is `10e+01`.
 fn scientific(value: &BigDecimal, fraction: usize) -> String {
     let (figures, scale) = value.as_bigint_and_scale();
     let length = figures.magnitude().to_string().len() as i64;

@@ -88,7 +88,8 @@ impl NumberParser<'_> {
     }
 
     /// Reads one digit or decimal point with any adjacent sign, leaving the cursor on the last
-    /// character consumed.
+    /// character consumed. `is_digit` means that the template expects a digit, before which a
+    /// leading sign is allowed.
     fn digit(&mut self, is_digit: bool) {
         if self.peek() == Some(' ') {
             self.at += 1;
@@ -138,7 +139,8 @@ impl NumberParser<'_> {
         }
     }
 
-    /// Reads a sign that follows the last digit.
+    /// Reads a sign that follows the last digit, if the template allows one. `was_read` tells
+    /// whether the current input character was consumed as a digit or decimal point.
     fn trailing_sign(&mut self, was_read: bool) {
         let signs = |c: &char| "+-".contains(*c);
         if self.format.sign.is_some() {

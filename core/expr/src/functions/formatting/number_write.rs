@@ -242,9 +242,9 @@ impl<'p> NumberWriter<'p> {
     }
 }
 
-/// Returns the index of the last nonzero fractional digit, or of the decimal point if there is
-/// none. Zeros that the template requires count as significant. Returns `None` without a decimal
-/// point.
+/// Returns the index in `digits` of the last nonzero fractional digit, or of the decimal point if
+/// there is none. The index is extended to `zero_end`, the position of the last zero that the
+/// template requires. Returns `None` if `digits` has no decimal point.
 fn last_relevant(digits: &[u8], zero_end: Option<usize>) -> Option<usize> {
     let point = digits.iter().position(|b| *b == b'.')?;
     let last = digits.iter().rposition(|b| *b != b'0').unwrap_or(point).max(point);

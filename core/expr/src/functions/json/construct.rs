@@ -136,8 +136,9 @@ fn with_offset_minutes(text: &str) -> String {
     format!("{timestamp}{}{era}", if is_short { ":00" } else { "" })
 }
 
-/// Renders alternating keys and JSON values with the given punctuation. `null_key` makes the error
-/// for a NULL key from its argument index.
+/// Renders `args`, which alternates keys and already rendered JSON values, as a JSON object with
+/// the given punctuation strings. For a NULL key, returns the error that `null_key` builds from the
+/// key's argument index.
 fn render_pairs(
     args: &[Datum],
     [open, comma, colon, close]: [&str; 4],

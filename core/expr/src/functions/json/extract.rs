@@ -94,7 +94,8 @@ pub fn resolve_index(at: i64, count: usize) -> Option<usize> {
     usize::try_from(if at < 0 { count as i64 + at } else { at }).ok()
 }
 
-/// Parses a path element as an array index, skipping leading whitespace as C's `strtol` does.
+/// Parses the JSON path element `step` as an array index, skipping leading whitespace as C's
+/// `strtol` does. Returns `None` if it is not a 32-bit integer.
 pub fn index(step: &str) -> Option<i64> {
     let digits = step.trim_start_matches([' ', '\t', '\n', '\u{b}', '\u{c}', '\r']);
     digits.parse::<i32>().ok().map(i64::from)
@@ -130,7 +131,8 @@ impl<'a> Scanner<'a> {
     }
 }
 
-/// Returns the offset just past the string that starts at `start`.
+/// Returns the offset just past the JSON string whose opening quote is at `start` in `bytes`, or
+/// `None` if the string is unterminated.
 fn string_end(bytes: &[u8], start: usize) -> Option<usize> {
     let mut at = start + 1;
     while at < bytes.len() {

@@ -97,7 +97,9 @@ fn as_text(part: Option<&str>) -> SqlResult<Datum> {
     }
 }
 
-/// Like [`extract::element`], but treats a scalar as a one-element array, as `jsonb` does.
+/// Returns the text of the element at the 0-based index `at` of a `jsonb` array, counting from the
+/// end if `at` is negative. A scalar counts as a one-element array. Returns `None` for an object or
+/// an index that is out of range.
 fn jsonb_element(json: &str, at: i64) -> SqlResult<Option<&str>> {
     match extract::kind(json) {
         "array" => extract::element(json, at),

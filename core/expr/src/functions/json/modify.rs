@@ -243,7 +243,8 @@ fn wrap_in_path(path: &[&str], value: Json) -> SqlResult<Json> {
     })
 }
 
-/// Returns the 22P02 error for a path element that is used as an array index but is not an integer.
+/// Returns the 22P02 error for the path element `step`, at the 0-based position `level`, which is
+/// used as an array index but is not an integer.
 fn non_integer_index(level: usize, step: &str) -> SqlError {
     let message = format!("path element at position {} is not an integer: \"{step}\"", level + 1);
     SqlError::new(SqlState::InvalidTextRepresentation, message)
@@ -332,7 +333,8 @@ impl PathEdit {
         Ok(())
     }
 
-    /// Returns the value to add when the last path element does not exist, if any.
+    /// Returns the value that this edit adds when the last path element does not exist, or `None`
+    /// if the edit only deletes or replaces existing values.
     fn new_value(&self) -> Option<&Json> {
         match self {
             PathEdit::Delete | PathEdit::Set { create_if_missing: false, .. } => None,

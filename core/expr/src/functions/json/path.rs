@@ -62,8 +62,9 @@ type Items<'v> = Vec<Cow<'v, Json>>;
 /// item exists.
 type ItemSink<'f, 'v> = Option<&'f mut Items<'v>>;
 
-/// Parses the target, path and variables from `args` and runs `body`. Returns `None` if `is_silent`
-/// suppresses an error.
+/// Parses the JSON document, the jsonpath and the optional variables from `args`, and returns the
+/// result of calling `body` with an evaluator for the document and the parsed path. Returns `None`
+/// if `is_silent` is set and `body` fails with a suppressible data exception.
 fn with_path<T>(
     args: &[Datum],
     is_silent: bool,
@@ -304,7 +305,8 @@ impl<'v> PathEvaluator<'v> {
         Ok(is_any)
     }
 
-    /// Applies the remaining `steps` to `value`. Returns whether any item resulted.
+    /// Applies the jsonpath `steps` to `value` and appends the resulting items to `results`, if
+    /// given. Returns whether there was any item.
     fn apply_steps(
         self,
         steps: &'v [Step],
@@ -321,7 +323,9 @@ impl<'v> PathEvaluator<'v> {
         Ok(true)
     }
 
-    /// Like [`PathEvaluator::apply_steps`], for each of `values`.
+    /// Applies the jsonpath `steps` to each of `values` and appends the resulting items to
+    /// `results`. Returns whether there was any item, stopping at the first one if `results` is
+    /// `None`.
     fn apply_steps_to_each(
         self,
         steps: &'v [Step],
@@ -606,8 +610,9 @@ impl<'v> PathEvaluator<'v> {
         }
     }
 
-    /// Evaluates an existential comparison: whether `holds` is true for any pair of a left and a
-    /// right item. Returns `None` for unknown.
+    /// Returns whether `holds` is true for any pair of an item that `left` yields and an item of
+    /// `right`. Returns `None` (unknown) if `right` is `None`, if `left` raises a data exception,
+    /// or if a pair compares as unknown, unless another pair matches in lax mode.
     fn any_pair(
         self,
         left: &'v Node,

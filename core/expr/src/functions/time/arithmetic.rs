@@ -75,14 +75,14 @@ pub(in super::super) static ROWS: &[Function] = &[
     overlaps(1271, &[TIMETZ, TIMETZ, TIMETZ, TIMETZ]),
 ];
 
-/// Declares an overload of `(start, end) OVERLAPS (start, end)`. Either end may be given as an
-/// interval from its start.
+/// Declares an overload of `(start, end) OVERLAPS (start, end)` with the given OID and argument
+/// types. Either end may be given as an interval from its start.
 const fn overlaps(oid: u32, args: &'static [SqlType]) -> Function {
     row(oid, "overlaps", args, BOOL, |a, _| overlap(a, None)).non_strict()
 }
 
-/// Like [`overlaps`], but adds intervals in the session's time zone, where a day can have 23 or 25
-/// hours.
+/// Declares an overload of `OVERLAPS` with the given OID and argument types. The overload adds
+/// intervals in the session's time zone, where a day can have 23 or 25 hours.
 const fn overlaps_in_zone(oid: u32, args: &'static [SqlType]) -> Function {
     row(oid, "overlaps", args, BOOL, |a, c| overlap(a, Some(c.zone()))).non_strict().stable()
 }
@@ -128,15 +128,19 @@ fn timetz_plus(time: TimeTz, interval: Interval) -> SqlResult<Datum> {
     Ok(Datum::TimeTz(TimeTz { micros, ..time }))
 }
 
-/// Returns the age of a local timestamp as of today's midnight in the session's time zone.
+/// Implements the one-argument `age`: returns the interval from `local`, a local timestamp in
+/// microseconds, to the start of the current day in the session's time zone.
 fn age_today(local: i64, context: &EvalContext) -> SqlResult<Datum> {
     let now = sums::to_local(context.transaction_time, context.zone())?;
     let today = now.div_euclid(datetime::DAY_MICROS) * datetime::DAY_MICROS;
     sums::age(today, local).map(Datum::Interval)
 }
 
-/// Implements `OVERLAPS`. Periods are half-open, except that a period of zero length contains its
-/// start. A NULL endpoint is unknown, so the result is NULL if it depends on that endpoint.
+/// Implements `OVERLAPS`, where `args` holds the start and end of two periods. An end given as an
+/// interval is added to its start, in the time zone `zone` if there is one.
+///
+/// Periods are half-open, except that a period of zero length contains its start. A NULL endpoint
+/// is unknown, so the result is NULL if it depends on that endpoint.
 fn overlap(args: &[Datum], zone: Option<&TimeZone>) -> SqlResult<Datum> {
     let end = |start: &Datum, end: &Datum| -> SqlResult<Datum> {
         match (start, end) {

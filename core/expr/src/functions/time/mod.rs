@@ -91,7 +91,8 @@ pub(super) static ROWS: &[Function] = &[
     row(1390, "isfinite", &[INTERVAL], BOOL, |a, _| interval(a, 0).map(|_| Datum::Bool(true))),
 ];
 
-/// Returns the transaction's start time as local time in the session's time zone.
+/// Returns the transaction's start time as a local timestamp in the session's time zone, in
+/// microseconds since 2000-01-01.
 fn local_now(context: &EvalContext) -> SqlResult<i64> {
     sums::to_local(context.transaction_time, context.zone())
 }

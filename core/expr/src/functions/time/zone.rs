@@ -55,7 +55,8 @@ pub fn resolve_zone(name: &str) -> SqlResult<NamedOffset> {
     NamedOffset::from_name(name).ok_or_else(|| unknown_zone(name))
 }
 
-/// Like [`resolve_zone`], but also accepts a numeric UTC offset, where `+02` is east of UTC.
+/// Resolves `name` as a numeric UTC offset, where `+02` is east of UTC, or otherwise as a time zone
+/// name or abbreviation. Fails with 22023 if the zone is unknown.
 pub fn resolve_zone_or_offset(name: &str) -> SqlResult<NamedOffset> {
     match datetime::parse_offset(name)? {
         Some(seconds) => Ok(NamedOffset::Fixed { seconds, is_daylight: false }),

@@ -34,7 +34,8 @@ struct ChoicePoint {
 }
 
 impl ChoicePoint {
-    /// Restores the captures and returns the next span to try, or `None` if there are no more.
+    /// Resets `groups` to the captures saved at this backtracking point, and returns the next span
+    /// to try for the subexpression, or `None` if all have been tried.
     fn next(&mut self, groups: &mut Groups, budget: &StepBudget) -> SqlResult<Option<Span>> {
         budget.charge(ATTEMPT_STEPS + size_of::<Option<Span>>() as u64 * groups.len() as u64)?;
         groups.clone_from_slice(&self.groups);
@@ -103,8 +104,9 @@ impl Subexpr {
         }
     }
 
-    /// Creates the backtracking point for matching the subexpression at the start of `span`,
-    /// limited to the `allowed` end positions.
+    /// Creates a backtracking point that lists the positions in `span` at which the subexpression
+    /// can end when it starts at `span.start`, limited to `allowed` if given. The current captures,
+    /// `groups`, are saved so that each attempt can restore them.
     fn choice_point(
         &self,
         text: Subject<'_>,

@@ -30,7 +30,8 @@ struct RequestedPrivilege {
 }
 
 impl RingFunctions<'_> {
-    /// Evaluates a privilege inquiry function. Returns `None` for any other function.
+    /// Evaluates the SQL function named `function` if it is a privilege inquiry function, such as
+    /// `has_table_privilege`. Returns `None` if the name and `args` match no such function.
     pub(super) fn evaluate_privilege_inquiry(
         &self,
         function: &str,
@@ -179,7 +180,9 @@ impl RingFunctions<'_> {
         Ok(Datum::Bool(privileges.iter().any(|r| catalog.check(user, access(r)).is_ok())))
     }
 
-    /// Implements `has_database_privilege`. All roles may connect and create temporary tables.
+    /// Implements `has_database_privilege`: returns whether `user` has any of the comma-separated
+    /// privileges in `list` on the database `object`, given by name or OID. Returns NULL for an
+    /// unknown OID. All roles may connect and create temporary tables.
     fn has_database_privilege(&self, user: UserId, object: &Datum, list: &str) -> SqlResult<Datum> {
         let privileges = parse(list, &DATABASE_PRIVILEGES)?;
         match object {

@@ -8,8 +8,9 @@ use basalt_types::{Datum, SqlType, quote_identifier};
 
 use crate::pg_catalog::types;
 
-/// Evaluates `pg_get_functiondef` or a related function. Returns `None` if `name` is not one of
-/// them, and `Some(None)` if the result is NULL.
+/// Evaluates the SQL function `name` if it is `pg_get_functiondef` or one of the
+/// `pg_get_function_*` functions, which describe the function whose OID is in `args`. Returns
+/// `None` for any other name or arguments, and `Some(None)` if the result is NULL.
 pub(super) fn describe(
     user_functions: &Functions,
     name: &str,
@@ -36,7 +37,8 @@ pub(super) fn describe(
     })
 }
 
-/// Formats the argument list of a built-in function, such as `text, VARIADIC "any"`.
+/// Formats the argument list of the built-in function `oid`, such as `text, VARIADIC "any"`.
+/// Returns `None` if there is no such function.
 fn arguments(oid: u32) -> Option<String> {
     let Some(function) = function::by_oid(oid) else {
         let io = types::io_functions_of_types().find(|f| f.oid == oid)?;
@@ -62,8 +64,8 @@ fn result(oid: u32) -> Option<String> {
     Some(name.to_owned())
 }
 
-/// Returns the `CREATE FUNCTION` statement of a built-in function, as PostgreSQL prints it for its
-/// internal functions.
+/// Returns the `CREATE FUNCTION` statement of the built-in function `oid`, as PostgreSQL prints it
+/// for its internal functions. Returns `None` if there is no such function.
 fn definition(oid: u32) -> Option<String> {
     let (name, arguments, result) = (function_name(oid)?, arguments(oid)?, result(oid)?);
     let properties = function::by_oid(oid).map_or(" IMMUTABLE STRICT", properties);

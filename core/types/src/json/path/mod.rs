@@ -19,7 +19,8 @@ use basalt_base::SqlResult;
 pub use parse::parse;
 pub use tree::{Arithmetic, Comparison, Item, LAST_LEVEL, Method, Node, Path, Pattern, Step};
 
-/// Converts a path to its canonical text. Errors: as [`parse()`].
+/// Parses a `jsonpath` expression and returns its canonical text. Fails with the error from
+/// [`parse()`] if the path is invalid, unsupported or too large.
 pub fn canonical(text: &str) -> SqlResult<String> {
     Ok(parse(text)?.to_string())
 }

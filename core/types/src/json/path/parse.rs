@@ -192,7 +192,8 @@ impl<'t> Parser<'t> {
         Ok(out)
     }
 
-    /// Decodes the escape sequence after a backslash.
+    /// Consumes the escape sequence after a backslash, and appends the character that it denotes to
+    /// `out`.
     fn escape(&mut self, out: &mut String) -> SqlResult<()> {
         let invalid = |problem: &str| {
             syntax_error(format!("invalid {problem} sequence at or near \"\\\" of jsonpath input"))
@@ -241,8 +242,9 @@ impl<'t> Parser<'t> {
         self.hexadecimal(digits).and_then(char::from_u32)
     }
 
-    /// Decodes the four digits after `\u`. A high surrogate must be followed by an escaped low
-    /// surrogate.
+    /// Consumes the four hexadecimal digits after `\u` and appends the character to `out`. A high
+    /// surrogate must be followed by an escaped low surrogate. Returns `None` if the escape is
+    /// invalid or denotes NUL.
     fn unicode_escape(&mut self, out: &mut String) -> Option<()> {
         let first = self.hexadecimal(4)?;
         if let Some(c) = char::from_u32(first).filter(|c| *c != '\0') {
@@ -311,8 +313,8 @@ impl<'t> Parser<'t> {
         if self.nodes > NODES_MAX { Err(too_deep()) } else { Ok(()) }
     }
 
-    /// Checks that `node` is a predicate if `is_predicate` is set, and a value expression
-    /// otherwise.
+    /// Returns `node` unchanged if it is of the expected kind: a predicate if `is_predicate` is
+    /// set, and a value expression otherwise. Fails with a syntax error if it is not.
     fn check_kind(&self, node: Node, is_predicate: bool) -> SqlResult<Node> {
         if node.is_predicate() == is_predicate { Ok(node) } else { Err(self.unexpected()) }
     }
@@ -608,7 +610,8 @@ impl<'t> Parser<'t> {
         self.check_kind(subscript, false)
     }
 
-    /// Parses the optional level range after `.**`, such as `{1}` or `{1 to last}`.
+    /// Parses the optional level range after `.**`, such as `{1}` or `{1 to last}`, and returns the
+    /// recursive descent step. Without a range, the step covers all levels.
     fn levels(&mut self) -> SqlResult<Step> {
         if !self.accept("{")? {
             return Ok(Step::Descend(0, LAST_LEVEL));
