@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use basalt_base::limits;
 use basalt_consensus::group::GroupTiming;
-use basalt_exec::slice::SLICE_ROWS;
+use basalt_exec::time_slice::SLICE_ROWS;
 use basalt_pgwire::scram;
 use serde::{Deserialize, Serialize};
 

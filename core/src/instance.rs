@@ -24,7 +24,7 @@ use uuid::Uuid;
 
 use crate::config::Config;
 use crate::membership::phase::Phase;
-use crate::membership::{admit, boot, peer_list, readiness, shutdown};
+use crate::membership::{admit, boot, peer_file_update, readiness, shutdown};
 use crate::rebalance::migration;
 use crate::replication::log_compaction;
 use crate::replication::snapshot::{install, send};
@@ -157,7 +157,7 @@ impl Instance {
             migration::advance(&self.state);
             crate::governor::driver::advance(&self.state);
             log_compaction::advance(&self.state);
-            peer_list::advance(&self.state);
+            peer_file_update::advance(&self.state);
             readiness::advance(&self.state);
         }
         let mut has_more_work = true;

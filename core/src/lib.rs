@@ -23,7 +23,7 @@
 //! | [`rpc`] | messages, requests and relaying between instances |
 //! | [`monitor`] | status, metrics, session activity and the simulator's view |
 //! | `instance`, `turn`, `state` | the entry points, the end of a turn and the shared state |
-//! | `timers`, `deadlines`, `wait` | timers and async waits |
+//! | `timers`, `housekeeping`, `wait` | timers and async waits |
 //! | [`config`], `memory`, `errors` | configuration, memory admission control and common errors |
 //! | [`replay`] | deterministic replay of a recording |
 //!
@@ -47,9 +47,9 @@ mod advisory;
 mod clients;
 pub mod config;
 mod ddl;
-mod deadlines;
 mod errors;
 mod governor;
+mod housekeeping;
 mod instance;
 mod membership;
 mod memory;

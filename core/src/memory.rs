@@ -26,7 +26,7 @@ use basalt_shard::ShardReplica;
 
 use super::state::{InstanceHandle, State};
 use super::wait;
-use crate::query::resources::MemorySample;
+use crate::query::shared_resources::MemorySample;
 
 /// The memory, in bytes, that running statements may always use together, even when the instance is
 /// full. It is enough to read and delete rows.

@@ -18,7 +18,7 @@ use basalt_shard::ShardReplica;
 
 use super::state::State;
 use crate::advisory::lock_table::AdvisoryTable;
-use crate::deadlines::{GroupView, HousekeepingView};
+use crate::housekeeping::{GroupView, HousekeepingView};
 use crate::membership::phase::Phase;
 use crate::rebalance::bucket_map::BucketMap;
 use crate::replication::ring_replica::RingReplica;

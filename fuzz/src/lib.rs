@@ -35,7 +35,6 @@
 
 pub mod codec;
 pub mod keys;
-mod log_builder;
 pub mod memory_disk;
 pub mod pgwire;
 pub mod schema;
@@ -43,6 +42,7 @@ pub mod sql_text;
 pub mod sql_tree;
 pub mod values;
 pub mod wal;
+mod wal_builder;
 
 /// A fuzz target, described so that ordinary tests can run it.
 #[derive(Clone, Copy, Debug)]

@@ -16,7 +16,7 @@ use basalt_core::storage::wal::{
 use bytes::Bytes;
 
 use crate::memory_disk::MemoryDisk;
-use crate::{Seeds, log_builder};
+use crate::{Seeds, wal_builder};
 
 const REPAIR: u8 = 1;
 const GENERATED: u8 = 2;
@@ -39,7 +39,7 @@ pub fn run(data: &[u8]) {
     let Some((flags, segments)) = data.split_first() else { return };
     let is_generated = flags & GENERATED != 0;
     let segments =
-        if is_generated { log_builder::segments(segments, OWNER) } else { split(segments) };
+        if is_generated { wal_builder::segments(segments, OWNER) } else { split(segments) };
     let mut disk = MemoryDisk::default();
     for (seq, mut bytes) in segments {
         if is_generated || flags & REPAIR != 0 {

@@ -26,9 +26,9 @@ use basalt_core::base::ConnId;
 use basalt_core::runtime::{ConnKind, Event};
 use bytes::Bytes;
 
-use crate::counters::add;
 use crate::flow_control::FlowControl;
 use crate::inbox::{Inbox, READ_BYTES_MAX, ReactorInput, WriteBufferId, yield_once};
+use crate::metrics::add;
 use crate::platform::{Listener, Platform, TlsNegotiation, Writer, with_timeout};
 use crate::slab::ConnSlab;
 use crate::write_buffer::WriteBuffer;

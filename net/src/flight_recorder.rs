@@ -24,7 +24,7 @@ use basalt_core::runtime::{
 };
 use uuid::Uuid;
 
-use crate::machine::Machine;
+use crate::state_machine::Machine;
 
 /// The file name extension of recordings.
 pub const EXTENSION: &str = "flight";
@@ -181,7 +181,7 @@ mod tests {
     };
     use bytes::Bytes;
 
-    use crate::machine::Wire;
+    use crate::state_machine::Wire;
 
     #[derive(Debug)]
     struct EmptyMessage;

@@ -9,13 +9,13 @@ use basalt_core::base::codec::CodecError;
 use basalt_core::runtime::PeerAddr;
 
 use crate::clients::accept_each;
-use crate::counters::add;
 use crate::flow_control::FlowControl;
 use crate::frame::{FrameDecoder, FrameError, FrameKind};
 use crate::inbox::{Inbox, READ_BYTES_MAX, ReactorInput, yield_once};
-use crate::machine::Wire;
+use crate::metrics::add;
 use crate::peer_auth::{HANDSHAKE_TIMEOUT, PeerAuthError, PeerAuthenticator, SecretWatch};
 use crate::platform::{Platform, TlsNegotiation, with_timeout};
+use crate::state_machine::Wire;
 
 /// The reason for dropping an inbound peer connection.
 #[derive(Debug, thiserror::Error)]

@@ -10,10 +10,10 @@ use basalt_core::runtime::{ConnKind, Inspect, Lane, PeerAddr};
 use bytes::Bytes;
 use tokio::sync::oneshot;
 
-use crate::counters::Counters;
-use crate::doorbell::Doorbell;
 use crate::flow_control::FlowControl;
+use crate::metrics::Counters;
 use crate::platform::Platform;
+use crate::wakeup::Doorbell;
 
 /// The maximum number of bytes that a connection's task reads at once.
 pub const READ_BYTES_MAX: usize = 64 << 10;

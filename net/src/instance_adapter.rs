@@ -7,7 +7,7 @@ use basalt_core::runtime::{Effects, Event, Now, TurnWork};
 use bytes::Bytes;
 use uuid::Uuid;
 
-use crate::machine::{Machine, Wire};
+use crate::state_machine::{Machine, Wire};
 
 impl Machine for Instance {
     type Msg = Msg;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use basalt_core::runtime::PeerAddr;
 use rtrb::{Consumer, Producer, RingBuffer};
 
-use crate::doorbell::Doorbell;
+use crate::wakeup::Doorbell;
 
 /// The capacity of each ring buffer, in messages.
 const MAILBOX_CAPACITY: usize = 4096;

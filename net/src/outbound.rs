@@ -31,14 +31,14 @@ use std::time::Duration;
 use basalt_core::runtime::{Event, Lane, Mono, PeerAddr, Rng};
 use bytes::Bytes;
 
-use crate::counters::add;
 use crate::flow_control::FlowControl;
 use crate::frame::{self, FrameKind};
 use crate::handshake::AuthenticatedPeer;
 use crate::inbox::{Inbox, ReactorInput, WriteBufferId};
-use crate::machine::Wire;
+use crate::metrics::add;
 use crate::peer_auth::{PeerAuthError, PeerAuthenticator};
 use crate::platform::Platform;
+use crate::state_machine::Wire;
 use crate::write_buffer::WriteBuffer;
 
 /// The number of queued bytes per connection at which further messages are dropped.

@@ -11,8 +11,8 @@ use bytes::Bytes;
 
 use crate::frame::{self, FrameDecoder, FrameError, FrameKind};
 use crate::handshake::{HandshakeError, Initiator, PeerIdentity};
-use crate::machine::Wire;
 use crate::secret::Secrets;
+use crate::state_machine::Wire;
 use crate::tokio_platform::fresh_seed;
 
 /// An error connecting to an instance or receiving its response.

@@ -15,7 +15,7 @@ use basalt_core::base::OpId;
 use basalt_core::runtime::{DiskOp, DiskResult, Now};
 use bytes::{Buf, Bytes};
 
-use crate::doorbell::Doorbell;
+use crate::wakeup::Doorbell;
 
 /// An address to listen on.
 #[derive(Clone, PartialEq, Eq, Debug)]

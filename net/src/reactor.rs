@@ -23,16 +23,16 @@ use basalt_core::runtime::{
 use tokio::sync::{oneshot, watch};
 
 use crate::clients::{self, Clients};
-use crate::counters::add;
-use crate::doorbell::Doorbell;
 use crate::inbox::{Inbox, ReactorInput, WriteBufferId};
-use crate::machine::Machine;
 use crate::mailbox::Neighbors;
 use crate::memory::{MemoryShare, ProcessMemory};
+use crate::metrics::add;
 use crate::outbound::OutboundLinks;
 use crate::peer_auth::PeerAuthenticator;
 use crate::platform::{Disk, Endpoint, Listener, Platform};
 use crate::secret::Secrets;
+use crate::state_machine::Machine;
+use crate::wakeup::Doorbell;
 use crate::{http, inbound};
 
 /// The default limit on inbound peer connections, enough for two lanes from every instance of the
@@ -144,7 +144,7 @@ impl<P: Platform> Listeners<P> {
         }
     }
 
-    fn serve<M: crate::machine::Wire>(
+    fn serve<M: crate::state_machine::Wire>(
         self,
         platform: &P,
         inbox: &Rc<Inbox<P, M>>,

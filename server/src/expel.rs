@@ -8,7 +8,7 @@ use basalt_core::rpc::message::{Body, Msg};
 use basalt_net::peer_client::PeerClient;
 
 use crate::arguments::ExpelArguments;
-use crate::{peers, print_stdout, secret};
+use crate::{peer_failover, print_stdout, secret};
 
 /// Timeout for connecting and for the response. It exceeds the time that an instance waits for a
 /// ring leader.
@@ -24,7 +24,7 @@ pub fn run(arguments: &ExpelArguments) -> Result<ExitCode> {
         (None, None) => bail!("an instance UUID or --replicaset is required"),
     };
     let secrets = secret::read_for_command(&arguments.cluster.cluster_secret_file)?;
-    let (mut client, peer) = peers::try_each(&arguments.cluster.peer, |peer| {
+    let (mut client, peer) = peer_failover::try_each(&arguments.cluster.peer, |peer| {
         Ok((PeerClient::connect(peer, REQUEST_TIMEOUT, &secrets)?, peer.to_owned()))
     })?;
     client.send(&Msg { cluster: 0, body })?;

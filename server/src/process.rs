@@ -17,7 +17,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::{mpsc as channel, watch};
 
 use crate::allocator;
-use crate::instances::InstanceOptions;
+use crate::instance_options::InstanceOptions;
 
 /// Maximum time for the instances to transfer leadership and shut down.
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);

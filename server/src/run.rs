@@ -9,7 +9,7 @@ use crate::process::{Process, Signals, check_outcome, runtime};
 use crate::reload::{Reloadable, SighupListener};
 use crate::secret::SecretFile;
 use crate::settings::ServerOptions;
-use crate::{instances, logging, tls};
+use crate::{instance_options, logging, tls};
 
 /// The exit status when a second signal interrupts shutdown: 128 + SIGINT, by shell convention.
 const INTERRUPTED: i32 = 130;
@@ -21,12 +21,12 @@ pub fn run(options: &ServerOptions) -> Result<ExitCode> {
     let runtime = runtime()?;
     let signals = Signals::listen(&runtime)?;
     let mut sighup = runtime.block_on(async { SighupListener::listen() })?;
-    let file = SecretFile::for_server(options, instances::bootstraps_cluster(options)?)?;
+    let file = SecretFile::for_server(options, instance_options::bootstraps_cluster(options)?)?;
     let mut secrets =
         Reloadable::new("the cluster secret", vec![file.path.clone()], move || file.read())?;
     let mut tls = options.tls.clone().map(tls::load).transpose()?;
     let certificates = tls.as_ref().map(Reloadable::subscribe);
-    let all = instances::for_server(options, &secrets.subscribe())?;
+    let all = instance_options::for_server(options, &secrets.subscribe())?;
     let process = Process::start(all, certificates.as_ref())?;
     for bound in &process.bound {
         tracing::info!(

@@ -9,14 +9,14 @@ use basalt_net::Secrets;
 use basalt_net::peer_client::PeerClient;
 
 use crate::arguments::ClusterArguments;
-use crate::{peers, print_stdout, secret};
+use crate::{peer_failover, print_stdout, secret};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Prints the cluster status as reported by the first peer that responds.
 pub fn run(cluster: &ClusterArguments) -> Result<ExitCode> {
     let secrets = secret::read_for_command(&cluster.cluster_secret_file)?;
-    let text = peers::try_each(&cluster.peer, |peer| request_status(peer, &secrets))?;
+    let text = peer_failover::try_each(&cluster.peer, |peer| request_status(peer, &secrets))?;
     print_stdout(&format!("{}\n", text.trim_end()));
     Ok(ExitCode::SUCCESS)
 }

@@ -35,16 +35,16 @@ use basalt_core::runtime::Rng;
 
 use crate::faults::budget::shuffle;
 use crate::faults::{
-    Damage, FaultArea, FaultBudget, FaultKind, cross_shard, leader_transfer, sequences, swarm,
+    Damage, FaultArea, FaultBudget, FaultKind, cross_shard, leader_transfer, scripted, swarm,
 };
 use crate::plan::{
     ClientPlan, FORMAT, Fault, KEYLESS, MOVES_BUCKETS, Plan, SPREADS_ITEMS, TIGHT_LIMITS,
     TIMEOUT_MS, TIMES_SLOWER, Topology,
 };
 use crate::workload::{
-    Op, SETUP_ROWS, WorkloadMix, add_bulk_transactions, add_followers, add_long_updates, add_slow_transactions,
-    add_truncations, generate_bank, generate_bulk, generate_clients, generate_fill, generate_hot,
-    generate_sequence_fk_clients, generate_transactions,
+    Op, SETUP_ROWS, WorkloadMix, add_bulk_transactions, add_followers, add_long_updates,
+    add_slow_transactions, add_truncations, generate_bank, generate_bulk, generate_clients,
+    generate_fill, generate_hot, generate_sequence_fk_clients, generate_transactions,
 };
 
 /// A named family of plans, defined by its allowed faults and the shape of its cluster and
@@ -343,7 +343,7 @@ fn generate_faults(context: &PlanContext<'_>) -> (Vec<FaultKind>, Vec<Fault>) {
         swarm::generate(draw, topology, &budget, &mut rng)
     };
     if scenario.shape == Shape::Storm {
-        faults = sequences::storm(chaos_ms, &mut rng);
+        faults = scripted::storm(chaos_ms, &mut rng);
     }
     if scenario.shape == Shape::Forever {
         faults.extend(permanent_fault(topology, &budget, chaos_ms, &mut rng));
@@ -515,10 +515,10 @@ fn generate_sequences(
             slow = selected.as_ref().map(|(node, _)| *node);
             selected.map(|(_, faults)| faults).unwrap_or_default()
         }
-        2 => sequences::stale_lease(topology, election_ms, chaos_ms, &mut rng),
+        2 => scripted::stale_lease(topology, election_ms, chaos_ms, &mut rng),
         _ => {
             limits.extend(small_files());
-            sequences::long_outage(topology, chaos_ms, &mut rng)
+            scripted::long_outage(topology, chaos_ms, &mut rng)
         }
     };
     // Drop the random faults in half of the seeds, because they usually disrupt the sequence.

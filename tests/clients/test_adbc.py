@@ -5,7 +5,7 @@ import decimal
 
 import pytest
 
-from tests.harness import packages
+from tests.harness import optional_dependencies
 
 pytestmark = pytest.mark.optional
 
@@ -15,7 +15,7 @@ ROWS = 20_000
 @pytest.fixture(scope="module")
 def database(url):
     # The driver is large, so it is installed and imported only when these tests run.
-    packages.install("adbc")
+    optional_dependencies.install("adbc")
     from adbc_driver_postgresql import dbapi
 
     with dbapi.connect(url) as connection:

@@ -13,7 +13,7 @@ import jpype
 import pytest
 from jpype import java
 
-from tests.harness.packages import install_separately
+from tests.harness.optional_dependencies import install_separately
 
 JAR = "postgresql-42.7.4.jar"
 # The checksum of the file on Maven Central.

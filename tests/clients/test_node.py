@@ -4,7 +4,7 @@ import pathlib
 
 import pytest
 
-from tests.harness.packages import install_npm
+from tests.harness.optional_dependencies import install_npm
 from tests.harness.process import run
 
 pytestmark = pytest.mark.needs("node", "npm")

@@ -19,7 +19,7 @@ import xml.etree.ElementTree as xml
 import pytest
 
 from tests.harness.cluster import Cluster
-from tests.harness.packages import CACHE, install, pip
+from tests.harness.optional_dependencies import CACHE, install, pip
 from tests.harness.postgres import Postgres
 
 pytestmark = [pytest.mark.optional, pytest.mark.needs("psql", "initdb", "pg_ctl")]

@@ -11,7 +11,7 @@ import sys
 import psycopg
 import pytest
 
-from tests.harness.packages import install_separately
+from tests.harness.optional_dependencies import install_separately
 from tests.harness.process import run
 
 # The only part of an example that is replaced. Like its replacement, it names no database.

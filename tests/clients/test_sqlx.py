@@ -4,7 +4,7 @@ import pathlib
 
 import pytest
 
-from tests.harness.packages import CACHE
+from tests.harness.optional_dependencies import CACHE
 from tests.harness.process import run
 
 pytestmark = [pytest.mark.optional, pytest.mark.needs("cargo")]

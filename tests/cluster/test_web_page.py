@@ -4,7 +4,7 @@ import shutil
 
 import pytest
 
-from tests.harness import packages
+from tests.harness import optional_dependencies
 from tests.harness.cluster import Cluster
 
 pytestmark = pytest.mark.needs("chromium")
@@ -21,7 +21,7 @@ def cluster():
 
 @pytest.fixture
 def page():
-    packages.install("browser")
+    optional_dependencies.install("browser")
     from playwright.sync_api import sync_playwright
 
     offline = ["--disable-background-networking", "--disable-component-update"]

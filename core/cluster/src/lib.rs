@@ -16,7 +16,7 @@
 //! | module | contents |
 //! |---|---|
 //! | [`topology`] | records for the cluster, tiers, replica sets, instances and buckets |
-//! | [`entry`], [`ring`] | the log entries and the replicated state machine |
+//! | [`ring_entry`], [`ring`] | the log entries and the replicated state machine |
 //! | [`parameters`], [`password`] | cluster-wide parameters and the password policy |
 //! | [`placement`] | assignment of instances to replica sets, and the ring's voters |
 //! | [`governor`] | the planner that moves the actual state toward the desired state |
@@ -38,12 +38,12 @@
 
 pub mod activity;
 pub mod admin;
-pub mod entry;
 pub mod governor;
 pub mod parameters;
 pub mod password;
 pub mod placement;
 pub mod ring;
+pub mod ring_entry;
 pub mod topology;
 
 #[cfg(any(test, feature = "testing"))]
@@ -51,5 +51,5 @@ pub mod testing;
 #[cfg(test)]
 mod tests;
 
-pub use entry::RingEntry;
 pub use ring::{Applied, ApplyOutcome, RingState};
+pub use ring_entry::RingEntry;

@@ -47,7 +47,7 @@ fn policy_violation(requirement: String) -> SqlError {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::entry::RingEntry;
+    use crate::ring_entry::RingEntry;
     use crate::testing::{apply, cluster};
 
     #[test]

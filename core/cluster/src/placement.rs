@@ -30,8 +30,8 @@ use basalt_catalog::tier::Tier;
 use basalt_runtime::Wall;
 use uuid::Uuid;
 
-use super::entry::RingEntry;
 use super::ring::RingState;
+use crate::ring_entry::RingEntry;
 use crate::topology::{
     Endpoints, FailureDomain, FormatVersion, Instance, InstanceSeed, InstanceState, Replicaset,
     ReplicasetSeed, ReplicasetState,

@@ -31,9 +31,9 @@ use basalt_runtime::Wall;
 use basalt_types::schema::{Distribution, TableDef, TableRef};
 use bytes::Bytes;
 
-use super::entry::{Bootstrap, CreateUser, RingEntry};
 use super::placement;
 use crate::parameters;
+use crate::ring_entry::{Bootstrap, CreateUser, RingEntry};
 use crate::topology::{
     BucketRange, Cluster, FormatVersion, IncarnationState, Instance, InstanceSeed, InstanceState,
     Replicaset, ReplicasetSeed, ReplicasetState,

@@ -10,9 +10,9 @@ use basalt_types::schema::ColumnDef;
 use uuid::Uuid;
 
 use super::RingEntry;
-use super::entry::Bootstrap;
 use super::placement::{JoinPlan, JoinRequest, parse_failure_domain, plan_join};
 use super::ring::{ApplyOutcome, RingState};
+use crate::ring_entry::Bootstrap;
 use crate::topology::{Endpoints, FailureDomain, InstanceSeed, InstanceState, ReplicasetSeed};
 
 pub fn uuid(n: u64) -> Uuid {

@@ -7,10 +7,10 @@ use basalt_expr::Expr;
 use basalt_plan::{ConflictUpdate, Delete, Insert, Merge, OnConflict, Plan, Update};
 use basalt_types::schema::ColumnIndex;
 
-use super::merge::merge_row;
 use super::operator::{ExecNode, Row, eval_exprs, open};
 use super::sink::RowSink;
 use super::{CommandTag, ExecContext, next_batch};
+use crate::merge_statement::merge_row;
 use crate::write_set::{Conflict, RowLocation, WriteSet};
 
 /// An executing INSERT, UPDATE, DELETE or MERGE. It buffers its changes in a write set and does not

@@ -11,7 +11,7 @@ use bytes::Bytes;
 
 use super::ExecContext;
 use super::operator::{Operator, Row};
-use super::reader::GatheredRows;
+use crate::storage_reader::GatheredRows;
 
 /// The operator that returns the rows of a query fragment executed on all replica sets.
 pub struct GatherExec<'p> {

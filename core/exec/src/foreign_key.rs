@@ -24,9 +24,10 @@ use basalt_plan::foreign_key::{FkAction, FkConstraint, ForeignKeyPlan};
 use basalt_types::schema::{ColumnIndex, Deferral, TableDef};
 use basalt_types::{Datum, RowWrite};
 
-use super::key::{KeyCoercion, coerce_key, hash_key};
 use super::operator::{ExecNode, Row, open};
-use super::{CommandTag, ExecContext, ExecOutcome, violation};
+use super::{CommandTag, ExecContext, ExecOutcome};
+use crate::constraint_errors;
+use crate::key_encoding::{KeyCoercion, coerce_key, hash_key};
 use crate::write_set::{RowLocation, WriteSet};
 
 /// The `SET CONSTRAINTS` state, which determines when each foreign key is checked.
@@ -397,7 +398,7 @@ impl<'p> FkEnforcer<'p> {
 
     fn no_parent(&self, key: &FkConstraint, row: &Row) -> SqlError {
         let (child, parent) = (self.changes[key.child].table(), self.changes[key.parent].table());
-        violation::no_parent(child, parent, &key.name, &key.columns, row)
+        constraint_errors::no_parent(child, parent, &key.name, &key.columns, row)
     }
 
     /// Starts searching the snapshot for the children of removed parent keys, for the foreign key
@@ -520,7 +521,7 @@ impl<'p> FkEnforcer<'p> {
                         KeyCoercion::Exact(value) => value,
                         KeyCoercion::Null => Datum::Null,
                         KeyCoercion::Below | KeyCoercion::Above => {
-                            return Err(violation::out_of_range(child, at));
+                            return Err(constraint_errors::out_of_range(child, at));
                         }
                     };
                 }
@@ -572,7 +573,14 @@ impl<'p> FkEnforcer<'p> {
 
     fn still_referenced(&self, key: &FkConstraint, row: &Row) -> SqlError {
         let (child, parent) = (self.changes[key.child].table(), self.changes[key.parent].table());
-        violation::still_referenced(child, parent, &key.name, &key.columns, &key.referenced, row)
+        constraint_errors::still_referenced(
+            child,
+            parent,
+            &key.name,
+            &key.columns,
+            &key.referenced,
+            row,
+        )
     }
 }
 

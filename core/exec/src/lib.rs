@@ -19,18 +19,18 @@
 //!
 //! | module | contents |
 //! |---|---|
-//! | [`operator`], [`slice`], [`memory`] | the operator interface, time slices and memory limits |
-//! | [`reader`], [`sink`] | the source of stored rows and the destination of results |
-//! | `scan`, [`point`], `count`, [`key`] | scans, their fast paths and key encoding |
+//! | [`operator`], [`time_slice`], [`memory`] | the operator interface, time slices and memory limits |
+//! | [`storage_reader`], [`sink`] | the source of stored rows and the destination of results |
+//! | `scan`, [`point_query`], `count`, [`key_encoding`] | scans, their fast paths and key encoding |
 //! | `join`, `apply`, `mark_join`, `hash_table` | joins |
 //! | `aggregate`, `distinct`, `set_op`, `window` | grouping, set operations and windows |
 //! | `sort`, `external_sort`, `spill_file` | sorting and spilling |
 //! | `subquery`, `recursive_cte`, `project_set` | subqueries, CTEs and set-returning functions |
-//! | `vectorized`, `batches` | column-at-a-time execution |
+//! | `vectorized`, `vectorized_plan` | column-at-a-time execution |
 //! | `exchange` | gathering the results of fragments |
-//! | `dml`, `merge`, `write_set`, `dml_finish` | data modification |
-//! | `foreign_key`, [`violation`], `lock_rows` | constraint enforcement and row locking |
-//! | [`table_rewrite`], [`validation`] | rewriting and validating rows for `ALTER TABLE` |
+//! | `dml`, `merge_statement`, `write_set`, `dml_finalize` | data modification |
+//! | `foreign_key`, [`constraint_errors`], `lock_rows` | constraint enforcement and row locking |
+//! | [`table_rewrite`], [`constraint_queries`] | rewriting and validating rows for `ALTER TABLE` |
 //!
 //! # Invariants
 //!
@@ -46,45 +46,47 @@
 
 mod aggregate;
 mod apply;
-mod batches;
-mod count;
+pub mod constraint_errors;
+pub mod constraint_queries;
+mod count_star;
 mod distinct;
 mod dml;
-mod dml_finish;
+mod dml_finalize;
 mod exchange;
 mod external_sort;
 mod foreign_key;
 mod hash_table;
 mod join;
-pub mod key;
+pub mod key_encoding;
 mod lock_rows;
 mod mark_join;
 pub mod memory;
-mod merge;
+mod merge_statement;
 pub mod operator;
-pub mod point;
+pub mod point_query;
 mod project_set;
-pub mod reader;
 mod recursive_cte;
 mod scan;
 mod set_op;
 pub mod sink;
-pub mod slice;
 mod sort;
 mod spill_file;
+pub mod storage_reader;
 mod subquery;
 pub mod table_rewrite;
-pub mod validation;
+pub mod time_slice;
 mod vectorized;
-pub mod violation;
+mod vectorized_plan;
 mod window;
 mod write_set;
 
 pub use foreign_key::{ConstraintMode, ConstraintModes, ConstraintName, DeferredFkCheck};
 pub use memory::{Memory, Pool};
-pub use reader::{KeyRange, ROWS_PENDING, Reader, ScanPosition, ScanRequest, ScanSink, ScanSource};
 pub use sink::{NullSink, RowSink};
-pub use slice::Slice;
+pub use storage_reader::{
+    KeyRange, ROWS_PENDING, Reader, ScanPosition, ScanRequest, ScanSink, ScanSource,
+};
+pub use time_slice::Slice;
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -102,7 +104,7 @@ use basalt_plan::{Plan, Prepared, Subquery, SubqueryKind};
 use basalt_types::{Datum, RowWrite};
 
 use dml::DmlExec;
-use dml_finish::DmlFinisher;
+use dml_finalize::DmlFinisher;
 use operator::{ExecNode, Row, open};
 use subquery::{SubqueryExec, SubqueryResult};
 use write_set::WriteSet;
@@ -445,9 +447,9 @@ impl<'p> Execution<'p> {
             None => match &prepared.plan {
                 Plan::Query(plan) => work.insert(MainExec::Query { operator: open(plan), rows: 0 }),
                 Plan::Point(plan) => {
-                    let mut buffer = point::KeyBuffer::default();
-                    let row = point::execute(plan, context.eval.params, reader, &mut buffer)?;
-                    let sent = point::send(plan, row.as_deref(), sink)?;
+                    let mut buffer = point_query::KeyBuffer::default();
+                    let row = point_query::execute(plan, context.eval.params, reader, &mut buffer)?;
+                    let sent = point_query::send(plan, row.as_deref(), sink)?;
                     return Poll::Ready(Ok(CommandTag::Select(sent)));
                 }
                 Plan::Explain(plan) => {

@@ -7,8 +7,9 @@ use basalt_base::SqlResult;
 use basalt_plan::logical::LockedTable;
 use basalt_types::Datum;
 
+use super::ExecContext;
 use super::operator::{ExecNode, Operator, Row};
-use super::{ExecContext, key};
+use crate::key_encoding;
 
 /// The operator for `SKIP LOCKED`. It returns one row per call, so that a LIMIT above it does not
 /// lock extra rows.
@@ -59,8 +60,8 @@ fn lock(tables: &[LockedTable], row: &Row, context: &ExecContext<'_>) -> SqlResu
             continue;
         }
         let count = || context.reader.bucket_count(table);
-        let bucket = key::bucket(table, count, |column| &values[usize::from(column)])?;
-        if !context.reader.try_lock(table, bucket, &key::primary_key(table, &values)?)? {
+        let bucket = key_encoding::bucket(table, count, |column| &values[usize::from(column)])?;
+        if !context.reader.try_lock(table, bucket, &key_encoding::primary_key(table, &values)?)? {
             return Ok(false);
         }
     }

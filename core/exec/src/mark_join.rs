@@ -12,8 +12,8 @@ use basalt_types::{Datum, KeyOrder, SqlType, compare};
 
 use super::ExecContext;
 use super::apply::{bind_arguments, leading_left_columns};
-use super::key::hash_key;
 use super::operator::{BATCH_BYTES, DeferredError, ExecNode, Operator, Row, RowInput, open};
+use crate::key_encoding::hash_key;
 use crate::subquery::SubqueryExec;
 
 /// The mark join operator. It appends the subquery's result to each input row as an extra column.

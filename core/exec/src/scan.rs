@@ -15,12 +15,14 @@ use basalt_types::schema::{ColumnIndex, TableDef};
 use basalt_types::{Datum, KeyOrder, RowRef, SqlType, memcomparable};
 
 use super::ExecContext;
-use super::batches::BatchOutput;
-use super::key::{self, KeyCoercion, ValueBound, coerce_key};
 use super::operator::{BATCH_ROWS, DeferredError, Operator, Row, project};
-use super::reader::{KeyRange, RowCounter, ScanPosition, ScanRequest, ScanSink, ScanSource};
 use crate::exchange;
+use crate::key_encoding::{self, KeyCoercion, ValueBound, coerce_key};
+use crate::storage_reader::{
+    KeyRange, RowCounter, ScanPosition, ScanRequest, ScanSink, ScanSource,
+};
 use crate::vectorized::{self, Batch, RowCopies, ScannedRows};
+use crate::vectorized_plan::BatchOutput;
 
 /// The operator that reads a table through its access path.
 pub struct TableScanExec<'p> {
@@ -284,7 +286,7 @@ impl Operator for TableScanExec<'_> {
             }
         }
         let KeyRange { start, end } = &mut request.range;
-        let equal = key::prefix_range(equal);
+        let equal = key_encoding::prefix_range(equal);
         if *is_reversed {
             let first = if excludes_equal { equal.end.unwrap_or_default() } else { equal.start };
             *start = std::mem::take(start).max(first);
@@ -297,8 +299,8 @@ impl Operator for TableScanExec<'_> {
 
 fn lock(table: &TableDef, row: &[Datum], context: &ExecContext<'_>) -> SqlResult<()> {
     let count = || context.reader.bucket_count(table);
-    let bucket = key::bucket(table, count, |column| &row[usize::from(column)])?;
-    context.reader.lock(table, bucket, &key::primary_key(table, row)?);
+    let bucket = key_encoding::bucket(table, count, |column| &row[usize::from(column)])?;
+    context.reader.lock(table, bucket, &key_encoding::primary_key(table, row)?);
     Ok(())
 }
 
@@ -398,7 +400,7 @@ fn point_keys(
             let at = table.primary_key.iter().position(|key| *key == column);
             &values[at.expect("the primary key contains the distribution columns")]
         };
-        let bucket = key::bucket(table, || context.reader.bucket_count(table), of)?;
+        let bucket = key_encoding::bucket(table, || context.reader.bucket_count(table), of)?;
         let mut bytes = Vec::new();
         for (value, column) in values.iter().zip(&table.primary_key) {
             let ty = table.columns[usize::from(*column)].ty;
@@ -426,7 +428,7 @@ fn bucket_of(
         let at = columns.iter().position(|known| *known == column);
         &values[at.expect("every distribution column has a value")]
     };
-    key::bucket(table, || context.reader.bucket_count(table), of).map(Some)
+    key_encoding::bucket(table, || context.reader.bucket_count(table), of).map(Some)
 }
 
 /// Evaluates the bound expressions in `range` to sorted ranges of encoded keys, each paired with
@@ -458,15 +460,18 @@ fn key_ranges(
         }
         keys.sort_unstable();
         keys.dedup();
-        return Ok(keys.into_iter().map(|key| (key.clone(), key::prefix_range(key))).collect());
+        return Ok(keys
+            .into_iter()
+            .map(|key| (key.clone(), key_encoding::prefix_range(key)))
+            .collect());
     }
     if range.lower.is_none() && range.upper.is_none() && !range.is_not_null {
-        return Ok(vec![(prefix.clone(), key::prefix_range(prefix))]);
+        return Ok(vec![(prefix.clone(), key_encoding::prefix_range(prefix))]);
     }
     let (ty, order) = next?;
     let lower = eval_bound(range.lower.as_ref(), context)?;
     let upper = eval_bound(range.upper.as_ref(), context)?;
-    let range = key::bounded_range(&prefix, *ty, *order, lower, upper)?;
+    let range = key_encoding::bounded_range(&prefix, *ty, *order, lower, upper)?;
     Ok(range.into_iter().map(|range| (prefix.clone(), range)).collect())
 }
 

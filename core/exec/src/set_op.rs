@@ -9,10 +9,10 @@ use basalt_plan::logical::SetKind;
 use basalt_types::{Datum, SqlType};
 
 use super::ExecContext;
-use super::key::group_key;
 use super::operator::{ExecNode, Operator, Row, RowInput};
 use crate::distinct::{OrderRestorer, SpillingDistinct};
 use crate::external_sort::{KeyedRow, SortedRows, Sorter};
+use crate::key_encoding::group_key;
 
 /// Encodes a whole row as a grouping key, so that rows that are not distinct have equal keys.
 pub fn row_key(types: &[SqlType], row: &Row) -> SqlResult<Vec<u8>> {

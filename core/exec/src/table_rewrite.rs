@@ -16,9 +16,10 @@ use basalt_types::{Datum, RowRef, RowWrite, SqlType};
 use bytes::Bytes;
 
 use super::operator::{Row, eval_exprs};
-use super::reader::{KeyRange, ScanPosition, ScanRequest, ScanSource};
-use super::{CommandTag, ExecContext, violation};
+use super::{CommandTag, ExecContext};
+use crate::constraint_errors;
 use crate::foreign_key::has_parent;
+use crate::storage_reader::{KeyRange, ScanPosition, ScanRequest, ScanSource};
 use crate::write_set::{RowLocation, WriteSet};
 
 /// A conversion of a table's rows from its old definition to a new one.
@@ -113,7 +114,9 @@ impl TableRewrite {
             if self.columns.is_empty() {
                 // Decode with the new layout, in which added columns read as NULL.
                 let mut row = RowRef::new(&self.layout, &bytes)?.datums()?;
-                changes.complete_row(&mut row, context).map_err(violation::for_existing_row)?;
+                changes
+                    .complete_row(&mut row, context)
+                    .map_err(constraint_errors::for_existing_row)?;
                 continue;
             }
             let old = RowRef::new(&self.from_layout, &bytes)?.datums()?;
@@ -123,7 +126,7 @@ impl TableRewrite {
             for serial in &mut self.sequence_columns {
                 row[serial.column] = serial.next(&self.into)?;
             }
-            changes.complete_row(&mut row, context).map_err(violation::for_existing_row)?;
+            changes.complete_row(&mut row, context).map_err(constraint_errors::for_existing_row)?;
             let location = changes.locate(&row, context)?;
             self.redistributes |= location.0 != bucket;
             if is_local(location.0) {
@@ -190,7 +193,13 @@ impl FkValidator {
             let values: Vec<Datum> =
                 key.columns.iter().map(|column| row[usize::from(*column)].clone()).collect();
             if !has_parent(&parents, &key.referenced, arbiter, key.match_full, &values, context)? {
-                return Err(violation::no_parent(child, parent, &key.name, &key.columns, &row));
+                return Err(constraint_errors::no_parent(
+                    child,
+                    parent,
+                    &key.name,
+                    &key.columns,
+                    &row,
+                ));
             }
         }
         Ok(())

@@ -16,10 +16,11 @@ use basalt_types::schema::{ColumnIndex, IndexDef, TableDef};
 use basalt_types::{Datum, RowLayout, RowRef, RowWrite};
 use bytes::Bytes;
 
-use super::key::{bucket, check_length, prefix_range, primary_key, unique_prefix};
 use super::operator::Row;
-use super::reader::{ScanPosition, ScanRequest, ScanSource};
-use super::{CommandTag, ExecContext, ExecOutcome, Slice, violation};
+use super::{CommandTag, ExecContext, ExecOutcome, Slice};
+use crate::constraint_errors;
+use crate::key_encoding::{bucket, check_length, prefix_range, primary_key, unique_prefix};
+use crate::storage_reader::{ScanPosition, ScanRequest, ScanSource};
 
 /// The location of a row: its bucket and encoded primary key.
 pub type RowLocation = (BucketId, Vec<u8>);
@@ -431,7 +432,7 @@ impl<'a> WriteSet<'a> {
     fn check_row(&self, row: &Row, context: &ExecContext<'_>) -> SqlResult<()> {
         let columns = self.table.columns.iter().zip(row);
         if let Some((column, _)) = columns.into_iter().find(|(c, v)| !c.nullable && v.is_null()) {
-            return Err(violation::not_null(self.table, &column.name, row));
+            return Err(constraint_errors::not_null(self.table, &column.name, row));
         }
         for check in self.checks.iter().filter(|check| check.generates.is_none()) {
             if check.condition.eval(row, &context.eval)? == Datum::Bool(false) {
@@ -440,7 +441,7 @@ impl<'a> WriteSet<'a> {
                         let constraint = Some(&*check.name).filter(|name| !name.is_empty());
                         domain_violation(domain, constraint)
                     }
-                    None => violation::check(self.table, &check.name, row),
+                    None => constraint_errors::check(self.table, &check.name, row),
                 });
             }
         }
@@ -459,13 +460,13 @@ impl<'a> WriteSet<'a> {
         let (bucket, key) = &conflict.location;
         context.reader.note_conflict(self.table, *bucket, key);
         let (name, columns) = self.key(conflict.arbiter);
-        violation::unique(self.table, name, &columns, row)
+        constraint_errors::unique(self.table, name, &columns, row)
     }
 
     /// Returns the error (23505) for existing rows that violate a new unique key.
     pub fn duplicate_key_error(&self, arbiter: Arbiter, row: &[Datum]) -> SqlError {
         let (name, columns) = self.key(arbiter);
-        violation::duplicated(self.table, name, &columns, row)
+        constraint_errors::duplicated(self.table, name, &columns, row)
     }
 
     /// Returns the name and columns of a unique key.

@@ -22,8 +22,8 @@ use basalt_types::{Array, Datum, Numeric, SqlType, compare, json, numeric};
 
 use super::cast::{CastContext, can_coerce, float_overflow};
 use super::function::ANY;
-use super::statistics::{self, Moments, Statistic};
 use crate::overload::{self, OverloadChoice};
+use crate::statistical_aggregates::{self, Moments, Statistic};
 use crate::typecheck::untyped_argument_error;
 
 /// The computation that an aggregate performs, shared by all of its overloads.
@@ -790,15 +790,15 @@ impl Accumulator {
             AggKind::ArrayAgg => self.finish_array(),
             AggKind::Statistical(statistic) => match (&self.value, &self.squares, &self.moments) {
                 (Datum::Numeric(sum), Datum::Numeric(squares), _) => {
-                    statistics::numeric_variance(statistic, self.count, sum, squares)
+                    statistical_aggregates::numeric_variance(statistic, self.count, sum, squares)
                 }
                 (_, _, Some(moments)) => Ok(moments.finish(statistic)),
                 (other, ..) => Err(self.unexpected_value(other)),
             },
             AggKind::PercentileCont | AggKind::PercentileDisc => {
                 let percentile = match kind {
-                    AggKind::PercentileCont => statistics::continuous_percentile,
-                    _ => statistics::discrete_percentile,
+                    AggKind::PercentileCont => statistical_aggregates::continuous_percentile,
+                    _ => statistical_aggregates::discrete_percentile,
                 };
                 match &self.delimiter {
                     Datum::Array(fractions) => {
@@ -808,7 +808,9 @@ impl Accumulator {
                     fraction => percentile(fraction, &self.elements),
                 }
             }
-            AggKind::Mode => Ok(statistics::mode(self.aggregate.result, &self.elements)),
+            AggKind::Mode => {
+                Ok(statistical_aggregates::mode(self.aggregate.result, &self.elements))
+            }
             AggKind::StringAgg => self.joined(),
             AggKind::JsonArray | AggKind::JsonObject => self.finish_json(),
             _ => Ok(self.value),

@@ -10,7 +10,7 @@ use basalt_types::{Datum, FormatSettings, RowRef, TextContext};
 
 use super::function::Function;
 use super::regex::RegexCache;
-use crate::budget::StepBudget;
+use crate::step_budget::StepBudget;
 
 /// A row whose column values can be read by position.
 pub trait ColumnSource {

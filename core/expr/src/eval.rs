@@ -1,7 +1,7 @@
 //! Expression evaluation: a tree walk that evaluates operands first, from left to right.
 //!
 //! AND, OR, CASE, COALESCE and IN short-circuit, so an earlier condition can guard a later operand
-//! against errors. Potentially expensive operations charge a step budget (see [`super::budget`]).
+//! against errors. Potentially expensive operations charge a step budget (see [`super::step_budget`]).
 
 use std::cmp::Ordering;
 
@@ -13,7 +13,7 @@ use super::function::{Body, Function};
 use super::operator::{LikeForm, OperatorAction};
 use super::tree::{Expr, Truth};
 use super::{cast, functions, like};
-use crate::budget;
+use crate::step_budget;
 
 impl Expr {
     /// Evaluates the expression for one row. Errors are deterministic: the same row, parameters and
@@ -246,12 +246,12 @@ fn call(
 /// Casts `value`, charging the step budget. Fails if the input or result exceeds the maximum value
 /// size.
 fn convert(value: Datum, from: SqlType, to: SqlType, context: &EvalContext) -> SqlResult<Datum> {
-    context.budget.charge(budget::value_steps(&value))?;
+    context.budget.charge(step_budget::value_steps(&value))?;
     // An array can share one value among many elements, but its text form repeats that value.
-    budget::check_size(&value)?;
+    step_budget::check_size(&value)?;
     let converted = cast::convert(value, from, to, &context.text())?;
-    context.budget.charge(budget::value_steps(&converted))?;
-    budget::check_size(&converted)?;
+    context.budget.charge(step_budget::value_steps(&converted))?;
+    step_budget::check_size(&converted)?;
     Ok(converted)
 }
 
@@ -266,7 +266,7 @@ pub fn apply(
     if function.strict && args.iter().any(Datum::is_null) {
         return Ok(Datum::Null);
     }
-    context.budget.charge(args.iter().map(budget::value_steps).sum())?;
+    context.budget.charge(args.iter().map(step_budget::value_steps).sum())?;
     let value = match (function.body, context.catalog) {
         (Body::Native(body), _) => body(args, context)?,
         (Body::Catalog, Some(catalog)) => catalog.call(function, args)?,
@@ -275,8 +275,8 @@ pub fn apply(
             return Err(SqlError::unsupported(feature));
         }
     };
-    context.budget.charge(budget::value_steps(&value))?;
-    budget::check_size(&value)?;
+    context.budget.charge(step_budget::value_steps(&value))?;
+    step_budget::check_size(&value)?;
     Ok(value)
 }
 

@@ -22,10 +22,10 @@
 //! | [`tree`] | [`Expr`], its type, and tree traversal |
 //! | [`typecheck`], [`overload`] | type checking with [`ExprBuilder`], and overload resolution |
 //! | [`function`], `functions`, [`operator`], [`cast`] | `pg_proc`, `pg_operator` and `pg_cast` |
-//! | [`aggregate`], `statistics`, [`enums`], [`window`] | aggregate and window functions |
+//! | [`aggregate`], `statistics`, [`enum_aggregates`], [`window`] | aggregate and window functions |
 //! | [`like`], [`regex`] | pattern matching |
 //! | [`context`] | the inputs of evaluation: [`EvalContext`] and [`ColumnSource`] |
-//! | [`eval`], [`budget`] | evaluation, and the step budget that bounds it |
+//! | [`eval`], [`step_budget`] | evaluation, and the step budget that bounds it |
 //! | [`fold`], `volatility` | constant folding and volatility analysis |
 //! | [`codec`], [`deparse`] | binary encoding, and conversion back to SQL text |
 //!
@@ -41,12 +41,11 @@
 //! the catalog and the session only through the traits in [`context`].
 
 pub mod aggregate;
-pub mod budget;
 pub mod cast;
 pub mod codec;
 pub mod context;
 pub mod deparse;
-pub mod enums;
+pub mod enum_aggregates;
 pub mod eval;
 pub mod fold;
 pub mod function;
@@ -55,7 +54,8 @@ pub mod like;
 pub mod operator;
 pub mod overload;
 pub mod regex;
-mod statistics;
+mod statistical_aggregates;
+pub mod step_budget;
 pub mod tree;
 pub mod typecheck;
 mod volatility;

@@ -15,7 +15,7 @@
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 
-use crate::budget::StepBudget;
+use crate::step_budget::StepBudget;
 
 /// Parses the operand of `ESCAPE`. Returns `None` for the empty string, which disables escaping.
 ///

@@ -7,9 +7,9 @@
 //! See the PostgreSQL manual, "Type Conversion".
 
 mod arrays;
+mod composites;
 mod enums;
 mod json;
-mod rows;
 
 pub use arrays::{BOUND_OMITTED, SET_ELEMENT, SET_SLICE, SLICE};
 pub(crate) use json::untyped_argument_error;

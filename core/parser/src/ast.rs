@@ -10,8 +10,8 @@ use basalt_types::schema::{Engine, Identity};
 use basalt_types::sequence::SequenceOptions;
 use sqlparser::ast;
 
-use super::names::QualifiedName;
 use super::{LikeClause, Source};
+use crate::identifiers::QualifiedName;
 
 /// A parsed statement and its location in the query text.
 #[derive(Clone, Debug)]

@@ -3,7 +3,7 @@
 //!
 //! sqlparser accepts only a column list. Any other target is removed from the token stream, parsed
 //! separately, and stored in an AST field that only the ClickHouse dialect uses, as
-//! [`overriding`](super::overriding) does.
+//! [`overriding`](super::insert_overriding) does.
 
 use std::ops::Range;
 
@@ -13,9 +13,9 @@ use sqlparser::parser::Parser;
 use sqlparser::tokenizer::{Token, TokenWithSpan};
 
 use super::bounded_parser;
-use super::cursor::Cursor;
 use crate::lexer::is_word;
 use crate::span::Source;
+use crate::token_cursor::Cursor;
 
 /// The key expressions and optional predicate from which `ON CONFLICT` infers its unique index.
 #[derive(Clone, Debug, PartialEq)]

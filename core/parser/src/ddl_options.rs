@@ -8,8 +8,8 @@ use basalt_types::schema::Engine;
 use sqlparser::ast::{CreateTable, Statement};
 use sqlparser::tokenizer::Token;
 
-use super::cursor::Cursor;
 use crate::ast::{DdlOptions, DdlStmt, DistributedClause, WaitApplied};
+use crate::token_cursor::Cursor;
 
 /// Returns whether `statement` is DDL, which may be followed by Basalt-specific clauses.
 pub fn is_ddl(statement: &Statement) -> bool {

@@ -2,16 +2,16 @@
 //! statement is recognized by its leading keywords.
 
 mod acl;
+mod alter_system;
 mod comment;
 mod copy;
+mod create_table_as;
 mod do_block;
 mod function;
 mod prepare_cursor;
 mod schema;
 mod sequence;
 mod session;
-mod system;
-mod table_as;
 pub mod unsupported;
 mod user_type;
 mod view;
@@ -21,9 +21,9 @@ use std::ops::Range;
 use basalt_base::{SqlError, SqlResult};
 use sqlparser::tokenizer::Token;
 
-use super::cursor::Cursor;
 use crate::ast::Stmt;
 use crate::ddl_options;
+use crate::token_cursor::Cursor;
 
 /// Parses the next statement with Basalt's own grammar. Returns `None`, without consuming tokens,
 /// if the statement is left to sqlparser.
@@ -50,7 +50,7 @@ pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<Stmt>> {
     for parse in [
         sequence::parse,
         view::parse,
-        table_as::parse,
+        create_table_as::parse,
         user_type::parse,
         comment::parse,
         do_block::parse,
@@ -67,7 +67,7 @@ pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<Stmt>> {
     if let Some(stmt) = acl::parse(cursor)? {
         return Ok(Some(Stmt::Access(stmt)));
     }
-    Ok(system::parse(cursor)?.map(Stmt::AlterSystem))
+    Ok(alter_system::parse(cursor)?.map(Stmt::AlterSystem))
 }
 
 /// Parses an embedded query, or also a DML statement if `allows_dml` is set, and returns its byte

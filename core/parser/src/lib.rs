@@ -20,12 +20,12 @@
 //! |---|---|
 //! | [`ast`] | the parsed statement |
 //! | [`split`], `lexer`, [`span`] | statement splitting, tokenization and source positions |
-//! | `grammar`, `cursor` | Basalt's own grammar and its token cursor |
+//! | `grammar`, `token_cursor` | Basalt's own grammar and its token cursor |
 //! | `dialect`, `error` | the sqlparser dialect, and conversion of its errors |
 //! | `ddl_options` | Basalt's clauses at the end of a DDL statement |
 //! | `token_rewrite`, `table_query`, `select_into` | rewrites into syntax that sqlparser accepts |
-//! | [`conflict_target`], `like`, [`overriding`], [`subscripts`] | clauses that sqlparser lacks |
-//! | [`names`] | case folding, truncation and qualified names |
+//! | [`conflict_target`], `like`, [`insert_overriding`], [`subscripts`] | clauses that sqlparser lacks |
+//! | [`identifiers`] | case folding, truncation and qualified names |
 //! | `parameterize`, `cache` | automatic parameterization and the parse cache |
 //!
 //! # Invariants
@@ -41,28 +41,28 @@
 pub mod ast;
 mod cache;
 pub mod conflict_target;
-mod cursor;
+mod create_table_like;
 mod ddl_options;
 mod dialect;
 mod error;
 mod grammar;
+pub mod identifiers;
+pub mod insert_overriding;
 mod lexer;
-mod like;
-pub mod names;
-pub mod overriding;
 mod parameterize;
 mod select_into;
 pub mod span;
 pub mod split;
 pub mod subscripts;
 mod table_query;
+mod token_cursor;
 mod token_rewrite;
 
 pub use ast::*;
 pub use cache::parse_cached;
+pub use create_table_like::{LikeClause, LikeOptions};
 pub use error::offset_error_position;
-pub use like::{LikeClause, LikeOptions};
-pub use names::{fold, object_name};
+pub use identifiers::{fold, object_name};
 pub use parameterize::{Parameterized, parameterize};
 pub use span::Source;
 pub use split::{StatementSpan, StatementSplitter};
@@ -75,8 +75,8 @@ use sqlparser::keywords::Keyword;
 use sqlparser::parser::Parser;
 use sqlparser::tokenizer::{Token, TokenWithSpan};
 
-use cursor::Cursor;
 use dialect::BasaltDialect;
+use token_cursor::Cursor;
 
 /// The maximum length of a query text, in bytes.
 pub const TEXT_BYTES_MAX: usize = 16 << 20;
@@ -143,10 +143,10 @@ fn parse_statement_text(text: &str, has_semicolon: bool) -> SqlResult<Stmt> {
     let tokens = table_query::expand(lexer::tokens(&source)?, &source)?;
     let tokens = token_rewrite::rewrite_tokens(tokens);
     let tokens = subscripts::encode_targets(tokens, &source);
-    let (tokens, overriding) = overriding::extract(tokens);
+    let (tokens, overriding) = insert_overriding::extract(tokens);
     let (tokens, inference) = conflict_target::extract(tokens, &source)?;
     let (tokens, into) = select_into::extract(tokens, &source)?;
-    let (tokens, likes) = like::extract(tokens, &source)?;
+    let (tokens, likes) = create_table_like::extract(tokens, &source)?;
     let mut cursor = Cursor::new(bounded_parser(&tokens)?, &tokens, &source);
     let explain_error = |error| grammar::unsupported::clause(error, &tokens, &source);
     let mut stmt = parse_one(&mut cursor).map_err(explain_error)?;
@@ -154,7 +154,7 @@ fn parse_statement_text(text: &str, has_semicolon: bool) -> SqlResult<Stmt> {
         ddl.likes = likes;
     }
     if let (Some(overriding), Stmt::Sql(statement)) = (overriding, &mut stmt) {
-        overriding::attach(statement, overriding)?;
+        insert_overriding::attach(statement, overriding)?;
     }
     if let (Some(inference), Stmt::Sql(statement)) = (inference, &mut stmt) {
         conflict_target::attach(statement, inference)?;
@@ -179,7 +179,7 @@ pub fn parse_expression(text: &str) -> SqlResult<sqlparser::ast::Expr> {
 
 /// Parses `text` as a possibly qualified name, as in `nextval('s.t')`. Returns `42602` if it is not
 /// a valid name.
-pub fn parse_name(text: &str) -> SqlResult<names::QualifiedName> {
+pub fn parse_name(text: &str) -> SqlResult<identifiers::QualifiedName> {
     let invalid =
         || SqlError::new(SqlState::InvalidName, format!("invalid name syntax: \"{text}\""));
     let source = Source::new(text);
@@ -190,7 +190,7 @@ pub fn parse_name(text: &str) -> SqlResult<names::QualifiedName> {
         return Err(invalid());
     }
     // Clear the span, because it does not refer to the statement's text.
-    Ok(names::QualifiedName { span: sqlparser::tokenizer::Span::empty(), ..name })
+    Ok(identifiers::QualifiedName { span: sqlparser::tokenizer::Span::empty(), ..name })
 }
 
 /// Creates a parser for `tokens` whose recursion is bounded. Returns `54001` if the AST would be

@@ -10,8 +10,8 @@ use sqlparser::ast::{OnCommit, Statement};
 use sqlparser::tokenizer::{Token, TokenWithSpan};
 
 use super::error;
-use super::names::{QualifiedName, next_name, object_name};
 use crate::ast::{CreateTableAsStmt, Definition, Stmt};
+use crate::identifiers::{QualifiedName, next_name, object_name};
 use crate::lexer::is_word;
 use crate::span::Source;
 

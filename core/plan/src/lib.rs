@@ -9,7 +9,7 @@
 //! | module | contents |
 //! |---|---|
 //! | [`logical`], [`physical`], `lower` | logical and physical plans, and lowering between them |
-//! | [`access_path`], [`point`] | the choice of keys and indexes, and point queries |
+//! | [`access_path`], [`point_query`] | the choice of keys and indexes, and point queries |
 //! | `distribute`, [`fragment`] | the parts of a plan that each replica set executes |
 //! | [`window`], [`foreign_key`] | plans for window functions and foreign key enforcement |
 //! | [`ddl`], [`copy`] | plans for schema changes and `COPY` |
@@ -38,7 +38,7 @@ pub mod fragment;
 pub mod logical;
 mod lower;
 pub mod physical;
-pub mod point;
+pub mod point_query;
 pub mod window;
 
 pub use access_path::lookup_cost;
@@ -48,7 +48,7 @@ pub use foreign_key::ForeignKeyPlan;
 pub use logical::Logical;
 pub use lower::{is_hashable, layout_of, lower, plain_columns};
 pub use physical::Physical;
-pub use point::PointPlan;
+pub use point_query::PointPlan;
 
 use std::sync::Arc;
 

@@ -61,7 +61,7 @@ pub struct AllocatorMemory {
 /// An input to an instance. `M` is the type of messages between instances.
 ///
 /// In addition to the guarantees on each variant, every host guarantees the following, which
-/// [`contract`](super::contract) checks:
+/// [`contract`](super::host_contract) checks:
 /// - Events arrive in *turns*. A turn is a batch of events that share one clock reading, followed
 ///   by an end-of-turn call. The monotonic clock never goes backward.
 /// - No event arrives before [`Event::Boot`], or after the turn that emitted `Effect::Stop`.

@@ -4,7 +4,7 @@
 //! A host owns the clocks, sockets and files. In production it is `net`, on pinned tokio threads,
 //! and in tests it is the simulator. The host calls the instance with one [`Event`] at a time and
 //! executes the [`Effect`]s that it returns. Nothing else crosses the interface. The host's
-//! guarantees are documented on each event and effect, and [`contract`] and the conformance test
+//! guarantees are documented on each event and effect, and [`host_contract`] and the conformance test
 //! check every host against them.
 //!
 //! # Modules
@@ -16,7 +16,7 @@
 //! | [`executor`] | a deterministic single-threaded executor |
 //! | [`memory`], [`cost_meter`] | accounting of memory and of the work done in a turn |
 //! | [`trace`], [`recording`] | the trace hash and the flight recorder's format |
-//! | [`contract`], [`conformance`] | checks that a host keeps its guarantees |
+//! | [`host_contract`], [`host_conformance`] | checks that a host keeps its guarantees |
 //! | [`probe`] | planted bugs, coverage marks and injected rare behavior |
 //!
 //! # Invariants
@@ -31,13 +31,13 @@
 //! This crate must not know which host is running, or what the bytes and messages that it carries
 //! mean.
 
-pub mod conformance;
-pub mod contract;
 pub mod cost_meter;
 pub mod disk;
 pub mod effect;
 pub mod event;
 pub mod executor;
+pub mod host_conformance;
+pub mod host_contract;
 pub mod memory;
 pub mod probe;
 pub mod recording;

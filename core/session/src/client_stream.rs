@@ -12,9 +12,9 @@ use basalt_runtime::{Completion, Mono};
 
 use super::engine::{Engine, InterruptReason, Notice};
 use super::handle::SessionShared;
-use super::output::{CommitBarrier, OutputSegment};
 use super::sessions::Sessions;
 use crate::listen_notify::Notification;
+use crate::output_queue::{CommitBarrier, OutputSegment};
 
 /// The size at which buffered replies are moved to the output queue while more are being written.
 const SUBMIT_BYTES: usize = 64 << 10;

@@ -26,9 +26,9 @@ use basalt_types::{Datum, SqlType, binary_format};
 
 use super::engine::{Engine, Tag};
 use super::execution::{self, Execution, RowDestination};
-use super::rows::{ResultEncoding, ResultFormats, RowWriter};
 use crate::message_loop::{Session, execution};
 use crate::portal::PortalState;
+use crate::result_rows::{ResultEncoding, ResultFormats, RowWriter};
 
 /// The format and the client encoding in which result values are encoded.
 #[derive(Clone, Copy)]

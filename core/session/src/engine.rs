@@ -29,12 +29,12 @@ use basalt_types::lock_tag::AdvisoryLock;
 use basalt_types::schema::TableRef;
 use basalt_types::{Datum, FormatSettings, SqlType};
 
-use super::output::CommitBarrier;
-use super::rows::RowWriter;
 use super::sequences::SessionSequences;
 use super::settings::{SERVER_VERSION, Settings};
 use crate::listen_notify::{Channels, Notification};
 use crate::message_loop::DATABASE;
+use crate::output_queue::CommitBarrier;
+use crate::result_rows::RowWriter;
 
 /// The database operations that a session needs.
 pub trait Engine: 'static {

@@ -14,9 +14,9 @@ use super::engine::{
     Call, CommandCompletion, Engine, FastPathResult, Outcome, SessionContext, Tag, Transaction,
 };
 use super::handle::SessionShared;
-use super::output::OutputSegment;
-use super::rows::{ResultEncoding, ResultFormats, RowWriter};
 use super::sessions::Sessions;
+use crate::output_queue::OutputSegment;
+use crate::result_rows::{ResultEncoding, ResultFormats, RowWriter};
 
 /// A statement to execute, with its parameters, result formats and limits.
 #[derive(Clone, Copy)]

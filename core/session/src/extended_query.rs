@@ -15,10 +15,10 @@ use super::client_stream::ClientStream;
 use super::engine::Engine;
 use super::execution::{self, RowDestination, complete};
 use super::planning::ReplanDeadline;
-use super::rows::{ResultFormats, may_have_text};
 use crate::message_loop::{Session, execution};
 use crate::portal::{Portal, PortalState};
 use crate::query_text;
+use crate::result_rows::{ResultFormats, may_have_text};
 use crate::utility;
 
 impl<E: Engine> Session<E> {

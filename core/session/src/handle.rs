@@ -22,9 +22,9 @@ use basalt_runtime::{Completion, Resolver, Spawner};
 use bytes::Bytes;
 
 use super::engine::{Interrupt, InterruptReason};
-use super::output::{FlushTicket, OutputQueue};
 use crate::activity::SessionActivity;
 use crate::listen_notify::{Channels, Notification};
+use crate::output_queue::{FlushTicket, OutputQueue};
 
 /// The I/O that the instance must now perform for a connection.
 #[derive(Debug, Default, PartialEq, Eq)]

@@ -11,7 +11,7 @@
 //! ```
 //!
 //! The reply to a write is produced as soon as the write is appended to the log, but it is released
-//! only when that log position commits ([`output`]). Meanwhile the session continues with the next
+//! only when that log position commits ([`output_queue`]). Meanwhile the session continues with the next
 //! message, so pipelined writes share a commit. A statement that must run on another instance, or
 //! that runs for long, waits for the earlier commits first.
 //!
@@ -24,13 +24,13 @@
 //! | `lifecycle`, `message_loop`, `client_stream` | the session task and message dispatch |
 //! | `simple_query`, `extended_query`, `query_text` | the query protocols |
 //! | `portal`, `prepare_cursor`, `cursors` | prepared statements, portals and cursors |
-//! | `planning`, `execution`, [`rows`] | planning, execution and result encoding |
+//! | `planning`, `execution`, [`result_rows`] | planning, execution and result encoding |
 //! | `transaction_block`, [`ddl`] | transaction blocks, savepoints and rollback of DDL |
 //! | `utility`, [`settings`] | utility statements and run-time parameters |
 //! | `copy`, [`listen_notify`], `temporary_tables` | `COPY`, notifications and temporary tables |
 //! | [`functions`], [`sequences`] | SQL functions that access session state |
 //! | `activity`, [`pid`] | `pg_stat_activity` state and process IDs |
-//! | [`output`], `fairness` | the output queue, and limits on a session's work per turn |
+//! | [`output_queue`], `fairness` | the output queue, and limits on a session's work per turn |
 //!
 //! # Invariants
 //!
@@ -58,13 +58,13 @@ pub mod handle;
 mod lifecycle;
 pub mod listen_notify;
 mod message_loop;
-pub mod output;
+pub mod output_queue;
 pub mod pid;
 mod planning;
 mod portal;
 mod prepare_cursor;
 mod query_text;
-pub mod rows;
+pub mod result_rows;
 pub mod sequences;
 pub mod sessions;
 pub mod settings;
@@ -85,8 +85,8 @@ pub use handle::{FlushAction, SessionHandle};
 pub use lifecycle::SUPERUSER;
 pub use listen_notify::Notification;
 pub use message_loop::DATABASE;
-pub use output::{BarrierState, CommitBarrier, FlushList, outcome_unknown};
-pub use rows::{ResultFormats, RowWriter};
+pub use output_queue::{BarrierState, CommitBarrier, FlushList, outcome_unknown};
+pub use result_rows::{ResultFormats, RowWriter};
 pub use sequences::SessionSequences;
 pub use sessions::{SessionCounters, SessionLimits, Sessions};
 pub use settings::SERVER_VERSION;

@@ -10,7 +10,7 @@ use basalt_sysviews::virtual_table::{CursorRow, PreparedRow};
 use basalt_types::Datum;
 
 use super::engine::Tag;
-use super::rows::ResultFormats;
+use crate::result_rows::ResultFormats;
 
 /// A prepared statement. `None` is the empty statement.
 type Statement = Option<Arc<Prepared>>;

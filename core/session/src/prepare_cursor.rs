@@ -8,7 +8,7 @@ use std::ops::Range;
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_parser::SessionStmt;
-use basalt_parser::names::QualifiedName;
+use basalt_parser::identifiers::QualifiedName;
 use basalt_pgwire::Format;
 use basalt_plan::{Plan, Prepared, ResultColumn};
 use basalt_planner::bind::resolve_type_name;
@@ -17,8 +17,8 @@ use basalt_types::{Datum, SqlType, quote_identifier};
 
 use super::engine::{Engine, LockWait, Tag};
 use super::execution::{self, RowDestination};
-use super::rows::ResultFormats;
 use crate::message_loop::{Session, execution};
+use crate::result_rows::ResultFormats;
 use crate::{transaction_block, utility};
 
 impl<E: Engine> Session<E> {

@@ -14,12 +14,12 @@ use bytes::Bytes;
 
 use super::engine::Engine;
 use super::handle::{SessionHandle, SessionShared};
-use super::output::{FlushList, OutputQueue};
 use super::pid;
 use crate::activity::SessionActivity;
 use crate::fairness::TurnQueue;
 use crate::lifecycle;
 use crate::listen_notify::Notification;
+use crate::output_queue::{FlushList, OutputQueue};
 
 /// Per-session resource limits. Each field describes the behavior at the limit.
 #[derive(Clone, Copy, Debug)]

@@ -1,6 +1,6 @@
 //! Session settings (run-time parameters): `SET`, `SHOW`, `RESET` and `ParameterStatus` reporting.
 //!
-//! [`table`] lists each setting with its name, default and accepted values. A value comes from the
+//! [`definitions`] lists each setting with its name, default and accepted values. A value comes from the
 //! table's default, the startup packet or `SET`, in increasing order of precedence. `RESET`
 //! restores the startup value. `SET LOCAL` lasts until the end of the transaction, and a rollback
 //! reverts every `SET` made in the transaction.
@@ -13,8 +13,8 @@
 //!
 //! Names that contain a dot are custom settings for applications, and accept any text.
 
-mod inert;
-mod table;
+mod definitions;
+mod ignored;
 mod value;
 
 use std::borrow::Cow;
@@ -28,9 +28,9 @@ use basalt_pgwire::Encoding;
 use basalt_sysviews::virtual_table::SettingRow;
 use basalt_types::FormatSettings;
 
-use table::{SETTINGS, Setting};
+use definitions::{SETTINGS, Setting};
 
-pub use table::SERVER_VERSION;
+pub use definitions::SERVER_VERSION;
 
 /// The value of the `role` setting after `SET ROLE NONE`.
 pub const NO_ROLE: &str = "none";
@@ -201,7 +201,7 @@ impl Settings {
     /// Returns the role selected with `SET ROLE`, or `None` if the current user is the session
     /// user.
     pub fn role(&self) -> Option<Cow<'_, str>> {
-        Some(self.raw(table::position("role"))).filter(|role| role != NO_ROLE)
+        Some(self.raw(definitions::position("role"))).filter(|role| role != NO_ROLE)
     }
 
     /// Sets whether the current user is a superuser, which `is_superuser` shows.
@@ -399,7 +399,7 @@ impl Settings {
     /// Returns the lowest severity to send according to `client_min_messages`: 0 for notices, 1 for
     /// warnings, 2 for errors.
     pub fn min_notice_level(&self) -> usize {
-        match &*self.raw(table::position("client_min_messages")) {
+        match &*self.raw(definitions::position("client_min_messages")) {
             "warning" => 1,
             "error" => 2,
             _ => 0,
@@ -418,7 +418,7 @@ impl Settings {
 
     /// Returns the unquoted schema names of `search_path`, in order. `$user` is not expanded.
     pub fn search_path(&self) -> Vec<String> {
-        value::split_list(&self.raw(table::position("search_path")))
+        value::split_list(&self.raw(definitions::position("search_path")))
     }
 
     /// Returns the effective value of the setting at index `at` of the settings table. A number is
@@ -431,7 +431,7 @@ impl Settings {
             name if is_transaction_mode(name)
                 && !self.overrides.current.builtin.contains_key(&at) =>
             {
-                let default = table::position(&format!("default_{name}"));
+                let default = definitions::position(&format!("default_{name}"));
                 return self.value_in(
                     self.at_transaction_start.as_ref().unwrap_or(&self.overrides.current),
                     default,
@@ -454,7 +454,7 @@ impl Settings {
     /// Recomputes the cached values that statements use, and increments the version.
     fn refresh(&mut self) {
         let timeout = |name: &str| {
-            let millis = self.raw(table::position(name)).parse::<u64>().unwrap_or(0);
+            let millis = self.raw(definitions::position(name)).parse::<u64>().unwrap_or(0);
             (millis > 0).then(|| Duration::from_millis(millis))
         };
         let timeouts = Timeouts {
@@ -463,13 +463,13 @@ impl Settings {
             idle_in_transaction: timeout("idle_in_transaction_session_timeout"),
             idle_session: timeout("idle_session_timeout"),
         };
-        let read_only = self.raw(table::position("transaction_read_only")) == "on";
+        let read_only = self.raw(definitions::position("transaction_read_only")) == "on";
         let requires_snapshot = read_only
-            && (self.raw(table::position("transaction_isolation")) == "repeatable read"
-                || self.raw(table::position("transaction_deferrable")) == "on");
-        let encoding = Encoding::from_name(&self.raw(table::position("client_encoding")));
+            && (self.raw(definitions::position("transaction_isolation")) == "repeatable read"
+                || self.raw(definitions::position("transaction_deferrable")) == "on");
+        let encoding = Encoding::from_name(&self.raw(definitions::position("client_encoding")));
         let encoding = encoding.unwrap_or(Encoding::UTF8);
-        let style = value::text_style(|name| self.raw(table::position(name)));
+        let style = value::text_style(|name| self.raw(definitions::position(name)));
         self.version += 1;
         self.timeouts = timeouts;
         self.read_only = read_only;
@@ -494,7 +494,7 @@ fn find(name: &str) -> SqlResult<usize> {
 /// Converts a single string to the argument list of `SET`, splitting it if the setting is a list.
 fn split_values(setting: &Setting, text: &str) -> Vec<String> {
     match setting.kind {
-        table::SettingKind::List => value::split_list(text),
+        definitions::SettingKind::List => value::split_list(text),
         _ => vec![text.to_owned()],
     }
 }
@@ -512,8 +512,8 @@ impl Setting {
     /// Fails with SQLSTATE 55P02 if a session cannot change this setting.
     fn check_changeable(&self) -> SqlResult<()> {
         let reason = match self.kind {
-            table::SettingKind::Fixed => "cannot be changed",
-            table::SettingKind::Locked(reason) => reason,
+            definitions::SettingKind::Fixed => "cannot be changed",
+            definitions::SettingKind::Locked(reason) => reason,
             _ => return Ok(()),
         };
         let message = format!("parameter \"{}\" {reason}", self.name);

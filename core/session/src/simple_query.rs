@@ -12,10 +12,10 @@ use basalt_types::{Datum, quote_identifier};
 use super::engine::{Engine, Tag};
 use super::execution::{self, RowDestination, complete};
 use super::planning::ReplanDeadline;
-use super::rows::ResultFormats;
 use crate::ddl::undo_log::UndoInfo;
 use crate::message_loop::{Session, execution};
 use crate::query_text::{self, QueryStatements};
+use crate::result_rows::ResultFormats;
 
 impl<E: Engine> Session<E> {
     pub(super) async fn query(&mut self, sql: &str) {

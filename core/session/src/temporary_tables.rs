@@ -21,8 +21,8 @@ use basalt_types::quote_identifier;
 
 use super::engine::{Call, Engine, FastPathResult, Interrupt, SessionContext};
 use super::pid;
-use super::rows::{ResultEncoding, ResultFormats, RowWriter};
 use crate::message_loop::Session;
+use crate::result_rows::{ResultEncoding, ResultFormats, RowWriter};
 
 /// A session's temporary schema, and the temporary tables that need an action at the end of a
 /// transaction.

@@ -38,13 +38,13 @@ use basalt_types::Datum;
 use super::client_stream::IdleLimit;
 use super::engine::{Engine, InterruptReason, LockReleaseScope, Notice, Tag, Transaction};
 use super::execution::{self, RowDestination};
-use super::output::outcome_unknown;
-use super::rows::ResultFormats;
 use super::settings::SettingOverrides;
 use crate::ddl::own_ddl::{DdlRejection, Definitions, ddl_rejection_error};
 use crate::ddl::undo_log::{UndoStep, write_before_undo_error};
 use crate::listen_notify::{self, ChannelAction};
 use crate::message_loop::{Session, execution};
+use crate::output_queue::outcome_unknown;
+use crate::result_rows::ResultFormats;
 use crate::temporary_tables;
 use crate::utility;
 

@@ -15,10 +15,10 @@ use basalt_types::{Datum, SqlType};
 
 use super::cursors::no_cursor;
 use super::engine::{Engine, Notice, Tag};
-use super::rows::{ResultEncoding, ResultFormats, RowWriter};
 use super::settings::{Settings, is_transaction_mode};
 use crate::message_loop::Session;
 use crate::portal::no_statement;
+use crate::result_rows::{ResultEncoding, ResultFormats, RowWriter};
 use crate::transaction_block::transaction_mode_settings;
 
 /// Returns the result columns of a utility statement, or `None` if it returns no rows. Fails with

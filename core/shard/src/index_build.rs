@@ -27,7 +27,7 @@ use std::ops::Bound;
 
 use basalt_base::{BucketId, CatalogVersion, LogIndex, SqlResult, TableId, Timestamp};
 use basalt_catalog::ddl::{SchemaChange, SchemaOp};
-use basalt_exec::violation;
+use basalt_exec::constraint_errors;
 use basalt_storage::{AsOf, GcPin, Store};
 use basalt_types::schema::{ColumnIndex, IndexDef, TableRef};
 use basalt_types::{Datum, RowLayout, RowRef};
@@ -144,7 +144,7 @@ impl IndexBuild {
         if self.uniqueness.last.as_ref() == Some(&values) {
             let columns: Vec<ColumnIndex> = self.index.columns.iter().map(|c| c.column).collect();
             let name = &self.index.name;
-            return Err(violation::duplicated(&self.table, name, &columns, &row.datums()?));
+            return Err(constraint_errors::duplicated(&self.table, name, &columns, &row.datums()?));
         }
         self.uniqueness.last = Some(values);
         Ok(())

@@ -15,11 +15,11 @@ use basalt_base::{
 use basalt_cluster::RingState;
 use basalt_cluster::activity::Activity;
 use basalt_exec::{
-    KeyRange, Reader, RowSink, ScanPosition, ScanRequest, ScanSink, ScanSource, point,
+    KeyRange, Reader, RowSink, ScanPosition, ScanRequest, ScanSink, ScanSource, point_query,
 };
 use basalt_plan::PointPlan;
 use basalt_plan::catalog::VirtualTable;
-use basalt_storage::key::{Key, KeyRef};
+use basalt_storage::inline_key::{Key, KeyRef};
 use basalt_storage::{
     AllVisibleRows, BucketScan, IndexHit, KeyRange as StoredRange, Store, VisibleVersion,
 };
@@ -171,21 +171,21 @@ impl<'a> StoreReader<'a> {
         &self,
         plan: &PointPlan,
         params: &[Datum],
-        buffer: &mut point::KeyBuffer,
+        buffer: &mut point_query::KeyBuffer,
         sink: &mut dyn RowSink,
     ) -> SqlResult<u64> {
         let count = || self.bucket_count(&plan.table);
-        let Some(bucket) = point::locate(plan, params, count, buffer)? else { return Ok(0) };
+        let Some(bucket) = point_query::locate(plan, params, count, buffer)? else { return Ok(0) };
         let store = &self.owner_of(&plan.table, bucket)?.store;
         let (table, key) = (plan.table.id, buffer.key());
         if let Some(own) = self.overlay {
             own.reads.borrow_mut().add_key(table, bucket, key);
             if let Some(seen) = own.writes.get(table, bucket, key, Timestamp::MAX) {
-                return point::send(plan, seen.row, sink);
+                return point_query::send(plan, seen.row, sink);
             }
         }
         let seen = store.get(table, bucket, key, self.snapshot_ts);
-        point::send(plan, seen.and_then(|seen| self.observe_row(&seen)), sink)
+        point_query::send(plan, seen.and_then(|seen| self.observe_row(&seen)), sink)
     }
 
     fn observe_row<'s>(&self, seen: &VisibleVersion<'s>) -> Option<&'s [u8]> {

@@ -35,7 +35,7 @@ use basalt_base::{
 use basalt_consensus::group::Group;
 use basalt_consensus::group::commit_waiters::{CommitWaiter, CommitWaiters, EntryOutcome};
 use basalt_consensus::raft::{Entry, ProposeError};
-use basalt_exec::slice::SLICE_ROWS;
+use basalt_exec::time_slice::SLICE_ROWS;
 use basalt_runtime::{Completion, Mono, Now, Spawner, WorkKind};
 use basalt_storage::Store;
 use basalt_storage::snapshot::{SnapshotMeta, SnapshotScan};

@@ -28,7 +28,7 @@ use basalt_base::{
 use basalt_cluster::activity::RequestedRowLock;
 use basalt_runtime::{Completion, Resolver, Spawner, WorkKind, WorkMeter};
 use basalt_storage::Store;
-use basalt_storage::key::Key;
+use basalt_storage::inline_key::Key;
 use basalt_types::RowWrite;
 
 /// The maximum number of rows that one transaction locks. Further rows stay unlocked.

@@ -35,7 +35,7 @@ use basalt_base::{
     BucketId, CatalogVersion, LogIndex, SqlError, SqlResult, TableId, Term, Timestamp,
 };
 use basalt_cluster::RingState;
-use basalt_exec::key;
+use basalt_exec::key_encoding;
 use basalt_plan::layout_of;
 use basalt_runtime::Now;
 use basalt_types::schema::{RelationKind, TableDef};
@@ -97,8 +97,8 @@ enum PendingRecord {
 /// is the number of buckets that the row is hashed into.
 pub fn row_location(table: &TableDef, buckets: u16) -> SqlResult<(BucketId, Vec<u8>)> {
     let row = row_of(table, SequenceValue { last: 0, is_called: false }, 0);
-    let bucket = key::bucket(table, || buckets, |column| &row[usize::from(column)])?;
-    Ok((bucket, key::primary_key(table, &row)?))
+    let bucket = key_encoding::bucket(table, || buckets, |column| &row[usize::from(column)])?;
+    Ok((bucket, key_encoding::primary_key(table, &row)?))
 }
 
 /// Builds the row of the sequence `table` from its value `at` and the number of reserved values

@@ -21,7 +21,7 @@ use basalt_types::lock_tag::{AdvisoryKey, AdvisoryLock};
 use super::message::{AdvisoryRequest, LockCall, LockScope};
 use crate::rpc::client;
 use crate::rpc::message::{RequestKind, ResponseKind, WaitingSession};
-use crate::rpc::pending::RpcOutcome;
+use crate::rpc::pending_requests::RpcOutcome;
 use crate::state::InstanceHandle;
 use crate::wait::unless_interrupted;
 

@@ -43,7 +43,7 @@ use crate::monitor::activity;
 use crate::rpc::broadcast::broadcast;
 use crate::rpc::client;
 use crate::rpc::message::{RequestKind, ResponseKind};
-use crate::rpc::pending::RpcOutcome;
+use crate::rpc::pending_requests::RpcOutcome;
 use crate::state::{InstanceHandle, State};
 use crate::wait::{self, INTERRUPT_POLL_INTERVAL};
 

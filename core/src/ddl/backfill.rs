@@ -29,13 +29,13 @@ use basalt_session::{Interrupt, Transaction};
 use basalt_shard::reader::BucketCoverage;
 use basalt_shard::{TURN_ROWS, sequences};
 use basalt_storage::Store;
-use basalt_storage::key::KeyRef;
+use basalt_storage::inline_key::KeyRef;
 use basalt_types::RowWrite;
 use basalt_types::schema::ForeignKeyDef;
 
 use crate::rpc::client;
 use crate::rpc::message::{Lookup, LookupKind, LookupResult, ResponseKind, ShardRequest};
-use crate::rpc::pending::RpcOutcome;
+use crate::rpc::pending_requests::RpcOutcome;
 use crate::state::{InstanceHandle, State};
 use crate::txn::coordinator;
 use crate::txn::large_commit::{LargeCommit, LargeCommitOutcome};

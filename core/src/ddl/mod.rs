@@ -3,5 +3,5 @@
 
 pub mod backfill;
 pub mod propose;
-pub mod ring_entries;
+pub mod roles_and_parameters;
 pub mod validate;

@@ -14,11 +14,11 @@ use basalt_plan::{Ddl, Plan};
 use basalt_runtime::Mono;
 use basalt_session::{Call, CommandCompletion, Interrupt, Notice, Outcome, Tag, write_command};
 
-use super::ring_entries;
+use super::roles_and_parameters;
 use crate::errors::{failed, no_leader, outcome_unknown, starting};
 use crate::query::async_calls::{AsyncCallState, Statement};
 use crate::rpc::message::{RequestKind, ResponseKind};
-use crate::rpc::pending::RpcOutcome;
+use crate::rpc::pending_requests::RpcOutcome;
 use crate::rpc::{broadcast, client};
 use crate::state::{InstanceHandle, State};
 use crate::wait::{self, unless_interrupted};
@@ -117,10 +117,10 @@ pub async fn execute_catalog_change(instance: &InstanceHandle, call: &Call<'_>) 
         let deadline = state.now.mono + state.config.times.leader_wait_timeout;
         let entries = match (&call.prepared.plan, &state.ring) {
             (Plan::AlterSystem(stmt), Some(ring)) => {
-                ring_entries::alter_system_entries(&ring.state, call.context.user, stmt)
+                roles_and_parameters::alter_system_entries(&ring.state, call.context.user, stmt)
             }
             (Plan::Access(stmt), Some(_)) => {
-                ring_entries::access_entries(state, call.context, stmt)
+                roles_and_parameters::access_entries(state, call.context, stmt)
             }
             _ => Err(starting()),
         };

@@ -9,7 +9,7 @@ use std::time::Duration;
 use basalt_base::{CatalogVersion, SqlError, SqlResult, SqlState};
 use basalt_catalog::ddl::GlobalValidation;
 use basalt_cluster::RingEntry;
-use basalt_exec::validation::{Constraint, ConstraintKind};
+use basalt_exec::constraint_queries::{Constraint, ConstraintKind};
 use basalt_session::Interrupt;
 use basalt_types::Datum;
 

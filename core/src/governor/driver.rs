@@ -6,8 +6,8 @@
 //! receives the same reports.
 
 use basalt_base::{BucketId, GroupId, Term};
-use basalt_cluster::entry::RingEntry;
 use basalt_cluster::governor::{self, GovernorView, MembershipChange, Step};
+use basalt_cluster::ring_entry::RingEntry;
 use basalt_cluster::topology::InstanceState::{Expelled, Offline};
 use basalt_cluster::topology::{Instance, ReplicasetState};
 use basalt_consensus::raft::MemberChange;
@@ -15,10 +15,10 @@ use basalt_consensus::raft::MemberChange;
 use super::state::GovernorState;
 use crate::ddl::validate;
 use crate::membership::phase::Phase;
-use crate::membership::register::{STEP_TIMEOUT, bootstrap_if_due, register_if_changed};
+use crate::membership::registration::{STEP_TIMEOUT, bootstrap_if_due, register_if_changed};
 use crate::rpc::client;
 use crate::rpc::message::{Report, RequestKind, ResponseKind, ShardRequest};
-use crate::rpc::pending::RpcOutcome;
+use crate::rpc::pending_requests::RpcOutcome;
 use crate::state::{InstanceHandle, State};
 use crate::wait;
 

@@ -21,7 +21,7 @@ use basalt_runtime::Mono;
 use super::catalog_lag::CatalogLag;
 use super::phase::Phase;
 use crate::rpc::message::{RequestKind, ResponseKind};
-use crate::rpc::pending::RpcOutcome;
+use crate::rpc::pending_requests::RpcOutcome;
 use crate::rpc::{broadcast, client};
 use crate::state::{InstanceHandle, State};
 use crate::wait;

@@ -13,7 +13,7 @@ use super::phase::Phase;
 use crate::replication::ring_replica::RingReplica;
 use crate::rpc::client;
 use crate::rpc::message::{Body, RequestKind, ResponseKind};
-use crate::rpc::pending::RpcOutcome;
+use crate::rpc::pending_requests::RpcOutcome;
 use crate::state::{InstanceHandle, State};
 use crate::{errors, wait};
 

@@ -11,7 +11,7 @@ use basalt_session::Interrupt;
 use super::wait_events::SessionWait;
 use crate::rpc::broadcast;
 use crate::rpc::message::{RequestKind, ResponseKind};
-use crate::rpc::pending::RpcOutcome;
+use crate::rpc::pending_requests::RpcOutcome;
 use crate::state::{InstanceHandle, State};
 use crate::wait::unless_interrupted;
 

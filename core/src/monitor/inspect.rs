@@ -19,7 +19,7 @@ use super::activity;
 use crate::membership::phase::Phase;
 use crate::rpc::client;
 use crate::rpc::message::{Body, DescribeFormat, RequestKind, ResponseKind};
-use crate::rpc::pending::RpcOutcome;
+use crate::rpc::pending_requests::RpcOutcome;
 use crate::state::{InstanceHandle, State};
 
 /// The timeout for fetching a cluster description from the ring leader.

@@ -12,7 +12,7 @@ use basalt_session::{Interrupt, pid};
 
 use crate::errors::starting;
 use crate::rpc::message::{RequestKind, ResponseKind, Signal, SignalOutcome};
-use crate::rpc::pending::RpcOutcome;
+use crate::rpc::pending_requests::RpcOutcome;
 use crate::rpc::{broadcast, client};
 use crate::state::{InstanceHandle, State};
 use crate::wait;

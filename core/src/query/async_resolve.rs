@@ -17,7 +17,7 @@ use crate::monitor::activity::collect_activity;
 use crate::monitor::signals;
 use crate::rpc::client;
 use crate::rpc::message::{ForwardedStatement, RequestKind, ResponseKind};
-use crate::rpc::pending::RpcOutcome;
+use crate::rpc::pending_requests::RpcOutcome;
 use crate::state::{InstanceHandle, State};
 use crate::wait::{self, unless_interrupted};
 

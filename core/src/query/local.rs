@@ -24,7 +24,7 @@ use std::rc::Rc;
 use std::task::Poll;
 
 use basalt_base::{SqlError, SqlState, TableId, TransactionId};
-use basalt_exec::slice::SLICE_ROWS;
+use basalt_exec::time_slice::SLICE_ROWS;
 use basalt_exec::{ExecOutcome, RowSink};
 use basalt_plan::{Physical, Prepared};
 use basalt_session::{Interrupt, SessionContext};
@@ -34,7 +34,7 @@ use basalt_shard::transactions;
 
 use super::async_calls::Statement;
 use super::attempt::{AttemptOutcome, StatementAttempt, StatementResult};
-use super::finish::{buffer_large_writes, commit_large};
+use super::finish_attempt::{buffer_large_writes, commit_large};
 use crate::rpc::message::WaitingSession;
 use crate::state::{InstanceHandle, State};
 use crate::txn::lock_wait::wait_for_row;

@@ -6,7 +6,7 @@
 //!
 //! | path | used when |
 //! |---|---|
-//! | [`point`] | this instance is the leader, and the statement reads one row by primary key |
+//! | [`point_query`] | this instance is the leader, and the statement reads one row by primary key |
 //! | [`local`] | this instance is the leader of the only replica set involved |
 //! | [`forward`] | another instance is that leader |
 //! | [`distributed`] | the statement accesses several replica sets |
@@ -18,13 +18,13 @@ pub mod catalog_view;
 pub mod distributed;
 pub mod engine;
 pub mod eval_context;
-pub mod finish;
+pub mod finish_attempt;
 pub mod forward;
 pub mod local;
 pub mod planning;
-pub mod point;
-pub mod resources;
+pub mod point_query;
 pub mod route;
 pub mod scheduler;
 pub mod sequences;
+pub mod shared_resources;
 pub mod state;

@@ -5,7 +5,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::rc::{Rc, Weak};
 
 use basalt_base::TableId;
-use basalt_exec::slice::SLICE_ROWS;
+use basalt_exec::time_slice::SLICE_ROWS;
 use basalt_runtime::{Completion, Resolver, Spawner};
 
 /// The round-robin queue of tasks waiting for a time slice, and the exclusive table locks of long

@@ -5,8 +5,8 @@ use std::cell::RefCell;
 use basalt_shard::sequences::Sequences;
 use basalt_storage::Store;
 
-use super::resources::StatementResources;
 use super::scheduler::SliceScheduler;
+use super::shared_resources::StatementResources;
 
 /// The state that all statements of an instance share.
 pub struct QueryState {

@@ -37,7 +37,7 @@ use basalt_types::RowWrite;
 
 use crate::rpc::client;
 use crate::rpc::message::{RequestKind, ResponseKind, ShardRequest};
-use crate::rpc::pending::RpcOutcome;
+use crate::rpc::pending_requests::RpcOutcome;
 use crate::state::{InstanceHandle, State};
 use crate::txn::leader_state::MigrationState;
 use crate::wait;

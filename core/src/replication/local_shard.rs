@@ -20,7 +20,7 @@ use basalt_storage::Store;
 use basalt_types::{FormatSettings, RowWrite};
 
 use crate::errors::starting;
-use crate::query::resources::WaitReason;
+use crate::query::shared_resources::WaitReason;
 use crate::state::State;
 use crate::txn::leader_state::LeaderState;
 

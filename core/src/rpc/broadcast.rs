@@ -14,7 +14,7 @@ use basalt_session::{Interrupt, Notification};
 
 use super::client::call_instance;
 use super::message::{RequestKind, ResponseKind};
-use super::pending::RpcOutcome;
+use super::pending_requests::RpcOutcome;
 use crate::state::InstanceHandle;
 use crate::wait;
 

@@ -14,7 +14,7 @@ use basalt_session::Interrupt;
 use basalt_shard::transactions::transaction_lost;
 
 use super::message::{Body, RequestKind, ResponseKind, ShardRequest};
-use super::pending::RpcOutcome;
+use super::pending_requests::RpcOutcome;
 use crate::membership::phase::Phase;
 use crate::state::InstanceHandle;
 use crate::wait::{self, RETRY_DELAY, pause_for, pause_for_leader, with_timeout};

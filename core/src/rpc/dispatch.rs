@@ -13,7 +13,7 @@ use basalt_runtime::{Lane, PeerAddr};
 use basalt_session::Interrupt;
 use bytes::Bytes;
 
-use super::inflight;
+use super::inflight_requests;
 use super::message::{Body, RequestKind, Response, ResponseKind};
 use crate::advisory::service;
 use crate::ddl::backfill;
@@ -32,7 +32,7 @@ pub async fn handle_request(instance: InstanceHandle, from: PeerAddr, id: u64, k
         let state = &mut *instance.borrow_mut();
         state.rpc.inflight.begin(&from, id, state.now.mono)
     };
-    let kind = inflight::retryable_if_disconnected(
+    let kind = inflight_requests::retryable_if_disconnected(
         dispatch(&instance, kind, &interrupt).await,
         &interrupt,
     );

@@ -8,10 +8,10 @@
 //! ```
 //! Tags are append-only. The receiver drops messages from other clusters.
 
+pub use super::cancel_request::{Signal, SignalOutcome};
 pub use super::request::{
     BootId, DescribeFormat, ForwardedStatement, Request, RequestKind, Response, ResponseKind,
 };
-pub use super::signal::{Signal, SignalOutcome};
 pub use crate::membership::message::{
     Envelope, GroupReport, Hello, HelloRow, Join, JoinReply, Report,
 };

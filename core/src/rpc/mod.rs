@@ -3,21 +3,21 @@
 //! The host delivers each [`message`] on a best-effort basis, so it may be lost, delayed or
 //! duplicated. On top of that, the [`client`] sends a [`request`] to an instance or to a group's
 //! leader, and [`dispatch`] passes it to its handler. Duplicate requests are detected
-//! ([`pending`]). A caller gets a response, learns that the request was not executed, or learns
+//! ([`pending_requests`]). A caller gets a response, learns that the request was not executed, or learns
 //! that its outcome is unknown.
 //!
 //! If the link between two instances is down, a third can [`relay`] their messages.
 
 pub(crate) mod broadcast;
+pub mod cancel_request;
 pub(crate) mod client;
 pub(crate) mod dispatch;
-pub(crate) mod inflight;
+pub(crate) mod inflight_requests;
 pub(crate) mod leader_hints;
 pub mod message;
-pub(crate) mod pending;
+pub(crate) mod pending_requests;
 pub(crate) mod relay;
 pub(crate) mod relay_state;
 pub mod request;
 pub mod row_codec;
-pub mod signal;
 pub(crate) mod state;

@@ -27,7 +27,7 @@ use std::time::Duration;
 use basalt_base::InstanceId;
 use basalt_runtime::{Effect, Lane, Mono, PeerAddr};
 
-use super::inflight::KEEPALIVE_INTERVAL;
+use super::inflight_requests::KEEPALIVE_INTERVAL;
 use super::message::{Body, Envelope, Hello, Msg};
 use crate::state::State;
 

@@ -13,8 +13,8 @@ use basalt_shard::row_locks::RowWait;
 use basalt_types::SqlType;
 use bytes::Bytes;
 
+use super::cancel_request::{Signal, SignalOutcome};
 use super::row_codec::ResultRows;
-use super::signal::{Signal, SignalOutcome};
 use crate::advisory::message::{AdvisoryRequest, ClaimReport, Registration};
 use crate::membership::message::{read_pair, write_pair};
 use crate::txn::message::{LookupResult, ShardRequest};

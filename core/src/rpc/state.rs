@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use basalt_base::{GroupId, InstanceId};
 use basalt_runtime::{PeerAddr, Resolver};
 
-use super::inflight::InflightRequests;
+use super::inflight_requests::InflightRequests;
 use super::message::BootId;
-use super::pending::{PendingRequests, RequestDedup};
+use super::pending_requests::{PendingRequests, RequestDedup};
 use super::relay_state::Reachability;
 
 /// An instance's outstanding requests and its knowledge of peers.

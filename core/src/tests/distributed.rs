@@ -13,7 +13,7 @@ use basalt_types::{Datum, SqlType};
 use super::rebalance::start_migration;
 use super::*;
 use crate::rpc::message::{Lookup, LookupKind, ResponseKind, ShardRequest};
-use crate::rpc::pending::RpcOutcome;
+use crate::rpc::pending_requests::RpcOutcome;
 use crate::txn::leader_state::LockedTables;
 
 const A: ConnId = ConnId(1);

@@ -1,7 +1,7 @@
 //! Tests of transactions that are too large for one log entry and commit through write intents.
 
-use basalt_exec::key;
-use basalt_storage::key::Key;
+use basalt_exec::key_encoding;
+use basalt_storage::inline_key::Key;
 use basalt_types::Datum;
 
 use super::*;
@@ -261,8 +261,8 @@ fn large_update_keeps_the_row_lock_it_waited_for() {
         let table = tables.iter().find(|table| table.name == "t").unwrap();
         let row = |id: i32| {
             let row = [Datum::Int4(id), Datum::Null];
-            let bucket = key::bucket(table, || 3000, |at| &row[usize::from(at)]).unwrap();
-            (table.id, bucket, Key::new(&key::primary_key(table, &row).unwrap()))
+            let bucket = key_encoding::bucket(table, || 3000, |at| &row[usize::from(at)]).unwrap();
+            (table.id, bucket, Key::new(&key_encoding::primary_key(table, &row).unwrap()))
         };
         let locks = &s.transactions.locks;
         let is_free = |id: &i32| locks.first_conflict(std::iter::once(row(*id)), None).is_none();

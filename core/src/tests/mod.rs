@@ -18,8 +18,9 @@ mod distributed_locks;
 mod failover;
 mod forwarding;
 mod golden;
-mod idle;
+mod idle_turns;
 mod large_commit;
+mod long_statements;
 mod membership;
 mod memory_limit;
 mod notifications;
@@ -34,7 +35,6 @@ mod size_limits;
 mod snapshot_files;
 mod spill;
 mod stale_catalog;
-mod statements;
 mod temporary_tables;
 mod transactions;
 

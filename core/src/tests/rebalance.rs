@@ -231,7 +231,8 @@ fn aborted_migration_leaves_no_rows_at_destination() {
     let (table, bucket) = world.state(0, |s| {
         let tables = &s.ring.as_ref().unwrap().state.catalog.tables;
         let table = tables.iter().find(|table| table.name == "t").unwrap();
-        let bucket = basalt_exec::key::bucket(table, || 3000, |_| &Datum::Int4(1)).unwrap();
+        let bucket =
+            basalt_exec::key_encoding::bucket(table, || 3000, |_| &Datum::Int4(1)).unwrap();
         (table.id, bucket)
     });
     let from = world.state(0, |s| s.bucket_map.owner(bucket)).0 as usize - 1;
@@ -517,7 +518,7 @@ fn bucket_migrating_during_unique_index_build_is_checked() {
     let bucket = world.state(0, |s| {
         let tables = &s.ring.as_ref().unwrap().state.catalog.tables;
         let table = tables.iter().find(|table| table.name == "t").unwrap();
-        basalt_exec::key::bucket(table, || 3000, |_| &Datum::Int4(1)).unwrap()
+        basalt_exec::key_encoding::bucket(table, || 3000, |_| &Datum::Int4(1)).unwrap()
     });
     let from = world.state(0, |s| s.bucket_map.owner(bucket)).0 as usize - 1;
     world.turn_time = MS;

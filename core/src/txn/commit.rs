@@ -22,10 +22,10 @@ use super::large_commit::{LargeCommitOutcome, commit_large_transaction};
 use super::write_admission::{self, WriteDelay};
 use super::{coordinator, deferred_fk};
 use crate::errors::{failed, no_leader, outcome_unknown};
-use crate::query::resources::WaitReason;
+use crate::query::shared_resources::WaitReason;
 use crate::rpc::client;
 use crate::rpc::message::{RequestKind, ResponseKind, ShardRequest, WaitingSession};
-use crate::rpc::pending::RpcOutcome;
+use crate::rpc::pending_requests::RpcOutcome;
 use crate::state::{InstanceHandle, State};
 use crate::wait::{self, unless_interrupted};
 

@@ -44,7 +44,7 @@ use basalt_shard::{TURN_BYTES, TURN_ROWS};
 use crate::errors::outcome_unknown;
 use crate::rpc::client::{call_shard, outcome_to_error};
 use crate::rpc::message::{ResponseKind, ShardRequest};
-use crate::rpc::pending::RpcOutcome;
+use crate::rpc::pending_requests::RpcOutcome;
 use crate::state::{InstanceHandle, State};
 use crate::wait::{self, unless_interrupted};
 

@@ -20,7 +20,7 @@ use basalt_shard::row_locks::RowWait;
 
 use crate::rpc::client::call_shard;
 use crate::rpc::message::{ResponseKind, ShardRequest};
-use crate::rpc::pending::RpcOutcome;
+use crate::rpc::pending_requests::RpcOutcome;
 use crate::state::InstanceHandle;
 use crate::wait;
 

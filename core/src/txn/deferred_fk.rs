@@ -7,7 +7,7 @@
 
 use basalt_base::{SqlError, SqlResult, Timestamp, UserId};
 use basalt_exec::{ConstraintMode, ConstraintName, DeferredFkCheck, Memory, Slice};
-use basalt_parser::names::QualifiedName;
+use basalt_parser::identifiers::QualifiedName;
 use basalt_session::{Interrupt, Transaction};
 use basalt_shard::reader::StoreReader;
 

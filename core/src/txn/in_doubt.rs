@@ -12,7 +12,7 @@ use super::coordinator::{IN_DOUBT_TIMEOUT, is_done};
 use super::leader_state::{CommitDecisions, TwoPhaseState};
 use crate::rpc::client::call_shard;
 use crate::rpc::message::{ResponseKind, ShardRequest};
-use crate::rpc::pending::RpcOutcome;
+use crate::rpc::pending_requests::RpcOutcome;
 use crate::state::InstanceHandle;
 use crate::wait;
 

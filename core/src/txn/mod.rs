@@ -4,7 +4,7 @@
 //! | role | modules |
 //! |---|---|
 //! | the session's instance | [`commit`], [`coordinator`], [`global_snapshot`], [`deferred_fk`] |
-//! | a replica set's leader | [`participant`], [`registry`], [`remote_read`], [`large_commit`] |
+//! | a replica set's leader | [`participant`], [`open_transactions`], [`remote_read`], [`large_commit`] |
 //! | waiting | [`write_admission`], [`lock_wait`], [`deadlocks`] |
 //! | recovery | [`in_doubt`] |
 //!
@@ -22,8 +22,8 @@ pub mod large_commit;
 pub mod leader_state;
 pub mod lock_wait;
 pub mod message;
+pub mod open_transactions;
 pub mod own_ddl;
 pub mod participant;
-pub mod registry;
 pub mod remote_read;
 pub mod write_admission;

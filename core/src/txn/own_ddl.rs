@@ -6,7 +6,7 @@ use basalt_session::Transaction;
 
 use crate::rpc::client::{call_shard, outcome_to_error};
 use crate::rpc::message::{ResponseKind, ShardRequest};
-use crate::rpc::pending::RpcOutcome;
+use crate::rpc::pending_requests::RpcOutcome;
 use crate::state::InstanceHandle;
 use crate::wait;
 

@@ -14,7 +14,7 @@ use basalt_shard::transactions::{ReadValidity, read_conflict, size_of_write, tra
 use basalt_shard::txn::ReadSet;
 use basalt_shard::txn::ledger::TwoPhaseRecord;
 use basalt_storage::Store;
-use basalt_storage::key::Key;
+use basalt_storage::inline_key::Key;
 use basalt_types::RowWrite;
 use bytes::Bytes;
 

@@ -4,17 +4,17 @@
 use basalt_base::{
     LogIndex, SqlError, SqlResult, SqlState, TableId, TransactionId, TransactionProgress, UserId,
 };
-use basalt_exec::{Reader, ScanPosition, ScanRequest, key};
+use basalt_exec::{Reader, ScanPosition, ScanRequest, key_encoding};
 use basalt_expr::Expr;
-use basalt_expr::budget::STEPS_MAX;
 use basalt_expr::context::with_detached_context;
+use basalt_expr::step_budget::STEPS_MAX;
 use basalt_plan::layout_of;
 use basalt_session::Interrupt;
 use basalt_shard::reader::{BucketCoverage, StoreReader, TxnOverlay};
 use basalt_shard::row_locks::Locker;
 use basalt_shard::transactions::transaction_lost;
 use basalt_shard::txn::ReadSet;
-use basalt_storage::key::Key;
+use basalt_storage::inline_key::Key;
 use basalt_types::schema::TableDef;
 use basalt_types::{RowLayout, RowRef};
 use bytes::Bytes;
@@ -188,8 +188,8 @@ impl State {
         for row in rows.drain(..) {
             let values = RowRef::new(&layout, &row)?.datums()?;
             let count = || ring.state.bucket_count(table);
-            let bucket = key::bucket(table, count, |column| &values[usize::from(column)])?;
-            let key = Key::new(&key::primary_key(table, &values)?);
+            let bucket = key_encoding::bucket(table, count, |column| &values[usize::from(column)])?;
+            let key = Key::new(&key_encoding::primary_key(table, &values)?);
             if self.is_row_available(&(table.id, bucket, key), locker) {
                 available.push(row);
             }

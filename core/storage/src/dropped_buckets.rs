@@ -12,7 +12,7 @@ use std::ops::Bound;
 
 use basalt_base::BucketId;
 
-use super::key::KeyRef;
+use crate::inline_key::KeyRef;
 use crate::mvcc_tree::{MvccTree, VersionChain};
 use crate::ordered_map::ALL_KEYS;
 

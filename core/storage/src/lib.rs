@@ -6,8 +6,8 @@
 //! |---|---|
 //! | [`store`], [`table`] | the MVCC store of one Raft group, and its tables |
 //! | `mvcc_tree`, [`version`], `scan` | row versions and visibility within one bucket |
-//! | `btree`, [`key`] | the B+tree that holds the newest row versions |
-//! | `buckets`, `merge_iter` | the buckets of a table, and scans across them in key order |
+//! | `btree`, [`inline_key`] | the B+tree that holds the newest row versions |
+//! | `bucket_trees`, `merge_iter` | the buckets of a table, and scans across them in key order |
 //! | [`secondary`] | secondary indexes |
 //! | `intents` | the provisional rows of large transactions |
 //! | [`wal`] | the write-ahead log and its recovery |
@@ -32,12 +32,12 @@
 //! files only by submitting disk operations to the host.
 
 mod btree;
-mod buckets;
+mod bucket_trees;
 mod deque;
 pub mod disk;
 mod dropped_buckets;
+pub mod inline_key;
 mod intents;
-pub mod key;
 mod merge_iter;
 #[cfg(any(test, feature = "testing"))]
 pub mod model_disk;

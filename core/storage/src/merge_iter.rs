@@ -5,7 +5,7 @@ use std::collections::BinaryHeap;
 
 use basalt_base::BucketId;
 
-use super::key::KeyRef;
+use crate::inline_key::KeyRef;
 use crate::mvcc_tree::{ChainIter, VersionChain};
 
 /// An iterator that merges the rows of several buckets in ascending key order.

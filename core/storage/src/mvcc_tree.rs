@@ -15,9 +15,9 @@ use std::collections::btree_map::Entry;
 
 use basalt_runtime::memory::allocation_bytes;
 
-use super::key::{Key, KeyRef};
 use super::version::{AsOf, Version, VersionRef};
 use crate::btree::{self, AllVisibleRows, PackedTree, PutAction, Record};
+use crate::inline_key::{Key, KeyRef};
 use crate::ordered_map::{KeyRange, OrderedMap};
 
 /// The version chain of a key.

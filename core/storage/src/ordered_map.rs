@@ -6,7 +6,7 @@ use std::ops::Bound;
 
 use basalt_runtime::memory::allocation_bytes;
 
-use super::key::Key;
+use crate::inline_key::Key;
 
 /// A key range, given as its start and end bounds.
 pub type KeyRange<'a> = (Bound<&'a [u8]>, Bound<&'a [u8]>);

@@ -2,10 +2,10 @@
 
 use basalt_base::{LogIndex, Timestamp};
 
-use super::key::KeyRef;
 use super::table::{VisibleVersion, visible_version};
 use super::version::AsOf;
 use crate::btree::AllVisibleRows;
+use crate::inline_key::KeyRef;
 use crate::mvcc_tree::ChainIter;
 
 /// An iterator over the keys of a range in order, each with the version visible at the snapshot.

@@ -17,9 +17,9 @@ use basalt_base::BucketId;
 use basalt_types::schema::{IndexDef, TableDef};
 use basalt_types::{Datum, KeyOrder, RowLayout, RowRef, SqlType, memcomparable};
 
-use super::key::Key;
 use super::sorted_runs::SortedRuns;
 use super::version::VersionRef;
+use crate::inline_key::Key;
 use crate::ordered_map::OrderedMap;
 
 /// The value of an index entry: the location of its row and a reference count.

@@ -10,7 +10,7 @@ use std::cmp::Ordering;
 use std::collections::BinaryHeap;
 use std::collections::binary_heap::PeekMut;
 
-use super::key::Key;
+use crate::inline_key::Key;
 
 /// The number of entries per run, which take about a millisecond to sort.
 const RUN_ENTRIES: usize = if cfg!(test) { 16 } else { 1 << 14 };

@@ -36,12 +36,12 @@ use xxhash_rust::xxh3::Xxh3;
 
 use super::dropped_buckets::{DroppedBuckets, KeyPosition, keys_after};
 use super::intents::{Intents, LargeWrite};
-use super::key::{Key, KeyRef};
 use super::scan::BucketScan;
 use super::secondary::{IndexEntry, SecondaryIndex};
 use super::table::{IndexBackfill, IndexHit, Table, VisibleVersion, visible_version};
 use super::version::{AsOf, VersionRef};
 use crate::deque::SegmentedQueue;
+use crate::inline_key::{Key, KeyRef};
 use crate::merge_iter::MergeIter;
 use crate::mvcc_tree::{MvccTree, VersionChain};
 use crate::ordered_map::{KeyRange, OrderedMap};

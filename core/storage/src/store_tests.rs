@@ -16,10 +16,10 @@ use basalt_types::{Datum, KeyOrder, RowLayout, RowRef, RowWrite, SqlType, memcom
 use bytes::Bytes;
 use proptest::prelude::*;
 
-use super::key::KeyRef;
 use super::scan::BucketScan;
 use super::store::Store;
 use super::version::{AsOf, VersionRef};
+use crate::inline_key::KeyRef;
 use crate::ordered_map::ALL_KEYS;
 
 const INDEX: IndexId = IndexId(900);

@@ -10,10 +10,10 @@ use basalt_types::RowLayout;
 use basalt_types::schema::{IndexDef, TableRef};
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
-use super::buckets::SparseBuckets;
-use super::key::{Key, KeyRef};
 use super::secondary::SecondaryIndex;
 use super::version::{AsOf, Version, VersionRef};
+use crate::bucket_trees::SparseBuckets;
+use crate::inline_key::{Key, KeyRef};
 use crate::mvcc_tree::{MvccTree, VersionChain};
 use crate::ordered_map::{ALL_KEYS, KeyRange};
 

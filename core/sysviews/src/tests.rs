@@ -9,8 +9,8 @@ use basalt_catalog::ddl::{
     UniqueRequest,
 };
 use basalt_catalog::roles::{ADMIN, Grant, Object, Privilege, UserKind, Verifier};
-use basalt_cluster::entry::CreateUser;
 use basalt_cluster::placement::parse_failure_domain;
+use basalt_cluster::ring_entry::CreateUser;
 use basalt_cluster::testing::*;
 use basalt_cluster::{RingEntry, RingState, activity};
 use basalt_types::schema::{ColumnDef, IndexMethod};

@@ -16,11 +16,11 @@ use basalt_catalog::ddl::{
 use basalt_exec::operator::open;
 use basalt_exec::{
     CommandTag, CteRows, ExecContext, ExecOutcome, Execution, Memory, Pool, Reader, ScanPosition,
-    ScanRequest, ScanSink, ScanSource, Slice, VirtualRows, point,
+    ScanRequest, ScanSink, ScanSource, Slice, VirtualRows, point_query,
 };
-use basalt_expr::budget::StepBudget;
 use basalt_expr::function::Function;
 use basalt_expr::regex::RegexCache;
+use basalt_expr::step_budget::StepBudget;
 use basalt_expr::{CatalogFunctions, EvalContext, SessionValues};
 use basalt_plan::catalog::{Catalog, Relation, VirtualColumn, VirtualTable};
 use basalt_plan::{Ddl, Physical, Plan, PointPlan, Prepared, layout_of};
@@ -236,9 +236,9 @@ impl TestDb {
         plan: &PointPlan,
         params: &[Datum],
     ) -> SqlResult<(Vec<Vec<Datum>>, ExecOutcome)> {
-        let row = point::execute(plan, params, self, &mut point::KeyBuffer::default())?;
+        let row = point_query::execute(plan, params, self, &mut point_query::KeyBuffer::default())?;
         let mut rows: Vec<Vec<Datum>> = Vec::new();
-        let sent = point::send(plan, row.as_deref(), &mut rows)?;
+        let sent = point_query::send(plan, row.as_deref(), &mut rows)?;
         Ok((rows, ExecOutcome { tag: CommandTag::Select(sent), writes: Vec::new() }))
     }
 

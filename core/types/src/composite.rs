@@ -17,8 +17,8 @@ use basalt_base::codec::{CodecResult, Reader, Writer};
 use basalt_base::encode::Wire;
 use basalt_base::{SqlError, SqlResult, SqlState, wire_struct};
 
-use super::types::{SqlType, TypeInfo};
 use super::{Datum, FormatSettings, TextContext, quote_identifier, text_format};
+use crate::sql_type::{SqlType, TypeInfo};
 
 /// The catalog definition of a composite type.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]

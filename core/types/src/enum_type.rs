@@ -23,8 +23,8 @@ use basalt_base::codec::{CodecResult, Reader, Writer};
 use basalt_base::encode::Wire;
 use basalt_base::{SqlError, SqlResult, SqlState, wire_struct};
 
-use super::types::TypeInfo;
 use super::{Datum, quote_identifier};
+use crate::sql_type::TypeInfo;
 
 /// The gap between the positions of appended labels, which leaves space for later insertions.
 const SPACING: u32 = 1 << 16;

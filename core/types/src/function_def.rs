@@ -3,9 +3,9 @@
 use basalt_base::ids::{CatalogVersion, UserId};
 use basalt_base::{wire_struct, wire_tags};
 
-use super::types::SqlType;
 use super::typmod::format_type;
 use super::{quote_identifier, quote_literal};
+use crate::sql_type::SqlType;
 
 /// A user-defined SQL function.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -5,7 +5,7 @@
 //!
 //! | module | contents |
 //! |---|---|
-//! | [`types`], [`typmod`], [`datum`] | SQL types, type modifiers and in-memory values |
+//! | [`sql_type`], [`typmod`], [`datum`] | SQL types, type modifiers and in-memory values |
 //! | [`numeric`], [`float`], [`datetime`], [`inet`] | numbers, dates, times and addresses |
 //! | [`array`], [`array_text`], [`range`], [`json`] | arrays, ranges and JSON |
 //! | [`user_type`], [`enum_type`], [`composite`] | user-defined types |
@@ -55,8 +55,8 @@ pub mod row_write;
 pub mod schema;
 mod schema_codec;
 pub mod sequence;
+pub mod sql_type;
 pub mod text_format;
-pub mod types;
 pub mod typmod;
 pub mod user_type;
 
@@ -67,4 +67,4 @@ pub use identifier::{quote_identifier, quote_literal};
 pub use memcomparable::KeyOrder;
 pub use row::{ColumnReader, RowLayout, RowRef};
 pub use row_write::RowWrite;
-pub use types::SqlType;
+pub use sql_type::SqlType;

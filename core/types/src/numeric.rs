@@ -23,10 +23,10 @@ use bigdecimal::num_traits::{Signed, ToPrimitive, Zero};
 use super::Numeric;
 
 mod fast_path;
-mod integers;
+mod integer_functions;
 mod transcendental;
 
-pub use integers::bucket_error;
+pub use integer_functions::bucket_error;
 
 /// The maximum number of digits after the decimal point.
 const SCALE_MAX: i64 = 16_383;

@@ -7,10 +7,10 @@ use bytes::Bytes;
 
 use super::identifier::quote_identifier;
 use super::sequence::SequenceDef;
-use super::types::SqlType;
 use super::user_type::DomainDef;
 use crate::format_settings::DateOrder;
 use crate::memcomparable::KeyOrder;
+use crate::sql_type::SqlType;
 
 /// The zero-based position of a column in its table. PostgreSQL's `attnum` is this value plus one.
 pub type ColumnIndex = u16;

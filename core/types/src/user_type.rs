@@ -10,7 +10,7 @@ use basalt_base::wire_struct;
 use super::composite::{CompositeDef, CompositeType};
 use super::enum_type::{EnumDef, EnumType};
 use super::schema::CheckDef;
-use super::types::SqlType;
+use crate::sql_type::SqlType;
 
 /// A user-defined type.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -8,7 +8,7 @@ use basalt_core::base::{
 use basalt_core::catalog::ddl::{DdlRequest, DropRequest, ObjectName, SchemaChange, SchemaOp};
 use basalt_core::catalog::roles::UserKind;
 use basalt_core::catalog::tier::Tier;
-use basalt_core::cluster::entry::{Bootstrap, CreateUser};
+use basalt_core::cluster::ring_entry::{Bootstrap, CreateUser};
 use basalt_core::cluster::topology::{Endpoints, FailureDomain, InstanceSeed, ReplicasetSeed};
 use basalt_core::cluster::{RingEntry, RingState};
 use basalt_core::consensus::raft::{MemberChange, Membership};

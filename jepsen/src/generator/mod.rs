@@ -4,11 +4,11 @@
 //! under one of several [`Engine`]s. Because each engine's guarantees hold by construction, the
 //! histories test the checker for both missed anomalies and false positives.
 
-mod engine;
+mod toy_database;
 
 use crate::history::{Atom, Function, History, OperationId, Outcome, Step};
 use crate::rng::SeededRng;
-use engine::{ActiveTransaction, Database};
+use toy_database::{ActiveTransaction, Database};
 
 /// The concurrency control of the toy database.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

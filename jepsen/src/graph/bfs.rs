@@ -1,7 +1,7 @@
 //! Finds a shortest cycle by breadth-first search from a start edge back to its source.
 
 use super::Graph;
-use super::search::CycleRule;
+use super::cycle_search::CycleRule;
 use crate::verdict::EdgeReason;
 
 /// An edge that can start a cycle, as `(from, to, reason)`.

@@ -6,12 +6,12 @@
 
 mod bfs;
 mod components;
-mod order;
-mod search;
-mod shorten;
+mod cycle_search;
+mod cycle_shortening;
+mod node_order;
 
 pub(crate) use components::components;
-pub(crate) use search::{Component, FoundCycle, find_cycles};
+pub(crate) use cycle_search::{Component, FoundCycle, find_cycles};
 
 use crate::verdict::EdgeReason;
 

@@ -19,16 +19,16 @@
 //! from the longest one, is stored separately. In the list-append workload, each stray list is an
 //! anomaly.
 
-mod atom;
 mod predicate;
 pub mod read;
+mod scalar;
 pub mod write;
 
 use std::ops::Range;
 
-pub use atom::{Atom, SymbolTable};
-pub(crate) use atom::{AtomHasher, DenseIndex, LookupMap};
 pub use predicate::Predicate;
+pub use scalar::{Atom, SymbolTable};
+pub(crate) use scalar::{AtomHasher, DenseIndex, LookupMap};
 
 /// The outcome of an operation as its client observed it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -3,12 +3,12 @@
 //! compare-and-set finds its expected value.
 //!
 //! Linearizability is compositional (Herlihy and Wing 1990), so each key is checked separately.
-//! [`zones`] does so in O(n log n) if every value is written once and there is no compare-and-set,
-//! and [`search`] handles all other cases. An operation with an unknown outcome may take effect at
+//! [`zone_check`] does so in O(n log n) if every value is written once and there is no compare-and-set,
+//! and [`linearizability_search`] handles all other cases. An operation with an unknown outcome may take effect at
 //! any time after its invocation, or never. Every register starts as nil.
 
-mod search;
-mod zones;
+mod linearizability_search;
+mod zone_check;
 
 use std::ops::Range;
 
@@ -142,9 +142,9 @@ fn check_all(
 }
 
 fn check_one(register: &Register) -> RegisterResult {
-    match zones::check(&register.calls, register.values.len()) {
+    match zone_check::check(&register.calls, register.values.len()) {
         Some(result) => Ok(result),
-        None => search::check(&register.calls, register.values.len()),
+        None => linearizability_search::check(&register.calls, register.values.len()),
     }
 }
 

@@ -72,7 +72,7 @@ fn search_agrees_with_brute_force() {
     for seed in 0..60_000 {
         let (calls, values) = random_calls(&mut TestRng(seed), seed % 2 == 0);
         let expected = brute_force(&calls, NIL_VALUE, (1 << calls.len()) - 1);
-        let found = search::check(&calls, values).unwrap();
+        let found = linearizability_search::check(&calls, values).unwrap();
         assert_eq!(found.is_none(), expected, "seed {seed}: {calls:#?}");
         linearizable += usize::from(expected);
     }
@@ -84,8 +84,8 @@ fn the_zones_agree_with_the_search() {
     let mut decided = 0;
     for seed in 0..40_000 {
         let (calls, values) = random_calls(&mut TestRng(seed), true);
-        let Some(found) = zones::check(&calls, values) else { continue };
-        let expected = search::check(&calls, values).unwrap();
+        let Some(found) = zone_check::check(&calls, values) else { continue };
+        let expected = linearizability_search::check(&calls, values).unwrap();
         assert_eq!(found.is_none(), expected.is_none(), "seed {seed}: {calls:#?}");
         decided += 1;
     }
@@ -105,10 +105,11 @@ fn hundred_concurrent_writes_are_checked_quickly() {
     let mut calls: Vec<RegisterOp> =
         (0..100).map(|n| call(n, Action::Write(1 + n % 50), n, 200 + n)).collect();
     calls.push(call(100, Action::Read(7), 400, 401));
-    assert!(zones::check(&calls, 51).is_none(), "values are written twice");
-    assert!(search::check(&calls, 51).unwrap().is_none());
+    assert!(zone_check::check(&calls, 51).is_none(), "values are written twice");
+    assert!(linearizability_search::check(&calls, 51).unwrap().is_none());
     calls.push(call(101, Action::Read(8), 402, 403));
-    let counterexample = search::check(&calls, 51).unwrap().expect("only one value was last");
+    let counterexample =
+        linearizability_search::check(&calls, 51).unwrap().expect("only one value was last");
     assert_eq!(counterexample.operations[0], OperationId(101));
 }
 
@@ -123,8 +124,8 @@ fn sequential_operations_reuse_slots() {
             RegisterOp { id: OperationId(n), action, invoked: 2 * n, deadline: 2 * n + 1 }
         })
         .collect();
-    assert!(zones::check(&calls, 3).is_none(), "values are written twice");
-    assert!(search::check(&calls, 3).unwrap().is_none());
+    assert!(zone_check::check(&calls, 3).is_none(), "values are written twice");
+    assert!(linearizability_search::check(&calls, 3).unwrap().is_none());
 }
 
 fn write(history: &mut History, process: i64, value: i64) -> OperationId {

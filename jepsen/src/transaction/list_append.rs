@@ -21,7 +21,7 @@ use super::cycles::cyclic_anomalies;
 use super::explain::{anomaly, build_verdict};
 use super::is_repeated;
 use super::list_versions::ListVersions;
-use super::writers::Writer;
+use super::writer_index::Writer;
 use crate::graph::EdgeList;
 use crate::history::{Atom, History, KeyId, OperationId, Outcome, PackedStep, StepKind};
 use crate::parallel::{map_parts, ranges};

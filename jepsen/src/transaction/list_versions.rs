@@ -9,7 +9,7 @@
 
 use std::collections::BTreeSet;
 
-use super::writers::{Write, Writer, Writers};
+use super::writer_index::{Write, Writer, Writers};
 use crate::history::{Atom, History, KeyId, OperationId, Outcome, StepKind};
 use crate::verdict::CheckError;
 

@@ -22,7 +22,7 @@ mod list_versions;
 mod long_fork;
 mod realtime;
 mod rw_register;
-mod writers;
+mod writer_index;
 
 pub use closed_predicate::check_closed_predicate;
 pub use list_append::check_list_append;

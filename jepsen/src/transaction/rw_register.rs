@@ -15,7 +15,7 @@ use super::anti_dependencies::add_anti_dependencies;
 use super::cycles::cyclic_anomalies;
 use super::explain::{anomaly, build_verdict};
 use super::is_repeated;
-use super::writers::{Writer, Writers};
+use super::writer_index::{Writer, Writers};
 use crate::graph::EdgeList;
 use crate::history::{Atom, History, KeyId, OperationId, Outcome, PackedStep, StepKind};
 use crate::verdict::{Anomaly, AnomalyKind, CheckError, CheckOptions, EdgeReason, Verdict};

@@ -3,10 +3,10 @@
 
 #![allow(clippy::unwrap_used, reason = "a panic in a test helper should fail the test")]
 
-mod bounds;
 mod brute_force;
 mod command_line;
-mod engines;
 mod golden;
 mod handwritten;
 mod metamorphic;
+mod resource_bounds;
+mod toy_databases;

@@ -15,8 +15,8 @@ use basalt_core::storage::spill::TEMPORARY_DIR;
 
 use super::thread::DiskThread;
 use crate::affinity::CpuAffinity;
-use crate::doorbell::Doorbell;
 use crate::platform::Disk;
+use crate::wakeup::Doorbell;
 
 /// A `Disk` that routes temporary file operations to their own thread.
 #[derive(Debug)]

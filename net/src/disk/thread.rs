@@ -17,8 +17,8 @@ use basalt_core::runtime::{DiskOp, DiskResult, Sync};
 
 use super::files::Files;
 use crate::affinity::CpuAffinity;
-use crate::doorbell::Doorbell;
 use crate::platform::Disk;
+use crate::wakeup::Doorbell;
 
 type Request = (OpId, DiskOp);
 

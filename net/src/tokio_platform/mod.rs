@@ -14,8 +14,8 @@ use basalt_core::runtime::{Mono, Now, Wall};
 
 use crate::affinity::CpuAffinity;
 use crate::disk::DiskThreads;
-use crate::doorbell::Doorbell;
 use crate::platform::{Endpoint, Platform, TlsNegotiation};
+use crate::wakeup::Doorbell;
 pub use socket::{ReadHalf, SocketListener, WriteHalf};
 pub use tls::{Tls, TlsError};
 use tokio::sync::watch;

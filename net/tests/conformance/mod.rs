@@ -2,7 +2,7 @@
 
 use std::thread;
 
-use basalt_core::runtime::conformance::{ClientAction, ConformanceClient, ConformanceTest};
+use basalt_core::runtime::host_conformance::{ClientAction, ConformanceClient, ConformanceTest};
 
 use super::*;
 

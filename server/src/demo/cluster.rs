@@ -11,7 +11,7 @@ use anyhow::{Context, Result, bail};
 use basalt_net::reactor;
 use tokio::sync::watch;
 
-use crate::instances::InstanceOptions;
+use crate::instance_options::InstanceOptions;
 use crate::secret::SecretFile;
 use crate::settings::HostPort;
 

@@ -9,7 +9,7 @@ use basalt_core::base::SqlState;
 use basalt_core::pgwire::client::{self, Client, ClientEvent, Login, Reply, ServerError};
 use bytes::{Bytes, BytesMut};
 
-use super::target::Target;
+use super::connection_settings::Target;
 use super::transport::{self, CONNECT_TIMEOUT, Stream};
 use crate::print_stderr;
 

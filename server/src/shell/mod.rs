@@ -10,10 +10,10 @@
 //! `\.`, as in the output of pg_dump. With `--command`, the data is all of stdin instead.
 
 mod connection;
+mod connection_settings;
 mod format;
 mod input;
-mod meta;
-mod target;
+mod meta_commands;
 mod transport;
 
 use basalt_core::base::SqlState;
@@ -34,11 +34,11 @@ use crate::arguments::{AdminArguments, ShellArguments, SqlArguments};
 use crate::{format_error_chain, print_stderr, print_stdout, write_stdout};
 use connection::PasswordRequired;
 pub use connection::{Connection, random_token};
+pub use connection_settings::Target;
 use format::Format;
 use input::{Buffer, Input, Item, Line, Terminal};
 pub use input::{TerminalGuard, is_foreground_terminal};
-use meta::Meta;
-pub use target::Target;
+use meta_commands::Meta;
 
 /// Runs `basalt sql`: connects to the given URL, prompting for a password if necessary, and runs
 /// the SQL shell. Returns the process's exit status.
@@ -289,14 +289,16 @@ impl Shell {
             print_stdout(&format!("{name} is {}.\n", if *setting { "on" } else { "off" }));
         };
         match meta {
-            Meta::Help => print_stdout(meta::HELP),
+            Meta::Help => print_stdout(meta_commands::HELP),
             Meta::Restrict => {}
             Meta::Timing(value) => set("Timing", &mut self.timing, value),
             Meta::Expanded(_) if self.format != Format::Table => {
                 bail!("\\x cannot be used with --json or --csv")
             }
             Meta::Expanded(value) => set("Expanded display", &mut self.expanded, value),
-            Meta::Describe(name) => print_stdout(&meta::describe(&mut self.connection, &name)?),
+            Meta::Describe(name) => {
+                print_stdout(&meta_commands::describe(&mut self.connection, &name)?)
+            }
             Meta::Quit | Meta::List(_) => unreachable!("handled by run_items"),
         }
         Ok(())

@@ -18,7 +18,7 @@ use rustls::{
     StreamOwned,
 };
 
-use super::target::{Address, SslMode};
+use super::connection_settings::{Address, SslMode};
 
 /// The timeout of each step of establishing a connection.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);

@@ -6,21 +6,21 @@
 
 mod accounts;
 mod acknowledged_writes;
-mod bulk;
+mod bucket_ownership;
+mod bulk_statements;
 mod cross_check;
 mod ddl;
 mod fault_free;
 mod indexes;
 mod leases;
 mod linearizability;
-mod ownership;
 mod possible_states;
 mod private_rows;
 mod raft;
 mod replicas;
 mod sequences_fk;
 mod transactions;
-mod turns;
+mod turn_duration;
 mod waivers;
 
 use basalt_core::runtime::TurnWork;
@@ -121,9 +121,9 @@ impl Failure {
 pub struct Monitor {
     raft: raft::RaftCheck,
     leases: leases::LeaseCheck,
-    ownership: ownership::OwnershipCheck,
+    ownership: bucket_ownership::OwnershipCheck,
     replicas: replicas::ReplicaCheck,
-    turns: turns::TurnCheck,
+    turns: turn_duration::TurnCheck,
     waivers: Waivers,
     failure: Option<Failure>,
 }
@@ -133,9 +133,9 @@ impl Monitor {
         Monitor {
             raft: raft::RaftCheck::new(hosts),
             leases: leases::LeaseCheck::default(),
-            ownership: ownership::OwnershipCheck::new(hosts),
+            ownership: bucket_ownership::OwnershipCheck::new(hosts),
             replicas: replicas::ReplicaCheck::default(),
-            turns: turns::TurnCheck::default(),
+            turns: turn_duration::TurnCheck::default(),
             waivers,
             failure: None,
         }
@@ -148,7 +148,7 @@ impl Monitor {
 
     /// Checks that the work done by `host` in one turn is within the time limit.
     pub fn check_turn(&mut self, host: u16, work: &TurnWork) {
-        self.record(Check::Turns, turns::TurnCheck::check_cost(host, work));
+        self.record(Check::Turns, turn_duration::TurnCheck::check_cost(host, work));
     }
 
     /// Runs the Raft, leadership, lease and bucket ownership checks after a turn of `host`, and
@@ -266,7 +266,7 @@ pub fn check_history(
         (Check::Invariants, accounts::check),
         (Check::Invariants, sequences_fk::check),
         (Check::Sql, private_rows::check),
-        (Check::Sql, bulk::check),
+        (Check::Sql, bulk_statements::check),
         (Check::Sql, indexes::check),
         (Check::Sql, ddl::check),
         (Check::Serializability, transactions::check),

@@ -5,7 +5,7 @@
 //! - [`swarm`]: picks a subset of the kinds for each seed, and an intensity and duration for each
 //!   occurrence. A run with every kind enabled can mask bugs that a run with two kinds exposes
 //!   (Groce et al., "Swarm Testing", 2012).
-//! - [`leader_transfer`], [`sequences`]: scripted sequences for bugs that need one fault to follow
+//! - [`leader_transfer`], [`scripted`]: scripted sequences for bugs that need one fault to follow
 //!   another.
 //! - [`cross_shard`]: faults for clusters with several replica sets.
 //! - [`atlas`]: the fault budget, which ensures that a survivable run never loses a majority of a
@@ -19,7 +19,7 @@ pub mod coverage;
 pub mod cross_shard;
 pub mod kind;
 pub mod leader_transfer;
-pub mod sequences;
+pub mod scripted;
 pub mod swarm;
 
 pub use budget::FaultBudget;

@@ -5,10 +5,10 @@
 //!   each of the bugs that can be planted in them.
 //! - [`NoopNode`]: only sets timers, to measure the overhead of the event loop.
 
-mod line;
+mod line_protocol;
 mod noop;
 mod quorum;
 
-pub use line::LineWire;
+pub use line_protocol::LineWire;
 pub use noop::NoopNode;
 pub use quorum::{BUGS, Quorum};

@@ -7,7 +7,7 @@ use basalt_core::base::codec::CodecResult;
 use basalt_core::runtime::{Effect, Effects, Event, Now, Traced};
 use bytes::Bytes;
 
-use super::line::LineWire;
+use super::line_protocol::LineWire;
 use crate::node::{Inspectable, Node, NodeConfig};
 
 /// The empty message type of [`NoopNode`].

@@ -24,7 +24,7 @@ use basalt_core::runtime::{
 };
 use bytes::Bytes;
 
-use super::line::{LineWire, take_line};
+use super::line_protocol::{LineWire, take_line};
 use crate::node::{Inspectable, Node, NodeConfig};
 
 /// The bugs that can be planted, each with the checks that are expected to detect it.

@@ -15,11 +15,11 @@ use std::collections::VecDeque;
 
 use basalt_core::runtime::Rng;
 
+use super::batched_statements::Message;
 use super::history::{Entry, History, Outcome};
-use super::message::Message;
 use super::op::Op;
+use super::protocol::{ClientProtocol, Request, Response, ServerEvent, SessionOptions};
 use super::transaction::ATTEMPTS_MAX;
-use super::wire::{ClientProtocol, Request, Response, ServerEvent, SessionOptions};
 
 /// A request that is awaiting its response.
 #[derive(Clone, Copy, Debug)]

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use basalt_core::runtime::Rng;
 
-use super::message::{MESSAGE_IDS, Message};
+use super::batched_statements::{MESSAGE_IDS, Message};
 use super::op::{
     ACCOUNTS, BATCH_ROWS_MAX, ForeignKeyChange, GROUPS, ITEM_ROWS, Item, ItemChange, ItemKey, Op,
     PAIRS, REGISTERS, SchemaChange, TEXT_BYTES_MAX, UNIQUES, text_number,

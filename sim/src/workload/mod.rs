@@ -7,37 +7,38 @@
 //! - [`Client`]: connects, sends requests, times out, retries and fails over.
 //! - [`History`]: the invocation and outcome of every operation, for the checks and for EDN export.
 
-mod bulk;
+mod batched_statements;
+mod bulk_transaction;
 mod client;
 mod ddl;
 mod generate;
 mod history;
-mod message;
 mod multi_statement;
 mod op;
 mod pg;
+mod protocol;
 mod settings;
-mod snapshot;
+mod snapshot_read;
 mod transaction;
-mod wire;
 
+pub use batched_statements::{MESSAGE_IDS, Message};
 pub use client::{Client, ClientAction, ClientContext, RESPONSE_NS_MAX, Role};
 pub use generate::{
     WorkloadMix, add_bulk_transactions, add_followers, add_truncations, generate_bank,
     generate_bulk, generate_clients, generate_fill, generate_hot, generate_sequence_fk_clients,
 };
 pub use history::{BlockReads, Entry, History, Operation, Outcome, Rows};
-pub use message::{MESSAGE_IDS, Message};
 pub use op::{
     ACCOUNT_START, ACCOUNTS, ATTEMPT_SHIFT, ForeignKeyChange, ITEM_ROWS, Item, ItemChange, ItemKey,
     OWN_MODULUS, Op, PAIRS, REGISTERS, SchemaChange, own_row_next,
 };
 pub use pg::{KEYS_PER_CLIENT, PASSWORD, PgWire, SETUP_ROWS, own_keys};
+pub use protocol::{
+    ClientProtocol, NoWire, Request, Response, ServerEvent, SessionOptions, SetupOption, TightLimit,
+};
 pub use transaction::{
-    Ending, MicroOp, Step, Transaction, add_long_updates, add_slow_transactions, generate_transactions,
+    Ending, MicroOp, Step, Transaction, add_long_updates, add_slow_transactions,
+    generate_transactions,
 };
 #[cfg(test)]
 pub use transaction::{EngineBug, run_in_memory};
-pub use wire::{
-    ClientProtocol, NoWire, Request, Response, ServerEvent, SessionOptions, SetupOption, TightLimit,
-};

@@ -6,7 +6,7 @@ use basalt_core::pgwire::client::{Reply, ServerError};
 
 use super::history::{BlockReads, Rows};
 use super::pg::Value;
-use super::wire::{Response, TightLimit};
+use super::protocol::{Response, TightLimit};
 
 /// A SQL statement with `$n` placeholders, and its parameters.
 #[derive(Debug)]

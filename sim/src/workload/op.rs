@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 
 use serde::{Deserialize, Serialize};
 
-use super::message::Message;
+use super::batched_statements::Message;
 use super::settings::SettingSteps;
 use super::transaction::Transaction;
 

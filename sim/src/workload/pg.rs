@@ -27,7 +27,7 @@ use basalt_core::pgwire::client::{
 use basalt_core::runtime::memory::MemoryDemand;
 use bytes::{Bytes, BytesMut};
 
-use super::bulk::{self, BulkScript};
+use super::bulk_transaction::{self, BulkScript};
 use super::ddl::ScratchScript;
 use super::history::BlockReads;
 use super::multi_statement::{
@@ -37,12 +37,12 @@ use super::op::{
     ACCOUNT_START, ACCOUNTS, BATCH_ROWS_MAX, DUPLICATE_PRIMARY_KEY, ForeignKeyChange, GROUPS, Item,
     ItemChange, ItemKey, OWN_MODULUS, Op, PAIRS, REGISTERS, SchemaChange, UNIQUES, text,
 };
-use super::settings::SettingsOp;
-use super::snapshot::SnapshotScript;
-use super::transaction::{SETUP_LISTS, Step, Transaction, TransactionDriver, group_of};
-use super::wire::{
+use super::protocol::{
     ClientProtocol, Request, Response, ServerEvent, SessionOptions, SetupOption, TightLimit,
 };
+use super::settings::SettingsOp;
+use super::snapshot_read::SnapshotScript;
+use super::transaction::{SETUP_LISTS, Step, Transaction, TransactionDriver, group_of};
 
 /// The maximum number of clients that have private rows.
 const CLIENTS_MAX: u64 = 40;
@@ -514,9 +514,9 @@ fn statement(client: u16, op: Op) -> (&'static str, Vec<Value>) {
              FROM generate_series(1, $3::BIGINT) AS s(i)",
             vec![first, client.into(), rows as i64],
         ),
-        Op::BulkUpdate => (bulk::UPDATE, vec![client.into()]),
+        Op::BulkUpdate => (bulk_transaction::UPDATE, vec![client.into()]),
         Op::BulkDelete => ("DELETE FROM bulk WHERE c = $1", vec![client.into()]),
-        Op::BulkRead => (bulk::READ, vec![client.into()]),
+        Op::BulkRead => (bulk_transaction::READ, vec![client.into()]),
         Op::BulkReadAll => ("SELECT c, count(*), sum(n) FROM bulk GROUP BY c ORDER BY c", vec![]),
         Op::Schema { change } => return (schema(change), vec![]),
         Op::ScratchInsert { id } => ("INSERT INTO scratch (id) VALUES ($1)", vec![id]),

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::multi_statement::{
     AMBIGUOUS_SQLSTATES, MultiStatementOp, Statement, TRANSIENT_SQLSTATES,
 };
-use super::wire::{Response, TightLimit};
+use super::protocol::{Response, TightLimit};
 
 /// The maximum number of steps in one operation, not counting its initial `RESET` and final
 /// `ROLLBACK`.

@@ -80,7 +80,7 @@ pub struct Process<N: Node> {
     pub unreported_connections: Vec<u32>,
     /// The checker that verifies that the simulator obeys the runtime interface's contract.
     #[cfg(test)]
-    pub contract: basalt_core::runtime::contract::Contract,
+    pub contract: basalt_core::runtime::host_contract::Contract,
 }
 
 impl<N: Node> Process<N> {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use basalt_core::base::codec::CodecResult;
-use basalt_core::runtime::conformance::{ClientAction, ConformanceClient, ConformanceTest};
+use basalt_core::runtime::host_conformance::{ClientAction, ConformanceClient, ConformanceTest};
 use basalt_core::runtime::{Effects, Event, Now, PeerAddr, Rng};
 use basalt_net::reactor::{self, Config};
 use basalt_net::{Neighbors, Wire};

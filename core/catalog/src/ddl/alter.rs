@@ -15,7 +15,7 @@ use super::constraints::{
 };
 use super::drop::describe_relation;
 use super::foreign_keys::key_class;
-use super::names::NameAllocator;
+use super::relation_names::NameAllocator;
 use super::resolve::{
     add_hidden_key, check_column, check_key, check_relation_name, hidden_key_value,
     undefined_column, undefined_table_column,

@@ -12,7 +12,7 @@ use basalt_expr::Expr;
 use basalt_types::SqlType;
 use basalt_types::schema::{CheckDef, ColumnDef, ColumnIndex, IndexDef, TableDef};
 
-use super::names::{NameAllocator, choose_name};
+use super::relation_names::{NameAllocator, choose_name};
 use super::resolve::check_index_count;
 use super::table_builder::TableBuilder;
 use super::{CheckRequest, ConstraintRequest, DropOptions, Resolver, check_name};

@@ -10,9 +10,9 @@ use basalt_base::{ConstraintId, SqlError, SqlResult, SqlState};
 use basalt_types::schema::{CheckDef, TableDef};
 use basalt_types::user_type::{DomainDef, TypeDef, TypeKind};
 
-use super::names::choose_name;
+use super::relation_names::choose_name;
 use super::table_builder::TableBuilder;
-use super::types::with_altered_type;
+use super::user_types::with_altered_type;
 use super::{CheckRequest, DomainAlteration, Resolver, SchemaOp, check_name};
 
 impl Resolver<'_> {

@@ -25,7 +25,7 @@ use super::constraints::disable_unused_expression_columns;
 use super::namespaces::{self, Namespace};
 use super::pending_drop::is_pending_drop;
 use super::table_builder::TableBuilder;
-use super::types::uses_type;
+use super::user_types::uses_type;
 use super::{
     DependentView, DropRequest, ObjectName, PUBLIC_SCHEMA, Relation, Resolver, SchemaOp, sequences,
 };

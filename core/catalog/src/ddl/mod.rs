@@ -46,15 +46,15 @@ mod drop;
 mod foreign_keys;
 mod functions;
 mod global_validation;
-mod names;
 pub mod namespaces;
 mod pending_drop;
+mod relation_names;
 mod request;
 mod resolve;
 pub mod sequences;
 mod table_builder;
 mod tables;
-mod types;
+mod user_types;
 mod views;
 
 use std::collections::VecDeque;
@@ -96,7 +96,7 @@ pub use request::{
 };
 pub use resolve::Resolver;
 pub use tables::{Relation, Tables};
-pub use types::Types;
+pub use user_types::Types;
 
 /// The name of the default schema, which exists in every new cluster.
 pub const PUBLIC_SCHEMA: &str = "public";

@@ -19,7 +19,7 @@ use basalt_types::schema::{
 use basalt_types::{SqlType, memcomparable};
 
 use super::foreign_keys::check_truncated;
-use super::names::{NameAllocator, duplicate_relation};
+use super::relation_names::{NameAllocator, duplicate_relation};
 use super::table_builder::{ColumnValueSource, TableBuilder};
 use super::{
     CreateIndexRequest, CreateTableRequest, DdlRequest, DistributionRequest, INDEX_COLUMNS_MAX,

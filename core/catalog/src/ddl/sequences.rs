@@ -13,7 +13,7 @@ use basalt_types::schema::{
 };
 use basalt_types::sequence::{SequenceDef, SequenceOwner};
 
-use super::names::NameAllocator;
+use super::relation_names::NameAllocator;
 use super::{
     AlterSequenceRequest, ColumnSequence, CreateSequenceRequest, ObjectName, OwnedBy, Resolver,
     SchemaOp,

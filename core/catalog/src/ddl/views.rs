@@ -7,7 +7,7 @@ use basalt_types::schema::{
     ColumnDef, Constraints, Distribution, Engine, RelationKind, TableDef, TableRef, ViewDef,
 };
 
-use super::names::NameAllocator;
+use super::relation_names::NameAllocator;
 use super::resolve::{add_hidden_key, check_columns, check_relation_name};
 use super::table_builder::TableBuilder;
 use super::{CreateTableRequest, CreateViewRequest, DependentView, Resolver, SchemaOp};

@@ -179,7 +179,7 @@ fn add_instance_alerts(view: &ClusterView<'_>, instance: &Instance, alerts: &mut
 /// first. `now` is in microseconds since 2000-01-01 UTC.
 pub fn session_alerts(activity: &Activity, now: i64) -> Vec<Alert> {
     let mut alerts = Vec::new();
-    for session in super::sessions::long_running(activity, now) {
+    for session in super::sessions_json::long_running(activity, now) {
         let (pid, seconds, blocks) = (session.pid, session.seconds, session.blocked_sessions);
         let is_idle = session.state != BackendState::Active;
         if blocks > 0 && seconds >= BLOCKING_SECONDS_MAX {

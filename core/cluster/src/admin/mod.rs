@@ -4,11 +4,11 @@
 //! text over the admin socket or HTTP.
 
 mod alerts;
-mod cluster;
+mod cluster_json;
 pub mod metrics;
-mod sessions;
+mod sessions_json;
 mod status;
-mod table;
+mod text_table;
 
 use std::collections::BTreeMap;
 
@@ -18,9 +18,9 @@ use crate::governor::{ObservedGroup, ObservedInstance};
 use crate::topology::{Replicaset, ReplicasetState};
 use crate::{RingState, parameters};
 
-pub use cluster::cluster_json;
+pub use cluster_json::cluster_json;
 pub use metrics::Metrics;
-pub use sessions::activity_json;
+pub use sessions_json::activity_json;
 pub use status::status_text;
 
 /// The ring's replicated state, together with the live status of instances and Raft groups. The

@@ -5,7 +5,7 @@ use basalt_runtime::memory::MemoryUse;
 
 use super::ClusterView;
 use super::alerts::{self, Alert};
-use super::table::Table;
+use super::text_table::Table;
 use crate::topology::{Instance, Replicaset, ReplicasetState};
 
 /// Renders the report in four sections: summary, alerts, replica sets and instances. The text ends

@@ -20,7 +20,7 @@ use std::collections::BTreeSet;
 
 use basalt_base::{GroupId, InstanceId};
 
-use super::view::{GovernorView, ObservedGroup};
+use super::cluster_view::{GovernorView, ObservedGroup};
 use super::{MembershipChange, Step};
 use crate::placement::{VoterCandidate, choose_ring_voters};
 use crate::topology::{Instance, InstanceState, ReplicasetState};

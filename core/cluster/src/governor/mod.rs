@@ -25,21 +25,21 @@
 //! The caller executes the steps and plans again when something has changed, at most once per turn.
 //! A step that is still in flight is planned again, so the caller must skip duplicates.
 
-mod buckets;
-mod leaders;
+pub mod cluster_view;
+mod leader_balancing;
 mod membership;
-mod schema;
-mod states;
-pub mod view;
+mod rebalance;
+mod schema_change;
+mod state_transitions;
 
 use basalt_base::{CatalogVersion, GroupId, InstanceId};
 use basalt_catalog::ddl::{GlobalValidation, SchemaChange};
 
-use super::entry::RingEntry;
-pub use leaders::{balance_leaders, balancing_period};
-pub use view::{
+use crate::ring_entry::RingEntry;
+pub use cluster_view::{
     GovernorView, ObservedGroup, ObservedInstance, RESTART_GRACE, auto_offline_timeout,
 };
+pub use leader_balancing::{balance_leaders, balancing_period};
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -107,10 +107,10 @@ pub fn plan(view: &GovernorView<'_>) -> Vec<Step> {
     if view.ring.cluster.is_none() {
         return steps;
     }
-    states::plan(view, &mut steps);
+    state_transitions::plan(view, &mut steps);
     membership::plan(view, &mut steps);
-    schema::plan(view, &mut steps);
-    buckets::plan(view, &mut steps);
+    schema_change::plan(view, &mut steps);
+    rebalance::plan(view, &mut steps);
     steps.truncate(STEPS_MAX);
     steps
 }
@@ -137,7 +137,7 @@ impl fmt::Display for MembershipChange {
 impl fmt::Display for Step {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Step::ProposeRing(entry) => write!(f, "propose {}", view::describe(entry)),
+            Step::ProposeRing(entry) => write!(f, "propose {}", cluster_view::describe(entry)),
             Step::ChangeMembership { group, change } => write!(f, "group {group}{change}"),
             Step::TransferLeader { group, to } => {
                 write!(f, "group {group} transfer leadership to {to}")

@@ -9,8 +9,8 @@ use basalt_types::object_kind::ObjectKind;
 use proptest::prelude::*;
 
 use super::*;
-use crate::entry::CreateUser;
 use crate::ring::Applied;
+use crate::ring_entry::CreateUser;
 use crate::testing::run as run_ddl;
 use crate::topology::IncarnationState;
 

@@ -15,7 +15,7 @@ use crate::ExecContext;
 use crate::distinct::SpillingDistinct;
 use crate::external_sort::{KeyComparator, KeyedRow};
 use crate::hash_table::KeyTable;
-use crate::key::group_key;
+use crate::key_encoding::group_key;
 use crate::operator::{Row, eval_exprs};
 
 /// The groups in memory, indexed by encoded group key. Group ids are dense and start at 0.

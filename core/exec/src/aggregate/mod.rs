@@ -21,10 +21,10 @@ use basalt_plan::physical::HashAggregate;
 use basalt_types::Datum;
 
 use super::ExecContext;
-use super::batches::{BatchInput, BatchOutput};
-use super::key::group_key;
 use super::memory::OutputReservation;
 use super::operator::{BATCH_ROWS, Operator, Row, RowInput, open};
+use crate::key_encoding::group_key;
+use crate::vectorized_plan::{BatchInput, BatchOutput};
 use groups::{Group, GroupTable, allocate_group, new_group};
 use spill::{AggregateSpill, GroupMerger};
 use vectorized::BatchValues;

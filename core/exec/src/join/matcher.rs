@@ -9,7 +9,7 @@ use basalt_plan::logical::JoinKind;
 use basalt_types::Datum;
 
 use crate::ExecContext;
-use crate::key::hash_key;
+use crate::key_encoding::hash_key;
 use crate::memory::row_bytes;
 use crate::operator::{BATCH_BYTES, BATCH_ROWS, DeferredError, Row};
 

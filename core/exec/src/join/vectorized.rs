@@ -25,9 +25,9 @@ use basalt_types::schema::ColumnIndex;
 use super::build_side::{BuildTable, KeyedBatch, Probe, RowPairs};
 use super::sort_merge::SortMergeJoin;
 use crate::ExecContext;
-use crate::batches::{BatchInput, BatchOutput};
 use crate::operator::{BATCH_BYTES, BATCH_ROWS, Row};
 use crate::vectorized::{self, Batch, JoinedRows, Vector};
+use crate::vectorized_plan::{BatchInput, BatchOutput};
 
 /// A hash join that consumes and produces column batches.
 pub struct VectorizedHashJoin<'p> {

@@ -6,8 +6,8 @@ use std::rc::Rc;
 
 use basalt_base::{SqlError, SqlResult};
 use basalt_expr::EvalContext;
-use basalt_expr::budget::StepBudget;
 use basalt_expr::context::ColumnSource;
+use basalt_expr::step_budget::StepBudget;
 use basalt_types::schema::ColumnIndex;
 use basalt_types::{Datum, RowLayout, RowRef, SqlType};
 use bytes::Bytes;
@@ -15,8 +15,8 @@ use bytes::Bytes;
 use super::vector::{NO_ROW, Vector, filter_values};
 use crate::ExecContext;
 use crate::operator::Row;
-use crate::reader::ScanSink;
-use crate::slice::SLICE_STEPS;
+use crate::storage_reader::ScanSink;
+use crate::time_slice::SLICE_STEPS;
 
 /// Owned copies of encoded rows, stored contiguously.
 #[derive(Debug, Default)]

@@ -1,8 +1,8 @@
 //! Checks that vectorized expression evaluation matches row-at-a-time evaluation.
 
 use basalt_base::SqlResult;
-use basalt_expr::budget::STEPS_MAX;
 use basalt_expr::context::with_detached_context;
+use basalt_expr::step_budget::STEPS_MAX;
 use basalt_expr::{CompareOp, Expr, function};
 use basalt_types::{Datum, Numeric, RowLayout, SqlType};
 use proptest::prelude::*;

@@ -5,7 +5,7 @@ use basalt_types::{
     ColumnReader, Datum, Numeric, RowLayout, RowRef, SqlType, binary_format, memcomparable,
 };
 
-use crate::key::group_key;
+use crate::key_encoding::group_key;
 
 /// The exclusive bound on the magnitude of unscaled values in [`Values::Decimals`]. It ensures that
 /// the sum of a batch cannot overflow.

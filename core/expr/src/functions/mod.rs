@@ -16,7 +16,7 @@ pub mod record;
 mod regexp;
 mod series;
 mod session;
-mod size;
+mod size_functions;
 mod text;
 mod time;
 mod trigonometry;
@@ -25,7 +25,7 @@ pub mod unsupported;
 pub(super) use array::ARRAY_TO_STRING;
 pub(super) use encode::BOOL_OUTPUT;
 pub(super) use regexp::{REGEX_SUBSTRING, SIMILAR_SUBSTRING, SIMILAR_TO_ESCAPE};
-pub(super) use size::COLUMN_SIZE;
+pub(super) use size_functions::COLUMN_SIZE;
 pub(super) use text::{lower, upper};
 
 use basalt_base::{SqlError, SqlResult, SqlState, limits};
@@ -66,7 +66,7 @@ pub(super) static TABLES: &[&[Function]] = &[
     range::TIMESTAMP,
     range::TIMESTAMPTZ,
     hash::ROWS,
-    size::ROWS,
+    size_functions::ROWS,
 ];
 
 /// Returns the internal error for an argument whose datum does not match its declared type.

@@ -6,9 +6,9 @@ use basalt_types::datetime::arithmetic as sums;
 use basalt_types::{Datum, Numeric, SqlType};
 
 use super::{interval, invalid_parameter, numeric, timestamp};
-use crate::budget::value_steps;
 use crate::context::EvalContext;
 use crate::function::{Function, row};
+use crate::step_budget::value_steps;
 
 const TIMESTAMP: SqlType = SqlType::Timestamp;
 const TIMESTAMPTZ: SqlType = SqlType::TimestampTz;

@@ -22,7 +22,7 @@ use basalt_base::{SqlError, SqlResult};
 use super::Span;
 use super::nfa::{Automata, Direction, Positions, Subject};
 use super::parse::{Node, Preference};
-use crate::budget::StepBudget;
+use crate::step_budget::StepBudget;
 
 /// A subexpression of a pattern, as a node in the tree that assigns captures.
 #[derive(Debug)]

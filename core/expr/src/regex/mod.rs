@@ -39,7 +39,7 @@ use std::rc::Rc;
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 
-use crate::budget::StepBudget;
+use crate::step_budget::StepBudget;
 use captures::Subexpr;
 use nfa::{Lookaround, Positions, Subject};
 use parse::ParsedRegex;

@@ -15,7 +15,7 @@ use regex_automata::util::primitives::StateID;
 
 use super::parse::{LOOKAROUND_PLACEHOLDERS, LookaroundSpec, Node};
 use super::{Span, too_complex};
-use crate::budget::StepBudget;
+use crate::step_budget::StepBudget;
 
 /// The maximum size of one NFA in bytes. For scale, a reverse NFA for `\w` takes 38 KB.
 pub const AUTOMATON_BYTES_MAX: usize = 8 << 20;

@@ -12,7 +12,7 @@ use regex_automata::{Anchored, Input, MatchKind};
 use super::nfa::{Automata, Direction, Positions, Subject, nfa};
 use super::parse::Node;
 use super::{Span, too_complex};
-use crate::budget::StepBudget;
+use crate::step_budget::StepBudget;
 
 /// The capacity of each lazy DFA's state cache, in bytes.
 const CACHE_BYTES: usize = 1 << 20;

@@ -10,7 +10,7 @@ use crate::ast::{
     AccessStmt, AuthMethod, DefaultPrivileges, Grant, GrantObjects, GrantSubject, Privilege,
     PublicObjects, SetValue, UserChange, UserOptions,
 };
-use crate::cursor::Cursor;
+use crate::token_cursor::Cursor;
 
 pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<AccessStmt>> {
     let stmt = if cursor.consume_keywords(&["CREATE", "USER"]) {

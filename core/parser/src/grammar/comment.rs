@@ -7,7 +7,7 @@ use sqlparser::tokenizer::Token;
 use super::function::signature;
 use super::sequence::column_name;
 use crate::ast::{CommentOn, CommentStmt, Definition};
-use crate::cursor::Cursor;
+use crate::token_cursor::Cursor;
 
 /// The object types that are identified by an optionally qualified name, with their keywords.
 const KINDS: &[(&[&str], ObjectKind)] = &[

@@ -7,7 +7,7 @@ use sqlparser::tokenizer::{Span, Token};
 
 use super::query_text;
 use crate::ast::{CopyEndpoint, CopyOption, CopyStmt, CopySubject, CopyValue};
-use crate::cursor::Cursor;
+use crate::token_cursor::Cursor;
 
 pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<CopyStmt>> {
     if !cursor.consume_keyword("COPY") {

@@ -11,8 +11,8 @@ use basalt_base::{SqlError, SqlResult};
 use sqlparser::tokenizer::Span;
 
 use crate::ast::{Definition, Stmt, TypeStmt};
-use crate::cursor::Cursor;
 use crate::parse_only;
+use crate::token_cursor::Cursor;
 
 pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<Definition>> {
     if !cursor.consume_keyword("DO") {

@@ -14,7 +14,7 @@ use crate::ast::{
     CreateFunctionStmt, Definition, FunctionName, FunctionStmt, FunctionText, ParameterStmt,
     ReturnsStmt,
 };
-use crate::cursor::Cursor;
+use crate::token_cursor::Cursor;
 
 /// The first keywords of multiword type names, which must not be mistaken for parameter names.
 const MULTIWORD_TYPES: &[&str] =

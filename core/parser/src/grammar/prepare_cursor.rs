@@ -8,7 +8,7 @@ use sqlparser::tokenizer::Token;
 
 use super::query_text;
 use crate::ast::{CursorOptions, Fetch, SessionStmt};
-use crate::cursor::Cursor;
+use crate::token_cursor::Cursor;
 
 pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<SessionStmt>> {
     if cursor.peek_keywords(&["PREPARE", "TRANSACTION"]) {

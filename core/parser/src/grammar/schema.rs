@@ -3,8 +3,8 @@
 use basalt_base::{SqlError, SqlResult};
 
 use crate::ast::{Definition, RoleName, SchemaDefinition};
-use crate::cursor::Cursor;
-use crate::names::QualifiedName;
+use crate::identifiers::QualifiedName;
+use crate::token_cursor::Cursor;
 
 pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<Definition>> {
     if cursor.consume_keywords(&["CREATE", "SCHEMA"]) {

@@ -9,7 +9,7 @@ use sqlparser::tokenizer::Token;
 
 use super::schema::{alter_table_prefix, alter_table_prefix_length, role};
 use crate::ast::{ColumnName, Definition, SequenceChange, SequenceStmt};
-use crate::cursor::Cursor;
+use crate::token_cursor::Cursor;
 
 pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<Definition>> {
     for temporary in ["TEMPORARY", "TEMP"] {

@@ -10,7 +10,7 @@ use sqlparser::tokenizer::Token;
 use crate::ast::{
     DiscardTarget, Isolation, Maintenance, SessionStmt, SetScope, SetValue, TransactionModes,
 };
-use crate::cursor::Cursor;
+use crate::token_cursor::Cursor;
 
 pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<SessionStmt>> {
     let stmt = if cursor.consume_keyword("BEGIN") {

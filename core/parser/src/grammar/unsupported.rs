@@ -7,9 +7,9 @@ use basalt_base::{SqlError, SqlState};
 use sqlparser::keywords::Keyword;
 use sqlparser::tokenizer::{Token, TokenWithSpan};
 
-use crate::cursor::Cursor;
 use crate::keyword_of;
 use crate::span::Source;
+use crate::token_cursor::Cursor;
 
 /// The leading keywords of unsupported statements, without `OR REPLACE`.
 const STATEMENTS: &[&str] = &[

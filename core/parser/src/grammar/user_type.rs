@@ -6,8 +6,8 @@ use sqlparser::tokenizer::Token;
 
 use super::schema::role;
 use crate::ast::{Definition, DomainChange, TypeChange, TypeStmt};
-use crate::cursor::Cursor;
-use crate::names::QualifiedName;
+use crate::identifiers::QualifiedName;
+use crate::token_cursor::Cursor;
 
 pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<Definition>> {
     if cursor.consume_keywords(&["CREATE", "TYPE"]) {

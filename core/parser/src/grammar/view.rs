@@ -5,11 +5,11 @@ use basalt_base::{SqlError, SqlResult};
 use sqlparser::parser::Parser;
 use sqlparser::tokenizer::Token;
 
+use super::create_table_as::with_data;
 use super::schema::role;
-use super::table_as::with_data;
 use crate::ast::{CreateTableAsStmt, CreateViewStmt, Definition, ViewChange};
-use crate::cursor::Cursor;
-use crate::names::QualifiedName;
+use crate::identifiers::QualifiedName;
+use crate::token_cursor::Cursor;
 
 /// The accepted forms of `CREATE VIEW`, as (keywords, `OR REPLACE`, temporary).
 const CREATE_VIEW_FORMS: [(&[&str], bool, bool); 6] = [

@@ -3,7 +3,7 @@
 use basalt_expr::Expr;
 use basalt_expr::deparse::{DeparseStyle, Deparser};
 
-use crate::point::{KeySlot, SlotSource};
+use crate::point_query::{KeySlot, SlotSource};
 
 /// Formats an expression, using `columns` as the names of its input columns.
 pub fn format_expr(expr: &Expr, columns: &[String]) -> String {

@@ -12,7 +12,7 @@ use basalt_catalog::ddl::{
 };
 use basalt_expr::deparse::{DeparseStyle, Deparser};
 use basalt_expr::{CastContext, Expr};
-use basalt_parser::names::QualifiedName;
+use basalt_parser::identifiers::QualifiedName;
 use basalt_parser::{DropColumnProperty, as_drop_action, fold, object_name, parse_expression};
 use basalt_plan::catalog::Relation;
 use basalt_plan::{Ddl, RowCheckStep};

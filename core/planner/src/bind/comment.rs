@@ -5,7 +5,7 @@ use basalt_catalog::ddl::{
     CommentRequest, CommentTarget, DdlRequest, ObjectName, PG_AUTHID, PG_DATABASE, PG_EXTENSION,
     PG_PROC,
 };
-use basalt_parser::names::QualifiedName;
+use basalt_parser::identifiers::QualifiedName;
 use basalt_parser::{CommentOn, CommentStmt, RoleName};
 use basalt_plan::Ddl;
 use basalt_plan::catalog::Relation;

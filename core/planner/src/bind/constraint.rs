@@ -11,9 +11,9 @@ use sqlparser::ast::{
 
 use super::Binder;
 use super::foreign_key::deferral;
-use super::row_expression::ExpressionLabel;
 use super::scope::{Scope, ScopeColumn, ScopeTable};
 use super::select::is_descending;
+use super::stored_expression::ExpressionLabel;
 
 impl Binder<'_> {
     /// Adds a table-level primary key, unique or foreign key constraint to `table`. `CHECK`

@@ -1,7 +1,7 @@
 //! Binding of `COPY`: validates the options and column list, and builds the query for `COPY TO`.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
-use basalt_parser::names::QualifiedName;
+use basalt_parser::identifiers::QualifiedName;
 use basalt_parser::{CopyEndpoint, CopyOption, CopyStmt, CopySubject, CopyValue};
 use basalt_pgwire::Encoding;
 use basalt_plan::catalog::Relation;

@@ -3,7 +3,7 @@
 
 use basalt_base::{SqlError, SqlResult, SqlState, UserId};
 use basalt_catalog::ddl::{DdlRequest, NamespaceAlteration, TableAlteration};
-use basalt_parser::names::QualifiedName;
+use basalt_parser::identifiers::QualifiedName;
 use basalt_parser::{Definition, RoleName, SchemaDefinition};
 use basalt_plan::Ddl;
 

@@ -11,7 +11,7 @@ use basalt_catalog::ddl::{
     ObjectName, needed_by_constraint,
 };
 use basalt_expr::CastContext;
-use basalt_parser::names::QualifiedName;
+use basalt_parser::identifiers::QualifiedName;
 use basalt_parser::{DdlStmt, DistributedClause, fold, object_name};
 use basalt_plan::Ddl;
 use basalt_plan::catalog::Relation;
@@ -24,12 +24,12 @@ use sqlparser::ast::{
 
 use super::alter::table_draft;
 use super::constraint::{add_unique, dedup_unique_constraints, set_primary_key};
-use super::row_expression::{check_generated, column_type_mismatch};
 use super::scope::Scope;
 use super::select::{column_name, is_descending};
 use super::sequence::serial_type;
+use super::stored_expression::{check_generated, column_type_mismatch};
 use super::user_type::ResolvedType;
-use super::{Binder, ExprBinder, constant, gin, types};
+use super::{Binder, ExprBinder, default_deparse, gin_index, type_names};
 
 impl Binder<'_> {
     /// Binds a DDL statement parsed by sqlparser and returns the catalog request to execute.
@@ -101,7 +101,7 @@ impl Binder<'_> {
         }
         let serial = serial_type(&column.data_type);
         let ResolvedType { ty, typmod, domain } = match serial {
-            Some(ty) => ResolvedType { ty, typmod: types::NO_TYPMOD, domain: None },
+            Some(ty) => ResolvedType { ty, typmod: type_names::NO_TYPMOD, domain: None },
             None => self
                 .resolve_type(&column.data_type)
                 .map_err(|error| self.with_position(error, column.name.span))?,
@@ -210,7 +210,7 @@ impl Binder<'_> {
         let converted = self.exprs.coerce(bound, column.ty, column.typmod, CastContext::Assignment);
         match converted {
             Ok(value) => {
-                return match constant::literal(expr, &value) {
+                return match default_deparse::literal(expr, &value) {
                     Some(literal) => Ok(literal),
                     None => self.stored_default(expr),
                 };
@@ -313,7 +313,7 @@ impl Binder<'_> {
             let class = class.as_ref().map(|class| class.name.as_str());
             let options = &column.column.options;
             if is_gin {
-                methods.push(gin::method(ty, class, options)?);
+                methods.push(gin_index::method(ty, class, options)?);
             } else {
                 require_orderable(ty)?;
                 class.map_or(Ok(()), |class| check_operator_class(class, ty))?;
@@ -342,12 +342,12 @@ impl Binder<'_> {
             unique: create.unique,
             predicate,
             include: create.include.iter().map(fold).collect(),
-            method: gin::common_method(&methods)?,
+            method: gin_index::common_method(&methods)?,
             expected_version: uses_column_indexes.then_some(table.version),
         };
         let mut ddl = Ddl::new("CREATE INDEX", DdlRequest::CreateIndex(request));
         if is_gin {
-            ddl.notices.push(gin::UNUSED_NOTICE.to_owned());
+            ddl.notices.push(gin_index::UNUSED_NOTICE.to_owned());
         }
         Ok(ddl)
     }
@@ -532,7 +532,7 @@ fn check_index_options(create: &CreateIndex) -> SqlResult<bool> {
         // Hash and BRIN indexes are built as B-trees, which support the same lookups.
         None | Some(IndexType::BTree | IndexType::Hash | IndexType::BRIN) => Ok(false),
         Some(IndexType::Custom(name)) if name.value.eq_ignore_ascii_case("tree") => Ok(false),
-        Some(IndexType::GIN) => gin::reject_unsupported_clauses(create).map(|()| true),
+        Some(IndexType::GIN) => gin_index::reject_unsupported_clauses(create).map(|()| true),
         Some(other) => Err(SqlError::unsupported(format_args!("index method {other}"))),
     }
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use basalt_base::{SqlError, SqlResult, SqlState, TableId};
 use basalt_catalog::ddl::{DdlRequest, DropRequest, ObjectName};
-use basalt_parser::names::QualifiedName;
+use basalt_parser::identifiers::QualifiedName;
 use basalt_parser::object_name;
 use basalt_plan::Ddl;
 use basalt_plan::catalog::Relation;

@@ -14,11 +14,11 @@ use sqlparser::ast::{
 };
 use sqlparser::tokenizer::Span;
 
-use super::record::fields_of_record;
-use super::row_expression::column_type_mismatch;
+use super::json_record::fields_of_record;
 use super::scope::{ColumnLookup, Scope, ScopeTable, ambiguous, no_column};
+use super::stored_expression::column_type_mismatch;
 use super::user_type::ResolvedType;
-use super::{Binder, ExprBinder, set_returning, types};
+use super::{Binder, ExprBinder, set_returning, type_names};
 
 impl Binder<'_> {
     /// Binds and type-checks an expression against the scope of `at`. String literals and untyped
@@ -292,8 +292,12 @@ impl Binder<'_> {
             return Ok(Expr::constant(Datum::Int8(value), SqlType::Int8));
         }
         let literal = Expr::literal(digits);
-        let number =
-            self.exprs.coerce(literal, SqlType::Numeric, types::NO_TYPMOD, CastContext::Explicit);
+        let number = self.exprs.coerce(
+            literal,
+            SqlType::Numeric,
+            type_names::NO_TYPMOD,
+            CastContext::Explicit,
+        );
         number.map_err(|e| self.with_position(e, span))
     }
 

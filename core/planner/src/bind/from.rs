@@ -16,7 +16,7 @@
 use basalt_base::limits::RELATIONS_MAX;
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_expr::{CastContext, Expr, overload};
-use basalt_parser::names::QualifiedName;
+use basalt_parser::identifiers::QualifiedName;
 use basalt_parser::{Stmt, fold, object_name, parse_cached};
 use basalt_plan::catalog::Relation;
 use basalt_plan::logical::{CorrelatedParam, Join, JoinKind, Scan, Series};

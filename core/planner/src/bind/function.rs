@@ -3,8 +3,8 @@
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_expr::aggregate::{is_aggregate, resolve_aggregate};
 use basalt_expr::window::is_window_function;
-use basalt_expr::{CastContext, Expr, enums, function};
-use basalt_parser::names::QualifiedName;
+use basalt_expr::{CastContext, Expr, enum_aggregates, function};
+use basalt_parser::identifiers::QualifiedName;
 use basalt_parser::object_name;
 use basalt_plan::logical::{AggregateCall, SortKey};
 use basalt_types::{Datum, SqlType};
@@ -18,7 +18,7 @@ use super::expr::row_fields;
 use super::subquery::PendingMark;
 use super::{
     AGGREGATE_COLUMN, Binder, CATALOG_SCHEMA, ExprBinder, GROUPING_COLUMN, MARK_COLUMN,
-    set_returning, types,
+    set_returning, type_names,
 };
 
 /// Functions whose `VARIADIC text[]` form is implemented by an operator, as (function, type of the
@@ -110,7 +110,7 @@ impl Binder<'_> {
         }
         let args = Arguments::strip_void_params(args);
         if name.name == "row" && name.schema.is_none() {
-            super::record::row_call_fields(call)?;
+            super::json_record::row_call_fields(call)?;
             return self.exprs.record(args);
         }
         let known = self.sql_functions(name);
@@ -240,7 +240,7 @@ impl Binder<'_> {
         };
         let value = Expr::column(AGGREGATE_COLUMN + index, ty);
         Ok(match enum_type {
-            Some(ty) => enums::from_ordinals(value, ty),
+            Some(ty) => enum_aggregates::from_ordinals(value, ty),
             None => value,
         })
     }
@@ -275,7 +275,7 @@ impl Binder<'_> {
             return Err(SqlError::new(SqlState::WrongObjectType, message));
         }
         let uncoerced = args.clone();
-        let enum_type = enums::rewrite_aggregate_args(&name.name, &mut args);
+        let enum_type = enum_aggregates::rewrite_aggregate_args(&name.name, &mut args);
         let types: Vec<_> = args.iter().map(Expr::ty).collect();
         let aggregate = resolve_aggregate(&name.name, &types)?;
         if aggregate.is_ordered_set() != (call.within_group.len() == 1) {
@@ -450,7 +450,7 @@ impl Binder<'_> {
             (first, _) => first,
         };
         let precision = interval.fractional_seconds_precision.or(interval.leading_precision);
-        let (ty, typmod) = types::interval(fields.as_deref(), precision)?;
+        let (ty, typmod) = type_names::interval(fields.as_deref(), precision)?;
         let text = self.expr(&interval.value, at)?;
         if !matches!(text, Expr::Constant { ty: SqlType::Unknown, .. }) {
             return Err(SqlError::new(SqlState::SyntaxError, "INTERVAL requires a string literal"));

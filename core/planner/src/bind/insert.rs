@@ -3,7 +3,7 @@
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_expr::Expr;
 use basalt_parser::conflict_target::{self, ConflictInference};
-use basalt_parser::overriding::{self, Overriding};
+use basalt_parser::insert_overriding::{self, Overriding};
 use basalt_parser::{fold, object_name};
 use basalt_plan::catalog::Relation;
 use basalt_plan::{Arbiter, Logical, RowCheckStep, access_path};
@@ -38,7 +38,7 @@ impl Binder<'_> {
             None => visible.name.clone(),
         };
         let targets = self.insert_targets(&target, &insert.columns)?;
-        let targets = InsertTargets { overriding: overriding::get(insert), ..targets };
+        let targets = InsertTargets { overriding: insert_overriding::get(insert), ..targets };
         let source = self.insert_source(&table, &targets, insert)?;
         let on_conflict = self.on_conflict(&visible, &alias, insert)?;
         let mut scope = target_scope(&visible, &alias)?;

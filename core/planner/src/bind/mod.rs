@@ -23,12 +23,13 @@ mod alter;
 mod arguments;
 mod attach_subplans;
 mod comment;
-mod constant;
 mod constraint;
 mod copy;
 mod create_like;
 mod create_schema;
 mod create_table;
+mod create_table_as;
+mod default_deparse;
 mod delete;
 mod dml;
 mod drop;
@@ -37,26 +38,25 @@ mod field_assign;
 mod foreign_key;
 mod from;
 mod function;
-mod gin;
+mod gin_index;
 mod group_by;
 mod insert;
+mod json_record;
 mod merge;
 mod modifying_cte;
 mod query;
-mod record;
 mod recursive_cte;
-mod row_expression;
 mod scope;
 mod select;
 mod sequence;
 mod set_returning;
 mod sql_function;
 mod statement;
+mod stored_expression;
 mod subquery;
-mod table_as;
 mod temporary_tables;
 mod truncate;
-mod types;
+mod type_names;
 mod updatable_view;
 mod update;
 mod user_type;
@@ -80,7 +80,7 @@ use basalt_base::limits::EXPR_DEPTH_MAX;
 use basalt_base::{SqlError, SqlResult, SqlState, TableId, UserId};
 use basalt_expr::{Expr, ExprBuilder, ParamTypes};
 use basalt_parser::Source;
-use basalt_parser::names::QualifiedName;
+use basalt_parser::identifiers::QualifiedName;
 use basalt_plan::catalog::{Catalog, Relation};
 use basalt_plan::logical::{AggregateCall, SetExpansion};
 use basalt_plan::{Logical, SubqueryKind, TableAccess};
@@ -121,7 +121,7 @@ pub const CATALOG_SCHEMA: &str = "pg_catalog";
 /// # Errors
 /// `42704` if the type does not exist, `0A000` if it is not supported.
 pub fn resolve_type_name(ty: &sqlparser::ast::DataType) -> SqlResult<SqlType> {
-    types::resolve(ty).map(|(ty, _)| ty)
+    type_names::resolve(ty).map(|(ty, _)| ty)
 }
 
 /// The catalog and session state that a statement is bound against.

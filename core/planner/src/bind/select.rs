@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use basalt_base::limits::TARGETS_MAX;
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_expr::{CastContext, Expr};
-use basalt_parser::names::{QualifiedName, reject_string_ident};
+use basalt_parser::identifiers::{QualifiedName, reject_string_ident};
 use basalt_parser::{fold, object_name};
 use basalt_plan::logical::{AggregateCall, LockedTable, LogicalAggregate, Scan, SortKey};
 use basalt_plan::{Logical, ResultColumn};
@@ -824,7 +824,7 @@ fn figure_column_name(expr: &ast::Expr) -> Option<(String, bool)> {
 }
 
 fn type_name(ty: &ast::DataType) -> Option<(String, bool)> {
-    let ty = match (super::types::resolve(ty), ty) {
+    let ty = match (super::type_names::resolve(ty), ty) {
         (Ok((ty, _)), _) => ty,
         (Err(_), ast::DataType::Custom(name, _)) => {
             return object_name(name).ok().map(|name| (name.name, false));

@@ -7,7 +7,7 @@ use basalt_catalog::ddl::{
     ObjectName, OwnedBy, TableAlteration,
 };
 use basalt_expr::Expr;
-use basalt_parser::names::QualifiedName;
+use basalt_parser::identifiers::QualifiedName;
 use basalt_parser::{ColumnName, SequenceChange, SequenceStmt, parse_name};
 use basalt_plan::Ddl;
 use basalt_plan::catalog::Relation;
@@ -18,7 +18,7 @@ use sqlparser::ast::{
     self, DataType, Expr as E, FunctionArg, FunctionArgExpr, FunctionArguments, Value,
 };
 
-use super::{Binder, types};
+use super::{Binder, type_names};
 
 /// The functions whose first argument is a sequence.
 const FUNCTIONS: [&str; 4] = ["nextval", "nextval_internal", "setval", "currval"];
@@ -192,7 +192,7 @@ impl Binder<'_> {
                 self.name_sequences_by_oid(right)
             }
             E::Cast { expr: inner, data_type, .. } => {
-                if !types::resolve(data_type).is_ok_and(|(ty, _)| ty == SqlType::Regclass) {
+                if !type_names::resolve(data_type).is_ok_and(|(ty, _)| ty == SqlType::Regclass) {
                     return self.name_sequences_by_oid(inner);
                 }
                 let Some(name) = string(inner) else { return Ok(()) };
@@ -276,7 +276,7 @@ pub(super) fn serial_type(ty: &DataType) -> Option<SqlType> {
 
 fn sequence_options(stmt: &SequenceStmt) -> SqlResult<SequenceOptions> {
     let ty = match &stmt.data_type {
-        Some(ty) => Some(types::resolve(ty)?.0),
+        Some(ty) => Some(type_names::resolve(ty)?.0),
         None => None,
     };
     Ok(SequenceOptions { ty, ..stmt.options.clone() })

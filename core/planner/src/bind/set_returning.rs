@@ -21,8 +21,8 @@ use basalt_types::SqlType;
 use sqlparser::ast::{self, FunctionArg, FunctionArgExpr, TableAlias};
 
 use super::arguments::Arguments;
+use super::json_record::is_json_record_function;
 use super::query::apply_column_aliases;
-use super::record::is_json_record_function;
 use super::scope::{Scope, ScopeColumn, ScopeTable};
 use super::{AGGREGATE_COLUMN, Binder, BoundQuery, ExprBinder, SET_COLUMN};
 

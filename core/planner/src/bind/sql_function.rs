@@ -21,7 +21,7 @@ use basalt_base::{CatalogVersion, SqlError, SqlResult, SqlState};
 use basalt_catalog::ddl::DdlRequest;
 use basalt_expr::overload::{self, OverloadChoice};
 use basalt_expr::{CaseArm, CastContext, Expr};
-use basalt_parser::names::QualifiedName;
+use basalt_parser::identifiers::QualifiedName;
 use basalt_parser::{
     CreateFunctionStmt, FunctionName, FunctionStmt, FunctionText, ReturnsStmt, Stmt, object_name,
     parse_cached, parse_expression,

@@ -27,7 +27,7 @@ use std::rc::Rc;
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_expr::aggregate::resolve_aggregate;
-use basalt_expr::{CompareOp, Expr, enums};
+use basalt_expr::{CompareOp, Expr, enum_aggregates};
 use basalt_plan::logical::{AggregateCall, CorrelatedParam, LogicalAggregate, MarkKind};
 use basalt_plan::{Logical, ResultColumn, SubqueryKind};
 use basalt_types::SqlType;
@@ -258,14 +258,14 @@ impl Binder<'_> {
         };
         let value = Expr::Column { index: 0, ty: column.ty, typmod: column.typmod };
         let mut args = vec![value];
-        let enum_type = enums::rewrite_aggregate_args("array_agg", &mut args);
+        let enum_type = enum_aggregates::rewrite_aggregate_args("array_agg", &mut args);
         let aggregate = resolve_aggregate("array_agg", &[args[0].ty()])?;
         let call =
             AggregateCall { aggregate, args, distinct: false, filter: None, order: Vec::new() };
         let no_rows = Expr::literal("{}");
         let collected = Expr::column(0, aggregate.result);
         let collected = match enum_type {
-            Some(ty) => enums::from_ordinals(collected, ty),
+            Some(ty) => enum_aggregates::from_ordinals(collected, ty),
             None => collected,
         };
         let array = self.exprs.coalesce(vec![collected, no_rows])?;

@@ -4,7 +4,7 @@
 //! first entry of the search path.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
-use basalt_parser::names::QualifiedName;
+use basalt_parser::identifiers::QualifiedName;
 use basalt_plan::OnCommit;
 use sqlparser::ast;
 

@@ -8,7 +8,7 @@ use basalt_catalog::ddl::{
     DropOptions, DropRequest, ObjectName, TypeAlteration, check_condition,
 };
 use basalt_expr::{CaseArm, DOMAIN_CHECK, Expr};
-use basalt_parser::names::QualifiedName;
+use basalt_parser::identifiers::QualifiedName;
 use basalt_parser::{DomainChange, TypeChange, TypeStmt, fold, object_name};
 use basalt_plan::{Ddl, RowCheckStep};
 use basalt_types::composite::CompositeField;
@@ -20,7 +20,7 @@ use sqlparser::ast::{ArrayElemTypeDef, ColumnOption, ColumnOptionDef, DataType};
 use sqlparser::tokenizer::Span;
 
 use super::sql_function::check_depth;
-use super::{Binder, types};
+use super::{Binder, type_names};
 use crate::optimizer::is_volatile;
 
 /// The maximum number of expression nodes that one cast to a domain may expand to (54001).
@@ -37,9 +37,9 @@ impl Binder<'_> {
     /// Resolves the name of a built-in or user-defined type.
     ///
     /// # Errors
-    /// The same as [`types::resolve`], and `0A000` for an array of a domain or composite type.
+    /// The same as [`type_names::resolve`], and `0A000` for an array of a domain or composite type.
     pub(super) fn resolve_type(&mut self, type_name: &DataType) -> SqlResult<ResolvedType> {
-        let error = match types::resolve(type_name) {
+        let error = match type_names::resolve(type_name) {
             Err(error) if error.state == SqlState::UndefinedObject => error,
             Err(error) => return Err(error),
             Ok((ty, typmod)) => return Ok(ResolvedType { ty, typmod, domain: None }),
@@ -72,7 +72,7 @@ impl Binder<'_> {
             }
             None => {
                 let ty = if is_array { ty.array().unwrap_or(ty) } else { ty };
-                ResolvedType { ty, typmod: types::NO_TYPMOD, domain: None }
+                ResolvedType { ty, typmod: type_names::NO_TYPMOD, domain: None }
             }
         })
     }

@@ -15,7 +15,7 @@ use std::ops::Range;
 
 use basalt_base::{SqlError, SqlResult, SqlState, TableId};
 use basalt_catalog::ddl::{CreateViewRequest, DdlRequest, TableAlteration};
-use basalt_parser::names::QualifiedName;
+use basalt_parser::identifiers::QualifiedName;
 use basalt_parser::{CreateViewStmt, ParsedStatement, Stmt, ViewChange, parse_cached};
 use basalt_plan::catalog::Relation;
 use basalt_plan::{Ddl, ResultColumn};

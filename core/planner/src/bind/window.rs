@@ -13,8 +13,8 @@ use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_expr::aggregate::is_aggregate;
 use basalt_expr::cast::can_coerce;
 use basalt_expr::window::{WindowFunction, is_window_function, resolve_window};
-use basalt_expr::{CastContext, Expr, enums};
-use basalt_parser::names::QualifiedName;
+use basalt_expr::{CastContext, Expr, enum_aggregates};
+use basalt_parser::identifiers::QualifiedName;
 use basalt_parser::{Exclusion, fold, split_frame_exclusion};
 use basalt_plan::logical::SortKey;
 use basalt_plan::window::{Frame, FrameBound, FrameOffset, FrameUnit, WindowCall, WindowKind};
@@ -131,7 +131,7 @@ impl Binder<'_> {
         });
         let value = Expr::column(WINDOW_COLUMN + place, ty);
         Ok(match enum_type {
-            Some(ty) => enums::from_ordinals(value, ty),
+            Some(ty) => enum_aggregates::from_ordinals(value, ty),
             None => value,
         })
     }

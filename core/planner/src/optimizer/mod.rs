@@ -12,6 +12,7 @@
 //! 8. OR expansion.
 
 mod cardinality;
+mod column_pruning;
 mod decorrelate;
 mod fold;
 mod index_join;
@@ -20,8 +21,7 @@ mod late_projection;
 mod limit_pushdown;
 mod or_expansion;
 mod or_factoring;
-mod prune;
-mod pushdown;
+mod predicate_pushdown;
 
 pub use late_projection::LateProjection;
 
@@ -40,8 +40,9 @@ const INLINED_NODES_MAX: usize = 10_000;
 pub fn rewrite(plan: Logical, catalog: &dyn Catalog, params: &Cell<usize>) -> Logical {
     let (width, estimator) = (plan.width(), cardinality::CardinalityEstimator(catalog));
     let plan = late_projection::postpone_subqueries(fold::fold(plan), estimator);
-    let plan = pushdown::pushdown(decorrelate::decorrelate(plan, estimator));
-    let plan = limit_pushdown::push_down_limits(prune::prune(plan, estimator), estimator, params);
+    let plan = predicate_pushdown::pushdown(decorrelate::decorrelate(plan, estimator));
+    let plan =
+        limit_pushdown::push_down_limits(column_pruning::prune(plan, estimator), estimator, params);
     let plan = or_expansion::expand_ors(index_join::plan_index_joins(plan, estimator, params));
     assert_eq!(plan.width(), width, "optimizer changed the number of columns");
     plan

@@ -13,7 +13,7 @@ use basalt_types::{Datum, TextContext, binary_format, text_format, typmod};
 use super::fields::Fields;
 use super::lines::Lines;
 use crate::extended_query::decode_binary;
-use crate::rows::may_have_text;
+use crate::result_rows::may_have_text;
 
 /// The signature at the start of the binary format.
 pub const SIGNATURE: &[u8] = b"PGCOPY\n\xff\r\n\0";

@@ -15,20 +15,20 @@
 //! | [`lines`], [`fields`] | splitting text and CSV into rows and fields |
 //! | [`input`] | parsing column values from text or binary input |
 //! | [`output`] | formatting outgoing rows |
-//! | [`pages`] | paginated output of tables of any size |
+//! | [`pagination`] | paginated output of tables of any size |
 //!
 //! The `csv` crate is not used because it cannot distinguish a quoted empty string from an unquoted
 //! one, which is NULL.
 //!
 //! Server-side files and programs are not supported. The result of a query is materialized before
 //! its first row is sent, so the usual result size limit applies. Copying a table has no such limit
-//! ([`pages`]).
+//! ([`pagination`]).
 
 mod fields;
 mod input;
 mod lines;
 mod output;
-mod pages;
+mod pagination;
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -45,9 +45,9 @@ use super::cursors::MaterializedRows;
 use super::engine::{Engine, Tag};
 use super::execution::{self, RowDestination};
 use super::extended_query::discard_sent;
-use super::rows::ResultFormats;
 use crate::cursors::WireFormat;
 use crate::message_loop::{Session, execution};
+use crate::result_rows::ResultFormats;
 use input::{CopyBatch, CopyParser};
 use output::CopyWriter;
 

@@ -33,7 +33,7 @@ use basalt_catalog::ddl::{
     TableAlteration, not_null_check, not_null_column,
 };
 use basalt_exec::Memory;
-use basalt_exec::validation::{Constraint, ConstraintKind};
+use basalt_exec::constraint_queries::{Constraint, ConstraintKind};
 use basalt_plan::Prepared;
 use basalt_types::schema::{ColumnIndex, TableDef, TableRef};
 use basalt_types::{Datum, text_format};
@@ -43,7 +43,7 @@ use crate::engine::{Call, Engine, Interrupt, SessionContext, Tag};
 use crate::execution::{self, RowDestination};
 use crate::message_loop::{Session, execution};
 use crate::planning::ReplanDeadline;
-use crate::rows::ResultFormats;
+use crate::result_rows::ResultFormats;
 use crate::temporary_tables::first_row;
 use crate::transaction_block::BlockState;
 

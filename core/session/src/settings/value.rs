@@ -8,7 +8,7 @@ use basalt_types::datetime::zone::TimeZone;
 use basalt_types::format_settings::{DateOrder, DateStyle, IntervalStyle};
 use basalt_types::{FormatSettings, datetime};
 
-use super::table::{Setting, SettingKind, Unit};
+use super::definitions::{Setting, SettingKind, Unit};
 
 /// Validates `values` for `setting` and returns the canonical value to store, with numbers in the
 /// base unit. For a list setting, each value is one element. `current` is the value in effect,

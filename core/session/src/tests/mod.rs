@@ -1,5 +1,5 @@
 //! Protocol-level tests of whole sessions against an in-memory database.
 
 mod conversations;
-mod fake;
+mod fake_engine;
 mod script;

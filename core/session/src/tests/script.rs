@@ -28,7 +28,7 @@ use basalt_pgwire::{CancelKey, Format};
 use basalt_runtime::{ConnKind, Executor, Rng};
 use bytes::{Bytes, BytesMut};
 
-use super::fake::FakeEngine;
+use super::fake_engine::FakeEngine;
 use crate::{CommitBarrier, SessionHandle, SessionLimits, Sessions};
 
 /// A test fixture with one connection and its database.

@@ -40,7 +40,7 @@ use std::rc::Rc;
 
 use basalt_base::codec::{CodecResult, Reader, Writer};
 use basalt_base::{BucketId, GroupId, LogIndex, TableId, TransactionId, Wire, wire_struct};
-use basalt_storage::key::Key;
+use basalt_storage::inline_key::Key;
 use basalt_types::RowWrite;
 use xxhash_rust::xxh3::xxh3_64;
 

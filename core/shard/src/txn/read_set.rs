@@ -22,7 +22,7 @@ use std::ops::Bound;
 
 use basalt_base::{BucketId, IndexId, TableId, Timestamp};
 use basalt_storage::Store;
-use basalt_storage::key::Key;
+use basalt_storage::inline_key::Key;
 use basalt_types::RowWrite;
 use basalt_types::schema::TableDef;
 

@@ -17,7 +17,7 @@ use crate::rpc::client;
 use crate::rpc::message::{
     Lookup, LookupKind, LookupResult, ResponseKind, ShardRequest, WaitingSession,
 };
-use crate::rpc::pending::RpcOutcome;
+use crate::rpc::pending_requests::RpcOutcome;
 use crate::state::InstanceHandle;
 use crate::txn::large_commit::entry_batch_len;
 use crate::wait::{self, next_turn, unless_interrupted};

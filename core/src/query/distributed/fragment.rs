@@ -122,7 +122,7 @@ async fn run_once(
                     wait::suspend_once().await;
                 }
                 next_turn(instance).await;
-                if slice_rows < basalt_exec::slice::SLICE_ROWS {
+                if slice_rows < basalt_exec::time_slice::SLICE_ROWS {
                     // With a reduced slice size, let time pass to simulate a full slice.
                     wait::pause(instance).await;
                 }

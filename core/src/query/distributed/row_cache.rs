@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use basalt_base::{BucketId, CatalogVersion, GroupId, SqlError, SqlResult, TableId};
-use basalt_exec::reader::GatheredRows;
+use basalt_exec::storage_reader::GatheredRows;
 use basalt_exec::{
     KeyRange, ROWS_PENDING, Reader, ScanPosition, ScanRequest, ScanSink, ScanSource,
 };

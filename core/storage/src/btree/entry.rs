@@ -18,7 +18,7 @@
 use basalt_base::{LogIndex, Timestamp};
 
 use super::record::Record;
-use crate::key::KeyRef;
+use crate::inline_key::KeyRef;
 use crate::version::{AsOf, VersionRef};
 
 /// The exclusive upper bound of stamp numbers. A stamp number, stored in the low bits of an entry's

@@ -39,7 +39,7 @@ use super::entry::{
     EntryHeader, HAS_KEY, HAS_OLDER, HAS_ROW, IS_INTENT, STAMPS, decode_deltas, varint,
 };
 use super::record::Record;
-use crate::key::KeyRef;
+use crate::inline_key::KeyRef;
 use crate::version::{AsOf, VersionRef};
 
 /// The size in bytes at which an insert splits a leaf.

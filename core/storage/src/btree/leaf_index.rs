@@ -9,7 +9,7 @@ use std::ops::Bound::{self, Excluded, Included, Unbounded};
 use basalt_runtime::memory::allocation_bytes;
 
 use super::leaf::Leaf;
-use crate::key::Key;
+use crate::inline_key::Key;
 
 /// The maximum number of leaves in the vector representation, where insertion is O(n). Tests use a
 /// small limit to exercise both representations.

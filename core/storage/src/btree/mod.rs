@@ -22,8 +22,8 @@ use leaf::{LEAF_BYTES, LEAF_BYTES_MAX, Leaf};
 use leaf_index::{LeafIndex, Leaves};
 pub use record::{PutAction, Record};
 
-use super::key::{Key, KeyRef};
 use super::version::{AsOf, VersionRef};
+use crate::inline_key::{Key, KeyRef};
 use crate::ordered_map::{ALL_KEYS, KeyRange, is_inverted};
 
 /// An ordered map from keys to the newest version of each row.

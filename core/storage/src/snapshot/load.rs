@@ -9,7 +9,7 @@ use bytes::Bytes;
 
 use super::chunk::{ChunkKind, open, read_row};
 use super::{SnapshotError, SnapshotMeta};
-use crate::key::Key;
+use crate::inline_key::Key;
 use crate::store::Store;
 use crate::version::{AsOf, VersionRef};
 

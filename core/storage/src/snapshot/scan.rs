@@ -17,7 +17,7 @@ use itertools::Itertools;
 use super::SnapshotMeta;
 use super::chunk::{ChunkKind, ChunkRow, HEADER, begin, seal};
 use crate::dropped_buckets::{DroppedBuckets, KeyPosition};
-use crate::key::{Key, KeyRef};
+use crate::inline_key::{Key, KeyRef};
 use crate::mvcc_tree::VersionChain;
 use crate::store::{GcPin, Store, TableStorage};
 use crate::version::AsOf;

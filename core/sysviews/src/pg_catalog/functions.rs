@@ -3,13 +3,13 @@
 //!
 //! [`RingFunctions`] implements the catalog functions that do not depend on session state.
 //! Functions for features that Basalt lacks, such as partitions and triggers, return NULL, as
-//! PostgreSQL does for an object that does not use the feature. [`names`] implements `regclass` and
-//! the other OID alias types, [`procedures`] the function descriptions, and [`privileges`] the
+//! PostgreSQL does for an object that does not use the feature. [`oid_aliases`] implements `regclass` and
+//! the other OID alias types, [`function_deparse`] the function descriptions, and [`privileges`] the
 //! privilege inquiry functions.
 
-mod names;
+mod function_deparse;
+mod oid_aliases;
 mod privileges;
-mod procedures;
 
 use basalt_base::{SqlError, SqlResult, SqlState, TableId, UserId};
 use basalt_catalog::catalog::Access;
@@ -184,7 +184,7 @@ impl RingFunctions<'_> {
                     .or_else(|| self.evaluate_privilege_inquiry(name, args));
                 let functions = &self.ring.catalog.functions;
                 let described =
-                    || procedures::describe(functions, name, args).map(text_or_null).map(Ok);
+                    || function_deparse::describe(functions, name, args).map(text_or_null).map(Ok);
                 return named.or_else(described);
             }
         })

@@ -9,9 +9,9 @@
 //! - [`relations`]: `pg_class`, `pg_attribute`, `pg_index` and the views over them
 //! - [`constraints`]: the rows of `pg_constraint`
 //! - [`sequences`]: `pg_sequence`, `pg_rewrite`, `pg_depend`
-//! - [`types`]: `pg_type`, `pg_proc`, `pg_collation`
+//! - [`types_and_functions`]: `pg_type`, `pg_proc`, `pg_collation`
 //! - [`operator_classes`]: the rows of `pg_opclass`
-//! - [`server`]: databases, schemas, roles, settings and access methods
+//! - [`server_objects`]: databases, schemas, roles, settings and access methods
 //! - [`sessions`]: sessions, locks, prepared statements and cursors
 //! - [`cumulative_stats`]: the cumulative statistics views
 //! - [`acl`]: privileges on tables, sequences and schemas, and default privileges
@@ -29,10 +29,10 @@ mod information_schema;
 mod operator_classes;
 mod relations;
 mod sequences;
-mod server;
+mod server_objects;
 mod sessions;
 mod stubs;
-mod types;
+mod types_and_functions;
 
 use basalt_base::UserId;
 use basalt_catalog::catalog::Catalog;
@@ -61,9 +61,9 @@ const C_COLLATION: u32 = 950;
 pub(super) fn tables() -> impl Iterator<Item = &'static VirtualTable> {
     relations::TABLES
         .iter()
-        .chain(&types::TABLES)
+        .chain(&types_and_functions::TABLES)
         .chain([&operator_classes::TABLE])
-        .chain(&server::TABLES)
+        .chain(&server_objects::TABLES)
         .chain(&sessions::TABLES)
         .chain(&cumulative_stats::TABLES)
         .chain(&sequences::TABLES)

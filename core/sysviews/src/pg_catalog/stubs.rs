@@ -24,7 +24,7 @@ use super::information_schema::{
     privileges, type_schema,
 };
 use super::relations::{all_indexes, is_shared};
-use super::server::role_memberships;
+use super::server_objects::role_memberships;
 use crate::virtual_table::{
     EXTENSIONS, VirtualColumn, VirtualTable, VirtualTableContext, int, letter, no_rows, text,
     text_or_null, user_relations, user_sequences, user_tables, user_views,
@@ -191,7 +191,8 @@ fn default_acls(view: &VirtualTableContext<'_>) -> Vec<SparseRow> {
 
 /// Returns the rows of `pg_shadow`. The password column is always NULL.
 fn shadow(view: &VirtualTableContext<'_>) -> Vec<SparseRow> {
-    let users = view.ring.catalog.users.iter().filter(|user| super::server::can_login(user));
+    let users =
+        view.ring.catalog.users.iter().filter(|user| super::server_objects::can_login(user));
     let row = |user: &User| {
         vec![
             ("usename", name(&user.name)),

@@ -13,13 +13,13 @@
 //! | `output`, `interval_text` | text output |
 //! | [`interval`], [`interval_fields`] | intervals and their type modifiers |
 //! | [`arithmetic`] | addition and subtraction |
-//! | [`fields`] | `extract` and `date_trunc` |
+//! | [`extract_trunc`] | `extract` and `date_trunc` |
 //!
 //! Source: PostgreSQL manual, sections 8.5 and 9.9 and appendix B.
 
 mod abbreviations;
 pub mod arithmetic;
-pub mod fields;
+pub mod extract_trunc;
 mod input;
 pub mod interval;
 pub mod interval_fields;

@@ -2,8 +2,8 @@
 //! histories use is supported. Tags are dropped, and scalars other than integers and nil are
 //! interned as text.
 
-use super::cursor::{Cursor, Syntax, value_end};
-use super::scan::Delimiters;
+use super::event_parser::{Cursor, Syntax, value_end};
+use super::lexer::Delimiters;
 use super::{Atom, Collection, DEPTH_MAX, Event, ParseError, TOO_DEEP, invalid, lossy};
 
 pub(super) enum Edn {}

@@ -3,8 +3,8 @@
 //! JSON strings represent both EDN strings and EDN keywords: a string that starts with `:` is a
 //! keyword. Function, type and step names may be written with or without the colon.
 
-use super::cursor::{Cursor, Syntax};
-use super::scan::Delimiters;
+use super::event_parser::{Cursor, Syntax};
+use super::lexer::Delimiters;
 use super::{Atom, Collection, Event, ParseError, invalid, lossy};
 
 pub(super) enum Json {}

@@ -13,12 +13,12 @@
 //! Events of non-client processes such as `:nemesis` are skipped, and a history that has only such
 //! events is rejected. Any other invalid event is an error that reports its line number.
 
-mod assemble;
-mod cursor;
+mod chunks;
 mod edn;
+mod event_parser;
 mod json;
-mod parse;
-mod scan;
+mod lexer;
+mod pair_events;
 mod steps;
 
 use std::io::Read;
@@ -27,8 +27,8 @@ use std::sync::Arc;
 use std::sync::mpsc::sync_channel;
 
 use super::{Atom, DenseIndex, Function, History, OperationId, Outcome, SymbolTable};
-use assemble::Assembler;
-use parse::Parser;
+use chunks::Parser;
+use pair_events::Assembler;
 
 /// The serialization format of a history file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -22,7 +22,7 @@ use crate::workload::multi_statement::{
 };
 use crate::workload::op::Op;
 use crate::workload::pg::Value;
-use crate::workload::wire::{Response, TightLimit};
+use crate::workload::protocol::{Response, TightLimit};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum DriverState {

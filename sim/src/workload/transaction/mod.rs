@@ -16,16 +16,16 @@
 //! [`Transaction::micro_ops`] reassembles them into lists.
 
 mod driver;
-#[cfg(test)]
-mod engine;
 mod generate;
+#[cfg(test)]
+mod reference_database;
 
 use serde::{Deserialize, Serialize};
 
 pub(super) use driver::TransactionDriver;
-#[cfg(test)]
-pub use engine::{EngineBug, run_in_memory};
 pub use generate::{add_long_updates, add_slow_transactions, generate_transactions};
+#[cfg(test)]
+pub use reference_database::{EngineBug, run_in_memory};
 
 /// The history's record of one list element that a transaction read, as (step index × `LISTS` +
 /// list key, element). An element of `None` means that the list had no row.

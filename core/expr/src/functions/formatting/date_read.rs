@@ -5,7 +5,7 @@
 //! The parsed fields are then combined into a date and a time.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
-use basalt_types::datetime::fields::iso_week_start;
+use basalt_types::datetime::extract_trunc::iso_week_start;
 use basalt_types::datetime::{
     CivilDate, DAY_MICROS, HOUR_MICROS, JULIAN_DAY, MINUTE_MICROS, SECOND_MICROS, civil_from_days,
     days_from_civil, month_days,

@@ -1,7 +1,7 @@
 //! Formatting of timestamps and intervals for `to_char`.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
-use basalt_types::datetime::fields::{
+use basalt_types::datetime::extract_trunc::{
     day_of_year, display_year, iso_week, iso_week_start, iso_weekday,
 };
 use basalt_types::datetime::zone::Offset;

@@ -4,7 +4,7 @@ pub(super) mod arithmetic;
 pub(super) mod zone;
 
 use basalt_base::{SqlError, SqlResult, SqlState};
-use basalt_types::datetime::fields::{self, ExtractSource};
+use basalt_types::datetime::extract_trunc::{self, ExtractSource};
 use basalt_types::datetime::{self, DAY_MICROS, Interval, SECOND_MICROS, arithmetic as sums};
 use basalt_types::{Datum, Numeric, SqlType};
 
@@ -40,16 +40,16 @@ pub(super) static ROWS: &[Function] = &[
     row(16_306, "localtime", &[], TIME, |_, c| Ok(Datum::Time(local_now(c)?.rem_euclid(DAY_MICROS)))).stable(),
     row(16_307, "current_time", &[], TIMETZ, |_, c| zone::to_timetz(c.transaction_time, c.zone())).stable(),
     row(1217, "date_trunc", &[TEXT, TIMESTAMPTZ], TIMESTAMPTZ, |a, c| {
-        fields::truncate_in_zone(text(a, 0)?, timestamp(a, 1)?, c.zone()).map(Datum::Timestamp)
+        extract_trunc::truncate_in_zone(text(a, 0)?, timestamp(a, 1)?, c.zone()).map(Datum::Timestamp)
     }).stable(),
     row(1284, "date_trunc", &[TEXT, TIMESTAMPTZ, TEXT], TIMESTAMPTZ, |a, _| {
-        fields::truncate_in_zone(text(a, 0)?, timestamp(a, 1)?, &zone::named(text(a, 2)?)?).map(Datum::Timestamp)
+        extract_trunc::truncate_in_zone(text(a, 0)?, timestamp(a, 1)?, &zone::named(text(a, 2)?)?).map(Datum::Timestamp)
     }).stable(),
     row(2020, "date_trunc", &[TEXT, TIMESTAMP], TIMESTAMP, |a, _| {
-        fields::truncate(text(a, 0)?, timestamp(a, 1)?).map(Datum::Timestamp)
+        extract_trunc::truncate(text(a, 0)?, timestamp(a, 1)?).map(Datum::Timestamp)
     }),
     row(1218, "date_trunc", &[TEXT, INTERVAL], INTERVAL, |a, _| {
-        fields::truncate_interval(text(a, 0)?, interval(a, 1)?).map(Datum::Interval)
+        extract_trunc::truncate_interval(text(a, 0)?, interval(a, 1)?).map(Datum::Interval)
     }),
     row(6177, "date_bin", &[INTERVAL, TIMESTAMP, TIMESTAMP], TIMESTAMP, |a, _| bin(a)),
     row(6178, "date_bin", &[INTERVAL, TIMESTAMPTZ, TIMESTAMPTZ], TIMESTAMPTZ, |a, _| bin(a)),
@@ -98,11 +98,11 @@ fn local_now(context: &EvalContext) -> SqlResult<i64> {
 }
 
 fn extract(args: &[Datum], source: ExtractSource) -> SqlResult<Datum> {
-    Ok(fields::extract(text(args, 0)?, source)?.map_or(Datum::Null, Datum::Numeric))
+    Ok(extract_trunc::extract(text(args, 0)?, source)?.map_or(Datum::Null, Datum::Numeric))
 }
 
 fn date_part(args: &[Datum], source: ExtractSource) -> SqlResult<Datum> {
-    match fields::extract(text(args, 0)?, source)? {
+    match extract_trunc::extract(text(args, 0)?, source)? {
         Some(value) => Numeric::to_f64(&value).map(Datum::Float8),
         None => Ok(Datum::Null),
     }

@@ -14,9 +14,9 @@
 use basalt_base::SqlResult;
 
 use super::{RepeatBounds, Subexpr, SubexprKind, allowed_ends};
-use crate::budget::StepBudget;
 use crate::regex::Span;
 use crate::regex::nfa::{Positions, Subject};
+use crate::step_budget::StepBudget;
 
 /// The cost charged to the step budget for each backtracking attempt, in addition to the cost of
 /// running its automata. The charge also bounds the size of the backtracking stack.

@@ -1,0 +1,122 @@
+//! The governor's input, and short descriptions of the ring entries that it proposes.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use basalt_base::{CatalogVersion, GroupId, InstanceId, SqlError};
+use basalt_runtime::Now;
+use basalt_runtime::memory::MemoryUse;
+
+use crate::parameters;
+use crate::ring::RingState;
+use crate::ring_entry::RingEntry;
+
+/// The input to planning: the ring's state and the observed status of instances and Raft groups.
+#[derive(Debug)]
+pub struct GovernorView<'a> {
+    pub now: Now,
+    pub ring: &'a RingState,
+    /// The status of every instance, including the local one. An instance without an entry counts
+    /// as unreachable but not as timed out.
+    pub instances: BTreeMap<InstanceId, ObservedInstance>,
+    /// The status of every Raft group, including [`GroupId::RING`]. No steps are planned for a
+    /// group without an entry.
+    pub groups: BTreeMap<GroupId, ObservedGroup>,
+}
+
+/// How long the governor waits for the unreachable last instances of a replica set that is being
+/// removed. After that, the replica set is expelled and the two-phase commit decisions in its log
+/// are lost. The period restarts whenever one of the instances becomes reachable or unreachable,
+/// and when the ring leader changes.
+pub const RESTART_GRACE: Duration = Duration::from_secs(30);
+
+/// The status of an instance, as observed by the ring leader.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ObservedInstance {
+    /// Whether the instance has responded recently and is not shutting down.
+    pub reachable: bool,
+    /// How long `reachable` has had its current value.
+    pub unchanged_for: Duration,
+    /// The most recently reported memory usage. A change in this value does not trigger replanning.
+    pub memory: MemoryUse,
+}
+
+/// The status of a Raft group, as last reported by its leader. If the group has no leader, the
+/// schema version may come from any member.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ObservedGroup {
+    /// The leader that sent the report, or `None` if it has since stepped down, stalled or become
+    /// unreachable.
+    pub leader: Option<InstanceId>,
+    /// The voters in the current configuration, or in the incoming configuration during joint
+    /// consensus.
+    pub voters: BTreeSet<InstanceId>,
+    pub learners: BTreeSet<InstanceId>,
+    /// Whether a configuration change is in progress, in which case no other may start.
+    pub config_change_pending: bool,
+    /// The number of log entries by which each follower lags. It is measured against a slightly
+    /// older commit index, because under load the newest entries are always still in flight to a
+    /// distant follower. Followers with unknown lag have no entry.
+    pub lag: BTreeMap<InstanceId, u64>,
+    /// The schema version in the group's log. Unused for the ring.
+    pub schema_version: CatalogVersion,
+    /// Whether the replica set owns buckets or holds transaction state that other replica sets may
+    /// ask for.
+    pub is_needed: bool,
+    /// The version of the schema change that the group rejected, and the error.
+    pub rejected_schema_change: Option<(CatalogVersion, SqlError)>,
+}
+
+impl GovernorView<'_> {
+    pub(super) fn is_reachable(&self, id: InstanceId) -> bool {
+        self.instances.get(&id).is_some_and(|status| status.reachable)
+    }
+
+    /// Returns whether the instance has been unreachable for longer than the auto-offline timeout.
+    pub(super) fn has_timed_out(&self, id: InstanceId) -> bool {
+        let limit = auto_offline_timeout(self.ring);
+        self.instances
+            .get(&id)
+            .is_some_and(|status| !status.reachable && status.unchanged_for > limit)
+    }
+
+    /// Returns whether a group member is the leader or lags it by at most
+    /// `governor_catch_up_lag_max` entries.
+    pub(super) fn has_caught_up(&self, group: &ObservedGroup, id: InstanceId) -> bool {
+        let limit = self.ring.config_number(parameters::CATCH_UP_LAG_MAX);
+        group.leader == Some(id) || group.lag.get(&id).is_some_and(|lag| *lag <= limit)
+    }
+}
+
+/// Returns how long an instance may be unreachable before the governor marks it Offline.
+pub fn auto_offline_timeout(ring: &RingState) -> Duration {
+    Duration::from_secs(ring.config_number(parameters::AUTO_OFFLINE_TIMEOUT))
+}
+
+/// Returns a one-line summary of a ring entry.
+pub(super) fn describe(entry: &RingEntry) -> String {
+    match entry {
+        RingEntry::SetInstanceState { id, current, target, reason, .. } => {
+            let mut text = format!("instance {id}");
+            if let Some(presence) = current {
+                text += &format!(" current {}", presence.name());
+            }
+            if let Some(presence) = target {
+                text += &format!(" target {}", presence.name());
+            }
+            format!("{text} ({reason})")
+        }
+        RingEntry::SetReplicasetMaster { id, current: Some(master), .. } => {
+            format!("replica set {id} master {master}")
+        }
+        RingEntry::SetReplicasetState { id, state, weight } => {
+            format!("replica set {id} {} weight {weight}", state.name())
+        }
+        RingEntry::DdlCommit { version } => format!("commit schema {version}"),
+        RingEntry::DdlAbort { version, error } => {
+            format!("abort schema {version}: {}", error.message)
+        }
+        RingEntry::SetClusterVersion { version } => format!("cluster version {version}"),
+        other => format!("{other:?}"),
+    }
+}

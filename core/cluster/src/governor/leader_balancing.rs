@@ -1,0 +1,74 @@
+//! Leader balancing: keeps the number of replica set leaders about equal across failure domains.
+//!
+//! Leaders execute all statements, and losing a data center interrupts every replica set whose
+//! leader was in it. Without balancing, leaders accumulate in the domain where the cluster was
+//! bootstrapped or that has gone longest without a failure.
+//!
+//! ```text
+//!   leaders in domains a, b, c     3 │ 0 │ 0  ──►  2 │ 1 │ 0  ──►  1 │ 1 │ 1
+//! ```
+//! A leadership transfer aborts the replica set's open transactions (`40001`) and can fail. Unlike
+//! other governor steps, it is therefore planned only periodically, and for one replica set at a
+//! time.
+
+use std::cmp::Reverse;
+use std::time::Duration;
+
+use basalt_base::InstanceId;
+
+use super::Step;
+use super::cluster_view::{GovernorView, ObservedGroup};
+use crate::parameters;
+use crate::ring::RingState;
+use crate::topology::{FailureDomain, ReplicasetState};
+
+/// Returns the interval between leadership transfers, or `None` if leader balancing is disabled.
+pub fn balancing_period(ring: &RingState) -> Option<Duration> {
+    let seconds = ring.config_number(parameters::BALANCE_LEADERS_PERIOD);
+    (seconds > 0).then(|| Duration::from_secs(seconds))
+}
+
+/// Returns the leadership transfer that most reduces the imbalance between failure domains, or
+/// `None` if no transfer helps. Never repeats the `last` transfer, because it must have failed if
+/// it is still needed.
+pub fn balance_leaders(view: &GovernorView<'_>, last: Option<&Step>) -> Option<Step> {
+    let period = balancing_period(view.ring)?;
+    let domain_of = |id: InstanceId| view.ring.instances.get(&id).map(|i| &i.failure_domain);
+    let ready = view.ring.replicasets.values().filter(|set| set.state == ReplicasetState::Ready);
+    let led = ready.filter_map(|set| {
+        let status = view.groups.get(&set.id)?;
+        Some((set.id, status, domain_of(status.leader?)?))
+    });
+    let leaders: Vec<&FailureDomain> = led.clone().map(|(.., domain)| domain).collect();
+    let count =
+        |domain: &FailureDomain| leaders.iter().filter(|other| other.overlaps(domain)).count();
+    let transfers = led.flat_map(|(group, status, from)| {
+        let candidates =
+            status.voters.iter().filter(move |id| is_leader_candidate(view, status, **id, period));
+        candidates.filter_map(move |to| {
+            // Skip instances without a failure domain, because their correlated failures are
+            // unknown.
+            let domain = domain_of(*to).filter(|domain| !domain.0.is_empty())?;
+            let difference = count(from).checked_sub(count(domain))?;
+            // With a difference of one, a transfer would only swap the two domains' counts.
+            (difference > 1).then_some((difference, group, Reverse(*to)))
+        })
+    });
+    let step = |&(_, group, Reverse(to)): &(usize, _, _)| Step::TransferLeader { group, to };
+    transfers.filter(|transfer| Some(&step(transfer)) != last).max().as_ref().map(step)
+}
+
+/// Returns whether leader balancing may transfer the leadership of `group` to the voter `id`. The
+/// instance must be Online, not being expelled, caught up, and reachable for at least `period`, and
+/// the group must have no membership change in progress.
+fn is_leader_candidate(
+    view: &GovernorView<'_>,
+    group: &ObservedGroup,
+    id: InstanceId,
+    period: Duration,
+) -> bool {
+    let is_active = view.ring.instances.get(&id).is_some_and(|i| i.is_member() && i.is_online());
+    let is_stable =
+        view.instances.get(&id).is_some_and(|i| i.reachable && i.unchanged_for >= period);
+    is_active && is_stable && !group.config_change_pending && view.has_caught_up(group, id)
+}

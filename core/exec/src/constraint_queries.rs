@@ -1,0 +1,128 @@
+//! Builds SQL queries that search for a row violating a new constraint. They can validate
+//! uncommitted rows and rows on several replica sets.
+
+use basalt_base::{ConstraintId, SqlError};
+use basalt_types::schema::{CheckDef, ColumnIndex, ForeignKeyDef, IndexDef, TableDef, TableRef};
+use basalt_types::{Datum, quote_identifier};
+
+use crate::constraint_errors;
+
+/// A new constraint against which a table's existing rows must be validated.
+pub struct Constraint {
+    pub table: TableRef,
+    pub kind: ConstraintKind,
+}
+
+pub enum ConstraintKind {
+    NotNull(ColumnIndex),
+    /// A CHECK constraint, with its condition as SQL text.
+    Check {
+        check: CheckDef,
+        condition: String,
+    },
+    Unique(IndexDef),
+    ForeignKey {
+        key: ForeignKeyDef,
+        parent: TableRef,
+    },
+}
+
+impl Constraint {
+    /// Returns the constraint's id and name if it is marked `NOT VALID`.
+    pub fn not_valid(&self) -> Option<(ConstraintId, &str)> {
+        match &self.kind {
+            ConstraintKind::Check { check, .. } if !check.is_validated => {
+                Some((check.id, &check.name))
+            }
+            ConstraintKind::ForeignKey { key, .. } if !key.is_validated => {
+                Some((key.id, &key.name))
+            }
+            _ => None,
+        }
+    }
+
+    /// Returns the error for a row found by [`Self::query`]. `values` are the row's values in
+    /// `columns`.
+    pub fn violation(&self, columns: &[ColumnIndex], values: Vec<Datum>) -> SqlError {
+        let table = &self.table;
+        let mut row = vec![Datum::Null; table.columns.len()];
+        for (column, value) in columns.iter().zip(values) {
+            row[usize::from(*column)] = value;
+        }
+        match &self.kind {
+            ConstraintKind::NotNull(column) => {
+                let column = &table.columns[usize::from(*column)].name;
+                constraint_errors::for_existing_row(constraint_errors::not_null(
+                    table, column, &row,
+                ))
+            }
+            ConstraintKind::Check { check, .. } => constraint_errors::for_existing_row(
+                constraint_errors::check(table, &check.name, &row),
+            ),
+            ConstraintKind::Unique(index) => {
+                constraint_errors::duplicated(table, &index.name, columns, &row)
+            }
+            ConstraintKind::ForeignKey { key, parent } => {
+                constraint_errors::no_parent(table, parent, &key.name, columns, &row)
+            }
+        }
+    }
+
+    /// Returns SQL that selects at most one violating row, and the table columns that it outputs.
+    pub fn query(&self) -> (String, Vec<ColumnIndex>) {
+        let table = relation(&self.table);
+        let any_row_where = |condition: String| {
+            (format!("SELECT 1 FROM {table} c WHERE {condition} LIMIT 1"), Vec::new())
+        };
+        match &self.kind {
+            ConstraintKind::NotNull(column) => {
+                any_row_where(format!("{} IS NULL", names(&self.table, &[*column], "c")[0]))
+            }
+            ConstraintKind::Check { condition, .. } => any_row_where(format!("NOT ({condition})")),
+            ConstraintKind::Unique(index) => {
+                let columns = index.declared_columns().iter().map(|c| c.column);
+                let columns: Vec<ColumnIndex> = columns.collect();
+                let predicate: Vec<ColumnIndex> = index.predicate().into_iter().collect();
+                let in_index = self::names(&self.table, &predicate, "c");
+                let names = names(&self.table, &columns, "c").join(", ");
+                let conditions =
+                    not_null_conditions(&self.table, &columns, "c").into_iter().chain(in_index);
+                let conditions = conditions.collect::<Vec<String>>().join(" AND ");
+                let sql = format!(
+                    "SELECT {names} FROM {table} c WHERE {conditions} GROUP BY {names} HAVING count(*) > 1 LIMIT 1"
+                );
+                (sql, columns)
+            }
+            ConstraintKind::ForeignKey { key, parent } => {
+                let own = names(&self.table, &key.columns, "c");
+                let other = names(parent, &key.referenced, "p");
+                let pairs = own.iter().zip(&other).map(|(own, other)| format!("{own} = {other}"));
+                let pairs = pairs.collect::<Vec<_>>().join(" AND ");
+                let conditions = not_null_conditions(&self.table, &key.columns, "c");
+                let conditions = conditions.join(if key.match_full { " OR " } else { " AND " });
+                let sql = format!(
+                    "SELECT {} FROM {table} c LEFT JOIN {} p ON {pairs} WHERE ({conditions}) AND {} IS NULL LIMIT 1",
+                    own.join(", "),
+                    relation(parent),
+                    other[0]
+                );
+                (sql, key.columns.clone())
+            }
+        }
+    }
+}
+
+fn relation(table: &TableDef) -> String {
+    format!("{}.{}", quote_identifier(&table.schema), quote_identifier(&table.name))
+}
+
+fn names(table: &TableDef, columns: &[ColumnIndex], alias: &str) -> Vec<String> {
+    let name = |column: &ColumnIndex| {
+        format!("{alias}.{}", quote_identifier(&table.columns[usize::from(*column)].name))
+    };
+    columns.iter().map(name).collect()
+}
+
+fn not_null_conditions(table: &TableDef, columns: &[ColumnIndex], alias: &str) -> Vec<String> {
+    names(table, columns, alias).iter().map(|name| format!("{name} IS NOT NULL")).collect()
+}

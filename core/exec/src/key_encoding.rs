@@ -1,0 +1,232 @@
+//! Key encoding for primary keys, index ranges and hash tables.
+
+use basalt_base::limits::KEY_BYTES_MAX;
+use basalt_base::{BucketId, SqlError, SqlResult, SqlState};
+use basalt_types::bucket::bucket_of;
+use basalt_types::memcomparable::{self, columns_end, prefix_end};
+use basalt_types::schema::{ColumnIndex, Distribution, IndexDef, TableDef};
+use basalt_types::{Datum, KeyOrder, SqlType};
+
+use crate::storage_reader::KeyRange;
+
+/// The first byte of the encoding of every non-NULL value.
+const NOT_NULL: u8 = 0x01;
+
+/// The result of coercing a value to the type of a key column.
+#[derive(Clone, Debug, PartialEq)]
+pub enum KeyCoercion {
+    Exact(Datum),
+    /// The value is smaller than every value of the type.
+    Below,
+    /// The value is larger than every value of the type.
+    Above,
+    /// The value is NULL, which matches no key.
+    Null,
+}
+
+/// Converts `value` to the type `ty` of the key column that it is compared with, or reports that it
+/// is NULL or outside the type's range. Only integers are converted, between widths. Other values
+/// are returned unchanged.
+pub fn coerce_key(value: Datum, ty: SqlType) -> KeyCoercion {
+    let number = match value {
+        Datum::Null => return KeyCoercion::Null,
+        Datum::Int2(v) => i64::from(v),
+        Datum::Int4(v) => i64::from(v),
+        Datum::Int8(v) => v,
+        other => return KeyCoercion::Exact(other),
+    };
+    let outside = |number: i64| if number < 0 { KeyCoercion::Below } else { KeyCoercion::Above };
+    match ty {
+        SqlType::Int2 => i16::try_from(number)
+            .map_or_else(|_| outside(number), |v| KeyCoercion::Exact(Datum::Int2(v))),
+        SqlType::Int4 => i32::try_from(number)
+            .map_or_else(|_| outside(number), |v| KeyCoercion::Exact(Datum::Int4(v))),
+        _ => KeyCoercion::Exact(Datum::Int8(number)),
+    }
+}
+
+/// Encodes the primary key of a row. Fails with 54000 if it is too long.
+pub fn primary_key(table: &TableDef, row: &[Datum]) -> SqlResult<Vec<u8>> {
+    let mut key = Vec::with_capacity(16 * table.primary_key.len());
+    for column in &table.primary_key {
+        let at = usize::from(*column);
+        memcomparable::encode(table.columns[at].ty, &row[at], KeyOrder::ASCENDING, &mut key)?;
+    }
+    check_length(&key)?;
+    Ok(key)
+}
+
+/// Fails with 54000 if an encoded key exceeds the maximum length.
+pub fn check_length(key: &[u8]) -> SqlResult<()> {
+    if key.len() <= KEY_BYTES_MAX {
+        return Ok(());
+    }
+    let message =
+        format!("index row size {} exceeds the maximum of {KEY_BYTES_MAX} bytes", key.len());
+    Err(SqlError::new(SqlState::ProgramLimitExceeded, message))
+}
+
+/// Returns the bucket that stores a row of `table`. `value` returns the row's value for a given
+/// column, and `count` returns the number of buckets in the table's tier. Neither is called for a
+/// global table.
+pub fn bucket<'v>(
+    table: &TableDef,
+    count: impl FnOnce() -> u16,
+    value: impl Fn(ColumnIndex) -> &'v Datum,
+) -> SqlResult<BucketId> {
+    match &table.distribution {
+        Distribution::Global => Ok(BucketId::GLOBAL),
+        Distribution::Sharded { columns, .. } => {
+            let typed: Vec<(SqlType, &Datum)> = columns
+                .iter()
+                .map(|column| (table.columns[usize::from(*column)].ty, value(*column)))
+                .collect();
+            bucket_of(&typed, count())
+        }
+    }
+}
+
+/// Encodes the indexed columns of a row, without the primary key suffix. Returns `None` if the row
+/// cannot conflict with another, because a column is NULL or the row is outside a partial index.
+pub fn unique_prefix(
+    table: &TableDef,
+    index: &IndexDef,
+    row: &[Datum],
+) -> SqlResult<Option<Vec<u8>>> {
+    let mut key = Vec::with_capacity(16 * index.columns.len());
+    for column in &index.columns {
+        let at = usize::from(column.column);
+        let is_outside = index.is_partial && key.is_empty() && row[at] == Datum::Bool(false);
+        if row[at].is_null() || is_outside {
+            return Ok(None);
+        }
+        memcomparable::encode(table.columns[at].ty, &row[at], column.order(), &mut key)?;
+    }
+    Ok(Some(key))
+}
+
+/// Returns the range of keys whose leading columns encode to `prefix`.
+pub fn prefix_range(prefix: Vec<u8>) -> KeyRange {
+    let end = columns_end(prefix.clone());
+    KeyRange { start: prefix, end: Some(end) }
+}
+
+/// The lower or upper bound of a range of values.
+#[derive(Clone, Debug, PartialEq)]
+pub struct ValueBound {
+    pub value: Datum,
+    pub inclusive: bool,
+}
+
+/// Returns the range of encoded keys that start with `prefix` and whose next column is non-NULL and
+/// between `lower` and `upper`. That column has type `ty` and is sorted in `order`. A bound of
+/// `None` is unlimited. Returns `None` if the range is empty.
+pub fn bounded_range(
+    prefix: &[u8],
+    ty: SqlType,
+    order: KeyOrder,
+    lower: Option<ValueBound>,
+    upper: Option<ValueBound>,
+) -> SqlResult<Option<KeyRange>> {
+    let Some(lower) = coerce_bound(lower, ty, KeyCoercion::Below) else { return Ok(None) };
+    let Some(upper) = coerce_bound(upper, ty, KeyCoercion::Above) else { return Ok(None) };
+    let (first, last) = if order.descending { (upper, lower) } else { (lower, upper) };
+    let encoded = |end: &ValueBound| -> SqlResult<Vec<u8>> {
+        let mut key = prefix.to_vec();
+        memcomparable::encode(ty, &end.value, order, &mut key)?;
+        Ok(key)
+    };
+    let mut not_null = prefix.to_vec();
+    not_null.push(NOT_NULL);
+    let start = match &first {
+        None => Some(not_null.clone()),
+        Some(end) if end.inclusive => Some(encoded(end)?),
+        Some(end) => Some(columns_end(encoded(end)?)),
+    };
+    let end = match &last {
+        None => prefix_end(&not_null),
+        Some(end) if end.inclusive => Some(columns_end(encoded(end)?)),
+        Some(end) => Some(encoded(end)?),
+    };
+    let range = start.map(|start| KeyRange { start, end });
+    Ok(range.filter(|range| !range.is_empty()))
+}
+
+/// Coerces one bound of a range scan to the key column's type `ty`. Returns `Some(None)` if the
+/// bound excludes no value, and `None` if it excludes all values. `unbounded` is `Below` for a
+/// lower bound and `Above` for an upper bound: a bound that overflows the type in that direction
+/// excludes nothing.
+fn coerce_bound(
+    end: Option<ValueBound>,
+    ty: SqlType,
+    unbounded: KeyCoercion,
+) -> Option<Option<ValueBound>> {
+    let Some(ValueBound { value, inclusive }) = end else { return Some(None) };
+    match coerce_key(value, ty) {
+        KeyCoercion::Exact(value) => Some(Some(ValueBound { value, inclusive })),
+        outside if outside == unbounded => Some(None),
+        _ => None,
+    }
+}
+
+/// Appends the hash key of a value to `out`. Equal values have equal keys, across integer widths
+/// and across text types. Returns false for NULL, in which case `out` must be discarded.
+pub fn hash_key(ty: SqlType, value: &Datum, out: &mut Vec<u8>) -> SqlResult<bool> {
+    let widened = match value {
+        Datum::Null => return Ok(false),
+        Datum::Int2(v) => Some(Datum::Int8(i64::from(*v))),
+        Datum::Int4(v) => Some(Datum::Int8(i64::from(*v))),
+        Datum::Int8(_) => None,
+        value => {
+            memcomparable::encode(ty, value, KeyOrder::ASCENDING, out)?;
+            return Ok(true);
+        }
+    };
+    let value = widened.as_ref().unwrap_or(value);
+    memcomparable::encode(SqlType::Int8, value, KeyOrder::ASCENDING, out)?;
+    Ok(true)
+}
+
+/// Appends an encoding of `value`, which has type `ty`, to `out` for GROUP BY or DISTINCT. Equal
+/// values have equal encodings, across integer widths and across text types, and NULL equals NULL.
+pub fn group_key(ty: SqlType, value: &Datum, out: &mut Vec<u8>) -> SqlResult<()> {
+    if !hash_key(ty, value, out)? {
+        memcomparable::encode(ty, &Datum::Null, KeyOrder::ASCENDING, out)?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    proptest! {
+        /// Checks that the key range built from a pair of bounds contains exactly the keys of the
+        /// values within those bounds.
+        #[test]
+        fn range_contains_exactly_the_bounded_values(
+            value in any::<i8>(), low in prop::option::of((any::<i64>(), any::<bool>())),
+            high in prop::option::of((-200i64..200, any::<bool>())), descending in any::<bool>(),
+        ) {
+            let order = KeyOrder { descending, nulls_first: descending };
+            let end = |end: Option<(i64, bool)>| {
+                end.map(|(v, inclusive)| ValueBound { value: Datum::Int8(v), inclusive })
+            };
+            let range = bounded_range(b"p", SqlType::Int2, order, end(low), end(high)).unwrap();
+            let key = |value: &Datum| {
+                let mut key = b"p".to_vec();
+                memcomparable::encode(SqlType::Int2, value, order, &mut key).unwrap();
+                // Append a trailing key column.
+                key.extend_from_slice(b"\x02rest");
+                key
+            };
+            let v = i64::from(value);
+            let within = low.is_none_or(|(l, i)| v > l || (i && v == l))
+                && high.is_none_or(|(h, i)| v < h || (i && v == h));
+            let held = |value: &Datum| range.as_ref().is_some_and(|r| r.contains(&key(value)));
+            prop_assert_eq!(held(&Datum::Int2(value.into())), within);
+            prop_assert!(!held(&Datum::Null));
+        }
+    }
+}

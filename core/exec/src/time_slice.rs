@@ -1,0 +1,108 @@
+//! Time slices, which bound the work that a statement does before it yields.
+//!
+//! An instance is single-threaded and cannot serve clients, peers or cancel requests while it
+//! executes a statement, so long statements run in slices. Operators count the rows that they
+//! process. When the budget is exhausted, an operator that scans rows, emits buffered rows or is in
+//! the middle of a batch returns [`Poll::Pending`]. Its ancestors propagate that and keep their
+//! state, and the next slice resumes from there. Expression evaluation has a separate budget of
+//! steps, which ends the slice after the current row.
+//!
+//! ```text
+//!   Execution::advance ─► Sort ─► Filter ─► Scan     2 batches, then Pending, up to the top
+//!   … other sessions, peers, heartbeats …
+//!   Execution::advance ─► Sort ─► Filter ─► Scan     2 more; Sort still holds the first 2
+//! ```
+//!
+//! [`Poll::Pending`]: std::task::Poll::Pending
+
+use std::cell::Cell;
+
+use basalt_expr::step_budget::{STEPS_MAX, StepBudget};
+
+use super::operator::BATCH_ROWS;
+use crate::storage_reader::ROWS_PENDING;
+
+/// The number of rows, or joined pairs, per slice. This is one to three milliseconds of work.
+pub const SLICE_ROWS: usize = 2 * BATCH_ROWS;
+/// The extra cost of modifying a row, in units of rows read.
+const ROWS_PER_WRITE: usize = 4;
+/// The number of expression evaluation steps per slice. This is also a few milliseconds of work.
+pub const SLICE_STEPS: u64 = 4_000_000;
+
+const _: () = assert!(SLICE_STEPS * 10 <= STEPS_MAX);
+
+/// The budget of rows and evaluation steps that a statement may use before it yields.
+#[derive(Debug)]
+pub struct Slice {
+    rows: usize,
+    remaining: Cell<usize>,
+    batch: usize,
+    /// Whether the statement is waiting for rows from another instance.
+    is_waiting: Cell<bool>,
+    work: StepBudget,
+    /// Whether the budget of evaluation steps is exhausted.
+    steps_exhausted: Cell<bool>,
+}
+
+impl Slice {
+    /// Creates a slice with a budget of `rows`. The batch that reaches the budget is still
+    /// completed.
+    pub fn new(rows: usize) -> Slice {
+        let rows = rows.max(1);
+        let (remaining, batch) = (Cell::new(rows), rows.min(BATCH_ROWS));
+        let (is_waiting, work, steps_exhausted) =
+            (Cell::default(), StepBudget::default(), Cell::default());
+        Slice { rows, remaining, batch, is_waiting, work, steps_exhausted }
+    }
+
+    /// Creates a slice without a budget, for running a statement to completion.
+    pub fn unlimited() -> Slice {
+        Slice::new(usize::MAX)
+    }
+
+    /// Charges `rows` processed rows to the budget. [`ROWS_PENDING`] instead ends the slice without
+    /// charging anything.
+    pub fn charge_rows(&self, rows: usize) {
+        if rows == ROWS_PENDING {
+            return self.is_waiting.set(true);
+        }
+        self.remaining.set(self.remaining.get().saturating_sub(rows));
+    }
+
+    /// Charges the extra cost of modifying a row that was already counted as read. Does nothing if
+    /// the budget is below [`SLICE_ROWS`], because such small slices exist only to simulate long
+    /// statements.
+    pub fn charge_write(&self) {
+        if self.rows >= SLICE_ROWS {
+            self.charge_rows(ROWS_PER_WRITE);
+        }
+    }
+
+    /// Returns the number of rows charged so far, capped at the budget.
+    pub fn rows_charged(&self) -> usize {
+        self.rows - self.remaining.get()
+    }
+
+    /// Returns whether the statement must yield.
+    pub fn is_exhausted(&self) -> bool {
+        self.remaining.get() == 0 || self.is_waiting.get() || self.steps_exhausted.get()
+    }
+
+    /// Returns the counter of expression evaluation steps.
+    pub fn work(&self) -> &StepBudget {
+        &self.work
+    }
+
+    /// Ends the slice if its budget of evaluation steps is exhausted, and returns whether it is.
+    /// Call this after each row, once the row's result has been saved.
+    pub fn check_steps(&self) -> bool {
+        let is_unlimited = self.rows == usize::MAX;
+        self.steps_exhausted.set(!is_unlimited && self.work.spent() >= SLICE_STEPS);
+        self.steps_exhausted.get()
+    }
+
+    /// Returns the number of rows to request per batch.
+    pub fn batch_rows(&self) -> usize {
+        self.batch
+    }
+}

@@ -1,0 +1,97 @@
+//! Parsing of `CREATE TABLE … AS`. sqlparser supports neither a column list without types nor
+//! `WITH NO DATA`. As for a view, the byte range of the query is recorded.
+
+use basalt_base::SqlResult;
+use sqlparser::ast::OnCommit;
+use sqlparser::parser::Parser;
+use sqlparser::tokenizer::Token;
+
+use crate::ast::{CreateTableAsStmt, Definition};
+use crate::token_cursor::Cursor;
+
+const ON_COMMIT: [(&[&str], OnCommit); 3] = [
+    (&["ON", "COMMIT", "PRESERVE", "ROWS"], OnCommit::PreserveRows),
+    (&["ON", "COMMIT", "DELETE", "ROWS"], OnCommit::DeleteRows),
+    (&["ON", "COMMIT", "DROP"], OnCommit::Drop),
+];
+
+pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<Definition>> {
+    if !is_create_table_as(cursor) {
+        return Ok(None);
+    }
+    cursor.consume_keyword("CREATE");
+    let _ = cursor.consume_keyword("LOCAL") || cursor.consume_keyword("GLOBAL");
+    let is_temporary = cursor.consume_keyword("TEMP") || cursor.consume_keyword("TEMPORARY");
+    let unlogged = cursor.consume_keyword("UNLOGGED");
+    cursor.consume_keyword("TABLE");
+    let if_not_exists = cursor.consume_keywords(&["IF", "NOT", "EXISTS"]);
+    let name = cursor.qualified_name()?;
+    let mut columns = Vec::new();
+    if cursor.consume_token(&Token::LParen) {
+        columns = cursor.names()?;
+        cursor.expect_token(&Token::RParen)?;
+    }
+    let on_commit = ON_COMMIT
+        .iter()
+        .find(|(words, _)| cursor.consume_keywords(words))
+        .map(|(_, action)| *action);
+    cursor.expect_keyword("AS")?;
+    let start = cursor.offset();
+    let query = cursor.with_sqlparser(Parser::parse_query)?;
+    let text = start..cursor.offset();
+    let with_data = with_data(cursor);
+    let stmt = CreateTableAsStmt {
+        name,
+        if_not_exists,
+        unlogged,
+        temporary: is_temporary.then(|| on_commit.unwrap_or(OnCommit::PreserveRows)),
+        columns,
+        query,
+        text,
+        into: None,
+        is_view: false,
+        with_data,
+    };
+    Ok(Some(Definition::CreateTableAs(stmt)))
+}
+
+/// Parses an optional `WITH [NO] DATA` clause. Returns false only for `WITH NO DATA`.
+pub(super) fn with_data(cursor: &mut Cursor<'_>) -> bool {
+    if cursor.consume_keywords(&["WITH", "NO", "DATA"]) {
+        return false;
+    }
+    cursor.consume_keywords(&["WITH", "DATA"]);
+    true
+}
+
+/// Returns whether `CREATE TABLE name [(column, …)] AS` comes next.
+fn is_create_table_as(cursor: &Cursor<'_>) -> bool {
+    if !cursor.peek_keywords(&["CREATE"]) {
+        return false;
+    }
+    let mut offset = 1;
+    for optional in ["LOCAL", "GLOBAL", "TEMP", "TEMPORARY", "UNLOGGED"] {
+        offset += usize::from(cursor.peek_keywords_at(offset, &[optional]));
+    }
+    if !cursor.peek_keywords_at(offset, &["TABLE"]) {
+        return false;
+    }
+    offset += 1;
+    offset += if cursor.peek_keywords_at(offset, &["IF", "NOT", "EXISTS"]) { 3 } else { 0 };
+    offset += cursor.name_length(offset);
+    if cursor.peek_token_at(offset) == &Token::LParen {
+        offset += 1;
+        while matches!(cursor.peek_token_at(offset), Token::Word(_) | Token::Comma) {
+            offset += 1;
+        }
+        if cursor.peek_token_at(offset) != &Token::RParen {
+            return false;
+        }
+        offset += 1;
+    }
+    offset += ON_COMMIT
+        .iter()
+        .find(|(words, _)| cursor.peek_keywords_at(offset, words))
+        .map_or(0, |(words, _)| words.len());
+    cursor.peek_keywords_at(offset, &["AS"])
+}

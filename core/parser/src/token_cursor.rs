@@ -1,0 +1,210 @@
+//! A token cursor for Basalt's own grammar. It wraps sqlparser's parser, so both can consume the
+//! same token stream.
+
+use std::time::Duration;
+
+use basalt_base::{SqlError, SqlResult};
+use sqlparser::ast::Ident;
+use sqlparser::parser::{Parser, ParserError};
+use sqlparser::tokenizer::{Token, TokenWithSpan};
+
+use super::error;
+use crate::identifiers::{QualifiedName, fold, object_name};
+use crate::span::Source;
+
+/// A position in the token stream of a statement, with methods to peek at and consume tokens.
+pub struct Cursor<'a> {
+    parser: Parser<'a>,
+    tokens: &'a [TokenWithSpan],
+    source: &'a Source<'a>,
+}
+
+impl<'a> Cursor<'a> {
+    pub fn new(
+        parser: Parser<'a>,
+        tokens: &'a [TokenWithSpan],
+        source: &'a Source<'a>,
+    ) -> Cursor<'a> {
+        Cursor { parser, tokens, source }
+    }
+
+    /// Returns the next token without consuming it, skipping whitespace and comments.
+    pub fn peek(&self) -> &TokenWithSpan {
+        self.parser.peek_token_ref()
+    }
+
+    pub fn at_end(&self) -> bool {
+        self.peek().token == Token::EOF
+    }
+
+    /// Returns the byte offset of the next token in the text.
+    pub fn offset(&self) -> usize {
+        match self.peek().token {
+            Token::EOF => self.source.text().len(),
+            _ => self.source.byte(self.peek().span.start),
+        }
+    }
+
+    /// Returns a syntax error at the next token.
+    pub fn unexpected(&self) -> SqlError {
+        error::unexpected(self.source, self.peek())
+    }
+
+    /// Returns a `0A000` error that names `statement` and the clause starting at the next keyword,
+    /// or a syntax error if the next token is not a word.
+    pub fn unsupported_clause(&self, statement: &str) -> SqlError {
+        let Token::Word(word) = &self.peek().token else { return self.unexpected() };
+        SqlError::unsupported(format_args!("{statement} … {}", word.value.to_ascii_uppercase()))
+    }
+
+    /// Runs a sqlparser function at the current position and converts its error to PostgreSQL's
+    /// form.
+    pub fn with_sqlparser<T>(
+        &mut self,
+        read: impl FnOnce(&mut Parser<'a>) -> Result<T, ParserError>,
+    ) -> SqlResult<T> {
+        match read(&mut self.parser) {
+            Ok(value) => Ok(value),
+            Err(e) => Err(error::from_parser(self.source, self.tokens, self.peek(), &e)),
+        }
+    }
+
+    /// Returns whether the next tokens are the unquoted keywords `words`, ignoring case. Consumes
+    /// nothing.
+    pub fn peek_keywords(&self, words: &[&str]) -> bool {
+        self.peek_keywords_at(0, words)
+    }
+
+    /// Returns whether the unquoted keywords `words` start `count` tokens ahead, ignoring case.
+    /// Consumes nothing.
+    pub fn peek_keywords_at(&self, count: usize, words: &[&str]) -> bool {
+        words.iter().enumerate().all(|(n, word)| {
+            matches!(&self.parser.peek_nth_token_ref(count + n).token, Token::Word(w)
+                if w.quote_style.is_none() && w.value.eq_ignore_ascii_case(word))
+        })
+    }
+
+    /// Returns the token `count` positions after the next one, without consuming anything.
+    pub fn peek_token_at(&self, count: usize) -> &Token {
+        &self.parser.peek_nth_token_ref(count).token
+    }
+
+    /// Returns the number of tokens in the dotted name that starts `count` tokens ahead, assuming
+    /// that a name starts there.
+    pub fn name_length(&self, count: usize) -> usize {
+        let mut length = 1;
+        while self.parser.peek_nth_token_ref(count + length).token == Token::Period {
+            length += 2;
+        }
+        length
+    }
+
+    /// Consumes the keyword sequence `words` if it comes next, and returns whether it did.
+    pub fn consume_keywords(&mut self, words: &[&str]) -> bool {
+        if !self.peek_keywords(words) {
+            return false;
+        }
+        for _ in words {
+            self.parser.advance_token();
+        }
+        true
+    }
+
+    /// Consumes the keyword `word` if it comes next, and returns whether it did.
+    pub fn consume_keyword(&mut self, word: &str) -> bool {
+        self.consume_keywords(&[word])
+    }
+
+    pub fn expect_keyword(&mut self, word: &str) -> SqlResult<()> {
+        if self.consume_keyword(word) { Ok(()) } else { Err(self.unexpected()) }
+    }
+
+    /// Consumes `token` if it comes next, and returns whether it did.
+    pub fn consume_token(&mut self, token: &Token) -> bool {
+        self.parser.consume_token(token)
+    }
+
+    pub fn expect_token(&mut self, token: &Token) -> SqlResult<()> {
+        if self.consume_token(token) { Ok(()) } else { Err(self.unexpected()) }
+    }
+
+    pub fn ident(&mut self) -> SqlResult<Ident> {
+        match &self.peek().token {
+            Token::Word(word) => {
+                let ident = word.to_ident(self.peek().span);
+                self.parser.advance_token();
+                Ok(ident)
+            }
+            _ => Err(self.unexpected()),
+        }
+    }
+
+    /// Parses an identifier and returns it case-folded and truncated, as the catalog stores it.
+    pub fn name(&mut self) -> SqlResult<String> {
+        self.ident().map(|ident| fold(&ident))
+    }
+
+    /// Parses `name`, `schema.name` or `database.schema.name`.
+    pub fn qualified_name(&mut self) -> SqlResult<QualifiedName> {
+        object_name(&self.with_sqlparser(|parser| parser.parse_object_name(false))?)
+    }
+
+    /// Parses a comma-separated list of one or more identifiers.
+    pub fn names(&mut self) -> SqlResult<Vec<String>> {
+        let mut names = vec![self.name()?];
+        while self.consume_token(&Token::Comma) {
+            names.push(self.name()?);
+        }
+        Ok(names)
+    }
+
+    /// Parses a string literal, or returns a syntax error.
+    pub fn string(&mut self) -> SqlResult<String> {
+        match self.optional_string() {
+            Some(text) => Ok(text),
+            None => Err(self.unexpected()),
+        }
+    }
+
+    /// Consumes and returns a string literal if one comes next.
+    pub fn optional_string(&mut self) -> Option<String> {
+        let text = match &self.peek().token {
+            Token::SingleQuotedString(text) | Token::EscapedStringLiteral(text) => text.clone(),
+            Token::DollarQuotedString(text) => text.value.clone(),
+            _ => return None,
+        };
+        self.parser.advance_token();
+        Some(text)
+    }
+
+    /// Returns whether the next token is a number or a sign.
+    pub fn peek_is_number(&self) -> bool {
+        matches!(self.peek().token, Token::Number(..) | Token::Minus | Token::Plus)
+    }
+
+    /// Consumes an unsigned number if one comes next, and returns its text.
+    pub fn optional_number(&mut self) -> Option<String> {
+        let Token::Number(digits, _) = &self.peek().token else { return None };
+        let digits = digits.clone();
+        self.parser.advance_token();
+        Some(digits)
+    }
+
+    /// Parses a possibly fractional number of seconds as a duration.
+    pub fn seconds(&mut self) -> SqlResult<Duration> {
+        let Token::Number(digits, _) = &self.peek().token else { return Err(self.unexpected()) };
+        let seconds = digits.parse().ok().filter(|seconds| *seconds <= f64::from(u32::MAX));
+        let Some(seconds) = seconds.and_then(|s| Duration::try_from_secs_f64(s).ok()) else {
+            return Err(self.unexpected());
+        };
+        self.parser.advance_token();
+        Ok(seconds)
+    }
+
+    /// Consumes all tokens up to the next semicolon or the end of the input.
+    pub fn skip_statement(&mut self) {
+        while !self.at_end() && self.peek().token != Token::SemiColon {
+            self.parser.advance_token();
+        }
+    }
+}

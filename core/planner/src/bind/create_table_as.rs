@@ -1,0 +1,108 @@
+//! Binding of `CREATE TABLE … AS`, `SELECT … INTO` and materialized views. Each creates a table
+//! with the query's columns and populates it with a generated `INSERT`.
+//!
+//! The query text is normalized like a view definition, so that its names resolve the same way
+//! after the new table exists. A materialized view also stores the text in the catalog, and
+//! `REFRESH` deletes all rows and runs the `INSERT` again.
+
+use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_catalog::ddl::{CreateTableRequest, DdlRequest, TableAlteration};
+use basalt_parser::CreateTableAsStmt;
+use basalt_parser::identifiers::QualifiedName;
+use basalt_plan::catalog::Relation;
+use basalt_plan::{Ddl, Populate};
+use basalt_types::quote_identifier;
+use basalt_types::schema::RelationKind;
+
+use super::Binder;
+use super::create_table::{already_exists, check_column_count};
+use super::view::{TextEdit, named_query, query_column_defs};
+
+const TAG: &str = "CREATE TABLE AS";
+
+impl Binder<'_> {
+    pub(super) fn create_table_as(&mut self, stmt: &CreateTableAsStmt) -> SqlResult<Ddl> {
+        let into =
+            stmt.into.iter().map(|range| TextEdit { range: range.clone(), text: String::new() });
+        self.edits = Some(into.collect());
+        let bound = self.query(&stmt.query)?;
+        if !self.param_types()?.is_empty() {
+            return Err(SqlError::unsupported("a parameter in CREATE TABLE AS"));
+        }
+        let query = self.apply_edits(stmt.text.clone());
+        let tag = if stmt.is_view { "CREATE MATERIALIZED VIEW" } else { TAG };
+        let (schema, temporary) = self.new_table_schema(&stmt.name, stmt.temporary)?;
+        let name = &stmt.name.name;
+        if self.context.catalog.relation(&schema, name).is_some() {
+            return already_exists(name, stmt.if_not_exists, tag);
+        }
+        let too_many = "too many column names were specified";
+        let columns = query_column_defs(&bound.columns, &stmt.columns, too_many)?;
+        check_column_count(columns.len())?;
+        for (at, column) in columns.iter().enumerate() {
+            if columns[..at].iter().any(|other| other.name == column.name) {
+                let message = format!("column \"{}\" specified more than once", column.name);
+                return Err(SqlError::new(SqlState::DuplicateColumn, message));
+            }
+        }
+        let table = format!("{}.{}", quote_identifier(&schema), quote_identifier(name));
+        let request = CreateTableRequest {
+            columns,
+            unlogged: stmt.unlogged,
+            ..CreateTableRequest::new(schema, name.clone(), self.context.user)
+        };
+        let kind = if stmt.is_view { "MATERIALIZED VIEW" } else { "TABLE" };
+        let populate = stmt.with_data.then(|| Populate {
+            clear: None,
+            insert: format!("INSERT INTO {table} {query}"),
+            undo: Some(format!("DROP {kind} {table}")),
+        });
+        let request = match stmt.is_view {
+            true => {
+                let query = named_query(query, &bound.columns, &request.columns);
+                let view = self.view_def(query);
+                DdlRequest::CreateMaterializedView {
+                    table: request,
+                    view,
+                    is_populated: stmt.with_data,
+                }
+            }
+            false => DdlRequest::CreateTable(request),
+        };
+        Ok(Ddl { populate, temporary, ..Ddl::new(tag, request) })
+    }
+
+    /// Binds `REFRESH MATERIALIZED VIEW` as a `DELETE` and an `INSERT`, plus a catalog change if
+    /// the view's populated state changes. `with_data` is false for `WITH NO DATA`, which leaves
+    /// the view empty and unpopulated.
+    pub(super) fn refresh_view(&mut self, name: &QualifiedName, with_data: bool) -> SqlResult<Ddl> {
+        let relation = self.relation(name)?;
+        let table = match &relation {
+            Relation::Table(table) => Some(table),
+            Relation::Virtual(_) => None,
+        };
+        let found = table.and_then(|table| match &table.kind {
+            RelationKind::MaterializedView { view, .. } => Some((table, view)),
+            _ => None,
+        });
+        let Some((table, view)) = found else {
+            let message = format!("\"{}\" is not a materialized view", relation.name());
+            return Err(SqlError::new(SqlState::FeatureNotSupported, message));
+        };
+        let name = format!("{}.{}", quote_identifier(&table.schema), quote_identifier(&table.name));
+        let query = if with_data { &*view.query } else { "SELECT WHERE false" };
+        let populates = with_data && !table.is_populated();
+        let populate = Populate {
+            clear: Some(format!("DELETE FROM {name}")),
+            insert: format!("INSERT INTO {name} {query}"),
+            undo: populates.then(|| format!("REFRESH MATERIALIZED VIEW {name} WITH NO DATA")),
+        };
+        let request = (with_data != table.is_populated()).then(|| {
+            self.access.alters.push(table.id);
+            let alterations = vec![TableAlteration::SetPopulated(with_data)];
+            DdlRequest::AlterTable(self.alter_request(table, false, alterations))
+        });
+        let tag = "REFRESH MATERIALIZED VIEW";
+        Ok(Ddl { request, populate: Some(populate), ..Ddl::no_op(tag, Vec::new()) })
+    }
+}

@@ -1,0 +1,77 @@
+//! Deparsing of literal column defaults in the form that PostgreSQL's `pg_get_expr` prints, such as
+//! `'red'::text`.
+
+use basalt_expr::Expr;
+use basalt_types::{Datum, SqlType, text_format, typmod};
+use sqlparser::ast::{self, UnaryOperator, Value};
+
+use super::type_names;
+
+/// Returns the catalog text of the literal `expr`, whose bound and coerced form is `value`. Returns
+/// `None` if `expr` is not a literal.
+pub(super) fn literal(expr: &ast::Expr, value: &Expr) -> Option<String> {
+    match expr {
+        ast::Expr::Nested(inner) => literal(inner, value),
+        ast::Expr::Value(written) => match &written.value {
+            // A number keeps its own type, and is coerced to the column's type when the default is
+            // used.
+            Value::Number(digits, _) => Some(digits.clone()),
+            Value::Boolean(value) => Some(value.to_string()),
+            Value::SingleQuotedString(_) | Value::EscapedStringLiteral(_) => constant(value),
+            _ => None,
+        },
+        // A cast string literal, as `pg_dump` writes it. `regclass` is excluded because relation
+        // names are stored as OIDs.
+        ast::Expr::Cast { expr, data_type, .. }
+            if matches!(&**expr, ast::Expr::Value(written) if matches!(written.value, Value::SingleQuotedString(_)))
+                && value.ty() != SqlType::Regclass
+                && type_names::resolve(data_type)
+                    .is_ok_and(|cast| cast == (value.ty(), type_names::NO_TYPMOD)) =>
+        {
+            constant(value)
+        }
+        // SQL value functions such as `CURRENT_DATE`.
+        ast::Expr::Function(call) if call.args == ast::FunctionArguments::None => {
+            Some(call.name.to_string().to_ascii_uppercase())
+        }
+        ast::Expr::UnaryOp { op: UnaryOperator::Minus, expr } => match &**expr {
+            ast::Expr::Value(written) => match &written.value {
+                Value::Number(digits, _) => Some(negative(digits)),
+                _ => None,
+            },
+            _ => None,
+        },
+        _ => None,
+    }
+}
+
+fn negative(digits: &str) -> String {
+    let number = format!("-{digits}");
+    let ty = match number.parse::<i64>() {
+        Ok(value) if i32::try_from(value).is_ok() => SqlType::Int4,
+        Ok(_) => SqlType::Int8,
+        Err(_) => SqlType::Numeric,
+    };
+    format!("'{number}'::{}", ty.info().sql_name)
+}
+
+fn constant(expr: &Expr) -> Option<String> {
+    let (value, ty) = match expr {
+        Expr::Constant { value, ty } => (value, *ty),
+        // Skip a length or precision coercion, which is applied when the default is used.
+        Expr::Cast { input, ty, .. } if input.ty() == *ty => return constant(input),
+        _ => return None,
+    };
+    let text = text_format::to_string(ty, value);
+    let is_plain = match ty {
+        SqlType::Bool => return Some((*value == Datum::Bool(true)).to_string()),
+        SqlType::Int4 => !text.starts_with('-'),
+        SqlType::Numeric => text.starts_with(|c: char| c.is_ascii_digit()) && text.contains('.'),
+        _ => false,
+    };
+    if is_plain {
+        return Some(text);
+    }
+    // Backslashes need no escaping with `standard_conforming_strings`.
+    Some(format!("'{}'::{}", text.replace('\'', "''"), typmod::format_type(ty, -1)))
+}

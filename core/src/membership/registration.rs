@@ -1,0 +1,166 @@
+//! Self-registration in the ring: the bootstrap entry of a new cluster, and updates to this
+//! instance's addresses, failure domain and version.
+
+use std::time::Duration;
+
+use basalt_base::GroupId;
+use basalt_catalog::roles::Secret;
+use basalt_catalog::tier::Tier;
+use basalt_cluster::RingEntry;
+use basalt_cluster::ring_entry::Bootstrap;
+use basalt_cluster::topology::{
+    Endpoints, FORMAT_VERSION, FailureDomain, InstanceSeed, ReplicasetSeed,
+};
+use basalt_runtime::StopReason;
+
+use super::identity::Identity;
+use crate::config::Config;
+use crate::replication::ring_replica::ProposalOutcome;
+use crate::rpc::client;
+use crate::rpc::message::{RequestKind, ResponseKind};
+use crate::rpc::pending_requests::RpcOutcome;
+use crate::state::{InstanceHandle, State};
+use crate::wait;
+
+/// The timeout of a governor step, after which it is planned again.
+pub const STEP_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The message logged when a new cluster has been bootstrapped.
+const BOOTSTRAP_MESSAGE: &str = "bootstrapped a new cluster; once it has other instances, pass one of them as --peer \
+     to this one, which would otherwise bootstrap again if its data directory were lost";
+
+/// Proposes the ring's bootstrap entry if this instance is the ring's first voter, is its leader,
+/// and the entry has not been applied yet.
+pub fn bootstrap_if_due(instance: &InstanceHandle, state: &mut State) {
+    let now = state.now;
+    let Some(identity) = &state.membership.identity else { return };
+    let due = identity.ring_founder == identity.id
+        && !state.membership.reports.is_bootstrapping
+        && state.ring.as_ref().is_some_and(|r| {
+            r.state.cluster.is_none()
+                && r.group.may_serve(now.mono)
+                && r.applied >= r.group.committed()
+        });
+    if !due {
+        return;
+    }
+    let identity = identity.clone();
+    state.membership.reports.is_bootstrapping = true;
+    let secret = Secret(state.random());
+    let entry = RingEntry::Bootstrap(Box::new(bootstrap(state, &identity)), Some(secret));
+    let instance = instance.clone();
+    state.spawner.clone().spawn(async move {
+        let proposed = {
+            let state = &mut *instance.borrow_mut();
+            state.ring.as_mut().and_then(|r| r.propose(&state.spawner, &entry))
+        };
+        if let Some(proposed) = proposed {
+            match proposed.await {
+                Some(ProposalOutcome::Applied(_, Ok(_))) => tracing::info!("{BOOTSTRAP_MESSAGE}"),
+                Some(ProposalOutcome::Applied(_, Err(error))) => {
+                    return instance.borrow_mut().stop(StopReason::Rejected(error.message));
+                }
+                _ => {}
+            }
+        }
+        instance.borrow_mut().membership.reports.is_bootstrapping = false;
+    });
+}
+
+fn bootstrap(state: &mut State, identity: &Identity) -> Bootstrap {
+    let mut tier = Tier::default_with_factor(state.config.replication_factor);
+    tier.name = state.config.tier.clone();
+    let replicaset = ReplicasetSeed {
+        id: identity.group,
+        name: state.config.replicaset_name.clone().unwrap_or_else(|| format!("{}_1", tier.name)),
+        uuid: state.random_uuid(),
+        tier: tier.name.clone(),
+    };
+    Bootstrap {
+        cluster_uuid: identity.cluster,
+        cluster_name: state.config.cluster_name.clone().unwrap_or_else(|| "basalt".into()),
+        version: FORMAT_VERSION,
+        tiers: vec![tier],
+        replicaset,
+        instance: InstanceSeed {
+            id: identity.id,
+            name: identity.name.clone(),
+            uuid: identity.uuid,
+            replicaset: identity.group,
+            failure_domain: FailureDomain(state.config.failure_domain.clone()),
+            endpoints: endpoints(&state.config),
+            version: env!("CARGO_PKG_VERSION").into(),
+            format_version: FORMAT_VERSION,
+        },
+        admin: None,
+        at: state.now.wall,
+    }
+}
+
+/// Updates this instance's record in the ring if it restarted with different addresses, failure
+/// domain or version. Stops the instance if the cluster's format version is too new for this build.
+pub fn register_if_changed(instance: &InstanceHandle, state: &mut State) {
+    let Some(ring) = &state.ring else { return };
+    if state.membership.reports.registered_at == ring.applied {
+        return;
+    }
+    let Some(own) = ring.state.instances.get(&state.instance_id()) else { return };
+    let written = ring.state.cluster.as_ref().map_or(0, |cluster| cluster.version);
+    if written > FORMAT_VERSION && own.is_member() {
+        let reason = format!(
+            "the cluster writes format {written} by now, and this build reads up to {FORMAT_VERSION}: start it with \
+             a newer one"
+        );
+        return state.stop(StopReason::Rejected(reason));
+    }
+    let version = env!("CARGO_PKG_VERSION");
+    // Without a configured failure domain, keep the recorded one.
+    let failure_domain = match &state.config.failure_domain {
+        configured if configured.is_empty() => own.failure_domain.clone(),
+        configured => FailureDomain(configured.clone()),
+    };
+    let is_current = endpoints_match(&own.endpoints, &state.config)
+        && own.failure_domain == failure_domain
+        && (own.version.as_str(), own.format_version) == (version, FORMAT_VERSION);
+    if is_current {
+        state.membership.reports.registered_at = ring.applied;
+    }
+    // The ring rejects updates from an instance that is being expelled.
+    if state.membership.reports.is_registering || is_current || !own.is_member() {
+        return;
+    }
+    state.membership.reports.is_registering = true;
+    let entry = RingEntry::UpdateInstance {
+        id: own.id,
+        endpoints: endpoints(&state.config),
+        failure_domain,
+        version: version.into(),
+        format_version: FORMAT_VERSION,
+    };
+    let instance = instance.clone();
+    let deadline = state.now.mono + STEP_TIMEOUT;
+    state.spawner.spawn(async move {
+        let request = RequestKind::Ring { entry: entry.encode() };
+        let outcome = client::call_leader(&instance, GroupId::RING, request, deadline).await;
+        if let RpcOutcome::Response(ResponseKind::Failed(error)) = outcome {
+            // Back off, because every attempt appends an entry to the ring log.
+            tracing::warn!(%error, "the ring rejected this instance's registration update");
+            wait::pause_for(&instance, STEP_TIMEOUT).await;
+        }
+        instance.borrow_mut().membership.reports.is_registering = false;
+    });
+}
+
+fn endpoints_match(endpoints: &Endpoints, config: &Config) -> bool {
+    endpoints.peer == config.address
+        && endpoints.pg == config.pg_address
+        && endpoints.http == config.http_address
+}
+
+fn endpoints(config: &Config) -> Endpoints {
+    Endpoints {
+        peer: config.address.clone(),
+        pg: config.pg_address.clone(),
+        http: config.http_address.clone(),
+    }
+}

@@ -1,0 +1,63 @@
+//! The resources shared by an instance's statements, and its latest memory measurement.
+
+use std::cell::RefCell;
+use std::rc::Rc;
+
+use basalt_base::LogIndex;
+use basalt_exec::{Pool, point_query};
+use basalt_planner::cache::{CacheLimits, PlanCache};
+use basalt_runtime::{Mono, Rng};
+use basalt_session::CommitBarrier;
+
+/// The resources shared by all statements: the plan cache, memory pools, a key buffer and the
+/// generator for `random()`.
+#[derive(Debug)]
+pub struct StatementResources {
+    pub plans: PlanCache,
+    pub memory: Rc<Pool>,
+    /// The memory pool for results that clients have not read yet.
+    pub results: Rc<Pool>,
+    pub key: point_query::KeyBuffer,
+    pub rng: Rc<RefCell<Rng>>,
+    /// The most recently created commit barrier, with its log index and reason, cached so that
+    /// responses that wait for the same index share it.
+    pub last_barrier: Option<(LogIndex, WaitReason, CommitBarrier)>,
+}
+
+impl StatementResources {
+    /// Creates the resources. `memory` is the limit, in bytes, of both the statement pool and the
+    /// result pool.
+    pub fn new(rng: Rng, memory: usize) -> StatementResources {
+        StatementResources {
+            plans: PlanCache::new(CacheLimits::default()),
+            memory: Pool::new(memory, "Running statements"),
+            results: Pool::new(memory, "Results that clients have not read yet"),
+            key: point_query::KeyBuffer::default(),
+            rng: Rc::new(RefCell::new(rng)),
+            last_barrier: None,
+        }
+    }
+}
+
+/// The reason that a response waits for a log entry to commit. It determines the error if the
+/// entry's fate cannot be learned.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum WaitReason {
+    /// The response acknowledges the entry's transaction. If the entry's fate is unknown, so is the
+    /// transaction's outcome.
+    Commit,
+    /// The response only reflects data written by the entry. If the entry's fate is unknown, the
+    /// statement fails as having had no effect.
+    Read,
+}
+
+/// The latest memory measurement from the host.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct MemorySample {
+    /// The bytes that were allocated but not accounted at the time of the measurement.
+    pub uncounted: u64,
+    /// The resident set size, in bytes.
+    pub resident: u64,
+    /// The end of the current period of memory pressure, which a refused allocation starts.
+    pub pressure_until: Mono,
+}

@@ -1,0 +1,221 @@
+//! Operations on the open transactions that this instance holds as a replica set's leader.
+//!
+//! The shard's [`Transactions`] stores their state. This module adds the parts that need the
+//! catalog, the clock or memory accounting.
+
+use std::cell::RefCell;
+
+use basalt_base::{
+    LogIndex, SqlError, SqlResult, SqlState, TableId, Timestamp, TransactionId, TransactionProgress,
+};
+use basalt_exec::{ConstraintMode, ConstraintName, Memory};
+use basalt_parser::identifiers::QualifiedName;
+use basalt_runtime::WorkKind;
+use basalt_shard::ShardReplica;
+use basalt_shard::reader::{BucketCoverage, TxnOverlay};
+use basalt_shard::transactions::{Transactions, transaction_lost};
+use basalt_sysviews::pg_catalog::visible_indexes;
+use basalt_types::schema::{Deferral, TableRef};
+
+use crate::state::State;
+
+/// The memory use, as a percentage of the limit, above which transactions that pin old row versions
+/// are aborted sooner.
+const MEMORY_PRESSURE_PERCENT: u64 = 75;
+
+impl State {
+    /// Returns the open transactions together with the local shard.
+    ///
+    /// # Errors
+    /// `40001` if there is no local shard.
+    pub fn transactions_and_shard(&mut self) -> SqlResult<(&mut Transactions, &mut ShardReplica)> {
+        let shard = self.shard.as_mut().ok_or_else(transaction_lost)?;
+        Ok((&mut self.transactions, shard))
+    }
+
+    /// Starts a statement that accesses `tables` in the transaction that `progress` identifies, and
+    /// returns the MVCC timestamp at which the statement reads.
+    ///
+    /// # Errors
+    /// `40001` if the transaction cannot continue.
+    pub fn begin_statement(
+        &mut self,
+        progress: TransactionProgress,
+        tables: impl Iterator<Item = TableId>,
+    ) -> SqlResult<Timestamp> {
+        let shard = self.shard.as_mut().ok_or_else(transaction_lost)?;
+        let memory =
+            || Memory::new(self.config.limits.statement_memory, &self.query.resources.memory);
+        let before = shard.store.work().units(WorkKind::Validate);
+        let at = self.transactions.begin_statement(shard, progress, tables, self.now.mono, memory);
+        // Charge the snapshot refresh to the turn, because it examines every write since the
+        // snapshot. Transactions that waited for the same large commit then refresh in separate
+        // turns.
+        let compared = shard.store.work().units(WorkKind::Validate) - before;
+        self.query.scheduler.rows_this_turn.update(|rows| rows.saturating_add(compared as usize));
+        at
+    }
+
+    /// Pins a transaction's snapshot on this replica set at the current timestamp, as part of a
+    /// global snapshot.
+    ///
+    /// # Errors
+    /// The errors of [`State::begin_statement`].
+    pub fn pin_global_snapshot(&mut self, progress: TransactionProgress) -> SqlResult<()> {
+        let shard = self.shard.as_mut().ok_or_else(transaction_lost)?;
+        let memory =
+            || Memory::new(self.config.limits.statement_memory, &self.query.resources.memory);
+        self.transactions.pin_snapshot(shard, progress, self.now.mono, memory)
+    }
+
+    /// Returns whether a transaction may still write, which requires that none of its reads has
+    /// been overwritten.
+    pub fn may_write(&mut self, id: TransactionId) -> bool {
+        let parts = self.transactions_and_shard();
+        parts.is_ok_and(|(transactions, shard)| transactions.may_write(shard, id))
+    }
+
+    /// Aborts the transactions that cannot finish, because they belong to an earlier term or an
+    /// offline instance, and those whose snapshots retain too many old row versions.
+    pub fn expire_transactions(&mut self) {
+        self.transactions.drop_old_pins(self.now.mono);
+        if self.transactions.count() == 0 {
+            return;
+        }
+        self.transactions.retain_term(self.shard.as_ref().and_then(ShardReplica::leader_term));
+        let is_under_pressure =
+            self.memory_use().held > self.config.limits.memory / 100 * MEMORY_PRESSURE_PERCENT;
+        if let Some(shard) = &self.shard {
+            self.transactions.abort_oldest_if_lagging(shard, is_under_pressure);
+        }
+        let own_id = self.instance_id();
+        let Some(ring) = &self.ring else { return };
+        let instances = &ring.state.instances;
+        self.transactions.close_if(|id| {
+            id.instance != own_id && !instances.get(&id.instance).is_some_and(|i| i.is_online())
+        });
+    }
+
+    /// Validates and commits a single-participant transaction. Returns the result and the log index
+    /// that must commit before it is acknowledged.
+    pub fn commit_transaction(
+        &mut self,
+        progress: TransactionProgress,
+    ) -> (SqlResult<()>, Option<LogIndex>) {
+        self.transactions.rollback_to_savepoint(progress);
+        let done = self.check_deferred_fks(progress.id, &[]);
+        let done = done.and_then(|()| self.validate_and_commit(progress));
+        self.transactions.close(progress.id);
+        match done {
+            Ok(index) => (Ok(()), index),
+            Err(error) => (Err(error), None),
+        }
+    }
+
+    fn validate_and_commit(
+        &mut self,
+        progress: TransactionProgress,
+    ) -> SqlResult<Option<LogIndex>> {
+        let (transactions, shard) = self.transactions_and_shard()?;
+        if !transactions.has_written(progress.id) {
+            // A read-only transaction needs no validation, because it read one consistent snapshot.
+            return transactions.check_intact(shard, progress).map(|()| None);
+        }
+        let writes = transactions.validate(shard, progress)?.next_writes(None, usize::MAX);
+        let writes = shard.without_noop_deletes(writes);
+        if writes.is_empty() {
+            return Ok(None);
+        }
+        shard.check_writes(&writes, progress.id)?;
+        basalt_runtime::sometimes!("transaction: multi-statement commit");
+        self.commit(&writes).map(Some)
+    }
+
+    /// Executes `SET CONSTRAINTS` in a local transaction. An empty `names` means `ALL`.
+    ///
+    /// # Errors
+    /// `23503` if a constraint becomes immediate and is violated. `42704` or `42809` for a name
+    /// that is not a deferrable constraint.
+    pub fn set_constraints(
+        &mut self,
+        progress: TransactionProgress,
+        names: &[QualifiedName],
+        is_deferred: bool,
+    ) -> SqlResult<()> {
+        let names = self.resolve_deferrable(names, is_deferred)?;
+        if !is_deferred {
+            self.check_deferred_fks(progress.id, &names)?;
+        }
+        let when = if is_deferred { ConstraintMode::Deferred } else { ConstraintMode::Immediate };
+        let selected = self.transactions.constraint_modes(progress.id).set(names, when);
+        self.transactions.set_constraint_modes(progress, selected)
+    }
+
+    /// Resolves the constraint `names` of a `SET CONSTRAINTS` statement. `is_deferred` is `true`
+    /// for `DEFERRED` and `false` for `IMMEDIATE`.
+    ///
+    /// # Errors
+    /// `42704` or `42809` for a name that is not a deferrable constraint, and `0A000` for an
+    /// attempt to defer a unique or primary key constraint.
+    pub fn resolve_deferrable(
+        &self,
+        names: &[QualifiedName],
+        is_deferred: bool,
+    ) -> SqlResult<Vec<ConstraintName>> {
+        let named = |name: &QualifiedName| {
+            self.check_deferrable(name, is_deferred)?;
+            Ok(ConstraintName { schema: name.schema.clone(), name: name.name.clone() })
+        };
+        names.iter().map(named).collect()
+    }
+
+    fn check_deferrable(&self, name: &QualifiedName, is_deferred: bool) -> SqlResult<()> {
+        let Some(ring) = &self.ring else { return Err(transaction_lost()) };
+        let constraint = ConstraintName { schema: name.schema.clone(), name: name.name.clone() };
+        let tables = || ring.state.catalog.tables.iter();
+        let has_constraint = |table: &&TableRef| {
+            table.constraint_names().any(|known| constraint.matches(table, known))
+        };
+        if tables().find(has_constraint).is_none() {
+            let message = format!("constraint \"{}\" does not exist", name.display());
+            return Err(SqlError::new(SqlState::UndefinedObject, message));
+        }
+        let is_key = |table: &TableRef| {
+            let mut keys = visible_indexes(table).into_iter().filter(|index| index.is_deferrable);
+            keys.any(|index| constraint.matches(table, index.name))
+        };
+        if tables().any(is_key) {
+            return match is_deferred {
+                false => Ok(()),
+                true => Err(SqlError::unsupported(format_args!(
+                    "deferring the key \"{}\" to the end of a transaction",
+                    name.name
+                ))),
+            };
+        }
+        let keys = tables().flat_map(|t| t.constraints.foreign_keys.iter().map(move |k| (t, k)));
+        let mut keys = keys.filter(|(table, key)| constraint.matches(table, &key.name));
+        if keys.all(|(_, key)| key.deferral == Deferral::NotDeferrable) {
+            let message = format!("constraint \"{}\" is not deferrable", name.name);
+            return Err(SqlError::new(SqlState::WrongObjectType, message));
+        }
+        Ok(())
+    }
+
+    /// Runs a transaction's deferred checks for the foreign keys in `names`, or for all if it is
+    /// empty. The checks remain pending, because the transaction may roll back to a savepoint.
+    pub fn check_deferred_fks(&self, id: TransactionId, names: &[ConstraintName]) -> SqlResult<()> {
+        let checks = self.transactions.deferred_checks(id);
+        let Some(writes) = self.transactions.writes_of(id).filter(|_| !checks.is_empty()) else {
+            return Ok(());
+        };
+        basalt_runtime::sometimes!("transaction: deferred foreign key check");
+        let reads = RefCell::default();
+        let overlay = TxnOverlay { writes, reads: &reads, locking: None };
+        self.with_latest_rows(Some(overlay), BucketCoverage::Owned, |context| {
+            let checks = checks.iter().map(|(_, pending)| pending);
+            let mut selected = checks.filter(|o| names.is_empty() || o.matches_any(names));
+            selected.try_for_each(|pending| pending.check(context))
+        })
+    }
+}

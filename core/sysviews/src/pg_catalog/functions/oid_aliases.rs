@@ -1,0 +1,423 @@
+//! The OID alias types: `to_regclass`, `'t'::regclass`, `oid::regtype` and similar.
+//!
+//! A value of such a type is an OID together with its display name. The `…in` functions look the
+//! object up by name, and the `…out` functions by OID. As input, a number is taken as the OID
+//! itself and `-` as 0. An OID that matches no object is displayed as a number. See "Object
+//! Identifier Types" in the PostgreSQL manual.
+
+use std::sync::Arc;
+
+use basalt_base::{SqlError, SqlResult, SqlState, UserId};
+use basalt_catalog::ddl::namespaces;
+use basalt_catalog::ddl::namespaces::PG_CATALOG;
+use basalt_expr::function;
+use basalt_types::function_def::FunctionDef;
+use basalt_types::{Datum, SqlType, quote_identifier};
+
+use super::RingFunctions;
+use super::function_deparse::{argument_name, function_name};
+use crate::pg_catalog::{
+    DATABASE_OWNER, DATABASE_OWNER_NAME, schema_oid, schemas, types_and_functions,
+};
+
+impl RingFunctions<'_> {
+    /// Evaluates a function that converts between an object name and an OID alias type, such as
+    /// `to_regclass`, `regclassin` or `regclassout`. Returns `None` for any other function.
+    pub(super) fn evaluate_oid_alias(
+        &self,
+        function: &str,
+        args: &[Datum],
+    ) -> Option<SqlResult<Datum>> {
+        if let Some(kind) = function.strip_prefix("to_reg") {
+            let [Datum::Text(text)] = args else { return None };
+            // Unlike the input functions, the `to_reg…` functions do not accept a numeric OID.
+            return Some(or_null(self.find(kind, text)).map(|oid| self.oid_alias_value(kind, oid)));
+        }
+        let kind = function.strip_prefix("reg")?;
+        match args {
+            [Datum::Text(text)] => {
+                let kind = kind.strip_suffix("in")?;
+                let found = match text.parse::<u32>() {
+                    _ if &**text == "-" => Ok(0),
+                    Ok(oid) => Ok(oid),
+                    Err(_) => self.find(kind, text),
+                };
+                Some(found.map(|oid| self.oid_alias_value(kind, Some(oid))))
+            }
+            [Datum::Oid(oid)] => {
+                Some(Ok(self.oid_alias_value(kind.strip_suffix("out")?, Some(*oid))))
+            }
+            _ => None,
+        }
+    }
+
+    fn find(&self, kind: &str, text: &str) -> SqlResult<u32> {
+        match kind {
+            "class" => self.find_relation(text),
+            "type" => find_type(text).or_else(|error| self.find_user_type(text).ok_or(error)),
+            "proc" => {
+                find_function(text).or_else(|error| self.find_user_function(text).ok_or(error))
+            }
+            "procedure" => {
+                find_signature(text).or_else(|error| self.find_user_function(text).ok_or(error))
+            }
+            "namespace" => self.find_schema(text),
+            "operator" => Err(SqlError::unsupported("looking up an operator by name")),
+            _ => self.find_role(text),
+        }
+    }
+
+    /// Builds a value of the OID alias type `reg<kind>` by looking up the object's display name.
+    /// Returns NULL if `oid` is `None`.
+    fn oid_alias_value(&self, kind: &str, oid: Option<u32>) -> Datum {
+        let Some(oid) = oid else { return Datum::Null };
+        let name = match kind {
+            "class" => self.relation_display_name(oid),
+            "type" => match SqlType::from_oid(oid) {
+                Some(ty) => Some(ty.info().sql_name.to_owned()),
+                None => self.type_display_name(oid),
+            },
+            "proc" => {
+                let own = || self.ring.catalog.functions.by_oid(oid).map(|def| def.name.clone());
+                function_name(oid).or_else(own).map(quote_identifier_owned)
+            }
+            "procedure" => {
+                let own = || self.ring.catalog.functions.by_oid(oid).map(|def| def.signature());
+                signature(oid).or_else(own)
+            }
+            "operator" => None,
+            "namespace" => {
+                let schema = schemas(&self.ring.catalog).find(|schema| schema.oid == oid);
+                schema.map(|schema| quote_identifier(schema.name))
+            }
+            _ if oid == DATABASE_OWNER.0 => Some(DATABASE_OWNER_NAME.to_owned()),
+            _ => self.ring.catalog.users.get(UserId(oid)).map(|u| quote_identifier(&u.name)),
+        };
+        let name = name.unwrap_or_else(|| {
+            if oid == 0 && kind != "operator" { "-".to_owned() } else { oid.to_string() }
+        });
+        Datum::Object { oid, name: name.into() }
+    }
+
+    /// Resolves a possibly qualified and quoted relation name to its OID. Fails with 42P01 if the
+    /// relation does not exist.
+    pub(super) fn find_relation(&self, text: &str) -> SqlResult<u32> {
+        let parts = split_qualified_name(text)?;
+        let found = match parts.as_slice() {
+            [name] => self.resolve_unqualified(name),
+            [schema, name] | [_, schema, name] => self.in_schema(schema, name),
+            _ => return Err(invalid_name(text)),
+        };
+        found.ok_or_else(|| {
+            let message = format!("relation \"{}\" does not exist", parts.join("."));
+            SqlError::new(SqlState::UndefinedTable, message)
+        })
+    }
+
+    /// Resolves a possibly quoted schema name to its OID. Fails with 3F000 if the schema does not
+    /// exist.
+    pub(super) fn find_schema(&self, text: &str) -> SqlResult<u32> {
+        let parts = split_qualified_name(text)?;
+        let [name] = parts.as_slice() else { return Err(invalid_name(text)) };
+        match schema_oid(&self.ring.catalog, name) {
+            0 => Err(namespaces::undefined(name)),
+            oid => Ok(oid),
+        }
+    }
+
+    /// Resolves the name or signature of a user-defined function to its OID. Returns `None` if
+    /// there is no match or a bare name is ambiguous.
+    fn find_user_function(&self, text: &str) -> Option<u32> {
+        let (name, types) = match text.trim().strip_suffix(')').and_then(|t| t.split_once('(')) {
+            Some((name, types)) => {
+                let types = types.split(',').filter(|ty| !ty.trim().is_empty());
+                (name, Some(types.map(|ty| find_type(ty).ok()).collect::<Option<Vec<u32>>>()?))
+            }
+            None => (text, None),
+        };
+        let functions = &self.ring.catalog.functions;
+        let known: Vec<&Arc<FunctionDef>> = match split_qualified_name(name).ok()?.as_slice() {
+            [name] => {
+                let all =
+                    self.effective_search_path().flat_map(|schema| functions.named(schema, name));
+                all.filter(|def| self.function_is_visible(def)).collect()
+            }
+            [schema, name] | [_, schema, name] => functions.named(schema, name).collect(),
+            _ => return None,
+        };
+        let has_types = |def: &&Arc<FunctionDef>| {
+            types.as_ref().is_none_or(|types| {
+                def.types().iter().map(|ty| ty.info().oid).eq(types.iter().copied())
+            })
+        };
+        let mut matching = known.into_iter().filter(has_types);
+        let found = matching.next()?;
+        // A name without argument types must match exactly one function.
+        (types.is_some() || matching.next().is_none()).then_some(found.oid)
+    }
+
+    /// Returns whether a function is the first one in the search path with its name and parameter
+    /// types.
+    pub(super) fn function_is_visible(&self, def: &FunctionDef) -> bool {
+        let functions = &self.ring.catalog.functions;
+        let named =
+            self.effective_search_path().flat_map(|schema| functions.named(schema, &def.name));
+        let first = { named }.find(|other| other.types() == def.types());
+        first.is_some_and(|first| first.oid == def.oid)
+    }
+
+    /// Resolves the name of a user-defined type, optionally followed by `[]`, to the OID of the
+    /// type or its array type.
+    fn find_user_type(&self, text: &str) -> Option<u32> {
+        let (element, is_array) = match text.trim().strip_suffix("[]") {
+            Some(element) => (element, true),
+            None => (text, false),
+        };
+        let types = &self.ring.catalog.types;
+        let def = match split_qualified_name(element).ok()?.as_slice() {
+            [name] => self.effective_search_path().find_map(|schema| types.get(schema, name)),
+            [schema, name] | [_, schema, name] => types.get(schema, name),
+            _ => None,
+        }?;
+        Some(if is_array { def.array_oid() } else { def.oid() })
+    }
+
+    /// Returns the display name of a user-defined type, which is schema-qualified only if the type
+    /// is not visible in the search path.
+    fn type_display_name(&self, oid: u32) -> Option<String> {
+        let def = self.ring.catalog.types.by_oid(oid)?;
+        let name = match self.type_is_visible(oid) {
+            Datum::Bool(true) => quote_identifier(def.name()),
+            _ => format!("{}.{}", quote_identifier(&def.schema), quote_identifier(def.name())),
+        };
+        Some(if oid == def.oid() { name } else { format!("{name}[]") })
+    }
+
+    /// Returns whether a type can be referenced by its unqualified name, or NULL if it does not
+    /// exist. Built-in types are in `pg_catalog` and are always visible.
+    pub(super) fn type_is_visible(&self, oid: u32) -> Datum {
+        let types = &self.ring.catalog.types;
+        let Some(def) = types.by_oid(oid) else {
+            return SqlType::from_oid(oid).map_or(Datum::Null, |_| Datum::Bool(true));
+        };
+        let found = self.effective_search_path().find_map(|schema| types.get(schema, def.name()));
+        Datum::Bool(found.is_some_and(|found| found.oid() == def.oid()))
+    }
+
+    fn find_role(&self, text: &str) -> SqlResult<u32> {
+        match split_qualified_name(text)?.as_slice() {
+            [name] if name == DATABASE_OWNER_NAME => Ok(DATABASE_OWNER.0),
+            [name] => Ok(self.ring.catalog.users.require(name)?.id.0),
+            _ => Err(invalid_name(text)),
+        }
+    }
+
+    /// Returns the display name of a relation, which is schema-qualified only if the relation is
+    /// not visible in the search path.
+    pub(super) fn relation_display_name(&self, oid: u32) -> Option<String> {
+        let (schema, name) = self.relation_name(oid)?;
+        if self.resolve_unqualified(name) == Some(oid) {
+            return Some(quote_identifier(name));
+        }
+        Some(format!("{}.{}", quote_identifier(schema), quote_identifier(name)))
+    }
+}
+
+fn or_null(found: SqlResult<u32>) -> SqlResult<Option<u32>> {
+    match found {
+        Ok(oid) => Ok(Some(oid)),
+        Err(error) if error.state == SqlState::InvalidName => Err(error),
+        Err(_) => Ok(None),
+    }
+}
+
+fn quote_identifier_owned(name: String) -> String {
+    quote_identifier(&name)
+}
+
+fn signature(oid: u32) -> Option<String> {
+    let arguments = match function::by_oid(oid) {
+        Some(function) => {
+            function.args.iter().map(|ty| argument_name(*ty)).collect::<Vec<_>>().join(",")
+        }
+        None => types_and_functions::io_functions_of_types().find(|f| f.oid == oid)?.arguments,
+    };
+    Some(format!("{}({arguments})", quote_identifier(&function_name(oid)?)))
+}
+
+fn find_function(text: &str) -> SqlResult<u32> {
+    let parts = split_qualified_name(text)?;
+    let undefined = |message| Err(SqlError::new(SqlState::UndefinedFunction, message));
+    let missing = || undefined(format!("function \"{text}\" does not exist"));
+    let Some(name) = in_pg_catalog(&parts) else { return missing() };
+    let callable = function::named(name).map(|f| f.oid);
+    let others =
+        types_and_functions::io_functions_of_types().filter(|f| f.name == name).map(|f| f.oid);
+    let mut known = callable.chain(others);
+    match (known.next(), known.next()) {
+        (Some(oid), None) => Ok(oid),
+        (None, _) => missing(),
+        (Some(_), Some(_)) => undefined(format!("more than one function named \"{text}\"")),
+    }
+}
+
+/// Resolves the signature of a built-in function, such as `now()` or
+/// `array_in(cstring,oid,integer)`, to its OID.
+fn find_signature(text: &str) -> SqlResult<u32> {
+    let Some((name, arguments)) = text.split_once('(') else {
+        let message = "expected a left parenthesis";
+        return Err(SqlError::new(SqlState::InvalidTextRepresentation, message));
+    };
+    let Some(arguments) = arguments.trim_end().strip_suffix(')') else {
+        let message = "expected a right parenthesis";
+        return Err(SqlError::new(SqlState::InvalidTextRepresentation, message));
+    };
+    let missing = || {
+        let message = format!("function \"{text}\" does not exist");
+        SqlError::new(SqlState::UndefinedFunction, message)
+    };
+    let parts = split_qualified_name(name)?;
+    let name = in_pg_catalog(&parts).ok_or_else(missing)?;
+    // Normalize type aliases. Pseudo-types that occur only in function signatures are kept as
+    // written.
+    let canonical_name = |given: &str| match find_type(given).ok().and_then(SqlType::from_oid) {
+        Some(ty) => ty.info().sql_name.to_owned(),
+        None => given.trim().to_lowercase(),
+    };
+    let given = arguments.split(',').filter(|a| !a.trim().is_empty()).map(canonical_name);
+    let given = given.collect::<Vec<_>>().join(",");
+    let callable = function::named(name).map(|f| f.oid);
+    let others =
+        types_and_functions::io_functions_of_types().filter(|f| f.name == name).map(|f| f.oid);
+    let wanted = format!("{}({given})", quote_identifier(name));
+    callable.chain(others).find(|oid| signature(*oid).as_ref() == Some(&wanted)).ok_or_else(missing)
+}
+
+/// Resolves the name of a built-in type to its OID. Accepts forms such as `int4`, `integer`,
+/// `pg_catalog.int4`, `character varying(10)`, `_int4` and `integer[]`.
+fn find_type(text: &str) -> SqlResult<u32> {
+    let (element, is_array) = match text.trim().strip_suffix("[]") {
+        Some(element) => (element.trim_end(), true),
+        None => (text.trim(), false),
+    };
+    let base = match element.split_once('(') {
+        Some((before, after)) => {
+            let after = after.split_once(')').map_or("", |(_, after)| after);
+            format!("{}{after}", before.trim_end())
+        }
+        None => element.to_owned(),
+    };
+    let missing =
+        || SqlError::new(SqlState::UndefinedObject, format!("type \"{text}\" does not exist"));
+    let folded = base.to_lowercase();
+    let spelled = SqlType::ALL.into_iter().find(|ty| ty.info().sql_name == folded);
+    let found = spelled.or_else(|| {
+        let parts = split_qualified_name(&base).ok()?;
+        let name = in_pg_catalog(&parts)?;
+        if base.trim() == "\"char\"" {
+            return Some(SqlType::Char);
+        }
+        let long = [
+            ("decimal", SqlType::Numeric),
+            ("int", SqlType::Int4),
+            ("float", SqlType::Float8),
+            ("char", SqlType::Bpchar),
+        ];
+        let alias = long.into_iter().find(|(alias, _)| *alias == name).map(|(_, ty)| ty);
+        alias.or_else(|| SqlType::ALL.into_iter().find(|ty| ty.info().name == name))
+    });
+    let oid = match (found, is_array) {
+        (Some(ty), false) => ty.info().oid,
+        (Some(ty), true) => ty.info().array_oid,
+        (None, _) => 0,
+    };
+    if oid == 0 { Err(missing()) } else { Ok(oid) }
+}
+
+/// Returns the object name if `parts` is unqualified or qualified with `pg_catalog`, and `None`
+/// otherwise.
+fn in_pg_catalog(parts: &[String]) -> Option<&str> {
+    match parts {
+        [name] => Some(name),
+        [schema, name] if schema == PG_CATALOG => Some(name),
+        _ => None,
+    }
+}
+
+/// Splits a dotted SQL name into its identifiers, folding unquoted ones to lowercase. Fails with
+/// 42602 on invalid syntax.
+fn split_qualified_name(text: &str) -> SqlResult<Vec<String>> {
+    let mut parts = Vec::new();
+    let mut rest = text.trim();
+    loop {
+        let (part, after) = match rest.strip_prefix('"') {
+            Some(quoted) => quoted_part(quoted).ok_or_else(|| invalid_name(text))?,
+            None => {
+                let end = rest.find('.').unwrap_or(rest.len());
+                (rest[..end].trim().to_lowercase(), &rest[end..])
+            }
+        };
+        if part.is_empty() || part.contains('"') && !rest.starts_with('"') {
+            return Err(invalid_name(text));
+        }
+        parts.push(part);
+        let after = after.trim_start();
+        if after.is_empty() {
+            return Ok(parts);
+        }
+        rest = after.strip_prefix('.').ok_or_else(|| invalid_name(text))?.trim_start();
+    }
+}
+
+/// Parses a quoted identifier that starts after its opening quote. Returns the unescaped identifier
+/// and the text after the closing quote.
+fn quoted_part(text: &str) -> Option<(String, &str)> {
+    let mut part = String::new();
+    let mut rest = text;
+    loop {
+        let (before, after) = rest.split_once('"')?;
+        part.push_str(before);
+        match after.strip_prefix('"') {
+            Some(more) => {
+                part.push('"');
+                rest = more;
+            }
+            None => return Some((part, after)),
+        }
+    }
+}
+
+fn invalid_name(text: &str) -> SqlError {
+    SqlError::new(SqlState::InvalidName, format!("invalid name syntax: \"{text}\""))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn qualified_names_split_by_sql_rules() {
+        let parts =
+            |text: &str| split_qualified_name(text).map(|p| p.join("|")).map_err(|e| e.state);
+        assert_eq!(parts("T").unwrap(), "t");
+        assert_eq!(parts(" public . \"My \"\"T\"\".x\" ").unwrap(), "public|My \"T\".x");
+        assert_eq!(parts("a.b.c").unwrap(), "a|b|c");
+        for bad in ["", ".", "a.", "\"open", "\"a\"b", "a\"b", "\"\""] {
+            assert_eq!(parts(bad), Err(SqlState::InvalidName), "{bad}");
+        }
+    }
+
+    #[test]
+    fn types_resolve_by_all_aliases() {
+        let found = |text| find_type(text).ok().and_then(SqlType::from_oid);
+        for name in ["int4", "INTEGER", "int", "pg_catalog.int4"] {
+            assert_eq!(found(name), Some(SqlType::Int4), "{name}");
+        }
+        assert_eq!(found("character varying(10)"), Some(SqlType::Varchar));
+        assert_eq!(found("timestamp with time zone"), Some(SqlType::TimestampTz));
+        assert_eq!(found("integer[]"), Some(SqlType::Int4Array));
+        assert_eq!(found("_int4"), Some(SqlType::Int4Array));
+        assert_eq!(found("public.int4"), None);
+        assert_eq!(found("hstore"), None);
+    }
+}
